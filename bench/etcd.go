@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"trivet/dev/launch"
 	"trivet/internal/config"
-	"trivet/internal/devenv/launch"
 )
 
 // Names of the etcd baselines. The TLS one is comparable to trivet; most published

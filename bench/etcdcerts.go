@@ -17,7 +17,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 )
 
 // etcdCerts holds P-256 certificates, like trivet's. They come from a separate CA

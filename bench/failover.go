@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 )
 
 // writableTargetMillis is the target time from election to first write on a

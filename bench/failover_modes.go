@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/internal/fault"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/netsim"

@@ -13,7 +13,7 @@ import (
 	"slices"
 	"strings"
 
-	"trivet/internal/devenv"
+	"trivet/dev/devenv"
 	"trivet/test/kit/dockertest"
 )
 

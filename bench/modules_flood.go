@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/internal/retry"
 	"trivet/test/kit/pgtest"
 )

@@ -13,7 +13,7 @@ import (
 	"strconv"
 	"time"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/internal/retry"
 	"trivet/test/kit/pgtest"
 )

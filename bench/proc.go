@@ -9,7 +9,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 )
 
 // clockTick is the unit of CPU time in /proc on every architecture that Go supports.

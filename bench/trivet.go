@@ -19,10 +19,10 @@ import (
 	"trivet/cluster"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/listener"
-	"trivet/cluster/listener/portmux"
+	"trivet/dev/launch"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
-	"trivet/internal/devenv/launch"
+	"trivet/internal/rpc/portmux"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )

@@ -17,7 +17,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/netsim"
 )

@@ -19,7 +19,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 
-	"trivet/internal/devenv"
+	"trivet/dev/devenv"
 	"trivet/internal/http/http1"
 	"trivet/internal/retry"
 )

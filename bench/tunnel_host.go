@@ -13,7 +13,7 @@ import (
 	"sync"
 	"syscall"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/internal/sys/netns"
 )
 

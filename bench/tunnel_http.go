@@ -20,7 +20,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/devenv"
+	"trivet/dev/devenv"
 	"trivet/internal/retry"
 )
 

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"time"
 
-	"trivet/internal/devenv"
-	"trivet/internal/devenv/launch"
+	"trivet/dev/devenv"
+	"trivet/dev/launch"
 	"trivet/internal/sys/netns"
 )
 

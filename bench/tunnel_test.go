@@ -14,7 +14,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"trivet/internal/devenv"
+	"trivet/dev/devenv"
 	"trivet/test/kit/harness"
 )
 

@@ -15,8 +15,8 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"trivet/internal/devenv"
-	"trivet/internal/devenv/launch"
+	"trivet/dev/devenv"
+	"trivet/dev/launch"
 	"trivet/internal/retry"
 	"trivet/internal/sys/netns"
 	"trivet/test/kit/netsim"

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 )
@@ -100,7 +100,7 @@ func (f *forwarder) flowError(port *localPort, from netip.AddrPort, err error) e
 	switch reason := errs.Reason(err); {
 	case reason == tunnel.ReasonIdle, reason == tunnel.ReasonDisconnected:
 		return nil
-	case errors.Is(err, sockerr.ConnRefused):
+	case errors.Is(err, sockutil.ErrConnRefused):
 		port.skipAddress()
 		f.reportRefusal(port, from, err)
 		return nil

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"trivet/internal/http/httpwatch"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 )
@@ -121,7 +121,7 @@ func (c *inboundConn) reconnect(ctx context.Context) (net.Conn, error) {
 		if c.eof {
 			return nil, nil
 		}
-		return nil, sockerr.ConnReset
+		return nil, sockutil.ErrConnReset
 	}
 	_ = conn.SetWriteDeadline(time.Now().Add(maxDialTime))
 	if _, err := conn.Write(input); err != nil {

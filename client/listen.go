@@ -4,8 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"trivet/internal/sys/sockerr"
-	"trivet/internal/sys/socktable"
+	"trivet/internal/sys/sockutil"
 )
 
 // CheckListeners returns an error with [ReasonNoListener] for each local port that
@@ -18,7 +17,7 @@ func (it *Intercept) CheckListeners() (problems []error) {
 	for _, key := range keys {
 		p := it.localPort(key.network, key.port)
 		if !p.findListener() {
-			problems = append(problems, p.explain(sockerr.ConnRefused))
+			problems = append(problems, p.explain(sockutil.ErrConnRefused))
 			continue
 		}
 		p.mu.Lock()
@@ -33,7 +32,7 @@ func (p *localPort) findListener() bool {
 	if p.it.spec.Dial != nil || p.network == "unix" || !p.it.target.Addr().IsLoopback() {
 		return true
 	}
-	bound, err := socktable.Listeners(p.network, p.port)
+	bound, err := sockutil.Listeners(p.network, p.port)
 	if err != nil {
 		return true
 	}

@@ -19,7 +19,7 @@ import (
 
 	"trivet/client/capture"
 	"trivet/internal/errs"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 )
 
 const (
@@ -212,7 +212,7 @@ func (p *localPort) shouldHold(err error) bool {
 
 // isNoListener includes the reset from a listener that closes during the handshake.
 func isNoListener(err error) bool {
-	return errors.Is(err, sockerr.ConnRefused) || errors.Is(err, sockerr.ConnReset) || errors.Is(err, fs.ErrNotExist)
+	return errors.Is(err, sockutil.ErrConnRefused) || errors.Is(err, sockutil.ErrConnReset) || errors.Is(err, fs.ErrNotExist)
 }
 
 // explain converts a dial error for the user.

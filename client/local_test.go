@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"trivet/internal/errs"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/test/kit/wait"
 	"trivet/tunnel"
@@ -102,7 +102,7 @@ func TestHoldEnds(t *testing.T) {
 	it := interceptTo(t, s, 1, func(sp *InterceptSpec) { sp.Hold, sp.Starting = 50*time.Millisecond, true })
 	wantRejected(t, f.TunnelNode.OpenInbound(connID(t, 1, "127.0.0.1:1")))
 	awaitEvent(t, s, EventHolding)
-	if it.localPort("tcp", 1).shouldHold(sockerr.ConnRefused) {
+	if it.localPort("tcp", 1).shouldHold(sockutil.ErrConnRefused) {
 		t.Error("a later connection is held too")
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
@@ -156,7 +156,7 @@ func (c datagramConn) Read(p []byte) (n int, err error) {
 
 func (c datagramConn) Write(p []byte) (n int, err error) {
 	if len(p) > math.MaxUint16 {
-		return 0, sockerr.MessageTooLong
+		return 0, sockutil.ErrMessageTooLong
 	}
 	defer c.closeOnError(&err)
 	if _, err := c.Conn.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(p))), p...)); err != nil {

@@ -133,7 +133,7 @@ func TestPolicyChangeEndsAccess(t *testing.T) {
 			t.Errorf("%s ended with %v, want %s", name, err, grants.ReasonNoPolicy)
 		}
 	}
-	f.awaitAudit("intercept.revoke", sess.GetSessionId()+":web", "")
+	f.awaitAudit("intercept.revoke", sess.GetSessionId()[:8]+":web", "")
 	got, err := alice.GetIntercept(f.ctx, &manager.GetInterceptRequest{Session: sess, Name: "web"})
 	if got.GetDisposition() != manager.InterceptDispositionType_BAD_ARGS || !strings.Contains(got.GetMessage(), "trivet policy set") {
 		t.Errorf("GetIntercept() = %v, %v; want a revoked intercept", got, err)

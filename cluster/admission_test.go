@@ -20,10 +20,10 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cluster"
-	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/limit"
+	"trivet/internal/rpc/portmux"
 	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"

@@ -8,13 +8,11 @@ import (
 	"net/netip"
 	"os"
 
-	"trivet/cluster/api/nodeapi"
+	"trivet/actors"
 	"trivet/cluster/catalog"
-	"trivet/cluster/health/diagnosis"
-	"trivet/cluster/health/metrics"
+	"trivet/cluster/doctor"
 	"trivet/cluster/kubernetes/feed"
 	"trivet/cluster/kubernetes/inventory"
-	"trivet/cluster/kubernetes/values"
 )
 
 // wireCatalog selects the source of workloads: the Kubernetes API or the nodes' reports.
@@ -37,11 +35,11 @@ func (s *Server) wireCatalog(svc *services) error {
 	mirror := inventory.NewMirror(inv, s.replica.IsLeader, s.isNodeConnected)
 	s.catalog, s.tasks = inv, append(s.tasks, inv.Run, mirror.Run)
 	s.health.Add(inv.Check)
-	egress := values.NewPodEgress(s.engine, s.replica.IsLeader)
+	egress := newPodEgressSetter(s.engine, s.replica.IsLeader)
 	s.tasks = append(s.tasks, func(ctx context.Context) { egress.Run(ctx, svc.feeds, s.cfg.Kubernetes.Namespace) })
 	s.health.Add(egress.Check)
-	svc.placement = &diagnosis.Kubernetes{Namespace: s.cfg.Kubernetes.Namespace, ListNodes: inv.ListNodes}
-	svc.metrics.MustRegister(metrics.Inventory(inv.Counts))
+	svc.placement = &doctor.Kubernetes{Namespace: s.cfg.Kubernetes.Namespace, ListNodes: inv.ListNodes}
+	svc.metrics.MustRegister(inventoryMetrics(inv.Counts))
 	return nil
 }
 
@@ -55,5 +53,5 @@ func (s *Server) findAPIService() (addr netip.AddrPort) {
 }
 
 func (s *Server) isNodeConnected(node string) bool {
-	return len(s.view.Servers(nodeapi.AttachmentID(node))) > 0
+	return len(s.view.Servers(actors.ControlStreamID(node))) > 0
 }

@@ -7,10 +7,9 @@ import (
 	"net"
 	"strconv"
 
-	"trivet/cluster/api/telepresenceapi"
 	"trivet/cluster/auth/roles"
-	"trivet/cluster/health/metrics"
 	"trivet/cluster/kubernetes/rbac"
+	"trivet/cluster/stock/telepresence"
 )
 
 // Compat configures the optional plaintext port for stock Telepresence and
@@ -64,13 +63,13 @@ func (c Compat) confinement() *roles.Confinement {
 const compatService = "traffic-manager"
 
 // managerEndpoint returns the address that the server reports to stock peers.
-func (s *Server) managerEndpoint() telepresenceapi.Endpoint {
+func (s *Server) managerEndpoint() telepresence.Endpoint {
 	// Both addresses have been validated.
 	host, port, _ := net.SplitHostPort(s.cfg.Advertise)
 	if ln := s.ports.Compat; ln != nil {
 		_, port, _ = net.SplitHostPort(ln.Addr().String())
 	}
-	e := telepresenceapi.Endpoint{Host: host}
+	e := telepresence.Endpoint{Host: host}
 	e.Port, _ = strconv.Atoi(port)
 	if k := s.cfg.Kubernetes; k != nil {
 		e.Host, e.PodIP = compatService+"."+k.Namespace, k.PodIP
@@ -80,7 +79,7 @@ func (s *Server) managerEndpoint() telepresenceapi.Endpoint {
 
 func (s *Server) newCompatGuard(svc *services) *roles.CompatGuard {
 	g := roles.NewCompatGuard(s.cfg.Compat.confinement(), s.local.Identity.Cluster, s.log)
-	svc.metrics.MustRegister(metrics.Compat(g))
+	svc.metrics.MustRegister(compatMetrics(g))
 	if k := s.cfg.Kubernetes; k != nil {
 		g.ReviewToken, g.RequireToken = rbac.NewTokens(k.Client).Review, s.cfg.Compat.RequireToken
 	}

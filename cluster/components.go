@@ -17,12 +17,11 @@ import (
 	"trivet/cluster/consensus/deathwatch"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/consensus/integrity"
-	"trivet/cluster/consensus/leader"
 	"trivet/cluster/consensus/membership"
 	"trivet/cluster/consensus/peers"
 	"trivet/cluster/consensus/replica"
+	"trivet/cluster/doctor"
 	"trivet/cluster/health"
-	"trivet/cluster/health/support"
 	"trivet/cluster/listener"
 	"trivet/cluster/presence"
 	"trivet/fsm"
@@ -126,11 +125,14 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}
 	listBundles := func() ([]string, error) { return s.bundles.List() }
 	s.membership = membership.NewManager(s.replica, membership.NewServers(s.dir, registrar, listBundles), s.log)
-	s.leader = leader.New(leader.Config{
+	s.leader = newLeaderRunner(leaderConfig{
 		Supersede: cfg.installation() != nil, // AllowBootstrap rules out an accidental new cluster
 		Server:    s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
 	})
-	s.fitness = &health.Fitness{Raft: s.replica, Disk: s.replica, Clocks: s.dir, Diverged: s.monitor.Diverged, Reachable: s.dir.IsReachable, Logger: s.log}
+	s.fitness = &health.Fitness{
+		Raft: s.replica, DiskProblem: s.describeDiskProblem, Clocks: s.dir, Diverged: s.monitor.Diverged,
+		Reachable: s.dir.IsReachable, Logger: s.log,
+	}
 	s.watch = deathwatch.New(deathwatch.Config{
 		Self: s.ID(), Raft: s.replica, Exchange: s.pool.ExchangeEvidence, MayLead: s.fitness.MayLead, Logger: s.log,
 		Dial: func(ctx context.Context, address string) (net.Conn, error) {
@@ -147,7 +149,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		s.link.CheckLeader,
 		s.link.CheckElections,
 		func() health.Check { return health.CheckCatchUp(s.engine.CaughtUp()) },
-		func() health.Check { return health.CheckDisk(s.replica) },
+		s.checkDisk,
 		func() health.Check {
 			creds := cfg.Source.Credentials()
 			return health.CheckCertificate(creds.NotBefore, creds.NotAfter)
@@ -174,7 +176,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		})
 	}
 	if cfg.Level != nil {
-		s.tasks = append(s.tasks, func(ctx context.Context) { support.SyncLogLevel(ctx, s.machine, cfg.Level, s.log) })
+		s.tasks = append(s.tasks, func(ctx context.Context) { doctor.SyncLogLevel(ctx, s.machine, cfg.Level, s.log) })
 	}
 }
 
@@ -200,4 +202,33 @@ func (s *Server) watchMembers(ctx context.Context) {
 		}
 		s.discovery.DetectRemoval(members)
 	})
+}
+
+// checkDisk is critical for a full or hung disk and warns about other problems. It reads the log
+// store's latest samples and does no I/O, so a hung disk cannot block it.
+func (s *Server) checkDisk() health.Check {
+	stats := s.replica.DiskStats()
+	c := health.Check{Name: "disk", Level: health.OK, Message: fmt.Sprintf("%d MiB of %d MiB free", stats.FreeBytes>>20, stats.TotalBytes>>20)}
+	// Operators need a server that still writes to its reserve for the repair.
+	c.StaysReady = true
+	for i, p := range s.replica.DiskProblems() {
+		if i == 0 {
+			c.Level, c.Message, c.Hint = health.Warning, p.Message, p.Hint
+		} else {
+			c.Message += "; " + p.Message
+		}
+		if p.Full || p.Hung || p.Failed {
+			c.Level = health.Critical
+		}
+		c.StaysReady = c.StaysReady && !p.Hung && !p.Failed
+	}
+	return c
+}
+
+// describeDiskProblem returns the first problem of the log's disk, or "".
+func (s *Server) describeDiskProblem() string {
+	if problems := s.replica.DiskProblems(); len(problems) > 0 {
+		return problems[0].Message
+	}
+	return ""
 }

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"trivet/actors"
-	"trivet/cluster/api/telepresenceapi/dns"
 	"trivet/cluster/backup"
 	"trivet/cluster/consensus/membership"
+	"trivet/cluster/dns"
 	"trivet/cluster/kubernetes/bootstrap"
 	"trivet/cluster/listener"
 	"trivet/internal/auth/pki"

@@ -13,11 +13,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"sigs.k8s.io/yaml"
 
-	"trivet/cluster/api/deployerapi"
-	"trivet/cluster/api/telepresenceapi/dns"
 	"trivet/cluster/backup"
+	"trivet/cluster/dns"
 	"trivet/cluster/kubernetes/bootstrap"
 	"trivet/cluster/listener"
+	"trivet/cluster/stock/tricorder"
 	"trivet/internal/auth/enroll"
 	"trivet/internal/auth/pki"
 	"trivet/internal/build"
@@ -25,7 +25,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/log/loglevel"
-	"trivet/internal/log/logring"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/rows/pgdb"
 )
@@ -156,7 +155,7 @@ func (f *ConfigFile) Open(ctx context.Context, path string, w io.Writer) (Config
 		TrailingLogs: f.Snapshot.TrailingLogs, DrainTimeout: f.DrainTimeout.Duration(), Version: build.Version, Describe: f.describe,
 		CallLimits: f.Limits, Compat: f.Compat,
 	}
-	ring := logring.New(recentLog)
+	ring := newLogRing(recentLog)
 	cfg.Logger = slog.New(ring.Handler(logger.Handler(), slog.LevelInfo)).With("server", f.Name)
 	cfg.Level, cfg.RecentLog, cfg.AuditLog = level, ring.Bytes, w
 	cfg.AllowWithoutPolicies, cfg.APIPort = f.AllowWithoutPolicies, f.ApplicationAPI.Port
@@ -167,7 +166,7 @@ func (f *ConfigFile) Open(ctx context.Context, path string, w io.Writer) (Config
 	case strings.Contains(pg.URLFile, "://"), pg.URLFile == "" && pg.CAFile != "":
 		return cfg, errs.Errorf(codes.InvalidArgument, "%s: tricorder.postgres.urlFile: want the path of a file that contains the URL", path)
 	case pg.URLFile != "":
-		cfg.Tricorder.Database = &deployerapi.Postgres{Settings: pg}
+		cfg.Tricorder.Database = &tricorder.Postgres{Settings: pg}
 	}
 	cfg.Trust.Unsigned = f.Modules.AllowUnsigned
 	cfg.Trust.Keys, err = modbundle.ReadKeys(f.Modules.Trust)

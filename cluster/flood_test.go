@@ -19,11 +19,11 @@ import (
 
 	"trivet/cluster"
 	"trivet/cluster/auth/identity"
-	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/enroll"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/retry"
+	"trivet/internal/rpc/portmux"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/clustertest"

@@ -9,10 +9,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cluster/api/deployerapi"
 	"trivet/cluster/api/moduleapi"
-	"trivet/cluster/api/processapi"
 	"trivet/cluster/blobs"
+	"trivet/cluster/stock/tricorder"
 	"trivet/internal/module/modbundle"
 	"trivet/proto/tricorder/deployersvc"
 	"trivet/proto/trivet/process/v1/processsvc"
@@ -31,15 +30,15 @@ const (
 // Tricorder configures what stock Tricorder agents get, once [Compat.Modules] admits them.
 type Tricorder struct {
 	// Database is the one that the agents write to. If it is nil, they get no modules.
-	Database deployerapi.Database
+	Database tricorder.Database
 	// Namespaces lists those whose processes the agents report, besides [Compat.Namespaces].
 	Namespaces []string
 }
 
 // moduleAgents holds the Tricorder services for agents.
 type moduleAgents struct {
-	deployer  *deployerapi.Service
-	processes *processapi.Service
+	deployer  *tricorder.Service
+	processes *tricorder.ProcessService
 }
 
 func (m *moduleAgents) register(g grpc.ServiceRegistrar) {
@@ -67,11 +66,11 @@ func (s *Server) newModuleServices() (*moduleapi.Service, error) {
 		s.health.Add(configured.Check)
 	}
 	s.moduleAgents = moduleAgents{
-		deployer: deployerapi.New(deployerapi.Config{
+		deployer: tricorder.New(tricorder.Config{
 			Core: s.engine, Registry: s.registry, View: s.view, Catalog: s.catalog,
 			StockModule: bundles.StockModule, Database: s.cfg.Tricorder.Database, Stopping: s.stopping, Logger: s.log,
 		}),
-		processes: processapi.New(processapi.Config{
+		processes: tricorder.NewProcessService(tricorder.ProcessConfig{
 			Core: s.engine, Catalog: s.catalog, Registry: s.registry, View: s.view, StockNamespaces: s.cfg.Tricorder.Namespaces,
 			Others: s.processClients, Stopping: s.stopping,
 		}),

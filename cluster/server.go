@@ -21,7 +21,6 @@ import (
 	"trivet/cluster/consensus/deathwatch"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/consensus/integrity"
-	"trivet/cluster/consensus/leader"
 	"trivet/cluster/consensus/membership"
 	"trivet/cluster/consensus/peers"
 	"trivet/cluster/consensus/replica"
@@ -61,7 +60,7 @@ type Server struct {
 	monitor    *integrity.Monitor
 	engine     *engine.Engine
 	membership *membership.Manager
-	leader     *leader.Runner
+	leader     *leaderRunner
 	fitness    *health.Fitness
 	link       *health.Link
 	watch      *deathwatch.Watch

@@ -11,31 +11,27 @@ import (
 	"google.golang.org/grpc"
 
 	"trivet/cluster/api/carrierapi"
-	"trivet/cluster/api/enrollapi"
 	"trivet/cluster/api/moduleapi"
 	"trivet/cluster/api/nodeapi"
 	"trivet/cluster/api/operatorapi"
 	"trivet/cluster/api/peerapi"
 	"trivet/cluster/api/sessionapi"
-	"trivet/cluster/api/telepresenceapi"
-	"trivet/cluster/api/telepresenceapi/dns"
-	"trivet/cluster/api/telepresenceapi/rendezvous"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/identity"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/backup"
 	"trivet/cluster/consensus/integrity"
-	"trivet/cluster/consensus/leader"
 	"trivet/cluster/consensus/membership"
+	"trivet/cluster/dns"
+	"trivet/cluster/doctor"
 	"trivet/cluster/health"
-	"trivet/cluster/health/diagnosis"
-	"trivet/cluster/health/metrics"
-	"trivet/cluster/health/support"
 	"trivet/cluster/kubernetes/feed"
 	"trivet/cluster/listener"
-	"trivet/cluster/listener/portmux"
 	"trivet/cluster/relay"
 	"trivet/cluster/sessions"
+	"trivet/cluster/stock/telepresence"
+	"trivet/cluster/stock/telepresence/rendezvous"
+	"trivet/internal/rpc/portmux"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	"trivet/proto/trivet/module/v1/modulesvc"
@@ -55,10 +51,10 @@ type services struct {
 	outbound  *compat.Dialer
 	dns       *dns.Broker
 	sessions  *sessions.Service
-	manager   *telepresenceapi.Service
+	manager   *telepresence.Service
 	modules   *moduleapi.Service
-	diagnosis *diagnosis.Service
-	placement *diagnosis.Kubernetes
+	diagnosis *doctor.Service
+	placement *doctor.Kubernetes
 	feeds     *feed.Client
 	metrics   *prometheus.Registry
 }
@@ -101,7 +97,7 @@ func (s *Server) wireServices() (err error) {
 	svc.sessions = sessions.New(sessions.Config{
 		Core: s.engine, Catalog: s.catalog, Access: svc.access, Environment: s.sealer.InterceptEnvironment, APIPort: cfg.APIPort, Logger: s.log,
 	})
-	svc.manager = telepresenceapi.New(telepresenceapi.Config{
+	svc.manager = telepresence.New(telepresence.Config{
 		Catalog: s.catalog, Access: svc.access, NodeConnected: s.isNodeConnected,
 		Core: s.engine, Registry: s.registry, View: s.view, Exchange: svc.exchange, Outbound: svc.outbound,
 		Sessions: svc.sessions, ContainerEnvironments: s.sealer.ContainerEnvironments,
@@ -114,7 +110,7 @@ func (s *Server) wireServices() (err error) {
 		Self: s.ID(), Keys: s.sealer.Tickets, Registry: s.registry, LocateNode: s.relaysOfNode, Denied: s.denyList.Contains,
 		Admit: s.ports.AdmitRelay, Logger: s.log.With("component", "relay"),
 	})
-	svc.diagnosis = diagnosis.New(diagnosis.Config{
+	svc.diagnosis = doctor.New(doctor.Config{
 		Raft: s.replica, Root: s.machine.Root, Health: s.health, Source: cfg.Source,
 		Info: s.discovery.Info, Name: s.dir.Name, Dial: s.pool.Client, NodeConnected: s.isNodeConnected,
 		Strangers: s.dir.ListStrangers, Kubernetes: svc.placement,
@@ -124,10 +120,10 @@ func (s *Server) wireServices() (err error) {
 
 	svc.metrics.MustRegister(
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), s.replica.Collector(),
-		metrics.Raft(s.replica, s.engine), metrics.State(s.machine, s.monitor), metrics.LeaderExits(s.watch),
-		metrics.Health(s.health), metrics.Build(cfg.Version), metrics.Identity(cfg.Source, s.sealer),
-		metrics.Admission(s.ports, svc.guard), s.leader.System().Collector("trivet"), metrics.Relay(s.relay),
-		metrics.Tunnels(svc.exchange, svc.outbound, s.registry), metrics.Manager(svc.manager, svc.dns), metrics.Findings(svc.diagnosis),
+		raftMetrics(s.replica, s.engine), stateMetrics(s.machine, s.monitor), leaderExitMetrics(s.watch),
+		healthMetrics(s.health), buildMetrics(cfg.Version), identityMetrics(cfg.Source, s.sealer),
+		admissionMetrics(s.ports, svc.guard), s.leader.System().Collector("trivet"), relayMetrics(s.relay),
+		tunnelMetrics(svc.exchange, svc.outbound, s.registry), managerMetrics(svc.manager, svc.dns), findingMetrics(svc.diagnosis),
 	)
 	s.wireBackups(svc)
 	evictor := identity.Evictor{
@@ -141,7 +137,7 @@ func (s *Server) wireServices() (err error) {
 // wireBackups sets up scheduled snapshots.
 func (s *Server) wireBackups(svc *services) {
 	scheduler := backup.NewScheduler(s.backup, s.cfg.Backups)
-	svc.metrics.MustRegister(metrics.Backups(scheduler))
+	svc.metrics.MustRegister(backupMetrics(scheduler))
 	if s.cfg.Backups.Interval > 0 {
 		s.health.Add(scheduler.Check)
 		s.tasks = append(s.tasks, func(ctx context.Context) { scheduler.Run(ctx, s.Ready) })
@@ -151,14 +147,14 @@ func (s *Server) wireBackups(svc *services) {
 // handlers assigns the gRPC services to endpoints.
 func (s *Server) handlers(svc *services) listener.Handlers {
 	admin := membership.NewAdmin(s.discovery, s.membership)
-	inspector := leader.Inspector{Name: s.cfg.Name, System: s.leader.System(), IsLeader: s.replica.IsLeader, OnLeader: s.dir.TryLeader}
+	inspector := actorInspector{Name: s.cfg.Name, System: s.leader.System(), IsLeader: s.replica.IsLeader, OnLeader: s.dir.TryLeader}
 	operator := operatorapi.New(operatorapi.Config{
 		Name: s.cfg.Name, Version: s.cfg.Version, Core: s.engine, Raft: s.replica, Members: admin, Snapshots: s.backup,
 		Health: s.health, Authority: s.authority, View: s.view, Stopping: s.stopping, Logger: s.log,
 		Actors: inspector.Actors, Diagnosis: svc.diagnosis, Catalog: s.catalog, Access: svc.access, Audit: s.audit,
-		SupportFiles: []support.File{
-			support.Process(s.ID(), s.local), support.Config(s.cfg.Describe), support.Health(s.health),
-			support.Metrics(svc.metrics), support.Log(s.cfg.RecentLog),
+		SupportFiles: []doctor.BundleFile{
+			doctor.DescribeProcess(s.ID(), s.local), doctor.DescribeConfig(s.cfg.Describe), doctor.DescribeHealth(s.health),
+			doctor.DescribeMetrics(svc.metrics), doctor.DescribeLog(s.cfg.RecentLog),
 		},
 	})
 	peer := peerapi.New(peerapi.Config{
@@ -187,7 +183,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		s.moduleAgents.register(g)
 	}
 	registerEnrollment := func(g grpc.ServiceRegistrar) {
-		operatorsvc.RegisterEnrollmentServer(g, enrollapi.New(s.authority, svc.guard))
+		operatorsvc.RegisterEnrollmentServer(g, newEnrollService(s.authority, svc.guard))
 	}
 
 	h := listener.Handlers{
@@ -204,7 +200,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		},
 		Compat:   registerUpstream,
 		Enroll:   registerEnrollment,
-		Metrics:  metrics.NewRPC(svc.metrics),
+		Metrics:  newRPCMetrics(svc.metrics),
 		Guard:    svc.guard,
 		Access:   svc.access,
 		Gate:     listener.Gate{s.discovery.Err, s.monitor.Err},

@@ -7,7 +7,7 @@ import (
 
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // TestBundles checks the properties that docs/guides/modules/builtin.md promises.

@@ -14,8 +14,8 @@ import (
 
 	"trivet/internal/retry"
 	"trivet/internal/sys/cgroup"
-	"trivet/node/module/profiler/sampler"
 	"trivet/node/module/worker"
+	"trivet/node/observe/profiler/sampler"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	rowv1 "trivet/proto/trivet/row/v1"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 const (

@@ -17,7 +17,7 @@ import (
 	profilev1 "trivet/proto/trivet/profile/v1"
 	"trivet/proto/trivet/profile/v1/profilesvc"
 	rowv1 "trivet/proto/trivet/row/v1"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // profileSlack is the time that a node may need besides the duration of a profile.

@@ -18,8 +18,8 @@ import (
 	"trivet/proto/trivet/module/v1/modulesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
-	"trivet/proto/trivet/row/v1/rowset"
 	"trivet/proto/trivet/row/v1/rowsvc"
+	"trivet/rowset"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
 	rowv1 "trivet/proto/trivet/row/v1"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // idColumn is the column that nodes add on request.

@@ -7,7 +7,7 @@ import (
 
 	"trivet/internal/rows/rowfilter"
 	rowv1 "trivet/proto/trivet/row/v1"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 type (

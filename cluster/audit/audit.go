@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"regexp"
 	"sync"
 	"time"
 
@@ -82,7 +83,7 @@ func (l *Log) write(e Event, recurring bool) {
 	if l == nil {
 		return
 	}
-	e.Identity, e.Subject, e.Detail = shorten(e.Identity), shorten(e.Subject), shorten(e.Detail)
+	e.Identity, e.Subject, e.Detail = shorten(e.Identity), shorten(maskSessions(e.Subject)), shorten(maskSessions(e.Detail))
 	attrs := []slog.Attr{
 		slog.String("identity", e.Identity), slog.String("action", e.Action), slog.String("subject", e.Subject),
 		slog.String("outcome", string(cmp.Or(e.Outcome, OK))), slog.String("reason", e.Reason),
@@ -122,3 +123,10 @@ func (l *Log) admit(e Event) (due bool, suppressed uint64) {
 }
 
 func shorten(s string) string { return fmt.Sprintf("%.*s", maxText, s) }
+
+// sessionID matches a UUID, and captures its first group.
+var sessionID = regexp.MustCompile(`([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
+
+// maskSessions leaves only the start of each session ID in s. The whole ID is the only credential
+// of a stock Telepresence client.
+func maskSessions(s string) string { return sessionID.ReplaceAllString(s, "$1") }

@@ -18,6 +18,15 @@ func TestLine(t *testing.T) {
 	}
 }
 
+func TestSessionIDsAreMasked(t *testing.T) {
+	const id = "0b5e1c7a-1111-4222-8333-444444444444"
+	var out strings.Builder
+	New(&out, "s1").Write(Event{Action: "intercept.create", Subject: id + ":web", Detail: "replaces " + id})
+	if line := out.String(); strings.Contains(line, "4444") || !strings.Contains(line, `"subject":"0b5e1c7a:web"`) {
+		t.Errorf("got %s, want only the start of the ID", line)
+	}
+}
+
 func TestFloodIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder

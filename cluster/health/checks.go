@@ -8,8 +8,6 @@ import (
 	"maps"
 	"slices"
 	"time"
-
-	"trivet/cluster/consensus/logstore"
 )
 
 const (
@@ -22,33 +20,6 @@ const (
 	// maxMultiplier is the largest valid Raft multiplier.
 	maxMultiplier = 10
 )
-
-// Disk reports the log store's latest samples. Its methods do no I/O, so a hung
-// disk cannot block the check that reports it.
-type Disk interface {
-	DiskStats() logstore.Stats
-	DiskProblems() []logstore.Problem
-}
-
-// CheckDisk is critical for a full or hung disk and warns about other problems.
-func CheckDisk(d Disk) Check {
-	stats := d.DiskStats()
-	c := Check{Name: "disk", Level: OK, Message: fmt.Sprintf("%d MiB of %d MiB free", stats.FreeBytes>>20, stats.TotalBytes>>20)}
-	// Operators need a server that still writes to its reserve for the repair.
-	c.StaysReady = true
-	for i, p := range d.DiskProblems() {
-		if i == 0 {
-			c.Level, c.Message, c.Hint = Warning, p.Message, p.Hint
-		} else {
-			c.Message += "; " + p.Message
-		}
-		if p.Full || p.Hung || p.Failed {
-			c.Level = Critical
-		}
-		c.StaysReady = c.StaysReady && !p.Hung && !p.Failed
-	}
-	return c
-}
 
 // CheckCertificate checks the validity period of the server's certificate.
 func CheckCertificate(notBefore, notAfter time.Time) Check {

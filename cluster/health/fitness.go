@@ -32,9 +32,10 @@ type Candidate interface {
 // blocked port from leading while another server can. All exported fields are required.
 type Fitness struct {
 	Raft     Candidate
-	Disk     Disk
 	Clocks   Clocks
 	Diverged func() bool
+	// DiskProblem describes what is wrong with the disk, or returns "". It must do no I/O.
+	DiskProblem func() string
 	// Reachable reports whether a majority can connect to this server.
 	Reachable func() bool
 	Logger    *slog.Logger
@@ -81,8 +82,5 @@ func (f *Fitness) unfitReason(offsets map[string]time.Duration, members int) str
 	if skew, outlier := clockSkew(offsets, members); outlier {
 		return fmt.Sprintf("clock differs from the majority by %s", skew.Round(time.Millisecond))
 	}
-	if problems := f.Disk.DiskProblems(); len(problems) > 0 {
-		return problems[0].Message
-	}
-	return ""
+	return f.DiskProblem()
 }

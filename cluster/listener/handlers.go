@@ -21,12 +21,12 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/reflection"
 
-	"trivet/cluster/api/telepresenceapi/encoded"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
-	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/pki"
 	"trivet/internal/limit"
+	"trivet/internal/rpc/encoded"
+	"trivet/internal/rpc/portmux"
 	"trivet/tunnel/compat"
 )
 

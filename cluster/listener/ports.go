@@ -28,12 +28,12 @@ import (
 
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/peers"
-	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/limit"
-	"trivet/internal/sys/tcplisten"
+	"trivet/internal/rpc/portmux"
+	"trivet/internal/sys/sockutil"
 )
 
 const (
@@ -93,7 +93,7 @@ type Ports struct {
 func Open(cfg Config) (*Ports, error) {
 	var err error
 	if cfg.Listener == nil {
-		cfg.Listener, err = tcplisten.Listen(cfg.Main)
+		cfg.Listener, err = sockutil.Listen(cfg.Main)
 		if err != nil {
 			return nil, fmt.Errorf("open the main port: %w", err)
 		}
@@ -115,7 +115,7 @@ func Open(cfg Config) (*Ports, error) {
 		},
 	})
 	if cfg.Compat != "" {
-		ln, err := tcplisten.Listen(cfg.Compat)
+		ln, err := sockutil.Listen(cfg.Compat)
 		if err != nil {
 			return nil, errors.Join(errs.Errorf(codes.FailedPrecondition, "open the compat port: %w", err).
 				WithHint("check compat.listen in the server configuration"), p.Close())
@@ -123,7 +123,7 @@ func Open(cfg Config) (*Ports, error) {
 		p.Compat = p.compatConns.Wrap(ln)
 	}
 	if cfg.Admin != "" {
-		p.Admin, err = tcplisten.Listen(cfg.Admin)
+		p.Admin, err = sockutil.Listen(cfg.Admin)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("open the admin port: %w", err), p.Close())
 		}

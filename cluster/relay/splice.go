@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/sys/nonblock"
+	"trivet/internal/sys/sockutil"
 )
 
 const (
@@ -176,9 +176,9 @@ func (p *chunkPool) copy(to, from syscall.RawConn, written *atomic.Uint64) error
 // returns nil.
 func (c *chunk) fill(fd int) (err error) {
 	if c.buf != nil {
-		c.left, err = nonblock.Read(fd, c.buf)
+		c.left, err = sockutil.ReadNonblocking(fd, c.buf)
 	} else {
-		c.left, err = nonblock.Splice(fd, c.w, pipeBytes)
+		c.left, err = sockutil.SpliceNonblocking(fd, c.w, pipeBytes)
 	}
 	c.next = 0
 	return err
@@ -187,9 +187,9 @@ func (c *chunk) fill(fd int) (err error) {
 // drain writes as much of c as fd accepts.
 func (c *chunk) drain(fd int) (n int, err error) {
 	if c.buf != nil {
-		n, err = nonblock.Write(fd, c.buf[c.next:c.next+c.left])
+		n, err = sockutil.WriteNonblocking(fd, c.buf[c.next:c.next+c.left])
 	} else {
-		n, err = nonblock.Splice(c.r, fd, c.left)
+		n, err = sockutil.SpliceNonblocking(c.r, fd, c.left)
 	}
 	c.next += n
 	c.left -= n

@@ -5,6 +5,6 @@
 // commands.
 //
 // Packages sessionapi and nodeapi serve them to trivet's client and nodes, and package
-// telepresenceapi adapts them to the Telepresence contract. The caller's identity comes
+// telepresence adapts them to the Telepresence contract. The caller's identity comes
 // from the context; see package roles.
 package sessions

@@ -9,7 +9,6 @@ import (
 	"trivet/client"
 	"trivet/client/rows/requeststats"
 	"trivet/console"
-	"trivet/console/workloadview"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -27,7 +26,7 @@ type trafficView struct {
 	reading
 	Self requeststats.Endpoint
 	// Workload is nil if it was deleted, or the user's role cannot list workloads.
-	Workload *workloadview.Workload
+	Workload *console.Workload
 	// CanCatch shapes the page. The cluster checks the verb copy.
 	CanCatch bool
 	Total    requeststats.Traffic
@@ -44,7 +43,7 @@ func (s *section) loadTraffic(r *console.Request) (_ any, err error) {
 	v := &trafficView{Self: requeststats.Endpoint{Namespace: r.PathValue("namespace"), Workload: console.ObjectName(r.PathValue("name"))}}
 	var missing error
 	if !r.Can(client.RoleDebug) {
-		v.Workload, missing = workloadview.Find(r)
+		v.Workload, missing = console.FindWorkload(r)
 	}
 	if missing != nil && errs.Code(missing) != codes.NotFound {
 		return nil, missing

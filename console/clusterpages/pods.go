@@ -10,7 +10,6 @@ import (
 
 	"trivet/client"
 	"trivet/console"
-	"trivet/console/workloadview"
 	"trivet/internal/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -19,7 +18,7 @@ import (
 const maxEvents = 30
 
 type podsView struct {
-	*workloadview.Workload
+	*console.Workload
 	List      console.List[*operatorv1.Pod]
 	Events    []event // newest first
 	EventsErr error
@@ -33,7 +32,7 @@ type event struct {
 }
 
 func loadPods(r *console.Request) (any, error) {
-	w, err := workloadview.Find(r)
+	w, err := console.FindWorkload(r)
 	if err != nil {
 		return nil, err
 	}

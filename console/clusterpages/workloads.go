@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/console"
-	"trivet/console/workloadview"
 	"trivet/internal/auth/pki"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/render"
@@ -24,7 +23,7 @@ const concurrentCalls = 8
 type scope string
 
 type workload struct {
-	*workloadview.Workload
+	*console.Workload
 	// Routes holds the intercepts of all users, one per port.
 	Routes    []*operatorv1.Intercept
 	RoutesErr error
@@ -49,7 +48,7 @@ func (s scope) loadWorkloads(r *console.Request) (any, error) {
 }
 
 func loadWorkload(r *console.Request) (any, error) {
-	found, err := workloadview.Find(r)
+	found, err := console.FindWorkload(r)
 	if err != nil {
 		return nil, err
 	}
@@ -59,8 +58,8 @@ func loadWorkload(r *console.Request) (any, error) {
 }
 
 func listWorkloads(r *console.Request, namespace string) ([]*workload, error) {
-	all, err := workloadview.List(r, namespace)
-	return render.Map(all, func(w *workloadview.Workload) *workload { return &workload{Workload: w} }), err
+	all, err := console.ListWorkloads(r, namespace)
+	return render.Map(all, func(w *console.Workload) *workload { return &workload{Workload: w} }), err
 }
 
 // paginateWorkloads lists intercepted workloads first, and loads the routes on the page.

@@ -11,7 +11,7 @@ import (
 	"trivet/client/rows"
 	"trivet/internal/render"
 	rowv1 "trivet/proto/trivet/row/v1"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // earlierPeriod limits the search for earlier rows, which the nodes must scan.

@@ -8,7 +8,6 @@ import (
 
 	"trivet/client/rows"
 	"trivet/console"
-	"trivet/console/workloadview"
 	"trivet/internal/render"
 	"trivet/internal/rows/histogram"
 	"trivet/internal/rows/stackprof"
@@ -16,7 +15,7 @@ import (
 	"trivet/modules"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 const (
@@ -47,9 +46,9 @@ func (c *hintCache) updateNames(r *console.Request) {
 	nodes, _, _ := listing.Nodes(r.Context(), operatorsvc.NewOperatorClient(r.Pool))
 	names := map[string][]string{"node": render.Map(nodes, (*operatorv1.Node).GetName)}
 	if !r.Can("debug") { // the cluster would log a denial
-		workloads, _ := workloadview.List(r, "")
-		names["namespace"] = render.Map(workloads, (*workloadview.Workload).GetNamespace)
-		names["workload"] = render.Map(workloads, (*workloadview.Workload).GetName)
+		workloads, _ := console.ListWorkloads(r, "")
+		names["namespace"] = render.Map(workloads, (*console.Workload).GetNamespace)
+		names["workload"] = render.Map(workloads, (*console.Workload).GetName)
 	}
 	for field, list := range names {
 		list = slices.Compact(slices.Sorted(slices.Values(list)))

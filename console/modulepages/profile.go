@@ -17,7 +17,6 @@ import (
 	"trivet/client/rows"
 	"trivet/console"
 	"trivet/internal/render"
-	"trivet/internal/rows/flamegraph"
 	"trivet/internal/rows/stackprof"
 	"trivet/local/profiling"
 	profilev1 "trivet/proto/trivet/profile/v1"
@@ -161,5 +160,5 @@ func (c *profileCache) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return
 	}
-	flamegraph.Serve(w, r, r.PathValue("view"), file.Content)
+	profiling.ServeFlameGraph(w, r, r.PathValue("view"), file.Content)
 }

@@ -12,7 +12,7 @@ import (
 	"trivet/console"
 	"trivet/internal/render"
 	"trivet/internal/rows/rowprint"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 const (

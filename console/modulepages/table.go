@@ -7,7 +7,7 @@ import (
 	"trivet/client/rows"
 	"trivet/internal/render"
 	"trivet/internal/rows/rowprint"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 	"trivet/client/rows"
 	"trivet/console"
 	"trivet/internal/render"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 const (

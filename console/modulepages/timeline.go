@@ -10,7 +10,7 @@ import (
 	"trivet/client/rows"
 	"trivet/console"
 	"trivet/internal/render"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/rowtest"
 )
 

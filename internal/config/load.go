@@ -15,7 +15,6 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/sys/fsutil"
-	"trivet/internal/textfile"
 )
 
 // maxFileBytes protects against a mistaken path to a huge file. Real files, even
@@ -91,7 +90,7 @@ func readFile(path string) ([]byte, error) {
 		return nil, errs.Errorf(codes.FailedPrecondition, "read configuration: %w", err)
 	}
 	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(textfile.NewReader(f), maxFileBytes+1))
+	data, err := io.ReadAll(io.LimitReader(fsutil.NewTextReader(f), maxFileBytes+1))
 	if err != nil {
 		return nil, errs.Errorf(codes.FailedPrecondition, "read configuration: %w", err)
 	}

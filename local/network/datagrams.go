@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 	"trivet/tunnel"
 )
 
@@ -95,7 +95,7 @@ func (g *Group) runFlow(ctx context.Context, dial DialFunc, queue <-chan []byte,
 		select {
 		case p := <-queue:
 			// A datagram that is too long is lost, but the flow goes on.
-			if _, err := remote.Write(p); err != nil && !errors.Is(err, sockerr.MessageTooLong) {
+			if _, err := remote.Write(p); err != nil && !errors.Is(err, sockutil.ErrMessageTooLong) {
 				return
 			}
 		case <-replies:

@@ -31,7 +31,7 @@ import (
 	"trivet/client"
 	"trivet/internal/dnsutil"
 	"trivet/internal/errs"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 )
 
 const (
@@ -191,7 +191,7 @@ func (r *Router) dialLink(ctx context.Context, to netip.AddrPort, local dialFunc
 	defer cancel()
 	conn, err := local(localCtx)
 	switch {
-	case err == nil, errors.Is(err, sockerr.ConnRefused):
+	case err == nil, errors.Is(err, sockutil.ErrConnRefused):
 		r.findings.Add(ip, finding{pathLink, time.Now()})
 	case !errors.Is(ctx.Err(), context.Canceled):
 		r.warn(errs.Errorf(codes.Unavailable, "cannot reach %s on this machine's network %s (%s)",
@@ -217,7 +217,7 @@ func (r *Router) dialEither(ctx context.Context, to netip.AddrPort, p path, loca
 	answered := false
 	select {
 	case <-localDone:
-		answered = localErr == nil || (refusalIsFinal && errors.Is(localErr, sockerr.ConnRefused))
+		answered = localErr == nil || (refusalIsFinal && errors.Is(localErr, sockutil.ErrConnRefused))
 	case <-time.After(headStart):
 	}
 	if !answered {

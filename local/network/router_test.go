@@ -19,7 +19,7 @@ import (
 	"trivet/client"
 	"trivet/internal/dnsutil"
 	"trivet/internal/errs"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 )
 
 type zone map[string]string
@@ -144,7 +144,7 @@ func newTestRouter(pod Pod) (r *Router, warnings *string) {
 		case port == 2:
 			time.Sleep(2 * headStart)
 		case port == 3:
-			return nil, os.NewSyscallError("connect", sockerr.ConnRefused)
+			return nil, os.NewSyscallError("connect", sockutil.ErrConnRefused)
 		default:
 			<-ctx.Done()
 		}

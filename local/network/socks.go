@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 	"trivet/tunnel"
 )
 
@@ -59,7 +59,7 @@ func toReply(err error) byte {
 		return replySucceeded
 	case errs.Code(err) == codes.PermissionDenied:
 		return replyNotAllowed
-	case errors.Is(err, sockerr.ConnRefused), errs.Reason(err) == tunnel.ReasonRejected:
+	case errors.Is(err, sockutil.ErrConnRefused), errs.Reason(err) == tunnel.ReasonRejected:
 		return replyRefused
 	}
 	return replyUnreachable

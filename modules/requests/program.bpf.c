@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0 */
 /*
  * Reports the data that processes move through TCP sockets, the life cycle of those sockets,
- * and DNS over UDP. The decoder in node/module/requests turns these events into requests.
+ * and DNS over UDP. The decoder in node/observe/requests turns these events into requests.
  */
 #include "trivet/errno.h"
 

@@ -21,7 +21,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"trivet/internal/actor"
-	"trivet/internal/actor/actorpb"
 	"trivet/internal/auth/pki"
 	"trivet/node/ipc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -34,7 +33,7 @@ const maxStreams, maxRequestBytes = 4, 64 << 10
 
 // Publish makes system's supervision tree available through the supervisor.
 func Publish(supervisor *ipc.Client, system *actor.System) {
-	supervisor.SetInspector(func() any { return system.Snapshot(actorpb.MaxChildren) })
+	supervisor.SetInspector(func() any { return system.Snapshot(actor.MaxChildren) })
 }
 
 // Serve serves the NodeInspector API on ln until ctx is done. Callers must
@@ -89,5 +88,5 @@ func decodeTree(p ipc.Process) (*operatorv1.Actor, error) {
 	if root == nil {
 		return nil, errors.New("process has not started its actors yet")
 	}
-	return actorpb.FromSnapshot(*root), nil
+	return actor.EncodeSnapshot(*root), nil
 }

@@ -21,8 +21,6 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/node/debug"
-	"trivet/node/debug/calllog"
-	"trivet/node/debug/kubeconfig"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/debugsvc"
 	"trivet/test/kit/errtest"
@@ -186,8 +184,8 @@ func TestServeLocalRejectsRemoteCallers(t *testing.T) {
 func TestKubeconfigRequiresAudit(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, func(c *debug.Config) {
-		c.Audit = calllog.New(filepath.Join(t.TempDir(), "none", "audit.jsonl"), calllog.DefaultBytes)
-		c.Kubeconfig = kubeconfig.New(kubeconfig.Config{}, time.Now)
+		c.Audit = debug.NewCallLog(filepath.Join(t.TempDir(), "none", "audit.jsonl"), debug.DefaultCallLogBytes)
+		c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigConfig{}, time.Now)
 	})
 	client := f.client()
 	_, err := client.GetDebugKubeconfig(t.Context(), &debugapi.GetDebugKubeconfigRequest{Id: "dora"})
@@ -201,14 +199,14 @@ func TestKubeconfigRequiresAudit(t *testing.T) {
 
 func TestDeniedCallIsAudited(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, func(c *debug.Config) { c.Kubeconfig = kubeconfig.New(kubeconfig.Config{}, time.Now) })
+	f := newFixture(t, func(c *debug.Config) { c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigConfig{}, time.Now) })
 	_, err := f.client().GetDebugKubeconfig(t.Context(), &debugapi.GetDebugKubeconfigRequest{Id: "dora", Groups: []string{"system:masters"}})
 	if !errtest.Is(err, "PERMISSION_DENIED: built-in privileges") {
 		t.Errorf("GetDebugKubeconfig() = %v, want ReasonForbidden", err)
 	}
 	records := f.auditRecords(2)
 	begin, end := records[0], records[1]
-	if begin.Event != calllog.Begin || begin.Code != "" || end.Event != calllog.End || begin.Call != end.Call || begin.Call == "" {
+	if begin.Event != debug.CallBegin || begin.Code != "" || end.Event != debug.CallEnd || begin.Call != end.Call || begin.Call == "" {
 		t.Errorf("records = %+v, want a matching begin and end", records)
 	}
 	if end.Method != "GetDebugKubeconfig" || end.Code != "PermissionDenied" || !strings.Contains(end.Message, "built-in privileges") || end.Details["id"] != "dora" || end.Duration == "" {

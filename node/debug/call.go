@@ -12,7 +12,6 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/node/debug/calllog"
 )
 
 // Error reasons.
@@ -50,7 +49,7 @@ func (s *Service) inspectRoles() []pki.Role {
 func (s *Service) serveCall(ctx context.Context, c call) error {
 	caller, err := authorize(ctx, c.roles)
 	start := time.Now()
-	rec := calllog.Record{Time: start, Call: uuid.NewString(), Event: calllog.Begin, Caller: caller, Method: c.method, Details: c.details}
+	rec := CallRecord{Time: start, Call: uuid.NewString(), Event: CallBegin, Caller: caller, Method: c.method, Details: c.details}
 	auditErr := s.cfg.Audit.Write(rec)
 	if auditErr != nil {
 		s.cfg.Logger.Error("failed to audit start of debug call", "method", c.method, "caller", caller, "err", auditErr)
@@ -68,7 +67,7 @@ func (s *Service) serveCall(ctx context.Context, c call) error {
 		err = ctxErr
 	}
 
-	rec.Time, rec.Event = time.Now(), calllog.End
+	rec.Time, rec.Event = time.Now(), CallEnd
 	rec.Duration = rec.Time.Sub(start).Round(time.Microsecond).String()
 	rec.Code = codes.OK.String()
 	if e := errs.From(err); e != nil {

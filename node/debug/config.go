@@ -6,7 +6,6 @@ import (
 	"net/netip"
 
 	"trivet/internal/config"
-	"trivet/node/debug/kubeconfig"
 )
 
 // DefaultListen is the address at which Metropolis clients expect the debug
@@ -58,8 +57,8 @@ func (d *Settings) Validate(reject func(key, format string, args ...any)) {
 	}
 }
 
-func (k *KubeconfigSettings) issuerConfig() kubeconfig.Config {
-	return kubeconfig.Config{
+func (k *KubeconfigSettings) issuerConfig() KubeconfigConfig {
+	return KubeconfigConfig{
 		CACertificate: k.CACertificate, CAKey: k.CAKey, ServerCA: k.ServerCA, Server: k.Server,
 		Lifetime: k.Lifetime.Duration(), Allow: k.Allow,
 	}

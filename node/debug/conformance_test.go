@@ -20,7 +20,6 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/node/debug"
-	"trivet/node/debug/kubeconfig"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/logentry"
 	"trivet/test/kit/peersim"
@@ -135,7 +134,7 @@ func filter(number protowire.Number, content ...[]byte) []byte {
 func TestMetropolisStatusCodes(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, func(c *debug.Config) {
-		c.Kubeconfig = kubeconfig.New(kubeconfig.Config{CACertificate: filepath.Join(t.TempDir(), "none")}, time.Now)
+		c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigConfig{CACertificate: filepath.Join(t.TempDir(), "none")}, time.Now)
 		c.Tracer = tracerFunc(func(_ context.Context, name string, _, _ []string, _ debug.TraceOptions, _ func(string) error) error {
 			switch name {
 			case "busy":

@@ -21,7 +21,6 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/node/debug"
-	"trivet/node/debug/calllog"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/debugsvc"
 	"trivet/test/kit/peersim"
@@ -66,7 +65,7 @@ type fixture struct {
 func newFixture(t *testing.T, configure func(*debug.Config)) *fixture {
 	t.Helper()
 	f := &fixture{t: t, logs: logtree.New(logtree.Config{PerDN: 5000}), audit: filepath.Join(t.TempDir(), "audit.jsonl")}
-	log := calllog.New(f.audit, calllog.DefaultBytes)
+	log := debug.NewCallLog(f.audit, debug.DefaultCallLogBytes)
 	t.Cleanup(func() { log.Close() })
 	f.actors = actor.NewSystem(actor.Options{})
 	cfg := debug.Config{
@@ -120,16 +119,16 @@ func (f *fixture) client() debugsvc.NodeDebugServiceClient {
 }
 
 // auditRecords waits for at least n audit records and returns them all.
-func (f *fixture) auditRecords(n int) []calllog.Record {
+func (f *fixture) auditRecords(n int) []debug.CallRecord {
 	f.t.Helper()
 	var raw []byte
 	wait.Until(f.t, fmt.Sprintf("%d audit records", n), func() bool {
 		raw, _ = os.ReadFile(f.audit) // created by the first call
 		return strings.Count(string(raw), "\n") >= n
 	})
-	var out []calllog.Record
+	var out []debug.CallRecord
 	for line := range strings.Lines(string(raw)) {
-		var rec calllog.Record
+		var rec debug.CallRecord
 		if err := json.Unmarshal([]byte(line), &rec); err != nil {
 			f.t.Fatal(err)
 		}

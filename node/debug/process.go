@@ -15,13 +15,9 @@ import (
 	"trivet/internal/actor"
 	"trivet/internal/auth/pki"
 	"trivet/internal/retry"
-	"trivet/internal/sys/tcplisten"
-	"trivet/node/debug/calllog"
+	"trivet/internal/sys/sockutil"
 	"trivet/node/debug/image"
-	"trivet/node/debug/kubeconfig"
 	"trivet/node/debug/logtree"
-	"trivet/node/debug/nodelog"
-	"trivet/node/debug/podlogs"
 	"trivet/tunnel/streamrpc"
 )
 
@@ -52,7 +48,7 @@ type Process struct {
 // Run serves the debug service until ctx is done: over carriers on relayed,
 // and in plaintext on the loopback address in p.Settings, if any.
 func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Source) error {
-	auditLog := calllog.New(filepath.Join(p.StateDir, auditFile), calllog.DefaultBytes)
+	auditLog := NewCallLog(filepath.Join(p.StateDir, auditFile), DefaultCallLogBytes)
 	defer auditLog.Close()
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -62,13 +58,13 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 	metrics := NewMetrics(p.Registry, p.Logs)
 	for _, name := range p.Siblings {
 		wg.Go(func() {
-			if err := nodelog.Receive(ctx, logPipe(p.StateDir, name), logDN(name), p.Logs, metrics.countPipeDrops); err != nil {
+			if err := logtree.ReceiveNodeLog(ctx, logPipe(p.StateDir, name), logDN(name), p.Logs, metrics.countPipeDrops); err != nil {
 				p.Logger.Error("failed to collect process logs", "source", name, "err", err)
 			}
 		})
 	}
 	if dir := p.Settings.ContainerLogs; dir != "" {
-		wg.Go(func() { Follow(ctx, "containers", podlogs.New(dir), p.Logs, p.Logger) })
+		wg.Go(func() { Follow(ctx, "containers", logtree.NewPodSource(dir), p.Logs, p.Logger) })
 	}
 
 	cfg := Config{
@@ -79,7 +75,7 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 		cfg.Images = containerdLoader{p.Containerd}
 	}
 	if k := p.Settings.Kubeconfig; k.CAKey != "" {
-		cfg.Kubeconfig = kubeconfig.New(k.issuerConfig(), time.Now)
+		cfg.Kubeconfig = NewKubeconfigIssuer(k.issuerConfig(), time.Now)
 	}
 	service, err := New(cfg)
 	if err != nil {
@@ -95,7 +91,7 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 // rather than returned, because relayed callers do not need this listener.
 func (p *Process) serveLocal(ctx context.Context, service *Service) {
 	for {
-		ln, err := tcplisten.Listen(p.Settings.Listen)
+		ln, err := sockutil.Listen(p.Settings.Listen)
 		if err == nil {
 			p.Logger.Warn("debug service is open to every user of this machine", "address", ln.Addr().String())
 			err = service.ServeLocal(ctx, ln)
@@ -114,14 +110,14 @@ func (p *Process) serveLocal(ctx context.Context, service *Service) {
 // name of the calling process.
 func CaptureLogs(logger *slog.Logger, level slog.Leveler, tree *logtree.Tree, process string) *slog.Logger {
 	dn := logDN(process)
-	return slog.New(nodelog.Handler(logger.Handler(), level, func(r nodelog.Record) { tree.Append(r.Entry(dn)) }))
+	return slog.New(logtree.NodeHandler(logger.Handler(), level, func(r logtree.NodeRecord) { tree.Append(r.Entry(dn)) }))
 }
 
 // ForwardLogs returns a logger that also sends its records to the debug process,
 // and a function that stops forwarding. Crash output is forwarded too. If the
 // pipe cannot be opened, ForwardLogs logs a warning and returns logger unchanged.
 func ForwardLogs(logger *slog.Logger, level slog.Leveler, stateDir, process string) (*slog.Logger, func()) {
-	w, err := nodelog.Open(logPipe(stateDir, process))
+	w, err := logtree.OpenNodeLog(logPipe(stateDir, process))
 	if err == nil {
 		err = w.CatchCrash()
 	}
@@ -129,7 +125,7 @@ func ForwardLogs(logger *slog.Logger, level slog.Leveler, stateDir, process stri
 		logger.Warn("cannot forward logs to the debug process", "err", err)
 		return logger, func() {}
 	}
-	return slog.New(nodelog.Handler(logger.Handler(), level, w.Write)), func() { _ = w.Close() }
+	return slog.New(logtree.NodeHandler(logger.Handler(), level, w.Write)), func() { _ = w.Close() }
 }
 
 // logPipe returns the path of the FIFO that carries a process's logs.

@@ -19,8 +19,6 @@ import (
 	"google.golang.org/grpc/reflection"
 
 	"trivet/internal/actor"
-	"trivet/node/debug/calllog"
-	"trivet/node/debug/kubeconfig"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/debugsvc"
 	"trivet/tunnel/streamrpc"
@@ -48,9 +46,9 @@ type Config struct {
 	// Unavailable.
 	Tracer     Tracer
 	Images     ImageLoader
-	Kubeconfig *kubeconfig.Issuer
+	Kubeconfig *KubeconfigIssuer
 	// Audit records the calls.
-	Audit *calllog.Log
+	Audit *CallLog
 	// Logger receives one record per call.
 	Logger *slog.Logger
 	// Metrics is required.

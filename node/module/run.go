@@ -11,12 +11,12 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
-	"trivet/node/module/peernames"
-	"trivet/node/module/pods"
-	"trivet/node/module/sink"
-	"trivet/node/module/sink/sqlite"
 	"trivet/node/module/worker"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/node/observe/peernames"
+	"trivet/node/observe/pods"
+	"trivet/node/observe/sink"
+	"trivet/node/observe/store"
+	"trivet/rowset"
 )
 
 // lossInterval is how often a worker's loss counters are turned into gaps.
@@ -28,7 +28,7 @@ type runner struct {
 	pods    *pods.Resolver
 	peers   *peernames.Resolver
 	router  *sink.Router
-	store   *sqlite.Store
+	store   *store.Store
 	// exiting is closed when the process begins to shut down.
 	exiting <-chan struct{}
 }
@@ -127,10 +127,10 @@ func (r *runner) recordLosses(w *run, since time.Time) {
 		after, now := w.Counters(), time.Now()
 		for _, t := range w.tables {
 			if after.Dropped > before.Dropped {
-				r.store.RecordGap(t.name, sqlite.Gap{Cause: sqlite.CauseKernel, From: since, To: now, Rows: after.Dropped - before.Dropped})
+				r.store.RecordGap(t.name, store.Gap{Cause: store.CauseKernel, From: since, To: now, Rows: after.Dropped - before.Dropped})
 			}
 			if after.Failed > before.Failed {
-				r.store.RecordGap(t.name, sqlite.Gap{Cause: sqlite.CauseConvert, From: since, To: now, Rows: after.Failed - before.Failed})
+				r.store.RecordGap(t.name, store.Gap{Cause: store.CauseConvert, From: since, To: now, Rows: after.Failed - before.Failed})
 			}
 		}
 		before, since = after, now
@@ -138,13 +138,13 @@ func (r *runner) recordLosses(w *run, since time.Time) {
 }
 
 func (r *runner) recordStop(ended *run) {
-	at, cause := time.Now(), sqlite.CauseFailed
+	at, cause := time.Now(), store.CauseFailed
 	if requested := ended.stoppedAt.Load(); requested != nil {
-		at, cause = *requested, sqlite.CauseStopped
+		at, cause = *requested, store.CauseStopped
 	}
 	select {
 	case <-r.exiting:
-		cause = sqlite.CauseRestart
+		cause = store.CauseRestart
 	default:
 	}
 	for _, t := range ended.tables {

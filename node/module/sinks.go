@@ -14,10 +14,10 @@ import (
 	"trivet/internal/config"
 	"trivet/internal/rows/pgdb"
 	"trivet/internal/sys/fsutil"
-	"trivet/node/module/sink"
-	"trivet/node/module/sink/postgres"
-	"trivet/node/module/sink/prom"
-	"trivet/node/module/sink/sqlite"
+	"trivet/node/observe/sink"
+	"trivet/node/observe/sink/postgres"
+	"trivet/node/observe/sink/prom"
+	"trivet/node/observe/store"
 )
 
 const (
@@ -70,23 +70,23 @@ func (s *SinkSettings) Validate(report func(key, format string, args ...any)) {
 
 // openSinks returns the store and a router to all configured sinks. The caller must
 // call closeSinks after the modules have stopped.
-func openSinks(ctx context.Context, cfg Config) (store *sqlite.Store, router *sink.Router, closeSinks func(), err error) {
+func openSinks(ctx context.Context, cfg Config) (rows *store.Store, router *sink.Router, closeSinks func(), err error) {
 	dir, settings := filepath.Join(cfg.StateDir, rowsDir), cfg.Sinks
 	lock, err := lockStore(ctx, dir)
 	if err != nil {
 		return nil, nil, nil, err
 	}
 	export := settings.Postgres.URLFile != ""
-	store, err = sqlite.Open(dir, sqlite.Options{
+	rows, err = store.Open(dir, store.Options{
 		Bytes: settings.Retention.SizeMiB << 20, Age: settings.Retention.Age.Duration(), Export: export, Logger: cfg.Logger,
 	})
 	if err != nil {
 		lock.Close()
 		return nil, nil, nil, err
 	}
-	sinks, stopExport := []sink.Sink{store}, func() {}
+	sinks, stopExport := []sink.Sink{rows}, func() {}
 	if export {
-		pg := postgres.New(postgres.Config{Settings: settings.Postgres, Node: cfg.Certs.Credentials().ID.Name, Store: store, Logger: cfg.Logger})
+		pg := postgres.New(postgres.Config{Settings: settings.Postgres, Node: cfg.Certs.Credentials().ID.Name, Store: rows, Logger: cfg.Logger})
 		sinks, stopExport = append(sinks, pg), pg.Close
 	}
 	if settings.Prometheus.Enabled {
@@ -94,10 +94,10 @@ func openSinks(ctx context.Context, cfg Config) (store *sqlite.Store, router *si
 		cfg.Registry.MustRegister(metrics)
 		sinks = append(sinks, metrics)
 	}
-	return store, sink.NewRouter(sinks...), func() {
+	return rows, sink.NewRouter(sinks...), func() {
 		defer lock.Close()
 		stopExport()
-		if err := store.Close(); err != nil {
+		if err := rows.Close(); err != nil {
 			cfg.Logger.Error("failed to close the row store", "err", err)
 		}
 	}, nil

@@ -19,7 +19,7 @@ import (
 
 	"trivet/internal/limit"
 	"trivet/internal/retry"
-	"trivet/internal/sys/tcplisten"
+	"trivet/internal/sys/sockutil"
 	"trivet/node/ipc"
 )
 
@@ -68,7 +68,7 @@ func (d *daemon) listenAdmin(ctx context.Context) (net.Listener, error) {
 	ctx, cancel := context.WithTimeout(ctx, adminWait)
 	defer cancel()
 	for {
-		ln, err := tcplisten.Listen(d.cfg.Admin)
+		ln, err := sockutil.Listen(d.cfg.Admin)
 		// Only a reload's predecessor is about to free the address.
 		if err == nil || d.parent == nil || retry.Sleep(ctx, adminWait/100) != nil {
 			return ln, err

@@ -8,7 +8,7 @@ import (
 	"os"
 	"sync"
 
-	"trivet/internal/sys/tcplisten"
+	"trivet/internal/sys/sockutil"
 )
 
 // directListener is the listener for clients that connect without a relay. Traffic
@@ -29,7 +29,7 @@ func (d *directListener) file() (*os.File, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.ln == nil {
-		ln, err := tcplisten.Listen(d.address)
+		ln, err := sockutil.Listen(d.address)
 		if err != nil {
 			return nil, fmt.Errorf("listen for clients: %w", err)
 		}

@@ -13,7 +13,7 @@ import (
 	"sync"
 
 	"trivet/internal/sys/netns"
-	"trivet/internal/sys/tcplisten"
+	"trivet/internal/sys/sockutil"
 	"trivet/node/ipc"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/steal/sklookup"
@@ -101,7 +101,7 @@ func (p *podSet) attachInside(ctx context.Context, r ipc.AttachRequest) ([]*os.F
 	}
 	defer ns.Close()
 	return p.attachListeners(r.UID, r.ListenAddrs, func(addr string) (*net.TCPListener, error) {
-		return tcplisten.Guard(netns.Listen(ctx, ns, "tcp", addr))
+		return sockutil.Guard(netns.Listen(ctx, ns, "tcp", addr))
 	})
 }
 
@@ -165,7 +165,7 @@ func (p *podSet) attachListeners(uid string, addrs []string, listen func(string)
 }
 
 func listen(addr string) (*net.TCPListener, error) {
-	ln, err := tcplisten.Listen(addr)
+	ln, err := sockutil.Listen(addr)
 	if err != nil {
 		return nil, fmt.Errorf("open proxy listener: %w", err)
 	}

@@ -12,7 +12,7 @@
 //	agents      one actor per pod (package agent)
 //	forwarder   owns the stolen connections (package forward)
 //	podapi      tells queue consumers which messages to skip (package podapi)
-//	native      accepts carriers from trivet clients (package carriers)
+//	native      accepts carriers from trivet clients
 //
 // The process sends heartbeats as long as its accept loops make progress (package
 // heartbeat). Descriptors that must survive a crash belong to the supervisor.

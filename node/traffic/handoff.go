@@ -10,7 +10,6 @@ import (
 	"os"
 
 	"trivet/node/ipc"
-	"trivet/node/traffic/carriers"
 	"trivet/tunnel/carrier"
 )
 
@@ -41,7 +40,7 @@ func sendHandoff(stateDir, process string, client *carrier.Handoff) error {
 }
 
 // receiveHandoffs serves the connections of sendHandoff until ctx is done.
-func receiveHandoffs(ctx context.Context, ln *ipc.Listener, clients *carriers.Native, logger *slog.Logger) {
+func receiveHandoffs(ctx context.Context, ln *ipc.Listener, clients *Carriers, logger *slog.Logger) {
 	ln.Serve(ctx, func(peer *ipc.Peer) {
 		ctx, cancel := context.WithTimeout(ctx, ipcTimeout)
 		defer cancel()

@@ -25,7 +25,6 @@ import (
 	"trivet/node/ipc"
 	"trivet/node/relayclient"
 	"trivet/node/report"
-	"trivet/node/traffic/carriers"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal/sklookup"
 	"trivet/node/workload"
@@ -126,7 +125,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	})
 
 	monitor := newMonitor(cfg.Memory, registry)
-	clients := carriers.New(carriers.Config{
+	clients := NewCarriers(CarriersConfig{
 		Name: cfg.Name, Certs: certs, Pool: pool, Monitor: monitor, Logger: logger, Process: welcome.Process,
 		Pass: func(process string, c *carrier.Handoff) error { return sendHandoff(cfg.StateDir, process, c) },
 	})

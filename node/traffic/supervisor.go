@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"trivet/node/ipc"
-	"trivet/node/traffic/carriers"
 	"trivet/node/traffic/steal/sklookup"
 )
 
@@ -89,7 +88,7 @@ func (s *supervisorLink) handover(drainTimeout time.Duration, logger *slog.Logge
 
 // directListener returns the listener for direct client connections, or nil. A
 // failure is not fatal, because clients can use a relay.
-func (s *supervisorLink) directListener(ctx context.Context, cfg *ProcessConfig, logger *slog.Logger) *carriers.Direct {
+func (s *supervisorLink) directListener(ctx context.Context, cfg *ProcessConfig, logger *slog.Logger) *directPort {
 	ctx, cancel := context.WithTimeout(ctx, ipcTimeout)
 	defer cancel()
 	d, err := s.openDirect(ctx, cfg)
@@ -99,7 +98,7 @@ func (s *supervisorLink) directListener(ctx context.Context, cfg *ProcessConfig,
 	return d
 }
 
-func (s *supervisorLink) openDirect(ctx context.Context, cfg *ProcessConfig) (*carriers.Direct, error) {
+func (s *supervisorLink) openDirect(ctx context.Context, cfg *ProcessConfig) (*directPort, error) {
 	f, err := s.client.Listen(ctx)
 	if f == nil || err != nil {
 		return nil, err
@@ -108,5 +107,5 @@ func (s *supervisorLink) openDirect(ctx context.Context, cfg *ProcessConfig) (*c
 	if err := errors.Join(err, f.Close()); err != nil {
 		return nil, fmt.Errorf("adopt client listener: %w", err)
 	}
-	return carriers.NewDirect(ln, cfg.Advertise, cfg.Servers[0])
+	return newDirectPort(ln, cfg.Advertise, cfg.Servers[0])
 }

@@ -22,16 +22,14 @@ import (
 	"trivet/node/ipc"
 	"trivet/node/lease"
 	"trivet/node/traffic/agent"
-	"trivet/node/traffic/carriers"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/podapi"
 	"trivet/node/traffic/podstream"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/telepresence"
+	"trivet/node/traffic/stockagent"
 	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
-	"trivet/node/workload/processes"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/tunnel/carrier"
@@ -80,7 +78,7 @@ type Config struct {
 	// Monitor says when new connections must go to the application. It may be nil.
 	Monitor *limit.Monitor
 	// Native accepts carriers from trivet clients. It may be nil.
-	Native *carriers.Native
+	Native *Carriers
 	// ShutdownGrace overrides DefaultShutdownGrace if nonzero.
 	ShutdownGrace time.Duration
 	// Handover links the process to its predecessor and successor.
@@ -171,7 +169,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	if err != nil {
 		return err
 	}
-	adapter := telepresence.New(telepresence.Config{
+	adapter := stockagent.New(stockagent.Config{
 		APIPort: p.cfg.AgentPort, APINamespaces: p.cfg.AgentNamespaces,
 		Pool: p.cfg.Pool, Leases: p.leases, Forwarder: p.forwarder, Volumes: p.volumes, Monitor: p.cfg.Monitor,
 		Registry: p.cfg.Registry,
@@ -335,7 +333,7 @@ func (p *process) reportProcesses(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(p.activeCtx, cancel)()
-	reporter := processes.Reporter{Node: p.cfg.Hello.GetName(), Pool: p.cfg.Pool, Source: p.cfg.Source, Logger: p.cfg.Logger}
+	reporter := processReporter{Node: p.cfg.Hello.GetName(), Pool: p.cfg.Pool, Source: p.cfg.Source, Logger: p.cfg.Logger}
 	reporter.Run(ctx)
 }
 

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/devenv"
+	"trivet/dev/devenv"
 	"trivet/test/doctest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"

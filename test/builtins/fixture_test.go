@@ -21,8 +21,8 @@ import (
 	"trivet/modules"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
-	"trivet/node/module/symbols"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/node/observe/symbols"
+	"trivet/rowset"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"
 )

@@ -25,7 +25,7 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/instance"
 	"trivet/node/traffic/sourceip"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/wait"
 )
 

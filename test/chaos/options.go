@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"trivet/cluster"
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/internal/fault"
 	"trivet/internal/retry"
 	"trivet/test/kit/netsim"

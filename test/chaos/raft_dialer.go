@@ -15,9 +15,9 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 
+	"trivet/dev/launch"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
-	"trivet/internal/devenv/launch"
 	"trivet/internal/sys/netns"
 )
 

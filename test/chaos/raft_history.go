@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"trivet/cluster/consensus/engine"
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/chaos/check"
 	"trivet/test/chaos/load"

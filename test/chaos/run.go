@@ -16,7 +16,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/internal/retry"
 	"trivet/test/kit/netsim"
 )

@@ -15,7 +15,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 )
 
 func TestJudgeGrowth(t *testing.T) {

@@ -14,8 +14,8 @@ import (
 	"syscall"
 	"time"
 
+	"trivet/dev/launch"
 	"trivet/internal/auth/provision"
-	"trivet/internal/devenv/launch"
 	"trivet/test/chaos/disk"
 	"trivet/test/kit/netsim"
 )

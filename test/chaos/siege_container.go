@@ -9,7 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/test/chaos/disk"
 	"trivet/test/kit/memlimit"
 )

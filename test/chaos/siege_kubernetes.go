@@ -29,8 +29,8 @@ import (
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 	"sigs.k8s.io/yaml"
 
+	"trivet/dev/launch"
 	"trivet/internal/config"
-	"trivet/internal/devenv/launch"
 	"trivet/internal/kube"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/netsim"

@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/net/proxy"
 
+	"trivet/dev/launch"
 	"trivet/internal/auth/provision"
-	"trivet/internal/devenv/launch"
 	"trivet/internal/sys/netns"
 	"trivet/test/kit/netsim"
 	"trivet/test/kit/pgtest"

@@ -13,9 +13,9 @@ import (
 
 	"github.com/prometheus/procfs"
 
+	"trivet/dev/launch"
 	"trivet/internal/auth/provision"
 	"trivet/internal/config"
-	"trivet/internal/devenv/launch"
 	"trivet/test/chaos/disk"
 	"trivet/test/kit/netsim"
 )

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 )
 
 // awaitModel waits until the installation matches the model. Traffic comes last, so that

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"trivet/client"
+	"trivet/dev/launch"
 	"trivet/internal/auth/provision"
-	"trivet/internal/devenv/launch"
 	"trivet/test/kit/netsim"
 )
 

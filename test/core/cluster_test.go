@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"trivet/client"
+	"trivet/dev/devenv"
+	"trivet/dev/launch"
 	"trivet/internal/auth/provision"
-	"trivet/internal/devenv"
-	"trivet/internal/devenv/launch"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/bintest"
 	"trivet/test/kit/wait"

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"trivet/dev/devenv"
 	"trivet/internal/auth/provision"
-	"trivet/internal/devenv"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/debugsvc"
 	"trivet/proto/metropolis/logentry"

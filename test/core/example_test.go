@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"trivet/internal/devenv"
-	"trivet/internal/devenv/launch"
+	"trivet/dev/devenv"
+	"trivet/dev/launch"
 	"trivet/test/kit/bintest"
 )
 

@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"trivet/internal/devenv"
+	"trivet/dev/devenv"
 	"trivet/test/kit/wait"
 )
 

@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"testing"
 
+	"trivet/dev/devenv"
+	"trivet/dev/launch"
 	"trivet/internal/auth/provision"
-	"trivet/internal/devenv"
-	"trivet/internal/devenv/launch"
 	"trivet/test/kit/bintest"
 	"trivet/test/kit/needs"
 )

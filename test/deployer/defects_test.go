@@ -70,7 +70,7 @@ func countHandlers() (all, waiting int) {
 	stacks := make([]byte, 16<<20)
 	stacks = stacks[:runtime.Stack(stacks, true)]
 	for _, g := range strings.Split(string(stacks), "\n\n") {
-		if strings.Contains(g, "deployerapi.(*agent).sendLoop(") || strings.Contains(g, "processapi.(*Service).sendQueries(") {
+		if strings.Contains(g, "tricorder.(*agent).sendLoop(") || strings.Contains(g, "tricorder.(*ProcessService).sendQueries(") {
 			all++
 			if strings.Contains(g[:strings.Index(g, "\n")], "[select") {
 				waiting++

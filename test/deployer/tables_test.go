@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"trivet/cluster"
-	"trivet/cluster/api/deployerapi"
+	"trivet/cluster/stock/tricorder"
 	"trivet/internal/rows/pgdb"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/test/kit/peersim"
@@ -19,7 +19,7 @@ import (
 func TestStockAgentsStoreRows(t *testing.T) {
 	pg := pgtest.Run(t)
 	f := newFixture(t, 3, func(c *cluster.Config) {
-		c.Tricorder.Database = &deployerapi.Postgres{Settings: pgdb.Settings{URLFile: pg.URLFile}}
+		c.Tricorder.Database = &tricorder.Postgres{Settings: pgdb.Settings{URLFile: pg.URLFile}}
 	})
 	// All servers create the table at once.
 	var agent *peersim.ModuleAgent

@@ -21,7 +21,7 @@ import (
 	"trivet/internal/module/modinfer"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/worker"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )

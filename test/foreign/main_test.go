@@ -17,7 +17,7 @@ import (
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
 	"trivet/node/module/worker"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/needs"
 )
 

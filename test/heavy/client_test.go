@@ -18,9 +18,9 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"trivet/dev/launch"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
-	"trivet/internal/devenv/launch"
 	"trivet/internal/sys/netns"
 	"trivet/proto/telepresence/agentsvc"
 	"trivet/proto/telepresence/manager"

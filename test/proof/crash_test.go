@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
 )

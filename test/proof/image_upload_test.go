@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/test/kit/containerdtest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"

@@ -22,9 +22,9 @@ import (
 	"trivet/modules"
 	"trivet/node/module/deploy"
 	"trivet/node/module/deploytest"
-	"trivet/node/module/sink"
-	"trivet/node/module/sink/sqlite"
 	"trivet/node/module/worker"
+	"trivet/node/observe/sink"
+	"trivet/node/observe/store"
 	"trivet/proto/tricorder/deployer"
 	"trivet/test/kit/bpftest"
 	"trivet/test/kit/harness"
@@ -47,7 +47,7 @@ const (
 func TestModuleCyclesDoNotLeak(t *testing.T) {
 	needs.Proof(t)
 	binary, logger := harness.Binary(t), slog.New(slog.DiscardHandler)
-	rows, err := sqlite.Open(t.TempDir(), sqlite.Options{Logger: logger})
+	rows, err := store.Open(t.TempDir(), store.Options{Logger: logger})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +127,7 @@ func fillRegistry(t *testing.T, actors *actor.System) {
 
 // fillCompressors makes each of the store's few compressors, which take turns, allocate its
 // history of 1 MiB. They do so for their first block over 64 KiB, which is rare in short runs.
-func fillCompressors(rows *sqlite.Store) {
+func fillCompressors(rows *store.Store) {
 	columns := rowtest.ParseColumns("text:text")
 	table := rows.Open(sink.Schema{Module: "filler", Columns: columns})
 	defer table.Close()

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"trivet/client"
+	"trivet/dev/devenv"
 	"trivet/internal/auth/enroll"
 	"trivet/internal/auth/pki"
-	"trivet/internal/devenv"
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"

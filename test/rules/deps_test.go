@@ -73,21 +73,22 @@ func area(path string) string {
 // allowed lists the other areas that each area may import.
 var allowed = map[string][]string{
 	"proto":            {},
+	"rowset":           {},
 	"fsm":              {"proto"},
 	"actors":           {"fsm", "proto", "internal"},
 	"cluster":          {"fsm", "actors", "tunnel", "proto", "internal"},
 	"tunnel":           {"proto", "internal"},
-	"node":             {"tunnel", "modules", "proto", "internal"},
-	"client":           {"tunnel", "proto", "internal"},
+	"node":             {"tunnel", "modules", "proto", "internal", "rowset"},
+	"client":           {"tunnel", "proto", "internal", "rowset"},
 	"local":            {"client", "tunnel", "proto", "internal"},
-	"console":          {"client", "local", "modules", "proto", "internal"},
-	"internal":         {"proto", "internal"},
-	"modules":          {"internal"},
+	"console":          {"client", "local", "modules", "proto", "internal", "rowset"},
+	"internal":         {"proto", "internal", "rowset"},
+	"modules":          {"internal", "rowset"},
 	"examples":         {"client", "proto"},
-	"bench":            {"fsm", "cluster", "tunnel", "node", "client", "proto", "internal", "internal/devenv", "test"},
-	"test":             {"fsm", "actors", "cluster", "tunnel", "node", "client", "local", "modules", "proto", "internal", "internal/devenv"},
-	"internal/devenv":  {"cluster", "node", "client", "modules", "proto", "internal"},
-	"cmd/trivet":       {"fsm", "cluster", "tunnel", "node", "client", "local", "console", "modules", "proto", "internal", "internal/devenv"},
+	"bench":            {"fsm", "cluster", "tunnel", "node", "client", "proto", "internal", "dev", "test"},
+	"test":             {"fsm", "actors", "cluster", "tunnel", "node", "client", "local", "modules", "proto", "internal", "dev", "rowset"},
+	"dev":              {"cluster", "node", "client", "modules", "proto", "internal"},
+	"cmd/trivet":       {"fsm", "cluster", "tunnel", "node", "client", "local", "console", "modules", "proto", "internal", "dev", "rowset"},
 	"cmd/trivet-bench": {"proto", "internal", "bench", "test", "node"},
 }
 
@@ -111,6 +112,45 @@ func TestDependencyDirection(t *testing.T) {
 				continue
 			}
 			t.Errorf("%s imports %s: %s may import only %v", path, imp, from, targets)
+		}
+	}
+}
+
+// clusterLayers orders the directories of cluster/. Each may import only those before it.
+var clusterLayers = []string{
+	"audit", "health", "presence", "blobs", "consensus", "backup", "auth", "catalog", "egress", "dns", "kubernetes",
+	"sessions", "relay", "listener", "doctor", "stock", "api",
+}
+
+func TestClusterLayers(t *testing.T) {
+	layerOf := func(path string) (layer int, inCluster bool) {
+		rest, inCluster := strings.CutPrefix(path, "trivet/cluster/")
+		dir, _, _ := strings.Cut(rest, "/")
+		return slices.Index(clusterLayers, dir), inCluster
+	}
+	for path, p := range listPackages(t) {
+		from, inCluster := layerOf(path)
+		if !inCluster {
+			continue
+		}
+		if from < 0 {
+			t.Errorf("%s is in none of the layers %v", path, clusterLayers)
+		}
+		for _, imp := range p.Imports {
+			if to, inCluster := layerOf(imp); inCluster && to > from {
+				t.Errorf("%s imports %s, which is in a higher layer", path, imp)
+			}
+		}
+	}
+}
+
+// Only the command that opens the console may import it.
+func TestCommandsDoNotImportConsole(t *testing.T) {
+	for path, p := range listPackages(t) {
+		for _, imp := range p.Imports {
+			if area(path) == "cmd/trivet" && area(imp) == "console" && p.Name != "ui" {
+				t.Errorf("%s imports %s", path, imp)
+			}
 		}
 	}
 }
@@ -147,9 +187,10 @@ var forbiddenDeps = map[string][]string{
 	"tunnel": {"github.com/hashicorp/raft", "github.com/cilium/ebpf"},
 
 	// Each of these is a separate process.
-	"node/traffic": {"trivet/node/module", "trivet/node/debug"},
+	"node/traffic": {"trivet/node/module", "trivet/node/observe", "trivet/node/debug"},
 	"node/module":  {"trivet/node/traffic", "trivet/node/debug"},
-	"node/debug":   {"trivet/node/traffic", "trivet/node/module"},
+	"node/observe": {"trivet/node/traffic", "trivet/node/debug"},
+	"node/debug":   {"trivet/node/traffic", "trivet/node/module", "trivet/node/observe"},
 
 	// The CLI must build on every platform. Only cmd/trivet defines commands.
 	"console":                 {"trivet/cluster", "trivet/node", "trivet/fsm", "github.com/spf13/cobra"},
@@ -194,7 +235,7 @@ func TestBinaryAvoidsHeavyPackages(t *testing.T) {
 func TestOnlyAdaptersImportTelepresence(t *testing.T) {
 	const (
 		protos  = "trivet/proto/telepresence"
-		adapter = "trivet/node/traffic/telepresence"
+		adapter = "trivet/node/traffic/stockagent"
 	)
 	for path, p := range listPackages(t) {
 		restricted := area(path) == "client" || (area(path) == "node" && !within(path, adapter))

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/devenv"
+	"trivet/dev/devenv"
 	"trivet/internal/render"
 	"trivet/test/kit/harness"
 )

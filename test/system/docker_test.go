@@ -20,7 +20,7 @@ import (
 	"syscall"
 	"testing"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/internal/render"
 	"trivet/test/kit/dockertest"
 	"trivet/test/kit/harness"

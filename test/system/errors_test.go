@@ -15,10 +15,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"trivet/dev/devenv"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
 	"trivet/internal/config"
-	"trivet/internal/devenv"
 	"trivet/internal/render"
 	"trivet/test/kit/harness"
 )

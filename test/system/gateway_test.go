@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"

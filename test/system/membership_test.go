@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"testing"
 
+	"trivet/dev/devenv"
 	"trivet/internal/auth/provision"
-	"trivet/internal/devenv"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )

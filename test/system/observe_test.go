@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/client"
+	"trivet/dev/devenv"
 	"trivet/internal/auth/provision"
-	"trivet/internal/devenv"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rows/rowproto"

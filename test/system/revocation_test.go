@@ -13,10 +13,10 @@ import (
 	"testing"
 	"time"
 
+	"trivet/dev/devenv"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
 	"trivet/internal/auth/seal"
-	"trivet/internal/devenv"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/test/kit/harness"

@@ -20,7 +20,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/internal/render"
 	"trivet/internal/settings"
 	"trivet/internal/sys/netns"

@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	"trivet/client"
+	"trivet/dev/devenv"
 	"trivet/internal/auth/provision"
-	"trivet/internal/devenv"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/harness"

@@ -133,7 +133,7 @@ func (l laptop) awaitBody(t *testing.T, developer, want string) {
 // testUnits runs the tests of the code that has an implementation for Windows.
 func (l laptop) testUnits(t *testing.T) {
 	for pkg, name := range map[string]string{
-		"internal/sys/fsutil": "TestWriteFileWaitsForReader", "internal/sys/socktable": "TestListeners",
+		"internal/sys/fsutil": "TestWriteFileWaitsForReader", "internal/sys/sockutil": "TestListeners",
 	} {
 		winetest.Build(t, "test", "-c", "-vet=off", "-o", l.Path("unit.exe"), "trivet/"+pkg)
 		wantText(t, pkg, l.MustRun(t, "unit", "-test.v", "-test.run", name), "--- PASS: "+name)

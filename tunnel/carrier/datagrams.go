@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 )
 
 // A datagramBuffer holds a length prefix and the largest datagram.
@@ -176,7 +176,7 @@ func cutDatagram(b []byte) (datagram, rest []byte) {
 func (d *Datagrams) send(b []byte) {
 	d.resetIdleTimer()
 	// An oversized datagram is dropped without ending the flow.
-	if _, err := d.Conn.Write(b); err != nil && !errors.Is(err, sockerr.MessageTooLong) {
+	if _, err := d.Conn.Write(b); err != nil && !errors.Is(err, sockutil.ErrMessageTooLong) {
 		d.fail(err)
 	}
 }

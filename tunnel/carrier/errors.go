@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
 	"trivet/tunnel/flow"
@@ -28,7 +28,7 @@ var (
 	errCanceled = errs.Errorf(codes.Aborted, "stream canceled")
 	// errDeclined is the only error with this code and reason.
 	errDeclined = errs.New(codes.Aborted, tunnel.ReasonRejected, "the intercept has ended")
-	errReset    = errs.New(codes.Aborted, tunnel.ReasonDisconnected, "%w", sockerr.ConnReset)
+	errReset    = errs.New(codes.Aborted, tunnel.ReasonDisconnected, "%w", sockutil.ErrConnReset)
 )
 
 // An UndeliveredError is returned by [Splice] on a node if the client went away

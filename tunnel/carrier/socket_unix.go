@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/sys/nonblock"
+	"trivet/internal/sys/sockutil"
 )
 
 // rawConn returns the descriptor of conn, or nil. Wrappers are not unwrapped, because
@@ -56,7 +56,7 @@ func (s *socket) bindRawCalls() {
 	in, out := &s.in, &s.out
 	in.attempt = func(fd uintptr) bool {
 		in.buf = in.buffers.get()
-		in.n, in.err = nonblock.Read(int(fd), *in.buf)
+		in.n, in.err = sockutil.ReadNonblocking(int(fd), *in.buf)
 		if in.n == 0 {
 			in.buffers.put(in.buf)
 			in.buf = nil
@@ -64,7 +64,7 @@ func (s *socket) bindRawCalls() {
 		return !errors.Is(in.err, unix.EAGAIN)
 	}
 	out.attempt = func(fd uintptr) {
-		out.n, _ = s.writeOnce(func() (int, error) { return nonblock.Write(int(fd), out.p) })
+		out.n, _ = s.writeOnce(func() (int, error) { return sockutil.WriteNonblocking(int(fd), out.p) })
 	}
 }
 

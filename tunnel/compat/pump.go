@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/grpc/mem"
 
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 )
 
 // partsHint is enough buffers for a largeRead message split into 16 KiB HTTP/2
@@ -139,7 +139,7 @@ func (e *endpoint) write(parts [][]byte) error {
 		var k int
 		k, err = e.conn.Write(joinParts(parts))
 		n = int64(k)
-		if errors.Is(err, sockerr.MessageTooLong) {
+		if errors.Is(err, sockutil.ErrMessageTooLong) {
 			// Like a network, drop the datagram but keep the flow open.
 			return nil
 		}

@@ -9,7 +9,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/client/internal/kubeforward"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/rpc/dialer"
@@ -23,11 +22,11 @@ const startupGrace = 30 * time.Second
 // [dialer.Dialer].
 type Dialer struct {
 	*Login
-	forwarder *kubeforward.Forwarder
+	forwarder *forwarder
 	other     dialer.Dialer
 	// downAt is when the API server was last unreachable.
 	downAt atomic.Pointer[time.Time]
-	// failures maps each server's kubeforward.Target to its latest failure.
+	// failures maps each server's forwardTarget to its latest failure.
 	failures sync.Map
 }
 
@@ -43,13 +42,13 @@ type failure struct {
 // NewDialer returns a Dialer that passes addresses other than the servers' to other. The
 // caller must close it.
 func (l *Login) NewDialer(other dialer.Dialer) *Dialer {
-	return &Dialer{Login: l, forwarder: kubeforward.New(l.cluster.client.Load), other: other}
+	return &Dialer{Login: l, forwarder: newForwarder(l.cluster.client.Load), other: other}
 }
 
 // Connect combines [Cluster.Login] and [Login.NewDialer]. It is faster, because it
 // prepares n connections to the first server meanwhile.
 func (c *Cluster) Connect(ctx context.Context, req Request, other dialer.Dialer, n int) (*Dialer, error) {
-	d := &Dialer{forwarder: kubeforward.New(c.client.Load), other: other}
+	d := &Dialer{forwarder: newForwarder(c.client.Load), other: other}
 	var err error
 	d.Login, err = c.login(ctx, req, func(in *Installation) {
 		for range n {
@@ -98,7 +97,7 @@ func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 	return conn, err
 }
 
-func (d *Dialer) forward(ctx context.Context, target kubeforward.Target) (net.Conn, error) {
+func (d *Dialer) forward(ctx context.Context, target forwardTarget) (net.Conn, error) {
 	if err := d.cluster.Authenticate(ctx); err != nil {
 		return nil, err
 	}

@@ -13,7 +13,6 @@ import (
 	rbacv1 "k8s.io/api/rbac/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
-	"trivet/client/internal/kubeforward"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 )
@@ -30,15 +29,15 @@ type Installation struct {
 }
 
 // target returns the pod behind an advertised address or POD:PORT.
-func (in *Installation) target(address string) (kubeforward.Target, bool) {
+func (in *Installation) target(address string) (forwardTarget, bool) {
 	for _, server := range in.Servers {
 		host, port, _ := net.SplitHostPort(server)
 		pod, _, _ := strings.Cut(host, ".")
 		if address == server || address == net.JoinHostPort(pod, port) {
-			return kubeforward.Target{Namespace: in.Namespace, Pod: pod, Port: port}, true
+			return forwardTarget{Namespace: in.Namespace, Pod: pod, Port: port}, true
 		}
 	}
-	return kubeforward.Target{}, false
+	return forwardTarget{}, false
 }
 
 // discover finds the installation. It calls prepare as soon as it has a likely result,

@@ -9,7 +9,7 @@ import (
 
 	"trivet/client/rows/query/internal/sqlvalue"
 	"trivet/internal/rows/rowprint"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // A cell is a value in SQLite.

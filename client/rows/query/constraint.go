@@ -16,7 +16,7 @@ import (
 	"trivet/client/rows/query/internal/sqlcompile"
 	"trivet/client/rows/query/internal/sqlvalue"
 	"trivet/internal/rows/rowfilter"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // Limits that keep a request within those of the nodes. SQLite applies the rest.

@@ -13,7 +13,7 @@ import (
 	"trivet/client/rows/query/internal/sqlvalue"
 
 	rowv1 "trivet/proto/trivet/row/v1"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // topGrowth is the factor by which a sorted scan grows when SQLite rejects some of its

@@ -30,9 +30,9 @@ import (
 	"trivet/client/rows"
 	"trivet/internal/errs"
 	"trivet/internal/rows/pgdb"
-	"trivet/node/module/sink/postgres"
-	"trivet/node/module/sink/sqlite"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/node/observe/sink/postgres"
+	"trivet/node/observe/store"
+	"trivet/rowset"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/pgtest"
 	"trivet/test/kit/rowtest"
@@ -67,7 +67,7 @@ func newComparison(t *testing.T) *comparison {
 
 	g, logger, id := &generator{Rand: rand.New(rand.NewPCG(*seed, 0))}, slog.New(slog.DiscardHandler), 0
 	for _, name := range []string{"a", "b", "c"} {
-		store, err := sqlite.Open(t.TempDir(), sqlite.Options{Export: true, Logger: logger})
+		store, err := store.Open(t.TempDir(), store.Options{Export: true, Logger: logger})
 		must(t, err)
 		t.Cleanup(func() { must(t, store.Close()) })
 		node := rowtest.AddNode(t, f.manager, name, store)

@@ -11,7 +11,7 @@ import (
 
 	"trivet/client/rows/query/internal/sqlcompile"
 	"trivet/client/rows/query/internal/sqlvalue"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // chunkBytes is the approximate size of a result block.

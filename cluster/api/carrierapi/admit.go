@@ -14,11 +14,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/cluster/api/telepresenceapi/dns"
 	"trivet/cluster/audit"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
+	"trivet/cluster/dns"
 	"trivet/cluster/egress"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"

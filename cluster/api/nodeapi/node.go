@@ -76,9 +76,6 @@ type Service struct {
 // New returns a Service.
 func New(cfg Config) *Service { return &Service{cfg: cfg} }
 
-// AttachmentID returns the key of a node's control stream in the presence registry.
-func AttachmentID(node string) string { return actors.ControlStreamID(node) }
-
 // Sync serves the control stream of one node.
 func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState]) error {
 	ctx, cancel := context.WithCancel(stream.Context())
@@ -113,7 +110,7 @@ func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1
 	if err := s.proposeReport(ctx, first); err != nil {
 		return err
 	}
-	detach := s.cfg.Registry.OpenOwner(AttachmentID(caller.Name))
+	detach := s.cfg.Registry.OpenOwner(actors.ControlStreamID(caller.Name))
 	defer detach(false)
 
 	recvErr := make(chan error, 1)
@@ -182,7 +179,7 @@ func (s *Service) recvLoop(ctx context.Context, stream grpc.BidiStreamingServer[
 			return err
 		}
 		if revision := r.GetAcceptedRevision(); revision != 0 {
-			s.cfg.Registry.Acknowledge(AttachmentID(roles.Caller(ctx).Name), revision)
+			s.cfg.Registry.Acknowledge(actors.ControlStreamID(roles.Caller(ctx).Name), revision)
 		}
 		if err := s.proposeReport(ctx, r); err != nil {
 			return err

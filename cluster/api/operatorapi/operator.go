@@ -22,9 +22,8 @@ import (
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/consensus/membership"
 	"trivet/cluster/consensus/replica"
+	"trivet/cluster/doctor"
 	"trivet/cluster/health"
-	"trivet/cluster/health/diagnosis"
-	"trivet/cluster/health/support"
 	"trivet/cluster/presence"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
@@ -45,7 +44,7 @@ type Config struct {
 	Members   *membership.Admin
 	Snapshots *backup.Service
 	Health    *health.Checker
-	Diagnosis *diagnosis.Service
+	Diagnosis *doctor.Service
 	View      *presence.View
 	Authority Authority
 	// Stopping is closed at shutdown to end open streams.
@@ -53,7 +52,7 @@ type Config struct {
 	// Actors returns the leader's supervision tree.
 	Actors func(context.Context) (*operatorv1.GetActorsResponse, error)
 	// SupportFiles are sent by Collect, along with the status and profiles.
-	SupportFiles []support.File
+	SupportFiles []doctor.BundleFile
 	Logger       *slog.Logger
 	Audit        *audit.Log
 }

@@ -15,8 +15,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"trivet/cluster/auth/roles"
-	"trivet/cluster/health/diagnosis"
-	"trivet/cluster/health/support"
+	"trivet/cluster/doctor"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/chunks"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -30,13 +29,13 @@ const (
 
 // Diagnose checks the parts of the cluster that the caller may see.
 func (s *Service) Diagnose(ctx context.Context, _ *operatorv1.DiagnoseRequest) (*operatorv1.DiagnoseResponse, error) {
-	var client *diagnosis.Client
+	var client *doctor.Client
 	if caller := roles.Caller(ctx); !canSeeAll(caller) {
 		visible, err := s.listScope(ctx, "")
 		if err != nil {
 			return nil, err
 		}
-		client = &diagnosis.Client{Identity: caller.String(), SeesNode: func(node string) bool {
+		client = &doctor.Client{Identity: caller.String(), SeesNode: func(node string) bool {
 			for _, p := range s.cfg.Catalog.PodsOn(node) {
 				if visible(p.Namespace) {
 					return true
@@ -62,14 +61,14 @@ func (s *Service) Collect(req *operatorv1.CollectRequest, stream grpc.ServerStre
 		}
 		return nil
 	}
-	servers := support.File{Name: "servers.json", Generate: func() ([]byte, error) {
+	servers := doctor.BundleFile{Name: "servers.json", Generate: func() ([]byte, error) {
 		status, err := s.Status(stream.Context(), nil)
 		if err != nil {
 			return nil, err
 		}
 		return protojson.MarshalOptions{Multiline: true}.Marshal(status)
 	}}
-	for _, f := range append([]support.File{servers}, s.cfg.SupportFiles...) {
+	for _, f := range append([]doctor.BundleFile{servers}, s.cfg.SupportFiles...) {
 		if err := emit(f.Name, f.Contents()); err != nil {
 			return err
 		}

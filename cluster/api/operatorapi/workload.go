@@ -11,7 +11,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/api/nodeapi"
+	"trivet/actors"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
@@ -46,7 +46,7 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
 			n := toNode(row)
-			n.Connected = len(s.cfg.View.Servers(nodeapi.AttachmentID(row.GetName()))) > 0
+			n.Connected = len(s.cfg.View.Servers(actors.ControlStreamID(row.GetName()))) > 0
 			if agent := row.GetStockAgent(); agent != nil {
 				n.StockAgent = toStockAgent(agent, n.Connected)
 			} else {
@@ -89,7 +89,7 @@ func (s *Service) listRowNodes(ctx context.Context, root *fsm.Root, req *operato
 				return nil, false
 			}
 			hasPods = true
-			connected := len(s.cfg.View.Servers(nodeapi.AttachmentID(name))) > 0
+			connected := len(s.cfg.View.Servers(actors.ControlStreamID(name))) > 0
 			return &operatorv1.Node{Name: name, Connected: connected, Modules: true}, row.GetModules() || s.hasModules(root, name)
 		})
 	switch {
@@ -133,7 +133,7 @@ func (s *Service) RemoveNode(ctx context.Context, req *operatorv1.RemoveNodeRequ
 	if _, ok := root.Node(req.GetName()); !ok {
 		return nil, errs.Errorf(codes.NotFound, "node %q not found", req.GetName()).WithHint("run `trivet node list` to list nodes")
 	}
-	if len(s.cfg.View.Servers(nodeapi.AttachmentID(req.GetName()))) > 0 {
+	if len(s.cfg.View.Servers(actors.ControlStreamID(req.GetName()))) > 0 {
 		return nil, errs.Errorf(codes.FailedPrecondition, "node %q is connected", req.GetName()).WithHint("stop the node first")
 	}
 	_, err = s.propose(ctx, &commandv1.Command{Op: &commandv1.Command_RemoveNode{RemoveNode: &commandv1.RemoveNode{Name: req.GetName()}}})
@@ -173,7 +173,7 @@ func (s *Service) awaitNodes(ctx context.Context, nodes []string, revision uint6
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return slices.DeleteFunc(nodes, func(node string) bool {
-		return s.cfg.View.WaitRevision(ctx, nodeapi.AttachmentID(node), revision) == nil
+		return s.cfg.View.WaitRevision(ctx, actors.ControlStreamID(node), revision) == nil
 	})
 }
 

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/api/telepresenceapi/rendezvous"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/deathwatch"
 	"trivet/cluster/consensus/engine"
@@ -19,6 +18,7 @@ import (
 	"trivet/cluster/consensus/membership"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/presence"
+	"trivet/cluster/stock/telepresence/rendezvous"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	operatorv1 "trivet/proto/trivet/operator/v1"

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/keepalive"
 
-	"trivet/cluster/listener/portmux"
 	"trivet/internal/errs"
+	"trivet/internal/rpc/portmux"
 	"trivet/proto/trivet/peer/v1/peersvc"
 	"trivet/tunnel/compat"
 )

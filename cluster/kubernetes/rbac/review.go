@@ -172,7 +172,8 @@ func (r *Reviewer) review(ctx context.Context, q question) (decision, error) {
 	if q.recheck {
 		lane, quota, caller = r.rechecks, r.nodeReviews, q.node
 		if rule.Namespace == "" {
-			lane = r.clusterRechecks
+			// Checks of namespaces must not keep the revocation of a role from being noticed.
+			lane, caller = r.clusterRechecks, q.node+" (roles)"
 		}
 	}
 	if isServer := q.recheck && q.node == ""; !isServer {

@@ -104,6 +104,23 @@ func TestOneUserCannotFillTheQueue(t *testing.T) {
 	})
 }
 
+func TestFullNodeStillRechecksRoles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newReviewer(t, &rest.Config{Host: "http://api", Transport: slowAPIServer{}})
+		r.rechecks = semaphore.NewWeighted(0) // every review in a namespace queues until it times out
+		user := kube.NewUser(authenticationv1.UserInfo{Username: "alice"})
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		for n := range maxNodeReviews {
+			wg.Go(func() { _, _ = r.Recheck(t.Context(), "node", user, kube.WorkloadRule("steal", fmt.Sprint(n), "")) })
+		}
+		synctest.Wait()
+		if allowed, err := r.Recheck(t.Context(), "node", user, kube.WorkloadRule("steal", "", "")); allowed || err != nil {
+			t.Errorf("Recheck() without a namespace = %t, %v; want a denial", allowed, err)
+		}
+	})
+}
+
 // A slowAPIServer denies every review after a delay.
 type slowAPIServer struct{}
 

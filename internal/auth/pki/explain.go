@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 )
 
 // TLS alerts about certificates and protocol negotiation (RFC 8446, section 6).
@@ -116,5 +116,5 @@ func explainAlert(alert tls.AlertError, err error, local *Source) error {
 // isClosedByPeer reports whether err means that the peer closed the connection.
 func isClosedByPeer(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
-		errors.Is(err, sockerr.ConnReset) || errors.Is(err, syscall.EPIPE)
+		errors.Is(err, sockutil.ErrConnReset) || errors.Is(err, syscall.EPIPE)
 }

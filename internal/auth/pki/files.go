@@ -12,7 +12,6 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/sys/fsutil"
-	"trivet/internal/textfile"
 )
 
 // maxFileSize limits certificate and key files. A chain of three P-256 certificates
@@ -75,7 +74,7 @@ func readFile(dir, name, hint string) ([]byte, error) {
 		return nil, fmt.Errorf("read: %w", err)
 	}
 	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(textfile.NewReader(f), maxFileSize+1))
+	data, err := io.ReadAll(io.LimitReader(fsutil.NewTextReader(f), maxFileSize+1))
 	if err != nil {
 		return nil, fmt.Errorf("read: %w", err)
 	}

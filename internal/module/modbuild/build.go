@@ -14,7 +14,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modinfer"
-	"trivet/internal/textfile"
+	"trivet/internal/sys/fsutil"
 )
 
 // Source files in a module directory.
@@ -102,7 +102,7 @@ func (b *builder) hasFile(name string) bool { return len(b.glob(name)) > 0 }
 
 // readOptional returns the content of a source file, or nil if it does not exist.
 func (b *builder) readOptional(name string) ([]byte, error) {
-	content, err := textfile.Read(filepath.Join(b.dir, name))
+	content, err := fsutil.ReadText(filepath.Join(b.dir, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // Column describes a field of an event or of a polled entry.

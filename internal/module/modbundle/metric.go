@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // Limits of the metrics in a manifest.

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/textfile"
+	"trivet/internal/sys/fsutil"
 )
 
 // signedMessage returns the bytes to sign. The prefix keeps signatures made for
@@ -107,7 +107,7 @@ func ParsePublicKey(file []byte) (ed25519.PublicKey, error) {
 // ReadKeys reads one public key from each file.
 func ReadKeys(files []string) (keys []ed25519.PublicKey, err error) {
 	for _, path := range files {
-		raw, err := textfile.Read(path)
+		raw, err := fsutil.ReadText(path)
 		if err != nil {
 			return nil, err
 		}

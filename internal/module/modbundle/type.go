@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"strings"
 
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // Type is the representation of a column in memory:

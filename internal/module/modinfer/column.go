@@ -8,7 +8,7 @@ import (
 
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 func (r *resolver) resolveColumns() error {

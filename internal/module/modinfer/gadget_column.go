@@ -12,7 +12,7 @@ import (
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // gadgetTypes holds the columns for the integer types of Inspektor Gadget's types.h. Without

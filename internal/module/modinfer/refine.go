@@ -9,7 +9,7 @@ import (
 
 	"trivet/internal/module/bpfflow"
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // Conventional field names, in lower case.

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // isLoaderRelative reports whether a path means something only to the object's own loader.

@@ -13,7 +13,7 @@ import (
 	"trivet/internal/module/bpfflow"
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // A leaf is a field that becomes one column.

@@ -8,7 +8,7 @@ import (
 	"maps"
 	"slices"
 
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // A Filter selects rows and columns. It is not safe for concurrent use.

@@ -8,7 +8,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/rowtest"
 )
 

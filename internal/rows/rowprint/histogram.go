@@ -12,7 +12,7 @@ import (
 
 	"trivet/internal/render"
 	"trivet/internal/rows/histogram"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // Limits of the length of the longest bar, in characters.

@@ -8,7 +8,7 @@ import (
 	"trivet/internal/render"
 	"trivet/internal/rows/histogram"
 	"trivet/internal/rows/stackprof"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // Options configure a [Printer]. The zero value prints a finite result as it is.

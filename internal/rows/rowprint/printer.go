@@ -12,7 +12,7 @@ import (
 	"trivet/internal/render"
 	"trivet/internal/rows/histogram"
 	"trivet/internal/rows/stackprof"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // ErrLimit reports that [Options.MaxRows] rows have been accepted.

@@ -16,7 +16,7 @@ import (
 
 	"trivet/internal/render"
 	"trivet/internal/rows/stackprof"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/errtest"
 )
 

@@ -13,7 +13,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rows/stackprof"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 func (p *Printer) addStacks(b rowset.Block) error {

@@ -8,7 +8,7 @@ import (
 	"unicode/utf8"
 
 	"trivet/internal/render"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 const (

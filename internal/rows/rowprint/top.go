@@ -5,7 +5,7 @@ import (
 	"cmp"
 	"slices"
 
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 const (

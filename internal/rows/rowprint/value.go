@@ -11,7 +11,7 @@ import (
 	"unicode/utf8"
 
 	"trivet/internal/render"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // An encoder formats values either as table cells or as JSON.

@@ -10,7 +10,7 @@ import (
 
 	"trivet/internal/rows/rowfilter"
 	rowv1 "trivet/proto/trivet/row/v1"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // Limits on messages from a node, far above what a module can produce.

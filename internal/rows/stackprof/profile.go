@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 const (

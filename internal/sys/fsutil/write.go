@@ -1,5 +1,5 @@
-// Package fsutil provides durable file replacement and advisory file locks on
-// Linux, macOS and Windows.
+// Package fsutil provides durable file replacement, advisory file locks and the reading of users'
+// text on Linux, macOS and Windows.
 package fsutil
 
 import (

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"time"
 
 	"trivet/local/network/hostsfile"
@@ -39,6 +41,11 @@ func (p *Publisher) serve(s hostsfile.Socket, name string, port uint16) {
 func (p *Publisher) dial(ctx context.Context, network, name string, port uint16) (_ net.Conn, firstErr error) {
 	ips, firstErr := p.cfg.Router.LookupHost(ctx, name)
 	for _, ip := range ips {
+		if leadsToThisMachine(ip, slices.Contains(p.cfg.Policy.Names, name)) {
+			err := fmt.Errorf("cannot reach %s: it resolves to %s, which would lead to this machine or its link", name, ip)
+			p.cfg.Warn(err)
+			return nil, err
+		}
 		conn, err := p.cfg.Router.Dial(ctx, network, netip.AddrPortFrom(ip, port))
 		if err == nil {
 			return conn, nil
@@ -70,3 +77,10 @@ func (c *sharedConn) Read(p []byte) (int, error) {
 
 func (c *sharedConn) NetConn() net.Conn { return c.Conn }
 func (c *sharedConn) CloseWrite() error { return tunnel.CloseWrite(c.Conn) }
+
+// leadsToThisMachine reports whether ip, which the cluster chose, is on this machine or its link.
+// Only a name that the user has listed may be a cloud's metadata service.
+func leadsToThisMachine(ip netip.Addr, listed bool) bool {
+	isOnLink := ip.IsLinkLocalUnicast() && !listed
+	return ip.IsLoopback() || ip.Unmap().IsUnspecified() || isOnLink
+}

@@ -14,8 +14,7 @@ import (
 	"time"
 
 	"trivet/client"
-	"trivet/internal/sys/sockerr"
-	"trivet/internal/sys/socktable"
+	"trivet/internal/sys/sockutil"
 	"trivet/local/network"
 	"trivet/local/network/hostsfile"
 )
@@ -223,7 +222,7 @@ func (p *Publisher) listen() (changed bool) {
 			continue
 		}
 		s, err := p.cfg.Helper.Listen(port)
-		if errors.Is(err, sockerr.AddrInUse) && b.holder == holderUnknown {
+		if errors.Is(err, sockutil.ErrAddrInUse) && b.holder == holderUnknown {
 			b.holder = findHolder(port)
 		}
 		if err != nil {
@@ -238,7 +237,7 @@ func (p *Publisher) listen() (changed bool) {
 }
 
 func findHolder(port hostsfile.Port) holder {
-	addrs, _ := socktable.Listeners(port.Network, port.Addr.Port()) // the holder is then unknown
+	addrs, _ := sockutil.Listeners(port.Network, port.Addr.Port()) // the holder is then unknown
 	switch {
 	case slices.Contains(addrs, port.Addr.Addr()):
 		return holderSocket

@@ -29,7 +29,7 @@ import (
 	"runtime"
 	"time"
 
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 	"trivet/tunnel"
 )
 
@@ -83,7 +83,7 @@ func (h *Helper) receive() (r reply, err error) {
 	case err != nil:
 		return r, ErrGone
 	case r.InUse:
-		return r, sockerr.AddrInUse
+		return r, sockutil.ErrAddrInUse
 	case r.Error != "":
 		return r, errors.New(r.Error)
 	}
@@ -128,14 +128,14 @@ func (s Socket) Close() {
 	}
 }
 
-// Listen returns a socket for p. If another has the port, the error matches [sockerr.AddrInUse].
+// Listen returns a socket for p. If another has the port, the error matches [sockutil.ErrAddrInUse].
 func (h *Helper) Listen(p Port) (Socket, error) {
 	if runtime.GOOS != "linux" || h.noRedirects != "" {
 		return h.bind(p)
 	}
 	for spare := uint16(firstSparePort); ; spare++ {
 		s, err := h.bind(Port{p.Network, netip.AddrPortFrom(p.Addr.Addr(), spare)})
-		if !errors.Is(err, sockerr.AddrInUse) || spare+1 == 0 {
+		if !errors.Is(err, sockutil.ErrAddrInUse) || spare+1 == 0 {
 			s.Redirect = &Redirect{p, spare}
 			return s, err
 		}

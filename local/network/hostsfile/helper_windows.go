@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sys/windows"
 
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 )
 
 // lockDir is beside the hosts file, where only administrators can create it.
@@ -117,7 +117,7 @@ func (*Helper) bind(p Port) (s Socket, err error) {
 	}
 	// That is the error if the other socket has SO_EXCLUSIVEADDRUSE.
 	if errors.Is(err, windows.WSAEACCES) {
-		err = sockerr.AddrInUse
+		err = sockutil.ErrAddrInUse
 	}
 	return s, err
 }

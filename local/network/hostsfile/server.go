@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"trivet/internal/sys/fsutil"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 )
 
 const (
@@ -86,7 +86,7 @@ func (s *server) serve(conn net.Conn) {
 	out := json.NewEncoder(conn)
 	send := func(r reply, err error) {
 		if err != nil {
-			r.Error, r.InUse = err.Error(), errors.Is(err, sockerr.AddrInUse)
+			r.Error, r.InUse = err.Error(), errors.Is(err, sockutil.ErrAddrInUse)
 		}
 		_ = out.Encode(r) // the next read fails too
 	}

@@ -21,7 +21,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
 	"gvisor.dev/gvisor/pkg/waiter"
 
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 	"trivet/local/network"
 	"trivet/tunnel"
 )
@@ -188,7 +188,7 @@ func (n *Stack) Dial(ctx context.Context, network string, to netip.AddrPort) (ne
 	}
 	ep.Close()
 	if _, refused := err.(*tcpip.ErrConnectionRefused); refused {
-		return nil, sockerr.ConnRefused
+		return nil, sockutil.ErrConnRefused
 	}
 	return nil, errors.New(err.String())
 }
@@ -250,7 +250,7 @@ type tcpConn struct {
 func (c tcpConn) Read(p []byte) (int, error) {
 	n, err := c.TCPConn.Read(p)
 	if errors.Is(err, io.EOF) && tcp.EndpointState(c.ep.State()) == tcp.StateError {
-		err = sockerr.ConnReset
+		err = sockutil.ErrConnReset
 	}
 	return n, err
 }

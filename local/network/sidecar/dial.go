@@ -10,7 +10,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 	"trivet/local/network/netstack"
 )
 
@@ -26,7 +26,7 @@ func (s *Sidecar) Dial(ctx context.Context, network string, to netip.AddrPort) (
 	}
 	switch ip := l.Addr.Addr(); {
 	case !found && network == "tcp":
-		return nil, sockerr.ConnRefused
+		return nil, sockutil.ErrConnRefused
 	case !found, ip == netip.IPv4Unspecified(): // not every kernel can list UDP sockets
 		return s.stack.Dial(ctx, network, netip.AddrPortFrom(netstack.OwnIPv4, to.Port()))
 	case ip == netip.IPv6Unspecified():
@@ -66,7 +66,7 @@ func (s *Sidecar) dialRelay(ctx context.Context, l netstack.Listener) (net.Conn,
 	case err != nil:
 		err = fmt.Errorf("connect to %s in the container: %w", l.Addr, err)
 	case errno[0] == errRefused:
-		err = sockerr.ConnRefused
+		err = sockutil.ErrConnRefused
 	case errno[0] != 0:
 		err = netstack.Errno(errno[0])
 	default:

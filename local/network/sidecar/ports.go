@@ -16,7 +16,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/retry"
-	"trivet/internal/sys/socktable"
+	"trivet/internal/sys/sockutil"
 	"trivet/local/network/netstack"
 	"trivet/tunnel"
 )
@@ -182,7 +182,7 @@ func (s *Sidecar) reconcileLocked(plan map[Endpoint]uint16) {
 // wouldShadow reports whether a local server has the port of e on all addresses. macOS and
 // Windows would let a socket at e take its connections.
 func wouldShadow(e Endpoint) bool {
-	addrs, _ := socktable.Listeners(e.Network, e.Addr.Port()) // binding then decides
+	addrs, _ := sockutil.Listeners(e.Network, e.Addr.Port()) // binding then decides
 	return slices.ContainsFunc(addrs, netip.Addr.IsUnspecified)
 }
 

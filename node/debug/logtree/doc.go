@@ -1,5 +1,6 @@
 // Package logtree stores a node's log entries in memory, keyed by the dotted
-// distinguished name (DN) of their source.
+// distinguished name (DN) of their source. It fills the tree from the node's own processes
+// and from the logs of containers.
 //
 // Each DN holds a limited number of entries, and the tree has a total byte budget.
 // When the budget is exceeded, the largest DN loses its oldest entry, so a noisy

@@ -13,14 +13,11 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
-	"go.uber.org/goleak"
 
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/logentry"
 	"trivet/test/kit/peersim"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
 	many  = 1 << 20

@@ -18,7 +18,7 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/internal/sys/netns"
-	"trivet/node/module/pods/tasks"
+	"trivet/node/observe/pods/tasks"
 )
 
 const (

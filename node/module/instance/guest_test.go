@@ -15,7 +15,7 @@ import (
 	"trivet/internal/module/modbuild"
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/ebpf"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )

@@ -17,7 +17,7 @@ import (
 	"trivet/node/module/ebpf"
 	"trivet/node/module/row"
 	"trivet/node/module/wasm"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 const (

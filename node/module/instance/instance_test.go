@@ -21,7 +21,7 @@ import (
 	"trivet/node/module/ebpf"
 	published "trivet/proto/tricorder/module"
 	"trivet/proto/tricorder/modulewasm"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )

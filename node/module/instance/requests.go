@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/node/module/ebpf"
-	"trivet/node/module/requests"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/node/observe/requests"
+	"trivet/rowset"
 )
 
 // The clock is read once for clockInterval bytes of events, of which each has eventOverhead

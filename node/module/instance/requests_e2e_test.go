@@ -14,7 +14,7 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/modules"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/wait"
 )
 

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/node/module/requests"
+	"trivet/node/observe/requests"
 )
 
 // A socketEvent is a struct event of modules/requests/event.h, followed by its data. Deployed

@@ -11,8 +11,8 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/ebpf"
-	"trivet/node/module/requests"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/node/observe/requests"
+	"trivet/rowset"
 )
 
 func TestConnectionSampler(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"trivet/node/module/row"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // batchBytes is the size at which a block is passed to the sink.

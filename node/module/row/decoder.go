@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // Symbols appends the folded form of a stack, whose addresses are innermost first.

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // kind selects the conversion of a field.

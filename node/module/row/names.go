@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // setNames fills f.names and f.masks from the column.

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 func TestNames(t *testing.T) {

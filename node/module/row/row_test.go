@@ -9,7 +9,7 @@ import (
 
 	"trivet/internal/config"
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 func parseColumns(t testing.TB, columns string) *modbundle.Manifest {

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // A Shape describes the entries of a polled map.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // AppendTricorder appends the row for one output of a Tricorder guest to encoded

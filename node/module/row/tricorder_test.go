@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"trivet/internal/module/modbundle"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 func TestAppendTricorder(t *testing.T) {

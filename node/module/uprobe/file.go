@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
-	"trivet/node/module/symbols"
+	"trivet/node/observe/symbols"
 )
 
 var errWriting = errors.New("file is open for writing")

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/fsutil"
-	"trivet/node/module/symbols"
+	"trivet/node/observe/symbols"
 )
 
 // Directories in which names without a slash are looked up.

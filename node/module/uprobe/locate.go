@@ -9,7 +9,7 @@ import (
 	"io"
 	"slices"
 
-	"trivet/node/module/symbols"
+	"trivet/node/observe/symbols"
 )
 
 const (

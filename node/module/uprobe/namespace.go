@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/node/module/symbols"
+	"trivet/node/observe/symbols"
 )
 
 const (

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	kernel "trivet/node/module/ebpf"
-	"trivet/node/module/symbols"
+	"trivet/node/observe/symbols"
 )
 
 // Running is the name in [Probe.Binary] that stands for every program and library that a

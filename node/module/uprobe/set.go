@@ -22,7 +22,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	kernel "trivet/node/module/ebpf"
-	"trivet/node/module/symbols"
+	"trivet/node/observe/symbols"
 )
 
 const (

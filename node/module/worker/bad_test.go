@@ -24,7 +24,7 @@ import (
 	"trivet/node/module/deploy"
 	"trivet/node/module/deploytest"
 	"trivet/proto/tricorder/deployer"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/bpftest"
 	"trivet/test/kit/wait"
 )

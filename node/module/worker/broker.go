@@ -18,9 +18,9 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/internal/sys/netns"
 	"trivet/node/module/ebpf"
-	"trivet/node/module/symbols"
 	"trivet/node/module/uprobe"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/node/observe/symbols"
+	"trivet/rowset"
 )
 
 // A broker performs privileged operations for one worker. It takes kernel objects as

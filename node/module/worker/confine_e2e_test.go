@@ -19,7 +19,7 @@ import (
 	"trivet/internal/module/modpolicy"
 	"trivet/node/module/confine"
 	"trivet/node/module/ebpf"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/errtest"
 )
 

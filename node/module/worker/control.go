@@ -17,7 +17,7 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/confine"
-	"trivet/node/module/symbols"
+	"trivet/node/observe/symbols"
 )
 
 // controlFD is the worker's end of the control socket.

@@ -23,8 +23,8 @@ import (
 	"trivet/internal/module/modpolicy"
 	"trivet/internal/sys/netns"
 	"trivet/internal/sys/spawn"
-	"trivet/node/module/symbols"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/node/observe/symbols"
+	"trivet/rowset"
 )
 
 // startTimeout limits the time to start or check a module. A Go guest compiles for several seconds.

@@ -11,7 +11,7 @@ import (
 	"trivet/internal/module/modbuild"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/sys/netns"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"
 )

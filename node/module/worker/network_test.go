@@ -16,7 +16,7 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/internal/sys/netns"
 	"trivet/node/module/ebpf"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"

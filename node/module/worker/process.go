@@ -24,8 +24,8 @@ import (
 	"trivet/internal/module/modpolicy"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
-	"trivet/node/module/symbols"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/node/observe/symbols"
+	"trivet/rowset"
 )
 
 const (

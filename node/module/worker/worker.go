@@ -21,7 +21,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 const (

@@ -24,7 +24,7 @@ import (
 	"trivet/modules"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/bpftest"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/needs"

@@ -12,7 +12,7 @@ import (
 	"trivet/internal/actor"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/podapi"
-	"trivet/node/traffic/telepresence"
+	"trivet/node/traffic/stockagent"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
@@ -88,7 +88,7 @@ type waiter struct {
 // agentActor holds the state that a restart discards.
 type agentActor struct {
 	*Agent
-	stock   *telepresence.Pod
+	stock   *stockagent.Pod
 	tracked interceptSet
 	reviews reviewer
 	// present is as in the inputs of the latest plan.

@@ -21,7 +21,7 @@ import (
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/podapi"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/telepresence"
+	"trivet/node/traffic/stockagent"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -49,7 +49,7 @@ type Config struct {
 	Pool         *serverpool.Pool
 	Leases       *lease.Table
 	Forwarder    *forward.Forwarder
-	Telepresence *telepresence.Adapter
+	Telepresence *stockagent.Adapter
 	Heartbeat    *heartbeat.Monitor
 	Logger       *slog.Logger
 	Metrics      *Metrics

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"trivet/node/traffic/telepresence"
+	"trivet/node/traffic/stockagent"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -31,8 +31,8 @@ var secretsProvider = regexp.MustCompile(`^/var/run/secrets/[^/]+`)
 func exportContainer(pod *workload.Pod, c workload.Container, budget *int) (*nodev1.ContainerExport, error) {
 	export := new(nodev1.ContainerExport)
 	var mountErr, envErr error
-	if telepresence.SFTPPort(pod) != 0 {
-		export.MountPoint = telepresence.MountPoint(c.Name)
+	if stockagent.SFTPPort(pod) != 0 {
+		export.MountPoint = stockagent.MountPoint(c.Name)
 		export.Mounts, mountErr = listMounts(c, budget)
 	}
 	export.Environment, envErr = appEnvironment(c, budget)

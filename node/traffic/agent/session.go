@@ -15,7 +15,7 @@ import (
 	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/serverpool"
-	"trivet/node/traffic/telepresence"
+	"trivet/node/traffic/stockagent"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 )
@@ -33,7 +33,7 @@ const (
 
 // runSession maintains the agent's session, on any server, until ctx is done. It ends the
 // session only if the cause is errLeaving.
-func (a *Agent) runSession(ctx context.Context, stock *telepresence.Pod, self actor.Ref[message]) {
+func (a *Agent) runSession(ctx context.Context, stock *stockagent.Pod, self actor.Ref[message]) {
 	a.cfg.Pool.RunStream(ctx, "agent "+a.cfg.Pod.Name, func(attempt context.Context, server *serverpool.Conn) error {
 		// Push fails only if ctx is done, and sessionEnded then follows.
 		defer func() { _ = self.Push(ctx, connected(false)) }()
@@ -46,7 +46,7 @@ func (a *Agent) runSession(ctx context.Context, stock *telepresence.Pod, self ac
 }
 
 // serveSession registers the agent at server and serves its streams until one fails.
-func (a *Agent) serveSession(ctx context.Context, server *serverpool.Conn, stock *telepresence.Pod, onRegistered func()) error {
+func (a *Agent) serveSession(ctx context.Context, server *serverpool.Conn, stock *stockagent.Pod, onRegistered func()) error {
 	streamCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	clients, changed := stock.DialClients()
@@ -118,12 +118,12 @@ func register(ctx context.Context, server *serverpool.Conn, first *nodev1.AgentR
 }
 
 // describe returns the agent's registration.
-func (a *Agent) describe(stock *telepresence.Pod) *nodev1.Agent {
+func (a *Agent) describe(stock *stockagent.Pod) *nodev1.Agent {
 	pod := a.cfg.Pod
 	agent := &nodev1.Agent{
 		Namespace: pod.Namespace, Workload: pod.Workload, Kind: pod.Kind,
 		PodName: pod.Name, PodUid: pod.UID, PodIp: pod.IP.String(),
-		ApiPort: int32(stock.APIPort()), SftpPort: int32(telepresence.SFTPPort(pod)),
+		ApiPort: int32(stock.APIPort()), SftpPort: int32(stockagent.SFTPPort(pod)),
 		Containers: map[string]*nodev1.ContainerExport{},
 	}
 	budget := maxEnvironment

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"trivet/internal/retry"
-	"trivet/internal/sys/tcplisten"
+	"trivet/internal/sys/sockutil"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
@@ -120,7 +120,7 @@ func (a *acceptor) dispatch(ctx context.Context, conn net.Conn, loop *heartbeat.
 		return
 	}
 	s := inbound{conn: steal.Unwrap(conn), protocol: steal.TCP, dst: steal.OriginalDst(conn), pod: a.pod}
-	tcplisten.Unguard(s.conn) // a mover may need the socket's one filter
+	sockutil.Unguard(s.conn) // a mover may need the socket's one filter
 	limitUnsent(s.conn)
 	if !a.awaitRoom(ctx, loop, &s) {
 		a.forwarder.drop(s, reasonOverloaded)

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"trivet/node/traffic/httproute"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	"trivet/tunnel/httproute"
 )
 
 // maxHeldCopies is the number of a catch's copies that may wait for an absent client. A rare

@@ -4,7 +4,7 @@ package forward
 
 import (
 	"trivet/internal/http/http1"
-	"trivet/tunnel/httproute"
+	"trivet/node/traffic/httproute"
 )
 
 // matchFilters returns the first filter that takes req, or nil.

@@ -6,11 +6,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/node/traffic/drops"
+	"trivet/node/traffic/httproute"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/udp"
 	"trivet/tunnel"
 	"trivet/tunnel/compat"
-	"trivet/tunnel/httproute"
 )
 
 // outcome is the metric label for where a stolen connection ended up.

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/limit"
-	"trivet/tunnel/httproute"
+	"trivet/node/traffic/httproute"
 )
 
 const (

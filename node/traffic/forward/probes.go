@@ -6,10 +6,10 @@ import (
 	"context"
 	"slices"
 
+	"trivet/node/traffic/httproute"
 	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
-	"trivet/tunnel/httproute"
 )
 
 // maxProbeSlots is the number of possible probes of one pod that an exhausted node serves at once.

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
+	"trivet/node/traffic/httproute"
 	"trivet/node/traffic/probes"
 	"trivet/tunnel"
-	"trivet/tunnel/httproute"
 )
 
 // legLinger is how long a client may keep its side of a closed leg open.

@@ -10,7 +10,7 @@ import (
 
 	"trivet/internal/http/httpcatch"
 	"trivet/internal/http/httpfilter"
-	"trivet/tunnel/httproute"
+	"trivet/node/traffic/httproute"
 )
 
 // idleGrace is how long the routed connections of a retired table may wait for a response

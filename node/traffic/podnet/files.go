@@ -19,7 +19,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/fsutil"
-	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 )
 
@@ -67,7 +66,7 @@ func (p location) open() (*os.File, error) {
 	fail := func(err error) (*os.File, error) {
 		return nil, fmt.Errorf("open %s: %w", filepath.Join(p.root, p.path), err)
 	}
-	root, err := podfs.Open(unix.AT_FDCWD, p.root, 0)
+	root, err := workload.OpenInRoot(unix.AT_FDCWD, p.root, 0)
 	if err != nil {
 		return fail(err)
 	}
@@ -75,7 +74,7 @@ func (p location) open() (*os.File, error) {
 	if !workload.IsInContainer(p.pid, p.container) {
 		return fail(os.ErrNotExist)
 	}
-	fd, err := podfs.Open(root, p.path, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
+	fd, err := workload.OpenInRoot(root, p.path, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
 	if err != nil {
 		return fail(err)
 	}
@@ -88,7 +87,7 @@ func (p location) open() (*os.File, error) {
 	if stat.Mode&unix.S_IFMT != unix.S_IFREG || fsutil.IsKernelFileSystem(&mount) {
 		return fail(errors.New("not a regular file"))
 	}
-	return podfs.Reopen(fd)
+	return workload.Reopen(fd)
 }
 
 // A fileRead is a read of a location. Its other fields are set before done is closed.

@@ -16,7 +16,7 @@ import (
 	"strings"
 
 	"trivet/internal/sys/netns"
-	"trivet/internal/sys/tcplisten"
+	"trivet/internal/sys/sockutil"
 	"trivet/node/workload"
 	"trivet/tunnel"
 )
@@ -91,5 +91,5 @@ func (n Network) Listen(ctx context.Context, port uint16) (*net.TCPListener, err
 	if n.pod.Kubernetes {
 		host = "127.0.0.1"
 	}
-	return tcplisten.Guard(netns.ListenShared(ctx, ns, "tcp", net.JoinHostPort(host, strconv.Itoa(int(port)))))
+	return sockutil.Guard(netns.ListenShared(ctx, ns, "tcp", net.JoinHostPort(host, strconv.Itoa(int(port)))))
 }

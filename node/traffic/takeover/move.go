@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/netns"
-	"trivet/internal/sys/tcplisten"
+	"trivet/internal/sys/sockutil"
 )
 
 // Constants from linux/tcp.h.
@@ -42,7 +42,7 @@ type checkpoint struct {
 // Move takes the connection from its server, which sees it end, and returns it. The caller
 // notices nothing. A [Watcher] must be holding the caller's data back.
 //
-// For a moment the connection has no socket. ln is the listener of package tcplisten that gets its
+// For a moment the connection has no socket. ln is the listener of package sockutil that gets its
 // segments then, and would answer them with a reset. It serves one Move at a time.
 //
 // Move returns ErrBusy unless the server has answered all that it received.
@@ -125,7 +125,7 @@ func (s Socket) moveTo(twin Socket, remote unix.Sockaddr, ln net.Listener) error
 	}
 
 	// The caller has received everything, so all of its segments acknowledge sendSeq.
-	if err := tcplisten.Ignore(ln, uint32(c.sendSeq)); err != nil {
+	if err := sockutil.Ignore(ln, uint32(c.sendSeq)); err != nil {
 		return err
 	}
 	if err := s.disconnect(); err != nil {

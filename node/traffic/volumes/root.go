@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/fsutil"
-	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 )
 
@@ -43,7 +42,7 @@ type ref struct {
 type fileID struct{ mount, device, inode uint64 }
 
 func openRef(dir int, name string, resolve uint64) (*ref, error) {
-	fd, err := podfs.Open(dir, name, resolve)
+	fd, err := workload.OpenInRoot(dir, name, resolve)
 	if err != nil {
 		return nil, err
 	}

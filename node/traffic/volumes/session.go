@@ -18,7 +18,6 @@ import (
 	"github.com/pkg/sftp"
 	"golang.org/x/sys/unix"
 
-	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 )
 
@@ -194,7 +193,7 @@ func (h *handle) open(name string) error {
 		return err
 	}
 	defer f.close()
-	h.file, err = podfs.Reopen(f.fd)
+	h.file, err = workload.Reopen(f.fd)
 	return err
 }
 

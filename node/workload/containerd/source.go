@@ -59,7 +59,7 @@ type Config struct {
 	Registry prometheus.Registerer
 }
 
-// Source implements [workload.Watcher]. It is safe for concurrent use.
+// Source implements [status.Watcher]. It is safe for concurrent use.
 type Source struct {
 	cfg     Config
 	store   *store

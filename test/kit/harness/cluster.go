@@ -21,10 +21,10 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"trivet/client"
+	"trivet/dev/devenv"
+	"trivet/dev/launch"
 	"trivet/internal/auth/provision"
 	"trivet/internal/config"
-	"trivet/internal/devenv"
-	"trivet/internal/devenv/launch"
 	"trivet/internal/sys/netns"
 	"trivet/node/debug/image"
 	"trivet/node/traffic/steal"

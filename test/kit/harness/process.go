@@ -9,7 +9,7 @@ import (
 	"sync"
 	"testing"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/test/kit/netnstest"
 )
 

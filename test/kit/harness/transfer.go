@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"
 )

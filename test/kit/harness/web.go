@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/health"
 	"google.golang.org/grpc/health/grpc_health_v1"
 
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 )
 
 // StartWeb starts an in-process server for HTTP/1.1, plaintext HTTP/2 and gRPC and

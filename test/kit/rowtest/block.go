@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // ParseColumns parses a list such as "pid:uint command:text".

@@ -17,20 +17,20 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
-	"trivet/node/module/rowapi"
-	"trivet/node/module/sink"
-	"trivet/node/module/sink/sqlite"
+	"trivet/node/observe/rowapi"
+	"trivet/node/observe/sink"
+	"trivet/node/observe/store"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	profilev1 "trivet/proto/trivet/profile/v1"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/kit/fakemanager"
 	"trivet/tunnel/carrier"
 )
 
 // A Node is the Rows service of one node.
 type Node struct {
-	Store   *sqlite.Store
+	Store   *store.Store
 	Runs    rowapi.Runs
 	Service *rowapi.Service
 	// Addr accepts carriers directly, without a relay.
@@ -67,7 +67,7 @@ func Listen(t testing.TB, m *fakemanager.Manager, name string) (net.Listener, *p
 func AddNode(t testing.TB, m *fakemanager.Manager, name string, sinks ...sink.Sink) *Node {
 	t.Helper()
 	logger := slog.New(slog.DiscardHandler)
-	store, err := sqlite.Open(t.TempDir(), sqlite.Options{Logger: logger})
+	store, err := store.Open(t.TempDir(), store.Options{Logger: logger})
 	if err != nil {
 		t.Fatal(err)
 	}

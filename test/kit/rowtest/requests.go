@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // requestsSchema lists the columns of the module requests that summaries use.

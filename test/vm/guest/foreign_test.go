@@ -13,7 +13,7 @@ import (
 	"trivet/internal/module/modinfer"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 	"trivet/test/foreign"
 )
 

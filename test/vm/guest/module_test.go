@@ -11,7 +11,7 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 //go:embed testdata/function.o

@@ -14,7 +14,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/sys/fsutil"
-	"trivet/internal/textfile"
 )
 
 // WriteNewFile atomically creates a file with mode 0600 and the content of r. It
@@ -67,7 +66,7 @@ func (a *App) ReadValue(name, arg string, limit int) ([]byte, error) {
 		defer f.Close()
 		in = f
 	}
-	data, err := io.ReadAll(io.LimitReader(textfile.NewReader(in), int64(limit)+1))
+	data, err := io.ReadAll(io.LimitReader(fsutil.NewTextReader(in), int64(limit)+1))
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", name, err)
 	}

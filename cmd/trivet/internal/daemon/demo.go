@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/devenv/demo"
+	"trivet/dev/demo"
 	"trivet/internal/errs"
 )
 

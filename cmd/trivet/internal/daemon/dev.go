@@ -21,7 +21,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/ui"
-	"trivet/internal/devenv"
+	"trivet/dev/devenv"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rows/pgdb"

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/devenv/launch"
+	"trivet/dev/launch"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/sys/fsutil"

@@ -28,9 +28,9 @@ import (
 	"trivet/internal/rows/rowprint"
 	"trivet/modules"
 	"trivet/node/module/instance"
-	"trivet/node/module/pods"
 	"trivet/node/module/worker"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/node/observe/pods"
+	"trivet/rowset"
 )
 
 // reportInterval is the time between checks for new warnings.

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"trivet/cluster/api/operatorapi"
-	"trivet/cluster/backup/recover"
+	"trivet/cluster/backup"
 	"trivet/cluster/consensus/replica"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/fsm"
@@ -78,7 +78,7 @@ uncommitted log entries become committed.`,
 			ctx, cancel := a.LocalTimeout(cmd.Context(), offlineTimeout)
 			defer cancel()
 			var err error
-			v.Backup, err = recover.Recover(ctx, dir, members, a.Now())
+			v.Backup, err = backup.Recover(ctx, dir, members, a.Now())
 			if err != nil {
 				return errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("nothing was changed; stop the server and check that --data-dir matches its dataDir")
 			}
@@ -121,7 +121,7 @@ POINT is a revision (1234), a log index (index:1234) or a time
 			}
 			ctx, cancel := a.LocalTimeout(cmd.Context(), offlineTimeout)
 			defer cancel()
-			root, err := recover.State(ctx, dir, point)
+			root, err := backup.ReadState(ctx, dir, point)
 			if err != nil {
 				return errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("stop the server, or use a copy of its data directory")
 			}

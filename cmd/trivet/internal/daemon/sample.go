@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/devenv"
-	"trivet/internal/devenv/sample"
+	"trivet/dev/devenv"
+	"trivet/dev/sample"
 )
 
 func newSampleCmd(app *cli.App) *cobra.Command {

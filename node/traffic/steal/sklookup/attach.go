@@ -15,7 +15,6 @@ import (
 
 	"trivet/internal/sys/netns"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/podns"
 	"trivet/node/traffic/udp"
 )
 
@@ -44,7 +43,7 @@ func Attach(ns *netns.Handle, beat *Beat, opts steal.Options) (*Attachment, erro
 		return nil, fmt.Errorf("attach to %v: negative StaleAfter %v", ns, opts.StaleAfter)
 	}
 	if !opts.AllowHost {
-		if err := podns.RejectHost(ns); err != nil {
+		if err := rejectHost(ns); err != nil {
 			return nil, err
 		}
 	}
@@ -66,7 +65,7 @@ func (a *Attachment) attach(ns *netns.Handle, beat *Beat, opts steal.Options) (e
 	if err != nil {
 		return err
 	}
-	a.listener, err = podns.Listen(a.ns)
+	a.listener, err = listenInPod(a.ns)
 	if err != nil {
 		return err
 	}
@@ -90,7 +89,7 @@ func (a *Attachment) attach(ns *netns.Handle, beat *Beat, opts steal.Options) (e
 	return a.ns.WithFD(func(fd int) error {
 		l, err := link.AttachNetNs(fd, k.Program)
 		if err != nil {
-			return fmt.Errorf("attach steal program: %w", podns.WrapUnsupported("sk_lookup links", err))
+			return fmt.Errorf("attach steal program: %w", wrapUnsupported("sk_lookup links", err))
 		}
 		a.link = l
 		return nil
@@ -108,7 +107,7 @@ func putSocket(sockets *ebpf.Map, slot uint32, socket syscall.Conn) error {
 		return err
 	}
 	if putErr != nil {
-		return fmt.Errorf("store socket in sockmap slot %d: %w", slot, podns.WrapUnsupported("sockmaps with listeners and UDP sockets", putErr))
+		return fmt.Errorf("store socket in sockmap slot %d: %w", slot, wrapUnsupported("sockmaps with listeners and UDP sockets", putErr))
 	}
 	return nil
 }

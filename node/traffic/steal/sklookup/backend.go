@@ -13,14 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/podns"
 	"trivet/node/traffic/udp"
 )
 
 // Backend is the traffic process's side of an Attachment. During an upgrade two
 // processes have one each: they share the armed keys and the accept queue.
 type Backend struct {
-	podns.Pod
+	podNetwork
 	listener  *stolenListener
 	datagrams *stolenDatagrams
 	ports     keyTable
@@ -44,11 +43,11 @@ func Adopt(f Files) (*Backend, error) {
 }
 
 func (b *Backend) adopt(f Files) (err error) {
-	b.Pod, err = podns.Adopt(f.Namespace, b.exemptConn)
+	b.podNetwork, err = adoptPodNetwork(f.Namespace, b.exemptConn)
 	if err != nil {
 		return err
 	}
-	ln, err := podns.AdoptListener(f.Listener)
+	ln, err := adoptListener(f.Listener)
 	if err != nil {
 		return fmt.Errorf("listener: %w", err)
 	}

@@ -14,7 +14,6 @@ import (
 
 	"trivet/internal/sys/netns"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/podns"
 	"trivet/node/traffic/steal/internal/stealtest"
 )
 
@@ -224,7 +223,7 @@ func TestIPv4OnlyListener(t *testing.T) {
 		t.Fatal(err)
 	}
 	files.Listener.Close()
-	files.Listener, err = podns.DupListener(ln)
+	files.Listener, err = dupListener(ln)
 	if err != nil {
 		t.Fatal(err)
 	}

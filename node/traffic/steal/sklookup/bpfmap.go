@@ -8,8 +8,6 @@ import (
 	"sync"
 
 	"github.com/cilium/ebpf"
-
-	"trivet/node/traffic/steal/internal/podns"
 )
 
 // bpfMap wraps an ebpf.Map so that it can be closed during concurrent use. Later
@@ -32,7 +30,7 @@ func (b *bpfMap) with(fn func(*ebpf.Map) error) error {
 // file returns a duplicate descriptor.
 func (b *bpfMap) file() (f *os.File, err error) {
 	err = b.with(func(m *ebpf.Map) error {
-		f, err = podns.DupFD(m.FD(), "steal map")
+		f, err = dupFD(m.FD(), "steal map")
 		return err
 	})
 	return f, err
@@ -66,7 +64,7 @@ func (b *bpfMap) close() error {
 // adoptMap opens a map from f and checks its type, to catch descriptors passed in
 // the wrong order.
 func adoptMap(f *os.File, kind ebpf.MapType, key, value uint32) (*bpfMap, error) {
-	fd, err := podns.ReleaseFD(f)
+	fd, err := releaseFD(f)
 	if err != nil {
 		return nil, err
 	}

@@ -14,7 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/podns"
 	"trivet/node/traffic/steal/internal/stealtest"
 )
 
@@ -138,7 +137,7 @@ func TestWaitingConnectionSurvivesTheProcess(t *testing.T) {
 func TestListenerStaysNonblocking(t *testing.T) {
 	r := newFixture(t)
 	r.startChild(t, "hang")
-	if f, err := podns.DupListener(r.att.listener); err != nil {
+	if f, err := dupListener(r.att.listener); err != nil {
 		t.Fatal(err)
 	} else {
 		defer f.Close()

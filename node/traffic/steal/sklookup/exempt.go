@@ -22,7 +22,7 @@ type connection struct {
 
 const connectionSize = 36
 
-// exemptConn implements podns.ExemptFunc.
+// exemptConn is an [exemptFunc].
 func (b *Backend) exemptConn(src, dst netip.AddrPort) (undo func(), err error) {
 	now, err := monotonic()
 	if err != nil {

@@ -5,8 +5,6 @@ package sklookup
 import (
 	"fmt"
 	"os"
-
-	"trivet/node/traffic/steal/internal/podns"
 )
 
 // FileCount is the number of descriptors in Files.
@@ -33,7 +31,7 @@ func FilesFrom(list []*os.File) (Files, error) {
 }
 
 // Close closes the descriptors that are set.
-func (f Files) Close() error { return podns.CloseFiles(f.List()) }
+func (f Files) Close() error { return closeFiles(f.List()) }
 
 // HandoverCount is the number of descriptors in Handover.
 const HandoverCount = FileCount + 2
@@ -58,4 +56,4 @@ func HandoverFrom(list []*os.File) (Handover, error) {
 }
 
 // Close closes the descriptors that are set.
-func (h Handover) Close() error { return podns.CloseFiles(h.List()) }
+func (h Handover) Close() error { return closeFiles(h.List()) }

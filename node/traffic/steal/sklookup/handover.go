@@ -9,7 +9,6 @@ import (
 	"github.com/cilium/ebpf/link"
 
 	"trivet/internal/sys/netns"
-	"trivet/node/traffic/steal/internal/podns"
 )
 
 // Files returns duplicate descriptors for Adopt. The caller must close them.
@@ -25,11 +24,11 @@ func (a *Attachment) Files() (f Files, err error) {
 	if err != nil {
 		return f, err
 	}
-	f.Listener, err = podns.DupListener(a.listener)
+	f.Listener, err = dupListener(a.listener)
 	if err != nil {
 		return f, err
 	}
-	f.Datagrams, err = podns.DupSocket(a.datagrams, "stolen datagrams")
+	f.Datagrams, err = dupSocket(a.datagrams, "stolen datagrams")
 	if err != nil {
 		return f, err
 	}
@@ -71,7 +70,7 @@ func (a *Attachment) linkFile() (*os.File, error) {
 	case nil:
 		return nil, os.ErrClosed
 	case interface{ FD() int }:
-		return podns.DupFD(l.FD(), "steal link")
+		return dupFD(l.FD(), "steal link")
 	default:
 		return nil, fmt.Errorf("link of kind %T has no descriptor", l)
 	}
@@ -97,7 +96,7 @@ func (a *Attachment) resume(h Handover) (err error) {
 	if err != nil {
 		return err
 	}
-	a.listener, err = podns.AdoptListener(h.Listener)
+	a.listener, err = adoptListener(h.Listener)
 	if err != nil {
 		return err
 	}
@@ -117,7 +116,7 @@ func (a *Attachment) resume(h Handover) (err error) {
 	if err != nil {
 		return err
 	}
-	fd, err := podns.ReleaseFD(h.Link)
+	fd, err := releaseFD(h.Link)
 	if err != nil {
 		return err
 	}

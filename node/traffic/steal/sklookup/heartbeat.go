@@ -10,8 +10,6 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
-
-	"trivet/node/traffic/steal/internal/podns"
 )
 
 // Beat is the traffic process's heartbeat: a timestamp in a BPF map that all
@@ -23,13 +21,13 @@ type Beat struct {
 // NewBeat creates a heartbeat map, which is stale until the first Write.
 func NewBeat() (*Beat, error) {
 	if err := rlimit.RemoveMemlock(); err != nil {
-		return nil, fmt.Errorf("create heartbeat map: %w", podns.WrapUnsupported("locked memory for BPF maps", err))
+		return nil, fmt.Errorf("create heartbeat map: %w", wrapUnsupported("locked memory for BPF maps", err))
 	}
 	m, err := ebpf.NewMap(&ebpf.MapSpec{
 		Name: "trivet_beat", Type: ebpf.Array, KeySize: 4, ValueSize: 8, MaxEntries: 1,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("create heartbeat map: %w", podns.WrapUnsupported("BPF maps", err))
+		return nil, fmt.Errorf("create heartbeat map: %w", wrapUnsupported("BPF maps", err))
 	}
 	return &Beat{m: &bpfMap{m: m}}, nil
 }

@@ -10,8 +10,6 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/rlimit"
-
-	"trivet/node/traffic/steal/internal/podns"
 )
 
 // object is bpf/steal.bpf.c, compiled by bpf/build.sh.
@@ -40,7 +38,7 @@ type objects struct {
 // loadObjects loads the program with beat as its heartbeat map.
 func loadObjects(beat *Beat, staleAfter time.Duration) (*objects, error) {
 	if err := rlimit.RemoveMemlock(); err != nil {
-		return nil, podns.WrapUnsupported("locked memory for BPF maps", err)
+		return nil, wrapUnsupported("locked memory for BPF maps", err)
 	}
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
 	if err != nil {
@@ -60,7 +58,7 @@ func loadObjects(beat *Beat, staleAfter time.Duration) (*objects, error) {
 		})
 	})
 	if err != nil {
-		return nil, fmt.Errorf("load steal program: %w", podns.WrapUnsupported("sk_lookup programs", err))
+		return nil, fmt.Errorf("load steal program: %w", wrapUnsupported("sk_lookup programs", err))
 	}
 	return k, nil
 }

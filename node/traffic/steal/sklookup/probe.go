@@ -9,20 +9,19 @@ import (
 	"github.com/cilium/ebpf/features"
 
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/podns"
 )
 
 // Probe checks that sk_lookup works by attaching to a scratch namespace, which
 // takes tens of milliseconds. It returns a *steal.UnsupportedError if a kernel
 // feature or privilege is missing.
 func Probe() error {
-	ns, err := podns.NewScratch()
+	ns, err := newScratchNamespace()
 	if err != nil {
 		return fmt.Errorf("probe: %w", err)
 	}
 	defer ns.Close()
 	if err := features.HaveProgramType(ebpf.SkLookup); err != nil {
-		return fmt.Errorf("probe: %w", podns.WrapUnsupported("sk_lookup programs", err))
+		return fmt.Errorf("probe: %w", wrapUnsupported("sk_lookup programs", err))
 	}
 	beat, err := NewBeat()
 	if err != nil {

@@ -9,7 +9,6 @@ import (
 	"net/netip"
 
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/podns"
 	"trivet/node/traffic/udp"
 )
 
@@ -36,5 +35,5 @@ func (d *stolenDatagrams) prepare(port uint16) error {
 // DialApp implements steal.Datagrams. A missing listener is reported by a later
 // read or write.
 func (d *stolenDatagrams) DialApp(ctx context.Context, dst netip.AddrPort) (net.Conn, error) {
-	return podns.DialUDP(ctx, d.Namespace(), dst)
+	return dialUDP(ctx, d.Namespace(), dst)
 }

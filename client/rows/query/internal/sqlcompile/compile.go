@@ -14,7 +14,7 @@ import (
 
 	"trivet/client/rows/query/internal/sqlsyntax"
 	"trivet/client/rows/query/internal/sqlvalue"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // Forms such as BETWEEN repeat an operand, so a short statement can have a huge translation.

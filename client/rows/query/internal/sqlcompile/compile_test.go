@@ -10,7 +10,7 @@ import (
 
 	"trivet/client/rows/query/internal/sqlvalue"
 	"trivet/internal/errs"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // anyTable is a catalog whose tables have the same columns.

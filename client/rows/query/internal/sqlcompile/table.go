@@ -9,7 +9,7 @@ import (
 
 	"trivet/client/rows/query/internal/sqlvalue"
 	"trivet/internal/errs"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 // A Table is the virtual table of a module. Its columns are named c0, c1 and so on.

@@ -24,8 +24,6 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/render"
 	"trivet/node/debug"
-	"trivet/node/debug/calllog"
-	"trivet/node/debug/kubeconfig"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/logentry"
 	"trivet/test/kit/wait"
@@ -93,14 +91,14 @@ func newLocalNode(t *testing.T) (*clitest.Fixture, *fakeNode, string) {
 func startService(t *testing.T, d *fakeNode, images debug.ImageLoader, serve func(context.Context, *debug.Service) error) {
 	t.Helper()
 	d.logs = logtree.New(logtree.Config{})
-	log := calllog.New(filepath.Join(t.TempDir(), "audit.jsonl"), calllog.DefaultBytes)
+	log := debug.NewCallLog(filepath.Join(t.TempDir(), "audit.jsonl"), debug.DefaultCallLogBytes)
 	ca := filepath.Join(t.TempDir(), "ca")
 	if _, err := pki.InitCA(ca, "kubernetes", time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	service, err := debug.New(debug.Config{
 		Logs: d.logs, Tracer: d, Images: images, Audit: log, Logger: slog.New(slog.DiscardHandler),
-		Kubeconfig: kubeconfig.New(kubeconfig.Config{
+		Kubeconfig: debug.NewKubeconfigIssuer(debug.KubeconfigConfig{
 			CACertificate: filepath.Join(ca, "issuing.crt"), CAKey: filepath.Join(ca, "issuing.key"),
 		}, time.Now),
 		Metrics: debug.NewMetrics(prometheus.NewRegistry(), d.logs),

@@ -19,7 +19,6 @@ import (
 	"trivet/internal/module/modoci"
 	"trivet/internal/render"
 	"trivet/internal/sys/fsutil"
-	"trivet/internal/textfile"
 )
 
 // File name suffixes of a module bundle and of its detached signature.
@@ -147,7 +146,7 @@ func writeNew(path string, content []byte, mode os.FileMode) error {
 
 // readKey reads and parses a key file.
 func readKey[K any](path string, parse func([]byte) (K, error)) (none K, err error) {
-	raw, err := textfile.Read(path)
+	raw, err := fsutil.ReadText(path)
 	if err != nil {
 		return none, err
 	}

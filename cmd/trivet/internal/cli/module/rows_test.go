@@ -12,8 +12,8 @@ import (
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/render"
 	"trivet/node/module/instance"
-	"trivet/node/module/sink"
-	"trivet/node/module/sink/sqlite"
+	"trivet/node/observe/sink"
+	"trivet/node/observe/store"
 	modulev1 "trivet/proto/trivet/module/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/rowtest"
@@ -101,12 +101,12 @@ func TestModuleQueryMergesNodes(t *testing.T) {
 		m.Add(time.Now(), "shop", "web")
 		m.Add(time.Now(), "shop", "db")
 	}
-	node.Store.RecordGap("exits", sqlite.Gap{Cause: sqlite.CauseKernel, From: old, To: old, Rows: 7})
+	node.Store.RecordGap("exits", store.Gap{Cause: store.CauseKernel, From: old, To: old, Rows: 7})
 	fx.Manager.Change(func() { fx.Manager.Nodes = append(fx.Manager.Nodes, &operatorv1.Node{Name: "no-modules"}) })
 	count := func(flags string) []string {
 		return append([]string{"query", "SELECT count(*) n FROM exits"}, strings.Fields(flags)...)
 	}
-	wantOutput(fx, count(""), 0, "N 6", "exits on node b: 7 rows are missing", string(sqlite.CauseKernel))
+	wantOutput(fx, count(""), 0, "N 6", "exits on node b: 7 rows are missing", string(store.CauseKernel))
 	wantOutput(fx, count("--since 30m"), 0, "N 4")
 	wantOutput(fx, count("--until 30m --node a -o jsonl"), 0, `{"n":1}`)
 	wantOutput(fx, count("-n shop --node a"), 0, "N 2")

@@ -16,7 +16,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rows/rowprint"
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/rowset"
 )
 
 func newWatchCmd(a *cli.App) *cobra.Command {

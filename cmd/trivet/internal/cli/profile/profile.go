@@ -18,7 +18,6 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/internal/rows/flamegraph"
 	"trivet/internal/rows/rowprint"
 	"trivet/internal/rows/stackprof"
 	"trivet/local/browser"
@@ -197,7 +196,7 @@ func (c *command) save(out *render.Printer, r *profiling.Recording) error {
 	if err := c.files.WriteProfile(out, r.Profile); err != nil || (named && c.html == "") {
 		return err
 	}
-	page, err := flamegraph.Render(r.Profile)
+	page, err := profiling.RenderFlameGraph(r.Profile)
 	if err != nil {
 		return fmt.Errorf("draw flame graph: %w", err)
 	}

@@ -23,7 +23,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 	"trivet/local/files"
 	"trivet/local/network/netstack"
 	"trivet/local/network/sidecar"
@@ -136,10 +136,10 @@ func (d *dockerRunner) dial(ctx context.Context, network, address string) (net.C
 	}
 	s := d.sidecar.Load()
 	if s == nil {
-		return nil, sockerr.ConnRefused
+		return nil, sockutil.ErrConnRefused
 	}
 	conn, err := s.Dial(ctx, network, to)
-	if errors.Is(err, sockerr.ConnRefused) {
+	if errors.Is(err, sockutil.ErrConnRefused) {
 		return nil, errs.New(codes.FailedPrecondition, client.ReasonNoListener, "no container of the session is listening on port %d: %w", to.Port(), err).
 			WithHint("--port names the port inside the container, whether or not it is published")
 	}

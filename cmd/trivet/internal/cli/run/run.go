@@ -19,7 +19,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rpc/dialer"
-	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/sockutil"
 	"trivet/local/files"
 	"trivet/local/network"
 	"trivet/local/network/hosts"
@@ -134,15 +134,15 @@ func (r *runner) dialCommand(ctx context.Context, network, address string) (net.
 	}
 	s := r.sandbox.Load()
 	if s == nil {
-		return nil, sockerr.ConnRefused
+		return nil, sockutil.ErrConnRefused
 	}
 	conn, err := s.Dial(ctx, network, to)
-	if !errors.Is(err, sockerr.ConnRefused) {
+	if !errors.Is(err, sockutil.ErrConnRefused) {
 		return conn, err
 	}
-	refusal := errs.New(codes.FailedPrecondition, client.ReasonNoListener, "the command is not listening on port %d: %w", to.Port(), sockerr.ConnRefused)
+	refusal := errs.New(codes.FailedPrecondition, client.ReasonNoListener, "the command is not listening on port %d: %w", to.Port(), sockutil.ErrConnRefused)
 	if s.ListensOutside(to.Port()) {
-		return nil, errs.New(refusal.Code, refusal.Reason, "the command is not listening on port %d, but a program outside the session is: %w", to.Port(), sockerr.ConnRefused).
+		return nil, errs.New(refusal.Code, refusal.Reason, "the command is not listening on port %d, but a program outside the session is: %w", to.Port(), sockutil.ErrConnRefused).
 			WithHint("start that program with trivet exec; if a daemon such as Docker's starts it, use trivet intercept create")
 	}
 	return nil, refusal

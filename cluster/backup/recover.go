@@ -1,0 +1,154 @@
+//go:build linux
+
+// This file provides offline tools for a stopped server's data directory:
+// forcing a new Raft configuration after permanent loss of quorum, and inspecting
+// past state.
+//
+// Both reject a directory that is in use or has no state. [Recover] makes a backup
+// first, and [ReadState] works on a temporary copy.
+
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/cluster/consensus/logstore"
+	"trivet/cluster/consensus/replica"
+	"trivet/fsm"
+	"trivet/internal/errs"
+)
+
+// ErrInUse means that a process has the directory open.
+var ErrInUse = errors.New("the data directory is in use: stop the server first")
+
+// Recover backs up dir, forces its configuration to members and returns the
+// backup's path, which is beside dir if there is room. See [replica.Recover] for the data that may be lost.
+func Recover(ctx context.Context, dir string, members []replica.Member, now time.Time) (backup string, err error) {
+	dir = filepath.Clean(dir)
+	backup = dir + ".backup-" + now.UTC().Format("20060102T150405Z")
+	err = copyDataDir(ctx, dir, backup)
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		// A full disk may be the reason for the recovery.
+		backup = filepath.Join(os.TempDir(), "trivet-"+filepath.Base(backup))
+		if err := copyDataDir(ctx, dir, backup); err != nil {
+			return "", errs.Errorf(codes.ResourceExhausted, "%w", err).WithHint("set TMPDIR to a directory with room for a copy of %s", dir)
+		}
+	} else if err != nil {
+		return "", err
+	}
+	if err := replica.Recover(dir, members); err != nil {
+		return backup, err
+	}
+	return backup, nil
+}
+
+// ReadState returns a stopped server's state at a past point. It needs temporary space
+// for a copy of dir.
+func ReadState(ctx context.Context, dir string, at replica.At) (*fsm.Root, error) {
+	tmp, err := os.MkdirTemp("", "trivet-state-")
+	if err != nil {
+		return nil, fmt.Errorf("create temporary directory: %w", err)
+	}
+	defer os.RemoveAll(tmp)
+	work := filepath.Join(tmp, "data")
+	if err := copyDataDir(ctx, filepath.Clean(dir), work); err != nil {
+		return nil, err
+	}
+	return replica.Replay(work, at)
+}
+
+// copyDataDir copies an unused data directory to a new path. It removes a partial
+// copy.
+func copyDataDir(ctx context.Context, from, to string) (err error) {
+	if _, err := os.Stat(filepath.Join(from, "server-id")); errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%w: %s", replica.ErrNoState, from)
+	}
+	locks, err := lockShared(from)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		for _, f := range locks {
+			err = errors.Join(err, f.Close())
+		}
+	}()
+	if err := os.Mkdir(to, 0o700); err != nil {
+		return fmt.Errorf("copy the data directory: %w", err)
+	}
+	err = filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
+		if err != nil || path == from {
+			return err
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		rel, err := filepath.Rel(from, path)
+		if err != nil {
+			return err
+		}
+		target := filepath.Join(to, rel)
+		switch {
+		case d.IsDir():
+			return os.Mkdir(target, 0o700)
+		case d.Type().IsRegular() && d.Name() != logstore.ReserveFile:
+			return copyFile(path, target)
+		}
+		return nil // the reserve, sockets and the like hold no state
+	})
+	if err != nil {
+		return errors.Join(fmt.Errorf("copy the data directory: %w", err), os.RemoveAll(to))
+	}
+	return nil
+}
+
+// lockShared takes a shared lock on every database in dir. That excludes a running
+// server but, unlike fsutil's exclusive locks, not other readers.
+func lockShared(dir string) ([]*os.File, error) {
+	var files []*os.File
+	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err != nil || !d.Type().IsRegular() || !strings.HasSuffix(path, ".db") {
+			return err
+		}
+		f, err := os.Open(path)
+		if err != nil {
+			return err
+		}
+		files = append(files, f)
+		if err := syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB); err != nil {
+			return fmt.Errorf("%w: %s: %w", ErrInUse, path, err)
+		}
+		return nil
+	})
+	if err != nil {
+		for _, f := range files {
+			f.Close()
+		}
+		return nil, err
+	}
+	return files, nil
+}
+
+func copyFile(from, to string) error {
+	in, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in)
+	return errors.Join(err, out.Sync(), out.Close())
+}

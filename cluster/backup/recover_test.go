@@ -1,0 +1,30 @@
+//go:build linux
+
+package backup_test
+
+import (
+	"errors"
+	"os"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"trivet/cluster/backup"
+	"trivet/cluster/consensus/replica"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+func TestDirectoryWithoutStateIsRefused(t *testing.T) {
+	dir := t.TempDir()
+	if _, err := backup.Recover(t.Context(), dir, nil, time.Now()); !errors.Is(err, replica.ErrNoState) {
+		t.Errorf("recover: %v", err)
+	}
+	if _, err := backup.ReadState(t.Context(), dir, replica.At{}); !errors.Is(err, replica.ErrNoState) {
+		t.Errorf("state: %v", err)
+	}
+	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 0 {
+		t.Errorf("ReadDir() = %v, %v; want empty", entries, err)
+	}
+}

@@ -1,0 +1,193 @@
+//go:build linux
+
+package doctor
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"trivet/cluster/auth/roles"
+	"trivet/internal/auth/ticket"
+	commandv1 "trivet/proto/trivet/command/v1"
+	peerv1 "trivet/proto/trivet/peer/v1"
+)
+
+// maxSilence is three times the interval at which node processes repeat their reports.
+const maxSilence = 15 * time.Second
+
+// maxNodeSkew is twice the time that a report may be in transit.
+const maxNodeSkew = 10 * time.Second
+
+// A node is a registered node and the newest report of each of its processes.
+type node struct {
+	subject
+	row     *commandv1.NodeRow
+	reports map[string]*peerv1.NodeHealth
+}
+
+func (n node) formatHint(template string) string {
+	return strings.ReplaceAll(template, "NODE", n.target)
+}
+
+func (n node) isReporting(process string) bool {
+	r := n.reports[process]
+	return r != nil && time.Duration(r.GetAge()) <= maxSilence
+}
+
+func (n node) listProcesses() []string {
+	names := []string{"traffic"}
+	if n.row.GetModules() {
+		names = append(names, "modules")
+	}
+	if n.row.GetDebug() {
+		names = append(names, "debug")
+	}
+	return names
+}
+
+// mergeReports returns the newest reports by node and process.
+func (f *facts) mergeReports() map[string]map[string]*peerv1.NodeHealth {
+	merged := make(map[string]map[string]*peerv1.NodeHealth)
+	for _, s := range f.servers {
+		for _, r := range s.health.GetNodes() {
+			name, process := r.GetNode(), r.GetReport().GetProcess()
+			if merged[name] == nil {
+				merged[name] = make(map[string]*peerv1.NodeHealth)
+			}
+			if old := merged[name][process]; old == nil || r.GetAge() < old.GetAge() {
+				merged[name][process] = r
+			}
+		}
+	}
+	return merged
+}
+
+func (f *facts) checkNodes(out *findings, client *Client) {
+	reports, total, connected := f.mergeReports(), 0, 0
+	for row := range f.root.Nodes {
+		if client != nil && !client.SeesNode(row.GetName()) {
+			continue
+		}
+		if row.GetStockAgent().GetTerminated() {
+			out.about("node", row.GetName()).add("connected", skipped, "", "the Tricorder agent has ended with its pod")
+			continue
+		}
+		total++
+		if f.checkNode(node{out.about("node", row.GetName()), row, reports[row.GetName()]}, client) {
+			connected++
+		}
+	}
+	all := out.about("node", "*")
+	switch total {
+	case 0:
+		all.add("connected", skipped, "", "no nodes found")
+	case connected:
+		all.add("connected", healthy, "", "%d of %d nodes are connected", connected, total)
+	}
+}
+
+func (f *facts) checkNode(n node, client *Client) (connected bool) {
+	if strings.HasPrefix(n.target, roles.CompatNode("")) {
+		return checkTricorderAgent(n)
+	}
+	if n.row.GetDrain() != nil {
+		n.add("drained", warning, n.formatHint("run `trivet node undrain NODE` after the maintenance"), "out of service")
+	}
+	if r := n.reports["traffic"]; r != nil && client == nil {
+		// A node that has reported since the expiry has renewed its certificate.
+		if expiry := time.Unix(r.GetReport().GetCertificateExpiry(), 0); f.now.After(expiry) && n.row.GetReportedAt() < expiry.UnixNano() {
+			n.add("certificate", critical, n.formatHint(nodeHints["certificate"]), "expired at %s", formatTime(expiry))
+		}
+	}
+	if version := f.local.GetServer().GetVersion(); n.row.GetVersion() != version {
+		n.add("version", warning, "finish the upgrade", "runs %s, but %s runs %s", n.row.GetVersion(), f.local.GetServer().GetName(), version)
+	}
+	f.checkNodeClock(n)
+	connected = f.checkConnection(n, client)
+	for _, process := range n.listProcesses() {
+		switch {
+		case n.isReporting(process):
+			if client == nil {
+				addProblems(n, process)
+			}
+		case !connected: // already explained
+		case f.isAwaited(n):
+			n.add("report", warning, "try again in a few seconds", "not checked: the %s process has not reported yet", process)
+		case f.isServerMissing():
+			// The node may be reporting to the server that is missing.
+			n.add("report", unknown, "repair the servers first", "not checked: no reachable server has a report from the %s process", process)
+		default:
+			n.add("process", critical, n.formatHint(nodeHints["process"]), "the %s process has crashed, hangs or is cut off: no report for over %s", process, maxSilence)
+		}
+	}
+	return connected
+}
+
+// checkNodeClock judges even an old report, because a wrong clock can cut the node off.
+func (f *facts) checkNodeClock(n node) {
+	offset := time.Duration(n.reports["traffic"].GetClockOffset())
+	if offset.Abs() <= maxNodeSkew || slices.ContainsFunc(f.servers, (*server).hasClockProblem) {
+		return
+	}
+	level := warning
+	if offset.Abs() > ticket.TTL {
+		level = critical // new grants look expired, or outlast their lifetime
+	}
+	n.add("clock", level, "synchronize the clocks of the node and the servers with NTP", "clock differs from the servers' by %s", offset.Round(time.Second))
+}
+
+// checkTricorderAgent checks a stock agent, which has only a module stream.
+func checkTricorderAgent(n node) (connected bool) {
+	switch agent := n.row.GetStockAgent(); {
+	case n.row.GetModulesAbsent():
+		n.add("connected", critical, n.formatHint("start the agent, or run `trivet node delete NODE`"), "the Tricorder agent is not connected")
+	case agent.GetProblem() != "":
+		n.add("modules", warning, "see docs/guides/integrate/peers.md", "the Tricorder agent is given no modules: %s", agent.GetProblem())
+	default:
+		n.add("report", skipped, "", "Tricorder agents do not report their health")
+	}
+	return !n.row.GetModulesAbsent()
+}
+
+func (f *facts) checkConnection(n node, client *Client) (connected bool) {
+	// The control stream of a partitioned node stays open until a keepalive fails.
+	alive := slices.ContainsFunc(n.listProcesses(), n.isReporting) || f.isAwaited(n)
+	if f.connected(n.target) && (alive || f.isServerMissing()) {
+		return true
+	}
+	level, message := critical, "not connected: the node or its traffic process is down, or cut off from the servers"
+	hint := "start the node and check its network; if it is gone for good, run `trivet node delete NODE`"
+	switch id, _ := f.root.Identity(n.row.GetIdentity()); {
+	case n.row.GetDrain() != nil:
+		level = warning
+	case id.GetDenied() && client == nil:
+		message, hint = "not connected: its identity is denied", "run `trivet node delete NODE`, or allow and enroll it again"
+	case f.local.GetLeader() == "":
+		level, message, hint = unknown, "not connected; nodes cannot register without a leader", "repair the servers first"
+	}
+	n.add("connected", level, n.formatHint(hint), "%s", message)
+	return false
+}
+
+// isAwaited reports whether a report may be missing only because the node, or the server
+// that held it, has just started.
+func (f *facts) isAwaited(n node) bool {
+	return f.since(n.row.GetReportedAt()).Abs() < maxSilence || slices.ContainsFunc(f.servers, func(s *server) bool {
+		return s.responded() && time.Duration(s.health.GetUptime()) < maxSilence
+	})
+}
+
+func (f *facts) isServerMissing() bool {
+	return slices.ContainsFunc(f.servers, func(s *server) bool { return s.err != nil })
+}
+
+func addProblems(n node, process string) {
+	for _, p := range n.reports[process].GetReport().GetProblems() {
+		level := warning
+		if p.GetCritical() {
+			level = critical
+		}
+		n.add(p.GetCheck(), level, n.formatHint(nodeHints[p.GetCheck()]), "%s", p.GetMessage())
+	}
+}

@@ -1,0 +1,149 @@
+//go:build linux
+
+package doctor
+
+import (
+	"fmt"
+	"slices"
+
+	"trivet/cluster/consensus/replica"
+	"trivet/internal/auth/pki"
+	"trivet/internal/errs"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	peerv1 "trivet/proto/trivet/peer/v1"
+)
+
+// escalated lists the local checks whose warnings leave a server ready, but mean that the
+// cluster needs repair.
+var escalated = []string{"clock", "snapshots"}
+
+// A server is a member and the response from its address.
+type server struct {
+	replica.Member
+	name   string
+	health *peerv1.HealthResponse // nil if err is set
+	err    error
+}
+
+func (s *server) responded() bool { return s.health.GetServer().GetId() == s.ID }
+
+func (s *server) hasClockProblem() bool {
+	return slices.ContainsFunc(s.health.GetChecks(), func(c *operatorv1.Finding) bool {
+		return c.GetCheck() == "clock" && c.GetLevel() != healthy && c.GetLevel() != skipped
+	})
+}
+
+// isDenied reports whether a member is on the deny-list. Such a server looks healthy while
+// the connections that others opened to it last, but can neither lead nor serve clients.
+func (f *facts) isDenied(s *server) bool {
+	id := pki.ID{Cluster: f.root.Meta().GetClusterId(), Role: pki.RoleServer, Name: s.name}
+	row, _ := f.root.Identity(id.String())
+	return row.GetDenied()
+}
+
+func (f *facts) highestRevision() (revision uint64) {
+	for _, s := range f.servers {
+		if s.responded() {
+			revision = max(revision, s.health.GetRevision())
+		}
+	}
+	return revision
+}
+
+func (f *facts) checkQuorum(out *findings) {
+	voters, ready, followers := 0, 0, make(map[string]int)
+	for _, s := range f.servers {
+		if !s.Voter {
+			continue
+		}
+		voters++
+		if s.responded() {
+			followers[s.health.GetLeader()]++
+			if s.health.GetProblem() == "" && !f.isDenied(s) {
+				ready++
+			}
+		}
+	}
+	cluster, quorum := out.aboutCluster(), voters/2+1
+	i := slices.IndexFunc(f.servers, func(s *server) bool { return followers[s.ID] >= quorum })
+	if i < 0 && slices.ContainsFunc(f.servers, f.isOutOfReach) {
+		cluster.add("leader", unknown, "choose another server with --server",
+			"not checked: %s cannot connect to a majority", f.local.GetServer().GetName())
+		return
+	}
+	if i < 0 {
+		cluster.add("leader", critical, "start or reconnect a majority of the servers; if they are lost for good, run `trivet operator recover` on the survivors",
+			"no leader has a quorum, as seen from %s; other findings may be out of date", f.local.GetServer().GetName())
+		return
+	}
+	leader := f.servers[i]
+	cluster.add("leader", healthy, "", "%s is the leader according to %d servers", leader.name, followers[leader.ID])
+	if ready > quorum {
+		cluster.add("tolerance", healthy, "", "%d of %d voters are ready; %d may fail", ready, voters, ready-quorum)
+		return
+	}
+	cluster.add("tolerance", warning, "repair the servers that are not ready, or add servers with `trivet operator raft add-peer`",
+		"%d of %d voters are ready; the cluster tolerates no failure", ready, voters)
+}
+
+func (f *facts) checkServers(out *findings, client *Client) {
+	self := f.local.GetServer()
+	if !slices.ContainsFunc(f.servers, func(s *server) bool { return s.ID == self.GetId() }) {
+		out.about("server", self.GetName()).add("membership", critical, "use another server, or run `trivet operator raft add-peer "+self.GetAddress()+"`",
+			"the responding server is not a member: %s", f.local.GetProblem())
+	}
+	for _, s := range f.servers {
+		sub, info := out.about("server", s.name), s.health.GetServer()
+		switch {
+		case f.isDenied(s):
+			sub.add("membership", critical, fmt.Sprintf("run `trivet operator raft remove-peer %s`, or `trivet identity allow server/%[1]s`", s.name),
+				"still a member, although its identity is denied")
+		case f.isOutOfReach(s):
+			sub.add("reachable", unknown, "repair the connection between the servers", "not checked: it runs, but %s cannot connect to it", self.GetName())
+		case s.err != nil:
+			sub.add("reachable", critical, fmt.Sprintf("start or reconnect the server, or replace it with `trivet operator raft add-peer ADDRESS --replaces %s`", s.name),
+				"%s gets no response at %s: %s", self.GetName(), s.Address, errs.From(s.err).Message)
+		case !s.responded():
+			sub.add("membership", critical, fmt.Sprintf("run `trivet operator raft add-peer %s --replaces %s`", s.Address, s.ID),
+				"lost its data or its address: %s responds at %s with another ID", info.GetName(), s.Address)
+		default:
+			sub.add("reachable", healthy, "", "responding at %s", s.Address)
+			f.compareServer(sub, s)
+			addLocalChecks(sub, s.health, client)
+		}
+	}
+}
+
+// compareServer checks a server against the membership and the other servers.
+func (f *facts) compareServer(sub subject, s *server) {
+	self, info := f.local.GetServer(), s.health.GetServer()
+	if info.GetAddress() != s.Address {
+		sub.add("address", critical, "check that the other servers can reach the advertised address, and list theirs in `peers`",
+			"advertises %s, but the membership has %s", info.GetAddress(), s.Address)
+	}
+	// A restore can lower the highest revision.
+	if highest := f.highestRevision(); s.health.GetRevision() < min(f.settled, highest) {
+		sub.add("behind", critical, "check the server's disk and its connection to the leader",
+			"at revision %d of %d, more than %s behind", s.health.GetRevision(), highest, interval)
+	}
+	if info.GetVersion() != self.GetVersion() {
+		sub.add("version", warning, "finish the upgrade", "runs %s, but %s runs %s", info.GetVersion(), self.GetName(), self.GetVersion())
+	}
+}
+
+func addLocalChecks(sub subject, h *peerv1.HealthResponse, client *Client) {
+	explained := false
+	if client == nil {
+		for _, c := range h.GetChecks() {
+			level := c.GetLevel()
+			explained = explained || level == critical
+			if level == warning && slices.Contains(escalated, c.GetCheck()) {
+				level = critical
+			}
+			sub.add(c.GetCheck(), level, c.GetHint(), "%s", c.GetMessage())
+		}
+	}
+	if h.GetProblem() != "" && !explained {
+		sub.add("ready", critical, "see the server's log", "%s", h.GetProblem())
+	}
+}

@@ -1,0 +1,191 @@
+//go:build linux
+
+package doctor
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"trivet/cluster/auth/roles"
+	"trivet/cluster/consensus/replica"
+	"trivet/cluster/health"
+	"trivet/fsm"
+	"trivet/internal/auth/pki"
+	"trivet/internal/retry"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	peerv1 "trivet/proto/trivet/peer/v1"
+	"trivet/proto/trivet/peer/v1/peersvc"
+)
+
+const (
+	// peerTimeout is how long a member may take before it counts as hung.
+	peerTimeout = 2 * time.Second
+	// interval is the period of Run, and the least delay at which a server is behind.
+	interval = 10 * time.Second
+	// maxResponseBytes fits the largest reports of 10,000 nodes.
+	maxResponseBytes = 128 << 20
+)
+
+// Config configures a Service.
+type Config struct {
+	Raft *replica.Replica
+	Root func() *fsm.Root
+	// Health, Source and Info describe this server.
+	Health *health.Checker
+	Source *pki.Source
+	Info   func() *peerv1.ServerInfo
+	// Name returns the name of the server with an ID.
+	Name func(id string) string
+	// Dial returns a client without waiting for a connection.
+	Dial func(address string) (peersvc.PeerClient, error)
+	// NodeConnected reports whether any server holds a node's control stream.
+	NodeConnected func(node string) bool
+	// Strangers returns the addresses of running servers that are not members.
+	Strangers func() []string
+	// Kubernetes is nil elsewhere.
+	Kubernetes *Kubernetes
+}
+
+// NodeDaemonSet is the name of the chart's DaemonSet.
+const NodeDaemonSet = "trivet-node"
+
+// Kubernetes describes where trivet's node pods should run.
+type Kubernetes struct {
+	// Namespace is that of trivet's own pods.
+	Namespace string
+	// ListNodes returns the nodes that a DaemonSet selects, and the number of the others.
+	ListNodes func(namespace, daemonSet string) (selected []string, others int)
+}
+
+// A Client is a caller that may not see all namespaces.
+type Client struct {
+	// Identity is its SPIFFE URI.
+	Identity string
+	// SeesNode reports whether it may list a node.
+	SeesNode func(node string) bool
+}
+
+// A Service diagnoses the cluster from one server. It is safe for concurrent use.
+type Service struct {
+	cfg     Config
+	started time.Time
+	traffic trafficCache
+
+	mu      sync.Mutex
+	reports map[processKey]storedReport // guarded by mu; at most three per registered node
+	counts  map[Class]int               // guarded by mu; replaced, never modified
+	settled uint64                      // guarded by mu; the highest revision one or two intervals ago
+}
+
+// New returns a Service. The caller must call [Service.Run].
+func New(cfg Config) *Service {
+	return &Service{cfg: cfg, started: time.Now(), reports: make(map[processKey]storedReport)}
+}
+
+// Run updates [Service.Counts] and forgets deleted nodes until ctx is done.
+func (s *Service) Run(ctx context.Context) {
+	var previous uint64
+	for {
+		s.forgetDeletedNodes()
+		if f, err := s.gather(ctx, new(peerv1.HealthRequest)); err == nil {
+			counts := f.judge(nil).count()
+			s.mu.Lock()
+			s.counts, s.settled, previous = counts, previous, f.highestRevision()
+			s.mu.Unlock()
+		}
+		if retry.Sleep(ctx, interval) != nil {
+			return
+		}
+	}
+}
+
+// Counts returns the number of findings in the latest periodic diagnosis. The caller must
+// not modify the result.
+func (s *Service) Counts() map[Class]int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.counts
+}
+
+// Diagnose returns the findings that client may see, or all if it is nil, most severe
+// first. It fails only after Raft has shut down, or if ctx is done.
+func (s *Service) Diagnose(ctx context.Context, client *Client) ([]*operatorv1.Finding, error) {
+	f, err := s.gather(ctx, new(peerv1.HealthRequest))
+	if err != nil {
+		return nil, err
+	}
+	f.caller = roles.Caller(ctx).String()
+	return f.judge(client).summarize(), nil
+}
+
+// DescribeLocal returns this server's checks and the node reports that it holds.
+func (s *Service) DescribeLocal(req *peerv1.HealthRequest) *peerv1.HealthResponse {
+	out := &peerv1.HealthResponse{
+		Server: s.cfg.Info(), Revision: s.cfg.Root().Revision(), Uptime: int64(time.Since(s.started)), Nodes: s.listReports(req.GetTraffic()),
+	}
+	if health.HasLeader(s.cfg.Raft) {
+		out.Leader, _ = s.cfg.Raft.Leader()
+	}
+	if err := s.cfg.Health.Ready(); err != nil {
+		out.Problem = err.Error()
+	}
+	for _, c := range s.cfg.Health.Checks() {
+		if c.Skipped {
+			c.Level = skipped
+		}
+		out.Checks = append(out.Checks, &operatorv1.Finding{Check: c.Name, Level: c.Level, Message: c.Message, Hint: c.Hint})
+	}
+	return out
+}
+
+// gather queries all members concurrently.
+func (s *Service) gather(ctx context.Context, req *peerv1.HealthRequest) (*facts, error) {
+	members, _, err := s.cfg.Raft.Members()
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	defer cancel()
+	f := &facts{connected: s.cfg.NodeConnected, rootPEM: s.cfg.Source.Credentials().RootPEM()}
+	s.mu.Lock()
+	f.settled = s.settled
+	s.mu.Unlock()
+	f.local = s.DescribeLocal(req)
+	var wg sync.WaitGroup
+	for _, m := range members {
+		srv := &server{Member: m, name: s.cfg.Name(m.ID)}
+		f.servers = append(f.servers, srv)
+		if m.ID == s.cfg.Raft.ID() {
+			srv.health = f.local
+		} else {
+			wg.Go(func() { srv.health, srv.err = s.queryPeer(ctx, m.Address, req) })
+		}
+	}
+	for _, address := range s.cfg.Strangers() {
+		// A wiped server answers at the address of its predecessor.
+		if !slices.ContainsFunc(members, func(m replica.Member) bool { return m.Address == address }) {
+			srv := new(server)
+			f.strangers = append(f.strangers, srv)
+			wg.Go(func() { srv.health, srv.err = s.queryPeer(ctx, address, req) })
+		}
+	}
+	wg.Wait()
+	if k := s.cfg.Kubernetes; k != nil {
+		f.namespace = k.Namespace
+		f.selectedNodes, f.unselectedNodes = k.ListNodes(k.Namespace, NodeDaemonSet)
+	}
+	f.root, f.now = s.cfg.Root(), time.Now()
+	return f, nil
+}
+
+func (s *Service) queryPeer(ctx context.Context, address string, req *peerv1.HealthRequest) (*peerv1.HealthResponse, error) {
+	client, err := s.cfg.Dial(address)
+	if err != nil {
+		return nil, err
+	}
+	return client.Health(ctx, req, grpc.MaxCallRecvMsgSize(maxResponseBytes))
+}

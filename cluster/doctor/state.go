@@ -1,0 +1,159 @@
+//go:build linux
+
+package doctor
+
+import (
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"time"
+
+	"trivet/cluster/auth/identity"
+	"trivet/proto/tricorder/deployer"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+const (
+	day = 24 * time.Hour
+	// stallTimeout is several times the leader's timeout for one assignment.
+	stallTimeout = 10 * time.Minute
+	// A CA needs attention before it expires, since no certificate outlives it. Automatic
+	// rotation happens 90 days ahead.
+	authorityWarning  = 60 * day
+	authorityCritical = 7 * day
+)
+
+func (f *facts) checkIntercepts(out *findings, client *Client) {
+	for row := range f.root.Intercepts {
+		away := row.GetOwnerState() == commandv1.OwnerState_OWNER_STATE_AWAY
+		visible := client == nil || row.GetIdentity() == client.Identity
+		if !away || !visible || row.GetParent() != "" || row.GetRevoked() {
+			continue
+		}
+		// Laptops sleep, and the application serves the traffic meanwhile.
+		level, spec := note, row.GetSpec()
+		if row.GetIdentity() == f.caller {
+			level = critical
+		}
+		out.about("intercept", spec.GetName()).add("owner", level,
+			"wake or reconnect the client, or remove the intercept with `trivet intercept delete`",
+			"%s has been away for %s, so %s/%s serves the traffic of %s",
+			row.GetIdentity(), f.since(row.GetAwaySince()), spec.GetNamespace(), spec.GetWorkload(), row.GetId())
+	}
+}
+
+func (f *facts) checkModules(out *findings) {
+	for row := range f.root.Modules {
+		sub := out.about("module", row.GetName())
+		f.checkInstances(sub, row)
+		f.checkRollout(sub, row)
+	}
+}
+
+func (f *facts) checkInstances(sub subject, module *commandv1.ModuleRow) {
+	var failed []*commandv1.InstanceRow
+	total, running := 0, 0
+	for i := range f.root.InstancesOf(sub.target) {
+		if n, _ := f.root.Node(i.GetNode()); n.GetModulesAbsent() {
+			continue // reported as a problem of the node
+		}
+		total++
+		switch {
+		case i.GetState() == deployer.ModuleInstanceState_SUCCEEDED:
+			running++
+		case i.GetState() == deployer.ModuleInstanceState_FAILED, i.GetMessage() != "": // a retry keeps the message
+			failed = append(failed, i)
+		}
+	}
+	hint := fmt.Sprintf("see `trivet module status %s`", sub.target)
+	switch {
+	case len(failed) > 0:
+		sub.add("instances", critical, fmt.Sprintf("%s, fix the cause and run `trivet module retry %s`", hint, sub.target),
+			"failed on %d of %d nodes; %s: %.400s", len(failed), total, failed[0].GetNode(), failed[0].GetMessage())
+	case module.GetState() != deployer.ModuleState_DEPLOYED:
+		// The module is not meant to run.
+	case running < total || total == 0:
+		sub.add("instances", warning, hint, "runs on %d of %d available nodes", running, total)
+	default:
+		sub.add("instances", healthy, "", "runs on %d of %d available nodes", running, total)
+	}
+}
+
+// checkRollout checks the latest rollout of a module.
+func (f *facts) checkRollout(sub subject, module *commandv1.ModuleRow) {
+	var last *commandv1.RolloutRow
+	for r := range f.root.RolloutsOf(sub.target) {
+		if r.GetCreateRevision() >= last.GetCreateRevision() {
+			last = r
+		}
+	}
+	switch last.GetState() {
+	case commandv1.RolloutState_ROLLOUT_STATE_PAUSED:
+		sub.add("rollout", warning, fmt.Sprintf("run `trivet module resume %s` or `trivet module abort %[1]s`", sub.target), "paused in wave %d", last.GetWave()+1)
+	case commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK:
+		// A later change of the module, or a day, makes the rollback old news.
+		if last.GetEndedAt() >= module.GetChangedAt() && f.since(last.GetEndedAt()) < day {
+			sub.add("rollout", warning, "remove that cause, and deploy the module again", "rolled back: %.400s", last.GetMessage())
+		}
+	case commandv1.RolloutState_ROLLOUT_STATE_RUNNING, commandv1.RolloutState_ROLLOUT_STATE_PREFLIGHT:
+		progress := last.GetWaveStartedAt()
+		for i := range f.root.InstancesOf(sub.target) {
+			if i.GetState() == deployer.ModuleInstanceState_SUCCEEDED {
+				progress = max(progress, i.GetReportedAt())
+			}
+		}
+		// A wave makes no progress while it bakes.
+		if idle := f.since(progress); idle-stallTimeout > time.Duration(last.GetBakeTime()) {
+			sub.add("rollout", critical, fmt.Sprintf("see `trivet module status %s`, or run `trivet module abort %[1]s`", sub.target),
+				"stuck in wave %d for %s", last.GetWave()+1, idle)
+		}
+	default:
+	}
+}
+
+// checkAuthority checks the active issuing CA and the root that signed it.
+func (f *facts) checkAuthority(out *findings) {
+	const rotate = "run `trivet ca rotate --dir DIR` with the root key"
+	cluster := out.aboutCluster()
+	var issuers []*x509.Certificate
+	for key := range f.root.Keys {
+		if key.GetKind() == identity.KindIssuing && key.GetActive() {
+			issuers = parseCertificates(key.GetPublic())
+		}
+	}
+	if len(issuers) == 0 {
+		cluster.add("issuer", warning, "if this persists, "+rotate, "the cluster has no issuing CA, so it cannot issue or renew certificates")
+		return
+	}
+	f.checkExpiry(cluster, "issuer", issuers[0].NotAfter, rotate)
+	for _, root := range parseCertificates(f.rootPEM) {
+		if issuers[0].CheckSignatureFrom(root) == nil {
+			f.checkExpiry(cluster, "root", root.NotAfter, "replace the root as described in docs/guides/operate/identity.md")
+			return
+		}
+	}
+	cluster.add("root", critical, "append the root to the server's ca.crt and restart it",
+		"%s does not trust the root of the issuing CA", f.local.GetServer().GetName())
+}
+
+func (f *facts) checkExpiry(sub subject, check string, notAfter time.Time, hint string) {
+	switch left := notAfter.Sub(f.now); {
+	case left <= 0:
+		sub.add(check, critical, hint, "expired at %s", formatTime(notAfter))
+	case left < authorityCritical:
+		sub.add(check, critical, hint, "expires at %s", formatTime(notAfter))
+	case left < authorityWarning:
+		sub.add(check, warning, hint, "expires at %s", formatTime(notAfter))
+	default:
+		sub.add(check, healthy, "", "valid until %s", formatTime(notAfter))
+	}
+}
+
+func parseCertificates(text []byte) (certs []*x509.Certificate) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if cert, err := x509.ParseCertificate(block.Bytes); err == nil {
+			certs = append(certs, cert)
+		}
+	}
+	return certs
+}

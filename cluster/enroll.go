@@ -1,0 +1,48 @@
+// This file implements trivet.operator.v1.Enrollment. Package roles admits
+// any caller to Enroll, and callers with a valid or recently expired certificate to
+// Renew.
+
+package cluster
+
+import (
+	"context"
+	"crypto/x509"
+
+	"trivet/cluster/auth/roles"
+	"trivet/internal/auth/pki"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
+)
+
+// enrollAuthority issues certificates. See identity.Authority.
+type enrollAuthority interface {
+	Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (*operatorv1.EnrollResponse, error)
+	Renew(ctx context.Context, caller pki.ID, previous *x509.Certificate, csr []byte) (*operatorv1.EnrollResponse, error)
+}
+
+// enrollService implements operatorsvc.EnrollmentServer.
+type enrollService struct {
+	operatorsvc.UnimplementedEnrollmentServer
+	authority enrollAuthority
+	guard     *roles.Guard
+}
+
+// newEnrollService returns a enrollService backed by a and g.
+func newEnrollService(a enrollAuthority, g *roles.Guard) *enrollService {
+	return &enrollService{authority: a, guard: g}
+}
+
+// Enroll exchanges a token for a certificate.
+func (s *enrollService) Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (*operatorv1.EnrollResponse, error) {
+	return s.authority.Enroll(ctx, req)
+}
+
+// Renew issues a new certificate for the caller.
+func (s *enrollService) Renew(ctx context.Context, req *operatorv1.RenewRequest) (*operatorv1.EnrollResponse, error) {
+	return s.authority.Renew(ctx, roles.Caller(ctx), roles.Certificate(ctx), req.GetCsr())
+}
+
+// Reauthenticate replaces the certificate of the caller's connection.
+func (s *enrollService) Reauthenticate(ctx context.Context, req *operatorv1.ReauthenticateRequest) (*operatorv1.ReauthenticateResponse, error) {
+	return new(operatorv1.ReauthenticateResponse), s.guard.Reauthenticate(ctx, req.GetChain(), req.GetSignature())
+}

@@ -1,0 +1,250 @@
+//go:build linux
+
+// This file runs the actors of package actors while this server is the Raft
+// leader, and connects them to the replica, the engine and the presence view.
+
+package cluster
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"trivet/actors"
+	"trivet/cluster/consensus/engine"
+	"trivet/cluster/consensus/replica"
+	"trivet/cluster/presence"
+	"trivet/fsm"
+	"trivet/internal/actor"
+	"trivet/internal/auth/pki"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+const (
+	stopTimeout = 10 * time.Second
+	// restartDelay is the wait before failed actors restart on a server that is
+	// still the leader.
+	restartDelay = time.Second
+	dedupeKeyLen = 32
+)
+
+// leaderConfig configures a leaderRunner. All fields are required.
+type leaderConfig struct {
+	Server  pki.ID
+	Raft    *replica.Replica
+	Machine *fsm.Machine
+	Engine  *engine.Engine
+	View    *presence.View
+	Limits  actors.Limits
+	Logger  *slog.Logger
+	// Supersede starts the restore epoch of a new cluster at the Unix time, not at zero.
+	// Nodes that have state from an earlier cluster then follow this one.
+	Supersede bool
+}
+
+// A leaderRunner starts and stops the leader's actors as leadership changes.
+type leaderRunner struct {
+	cfg      leaderConfig
+	log      *slog.Logger
+	system   *actor.System
+	failures chan failure
+	restart  chan struct{}
+
+	// Owned by Run.
+	term   uint64
+	active *actors.Leader   // nil while the actors are stopped
+	retry  <-chan time.Time // non-nil while a restart is scheduled
+}
+
+// A failure is an error that the supervisors of a term could not handle.
+type failure struct {
+	term uint64
+	err  error
+}
+
+// newLeaderRunner returns a leaderRunner with its own actor system. The caller must call Close.
+func newLeaderRunner(cfg leaderConfig) *leaderRunner {
+	r := &leaderRunner{cfg: cfg, log: cfg.Logger, failures: make(chan failure, 1), restart: make(chan struct{}, 1)}
+	r.system = actor.NewSystem(actor.Options{Name: cfg.Server.Name, Logger: cfg.Logger, OnEscalate: func(child string, reason error) {
+		r.Escalate(cfg.Raft.LeaderTerm(), fmt.Errorf("actor %s: %w", child, reason))
+	}})
+	return r
+}
+
+// System returns the actor system, for inspection.
+func (r *leaderRunner) System() *actor.System { return r.system }
+
+// Close shuts down the actor system. Run must not be running.
+func (r *leaderRunner) Close() error {
+	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
+	defer cancel()
+	return r.system.Shutdown(ctx)
+}
+
+// Escalate reports that the actors of term have failed. It does not block;
+// concurrent reports are coalesced.
+func (r *leaderRunner) Escalate(term uint64, err error) {
+	select {
+	case r.failures <- failure{term, err}:
+	default:
+	}
+}
+
+// Restart schedules a restart of the actors after the state has been replaced.
+// As after a failover, every session gets a full expiry period.
+func (r *leaderRunner) Restart() {
+	select {
+	case r.restart <- struct{}{}:
+	default:
+	}
+}
+
+// StepDown transfers leadership to another server, if the cluster has one.
+func (r *leaderRunner) StepDown() {
+	if members, _, err := r.cfg.Raft.Members(); err != nil || len(members) < 2 {
+		return
+	}
+	if err := r.cfg.Raft.TransferLeadership("", ""); err != nil {
+		r.log.Warn("leadership transfer failed", "err", err)
+		return
+	}
+	r.log.Info("transferred leadership")
+}
+
+// Run follows leadership changes until the replica is closed.
+func (r *leaderRunner) Run(ctx context.Context) {
+	defer r.stop(ctx)
+	for {
+		select {
+		case l, ok := <-r.cfg.Raft.Leadership():
+			if !ok {
+				return
+			}
+			r.stop(ctx)
+			r.term, r.retry = l.Term, nil
+			if l.Established {
+				r.log.Info("leading", "term", r.term)
+				r.start(ctx)
+			} else {
+				r.log.Info("no longer the leader", "term", r.term)
+			}
+		case f := <-r.failures:
+			// A report may outlive the actors that it is about.
+			if r.active != nil && f.term == r.term {
+				r.handleFailure(ctx, f.err)
+			}
+		case <-r.restart:
+			if r.active != nil {
+				r.stop(ctx)
+				r.start(ctx)
+			}
+		case <-r.retry:
+			r.retry = nil
+			// Start again only if no other server took over after the failure.
+			if r.cfg.Raft.LeaderTerm() == r.term {
+				r.start(ctx)
+			}
+		}
+	}
+}
+
+func (r *leaderRunner) start(ctx context.Context) {
+	if err := r.initCluster(ctx); err != nil {
+		r.handleFailure(ctx, fmt.Errorf("initialize cluster: %w", err))
+		return
+	}
+	term := r.term
+	active, err := actors.StartLeader(ctx, r.system, actors.Config{
+		Term: term, Replicator: replicator{r.cfg.Machine, r.cfg.Raft, r.cfg.Engine.Version}, Limits: r.cfg.Limits, Now: r.cfg.Raft.Now,
+		Logger: r.log.With("component", "leader", "term", term), OnEscalate: func(err error) { r.Escalate(term, err) },
+	})
+	if err != nil {
+		r.handleFailure(ctx, err)
+		return
+	}
+	r.active = active
+	r.cfg.View.SetListener(presenceListener{active})
+	r.cfg.Engine.SetToucher(active)
+}
+
+func (r *leaderRunner) stop(ctx context.Context) {
+	if r.active == nil {
+		return
+	}
+	r.cfg.Engine.SetToucher(nil)
+	r.cfg.View.SetListener(nil)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
+	defer cancel()
+	if err := r.active.Stop(ctx); err != nil {
+		r.log.Error("failed to stop leader actors", "err", err)
+	}
+	r.active = nil
+}
+
+// handleFailure lets another server try to lead, and schedules a local restart in
+// case none takes over.
+func (r *leaderRunner) handleFailure(ctx context.Context, err error) {
+	r.log.Error("leader actors failed", "term", r.term, "err", err)
+	r.stop(ctx)
+	r.StepDown()
+	r.retry = time.After(restartDelay)
+}
+
+// initCluster proposes the first command of a new cluster, if necessary.
+func (r *leaderRunner) initCluster(ctx context.Context) error {
+	if r.cfg.Machine.Root().Meta().GetClusterId() != "" {
+		return nil
+	}
+	key := make([]byte, dedupeKeyLen)
+	_, _ = rand.Read(key) // never fails
+	id := r.cfg.Server.Cluster
+	op := &commandv1.InitCluster{ClusterId: id, DedupeKey: key}
+	if r.cfg.Supersede {
+		op.RestoreEpoch = uint64(time.Now().Unix())
+	}
+	results, err := r.cfg.Raft.Propose(ctx, []*commandv1.Command{{
+		Version: fsm.CommandVersion, ExpectedTerm: r.term,
+		Op: &commandv1.Command_InitCluster{InitCluster: op},
+	}})
+	if err != nil {
+		return err
+	}
+	if res := results[0]; res.GetCode() != commandv1.Code_CODE_OK {
+		return fmt.Errorf("%s: %s", res.GetCode(), res.GetMessage())
+	}
+	r.log.Info("initialized cluster", "id", id, "revision", results[0].GetRevision())
+	return nil
+}
+
+// replicator implements actors.Replicator.
+type replicator struct {
+	*fsm.Machine
+	raft           *replica.Replica
+	commandVersion func() uint32
+}
+
+func (r replicator) Propose(ctx context.Context, cmds ...*commandv1.Command) ([]*commandv1.Result, error) {
+	version := r.commandVersion()
+	for _, c := range cmds {
+		c.Version = version
+	}
+	return r.raft.Propose(ctx, cmds)
+}
+
+func (r replicator) ConfirmLeader(ctx context.Context) error {
+	_, err := r.raft.ReadRevision(ctx)
+	return err
+}
+
+// presenceListener forwards changes in the presence view to the actors.
+type presenceListener struct{ *actors.Leader }
+
+func (l presenceListener) SetAttachments(server, boot string, full bool, atts []presence.Attachment) {
+	out := make([]actors.Attachment, len(atts))
+	for i, a := range atts {
+		out[i] = actors.Attachment{SessionID: a.SessionID, DialStreams: a.DialStreams, WatchStreams: a.WatchStreams, EndedByPeer: a.EndedByPeer}
+	}
+	l.Leader.SetAttachments(server, boot, full, out)
+}

@@ -1,0 +1,126 @@
+//go:build linux
+
+package telepresence
+
+import (
+	"net/netip"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	"trivet/fsm"
+	"trivet/internal/rpc/encoded"
+	"trivet/proto/telepresence/manager"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// WatchAgentPods streams snapshots of the pods with agents in the client's
+// namespace, sorted by session ID.
+func (s *Service) WatchAgentPods(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.AgentPodInfoSnapshot]) error {
+	row, err := s.session(stream.Context(), info, commandv1.SessionKind_SESSION_KIND_CLIENT)
+	if err != nil {
+		return err
+	}
+	in, err := s.watchNamespaces(stream.Context(), row, "")
+	if err != nil {
+		return err
+	}
+	return s.streamPods(row, in, stream,
+		func(_ delta[*manager.AgentPodInfo], all sentItems[*manager.AgentPodInfo], at *encoded.State) error {
+			snapshot := func() proto.Message { return &manager.AgentPodInfoSnapshot{Agents: byKey(all)} }
+			if at == nil {
+				return stream.SendMsg(snapshot())
+			}
+			return s.sendShared(stream, "pods "+in.String(), *at, snapshot)
+		})
+}
+
+// WatchAgentPodsDelta is like WatchAgentPods but streams deltas keyed by session
+// ID.
+func (s *Service) WatchAgentPodsDelta(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.AgentPodInfoDelta]) error {
+	row, err := s.session(stream.Context(), info, commandv1.SessionKind_SESSION_KIND_CLIENT)
+	if err != nil {
+		return err
+	}
+	in, err := s.watchNamespaces(stream.Context(), row, "")
+	if err != nil {
+		return err
+	}
+	return s.podDeltas(row, in, stream)
+}
+
+// WatchAgentPodsInNamespacesDelta is WatchAgentPodsDelta for the namespaces
+// that the request lists.
+func (s *Service) WatchAgentPodsInNamespacesDelta(req *manager.AgentsRequest, stream grpc.ServerStreamingServer[manager.AgentPodInfoDelta]) error {
+	row, err := s.session(stream.Context(), req.GetSession(), commandv1.SessionKind_SESSION_KIND_CLIENT)
+	if err != nil {
+		return err
+	}
+	in, err := s.watchNamespaces(stream.Context(), row, req.GetNamespaces()...)
+	if err != nil {
+		return err
+	}
+	return s.podDeltas(row, in, stream)
+}
+
+func (s *Service) podDeltas(row *commandv1.SessionRow, in namespaces, stream grpc.ServerStreamingServer[manager.AgentPodInfoDelta]) error {
+	return s.streamPods(row, in, stream,
+		func(d delta[*manager.AgentPodInfo], _ sentItems[*manager.AgentPodInfo], _ *encoded.State) error {
+			return stream.Send(&manager.AgentPodInfoDelta{Upserts: d.upserts, Removals: d.removals})
+		})
+}
+
+// podItems returns a client's view of agent pods. Every pod of a workload that the
+// client intercepts is marked, because all of its agents serve the intercept.
+func podItems(client string, in namespaces) watchSource[*manager.AgentPodInfo] {
+	podInfo := func(root *fsm.Root, row *commandv1.SessionRow) *manager.AgentPodInfo {
+		a := row.GetAgent()
+		p := &manager.AgentPodInfo{
+			PodName: a.GetPodName(), Namespace: a.GetNamespace(), ApiPort: a.GetApiPort(), WorkloadName: a.GetName(), PodId: a.GetPodUid(),
+		}
+		if ip, err := netip.ParseAddr(a.GetPodIp()); err == nil {
+			p.PodIp = ip.Unmap().AsSlice()
+		}
+		for i := range root.InterceptsOf(client) {
+			if i.GetSpec().GetNamespace() == a.GetNamespace() && i.GetSpec().GetWorkload() == a.GetName() && i.GetDisposition() != commandv1.Disposition_DISPOSITION_REMOVED {
+				p.Intercepted = true
+				break
+			}
+		}
+		return p
+	}
+	visible := func(row *commandv1.SessionRow) bool { return isAgentIn(row, in) }
+	return watchSource[*manager.AgentPodInfo]{
+		touched: func(root *fsm.Root, e fsm.Event, key func(string)) {
+			switch e.Table {
+			case fsm.TableSessions:
+				if eitherRow(e, visible) {
+					key(e.Key)
+				}
+			case fsm.TableIntercepts:
+				eitherRow(e, func(row *commandv1.InterceptRow) bool {
+					if row.GetSessionId() == client && in.has(row.GetSpec().GetNamespace()) {
+						for a := range root.AgentsOf(row.GetSpec().GetNamespace(), row.GetSpec().GetWorkload()) {
+							key(a.GetId())
+						}
+					}
+					return false // visit both rows
+				})
+			}
+		},
+		item: func(root *fsm.Root, id string) (*manager.AgentPodInfo, bool) {
+			row, ok := root.Session(id)
+			if !ok || !visible(row) {
+				return nil, false
+			}
+			return podInfo(root, row), true
+		},
+		all: func(root *fsm.Root, yield func(string, *manager.AgentPodInfo)) {
+			for row := range root.Sessions {
+				if visible(row) {
+					yield(row.GetId(), podInfo(root, row))
+				}
+			}
+		},
+	}
+}

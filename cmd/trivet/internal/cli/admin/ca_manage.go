@@ -1,0 +1,255 @@
+package admin
+
+import (
+	"crypto/x509"
+	"encoding/hex"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path/filepath"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/auth/pki"
+	"trivet/internal/auth/seal"
+	"trivet/internal/render"
+	"trivet/internal/sys/fsutil"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// caView is the output form of a CA.
+type caView struct {
+	Cluster string   `json:"cluster"`
+	Roots   []caCert `json:"roots"`
+	Issuing []caCert `json:"issuing"`
+	// SealKey is the active key. SealKeys lists all keys, oldest first.
+	SealKey  string   `json:"sealKey,omitempty"`
+	SealKeys []string `json:"sealKeys,omitempty"`
+}
+
+type caCert struct {
+	// Hash is a prefix of the public key's SHA-256 hash. Enrollment tokens end with
+	// the root's.
+	Hash     string    `json:"hash"`
+	Serial   string    `json:"serial"`
+	NotAfter time.Time `json:"notAfter"`
+	Active   bool      `json:"active,omitempty"`
+	Retired  bool      `json:"retired,omitempty"`
+}
+
+func viewCACert(c *x509.Certificate, active bool) caCert {
+	return caCert{Hash: hex.EncodeToString(pki.RootHash(c)), Serial: pki.Serial(c), NotAfter: c.NotAfter, Active: active}
+}
+
+func newShowCmd(a *cli.App) *cobra.Command {
+	var dir string
+	cmd := &cobra.Command{
+		Use:   "show [--dir DIR]",
+		Short: "Show the CA certificates and seal keys",
+		Args:  cli.NoArgs,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if dir != "" {
+				v, err := offlineCA(dir)
+				if err != nil {
+					return err
+				}
+				return printCA(a, v)
+			}
+			return a.WithAPI(func(q cli.Request) error {
+				r, err := q.API.GetAuthority(q.Ctx, &operatorv1.GetAuthorityRequest{})
+				if err != nil {
+					return err
+				}
+				return printCA(a, onlineCA(r))
+			})(cmd, args)
+		},
+	}
+	cmd.Flags().StringVar(&dir, "dir", "", "Read the CA from this `directory` instead of the cluster")
+	return cmd
+}
+
+func offlineCA(dir string) (caView, error) {
+	dir = caDir(dir)
+	ca, err := pki.LoadCA(dir)
+	if err != nil {
+		return caView{}, err
+	}
+	v := caView{
+		Cluster: ca.Cluster, Roots: []caCert{viewCACert(ca.Root(), true)}, Issuing: []caCert{viewCACert(ca.Issuing(), true)},
+	}
+	if ring, err := seal.Load(dir); err == nil {
+		v.SealKey, v.SealKeys = ring.Active(), ring.IDs()
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return caView{}, err
+	}
+	return v, nil
+}
+
+func onlineCA(r *operatorv1.GetAuthorityResponse) caView {
+	v := caView{Cluster: r.GetClusterName(), SealKey: r.GetSealKeyId(), SealKeys: r.GetSealKeyIds()}
+	for _, c := range parseCertificates(r.GetRoots()) {
+		v.Roots = append(v.Roots, viewCACert(c, true))
+	}
+	for _, i := range r.GetIssuers() {
+		for _, c := range parseCertificates(i.GetCertificate()) {
+			view := viewCACert(c, i.GetActive())
+			view.Retired = i.GetRetired()
+			v.Issuing = append(v.Issuing, view)
+		}
+	}
+	return v
+}
+
+// parseCertificates parses PEM data, skipping blocks that are not certificates.
+func parseCertificates(data []byte) []*x509.Certificate {
+	var out []*x509.Certificate
+	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
+			out = append(out, c)
+		}
+	}
+	return out
+}
+
+func printCA(a *cli.App, v caView) error {
+	return render.Object(a.Printer(), v, func(w io.Writer) error {
+		fmt.Fprintf(w, "cluster      %s\n", v.Cluster)
+		for _, c := range v.Roots {
+			fmt.Fprintf(w, "root         %s  expires %s\n", c.Hash, c.NotAfter.Format(time.DateOnly))
+		}
+		for _, c := range v.Issuing {
+			use := "verify only"
+			if c.Active {
+				use = "active"
+			} else if c.Retired {
+				use = "retired"
+			}
+			fmt.Fprintf(w, "issuing CA   %s  expires %s  %s\n", c.Hash, c.NotAfter.Format(time.DateOnly), use)
+		}
+		for _, k := range v.SealKeys {
+			use := "decrypt only"
+			if k == v.SealKey {
+				use = "active"
+			}
+			fmt.Fprintf(w, "seal key     %s  %s\n", k, use)
+		}
+		return nil
+	})
+}
+
+func newRotateCmd(a *cli.App) *cobra.Command {
+	var dir string
+	var sealKey bool
+	var keep []string
+	req := new(operatorv1.RotateAuthorityRequest)
+	cmd := &cobra.Command{
+		Use:   "rotate {--dir DIR [--retire] | --seal-key}",
+		Short: "Rotate the issuing CA or the seal key",
+		Long: `Rotate the issuing CA or the seal key.
+
+With --dir, signs a new issuing CA with the root key in DIR and uploads it to
+the servers. Existing certificates remain valid until they expire. If the
+rotation is interrupted, run the command again.
+
+Add --retire if an issuing key was stolen. It revokes all tokens and all earlier
+certificates, except yours, those of the servers and those given with --keep.
+It also activates a seal key that the old ones do not reveal, and adds it to the
+keyring in DIR. It requires --server with the address of a server that you still
+trust. On Kubernetes, see "trivet operator snapshot restore --help".
+
+With --seal-key, the servers generate a new key for encrypting secrets at rest.
+Stored keys are re-encrypted immediately, and workload environments on their
+next update. Old seal keys are kept for decryption.
+
+Requires the operator role.`,
+		Args: cli.NoArgs,
+		RunE: a.WithAPI(func(q cli.Request) error {
+			switch {
+			case (dir == "") == !sealKey:
+				return render.Usagef("specify exactly one of --dir and --seal-key")
+			case req.GetRetire() && sealKey:
+				return render.Usagef("--retire requires --dir")
+			case req.GetRetire() && len(a.Flags.Servers) == 0:
+				// A thief can pose as any server at the stolen one's address.
+				return render.Usagef("--retire requires --server, because the new key must not be sent to a stolen server").
+					WithHint(`give the address of a server that you trust; on Kubernetes, see "A stolen server" in docs/guides/kubernetes/install.md`)
+			case !req.GetRetire() && (req.GetForce() || len(keep) > 0):
+				return render.Usagef("--keep and --force require --retire")
+			case sealKey:
+				r, err := q.API.RotateAuthority(q.Ctx, &operatorv1.RotateAuthorityRequest{})
+				if err != nil {
+					return err
+				}
+				a.Printer().Notef("%s is now active", r.GetIssuer().GetId())
+				return nil
+			}
+			return rotateIssuing(a, q, caDir(dir), req, keep)
+		}),
+	}
+	cmd.Flags().StringVar(&dir, "dir", "", "CA `directory` that contains the root key")
+	cmd.Flags().BoolVar(&sealKey, "seal-key", false, "Rotate the seal key")
+	cmd.Flags().BoolVar(&req.Retire, "retire", false, "Revoke the earlier issuing CAs and their certificates")
+	cmd.Flags().StringArrayVar(&keep, "keep", nil, "Keep the certificate in this `file` valid (repeatable)")
+	cmd.Flags().BoolVar(&req.Force, "force", false, "Retire even if nodes or connected users lose access")
+	return cmd
+}
+
+// rotateIssuing completes req with a new issuing CA and the files in keep, and sends it.
+func rotateIssuing(a *cli.App, q cli.Request, dir string, req *operatorv1.RotateAuthorityRequest, keep []string) error {
+	for _, path := range keep {
+		data, err := fsutil.ReadText(path)
+		if err != nil {
+			return render.Usagef("--keep: %v", err)
+		}
+		chain, err := pki.ParseChain(data)
+		if err != nil {
+			return render.Usagef("--keep %s: %v", path, err)
+		}
+		req.Keep = append(req.Keep, chain[0].Raw)
+	}
+	next, err := pki.PrepareIssuing(dir, a.Now())
+	if err != nil {
+		return err
+	}
+	req.Certificate, req.Key, err = next.IssuingPEM()
+	if err != nil {
+		return err
+	}
+	r, err := q.API.RotateAuthority(q.Ctx, req)
+	if err != nil {
+		return err
+	}
+	if req.GetRetire() {
+		if err := addSealKey(dir, seal.DeriveSecret(req.GetKey())); err != nil {
+			return err
+		}
+	}
+	// The directory switches to the new CA only after the cluster has accepted it.
+	if err := pki.CommitIssuing(dir); err != nil {
+		return err
+	}
+	a.Printer().Notef("%s is now active and expires %s", r.GetIssuer().GetId(), next.NotAfter().Format(time.DateOnly))
+	if req.GetRetire() {
+		a.Printer().Notef("earlier issuing CAs are retired; nodes and users that were not kept need new tokens")
+		a.Printer().Notef("back up %s again; later snapshots need its new key", filepath.Join(dir, seal.FileName))
+	}
+	return nil
+}
+
+// addSealKey adds a key to the keyring in dir, creating it if necessary.
+func addSealKey(dir string, secret []byte) error {
+	ring, err := seal.Load(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		ring = new(seal.Keyring)
+	} else if err != nil {
+		return err
+	}
+	if ring, err = ring.With(secret); err != nil {
+		return err
+	}
+	return ring.Save(dir)
+}

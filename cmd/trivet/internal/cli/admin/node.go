@@ -1,0 +1,49 @@
+package admin
+
+import (
+	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/nodeview"
+	"trivet/internal/render"
+	"trivet/internal/rpc/listing"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// NewNodeCommand returns the "trivet node" command.
+func NewNodeCommand(a *cli.App) *cobra.Command {
+	node := cli.Group(&cobra.Command{Use: "node", Short: "Manage nodes"})
+	node.AddCommand(&cobra.Command{
+		Use:   "list",
+		Short: "List nodes",
+		Args:  cli.NoArgs,
+		RunE: a.WithAPI(func(q cli.Request) error {
+			rows, revision, err := listing.Nodes(q.Ctx, q.API)
+			if err != nil {
+				return err
+			}
+			return render.List(a.Printer(), render.Map(rows, nodeview.New), revision, "nodes", nodeview.Columns)
+		}),
+	})
+	node.AddCommand(&cobra.Command{
+		Use:     "delete NAME",
+		Aliases: []string{"remove"},
+		Short:   "Delete a decommissioned node",
+		Long: `Delete a decommissioned node.
+
+Also removes the node's pods and module assignments from the cluster state. The node
+registers again if it returns. By default, a node is deleted after an hour without contact.
+
+Requires the operator role.`,
+		Args: cli.OneArg("a node NAME"),
+		RunE: a.WithAPI(func(q cli.Request) error {
+			_, err := q.API.RemoveNode(q.Ctx, &operatorv1.RemoveNodeRequest{Name: q.Args[0]})
+			if err == nil {
+				a.Printer().Notef("node %s deleted", q.Args[0])
+			}
+			return err
+		}),
+	})
+	node.AddCommand(newDrainCommand(a), newUndrainCommand(a), newProcessesCommand(a))
+	return node
+}

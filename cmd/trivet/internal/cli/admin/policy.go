@@ -1,0 +1,239 @@
+package admin
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
+	"trivet/internal/render"
+	"trivet/internal/rpc/listing"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// policyView is the output form of a policy.
+type policyView struct {
+	Name                string   `json:"name"`
+	Order               uint32   `json:"order"`
+	Identities          []string `json:"identities,omitempty"`
+	Namespaces          []string `json:"namespaces,omitempty"`
+	Workloads           []string `json:"workloads,omitempty"`
+	Allow               []string `json:"allow"`
+	RequireFilter       bool     `json:"requireFilter,omitempty"`
+	MaxDuration         string   `json:"maxDuration,omitempty"`
+	WithheldEnvironment []string `json:"withheldEnvironment,omitempty"`
+	ModifyRevision      uint64   `json:"modifyRevision"`
+}
+
+var verbs = []string{"steal", "copy", "replace", "connect", "env", "files", "observe"}
+
+// verbFields returns the fields of p in the order of verbs.
+func verbFields(p *operatorv1.Policy) []*bool {
+	return []*bool{&p.AllowSteal, &p.AllowCopy, &p.AllowReplace, &p.AllowConnect, &p.AllowEnv, &p.AllowFiles, &p.AllowObserve}
+}
+
+func allowVerbs(p *operatorv1.Policy, names []string) error {
+	for _, name := range names {
+		i := slices.Index(verbs, name)
+		if i < 0 {
+			return render.Usagef("unknown verb %q", name).WithHint("use one of: %s", strings.Join(verbs, ", "))
+		}
+		*verbFields(p)[i] = true
+	}
+	return nil
+}
+
+func viewPolicy(p *operatorv1.Policy) policyView {
+	v := policyView{
+		Name: p.GetName(), Order: p.GetOrder(), Identities: p.GetIdentities(), Namespaces: p.GetNamespaces(), Workloads: p.GetWorkloads(),
+		Allow: []string{}, RequireFilter: p.GetRequireFilter(), WithheldEnvironment: p.GetWithheldEnvironment(), ModifyRevision: p.GetModifyRevision(),
+	}
+	for i, allowed := range verbFields(p) {
+		if *allowed {
+			v.Allow = append(v.Allow, verbs[i])
+		}
+	}
+	if d := p.GetMaxDuration(); d > 0 {
+		v.MaxDuration = time.Duration(d).String()
+	}
+	return v
+}
+
+// NewPolicyCommand returns the "trivet policy" command.
+func NewPolicyCommand(a *cli.App) *cobra.Command {
+	policy := cli.Group(&cobra.Command{
+		Use:   "policy",
+		Short: "Manage access policies",
+		Long: `Manage access policies.
+
+Policies are evaluated by order, then by name, and the first match decides. If
+none matches, only Kubernetes RBAC can allow a request. Changes also apply to
+running intercepts and connections. The verbs are:
+
+  steal    Redirect traffic
+  copy     Receive a copy of traffic
+  replace  Pause a container
+  connect  Open connections to and from pods
+  env      Read the environment
+  files    Access files
+  observe  Read the requests, profiles and other rows of modules
+
+Any verb in a namespace allows listing its workloads.
+
+Changing policies requires the operator role.`,
+	})
+	policy.AddCommand(newPolicyListCmd(a), newPolicySetCmd(a), newAllowCmd(a), newDeleteCmd(a))
+	return policy
+}
+
+// formatGlobs formats patterns for a table. An empty list matches everything.
+func formatGlobs(globs []string) string {
+	if len(globs) == 0 {
+		return "*"
+	}
+	return strings.Join(globs, ",")
+}
+
+func newPolicyListCmd(a *cli.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "list",
+		Short: "List policies in evaluation order",
+		Args:  cli.NoArgs,
+		RunE: a.WithAPI(func(q cli.Request) error {
+			policies, revision, err := listPolicies(q)
+			if err != nil {
+				return err
+			}
+			rows := render.Map(policies, viewPolicy)
+			slices.SortStableFunc(rows, func(x, y policyView) int { return int(int64(x.Order) - int64(y.Order)) })
+			return render.List(a.Printer(), rows, revision, "policies", []render.Column[policyView]{
+				{Name: "ORDER", Value: func(v policyView) string { return strconv.FormatUint(uint64(v.Order), 10) }},
+				{Name: "NAME", Value: func(v policyView) string { return v.Name }},
+				{Name: "IDENTITIES", Value: func(v policyView) string { return formatGlobs(v.Identities) }},
+				{Name: "NAMESPACES", Value: func(v policyView) string { return formatGlobs(v.Namespaces) }},
+				{Name: "WORKLOADS", Value: func(v policyView) string { return formatGlobs(v.Workloads) }},
+				{Name: "ALLOWS", Value: func(v policyView) string { return strings.Join(v.Allow, ",") }},
+				{Name: "FILTER", Value: func(v policyView) string {
+					if v.RequireFilter {
+						return "required"
+					}
+					return ""
+				}},
+				{Name: "MAX DURATION", Value: func(v policyView) string { return v.MaxDuration }},
+				{Name: "WITHHELD ENV", Wide: true, Value: func(v policyView) string { return strings.Join(v.WithheldEnvironment, ",") }},
+			})
+		}),
+	}
+}
+
+func newPolicySetCmd(a *cli.App) *cobra.Command {
+	p := &operatorv1.Policy{}
+	var allow []string
+	var maxDuration time.Duration
+	cmd := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Create or replace a policy",
+		Example: `  trivet policy set readers --order 10 --identities 'spiffe://prod/client/*' --allow copy
+  trivet policy set payments --namespaces payments --allow steal --require-filter --max-duration 2h`,
+		Args: cli.OneArg("a policy NAME"),
+		RunE: a.WithAPI(func(q cli.Request) error {
+			p.Name, p.MaxDuration = q.Args[0], int64(maxDuration)
+			if err := allowVerbs(p, allow); err != nil {
+				return err
+			}
+			return putPolicy(a, q, &operatorv1.PutPolicyRequest{Policy: p})
+		}),
+	}
+	flags := cmd.Flags()
+	flags.Uint32Var(&p.Order, "order", 0, "Evaluation `rank`, lowest first")
+	flags.StringSliceVar(&p.Identities, "identities", nil, "SPIFFE URI `patterns` to match; * matches within the cluster, role or name (default: all)")
+	flags.StringSliceVar(&p.Namespaces, "namespaces", nil, "Namespace `patterns` to match (default: all)")
+	flags.StringSliceVar(&p.Workloads, "workloads", nil, "Workload `patterns` to match (default: all)")
+	flags.StringSliceVar(&allow, "allow", nil, "Allow these `verbs`: "+strings.Join(verbs, ", "))
+	flags.BoolVar(&p.RequireFilter, "require-filter", false, "Require intercepts to filter by header or path")
+	flags.DurationVar(&maxDuration, "max-duration", 0, "Maximum intercept duration (default: unlimited)")
+	flags.StringSliceVar(&p.WithheldEnvironment, "withhold-env", nil, "Hide environment variables that match these `patterns` from the client")
+	cli.CompleteFlag(cmd, "allow", cli.CompleteValues(verbs...))
+	return cmd
+}
+
+func newAllowCmd(a *cli.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "allow NAME VERB[,VERB...]",
+		Short:   "Add verbs to a policy",
+		Example: "  trivet policy allow payments connect,env",
+		Args: func(_ *cobra.Command, args []string) error {
+			if len(args) != 2 {
+				return render.Usagef("expected a policy NAME and verbs").WithHint("for example: trivet policy allow payments connect,env")
+			}
+			return nil
+		},
+		RunE: a.WithAPI(func(q cli.Request) error {
+			policies, _, err := listPolicies(q)
+			if err != nil {
+				return err
+			}
+			i := slices.IndexFunc(policies, func(p *operatorv1.Policy) bool { return p.GetName() == q.Args[0] })
+			if i < 0 {
+				return errs.Errorf(codes.NotFound, "policy %q not found", q.Args[0]).WithHint("create it with `trivet policy set`")
+			}
+			p := policies[i]
+			if err := allowVerbs(p, strings.Split(q.Args[1], ",")); err != nil {
+				return err
+			}
+			return putPolicy(a, q, &operatorv1.PutPolicyRequest{Policy: p, IfModifyRevision: &p.ModifyRevision})
+		}),
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompletePolicies()),
+	}
+}
+
+func listPolicies(q cli.Request) (policies []*operatorv1.Policy, revision uint64, err error) {
+	return listing.AllPages(func(page *operatorv1.Page) ([]*operatorv1.Policy, string, uint64, error) {
+		r, err := q.API.ListPolicies(q.Ctx, &operatorv1.ListPoliciesRequest{Page: page})
+		return r.GetPolicies(), r.GetNextPageToken(), r.GetRevision(), err
+	})
+}
+
+// putPolicy stores a policy and prints the result.
+func putPolicy(a *cli.App, q cli.Request, req *operatorv1.PutPolicyRequest) error {
+	r, err := q.API.PutPolicy(q.Ctx, req)
+	if err != nil {
+		return err
+	}
+	v := viewPolicy(req.GetPolicy())
+	v.ModifyRevision = r.GetRevision()
+	return render.Object(a.Printer(), v, func(w io.Writer) error {
+		_, err := fmt.Fprintf(w, "policy %s set (revision %d)\n", v.Name, v.ModifyRevision)
+		return err
+	})
+}
+
+func newDeleteCmd(a *cli.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "delete NAME",
+		Short: "Delete a policy",
+		Long: `Delete a policy.
+
+Intercepts and connections that depend on it end within two seconds.`,
+		Args: cli.OneArg("a policy NAME"),
+		RunE: a.WithAPI(func(q cli.Request) error {
+			r, err := q.API.DeletePolicy(q.Ctx, &operatorv1.DeletePolicyRequest{Name: q.Args[0]})
+			if err != nil {
+				return err
+			}
+			v := map[string]any{"name": q.Args[0], "revision": r.GetRevision()}
+			return render.Object(a.Printer(), v, func(w io.Writer) error {
+				_, err := fmt.Fprintf(w, "policy %s deleted\n", q.Args[0])
+				return err
+			})
+		}),
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompletePolicies()),
+	}
+}

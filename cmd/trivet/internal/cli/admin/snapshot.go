@@ -1,0 +1,147 @@
+package admin
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/render"
+	"trivet/internal/rpc/chunks"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// snapshotTimeout is the default timeout for saving or restoring a snapshot.
+const snapshotTimeout = 5 * time.Minute
+
+func newSnapshotSaveCmd(a *cli.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "save FILE",
+		Short: "Save a snapshot of the cluster state",
+		Long: `Save a snapshot of the cluster state.
+
+The snapshot includes every acknowledged write and the module bundles. If a
+bundle is lost, FILE is saved without it and the exit code is 1. Secrets are
+encrypted with the servers' keyring, which is not included; back up the keyring
+separately. FILE must not exist.`,
+		Example: `  trivet operator snapshot save backup.snap`,
+		Args:    cli.OneArg("an output FILE"),
+		RunE: a.WithAPITimeout(snapshotTimeout, func(q cli.Request) error {
+			stream, err := q.API.SaveSnapshot(q.Ctx, &operatorv1.SaveSnapshotRequest{})
+			if err != nil {
+				return err
+			}
+			n, missing := &counter{}, []string{}
+			err = cli.WriteNewFile(q.Args[0], io.TeeReader(chunks.Reader(func() ([]byte, error) {
+				c, err := stream.Recv()
+				missing = append(missing, c.GetMissingBundles()...)
+				return c.GetData(), err
+			}), n))
+			if err != nil {
+				return err
+			}
+			v := map[string]any{"file": q.Args[0], "bytes": n.n, "missingBundles": missing}
+			err = render.Object(a.Printer(), v, func(w io.Writer) error {
+				_, err := fmt.Fprintf(w, "saved %s (%s)\n", q.Args[0], render.Bytes(n.n))
+				return err
+			})
+			return cmp.Or(err, reportMissing("saved", missing))
+		}),
+	}
+}
+
+// reportMissing returns an error if a snapshot was saved or restored without some bundles.
+func reportMissing(action string, bundles []string) error {
+	if len(bundles) == 0 {
+		return nil
+	}
+	return render.PartialFailuref("the snapshot was %s without these module bundles, which must be pushed again: %s", action, strings.Join(bundles, ", "))
+}
+
+// restoredView is the output of "snapshot restore".
+type restoredView struct {
+	Revision        uint64   `json:"revision"`
+	RestoreEpoch    uint64   `json:"restoreEpoch"`
+	Sessions        uint64   `json:"sessions"`
+	Intercepts      uint64   `json:"intercepts"`
+	Bundles         uint64   `json:"bundles"`
+	MissingBundles  []string `json:"missingBundles,omitempty"`
+	RevocationsLost bool     `json:"revocationsLost"`
+	Warnings        []string `json:"warnings,omitempty"`
+}
+
+func newSnapshotRestoreCmd(a *cli.App) *cobra.Command {
+	var yes, newKeys bool
+	cmd := &cobra.Command{
+		Use:   "restore FILE",
+		Short: "Replace the cluster state with a snapshot",
+		Long: `Replace the cluster state with a snapshot.
+
+The snapshot is verified before anything changes. Writes in progress fail, nodes
+reject assignments issued before the restore, and session expiry timers restart.
+
+Denials, restrictions, tokens and key rotations are not rolled back. Fresh servers
+cannot know those made after the snapshot, and the command warns of that.
+
+With --new-keys, servers that have a new CA keep it, and discard the snapshot's
+keys, tokens and sessions. Use it if the old CA was stolen or lost.`,
+		Example: `  trivet operator snapshot restore backup.snap --yes`,
+		Args:    cli.OneArg("a snapshot FILE"),
+		RunE: a.WithAPITimeout(snapshotTimeout, func(q cli.Request) error {
+			if !yes {
+				return render.Usagef("restoring a snapshot replaces all cluster state").WithHint("pass --yes to confirm")
+			}
+			f, err := os.Open(q.Args[0])
+			if err != nil {
+				return fmt.Errorf("read snapshot: %w", err)
+			}
+			defer f.Close()
+			stream, err := q.API.RestoreSnapshot(q.Ctx)
+			if err != nil {
+				return err
+			}
+			err = chunks.Copy(func(p []byte) error { return stream.Send(&operatorv1.SnapshotChunk{Data: p, NewKeys: newKeys}) }, f)
+			// Send returns io.EOF if the server ended the stream; CloseAndRecv has the
+			// cause.
+			if err != nil && !errors.Is(err, io.EOF) {
+				return fmt.Errorf("upload snapshot: %w", err)
+			}
+			r, err := stream.CloseAndRecv()
+			if err != nil {
+				return err
+			}
+			return printRestored(a, r)
+		}),
+	}
+	cmd.Flags().BoolVar(&yes, "yes", false, "Confirm that all cluster state is replaced")
+	cmd.Flags().BoolVar(&newKeys, "new-keys", false, "Restore on servers that have a new CA")
+	return cmd
+}
+
+func printRestored(a *cli.App, r *operatorv1.RestoreSnapshotResponse) error {
+	v := restoredView{
+		Revision: r.GetRevision(), RestoreEpoch: r.GetRestoreEpoch(), Sessions: r.GetSessions(), Intercepts: r.GetIntercepts(),
+		Bundles: r.GetBundles(), MissingBundles: r.GetMissingBundles(), RevocationsLost: r.GetRevocationsLost(), Warnings: r.GetWarnings(),
+	}
+	for _, text := range v.Warnings {
+		a.Printer().Notef("Warning: %s", text)
+	}
+	err := render.Object(a.Printer(), v, func(w io.Writer) error {
+		_, err := fmt.Fprintf(w, "restored: revision %d (sessions: %d, intercepts: %d, module bundles: %d)\n", v.Revision, v.Sessions, v.Intercepts, v.Bundles)
+		return err
+	})
+	return cmp.Or(err, reportMissing("restored", v.MissingBundles))
+}
+
+type counter struct{ n uint64 }
+
+func (c *counter) Write(p []byte) (int, error) {
+	c.n += uint64(len(p))
+	return len(p), nil
+}

@@ -1,0 +1,174 @@
+package login
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"sigs.k8s.io/yaml"
+
+	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/render"
+)
+
+// contextView is the output form of a context. It omits private keys.
+type contextView struct {
+	Name        string   `json:"name"`
+	Current     bool     `json:"current"`
+	Servers     []string `json:"servers"`
+	Namespace   string   `json:"namespace,omitempty"`
+	Credentials string   `json:"credentials,omitempty"`
+	// Identity is empty if the credentials cannot be read.
+	Identity   string             `json:"identity,omitempty"`
+	Kubernetes *client.Kubernetes `json:"kubernetes,omitempty"`
+}
+
+func viewContext(c client.Context, current bool) contextView {
+	v := contextView{
+		Name: c.Name, Current: current, Servers: append([]string{}, c.Servers...), Namespace: c.Namespace, Credentials: c.Credentials,
+		Kubernetes: c.Kubernetes,
+	}
+	if src, err := cli.Credentials(c); err == nil {
+		v.Identity = src.Credentials().ID.String()
+	}
+	return v
+}
+
+func (v contextView) describeServers() string {
+	if k := v.Kubernetes; k != nil && k.Context != "" {
+		return fmt.Sprintf("%s (kubeconfig context %s, user %s)", k.Server, k.Context, k.User)
+	} else if k != nil {
+		return k.Server + " (the pod's ServiceAccount)"
+	}
+	return strings.Join(v.Servers, ",")
+}
+
+// listContexts returns the contexts of the file, followed by that of the kubeconfig.
+func listContexts(a *cli.App) ([]contextView, error) {
+	f, err := a.ContextFile()
+	if client.Reason(err) == client.ReasonNoContext {
+		f = new(client.File)
+	} else if err != nil {
+		return nil, err
+	}
+	opts := a.LoadOptions()
+	current, currentErr := client.LoadContext(opts)
+	items := render.Map(f.Contexts, func(c client.Context) contextView { return viewContext(c, isSame(c, current)) })
+	if current.Kubernetes == nil {
+		opts.Context = client.KubernetesContext
+	}
+	if c, _ := client.LoadContext(opts); c.Kubernetes != nil {
+		return append(items, viewContext(c, isSame(c, current))), nil
+	}
+	if err != nil {
+		return nil, currentErr
+	}
+	return items, nil
+}
+
+func isSame(a, b client.Context) bool {
+	if a.Kubernetes == nil || b.Kubernetes == nil {
+		return a.Name == b.Name && a.Kubernetes == b.Kubernetes
+	}
+	return a.Kubernetes.Context == b.Kubernetes.Context && a.Kubernetes.Server == b.Kubernetes.Server
+}
+
+// NewContextCommand returns the "trivet context" command.
+func NewContextCommand(a *cli.App) *cobra.Command {
+	context := cli.Group(&cobra.Command{
+		Use:   "context",
+		Short: "Manage cluster contexts",
+		Long: `Manage cluster contexts.
+
+A context names a cluster's servers, your credentials and a default namespace.
+Contexts are stored in $TRIVET_CONFIG, or by default in trivet/config.yaml under
+$XDG_CONFIG_HOME or ~/.config.
+
+The built-in context "kubernetes" follows the current context of your kubeconfig.
+It applies if you have no other context, or pass --kubeconfig or --kube-context.`,
+	})
+	context.AddCommand(newListCmd(a), newUseCmd(a), newShowCmd(a))
+	return context
+}
+
+func newListCmd(a *cli.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "list",
+		Short: "List contexts",
+		Args:  cli.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			items, err := listContexts(a)
+			if err != nil {
+				return err
+			}
+			return render.List(a.Printer(), items, 0, "contexts", []render.Column[contextView]{
+				{Name: "NAME", Value: func(c contextView) string { return c.Name }},
+				{Name: "CURRENT", Value: func(c contextView) string { return render.YesNo(c.Current) }},
+				{Name: "NAMESPACE", Value: func(c contextView) string { return c.Namespace }},
+				{Name: "SERVERS", Value: contextView.describeServers},
+				{Name: "IDENTITY", Wide: true, Value: func(c contextView) string { return c.Identity }},
+			})
+		},
+	}
+}
+
+func newUseCmd(a *cli.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "use NAME",
+		Short: "Set the current context",
+		Args:  cli.OneArg("a context NAME"),
+
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteContexts),
+		RunE: func(_ *cobra.Command, args []string) error {
+			f, err := a.ContextFileOrNew()
+			if err != nil {
+				return err
+			}
+			if err := f.Use(args[0]); err != nil {
+				return err
+			}
+			if err := f.Save(); err != nil {
+				return err
+			}
+			a.Printer().Notef("switched to context %s", args[0])
+			return nil
+		},
+	}
+}
+
+func newShowCmd(a *cli.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show [NAME]",
+		Short: "Show a context",
+		Long: `Show a context.
+
+Defaults to the current context. Private keys are never printed.`,
+
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteContexts),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 1 {
+				return cli.OneArg("")(cmd, args)
+			}
+			opts := a.LoadOptions()
+			current, _ := client.LoadContext(client.LoadOptions{Getenv: a.Getenv}) // there may be none
+			if len(args) == 1 {
+				opts.Context = args[0]
+			}
+			c, err := client.LoadContext(opts)
+			if err != nil {
+				return err
+			}
+			v := viewContext(c, isSame(c, current))
+			return render.Object(a.Printer(), v, func(w io.Writer) error {
+				data, err := yaml.Marshal(v)
+				if err != nil {
+					return fmt.Errorf("encode output: %w", err)
+				}
+				_, err = w.Write(data)
+				return err
+			})
+		},
+	}
+}

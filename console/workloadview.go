@@ -1,0 +1,70 @@
+// This file finds the workloads that the console's pages are about.
+
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"trivet/internal/errs"
+	"trivet/internal/render"
+	"trivet/internal/rpc/listing"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
+)
+
+// A Workload is a workload of the cluster's catalog.
+type Workload struct {
+	*operatorv1.Workload
+	// Ref is the name, or KIND/NAME if the name is ambiguous in the namespace.
+	Ref string
+}
+
+// ListWorkloads returns the workloads that the user may see in a namespace, or in all if it is empty.
+func ListWorkloads(r *Request, namespace string) ([]*Workload, error) { return list(r, namespace, "") }
+
+// FindWorkload returns the workload that the path values "namespace" and "name" select, with its pods.
+func FindWorkload(r *Request) (*Workload, error) {
+	namespace, ref := r.PathValue("namespace"), r.PathValue("name")
+	r.Title = ref
+	workloads, err := list(r, namespace, ObjectName(ref))
+	if err != nil {
+		return nil, err
+	}
+	for _, w := range workloads {
+		// An intercept names an ambiguous workload as NAME:KIND.
+		if ref == w.GetName() || ref == w.qualifyName() || ref == w.GetName()+":"+strings.ToLower(w.GetKind()) {
+			return w, nil
+		}
+	}
+	return nil, NotFoundf("namespace %q has no workload %q", namespace, ref).WithHint("it may have been deleted; see the Workloads page")
+}
+
+func list(r *Request, namespace, name string) ([]*Workload, error) {
+	api := operatorsvc.NewOperatorClient(r.Pool)
+	all, _, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
+		resp, err := api.ListWorkloads(r.Context(), &operatorv1.ListWorkloadsRequest{Namespace: namespace, Name: name, Page: p})
+		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
+	})
+	byName := map[[2]string]*Workload{}
+	return render.Map(all, func(m *operatorv1.Workload) *Workload {
+		w, key := &Workload{Workload: m, Ref: m.GetName()}, [2]string{m.GetNamespace(), m.GetName()}
+		if other := byName[key]; other != nil {
+			w.Ref, other.Ref = w.qualifyName(), other.qualifyName()
+		}
+		byName[key] = w
+		return w
+	}), err
+}
+
+func (w *Workload) qualifyName() string { return strings.ToLower(w.GetKind()) + "/" + w.GetName() }
+
+// SuggestCommand returns a command that intercepts the workload's first port.
+func (w *Workload) SuggestCommand() string {
+	port := "8080"
+	if ports := w.GetPorts(); len(ports) > 0 {
+		port += ":" + cmp.Or(ports[0].GetName(), fmt.Sprint(ports[0].GetPort()))
+	}
+	return fmt.Sprintf("trivet intercept create mine -n %s --workload %s --port %s", errs.ShellQuote(w.GetNamespace()), errs.ShellQuote(w.Ref), errs.ShellQuote(port))
+}

@@ -1,0 +1,178 @@
+//go:build linux
+
+// Package demo implements "trivet demo". It tracks down the bug of the sample shop with the
+// commands that a user would type, shows their output, and fails if that is not as told.
+package demo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+
+	"trivet/dev/devenv"
+	"trivet/dev/launch"
+	"trivet/dev/sample"
+)
+
+type demo struct {
+	*terminal
+	// local is the intercept with the user's copy of inventory, which listens on localAddr.
+	local     *job
+	localAddr string
+}
+
+// Run runs the demo with its files in dir, and leaves no process behind. program is how the
+// user calls this executable.
+func Run(ctx context.Context, dir, program string, out io.Writer) error {
+	ctx, t := newTerminal(ctx, out)
+	d := &demo{terminal: t}
+	err := d.tell(ctx, dir)
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	if err := errors.Join(err, t.close()); err != nil {
+		return err
+	}
+	switch {
+	case d.env.ModulesReason == "":
+		t.printf("\nDemo passed.\n")
+	case os.Geteuid() == 0:
+		t.printf("\nDemo passed, without top and profile: %s\n", d.env.ModulesReason)
+	default:
+		t.printf("\nDemo passed, without top and profile. To see them: sudo %s demo, or docker compose up\n", program)
+	}
+	t.printf("To explore this cluster and its web console yourself: %s dev\n", program)
+	return nil
+}
+
+func (d *demo) tell(ctx context.Context, dir string) (err error) {
+	d.say("Start three servers, a node, and a shop with customers: frontend -> checkout -> inventory.")
+	d.env, err = devenv.Start(ctx, devenv.Options{
+		Dir: dir, Servers: 3, Nodes: 1, Shop: true, Modules: true, Operator: true,
+		Progress: func(format string, args ...any) { d.printf(format+"\n", args...) },
+	})
+	if err != nil {
+		return err
+	}
+	for _, step := range []func(context.Context) error{d.find, d.catch, d.intercept, d.killLeader, d.replay, d.leave} {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *demo) find(ctx context.Context) error {
+	if d.env.ModulesReason != "" {
+		d.say("Some orders fail. trivet top would trace them to inventory, but is skipped: %s.", d.env.ModulesReason)
+		return d.runUntil(ctx, "workload list", `inventory .* 1/1`)
+	}
+	d.say("Some orders fail. Record requests with eBPF, without restarting anything, and find the cause.")
+	if err := d.run(ctx, "module deploy "+devenv.SampleModule, ""); err != nil {
+		return err
+	}
+	if err := d.runUntil(ctx, "top", `(?s)POST /reserve .*\(via inventory\)`); err != nil {
+		return err
+	}
+	d.say("The errors start in inventory. And where does checkout spend its time?")
+	return d.runUntil(ctx, "profile -w checkout --for 5s", `bestDiscount`)
+}
+
+func (d *demo) catch(ctx context.Context) error {
+	d.say("Catch the next request that fails in inventory.")
+	return d.run(ctx, "requests catch -w inventory --status 5xx", `quantity: +12`)
+}
+
+func (d *demo) intercept(ctx context.Context) error {
+	d.say("Run your own copy of inventory. It gets only the requests with your header.")
+	addrs, err := launch.FreeAddrs(1)
+	if err != nil {
+		return err
+	}
+	d.localAddr = addrs[0]
+	_, port, _ := net.SplitHostPort(d.localAddr)
+	command := fmt.Sprintf("intercept create inventory -p %s --http-header x-dev=me -- trivet sample inventory --listen %s", port, d.localAddr)
+	d.local, err = d.start(ctx, command)
+	if err != nil {
+		return err
+	}
+	if err := d.follow(d.local, `inventory is listening`); err != nil {
+		return err
+	}
+	d.say("Order from frontend, two hops away, with and without the header.")
+	return d.compareOrders(ctx)
+}
+
+func (d *demo) killLeader(ctx context.Context) error {
+	operators, err := d.env.Operators(ctx)
+	if err != nil {
+		return err
+	}
+	defer operators.Close()
+	i, err := operators.Leader(ctx)
+	if err != nil {
+		return err
+	}
+	leader := d.env.Servers[i]
+	d.say("Kill trivet's leader, %s, and leave it dead. The intercept goes on.", leader.Name)
+	d.printf("$ kill -9 %d\n", leader.PID())
+	if err := leader.Kill(); err != nil {
+		return err
+	}
+	if err := d.compareOrders(ctx); err != nil {
+		return err
+	}
+	return d.runUntil(ctx, "operator raft list-peers", fmt.Sprintf(`server-[^%d] +\S+ +yes`, i+1))
+}
+
+func (d *demo) replay(ctx context.Context) error {
+	d.say("Replay the caught request to your copy, where a debugger could be waiting.")
+	if err := d.run(ctx, "requests replay last is:caught", `now 500`); err != nil {
+		return err
+	}
+	d.say("Your copy's output has the line with the bug: there is no box for a dozen.")
+	return d.follow(d.local, `panic at inventory\.go:\d+: .*index out of range`)
+}
+
+func (d *demo) leave(ctx context.Context) error {
+	d.say("End the intercept. The cluster serves your requests again.")
+	d.printf("$ kill -INT %d\n", d.local.pid)
+	d.local.stop()
+	return d.order(ctx, "me", inCluster)
+}
+
+// The copies of inventory.
+const (
+	inCluster = "the cluster"
+	onLaptop  = "your copy"
+)
+
+func (d *demo) compareOrders(ctx context.Context) error {
+	return errors.Join(d.order(ctx, "me", onLaptop), d.order(ctx, "", inCluster))
+}
+
+// order sends an order to frontend, with the header of developer unless that is empty, and
+// checks which copy of inventory packs it. The machine may not have curl.
+func (d *demo) order(ctx context.Context, developer, want string) error {
+	label, header := "no header", http.Header{}
+	if developer != "" {
+		label = "x-dev: " + developer
+		header.Set("X-Dev", developer)
+	}
+	status, body, err := sample.Send(ctx, http.MethodPost, d.env.URLs[0]+"order", header, "item=tea&quantity=2")
+	if err != nil {
+		return err
+	}
+	body = strings.TrimSpace(body)
+	packedLocally := strings.HasSuffix(body, d.localAddr)
+	if status != http.StatusOK || packedLocally != (want == onLaptop) {
+		return fmt.Errorf("the order with %s was not served by %s: status %d, %s", label, want, status, body)
+	}
+	d.printf("%s -> %s (%s)\n", label, body, want)
+	return nil
+}

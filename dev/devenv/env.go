@@ -1,0 +1,414 @@
+//go:build linux
+
+package devenv
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"trivet/client"
+	"trivet/cluster"
+	"trivet/dev/launch"
+	"trivet/internal/auth/provision"
+	"trivet/internal/config"
+	"trivet/internal/module/modpolicy"
+	"trivet/internal/sys/cgroup"
+	"trivet/node"
+	"trivet/node/debug"
+	"trivet/node/module"
+	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/sklookup"
+)
+
+// Names and settings of the development environment.
+const (
+	// ClusterName is the cluster name in the environment's certificates.
+	ClusterName = launch.ClusterName
+	// SampleNamespace and SampleName name the sample workload, SamplePort its
+	// port.
+	SampleNamespace = "default"
+	SampleName      = "sample"
+	SamplePort      = "http"
+	samplePort      = 8080
+	pollInterval    = 20 * time.Millisecond
+)
+
+// Options configures an [Env].
+type Options struct {
+	// Dir holds all files and is created if necessary. A stopped environment can be
+	// restarted from the same directory.
+	Dir string
+	// Servers is 1, 3 or 5; Nodes is 0 or 1.
+	Servers, Nodes int
+	// Shop runs the services of package sample under load, instead of the idle sample.
+	Shop bool
+	// Modules lets the node run modules, including unsigned ones.
+	Modules bool
+	// Sinks configures the destinations of module rows. Its paths must be absolute.
+	Sinks module.SinkSettings
+	// Rootless makes the node proxy a plain listener, even if it could steal connections.
+	Rootless bool
+	// Operator gives the "dev" context the operator role instead of the client role.
+	Operator bool
+	// Compat, if not empty, opens a plaintext loopback listener on each server for
+	// stock Telepresence peers, restricted to these namespaces.
+	Compat []string
+	// APIPort, if not 0, enables the API for applications.
+	APIPort uint16
+	// Exe is the trivet binary. The default is the running executable.
+	Exe string
+	// Progress, if not nil, is called after each startup step.
+	Progress func(format string, args ...any)
+}
+
+// probeSteal returns the reason why the node cannot use sk_lookup, or nil.
+func (o Options) probeSteal() error {
+	if o.Rootless {
+		return errors.New("the rootless mode was requested")
+	}
+	return sklookup.Probe()
+}
+
+// An Env is a running environment. Only AddServer and DropServer modify its fields.
+type Env struct {
+	launch.Cluster
+	// Servers are the server processes, starting with server-1. Addresses are their
+	// API addresses.
+	Servers   []*launch.Process
+	Addresses []string
+	// CompatAddresses are the addresses of the servers' plaintext listeners.
+	CompatAddresses []string
+	// Node and Sample are nil without a node. Sample is also nil with Options.Shop.
+	Node, Sample *launch.Process
+	// ContextFile is the CLI configuration file, with the contexts "dev" and
+	// "dev-operator".
+	ContextFile string
+	// StealBackend is the node's steal backend. If it is not sk_lookup, StealReason
+	// explains why.
+	StealBackend, StealReason string
+	// ModulesReason, if not empty, explains why modules cannot run although
+	// Options.Modules is set.
+	ModulesReason string
+	// URLs are those of the sample, IPv4 first, or that of the shop's frontend.
+	URLs []string
+	// TrafficPIDFile holds the PID of the node's traffic process.
+	TrafficPIDFile string
+
+	net  *network
+	shop shop
+}
+
+// Start starts an environment and waits until it is ready. On error, no process is
+// left running.
+func Start(ctx context.Context, o Options) (*Env, error) {
+	e, err := newEnv(o)
+	if err != nil {
+		return nil, err
+	}
+	progress := o.Progress
+	if progress == nil {
+		progress = func(string, ...any) {}
+	}
+	if err := e.start(ctx, o, progress); err != nil {
+		return nil, errors.Join(err, e.Close())
+	}
+	return e, nil
+}
+
+func newEnv(o Options) (*Env, error) {
+	dir, err := filepath.Abs(o.Dir)
+	if err != nil {
+		return nil, fmt.Errorf("resolve environment directory: %w", err)
+	}
+	exe := o.Exe
+	if exe == "" {
+		if exe, err = os.Executable(); err != nil {
+			return nil, fmt.Errorf("locate trivet executable: %w", err)
+		}
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("create environment directory: %w", err)
+	}
+	defaults := cluster.ConfigFile{AllowWithoutPolicies: true, Modules: cluster.ModulesConfig{AllowUnsigned: true}}
+	return &Env{Cluster: launch.Cluster{Exe: exe, Dir: dir, Defaults: defaults}, ContextFile: filepath.Join(dir, "context.yaml")}, nil
+}
+
+func (e *Env) start(ctx context.Context, o Options, progress func(string, ...any)) error {
+	if err := e.configureServers(o); err != nil {
+		return err
+	}
+	if err := e.writeContext(o.Operator); err != nil {
+		return err
+	}
+	for _, p := range e.Servers {
+		if err := p.Start(); err != nil {
+			return err
+		}
+	}
+	if err := e.WaitAllReady(ctx); err != nil {
+		return err
+	}
+	progress("leader elected (servers: %d)", len(e.Servers))
+	if o.Nodes == 0 {
+		return nil
+	}
+	e.StealBackend = steal.NameSkLookup
+	if err := o.probeSteal(); err != nil {
+		e.StealBackend, e.StealReason = steal.NameProxy, err.Error()
+	}
+	startWorkloads := e.startSample
+	if o.Shop {
+		startWorkloads = e.startShop
+	}
+	if err := startWorkloads(ctx); err != nil {
+		return err
+	}
+	progress("sample application listening on %s", strings.Join(e.URLs, " and "))
+	if err := e.startNode(ctx, o); err != nil {
+		return err
+	}
+	progress("node connected (steal backend: %s)", e.StealBackend)
+	return nil
+}
+
+// UserName returns the name of the client identity that [Start] creates.
+func UserName() string {
+	u, err := user.Current()
+	if err != nil {
+		return "developer"
+	}
+	name := strings.Map(func(r rune) rune {
+		if (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || r == '-' {
+			return r
+		}
+		return -1
+	}, u.Username)
+	if name == "" {
+		return "developer"
+	}
+	return name
+}
+
+const nodeName = "node-1"
+
+// configureServers writes the credentials and configuration files of the servers.
+func (e *Env) configureServers(o Options) error {
+	compatAddrs, err := launch.FreeAddrs(o.Servers)
+	if err != nil {
+		return err
+	}
+	_, err = e.NewServers(o.Servers, func(i int, s *launch.Server) error {
+		// A server from an earlier run keeps its address, which is part of the Raft state.
+		if old, err := config.Load[cluster.ConfigFile](e.ConfigPath(s.Name)); err == nil {
+			s.Config, s.AdminAddr = *old, old.Admin
+		}
+		s.Config.ApplicationAPI.Port = cmp.Or(o.APIPort, s.Config.ApplicationAPI.Port)
+		compat := &s.Config.Compat
+		if compat.Listen == "" && len(o.Compat) > 0 {
+			*compat = cluster.Compat{Listen: compatAddrs[i], Clients: true, Agents: true, Namespaces: o.Compat}
+		}
+		if compat.Listen != "" {
+			e.CompatAddresses = append(e.CompatAddresses, compat.Listen)
+		}
+		e.Servers, e.Addresses = append(e.Servers, s.Process), append(e.Addresses, s.Config.Advertise)
+		return nil
+	})
+	return err
+}
+
+func (e *Env) writeContext(operator bool) error {
+	userDir, userErr := e.Issue(provision.ClientsDir, UserName())
+	operatorDir, operatorErr := e.Issue(provision.OperatorDir, UserName())
+	if err := cmp.Or(userErr, operatorErr); err != nil {
+		return err
+	}
+	if operator {
+		userDir = operatorDir
+	}
+	file := client.NewFile(e.ContextFile)
+	file.Put(e.newContext("dev", userDir))
+	file.Put(e.newContext("dev-operator", operatorDir))
+	return file.Save()
+}
+
+func (e *Env) newContext(name, credentials string) client.Context {
+	return client.Context{Name: name, Servers: e.Addresses, Credentials: credentials, Namespace: SampleNamespace}
+}
+
+// WaitAllReady waits until every server is in contact with a leader.
+func (e *Env) WaitAllReady(ctx context.Context) error {
+	for _, p := range e.Servers {
+		if err := p.WaitReady(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// WaitReady waits until Servers[i] is in contact with a leader.
+func (e *Env) WaitReady(ctx context.Context, i int) error {
+	return e.Servers[i].WaitReady(ctx)
+}
+
+// Metric returns the sum of all series of a counter or gauge on Servers[i].
+func (e *Env) Metric(ctx context.Context, i int, name string) (float64, error) {
+	return e.Servers[i].Metric(ctx, name)
+}
+
+// NodeMetric is like Metric for the node.
+func (e *Env) NodeMetric(ctx context.Context, name string) (float64, error) {
+	return e.Node.Metric(ctx, name)
+}
+
+// startSample writes the workloads file and starts the sample, in its own network
+// namespace if possible.
+func (e *Env) startSample(ctx context.Context) error {
+	if e.StealBackend == steal.NameSkLookup {
+		var err error
+		e.net, err = newNetwork(e.Dir)
+		if err != nil {
+			return err
+		}
+	}
+	pod := map[string]any{"name": "sample-0"}
+	port := map[string]any{"name": SamplePort, "port": samplePort}
+	args := []string{"sample"}
+	if e.net != nil {
+		pod["netns"], pod["ip"] = e.net.path, e.net.pod4.String()
+		args = append(args, "--netns", e.net.path, "--cgroup", e.net.name, "--listen", ":"+strconv.Itoa(samplePort))
+		for _, ip := range []netip.Addr{e.net.pod4, e.net.pod6} {
+			e.URLs = append(e.URLs, "http://"+netip.AddrPortFrom(ip, samplePort).String()+"/")
+		}
+	} else {
+		addrs, err := launch.FreeAddrs(2)
+		if err != nil {
+			return err
+		}
+		pod["hostNetwork"], pod["ip"] = true, "127.0.0.1"
+		port["listen"], port["app"] = addrs[0], addrs[1]
+		args = append(args, "--listen", addrs[1])
+		e.URLs = []string{"http://" + addrs[0] + "/"}
+	}
+	e.Sample = e.NewProcess("sample", args...)
+	e.Sample.ClearEnv = true // intercepts export its environment
+	if err := e.Sample.Start(); err != nil {
+		return err
+	}
+	pod["containers"] = []any{map[string]any{
+		"name": "app", "pid": e.Sample.PID(), "env": map[string]string{"SAMPLE_GREETING": "hello from the sample"}, "ports": []any{port},
+	}}
+	file := map[string]any{"workloads": []any{map[string]any{
+		"namespace": SampleNamespace, "name": SampleName, "kind": "Deployment", "pods": []any{pod},
+	}}}
+	if err := e.SaveConfig("workloads", file); err != nil {
+		return err
+	}
+	if e.net == nil {
+		return e.Sample.WaitHTTP(ctx, "http://"+port["app"].(string)+"/")
+	}
+	if err := e.Sample.WaitHTTP(ctx, e.URLs[0]); err != nil {
+		return err
+	}
+	// Every intercept would warn about a connection that is left open.
+	hc := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	if resp, err := hc.Get(e.URLs[1]); err == nil {
+		return resp.Body.Close()
+	}
+	e.URLs = e.URLs[:1] // IPv6 is unavailable
+	return nil
+}
+
+func (e *Env) startNode(ctx context.Context, o Options) error {
+	addrs, err := launch.FreeAddrs(1)
+	if err != nil {
+		return err
+	}
+	if o.Modules {
+		if err := probeModules(); err != nil {
+			e.ModulesReason = err.Error()
+		}
+	}
+	conf := e.NodeConfig(nodeName, e.Addresses, e.Path("workloads.yaml"))
+	conf["listen"], conf["admin"], conf["steal"] = "127.0.0.1:0", addrs[0], e.StealBackend
+	conf["debug"] = debug.Settings{Enabled: true, AllowOperators: true}
+	conf["modules"] = node.ModulesConfig{Enabled: o.Modules, AllowUnsigned: o.Modules, SinkSettings: o.Sinks, Limits: modpolicy.Limits{AllowPrivileged: o.Modules}}
+	_, err = e.Issue(provision.NodesDir, nodeName)
+	if err := errors.Join(err, e.SaveConfig(nodeName, conf)); err != nil {
+		return err
+	}
+	e.TrafficPIDFile = e.Path(nodeName, "traffic.pid")
+	e.Node = e.NewProcess(nodeName, "node", "run", "--config", e.ConfigPath(nodeName))
+	e.Node.AdminAddr = addrs[0]
+	if err := e.Node.Start(); err != nil {
+		return err
+	}
+	return e.Node.WaitReady(ctx)
+}
+
+// Command returns an unstarted CLI command for the environment, which gets SIGINT when ctx
+// is done. It omits the user's TRIVET_* variables and trivet.yaml, which could select a real
+// cluster.
+func (e *Env) Command(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, e.Exe, args...)
+	cmd.Dir = "/"
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "TRIVET_") })
+	// ctx decides how long to wait, because the machine may be slow.
+	cmd.Env = append(cmd.Env, "TRIVET_CONFIG="+e.ContextFile, "TRIVET_TIMEOUT=1h")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+	cmd.WaitDelay = launch.StopTimeout
+	return cmd
+}
+
+// TrafficPID returns the PID of the node's traffic process.
+func (e *Env) TrafficPID() (int, error) {
+	return launch.ReadPIDFile(e.TrafficPIDFile)
+}
+
+// Close stops all processes, starting with the node, and removes the sample's
+// network.
+func (e *Env) Close() error {
+	var errs []error
+	stop := func(p *launch.Process) {
+		if p != nil {
+			errs = append(errs, p.Stop())
+		}
+	}
+	stop(e.Node)
+	stop(e.Sample)
+	errs = append(errs, e.shop.close(), launch.StopAll(e.Servers))
+	if e.net != nil {
+		// Best effort: the sample may have failed to create the cgroup, and an empty
+		// one is harmless.
+		_ = cgroup.Remove(e.net.name)
+		errs = append(errs, e.net.Close())
+	}
+	return errors.Join(errs...)
+}
+
+// Procs returns all processes of the environment.
+func (e *Env) Procs() []*launch.Process {
+	out := slices.Clone(e.Servers)
+	for _, p := range []*launch.Process{e.Node, e.Sample} {
+		if p != nil {
+			out = append(out, p)
+		}
+	}
+	for _, p := range e.shop.pods {
+		out = append(out, p.Process)
+	}
+	return out
+}

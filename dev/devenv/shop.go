@@ -1,0 +1,128 @@
+//go:build linux
+
+package devenv
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"sync"
+
+	"trivet/dev/launch"
+	"trivet/dev/sample"
+	"trivet/internal/sys/cgroup"
+	"trivet/node/traffic/steal"
+)
+
+// A shop runs each program of package sample as a workload with one pod. The zero value
+// runs nothing.
+type shop struct {
+	pods []*shopPod
+	// bridge is nil with the proxy backend.
+	bridge *bridge
+	// saving orders the writes of the workloads file.
+	saving sync.Mutex
+}
+
+type shopPod struct {
+	*launch.Process
+	ip netip.Addr
+	// Callers connect to listen, and the program listens on app. They differ with the proxy
+	// backend, where ip exists only for connections that come through trivet.
+	listen, app string
+	cgroup      string
+}
+
+// startShop starts the shop's programs and writes the workloads file.
+func (e *Env) startShop(ctx context.Context) (err error) {
+	ip := shopHostAddr(0)
+	if e.StealBackend == steal.NameSkLookup {
+		e.shop.bridge, err = newBridge()
+		if err != nil {
+			return fmt.Errorf("create the shop's network: %w", err)
+		}
+		ip = e.shop.bridge.hostAddr
+	}
+	upstream := ""
+	for _, name := range []string{sample.Inventory, sample.Checkout, sample.Frontend, sample.Load} {
+		ip = ip.Next()
+		p := &shopPod{Process: e.NewProcess(name, "sample", name, "--upstream", upstream), ip: ip}
+		e.shop.pods = append(e.shop.pods, p)
+		if err := p.start(e.shop.bridge); err != nil {
+			return err
+		}
+		if name == sample.Load {
+			break // it serves nothing
+		}
+		if err := p.WaitHTTP(ctx, "http://"+p.app+"/"); err != nil {
+			return err
+		}
+		upstream = "http://" + p.listen
+	}
+	e.URLs = []string{upstream + "/"}
+	return e.saveShop()
+}
+
+// start starts the pod on b, or on the loopback interface if b is nil.
+func (p *shopPod) start(b *bridge) error {
+	if b == nil {
+		addrs, err := launch.FreeAddrs(2)
+		if err != nil {
+			return err
+		}
+		p.listen, p.app = addrs[0], addrs[1]
+	} else {
+		ns, err := b.addPod(p.Name, p.ip)
+		if err != nil {
+			return fmt.Errorf("create the network of %s: %w", p.Name, err)
+		}
+		address := netip.AddrPortFrom(p.ip, samplePort).String()
+		p.NetNS, p.listen, p.app, p.cgroup = ns, address, address, fmt.Sprint("trivet-dev-", ns.ID().Ino)
+	}
+	p.Args = append(p.Args, "--listen", p.app, "--cgroup", p.cgroup)
+	p.ClearEnv = true // intercepts export its environment
+	return p.Start()
+}
+
+// saveShop writes the workloads file, which has the pods' current process IDs. It does
+// nothing without a shop.
+func (e *Env) saveShop() error {
+	if len(e.shop.pods) == 0 {
+		return nil
+	}
+	e.shop.saving.Lock()
+	defer e.shop.saving.Unlock()
+	var workloads []any
+	for _, p := range e.shop.pods {
+		workloads = append(workloads, map[string]any{"namespace": SampleNamespace, "name": p.Name, "pods": []any{p.describe()}})
+	}
+	return e.SaveConfig("workloads", map[string]any{"workloads": workloads})
+}
+
+// describe returns the pod's entry in the workloads file.
+func (p *shopPod) describe() map[string]any {
+	port := map[string]any{"name": SamplePort, "port": samplePort}
+	container := map[string]any{"name": "app", "pid": p.PID(), "env": map[string]string{"WAREHOUSE": "Rotterdam"}}
+	pod := map[string]any{"name": p.Name + "-0", "ip": p.ip.String(), "containers": []any{container}}
+	if p.NetNS != nil {
+		pod["pid"] = p.PID()
+	} else {
+		port["listen"], port["app"] = p.listen, p.app
+	}
+	if p.Name != sample.Load {
+		container["ports"] = []any{port}
+	}
+	return pod
+}
+
+func (s *shop) close() error {
+	err := launch.StopAll(s.pods)
+	if s.bridge == nil {
+		return err
+	}
+	for _, p := range s.pods {
+		_ = cgroup.Remove(p.cgroup) // the pod may have failed to create it, and an empty one is harmless
+	}
+	return errors.Join(err, s.bridge.close())
+}

@@ -1,0 +1,58 @@
+package sockutil
+
+import (
+	"errors"
+	"math"
+	"net"
+	"os"
+	"slices"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// The filter of a TCP socket sees the TCP header, which has these offsets.
+const sourcePortOffset, ackOffset = 0, 8
+
+// dropIf returns instructions that drop a segment if a field of the given size has a value.
+func dropIf(size uint16, offset, value uint32) []unix.SockFilter {
+	return []unix.SockFilter{
+		{Code: unix.BPF_LD | size | unix.BPF_ABS, K: offset},
+		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: value, Jf: 1},
+		{Code: unix.BPF_RET | unix.BPF_K, K: 0},
+	}
+}
+
+// Ignore makes ln drop the segments that have an acknowledgment number, instead of answering them
+// with a reset. It replaces the number of an earlier call, and does nothing if ln is not a socket.
+func Ignore(ln net.Listener, ack uint32) error {
+	socket, ok := ln.(syscall.Conn)
+	if !ok || ack == 0 { // every SYN has 0
+		return nil
+	}
+	return attachFilter(socket, dropIf(unix.BPF_W, ackOffset, ack))
+}
+
+func refusePortZero(ln *net.TCPListener) error { return attachFilter(ln, nil) }
+
+// attachFilter makes ln drop the segments from port 0, and those that rules drop.
+func attachFilter(ln syscall.Conn, rules []unix.SockFilter) error {
+	pass := []unix.SockFilter{{Code: unix.BPF_RET | unix.BPF_K, K: math.MaxUint32}}
+	program := slices.Concat(dropIf(unix.BPF_H, sourcePortOffset, 0), rules, pass)
+	raw, err := ln.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var attachErr error
+	err = raw.Control(func(fd uintptr) {
+		attachErr = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})
+	})
+	return errors.Join(err, os.NewSyscallError("attach socket filter", attachErr))
+}
+
+// detachFilter ignores errors: the connection is closed, or has no filter.
+func detachFilter(conn *net.TCPConn) {
+	if raw, err := conn.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0) })
+	}
+}

@@ -1,0 +1,120 @@
+//go:build linux
+
+package logtree
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"runtime/debug"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// pipeSize is the requested pipe capacity in bytes, enough for a few thousand
+// records. Unprivileged processes may get less.
+const pipeSize = 1 << 20
+
+// openFIFO opens the FIFO at path, creating it if necessary. O_RDWR avoids blocking
+// and EPIPE when the other end is absent.
+func openFIFO(path string) (*os.File, error) {
+	if err := unix.Mkfifo(path, 0o600); err != nil && !errors.Is(err, unix.EEXIST) {
+		return nil, fmt.Errorf("create FIFO %s: %w", path, err)
+	}
+	f, err := os.OpenFile(path, os.O_RDWR|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open log pipe: %w", err)
+	}
+	st, err := f.Stat()
+	if err == nil && st.Mode()&fs.ModeNamedPipe == 0 {
+		err = fmt.Errorf("%s is not a FIFO; remove it", path)
+	}
+	if err == nil {
+		err = withFD(f, func(fd int) error {
+			_, _ = unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, pipeSize) // best effort
+			return nil
+		})
+	}
+	if err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
+}
+
+// withFD calls do with f's descriptor. Unlike f.Fd, it preserves non-blocking mode.
+func withFD(f *os.File, do func(fd int) error) error {
+	rc, err := f.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var inner error
+	return errors.Join(rc.Control(func(fd uintptr) { inner = do(int(fd)) }), inner)
+}
+
+// NodeWriter writes records to a FIFO. It is safe for concurrent use.
+type NodeWriter struct {
+	f *os.File
+
+	mu     sync.Mutex
+	missed uint64 // guarded by mu; drops not yet reported
+}
+
+// OpenNodeLog returns a NodeWriter for the FIFO at path, creating it if necessary.
+func OpenNodeLog(path string) (*NodeWriter, error) {
+	f, err := openFIFO(path)
+	if err != nil {
+		return nil, err
+	}
+	return &NodeWriter{f: f}, nil
+}
+
+// Write writes r, or drops and counts it if the pipe is full.
+func (w *NodeWriter) Write(r NodeRecord) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.missed > 0 {
+		if !w.tryWrite(NodeRecord{Time: time.Now().UnixNano(), Missed: w.missed}.encode()[0]) {
+			w.missed++
+			return
+		}
+		w.missed = 0
+	}
+	lines := r.encode()
+	if len(lines) == 0 {
+		w.missed++
+	}
+	for _, line := range lines {
+		if !w.tryWrite(line) {
+			w.missed++
+			return
+		}
+	}
+}
+
+// tryWrite writes line atomically without blocking and reports whether it
+// succeeded.
+func (w *NodeWriter) tryWrite(line []byte) bool {
+	return withFD(w.f, func(fd int) error {
+		_, err := unix.Write(fd, line)
+		return err
+	}) == nil
+}
+
+// CatchCrash makes the runtime copy crash output to the pipe.
+func (w *NodeWriter) CatchCrash() error {
+	err := debug.SetCrashOutput(w.f, debug.CrashOptions{})
+	// SetCrashOutput made the descriptor blocking. A crash must not hang on a full
+	// pipe.
+	err = errors.Join(err, withFD(w.f, func(fd int) error { return unix.SetNonblock(fd, true) }))
+	if err != nil {
+		return fmt.Errorf("redirect crash output: %w", err)
+	}
+	return nil
+}
+
+// Close closes the pipe. Later records are dropped.
+func (w *NodeWriter) Close() error { return w.f.Close() }

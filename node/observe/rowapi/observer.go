@@ -1,0 +1,168 @@
+//go:build linux
+
+package rowapi
+
+import (
+	"context"
+	"slices"
+
+	"trivet/internal/auth/pki"
+	"trivet/internal/auth/view"
+	"trivet/node/observe/store"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	rowv1 "trivet/proto/trivet/row/v1"
+	"trivet/rowset"
+	"trivet/tunnel/carrier"
+)
+
+// What observers read instead of messages that may name other namespaces.
+const (
+	askOperator    = "; an operator can see the details with 'trivet module status'"
+	textFailed     = "the cause is not shown" + askOperator
+	textUnreadable = "the stored rows cannot be read" + askOperator
+	textDegraded   = "some rows may be missing or incomplete" + askOperator
+)
+
+// A HoldViewFunc returns what a client may observe. current returns the latest view until
+// release is called, and end is called if the client may observe nothing any more.
+type HoldViewFunc func(ctx context.Context, peer carrier.Peer, end func(cause error)) (current func() *carrierv1.View, release func(), err error)
+
+// An observer is the state of a client's call. It is not safe for concurrent use. A nil
+// observer stands for a caller who may read everything.
+type observer struct {
+	current func() *carrierv1.View
+
+	view    *carrierv1.View
+	visible map[string]bool // the verdicts of view, by namespace and workload
+	key     []byte
+
+	layout layout
+	data   []byte
+}
+
+// A layout has the positions of the columns of one version of a module. Missing ones are -1.
+type layout struct {
+	input, output rowset.Columns
+	kept          []int
+
+	namespace, workload                      int
+	peerNamespace, peerWorkload, peerService int
+}
+
+func newLayout(columns rowset.Columns) layout {
+	l := layout{
+		input: columns, output: selectObservable(columns),
+		namespace: columns.Index(rowset.ColumnNamespace), workload: columns.Index(rowset.ColumnWorkload),
+		peerNamespace: columns.Index(rowset.ColumnPeerNamespace), peerWorkload: columns.Index(rowset.ColumnPeerWorkload),
+		peerService: columns.Index(rowset.ColumnPeerService),
+	}
+	for _, c := range l.output {
+		l.kept = append(l.kept, columns.Index(c.Name))
+	}
+	return l
+}
+
+// selectObservable returns the columns that observers may read, or nil if they may not read
+// the rows at all.
+func selectObservable(columns rowset.Columns) rowset.Columns {
+	kept := slices.DeleteFunc(slices.Clone(columns), func(c rowset.Column) bool { return !c.Observable })
+	if kept.Index(rowset.ColumnNamespace) < 0 || kept.Index(rowset.ColumnWorkload) < 0 {
+		return nil
+	}
+	return kept
+}
+
+// A call is what the service knows about one RPC.
+type call struct {
+	*Service
+	// observer is nil if the caller may read everything.
+	observer *observer
+	// release must be called when the RPC has ended.
+	release func()
+}
+
+// beginCall returns the call of ctx, and a context that also ends when an observer loses its access.
+func (s *Service) beginCall(ctx context.Context) (context.Context, *call, error) {
+	if s.cfg.Refusal != nil {
+		return nil, nil, s.cfg.Refusal
+	}
+	peer := findPeer(ctx)
+	if peer.ID.Role != pki.RoleClient {
+		return ctx, &call{Service: s, release: func() {}}, nil
+	}
+	ctx, end := context.WithCancelCause(ctx) // gRPC cancels the parent when the RPC ends
+	current, releaseView, err := s.cfg.HoldView(ctx, peer, end)
+	if err != nil {
+		end(nil)
+		return nil, nil, err
+	}
+	return ctx, &call{Service: s, observer: &observer{current: current}, release: releaseView}, nil
+}
+
+// restrict returns the part of a valid block that o may see. It has no columns if the module
+// is not observable. The result is valid until the next call.
+func (o *observer) restrict(b rowset.Block) rowset.Block {
+	if o == nil {
+		return b
+	}
+	if v := o.current(); v != o.view || o.visible == nil {
+		o.view, o.visible = v, make(map[string]bool)
+	}
+	if !slices.Equal(o.layout.input, b.Columns) {
+		o.layout = newLayout(b.Columns)
+	}
+	l := &o.layout
+	if l.output == nil {
+		return rowset.Block{}
+	}
+	out := rowset.Block{Columns: l.output, Data: o.data[:0]}
+	for row := range b.Rows() {
+		if !o.sees(row[l.namespace], row[l.workload]) {
+			continue
+		}
+		if l.peerNamespace >= 0 && !o.sees(row[l.peerNamespace], row[l.peerWorkload]) {
+			row[l.peerNamespace], row[l.peerWorkload], row[l.peerService] = rowset.Value{}, rowset.Value{}, rowset.Value{}
+		}
+		for _, i := range l.kept {
+			out.Data = rowset.AppendValue(out.Data, l.input[i].Type, row[i])
+		}
+		out.Len++
+	}
+	o.data = out.Data
+	return out
+}
+
+func (o *observer) sees(namespace, workload rowset.Value) bool {
+	o.key = append(append(append(o.key[:0], namespace.Bytes...), 0), workload.Bytes...)
+	visible, known := o.visible[string(o.key)]
+	if !known {
+		visible = view.Shows(o.view, string(namespace.Bytes), string(workload.Bytes))
+		o.visible[string(o.key)] = visible
+	}
+	return visible
+}
+
+// hides reports whether the module must look like an unknown one to the caller.
+func (c *call) hides(module string) bool {
+	return c.observer != nil && !c.cfg.Runs.isObservable(module)
+}
+
+// restrictState returns what the caller may know of a module's state.
+func (c *call) restrictState(module string, state *rowv1.ModuleState) *rowv1.ModuleState {
+	state = omitCounters(state)
+	if c.observer == nil {
+		return state
+	}
+	if c.hides(module) {
+		return new(rowv1.ModuleState)
+	}
+	out := &rowv1.ModuleState{Running: state.GetRunning(), IgnoresTls: state.GetIgnoresTls()}
+	if state.GetError() != "" {
+		out.Error = textFailed
+	}
+	storeFails := slices.ContainsFunc(state.GetSinks(), func(sink *rowv1.SinkState) bool { return sink.GetName() == store.Name })
+	if storeFails || len(state.GetWarnings()) > 0 {
+		out.Warnings = []string{textDegraded}
+	}
+	return out
+}

@@ -1,0 +1,137 @@
+//go:build linux
+
+package rowapi
+
+import (
+	"context"
+	"sync"
+
+	"trivet/internal/module/modbundle"
+	"trivet/node/module/deploy"
+	"trivet/node/module/instance"
+	"trivet/rowset"
+)
+
+// counterSource is a running module that has event counters.
+type counterSource interface{ Counters() instance.Counters }
+
+// Runs tracks the status of the node's modules across restarts and upgrades. The
+// zero value is ready to use, and it is safe for concurrent use.
+type Runs struct {
+	mu      sync.Mutex
+	modules map[string]*run // guarded by mu
+}
+
+// A run is the latest start of a module.
+type run struct {
+	current deploy.Running // nil if the start failed
+	err     error
+	// observable and ignoresTLS come from the manifest.
+	observable, ignoresTLS bool
+	// previous is the sum of the counters of earlier runs.
+	previous instance.Counters
+}
+
+// Track wraps start so that r records the outcome of every call that is not canceled.
+func (r *Runs) Track(start deploy.StartFunc) deploy.StartFunc {
+	return func(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
+		current, err := start(ctx, b)
+		if err != nil && ctx.Err() != nil {
+			return nil, err
+		}
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.modules == nil {
+			r.modules = make(map[string]*run)
+		}
+		last := &run{current: current, err: err, observable: b.Manifest.Observable, ignoresTLS: b.Manifest.IgnoresTLS()}
+		if old := r.modules[b.Manifest.Name]; old != nil {
+			last.previous = old.counters()
+		}
+		r.modules[b.Manifest.Name] = last
+		return current, err
+	}
+}
+
+func (last *run) counters() instance.Counters {
+	counters := last.previous
+	if c, ok := last.current.(counterSource); ok {
+		current := c.Counters()
+		counters.Produced += current.Produced
+		counters.Dropped += current.Dropped
+		counters.Failed += current.Failed
+		counters.Processed += current.Processed
+		counters.Filtered += current.Filtered
+		counters.LossUnknown = counters.LossUnknown || current.LossUnknown
+		counters.Rows += current.Rows
+		counters.Goroutines = current.Goroutines
+	}
+	return counters
+}
+
+// Status returns a module's cumulative counters, whether it is running, and the error
+// that stopped it, if any.
+func (r *Runs) Status(module string) (counters instance.Counters, runs bool, failure error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	last := r.modules[module]
+	if last == nil {
+		return counters, false, nil
+	}
+	counters = last.counters()
+	if last.err != nil || last.current == nil {
+		return counters, false, last.err
+	}
+	select {
+	case <-last.current.Done():
+		return counters, false, last.current.Err()
+	default:
+		return counters, true, nil
+	}
+}
+
+// Retain forgets the modules that have stopped and are not in inv.
+func (r *Runs) Retain(inv modbundle.Inventory) {
+	for _, name := range r.names() {
+		_, exists := inv.Modules[name]
+		if _, running, _ := r.Status(name); !exists && !running {
+			r.mu.Lock()
+			delete(r.modules, name)
+			r.mu.Unlock()
+		}
+	}
+}
+
+func (r *Runs) names() []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	out := make([]string, 0, len(r.modules))
+	for name := range r.modules {
+		out = append(out, name)
+	}
+	return out
+}
+
+// current returns the latest run of a module, or nil.
+func (r *Runs) current(module string) deploy.Running {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if last := r.modules[module]; last != nil {
+		return last.current
+	}
+	return nil
+}
+
+func (r *Runs) isObservable(table string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	last := r.modules[rowset.ModuleOf(table)]
+	return last != nil && last.observable
+}
+
+func (r *Runs) ignoresTLS(module string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	last := r.modules[module]
+	return last != nil && last.ignoresTLS
+}

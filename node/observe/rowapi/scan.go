@@ -1,0 +1,266 @@
+//go:build linux
+
+package rowapi
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"trivet/internal/auth/view"
+	"trivet/internal/errs"
+	"trivet/internal/rows/rowfilter"
+	"trivet/internal/rows/rowproto"
+	"trivet/node/observe/store"
+	rowv1 "trivet/proto/trivet/row/v1"
+	"trivet/rowset"
+)
+
+const (
+	// scanTimeout limits how long a client can hold a scan slot.
+	scanTimeout = 10 * time.Minute
+	// progressInterval is the time after which a scan sends a response even if it is
+	// empty. It lets clients tell a selective scan from a stalled node.
+	progressInterval = 2 * time.Second
+	// messageBytes is the size at which a scan sends the rows that it has collected.
+	messageBytes = 64 << 10
+	// maxNamed limits the namespaces in the cause of a gap.
+	maxNamed = 5
+)
+
+var (
+	idColumn         = rowset.Column{Name: rowset.ColumnRow, Type: rowset.Uint, Observable: true}
+	namespaceColumns = rowset.Columns{{Name: rowset.ColumnNamespace, Type: rowset.Text}}
+)
+
+// Scan streams a module's stored rows.
+func (s *Service) Scan(req *rowv1.ScanRequest, out grpc.ServerStreamingServer[rowv1.ScanResponse]) error {
+	ctx, c, err := s.beginCall(out.Context())
+	if err != nil {
+		return errs.Status(err)
+	}
+	s.logRead(ctx, "scan", req)
+	ctx, cancel := context.WithTimeoutCause(ctx, scanTimeout,
+		errs.Errorf(codes.DeadlineExceeded, "scan timed out after %s", scanTimeout))
+	defer cancel()
+	// Only returning from the handler interrupts a blocked send. Without this
+	// goroutine, a client that stops reading would hold its slot forever.
+	done := make(chan error, 1)
+	s.activeScans.Go(func() {
+		err := (&scan{call: c, req: req, send: out.Send, sentAt: time.Now()}).run(ctx)
+		c.release()
+		done <- err
+	})
+	select {
+	case err = <-done:
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	}
+	return errs.Status(err)
+}
+
+// scan holds the state of one Scan call.
+type scan struct {
+	*call
+	req  *rowv1.ScanRequest
+	send func(*rowv1.ScanResponse) error
+
+	bounds store.Range
+	// namespaces has the request's conditions on namespaceColumns.
+	namespaces *rowfilter.Filter
+	// top holds the sorted IDs of the only rows to return, unless it is nil.
+	top []uint64
+
+	pending rowset.Block // rows that await sending
+	sentAt  time.Time
+}
+
+// awaitSlot takes an element of s.scans. Meanwhile it shows the client that the node is alive.
+func (s *scan) awaitSlot(ctx context.Context) error {
+	progress := time.NewTicker(progressInterval)
+	defer progress.Stop()
+	for {
+		select {
+		case s.scans <- struct{}{}:
+			return nil
+		case <-progress.C:
+			if err := s.send(new(rowv1.ScanResponse)); err != nil {
+				return err
+			}
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+func (s *scan) run(ctx context.Context) error {
+	if err := s.awaitSlot(ctx); err != nil {
+		return err
+	}
+	defer func() { <-s.scans }()
+	if s.observer != nil {
+		// Even the gaps of a module that is not observable are hidden.
+		if _, err := s.mergeSchemas(s.req.GetModule()); err != nil {
+			return err
+		}
+	}
+	filter, err := s.newFilter(s.req, idColumn)
+	if err != nil {
+		return err
+	}
+	conditions := rowproto.DecodeConditions(s.req.GetConditions())
+	if len(s.req.GetColumns()) == 0 { // all columns except the ID
+		columns, err := s.mergeSchemas(s.req.GetModule())
+		if err != nil {
+			return err
+		}
+		filter = rowfilter.New(conditions, columns.Names())
+	}
+	s.bounds.Since, s.bounds.Until = rowfilter.Period(conditions)
+	s.namespaces = rowfilter.New(slices.DeleteFunc(slices.Clone(conditions), func(c rowset.Condition) bool {
+		return namespaceColumns.Index(c.Column) < 0
+	}), nil)
+	s.bounds.FirstRow, s.bounds.EndRow = s.req.GetFirstRow(), math.MaxInt64
+	if s.req.EndRow != nil {
+		s.bounds.EndRow = min(s.bounds.EndRow, s.req.GetEndRow())
+	}
+	// Gaps are sent twice: a client may stop early, and rows may expire meanwhile.
+	if err := s.sendGaps(); err != nil {
+		return err
+	}
+	if top := s.req.GetTop(); top != nil {
+		if err := s.selectTop(ctx, top); err != nil {
+			return err
+		}
+	}
+	if err := s.readRows(ctx, filter, s.queueRows); err != nil {
+		return err
+	}
+	if err := s.flush(); err != nil {
+		return err
+	}
+	return s.sendGaps()
+}
+
+// readRows visits the non-empty blocks that the filter selects from the store.
+func (s *scan) readRows(ctx context.Context, filter *rowfilter.Filter, visit func(rowset.Block) error) error {
+	var numbered rowset.Block
+	return s.cfg.Store.Scan(ctx, s.req.GetModule(), s.bounds, func(first uint64, b rowset.Block) error {
+		numbered = s.numberRows(numbered.Data[:0], first, b)
+		err := s.visitMatches(numbered, filter, visit)
+		if err == nil && time.Since(s.sentAt) >= progressInterval {
+			s.sentAt = time.Now()
+			err = s.send(new(rowv1.ScanResponse))
+		}
+		return err
+	})
+}
+
+func (s *scan) visitMatches(b rowset.Block, filter *rowfilter.Filter, visit func(rowset.Block) error) error {
+	b = s.observer.restrict(b)
+	if b.Len == 0 {
+		return nil
+	}
+	selected, err := filter.Apply(b)
+	if err != nil || selected.Len == 0 {
+		return err
+	}
+	return visit(selected)
+}
+
+// numberRows appends to data the rows of b that have a wanted ID, each with its ID.
+func (s *scan) numberRows(data []byte, id uint64, b rowset.Block) rowset.Block {
+	out := rowset.Block{Columns: append(slices.Clip(b.Columns), idColumn), Data: data}
+	if next, _ := slices.BinarySearch(s.top, id); s.top != nil && (next == len(s.top) || s.top[next] >= id+uint64(b.Len)) {
+		return out
+	}
+	for _, encoded := range b.Rows() {
+		if _, inTop := slices.BinarySearch(s.top, id); id < s.bounds.EndRow && (inTop || s.top == nil) {
+			out.Data = rowset.AppendNumber(append(out.Data, encoded...), id)
+			out.Len++
+		}
+		id++
+	}
+	return out
+}
+
+func (s *scan) queueRows(b rowset.Block) error {
+	if max(len(s.pending.Data), s.pending.Len) >= messageBytes || !slices.Equal(s.pending.Columns, b.Columns) {
+		if err := s.flush(); err != nil {
+			return err
+		}
+	}
+	s.pending = rowset.Block{Columns: b.Columns, Len: s.pending.Len + b.Len, Data: append(s.pending.Data, b.Data...)}
+	return nil
+}
+
+func (s *scan) flush() error {
+	b := s.pending
+	if b.Len == 0 {
+		return nil
+	}
+	s.pending, s.sentAt = rowset.Block{}, time.Now()
+	for _, block := range encodeBlock(b, s.req.GetTyped()) {
+		if err := s.send(&rowv1.ScanResponse{Block: block}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *scan) sendGaps() error {
+	gaps := s.cfg.Store.Gaps(s.req.GetModule(), store.Range{Since: s.bounds.Since, Until: s.bounds.Until})
+	gaps = slices.DeleteFunc(gaps, func(g store.Gap) bool { return g.Scoped && !s.mayCover(g.Namespace) })
+	if len(gaps) == 0 {
+		return nil
+	}
+	resp, causes := new(rowv1.ScanResponse), describeCauses(gaps)
+	for _, g := range gaps {
+		resp.Gaps = append(resp.Gaps, &rowv1.Gap{Cause: causes[g.Cause], Rows: g.Rows, StartTime: timestamppb.New(g.From), EndTime: timestamppb.New(g.To)})
+	}
+	return s.send(resp)
+}
+
+// mayCover reports whether the scan can return rows of a namespace, which is empty outside pods.
+func (s *scan) mayCover(namespace string) bool {
+	if s.observer != nil && !view.ShowsSome(s.observer.current(), namespace) {
+		return false
+	}
+	b := rowset.Block{Columns: namespaceColumns, Len: 1}
+	b.Data = rowset.AppendValue(nil, rowset.Text, rowset.Value{Bytes: []byte(namespace), Valid: namespace != ""})
+	selected, err := s.namespaces.Apply(b)
+	return err != nil || selected.Len > 0
+}
+
+// describeCauses returns the text for each cause. It names the namespaces if only some have lost rows.
+func describeCauses(gaps []store.Gap) map[store.Cause]string {
+	scopes, general := make(map[store.Cause][]string), make(map[store.Cause]bool)
+	for _, g := range gaps {
+		scopes[g.Cause] = append(scopes[g.Cause], g.Namespace)
+		general[g.Cause] = general[g.Cause] || !g.Scoped
+	}
+	texts := make(map[store.Cause]string)
+	for cause, namespaces := range scopes {
+		slices.Sort(namespaces)
+		namespaces = slices.Compact(namespaces)
+		if general[cause] || slices.Equal(namespaces, []string{""}) {
+			texts[cause] = string(cause)
+			continue
+		}
+		if namespaces[0] == "" {
+			namespaces = append(namespaces[1:], "processes outside pods")
+		}
+		if more := len(namespaces) - maxNamed; more > 0 {
+			namespaces = append(namespaces[:maxNamed], fmt.Sprintf("and %d more", more))
+		}
+		texts[cause] = fmt.Sprintf("%s (only for %s)", cause, strings.Join(namespaces, ", "))
+	}
+	return texts
+}

@@ -1,0 +1,156 @@
+//go:build linux
+
+package rowapi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/reflection"
+	"google.golang.org/protobuf/proto"
+
+	"trivet/internal/auth/pki"
+	"trivet/internal/errs"
+	"trivet/internal/rows/rowfilter"
+	"trivet/internal/rows/rowproto"
+	"trivet/node/observe/sink"
+	"trivet/node/observe/store"
+	"trivet/proto/trivet/profile/v1/profilesvc"
+	rowv1 "trivet/proto/trivet/row/v1"
+	"trivet/proto/trivet/row/v1/rowsvc"
+	"trivet/rowset"
+	"trivet/tunnel/carrier"
+	"trivet/tunnel/streamrpc"
+)
+
+const (
+	// maxScans, maxWatches and maxProfiles limit the calls that run on the node at once, and so their
+	// memory. A scan takes about 2 MiB, a watch whose client has stalled 8 MiB, and a profile at most 12 MiB.
+	maxScans, maxWatches, maxProfiles = 64, 128, 16
+	// maxCalls is for one connection. It exceeds the others, because gRPC would wait without a message.
+	maxCalls = 2 * maxWatches
+	// maxRequestBytes limits one request.
+	maxRequestBytes = 256 << 10
+	// maxLogged limits the logged part of a request, in characters.
+	maxLogged = 1000
+)
+
+// Readers lists the roles that may read rows; clients only as observers. It excludes
+// viewers because rows can contain secrets, such as command lines.
+var Readers = []pki.Role{pki.RoleOperator, pki.RoleDebug, pki.RoleClient}
+
+// Config holds the dependencies of a [Service].
+type Config struct {
+	// Router provides live rows. Store must be its sink named [store.Name].
+	Router   *sink.Router
+	Store    *store.Store
+	Runs     *Runs
+	HoldView HoldViewFunc
+	Record   RecordFunc
+	// Refusal, if not nil, says why the node can record nothing. It answers every read.
+	Refusal error
+	Logger  *slog.Logger
+}
+
+// Service implements the Rows service.
+type Service struct {
+	rowsvc.UnimplementedRowsServer
+	cfg Config
+	// These semaphores have an element for each running call.
+	scans, watches, profiles chan struct{}
+
+	activeScans sync.WaitGroup
+}
+
+// New returns a Service. Call Serve to accept connections.
+func New(cfg Config) *Service {
+	return &Service{
+		cfg:      cfg,
+		scans:    make(chan struct{}, maxScans),
+		watches:  make(chan struct{}, maxWatches),
+		profiles: make(chan struct{}, maxProfiles),
+	}
+}
+
+// Serve accepts carriers on ln until ctx is done. It then closes ln and cancels
+// active calls.
+func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source) error {
+	ln = streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger)
+	server := grpc.NewServer(append(streamrpc.Limits(maxCalls, maxRequestBytes),
+		grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))...)
+	rowsvc.RegisterRowsServer(server, s)
+	profilesvc.RegisterProfilerServer(server, profileService{Service: s})
+	reflection.Register(server)
+	defer s.activeScans.Wait()
+	defer server.Stop() // waits for handlers
+	stop := context.AfterFunc(ctx, server.Stop)
+	defer stop()
+	if err := server.Serve(ln); err != nil && ctx.Err() == nil && !errors.Is(err, grpc.ErrServerStopped) {
+		return fmt.Errorf("serve rows: %w", err)
+	}
+	return nil
+}
+
+// takeSlot takes an element of a semaphore without waiting. calls names what it counts, in the plural.
+func takeSlot(slots chan struct{}, calls string) (release func(), _ error) {
+	select {
+	case slots <- struct{}{}:
+		return func() { <-slots }, nil
+	default:
+		return nil, errs.Errorf(codes.ResourceExhausted, "this node already runs its limit of %d %s", cap(slots), calls).
+			WithHint("try again when one has ended")
+	}
+}
+
+// logRead logs who reads rows, and which.
+func (s *Service) logRead(ctx context.Context, kind string, req selection) {
+	user := findPeer(ctx).ID.String()
+	s.cfg.Logger.Info("serving rows", "user", user, "call", kind, "request", fmt.Sprintf("%.*s", maxLogged, req))
+}
+
+// findPeer returns the caller and its verified certificate.
+func findPeer(ctx context.Context) carrier.Peer {
+	p, _ := peer.FromContext(ctx)
+	info, _ := p.AuthInfo.(credentials.TLSInfo)
+	id, _ := pki.PeerID(info.State)
+	return carrier.Peer{ID: id, TLS: info.State}
+}
+
+// A selection is a WatchRequest or a ScanRequest.
+type selection interface {
+	proto.Message
+	GetModule() string
+	GetColumns() []string
+	GetConditions() []*rowv1.Condition
+	GetAllowMissing() bool
+}
+
+// encodeBlock returns the messages for b, of which there is at least one.
+func encodeBlock(b rowset.Block, typed bool) []*rowv1.Block {
+	if typed {
+		return rowproto.EncodeTyped(b)
+	}
+	return []*rowv1.Block{rowproto.EncodeBlock(b)}
+}
+
+// newFilter validates a request and returns its filter. The request may also name
+// the extra columns.
+func (c *call) newFilter(req selection, extra ...rowset.Column) (*rowfilter.Filter, error) {
+	filter := rowfilter.New(rowproto.DecodeConditions(req.GetConditions()), req.GetColumns())
+	if req.GetAllowMissing() {
+		return filter, nil
+	}
+	columns, err := c.mergeSchemas(req.GetModule())
+	if err != nil {
+		return nil, err
+	}
+	return filter, filter.Check(columns.Merge(extra))
+}

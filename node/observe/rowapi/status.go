@@ -1,0 +1,133 @@
+//go:build linux
+
+package rowapi
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"trivet/internal/auth/pki"
+	"trivet/internal/errs"
+	"trivet/internal/rows/rowproto"
+	rowv1 "trivet/proto/trivet/row/v1"
+	"trivet/rowset"
+)
+
+// Status returns the state and counters of a module.
+func (s *Service) Status(ctx context.Context, req *rowv1.StatusRequest) (*rowv1.StatusResponse, error) {
+	if findPeer(ctx).ID.Role == pki.RoleClient {
+		return nil, errs.Status(errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "a module's status may name other namespaces, so it requires the operator or debug role"))
+	}
+	return s.readStatus(req.GetModule()), nil
+}
+
+// readStatus takes the name of a module or of one of its tables.
+func (s *Service) readStatus(name string) *rowv1.StatusResponse {
+	module := rowset.ModuleOf(name)
+	counters, running, failure := s.cfg.Runs.Status(module)
+	state := &rowv1.ModuleState{Running: running, Error: errorText(failure), IgnoresTls: s.cfg.Runs.ignoresTLS(module)}
+	status := &rowv1.StatusResponse{
+		State:           state,
+		EventsProduced:  counters.Produced,
+		EventsProcessed: counters.Processed,
+		EventsDropped:   counters.Dropped,
+		EventsFiltered:  counters.Filtered,
+		LossesUnknown:   counters.LossUnknown,
+		EventsFailed:    counters.Failed,
+		Rows:            counters.Rows,
+	}
+	run := s.cfg.Runs.current(module)
+	if w, ok := run.(interface{ Warnings() []string }); ok && running {
+		for _, text := range w.Warnings() {
+			state.Warnings = append(state.Warnings, strings.ToValidUTF8(text, "\uFFFD"))
+		}
+	}
+	if p, ok := run.(interface{ ProbedFiles() int }); ok && running {
+		status.ProbedFiles = uint32(p.ProbedFiles())
+	}
+	for _, sink := range s.cfg.Router.Status(name) {
+		state.Sinks = append(state.Sinks, &rowv1.SinkState{
+			Name: sink.Sink, Written: sink.Written, Dropped: sink.Dropped, Pending: sink.Pending,
+			Lag: durationpb.New(sink.Lag), Error: errorText(sink.Err),
+		})
+	}
+	return status
+}
+
+// errorText returns err's message as valid UTF-8, which protobuf requires.
+func errorText(err error) string {
+	if err == nil {
+		return ""
+	}
+	return strings.ToValidUTF8(err.Error(), "\uFFFD")
+}
+
+// omitCounters returns the part of a state that does not change with every row.
+func omitCounters(state *rowv1.ModuleState) *rowv1.ModuleState {
+	out := &rowv1.ModuleState{
+		Running: state.GetRunning(), Error: state.GetError(), Warnings: state.GetWarnings(), IgnoresTls: state.GetIgnoresTls(),
+	}
+	for _, sink := range state.GetSinks() {
+		if sink.GetError() != "" {
+			out.Sinks = append(out.Sinks, &rowv1.SinkState{Name: sink.GetName(), Error: sink.GetError()})
+		}
+	}
+	return out
+}
+
+// Describe lists the stored modules. An unreadable table does not hide the others.
+func (s *Service) Describe(ctx context.Context, _ *rowv1.DescribeRequest) (*rowv1.DescribeResponse, error) {
+	_, c, err := s.beginCall(ctx)
+	if err != nil {
+		return nil, errs.Status(err)
+	}
+	defer c.release()
+	resp := &rowv1.DescribeResponse{Time: timestamppb.Now()}
+	for _, module := range s.cfg.Store.Modules() {
+		// Read the bounds first, so that the columns cover all rows within them.
+		_, end, boundsErr := s.cfg.Store.Bounds(module)
+		columns, err := c.mergeSchemas(module)
+		if errs.Code(err) == codes.NotFound {
+			continue
+		}
+		table := &rowv1.Table{
+			Module: module, Columns: rowproto.EncodeColumns(columns), EndRow: end,
+			State: c.restrictState(module, s.readStatus(module).GetState()), Error: errorText(cmp.Or(boundsErr, err)),
+		}
+		if start := s.cfg.Store.Start(module); !start.IsZero() {
+			table.StartTime = timestamppb.New(start)
+		}
+		if c.observer != nil && table.GetError() != "" {
+			table.Error = textUnreadable
+		}
+		resp.Tables = append(resp.Tables, table)
+	}
+	return resp, nil
+}
+
+// mergeSchemas returns the caller's columns of all stored versions of a module, newest first.
+func (c *call) mergeSchemas(module string) (rowset.Columns, error) {
+	schemas, err := c.cfg.Store.Schemas(module)
+	if c.observer != nil {
+		for i := range schemas {
+			schemas[i] = selectObservable(schemas[i])
+		}
+		schemas = slices.DeleteFunc(schemas, func(columns rowset.Columns) bool { return columns == nil })
+	}
+	// An error would tell an observer that a hidden module exists.
+	mayExist := err != nil && !c.hides(module)
+	if len(schemas) == 0 && !mayExist {
+		err = errs.New(codes.NotFound, "MODULE_NOT_FOUND", "module %q not found on this node", module)
+	}
+	var columns rowset.Columns
+	for _, schema := range slices.Backward(schemas) {
+		columns = columns.Merge(schema)
+	}
+	return columns, err
+}

@@ -1,0 +1,84 @@
+//go:build linux
+
+package rowapi
+
+import (
+	"context"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	rowv1 "trivet/proto/trivet/row/v1"
+	"trivet/rowset"
+)
+
+// maxTopRows limits the memory of a ranking to about 5 MB.
+const maxTopRows = 100_000
+
+// A rank orders rows. Its elements are compared in turn: whether the value is NULL,
+// the value, and the row ID.
+type rank [3]uint64
+
+// selectTop restricts the scan to the matching rows that sort first. It keeps only
+// their IDs, because rows can be large.
+func (s *scan) selectTop(ctx context.Context, top *rowv1.Top) error {
+	n := int(top.GetRows())
+	if n < 1 || n > maxTopRows {
+		return errs.Errorf(codes.InvalidArgument, "top.rows must be between 1 and %d", maxTopRows)
+	}
+	filter, err := s.newFilter(&rowv1.ScanRequest{
+		Module: s.req.GetModule(), Columns: []string{idColumn.Name, top.GetColumn()},
+		Conditions: s.req.GetConditions(), AllowMissing: s.req.GetAllowMissing(),
+	}, idColumn)
+	if err != nil {
+		return err
+	}
+	var best []rank
+	trim := func() {
+		slices.SortFunc(best, func(a, b rank) int { return slices.Compare(a[:], b[:]) })
+		best = best[:min(n, len(best))]
+	}
+	err = s.readRows(ctx, filter, func(b rowset.Block) (err error) {
+		if best, err = appendRanks(best, b, top); len(best) >= 2*n {
+			trim()
+		}
+		return err
+	})
+	trim()
+	s.top = make([]uint64, len(best))
+	for i, r := range best {
+		s.top[i] = r[2]
+	}
+	slices.Sort(s.top)
+	if len(s.top) > 0 {
+		s.bounds.EndRow = s.top[len(s.top)-1] + 1
+	}
+	return err
+}
+
+// appendRanks appends the rank of each row of b, whose first column is the row ID.
+func appendRanks(ranks []rank, b rowset.Block, top *rowv1.Top) ([]rank, error) {
+	var sign uint64
+	column := b.Columns.Index(top.GetColumn())
+	if column >= 0 {
+		switch t := b.Columns[column].Type; t {
+		case rowset.Uint:
+		case rowset.Int, rowset.Time, rowset.Duration:
+			sign = 1 << 63
+		default:
+			return nil, errs.Errorf(codes.InvalidArgument, "cannot rank rows by a column of type %s", t)
+		}
+	}
+	for row := range b.Rows() {
+		r := rank{0, 0, row[0].Number}
+		if column >= 0 && row[column].Valid {
+			r[0], r[1] = 1, row[column].Number^sign
+		}
+		if top.GetDescending() {
+			r[0], r[1] = ^r[0], ^r[1]
+		}
+		ranks = append(ranks, r)
+	}
+	return ranks, nil
+}

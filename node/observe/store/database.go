@@ -1,0 +1,245 @@
+package store
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"github.com/ncruces/go-sqlite3"
+)
+
+// Exclusive locking avoids the memory-mapped index of the write-ahead log, which
+// would raise SIGBUS on a full disk. The log stays near 1 MiB.
+const setupSQL = `
+PRAGMA locking_mode = EXCLUSIVE;
+PRAGMA cache_size = -256;
+PRAGMA cell_size_check = ON;
+PRAGMA secure_delete = FAST;
+PRAGMA wal_autocheckpoint = 256;
+PRAGMA journal_size_limit = 2097152;
+PRAGMA synchronous = %s`
+
+const createSQL = `
+PRAGMA auto_vacuum = FULL;
+PRAGMA journal_mode = WAL;
+BEGIN;
+CREATE TABLE state (id INTEGER PRIMARY KEY, document TEXT NOT NULL);
+CREATE TABLE blocks (
+	first INTEGER PRIMARY KEY, count INTEGER NOT NULL,
+	earliest INTEGER NOT NULL, latest INTEGER NOT NULL, written INTEGER NOT NULL,
+	checksum INTEGER NOT NULL, namespace TEXT NOT NULL, data BLOB NOT NULL
+);
+CREATE INDEX blocks_by_namespace ON blocks (namespace);
+COMMIT`
+
+// A database is the file of one module. It is not safe for concurrent use.
+type database struct{ *sqlite3.Conn }
+
+// state is the document in the state table. It is committed with every change.
+type state struct {
+	Index   index   `json:"index"`
+	History history `json:"history"`
+}
+
+func openDatabase(path string, durable bool) (*database, error) {
+	conn, err := sqlite3.OpenFlags(path, sqlite3.OPEN_READWRITE|sqlite3.OPEN_CREATE)
+	if err != nil {
+		return nil, err
+	}
+	db := &database{conn}
+	if err := db.setUp(durable); err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	return db, nil
+}
+
+// setUp does not write to an existing database, which stays readable on a full disk.
+func (db *database) setUp(durable bool) error {
+	synchronous := "NORMAL"
+	if durable {
+		synchronous = "FULL"
+	}
+	if err := db.Exec(fmt.Sprintf(setupSQL, synchronous)); err != nil {
+		return err
+	}
+	if tables, err := db.queryInt("SELECT count(*) FROM sqlite_schema"); err != nil || tables > 0 {
+		return err
+	}
+	return db.Exec(createSQL)
+}
+
+// removeDatabase removes the log first, so that a new database never finds an old one.
+func removeDatabase(path string) error {
+	for _, suffix := range []string{"-wal", "-journal", ""} {
+		if err := os.Remove(path + suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+// isDamaged reports whether err comes from the content of the file. The statements
+// are fixed, so that includes a missing column and a duplicate row ID.
+func isDamaged(err error) bool {
+	return errors.Is(err, sqlite3.CORRUPT) || errors.Is(err, sqlite3.NOTADB) || errors.Is(err, sqlite3.CONSTRAINT)
+}
+
+// withStatement prepares sql for the duration of use.
+func (db *database) withStatement(sql string, use func(*sqlite3.Stmt) error) error {
+	stmt, _, err := db.Prepare(sql)
+	if errors.Is(err, sqlite3.ERROR) {
+		return fmt.Errorf("%w: %w", sqlite3.CORRUPT, err)
+	}
+	if err != nil {
+		return err
+	}
+	defer stmt.Close()
+	if err := use(stmt); err != nil {
+		return err
+	}
+	return stmt.Err()
+}
+
+func (db *database) queryInt(sql string) (n int64, err error) {
+	err = db.withStatement(sql, func(stmt *sqlite3.Stmt) error {
+		if stmt.Step() {
+			n = stmt.ColumnInt64(0)
+		}
+		return nil
+	})
+	return n, err
+}
+
+// size returns the size of the file in bytes, without its log.
+func (db *database) size() (int64, error) {
+	return db.queryInt("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size")
+}
+
+// readState returns nil for a new database.
+func (db *database) readState() (s *state, err error) {
+	err = db.withStatement("SELECT document FROM state", func(stmt *sqlite3.Stmt) error {
+		if !stmt.Step() {
+			return nil
+		}
+		if err := json.Unmarshal(stmt.ColumnRawText(0), &s); err != nil {
+			return fmt.Errorf("%w: %w", sqlite3.CORRUPT, err)
+		}
+		return nil
+	})
+	return s, err
+}
+
+// commit atomically replaces blocks and saves s, whose index it trims to the blocks that remain.
+func (db *database) commit(s *state, removed, added []storedBlock) (err error) {
+	defer func() {
+		if err != nil {
+			_ = db.Exec("ROLLBACK") // fails if SQLite has already rolled back
+		}
+	}()
+	if err := db.Exec("BEGIN IMMEDIATE"); err != nil {
+		return err
+	}
+	for _, b := range removed {
+		if err := db.exec("DELETE FROM blocks WHERE first = ?", []int64{int64(b.first)}); err != nil {
+			return err
+		}
+	}
+	for _, b := range added {
+		numbers := []int64{int64(b.first), int64(b.count), b.earliest, b.latest, b.written, int64(b.checksum)}
+		const insert = "INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?, CAST(? AS TEXT), ?)"
+		if err := db.exec(insert, numbers, []byte(b.namespace), b.data); err != nil {
+			return err
+		}
+	}
+	first, err := db.queryInt("SELECT min(first) FROM blocks") // 0 if there are none
+	if err != nil {
+		return err
+	}
+	s.Index.trim(min(cmp.Or(uint64(first), s.Index.Next), s.Index.Next))
+	document, err := json.Marshal(s)
+	if err != nil {
+		return err
+	}
+	if err := db.exec("REPLACE INTO state VALUES (1, CAST(? AS TEXT))", nil, document); err != nil {
+		return err
+	}
+	return db.Exec("COMMIT")
+}
+
+// exec runs a statement whose parameters are the numbers followed by the blobs.
+func (db *database) exec(sql string, numbers []int64, blobs ...[]byte) error {
+	return db.withStatement(sql, func(stmt *sqlite3.Stmt) error {
+		for i, n := range numbers {
+			if err := stmt.BindInt64(i+1, n); err != nil {
+				return err
+			}
+		}
+		for i, blob := range blobs {
+			if err := stmt.BindBlob(len(numbers)+i+1, blob); err != nil {
+				return err
+			}
+		}
+		return stmt.Exec()
+	})
+}
+
+// readBlock returns the block that starts at a row ID, with its data, or else the next one.
+func (db *database) readBlock(first uint64) (found storedBlock, err error) {
+	err = db.readBlocks(first, new(Range), func(b storedBlock) bool {
+		found = b
+		return false
+	})
+	return found, err
+}
+
+// countRows returns the number of rows in the blocks that start in [from, to).
+func (db *database) countRows(from, to uint64) (uint64, error) {
+	n, err := db.queryInt(fmt.Sprintf("SELECT sum(count) FROM blocks WHERE first >= %d AND first < %d", from, to))
+	return uint64(n), err
+}
+
+// readBlocks visits the blocks from a row ID on until visit returns false. It loads
+// the data only of the blocks that overlap load, which may be nil.
+func (db *database) readBlocks(from uint64, load *Range, visit func(storedBlock) bool) error {
+	wanted := "false"
+	if load != nil {
+		since, until := load.bounds()
+		wanted = fmt.Sprintf("latest >= %d AND earliest <= %d", since, until)
+	}
+	sql := fmt.Sprintf(selectSQL, wanted, fmt.Sprint("first >= ", from))
+	return db.withStatement(sql, func(stmt *sqlite3.Stmt) error {
+		visitBlocks(stmt, visit)
+		return nil
+	})
+}
+
+// readNamespace is like readBlocks for all blocks of one namespace. It loads no data.
+func (db *database) readNamespace(namespace string, visit func(storedBlock) bool) error {
+	return db.withStatement(fmt.Sprintf(selectSQL, "false", "namespace = ?"), func(stmt *sqlite3.Stmt) error {
+		if err := stmt.BindText(1, namespace); err != nil {
+			return err
+		}
+		visitBlocks(stmt, visit)
+		return nil
+	})
+}
+
+// selectSQL takes the condition for loading a block's data, and the one for selecting the block.
+const selectSQL = `
+SELECT first, count, earliest, latest, written, checksum, length(data), CASE WHEN %s THEN data END, namespace
+FROM blocks WHERE %s ORDER BY first`
+
+// visitBlocks visits the results of selectSQL until visit returns false.
+func visitBlocks(stmt *sqlite3.Stmt, visit func(storedBlock) bool) {
+	for more := true; more && stmt.Step(); {
+		more = visit(storedBlock{
+			first: uint64(stmt.ColumnInt64(0)), count: uint64(stmt.ColumnInt64(1)),
+			earliest: stmt.ColumnInt64(2), latest: stmt.ColumnInt64(3), written: stmt.ColumnInt64(4),
+			checksum: uint32(stmt.ColumnInt64(5)), size: stmt.ColumnInt64(6), data: stmt.ColumnBlob(7, nil),
+			namespace: stmt.ColumnText(8),
+		})
+	}
+}

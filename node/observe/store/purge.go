@@ -1,0 +1,137 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"trivet/internal/module/modbundle"
+	"trivet/rowset"
+)
+
+// countUnexported returns the number of stored rows before the ID end that await export.
+func (t *table) countUnexported(end uint64) uint64 {
+	if !t.store.opts.Export {
+		return 0
+	}
+	p := Log{t}.Position()
+	end = min(end, p.Next)
+	return min(p.Unexported, end-min(end, max(p.First, p.Exported)))
+}
+
+// Purge deletes a module's rows. It returns their number and how many of them awaited
+// export. A running module continues to record.
+func (s *Store) Purge(module string) (rows, unexported uint64, err error) {
+	t := s.table(module)
+	if t == nil {
+		return 0, 0, nil
+	}
+	t.flush()
+	defer t.flush()
+	t.io.Lock()
+	defer t.io.Unlock()
+	if t.closed {
+		return 0, 0, errClosed
+	}
+	if rows, unexported, err = t.purge(); err != nil {
+		return 0, 0, fmt.Errorf("purge rows of %s: %w", module, err)
+	}
+	t.update(func() { t.damagedAt = time.Time{} })
+	return rows, unexported, nil
+}
+
+// purge discards all rows. t.io must be held.
+func (t *table) purge() (rows, unexported uint64, err error) {
+	unexported = t.countUnexported(math.MaxUint64)
+	if rows, err = t.discard(CausePurged); err == nil && unexported > 0 {
+		t.logger.Warn("discarded rows that were not exported", "rows", unexported)
+	}
+	return rows, unexported, err
+}
+
+// An owner identifies one incarnation of a module. The zero value means unknown.
+type owner struct {
+	Lineage string `json:"lineage"`
+	Epoch   uint64 `json:"epoch"`
+	Created uint64 `json:"created"`
+}
+
+func ownerIn(inv modbundle.Inventory, module string) owner {
+	if m, ok := inv.Modules[rowset.ModuleOf(module)]; ok {
+		return owner{Lineage: inv.Lineage, Epoch: inv.Epoch, Created: m.Created}
+	}
+	return owner{}
+}
+
+// Reconcile deletes the rows of the modules that were deleted from the cluster, even
+// if they have been created again. Rows from another lineage or restore epoch are left
+// to expire: the empty state of servers that await a restore must not erase them.
+func (s *Store) Reconcile(inv modbundle.Inventory) error {
+	s.mu.Lock()
+	s.inventory = inv
+	s.mu.Unlock()
+	var err error
+	for _, t := range s.allTables() {
+		err = errors.Join(err, s.reconcileTable(t, inv))
+	}
+	return err
+}
+
+func (s *Store) reconcileTable(t *table, inv modbundle.Inventory) error {
+	t.mu.Lock()
+	was := t.history.Owner
+	unused := t.columns == nil && t.stats.Err == nil && t.index.First == t.index.Next
+	t.mu.Unlock()
+	if inv.Lineage == was.Lineage && inv.Before(was.Epoch, was.Created) {
+		return nil // from a lagging server
+	}
+	m, exists := inv.Modules[rowset.ModuleOf(t.module)]
+	deleted := was.Created != 0 && was.Lineage == inv.Lineage && was.Epoch == inv.Epoch && was.Created != m.Created
+	if !exists {
+		if deleted || unused {
+			return s.remove(t)
+		}
+		return nil
+	}
+	if deleted {
+		// The table stays, because the same bundle may still be running.
+		if _, _, err := s.Purge(t.module); err != nil {
+			return err
+		}
+	}
+	t.update(func() {
+		h := &t.history
+		h.Owner = ownerIn(inv, t.module)
+		if deleted {
+			h.Gaps = nil
+		}
+		switch {
+		case t.running || h.StopCause == "":
+			// There is no outage to end.
+		case deleted:
+			h.StopCause = ""
+		case !m.Assigned && h.StopCause != CauseStopped:
+			// An outage ends when the module is no longer meant to run.
+			h.add(h.downtime())
+			h.Alive, h.StopCause = time.Now(), CauseStopped
+		}
+	})
+	return nil
+}
+
+// remove deletes a table with its file.
+func (s *Store) remove(t *table) error {
+	t.io.Lock()
+	rows, _, err := t.purge()
+	t.closed = err == nil
+	t.io.Unlock()
+	if err != nil {
+		return fmt.Errorf("delete rows of %s: %w", t.module, err)
+	}
+	t.logger.Info("deleted the rows of a deleted module", "rows", rows)
+	s.mu.Lock()
+	delete(s.tables, t.module)
+	s.mu.Unlock()
+	return t.shutDown()
+}

@@ -1,0 +1,151 @@
+package store
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"time"
+
+	"github.com/google/uuid"
+
+	"trivet/rowset"
+)
+
+// A reader keeps the writer waiting for at most pageBlocks blocks or about pageBytes
+// of compressed data.
+const pageBlocks, pageBytes = 1024, 256 << 10
+
+// A Range selects rows. A zero bound is open.
+type Range struct {
+	// Since and Until are inclusive bounds of the time column.
+	Since, Until time.Time
+	// FirstRow and EndRow are results of [Store.Bounds].
+	FirstRow, EndRow uint64
+}
+
+// bounds returns the range in Unix nanoseconds. Unlike UnixNano, Sub saturates.
+func (r Range) bounds() (since, until int64) {
+	epoch := time.Unix(0, 0)
+	since, until = int64(r.Since.Sub(epoch)), int64(r.Until.Sub(epoch))
+	if r.Until.IsZero() {
+		until = math.MaxInt64
+	}
+	return since, until
+}
+
+// Schemas returns the columns of each version of a module that has stored rows, and
+// of its latest version, oldest first. It returns nil for an unknown module.
+func (s *Store) Schemas(module string) (schemas []rowset.Columns, err error) {
+	t := s.table(module)
+	if t == nil {
+		return nil, nil
+	}
+	x, err := t.sync()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.columns != nil {
+		x.add(rowset.Block{Columns: t.columns}) // in case it could not be saved
+	}
+	for _, v := range x.Versions {
+		schemas = append(schemas, v.Columns)
+	}
+	return schemas, err
+}
+
+// Bounds writes the queued rows and returns the IDs of the stored ones: from first
+// up to, but not including, end.
+func (s *Store) Bounds(module string) (first, end uint64, err error) {
+	t := s.table(module)
+	if t == nil {
+		return 0, 0, nil
+	}
+	x, err := t.sync()
+	return x.First, x.Next, err
+}
+
+// sync writes the queued rows and returns the resulting index. It fails only if the
+// database has never been readable.
+func (t *table) sync() (index, error) {
+	t.flush()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.index.ID == uuid.Nil {
+		return index{}, t.stats.Err
+	}
+	return t.index, nil
+}
+
+// Scan visits the blocks that were appended before the call and overlap r, oldest
+// first. They may include rows outside r, and their data is valid only during the
+// call to visit. A slow visit delays neither writes nor retention.
+func (s *Store) Scan(ctx context.Context, module string, r Range, visit func(firstRow uint64, b rowset.Block) error) error {
+	t := s.table(module)
+	if t == nil {
+		return nil
+	}
+	x, err := t.sync()
+	if err != nil {
+		return err
+	}
+	return t.read(ctx, r.FirstRow, min(x.Next, cmp.Or(r.EndRow, x.Next)), r, visit)
+}
+
+// read visits the remaining blocks with row IDs in [from, to) that overlap r.
+func (t *table) read(ctx context.Context, from, to uint64, r Range, visit func(first uint64, b rowset.Block) error) error {
+	var data []byte
+	for from < to {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		page, x, err := t.readPage(from, r)
+		if err != nil || len(page) == 0 {
+			return err
+		}
+		// On a full disk, expired blocks cannot be deleted.
+		hasExpired := t.expiry()
+		for _, b := range page {
+			from = max(from, b.first) + 1 // b.count may be damaged
+			if b.data == nil || b.first >= to || hasExpired(b.written) {
+				continue
+			}
+			if data, err = t.store.codec.unpack(b, data); err != nil {
+				err = t.deleteDamaged(b, err)
+			} else {
+				err = visit(b.first, rowset.Block{Columns: x.columnsAt(b.first), Len: int(b.count), Data: data})
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (t *table) readPage(from uint64, r Range) (page []storedBlock, x index, err error) {
+	t.io.Lock()
+	defer t.io.Unlock()
+	err = t.access(func() error {
+		size := 0
+		page = nil
+		return t.db.readBlocks(from, &r, func(b storedBlock) bool {
+			page, size = append(page, b), size+len(b.data)
+			return len(page) < pageBlocks && size < pageBytes
+		})
+	})
+	return page, t.index, err
+}
+
+// deleteDamaged replaces an unreadable block with a gap.
+func (t *table) deleteDamaged(b storedBlock, cause error) error {
+	t.io.Lock()
+	defer t.io.Unlock()
+	return t.access(func() error {
+		current, err := t.db.readBlock(b.first)
+		if err != nil || current.first != b.first { // another reader was faster
+			return err
+		}
+		t.logger.Error("deleting damaged block", "path", t.path, "rows", b.count, "err", cause)
+		t.update(func() { t.damagedAt = time.Now() })
+		return t.commit(t.index, edit{removed: []storedBlock{b}, gaps: []Gap{b.gap(CauseDamaged)}})
+	})
+}

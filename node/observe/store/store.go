@@ -1,0 +1,158 @@
+package store
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"trivet/internal/module/modbundle"
+	"trivet/node/observe/sink"
+)
+
+// Name identifies this sink in status reports and metrics.
+const Name = "sqlite"
+
+// Default retention limits.
+const (
+	DefaultBytes = 256 << 20
+	DefaultAge   = 24 * time.Hour
+)
+
+// fileSuffix follows the module name in the name of its database.
+const fileSuffix = ".db"
+
+// Options configures a [Store]. Only Logger is required.
+type Options struct {
+	// Bytes limits the total size of the databases.
+	Bytes int64
+	// Age limits how long rows are kept after they were written.
+	Age time.Duration
+	// Export must be set if rows are exported by ID. Every write then reaches the
+	// disk before it becomes readable, so a power loss cannot reuse an exported ID.
+	Export bool
+	Logger *slog.Logger
+}
+
+// A Store is a [sink.Sink] that keeps rows in a directory. It is safe for
+// concurrent use.
+type Store struct {
+	dir    string
+	opts   Options
+	codec  *codec
+	clock  *retentionClock
+	grown  chan struct{} // signaled after a write
+	cancel context.CancelFunc
+	pruner sync.WaitGroup
+
+	mu        sync.Mutex
+	tables    map[string]*table   // guarded by mu; by module
+	inventory modbundle.Inventory // guarded by mu; the latest one
+}
+
+// Open opens or creates the store in dir, which no other Store may be using. A
+// database that cannot be read is reported in the status of its module.
+func Open(dir string, opts Options) (*Store, error) {
+	opts.Bytes, opts.Age = cmp.Or(opts.Bytes, DefaultBytes), cmp.Or(opts.Age, DefaultAge)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("create row store: %w", err)
+	}
+	files, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, fmt.Errorf("open row store: %w", err)
+	}
+	codec, err := newCodec()
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	s := &Store{dir: dir, opts: opts, codec: codec, clock: newRetentionClock(), grown: make(chan struct{}, 1), cancel: cancel, tables: make(map[string]*table)}
+	for _, file := range files {
+		if module, ok := strings.CutSuffix(file.Name(), fileSuffix); ok {
+			s.tables[module] = newTable(s, module, owner{})
+			s.tables[module].expire() // also loads the file
+		}
+	}
+	s.pruner.Go(func() { s.pruneLoop(ctx) })
+	return s, nil
+}
+
+// Close writes the queued rows and closes the databases.
+func (s *Store) Close() error {
+	s.cancel()
+	s.pruner.Wait()
+	tables := s.allTables()
+	results := make([]error, len(tables))
+	var wg sync.WaitGroup
+	for i, t := range tables {
+		wg.Go(func() { results[i] = t.shutDown() })
+	}
+	wg.Wait()
+	return errors.Join(results...)
+}
+
+// Flush writes the queued rows. Failures appear in the status.
+func (s *Store) Flush() {
+	for _, t := range s.allTables() {
+		t.flush()
+	}
+}
+
+// Name implements [sink.Sink].
+func (*Store) Name() string { return Name }
+
+// Open implements [sink.Sink].
+func (s *Store) Open(schema sink.Schema) sink.Table {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.tables[schema.Module]
+	if t == nil {
+		t = newTable(s, schema.Module, ownerIn(s.inventory, schema.Module))
+		s.tables[schema.Module] = t
+	}
+	t.begin(schema.Columns)
+	return t
+}
+
+// Status implements [sink.Sink].
+func (s *Store) Status() map[string]sink.Status {
+	all := make(map[string]sink.Status)
+	for _, t := range s.allTables() {
+		all[t.module] = t.status()
+	}
+	return all
+}
+
+// Modules returns the names of the stored modules, sorted.
+func (s *Store) Modules() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Sorted(maps.Keys(s.tables))
+}
+
+// table returns a module's table, or nil.
+func (s *Store) table(module string) *table {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.tables[module]
+}
+
+func (s *Store) allTables() []*table {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.tables))
+}
+
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

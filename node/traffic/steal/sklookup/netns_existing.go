@@ -1,0 +1,84 @@
+//go:build linux
+
+package sklookup
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+
+	"github.com/prometheus/procfs"
+
+	"trivet/node/traffic/sockdiag"
+	"trivet/node/traffic/steal"
+)
+
+// ExistingConns implements steal.Backend. Stolen connections have the same
+// addresses as the application's, so they are excluded by socket inode, as are the
+// connections of DialApp.
+func (p *podNetwork) ExistingConns(port uint16) ([]steal.ExistingConn, error) {
+	open, err := sockdiag.Connections(p.NS, port)
+	if err != nil || len(open) == 0 {
+		return nil, err
+	}
+	ours, err := ownSockets()
+	if err != nil {
+		return nil, fmt.Errorf("list the node's sockets: %w", err)
+	}
+	// Each result keeps this list, so it has only the sockets that can have an owner.
+	var accepted []sockdiag.Socket
+	findOwners := sync.OnceValue(func() sockdiag.Owners { return sockdiag.FindOwners(p.NS, accepted) })
+	var out []steal.ExistingConn
+	for _, s := range open {
+		if ours[s.Inode] || ours[s.PeerInode] {
+			continue
+		}
+		if s.Inode != 0 {
+			accepted = append(accepted, s)
+		}
+		out = append(out, steal.ExistingConn{
+			From: s.Remote, To: s.Local, Cookie: s.Cookie, Queued: s.Inode == 0,
+			Reset: func() error { return sockdiag.Destroy(p.NS, s) },
+			Dup:   func() (int, error) { return findOwners().Dup(s) },
+		})
+	}
+	return out, nil
+}
+
+// ownSockets returns the socket inodes of this process and of the other traffic
+// processes during an upgrade.
+func ownSockets() (map[uint32]bool, error) {
+	procs, err := procfs.AllProcs()
+	if err != nil {
+		return nil, err
+	}
+	inodes := map[uint32]bool{}
+	for _, proc := range procs {
+		self := proc.PID == os.Getpid()
+		if !self && !isPeer(proc) {
+			continue
+		}
+		err := sockdiag.AddInodes(inodes, proc.PID)
+		if err != nil && self { // a sibling may have exited
+			return nil, err
+		}
+	}
+	return inodes, nil
+}
+
+// isPeer reports whether proc has the arguments and the PID namespace of this process. Its
+// executable and its parent may differ.
+func isPeer(proc procfs.Proc) bool {
+	other, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", proc.PID))
+	if other != ownPIDNamespace() {
+		return false
+	}
+	args, _ := proc.CmdLine()
+	return len(args) > 1 && slices.Equal(args[1:], os.Args[1:])
+}
+
+var ownPIDNamespace = sync.OnceValue(func() string {
+	link, _ := os.Readlink("/proc/self/ns/pid")
+	return link
+})

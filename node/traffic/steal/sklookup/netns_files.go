@@ -1,0 +1,89 @@
+//go:build linux
+
+package sklookup
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// closeFiles closes the non-nil files in list.
+func closeFiles(list []*os.File) error {
+	var errs []error
+	for _, f := range list {
+		if f != nil {
+			errs = append(errs, f.Close())
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// dup duplicates c's descriptor. The File methods of package net are unsuitable:
+// calling Fd on their result makes the socket blocking in all processes.
+func dup(c syscall.Conn) (int, error) {
+	rc, err := c.SyscallConn()
+	if err != nil {
+		return -1, err
+	}
+	var n int
+	var dupErr error
+	if err := rc.Control(func(fd uintptr) {
+		n, dupErr = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0)
+	}); err != nil {
+		return -1, err
+	}
+	return n, dupErr
+}
+
+// dupSocket returns a duplicate of c that stays nonblocking.
+func dupSocket(c syscall.Conn, name string) (*os.File, error) {
+	fd, err := dup(c)
+	if err != nil {
+		return nil, fmt.Errorf("duplicate %s: %w", name, err)
+	}
+	return os.NewFile(uintptr(fd), name), nil
+}
+
+// dupListener is dupSocket for a backend's listener.
+func dupListener(ln *net.TCPListener) (*os.File, error) { return dupSocket(ln, "steal listener") }
+
+// dupFD returns a close-on-exec duplicate of fd.
+func dupFD(fd int, name string) (*os.File, error) {
+	n, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("duplicate %s: %w", name, err)
+	}
+	return os.NewFile(uintptr(n), name), nil
+}
+
+// releaseFD closes f and returns a raw duplicate of its descriptor.
+func releaseFD(f *os.File) (int, error) {
+	if f == nil {
+		return -1, errors.New("descriptor is missing")
+	}
+	defer f.Close()
+	return dup(f)
+}
+
+// adoptListener returns the TCP listener that f refers to, and closes f.
+func adoptListener(f *os.File) (*net.TCPListener, error) {
+	if f == nil {
+		return nil, errors.New("descriptor is missing")
+	}
+	defer f.Close()
+	ln, err := net.FileListener(f)
+	if err != nil {
+		return nil, err
+	}
+	tcp, ok := ln.(*net.TCPListener)
+	if !ok {
+		ln.Close()
+		return nil, fmt.Errorf("got a %s listener, want TCP", ln.Addr().Network())
+	}
+	return tcp, nil
+}
