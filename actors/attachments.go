@@ -5,7 +5,7 @@ import "sync"
 // Attachment counts the streams of one session on one server.
 type Attachment struct {
 	SessionID string
-	// DialStreams can carry dial requests to the peer. WatchStreams are all others.
+	// DialStreams can carry dial requests to the peer. WatchStreams are all other streams.
 	DialStreams, WatchStreams int
 	// EndedByPeer reports that the peer closed its last stream, as opposed to a
 	// server drain or a lost connection. It applies only if both counts are zero.
@@ -23,7 +23,7 @@ type attachmentEvents struct {
 	// Ended is called when the peer closes its last stream in the cluster.
 	Ended func(sessionID string)
 	// Detached is called when the session is left without streams. seen reports whether a live
-	// server has just seen the last one end.
+	// server has just seen the last stream end.
 	Detached func(sessionID string, seen bool)
 	// Owner is called when the session gains its first dial stream or loses its last.
 	Owner func(sessionID string)

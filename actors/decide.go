@@ -113,7 +113,7 @@ func (s proposalState) throttle(d decision, key string, now instant, result outc
 	}
 	switch {
 	case len(d.Commands) == 0:
-		s.failures = 0 // what failed is no longer needed
+		s.failures = 0 // the proposal that failed is no longer needed
 		return s, d
 	case s.inFlight:
 		return s, decision{} // the outcome triggers the next decision

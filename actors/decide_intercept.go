@@ -45,7 +45,7 @@ type interceptEvent struct {
 	Owner owner
 	// Wall is the wall clock, for leases only.
 	Wall time.Time
-	// Outcome is that of the pending proposal, or zero if it has not finished.
+	// Outcome is the outcome of the pending proposal, or zero if it has not finished.
 	Outcome outcome
 }
 

@@ -50,7 +50,7 @@ func decideModule(root *fsm.Root, name string, wall time.Time, lim *Limits) deci
 	case commandv1.RolloutState_ROLLOUT_STATE_RUNNING:
 		m.planWave()
 	case commandv1.RolloutState_ROLLOUT_STATE_PAUSED:
-		m.assignNodes(0) // no new nodes, but those already chosen are retried
+		m.assignNodes(0) // no new nodes, but the nodes already chosen are retried
 	}
 	return decision{Commands: m.cmds, Wake: min(m.wake, maxWallClockWait)}
 }

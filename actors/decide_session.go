@@ -7,7 +7,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// A session is a row and what this leader knows about the liveness of its peer.
+// A session is a row and this leader's view of the liveness of its peer.
 type session struct {
 	row *commandv1.SessionRow
 	liveness
@@ -117,7 +117,7 @@ func (s session) deadline(lim *Limits) instant {
 	if s.Ended {
 		deadline = min(deadline, max(s.LastSeen, s.EndedAt).add(lim.EndedAgentPeriod))
 	}
-	// No session may expire because of a failover, whatever happened to its streams.
+	// No session may expire because of a failover, regardless of the state of its streams.
 	if s.Inherited {
 		deadline = max(deadline, instant(period))
 	}

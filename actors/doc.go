@@ -20,7 +20,7 @@
 //
 // The logic is in pure functions (decideIntercept, decideModule and so on) that map
 // the state and the time to a decision, which the actor executes. Messages only
-// hint that something may have changed, so they can be delayed or merged safely.
+// hint that the state may have changed, so they can be delayed or merged safely.
 //
 // # Sessions
 //
@@ -31,7 +31,7 @@
 // the requests of one tick together.
 //
 // A client session, of which there can be 100,000, has only the entry. The janitor
-// finds those that are overdue. It also marks in the state the clients that have neither a
+// finds the client sessions that are overdue. It also marks in the state the clients that have neither a
 // stream nor a recent heartbeat, so that the state machine can replace them at a limit.
 //
 // The projector starts the actors in the background. Neither writes nor heartbeats

@@ -23,7 +23,7 @@ const (
 )
 
 // The janitor drives the clock, ends quarantines, and proposes in batches the
-// expiries of overdue clients and those that the agents' actors have requested. It
+// expiries of overdue clients and the expiries that the agents' actors have requested. It
 // also records which clients are absent.
 type janitor struct {
 	l         *Leader
@@ -106,7 +106,7 @@ func (j *janitor) startRecording(ctx *actor.Ctx[janitorMsg], now instant) {
 }
 
 // recordPresence corrects SessionRow.absent of the given clients, one batch at a time. It gives
-// up at the first failure: the others stay wrong and come up again.
+// up at the first failure: the remaining rows stay wrong and are found again.
 func (l *Leader) recordPresence(ctx context.Context, ids []string) {
 	for batch := range slices.Chunk(ids, maxExpiries) {
 		op := new(commandv1.SetSessionPresence)
@@ -133,7 +133,7 @@ func (l *Leader) recordPresence(ctx context.Context, ids []string) {
 }
 
 // expireSessions expires the sessions in due that are still overdue, one batch at a
-// time. It gives up at the first failure: the others stay overdue and come up again.
+// time. It gives up at the first failure: the remaining sessions stay overdue and are found again.
 func (l *Leader) expireSessions(ctx context.Context, due []expiry) {
 	obsolete := func(e expiry) bool { return !l.sessions.overdue(e) }
 	// A request may have been repeated while the previous worker was serving it.
@@ -161,7 +161,7 @@ func (l *Leader) proposeExpiries(ctx context.Context, batch []expiry) outcome {
 	}
 	l.counters.expiriesProposed.Add(uint64(len(batch)))
 	result := l.propose(ctx, []*commandv1.Command{{Op: &commandv1.Command_ExpireSessions{ExpireSessions: op}}})
-	// The state machine skips rows that have changed, so count what is really gone.
+	// The state machine skips rows that have changed, so count the sessions that are really gone.
 	root := l.cfg.Replicator.Root()
 	for _, e := range batch {
 		if row, ok := root.Session(e.id); !ok || row.CreateRevision > e.revision {

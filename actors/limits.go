@@ -3,7 +3,7 @@ package actors
 import "time"
 
 // Limits holds the leader's timeouts. The zero value selects DefaultLimits. Only tests
-// set others, and they must set every field.
+// set other values, and they must set every field.
 type Limits struct {
 	// AgentPeriod is how long an agent session lives after its last Remain. Current
 	// Telepresence agents and clients send one per minute, so it is also how long a client

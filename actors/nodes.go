@@ -10,7 +10,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// moduleStreamPrefix distinguishes the attachments of module streams from those
+// moduleStreamPrefix distinguishes the attachments of module streams from the attachments
 // of sessions.
 const moduleStreamPrefix = "modules:"
 

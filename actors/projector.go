@@ -204,7 +204,7 @@ func (p *projector) enqueueEvents() {
 			}
 		}
 	}
-	// A full batch lists what exists, and so has no events for deleted rows.
+	// A full batch lists the existing rows, and so has no events for deleted rows.
 	if batch.Full {
 		p.enqueueDeleted(batch.Root)
 	}

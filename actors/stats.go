@@ -21,16 +21,16 @@ type Stats struct {
 	// ReadyAfter is the duration of the initial load, or zero while it is in
 	// progress.
 	ReadyAfter time.Duration
-	// Hints counts the hints delivered to row actors, and HintsDeferred those
+	// Hints counts the hints delivered to row actors, and HintsDeferred the hints
 	// postponed by a full mailbox.
 	Hints, HintsDeferred uint64
 	// Resyncs counts the event batches that were computed as a diff.
 	Resyncs uint64
-	// Touches counts Remains of known sessions, UnknownTouches the others.
+	// Touches counts Remains of known sessions, UnknownTouches those of unknown sessions.
 	Touches, UnknownTouches uint64
 
-	// ExpiriesProposed counts sessions proposed for expiry, Expired those that were
-	// deleted, and ExpiriesDropped those saved by a late heartbeat.
+	// ExpiriesProposed counts sessions proposed for expiry, Expired the sessions that were
+	// deleted, and ExpiriesDropped the sessions saved by a late heartbeat.
 	ExpiriesProposed, Expired, ExpiriesDropped uint64
 	// Applied, Rejected and Unknown count proposals by outcome. NotConfirmed counts
 	// failed leadership confirmations.

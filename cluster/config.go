@@ -60,7 +60,7 @@ type Config struct {
 	ReplaceLost bool
 	// Source provides the server's credentials.
 	Source *pki.Source
-	// Keyring optionally adds seal keys to those in DataDir and in the credentials
+	// Keyring optionally adds seal keys to the keys in DataDir and in the credentials
 	// directory.
 	Keyring *seal.Keyring
 	// Issuing is the sealed issuing CA. See identity.Config.

@@ -27,7 +27,7 @@ type enrollService struct {
 	guard     *roles.Guard
 }
 
-// newEnrollService returns a enrollService backed by a and g.
+// newEnrollService returns an enrollService backed by a and g.
 func newEnrollService(a enrollAuthority, g *roles.Guard) *enrollService {
 	return &enrollService{authority: a, guard: g}
 }

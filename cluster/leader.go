@@ -1,6 +1,6 @@
 //go:build linux
 
-// This file runs the actors of package actors while this server is the Raft
+// This file runs the leader's actors (package actors) while this server is the Raft
 // leader, and connects them to the replica, the engine and the presence view.
 
 package cluster
@@ -40,7 +40,7 @@ type leaderConfig struct {
 	Limits  actors.Limits
 	Logger  *slog.Logger
 	// Supersede starts the restore epoch of a new cluster at the Unix time, not at zero.
-	// Nodes that have state from an earlier cluster then follow this one.
+	// Nodes that have state from an earlier cluster then follow the new cluster.
 	Supersede bool
 }
 
@@ -184,7 +184,7 @@ func (r *leaderRunner) stop(ctx context.Context) {
 }
 
 // handleFailure lets another server try to lead, and schedules a local restart in
-// case none takes over.
+// case no server takes over.
 func (r *leaderRunner) handleFailure(ctx context.Context, err error) {
 	r.log.Error("leader actors failed", "term", r.term, "err", err)
 	r.stop(ctx)

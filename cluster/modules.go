@@ -27,11 +27,11 @@ const (
 	bundleGrace = time.Hour
 )
 
-// Tricorder configures what stock Tricorder agents get, once [Compat.Modules] admits them.
+// Tricorder configures the service for stock Tricorder agents, once [Compat.Modules] admits them.
 type Tricorder struct {
 	// Database is the one that the agents write to. If it is nil, they get no modules.
 	Database tricorder.Database
-	// Namespaces lists those whose processes the agents report, besides [Compat.Namespaces].
+	// Namespaces lists the namespaces whose processes the agents report, besides [Compat.Namespaces].
 	Namespaces []string
 }
 

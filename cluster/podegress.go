@@ -38,7 +38,7 @@ const (
 	compareInterval = 250 * time.Millisecond
 )
 
-// podEgressCore is the subset of [engine.Engine] that the package uses.
+// podEgressCore is the subset of [engine.Engine] that a podEgressSetter uses.
 type podEgressCore interface {
 	Root() *fsm.Root
 	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
@@ -57,7 +57,7 @@ func newPodEgressSetter(core podEgressCore, isLeader func() bool) *podEgressSett
 	return &podEgressSetter{core: core, isLeader: isLeader}
 }
 
-// Run follows the ConfigMap in trivet's namespace until ctx is done. Without one, the value is empty.
+// Run follows the ConfigMap in trivet's namespace until ctx is done. Without the ConfigMap, the value is empty.
 func (p *podEgressSetter) Run(ctx context.Context, feeds *feed.Client, namespace string) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -89,7 +89,7 @@ func (p *podEgressSetter) newFeed(namespace string) feed.Feed[string] {
 	}
 }
 
-// store proposes the value if it is valid and the state has another.
+// store proposes the value if it is valid and the state has a different value.
 func (p *podEgressSetter) store(ctx context.Context) {
 	value := p.value.Load()
 	row, _ := p.core.Root().Config(settings.KeyChartPodEgress)

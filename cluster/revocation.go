@@ -39,7 +39,7 @@ func (s *Server) describeAccess() metadata.MD {
 		serverpool.EpochKey, fmt.Sprint(root.Lineage(), " ", root.Meta().GetRestoreEpoch()))
 }
 
-// describeMembers returns the members, and whether nodes and clients should prefer the others.
+// describeMembers returns the members, and whether nodes and clients should prefer other servers.
 func (s *Server) describeMembers() (servers []string, avoid bool) {
 	servers, removed := s.discovery.ListMembers()
 	return servers, removed || !s.link.CanForward() || health.VerifyClock(s.dir) != nil

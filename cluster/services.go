@@ -113,7 +113,7 @@ func (s *Server) wireServices() (err error) {
 	svc.diagnosis = doctor.New(doctor.Config{
 		Raft: s.replica, Root: s.machine.Root, Health: s.health, Source: cfg.Source,
 		Info: s.discovery.Info, Name: s.dir.Name, Dial: s.pool.Client, NodeConnected: s.isNodeConnected,
-		Strangers: s.dir.ListStrangers, Kubernetes: svc.placement,
+		NonMembers: s.dir.ListNonMembers, Kubernetes: svc.placement,
 	})
 	s.ports.Mux.Raw(portmux.RelayPreamble, s.relay.Serve)
 	s.ports.Register(s.handlers(svc))

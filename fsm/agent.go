@@ -218,7 +218,7 @@ func (r *Root) agentCheck(namespace, workload string) func(mechanism string) ver
 			first, firstRole = session.GetAgent(), role
 			continue
 		}
-		// Nodes differ in version during an upgrade, and one must not disable the others.
+		// Nodes differ in version during an upgrade, and one node must not disable the other nodes.
 		if (role != roleNode || firstRole != roleNode) && !agentsCompatible(first, session.GetAgent()) {
 			consistent = false
 			break
@@ -318,7 +318,7 @@ func (v verdict) next(latest verdict, lost bool) verdict {
 	return latest
 }
 
-// clearAgent clears the serving agent, its address and what the pods have reported.
+// clearAgent clears the serving agent, its address and the pods' reports.
 func clearAgent(row *commandv1.InterceptRow) {
 	row.AgentSessionId, row.Hint, row.Pods = "", "", nil
 	row.PodIp, row.PodName = "", ""

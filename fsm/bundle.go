@@ -38,6 +38,7 @@ func (t *tx) putBundle(op *commandv1.PutBundle) *commandv1.Result {
 	row, exists := t.work.bundles.get(op.GetDigest())
 	switch {
 	case exists && len(op.GetSignature()) == 0:
+		// Pushing a bundle again without a signature keeps its existing signature.
 		return withBundle(row)
 	case exists:
 		row = edit(row)

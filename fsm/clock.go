@@ -32,7 +32,7 @@ func (r *Root) PendingStep(offset int64) int64 {
 	return step
 }
 
-// advanceTime sets the time to that of the command. If the leader's clock has stepped,
+// advanceTime sets the time to the command's time. If the leader's clock has stepped,
 // all running timers move with it, so that each keeps its remaining duration.
 func (t *tx) advanceTime() {
 	meta, now := t.work.meta, t.cmd.GetTime()
@@ -40,7 +40,7 @@ func (t *tx) advanceTime() {
 	if t.cmd.ClockOffset != nil {
 		measured = t.work.PendingStep(t.cmd.GetClockOffset())
 	}
-	// No stored time may end up in the future, whatever the leader has measured.
+	// No stored time may end up in the future, regardless of the step that the leader has measured.
 	step := min(measured, now-meta.GetTime())
 	if max(step, -step) >= minStep {
 		t.moveTimers(step)
@@ -59,7 +59,7 @@ func (t *tx) advanceTime() {
 	}
 }
 
-// moveTimers adds step to the times from which something is yet to expire. Times that
+// moveTimers adds step to the times from which pending timeouts are measured. Times that
 // only record the past, such as creation times, stay as they were written.
 func (t *tx) moveTimers(step int64) {
 	w := t.work

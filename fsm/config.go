@@ -56,6 +56,7 @@ func (t *tx) putConfig(op *commandv1.PutConfig) *commandv1.Result {
 	}
 	old, exists := t.work.configs.get(op.GetKey())
 	growth := len(op.GetValue()) - len(old.GetValue())
+	// A write that does not grow is always allowed, even above a limit that has been lowered.
 	if !exists || growth > 0 {
 		l := t.work.limits
 		if !exists && uint32(t.work.configs.rows.Len()) >= l.GetConfigKeys() {

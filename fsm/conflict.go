@@ -175,7 +175,7 @@ func hasFilter(spec *commandv1.InterceptSpec) bool {
 	return len(spec.GetHeaderFilters())+len(spec.GetPathFilters()) > 0
 }
 
-// queueMessages is what a filter without a port claims: the messages for which the
+// queueMessages is the pseudo-port that a filter without a port claims: the messages for which the
 // application asks /consume-here.
 var queueMessages = portID{name: "messages", protocol: "queue"}
 

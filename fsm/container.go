@@ -51,7 +51,8 @@ func DefaultContainer(w *commandv1.WorkloadRow, service string, pod *commandv1.P
 	return names[max(slices.IndexFunc(names, isApplication), 0)]
 }
 
-// containersOf yields the containers of a Kubernetes workload, or those of each pod of another.
+// containersOf yields the containers of a Kubernetes workload, or else the containers of each of the
+// workload's pods.
 func containersOf(w *commandv1.WorkloadRow) iter.Seq[*commandv1.Container] {
 	if k := w.GetKubernetes(); k != nil {
 		return slices.Values(k.GetContainers())

@@ -69,7 +69,7 @@ var writerKind = &kind[*writer]{
 }
 
 // A storedResult is the result of one numbered command. Each has its own row so
-// that adding one does not rehash the others.
+// that adding a result does not rehash the other results.
 type storedResult struct {
 	writer string // key of the writer
 	number uint64

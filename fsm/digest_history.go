@@ -12,7 +12,7 @@ type DigestAt struct {
 }
 
 // digests retains the digest inputs of recent states, so that servers at different
-// revisions can compare a common one.
+// revisions can compare a common revision.
 type digests struct {
 	mu   sync.Mutex
 	ring [digestHistory]digestInput // guarded by mu

@@ -170,6 +170,7 @@ func checkSpec(spec *commandv1.InterceptSpec) *commandv1.Result {
 		return invalid("mechanism must not be empty")
 	}
 	if host := spec.GetTargetHost(); host != "" {
+		// A zone is the name of an interface on one machine.
 		if addr, err := netip.ParseAddr(host); err != nil || addr.Zone() != "" {
 			return invalid("target host must be an IP address")
 		}
@@ -188,6 +189,7 @@ func checkSpec(spec *commandv1.InterceptSpec) *commandv1.Result {
 	if len(headers) < len(spec.GetHeaderFilters()) {
 		return invalid("a filter must name each header only once; names ignore case")
 	}
+	// The value of the method header is a comma-separated list.
 	if strings.Count(headers[httpfilter.MethodHeader], ",") >= maxFilters {
 		return invalid("an intercept can have at most %d methods", maxFilters)
 	}
@@ -314,7 +316,7 @@ func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 			"intercept %q not found", op.GetId())
 	}
 	if op.GetRevoke() && old.GetCreateRevision() <= op.GetSeenModifyRevision() {
-		// A revocation must not lose a race with other changes. It spares only a newer intercept
+		// A revocation must not lose a race with other changes. It skips only a newer intercept
 		// of the same ID.
 		t.revokeIntercept(old, op.GetMessage(), op.GetHint())
 		return done()

@@ -183,7 +183,7 @@ func mayHaveIP(pod *commandv1.Pod, ip string) bool {
 	return len(pod.GetIps()) == 0 || slices.Contains(pod.GetIps(), ip)
 }
 
-// checkedPodIP returns the address that an agent claims, unless Kubernetes knows another.
+// checkedPodIP returns the address that an agent claims, unless Kubernetes knows a different address.
 func (r *Root) checkedPodIP(agent *commandv1.AgentInfo, claimed string) string {
 	row, _ := r.Workload(agent.GetNamespace(), agent.GetName())
 	for _, pod := range row.GetPods() {

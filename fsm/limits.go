@@ -87,7 +87,7 @@ func (r *Root) compatClients(yield func(*commandv1.SessionRow) bool) {
 	}
 }
 
-// findSessionRoom returns the absent sessions that a new one must replace to stay within the
+// findSessionRoom returns the absent sessions that a new session must replace to stay within the
 // limits, or a rejection if there are none. The leader has no limit of its own.
 func (t *tx) findSessionRoom(op *commandv1.ArriveClient) (replaced []*commandv1.SessionRow, _ *commandv1.Result) {
 	caller, rows, limit := t.cmd.GetIdentity(), t.work.sessions.rows.Len(), t.work.limits.GetSessionsPerIdentity()
@@ -138,7 +138,7 @@ func (t *tx) findInterceptRoom(
 		return nil, nil
 	}
 	ownerOf := func(row *commandv1.InterceptRow) *commandv1.SessionRow {
-		// The caller is evidently back, and one without a certificate may displace only its like.
+		// The caller is evidently not absent. A compat client may displace only compat intercepts.
 		if row.GetSessionId() == session.GetId() || (session.GetCompat() && !row.GetCompat()) {
 			return nil
 		}

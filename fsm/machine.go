@@ -62,7 +62,7 @@ func (m *Machine) Root() *Root { return m.root.Load() }
 // must not be modified.
 //
 // Apply returns an [*UnknownCommandError] for an unsupported operation or version,
-// and an [*InvariantError] if a nonzero pos.Index does not exceed the last one.
+// and an [*InvariantError] if a nonzero pos.Index does not exceed the last applied index.
 // After an error the published state is unchanged, and every call fails until
 // Restore succeeds.
 func (m *Machine) Apply(pos Position, e *commandv1.Entry) ([]*commandv1.Result, error) {

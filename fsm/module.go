@@ -44,7 +44,7 @@ func (t *tx) setDesiredState(row *commandv1.ModuleRow, digest string, state depl
 }
 
 // bumpGeneration stores a module under a new generation, which invalidates
-// assignments proposed for the old one.
+// assignments proposed for the old generation.
 func (t *tx) bumpGeneration(row *commandv1.ModuleRow) {
 	row.Generation = t.revision()
 	row.ChangedBy, row.ChangedAt = t.cmd.GetIdentity(), t.now()

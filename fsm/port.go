@@ -23,7 +23,7 @@ type PortError struct {
 	Identifier string
 	// Workload is "<namespace>/<name>".
 	Workload string
-	// Matches lists the identifiers of the matching ports, and Ports those of all ports.
+	// Matches lists the identifiers of the matching ports, and Ports the identifiers of all ports.
 	Matches, Ports []string
 }
 
@@ -89,7 +89,7 @@ func declaredPorts(w *commandv1.WorkloadRow, container string) (out []containerP
 	return out
 }
 
-// sortedPorts is like declaredPorts, but in an order that does not depend on that of the pods.
+// sortedPorts is like declaredPorts, but in an order that does not depend on the order of the pods.
 func sortedPorts(w *commandv1.WorkloadRow, container string) []containerPort {
 	return slices.SortedFunc(slices.Values(declaredPorts(w, container)), containerPort.compare)
 }
@@ -305,7 +305,7 @@ func findHTTPPort(w *commandv1.WorkloadRow, service string) string {
 }
 
 // isHTTPName reports whether a port's name has the form PROTOCOL[-SUFFIX] that service meshes
-// use, for plain HTTP or gRPC, and is not that of a port for operators.
+// use, for plain HTTP or gRPC, and does not name a port for operators.
 func isHTTPName(name string) bool {
 	protocol, suffix, _ := strings.Cut(name, "-")
 	return slices.Contains([]string{"http", "http2", "h2c", "grpc", "web"}, protocol) &&

@@ -9,7 +9,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// A Preview tells what a command would do to a state.
+// A Preview describes the effect that a command would have on a state.
 type Preview struct {
 	// Result is meaningful only if Writes is false, or as a rejection.
 	Result *commandv1.Result

@@ -148,7 +148,7 @@ func (l *loader) loadRecord(rec *commandv1.SnapshotRecord) error {
 	var err error
 	switch t := l.root.findTable(Table(rec.GetTable())); {
 	case t == nil && rec.GetOptional():
-		// A newer program marks the tables that an older one may skip.
+		// A newer program marks the tables that an older program may skip.
 	case t == nil:
 		return fmt.Errorf("table %d is unknown to this program", rec.GetTable())
 	case t.id() == TableDedupe:

@@ -10,7 +10,7 @@ import (
 )
 
 // Restored returns a copy of s prepared to replace the live state current. Its
-// restore epoch and revision exceed those of both states, so that nodes and
+// restore epoch and revision exceed the values in both states, so that nodes and
 // watchers do not mistake it for stale data, and its time does not move backward.
 // All module instances are reset, because the nodes may have received other
 // assignments since s was taken. Revocations in current stay in force.
@@ -133,7 +133,7 @@ func (t *tx) revokeSavedTokens(current *Root) {
 const kindSeal = "seal"
 
 // keepKeys prevents a restore from undoing a rotation. The keys of fresh servers do not
-// count, because they come from the original credentials, unless those have been retired.
+// count, because they come from the original credentials, unless those keys have been retired.
 func (t *tx) keepKeys(current *Root) {
 	fresh := current.Lineage() != t.work.Lineage()
 	retired := slices.ContainsFunc(slices.Collect(current.keys.all), (*commandv1.KeyRow).GetRetired)

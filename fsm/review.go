@@ -18,7 +18,7 @@ const (
 )
 
 // reviewIntercept records an agent's verdict on an intercept. A verdict either decides the
-// disposition or concerns only its own pod. Those of unrelated agents succeed without effect.
+// disposition or concerns only its own pod. The verdicts of unrelated agents succeed without effect.
 func (t *tx) reviewIntercept(op *commandv1.ReviewIntercept) *commandv1.Result {
 	review := op.GetReview()
 	session, ok := t.work.sessions.get(review.GetSessionId())
@@ -38,6 +38,7 @@ func (t *tx) reviewIntercept(op *commandv1.ReviewIntercept) *commandv1.Result {
 	if !sameWorkload || !Selects(row.GetSpec(), agent.GetPodName()) {
 		return withIntercept(row)
 	}
+	// A review that does not decide the disposition changes only the report of its pod.
 	if !t.work.decides(review, row, agent) {
 		if pods, changed := withPodReport(row, agent, review); changed {
 			row = edit(row)
@@ -70,7 +71,7 @@ func (r *Root) decides(review *commandv1.Review, row *commandv1.InterceptRow, ag
 	if review.GetDisposition() == commandv1.Disposition_DISPOSITION_ACTIVE || !review.GetTracksPod() {
 		return true
 	}
-	// One broken pod must not keep the others from serving.
+	// One broken pod must not keep the other pods from serving.
 	return !slices.ContainsFunc(r.WorkloadOf(row.GetSpec()).GetPods(), func(pod *commandv1.Pod) bool {
 		state, _ := PodView(row, pod.GetUid())
 		_, registered := r.Node(pod.GetNode())

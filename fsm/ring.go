@@ -30,7 +30,7 @@ func (o Op) String() string {
 // Event is one change of one row, the same on every replica. The rows are
 // shared and must not be modified.
 type Event struct {
-	// Revision is that of the command that made the change. In a [Diff] it is the new
+	// Revision is the revision of the command that made the change. In a [Diff] it is the new
 	// row's modify revision or, for a deletion, the newer root's revision.
 	Revision uint64
 	Table    Table

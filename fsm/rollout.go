@@ -150,6 +150,7 @@ func (t *tx) advanceRollout(op *commandv1.AdvanceRollout) *commandv1.Result {
 		return rolloutNotFound(op.GetId())
 	}
 	seen := op.GetSeenModifyRevision()
+	// The actor decided on the row that it saw. A user may have paused or ended the rollout since.
 	if res := compareRevision("rollout", row.GetId(), row.GetModifyRevision(), &seen); res != nil {
 		return res
 	}
@@ -237,6 +238,7 @@ func (t *tx) checkRolloutBounds(row *commandv1.RolloutRow, nodes []string) *comm
 	added := map[string]bool{}
 	for _, name := range nodes {
 		if i, _ := t.work.Instance(row.GetModule(), name); reachedBy(row, i) {
+			// A reassignment does not count against the limits.
 			continue
 		}
 		if node, _ := t.work.nodes.get(name); !t.work.Participates(row, node) {

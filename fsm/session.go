@@ -104,7 +104,7 @@ func (t *tx) setSessionPresence(op *commandv1.SetSessionPresence) *commandv1.Res
 	return done()
 }
 
-// removeSessions deletes sessions and the intercepts that they own, and updates those that they
+// removeSessions deletes sessions and the intercepts that they own, and updates the intercepts that they
 // served. It rewrites an intercept once, however many of its agents leave.
 func (t *tx) removeSessions(rows ...*commandv1.SessionRow) {
 	type workload struct{ namespace, name string }

@@ -182,7 +182,7 @@ func (t *table[R]) publish(prev *table[R]) table[R] {
 	return pub
 }
 
-// fork turns the copy of a published table into a working one that shares its nodes.
+// fork turns the copy of a published table into a working table that shares its nodes.
 func (t *table[R]) fork() {
 	t.rows = forkTree(*t.rows)
 	for i := range t.kind.index {

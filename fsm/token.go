@@ -90,7 +90,7 @@ func (t *tx) checkToken(op *commandv1.CreateToken) *commandv1.Result {
 	case op.GetTtl() <= 0:
 		return invalid("token lifetime must be positive")
 	}
-	// Match reports a malformed pattern whatever the name is.
+	// Match reports a malformed pattern regardless of the name.
 	if _, err := path.Match(op.GetNameGlob(), ""); err != nil {
 		return invalid("token name glob %q is malformed", op.GetNameGlob())
 	}

@@ -13,7 +13,7 @@ import (
 // large commands earlier; this backstop keeps snapshots readable.
 const maxCommandBytes = 1 << 20
 
-// changes collects what the commands of one entry have changed.
+// changes collects the changes that the commands of one entry have made.
 type changes struct {
 	events []Event
 	// replaced is the size of the events' old rows, in bytes.

@@ -135,7 +135,7 @@ func (t *tx) storeWorkload(row *commandv1.WorkloadRow) {
 		drop(t, &t.work.workloads, workloadKind.key(row))
 		return
 	}
-	// The new row still has the revisions of the old one.
+	// The new row still has the revisions of the old row.
 	if !ok || !proto.Equal(row, old) {
 		put(t, &t.work.workloads, row)
 	}

@@ -39,7 +39,7 @@ const (
 	Unknown Outcome = "unknown"
 )
 
-// An Event is something that an identity did or was refused. It must hold no secret.
+// An Event is an action that an identity performed or was refused. It must hold no secret.
 type Event struct {
 	// Identity is a SPIFFE URI, or empty for the cluster's own actions.
 	Identity string
@@ -49,7 +49,7 @@ type Event struct {
 	// Outcome defaults to OK. Reason is the error reason of a denial, if it has one.
 	Outcome Outcome
 	Reason  string
-	// Revision is that of a committed change, or 0.
+	// Revision is the revision of a committed change, or 0.
 	Revision uint64
 }
 
@@ -63,7 +63,7 @@ type Log struct {
 	suppressed uint64 // denials dropped since the last one written
 }
 
-// New returns a Log that writes to w, whatever the server's log level and format are.
+// New returns a Log that writes to w, regardless of the server's log level and format.
 func New(w io.Writer, server string) *Log {
 	return &Log{
 		out:     slog.New(slog.NewJSONHandler(w, nil)).With("server", server),
@@ -75,7 +75,7 @@ func New(w io.Writer, server string) *Log {
 // Write writes an event. A denial is treated as by [Log.WriteRecurring], since clients retry.
 func (l *Log) Write(e Event) { l.write(e, e.Outcome == Denied) }
 
-// WriteRecurring writes an event unless one that differs only in its detail was written within
+// WriteRecurring writes an event unless an event that differs only in its detail was written within
 // the last ten minutes. Denials are also limited in rate; the next line counts the dropped ones.
 func (l *Log) WriteRecurring(e Event) { l.write(e, true) }
 

@@ -21,7 +21,7 @@ func (s *Service) readBundle(ctx context.Context, digest string) ([]byte, error)
 	return raw, err
 }
 
-// storeBundles copies an archive's bundles to a majority of the voters. It names those
+// storeBundles copies an archive's bundles to a majority of the voters. It names the bundles
 // that neither the archive nor a server has.
 func (s *Service) storeBundles(ctx context.Context, r io.Reader) (missing []string, err error) {
 	_, err = archive.Extract(r, func(b archive.Bundle, raw []byte) (err error) {

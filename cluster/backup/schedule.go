@@ -95,7 +95,7 @@ func (s *Scheduler) Run(ctx context.Context, ready func() bool) {
 	}
 }
 
-// listOwn returns this server's snapshots, oldest first. It sets apart those dated after
+// listOwn returns this server's snapshots, oldest first. It sets apart the files dated after
 // now by a wrong clock, which would suspend the schedule and displace newer snapshots.
 func (s *Scheduler) listOwn(now time.Time) (files, misdated []File, err error) {
 	all, err := List(s.schedule.Dir)

@@ -4,5 +4,5 @@
 // metadata is in the replicated state.
 //
 // The Raft log does not carry the content. A [Replicator] writes it to a majority of the
-// voters, and each server's [Repairer] copies the bundles that it lacks from the others.
+// voters, and each server's [Repairer] copies the bundles that it lacks from the other servers.
 package blobs

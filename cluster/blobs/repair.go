@@ -75,7 +75,7 @@ func (r *Repairer) Run(ctx context.Context) {
 	}
 }
 
-// repair copies the bundles of root that the store lacks. It returns those that are
+// repair copies the bundles of root that the store lacks. It returns the bundles that are
 // still missing, and the last error.
 func (r *Repairer) repair(ctx context.Context, root *fsm.Root) (missing []*commandv1.BundleRow, lastErr error) {
 	if fault.Planted(fault.NoBundleRepair) {

@@ -39,8 +39,8 @@ type Catalog interface {
 	// [MayHaveRows] also knows the time before.
 	NamespacesOn(node string) map[string]time.Time
 	// PeersAt returns the owner of an address, as a pod of the namespace on the node sees it,
-	// and a recent one. It omits what is unknown or ambiguous.
-	PeersAt(addr netip.Addr, node, namespace string) []Tenure
+	// and a recent former owner. It omits an owner that is unknown or ambiguous.
+	PeersAt(addr netip.Addr, node, namespace string) []Ownership
 	// AddHosts adds the hosts of a namespace to list, sorted by name, as far as they fit.
 	AddHosts(list *HostList, namespace string)
 	// HostNamespaces returns the namespaces that have hosts, in no order. The caller owns the result.
@@ -52,7 +52,7 @@ type Catalog interface {
 }
 
 // An Authority is a Catalog that does not rely on nodes. The replicated state has only
-// those of its workloads that are in use.
+// the Authority's workloads that are in use.
 type Authority interface {
 	Catalog
 	// Hold keeps a workload in the replicated state while a client session lasts.
@@ -61,8 +61,8 @@ type Authority interface {
 	// For a Service, Pod is nil. Port 0 matches any Service with the address.
 	OwnersOf(addr netip.AddrPort) []Placement
 	// EndpointsOf returns the addresses behind a declared port of a Service that has no
-	// selector, or endpoints besides those that it selects.
-	// One that cannot be parsed is the zero Addr.
+	// selector, or endpoints besides the pods that it selects.
+	// An address that cannot be parsed is the zero Addr.
 	EndpointsOf(addr netip.AddrPort) []netip.Addr
 	// AddAPIServer adds the Service of the Kubernetes API server to list.
 	AddAPIServer(list *HostList)
@@ -70,7 +70,7 @@ type Authority interface {
 	// of node, by the host's process namespace or a privileged container.
 	IsPrivileged(node string, addr netip.Addr) bool
 	// Declared returns the containers of a pod that have not been created or, if pod is nil,
-	// those of the workload's template. The result may hold secrets.
+	// the containers of the workload's template. The result may hold secrets.
 	Declared(workload *commandv1.WorkloadRow, pod *commandv1.Pod) []*carrierv1.DeclaredContainer
 }
 

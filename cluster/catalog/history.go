@@ -31,8 +31,8 @@ type Peer struct {
 	Headless map[uint32]string
 }
 
-// A Tenure is a period in which a peer had an address. A zero time is open.
-type Tenure struct {
+// An Ownership is a period in which a peer had an address. A zero Start or End leaves that side open.
+type Ownership struct {
 	Peer
 	Start, End time.Time
 }
@@ -51,7 +51,7 @@ type handover struct {
 	// taken is when the present owner appeared. It is zero if there is none.
 	taken time.Time
 	// former is zero if no owner is remembered.
-	former Tenure
+	former Ownership
 }
 
 // RecordExit notes that a pod of a namespace has left a node.
@@ -87,7 +87,7 @@ func (h *History) RecordRelease(now time.Time, addr netip.Addr, owner Peer) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.pruneLocked(now)
-	h.addresses[addr] = handover{former: Tenure{Peer: owner, Start: h.addresses[addr].start(), End: now}}
+	h.addresses[addr] = handover{former: Ownership{Peer: owner, Start: h.addresses[addr].start(), End: now}}
 }
 
 // RecordOverlap notes that several owners have shown an address, and one of them has gone.
@@ -96,7 +96,7 @@ func (h *History) RecordOverlap(now time.Time, addr netip.Addr) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.pruneLocked(now)
-	h.addresses[addr] = handover{taken: now, former: Tenure{End: now}}
+	h.addresses[addr] = handover{taken: now, former: Ownership{End: now}}
 }
 
 // start returns the earliest time that certainly belongs to the present owner.
@@ -111,24 +111,24 @@ func (o handover) start() time.Time {
 	return earliest
 }
 
-// Tenures returns the periods of an address's owners. present is zero if it has none.
-func (h *History) Tenures(addr netip.Addr, present Peer) (tenures []Tenure) {
+// Ownerships returns the periods of an address's owners. present is zero if it has none.
+func (h *History) Ownerships(addr netip.Addr, present Peer) (periods []Ownership) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	o := h.addresses[addr]
 	if present.Namespace != "" {
-		tenures = append(tenures, Tenure{Peer: present, Start: o.start()})
+		periods = append(periods, Ownership{Peer: present, Start: o.start()})
 	}
 	if former := o.former; former.Namespace != "" {
 		if !o.taken.IsZero() && o.taken.Sub(former.End) < reportLag {
 			former.End = former.End.Add(-releaseLag)
 		}
-		tenures = append(tenures, former)
+		periods = append(periods, former)
 	}
-	return tenures
+	return periods
 }
 
-// pruneLocked forgets what is too old, at most once a minute.
+// pruneLocked forgets the entries that are too old, at most once a minute.
 func (h *History) pruneLocked(now time.Time) {
 	if h.left == nil {
 		h.left, h.addresses = make(map[string]map[string]time.Time), make(map[netip.Addr]handover)

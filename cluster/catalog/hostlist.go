@@ -62,7 +62,7 @@ func (s PortSet) Add(protocol string, number int32) {
 	}
 }
 
-// AddContainers adds the ports that containers declare, and returns how many those are.
+// AddContainers adds the ports that containers declare, and returns the number of those ports.
 func (s PortSet) AddContainers(containers []*commandv1.Container) (n int) {
 	for _, c := range containers {
 		for _, p := range c.GetPorts() {

@@ -25,7 +25,7 @@ const (
 )
 
 // MayHaveRows reports whether a node may have module rows of a namespace that includes selects.
-// Rows outlive their pods, and the servers that saw those.
+// Rows outlive their pods, and the servers that saw those pods.
 func MayHaveRows(c Catalog, node *commandv1.NodeRow, includes func(namespace string) bool) bool {
 	for namespace := range listHosted(c, node) {
 		if includes(namespace) {
@@ -36,7 +36,7 @@ func MayHaveRows(c Catalog, node *commandv1.NodeRow, includes func(namespace str
 }
 
 // listHosted returns when each namespace last had a pod on a node, as far as it is known. It omits
-// those whose rows have expired.
+// the namespaces whose rows have expired.
 func listHosted(c Catalog, node *commandv1.NodeRow) map[string]time.Time {
 	seen := c.NamespacesOn(node.GetName())
 	for _, h := range node.GetHosted() {
@@ -84,7 +84,7 @@ func RecordHosts(ctx context.Context, c Catalog, core Proposer, isLeader func() 
 
 func hasInstances(root *fsm.Root, node *commandv1.NodeRow) bool {
 	for range root.InstancesOn(node.GetName()) {
-		return node.GetStockAgent() == nil // those store no rows
+		return node.GetStockAgent() == nil // stock agents store no rows
 	}
 	return false
 }

@@ -15,8 +15,8 @@ const maxPending = 4096
 type Topic struct {
 	// Namespace selects the workloads of a namespace.
 	Namespace string
-	// Node selects changes to [Catalog.PodsOn], Network those to [Catalog.Network], and Hosts
-	// those to the names of [Catalog.AddHosts]. None of them has keys.
+	// Node selects changes to [Catalog.PodsOn], Network changes to [Catalog.Network], and Hosts
+	// changes to the names of [Catalog.AddHosts]. None of them has keys.
 	Node           string
 	Network, Hosts bool
 }
@@ -105,7 +105,7 @@ func (s *Subscription) Changed() <-chan struct{} {
 	return s.wake
 }
 
-// Take returns the keys that changed since the last call. If all is set, others may have
+// Take returns the keys that changed since the last call. If all is set, other keys may have
 // changed too.
 func (s *Subscription) Take() (keys []Key, all bool) {
 	if s == nil {

@@ -37,7 +37,7 @@ func (l *Listing) Get(key Key) (*commandv1.WorkloadRow, bool) {
 }
 
 // Stale takes the results of [Subscription.Take], and returns the sorted keys that the caller
-// must get again. They include those of workloads that may have been deleted.
+// must get again. They include the keys of workloads that may have been deleted.
 func (l *Listing) Stale(changed []Key, all bool) []Key {
 	keys := slices.Clone(changed)
 	if all {

@@ -23,7 +23,7 @@ func (r *Reported) NamespacesOn(node string) map[string]time.Time {
 
 // PeersAt implements [Catalog]. Machines may use the same private range, as Docker's do, so
 // a pod on the node itself takes precedence.
-func (r *Reported) PeersAt(addr netip.Addr, node, _ string) []Tenure {
+func (r *Reported) PeersAt(addr netip.Addr, node, _ string) []Ownership {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	pods := r.byIP[addr]
@@ -31,12 +31,12 @@ func (r *Reported) PeersAt(addr netip.Addr, node, _ string) []Tenure {
 		pods = local
 	}
 	if len(pods) == 0 {
-		return r.history.Tenures(addr, Peer{})
+		return r.history.Ownerships(addr, Peer{})
 	}
 	if slices.ContainsFunc(pods, func(p Placement) bool { return p.Key != pods[0].Key }) {
 		return nil
 	}
-	return r.history.Tenures(addr, Peer{Namespace: pods[0].Namespace, Workload: pods[0].Name})
+	return r.history.Ownerships(addr, Peer{Namespace: pods[0].Namespace, Workload: pods[0].Name})
 }
 
 func (r *Reported) reindex(root *fsm.Root) {

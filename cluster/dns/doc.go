@@ -2,6 +2,6 @@
 //
 // A [Broker] and a [Router] send queries to Telepresence agents that call
 // WatchLookupDNS, which resolve them inside their pods. A [Resolver] handles the
-// rest, using the server's name servers and the workloads reported by nodes. All
+// remaining queries, using the server's name servers and the workloads reported by nodes. All
 // types are safe for concurrent use.
 package dns

@@ -79,7 +79,7 @@ func (r *Resolver) Addresses(ctx context.Context, scope Scope, name string) ([]n
 }
 
 // search returns the records of the first candidate for name that has any, or else
-// those of a workload. A failed lookup takes precedence over an unknown name.
+// the records of a workload. A failed lookup takes precedence over an unknown name.
 func (r *Resolver) search(ctx context.Context, scope Scope, name string, qtype uint16) ([]dns.RR, error) {
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()

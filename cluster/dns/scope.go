@@ -88,7 +88,7 @@ func (s Scope) hidesRecord(rr dns.RR) bool {
 	return false
 }
 
-// MayDelegate reports whether a pod can resolve name without revealing a hidden one.
+// MayDelegate reports whether a pod can resolve name without revealing a hidden name.
 func (s Scope) MayDelegate(name string) bool {
 	// A single label can only name a Service in the pod's own namespace.
 	if strings.Count(name, ".") == 1 {

@@ -1,6 +1,6 @@
 //go:build linux
 
-// Package doctor judges the health of the whole cluster.
+// Package doctor evaluates the health of the whole cluster.
 //
 // The Raft configuration and the replicated state say which servers, nodes and modules
 // should exist. Node processes report to any server, which keeps their reports in memory.

@@ -19,7 +19,7 @@ const (
 	critical = health.Critical
 	unknown  = "unknown" // the check should be possible, but is not
 	warning  = health.Warning
-	note     = "note"    // normal, and somebody else's concern
+	note     = "note"    // normal, and not trivet's concern
 	skipped  = "skipped" // the check does not apply, or the caller may not see it
 	healthy  = health.OK
 )
@@ -42,13 +42,13 @@ type state interface {
 
 // facts is the input of a diagnosis. Its methods do no I/O.
 type facts struct {
-	now       time.Time
-	root      state
-	local     *peerv1.HealthResponse
-	servers   []*server
-	strangers []*server // see Config.Strangers
-	connected func(node string) bool
-	rootPEM   []byte
+	now        time.Time
+	root       state
+	local      *peerv1.HealthResponse
+	servers    []*server
+	nonMembers []*server // see Config.NonMembers
+	connected  func(node string) bool
+	rootPEM    []byte
 	// settled is a revision that every server has had time to apply.
 	settled uint64
 	// caller is the SPIFFE URI of who asks. It is empty in the periodic diagnosis.
@@ -60,7 +60,7 @@ type facts struct {
 	unselectedNodes int
 }
 
-func (f *facts) judge(client *Client) findings {
+func (f *facts) evaluate(client *Client) findings {
 	var out findings
 	f.checkQuorum(&out)
 	f.checkLeaders(&out)

@@ -121,7 +121,7 @@ func (f *fixture) warnOnServer(check string) {
 func (f *fixture) wantProblems(t *testing.T, client *Client, want string) {
 	t.Helper()
 	var list []string
-	for _, x := range f.judge(client).summarize() {
+	for _, x := range f.evaluate(client).summarize() {
 		if x.Level == healthy || x.Level == skipped {
 			continue
 		}
@@ -167,7 +167,7 @@ func TestFindings(t *testing.T) {
 		},
 		"member leads too": {func(f *fixture) { f.servers[2].health.Leader = "s2" }, "cluster split critical"},
 		"stranger leads too": {func(f *fixture) {
-			f.strangers = []*server{{health: &peerv1.HealthResponse{Server: &peerv1.ServerInfo{Id: "old"}, Leader: "old"}}}
+			f.nonMembers = []*server{{health: &peerv1.HealthResponse{Server: &peerv1.ServerInfo{Id: "old"}, Leader: "old"}}}
 		}, "cluster split critical"},
 
 		"node clock off":      {func(f *fixture) { f.traffic.ClockOffset = int64(-20 * time.Second) }, "n clock warning"},
@@ -241,7 +241,7 @@ func TestManyFindingsAreSummarized(t *testing.T) {
 	for i := range 1000 {
 		f.nodes = append(f.nodes, &commandv1.NodeRow{Name: fmt.Sprint("dead-", i)})
 	}
-	all := f.judge(nil)
+	all := f.evaluate(nil)
 	if got := all.count()[Class{"node", "connected", critical}]; got != 1000 {
 		t.Errorf("count = %d, want 1000", got)
 	}

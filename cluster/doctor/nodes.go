@@ -124,7 +124,7 @@ func (f *facts) checkNode(n node, client *Client) (connected bool) {
 	return connected
 }
 
-// checkNodeClock judges even an old report, because a wrong clock can cut the node off.
+// checkNodeClock evaluates even an old report, because a wrong clock can cut the node off.
 func (f *facts) checkNodeClock(n node) {
 	offset := time.Duration(n.reports["traffic"].GetClockOffset())
 	if offset.Abs() <= maxNodeSkew || slices.ContainsFunc(f.servers, (*server).hasClockProblem) {

@@ -22,7 +22,7 @@ const (
 )
 
 // nodeHints holds the repair for each check that a node may report. Nodes supply neither
-// hints nor new names, since operators run the former and metrics carry the latter.
+// hints nor new names, since operators run the hints and metrics carry the names.
 var nodeHints = map[string]string{
 	"certificate": "see the node's log for renewal errors; if it cannot renew, enroll it again with `trivet token create --role node --name NODE`",
 	"cgroup":      "enable the memory, cpu and pids controllers on the machine and for the node's cgroup, or set modules.enabled to false",

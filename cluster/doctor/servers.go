@@ -34,7 +34,7 @@ func (s *server) hasClockProblem() bool {
 }
 
 // isDenied reports whether a member is on the deny-list. Such a server looks healthy while
-// the connections that others opened to it last, but can neither lead nor serve clients.
+// the connections that other servers opened to it last, but can neither lead nor serve clients.
 func (f *facts) isDenied(s *server) bool {
 	id := pki.ID{Cluster: f.root.Meta().GetClusterId(), Role: pki.RoleServer, Name: s.name}
 	row, _ := f.root.Identity(id.String())
@@ -66,6 +66,7 @@ func (f *facts) checkQuorum(out *findings) {
 	}
 	cluster, quorum := out.aboutCluster(), voters/2+1
 	i := slices.IndexFunc(f.servers, func(s *server) bool { return followers[s.ID] >= quorum })
+	// This server may be the one that is cut off, so the cluster may still have a leader.
 	if i < 0 && slices.ContainsFunc(f.servers, f.isOutOfReach) {
 		cluster.add("leader", unknown, "choose another server with --server",
 			"not checked: %s cannot connect to a majority", f.local.GetServer().GetName())

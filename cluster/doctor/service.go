@@ -44,8 +44,8 @@ type Config struct {
 	Dial func(address string) (peersvc.PeerClient, error)
 	// NodeConnected reports whether any server holds a node's control stream.
 	NodeConnected func(node string) bool
-	// Strangers returns the addresses of running servers that are not members.
-	Strangers func() []string
+	// NonMembers returns the addresses of running servers that are not members.
+	NonMembers func() []string
 	// Kubernetes is nil elsewhere.
 	Kubernetes *Kubernetes
 }
@@ -55,9 +55,9 @@ const NodeDaemonSet = "trivet-node"
 
 // Kubernetes describes where trivet's node pods should run.
 type Kubernetes struct {
-	// Namespace is that of trivet's own pods.
+	// Namespace is the namespace of trivet's own pods.
 	Namespace string
-	// ListNodes returns the nodes that a DaemonSet selects, and the number of the others.
+	// ListNodes returns the nodes that a DaemonSet selects, and the number of unselected nodes.
 	ListNodes func(namespace, daemonSet string) (selected []string, others int)
 }
 
@@ -92,7 +92,7 @@ func (s *Service) Run(ctx context.Context) {
 	for {
 		s.forgetDeletedNodes()
 		if f, err := s.gather(ctx, new(peerv1.HealthRequest)); err == nil {
-			counts := f.judge(nil).count()
+			counts := f.evaluate(nil).count()
 			s.mu.Lock()
 			s.counts, s.settled, previous = counts, previous, f.highestRevision()
 			s.mu.Unlock()
@@ -119,7 +119,7 @@ func (s *Service) Diagnose(ctx context.Context, client *Client) ([]*operatorv1.F
 		return nil, err
 	}
 	f.caller = roles.Caller(ctx).String()
-	return f.judge(client).summarize(), nil
+	return f.evaluate(client).summarize(), nil
 }
 
 // DescribeLocal returns this server's checks and the node reports that it holds.
@@ -165,11 +165,11 @@ func (s *Service) gather(ctx context.Context, req *peerv1.HealthRequest) (*facts
 			wg.Go(func() { srv.health, srv.err = s.queryPeer(ctx, m.Address, req) })
 		}
 	}
-	for _, address := range s.cfg.Strangers() {
+	for _, address := range s.cfg.NonMembers() {
 		// A wiped server answers at the address of its predecessor.
 		if !slices.ContainsFunc(members, func(m replica.Member) bool { return m.Address == address }) {
 			srv := new(server)
-			f.strangers = append(f.strangers, srv)
+			f.nonMembers = append(f.nonMembers, srv)
 			wg.Go(func() { srv.health, srv.err = s.queryPeer(ctx, address, req) })
 		}
 	}

@@ -28,7 +28,7 @@ type BundleFile struct {
 }
 
 // Contents generates the file. On failure it returns a description of the error,
-// because a partial bundle is most useful when something is broken.
+// because a partial bundle is most useful when the server is broken.
 func (f BundleFile) Contents() []byte {
 	data, err := f.Generate()
 	if err != nil {
@@ -37,7 +37,7 @@ func (f BundleFile) Contents() []byte {
 	return data
 }
 
-// DescribeProcess describes the running process of the server with the given ID.
+// DescribeProcess returns a file that describes the running process of the server with the given ID.
 func DescribeProcess(id string, local membership.Local) BundleFile {
 	return BundleFile{"process.json", func() ([]byte, error) {
 		fields := map[string]any{
@@ -51,7 +51,7 @@ func DescribeProcess(id string, local membership.Local) BundleFile {
 	}}
 }
 
-// DescribeConfig holds the server configuration. The file is empty if describe is nil.
+// DescribeConfig returns a file with the server configuration. The file is empty if describe is nil.
 func DescribeConfig(describe func() []byte) BundleFile {
 	return BundleFile{"config.yaml", func() ([]byte, error) {
 		if describe == nil {
@@ -61,12 +61,12 @@ func DescribeConfig(describe func() []byte) BundleFile {
 	}}
 }
 
-// DescribeHealth holds the results of all health checks.
+// DescribeHealth returns a file with the results of all health checks.
 func DescribeHealth(c *health.Checker) BundleFile {
 	return BundleFile{"health.json", func() ([]byte, error) { return json.MarshalIndent(c.Checks(), "", "  ") }}
 }
 
-// DescribeMetrics holds all metrics in the Prometheus text format.
+// DescribeMetrics returns a file with all metrics in the Prometheus text format.
 func DescribeMetrics(g prometheus.Gatherer) BundleFile {
 	return BundleFile{"metrics.txt", func() ([]byte, error) {
 		families, err := g.Gather()
@@ -83,7 +83,7 @@ func DescribeMetrics(g prometheus.Gatherer) BundleFile {
 	}}
 }
 
-// DescribeLog holds the most recent log records. The file is empty if recent is nil.
+// DescribeLog returns a file with the most recent log records. The file is empty if recent is nil.
 func DescribeLog(recent func() (lines []byte, dropped uint64)) BundleFile {
 	return BundleFile{"log.jsonl", func() ([]byte, error) {
 		if recent == nil {

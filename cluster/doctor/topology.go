@@ -10,7 +10,7 @@ import (
 // checkLeaders reports a second leader, which servers that return after a recovery can elect.
 func (f *facts) checkLeaders(out *findings) {
 	var leaders []string
-	for _, s := range slices.Concat(f.servers, f.strangers) {
+	for _, s := range slices.Concat(f.servers, f.nonMembers) {
 		if info := s.health.GetServer(); info != nil && s.health.GetLeader() == info.GetId() {
 			leaders = append(leaders, info.GetName())
 		}

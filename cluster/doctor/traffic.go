@@ -39,7 +39,7 @@ func (s *Service) ReadTraffic(ctx context.Context) (Traffic, error) {
 	if time.Since(c.read) < trafficTTL {
 		return c.traffic, nil
 	}
-	// A caller that gives up must not leave a partial result for the others.
+	// A caller that gives up must not leave a partial result for the other callers.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), trafficTimeout)
 	defer cancel()
 	f, err := s.gather(ctx, &peerv1.HealthRequest{Traffic: true})

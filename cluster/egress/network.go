@@ -9,11 +9,11 @@ import (
 	"trivet/internal/settings"
 )
 
-// A Network is the network configuration with what the servers have discovered.
+// A Network is the network configuration with the addresses that the servers have discovered.
 type Network struct {
 	settings.Network
 	// Subnets returns the ranges of pods and Services, which can be costly. Unlike the configured
-	// ones, they permit nothing.
+	// subnets, they permit nothing.
 	Subnets func() []netip.Prefix
 	// APIServer is the address of the Service "kubernetes", if there is one.
 	APIServer netip.AddrPort
@@ -44,7 +44,7 @@ func (n Network) coversEgress(ip netip.Addr) bool {
 	return n.namesEgress(ip) || (contains(n.PodEgress, ip) && !contains(n.Subnets(), ip))
 }
 
-// ExtraRoutes returns the subnets besides those of pods and Services that a client with
+// ExtraRoutes returns the subnets besides the subnets of pods and Services that a client with
 // the verb connect should route to the cluster. everywhere says whether it has that verb in
 // all namespaces.
 func (n Network) ExtraRoutes(everywhere bool) (subnets []netip.Prefix) {

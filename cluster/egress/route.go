@@ -49,7 +49,7 @@ const (
 // IsExternal reports whether r leads to the API server or to an address in PodEgress.
 func (r Route) IsExternal() bool { return r.needs == needsExternal }
 
-// Workloads returns those on which the client must keep the verb connect.
+// Workloads returns the workloads on which the client must keep the verb connect.
 func (r Route) Workloads() []Workload {
 	switch {
 	case r.IsExternal():
@@ -74,7 +74,7 @@ func (p *Pods) IsOpen(n Network, r Route, to netip.AddrPort) bool {
 	return r.needs == needsNothing || n.routes(to.Addr())
 }
 
-// A Workload owns addresses. The zero value stands for those outside all namespaces.
+// A Workload owns addresses. The zero value stands for the addresses outside all namespaces.
 type Workload struct{ Namespace, Name string }
 
 func (w Workload) String() string { return w.Namespace + "/" + w.Name }
@@ -185,7 +185,7 @@ func (req Request) interceptedAgents(yield func(*commandv1.SessionRow) bool) {
 	}
 }
 
-// agentsIn yields a namespace's agents. Those without a certificate are skipped for
+// agentsIn yields a namespace's agents. Agents without a certificate are skipped for
 // clients that have one.
 func (req Request) agentsIn(namespace string) func(func(*commandv1.SessionRow) bool) {
 	return func(yield func(*commandv1.SessionRow) bool) {

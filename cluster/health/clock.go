@@ -29,7 +29,7 @@ type Clocks interface {
 	ClockOffsets() (offsets map[string]time.Duration, members int)
 }
 
-// VerifyClock returns an Unavailable error if the local clock is so far from those of the
+// VerifyClock returns an Unavailable error if the local clock is so far from the clocks of the
 // majority that the server must not serve.
 func VerifyClock(clocks Clocks) error {
 	if c := CheckClock(clocks); c.Level == Critical {
@@ -39,7 +39,7 @@ func VerifyClock(clocks Clocks) error {
 }
 
 // CheckClock warns if any server's clock differs too much from the local one. It is
-// critical if the local clock is far from those of the majority.
+// critical if the local clock is far from the clocks of the majority.
 func CheckClock(clocks Clocks) Check {
 	offsets, members := clocks.ClockOffsets()
 	if len(offsets) == 0 {

@@ -34,7 +34,7 @@ type Fitness struct {
 	Raft     Candidate
 	Clocks   Clocks
 	Diverged func() bool
-	// DiskProblem describes what is wrong with the disk, or returns "". It must do no I/O.
+	// DiskProblem describes the disk's problem, or returns "". It must do no I/O.
 	DiskProblem func() string
 	// Reachable reports whether a majority can connect to this server.
 	Reachable func() bool
@@ -55,6 +55,7 @@ func (f *Fitness) Run(ctx context.Context) {
 		reason := f.unfitReason(offsets, members)
 		unfit, leading := reason != "", f.Raft.LeaderTerm() != 0
 		leader, _ := f.Raft.Leader()
+		// An unfit server lets the other servers campaign first while there is no leader.
 		if err := f.Raft.DeferElections(unfit && !leading && leader == ""); err != nil {
 			f.Logger.Error("failed to adjust election timeout", "err", err)
 		}

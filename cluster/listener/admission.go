@@ -63,8 +63,8 @@ func orUnlimited(n int) int {
 // maxCallsWithoutGrant limits the open calls on the connection of a caller without a grant.
 const maxCallsWithoutGrant = 16
 
-// essential lists the calls that keep a session or a login alive, or that free something. Neither
-// a rate nor an overload holds them up.
+// essential lists the calls that keep a session or a login alive, or that release a resource. Neither
+// a rate nor an overload delays them.
 var essential = map[string]bool{
 	healthpb.Health_Check_FullMethodName:                 true,
 	managersvc.Manager_Remain_FullMethodName:             true,
@@ -76,7 +76,7 @@ var essential = map[string]bool{
 	operatorsvc.Enrollment_Reauthenticate_FullMethodName: true,
 }
 
-// A caller is what has one rate and one number of connections.
+// A caller is the key of a rate limit and of a connection limit.
 type caller struct {
 	id pki.ID
 	// revoked keeps a stolen key from using up the limits of its successor, or keeping its role's exemption.

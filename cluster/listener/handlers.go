@@ -60,7 +60,7 @@ type Interceptor interface {
 	Stream(any, grpc.ServerStream, *grpc.StreamServerInfo, grpc.StreamHandler) error
 }
 
-// Handlers defines what the ports serve.
+// Handlers defines the services of each port.
 type Handlers struct {
 	// Main, Compat and Enroll register the services of each endpoint. They may be
 	// called more than once.
@@ -89,7 +89,7 @@ type Handlers struct {
 }
 
 const (
-	// streamWindowBytes is what the server buffers of a tunnel whose other end does not read. It
+	// streamWindowBytes is the most that the server buffers for a tunnel whose other end does not read. It
 	// allows 50 Mbit/s toward the server for each stream at a round trip of 40 ms.
 	streamWindowBytes = 256 << 10
 	// connWindowBytes bounds only the data in flight, because gRPC returns this credit on receipt.
@@ -103,7 +103,7 @@ func (h Handlers) newMainServer() *grpc.Server {
 	g := h.newAPIServer(portmux.Credentials(), h.Guard, minPingInterval, grpc.InTapHandle(h.admission.newTap(h.Guard)))
 	h.Main(g)
 	healthpb.RegisterHealthServer(g, &memberHealth{Server: health.NewServer(), members: h.Members, access: h.AccessHeaders})
-	// Only this endpoint offers reflection, as the others accept anonymous callers.
+	// Only this endpoint offers reflection, as the other endpoints accept anonymous callers.
 	reflection.Register(g)
 	return g
 }

@@ -33,7 +33,7 @@ type memberHealth struct {
 // maxStateAge is how long heartbeats share a healthState.
 const maxStateAge = 100 * time.Millisecond
 
-// A healthState is what a health check reports.
+// A healthState is the result of a health check.
 type healthState struct {
 	header metadata.MD
 	status healthpb.HealthCheckResponse_ServingStatus
@@ -41,7 +41,7 @@ type healthState struct {
 }
 
 // readState reports a server that was removed or cannot do its work as not serving, so that
-// callers move to another.
+// callers move to another server.
 func (h *memberHealth) readState() *healthState {
 	s := &healthState{status: healthpb.HealthCheckResponse_SERVING, taken: time.Now()}
 	servers, avoid := h.members()

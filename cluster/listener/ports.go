@@ -41,7 +41,7 @@ const (
 	// where they are long-lived.
 	compatFactor = 2
 	// crowdedPercent is the share of connections above which the relay rejects new
-	// ones, reserving the rest for RPCs.
+	// connections, reserving the remaining capacity for RPCs.
 	crowdedPercent = 80
 	// disconnectGrace is how long DisconnectAll lets RPCs finish.
 	disconnectGrace = 500 * time.Millisecond
@@ -137,7 +137,7 @@ func (p *Ports) AdmitRelay(identity string) (release func(), err error) {
 	if s := p.Mux.Stats(); s.Open-s.Pending >= p.maxConns/100*crowdedPercent {
 		return nil, errors.New("the main port is close to its connection limit")
 	}
-	id, _ := pki.ParseID(identity) // servers sign only tickets with valid ones
+	id, _ := pki.ParseID(identity) // servers sign only tickets with valid identities
 	return p.admission.countConn(caller{id: id})
 }
 

@@ -58,7 +58,7 @@ func (s *restartableServer) serve(lis net.Listener) error {
 		}
 		limitUnsent(conn)
 		for !s.queue().put(conn) {
-			// The queue was closed by restart or stop. After a restart, try the new one.
+			// The queue was closed by restart or stop. After a restart, try the new queue.
 			if s.isStopped() {
 				conn.Close()
 				break
@@ -67,7 +67,7 @@ func (s *restartableServer) serve(lis net.Listener) error {
 	}
 }
 
-// unsentBytes bounds what a socket queues beyond the data in flight. gRPC's streams take turns only
+// unsentBytes bounds the bytes that a socket queues beyond the data in flight. gRPC's streams are interleaved only
 // above the socket, so a longer queue of downloads would delay the answer to a keepalive.
 const unsentBytes = 64 << 10
 

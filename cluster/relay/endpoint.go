@@ -59,7 +59,7 @@ func newEndpoint(conn net.Conn) (*endpoint, error) {
 	return &endpoint{conn: conn, tcp: tcp, raw: raw}, nil
 }
 
-// protect tells the listener that the connection is no longer a stranger's, to be evicted.
+// protect tells the listener that the connection is authenticated and must not be evicted.
 func (e *endpoint) protect() {
 	if c, ok := e.conn.(interface{ Authenticated() }); ok {
 		c.Authenticated()

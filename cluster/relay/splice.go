@@ -23,7 +23,7 @@ const (
 	maxIdlePipes = 32
 	// copyBytes is the size of a buffer.
 	copyBytes = 16 << 10
-	// bulkBytes is the size of a read after which the next one uses a pipe. Copying a small
+	// bulkBytes is the size of a read after which the next read uses a pipe. Copying a small
 	// message is cheaper than splicing it.
 	bulkBytes = 8 << 10
 )
@@ -36,7 +36,7 @@ type chunk struct {
 	left int    // bytes not yet written
 }
 
-// A chunkPool lends chunks to active streams. The zero value is ready to use.
+// A chunkPool provides chunks for active streams. The zero value is ready to use.
 type chunkPool struct {
 	mu      sync.Mutex
 	free    []*chunk // guarded by mu; empty pipes
@@ -44,10 +44,10 @@ type chunkPool struct {
 	buffers sync.Pool
 }
 
-// borrow returns a pipe for bulk data if one is available, and otherwise a buffer.
-func (p *chunkPool) borrow(bulk bool) *chunk {
+// get returns a pipe for bulk data if one is available, and otherwise a buffer.
+func (p *chunkPool) get(bulk bool) *chunk {
 	if bulk {
-		if c := p.borrowPipe(); c != nil {
+		if c := p.getPipe(); c != nil {
 			return c
 		}
 	}
@@ -57,9 +57,9 @@ func (p *chunkPool) borrow(bulk bool) *chunk {
 	return &chunk{buf: make([]byte, copyBytes)}
 }
 
-// borrowPipe returns an empty pipe, or nil if the pipe or descriptor limit is
+// getPipe returns an empty pipe, or nil if the pipe or descriptor limit is
 // reached.
-func (p *chunkPool) borrowPipe() *chunk {
+func (p *chunkPool) getPipe() *chunk {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if n := len(p.free); n > 0 {
@@ -131,7 +131,7 @@ func (p *chunkPool) copy(to, from syscall.RawConn, written *atomic.Uint64) error
 	)
 	read := func(fd uintptr) bool {
 		if c == nil {
-			c = p.borrow(bulk)
+			c = p.get(bulk)
 		}
 		if opErr = c.fill(int(fd)); errors.Is(opErr, unix.EAGAIN) {
 			// Returning false makes RawConn wait for input, which may take hours.

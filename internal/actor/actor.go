@@ -199,9 +199,9 @@ func (c *Ctx[M]) Go(name string, f func(ctx context.Context) M) {
 // the timer is stopped or the incarnation ends first.
 func (c *Ctx[M]) After(d time.Duration, m M) *Timer { return c.inc.after(d, m) }
 
-// Defer registers f to release what the workers acquire, however the incarnation
+// Defer registers f to release the resources that the workers acquire, however the incarnation
 // ends. It is called once, after all workers and children have exited and before
-// Stop, so it may use what a worker stored even if the worker's result was dropped.
+// Stop, so it may use values that a worker stored even if the worker's result was dropped.
 // Unlike Stop, f may block, which delays the restart or stop as a worker would. A
 // panic in f is logged and ignored. Functions run in reverse order of registration.
 func (c *Ctx[M]) Defer(f func()) { c.inc.deferred = append(c.inc.deferred, f) }

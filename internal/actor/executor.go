@@ -76,6 +76,7 @@ func Await(ctx context.Context, a, b <-chan struct{}) error {
 	blockcheck.Assert()
 	if s, ok := ctx.Value(stepperKey{}).(*Stepper); ok {
 		s.Park(func() bool { return isClosed(a) || isClosed(b) || ctx.Err() != nil })
+		// A closed channel takes precedence over ctx, so that the result is deterministic.
 		if isClosed(a) || isClosed(b) {
 			return nil
 		}

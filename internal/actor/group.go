@@ -24,7 +24,7 @@ const (
 type GroupPolicy struct {
 	// QuarantineMin is a number of children. Set it to 1 to use only the share.
 	QuarantineMin int
-	// QuarantineShare is a fraction of all children, including those quarantined
+	// QuarantineShare is a fraction of all children, including the children quarantined
 	// within Window.
 	QuarantineShare float64
 	// Window is how long a quarantined child counts toward the limit.

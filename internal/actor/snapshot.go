@@ -14,7 +14,7 @@ const maxFailureBytes = 300
 // State is the lifecycle state of an actor.
 type State string
 
-// The states that the runtime reports. An actor may name others with [Ctx.SetState].
+// The states that the runtime reports. An actor may name other states with [Ctx.SetState].
 const (
 	StateRunning    State = "running"
 	StateRestarting State = "restarting" // failed; waiting for the backoff or for its workers
@@ -63,7 +63,7 @@ type treeState struct {
 }
 
 // Snapshot returns the supervision tree with at most maxChildren children per
-// supervisor, preferring those with failures, a state other than StateRunning, or
+// supervisor, preferring children with failures, a state other than StateRunning, or
 // queued messages.
 //
 // Snapshot sends no messages, so it works even if actors are stuck. Each actor

@@ -25,7 +25,7 @@ const (
 	// SignerName marks the CertificateSigningRequests by which users log in.
 	SignerName = Group + "/user"
 	// RolesAnnotation lists, separated by commas, the roles that such a request
-	// accepts. The signer issues the first one that the user has.
+	// accepts. The signer issues the first role that the user has.
 	RolesAnnotation = Group + "/roles"
 	// TokenAudience is the audience of the ServiceAccount tokens of trivet's pods.
 	TokenAudience = "trivet"

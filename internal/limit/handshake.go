@@ -10,7 +10,7 @@ const (
 	// crypto/tls would accept 256 KiB.
 	maxHandshakeBytes = 48 << 10
 	// maxHelloBytes admits two ClientHellos with post-quantum key shares. crypto/tls keeps a parsed
-	// one, which can be 12 times as large, until the handshake ends.
+	// ClientHello, which can be 12 times as large, until the handshake ends.
 	maxHelloBytes = 6 << 10
 )
 
@@ -52,7 +52,7 @@ func (h *Handshake) follow(input []byte) {
 	}
 }
 
-// Read calls read, which is that of the connection below TLS. It fails with
+// Read calls read, the Read method of the connection below TLS. It fails with
 // [ErrHandshakeTooLarge] at the limit.
 func (h *Handshake) Read(p []byte, read func([]byte) (int, error)) (int, error) {
 	left := maxHandshakeBytes - h.received

@@ -19,7 +19,7 @@ import (
 
 const (
 	// A process is overloaded from highMark of either limit until it is below lowMark of both.
-	// The rest is for the work that it has accepted, and for garbage.
+	// The remaining capacity is for the work that it has accepted, and for garbage.
 	highMark, lowMark = 0.8, 0.7
 	// sampleInterval is the longest that a Monitor reuses a sample.
 	sampleInterval = 50 * time.Millisecond
@@ -33,7 +33,7 @@ var (
 	ErrDescriptors = errors.New("nearly out of file descriptors")
 )
 
-// Usage is what a process uses, as fractions of its limits.
+// Usage is the resource use of a process, as fractions of its limits.
 type Usage struct {
 	// Memory counts the Go runtime's memory and the kernel's socket buffers against the limit of
 	// [debug.SetMemoryLimit].
@@ -53,7 +53,7 @@ type Monitor struct {
 	shortage error     // guarded by mu
 }
 
-// NewMonitor returns a Monitor of what measure reports, which outside tests is [Measure].
+// NewMonitor returns a Monitor of the usage that measure reports. Outside tests, measure is [Measure].
 func NewMonitor(measure func() Usage) *Monitor { return &Monitor{measure: measure} }
 
 // Check returns [ErrMemory] or [ErrDescriptors] while the process should take no new work. It is

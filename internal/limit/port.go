@@ -18,7 +18,7 @@ const acceptDelay = 50 * time.Millisecond
 const (
 	// adminWriteBytes is the kernel's send buffer for a connection of an admin port.
 	adminWriteBytes = 64 << 10
-	// adminLinger is how long the peer of a closed one may take to read the rest.
+	// adminLinger is how long the peer of a closed admin connection may take to read the remaining data.
 	adminLinger = 10 * time.Second
 )
 

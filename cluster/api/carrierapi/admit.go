@@ -42,7 +42,7 @@ func (s *Service) AdmitPodStream(ctx context.Context, req *carrierv1.AdmitPodStr
 	}
 	if !now.Before(g.Expires) {
 		// The node has just accepted the grant, so this server's clock may be the wrong one. This
-		// code makes the node ask another.
+		// code makes the node ask another server.
 		return nil, errs.Errorf(codes.Unavailable, "access to the pod has expired by the server's clock, but not by the node's").
 			WithHint("check the clocks with `trivet doctor`")
 	}

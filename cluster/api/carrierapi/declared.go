@@ -20,8 +20,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// maxLenders bounds the authorization checks in the search for a pod to borrow.
-const maxLenders = 64
+// maxSubstitutes bounds the authorization checks in the search for a substitute pod.
+const maxSubstitutes = 64
 
 func (s *Service) listDeclared(w *commandv1.WorkloadRow, pod *commandv1.Pod) []*carrierv1.DeclaredContainer {
 	if authority, ok := s.cfg.Catalog.(catalog.Authority); ok {
@@ -45,8 +45,8 @@ func fillFields(containers []*carrierv1.DeclaredContainer, pod *commandv1.Pod) (
 	return out
 }
 
-// listLenders returns a ready pod of up to maxLenders workloads of a namespace.
-func (s *Service) listLenders(namespace string) (lenders []catalog.Placement) {
+// listSubstitutes returns a ready pod of up to maxSubstitutes workloads of a namespace.
+func (s *Service) listSubstitutes(namespace string) (substitutes []catalog.Placement) {
 	root := s.cfg.Core.Root()
 	usable := func(p *commandv1.Pod) bool {
 		_, served := root.Node(p.GetNode())
@@ -55,33 +55,33 @@ func (s *Service) listLenders(namespace string) (lenders []catalog.Placement) {
 	for _, key := range s.cfg.Catalog.List(namespace) {
 		w, _ := s.cfg.Catalog.Get(key.Namespace, key.Name)
 		if i := slices.IndexFunc(w.GetPods(), usable); i >= 0 {
-			lenders = append(lenders, catalog.Placement{Key: catalog.Key{Namespace: namespace, Name: fsm.ObjectName(w)}, Pod: w.GetPods()[i]})
+			substitutes = append(substitutes, catalog.Placement{Key: catalog.Key{Namespace: namespace, Name: fsm.ObjectName(w)}, Pod: w.GetPods()[i]})
 		}
-		if len(lenders) == maxLenders {
+		if len(substitutes) == maxSubstitutes {
 			break
 		}
 	}
-	return lenders
+	return substitutes
 }
 
-// borrowPod gives a workload without a running pod the network of another pod in its namespace,
+// substitutePod gives a workload without a running pod the network of another pod in its namespace,
 // from which sub may connect. It returns any other destination unchanged.
-func (s *Service) borrowPod(ctx context.Context, sub grants.Subject, d destination) destination {
+func (s *Service) substitutePod(ctx context.Context, sub grants.Subject, d destination) destination {
 	row := d.target.Workload
 	if len(d.pods) > 0 || d.target.Pod != "" || row == nil {
 		return d
 	}
-	for _, lender := range s.listLenders(row.GetNamespace()) {
-		name, pod := lender.Name, lender.Pod
+	for _, substitute := range s.listSubstitutes(row.GetNamespace()) {
+		name, pod := substitute.Name, substitute.Pod
 		// An undecided check passes, because AdmitPodStream checks each use.
-		if grants.IsDenied(s.cfg.Access.Check(ctx, sub, grants.Request{Namespace: lender.Namespace, Workload: name, Verb: grants.Connect})) {
+		if grants.IsDenied(s.cfg.Access.Check(ctx, sub, grants.Request{Namespace: substitute.Namespace, Workload: name, Verb: grants.Connect})) {
 			continue
 		}
 		d.pods = []*carrierv1.GrantedPod{{
 			Name: pod.GetName(), Uid: pod.GetUid(), Node: pod.GetNode(), Ips: listAddresses(pod),
 			DefaultContainer: fsm.DefaultContainer(row, d.target.Service, nil),
 		}}
-		d.lender, d.declared, d.err = name, fillFields(s.listDeclared(row, nil), pod), nil
+		d.substitute, d.declared, d.err = name, fillFields(s.listDeclared(row, nil), pod), nil
 		return d
 	}
 	d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "workload %s/%s has no replicas, and the namespace has no other ready pod that you may connect from",
@@ -89,7 +89,7 @@ func (s *Service) borrowPod(ctx context.Context, sub grants.Subject, d destinati
 	return d
 }
 
-// revealDeclared returns d.declared without what sub may not read. It is nil unless sub
+// revealDeclared returns d.declared without the parts that sub may not read. It is nil unless sub
 // holds the verb env.
 func (s *Service) revealDeclared(ctx context.Context, sub grants.Subject, d destination) (out []*carrierv1.DeclaredContainer, err error) {
 	w := d.workload

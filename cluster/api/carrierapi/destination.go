@@ -27,8 +27,8 @@ type destination struct {
 	target catalog.Target
 	// declared has the containers that have not been created in the only pod.
 	declared []*carrierv1.DeclaredContainer
-	// lender is the workload of the only pod, if that is not the requested one.
-	lender string
+	// substitute is the workload of the only pod, if that is not the requested workload.
+	substitute string
 }
 
 // findDestination resolves a reference to its best pods: the ready ones, if there are any.
@@ -101,7 +101,7 @@ func (d destination) toResponse() *carrierv1.WatchPodGrantsResponse {
 	if d.err != nil {
 		return &carrierv1.WatchPodGrantsResponse{Problem: ToProblem(errs.From(d.err))}
 	}
-	return proto.CloneOf(&carrierv1.WatchPodGrantsResponse{Pods: d.pods, Lender: d.lender, StartCommand: catalog.StartCommand(d.target.Workload)})
+	return proto.CloneOf(&carrierv1.WatchPodGrantsResponse{Pods: d.pods, Lender: d.substitute, StartCommand: catalog.StartCommand(d.target.Workload)})
 }
 
 // listAddresses allows for a pod from a node's file, which has only a primary address.

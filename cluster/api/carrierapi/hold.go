@@ -56,9 +56,9 @@ const (
 type heldAccess struct {
 	id     uint64
 	access *carrierv1.Access
-	sent   verdict // what the node knows
+	sent   verdict // the verdict last sent to the node
 	err    error   // the result of the latest check
-	// For an observer, view is the latest result and sentView what the node knows.
+	// For an observer, view is the latest result and sentView the view last sent to the node.
 	view, sentView *carrierv1.View
 }
 
@@ -133,7 +133,7 @@ func (s *Service) HoldAccess(stream carriersvc.Carriers_HoldAccessServer) error 
 		case <-s.cfg.Stopping:
 			return errStopping
 		}
-		// A round follows whatever woke the loop, so that a flood of requests cannot postpone it.
+		// A round follows every wakeup of the loop, so that a flood of requests cannot postpone it.
 		if cursor != nil && !time.Now().Before(nextRound) {
 			nextRound = time.Now().Add(roundInterval)
 			if err := s.decide(stream, held.all(), true); err != nil {

@@ -22,10 +22,10 @@ import (
 const (
 	// maxHostNamespaces bounds the lists of namespaces in a request and in a response.
 	maxHostNamespaces = 64
-	// hostsRest is the least time between two listings, which a change of any Service causes.
-	hostsRest = 500 * time.Millisecond
-	// hostsInterval is the greatest. Nothing announces a new grant, or a new port of a pod.
-	hostsInterval = 5 * time.Second
+	// hostsMinInterval is the least time between two listings, which a change of any Service causes.
+	hostsMinInterval = 500 * time.Millisecond
+	// hostsMaxInterval is the longest time. Nothing announces a new grant, or a new port of a pod.
+	hostsMaxInterval = 5 * time.Second
 )
 
 // WatchHosts streams the hosts of the namespaces that the caller may list.
@@ -52,12 +52,13 @@ func (s *Service) WatchHosts(req *carrierv1.WatchHostsRequest, stream grpc.Serve
 			}
 			sent = next
 		}
-		if err := retry.Sleep(ctx, hostsRest); err != nil {
+		// Many Services can change at once, so pause before listing again.
+		if err := retry.Sleep(ctx, hostsMinInterval); err != nil {
 			return err
 		}
 		select {
 		case <-changes.Changed():
-		case <-time.After(hostsInterval):
+		case <-time.After(hostsMaxInterval):
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-s.cfg.Stopping:

@@ -58,12 +58,12 @@ func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream gr
 	defer subnets.Close()
 	var sent *carrierv1.WatchPodGrantsResponse
 	// Only a command that stands in for the workload can do with another pod's network.
-	mayBorrow := slices.Contains(req.GetVerbs(), string(grants.Connect)) && slices.Contains(req.GetVerbs(), string(grants.Env))
+	maySubstitute := slices.Contains(req.GetVerbs(), string(grants.Connect)) && slices.Contains(req.GetVerbs(), string(grants.Env))
 	find := func() destination {
 		d := s.findDestination(w, req.GetPorts())
-		// A borrowed network lasts until the first replica has one.
-		if mayBorrow && (fsm.HasNoReplicas(d.target.Workload) || sent.GetLender() != "") {
-			return s.borrowPod(ctx, sub, d)
+		// The network of a substitute pod lasts until the first replica has its own network.
+		if maySubstitute && (fsm.HasNoReplicas(d.target.Workload) || sent.GetLender() != "") {
+			return s.substitutePod(ctx, sub, d)
 		}
 		return d
 	}
@@ -185,7 +185,7 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 	return nil
 }
 
-// mintPodGrants returns grants for the pods of d, with those of verbs that sub holds.
+// mintPodGrants returns grants for the pods of d, with the subset of verbs that sub has.
 func (s *Service) mintPodGrants(ctx context.Context, sub grants.Subject, d destination, verbs []string) (*carrierv1.WatchPodGrantsResponse, error) {
 	if err := s.checkLeader(); err != nil {
 		return nil, err
@@ -201,8 +201,8 @@ func (s *Service) mintPodGrants(ctx context.Context, sub grants.Subject, d desti
 		}
 		resp.Declared = declared
 	}
-	if d.lender != "" {
-		w = &carrierv1.Workload{Namespace: w.GetNamespace(), Name: d.lender}
+	if d.substitute != "" {
+		w = &carrierv1.Workload{Namespace: w.GetNamespace(), Name: d.substitute}
 		held = slices.DeleteFunc(held, func(verb string) bool { return verb != string(grants.Connect) })
 	}
 	for _, pod := range resp.GetPods() {
@@ -252,7 +252,7 @@ func (s *Service) workloadTickets(ctx context.Context, m minter, req *carrierv1.
 	if err := s.checkDestination(ctx, grants.Caller(ctx), d.workload, podVerbs); err != nil {
 		return nil, err
 	}
-	d = s.borrowPod(ctx, grants.Caller(ctx), d)
+	d = s.substitutePod(ctx, grants.Caller(ctx), d)
 	if !slices.ContainsFunc(d.pods, func(p *carrierv1.GrantedPod) bool { return p.GetNode() == nodes[0] }) {
 		return nil, errs.Errorf(codes.NotFound, "workload %s/%s has no pod on node %s", w.GetNamespace(), w.GetName(), nodes[0])
 	}

@@ -90,7 +90,7 @@ func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.G
 }
 
 // findReachable returns a test for the nodes whose services the caller may use. The only
-// service for clients is that of rows.
+// service for clients is the row service.
 func (s *Service) findReachable(ctx context.Context) (func(node string) bool, error) {
 	if roles.Caller(ctx).Role != pki.RoleClient {
 		return func(string) bool { return true }, nil

@@ -32,10 +32,10 @@ const (
 )
 
 // A Configured keeps the modules that the server's configuration lists deployed, in the server's
-// own version, and undeploys those that it no longer lists.
+// own version, and undeploys the modules that it no longer lists.
 //
 // It changes only the modules whose latest rollout is the leader's, and that no operator has
-// stopped since. It leaves the others alone and reports them. An operator hands one back by
+// stopped since. It leaves other modules alone and reports them. An operator hands a module back by
 // deploying the same bundle on all nodes.
 type Configured struct {
 	service  *Service
@@ -56,7 +56,7 @@ func NewConfigured(s *Service, bundles map[string][]byte, isLeader func() bool, 
 	return c
 }
 
-// A step is what a module needs to match the configuration.
+// A step is the action that a module needs to match the configuration.
 type step int
 
 const (
@@ -168,7 +168,7 @@ func (c *Configured) change(ctx context.Context, name string) error {
 		if _, err := c.service.put(ctx, "", c.bundles[name], nil); err != nil {
 			return err
 		}
-		// A node that cannot run the module must not keep it from the others. It is reported
+		// A node that cannot run the module must not keep it from the other nodes. It is reported
 		// and retried as in any rollout.
 		cmd.Op = &commandv1.Command_StartRollout{StartRollout: &commandv1.StartRollout{
 			Module: name, Digest: c.digests[name], FailureThreshold: 100, Preflight: true,

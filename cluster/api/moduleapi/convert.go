@@ -152,8 +152,8 @@ func rolloutToAPI(root *fsm.Root, row *commandv1.RolloutRow) *modulev1.Rollout {
 	return r
 }
 
-// wavesToAPI divides the nodes among the waves: first those that the rollout has
-// reached, then the others in the order in which it will.
+// wavesToAPI divides the nodes among the waves: first the nodes that the rollout has
+// reached, then the other nodes in the order in which it will reach them.
 func wavesToAPI(root *fsm.Root, row *commandv1.RolloutRow) (waves []*modulev1.Wave) {
 	var reached, waiting []string
 	for node := range root.Nodes {

@@ -109,7 +109,7 @@ func (s *Service) isOwn(ctx context.Context, row *commandv1.InterceptRow) bool {
 	return row.GetIdentity() == sub.Identity && s.cfg.Access.CheckLogin(ctx, sub, row) == nil
 }
 
-// GetIntercept returns an intercept by ID, or by name. Among several of one name, it
+// GetIntercept returns an intercept by ID, or by name. Among several intercepts of one name, it
 // prefers the caller's own, and then the live ones.
 func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetInterceptRequest) (*operatorv1.Intercept, error) {
 	if req.GetName() == "" {

@@ -39,7 +39,7 @@ func (s *Service) SetLimits(ctx context.Context, req *operatorv1.SetLimitsReques
 }
 
 // withoutDefaults returns a copy of l with default values cleared. Callers read all
-// limits, change one and write all back, which must not pin the others to this
+// limits, change one and write all back, which must not pin the other limits to this
 // version's defaults.
 func withoutDefaults(l *commandv1.Limits) *commandv1.Limits {
 	out := proto.CloneOf(l)

@@ -127,6 +127,7 @@ func timedProfile(ctx context.Context, kind string, d time.Duration) ([]byte, er
 		return nil, errs.Errorf(codes.InvalidArgument, "invalid profile duration %s", d).WithHint("the maximum is %s", maxProfile)
 	}
 	if !profileMu.TryLock() {
+		// The Go runtime runs only one CPU profile and one trace at a time.
 		return nil, errs.Errorf(codes.FailedPrecondition, "another profile is in progress").WithHint("try again when it is done")
 	}
 	defer profileMu.Unlock()

@@ -20,7 +20,7 @@ func (s *Service) newInterceptConverter(ctx context.Context, root *fsm.Root, req
 		return toIntercept, nil
 	}
 	traffic, err := s.cfg.Diagnosis.ReadTraffic(ctx)
-	// No other nodes than those of a workload can affect its rates.
+	// Only the nodes that run a workload can affect its rates.
 	nodes := make(map[catalog.Key][]string)
 	return func(row *commandv1.InterceptRow) *operatorv1.Intercept {
 		i, ids := toIntercept(row), []string{row.GetId()}

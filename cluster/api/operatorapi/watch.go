@@ -107,6 +107,7 @@ func (w *watcher) send(b fsm.Batch) error {
 			if err := w.stream.Send(out); err != nil {
 				return err
 			}
+			// Only the first response is marked Full, or each response would replace its predecessors.
 			out, size = &operatorv1.WatchResponse{Difference: out.GetDifference()}, 0
 		}
 		change := toChange(e)

@@ -27,7 +27,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// ListNodes lists registered nodes, connected or not. A client sees those that run pods
+// ListNodes lists registered nodes, connected or not. A client sees the nodes that run pods
 // of its namespaces.
 func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesRequest) (*operatorv1.ListNodesResponse, error) {
 	root, err := s.read(ctx)
@@ -164,7 +164,7 @@ func listInterceptNodes(root *fsm.Root, row *commandv1.InterceptRow) (nodes []st
 	return slices.Compact(nodes) // the pods are sorted by node
 }
 
-// awaitNodes waits for nodes to acknowledge revision, and returns those that did not.
+// awaitNodes waits for nodes to acknowledge revision, and returns the nodes that did not.
 func (s *Service) awaitNodes(ctx context.Context, nodes []string, revision uint64) []string {
 	timeout := confirmTimeout
 	if deadline, ok := ctx.Deadline(); ok {

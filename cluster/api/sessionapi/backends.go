@@ -21,7 +21,7 @@ import (
 )
 
 // An intercept of "svc/NAME" is created on one of the Service's workloads. The owner's
-// stream, which has the owner's login, adds children for the others as they appear.
+// stream, which has the owner's login, adds children for the other workloads as they appear.
 
 const (
 	// maxBackends bounds the further workloads of one intercept.
@@ -40,7 +40,7 @@ type refusal struct {
 	retryAt time.Time
 }
 
-// splitFamily returns the rows of an intercept on its own workload, and those on each other.
+// splitFamily returns the rows of an intercept on its own workload, and its rows on the other workloads, by name.
 func splitFamily(root *fsm.Root, row *commandv1.InterceptRow) (own []*commandv1.InterceptRow, others map[string][]*commandv1.InterceptRow) {
 	others = make(map[string][]*commandv1.InterceptRow)
 	for _, member := range root.Family(row) {
@@ -53,7 +53,7 @@ func splitFamily(root *fsm.Root, row *commandv1.InterceptRow) (own []*commandv1.
 }
 
 // coverServices extends the intercepts of whole Services to their current workloads, and
-// withdraws them from deleted ones. It reports whether it may have changed the state.
+// withdraws them from deleted workloads. It reports whether it may have changed the state.
 func (w *watch) coverServices(ctx context.Context, root *fsm.Root) (changed bool) {
 	writeCtx, cancel := context.WithTimeout(ctx, coverTimeout)
 	defer cancel()

@@ -35,7 +35,7 @@ const containerVariable = "TELEPRESENCE_CONTAINER"
 var errUnservedAPI = errs.Errorf(codes.FailedPrecondition, "the workload sets %s, but the cluster does not serve /consume-here at that port", appapi.PortVariable).
 	WithHint("ask an operator to set applicationAPI.port to the same value")
 
-// An environment is what the owner of an intercept may read of its variables. Finding out
+// An environment holds the variables that the owner of an intercept may read. Determining them
 // can take a call to Kubernetes.
 type environment struct {
 	variables map[string]string
@@ -278,6 +278,7 @@ func drainError(w *commandv1.WorkloadRow, pod *commandv1.Pod) *errs.Error {
 func checkPort(ports []fsm.ListedPort, spec *commandv1.InterceptSpec) *errs.Error {
 	exposed := spec.GetServiceUid() != "" && spec.GetServicePort() != 0
 	if len(ports) == 0 || spec.GetContainerPort() == 0 || spec.GetServicePortName() != "" || exposed {
+		// Only a bare port number can be checked, and only against a workload that declares ports.
 		return nil
 	}
 	for _, p := range ports {

@@ -114,7 +114,7 @@ func (s *Service) CreateIntercept(ctx context.Context, req *sessionv1.CreateInte
 	if err != nil {
 		return nil, err
 	}
-	// A retried request gets a shortened row, and this server may have a newer one.
+	// A retried request gets a shortened row, and this server may have a newer row.
 	root, err := s.cfg.Core.Read(ctx, engine.Default, row.GetCreateRevision())
 	if err != nil {
 		return nil, err

@@ -29,7 +29,7 @@ import (
 const (
 	// maxNodes bounds the tickets and the carriers of one session.
 	maxNodes = 256
-	// retryInterval is the time between checks of what the replicated state does not show:
+	// retryInterval is the time between checks of facts that the replicated state does not show:
 	// whether there is a leader again, whether agents can still be expected, and which
 	// workloads are behind a Service.
 	retryInterval = time.Second
@@ -101,7 +101,7 @@ type watch struct {
 	known map[string]*commandv1.InterceptRow
 	// sent holds the intercepts of the previous state, and is nil before the first.
 	sent *sessionv1.SessionState
-	// environments holds those of the previous state. A change replaces the row.
+	// environments holds the environments of the previous state. A change replaces the row.
 	environments map[*commandv1.InterceptRow]environment
 	// refusals holds the workloads that intercepts do not cover, by ID and workload.
 	refusals map[string]map[string]refusal
@@ -112,7 +112,7 @@ type watch struct {
 	renewAt time.Time
 }
 
-// A peer is what a ticket says about its node.
+// A peer is a node as a ticket describes it.
 type peer struct{ name, identity, address string }
 
 func (w *watch) run(ctx context.Context) error {
@@ -286,7 +286,7 @@ func (w *watch) renewTickets(ctx context.Context, peers []peer) (*carrierv1.GetR
 }
 
 // listPeers returns up to maxNodes of the nodes whose pods rows intercept, sorted by name,
-// and whether those are all.
+// and whether the list is complete.
 func listPeers(root *fsm.Root, rows []*commandv1.InterceptRow) (peers []peer, complete bool) {
 	nodes, seen := make(map[string]bool), make(map[*commandv1.WorkloadRow]bool)
 	for _, row := range rows {

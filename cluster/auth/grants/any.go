@@ -49,7 +49,7 @@ func (a *Authorizer) HasGrant(sub Subject) bool {
 // within ttl. It does not ask the API server.
 func (a *Authorizer) hasKnownGrant(ctx context.Context, sub Subject, ttl time.Duration) bool {
 	root := a.cfg.Core.Root()
-	var first *commandv1.PolicyRow // of those that allow something or deny everything
+	var first *commandv1.PolicyRow // of the policies that allow some verb or deny all access
 	for p := range root.Policies {
 		decisive := allows(p, Use) || len(p.GetNamespaces())+len(p.GetWorkloads()) == 0
 		earlier := first == nil || p.GetOrder() < first.GetOrder()

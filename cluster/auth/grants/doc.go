@@ -11,7 +11,7 @@
 //  3. trivet's own namespace is closed.
 //  4. The first matching policy denies the verbs that it lacks.
 //  5. RBAC decides for a Kubernetes user.
-//  6. That policy allows its verbs. Without one, an unauthenticated compat client has every
+//  6. That policy allows its verbs. Without such a policy, an unauthenticated compat client has every
 //     verb, but replace only if the compat port allows it.
 //  7. The request is denied.
 //

@@ -126,7 +126,7 @@ func (a *Authorizer) findBoundNamespaces(ctx context.Context, user kube.User) (m
 }
 
 // confirmTimeout bounds the reviews of one listing. A user may have very many bindings, and a
-// review without an answer must not hide the revocation of another.
+// review without an answer must not hide the revocation of another grant.
 const confirmTimeout = 300 * time.Millisecond
 
 // A confirmation is the API server's answer about a rule that a binding grants.
@@ -159,7 +159,7 @@ func CheckEach[T any](items []T, check func(T)) {
 	workqueue.ParallelizeUntil(context.Background(), concurrency, len(items), func(i int) { check(items[i]) })
 }
 
-// hasAny reports whether user has one of rules. If not, the error is that of the first failed review.
+// hasAny reports whether user has one of rules. If not, the error comes from the first failed review.
 func (a *Authorizer) hasAny(ctx context.Context, user kube.User, rules []kube.Rule) (bool, error) {
 	var allowed atomic.Bool
 	var group errgroup.Group

@@ -44,7 +44,7 @@ func (v Verb) sufficient() []Verb {
 }
 
 // A Request is an action to authorize. An empty Namespace or Workload requires a grant
-// that is not limited to particular ones.
+// that is not limited to particular namespaces or workloads.
 type Request struct {
 	Namespace, Workload string
 	Verb                Verb

@@ -19,15 +19,15 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// maxViewBytes bounds what a node holds for one user. It fits thousands of namespaces.
+// maxViewBytes bounds the size of the view that a node holds for one user. It fits thousands of namespaces.
 const maxViewBytes = 256 << 10
 
 var errViewTooLarge = errs.Errorf(codes.PermissionDenied, "the policies and RBAC rules for the verb observe take more than %d bytes", maxViewBytes).
 	WithHint("ask an operator to replace lists of names with patterns, or for the debug role")
 
 // View returns the workloads on which sub has the verb Observe. It has no rules if there are
-// none. Of Kubernetes's authorizers, only RBAC can grant the verb, because the others cannot
-// list what they allow.
+// none. Of Kubernetes's authorizers, only RBAC can grant the verb, because the other authorizers cannot
+// list their grants.
 //
 // previous is an earlier result that is still in use, or nil. While the API server does not
 // answer, the rules that it had confirmed for previous remain.
@@ -38,6 +38,7 @@ func (a *Authorizer) View(ctx context.Context, sub Subject, previous *carrierv1.
 	}
 	var rules []*carrierv1.ViewRule
 	if a.cfg.OwnNamespace != "" {
+		// The first matching rule applies, so this denial hides trivet's own namespace.
 		rules = append(rules, &carrierv1.ViewRule{Namespaces: []string{a.cfg.OwnNamespace}})
 	}
 	for _, p := range listPolicies(root, sub) {
@@ -47,6 +48,7 @@ func (a *Authorizer) View(ctx context.Context, sub Subject, previous *carrierv1.
 		rules = append(rules, &carrierv1.ViewRule{Allow: true})
 	}
 	if final := slices.IndexFunc(rules, view.IsFinal); final >= 0 {
+		// No later rule can apply.
 		rules = rules[:final+1]
 	}
 	rules = trimDenials(rules)
@@ -64,7 +66,7 @@ func (a *Authorizer) View(ctx context.Context, sub Subject, previous *carrierv1.
 	return v, nil
 }
 
-// trimDenials removes the denials at the end of rules. What no rule matches is hidden anyway.
+// trimDenials removes the denials at the end of rules. A workload that no rule matches is hidden anyway.
 func trimDenials(rules []*carrierv1.ViewRule) []*carrierv1.ViewRule {
 	for len(rules) > 0 && !rules[len(rules)-1].GetAllow() {
 		rules = rules[:len(rules)-1]

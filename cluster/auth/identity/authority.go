@@ -99,7 +99,7 @@ type Authority struct {
 	cfg Config
 	now func() time.Time
 
-	// tokenRate limits enrollments with usable tokens, and sourceRate all others.
+	// tokenRate limits enrollments with usable tokens, and sourceRate all other enrollments.
 	tokenRate, sourceRate *limit.Rate
 
 	mu       sync.Mutex
@@ -132,6 +132,7 @@ func New(cfg Config) (*Authority, error) {
 	}
 	a := &Authority{cfg: cfg, now: time.Now, fallback: cfg.Issuing}
 	a.tokenRate, a.sourceRate = limit.NewRate(enrollRate, enrollBurst), limit.NewRate(enrollRate, enrollBurst)
+	// An issuing CA in the data directory takes precedence over the configured CA.
 	switch data, err := os.ReadFile(filepath.Join(cfg.DataDir, provision.IssuingFile)); {
 	case err == nil:
 		a.fallback = data

@@ -67,7 +67,7 @@ func (a *Authority) Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (
 }
 
 // admitEnrollment applies the rate limits. A token that the local state shows to be usable
-// does not compete with guesses, even those from the same address.
+// does not compete with guesses, even with guesses from the same address.
 func (a *Authority) admitEnrollment(ctx context.Context, secret string) bool {
 	if token, err := enroll.ParseToken(secret); err == nil {
 		row, _ := a.cfg.Core.Root().Token(token.ID)
@@ -100,7 +100,7 @@ func (a *Authority) verifyToken(ctx context.Context, token enroll.Token) (*comma
 }
 
 // requestedID returns the identity to certify. The role and name default to those
-// of the token.
+// in the token.
 func (a *Authority) requestedID(row *commandv1.TokenRow, role pki.Role, name string) (pki.ID, error) {
 	if role == "" {
 		role = pki.Role(row.GetRole())

@@ -22,7 +22,7 @@ const maxNamed = 20
 // A Retirement revokes all earlier issuing CAs as part of a rotation. As separate steps,
 // they would let a thief renew forged certificates under the new CA.
 type Retirement struct {
-	// Keep lists leaf certificates that remain valid, besides those of the servers.
+	// Keep lists leaf certificates that remain valid, besides the servers' certificates.
 	Keep []*x509.Certificate
 	// Force allows locking out nodes and users.
 	Force bool

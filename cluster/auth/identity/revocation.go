@@ -82,5 +82,5 @@ func (v *Verifier) Check(chain []*x509.Certificate) error {
 	return cmp.Or(v.derive().list.Check(chain), v.Source.Revocations().Check(chain))
 }
 
-// store replaces the stored list with that of the local state.
+// store replaces the stored list with the list in the local state.
 func (v *Verifier) store() error { return v.Source.SetRevocations(v.derive().encoded) }

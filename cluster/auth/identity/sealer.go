@@ -72,7 +72,7 @@ func upToDate(ring *seal.Keyring, rows []*commandv1.KeyRow) bool {
 }
 
 // mergeKeys returns ring extended with the keys in rows that it can decrypt, oldest
-// first, and switched to the active one.
+// first, and switched to the active key.
 func (s *Sealer) mergeKeys(ring *seal.Keyring, rows []*commandv1.KeyRow) *seal.Keyring {
 	rows = slices.Clone(rows)
 	slices.SortFunc(rows, func(a, b *commandv1.KeyRow) int { return cmp.Compare(a.GetCreateRevision(), b.GetCreateRevision()) })

@@ -107,7 +107,7 @@ func (g *Guard) Reauthenticate(ctx context.Context, chain, signature []byte) err
 }
 
 // Expires reports whether a connection ends with its certificate. Enrollment accepts expired
-// ones and has its own time limit. Servers sign their own, so only revocation stops them.
+// certificates and has its own time limit. Servers sign their own certificates, so only revocation stops them.
 func Expires(state tls.ConnectionState) bool {
 	id, _ := pki.PeerID(state)
 	return state.NegotiatedProtocol != pki.ALPNEnroll && id.Role != pki.RoleServer

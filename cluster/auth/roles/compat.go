@@ -79,7 +79,7 @@ func SessionOwner(ctx context.Context, clientName string) string {
 // audit output.
 var unsafeInName = regexp.MustCompile(`[^\pL\pN@._-]`)
 
-// Manager RPCs allowed on the compat port: those that stock peers call.
+// Manager RPCs allowed on the compat port: the RPCs that stock peers call.
 var (
 	compatAny = []string{
 		"Version", "GetClientConfig", "GetTelepresenceAPI", "GetKnownWorkloadKinds", "GetAgentImageFQN", "GetLicense",

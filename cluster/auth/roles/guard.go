@@ -30,7 +30,7 @@ const (
 )
 
 // Rate (per second) and burst of denial logs. Callers can trigger any number of
-// denials, so the rest are only counted.
+// denials, so denials beyond this rate are only counted.
 const (
 	logRate  = 1
 	logBurst = 10
@@ -69,7 +69,7 @@ type Guard struct {
 // Denials returns the number of denied RPCs by reason.
 func (g *Guard) Denials() map[string]uint64 { return g.denials.snapshot() }
 
-// Refuse returns the status with which Unary or Stream would deny a call whatever its request, and
+// Refuse returns the status with which Unary or Stream would deny a call regardless of its request, and
 // counts the denial. It does not block. It leaves an unknown method to gRPC.
 func (g *Guard) Refuse(ctx context.Context, method string) error {
 	if _, known := Roles(method); !known {

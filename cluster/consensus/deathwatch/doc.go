@@ -8,7 +8,7 @@
 //
 // A firewall can produce the same symptoms for one server, so voters exchange
 // evidence and act only when a majority agrees. The voter with the most complete
-// log campaigns first, and the others follow at intervals.
+// log campaigns first, and the other voters follow at intervals.
 //
 // These elections skip the pre-vote. To limit disruption, a server that has already
 // voted does not campaign, and none campaigns more than once per second in a term.

@@ -21,7 +21,7 @@ const (
 	// evidenceTTL is how long another server's evidence counts. A server that still
 	// sees the failure renews it in the next exchange.
 	evidenceTTL = 2 * time.Second
-	// maxTallies limits the terms for which evidence is kept.
+	// maxTallies limits the Raft terms for which evidence is kept.
 	maxTallies = 4
 )
 
@@ -150,17 +150,17 @@ func (w *Watch) exchange(ctx context.Context, to Server, key leaderTerm) {
 
 // rankLocked returns this server's rank and whether a majority observed the exit.
 func (w *Watch) rankLocked(q *tally) (rank int, agreed bool) {
-	var witnesses []Evidence
+	var agreeing []Evidence
 	for _, v := range w.voters {
 		if e, ok := q.seen[v.ID]; ok && (v.ID == w.cfg.Self || time.Since(e.at) < evidenceTTL) {
-			witnesses = append(witnesses, e.Evidence)
+			agreeing = append(agreeing, e.Evidence)
 		}
 	}
-	slices.SortFunc(witnesses, func(a, b Evidence) int {
+	slices.SortFunc(agreeing, func(a, b Evidence) int {
 		return cmp.Or(cmp.Compare(b.LastTerm, a.LastTerm), cmp.Compare(b.LastIndex, a.LastIndex), cmp.Compare(a.From, b.From))
 	})
-	rank = slices.IndexFunc(witnesses, func(e Evidence) bool { return e.From == w.cfg.Self })
-	return rank, rank >= 0 && len(witnesses) >= len(w.voters)/2+1
+	rank = slices.IndexFunc(agreeing, func(e Evidence) bool { return e.From == w.cfg.Self })
+	return rank, rank >= 0 && len(agreeing) >= len(w.voters)/2+1
 }
 
 // HandleEvidence records another voter's evidence and returns this server's,

@@ -28,6 +28,7 @@ func (e *Engine) admit(ctx context.Context, cmd *commandv1.Command) (*commandv1.
 	if err := replica.CheckSize(proto.Size(cmd)); err != nil {
 		return nil, transportError(err)
 	}
+	// Commands that repair the cluster must work while the disk is full.
 	if !isRepair(cmd) && e.cfg.DiskFull != nil && e.cfg.DiskFull() {
 		return nil, errDiskFull()
 	}
@@ -73,7 +74,7 @@ func needsPreview(cmd *commandv1.Command) bool {
 	return true
 }
 
-// isRelease reports whether cmd ends something of its caller's.
+// isRelease reports whether cmd ends a session or removes an intercept.
 func isRelease(cmd *commandv1.Command) bool {
 	return cmd.GetDepart() != nil || cmd.GetRemoveIntercept() != nil
 }

@@ -158,7 +158,7 @@ func (b *touchBatcher) flush(ctx context.Context) {
 		close(w.done)
 	}
 	if more {
-		// The rest did not fit into this batch.
+		// Some sessions did not fit into this batch.
 		select {
 		case b.wake <- struct{}{}:
 		default:

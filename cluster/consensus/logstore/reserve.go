@@ -22,7 +22,7 @@ const (
 	diskShare = 16
 	maxShare  = 64 << 20
 	// releaseStep is the space that a failed write gets at a time, in bytes. It is small
-	// because whatever filled the disk may take the rest.
+	// because the process that filled the disk may take any surplus.
 	releaseStep = 256 << 10
 	// probeBytes stay in the file for the write that detects a hung disk.
 	probeBytes = 4096

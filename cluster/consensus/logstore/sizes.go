@@ -71,7 +71,7 @@ func (s *Store) Oversized() bool {
 }
 
 // Trim deletes the entries before the snapshot at index, except for a quarter of the log's
-// budget that spares slow followers the snapshot.
+// budget, with which slow followers can catch up without a snapshot.
 func (s *Store) Trim(index uint64) error {
 	keep, z := s.budget()/4, &s.sizes
 	z.mu.Lock()

@@ -36,7 +36,7 @@ type Snapshots struct {
 	dir   string
 	log   hclog.Logger
 
-	// writing holds the IDs of snapshots in progress; a local one may overlap one
+	// writing holds the IDs of snapshots in progress; a local snapshot may overlap one
 	// from the leader. filesMu guards it and the creation and cleanup of directories.
 	filesMu sync.Mutex
 	writing map[string]bool

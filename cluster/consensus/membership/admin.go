@@ -140,6 +140,7 @@ func (a *Admin) TransferLeadership(ctx context.Context, nameOrID string) (from, 
 	case "":
 		return "", "", errNoLeader()
 	case target.ID:
+		// The target is already the leader.
 		return from, from, nil
 	}
 	err = a.dir.TryLeader(func() error { return a.Transfer(target.ID) }, func(c peersvc.PeerClient) error {
@@ -149,6 +150,7 @@ func (a *Admin) TransferLeadership(ctx context.Context, nameOrID string) (from, 
 	if err != nil {
 		return "", "", err
 	}
+	// Wait until this server has heard from the new leader, in order to name it.
 	ctx, cancel := context.WithTimeout(ctx, transferTimeout)
 	defer cancel()
 	for {

@@ -118,8 +118,8 @@ func (d *Directory) cachedMembers() []replica.Member {
 func (d *Directory) PeerInfos() []*peerv1.ServerInfo {
 	members := d.cachedMembers()
 	return slices.DeleteFunc(d.discovered(), func(info *peerv1.ServerInfo) bool {
-		stranger := len(members) > 0 && findMember(members, info.GetId()) == nil
-		return stranger || info.GetId() == d.raft.ID()
+		nonMember := len(members) > 0 && findMember(members, info.GetId()) == nil
+		return nonMember || info.GetId() == d.raft.ID()
 	})
 }
 

@@ -166,12 +166,14 @@ func (d *Discovery) Run(ctx context.Context) {
 func (d *Discovery) advance(ctx context.Context) (time.Duration, error) {
 	switch configured, pending := d.hasConfiguration(), d.pending.Load(); {
 	case configured && pending && !d.removed.Load():
+		// This server has a configuration, but is waiting to become a member.
 		return joinInterval, nil
 	case configured:
 		return helloInterval, nil
 	case len(d.cfg.Join) > 0:
 		return joinInterval, d.join(ctx, "")
 	case pending && d.cfg.ReplaceLost:
+		// The cluster exists and may still list this server's previous ID.
 		return joinInterval, d.replacePredecessor(ctx)
 	case pending:
 		return joinInterval, errs.Errorf(codes.FailedPrecondition, "the cluster already exists").
@@ -267,7 +269,7 @@ func (d *Discovery) sendHello(ctx context.Context, address string, timeout time.
 }
 
 // join sends a Join RPC to each known server until one succeeds. replaces is the ID of
-// a member to remove, or "". The leader's error takes precedence over the others.
+// a member to remove, or "". The leader's error takes precedence over the errors of other servers.
 func (d *Discovery) join(ctx context.Context, replaces string) error {
 	failure := errNoLeader()
 	addresses := slices.Clone(d.cfg.Join)

@@ -11,7 +11,7 @@ import (
 const (
 	// redialTime is how long a connection may keep failing after its server has returned.
 	redialTime = time.Second
-	// heardTTL spans two of a peer's rounds, even if its Hellos to others time out.
+	// heardTTL spans two of a peer's rounds, even if its Hellos to other servers time out.
 	heardTTL = 2*(helloInterval+helloTimeout) + time.Second
 )
 
@@ -82,9 +82,9 @@ func (d *Directory) IsReachable() bool {
 	return blocked == 0 || members-blocked > members/2
 }
 
-// ListStrangers returns the addresses of the servers that have state and have answered
+// ListNonMembers returns the addresses of the servers that have state and have answered
 // recently, but are not members.
-func (d *Directory) ListStrangers() (addresses []string) {
+func (d *Directory) ListNonMembers() (addresses []string) {
 	members := d.cachedMembers()
 	for _, info := range d.discovered() {
 		if _, recent := d.recentSample(info.GetId()); recent && info.GetHasState() && findMember(members, info.GetId()) == nil {

@@ -54,6 +54,7 @@ func (d *Discovery) Fatal() <-chan error { return d.fatal }
 // updateStatus records whether a peer considers this server a member.
 func (d *Discovery) updateStatus(resp *peerv1.HelloResponse) {
 	if len(resp.GetConfiguration()) == 0 {
+		// The peer has not joined a cluster itself, so it knows nothing about membership.
 		return
 	}
 	d.mu.Lock()
@@ -62,6 +63,7 @@ func (d *Discovery) updateStatus(resp *peerv1.HelloResponse) {
 	d.excludedBy[peer.GetId()] = !resp.GetMember()
 	d.pending.Store(!resp.GetMember() && !d.cfg.Raft.IsMember())
 	for _, m := range resp.GetConfiguration() {
+		// Another ID at this server's address is the member that this server was before it lost its data.
 		if m.GetAddress() == d.cfg.Local.Address && m.GetId() != self {
 			d.predecessor = m.GetId()
 		}
@@ -76,6 +78,7 @@ func (d *Discovery) updateStatus(resp *peerv1.HelloResponse) {
 		d.cfg.Gate.open.Store(true)
 		return
 	}
+	// This server has lost its Raft state. Under its old ID, it could vote twice in one term.
 	err := errs.New(codes.FailedPrecondition, "STATE_LOST",
 		"%s reports that server %s had Raft state, but data directory %s has none", peer.GetName(), self, d.cfg.DataDir).
 		WithHint("restore the files, or empty the directory, start the server and run "+
@@ -101,7 +104,7 @@ func (d *Discovery) stopIfDropped(peer *peerv1.ServerInfo) {
 }
 
 // DetectRemoval takes this server out of elections and out of service if its own
-// configuration, or that of a majority of members, no longer includes it.
+// configuration, or the configuration of a majority of members, no longer includes it.
 func (d *Discovery) DetectRemoval(members []replica.Member) {
 	if len(members) == 0 || d.removed.Load() || !d.isRemoved(members) {
 		return

@@ -20,7 +20,7 @@ import (
 	"trivet/tunnel/compat"
 )
 
-// Reconnect quickly to find a restarted server, but back off enough to spare the
+// Reconnect quickly to find a restarted server, but back off enough to save
 // CPU.
 var connectParams = grpc.ConnectParams{
 	Backoff:           backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 200 * time.Millisecond},
@@ -31,8 +31,8 @@ var connectParams = grpc.ConnectParams{
 // rate.
 var keepaliveParams = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * time.Second, PermitWithoutStream: true}
 
-// Fixed flow-control windows spare each response the ping that would size a dynamic one. A stream's
-// is also what a server buffers of a relayed tunnel whose client does not read.
+// Fixed flow-control windows avoid the ping per response that would size a dynamic window. A stream's
+// window is also the most that a server buffers for a relayed tunnel whose client does not read.
 const streamWindowBytes, connWindowBytes = 128 << 10, 8 << 20
 
 // Pool keeps one connection per address.

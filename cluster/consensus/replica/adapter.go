@@ -165,8 +165,8 @@ func (a *adapter) swap(fetch func(have *fsm.Root) (io.ReadCloser, error)) error 
 
 // A snapshot is a captured state that Raft is about to store.
 //
-// Raft takes the snapshot that it stored or restored last for its latest, whatever their indexes.
-// If an older one ended after a restore, a leader could not replicate past the restored index,
+// Raft treats the snapshot that it stored or restored last as its latest, regardless of index.
+// If an older snapshot ended after a restore, a leader could not replicate past the restored index,
 // and a follower would vote as if it had never received it. So a snapshot ends first, or fails.
 type snapshot struct {
 	adapter *adapter

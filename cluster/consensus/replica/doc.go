@@ -5,7 +5,7 @@
 //
 // A result is returned only after a quorum has stored the entry and the local state
 // machine has applied it. Errors distinguish commands that may still take effect
-// ([ErrUnknownOutcome]) from those that cannot ([ErrNotLeader], [ErrBusy]).
+// ([ErrUnknownOutcome]) from commands that cannot ([ErrNotLeader], [ErrBusy]).
 //
 // Forwarding belongs to cluster/consensus/engine and authorization to the RPC handlers.
 package replica

@@ -54,7 +54,7 @@ func beginEpoch(dir string, epoch uint64) error {
 	return nil
 }
 
-// Epoch returns the restore epoch of the state, or that of a recovery if it is higher and
+// Epoch returns the restore epoch of the state, or the epoch of a recovery if it is higher and
 // so has yet to be committed.
 func (r *Replica) Epoch() uint64 {
 	return max(r.recoveryEpoch, r.cfg.Machine.Root().Meta().GetRestoreEpoch())

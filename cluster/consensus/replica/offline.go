@@ -218,7 +218,7 @@ func Replay(dataDir string, at At) (root *fsm.Root, err error) {
 }
 
 // restoreBefore returns a machine restored from the latest snapshot not after at,
-// or an empty one, and the next log index.
+// or an empty machine, and the next log index.
 func (o *offline) restoreBefore(at At) (*fsm.Machine, uint64, error) {
 	snaps, err := o.snaps.List()
 	if err != nil {

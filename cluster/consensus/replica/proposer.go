@@ -48,7 +48,7 @@ func newProposer(r applier, clock *steadyClock) *proposer {
 	return p
 }
 
-// close rejects queued proposals and waits for those in flight.
+// close rejects queued proposals and waits for the proposals in flight.
 func (p *proposer) close() {
 	p.batcher.Close()
 	close(p.stop)

@@ -10,7 +10,7 @@ import (
 // ReadRevision returns a revision such that a read at or past it is
 // linearizable: leadership was confirmed by a quorum after the call began, and
 // the leader has applied an entry of its own term. Only the leader can answer;
-// others return ErrNotLeader.
+// other servers return ErrNotLeader.
 func (r *Replica) ReadRevision(ctx context.Context) (uint64, error) {
 	term := r.term.Load()
 	if term == 0 {

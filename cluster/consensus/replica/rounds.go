@@ -8,7 +8,7 @@ import (
 )
 
 // Rounds shares the calls of a query among concurrent callers. One call runs at a time, and
-// the callers that arrive during it share the next one. A result is therefore never older than
+// the callers that arrive during it share the next call. A result is therefore never older than
 // its caller, as linearizable reads require. It is safe for concurrent use.
 type Rounds[T any] struct {
 	query  func(context.Context) (T, error)

@@ -102,7 +102,7 @@ func (t *resendingTransport) InstallSnapshot(
 // waiveCheck returns args without its previous entry if that is the end of a snapshot which
 // the follower has just confirmed. A follower whose log is longer than the snapshot would
 // compare with its log instead, refuse, and be sent the same snapshot without end. It still
-// replaces the entries that conflict with those of args.
+// replaces the entries that conflict with the entries in args.
 func (t *resendingTransport) waiveCheck(id raft.ServerID, args *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
 	if last, _ := t.installed.Load(id); last != (installation{args.Term, args.PrevLogEntry}) {
 		return args
@@ -117,7 +117,7 @@ func (t *resendingTransport) waiveCheck(id raft.ServerID, args *raft.AppendEntri
 // AppendEntries implements raft.Transport. It resends a request for as long as this
 // server leads the request's term and the target is a member. Heartbeats fail as usual.
 //
-// It sends nothing while the leader's disk is stalled, so that the followers elect another.
+// It sends nothing while the leader's disk is stalled, so that the followers elect another leader.
 func (t *resendingTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {

@@ -10,7 +10,7 @@
 //
 // The ConfigMap tells nodes and clients how to reach and verify the servers. It also
 // records that a Raft cluster exists, which stops servers that lost their volumes from
-// forming another. It is deleted with the release, so a new release may start empty.
+// forming a second cluster. It is deleted with the release, so a new release may start empty.
 //
 // Nodes prove their names with projected ServiceAccount tokens.
 package bootstrap

@@ -16,7 +16,7 @@ import (
 	"trivet/internal/retry"
 )
 
-// Object names. The Helm chart uses the same ones.
+// Object names. The Helm chart uses the same names.
 const (
 	secretName    = "trivet-ca"
 	serverAccount = "trivet-server"
@@ -84,7 +84,7 @@ func Open(ctx context.Context, cfg Config) (*Installation, error) {
 // Root returns the root CA.
 func (in *Installation) Root() *pki.Root { return in.keys.root }
 
-// Keyring returns the first seal key. Later ones are in the replicated state.
+// Keyring returns the first seal key. Later keys are in the replicated state.
 func (in *Installation) Keyring() *seal.Keyring { return in.keys.ring }
 
 // IssueCredentials returns in-memory credentials for the named server, and the sealed

@@ -12,7 +12,7 @@ import (
 	"trivet/internal/kube"
 )
 
-// A Client is what the feeds of one process share. It is safe for concurrent use.
+// A Client holds the state that the feeds of one process share. It is safe for concurrent use.
 type Client struct {
 	typed   *kube.Client
 	dynamic *dynamic.DynamicClient

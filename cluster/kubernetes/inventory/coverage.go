@@ -29,7 +29,7 @@ func (p *placement) admits(node *object) bool {
 }
 
 // ListNodes returns the sorted names of the Kubernetes nodes on which a DaemonSet is meant
-// to run, and the number of the others. If the DaemonSet is missing, it lists all nodes.
+// to run, and the number of other nodes. If the DaemonSet is missing, it lists all nodes.
 func (v *Inventory) ListNodes(namespace, daemonSet string) (selected []string, others int) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()

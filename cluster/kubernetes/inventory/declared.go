@@ -37,7 +37,7 @@ func (v *Inventory) Declared(w *commandv1.WorkloadRow, pod *commandv1.Pod) []*ca
 	return o.declared
 }
 
-// setContainers converts the containers of a pod or template, and declares those that have not
+// setContainers converts the containers of a pod or template, and declares the containers that have not
 // been created.
 func (o *object) setContainers(meta *metav1.ObjectMeta, spec *corev1.PodSpec, created sets.Set[string]) {
 	o.containers = toContainers(spec)
@@ -130,7 +130,7 @@ func (d declarer) listFiles(m corev1.VolumeMount) (files []*carrierv1.DeclaredVa
 	return files
 }
 
-// listProjections returns the sources of a volume, or what keeps it from existing without a pod.
+// listProjections returns the sources of a volume, or the reason that it cannot exist without a pod.
 func (d declarer) listProjections(m corev1.VolumeMount) (_ []corev1.VolumeProjection, needsPod string) {
 	var p corev1.VolumeProjection
 	switch v := findVolume(d.spec, m.Name); {
@@ -191,9 +191,11 @@ func (d declarer) setField(v *carrierv1.DeclaredVariable, field string) {
 		value = cmp.Or(d.spec.ServiceAccountName, "default")
 	}
 	if value == "" && !isMap {
+		// The value is unknown without a pod. A missing label or annotation is simply empty.
 		v.Source = &carrierv1.DeclaredVariable_Field{Field: field}
 		return
 	}
+	// Escape "$", so that the value is not expanded as a reference to another variable.
 	v.Source = &carrierv1.DeclaredVariable_Value{Value: strings.ReplaceAll(value, "$", "$$")}
 }
 

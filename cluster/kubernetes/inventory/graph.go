@@ -47,7 +47,7 @@ type graph struct {
 	byBackend  index[scoped]
 	// byService has the EndpointSlices.
 	byService index[scoped]
-	// byEndpoint has those of headless Services.
+	// byEndpoint has the EndpointSlices of headless Services.
 	byEndpoint index[endpoint]
 	byNode     index[string]
 	byIP       index[netip.Addr]
@@ -243,7 +243,7 @@ func (g *graph) addDependents(found sets.Set[id], o *object) {
 }
 
 // backendsOf returns the workloads whose pods a Service selects or, if there are none,
-// those whose templates it selects.
+// the workloads whose templates it selects.
 func (g *graph) backendsOf(service *object) []id {
 	live, all := sets.New[id](), sets.New[id]()
 	for _, o := range g.selected(service) {

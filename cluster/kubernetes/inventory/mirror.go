@@ -45,7 +45,7 @@ type Mirror struct {
 	// These maps have only keys of stored workloads.
 	dirty     sets.Set[catalog.Key]
 	idleSince map[catalog.Key]time.Time
-	// started has those with routed ports whose agents have been requested. A user may have
+	// started has the workloads with routed ports whose agents have been requested. A user may have
 	// uninstalled them since.
 	started sets.Set[catalog.Key]
 
@@ -84,7 +84,7 @@ func (m *Mirror) Run(ctx context.Context) {
 }
 
 // publishRows announces the stored workloads that changed. A new row may be incomplete or
-// stale, and a deleted one frees its name.
+// stale, and a deleted row frees its name.
 func (m *Mirror) publishRows(batch fsm.Batch) {
 	v := m.inventory
 	if batch.Resync {
@@ -128,7 +128,7 @@ func (m *Mirror) isUsed(row *commandv1.WorkloadRow, now time.Time) bool {
 	return lingers || m.core.Root().InUse(row)
 }
 
-// syncRows updates the rows that are used. The next sweep checks those that may not have
+// syncRows updates the rows that are used. The next sweep checks the updates that may not have
 // succeeded.
 func (m *Mirror) syncRows(ctx context.Context, now time.Time, rows []*commandv1.WorkloadRow) {
 	if !m.isLeader() {

@@ -32,7 +32,7 @@ func (v *Inventory) resetNetworkLocked() {
 
 // subnets returns the ranges that objects of one kind declare, and inferred ranges for
 // the users outside them. Some network plug-ins ignore the nodes' ranges, so the declared
-// ones are left out if all users are elsewhere.
+// ranges are left out if all users are elsewhere.
 func (g *graph) subnets(declarer, user string) []netip.Prefix {
 	var declared, out []netip.Prefix
 	for o := range g.byKind[declarer] {
@@ -71,7 +71,7 @@ func parseResolvConf(text string) (n catalog.Network) {
 }
 
 // OwnersOf implements [catalog.Authority]. A Service with custom endpoints belongs to the pods
-// behind it, because those can be anywhere. The ports that a Service does not declare
+// behind it, because those pods can be anywhere. The ports that a Service does not declare
 // have no owner: with IPVS they are the machine's.
 func (v *Inventory) OwnersOf(addr netip.AddrPort) []catalog.Placement {
 	v.mu.RLock()
@@ -132,7 +132,7 @@ func (v *Inventory) podsAtLocked(ip netip.Addr) (out []catalog.Placement) {
 		}
 	}
 	if len(out) > 1 {
-		// A stopped pod still shows an address that was given to another.
+		// A stopped pod still shows an address that was given to another pod.
 		out = slices.DeleteFunc(out, func(p catalog.Placement) bool { return !fsm.ExpectsAgent(p.Pod) })
 	}
 	return out

@@ -42,7 +42,7 @@ type object struct {
 	// ips belong to a pod with its own network, or to a Service.
 	ips []netip.Addr
 
-	// Pods and controllers. The labels of a controller are those of its pod template.
+	// Pods and controllers. The labels of a controller are the labels of its pod template.
 	owner      *owner
 	labels     []string // sorted "KEY=VALUE"
 	containers []*commandv1.Container
@@ -53,7 +53,7 @@ type object struct {
 	privileged bool
 	// defaultContainer is the value of kubectl's annotation.
 	defaultContainer string
-	// declared has the containers of a template, or those of a pod that have not been created.
+	// declared has the containers of a template, or a pod's containers that have not been created.
 	declared []*carrierv1.DeclaredContainer
 	// routed marks a scheduled pod that needs its agent although nobody uses its workload.
 	routed bool

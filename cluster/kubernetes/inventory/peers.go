@@ -37,7 +37,7 @@ func (v *Inventory) NamespacesOn(node string) map[string]time.Time {
 }
 
 // PeersAt implements [catalog.Catalog].
-func (v *Inventory) PeersAt(addr netip.Addr, _, namespace string) []catalog.Tenure {
+func (v *Inventory) PeersAt(addr netip.Addr, _, namespace string) []catalog.Ownership {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	owners := v.graph.byIP[addr]
@@ -47,13 +47,13 @@ func (v *Inventory) PeersAt(addr netip.Addr, _, namespace string) []catalog.Tenu
 		return nil
 	}
 	for o := range owners {
-		return v.history.Tenures(addr, v.describeLocked(o, addr))
+		return v.history.Ownerships(addr, v.describeLocked(o, addr))
 	}
 	// Anyone can list any address in an EndpointSlice, so that names it only within the namespace.
 	if services := v.graph.findHeadless(namespace, addr); len(services) > 0 {
-		return v.history.Tenures(addr, catalog.Peer{Namespace: namespace, Headless: services})
+		return v.history.Ownerships(addr, catalog.Peer{Namespace: namespace, Headless: services})
 	}
-	return v.history.Tenures(addr, catalog.Peer{})
+	return v.history.Ownerships(addr, catalog.Peer{})
 }
 
 // describeLocked names the pod or Service o at one of its addresses.
@@ -111,7 +111,7 @@ func (v *Inventory) recordLocked(old, o *object) {
 	now, none := time.Now(), new(object)
 	old, o = cmp.Or(old, none), cmp.Or(o, none)
 	same := old.uid == o.uid
-	// Only a pod that a kubelet has started has an address. Any name can be in the others.
+	// Only a pod that a kubelet has started has an address. The node name of any other pod can be arbitrary.
 	if !same && old.pod.GetIp() != "" {
 		v.history.RecordExit(now, old.pod.GetNode(), old.namespace)
 	}
@@ -131,7 +131,7 @@ func (v *Inventory) recordLocked(old, o *object) {
 	}
 }
 
-// describeFormerLocked is like describeLocked, with only what is cheap to find and to keep.
+// describeFormerLocked is like describeLocked, with only the fields that are cheap to find and to keep.
 func (v *Inventory) describeFormerLocked(o *object) catalog.Peer {
 	if o.pod != nil {
 		return catalog.Peer{Namespace: o.namespace, Workload: v.placeLocked(o).Name}

@@ -128,7 +128,7 @@ func toContainers(spec *corev1.PodSpec) (out []*commandv1.Container) {
 // stay on the routing path without an intercept.
 const routedPortsAnnotation = kube.Group + "/routed-ports"
 
-// maxRoutedPorts bounds what an annotation can ask of a node.
+// maxRoutedPorts bounds the ports that an annotation can ask a node to route.
 const maxRoutedPorts = 16
 
 // parseRoutedPorts returns the valid entries, and describes the first that it has ignored.

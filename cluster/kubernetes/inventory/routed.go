@@ -14,7 +14,7 @@ import (
 // startRetry keeps a workload that the state machine refuses from costing log entries every second.
 const startRetry = time.Minute
 
-// listRouted returns the workloads with routed ports. It omits those that are too large to be
+// listRouted returns the workloads with routed ports. It omits workloads that are too large to be
 // intercepted.
 func (v *Inventory) listRouted() map[catalog.Key]*commandv1.WorkloadRow {
 	v.mu.RLock()
@@ -36,7 +36,7 @@ func (v *Inventory) listRouted() map[catalog.Key]*commandv1.WorkloadRow {
 	return rows
 }
 
-// planRouted stores the workloads with routed ports, requests their agents, and updates those
+// planRouted stores the workloads with routed ports, requests their agents, and updates the workloads
 // that only the annotation keeps.
 func (m *Mirror) planRouted(now time.Time, routed map[catalog.Key]*commandv1.WorkloadRow) (cmds []*commandv1.Command) {
 	root, started, retryAt := m.core.Root(), sets.New[catalog.Key](), make(map[catalog.Key]time.Time)

@@ -19,7 +19,7 @@ import (
 )
 
 // TTL is the lifetime of a certificate. It bounds how long a user's access outlasts a
-// revoked credential or group membership, and equals that of a ServiceAccount token.
+// revoked credential or group membership, and equals the lifetime of a ServiceAccount token.
 const TTL = time.Hour
 
 const (

@@ -33,7 +33,7 @@ type bindings struct {
 // An entry is a role or a binding, reduced to the fields in use.
 type entry struct {
 	types.NamespacedName
-	rules    []rbacv1.PolicyRule // those on workloads
+	rules    []rbacv1.PolicyRule // only the rules about workloads
 	usesRole bool                // a rule grants a role of trivet
 	role     rbacv1.RoleRef
 	subjects []string // as "KIND/NAME"

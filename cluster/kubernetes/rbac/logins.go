@@ -35,7 +35,7 @@ var anonymous = []string{rbacv1.UserKind + "/system:anonymous", rbacv1.GroupKind
 
 // LoginConfig configures [Reviewer.BindLogins]. All fields are required.
 type LoginConfig struct {
-	// Namespace is that of the servers.
+	// Namespace is the namespace of the servers.
 	Namespace string
 	// Verbs lists the verbs on workloads that trivet knows.
 	Verbs    []string
@@ -43,7 +43,7 @@ type LoginConfig struct {
 	Logger   *slog.Logger
 }
 
-// BindLogins lets exactly those log in to whom some binding gives a rule of trivet. It keeps
+// BindLogins lets exactly those users log in to whom some binding gives a rule of trivet. It keeps
 // them the subjects of the RoleBinding and the ClusterRoleBinding named [kube.LoginClusterRole]
 // until ctx is done, and requires a concurrent call to Run.
 //

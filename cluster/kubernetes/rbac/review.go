@@ -25,15 +25,16 @@ const (
 	allowTTL = 10 * time.Second
 	denyTTL  = 2 * time.Second
 	// unboundTTL is how long rechecks reuse the denial of a rule that no binding grants. Every open
-	// watch asks again about what it may not see, and a late answer reaches a recheck only by the cache.
+	// watch asks again about the rules that it was denied, and a late answer reaches a recheck
+	// only by the cache.
 	unboundTTL = 25 * time.Second
 	// reviewTimeout includes the wait for one of the maxReviews slots of a lane.
 	reviewTimeout = 4 * time.Second
 	maxReviews    = 32
 	// maxDecisions bounds the cache at about 10 MiB. It evicts the least recently used.
 	maxDecisions = 50_000
-	// maxQueued bounds the reviews that wait or run for requests, and those for nodes. One user may
-	// have maxUserReviews, which suffices for dozens of CI jobs that start together, and one node
+	// maxQueued bounds the reviews that wait or run for requests, and separately the reviews for nodes.
+	// One user may have maxUserReviews, which suffices for dozens of CI jobs that start together, and one node
 	// maxNodeReviews. The server's own rechecks are bounded by its streams and intercepts.
 	maxQueued, maxUserReviews, maxNodeReviews = 16_384, 1024, 256
 )
@@ -44,8 +45,8 @@ type Reviewer struct {
 	now       func() time.Time
 	decisions *lru.Cache
 	bindings  *bindings
-	// Rechecks have their own lane, so that a flood of requests cannot delay revocation. Those
-	// without a namespace have a third, because [Reviewer.reviewUnbound] needs them when the second is full.
+	// Rechecks have their own lane, so that a flood of requests cannot delay revocation. Rechecks
+	// without a namespace have a third lane, because [Reviewer.reviewUnbound] needs them when the second is full.
 	requests, rechecks, clusterRechecks *semaphore.Weighted
 	// userReviews and nodeReviews count the reviews that wait or run, by name.
 	userReviews, nodeReviews *limit.Quota[string]
@@ -104,7 +105,7 @@ func (r *Reviewer) decide(ctx context.Context, q question) (bool, error) {
 	if err := ctx.Err(); err != nil && !q.recheck {
 		return false, err
 	}
-	// Lanes and nodes share no flights, or one that is full would fail the others.
+	// Lanes and nodes share no flights, or a lane or node at its limit would fail the others.
 	result := r.flights.DoChan(fmt.Sprintf("%s %t %s", key, q.recheck, q.node), func() (any, error) {
 		ctx := context.WithoutCancel(ctx) // other callers may be waiting for this review
 		d, err := r.review(ctx, q)

@@ -22,7 +22,7 @@ import (
 
 // AdmitClient authorizes, on behalf of a node, a stock Telepresence client that
 // reached a pod's agent service in plaintext. Such a client presents only its
-// session ID, so sessions created with a certificate are rejected and others get
+// session ID, so sessions created with a certificate are rejected and other sessions get
 // the same access as on the compat listener.
 func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientRequest) (*nodev1.AdmitClientResponse, error) {
 	client, err := s.cfg.Sessions.Lookup(ctx, req.GetSessionId())

@@ -121,7 +121,7 @@ func (s *Service) listSubnets(n settings.Network) (pods, services []netip.Prefix
 }
 
 // clusterInfo fills in the fields for all supported Telepresence versions: recent
-// clients read ServiceCidrs, earlier ones ServiceSubnet and ClusterDomain.
+// clients read ServiceCidrs, earlier clients ServiceSubnet and ClusterDomain.
 func (s *Service) clusterInfo(root *fsm.Root) *manager.ClusterInfo {
 	n := s.network(root)
 	n.PodSubnets, n.ServiceSubnets = s.listSubnets(n.Network)

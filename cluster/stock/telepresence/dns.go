@@ -64,6 +64,7 @@ func (s *Service) WatchLookupDNS(info *manager.SessionInfo, stream grpc.ServerSt
 				return err
 			}
 		case <-cur.Wait():
+			// Any change of the state may have ended the session.
 			if _, ok := cur.Next().Root.Session(row.GetId()); !ok {
 				return nil
 			}

@@ -4,5 +4,5 @@
 //
 // Handlers check that the caller owns the session, then propose a command or read
 // the replicated state. RPCs that are not defined here return Unimplemented, which
-// makes Telepresence fall back to earlier ones.
+// makes Telepresence fall back to earlier RPCs.
 package telepresence

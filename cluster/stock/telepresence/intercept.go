@@ -72,7 +72,7 @@ func (s *Service) CreateIntercept(ctx context.Context, req *manager.CreateInterc
 }
 
 // startAgents requests agents and waits for the first. Neither an unknown workload
-// nor a timeout is an error: the state machine rejects the former, and the latter
+// nor a timeout is an error: the state machine rejects an unknown workload, and a timeout
 // leaves the intercept in NO_AGENT.
 func (s *Service) startAgents(ctx context.Context, sess *commandv1.SessionRow, w *commandv1.WorkloadRow) error {
 	if err := s.cfg.Sessions.RequestAgents(ctx, sess, w); err != nil {

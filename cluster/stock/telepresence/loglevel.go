@@ -26,7 +26,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Clients never undo a log level, so theirs last at most this long: in the whole cluster, which
+// Clients never undo a log level, so their levels last at most this long: in the whole cluster, which
 // is also the default, and in a namespace. Operators are exempt.
 const maxClusterLevelDuration, maxNamespaceLevelDuration = time.Hour, 24 * time.Hour
 
@@ -171,6 +171,7 @@ func (s *Service) WatchLogLevel(_ *emptypb.Empty, stream grpc.ServerStreamingSer
 	for {
 		now := time.Now()
 		level := settings.LogLevelOf(root, now, logLevelKeys(root, caller)...)
+		// An empty level is sent only to cancel a level that has not expired on the agent.
 		if level != sent && (level.Level != "" || sent.ActiveAt(now)) {
 			msg := &manager.LogLevelRequest{LogLevel: level.Level}
 			if !level.Until.IsZero() {

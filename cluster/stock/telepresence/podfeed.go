@@ -146,7 +146,7 @@ func sharedState(pods sentItems[*manager.AgentPodInfo], at encoded.State) *encod
 	return &at
 }
 
-// findDialState returns what the servers know of a client's dial stream to an agent.
+// findDialState returns the state of a client's dial stream to an agent, as the servers know it.
 func (s *Service) findDialState(client, agent string) dialState {
 	row, _ := s.cfg.Core.Root().Session(agent)
 	switch {

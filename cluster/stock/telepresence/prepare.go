@@ -22,7 +22,7 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-// categoryUser is the Telepresence error category for user errors. Clients print those
+// categoryUser is the Telepresence error category for user errors. Clients print such errors
 // without asking for a bug report.
 const categoryUser = 1
 
@@ -134,13 +134,13 @@ func containerNames(workload *commandv1.WorkloadRow) (names []string) {
 	return names
 }
 
-// isServedByNodes reports whether a pod of workload has no sidecar agent, which would judge
+// isServedByNodes reports whether a pod of workload has no sidecar agent, which would validate
 // a specification for itself.
 func isServedByNodes(workload *commandv1.WorkloadRow) bool {
 	return slices.ContainsFunc(workload.GetPods(), func(p *commandv1.Pod) bool { return !p.GetSidecar() })
 }
 
-// checkMechanism refuses in advance what CreateIntercept answers with NO_MECHANISM.
+// checkMechanism refuses in advance a spec that CreateIntercept would answer with NO_MECHANISM.
 func checkMechanism(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) error {
 	if isServedByNodes(workload) && !slices.Contains([]string{"", "tcp", "http"}, spec.GetMechanism()) {
 		return refusef("mechanism %q is not supported", spec.GetMechanism()).WithHint("use tcp or http")

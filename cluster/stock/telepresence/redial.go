@@ -66,6 +66,7 @@ func (r *redialer) update(now time.Time, pods sentItems[*manager.AgentPodInfo], 
 	view, next := maps.Clone(pods), make(map[string]*redial)
 	var added []string
 	for id, pod := range pods {
+		// The client needs a dial stream only to intercepted pods with an agent port.
 		if !pod.GetIntercepted() || pod.GetApiPort() == 0 {
 			continue
 		}
@@ -84,6 +85,7 @@ func (r *redialer) update(now time.Time, pods sentItems[*manager.AgentPodInfo], 
 	}
 	r.intercepted = next
 	if len(added) > 0 {
+		// A stock client dials only when a known pod becomes intercepted, so announce the pod first.
 		unmarked := maps.Clone(view)
 		for _, id := range added {
 			unmarked[id] = proto.CloneOf(view[id])

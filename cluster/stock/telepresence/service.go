@@ -126,7 +126,7 @@ func nameSessionKind(err error, id string, kind commandv1.SessionKind) error {
 }
 
 // maxConnections bounds the connections whose session is remembered. A client's next
-// keepalive restores an evicted one.
+// keepalive restores an evicted entry.
 const maxConnections = 4096
 
 // noteConnection remembers that the caller's connection belongs to a client session. All calls of a
@@ -138,7 +138,7 @@ func (s *Service) noteConnection(ctx context.Context, sess *commandv1.SessionRow
 }
 
 // sessionOfConnection returns the client session that the caller last used on its connection,
-// or nil. It is for requests that have no field for one.
+// or nil. It is for requests that have no session field.
 func (s *Service) sessionOfConnection(ctx context.Context) *commandv1.SessionRow {
 	p, ok := peer.FromContext(ctx)
 	if !ok {

@@ -190,7 +190,7 @@ func (s *Service) Remain(ctx context.Context, req *manager.RemainRequest) (*empt
 }
 
 // clientRemainTimeout bounds a client's Remain call. Telepresence clients end their
-// session after 15 s without a response. Agents wait indefinitely but end theirs on
+// session after 15 s without a response. Agents wait indefinitely but end their session on
 // any error.
 const clientRemainTimeout = 8 * time.Second
 

@@ -68,7 +68,7 @@ func (s *Service) WatchDial(info *manager.SessionInfo, stream grpc.ServerStreami
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-s.cfg.Stopping:
-			// Stop accepting requests, then flush those already queued.
+			// Stop accepting requests, then flush the requests already queued.
 			d.Close(false)
 			if err := flush(); err != nil {
 				return err
@@ -159,7 +159,7 @@ func findIntercepts(root *fsm.Root, client string, agent *commandv1.AgentInfo) (
 }
 
 // withLogin returns row with the login and the lease that authorize it, which for a child are
-// those of its parent.
+// its parent's.
 func withLogin(root *fsm.Root, row *commandv1.InterceptRow) *commandv1.InterceptRow {
 	if parent, ok := root.Intercept(row.GetParent()); ok {
 		row = proto.CloneOf(row)

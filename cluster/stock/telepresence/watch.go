@@ -25,7 +25,7 @@ import (
 )
 
 // WatchIntercepts streams snapshots, sorted by ID, of a client's intercepts or of
-// those on an agent's workload. Without a session, it watches those of all namespaces
+// the intercepts on an agent's workload. Without a session, it watches the intercepts of all namespaces
 // that the caller may list.
 func (s *Service) WatchIntercepts(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.InterceptInfoSnapshot]) error {
 	view, err := s.interceptView(stream.Context(), info)
@@ -122,7 +122,7 @@ func (s *Service) sharedInterceptView(ctx context.Context) (interceptView, error
 	return interceptView{in: &in, audience: audienceReader, info: info}, err
 }
 
-// foreignIntercept returns what `trivet intercept list --workload` shows of another user's
+// foreignIntercept returns the fields that `trivet intercept list --workload` shows of another user's
 // intercept. A pseudonym replaces the session ID, which can be its owner's only credential.
 func (s *Service) foreignIntercept(row *commandv1.InterceptRow) *manager.InterceptInfo {
 	spec, owner := row.GetSpec(), hex.EncodeToString(s.cfg.Digest([]byte("pseudonym " + row.GetSessionId()))[:6])

@@ -166,7 +166,7 @@ func (a *agent) watchCollector(ctx context.Context, end context.CancelCauseFunc)
 	for hadOwn := false; err == nil && len(a.cfg.View.Servers(id)) > 0; {
 		hasOwn := HasStreamFrom(a.cfg.View, a.node, a.identity)
 		if hadOwn && !hasOwn {
-			return // the remaining streams are those of other callers
+			return // the remaining streams belong to other callers
 		}
 		hadOwn = hasOwn
 		err = retry.Sleep(ctx, collectorPoll)
@@ -211,7 +211,7 @@ func (a *agent) sendCompatAssignment(ctx context.Context, i *commandv1.InstanceR
 }
 
 // failAssignment records why the latest assignment cannot be sent. The agent keeps
-// whatever it runs.
+// its current version of the module.
 func (a *agent) failAssignment(ctx context.Context, i *commandv1.InstanceRow, cause error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)

@@ -6,7 +6,7 @@
 // Any server can hold the stream. The contract gives an agent no way to report its
 // modules, so every new stream starts with the full desired state, and agents treat
 // repeated assignments as no-ops. An assignment is committed before it is sent, and
-// a result counts only for the latest one.
+// a result counts only for the latest assignment.
 //
 // Stock Tricorder agents connect without certificates on the compatibility
 // listener; see compat.go.
@@ -55,7 +55,7 @@ type Core interface {
 // Config configures a Service.
 type Config struct {
 	Core Core
-	// Registry tracks this server's streams, and View those of all servers.
+	// Registry tracks this server's streams, and View the streams of all servers.
 	Registry *presence.Registry
 	View     *presence.View
 	// Catalog has the pods of stock agents.

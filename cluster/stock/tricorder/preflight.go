@@ -14,7 +14,7 @@ import (
 )
 
 // sendPreflights requests the pending pre-flight checks. They use the rollout ID as
-// the module ID, to distinguish their responses from those to assignments.
+// the module ID, to distinguish their responses from the responses to assignments.
 func (a *agent) sendPreflights(ctx context.Context, root *fsm.Root) error {
 	for m := range root.Modules {
 		rollout, due := root.PendingPreflight(m.GetName(), a.node)

@@ -6,7 +6,7 @@
 // A server sends each agent the containers on its node, and the agent replies with
 // their processes. Processes change too quickly to replicate, so every List call
 // queries the agents again. Only the latest response is kept, for the lifetime of
-// the stream, and stands in for a late one.
+// the stream, and stands in for a late response.
 
 package tricorder
 
@@ -43,10 +43,10 @@ type ProcessCore interface {
 type ProcessConfig struct {
 	Core    ProcessCore
 	Catalog catalog.Catalog
-	// Registry tracks this server's streams of stock agents, and View those of all servers.
+	// Registry tracks this server's streams of stock agents, and View the streams of all servers.
 	Registry *presence.Registry
 	View     *presence.View
-	// StockNamespaces are visible to stock agents, besides those of their listener.
+	// StockNamespaces are visible to stock agents, besides the namespaces of their listener.
 	StockNamespaces []string
 	// Others returns the other servers.
 	Others func() ([]processsvc.ProcessesClient, error)
@@ -64,7 +64,7 @@ type ProcessService struct {
 	nodes map[streamKey]*node // guarded by mu
 }
 
-// A streamKey keeps a stock agent from displacing the stream of one at another address.
+// A streamKey keeps a stock agent from displacing the stream of another agent at another address.
 type streamKey struct{ node, identity string }
 
 func (k streamKey) attachmentID() string { return "processes-from:" + k.identity + " " + k.node }
@@ -73,7 +73,7 @@ func (k streamKey) attachmentID() string { return "processes-from:" + k.identity
 func AttachmentID(node string) string { return "processes:" + node }
 
 // HasStreamFrom reports whether any server has a stream from identity for a stock agent's
-// node. The agent's own may come from another address than its DeployModule stream: on the
+// node. The agent's own stream may come from another address than its DeployModule stream: on the
 // host network, the address depends on whether the server runs on the same node.
 func HasStreamFrom(view *presence.View, node, identity string) bool {
 	return len(view.Servers(streamKey{node, identity}.attachmentID())) > 0
@@ -117,7 +117,7 @@ func (s *ProcessService) ReportProcess(stream grpc.BidiStreamingServer[deployer.
 }
 
 // register adds n and ends any earlier stream of the same agent. A stock agent leaves that
-// one open when it reconnects.
+// stream open when it reconnects.
 func (s *ProcessService) register(key streamKey, n *node) (unregister func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

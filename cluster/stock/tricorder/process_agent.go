@@ -22,7 +22,7 @@ const appearTimeout, agentPoll = 5 * time.Second, time.Second
 
 // AdmitStockAgent checks that the caller of an RPC can be the stock agent of a node, which has no
 // credentials. On Kubernetes it must have the address of a pod that controls that node anyway.
-// The returned context ends when that is no longer so, or with ctx.
+// The returned context ends when the address no longer qualifies, or with ctx.
 func AdmitStockAgent(ctx context.Context, c catalog.Catalog, node string) (context.Context, error) {
 	authority, onKubernetes := c.(catalog.Authority)
 	if !onKubernetes {
@@ -45,7 +45,7 @@ func AdmitStockAgent(ctx context.Context, c catalog.Catalog, node string) (conte
 	admitted, end := context.WithCancelCause(ctx)
 	go func() {
 		for retry.Sleep(admitted, agentPoll) == nil {
-			// The address may turn out to be that of a pod that had just started.
+			// The address may turn out to belong to a pod that had just started.
 			if !authority.IsPrivileged(node, from) {
 				end(refusal)
 			}

@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	// agentTimeout bounds the wait for agents, and forwardTimeout that for other
+	// agentTimeout bounds the wait for agents, and forwardTimeout the wait for other
 	// servers.
 	agentTimeout   = 3 * time.Second
 	forwardTimeout = agentTimeout + 2*time.Second

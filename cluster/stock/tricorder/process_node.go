@@ -46,7 +46,7 @@ func newNode(name string, manages func(string) bool) *node {
 	}
 }
 
-// pendingQueries syncs the containers with pods and returns those not yet queried
+// pendingQueries syncs the containers with pods and returns the containers not yet queried
 // in this round.
 func (n *node) pendingQueries(pods []catalog.Placement) (out []*deployer.ContainerInfo) {
 	n.mu.Lock()
@@ -97,7 +97,7 @@ func (n *node) recordResponse(p *deployer.ProcessInfo) {
 }
 
 // list queries all containers and waits until they are reported or ctx is done. It
-// returns the latest report of each, and a description of what they lack.
+// returns the latest report of each, and a description of the data that the reports lack.
 func (n *node) list(ctx context.Context) (reports []*deployer.ProcessInfo, problem string) {
 	n.mu.Lock()
 	n.round++

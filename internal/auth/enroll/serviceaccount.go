@@ -15,7 +15,7 @@ type ServiceAccount struct {
 	CAFile    string `json:"caFile" doc:"Absolute path of trivet's root certificate in PEM."`
 }
 
-// Enroll obtains credentials for the node r.Name, unless those in dir are valid and
+// Enroll obtains credentials for the node r.Name, unless the credentials in dir are valid and
 // match the name and the CA. It retries transient errors until ctx is done. The kubelet
 // replaces both files in time, so callers should bound ctx and call Enroll again.
 func (s ServiceAccount) Enroll(ctx context.Context, dir string, r Request) error {

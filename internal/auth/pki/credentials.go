@@ -174,7 +174,7 @@ func (c *Credentials) RenewAt() time.Time {
 	return c.NotAfter.Add(-lifetime / 3)
 }
 
-// IsDue reports whether the certificate needs renewal at now. One that is not valid yet
+// IsDue reports whether the certificate needs renewal at now. A certificate that is not valid yet
 // does: a clock that was ahead has dated it.
 func (c *Credentials) IsDue(now time.Time) bool {
 	return now.Before(c.NotBefore) || !now.Before(c.RenewAt())

@@ -100,6 +100,7 @@ func ValidateCluster(cluster string) error {
 	if cluster == "" || len(cluster) > MaxClusterLen {
 		return badIdentity("invalid cluster name length %d", len(cluster)).WithHint("%s", hint)
 	}
+	// The name is the trust domain of identity URIs, so it follows the rules for host names.
 	for label := range strings.SplitSeq(cluster, ".") {
 		if label == "" || label[0] == '-' || label[len(label)-1] == '-' {
 			return badIdentity("cluster name %q has an invalid label %q", cluster, label).WithHint("%s", hint)

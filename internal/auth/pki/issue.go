@@ -47,7 +47,7 @@ type Template struct {
 	// DNS and IPs are extra SANs for browsers and other tools. trivet ignores them.
 	DNS []string
 	IPs []net.IP
-	// Attributes describes a Kubernetes user. It is required for one, and must be empty
+	// Attributes describes a Kubernetes user. It is required for such a user, and must be empty
 	// otherwise.
 	Attributes string
 	// Cutoff, if not nil, is the identity's entry in [Revocations] as the issuer knows it.
@@ -192,7 +192,7 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 	return encodeCerts(leaf, ca.issuing), nil
 }
 
-// leafExpiry returns the expiry for t, which is never after that of the issuing CA.
+// leafExpiry returns the expiry for t, which is never after the expiry of the issuing CA.
 func (ca *CA) leafExpiry(t Template, now time.Time) (time.Time, error) {
 	if err := checkValidity(ca.issuing, now, "issuing CA", "renew it: trivet ca rotate"); err != nil {
 		return time.Time{}, err

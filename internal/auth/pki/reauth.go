@@ -12,7 +12,7 @@ import (
 // bindingLabel is the TLS exporter label (RFC 5705) of reauthentication.
 const bindingLabel = "EXPORTER-trivet-reauthenticate"
 
-// chainGrowth is the number of bytes by which a new chain may exceed that of the connection.
+// chainGrowth is the number of bytes by which a new chain may exceed the connection's first chain.
 const chainGrowth = 4 << 10
 
 // exportBinding returns a value that only the two ends of a connection know.

@@ -62,7 +62,7 @@ func Obtain(ctx context.Context, dir string, sign SignFunc) (*Credentials, error
 }
 
 // Renew switches s to a new key and certificate. If another process has already
-// renewed the files, it loads those instead. If the new credentials cannot be
+// renewed the files, it loads them instead. If the new credentials cannot be
 // saved, s still uses them and the error says so.
 func (s *Source) Renew(ctx context.Context, sign SignFunc) error {
 	if s.dir == "" {
@@ -130,7 +130,7 @@ func (s *Source) renewInMemory(ctx context.Context, sign SignFunc, cause error) 
 }
 
 // SavePending retries the writes of credentials and revocations that have failed, so that a
-// disk that was full for a while does not make a later restart revert to older ones.
+// disk that was full for a while does not make a later restart revert to older files.
 func (s *Source) SavePending(ctx context.Context) error {
 	s.mu.Lock()
 	err := s.saveRevocations()
@@ -148,7 +148,7 @@ func (s *Source) saveCredentials(ctx context.Context) error {
 		return err
 	}
 	defer unlock()
-	// Another process may have saved newer ones.
+	// Another process may have saved newer credentials.
 	if stored, err := LoadCredentials(s.dir); err != nil || !stored.NotAfter.After(creds.NotAfter) {
 		if err := writeFile(filepath.Join(s.dir, nextKeyFile), creds.keyPEM); err != nil {
 			return err

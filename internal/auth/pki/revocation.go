@@ -81,7 +81,7 @@ func (r *Revocations) hasRetiredIssuer(chain []*x509.Certificate) bool {
 	})
 }
 
-// generationOf returns the Template.Cutoff of leaf or, without one, its time of issue.
+// generationOf returns the Template.Cutoff of leaf or, without a cutoff, its time of issue.
 func generationOf(leaf *x509.Certificate) int64 {
 	if cutoff, err := strconv.ParseInt(leaf.Subject.SerialNumber, 10, 64); err == nil {
 		return cutoff

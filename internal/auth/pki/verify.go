@@ -23,7 +23,7 @@ func isP256(key crypto.PublicKey) bool {
 	return ok && pub.Curve == elliptic.P256()
 }
 
-// verifyChain verifies certs[0] against roots, using the rest as intermediates.
+// verifyChain verifies certs[0] against roots, using the other certificates as intermediates.
 func verifyChain(certs []*x509.Certificate, roots *x509.CertPool, usage x509.ExtKeyUsage, now time.Time) error {
 	// crypto/x509 computes with the peer's keys before it trusts them, which takes
 	// seconds if they are many or large.
@@ -131,6 +131,7 @@ func verifyPeer(cs tls.ConnectionState, creds *Credentials, p Policy, usage x509
 		return nil
 	}
 	if err := names(id); err != nil {
+		// A typed error already has its own reason and hint.
 		var typed *errs.Error
 		if errors.As(err, &typed) {
 			return err

@@ -12,7 +12,7 @@ import (
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
-// Shows reports whether v covers a workload. An empty workload is an unknown one, which is
+// Shows reports whether v covers a workload. An empty name means an unknown workload, which is
 // visible only if all of the namespace are. An empty namespace is never visible.
 func Shows(v *carrierv1.View, namespace, workload string) bool {
 	return decide(v, namespace, func(r *carrierv1.ViewRule) bool {

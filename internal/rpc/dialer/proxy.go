@@ -32,7 +32,7 @@ const maxResponseHeader = 16 << 10
 var defaultPorts = map[string]string{"http": "80", "https": "443", "socks5": "1080", "socks5h": "1080"}
 
 // FromEnvironment returns a Dialer for the proxy in HTTPS_PROXY or else ALL_PROXY,
-// in upper or lower case. Loopback addresses and those that match NO_PROXY bypass
+// in upper or lower case. Loopback addresses and addresses that match NO_PROXY bypass
 // it. The proxy resolves host names. If its URL is invalid, dials that need it fail.
 func FromEnvironment(getenv func(string) string) Dialer {
 	for _, name := range []string{"HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"} {

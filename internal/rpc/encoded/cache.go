@@ -31,7 +31,7 @@ type Cache struct {
 
 // Stats holds a cache's counters.
 type Stats struct {
-	// Misses counts messages that were encoded, and Hits those that were reused.
+	// Misses counts messages that were encoded, and Hits the messages that were reused.
 	Misses, Hits uint64
 	// Bytes is the approximate current size.
 	Bytes int

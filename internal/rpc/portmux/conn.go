@@ -18,7 +18,7 @@ type conn struct {
 	net.Conn
 	open   *atomic.Int64
 	closed sync.Once
-	// onClose runs on the first Close. It must be complete before others can close the connection.
+	// onClose runs on the first Close. It must be complete before other goroutines can close the connection.
 	onClose []func()
 	prefix  []byte // bytes left to replay; accessed only by the reader
 

@@ -4,7 +4,7 @@
 //
 // A TLS connection goes to the listener for its ALPN protocol after a TLS 1.3
 // handshake. A connection with a registered prefix, such as [RelayPreamble], goes
-// to its raw handler. All others are closed and counted by [Reason]. Authentication
+// to its raw handler. All other connections are closed and counted by [Reason]. Authentication
 // is left to the caller's tls.Config.
 //
 // Either kind may follow an HTTP upgrade, which is how the Kubernetes API server passes on
@@ -15,7 +15,7 @@
 // The accept loop does no connection I/O and survives resource exhaustion.
 // [Options] limits the time to route a connection and the numbers of pending,
 // queued and open connections. At the pending limit an older connection is evicted;
-// at the others the new one is rejected. Handshakes use at most half of the CPUs.
+// at the other limits the new connection is rejected. Handshakes use at most half of the CPUs.
 //
 // # Ownership and concurrency
 //

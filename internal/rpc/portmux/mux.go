@@ -183,7 +183,7 @@ func (m *Mux) shutdown() {
 	// Fails only if the listener is already closed.
 	_ = m.ln.Close()
 	listeners, owned := maps.Clone(m.listeners), maps.Clone(m.owned)
-	m.wg.Add(1) // a concurrent Close waits for the rest
+	m.wg.Add(1) // a concurrent Close waits for this call to finish
 	defer m.wg.Done()
 	m.mu.Unlock()
 

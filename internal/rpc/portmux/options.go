@@ -22,13 +22,13 @@ const (
 type Options struct {
 	// HandshakeTimeout limits the time from accepting a connection to routing it.
 	HandshakeTimeout time.Duration
-	// MaxPending limits the connections before a ClientHello, and separately those in
+	// MaxPending limits the connections before a ClientHello, and separately the connections in
 	// the rest of the handshake; see package limit. Each uses a goroutine and 20 to
 	// 190 KiB. A quarter as many may stay open without a client certificate, and an eighth as
 	// many that are unprivileged.
 	MaxPending int
 	// AnonymousALPN is a protocol whose peers count as having no certificate, because it
-	// accepts expired and revoked ones.
+	// accepts expired and revoked certificates.
 	AnonymousALPN string
 	// Admit, if set, decides on a peer that has a certificate. After refusalDelay, a gRPC peer
 	// receives the code and the text of an error.

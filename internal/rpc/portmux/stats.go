@@ -47,7 +47,7 @@ func Reasons() []Reason {
 	}
 }
 
-// Stats is a snapshot of a Mux's counters. At rest, Accepted equals the sum of
+// Stats is a snapshot of a Mux's counters. When no connection is pending, Accepted equals the sum of
 // Delivered, Raw and Rejected.
 type Stats struct {
 	// Accepted counts accepted TCP connections.

@@ -17,7 +17,7 @@ const (
 )
 
 // acceptUpgrade reads the head of an HTTP request and reports whether it has switched c to
-// [dialer.UpgradeProtocol]. It keeps no header, because the peer is still a stranger.
+// [dialer.UpgradeProtocol]. It keeps no header, because the peer is not authenticated yet.
 func acceptUpgrade(c *conn) bool {
 	head := bufio.NewReader(io.LimitReader(c, maxUpgradeSize))
 	requested := false

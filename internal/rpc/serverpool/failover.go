@@ -51,7 +51,7 @@ func (p *Pool) run() {
 
 // connectAny dials the servers in turn, starting after last, and moves on when a dial
 // fails or is slow. It settles for an unhealthy server only if no healthy one
-// responds. Learned addresses come last, unless last is one. If it returns nil, it also
+// responds. Learned addresses come last, unless last is a learned address. If it returns nil, it also
 // returns one error per configured address.
 func (p *Pool) connectAny(last *server) (*Conn, []error) {
 	type result struct {
@@ -189,7 +189,7 @@ func newOutage(failures, learned []error) *outage {
 	}
 	summary := "no server can be reached"
 	if len(messages) == 1 {
-		summary = "the server cannot be reached" // a pool for one server knows nothing of the others
+		summary = "the server cannot be reached" // a pool for one server knows nothing of other servers
 	}
 	o.err = errs.New(codes.Unavailable, ReasonNoServer, "%s: %s", summary, strings.Join(messages, "; ")).
 		WithHint("%s", cmp.Or(hint, "check that the servers are running and that the addresses are correct (trivet context show)"))

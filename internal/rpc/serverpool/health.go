@@ -128,7 +128,7 @@ func (c *Conn) ping(ctx context.Context) error {
 	return c.applyHealth(ctx, resp, header)
 }
 
-// applyHealth records what the server has said of itself and of the cluster.
+// applyHealth records the server's report about itself and about the cluster.
 func (c *Conn) applyHealth(ctx context.Context, resp *healthpb.HealthCheckResponse, header metadata.MD) error {
 	c.serving.Store(resp.GetStatus() != healthpb.HealthCheckResponse_NOT_SERVING)
 	if err := c.syncAccess(ctx, header); err != nil {

@@ -16,12 +16,12 @@ const (
 )
 
 // followHeartbeats treats each heartbeat as the response to a health check. It returns when only
-// a real check can tell what has happened, and reports whether that is because one was missed.
+// a real check can tell what has happened, and reports whether that is because a heartbeat was missed.
 func (c *Conn) followHeartbeats() (missed bool) {
 	ctx, cancel := context.WithCancel(c.active)
 	defer cancel()
-	patience := 2 * HeartbeatInterval
-	watchdog := time.AfterFunc(patience, cancel)
+	timeout := 2 * HeartbeatInterval
+	watchdog := time.AfterFunc(timeout, cancel)
 	defer watchdog.Stop()
 	stream, err := healthpb.NewHealthClient(c.cc).Watch(ctx, &healthpb.HealthCheckRequest{Service: HeartbeatService})
 	if err != nil {
@@ -33,7 +33,7 @@ func (c *Conn) followHeartbeats() (missed bool) {
 		if err != nil || resp.GetStatus() == healthpb.HealthCheckResponse_SERVICE_UNKNOWN {
 			return ctx.Err() != nil
 		}
-		watchdog.Reset(patience)
+		watchdog.Reset(timeout)
 		// Neither a long path nor an upload widens the gaps between heartbeats.
 		c.rtt, c.delivered = c.rtt/2, c.socket.written.Load()
 		if c.applyHealth(ctx, resp, header) != nil {

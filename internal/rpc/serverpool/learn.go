@@ -70,7 +70,7 @@ func (p *Pool) learnedServers() []*server {
 
 // dialLearned dials all learned addresses at once and sends the healthy connections on
 // the returned channel. The addresses may be unreachable from here, so the channel is
-// closed when the dials are Config.DialStagger old. A later call picks up slower ones.
+// closed when the dials are Config.DialStagger old. A later call picks up slower dials.
 func (p *Pool) dialLearned() <-chan *Conn {
 	servers := p.learnedServers()
 	conns := make(chan *Conn, len(servers))

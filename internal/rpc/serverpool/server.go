@@ -41,7 +41,7 @@ type server struct {
 	learned bool // addr is not in Config.Servers
 
 	// Guarded by pool.mu.
-	attempt     *dialAttempt     // the latest one; nil before the first
+	attempt     *dialAttempt     // the latest attempt; nil before the first
 	down        bool             // the last dial failed, or its connection hung
 	data        *grpc.ClientConn // nil until used
 	duplicateAt time.Time        // when a dial last reached a server that was already connected
@@ -120,7 +120,7 @@ func (s *server) startDial() *dialAttempt {
 }
 
 // finishDial publishes the result of a. It rejects a second connection to the same
-// server through the same address, so that the next dial can reach another.
+// server through the same address, so that the next dial can reach another server.
 func (s *server) finishDial(a *dialAttempt, conn *Conn, err error) {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
@@ -245,7 +245,7 @@ func (s *server) dataClient() (grpc.ClientConnInterface, error) {
 }
 
 // dialData connects to the same server as the control connection, whose health checks
-// then cover both. If a load balancer keeps choosing others, it settles for one of them.
+// then cover both. If a load balancer keeps choosing other servers, it settles for one of them.
 func (s *server) dialData(ctx context.Context) (*handshake, error) {
 	for range maxDataDials - 1 {
 		conn, err := s.dialTLS(ctx)

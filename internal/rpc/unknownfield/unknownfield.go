@@ -1,4 +1,4 @@
-// Package unknownfield detects what a newer peer has asked for and this build would ignore.
+// Package unknownfield detects the fields that a newer peer has set and that this build would ignore.
 package unknownfield
 
 import (

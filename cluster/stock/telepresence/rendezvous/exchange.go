@@ -99,7 +99,7 @@ func New(cfg Config) *Exchange {
 	return &Exchange{cfg: cfg, waiting: make(map[key]*waiter), origins: make(map[key]string)}
 }
 
-// Stats holds tunnel counters. Open and Waiting are current values; the rest are
+// Stats holds tunnel counters. Open and Waiting are current values; the other fields are
 // cumulative.
 type Stats struct {
 	Open             int64
