@@ -16,7 +16,7 @@ import (
 // [InterceptStatus.APIPort].
 //
 // A consumer is told to take the messages that the pods leave to the session's active
-// intercepts, and those that its wiretaps select. With the header
+// intercepts, and the messages that its wiretaps select. With the header
 // X-Telepresence-Caller-Intercept-Id, it asks for only one of them.
 func (s *Session) ServeAPI(ctx context.Context, listeners ...net.Listener) error {
 	return appapi.Serve(ctx, s.lookupMessage, listeners...)

@@ -28,7 +28,7 @@ type Catch struct {
 	// SlowerThan, if positive, is the time to the response's last byte that must be exceeded.
 	// An exchange that goes on for another 10 seconds is delivered unfinished.
 	SlowerThan time.Duration
-	// Limit, if positive, is the number of exchanges after which the session ignores those of
+	// Limit, if positive, is the number of exchanges after which the session ignores the exchanges of
 	// all its catches.
 	Limit int
 }

@@ -30,7 +30,7 @@ type Volume struct {
 	// Declared is set if the workload has no replicas. The content is then built from the
 	// specification, and only [Pod.Snapshot] has it.
 	Declared bool
-	// Missing, if not nil, says what a declared volume lacks. Volumes may share it.
+	// Missing, if not nil, describes the files that a declared volume lacks. Volumes may share it.
 	Missing error
 }
 
@@ -43,11 +43,11 @@ func (p *Pod) DefaultContainer() string {
 	return p.route.pod.GetDefaultContainer()
 }
 
-// Lender returns the workload that the current pod belongs to if the requested one has no
+// SubstituteWorkload returns the workload that the current pod belongs to if the requested one has no
 // replicas, and otherwise "". Such a pod supplies only its network.
-func (p *Pod) Lender() string { return p.currentGrants().GetLender() }
+func (p *Pod) SubstituteWorkload() string { return p.currentGrants().GetLender() }
 
-// Environment returns the variables of a container, except those that a policy withholds.
+// Environment returns the variables of a container, except the variables that a policy withholds.
 // warnings describes other omissions. It requires VerbEnv. The result is untrusted: a
 // variable such as LD_PRELOAD runs code.
 //
@@ -84,7 +84,7 @@ func (p *Pod) Environment(ctx context.Context, container string) (env map[string
 // Volumes lists the volumes of a container. It requires VerbFiles, or VerbEnv for a workload
 // without replicas.
 func (p *Pod) Volumes(ctx context.Context, container string) ([]Volume, error) {
-	if p.Lender() != "" {
+	if p.SubstituteWorkload() != "" {
 		built, err := p.buildVolumes(ctx, container)
 		return built.volumes, err
 	}
@@ -109,9 +109,9 @@ type VolumeFile struct {
 
 // Snapshot reads the small volumes of a container in one round trip, except for the paths
 // in skip and hostPath volumes. Each volume is either complete or absent; use
-// [Pod.DialSFTP] for the others. It requires VerbFiles. The result is untrusted.
+// [Pod.DialSFTP] for the absent volumes. It requires VerbFiles. The result is untrusted.
 func (p *Pod) Snapshot(ctx context.Context, container string, skip []string) ([]VolumeFile, error) {
-	if p.Lender() != "" {
+	if p.SubstituteWorkload() != "" {
 		built, err := p.buildVolumes(ctx, container)
 		return built.files, err
 	}

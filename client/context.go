@@ -83,7 +83,7 @@ func DefaultPath(getenv func(string) string) (string, error) {
 	}
 	dir := getenv("XDG_CONFIG_HOME")
 	if !filepath.IsAbs(dir) { // the XDG specification ignores relative paths
-		home := cmp.Or(getenv("HOME"), getenv("USERPROFILE")) // the latter on Windows
+		home := cmp.Or(getenv("HOME"), getenv("USERPROFILE")) // Windows sets USERPROFILE
 		if home == "" {
 			return "", errs.New(codes.FailedPrecondition, ReasonNoContext,
 				"cannot locate the context file: neither HOME nor XDG_CONFIG_HOME is set").
@@ -95,7 +95,7 @@ func DefaultPath(getenv func(string) string) (string, error) {
 }
 
 // LoadFile reads the context file at path. It does not validate the contexts, so an
-// incomplete one does not affect the others.
+// incomplete context does not affect the valid ones.
 func LoadFile(path string) (*File, error) {
 	f, err := config.Load[File](path)
 	if err != nil {

@@ -142,7 +142,7 @@ func explainUnread(err error) string {
 	return errs.From(err).Message
 }
 
-// resolveEnvironment returns the variables of c, and a warning about those that it lacks.
+// resolveEnvironment returns the variables of c, and a warning about the variables that it cannot resolve.
 func (r *resolver) resolveEnvironment(c *carrierv1.DeclaredContainer) (map[string]string, *errs.Error) {
 	env, missing := r.resolve(c.GetVariables())
 	text := fmt.Sprintf("container %s has not been created, so its environment lacks the variables of its image", c.GetName())
@@ -152,8 +152,8 @@ func (r *resolver) resolveEnvironment(c *carrierv1.DeclaredContainer) (map[strin
 	return env, errs.Errorf(codes.FailedPrecondition, "%s", text)
 }
 
-// resolveVolume returns the files and directories of v, and describes what is missing. There
-// are no files if all of it is.
+// resolveVolume returns the files and directories of v, and describes the missing ones. There
+// are no files if the whole volume is missing.
 func (r *resolver) resolveVolume(v *carrierv1.DeclaredVolume) (files []VolumeFile, missing []string) {
 	values, missing := r.resolve(v.GetFiles())
 	mounted, dirs := path.Join("/", v.GetSubPath()), map[string]bool{}
@@ -218,7 +218,7 @@ func (p *Pod) buildVolumes(ctx context.Context, container string) (declaredVolum
 	return out, nil
 }
 
-// suggestFixes returns a hint that starts with own, which is what the user can do alone.
+// suggestFixes returns a hint that starts with own, the fix that needs no administrator.
 func (p *Pod) suggestFixes(r *resolver, own string) string {
 	hint := own
 	if command := p.currentGrants().GetStartCommand(); command != "" {

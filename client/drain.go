@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// Only a caller's close proves that it has read everything. Drain stops waiting for
+	// Only a caller's close proves that it has read all data. Drain stops waiting for
 	// that after quietTime without progress, or after bulkQuietTime if the connection has
 	// carried bulkBytes, which may be more than the caller's socket holds.
 	quietTime, bulkQuietTime = 200 * time.Millisecond, 3 * time.Second

@@ -23,7 +23,7 @@ type Host struct {
 	TCP, UDP []uint16
 }
 
-// Hosts describes what the user can resolve from a pod.
+// Hosts describes the names that the user can resolve from a pod.
 type Hosts struct {
 	// Domain is the cluster's DNS domain, without a trailing dot.
 	Domain string
@@ -32,8 +32,8 @@ type Hosts struct {
 	Incomplete []string
 }
 
-// WatchHosts calls update with the hosts of namespace and of those others that the user may
-// list, at once and after each change. If others is empty, it stands for all. It survives the loss
+// WatchHosts calls update with the hosts of namespace and of the namespaces in others that the user may
+// list, at once and after each change. If others is empty, it stands for all namespaces. It survives the loss
 // of a server, and returns when ctx is done or the user may no longer list namespace.
 func (p *Pool) WatchHosts(ctx context.Context, namespace string, others []string, update func(Hosts)) error {
 	req, resuming := &carrierv1.WatchHostsRequest{Namespace: cmp.Or(namespace, p.namespace), OtherNamespaces: others}, false

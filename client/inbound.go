@@ -19,7 +19,7 @@ const (
 	// announceDelay is how long EventConnection waits for bytes that show the protocol.
 	announceDelay = 250 * time.Millisecond
 	// minKeepAlive tells a server that keeps connections open from one that closes each
-	// after one response without saying so. The callers of the latter may be waiting for EOF.
+	// after one response without saying so. Callers of the second kind of server may be waiting for EOF.
 	minKeepAlive = 250 * time.Millisecond
 	// firstReadSize is a number of bytes that fits in the buffer of any new socket.
 	firstReadSize = 4 << 10
@@ -87,7 +87,7 @@ func (c *inboundConn) Detach(eof bool) bool {
 	if !s.IdleSince.IsZero() {
 		return s.Answered > 1 || time.Since(s.IdleSince) >= minKeepAlive
 	}
-	// Only once, because the request may be what ends the process.
+	// Only once, because the request itself may make the process exit.
 	first := c.replayed <= s.Answered
 	c.replayed = s.Answered + 1
 	// In other protocols, an early EOF may be a half close.

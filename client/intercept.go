@@ -174,7 +174,7 @@ func (it *Intercept) Err() error {
 }
 
 // WaitActive waits until the intercept's pods redirect traffic and their nodes are
-// connected. If only some do, it succeeds after an [EventWarning] about the others.
+// connected. If only some do, it succeeds after an [EventWarning] about the remaining pods.
 // It returns an error if the intercept ends or ctx is done first.
 func (it *Intercept) WaitActive(ctx context.Context) error {
 	for {

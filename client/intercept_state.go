@@ -29,7 +29,7 @@ func (s *Session) listIntercepts(want func(stage) bool) []*Intercept {
 }
 
 // applyState updates the intercepts from a message of the manager. The message is
-// authoritative for those in claimed, whatever its revision, which a restore may lower.
+// authoritative for the intercepts in claimed, whatever its revision, which a restore may lower.
 func (s *Session) applyState(state *sessionv1.SessionState, claimed []*Intercept) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

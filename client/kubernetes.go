@@ -17,7 +17,7 @@ import (
 // A Role determines the calls that a user may make.
 type Role string
 
-// The roles of users. On Kubernetes, every user has RoleClient, and RBAC grants the others.
+// The roles of users. On Kubernetes, every user has RoleClient, and RBAC grants the other roles.
 const (
 	RoleClient   = Role(pki.RoleClient)   // intercepts and port forwarding
 	RoleViewer   = Role(pki.RoleViewer)   // read-only access to the whole cluster

@@ -44,11 +44,11 @@ func (p *Pod) Dial(ctx context.Context, network string, to netip.AddrPort) (net.
 	return st, nil
 }
 
-// A PodNetwork describes what a [Pod] can be expected to reach.
+// A PodNetwork describes the addresses that a [Pod] can be expected to reach.
 type PodNetwork struct {
 	// Namespace is that of the pod.
 	Namespace string
-	// Cluster holds the ranges of pods and Services, and External those outside the cluster
+	// Cluster holds the ranges of pods and Services, and External the ranges outside the cluster
 	// that an operator has named. Excluded overrides both.
 	Cluster, External, Excluded []netip.Prefix
 }
@@ -84,7 +84,7 @@ func (p *Pod) GrantCommand(namespace string) string {
 		errs.ShellQuote(name), errs.ShellQuote(identity), errs.ShellQuote(namespace))
 }
 
-// explainRefusal returns the fix for a refused address. It uses only what the user knows
+// explainRefusal returns the fix for a refused address. It uses only facts that the user knows
 // already, so it does not reveal whether the address is in use.
 func (p *Pod) explainRefusal(ip netip.Addr) string {
 	if slices.ContainsFunc(p.Network().Cluster, func(subnet netip.Prefix) bool { return subnet.Contains(ip) }) {

@@ -144,7 +144,8 @@ func (s *Session) updateReadiness(nodes nodeStatus) (away bool) {
 
 // A podTracker remembers the pods of an intercept that do not redirect traffic.
 type podTracker struct {
-	// redirectingSince is when the first pod began, or zero. The grace of the others starts then.
+	// redirectingSince is when the first pod began to redirect, or zero. The grace period of the other
+	// pods starts then.
 	redirectingSince time.Time
 	// pendingSince holds the pending pods by name.
 	pendingSince map[string]time.Time

@@ -28,7 +28,7 @@ const (
 type watch struct {
 	stream  sessionsvc.Sessions_WatchSessionClient
 	first   *sessionv1.SessionState
-	claimed []*Intercept // those that the first request named
+	claimed []*Intercept // the intercepts that the first request named
 }
 
 // run keeps the session attached to a server until ctx is done.
@@ -71,7 +71,7 @@ func (s *Session) attach(ctx context.Context, conn *serverpool.Conn) (watch, err
 		return w, err
 	}
 	// A restored snapshot can bring back a former session, whose intercepts would
-	// conflict with those of a new one.
+	// conflict with the intercepts of a new session.
 	for _, id := range s.previousIDs {
 		w, err := s.openWatch(ctx, conn, id, nil)
 		switch {

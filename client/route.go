@@ -118,8 +118,8 @@ type route struct {
 	// relay is the advertised address of the latest carrier's relay. It is empty while
 	// the direct path is expected to work.
 	relay string // guarded by mu
-	// nextSpare rotates through the addresses that do not fit into one round.
-	nextSpare int // guarded by mu
+	// nextExtra rotates through the addresses that do not fit into one round.
+	nextExtra int // guarded by mu
 }
 
 func (rt *route) tlsConfig() *tls.Config {
@@ -193,12 +193,12 @@ func (rt *route) relayAddress(n int) string {
 			addresses = append(addresses, relay.GetAddress())
 		}
 	}
-	spare := addresses[used:]
-	if n-contextAttempts >= len(spare) {
+	extra := addresses[used:]
+	if n-contextAttempts >= len(extra) {
 		return ""
 	}
-	rt.nextSpare++
-	return spare[rt.nextSpare%len(spare)]
+	rt.nextExtra++
+	return extra[rt.nextExtra%len(extra)]
 }
 
 // dialRelay makes the nth relay attempt. The path names the server that responded by

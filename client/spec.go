@@ -52,17 +52,17 @@ type InterceptSpec struct {
 	// match go to [SessionOptions.Capture], and are announced by [EventCaught]. Port may be
 	// empty if the workload has one HTTP port.
 	Catch *Catch
-	// Existing determines what happens to connections that are already established.
+	// Existing determines the treatment of connections that are already established.
 	// The default is ExistingMove.
 	Existing ExistingMode
 	// Replace pauses the container and resets its inbound and outbound TCP
-	// connections, whatever Existing says. The node answers the container's probes, and
+	// connections, regardless of Existing. The node answers the container's probes, and
 	// refuses the intercept if one is an exec probe.
 	Replace bool
 	// ProbeUserAgent, if set, keeps the HTTP requests whose User-Agent starts with it
 	// away from the local process. Kubernetes probes do not need it.
 	ProbeUserAgent string
-	// Metadata is what /intercept-info reports with the messages that the intercept takes,
+	// Metadata holds the pairs that /intercept-info reports with the messages that the intercept takes,
 	// also to the pods. See [Session.ServeAPI].
 	Metadata map[string]string
 	// Force replaces a conflicting intercept whose client is disconnected.

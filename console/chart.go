@@ -44,7 +44,7 @@ func (c Chart) JSON() (string, error) {
 	return string(data), err
 }
 
-// Summary describes the chart for those who cannot see it.
+// Summary describes the chart for users who cannot see it.
 func (c Chart) Summary() string {
 	var parts []string
 	for _, s := range c.Series {

@@ -74,7 +74,7 @@ const (
 	Cluster     Group = "Cluster"
 )
 
-// An Action handles a POST form. Its fields are like those of a [Page].
+// An Action handles a POST form. Its fields have the same meaning as in a [Page].
 type Action struct {
 	Path    string
 	Roles   []client.Role
@@ -91,7 +91,7 @@ type Result struct {
 	Location string `json:"location,omitempty"`
 }
 
-// A Download serves a file. Its fields are like those of a [Page].
+// A Download serves a file. Its fields have the same meaning as in a [Page].
 type Download struct {
 	Path    string
 	Roles   []client.Role
@@ -113,7 +113,7 @@ type Request struct {
 	Identity pki.ID
 	// Kubernetes calls the API server as the user. It is nil outside Kubernetes.
 	Kubernetes *client.Kubernetes
-	// Title and Refresh start as those of the page. Load may change them.
+	// Title and Refresh start with the page's values. Load may change them.
 	Title   string
 	Refresh time.Duration
 	// Data is the result of Load.
@@ -132,7 +132,7 @@ func (r *Request) PoolWith(roles ...client.Role) (*client.Pool, error) {
 	return r.server.cfg.Login(r.Context(), roles)
 }
 
-// RowPool returns the pool that may read the most rows of modules. A client reads those of the
+// RowPool returns the pool that may read the most rows of modules. A client reads the rows of the
 // namespaces in which it has the verb observe.
 func (r *Request) RowPool() (*client.Pool, error) {
 	if r.Kubernetes == nil && r.Can(client.RoleViewer) {

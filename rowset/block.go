@@ -92,7 +92,7 @@ func DecodeRow(data []byte, row []Value) (rest []byte, ok bool) {
 	return data[at:], true
 }
 
-// A shape is what the type of a column requires of a value other than NULL.
+// A shape is the encoding that the type of a column requires of a value other than NULL.
 type shape uint8
 
 const (
@@ -113,7 +113,7 @@ func listShapes(columns Columns) []shape {
 	return shapes
 }
 
-// skipValues returns what follows one value of each shape. It costs a fraction of
+// skipValues returns the data that follows one value of each shape. It costs a fraction of
 // [DecodeRow]. skipped is less than len(shapes) if the next value is malformed.
 func skipValues(data []byte, shapes []shape) (rest []byte, skipped int) {
 	at := 0
@@ -125,6 +125,7 @@ func skipValues(data []byte, shapes []shape) (rest []byte, skipped int) {
 		at++
 		switch {
 		case tag == tagNull:
+			// Every column may be NULL, and no bytes follow the tag.
 		case tag == tagVarint && want == shapeNumber:
 			_, n := binary.Uvarint(data[at:])
 			if n <= 0 {
@@ -134,6 +135,7 @@ func skipValues(data []byte, shapes []shape) (rest []byte, skipped int) {
 		case tag == tagFixed && want == shapeNumber && len(data)-at >= 8:
 			at += 8
 		default:
+			// The tag is a varint, but most tags fit into one byte and need no decoding.
 			if tag >= 0x80 {
 				var n int
 				tag, n = binary.Uvarint(data[at-1:])
@@ -198,7 +200,7 @@ func (b Block) Rows() iter.Seq2[[]Value, []byte] {
 // Select is like [Block.Rows], but faster because it decodes only the columns at the given
 // positions. The other values are NULL. It ignores negative positions.
 func (b Block) Select(positions ...int) iter.Seq2[[]Value, []byte] {
-	// A step skips some values and decodes those that follow.
+	// A step skips some values and decodes the values that follow.
 	type step struct {
 		skip   []shape
 		decode []Value

@@ -96,7 +96,7 @@ type Column struct {
 	Role Role   `json:"role,omitempty"`
 	// Unit is informational, such as "bytes".
 	Unit string `json:"unit,omitempty"`
-	// Observable lets those who observe a row's workload read the column. It is known
+	// Observable lets the users who observe a row's workload read the column. It is known
 	// only on the node.
 	Observable bool `json:"observable,omitempty"`
 }

@@ -44,7 +44,7 @@ type Origin struct {
 type Timing struct {
 	Start time.Time
 	// Sent is the time from Start to the end of the request body, and FirstByte to the
-	// start of the response. They are 0 without those events.
+	// start of the response. They are 0 if the event has not happened.
 	Sent, FirstByte time.Duration
 	// Total is the time from Start to the end of the exchange, or else to the present.
 	Total time.Duration

@@ -32,7 +32,7 @@ type Instance struct {
 	Table string `json:"table,omitempty"`
 }
 
-// Node states in the output: those of [modulev1.InstanceState], plus absent.
+// Node states in the output: the values of [modulev1.InstanceState], plus absent.
 const (
 	Pending  = "pending"
 	Starting = "starting"

@@ -74,7 +74,7 @@ func ParseTime(text string) (time.Time, error) {
 	return time.Time{}, errors.New("want an age such as 10m or 2d, or a time such as 2026-01-02T15:04:05Z")
 }
 
-// ReportWarnings reports the first warnings of each kind and counts the rest.
+// ReportWarnings reports the first warnings of each kind and counts the remaining warnings.
 func ReportWarnings(note Notef, warnings []rows.Warning) {
 	counts, omitted := make(map[rows.WarningKind]int), 0
 	for _, w := range warnings {
@@ -103,7 +103,7 @@ func NewNotices(module string, note Notef) *Notices {
 	return &Notices{module, note, make(map[string]*rowv1.ModuleState)}
 }
 
-// Report reports everything in e other than rows.
+// Report reports all parts of e except its rows.
 func (n *Notices) Report(e rows.Event) {
 	if e.Err != nil {
 		n.note("Warning: node %s disconnected; its rows are missing until it reconnects: %s", e.Node, render.Cause(e.Err))

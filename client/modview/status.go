@@ -87,7 +87,7 @@ func (c *Counts) DescribeDropped() string {
 // A Notef receives a one-line message for the user.
 type Notef func(format string, args ...any)
 
-// FetchStatus returns the status of m on its nodes and on those that still export its
+// FetchStatus returns the status of m on its nodes and on the nodes that still export its
 // rows. The statuses are valid even if nodes fail or the error is not nil, but then lack
 // counters. A role that may not read counters causes only a note.
 func FetchStatus(ctx context.Context, r rows.Reader, m Module, note Notef) ([]Status, []rows.Failure, error) {

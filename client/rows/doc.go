@@ -6,7 +6,7 @@
 // connections. Package [trivet/client/rows/query] runs SQL,
 // and package [trivet/client/rows/requeststats] summarizes requests.
 //
-// The operator and debug roles read all rows. A client reads those of the workloads on
+// The operator and debug roles read all rows. A client reads the rows of the workloads on
 // which it has the verb observe, from the nodes of their namespaces. It fails with
 // PermissionDenied if a condition selects a namespace or a workload without that verb.
 // The counts of lost rows that it gets cover all namespaces.
@@ -19,6 +19,6 @@
 //		}
 //	}
 //
-// A [Reader] is safe for concurrent use. Apart from those of an open [Snapshot], its
+// A [Reader] is safe for concurrent use. Apart from the goroutines of an open [Snapshot], its
 // methods leave no goroutines running when they return.
 package rows

@@ -32,7 +32,7 @@ var (
 type Profile struct {
 	// Nodes holds the profile of each node that returned one. Its stacks have been validated.
 	Nodes map[string]*profilev1.RecordResponse
-	// Missed lists what the profile does not cover, sorted by node and pod.
+	// Missed lists the nodes and pods that the profile does not cover, sorted by node and pod.
 	Missed []Miss
 }
 

@@ -78,7 +78,7 @@ func toSelection(conditions []Condition) *operatorv1.RowSelection {
 	return selection
 }
 
-// listNodes returns the nodes to read from, sorted by name. An observer gets only those that
+// listNodes returns the nodes to read from, sorted by name. An observer gets only the nodes that
 // may have rows that satisfy conditions.
 func (r *Reader) listNodes(ctx context.Context, conditions []Condition) ([]*operatorv1.Node, error) {
 	api := operatorsvc.NewOperatorClient(r.Pool)
@@ -146,7 +146,7 @@ func moduleNotFound(module string, modules map[string]*modulev1.Module) *errs.Er
 	return err.WithHint("run 'trivet module list' to see the available modules")
 }
 
-// listTables returns the sorted names of a module's tables, given those of each node.
+// listTables returns the sorted names of a module's tables, given the tables of each node.
 func listTables(nodes iter.Seq[map[string]table], module string) (names []string) {
 	for tables := range nodes {
 		for name := range tables {

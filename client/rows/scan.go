@@ -143,7 +143,7 @@ func expired(ctx context.Context) bool {
 	return ctx.Err() != nil
 }
 
-// filterNodes applies the conditions on the node column and returns the other ones.
+// filterNodes applies the conditions on the node column and returns the remaining conditions.
 func filterNodes(nodes []*node, conditions []Condition) (_ []*node, rest []Condition, _ error) {
 	nodes = slices.Clone(nodes)
 	for _, c := range conditions {

@@ -68,7 +68,7 @@ func (r *Reader) snapshot(ctx context.Context, scope Scope, conditions []Conditi
 	return s, nil
 }
 
-// Advance replaces the snapshot's rows with those that the nodes have stored since, over
+// Advance replaces the snapshot's rows with the rows that the nodes have stored since, over
 // the same connections. A node that was unreachable catches up. If a scan has failed or
 // a node has lost its store, the snapshot holds all rows again and continued is false.
 //
@@ -109,7 +109,7 @@ func (s *Snapshot) readableTables() iter.Seq2[tableID, table] {
 	}
 }
 
-// describeNodes connects to the current nodes and replaces what is known about them.
+// describeNodes connects to the current nodes and replaces their stored descriptions.
 func (s *Snapshot) describeNodes(ctx context.Context) error {
 	listed, err := s.reader.listNodes(ctx, s.conditions)
 	if err != nil {
@@ -225,7 +225,7 @@ func (s *Snapshot) Columns(module string) (Columns, error) {
 type Source struct {
 	Node    string
 	Running bool
-	// IgnoresTLS is set if the module records requests, but not those inside TLS.
+	// IgnoresTLS is set if the module records requests, but not the requests inside TLS.
 	IgnoresTLS bool
 	// Start is the time from which the node has rows, apart from gaps. It is zero if the
 	// module has never run there.
@@ -263,8 +263,8 @@ func (s *Snapshot) markFailed(n *node, err error) {
 	s.failures[n] = err
 }
 
-// selectNodes returns the candidates that store the module, and the failures of those
-// that might.
+// selectNodes returns the candidates that store the module, and the failures of the candidates
+// that might store it.
 func (s *Snapshot) selectNodes(candidates []*node, module string) (nodes []*node, failures []Failure) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -41,7 +41,7 @@ type Scope struct {
 	Partial bool
 }
 
-// allConditions returns the conditions, including those for the period.
+// allConditions returns the conditions, including the conditions for the period.
 func (s Scope) allConditions() []Condition {
 	all := slices.Clone(s.Conditions)
 	add := func(operator string, bound time.Time) {

@@ -41,7 +41,7 @@ type WatchRequest struct {
 // An Event is a response or an error from one node.
 type Event struct {
 	Node string
-	// Block holds new rows, if any, and belongs to the receiver. Its columns are those
+	// Block holds new rows, if any, and belongs to the receiver. Its columns are the columns
 	// of the module version that the node runs.
 	Block Block
 	// State is set in a node's first event and when the module's state changes.
@@ -92,7 +92,7 @@ func (r *Reader) Watch(ctx context.Context, req WatchRequest, handle func(Event)
 }
 
 // checkWatch validates a request against the tables of all nodes. No single node can,
-// because the others may run different versions.
+// because the other nodes may run different versions.
 func (r *Reader) checkWatch(ctx context.Context, req WatchRequest, modules map[string]*modulev1.Module) error {
 	moduleExists := modules[rowset.ModuleOf(req.Module)] != nil
 	filtered := len(req.Columns)+len(req.Conditions) > 0

@@ -2,5 +2,5 @@
 // binary.
 //
 // internal/cmdtree lists the commands. The portable ones are under internal/cli,
-// one package per noun; those that need Linux are in internal/daemon.
+// in packages of related commands; the commands that need Linux are in internal/daemon.
 package main

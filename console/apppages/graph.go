@@ -37,9 +37,9 @@ func (k nodeKey) compare(other nodeKey) int {
 
 type node struct {
 	nodeKey
-	// Served is what the node has recorded, or else what its callers have.
+	// Served measures the requests that the node has recorded, or else the requests that its callers have recorded.
 	Served, Calls measurement
-	// Workloads counts the selected workloads that the node stands for, and Failing those with
+	// Workloads counts the selected workloads that the node stands for, and Failing the ones with
 	// failures. A node without any is only a neighbor.
 	Workloads, Failing int
 
@@ -59,7 +59,7 @@ type graph struct {
 	Edges []*edge
 	// ByNamespace is set if each node is a namespace.
 	ByNamespace bool
-	// AllNodes and AllEdges include those that are not drawn.
+	// AllNodes and AllEdges also count the nodes and edges that are not drawn.
 	AllNodes, AllEdges int
 }
 
@@ -134,6 +134,7 @@ func (g *graph) build(report *requeststats.Report, selected []requeststats.Workl
 		}
 	}
 	for _, n := range nodes {
+		// A node that records no requests itself, such as an external host, is measured by its callers.
 		if n.Served.Requests == 0 && n.called.Requests+n.called.Undecoded > 0 {
 			n.Served = n.called
 		}
@@ -141,7 +142,7 @@ func (g *graph) build(report *requeststats.Report, selected []requeststats.Workl
 	g.Nodes, g.Edges = slices.Collect(maps.Values(nodes)), slices.Collect(maps.Values(edges))
 }
 
-// trim keeps what fails, and then the busiest connections.
+// trim keeps the failing nodes and connections, and then the busiest connections.
 func (g *graph) trim() {
 	slices.SortFunc(g.Nodes, func(a, b *node) int { return cmp.Or(compareUrgency(a.Served, b.Served), a.compare(b.nodeKey)) })
 	slices.SortFunc(g.Edges, func(a, b *edge) int { return cmp.Or(compareUrgency(a.measurement, b.measurement), compareEnds(a, b)) })
@@ -159,7 +160,7 @@ func (g *graph) trim() {
 		if len(selected) <= maxNodes {
 			keep(maxNodes, n)
 		} else if n.Served.Failed > 0 {
-			keep(maxNodes/2, n) // the rest is for their neighbors, which may be the cause
+			keep(maxNodes/2, n) // the other half is for their neighbors, which may be the cause
 		}
 	}
 	for _, e := range g.Edges {

@@ -24,7 +24,7 @@ type mapView struct {
 	List       console.List[requeststats.Workload]
 }
 
-// An excerpt holds the first items of a list, and the number of the others.
+// An excerpt holds the first items of a list, and the number of omitted items.
 type excerpt[T any] struct {
 	Items   []T
 	Omitted int
@@ -46,7 +46,7 @@ func (s *section) loadMap(r *console.Request) (any, error) {
 	isSelectedNamespace := func(w requeststats.Workload) bool { return w.Namespace == namespace }
 	hasRows := read.Report != nil && slices.ContainsFunc(read.Workloads, isSelectedNamespace)
 	if namespace != "" && !hasRows {
-		// The nodes leave out silently what the user may not observe.
+		// The nodes silently leave out the rows that the user may not observe.
 		if refusal := checkObservable(r, namespace); refusal != nil {
 			return nil, refusal
 		}

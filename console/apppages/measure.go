@@ -11,7 +11,7 @@ import (
 // badShare is the share of failed requests from which they are shown in red instead of yellow.
 const badShare = 0.01
 
-// A measurement is what the map shows of a set of requests. Unlike percentiles, counts can be added.
+// A measurement holds the numbers that the map shows for a set of requests. Unlike percentiles, counts can be added.
 type measurement struct {
 	// Failed counts errors and unanswered requests.
 	Requests, Failed, Undecoded uint64

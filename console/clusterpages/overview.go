@@ -44,11 +44,11 @@ func loadOverview(r *console.Request) (_ any, err error) {
 	}
 	problems := selectItems(findings, isProblem)
 	v.Problems, v.MoreProblems = problems[:min(len(problems), overviewProblems)], len(problems) > overviewProblems
-	v.Health = v.judgeHealth()
+	v.Health = v.summarizeHealth()
 	return v, nil
 }
 
-func (v overviewView) judgeHealth() badge {
+func (v overviewView) summarizeHealth() badge {
 	switch {
 	case v.Leader == "":
 		return badge{"no leader", "bad"}

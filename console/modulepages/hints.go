@@ -25,8 +25,8 @@ const (
 	maxNames = 300
 )
 
-// A hintCache holds what the pages offer the user: names for the filter fields, and the tabs
-// that suit a module. A missing hint takes nothing away, so failures are not reported.
+// A hintCache holds the choices that the pages offer the user: names for the filter fields, and the tabs
+// that suit a module. A missing hint disables no feature, so failures are not reported.
 type hintCache struct {
 	mu      sync.Mutex
 	names   map[string][]string // by field; replaced, never modified
@@ -104,7 +104,7 @@ func (c *hintCache) learnTables(r *console.Request) {
 	}
 }
 
-// chooseTabs offers all views until the module's columns are known. Only the nodes have those
+// chooseTabs offers all views until the module's columns are known. Only the nodes know the columns
 // of a module that is not built in.
 func (c *hintCache) chooseTabs(module string) moduleTabs {
 	c.mu.Lock()

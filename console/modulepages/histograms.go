@@ -32,7 +32,7 @@ type chart struct {
 type bar struct {
 	Label string
 	Count uint64
-	// Percentiles names those that fall into the bucket.
+	// Percentiles names the percentiles that fall into the bucket.
 	Percentiles []string
 }
 

@@ -34,7 +34,7 @@ type versionCache struct {
 	byDigest map[string]string // replaced, never modified
 }
 
-// get returns versions by digest, including those of digests if their bundles exist.
+// get returns the bundles' versions by digest. It reloads the cache if one of digests is missing.
 func (c *versionCache) get(r *console.Request, digests ...string) (map[string]string, error) {
 	c.mu.Lock()
 	versions := c.byDigest
@@ -166,7 +166,7 @@ func newRolloutView(m *modulev1.Module) *rolloutView {
 	return v
 }
 
-// newWaveView describes a wave. It updates its nodes, and adds those without the module.
+// newWaveView describes a wave. It updates the wave's entries in nodes, and adds the nodes that lack the module.
 func newWaveView(rollout *modulev1.Rollout, index int, nodes map[string]*nodeView) waveView {
 	wave := rollout.GetWaves()[index]
 	v := waveView{Number: index + 1, Percent: wave.GetPercent(), State: describeWave(rollout, uint32(index+1))}

@@ -44,7 +44,7 @@ type tail struct {
 
 	mu      sync.Mutex
 	summary tailSummary
-	events  []rows.Event    // those with rows, oldest first
+	events  []rows.Event    // the events with rows, oldest first
 	rows    int             // in events
 	bytes   int             // in events
 	running map[string]bool // whether each node is connected and runs the module

@@ -99,7 +99,7 @@ func (t *timeline) add(b rows.Block) error {
 	return nil
 }
 
-// draw returns a line for each of the largest groups and one for the rest.
+// draw returns a line for each of the largest groups and one for all other groups.
 func (t *timeline) draw() (chart console.Chart, total uint64) {
 	chart = console.Chart{ID: "timeline", Title: "Events per second", Unit: console.PerSecond}
 	for i := range t.points {

@@ -92,7 +92,7 @@ func exportCurl(r *console.Request, h *inspector.History) (console.File, error) 
 	return console.File{Name: "request.sh", Content: []byte(command)}, err
 }
 
-// exportHAR exports the selected exchange, or else those that match the filter.
+// exportHAR exports the selected exchange, or else all exchanges that match the filter.
 func exportHAR(r *console.Request, h *inspector.History) (console.File, error) {
 	rows := []inspector.Summary{{ID: r.Param("id")}}
 	if r.Param("id") == "" {

@@ -102,7 +102,7 @@ type Env struct {
 	// ModulesReason, if not empty, explains why modules cannot run although
 	// Options.Modules is set.
 	ModulesReason string
-	// URLs are those of the sample, IPv4 first, or that of the shop's frontend.
+	// URLs holds the sample's URLs, IPv4 first, or the URL of the shop's frontend.
 	URLs []string
 	// TrafficPIDFile holds the PID of the node's traffic process.
 	TrafficPIDFile string

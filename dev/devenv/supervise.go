@@ -17,7 +17,7 @@ import (
 // restartDelay gives the user time to observe the cluster with a process down.
 const restartDelay = 2 * time.Second
 
-// Supervise keeps a PID file for each process and restarts those that exit, until ctx is
+// Supervise keeps a PID file for each process and restarts the processes that exit, until ctx is
 // done or a restart fails. It may call progress concurrently.
 func (e *Env) Supervise(ctx context.Context, progress func(format string, args ...any)) error {
 	g, ctx := errgroup.WithContext(ctx)

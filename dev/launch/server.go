@@ -26,7 +26,7 @@ func HasBuildTag(exe, tag string) (bool, error) {
 	}), nil
 }
 
-// ReadPIDFile returns the process ID stored in a file, such as those that a node
+// ReadPIDFile returns the process ID stored in a file, such as the files that a node
 // writes for its child processes.
 func ReadPIDFile(path string) (int, error) {
 	data, err := os.ReadFile(path)

@@ -14,7 +14,7 @@ import (
 // customerInterval is the pause between two customers.
 const customerInterval = 200 * time.Millisecond
 
-// quantities are what successive customers order.
+// quantities are the amounts that successive customers order.
 var quantities = []int{1, 12, 2, 6, 1, 3, 10, 2}
 
 // sendLoad plays one customer after another until ctx is done.

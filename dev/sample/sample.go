@@ -41,7 +41,7 @@ const timeout = 5 * time.Minute
 var client = &http.Client{Timeout: timeout, Transport: &http.Transport{Proxy: findProxy, DisableKeepAlives: true}}
 
 // findProxy lets "trivet run --network proxy" resolve the names of services. Addresses are
-// those of a local cluster, which the user's own proxy could not reach.
+// inside a local cluster, which the user's own proxy could not reach.
 func findProxy(r *http.Request) (*url.URL, error) {
 	if net.ParseIP(r.URL.Hostname()) != nil {
 		return nil, nil

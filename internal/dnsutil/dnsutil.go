@@ -24,7 +24,7 @@ const (
 // NameError returns an NXDOMAIN response.
 func NameError() *dns.Msg { return &dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeNameError}} }
 
-// AddressResponse returns a successful response with those of ips that match qtype.
+// AddressResponse returns a successful response with the addresses in ips that match qtype.
 func AddressResponse(name string, qtype uint16, ips []netip.Addr) *dns.Msg {
 	msg, header := new(dns.Msg), dns.RR_Header{Name: name, Rrtype: qtype, Class: dns.ClassINET, Ttl: ttlSeconds}
 	for _, ip := range ips {

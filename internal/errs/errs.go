@@ -2,7 +2,7 @@
 // message and an optional hint.
 //
 // Most errors come from [Errorf], and their reason is the name of their code. [New]
-// is for the few on which a caller acts differently than on others with that code.
+// is for the few errors that a caller handles differently from other errors with that code.
 // Their reasons are stable, and docs/reference/reasons.md lists them all.
 //
 // Servers convert errors with [Status] and clients convert them back with [From], so

@@ -1,4 +1,4 @@
-// Package nodeview describes a node in the terms that both the CLI and the console show.
+// Package nodeview describes a node with the states and text that both the CLI and the console show.
 package nodeview
 
 import (

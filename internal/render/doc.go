@@ -7,6 +7,6 @@
 // {"items":[...],"revision":N}. An error is printed to [Printer.Err] as a message
 // and an optional hint, or as {"error":{...}} in structured formats.
 //
-// Control characters in table cells, notes and errors are replaced, and those in
+// Control characters in table cells, notes and errors are replaced, and control characters in
 // JSON and YAML are escaped, so that untrusted text cannot manipulate the terminal.
 package render

@@ -149,7 +149,7 @@ func (c *copier) run(ctx context.Context) {
 		}
 		changed := err == nil && (first || !slices.Equal(listed, current.listed))
 		if !first && slices.ContainsFunc(listed, func(v client.Volume) bool { return v.Declared }) {
-			// The copies from the last pod are better than those from its specification.
+			// The copies from the last pod are better than copies made from its specification.
 			current.stopWorkers()
 			current.listed = listed
 		} else if revoked || changed {

@@ -27,7 +27,7 @@ func localName(name string) string {
 	return name
 }
 
-// An Environment holds the NAME=VALUE pairs that a command gets besides those of its parent.
+// An Environment holds the NAME=VALUE pairs that a command gets besides its parent's variables.
 type Environment struct {
 	// Defaults yield to the parent's variables, because "X=1 trivet ..." is deliberate.
 	Defaults []string
@@ -56,7 +56,7 @@ func (l *Local) applyEnv(workload, own map[string]string) error {
 		if overridden[localName(name)] || !l.opts.selects(name) {
 			continue
 		}
-		switch judge(name, workload[name], l.opts.allow) {
+		switch chooseTreatment(name, workload[name], l.opts.allow) {
 		case passed:
 			value := workload[name]
 			if l.cfg.Rewrite != nil {

@@ -47,7 +47,7 @@ type Config struct {
 	// Env is the environment of an intercept. FetchEnv reads it from the node instead.
 	Env      map[string]string
 	FetchEnv bool
-	// Variables override those of the container.
+	// Variables override the container's variables.
 	Variables map[string]string
 	// Rewrite, if set, changes the value of each of the container's variables.
 	Rewrite func(value string) string

@@ -62,7 +62,7 @@ func (p *plan) stopWorkers() {
 	p.workers.Wait()
 }
 
-// makePlan chooses volumes and reports the others.
+// makePlan chooses the volumes to copy and reports the skipped ones.
 func (c *copier) makePlan(listed []client.Volume, first bool) *plan {
 	p := &plan{listed: listed, first: first}
 	skip := slices.Clone(c.opts.skipVolumes)
@@ -108,8 +108,10 @@ func (c *copier) chooseVolume(v client.Volume) (target string, ok bool) {
 	}
 	switch {
 	case v.Missing != nil && !c.snapshot().Has(v.Path):
+		// No earlier copy exists that could stand in for the incomplete volume.
 		return "", false
 	case !path.IsAbs(v.Path) || path.Clean(v.Path) != v.Path || v.Path == "/":
+		// The path comes from the cluster and becomes part of a local path.
 		c.warnOnce(v.Path, warningf(reasonVolume, "skipped volume %q: invalid path", v.Path))
 		return "", false
 	case v.HostPath && !forced:
@@ -123,6 +125,8 @@ func (c *copier) chooseVolume(v client.Volume) (target string, ok bool) {
 		target = resolveLinks(v.Path)
 		objection = findObjection(v.Path, target)
 	}
+	// The volume is not bound at its real path, but it is still copied if the user has named a directory for the
+	// copies.
 	if objection != "" && !forced {
 		c.reportSkipped(v.Path, objection)
 		return "", c.opts.mount != ""

@@ -40,7 +40,7 @@ func (p *lazyPod) get(ctx context.Context) (*client.Pod, error) {
 	return p.adopt(pod), nil
 }
 
-// adopt returns the current pod if it still works, and otherwise next. It closes the other.
+// adopt returns the current pod if it still works, and otherwise next. It closes the pod that it does not return.
 func (p *lazyPod) adopt(next *client.Pod) *client.Pod {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -45,7 +45,7 @@ var (
 type remoteVolume struct {
 	// Path is absolute and slash-separated.
 	Path string
-	// Skip lists paths to leave alone, such as those of nested volumes.
+	// Skip lists paths to leave alone, such as the paths of nested volumes.
 	Skip []string
 	// MaxBytes and MaxEntries limit the copy. Small and shallow files have priority.
 	MaxBytes   int64
@@ -179,7 +179,7 @@ func (p *pass) add(remote string, info fs.FileInfo, depth int) {
 	}
 }
 
-// limitSize moves the files behind the directories, sorts them by size and drops those
+// limitSize moves the files behind the directories, sorts them by size and drops the files
 // that do not fit.
 func (p *pass) limitSize() {
 	files := slices.DeleteFunc(slices.Clone(p.entries), entry.IsDir)

@@ -72,19 +72,19 @@ var (
 	separators = strings.NewReplacer("-", "_", ".", "_")
 )
 
-// A verdict says what becomes of a workload's variable.
-type verdict int
+// A treatment says whether a workload's variable reaches the local command.
+type treatment int
 
 const (
-	passed verdict = iota
+	passed treatment = iota
 	// ignored is for a variable that describes the image or its machine.
 	ignored
 	// withheld is for an unsafe variable that the application may miss.
 	withheld
 )
 
-// judge decides about a variable of a workload. One that matches an allow pattern passes if it can.
-func judge(name, value string, allow []string) verdict {
+// chooseTreatment classifies a variable of a workload. A variable that matches an allow pattern passes if it can.
+func chooseTreatment(name, value string, allow []string) treatment {
 	switch {
 	case !isEncodable(name, value):
 		return withheld

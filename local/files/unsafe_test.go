@@ -21,8 +21,8 @@ func TestUnsafeNamesAreValidPatterns(t *testing.T) {
 func TestUnsafeVariables(t *testing.T) {
 	check := func(name, value string, want bool, allow ...string) {
 		t.Helper()
-		if got := judge(name, value, allow); (got == passed) != want {
-			t.Errorf("judge(%q=%q, %q) = %d; want passed = %t", name, value, allow, got, want)
+		if got := chooseTreatment(name, value, allow); (got == passed) != want {
+			t.Errorf("chooseTreatment(%q=%q, %q) = %d; want passed = %t", name, value, allow, got, want)
 		}
 	}
 	for name := range strings.FieldsSeq(`DATABASE_URL PORT NODE_ENV NODE_NAME GOOGLE_CLOUD_PROJECT LDAP_URL
@@ -47,7 +47,7 @@ func TestUnsafeVariables(t *testing.T) {
 }
 
 func TestVerdicts(t *testing.T) {
-	for want, pairs := range map[verdict]string{
+	for want, pairs := range map[treatment]string{
 		passed: `ENV=staging | ENV=test | DOTNET_ENVIRONMENT=Staging | SERVER_SERVLET_CONTEXTPATH=/shop | GIT_SHA=4f2a | LD_SDK_KEY=sdk-1
 			DB_OPTIONS=sslmode=require&x=1 | DB_OPTIONS=-c search_path=shop | DB_PASSWORD=k3$(x9! | DB_PASSWORD=k3$(x9)! | URL=http://$(HOST)/
 			MANAGEMENT_ENDPOINTS_WEB_BASEPATH=/m | SPRING_PROFILES_ACTIVE=a,b | LOGGING_CONFIG=classpath:logback.xml | Storage__RootPath=/data
@@ -72,8 +72,8 @@ func TestVerdicts(t *testing.T) {
 	} {
 		for pair := range strings.FieldsFuncSeq(pairs, func(r rune) bool { return r == '|' || r == '\n' }) {
 			name, value, _ := strings.Cut(strings.TrimSpace(pair), "=")
-			if got := judge(name, value, nil); got != want {
-				t.Errorf("judge(%s=%s) = %d, want %d", name, value, got, want)
+			if got := chooseTreatment(name, value, nil); got != want {
+				t.Errorf("chooseTreatment(%s=%s) = %d, want %d", name, value, got, want)
 			}
 		}
 	}

@@ -1,6 +1,6 @@
 // Package network gives local programs the network of a pod.
 //
-// It holds what all network modes share: a [Router] chooses between the pod and this machine, and
+// It holds the code that all network modes share: a [Router] chooses between the pod and this machine, and
 // a [Group] owns the forwarded connections. The modes differ in how connections get here:
 //
 //   - Package sandbox runs commands in Linux namespaces, and package sidecar joins containers to

@@ -35,7 +35,7 @@ type PortForwarder struct {
 	wg      sync.WaitGroup
 }
 
-// NewPortForwarder returns a forwarder whose connections belong to conns. It reports those that fail to
+// NewPortForwarder returns a forwarder whose connections belong to conns. It reports failed connections to
 // warn. The caller must close it.
 func NewPortForwarder(pod *client.Pod, conns *Group, warn func(error)) *PortForwarder {
 	return &PortForwarder{pod: pod, conns: conns, warn: warn}

@@ -22,7 +22,7 @@ import (
 const (
 	// handshakeTimeout bounds the wait for a client's request.
 	handshakeTimeout = 30 * time.Second
-	// idleTimeout and maxIdleConns are those of http.DefaultTransport.
+	// idleTimeout and maxIdleConns have the values of http.DefaultTransport.
 	idleTimeout, maxIdleConns = 90 * time.Second, 100
 )
 

@@ -1,5 +1,5 @@
 // A Router decides whether a local command's connections and DNS queries go
-// through a pod or stay on this machine, and reports those that fail in the cluster.
+// through a pod or stay on this machine, and reports the ones that fail in the cluster.
 //
 // A name is tried in the cluster's domain first, then on this machine, and last with the
 // pod's name servers. Answers are cached for their TTL.
@@ -99,7 +99,7 @@ func NewRouter(pod func() Pod, rules Rules, warn func(error)) *Router {
 var addressPattern = regexp.MustCompile(`\b\d+\.\d+\.\d+\.\d+\b`)
 
 // AddEnvironment treats the private addresses in the pod's NAME=VALUE pairs, such as that of
-// its node, like those that the pod has resolved.
+// its node, like addresses that the pod has resolved.
 func (r *Router) AddEnvironment(environ []string) {
 	for _, pair := range environ {
 		_, value, _ := strings.Cut(pair, "=")
@@ -149,7 +149,7 @@ func (r *Router) dial(ctx context.Context, network string, to netip.AddrPort, lo
 	}
 }
 
-// findPath narrows the result of choosePath with what earlier connections have shown.
+// findPath narrows the result of choosePath with the outcome of earlier connections.
 func (r *Router) findPath(network string, ip netip.Addr) path {
 	p := r.choosePath(ip)
 	if p == pathLocal || p == pathPod {
@@ -176,7 +176,7 @@ func (r *Router) recall(ip netip.Addr) (path, bool) {
 }
 
 // limitLocal returns the context for this machine's attempt at an address that may be the
-// pod's to reach. A VPN drops the packets for what it does not serve, and says nothing.
+// pod's to reach. A VPN drops the packets for addresses that it does not serve, without an error.
 func (r *Router) limitLocal(ctx context.Context, ip netip.Addr) (context.Context, context.CancelFunc) {
 	if _, answered := r.recall(ip); answered || !isPrivate(ip) {
 		return context.WithCancel(ctx)
@@ -256,8 +256,8 @@ func (r *Router) describe(to netip.AddrPort) string {
 	return to.String()
 }
 
-// reportFailure warns that the pod could not connect. sides names what was tried, unless
-// that was only the pod.
+// reportFailure warns that the pod could not connect. sides names the places from which the connection
+// was tried, unless that was only the pod.
 func (r *Router) reportFailure(ctx context.Context, to netip.AddrPort, sides string, err error) {
 	ip, o := to.Addr(), r.originOf(to.Addr())
 	address, local := r.describe(to), ip.String()

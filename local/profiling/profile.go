@@ -30,12 +30,12 @@ type Recording struct {
 	// Seconds is the longest time for which a node sampled, and Cores the mean CPU usage.
 	Seconds float64 `json:"seconds"`
 	Cores   float64 `json:"cores"`
-	// Nodes and Pods list what was sampled. Missed says what was not, and why.
+	// Nodes and Pods list the sampled nodes and pods. Missed says which were not sampled, and why.
 	Nodes    []string `json:"nodes"`
 	Pods     []string `json:"pods,omitempty"`
 	Missed   []string `json:"missed,omitempty"`
 	Warnings []string `json:"warnings,omitempty"`
-	// Functions has those that were seen running, hottest first.
+	// Functions has the functions that were seen running, hottest first.
 	Functions []stackprof.Function `json:"functions"`
 }
 
@@ -132,7 +132,7 @@ func countOf(n int, noun string) string {
 	return fmt.Sprint(n, " ", noun)
 }
 
-// Advice explains what limits the recording, if anything does.
+// Advice explains the limits of the recording, if it has any.
 func (r *Recording) Advice() (lines []string) {
 	// With fewer samples, the error of a share exceeds ten percentage points.
 	const fewSamples = 100

@@ -30,7 +30,7 @@ const logRetention = 7 * 24 * time.Hour
 // ReadyEvent is the event with which a command reports that its start is complete.
 const ReadyEvent = "ready"
 
-// SummaryEvent is an event whose message is one line about what a command has started.
+// SummaryEvent is an event whose message is one line of a command's startup summary.
 const SummaryEvent = "summary"
 
 // logVariable tells a background process the path of its log.
@@ -41,12 +41,12 @@ func OwnLog() string { return os.Getenv(logVariable) }
 
 // Detached describes a command that runs in the background.
 type Detached struct {
-	// Name and ID are those of the first intercept.
+	// Name and ID identify the first intercept.
 	Name string `json:"name"`
 	ID   string `json:"id,omitempty"`
 	Pid  int    `json:"pid"`
 	Log  string `json:"log"`
-	// Warnings are those that the process has logged while starting.
+	// Warnings holds the warnings that the process has logged while starting.
 	Warnings []Warning `json:"warnings,omitempty"`
 	// Summary holds the messages of its [SummaryEvent]s.
 	Summary []string `json:"-"`

@@ -34,7 +34,7 @@ type Info struct {
 	Log string `json:"log,omitempty"`
 }
 
-// A Setup is what a command needs to run as if it were in the pod.
+// A Setup holds the settings that a command needs to run as if it were in the pod.
 type Setup struct {
 	Env files.Environment
 	// Sandbox is the directory of the session's sandbox, or empty if it has none.
@@ -49,7 +49,7 @@ type Session struct {
 	dir, process string
 }
 
-// List returns the user's sessions, and an error for those that have not answered.
+// List returns the user's sessions, and an error for the sessions that have not answered.
 // stateDir is the CLI's state directory.
 func List(ctx context.Context, stateDir string) (sessions []*Session, err error) {
 	dir := apiDir(stateDir)
@@ -124,7 +124,7 @@ func (m *Member) Close() {
 	m.wg.Wait()
 }
 
-// Stop ends the session and its commands, and returns when it has released everything.
+// Stop ends the session and its commands, and returns when it has released all its resources.
 func (s *Session) Stop(ctx context.Context) error {
 	_, result := stopMethod.Call(ctx, s.dir, s.process, struct{}{})
 	if errs.Reason(result) == localapi.ReasonGone {

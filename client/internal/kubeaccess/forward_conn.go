@@ -46,7 +46,7 @@ type conn struct {
 }
 
 // connect opens a connection on t, which it takes over. It does not wait for the runtime to
-// accept the streams: that says nothing about the port, and the runtime handles a stream's
+// accept the streams: acceptance does not show that the port is open, and the runtime handles a stream's
 // frames in order. A refusal is reported by the first Read.
 func connect(t *tunnel, target forwardTarget) (net.Conn, error) {
 	if t.proxied != nil {

@@ -17,14 +17,14 @@ import (
 )
 
 const (
-	// proxyHeadStart is what a dial loses if a firewall keeps the API server from the pod. It is
+	// proxyHeadStart is the time that a dial loses if a firewall keeps the API server from the pod. It is
 	// the smallest delay that RFC 8305 recommends.
 	proxyHeadStart = 100 * time.Millisecond
 	// proxySpareLifetime leaves most of the five seconds that a server allows for a handshake.
 	// Unlike a spare port-forward, a proxied connection has already reached the server.
 	proxySpareLifetime = 2 * time.Second
-	// defaultProxyAnswerTimeout is those five seconds. It leaves a call, which has fifteen, the time
-	// to dial again.
+	// defaultProxyAnswerTimeout equals the server's handshake timeout. It leaves a call, which has 15
+	// seconds, the time to dial again.
 	defaultProxyAnswerTimeout = 5 * time.Second
 	// proxyPause is how long dials skip the proxy after it has opened a useless connection.
 	proxyPause = time.Minute

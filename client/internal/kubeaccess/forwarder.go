@@ -6,7 +6,7 @@
 //
 // A port-forward speaks SPDY/3.1, inside a WebSocket if the API server and the proxies before
 // it allow that. It can multiplex connections, but Kubernetes implements no flow control
-// for it: one stalled stream blocks the others, and some runtimes end all streams when
+// for its streams: one stalled stream blocks all streams, and some runtimes end all streams when
 // one is reset. Each connection therefore has a port-forward of its own.
 //
 // Connections send no keepalives. The protocols that trivet runs over them check the
@@ -128,7 +128,7 @@ func (f *forwarder) takeSpare(match func(*spare) bool) *spare {
 }
 
 // Dial connects to target. ctx does not affect the connection once Dial has returned.
-// Errors are those of [kube.Explain], or have code Unavailable. If the port is closed, Dial
+// Errors come from [kube.Explain], or have code Unavailable. If the port is closed, Dial
 // succeeds and the first Read fails.
 func (f *forwarder) Dial(ctx context.Context, target forwardTarget) (net.Conn, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, dialTimeout, errTimeout)

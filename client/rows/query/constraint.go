@@ -19,7 +19,7 @@ import (
 	"trivet/rowset"
 )
 
-// Limits that keep a request within those of the nodes. SQLite applies the rest.
+// Limits that keep a request within the limits of the nodes. SQLite applies the conditions that do not fit.
 const maxListValues, maxConditions, maxConditionBytes = 1000, 32, 128 << 10
 
 var operators = map[sqlite3.IndexConstraintOp]string{

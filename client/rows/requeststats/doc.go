@@ -5,7 +5,7 @@
 //
 // A request belongs to the time at which it began, and counts as often as its row's weight.
 // Memory does not depend on the number of rows. Where there are too many routes, peers or
-// pods, those with the least traffic and the fewest failures are combined under [Other].
+// pods, the entries with the least traffic and the fewest failures are combined under [Other].
 //
 // Text in a report comes from the network. It is valid UTF-8 of bounded length, but can
 // hold control characters and markup.

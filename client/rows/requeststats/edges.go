@@ -15,7 +15,7 @@ const agreement = 0.9
 
 type pair struct{ from, to Endpoint }
 
-// A link holds what both ends of a pair have recorded.
+// A link holds the requests that both ends of a pair have recorded.
 type link struct {
 	sides
 	protocols []string
@@ -80,7 +80,7 @@ func dropBehindServices(links map[pair]*link, pairs []pair) {
 		namespace, protocol string
 	}
 	originOf := func(p pair) origin {
-		// A failed connect has the protocol tcp, whatever was to follow.
+		// A failed connect has the protocol tcp, regardless of the protocol that the caller meant to speak.
 		protocols := filter(links[p].protocols, func(protocol string) bool { return protocol != "tcp" })
 		slices.Sort(protocols)
 		return origin{p.from, p.to.Namespace, strings.Join(slices.Compact(protocols), ",")}

@@ -16,7 +16,7 @@ const (
 	most = 0.75
 )
 
-// slowClasses divide slow requests, so that many slightly slow ones cannot displace the rest.
+// slowClasses divide slow requests, so that many slightly slow ones cannot displace the slowest.
 var slowClasses = [...]time.Duration{minSlow, maxSlowQuery, maxSlowHTTP / 2, maxSlowHTTP}
 
 // A sample is one request. Its times are on the clock of its pod's node.

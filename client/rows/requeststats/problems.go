@@ -17,10 +17,10 @@ const (
 	minorShare = 0.05
 )
 
-// blockingCommands are those of Redis that wait for work on purpose.
+// blockingCommands are the Redis commands that wait for work on purpose.
 var blockingCommands = []string{"BLMOVE", "BLMPOP", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZMPOP", "BZPOPMAX", "BZPOPMIN", "XREAD", "XREADGROUP"}
 
-// A Kind says what is wrong with a route.
+// A Kind classifies the problem of a route.
 type Kind string
 
 // Kinds of problems.
@@ -30,7 +30,7 @@ const (
 	KindSlow       Kind = "slow"
 )
 
-// A Problem is a route that deserves a look. Each route is judged by itself, so other
+// A Problem is a route that deserves a look. Each route is evaluated by itself, so other
 // traffic, such as health probes, cannot hide it. A route can have one problem of each kind.
 type Problem struct {
 	Kind  Kind  `json:"kind"`
@@ -56,7 +56,7 @@ type Problem struct {
 // IsEffect reports whether Via is set.
 func (p Problem) IsEffect() bool { return p.Via != Endpoint{} }
 
-// findProblems judges a route, whose workload has the given median latency on that side.
+// findProblems evaluates a route, whose workload has the given median latency on that side.
 func findProblems(route Route, c *cell, median time.Duration) []Problem {
 	var problems []Problem
 	if c.errors > 0 {

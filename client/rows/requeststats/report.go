@@ -30,8 +30,8 @@ type Report struct {
 	// Buckets divide the query's period, oldest first. They are aligned to the clock, so the
 	// last is incomplete and the period's first moments are in none.
 	Buckets []Bucket `json:"buckets,omitempty"`
-	// Problems lists the routes that fail or are slow: causes, then those with a Via, then delays
-	// that are minor beside these, then those that have ended, and in each group the most serious first.
+	// Problems lists the routes that fail or are slow: causes, then problems with a Via, then delays
+	// that are minor beside these, then problems that have ended, and in each group the most serious first.
 	Problems []Problem `json:"problems"`
 	// Warnings name each way in which the numbers are incomplete or estimated. Callers
 	// must show them.
@@ -51,7 +51,7 @@ type Stats struct {
 	// Statuses divides Errors, and Reasons divides Undecoded, the most frequent first.
 	Statuses []Count `json:"statuses,omitempty"`
 	Reasons  []Count `json:"reasons,omitempty"`
-	// The latencies are those of answered requests, or zero if there are none.
+	// The latencies cover only answered requests, and are zero if there are none.
 	// Percentiles are within 2% of the exact value.
 	P50 time.Duration `json:"p50"`
 	P90 time.Duration `json:"p90"`
@@ -98,7 +98,7 @@ func (e Endpoint) compare(other Endpoint) int {
 
 // Traffic holds both sides of a process's requests.
 type Traffic struct {
-	// Served describes the requests that it received, and Calls those that it sent.
+	// Served describes the requests that were received, and Calls the requests that were sent.
 	Served Stats `json:"served"`
 	Calls  Stats `json:"calls"`
 }

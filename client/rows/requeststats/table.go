@@ -17,7 +17,7 @@ type key struct {
 	pod, protocol, operation, name string
 }
 
-// coarser returns the key into which k is combined with others. Repeated calls end at one
+// coarser returns the key into which k is combined with similar keys. Repeated calls end at one
 // key for each side.
 func (k key) coarser() key {
 	other := Endpoint{Address: Other}

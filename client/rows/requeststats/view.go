@@ -30,7 +30,7 @@ const (
 
 // A Query selects the requests of a report.
 type Query struct {
-	// Namespace is empty for everything that the reader may see.
+	// Namespace is empty for all namespaces that the reader may see.
 	Namespace string
 	// Workload optionally selects one workload of Namespace.
 	Workload string

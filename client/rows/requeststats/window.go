@@ -29,7 +29,7 @@ func (w *window) epoch() time.Duration { return w.query.Period / epochs }
 
 func (w *window) bucket() time.Duration { return w.query.Period / time.Duration(w.query.Buckets) }
 
-// advance moves the end of the period to now, and forgets what is no longer needed to
+// advance moves the end of the period to now, and forgets the data that is no longer needed to
 // cover the query's period.
 func (w *window) advance(now time.Time) {
 	if now.After(w.end) {
@@ -55,7 +55,7 @@ func (w *window) add(b rows.Block) {
 // addCallers records the requests that other workloads have sent to the query's workload.
 func (w *window) addCallers(b rows.Block) {
 	for r := range requests(b) {
-		if r.self != r.peer { // add has seen those
+		if r.self != r.peer { // add has seen the workload's requests to itself
 			w.epochAt(w.clamp(r.time)).addFlow(r)
 		}
 	}
@@ -93,7 +93,7 @@ func (w *window) report(moduleStart time.Time) *Report {
 		c := all.routes.cells[k]
 		route := Route{Workload: k.self, Dependency: k.peer, Protocol: k.protocol, Operation: k.operation, Name: k.name, Stats: c.stats(period)}
 		r.Routes = append(r.Routes, route)
-		// A connect has a row only if it fails, so the peer's other requests stand for those that succeed.
+		// A connect has a row only if it fails, so the peer's other requests stand for the connects that succeed.
 		among := c
 		if k.operation == "connect" && k.name == "" {
 			among = peers[key{self: k.self, peer: k.peer}]
@@ -120,7 +120,7 @@ func (w *window) report(moduleStart time.Time) *Report {
 	return r
 }
 
-// addPods sets the pods and the workloads, and returns the cells of the latter.
+// addPods sets the pods and the workloads, and returns the workloads' cells.
 func (r *Report) addPods(t *table, period time.Duration) map[Endpoint]*sides {
 	workloads, pods := make(map[Endpoint]*sides), make(map[key]*sides)
 	for k, c := range t.cells {

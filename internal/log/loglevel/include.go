@@ -6,7 +6,7 @@ import (
 )
 
 // Include returns a handler that passes next the records at or above level, in addition to
-// those that next enables.
+// the records that next enables.
 func Include(next slog.Handler, level slog.Leveler) slog.Handler { return includer{next, level} }
 
 type includedKey struct{}

@@ -237,7 +237,7 @@ func (a *analyzer) call(f *frame, pc int, s *state) {
 	s.registers[asm.R0] = result
 }
 
-// runLoop records what the callback of bpf_loop writes through its context. Its events
+// runLoop records the values that the callback of bpf_loop writes through its context. Its events
 // were recorded when its address was loaded.
 func (a *analyzer) runLoop(f *frame, s *state) {
 	emits := a.emits

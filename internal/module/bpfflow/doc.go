@@ -1,4 +1,4 @@
-// Package bpfflow determines what eBPF programs write to their maps and events.
+// Package bpfflow determines the values that eBPF programs write to their maps and events.
 //
 // Types do not tell a counter from a timestamp, or the byte order of a __u16 port. The
 // instructions do. [Analyze] runs a forward data-flow analysis that tracks constants,

@@ -52,7 +52,7 @@ func (p Provenance) IsLogarithm() bool { return p.Origin&(Shifted|Counted) != 0 
 type Cell struct {
 	Provenance
 	// Size is the length of the write in bytes, and Line its source code. Writes of
-	// computed values take precedence over those of constants.
+	// computed values take precedence over writes of constants.
 	Size int
 	Line string
 	// Incremented and Decremented report updates relative to the previous value.

@@ -127,6 +127,7 @@ func record(l location, v slot, index Provenance) {
 			c.Numbers = append(c.Numbers, n)
 		}
 	}
+	// A value that was computed from the cell's own content updates a counter.
 	if slices.Contains(v.loaded, l) {
 		c.Incremented = c.Incremented || v.added
 		c.ByOne, c.ByOther = c.ByOne || v.byOne, c.ByOther || v.byOther

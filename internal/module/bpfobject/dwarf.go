@@ -92,7 +92,7 @@ func (e *entry) number(attr dwarf.Attr) int64 {
 // recursion and does not follow pointers.
 type converter struct{ entries map[dwarf.Offset]*entry }
 
-// index reads all entries and returns those of variables and parameters.
+// index reads all entries and returns the entries of variables and parameters.
 func (c *converter) index(r *dwarf.Reader) (variables []*entry, err error) {
 	parents := []*entry{{}}
 	for budget := 8 * maxEntries; budget > 0 && len(c.entries) < maxEntries; {

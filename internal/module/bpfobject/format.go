@@ -48,7 +48,7 @@ type operand struct {
 	strings []string
 }
 
-// A machine is what holds on every path to an instruction.
+// A machine is the state of the registers and the stack that is known on every path to an instruction.
 type machine struct {
 	registers [16]operand
 	stack     [stackSize]byte // unknown bytes are 0
@@ -60,8 +60,10 @@ func (m *machine) merge(other *machine) (changed bool) {
 		b, merged := other.registers[i], operand{kind: opaque}
 		switch {
 		case a.kind == unset || b.kind == unset:
+			// A register that one path leaves unset cannot be read after the paths join.
 			merged.kind = unset
 		case a.kind == constantString && b.kind == constantString && len(a.strings) < maxFormats:
+			// Each path may have chosen another string, so all candidates are kept.
 			merged = operand{kind: constantString, strings: slices.Compact(slices.Sorted(slices.Values(slices.Concat(a.strings, b.strings))))}
 		case a.kind == b.kind && a.n == b.n && slices.Equal(a.strings, b.strings):
 			merged = a
@@ -70,6 +72,7 @@ func (m *machine) merge(other *machine) (changed bool) {
 		m.registers[i] = merged
 	}
 	for i, b := range m.stack {
+		// A byte on which the paths disagree becomes unknown.
 		if b != 0 && b != other.stack[i] {
 			m.stack[i], changed = 0, true
 		}

@@ -192,7 +192,7 @@ func IsPollable(t ebpf.MapType) bool { return IsHash(t) || t == ebpf.Array || t 
 // MaxDepth limits the nesting of types, which can be cyclic in a malformed object.
 const MaxDepth = 32
 
-// Unwrap returns t without qualifiers and typedefs, and the names of those typedefs.
+// Unwrap returns t without qualifiers and typedefs, and the names of the removed typedefs.
 func Unwrap(t btf.Type) (_ btf.Type, typedefs []string) {
 	for range MaxDepth {
 		t = btf.QualifiedType(t)

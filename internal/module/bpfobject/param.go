@@ -15,7 +15,7 @@ import (
 	"github.com/cilium/ebpf/btf"
 )
 
-// Params returns the variables that [SetParam] accepts: those declared const volatile,
+// Params returns the variables that [SetParam] accepts: globals declared const volatile,
 // and writable globals, which some loaders set instead.
 func Params(spec *ebpf.CollectionSpec) []Variable {
 	return slices.DeleteFunc(Variables(spec), func(v Variable) bool {

@@ -1,4 +1,4 @@
-// Package gadget reads what a gadget of Inspektor Gadget declares about itself.
+// Package gadget reads the declarations and metadata of a gadget of Inspektor Gadget.
 //
 // The macros of that project's include/gadget directory leave variables in the object whose
 // names describe its outputs, and gadget.yaml adds descriptions and defaults. Package modinfer

@@ -11,7 +11,7 @@ import (
 // MetadataFile is the name of the file that describes a gadget.
 const MetadataFile = "gadget.yaml"
 
-// Files holds what is known of a gadget apart from its objects.
+// Files holds the parts of a gadget apart from its objects.
 type Files struct {
 	// Metadata is the content of [MetadataFile], or nil.
 	Metadata []byte
@@ -42,7 +42,7 @@ type Metadata struct {
 	Params      struct {
 		// EBPF holds the parameters of the object by the names of their variables.
 		EBPF map[string]Param `json:"ebpf"`
-		// WASM holds those of the guest.
+		// WASM holds the parameters of the guest.
 		WASM map[string]Param `json:"wasm"`
 	} `json:"params"`
 }

@@ -33,7 +33,7 @@ func (b *builder) targets() []target {
 
 // compileTargets returns the objects by architecture, or a single object if they
 // are equivalent. Only the first architecture must compile, because the headers for
-// the other one are often not installed.
+// the second architecture are often not installed.
 func (b *builder) compileTargets(ctx context.Context, compile func(target) ([]byte, error)) (map[string][]byte, error) {
 	objects := make(map[string][]byte)
 	var stripped [][]byte

@@ -35,7 +35,7 @@ type Column struct {
 	Enum map[string]string `json:"enum,omitempty"`
 	// Names takes the names from the node, because they depend on its architecture or kernel.
 	Names NameSource `json:"names,omitempty"`
-	// Flags means that the names are those of bits. Those that are set are joined with "|".
+	// Flags means that the names belong to bits. The names of the set bits are joined with "|".
 	Flags bool `json:"flags,omitempty"`
 	// NullIf is the integer that stands for an unknown value.
 	NullIf Literal `json:"nullIf,omitempty"`
@@ -314,7 +314,7 @@ func (c Column) validate() (p problems) {
 	return p
 }
 
-// validateReferences checks the settings of c that depend on the rest of m.
+// validateReferences checks the settings of c that depend on other parts of m.
 func (m *Manifest) validateReferences(c Column) (p problems) {
 	elem, _, array := c.Type.Array()
 	isInteger := func(name string) bool {

@@ -11,7 +11,7 @@ const (
 	BitLength Scale = "bitLength" // bucket n holds 2^(n-1) to 2^n-1; bucket 0 holds 0
 	Linear    Scale = "linear"    // bucket n holds n
 	Exp2      Scale = "exp2"      // bucket n holds more than 2^(n-1), up to 2^n; bucket 0 holds 0 and 1
-	Exp2Zero  Scale = "exp2zero"  // bucket 0 holds 0, and the others follow as in Exp2
+	Exp2Zero  Scale = "exp2zero"  // bucket 0 holds 0, and the other buckets follow as in Exp2
 	NoScale   Scale = "none"      // overrides an inferred histogram
 )
 

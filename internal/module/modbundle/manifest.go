@@ -41,7 +41,7 @@ type Manifest struct {
 	// Version is informational. Rollouts identify bundles by digest.
 	Version     string `json:"version,omitempty"`
 	Description string `json:"description,omitempty"`
-	// Caveats says what the rows lack. The CLI prints them when it reads the module, and nodes
+	// Caveats describes the data that the rows lack. The CLI prints them when it reads the module, and nodes
 	// report them as warnings.
 	Caveats []string `json:"caveats,omitempty"`
 	// Programs lists the eBPF programs. The module fails if a required one cannot be
@@ -75,7 +75,7 @@ type Manifest struct {
 	// secrets, apart from the columns that are private.
 	Observable bool `json:"observable,omitempty"`
 	// Sample makes an overloaded node sample events at random instead of dropping
-	// those that arrive while the ring buffer is full.
+	// the events that arrive while the ring buffer is full.
 	Sample bool `json:"sample,omitempty"`
 	// Budget sets the limit above which a node detaches the module.
 	Budget Budget `json:"budget,omitzero"`
@@ -87,7 +87,7 @@ const RequestsDecoder = "requests"
 // TLSParam is the boolean parameter of the module requests that turns its uprobes on.
 const TLSParam = "tls"
 
-// IgnoresTLS reports whether m records requests without reading those inside TLS. Its
+// IgnoresTLS reports whether m records requests without reading the requests inside TLS. Its
 // uprobes must then not be attached.
 func (m *Manifest) IgnoresTLS() bool {
 	on, _ := strconv.ParseBool(string(m.Params[TLSParam])) // a missing parameter is off
@@ -127,7 +127,7 @@ type Program struct {
 	// Optional skips the program on kernels that lack its target or type.
 	Optional bool `json:"optional,omitempty"`
 	// FallbackFor names an earlier program that observes the same events. This one
-	// is attached only if the kernel can run neither that program nor those that it
+	// is attached only if the kernel can run neither that program nor the programs that it
 	// replaces in turn.
 	FallbackFor string `json:"fallbackFor,omitempty"`
 }

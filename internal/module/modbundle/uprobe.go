@@ -23,6 +23,6 @@ func (p *Program) hasValidTarget() bool {
 	if !p.IsUprobe() {
 		return isPathSafe(p.Target)
 	}
-	// Names of functions reach no file system, and those of Go are as varied as "(*T).F[...]".
+	// Names of functions reach no file system, and Go's function names are as varied as "(*T).F[...]".
 	return len(p.Target) <= maxText && !strings.ContainsFunc(p.Target, func(r rune) bool { return !unicode.IsPrint(r) })
 }

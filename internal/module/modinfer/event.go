@@ -56,6 +56,7 @@ func (r *resolver) resolveEventColumns() error {
 	if err != nil {
 		return err
 	}
+	// Without a type or a declared layout, only the program's writes reveal the columns.
 	if t == nil && !r.hasLayout() && !r.hasGuest {
 		return r.reconstructColumns(s)
 	}

@@ -61,7 +61,7 @@ func shorten(text string) string {
 	return fmt.Sprintf("%.240s", strings.Join(strings.Fields(text), " "))
 }
 
-// translateParams replaces the names that Inspektor Gadget's users know with those of the
+// translateParams replaces the names that Inspektor Gadget's users know with the names of the
 // variables.
 func (r *resolver) translateParams() {
 	variables := make(map[string]string)
@@ -121,7 +121,7 @@ func (r *resolver) isWritten(name string) bool {
 }
 
 // checkGadget refuses a gadget whose rows would come from outside its eBPF programs, and
-// records what the others lack. It needs r.facts.
+// records caveats for a gadget that works only in part. It needs r.facts.
 func (r *resolver) checkGadget() error {
 	if r.gadget == nil {
 		return nil

@@ -51,7 +51,7 @@ func (l *leaf) gadgetType() string {
 	return ""
 }
 
-// applyGadgetTypes replaces what has been guessed about the leaves with what a gadget declares.
+// applyGadgetTypes replaces the guessed types of the leaves with the types that a gadget declares.
 func (r *resolver) applyGadgetTypes(leaves []leaf) []leaf {
 	if r.gadget == nil {
 		return leaves

@@ -94,7 +94,7 @@ func (r *resolver) findBucket(l *leaf, nanoseconds uint64) (bucket int, ok bool)
 	return cmp.Or(buckets...), len(buckets) == 1
 }
 
-// reportHistograms records what is doubtful about the buckets of the selected columns.
+// reportHistograms records the uncertain guesses about the buckets of the selected columns.
 func (r *resolver) reportHistograms(leaves []leaf) {
 	for _, c := range r.m.Columns {
 		i := slices.IndexFunc(leaves, func(l leaf) bool { return l.Key == c.Key && l.Field == cmp.Or(c.Field, c.Name) })

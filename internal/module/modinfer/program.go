@@ -176,7 +176,7 @@ func (r *resolver) convertKprobes() {
 }
 
 // applyTargets attaches each program to the targets that name it or, if it has none,
-// to those that name no program.
+// to the targets that name no program.
 func (r *resolver) applyTargets() error {
 	targets := make(map[string][]string)
 	for _, pair := range r.Targets {

@@ -30,7 +30,7 @@ const (
 	ReasonIncomplete = "MODULE_INCOMPLETE"
 )
 
-// Overrides holds the command-line settings that replace those of the manifest.
+// Overrides holds the command-line settings that replace the manifest's settings.
 type Overrides struct {
 	// Manifest replaces the module's own module.yaml.
 	Manifest []byte

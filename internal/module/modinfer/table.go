@@ -14,7 +14,7 @@ import (
 type plan struct {
 	modbundle.Table
 	source string
-	// optional means that nobody has asked for the table, so the others can do without it.
+	// optional means that the user has not asked for the table, so the module can be built without it.
 	optional bool
 }
 
@@ -112,7 +112,7 @@ func (r *resolver) selectTable(declared []plan) plan {
 	}
 	p := plan{Table: modbundle.Table{Output: r.m.Output}, source: r.Output}
 	if r.m.Source() != "" {
-		p.Output = modbundle.Output{Poll: r.m.Poll} // the rest describes another type
+		p.Output = modbundle.Output{Poll: r.m.Poll} // the other settings describe another type
 	}
 	return p
 }

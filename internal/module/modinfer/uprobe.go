@@ -11,7 +11,7 @@ import (
 	"trivet/rowset"
 )
 
-// isLoaderRelative reports whether a path means something only to the object's own loader.
+// isLoaderRelative reports whether a path can be resolved only by the object's own loader.
 func isLoaderRelative(binary string) bool {
 	return isRelativePath(binary) || strings.HasPrefix(binary, "/proc/self/")
 }

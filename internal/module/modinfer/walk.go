@@ -36,7 +36,7 @@ type leaf struct {
 // base returns the last element of the field's path in lower case.
 func (l *leaf) base() string { return strings.ToLower(l.Field[len(l.parent()):]) }
 
-// parent returns the rest of the path, with its final dot.
+// parent returns the path without its last element, with its final dot.
 func (l *leaf) parent() string { return l.Field[:strings.LastIndex(l.Field, ".")+1] }
 
 // A walker flattens types into leaves.
@@ -49,7 +49,7 @@ type walker struct {
 	key                  bool
 	flexible             bool // found a flexible array member
 	visited              int
-	// declared and owner are those of the next leaf.
+	// declared and owner apply to the next leaf.
 	declared btf.Type
 	owner    string
 	// elements holds the position of the current element in each enclosing array, in bytes.
@@ -66,7 +66,7 @@ const (
 	maxEnumValues = 512
 )
 
-// namedTypes holds the C types that determine a column: those of the kernel and trivet.h.
+// namedTypes holds the C types that determine a column: the types of the kernel and trivet.h.
 var namedTypes = map[string]modbundle.Column{
 	"__be16": {Type: "be16"}, "__be64": {Type: "be64"},
 	"in_addr": {Type: "ip4"}, "in6_addr": {Type: "ip"}, "trivet_ip": {Type: "ip"},

@@ -84,7 +84,7 @@ func (c Column) typedName() string {
 }
 
 // ChangeTable runs the statements that plan returns for a table's current definition.
-// Callers take turns, because even CREATE TABLE IF NOT EXISTS fails in a race.
+// Concurrent calls are serialized, because even CREATE TABLE IF NOT EXISTS fails in a race.
 func ChangeTable(ctx context.Context, c *pgconn.PgConn, name string, plan func(Table) (sql string, err error)) error {
 	lock := fmt.Sprintf("SELECT pg_advisory_xact_lock(hashtext('trivet'), hashtext(%s));", QuoteText(name))
 	results, err := c.Exec(ctx, BeginSQL+lock+DescribeSQL(name)).ReadAll()

@@ -13,7 +13,7 @@ import (
 	"trivet/rowset"
 )
 
-// Limits on messages from a node, far above what a module can produce.
+// Limits on messages from a node, far above the sizes that a module can produce.
 const maxColumns, maxNameBytes, maxRows = 1024, 256, 1 << 22
 
 // PeerWarning begins each warning of a module that concerns only the columns of

@@ -16,7 +16,7 @@ const (
 	FrameTruncated = "[truncated]"
 	// FrameNoStack is the whole stack of a sample that was only counted.
 	FrameNoStack = "[no stack]"
-	// FrameKernel replaces the kernel stack for those who may not see it.
+	// FrameKernel replaces the kernel stack for users who may not see it.
 	FrameKernel = "[kernel]"
 )
 
@@ -84,7 +84,7 @@ func (f Function) NeedsSymbols() bool {
 	return strings.Contains(f.Name, "+0x") && !strings.HasSuffix(f.Name, KernelSuffix) && !isInterpreted(f.Caller)
 }
 
-// Functions returns the frames that were seen running, those with the most samples first.
+// Functions returns the frames that were seen running, by descending number of samples.
 func (p *Profile) Functions() []Function {
 	self, total, callers := make(map[string]int64), make(map[string]int64), make(map[string]map[string]int64)
 	for _, s := range p.samples {

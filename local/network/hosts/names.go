@@ -13,14 +13,14 @@ import (
 	"trivet/local/network/hostsfile"
 )
 
-// An Endpoint is a name and a TCP port that the user has asked for, such as those of a
+// An Endpoint is a name and a TCP port that the user has asked for, such as the host and port of a
 // database outside the cluster.
 type Endpoint struct {
 	Name string
 	Port uint16
 }
 
-// A host is what gets one address.
+// A host is a group of names that share one address.
 type host struct {
 	client.Host
 	// name identifies it, and is resolved in the pod.
@@ -63,8 +63,8 @@ func listHosts(from client.Hosts, namespace string, extra []Endpoint) (hosts []*
 	return hosts
 }
 
-// assignAddresses gives each host an address. previous has those that are in use by name, and
-// records are those of all sessions.
+// assignAddresses gives each host an address. previous has the addresses in use by name, and
+// records has the records of all sessions.
 func assignAddresses(hosts []*host, cluster string, previous map[string]netip.Addr, records []hostsfile.Record) {
 	used, recorded := make(map[netip.Addr]bool), make(map[netip.Addr][]string)
 	for _, addr := range previous {

@@ -19,8 +19,8 @@ import (
 	"trivet/local/network/hostsfile"
 )
 
-// repairInterval is the time between attempts to get the ports and names that others hold, and
-// to restore what another program has removed.
+// repairInterval is the time between attempts to get the ports and names that other processes hold, and
+// to restore the entries that another program has removed.
 const repairInterval = 500 * time.Millisecond
 
 // Config configures a [Publisher].
@@ -184,7 +184,7 @@ func (p *Publisher) selectHosts() []*host {
 		if p.cfg.Skip != nil && slices.ContainsFunc(h.names, p.cfg.Skip) {
 			return true
 		}
-		// Its name would lead to whatever listens on all of this machine's addresses.
+		// Its name would lead to any program that listens on all of this machine's addresses.
 		isPortless := len(h.TCP)+len(h.UDP) == 0
 		if isPortless && h.Namespace == policy.Namespace && h.Hostname == "" {
 			p.portless = append(p.portless, h.Service)
@@ -203,7 +203,7 @@ func (p *Publisher) selectHosts() []*host {
 	return hosts
 }
 
-// readRecords returns those of all sessions. The helper reports a file that cannot be read.
+// readRecords returns the records of all sessions. The helper reports a file that cannot be read.
 func readRecords() []hostsfile.Record {
 	f, err := hostsfile.Read(hostsfile.Path())
 	if err != nil {
@@ -292,7 +292,7 @@ func (p *Publisher) Close() {
 	p.servers.Wait()
 }
 
-// Summary says what Start has made reachable.
+// Summary describes the names that Start has made reachable.
 func (p *Publisher) Summary() string {
 	if len(p.first) == 1 {
 		return fmt.Sprintf("%s has 1 host of the cluster, for every program on this machine", hostsfile.Path())
@@ -300,11 +300,11 @@ func (p *Publisher) Summary() string {
 	return fmt.Sprintf("%s has %d hosts of the cluster, for every program on this machine", hostsfile.Path(), len(p.first))
 }
 
-// Limits says what a Publisher cannot make reachable.
+// Limits describes the destinations that a Publisher cannot make reachable.
 const Limits = "not reachable: pod addresses, undeclared ports, and SRV or wildcard names; " +
 	"a database outside the cluster is dialed from this machine, unless --also-proxy HOST:PORT names it"
 
-// addressPattern matches what may be an IPv4 address, or an IPv6 address with or without brackets.
+// addressPattern matches text that may be an IPv4 address, or an IPv6 address with or without brackets.
 var addressPattern = regexp.MustCompile(`\b\d+(\.\d+){3}\b|\[[0-9a-f:]+\]|^[0-9a-f:]+$`)
 
 // Rewrite replaces the cluster IPs in the value of a variable, such as DB_SERVICE_HOST, with

@@ -102,7 +102,7 @@ func rootCause(err error) error {
 	return err
 }
 
-// joinNames lists the shortest names, which are those that users type.
+// joinNames lists the shortest names, which are the ones that users type.
 func joinNames(names []string) string {
 	slices.SortStableFunc(names, func(a, b string) int { return strings.Count(a, ".") - strings.Count(b, ".") })
 	shown := render.Map(names[:min(len(names), maxListed)], func(name string) string { return fmt.Sprintf("%.253s", render.Clean(name)) })

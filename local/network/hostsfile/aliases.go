@@ -17,7 +17,7 @@ type aliases struct {
 	run func(args ...string) (string, error)
 	// prepared has the addresses that this session listens on.
 	prepared map[netip.Addr]bool
-	// recorded has those of all sessions' records.
+	// recorded has the addresses in all sessions' records.
 	recorded map[netip.Addr]bool
 }
 
@@ -61,7 +61,7 @@ func (a *aliases) prepare(addrs []netip.Addr) error {
 	return err
 }
 
-// addMissing adds the prepared addresses that lo0 lacks, and returns those that it had.
+// addMissing adds the prepared addresses that lo0 lacks, and returns the addresses that lo0 already had.
 func (a *aliases) addMissing() (present map[netip.Addr]bool, err error) {
 	present, err = a.list()
 	for addr := range a.prepared {
@@ -72,8 +72,8 @@ func (a *aliases) addMissing() (present map[netip.Addr]bool, err error) {
 	return present, err
 }
 
-// apply removes the addresses that no session uses, including those that a crash has left. It
-// adds those that another helper has removed between their preparation and their first record.
+// apply removes the addresses that no session uses, including addresses that a crash has left. It
+// adds the addresses that another helper has removed between their preparation and their first record.
 func (a *aliases) apply(_ []Redirect, all []Record) error {
 	a.recorded = make(map[netip.Addr]bool)
 	for _, r := range all {

@@ -1,11 +1,11 @@
-// Package hostsfile keeps a marked block in the system's hosts file, and decides what may be in it.
+// Package hostsfile keeps a marked block in the system's hosts file, and decides which entries it may hold.
 //
 //	# BEGIN trivet: each line is removed when its session ends
 //	127.140.3.17 checkout # trivet 9f86d081
 //	# END trivet
 //
 // Each line of the block names its owner, so sessions can share the block, and a line that
-// somebody else has put between the markers is never mistaken for trivet's. All other bytes
+// a user or another program has put between the markers is never mistaken for trivet's. All other bytes
 // of the file are kept.
 //
 // Only a [Helper], a second process that runs as an administrator, writes the file.

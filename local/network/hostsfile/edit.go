@@ -32,7 +32,7 @@ func Read(path string) (*File, error) {
 //
 // It writes in place, which keeps the file's owner, mode, labels and links, and works if a
 // container runtime has mounted it. The bytes before the first difference are not written, so a
-// crash cannot damage what precedes the block.
+// crash cannot damage the lines before the block.
 func Edit(path string, change func(*File)) (changed bool, err error) {
 	for range editAttempts {
 		changed, err = tryEdit(path, change)

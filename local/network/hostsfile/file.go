@@ -38,14 +38,14 @@ type File struct {
 	tail int
 }
 
-// Parse separates the block from the rest. It fails only for UTF-16.
+// Parse separates the block from the other lines of the file. It fails only for UTF-16.
 func Parse(data []byte) (*File, error) {
 	if bytes.HasPrefix(data, []byte{0xff, 0xfe}) || bytes.HasPrefix(data, []byte{0xfe, 0xff}) {
 		return nil, errors.New("it is encoded as UTF-16; save it as UTF-8")
 	}
 	f := new(File)
 	addedBreak := ""  // at the end of f.rest
-	head := len(data) // the length of what precedes the block
+	head := len(data) // the length of the text before the block
 	for line := range bytes.Lines(data) {
 		text := strings.TrimSpace(string(line))
 		record, isRecord := parseRecord(text)
@@ -111,7 +111,7 @@ func (f *File) Bytes() []byte {
 	return append(out, f.rest[head:]...)
 }
 
-// OtherNames returns the names that the rest of the file defines, in lower case.
+// OtherNames returns the names that the lines outside the block define, in lower case.
 func (f *File) OtherNames() map[string]bool {
 	names := make(map[string]bool)
 	for line := range strings.Lines(strings.ToLower(strings.TrimPrefix(string(f.rest), byteOrderMark))) {

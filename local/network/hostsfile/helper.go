@@ -12,7 +12,7 @@
 //   - Linux refuses the second bind. The session therefore listens on other ports, to which the
 //     helper redirects with nftables. That also serves ports below 1024.
 //   - macOS allows it for sockets of one user with SO_REUSEADDR, and prefers the specific address.
-//     The session creates each socket, and the helper binds those below 1024. It also adds each
+//     The session creates each socket, and the helper binds the sockets for ports below 1024. It also adds each
 //     address to lo0, which has only 127.0.0.1.
 //   - Windows allows it, unless the local server came first and has SO_EXCLUSIVEADDRUSE.
 

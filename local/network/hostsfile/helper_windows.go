@@ -138,7 +138,7 @@ func (*systemNetwork) apply([]Redirect, []Record) error    { return nil }
 func (*systemNetwork) isIntact() bool                      { return true }
 func (*systemNetwork) close() error                        { return nil }
 
-// flushCache does what "ipconfig /flushdns" does. The resolver also notices a change by itself.
+// flushCache has the effect of "ipconfig /flushdns". The resolver also notices a change by itself.
 func (*systemNetwork) flushCache() {
 	if flush := windows.NewLazySystemDLL("dnsapi.dll").NewProc("DnsFlushResolverCache"); flush.Find() == nil {
 		_, _, _ = flush.Call()

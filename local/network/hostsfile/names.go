@@ -32,13 +32,13 @@ var clusterName = regexp.MustCompile(`\.svc(\..+\.local)?$`)
 // machineName matches the names that systems use for themselves, or to find a proxy or a router.
 var machineName = regexp.MustCompile(`^(localhost[46]?|broadcasthost|ip6-.*|wpad|isatap|_.*)$`)
 
-// reservedDomains are the classic top-level domains, and those of private networks.
+// reservedDomains are the classic top-level domains, and the domains of private networks.
 var reservedDomains = []string{
 	"com", "net", "org", "edu", "gov", "mil", "int", "io",
 	"arpa", "corp", "home", "internal", "intranet", "lan", "local", "localdomain", "localdomain4", "localdomain6", "localhost", "onion",
 }
 
-// popularDomains are, like those of countries, reserved unless the user works in such a namespace.
+// popularDomains are, like country domains, reserved unless the user works in such a namespace.
 var popularDomains = []string{"app", "biz", "cloud", "dev", "info", "xyz"}
 
 // A Policy decides which names a cluster may claim on this machine. A Service "github" in a
@@ -62,6 +62,7 @@ func (p Policy) Check(name string) error {
 	last := labels[len(labels)-1]
 	isPopular := last != p.Namespace && (isCountry(last) || slices.Contains(popularDomains, last))
 	isPublic := len(labels) > 1 && (isPopular || slices.Contains(reservedDomains, last))
+	// Such an entry could redirect a public site, or a name of this machine, for every program.
 	if isPublic || machineName.MatchString(labels[0]) {
 		return ErrReserved
 	}

@@ -18,7 +18,8 @@ import (
 
 const (
 	tablePrefix = "trivet-hosts-"
-	// firstPriority is the first that a NAT chain may have, before those of container engines.
+	// firstPriority is the lowest priority that a NAT chain may have, so it runs before the chains of
+	// container engines.
 	firstPriority = -199
 	// batchSize keeps a message within the 64 KiB of a netlink attribute.
 	batchSize = 512

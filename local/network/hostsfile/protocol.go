@@ -6,7 +6,7 @@ import (
 
 const (
 	// command is the first argument of the helper. The second says how to reach the session, and
-	// the others are the fields of a [Policy].
+	// the remaining arguments are the fields of a [Policy].
 	command = "hosts-helper"
 	// maxRequest bounds a request, in bytes.
 	maxRequest = 8 << 20
@@ -39,14 +39,14 @@ type Cause string
 const (
 	// CauseReserved is for a name that is invalid, or not a cluster's to claim.
 	CauseReserved Cause = "reserved"
-	// CauseDefined is for the machine's own name, and those in the rest of the hosts file.
+	// CauseDefined is for the machine's own name, and for names that the hosts file defines outside the block.
 	CauseDefined Cause = "defined"
 	// CauseTaken is for a name that an earlier session has given another address.
 	CauseTaken Cause = "taken"
 )
 
 // A request is a line of JSON with at most one field. An empty one asks the helper to repair
-// what other programs have removed.
+// the entries that other programs have removed.
 type request struct {
 	// Prepare makes addresses available for binding.
 	Prepare []netip.Addr `json:",omitzero"`

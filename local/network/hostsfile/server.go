@@ -30,8 +30,8 @@ const (
 	ownerSuffix = ".session"
 )
 
-// RunHelper does not return if [StartHelper] started the process. Otherwise it only accepts what [ShareHelper] has
-// passed on. Call it at the beginning of main.
+// RunHelper does not return if [StartHelper] started the process. Otherwise it only accepts the helper
+// that [ShareHelper] has passed on. Call it at the beginning of main.
 func RunHelper() {
 	if len(os.Args) < 4 || os.Args[1] != command {
 		acceptShared()
@@ -53,7 +53,7 @@ func RunHelper() {
 
 // A network changes a system's network for one session.
 type network interface {
-	// open removes what the sessions that are not alive have left. It returns why Redirects
+	// open removes the network settings that dead sessions have left. It returns why Redirects
 	// cannot be used on a system that needs them, or "".
 	open(owner string, alive map[string]bool) (noRedirects string)
 	// prepare makes addresses available for binding.
@@ -64,7 +64,7 @@ type network interface {
 	isIntact() bool
 	// flushCache makes the system's resolver read the hosts file again.
 	flushCache()
-	// close undoes what the last apply has left of open and prepare.
+	// close undoes the effects of open and prepare that remain after the last apply.
 	close() error
 }
 
@@ -138,7 +138,7 @@ func (s *server) start() (alive io.Closer, noRedirects string, err error) {
 	})
 }
 
-// listAlive returns the owners whose helpers are running, and removes the files of the others.
+// listAlive returns the owners whose helpers are running, and removes the files of all other owners.
 func (s *server) listAlive() (map[string]bool, error) {
 	entries, err := os.ReadDir(s.dir)
 	owners := make(map[string]bool)
@@ -156,7 +156,7 @@ func (s *server) listAlive() (map[string]bool, error) {
 	return owners, err
 }
 
-// stop undoes what start has done. alive is its result, and may be nil.
+// stop undoes the effects of start. alive is the result of start, and may be nil.
 func (s *server) stop(alive io.Closer) error {
 	if alive == nil {
 		return nil

@@ -52,7 +52,7 @@ type Device struct {
 	detours []netip.Addr // the own addresses of the families that have a detourTable
 }
 
-// Configure routes all packets to the device, and returns those of the pod's addresses that
+// Configure routes all packets to the device, and returns the addresses of the pod that
 // it has assigned.
 //
 // They do not hide the pod. Only a socket that is bound to such an address reaches it

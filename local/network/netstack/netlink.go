@@ -145,7 +145,7 @@ func (r route) add(ip netip.Addr) []byte {
 		attribute(rtaOutput, u32(r.index)), attribute(rtaDst, r.local.AsSlice()), attribute(rtaSource, r.source.AsSlice()))
 }
 
-// A rule chooses a routing table. Conditions that are zero match everything.
+// A rule chooses a routing table. Conditions that are zero match every packet.
 type rule struct {
 	priority int
 	table    byte

@@ -34,7 +34,7 @@ type (
 		Errno    syscall.Errno
 		Error    string
 		Warnings []string
-		// Addresses are those of the setup that were assigned.
+		// Addresses holds the addresses of the setup that were assigned.
 		Addresses []netip.Addr
 	}
 )

@@ -11,9 +11,9 @@
 // Any process of the user can start a command in the sandbox, by giving [Sandbox.Dir] to
 // package proctree. The supervisor gets the namespaces from a socket in that directory,
 // and joins them between fork and exec. The command thus keeps the terminal and the
-// process group of whoever started it.
+// process group of its caller.
 //
 // The namespace has its own loopback interface. The parent mirrors the listening ports of
-// each side on the other, so that local databases and debuggers keep working. A seccomp
+// each side on the opposite side, so that local databases and debuggers keep working. A seccomp
 // filter holds the commands' calls of listen and connect until the mirror is current.
 package sandbox

@@ -22,7 +22,7 @@ const (
 	// endGrace is the time between SIGTERM and SIGKILL for the processes that remain in a
 	// sandbox, and again between SIGKILL and giving up.
 	endGrace = 3 * time.Second
-	// endInterval is the time between searches for those processes.
+	// endInterval is the time between searches for the remaining processes.
 	endInterval = 20 * time.Millisecond
 
 	tunPath = "/dev/net/tun"
@@ -79,7 +79,7 @@ func buildNamespaces(req setup, result *reply) (int, error) {
 	return tun, nil
 }
 
-// endProcesses ends all others in the network namespace of the holder.
+// endProcesses ends all other processes in the network namespace of the holder.
 func endProcesses(holder int) {
 	stat := func(pid int) (os.FileInfo, error) { return os.Stat(fmt.Sprintf("/proc/%d/ns/net", pid)) }
 	own, err := stat(holder)

@@ -21,7 +21,7 @@ import (
 // and answers with the descriptor for its seccomp notifications, or the cause of having none.
 const joinSocket = "join"
 
-// namespaces lists the user namespace first, because it grants the right to join the others.
+// namespaces lists the user namespace first, because it grants the right to join the other namespaces.
 var namespaces = []string{"user", "net", "mnt"}
 
 // serveJoins returns when s.joins is closed.

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// scanInterval is the time between updates that find what no system call has announced:
+	// scanInterval is the time between updates that find the changes that no system call has announced:
 	// UDP sockets, and listeners that have closed.
 	scanInterval = 100 * time.Millisecond
 	// firstEphemeralPort is the default start of net.ipv4.ip_local_port_range.

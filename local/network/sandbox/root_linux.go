@@ -17,7 +17,7 @@ import (
 	"trivet/local/network/netstack"
 )
 
-// The host's root directory and the command's, while the latter is being built.
+// The host's root directory and the command's, while the command's root is being built.
 const oldRoot, newRoot = "/old", "/new"
 
 // A rootPlan describes how the command's root directory differs from the host's.

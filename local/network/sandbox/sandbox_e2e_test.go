@@ -81,7 +81,7 @@ func join(t *testing.T, s *Sandbox) *fixture {
 	defer theirs.Close()
 	cmd, opts := exec.Command("bash", "--norc"), proctree.Options{Grace: time.Minute, Sandbox: s.Dir()}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = theirs, theirs, theirs
-	cmd.Env, opts.Spare = SeparateDaemons(s.Dir(), os.Environ())
+	cmd.Env, opts.Exempt = SeparateDaemons(s.Dir(), os.Environ())
 	f := &fixture{Sandbox: s, t: t, tree: must(proctree.Start(cmd, opts)), input: ours, output: bufio.NewReader(ours)}
 	t.Cleanup(f.exit)
 	f.expect("true", "")

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A call is a struct seccomp_notif, and a verdict a struct seccomp_notif_resp; see
+// A call is a struct seccomp_notif, and a response a struct seccomp_notif_resp; see
 // seccomp_unotify(2).
 type (
 	call struct {
@@ -28,7 +28,7 @@ type (
 		_      uint64
 		args   [6]uint64
 	}
-	verdict struct {
+	response struct {
 		id    uint64
 		_     int64
 		_     int32
@@ -106,10 +106,10 @@ func ioctl(fd int, request uintptr, arg unsafe.Pointer) syscall.Errno {
 
 // serveCall updates the mirror if the call depends on it. Whatever fails here, the kernel
 // then runs the call as usual, and the periodic update follows.
-func (s *Sandbox) serveCall(c call) verdict {
+func (s *Sandbox) serveCall(c call) response {
 	if c.number == unix.SYS_LISTEN && listenFor(c) {
 		_ = s.mirror.update()
-		return verdict{id: c.id}
+		return response{id: c.id}
 	}
 	if c.number == unix.SYS_CONNECT {
 		to := readDestination(c)
@@ -118,7 +118,7 @@ func (s *Sandbox) serveCall(c call) verdict {
 			_ = s.mirror.update()
 		}
 	}
-	return verdict{id: c.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
+	return response{id: c.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
 }
 
 // listenFor makes a call of listen on behalf of its thread, because a notification comes

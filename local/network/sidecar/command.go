@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	// commandLabel tells the container of one command from the others of its session.
+	// commandLabel tells the container of one command from the other containers of its session.
 	commandLabel = "trivet.command"
 	// updateTimeout limits the wait for a session that may be suspended.
 	updateTimeout = 2 * time.Second
@@ -36,7 +36,7 @@ const (
 type Command struct {
 	line line
 	run  *runLine // nil for Compose
-	// services are those of Compose that the user has chosen.
+	// services are the Compose services that the user has chosen.
 	services []string
 }
 
@@ -67,6 +67,7 @@ func ParseCommand(args, services []string, first bool) (*Command, error) {
 	}
 	switch {
 	case detach && first:
+		// The session ends when its first command exits, and a detached command exits at once.
 		return nil, render.Usagef("a container in the background would end at once, with the session").
 			WithHint("start the session with trivet run --docker --detach, and then: trivet exec -- %s", l.suggest())
 	case c.Hostname() != "" && !first:
@@ -85,7 +86,7 @@ func (c *Command) Hostname() string {
 	return c.run.hostname
 }
 
-// A Session is what a container can join.
+// A Session describes a running session that a container can join.
 type Session struct {
 	Info
 	// Workload is the default name of the Compose service that joins.
@@ -190,7 +191,7 @@ func (j *Joined) update(c Change) {
 }
 
 // Close removes the container of a "docker run" that was killed, and closes its ports.
-// Containers of Compose, and those in the background, remain until the session ends.
+// Containers of Compose, and containers in the background, remain until the session ends.
 func (j *Joined) Close() {
 	_ = os.Remove(j.file) // or else with its directory
 	if j.label == "" {

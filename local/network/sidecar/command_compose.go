@@ -73,7 +73,7 @@ func (j *Joined) prepareCompose(ctx context.Context, c *Command, env files.Envir
 	return change, yaml.NewEncoder(file).Encode(m)
 }
 
-// choose returns the services that join: those that the user has named, or else the one
+// choose returns the services that join: the services that the user has named, or else the one
 // that is named like the workload, or the only one.
 func (m *model) choose(named []string, workload string) ([]string, error) {
 	all := slices.Sorted(maps.Keys(m.Services))
@@ -116,7 +116,7 @@ func (s *service) takeChange(c *Change) (err error) {
 	return err
 }
 
-// join is the counterpart of [Info.RunFlags]. report receives what the user may not expect.
+// join is the counterpart of [Info.RunFlags]. report receives the changes that the user may not expect.
 func (s *service) join(info Info, env files.Environment, report func(problem, hint string, names []string)) {
 	escape := strings.NewReplacer("$", "$$").Replace
 	// Compose lists the default network for every service.

@@ -29,7 +29,7 @@ type line struct {
 	// program ends with "compose" for a command of Compose. It is the start of the command,
 	// unless the line is not plain.
 	program []string
-	// flags are those of Compose that precede verb.
+	// flags are the Compose flags that precede verb.
 	flags []string
 	verb  string
 	rest  []string
@@ -88,7 +88,7 @@ func cutVerb(args []string) (flags []string, verb string, rest []string) {
 	return args, "", nil
 }
 
-// ExpandCommand returns the command for the arguments of --docker, which are those of "docker run"
+// ExpandCommand returns the command for the arguments of --docker, which are arguments for "docker run"
 // unless they are a whole command already.
 func ExpandCommand(args []string) []string {
 	if l, ok := splitLine(args); len(args) == 0 || (ok && (l.isCompose() || slices.Contains(startVerbs, l.verb))) {
@@ -97,7 +97,7 @@ func ExpandCommand(args []string) []string {
 	return append([]string{"docker", "run"}, args...)
 }
 
-// suggest returns the command that runs l, or something like it, in a session with a sidecar.
+// suggest returns the command that runs l, or a similar command, in a session with a sidecar.
 func (l line) suggest() string {
 	switch {
 	case !l.canJoin() && l.isCompose():

@@ -31,9 +31,9 @@ var (
 
 // A runLine holds the arguments of "docker run".
 type runLine struct {
-	// args are those that docker accepts beside [Info.RunFlags].
+	// args are the arguments that docker accepts beside [Info.RunFlags].
 	args []string
-	// change and hostname stand for the others.
+	// change and hostname replace the arguments that docker would refuse.
 	change      Change
 	hostname    string
 	detach, tty bool

@@ -45,7 +45,7 @@ type Port struct {
 	Container uint16
 }
 
-// A Change is what a container needs from its Sidecar besides the flags of [Info.RunFlags].
+// A Change holds the settings that a container needs from its Sidecar besides the flags of [Info.RunFlags].
 type Change struct {
 	// Publish replaces any ports with the same endpoints. A container's port that is not
 	// published has the same number on localhost, for as long as it has a listener.
@@ -143,7 +143,7 @@ type proxy struct {
 	retryAt time.Time
 }
 
-// reconcileLocked leaves exactly the proxies of plan, and tries those again that have failed.
+// reconcileLocked leaves exactly the proxies of plan, and tries the proxies again that have failed.
 func (s *Sidecar) reconcileLocked(plan map[Endpoint]uint16) {
 	for e, p := range s.proxies {
 		if plan[e] == p.target {

@@ -28,7 +28,7 @@ import (
 const (
 	// HostName leads from the containers to this machine's localhost.
 	HostName = "host.docker.internal"
-	// enableIPv6 undoes what Docker does to a container without an IPv6 network.
+	// enableIPv6 turns IPv6 back on, which Docker disables in a container without an IPv6 network.
 	enableIPv6 = "net.ipv6.conf.all.disable_ipv6=0"
 	// maxHostname is the length of a DNS label.
 	maxHostname = 63
@@ -42,7 +42,7 @@ type Config struct {
 	Name string
 	// Hostname is that of the containers.
 	Hostname string
-	// Network gets all of their connections, except those to this machine and to each other.
+	// Network gets all of the containers' connections, except connections to this machine and to each other.
 	Network netstack.Config
 	// Addresses are given to their interface. Connections to them go to Network, unless a
 	// container listens on the port.
@@ -75,7 +75,7 @@ func removeAbandoned() {
 	}
 }
 
-// Info is what another process needs to start a container beside a Sidecar.
+// Info holds the values that another process needs to start a container beside a Sidecar.
 type Info struct {
 	// Name is that of the sidecar's container.
 	Name string

@@ -108,7 +108,7 @@ func (v *volume) follow(ctx context.Context, l *link, warn func(error)) {
 	}
 }
 
-// update sends what has changed since the last pass. A file that fails is tried again when
+// update sends the files that have changed since the last pass. A file that fails is tried again when
 // it changes.
 func (v *volume) update(ctx context.Context, l *link, warn func(error)) {
 	report := func(name string, err error) {

@@ -137,7 +137,7 @@ type watcher struct {
 	run        *inspector.Run
 	records    *sessionlock.Records
 	limit      uint64
-	// matches includes those that were lost in this process, because the session counts them.
+	// matches includes the exchanges that were lost in this process, because the session counts them.
 	matches uint64
 	ready   bool
 }

@@ -20,7 +20,7 @@ import (
 )
 
 // Limits of an archive, beyond which the oldest files are removed. A process also removes
-// the files that it has evicted from memory, so a busy one leaves room for the others.
+// the files that it has evicted from memory, so a busy process leaves room for the other processes.
 const (
 	maxAge          = 24 * time.Hour
 	maxArchiveFiles = 3 * capture.MaxExchanges

@@ -60,7 +60,7 @@ type span struct {
 func findInField(f capture.Field) []span {
 	switch {
 	case f.Value == "", f.Is("access-control-allow-credentials", "idempotency-key", "sec-websocket-key"):
-		// These names only look like those of credentials.
+		// These names only look like the names of credentials.
 	case f.Is("cookie"):
 		return findCookies(f.Value)
 	case f.Is("set-cookie"):
@@ -176,7 +176,7 @@ func findJSONValue(s string, colon int) span {
 }
 
 // findLiteralValue examines a member of GraphQL, YAML, JavaScript or Python whose colon is at
-// s[colon]. To spare prose, the value must be quoted or the name must begin a line.
+// s[colon]. To avoid masking prose, the value must be quoted or the name must begin a line.
 func findLiteralValue(s string, colon int) span {
 	before := strings.TrimSuffix(lastBytes(s[:colon]), "'")
 	lead := strings.TrimRight(before, tokenBytes)

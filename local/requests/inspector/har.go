@@ -73,7 +73,7 @@ func encodeHAREntry(e *capture.Exchange) (json.RawMessage, error) {
 	})
 }
 
-// harURL returns a valid absolute URL, whatever the caller sent.
+// harURL returns a valid absolute URL, even if the caller sent a malformed one.
 func harURL(r *maskedRequest) string {
 	var target strings.Builder
 	for i, c := range []byte(r.target) {

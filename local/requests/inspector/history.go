@@ -16,13 +16,13 @@ import (
 	"trivet/internal/errs"
 )
 
-// syncTimeout keeps a suspended process from hiding the requests of the others.
+// syncTimeout keeps a suspended process from hiding the requests of the other processes.
 const syncTimeout = 3 * time.Second
 
 // A History holds the user's captured requests, as of [Open] or later. Methods that take the ID of
 // a request return a NotFound error if there is none.
 type History struct {
-	// Processes lists the running processes, and Errors has the failures of those whose latest
+	// Processes lists the running processes, and Errors has the failures of the processes whose latest
 	// requests may be missing.
 	Processes []Process
 	Errors    []error

@@ -36,7 +36,7 @@ type masker struct {
 	replaced bool           // set once a credential has been masked
 	numbers  map[secret]int // from 1
 	echoes   []string       // the spellings of the first credentials that have at least minEcho bytes
-	echoed   int            // the number of those credentials
+	echoed   int            // the number of credentials in echoes
 }
 
 // addEchoes records a credential as it is, and as a URL or JSON encoder would repeat it.

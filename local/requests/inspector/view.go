@@ -181,6 +181,7 @@ func listOmissions(e *capture.Exchange, raw *capture.Message, masked maskedMessa
 	case isResponse && e.Status == 0:
 		notes = append(notes, "Waiting for the local process to respond.")
 	case isResponse && (connected || e.Status == http.StatusSwitchingProtocols):
+		// A successful CONNECT starts a tunnel, which ends HTTP on the connection as an upgrade does.
 		notes = append(notes, "The connection switched protocols. The data that followed is not part of this capture.")
 	case !raw.Complete && e.Done:
 		notes = append(notes, "The exchange ended before this message was complete.")

@@ -69,7 +69,7 @@ func Serve(stateDir string, h http.Handler) (stop func(), err error) {
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = server.Serve(ln) })
 	return func() {
-		// Calls that wait end at once, and the others can still reply.
+		// Calls that wait end at once, and the other calls can still reply.
 		endCalls()
 		ctx, cancel := context.WithTimeout(context.Background(), replyTimeout)
 		defer cancel()
@@ -79,7 +79,7 @@ func Serve(stateDir string, h http.Handler) (stop func(), err error) {
 	}, nil
 }
 
-// listProcesses secures dir, removes the files of dead processes and names the others.
+// listProcesses secures dir, removes the files of dead processes and names the live processes.
 func listProcesses(dir string) (names []string, err error) {
 	if err := SecureDir(dir); errors.Is(err, fs.ErrNotExist) {
 		return nil, nil

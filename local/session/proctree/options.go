@@ -8,9 +8,9 @@ type Options struct {
 	Grace time.Duration
 	// Sandbox, if not empty, makes the supervisor start the command with its [Launcher].
 	Sandbox string
-	// Spare lists arguments that mark a process, with its descendants, as one that may
-	// outlive the command. Something else must end it. It works on Linux only.
-	Spare []string
+	// Exempt lists arguments that mark a process, with its descendants, as one that may
+	// outlive the command. The caller must end that process by other means. It works on Linux only.
+	Exempt []string
 }
 
 // A Launcher starts a child process in a sandbox, on the calling thread and with the

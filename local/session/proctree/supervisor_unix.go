@@ -18,9 +18,9 @@ import (
 const (
 	// supervisorName is argument 0 of the supervisor.
 	supervisorName = "process-tree-supervisor"
-	// The supervisor's descriptors, after those of the command.
+	// The supervisor's descriptors, after the command's standard streams.
 	requestsFD, repliesFD = 3, 4
-	// orphanGrace limits the grace of processes whose command has finished or whose caller
+	// orphanGrace limits the grace period of processes whose command has finished or whose caller
 	// has died. It is also the wait for processes that SIGKILL does not end.
 	orphanGrace = 3 * time.Second
 	// scanInterval is the time between readings of the process table.
@@ -123,9 +123,9 @@ type supervisor struct {
 	result Result
 	// members holds the descendants, each with the last signal that it was sent.
 	members map[process]syscall.Signal
-	// spared is set if Options.Spare has kept a descendant out of members.
-	spared bool
-	killAt time.Time // zero until the tree is stopping
+	// hasExempt is set if Options.Exempt has kept a descendant out of members.
+	hasExempt bool
+	killAt    time.Time // zero until the tree is stopping
 }
 
 // run returns when the tree has ended.
@@ -153,21 +153,21 @@ func (s *supervisor) run(requests <-chan signalRequest, exits <-chan os.Signal) 
 		}
 		hasChildren := s.reap()
 		allExited := !hasChildren && (adoptsOrphans || len(s.members) == 0)
-		onlySpared := s.spared && len(s.members) == 0
+		onlyExempt := s.hasExempt && len(s.members) == 0
 		switch {
 		case s.killAt.IsZero():
 			// The tree is not stopping.
-		case allExited, onlySpared:
+		case allExited, onlyExempt:
 			return
 		case time.Since(s.killAt) > orphanGrace:
-			return // the rest have survived SIGKILL
+			return // the remaining processes have survived SIGKILL
 		case time.Now().After(s.killAt):
 			s.stop(syscall.SIGKILL, 0)
 		}
 	}
 }
 
-// reap collects the children that have exited and reports whether others remain.
+// reap collects the children that have exited and reports whether any children remain.
 func (s *supervisor) reap() bool {
 	for {
 		var status syscall.WaitStatus
@@ -235,8 +235,8 @@ func (s *supervisor) scan() {
 	members := map[process]syscall.Signal{}
 	for ; len(queue) > 0; queue = queue[1:] {
 		p := queue[0]
-		if p.pid != s.pid && hasArgument(p.pid, s.opts.Spare) {
-			s.spared = true
+		if p.pid != s.pid && hasArgument(p.pid, s.opts.Exempt) {
+			s.hasExempt = true
 			continue
 		}
 		members[p] = s.members[p]

@@ -86,7 +86,7 @@ func (t *Tree) Signal(sig syscall.Signal) {
 	_ = t.requests.Encode(signalRequest{Signal: sig}) // the tree may have ended
 }
 
-// Stop sends sig to every process, and SIGKILL to those that remain after [Options.Grace].
+// Stop sends sig to every process, and SIGKILL to the processes that remain after [Options.Grace].
 func (t *Tree) Stop(sig syscall.Signal) {
 	_ = t.requests.Encode(signalRequest{Signal: sig, Stop: true}) // the tree may have ended
 }

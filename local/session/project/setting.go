@@ -69,7 +69,7 @@ func (s Setting) Values() (values []string, err error) {
 	return values, nil
 }
 
-// listItems returns the scalars of s. Only those of a mapping have a key.
+// listItems returns the scalars of s. Only the items of a mapping have a key.
 func (s Setting) listItems() (items []Setting, err error) {
 	switch s.value.Kind {
 	case yaml.MappingNode:

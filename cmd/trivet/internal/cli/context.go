@@ -19,7 +19,7 @@ import (
 // signInTimeout is how long a credential plug-in may wait for the user.
 const signInTimeout = 5 * time.Minute
 
-// A certificate has one role, so on Kubernetes each command asks for those that it can use,
+// A certificate has one role, so on Kubernetes each command asks for the roles that it can use,
 // most capable first.
 var (
 	readerRoles    = []client.Role{client.RoleOperator, client.RoleViewer, client.RoleClient}

@@ -1,5 +1,5 @@
 // Package cli provides the global flags, connections, argument checks and output
-// helpers that all commands share. Each subpackage implements one noun.
+// helpers that all commands share. Each subpackage implements a group of related commands.
 //
 // Commands follow these conventions:
 //

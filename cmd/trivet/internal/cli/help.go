@@ -13,7 +13,7 @@ type section struct{ title, names string }
 
 func (s section) contains(name string) bool { return slices.Contains(strings.Fields(s.names), name) }
 
-// commandSections groups the top-level commands. The others are "Additional Commands".
+// commandSections groups the top-level commands. Unlisted commands appear under "Additional Commands".
 var commandSections = []section{
 	{"Developer Commands:", "connect exec intercept port-forward project requests run stop ui workload"},
 	{"Observability and Debugging Commands:", "debug doctor module profile status top"},
@@ -26,7 +26,7 @@ var commandSections = []section{
 const maxUngroupedFlags = 12
 
 // flagSections groups the flags of every command that has many, which works because a
-// name has one meaning. The others come first.
+// name has one meaning. Unlisted flags come first.
 var flagSections = []section{
 	{"Request Flags:", "http-header http-path http-method key wiretap log-rate no-capture"},
 	{"Intercept Flags:", "intercept-name address hold existing replace probe-user-agent"},
@@ -89,7 +89,7 @@ func formatFlags(flags *pflag.FlagSet) string {
 	return strings.TrimRight(tidy.Replace(flags.FlagUsages()), "\n")
 }
 
-// configureHelp adds the help and completion commands and groups the others.
+// configureHelp adds the help and completion commands and groups all other commands.
 func configureHelp(root *cobra.Command) {
 	root.PersistentFlags().BoolP("help", "h", false, "Show help for the command")
 	root.SetUsageTemplate(usageTemplate)

@@ -42,6 +42,7 @@ func FindWorkload(ctx context.Context, pool *client.Pool, namespace, ref string)
 	kind, _, _ = strings.Cut(strings.ToLower(kind), ".")
 	isKind := func(k string) bool { return k == kind || k+"s" == kind || k == shortKinds[kind] }
 	var found []string
+	// As in kubectl, the kind may be plural or abbreviated. A Service selects the workloads behind it.
 	for _, w := range workloads {
 		isBackend := isKind("service") && slices.ContainsFunc(w.GetServicePorts(), func(p *operatorv1.ServicePort) bool { return p.GetService() == name })
 		if isBackend || (w.GetName() == name && w.GetKind() != "" && isKind(strings.ToLower(w.GetKind()))) {

@@ -19,7 +19,7 @@ import (
 	"trivet/cmd/trivet/internal/daemon"
 )
 
-// Commands lists the portable commands, followed by those that need Linux.
+// Commands lists the portable commands, followed by the commands that need Linux.
 var Commands = append([]cli.Factory{
 	admin.NewCACommand,
 	login.NewContextCommand,

@@ -262,7 +262,7 @@ func printNextSteps(app *cli.App, o devenv.Options, env *devenv.Env) error {
 	return nil
 }
 
-// printLimits says what the user's privileges or the kernel rule out.
+// printLimits lists the features that the user's privileges or the kernel rule out.
 func printLimits(w io.Writer, env *devenv.Env) {
 	if os.Geteuid() != 0 {
 		fmt.Fprintf(w, "\nThe service map, top, profiles, modules and kernel traces need root.\nTo get them: sudo %s dev, or docker compose up\n", programName())

@@ -185,7 +185,7 @@ func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle) error {
 // A localTable is one table of the module that runs.
 type localTable struct {
 	manifest *modbundle.Manifest
-	labeled  bool              // the module has others
+	labeled  bool              // the module has several tables
 	filter   *rowfilter.Filter // nil if the table is not printed
 	lookup   *pods.Lookup
 	scratch  []byte

@@ -168,6 +168,7 @@ func (c *compiler) orderedSet(n *sqlsyntax.Call, t sqlvalue.Type, parameters []e
 	if name == "median" || name == "percentile" {
 		name = "percentile_cont"
 	}
+	// percentile takes a percentage instead of a fraction.
 	if n.Name == "percentile" {
 		whole = 100
 	}

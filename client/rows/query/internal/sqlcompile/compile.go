@@ -1,10 +1,10 @@
 // Package sqlcompile checks a SELECT statement by PostgreSQL's rules and translates it to
 // one that SQLite can run.
 //
-// The translation leaves SQLite only what it does exactly: it compares, sorts, groups and
+// The translation leaves SQLite only the operations that it performs exactly: it compares, sorts, groups and
 // joins values of one type, encoded by package sqlvalue. No column has an affinity or a
 // collation, every sort says where NULL goes, and every computation is a call of a Go
-// function. No text of the statement is copied, so what the compiler does not know
+// function. No text of the statement is copied, so a construct that the compiler does not know
 // cannot run.
 package sqlcompile
 
@@ -35,7 +35,7 @@ type Catalog interface {
 	Columns(module string) (rowset.Columns, error)
 }
 
-// A Program is a statement for SQLite, and everything that it refers to.
+// A Program is a statement for SQLite, with the values and functions that it refers to.
 type Program struct {
 	SQL     string
 	Columns []Output

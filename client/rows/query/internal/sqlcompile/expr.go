@@ -193,7 +193,7 @@ func typesOf(exprs []expr) []sqlvalue.Type {
 	return mapAll(exprs, func(e expr) sqlvalue.Type { return e.typ })
 }
 
-// scalarCall translates a call, including those that take any types or any number of arguments.
+// scalarCall translates a call, even of a function that takes any types or any number of arguments.
 func (c *compiler) scalarCall(name string, args []expr) expr {
 	switch {
 	case len(args) == 0:

@@ -13,7 +13,7 @@ import (
 // A column is a column of a table or of a query's result.
 type column struct {
 	expr
-	// name is what queries call the column, and label is its heading.
+	// name identifies the column in queries, and label is its heading.
 	name, label string
 	hidden      bool // from *
 }

@@ -47,8 +47,8 @@ func (c *compiler) wrap(r *relation) *relation {
 	return &relation{columns: s.columns, tail: " FROM " + s.sql, single: r.single}
 }
 
-// convert returns a plain relation whose columns have the types of others. If keyed is
-// set, they are ready to be compared.
+// convert returns a plain relation whose columns have the types of the expressions in like. If keyed is
+// set, the columns are ready to be compared.
 func (c *compiler) convert(r *relation, like []expr, keyed bool) *relation {
 	if r.sealed != "" {
 		r = c.wrap(r)

@@ -13,7 +13,7 @@ import (
 
 // A selection is the state of the SELECT that is being translated.
 type selection struct {
-	// clause names the current part for messages. It allows what the next two fields say.
+	// clause names the current part for messages. The next two fields say which functions it allows.
 	clause                          string
 	allowsAggregates, allowsWindows bool
 	// items is set while the aliases of the select list can stand for their expressions.
@@ -25,7 +25,7 @@ type selection struct {
 	keyNodes []sqlsyntax.Expr
 	// ungrouped lists the columns that were used outside of keys and aggregates.
 	ungrouped []string
-	// Counts of what has been translated so far.
+	// Counts of the column references and aggregates that have been translated so far.
 	references, aggregates int
 }
 

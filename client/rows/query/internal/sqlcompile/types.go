@@ -121,6 +121,7 @@ func (c *compiler) tryCast(e expr, t sqlvalue.Type) (expr, error) {
 		e.typ = t
 		return e, nil
 	}
+	// A string literal has no type yet. Parsing it now reports a bad literal before the query runs.
 	if e.typ == sqlvalue.Unknown {
 		parse, _ := c.library.Cast(sqlvalue.Text, t)
 		v, err := parse.Apply([]sqlvalue.Value{*e.value})
@@ -143,7 +144,7 @@ func (c *compiler) cast(e expr, t sqlvalue.Type) expr {
 	return e
 }
 
-// require converts e implicitly. what names it for the error.
+// require converts e implicitly. The argument what names e for the error.
 func (c *compiler) require(e expr, t sqlvalue.Type, what string) expr {
 	if !e.typ.Widens(t) {
 		panic(invalid("%s must be %s, not %s", what, t, e.typ).WithHint("%s", suggestConversion(e.typ, t)))
@@ -180,7 +181,7 @@ func suggestConversion(types ...sqlvalue.Type) string {
 	return "convert a value with a cast, such as x::text or x::integer"
 }
 
-// unify converts expressions to their common type. what names their use for the error.
+// unify converts expressions to their common type. The argument what names their use for the error.
 func (c *compiler) unify(what string, exprs ...expr) []expr {
 	exprs = slices.Clone(exprs)
 	hasInterval := slices.ContainsFunc(exprs, func(e expr) bool { return e.typ == sqlvalue.Interval })
@@ -215,7 +216,7 @@ func (c *compiler) key(e expr) expr {
 	return c.apply("trim_scale", trim, e)
 }
 
-// comparable returns a value and what it is compared with, as keys of one type.
+// comparable returns a value and the operands that it is compared with, as keys of one type.
 func (c *compiler) comparable(operator string, operands ...expr) []expr {
 	adapted := make([]expr, len(operands))
 	for i, e := range operands {

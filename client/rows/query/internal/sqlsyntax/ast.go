@@ -1,6 +1,6 @@
 // Package sqlsyntax parses the SELECT statement of PostgreSQL, as far as queries support it.
 //
-// The parser reduces the forms that are defined by others: BETWEEN becomes two comparisons,
+// The parser reduces the forms that are defined in terms of simpler forms: BETWEEN becomes two comparisons,
 // NOT IN becomes NOT and IN, and extract(x FROM y) becomes an ordinary call.
 package sqlsyntax
 

@@ -122,6 +122,7 @@ func (p *parser) infix(left Expr, precedence int) Expr {
 		case "ANY", "SOME":
 			return p.anyOf(left, name)
 		case "ALL":
+			// x = ALL (...) is NOT (x <> ANY (...)), and likewise for the other comparisons.
 			return operator("not", p.anyOf(left, opposites[name]))
 		}
 	}
@@ -204,6 +205,7 @@ func (p *parser) primary() Expr {
 	case p.is("("), p.is("row", "("):
 		p.accept("row")
 		items := parenthesized(p, p.exprs)
+		// Parentheses around a single expression only group it.
 		if len(items) == 1 {
 			return items[0]
 		}
@@ -230,6 +232,7 @@ func (p *parser) primary() Expr {
 	case p.ahead(1).is("("):
 		return p.call()
 	case t.kind == tokenWord && p.ahead(1).kind == tokenString, p.is("timestamp", "with"), p.is("timestamp", "without"):
+		// A type name before a string, as in interval '1s'.
 		return p.typedLiteral()
 	}
 	c := &Column{Name: p.name()}
@@ -338,6 +341,7 @@ func (p *parser) arguments(c *Call) {
 		p.expect("from")
 		c.Args = []Expr{field, p.expr()}
 	case c.Name == "position":
+		// position(a IN b) is strpos(b, a). The precedence keeps IN from being parsed as part of a.
 		part := p.exprAbove(precMembership)
 		p.expect("in")
 		c.Name, c.Args = "strpos", []Expr{p.expr(), part}
@@ -346,6 +350,7 @@ func (p *parser) arguments(c *Call) {
 		if !p.is("from") {
 			c.Args = p.exprs()
 		}
+		// In trim(characters FROM text), the text comes last, but the function takes it first.
 		if p.accept("from") {
 			c.Args = slices.Insert(c.Args, 0, p.expr())
 		}

@@ -233,6 +233,7 @@ func (p *parser) commonTable() CommonTable {
 }
 
 func (p *parser) limits(q *Query) {
+	// PostgreSQL accepts the limit and the offset in either order.
 	for {
 		switch {
 		case q.Limit == nil && p.accept("limit", "all"):
@@ -241,6 +242,7 @@ func (p *parser) limits(q *Query) {
 			q.Limit = p.expr()
 		case q.Limit == nil && p.acceptOne("fetch first", "fetch next") != "":
 			q.Limit = &Number{Digits: "1"}
+			// The count is optional: FETCH FIRST ROW ONLY means one row.
 			if p.acceptOne("row", "rows") == "" {
 				q.Limit = p.expr()
 				p.acceptOne("row", "rows")
@@ -286,6 +288,7 @@ func (p *parser) simpleQuery() any {
 	s.Items = list(p, p.item)
 	if p.accept("from") {
 		s.From = p.joins()
+		// A comma is an inner join without a condition.
 		for p.accept(",") {
 			s.From = &Join{Kind: "INNER", Left: s.From, Right: p.joins()}
 		}

@@ -66,7 +66,7 @@ func (d Decimal) String() string {
 // The encoding of a Decimal is a blob that sorts by value: a byte for the sign, two for
 // the position of the point, the digits without trailing zeros, and a terminator. In a
 // negative number, all but the sign is inverted. If the scale is larger than the digits
-// require, two more bytes hold it. [TrimScale] removes those.
+// require, two more bytes hold the scale. [TrimScale] removes these bytes.
 const (
 	signZero     = 1
 	exponentBias = 1 << 15

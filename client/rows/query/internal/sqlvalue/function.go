@@ -93,7 +93,7 @@ func NewLibrary(o Options) *Library {
 
 func (l *Library) define(name string, funcs ...Func) { l.funcs[name] = append(l.funcs[name], funcs...) }
 
-// Lookup returns the signatures of a function or operator. Of those that fit a call
+// Lookup returns the signatures of a function or operator. Of the signatures that fit a call
 // equally well, the first is the one that PostgreSQL would choose.
 func (l *Library) Lookup(name string) []Func { return l.funcs[name] }
 

@@ -245,6 +245,7 @@ func extractFromTime(field string, t time.Time) Decimal {
 	case "dow":
 		n = int(t.Weekday())
 	case "isodow":
+		// ISO 8601 counts from Monday as 1 to Sunday as 7, whereas Go's Sunday is 0.
 		n = int(t.Weekday()+6)%7 + 1
 	case "doy":
 		n = t.YearDay()

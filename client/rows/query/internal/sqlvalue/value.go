@@ -103,7 +103,7 @@ type Value struct {
 	Class Class
 	// Bits holds an integer in two's complement or a float in IEEE 754 format.
 	Bits uint64
-	// Bytes holds text or a blob. It is borrowed unless stated otherwise.
+	// Bytes holds text or a blob. It aliases the caller's memory unless stated otherwise.
 	Bytes []byte
 }
 
@@ -214,6 +214,7 @@ func Decode[T any](v Value) (x T) {
 		*p = decodeDecimal(v.Bytes)
 	case *float64:
 		*p = math.Float64frombits(v.Bits)
+		// SQLite would turn a NaN into NULL, so Encode stores it as text.
 		if v.Class == ClassText {
 			*p = math.NaN()
 		}

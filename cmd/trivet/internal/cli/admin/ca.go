@@ -38,6 +38,7 @@ needed.`,
 					WithHint("for example: trivet ca init --dir pki --cluster prod --server-name server-1 --server-name server-2 --server-name server-3")
 			}
 			issued, err := provision.Init(o, time.Now())
+			// Credentials that were written before a failure are listed too.
 			for _, m := range issued {
 				fmt.Fprintf(app.Out, "%-10s %-24s %s (valid until %s)\n", m.ID.Role, m.ID.Name, m.Dir, m.NotAfter.Format(time.DateOnly))
 			}

@@ -118,7 +118,7 @@ func listProcesses(ctx context.Context, a *cli.App, pool *client.Pool, node stri
 }
 
 // missingNodes returns the nodes that an outage kept from responding. A dead
-// server is not a failure in itself, because its nodes reconnect to the others.
+// server is not a failure in itself, because its nodes reconnect to the other servers.
 func missingNodes(a *cli.App, nodes []*operatorv1.Node, responses []*processv1.ListResponse) []string {
 	responded := make(map[string]bool)
 	for _, r := range responses {

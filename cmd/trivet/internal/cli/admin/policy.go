@@ -93,7 +93,7 @@ Changing policies requires the operator role.`,
 	return policy
 }
 
-// formatGlobs formats patterns for a table. An empty list matches everything.
+// formatGlobs formats patterns for a table. An empty list matches every name.
 func formatGlobs(globs []string) string {
 	if len(globs) == 0 {
 		return "*"

@@ -108,7 +108,7 @@ func (t *debugTarget) loadImage(ctx context.Context, api debugsvc.NodeDebugServi
 }
 
 // loadOnAllNodes uploads an archive to every node with bounded concurrency. A
-// failure on one node does not affect the others.
+// failure on one node does not affect the other nodes.
 func (t *debugTarget) loadOnAllNodes(cmd *cobra.Command, file string, f imageFlags) error {
 	archive, size, err := openSeekable(file)
 	if err != nil {

@@ -50,7 +50,7 @@ it. docs/guides/operate/runbook.md describes each check and its repair.`,
 			}); err != nil {
 				return err
 			}
-			return Judge(findings)
+			return CheckFindings(findings)
 		},
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "Show passing checks even when there are problems")

@@ -38,8 +38,8 @@ func (f Finding) String() string {
 	return fmt.Sprintf("%s: %s (%s): %s", f.Level, f.Target, f.Check, f.Message)
 }
 
-// Judge returns an error with exit code 1 if a finding is worse than a warning.
-func Judge(findings []Finding) error {
+// CheckFindings returns an error with exit code 1 if a finding is worse than a warning.
+func CheckFindings(findings []Finding) error {
 	for _, f := range findings {
 		if f.IsProblem() && f.Level != "warning" {
 			return errs.Errorf(codes.Unknown, "the %s check of %s failed", f.Check, f.Target).WithHint("%s", cmp.Or(f.Hint, "see the findings above"))
@@ -114,7 +114,7 @@ func fetchFindings(ctx context.Context, s cli.Server) (findings []Finding) {
 // maxSkew exceeds the time for which a response is in transit.
 const maxSkew = 30 * time.Second
 
-// checkClock judges how far a server's clock is ahead of this machine's. Only this check
+// checkClock rates how far a server's clock is ahead of this machine's. Only this check
 // finds servers that are all wrong by the same amount.
 func checkClock(server string, ahead time.Duration) []Finding {
 	if ahead.Abs() <= maxSkew {

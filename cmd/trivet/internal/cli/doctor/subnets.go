@@ -32,7 +32,7 @@ func fetchServiceSubnets(ctx context.Context, servers *cli.Servers) (subnets []n
 	return subnets
 }
 
-// checkOverlaps warns about each local subnet whose addresses could also be those of Services.
+// checkOverlaps warns about each local subnet whose addresses could also belong to Services.
 func checkOverlaps(local, services []netip.Prefix) (findings []Finding) {
 	for _, own := range local {
 		for _, remote := range services {

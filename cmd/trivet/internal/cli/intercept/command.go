@@ -81,7 +81,7 @@ func catch(signals ...os.Signal) (_ <-chan os.Signal, stop func()) {
 // A Process is a running [Command] with its descendants.
 type Process struct {
 	tree *proctree.Tree
-	// release, if not nil, removes what the tree has started elsewhere.
+	// release, if not nil, removes the containers that the command has started outside its process tree.
 	release func()
 }
 
@@ -94,7 +94,7 @@ func (c *Command) Start(a *cli.App, setup session.Setup) (*Process, error) {
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = setup.Env.Environ(), a.In, a.Out, a.Err
 	opts := proctree.Options{Grace: c.grace, Sandbox: setup.Sandbox}
 	if setup.Sandbox != "" {
-		cmd.Env, opts.Spare = sandbox.SeparateDaemons(setup.Sandbox, cmd.Env)
+		cmd.Env, opts.Exempt = sandbox.SeparateDaemons(setup.Sandbox, cmd.Env)
 	}
 	tree, err := proctree.Start(cmd, opts)
 	if err != nil {

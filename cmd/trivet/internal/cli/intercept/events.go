@@ -21,12 +21,12 @@ import (
 	"trivet/local/session"
 )
 
-// Events that the CLI adds to those of the session.
+// Events that the CLI adds to the session's own events.
 const (
 	eventProject client.EventKind = "project"            // a project file was read
 	eventReady   client.EventKind = session.ReadyEvent   // all intercepts are active and all files are written
 	eventCreated client.EventKind = "created"            // the manager accepted the intercept
-	eventSummary client.EventKind = session.SummaryEvent // one line about what has started
+	eventSummary client.EventKind = session.SummaryEvent // one line of the startup summary
 	eventNote    client.EventKind = "note"               // a detail that needs no action
 	eventStarted client.EventKind = "started"            // the user's command started
 	eventExited  client.EventKind = "exited"             // the user's command exited

@@ -24,7 +24,7 @@ const (
 	interceptIDVariable = "TRIVET_INTERCEPT_ID"
 	// listenGrace is the time after which a command that does not listen gets a warning.
 	listenGrace = 10 * time.Second
-	// leaveTime is what a command of "trivet exec" gets beyond the grace period to report its exit.
+	// leaveTime is the time that a command of "trivet exec" gets beyond the grace period to report its exit.
 	leaveTime = 5 * time.Second
 )
 
@@ -83,7 +83,7 @@ func (rt *Runtime) watchCommand(ctx context.Context) error {
 	}
 }
 
-// hashSettings returns [session.Info.Settings]. notice says what a project file has set.
+// hashSettings returns [session.Info.Settings]. notice describes the flags that a project file has set.
 func hashSettings(a *cli.App, flags *pflag.FlagSet, job Job, notice string) string {
 	c, _ := a.Context() // if it is invalid, the start fails
 	h := sha256.New()

@@ -32,7 +32,7 @@ type projectLoader struct {
 	applied []string
 }
 
-// loadTargets applies the project file, if there is one. notice says what it contributed.
+// loadTargets applies the project file, if there is one. notice describes the file's settings.
 func (o *Options) loadTargets(a *cli.App, cmd *cobra.Command, job Job) (targets []*target, notice string, err error) {
 	file, err := o.openProject(a)
 	if err != nil {
@@ -215,7 +215,7 @@ func collectFlags(cmd *cobra.Command, flags map[string]*pflag.Flag) {
 	}
 }
 
-// selectEntries returns the entry with the given name, else those of the given workload,
+// selectEntries returns the entry with the given name, else the entries of the given workload,
 // else all. An intercept that the file does not list gets an empty entry.
 func selectEntries(file *project.File, name, workload string) ([]project.Intercept, error) {
 	var selected []project.Intercept

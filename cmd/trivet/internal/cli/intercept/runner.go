@@ -73,7 +73,7 @@ type Runtime struct {
 	Pod files.Config
 	// Origin is where the command's environment and network come from. [Job.Launch] sets it.
 	Origin Origin
-	// Summary has further lines for the description of what has started.
+	// Summary has further lines for the startup summary.
 	Summary []string
 
 	app      *cli.App
@@ -83,8 +83,8 @@ type Runtime struct {
 	// server is nil unless other commands can join.
 	server *session.Server
 	info   session.Info
-	// borrowsPod is set if the job can run while its workload has no replicas.
-	borrowsPod bool
+	// allowsNoReplicas is set if the job can run while its workload has no replicas.
+	allowsNoReplicas bool
 	// undelivered is set if the command's outbound connections could not be drained.
 	undelivered error
 	// ended is closed when one intercept has failed with err, all have ended, or the user
@@ -166,7 +166,7 @@ func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) (err error) {
 	if format := a.Printer().Format; format == render.JSON || format == render.YAML {
 		return render.Usagef("%s streams its output and does not support -o %s", cmd.CommandPath(), format).WithHint("use -o jsonl")
 	}
-	rt := &Runtime{app: a, options: o, report: report, borrowsPod: job.Launch != nil, ended: make(chan struct{})}
+	rt := &Runtime{app: a, options: o, report: report, allowsNoReplicas: job.Launch != nil, ended: make(chan struct{})}
 	defer func() { err = rt.close(err) }()
 	if job.Launch != nil {
 		rt.openToCommands(specs, settings)
@@ -246,7 +246,7 @@ func (rt *Runtime) start(ctx context.Context, job Job, specs []client.InterceptS
 	}
 	rt.report.start(rt.Session)
 	for _, i := range rt.Intercepts {
-		if rt.borrowsPod && i.Status().NoReplicas {
+		if rt.allowsNoReplicas && i.Status().NoReplicas {
 			continue // the user has been told, and it becomes active with the first replica
 		}
 		if err := waitActive(ctx, startCtx, a, i); err != nil {
@@ -398,7 +398,7 @@ func (rt *Runtime) runJob(ctx context.Context, job Job) error {
 	}
 }
 
-// prepare returns what the job's commands need.
+// prepare returns the setup that the job's commands need.
 func (rt *Runtime) prepare(ctx context.Context, job Job) (session.Setup, error) {
 	launch := job.Launch
 	if launch == nil {

@@ -16,15 +16,15 @@ import (
 // An Origin is the container that a command stands in for. Unknown names are empty.
 type Origin struct {
 	Pod, Container string
-	// Lender is the workload of Pod if the requested one has no replicas.
-	Lender string
+	// SubstituteWorkload is the workload of Pod if the requested one has no replicas.
+	SubstituteWorkload string
 	// HasNetwork is set if the command reaches the cluster through Pod.
 	HasNetwork bool
 	// NamesOnly is set if it reaches Services by name, but no address of a pod.
 	NamesOnly bool
 }
 
-// printSummary says what has started: one line for each intercept, one for the pod, and
+// printSummary prints the startup summary: one line for each intercept, one for the pod, and
 // one with a request to try.
 func (rt *Runtime) printSummary() {
 	var lines []string
@@ -77,8 +77,8 @@ func describeOrigin(origin Origin, status client.InterceptStatus) string {
 	if container := cmp.Or(origin.Container, status.Container); container != "" {
 		text += ", container " + container
 	}
-	if origin.Lender != "" {
-		return fmt.Sprintf("using the specification of container %s, and the network of pod %s of workload %s", origin.Container, origin.Pod, origin.Lender)
+	if origin.SubstituteWorkload != "" {
+		return fmt.Sprintf("using the specification of container %s, and the network of pod %s of workload %s", origin.Container, origin.Pod, origin.SubstituteWorkload)
 	}
 	if len(status.Pods) > 1 {
 		text += fmt.Sprintf("; the intercept covers %d pods", len(status.Pods))

@@ -11,7 +11,7 @@ import (
 type verbosity int
 
 const (
-	quiet   verbosity = iota - 1 // what the user must act on
+	quiet   verbosity = iota - 1 // only messages that the user must act on
 	normal                       // also the start and the traffic
 	verbose                      // also how trivet does it
 )
@@ -29,7 +29,7 @@ func (o *Options) verbosity() verbosity {
 	return normal
 }
 
-// A textLog knows what the user has been told, so that a problem is shown once, and its
+// A textLog remembers the problems that it has printed, so that a problem is shown once, and its
 // end only if it was shown. It is safe for concurrent use.
 type textLog struct {
 	verbosity verbosity

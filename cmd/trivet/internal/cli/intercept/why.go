@@ -180,7 +180,7 @@ type podGroup struct {
 	intercepts []*operatorv1.Intercept
 }
 
-// groupPods returns a group for each pod with intercepts of its own, and one for the rest of each workload.
+// groupPods returns a group for each pod with intercepts of its own, and one for the remaining pods of each workload.
 func groupPods(list *operatorv1.ListInterceptsResponse) (groups []podGroup) {
 	for _, workload := range list.GetWorkloads() {
 		listFor := func(pod string) []*operatorv1.Intercept {

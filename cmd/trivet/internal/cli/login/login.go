@@ -1,4 +1,4 @@
-// Package login implements the "trivet login" command.
+// Package login implements "trivet login" and "trivet context".
 package login
 
 import (
@@ -108,7 +108,7 @@ func login(ctx context.Context, a *cli.App, token, name string) error {
 const minProbeTimeout, maxProbeTimeout = 500 * time.Millisecond, 5 * time.Second
 
 // chooseServers returns the addresses of c, followed by the other advertised ones if
-// any of those leads to the cluster within timeout.
+// any advertised address leads to the cluster within timeout.
 func chooseServers(ctx context.Context, c client.Context, advertised []string, timeout time.Duration) []string {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -172,6 +172,7 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 	case count == 0:
 		return errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v", limit).WithHint("%s", explainNoMatch(o.spec.Catch, limit, workload))
 	case o.spec.Limit > 0:
+		// Without a limit on the count, running until the time expires is a success.
 		return render.PartialFailuref("caught %d of %d requests in %v", count, o.spec.Limit, limit)
 	}
 	return nil
@@ -188,7 +189,7 @@ func explainNoMatch(c client.Catch, waited time.Duration, workload string) strin
 	return fmt.Sprintf("%s; 'trivet top -w %s' shows which requests fail or are slow, also those that a catch cannot see (TLS, databases)", advice, errs.ShellQuote(workload))
 }
 
-// describeCatch returns the line that says what the command waits for.
+// describeCatch returns the line that describes the requests that the command waits for.
 func describeCatch(spec catch.Spec, ports []client.InterceptStatus) string {
 	var numbers []string
 	for _, status := range ports {

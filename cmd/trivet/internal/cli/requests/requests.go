@@ -1,5 +1,5 @@
 // Package requests implements "trivet requests", which catches requests in the cluster, and
-// reads and replays those captured on this machine.
+// reads and replays the requests captured on this machine.
 package requests
 
 import (

@@ -51,7 +51,7 @@ func (o *dockerOptions) addFlags(f *pflag.FlagSet) {
 	project.MarkCommandLineOnly(f, "docker", "compose-service") // a file must not turn a program's name into an image's
 }
 
-// checkNative refuses what needs --docker. run is the "trivet run" command of the session.
+// checkNative refuses the flags and commands that need --docker. run is the "trivet run" command of the session.
 func (o *dockerOptions) checkNative(a *cli.App, args, run []string) error {
 	if err := sidecar.CheckNative(args, run, func(err error) { intercept.PrintWarning(a, err) }); err != nil {
 		return err
@@ -174,7 +174,7 @@ func (r *runner) attachSidecar(ctx context.Context, rt *intercept.Runtime, setup
 
 // startJanitor starts a copy of this command that waits for this process to die, unless
 // dismiss is called. The engine then removes the sidecar and the containers of "docker run"
-// by itself, but not those of Compose, and the cluster would keep the intercepts for a day.
+// by itself, but not Compose's containers, and the cluster would keep the intercepts for a day.
 func startJanitor(args []string, name string) (dismiss func(), err error) {
 	self, err := os.Executable()
 	if err != nil {

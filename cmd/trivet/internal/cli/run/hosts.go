@@ -32,7 +32,7 @@ import (
 // A hostsMode holds the flags and the helper of "connect --hosts" and "run --network hosts".
 type hostsMode struct {
 	namespaces []string
-	// extra has the values of --also-proxy with a port, and portless the others.
+	// extra has the values of --also-proxy with a port, and portless the values without one.
 	extra    []hosts.Endpoint
 	portless []string
 

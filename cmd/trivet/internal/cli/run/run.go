@@ -174,7 +174,7 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 		return setup, err
 	}
 	rt.Defer(local.Close)
-	rt.Origin = intercept.Origin{Pod: pod.Name(), Container: cmp.Or(local.Container(), pod.DefaultContainer()), Lender: pod.Lender(), HasNetwork: true}
+	rt.Origin = intercept.Origin{Pod: pod.Name(), Container: cmp.Or(local.Container(), pod.DefaultContainer()), SubstituteWorkload: pod.SubstituteWorkload(), HasNetwork: true}
 	rt.Origin.NamesOnly = r.usesHosts()
 
 	setup.Env = local.Environment()
@@ -230,7 +230,7 @@ func (r *runner) attachProxy(rt *intercept.Runtime, setup *session.Setup, conns 
 	if err != nil {
 		return err
 	}
-	// The variables below replace those of a proxy that this machine may need.
+	// The variables below replace the settings of a proxy that this machine may need.
 	router.Upstream = dialer.FromEnvironment(r.app.Getenv).Dial
 	rt.Defer(network.StartProxy(ln, conns, router.DialName))
 	for _, entry := range network.ProxyVariables(ln.Addr()) {

@@ -1,4 +1,4 @@
-// Package status implements the "trivet status" command.
+// Package status implements "trivet status", "trivet version" and "trivet workload".
 package status
 
 import (
@@ -85,7 +85,7 @@ code is 6 if the cluster has no leader, and otherwise that of "trivet doctor".`,
 				return err
 			}
 			if v.Leader != "" {
-				return doctor.Judge(v.Problems)
+				return doctor.CheckFindings(v.Problems)
 			}
 			return errs.New(codes.Unavailable, "NO_LEADER", "the cluster has no leader").
 				WithHint("a majority of the servers must be running; run 'trivet doctor' for details")

@@ -50,7 +50,7 @@ func (p *page) write(out *render.Printer, limit int) error {
 	return w.err
 }
 
-// writeNotes prints what the tables leave out to standard error.
+// writeNotes prints notes to standard error about the data that the tables leave out.
 func (p *page) writeNotes(out *render.Printer) {
 	if p.whyEmpty != "" {
 		out.Notef("No requests %s in the last %s. %s", p.scope(), p.period(), p.whyEmpty)
@@ -84,7 +84,7 @@ func (p *page) scope() string {
 	return "in all namespaces"
 }
 
-// name omits the selected namespace, and puts what is no workload in brackets, as ps does.
+// name omits the selected namespace, and puts an endpoint that is not a workload in brackets, as ps does.
 func (p *page) name(e requeststats.Endpoint) string {
 	name := e.Name()
 	if e.Command != "" {
@@ -179,7 +179,7 @@ func (p *page) listDependencies(self requeststats.Endpoint, routes map[requestst
 	return append(shown, cut...)
 }
 
-// share returns how many elements of each group to take, in turns, for at most limit in all.
+// share returns how many elements of each group to take, round-robin, for at most limit in all.
 func share[T any](groups [][]T, limit int) []int {
 	taken := make([]int, len(groups))
 	for more := true; more; {

@@ -81,7 +81,7 @@ func (p *page) problemColumns(problems []requeststats.Problem, width int) []rend
 }
 
 // selectProblems returns at most limit problems, in order. Each kind of problem in each
-// protocol gets its turn, so that a flood of one cannot hide another.
+// protocol is picked round-robin, so that many problems of one kind cannot hide another kind.
 func selectProblems(all []requeststats.Problem, limit int) []requeststats.Problem {
 	type class struct {
 		kind     requeststats.Kind
@@ -105,7 +105,7 @@ func selectProblems(all []requeststats.Problem, limit int) []requeststats.Proble
 	return render.Map(selected, func(i int) requeststats.Problem { return all[i] })
 }
 
-// describe says what is wrong, and where it comes from or since when it has not happened.
+// describe returns the text of a problem, with its origin or the time when it ended.
 func (p *page) describe(problem requeststats.Problem) string {
 	text, age := describeProblem(problem), p.End.Sub(problem.LastSeen)
 	switch {
@@ -188,6 +188,8 @@ func (p *page) findFocus() int {
 		return 0
 	}
 	visited := make(map[requeststats.Endpoint]bool)
+	// Follow the calls downstream while a dependency has the same kind of problem at least half as often. visited
+	// ends the walk if the calls form a cycle.
 	for {
 		front := p.Problems[focus]
 		visited[front.Route.Workload] = true

@@ -50,7 +50,7 @@ func NewComposeCommand(a *cli.App) *cobra.Command {
 	return cmd
 }
 
-// awaitRequests returns nil once "trivet top" has something to show.
+// awaitRequests returns nil once "trivet top" has requests to show.
 func awaitRequests(ctx context.Context, a *cli.App) error {
 	ctx, cancel := context.WithTimeout(ctx, recordingTimeout)
 	defer cancel()
