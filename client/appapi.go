@@ -49,7 +49,7 @@ func (s *Session) listShares(name string) (shares []*messageShare) {
 // A messageShare is the part of a workload's messages that an intercept takes. It is
 // immutable.
 type messageShare struct {
-	// own has an entry for each port. Those of other intercepts in preceding are tried first.
+	// own has an entry for each port. The entries of other intercepts in preceding are tried first.
 	own, preceding []portFilter
 	metadata       map[string]string
 }

@@ -30,6 +30,7 @@ func (s *Session) Drain(ctx context.Context) {
 		total, idleTimeout := uint64(0), time.Duration(0)
 		for id, c := range conns {
 			out := c.stream.Stats().Out
+			// Connections that were opened after Drain began must not prolong the wait.
 			if id <= newest && c.id.Protocol() == tunnel.TCP {
 				total, idleTimeout = total+out, max(idleTimeout, quietTime)
 				if out >= bulkBytes {

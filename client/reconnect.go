@@ -47,11 +47,13 @@ func (s *Session) run(ctx context.Context) {
 	report := func(conn *serverpool.Conn, err error) {
 		e := errs.From(err)
 		revoked := e.Reason == ReasonCertRevoked && s.pool.source.IsRevoked()
+		// Reconnecting cannot fix a refused identity, so the intercepts fail instead of waiting.
 		if e.Reason == ReasonDenied || revoked {
 			for _, it := range s.listIntercepts(func(stage) bool { return true }) {
 				it.fail(e)
 			}
 		}
+		// Report a lost server once, and once more if no server is reachable, instead of at every retry.
 		switch {
 		case conn == nil && !outageReported:
 			outageReported = true

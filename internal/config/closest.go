@@ -56,6 +56,7 @@ func editDistance(a, b string) int {
 				cost = 0
 			}
 			next[j] = min(row[j]+1, next[j-1]+1, row[j-1]+cost)
+			// Two swapped neighbors count as one edit.
 			if i > 1 && j > 1 && x[i-1] == y[j-2] && x[i-2] == y[j-1] {
 				next[j] = min(next[j], before[j-2]+1)
 			}

@@ -112,6 +112,7 @@ func checkSingleDocument(name string, data []byte) error {
 				"%s: line %d: multiple YAML documents are not supported", name, n+1)
 		}
 		text := strings.TrimSpace(line)
+		// Comments and directives such as %YAML may precede the first document's marker.
 		if text != "" && !marker && text[0] != '#' && text[0] != '%' {
 			content = true
 		}

@@ -23,7 +23,7 @@ var state struct {
 }
 
 // record updates the counters. Rare faults and the first of each kind are flushed
-// immediately, because the process may be killed next. Others are flushed at the
+// immediately, because the process may be killed next. Other faults are flushed at the
 // next poll.
 func record(count func(*Seen)) {
 	state.Lock()

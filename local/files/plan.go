@@ -125,8 +125,7 @@ func (c *copier) chooseVolume(v client.Volume) (target string, ok bool) {
 		target = resolveLinks(v.Path)
 		objection = findObjection(v.Path, target)
 	}
-	// The volume is not bound at its real path, but it is still copied if the user has named a directory for the
-	// copies.
+	// A volume that cannot be bound at its real path is still copied for --mount.
 	if objection != "" && !forced {
 		c.reportSkipped(v.Path, objection)
 		return "", c.opts.mount != ""

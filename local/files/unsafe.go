@@ -54,7 +54,7 @@ var unsafeNames = []string{
 var optionNames = []string{"*_OPTS", "*_OPTIONS", "RUBYOPT"}
 
 var (
-	// plainName matches conventional variable names. Others can have a special
+	// plainName matches conventional variable names. Other names can have a special
 	// meaning, such as bash's BASH_FUNC_name%%.
 	plainName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]*$`)
 

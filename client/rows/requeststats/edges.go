@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// agreement is the ratio from which two ends are taken to have seen the same requests. Those
+// agreement is the ratio from which two ends are taken to have seen the same requests. Requests
 // in flight make their counts differ.
 const agreement = 0.9
 

@@ -113,6 +113,7 @@ func (a *analyzer) index(name string) {
 	}
 	for it := a.code.Iterate(); it.Next(); {
 		code, distance := it.Ins.OpCode, int(it.Ins.Offset)
+		// The long jump (gotol) keeps its distance in the 32-bit immediate, not in the 16-bit offset.
 		if code.Class() == asm.Jump32Class && code.JumpOp() == asm.Ja {
 			distance = int(it.Ins.Constant)
 		}

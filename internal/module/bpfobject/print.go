@@ -133,7 +133,7 @@ func (c printCall) collectArguments(count int) (insns asm.Instructions) {
 	return append(insns, asm.Mov.Reg(asm.R7, asm.RFP), asm.Add.Imm(asm.R7, int32(-8*count)), size)
 }
 
-// processTypes lists the programs that run for the current task. Those of the network interrupt any.
+// processTypes lists the programs that run for the current task. Network programs interrupt any task.
 var processTypes = []ebpf.ProgramType{
 	ebpf.UnspecifiedProgram, ebpf.Kprobe, ebpf.TracePoint, ebpf.RawTracepoint, ebpf.PerfEvent, ebpf.Tracing, ebpf.LSM,
 }

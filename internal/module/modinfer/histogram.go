@@ -86,8 +86,10 @@ func (r *resolver) findBucket(l *leaf, nanoseconds uint64) (bucket int, ok bool)
 		at -= l.position
 		switch {
 		case l.Key && at == 0:
+			// The bucket is the map's key, so the numbers written to the key are the buckets.
 			buckets = cell.Numbers
 		case !l.Key && at >= 0 && at < l.Size() && cell.Incremented:
+			// The buckets are an array in the value, so the position of the increment gives the bucket.
 			buckets = append(buckets, at/width)
 		}
 	}

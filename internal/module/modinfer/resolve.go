@@ -244,6 +244,7 @@ func (r *resolver) resolveMaps() error {
 		if !slices.Contains(names, name) {
 			return mismatch("unknown map %q; the object has %s", name, listNames(names))
 		}
+		// The kernel requires a ring buffer's size to be a power of two and a multiple of the page size.
 		if isEventMap(r.spec.Maps[name]) && (bits.OnesCount32(size.Entries) != 1 || size.Entries < 4096) {
 			return mismatch("the size of %s is in bytes and must be a power of two of at least 4096", name)
 		}

@@ -22,7 +22,7 @@ import (
 	"trivet/internal/module/modbundle"
 )
 
-// Media types. Those of gadgets are from Inspektor Gadget's pkg/oci.
+// Media types. The types of gadgets are from Inspektor Gadget's pkg/oci.
 const (
 	artifactType  = "application/vnd.trivet.module.v1"
 	bundleType    = "application/vnd.trivet.module.bundle.v1.tar"

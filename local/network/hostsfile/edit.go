@@ -18,7 +18,7 @@ const (
 
 var errChanged = errors.New("another program keeps changing it")
 
-// Read parses the file at path. One that does not exist is empty.
+// Read parses the file at path. A missing file counts as empty.
 func Read(path string) (*File, error) {
 	data, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

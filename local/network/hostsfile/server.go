@@ -245,7 +245,7 @@ func (s *server) edit(change func(*File)) error {
 	return err
 }
 
-// placeRecords replaces the session's records in f. Those that stay keep their places, so that
+// placeRecords replaces the session's records in f. Records that stay keep their places, so that
 // helpers do not answer each other's edits with further ones.
 func (s *server) placeRecords(f *File) {
 	defined, taken := f.OtherNames(), make(map[string]netip.Addr)
@@ -268,6 +268,7 @@ func (s *server) placeRecords(f *File) {
 		case defined[r.Name]:
 			s.refused[r.Name] = CauseDefined
 		case isTaken && other != r.Addr:
+			// Sessions may share a name only if they agree on its address.
 			s.refused[r.Name] = CauseTaken
 		default:
 			accepted, missing[r] = append(accepted, r), true

@@ -56,7 +56,7 @@ type Device struct {
 // it has assigned.
 //
 // They do not hide the pod. Only a socket that is bound to such an address reaches it
-// directly. Others are routed to [Config.Dial], which can choose between a listener in the
+// directly. Other sockets are routed to [Config.Dial], which can choose between a listener in the
 // namespace and the pod.
 func (d *Device) Configure(addresses []netip.Addr, warnf func(string, ...any)) (assigned []netip.Addr, err error) {
 	_ = d.send(setLink(d.Index, attribute(iflaTxQLen, u32(tunQueue)))) // only an optimization

@@ -104,7 +104,7 @@ func ioctl(fd int, request uintptr, arg unsafe.Pointer) syscall.Errno {
 	return errno
 }
 
-// serveCall updates the mirror if the call depends on it. Whatever fails here, the kernel
+// serveCall updates the mirror if the call depends on it. Even if that fails, the kernel
 // then runs the call as usual, and the periodic update follows.
 func (s *Sandbox) serveCall(c call) response {
 	if c.number == unix.SYS_LISTEN && listenFor(c) {

@@ -48,7 +48,7 @@ type volume struct {
 	sent map[string]version
 }
 
-// A version tells whether a file has changed. Those of directories have only a mode.
+// A version tells whether a file has changed. A directory's version has only a mode.
 type version struct {
 	mode           fs.FileMode
 	size, modified int64
@@ -148,7 +148,7 @@ func (v *volume) update(ctx context.Context, l *link, warn func(error)) {
 }
 
 // list returns the files and directories of the local copy, without a directory's root.
-// What it cannot read counts as removed.
+// A file that it cannot read counts as removed.
 func (v *volume) list() map[string]version {
 	found := map[string]version{}
 	_ = filepath.WalkDir(v.Local, func(local string, entry fs.DirEntry, err error) error {

@@ -153,6 +153,7 @@ func indentXML(out *bytes.Buffer, s string) bool {
 			depth--
 			indent, inline, inLeaf = depth, inLeaf, false
 		case xml.CharData:
+			// The text of an element without children stays on the line of its tags.
 			inline = inLeaf
 		}
 		if strings.TrimSpace(source) == "" {

@@ -222,6 +222,7 @@ func (s *Servers) dialAll(ctx context.Context, addresses, wanted []string) []Ser
 	}
 	var expired <-chan time.Time
 	for pending := len(addresses); pending > 0; {
+		// The timeout starts only once a server has answered, because it derives from that server's latency.
 		if expired == nil && s.latency > 0 {
 			expired = time.After(s.ProbeTimeout())
 		}

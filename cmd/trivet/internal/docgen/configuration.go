@@ -141,6 +141,7 @@ func projectTable() string {
 	root := newRoot(io.Discard)
 	allowed, usage := intercept.ProjectKeys(root), map[string]string{}
 	for _, cmd := range append(descendants(root), root) {
+		// Only the commands that read trivet.yaml have --no-project.
 		if cmd != root && cmd.Flags().Lookup("no-project") == nil {
 			continue
 		}

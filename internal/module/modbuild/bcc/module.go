@@ -100,6 +100,7 @@ func (m *Module) findTables() error {
 		case !slices.Contains(tableMacros, macro):
 			return m.unsupported(call.line, macro, "the supported macros are TRACEPOINT_PROBE, "+strings.Join(tableMacros, ", "))
 		case macro == "BPF_TABLE" && len(args) == 5:
+			// BPF_TABLE(kind, key, value, name, size) has the name fourth. The other macros have it first.
 			if !slices.Contains(tableKinds, strings.Trim(args[0], `"`)) {
 				return m.unsupported(call.line, "BPF_TABLE of kind "+args[0], "the supported kinds are "+strings.Join(tableKinds, ", "))
 			}

@@ -190,7 +190,7 @@ func (p *parser) startsSubquery() bool {
 	if open == 0 || !p.startsQuery(open) {
 		return false
 	}
-	// Whatever follows each inner parenthesis must continue a query.
+	// The token after each inner parenthesis must continue a query.
 	for i, depth := open, open; open > 1 && p.ahead(i).kind != tokenEnd; i++ {
 		switch {
 		case p.ahead(i).is("("):

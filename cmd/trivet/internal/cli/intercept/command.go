@@ -81,7 +81,7 @@ func catch(signals ...os.Signal) (_ <-chan os.Signal, stop func()) {
 // A Process is a running [Command] with its descendants.
 type Process struct {
 	tree *proctree.Tree
-	// release, if not nil, removes the containers that the command has started outside its process tree.
+	// release, if not nil, removes the command's container, which runs outside its process tree.
 	release func()
 }
 

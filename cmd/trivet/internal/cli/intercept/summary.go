@@ -78,7 +78,8 @@ func describeOrigin(origin Origin, status client.InterceptStatus) string {
 		text += ", container " + container
 	}
 	if origin.SubstituteWorkload != "" {
-		return fmt.Sprintf("using the specification of container %s, and the network of pod %s of workload %s", origin.Container, origin.Pod, origin.SubstituteWorkload)
+		return fmt.Sprintf("using the specification of container %s, and the network of pod %s of workload %s",
+			origin.Container, origin.Pod, origin.SubstituteWorkload)
 	}
 	if len(status.Pods) > 1 {
 		text += fmt.Sprintf("; the intercept covers %d pods", len(status.Pods))

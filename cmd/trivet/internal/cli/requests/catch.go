@@ -172,7 +172,7 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 	case count == 0:
 		return errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v", limit).WithHint("%s", explainNoMatch(o.spec.Catch, limit, workload))
 	case o.spec.Limit > 0:
-		// Without a limit on the count, running until the time expires is a success.
+		// Only a catch with a count can fall short. Any other catch runs until the time expires.
 		return render.PartialFailuref("caught %d of %d requests in %v", count, o.spec.Limit, limit)
 	}
 	return nil

@@ -174,7 +174,10 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 		return setup, err
 	}
 	rt.Defer(local.Close)
-	rt.Origin = intercept.Origin{Pod: pod.Name(), Container: cmp.Or(local.Container(), pod.DefaultContainer()), SubstituteWorkload: pod.SubstituteWorkload(), HasNetwork: true}
+	rt.Origin = intercept.Origin{
+		Pod: pod.Name(), Container: cmp.Or(local.Container(), pod.DefaultContainer()),
+		SubstituteWorkload: pod.SubstituteWorkload(), HasNetwork: true,
+	}
 	rt.Origin.NamesOnly = r.usesHosts()
 
 	setup.Env = local.Environment()
