@@ -59,7 +59,7 @@ func (c *cell) remember(r *request) {
 	h, s := c.history, sample{r.pod, r.time, r.latency}
 	switch r.outcome {
 	case "unanswered":
-		// An unanswered request has no latency, so it cannot count as slow.
+		// An unanswered request is not also counted as slow.
 		h.unanswered.add(s)
 		return
 	case "error":

@@ -30,7 +30,7 @@ const (
 	ownerSuffix = ".session"
 )
 
-// RunHelper does not return if [StartHelper] started the process. Otherwise it only accepts the helper
+// RunHelper does not return if [StartHelper] started the process. Otherwise it only accepts the connection
 // that [ShareHelper] has passed on. Call it at the beginning of main.
 func RunHelper() {
 	if len(os.Args) < 4 || os.Args[1] != command {
