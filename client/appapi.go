@@ -16,7 +16,7 @@ import (
 // [InterceptStatus.APIPort].
 //
 // A consumer is told to take the messages that the pods leave to the session's active
-// intercepts, and those that its wiretaps select. With the header
+// intercepts, and the messages that its wiretaps select. With the header
 // X-Telepresence-Caller-Intercept-Id, it asks for only one of them.
 func (s *Session) ServeAPI(ctx context.Context, listeners ...net.Listener) error {
 	return appapi.Serve(ctx, s.lookupMessage, listeners...)
@@ -49,7 +49,7 @@ func (s *Session) listShares(name string) (shares []*messageShare) {
 // A messageShare is the part of a workload's messages that an intercept takes. It is
 // immutable.
 type messageShare struct {
-	// own has an entry for each port. Those of other intercepts in preceding are tried first.
+	// own has an entry for each port. The entries of other intercepts in preceding are tried first.
 	own, preceding []portFilter
 	metadata       map[string]string
 }

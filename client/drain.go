@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// Only a caller's close proves that it has read everything. Drain stops waiting for
+	// Only a caller's close proves that it has read all data. Drain stops waiting for
 	// that after quietTime without progress, or after bulkQuietTime if the connection has
 	// carried bulkBytes, which may be more than the caller's socket holds.
 	quietTime, bulkQuietTime = 200 * time.Millisecond, 3 * time.Second
@@ -30,6 +30,7 @@ func (s *Session) Drain(ctx context.Context) {
 		total, idleTimeout := uint64(0), time.Duration(0)
 		for id, c := range conns {
 			out := c.stream.Stats().Out
+			// Connections that were opened after Drain began must not prolong the wait.
 			if id <= newest && c.id.Protocol() == tunnel.TCP {
 				total, idleTimeout = total+out, max(idleTimeout, quietTime)
 				if out >= bulkBytes {

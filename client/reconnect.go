@@ -28,7 +28,7 @@ const (
 type watch struct {
 	stream  sessionsvc.Sessions_WatchSessionClient
 	first   *sessionv1.SessionState
-	claimed []*Intercept // those that the first request named
+	claimed []*Intercept // the intercepts that the first request named
 }
 
 // run keeps the session attached to a server until ctx is done.
@@ -47,11 +47,13 @@ func (s *Session) run(ctx context.Context) {
 	report := func(conn *serverpool.Conn, err error) {
 		e := errs.From(err)
 		revoked := e.Reason == ReasonCertRevoked && s.pool.source.IsRevoked()
+		// Reconnecting cannot fix a refused identity, so the intercepts fail instead of waiting.
 		if e.Reason == ReasonDenied || revoked {
 			for _, it := range s.listIntercepts(func(stage) bool { return true }) {
 				it.fail(e)
 			}
 		}
+		// Report a lost server once, and once more if no server is reachable, instead of at every retry.
 		switch {
 		case conn == nil && !outageReported:
 			outageReported = true
@@ -71,7 +73,7 @@ func (s *Session) attach(ctx context.Context, conn *serverpool.Conn) (watch, err
 		return w, err
 	}
 	// A restored snapshot can bring back a former session, whose intercepts would
-	// conflict with those of a new one.
+	// conflict with the intercepts of a new session.
 	for _, id := range s.previousIDs {
 		w, err := s.openWatch(ctx, conn, id, nil)
 		switch {

@@ -16,7 +16,7 @@ const (
 	most = 0.75
 )
 
-// slowClasses divide slow requests, so that many slightly slow ones cannot displace the rest.
+// slowClasses divide slow requests, so that many slightly slow ones cannot displace the slowest.
 var slowClasses = [...]time.Duration{minSlow, maxSlowQuery, maxSlowHTTP / 2, maxSlowHTTP}
 
 // A sample is one request. Its times are on the clock of its pod's node.
@@ -59,6 +59,7 @@ func (c *cell) remember(r *request) {
 	h, s := c.history, sample{r.pod, r.time, r.latency}
 	switch r.outcome {
 	case "unanswered":
+		// An unanswered request is not also counted as slow.
 		h.unanswered.add(s)
 		return
 	case "error":

@@ -113,6 +113,7 @@ func (a *analyzer) index(name string) {
 	}
 	for it := a.code.Iterate(); it.Next(); {
 		code, distance := it.Ins.OpCode, int(it.Ins.Offset)
+		// The long jump (gotol) keeps its distance in the 32-bit immediate, not in the 16-bit offset.
 		if code.Class() == asm.Jump32Class && code.JumpOp() == asm.Ja {
 			distance = int(it.Ins.Constant)
 		}
@@ -237,7 +238,7 @@ func (a *analyzer) call(f *frame, pc int, s *state) {
 	s.registers[asm.R0] = result
 }
 
-// runLoop records what the callback of bpf_loop writes through its context. Its events
+// runLoop records the values that the callback of bpf_loop writes through its context. Its events
 // were recorded when its address was loaded.
 func (a *analyzer) runLoop(f *frame, s *state) {
 	emits := a.emits

@@ -86,15 +86,17 @@ func (r *resolver) findBucket(l *leaf, nanoseconds uint64) (bucket int, ok bool)
 		at -= l.position
 		switch {
 		case l.Key && at == 0:
+			// The bucket is the map's key, so the numbers written to the key are the buckets.
 			buckets = cell.Numbers
 		case !l.Key && at >= 0 && at < l.Size() && cell.Incremented:
+			// The buckets are an array in the value, so the position of the increment gives the bucket.
 			buckets = append(buckets, at/width)
 		}
 	}
 	return cmp.Or(buckets...), len(buckets) == 1
 }
 
-// reportHistograms records what is doubtful about the buckets of the selected columns.
+// reportHistograms records the uncertain guesses about the buckets of the selected columns.
 func (r *resolver) reportHistograms(leaves []leaf) {
 	for _, c := range r.m.Columns {
 		i := slices.IndexFunc(leaves, func(l leaf) bool { return l.Key == c.Key && l.Field == cmp.Or(c.Field, c.Name) })
