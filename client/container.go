@@ -45,7 +45,7 @@ func (p *Pod) DefaultContainer() string {
 
 // SubstituteWorkload returns the workload that the current pod belongs to if the requested one has no
 // replicas, and otherwise "". Such a pod supplies only its network.
-func (p *Pod) SubstituteWorkload() string { return p.currentGrants().GetLender() }
+func (p *Pod) SubstituteWorkload() string { return p.currentGrants().GetSubstituteWorkload() }
 
 // Environment returns the variables of a container, except the variables that a policy withholds.
 // warnings describes other omissions. It requires VerbEnv. The result is untrusted: a

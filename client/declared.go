@@ -33,7 +33,7 @@ func (p *Pod) findDeclared(container string) (*carrierv1.DeclaredContainer, erro
 		}
 		names = append(names, c.GetName())
 	}
-	if grants.GetLender() != "" {
+	if grants.GetSubstituteWorkload() != "" {
 		return nil, errs.Errorf(codes.NotFound, "workload %s has no container %.64q, only %s", p.opts.Workload, name, strings.Join(names, ", "))
 	}
 	return nil, nil

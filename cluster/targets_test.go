@@ -357,7 +357,7 @@ func TestBorrowedNetworkLastsUntilPodRuns(t *testing.T) {
 		resp, err = stream.Recv()
 		must(t, err)
 	}
-	if resp.GetLender() != "other" {
+	if resp.GetSubstituteWorkload() != "other" {
 		t.Errorf("grants while the first pod is pending = %v, want the borrowed pod", resp)
 	}
 }
@@ -367,7 +367,7 @@ func TestWorkloadWithoutReplicas(t *testing.T) {
 	k.addSet("idle", 0, 8080)
 	k.addSet("other", 1, 8080)
 	resp := k.awaitGrants("idle", "connect", "env", "files")
-	if declared := resp.GetDeclared(); resp.GetLender() != "other" || len(declared) != 2 || declared[1].GetVariables()[0].GetValue() != "node-1" {
+	if declared := resp.GetDeclared(); resp.GetSubstituteWorkload() != "other" || len(declared) != 2 || declared[1].GetVariables()[0].GetValue() != "node-1" {
 		t.Fatalf("grants = %v, want a pod of the other workload and the template's variables", resp)
 	}
 	node := carriersvc.NewCarriersClient(k.Conn(k.Servers[0], pki.RoleNode, "node-1"))

@@ -101,7 +101,7 @@ func (d destination) toResponse() *carrierv1.WatchPodGrantsResponse {
 	if d.err != nil {
 		return &carrierv1.WatchPodGrantsResponse{Problem: ToProblem(errs.From(d.err))}
 	}
-	return proto.CloneOf(&carrierv1.WatchPodGrantsResponse{Pods: d.pods, Lender: d.substitute, StartCommand: catalog.StartCommand(d.target.Workload)})
+	return proto.CloneOf(&carrierv1.WatchPodGrantsResponse{Pods: d.pods, SubstituteWorkload: d.substitute, StartCommand: catalog.StartCommand(d.target.Workload)})
 }
 
 // listAddresses allows for a pod from a node's file, which has only a primary address.

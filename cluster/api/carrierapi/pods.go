@@ -62,7 +62,7 @@ func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream gr
 	find := func() destination {
 		d := s.findDestination(w, req.GetPorts())
 		// The network of a substitute pod lasts until the first replica has its own network.
-		if maySubstitute && (fsm.HasNoReplicas(d.target.Workload) || sent.GetLender() != "") {
+		if maySubstitute && (fsm.HasNoReplicas(d.target.Workload) || sent.GetSubstituteWorkload() != "") {
 			return s.substitutePod(ctx, sub, d)
 		}
 		return d

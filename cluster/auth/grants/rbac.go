@@ -176,7 +176,8 @@ func (a *Authorizer) hasAny(ctx context.Context, user kube.User, rules []kube.Ru
 			return err
 		})
 	}
-	if err := group.Wait(); !allowed.Load() {
+	err := group.Wait()
+	if !allowed.Load() {
 		return false, err
 	}
 	return true, nil

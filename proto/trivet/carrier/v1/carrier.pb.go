@@ -2011,7 +2011,7 @@ type WatchPodGrantsResponse struct {
 	Declared []*DeclaredContainer `protobuf:"bytes,6,rep,name=declared,proto3" json:"declared,omitempty"`
 	// Set if the workload has no replicas, and the pod belongs to the workload with this
 	// name. It lends only its network, and only to requests for both connect and env.
-	Lender string `protobuf:"bytes,7,opt,name=lender,proto3" json:"lender,omitempty"`
+	SubstituteWorkload string `protobuf:"bytes,7,opt,name=substitute_workload,json=substituteWorkload,proto3" json:"substitute_workload,omitempty"`
 	// The setting podEgress.
 	EgressSubnets []string `protobuf:"bytes,8,rep,name=egress_subnets,json=egressSubnets,proto3" json:"egress_subnets,omitempty"`
 	// The setting alsoProxy.
@@ -2019,7 +2019,7 @@ type WatchPodGrantsResponse struct {
 	// In the first response, the tickets for the node of the first pod, which save a call
 	// of GetRelayTickets.
 	Tickets *GetRelayTicketsResponse `protobuf:"bytes,10,opt,name=tickets,proto3" json:"tickets,omitempty"`
-	// With a lender, the kubectl command that gives the workload a pod, if there is one.
+	// With a substitute, the kubectl command that gives the workload a pod, if there is one.
 	StartCommand  string `protobuf:"bytes,11,opt,name=start_command,json=startCommand,proto3" json:"start_command,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2097,9 +2097,9 @@ func (x *WatchPodGrantsResponse) GetDeclared() []*DeclaredContainer {
 	return nil
 }
 
-func (x *WatchPodGrantsResponse) GetLender() string {
+func (x *WatchPodGrantsResponse) GetSubstituteWorkload() string {
 	if x != nil {
-		return x.Lender
+		return x.SubstituteWorkload
 	}
 	return ""
 }
@@ -3509,15 +3509,15 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\x15WatchPodGrantsRequest\x127\n" +
 	"\bworkload\x18\x01 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\x12\x14\n" +
 	"\x05ports\x18\x02 \x03(\tR\x05ports\x12\x14\n" +
-	"\x05verbs\x18\x03 \x03(\tR\x05verbs\"\xfb\x04\n" +
+	"\x05verbs\x18\x03 \x03(\tR\x05verbs\"\x94\x05\n" +
 	"\x16WatchPodGrantsResponse\x121\n" +
 	"\x04pods\x18\x01 \x03(\v2\x1d.trivet.carrier.v1.GrantedPodR\x04pods\x124\n" +
 	"\aproblem\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\aproblem\x12M\n" +
 	"\x06denied\x18\x03 \x03(\v25.trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntryR\x06denied\x12\x18\n" +
 	"\asubnets\x18\x04 \x03(\tR\asubnets\x12)\n" +
 	"\x10excluded_subnets\x18\x05 \x03(\tR\x0fexcludedSubnets\x12@\n" +
-	"\bdeclared\x18\x06 \x03(\v2$.trivet.carrier.v1.DeclaredContainerR\bdeclared\x12\x16\n" +
-	"\x06lender\x18\a \x01(\tR\x06lender\x12%\n" +
+	"\bdeclared\x18\x06 \x03(\v2$.trivet.carrier.v1.DeclaredContainerR\bdeclared\x12/\n" +
+	"\x13substitute_workload\x18\a \x01(\tR\x12substituteWorkload\x12%\n" +
 	"\x0eegress_subnets\x18\b \x03(\tR\regressSubnets\x12!\n" +
 	"\falso_subnets\x18\t \x03(\tR\valsoSubnets\x12D\n" +
 	"\atickets\x18\n" +
