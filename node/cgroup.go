@@ -24,7 +24,7 @@ const (
 	// minProfilerMemory, in bytes, lets one worker of the profiler start on a small node.
 	minProfilerMemory = 256 << 20
 	// maxModuleThreads gives 16 threads to each of the 100 modules that a cluster may have, and
-	// the rest to the modules process and the profiler.
+	// the remaining threads to the modules process and the profiler.
 	maxModuleThreads = 2048
 	// cgroupInterval is how often the limits are set again. The container runtime overwrites
 	// the container's settings when its CPUs or its size change.

@@ -103,7 +103,7 @@ func LoadConfig(path string) (*Config, error) {
 		return nil, err
 	}
 	if c.Containerd != nil {
-		// The socket's path differs between Docker Engine, Docker Desktop and others.
+		// The socket's path differs between Docker Engine, Docker Desktop and other runtimes.
 		useOwnRuntime := c.Containerd.Address == "" && containerd.HasStarted(os.Getpid())
 		if c.ownPod() != "" || useOwnRuntime {
 			c.Containerd.Address, err = containerd.LocateFromContainer(os.Getpid(), c.Containerd.Address)

@@ -88,7 +88,7 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 }
 
 // lowerPriority sets a soft memory limit in bytes, lowers the CPU priority, and
-// makes this process a preferred victim of the OOM killer.
+// makes this process a preferred target of the OOM killer.
 func lowerPriority(memory int64) error {
 	debug.SetMemoryLimit(memory)
 	// PRIO_PGRP covers all threads; each child has its own process group.

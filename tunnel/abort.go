@@ -16,7 +16,7 @@ import (
 const DrainTimeout = 30 * time.Second
 
 // Drain waits until the peer has acknowledged everything written to c, because
-// [Reset] discards the rest. It returns false if ctx is done or the peer stalls for
+// [Reset] discards unacknowledged data. It returns false if ctx is done or the peer stalls for
 // [DrainTimeout]. It does not wait if c is broken or its send queue is unknown.
 func Drain(ctx context.Context, c net.Conn) bool {
 	backoff := retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}

@@ -6,7 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unsentBytes bounds what a socket queues beyond the data in flight. A smaller send buffer
+// unsentBytes bounds the data that a socket queues beyond the data in flight. A smaller send buffer
 // would also limit the throughput of long paths.
 const unsentBytes = 256 << 10
 

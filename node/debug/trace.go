@@ -19,7 +19,7 @@ import (
 // TraceOptions holds the parameters that TraceRequest has no fields for. The
 // service enforces the limits; a Tracer may use them to stop the kernel sooner.
 type TraceOptions struct {
-	// Owner identifies the caller to others who request the same tracer.
+	// Owner identifies the caller to other callers who request the same tracer.
 	Owner string
 	// Events lists additional events to trace, as system:event.
 	Events []string

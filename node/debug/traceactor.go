@@ -37,7 +37,7 @@ var errLimitReached = errors.New("trace limit reached")
 
 // A traceActor is the job of a trace. It owns the kernel's tracing state from the
 // moment that a worker has acquired it, and restores it however the trace ends. After
-// a panic it starts over with the rest of its limits.
+// a panic it starts over with the unused part of its limits.
 type traceActor struct {
 	tracer Tracer
 	req    *debugapi.TraceRequest
@@ -110,7 +110,7 @@ func (t *traceActor) restore(c *actor.Ctx[stepDone]) {
 	}
 	t.session = nil
 	var err error
-	// A restart would trace again on top of whatever is left, so a panic is an error.
+	// A restart would trace again on top of the unrestored kernel state, so a panic is an error.
 	if panicked := actor.Catch(func() { err = session.Close() }); panicked != nil {
 		err = panicked
 	}

@@ -8,7 +8,7 @@
 // a packet, such as metrics, are written to a pipe sent with the request.
 //
 // Every child receives its settings in the handshake, sends heartbeats and serves
-// its metrics; see [Handler]. The traffic process also borrows descriptors from the
+// its metrics; see [Handler]. The traffic process also receives descriptors from the
 // supervisor and takes part in handovers; see [TrafficHandler] and [Events].
 //
 // Processes that are not parent and child meet in the state directory; see [Peer].

@@ -2,7 +2,7 @@
 //
 // A connection is authorized once and may last for days, so it holds an [Access] in the
 // process's [Table]. The table keeps the manager informed on one stream, on which the
-// manager pushes denials and confirms the rest every second. An access that goes
+// manager pushes denials and confirms all other accesses every second. An access that goes
 // unconfirmed for the cluster's access lease ends too, since the node may have missed
 // a denial.
 package lease
@@ -180,7 +180,7 @@ func (t *Table) Confirm(ctx context.Context, access Access) error {
 	}
 }
 
-// View returns what an observer may see now. It is nil unless access is held and has been
+// View returns the workloads that an observer may see now. It is nil unless access is held and has been
 // confirmed. The caller must not modify it.
 func (t *Table) View(access Access) *carrierv1.View {
 	t.mu.Lock()

@@ -2,7 +2,7 @@
 //
 // The node keeps a few idle connections open to every relay, and the relay
 // splices each one to the next client that connects. It dials both the servers'
-// advertised addresses and its configured ones. The latter may lead to any server,
+// advertised addresses and its configured ones. A configured address may lead to any server,
 // as with a load balancer, so connections are counted by the server that responds.
 package relayclient
 
@@ -153,6 +153,7 @@ func (c *client) dialLoop(ctx context.Context, address string) {
 	}
 	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
 	for ctx.Err() == nil {
+		// redial stays nil, and so never fires, unless a dial has failed.
 		var redial <-chan time.Time
 		needed, changed := c.needsConn(address)
 		if needed {

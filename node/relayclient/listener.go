@@ -47,7 +47,7 @@ func Listen(ctx context.Context, wg *sync.WaitGroup, pool *serverpool.Pool, logg
 
 var _ streamrpc.Gatekeeper = (*Listener)(nil)
 
-// A Listener accepts relayed connections and ends those of users who lose their access.
+// A Listener accepts relayed connections and ends the connections of users who lose their access.
 type Listener struct {
 	observers *limit.Quota[string] // connections by identity
 	leases    *lease.Table

@@ -28,7 +28,7 @@ func roleOf(peer carrier.Peer) lease.Access {
 	return lease.Access{Client: peer.ID.String(), User: pki.Attributes(peer.TLS.PeerCertificates[0]), Observer: peer.ID.Role == pki.RoleClient}
 }
 
-// HoldView waits for the manager to say what a client may observe. current returns the latest
+// HoldView waits for the manager to say which workloads a client may observe. current returns the latest
 // answer until release is called. end is as in [lease.Table.Hold].
 func (l *Listener) HoldView(ctx context.Context, peer carrier.Peer, end func(error)) (current func() *carrierv1.View, release func(), err error) {
 	access := roleOf(peer)

@@ -25,7 +25,7 @@ type DaemonConfig struct {
 	Steal string
 	// Admin is the address for health checks and metrics; empty disables them.
 	Admin string
-	// Instance, if set, identifies this daemon among those that share StateDir during a
+	// Instance, if set, identifies this daemon among the daemons that share StateDir during a
 	// rollout. It must stay the same across restarts.
 	Instance string
 	// WhileOwner runs while this daemon owns the node. Its context is canceled afterwards.
@@ -50,10 +50,10 @@ type daemon struct {
 	current atomic.Pointer[Supervisor]
 	// standby is set while a newer daemon owns the node.
 	standby atomic.Bool
-	// terms counts the running Supervisors, and stopTerms stops them all.
-	terms     sync.WaitGroup
-	termsCtx  context.Context
-	stopTerms context.CancelFunc
+	// runs counts the running Supervisors, and stopRuns stops them all.
+	runs     sync.WaitGroup
+	runsCtx  context.Context
+	stopRuns context.CancelFunc
 }
 
 // Run runs the supervisor process until ctx is done. If a reload has started the process,
@@ -91,9 +91,9 @@ func Run(ctx context.Context, cfg *DaemonConfig) (err error) {
 
 // serve runs this process's Supervisors, and returns when all have stopped.
 func (d *daemon) serve(ctx context.Context) error {
-	d.termsCtx, d.stopTerms = context.WithCancel(context.WithoutCancel(ctx))
-	defer d.terms.Wait()
-	defer d.stopTerms()
+	d.runsCtx, d.stopRuns = context.WithCancel(context.WithoutCancel(ctx))
+	defer d.runs.Wait()
+	defer d.stopRuns()
 	if d.cfg.Instance != "" {
 		return d.runInstance(ctx)
 	}
@@ -105,7 +105,7 @@ func (d *daemon) serve(ctx context.Context) error {
 func (d *daemon) runOnce(ctx context.Context) error {
 	start := d.startNode
 	if d.parent != nil {
-		start = func() (*term, error) { return d.claimNode(ctx) }
+		start = func() (*supervisorRun, error) { return d.claimNode(ctx) }
 	}
 	t, err := start()
 	if err != nil {
@@ -122,8 +122,8 @@ func (d *daemon) runOnce(ctx context.Context) error {
 	}
 	err = d.ownNode(ctx, t)
 	stopAdmin() // a successor needs the address
-	defer context.AfterFunc(ctx, d.stopTerms)()
-	d.terms.Wait()
+	defer context.AfterFunc(ctx, d.stopRuns)()
+	d.runs.Wait()
 	return err
 }
 

@@ -15,18 +15,18 @@ import (
 // claimMemory is how long after its last claim an instance is assumed to be waiting.
 const claimMemory = 4 * claimInterval
 
-// An owner is a daemon during a term in which it holds the state directory's lock.
+// An owner is a daemon while it holds the state directory's lock.
 type owner struct {
 	*daemon
-	*term
+	*supervisorRun
 	terminating atomic.Bool
 	// claimedUntil is the time until which another instance is known to want the node.
 	claimedUntil atomic.Pointer[time.Time]
 }
 
 // ownNode serves the node until another daemon takes over, or until ctx is done and
-// the node has been shut down. After a takeover, the term drains in the background.
-func (d *daemon) ownNode(ctx context.Context, t *term) error {
+// the node has been shut down. After a takeover, its Supervisor drains in the background.
+func (d *daemon) ownNode(ctx context.Context, t *supervisorRun) error {
 	defer t.lock.Close()
 	d.standby.Store(false)
 	ln, err := ipc.Listen(d.cfg.StateDir, ownerSocket)
@@ -35,7 +35,7 @@ func (d *daemon) ownNode(ctx context.Context, t *term) error {
 		return err
 	}
 	d.reportStatus(statusRunning + d.cfg.Version)
-	o := &owner{daemon: d, term: t}
+	o := &owner{daemon: d, supervisorRun: t}
 	if t.inherited {
 		o.expectClaim(claimMemory) // from the predecessor
 	}
@@ -45,8 +45,8 @@ func (d *daemon) ownNode(ctx context.Context, t *term) error {
 	}
 	d.logger.Info("handed over the node; draining connections")
 	d.standby.Store(true)
-	d.terms.Go(func() {
-		_ = t.sup.awaitDrained(d.termsCtx)
+	d.runs.Go(func() {
+		_ = t.sup.awaitDrained(d.runsCtx)
 		t.stop()
 	})
 	return nil
@@ -143,7 +143,7 @@ func (o *owner) sendNode(ctx context.Context, peer *ipc.Peer) error {
 	return o.sup.handOver(func(pods []podState, files fileList) error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), successorWait)
 		defer cancel()
-		return peer.Send(ctx, transfer{Pods: pods, Lock: len(files)}, append(files, o.term.lock)...)
+		return peer.Send(ctx, transfer{Pods: pods, Lock: len(files)}, append(files, o.supervisorRun.lock)...)
 	})
 }
 

@@ -105,7 +105,7 @@ func (p *podSet) attachInside(ctx context.Context, r ipc.AttachRequest) ([]*os.F
 	})
 }
 
-// attachListeners opens the listeners at addrs and closes the attachment's others. It
+// attachListeners opens the listeners at addrs and closes the attachment's other listeners. It
 // requires p.mu.
 func (p *podSet) attachListeners(uid string, addrs []string, listen func(string) (*net.TCPListener, error)) (files []*os.File, err error) {
 	if len(addrs) > ipc.MaxFiles {

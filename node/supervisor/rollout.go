@@ -60,7 +60,7 @@ type (
 // carry. A takeover requires the same version in both builds.
 const stateVersion = 1
 
-// A header holds what must be the same in two daemons for one to take over from the other.
+// A header holds the values that must be the same in two daemons for one to take over from the other.
 type header struct {
 	Version int    `json:"version"`
 	Name    string `json:"name"`
@@ -88,8 +88,8 @@ func needsRestart(reason string) error {
 // errNotTaken reports an attempt to take over that has left the node with its owner.
 var errNotTaken = errors.New("did not take over the node")
 
-// A term is the life of one Supervisor. An instance that regains the node starts another.
-type term struct {
+// A supervisorRun is the life of one Supervisor. An instance that regains the node starts another.
+type supervisorRun struct {
 	sup *Supervisor
 	// lock is the state directory's lock. inherited is set if it came from a predecessor.
 	lock      *os.File
@@ -133,21 +133,21 @@ func (d *daemon) runInstance(ctx context.Context) error {
 	return nil
 }
 
-func (d *daemon) startTerm(sup *Supervisor) *term {
-	ctx, cancel := context.WithCancel(d.termsCtx)
+func (d *daemon) startRun(sup *Supervisor) *supervisorRun {
+	ctx, cancel := context.WithCancel(d.runsCtx)
 	done := make(chan struct{})
-	d.terms.Go(func() {
+	d.runs.Go(func() {
 		defer close(done)
 		if err := sup.Run(ctx); err != nil {
 			d.logger.Error("failed to release node resources", "err", err)
 		}
 	})
 	d.current.Store(sup)
-	return &term{sup: sup, stop: func() { cancel(); <-done }}
+	return &supervisorRun{sup: sup, stop: func() { cancel(); <-done }}
 }
 
 // startNode starts a node that has no owner. It fails with errInUse if there is one.
-func (d *daemon) startNode() (*term, error) {
+func (d *daemon) startNode() (*supervisorRun, error) {
 	lock, err := lockState(d.cfg.StateDir)
 	if err != nil {
 		return nil, err
@@ -161,20 +161,20 @@ func (d *daemon) startNode() (*term, error) {
 		return nil, errors.Join(err, lock.Close())
 	}
 	d.logger.Info("node starting", "version", d.cfg.Version, "backend", backend.Name)
-	t := d.startTerm(sup)
+	t := d.startRun(sup)
 	t.lock = lock
 	return t, nil
 }
 
-// stopNode ends the owner's term when there is no successor.
-func (d *daemon) stopNode(t *term) {
+// stopNode ends the owner's Supervisor when there is no successor.
+func (d *daemon) stopNode(t *supervisorRun) {
 	t.stop()
 	d.cfg.Cleanup()
 }
 
 // claimNode makes one attempt to take the node over from its owner. After errNotTaken,
 // another attempt may succeed.
-func (d *daemon) claimNode(ctx context.Context) (*term, error) {
+func (d *daemon) claimNode(ctx context.Context) (*supervisorRun, error) {
 	peer, err := ipc.Dial(d.cfg.StateDir, ownerSocket)
 	if err != nil {
 		return nil, fmt.Errorf("%w: its owner is starting or exiting: %w", errNotTaken, err)
@@ -198,7 +198,7 @@ func (d *daemon) claimNode(ctx context.Context) (*term, error) {
 		return nil, err
 	}
 	d.logger.Info("preparing to take over the node", "version", d.cfg.Version, "backend", sup.backend.Name)
-	t := d.startTerm(sup)
+	t := d.startRun(sup)
 	if err := t.receiveNode(ctx, peer); err != nil {
 		d.logger.Warn("takeover was aborted", "err", err)
 		t.stop()
@@ -209,7 +209,7 @@ func (d *daemon) claimNode(ctx context.Context) (*term, error) {
 }
 
 // receiveNode requests the transfer as soon as the Supervisor is prepared, and applies it.
-func (t *term) receiveNode(ctx context.Context, peer *ipc.Peer) error {
+func (t *supervisorRun) receiveNode(ctx context.Context, peer *ipc.Peer) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	preparing, cancel := context.WithCancel(ctx)
@@ -237,7 +237,7 @@ func (t *term) receiveNode(ctx context.Context, peer *ipc.Peer) error {
 	return nil
 }
 
-// drain waits for the connections of earlier terms, unless the node stays without an
+// drain waits for the connections of earlier Supervisors, unless the node stays without an
 // owner, as after an uninstall.
 func (d *daemon) drain() {
 	ctx, cancel := context.WithCancel(context.Background())
@@ -245,7 +245,7 @@ func (d *daemon) drain() {
 	defer wg.Wait()
 	defer cancel()
 	wg.Go(func() {
-		defer d.stopTerms()
+		defer d.stopRuns()
 		for seen := time.Now(); time.Since(seen) < orphanTimeout && retry.Sleep(ctx, time.Second) == nil; {
 			if peer, err := ipc.Dial(d.cfg.StateDir, ownerSocket); err == nil {
 				_ = peer.Close()
@@ -253,5 +253,5 @@ func (d *daemon) drain() {
 			}
 		}
 	})
-	d.terms.Wait()
+	d.runs.Wait()
 }

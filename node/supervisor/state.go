@@ -12,7 +12,7 @@ import (
 	"trivet/node/traffic/steal/sklookup"
 )
 
-// nodeState is what a successor needs to prepare its traffic process. It refers to
+// nodeState is the state that a successor needs to prepare its traffic process. It refers to
 // descriptors by their index in an accompanying list.
 type nodeState struct {
 	BootID  string  `json:"bootId"`

@@ -20,7 +20,7 @@ import (
 )
 
 // queryTimeout bounds a request to one child, so that a hung child does not hide
-// the others.
+// the other children.
 const queryTimeout = time.Second
 
 // ErrStopped reports that the supervisor is no longer running.

@@ -18,7 +18,7 @@ import (
 // maxHandshakes limits direct connections that have not authenticated yet.
 const maxHandshakes = 256
 
-// handshakeRate is the number of those that start in a second. They take about a tenth of a CPU.
+// handshakeRate is the number of handshakes that start in a second. Together they take about a tenth of a CPU.
 // A client that is refused connects through a relay.
 const handshakeRate, handshakeBurst = 200, 2 * maxHandshakes
 

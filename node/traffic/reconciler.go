@@ -59,7 +59,7 @@ type yield struct {
 	reply   actor.Reply[struct{}]
 }
 
-// listAgents requests all agents, including those that are retiring.
+// listAgents requests all agents, including agents that are retiring.
 type listAgents struct{ reply actor.Reply[[]*agent.Agent] }
 
 // checkIdle asks whether only the agents of proxied pods remain.
@@ -160,6 +160,7 @@ func (r *reconciler) Handle(ctx *actor.Ctx[reconcilerMsg], m reconcilerMsg) erro
 		m.reply.Send(r.isIdle())
 	case workerDone:
 	}
+	// The successor process runs the agents now, so only a shutdown may change them here.
 	if r.yielded && !r.closed {
 		return nil
 	}
@@ -217,6 +218,7 @@ func (r *reconciler) desiredPods() map[string]*workload.Pod {
 func (r *reconciler) reconcile(ctx *actor.Ctx[reconcilerMsg]) {
 	want := r.desiredPods()
 	for uid, m := range r.agents {
+		// A changed pod needs a new agent, which is spawned once the old agent is gone.
 		if !m.retiring && !want[uid].Equal(m.agent.Pod()) {
 			r.retire(ctx, uid, m, want[uid] == nil && !r.closed)
 		}
@@ -231,6 +233,7 @@ func (r *reconciler) reconcile(ctx *actor.Ctx[reconcilerMsg]) {
 			applyLogLevel(entry.agent.LogLevel(), a.GetLogLevel(), r.cfg.logger)
 		}
 	}
+	// Until the manager has listed the intercepts, an empty list would wrongly end them.
 	if r.intercepts != nil {
 		for _, a := range r.liveAgents() {
 			a.SetIntercepts(r.interceptsOf(a.Pod()))

@@ -27,7 +27,7 @@ func newMonitor(memory int64, reg prometheus.Registerer) *limit.Monitor {
 		memory = min(memory, int64(machine.Totalram)*int64(machine.Unit)/2)
 	}
 	if os.Getenv("GOMEMLIMIT") == "" {
-		// The rest is for the program's own pages and for the kernel.
+		// The last eighth is for the program's own pages and for the kernel.
 		debug.SetMemoryLimit(min(memory, maxMemory) / 8 * 7)
 	}
 	monitor := limit.NewMonitor(limit.Measure)

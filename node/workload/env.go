@@ -59,7 +59,7 @@ func (c Container) APIPort() string {
 }
 
 // Environment returns the variables of the container's runtime spec or, without one, of
-// its process, overridden by those that the source declares. The caller owns the map,
+// its process, overridden by the variables that the source declares. The caller owns the map,
 // which is valid but incomplete if there is an error. For a large spec, it may wait some
 // seconds for the runtime.
 func (c Container) Environment() (map[string]string, error) {
@@ -103,7 +103,7 @@ func readEnviron(path string) (map[string]string, error) {
 	for entry := range bytes.SplitSeq(bytes.TrimSuffix(data, []byte{0}), []byte{0}) {
 		// The first definition wins, as in getenv.
 		name, value, ok := bytes.Cut(entry, []byte("="))
-		if !ok { // nginx, Redis and others store their process title here
+		if !ok { // nginx, Redis and other programs store their process title here
 			err = errOverwritten
 		}
 		if _, dup := out[string(name)]; ok && len(name) > 0 && !dup {

@@ -1,7 +1,7 @@
 //go:build linux
 
 // This file opens the files that a pod controls, in two steps: [OpenInRoot] pins a file without
-// opening it, so that the caller can check what it is, and [Reopen] makes it readable.
+// opening it, so that the caller can check its type, and [Reopen] makes it readable.
 //
 // On a hung file system, any call blocks its thread and cannot be interrupted. Callers must bound
 // the number of calls in progress, and make none from a goroutine that other pods depend on.

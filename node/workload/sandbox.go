@@ -34,7 +34,7 @@ func (s Sandbox) HostRoot() (string, error) {
 	return fmt.Sprintf("/proc/%d/root", stat.PPID), err
 }
 
-// Files holds what a container's runtime spec says about its access to files.
+// Files holds the settings of a container's runtime spec that govern its access to files.
 type Files struct {
 	// Sources maps the path of each volume in the container to that below [Sandbox.HostRoot].
 	Sources map[string]string

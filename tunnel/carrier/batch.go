@@ -18,7 +18,7 @@ type batchConn struct {
 	// received is set whenever bytes arrive.
 	received atomic.Bool
 
-	// The reader owns these. unread is the rest of readBuf.
+	// The reader owns these fields. unread is the unconsumed part of readBuf.
 	readBuf *[]byte
 	unread  []byte
 	// recorded, if not nil, collects the ClientHello for a possible handoff. Once

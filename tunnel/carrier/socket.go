@@ -9,7 +9,7 @@ import (
 	"trivet/tunnel"
 )
 
-// A bufferSource lends buffers.
+// A bufferSource provides buffers that the caller must give back.
 type bufferSource interface {
 	get() *[]byte
 	put(*[]byte)

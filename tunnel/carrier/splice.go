@@ -124,7 +124,7 @@ func (sp *splicer) copyToStream() error {
 		_, err = st.Write(p)
 		buffers.put(buf)
 		if err != nil && retain && sp.retainEarly(nil) {
-			return err // undelivered: leave the rest in the socket
+			return err // undelivered: leave the unread data in the socket
 		}
 		buffers.credit = 0
 		if n >= smallBuffers.size { // more is probably waiting
@@ -133,8 +133,8 @@ func (sp *splicer) copyToStream() error {
 	}
 }
 
-// uploadBuffers is a bufferSource that lends large buffers for bulk data while the budget allows.
-// It cuts them to what the peer has room for, so a stalled stream holds only a small one.
+// uploadBuffers is a bufferSource that provides large buffers for bulk data while the budget allows.
+// It cuts them to the size of the peer's window, so a stalled stream holds only a small one.
 type uploadBuffers struct {
 	budget *flow.Budget
 	// credit is the peer's room in bytes, or 0 if the stream has no bulk data.

@@ -351,6 +351,7 @@ func (e *streamEvents) Reset(metadata []byte) {
 	}
 	declined := codes.Code(m.GetCode()) == errDeclined.Code && m.GetReason() == errDeclined.Reason
 	untouched := st.err == nil && !st.committed && !st.flow.Accepted() && !st.flow.FinReceived() && st.stats.In == 0
+	// The client declined before it used the stream, so the connection can still go to the application.
 	if declined && untouched && !st.fromPeer && !st.session.client {
 		st.withdrawn = true
 	}

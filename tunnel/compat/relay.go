@@ -148,6 +148,7 @@ func (r *relay) abort(e directionEnd) RelayStats {
 		case e.fault == noSide:
 			return e.asError()
 		case hard && (s == e.fault || notified[s]):
+			// This side has sent or received a final frame, which already reports the failure.
 			return nil
 		case s == e.fault:
 			return e.asError()
@@ -158,7 +159,7 @@ func (r *relay) abort(e directionEnd) RelayStats {
 	return st
 }
 
-// abortClients cancels the client streams. Those that were sent a final frame get a
+// abortClients cancels the client streams. Streams that were sent a final frame get a
 // grace period, because cancellation could overtake it.
 func (r *relay) abortClients(notified [2]bool, timeout time.Duration) {
 	var wg sync.WaitGroup

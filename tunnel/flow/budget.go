@@ -16,7 +16,7 @@ type Budget struct {
 func (b *Budget) Used() int64 { return b.used.Load() }
 
 // Reserve takes n bytes from the budget and reports whether it succeeded. No single
-// request gets more than an eighth of the remainder, which leaves room for others.
+// request gets more than an eighth of the remainder, which leaves room for later requests.
 func (b *Budget) Reserve(n int) bool {
 	for {
 		used := b.used.Load()

@@ -22,6 +22,6 @@
 // beyond [MinWindow] is reserved from a [Budget].
 //
 // A session also limits its total unacknowledged bytes, to keep queues in the
-// network short. While that limit is reached, streams take turns, and small writes
+// network short. While that limit is reached, streams send in round-robin order, and small writes
 // on otherwise idle streams go first.
 package flow

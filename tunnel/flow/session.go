@@ -45,7 +45,7 @@ type Session struct {
 
 	log buffer
 	// Log offsets: the carrier was given the bytes before sent and no longer refers
-	// to those before written. The peer has those before acked.
+	// to the bytes before written. The peer has the bytes before acked.
 	sent, written, acked uint64
 	needed               uint64 // end of the last frame that requires an ack
 	lastPing             uint64 // end of the last ping
@@ -149,8 +149,8 @@ func (s *Session) SendClose() bool {
 	return true
 }
 
-// Release returns what the session has reserved from the budget once it has no carrier and
-// will get none. Streams return theirs when they are closed.
+// Release returns the bytes that the session has reserved from the budget once it has no carrier and
+// will get none. Streams return their reservations when they are closed.
 func (s *Session) Release() {
 	s.pacer.setLimit(minInFlight)
 	// A stream that is still draining keeps the session in memory.
@@ -191,7 +191,7 @@ func (s *Session) Open(metadata []byte, h Handler) *Stream {
 	return st
 }
 
-// streamID returns the ID of the stream that one side opens after n others.
+// streamID returns the ID of the stream that one side opens after n earlier streams.
 func streamID(client bool, n uint64) uint64 {
 	if client {
 		return 2*n + 1

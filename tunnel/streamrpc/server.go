@@ -136,7 +136,7 @@ func (l *listener) Close() error {
 	return err
 }
 
-// Limits returns the options that bound what a connection can make a gRPC server buffer. The
+// Limits returns the options that bound the data that a connection can make a gRPC server buffer. The
 // window of a call is a quarter of maxRequestBytes, and at least 64 KiB. It is static, because a
 // client could make a dynamic one grow to 16 MiB.
 func Limits(maxCalls uint32, maxRequestBytes int) []grpc.ServerOption {

@@ -28,7 +28,7 @@ type Info struct {
 	Metadata map[string]string `json:"metadata,omitempty"`
 }
 
-// A Message is what an application asks about. It is not safe for concurrent use.
+// A Message is a queue message that an application asks about. It is not safe for concurrent use.
 type Message struct {
 	// Caller is the value of CallerHeader, or "".
 	Caller string

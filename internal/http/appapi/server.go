@@ -19,13 +19,13 @@ import (
 
 // The limits of one call to Serve. Its callers are not trusted.
 const (
-	// maxConns bounds the connections, give or take one for each listener. Others wait in the backlog.
+	// maxConns bounds the connections, give or take one for each listener. Further connections wait in the backlog.
 	maxConns = 128
-	// maxKeptAlive leaves room below maxConns, so that idle connections keep nobody waiting.
+	// maxKeptAlive leaves room below maxConns, so that idle connections delay no new connection.
 	maxKeptAlive = maxConns / 2
 	// maxRequestBytes bounds the head of a request, and its body.
 	maxRequestBytes = 32 << 10
-	// maxRate bounds the requests and new connections per second. Others wait their turn.
+	// maxRate bounds the requests and new connections per second. The excess is delayed.
 	maxRate = 10_000
 
 	requestTimeout = 10 * time.Second
@@ -86,7 +86,7 @@ func (s *server) trackConn(ctx context.Context, state http.ConnState) {
 			}
 		}
 		s.conns.Add(1)
-		s.awaitTurn()
+		s.throttle()
 	case http.StateClosed:
 		s.conns.Add(-1)
 		select {
@@ -96,12 +96,12 @@ func (s *server) trackConn(ctx context.Context, state http.ConnState) {
 	}
 }
 
-// awaitTurn enforces maxRate. The wait is short, because maxConns bounds the waiters.
-func (s *server) awaitTurn() { time.Sleep(s.limiter.Reserve().Delay()) }
+// throttle enforces maxRate. The wait is short, because maxConns bounds the waiters.
+func (s *server) throttle() { time.Sleep(s.limiter.Reserve().Delay()) }
 
 // ServeHTTP accepts any method, as Telepresence does.
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	s.awaitTurn()
+	s.throttle()
 	if s.conns.Load() > maxKeptAlive {
 		w.Header().Set("Connection", "close")
 	}

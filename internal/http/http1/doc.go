@@ -3,5 +3,5 @@
 //
 // Requests are parsed strictly: any framing that two servers could read differently
 // is an [*Error]. Responses may also use bare LF and folded lines, as clients accept
-// those. Targets and field values are not interpreted beyond that.
+// both. Targets and field values are not interpreted beyond that.
 package http1

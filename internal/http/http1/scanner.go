@@ -128,8 +128,9 @@ func (s *Scanner) Scan(p []byte) (t Token, rest []byte) {
 			if i < 0 {
 				return s.keepPartial(p), nil
 			}
-			dull := state == inFields && s.partial == nil && p[0] > ' ' && !(framingInitials | s.Initials).has(p[0])
-			if !dull {
+			// Most fields can be skipped by their first letter, without being parsed.
+			skippable := state == inFields && s.partial == nil && p[0] > ' ' && !(framingInitials | s.Initials).has(p[0])
+			if !skippable {
 				t = s.scanLine(p[:i])
 			}
 			p = p[i+1:]

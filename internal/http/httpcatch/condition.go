@@ -117,7 +117,7 @@ func (c *Condition) String() string {
 	return strings.Join(parts, ", ")
 }
 
-// An Outcome is what is known about an exchange.
+// An Outcome holds the known results of an exchange.
 type Outcome struct {
 	// Status is the HTTP status code, or 0 before a response.
 	Status int

@@ -6,7 +6,7 @@ import (
 )
 
 // Headers returns the header filters that also require one of methods and the baggage
-// key, where those are not empty. It does not modify headers.
+// key, each unless it is empty. It does not modify headers.
 func Headers(headers map[string]string, methods []string, key string) map[string]string {
 	out := make(map[string]string, len(headers))
 	maps.Copy(out, headers)

@@ -26,7 +26,7 @@ type Leaf string
 const (
 	// Shared may use all of the limited child's memory.
 	Shared Leaf = limitedChild + "/shared"
-	// Capped may use only [Limits.CappedMemory]. It is for processes whose memory others control,
+	// Capped may use only [Limits.CappedMemory]. It is for processes whose memory untrusted input controls,
 	// and may keep charged after the process has been killed.
 	Capped Leaf = limitedChild + "/capped"
 )
@@ -48,7 +48,7 @@ type Limits struct {
 }
 
 // A Subtree is a cgroup that was delegated to this program, such as that of its container.
-// It has a child for processes that must not exhaust what the others need. It works on
+// It has a child for processes that must not exhaust the resources of the other processes. It works on
 // version 1, version 2 and hybrid hosts, and is safe for concurrent use.
 type Subtree struct{ memory, cpu, pids controller }
 

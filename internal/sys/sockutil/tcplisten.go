@@ -1,4 +1,4 @@
-// Package sockutil has what package net lacks: portable socket errors, system calls that bypass
+// Package sockutil supplements package net: portable socket errors, system calls that bypass
 // the scheduler, the table of listeners, and TCP listeners for peers that are not trusted.
 //
 // Linux completes a handshake from source port 0, but accept(2) then fails with ECONNABORTED, which

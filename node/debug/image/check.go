@@ -218,7 +218,7 @@ func (c *checker) diffID(ctx context.Context, desc ocispec.Descriptor) (digest.D
 	}
 	if !isCompressed(head) {
 		// The digest was verified on import, so only the tar headers need to be read.
-		err := c.chargeLayer(io.NewSectionReader(blob, 0, desc.Size))
+		err := c.countLayer(io.NewSectionReader(blob, 0, desc.Size))
 		if err != nil && !isStoreError(err) {
 			err = wrapFormatError(err)
 		}
@@ -234,7 +234,7 @@ func (c *checker) diffID(ctx context.Context, desc ocispec.Descriptor) (digest.D
 	}
 	defer stream.close()
 	sum := digest.Canonical.Digester()
-	err = c.chargeLayer(io.TeeReader(&limitReader{stream, c.remaining, c.limitError()}, sum.Hash()))
+	err = c.countLayer(io.TeeReader(&limitReader{stream, c.remaining, c.limitError()}, sum.Hash()))
 	switch {
 	case in.err != nil:
 		return "", fmt.Errorf("read layer %s: %w", desc.Digest, in.err)
@@ -244,9 +244,9 @@ func (c *checker) diffID(ctx context.Context, desc ocispec.Descriptor) (digest.D
 	return sum.Digest(), nil
 }
 
-// chargeLayer reads a layer and deducts its file sizes from the budget. Sparse
+// countLayer reads a layer and deducts its file sizes from the budget. Sparse
 // files can be far larger than the layer itself.
-func (c *checker) chargeLayer(layer io.Reader) error {
+func (c *checker) countLayer(layer io.Reader) error {
 	remaining := c.remaining
 	for r := tar.NewReader(layer); ; {
 		h, err := r.Next()

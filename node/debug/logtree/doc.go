@@ -4,7 +4,7 @@
 //
 // Each DN holds a limited number of entries, and the tree has a total byte budget.
 // When the budget is exceeded, the largest DN loses its oldest entry, so a noisy
-// container cannot evict the logs of others.
+// container cannot evict the logs of other sources.
 //
 // A [Reader] is a cursor with a filter and no buffer. All readers see entries in
 // the order in which they were appended. A slow reader never blocks writers; it

@@ -19,7 +19,7 @@ const (
 	MaxText = 64 << 10
 	// overhead is the measured size of an entry in bytes, excluding its text.
 	overhead = 400
-	// unknownLocation is what Metropolis itself reports for a record without a source.
+	// unknownLocation is the location that Metropolis itself reports for a record without a source.
 	unknownLocation = "unknown:0"
 )
 

@@ -30,7 +30,7 @@ import (
 )
 
 // Attributes that identify a record's source. They are omitted from the text: the
-// actor extends the DN, and the others are constant per process.
+// actor extends the DN, and the other attributes are constant per process.
 const (
 	attrActor   = "actor"
 	attrNode    = "node"

@@ -1,4 +1,4 @@
-// This file tails CRI container logs into a log tree. It reads
+// This file tails CRI container logs into a log tree
 //
 //	DIR/NAMESPACE_POD_UID/CONTAINER/RESTART.log
 //
@@ -119,7 +119,7 @@ type partialLine struct {
 
 func (t *partialLine) add(part string) {
 	t.length += len(part)
-	// The copy lets go of the rest of what was read.
+	// Copy the prefix, so that the larger read buffer can be freed.
 	t.start += strings.Clone(part[:min(len(part), max(0, 2*MaxRaw-len(t.start)))])
 }
 

@@ -29,7 +29,7 @@ type Tree struct {
 	last     *item              // this and all later fields are guarded by mu
 	first    *item              // the oldest
 	seq      uint64             // sequence number of the latest entry
-	branches map[string]*branch // by DN; only those with entries
+	branches map[string]*branch // by DN; only DNs with entries
 	fullest  branchHeap         // branches ordered by size
 	bytes    int                // total size of all entries
 	dropped  uint64             // number of evicted entries

@@ -5,7 +5,7 @@
 //
 // The manager resends all assignments on every new stream, so requests are
 // idempotent. Modules keep running while the node is disconnected. The manager also
-// sends an inventory of all modules, and the agent stops those missing from it.
+// sends an inventory of all modules, and the agent stops the modules missing from it.
 //
 // # Actors
 //

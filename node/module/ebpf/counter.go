@@ -16,8 +16,8 @@ import (
 
 // Counts holds the event counters that programs maintain with trivet.h.
 type Counts struct {
-	// Produced counts all events. Dropped counts those that did not fit in the ring
-	// buffer or were skipped by sampling, and Filtered those that were canceled.
+	// Produced counts all events. Dropped counts events that did not fit in the ring
+	// buffer or were skipped by sampling, and Filtered counts events that were canceled.
 	Produced, Dropped, Filtered uint64
 }
 
@@ -87,7 +87,7 @@ func (p *Probe) findLossCounter(ring string) *ebpf.Map {
 	return m
 }
 
-// A countedReader adds the losses that the programs count to those of a Reader.
+// A countedReader adds the losses that the programs count to the losses of a Reader.
 type countedReader struct {
 	Reader
 	losses *ebpf.Map

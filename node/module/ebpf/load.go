@@ -251,6 +251,7 @@ func (p *Probe) openEvents(o *Output) (err error) {
 		if losses := p.findLossCounter(name); losses != nil {
 			events = &countedReader{Reader: events, losses: losses}
 		} else if p.collection.Maps[bpfobject.CountsMap] == nil || slices.ContainsFunc(p.hooks, func(h hook) bool { return h.writes && !h.counts }) {
+			// A ring buffer does not count its losses, and some program writes to it without counting them.
 			p.LossUnknown = true
 		}
 	case m != nil && m.Type() == ebpf.PerfEventArray:

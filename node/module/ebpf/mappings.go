@@ -36,7 +36,7 @@ func WatchMappings() (*MappingWatcher, error) {
 }
 
 // Next waits up to timeout for new mappings. It returns the PIDs of their processes in the
-// caller's PID namespace, and reports whether the kernel has dropped others.
+// caller's PID namespace, and reports whether the kernel has dropped any mappings.
 func (w *MappingWatcher) Next(timeout time.Duration) (pids map[int]bool, lost bool, err error) {
 	if err := w.reader.Wait(timeout); err != nil {
 		return nil, false, err

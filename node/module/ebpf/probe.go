@@ -96,7 +96,7 @@ func (p *Probe) warnf(format string, args ...any) {
 	}
 }
 
-// Attach attaches the programs, and fallbacks in place of those that the kernel cannot
+// Attach attaches the programs, and fallbacks in place of the programs that the kernel cannot
 // run. On failure it leaves none attached and returns an [errs.Error].
 func (p *Probe) Attach() error {
 	p.iterators = make(map[string]*link.Iter)
@@ -131,7 +131,7 @@ func (p *Probe) passToHost(h *hook) (io.Closer, error) {
 }
 
 // attachHooks calls try for each program that is needed, and decides whether the
-// module can run without those that fail.
+// module can run without the programs that fail.
 func (p *Probe) attachHooks(try func(*hook) error) error {
 	var attached, skipped []hook
 	covered, failed := make(map[string]bool), make(map[string]*errs.Error)

@@ -11,7 +11,7 @@ import (
 )
 
 // checkSkipped reports the tables that are written, in part, only with the help of a skipped
-// program. They would have no rows, or zeros, as if those had been measured. That is an error
+// program. They would have no rows, or zeros, as if these values had been measured. That is an error
 // if no table is complete.
 func (p *Probe) checkSkipped(attached, skipped []hook) error {
 	// A decoder has a single output, which requireOutput has checked.

@@ -92,8 +92,8 @@ func (i *Instance) enforceBudget(ctx context.Context, start usage) (err error) {
 		if err != nil {
 			return err
 		}
-		// A decoder meets the CPU budget by sampling. What that cannot save is spent in the calls
-		// of a workload, whose cgroup pays for it, and which must not end the module for all.
+		// A decoder meets the CPU budget by sampling. The remaining CPU time is spent in the system calls
+		// of a workload, and counts against its cgroup. One workload must not end the module for all workloads.
 		if i.cfg.Bundle.Manifest.Decoder == "" {
 			if err := checkCPU(budget, start, now); err != nil {
 				return err

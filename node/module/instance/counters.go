@@ -12,7 +12,7 @@ type Counters struct {
 	// Dropped counts events lost to a full buffer, to sampling or to the kernel's
 	// recursion protection. Failed counts events that could not be converted to rows.
 	Dropped, Failed uint64
-	// Filtered counts events that the programs discarded on purpose, and those of
+	// Filtered counts events that the programs discarded on purpose, and events of
 	// other types in a shared buffer.
 	Filtered uint64
 	// Processed counts events that were converted to rows or consumed by the guest.

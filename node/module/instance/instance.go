@@ -63,7 +63,7 @@ type Instance struct {
 	done    chan struct{}
 	warned  sync.Map
 	// Programs are attached and detached one by one. All of them run between these times, which
-	// are those of readMonotonic. detachingAt is zero until then.
+	// come from readMonotonic. detachingAt is zero until then.
 	attachedAt  time.Duration
 	detachingAt atomic.Int64
 

@@ -114,7 +114,7 @@ func (c *requestConverter) put(raw []byte) bool {
 	}
 	c.latest = max(c.latest, e.time())
 	if e.hasProcess() {
-		c.sampler.charge(e.cgroup(), e.shift(), len(e.data()))
+		c.sampler.recordEvent(e.cgroup(), e.shift(), len(e.data()))
 	}
 	e.decode(&c.event)
 	switch e.kind() {
@@ -175,7 +175,7 @@ func (c *requestConverter) appendRow(r *requests.Request) {
 			r.Outcome, r.Status = requests.Undecoded, requests.StatusLost
 		}
 	}
-	c.sampler.chargeRow(r.Cgroup, uint64(r.Weight))
+	c.sampler.recordRow(r.Cgroup, uint64(r.Weight))
 	rows := &c.out.rows
 	b := rowset.AppendNumber(rows.block.Data, rows.decoder.UnixTime(uint64(r.Time)))
 	b = rowset.AppendNumber(b, uint64(r.PID))

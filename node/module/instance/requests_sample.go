@@ -47,16 +47,16 @@ type cost struct {
 	events float64
 }
 
-// charge records an event with the given bytes of data that was emitted at the given shift.
-func (s *connectionSampler) charge(cgroup uint64, shift uint8, bytes int) {
+// recordEvent records an event with the given bytes of data that was emitted at the given shift.
+func (s *connectionSampler) recordEvent(cgroup uint64, shift uint8, bytes int) {
 	s.add(cgroup, (1+float64(bytes)/bytesPerEvent)*float64(int(1)<<shift))
 }
 
 // isBehind reports whether the backlog may soon call for a smaller sample.
 func (s *connectionSampler) isBehind() bool { return s.backlog > 0.1 }
 
-// chargeRow records a row, which costs as much as an event. One event can yield thousands.
-func (s *connectionSampler) chargeRow(cgroup, weight uint64) { s.add(cgroup, float64(weight)) }
+// recordRow records a row, which costs as much as an event. One event can yield thousands.
+func (s *connectionSampler) recordRow(cgroup, weight uint64) { s.add(cgroup, float64(weight)) }
 
 func (s *connectionSampler) add(cgroup uint64, events float64) {
 	if s.latestCost == nil || s.latestCgroup != cgroup {

@@ -25,7 +25,7 @@ func TestConnectionSampler(t *testing.T) {
 			total := 0
 			for cgroup, rate := range rates {
 				for range rate >> s.shift(cgroup) {
-					s.charge(cgroup, s.shift(cgroup), 0)
+					s.recordEvent(cgroup, s.shift(cgroup), 0)
 					total++
 				}
 			}
@@ -49,13 +49,13 @@ func TestConnectionSampler(t *testing.T) {
 
 	for _, backlog := range []float64{0.6, 0.3, 0.5, 0.4} {
 		for range 10_000 {
-			s.charge(busy, 0, 0)
+			s.recordEvent(busy, 0, 0)
 		}
-		s.charge(quiet, 0, 0)
+		s.recordEvent(quiet, 0, 0)
 		s.adjust(load{elapsed: time.Second, backlog: backlog})
 	}
 	want("after a backlog has grown once", map[uint64]uint8{busy: 1})
-	s.charge(quiet, 0, 0)
+	s.recordEvent(quiet, 0, 0)
 	s.adjust(load{elapsed: time.Second, backlog: 1})
 	want("when a quiet cgroup is the largest", map[uint64]uint8{busy: 1})
 }
@@ -115,7 +115,7 @@ func TestSampleIsAdjustedWithoutRows(t *testing.T) {
 }
 
 // A few events with many pipelined requests cost more than many events with one each.
-func TestSamplerChargesRows(t *testing.T) {
+func TestSamplerCountsRows(t *testing.T) {
 	t.Parallel()
 	c, put := newTestConverter()
 	ping := func(cgroup uint64, turns, depth int) {
@@ -139,10 +139,10 @@ func TestSamplerSparesCheaperPods(t *testing.T) {
 	const costly, innocent = 1, 2
 	var s connectionSampler
 	for range 10 * minSampledRate {
-		s.charge(costly, maxShift, 0)
+		s.recordEvent(costly, maxShift, 0)
 	}
 	for range 2 * minSampledRate {
-		s.charge(innocent, 0, 0)
+		s.recordEvent(innocent, 0, 0)
 	}
 	s.shifts[costly] = maxShift
 	if changed := s.adjust(load{elapsed: time.Second, backlog: 1}); len(changed) > 0 {

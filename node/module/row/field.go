@@ -57,7 +57,7 @@ type field struct {
 	// scale converts a time or duration to nanoseconds. It is 1 for other numbers.
 	scale uint64
 	names map[uint64]string
-	// masks lists the numbers that have names, for flags. Those with more bits come first.
+	// masks lists the numbers that have names, for flags. Masks with more bits come first.
 	masks []uint64
 	// related holds the length of an array or the family of an address.
 	related *field

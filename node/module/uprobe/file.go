@@ -77,7 +77,7 @@ type file struct {
 	once    sync.Once
 }
 
-// locate finds the functions of the probes, which must be those of f.binary.
+// locate finds the functions of the probes, which must belong to f.binary.
 func (f *file) locate(probes []*Probe) {
 	f.sites, f.results = locate(f.source, func(path string, use func(io.ReaderAt, int64)) {
 		debug, err := f.openDebug(path)
@@ -137,7 +137,7 @@ func (f *file) attach(probes []*Probe) {
 		_, located := f.results[p]
 		return !located
 	})
-	// Nobody has chosen such a file, and half of a module's view of it would mislead.
+	// The user did not name such a file, and rows from only some of the probes would mislead.
 	allOrNone := matchesRunning(f.binary)
 	var failure error
 	for _, p := range probes {
@@ -201,7 +201,7 @@ var closingLinks = make(chan struct{}, 64)
 // detach removes the probes.
 func (f *file) detach() {
 	// Each link waits for a grace period. Before Linux 6.6 they do so one after the other,
-	// and the links of other files queue behind those that are being closed.
+	// and the links of other files queue behind the links that are being closed.
 	var group errgroup.Group
 	group.SetLimit(4)
 	for _, l := range f.links {

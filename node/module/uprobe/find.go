@@ -31,7 +31,7 @@ var (
 // hostRoot leads to the root directory of the machine. Tests override it.
 var hostRoot = "/proc/1/root"
 
-// maxDirEntries limits the entries read from a library directory, and maxVersions those that
+// maxDirEntries limits the entries read from a library directory, and maxVersions the files that
 // are opened.
 const maxDirEntries, maxVersions = 20_000, 8 * maxMatches
 

@@ -61,6 +61,7 @@ func locate(r io.ReaderAt, debug debugOpener, probes []*Probe) (map[*Probe]sites
 	if err == nil {
 		functions, err = b.Find(names...)
 	}
+	// A stripped file may have the missing symbols in a separate debug file.
 	if err == nil && len(functions) < len(names) && debug != nil {
 		for _, path := range b.DebugPaths() {
 			used := false

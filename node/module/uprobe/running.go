@@ -61,7 +61,7 @@ type ignoreList struct {
 	keys map[key]bool
 }
 
-// acrossMounts drops the device, which differs among the containers of an image. Nobody can
+// acrossMounts drops the device, which differs among the containers of an image. No process can
 // choose the inode number and change time of a file to hide another one.
 func (k key) acrossMounts() key {
 	k.stamp.device = 0

@@ -73,7 +73,7 @@ func isFiltered(call uint32) (bool, error) {
 		return false, fmt.Errorf("wait: %w", err)
 	case status.Signal() == unix.SIGILL:
 		return false, nil
-	case status.ExitStatus() == 0, status.Signal() == unix.SIGSYS: // the latter from an inherited filter
+	case status.ExitStatus() == 0, status.Signal() == unix.SIGSYS: // SIGSYS comes from an inherited filter
 		return true, nil
 	}
 	return false, fmt.Errorf("test process ended with wait status %#x", uint32(status))

@@ -41,7 +41,7 @@ var scanInterval = time.Second
 type Probe struct {
 	// Name is the program's name in messages.
 	Name string
-	// Binary is an absolute path, or names separated by commas: those of programs and
+	// Binary is an absolute path, or names separated by commas: the names of programs and
 	// libraries, such as libssl, and [Running]. With Running, a file need not have the function.
 	Binary string
 	// Symbol is the name of a function, or an address as in [symbols.ParseAddress].
@@ -207,7 +207,7 @@ func (s *Set) run(ctx context.Context, writers chan os.Signal) {
 	}
 }
 
-// scan starts, wakes and stops the goroutines of namespaces, and returns those that it found.
+// scan starts, wakes and stops the goroutines of namespaces, and returns the namespaces that it found.
 func (s *Set) scan(ctx context.Context) (found []*namespace) {
 	start := time.Now()
 	members, err := listNamespaces()
@@ -287,7 +287,7 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error)
 	probes := s.binaries[candidate.binary]
 	candidate.locate(probes)
 	if len(candidate.results) == 0 {
-		// Other containers have the same key, so the bytes must have been those of the stamp.
+		// Other containers have the same key, so the bytes must match the stamp.
 		if candidate.checkUnchanged() == nil {
 			s.ignored.add(key{candidate.binary, candidate.stamp}.acrossMounts())
 		}
@@ -424,7 +424,7 @@ func (s *Set) Warnings() []string {
 	return append(s.summarize(problems), warnings...)
 }
 
-// summarize names the first file that each program skips, and counts the others.
+// summarize names the first file that each program skips, and counts the remaining files.
 func (s *Set) summarize(lists [][]problem) (warnings []string) {
 	first, names := make(map[*Probe]problem), make(map[*Probe]map[string]bool)
 	for _, problems := range lists {

@@ -31,7 +31,7 @@ const (
 	wasiENOSYS = 52
 )
 
-// wasiFunctions lists the WASI functions that work; the others return ENOSYS. A
+// wasiFunctions lists the WASI functions that work; all other functions return ENOSYS. A
 // non-zero value is the index of the parameter that determines the amount of work.
 var wasiFunctions = map[string]int{
 	"args_get": 0, "args_sizes_get": 0, "environ_get": 0, "environ_sizes_get": 0,

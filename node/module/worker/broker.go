@@ -129,6 +129,7 @@ func (b *broker) closeIterators() {
 func (b *broker) permits(req call) bool {
 	programs, setup := b.manifest.Programs, !b.sealed.Load()
 	declared := req.Program >= 0 && req.Program < len(programs)
+	// The worker is not trusted: it may attach only as many programs as it declares, and only before opSeal.
 	mayAttach := setup && declared && len(b.pending)+len(b.links) < len(programs)
 	switch req.Op {
 	case opCounter:
@@ -142,6 +143,7 @@ func (b *broker) permits(req call) bool {
 	case opSeal:
 		return setup
 	case opOpen:
+		// Only a module with a stack column needs files, for their symbols.
 		return slices.ContainsFunc(slices.Concat(b.schemas...), func(c rowset.Column) bool { return c.Type == rowset.Stack })
 	}
 	return req.Op == opDetach || req.Op == opNext

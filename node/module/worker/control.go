@@ -48,7 +48,7 @@ const (
 	opOpen operation = "open"
 	// opIterate passes the link of an iterator, which the host starts in every network namespace.
 	opIterate operation = "iterate"
-	// opNext returns the next of those iterators, or nothing after the last.
+	// opNext returns the next iterator that opIterate started, or no iterator after the last.
 	opNext operation = "next"
 )
 
@@ -73,7 +73,7 @@ func writePacket(conn *net.UnixConn, body []byte, fd int) error {
 
 // readPacket receives a packet into buf. The caller must close fd unless it is noFD.
 func readPacket(conn *net.UnixConn, buf []byte) (body []byte, fd int, err error) {
-	// Without padding there is room for one descriptor, and the kernel discards others.
+	// Without padding there is room for one descriptor, and the kernel discards any further descriptors.
 	rights := make([]byte, unix.CmsgLen(4))
 	n, rightsLen, flags, _, err := conn.ReadMsgUnix(buf, rights)
 	fd = noFD

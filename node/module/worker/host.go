@@ -51,7 +51,7 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Memory describes what the modules of a node share.
+// Memory describes the memory that the modules of a node share.
 type Memory struct {
 	// LimitMiB is 0 if there is no limit.
 	LimitMiB int

@@ -61,7 +61,7 @@ type query struct {
 	addr      netip.Addr
 }
 
-// An entry is what is known about an address.
+// An entry is the cached answer for an address.
 type entry struct {
 	query
 	created time.Time

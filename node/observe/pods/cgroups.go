@@ -181,7 +181,7 @@ func selectEntry(entries []containerd.Entry, at time.Time) (containerd.Entry, bo
 	return entries[0], !slices.ContainsFunc(entries[1:], func(e containerd.Entry) bool { return e.Removed.IsZero() })
 }
 
-// needsSweep reports whether enough groups were added to pay for a sweep.
+// needsSweep reports whether enough groups were added to amortize the cost of a sweep.
 func (c *cgroups) needsSweep() bool { return len(c.byID) > 2*c.swept+minSweep }
 
 // sweep drops the groups that are not in used, and their containers.

@@ -101,6 +101,7 @@ func (x *index) applyEnd(e tasks.Event) {
 }
 
 func (x *index) placeProcess(p *process, e tasks.Event) {
+	// The task is outside this process's PID namespace.
 	if e.LocalTID == 0 {
 		p.group = foreignGroup
 		return
@@ -110,12 +111,14 @@ func (x *index) placeProcess(p *process, e tasks.Event) {
 	}
 	p.unified = x.cgroups.add(e.Unified, e.Time)
 	next := p.unified
+	// On hybrid hosts, containers may have cgroups of their own only in the version 1 hierarchy.
 	if e.Legacy != 0 {
 		next, x.legacy = x.cgroups.add(e.Legacy, e.Time), true
 	}
 	if p.group != nil && p.group != next {
 		p.moves = append(p.moves, move{p.group, e.Time})
 		if len(p.moves) > maxMoves {
+			// The oldest move is dropped. Rows from its time must not get the names of another container.
 			if p.moves[0].from.owner != host && p.moves[0].from.owner != p.moves[1].from.owner {
 				p.moves[1].from = unknownGroup
 			}
@@ -172,7 +175,7 @@ func (x *index) endTask(t *task, at time.Duration) {
 }
 
 // relist recovers from lost events. It keeps only the listed tasks, because the IDs of
-// all others may have been reused unnoticed.
+// all other tasks may have been reused unnoticed.
 func (x *index) relist(list func(func(tasks.Event)) error) error {
 	listed := map[uint32]*task{}
 	err := list(func(e tasks.Event) {

@@ -21,7 +21,7 @@ const readLag = 5 * time.Second
 type Lookup struct {
 	resolver *Resolver
 	columns  rowset.Columns
-	// pid, cgroup and network are column positions, or -1. network is set only without the others.
+	// pid, cgroup and network are column positions, or -1. network is set only without pid and cgroup.
 	pid, cgroup, network int
 	networks             networks
 	lag                  time.Duration

@@ -53,7 +53,7 @@ func (x *index) setStatics(keys []staticKey) {
 		case running && added[p.localPID] != nil:
 			p.static = added[p.localPID]
 		case listed && root == p.localPID:
-			// The process is the root of its own entry, whatever it inherits.
+			// The process is the root of its own entry, even if it inherits another entry.
 		case roots[inherited] != 0:
 			p.static = inherited
 		case running && !listed:

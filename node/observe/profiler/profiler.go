@@ -180,8 +180,8 @@ func (p *Profiler) list() []*recording {
 	return slices.Collect(maps.Keys(p.recordings))
 }
 
-// plan returns what the worker should sample, which is nothing once all recordings have
-// ended, and the time until the next request.
+// plan returns the next request to the worker, which is empty once all recordings have
+// ended, and the time until it is due.
 func (p *Profiler) plan() (req sampler.Request, wait time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -234,7 +234,7 @@ type owner struct {
 // Start resumes the recordings that an earlier incarnation left.
 func (o *owner) Start(c *actor.Ctx[message]) error {
 	c.Defer(o.stopWorker)
-	o.rest(c)
+	o.chooseState(c)
 	return nil
 }
 
@@ -243,7 +243,7 @@ func (o *owner) Handle(c *actor.Ctx[message], m message) error {
 	idle := o.state != stateSampling && !o.stopping
 	switch {
 	case m.kind == samplingEnded, m.kind == workerStopped, m.kind == recordingAdded && idle:
-		o.rest(c)
+		o.chooseState(c)
 	case m.kind == warmthExpired && m.round == o.round && idle:
 		o.stopping = true
 		c.Go("stop", func(context.Context) message {
@@ -257,8 +257,8 @@ func (o *owner) Handle(c *actor.Ctx[message], m message) error {
 // Stop has nothing left to release.
 func (*owner) Stop(*actor.Ctx[message], actor.Reason) {}
 
-// rest chooses the next state when no goroutine runs.
-func (o *owner) rest(c *actor.Ctx[message]) {
+// chooseState chooses the next state when no goroutine runs.
+func (o *owner) chooseState(c *actor.Ctx[message]) {
 	o.stopping = false
 	switch {
 	case len(o.list()) > 0:

@@ -30,7 +30,7 @@ const (
 	maxBytes, entryBytes = 12 << 20, 256
 	// discoveryTime is how long a recording looks for busy processes before it begins.
 	discoveryTime = 400 * time.Millisecond
-	// prepareTimeout limits the wait for the worker to read those processes.
+	// prepareTimeout limits the wait for the worker to read the busy processes.
 	prepareTimeout = 15 * time.Second
 	// preparePoll replaces pollInterval until a recording has begun.
 	preparePoll = 100 * time.Millisecond
@@ -75,7 +75,7 @@ type recording struct {
 	phase   phase
 	elapsed time.Duration // in this phase
 	// processes is the recording's part of [sampler.Request.Processes]. Sampling begins
-	// when those in awaited are ready or gone.
+	// when the processes in awaited are ready or gone.
 	processes map[uint32]uint32
 	awaited   []uint32
 	// credit thins the samples while another recording needs a higher rate.

@@ -192,7 +192,7 @@ func (c *conn) replayEarly() {
 		held := &c.early[done]
 		c.decoder.decode(toClient, &held.input)
 		if c.decoder == nil {
-			return // leaveProtocol has dropped the rest
+			return // leaveProtocol has dropped the remaining input
 		}
 		if held.len() > 0 {
 			c.early = slices.Delete(c.early, 0, done)
@@ -222,7 +222,7 @@ func (c *conn) dropEarly() {
 	c.decoder.lose(toClient)
 }
 
-// leaveProtocol ends decoding, as after an upgrade. What follows is detected anew.
+// leaveProtocol ends decoding, as after an upgrade. The protocol of the following bytes is detected anew.
 func (c *conn) leaveProtocol(in *input) {
 	in.drop()
 	c.decoder.abandon(StatusLost)

@@ -17,7 +17,7 @@ const (
 	// retryDelay is less than any resolver's timeout. Queries that are closer together are
 	// separate lookups or, with one ID, one lookup that asks several servers at once.
 	retryDelay = 200 * time.Millisecond
-	// maxAttempts is what glibc makes with three servers.
+	// maxAttempts is the number of attempts that glibc makes with three servers.
 	maxAttempts = 6
 	// maxSameLookups limits the concurrent lookups of one name by one client.
 	maxSameLookups = 256
@@ -116,7 +116,7 @@ func findRetried(lookups []*lookup, a queryID, now time.Duration) *lookup {
 			return l
 		}
 	}
-	// Go and others take a new socket and a new ID for each attempt.
+	// Some resolvers, such as Go's, take a new socket and a new ID for each attempt.
 	for _, l := range lookups {
 		sameClient := l.Side == Client || l.Peer.IsValid()
 		if sameClient && now-l.active >= retryDelay && len(l.attempts) < maxAttempts && !l.reported {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// A Kind says what happened to a socket.
+// A Kind is the type of a socket [Event].
 type Kind uint8
 
 // Kinds of events.
@@ -44,7 +44,7 @@ func (s Side) String() string { return [...]string{"", "client", "server"}[s] }
 // modules/requests.
 const midstream = 1 << 32
 
-// An Event is something that a process did with a socket. The events of one direction of
+// An Event is an operation of a process on a socket. The events of one direction of
 // a connection must be in order. A Close needs only Kind, Conn and Time.
 type Event struct {
 	Kind Kind
@@ -72,7 +72,7 @@ type Event struct {
 	HasReverse bool
 	// Size is the number of bytes that moved.
 	Size int
-	// Data is a prefix of those bytes, and empty for sendfile. The Tracker does not keep it.
+	// Data is a prefix of the bytes that moved, and empty for sendfile. The Tracker does not keep it.
 	// A call may be split into several events to capture more of it.
 	Data []byte
 	// Errno is the reason for ConnectFailed.
@@ -100,7 +100,7 @@ const (
 	// CaptureAll asks for as much as possible. HTTP/2 needs it from its preface on: a header
 	// block that follows a large body in one call changes the table for all later requests.
 	CaptureAll
-	// CaptureNothing means that the stream is hopeless. Events without Data, however rare,
+	// CaptureNothing means that the stream cannot be decoded. Events without Data, however rare,
 	// still count its bytes by their Offset and Size. The Close is still needed.
 	CaptureNothing
 )

@@ -52,7 +52,7 @@ type exchange struct {
 	// auxiliary marks a login or another step that gets a row only if it fails.
 	auxiliary bool
 	reported  bool
-	// statementSize is what the connection counts for the statement, in bytes.
+	// statementSize is the statement's part of the connection's memory use, in bytes.
 	statementSize int
 
 	// step and count belong to the decoder.
@@ -69,8 +69,8 @@ type waitState uint8
 const (
 	// due is unanswered after the Deadline.
 	due waitState = iota
-	// patient may take any time, but must end before the connection does.
-	patient
+	// noDeadline may take any time, but must end before the connection does.
+	noDeadline
 	// streaming has been answered, and goes on until either side has had enough.
 	streaming
 )
@@ -80,8 +80,8 @@ func (x *exchange) fail(status string) { x.Status, x.Outcome = status, Error }
 // report emits x, unless that has happened before.
 func (t *Tracker) report(x *exchange, end time.Duration) {
 	// An auxiliary step without a name is nothing that the application asked for.
-	dull := x.auxiliary && x.Outcome != Error && (x.Outcome != Unanswered || x.Operation == "")
-	if x.reported || dull {
+	uninteresting := x.auxiliary && x.Outcome != Error && (x.Outcome != Unanswered || x.Operation == "")
+	if x.reported || uninteresting {
 		return
 	}
 	x.reported = true

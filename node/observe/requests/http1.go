@@ -117,6 +117,7 @@ func (h *httpCodec) request(in *input) {
 	token, n, r := scanHTTP(s, in)
 	switch {
 	case r == hidden && inLine:
+		// The capture ended inside the request line. Report the request with the captured part of its target.
 		method, target, ok := cutMethod(s.Unfinished())
 		if ok {
 			target, _, whole := bytes.Cut(target, []byte(" "))
@@ -167,9 +168,11 @@ func (h *httpCodec) response(in *input) {
 	case r != exhausted:
 		h.badResponse(r, in, x.Status != "")
 	case interim:
+		// The final response is still to come.
 	case token == http1.Start:
 		x.setHTTPStatus(s.Status)
-		x.wait = patient
+		x.wait = noDeadline
+		// These responses have no body, even if they declare a length.
 		if tunnel || x.Operation == "HEAD" {
 			s.OmitBody()
 		}
@@ -179,6 +182,7 @@ func (h *httpCodec) response(in *input) {
 			h.conn.leaveProtocol(in)
 		}
 	case x.Status != "" && s.Part() != http1.Header && !s.HasLength():
+		// A body of unknown length may go on indefinitely.
 		x.wait = streaming
 	}
 }

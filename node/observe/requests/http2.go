@@ -36,8 +36,9 @@ func (h frameHeader) has(f http2.Flags) bool  { return http2.Flags(h[4]).Has(f) 
 func (h frameHeader) stream() uint32          { return binary.BigEndian.Uint32(h[5:]) }
 func (h frameHeader) onlyHas(flags byte) bool { return h[4]&^flags == 0 }
 
-// isUsual reports whether the header is unlikely to be a part of something else.
+// isUsual reports whether the header is unlikely to be payload that only resembles a frame header.
 func (h frameHeader) isUsual() bool {
+	// Clients open the odd streams. The flags and fixed lengths are those of RFC 9113, section 6.
 	onStream := h.stream()%2 == 1 && h.stream() < 1<<31
 	switch h.kind() {
 	case http2.FrameData:
@@ -116,7 +117,7 @@ func headerBlock(m *message) []byte {
 	return m.body[min(start, end):end]
 }
 
-// headers holds what matters of a header block.
+// headers holds the fields of a header block that the decoder uses.
 type headers struct {
 	method, path, status, contentType, grpcStatus string
 	traceID                                       string
@@ -356,6 +357,7 @@ func (d *http2Decoder) endBlock(dir direction, now time.Duration) bool {
 	err := half.decodeBlock(&d.headers)
 	fields, m := d.headers, half.opening
 	d.headers, half.opening, half.block, half.truncated = headers{}, message{}, half.block[:0], false
+	// Do not keep a large buffer for the life of the connection.
 	if cap(half.block) > defaultTable {
 		half.block = nil
 	}
@@ -371,10 +373,12 @@ func (d *http2Decoder) endBlock(dir direction, now time.Duration) bool {
 	case id > d.lastStream && dir == toServer:
 		d.countSkipped(id - 2)
 		d.lastStream, d.skips = id, false
+		// After a GOAWAY, the server ignores later streams.
 		if id <= d.lastAccepted {
 			d.open(id, &fields, m.start)
 		}
 	case id > d.lastStream:
+		// A response on a new stream means that its request was not captured.
 		d.skips = true
 		d.countSkipped(id)
 	}
@@ -409,7 +413,7 @@ func (d *http2Decoder) open(id uint32, h *headers, start time.Duration) {
 	maybeGRPC := h.incomplete && h.contentType == "" && h.method == "POST"
 	if grpc {
 		x.Protocol = "grpc"
-		x.wait = patient // until the client has sent all of its messages
+		x.wait = noDeadline // until the client has sent all of its messages
 	}
 	switch {
 	case h.incomplete && (h.method == "" || h.path == ""):
@@ -487,7 +491,7 @@ func (d *http2Decoder) advance(x *exchange, dir direction, m *message, now time.
 	if dir == toServer {
 		x.RequestBytes += m.size()
 		x.active = now
-		if last && x.wait == patient {
+		if last && x.wait == noDeadline {
 			x.wait = due
 		}
 		return

@@ -22,14 +22,14 @@ type input struct {
 
 func (in *input) len() int { return len(in.data) + in.unseen }
 
-// drop consumes the rest and returns its length.
+// drop consumes the remaining input and returns its length.
 func (in *input) drop() uint64 {
 	n := in.len()
 	in.data, in.unseen = nil, 0
 	return uint64(n)
 }
 
-// take consumes up to limit bytes. It returns how many, and those of them that were captured.
+// take consumes up to limit bytes. It returns their number and their captured prefix.
 func (in *input) take(limit int) (seen []byte, n int) {
 	seen = in.data[:min(limit, len(in.data))]
 	skipped := min(limit-len(seen), in.unseen)
@@ -44,7 +44,7 @@ type probe struct {
 	n      int
 }
 
-// find reports whether in, or what the probe puts back before it, matches.
+// find reports whether in, or the bytes that the probe puts back before it, matches.
 func (p *probe) find(in *input, match func([]byte) bool) bool {
 	earlier := p.prefix[:p.n:p.n]
 	p.n = 0

@@ -52,7 +52,7 @@ const (
 	myCursorExists = 1 << 6
 )
 
-// Steps of an exchange, by what comes next.
+// Steps of an exchange, named after the next expected packet.
 const (
 	// myAwaitResult awaits an OK or the number of columns of a result.
 	myAwaitResult uint8 = iota
@@ -167,14 +167,18 @@ func (c *mysqlCodec) request(in *input) {
 		return
 	}
 	continued := c.continued[toServer]
+	// A packet of the maximum length is continued by the next packet.
 	c.continued[toServer] = m.length == myMaxPacket
 	switch {
 	case continued || sendsFile:
+		// The packet belongs to the latest request.
 	case x == nil && isMySQLLogin(m.header[3], m.length, m.body):
 		x = c.begin(m.start)
 		x.Operation, x.auxiliary, x.step = "connect", true, myAwaitLogin
 	case m.header[3] != 0 && x != nil && x.step == myAwaitLogin:
+		// Authentication may take several round trips.
 	case m.header[3] != 0 || len(m.body) == 0 || (m.body[0] > myResetConnection && m.body[0] != myBulkExecute):
+		// A command has sequence number 0 and starts with a known code.
 		c.badRequest(invalid, false)
 		return
 	case !c.command(&m, in):
@@ -193,6 +197,7 @@ func (c *mysqlCodec) command(m *message, in *input) bool {
 	case myQuit, mySendLongData:
 		return false
 	case myBinlogDump, myBinlogDumpGTID:
+		// The server streams replication events from here on.
 		c.conn.leaveProtocol(in)
 		return false
 	}
@@ -203,6 +208,7 @@ func (c *mysqlCodec) command(m *message, in *input) bool {
 		c.setStatement(x, c.conn.tracker.statement(myQueryText(m.body), dialectMySQL, m.truncated()))
 	case myPrepare:
 		s := c.conn.tracker.statement(m.body[1:], dialectMySQL, m.truncated())
+		// The statement's ID comes only with the response.
 		c.byID.put(myLastStatement, s)
 		c.setStatement(x, s)
 		x.auxiliary, x.step = true, myAwaitPrepared

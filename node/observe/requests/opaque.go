@@ -8,13 +8,13 @@ import (
 )
 
 const (
-	// A stream is hopeless if no request has begun after this many changes of direction, or
-	// this many events. The latter allows for the rest of a large download.
-	hopelessTurns, hopelessEvents = 64, 1 << 16
+	// A stream is no longer captured if no request has begun after this many changes of direction, or
+	// this many events. The event limit allows for the rest of a large download.
+	maxOpaqueTurns, maxOpaqueEvents = 64, 1 << 16
 
 	// unreadInterval is how long the bytes of undecodable traffic add up to one row.
 	unreadInterval = 3 * time.Second
-	// maxUnread limits those rows. Further peers share a row without an address.
+	// maxUnread limits the rows of undecodable traffic. Further peers share a row without an address.
 	maxUnread = 4096
 
 	// firstEphemeralPort is the start of Linux's default ip_local_port_range.
@@ -103,7 +103,7 @@ func (c *conn) detect(e *Event, in *input) bool {
 
 	o.count(e.Sent, uint64(e.Size), e.Time)
 	// The answer to a handshake is still worth seeing.
-	if (o.encrypted && c.connect == nil) || o.turns > hopelessTurns || o.events > hopelessEvents {
+	if (o.encrypted && c.connect == nil) || o.turns > maxOpaqueTurns || o.events > maxOpaqueEvents {
 		c.advice = CaptureNothing
 	}
 	return false
@@ -129,12 +129,14 @@ func (c *conn) flushOpaque(now time.Duration) {
 	t, o := c.tracker, &c.opaque
 	requestBytes, responseBytes := o.sent, o.received
 	o.sent, o.received = 0, 0
+	// If the TLS library is traced too, its plaintext events already account for these bytes.
 	hasPlaintext := !c.tls && t.secure[c.id] != nil
 	if requestBytes+responseBytes == 0 || hasPlaintext || c.connect != nil {
 		return
 	}
 
 	key := unreadKey{cgroup: c.cgroup, side: Client, encrypted: o.encrypted, tls: c.tls, peer: c.peer}
+	// A client's port differs for each connection, so leave it out of the key.
 	if c.side == Server || (c.side == UnknownSide && c.peer.Port() >= firstEphemeralPort) {
 		key.side, key.peer = Server, netip.AddrPortFrom(c.peer.Addr(), 0)
 		requestBytes, responseBytes = responseBytes, requestBytes

@@ -24,7 +24,7 @@ type codec interface {
 const (
 	// maxPending limits the requests that await responses on one connection.
 	maxPending = 1024
-	// provingTurns is how often a queue must have emptied in turn to show that it lacks nothing.
+	// provingTurns is how often a queue must be empty at a turn to show that it misses no request.
 	provingTurns = 8
 	// blindTime is the silence that ends a response whose last byte cannot be recognized.
 	blindTime = 2 * time.Second
@@ -50,8 +50,8 @@ type pipeline struct {
 	queue      []exchange // from index first
 	first      int
 	statements int // bytes
-	// orphan is the latest request that could not be queued.
-	orphan exchange
+	// unqueued is the latest request that could not be queued.
+	unqueued exchange
 
 	// framed is set while the next byte of a request has a known meaning.
 	framed bool
@@ -71,7 +71,7 @@ type pipeline struct {
 	// turn and settled describe the latest request that followed a response, or silence.
 	turn, settled bool
 	// turnsLeft is the number of turns until a client that does not overlap is paired again.
-	// It goes on to count below zero.
+	// It goes on to count below zero. A turn is a request that follows a response or silence.
 	turnsLeft int
 }
 
@@ -180,12 +180,14 @@ func (p *pipeline) begin(start time.Duration) *exchange {
 		}
 		p.proven = p.paired && (p.proven || settled || p.turnsLeft <= -provingTurns)
 	}
+	// A request that cannot be queued would shift all later pairs.
 	if p.pending() == maxPending {
 		p.unpair(1)
 	}
 
-	x := &p.orphan
+	x := &p.unqueued
 	if p.paired {
+		// Reuse the finished half of a full queue instead of growing it.
 		if p.first > 0 && len(p.queue) == cap(p.queue) && p.first >= p.pending() {
 			p.queue, p.first = slices.Delete(p.queue, 0, p.first), 0
 		}
@@ -199,13 +201,13 @@ func (p *pipeline) begin(start time.Duration) *exchange {
 
 // commit counts x as lost if its response cannot be found.
 func (p *pipeline) commit(x *exchange) {
-	if x == &p.orphan {
+	if x == &p.unqueued {
 		p.conn.tracker.reportUndecoded(x, StatusLost)
 	}
 }
 
 func (p *pipeline) setStatement(x *exchange, s statement) {
-	if x != &p.orphan {
+	if x != &p.unqueued {
 		p.statements += len(s.text) - x.statementSize
 		x.statementSize = len(s.text)
 	}
@@ -257,8 +259,8 @@ func (p *pipeline) abandon(why string) {
 
 // countLost reports a request of which nothing is known.
 func (p *pipeline) countLost() {
-	p.orphan = exchange{Request: p.conn.newRequest(p.protocol, p.conn.now)}
-	p.commit(&p.orphan)
+	p.unqueued = exchange{Request: p.conn.newRequest(p.protocol, p.conn.now)}
+	p.commit(&p.unqueued)
 }
 
 func (p *pipeline) lose(dir direction) {
@@ -274,7 +276,7 @@ func (p *pipeline) lose(dir direction) {
 	}
 }
 
-// loseRequests gives up the requests up to the next one that begins an event. Those in the
+// loseRequests gives up the requests up to the next one that begins an event. Requests in the
 // queue are older, so their responses come first.
 func (p *pipeline) loseRequests() {
 	p.framed, p.probe.n = false, 0

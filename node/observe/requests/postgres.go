@@ -131,7 +131,7 @@ func (p *postgresCodec) current(m *message) *exchange {
 	if x == nil || x.step&pgSealed != 0 {
 		x = p.begin(m.start)
 		x.auxiliary = true
-	} else if x.wait == patient {
+	} else if x.wait == noDeadline {
 		// The client has prepared the statement at some earlier time.
 		x.Time, x.wait = m.start, due
 	}
@@ -203,7 +203,7 @@ func (p *postgresCodec) parse(m *message, name, rest []byte) {
 	if x := p.last(); x != nil && x.step == pgParsed {
 		// The statement before is only prepared.
 		x.step |= pgSealed
-		if x.wait == patient && x == p.head() {
+		if x.wait == noDeadline && x == p.head() {
 			p.finish(p.lastResponse)
 		}
 	}
@@ -256,7 +256,7 @@ func (p *postgresCodec) answer(x *exchange, m *message, in *input) {
 	switch m.header[0] {
 	case '1', '3', 't', 'T', 'n':
 		if x.step&pgSealed == 0 {
-			x.wait = patient // the client has sent a Flush, and may go on whenever it likes
+			x.wait = noDeadline // the client has sent a Flush, and may go on whenever it likes
 		} else if x.auxiliary && !synced {
 			p.finish(in.time)
 		}

@@ -1,4 +1,4 @@
 package requests
 
-// ellipsis ends a text whose rest is left out.
+// ellipsis ends a text that was truncated.
 const ellipsis = "…"

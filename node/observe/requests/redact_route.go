@@ -111,6 +111,7 @@ func isWord(word []byte) bool {
 			return false
 		}
 	}
+	// A long run of hex letters, or many capitals, suggests an ID or a token.
 	switch n := len(word); {
 	case n >= 16:
 		return hex < n && upper*10 < n*3 && (upper > 0 || n <= 32)

@@ -1,4 +1,4 @@
-// This file reduces URLs and SQL statements to their shapes, which group well and hold
+// The files redact*.go reduce URLs and SQL statements to their shapes, which group well and hold
 // no secrets. Input may be truncated or malformed; where its meaning is in doubt, the output
 // ends in [ellipsis]. Output is valid UTF-8 of bounded length.
 
@@ -27,8 +27,8 @@ const maxSQL = 1024
 // case. If that is not a word with which statements begin, it appends nothing and returns "".
 // truncated says that the end of sql is missing.
 //
-// The lexers of tracing libraries are not used because they guess where this one stops, and
-// pass on the text of nested comments and of those that touch a name or an operator.
+// The lexers of tracing libraries are not used because they guess where this lexer stops, and
+// pass on the text of nested comments and of comments that touch a name or an operator.
 func appendSQL(dst, sql []byte, dialect sqlDialect, truncated bool) (out []byte, verb string) {
 	out = dst
 	// With an unbalanced quote, any text after the first string may have been inside one.

@@ -111,7 +111,7 @@ func (c *redisCodec) command(in *input) {
 		x.Operation, x.auxiliary = "", true // many clients do not wait for the reply
 	}
 	if slices.Contains(redisBlocking, operation) {
-		x.wait = patient
+		x.wait = noDeadline
 	}
 	if slices.Contains(redisSubscriptions, operation) {
 		x.count, c.subscribed = s.length-1, true
@@ -131,6 +131,7 @@ func (c *redisCodec) response(in *input) {
 	}
 	first := &s.words[0]
 	isMessage := first.is("message") || first.is("pmessage") || first.is("smessage") || slices.ContainsFunc(redisSubscriptions, first.is)
+	// RESP3 marks a push with '>'; RESP2 sends an array. A push answers only the command that it names.
 	pushed := s.kind == '>' || (c.subscribed && s.kind == '*' && isMessage)
 	answers := x != nil && s.kind != 0 && (!pushed || first.is(x.Operation))
 	if answers {
@@ -142,6 +143,7 @@ func (c *redisCodec) response(in *input) {
 	case r != complete:
 		c.badResponse(r, in, answers)
 	case answers && (!pushed || x.count <= 0):
+		// A subscription is complete after one confirmation for each channel.
 		c.finish(in.time)
 	case x == nil && !pushed:
 		c.badResponse(invalid, in, false)

@@ -53,11 +53,11 @@ func (p *prepared) put(name []byte, s statement) {
 		return
 	}
 	p.remove(string(name))
-	for victim := range p.byName {
+	for evicted := range p.byName {
 		if p.used < preparedLimit {
 			break
 		}
-		p.remove(victim)
+		p.remove(evicted)
 	}
 	if p.byName == nil {
 		p.byName = make(map[string]statement)

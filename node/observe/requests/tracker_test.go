@@ -61,7 +61,7 @@ func TestUndecodable(t *testing.T) {
 			t.Errorf("got %d and %d bytes, want 27 and 3327", r.RequestBytes, r.ResponseBytes)
 		}
 
-		for range hopelessTurns {
+		for range maxOpaqueTurns {
 			tr.request("EHLO there\r\n")
 			tr.response("250 OK\r\n")
 		}

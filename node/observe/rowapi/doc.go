@@ -18,6 +18,6 @@
 //
 // A slow watcher never blocks a module: it misses rows and receives their count. The
 // node runs no SQL for users, and the memory of a scan does not grow with the table.
-// Scans beyond a fixed number wait for their turn. Watches and profiles last too long
-// for that, so those beyond their limits are refused.
+// Scans beyond a fixed number are queued. Watches and profiles last too long
+// to queue, so calls beyond their limits are refused.
 package rowapi

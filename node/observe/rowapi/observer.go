@@ -15,7 +15,7 @@ import (
 	"trivet/tunnel/carrier"
 )
 
-// What observers read instead of messages that may name other namespaces.
+// Texts that observers get instead of messages that may name other namespaces.
 const (
 	askOperator    = "; an operator can see the details with 'trivet module status'"
 	textFailed     = "the cause is not shown" + askOperator
@@ -23,7 +23,7 @@ const (
 	textDegraded   = "some rows may be missing or incomplete" + askOperator
 )
 
-// A HoldViewFunc returns what a client may observe. current returns the latest view until
+// A HoldViewFunc returns the workloads that a client may observe. current returns the latest view until
 // release is called, and end is called if the client may observe nothing any more.
 type HoldViewFunc func(ctx context.Context, peer carrier.Peer, end func(cause error)) (current func() *carrierv1.View, release func(), err error)
 
@@ -72,7 +72,7 @@ func selectObservable(columns rowset.Columns) rowset.Columns {
 	return kept
 }
 
-// A call is what the service knows about one RPC.
+// A call is the service's state for one RPC.
 type call struct {
 	*Service
 	// observer is nil if the caller may read everything.
@@ -105,6 +105,7 @@ func (o *observer) restrict(b rowset.Block) rowset.Block {
 	if o == nil {
 		return b
 	}
+	// The cached decisions are valid for only one view.
 	if v := o.current(); v != o.view || o.visible == nil {
 		o.view, o.visible = v, make(map[string]bool)
 	}
@@ -120,6 +121,7 @@ func (o *observer) restrict(b rowset.Block) rowset.Block {
 		if !o.sees(row[l.namespace], row[l.workload]) {
 			continue
 		}
+		// The row is visible, but must not name a peer that the observer may not see.
 		if l.peerNamespace >= 0 && !o.sees(row[l.peerNamespace], row[l.peerWorkload]) {
 			row[l.peerNamespace], row[l.peerWorkload], row[l.peerService] = rowset.Value{}, rowset.Value{}, rowset.Value{}
 		}
@@ -147,7 +149,7 @@ func (c *call) hides(module string) bool {
 	return c.observer != nil && !c.cfg.Runs.isObservable(module)
 }
 
-// restrictState returns what the caller may know of a module's state.
+// restrictState returns the part of a module's state that the caller may see.
 func (c *call) restrictState(module string, state *rowv1.ModuleState) *rowv1.ModuleState {
 	state = omitCounters(state)
 	if c.observer == nil {

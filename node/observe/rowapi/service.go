@@ -35,7 +35,8 @@ const (
 	// maxScans, maxWatches and maxProfiles limit the calls that run on the node at once, and so their
 	// memory. A scan takes about 2 MiB, a watch whose client has stalled 8 MiB, and a profile at most 12 MiB.
 	maxScans, maxWatches, maxProfiles = 64, 128, 16
-	// maxCalls is for one connection. It exceeds the others, because gRPC would wait without a message.
+	// maxCalls is for one connection. It exceeds the limits above, because at this limit gRPC makes a
+	// call wait without an error.
 	maxCalls = 2 * maxWatches
 	// maxRequestBytes limits one request.
 	maxRequestBytes = 256 << 10
@@ -99,7 +100,8 @@ func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source)
 	return nil
 }
 
-// takeSlot takes an element of a semaphore without waiting. calls names what it counts, in the plural.
+// takeSlot takes an element of a semaphore without waiting. calls names the kind of call that it
+// counts, in the plural.
 func takeSlot(slots chan struct{}, calls string) (release func(), _ error) {
 	select {
 	case slots <- struct{}{}:

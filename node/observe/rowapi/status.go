@@ -81,7 +81,7 @@ func omitCounters(state *rowv1.ModuleState) *rowv1.ModuleState {
 	return out
 }
 
-// Describe lists the stored modules. An unreadable table does not hide the others.
+// Describe lists the stored modules. An unreadable table does not hide the other tables.
 func (s *Service) Describe(ctx context.Context, _ *rowv1.DescribeRequest) (*rowv1.DescribeResponse, error) {
 	_, c, err := s.beginCall(ctx)
 	if err != nil {

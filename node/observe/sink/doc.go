@@ -5,5 +5,5 @@
 // goroutine, and no queue is shared between modules or consumers: rows that do not
 // fit are dropped and counted for that module and consumer only.
 //
-// The subpackages sqlite, postgres and prom implement the sinks.
+// The subpackages postgres and prom, and package store, implement the sinks.
 package sink

@@ -17,7 +17,7 @@ var spareBuffers = sync.Pool{New: func() any { return new(make([]byte, 0, BlockB
 // Recycle takes back blocks from [Queue.Drain] whose data is no longer in use. It is optional.
 func Recycle(blocks []rowset.Block) {
 	for _, b := range blocks {
-		// A queue is not charged for unused capacity.
+		// Unused capacity does not count against a queue's limit.
 		if size := cap(b.Data); size >= BlockBytes && size <= 2*BlockBytes {
 			spareBuffers.Put(new(b.Data[:0]))
 		}

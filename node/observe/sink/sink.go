@@ -41,7 +41,7 @@ type Schema struct {
 type Status struct {
 	// Sink is the name of the sink.
 	Sink string
-	// Written counts the delivered rows, and Dropped those that never will be.
+	// Written counts the delivered rows, and Dropped the rows that never will be.
 	Written, Dropped uint64
 	// Pending is the number of rows that await delivery, and Lag is how long the
 	// oldest of them has waited.

@@ -9,7 +9,7 @@
 // # Eviction
 //
 // While the store is too large, the namespace that holds the most loses its oldest blocks.
-// One busy pod would otherwise erase the past of all others within the hour. Namespaces with
+// One busy pod would otherwise erase the history of all other namespaces within the hour. Namespaces with
 // few rows share their blocks, and those blocks count as one more namespace.
 //
 // # Row IDs

@@ -31,7 +31,7 @@ const (
 	// maxGaps limits the gaps of a module, besides one for each cause and namespace. Beyond it,
 	// the closest gaps are merged.
 	maxGaps = 64
-	// maxScopes limits those pairs. Beyond it, the oldest gaps count for all namespaces.
+	// maxScopes limits the pairs of cause and namespace. Beyond it, the oldest gaps count for all namespaces.
 	maxScopes = 256
 	// mergeDistance joins the consecutive losses of one overload.
 	mergeDistance = 2 * time.Second
@@ -49,7 +49,7 @@ type Gap struct {
 	Namespace string `json:"namespace,omitempty"`
 }
 
-// A gapKind is what gaps must have in common to be merged.
+// A gapKind holds the fields that gaps must share to be merged.
 type gapKind struct {
 	cause     Cause
 	scoped    bool

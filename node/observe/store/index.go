@@ -20,7 +20,7 @@ type Position struct {
 	// Exported is the value last passed to [Log.SetExported]. After a crash, it
 	// may be an earlier one.
 	Exported uint64 `json:"exported"`
-	// Rows counts the stored rows, and Unexported those from the ID Exported on.
+	// Rows counts the stored rows, and Unexported the rows from the ID Exported on.
 	Rows       uint64 `json:"rows"`
 	Unexported uint64 `json:"unexported"`
 }

@@ -52,7 +52,7 @@ func (s *Store) evict(ctx context.Context) {
 		}
 		// After a small step, another may be the largest.
 		if t.evict(namespace, min(excess, held/8, trimBytes)) != nil {
-			// The other modules must not pay for one that cannot shrink.
+			// Skip a module that cannot shrink, so that the other modules do not lose rows in its place.
 			tables = slices.DeleteFunc(tables, func(other *table) bool { return other == t })
 		}
 	}
@@ -84,24 +84,24 @@ func (t *table) evict(namespace string, bytes int64) error {
 	t.io.Lock()
 	defer t.io.Unlock()
 	return t.access(func() error {
-		var victims []storedBlock
+		var evicted []storedBlock
 		var lost history
 		left := bytes
 		err := t.db.readNamespace(namespace, func(b storedBlock) bool {
-			victims, left = append(victims, b), left-b.size-blockOverhead
+			evicted, left = append(evicted, b), left-b.size-blockOverhead
 			lost.add(b.gap(CauseEvicted))
-			return left > 0 && len(victims) < pageBlocks
+			return left > 0 && len(evicted) < pageBlocks
 		})
 		if err != nil {
 			return err
 		}
 		x := t.index
-		if len(victims) == 0 {
+		if len(evicted) == 0 {
 			// The blocks have just expired, or a damaged one has falsified the sum.
 			x.Bytes = maps.Clone(x.Bytes)
 			delete(x.Bytes, namespace)
 		}
-		return t.commit(x, edit{removed: victims, gaps: lost.Gaps})
+		return t.commit(x, edit{removed: evicted, gaps: lost.Gaps})
 	})
 }
 

@@ -55,6 +55,7 @@ func (s *splitter) split(b rowset.Block, now time.Time) (parts []part) {
 		p.Len, p.earliest, p.latest = p.Len+1, min(p.earliest, at), max(p.latest, at)
 		s.runs[len(s.runs)-1].size += len(encoded)
 	}
+	// The block has one namespace, so no rows need to be copied.
 	if len(parts) == 1 {
 		parts[0].Data = b.Data
 		return parts

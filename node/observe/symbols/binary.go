@@ -82,7 +82,7 @@ type definition struct {
 	symbol
 }
 
-// Find returns the distinct definitions of those names that the file has. It takes each
+// Find returns the distinct definitions of the given names that the file has. It takes each
 // name from the first table that defines it: the exported symbols, the other symbols, which
 // may be in a debug file, or the function table of Go 1.18 or later, which survives stripping.
 // Names of C++ and Rust must be mangled.

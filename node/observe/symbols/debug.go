@@ -90,7 +90,7 @@ func (t *Table) openDebugFile(pid uint32, m *mapping, program *os.File, key cach
 	return nil, key, nil
 }
 
-// describes reports whether debug has the symbols of program. Those of another build would
+// describes reports whether debug has the symbols of program. The symbols of another build would
 // give wrong names.
 func describes(debug io.ReaderAt, size int64, program *elfFile, largeScans *rate.Limiter) bool {
 	d, err := openELF(debug)

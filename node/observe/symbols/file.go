@@ -14,7 +14,7 @@ import (
 
 const (
 	// maxReaders limits the concurrent reads of one device, so that a file system that
-	// does not answer leaves room for the others.
+	// does not answer leaves room for other devices.
 	maxReaders = maxUpdates / 4
 	// retryDelay is the time before a file that could not be read is tried again.
 	retryDelay = time.Second

@@ -69,7 +69,7 @@ func reopenELF(dir string, handle int) (*os.File, error) {
 }
 
 // checkFileSystem refuses a file that a FUSE server may be behind. A timeout is not
-// enough for those: a process that waits for such a server, even in close, cannot be
+// enough for such files: a process that waits for such a server, even in close, cannot be
 // killed.
 func checkFileSystem(dir string, stat *unix.Statx_t) error {
 	if stat.Dev_major != 0 || unix.Mkdev(0, stat.Dev_minor) == memfdDevice() {

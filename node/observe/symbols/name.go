@@ -59,7 +59,7 @@ func demangleName(name string) string {
 var templateParameter = regexp.MustCompile(`TL?\d*_`)
 
 // maskParameters turns the template parameters of a C++ symbol into class names of the same
-// length. The demangler copies or parses again whatever contains a parameter, so that 300 bytes
+// length. The demangler copies or parses again every part that contains a parameter, so that 300 bytes
 // can take it years, or all memory. unmask shows them as "auto", and restores the identifiers
 // that only look as if they had one.
 func maskParameters(symbol string) (masked string, unmask *strings.Replacer) {

@@ -91,6 +91,7 @@ func (o *Opener) Open(r Request) (f *os.File, err error) {
 			return nil, errInvisible
 		}
 	}
+	// The main thread may have exited, and /proc then shows the mappings only under another thread.
 	if r.Kind != KindCommand {
 		pid = FindThread(pid)
 	}

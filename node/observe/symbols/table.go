@@ -180,8 +180,8 @@ func (t *Table) runUnlocked(fn func()) {
 	fn()
 }
 
-// wait spends at most half of the credit, so that a slow process leaves some for the
-// others.
+// wait spends at most half of the credit, so that a slow process leaves credit for other
+// processes.
 func (t *Table) wait(done <-chan struct{}) {
 	start := time.Now()
 	t.credit += min(start.Sub(t.creditAt), maxCredit-t.credit)

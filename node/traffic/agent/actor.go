@@ -130,7 +130,7 @@ func (a *agentActor) Start(ctx *actor.Ctx[message]) error {
 	return nil
 }
 
-// Handle implements actor.Behavior. It records what m says and leaves all action to step.
+// Handle implements actor.Behavior. It records the input in m and leaves all action to step.
 func (a *agentActor) Handle(ctx *actor.Ctx[message], m message) error {
 	switch m := m.(type) {
 	case advance:
@@ -175,7 +175,7 @@ func (a *agentActor) Stop(_ *actor.Ctx[message], reason actor.Reason) {
 }
 
 // step brings the workers, the plan and the manager's records in line with the inputs. Unless
-// those have changed, its cost does not depend on the number of intercepts.
+// the inputs have changed, its cost does not depend on the number of intercepts.
 func (a *agentActor) step(ctx *actor.Ctx[message]) {
 	if a.currentPhase() == phaseStandby && isClosed(a.cfg.Activated) {
 		a.phase.Store(int32(phaseActive))

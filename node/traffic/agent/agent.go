@@ -123,8 +123,8 @@ func (a *Agent) Synced() <-chan struct{} { return a.synced }
 func (a *Agent) Done() <-chan struct{} { return a.ref.Done() }
 
 // SetIntercepts replaces the intercepts of the pod's workload, which must not be
-// modified afterward. One that is missing has ended, and its carrier streams are closed.
-// Those that have not changed should be the same pointers as before.
+// modified afterward. An intercept that is missing has ended, and its carrier streams are closed.
+// Intercepts that have not changed should be the same pointers as before.
 // SetIntercepts does not block; calls must not overlap.
 func (a *Agent) SetIntercepts(intercepts []*nodev1.Intercept) {
 	old := a.intercepts.Load()

@@ -27,7 +27,7 @@ type inputs struct {
 	pod     *workload.Pod
 	phase   phase
 	drained bool
-	// known is set once the manager has listed the intercepts. Those whose lease is lost are omitted.
+	// known is set once the manager has listed the intercepts. Intercepts whose lease is lost are omitted.
 	known      bool
 	intercepts []*nodev1.Intercept
 	// resolvers spare the work of resolveRule for the intercepts that have one, by ID.
@@ -137,14 +137,14 @@ func decide(in inputs, prev plan) plan {
 			claims[r.Port] = append(claims[r.Port], intercept)
 		}
 	}
-	for _, rivals := range claims {
-		p.resolveConflict(rivals, prev)
+	for _, claimants := range claims {
+		p.resolveConflict(claimants, prev)
 	}
 	return p
 }
 
 // listClaims returns the intercepts that take the messages of queue consumers under p. The
-// application keeps those of a wiretap and of an owner who is away.
+// application keeps the messages of a wiretap and of an owner who is away.
 func listClaims(in inputs, p plan) (claims []podapi.Claim) {
 	for _, intercept := range in.intercepts {
 		r := p.routes[intercept.GetId()]
@@ -169,12 +169,12 @@ func isWanted(intercept *nodev1.Intercept) bool {
 	return intercept.GetState() == nodev1.Intercept_STATE_WAITING || intercept.GetState() == nodev1.Intercept_STATE_ACTIVE
 }
 
-// decideRoute returns the route that an intercept would have without any others, and
+// decideRoute returns the route that an intercept would have if it were the only intercept, and
 // whether it claims its port.
 func decideRoute(in inputs, intercept *nodev1.Intercept, prev route, handingOver bool) (_ route, claimed bool) {
 	state := intercept.GetState()
 	waiting := state == nodev1.Intercept_STATE_WAITING
-	// Only a carrier can tell the owner what it missed, and a pod that was not routing
+	// Only a carrier can tell the owner which connections it missed, and a pod that was not routing
 	// the traffic has nothing to keep.
 	kept := state == nodev1.Intercept_STATE_OWNER_AWAY && intercept.GetGrpcTunnel() == nil && prev.isRouted()
 	if in.phase > phaseActive || in.drained || (!isWanted(intercept) && !kept) {
@@ -204,7 +204,7 @@ func decideRoute(in inputs, intercept *nodev1.Intercept, prev route, handingOver
 }
 
 // resolveConflict leaves a port to one of the intercepts that claim all of it.
-func (p plan) resolveConflict(rivals []*nodev1.Intercept, prev plan) {
+func (p plan) resolveConflict(claimants []*nodev1.Intercept, prev plan) {
 	rank := func(intercept *nodev1.Intercept) int {
 		switch state := intercept.GetState(); {
 		case state == nodev1.Intercept_STATE_OWNER_AWAY:
@@ -216,7 +216,7 @@ func (p plan) resolveConflict(rivals []*nodev1.Intercept, prev plan) {
 		}
 		return 1
 	}
-	winner := slices.MaxFunc(rivals, func(a, b *nodev1.Intercept) int {
+	winner := slices.MaxFunc(claimants, func(a, b *nodev1.Intercept) int {
 		// Every pod breaks a tie in favor of the lowest ID.
 		return cmp.Or(rank(a)-rank(b), cmp.Compare(b.GetId(), a.GetId()))
 	})
@@ -224,13 +224,13 @@ func (p plan) resolveConflict(rivals []*nodev1.Intercept, prev plan) {
 	if winner.GetState() == nodev1.Intercept_STATE_WAITING {
 		conflict = conflictWaiting
 	}
-	for _, rival := range rivals {
+	for _, claimant := range claimants {
 		switch {
-		case rival == winner:
-		case rival.GetState() == nodev1.Intercept_STATE_OWNER_AWAY:
-			p.routes[rival.GetId()] = route{mode: idle}
+		case claimant == winner:
+		case claimant.GetState() == nodev1.Intercept_STATE_OWNER_AWAY:
+			p.routes[claimant.GetId()] = route{mode: idle}
 		default:
-			p.routes[rival.GetId()] = route{mode: refused, refusal: refusef(conflict, winner.GetId())}
+			p.routes[claimant.GetId()] = route{mode: refused, refusal: refusef(conflict, winner.GetId())}
 		}
 	}
 }

@@ -56,13 +56,13 @@ func (d *driver) deferApproval(r *routeState) bool {
 	return true
 }
 
-// exports holds what the reviews of one pod say about its containers, by name. The reviews share
+// exports holds the descriptions of a pod's containers for its reviews, by container name. The reviews share
 // the values, which must not be modified.
 type exports map[string]export
 
 type export struct {
 	container *nodev1.ContainerExport
-	// warning describes what is omitted, if anything.
+	// warning describes the omitted values, if any.
 	warning string
 }
 

@@ -11,9 +11,9 @@
 //	      plan ──► driver ──► state of each intercept ──► reviews
 //
 // The pure function decide chooses a route for each intercept. The driver arms ports,
-// protects probes and pauses containers to match that plan, retries what fails, and
-// reports what is in effect. The actor sends a review wherever the manager has recorded
-// something else. Each step compares two states, so no event has to be replayed.
+// protects probes and pauses containers to match that plan, retries failed steps, and
+// reports the routes in effect. The actor sends a review wherever the manager has recorded
+// a different state. Each step compares two states, so no event has to be replayed.
 //
 // # Lifecycle
 //

@@ -52,7 +52,7 @@ type driver struct {
 	tunnels forward.TunnelOpener
 	// start runs a loop until the driver stops.
 	start func(loop func(context.Context))
-	// found holds what inspections have found for the current plan.
+	// found holds the results of inspections for the current plan.
 	found findings
 
 	pod     *forward.Pod  // nil until attached
@@ -69,7 +69,7 @@ type driver struct {
 	ports  map[forward.Port]*portState
 	pause  pauseState
 	movers map[forward.Port]*mover
-	// reapply is signaled when a mover has something new for the reviews, or a lease has returned.
+	// reapply is signaled when a mover has a new status for the reviews, or a lease has returned.
 	reapply chan struct{}
 	// filtered says which ports had a filter under the last plan. lingering holds the time
 	// until which a port stays on the routing path after that.
@@ -355,7 +355,7 @@ func (d *driver) lookupRoute(r *routeState) *forward.Route {
 	return to
 }
 
-// settleRoute does what remains for a route once the ports are set.
+// settleRoute completes the setup of a route once the ports are set.
 func (d *driver) settleRoute(r *routeState, p plan) {
 	if r.err != nil {
 		r.inEffect = false

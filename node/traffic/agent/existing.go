@@ -23,7 +23,7 @@ const (
 	// handshakeGrace allows for handshakes that began before the port was armed and
 	// still complete at the application.
 	handshakeGrace = time.Second
-	// pollInterval is how often connections are checked for what no event announces.
+	// pollInterval is how often connections are checked for changes that no event announces.
 	pollInterval = 250 * time.Millisecond
 )
 
@@ -35,7 +35,7 @@ func listExisting(pod *forward.Pod, rules ...forward.Rule) ([]steal.ExistingConn
 }
 
 // handleExisting starts on the application's established connections when r takes effect, and
-// returns a note for the review. Those to be moved are left to setMovers.
+// returns a note for the review. Connections to be moved are left to setMovers.
 func (d *driver) handleExisting(r *routeState) string {
 	rule, to := r.Rule, d.lookupRoute(r)
 	if to == nil || r.Port.Protocol != steal.TCP {
@@ -85,7 +85,7 @@ func (d *driver) resetExisting(ctx context.Context, to *forward.Route, r forward
 	}
 }
 
-// resetListed is one round of resetExisting. queued and next are those of connsToReset.
+// resetListed is one round of resetExisting. queued and next are as in connsToReset.
 func (d *driver) resetListed(to *forward.Route, r forward.Rule, queued map[netip.AddrPort]bool) (next map[netip.AddrPort]bool, again bool) {
 	if isClosed(to.Done()) {
 		return nil, false

@@ -11,7 +11,7 @@ import (
 	"trivet/node/workload"
 )
 
-// findings holds what the driver has read from a pod's processes and sockets for one plan, so
+// findings holds the facts that the driver has read from a pod's processes and sockets for one plan, so
 // that the cost does not grow with the number of routes.
 type findings struct {
 	// listeners has the container of each listening port. It is nil until they are known.

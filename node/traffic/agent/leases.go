@@ -16,7 +16,7 @@ import (
 const leaseGrace = 500 * time.Millisecond
 
 // routeLeases ends the routes and connections of a pod's intercepts when their leases are lost.
-// It needs neither the actor nor the driver, because a pod can keep those busy for minutes, and
+// It needs neither the actor nor the driver, because a pod can keep both busy for minutes, and
 // connections outlive both.
 type routeLeases struct {
 	table     *lease.Table

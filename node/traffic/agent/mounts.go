@@ -27,7 +27,7 @@ const (
 var secretsProvider = regexp.MustCompile(`^/var/run/secrets/[^/]+`)
 
 // exportContainer returns the environment and the mounts of c. The budget and the error
-// are those of appEnvironment.
+// are as in appEnvironment.
 func exportContainer(pod *workload.Pod, c workload.Container, budget *int) (*nodev1.ContainerExport, error) {
 	export := new(nodev1.ContainerExport)
 	var mountErr, envErr error

@@ -39,7 +39,7 @@ const (
 type mover struct {
 	cfg *Config
 	pod *forward.Pod
-	// routes identifies what the mover serves, and rules has a copy of their rules. Of a
+	// routes identifies the routes that the mover serves, and rules has a copy of their rules. Of a
 	// route, the mover uses only the field warned.
 	routes []*routeState
 	rules  []forward.Rule
@@ -61,7 +61,7 @@ type mover struct {
 type stage uint8
 
 const (
-	// watched: for the caller to send something, or for the moment to act on what it sent.
+	// watched: for the caller to send data, or for the moment to act on that data.
 	watched stage = iota
 	// held: for the moment to move a connection whose next request is held back.
 	held
@@ -141,6 +141,7 @@ func (m *mover) run(ctx context.Context) {
 		if time.Since(start) > reportDelay {
 			m.warn()
 		}
+		// No connection is left and no earlier handshake can still complete, so stop polling.
 		if err == nil && len(m.conns) == 0 && time.Since(start) > handshakeGrace {
 			m.forgetAll()
 			select {
@@ -159,7 +160,7 @@ func (m *mover) run(ctx context.Context) {
 	}
 }
 
-// scan watches new connections and forgets those that have ended.
+// scan watches new connections and forgets connections that have ended.
 func (m *mover) scan() error {
 	listed, err := listExisting(m.pod, m.rules...)
 	if err != nil {
@@ -263,7 +264,7 @@ func (m *mover) forgetAll() {
 	}
 }
 
-// serve acts on what callers send, until deadline or until a held request has settled.
+// serve acts on the data that callers send, until deadline or until a held request has settled.
 func (m *mover) serve(ctx context.Context, deadline time.Time) {
 	if m.watcher == nil {
 		_ = retry.Sleep(ctx, time.Until(deadline))
@@ -390,7 +391,7 @@ func (m *mover) countEnded(c *oldConn, how string, err error) error {
 	return err
 }
 
-// split returns the connections that are stuck and the others.
+// split returns the connections that are stuck and the connections that are not.
 func (m *mover) split() (stuck, waiting []*oldConn) {
 	for _, c := range m.conns {
 		if c.isStuck() {

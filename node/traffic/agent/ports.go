@@ -86,7 +86,7 @@ func (d *driver) takeOwnership(wanted map[forward.Port]portMode) {
 	d.ownership = owned
 }
 
-// reportLate tells the owner of r what this pod received before its port was armed. Connections
+// reportLate tells the owner of r how many connections this pod received before its port was armed. Connections
 // that have ended since cannot be counted.
 func (d *driver) reportLate(r *routeState) {
 	var open int
@@ -120,13 +120,13 @@ func (d *driver) disarmInherited(wanted map[forward.Port]portMode) {
 	}
 }
 
-// setPorts gives each port its wanted mode, and returns the errors of those that could not
+// setPorts gives each port its wanted mode, and returns the errors of the ports that could not
 // be armed. If watchErr is set, probes are unprotected and no further port is armed.
 func (d *driver) setPorts(wanted map[forward.Port]portMode, watchErr error) map[forward.Port]error {
 	failed := map[forward.Port]error{}
 	for port, mode := range wanted {
 		if d.ports[port] == nil {
-			passed, _ := d.countPassed(port) // not all backends count
+			passed, _ := d.countPassed(port) // the count is only a baseline
 			d.ports[port] = &portState{passed: passed}
 		}
 		if mode != armed || d.ports[port].isArmed() {

@@ -141,7 +141,7 @@ func (d *driver) findFailure(r *routeState, failed map[forward.Port]error) error
 	return nil
 }
 
-// requestPauses pauses the chosen containers and resumes the others.
+// requestPauses pauses the chosen containers and resumes all other containers.
 func (d *driver) requestPauses() {
 	for _, r := range d.routes {
 		// The container is still needed for the traffic that could not be stolen.
@@ -191,7 +191,7 @@ func (d *driver) warnConnected(container string, cause error) {
 	}
 }
 
-// resetOutbound resets the TCP connections that c has opened. Those of other containers and
+// resetOutbound resets the TCP connections that c has opened. The connections of other containers and
 // of the node belong to other processes.
 func resetOutbound(pod *workload.Pod, c workload.Container, listening []uint16) error {
 	if c.PID() == 0 || !pod.Net.Known() {

@@ -63,7 +63,7 @@ func isOutdated(intercept *nodev1.Intercept, pod string, review *nodev1.ReviewIn
 	return intercept.GetState() == nodev1.Intercept_STATE_ACTIVE && intercept.GetBypassing()[pod] != review.GetBypassing()
 }
 
-// sendReviews sends those of the driver's reviews that the manager needs.
+// sendReviews sends each of the driver's reviews that the manager needs.
 func (a *agentActor) sendReviews(ctx *actor.Ctx[message]) {
 	if !a.reviews.again {
 		return

@@ -34,7 +34,7 @@ func asRefusal(err error) refusal {
 	return refusal{err.Error(), r.hint}
 }
 
-// protocols maps the protocol names of intercepts and workloads to those that can be
+// protocols maps the protocol names of intercepts and workloads to the protocols that can be
 // intercepted.
 var protocols = map[string]steal.Protocol{"": steal.TCP, workload.TCP: steal.TCP, workload.UDP: steal.UDP}
 

@@ -18,7 +18,7 @@ import (
 
 const (
 	// acceptRetryDelay is the pause while the process is out of memory or file descriptors,
-	// which is also what most errors of Accept mean.
+	// which is also the cause of most errors of Accept.
 	acceptRetryDelay = 50 * time.Millisecond
 	// queueDrainTimeout is how long an accept queue must stay empty to count as
 	// drained.
@@ -135,7 +135,7 @@ func (a *acceptor) dispatch(ctx context.Context, conn net.Conn, loop *heartbeat.
 }
 
 // awaitRoom waits until the process can serve s, which leaves further callers in the listen
-// backlog. Those are few, because the pod's ports are bypassed by then. It returns false if s
+// backlog. Such callers are few, because the pod's ports are bypassed by then. It returns false if s
 // cannot wait.
 func (a *acceptor) awaitRoom(ctx context.Context, loop *heartbeat.Loop, s *inbound) bool {
 	if a.forwarder.checkRoom() == nil {

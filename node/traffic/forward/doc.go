@@ -24,7 +24,7 @@
 //
 // While [Config.Monitor] reports a shortage, all pods are overloaded, and their agents bypass
 // their ports. The memory and descriptors that are left serve the traffic that has already
-// arrived. If those run low too, connections wait in the listen backlog, except for probes. A pod
+// arrived. If these reserves run low too, connections wait in the listen backlog, except for probes. A pod
 // without a free source port or UDP flow is overloaded by itself.
 //
 // # HTTP

@@ -32,11 +32,11 @@ func (r *requestRouter) matchTaps(rules *portRules, req *http1.Request, to httpr
 			}
 		case !rr.Filter.Match(req):
 		case r.forwarder.memoryLevel() != httproute.MemoryAmple:
-			// What is left is for the requests themselves.
+			// Memory is short, so drop the copy and keep the memory for the requests themselves.
 			rr.tap.OnDrop()
 		default:
 			taps = append(taps, rr.tap)
-			if rr.Catch == nil { // a catch counts only what it sends
+			if rr.Catch == nil { // a catch counts only the exchanges that it sends
 				r.forwarder.cfg.Meter.countRequest(rr.Intercept)
 			}
 		}

@@ -21,7 +21,7 @@ const (
 	exhaustedMark = 0.9
 	// overloadHold is how long a pod stays overloaded after it was last at a limit of its own.
 	overloadHold = 5 * time.Second
-	// maxUnsent bounds what a socket queues beyond the data in flight, in bytes. A smaller send
+	// maxUnsent bounds the data that a socket queues beyond the data in flight, in bytes. A smaller send
 	// buffer would also limit the throughput of long paths.
 	maxUnsent = 256 << 10
 )

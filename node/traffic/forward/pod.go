@@ -28,7 +28,7 @@ type inbound struct {
 	idleTimeout time.Duration
 	// probeSlot is set if the connection holds one of its pod's probeSlots.
 	probeSlot bool
-	// doubtful is set if what the connection starts with may be the body of an earlier request.
+	// doubtful is set if the first bytes of the connection may be the body of an earlier request.
 	doubtful bool
 }
 

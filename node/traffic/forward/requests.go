@@ -32,7 +32,7 @@ var (
 	errOwnerAway    = errors.New("client is unreachable")
 )
 
-// application is the destination that stands for the pod's own process. The others are
+// application is the destination that stands for the pod's own process. The other destinations are
 // *Route, responder, nowhere and, for wiretaps, *ruleRoute.
 type application struct{}
 

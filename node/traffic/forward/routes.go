@@ -40,7 +40,7 @@ const (
 type Target struct {
 	// Intercept is the intercept ID. Client is the session ID of its owner.
 	Intercept, Client string
-	// CreateRevision tells the intercept from others that had its ID.
+	// CreateRevision tells the intercept from earlier intercepts that had its ID.
 	CreateRevision uint64
 	// Container is the container that declares the port.
 	Container string
@@ -99,7 +99,7 @@ type Routes struct {
 	rules   map[string]*ruleRoute  // guarded by mu; by intercept
 	kept    []Port                 // guarded by mu
 	probed  []Port                 // guarded by mu
-	drains  map[Port]chan struct{} // guarded by mu; those still open
+	drains  map[Port]chan struct{} // guarded by mu; the drains in progress
 	retired bool                   // guarded by mu
 	// fresh ends idleGrace after the table is retired.
 	fresh     lifetime
@@ -122,7 +122,7 @@ func (r *Routes) Lookup(port Port) (to *Route, known bool, changed <-chan struct
 	return r.byPort[port], r.known || r.closed, r.changed
 }
 
-// Set replaces the routes of the intercepts that take a whole port, keeping those whose
+// Set replaces the routes of the intercepts that take a whole port, keeping the routes whose
 // target is unchanged.
 func (r *Routes) Set(targets map[Port]Target) {
 	r.mu.Lock()

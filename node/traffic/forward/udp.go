@@ -60,7 +60,7 @@ func (r *receiver) run(ctx context.Context) {
 	in := r.pod.Backend.Datagrams()
 	limits := udp.Limits{
 		IsQueryPort: func(port uint16) bool { return r.dnsPorts[port] },
-		// Otherwise one caller could keep the others from the application too.
+		// Otherwise one caller could keep other callers from reaching the application too.
 		OnFull: func() { r.pod.markOverloaded(tooManyFlows) },
 	}
 	flows := udp.NewFlows(in, limits, r.forwarder.metrics.datagrams)

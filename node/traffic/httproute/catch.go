@@ -22,7 +22,7 @@ const (
 )
 
 // A Catch makes a [Tap] keep each request with its response until the outcome is known, and
-// pass on only those that match.
+// pass on only the exchanges that match.
 type Catch struct {
 	Condition *httpcatch.Condition
 	// grace replaces catchGrace in tests.
@@ -110,7 +110,7 @@ func (s *session) startRecordings(ctx context.Context, d Decision, http2, grpc b
 
 func (c *Catch) gracePeriod() time.Duration { return cmp.Or(c.grace, catchGrace) }
 
-// update calls f for each undecided recording, and decides those that it completes.
+// update calls f for each undecided recording, and decides the recordings that f completes.
 func (all recordings) update(f func(*recording)) {
 	for _, r := range all {
 		r.mu.Lock()

@@ -106,7 +106,7 @@ func (all recordings) writeFields(part int, prefix string, fields http.Header) {
 	all.write(part, text)
 }
 
-// recordHTTP2Response records the head of resp, and makes its Body record the rest.
+// recordHTTP2Response records the head of resp, and makes its Body record the body and the trailers.
 func (all recordings) recordHTTP2Response(resp *http.Response) {
 	if len(all) > 0 {
 		all.beginResponse(resp.StatusCode)

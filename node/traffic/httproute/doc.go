@@ -20,5 +20,5 @@
 // sender. HTTP/2 callers, which can add streams, are also subject to [Options.Memory].
 //
 // A [Tap] receives copies of requests or connections, and drops them rather than wait. With a
-// [Catch], it receives whole exchanges, and only those with some outcome.
+// [Catch], it receives whole exchanges, and only the exchanges with a selected outcome.
 package httproute

@@ -205,6 +205,7 @@ func (c *http1Conn) endIfStalled() {
 	switch {
 	case !silent || watched || c.responding || c.ending != endNotYet:
 	case c.uploading:
+		// Reset, so that the truncated request does not seem to end cleanly.
 		c.router.Observe(Stalled)
 		c.endLocked(endReset)
 	case len(c.pending) == 0:

@@ -76,8 +76,8 @@ func (c *http1Conn) forwardResponses(u *upstream) {
 		case err == nil && expected:
 			c.copyResponseLocked(u)
 		case u == c.current && !u.diverted && (expected || !c.admitting):
-			// The caller sees what it would see without the proxy. If an idle upstream ends while a
-			// request is being admitted, that request gets a new one instead.
+			// The caller sees the same end as it would without the proxy. If an idle upstream ends while a
+			// request is being admitted, that request gets a new upstream instead.
 			c.mirrorEndLocked(u, err)
 		default:
 			// Other upstreams must not be able to end the caller's connection.
@@ -106,7 +106,7 @@ func (c *http1Conn) copyResponseLocked(u *upstream) {
 	case resp.Status == http.StatusSwitchingProtocols && mentionsH2C(resp.Upgrade):
 		end = endHTTP2
 	case resp.Status == http.StatusSwitchingProtocols, ex.connect && resp.Status/100 == 2:
-		// What follows is no longer HTTP.
+		// The following bytes are no longer HTTP.
 		length, end = 0, endSwitch
 	case resp.Close, length == http1.UntilClose, ex.close && u.diverted:
 		end = endClose

@@ -17,7 +17,8 @@ import (
 // Limits of a caller's HTTP/2 connection. Diverted requests beyond them get status 503.
 const (
 	maxStreams = 4096
-	// A destination at a breakpoint leaves streams for the others, and all leave some for the default.
+	// A destination at a breakpoint leaves streams for other destinations, and all diverted requests
+	// together leave streams for the default destination.
 	maxStreamsPerDestination = maxStreams / 2
 	maxDivertedStreams       = maxStreams / 4 * 3
 
@@ -26,7 +27,7 @@ const (
 	uploadWindow = 64 << 10
 	// maxFrameSize is the protocol's default, which keeps read buffers small.
 	maxFrameSize = 16 << 10
-	// maxHeaderBytes limits a head. It is the default of Go servers; others allow less.
+	// maxHeaderBytes limits a head. It is the default of Go servers; other servers allow less.
 	maxHeaderBytes = 1 << 20
 )
 
@@ -57,7 +58,7 @@ type http2Conn struct {
 	busy, wasBusy atomic.Bool
 	// refusing is set once the caller has had time to obey the shutdown notice.
 	refusing atomic.Bool
-	// handlers counts the calls of ServeHTTP, and writing those that wait for the caller.
+	// handlers counts the calls of ServeHTTP, and writing counts the calls that wait for the caller.
 	handlers, writing atomic.Int64
 	// stalled is set if responses were waiting at the last check for a stall, and none has
 	// advanced since.
@@ -124,7 +125,7 @@ func (c *http2Conn) awaitEnd(closed, reconnect <-chan struct{}) {
 }
 
 // connectIfUnused connects to the default destination for a caller that has sent no request.
-// When the destination loses patience and closes that connection, the caller's follows.
+// When the destination times out and closes that connection, the caller's connection is closed too.
 func (c *http2Conn) connectIfUnused() {
 	c.mu.Lock()
 	unused := len(c.pools) == 0

@@ -29,7 +29,8 @@ const (
 	maxConnWindow = 1 << 30
 	// maxAttempts limits how often a request is sent to a server that refuses it unseen.
 	maxAttempts = 32
-	// maxTrailers limits the names in a response's trailers. Package net/http compares each with all others.
+	// maxTrailers limits the names in a response's trailers. Package net/http compares each name with
+	// all other names.
 	maxTrailers = 256
 )
 
@@ -265,7 +266,7 @@ func copyResponse(w responseWriter, resp *http.Response) error {
 	if resp.StatusCode == http.StatusNotModified {
 		return nil // Content-Length describes a body that is not sent
 	}
-	// The length is 0 if the headers ended the stream. gRPC needs those to stay one frame.
+	// The length is 0 if the headers ended the stream. gRPC needs such headers to stay one frame.
 	if resp.ContentLength < 0 {
 		w.send(nil, true)
 	}

@@ -60,7 +60,7 @@ const (
 	BadRequest Event = "bad_request"
 	// BadGateway reports a request that its destination did not answer.
 	BadGateway Event = "bad_gateway"
-	// Overloaded reports an HTTP/2 request refused to keep streams free for others, or a connection
+	// Overloaded reports an HTTP/2 request refused to keep streams free for other destinations, or a connection
 	// that is closed at [MemoryExhausted].
 	Overloaded Event = "overloaded"
 )

@@ -11,7 +11,7 @@ import (
 	"trivet/internal/sys/sockutil"
 )
 
-// A socket reads and writes with package nonblock, which makes small messages cheaper.
+// A socket reads and writes with package sockutil, which makes small messages cheaper.
 type socket struct {
 	conn        net.Conn
 	raw         syscall.RawConn

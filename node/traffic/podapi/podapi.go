@@ -51,7 +51,7 @@ type Config struct {
 
 // A Claim is an intercept that takes messages away from a pod.
 type Claim struct {
-	// Intercept is the intercept's ID. Container and Port are what it intercepts.
+	// Intercept is the intercept's ID. Container and Port are its target.
 	Intercept, Container string
 	Port                 uint16
 	// Filter is nil for all messages.
@@ -104,7 +104,7 @@ func (c Claim) shape() httpfilter.Shape {
 type endpoint struct {
 	pod  *workload.Pod
 	port uint16
-	// containers names those that have opted in.
+	// containers names the containers that have opted in.
 	containers atomic.Pointer[[]string]
 	stop       context.CancelFunc
 	done       chan struct{}
@@ -142,7 +142,7 @@ func (s *Server) Run(ctx context.Context) {
 }
 
 // listEndpoints returns the endpoints that set needs, by key, and the UIDs of the pods that
-// ask for one in vain. It logs those that are not in reported.
+// ask for an endpoint but cannot have it. It logs the pods that are not in reported.
 func (s *Server) listEndpoints(set *workload.Set, reported map[string]bool) (wanted map[string]*endpoint, refused map[string]bool) {
 	port := uint16(s.port.Load())
 	if port == 0 || set == nil {
@@ -248,7 +248,7 @@ func (s *Server) listen(ctx context.Context, key string, e *endpoint) ([]net.Lis
 	return listeners, nil
 }
 
-// lookup returns what a pod is told about m.
+// lookup returns the answer to a pod's question about m.
 func (s *Server) lookup(e *endpoint, m *appapi.Message) appapi.Info {
 	stored, _ := s.claims.Load(e.pod.UID)
 	claims, _ := stored.([]Claim)

@@ -28,7 +28,7 @@ func (n Network) Candidates(ctx context.Context, name string) []string {
 }
 
 // Lookup returns the addresses of a name with a trailing dot in the pod's hosts file, or
-// else those of the first of its candidates that the pod's name servers know. An unknown
+// else the addresses of the first of its candidates that the pod's name servers know. An unknown
 // name yields no addresses and no error.
 func (n Network) Lookup(ctx context.Context, name string, candidates []string) ([]netip.Addr, error) {
 	ips, err := n.LookupHosts(ctx, name)
@@ -64,7 +64,7 @@ func (n Network) LookupHosts(ctx context.Context, name string) (ips []netip.Addr
 }
 
 // LacksDomain reports whether no name in a domain is in the pod's hosts file, or is found
-// through the search list. candidates are those of the domain itself. A name that does not
+// through the search list. candidates are the candidate names of the domain itself. A name that does not
 // exist has none below it (RFC 8020).
 func (n Network) LacksDomain(ctx context.Context, domain string, candidates []string) bool {
 	if len(candidates) == 0 || n.mayHaveHostsIn(ctx, domain) {

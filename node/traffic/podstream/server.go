@@ -94,7 +94,7 @@ func (s *Server) Serve(ctx context.Context, st *carrier.Stream) {
 	var err error
 	switch {
 	case unknownfield.In(req):
-		// A newer client would take the rest of the request for all of it.
+		// A newer client must not believe that the unknown fields took effect.
 		err = s.newUnsupportedError()
 	case req.GetPod() != nil:
 		err = s.servePod(ctx, st)

@@ -32,7 +32,7 @@ func (g *Guard) CheckPause() error {
 	return cmp.Or(h.kubeletErr, g.checkExec(h))
 }
 
-// ReplacedPorts returns the TCP ports on which c listens, and those on which the node must
+// ReplacedPorts returns the TCP ports on which c listens, and the ports on which the node must
 // answer probes while c is paused.
 func (g *Guard) ReplacedPorts(c workload.Container) (listening, answered []uint16, err error) {
 	if listening, err = ListeningPorts(g.pod, c); err != nil {

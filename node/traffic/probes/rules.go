@@ -20,7 +20,7 @@ import (
 // kubeletAgents are the prefixes of the default User-Agent of HTTP and gRPC probes.
 var kubeletAgents = []string{"kube-probe/", "istio-probe/"}
 
-// toolAgents are those of the usual programs in exec probes.
+// toolAgents are the user agents of the usual programs in exec probes.
 var toolAgents = []string{"Wget", "curl/", "Python-urllib/", "python-requests/"}
 
 // offlineCommands are programs that do not use the network.

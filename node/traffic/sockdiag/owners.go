@@ -20,7 +20,7 @@ type Owners map[uint32]descriptor
 
 type descriptor struct{ pid, fd int }
 
-// FindOwners searches the processes in ns for the given sockets. It skips those that it cannot read.
+// FindOwners searches the processes in ns for the given sockets. It skips processes that it cannot read.
 func FindOwners(ns *netns.Handle, sockets []Socket) Owners {
 	wanted := map[uint32]bool{}
 	for _, s := range sockets {

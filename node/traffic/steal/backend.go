@@ -48,7 +48,7 @@ type Backend interface {
 	// Passed returns a wrapping count of the connections, or datagrams, that matched
 	// an armed or bypassed key but were not stolen. Disarm resets it.
 	Passed(Key) (uint32, error)
-	// ArmedKeys returns the armed and bypassed keys in any order, including those of
+	// ArmedKeys returns the armed and bypassed keys in any order, including the keys of
 	// other processes.
 	ArmedKeys() ([]Key, error)
 	// DialApp connects to the application that serves dst, preserving the source
@@ -88,7 +88,7 @@ type Datagrams interface {
 	DialApp(ctx context.Context, dst netip.AddrPort) (net.Conn, error)
 }
 
-// DisarmAll disarms every key of b, including those armed by another process.
+// DisarmAll disarms every key of b, including keys armed by another process.
 func DisarmAll(b Backend) error {
 	keys, err := b.ArmedKeys()
 	errs := []error{err}

@@ -46,14 +46,14 @@ import (
 
 const (
 	// maxConnections limits a pod's connections of admitted clients, and separately all
-	// others, which evict each other.
+	// other connections, which evict each other.
 	maxConnections = 1024
 	// maxCalls limits concurrent streams per connection. Each tunnel is one.
 	maxCalls = 16384
 	// maxMessage is the receive limit in bytes. Stock clients send payloads of up to
 	// 1 MiB.
 	maxMessage = 4 << 20
-	// The flow control windows are static, because gRPC would grow those of all streams to 16 MiB.
+	// The flow control windows are static, because gRPC would grow the windows of all streams to 16 MiB.
 	// A tunnel to a slow reader buffers streamWindow besides the message that it is writing.
 	streamWindow, connWindow = 256 << 10, 8 << 20
 	// gRPC keepalive parameters. On a slow link, a ping waits behind the data in the network.

@@ -52,7 +52,7 @@ type Config struct {
 	Registry prometheus.Registerer
 }
 
-// An Adapter holds what the pods of a traffic process share.
+// An Adapter holds the state that the pods of a traffic process share.
 type Adapter struct {
 	cfg                 Config
 	evictions, failures prometheus.Counter

@@ -66,6 +66,7 @@ func classify(start []byte, size int) Kind {
 func classifyFrame(header []byte) (length int, _ Kind) {
 	length = int(binary.BigEndian.Uint32(header) >> 8)
 	flags, stream := header[4], binary.BigEndian.Uint32(header[5:])
+	// Clients open the odd streams. The flags and fixed lengths are those of RFC 9113, section 6.
 	ofClient := stream%2 == 1 && stream < 1<<31
 	var valid bool
 	switch header[3] {
@@ -78,6 +79,7 @@ func classifyFrame(header []byte) (length int, _ Kind) {
 	case frameReset:
 		valid = ofClient && flags == 0 && length == 4
 	case frameSettings:
+		// Only an acknowledgment is expected on an established connection.
 		valid = stream == 0 && flags == 1 && length == 0
 	case framePing:
 		valid = stream == 0 && flags <= 1 && length == 8

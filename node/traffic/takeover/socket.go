@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrBusy reports that a connection is in the middle of something. A later attempt may succeed.
+// ErrBusy reports that a connection is in the middle of an exchange. A later attempt may succeed.
 var ErrBusy = errors.New("connection is busy")
 
 const (
@@ -41,7 +41,7 @@ type Progress struct {
 	unsent bool
 }
 
-// state is what the kernel knows about a connection.
+// state is the kernel's state of a connection.
 type state struct {
 	*unix.TCPInfo
 	unread int

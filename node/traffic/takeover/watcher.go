@@ -56,7 +56,7 @@ type watch struct {
 // ErrFiltered reports that the server has given a socket a filter, which must stay.
 var ErrFiltered = errors.New("the socket has a filter of its own")
 
-// A Watcher reports what callers send to sockets, which it knows by their SO_COOKIE. It keeps
+// A Watcher reports the data that callers send to sockets, which it knows by their SO_COOKIE. It keeps
 // no socket open. It is not safe for concurrent use.
 type Watcher struct {
 	kernel struct {
@@ -70,7 +70,7 @@ type Watcher struct {
 	callers map[uint64]*caller
 }
 
-// A caller is what a Watcher knows about the data that one socket receives.
+// A caller is a Watcher's record of the data that one socket receives.
 type caller struct {
 	// held is the start of the held request, whose sequence number is seq.
 	held []byte
@@ -146,8 +146,8 @@ func (w *Watcher) IsHolding(cookie uint64) bool {
 	return time.Duration(int64(w.lookup(cookie).Until)-now.Nano()) > moveTime
 }
 
-// IsAnswered reports whether the caller has sent something since Watch, and has received
-// something after that. Unlike the times in TCP_INFO, it is exact within a clock tick.
+// IsAnswered reports whether the caller has sent data since Watch, and has received
+// data after that. Unlike the times in TCP_INFO, it is exact within a clock tick.
 func (w *Watcher) IsAnswered(cookie uint64) bool {
 	state := w.lookup(cookie)
 	return state.Passed != 0 && state.Ack != state.DataAck
@@ -184,7 +184,7 @@ func (w *Watcher) Release(s Socket, cookie uint64) error {
 	switch {
 	case req == nil, !st.isAnswered():
 	case req.Upgrade != nil, string(req.Method) == http.MethodConnect:
-		// What follows belongs to another protocol.
+		// The following bytes belong to another protocol.
 	case req.BodyLength == http1.Chunked:
 		// A proxy starts each write with the size of a chunk, which is no request line.
 		c.follows = func(uint32) bool { return true }

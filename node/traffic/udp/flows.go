@@ -25,7 +25,7 @@ type Limits struct {
 	// IsQueryPort, if set, reports whether each datagram to port expects exactly one
 	// reply, as with DNS. Such flows close once all queries are answered.
 	IsQueryPort func(port uint16) bool
-	// OnFull, if set, is called when a datagram is dropped because of what other flows hold. It
+	// OnFull, if set, is called when a datagram is dropped because other flows have used up a limit. It
 	// must not block or use the table.
 	OnFull func()
 }

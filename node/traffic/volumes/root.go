@@ -47,7 +47,7 @@ func openRef(dir int, name string, resolve uint64) (*ref, error) {
 		return nil, err
 	}
 	f := &ref{fd: fd}
-	// Cached attributes keep a dead network volume from blocking requests for others.
+	// Cached attributes keep a dead network volume from blocking requests for other volumes.
 	err = unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_BASIC_STATS|unix.STATX_MNT_ID, &f.stat)
 	if err == nil && f.stat.Mask&unix.STATX_MNT_ID == 0 {
 		err = unix.ENOSYS

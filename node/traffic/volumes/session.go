@@ -266,11 +266,13 @@ func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 func (h *handle) describeEntry(r tree, entry fs.DirEntry) (fs.FileInfo, error) {
 	isLink := entry.Type() == fs.ModeSymlink
 	f, err := r.resolve(path.Join(h.name, entry.Name()))
+	// Fail the listing, because omitting the entry would look like a deletion.
 	if isShortage(err) {
 		return nil, err
 	}
 	if err == nil {
 		defer f.close()
+		// Clients see links as their targets, so a link to an ancestor would make the tree endless.
 		loops := isLink && f.isDir() && r.passesThrough(h.name, f)
 		if info, err := describe(entry.Name(), f, h.session.Annotate); err == nil && !loops {
 			return info, nil

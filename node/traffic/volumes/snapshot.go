@@ -61,7 +61,7 @@ type walker struct {
 	session *session
 	// boundaries holds the paths at which a walk stops.
 	boundaries map[string]bool
-	// files holds the current volume, and free is the rest of maxSnapshotBytes.
+	// files holds the current volume, and free is the unused part of maxSnapshotBytes.
 	files []*carrierv1.VolumeFile
 	free  int64
 }
@@ -84,6 +84,7 @@ func (w *walker) readVolumes(ctx context.Context, c workload.Container, skip []s
 		if info, err := w.session.stat(v.GetPath()); err == nil && w.add(ctx, v.GetPath(), info) == nil {
 			complete <- w.files
 		} else {
+			// The volume is left out, so its bytes are available to the next volume.
 			w.free = free
 		}
 	}

@@ -19,7 +19,7 @@ const (
 	// removedRetention is the time for which a Directory lists a removed container.
 	removedRetention = time.Minute
 	// maxEntries is the size above which a Directory drops removed containers early and
-	// adds others only in List. It is far above the kubelet's default of 110 pods.
+	// adds new containers only in List. It is far above the kubelet's default of 110 pods.
 	maxEntries = 8192
 )
 
@@ -43,7 +43,7 @@ type Entry struct {
 	Removed time.Time
 }
 
-// A Directory names containers by cgroup. Unlike a [Source], it includes those that
+// A Directory names containers by cgroup. Unlike a [Source], it includes containers that
 // never had an address or have already ended, and does not depend on their shims. It is
 // safe for concurrent use.
 type Directory struct {
@@ -85,7 +85,7 @@ type Listing struct {
 	DockerErr error
 }
 
-// List returns the containers. It also asks for those with the given IDs, whose events may
+// List returns the containers. It also asks for the containers with the given IDs, whose events may
 // still be on their way. It fails if containerd does not answer.
 func (d *Directory) List(ctx context.Context, ids []string) (Listing, error) {
 	ctx, cancel := context.WithTimeout(ctx, DefaultTimeout)

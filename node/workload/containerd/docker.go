@@ -126,7 +126,7 @@ func (d *docker) addName(ctx context.Context, r *record) error {
 	}
 	for _, c := range found {
 		for _, name := range c.Names {
-			if dir, name := path.Split(name); dir == "/" { // the others are aliases from --link
+			if dir, name := path.Split(name); dir == "/" { // the other names are aliases from --link
 				r.Name, r.Labels = name, mergeLabels(r.Labels, c.Labels)
 				return nil
 			}

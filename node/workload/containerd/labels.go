@@ -65,7 +65,7 @@ func identifyPod(node string, r *record) (id identity, ok bool) {
 	switch {
 	case r.isKubernetes():
 		// The kubelet sets these labels, whereas the author of a pod or image chooses all
-		// others. Only the manager knows the workload.
+		// other labels. Only the manager knows the workload.
 		return identity{namespace: labels[criPodNamespace], pod: labels[criPodName], uid: labels[criPodUID]}, true
 	case r.Name != "": // Docker
 		id = identity{

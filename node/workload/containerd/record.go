@@ -130,7 +130,7 @@ type runtimeSpec struct {
 
 type linuxSpec struct{ CgroupsPath string }
 
-// parseIdentity returns a record with only what names c.
+// parseIdentity returns a record with only the fields that name c.
 func parseIdentity(k key, c *containersapi.Container) *record {
 	r := newRecord(k, c)
 	var spec struct{ Linux linuxSpec }

@@ -66,7 +66,7 @@ type pauseRecord struct {
 }
 
 // Replace keeps exactly the named containers of a pod paused, even across container
-// restarts. An empty list resumes all of them, except those that were already
+// restarts. An empty list resumes all of them, except containers that were already
 // paused.
 //
 // Replace does not block. The returned channel receives the result of the first
@@ -197,9 +197,9 @@ func (p *pauser) save() error {
 	return nil
 }
 
-// takeCharge takes over the pauses if the previous Source has just been released. It returns
-// false while another process is in charge of them.
-func (p *pauser) takeCharge() bool {
+// acquirePauses takes over the pauses if the previous Source has just been released. It returns
+// false while another process is responsible for them.
+func (p *pauser) acquirePauses() bool {
 	select {
 	case <-p.predecessor:
 		p.predecessor, p.inheritedUntil = nil, time.Now().Add(inheritGrace)
@@ -211,12 +211,12 @@ func (p *pauser) takeCharge() bool {
 	return !p.released && p.predecessor == nil
 }
 
-// reconcile resumes and pauses containers as requested. It returns false if something is left to
-// try again.
+// reconcile resumes and pauses containers as requested. It returns false if a pause or a
+// resume must be retried.
 func (p *pauser) reconcile(ctx context.Context) (done bool) {
 	p.reconcileMu.Lock()
 	defer p.reconcileMu.Unlock()
-	if !p.takeCharge() {
+	if !p.acquirePauses() {
 		return true
 	}
 	wanted, waiters := p.takeRequests()
@@ -335,7 +335,7 @@ func (p *pauser) pause(ctx context.Context, r pauseRecord) error {
 func (p *pauser) resumeAll() {
 	p.reconcileMu.Lock()
 	defer p.reconcileMu.Unlock()
-	if !p.takeCharge() {
+	if !p.acquirePauses() {
 		return
 	}
 	_, waiters := p.takeRequests()

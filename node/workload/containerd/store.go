@@ -40,7 +40,7 @@ const (
 // A store keeps a record of each container of a daemon. It is safe for concurrent use.
 //
 // containerd cannot list containers without sending them whole. So the store lists them once for
-// each connection, and then reads only those that an event or a caller names.
+// each connection, and then reads only the containers that an event or a caller names.
 type store struct {
 	storeConfig
 	client *client.Client
@@ -158,7 +158,7 @@ func (s *store) ping(ctx context.Context) error {
 	return err
 }
 
-// refresh waits until the store follows events, and reads those of the given containers whose
+// refresh waits until the store follows events, and reads each of the given containers whose
 // events are still on their way.
 func (s *store) refresh(ctx context.Context, keys []key) error {
 	if err := s.reading.Acquire(ctx, 1); err != nil {

@@ -22,7 +22,7 @@ import (
 const shimWait = 500 * time.Millisecond
 
 // findProcesses refreshes the store, and returns the PIDs of the running containers. complete is
-// false if others may run whose shims have not answered.
+// false if further containers may run whose shims have not answered.
 func (s *Source) findProcesses(ctx context.Context) (pids map[key]int, complete bool, err error) {
 	pids = map[key]int{}
 	for _, ns := range s.cfg.Namespaces {

@@ -170,7 +170,7 @@ func Nested() bool {
 }
 
 // List passes a Placed event to visit for each task in the caller's PID namespace and
-// those below it.
+// the namespaces below it.
 func (t *Tracker) List(visit func(Event)) error {
 	file, err := t.list.Open()
 	if err != nil {

@@ -7,8 +7,8 @@
 // # The gate
 //
 // Left alone, the OpenTelemetry profiler reads the files and the memory of every process that
-// runs, and silently drops the samples of those that it has not read yet. The sampler
+// runs, and silently drops the samples of processes that it has not read yet. The sampler
 // therefore attaches a small program of its own to the timers. It passes on the samples of
-// processes that were requested and have been read, and only counts the others. So a pod
-// that nobody profiles cannot stall or crash the worker, and the counts add up.
+// processes that were requested and have been read, and only counts all other samples. So a pod
+// that is not being profiled cannot stall or crash the worker, and the counts add up.
 package sampler

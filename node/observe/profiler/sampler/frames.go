@@ -49,6 +49,7 @@ func (s *sampler) convertTraces(pid, localPID uint32, traces []trace, table *fra
 				continue
 			}
 			m := f.Mapping.Value()
+			// Native frames are resolved below in one batch. The placeholder keeps duplicates out of it.
 			ids[handle], native = 0, append(native, handle)
 			locations = append(locations, symbols.Location{
 				Inodes: s.unwinder.findInodes(m.File.Value().FileID), Offset: uint64(f.AddressOrLineno) - uint64(m.Start) + m.FileOffset,

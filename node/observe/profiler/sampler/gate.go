@@ -28,7 +28,7 @@ type thread struct {
 // A gate takes the samples. It lasts as long as the process.
 type gate struct {
 	// admitted is the set of PIDs whose samples go to the program in next. It is safe for
-	// concurrent use, unlike the rest.
+	// concurrent use, unlike the other fields.
 	admitted, next, skipped *ebpf.Map
 	program                 *ebpf.Program
 	hertz                   int

@@ -10,13 +10,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// spareLockedMemory makes room for the library's buffer of process events, if the given
+// reserveLockedMemory makes room for the library's buffer of process events, if the given
 // RLIMIT_MEMLOCK is too low for it. Call release when the library has opened its buffers.
 //
 // Perf buffers count against that limit once they exceed kernel.perf_event_mlock_kb. The library
-// first takes all of the latter for a buffer that it can do without, and that only names eBPF
+// first takes all of that allowance for a buffer that it can do without, and that only names eBPF
 // programs. A small buffer of our own makes that attempt fail.
-func spareLockedMemory(limit uint64) (release func()) {
+func reserveLockedMemory(limit uint64) (release func()) {
 	needed := uint(2 * runtime.NumCPU()) // pages
 	if limit >= uint64(needed)*uint64(os.Getpagesize()) {
 		return func() {}

@@ -38,7 +38,7 @@ const (
 	softMemory, maxMemory = 192 << 20, 1 << 30
 )
 
-// A Request says what to sample from now on.
+// A Request selects the processes to sample from now on.
 type Request struct {
 	// Hertz is the number of samples per second and CPU, or 0 to take none.
 	Hertz int
@@ -55,7 +55,7 @@ type Report struct {
 	// Ready has the processes that the worker has read. The value is empty, or the reason
 	// why it does not unwind the process.
 	Ready map[uint32]string
-	// Samples covers all processes. Those that were not unwound have [stackprof.FrameNoStack].
+	// Samples covers all processes. Samples that were not unwound have [stackprof.FrameNoStack].
 	Samples []Sample
 	Frames  []string
 	// Lost is set if Samples is incomplete.
@@ -118,7 +118,7 @@ func start(ctx context.Context) (*sampler, error) {
 	// Kernels before 5.11 need the first call. If it fails there, so does loading.
 	memlock := unix.Rlimit{Cur: unix.RLIM_INFINITY, Max: unix.RLIM_INFINITY}
 	if unix.Setrlimit(unix.RLIMIT_MEMLOCK, &memlock) != nil && unix.Getrlimit(unix.RLIMIT_MEMLOCK, &memlock) == nil {
-		defer spareLockedMemory(memlock.Cur)()
+		defer reserveLockedMemory(memlock.Cur)()
 	}
 	if err := limitResources(); err != nil {
 		return nil, fmt.Errorf("limit resources: %w", err)
@@ -159,7 +159,7 @@ func limitResources() error {
 	if err != nil {
 		return err
 	}
-	// The modules yield to applications, but the busiest node is the one that somebody waits to
+	// The modules yield to applications, but the busiest node is the one that a user waits to
 	// profile. This needs CAP_SYS_NICE, and matters only to a node that has no cgroup of its own.
 	_ = unix.Setpriority(unix.PRIO_PGRP, 0, 0)
 	limit := usage.VmData + maxMemory

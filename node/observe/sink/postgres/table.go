@@ -34,7 +34,7 @@ const createCursorsSQL = `CREATE TABLE trivet_cursors (
 // tableName returns the name of a module's table, which needs no quotes.
 func tableName(module string) string { return strings.ReplaceAll(module, "-", "_") }
 
-// matchColumns returns the quoted column names for COPY, and the definitions of those that
+// matchColumns returns the quoted column names for COPY, and the definitions of the columns that
 // the table lacks.
 func matchColumns(t pgdb.Table, columns rowset.Columns) (names, missing []string, err error) {
 	if len(t.Types) > 0 && t.Types["trivet_row"] == "" {

@@ -45,6 +45,7 @@ func appendLabel(dst []byte, t rowset.Type, v rowset.Value) []byte {
 	if len(dst) <= limit {
 		return dst
 	}
+	// Cut between characters, because Prometheus rejects invalid UTF-8.
 	for !utf8.RuneStart(dst[limit]) {
 		limit--
 	}

@@ -18,7 +18,7 @@ import (
 	"trivet/internal/sys/cgroup"
 )
 
-// maxPods is above what a kubelet runs, even though a pod may have two Tracers for a moment.
+// maxPods is above the number of pods that a kubelet runs, even though a pod may have two Tracers for a moment.
 const maxPods, maxPorts = 1024, 256
 
 // object is bpf/tracer.bpf.c, compiled by bpf/build.sh.

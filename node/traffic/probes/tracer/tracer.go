@@ -51,7 +51,7 @@ type Tracer struct {
 	program *program // guarded by mu; nil when detached
 	slot    uint32
 	probes  *ebpf.Map       // guarded by mu; nil when closed
-	ports   map[uint16]bool // guarded by mu; those in the kernel's map
+	ports   map[uint16]bool // guarded by mu; the ports in the kernel's map
 }
 
 // Start returns a Tracer that traces no ports yet. The Tracers of a process share one program.

@@ -34,8 +34,8 @@ const (
 	acceptRetryDelay = 50 * time.Millisecond
 )
 
-// Backend accepts every connection on its routes. It steals those that match an
-// armed key and passes the others through to the application.
+// Backend accepts every connection on its routes. It steals the connections that match an
+// armed key and passes all other connections through to the application.
 type Backend struct {
 	cfg      Config
 	listener *proxyListener

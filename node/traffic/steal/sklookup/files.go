@@ -43,7 +43,7 @@ type Handover struct {
 	Stats, Link *os.File
 }
 
-// List returns the descriptors in their fixed order, those of Files first.
+// List returns the descriptors in their fixed order, the descriptors of Files first.
 func (h Handover) List() []*os.File { return append(h.Files.List(), h.Stats, h.Link) }
 
 // HandoverFrom is the inverse of Handover.List.

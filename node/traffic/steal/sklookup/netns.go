@@ -1,6 +1,6 @@
 //go:build linux
 
-// The files netns*.go have the parts of the backend that need only a pod's network namespace
+// The files netns*.go have the parts of this package that need only a pod's network namespace
 // and no BPF program.
 
 package sklookup

@@ -24,8 +24,8 @@ func (d *stolenDatagrams) prepare(port uint16) error {
 	if err != nil {
 		return err
 	}
-	// With both kinds of socket, connected peers stay with the application and the
-	// rest is stolen. With neither, the application may still be starting.
+	// With both kinds of socket, connected peers stay with the application and all
+	// other traffic is stolen. With neither, the application may still be starting.
 	if open == 0 && connected > 0 {
 		return steal.ErrConnected
 	}

@@ -73,7 +73,7 @@ func CheckSharedNamespace(t *testing.T, n *Network, a, b steal.Backend, closeA f
 }
 
 // CheckPodLocal checks that b steals the connections that the pod makes to itself,
-// except those of DialApp, and leaves its outbound connections alone.
+// except the connections of DialApp, and leaves its outbound connections alone.
 func CheckPodLocal(t *testing.T, n *Network, b steal.Backend) {
 	t.Helper()
 	n.StartApp(t, "tcp", ":8080", "app")
