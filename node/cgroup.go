@@ -31,7 +31,7 @@ const (
 	cgroupInterval = 5 * time.Second
 )
 
-// limitsWithin returns the limits of all modules together on a node that has the given ones.
+// limitsWithin returns the limits of all modules together on a node that has the given limits.
 // By default, they leave at least half to the other processes.
 func (m *ModulesConfig) limitsWithin(node cgroup.Limits) cgroup.Limits {
 	memory := node.Memory / 2

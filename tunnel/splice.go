@@ -24,7 +24,7 @@ func Splice(ctx context.Context, a, b net.Conn) { SpliceWithin(ctx, a, b, Splice
 // SpliceLimits holds the timeouts of a splice. The zero value sets none.
 type SpliceLimits struct {
 	// HalfClosed, if nonzero, is how long the caller may stay silent after the server's EOF.
-	// A server that has closed its socket looks like one that is still reading.
+	// A server that has closed its socket looks like a server that is still reading.
 	HalfClosed time.Duration
 }
 

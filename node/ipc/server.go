@@ -88,7 +88,7 @@ func (s *Server) handleNext(ctx context.Context, h Handler) error {
 	return s.handle(ctx, h, m)
 }
 
-// Pause waits for the current message to be handled. Later ones wait until Resume.
+// Pause waits for the current message to be handled. Later messages wait until Resume.
 func (s *Server) Pause() { s.handling.Lock() }
 
 // Resume undoes Pause.

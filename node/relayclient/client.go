@@ -82,6 +82,7 @@ func (c *client) run(ctx context.Context) {
 		membersChanged := c.Pool.MembersChanged()
 		resp, err := c.fetchTicket(ctx)
 		if err != nil {
+			// Log once for each outage.
 			if !failing && ctx.Err() == nil {
 				c.Logger.Warn("failed to fetch relay tickets; retrying", "service", c.Service.String(), "err", err)
 			}
@@ -100,6 +101,7 @@ func (c *client) run(ctx context.Context) {
 		c.updateDialers(ctx, resp.GetRelays())
 		select {
 		case <-time.After(max(time.Duration(resp.GetValidFor())/3, retryMin)):
+			// Renew early, which leaves time for retries before the ticket expires.
 		case <-membersChanged:
 		case <-ctx.Done():
 			return

@@ -57,7 +57,7 @@ const (
 )
 
 // registerInstance returns the generation of an instance, which is higher than all
-// earlier ones on its first start and stays the same when it restarts. If the generation
+// earlier generations on its first start and stays the same when it restarts. If the generation
 // cannot be saved, as on a full disk, it is returned with the error.
 func registerInstance(ctx context.Context, dir, id string) (int, error) {
 	path := filepath.Join(dir, instancesFile)

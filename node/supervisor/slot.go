@@ -221,6 +221,7 @@ func (sl *slot) handleExit(c *child, state childState) {
 		sl.logger.Info("retired process exited", "pid", c.proc.Pid, "uptime", uptime.Round(time.Second), "status", state.err)
 		return
 	}
+	// Only a process that exits soon after its start continues a crash loop.
 	if uptime >= sl.spec.Policy.StableAfter {
 		sl.backoff.Reset()
 	} else {
@@ -234,6 +235,7 @@ func (sl *slot) handleExit(c *child, state childState) {
 		sl.logger.Info("child process exited", "pid", c.proc.Pid, "status", state.err)
 		return
 	}
+	// No process serves the stolen traffic now, so let it reach the applications.
 	if wasActive && !state.retired && sl == sl.sup.traffic {
 		sl.sup.failOpen()
 	}

@@ -14,12 +14,13 @@ const (
 	// than runnable to count as hung. A starved process sleeps now and then too.
 	idleChecks = checksPerTimeout / 2
 	// A runnable process counts as hung once it has been silent for spinChecks and has used
-	// spinTimeouts times HeartbeatTimeout of CPU time. Either alone also fits one that works off a flood.
+	// spinTimeouts times HeartbeatTimeout of CPU time. A process that works through a backlog may meet
+	// either condition alone.
 	spinTimeouts, spinChecks = 10, 30 * checksPerTimeout
 )
 
 // A silence tells why a process sends no heartbeat. A process that waits for a CPU
-// will recover, and its replacement would wait just as long. One that sleeps, is
+// will recover, and its replacement would wait just as long. A process that sleeps, is
 // stopped or spins will not. The zero value starts a new silence.
 type silence struct {
 	checks   int

@@ -122,7 +122,7 @@ func (p *podSet) export(files *fileList) ([]podState, error) {
 	return out, nil
 }
 
-// newSuccessor returns a Supervisor that prepares to take over from the one that
+// newSuccessor returns a Supervisor that prepares to take over from the Supervisor that
 // exported state. Its Run method starts only an inactive traffic process until
 // takeOver is called. newSuccessor takes ownership of files.
 func newSuccessor(cfg Config, state nodeState, files fileList) (*Supervisor, error) {

@@ -14,7 +14,7 @@ import (
 const (
 	// yieldTimeout bounds yielding all pods.
 	yieldTimeout = 4 * time.Second
-	// drainedGrace replaces the shutdown grace period once connections have had theirs.
+	// drainedGrace replaces the shutdown grace period once connections have had time to drain.
 	drainedGrace = time.Second
 	// syncTimeout is how long a connected process waits for its agents to learn their
 	// intercepts.

@@ -104,7 +104,7 @@ type reconciler struct {
 	desired *nodev1.DesiredState
 	set     *workload.Set
 	// intercepts is nil while the manager is unreachable. Running agents then keep
-	// theirs until the leases end, and new ones get none.
+	// their intercepts until the leases end, and new agents get none.
 	intercepts map[workloadKey][]*nodev1.Intercept
 	agents     map[string]*agentEntry
 	// closing holds the replies to send once all agents have stopped.

@@ -135,6 +135,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 
 	monitor := heartbeat.New(cfg.Logger)
+	// The heartbeat outlives ctx, so that the supervisor does not take a shutdown for a hang.
 	heartbeatCtx, stopHeartbeat := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	wg.Go(func() { monitor.Run(heartbeatCtx, cfg.Beat) })

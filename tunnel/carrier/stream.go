@@ -137,6 +137,7 @@ func (st *Stream) Read(p []byte) (int, error) {
 		case st.read.expired():
 			return 0, os.ErrDeadlineExceeded
 		case st.flow.Buffered() > 0 || len(p) == 0:
+			// Buffered data comes before the FIN or the reset that followed it.
 			n := 0
 			for _, b := range st.flow.Peek(make([][]byte, 0, 8)) {
 				n += copy(p[n:], b)

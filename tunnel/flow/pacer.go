@@ -9,7 +9,7 @@ const (
 	maxInFlight     = 16 << 20
 )
 
-// minRound is the shortest period over which samples are compared. Shorter ones
+// minRound is the shortest period over which samples are compared. Shorter periods
 // would mistake scheduling delays for congestion.
 const minRound = 20 * time.Millisecond
 

@@ -138,7 +138,7 @@ func (s *Session) GoAway() { s.appendFrame(kindGoAway, 0, nil) }
 func (s *Session) GoingAway() bool { return s.goingAway }
 
 // SendClose tells the peer that the session is ending and will not be resumed. It
-// reports whether this is the first call. Later ones do nothing.
+// reports whether this is the first call. Later calls do nothing.
 func (s *Session) SendClose() bool {
 	if s.closeSent {
 		return false

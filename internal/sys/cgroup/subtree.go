@@ -206,7 +206,7 @@ func (c *controller) enable() error {
 	for range 10 {
 		pids, _ := c.dir.ReadFile("cgroup.procs")
 		for pid := range strings.FieldsSeq(string(pids)) {
-			_ = c.write(mainChild+"/cgroup.procs", pid) // it may have exited; one that stays fails the next write
+			_ = c.write(mainChild+"/cgroup.procs", pid) // it may have exited; a process that stays fails the next write
 		}
 		err = c.write("cgroup.subtree_control", "+"+c.name)
 		if !errors.Is(err, unix.EBUSY) {

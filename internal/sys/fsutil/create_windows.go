@@ -26,7 +26,7 @@ func PrivateDescriptor() (*windows.SECURITY_DESCRIPTOR, error) {
 	return windows.SecurityDescriptorFromString("O:" + sid + "D:P(A;OICI;FA;;;" + sid + ")")
 }
 
-// prepare returns the arguments that create path. Windows ignores modes, so one that
+// prepare returns the arguments that create path. Windows ignores modes, so a mode that
 // excludes other users becomes an access control list.
 func prepare(path string, perm fs.FileMode) (name *uint16, attrs *windows.SecurityAttributes, err error) {
 	name, err = windows.UTF16PtrFromString(path)

@@ -22,7 +22,7 @@ var (
 type table struct {
 	get           *windows.LazyProc
 	family, class uintptr
-	// These are in bytes, and describe a row.
+	// These constants are in bytes, and describe a row.
 	size, addrOffset, addrLen, portOffset int
 }
 

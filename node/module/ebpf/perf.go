@@ -117,6 +117,7 @@ func (r *perfReader) Read(visit func([]byte, uint64) bool) {
 			r.pending = append(r.pending, b)
 		}
 	}
+	// Each CPU has its own buffer, so merge the events by time.
 	for more := true; more && len(r.pending) > 0; {
 		oldest := 0
 		for i, b := range r.pending {

@@ -205,7 +205,7 @@ func (d *Decoder) appendBytes(data []byte, f *field, record []byte) []byte {
 }
 
 // quoteArgs appends NUL-terminated arguments as a command line that a POSIX shell would split
-// into the same ones.
+// into the same arguments.
 func quoteArgs(text, args []byte) []byte {
 	for len(args) > 0 {
 		var arg []byte

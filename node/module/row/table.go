@@ -84,7 +84,7 @@ func (t *Table) AppendEntry(data, key, current, previous []byte) (_ []byte, rows
 
 func isZero(b []byte) bool { return len(bytes.TrimLeft(b, "\x00")) == 0 }
 
-// selectValue returns the value of a CPU that changed the entry, or else of one that
+// selectValue returns the value of a CPU that changed the entry, or else of a CPU that
 // has ever written it.
 func (t *Table) selectValue() []byte {
 	selected := t.current[:t.shape.Stride]

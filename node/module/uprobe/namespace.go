@@ -60,7 +60,7 @@ type namespace struct {
 	held     map[key]*file // found by name
 	running  map[key]*use
 
-	// These are guarded by Set.mu.
+	// These fields are guarded by Set.mu.
 	lastScan                  time.Time // when scans last had room
 	problems, runningProblems []problem
 	started                   map[int]bool // the processes that have mapped new code

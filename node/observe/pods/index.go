@@ -76,11 +76,13 @@ func (x *index) apply(e tasks.Event) {
 	leader := x.tasks[e.PID]
 	switch {
 	case leader == nil || leader.start < e.ProcessStart:
+		// The process is new, or has reused the PID of an earlier process.
 		p := &process{start: e.ProcessStart, parent: e.Parent}
 		p.static = x.findInherited(p)
 		x.placeProcess(p, e)
 		leader = x.addTask(e.PID, e.ProcessStart, p)
 	case leader.start > e.ProcessStart:
+		// The event is about an earlier process with this PID.
 		return
 	case e.TID == e.PID && e.Kind == tasks.Placed:
 		x.placeProcess(leader.process, e)

@@ -71,7 +71,7 @@ func (p *Processes) List() (list []Process, incomplete error) {
 }
 
 // Find returns the processes that had the given IDs during the past age. The result for an
-// unknown ID has no LocalPID, and that for one that changed containers has no names.
+// unknown ID has no LocalPID, and the result for a process that changed containers has no names.
 func (p *Processes) Find(pids []uint32, age time.Duration) map[uint32]Process {
 	w := p.watcher
 	w.mu.Lock()

@@ -63,7 +63,7 @@ func (p *Pool) Record(ctx context.Context, req *profilev1.RecordRequest) (*profi
 	return m.Record(ctx, req)
 }
 
-// acquire adds a user to the member for a namespace. The caller must close the idle one that had
+// acquire adds a user to the member for a namespace. The caller must close the idle member that had
 // to make room, if any.
 func (p *Pool) acquire(namespace string) (m, displaced *member, err error) {
 	p.mu.Lock()

@@ -153,8 +153,8 @@ func (t *Tracker) answerLookup(e *Event, key lookupKey, a queryID, code dnsmessa
 		if !slices.ContainsFunc(l.attempts, func(b attempt) bool { return b.queryID == a }) {
 			return false
 		}
-		// A client that still reads this answer has not replaced its query. So later ones with
-		// other IDs are another lookup, which takes the place of this one.
+		// A client that still reads this answer has not replaced its query. So later queries with
+		// other IDs are another lookup, which takes the place of this lookup.
 		n := len(l.attempts)
 		for l.attempts[n-1].id != a.id {
 			n--

@@ -125,7 +125,7 @@ const (
 	// StatusLost means that events were lost, or that the bytes which tell where a request or
 	// its response begins were not captured.
 	StatusLost = "lost"
-	// StatusHeaderTable means that HTTP/2 headers refer to earlier ones that were not seen.
+	// StatusHeaderTable means that HTTP/2 headers refer to earlier headers that were not seen.
 	StatusHeaderTable = "header table missed"
 	// StatusMemory means that the request was dropped to stay within a memory limit.
 	StatusMemory = "memory limit"

@@ -189,7 +189,7 @@ func (h *httpCodec) response(in *input) {
 
 func (t *Tracker) method(b []byte) string {
 	switch {
-	case string(b) == "GET": // the usual ones are not worth a lookup
+	case string(b) == "GET": // the usual methods are not worth a lookup
 		return "GET"
 	case string(b) == "POST":
 		return "POST"

@@ -366,6 +366,7 @@ func (d *http2Decoder) endBlock(dir direction, now time.Duration) bool {
 	}
 	h := frameHeader(m.header)
 	id := h.stream()
+	// A server push answers no request. Its block was decoded only to keep the HPACK table in step.
 	if h.kind() == http2.FramePushPromise || id%2 == 0 {
 		return true
 	}

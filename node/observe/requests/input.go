@@ -62,6 +62,7 @@ func (p *probe) find(in *input, match func([]byte) bool) bool {
 	if len(joined) > len(p.prefix) {
 		joined = in.data
 	}
+	// A short input may be the start of a match. Keep it only if no uncaptured bytes follow it.
 	if in.unseen == 0 && len(joined) <= len(p.prefix) {
 		p.n = copy(p.prefix[:], joined)
 	}

@@ -242,7 +242,7 @@ func (c *mysqlCodec) response(in *input) {
 	if r == exhausted {
 		return
 	}
-	// The first bytes of a packet tell its kind. One that is this long can only be a row.
+	// The first bytes of a packet tell its kind. A packet that is this long can only be a row.
 	unreadable := len(m.body) < min(m.length, 3) && (x == nil || x.step != myAwaitRows || m.length < 1<<10)
 	if r != complete || unreadable {
 		known := x != nil && x.ResponseBytes > 0

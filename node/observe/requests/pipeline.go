@@ -28,13 +28,13 @@ const (
 	provingTurns = 8
 	// blindTime is the silence that ends a response whose last byte cannot be recognized.
 	blindTime = 2 * time.Second
-	// skimTime tells a client that does not want a body from one that has waited for it in vain.
+	// skimTime tells a client that does not want a body from a client that gave up waiting for it.
 	skimTime = 100 * time.Millisecond
 )
 
 // A pipeline pairs responses with requests by their order.
 //
-// That needs every boundary between messages. After missing one, the pipeline reports requests
+// Pairing needs every boundary between messages. After missing a boundary, the pipeline reports requests
 // as lost until the connection has no request outstanding. It infers that from silence, or, if
 // the client waits for each response, from its sending again.
 //
@@ -276,7 +276,7 @@ func (p *pipeline) lose(dir direction) {
 	}
 }
 
-// loseRequests gives up the requests up to the next one that begins an event. Requests in the
+// loseRequests gives up the requests up to the next request that begins an event. Requests in the
 // queue are older, so their responses come first.
 func (p *pipeline) loseRequests() {
 	p.framed, p.probe.n = false, 0

@@ -12,7 +12,7 @@ const (
 // A statement is redacted SQL and its first word.
 type statement struct{ verb, text string }
 
-// unknownStatement stands for one that was prepared before the first event.
+// unknownStatement stands for a statement that was prepared before the first event.
 var unknownStatement = statement{verb: "EXECUTE"}
 
 func (t *Tracker) statement(sql []byte, dialect sqlDialect, truncated bool) statement {
@@ -32,7 +32,7 @@ func startsSQL(b []byte, dialect sqlDialect) bool {
 	return verb != "" || (len(b) >= 2 && (string(b[:2]) == "/*" || string(b[:2]) == "--"))
 }
 
-// prepared holds statements by name or ID. When it is full, it forgets arbitrary ones.
+// prepared holds statements by name or ID. When it is full, it forgets arbitrary statements.
 type prepared struct {
 	byName map[string]statement
 	// used is the sum of preparedSize.

@@ -12,8 +12,8 @@ import (
 // An answer that comes later is not reported.
 const Deadline = 10 * time.Second
 
-// Memory limits, in estimated bytes. A connection that is dropped for one of them is picked up
-// again at a later request, like one that is older than the Tracker.
+// Memory limits, in estimated bytes. A connection that is dropped for such a limit is picked up
+// again at a later request, like a connection that is older than the Tracker.
 const (
 	connLimit  = 2 << 20
 	totalLimit = 80 << 20

@@ -40,7 +40,7 @@ type observer struct {
 	data   []byte
 }
 
-// A layout has the positions of the columns of one version of a module. Missing ones are -1.
+// A layout has the positions of the columns of one version of a module. Missing columns are -1.
 type layout struct {
 	input, output rowset.Columns
 	kept          []int

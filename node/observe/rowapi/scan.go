@@ -254,6 +254,7 @@ func describeCauses(gaps []store.Gap) map[store.Cause]string {
 			texts[cause] = string(cause)
 			continue
 		}
+		// The empty namespace sorts first. Give it a name and list it last.
 		if namespaces[0] == "" {
 			namespaces = append(namespaces[1:], "processes outside pods")
 		}

@@ -52,7 +52,7 @@ func (s *Store) Schemas(module string) (schemas []rowset.Columns, err error) {
 	return schemas, err
 }
 
-// Bounds writes the queued rows and returns the IDs of the stored ones: from first
+// Bounds writes the queued rows and returns the IDs of the stored rows: from first
 // up to, but not including, end.
 func (s *Store) Bounds(module string) (first, end uint64, err error) {
 	t := s.table(module)

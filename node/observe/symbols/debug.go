@@ -113,7 +113,7 @@ func describes(debug io.ReaderAt, size int64, program *elfFile, largeScans *rate
 func (b *Binary) DebugPaths() []string { return b.f.listDebugPaths() }
 
 // UseDebugFile makes Find search a debug file too, and reports whether it belongs to b. The
-// caller must trust the debug file: anyone can make one that seems to belong.
+// caller must trust the debug file: anyone can make a file that seems to belong.
 func (b *Binary) UseDebugFile(r io.ReaderAt, size int64) bool {
 	if !describes(r, size, b.f, rate.NewLimiter(rate.Inf, 0)) {
 		return false

@@ -32,7 +32,7 @@ type elfFile struct {
 	// word is the size of an address: 4 or 8.
 	word uint64
 
-	segments []extent // executable ones
+	segments []extent // the executable segments
 	sections map[string]extent
 }
 

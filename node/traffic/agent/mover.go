@@ -332,7 +332,7 @@ func (m *mover) step(c *oldConn) {
 }
 
 // takesPort reports whether some rule takes whole connections. No other rule would gain from
-// closing one that is not HTTP.
+// closing a connection that is not HTTP.
 func (m *mover) takesPort() bool {
 	return slices.ContainsFunc(m.rules, func(r forward.Rule) bool { return !r.SharesPort() })
 }

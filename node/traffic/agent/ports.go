@@ -19,7 +19,7 @@ const (
 	disarmed portMode = iota
 	// bypassed ports are left to the application, but their connections are counted.
 	bypassed
-	// shed ports are like bypassed ones, but only because the pod is overloaded.
+	// shed ports are like bypassed ports, but only because the pod is overloaded.
 	shed
 	// armed ports are stolen.
 	armed
@@ -126,7 +126,7 @@ func (d *driver) setPorts(wanted map[forward.Port]portMode, watchErr error) map[
 	failed := map[forward.Port]error{}
 	for port, mode := range wanted {
 		if d.ports[port] == nil {
-			passed, _ := d.countPassed(port) // the count is only a baseline
+			passed, _ := d.countPassed(port) // not all backends count
 			d.ports[port] = &portState{passed: passed}
 		}
 		if mode != armed || d.ports[port].isArmed() {

@@ -10,7 +10,7 @@ import (
 	"trivet/node/traffic/steal"
 )
 
-// watchProbes protects the probes on the given ports. That includes bypassed ones, where
+// watchProbes protects the probes on the given ports. That includes bypassed ports, where
 // probes must not count as missed connections.
 func (d *driver) watchProbes(ports map[forward.Port]portMode) error {
 	userAgents := map[forward.Port]string{}

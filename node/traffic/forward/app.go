@@ -47,7 +47,7 @@ func (c *connection) withReplay() net.Conn {
 	if len(c.replay) == 0 || len(c.replay[0]) == 0 {
 		return c.conn
 	}
-	// A MultiReader lets go of the data once it has been read.
+	// A MultiReader frees the data once it has been read.
 	in := io.MultiReader(bytes.NewReader(c.replay[0]), c.conn)
 	c.replay = nil
 	return tunnel.WithReader(c.conn, in)

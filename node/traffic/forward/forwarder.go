@@ -292,7 +292,7 @@ func (a *forwarderActor) Handle(ctx *actor.Ctx[message], m message) error {
 		a.tasks--
 	case resetRequest:
 		a.reset()
-		// Only the connections that exist now are reset. Later ones get a new epoch.
+		// Only the connections that exist now are reset. Later connections get a new epoch.
 		a.epoch, a.reset = context.WithCancel(context.Background())
 		m.reply.Send(a.open+a.tasks+a.streams > 0)
 	case drainRequest:

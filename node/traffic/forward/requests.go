@@ -217,7 +217,7 @@ type leg struct {
 	onHalfClose func()
 }
 
-// Stale keeps later requests from following one that fell back to the application.
+// Stale keeps later requests from following a request that fell back to the application.
 func (l *leg) Stale() bool { return l.fellBack.Load() }
 
 func (l *leg) CloseWrite() error {

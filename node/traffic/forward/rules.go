@@ -14,7 +14,7 @@ import (
 )
 
 // idleGrace is how long the routed connections of a retired table may wait for a response
-// that can announce the close. Idle ones are then closed, because their rules are stale.
+// that can announce the close. Idle connections are then closed, because their rules are stale.
 const idleGrace = 3 * time.Second
 
 // A Rule selects the traffic of an intercept.
@@ -72,7 +72,7 @@ func (p *portRules) routesAll() bool { return p.kept || len(p.filters)+len(p.req
 // rulesOf takes no lock, because it is called for every request.
 func (r *Routes) rulesOf(port Port) *portRules { return cmp.Or((*r.published.Load())[port], noRules) }
 
-// SetRules replaces the rules that share a port, keeping the routes of unchanged ones. It
+// SetRules replaces the rules that share a port, keeping the routes of unchanged rules. It
 // applies to the next request of every routed connection. The kept ports are routed per request
 // although they have no rule.
 func (p *Pod) SetRules(rules []Rule, kept []Port) {

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// maxWarnings bounds the distinct warnings per intercept and pod. Further ones are
+	// maxWarnings bounds the distinct warnings per intercept and pod. Further warnings are
 	// dropped and counted.
 	maxWarnings = 32
 	// maxWarningText bounds a message or hint in bytes, since pods influence them.

@@ -17,7 +17,7 @@ const (
 	// maxUndecided is how long after the catch's own duration the bytes of an undecided exchange
 	// are kept. Streams would otherwise hold their memory for days.
 	maxUndecided = 5 * time.Minute
-	// Parts beyond largePart leave the last quarter of MaxTapBytes to smaller ones.
+	// Parts beyond largePart leave the last quarter of MaxTapBytes to smaller parts.
 	largePart, maxLargeBytes = 64 << 10, MaxTapBytes / 4 * 3
 )
 

@@ -214,7 +214,7 @@ func (c *http1Conn) endIfStalled() {
 	}
 }
 
-// admit waits until the request may be sent, adds it to the pending ones and returns
+// admit waits until the request may be sent, adds it to the pending requests and returns
 // its upstream. It returns nil if the connection is ending.
 func (c *http1Conn) admit(ctx context.Context, d Decision, recorded recordings, early *earlyConn) *upstream {
 	c.mu.Lock()
@@ -227,7 +227,7 @@ func (c *http1Conn) admit(ctx context.Context, d Decision, recorded recordings, 
 		early.close()
 		return nil
 	}
-	// A pipelined request follows the pending ones, which keeps the responses in order.
+	// A pipelined request follows the pending requests, which keeps the responses in order.
 	if len(c.pending) == 0 && (c.current == nil || c.current.to != d.To || d.Diverted || !c.current.isUsable()) {
 		c.switchUpstreamLocked(ctx, d, early)
 	}
@@ -249,6 +249,7 @@ func (c *http1Conn) canSendLocked(to Destination) bool {
 	if len(c.pending) == 0 {
 		return true
 	}
+	// Responses stay in order only if all pending requests use the same upstream.
 	return len(c.pending) < maxPipelined && c.current.to == to && c.current.isUsable() && !c.maySwitchLocked()
 }
 

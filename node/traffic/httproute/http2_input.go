@@ -118,7 +118,7 @@ func (g *frameGate) beforeFrame(kind byte, stream uint32) (insert string, err er
 	}
 	if level == MemoryExhausted || g.conn.refusing.Load() {
 		// In answer to a GOAWAY frame, net/http tells the caller which streams it has accepted.
-		// It finishes these streams and ignores all later ones.
+		// It finishes these streams and ignores all later streams.
 		g.shut = true
 		return shutdownNotice, nil
 	}

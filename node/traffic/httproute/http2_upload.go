@@ -54,6 +54,7 @@ func (u *upload) pump(taps copies) error {
 			u.changed.Wait()
 		}
 		u.committed = u.committed || u.offset > maxReplay
+		// The request will not be sent again, so the bytes that were sent can be dropped.
 		if u.committed {
 			u.data, u.offset = append(u.data[:0], u.data[u.offset:]...), 0
 		}

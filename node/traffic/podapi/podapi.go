@@ -125,6 +125,7 @@ func (s *Server) Run(ctx context.Context) {
 		set, changed := s.cfg.Source.Get()
 		var wanted map[string]*endpoint
 		wanted, refused = s.listEndpoints(set, refused)
+		// Close the listeners that the previous process left for pods that no longer need them.
 		for _, key := range inherited {
 			if wanted[key] == nil {
 				s.release(ctx, key)
@@ -168,8 +169,8 @@ func (s *Server) listEndpoints(set *workload.Set, reported map[string]bool) (wan
 	return wanted, refused
 }
 
-// listCallers returns the names of the containers to serve. The error describes one that
-// asks for the API and does not get it.
+// listCallers returns the names of the containers to serve. The error describes a container
+// that asks for the API and does not get it.
 func listCallers(pod *workload.Pod, port uint16) (names []string, err error) {
 	for _, c := range pod.Containers {
 		if c.Name == sidecarContainer {

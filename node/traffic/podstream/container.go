@@ -34,7 +34,7 @@ func replyInfo(ctx context.Context, r podRequest, info *carrierv1.ContainerInfo)
 }
 
 // findContainer returns the selected container, by default the first. Clients name the
-// one that the manager has chosen.
+// container that the manager has chosen.
 func findContainer(pod *workload.Pod, req *carrierv1.PodContainer) (workload.Container, error) {
 	var names []string
 	for _, c := range pod.Containers {

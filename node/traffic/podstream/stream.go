@@ -13,7 +13,7 @@ import (
 	"trivet/tunnel/carrier"
 )
 
-// maxAdmissions is the number of streams about which the manager is asked at once. Further ones
+// maxAdmissions is the number of streams about which the manager is asked at once. Further streams
 // wait, so that a burst does not crowd out the node's other calls.
 const maxAdmissions = 64
 

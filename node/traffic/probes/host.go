@@ -33,7 +33,7 @@ type kubelet struct {
 // webhooks are not probes.
 func (k kubelet) embedded() bool { return k.name != "kubelet" }
 
-// findKubelet searches the PID namespace of this process, but not nested ones.
+// findKubelet searches the PID namespace of this process, but not nested namespaces.
 func findKubelet() kubelet {
 	procs, _ := procfs.AllProcs() // without a kubelet, the caller warns
 	own, _ := os.Readlink("/proc/self/ns/pid")

@@ -41,7 +41,7 @@ const (
 const (
 	responderTimeout     = time.Minute
 	responderHeaderBytes = 4 << 10
-	// These are the smallest that HTTP/2 allows.
+	// These values are the smallest that HTTP/2 allows.
 	responderFrameBytes, responderWindowBytes = 16 << 10, 64 << 10
 )
 

@@ -67,7 +67,7 @@ type guess struct {
 }
 
 // deriveRules returns the rules for Port.UserAgent and for the probes that may
-// reach port through a proxy, the certain ones first.
+// reach port through a proxy, the certain rules first.
 func (g *Guard) deriveRules(port uint16, extraAgent string) (rules []rule) {
 	if extraAgent != "" {
 		rules = append(rules, rule{agent: extraAgent, anyCaller: true})

@@ -15,7 +15,7 @@ import (
 // cgroupLinks are the program links on one cgroup.
 type cgroupLinks []link.Link
 
-// attachCgroup attaches the programs to a cgroup, alongside any existing ones.
+// attachCgroup attaches the programs to a cgroup, alongside any existing programs.
 func (k *objects) attachCgroup(id uint64) (h cgroupLinks, err error) {
 	dir, err := cgroup.Open(id)
 	if err != nil {

@@ -27,7 +27,7 @@ const (
 	// maxAdmitted sessions are tracked.
 	admissionTTL = time.Minute
 	maxAdmitted  = 4096
-	// maxChecks is the number of admission checks in progress. Further ones wait.
+	// maxChecks is the number of admission checks in progress. Further checks wait.
 	maxChecks = 32
 	// admitTimeout bounds one admission check.
 	admitTimeout = 5 * time.Second

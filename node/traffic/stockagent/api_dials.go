@@ -20,7 +20,7 @@ import (
 
 const (
 	// maxStreams and maxPerClient limit dial streams per pod and per client. A client
-	// needs one, but dead ones can linger.
+	// needs one, but dead streams can linger.
 	maxStreams   = 1024
 	maxPerClient = 4
 	// lateTunnelGrace is how long a request is kept after its timeout, so that a late
@@ -139,7 +139,7 @@ func (s *apiService) DialClients() (sessions []string, changed <-chan struct{}) 
 	return slices.Collect(maps.Keys(o.streams)), o.changed
 }
 
-// addRequest registers req and returns the client's newest stream; older ones may be dead
+// addRequest registers req and returns the client's newest stream; older streams may be dead
 // after a reconnect.
 func (o *dialTable) addRequest(key dialKey, req *manager.DialRequest) (*dialStream, chan dialResult, error) {
 	o.mu.Lock()

@@ -108,6 +108,7 @@ func (p *Pod) APIPort() uint16 {
 		}
 	}
 	port := p.cfg.APIPort
+	// After 65535 the port wraps to 0, which means that the pod has no API.
 	for port != 0 && declared[port] {
 		port++
 	}

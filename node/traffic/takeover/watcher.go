@@ -75,7 +75,7 @@ type caller struct {
 	// held is the start of the held request, whose sequence number is seq.
 	held []byte
 	seq  uint32
-	// follows reports whether a request at a sequence number follows the one that was released
+	// follows reports whether a request at a sequence number follows the request that was released
 	// last. It is nil unless that request is known.
 	follows func(seq uint32) bool
 }
@@ -170,8 +170,8 @@ func (w *Watcher) Held(s Socket, cookie uint64) (_ *http1.Request, certain bool)
 	return req, certain
 }
 
-// Release gives the held request to the server, and has the next one held. If the server
-// responds, the next one is certain.
+// Release gives the held request to the server, and has the next request held. If the server
+// responds, the next data is certainly a request.
 func (w *Watcher) Release(s Socket, cookie uint64) error {
 	st, err := s.state()
 	if err != nil {

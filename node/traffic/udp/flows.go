@@ -40,7 +40,7 @@ const (
 	DefaultEvictAfter = 2 * time.Second
 )
 
-// overhead is counted per queued datagram, so that empty ones are bounded too.
+// overhead is counted per queued datagram, so that empty datagrams are bounded too.
 const overhead = 64
 
 func (l Limits) withDefaults() Limits {
@@ -134,6 +134,7 @@ func (t *Flows) enqueue(key flowKey, b []byte, now time.Time) *Flow {
 		f = &Flow{table: t, key: key, wake: make(chan struct{}, 1)}
 	}
 	size := len(b) + overhead
+	// Only this flow is over its limit, so OnFull is not called.
 	if f.bytes+size > t.limits.FlowBytes {
 		t.counts.NoRoom.Add(1)
 		return nil

@@ -26,7 +26,7 @@ const MaxSize = 1<<16 - 1 - headerSize
 const receiveBuffer = 2 << 20
 
 // MaxAge is the age at which Receive discards a datagram. A restarted process finds
-// old ones whose senders have timed out.
+// old datagrams whose senders have timed out.
 const MaxAge = 5 * time.Second
 
 // Bind opens the socket for a pod's stolen datagrams on a free port in ns. It is

@@ -15,7 +15,7 @@ import (
 	"trivet/node/workload"
 )
 
-// These are shown to the user who requests the intercept. The hint applies only if the
+// These texts are shown to the user who requests the intercept. The hint applies only if the
 // node itself is on the host network.
 const (
 	hostNetworkRefusal = "it uses the host network, where an intercept would affect the whole node"

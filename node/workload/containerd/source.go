@@ -201,7 +201,7 @@ func (s *Source) relist(ctx context.Context, timeout time.Duration) {
 	}
 	s.recordHealth(err)
 	if err != nil {
-		// Containers outlive an outage of containerd, so keep the known ones.
+		// Containers outlive an outage of containerd, so keep the known containers.
 		records = refreshProcesses(s.records)
 	}
 	changed := !slices.EqualFunc(s.records, records, func(a, b *record) bool {

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// shimWait limits the wait for shims, so that one that hangs does not delay the other pods.
+// shimWait limits the wait for shims, so that a shim that hangs does not delay the other pods.
 const shimWait = 500 * time.Millisecond
 
 // findProcesses refreshes the store, and returns the PIDs of the running containers. complete is
@@ -75,6 +75,7 @@ func (s *Source) askEachShim(ctx context.Context) (pids map[key]int, complete bo
 			if isRunning(resp.GetProcess()) {
 				pids[r.key] = int(resp.GetProcess().GetPid())
 			}
+			// NotFound is an answer too: the container has no task.
 			complete = complete && (err == nil || status.Code(err) == codes.NotFound)
 		})
 	}

@@ -89,7 +89,7 @@ type sampler struct {
 }
 
 // Run is the entry point of the worker process. It takes ownership of the socket and answers
-// requests until that is closed. The process must then exit, which releases everything.
+// requests until the socket is closed. The process must then exit, which releases everything.
 func Run(ctx context.Context, socket *os.File) error {
 	defer socket.Close()
 	requests, reports := gob.NewDecoder(socket), gob.NewEncoder(socket)

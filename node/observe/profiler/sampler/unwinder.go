@@ -37,7 +37,7 @@ const (
 	// readTimeout limits the time to read one process.
 	readTimeout = time.Minute
 	// bufferedSamples is the size of the kernel's buffer, in samples of the largest size, 25 KB.
-	// Usual ones take a twentieth of that.
+	// Usual samples take a twentieth of that.
 	bufferedSamples = 640
 	// firstMarker is above PID_MAX_LIMIT, so no process has it or a later number.
 	firstMarker = 1<<22 + 1

@@ -13,7 +13,7 @@ import (
 // These limits are well within those of PostgreSQL's stack and numeric type.
 const maxJSONDepth, maxNumberLength, maxExponentDigits = 500, 1000, 3
 
-// appendJSON appends a document for a jsonb column. One that PostgreSQL might reject
+// appendJSON appends a document for a jsonb column. A document that PostgreSQL might reject
 // would block the export forever, so it becomes a JSON string with the same text.
 func appendJSON(dst, doc []byte) []byte {
 	if !utf8.Valid(doc) || !json.Valid(doc) || !fitsJSONB(doc) {

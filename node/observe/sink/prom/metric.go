@@ -91,7 +91,7 @@ func (m *metric) sampleNames() []string {
 	return []string{m.name, m.name + "_bucket", m.name + "_sum", m.name + "_count"}
 }
 
-// observe adds a row, ignoring one whose value is NULL. It reports false if the
+// observe adds a row, ignoring a row whose value is NULL. It reports false if the
 // metric cannot represent the value.
 func (m *metric) observe(row []rowset.Value, now time.Time) bool {
 	weight := 1.0

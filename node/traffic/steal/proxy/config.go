@@ -38,10 +38,10 @@ type Config struct {
 	// StaleAfter is the heartbeat age at which stealing stops. Zero means
 	// steal.DefaultStaleAfter.
 	StaleAfter time.Duration
-	// MaxConns limits passed-through connections; excess ones are reset and counted.
+	// MaxConns limits passed-through connections; excess connections are reset and counted.
 	// Zero means DefaultMaxConns.
 	MaxConns int
-	// Queue limits stolen connections waiting for Accept; excess ones are passed
+	// Queue limits stolen connections waiting for Accept; excess connections are passed
 	// through and counted. Zero means DefaultQueue.
 	Queue int
 	// DeferAccept leaves connections in the kernel's queue until Listener is first
