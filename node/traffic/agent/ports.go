@@ -126,7 +126,7 @@ func (d *driver) setPorts(wanted map[forward.Port]portMode, watchErr error) map[
 	failed := map[forward.Port]error{}
 	for port, mode := range wanted {
 		if d.ports[port] == nil {
-			passed, _ := d.countPassed(port) // not all backends count
+			passed, _ := d.countPassed(port) // the count is only a baseline
 			d.ports[port] = &portState{passed: passed}
 		}
 		if mode != armed || d.ports[port].isArmed() {
