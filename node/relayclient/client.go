@@ -2,7 +2,7 @@
 //
 // The node keeps a few idle connections open to every relay, and the relay
 // splices each one to the next client that connects. It dials both the servers'
-// advertised addresses and its configured ones. The latter may lead to any server,
+// advertised addresses and its configured ones. A configured address may lead to any server,
 // as with a load balancer, so connections are counted by the server that responds.
 package relayclient
 
@@ -82,6 +82,7 @@ func (c *client) run(ctx context.Context) {
 		membersChanged := c.Pool.MembersChanged()
 		resp, err := c.fetchTicket(ctx)
 		if err != nil {
+			// Log once for each outage.
 			if !failing && ctx.Err() == nil {
 				c.Logger.Warn("failed to fetch relay tickets; retrying", "service", c.Service.String(), "err", err)
 			}
@@ -100,6 +101,7 @@ func (c *client) run(ctx context.Context) {
 		c.updateDialers(ctx, resp.GetRelays())
 		select {
 		case <-time.After(max(time.Duration(resp.GetValidFor())/3, retryMin)):
+			// Renew early, which leaves time for retries before the ticket expires.
 		case <-membersChanged:
 		case <-ctx.Done():
 			return
@@ -153,6 +155,7 @@ func (c *client) dialLoop(ctx context.Context, address string) {
 	}
 	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
 	for ctx.Err() == nil {
+		// redial stays nil, and so never fires, unless a dial has failed.
 		var redial <-chan time.Time
 		needed, changed := c.needsConn(address)
 		if needed {

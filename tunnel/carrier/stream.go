@@ -137,6 +137,7 @@ func (st *Stream) Read(p []byte) (int, error) {
 		case st.read.expired():
 			return 0, os.ErrDeadlineExceeded
 		case st.flow.Buffered() > 0 || len(p) == 0:
+			// Buffered data comes before the FIN or the reset that followed it.
 			n := 0
 			for _, b := range st.flow.Peek(make([][]byte, 0, 8)) {
 				n += copy(p[n:], b)
@@ -351,6 +352,7 @@ func (e *streamEvents) Reset(metadata []byte) {
 	}
 	declined := codes.Code(m.GetCode()) == errDeclined.Code && m.GetReason() == errDeclined.Reason
 	untouched := st.err == nil && !st.committed && !st.flow.Accepted() && !st.flow.FinReceived() && st.stats.In == 0
+	// The client declined before it used the stream, so the connection can still go to the application.
 	if declined && untouched && !st.fromPeer && !st.session.client {
 		st.withdrawn = true
 	}

@@ -32,7 +32,7 @@ var (
 	errOwnerAway    = errors.New("client is unreachable")
 )
 
-// application is the destination that stands for the pod's own process. The others are
+// application is the destination that stands for the pod's own process. The other destinations are
 // *Route, responder, nowhere and, for wiretaps, *ruleRoute.
 type application struct{}
 
@@ -217,7 +217,7 @@ type leg struct {
 	onHalfClose func()
 }
 
-// Stale keeps later requests from following one that fell back to the application.
+// Stale keeps later requests from following a request that fell back to the application.
 func (l *leg) Stale() bool { return l.fellBack.Load() }
 
 func (l *leg) CloseWrite() error {

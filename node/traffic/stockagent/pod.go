@@ -52,7 +52,7 @@ type Config struct {
 	Registry prometheus.Registerer
 }
 
-// An Adapter holds what the pods of a traffic process share.
+// An Adapter holds the state that the pods of a traffic process share.
 type Adapter struct {
 	cfg                 Config
 	evictions, failures prometheus.Counter
@@ -108,6 +108,7 @@ func (p *Pod) APIPort() uint16 {
 		}
 	}
 	port := p.cfg.APIPort
+	// After 65535 the port wraps to 0, which means that the pod has no API.
 	for port != 0 && declared[port] {
 		port++
 	}

@@ -25,7 +25,7 @@ type Limits struct {
 	// IsQueryPort, if set, reports whether each datagram to port expects exactly one
 	// reply, as with DNS. Such flows close once all queries are answered.
 	IsQueryPort func(port uint16) bool
-	// OnFull, if set, is called when a datagram is dropped because of what other flows hold. It
+	// OnFull, if set, is called when a datagram is dropped because other flows have used up a limit. It
 	// must not block or use the table.
 	OnFull func()
 }
@@ -40,7 +40,7 @@ const (
 	DefaultEvictAfter = 2 * time.Second
 )
 
-// overhead is counted per queued datagram, so that empty ones are bounded too.
+// overhead is counted per queued datagram, so that empty datagrams are bounded too.
 const overhead = 64
 
 func (l Limits) withDefaults() Limits {
@@ -134,6 +134,7 @@ func (t *Flows) enqueue(key flowKey, b []byte, now time.Time) *Flow {
 		f = &Flow{table: t, key: key, wake: make(chan struct{}, 1)}
 	}
 	size := len(b) + overhead
+	// Only this flow is over its limit, so OnFull is not called.
 	if f.bytes+size > t.limits.FlowBytes {
 		t.counts.NoRoom.Add(1)
 		return nil
