@@ -20,8 +20,7 @@ func (f *fixture) setPolicy(p *operatorv1.Policy) {
 	f.must(err)
 }
 
-// policyCases cover policies, which replace Telepresence's INTERCEPT_ALLOW_GLOBAL
-// (docs/design/adr/0012).
+// policyCases cover policies, which replace Telepresence's INTERCEPT_ALLOW_GLOBAL.
 var policyCases = []testCase{
 	{"global and replace intercepts can be denied", func(f *fixture) {
 		f.setPolicy(&operatorv1.Policy{AllowSteal: true, AllowCopy: true, RequireFilter: true})
