@@ -83,5 +83,4 @@ func TestConsoleWithKubeconfig(t *testing.T) {
 	admin := newAdmin(t).openConsole(t)
 	admin.await(t, "nodes/node-1/actors", "forwarder")
 	admin.await(t, checkout+"/pods", "<h2>Events</h2>")
-
 }

@@ -10,6 +10,9 @@ import (
 	"unicode/utf8"
 )
 
+// ellipsis ends a text that was truncated.
+const ellipsis = "…"
+
 // A sqlDialect selects the rules for quotes and comments.
 type sqlDialect int
 

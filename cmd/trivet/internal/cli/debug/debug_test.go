@@ -180,7 +180,6 @@ func TestDebugTrace(t *testing.T) {
 			t.Errorf("%q: trace arguments (-want +got):\n%s", args, d)
 		}
 	}
-
 }
 
 func TestDebugKubeconfig(t *testing.T) {

@@ -1,4 +1,0 @@
-package requests
-
-// ellipsis ends a text that was truncated.
-const ellipsis = "…"
