@@ -23,8 +23,7 @@ type uprobeHost struct {
 	iterators []*os.File
 }
 
-func (*uprobeHost) ReserveMaps(uint32) error { return nil }
-func (*uprobeHost) ShareCounter(int) error   { return nil }
+func (*uprobeHost) ShareCounter(int) error { return nil }
 
 func (h *uprobeHost) Attach(decl modbundle.Program, fd int) (io.Closer, error) {
 	fd, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)

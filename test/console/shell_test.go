@@ -84,7 +84,7 @@ func (f *fixture) testDev(t *testing.T) {
 func (f *fixture) testKeyboard(t *testing.T) {
 	b := f.open(t, harness.OperatorContext, "")
 	b.press("?")
-	b.awaitText("#help[open]", "Audit log")
+	b.awaitText("#help[open]", "Actors")
 	b.screenshot("help")
 	b.press(kb.Escape + "gn")
 	b.awaitText("h1", "Nodes")

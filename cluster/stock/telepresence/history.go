@@ -48,7 +48,7 @@ func (s *Service) Run(ctx context.Context) {
 	}
 	changes := s.cfg.Catalog.Watch(catalog.Topic{})
 	defer changes.Close()
-	items := s.workloadItems(ctx, namespaces{scope: func(string) bool { return true }, seen: new(sync.Map)})
+	items := s.workloadItems(namespaces{scope: func(string) bool { return true }, seen: new(sync.Map)})
 	items.changes = changes
 	root := s.cfg.Core.Root()
 	w := &watch{s: s, ctx: ctx, cur: s.cfg.Core.WatchFrom(root), pause: workloadCoalesceDelay}

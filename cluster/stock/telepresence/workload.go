@@ -4,7 +4,6 @@ package telepresence
 
 import (
 	"cmp"
-	"context"
 	"maps"
 	"slices"
 	"strings"
@@ -45,7 +44,7 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 		return err
 	}
 	ns := cmp.Or(req.GetNamespace(), row.GetClient().GetNamespace())
-	items := s.workloadItems(stream.Context(), in)
+	items := s.workloadItems(in)
 	items.changes = s.cfg.Catalog.Watch(catalog.Topic{Namespace: ns})
 	defer items.changes.Close()
 	var since *timestamppb.Timestamp
@@ -96,7 +95,7 @@ func sendEvents(stream grpc.ServerStreamingServer[manager.WorkloadEventsDelta], 
 // workloadKey returns a key that sorts by namespace and then name.
 func workloadKey(ns, name string) string { return ns + "\x00" + name }
 
-func (s *Service) workloadItems(ctx context.Context, in namespaces) watchSource[*manager.WorkloadInfo] {
+func (s *Service) workloadItems(in namespaces) watchSource[*manager.WorkloadInfo] {
 	listing := catalog.NewListing(s.cfg.Catalog, in.has)
 	return watchSource[*manager.WorkloadInfo]{
 		listing: listing,

@@ -72,7 +72,7 @@ func FuzzBody(f *testing.F) {
 		f.Add(unmarker.Replace(text))
 	}
 	f.Add("\x00\x00\x00\x00\x04\x12\x02\x08\x01")
-	f.Fuzz(func(t *testing.T, text string) {
+	f.Fuzz(func(_ *testing.T, text string) {
 		var m masker
 		for range 2 { // the second pass also finds repetitions
 			m.maskText(text)

@@ -62,16 +62,6 @@ func (p *Peer) read(conn net.Conn) {
 	}
 }
 
-// NewDeaf is like New, for a Peer that reads the server's settings and nothing after them.
-func NewDeaf(t testing.TB, conn net.Conn) *Peer {
-	t.Cleanup(func() { _ = conn.Close() })
-	p := &Peer{Framer: http2.NewFramer(conn, conn)}
-	_, _ = p.ReadFrame()
-	_, _ = io.WriteString(conn, http2.ClientPreface)
-	_ = p.WriteSettings()
-	return p
-}
-
 // Call starts an RPC and returns its stream ID: 1, 3, 5 and so on.
 func (p *Peer) Call(method string) uint32 { return p.CallAs(method, "application/grpc") }
 

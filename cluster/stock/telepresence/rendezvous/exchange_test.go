@@ -255,7 +255,7 @@ func TestArrivalThatLosesTheRace(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		late := handle(t, func(ctx context.Context, s compat.Stream) error { return r.joinLocal(s, k.session, k.id) })
+		late := handle(t, func(_ context.Context, s compat.Stream) error { return r.joinLocal(s, k.session, k.id) })
 		late.checkRunning()
 		r.unregister(k, w)
 		wantError(t, <-late.result, "FAILED_PRECONDITION: no pending tunnel")
