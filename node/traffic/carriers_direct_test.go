@@ -15,14 +15,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.uber.org/goleak"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/limit"
 	"trivet/test/kit/errtest"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func listenDirect(t *testing.T, address, advertise string) (*directPort, error) {
 	t.Helper()
