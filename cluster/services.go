@@ -64,7 +64,10 @@ type services struct {
 func (s *Server) wireServices() (err error) {
 	cfg := s.cfg
 	svc := &services{
-		guard:    &roles.Guard{Denied: s.denyList.Lookup, Revoked: s.verifier.Check, Source: cfg.Source, Connections: s.ports.Mux, Logger: s.log},
+		guard: &roles.Guard{
+			Denied: s.denyList.Lookup, Revoked: s.verifier.Check, Source: cfg.Source, Connections: s.ports.Mux,
+			Logger: s.log, Audit: s.audit,
+		},
 		outbound: &compat.Dialer{MaxOpen: math.MaxInt64}, // the listener watches the descriptors
 		dns:      dns.NewBroker(),
 		metrics:  prometheus.NewRegistry(),

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"trivet/cluster/audit"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 )
@@ -61,6 +62,8 @@ type Guard struct {
 	Connections Connections
 	// Logger, if not nil, receives a rate-limited log of denials.
 	Logger *slog.Logger
+	// Audit, if not nil, receives the calls that the caller's role does not allow.
+	Audit *audit.Log
 
 	denials denialCounter
 	streams streamSet
@@ -186,6 +189,9 @@ func (g *Guard) recordDenial(id pki.ID, method string, err error) error {
 			caller = id.String()
 		}
 		g.Logger.Warn("RPC denied", "identity", caller, "rpc", method, "reason", errs.Reason(err))
+	}
+	if errs.Reason(err) == ReasonRole {
+		g.Audit.Write(audit.Event{Identity: id.String(), Action: "access.role", Subject: method, Outcome: audit.Denied, Reason: ReasonRole})
 	}
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"trivet/cluster/audit"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/test/kit/errtest"
@@ -241,6 +242,17 @@ func TestDenialBetweenCheckAndStart(t *testing.T) {
 	})
 	if errs.Reason(err) != ReasonDenied {
 		t.Errorf("unexpected result: %v", err)
+	}
+}
+
+func TestRoleDenialIsAudited(t *testing.T) {
+	var out strings.Builder
+	g := &Guard{Audit: audit.New(&out, "s1")}
+	if g.Refuse(callerContext(t, alice), "/trivet.operator.v1.Operator/CreateToken") == nil {
+		t.Fatal("a client may create tokens")
+	}
+	if line := out.String(); !strings.Contains(line, alice) || !strings.Contains(line, `CreateToken","outcome":"denied"`) {
+		t.Errorf("audit log = %q, want the denial", line)
 	}
 }
 
