@@ -33,14 +33,20 @@ type watch struct {
 
 // run keeps the session attached to a server until ctx is done.
 func (s *Session) run(ctx context.Context) {
-	var lossReported, outageReported bool
+	var lossReported, outageReported, limitReported bool
 	serve := func(ctx context.Context, conn *serverpool.Conn) error {
 		outageReported = false
 		w, err := s.attach(ctx, conn)
+		// A session that was replaced while the client slept cannot return until another one ends.
+		if errs.Code(err) == codes.ResourceExhausted && !limitReported {
+			limitReported = true
+			e := errs.From(err)
+			s.emit(Event{Kind: EventWarning, Message: "no requests arrive until there is room: " + e.Message, Hint: e.Hint, Err: e})
+		}
 		if err != nil {
 			return err
 		}
-		lossReported = false
+		lossReported, limitReported = false, false
 		s.emit(Event{Kind: EventConnected, Server: conn.Server, Address: conn.Address})
 		return s.follow(ctx, w)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 
@@ -107,6 +108,19 @@ func TestExpiredSessionIsRecreated(t *testing.T) {
 		t.Errorf("intercept ended unexpectedly: %v", it.Err())
 	default:
 	}
+}
+
+func TestReplacedSessionSaysThatItWaits(t *testing.T) {
+	t.Parallel()
+	f, s := startSession(t)
+	createIntercept(t, s)
+	awaitEvent(t, s, EventActive)
+	f.InjectErrors("OpenSession", errs.Errorf(codes.ResourceExhausted, "all sessions are in use"))
+	f.Reset()
+	if e := awaitEvent(t, s, EventWarning); !strings.Contains(e.Message, "all sessions are in use") {
+		t.Errorf("warning = %+v, want the limit", e)
+	}
+	awaitEvent(t, s, EventActive)
 }
 
 // TestSessionAdoptsRestoredSnapshot connects to an empty cluster and then restores

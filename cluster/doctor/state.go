@@ -37,8 +37,8 @@ func (f *facts) checkIntercepts(out *findings, client *Client) {
 		}
 		out.about("intercept", spec.GetName()).add("owner", level,
 			"wake or reconnect the client, or remove the intercept with `trivet intercept delete`",
-			"%s has been away for %s, so %s/%s serves the traffic of %s",
-			row.GetIdentity(), f.since(row.GetAwaySince()), spec.GetNamespace(), spec.GetWorkload(), row.GetId())
+			"%s was found to be away %s ago, so the requests of intercept %s go to %s/%s",
+			row.GetIdentity(), f.since(row.GetAwaySince()), row.GetId(), spec.GetNamespace(), spec.GetWorkload())
 	}
 }
 
