@@ -11,7 +11,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/client/capture"
+	"trivet/internal/errs"
 	sessionv1 "trivet/proto/trivet/session/v1"
 	"trivet/proto/trivet/session/v1/sessionsvc"
 	"trivet/tunnel/carrier"
@@ -103,7 +106,7 @@ func OpenSession(ctx context.Context, pool *Pool, opts SessionOptions) (*Session
 		awayChanged: make(chan struct{}, 1),
 		intercepts:  map[string]*Intercept{},
 	}
-	id, err := s.open(ctx)
+	id, err := s.openWithinLimit(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -170,4 +173,16 @@ func (s *Session) open(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("open session: %w", err)
 	}
 	return session.GetId(), nil
+}
+
+// openWithinLimit is like open, but retries for a while at the limit on sessions. The manager
+// replaces the session of a killed client only once it has been absent for about five seconds.
+func (s *Session) openWithinLimit(ctx context.Context) (string, error) {
+	const attempts, interval = 10, time.Second
+	for attempt := 1; ; attempt++ {
+		id, err := s.open(ctx)
+		if errs.Code(err) != codes.ResourceExhausted || attempt == attempts || !sleep(ctx, interval, nil) {
+			return id, err
+		}
+	}
 }

@@ -110,6 +110,13 @@ func TestExpiredSessionIsRecreated(t *testing.T) {
 	}
 }
 
+func TestOpenWaitsForTheSessionOfAKilledClient(t *testing.T) {
+	t.Parallel()
+	f := fakemanager.New(t, 1)
+	f.InjectErrors("OpenSession", errs.Errorf(codes.ResourceExhausted, "all sessions are in use"))
+	awaitEvent(t, openSession(t, dialFake(t, f, fastOptions())), EventConnected)
+}
+
 func TestReplacedSessionSaysThatItWaits(t *testing.T) {
 	t.Parallel()
 	f, s := startSession(t)
