@@ -45,10 +45,6 @@ func TestMain(m *testing.M) {
 // caseTimeout bounds one case, with ample margin for a loaded machine.
 const caseTimeout = 60 * time.Second
 
-// idleTCP is the idle timeout for TCP tunnels, shortened from the default of two
-// hours.
-const idleTCP = 30 * time.Second
-
 // testCase checks one property of the contract.
 type testCase struct {
 	name string
@@ -147,12 +143,8 @@ func newSuite(t *testing.T) *suite {
 	for i := range all {
 		all[i] = namespace(i)
 	}
-	// The servers inherit these variables, which override their configuration files.
-	for variable, value := range map[string]string{
-		"TRIVET_SERVER_NAME_SERVERS": dnstest.Listen(t, clusterZone(all)), "TRIVET_SERVER_TUNNEL_IDLE_TCP": idleTCP.String(),
-	} {
-		t.Setenv(variable, value)
-	}
+	// The servers inherit this variable, which overrides their configuration files.
+	t.Setenv("TRIVET_SERVER_NAME_SERVERS", dnstest.Listen(t, clusterZone(all)))
 	c := harness.StartServers(t, all...)
 	ca, err := pki.LoadCA(filepath.Join(c.Dir, provision.CADir))
 	if err != nil {

@@ -17,7 +17,6 @@ import (
 
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
-	"trivet/test/kit/harness"
 	"trivet/test/kit/peersim"
 )
 
@@ -357,17 +356,6 @@ var tunnelCases = []testCase{
 			tf.must(<-sent)
 		}
 	})},
-	{"idle TCP tunnel times out", func(f *fixture) {
-		f.ctx = harness.Deadline(f, 2*caseTimeout)
-		tf := f.newTunnelFixture(f.otherServer())
-		up, down := tf.establish(inboundConn(false))
-		start := time.Now()
-		tf.wantFrame(up, peersim.Disconnect, nil)
-		if elapsed := time.Since(start); elapsed < idleTCP-time.Second { // the server's timer started before ours
-			tf.Errorf("tunnel closed after %s, before the idle timeout", elapsed)
-		}
-		tf.wantFrame(down, peersim.Disconnect, nil)
-	}},
 	{"closing the client's end closes the agent's end", func(f *fixture) {
 		tf := f.newTunnelFixture(f.otherServer())
 		up, down := tf.establish(inboundConn(false))

@@ -332,11 +332,16 @@ func TestOriginEviction(t *testing.T) {
 	}
 }
 
-func TestDatagramTunnelsEndWhenIdle(t *testing.T) {
+func TestTunnelsEndWhenIdle(t *testing.T) {
+	t.Run("TCP", func(t *testing.T) { testIdleTunnel(t, tunnel.TCP, tunnel.IdleTCP) })
+	t.Run("UDP", func(t *testing.T) { testIdleTunnel(t, tunnel.UDP, tunnel.IdleUDP) })
+}
+
+func testIdleTunnel(t *testing.T, protocol tunnel.Protocol, timeout time.Duration) {
 	withFixture(t, func(t *testing.T, r *fixture) {
 		r.attachLocal()
 		raw := slices.Clone(connID(t, 1).Bytes())
-		raw[len(raw)-1] = byte(tunnel.UDP)
+		raw[len(raw)-1] = byte(protocol)
 		id, err := tunnel.ParseConnID(raw)
 		if err != nil {
 			t.Fatal(err)
@@ -348,8 +353,8 @@ func TestDatagramTunnelsEndWhenIdle(t *testing.T) {
 		second.expect(compat.CodeDisconnect, "")
 		<-first.result
 		<-second.result
-		if took := time.Since(begin); took != tunnel.IdleUDP {
-			t.Errorf("the tunnel ended after %s, want %s", took, tunnel.IdleUDP)
+		if took := time.Since(begin); took != timeout {
+			t.Errorf("the tunnel ended after %s, want %s", took, timeout)
 		}
 	})
 }
