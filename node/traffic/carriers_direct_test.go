@@ -15,7 +15,6 @@ import (
 	"testing/synctest"
 	"time"
 
-
 	"trivet/internal/auth/pki"
 	"trivet/internal/limit"
 	"trivet/test/kit/errtest"
