@@ -1,5 +1,7 @@
 package fsm
 
+import commandv1 "trivet/proto/trivet/command/v1"
+
 // A Batch holds the events that lead from the previous batch's state to Root.
 type Batch struct {
 	Events []Event
@@ -18,7 +20,8 @@ type Batch struct {
 // safe for concurrent use and needs no closing, but it keeps the last returned
 // state in memory.
 type Cursor struct {
-	m *Machine
+	m    *Machine
+	ring *ring
 	// root is the reader's state after it has consumed pending, or nil if unknown.
 	root    *Root
 	pending []Event
@@ -33,7 +36,7 @@ type Cursor struct {
 func (m *Machine) Watch(after uint64) *Cursor {
 	m.ring.mu.RLock()
 	defer m.ring.mu.RUnlock()
-	c := &Cursor{m: m, epoch: m.ring.epoch, seq: m.ring.next(), after: after}
+	c := &Cursor{m: m, ring: &m.ring, epoch: m.ring.epoch, seq: m.ring.next(), after: after}
 	if events, complete := m.ring.after(after); complete {
 		c.pending = events
 		c.root = m.root.Load()
@@ -43,17 +46,29 @@ func (m *Machine) Watch(after uint64) *Cursor {
 
 // WatchFrom returns a cursor over the changes after root. It misses nothing,
 // however old root is.
-func (m *Machine) WatchFrom(root *Root) *Cursor {
-	m.ring.mu.RLock()
-	defer m.ring.mu.RUnlock()
-	c := &Cursor{m: m, root: root, epoch: m.ring.epoch, seq: m.ring.next()}
-	if events, complete := m.ring.after(root.revision); complete && root.epoch == m.ring.epoch {
+func (m *Machine) WatchFrom(root *Root) *Cursor { return m.watchRing(&m.ring, root) }
+
+// WatchSparseFrom is like [Machine.WatchFrom], but may leave out the creation and the changes of
+// client sessions. It is for readers of which each client has one: otherwise every arrival would
+// wake all of them, and a crowd of arrivals would starve Raft of CPU time.
+func (m *Machine) WatchSparseFrom(root *Root) *Cursor { return m.watchRing(&m.sparse, root) }
+
+func putsClientSession(e Event) bool {
+	row, _ := e.New.(*commandv1.SessionRow)
+	return row.GetKind() == commandv1.SessionKind_SESSION_KIND_CLIENT
+}
+
+func (m *Machine) watchRing(r *ring, root *Root) *Cursor {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	c := &Cursor{m: m, ring: r, root: root, epoch: r.epoch, seq: r.next()}
+	if events, complete := r.after(root.revision); complete && root.epoch == r.epoch {
 		c.pending = events
 		c.root = m.root.Load()
 		return c
 	}
 	// A mismatched epoch makes Next compute a diff, outside the lock.
-	c.epoch = m.ring.epoch - 1
+	c.epoch = r.epoch - 1
 	return c
 }
 
@@ -66,7 +81,7 @@ var closed = func() chan struct{} {
 // Wait returns a channel that is closed when Next has events. Call it again after
 // each Next.
 func (c *Cursor) Wait() <-chan struct{} {
-	r := &c.m.ring
+	r := c.ring
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if c.isBehind() {
@@ -79,7 +94,7 @@ func (c *Cursor) Wait() <-chan struct{} {
 // of which there are thousands. The writer calls match with the state after the event, so it must
 // be quick and use nothing else that changes. Only the channel of the latest call is valid.
 func (c *Cursor) WaitFor(match func(*Root, Event) bool) <-chan struct{} {
-	r := &c.m.ring
+	r := c.ring
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if c.isBehind() {
@@ -97,13 +112,13 @@ func ChangesSession(id string) func(*Root, Event) bool {
 
 // isBehind reports whether Next has events. The ring's lock must be held.
 func (c *Cursor) isBehind() bool {
-	r := &c.m.ring
+	r := c.ring
 	return c.root == nil || len(c.pending) > 0 || c.epoch != r.epoch || c.seq != r.next()
 }
 
 // Next returns the events since the previous call, if any. It never blocks.
 func (c *Cursor) Next() Batch {
-	r := &c.m.ring
+	r := c.ring
 	r.mu.RLock()
 	root := c.m.root.Load()
 	spans, complete := r.since(c.epoch, c.seq)

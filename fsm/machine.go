@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -24,9 +25,10 @@ type Options struct {
 // Machine is one server's replica of the state machine. Apply and Restore must be
 // called from one goroutine; the other methods are safe for concurrent use.
 type Machine struct {
-	root    atomic.Pointer[Root]
-	ring    ring
-	digests digests
+	root atomic.Pointer[Root]
+	// ring has all events, and sparse those that [Machine.WatchSparseFrom] delivers.
+	ring, sparse ring
+	digests      digests
 
 	// The remaining fields are owned by the goroutine that calls Apply.
 
@@ -51,6 +53,7 @@ func New(o Options) *Machine {
 	m := &Machine{work: newRoot(), enc: newEncoder(), maxVersion: maxVersion}
 	m.root.Store(m.work.publish(newRoot()))
 	m.ring.init(size)
+	m.sparse.init(size)
 	return m
 }
 
@@ -75,7 +78,10 @@ func (m *Machine) Apply(pos Position, e *commandv1.Entry) ([]*commandv1.Result, 
 		return nil, err
 	}
 	root := m.publishable()
-	m.ring.publish(root, made.events, made.replaced, m.root.Store)
+	// The root changes under the locks of both rings.
+	m.ring.publish(root, made.events, made.replaced, func(root *Root) {
+		m.sparse.publish(root, slices.DeleteFunc(slices.Clone(made.events), putsClientSession), made.replaced, m.root.Store)
+	})
 	m.digests.add(root)
 	return results, nil
 }

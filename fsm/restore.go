@@ -30,7 +30,7 @@ func (m *Machine) Restore(r io.Reader) error {
 	root.epoch = m.work.epoch + 1
 	m.work, m.failed = root, nil
 	published := root.publish(newRoot())
-	m.ring.reset(published, m.root.Store)
+	m.ring.reset(published, func(root *Root) { m.sparse.reset(root, m.root.Store) })
 	m.digests.reset(published)
 	return nil
 }

@@ -440,3 +440,23 @@ func TestIndexKeysAreUnambiguous(t *testing.T) {
 		t.Errorf("got %d agents, want 1", n)
 	}
 }
+
+func TestSparseCursorSleepsThroughClientArrivals(t *testing.T) {
+	t.Parallel()
+	r := newLimitFixture(t, &commandv1.Limits{})
+	c := r.m.WatchSparseFrom(r.m.Root())
+	r.wantOK(r.arrive(ci, "a"))
+	r.leave("a")
+	select {
+	case <-c.Wait():
+		t.Fatalf("a client woke the cursor with %v", c.Next().Events)
+	default:
+	}
+
+	r.mustApply(cmdArriveAgent(agentInfo("api", "u2")))
+	<-c.Wait()
+	b := c.Next()
+	if _, ok := b.Root.Session("a"); !ok || b.Resync || len(b.Events) == 0 {
+		t.Errorf("batch = %+v, want the agent's events and a state with the client", b)
+	}
+}

@@ -25,6 +25,7 @@ type Core interface {
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
 	Root() *fsm.Root
 	WatchFrom(root *fsm.Root) *fsm.Cursor
+	WatchSparseFrom(root *fsm.Root) *fsm.Cursor
 	Touch(ctx context.Context, session string, lastActivity time.Time) error
 }
 

@@ -163,6 +163,11 @@ func (e *Engine) Watch(after uint64) *fsm.Cursor { return e.cfg.Machine.Watch(af
 // WatchFrom returns a cursor over the changes after root.
 func (e *Engine) WatchFrom(root *fsm.Root) *fsm.Cursor { return e.cfg.Machine.WatchFrom(root) }
 
+// WatchSparseFrom is [fsm.Machine.WatchSparseFrom].
+func (e *Engine) WatchSparseFrom(root *fsm.Root) *fsm.Cursor {
+	return e.cfg.Machine.WatchSparseFrom(root)
+}
+
 // These errors guarantee that no request was sent.
 var (
 	errLeaderUnknown = errors.New("no known leader")

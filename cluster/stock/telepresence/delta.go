@@ -117,7 +117,7 @@ func (s *Service) startWatch(stream grpc.ServerStream, session string, pause tim
 		end = func() { detach(s.cfg.EndedByPeer()) }
 	}
 	root = s.cfg.Core.Root()
-	w = &watch{s: s, ctx: stream.Context(), session: session, cur: s.cfg.Core.WatchFrom(root), pause: pause}
+	w = &watch{s: s, ctx: stream.Context(), session: session, cur: s.cfg.Core.WatchSparseFrom(root), pause: pause}
 	if err := stream.SendHeader(metadata.Pairs(engine.MetaRevision, revision(root))); err != nil {
 		return nil, nil, end, err
 	}
