@@ -42,7 +42,7 @@ func runSuites(mebibytes int) []tunnelSuite {
 // runForNumber runs a CLI command on the sample and returns the number that its child
 // prints after "result=".
 func (t *testbed) runForNumber(ctx context.Context, subcommand string, child ...string) (n float64, err error) {
-	flags := []string{"--workload", devenv.SampleName, "--route", "relay", "--"}
+	flags := []string{"--workload", devenv.SampleName, "--via", "relay", "--"}
 	out, err := t.laptop.run(ctx, "env", slices.Concat([]string{t.config, t.exe}, strings.Fields(subcommand), flags, child)...)
 	if err != nil {
 		return 0, err

@@ -130,7 +130,7 @@ func (r *run) useIntercept(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	port, flags := guestPort, []string{pick(r, "--route=relay", "--route=direct", "--route=auto")}
+	port, flags := guestPort, []string{pick(r, "--via=relay", "--via=direct", "--via=auto")}
 	if pick(r, true, false) {
 		port, flags = filterPort, append(flags, "--http-header="+filterHeader+"="+u.name)
 	}

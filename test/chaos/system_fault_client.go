@@ -65,7 +65,7 @@ func (r *run) denyClient(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := r.startIntercept(ctx, u, localPort, guestPort, "--route=direct"); err != nil {
+	if err := r.startIntercept(ctx, u, localPort, guestPort, "--via=direct"); err != nil {
 		return err
 	}
 	var conns []*echoConn

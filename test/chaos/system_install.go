@@ -135,8 +135,8 @@ func (r *run) installIntercepts(ctx context.Context) error {
 		name, flag string
 		port       int
 	}{
-		{"relayed", "--route=relay", relayPort},
-		{"direct", "--route=direct", directPort},
+		{"relayed", "--via=relay", relayPort},
+		{"direct", "--via=direct", directPort},
 		{"filtered", "--http-header=" + filterHeader + "=filtered", filterPort},
 	} {
 		u, err := r.addLaptop(spec.name)
@@ -175,7 +175,7 @@ func (r *run) installOutbound(context.Context) error {
 	if err != nil {
 		return err
 	}
-	rt, err := r.startPortForward(forward, r.nodes[0], localPort, "--route=relay")
+	rt, err := r.startPortForward(forward, r.nodes[0], localPort, "--via=relay")
 	if err != nil {
 		return err
 	}

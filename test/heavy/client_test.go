@@ -90,7 +90,7 @@ func (c *cluster) forwardPort(t *testing.T, route string, l link) dialFunc {
 	}
 	harness.Launch(t, harness.Command{
 		Name: "port-forward", Path: harness.Binary(t), Env: c.Env(harness.ClientContext), Net: laptop,
-		Args: []string{"port-forward", harness.Workload, fmt.Sprint(filePort, ":", filePort), "--route", route},
+		Args: []string{"port-forward", harness.Workload, fmt.Sprint(filePort, ":", filePort), "--via", route},
 	})
 	dial := func(ctx context.Context) (io.ReadWriter, error) {
 		conn, err := launch.Dial(ctx, laptop.NS, fmt.Sprint("127.0.0.1:", filePort))

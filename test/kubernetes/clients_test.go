@@ -89,7 +89,7 @@ func (u *user) testTransaction(t *testing.T, mode networkMode) {
 		url=postgres://shop@postgres/postgres
 		psql -qtA -v ON_ERROR_STOP=1 $url -c BEGIN -c 'CREATE TABLE orders AS SELECT 42' \
 			-c '\! echo in transaction >&2; until [ -e resume ]; do sleep 0.1; done' -c 'INSERT INTO orders VALUES (43)' -c COMMIT
-		psql -qtA $url -c 'TABLE orders' -c 'DROP TABLE orders'`, "--route", "relay")
+		psql -qtA $url -c 'TABLE orders' -c 'DROP TABLE orders'`, "--via", "relay")
 	wait.For(t, timeout, "the transaction is open", func() error {
 		if !strings.Contains(p.Stderr(), "in transaction") {
 			return fmt.Errorf("output so far: %s", p.Stderr())

@@ -115,7 +115,7 @@ func relayRound(t *testing.T, c *harness.Cluster, l pathFailure, server, echo in
 	if l.direct {
 		path = "auto"
 	}
-	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: echo, Attach: server, Args: []string{"--route", path}})
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: echo, Attach: server, Args: []string{"--via", path}})
 	i.Await(t, waitTimeout, "active", 0)
 	defer i.Interrupt(t)
 	ctx := harness.Deadline(t, 3*waitTimeout)

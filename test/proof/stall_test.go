@@ -23,7 +23,7 @@ func TestStalledReaders(t *testing.T) {
 		perReader, slack = 1 << 20, 48 << 20
 	)
 	c := harness.Start(t)
-	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t), Args: []string{"--route", "relay"}})
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t), Args: []string{"--via", "relay"}})
 	i.Await(t, waitTimeout, "active", 0)
 	c.AwaitCarriers(t, 0)
 	ctx := harness.Deadline(t, 5*time.Minute)

@@ -72,7 +72,7 @@ func TestCatchAndReplay(t *testing.T) {
 		return i
 	}
 	colleague := intercept("ann", broken)
-	first, second := catch(port+" --status 5xx --route relay"), catch(port+" --count 2 --http-method post -o jsonl")
+	first, second := catch(port+" --status 5xx --via relay"), catch(port+" --count 2 --http-method post -o jsonl")
 	want("intercept list", true, "catch: status failed, method=POST")
 	want("workload list", true, "(catch)")
 	wait.For(t, waitTimeout, "the colleague gets a request", func() error {

@@ -23,7 +23,7 @@ import (
 func TestBurstReachesClient(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
-	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--route", "relay"}})
+	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--via", "relay"}})
 	for _, n := range []int{3_000, 10_000} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			ctx := harness.Deadline(t, 2*time.Minute)
@@ -138,7 +138,7 @@ func TestInterceptWithoutTunnelIsNotActive(t *testing.T) {
 		})
 	}
 	harness.BlockPort(t, c.DirectAddr)
-	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--route", "direct"}})
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--via", "direct"}})
 	wantContains(t, "warning", i.Await(t, waitTimeout, "warning", 0).Message, "no tunnel to node "+harness.NodeName)
 	awaitListed("WAITING")
 	wantBackend(t, c, harness.App)

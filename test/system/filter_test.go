@@ -37,7 +37,7 @@ func TestFiltersShareAPort(t *testing.T) {
 	}
 	old, caller := newReusingCaller(t, c.V4), newReusingCaller(t, c.V4)
 	old.want("X-Dev: ann", harness.App)
-	ann := start("ann", harness.StartLocal(t).Port, "--http-header", "x-dev=ann", "--route", "relay")
+	ann := start("ann", harness.StartLocal(t).Port, "--http-header", "x-dev=ann", "--via", "relay")
 	wait.For(t, waitTimeout, "the old connection is moved", func() error { return old.get("X-Dev: ann", harness.Local) })
 	load := startMixedLoad(t, c.V4, c.V6)
 

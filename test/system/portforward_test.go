@@ -92,7 +92,7 @@ func killRelay(t *testing.T, c *harness.Cluster) (server int) {
 func TestPortForwardSurvivesRelayDeathAndNodeUpgrade(t *testing.T) {
 	c := harness.Start(t)
 	echoPort := startPodEcho(t, c)
-	p := startCLI(t, "port-forward", c.Env(harness.ClientContext), "port-forward", "--route", "relay", harness.Workload, ":"+echoPort, harness.PortName)
+	p := startCLI(t, "port-forward", c.Env(harness.ClientContext), "port-forward", "--via", "relay", harness.Workload, ":"+echoPort, harness.PortName)
 	echo, web := p.awaitForwarding(t, echoPort, "web-0"), p.awaitForwarding(t, harness.PortName, "web-0")
 	conns := harness.StartEchoConns(t, 16, echo)
 	load := harness.StartLoad(web)

@@ -50,7 +50,7 @@ func TestResponseBeforeResetIsDelivered(t *testing.T) {
 	port := startRejectingServer(t)
 	for name, path := range map[string]string{"direct": "auto", "relay": "relay"} {
 		t.Run(name, func(t *testing.T) {
-			i := c.StartIntercept(t, harness.InterceptOptions{Name: name, LocalPort: port, Args: []string{"--route", path}})
+			i := c.StartIntercept(t, harness.InterceptOptions{Name: name, LocalPort: port, Args: []string{"--via", path}})
 			i.Await(t, waitTimeout, "active", 0)
 			defer i.Interrupt(t)
 			if name == "direct" {

@@ -116,7 +116,7 @@ func TestConnectionsSurviveRelayLoss(t *testing.T) {
 	c := harness.Start(t)
 	const streams, size = 16, 4 << 20
 	echo := harness.StartEcho(t)
-	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: echo, Attach: 1, Args: []string{"--route", "relay"}})
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: echo, Attach: 1, Args: []string{"--via", "relay"}})
 	i.Await(t, waitTimeout, "active", 0)
 	c.AwaitCarriers(t, 1)
 	ctx := harness.Deadline(t, 2*waitTimeout)

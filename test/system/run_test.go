@@ -50,7 +50,7 @@ func TestRun(t *testing.T) {
 	sink := fmt.Sprint("/dev/tcp/db.data/", ln.Addr().(*net.TCPAddr).Port)
 
 	args := func(script string, flags []string) []string {
-		return slices.Concat([]string{"run", "-w", harness.Workload, "--route", "relay", "-v"}, flags, []string{"--", "bash", "-c", script})
+		return slices.Concat([]string{"run", "-w", harness.Workload, "--via", "relay", "-v"}, flags, []string{"--", "bash", "-c", script})
 	}
 	start := func(t *testing.T, script string, flags ...string) *backgroundCLI {
 		return startCLI(t, "run", c.Env(harness.ClientContext), args(script, flags)...)
@@ -235,7 +235,7 @@ func TestRunRoundTrips(t *testing.T) {
 	var counts []int
 	for _, ms := range []time.Duration{100, 100, 200, 200, 400, 400, 600, 600} {
 		link.Reset(ms * time.Millisecond)
-		r := c.MustRun(t, "run", "-w", "files", "--server", ln.Addr().String(), "--route", "relay", "--mount", mount,
+		r := c.MustRun(t, "run", "-w", "files", "--server", ln.Addr().String(), "--via", "relay", "--mount", mount,
 			"--", "sh", "-c", `cat "$0"/*/sub/key`, mount+dir)
 		if r.Out != "configsecrettoken" {
 			t.Fatalf("got %+v, want the content of the volumes", r)

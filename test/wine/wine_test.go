@@ -338,7 +338,7 @@ func (l laptop) testLeaderDeath(t *testing.T) {
 	c.Nginx.WriteFile(t, "large", content)
 	leader := c.Leader(t)
 	download := harness.LaunchIntercept(t, "download", l.Command("trivet", "run", "-w", harness.Workload, "--network", "proxy",
-		"--route", "relay", "--attach", c.Dev.Addresses[leader], "--", "app", "download", "http://web:8080/large"))
+		"--via", "relay", "--attach", c.Dev.Addresses[leader], "--", "app", "download", "http://web:8080/large"))
 	download.Await(t, timeout, "started", 0)
 	c.AwaitCarriers(t, leader)
 	must(t, c.Dev.Servers[leader].Kill())

@@ -11,11 +11,11 @@ import (
 	"trivet/internal/render"
 )
 
-// AddRouteFlag defines --route on cmd and sets route to its default.
+// AddRouteFlag defines --via on cmd and sets route to its default.
 func AddRouteFlag(cmd *cobra.Command, route *client.Route) {
 	*route = client.RouteAuto
-	cmd.Flags().Var((*routeValue)(route), "route", "Reach nodes by this `route`: auto, direct, or relay (through a server)")
-	CompleteFlag(cmd, "route", CompleteValues(routeNames...))
+	cmd.Flags().Var((*routeValue)(route), "via", "Reach nodes by this `path`: auto, direct, or relay (through a server)")
+	CompleteFlag(cmd, "via", CompleteValues(routeNames...))
 }
 
 var routeNames = render.Map(client.Routes(), func(r client.Route) string { return string(r) })

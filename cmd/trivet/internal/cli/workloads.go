@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
 	"trivet/client"
@@ -113,4 +114,31 @@ func (a *App) CheckAllNamespaces(all bool) error {
 // isNamespaceFlag tells the flag from its environment variable, which -A overrides.
 func isNamespaceFlag(arg string) bool {
 	return strings.HasPrefix(arg, "-n") || strings.HasPrefix(arg, "-An") || strings.HasPrefix(arg, "--namespace")
+}
+
+// CutWorkload splits the arguments of a command with the usage "[WORKLOAD] [-- COMMAND...]".
+// The workload is "" if there is none.
+func CutWorkload(cmd *cobra.Command, args []string) (workload string, command []string, err error) {
+	if dash := cmd.ArgsLenAtDash(); dash >= 0 {
+		args, command = args[:dash], args[dash:]
+	}
+	switch len(args) {
+	case 0:
+		return "", command, nil
+	case 1:
+		return args[0], command, nil
+	}
+	return "", nil, render.Usagef("%s accepts one workload, got extra argument %q", cmd.CommandPath(), args[1]).
+		WithHint("put -- before your command: %s %s -- %s", cmd.CommandPath(), args[0], strings.Join(render.Map(args[1:], errs.ShellQuote), " "))
+}
+
+// OptionalWorkload accepts the arguments of a command with the usage "[WORKLOAD]", and stores the workload.
+func OptionalWorkload(workload *string) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 {
+			return nil
+		}
+		*workload = args[0]
+		return OneArg("a workload")(cmd, args)
+	}
 }
