@@ -47,7 +47,7 @@ gen: ## Regenerate protobuf code, eBPF objects, the sidecar's helper and docs/re
 	$(MAKE) reference
 
 reference: ## Regenerate only docs/reference
-	"$$(.ci/tool buf)" build -o - | go run ./cmd/trivet/internal/docgen reference docs/reference
+	go run ./cmd/trivet/internal/docgen reference docs/reference
 
 fmt: ## Format Go and protobuf sources
 	"$$(.ci/tool golangci-lint)" fmt

@@ -1,9 +1,13 @@
+//go:build linux
+
 package main
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -19,38 +23,69 @@ var (
 	codeSpan  = regexp.MustCompile("`(trivet [^`]+)`")
 	quoted    = regexp.MustCompile(`'[^']*'|"[^"]*"`)
 	flagWord  = regexp.MustCompile(`^--?([a-zA-Z][a-z-]*)`)
+	// mention matches what may be a command line in a message, a template or a comment.
+	mention = regexp.MustCompile("(?:^|[\\s'\"`>])(trivet [a-z](?:[^'\"`<\\\\\n;,|&)]|,\\S)*)")
 )
 
-// Operators copy commands from the documentation, so every command and flag in it
-// must exist.
-func TestCommandsInDocumentsExist(t *testing.T) {
+// Users copy commands from hints, help, the console, the chart's notes and the documentation, so
+// every command and flag in them must exist.
+func TestSuggestedCommandsExist(t *testing.T) {
 	t.Parallel()
-	var pages []string
-	for _, pattern := range []string{"*.md", "guides/*.md", "guides/*/*.md", "design/*.md"} {
-		more, err := filepath.Glob("../../docs/" + pattern)
-		if err != nil || len(more) == 0 {
-			t.Fatalf("Glob(%q) = %v, %v; want documents", pattern, more, err)
+	root := cli.NewRoot(new(clitest.Fixture).NewApp(nil, nil), commands)
+	// In a sentence, "trivet" is followed by a command only if some command has or replaces that name.
+	commandWords := map[string]bool{}
+	visitCommands(root, func(cmd *cobra.Command) {
+		for _, word := range append(cmd.SuggestFor, cmd.Name()) {
+			commandWords[word] = true
 		}
-		pages = append(pages, more...)
-	}
-	fx := &clitest.Fixture{T: t, Env: map[string]string{}}
+	})
 	found := 0
-	for _, page := range append(pages, "../../README.md") {
-		raw, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
+	for path, text := range readUserFacingFiles(t) {
+		var lines []string
+		if filepath.Ext(path) == ".md" {
+			lines = commandLines(text)
+		} else {
+			for _, m := range mention.FindAllStringSubmatch(text, -1) {
+				if commandWords[strings.Fields(m[1])[1]] {
+					lines = append(lines, m[1])
+				}
+			}
 		}
-		for _, line := range commandLines(string(raw)) {
+		for _, line := range lines {
 			found++
-			root := cli.NewRoot(fx.NewApp(nil, nil), commands)
 			if problem := findUnknown(root, strings.Fields(quoted.ReplaceAllString(line, "X"))[1:]); problem != "" {
-				t.Errorf("%s: %q: %s", filepath.Base(page), line, problem)
+				t.Errorf("%s: %q: %s", path, line, problem)
 			}
 		}
 	}
-	if found < 50 {
-		t.Errorf("found %d command lines, want at least 50", found)
+	if found < 300 {
+		t.Errorf("found %d command lines, want at least 300", found)
 	}
+}
+
+// readUserFacingFiles returns the repository's sources and documents by path, without the tests.
+func readUserFacingFiles(t *testing.T) map[string]string {
+	files := map[string]string{}
+	repository := os.DirFS("../..")
+	err := fs.WalkDir(repository, ".", func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if slices.Contains(strings.Fields(".git .trivet bin dist node_modules test testdata"), d.Name()) && d.IsDir() {
+			return fs.SkipDir
+		}
+		isText := slices.Contains(strings.Fields(".go .html .js .md .proto .service .sh .tpl .txt .yaml .yml"), filepath.Ext(path))
+		if !isText || strings.HasSuffix(path, "_test.go") {
+			return nil
+		}
+		data, err := fs.ReadFile(repository, path)
+		files[path] = string(data)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return files
 }
 
 // commandLines extracts the trivet command lines from a Markdown document.
@@ -90,11 +125,11 @@ func findUnknown(root *cobra.Command, words []string) string {
 			if lookupFlag(cmd, m[1], strings.HasPrefix(word, "--")) == nil {
 				return "unknown flag " + word
 			}
-		case cmd.HasSubCommands() && (i == 0 || !strings.HasPrefix(words[i-1], "-")):
+		case cmd.Annotations["group"] != "" && (i == 0 || !strings.HasPrefix(words[i-1], "-")):
 			next, _, err := cmd.Find([]string{word})
 			if err != nil || next == cmd {
 				// A placeholder for several subcommands.
-				if strings.HasPrefix(word, "…") || strings.ContainsAny(word, "|") {
+				if strings.HasPrefix(word, "…") || strings.ContainsAny(word, "|%") {
 					return ""
 				}
 				return "unknown command " + word

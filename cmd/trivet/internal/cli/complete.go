@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -71,16 +72,57 @@ func (a *App) CompleteIntercepts() cobra.CompletionFunc {
 	})
 }
 
-// CompleteWorkloads completes workload names.
+// CompleteWorkloads completes workload names, also after a kind, as in "deploy/".
 func (a *App) CompleteWorkloads() cobra.CompletionFunc {
+	return func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
+		kind, _, hasKind := strings.Cut(prefix, "/")
+		return a.CompleteFromAPI(func(ctx context.Context, api operatorsvc.OperatorClient) ([]string, error) {
+			c, _ := a.Context() // CompleteFromAPI has checked it
+			r, err := api.ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: c.Namespace})
+			var out []string
+			for _, w := range r.GetWorkloads() {
+				if !hasKind {
+					out = append(out, w.GetName())
+				} else if isKind(kind, w.GetKind()) {
+					out = append(out, kind+"/"+w.GetName())
+				}
+			}
+			return out, err
+		})(cmd, args, prefix)
+	}
+}
+
+// completeNamespaces completes the namespaces in which the user can see a workload.
+func (a *App) completeNamespaces() cobra.CompletionFunc {
 	return a.CompleteFromAPI(func(ctx context.Context, api operatorsvc.OperatorClient) ([]string, error) {
-		r, err := api.ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: a.Flags.Namespace})
-		var out []string
-		for _, w := range r.GetWorkloads() {
-			out = append(out, w.GetName())
-		}
-		return out, err
+		r, err := api.ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{})
+		namespaces := render.Map(r.GetWorkloads(), (*operatorv1.Workload).GetNamespace)
+		slices.Sort(namespaces)
+		return slices.Compact(namespaces), err
 	})
+}
+
+// newCompletionCommand returns the "trivet completion" command.
+func newCompletionCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:       "completion bash|zsh|fish|powershell",
+		Short:     "Print a script that completes commands, namespaces and workloads",
+		Example:   "  source <(trivet completion bash)\n  trivet completion fish | source",
+		Args:      cobra.MatchAll(OneArg("a shell"), cobra.OnlyValidArgs),
+		ValidArgs: []string{"bash", "zsh", "fish", "powershell"},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			root, out := cmd.Root(), cmd.OutOrStdout()
+			switch args[0] {
+			case "bash":
+				return root.GenBashCompletionV2(out, true)
+			case "zsh":
+				return root.GenZshCompletion(out)
+			case "fish":
+				return root.GenFishCompletion(out, true)
+			}
+			return root.GenPowerShellCompletionWithDesc(out)
+		},
+	}
 }
 
 // CompleteServers completes server names.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -13,13 +14,14 @@ type section struct{ title, names string }
 
 func (s section) contains(name string) bool { return slices.Contains(strings.Fields(s.names), name) }
 
-// commandSections groups the top-level commands. Unlisted commands appear under "Additional Commands".
+// commandSections groups the top-level commands. Unlisted commands come last.
 var commandSections = []section{
-	{"Developer Commands:", "connect exec intercept port-forward project requests run stop ui workload"},
-	{"Observability and Debugging Commands:", "debug doctor module profile status top"},
-	{"Setup Commands:", "context demo dev login"},
-	{"Access Control Commands:", "ca identity policy token"},
-	{"Cluster Management Commands:", "config node operator server"},
+	{"Find:", "top profile sql list ui"},
+	{"Reproduce:", "catch replay"},
+	{"Develop:", "run exec stop intercept connect"},
+	{"Nodes:", "module debug"},
+	{"Cluster:", "status doctor login context admin server node"},
+	{"Try:", "demo dev"},
 }
 
 // maxUngroupedFlags is the length of the longest list of flags that needs no sections.
@@ -39,63 +41,108 @@ var flagSections = []section{
 	{"Output Flags:", "columns raw by every top html pprof folded"},
 }
 
-// usageTemplate is cobra's, with sections of flags and one usage line for a group.
-var usageTemplate = strings.NewReplacer(
-	"Flags:\n{{.LocalFlags.FlagUsages | trimTrailingWhitespaces}}", "{{groupFlags .LocalFlags}}",
-	".InheritedFlags.FlagUsages", "formatFlags .InheritedFlags",
-	"{{if .Runnable}}", "{{if and .Runnable (not .Annotations.group)}}",
-).Replace(new(cobra.Command).UsageTemplate())
-
-// helpTemplate puts the root's description last, so that its help starts with the commands.
-const helpTemplate = `{{if .HasParent}}{{or .Long .Short | trimTrailingWhitespaces}}
-
-{{.UsageString}}{{else}}{{.Short}}.
-
-{{.UsageString}}
-{{.Long}}
+// helpTemplate puts the examples and the commands or common flags before the description.
+const helpTemplate = `{{.Short}}.
+{{if .HasExample}}
+Examples:
+{{.Example}}
+{{end}}
+Usage:
+{{- if not .Annotations.group}}
+  {{.UseLine}}
+{{- end}}
+{{- if .HasAvailableSubCommands}}
+  {{.CommandPath}} COMMAND
+{{- end}}
+{{range listSections .}}
+{{.}}
 {{end}}`
 
 func init() {
-	cobra.AddTemplateFunc("groupFlags", groupFlags)
-	cobra.AddTemplateFunc("formatFlags", formatFlags)
+	cobra.AddTemplateFunc("listSections", listSections)
 }
 
-// groupFlags formats flags under their headings.
-func groupFlags(flags *pflag.FlagSet) string {
-	if strings.Count(flags.FlagUsages(), "\n") <= maxUngroupedFlags {
-		return "Flags:\n" + formatFlags(flags)
+// listSections returns the blocks of text that follow the usage line in the help of cmd.
+func listSections(cmd *cobra.Command) []string {
+	lastTitle := "Commands:"
+	if !cmd.HasParent() {
+		lastTitle = "Other:"
 	}
 	var blocks []string
-	for i, s := range append([]section{{title: "Flags:"}}, flagSections...) {
-		var members pflag.FlagSet
-		flags.VisitAll(func(f *pflag.Flag) {
-			// The index is -1 for a flag without a section.
-			if slices.IndexFunc(flagSections, func(s section) bool { return s.contains(f.Name) }) == i-1 {
-				members.AddFlag(f)
-			}
-		})
-		if members.HasAvailableFlags() {
-			blocks = append(blocks, s.title+"\n"+formatFlags(&members))
-		}
+	for _, s := range append(slices.Clone(commandSections), section{title: lastTitle}) {
+		blocks = append(blocks, formatCommands(cmd, s))
 	}
-	return strings.Join(blocks, "\n\n")
+	own, global := cmd.LocalFlags(), cmd.Root().PersistentFlags()
+	common := section{"Flags:", cmd.Annotations["common"]}
+	blocks = append(blocks, formatFlags(common.title, own, common.contains), strings.TrimSpace(cmd.Long))
+
+	isLeft := func(name string) bool { return !common.contains(name) && own.Lookup(name) != global.Lookup(name) }
+	title, sections := "Flags:", flagSections
+	if common.names != "" {
+		title = "More Flags:"
+	}
+	if strings.Count(formatFlags(title, own, isLeft), "\n") <= maxUngroupedFlags {
+		sections = nil
+	}
+	blocks = append(blocks, formatFlags(title, own, func(name string) bool {
+		return isLeft(name) && !slices.ContainsFunc(sections, func(s section) bool { return s.contains(name) })
+	}))
+	for _, s := range sections {
+		blocks = append(blocks, formatFlags(s.title, own, func(name string) bool { return isLeft(name) && s.contains(name) }))
+	}
+
+	// The flags of a group, such as --node of "trivet debug", are not global.
+	inherited := cmd.InheritedFlags()
+	blocks = append(blocks, formatFlags("Shared Flags:", inherited, func(name string) bool { return inherited.Lookup(name) != global.Lookup(name) }))
+	if cmd.HasParent() {
+		blocks = append(blocks, `"trivet --help" lists the global flags, such as -n NAMESPACE, -o json and --context.`)
+	} else {
+		blocks = append(blocks, formatFlags("Global Flags:", global, func(string) bool { return true }))
+	}
+	return slices.DeleteFunc(blocks, func(b string) bool { return b == "" })
 }
 
-// formatFlags blanks out the suffix that pflag prints after a Boolean flag, keeping the
-// columns aligned, and omits empty defaults.
-func formatFlags(flags *pflag.FlagSet) string {
+// formatCommands lists the subcommands of parent that belong to s, in the order of s. A section
+// without names has those that belong to no other. It returns "" if there are none.
+func formatCommands(parent *cobra.Command, s section) string {
+	members := filterCommands(parent.Commands(), func(c *cobra.Command) bool {
+		return c.GroupID == s.title || (c.GroupID == "" && s.names == "")
+	})
+	if len(members) == 0 {
+		return ""
+	}
+	order := strings.Fields(s.names)
+	slices.SortStableFunc(members, func(a, b *cobra.Command) int { return slices.Index(order, a.Name()) - slices.Index(order, b.Name()) })
+	text := s.title
+	for _, c := range members {
+		text += fmt.Sprintf("\n  %-*s %s", c.NamePadding(), c.Name(), c.Short)
+	}
+	return text
+}
+
+// formatFlags lists the flags for which keep returns true. It returns "" if there are none.
+func formatFlags(title string, flags *pflag.FlagSet, keep func(name string) bool) string {
+	var members pflag.FlagSet
+	flags.VisitAll(func(f *pflag.Flag) {
+		if keep(f.Name) {
+			members.AddFlag(f)
+		}
+	})
+	if !members.HasAvailableFlags() {
+		return ""
+	}
+	// pflag prints this after a Boolean flag. Spaces in its place keep the columns aligned.
 	const suffix = "[=true|false]"
 	tidy := strings.NewReplacer(suffix, strings.Repeat(" ", len(suffix)), " (default [])", "")
-	return strings.TrimRight(tidy.Replace(flags.FlagUsages()), "\n")
+	return title + "\n" + strings.TrimRight(tidy.Replace(members.FlagUsages()), "\n")
 }
 
 // configureHelp adds the help and completion commands and groups all other commands.
 func configureHelp(root *cobra.Command) {
 	root.PersistentFlags().BoolP("help", "h", false, "Show help for the command")
-	root.SetUsageTemplate(usageTemplate)
 	root.SetHelpTemplate(helpTemplate)
 	root.InitDefaultHelpCmd()
-	root.InitDefaultCompletionCmd()
+	root.AddCommand(newCompletionCommand())
 	for _, section := range commandSections {
 		root.AddGroup(&cobra.Group{ID: section.title, Title: section.title})
 		for _, cmd := range root.Commands() {
@@ -113,7 +160,7 @@ func configureHelp(root *cobra.Command) {
 func validateHelpTopic(help *cobra.Command, args []string) error {
 	cmd, rest, err := help.Root().Find(args)
 	if err == nil && len(rest) > 0 && cmd.HasSubCommands() {
-		return unknownCommand(cmd, rest[0])
+		return unknownCommand(cmd, rest)
 	}
 	return err
 }

@@ -2,16 +2,12 @@ package cli
 
 import (
 	"cmp"
-	"errors"
-	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	"google.golang.org/grpc/codes"
 
-	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 )
@@ -24,18 +20,15 @@ type Factory func(*App) *cobra.Command
 func NewRoot(a *App, commands []Factory) *cobra.Command {
 	root := Group(&cobra.Command{
 		Use:   "trivet",
-		Short: "Intercept, observe and debug workloads across a cluster",
-		Long: `trivet redirects a workload's traffic to your machine, runs eBPF observability
-modules on nodes, and streams node logs and kernel traces:
-
-  trivet top -n shop
-  trivet profile -w checkout
-  trivet workload list
-  trivet intercept create checkout --port 8080 -- go run .
-  trivet run -w checkout -- psql -h postgres
-
+		Short: "Find what is wrong in a cluster, and reproduce it on your machine",
+		Example: `  trivet top -n shop                        # which requests fail, and where
+  trivet catch checkout --status 5xx        # keep the next failing request
+  trivet run checkout -- dlv debug .        # your build, with the pod's network and environment
+  trivet replay                             # send the caught request to your build
+  trivet run checkout -p 8080 -- go run .   # also receive live requests, but only your own`,
+		Long: `A workload is the first argument, in kubectl's forms: api, deploy/api or pod/db-0.
 On Kubernetes, a kubeconfig is all you need. Elsewhere, run "trivet login".
-Each global flag can also be set in the environment, as in TRIVET_CONTEXT.
+Each global flag can also be set in the environment, as in TRIVET_NAMESPACE.
 
 Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 permission
 denied, 5 conflict, 6 unavailable, 7 timeout, 130 interrupted.`,
@@ -47,6 +40,7 @@ denied, 5 conflict, 6 unavailable, 7 timeout, 130 interrupted.`,
 	root.SetFlagErrorFunc(flagError)
 	a.addGlobalFlags(root.PersistentFlags())
 	CompleteFlag(root, "context", a.CompleteContexts)
+	CompleteFlag(root, "namespace", a.completeNamespaces())
 	CompleteFlag(root, "output", CompleteValues("table", "wide", "json", "yaml", "jsonl"))
 	CompleteFlag(root, "consistency", CompleteValues("stale", "default", "linearizable"))
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
@@ -59,9 +53,26 @@ denied, 5 conflict, 6 unavailable, 7 timeout, 130 interrupted.`,
 	for _, newCommand := range commands {
 		mergeCommand(root, newCommand(a))
 	}
+	addVersionFlag(root)
 	configureHelp(root)
 	enforceUsage(root)
 	return root
+}
+
+// addVersionFlag makes "trivet --version" do what "trivet version" does.
+func addVersionFlag(root *cobra.Command) {
+	version, _, err := root.Find([]string{"version"})
+	if err != nil || version == root {
+		return
+	}
+	wanted := root.Flags().Bool("version", false, version.Short)
+	showHelp := root.RunE
+	root.RunE = func(cmd *cobra.Command, args []string) error {
+		if *wanted {
+			return version.RunE(version, nil)
+		}
+		return showHelp(cmd, args)
+	}
 }
 
 // enforceUsage makes cmd and its descendants fail with a usage error on an invalid
@@ -165,58 +176,16 @@ func Group(cmd *cobra.Command) *cobra.Command {
 		if len(args) == 0 {
 			return cmd.Help()
 		}
-		return unknownCommand(cmd, args[0])
+		return unknownCommand(cmd, args)
 	}
 	cmd.Annotations = map[string]string{"group": "true"}
 	return cmd
 }
 
-func unknownCommand(cmd *cobra.Command, name string) error {
-	var names []string
-	for _, sub := range cmd.Commands() {
-		if sub.IsAvailableCommand() {
-			names = append(names, sub.Name())
-		}
-	}
-	text := fmt.Sprintf("unknown command %q for %q", name, cmd.CommandPath())
-	if suggestion := config.Closest(name, names); suggestion != "" {
-		text += fmt.Sprintf("; did you mean %q?", suggestion)
-	} else if slices.Contains(names, "create") {
-		// Other tools leave out this verb, as in "telepresence intercept web".
-		text += fmt.Sprintf("; did you mean %q?", cmd.CommandPath()+" create "+name)
-	}
-	return render.Usagef("%s", text).WithHint("run %q to list the commands", cmd.CommandPath()+" --help")
-}
-
-// flagError converts a flag parsing error to a usage error with a suggestion.
-func flagError(cmd *cobra.Command, err error) error {
-	var unknown *pflag.NotExistError
-	if !errors.As(err, &unknown) {
-		return render.Usagef("%w", err).WithHint("see %q", cmd.CommandPath()+" --help")
-	}
-	// A misspelled command makes its flags unknown too. Report the command.
-	if args := cmd.Flags().Args(); cmd.Annotations["group"] != "" && len(args) > 0 {
-		return unknownCommand(cmd, args[0])
-	}
-	if unknown.GetSpecifiedShortnames() != "" {
-		return render.Usagef("unknown flag -%s", unknown.GetSpecifiedName()).
-			WithHint("see %q", cmd.CommandPath()+" --help")
-	}
-	var names []string
-	for _, set := range []*pflag.FlagSet{cmd.Flags(), cmd.InheritedFlags()} {
-		set.VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
-	}
-	text := "unknown flag --" + unknown.GetSpecifiedName()
-	if suggestion := config.Closest(unknown.GetSpecifiedName(), names); suggestion != "" {
-		text += "; did you mean --" + suggestion + "?"
-	}
-	return render.Usagef("%s", text).WithHint("see %q", cmd.CommandPath()+" --help")
-}
-
 // NoArgs rejects all positional arguments.
 func NoArgs(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 && cmd.HasSubCommands() {
-		return unknownCommand(cmd, args[0])
+		return unknownCommand(cmd, args)
 	}
 	if len(args) > 0 {
 		return render.Usagef("%s accepts no arguments, got %q", cmd.CommandPath(), args[0])

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -24,6 +23,14 @@ var shortKinds = map[string]string{
 	"ro": "rollout", "rs": "replicaset", "sts": "statefulset", "svc": "service",
 }
 
+// isKind reports whether the user's word means kind. As in kubectl, it may be plural, abbreviated
+// or followed by an API group.
+func isKind(word, kind string) bool {
+	word, _, _ = strings.Cut(strings.ToLower(word), ".")
+	kind = strings.ToLower(kind)
+	return kind != "" && slices.Contains([]string{word, strings.TrimSuffix(word, "s"), shortKinds[word]}, kind)
+}
+
 // ListWorkloads returns the workloads of a namespace, or of all if it is empty.
 func ListWorkloads(ctx context.Context, pool *client.Pool, namespace string) ([]*operatorv1.Workload, error) {
 	workloads, _, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
@@ -40,13 +47,11 @@ func FindWorkload(ctx context.Context, pool *client.Pool, namespace, ref string)
 		return "", err
 	}
 	kind, name, _ := strings.Cut(ref, "/")
-	kind, _, _ = strings.Cut(strings.ToLower(kind), ".")
-	isKind := func(k string) bool { return k == kind || k+"s" == kind || k == shortKinds[kind] }
 	var found []string
-	// As in kubectl, the kind may be plural or abbreviated. A Service selects the workloads behind it.
+	// A Service selects the workloads behind it.
 	for _, w := range workloads {
-		isBackend := isKind("service") && slices.ContainsFunc(w.GetServicePorts(), func(p *operatorv1.ServicePort) bool { return p.GetService() == name })
-		if isBackend || (w.GetName() == name && w.GetKind() != "" && isKind(strings.ToLower(w.GetKind()))) {
+		isBackend := isKind(kind, "Service") && slices.ContainsFunc(w.GetServicePorts(), func(p *operatorv1.ServicePort) bool { return p.GetService() == name })
+		if isBackend || (w.GetName() == name && isKind(kind, w.GetKind())) {
 			found = append(found, w.GetName())
 		}
 	}
@@ -73,34 +78,9 @@ func SuggestWorkload(ctx context.Context, pool *client.Pool, namespace, ref stri
 
 func suggestName(err *errs.Error, name string, workloads []*operatorv1.Workload) error {
 	if closest := config.Closest(name, render.Map(workloads, (*operatorv1.Workload).GetName)); closest != "" {
-		return err.WithHint("did you mean -w %s?", errs.ShellQuote(closest))
+		return err.WithHint("did you mean %s?", errs.ShellQuote(closest))
 	}
 	return err
-}
-
-// namespacedCommand matches the suggested commands whose result depends on the namespace.
-var namespacedCommand = regexp.MustCompile(`\btrivet (top|profile|run|workload list|intercept list|requests catch)\b`)
-
-// scopeHint adds the flags that select the cluster and the namespace to the commands in the hint of
-// err, which may come from a server that knows neither.
-func (a *App) scopeHint(err error) error {
-	args := a.ClusterArgs()
-	e := errs.From(err)
-	if e == nil || strings.Contains(e.Hint, "--context ") {
-		return err
-	}
-	// A hint that speaks of the flag either has it or asks for another namespace.
-	if a.Flags.Namespace != "" && !strings.Contains(e.Hint, " -n") && !strings.Contains(e.Hint, "--namespace") {
-		args = append(args, "-n", a.Flags.Namespace)
-	}
-	if len(args) == 0 || !namespacedCommand.MatchString(e.Hint) {
-		return err
-	}
-	flags := strings.Join(render.Map(args, errs.ShellQuote), " ")
-	scoped := *e
-	scoped.Message = err.Error()
-	scoped.Hint = namespacedCommand.ReplaceAllStringFunc(e.Hint, func(command string) string { return command + " " + flags })
-	return &scoped
 }
 
 // CheckAllNamespaces rejects --namespace if all, the value of --all-namespaces, is set.

@@ -3,7 +3,6 @@
 package main
 
 import (
-	"cmp"
 	"io"
 	"slices"
 	"strings"
@@ -15,8 +14,9 @@ import (
 func renderCLI(p *page) error {
 	root := newRoot(io.Discard)
 	p.title("CLI reference", "the commands' help")
+	p.block(fence(root.Example))
 	p.prose(root.Long)
-	for _, group := range append(root.Groups(), &cobra.Group{Title: "Additional Commands"}) {
+	for _, group := range append(root.Groups(), &cobra.Group{Title: "Other"}) {
 		members := slices.DeleteFunc(subcommands(root), func(c *cobra.Command) bool { return c.GroupID != group.ID })
 		p.table(commandRows(members), strings.TrimSuffix(group.Title, ":"), "Description")
 	}
@@ -79,8 +79,7 @@ func synopsis(cmd *cobra.Command) string {
 }
 
 func description(cmd *cobra.Command) string {
-	// Cobra's help for completions has Markdown headings.
-	text := strings.ReplaceAll(cmp.Or(cmd.Long, cmd.Short+"."), "#### ", "")
+	text := strings.TrimSpace(cmd.Short + ".\n\n" + cmd.Long)
 	if len(cmd.Aliases) > 0 {
 		text += "\n\nAliases: " + strings.Join(cmd.Aliases, ", ") + "."
 	}

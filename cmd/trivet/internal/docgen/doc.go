@@ -1,10 +1,9 @@
 //go:build linux
 
-// Docgen generates documentation from the command tree, the configuration schemas, the
-// chart's values and the protos. It runs in the repository root, and only on Linux,
-// where all commands exist.
+// Docgen generates documentation from the command tree, the configuration schemas and the
+// chart's values. It runs in the repository root, and only on Linux, where all commands exist.
 //
-//	buf build -o - | docgen reference DIR    writes the Markdown references
-//	docgen man DIR VERSION DATE              writes the man pages
-//	docgen completions DIR                   writes the shell completions
+//	docgen reference DIR           writes the Markdown references
+//	docgen man DIR VERSION DATE    writes the man pages
+//	docgen completions DIR         writes the shell completions
 package main

@@ -1,0 +1,56 @@
+package cli
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"trivet/internal/errs"
+	"trivet/internal/render"
+)
+
+// These commands depend on the namespace, or only on the cluster.
+var (
+	namespacedCommands = strings.Fields("top profile sql list catch run exec stop intercept connect")
+	clusterCommands    = strings.Fields("ui module debug status doctor admin")
+)
+
+// suggestedCommand matches a command line in a sentence, which ends at a quote or at
+// punctuation that a space follows. Its submatch is the top-level command.
+var suggestedCommand = regexp.MustCompile(`\btrivet ([a-z]+)\b(?:[^'"\n;,]|[;,]\S)*`)
+
+// Scope adds the flags that selected the cluster and the namespace of this invocation to each
+// command that text suggests. The text may come from a server, which knows neither.
+func (a *App) Scope(text string) string {
+	return suggestedCommand.ReplaceAllStringFunc(text, func(line string) string {
+		command := suggestedCommand.FindStringSubmatch(line)[1]
+		words := strings.Fields(line)
+		hasAny := func(flags ...string) bool {
+			return slices.ContainsFunc(words, func(w string) bool { return slices.Contains(flags, w) })
+		}
+		isNamespaced := slices.Contains(namespacedCommands, command)
+		if !isNamespaced && !slices.Contains(clusterCommands, command) {
+			return line
+		}
+		var args []string
+		if !hasAny("--context", "--kubeconfig", "--kube-context", "--manager-namespace") {
+			args = a.ClusterArgs()
+		}
+		if isNamespaced && a.Flags.Namespace != "" && !hasAny("-n", "--namespace", "-A") {
+			args = append(args, "-n", a.Flags.Namespace)
+		}
+		// Global flags may come first, which is right wherever the command line ends.
+		return strings.Join(append([]string{"trivet"}, render.Map(args, errs.ShellQuote)...), " ") + strings.TrimPrefix(line, "trivet")
+	})
+}
+
+// scopeHint applies [App.Scope] to the hint of err.
+func (a *App) scopeHint(err error) error {
+	e := errs.From(err)
+	if e == nil || a.Scope(e.Hint) == e.Hint {
+		return err
+	}
+	scoped := *e
+	scoped.Message, scoped.Hint = err.Error(), a.Scope(e.Hint)
+	return &scoped
+}
