@@ -36,6 +36,9 @@ it. docs/guides/operate/runbook.md describes each check and its repair.`,
 				return err
 			}
 			findings := dialAndDiagnose(ctx, c)
+			for i := range findings {
+				findings[i].Hint = a.Scope(findings[i].Hint)
+			}
 			sortFindings(findings)
 			if !all && !a.Printer().Format.Structured() && slices.ContainsFunc(findings, Finding.IsProblem) {
 				findings = slices.DeleteFunc(findings, func(f Finding) bool { return f.Level == "ok" })
