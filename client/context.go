@@ -25,6 +25,8 @@ type Context struct {
 	// Kubernetes is set by [LoadContext] if the cluster comes from a kubeconfig. Servers is
 	// then optional, and the credentials are unused.
 	Kubernetes *Kubernetes `json:"-"`
+
+	getenv func(string) string // that of LoadOptions, or nil
 }
 
 // DefaultNamespace applies if no namespace is specified.
@@ -81,6 +83,10 @@ func DefaultPath(getenv func(string) string) (string, error) {
 	if p := getenv("TRIVET_CONFIG"); p != "" {
 		return p, nil
 	}
+	return userConfigPath(getenv)
+}
+
+func userConfigPath(getenv func(string) string) (string, error) {
 	dir := getenv("XDG_CONFIG_HOME")
 	if !filepath.IsAbs(dir) { // the XDG specification ignores relative paths
 		home := cmp.Or(getenv("HOME"), getenv("USERPROFILE")) // Windows sets USERPROFILE

@@ -60,7 +60,7 @@ func TestContextFileRoundTrip(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := cmp.Diff(f, got, cmpopts.IgnoreUnexported(File{})); d != "" {
+	if d := cmp.Diff(f, got, cmpopts.IgnoreUnexported(File{}, Context{})); d != "" {
 		t.Errorf("LoadFile() mismatch (-want +got):\n%s", d)
 	}
 }

@@ -47,6 +47,12 @@ func LoadContext(opts LoadOptions) (Context, error) {
 	if opts.Getenv == nil {
 		opts.Getenv = os.Getenv
 	}
+	c, err := selectContext(opts)
+	c.getenv = opts.Getenv
+	return c, err
+}
+
+func selectContext(opts LoadOptions) (Context, error) {
 	if opts.Context != "" && opts.Context != KubernetesContext && opts.KubeContext != "" {
 		return Context{}, errs.Errorf(codes.InvalidArgument, "both context %q and Kubernetes context %q are selected", opts.Context, opts.KubeContext).
 			WithHint("use either --context or --kube-context")
