@@ -42,7 +42,7 @@ const (
 // filterKinds are the flags that the filters use in turn. Requests have all these
 // headers, so that every filter has a value to examine.
 var filterKinds = []string{
-	"--http-header=x-dev=dev-%d", "--http-header=x-dev=^dev-%d-[a-z]+$", "--key=dev-%d", "--http-path=/api/dev-%d/*",
+	"--header=x-dev=dev-%d", "--header=x-dev=^dev-%d-[a-z]+$", "--key=dev-%d", "--route=/api/dev-%d/*",
 }
 
 func filterSuites(window time.Duration) []tunnelSuite {

@@ -100,9 +100,9 @@ func (c *Conflict) HintFor(session *commandv1.SessionRow, spec *commandv1.Interc
 	case spec.GetReplace() || c.With.GetSpec().GetReplace():
 		return fmt.Sprintf("ask %q to remove it", owner)
 	case !hasFilter(c.With.GetSpec()):
-		return fmt.Sprintf("ask %q to remove it; to share the port, both intercepts need a filter such as --http-header x-dev=NAME", owner)
+		return fmt.Sprintf("ask %q to remove it; to share the port, both intercepts need a filter such as -H x-dev=NAME", owner)
 	default:
-		return fmt.Sprintf("use a filter that distinguishes the two, such as --http-header x-dev=NAME, or ask %q to remove it", owner)
+		return fmt.Sprintf("use a filter that distinguishes the two, such as -H x-dev=NAME, or ask %q to remove it", owner)
 	}
 }
 

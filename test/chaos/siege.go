@@ -87,7 +87,7 @@ func (r *run) installUsers(ctx context.Context) error {
 	if err := errors.Join(errs[:]...); err != nil {
 		return err
 	}
-	if err := r.startIntercept(ctx, bob, localPort, filterPort, "--http-header="+filterHeader+"=bob"); err != nil {
+	if err := r.startIntercept(ctx, bob, localPort, filterPort, "--header="+filterHeader+"=bob"); err != nil {
 		return err
 	}
 	r.startTraffic(r.newInterceptRoute(bob, n))
@@ -231,7 +231,7 @@ func (r *run) recoverFromSiege(ctx context.Context) error {
 		return err
 	}
 	r.forbidDamage()
-	if err := r.startIntercept(ctx, r.carol, localPort, filterPort, "--http-header="+filterHeader+"=carol"); err != nil {
+	if err := r.startIntercept(ctx, r.carol, localPort, filterPort, "--header="+filterHeader+"=carol"); err != nil {
 		return err
 	}
 	if out := r.runAs(ctx, r.mallory, "workload", "list"); out.code == 0 {

@@ -132,7 +132,7 @@ func (r *run) useIntercept(ctx context.Context) error {
 	}
 	port, flags := guestPort, []string{pick(r, "--via=relay", "--via=direct", "--via=auto")}
 	if pick(r, true, false) {
-		port, flags = filterPort, append(flags, "--http-header="+filterHeader+"="+u.name)
+		port, flags = filterPort, append(flags, "--header="+filterHeader+"="+u.name)
 	}
 	if err := r.startIntercept(ctx, u, r.newLocalPort(), port, flags...); err != nil {
 		return err

@@ -137,7 +137,7 @@ func (r *run) installIntercepts(ctx context.Context) error {
 	}{
 		{"relayed", "--via=relay", relayPort},
 		{"direct", "--via=direct", directPort},
-		{"filtered", "--http-header=" + filterHeader + "=filtered", filterPort},
+		{"filtered", "--header=" + filterHeader + "=filtered", filterPort},
 	} {
 		u, err := r.addLaptop(spec.name)
 		if err != nil {

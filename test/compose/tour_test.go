@@ -23,7 +23,7 @@ func TestComposeUp(t *testing.T) {
 
 	// One intercept needs only Docker, and the other is that of a CLI on the host.
 	c.runCompose(strings.Fields("exec --detach cli trivet intercept create inventory --context developer " +
-		"-p 9090 --http-header x-dev=me -- trivet sample inventory --listen :9090")...)
+		"-p 9090 -H x-dev=me -- trivet sample inventory --listen :9090")...)
 	c.startIntercept("the laptop")
 
 	check := func(when string) {

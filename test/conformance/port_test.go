@@ -45,8 +45,8 @@ func TestFilteredPort(t *testing.T) {
 	must(t, c.Nginx.Stop()) // each suite has its own application
 	local := harness.FreePort(t)
 	for name, args := range map[string][]string{
-		"ann": {"--http-header", "x-dev=" + matchedDeveloper, "--via", "relay"},
-		"bob": {"--http-path", matchedPath},
+		"ann": {"--header", "x-dev=" + matchedDeveloper, "--via", "relay"},
+		"bob": {"--route", matchedPath},
 	} {
 		c.StartIntercept(t, harness.InterceptOptions{Name: name, LocalPort: local, Args: args}).Await(t, timeout, "active", 0)
 	}

@@ -44,9 +44,9 @@ func (f *fixture) testIntercepts(t *testing.T) {
 	local := harness.StartLocal(t).Port
 	const hostile = "<img src=x onerror=alert`1`>"
 	for _, o := range []harness.InterceptOptions{
-		{Name: "reads", LocalPort: local, Args: []string{"--http-method", "GET"}},
+		{Name: "reads", LocalPort: local, Args: []string{"--method", "GET"}},
 		{Name: "whole", LocalPort: local, Port: harness.AdminPortName},
-		{Name: "idle", LocalPort: local, Context: harness.OtherClientContext, Args: []string{"--http-method", "PUT", "--http-header", "x-dev=" + hostile}},
+		{Name: "idle", LocalPort: local, Context: harness.OtherClientContext, Args: []string{"--method", "PUT", "--header", "x-dev=" + hostile}},
 	} {
 		f.StartIntercept(t, o).Await(t, waitTimeout, "active", 0)
 	}

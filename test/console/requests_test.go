@@ -287,7 +287,7 @@ func (b inspection) checkFullCapture() {
 // checkOtherProcesses runs a sandbox, a detached wiretap to a Unix socket and an intercept
 // without capture at once, each with a filter.
 func (b inspection) checkOtherProcesses() {
-	target := []string{"-w", harness.Workload, "-p", fmt.Sprint(b.shop.port, ":", harness.PortName), "--http-header", "x-dev=ana"}
+	target := []string{"-w", harness.Workload, "-p", fmt.Sprint(b.shop.port, ":", harness.PortName), "--header", "x-dev=ana"}
 	// In the sandbox, the shop's port number belongs to another server.
 	sandbox := harness.Launch(b.t, harness.Command{Name: "run", Path: harness.Binary(b.t), Env: b.cluster.Env(harness.ClientContext), Args: slices.Concat(
 		[]string{"run", "--intercept-name", "sandbox", "--network", "namespace"}, target,
@@ -296,7 +296,7 @@ func (b inspection) checkOtherProcesses() {
 		append([]string{"intercept", "create", "tap", "--wiretap", "--detach", "-o", "json", "--address", "unix:" + b.shop.socket}, target...)...))
 	stopDetached := sync.OnceFunc(func() { _ = syscall.Kill(detached.Pid, syscall.SIGTERM) })
 	defer stopDetached()
-	private := b.startIntercept("private", "--no-capture", "--http-header", "x-dev=bo")
+	private := b.startIntercept("private", "--no-capture", "--header", "x-dev=bo")
 	wait.For(b.t, waitTimeout, "the command listens", func() error {
 		if output := sandbox.Stderr(); !strings.Contains(output, "SERVING") {
 			return errors.New(output)

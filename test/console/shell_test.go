@@ -110,7 +110,7 @@ func (f *fixture) testKeyboard(t *testing.T) {
 // testUpdates checks that new content does not disturb the user.
 func (f *fixture) testUpdates(t *testing.T) {
 	// One intercept is listed from the start, and another arrives while the user types.
-	last := f.StartIntercept(t, harness.InterceptOptions{Name: "z-last", LocalPort: harness.FreePort(t), Args: []string{"--http-header", "x-user=z"}})
+	last := f.StartIntercept(t, harness.InterceptOptions{Name: "z-last", LocalPort: harness.FreePort(t), Args: []string{"--header", "x-user=z"}})
 	last.Await(t, waitTimeout, "active", 0)
 	defer last.Interrupt(t)
 	b := f.open(t, harness.OperatorContext, "intercepts")
@@ -119,7 +119,7 @@ func (f *fixture) testUpdates(t *testing.T) {
 	b.await(`(search.setAttribute("form", "none"), true)`)
 	b.fill("#search", "unsent")
 	b.await(`(search.setSelectionRange(2, 4), scrollTo(0, 10), window.row = document.querySelector("tbody tr"))`)
-	first := f.StartIntercept(t, harness.InterceptOptions{Name: "a-first", LocalPort: harness.FreePort(t), Args: []string{"--http-header", "x-user=a"}})
+	first := f.StartIntercept(t, harness.InterceptOptions{Name: "a-first", LocalPort: harness.FreePort(t), Args: []string{"--header", "x-user=a"}})
 	defer first.Interrupt(t)
 	b.awaitText("tbody", "a-first")
 	b.await(`document.activeElement === search && search.value === "unsent" && search.selectionStart === 2 && search.selectionEnd === 4`)

@@ -122,7 +122,7 @@ func (u *devUser) checkNetwork() {
 	u.run("trivet run -w frontend -- curl -sS http://checkout:8080/", "checkout at ")
 	for _, command := range []string{"intercept create", "run -w"} {
 		// The local process is another service, so that its answer stands out.
-		p := u.launch(nonroot.Args(), "exec trivet "+command+" checkout -p 8080 --http-header x-dev=me -- trivet sample inventory")
+		p := u.launch(nonroot.Args(), "exec trivet "+command+" checkout -p 8080 -H x-dev=me -- trivet sample inventory")
 		u.run(findLine(u.await(p, "inventory is listening"), "try: "), "inventory at ")
 		u.run("curl -sS $SAMPLE_URL/products", "tea $4.50")
 		u.stop(p, syscall.SIGINT)

@@ -163,7 +163,7 @@ func (c *cluster) startDeveloper(t *testing.T, p *pod, user, name, filter string
 	t.Helper()
 	return &developer{pod: p, header: match, Intercept: c.StartIntercept(t, harness.InterceptOptions{
 		Name: name, Context: user, LocalPort: startLocal(t, name),
-		Args: []string{"--namespace", p.namespace, "--http-header", filter},
+		Args: []string{"--namespace", p.namespace, "--header", filter},
 	})}
 }
 

@@ -54,7 +54,7 @@ func TestSharedService(t *testing.T) {
 	s.address = s.shop.serviceAddress(t, "checkout", 80)
 	s.leader = harness.JSON[struct{ Leader string }](t, newAdmin(t).readStatus(t)).Leader
 	for to, filter := range map[recipient]string{
-		toAnn: "--http-header=x-dev=ann", toBob: "--http-header=x-dev=^bob-[0-9]+$", toCarol: "--key=carol",
+		toAnn: "--header=x-dev=ann", toBob: "--header=x-dev=^bob-[0-9]+$", toCarol: "--key=carol",
 	} {
 		u := s.shop.newDeveloper(t, to.name)
 		s.locals[to] = u.startLocal(t, to.name)
@@ -144,8 +144,8 @@ func (s *sharedService) disturbLoad(t *testing.T) {
 	visitUntil := func(requests int64) {
 		for more := true; more; more = load.ctx.Err() == nil && load.requests.Load() < requests {
 			visits++
-			filter := dave.startIntercept(t, fmt.Sprint("filter-", visits), "-w", "checkout", "-p", port, "--http-header=x-dev=dave")
-			tap := dave.intercept(t, fmt.Sprint("tap-", visits), "-w", "checkout", "-p", port, "--http-header=x-other=1", "--wiretap")
+			filter := dave.startIntercept(t, fmt.Sprint("filter-", visits), "-w", "checkout", "-p", port, "--header=x-dev=dave")
+			tap := dave.intercept(t, fmt.Sprint("tap-", visits), "-w", "checkout", "-p", port, "--header=x-other=1", "--wiretap")
 			tap.Interrupt(t)
 			filter.Await(t, timeout, "active", 0)
 			must(t, probe.call(toDave, 0))

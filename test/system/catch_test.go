@@ -66,13 +66,13 @@ func TestCatchAndReplay(t *testing.T) {
 	intercept := func(name string, s *httptest.Server) *harness.Intercept {
 		i := c.StartIntercept(t, harness.InterceptOptions{
 			Name: name, LocalPort: s.Listener.Addr().(*net.TCPAddr).Port, Port: fmt.Sprint(pooledHTTPPort),
-			Args: []string{"--http-header", "x-dev=" + name, "--no-capture=" + fmt.Sprint(s == broken)},
+			Args: []string{"--header", "x-dev=" + name, "--no-capture=" + fmt.Sprint(s == broken)},
 		})
 		i.Await(t, waitTimeout, "active", 0)
 		return i
 	}
 	colleague := intercept("ann", broken)
-	first, second := catch(port+" --status 5xx --via relay"), catch(port+" --count 2 --http-method post -o jsonl")
+	first, second := catch(port+" --status 5xx --via relay"), catch(port+" --count 2 --method post -o jsonl")
 	want("intercept list", true, "catch: status failed, method=POST")
 	want("workload list", true, "(catch)")
 	wait.For(t, waitTimeout, "the colleague gets a request", func() error {

@@ -25,7 +25,7 @@ func TestForegroundIntercept(t *testing.T) {
 	t.Run("SIGINT cleans up", func(t *testing.T) { testInterrupt(t, c, local) })
 	t.Run("takeover", func(t *testing.T) { testTakeover(t, c, local) })
 	t.Run("hot reload", func(t *testing.T) { testHotReload(t, c) })
-	t.Run("hot reload with a filter", func(t *testing.T) { testHotReload(t, c, "--http-path", "/tea") })
+	t.Run("hot reload with a filter", func(t *testing.T) { testHotReload(t, c, "--route", "/tea") })
 	t.Run("request log", func(t *testing.T) { testRequestLog(t, c, local) })
 	// This must run last because it leaves a session behind.
 	t.Run("client killed", func(t *testing.T) { testClientKilled(t, c, local) })

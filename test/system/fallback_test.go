@@ -227,7 +227,7 @@ func TestHeldRequestOutlivesIntercept(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
-	for name, filter := range map[string][]string{"port": nil, "filter": {"--http-path", "/*"}} {
+	for name, filter := range map[string][]string{"port": nil, "filter": {"--route", "/*"}} {
 		t.Run(name, func(t *testing.T) {
 			local := harness.StartLocal(t)
 			i := c.Intercept(t, harness.InterceptOptions{Name: name, LocalPort: local.Port, Args: append(filter, "--hold", "1h")})

@@ -37,12 +37,12 @@ func TestFiltersShareAPort(t *testing.T) {
 	}
 	old, caller := newReusingCaller(t, c.V4), newReusingCaller(t, c.V4)
 	old.want("X-Dev: ann", harness.App)
-	ann := start("ann", harness.StartLocal(t).Port, "--http-header", "x-dev=ann", "--via", "relay")
+	ann := start("ann", harness.StartLocal(t).Port, "--header", "x-dev=ann", "--via", "relay")
 	wait.For(t, waitTimeout, "the old connection is moved", func() error { return old.get("X-Dev: ann", harness.Local) })
 	load := startMixedLoad(t, c.V4, c.V6)
 
 	bobPort, _ := serveName(t, "bob")
-	bob := start("bob", bobPort, "--key", "bob", "--http-method", "get")
+	bob := start("bob", bobPort, "--key", "bob", "--method", "get")
 	old.want("Baggage: trivet=bob", "bob")
 	caller.want("Baggage: a=b, trivet=bob", "bob")
 	caller.want("Baggage: trivet=bobby", harness.App)
@@ -51,11 +51,11 @@ func TestFiltersShareAPort(t *testing.T) {
 	awaitEventText(t, bob, "warning", "TLS connections")
 
 	tapPort, copies := serveName(t, "tap")
-	tap := start("tap", tapPort, "--wiretap", "--http-header", "x-tap=1")
+	tap := start("tap", tapPort, "--wiretap", "--header", "x-tap=1")
 	caller.want("X-Tap: 1", harness.App)
 	awaitAtLeast(t, "copies", copies, 1)
 	tap.Interrupt(t)
-	deaf := start("deaf", harness.FreePort(t), "--wiretap", "--http-header", "x-tap=1")
+	deaf := start("deaf", harness.FreePort(t), "--wiretap", "--header", "x-tap=1")
 	caller.want("X-Tap: 1", harness.App)
 	awaitEventText(t, deaf, "fallback", "dropped the copy of 1 request")
 	deaf.Interrupt(t)
@@ -97,12 +97,12 @@ func TestFiltersShareAPort(t *testing.T) {
 func checkFilterCommands(t *testing.T, c *harness.Cluster) {
 	const create, why = "intercept create eve -p 1:" + harness.PortName + " -w " + harness.Workload, "intercept why -w " + harness.Workload
 	for command, want := range map[string]string{
-		create + " --http-header x-dev=^an": `:ann" of client`,
-		create + " --http-header x-dev=a(":  "at position 2",
-		create + " --key eve --replace":     "cannot",
-		"intercept list":                    "key=bob, method=GET",
-		why + " --key bob":                  "goes to intercept bob",
-		why + " --http-header x-dev=al":     `needs x-dev=ann, but the value is "al"`,
+		create + " --header x-dev=^an":  `:ann" of client`,
+		create + " --header x-dev=a(":   "at position 2",
+		create + " --key eve --replace": "cannot",
+		"intercept list":                "key=bob, method=GET",
+		why + " --key bob":              "goes to intercept bob",
+		why + " --header x-dev=al":      `needs x-dev=ann, but the value is "al"`,
 	} {
 		r := c.Trivet(t, harness.ClientContext, strings.Fields(command)...)
 		if !strings.Contains(r.Out+r.Err, want) || (r.Code != 0) != strings.HasPrefix(command, create) {

@@ -27,7 +27,7 @@ func TestFloodedPodFailsOpen(t *testing.T) {
 	if err := syscall.Kill(c.TrafficPID(t), syscall.SIGKILL); err != nil { // its successor has the new limit
 		t.Fatal(err)
 	}
-	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--http-path", "/mine"}})
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--route", "/mine"}})
 	i.Await(t, waitTimeout, "active", 0)
 	pid := c.TrafficPID(t)
 

@@ -141,7 +141,7 @@ func TestBusyPool(t *testing.T) {
 	t.Cleanup(local.Stop)
 	start := func() *harness.Intercept {
 		i := c.StartIntercept(t, harness.InterceptOptions{Name: "pool", LocalPort: httpPort, Port: fmt.Sprint(pooledHTTPPort), Args: []string{
-			"--http-header", "x-dev=me", "--port", fmt.Sprint(ln.Addr().(*net.TCPAddr).Port, ":", pooledGRPCPort),
+			"--header", "x-dev=me", "--port", fmt.Sprint(ln.Addr().(*net.TCPAddr).Port, ":", pooledGRPCPort),
 		}})
 		i.Await(t, waitTimeout, "active", 0)
 		began := time.Now()
@@ -168,7 +168,7 @@ func TestBusyPool(t *testing.T) {
 		return nil
 	})
 	wait.For(t, waitTimeout, "why names both streams", func() error {
-		out := c.MustRun(t, "intercept", "why", "-w", harness.Workload, "--http-header", "x-dev=me").Out
+		out := c.MustRun(t, "intercept", "why", "-w", harness.Workload, "--header", "x-dev=me").Out
 		if !strings.Contains(out, "still with the application: 2 older connections from "+socket.LocalAddr().(*net.TCPAddr).IP.String()) {
 			return fmt.Errorf("output: %s", out)
 		}

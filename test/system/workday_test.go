@@ -148,7 +148,7 @@ func testRequestLog(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 	healthv1.RegisterHealthServer(server, health.NewServer())
 	go func() { _ = server.Serve(ln) }()
 	defer server.Stop()
-	for _, args := range [][]string{nil, {"--http-path", "/grpc.*"}} {
+	for _, args := range [][]string{nil, {"--route", "/grpc.*"}} {
 		i := startActive(t, c, harness.InterceptOptions{Name: "grpc", LocalPort: ln.Addr().(*net.TCPAddr).Port, Args: args})
 		conn, err := grpc.NewClient("passthrough:pod", grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return c.V4.Dial(ctx) }))

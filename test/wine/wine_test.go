@@ -162,7 +162,7 @@ func (l laptop) testDoctor(t *testing.T) {
 
 func (l laptop) testFilteredIntercept(t *testing.T) {
 	port := fmt.Sprint(harness.FreePort(t))
-	i, pressCtrlC := l.startInConsole(t, "intercept", "create", "-w", harness.Workload, "-p", port+":http", "--http-header", "x-dev=wendy")
+	i, pressCtrlC := l.startInConsole(t, "intercept", "create", "-w", harness.Workload, "-p", port+":http", "--header", "x-dev=wendy")
 	i.Await(t, timeout, "active", 0)
 	wantText(t, "the first warning", i.Await(t, timeout, "warning", 0).Message, "listening", port)
 	harness.Launch(t, l.Command("app", "serve", port))

@@ -28,7 +28,7 @@ const maxUngroupedFlags = 12
 // flagSections groups the flags of every command that has many, which works because a
 // name has one meaning. Unlisted flags come first.
 var flagSections = []section{
-	{"Request Flags:", "http-header http-path http-method key wiretap log-rate no-capture"},
+	{"Request Flags:", "header route method key wiretap log-rate no-capture"},
 	{"Intercept Flags:", "intercept-name address hold existing replace probe-user-agent"},
 	{"Environment and Volume Flags:", "container env env-file env-format env-include env-exclude allow-env mount volume skip-volume"},
 	{"Network Flags:", "to-pod network also-proxy never-proxy route attach"},

@@ -39,7 +39,7 @@ Repeat --port to intercept several ports.
 NAME is the workload, or an entry of the nearest trivet.yaml, which supplies the
 flags that are not given. With --workload, NAME only names the intercept.
 
-With --http-header, --http-path, --http-method or --key, only matching HTTP and
+With --header, --route, --method or --key, only matching HTTP and
 gRPC requests are forwarded, so several people can share a port. A header value
 that contains .+ or one of ^$*?()[]{}|\ is a regular expression.
 
@@ -64,7 +64,7 @@ failed, removed, started or exited.`,
   trivet intercept create api -n shop -p 8080:http --for 2h -- go run .
 
   # Take only your own requests
-  trivet intercept create api -p 8080 --http-header x-dev=me
+  trivet intercept create api -p 8080 -H x-dev=me
 
   # Intercept two ports
   trivet intercept create api -p 8080:http -p 9001:admin

@@ -14,24 +14,30 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 func TestFilterFlags(t *testing.T) {
 	for args, want := range map[string]string{
-		"--http-header X-User=a+b@c.d":                 "x-user=a+b@c.d",
-		"--http-header a:b=c --http-header d=^e.*":     "a=b=c, d~^e.*",
-		"--key k --http-method put --http-path /api/*": "key=k, method=PUT, path=/api/*",
-		"--http-header a=":                             "must be NAME=VALUE",
-		"--http-header a=1 --http-header A=2":          "is repeated",
-		"--key=":                                       "must not be empty",
-		"--http-path=":                                 "missing /",
-		"--http-method=":                               "missing text",
+		"--header X-User=a+b@c.d":             "x-user=a+b@c.d",
+		"--header a:b=c --header d=^e.*":      "a=b=c, d~^e.*",
+		"--key k --method put --route /api/*": "key=k, method=PUT, path=/api/*",
+		"--header a=":                         "must be 'NAME: VALUE'",
+		"-H a:_b -X get":                      "a=b, method=GET",
+		"--route get_/order/{id}.json":        `method=GET, path~^/order/[^/]+\.json$`,
+		"--route /a/{id}/... --route /b/...":  "path~^/a/[^/]+/.*$ or path=/b/*",
+		"--route GET_/a --route POST_/b":      "the same methods",
+		"--route GET_/a -X POST":              "the same methods",
+		"--header a=1 --header A=2":           "is repeated",
+		"--key=":                              "must not be empty",
+		"--route=":                            "missing /",
+		"--method=":                           "missing text",
 	} {
 		var o filterOptions
 		flags := pflag.NewFlagSet("", pflag.PanicOnError)
 		o.addFlags(flags)
-		_ = flags.Parse(strings.Fields(args))
+		_ = flags.Parse(render.Map(strings.Fields(args), strings.NewReplacer("_", " ").Replace))
 		spec := client.InterceptSpec{Name: "a", Workload: "a", LocalPort: 1}
 		err := o.apply(&spec)
 		if err == nil {
@@ -98,7 +104,7 @@ func TestListNamesWhatIsCovered(t *testing.T) {
 
 func TestWhyReadsProjectFile(t *testing.T) {
 	t.Chdir(t.TempDir())
-	if err := os.WriteFile("trivet.yaml", []byte("{namespace: shop, http-path: /a, intercepts: {cart: {port: 80}}}"), 0o600); err != nil {
+	if err := os.WriteFile("trivet.yaml", []byte("{namespace: shop, route: /a, intercepts: {cart: {port: 80}}}"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	a := cli.NewApp(nil, io.Discard, io.Discard, func(name string) (string, bool) {
@@ -110,7 +116,7 @@ func TestWhyReadsProjectFile(t *testing.T) {
 	}
 	var o whyOptions
 	err = errors.Join(cmd.ParseFlags(nil), o.applyProject(a, cmd))
-	if err != nil || o.workload != "cart" || a.Flags.Namespace != "shop" || cmd.Flags().Changed("http-path") {
+	if err != nil || o.workload != "cart" || a.Flags.Namespace != "shop" || cmd.Flags().Changed("route") {
 		t.Errorf("got workload %q in namespace %q, %v; want cart in shop, and no path", o.workload, a.Flags.Namespace, err)
 	}
 }

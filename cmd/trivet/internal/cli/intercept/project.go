@@ -300,7 +300,7 @@ func checkValue(flag, value string) (err error) {
 	switch flag {
 	case "port":
 		_, err = parsePort(value)
-	case "http-header":
+	case "header":
 		_, _, err = splitHeader(value)
 	case "existing":
 		err = checkChoice(value, client.ExistingModeNames())

@@ -32,7 +32,7 @@ func TestProjectFile(t *testing.T) {
 	dir := writeProject(t, `
 namespace: team
 env-file: pod.env
-http-header:
+header:
   x-dev: ${USER}
 intercepts:
   web:
@@ -41,23 +41,23 @@ intercepts:
     workload: deploy/cart
     namespace: other
     port: [8081]
-    http-header: x-dev=b
+    header: x-dev=b
 `)
 	t.Chdir(filepath.Join(dir, "src"))
 	const web, second = "web web (team) 127.0.0.1:8080 alice;", "second deploy/cart (other) 127.0.0.1:8081 b;"
 	fx := clitest.New(t, 1, NewCommand)
 	for args, want := range map[string]string{
-		"":                              web + second,
-		"second":                        second,
-		"cart":                          "second cart (other) 127.0.0.1:8081 b;",
-		"sts/db -p 2":                   "db sts/db (team) 127.0.0.1:2 alice;",
-		"mine -w db -p 2":               "mine db (team) 127.0.0.1:2 alice;",
-		"db --intercept-name mine -p 2": "mine db (team) 127.0.0.1:2 alice;",
-		"second -p 3 --no-project --http-header k=v": "second second (shop) 127.0.0.1:3 v;",
-		"-w web":                              web,
-		"web -n n -p 1 --http-header x-dev=c": "web web (n) 127.0.0.1:1 c;",
-		"-w sts/db -p 2":                      "db sts/db (team) 127.0.0.1:2 alice;",
-		"-w a -p 3 --no-project --http-header k=v": "a a (shop) 127.0.0.1:3 v;",
+		"":                                      web + second,
+		"second":                                second,
+		"cart":                                  "second cart (other) 127.0.0.1:8081 b;",
+		"sts/db -p 2":                           "db sts/db (team) 127.0.0.1:2 alice;",
+		"mine -w db -p 2":                       "mine db (team) 127.0.0.1:2 alice;",
+		"db --intercept-name mine -p 2":         "mine db (team) 127.0.0.1:2 alice;",
+		"second -p 3 --no-project --header k=v": "second second (shop) 127.0.0.1:3 v;",
+		"-w web":                                web,
+		"web -n n -p 1 --header x-dev=c":        "web web (n) 127.0.0.1:1 c;",
+		"-w sts/db -p 2":                        "db sts/db (team) 127.0.0.1:2 alice;",
+		"-w a -p 3 --no-project --header k=v":   "a a (shop) 127.0.0.1:3 v;",
 	} {
 		_, stderr, code := fx.Run(strings.Fields("intercept create " + args + " -- true")...)
 		got := ""

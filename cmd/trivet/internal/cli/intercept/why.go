@@ -44,7 +44,7 @@ the application.
 
 Without --workload, the nearest trivet.yaml supplies the workload, its namespace
 and its cluster.`,
-		Example: `  trivet intercept why -w api --http-path /cart --http-header x-dev=me`,
+		Example: `  trivet intercept why -w api --route /cart -H x-dev=me`,
 		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := o.applyProject(a, cmd); err != nil {
@@ -61,9 +61,9 @@ and its cluster.`,
 	f.StringVarP(&o.workload, "workload", "w", "", "Workload `name`")
 	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
 	f.StringVar(&o.port, "container-port", "", "Explain only the container `port` with this name or number")
-	f.StringArrayVar(&o.headers, "http-header", nil, "Header of the request as `NAME=VALUE` (repeatable)")
-	f.StringVar(&o.path, "http-path", "/", "Request `path`")
-	f.StringVar(&o.method, "http-method", "GET", "Request `method`")
+	f.StringArrayVarP(&o.headers, "header", "H", nil, "Header of the request as `'NAME: VALUE'` (repeatable)")
+	f.StringVar(&o.path, "route", "/", "Request `path`")
+	f.StringVarP(&o.method, "method", "X", "GET", "Request `method`")
 	f.StringVar(&o.key, "key", "", "Add trivet=`KEY` to the request's W3C baggage")
 	f.SortFlags = false
 	return cmd
@@ -108,7 +108,7 @@ func (o *whyOptions) request() (*http1.Request, error) {
 		return nil, render.Usagef("--workload is required").WithHint("run 'trivet workload list' to see the available workloads")
 	}
 	if !strings.HasPrefix(o.path, "/") {
-		return nil, render.Usagef("invalid --http-path %q: must start with /", o.path)
+		return nil, render.Usagef("invalid --route %q: must start with /", o.path)
 	}
 	req := &http1.Request{Method: []byte(strings.ToUpper(o.method)), Target: []byte(o.path)}
 	headers := o.headers

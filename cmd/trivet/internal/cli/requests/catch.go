@@ -67,7 +67,7 @@ copy. The command fails if --for passes without a match.`,
   trivet requests replay last --to 8080
 
   # Catch five slow orders
-  trivet requests catch -w checkout --slower-than 2s --http-path /order --count 5`,
+  trivet requests catch -w checkout --slower-than 2s --route /order --count 5`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := o.complete(a, cmd); err != nil {

@@ -45,7 +45,7 @@ In a session of "trivet run --docker", the command must be "docker run" or
 "docker compose up", whose container then joins the session.
 
 ` + selectionHelp,
-		Example: `  trivet run -w checkout -p 8080 --http-header x-dev=me --detach
+		Example: `  trivet run -w checkout -p 8080 -H x-dev=me --detach
   trivet exec -- go run .
   trivet exec -- psql -h postgres
   trivet stop`,

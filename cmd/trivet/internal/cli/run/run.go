@@ -76,8 +76,8 @@ Without a command, it lasts until it is interrupted or "trivet stop" ends it.
 "trivet exec" starts further commands in a session, so with --detach a restart of
 your program costs nothing.`,
 		Example: `  trivet run -w checkout -- psql -h postgres
-  trivet run -w checkout -p 8080 --http-header x-dev=me -- go run .
-  trivet run -w checkout -p 8080 --http-header x-dev=me --detach
+  trivet run -w checkout -p 8080 -H x-dev=me -- go run .
+  trivet run -w checkout -p 8080 -H x-dev=me --detach
   trivet run -w checkout -p 8080 --docker -- -v ./src:/app/src checkout:dev
   trivet run -w checkout --also-proxy api.partner.example -- ./sync`,
 		Args: func(cmd *cobra.Command, args []string) error {
