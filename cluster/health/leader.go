@@ -40,7 +40,7 @@ func CheckCatchUp(caughtUp bool) Check {
 	}
 	return Check{
 		Name: "catch-up", Level: Critical, Message: "not caught up with the leader yet",
-		Hint: "wait before stopping another server; `trivet status` shows each server's revision",
+		Hint: "wait before stopping another server; `trivet status -o wide` shows each server's revision",
 	}
 }
 

@@ -54,12 +54,12 @@ var Columns = []render.Column[View]{
 		}
 		return render.YesNo(n.Connected)
 	}},
-	{Name: "STEAL BACKEND", Value: func(n View) string { return n.StealBackend }},
 	{Name: "WORKLOADS", Value: func(n View) string { return strconv.Itoa(int(n.Workloads)) }},
 	{Name: "PODS", Value: func(n View) string { return strconv.Itoa(int(n.Pods)) }},
 	{Name: "VERSION", Value: func(n View) string { return n.Version }},
 	{Name: "DIRECT ADDRESS", Wide: true, Value: func(n View) string { return n.Carriers }},
 	{Name: "KERNEL", Wide: true, Value: func(n View) string { return n.Kernel }},
+	{Name: "INTERCEPTS WITH", Wide: true, Value: func(n View) string { return n.StealBackend }},
 	{Name: "FALLBACK REASON", Wide: true, Value: func(n View) string { return n.StealReason }},
 }
 

@@ -24,6 +24,7 @@ func (a *Authorizer) Require(ctx context.Context, sub Subject, req Request) erro
 	err := a.Check(ctx, sub, req)
 	if IsDenied(err) {
 		a.auditDenial(sub, req, err)
+		return a.suggestNamespace(ctx, sub, req.Namespace, err)
 	}
 	return err
 }

@@ -161,7 +161,7 @@ func (a *Authorizer) RequireView(ctx context.Context, sub Subject, namespace, wo
 	req := Request{Namespace: namespace, Workload: workload, Verb: Observe}
 	if namespace == "" {
 		// The error should not suggest a grant for all namespaces.
-		req = Request{Namespace: a.guessNamespace(ctx, sub), Verb: Observe}
+		req = Request{Namespace: cmp.Or(append(a.listNamespaces(ctx, sub), "default")...), Verb: Observe}
 	}
 	if err := a.Require(ctx, sub, req); err != nil {
 		return nil, err
@@ -169,19 +169,4 @@ func (a *Authorizer) RequireView(ctx context.Context, sub Subject, namespace, wo
 	// The verb comes from another authorizer, or a policy hides a namesake of the workload.
 	return nil, errs.Errorf(codes.PermissionDenied, "no RoleBinding or policy shows you the rows of %s", req.target()).
 		WithHint("an administrator can grant it with: %s", kube.BindCommand("trivet-developer", req.Namespace, cmp.Or(sub.username(), "USER")))
-}
-
-// guessNamespace returns a namespace in which sub has some verb, or else the default one.
-func (a *Authorizer) guessNamespace(ctx context.Context, sub Subject) string {
-	for _, p := range listPolicies(a.cfg.Core.Root(), sub) {
-		if allows(p, Use) && len(p.GetNamespaces()) > 0 {
-			return p.GetNamespaces()[0]
-		}
-	}
-	var first kube.Rule
-	if a.usesRBAC(sub) {
-		rules, _ := a.cfg.RBAC.Candidates(ctx, sub.User, verbNames(grantable)) // only a hint depends on it
-		first = cmp.Or(rules...)
-	}
-	return cmp.Or(first.Namespace, "default")
 }

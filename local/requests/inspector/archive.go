@@ -63,7 +63,7 @@ func (a archive) write(id string, data []byte) error {
 
 func (a archive) read(id string, withBody bool) (*capture.Exchange, error) {
 	if !idPattern.MatchString(id) {
-		return nil, errs.Errorf(codes.NotFound, "%.40q is not the ID of a request", id).WithHint("'trivet requests list' shows the IDs")
+		return nil, errs.Errorf(codes.NotFound, "%.40q is not the ID of a request", id).WithHint("leave it out for the last request; 'trivet replay --list' shows the IDs")
 	}
 	f, err := os.Open(a.path(id))
 	if errors.Is(err, fs.ErrNotExist) {

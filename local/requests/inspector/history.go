@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"time"
@@ -112,10 +113,10 @@ func (h *History) Curl(id string, reveal bool) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if _, o := h.findReceiver(id, e); o != nil { // the local port may have changed
+	if _, o := h.findReceiver(id, e); o != nil && o.Port != 0 { // the local port may have changed
 		e.Network, e.Address = o.Network, o.Address
-	} else if e.Pod != "" {
-		e.Address = fmt.Sprint("localhost:", e.Port)
+	} else if o != nil || e.Pod != "" {
+		e.Network, e.Address = "tcp", fmt.Sprint("localhost:", e.Port)
 	}
 	return formatCurl(e, reveal)
 }
@@ -129,9 +130,9 @@ func (h *History) HAREntry(id string) (json.RawMessage, error) {
 	return encodeHAREntry(e)
 }
 
-// Replay sends a request, with its real credentials, to the running intercept of its workload
-// and port. Replay returns the ID of
-// the new request, which may be in progress and needs another [Open].
+// Replay sends a request, with its real credentials, to the local port of the running intercept of its
+// workload and port. Without one, it goes to the pod's port in the workload's session, or else on localhost.
+// Replay returns the ID of the new request, which may be in progress and needs another [Open].
 func (h *History) Replay(ctx context.Context, id string) (string, error) {
 	e, err := h.read(id, false)
 	if err != nil {
@@ -139,8 +140,12 @@ func (h *History) Replay(ctx context.Context, id string) (string, error) {
 	}
 	p, _ := h.findReceiver(id, e)
 	switch {
+	case p == nil && len(h.Errors) > 0: // the process that does not answer may be the receiver
+		return "", errors.Join(h.Errors...)
 	case p == nil:
-		return "", cmp.Or(checkReplayable(e), errors.Join(h.Errors...), errNoIntercept(e))
+		const advice = "start your program first: trivet run %s -n %s -- COMMAND"
+		d, err := h.replayFromHere(ctx, id, podPortOrigin(e.Destination, new(net.Dialer).DialContext, advice))
+		return d.ID, err
 	case p.Run == "":
 		return "", errs.Errorf(codes.FailedPrecondition, "the intercept of %s/%s keeps no requests, so it cannot show a replay", e.Namespace, e.Workload).
 			WithHint("restart it without --no-capture")
@@ -154,9 +159,11 @@ func (h *History) findReceiver(id string, e *capture.Exchange) (process *Process
 	for _, p := range h.Processes {
 		switch i, rank := chooseOrigin(e, p.Origins); {
 		case rank == 0:
-		case p.Run == "": // the last resort, since it does not capture
-			process, origin = cmp.Or(process, &p), cmp.Or(origin, &p.Origins[i])
-		case p.hasCaptured(id):
+		case p.Run == "": // it does not capture, so it beats only a session, which may have other ports
+			if best <= sessionRank {
+				process, origin, best = &p, &p.Origins[i], sessionRank
+			}
+		case rank > sessionRank && p.hasCaptured(id):
 			return &p, &p.Origins[i]
 		case rank > best:
 			process, origin, best = &p, &p.Origins[i], rank

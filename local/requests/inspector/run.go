@@ -2,6 +2,8 @@ package inspector
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"net"
 	"strconv"
 	"strings"
@@ -12,6 +14,7 @@ import (
 	"trivet/client/capture"
 	"trivet/internal/errs"
 	"trivet/internal/retry"
+	"trivet/internal/sys/sockutil"
 )
 
 const (
@@ -58,6 +61,15 @@ func (d Detail) IsSettled() bool { return !d.Pending || d.Receive > streamWait }
 // ReplayTo sends a request, with its real credentials, from this process to an address: PORT,
 // HOST:PORT or unix:PATH. It returns the new request once that is settled.
 func (h *History) ReplayTo(ctx context.Context, id, address string) (Detail, error) {
+	var to capture.Origin
+	if err := setAddress(&to, address); err != nil {
+		return Detail{}, err
+	}
+	return h.replayFromHere(ctx, id, to)
+}
+
+// replayFromHere is like [History.ReplayTo]. It needs the Network, Address and Dial of to.
+func (h *History) replayFromHere(ctx context.Context, id string, to capture.Origin) (Detail, error) {
 	e, err := h.read(id, true)
 	if err == nil {
 		err = checkReplayable(e)
@@ -65,10 +77,8 @@ func (h *History) ReplayTo(ctx context.Context, id, address string) (Detail, err
 	if err != nil {
 		return Detail{}, err
 	}
-	e.Origin = capture.Origin{Destination: e.Destination, ReplayOf: id}
-	if err := setAddress(&e.Origin, address); err != nil {
-		return Detail{}, err
-	}
+	to.Destination, to.ReplayOf = e.Destination, id
+	e.Origin = to
 	run, err := NewRun(h.stateDir, &capture.Store{Cluster: e.Cluster})
 	if err != nil {
 		return Detail{}, err
@@ -83,6 +93,20 @@ func (h *History) ReplayTo(ctx context.Context, id, address string) (Detail, err
 		}
 	}
 	return Detail{}, err
+}
+
+// podPortOrigin leads to the port of d on the localhost that dial reaches. advice is the hint if nothing
+// listens there, as a format for the workload and its namespace.
+func podPortOrigin(d capture.Destination, dial dialFunc, advice string) capture.Origin {
+	address := fmt.Sprint("localhost:", d.Port)
+	return capture.Origin{Destination: d, Network: "tcp", Address: address, Dial: func(ctx context.Context) (net.Conn, error) {
+		conn, err := dial(ctx, "tcp", address)
+		if errors.Is(err, sockutil.ErrConnRefused) {
+			return nil, errs.Errorf(codes.FailedPrecondition, "nothing is listening on %s", address).
+				WithHint(advice+"; if it listens on another port, add --to PORT to the replay", errs.ShellQuote(d.Workload), errs.ShellQuote(d.Namespace))
+		}
+		return conn, err
+	}}
 }
 
 func setAddress(o *capture.Origin, address string) error {

@@ -2,6 +2,7 @@ package inspector
 
 import (
 	"context"
+	"net"
 	"net/http"
 	"slices"
 	"sync"
@@ -11,6 +12,7 @@ import (
 
 	"trivet/client/capture"
 	"trivet/internal/errs"
+	"trivet/internal/render"
 	"trivet/local/session/localapi"
 )
 
@@ -24,13 +26,13 @@ const (
 	clearMethod localapi.Method[struct{}, struct{}] = "/requests/clear"
 )
 
-// A Process describes a running process with intercepts.
+// A Process describes a running process with intercepts or a session.
 type Process struct {
 	capture.Stats
 	Intercepts []string
 	// Run begins the IDs of its requests. It is empty if the process does not capture.
 	Run string
-	// Origins lists the places to which it can replay.
+	// Origins lists the places to which it can replay. Port 0 stands for all ports of a session.
 	Origins []capture.Origin
 
 	name string // for localapi
@@ -52,6 +54,29 @@ type Config struct {
 	Origins    func() []capture.Origin
 	// Warn is called once if requests cannot be saved.
 	Warn func(error)
+
+	// dialSession connects to the programs of a session. Only [ServeSession] sets it.
+	dialSession dialFunc
+}
+
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+// ServeSession takes the replays of a session, which stands in for the workloads that
+// destinations name without a port. dial reaches the session's localhost.
+func ServeSession(stateDir string, destinations []capture.Destination, dial dialFunc, warn func(error)) (stop func(), err error) {
+	mux := http.NewServeMux()
+	stopSaving := Register(mux, Config{
+		StateDir: stateDir, Store: &capture.Store{Cluster: destinations[0].Cluster}, Warn: warn, dialSession: dial,
+		Origins: func() []capture.Origin {
+			return render.Map(destinations, func(d capture.Destination) capture.Origin { return capture.Origin{Destination: d} })
+		},
+	})
+	stopServing, err := localapi.Serve(stateDir, mux)
+	if err != nil {
+		stopSaving()
+		return nil, err
+	}
+	return func() { stopSaving(); stopServing() }, nil
 }
 
 type server struct {
@@ -75,7 +100,12 @@ func Register(mux *http.ServeMux, cfg Config) (stop func()) {
 		s.saver.store = new(capture.Store)
 	} else {
 		s.saver.run = newRunName(files)
-		saving.Go(func() { s.saver.loop(saveCtx) })
+		saving.Go(func() {
+			if cfg.dialSession != nil {
+				<-saveCtx.Done() // the readers of its replays have them saved, so an idle session need not wake
+			}
+			s.saver.loop(saveCtx)
+		})
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	s.replayCtx, s.cancelReplays = context.WithCancel(ctx)
@@ -128,13 +158,20 @@ func (s *server) replay(ctx context.Context, req replayRequest) (string, error) 
 	origins := s.listOrigins()
 	i, rank := chooseOrigin(e, origins)
 	if rank == 0 {
-		return "", errNoIntercept(e)
+		return "", errs.Errorf(codes.FailedPrecondition, "the intercept of %s/%s has just ended", e.Namespace, e.Workload).WithHint("try again")
 	}
-	e.Origin = origins[i]
+	if rank == sessionRank {
+		e.Origin = podPortOrigin(e.Destination, s.cfg.dialSession, "start your program in the session: trivet exec %s -n %s -- COMMAND")
+	} else {
+		e.Origin = origins[i]
+	}
 	e.ReplayOf, e.Wiretap = req.ID, false
 	number, err := s.startReplay(ctx, e)
 	return formatID(s.saver.run, number), err
 }
+
+// sessionRank is the rank of a session, which any intercept of the port beats.
+const sessionRank = 1
 
 // chooseOrigin returns the index of the best place to replay e, and a rank that is higher for
 // a better one. The rank is 0 if none has the destination of e.
@@ -148,14 +185,13 @@ func chooseOrigin(e *capture.Exchange, origins []capture.Origin) (index, rank in
 	}
 	for i, prefers := range slices.Backward(preferences) {
 		if index := slices.IndexFunc(origins, func(o capture.Origin) bool { return o.Destination == e.Destination && prefers(o) }); index >= 0 {
-			return index, i + 1
+			return index, sessionRank + 1 + i
 		}
 	}
+	anyPort := e.Destination
+	anyPort.Port = 0
+	if index := slices.IndexFunc(origins, func(o capture.Origin) bool { return o.Destination == anyPort }); index >= 0 {
+		return index, sessionRank
+	}
 	return 0, 0
-}
-
-func errNoIntercept(e *capture.Exchange) error {
-	return errs.Errorf(codes.FailedPrecondition, "nothing on this machine intercepts port %d of %s/%s in %s", e.Port, e.Namespace, e.Workload, e.Cluster).
-		WithHint("start your program first, as in: trivet run -n %s -w %s -p LOCAL:%d -- COMMAND; or name its address: trivet requests replay ID --to PORT",
-			e.Namespace, e.Workload, e.Port)
 }

@@ -39,7 +39,7 @@ var (
 		"module query":     rowRoles,
 		"module watch":     rowRoles,
 		"connect":          developerRoles,
-		"requests catch":   developerRoles,
+		"catch":            developerRoles,
 		"run":              developerRoles,
 		"port-forward":     developerRoles,
 		"profile":          rowRoles,
@@ -52,9 +52,6 @@ var silenceKlog = sync.OnceFunc(func() { klog.SetLogger(logr.Discard()) })
 
 // rolesFor returns the roles that cmd can use.
 func rolesFor(cmd *cobra.Command) []client.Role {
-	if own, _ := cmd.Flags().GetBool("own"); own {
-		return developerRoles // the role is part of an intercept's owner
-	}
 	if cmd.Name() == "actors" && cmd.Flags().Changed("node") {
 		return debugRoles
 	}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"path"
 	"slices"
 	"strings"
 
@@ -73,6 +74,13 @@ func WorkloadNotFound(namespace, ref string, workloads []*operatorv1.Workload) e
 // SuggestWorkload replaces the hint of a server's error if ref looks like a misspelled name.
 func SuggestWorkload(ctx context.Context, pool *client.Pool, namespace, ref string, notFound error) error {
 	workloads, _ := ListWorkloads(ctx, pool, namespace) // without them, the server's hint stays
+	// A user who may use every namespace is not denied a mistyped one.
+	if len(workloads) == 0 {
+		all, _ := ListWorkloads(ctx, pool, "")
+		if i := slices.IndexFunc(all, func(w *operatorv1.Workload) bool { return w.GetName() == path.Base(ref) }); i >= 0 {
+			return errs.From(notFound).WithHint("did you mean -n %s?", all[i].GetNamespace())
+		}
+	}
 	return suggestName(errs.From(notFound), ref[strings.IndexByte(ref, '/')+1:], workloads)
 }
 

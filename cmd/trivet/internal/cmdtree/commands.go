@@ -35,7 +35,8 @@ var Commands = append([]cli.Factory{
 	admin.NewPolicyCommand,
 	run.NewPortForwardCommand,
 	profile.NewCommand,
-	requests.NewCommand,
+	requests.NewCatchCommand,
+	requests.NewReplayCommand,
 	run.NewCommand,
 	run.NewConnectCommand,
 	run.NewExecCommand,
@@ -46,7 +47,7 @@ var Commands = append([]cli.Factory{
 	ui.NewCommand,
 	ui.NewComposeCommand,
 	status.NewVersionCommand,
-	status.NewWorkloadCommand,
+	status.NewListCommand,
 }, daemon.Commands()...)
 
 func newModuleCommand(a *cli.App) *cobra.Command {

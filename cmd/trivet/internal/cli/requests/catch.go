@@ -43,32 +43,31 @@ type catchOptions struct {
 	route    client.Route
 }
 
-func newCatchCmd(a *cli.App) *cobra.Command {
+// NewCatchCommand returns the "trivet catch" command.
+func NewCatchCommand(a *cli.App) *cobra.Command {
 	var o catchOptions
 	cmd := &cobra.Command{
-		Use:   "catch --workload NAME [flags]",
+		Use:   "catch WORKLOAD",
 		Short: "Wait for a request that fails in the cluster, and keep it for replay",
-		Long: `Wait for the next request to a workload that fails or is slow, print it with its
-response, and keep both for "trivet requests replay". The application answers
-as usual and is not delayed. Other requests do not leave their nodes.
+		Long: `Print the next request to a workload that fails or is slow, with its response,
+and keep it for a day for "trivet replay". The application answers as usual.
 
-A status is a code such as 503, a class such as 5xx, or a gRPC code such as
-UNAVAILABLE. 5xx includes the gRPC codes that blame the server, and requests
-that the application drops without a complete response. The default, failed,
-adds the other gRPC errors, and requests whose caller gives up waiting.
+By default, a request has failed if it gets a 5xx status, a gRPC error or no
+complete response. The port must carry HTTP or gRPC without TLS, and you need
+the permission "copy".`,
+		Example: `  # Catch the next server error
+  trivet catch checkout --status 5xx
 
-With --slower-than alone, any status matches. A request that is still not
-answered 10 seconds after that time is caught without its response.
+  # Catch a failure of a route that "trivet top" shows
+  trivet catch checkout --route 'GET /order/{id}'
 
-The port must carry HTTP/1, HTTP/2 or gRPC without TLS. Catching needs the verb
-copy. The command fails if --for passes without a match.`,
-		Example: `  # Catch the next server error, and send it to your own build
-  trivet requests catch -w checkout --status 5xx
-  trivet requests replay last --to 8080
+  # Catch five slow requests, waiting for at most a minute
+  trivet catch deploy/checkout --slower-than 2s --count 5 --for 1m`,
+		Annotations: map[string]string{"common": "status slower-than route header count for"},
+		SuggestFor:  []string{"requests", "capture", "record"},
+		Args:        cli.OptionalWorkload(&o.spec.Workload),
 
-  # Catch five slow orders
-  trivet requests catch -w checkout --slower-than 2s --route /order --count 5`,
-		Args: cli.NoArgs,
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := o.complete(a, cmd); err != nil {
 				return err
@@ -85,15 +84,13 @@ copy. The command fails if --for passes without a match.`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringVarP(&o.spec.Workload, "workload", "w", "", "The `name` of the workload, or KIND/NAME")
 	f.StringArrayVarP(&o.spec.Ports, "port", "p", nil, "The workload's port, by name or number; of `LOCAL[:REMOTE]`, the last part counts (repeatable; default: its HTTP port)")
-	f.StringSliceVar(&o.spec.Statuses, "status", nil, "Catch requests with one of these `statuses`, such as 5xx or 502,503 (default failed)")
-	f.DurationVar(&o.spec.SlowerThan, "slower-than", 0, "Catch only requests that take longer than this")
+	f.StringSliceVar(&o.spec.Statuses, "status", nil, "Catch requests with one of these `statuses`, such as 5xx, 502,503 or UNAVAILABLE (default failed)")
+	f.DurationVar(&o.spec.SlowerThan, "slower-than", 0, "Catch only requests that take longer than this; without --status, any status matches")
 	f.IntVar(&o.spec.Limit, "count", 1, "Exit after this many requests, or never if 0")
 	f.DurationVar(&o.duration, "for", 0, "Stop waiting after this time")
 	o.filter.AddFlags(f)
 	cli.AddRouteFlag(cmd, &o.route)
-	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
 	return cmd
 }
 
@@ -101,7 +98,7 @@ copy. The command fails if --for passes without a match.`,
 func (o *catchOptions) complete(a *cli.App, cmd *cobra.Command) (err error) {
 	switch {
 	case o.spec.Workload == "":
-		return render.Usagef("--workload is required").WithHint("run 'trivet workload list' to see the choices")
+		return render.Usagef("trivet catch requires a workload").WithHint("run 'trivet list' to see the choices")
 	case o.spec.Limit < 0 || o.duration < 0:
 		return render.Usagef("--count and --for must not be negative")
 	case o.spec.Limit != 1:
@@ -159,7 +156,7 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 		Warn: func(err error) { intercept.PrintWarning(a, err) },
 		Match: func(d inspector.Detail) error {
 			count++
-			return render.Object(a.Printer(), newDetailView(d), func(w io.Writer) error { return writeLines(w, formatCaught(d, o.spec.Limit == 1)) })
+			return render.Object(a.Printer(), newDetailView(d), func(w io.Writer) error { return writeLines(w, formatCaught(a, d, o.spec.Limit == 1)) })
 		},
 	})
 	switch {
@@ -186,7 +183,7 @@ func explainNoMatch(c client.Catch, waited time.Duration, workload string) strin
 		delay := c.SlowerThan + unfinishedDelay
 		advice = fmt.Sprintf("a request that hangs is caught only %v after it began, so try --for %v", delay, 2*max(waited, delay))
 	}
-	return fmt.Sprintf("%s; 'trivet top -w %s' shows which requests fail or are slow, also those that a catch cannot see (TLS, databases)", advice, errs.ShellQuote(workload))
+	return fmt.Sprintf("%s; 'trivet top %s' shows which requests fail or are slow, also those that a catch cannot see (TLS, databases)", advice, errs.ShellQuote(workload))
 }
 
 // describeCatch returns the line that describes the requests that the command waits for.
@@ -212,15 +209,19 @@ func describeCatch(spec catch.Spec, ports []client.InterceptStatus) string {
 }
 
 // formatCaught describes a match in full, or else in two lines.
-func formatCaught(d inspector.Detail, full bool) []string {
+func formatCaught(a *cli.App, d inspector.Detail, full bool) []string {
 	v := newSummaryView(d.Summary)
 	lines := []string{fmt.Sprintf("Caught %s in pod %s: %s %s: %s after %s", d.ID, d.Pod, d.Method, d.Target, v.formatStatus(), v.formatDuration())}
-	next := "To replay it: trivet requests replay " + d.ID
-	if d.Unreplayable != "" {
-		next = "It cannot be replayed: " + d.Unreplayable
+	if full {
+		lines = slices.Concat(lines, formatMessages(d), []string{""})
 	}
-	if !full {
-		return append(lines, "  "+next)
+	replay := "  trivet replay " + d.ID
+	switch {
+	case d.Unreplayable != "":
+		return append(lines, "  It cannot be replayed: "+d.Unreplayable)
+	case !full:
+		return append(lines, replay)
 	}
-	return slices.Concat(lines, formatMessages(d), []string{"", next})
+	run := a.Scope("  trivet run " + errs.ShellQuote(d.Workload) + " -- COMMAND")
+	return append(lines, fmt.Sprintf("To debug it, start your program on port %d, and replay it from another terminal:", d.Port), run, replay)
 }

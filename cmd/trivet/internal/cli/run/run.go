@@ -180,6 +180,7 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	}
 	rt.Origin.NamesOnly = r.usesHosts()
 
+	r.serveReplays(ctx, rt)
 	setup.Env = local.Environment()
 	router.AddEnvironment(setup.Env.Defaults)
 	stack := netstack.Config{Dial: router.Dial, Resolve: router.Resolve, Conns: conns, Warn: warn}

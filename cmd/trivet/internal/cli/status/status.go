@@ -1,4 +1,4 @@
-// Package status implements "trivet status", "trivet version" and "trivet workload".
+// Package status implements "trivet list", "trivet status" and "trivet version".
 package status
 
 import (
@@ -7,6 +7,9 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
+	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -14,12 +17,17 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/doctor"
+	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/nodeview"
 	"trivet/internal/render"
 	"trivet/internal/rpc/listing"
+	"trivet/local/session"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
+
+// sessionTimeout keeps a suspended session from hiding the rest.
+const sessionTimeout = 3 * time.Second
 
 // statusView is the output of the status command.
 type statusView struct {
@@ -33,8 +41,12 @@ type statusView struct {
 	Counts     countsView         `json:"counts"`
 	Servers    []serverView       `json:"servers"`
 	Nodes      []nodeview.View    `json:"nodes"`
-	NodesError string             `json:"nodesError,omitempty"`
 	Problems   []doctor.Finding   `json:"problems"`
+	// Sessions are on this machine, and Intercepts are the user's on any machine.
+	Sessions   []session.Info  `json:"sessions"`
+	Intercepts []interceptView `json:"intercepts"`
+
+	user pki.ID
 }
 
 type countsView struct {
@@ -62,39 +74,86 @@ type serverView struct {
 
 // NewCommand returns the "trivet status" command.
 func NewCommand(a *cli.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "status",
-		Short: "Show the status of the cluster",
-		Long: `Show the status of the cluster.
+	var o explainOptions
+	cmd := &cobra.Command{
+		Use:   "status [WORKLOAD]",
+		Short: "Show your sessions and intercepts, or where a request would go",
+		Long: `Show whether the cluster is usable, the sessions on this machine, and your
+intercepts. Operators also see the servers and nodes. The command fails if
+"trivet doctor" would.
 
-Lists the servers, the nodes and the problems that "trivet doctor" finds. The exit
-code is 6 if the cluster has no leader, and otherwise that of "trivet doctor".`,
-		Args: cli.NoArgs,
+With a workload, explain where a request would go, and why an intercept would not
+get it. Nothing is sent. Without -H, it explains a request with your key and one
+without.`,
+		Example: `  # Show what you have running
+  trivet status
+
+  # Explain why a request does not reach your program
+  trivet status checkout
+  trivet status checkout -H 'x-dev: me' --route 'POST /order'`,
+		SuggestFor: []string{"why", "explain", "sessions", "ps", "whoami"},
+		Args:       cli.OptionalWorkload(&o.workload),
+
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.Timeout(cmd.Context())
 			defer cancel()
-			c, err := a.Login(ctx)
-			if err != nil {
-				return err
+			switch {
+			case o.workload != "":
+				return o.run(ctx, a)
+			case len(o.headers) > 0 || o.route != "" || o.method != "":
+				return render.Usagef("a request needs a workload").WithHint("run 'trivet list' to see the choices")
 			}
-			v, err := collectStatus(ctx, c)
-			if err != nil {
-				return err
-			}
-			if err := render.Object(a.Printer(), v, func(w io.Writer) error { return printStatus(a, w, v) }); err != nil {
-				return err
-			}
-			if v.Leader != "" {
-				return doctor.CheckFindings(v.Problems)
-			}
-			return errs.New(codes.Unavailable, "NO_LEADER", "the cluster has no leader").
-				WithHint("a majority of the servers must be running; run 'trivet doctor' for details")
+			return runStatus(ctx, a)
 		},
 	}
+	f := cmd.Flags()
+	f.StringArrayVarP(&o.headers, "header", "H", nil, "Explain a request with the header `'NAME: VALUE'` (repeatable)")
+	f.StringVar(&o.route, "route", "", "Explain a request for this `path`, such as /cart or 'POST /order' (default /)")
+	f.StringVarP(&o.method, "method", "X", "", "Explain a request with this `method` (default GET)")
+	return cmd
+}
+
+func runStatus(ctx context.Context, a *cli.App) error {
+	v, err := collectStatus(ctx, a)
+	v.Sessions = listSessions(context.WithoutCancel(ctx), a) // the cluster may have used up the time
+	if err != nil {
+		// The sessions still run, and the user may want to stop them.
+		if len(v.Sessions) > 0 && !a.Printer().Format.Structured() {
+			_ = render.List(a.Printer(), v.Sessions, 0, "sessions", sessionColumns) // err matters more
+		}
+		return err
+	}
+	if err := render.Object(a.Printer(), v, func(w io.Writer) error { return printStatus(a, w, v) }); err != nil {
+		return err
+	}
+	if v.Leader != "" {
+		return doctor.CheckFindings(v.Problems)
+	}
+	return errs.New(codes.Unavailable, "NO_LEADER", "the cluster has no leader").
+		WithHint("a majority of the servers must be running; run 'trivet doctor' for details")
+}
+
+func listSessions(ctx context.Context, a *cli.App) []session.Info {
+	ctx, cancel := context.WithTimeout(ctx, sessionTimeout)
+	defer cancel()
+	dir, err := a.StateDir()
+	if err != nil {
+		return []session.Info{} // without the directory, no session can be offered
+	}
+	sessions, err := session.List(ctx, dir)
+	if err != nil {
+		a.Warn("some sessions may be missing: " + err.Error())
+	}
+	return append([]session.Info{}, render.Map(sessions, func(s *session.Session) session.Info { return s.Info })...)
 }
 
 // collectStatus queries all servers concurrently and merges their responses.
-func collectStatus(ctx context.Context, c client.Context) (statusView, error) {
+func collectStatus(ctx context.Context, a *cli.App) (statusView, error) {
+	c, err := a.Login(ctx)
+	if err != nil {
+		return statusView{}, err
+	}
 	servers, err := cli.DialListedServers(ctx, c)
 	if err != nil {
 		return statusView{}, err
@@ -118,8 +177,23 @@ func collectStatus(ctx context.Context, c client.Context) (statusView, error) {
 	v.Problems = slices.DeleteFunc(doctor.Diagnose(ctx, c, servers), func(f doctor.Finding) bool { return !f.IsProblem() })
 	ctx, cancel := context.WithTimeout(ctx, servers.ProbeTimeout())
 	defer cancel()
-	nodes, _, err := listing.Nodes(ctx, best.API)
-	v.NodesError = render.Cause(err)
+	v.user, err = a.Identity(ctx)
+	if err != nil {
+		return v, err
+	}
+	nodes, _, nodesErr := listing.Nodes(ctx, best.API)
+	v.Intercepts, err = listIntercepts(ctx, best.API, "")
+	// Without a leader, that is the error to report.
+	if err = cmp.Or(nodesErr, err); err != nil && v.Leader != "" {
+		v.Problems = append(v.Problems, doctor.Finding{
+			Kind: "cluster", Target: "cluster", Check: "lists", Level: "warning", Message: "nodes and intercepts may be missing: " + render.Cause(err),
+		})
+	}
+	// On Kubernetes, a user's commands may have different roles.
+	v.Intercepts = slices.DeleteFunc(v.Intercepts, func(i interceptView) bool {
+		owner, _ := pki.ParseID(i.Identity)
+		return isOperator(v.user) && owner.Name != v.user.Name
+	})
 	for _, n := range nodes {
 		v.Nodes = append(v.Nodes, nodeview.New(n))
 	}
@@ -191,46 +265,60 @@ func findServer(servers []*operatorv1.Server, match func(*operatorv1.Server) boo
 	return nil
 }
 
+var sessionColumns = []render.Column[session.Info]{
+	{Name: "SESSION", Value: func(s session.Info) string { return strings.Join(s.Workloads, ",") }},
+	{Name: "NAMESPACE", Value: func(s session.Info) string { return s.Namespace }},
+	{Name: "PID", Value: func(s session.Info) string { return strconv.Itoa(s.Pid) }},
+	{Name: "LOG", Value: func(s session.Info) string { return s.Log }},
+}
+
+var serverColumns = []render.Column[serverView]{
+	{Name: "SERVER", Value: func(s serverView) string { return cmp.Or(s.Name, s.Address) }},
+	{Name: "ADDRESS", Value: func(s serverView) string { return s.Address }},
+	{Name: "ROLE", Value: serverView.role},
+	{Name: "REACHABLE", Value: func(s serverView) string { return render.YesNo(s.Reachable) }},
+	{Name: "VERSION", Value: func(s serverView) string { return s.Version }},
+	{Name: "REVISION", Wide: true, Value: func(s serverView) string { return render.OptionalNumber(s.Revision) }},
+	{Name: "ERROR", Wide: true, Value: func(s serverView) string { return s.Error }},
+}
+
 func printStatus(a *cli.App, w io.Writer, v statusView) error {
-	if k := v.Kubernetes; k != nil {
-		line := fmt.Sprintf("Kubernetes context %s (%s): user %s, role %s, trivet in namespace %s",
-			cmp.Or(k.Context, "in-cluster"), k.Server, k.User, k.Role, k.ManagerNamespace)
-		if _, err := fmt.Fprintln(w, render.Clean(line)); err != nil {
-			return err
-		}
-	}
-	leader := "no leader"
-	if v.Leader != "" {
-		leader = "leader " + v.Leader
-	}
-	if _, err := fmt.Fprintf(w, "cluster %s (context %s): %s, term %d, revision %d\n%s, %s, %s, %s, %s\n\n",
-		render.Clean(v.ClusterID), render.Clean(v.Context), render.Clean(leader), v.Term, v.Revision,
-		count(v.Counts.Clients, "client"), count(v.Counts.Agents, "agent"), count(v.Counts.Intercepts, "intercept"),
-		count(v.Counts.Workloads, "workload"), count(v.Counts.Nodes, "node")); err != nil {
-		return err
-	}
 	p := a.Printer()
-	if v.NodesError != "" {
-		p.Notef("Warning: failed to list nodes: %s", v.NodesError)
-	}
+	fmt.Fprintln(w, render.Clean(v.headline()))
 	for _, f := range v.Problems {
-		p.Notef("%s", render.Clean(f.String()))
+		p.Notef("%s", f)
 	}
-	if err := render.List(p, v.Servers, 0, "servers", []render.Column[serverView]{
-		{Name: "SERVER", Value: func(s serverView) string { return cmp.Or(s.Name, s.Address) }},
-		{Name: "ADDRESS", Value: func(s serverView) string { return s.Address }},
-		{Name: "ROLE", Value: serverView.role},
-		{Name: "REACHABLE", Value: func(s serverView) string { return render.YesNo(s.Reachable) }},
-		{Name: "VERSION", Value: func(s serverView) string { return s.Version }},
-		{Name: "REVISION", Value: func(s serverView) string { return render.OptionalNumber(s.Revision) }},
-		{Name: "ERROR", Wide: true, Value: func(s serverView) string { return s.Error }},
-	}); err != nil || len(v.Nodes) == 0 {
-		return err
+	if v.Leader != "" && len(v.Sessions)+len(v.Intercepts) == 0 {
+		fmt.Fprintln(w, "You have no sessions or intercepts.")
 	}
-	if _, err := fmt.Fprintln(w); err != nil {
-		return err
+	err := cmp.Or(printTable(p, v.Sessions, sessionColumns), printTable(p, v.Intercepts, interceptColumns(a)))
+	if isOperator(v.user) || p.Format == render.Wide {
+		return cmp.Or(err, printTable(p, v.Servers, serverColumns), printTable(p, v.Nodes, nodeview.Columns))
 	}
-	return render.List(p, v.Nodes, 0, "nodes", nodeview.Columns)
+	return err
+}
+
+// headline says whether the cluster is usable, and as whom.
+func (v statusView) headline() string {
+	state := "is ready"
+	if v.Leader == "" {
+		state = "is unavailable"
+	} else if doctor.CheckFindings(v.Problems) != nil {
+		state = "answers, but has problems"
+	}
+	if k := v.Kubernetes; k != nil {
+		return fmt.Sprintf("The cluster %s (Kubernetes context %s at %s, user %s, role %s).", state, cmp.Or(k.Context, "in-cluster"), k.Server, k.User, k.Role)
+	}
+	return fmt.Sprintf("The cluster %s (context %s, user %s, role %s).", state, v.Context, v.user.Name, v.user.Role)
+}
+
+// printTable prints a table after an empty line, or nothing if it has no rows.
+func printTable[T any](p *render.Printer, rows []T, columns []render.Column[T]) error {
+	if len(rows) == 0 {
+		return nil
+	}
+	fmt.Fprintln(p.Out)
+	return render.List(p, rows, 0, "", columns)
 }
 
 func (s serverView) role() string {
@@ -243,11 +331,4 @@ func (s serverView) role() string {
 		return "follower"
 	}
 	return ""
-}
-
-func count(n uint32, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }

@@ -1,0 +1,51 @@
+package run
+
+import (
+	"context"
+	"fmt"
+
+	"trivet/client/capture"
+	"trivet/cmd/trivet/internal/cli/intercept"
+	"trivet/local/requests/inspector"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
+)
+
+// serveReplays lets "trivet replay" reach the session's programs, whose ports may not be on this
+// machine's localhost: they may be privileged, in a container, or in use by another session.
+func (r *runner) serveReplays(ctx context.Context, rt *intercept.Runtime) {
+	if err := r.tryServeReplays(ctx, rt); err != nil && ctx.Err() == nil {
+		rt.Warn(fmt.Errorf("a replay will not find this session, and needs --to: %w", err))
+	}
+}
+
+func (r *runner) tryServeReplays(ctx context.Context, rt *intercept.Runtime) error {
+	c, err := r.app.Context()
+	if err != nil {
+		return err
+	}
+	dir, err := r.app.StateDir()
+	if err != nil {
+		return err
+	}
+	// A request names its workload, while the user may have named a Service or a pod.
+	ctx, cancel := r.app.Timeout(ctx)
+	defer cancel()
+	found, err := operatorsvc.NewOperatorClient(rt.Pool).ListIntercepts(ctx, &operatorv1.ListInterceptsRequest{Namespace: rt.Pod.Namespace, Workload: rt.Pod.Workload})
+	if len(found.GetWorkloads()) == 0 {
+		return err
+	}
+	var destinations []capture.Destination
+	for _, name := range found.GetWorkloads() {
+		destinations = append(destinations, capture.Destination{Cluster: c.DescribeCluster(), Namespace: rt.Pod.Namespace, Workload: name})
+	}
+	dial := r.dialCommand
+	if r.docker.enabled {
+		dial = r.docker.dial
+	}
+	stop, err := inspector.ServeSession(dir, destinations, dial, rt.Warn)
+	if err == nil {
+		rt.Defer(stop)
+	}
+	return err
+}
