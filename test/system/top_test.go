@@ -219,8 +219,8 @@ func TestTopFindsFaults(t *testing.T) {
 		`checkout -> \S+ +A carrier.example +1% errors: DNS timeout +1 of 100`,
 		`checkout -> \S+ +GET /stock/\{id\} +[\d.]+% unanswered`,
 		`worker -> \S+ +SELECT pg_sleep\S+ +[\d.]+% over `,
-		`trivet top -n shop -w checkout`,
-		`trivet requests catch -n shop -w checkout --status 5xx`,
+		`trivet top checkout -n shop`,
+		`trivet catch checkout -n shop --status 5xx --route 'GET /order/\{id\}'`,
 	}
 	// The machine's other tests can make the node lose events, which calls for another round.
 	const roundTimeout = 10 * time.Second
@@ -264,7 +264,7 @@ func wantLiveTop(t *testing.T, c *harness.Cluster, line *regexp.Regexp) {
 	if err := unix.IoctlSetWinsize(int(terminal.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: 60, Col: 140}); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(harness.Deadline(t, 2*waitTimeout), harness.Binary(t), "top", "-n", "shop", "-w", "checkout")
+	cmd := exec.CommandContext(harness.Deadline(t, 2*waitTimeout), harness.Binary(t), "top", "checkout", "-n", "shop")
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(c.Env(harness.ClientContext), "TERM=xterm"), terminal, terminal
 	if err := cmp.Or(cmd.Start(), terminal.Close()); err != nil {
 		t.Fatal(err)

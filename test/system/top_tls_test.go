@@ -81,7 +81,7 @@ func TestTopNamesTLSSetting(t *testing.T) {
 	await := func(what string, advised, probed, read bool) {
 		t.Helper()
 		wait.For(t, 4*waitTimeout, what, func() error {
-			top := c.Trivet(t, harness.ClientContext, "top", "-n", "shop", "-w", "web", "--since", "1h")
+			top := c.Trivet(t, harness.ClientContext, "top", "web", "-n", "shop", "--since", "1h")
 			status := c.Trivet(t, harness.OperatorContext, "module", "status", "requests")
 			advice := strings.Count(top.Err, "--set requests.tls=true")
 			if advice > 1 {

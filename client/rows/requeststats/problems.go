@@ -11,8 +11,8 @@ const (
 	// within these bounds. Queries and lookups are held to a stricter one than HTTP.
 	slowFactor                         = 10
 	minSlow, maxSlowQuery, maxSlowHTTP = 50 * time.Millisecond, 100 * time.Millisecond, 500 * time.Millisecond
-	// minSlowShare is the part of a route's requests below which slow ones are noise.
-	minSlowShare = 0.005
+	// Slow requests are noise below this number, or this part of a route's requests.
+	minSlowCount, minSlowShare = 3, 0.005
 	// Slow answers are minor if they cost less than this part of the worst current problem.
 	minorShare = 0.05
 )
@@ -77,7 +77,7 @@ func findProblems(route Route, c *cell, median time.Duration) []Problem {
 	slow, seconds := c.slowerThan(limit)
 	// A lookup that was retried is slow for that reason.
 	explained := route.Protocol == "dns" && agreement*float64(slow) <= float64(c.errors)
-	if slow > 0 && !explained && float64(slow) >= minSlowShare*float64(c.requests) {
+	if slow >= minSlowCount && !explained && float64(slow) >= minSlowShare*float64(c.requests) {
 		problems = append(problems, Problem{Kind: KindSlow, Route: route, Count: slow, SlowerThan: limit, cost: seconds})
 	}
 	return problems

@@ -46,7 +46,7 @@ func (s profileService) record(ctx context.Context, req *profilev1.RecordRequest
 		return nil, err
 	}
 	defer releaseSlot()
-	s.cfg.Logger.Info("recording profile", "user", user.String(), "request", fmt.Sprintf("%.*s", maxLogged, req))
+	s.cfg.Logger.Info("recording profile", "user", user.String(), "namespace", req.GetNamespace(), "workload", req.GetWorkload())
 	resp, err := s.cfg.Record(ctx, req)
 	switch {
 	case c.observer == nil:

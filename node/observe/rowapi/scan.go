@@ -46,7 +46,6 @@ func (s *Service) Scan(req *rowv1.ScanRequest, out grpc.ServerStreamingServer[ro
 	if err != nil {
 		return errs.Status(err)
 	}
-	s.logRead(ctx, "scan", req)
 	ctx, cancel := context.WithTimeoutCause(ctx, scanTimeout,
 		errs.Errorf(codes.DeadlineExceeded, "scan timed out after %s", scanTimeout))
 	defer cancel()

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/reflection"
-	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
@@ -40,8 +39,6 @@ const (
 	maxCalls = 2 * maxWatches
 	// maxRequestBytes limits one request.
 	maxRequestBytes = 256 << 10
-	// maxLogged limits the logged part of a request, in characters.
-	maxLogged = 1000
 )
 
 // Readers lists the roles that may read rows; clients only as observers. It excludes
@@ -84,7 +81,7 @@ func New(cfg Config) *Service {
 // Serve accepts carriers on ln until ctx is done. It then closes ln and cancels
 // active calls.
 func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source) error {
-	ln = streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger)
+	ln = loggingListener{streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger), s.cfg.Logger}
 	server := grpc.NewServer(append(streamrpc.Limits(maxCalls, maxRequestBytes),
 		grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))...)
 	rowsvc.RegisterRowsServer(server, s)
@@ -112,10 +109,18 @@ func takeSlot(slots chan struct{}, calls string) (release func(), _ error) {
 	}
 }
 
-// logRead logs who reads rows, and which.
-func (s *Service) logRead(ctx context.Context, kind string, req selection) {
-	user := findPeer(ctx).ID.String()
-	s.cfg.Logger.Info("serving rows", "user", user, "call", kind, "request", fmt.Sprintf("%.*s", maxLogged, req))
+// A loggingListener logs each reader once, because a live view makes calls every few seconds.
+type loggingListener struct {
+	net.Listener
+	logger *slog.Logger
+}
+
+func (l loggingListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if stream, ok := conn.(interface{ Peer() carrier.Peer }); ok {
+		l.logger.Info("serving rows", "user", stream.Peer().ID.String())
+	}
+	return conn, err
 }
 
 // findPeer returns the caller and its verified certificate.
@@ -128,7 +133,6 @@ func findPeer(ctx context.Context) carrier.Peer {
 
 // A selection is a WatchRequest or a ScanRequest.
 type selection interface {
-	proto.Message
 	GetModule() string
 	GetColumns() []string
 	GetConditions() []*rowv1.Condition

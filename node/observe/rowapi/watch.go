@@ -30,7 +30,6 @@ func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[
 		return errs.Status(err)
 	}
 	defer releaseSlot()
-	s.logRead(ctx, "watch", req)
 	filter, err := c.newFilter(req)
 	if err != nil {
 		return errs.Status(err)

@@ -186,7 +186,7 @@ func explainNoMatch(c client.Catch, waited time.Duration, workload string) strin
 		delay := c.SlowerThan + unfinishedDelay
 		advice = fmt.Sprintf("a request that hangs is caught only %v after it began, so try --for %v", delay, 2*max(waited, delay))
 	}
-	return fmt.Sprintf("%s; 'trivet top -w %s' shows which requests fail or are slow, also those that a catch cannot see (TLS, databases)", advice, errs.ShellQuote(workload))
+	return fmt.Sprintf("%s; 'trivet top %s' shows which requests fail or are slow, also those that a catch cannot see (TLS, databases)", advice, errs.ShellQuote(workload))
 }
 
 // describeCatch returns the line that describes the requests that the command waits for.

@@ -1,10 +1,14 @@
 package top
 
 import (
+	"bufio"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strings"
+	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -23,33 +27,96 @@ const (
 	finalRows = 50
 )
 
-// Control sequences of ECMA-48 and xterm.
+// Control sequences of ECMA-48 and xterm. The second screen has no cursor.
 const (
-	enterScreen, leaveScreen = "\x1b[?1049h", "\x1b[?1049l"
+	enterScreen, leaveScreen = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
 	cursorHome               = "\x1b[H"
 	clearLine, clearBelow    = "\x1b[K", "\x1b[J"
+	resetStyle               = "\x1b[m"
 )
 
-type terminal struct{ *os.File }
+// A style is the control sequence that colors a line.
+type style string
+
+const plain, bold, red, green, yellow, cyan style = "", "\x1b[1m", "\x1b[31m", "\x1b[32m", "\x1b[33m", "\x1b[36m"
+
+func (s style) apply(line string) string {
+	if s == plain {
+		return line
+	}
+	return string(s) + line + resetStyle
+}
+
+// cutStyle undoes [style.apply].
+func cutStyle(line string) (style, string) {
+	line, styled := strings.CutSuffix(line, resetStyle)
+	if !styled {
+		return plain, line
+	}
+	end := strings.IndexByte(line, 'm') + 1
+	return style(line[:end]), line[end:]
+}
+
+// errQuit is the cause of a context that the key q has canceled.
+var errQuit = errors.New("quit")
+
+type terminal struct {
+	*os.File
+	// footer is the last line of the screen.
+	footer string
+}
 
 // openTerminal returns nil if the output is not meant for a screen that can be redrawn.
 func openTerminal(a *cli.App) *terminal {
 	f, ok := a.Out.(*os.File)
-	if p := a.Printer(); !ok || p.Width == 0 || p.Format.Structured() || a.Getenv("TERM") == "dumb" {
+	if p := a.Printer(); !ok || p.Width == 0 || p.Format.Structured() || a.Getenv("TERM") == "dumb" || !enableSequences(f) {
 		return nil
 	}
-	return &terminal{f}
+	return &terminal{File: f, footer: "Press Ctrl-C to quit."}
 }
 
-// follow updates the page until ctx is done, and then prints it for the user to copy from.
-func (c *command) follow(ctx context.Context, t *terminal, p *page) error {
+// enter takes over the screen and, if in is a terminal, the keys. The caller must call leave.
+func (t *terminal) enter(in io.Reader, quit context.CancelCauseFunc) (leave func()) {
+	restoreKeys := func() {}
+	if f, ok := in.(*os.File); ok {
+		if state, err := term.MakeRaw(int(f.Fd())); err == nil {
+			t.footer, restoreKeys = "Press q to quit.", func() { _ = term.Restore(int(f.Fd()), state) }
+			// Not awaited: a read from a terminal cannot be canceled, and the process is about to exit.
+			go func() { quit(awaitQuit(f)) }()
+		}
+	}
 	fmt.Fprint(t, enterScreen)
+	return func() {
+		fmt.Fprint(t, leaveScreen)
+		restoreKeys()
+	}
+}
+
+// awaitQuit returns the reason to stop. A raw terminal sends Ctrl-C as a key instead of a signal.
+func awaitQuit(in io.Reader) error {
+	const ctrlC = 3
+	for keys := bufio.NewReader(in); ; {
+		switch key, err := keys.ReadByte(); {
+		case err != nil, key == ctrlC:
+			return cli.ErrInterrupted
+		case key == 'q', key == 'Q':
+			return errQuit
+		}
+	}
+}
+
+// follow updates the page until the user quits, and then prints it for the user to copy from.
+func (c *command) follow(ctx context.Context, t *terminal, p *page) error {
+	ctx, quit := context.WithCancelCause(ctx)
+	defer quit(nil)
+	leave := sync.OnceFunc(t.enter(c.app.In, quit))
+	defer leave() // also after a panic
 	p, err := c.redraw(ctx, t, p)
-	fmt.Fprint(t, leaveScreen)
+	leave()
 	if ctx.Err() == nil {
 		return err
 	}
-	if err := c.print(p, finalRows); err != nil {
+	if err := c.print(p, finalRows); err != nil || errors.Is(context.Cause(ctx), errQuit) {
 		return err
 	}
 	return cli.ExitStatus(render.ExitCode(context.Cause(ctx)))
@@ -67,7 +134,7 @@ func (c *command) redraw(ctx context.Context, t *terminal, p *page) (*page, erro
 		next, err := c.update(ctx)
 		switch code := errs.Code(err); {
 		case err == nil:
-			p = next
+			next.color, p = p.color, next
 		case ctx.Err() != nil, code == codes.PermissionDenied, code == codes.Unauthenticated:
 			return p, err
 		default:
@@ -83,7 +150,7 @@ func (t *terminal) draw(p *page, format render.Format) error {
 	}
 	// A line that fills the last column would lose it to clearLine.
 	lines := p.fit(format, max(width-1, 1), max(height-1, 1))
-	_, err = fmt.Fprint(t, cursorHome+strings.Join(lines, clearLine+"\n")+clearLine+"\n"+clearBelow)
+	_, err = fmt.Fprint(t, cursorHome+strings.Join(append(lines, t.footer), clearLine+"\r\n")+clearBelow)
 	return err
 }
 
@@ -106,11 +173,12 @@ func (p *page) fit(format render.Format, width, height int) []string {
 
 func wrap(text string, width int) (lines []string) {
 	for line := range strings.SplitSeq(strings.TrimSuffix(text, "\n"), "\n") {
+		s, line := cutStyle(line)
 		for utf8.RuneCountInString(line) > width {
 			runes := []rune(line)
-			lines, line = append(lines, string(runes[:width])), string(runes[width:])
+			lines, line = append(lines, s.apply(string(runes[:width]))), string(runes[width:])
 		}
-		lines = append(lines, line)
+		lines = append(lines, s.apply(line))
 	}
 	return lines
 }

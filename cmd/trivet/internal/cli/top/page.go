@@ -26,8 +26,9 @@ const (
 type page struct {
 	*requeststats.Report
 	query requeststats.Query
-	// flags returns the flags that select a workload in a suggested command.
-	flags func(requeststats.Endpoint) string
+	// target returns the arguments that select a workload in a suggested command.
+	target func(requeststats.Endpoint) string
+	color bool
 	// whyEmpty is set if the report has no requests.
 	whyEmpty string
 	// stale is the error that has kept the report from being updated.
@@ -39,8 +40,8 @@ func (p *page) write(out *render.Printer, limit int) error {
 	if p.whyEmpty != "" {
 		return nil
 	}
-	w := &writer{out: out, limit: limit}
-	w.printf("Requests %s in the %s before %s", p.scope(), p.period(), p.End.Local().Format(time.TimeOnly))
+	w := &writer{out: out, limit: limit, color: p.color}
+	w.printf(bold, "Requests %s in the %s before %s", p.scope(), p.period(), p.End.Local().Format(time.TimeOnly))
 	if p.query.Workload == "" {
 		p.writeWorkloads(w)
 	} else {
@@ -240,32 +241,53 @@ var callColumns = []render.Column[line]{
 	{Name: "FAILED CALLS", Value: func(l line) string { return formatShare(l.calls.Errors+l.calls.Unanswered, l.calls.Requests) }},
 }
 
+// style colors a line by what its numbers show.
+func (l line) style() style {
+	switch {
+	case !l.troubled:
+		return plain
+	case l.Errors+l.Unanswered+l.calls.Errors+l.calls.Unanswered > 0:
+		return red
+	}
+	return yellow
+}
+
 // A writer prints the parts of a page and keeps the first error.
 type writer struct {
 	out   *render.Printer
 	limit int
+	color bool
 	err   error
 }
 
 // printf prints one line.
-func (w *writer) printf(format string, args ...any) {
-	_, err := fmt.Fprintln(w.out.Out, render.Clean(fmt.Sprintf(format, args...)))
+func (w *writer) printf(s style, format string, args ...any) {
+	if !w.color {
+		s = plain
+	}
+	_, err := fmt.Fprintln(w.out.Out, s.apply(render.Clean(fmt.Sprintf(format, args...))))
 	w.err = cmp.Or(w.err, err)
 }
 
 func (w *writer) table(lines []line, columns []render.Column[line]) {
 	shown := lines[:min(len(lines), w.limit)]
-	writeTable(w, shown, len(lines)-len(shown), columns)
+	writeTable(w, shown, len(lines)-len(shown), columns, line.style)
 }
 
 // writeTable prints a table unless it is empty, and the number of rows that it lacks.
-func writeTable[T any](w *writer, items []T, omitted int, columns []render.Column[T]) {
+func writeTable[T any](w *writer, items []T, omitted int, columns []render.Column[T], styleOf func(T) style) {
 	if len(items) == 0 {
 		return
 	}
-	w.printf("")
-	w.err = cmp.Or(w.err, render.List(w.out, items, 0, "", columns))
+	var text strings.Builder
+	_ = render.List(&render.Printer{Out: &text, Format: w.out.Format, Width: w.out.Width}, items, 0, "", columns) // a Builder cannot fail
+	rows := strings.Split(text.String(), "\n")
+	w.printf(plain, "")
+	w.printf(bold, "%s", rows[0])
+	for i, item := range items {
+		w.printf(styleOf(item), "%s", rows[1+i])
+	}
 	if omitted > 0 {
-		w.printf("(%d more; to see all, add -o wide and pipe the output)", omitted)
+		w.printf(plain, "(%d more; to see all, add -o wide and pipe the output)", omitted)
 	}
 }

@@ -15,15 +15,15 @@ import (
 const (
 	// maxProblems is as many as a reader takes in. The wide format has no such limit.
 	maxProblems = 30
-	// countWidth is the width of a terminal that has room for the counts of problems.
-	countWidth = 110
+	// countWidth is the width of a terminal from which problems keep their counts, however long their text.
+	countWidth = 90
 )
 
 func (p *page) writeProblems(w *writer) {
 	if len(p.Problems) == 0 {
 		if len(p.Routes) > 0 {
-			w.printf("")
-			w.printf("No decoded request failed, and no route stands out as slow.")
+			w.printf(plain, "")
+			w.printf(green, "No decoded request failed, and no route stands out as slow.")
 		}
 		return
 	}
@@ -39,17 +39,27 @@ func (p *page) writeProblems(w *writer) {
 		ordered = slices.Concat(ordered[focus:focus+1], ordered[:focus], ordered[focus+1:])
 	}
 	shown := selectProblems(ordered, limit)
-	writeTable(w, shown, len(p.Problems)-len(shown), p.problemColumns(shown, w.out.Width))
+	writeTable(w, shown, len(p.Problems)-len(shown), p.problemColumns(shown, w.out.Width), styleProblem)
 	for i, command := range p.suggest(p.Problems[focus]) {
 		if i == 0 {
-			w.printf("")
-			w.printf("Next:")
+			w.printf(plain, "")
+			w.printf(bold, "Next:")
 		}
-		w.printf("  %s", command)
+		w.printf(cyan, "  %s", command)
 	}
 }
 
-// problemColumns fits a terminal by leaving out the count, and then by shortening the request.
+func styleProblem(p requeststats.Problem) style {
+	switch {
+	case p.Ended:
+		return plain
+	case p.Kind == requeststats.KindSlow:
+		return yellow
+	}
+	return red
+}
+
+// problemColumns fits a terminal by shortening the request. A narrow one may also lose the count.
 func (p *page) problemColumns(problems []requeststats.Problem, width int) []render.Column[requeststats.Problem] {
 	where := func(problem requeststats.Problem) string {
 		r := problem.Route
@@ -65,9 +75,10 @@ func (p *page) problemColumns(problems []requeststats.Problem, width int) []rend
 		const gap = 2
 		return gap + slices.Max(render.Map(problems, func(problem requeststats.Problem) int { return len(cell(problem)) }))
 	}
-	room, narrow := maxName, width > 0 && width < countWidth
+	room, narrow := maxName, false
 	if width > 0 {
 		room = width - need(where) - need(p.describe)
+		narrow = width < countWidth && room-need(count) < minName
 		if !narrow {
 			room -= need(count)
 		}
@@ -151,17 +162,29 @@ func describeStatus(protocol, status string) string {
 func (p *page) suggest(problem requeststats.Problem) (commands []string) {
 	workload := problem.Route.Workload
 	if workload.Workload == "" {
-		return nil // -w cannot select it
+		return nil // no command can select it
 	}
 	if p.query.Workload == "" {
-		command := "trivet top " + p.flags(workload)
+		command := "trivet top " + p.target(workload)
 		if p.query.Period != requeststats.DefaultPeriod {
 			command += " --since " + formatPeriod(p.query.Period)
 		}
 		commands = append(commands, command)
 	}
+	// A catch or a profile would wait in vain for a problem that has ended.
+	if problem.Ended {
+		return commands
+	}
 	if catchable(problem) {
-		commands = append(commands, "trivet requests catch "+p.flags(cmp.Or(problem.Route.Dependency, workload))+" "+catchCondition(problem))
+		command := "trivet catch " + p.target(cmp.Or(problem.Route.Dependency, workload)) + " " + catchCondition(problem)
+		// Routes that were combined have no path.
+		if strings.HasPrefix(problem.Route.Name, "/") {
+			command += " --route " + errs.ShellQuote(problem.Route.Title())
+		}
+		commands = append(commands, command)
+	}
+	if problem.Kind == requeststats.KindSlow && problem.Route.Served() && !problem.IsEffect() {
+		commands = append(commands, "trivet profile "+p.target(workload))
 	}
 	return commands
 }
@@ -207,7 +230,7 @@ func (p *page) findFocus() int {
 	}
 }
 
-// catchCondition returns the flag of "requests catch" that selects a problem's requests.
+// catchCondition returns the flag of "trivet catch" that selects a problem's requests.
 func catchCondition(p requeststats.Problem) string {
 	switch {
 	case p.Kind == requeststats.KindSlow:

@@ -29,27 +29,26 @@ import (
 func NewCommand(a *cli.App) *cobra.Command {
 	c := &command{app: a, query: requeststats.Query{Period: requeststats.DefaultPeriod}}
 	cmd := &cobra.Command{
-		Use:   "top",
+		Use:   "top [WORKLOAD]",
 		Short: "Show which requests are failing or slow",
 		Long: `Show the rate, errors and latency of each workload's requests, and list the routes,
-queries and DNS names that fail or are slow. With --workload, show each route and
-dependency. -o wide adds pods and callers, and shortens nothing.
+queries and DNS names that fail or are slow. With a workload, show each of its
+routes and dependencies. -o wide adds pods and callers.
 
-In a terminal, the numbers are updated until you press Ctrl-C. Otherwise they are
-printed once, and the exit code is 1 if a node did not answer.
-
-Requires the built-in module requests, and the verb observe or the operator role.`,
-		Example: `  trivet top -n shop
-  trivet top -n shop -w checkout --since 30s
+In a terminal, the numbers are updated until you press q. Otherwise they are
+printed once, and the exit code is 1 if a node did not answer.`,
+		Example: `  trivet top
+  trivet top checkout --since 30s
+  trivet top deploy/checkout -n shop
   trivet top -A -o json`,
-		Args: cli.NoArgs,
+		Annotations: map[string]string{"common": "all-namespaces since"},
+		Args: cli.OptionalWorkload(&c.query.Workload),
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),
 		RunE: func(cmd *cobra.Command, _ []string) error { return c.run(cmd.Context()) },
 	}
 	f := cmd.Flags()
-	f.StringVarP(&c.query.Workload, "workload", "w", "", "Show the routes and dependencies of the workload with this `name`, or KIND/NAME")
 	f.BoolVarP(&c.all, "all-namespaces", "A", false, "Show all namespaces that you may see")
 	f.Var((*periodFlag)(&c.query.Period), "since", "Count requests from this time on: an age such as 1h, or RFC 3339")
-	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
 	return cmd
 }
 
@@ -86,6 +85,7 @@ func (c *command) run(ctx context.Context) error {
 		return err
 	}
 	if t := openTerminal(c.app); t != nil {
+		page.color = c.app.Getenv("NO_COLOR") == ""
 		return c.follow(ctx, t, page)
 	}
 	if err := c.print(page, math.MaxInt); err != nil {
@@ -106,7 +106,7 @@ func (c *command) connect(ctx context.Context) error {
 	}
 	switch {
 	case c.all && q.Workload != "":
-		return render.Usagef("--workload cannot be used with --all-namespaces").WithHint("name the workload's namespace with -n")
+		return render.Usagef("a workload cannot be used with --all-namespaces").WithHint("name the workload's namespace with -n")
 	case q.Period < time.Second:
 		return render.Usagef("--since must be at least 1s ago")
 	}
@@ -138,7 +138,7 @@ func (c *command) update(ctx context.Context) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &page{Report: report, query: c.query, flags: c.flagsFor}
+	p := &page{Report: report, query: c.query, target: c.formatTarget}
 	if len(report.Workloads)+len(report.Edges) == 0 {
 		p.whyEmpty, err = c.explainEmpty(ctx)
 	}
@@ -177,11 +177,11 @@ func (c *command) explainEmpty(ctx context.Context) (string, error) {
 	return fmt.Sprintf("Send a request, or look further back with --since %s.", formatPeriod(max(time.Hour, 4*q.Period))), nil
 }
 
-// flagsFor returns the flags with which another command selects a workload of this cluster.
-func (c *command) flagsFor(w requeststats.Endpoint) string {
-	args := c.app.ClusterArgs()
+// formatTarget returns the arguments with which another command selects a workload of this cluster.
+func (c *command) formatTarget(w requeststats.Endpoint) string {
+	args := []string{w.Workload}
 	if c.app.Flags.Namespace != "" || w.Namespace != c.query.Namespace {
 		args = append(args, "-n", w.Namespace)
 	}
-	return strings.Join(render.Map(append(args, "-w", w.Workload), errs.ShellQuote), " ")
+	return strings.Join(render.Map(append(args, c.app.ClusterArgs()...), errs.ShellQuote), " ")
 }

@@ -1,0 +1,7 @@
+//go:build !windows
+
+package top
+
+import "os"
+
+func enableSequences(*os.File) bool { return true }
