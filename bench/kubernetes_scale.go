@@ -69,7 +69,7 @@ func (b *kubernetesBench) awaitInventory(ctx context.Context) error {
 				Pods      int
 			}
 		}
-		if err := b.query(ctx, &list, "workload", "list"); err != nil {
+		if err := b.query(ctx, &list, "list", "-A"); err != nil {
 			return err
 		}
 		pods := 0

@@ -203,7 +203,7 @@ func (it *Intercept) notActiveError(ctx context.Context) error {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
 	cause := waitingForPods
-	hint := "check that " + it.spec.Workload + " has agents (trivet workload list) and that their nodes are healthy (trivet doctor)"
+	hint := "check that " + it.spec.Workload + " has ready pods (trivet list) and that their nodes are healthy (trivet doctor)"
 	switch state := it.info.GetState(); {
 	case state == sessionv1.Intercept_STATE_NO_PODS:
 		cause, hint = it.info.GetError().GetMessage(), it.info.GetError().GetHint()

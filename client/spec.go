@@ -141,7 +141,7 @@ func (s InterceptSpec) Validate() error {
 			WithHint("use 1 to 63 letters, digits, '.', '-' and '_'; begin and end with a letter or digit")
 	case s.Workload == "":
 		return bad("intercept %q: no workload specified", s.Name).
-			WithHint("specify one with --workload; run trivet workload list to see the choices")
+			WithHint("specify one with --workload; run trivet list to see the choices")
 	case s.Catch == nil && s.hasPorts() && (s.LocalPort < 1 || s.LocalPort > 65535):
 		return bad("intercept %q: invalid port %d", s.Name, s.LocalPort).WithHint("use a port from 1 to 65535")
 	case !userAgentPattern.MatchString(s.ProbeUserAgent):

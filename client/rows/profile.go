@@ -107,7 +107,7 @@ func (r *Reader) listPods(ctx context.Context, req *profilev1.RecordRequest) (ma
 		return nil, err
 	case len(resp.GetWorkloads()) == 0:
 		return nil, errs.Errorf(codes.NotFound, "workload %q not found in namespace %q", req.GetWorkload(), req.GetNamespace()).
-			WithHint("run `trivet workload list -n %s` to see the workloads", errs.ShellQuote(req.GetNamespace()))
+			WithHint("run `trivet list -n %s` to see the workloads", errs.ShellQuote(req.GetNamespace()))
 	}
 	pods := make(map[string][]string)
 	for _, w := range resp.GetWorkloads() {
@@ -120,7 +120,7 @@ func (r *Reader) listPods(ctx context.Context, req *profilev1.RecordRequest) (ma
 	}
 	if len(pods) == 0 {
 		return nil, errs.Errorf(codes.NotFound, "workload %q has no running pod that fits the request", req.GetWorkload()).
-			WithHint("run `trivet workload list -n %s` to see its state", errs.ShellQuote(req.GetNamespace()))
+			WithHint("run `trivet list -n %s` to see its state", errs.ShellQuote(req.GetNamespace()))
 	}
 	return pods, nil
 }

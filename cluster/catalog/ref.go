@@ -82,5 +82,5 @@ func (r Ref) String() string {
 // NotFound returns the error for a reference that matches nothing.
 func NotFound(namespace string, ref Ref) *errs.Error {
 	return errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "workload %.300q not found in namespace %.100q", ref, namespace).
-		WithHint("run `trivet workload list` to list workloads")
+		WithHint("run `trivet list` to list workloads")
 }

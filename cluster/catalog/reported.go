@@ -97,7 +97,7 @@ func (r *Reported) Find(namespace, text string) (Target, error) {
 			}
 		}
 	case ref.Kind == Service:
-		return Target{}, NotFound(namespace, ref).WithHint("Services exist only on Kubernetes; name a workload from `trivet workload list`")
+		return Target{}, NotFound(namespace, ref).WithHint("Services exist only on Kubernetes; name a workload from `trivet list`")
 	}
 	return Target{}, NotFound(namespace, ref)
 }

@@ -27,17 +27,17 @@ func TestMain(m *testing.M) {
 
 func TestListsInEveryFormat(t *testing.T) {
 	t.Parallel()
-	fx := clitest.New(t, 3, commands...)
-	clitest.Populate(fx)
 	for name, lines := range map[string][]string{
 		"node":      {"node list", "node list -o wide", "node list -o json", "node list -o yaml", "node list -o jsonl", "node delete n2", "node list"},
 		"process":   {"node processes", "node processes -o wide", "node processes --node n1 -o json", "node processes --node n3"},
-		"workload":  {"workload list", "workload list -n shop", "workload list -o wide", "workload list -o json", "workload list -n nowhere", "workload list -n nowhere -o json", "workload list -A", "workload list -A -n shop"},
+		"workload":  {"list", "ls -A", "list -o wide", "list -o json", "list process/web -o yaml", "list wbe", "list db -n shpo", "list -n nowhere", "list -n nowhere -o json", "list -A -n shop", "list web -A"},
 		"session":   {"operator sessions", "operator sessions -o wide", "operator sessions -o json"},
-		"intercept": {"intercept list", "intercept list -o wide", "intercept list -o json", "intercept get api", "intercept get 4f0c:api -o yaml", "intercept get none", "intercept get none -o json", "intercept delete api", "intercept delete api -o json", "intercept list"},
+		"intercept": {"intercept delete api", "intercept delete api -o json"},
 		"operator":  {"operator raft list-peers", "operator raft list-peers -o json", "operator raft transfer-leadership --to s2", "operator raft transfer-leadership --to s2 -o json"},
 		"context":   {"context list", "context list -o json", "context show", "context show shop-operator -o json", "context show --context shop-operator", "context use shop-operator", "context list", "context use shp", "context show none -o json"},
 	} {
+		fx := clitest.New(t, 3, commands...)
+		clitest.Populate(fx)
 		fx.Golden(name, lines...)
 	}
 }
@@ -54,7 +54,8 @@ func TestBadCommandLines(t *testing.T) {
 		"intercept lst",
 		"intercpt list --foo",
 		"nonsense",
-		"status extra",
+		"status web extra",
+		"status -H a=b",
 		"status -o jsn",
 		"status --consistency linear",
 		"status --timeout soon",
@@ -73,8 +74,9 @@ func TestBadCommandLines(t *testing.T) {
 		"intercept create api --workload web --port 80 -o json",
 		"intercept create api --workload web --port 80 --detach -- sh",
 		"intercept create api --workload web --port 80 --",
-		"intercept get",
-		"intercept get a b",
+		"catch",
+		"replay a b",
+		"replay --list --to 80",
 		"context use",
 		"intercept lst -o json",
 		"module watch exits --for -1s",
@@ -175,7 +177,7 @@ func TestGlobalFlagsFromEnvironment(t *testing.T) {
 	fx.Env["TRIVET_CONTEXT"] = "shop-operator"
 	fx.Env["TRIVET_SERVER"] = fx.Manager.Servers[1].Address
 	fx.Env["TRIVET_CONSISTENCY"] = "linearizable"
-	out, _, code := fx.Run("workload", "list")
+	out, _, code := fx.Run("list")
 	if code != 0 || !strings.Contains(out, `"name": "db"`) || strings.Contains(out, `"web"`) {
 		t.Errorf("exit %d, %s", code, out)
 	}
@@ -184,11 +186,11 @@ func TestGlobalFlagsFromEnvironment(t *testing.T) {
 		t.Errorf("calls = %+v", calls)
 	}
 	// Flags take precedence.
-	if out, _, _ = fx.Run("workload", "list", "-n", "shop", "-o", "jsonl"); !strings.HasPrefix(out, `{"name":"web"`) {
+	if out, _, _ = fx.Run("list", "-n", "shop", "-o", "jsonl"); !strings.HasPrefix(out, `{"name":"web"`) {
 		t.Errorf("with flags: %s", out)
 	}
 	fx.Env["TRIVET_TIMEOUT"] = "soon"
-	if _, stderr, code := fx.Run("workload", "list"); code != 2 || !strings.Contains(stderr, "TRIVET_TIMEOUT") {
+	if _, stderr, code := fx.Run("list"); code != 2 || !strings.Contains(stderr, "TRIVET_TIMEOUT") {
 		t.Errorf("exit %d, %s", code, stderr)
 	}
 }

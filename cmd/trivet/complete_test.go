@@ -11,10 +11,10 @@ func TestCompletion(t *testing.T) {
 	fx := clitest.New(t, 2, commands...)
 	clitest.Populate(fx)
 	for line, want := range map[string]string{
-		"intercept get a":                         "api",
-		"intercept get z":                         "",
-		"intercept create x --workload w":         "web",
-		"context use shop":                        "shop shop-operator",
+		"catch w":                         "web",
+		"list z":                          "",
+		"intercept create x --workload w": "web",
+		"context use shop":                "shop shop-operator",
 		"operator raft transfer-leadership --to ": "s1 s2",
 		"status --output j":                       "json jsonl",
 		"operator profile g":                      "goroutine",
@@ -30,7 +30,7 @@ func TestCompletion(t *testing.T) {
 func TestCompletionWithHungServer(t *testing.T) {
 	fx := clitest.New(t, 1, commands...)
 	fx.Manager.Servers[0].Hang()
-	out, _, _ := fx.Run("__complete", "intercept", "get", "")
+	out, _, _ := fx.Run("__complete", "catch", "")
 	if got := strings.Fields(out); len(got) != 1 {
 		t.Errorf("completed %q", got)
 	}

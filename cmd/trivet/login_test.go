@@ -106,7 +106,7 @@ func TestLogin(t *testing.T) {
 			t.Errorf("%s: %v, %v", path, info.Mode(), err)
 		}
 	}
-	if out := fx.mustRun("status"); !strings.Contains(out, "server-1") {
+	if out := fx.mustRun("status", "-o", "wide"); !strings.Contains(out, "server-1") {
 		t.Errorf("status does not list server-1: %s", out)
 	}
 	if out := fx.mustRun("token", "list", "--context", "op"); !strings.Contains(out, "used") || strings.Contains(out, secret) {

@@ -24,6 +24,8 @@ type demo struct {
 	// local is the intercept with the user's copy of inventory, which listens on localAddr.
 	local     *job
 	localAddr string
+	// caught is the ID of the request that has failed.
+	caught string
 }
 
 // Run runs the demo with its files in dir, and leaves no process behind. program is how the
@@ -70,7 +72,7 @@ func (d *demo) tell(ctx context.Context, dir string) (err error) {
 func (d *demo) find(ctx context.Context) error {
 	if d.env.ModulesReason != "" {
 		d.say("Some orders fail. trivet top would trace them to inventory, but is skipped: %s.", d.env.ModulesReason)
-		return d.runUntil(ctx, "workload list", `inventory .* 1/1`)
+		return d.runUntil(ctx, "list", `inventory .* 1/1`)
 	}
 	d.say("Some orders fail. Record requests with eBPF, without restarting anything, and find the cause.")
 	if err := d.run(ctx, "module deploy "+devenv.SampleModule, ""); err != nil {
@@ -85,7 +87,9 @@ func (d *demo) find(ctx context.Context) error {
 
 func (d *demo) catch(ctx context.Context) error {
 	d.say("Catch the next request that fails in inventory.")
-	return d.run(ctx, "requests catch -w inventory --status 5xx", `quantity: +12`)
+	err := d.run(ctx, "catch inventory --status 5xx", `(?s)quantity: +12.*trivet replay (\S+)`)
+	d.caught = d.submatch
+	return err
 }
 
 func (d *demo) intercept(ctx context.Context) error {
@@ -132,7 +136,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 
 func (d *demo) replay(ctx context.Context) error {
 	d.say("Replay the caught request to your copy, where a debugger could be waiting.")
-	if err := d.run(ctx, "requests replay last is:caught", `now 500`); err != nil {
+	if err := d.run(ctx, "replay "+d.caught, `now 500`); err != nil {
 		return err
 	}
 	d.say("Your copy's output has the line with the bug: there is no box for a dozen.")

@@ -30,6 +30,8 @@ const (
 
 // A terminal runs CLI commands and prints a transcript.
 type terminal struct {
+	// submatch is the text of the first group in the last pattern of run that had one.
+	submatch string
 	out      io.Writer
 	env      *devenv.Env // nil until the cluster has started
 	jobs     []*job
@@ -98,6 +100,9 @@ func (t *terminal) repeat(ctx context.Context, line, want string, attempts int) 
 			continue
 		}
 		t.printf("%s", out)
+		if m := pattern.FindSubmatch(out); len(m) > 1 {
+			t.submatch = string(m[1])
+		}
 		if err != nil {
 			return fmt.Errorf("trivet %s: %w", line, err)
 		}

@@ -142,7 +142,7 @@ func (r *run) logInAttackers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return sequence(ctx, r.commandAs(r.mallory, "workload", "list"), r.command("identity", "deny", "k8s:mallory"))
+	return sequence(ctx, r.commandAs(r.mallory, "list", "-A"), r.command("identity", "deny", "k8s:mallory"))
 }
 
 // A front is an attack on one kind of listener.
@@ -234,7 +234,7 @@ func (r *run) recoverFromSiege(ctx context.Context) error {
 	if err := r.startIntercept(ctx, r.carol, localPort, filterPort, "--header="+filterHeader+"=carol"); err != nil {
 		return err
 	}
-	if out := r.runAs(ctx, r.mallory, "workload", "list"); out.code == 0 {
+	if out := r.runAs(ctx, r.mallory, "list", "-A"); out.code == 0 {
 		return &Violation{CheckRevocation, "a denied user's command succeeds: " + out.String()}
 	}
 	return sequence(ctx, apply(r.stopUser, r.carol), r.awaitTraffic)

@@ -108,7 +108,7 @@ func (r *run) useLogin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return sequence(ctx, login, r.commandAs(u, "workload", "list", "-n", namespace))
+	return sequence(ctx, login, r.commandAs(u, "list", "-n", namespace))
 }
 
 // prepareLogin creates a token and returns the action that redeems it.

@@ -140,7 +140,7 @@ func (r *run) expireClient(ctx context.Context) error {
 	}
 	intercept := func(ctx context.Context) error { return r.startIntercept(ctx, u, r.newLocalPort(), guestPort) }
 	refused := func(ctx context.Context) error {
-		if out := r.runAs(ctx, u, "workload", "list"); out.code == 0 {
+		if out := r.runAs(ctx, u, "list", "-A"); out.code == 0 {
 			return &Violation{CheckRevocation, "an expired certificate works: " + out.String()}
 		}
 		return nil

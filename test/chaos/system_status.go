@@ -139,15 +139,19 @@ func (r *run) checkStatus(ctx context.Context) error {
 // checkIntercepts checks that exactly the intercepts of waking users are listed as active.
 func (r *run) checkIntercepts(ctx context.Context) error {
 	var list struct {
-		Items []struct{ Name, Disposition string }
+		Items []struct {
+			Intercepts []struct{ Name, Disposition string }
+		}
 	}
-	if err := r.query(ctx, "intercept", "list").decode(&list); err != nil {
+	if err := r.query(ctx, "list", "-A").decode(&list); err != nil {
 		return err
 	}
 	got, want := map[string]int{}, map[string]int{}
-	for _, i := range list.Items {
-		if i.Disposition == "ACTIVE" {
-			got[i.Name]++
+	for _, w := range list.Items {
+		for _, i := range w.Intercepts {
+			if i.Disposition == "ACTIVE" {
+				got[i.Name]++
+			}
 		}
 	}
 	for _, u := range r.users {
@@ -155,7 +159,7 @@ func (r *run) checkIntercepts(ctx context.Context) error {
 			want[u.name]++
 		}
 	}
-	return compareReport("intercept list", got, want)
+	return compareReport("list", got, want)
 }
 
 // checkModules checks the versions that "module list" shows as running.

@@ -39,8 +39,8 @@ func TestComposeUp(t *testing.T) {
 	c.runCompose("kill", leader)
 	c.awaitLeader(leader)
 	check("with " + leader + " dead")
-	c.awaitCLI("quantity: 12", "requests catch -w inventory --status 5xx --context developer")
-	c.awaitCLI("now 500", "requests replay last is:caught --context developer")
+	c.awaitCLI("quantity: 12", "catch inventory --status 5xx --context developer")
+	c.awaitCLI("now 500", "replay --context developer")
 	c.trivet("module deploy exec-snoop")
 	c.awaitCLI("cli", "module query", "SELECT DISTINCT workload FROM exec_snoop")
 	if state := c.run("docker", "inspect", "--format", "{{.State.Status}}", c.containerID(leader)); state != "exited" {

@@ -18,7 +18,7 @@ import (
 
 // testApplication follows a developer from a failure on the map to its replay on the laptop.
 func (f *fixture) testApplication(t *testing.T) {
-	f.MustRun(t, "requests", "clear") // those of earlier subtests
+	f.clearRequests(t)
 	developer, operator := f.open(t, harness.ClientContext, ""), f.open(t, harness.OperatorContext, "")
 	developer.awaitText("#deploy .command", "trivet module deploy requests")
 	developer.screenshot("map-undeployed-developer")

@@ -109,8 +109,15 @@ type inspection struct {
 	shop    *shop
 }
 
+// clearRequests removes the requests of earlier subtests.
+func (f *fixture) clearRequests(t *testing.T) {
+	if err := os.RemoveAll(filepath.Join(filepath.Dir(f.Dev.ContextFile), "requests")); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func (f *fixture) testRequests(t *testing.T) {
-	f.MustRun(t, "requests", "clear") // those of earlier subtests
+	f.clearRequests(t)
 	b := inspection{f.open(t, harness.ClientContext, "requests"), f.Cluster, startShop(t)}
 	b.awaitText("main", "No intercept is running")
 	b.screenshot("requests-empty")
@@ -127,7 +134,7 @@ func (f *fixture) testRequests(t *testing.T) {
 	b.awaitText("#capture-summary", "no intercept is running")
 	b.awaitText("#exchange", "GET /api/products/")
 	b.click("#replay")
-	b.awaitText(".toast", "nothing on this machine intercepts")
+	b.awaitText(".toast", "nothing is listening on localhost")
 	b.click(".toast button")
 	b.click("#clear")
 	b.confirm()

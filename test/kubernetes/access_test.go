@@ -45,8 +45,8 @@ func TestTenantIsolation(t *testing.T) {
 	alice, admin := newUser(t, "alice@"+a.name, a.name), newAdmin(t)
 	a.kubectl(t, "create", "rolebinding", "alice", "--clusterrole=cluster-admin", "--user", alice.name)
 
-	if out := alice.mustTrivet(t, "workload", "list"); !strings.Contains(out, "cart") || strings.Count(out, "\n") != 2 {
-		t.Errorf("workload list, want only cart:\n%s", out)
+	if out := alice.mustTrivet(t, "list", "-A"); !strings.Contains(out, "cart") || strings.Count(out, "\n") != 2 {
+		t.Errorf("list, want only cart:\n%s", out)
 	}
 	for _, c := range []struct {
 		user                       *user
@@ -60,15 +60,16 @@ func TestTenantIsolation(t *testing.T) {
 		c.user.wantDenied(t, c.cause, "intercept", "create", "x", "-n", c.namespace, "-w", c.workload, "-p", "9:8080", "--", "env")
 		c.user.wantDenied(t, c.cause, "port-forward", "-n", c.namespace, c.workload, ":8080")
 	}
-	alice.wantDenied(t, "missing RBAC rule", "workload", "list", "-n", b.name)
-	alice.wantDenied(t, "contains trivet itself", "workload", "list", "-n", kubetest.Namespace)
+	alice.wantDenied(t, "missing RBAC rule", "list", "-n", b.name)
+	alice.wantDenied(t, "did you mean -n "+a.name+"?", "list", "-n", a.name+"x")
+	alice.wantDenied(t, "contains trivet itself", "list", "-n", kubetest.Namespace)
 	alice.wantDenied(t, "resourceNames: [operator]", "token", "list")
 	alice.wantDenied(t, "resourceNames: [viewer]", "policy", "list")
 
 	// Groups belong to a login, not to a name.
 	b.kubectl(t, "create", "rolebinding", "team", "--clusterrole=trivet-developer", "--group", b.name)
-	newUser(t, alice.name, b.name, b.name).mustTrivet(t, "workload", "list", "-n", b.name)
-	alice.wantDenied(t, "missing RBAC rule", "workload", "list", "-n", b.name)
+	newUser(t, alice.name, b.name, b.name).mustTrivet(t, "list", "-n", b.name)
+	alice.wantDenied(t, "missing RBAC rule", "list", "-n", b.name)
 
 	admin.mustTrivet(t, "identity", "deny", "k8s:"+alice.name, "--reason", "left the company")
 	newUser(t, alice.name, a.name, "system:masters").wantDenied(t, "left the company", "token", "list")
@@ -101,7 +102,7 @@ rules: [{apiGroups: [trivet.dev], resources: [workloads], resourceNames: [cart],
 	intercept := zoe.intercept(t, "cart", "-w", "cart", "-p", local.port+":80")
 	must(t, checkBody(t.Context(), url, "laptop"))
 	admin := newAdmin(t)
-	for _, out := range []string{admin.mustTrivet(t, "intercept", "list", "-n", ns.name), auditLog(t)} {
+	for _, out := range []string{admin.mustTrivet(t, "list", "-n", ns.name, "-o", "json"), auditLog(t)} {
 		if !strings.Contains(out, zoe.name) {
 			t.Errorf("the user is not named in:\n%s", out)
 		}

@@ -127,7 +127,7 @@ func TestLoginCannotFillEtcd(t *testing.T) {
 	}
 	other := impersonate(t, prefix+"other")
 	wantRefused(t, "an account's own name", tryCreate(t, other, kube.SigningRequests, "", newSigningRequest(t, "trivet-0-"+prefix+"other")), "the name must be")
-	ns.newDeveloper(t, "alice").mustTrivet(t, "workload", "list")
+	ns.newDeveloper(t, "alice").mustTrivet(t, "list", "-A")
 	wait.For(t, timeout, "the name is free again", func() error { return tryCreate(t, other, kube.SigningRequests, "", newSigningRequest(t, name(63))) })
 
 	ns.kubectl(t, "delete", "rolebinding", "all")

@@ -107,7 +107,7 @@ func TestKubeconfigCredentials(t *testing.T) {
 	ns.kubectl(t, "create", "serviceaccount", "ci")
 	tokens := map[string]string{"default": ns.kubectl(t, "create", "token", "default"), "ci": ns.kubectl(t, "create", "token", "ci")}
 	u.setAuthInfo(t, clientcmdapi.AuthInfo{Token: "expired"})
-	u.checkFailure(t, 4, "rejected the credentials", "workload", "list")
+	u.checkFailure(t, 4, "rejected the credentials", "list", "-A")
 	u.setAuthInfo(t, clientcmdapi.AuthInfo{Token: tokens["ci"]})
 	u.awaitLogin(t, "system:serviceaccount:"+ns.name+":ci", pki.RoleClient)
 
@@ -116,7 +116,7 @@ func TestKubeconfigCredentials(t *testing.T) {
 		APIVersion: version, InteractiveMode: clientcmdapi.IfAvailableExecInteractiveMode,
 		Command: "sh", Args: []string{"-c", "printf . >>runs; cat credential 2>/dev/null"},
 	}})
-	u.checkFailure(t, 4, "credential plug-in", "workload", "list")
+	u.checkFailure(t, 4, "credential plug-in", "list", "-A")
 	for account, token := range tokens {
 		credential := fmt.Appendf(nil, `{"apiVersion": %q, "kind": "ExecCredential", "status": {"token": %q}}`, version, token)
 		must(t, os.WriteFile(filepath.Join(u.home, "credential"), credential, 0o644))
@@ -143,7 +143,7 @@ func TestKubeconfigRoles(t *testing.T) {
 	must(t, checkBody(t.Context(), url, "laptop"))
 	pod := ns.pods(t, "app=web")[0]
 	for want, args := range map[string][]string{
-		"web":          {"intercept", "list", "--own"},
+		"(port ":       {"list", "web"},
 		"listening on": {"debug", "logs", "--node", pod.Spec.NodeName, "containers." + ns.name + "." + pod.Name + ".app"},
 		"kubeconfig":   {"context", "list"},
 	} {
@@ -271,7 +271,7 @@ func TestKubeconfigLoginOutlivesCertificate(t *testing.T) {
 		t.Errorf("the session was replaced: %+v", events)
 	}
 	i.Interrupt(t)
-	if out := u.mustTrivet(t, "intercept", "list"); strings.Contains(out, "web") {
+	if out := u.mustTrivet(t, "list"); strings.Contains(out, "(port ") {
 		t.Errorf("the command could not remove its intercept:\n%s", out)
 	}
 }

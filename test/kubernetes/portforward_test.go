@@ -59,7 +59,7 @@ func TestPortForwardFailover(t *testing.T) {
 		defer onControl("nft", "delete table ip firewall")
 		finish()
 		awaitBody(t, url, "laptop")
-		harness.JSON[struct{}](t, u.trivet(t, "workload", "list", "-o", "json"))
+		harness.JSON[struct{}](t, u.trivet(t, "list", "-A", "-o", "json"))
 	})
 
 	t.Run("relay deleted", func(t *testing.T) {
@@ -78,7 +78,7 @@ func TestPortForwardFailover(t *testing.T) {
 	t.Run("API server paused and restarted", func(t *testing.T) {
 		must(t, cluster.Signal("kube-apiserver", syscall.SIGSTOP))
 		defer func() { _ = cluster.Signal("kube-apiserver", syscall.SIGCONT) }()
-		u.checkFailure(t, 6, "API server is unavailable", "workload", "list", "--timeout", "1s")
+		u.checkFailure(t, 6, "API server is unavailable", "list", "-A", "--timeout", "1s")
 		mark := i.Mark()
 		must(t, cluster.Restart(t.Context(), "kube-apiserver"))
 		wait.For(t, timeout, "the API server is ready", func() error {

@@ -275,14 +275,14 @@ func (s *shopTest) testSession(t *testing.T) {
 	must(t, err)
 	must(t, first.Kill())
 
-	for _, command := range []string{"trivet requests list", "trivet requests show last"} {
+	for _, command := range []string{"trivet replay --list", "trivet replay --show"} {
 		if out, _ := s.run(t, "catalog", command); !strings.Contains(out, "/order/42") {
 			t.Errorf("%s lacks the request:\n%s", command, out)
 		}
 	}
 	second := s.start(t, "catalog", "DEVELOPER=alice-2 trivet exec -- python3 app.py")
 	s.run(t, "catalog", "trivet exec -- sh -c 'until curl -s localhost:8080 | grep alice-2; do sleep 0.2; done'")
-	s.run(t, "catalog", "trivet requests replay last")
+	s.run(t, "catalog", "trivet replay")
 	second.await(t, "POST /order/42 200")
 	s.checkCustomers(t, "catalog")
 }

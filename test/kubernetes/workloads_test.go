@@ -17,7 +17,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// listedWorkload is an item of "trivet workload list".
+// listedWorkload is an item of "trivet list".
 type listedWorkload struct {
 	Name, Kind     string
 	Ready, Desired int
@@ -29,7 +29,7 @@ func (ns namespace) awaitWorkloads(t *testing.T, u *user, want ...string) {
 	slices.Sort(want)
 	wait.For(t, timeout, "the workloads are listed", func() error {
 		var list struct{ Items []listedWorkload }
-		r := u.trivet(t, "workload", "list", "-n", ns.name, "-o", "json")
+		r := u.trivet(t, "list", "-n", ns.name, "-o", "json")
 		if err := json.Unmarshal([]byte(r.Out), &list); err != nil || r.Code != 0 {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}

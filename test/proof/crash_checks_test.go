@@ -149,8 +149,8 @@ func (s *crashFixture) checkHealthy(t *testing.T) {
 	t.Helper()
 	s.awaitVoters(t, 3)
 	s.checkAckedWrites(t)
-	if r := s.c.Trivet(t, harness.ClientContext, "intercept", "list"); r.Code != 0 {
-		t.Errorf("intercept list: %s", r.Err)
+	if r := s.c.Trivet(t, harness.ClientContext, "list"); r.Code != 0 {
+		t.Errorf("list: %s", r.Err)
 	}
 	s.checkLogin(t)
 	for _, p := range s.c.Dev.Servers {

@@ -56,7 +56,7 @@ func TestQueueConsumers(t *testing.T) {
 	c.AddNode(t, "node-2", fmt.Appendf(nil, "workloads: [{namespace: %s, name: worker, kind: Deployment, pods: [{name: worker-0, netns: %s, ip: %s, "+
 		`containers: [{name: app, env: {TELEPRESENCE_API_PORT: "%d"}}]}]}]`, harness.Namespace, pod.ns.Path, end.V4, port))
 	c.StartAppAndNode(t)
-	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "workload", "list").Out, "worker") })
+	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "list", "-A").Out, "worker") })
 
 	// expect waits until each message, given by its headers, has exactly the wanted consumer.
 	expect := func(want map[string]string, consumers ...consumer) {

@@ -37,7 +37,7 @@ func TestCatchAndReplay(t *testing.T) {
 
 	catch := func(args string) *backgroundCLI {
 		t.Helper()
-		p := startCLI(t, "catch", c.Env(harness.ClientContext), strings.Fields("requests catch -w "+harness.Workload+" "+args)...)
+		p := startCLI(t, "catch", c.Env(harness.ClientContext), strings.Fields("catch "+harness.Workload+" "+args)...)
 		p.await(t, "Waiting for requests")
 		return p
 	}
@@ -57,9 +57,9 @@ func TestCatchAndReplay(t *testing.T) {
 		}
 	}
 	port := fmt.Sprint("-p ", pooledHTTPPort)
-	want("requests catch -w "+harness.Workload+" --status 5x", false, `invalid status "5x"`)
-	want("requests catch -w "+harness.Workload+" --for 1s", false, "no request was caught in 1s")
-	want("requests catch -w "+harness.Workload+"x", false, "did you mean -w "+harness.Workload+"?")
+	want("catch "+harness.Workload+" --status 5x", false, `invalid status "5x"`)
+	want("catch "+harness.Workload+" --for 1s", false, "no request was caught in 1s")
+	want("catch "+harness.Workload+"x", false, "did you mean "+harness.Workload+"?")
 
 	broken := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNotImplemented) }))
 	t.Cleanup(broken.Close)
@@ -72,9 +72,12 @@ func TestCatchAndReplay(t *testing.T) {
 		return i
 	}
 	colleague := intercept("ann", broken)
-	first, second := catch(port+" --status 5xx --via relay"), catch(port+" --count 2 --method post -o jsonl")
-	want("intercept list", true, "catch: status failed, method=POST")
-	want("workload list", true, "(catch)")
+	first, second := catch(port+" --status 5xx --via relay --route /order"), catch(port+" --count 2 --method post -o jsonl")
+	want("list", true, "catch: status failed, method=POST")
+	// A colleague sees who takes what.
+	if r := c.Trivet(t, harness.OtherClientContext, "list", "deploy/"+harness.Workload); !strings.Contains(r.Out, fmt.Sprintf("(port %d: x-dev=ann)", pooledHTTPPort)) {
+		t.Errorf("list = %+v, want the intercept of ann", r)
+	}
 	wait.For(t, waitTimeout, "the colleague gets a request", func() error {
 		if _, err := callHTTP("ann"); err == nil {
 			return io.EOF
@@ -83,12 +86,12 @@ func TestCatchAndReplay(t *testing.T) {
 	})
 	killRelay(t, c)
 	fail("fail", "500")
-	first.wantExit(t, 0, `(?s)POST /order: 500 after .*X-Dev: fail.*itemitem.*out of stock.*To replay it: trivet requests replay \S+`)
+	first.wantExit(t, 0, `(?s)POST /order: 500 after .*X-Dev: fail.*itemitem.*out of stock.*trivet run \S+ -- COMMAND\n  trivet replay \S+`)
 	id := first.await(t, `Caught (\S+) in pod \S`)[1]
 	fail("crash", "502")
 	second.wantExit(t, 0, `"state":"complete","status":500.*\n.*"state":"dropped"`)
 	colleague.Interrupt(t)
-	if list := want("requests list", true, "dropped"); strings.Count(list, "/order") != 3 {
+	if list := want("replay --list", true, "dropped"); strings.Count(list, "/order") != 3 {
 		t.Errorf("want only the three failures of the application:\n%s", list)
 	}
 
@@ -97,15 +100,14 @@ func TestCatchAndReplay(t *testing.T) {
 		fmt.Fprintf(w, "%s with %d bytes", r.Header.Get("X-Dev"), len(body))
 	}))
 	t.Cleanup(fixed.Close)
-	want("requests replay last", false, "--to PORT")
-	want("requests replay last --to "+fixed.Listener.Addr().String(), true, "was dropped after")
+	want("replay", false, "--to PORT")
+	want("replay --to "+fixed.Listener.Addr().String(), true, "was dropped after")
 	intercept("bob", fixed)
-	if out := want("requests replay "+id, true, "fail with 8000 bytes"); !strings.Contains(out, "was 500 after") || !strings.Contains(out, "now 200 after") {
+	if out := want("replay "+id, true, "fail with 8000 bytes"); !strings.Contains(out, "was 500 after") || !strings.Contains(out, "now 200 after") {
 		t.Errorf("the replay does not compare the statuses:\n%s", out)
 	}
-	// That replay is now the newest request.
-	want("requests show last is:caught -o json", true, `"state": "dropped"`)
-	want("requests show last is:caught status:2xx", false, "no captured request matches")
+	// A replay does not count as the last request.
+	want("replay --show -o json", true, `"state": "dropped"`)
 
 	hungUp := catch(port)
 	_ = hungUp.Signal(syscall.SIGHUP)
@@ -117,7 +119,7 @@ func TestCatchAndReplay(t *testing.T) {
 		t.Fatal(err)
 	}
 	call.wantExit(t, 0, `(?s)POST /grpc.health.v1.Health/Check: OK after .*grpc-status: 0`)
-	if left := want("intercept list", true, "bob"); strings.Contains(left, "catch") {
+	if left := want("list", true, "bob"); strings.Contains(left, "catch") {
 		t.Errorf("a catch has outlived its command:\n%s", left)
 	}
 }
@@ -139,9 +141,9 @@ func TestCatchOnEveryPod(t *testing.T) {
 	}
 	c.MustRun(t, "policy", "set", "dev", "--allow", "copy")
 	wait.Until(t, "both pods are listed", func() bool {
-		return strings.Count(c.MustRun(t, "workload", "list", "-o", "json").Out, `"node-`) >= len(ports)
+		return strings.Count(c.MustRun(t, "list", "-A", "-o", "json").Out, `"node-`) >= len(ports)
 	})
-	p := startCLI(t, "catch", c.Env(harness.ClientContext), "requests", "catch", "-w", "stock", "--slower-than", "1ms", "--count", "2")
+	p := startCLI(t, "catch", c.Env(harness.ClientContext), "catch", "stock", "--slower-than", "1ms", "--count", "2")
 	p.await(t, `stock:80 \(2 of 2 pods\): slower than 1ms`)
 	for i, size := range []int{1, 2 << 20} {
 		conn, err := net.Dial("tcp", fmt.Sprint("127.0.0.1:", ports[i]))
@@ -151,6 +153,6 @@ func TestCatchOnEveryPod(t *testing.T) {
 		defer conn.Close()
 		fmt.Fprintf(conn, "PUT /hang HTTP/1.1\r\nHost: stock\r\nContent-Length: %d\r\n\r\n%s", size, strings.Repeat("x", size))
 	}
-	p.wantExit(t, 0, `in pod stock-0: PUT /hang: unfinished after .*\n  To replay it`)
+	p.wantExit(t, 0, `in pod stock-0: PUT /hang: unfinished after .*\n  trivet replay`)
 	p.await(t, `in pod stock-1: PUT /hang: unfinished after .*\n  It cannot be replayed: the request body was truncated`)
 }

@@ -56,7 +56,7 @@ func startDockerLaptop(t *testing.T) *dockerLaptop {
 	l.AddNode(t, "node-2", fmt.Appendf(nil, `workloads: [{namespace: %s, name: files, pods: [{name: files-0, netns: %s, ip: %s, containers: [
   {name: app, pid: %d, env: {X_COLOR: blue, X_SECRET: %q, X_KEY: %q}, volumes: [%q, %q]}]}]}]`,
 		harness.Namespace, pod.Path, end.V4, os.Getpid(), dockerSecret, dockerKey, l.volume, l.file))
-	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(l.MustRun(t, "workload", "list").Out, "files") })
+	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(l.MustRun(t, "list", "-A").Out, "files") })
 	return l
 }
 
@@ -102,7 +102,7 @@ func (l *dockerLaptop) checkClean(t *testing.T) error {
 	left, _ := filepath.Glob(l.temp + "/trivet-*")
 	left = append(left, strings.Fields(l.engine.Run(t, "ps", "--all", "--format", "{{.Names}}"))...)
 	left = append(left, strings.Fields(l.engine.Run(t, "volume", "ls", "--quiet"))...)
-	if list := l.MustRun(t, "intercept", "list").Out; strings.Contains(list, harness.Workload) {
+	if list := l.MustRun(t, "list").Out; strings.Contains(list, "(port ") {
 		left = append(left, list)
 	}
 	if len(left) > 0 {

@@ -23,7 +23,7 @@ func TestEnvironmentAndVolumesOfAProcess(t *testing.T) {
   {name: proxy, ports: [{port: 80, listen: "127.0.0.1:%d", app: "127.0.0.1:9"}]},
   {name: app, pid: %d, env: {X_COLOR: blue, X_SECRET: secret}, volumes: [%q]}]}]}]`, harness.Namespace, harness.FreePort(t), os.Getpid(), volume))
 	c.MustRun(t, "policy", "set", "dev", "--allow", "steal,env,files", "--withhold-env", "X_SEC*")
-	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "workload", "list").Out, "files") })
+	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "list", "-A").Out, "files") })
 	r := c.MustRun(t, "intercept", "create", "-w", "files", "-p", strconv.Itoa(harness.FreePort(t)), "--container", "app", "--mount", t.TempDir(),
 		"--", "sh", "-c", `echo $X_COLOR $X_SECRET; cat "$TRIVET_ROOT$0/config"`, volume)
 	if want := "blue\ncontent"; r.Out != want {

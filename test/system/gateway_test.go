@@ -110,8 +110,8 @@ func TestBehindConnectProxy(t *testing.T) {
 	startGateway(t, tinyproxy, gateway, "-d", "-c", writeGatewayConfig(t, config))
 
 	c.CLIEnv = proxyEnv(c, "HTTPS_PROXY", "http://"+gateway.String())
-	if r := c.Trivet(t, "", "workload", "list"); r.Code == 0 || !strings.Contains(r.Err, "407 Proxy") || !strings.Contains(r.Err, "HTTPS_PROXY") {
-		t.Errorf("workload list without proxy credentials: %+v", r)
+	if r := c.Trivet(t, "", "list", "-A"); r.Code == 0 || !strings.Contains(r.Err, "407 Proxy") || !strings.Contains(r.Err, "HTTPS_PROXY") {
+		t.Errorf("list without proxy credentials: %+v", r)
 	}
 	c.CLIEnv = proxyEnv(c, "HTTPS_PROXY", "http://ann:secret@"+gateway.String())
 	testThroughGateway(t, c)

@@ -164,7 +164,7 @@ func TestHosts(t *testing.T) {
 	own := harness.Namespace + "/"
 	workloads := []string{"data/db", "data/web", "com/github", own + "localhost", own + "printer", own + "echo"}
 	node := c.AddNode(t, "node-2", describe(workloads...))
-	wait.Until(t, "the workloads are listed", func() bool { return strings.Contains(c.MustRun(t, "workload", "list").Out, "data") })
+	wait.Until(t, "the workloads are listed", func() bool { return strings.Contains(c.MustRun(t, "list", "-A").Out, "data") })
 	l := newLaptop(t, c)
 	const fetch = "curl -fsS web:8080/name db.data/name"
 	run := func(name string, f func(t *testing.T)) {

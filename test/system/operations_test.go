@@ -380,11 +380,11 @@ func wantNoSecrets(t *testing.T, c *harness.Cluster) {
 	}
 	artifact{"saved snapshot", harness.Workload + "-0", raw}.check(t)
 	artifact{"snapshot inspect", "intercepts", operator("operator", "snapshot", "inspect", snapshot, "-o", "json")}.check(t)
-	for _, list := range [][]string{{"operator", "sessions"}, {"intercept", "list"}, {"workload", "list"}, {"node", "list"}, {"status"}} {
+	for _, list := range [][]string{{"operator", "sessions"}, {"list", "-A"}, {"node", "list"}, {"status"}} {
 		artifact{strings.Join(list, " "), "\"", operator(append(list, "-o", "json")...)}.check(t)
 	}
-	other := c.Trivet(t, harness.OtherClientContext, "workload", "list", "-o", "json")
-	artifact{"workload list as another client", harness.Workload, []byte(other.Out + other.Err)}.check(t)
+	other := c.Trivet(t, harness.OtherClientContext, "list", "-A", "-o", "json")
+	artifact{"list as another client", harness.Workload, []byte(other.Out + other.Err)}.check(t)
 	for _, p := range c.Dev.Servers {
 		artifact{"metrics of " + p.Name, "trivet_build_info", scrape(t, adminAddr(t, c, p.Name))}.check(t)
 		log, err := os.ReadFile(p.LogFile)

@@ -168,7 +168,7 @@ func TestBusyPool(t *testing.T) {
 		return nil
 	})
 	wait.For(t, waitTimeout, "why names both streams", func() error {
-		out := c.MustRun(t, "intercept", "why", "-w", harness.Workload, "--header", "x-dev=me").Out
+		out := c.MustRun(t, "status", harness.Workload, "--header", "x-dev=me").Out
 		if !strings.Contains(out, "still with the application: 2 older connections from "+socket.LocalAddr().(*net.TCPAddr).IP.String()) {
 			return fmt.Errorf("output: %s", out)
 		}

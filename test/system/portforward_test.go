@@ -177,7 +177,7 @@ func TestPortForwardAccess(t *testing.T) {
 		}
 		return r
 	}
-	run("missing", ":80").WantFailure(t, render.ExitNotFound, `"missing" not found`, "trivet workload list")
+	run("missing", ":80").WantFailure(t, render.ExitNotFound, `"missing" not found`, "trivet list")
 	if r := run(harness.Workload, harness.UDPPortName); r.Code == 0 || !strings.Contains(r.Err, `has no TCP port "dns"`) {
 		t.Errorf("UDP port: exit %d, %s", r.Code, r.Err)
 	}

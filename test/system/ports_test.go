@@ -30,8 +30,8 @@ func TestMultiPortIntercept(t *testing.T) {
 		}
 	}
 	awaitBothPorts(harness.Local)
-	if r := c.Trivet(t, harness.ClientContext, "intercept", "list", "-o", "jsonl"); strings.Count(r.Out, "\n") != 1 {
-		t.Errorf("intercept list = %s, want one intercept", r.Out)
+	if r := c.Trivet(t, harness.ClientContext, "list", "-o", "json"); strings.Count(r.Out, `"disposition"`) != 1 {
+		t.Errorf("list = %s, want one intercept", r.Out)
 	}
 	// Another client cannot intercept the additional port.
 	other := c.Trivet(t, harness.OtherClientContext, "intercept", "create", "mine", "--workload", harness.Workload,

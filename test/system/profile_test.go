@@ -97,7 +97,7 @@ func testWorkloadProfile(t *testing.T, c *harness.Cluster, web, ledger *shellPod
 		t.Errorf("profile of an idle workload: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 	asDeveloper("-n", "bank", "-w", "ledger").WantFailure(t, render.ExitDenied, `"observe"`, "trivet policy")
-	asDeveloper("-n", "shop", "-w", "wbe").WantFailure(t, render.ExitNotFound, `"wbe" not found`, "trivet workload list")
+	asDeveloper("-n", "shop", "-w", "wbe").WantFailure(t, render.ExitNotFound, `"wbe" not found`, "trivet list")
 	asDeveloper("--node", "near").WantFailure(t, render.ExitDenied, "requires the operator or debug role", "-w")
 
 	web.run(t, "exec "+buildSpinner(t))

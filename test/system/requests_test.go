@@ -4,6 +4,10 @@ package system
 
 import (
 	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"syscall"
 	"testing"
@@ -42,41 +46,92 @@ func TestReplayAfterCrash(t *testing.T) {
 	}
 	want := func(args string, succeeds bool, text string) {
 		t.Helper()
-		r := c.Trivet(t, harness.ClientContext, strings.Fields("requests "+args)...)
+		r := c.Trivet(t, harness.ClientContext, strings.Fields("replay "+args)...)
 		if (r.Code == 0) != succeeds || !strings.Contains(r.Out+r.Err, text) {
-			t.Fatalf("requests %s = %+v, want success = %t and %q", args, r, succeeds, text)
+			t.Fatalf("replay %s = %+v, want success = %t and %q", args, r, succeeds, text)
 		}
 	}
 
 	p := run(80, "crash", "--no-capture")
 	send("private")
 	p.wantExit(t, 3, "")
-	want("show last", false, "no requests have been captured")
+	want("", false, "no request has been caught")
 
 	p = run(80, "crash")
 	send("crash?code=SPRING")
 	p.wantExit(t, 3, "")
-	want("list is:failed", true, "/crash?code=*masked-1*")
-	want("show last", true, "Authorization: Bearer *masked-2*")
-	want("show last --reveal", true, "GET /crash?code=SPRING")
-	want("show last -o json", true, `"state": "aborted"`)
-	want("replay last", false, "nothing on this machine intercepts port")
+	want("--list", true, "/crash?code=*masked-1*")
+	want("--show", true, "Authorization: Bearer *masked-2*")
+	want("--show -o json", true, `"state": "aborted"`)
+	want("", false, "nothing is listening on localhost:")
 
 	p = run(80, "crash")
-	want("replay last", false, "ended without a complete response")
+	want("", false, "ended without a complete response")
 	p.wantExit(t, 3, "")
 
 	p = run(81, "fixed")
-	want("replay last", true, "202 Accepted")
+	want("", true, "202 Accepted")
 	p.await(t, `got .*/crash\?code=SPRING.*Bearer hunter2`)
-	want("replay last -o json", true, `"body": "fixed"`)
+	want("-o json", true, `"body": "fixed"`)
 
 	// Requests also survive a trivet that cannot clean up.
 	_ = p.Signal(syscall.SIGKILL)
 	wait.Until(t, "nothing takes a replay", func() bool {
-		return strings.Contains(c.Trivet(t, harness.ClientContext, "requests", "replay", "last").Err, "nothing on this machine intercepts")
+		return strings.Contains(c.Trivet(t, harness.ClientContext, "replay").Err, "nothing is listening on localhost:")
 	})
-	want("list is:replay", true, "202")
-	want("clear", true, "")
-	want("list", true, "No requests found")
+	want("--list", true, "202")
+}
+
+// TestReplayIntoSession follows the hints of a catch, which the workload's callers must not notice.
+func TestReplayIntoSession(t *testing.T) {
+	t.Parallel()
+	c := harness.StartServers(t)
+	app := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, "from the pod", http.StatusInternalServerError)
+	}))
+	t.Cleanup(app.Close)
+	other := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "from localhost") }))
+	port, entry := other.Listener.Addr().(*net.TCPAddr).Port, fmt.Sprint("127.0.0.1:", harness.FreePort(t))
+	other.Start()
+	t.Cleanup(other.Close)
+	c.AddNode(t, "node-2", fmt.Appendf(nil, `workloads: [{namespace: %s, name: stock, pods: [{name: stock-0, ip: 127.0.0.1, containers: [{name: app, ports: [
+  {name: http, port: %d, listen: %q, app: %q}]}]}]}]`, harness.Namespace, port, entry, app.Listener.Addr()))
+	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "list").Out, "stock") })
+	call := func() {
+		t.Helper()
+		resp, err := http.Get("http://" + entry + "/order/42")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		if body, _ := io.ReadAll(resp.Body); !strings.Contains(string(body), "from the pod") {
+			t.Fatalf("a caller got %q", body)
+		}
+	}
+	want := func(args string, succeeds bool, text string) {
+		t.Helper()
+		r := c.Trivet(t, harness.ClientContext, strings.Fields(args)...)
+		if (r.Code == 0) != succeeds || !strings.Contains(r.Out+r.Err, text) {
+			t.Fatalf("%s = %+v, want success = %t and %q", args, r, succeeds, text)
+		}
+	}
+
+	catch := startCLI(t, "catch", c.Env(harness.ClientContext), "catch", "stock", "--route", "GET /order/{id}")
+	catch.await(t, "Waiting for requests")
+	call()
+	catch.wantExit(t, 0, `trivet run stock -- COMMAND\n  trivet replay \S+`)
+	want("replay", true, "from localhost")
+
+	// The session is for a pod, and this machine's localhost does not lead to its program.
+	other.Close()
+	p := startCLI(t, "run", c.Env(harness.ClientContext), "run", "-w", "pod/stock-0", "--network", "namespace", "--",
+		"/usr/bin/python3", "-c", strings.Replace(crashingServer, "127.0.0.1", "127.0.0.2", 1), fmt.Sprint(port), "fixed")
+	p.await(t, "SERVING")
+	want("replay", true, "now 202")
+	p.await(t, `got .*GET /order/42`)
+	call()
+	want("status", true, "SESSION")
+	want("status stock", true, "every request goes to the application")
+	want("stop", true, "")
+	want("replay", false, "trivet run stock -n "+harness.Namespace+" -- COMMAND")
 }

@@ -139,7 +139,7 @@ func TestStolenServerProcedure(t *testing.T) {
 			return errs.Reason(err) == pki.ReasonRevoked
 		})
 	}
-	if r := c.Trivet(t, harness.ClientContext, "intercept", "list"); r.Code != 0 || openSource(t, user).MustRenew() {
+	if r := c.Trivet(t, harness.ClientContext, "list"); r.Code != 0 || openSource(t, user).MustRenew() {
 		t.Errorf("the kept certificate was not renewed: exit %d, %s", r.Code, r.Err)
 	}
 	kept.AwaitProgress(t, waitTimeout)

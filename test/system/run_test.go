@@ -40,7 +40,7 @@ func TestRun(t *testing.T) {
 	_, end := netnstest.Connect(t, c.Pod, db)
 	harness.StartNginx(t, db, t.TempDir(), harness.App, netip.AddrPortFrom(end.V4, 80)).WriteFile(t, "name", []byte("db"))
 	c.AddNode(t, "node-2", fmt.Appendf(nil, "workloads: [{namespace: data, name: db, kind: Deployment, pods: [{name: db-0, netns: %s, ip: %s, containers: [{name: db}]}]}]", db.Path, end.V4))
-	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "workload", "list").Out, "data") })
+	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "list", "-A").Out, "data") })
 	c.Nginx.WriteFile(t, "name", []byte("web"))
 	ln, err := launch.Listen(openNetwork(t, db), end.V4.String())
 	if err != nil {
@@ -196,7 +196,7 @@ func TestConnectionsEndWithTheirPod(t *testing.T) {
 	_, end := netnstest.Connect(t, netnstest.New(t), pod)
 	node := c.AddNode(t, "node-2", fmt.Appendf(nil, "workloads: [{namespace: %s, name: db, pods: [{name: db-0, netns: %s, ip: %s, containers: [{name: db}]}]}]",
 		harness.Namespace, pod.Path, end.V4))
-	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "workload", "list").Out, "db") })
+	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "list", "-A").Out, "db") })
 	ln, err := launch.Listen(openNetwork(t, pod), end.V4.String())
 	if err != nil {
 		t.Fatal(err)
@@ -224,7 +224,7 @@ func TestRunRoundTrips(t *testing.T) {
 	}
 	c.AddNode(t, "node-2", fmt.Appendf(nil, `workloads: [{namespace: %s, name: files, pods: [{name: files-0, ip: 127.0.0.1, containers: [
   {name: app, pid: %d, volumes: [%[3]s/config, %[3]s/secret, %[3]s/token]}]}]}]`, harness.Namespace, os.Getpid(), dir))
-	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "workload", "list").Out, "files") })
+	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "list", "-A").Out, "files") })
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -83,7 +83,7 @@ func TestSession(t *testing.T) {
 				t.Errorf("%s remains", path)
 			}
 		}
-		if list := c.MustRun(t, "intercept", "list").Out; strings.Contains(list, harness.Workload) {
+		if list := c.MustRun(t, "list").Out; strings.Contains(list, "(port ") {
 			t.Errorf("an intercept remains:\n%s", list)
 		}
 		local(t, "stop").WantFailure(t, render.ExitNotFound, "no session", hint)

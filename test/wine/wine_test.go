@@ -170,9 +170,9 @@ func (l laptop) testFilteredIntercept(t *testing.T) {
 	if got, err := l.call(t, "other"); got != harness.App {
 		t.Errorf("another developer got %q, %v", got, err)
 	}
-	wantText(t, "the list", l.MustRun(t, "trivet", "intercept", "list"), " root@")
-	wantText(t, "the requests", l.MustRun(t, "trivet", "requests", "list"), "GET", "200")
-	wantText(t, "the replay", l.MustRun(t, "trivet", "requests", "replay", "last"), "windows")
+	wantText(t, "the list", l.MustRun(t, "trivet", "list"), " root@")
+	wantText(t, "the requests", l.MustRun(t, "trivet", "replay", "--list"), "GET", "200")
+	wantText(t, "the replay", l.MustRun(t, "trivet", "replay"), "windows")
 	pressCtrlC()
 	if left := l.cluster.Intercepts(t, l.cluster.Leader(t)); len(left) > 0 {
 		t.Errorf("Ctrl-C left %v", left)
@@ -224,7 +224,7 @@ func (l laptop) testEnvironmentAndVolumes(t *testing.T) {
 	l.cluster.AddNode(t, "node-2", fmt.Appendf(nil, `workloads: [{namespace: %s, name: files, pods: [{name: files-0, ip: 127.0.0.1, containers: [
   {name: app, pid: %d, env: {X_COLOR: blü, x_color: red, Path: /pod}, volumes: [%q], ports: [{port: 80, listen: "127.0.0.1:%d", app: "127.0.0.1:9"}]}]}]}]`,
 		harness.Namespace, os.Getpid(), volume, harness.FreePort(t)))
-	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(l.cluster.MustRun(t, "workload", "list").Out, "files") })
+	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(l.cluster.MustRun(t, "list", "-A").Out, "files") })
 	i := l.start(t, "run", "-w", "files", "--network", "proxy", "--env-file", "pod.env", "--allow-env", "*", "--mount", "volumes")
 	i.Await(t, timeout, "ready", 0)
 

@@ -44,7 +44,7 @@ func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destina
 	for _, port := range ports {
 		mapped[port], err = fsm.ForwardedPort(row, target.Service, port)
 		if err != nil {
-			d.err = errs.Errorf(codes.InvalidArgument, "%w", err).WithHint("run `trivet workload list` to see the ports")
+			d.err = errs.Errorf(codes.InvalidArgument, "%w", err).WithHint("run `trivet list` to see the ports")
 			return d
 		}
 	}
@@ -71,7 +71,7 @@ func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destina
 			WithHint("see why with `kubectl describe pod %s`, or name the workload %s", target.Pod, row.GetName())
 	default:
 		d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "workload %s/%s has no pods that are running", row.GetNamespace(), row.GetName()).
-			WithHint("run `trivet workload list` to see the workloads")
+			WithHint("run `trivet list` to see the workloads")
 	}
 	return d
 }

@@ -146,7 +146,7 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 		return i, nil
 	case 0:
 		return nil, errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "intercept %q not found", req.GetName()).
-			WithHint("run `trivet intercept list` to list intercepts")
+			WithHint("run `trivet list -A -o wide` to list intercepts")
 	}
 	ids := make([]string, 0, len(found))
 	for _, row := range found {

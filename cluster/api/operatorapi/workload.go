@@ -100,7 +100,7 @@ func (s *Service) listRowNodes(ctx context.Context, root *fsm.Root, req *operato
 			WithHint("an administrator can set modules.enabled to true, in the chart or in the nodes' configuration")
 	}
 	return nil, errs.Errorf(codes.NotFound, "no node runs a pod of %s", cmp.Or(wanted, "the namespaces that you observe")).
-		WithHint("run `trivet workload list` to see your workloads")
+		WithHint("run `trivet list -A` to see your workloads")
 }
 
 func toStockAgent(agent *commandv1.StockAgent, connected bool) *operatorv1.StockAgent {

@@ -213,7 +213,7 @@ func explainNoPods(root *fsm.Root, w *commandv1.WorkloadRow, name string) *errs.
 	case w.GetKubernetes() != nil:
 		cause = fsm.ExplainNoAgent(w)
 	}
-	advice := "check `trivet workload list` and `trivet node list`"
+	advice := "check `trivet list` and `trivet node list`"
 	if command := catalog.StartCommand(w); command != "" {
 		advice = "to start one: " + command
 	}
@@ -287,7 +287,7 @@ func checkPort(ports []fsm.ListedPort, spec *commandv1.InterceptSpec) *errs.Erro
 		}
 	}
 	return errs.Errorf(codes.InvalidArgument, "workload %s does not declare port %d/%s; it is intercepted anyway",
-		spec.GetWorkload(), spec.GetContainerPort(), spec.GetProtocol()).WithHint("if no traffic arrives, check the ports in `trivet workload list`")
+		spec.GetWorkload(), spec.GetContainerPort(), spec.GetProtocol()).WithHint("if no traffic arrives, check the ports in `trivet list`")
 }
 
 // checkService reports a Service that selects only some of the intercepted pods.

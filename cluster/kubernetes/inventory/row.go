@@ -206,7 +206,7 @@ func (g *graph) findBackends(namespace string, ref catalog.Ref) ([]id, error) {
 		}
 	}
 	return nil, errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "%.300s in namespace %.100q %s", ref, namespace, problem).
-		WithHint("run `trivet workload list` to list workloads and their Services")
+		WithHint("run `trivet list` to list workloads and their Services")
 }
 
 // compareBackends puts the workload that best represents a Service first: a stable

@@ -179,7 +179,7 @@ func (s *Service) GetAgentConfig(ctx context.Context, req *manager.AgentConfigRe
 
 func workloadNotFound(ns, name string) error {
 	return errs.New(codes.NotFound, "WORKLOAD_NOT_FOUND", "Workload %s.%s not found", name, ns).
-		WithHint("run `trivet workload list` to list workloads")
+		WithHint("run `trivet list` to list workloads")
 }
 
 func (s *Service) sidecar(row *commandv1.WorkloadRow) sidecar {

@@ -268,7 +268,7 @@ func (s *Service) GetIntercept(ctx context.Context, req *manager.GetInterceptReq
 	hidden := row.GetParent() != "" && roles.Caller(ctx).Role == pki.RoleClient
 	if !ok || hidden {
 		return nil, errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "Intercept named %q not found", req.GetName()).
-			WithHint("run `trivet intercept list` to list intercepts")
+			WithHint("run `trivet list -A -o wide` to list intercepts")
 	}
 	viewer, err := s.interceptAudience(ctx, root, row)
 	if err != nil {

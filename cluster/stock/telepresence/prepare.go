@@ -68,7 +68,7 @@ func (s *Service) prepareFor(
 	}
 	if !known {
 		return nil, refusef("workload %q not found in namespace %q", spec.GetWorkload(), spec.GetNamespace()).
-			WithHint("run `trivet workload list` to list workloads")
+			WithHint("run `trivet list` to list workloads")
 	}
 	resolved, err := resolveSpec(workload, spec)
 	if err != nil {

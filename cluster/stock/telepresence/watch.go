@@ -122,7 +122,7 @@ func (s *Service) sharedInterceptView(ctx context.Context) (interceptView, error
 	return interceptView{in: &in, audience: audienceReader, info: info}, err
 }
 
-// foreignIntercept returns the fields that `trivet intercept list --workload` shows of another user's
+// foreignIntercept returns the fields that `trivet list` shows of another user's
 // intercept. A pseudonym replaces the session ID, which can be its owner's only credential.
 func (s *Service) foreignIntercept(row *commandv1.InterceptRow) *manager.InterceptInfo {
 	spec, owner := row.GetSpec(), hex.EncodeToString(s.cfg.Digest([]byte("pseudonym " + row.GetSessionId()))[:6])

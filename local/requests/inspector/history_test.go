@@ -35,7 +35,7 @@ func TestRequestsOutliveTheirProcess(t *testing.T) {
 		func() { f.origin.Workload = "db"; f.start(new(capture.Store)) },
 	} {
 		start()
-		if _, err := f.open().Replay(t.Context(), id); !errtest.Is(err, "FAILED_PRECONDITION: nothing on this machine intercepts port 80") {
+		if _, err := f.open().Replay(t.Context(), id); !errtest.Is(err, "FAILED_PRECONDITION: nothing is listening on localhost:1") {
 			t.Errorf("replay to %+v: %v", f.origin, err)
 		}
 		f.stop()

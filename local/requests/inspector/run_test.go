@@ -1,6 +1,8 @@
 package inspector
 
 import (
+	"context"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
@@ -33,10 +35,10 @@ func TestReplayCaught(t *testing.T) {
 	}
 
 	f.stop()
-	if _, err := f.open().Replay(t.Context(), d.ID); !errtest.Is(err, "FAILED_PRECONDITION: nothing on this machine intercepts") {
+	if _, err := f.open().Replay(t.Context(), d.ID); !errtest.Is(err, "FAILED_PRECONDITION: nothing is listening on localhost:1") {
 		t.Errorf("Replay() without an intercept = %v", err)
 	}
-	if curl := must(f.open().Curl(d.ID, false)); !strings.Contains(curl, "http://localhost:80/order") {
+	if curl := must(f.open().Curl(d.ID, false)); !strings.Contains(curl, "http://localhost:1/order") {
 		t.Errorf("Curl() = %s, want the workload's port on this machine", curl)
 	}
 	replay := must(f.open().ReplayTo(t.Context(), d.ID, "unix:"+f.origin.Address))
@@ -50,6 +52,22 @@ func TestReplayCaught(t *testing.T) {
 		if _, err := f.open().ReplayTo(t.Context(), d.ID, address); !errtest.Is(err, want) {
 			t.Errorf("ReplayTo(%s) = %v, want %s", address, err, want)
 		}
+	}
+}
+
+func TestReplayPrefersInterceptToSession(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	id := f.catch("item", 0, true).ID
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return f.origin.Dial(ctx) }
+	stop := must(ServeSession(f.dir, []capture.Destination{{Workload: "db"}, {Workload: "web"}}, dial, func(err error) { t.Error(err) }))
+	defer stop()
+	if _, d := f.replay(id); d.Intercept != "api" {
+		t.Errorf("replay = %+v, want it to go to the intercept", d)
+	}
+	f.stop()
+	if got, d := f.replay(id); d.To != "localhost:1" || d.Port != 1 || got.body != "item" {
+		t.Errorf("replay = %+v, want it to go to the pod's port in the session", d)
 	}
 }
 

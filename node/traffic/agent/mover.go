@@ -403,7 +403,7 @@ func (m *mover) split() (stuck, waiting []*oldConn) {
 	return stuck, waiting
 }
 
-// publish updates the description for "intercept why". It must fit in a pod's report.
+// publish updates the description for "trivet status". It must fit in a pod's report.
 func (m *mover) publish() {
 	var parts []string
 	stuck, waiting := m.split()

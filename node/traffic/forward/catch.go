@@ -78,6 +78,6 @@ func (f *Forwarder) awaitOwner(ctx context.Context, rr *ruleRoute) error {
 func (r *requestRouter) warnPortTaken(rr *ruleRoute) {
 	r.pod.Warn(rr.Target, Warning{
 		Message: fmt.Sprintf("an intercept takes all of port %v, and a catch sees only the requests that the application answers", r.port()),
-		Hint:    "trivet intercept why shows whose it is",
+		Hint:    "trivet list shows whose it is",
 	})
 }

@@ -2,6 +2,7 @@ package fakemanager
 
 import (
 	"context"
+	"path"
 	"slices"
 	"strings"
 
@@ -108,7 +109,20 @@ func (o *operatorService) intercepts(namespace string) []*operatorv1.Intercept {
 func (o *operatorService) ListIntercepts(
 	_ context.Context, r *operatorv1.ListInterceptsRequest,
 ) (*operatorv1.ListInterceptsResponse, error) {
-	return &operatorv1.ListInterceptsResponse{Intercepts: o.intercepts(r.GetNamespace()), Revision: o.m.Status.GetRevision()}, nil
+	out := &operatorv1.ListInterceptsResponse{Intercepts: o.intercepts(r.GetNamespace()), Revision: o.m.Status.GetRevision()}
+	if r.GetWorkload() == "" {
+		return out, nil
+	}
+	name := path.Base(r.GetWorkload())
+	o.m.mu.Lock()
+	defer o.m.mu.Unlock()
+	isNamed := func(w *operatorv1.Workload) bool { return w.GetName() == name && w.GetNamespace() == r.GetNamespace() }
+	if len(o.m.Workloads) > 0 && !slices.ContainsFunc(o.m.Workloads, isNamed) {
+		return nil, errs.New(codes.NotFound, "WORKLOAD_NOT_FOUND", "workload %q not found in namespace %q", name, r.GetNamespace())
+	}
+	out.Workloads = []string{name}
+	out.Intercepts = slices.DeleteFunc(out.Intercepts, func(i *operatorv1.Intercept) bool { return i.GetWorkload() != name })
+	return out, nil
 }
 
 func (o *operatorService) GetIntercept(_ context.Context, r *operatorv1.GetInterceptRequest) (*operatorv1.Intercept, error) {
@@ -118,7 +132,7 @@ func (o *operatorService) GetIntercept(_ context.Context, r *operatorv1.GetInter
 		}
 	}
 	return nil, errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "intercept %q not found", r.GetName()).
-		WithHint("run `trivet intercept list` to see the intercepts")
+		WithHint("run `trivet list -A -o wide` to see the intercepts")
 }
 
 func (o *operatorService) DeleteIntercept(

@@ -18,7 +18,7 @@ type listOutput[T any] struct {
 	Items []T `json:"items"`
 }
 
-// InterceptInfo is an item of "trivet intercept list -o json".
+// InterceptInfo is an intercept in "trivet list -o json".
 type InterceptInfo struct {
 	ID          string `json:"id"`
 	Name        string `json:"name"`
@@ -39,10 +39,13 @@ type Session struct {
 // Intercepts returns the intercepts listed by one server, sorted by ID.
 func (c *Cluster) Intercepts(t testing.TB, server int) []InterceptInfo {
 	t.Helper()
-	r := c.Trivet(t, OperatorContext, "intercept", "list", "--server", c.Dev.Addresses[server], "-o", "json")
-	out := JSON[listOutput[InterceptInfo]](t, r).Items
+	r := c.Trivet(t, OperatorContext, "list", "-A", "--server", c.Dev.Addresses[server], "-o", "json")
+	var out []InterceptInfo
+	for _, w := range JSON[listOutput[struct{ Intercepts []InterceptInfo }]](t, r).Items {
+		out = append(out, w.Intercepts...)
+	}
 	slices.SortFunc(out, func(a, b InterceptInfo) int { return cmp.Compare(a.ID, b.ID) })
-	return out
+	return slices.Compact(out) // that of a Service may cover several workloads
 }
 
 // Sessions returns the sessions listed by one server, sorted by ID.

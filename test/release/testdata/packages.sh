@@ -60,7 +60,7 @@ intercept() {
     busybox httpd -f -p 8080 -h /srv/application
   sed -i 's/^#  /  /' /etc/trivet/workloads.yaml
   printf '            %s\n' "pid: $(property MainPID api)" 'volumes: [/srv/application]' >>/etc/trivet/workloads.yaml
-  await prints api trivet workload list
+  await prints api trivet list
   await prints application request
   trivet policy set shop --namespaces shop --allow steal,connect,env,files
   busybox httpd -p 127.0.0.1:9090 -h /srv/laptop

@@ -68,7 +68,7 @@ func FindWorkload(ctx context.Context, pool *client.Pool, namespace, ref string)
 // WorkloadNotFound returns the error for a value of --workload that selects none of workloads.
 func WorkloadNotFound(namespace, ref string, workloads []*operatorv1.Workload) error {
 	err := errs.Errorf(codes.NotFound, "workload %q not found in namespace %q", ref, namespace)
-	return suggestName(err.WithHint("run 'trivet workload list' to see the workloads"), ref[strings.IndexByte(ref, '/')+1:], workloads)
+	return suggestName(err.WithHint("run 'trivet list' to see the workloads"), ref[strings.IndexByte(ref, '/')+1:], workloads)
 }
 
 // SuggestWorkload replaces the hint of a server's error if ref looks like a misspelled name.

@@ -222,14 +222,14 @@ const (
 Find out why some orders fail, catch one, and see what keeps checkout busy:
 
   trivet top
-  trivet requests catch -w inventory --status 5xx
+  trivet catch inventory --status 5xx
   trivet profile -w checkout
 `
 	tryWithoutModules = `
 List the services, catch an order that fails, and call one service from another:
 
-  trivet workload list
-  trivet requests catch -w inventory --status 5xx
+  trivet list
+  trivet catch inventory --status 5xx
   trivet run -w frontend --network proxy -- curl -s http://checkout:8080/prices
 `
 )

@@ -45,7 +45,7 @@ that contains .+ or one of ^$*?()[]{}|\ is a regular expression.
 
 The command runs in the foreground, prints one line per HTTP request,
 reconnects if a server fails, and removes the intercept when it exits.
-To inspect and replay the requests, use "trivet requests" or "trivet ui requests".
+To inspect and replay the requests, use "trivet replay" or "trivet ui requests".
 
 If COMMAND is given, it runs with the workload's environment variables and
 TRIVET_INTERCEPT_ID. When it exits, trivet removes the intercept and exits with

@@ -65,7 +65,7 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 	o.Pod.AddFlags(f)
 	f.StringVar(&o.name, "intercept-name", "", "Intercept `name`, or an entry of trivet.yaml (default: the workload's name)")
 	f.IntVar(&o.logRate, "log-rate", client.DefaultRequestRate, "Summarize HTTP requests above this `number` per second")
-	f.BoolVar(&o.noCapture, "no-capture", false, "Do not keep recent requests for trivet requests and trivet ui")
+	f.BoolVar(&o.noCapture, "no-capture", false, "Do not keep recent requests for trivet replay and trivet ui")
 	f.BoolVarP(&o.quiet, "quiet", "q", false, "Print only warnings and errors")
 	f.BoolVarP(&o.verbose, "verbose", "v", false, "Also print details, such as servers, nodes and withheld variables")
 	cmd.MarkFlagsMutuallyExclusive("quiet", "verbose")
@@ -153,7 +153,7 @@ func (t *target) buildSpec(job Job) (client.InterceptSpec, error) {
 	}
 	switch err := cmp.Or(t.applyPorts(&spec), t.filter.apply(&spec), t.applyMetadata(&spec)); {
 	case t.workload == "":
-		return spec, render.Usagef("a workload is required").WithHint("name one with --workload; 'trivet workload list' shows them")
+		return spec, render.Usagef("a workload is required").WithHint("name one with --workload; 'trivet list' shows them")
 	case err != nil:
 		return spec, err
 	case len(t.ports) > 0, needsIntercept(spec) && t.address == "":

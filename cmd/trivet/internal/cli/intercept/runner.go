@@ -281,7 +281,7 @@ func (rt *Runtime) openSession(ctx context.Context, c client.Context, specs []cl
 	records.Add(s.ID())
 	rt.report.onRenewed = func() { records.Add(s.ID()) }
 	if err := rt.serveLocalAPI(store, specs); err != nil {
-		rt.Warn(fmt.Errorf("'trivet requests' and 'trivet ui' will not work with this intercept: %w", err))
+		rt.Warn(fmt.Errorf("'trivet replay' and 'trivet ui' will not work with this intercept: %w", err))
 	}
 	// The session closes first, so that its last requests are saved.
 	rt.Defer(func() { records.Release(rt.report.closeSession(s)) })

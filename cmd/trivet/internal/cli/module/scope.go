@@ -78,7 +78,7 @@ func (f *FilterFlags) warnIfUnknown(ctx context.Context, a *cli.App, r *rows.Rea
 	if namespace != "" {
 		missing += fmt.Sprintf(" in namespace %q", namespace)
 	}
-	a.Printer().Notef("Warning: there is no %s at present; run 'trivet workload list' to check the name", missing)
+	a.Printer().Notef("Warning: there is no %s at present; run 'trivet list' to check the name", missing)
 }
 
 // A timeFlag is a time given in RFC 3339 format or as an age.

@@ -181,20 +181,3 @@ func replay(ctx context.Context, a *cli.App, h *inspector.History, original, add
 		}
 	}
 }
-
-func newClearCmd(a *cli.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "clear",
-		Short: "Remove all captured requests from this machine",
-		Args:  cli.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx, cancel := context.WithTimeout(cmd.Context(), cmp.Or(a.Flags.Timeout, cli.DefaultTimeout))
-			defer cancel()
-			h, err := openHistory(ctx, a)
-			if err != nil {
-				return err
-			}
-			return h.Clear(ctx)
-		},
-	}
-}

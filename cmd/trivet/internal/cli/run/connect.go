@@ -216,7 +216,7 @@ func (c *connector) listCandidates(ctx context.Context) ([]string, error) {
 	}
 	if rows = slices.DeleteFunc(rows, func(w *operatorv1.Workload) bool { return w.GetReady() == 0 }); len(rows) == 0 {
 		return nil, errs.New(codes.NotFound, client.ReasonWorkloadNotFound, "namespace %s has no ready pod to connect from", c.namespace).
-			WithHint("choose another with --namespace; trivet workload list shows the workloads")
+			WithHint("choose another with --namespace; trivet list shows the workloads")
 	}
 	// Jobs end, and DaemonSets often have the network and the DNS of their nodes.
 	rank := func(w *operatorv1.Workload) int {

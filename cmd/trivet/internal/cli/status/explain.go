@@ -48,10 +48,9 @@ func (o *explainOptions) run(ctx context.Context, a *cli.App) error {
 		if err != nil {
 			return err
 		}
-		keyed := &http1.Request{Method: req.Method, Target: req.Target, Fields: []http1.Field{
-			{Name: []byte("baggage"), Value: []byte(httpfilter.BaggageMember + "=" + key)},
-		}}
-		requests = []namedRequest{{"a request with your key (" + key + ")", keyed}, {"a request without your key", req}}
+		keyed := *req
+		keyed.Fields = []http1.Field{{Name: []byte("baggage"), Value: []byte(httpfilter.BaggageMember + "=" + key)}}
+		requests = []namedRequest{{"a request with your key (" + key + ")", &keyed}, {"a request without your key", req}}
 	}
 	view := explain(list, requests)
 	return render.Object(a.Printer(), view, func(w io.Writer) error { return view.print(a, w) })

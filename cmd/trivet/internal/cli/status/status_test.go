@@ -15,7 +15,7 @@ func TestStatus(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 3, NewCommand)
 	clitest.Populate(fx)
-	fx.Golden("status", "status", "status -o json")
+	fx.Golden("status", "status", "status --context shop-operator", "status -o json", "status web -H x-dev=me", "status db -n other")
 	// A dead server is marked unreachable.
 	fx.Manager.Change(func() {
 		fx.Manager.Findings = []*operatorv1.Finding{{Kind: "server", Target: "s2", Check: "reachable", Level: "critical"}}
@@ -39,7 +39,7 @@ func TestStatus(t *testing.T) {
 	// Without a leader, it prints the servers and fails.
 	fx.Manager.Server("s3").Kill()
 	fx.Manager.Change(func() { fx.Manager.Status.Leader = "" })
-	if out, _, code = fx.Run("status"); code != 6 || !strings.Contains(out, "no leader") {
+	if out, _, code = fx.Run("status"); code != 6 || !strings.Contains(out, "is unavailable") {
 		t.Errorf("without a leader: exit %d, %q", code, out)
 	}
 	fx.Manager.Server("s1").Kill()

@@ -103,7 +103,7 @@ checkout                   GET /price                     2% over 50ms, up to 90
 
 Next:
   trivet top -w checkout
-  trivet requests catch -w checkout --status 5xx
+  trivet catch checkout --status 5xx
 Warning: some traffic could not be decoded and is not counted: billing (4, mostly "encrypted")
 Note: the requests of billing have only just begun. One that hangs appears after 10s, so look again.
 `)
@@ -131,7 +131,7 @@ checkout -> 10.96.0.10:53  A ship.example                 1% errors: DNS timeout
 checkout                   GET /price                     2% over 50ms, up to 90ms   10 of 500
 
 Next:
-  trivet requests catch -n shop -w checkout --status 5xx
+  trivet catch checkout -n shop --status 5xx
 Note: the requests of checkout have only just begun. One that hangs appears after 10s, so look again.
 `)
 	wantOutput(t, fx, "top -w stock", `
@@ -181,7 +181,7 @@ No requests of shop/checkout in the last 5m. Send a request, or look further bac
 	}
 	wantOutput(t, fx, "top -n shop -w svc/unknown", `
 Error: workload "svc/unknown" not found in namespace "shop"
-Hint:  run 'trivet workload list -n shop' to see the workloads
+Hint:  run 'trivet list -n shop' to see the workloads
 exit 3
 `)
 	wantOutput(t, fx, "top -n shop -A", `
