@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"trivet/internal/errs"
 	"trivet/internal/render"
 )
 
@@ -23,7 +22,6 @@ func (s *Server) funcs() template.FuncMap {
 		"dict":       makeDict,
 		"join":       strings.Join,
 		"lower":      strings.ToLower,
-		"quote":      errs.ShellQuote,
 		"problem":    describeError,
 		"age":        formatAge,
 		"datetime":   formatTime,

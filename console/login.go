@@ -76,7 +76,7 @@ func wallClock() time.Time { return time.Now().Round(0) }
 func equalSecrets(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a), []byte(b)) == 1 }
 
 // NewLink returns a URL that logs in one browser within [LinkLifetime] and opens page,
-// such as "nodes?q=gpu". An empty page selects the first one that the user can see.
+// such as "nodes?q=gpu". An empty page selects the first one.
 func (s *Server) NewLink(page string) string { return s.loginURL(s.tokens.issue(page, false)) }
 
 func (s *Server) loginURL(secret string) string {

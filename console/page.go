@@ -1,6 +1,7 @@
 package console
 
 import (
+	"context"
 	"fmt"
 	"html/template"
 	"io/fs"
@@ -14,6 +15,9 @@ import (
 	"trivet/client"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/render"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 // A Section is a group of related pages. Its functions are called concurrently.
@@ -60,19 +64,10 @@ type Page struct {
 
 // Nav places a page in the navigation.
 type Nav struct {
-	Group Group
-	Key   string // the letter that opens the page after "g"
+	Key string // the letter that opens the page after "g"
+	// For, if set, reports whether the page is of use to a user who has one of its roles.
+	For func(*Request) bool
 }
-
-// A Group is a heading of the navigation.
-type Group string
-
-// The groups, in the order of the navigation.
-const (
-	Application Group = "Application"
-	Observe     Group = "Observe"
-	Cluster     Group = "Cluster"
-)
 
 // An Action handles a POST form. Its fields have the same meaning as in a [Page].
 type Action struct {
@@ -142,6 +137,31 @@ func (r *Request) RowPool() (*client.Pool, error) {
 }
 
 var rowRoles = []client.Role{client.RoleOperator, client.RoleDebug, client.RoleClient}
+
+// CanObserve reports whether the user may read any rows or profiles, or that is unknown. It asks
+// the cluster only once, because a denial is audited.
+func (r *Request) CanObserve() bool {
+	r.server.observeOnce.Do(func() {
+		pool, err := r.RowPool()
+		if err == nil {
+			ctx, cancel := context.WithTimeout(r.Context(), client.DefaultCallTimeout)
+			defer cancel()
+			_, err = operatorsvc.NewOperatorClient(pool).ListNodes(ctx, &operatorv1.ListNodesRequest{Rows: new(operatorv1.RowSelection)})
+		}
+		r.server.canObserve = errs.Code(err) != codes.PermissionDenied
+	})
+	return r.server.canObserve
+}
+
+// CanIntercept reports whether the user has a role that may intercept and catch. On Kubernetes, all do.
+func (r *Request) CanIntercept() bool {
+	return r.Kubernetes != nil || r.Can(client.RoleOperator, client.RoleClient)
+}
+
+// Command returns a trivet command for the user's shell that selects the console's cluster.
+func (r *Request) Command(args ...string) string {
+	return "trivet " + strings.Join(render.Map(slices.Concat(args, r.server.cfg.ClusterArgs), errs.ShellQuote), " ")
+}
 
 // Can reports whether the user has one of roles, or roles is empty.
 func (r *Request) Can(roles ...client.Role) bool {

@@ -11,7 +11,6 @@ import (
 	"mime"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 	"time"
 
@@ -55,20 +54,15 @@ func describeError(err error) problem {
 type layoutView struct {
 	*Request
 	ContextName     string
-	Groups          []navGroup
+	Nav             []navItem
 	Styles, Scripts []string
 	Content         template.HTML
 	Err             error
 }
 
-type navGroup struct {
-	Name  Group
-	Items []navItem
-}
-
 type navItem struct {
-	Title, URL, Key  string
-	Current, Allowed bool
+	Title, URL, Key string
+	Current         bool
 }
 
 func (s *Server) newRequest(r *http.Request) *Request {
@@ -93,7 +87,7 @@ func (s *Server) servePage(templates *template.Template, page Page) http.Handler
 	return func(w http.ResponseWriter, req *http.Request) {
 		r := s.newRequest(req)
 		r.Title, r.Refresh = page.Title, cmp.Or(page.Refresh, time.Second)
-		view := layoutView{Request: r, ContextName: s.cfg.Context, Groups: s.buildNavigation(r), Styles: s.styles, Scripts: s.scripts}
+		view := layoutView{Request: r, ContextName: s.cfg.Context, Nav: s.buildNavigation(r), Styles: s.styles, Scripts: s.scripts}
 		r.Data, view.Err = callHandler(r, page.Roles, page.Timeout, page.Load)
 		if view.Err == nil {
 			var content strings.Builder
@@ -135,36 +129,24 @@ func (s *Server) serveDownload(download Download) http.HandlerFunc {
 	}
 }
 
-func (s *Server) buildNavigation(r *Request) []navGroup {
-	groups := []navGroup{{Name: Application}, {Name: Observe}, {Name: Cluster}}
+// buildNavigation lists the pages that the user can use.
+func (s *Server) buildNavigation(r *Request) (items []navItem) {
 	for _, section := range s.cfg.Sections {
 		for _, page := range section.Pages {
-			i := slices.IndexFunc(groups, func(g navGroup) bool { return g.Name == page.Nav.Group })
-			if i < 0 {
-				continue
+			listed := page.Nav.Key != "" && r.Can(page.Roles...)
+			if listed && (page.Nav.For == nil || page.Nav.For(r)) {
+				link := s.prefix + page.Path
+				items = append(items, navItem{Title: page.Title, URL: link, Key: page.Nav.Key, Current: strings.HasPrefix(r.URL.Path+"/", link+"/")})
 			}
-			link := s.prefix + page.Path
-			groups[i].Items = append(groups[i].Items, navItem{
-				Title: page.Title, URL: link, Key: page.Nav.Key,
-				Current: strings.HasPrefix(r.URL.Path+"/", link+"/"), Allowed: r.Can(page.Roles...),
-			})
 		}
 	}
-	return groups
+	return items
 }
 
-// redirectHome redirects to the first page that the user can see, with the same query.
+// redirectHome redirects to the first page, with the same query.
 func (s *Server) redirectHome(w http.ResponseWriter, r *http.Request) {
-	for _, group := range s.buildNavigation(s.newRequest(r)) {
-		for _, item := range group.Items {
-			if item.Allowed {
-				target := url.URL{Path: item.URL, RawQuery: r.URL.RawQuery}
-				http.Redirect(w, r, target.String(), http.StatusSeeOther)
-				return
-			}
-		}
-	}
-	http.NotFound(w, r)
+	target := url.URL{Path: s.prefix + s.cfg.Sections[0].Pages[0].Path, RawQuery: r.URL.RawQuery}
+	http.Redirect(w, r, target.String(), http.StatusSeeOther)
 }
 
 // writeHTML renders a document, and omits it if the browser already shows it.

@@ -14,6 +14,7 @@ import (
 	"path"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"trivet/client"
@@ -42,13 +43,15 @@ type Config struct {
 	Published bool
 	// Context is the name under which the user knows the cluster.
 	Context string
+	// ClusterArgs are the flags that select the cluster in a command.
+	ClusterArgs []string
 	// Identity, Pool and Kubernetes are passed on in each [Request].
 	Identity   pki.ID
 	Pool       *client.Pool
 	Kubernetes *client.Kubernetes
 	// Login implements [Request.PoolWith] on Kubernetes.
 	Login func(context.Context, []client.Role) (*client.Pool, error)
-	// Sections are in the order in which each group of the navigation lists them.
+	// Sections are in the order in which the navigation lists them.
 	Sections []Section
 	// PrintLink shows a new login link in the user's terminal.
 	PrintLink func(link string)
@@ -63,6 +66,9 @@ type Server struct {
 	prefix  string
 	session string // the cookie's value
 	tokens  tokenStore
+
+	observeOnce sync.Once
+	canObserve  bool
 
 	pages           *http.ServeMux // requires the session
 	layout          *template.Template

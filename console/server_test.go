@@ -36,7 +36,7 @@ func newTestServer(t *testing.T) *testServer {
 		PrintLink: func(link string) { s.printed = append(s.printed, link) },
 		Sections: []Section{{
 			Files: fstest.MapFS{"page.html": {Data: []byte("{{.Data}}")}},
-			Pages: []Page{{Path: "/page", Template: "page.html", Nav: Nav{Group: Application}, Load: func(r *Request) (any, error) {
+			Pages: []Page{{Path: "/page", Template: "page.html", Nav: Nav{Key: "p"}, Load: func(r *Request) (any, error) {
 				s.calls++
 				if r.Param("fail") != "" {
 					return nil, errors.New(r.Param("fail"))

@@ -2,14 +2,13 @@ package apppages
 
 import (
 	"cmp"
+	"context"
 	"embed"
 	"fmt"
 	"html/template"
 	"slices"
 	"strings"
 	"time"
-
-	"google.golang.org/grpc/codes"
 
 	"trivet/client"
 	"trivet/client/modview"
@@ -24,12 +23,18 @@ import (
 //go:embed *.html *.css *.js
 var files embed.FS
 
-const refresh = 3 * time.Second
+const (
+	refresh = 3 * time.Second
+	// patience is how long a page waits for requests. It then shows what it has, and looks again sooner.
+	patience = 500 * time.Millisecond
+	// A report that is older than maxAge comes with a warning.
+	maxAge = 20 * time.Second
+)
 
 // periods lists the values of the parameter "period". The first is the default.
 var periods = []string{"5m", "1m", "15m", "1h"}
 
-// New returns the section. A nonempty namespace restricts the map.
+// New returns the section. A nonempty namespace restricts the list of workloads.
 func New(namespace string) console.Section {
 	s := &section{namespace: namespace}
 	return console.Section{
@@ -39,11 +44,8 @@ func New(namespace string) console.Section {
 			"periods": func() []string { return periods },
 		},
 		Pages: []console.Page{
-			{
-				Path: "/map", Title: "Service map", Template: "map.html", Nav: console.Nav{Group: console.Application, Key: "h"},
-				Refresh: refresh, Timeout: modview.ScanTimeout, Load: s.loadMap,
-			},
-			{Path: "/workloads/{namespace}/{name}", Title: "Workload", Template: "traffic.html", Refresh: refresh, Timeout: modview.ScanTimeout, Load: s.loadTraffic},
+			{Path: "/workloads", Title: "Workloads", Template: "workloads.html", Nav: console.Nav{Key: "w"}, Refresh: refresh, Load: s.loadWorkloads},
+			{Path: "/workloads/{namespace}/{name}", Title: "Workload", Template: "traffic.html", Refresh: refresh, Load: s.loadTraffic},
 		},
 		Close: s.views.close,
 	}
@@ -59,39 +61,43 @@ type reading struct {
 	*requeststats.Report
 	Warnings   []string
 	Undeployed bool
-	// Refusal is set if the user may not read requests, or there is no node to read them from.
-	Refusal error
+	// Err says why the requests cannot be read. Without any reason, they are still being read.
+	Err error
 }
 
-// read returns the report for the period that the user has selected.
-func (s *section) read(r *console.Request, q requeststats.Query) (v reading, err error) {
+// read returns the report for the period that the user has selected. It fails only if that is invalid,
+// because the pages are of use without a report.
+func (s *section) read(r *console.Request, q requeststats.Query) (reading, error) {
 	period := cmp.Or(r.Param("period"), periods[0])
 	if !slices.Contains(periods, period) {
-		return v, render.Usagef("invalid period %q", period).WithHint("use one of: %s", strings.Join(periods, ", "))
+		return reading{}, render.Usagef("invalid period %q", period).WithHint("use one of: %s", strings.Join(periods, ", "))
 	}
 	q.Period, _ = time.ParseDuration(period)
 	pool, err := r.RowPool()
-	if err == nil {
-		v.Report, err = s.views.update(r.Context(), q, func() source {
-			return requeststats.NewView(modview.NewReader(pool, nil, "trivet ui: requests"), q)
-		})
+	if err != nil {
+		return reading{Err: err}, nil
 	}
-	switch code := errs.Code(err); {
-	case err == nil && len(v.Workloads) == 0 && wasUndeployed(r):
+	ctx, cancel := context.WithTimeout(r.Context(), patience)
+	defer cancel()
+	last := s.views.update(ctx, q, func() source {
+		return requeststats.NewView(modview.NewReader(pool, nil, "trivet ui: requests"), q)
+	})
+	switch {
+	case last.err != nil:
+		return reading{Err: last.err, Undeployed: errs.Reason(last.err) == modview.ReasonModuleNotFound}, nil
+	case last.report == nil:
+		r.Refresh = patience
+		return reading{}, nil
+	case len(last.report.Workloads) == 0 && wasUndeployed(r):
 		return reading{Undeployed: true}, nil
-	case err == nil:
-		modview.ReportWarnings(func(format string, args ...any) {
-			v.Warnings = append(v.Warnings, strings.TrimPrefix(fmt.Sprintf(format, args...), "Warning: "))
-		}, v.Report.Warnings)
-		return v, nil
-	case errs.Reason(err) == modview.ReasonModuleNotFound:
-		v.Undeployed = true
-	case code == codes.PermissionDenied || code == codes.NotFound:
-		v.Refusal = err
-	default:
-		return v, err
 	}
-	r.Refresh = console.NoRefresh // each attempt is audited
+	v := reading{Report: last.report}
+	if time.Since(last.time) > maxAge {
+		v.Warnings = append(v.Warnings, "the rates are from "+last.time.Format(time.TimeOnly)+"; newer ones are being read")
+	}
+	modview.ReportWarnings(func(format string, args ...any) {
+		v.Warnings = append(v.Warnings, strings.TrimPrefix(fmt.Sprintf(format, args...), "Warning: "))
+	}, last.report.Warnings)
 	return v, nil
 }
 

@@ -1,6 +1,9 @@
 package apppages
 
 import (
+	"cmp"
+	"fmt"
+	"regexp"
 	"slices"
 	"time"
 
@@ -27,8 +30,6 @@ type trafficView struct {
 	Self requeststats.Endpoint
 	// Workload is nil if it was deleted, or the user's role cannot list workloads.
 	Workload *console.Workload
-	// CanCatch shapes the page. The cluster checks the verb copy.
-	CanCatch bool
 	Total    requeststats.Traffic
 	Charts   []console.Chart
 
@@ -48,13 +49,14 @@ func (s *section) loadTraffic(r *console.Request) (_ any, err error) {
 	if missing != nil && errs.Code(missing) != codes.NotFound {
 		return nil, missing
 	}
-	// On Kubernetes, every user also has the client role.
-	v.CanCatch = v.Workload != nil && (r.Kubernetes != nil || r.Can(client.RoleOperator, client.RoleClient))
 	v.reading, err = s.read(r, requeststats.Query{Namespace: v.Self.Namespace, Workload: v.Self.Workload, Buckets: chartPoints})
 	if err != nil {
 		return nil, err
 	}
-	// The requests of a deleted workload remain.
+	// The requests of a deleted workload remain, and may not have been read yet.
+	if v.Report == nil && v.Err == nil && !v.Undeployed {
+		return v, nil
+	}
 	if v.Report == nil || len(v.Workloads)+len(v.Edges) == 0 {
 		return v, missing
 	}
@@ -72,9 +74,51 @@ func (s *section) loadTraffic(r *console.Request) (_ any, err error) {
 	return v, nil
 }
 
+// httpPort matches the customary names and numbers of ports for HTTP and gRPC without TLS.
+var httpPort = regexp.MustCompile(`^(http2?|h2c|grpc|web)(-.*)?$|^(80|3000|8000|8080)$`)
+
+func isHTTPPort(p *operatorv1.Port) bool {
+	return httpPort.MatchString(p.GetName()) || httpPort.MatchString(fmt.Sprint(p.GetPort()))
+}
+
+// ServesHTTP reports whether a catch or an intercept can tell the workload's requests apart. It
+// goes by the recorded requests, or else by the ports.
+func (v *trafficView) ServesHTTP() bool {
+	switch {
+	case v.Workload == nil:
+		return false
+	case v.Total.Served.Requests == 0:
+		return slices.ContainsFunc(v.listTCPPorts(), isHTTPPort)
+	}
+	return slices.ContainsFunc(v.Routes, func(r requeststats.Route) bool { return r.Served() && r.Catchable() })
+}
+
+// Suggest returns a command that intercepts the user's own requests, or else connects to the first
+// port. It returns "" if the workload serves nothing.
+func (v *trafficView) Suggest(r *console.Request) string {
+	w, ports := v.Workload, v.listTCPPorts()
+	switch {
+	case v.ServesHTTP():
+		port := "8080"
+		if len(ports) > 0 {
+			p := ports[max(slices.IndexFunc(ports, isHTTPPort), 0)]
+			port += ":" + cmp.Or(p.GetName(), fmt.Sprint(p.GetPort()))
+		}
+		return r.Command("intercept", w.Ref, "-n", w.GetNamespace(), "-p", port)
+	case len(ports) > 0:
+		// The same port on the laptop may need root, or be taken by a local database.
+		return r.Command("connect", w.Ref, fmt.Sprint("8080:", ports[0].GetPort()), "-n", w.GetNamespace())
+	}
+	return ""
+}
+
+func (v *trafficView) listTCPPorts() []*operatorv1.Port {
+	return selectItems(v.Workload.GetPorts(), func(p *operatorv1.Port) bool { return p.GetProtocol() == "TCP" })
+}
+
 // CatchPorts returns the workload's TCP ports, if there is a choice.
 func (v *trafficView) CatchPorts() []*operatorv1.Port {
-	ports := selectItems(v.Workload.GetPorts(), func(p *operatorv1.Port) bool { return p.GetProtocol() == "TCP" })
+	ports := v.listTCPPorts()
 	if len(ports) < 2 {
 		return nil
 	}

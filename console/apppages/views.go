@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -18,9 +19,9 @@ const (
 	maxViews = 4
 	// viewIdle is how long a view outlives the last request for its page.
 	viewIdle = time.Minute
-	// A report is reused for minAge. An outage is reported for longer, because the browser
-	// retries by itself and the next update connects to the nodes again, which is audited.
-	minAge, minErrorAge = time.Second, 10 * time.Second
+	// A report is reused for minAge. An error is reused for longer, because the next update
+	// connects to the nodes again, which is audited, as is a denial.
+	minAge, minErrorAge, minDenialAge = time.Second, 10 * time.Second, time.Minute
 )
 
 // A source is a [requeststats.View].
@@ -44,36 +45,37 @@ type view struct {
 	query    requeststats.Query
 	cancel   context.CancelFunc
 	done     <-chan struct{}
-	requests chan chan<- result
+	requests chan chan<- struct{}
+	last     atomic.Pointer[result]
 }
 
+// A result is the outcome of an update. Nobody may modify its report.
 type result struct {
 	report *requeststats.Report
 	err    error
+	time   time.Time
 }
 
-// update returns a current report, which the caller must not modify. It calls open if the query
-// has no view.
-func (s *viewSet) update(ctx context.Context, q requeststats.Query, open func() source) (*requeststats.Report, error) {
+// update returns a current result or, if ctx is done first, the latest. That is zero before the
+// first. It calls open if the query has no view.
+func (s *viewSet) update(ctx context.Context, q requeststats.Query, open func() source) result {
 	for {
 		v := s.get(q, open)
 		if v == nil {
-			return nil, context.Canceled
+			return result{err: context.Canceled}
 		}
-		reply := make(chan result, 1)
+		updated := make(chan struct{})
 		select {
-		case v.requests <- reply:
+		case v.requests <- updated:
 		case <-v.done:
 			continue // it was idle or evicted
 		case <-ctx.Done():
-			return nil, ctx.Err()
 		}
 		select {
-		case r := <-reply:
-			return r.report, r.err
+		case <-updated:
 		case <-ctx.Done():
-			return nil, ctx.Err()
 		}
+		return *v.last.Load()
 	}
 }
 
@@ -94,7 +96,8 @@ func (s *viewSet) get(q requeststats.Query, open func() source) *view {
 		s.open = slices.Delete(s.open, 0, 1)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	v := &view{query: q, cancel: cancel, done: ctx.Done(), requests: make(chan chan<- result)}
+	v := &view{query: q, cancel: cancel, done: ctx.Done(), requests: make(chan chan<- struct{})}
+	v.last.Store(new(result))
 	s.open = append(s.open, v)
 	s.wg.Go(func() {
 		v.serve(ctx, open())
@@ -109,27 +112,34 @@ func (s *viewSet) get(q requeststats.Query, open func() source) *view {
 // serve answers requests until ctx is done or the view is idle.
 func (v *view) serve(ctx context.Context, src source) {
 	defer src.Close()
-	var last result
 	var expires time.Time
 	for {
 		select {
-		case reply := <-v.requests:
+		case updated := <-v.requests:
 			if !time.Now().Before(expires) {
 				limited, cancel := context.WithTimeout(ctx, modview.ScanTimeout)
-				last.report, last.err = src.Update(limited)
+				report, err := src.Update(limited)
 				cancel()
-				expires = time.Now().Add(minAge)
-				if errs.Code(last.err) == codes.Unavailable {
-					expires = time.Now().Add(minErrorAge)
-				}
+				v.last.Store(&result{report, err, time.Now()})
+				expires = time.Now().Add(lifetime(err))
 			}
-			reply <- last
+			close(updated)
 		case <-time.After(viewIdle):
 			return
 		case <-ctx.Done():
 			return
 		}
 	}
+}
+
+func lifetime(err error) time.Duration {
+	switch {
+	case err == nil:
+		return minAge
+	case errs.Code(err) == codes.PermissionDenied:
+		return minDenialAge
+	}
+	return minErrorAge
 }
 
 func (s *viewSet) close() {

@@ -29,14 +29,13 @@ func TestViews(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var set viewSet
 		var src slowSource
-		read := func(buckets int, patience time.Duration) error {
+		read := func(buckets int, patience time.Duration) result {
 			ctx, cancel := context.WithTimeout(t.Context(), patience)
 			defer cancel()
-			_, err := set.update(ctx, requeststats.Query{Buckets: buckets}, func() source {
+			return set.update(ctx, requeststats.Query{Buckets: buckets}, func() source {
 				src.open.Add(1)
 				return &src
 			})
-			return err
 		}
 		wantOpen := func(want int32) {
 			t.Helper()
@@ -45,8 +44,12 @@ func TestViews(t *testing.T) {
 				t.Errorf("%d views are open, want %d", got, want)
 			}
 		}
-		if read(0, 40*time.Second) == nil || read(0, 40*time.Second) != nil || src.updates.Load() != 1 {
+		if read(0, 40*time.Second) != (result{}) || read(0, 40*time.Second).report == nil || src.updates.Load() != 1 {
 			t.Errorf("%d updates; want a second request to get the result that the first gave up on", src.updates.Load())
+		}
+		time.Sleep(2 * minAge)
+		if read(0, time.Second).report == nil || src.updates.Load() != 1 {
+			t.Error("want the previous report while the next is being read")
 		}
 		for i := range 2 * maxViews {
 			_ = read(i, time.Second)

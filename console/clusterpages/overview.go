@@ -1,27 +1,21 @@
 package clusterpages
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
 
 	"trivet/console"
-	"trivet/internal/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// overviewProblems is the number of problems that the overview lists.
-const overviewProblems = 8
-
 type overviewView struct {
-	Status       *operatorv1.StatusResponse
-	Leader       string // empty unless it is reachable
-	Reachable    int
-	Health       badge
-	Problems     []*operatorv1.Finding
-	MoreProblems bool
-	ProblemsErr  error
+	Status      *operatorv1.StatusResponse
+	Leader      string // empty unless it is reachable
+	Reachable   int
+	Health      badge
+	Problems    console.List[*operatorv1.Finding]
+	ProblemsErr error
 }
 
 // loadOverview makes only calls that work without a leader.
@@ -43,19 +37,19 @@ func loadOverview(r *console.Request) (_ any, err error) {
 		}
 	}
 	problems := selectItems(findings, isProblem)
-	v.Problems, v.MoreProblems = problems[:min(len(problems), overviewProblems)], len(problems) > overviewProblems
-	v.Health = v.summarizeHealth()
+	v.Problems = console.Paginate(r, problems, nil)
+	v.Health = v.summarizeHealth(problems)
 	return v, nil
 }
 
-func (v overviewView) summarizeHealth() badge {
+func (v overviewView) summarizeHealth(problems []*operatorv1.Finding) badge {
 	switch {
 	case v.Leader == "":
 		return badge{"no leader", "bad"}
 	case v.ProblemsErr != nil:
 		return badge{"not checked", "warn"}
-	case len(v.Problems) > 0:
-		return describeLevel(v.Problems[0].GetLevel())
+	case len(problems) > 0:
+		return describeLevel(problems[0].GetLevel())
 	}
 	return badge{"healthy", "ok"}
 }
@@ -63,23 +57,6 @@ func (v overviewView) summarizeHealth() badge {
 func transferLeadership(r *console.Request) (console.Result, error) {
 	resp, err := newAPI(r).TransferLeadership(r.Context(), &operatorv1.TransferLeadershipRequest{To: r.FormValue("to")})
 	return console.Result{Message: "The leader is now " + resp.GetLeader()}, err
-}
-
-type doctorView struct {
-	Counts map[string]int // by level
-	List   console.List[*operatorv1.Finding]
-}
-
-func loadDoctor(r *console.Request) (any, error) {
-	findings, err := listFindings(r)
-	v := doctorView{Counts: map[string]int{}}
-	for _, f := range findings {
-		v.Counts[f.GetLevel()]++
-	}
-	v.List = console.Paginate(r, findings, func(f *operatorv1.Finding) string {
-		return render.JoinFields(f.GetLevel(), f.GetKind(), f.GetTarget(), f.GetCheck(), f.GetMessage())
-	})
-	return v, err
 }
 
 // listFindings returns the findings, most severe first.
@@ -100,18 +77,4 @@ func describeLevel(level string) badge {
 // lack the command.
 func splitCode(hint string) [][]string {
 	return slices.Collect(slices.Chunk(strings.Split(hint, "`"), 2))
-}
-
-const uuid = `([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}`
-
-var (
-	interceptPattern = regexp.MustCompile(uuid + `:(\S+)`)
-	uuidPattern      = regexp.MustCompile(uuid)
-)
-
-// shortenIDs abbreviates the UUIDs in the name of an actor, and puts the name of an intercept
-// before its session.
-func shortenIDs(s string) string {
-	s = interceptPattern.ReplaceAllString(s, "$2 (session $1…)")
-	return uuidPattern.ReplaceAllString(s, "$1…")
 }

@@ -22,30 +22,23 @@ var (
 	readers    = []client.Role{client.RoleOperator, client.RoleViewer, client.RoleClient}
 )
 
-// New returns the section. A nonempty namespace restricts the lists of workloads and
-// intercepts.
+// New returns the section. A nonempty namespace restricts the list of intercepts.
 func New(namespace string) console.Section {
-	cluster := func(key string) console.Nav { return console.Nav{Group: console.Cluster, Key: key} }
-	application := func(key string) console.Nav { return console.Nav{Group: console.Application, Key: key} }
-	scope := scope(namespace)
+	// A developer can do nothing about servers and nodes.
+	runsCluster := func(r *console.Request) bool { return !r.Can(client.RoleClient) }
 	return console.Section{
 		Files: files,
 		Funcs: template.FuncMap{
 			"nodeState": describeNode, "interceptState": describeIntercept, "level": describeLevel,
-			"filter": describeFilter, "owner": describeOwner, "rate": formatRate, "splitCode": splitCode, "shortenIDs": shortenIDs,
+			"filter": describeFilter, "owner": describeOwner, "rate": formatRate, "splitCode": splitCode,
 		},
 		Pages: []console.Page{
-			{Path: "/cluster", Title: "Servers", Template: "overview.html", Nav: cluster("c"), Roles: readers, Load: loadOverview},
-			{Path: "/nodes", Title: "Nodes", Template: "nodes.html", Nav: cluster("n"), Refresh: listRefresh, Load: loadNodes},
-			{Path: "/nodes/{name}", Template: "node.html", Refresh: listRefresh, Load: loadNode},
-			// Every connection to a node adds a record to the audit log.
-			{Path: "/nodes/{name}/actors", Template: "node-actors.html", Refresh: console.NoRefresh, Load: loadNodeActors},
-			{Path: "/doctor", Title: "Doctor", Template: "doctor.html", Nav: cluster("d"), Roles: readers, Refresh: listRefresh, Load: loadDoctor},
-			{Path: "/actors", Title: "Actors", Template: "actors.html", Nav: cluster("a"), Roles: operators, Load: loadLeaderActors},
-			{Path: "/workloads", Title: "Workloads", Template: "workloads.html", Nav: application("w"), Roles: readers, Refresh: listRefresh, Load: scope.loadWorkloads},
+			{Path: "/intercepts", Title: "Intercepts", Template: "intercepts.html", Nav: console.Nav{Key: "i"}, Roles: readers, Load: scope(namespace).loadIntercepts},
 			{Path: "/workloads/{namespace}/{name}/pods", Title: "Pods", Template: "pods.html", Roles: readers, Refresh: 5 * time.Second, Load: loadPods},
 			{Path: "/workloads/{namespace}/{name}/intercepts", Title: "Intercepts", Template: "workload.html", Roles: readers, Load: loadWorkload},
-			{Path: "/intercepts", Title: "Intercepts", Template: "intercepts.html", Nav: application("i"), Roles: readers, Load: scope.loadIntercepts},
+			{Path: "/cluster", Title: "Cluster", Template: "overview.html", Nav: console.Nav{Key: "c", For: runsCluster}, Roles: readers, Load: loadOverview},
+			{Path: "/nodes", Title: "Nodes", Template: "nodes.html", Nav: console.Nav{Key: "n", For: runsCluster}, Refresh: listRefresh, Load: loadNodes},
+			{Path: "/nodes/{name}", Template: "node.html", Refresh: listRefresh, Load: loadNode},
 		},
 		Actions: []console.Action{
 			{Path: "/cluster/transfer", Roles: operators, Do: transferLeadership},

@@ -71,7 +71,7 @@ func deployBuiltin(r *console.Request) (console.Result, error) {
 		return console.Result{}, err
 	case m.GetDeployed() || modview.InProgress(m.GetRollout()):
 		return console.Result{}, errs.Errorf(codes.AlreadyExists, "module %s is already %s", name, modview.NewModule(m).State).
-			WithHint("see its page under Modules, or replace it with: trivet module deploy %s", name)
+			WithHint("see its page under Modules")
 	}
 	raw, err := b.Pack()
 	if err != nil {

@@ -25,7 +25,7 @@ func (c *hintCache) readEarlier(ctx context.Context, reader *rows.Reader, watch 
 		return table{}, err
 	}
 	defer snapshot.Close()
-	c.learnColumns(snapshot)
+	c.setTables(snapshot)
 	req := rows.ScanRequest{
 		Module: watch.Module, Columns: watch.Columns,
 		Scope: rows.Scope{Since: until.Add(-earlierPeriod), Until: until, Conditions: watch.Conditions},

@@ -1,7 +1,6 @@
 package modulepages
 
 import (
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -9,8 +8,6 @@ import (
 	"trivet/client/rows"
 	"trivet/console"
 	"trivet/internal/render"
-	"trivet/internal/rows/histogram"
-	"trivet/internal/rows/stackprof"
 	"trivet/internal/rpc/listing"
 	"trivet/modules"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -25,14 +22,14 @@ const (
 	maxNames = 300
 )
 
-// A hintCache holds the choices that the pages offer the user: names for the filter fields, and the tabs
-// that suit a module. A missing hint disables no feature, so failures are not reported.
+// A hintCache holds the choices that the pages offer the user: names for the filter fields, and the tables
+// of each module. A missing hint disables no feature, so failures are not reported.
 type hintCache struct {
 	mu      sync.Mutex
 	names   map[string][]string // by field; replaced, never modified
 	updated time.Time
-	columns map[string]rows.Columns // by table
-	learned time.Time               // of columns
+	tables  []string  // replaced, never modified
+	learned time.Time // of tables
 }
 
 // updateNames lists the namespaces, workloads and nodes, unless it has done so recently.
@@ -66,23 +63,11 @@ func (c *hintCache) suggest(field string) []string {
 	return c.names[field]
 }
 
-// learnColumns records the columns of the modules in a snapshot.
-func (c *hintCache) learnColumns(s *rows.Snapshot) {
-	columns := make(map[string]rows.Columns)
-	for _, module := range s.Modules() {
-		columns[module], _ = s.Columns(module)
-	}
+// setTables records the tables in a snapshot.
+func (c *hintCache) setTables(s *rows.Snapshot) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.columns, c.learned = columns, time.Now()
-}
-
-// moduleTabs says which views can show a module's rows.
-type moduleTabs struct {
-	Histograms, Profile bool
-	// Module is the table's module, and Tables lists the tables that it has besides.
-	Module string
-	Tables []string
+	c.tables, c.learned = s.Modules(), time.Now()
 }
 
 // learnTables asks the nodes for the tables of the page's module, unless it has done so
@@ -90,7 +75,7 @@ type moduleTabs struct {
 func (c *hintCache) learnTables(r *console.Request) {
 	module := rowset.ModuleOf(r.PathValue("name"))
 	c.mu.Lock()
-	known := time.Since(c.learned) < namesLifetime || module == "" || r.PathValue("namespace") != "" || slices.Contains(modules.Names(), module)
+	known := time.Since(c.learned) < namesLifetime || module == "" || slices.Contains(modules.Names(), module)
 	if !known {
 		c.learned = time.Now() // a failure is not retried at once
 	}
@@ -100,23 +85,15 @@ func (c *hintCache) learnTables(r *console.Request) {
 	}
 	if snapshot, err := newReader(r, "list tables").Snapshot(r.Context(), rows.Scope{Partial: true}); err == nil {
 		defer snapshot.Close()
-		c.learnColumns(snapshot)
+		c.setTables(snapshot)
 	}
 }
 
-// chooseTabs offers all views until the module's columns are known. Only the nodes know the columns
-// of a module that is not built in.
-func (c *hintCache) chooseTabs(module string) moduleTabs {
+// listOtherTables returns the other tables of a table's module.
+func (c *hintCache) listOtherTables(table string) []string {
 	c.mu.Lock()
-	columns, tables := c.columns[module], slices.Sorted(maps.Keys(c.columns))
-	c.mu.Unlock()
-	bundles, _ := loadBuiltins()
-	for _, b := range bundles {
-		if columns == nil && b.Manifest.Name == module {
-			columns = b.Manifest.Schema()
-		}
-	}
-	owner := rowset.ModuleOf(module)
-	tables = slices.DeleteFunc(tables, func(table string) bool { return table == module || rowset.ModuleOf(table) != owner })
-	return moduleTabs{columns == nil || histogram.Supports(columns), columns == nil || stackprof.Supports(columns), owner, tables}
+	defer c.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(c.tables), func(other string) bool {
+		return other == table || rowset.ModuleOf(other) != rowset.ModuleOf(table)
+	})
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/rand"
-	"errors"
 	"net/http"
 	"slices"
 	"strings"
@@ -14,7 +13,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/client/modview"
-	"trivet/client/rows"
 	"trivet/console"
 	"trivet/internal/render"
 	"trivet/internal/rows/stackprof"
@@ -25,8 +23,6 @@ import (
 const (
 	// maxProfiles limits the cache. A new profile evicts the oldest.
 	maxProfiles = 4
-	// maxStacks keeps a flame graph, which the browser receives whole, usable.
-	maxStacks = 200_000
 	// maxFunctions limits the list of a workload's hottest functions.
 	maxFunctions = 20
 	// maxDuration leaves half of a page's timeout to the nodes.
@@ -48,18 +44,11 @@ type savedProfile struct {
 	files map[string]console.File // by format
 }
 
-// A profileView is the data of profile.html.
-type profileView struct {
-	Outcome
-	Unsupported bool
-	ID          string // empty without samples
-	Samples     int64
-	HasKernel   bool // some stack names a kernel function
-}
-
 // A recordingView is the data of workload-profile.html.
 type recordingView struct {
-	profileView
+	Outcome
+	ID        string // of the saved profile; empty without samples
+	HasKernel bool   // some stack names a kernel function
 	Duration  string
 	Durations []string
 	Recording *profiling.Recording // nil until the form is submitted
@@ -73,7 +62,7 @@ func (c *profileCache) loadWorkloadProfile(r *console.Request) (any, error) {
 	}
 	duration, err := time.ParseDuration(v.Duration)
 	if err != nil || duration > maxDuration {
-		v.Err = render.Usagef("invalid duration %q", v.Duration).WithHint("select up to %s, or use trivet profile", maxDuration)
+		v.Err = render.Usagef("invalid duration %q", v.Duration).WithHint("select up to %s", maxDuration)
 		return v, nil
 	}
 	req := &profilev1.RecordRequest{
@@ -82,36 +71,11 @@ func (c *profileCache) loadWorkloadProfile(r *console.Request) (any, error) {
 	}
 	v.Recording, v.Err = profiling.RecordProfile(r.Context(), newReader(r, "profile "+req.Workload), req)
 	if rec := v.Recording; rec != nil {
-		v.Samples, v.Warnings, v.HasKernel = rec.Samples, rec.Profile.Comments, namesKernel(rec.Profile)
+		v.Warnings, v.HasKernel = rec.Profile.Comments, namesKernel(rec.Profile)
 		rec.Functions = rec.Functions[:min(len(rec.Functions), maxFunctions)]
 		if rec.Samples > 0 {
 			v.ID, v.Err = c.add(req.Workload, rec.Profile)
 		}
-	}
-	return v, nil
-}
-
-func (c *profileCache) loadProfile(r *console.Request) (any, error) {
-	v, p, module := new(profileView), new(stackprof.Profile), r.PathValue("name")
-	err := v.scan(r, module, "profile", func(b rows.Block) error {
-		if len(p.Samples()) > maxStacks {
-			return stackprof.ErrTooLarge
-		}
-		return p.AddRows(b)
-	})
-	switch {
-	case errors.Is(err, stackprof.ErrNoStacks):
-		v.Unsupported = true
-	case errors.Is(err, stackprof.ErrTooLarge):
-		v.Err = render.Usagef("%w", err).WithHint("select a shorter time, a namespace or a workload, or use trivet module profile")
-	case err != nil:
-		v.Err = err
-	case len(p.Samples()) > 0:
-		for _, s := range p.Samples() {
-			v.Samples += s.Count
-		}
-		p.Comments, v.HasKernel = v.Warnings, namesKernel(p)
-		v.ID, v.Err = c.add(module, p)
 	}
 	return v, nil
 }

@@ -3,6 +3,7 @@ package modulepages
 import (
 	"cmp"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -109,6 +110,14 @@ func (v *rolloutView) Message() string {
 		return ""
 	}
 	return r.GetMessage()
+}
+
+// Author names who started the rollout.
+func (v *rolloutView) Author() string {
+	if identity := v.GetRollout().GetCreatedBy(); identity != "" {
+		return path.Base(identity)
+	}
+	return "the servers' configuration"
 }
 
 // Shorten abbreviates a digest, which tells builds of one version apart.

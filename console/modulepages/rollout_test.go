@@ -17,3 +17,12 @@ func TestLabelTellsBundlesApart(t *testing.T) {
 		}
 	}
 }
+
+func TestAuthor(t *testing.T) {
+	for identity, want := range map[string]string{"spiffe://test/operator/olga": "olga", "": "the servers' configuration"} {
+		v := rolloutView{Module: &modulev1.Module{Rollout: &modulev1.Rollout{CreatedBy: identity}}}
+		if got := v.Author(); got != want {
+			t.Errorf("the author of a rollout by %q is %q, want %q", identity, got, want)
+		}
+	}
+}

@@ -1,7 +1,6 @@
 package modulepages
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,11 +10,7 @@ import (
 	"trivet/client/rows"
 	"trivet/console"
 	"trivet/internal/render"
-	"trivet/internal/rows/rowprint"
 )
-
-// defaultSince limits histograms and profiles, which load as soon as their tab opens.
-const defaultSince = "15m"
 
 // An Outcome is the part of a view that says whether a read from the nodes is complete.
 // Its error appears below the form, so that the user can correct the input.
@@ -37,21 +32,17 @@ func newReader(r *console.Request, purpose string) *rows.Reader {
 	return modview.NewReader(r.Pool, splitList(r.Param("node")), "trivet ui: "+purpose)
 }
 
-// parseConditions reads the fields of the "conditions" template. On the page of a workload, the
-// path selects it.
+// parseConditions reads the fields of the "conditions" template.
 func parseConditions(r *console.Request) ([]rows.Condition, error) {
 	filters := slices.DeleteFunc(r.URL.Query()["filter"], func(text string) bool { return text == "" })
-	if namespace := r.PathValue("namespace"); namespace != "" {
-		return modview.ParseConditions(namespace, console.ObjectName(r.PathValue("name")), filters)
-	}
 	return modview.ParseConditions(strings.TrimSpace(r.Param("namespace")), strings.TrimSpace(r.Param("workload")), filters)
 }
 
-// parseScope reads the fields of the "scope" template. since is the default of its field.
+// parseScope reads the fields of the "scope" template.
 // Unreachable nodes cause warnings, which the page shows above the result.
-func parseScope(r *console.Request, since string) (s rows.Scope, err error) {
+func parseScope(r *console.Request) (s rows.Scope, err error) {
 	s.Partial = true
-	s.Since, err = parseBound(cmp.Or(r.Param("since"), since))
+	s.Since, err = parseBound(r.Param("since"))
 	if err != nil {
 		return s, err
 	}
@@ -74,21 +65,4 @@ func parseBound(text string) (at time.Time, err error) {
 		return at, render.Usagef("invalid time %q: %w", text, err)
 	}
 	return at, nil
-}
-
-// scan passes the selected rows of a module to add, with the node as their first column.
-// add must not retain a block.
-func (o *Outcome) scan(r *console.Request, module, purpose string, add func(rows.Block) error) error {
-	scope, err := parseScope(r, defaultSince)
-	if err != nil {
-		return err
-	}
-	var scratch rows.Block
-	req := rows.ScanRequest{Module: module, Scope: scope}
-	warnings, err := newReader(r, purpose+" "+req.Module).Scan(r.Context(), req, func(node string, b rows.Block) error {
-		scratch = rowprint.PrependNode(scratch.Data, node, b)
-		return add(scratch)
-	})
-	modview.ReportWarnings(o.warnf, warnings)
-	return err
 }

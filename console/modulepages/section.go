@@ -4,12 +4,12 @@ import (
 	"embed"
 	"html/template"
 	"net/http"
-	"path"
 	"time"
 
 	"trivet/client"
 	"trivet/client/modview"
 	"trivet/console"
+	"trivet/rowset"
 )
 
 //go:embed files
@@ -34,32 +34,30 @@ var tones = map[string]string{
 func New() console.Section {
 	versions, profiles, hints := new(versionCache), new(profileCache), new(hintCache)
 	tails := &tailSet{hints: hints}
-	sql := hints.newSnapshotPage("/sql", "SQL", "sql.html", hints.loadSQL)
-	sql.Nav = console.Nav{Group: console.Observe, Key: "s"}
-	status := hints.newSnapshotPage("/modules/{name}/counters", "Counters", "counters.html", loadCounters)
-	status.Roles = changeRoles // it both lists modules and reads from nodes
 	return console.Section{
 		Files: files,
 		Funcs: template.FuncMap{
-			"tone":         func(state string) string { return tones[state] },
-			"suggest":      hints.suggest,
-			"tabs":         hints.chooseTabs,
-			"examples":     func(module string) []example { return examples[module] },
-			"base":         path.Base,
-			"defaultSince": func() string { return defaultSince },
+			"tone":        func(state string) string { return tones[state] },
+			"suggest":     hints.suggest,
+			"moduleOf":    rowset.ModuleOf,
+			"otherTables": hints.listOtherTables,
+			"examples":    func(module string) []example { return examples[module] },
 		},
 		Pages: []console.Page{
 			{
-				Path: "/modules", Title: "Modules", Template: "modules.html", Nav: console.Nav{Group: console.Observe, Key: "m"},
+				Path: "/sql", Title: "SQL", Template: "sql.html", Nav: console.Nav{Key: "s", For: (*console.Request).CanObserve},
+				Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: hints.withNames(hints.loadSQL),
+			},
+			{
+				Path: "/modules", Title: "Modules", Template: "modules.html", Nav: console.Nav{Key: "m"},
 				Roles: listRoles, Refresh: 2 * time.Second, Load: loadModules,
 			},
 			{Path: "/modules/{name}", Title: "Module", Template: "rollout.html", Roles: listRoles, Load: versions.loadRollout},
 			{Path: "/modules/{name}/rows", Title: "Live rows", Template: "rows.html", Load: hints.withNames(tails.loadRows)},
-			hints.newSnapshotPage("/modules/{name}/histograms", "Histograms", "histograms.html", loadHistograms),
-			hints.newSnapshotPage("/modules/{name}/profile", "Profile", "profile.html", profiles.loadProfile),
-			hints.newSnapshotPage("/modules/{name}/chart", "Chart", "timeline.html", loadTimeline),
-			hints.newSnapshotPage("/workloads/{namespace}/{name}/profile", "Profile", "workload-profile.html", profiles.loadWorkloadProfile),
-			status, sql,
+			{
+				Path: "/workloads/{namespace}/{name}/profile", Title: "Profile", Template: "workload-profile.html",
+				Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: withRowAccess(profiles.loadWorkloadProfile),
+			},
 		},
 		Actions: []console.Action{
 			{Path: "/modules/{name}/{action}", Roles: changeRoles, Do: changeModule},
@@ -72,10 +70,6 @@ func New() console.Section {
 		Frames: map[string]http.Handler{"/profiles/{id}/{view}": profiles},
 		Close:  tails.close,
 	}
-}
-
-func (c *hintCache) newSnapshotPage(pattern, title, file string, load func(*console.Request) (any, error)) console.Page {
-	return console.Page{Path: pattern, Title: title, Template: file, Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: c.withNames(load)}
 }
 
 // withNames is like withRowAccess, for a page whose fields suggest names.

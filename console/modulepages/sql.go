@@ -48,7 +48,7 @@ func (v *sqlView) listTables(r *console.Request, hints *hintCache) error {
 		return err
 	}
 	defer snapshot.Close()
-	hints.learnColumns(snapshot)
+	hints.setTables(snapshot)
 	v.Tables = make(map[string][]column)
 	for _, module := range snapshot.Modules() {
 		columns, err := snapshot.Columns(module)
@@ -61,7 +61,7 @@ func (v *sqlView) listTables(r *console.Request, hints *hintCache) error {
 }
 
 func runQuery(r *console.Request, partial bool) (*query.Result, error) {
-	scope, err := parseScope(r, "")
+	scope, err := parseScope(r)
 	if err != nil {
 		return nil, err
 	}

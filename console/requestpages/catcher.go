@@ -18,7 +18,7 @@ import (
 const (
 	// A catch ends after catchLimit requests or catchTime, because the user may have closed the tab.
 	catchLimit, catchTime = 5, 10 * time.Minute
-	// catchTimeout allows for the pods' agents to start.
+	// catchTimeout allows for the pods to begin watching.
 	catchTimeout = 45 * time.Second
 )
 

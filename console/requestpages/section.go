@@ -31,7 +31,8 @@ func New(stateDir func() (string, error), configure func() (catch.Config, error)
 			"highlight": highlightJSON, "status": describeStatus, "phases": layOutPhases, "hasIntercept": hasIntercept, "suggestPort": suggestPort,
 		},
 		Pages: []console.Page{{
-			Path: "/requests", Title: "Requests", Template: "requests.html", Nav: console.Nav{Group: console.Application, Key: "r"}, Load: bind(stateDir, c.loadPage),
+			Path: "/requests", Title: "Requests", Template: "requests.html", Load: bind(stateDir, c.loadPage),
+			Nav: console.Nav{Key: "r", For: (*console.Request).CanIntercept},
 		}},
 		Actions: []console.Action{
 			{Path: "/requests/replay", Do: bind(stateDir, replayRequest)},

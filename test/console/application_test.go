@@ -20,7 +20,8 @@ import (
 func (f *fixture) testApplication(t *testing.T) {
 	f.MustRun(t, "requests", "clear") // those of earlier subtests
 	developer, operator := f.open(t, harness.ClientContext, ""), f.open(t, harness.OperatorContext, "")
-	developer.awaitText("#deploy .command", "trivet module deploy requests")
+	developer.awaitText("#no-report", "trivet module deploy requests")
+	developer.awaitText("#workloads", harness.Workload)
 	developer.screenshot("map-undeployed-developer")
 	operator.awaitText("#deploy button", "Deploy")
 	operator.screenshot("map-undeployed-operator")
@@ -34,7 +35,6 @@ func (f *fixture) testApplication(t *testing.T) {
 	const path, body = "upload/orders/4711", "two kettles"
 	order := func() { f.Curl(harness.Deadline(t, waitTimeout), t, "-X", "PUT", "-d", body, f.V4.URL(path)) }
 	sendRequests(t, f.V4)
-	developer.click("#live")
 	wait.For(t, waitTimeout, "the map shows the failure", func() error {
 		order()
 		if text := developer.text("main"); !strings.Contains(text, "PUT /upload/orders/{id}") {
@@ -43,6 +43,7 @@ func (f *fixture) testApplication(t *testing.T) {
 		return nil
 	})
 	developer.wantReadableMap()
+	developer.awaitText(`[id="workload-default/web"]`, "status 500")
 	developer.screenshot("map-developer")
 	developer.click(".map-node[title=web]")
 	developer.awaitText("#served-routes", "status 500")
@@ -51,7 +52,7 @@ func (f *fixture) testApplication(t *testing.T) {
 	developer.click("#urgent button")
 	developer.awaitText("#catch", "/upload/orders/*")
 	developer.click("#catch button")
-	developer.awaitText("main", "No intercept is running")
+	developer.awaitText("main", "No requests yet")
 	developer.follow("workloads/default/web")
 	developer.click("#catch-failing")
 	developer.awaitText("#catch", "Waiting for requests to default/web")
@@ -131,12 +132,12 @@ func (f *fixture) checkOtherTeam(t *testing.T) {
 	for _, namespace := range []string{"bank", harness.Namespace} {
 		f.MustRun(t, "policy", "set", "other", "--namespaces", namespace, "--workloads", "ledger", "--allow", "observe,copy")
 		b := f.open(t, harness.OtherClientContext, "")
-		b.awaitText("main .empty", "No requests")
+		b.await(`!document.querySelector("main").innerText.includes("Reading recent")`)
 		b.screenshot("map-other-team-" + namespace)
-		if _, body := b.fetch("GET", "map?namespace=secret", ""); !strings.Contains(body, "Access denied") {
-			t.Errorf("the map of another namespace is not refused:\n%s", body)
+		if _, body := b.fetch("GET", "workloads?namespace=secret", ""); !strings.Contains(body, "namespaces that you may access") {
+			t.Errorf("the list of another namespace does not say why it is empty:\n%s", body)
 		}
-		for _, page := range []string{"map?namespace=default", "workloads/default/web", "sql?sql=SELECT+route+FROM+requests", "modules/requests/chart?by=route"} {
+		for _, page := range []string{"workloads?namespace=default", "workloads/default/web", "sql?sql=SELECT+route+FROM+requests"} {
 			if _, body := b.fetch("GET", page, ""); strings.Contains(body, "/upload/orders") || strings.Contains(body, "map-node") {
 				t.Errorf("%s shows the requests of another team:\n%s", page, body)
 			}

@@ -24,11 +24,8 @@ func (f *fixture) testClusterPages(t *testing.T) {
 	b := f.open(t, harness.OperatorContext, "")
 	for _, c := range []struct{ name, page, text string }{
 		{"overview", "cluster", "3 of 3"},
-		{"doctor", "doctor", "certificate"},
-		{"actors", "actors", "running"},
 		{"pods", "workloads/default/web/pods", harness.Workload + "-0"},
 		{"node", "nodes/node-1", harness.Workload},
-		{"node-actors", "nodes/node-1/actors", "forwarder"},
 	} {
 		b.follow(c.page)
 		b.awaitText("main", c.text)
@@ -67,11 +64,10 @@ func (f *fixture) testIntercepts(t *testing.T) {
 		t.Errorf("a viewer can delete an intercept: status %d: %s", status, body)
 	}
 	viewer.press("gw")
-	viewer.awaitText(".routes", hostile)
+	viewer.awaitText("#workloads [href$=intercepts]", "")
 	viewer.screenshot("workloads")
-	viewer.click("tbody td:last-child")
-	viewer.awaitText("#intercept", "trivet intercept create")
-	viewer.click("#workload-tabs [href$=intercepts]")
+	viewer.click("#workloads [href$=intercepts]")
+	viewer.awaitText("#routes", hostile)
 	viewer.await(`parseFloat(document.querySelector('tr[id$="/reads"] .rate').innerText) > 0`)
 	viewer.screenshot("workload")
 
@@ -79,9 +75,6 @@ func (f *fixture) testIntercepts(t *testing.T) {
 	b.screenshot("confirm")
 	b.confirm()
 	b.await(`document.querySelectorAll("tbody tr").length === 2`)
-	b.follow("actors")
-	b.awaitText("main", "reads (session ")
-	b.screenshot("names-actors")
 }
 
 // sendRequests sends a light load until the test ends.
@@ -152,6 +145,7 @@ func (f *fixture) testFailover(t *testing.T) {
 	kill(rest[1])
 	b.awaitText("#stale:not([hidden])", "Retrying")
 	b.awaitText("#servers", "server-1")
+	b.await(`getComputedStyle(document.querySelector("main")).filter === "none"`) // it keeps its colors
 	b.screenshot("stale")
 
 	if err := f.Dev.Servers[rest[0]].Start(); err != nil {

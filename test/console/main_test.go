@@ -47,7 +47,7 @@ func TestConsole(t *testing.T) {
 	t.Run("Requests", f.testRequests)
 
 	// Modules.
-	t.Run("ModuleAggregates", f.testModuleAggregates)
+	t.Run("BuiltinModule", f.testBuiltinModule)
 	t.Run("Modules", f.testModules)
 	t.Run("Application", f.testApplication)
 

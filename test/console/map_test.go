@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -17,6 +18,7 @@ import (
 
 	"trivet/client"
 	operatorv1 "trivet/proto/trivet/operator/v1"
+	profilev1 "trivet/proto/trivet/profile/v1"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/rowtest"
@@ -26,6 +28,7 @@ import (
 type simulation struct {
 	*tab
 	manager *fakemanager.Manager
+	node    *rowtest.Node
 	module  *rowtest.Module
 	random  *rand.Rand
 }
@@ -39,6 +42,7 @@ func TestServiceMap(t *testing.T) {
 		s.checkSmallMap()
 		s.checkWorkload()
 		s.checkHostileRows()
+		s.checkHostileProfile()
 	})
 	t.Run("Large", func(t *testing.T) { startSimulation(t, browser).checkLargeMap(10) })
 	t.Run("LargeNamespace", func(t *testing.T) { startSimulation(t, browser).checkLargeMap(1) })
@@ -46,7 +50,8 @@ func TestServiceMap(t *testing.T) {
 
 func startSimulation(t *testing.T, browser context.Context) *simulation {
 	s := &simulation{manager: fakemanager.New(t, 1), random: rand.New(rand.NewPCG(1, 2))}
-	s.module = rowtest.AddNode(t, s.manager, "node-1").StartRequests()
+	s.node = rowtest.AddNode(t, s.manager, "node-1")
+	s.module, s.node.Record = s.node.StartRequests(), recordHostileSymbol
 	config := filepath.Join(t.TempDir(), "context.yaml")
 	file := client.NewFile(config)
 	file.Put(client.Context{Name: "staging", Servers: s.manager.Addresses(), Credentials: s.manager.OperatorDir})
@@ -117,6 +122,7 @@ func (s *simulation) checkSmallMap() {
 	s.awaitText(".map-node.bad[title=checkout]", "4% failed")
 	s.awaitText("#urgent", "POST /order")
 	s.awaitText("#urgent", "23505")
+	s.await(`/2\/2.*\/s\s+4%/s.test(document.getElementById("workload-shop/checkout").innerText)`)
 	s.wantReadableMap()
 	s.screenshot("map")
 	if text := s.text("#map"); strings.Contains(text, "kube-dns") || s.count(".edge.bad") != 2 || s.count("#map-text tbody tr") != s.count(".edge") {
@@ -137,7 +143,7 @@ func (s *simulation) checkSmallMap() {
 func (s *simulation) checkWorkload() {
 	for selector, text := range map[string]string{
 		"#served": "10,000 requests", "#served .bad": "4%", "#served-routes tr:first-child": "POST /order", "#callers": "web",
-		"#dependencies": "30 not decoded", "#calls": "INSERT INTO orders", "#pod-traffic": "checkout-1", "#intercept": "-n shop --workload checkout --port 8080:http",
+		"#dependencies": "30 not decoded", "#calls": "INSERT INTO orders", "#pod-traffic": "checkout-1", "#intercept": "trivet intercept checkout -n shop -p 8080:http",
 	} {
 		s.awaitText(selector, text)
 	}
@@ -165,18 +171,38 @@ func (s *simulation) checkHostileRows() {
 	const name = `"><img src=x onerror=alert(1)>`
 	long := strings.Repeat("W", 900)
 	s.call("shop/"+name, "shop/checkout", 1, rowtest.Request{Protocol: name, Operation: "\u202eGET", Route: rowScript + long, Status: name + long, Outcome: "error"})
-	for page, selector := range map[string]string{"map": "#map", "workloads/shop/checkout": "#callers"} {
+	for page, selector := range map[string]string{"workloads": "#map", "workloads/shop/checkout": "#callers"} {
 		s.follow(page)
 		s.awaitText(selector, name)
 		s.awaitText("#urgent", "?GET "+rowScript)
 		s.await(`!document.querySelector("main :is(img, script)") && document.documentElement.scrollWidth <= 1440`)
 	}
 	s.screenshot("workload-hostile")
-	s.follow("modules/requests/chart?by=route&filter=route~onerror")
-	s.awaitText("#timeline .u-legend", rowScript)
-	s.follow("modules/requests/chart?by=status&since=3m")
-	s.awaitText("#timeline .u-legend", "all others")
-	s.screenshot("module-chart")
+}
+
+func recordHostileSymbol(context.Context, *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
+	return &profilev1.RecordResponse{
+		Frames: []string{rowScript, "main"}, Samples: []*profilev1.Sample{{Pod: "checkout-0", Command: "checkout", UserStack: []uint32{0, 1}, Count: 100}},
+	}, nil
+}
+
+func (s *simulation) checkHostileProfile() {
+	const frame = `document.querySelector("iframe").contentDocument`
+	b, t := s.tab, s.t
+	b.visit("workloads/shop/checkout/profile?for=3s")
+	b.awaitText("#functions", rowScript)
+	b.await(frame + `.querySelector("#stack-chart").innerText.includes("onerror=alert")`)
+	if got := fetchLink(b, "#folded"); !strings.Contains(got, ";main;"+rowScript) {
+		t.Errorf("folded stacks = %s, want the symbol", got)
+	}
+	if got := fetchLink(b, "#pprof"); !strings.HasPrefix(got, "\x1f") {
+		t.Errorf("pprof profile = %.40q, want gzip", got)
+	}
+	if status := eval[int](b, `fetch(new URL("source", `+frame+`.URL)).then(r => r.status)`); status != http.StatusNotFound {
+		t.Errorf("pprof's source view, which reads local files: status %d, want 404", status)
+	}
+	eval[bool](b, frame+`.querySelector("#topbtn").click(), true`)
+	b.await(frame + `.querySelector("#toptable").innerText.includes(` + quote(rowScript) + `)`)
 }
 
 // checkLargeMap spreads 200 workloads over namespaces. Each group of 20 is a tree of calls.
@@ -200,14 +226,14 @@ func (s *simulation) checkLargeMap(namespaces int) {
 			s.record(from, name(i), rowtest.Request{Operation: "POST", Route: "/v1/entries", Status: "503", Outcome: "error", Weight: i})
 		}
 	}
-	s.awaitText("#traffic .pager", "of 200")
+	s.awaitText("#workloads .pager", "of 200")
 	s.awaitText("#urgent", "payments-ledger")
 	s.wantReadableMap()
 	s.screenshot(fmt.Sprint("map-200-in-", namespaces))
 	if namespaces > 1 {
 		s.awaitText(".map-node[title=payments]", "20 workloads, 2 failing")
 		s.click(".map-node[title=payments]")
-		s.awaitText("#traffic .pager", "of 20")
+		s.awaitText("#workloads .pager", "of 20")
 		s.wantReadableMap()
 		s.screenshot("map-200-namespace")
 	} else {
@@ -215,7 +241,7 @@ func (s *simulation) checkLargeMap(namespaces int) {
 	}
 	s.awaitText(".map-node.bad", "payments-ledger")
 	s.fill("#search", "payments-pricing")
-	s.awaitText("#traffic .pager", "1–1 of 1 ")
+	s.awaitText("#workloads .pager", "1–1 of 1 ")
 	s.awaitText(".map-node.neighbor", "payments-api")
 	s.wantReadableMap()
 	s.screenshot(fmt.Sprint("map-200-search-", namespaces))

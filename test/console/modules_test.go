@@ -46,24 +46,16 @@ func packExecSnoop(t *testing.T, version string) string {
 	return path
 }
 
-func (f *fixture) testModuleAggregates(t *testing.T) {
+func (f *fixture) testBuiltinModule(t *testing.T) {
 	b := f.open(t, harness.OperatorContext, "modules")
-	b.awaitText(".empty", "trivet module deploy")
+	b.awaitText(".empty", "built-in module below")
 	b.screenshot("modules-empty")
 	b.click("#builtin-runq-latency button")
 	b.confirm()
 	b.awaitText("#running", "1 of 1")
-	if tabs := b.text("#module-tabs"); !strings.Contains(tabs, "Histograms") || strings.Contains(tabs, "Profile") {
-		t.Errorf("tabs = %q, want histograms and no profile", tabs)
-	}
 	if status, body := b.fetch("POST", "builtins/runq-latency/deploy", ""); !strings.Contains(body, "already deploy") {
 		t.Errorf("a second deployment, which would reset the parameters: %d %s", status, body)
 	}
-	f.MustRun(t, "module", "deploy", "../system/testdata/stacks", "--skip-preflight")
-	checkProfile(t, b, runHostileSymbol(t))
-	f.MustRun(t, "module", "undeploy", "stacks")
-	checkHistograms(t, b)
-	b.follow("modules/runq-latency")
 	b.click("#undeploy")
 	b.confirm()
 	b.awaitText("h1", "undeployed")
@@ -86,11 +78,6 @@ func (f *fixture) testModules(t *testing.T) {
 	b.awaitText("#warnings", secondNode)
 	b.awaitText("#rows td", harness.NodeName)
 	b.screenshot("module-sql")
-	b.visit("modules/exec-snoop/counters")
-	b.awaitText("#totals", "on 1 of 2 nodes")
-	b.awaitText("#counters", "sqlite ok")
-	b.awaitText("#warnings", secondNode)
-	b.screenshot("module-counters")
 
 	wait.Until(t, "the stopped node can be deleted", func() bool {
 		return f.Trivet(t, harness.OperatorContext, "node", "delete", secondNode).Code == 0
@@ -154,9 +141,7 @@ func (f *fixture) checkViewerCannotAct(t *testing.T, form string) {
 	for _, action := range []string{"pause", "resume", "abort", "rollback", "retry", "undeploy"} {
 		wantDenied("POST", "modules/exec-snoop/"+action, form)
 	}
-	for _, page := range []string{"rows", "counters", "chart", "histograms", "profile"} {
-		wantDenied("GET", "modules/exec-snoop/"+page, "")
-	}
+	wantDenied("GET", "modules/exec-snoop/rows", "")
 	wantDenied("GET", "sql/result?sql=SELECT+1", "")
 }
 
@@ -241,66 +226,4 @@ func checkSQL(t *testing.T, b *tab, marker string) {
 	b.visit("modules/exec-snoop/rows?filter=arguments~" + marker + ".*onerror")
 	b.awaitText("#earlier td", rowScript)
 	b.screenshot("module-rows-earlier")
-}
-
-func checkHistograms(t *testing.T, b *tab) {
-	b.visit("modules/runq-latency/histograms?by=node")
-	resubmit(b, "#histograms", "node="+harness.NodeName)
-	b.awaitText("#histograms", "p99")
-	b.screenshot("module-histograms")
-	for page, want := range map[string]string{
-		"runq-latency/histograms?by=typo":    "group by none",
-		"runq-latency/histograms?since=soon": "invalid time",
-		"runq-latency/profile":               "records no stacks",
-		"stacks/histograms":                  "records no histograms",
-	} {
-		if _, body := b.fetch("GET", "modules/"+page, ""); !strings.Contains(body, want) {
-			t.Errorf("%s lacks %q:\n%s", page, want, body)
-		}
-	}
-}
-
-// hostileSource keeps running, because a loaded node leaves the first stacks unnamed.
-const hostileSource = `#include <unistd.h>
-void busy(void) { for (volatile int i = 0; i < 10000000; i++); getppid(); }
-int main(void) { alarm(600); for (;;) { busy(); usleep(50000); } }`
-
-// runHostileSymbol starts a program whose busy function is named rowScript.
-func runHostileSymbol(t *testing.T) (command string) {
-	t.Helper()
-	command = "spin-" + rand.Text()[:8]
-	path := filepath.Join(t.TempDir(), command)
-	build := exec.Command("sh", "-c", `gcc -O0 -o "$0" -xc - && objcopy --redefine-sym "$1" "$0"`, path, "busy="+rowScript)
-	build.Stdin = strings.NewReader(hostileSource)
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build: %v: %s", err, out)
-	}
-	cmd := exec.Command(path)
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() })
-	return command
-}
-
-func checkProfile(t *testing.T, b *tab, command string) {
-	const frame = `document.querySelector("iframe").contentDocument`
-	b.visit("modules/stacks/profile?filter=user_stack~onerror&filter=command%3D" + command)
-	resubmit(b, "#profile", "samples")
-	b.await(frame + `.querySelector("#stack-chart").innerText.includes("onerror=alert")`)
-	if got := fetchLink(b, "#folded"); !strings.Contains(got, ";main;"+rowScript) {
-		t.Errorf("folded stacks = %s, want the symbol", got)
-	}
-	if got := fetchLink(b, "#pprof"); !strings.HasPrefix(got, "\x1f") {
-		t.Errorf("pprof profile = %.40q, want gzip", got)
-	}
-	if status := eval[int](b, `fetch(new URL("source", `+frame+`.URL)).then(r => r.status)`); status != http.StatusNotFound {
-		t.Errorf("pprof's source view, which reads local files: status %d, want 404", status)
-	}
-	eval[bool](b, frame+`.querySelector("#topbtn").click(), true`)
-	b.await(frame + `.querySelector("#toptable").innerText.includes(` + quote(rowScript) + `)`)
-
-	b.visit("modules/stacks/profile")
-	b.await(frame + `.querySelector(".boxtext")`)
-	b.screenshot("module-profile")
 }

@@ -112,7 +112,7 @@ type inspection struct {
 func (f *fixture) testRequests(t *testing.T) {
 	f.MustRun(t, "requests", "clear") // those of earlier subtests
 	b := inspection{f.open(t, harness.ClientContext, "requests"), f.Cluster, startShop(t)}
-	b.awaitText("main", "No intercept is running")
+	b.awaitText("main", "No requests yet")
 	b.screenshot("requests-empty")
 	intercept := b.startIntercept("checkout")
 	b.awaitText("main", "Waiting for requests")
@@ -131,7 +131,7 @@ func (f *fixture) testRequests(t *testing.T) {
 	b.click(".toast button")
 	b.click("#clear")
 	b.confirm()
-	b.awaitText("main", "No intercept is running")
+	b.awaitText("main", "No requests yet")
 	b.checkOtherProcesses()
 }
 

@@ -39,7 +39,7 @@ func (f *fixture) testManyNodes(t *testing.T) {
 	b.fill("#search", "sim-0199")
 	b.awaitText(".pager", "1–1 of 1 ")
 
-	pages := []string{"nodes", "nodes?q=sim-01", "nodes/sim-0150", "workloads", "cluster", "doctor"}
+	pages := []string{"nodes", "nodes?q=sim-01", "nodes/sim-0150", "workloads", "cluster"}
 	times := map[string][]time.Duration{}
 	for _, page := range slices.Repeat(pages, needs.Scale(1, 5)) {
 		start := time.Now()

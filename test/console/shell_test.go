@@ -84,7 +84,7 @@ func (f *fixture) testDev(t *testing.T) {
 func (f *fixture) testKeyboard(t *testing.T) {
 	b := f.open(t, harness.OperatorContext, "")
 	b.press("?")
-	b.awaitText("#help[open]", "Actors")
+	b.awaitText("#help[open]", "Modules")
 	b.screenshot("help")
 	b.press(kb.Escape + "gn")
 	b.awaitText("h1", "Nodes")
@@ -138,25 +138,27 @@ func (b *tab) follow(page string) {
 }
 
 func (f *fixture) testRoles(t *testing.T) {
-	pages := strings.Fields("cluster nodes nodes/node-1 nodes/node-1/actors doctor actors map " +
-		"workloads workloads/default/web workloads/default/web/pods workloads/default/web/intercepts intercepts")
+	pages := strings.Fields("cluster nodes nodes/node-1 workloads workloads/default/web workloads/default/web/pods workloads/default/web/intercepts intercepts modules sql")
 	for context, denied := range map[string]string{
-		viewerContext:         "nodes/node-1/actors actors",
-		harness.ClientContext: "nodes/node-1/actors actors",
-		debugContext: "cluster doctor actors intercepts " +
-			"workloads workloads/default/web/pods workloads/default/web/intercepts",
+		viewerContext:         "sql",
+		harness.ClientContext: "modules",
+		debugContext:          "cluster intercepts modules workloads/default/web/pods workloads/default/web/intercepts",
 	} {
 		t.Run(context, func(t *testing.T) {
 			b := f.open(t, context, "")
 			b.await(`!document.querySelector("[data-problem]")`)
+			menu := eval[[]string](b, `[...nav.children].map(a => a.href.split("/").pop())`)
 			for _, page := range pages {
 				b.follow(page)
 				if slices.Contains(strings.Fields(denied), page) {
 					b.awaitText("[data-problem=denied]", "role")
-				} else {
+					if slices.Contains(menu, page) {
+						t.Errorf("the menu has the page %s, which is denied", page)
+					}
+				} else if page != "sql" { // no module has stored rows yet
 					b.await(`!document.querySelector("[data-problem], main form[method=post]:not(#catch-form)")`)
 				}
-				if page == "actors" && context == viewerContext {
+				if page == "sql" && context == viewerContext {
 					b.screenshot("denied")
 				}
 			}

@@ -66,21 +66,24 @@ func TestConsoleWithKubeconfig(t *testing.T) {
 	ann.intercept(t, "mine", "-w", "checkout", "-p", ann.startLocal(t, "ann").port+":http", "--http-header=x-dev=ann")
 
 	bob := shop.newDeveloper(t, "bob").openConsole(t)
-	bob.await(t, "", "<h1>Service map</h1>")
+	if page := bob.await(t, "", "<h1>Workloads</h1>"); regexp.MustCompile(`data-go="[mcn]"`).MatchString(page) {
+		t.Error("a developer's menu has pages for operators")
+	}
 	bob.await(t, "cluster", ">leader<")
 	bob.await(t, "nodes", "/nodes/node-")
 	checkout := "workloads/" + shop.name + "/checkout"
 	bob.await(t, checkout+"/intercepts", "0 req/s")
+	bob.await(t, checkout+"/intercepts", "x-dev")
 	bob.await(t, checkout+"/pods", "1 of 1 ready")
-	if page := bob.await(t, "workloads", "x-dev"); strings.Contains(page, "kube-system") {
+	if page := bob.await(t, "workloads", checkout+"/intercepts"); strings.Contains(page, "kube-system") {
 		t.Error("a developer sees another namespace")
 	}
 	bob.await(t, "intercepts", "No intercepts")
-	for _, page := range []string{"workloads/kube-system/coredns", "actors", "nodes/node-1/actors"} {
+	for _, page := range []string{"workloads/kube-system/coredns", "modules"} {
 		bob.await(t, page, "Access denied")
 	}
 
 	admin := newAdmin(t).openConsole(t)
-	admin.await(t, "nodes/node-1/actors", "forwarder")
+	admin.await(t, "modules", "Built-in modules")
 	admin.await(t, checkout+"/pods", "<h2>Events</h2>")
 }

@@ -265,7 +265,7 @@ func wantLiveTop(t *testing.T, c *harness.Cluster, line *regexp.Regexp) {
 		t.Fatal(err)
 	}
 	cmd := exec.CommandContext(harness.Deadline(t, 2*waitTimeout), harness.Binary(t), "top", "checkout", "-n", "shop")
-	cmd.Env, cmd.Stdout, cmd.Stderr = append(c.Env(harness.ClientContext), "TERM=xterm"), terminal, terminal
+	cmd.Env, cmd.Stdout, cmd.Stderr = append(c.Env(harness.ClientContext), "TERM=xterm", "NO_COLOR=1"), terminal, terminal
 	if err := cmp.Or(cmd.Start(), terminal.Close()); err != nil {
 		t.Fatal(err)
 	}

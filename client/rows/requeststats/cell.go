@@ -28,6 +28,7 @@ type cell struct {
 	statuses, reasons                       counts
 	latencies                               *store.BufferedPaginatedStore // nil without answers
 	max                                     time.Duration
+	plaintext                               bool // some request was outside TLS
 	// first and last bound the times at which the requests began.
 	first, last time.Time
 	history     *history // only for routes, and nil if all is well
@@ -45,6 +46,7 @@ func (c *cell) extend(t time.Time) {
 
 func (c *cell) add(r *request) {
 	c.extend(r.time)
+	c.plaintext = c.plaintext || !r.tls
 	switch r.outcome {
 	case "undecoded":
 		c.undecoded += r.weight
@@ -78,6 +80,7 @@ func (c *cell) merge(other *cell) {
 	c.statuses.merge(other.statuses)
 	c.reasons.merge(other.reasons)
 	c.max = max(c.max, other.max)
+	c.plaintext = c.plaintext || other.plaintext
 	c.extend(other.first)
 	c.extend(other.last)
 	if other.history != nil {

@@ -136,8 +136,13 @@ type Route struct {
 	Operation  string   `json:"operation,omitempty"`
 	// Name is the path, gRPC method, DNS name or SQL statement, if there is one.
 	Name string `json:"name,omitempty"`
+	// TLS is set if all requests were read inside TLS.
+	TLS bool `json:"tls,omitempty"`
 	Stats
 }
+
+// Catchable reports whether a catch or an intercept's filter can see the requests at their server.
+func (r Route) Catchable() bool { return r.HTTP() && !r.TLS }
 
 // Served reports whether the workload is the server of the route.
 func (r Route) Served() bool { return r.Dependency == Endpoint{} }

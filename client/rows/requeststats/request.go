@@ -34,18 +34,19 @@ const (
 	colPeerWorkload
 	colPeerService
 	colWeight
+	colTLS
 )
 
 var columns = [...]string{
 	"time", "command", "namespace", "pod", "workload", "side", "protocol", "operation", "route", "statement", "status", "outcome",
-	"latency", "peer_address", "peer_port", "peer_namespace", "peer_workload", "peer_service", "weight",
+	"latency", "peer_address", "peer_port", "peer_namespace", "peer_workload", "peer_service", "weight", "tls",
 }
 
 // A request is a decoded row.
 type request struct {
 	time                                            time.Time
 	self, peer                                      Endpoint
-	served                                          bool
+	served, tls                                     bool
 	pod, protocol, operation, name, status, outcome string
 	latency                                         time.Duration
 	weight                                          uint64
@@ -81,8 +82,8 @@ func (v *record) decode() request {
 	r := request{
 		time:   time.Unix(0, int64(v[colTime].Number)),
 		self:   Endpoint{Namespace: v.text(colNamespace), Workload: v.text(colWorkload)},
-		served: string(v[colSide].Bytes) == "server",
-		pod:    v.text(colPod), protocol: v.text(colProtocol), operation: v.text(colOperation),
+		served: string(v[colSide].Bytes) == "server", tls: v[colTLS].Number != 0,
+		pod: v.text(colPod), protocol: v.text(colProtocol), operation: v.text(colOperation),
 		name:   cmp.Or(v.text(colRoute), truncate(v[colStatement].Bytes, maxStatement)),
 		status: v.text(colStatus), outcome: v.text(colOutcome),
 		latency: time.Duration(v[colLatency].Number), weight: max(v[colWeight].Number, 1),

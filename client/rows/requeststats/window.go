@@ -91,7 +91,7 @@ func (w *window) report(moduleStart time.Time) *Report {
 	}
 	for _, k := range all.routes.sortedKeys() {
 		c := all.routes.cells[k]
-		route := Route{Workload: k.self, Dependency: k.peer, Protocol: k.protocol, Operation: k.operation, Name: k.name, Stats: c.stats(period)}
+		route := Route{Workload: k.self, Dependency: k.peer, Protocol: k.protocol, Operation: k.operation, Name: k.name, TLS: !c.plaintext, Stats: c.stats(period)}
 		r.Routes = append(r.Routes, route)
 		// A connect has a row only if it fails, so the peer's other requests stand for the connects that succeed.
 		among := c

@@ -42,9 +42,19 @@ type Node struct {
 	// Record answers the requests for profiles. Set it before the first.
 	Record rowapi.RecordFunc
 
+	// Logged counts the lines that the service has logged at the default level.
+	Logged lineCounter
+
 	t      testing.TB
 	router *sink.Router
 	tables map[string]sink.Table
+}
+
+type lineCounter struct{ atomic.Int64 }
+
+func (c *lineCounter) Write(line []byte) (int, error) {
+	c.Add(1)
+	return len(line), nil
 }
 
 // Listen registers a node, replacing any with the same name, and returns its relayed
@@ -79,7 +89,7 @@ func AddNode(t testing.TB, m *fakemanager.Manager, name string, sinks ...sink.Si
 	record := func(ctx context.Context, req *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
 		return n.Record(ctx, req)
 	}
-	n.Service = rowapi.New(rowapi.Config{Router: n.router, Store: store, Runs: &n.Runs, HoldView: n.holdView, Record: record, Logger: logger})
+	n.Service = rowapi.New(rowapi.Config{Router: n.router, Store: store, Runs: &n.Runs, HoldView: n.holdView, Record: record, Logger: slog.New(slog.NewTextHandler(&n.Logged, nil))})
 	go func() {
 		ended <- n.Service.Serve(ctx, ln, certs)
 	}()

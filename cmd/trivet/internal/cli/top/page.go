@@ -28,7 +28,7 @@ type page struct {
 	query requeststats.Query
 	// target returns the arguments that select a workload in a suggested command.
 	target func(requeststats.Endpoint) string
-	color bool
+	color  bool
 	// whyEmpty is set if the report has no requests.
 	whyEmpty string
 	// stale is the error that has kept the report from being updated.

@@ -192,7 +192,7 @@ func (p *page) suggest(problem requeststats.Problem) (commands []string) {
 // catchable reports whether a problem is that of an HTTP server, or stands for it.
 func catchable(p requeststats.Problem) bool {
 	server := cmp.Or(p.Route.Dependency, p.Route.Workload)
-	return p.Route.HTTP() && server.Workload != "" && (p.Route.Served() || p.Kind == requeststats.KindUnanswered)
+	return p.Route.Catchable() && server.Workload != "" && (p.Route.Served() || p.Kind == requeststats.KindUnanswered)
 }
 
 // findFocus returns the index of the problem to begin with: the first, unless one as serious can

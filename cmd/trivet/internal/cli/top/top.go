@@ -41,10 +41,10 @@ printed once, and the exit code is 1 if a node did not answer.`,
   trivet top checkout --since 30s
   trivet top deploy/checkout -n shop
   trivet top -A -o json`,
-		Annotations: map[string]string{"common": "all-namespaces since"},
-		Args: cli.OptionalWorkload(&c.query.Workload),
+		Annotations:       map[string]string{"common": "all-namespaces since"},
+		Args:              cli.OptionalWorkload(&c.query.Workload),
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),
-		RunE: func(cmd *cobra.Command, _ []string) error { return c.run(cmd.Context()) },
+		RunE:              func(cmd *cobra.Command, _ []string) error { return c.run(cmd.Context()) },
 	}
 	f := cmd.Flags()
 	f.BoolVarP(&c.all, "all-namespaces", "A", false, "Show all namespaces that you may see")

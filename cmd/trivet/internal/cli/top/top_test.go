@@ -102,12 +102,12 @@ worker -> postgres         SELECT sum(total) FROM orders  3% over 50ms, up to 80
 checkout                   GET /price                     2% over 50ms, up to 90ms   10 of 500
 
 Next:
-  trivet top -w checkout
-  trivet requests catch -w checkout --status 5xx
+  trivet top checkout
+  trivet catch checkout --status 5xx --route 'POST /order'
 Warning: some traffic could not be decoded and is not counted: billing (4, mostly "encrypted")
 Note: the requests of billing have only just begun. One that hangs appears after 10s, so look again.
 `)
-	wantOutput(t, fx, "top -n shop -w checkout", `
+	wantOutput(t, fx, "top -n shop checkout", `
 Requests of shop/checkout in the 5m before 12:00:00
 
 ROUTE         REQ/S  ERRORS  UNANSWERED  P50    P99
@@ -131,10 +131,10 @@ checkout -> 10.96.0.10:53  A ship.example                 1% errors: DNS timeout
 checkout                   GET /price                     2% over 50ms, up to 90ms   10 of 500
 
 Next:
-  trivet requests catch -n shop -w checkout --status 5xx
+  trivet catch checkout -n shop --status 5xx --route 'POST /order'
 Note: the requests of checkout have only just begun. One that hangs appears after 10s, so look again.
 `)
-	wantOutput(t, fx, "top -w stock", `
+	wantOutput(t, fx, "top stock", `
 Requests of shop/stock in the 5m before 12:00:00
 
 CALLER    REQ/S  ERRORS  UNANSWERED  P50  P99
@@ -143,7 +143,7 @@ checkout  0.05   0%      100%        -    -
 	out, _, _ := fx.Run("top", "-A", "--since", "1h", "--context", "shop-operator")
 	for _, want := range []string{
 		"bank/ledger ", "shop/checkout -> shop/postgres",
-		"trivet top --context shop-operator -n bank -w ledger --since 1h\n", "catch --context shop-operator -n bank -w ledger --status UNAVAILABLE\n",
+		"trivet top ledger -n bank --context shop-operator --since 1h\n", "catch ledger -n bank --context shop-operator --status UNAVAILABLE --route /bank.Ledger/Post\n",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("top -A lacks %q:\n%s", want, out)
@@ -169,17 +169,17 @@ exit 3
 			Namespace: "shop", Name: "checkout", Kind: "Deployment", ServicePorts: []*operatorv1.ServicePort{{Service: "till"}},
 		}}
 	})
-	wantOutput(t, fx, "top -w chekout", `
+	wantOutput(t, fx, "top chekout", `
 Error: workload "chekout" not found in namespace "shop"
 Hint:  did you mean -w checkout?
 exit 3
 `)
 	for _, ref := range []string{"checkout", "deploy/checkout", "deployments.apps/checkout", "svc/till"} {
-		wantOutput(t, fx, "top -w "+ref, `
+		wantOutput(t, fx, "top "+ref, `
 No requests of shop/checkout in the last 5m. Send a request, or look further back with --since 1h.
 `)
 	}
-	wantOutput(t, fx, "top -n shop -w svc/unknown", `
+	wantOutput(t, fx, "top -n shop svc/unknown", `
 Error: workload "svc/unknown" not found in namespace "shop"
 Hint:  run 'trivet workload list -n shop' to see the workloads
 exit 3
@@ -200,6 +200,38 @@ func TestWorstProblemStaysFirst(t *testing.T) {
 	out, _, _ := fx.Run("top")
 	if !regexp.MustCompile(`SELECT \? +100% over .*\nstock +/stock `).MatchString(out) {
 		t.Errorf("the statement is not above the route:\n%s", out)
+	}
+}
+
+func TestSuggestsWhatCanWork(t *testing.T) {
+	const slow = 200 * time.Millisecond
+	for name, c := range map[string]struct {
+		n    int
+		bad  row
+		want string
+	}{
+		"one slow call":  {1, row{Operation: "GET", Route: "/a/{id}", Latency: 53 * time.Millisecond}, ""},
+		"two slow calls": {2, row{Operation: "GET", Route: "/a/{id}", Latency: slow}, ""},
+		"slow route":     {3, row{Operation: "GET", Route: "/a/{id}", Latency: slow}, "trivet catch api --slower-than 50ms --route 'GET /a/{id}'\n  trivet profile api"},
+		"slow database":  {3, row{Protocol: "postgres", Statement: "SELECT ?", Latency: slow}, "trivet profile api"},
+		"no path":        {1, row{Operation: "GET", Outcome: "error", Status: "500"}, "trivet catch api --status 5xx"},
+		"not HTTP":       {1, row{Protocol: "redis", Operation: "GET", Outcome: "error", Status: "ERR"}, ""},
+		"only a client":  {1, row{Client: true, Route: "/a", Outcome: "error", Status: "500"}, ""},
+		"inside TLS":     {1, row{TLS: true, Route: "/a", Outcome: "error", Status: "500"}, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fx, n := newFixture(t)
+			m := n.StartRequests()
+			c.bad.Workload = "shop/api"
+			good := c.bad
+			good.Latency, good.Outcome, good.Status = 0, "", ""
+			m.AddRequests(4, good)
+			m.AddRequests(c.n, c.bad)
+			out, _, _ := fx.Run("top", "api")
+			if _, next, _ := strings.Cut(out, "Next:"); strings.TrimSpace(next) != c.want || !strings.Contains(out, "shop/api") {
+				t.Errorf("want the next step %q:\n%s", c.want, out)
+			}
+		})
 	}
 }
 
@@ -226,7 +258,7 @@ func TestHostileText(t *testing.T) {
 			m.AddRequests(1, r)
 		}
 	}
-	for _, args := range []string{"-A", "-w web", "-w web -o wide", "-o json", "-o yaml", "-o jsonl"} {
+	for _, args := range []string{"-A", "web", "web -o wide", "-o json", "-o yaml", "-o jsonl"} {
 		out, stderr, code := fx.Run(strings.Fields("top " + args)...)
 		text := out + stderr
 		if code != 0 || !utf8.ValidString(text) || strings.ContainsFunc(text, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }) {
@@ -247,7 +279,7 @@ func TestFitsSmallScreen(t *testing.T) {
 		m.AddRequests(1, row{Workload: fmt.Sprint("shop/w", i), Route: "/", Outcome: "error", Status: "503"})
 	}
 	out, _, _ := fx.Run("top", "-o", "json")
-	p := &page{query: requeststats.Query{Namespace: "shop", Period: requeststats.DefaultPeriod}, flags: requeststats.Endpoint.Name}
+	p := &page{query: requeststats.Query{Namespace: "shop", Period: requeststats.DefaultPeriod}, target: requeststats.Endpoint.Name}
 	if err := json.Unmarshal([]byte(out), &p.Report); err != nil {
 		t.Fatal(err)
 	}

@@ -25,8 +25,8 @@ import (
 func newSections(a *cli.App) []console.Section {
 	return []console.Section{
 		apppages.New(a.Flags.Namespace),
-		clusterpages.New(a.Flags.Namespace),
 		requestpages.New(a.StateDir, func() (catch.Config, error) { return configureCatch(a) }),
+		clusterpages.New(a.Flags.Namespace),
 		modulepages.New(),
 	}
 }
@@ -51,7 +51,7 @@ func serve(ctx context.Context, a *cli.App, cfg console.Config, ready func(*cons
 	defer cfg.Pool.Close()
 	pools := &poolSet{app: a, byRoles: make(map[string]*client.Pool)}
 	defer pools.close()
-	cfg.Login, cfg.Sections = pools.get, newSections(a)
+	cfg.Login, cfg.Sections, cfg.ClusterArgs = pools.get, newSections(a), a.ClusterArgs()
 	cfg.PrintLink = func(link string) { printLink(a, link) }
 	server, err := console.Listen(cfg)
 	if _, ok := errors.AsType[*net.OpError](err); ok {

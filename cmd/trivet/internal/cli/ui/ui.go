@@ -3,7 +3,9 @@ package ui
 import (
 	"fmt"
 	"io"
+	"net/http"
 	"net/url"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -11,6 +13,8 @@ import (
 	"trivet/console"
 	"trivet/internal/render"
 )
+
+var mainPages = []string{"workloads", "requests", "intercepts", "cluster", "nodes", "sql", "modules"}
 
 // NewCommand returns the "ui" command.
 func NewCommand(a *cli.App) *cobra.Command {
@@ -21,21 +25,19 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Short: "Open the web console",
 		Long: `Serve the web console on 127.0.0.1 until interrupted, and open it in a browser.
 
-The console shows a map of your services, their requests and profiles,
-intercepts, modules and the cluster. It uses your credentials and can do only
-what your role allows.
+The console shows your workloads with their rates, errors and profiles, and the
+requests that you have caught. It uses your credentials, and lists only the
+pages that you can use.
 
 The printed link logs in one browser within 10 minutes. After that, its page
 has a button that prints a new link.`,
 		Example: `  trivet ui
   trivet ui workloads/shop/checkout
   trivet ui --no-open --port 7500   # for ssh -L 7500:127.0.0.1:7500`,
-		Args: cobra.MaximumNArgs(1),
-		ValidArgsFunction: cli.CompleteValues(
-			"map", "workloads", "intercepts", "requests", "modules", "sql", "cluster", "nodes", "doctor", "actors",
-		),
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: cli.CompleteValues(mainPages...),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			page, err := parsePage(args)
+			page, err := parsePage(newSections(a), args)
 			if err != nil {
 				return err
 			}
@@ -54,15 +56,24 @@ has a button that prints a new link.`,
 	return cmd
 }
 
-func parsePage(args []string) (string, error) {
-	if len(args) == 0 {
+// parsePage returns the page that the arguments name, or "" for the first.
+func parsePage(sections []console.Section, args []string) (string, error) {
+	if len(args) == 0 || args[0] == "" {
 		return "", nil
 	}
-	u, err := url.Parse(args[0])
-	if err != nil || u.Scheme != "" || u.Host != "" {
-		return "", render.Usagef("invalid page %q", args[0]).WithHint("give a path, as in: trivet ui nodes/node-1")
+	pages := http.NewServeMux()
+	for _, section := range sections {
+		for _, page := range section.Pages {
+			pages.Handle(page.Path, http.NotFoundHandler())
+		}
 	}
-	return u.String(), nil
+	if u, err := url.Parse("/" + strings.Trim(args[0], "/")); err == nil {
+		if _, pattern := pages.Handler(&http.Request{URL: u}); pattern != "" {
+			return u.String()[1:], nil
+		}
+	}
+	return "", render.Usagef("the console has no page %q", args[0]).
+		WithHint("use one of %s, or workloads/NAMESPACE/NAME", strings.Join(mainPages, ", "))
 }
 
 func printLink(a *cli.App, link string) {

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/sync/errgroup"
-
 	"trivet/console"
 	"trivet/internal/auth/pki"
 	"trivet/internal/http/httpfilter"
@@ -16,78 +14,23 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// concurrentCalls bounds the calls that one page makes at a time.
-const concurrentCalls = 8
-
 // A scope is the namespace that lists cover, or empty for all.
 type scope string
 
-type workload struct {
+type workloadView struct {
 	*console.Workload
-	// Routes holds the intercepts of all users, one per port.
-	Routes    []*operatorv1.Intercept
-	RoutesErr error
-}
-
-type workloadsView struct {
-	Scope      scope
-	Namespaces []string
-	List       console.List[*workload]
-}
-
-func (s scope) loadWorkloads(r *console.Request) (any, error) {
-	workloads, err := listWorkloads(r, string(s))
-	v := workloadsView{Scope: s, Namespaces: render.Map(workloads, (*workload).GetNamespace)}
-	if namespace := r.Param("namespace"); namespace != "" {
-		v.Namespaces = append(v.Namespaces, namespace)
-		workloads = selectItems(workloads, func(w *workload) bool { return w.GetNamespace() == namespace })
-	}
-	slices.Sort(v.Namespaces)
-	v.Namespaces, v.List = slices.Compact(v.Namespaces), paginateWorkloads(r, workloads)
-	return v, err
+	// Intercepts holds those of all users, one per port.
+	Intercepts []*operatorv1.Intercept
 }
 
 func loadWorkload(r *console.Request) (any, error) {
-	found, err := console.FindWorkload(r)
+	w, err := console.FindWorkload(r)
 	if err != nil {
 		return nil, err
 	}
-	w := &workload{Workload: found}
-	w.loadRoutes(r)
-	return w, nil
-}
-
-func listWorkloads(r *console.Request, namespace string) ([]*workload, error) {
-	all, err := console.ListWorkloads(r, namespace)
-	return render.Map(all, func(w *console.Workload) *workload { return &workload{Workload: w} }), err
-}
-
-// paginateWorkloads lists intercepted workloads first, and loads the routes on the page.
-func paginateWorkloads(r *console.Request, workloads []*workload) console.List[*workload] {
-	slices.SortStableFunc(workloads, func(a, b *workload) int {
-		return min(len(b.GetInterceptedBy()), 1) - min(len(a.GetInterceptedBy()), 1)
-	})
-	list := console.Paginate(r, workloads, func(w *workload) string {
-		return render.JoinFields(w.GetName(), w.GetNamespace(), w.GetKind(), strings.Join(w.GetInterceptedBy(), " "))
-	})
-	var calls errgroup.Group
-	calls.SetLimit(concurrentCalls)
-	for _, w := range list.Items {
-		if len(w.GetInterceptedBy()) > 0 {
-			calls.Go(func() error {
-				w.loadRoutes(r)
-				return nil
-			})
-		}
-	}
-	_ = calls.Wait() // each row shows its own error
-	return list
-}
-
-func (w *workload) loadRoutes(r *console.Request) {
 	resp, err := newAPI(r).ListIntercepts(r.Context(), &operatorv1.ListInterceptsRequest{Namespace: w.GetNamespace(), Workload: w.Ref, Traffic: true})
-	w.Routes, w.RoutesErr = resp.GetIntercepts(), err
-	sortIntercepts(w.Routes)
+	sortIntercepts(resp.GetIntercepts())
+	return workloadView{w, resp.GetIntercepts()}, err
 }
 
 type interceptsView struct {

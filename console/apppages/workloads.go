@@ -1,0 +1,164 @@
+package apppages
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"trivet/client"
+	"trivet/client/rows/requeststats"
+	"trivet/console"
+	"trivet/internal/render"
+)
+
+// maxProblems limits the problems that a page lists.
+const maxProblems = 6
+
+// A workloadsView is the data of workloads.html.
+type workloadsView struct {
+	reading
+	Namespaces []string
+	Graph      *graph // nil without requests
+	Urgent     excerpt[requeststats.Problem]
+	List       console.List[workloadRow]
+}
+
+// A workloadRow has a workload's requests, which may be none.
+type workloadRow struct {
+	requeststats.Workload
+	// Entry is nil if the workload was deleted, or the user's role cannot list workloads.
+	Entry *console.Workload
+}
+
+// Ref returns the name by which a link selects the workload.
+func (w workloadRow) Ref() string {
+	if w.Entry == nil {
+		return w.Workload.Workload
+	}
+	return w.Entry.Ref
+}
+
+// rank puts failures first, then intercepts, then traffic. Rates would change the order with every refresh.
+func (w workloadRow) rank() int {
+	switch {
+	case measure(w.Served).Failed+measure(w.Calls).Failed > 0:
+		return 0
+	case w.Entry != nil && len(w.Entry.GetInterceptedBy()) > 0:
+		return 1
+	case w.hasTraffic():
+		return 2
+	}
+	return 3
+}
+
+func (w workloadRow) hasTraffic() bool {
+	return w.Served.Requests+w.Served.Undecoded+w.Calls.Requests+w.Calls.Undecoded > 0
+}
+
+// describe returns the text that a search looks at.
+func (w workloadRow) describe() string {
+	text := w.Namespace + "/" + w.Name()
+	if w.Entry == nil {
+		return text
+	}
+	return render.JoinFields(text, w.Entry.GetKind(), strings.Join(w.Entry.GetInterceptedBy(), " "))
+}
+
+// An excerpt holds the first items of a list, and the number of omitted items.
+type excerpt[T any] struct {
+	Items   []T
+	Omitted int
+}
+
+func takeFirst[T any](items []T, n int) excerpt[T] {
+	n = min(n, len(items))
+	return excerpt[T]{items[:n], len(items) - n}
+}
+
+// selectItems returns the items that satisfy keep, in a new slice.
+func selectItems[T any](items []T, keep func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(items), func(item T) bool { return !keep(item) })
+}
+
+func (s *section) loadWorkloads(r *console.Request) (_ any, err error) {
+	var catalog []*console.Workload
+	if !r.Can(client.RoleDebug) {
+		catalog, err = console.ListWorkloads(r, s.namespace)
+		if err != nil {
+			return nil, err
+		}
+	}
+	v := new(workloadsView)
+	v.reading, err = s.read(r, requeststats.Query{Namespace: s.namespace})
+	if err != nil {
+		return nil, err
+	}
+	rows := joinWorkloads(catalog, v.Report)
+	v.Namespaces = render.Map(rows, func(w workloadRow) string { return w.Namespace })
+	if namespace := r.Param("namespace"); namespace != "" {
+		v.Namespaces = append(v.Namespaces, namespace)
+		rows = selectItems(rows, func(w workloadRow) bool { return w.Namespace == namespace })
+	}
+	v.Namespaces = slices.Compact(slices.Sorted(slices.Values(v.Namespaces)))
+	v.List = console.Paginate(r, rows, workloadRow.describe)
+
+	var selected []requeststats.Workload
+	isSelected := make(map[requeststats.Endpoint]bool)
+	for _, w := range console.Search(r, rows, workloadRow.describe) {
+		// Workloads of different kinds share the requests of their name.
+		if w.hasTraffic() && !isSelected[w.Endpoint] {
+			selected, isSelected[w.Endpoint] = append(selected, w.Workload), true
+		}
+	}
+	if len(selected) == 0 {
+		return v, nil
+	}
+	v.Graph = newGraph(v.Report, selected, r.Param("q") == "")
+	problems := selectItems(v.Problems, func(p requeststats.Problem) bool {
+		return isSelected[p.Route.Workload] || (p.Kind == requeststats.KindUnanswered && isSelected[p.Route.Dependency])
+	})
+	v.Urgent = takeFirst(omitEchoes(problems), maxProblems)
+	return v, nil
+}
+
+// joinWorkloads returns a sorted row for each workload of the catalog or of the report, which may be nil.
+func joinWorkloads(catalog []*console.Workload, report *requeststats.Report) (rows []workloadRow) {
+	var recorded []requeststats.Workload
+	if report != nil {
+		recorded = report.Workloads
+	}
+	traffic, listed := make(map[requeststats.Endpoint]requeststats.Traffic), make(map[requeststats.Endpoint]bool)
+	for _, w := range recorded {
+		traffic[w.Endpoint] = w.Traffic
+	}
+	for _, entry := range catalog {
+		e := requeststats.Endpoint{Namespace: entry.GetNamespace(), Workload: entry.GetName()}
+		rows, listed[e] = append(rows, workloadRow{requeststats.Workload{Endpoint: e, Traffic: traffic[e]}, entry}), true
+	}
+	for _, w := range recorded {
+		// A process of the machine has no workload.
+		if w.Workload != "" && !listed[w.Endpoint] {
+			rows = append(rows, workloadRow{Workload: w})
+		}
+	}
+	slices.SortStableFunc(rows, func(a, b workloadRow) int {
+		return cmp.Or(a.rank()-b.rank(), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name(), b.Name()))
+	})
+	return rows
+}
+
+// omitEchoes removes a caller's problem if the workload that it calls has the same one.
+func omitEchoes(problems []requeststats.Problem) []requeststats.Problem {
+	type key struct {
+		server requeststats.Endpoint
+		kind   requeststats.Kind
+		route  string
+	}
+	served := make(map[key]bool)
+	for _, p := range problems {
+		if p.Route.Served() {
+			served[key{p.Route.Workload, p.Kind, p.Route.Title()}] = true
+		}
+	}
+	return slices.DeleteFunc(problems, func(p requeststats.Problem) bool { return served[key{p.Route.Dependency, p.Kind, p.Route.Title()}] })
+}
