@@ -119,7 +119,7 @@ func (f *fixture) clearRequests(t *testing.T) {
 func (f *fixture) testRequests(t *testing.T) {
 	f.clearRequests(t)
 	b := inspection{f.open(t, harness.ClientContext, "requests"), f.Cluster, startShop(t)}
-	b.awaitText("main", "No intercept is running")
+	b.awaitText("main", "No requests yet")
 	b.screenshot("requests-empty")
 	intercept := b.startIntercept("checkout")
 	b.awaitText("main", "Waiting for requests")
@@ -138,7 +138,7 @@ func (f *fixture) testRequests(t *testing.T) {
 	b.click(".toast button")
 	b.click("#clear")
 	b.confirm()
-	b.awaitText("main", "No intercept is running")
+	b.awaitText("main", "No requests yet")
 	b.checkOtherProcesses()
 }
 
