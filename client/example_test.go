@@ -133,21 +133,21 @@ func ExampleReason() {
 }
 
 // Send HTTP requests to a workload without opening a local port.
-func ExamplePool_PortForward() {
+func ExamplePod_DialPort() {
 	ctx := context.Background()
 	pool, err := client.Dial(ctx, client.Context{Name: "prod", Servers: []string{"trivet.example.com:7400"}, Credentials: "credentials"}, client.Options{})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer pool.Close()
-	forward, err := pool.PortForward(ctx, client.PortForwardOptions{Namespace: "shop", Workload: "checkout", Ports: []string{"http"}})
+	forward, err := pool.OpenPod(ctx, client.PodOptions{Namespace: "shop", Workload: "checkout", Ports: []string{"http"}})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer forward.Close()
 
 	checkout := http.Client{Transport: &http.Transport{
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return forward.Dial(ctx, "http") },
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return forward.DialPort(ctx, "http") },
 	}}
 	resp, err := checkout.Get("http://checkout/healthz")
 	if err != nil {

@@ -53,8 +53,8 @@ type Intercept struct {
 	nodeErr  *errs.Error // why a node is not connected, if any
 	ports    map[portKey]*localPort
 	leaseEnd time.Time // zero without a lease
-	warnings []string  // the most recent messages
-	err      error     // why it ended; nil if by Close
+	warnings errs.Repeats
+	err      error // why it ended; nil if by Close
 }
 
 // Intercept creates an intercept. It returns as soon as the manager has accepted

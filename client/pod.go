@@ -36,10 +36,13 @@ type PodOptions struct {
 	Namespace, Workload string
 	// Verbs lists the intended uses. The user must hold at least one.
 	Verbs []Verb
+	// Ports, in place of Verbs, lists the TCP ports for [Pod.DialPort], as numbers or names.
+	// For a Service, they are the ports of the Service. The pod need not be listening yet.
+	Ports []string
 	// Route selects how nodes are reached. The default is RouteAuto.
 	Route Route
-	// OnStatus, if not nil, receives the initial status and every change, with an
-	// empty Port. Calls are serialized and must not block.
+	// OnStatus, if not nil, receives the initial status and every change, for each of
+	// Ports or else with an empty Port. Calls are serialized and must not block.
 	OnStatus func(PortStatus)
 }
 
@@ -48,8 +51,8 @@ type PodOptions struct {
 // is safe for concurrent use.
 type Pod struct {
 	pool *Pool
-	opts PortForwardOptions
-	// verbs is empty for a PortForward, and opts.Ports otherwise.
+	opts PodOptions
+	// verbs has opts.Verbs.
 	verbs []string
 	ctx   context.Context
 	stop  context.CancelCauseFunc
@@ -83,17 +86,13 @@ type podRoute struct {
 // OpenPod returns a Pod once it has reached one. ctx bounds only that wait. The manager
 // authorizes and audits each use. The caller must close the result before the pool.
 func (p *Pool) OpenPod(ctx context.Context, opts PodOptions) (*Pod, error) {
-	if len(opts.Verbs) == 0 {
-		return nil, errs.Errorf(codes.InvalidArgument, "no verbs specified")
+	if (len(opts.Verbs) == 0) == (len(opts.Ports) == 0) {
+		return nil, errs.Errorf(codes.InvalidArgument, "specify either verbs or ports")
 	}
 	var verbs []string
 	for _, verb := range opts.Verbs {
 		verbs = append(verbs, string(verb))
 	}
-	return p.openPod(ctx, PortForwardOptions{Namespace: opts.Namespace, Workload: opts.Workload, Route: opts.Route, OnStatus: opts.OnStatus}, verbs)
-}
-
-func (p *Pool) openPod(ctx context.Context, opts PortForwardOptions, verbs []string) (*Pod, error) {
 	opts.Namespace = cmp.Or(opts.Namespace, p.namespace)
 	opts.Route = cmp.Or(opts.Route, RouteAuto)
 	if !slices.Contains(Routes(), opts.Route) {

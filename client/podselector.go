@@ -22,6 +22,9 @@ const (
 	podProbeTimeout = 5 * time.Second
 	// maxAlternatives is the number of other pods to try in each round.
 	maxAlternatives = 2
+	// outageGrace is how long a Pod with verbs may have no route before that is reported. It
+	// covers the renewal of tickets when this machine wakes up.
+	outageGrace = 3 * time.Second
 	// flushTimeout limits the wait for the last bytes of finished connections.
 	flushTimeout = 2 * time.Second
 )
@@ -35,6 +38,8 @@ type podSelector struct {
 	reported map[string]PortStatus   // by port
 	// selected is the UID of the last pod that was reached, or "" before the first.
 	selected string
+	// failingSince is zero while a pod is reachable.
+	failingSince time.Time
 	// next rotates through the alternatives.
 	next int
 }
@@ -170,6 +175,14 @@ func probePort(ctx context.Context, c *nodeCarrier, pod *carrierv1.GrantedPod, p
 // report calls OnStatus for the ports whose status has changed.
 func (s *podSelector) report(r probeResult) {
 	opts := &s.owner.opts
+	if r.err == nil {
+		s.failingSince = time.Time{}
+	} else {
+		s.failingSince = cmp.Or(s.failingSince, time.Now())
+	}
+	if len(opts.Verbs) > 0 && time.Since(s.failingSince) < outageGrace {
+		return
+	}
 	for i, port := range s.ports() {
 		status := PortStatus{Port: port, Pod: r.pod.GetName(), Node: r.pod.GetNode(), Err: r.err}
 		if r.err == nil {

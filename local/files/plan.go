@@ -91,7 +91,7 @@ func (c *copier) makePlan(listed []client.Volume, first bool) *plan {
 
 func (c *copier) warnMissing(listed []client.Volume) {
 	if len(listed) == 0 && c.opts.mount != "" {
-		c.cfg.Warn(warningf(reasonVolume, "the container has no volumes"))
+		c.cfg.notef("the container has no volumes")
 	}
 	for _, name := range c.opts.volumes {
 		if !slices.ContainsFunc(listed, func(v client.Volume) bool { return v.Path == name }) {

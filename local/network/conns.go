@@ -101,7 +101,11 @@ func (g *Group) Splice(local, remote net.Conn) {
 	}
 	err := carrier.Splice(g.ctx, st, watched)
 	if err != nil && g.ctx.Err() == nil && errs.Reason(err) != tunnel.ReasonDisconnected && !errors.Is(err, net.ErrClosed) {
-		g.warn(fmt.Errorf("connection to %s ended: %s", st.Request().GetPod().GetDial().GetAddress(), errs.From(err).Message))
+		e := Explain(err, "connection to %s ended", st.Request().GetPod().GetDial().GetAddress())
+		if e.Reason == carrier.ReasonLost {
+			e = e.WithSubject("tunnel") // all connections end with it
+		}
+		g.warn(e)
 	}
 }
 

@@ -281,10 +281,10 @@ func (r *Router) reportFailure(ctx context.Context, to netip.AddrPort, sides str
 	r.warn(e)
 }
 
-// Explain prefixes the message of err and keeps its other details.
+// Explain prefixes the message of err and keeps its other details. The prefix is the subject of the result.
 func Explain(err error, format string, args ...any) *errs.Error {
-	e := errs.From(err)
-	return errs.New(e.Code, e.Reason, "%s: %s", fmt.Sprintf(format, args...), e.Message).WithHint("%s", e.Hint)
+	e, subject := errs.From(err), fmt.Sprintf(format, args...)
+	return errs.New(e.Code, e.Reason, "%s: %s", subject, e.Message).WithHint("%s", e.Hint).WithSubject(subject)
 }
 
 // DialName connects to a host:port over TCP, trying each address of the host.

@@ -28,6 +28,8 @@ var (
 	holdMethod = localapi.Method[struct{}, struct{}]("/hold")
 	newsMethod = localapi.Method[newsRequest, news]("/news")
 	stopMethod = localapi.Method[struct{}, struct{}]("/stop")
+	// namesMethod exists only in a session with Setup.ClusterNames.
+	namesMethod = localapi.Method[struct{}, []string]("/names")
 	// updateMethod exists only in a session for containers.
 	updateMethod = localapi.Method[sidecar.Change, struct{}]("/update")
 )
@@ -107,6 +109,9 @@ func (s *Server) Serve(stateDir string, info Info, setup Setup, onStop func()) (
 		<-s.closed
 		return struct{}{}, s.result
 	})
+	if setup.ClusterNames != nil {
+		namesMethod.Handle(mux, func(context.Context, struct{}) ([]string, error) { return setup.ClusterNames(), nil })
+	}
 	if c := setup.Containers; c != nil {
 		updateMethod.Handle(mux, func(ctx context.Context, change sidecar.Change) (struct{}, error) {
 			return struct{}{}, c.Update(ctx, change)

@@ -41,6 +41,8 @@ type Setup struct {
 	Sandbox string
 	// Containers is set if the session is for containers, and for nothing else.
 	Containers *sidecar.Session
+	// ClusterNames, if not nil, returns what the command must reach without the user's HTTP proxy.
+	ClusterNames func() []string `json:"-"`
 }
 
 // A Session is one that another process holds.
@@ -84,6 +86,10 @@ func (s *Session) Join(ctx context.Context, warn func(error)) (*Member, error) {
 	}
 	if err != nil {
 		return nil, err
+	}
+	joined.Setup.ClusterNames = func() []string {
+		names, _ := namesMethod.Call(context.WithoutCancel(ctx), s.dir, s.process, struct{}{}) // if the session is gone, the command ends
+		return names
 	}
 	if c := joined.Setup.Containers; c != nil {
 		c.Update = func(ctx context.Context, change sidecar.Change) error {

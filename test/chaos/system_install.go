@@ -196,7 +196,7 @@ func (r *run) installOutbound(context.Context) error {
 			return socks.(proxy.ContextDialer).DialContext(ctx, "tcp", fmt.Sprint(n.web.Addr, ":", plainPort))
 		},
 	})
-	return r.startCommand(u, "connect", "-w", n.job.Name, "-p", fmt.Sprint(localPort), "--also-proxy", n.web.Addr.String())
+	return r.startCommand(u, "connect", n.job.Name, "-p", fmt.Sprint(localPort), "--also-proxy", n.web.Addr.String())
 }
 
 // hostDialer is a proxy.Dialer for the loopback addresses of a host.

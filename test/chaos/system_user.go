@@ -184,7 +184,7 @@ func (r *run) startPortForward(u *user, n *node, local int, flags ...string) (*r
 			return launch.Dial(ctx, u.host.NS, fmt.Sprint("127.0.0.1:", local))
 		},
 	}
-	return rt, r.startCommand(u, append([]string{"port-forward", n.job.Name, fmt.Sprint(local, ":", plainPort)}, flags...)...)
+	return rt, r.startCommand(u, append([]string{"connect", n.job.Name, fmt.Sprint(local, ":", plainPort)}, flags...)...)
 }
 
 // output is the result of a CLI command.

@@ -77,7 +77,7 @@ func dialChannel(t *testing.T, address string, creds credentials.TransportCreden
 	return conn
 }
 
-// forwardPort runs "trivet port-forward" on a laptop behind l, and returns the way to web's filePort.
+// forwardPort runs "trivet connect" on a laptop behind l, and returns the way to web's filePort.
 func (c *cluster) forwardPort(t *testing.T, route string, l link) dialFunc {
 	t.Helper()
 	laptop := netnstest.New(t)
@@ -89,8 +89,8 @@ func (c *cluster) forwardPort(t *testing.T, route string, l link) dialFunc {
 		t.Cleanup(netsim.NewLink(ln, func() (net.Conn, error) { return l.dial(t.Context(), address) }).Close)
 	}
 	harness.Launch(t, harness.Command{
-		Name: "port-forward", Path: harness.Binary(t), Env: c.Env(harness.ClientContext), Net: laptop,
-		Args: []string{"port-forward", harness.Workload, fmt.Sprint(filePort, ":", filePort), "--via", route},
+		Name: "connect", Path: harness.Binary(t), Env: c.Env(harness.ClientContext), Net: laptop,
+		Args: []string{"connect", harness.Workload, fmt.Sprint(filePort, ":", filePort), "--via", route},
 	})
 	dial := func(ctx context.Context) (io.ReadWriter, error) {
 		conn, err := launch.Dial(ctx, laptop.NS, fmt.Sprint("127.0.0.1:", filePort))

@@ -58,7 +58,7 @@ func TestTenantIsolation(t *testing.T) {
 		{admin, kubetest.Namespace, "traffic-manager", "contains trivet itself"},
 	} {
 		c.user.wantDenied(t, c.cause, "intercept", "create", "x", "-n", c.namespace, "-w", c.workload, "-p", "9:8080", "--", "env")
-		c.user.wantDenied(t, c.cause, "port-forward", "-n", c.namespace, c.workload, ":8080")
+		c.user.wantDenied(t, c.cause, "connect", "-n", c.namespace, c.workload, ":8080")
 	}
 	alice.wantDenied(t, "missing RBAC rule", "workload", "list", "-n", b.name)
 	alice.wantDenied(t, "contains trivet itself", "workload", "list", "-n", kubetest.Namespace)
@@ -94,7 +94,7 @@ rules: [{apiGroups: [trivet.dev], resources: [workloads], resourceNames: [cart],
 		t.Errorf("intercept without the verb env: exit %d\n%s%s", r.Code, r.Out, r.Err)
 	}
 	zoe.wantDenied(t, "missing RBAC rule", "intercept", "create", "x", "-w", "other", "-p", local.port+":80")
-	runHint(t, zoe.wantDenied(t, "verbs: [connect]", "port-forward", "cart", ":8080"))
+	runHint(t, zoe.wantDenied(t, "verbs: [connect]", "connect", "cart", ":8080"))
 	if out := zoe.mustTrivet(t, "intercept", "create", "env", "-w", "cart", "-p", local.port+":80", "--", "env"); !strings.Contains(out, "hunter2") {
 		t.Errorf("the environment is missing after the grant:\n%s", out)
 	}
@@ -106,7 +106,7 @@ rules: [{apiGroups: [trivet.dev], resources: [workloads], resourceNames: [cart],
 			t.Errorf("the user is not named in:\n%s", out)
 		}
 	}
-	forward := harness.Launch(t, zoe.command(t, "sh", "-c", "exec trivet port-forward cart :8080 >&2"))
+	forward := harness.Launch(t, zoe.command(t, "sh", "-c", "exec trivet connect cart :8080 >&2"))
 	awaitOutput(t, forward, "Forwarding")
 
 	ns.kubectl(t, "delete", "rolebinding", "--all")
@@ -125,7 +125,7 @@ func TestRoleRevocation(t *testing.T) {
 	debug := runHint(t, sre.wantDenied(t, "resourceNames: [debug]", strings.Fields(logs)...))
 	viewer := runHint(t, sre.wantDenied(t, "resourceNames: [viewer]", "policy", "list"))
 	sre.mustTrivet(t, "policy", "list")
-	sre.wantDenied(t, "missing RBAC rule", "port-forward", "cart", ":8080")
+	sre.wantDenied(t, "missing RBAC rule", "connect", "cart", ":8080")
 	follow := harness.Launch(t, sre.command(t, "sh", "-c", "exec trivet "+logs+" --follow >&2"))
 	awaitOutput(t, follow, "\n")
 

@@ -52,7 +52,7 @@ func startContainer(t *testing.T, u *user, script string, flags ...string) (*har
 // connectHosts runs "trivet connect --hosts" until the test ends.
 func (u *user) connectHosts(t *testing.T, flags ...string) {
 	t.Helper()
-	term, cmd := new(terminal), u.command(t, append([]string{"trivet", "connect", "--hosts", "-w", "web"}, flags...)...)
+	term, cmd := new(terminal), u.command(t, append([]string{"trivet", "connect", "--hosts", "web"}, flags...)...)
 	cmd.Stdout = term
 	term.Process = harness.Launch(t, cmd)
 	term.await(t, "/etc/hosts has")

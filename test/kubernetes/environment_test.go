@@ -78,7 +78,7 @@ spec:
 	const kubeletPort = ":10250"
 	for _, args := range [][]string{
 		{"intercept", "create", "host", "-w", "host", "-p", laptopPort() + kubeletPort, "--", "true"},
-		{"port-forward", "host", laptopPort() + kubeletPort},
+		{"connect", "host", laptopPort() + kubeletPort},
 	} {
 		if r := mallory.trivet(t, args...); r.Code == 0 || !strings.Contains(r.Err, "host network") {
 			t.Errorf("trivet %s: exit %d, want a refusal of the host network:\n%s", args, r.Code, r.Err)

@@ -324,7 +324,7 @@ func (s *shopTest) testStatefulSet(t *testing.T) {
 		}
 
 		port := laptopPort()
-		s.start(t, ".", "trivet port-forward pod/"+pod+" "+port+":6379")
+		s.start(t, ".", "trivet connect pod/"+pod+" "+port+":6379")
 		got, _ = s.run(t, ".", "until redis-cli -p "+port+" get owner; do sleep 0.2; done")
 		if got != pod {
 			t.Errorf("a port-forward to %s reached %q", pod, got)

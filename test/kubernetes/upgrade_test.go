@@ -54,10 +54,10 @@ func (l *lifecycle) startReplacement(t *testing.T) (check func()) {
 	}
 }
 
-// startForwardedDownload is like startDownload, through "trivet port-forward".
+// startForwardedDownload is like startDownload, through "trivet connect".
 func (l *lifecycle) startForwardedDownload(t *testing.T) (finish func()) {
 	port := laptopPort()
-	harness.Launch(t, l.alice.command(t, "trivet", "port-forward", "checkout", port+":8443"))
+	harness.Launch(t, l.alice.command(t, "trivet", "connect", "checkout", port+":8443"))
 	client, url := caller(), "https://127.0.0.1:"+port
 	client.Transport.(*http.Transport).DialContext = cluster.Dialer(kubetest.Laptop)
 	wait.For(t, timeout, "the port is forwarded", func() error {

@@ -94,10 +94,10 @@ func TestWorkloadKinds(t *testing.T) {
 		"db": "deployment/db, statefulset/db", "svc/lost": "selects no workload", "job/run-1": "use cronjob/cron",
 	} {
 		must(t, dev.checkRefused(t, want, "intercept", "create", "refused", "-w", ref, "-p", "9000:8080"))
-		must(t, dev.checkRefused(t, want, "port-forward", ref, laptopPort()+":8080"))
+		must(t, dev.checkRefused(t, want, "connect", ref, laptopPort()+":8080"))
 	}
 	forwarded := laptopPort()
-	harness.Launch(t, dev.command(t, "trivet", "port-forward", "svc/b", forwarded+":80"))
+	harness.Launch(t, dev.command(t, "trivet", "connect", "svc/b", forwarded+":80"))
 	laptop := &http.Client{Transport: &http.Transport{DialContext: cluster.Dialer(kubetest.Laptop), DisableKeepAlives: true}}
 	wait.For(t, timeout, "the Service's port is forwarded", func() error {
 		_, err := get(t.Context(), laptop, "http://127.0.0.1:"+forwarded)

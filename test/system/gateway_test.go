@@ -186,8 +186,8 @@ func startRemoteTunnels(t *testing.T, c *harness.Cluster) (*harness.Intercept, *
 	local := netip.MustParseAddrPort("127.0.0.1:8000") // free in the CLI's namespace
 	forward := new(backgroundCLI)
 	forward.Process = harness.Launch(t, harness.Command{
-		Name: "port-forward", Path: harness.Binary(t), Net: c.CLINet, Env: c.Env(""), Stdout: &forward.out,
-		Args: []string{"port-forward", harness.Workload, fmt.Sprintf("%d:%d", local.Port(), podPort)},
+		Name: "connect", Path: harness.Binary(t), Net: c.CLINet, Env: c.Env(""), Stdout: &forward.out,
+		Args: []string{"connect", harness.Workload, fmt.Sprintf("%d:%d", local.Port(), podPort)},
 	})
 	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEchoIn(t, c.CLINet)})
 	i.Await(t, waitTimeout, "active", 0)

@@ -173,7 +173,7 @@ func TestHosts(t *testing.T) {
 	}
 
 	run("names", func(t *testing.T) {
-		p := l.connect(t, asUser, "-w web")
+		p := l.connect(t, asUser, "web")
 		l.expect(t, fetch+" db.data.svc/name db.data.svc.cluster.local/name", "webdbdbdb")
 		l.expect(t, fmt.Sprintf("exec 3<>/dev/udp/echo/%d; printf @ >&3; timeout 30 head -c1 <&3", udpPort), "@")
 		l.expect(t, "echo $(getent hosts github.com db printer; getent ahostsv4 localhost | head -n 1)", "10.9.9.9 printer 127.0.0.1 STREAM localhost\n")
@@ -200,7 +200,7 @@ func TestHosts(t *testing.T) {
 		const both = "curl -fsS web:8080/name localhost:8080/hosts"
 		before := l.start(t, asUser, "python3 -m http.server 8080")
 		l.await(t, "curl -fsS localhost:8080/hosts", "printer")
-		l.connect(t, asUser, "-w web")
+		l.connect(t, asUser, "web")
 		l.expect(t, both, "web\ufeff")
 		_ = before.Kill()
 		after := l.start(t, asUser, `node -e 'http.createServer((q, r) => r.end("node")).listen(8080, () => console.log("listening"))'`)
@@ -208,9 +208,9 @@ func TestHosts(t *testing.T) {
 		l.expect(t, both, "webnode")
 	})
 	run("several sessions", func(t *testing.T) {
-		first := l.connect(t, asUser, "-w web")
-		same := l.connect(t, asUser, "-w web")
-		l.connect(t, asUser, "-n data -w db").await(t, `another session has these names.*: web\n`)
+		first := l.connect(t, asUser, "web")
+		same := l.connect(t, asUser, "web")
+		l.connect(t, asUser, "-n data db").await(t, `another session has these names.*: web\n`)
 		l.expect(t, "curl -fsS web:8080/name db/name web.data/name", "webdbdb")
 		// A command in namespaces sees only its own session's names.
 		if err := l.check(asRoot, "mknod -m 666 /dev/net/tun c 10 200"); err != nil {
@@ -224,7 +224,7 @@ func TestHosts(t *testing.T) {
 		l.await(t, "curl -fsS web/name", "db")
 	})
 	run("power loss", func(t *testing.T) {
-		p := l.connect(t, asUser, "-w web")
+		p := l.connect(t, asUser, "web")
 		for _, pid := range l.findHelpers() {
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		}
@@ -252,9 +252,9 @@ func TestHosts(t *testing.T) {
 	})
 	run("without nftables", func(t *testing.T) {
 		user := slices.Concat(inContainer, asUser)
-		first := l.connect(t, user, "-w web")
+		first := l.connect(t, user, "web")
 		first.await(t, "--cap-add NET_ADMIN")
-		second := l.connect(t, user, "-w web")
+		second := l.connect(t, user, "web")
 		l.expect(t, fetch, "webdb")
 		_ = first.Stop()
 		l.await(t, fetch, "webdb")
@@ -279,7 +279,7 @@ func TestHosts(t *testing.T) {
 		l.expect(t, "PATH=/none ./trivet connect --hosts", "sudo is not installed", "omit --hosts")
 	})
 	run("grant", func(t *testing.T) {
-		p := l.connect(t, asUser, "-w web")
+		p := l.connect(t, asUser, "web")
 		c.MustRun(t, "policy", "set", "dev", "--namespaces", harness.Namespace, "--allow", "connect")
 		l.await(t, "grep -c data /etc/hosts; curl -fsS web:8080/name", "0\nweb")
 		c.MustRun(t, "policy", "set", "dev", "--namespaces", "data", "--allow", "connect")

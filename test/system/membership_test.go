@@ -114,7 +114,7 @@ func TestNodeDrain(t *testing.T) {
 	awaitNodeList(t, c, "yes (drained)")
 	wantBackend(t, c, harness.App)
 	forward := harness.Launch(t, harness.Command{
-		Name: "forward", Path: harness.Binary(t), Env: c.Env(harness.ClientContext), Args: []string{"port-forward", harness.Workload, ":" + harness.PortName},
+		Name: "forward", Path: harness.Binary(t), Env: c.Env(harness.ClientContext), Args: []string{"connect", harness.Workload, ":" + harness.PortName},
 	})
 	wait.Until(t, "port-forward reports the drain", func() bool { return strings.Contains(forward.Stderr(), "is drained") })
 	r = c.Trivet(t, harness.ClientContext, "intercept", "create", "late", "--workload", harness.Workload, "--port", "1:"+harness.AdminPortName, "--timeout", "3s")

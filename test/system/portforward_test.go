@@ -92,7 +92,7 @@ func killRelay(t *testing.T, c *harness.Cluster) (server int) {
 func TestPortForwardSurvivesRelayDeathAndNodeUpgrade(t *testing.T) {
 	c := harness.Start(t)
 	echoPort := startPodEcho(t, c)
-	p := startCLI(t, "port-forward", c.Env(harness.ClientContext), "port-forward", "--via", "relay", harness.Workload, ":"+echoPort, harness.PortName)
+	p := startCLI(t, "connect", c.Env(harness.ClientContext), "connect", "--via", "relay", harness.Workload, ":"+echoPort, harness.PortName)
 	echo, web := p.awaitForwarding(t, echoPort, "web-0"), p.awaitForwarding(t, harness.PortName, "web-0")
 	conns := harness.StartEchoConns(t, 16, echo)
 	load := harness.StartLoad(web)
@@ -126,7 +126,7 @@ func TestPortForwardSurvivesRelayDeathAndNodeUpgrade(t *testing.T) {
 func TestPortForwardFollowsPods(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t)
-	p := startCLI(t, "port-forward", c.Env(harness.ClientContext), "port-forward", harness.Workload, harness.PortName)
+	p := startCLI(t, "connect", c.Env(harness.ClientContext), "connect", harness.Workload, harness.PortName)
 	web := p.awaitForwarding(t, harness.PortName, "web-0")
 	// newPod starts an application on another port number and returns its workloads file.
 	newPod := func(name, backend string) []byte {
@@ -171,9 +171,9 @@ func TestPortForwardAccess(t *testing.T) {
 	c := harness.Start(t)
 	echoPort := startPodEcho(t, c)
 	run := func(args ...string) harness.Result {
-		r := c.Trivet(t, harness.ClientContext, append([]string{"port-forward"}, args...)...)
+		r := c.Trivet(t, harness.ClientContext, append([]string{"connect"}, args...)...)
 		if r.Out != "" {
-			t.Errorf("port-forward %v printed %q, want no output", args, r.Out)
+			t.Errorf("connect %v printed %q, want no output", args, r.Out)
 		}
 		return r
 	}
@@ -182,7 +182,7 @@ func TestPortForwardAccess(t *testing.T) {
 		t.Errorf("UDP port: exit %d, %s", r.Code, r.Err)
 	}
 
-	p := startCLI(t, "port-forward", c.Env(harness.ClientContext), "port-forward", harness.Workload, ":"+echoPort, ":1")
+	p := startCLI(t, "connect", c.Env(harness.ClientContext), "connect", harness.Workload, ":"+echoPort, ":1")
 	p.awaitForwarding(t, echoPort, "web-0")
 	p.await(t, "Waiting for port 1: nothing is listening")
 	if out := p.out.String(); strings.Contains(out, "-> 1 ") {
@@ -236,14 +236,14 @@ func dialWithoutManager(t *testing.T, c *harness.Cluster, port string) net.Conn 
 		t.Fatal(err)
 	}
 	t.Cleanup(pool.Close)
-	forward, err := pool.PortForward(ctx, client.PortForwardOptions{
+	forward, err := pool.OpenPod(ctx, client.PodOptions{
 		Namespace: harness.Namespace, Workload: harness.Workload, Ports: []string{port}, Route: client.RouteDirect,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(forward.Close)
-	conn, err := forward.Dial(ctx, port)
+	conn, err := forward.DialPort(ctx, port)
 	if err != nil {
 		t.Fatal(err)
 	}

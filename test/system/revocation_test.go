@@ -57,7 +57,7 @@ func startEchoPaths(t *testing.T, c *harness.Cluster) []*harness.Downstream {
 	t.Helper()
 	c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t), Args: []string{"--via", "direct"}}).Await(t, waitTimeout, "active", 0)
 	port := startPodEcho(t, c)
-	p := startCLI(t, "port-forward", c.Env(harness.ClientContext), "port-forward", "--via", "direct", harness.Workload, ":"+port)
+	p := startCLI(t, "connect", c.Env(harness.ClientContext), "connect", "--via", "direct", harness.Workload, ":"+port)
 	return []*harness.Downstream{c.V4, p.awaitForwarding(t, port, "web-0")}
 }
 
@@ -90,7 +90,7 @@ func TestStolenServerProcedure(t *testing.T) {
 	impostor := openSource(t, issueOffline(t, c, pki.RoleServer, "server-1", time.Hour))
 	c.AddContext(t, "forged", forged)
 	paths, port := startEchoPaths(t, c), startPodEcho(t, c)
-	thief := startCLI(t, "thief", c.Env("forged"), "port-forward", "--via", "direct", harness.Workload, ":"+port)
+	thief := startCLI(t, "thief", c.Env("forged"), "connect", "--via", "direct", harness.Workload, ":"+port)
 	stolen := openEchoConn(t, thief.awaitForwarding(t, port, "web-0"))
 	kept := harness.StartEchoConns(t, 2, paths...)
 

@@ -67,6 +67,13 @@ func TestRun(t *testing.T) {
 	t.Run("outbound", func(t *testing.T) {
 		expect(t, fetch+"; exit 42", harness.Result{Code: 42, Out: "webdb"})
 		expect(t, fetch, harness.Result{Out: "webdb"}, "--network", "proxy")
+		// The laptop's proxy knows nothing of the cluster.
+		env := append(c.Env(harness.ClientContext), "http_proxy=http://127.0.0.1:1", "no_proxy=", "NO_PROXY=")
+		behindProxy := startCLI(t, "run", env, args(fetch, nil)...)
+		behindProxy.wantExit(t, 0, "webdb")
+		if text := behindProxy.Stderr(); strings.Contains(text, "http_proxy") {
+			t.Errorf("run warns about the proxy:\n%s", text)
+		}
 		big := make([]byte, 16<<20)
 		_, _ = rand.Read(big)
 		c.Nginx.WriteFile(t, "big", big)

@@ -105,6 +105,8 @@ func TestSession(t *testing.T) {
 		wait.Until(t, "one session remains", func() bool { return local(t, "exec", "--", "true").Code == 0 })
 
 		expect(t, harness.Result{Out: "web\n"}, "exec", "-w", "deploy/"+harness.Workload, "--", "sh", "-c", script)
+		// Only this command has a proxy, not its session.
+		startCLI(t, "exec", append(offline, "http_proxy=http://127.0.0.1:1", "no_proxy=", "NO_PROXY="), "exec", "--", "sh", "-c", script).wantExit(t, 0, "webby proxy")
 		local(t, "stop")
 		foreground.wantExit(t, 0, "")
 	})

@@ -195,7 +195,7 @@ func (l laptop) testHosts(t *testing.T) {
 	if r := l.Run(t, "app", "get", "http://web:8080"); r.Code == 0 {
 		t.Fatal("the name works without trivet")
 	}
-	i, pressCtrlC := l.startInConsole(t, "connect", "--hosts", "-w", harness.Workload)
+	i, pressCtrlC := l.startInConsole(t, "connect", "--hosts", harness.Workload)
 	i.Await(t, timeout, "hosts", 0)
 	for _, name := range []string{"web", "web." + harness.Namespace} {
 		if got := l.MustRun(t, "app", "get", "http://"+name+":8080"); got != harness.App {
@@ -289,9 +289,9 @@ func (l laptop) testSession(t *testing.T) {
 
 // testConnect pastes the hint of the proxy into the shell that has started it.
 func (l laptop) testConnect(t *testing.T) {
-	hint := l.start(t, "connect", "-w", harness.Workload, "-p", "0").Await(t, timeout, "listening", 0).Hint
+	hint := l.start(t, "connect", harness.Workload, "-p", "0").Await(t, timeout, "listening", 0).Hint
 	wantText(t, "the hint outside cmd.exe", hint, "$env:http_proxy = 'http://127.0.0.1:")
-	proxy := harness.LaunchIntercept(t, "cmd", l.Command("cmd", "/c", "trivet", "connect", "-w", harness.Workload, "-p", "0", "-o", "jsonl"))
+	proxy := harness.LaunchIntercept(t, "cmd", l.Command("cmd", "/c", "trivet", "connect", harness.Workload, "-p", "0", "-o", "jsonl"))
 	l.WriteFile(t, "pasted.cmd", "@echo off\r\n"+proxy.Await(t, timeout, "listening", 0).Hint+"\r\napp get http://web:8080\r\n")
 	if got := l.MustRun(t, "cmd", "/c", "pasted.cmd"); got != harness.App {
 		t.Errorf("body = %q, want %q", got, harness.App)

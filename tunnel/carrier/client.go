@@ -257,6 +257,9 @@ func (d *redialer) exchangeHello(l *link) (offset uint64, err error) {
 	}
 	if m := welcome.GetError(); m != nil {
 		if s != nil && m.GetReason() == ReasonLost {
+			if welcome.GetProcess() != d.process {
+				m.Message = "trivet has restarted on the node" // which the new process cannot know
+			}
 			s.mu.Lock()
 			s.endLocked(decodeError(m))
 			s.mu.Unlock()

@@ -90,7 +90,7 @@ func (n *Node) handshake(conn net.Conn) (*session, *link, error) {
 		welcome.Received, err = s.beginResume(hello.GetGeneration())
 	}
 	if err != nil {
-		_ = l.writeMessage(&carrierv1.Welcome{Error: encodeError(err)})
+		_ = l.writeMessage(&carrierv1.Welcome{Process: n.process, Error: encodeError(err)})
 		return nil, nil, err
 	}
 	if err := errors.Join(l.writeMessage(welcome), conn.SetDeadline(time.Time{})); err != nil {
@@ -125,7 +125,7 @@ func (n *Node) findSession(l *link, hello *carrierv1.Hello) (*session, error) {
 		return s, nil
 	case s != nil || hello.GetResume():
 		// The session is unknown or belongs to another client. The error does not reveal which.
-		return nil, errs.New(codes.NotFound, ReasonLost, "node has restarted or the tunnel has expired")
+		return nil, errs.New(codes.NotFound, ReasonLost, "the node closed the tunnel while this machine was asleep or offline")
 	case n.retired.Load() && n.sessionOfLocked(owner) != nil:
 		// The client is looking for the successor and would add a session per attempt.
 		return nil, errs.Errorf(codes.Unavailable, "node process is retiring")

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -356,4 +357,21 @@ func TestCloseDoesNotAwaitEndOfConnection(t *testing.T) {
 			t.Errorf("Close waited for %s of simulated time", waited)
 		}
 	})
+}
+
+func TestLostStreamNamesItsCause(t *testing.T) {
+	for want, lose := range map[string]func(*fixture){
+		"asleep or offline": func(f *fixture) { f.eachRelay((*relay).kill); time.Sleep(10 * time.Minute) }, // on the fake clock
+		"has restarted":     func(f *fixture) { old := f.upgrade(); f.eachRelay((*relay).kill); old.Close() },
+	} {
+		simulate(t, func(t *testing.T, f *fixture) {
+			f.clientConfig.ResumeTimeout = time.Hour // the clock of a machine that sleeps stands still
+			a, _ := f.start().outbound()
+			lose(f)
+			f.eachRelay((*relay).restore)
+			if err := readAll(t, a, ""); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("Read() = %v, want an error with %q", err, want)
+			}
+		})
+	}
 }

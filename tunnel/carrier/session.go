@@ -184,7 +184,7 @@ func (s *session) tick() {
 		s.flow.Tick()
 		s.checkPeerLocked(s.link)
 	case suspended >= timeout:
-		s.endLocked(errs.New(codes.Unavailable, ReasonLost, "no carrier for %s", timeout))
+		s.endLocked(errs.New(codes.Unavailable, ReasonLost, "the tunnel was interrupted for more than %s", timeout))
 	case !s.client && s.state == stateSuspended && suspended >= absentAfter+reconnectTrips*s.flow.RTT():
 		s.setStateLocked(stateAbsent)
 		s.withdrawLocked()

@@ -142,12 +142,16 @@ func (d *decoder) finish() error {
 	return nil
 }
 
+// ErrExpired is the error for a ticket that is valid except for its age. It reaches the user.
+var ErrExpired = errs.Errorf(codes.Unauthenticated,
+	"your access was not renewed in time, because this machine was asleep or offline, or trivet's servers or the Kubernetes API did not answer").
+	WithHint("it returns by itself once they answer; if it does not, trivet doctor checks the servers and their clocks")
+
 func checkExpiry(expires, now time.Time) error {
 	if now.Before(expires) {
 		return nil
 	}
-	return errs.Errorf(codes.Unauthenticated, "ticket expired %s ago", now.Sub(expires).Round(time.Millisecond)).
-		WithHint("request new tickets; if they are also expired, check for clock skew")
+	return ErrExpired
 }
 
 func invalidError(format string, args ...any) *errs.Error {

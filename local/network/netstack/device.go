@@ -66,9 +66,8 @@ func (d *Device) Configure(addresses []netip.Addr, warnf func(string, ...any)) (
 	if err != nil {
 		return nil, err
 	}
-	if err := d.send(addAddress(d.Index, OwnIPv6), route{table: tableMain, index: d.Index}.add(OwnIPv6)); err != nil {
-		warnf("the command cannot use IPv6: %v", err)
-	}
+	// This fails on a machine without IPv6, which matters only if the pod has such an address. That is reported below.
+	_ = d.send(addAddress(d.Index, OwnIPv6), route{table: tableMain, index: d.Index}.add(OwnIPv6))
 	for _, ip := range addresses {
 		if !ip.IsGlobalUnicast() {
 			continue // a loopback address is there already

@@ -112,11 +112,7 @@ func runSession(ctx context.Context, cfg Config, spec Spec, h Handler) error {
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 		defer cancel()
-		err := session.Close(ctx)
-		records.Release(err == nil)
-		if err != nil {
-			h.Warn(errs.Errorf(errs.Code(err), "%w", err).WithHint("your next catch or intercept removes this one"))
-		}
+		records.Release(session.Close(ctx) == nil) // after a failure, the next catch or intercept removes this one
 	}()
 	w := &watcher{Handler: h, session: session, run: run, records: records, limit: uint64(max(spec.Limit, 0))}
 	for _, s := range spec.intercepts() {
@@ -189,6 +185,9 @@ func (w *watcher) handle(e client.Event) error {
 	case client.EventFailed, client.EventRemoved:
 		return e.Err
 	case client.EventWarning, client.EventFallback, client.EventNoAgent:
+		if e.Kind == client.EventFallback && e.Count == 0 {
+			break // the node knows of nothing that was missed
+		}
 		w.Warn(errs.Errorf(codes.Unavailable, "%s", e.Message).WithHint("%s", e.Hint))
 	case client.EventWaiting:
 		if w.ready {

@@ -70,7 +70,6 @@ func TestExecProbeReachesApplication(t *testing.T) {
 	}
 	p.expect("laptop", p.curl, "POD:8000/")
 	p.expect("laptop", []string{"--net=" + p.net.Path, "curl"}, "localhost:8080/") // kubectl port-forward
-	p.awaitWarning("kubectl exec")
 	p.expect("app", p.exec, "127.0.0.1:8000/rewritten")
 	p.awaitWarning("coincide with an exec probe")
 }

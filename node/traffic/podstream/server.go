@@ -10,6 +10,7 @@ package podstream
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"slices"
@@ -208,6 +209,8 @@ func (s *Server) authorize(req *carrierv1.PodPort, client pki.ID) (*workload.Pod
 func (s *Server) findPod(grant []byte, client pki.ID, use string, permits func(ticket.PodGrant) bool) (*workload.Pod, error) {
 	g, err := ticket.VerifyPodGrant(s.cfg.GrantKeys(), grant, time.Now())
 	switch {
+	case errors.Is(err, ticket.ErrExpired):
+		return nil, err
 	case err != nil:
 		return nil, errs.Errorf(codes.PermissionDenied, "invalid pod grant: %w", err)
 	case g.Client != client.String() || g.Node != s.cfg.Node:

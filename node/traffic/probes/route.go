@@ -146,8 +146,6 @@ func (g *Guard) Warnings(port uint16) (out []Warning) {
 	}
 	if err := g.checkExec(h); err != nil {
 		out = append(out, podWarning(err))
-	} else if g.hasExec {
-		out = append(out, Warning{Message: "commands run by kubectl exec in this workload are not intercepted, because they look like its exec probes"})
 	}
 	return out
 }

@@ -41,7 +41,6 @@ var (
 		"connect":          developerRoles,
 		"requests catch":   developerRoles,
 		"run":              developerRoles,
-		"port-forward":     developerRoles,
 		"profile":          rowRoles,
 		"top":              rowRoles,
 	}

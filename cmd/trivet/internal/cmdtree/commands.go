@@ -33,7 +33,6 @@ var Commands = append([]cli.Factory{
 	admin.NewNodeCommand,
 	admin.NewCommand,
 	admin.NewPolicyCommand,
-	run.NewPortForwardCommand,
 	profile.NewCommand,
 	requests.NewCommand,
 	run.NewCommand,

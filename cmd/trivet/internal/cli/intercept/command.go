@@ -18,6 +18,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/local/network"
 	"trivet/local/network/sandbox"
 	"trivet/local/network/sidecar"
 	"trivet/local/session"
@@ -92,6 +93,9 @@ func (c *Command) Start(a *cli.App, setup session.Setup) (*Process, error) {
 	}
 	cmd := proctree.Command(c.Args[0], c.Args[1:]...)
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = setup.Env.Environ(), a.In, a.Out, a.Err
+	if setup.ClusterNames != nil {
+		cmd.Env = append(cmd.Env, network.BypassProxy(cmd.Env, setup.ClusterNames)...)
+	}
 	opts := proctree.Options{Grace: c.grace, Sandbox: setup.Sandbox}
 	if setup.Sandbox != "" {
 		cmd.Env, opts.Exempt = sandbox.SeparateDaemons(setup.Sandbox, cmd.Env)

@@ -23,13 +23,14 @@ import (
 
 // Events that the CLI adds to the session's own events.
 const (
-	eventProject client.EventKind = "project"            // a project file was read
-	eventReady   client.EventKind = session.ReadyEvent   // all intercepts are active and all files are written
-	eventCreated client.EventKind = "created"            // the manager accepted the intercept
-	eventSummary client.EventKind = session.SummaryEvent // one line of the startup summary
-	eventNote    client.EventKind = "note"               // a detail that needs no action
-	eventStarted client.EventKind = "started"            // the user's command started
-	eventExited  client.EventKind = "exited"             // the user's command exited
+	eventProject   client.EventKind = "project"            // a project file was read
+	eventReady     client.EventKind = session.ReadyEvent   // all intercepts are active and all files are written
+	eventCreated   client.EventKind = "created"            // the manager accepted the intercept
+	eventSummary   client.EventKind = session.SummaryEvent // one line of the startup summary
+	eventNote      client.EventKind = "note"               // a detail that needs no action
+	eventRecovered client.EventKind = "recovered"          // the problem of a warning has ended
+	eventStarted   client.EventKind = "started"            // the user's command started
+	eventExited    client.EventKind = "exited"             // the user's command exited
 )
 
 // cleanupTimeout limits the time spent closing the session on exit.
@@ -158,7 +159,7 @@ func (r *reporter) printEvents(ctx context.Context, s *client.Session) {
 }
 
 // closeSession closes s, prints its remaining events and reports whether it has ended. A
-// failure is only a warning, because the manager expires abandoned sessions.
+// failure is only a note, because the manager expires abandoned sessions.
 func (r *reporter) closeSession(s *client.Session) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), cleanupTimeout)
 	defer cancel()
@@ -168,7 +169,7 @@ func (r *reporter) closeSession(s *client.Session) bool {
 	r.printer.Wait()
 	if err != nil {
 		r.event(client.Event{
-			Kind: client.EventWarning, Message: "failed to close the session: " + render.Cause(err),
+			Kind: eventNote, Message: "failed to close the session: " + render.Cause(err),
 			Hint: "traffic returns to the application; your next intercept removes this one",
 		})
 	}

@@ -118,6 +118,11 @@ func (rt *Runtime) Note(err error) {
 	rt.report.event(e)
 }
 
+// Recovered tells the user that the problem of an earlier warning has ended.
+func (rt *Runtime) Recovered(news error) {
+	rt.report.event(client.Event{Kind: eventRecovered, Message: news.Error()})
+}
+
 // close ends a job with the given result, which is no success if data was lost.
 func (rt *Runtime) close(result error) error {
 	for _, f := range slices.Backward(rt.cleanups) {

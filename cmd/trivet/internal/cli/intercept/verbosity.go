@@ -1,10 +1,12 @@
 package intercept
 
 import (
+	"errors"
 	"sync"
 
 	"trivet/client"
 	"trivet/internal/errs"
+	"trivet/local/network"
 )
 
 // A verbosity is the amount of text output.
@@ -15,9 +17,6 @@ const (
 	normal                       // also the start and the traffic
 	verbose                      // also how trivet does it
 )
-
-// maxRemembered bounds the messages that a textLog remembers in order to show them once.
-const maxRemembered = 1024
 
 func (o *Options) verbosity() verbosity {
 	switch {
@@ -39,12 +38,12 @@ type textLog struct {
 	served  bool            // the local process has accepted a connection
 	offline bool            // the user knows that no server is reachable
 	active  map[string]bool // by intercept, from its first activation on
-	warned  map[string]bool // by message
-	refused map[string]bool // by message, since the last accepted connection
+	warned  errs.Repeats
+	refused errs.Repeats // since the last accepted connection
 }
 
 func newTextLog(v verbosity) *textLog {
-	return &textLog{verbosity: v, active: map[string]bool{}, warned: map[string]bool{}, refused: map[string]bool{}}
+	return &textLog{verbosity: v, active: map[string]bool{}, warned: errs.Repeats{Quiet: network.RepeatInterval}}
 }
 
 // stop marks the later loss of connections and intercepts as expected.
@@ -60,15 +59,17 @@ func (l *textLog) rank(e client.Event) verbosity {
 	defer l.mu.Unlock()
 	switch e.Kind {
 	case client.EventWarning:
-		return showIf(remember(l.warned, e.Message), quiet)
+		return showIf(l.warned.IsNew(problemOf(e)), quiet)
 	case client.EventFallback:
-		return showIf(countsMissed(e), quiet)
+		return showIf(countsMissed(e) && l.warned.IsNew(problemOf(e)), quiet)
 	case client.EventRefused:
-		return showIf(!l.stopped && remember(l.refused, e.Message), quiet)
+		return showIf(!l.stopped && l.refused.IsNew(problemOf(e)), quiet)
 	case client.EventConnection:
 		l.served = true
-		clear(l.refused)
+		l.refused = errs.Repeats{}
 		return normal
+	case eventRecovered:
+		return quiet // like the warning that it ends
 	case client.EventHolding:
 		// Every start of a command is such a wait.
 		return showIf(l.served && !l.stopped, normal)
@@ -92,6 +93,16 @@ func (l *textLog) rank(e client.Event) verbosity {
 	return normal
 }
 
+// problemOf returns the error of e with the message that the user sees.
+func problemOf(e client.Event) error {
+	if e.Err == nil {
+		return errors.New(e.Message)
+	}
+	problem := *errs.From(e.Err)
+	problem.Message = e.Message
+	return &problem
+}
+
 // countsMissed reports whether e says that traffic went to the application. Without a count,
 // the node only knows that a pod was briefly not intercepted.
 func countsMissed(e client.Event) bool { return e.Kind == client.EventFallback && e.Count > 0 }
@@ -113,16 +124,4 @@ func showIf(news bool, least verbosity) verbosity {
 		return least
 	}
 	return verbose
-}
-
-// remember adds message to seen and reports whether it is new.
-func remember(seen map[string]bool, message string) bool {
-	if seen[message] {
-		return false
-	}
-	if len(seen) == maxRemembered {
-		clear(seen)
-	}
-	seen[message] = true
-	return true
 }

@@ -21,6 +21,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/local/network"
 	"trivet/local/requests/catch"
 	"trivet/local/requests/inspector"
 )
@@ -156,7 +157,7 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 				}
 			}
 		},
-		Warn: func(err error) { intercept.PrintWarning(a, err) },
+		Warn: network.Throttle(func(err error) { intercept.PrintWarning(a, err) }),
 		Match: func(d inspector.Detail) error {
 			count++
 			return render.Object(a.Printer(), newDetailView(d), func(w io.Writer) error { return writeLines(w, formatCaught(d, o.spec.Limit == 1)) })

@@ -12,18 +12,17 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 	"google.golang.org/grpc/codes"
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/internal/rpc/listing"
 	"trivet/internal/shell"
 	"trivet/local/network"
 	"trivet/local/network/hosts"
 	operatorv1 "trivet/proto/trivet/operator/v1"
-	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 const (
@@ -41,6 +40,8 @@ type connector struct {
 	route               client.Route
 	port                uint16
 	hosts               bool
+	// mappings are the ports to forward. Without any, there is a proxy or a hosts file.
+	mappings, addresses []string
 
 	pool *client.Pool
 	pod  atomic.Pointer[client.Pod]
@@ -52,49 +53,59 @@ type connector struct {
 func NewConnectCommand(a *cli.App) *cobra.Command {
 	c := &connector{app: a}
 	cmd := &cobra.Command{
-		Use:   "connect",
-		Short: "Reach the cluster's Services by name, or through a proxy",
-		Long: `Serve SOCKS5, HTTP CONNECT and plain HTTP proxy requests on one port of 127.0.0.1
-until interrupted. Cluster names and addresses are resolved and dialed from a pod,
-and all others from this machine. Open connections survive the loss of a server.
+		Use:        "connect [WORKLOAD [[LOCAL:]PORT...]]",
+		SuggestFor: []string{"port-forward", "forward", "proxy", "tunnel"},
+		Short:      "Forward ports to a workload, or reach every Service",
+		Long: `With ports, forward them to a pod of the workload, as kubectl port-forward does,
+but across rollouts. PORT is a number or a name; :PORT picks a free local port.
 
-With --hosts, any program reaches Services and the pods of StatefulSets by their
-usual names instead, and there is a proxy only with --port. The names are kept in
-the hosts file, for which trivet asks once for an administrator's permission.
+Without ports, serve a SOCKS5 and HTTP proxy into the cluster. With --hosts, every
+program reaches Services by name instead, which needs an administrator.
 
-Every user of this machine can use the proxy or the names with your permissions.`,
-		Example: `  trivet connect -n shop --hosts
-  psql -h postgres
-
+All users of this machine can connect with your permissions.`,
+		Example: `  trivet connect postgres 5432
+  trivet connect svc/web 8080:80 :metrics
   trivet connect -n shop
-  curl --proxy socks5h://127.0.0.1:1080 http://checkout`,
-		Args: cli.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := c.validate(); err != nil {
+  trivet connect -n shop --hosts`,
+		Annotations:       map[string]string{"common": "hosts port address"},
+		Args:              cobra.ArbitraryArgs,
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				c.workload, c.mappings = args[0], args[1:]
+			}
+			if err := c.validate(cmd.Flags()); err != nil {
 				return err
 			}
-			if c.hosts && !cmd.Flags().Changed("port") {
-				return c.run(cmd.Context(), nil)
-			}
-			ln, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", c.port))
+			listeners, err := c.listen(cmd.Flags())
+			defer closeAll(listeners)
 			if err != nil {
-				return errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("choose another with --port; 0 picks a free one")
+				return err
 			}
-			defer ln.Close()
-			return c.run(cmd.Context(), ln)
+			return c.run(cmd.Context(), listeners)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVarP(&c.workload, "workload", "w", "", "Connect from a pod of the workload with this `name` (default: any in the namespace)")
-	f.Uint16VarP(&c.port, "port", "p", defaultPort, "Listen on port `LOCAL`; 0 picks a free one")
+	f.Uint16VarP(&c.port, "port", "p", defaultPort, "Serve the proxy on port `LOCAL`; 0 picks a free one")
+	f.StringSliceVar(&c.addresses, "address", []string{localhost}, "Listen for forwarded ports on these IP `addresses`")
 	f.BoolVar(&c.hosts, "hosts", false, "Add the names of Services to the hosts file, for every program")
 	cli.AddRouteFlag(cmd, &c.route)
 	c.proxied.addFlags(f)
-	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
 	return cmd
 }
 
-func (c *connector) validate() error {
+func (c *connector) validate(flags *pflag.FlagSet) error {
+	if _, _, err := parseMapping(c.workload); err == nil && strings.Trim(c.workload, "0123456789:") == "" {
+		return render.Usagef("connect needs a workload before the port %s", c.workload).WithHint("run 'trivet list' to see the workloads")
+	}
+	for _, name := range []string{"hosts", "port", "also-proxy", "never-proxy"} {
+		if flags.Changed(name) && len(c.mappings) > 0 {
+			return render.Usagef("--%s cannot be used with ports to forward", name).WithHint("leave out the flag or the ports")
+		}
+	}
+	if flags.Changed("address") && len(c.mappings) == 0 {
+		return render.Usagef("--address requires ports to forward").WithHint("the proxy listens only on 127.0.0.1, because it has no password")
+	}
 	if format := c.app.Printer().Format; format.Structured() && format != render.JSONL {
 		return render.Usagef("connect does not support -o %s", format).WithHint("use -o jsonl")
 	}
@@ -104,8 +115,24 @@ func (c *connector) validate() error {
 	return c.proxied.validate()
 }
 
-// run serves until ctx is done. ln is nil if there is no proxy.
-func (c *connector) run(ctx context.Context, ln net.Listener) error {
+// listen opens the forwarded ports, or else that of the proxy, if there is one. The caller
+// must close the result, even after an error.
+func (c *connector) listen(flags *pflag.FlagSet) ([]listener, error) {
+	if len(c.mappings) > 0 {
+		return listenAll(c.addresses, c.mappings)
+	}
+	if c.hosts && !flags.Changed("port") {
+		return nil, nil
+	}
+	ln, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", c.port))
+	if err != nil {
+		return nil, errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("choose another with --port; 0 picks a free one")
+	}
+	return []listener{{Listener: ln}}, nil
+}
+
+// run serves until ctx is done.
+func (c *connector) run(ctx context.Context, listeners []listener) error {
 	current, err := c.app.Context()
 	if err != nil {
 		return err
@@ -118,18 +145,21 @@ func (c *connector) run(ctx context.Context, ln net.Listener) error {
 		return err
 	}
 	defer c.pool.Close()
+	conns := network.NewGroup(c.warn)
+	if len(c.mappings) > 0 {
+		return c.forward(ctx, conns, listeners)
+	}
 	pod, err := c.choosePod(ctx)
 	if err != nil {
 		return err
 	}
 	c.pod.Store(pod)
 	defer func() { c.pod.Load().Close() }()
-	conns := network.NewGroup(c.warn)
-	defer conns.Close()
+	defer conns.Close() // before the pod, whose end would fail each connection
 	router := network.NewRouter(func() network.Pod { return c.pod.Load() }, c.proxied.rules, c.warn)
-	if ln != nil {
-		defer network.StartProxy(ln, conns, router.DialName)()
-		c.printProxy(ln, pod)
+	if len(listeners) > 0 {
+		defer network.StartProxy(listeners[0], conns, router.DialName)()
+		c.printProxy(listeners[0], pod)
 	}
 	if !c.hosts {
 		return c.followPods(ctx, nil)
@@ -137,7 +167,7 @@ func (c *connector) run(ctx context.Context, ln net.Listener) error {
 	release, err := c.proxied.hosts.elevate(ctx, c.app, c.namespace, nil)
 	if err != nil {
 		return errs.Errorf(codes.FailedPrecondition, "%w", err).
-			WithHint("without an administrator, omit --hosts for a proxy, or use trivet run --docker or trivet port-forward")
+			WithHint("without an administrator, omit --hosts for a proxy, or name a workload and the ports to forward")
 	}
 	defer release()
 	names, err := c.serveHosts(ctx, hosts.Config{Router: router, Conns: conns, Warn: c.warn})
@@ -180,7 +210,7 @@ func (c *connector) followPods(ctx context.Context, stop <-chan struct{}) error 
 			pod.Close() // the old connections can still resume
 		default:
 			c.pod.Swap(pod).Close()
-			c.warn(fmt.Errorf("new connections are made from pod %s", pod.Name()))
+			c.printNote(fmt.Errorf("new connections are made from pod %s", pod.Name()))
 		}
 	}
 }
@@ -190,7 +220,7 @@ func (c *connector) choosePod(ctx context.Context) (*client.Pod, error) {
 	names, firstErr := c.listCandidates(ctx)
 	for _, name := range names {
 		pod, err := openPod(ctx, c.app, c.pool, client.PodOptions{
-			Namespace: c.namespace, Workload: name, Route: c.route, Verbs: []client.Verb{client.VerbConnect}, OnStatus: reportMoves(c.warn, c.warn),
+			Namespace: c.namespace, Workload: name, Route: c.route, Verbs: []client.Verb{client.VerbConnect}, OnStatus: reportMoves(c.warn, c.printNote, c.printNote),
 		})
 		if err == nil || ctx.Err() != nil {
 			return pod, err
@@ -207,10 +237,7 @@ func (c *connector) listCandidates(ctx context.Context) ([]string, error) {
 	}
 	ctx, cancel := c.app.Timeout(ctx)
 	defer cancel()
-	rows, _, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
-		r, err := operatorsvc.NewOperatorClient(c.pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: c.namespace, Page: p})
-		return r.GetWorkloads(), r.GetNextPageToken(), r.GetRevision(), err
-	})
+	rows, err := cli.ListWorkloads(ctx, c.pool, c.namespace)
 	if err != nil {
 		return nil, err
 	}
@@ -228,10 +255,12 @@ func (c *connector) listCandidates(ctx context.Context) ([]string, error) {
 
 // event is one line of -o jsonl output. Scripts depend on its field names.
 type event struct {
-	Event   string    `json:"event"` // listening, hosts or warning
+	Event   string    `json:"event"` // listening, hosts, forwarding, waiting, note or warning
 	Time    time.Time `json:"time"`
 	Address string    `json:"address,omitempty"`
+	Port    string    `json:"port,omitempty"`
 	Pod     string    `json:"pod,omitempty"`
+	Node    string    `json:"node,omitempty"`
 	Reason  string    `json:"reason,omitempty"`
 	Message string    `json:"message"`
 	Hint    string    `json:"hint,omitempty"`
@@ -241,6 +270,8 @@ func (c *connector) printWarning(err error) {
 	e := errs.From(err)
 	c.print(event{Event: "warning", Reason: e.Reason, Message: e.Message, Hint: e.Hint})
 }
+
+func (c *connector) printNote(err error) { c.print(event{Event: "note", Message: err.Error()}) }
 
 func (c *connector) print(e event) {
 	c.mu.Lock()
@@ -252,6 +283,8 @@ func (c *connector) print(e event) {
 		_ = p.WriteLine(e) // the proxy does not depend on the output
 	case e.Event == "warning":
 		fmt.Fprintln(c.app.Err, "Warning:", text)
+	case e.Event == "waiting":
+		fmt.Fprintln(c.app.Err, text)
 	default:
 		fmt.Fprintln(p.Out, text)
 	}

@@ -71,11 +71,12 @@ func TestSuggestedFlagsTellSessionsApart(t *testing.T) {
 
 func TestMoveIsOnlyNoted(t *testing.T) {
 	var got []string
-	report := reportMoves(func(error) { got = append(got, "warning") }, func(error) { got = append(got, "note") })
-	for _, s := range []client.PortStatus{{Pod: "a"}, {Pod: "b"}, {Err: io.EOF}, {Pod: "c"}, {Pod: "d"}} {
+	report := reportMoves(func(error) { got = append(got, "warning") }, func(error) { got = append(got, "recovery") },
+		func(error) { got = append(got, "note") })
+	for _, s := range []client.PortStatus{{Pod: "a"}, {Pod: "b"}, {Err: io.EOF}, {Err: io.ErrClosedPipe}, {Pod: "c"}, {Pod: "d"}} {
 		report(s)
 	}
-	if got, want := strings.Join(got, " "), "note warning warning note"; got != want {
+	if got, want := strings.Join(got, " "), "note warning note recovery note"; got != want {
 		t.Errorf("reports = %s, want %s", got, want)
 	}
 }

@@ -24,6 +24,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/internal/shell"
 	"trivet/local/network"
 	"trivet/local/network/hosts"
 	"trivet/local/network/hostsfile"
@@ -179,8 +180,11 @@ func (c *connector) serveHosts(ctx context.Context, cfg hosts.Config) (*hosts.Pu
 	}
 	pod := c.pod.Load().Name()
 	c.print(event{Event: "hosts", Pod: pod, Message: fmt.Sprintf("%s (from pod %s/%s)", p.Summary(), c.namespace, pod), Hint: hosts.Limits})
-	if err := checkProxyVariables(os.Environ(), "remove %s from the environment"); err != nil {
-		c.warn(err)
+	// Only the user can change the environment of other programs.
+	entries := network.BypassProxy(os.Environ(), func() []string { return c.proxied.listClusterNames(ctx, c.app, c.pool, c.pod.Load()) })
+	if len(entries) > 0 {
+		c.warn(errs.Errorf(codes.FailedPrecondition, "programs will send requests for Services to the proxy in your environment, unless you run this in their shell").
+			WithHint("%s", shell.Current().Export(entries[0])))
 	}
 	return p, nil
 }

@@ -3,15 +3,11 @@ package run
 import (
 	"context"
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/spf13/pflag"
-	"google.golang.org/grpc/codes"
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/local/network"
 )
@@ -21,6 +17,8 @@ type proxyOptions struct {
 	also, never []string
 	rules       network.Rules // set by validate
 	hosts       hostsMode
+	// destinations is also without ports. validate sets it.
+	destinations []string
 }
 
 func (o *proxyOptions) addFlags(f *pflag.FlagSet) {
@@ -31,24 +29,14 @@ func (o *proxyOptions) addFlags(f *pflag.FlagSet) {
 
 func (o *proxyOptions) validate() (err error) {
 	const hint = "use values such as 10.20.0.0/16 or db.example.com; only a name in --also-proxy may have a port"
-	o.rules.Also, err = network.ParseDestinations(o.hosts.takePorts(o.also))
+	o.destinations = o.hosts.takePorts(o.also)
+	o.rules.Also, err = network.ParseDestinations(o.destinations)
 	if err != nil {
 		return render.Usagef("invalid --also-proxy: %w", err).WithHint(hint)
 	}
 	o.rules.Never, err = network.ParseDestinations(o.never)
 	if err != nil {
 		return render.Usagef("invalid --never-proxy: %w", err).WithHint(hint)
-	}
-	return nil
-}
-
-// checkProxyVariables returns a warning if environ names a proxy. fix is a format for the variable's name.
-func checkProxyVariables(environ []string, fix string) error {
-	for _, entry := range environ {
-		if name, value, _ := strings.Cut(entry, "="); value != "" && slices.Contains([]string{"http_proxy", "all_proxy"}, strings.ToLower(name)) {
-			return errs.Errorf(codes.FailedPrecondition, "%s is set, so programs may send requests for Services to that proxy", name).
-				WithHint("list them in no_proxy, or "+fix, name)
-		}
 	}
 	return nil
 }
@@ -69,19 +57,36 @@ func openPod(ctx context.Context, a *cli.App, pool *client.Pool, opts client.Pod
 }
 
 // reportMoves returns an OnStatus function that reports all changes after the first pod. A
-// move needs no action, so it is only a note unless it ends an outage.
-func reportMoves(warn, note func(error)) func(client.PortStatus) {
-	reached, report := false, note
+// move needs no action, so it is only a note. The end of an outage goes to recovered.
+func reportMoves(warn, recovered, note func(error)) func(client.PortStatus) {
+	reached, down, outages := false, false, 0
 	return func(s client.PortStatus) {
 		switch {
 		case !reached:
 			reached = s.Err == nil
+		case s.Err != nil && down:
+			note(s.Err) // the same outage with another cause
 		case s.Err != nil:
-			warn(network.Explain(s.Err, "the cluster is unreachable"))
-			report = warn
+			down, outages = true, outages+1
+			warn(network.Explain(s.Err, "the cluster is unreachable").WithSubject(fmt.Sprint("outage ", outages)))
+		case down:
+			down = false
+			recovered(fmt.Errorf("the cluster is reachable again, through pod %s", s.Pod))
 		default:
-			report(fmt.Errorf("new connections are made from pod %s on %s", s.Pod, s.Node))
-			report = note
+			note(fmt.Errorf("new connections are made from pod %s on %s", s.Pod, s.Node))
 		}
 	}
+}
+
+// listClusterNames returns the entries of no_proxy for what pod reaches. Without an answer
+// from the servers, it lacks only the short names of Services.
+func (o *proxyOptions) listClusterNames(ctx context.Context, a *cli.App, pool *client.Pool, pod *client.Pod) []string {
+	ctx, cancel := a.Timeout(ctx)
+	defer cancel()
+	var services client.Hosts
+	_ = pool.WatchHosts(ctx, pod.Network().Namespace, nil, func(h client.Hosts) {
+		services = h
+		cancel()
+	})
+	return append(network.ListClusterNames(pod.Network(), services), o.destinations...)
 }

@@ -151,7 +151,7 @@ func (r *runner) dialCommand(ctx context.Context, network, address string) (net.
 func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup session.Setup, err error) {
 	warn, cfg := network.Throttle(rt.Warn), rt.Pod
 	pod, err := openPod(ctx, r.app, rt.Pool, client.PodOptions{
-		Namespace: cfg.Namespace, Workload: cfg.Workload, Route: cfg.Route, OnStatus: reportMoves(warn, rt.Note),
+		Namespace: cfg.Namespace, Workload: cfg.Workload, Route: cfg.Route, OnStatus: reportMoves(warn, rt.Recovered, rt.Note),
 		Verbs: []client.Verb{client.VerbConnect, client.VerbEnv, client.VerbFiles},
 	})
 	if err != nil {
@@ -195,8 +195,8 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	} else if r.network == networkProxy {
 		err = r.attachProxy(rt, &setup, conns, router)
 	}
-	if warning := checkProxyVariables(setup.Env.Environ(), "pass --env %s="); warning != nil && r.network != networkProxy {
-		rt.Warn(warning)
+	if r.network != networkProxy {
+		setup.ClusterNames = func() []string { return r.proxied.listClusterNames(ctx, r.app, rt.Pool, pod) }
 	}
 	rt.DrainAtExit(conns, pod)
 	if s := r.sandbox.Load(); s != nil {

@@ -2,15 +2,21 @@ package run
 
 import (
 	"cmp"
+	"context"
+	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/client"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/local/network"
 )
 
 const localhost = "localhost"
@@ -21,7 +27,7 @@ type listener struct {
 	remote string
 }
 
-// parseMapping parses [LOCAL:]REMOTE. A local port of 0 selects any free port.
+// parseMapping parses [LOCAL:]PORT. A local port of 0 selects any free port.
 func parseMapping(arg string) (local uint16, remote string, err error) {
 	localText, remote, hasLocal := strings.Cut(arg, ":")
 	if !hasLocal {
@@ -37,12 +43,12 @@ func parseMapping(arg string) (local uint16, remote string, err error) {
 	}
 	n, err := strconv.ParseUint(cmp.Or(localText, "0"), 10, 16)
 	if err != nil || !valid {
-		return 0, "", render.Usagef("invalid port %q", arg).WithHint("use [LOCAL:]REMOTE, such as 5432, 8080:80, 8080:http or :80")
+		return 0, "", render.Usagef("invalid port %q", arg).WithHint("use [LOCAL:]PORT, such as 5432, 8080:80, 8080:http or :80")
 	}
 	return uint16(n), remote, nil
 }
 
-// parseAddresses parses the values of --listen.
+// parseAddresses parses the values of --address.
 func parseAddresses(addresses []string) ([]netip.Addr, error) {
 	var ips []netip.Addr
 	for _, address := range addresses {
@@ -52,12 +58,12 @@ func parseAddresses(addresses []string) ([]netip.Addr, error) {
 		}
 		ip, err := netip.ParseAddr(address)
 		if err != nil {
-			return nil, render.Usagef("invalid --listen %q: must be an IP address or localhost", address)
+			return nil, render.Usagef("invalid --address %q: must be an IP address or localhost", address)
 		}
 		ips = append(ips, ip.Unmap())
 	}
 	if len(ips) == 0 {
-		return nil, render.Usagef("--listen must not be empty")
+		return nil, render.Usagef("--address must not be empty")
 	}
 	return ips, nil
 }
@@ -86,11 +92,11 @@ func listenAll(addresses, mappings []string) ([]listener, error) {
 			return listeners, err
 		}
 		for _, ip := range ips {
-			network := "tcp6"
+			family := "tcp6"
 			if ip.Is4() {
-				network = "tcp4" // "tcp" would make 0.0.0.0 accept IPv6 too
+				family = "tcp4" // "tcp" would make 0.0.0.0 accept IPv6 too
 			}
-			ln, err := net.Listen(network, netip.AddrPortFrom(ip, port).String())
+			ln, err := net.Listen(family, netip.AddrPortFrom(ip, port).String())
 			if err != nil {
 				return listeners, errs.Errorf(codes.FailedPrecondition, "%w", err).
 					WithHint("choose another local port, or use :%s to pick a free one", remote)
@@ -105,5 +111,52 @@ func listenAll(addresses, mappings []string) ([]listener, error) {
 func closeAll(listeners []listener) {
 	for _, ln := range listeners {
 		_ = ln.Close()
+	}
+}
+
+// forward serves the listeners until ctx is done or access is revoked.
+func (c *connector) forward(ctx context.Context, conns *network.Group, listeners []listener) error {
+	ports := render.Map(listeners, func(ln listener) string { return ln.remote })
+	slices.Sort(ports)
+	startCtx, cancel := c.app.Timeout(ctx)
+	defer cancel()
+	pod, err := c.pool.OpenPod(startCtx, client.PodOptions{
+		Namespace: c.namespace, Workload: c.workload, Route: c.route, Ports: slices.Compact(ports),
+		OnStatus: func(s client.PortStatus) { c.printStatus(s, listeners) },
+	})
+	if err != nil {
+		return err
+	}
+	c.pod.Store(pod)
+	defer pod.Close()
+	defer conns.Close()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer closeAll(listeners)
+	for _, ln := range listeners {
+		wg.Go(func() {
+			conns.Serve(ln, func(ctx context.Context, conn net.Conn) {
+				if err := pod.ProxyPort(ctx, conn, ln.remote); err != nil && ctx.Err() == nil && pod.Err() == nil {
+					c.warn(network.Explain(err, "a connection to port %s failed", ln.remote))
+				}
+			})
+		})
+	}
+	return c.followPods(ctx, nil)
+}
+
+func (c *connector) printStatus(s client.PortStatus, listeners []listener) {
+	e := event{Event: "forwarding", Port: s.Port, Pod: s.Pod, Node: s.Node}
+	if s.Err != nil {
+		cause := network.Explain(s.Err, "Waiting for port %s", s.Port)
+		e.Event, e.Reason, e.Message = "waiting", cause.Reason, cause.Message
+		c.print(e)
+		return
+	}
+	for _, ln := range listeners {
+		if ln.remote == s.Port {
+			e.Address, e.Message = ln.Addr().String(), fmt.Sprintf("Forwarding from %s -> %s (pod %s on %s)", ln.Addr(), s.Port, s.Pod, s.Node)
+			c.print(e)
+		}
 	}
 }
