@@ -73,12 +73,13 @@ func measureBpftrace(buffering string) func(*floodRun, context.Context) (measure
 }
 
 // deploy starts "trivet dev", deploys the module and returns the processes.
-func (f *floodRun) deploy(ctx context.Context, devFlags ...string) (node, servers []int, err error) {
+func (f *floodRun) deploy(ctx context.Context, nodeEnv ...string) (node, servers []int, err error) {
 	module, err := f.writeModule(false)
 	if err != nil {
 		return nil, nil, err
 	}
-	dev := f.addProcess("dev", append([]string{"dev", "--dir", devDir(f.dir)}, devFlags...)...)
+	dev := f.addProcess("dev", "dev", "--dir", devDir(f.dir))
+	dev.Env = nodeEnv
 	if _, err := startDev(ctx, dev); err != nil {
 		return nil, nil, err
 	}
@@ -148,7 +149,7 @@ func (f *floodRun) measurePostgres(ctx context.Context) (_ measurement, err erro
 	if err != nil {
 		return nil, err
 	}
-	node, _, err := f.deploy(ctx, "--postgres-url-file", f.postgres.URLFile)
+	node, _, err := f.deploy(ctx, "TRIVET_NODE_MODULES_POSTGRES_URL_FILE="+f.postgres.URLFile)
 	if err != nil {
 		return nil, err
 	}

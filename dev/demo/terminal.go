@@ -69,9 +69,7 @@ func (t *terminal) command(ctx context.Context, line string) *exec.Cmd {
 	if i := slices.Index(args, "trivet"); i >= 0 {
 		args[i] = t.env.Exe // it may not be on PATH
 	}
-	cmd := t.env.Command(ctx, args...)
-	cmd.Env = append(cmd.Env, "TMPDIR="+t.env.Dir)
-	return cmd
+	return t.env.Command(ctx, args...)
 }
 
 // run shows a command and its output. The command must succeed, and its output must match
@@ -90,6 +88,9 @@ func (t *terminal) repeat(ctx context.Context, line, want string, attempts int) 
 	pattern := regexp.MustCompile(want)
 	for attempt := 1; ; attempt++ {
 		out, err := t.command(ctx, line).CombinedOutput()
+		if ctx.Err() != nil {
+			return context.Cause(ctx) // the command's output would only say the same
+		}
 		t.watchdog.Reset(stallTimeout)
 		if err == nil && !pattern.Match(out) {
 			err = fmt.Errorf("the output does not match %#q", want)

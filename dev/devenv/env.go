@@ -28,7 +28,6 @@ import (
 	"trivet/internal/sys/cgroup"
 	"trivet/node"
 	"trivet/node/debug"
-	"trivet/node/module"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/steal/sklookup"
 )
@@ -57,8 +56,6 @@ type Options struct {
 	Shop bool
 	// Modules lets the node run modules, including unsigned ones.
 	Modules bool
-	// Sinks configures the destinations of module rows. Its paths must be absolute.
-	Sinks module.SinkSettings
 	// Rootless makes the node proxy a plain listener, even if it could steal connections.
 	Rootless bool
 	// Operator gives the "dev" context the operator role instead of the client role.
@@ -344,7 +341,7 @@ func (e *Env) startNode(ctx context.Context, o Options) error {
 	conf := e.NodeConfig(nodeName, e.Addresses, e.Path("workloads.yaml"))
 	conf["listen"], conf["admin"], conf["steal"] = "127.0.0.1:0", addrs[0], e.StealBackend
 	conf["debug"] = debug.Settings{Enabled: true, AllowOperators: true}
-	conf["modules"] = node.ModulesConfig{Enabled: o.Modules, AllowUnsigned: o.Modules, SinkSettings: o.Sinks, Limits: modpolicy.Limits{AllowPrivileged: o.Modules}}
+	conf["modules"] = node.ModulesConfig{Enabled: o.Modules, AllowUnsigned: o.Modules, Limits: modpolicy.Limits{AllowPrivileged: o.Modules}}
 	_, err = e.Issue(provision.NodesDir, nodeName)
 	if err := errors.Join(err, e.SaveConfig(nodeName, conf)); err != nil {
 		return err

@@ -13,6 +13,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
+	"trivet/dev/devenv"
 	"trivet/test/kit/harness"
 )
 
@@ -67,16 +68,26 @@ func checkForeignRequests(t *testing.T, link, page string) {
 }
 
 // testDev checks that the link of "trivet dev" leads to its own cluster, although the
-// environment selects another.
+// environment selects another, and what a cluster without nodes shows.
 func (f *fixture) testDev(t *testing.T) {
 	dev := harness.Launch(t, harness.Command{
-		Name: "dev", Path: harness.Binary(t), Env: f.Env(viewerContext),
-		Args: []string{"dev", "--dir", filepath.Join(harness.Dir(t), "dev"), "--servers", "1", "--nodes", "0"},
+		Name: "dev", Path: harness.Binary(t), Env: append(f.Env(viewerContext), "TRIVET_DEV_IDLE=1"),
+		Args: []string{"dev", "--dir", filepath.Join(harness.Dir(t), "dev"), "--servers", "1"},
 	})
 	b := openTab(t, f.browser, awaitLink(t, dev, 0))
-	b.awaitText("#no-report", "no node runs modules")
+	b.press("gn")
+	b.awaitText("main", "node-1")
 	b.press("gc")
 	b.awaitText(".stats", "1 of 1")
+
+	empty, err := devenv.Start(t.Context(), devenv.Options{Dir: filepath.Join(harness.Dir(t), "empty"), Servers: 1, Operator: true, Exe: harness.Binary(t)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = empty.Close() })
+	ui := harness.Launch(t, harness.Command{Name: "ui", Path: harness.Binary(t), Args: []string{"ui", "--no-open"}, Env: []string{"TRIVET_CONFIG=" + empty.ContextFile}})
+	b = openTab(t, f.browser, awaitLink(t, ui, 0))
+	b.awaitText("#no-report", "no node runs modules")
 	b.press("gn")
 	b.awaitText("main", "No nodes")
 }

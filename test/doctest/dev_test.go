@@ -31,7 +31,7 @@ func TestDev(t *testing.T) {
 	u.followSuggestions(dev, "(via inventory)", "quantity: 12", "bestDiscount")
 	u.run("! trivet dev kill checkout", "run: sudo ")
 	// The node must learn the new process of a pod.
-	u.launch(nil, "cd / && trivet dev kill checkout")
+	u.await(u.launch(nil, "cd / && trivet dev kill checkout"), "killed checkout")
 	u.await(dev, "checkout exited")
 	u.run("trivet profile -w checkout --for 2s", "bestDiscount")
 	u.checkNetwork()

@@ -76,6 +76,7 @@ func (a *App) Run(ctx context.Context, args []string, commands ...Factory) int {
 	if errors.As(err, &status) {
 		return int(status)
 	}
+	err = a.suggestDev(err)
 	// Report the interrupt rather than the error it caused.
 	if err != nil && errors.Is(context.Cause(ctx), ErrInterrupted) {
 		err = ErrInterrupted

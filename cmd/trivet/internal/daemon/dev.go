@@ -24,7 +24,6 @@ import (
 	"trivet/dev/devenv"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/internal/rows/pgdb"
 	"trivet/internal/shell"
 	"trivet/internal/sys/fsutil"
 )
@@ -33,7 +32,7 @@ import (
 const (
 	contextFile = "context.yaml"
 	// lockFile is locked while the cluster runs.
-	lockFile = "dev.lock"
+	lockFile = cli.DevLockFile
 )
 
 // idleVariable, if set, replaces the shop with the idle sample and deploys no module. It is
@@ -43,10 +42,8 @@ const idleVariable = "TRIVET_DEV_IDLE"
 // devOptions describes a development cluster.
 type devOptions struct {
 	// Dir is absolute.
-	Dir            string
-	Servers, Nodes int
-	Postgres       pgdb.Settings
-	Prometheus     bool
+	Dir     string
+	Servers int
 }
 
 func newDevCmd(app *cli.App) *cobra.Command {
@@ -69,32 +66,16 @@ which sets TRIVET_CONFIG, PATH and SAMPLE_URL.`,
 		Args: cli.NoArgs,
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return runDev(cmd.Context(), app, o) }
-	cmd.PersistentFlags().StringVar(&o.Dir, "dir", ".trivet", "Working `directory` for state, credentials and logs")
-	f := cmd.Flags()
-	f.IntVar(&o.Servers, "servers", 3, "Number of servers: 1, 3 or 5")
-	f.IntVar(&o.Nodes, "nodes", 1, "Number of nodes: 0 or 1")
-	f.StringVar(&o.Postgres.URLFile, "postgres-url-file", "", "Export module rows to the PostgreSQL database whose URL is in this `file`")
-	f.BoolVar(&o.Prometheus, "prometheus", false, "Export metrics from module rows on the node's metrics endpoint")
+	cmd.PersistentFlags().StringVar(&o.Dir, "dir", cli.DevDir, "Working `directory` for state, credentials and logs")
+	cmd.Flags().IntVar(&o.Servers, "servers", 3, "Number of servers: 1, 3 or 5")
 	cmd.AddCommand(newDevKillCmd(app, &o.Dir))
 	return cmd
 }
 
-// complete checks the options and makes their paths absolute.
+// complete checks the options and makes the directory absolute.
 func (o *devOptions) complete() (err error) {
 	if o.Servers != 1 && o.Servers != 3 && o.Servers != 5 {
 		return render.Usagef("--servers must be 1, 3 or 5")
-	}
-	if o.Nodes != 0 && o.Nodes != 1 {
-		return render.Usagef("--nodes must be 0 or 1")
-	}
-	if pg := &o.Postgres; pg.URLFile != "" {
-		if err := pg.Check(); err != nil {
-			return render.Usagef("--postgres-url-file: %v", err)
-		}
-		pg.URLFile, err = filepath.Abs(pg.URLFile)
-		if err != nil {
-			return err
-		}
 	}
 	o.Dir, err = filepath.Abs(o.Dir)
 	return err
@@ -135,9 +116,8 @@ func runDev(ctx context.Context, app *cli.App, o devOptions) (err error) {
 	}
 	defer func() { err = errors.Join(err, returnFiles(o.Dir)) }()
 	progress := func(format string, args ...any) { fmt.Fprintf(app.Err, format+"\n", args...) }
-	options := devenv.Options{Dir: o.Dir, Servers: o.Servers, Nodes: o.Nodes, Modules: true, Operator: true, Progress: progress}
-	options.Sinks.Postgres, options.Sinks.Prometheus.Enabled = o.Postgres, o.Prometheus
-	options.Shop = o.Nodes > 0 && app.Getenv(idleVariable) == ""
+	options := devenv.Options{Dir: o.Dir, Servers: o.Servers, Nodes: 1, Modules: true, Operator: true, Progress: progress}
+	options.Shop = app.Getenv(idleVariable) == ""
 	env, err := devenv.Start(ctx, options)
 	if err != nil {
 		return err
@@ -235,28 +215,19 @@ List the services, catch an order that fails, and call one service from another:
 )
 
 func printNextSteps(app *cli.App, o devenv.Options, env *devenv.Env) error {
-	var sampleURL string
-	if o.Nodes > 0 {
-		sampleURL = strings.TrimSuffix(env.URLs[0], "/")
-	}
+	sampleURL := strings.TrimSuffix(env.URLs[0], "/")
 	source, err := writeShellScript(o.Dir, "SAMPLE_URL="+sampleURL)
 	if err != nil {
 		return err
 	}
 	fmt.Fprintf(app.Out, "\nThe cluster is up. In another terminal:\n\n  %s\n", source)
 	switch {
-	case o.Nodes == 0:
-		fmt.Fprintln(app.Out, "  trivet status")
-		return nil
 	case !o.Shop:
 		fmt.Fprintf(app.Out, "  curl %s/\n", sampleURL)
 	case env.ModulesReason == "":
 		fmt.Fprint(app.Out, tryWithModules)
 	default:
 		fmt.Fprint(app.Out, tryWithoutModules)
-	}
-	if o.Sinks.Prometheus.Enabled {
-		fmt.Fprintf(app.Out, "\nMetrics: http://%s/metrics\n", env.Node.AdminAddr)
 	}
 	printLimits(app.Err, env)
 	return nil
@@ -296,7 +267,7 @@ func startConsole(ctx context.Context, app *cli.App, contextFile string) (stop f
 			close(ready)
 		})
 		if err != nil && ctx.Err() == nil {
-			app.Warn(fmt.Sprintf("the console is unavailable: %v; run trivet ui to try again", err))
+			app.Warn(fmt.Sprintf("the console is unavailable: %v; to try again, run trivet ui after the source command above", err))
 		}
 	}()
 	select {

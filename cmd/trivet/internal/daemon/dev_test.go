@@ -8,13 +8,15 @@ import (
 	"testing"
 	"testing/fstest"
 
+	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
+	"trivet/cmd/trivet/internal/cli/status"
 	"trivet/internal/render"
 )
 
 func TestDevRefusesUnsupportedSizes(t *testing.T) {
 	f := &clitest.Fixture{T: t, Commands: Commands()}
-	for _, flag := range []string{"--servers=0", "--servers=2", "--nodes=-1", "--nodes=2"} {
+	for _, flag := range []string{"--servers=0", "--servers=2"} {
 		// The directory keeps a cluster from starting if the flag is accepted.
 		if _, stderr, code := f.Run("dev", "--dir", os.DevNull, flag); code != render.ExitUsage || !strings.Contains(stderr, "must be") {
 			t.Errorf("dev %s: exit %d, %s; want a usage error", flag, code, stderr)
@@ -35,5 +37,20 @@ func TestDevRefusesUnsuitableDirectories(t *testing.T) {
 		if _, stderr, code := f.Run("dev", "--dir", dir); code == 0 || !strings.Contains(stderr, want) {
 			t.Errorf("exit %d, %s; want an error with %q", code, stderr, want)
 		}
+	}
+}
+
+func TestCommandNextToDevSuggestsItsScript(t *testing.T) {
+	t.Chdir(t.TempDir())
+	f := &clitest.Fixture{T: t, Commands: []cli.Factory{status.NewCommand}, Env: map[string]string{"HOME": t.TempDir()}}
+	lock, err := claimDir(cli.DevDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, running := range []bool{true, false} {
+		if _, stderr, _ := f.Run("status"); strings.Contains(stderr, "source .trivet/env") != running {
+			t.Errorf("with running = %t, the error is: %s", running, stderr)
+		}
+		lock.Close()
 	}
 }

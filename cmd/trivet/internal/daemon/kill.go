@@ -4,12 +4,8 @@ package daemon
 
 import (
 	"errors"
-	"io"
 	"io/fs"
-	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
@@ -18,45 +14,33 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/dev/launch"
 	"trivet/internal/errs"
-	"trivet/internal/render"
-	"trivet/internal/sys/fsutil"
 )
 
-var devSignals = []string{"KILL", "TERM", "STOP", "CONT"}
-
 func newDevKillCmd(app *cli.App, dir *string) *cobra.Command {
-	var signal string
-	cmd := &cobra.Command{
+	return &cobra.Command{
 		Use:   "kill PROCESS",
-		Short: "Kill, freeze or resume a process of the development cluster",
-		Long: `Kill, freeze or resume a process of the development cluster.
+		Short: "Kill a process of the development cluster",
+		Long: `Kill a process of the development cluster, which restarts it after two seconds.
 
 PROCESS is a server such as server-1, node-1, or a workload such as inventory or
-load. A process that exits is restarted after two seconds. A frozen one stays so
-until it is resumed.`,
-		Example: `  trivet dev kill server-1
-  trivet dev kill server-1 --signal STOP`,
+load. To send another signal, find its process ID in PROCESS.pid in --dir.`,
+		Example:           `  trivet dev kill server-1`,
 		Args:              cli.OneArg("the name of a process"),
 		ValidArgsFunction: cli.CompleteValues("server-1", "server-2", "server-3", "node-1", "frontend", "checkout", "inventory", "load"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			// The script "env" selects a cluster, as it does for other commands.
 			selected := filepath.Dir(app.Getenv("TRIVET_CONFIG"))
-			if !cmd.Flags().Changed("dir") && checkRunning(selected) == nil {
+			if !cmd.Flags().Changed("dir") && cli.CheckDevRunning(selected) == nil {
 				*dir = selected
 			}
-			return signalProcess(*dir, args[0], strings.TrimPrefix(strings.ToUpper(signal), "SIG"))
+			return killProcess(app, *dir, args[0])
 		},
 	}
-	cmd.Flags().StringVar(&signal, "signal", "KILL", "The `signal`: KILL, TERM, STOP to freeze, or CONT to resume")
-	cli.CompleteFlag(cmd, "signal", cli.CompleteValues(devSignals...))
-	return cmd
 }
 
-func signalProcess(dir, name, signal string) error {
-	if !slices.Contains(devSignals, signal) {
-		return render.Usagef("--signal must be one of %s", strings.Join(devSignals, ", "))
-	}
-	if err := checkRunning(dir); err != nil {
+func killProcess(app *cli.App, dir, name string) error {
+	// The PID files of a cluster that has crashed may name any process.
+	if err := cli.CheckDevRunning(dir); err != nil {
 		return err
 	}
 	pid, err := launch.ReadPIDFile(filepath.Join(dir, filepath.Base(name)+".pid"))
@@ -64,31 +48,14 @@ func signalProcess(dir, name, signal string) error {
 		return errs.Errorf(codes.NotFound, "the cluster has no process %q", name).WithHint("name a server such as server-1, node-1, or a workload")
 	}
 	if err == nil {
-		err = unix.Kill(pid, unix.SignalNum("SIG"+signal))
+		err = unix.Kill(pid, unix.SIGKILL)
 	}
 	if errors.Is(err, fs.ErrPermission) {
 		return errs.Errorf(codes.PermissionDenied, "%s belongs to another user", name).
-			WithHint("run: sudo %s dev kill %s --signal %s --dir %s", programName(), errs.ShellQuote(name), signal, errs.ShellQuote(dir))
+			WithHint("run: sudo %s dev kill %s --dir %s", programName(), errs.ShellQuote(name), errs.ShellQuote(dir))
 	}
-	return err
-}
-
-// checkRunning fails unless a cluster runs in dir. The PID files of one that has crashed
-// may name any process.
-func checkRunning(dir string) error {
-	path := filepath.Join(dir, lockFile)
-	_, err := os.Stat(path)
 	if err == nil {
-		var lock io.Closer
-		if lock, err = fsutil.TryLock(path); err == nil {
-			lock.Close()
-		}
-	}
-	switch {
-	case errors.Is(err, fsutil.ErrLocked):
-		return nil
-	case err == nil || errors.Is(err, fs.ErrNotExist):
-		return errs.Errorf(codes.NotFound, "no cluster is running in %s", dir).WithHint("run this command where you started trivet dev, or set --dir")
+		app.Printer().Notef("killed %s (pid %d); it restarts in two seconds", name, pid)
 	}
 	return err
 }

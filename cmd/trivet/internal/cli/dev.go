@@ -1,0 +1,52 @@
+package cli
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/client"
+	"trivet/internal/errs"
+	"trivet/internal/sys/fsutil"
+)
+
+// DevDir is the default directory of "trivet dev", in which DevLockFile is locked while it runs.
+const DevDir, DevLockFile = ".trivet", "dev.lock"
+
+// CheckDevRunning fails unless a development cluster runs in dir.
+func CheckDevRunning(dir string) error {
+	path := filepath.Join(dir, DevLockFile)
+	_, err := os.Stat(path)
+	if err == nil {
+		var lock io.Closer
+		if lock, err = fsutil.TryLock(path); err == nil {
+			lock.Close()
+		}
+	}
+	switch {
+	case errors.Is(err, fsutil.ErrLocked):
+		return nil
+	case err == nil || errors.Is(err, fs.ErrNotExist):
+		return errs.Errorf(codes.NotFound, "no cluster is running in %s", dir).WithHint("run this command where you started trivet dev, or set --dir")
+	}
+	return err
+}
+
+// suggestDev adds a hint to err if the command has found no cluster, and one runs in this directory.
+func (a *App) suggestDev(err error) error {
+	noCluster := slices.Contains([]string{
+		client.ReasonNoContext, client.ReasonNoKubeconfig, client.ReasonNotInstalled, client.ReasonKubernetesUnavailable, client.ReasonNoServer,
+	}, errs.Reason(err))
+	chosen := a.Getenv("TRIVET_CONFIG") != "" || len(a.ClusterArgs()) > 0
+	if !noCluster || chosen || CheckDevRunning(DevDir) != nil {
+		return err
+	}
+	e := errs.From(err).WithHint("to use the development cluster in this directory, first run: source %s/env", DevDir)
+	e.Message = err.Error()
+	return e
+}
