@@ -18,9 +18,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"trivet/internal/sys/netns"
-	"trivet/node/internal/cgrouptest"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/steal/sklookup"
+	"trivet/test/kit/cgrouptest"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/netnstest"
 )

@@ -12,11 +12,17 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 
+	"trivet/client"
 	"trivet/dev/devenv"
 	"trivet/dev/launch"
 	"trivet/dev/sample"
+	"trivet/internal/auth/provision"
+	"trivet/internal/retry"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 type demo struct {
@@ -109,12 +115,7 @@ func (d *demo) intercept(ctx context.Context) error {
 }
 
 func (d *demo) killLeader(ctx context.Context) error {
-	operators, err := d.env.Operators(ctx)
-	if err != nil {
-		return err
-	}
-	defer operators.Close()
-	i, err := operators.Leader(ctx)
+	i, err := d.findLeader(ctx)
 	if err != nil {
 		return err
 	}
@@ -128,6 +129,24 @@ func (d *demo) killLeader(ctx context.Context) error {
 		return err
 	}
 	return d.runUntil(ctx, "operator raft list-peers", fmt.Sprintf(`server-[^%d] +\S+ +yes`, i+1))
+}
+
+// findLeader returns the index of the leader in d.env.Servers.
+func (d *demo) findLeader(ctx context.Context) (int, error) {
+	c := client.Context{Name: "dev", Servers: d.env.Addresses, Credentials: d.env.Path(provision.OperatorDir, devenv.UserName())}
+	pool, err := client.Dial(ctx, c, client.Options{})
+	if err != nil {
+		return 0, err
+	}
+	defer pool.Close()
+	for {
+		status, err := operatorsvc.NewOperatorClient(pool).Status(ctx, new(operatorv1.StatusRequest))
+		i := slices.IndexFunc(d.env.Servers, func(p *launch.Process) bool { return p.Name == status.GetLeader() })
+		if i >= 0 || err != nil {
+			return i, err
+		}
+		_ = retry.Sleep(ctx, attemptInterval) // for an election; the next call checks ctx
+	}
 }
 
 func (d *demo) replay(ctx context.Context) error {

@@ -42,7 +42,6 @@ const (
 	SampleName      = "sample"
 	SamplePort      = "http"
 	samplePort      = 8080
-	pollInterval    = 20 * time.Millisecond
 )
 
 // Options configures an [Env].
@@ -79,7 +78,7 @@ func (o Options) probeSteal() error {
 	return sklookup.Probe()
 }
 
-// An Env is a running environment. Only AddServer and DropServer modify its fields.
+// An Env is a running environment.
 type Env struct {
 	launch.Cluster
 	// Servers are the server processes, starting with server-1. Addresses are their
@@ -258,16 +257,6 @@ func (e *Env) WaitAllReady(ctx context.Context) error {
 // WaitReady waits until Servers[i] is in contact with a leader.
 func (e *Env) WaitReady(ctx context.Context, i int) error {
 	return e.Servers[i].WaitReady(ctx)
-}
-
-// Metric returns the sum of all series of a counter or gauge on Servers[i].
-func (e *Env) Metric(ctx context.Context, i int, name string) (float64, error) {
-	return e.Servers[i].Metric(ctx, name)
-}
-
-// NodeMetric is like Metric for the node.
-func (e *Env) NodeMetric(ctx context.Context, name string) (float64, error) {
-	return e.Node.Metric(ctx, name)
 }
 
 // startSample writes the workloads file and starts the sample, in its own network

@@ -17,6 +17,7 @@ import (
 
 	"trivet/dev/devenv"
 	"trivet/test/doctest"
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
 )
@@ -139,7 +140,7 @@ func useCluster(t *testing.T, trivet string) {
 	}
 
 	// The state machine must give the same bytes on both architectures.
-	ops, err := env.Operators(harness.Deadline(t, clusterTimeout))
+	ops, err := devtest.Connect(harness.Deadline(t, clusterTimeout), env)
 	if err != nil {
 		t.Fatal(err)
 	}

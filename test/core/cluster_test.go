@@ -18,6 +18,7 @@ import (
 	"trivet/internal/auth/provision"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/bintest"
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/wait"
 )
 
@@ -33,7 +34,7 @@ type cluster struct {
 	*devenv.Env
 	t         *testing.T
 	ctx       context.Context
-	operators *devenv.Operators
+	operators *devtest.Operators
 }
 
 func must(t *testing.T, err error) {
@@ -61,7 +62,7 @@ func startClusterWith(t *testing.T, o devenv.Options) *cluster {
 		must(t, env.Close())
 	})
 	c.await("connect to every server", func() (err error) {
-		c.operators, err = env.Operators(ctx)
+		c.operators, err = devtest.Connect(ctx, env)
 		return err
 	})
 	t.Cleanup(c.operators.Close)

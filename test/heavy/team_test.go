@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )
@@ -28,7 +29,7 @@ func TestTeam(t *testing.T) {
 		var team []*developer
 		for i := range 30 {
 			name := fmt.Sprint("developer-", i)
-			must(t, c.Dev.AddClient(name))
+			must(t, devtest.AddClient(c.Dev, name))
 			team = append(team, c.startPlain(t, c.web, name, name))
 		}
 		wantAllReachable(t, team)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"trivet/proto/telepresence/manager"
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/peersim"
@@ -52,7 +53,7 @@ func (c *cluster) connect(t *testing.T, via path, l link) (*pod, dialFunc) {
 // startAlice intercepts web as a user whom no path uses.
 func (c *cluster) startAlice(t *testing.T) *developer {
 	t.Helper()
-	must(t, c.Dev.AddClient("alice"))
+	must(t, devtest.AddClient(c.Dev, "alice"))
 	return c.startPlain(t, c.web, "alice", "alice").await(t)
 }
 

@@ -20,6 +20,7 @@ import (
 	"trivet/cluster/consensus/engine"
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )
@@ -107,7 +108,7 @@ func (s *crashFixture) awaitVoters(t *testing.T, want int) {
 	if err := s.c.Dev.WaitAllReady(harness.Deadline(t, healthyTimeout)); err != nil {
 		t.Fatal(err)
 	}
-	ops, err := s.c.Dev.Operators(harness.Deadline(t, healthyTimeout))
+	ops, err := devtest.Connect(harness.Deadline(t, healthyTimeout), s.c.Dev)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -154,7 +155,7 @@ func (s *crashFixture) checkHealthy(t *testing.T) {
 	}
 	s.checkLogin(t)
 	for _, p := range s.c.Dev.Servers {
-		dir := s.c.Dev.DataDir(p.Name)
+		dir := s.c.Dev.Path(p.Name)
 		// Poll, because a snapshot in progress also has temporary files.
 		wait.For(t, healthyTimeout, "no temporary files remain", func() error {
 			return filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {

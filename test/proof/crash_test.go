@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"trivet/dev/launch"
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
 )
@@ -223,7 +224,7 @@ func (s *crashFixture) join(t *testing.T, runWithCrash func(*launch.Process, fun
 	if s.seq%2 == 0 {
 		token = s.createToken(t, "server", name)
 	}
-	p, err := s.c.Dev.AddServer(name, token)
+	p, err := devtest.AddServer(s.c.Dev, name, token)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -239,7 +240,7 @@ func (s *crashFixture) join(t *testing.T, runWithCrash func(*launch.Process, fun
 // remove adds a fourth server and crashes a server during its removal.
 func (s *crashFixture) remove(t *testing.T, runWithCrash func(*launch.Process, func() []string)) {
 	name := s.uniqueName("leaver")
-	p, err := s.c.Dev.AddServer(name, "")
+	p, err := devtest.AddServer(s.c.Dev, name, "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -268,7 +269,7 @@ func (s *crashFixture) removeFourth(t *testing.T, name string, runWithCrash func
 	} else {
 		runWithCrash(args)
 	}
-	if err := s.c.Dev.DropServer(); err != nil {
+	if err := devtest.DropServer(s.c.Dev); err != nil {
 		t.Error(err)
 	}
 }
@@ -286,7 +287,7 @@ func (s *crashFixture) replace(t *testing.T, runWithCrash func(*launch.Process, 
 	if err := p.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.RemoveAll(s.c.Dev.DataDir(p.Name)); err != nil {
+	if err := os.RemoveAll(s.c.Dev.Path(p.Name)); err != nil {
 		t.Fatal(err)
 	}
 	if err := p.Start(); err != nil {

@@ -16,6 +16,7 @@ import (
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
 )
@@ -43,7 +44,7 @@ func TestTokenRace(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	ops, err := env.Operators(ctx)
+	ops, err := devtest.Connect(ctx, env)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +59,7 @@ func TestTokenRace(t *testing.T) {
 
 // tokenRound runs one race. The kill comes later in each round, so that it falls
 // before, during and after the token's consumption.
-func tokenRound(ctx context.Context, t *testing.T, env *devenv.Env, ops *devenv.Operators, n int) {
+func tokenRound(ctx context.Context, t *testing.T, env *devenv.Env, ops *devtest.Operators, n int) {
 	leader, err := ops.Leader(ctx)
 	if err != nil {
 		t.Fatal(err)

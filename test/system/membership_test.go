@@ -13,6 +13,7 @@ import (
 
 	"trivet/dev/devenv"
 	"trivet/internal/auth/provision"
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )
@@ -32,7 +33,7 @@ func TestAllServersReplaced(t *testing.T) {
 		if err := old.Kill(); err != nil {
 			t.Fatal(err)
 		}
-		fresh, err := c.Dev.AddServer("new-"+old.Name, "")
+		fresh, err := devtest.AddServer(c.Dev, "new-"+old.Name, "")
 		if err != nil {
 			t.Fatal(err)
 		}

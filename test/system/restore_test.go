@@ -15,6 +15,7 @@ import (
 
 	"trivet/cluster/consensus/engine"
 	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )
@@ -75,7 +76,7 @@ func TestRestoreOnFreshServers(t *testing.T) {
 	}
 	lost := i.Mark()
 	for _, p := range c.Dev.Servers {
-		if err := os.RemoveAll(c.Dev.DataDir(p.Name)); err != nil {
+		if err := os.RemoveAll(c.Dev.Path(p.Name)); err != nil {
 			t.Fatal(err)
 		}
 		path := filepath.Join(c.Dir, p.Name+".yaml")
@@ -91,7 +92,7 @@ func TestRestoreOnFreshServers(t *testing.T) {
 	}
 	// Reconnect: existing clients would not accept revisions older than those already
 	// seen.
-	fresh, err := c.Dev.Operators(harness.Deadline(t, waitTimeout))
+	fresh, err := devtest.Connect(harness.Deadline(t, waitTimeout), c.Dev)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -25,7 +25,7 @@ func TestServersThatReturnAfterRecovery(t *testing.T) {
 	for _, s := range c.Dev.Servers {
 		requireNoError(t, s.Kill())
 	}
-	c.MustRun(t, "operator", "recover", "--data-dir", c.Dev.DataDir(survivor.Name), "--with", "self="+c.Dev.Addresses[2], "--yes")
+	c.MustRun(t, "operator", "recover", "--data-dir", c.Dev.Path(survivor.Name), "--with", "self="+c.Dev.Addresses[2], "--yes")
 	c.Restart(t, 2)
 	c.MustRun(t, "operator", "config", "set", "access", "withdrawn")
 	wait.Until(t, "the node has stored the new epoch", func() bool {

@@ -20,9 +20,9 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/modules"
 	"trivet/node/module/deploy"
-	"trivet/node/module/deploytest"
 	"trivet/node/module/instance"
 	"trivet/proto/tricorder/deployer"
+	"trivet/test/kit/deploytest"
 )
 
 var errKilled = errs.Errorf(codes.Aborted, "signal: killed")

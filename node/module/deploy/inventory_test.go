@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"trivet/internal/module/modbundle"
-	"trivet/node/module/deploytest"
+	"trivet/test/kit/deploytest"
 )
 
 func TestInventoryStopsUnassignedModules(t *testing.T) {

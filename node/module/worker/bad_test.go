@@ -22,10 +22,10 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
-	"trivet/node/module/deploytest"
 	"trivet/proto/tricorder/deployer"
 	"trivet/rowset"
 	"trivet/test/kit/bpftest"
+	"trivet/test/kit/deploytest"
 	"trivet/test/kit/wait"
 )
 

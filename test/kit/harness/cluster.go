@@ -28,6 +28,7 @@ import (
 	"trivet/internal/sys/netns"
 	"trivet/node/debug/image"
 	"trivet/node/traffic/steal"
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/netnstest"
 )
 
@@ -76,7 +77,7 @@ type Cluster struct {
 	ModuleSettings map[string]any
 	// Dev holds the server processes, and Ops an operator connection to each.
 	Dev *devenv.Env
-	Ops *devenv.Operators
+	Ops *devtest.Operators
 	// CLINet, if set, is the network namespace of CLI commands. CLIEnv is added to
 	// their environment.
 	CLINet *netnstest.Namespace
@@ -199,10 +200,10 @@ func startServers(t testing.TB, o devenv.Options) *Cluster {
 		}
 	})
 	_, err = env.Issue(provision.NodesDir, NodeName)
-	if err := cmp.Or(err, env.AddClient(OtherClientContext)); err != nil {
+	if err := cmp.Or(err, devtest.AddClient(env, OtherClientContext)); err != nil {
 		t.Fatal(err)
 	}
-	c.Ops, err = env.Operators(Deadline(t, startTimeout))
+	c.Ops, err = devtest.Connect(Deadline(t, startTimeout), env)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -218,7 +219,7 @@ func (c *Cluster) CredentialsDir(roleDir, name string) string {
 // AddContext adds a CLI context that uses the credentials in credsDir.
 func (c *Cluster) AddContext(t testing.TB, name, credsDir string) {
 	t.Helper()
-	if err := c.Dev.AddContext(name, credsDir); err != nil {
+	if err := devtest.AddContext(c.Dev, name, credsDir); err != nil {
 		t.Fatal(err)
 	}
 }

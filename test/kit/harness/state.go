@@ -164,7 +164,7 @@ func (c *Cluster) Carriers(ctx context.Context) ([]float64, error) {
 	perServer := make([]float64, len(c.Dev.Servers))
 	for i := range perServer {
 		var err error
-		perServer[i], err = c.Dev.Metric(ctx, i, "trivet_relay_streams")
+		perServer[i], err = c.Dev.Servers[i].Metric(ctx, "trivet_relay_streams")
 		if err != nil {
 			return nil, err
 		}

@@ -16,7 +16,7 @@ import (
 	"go.uber.org/goleak"
 
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/stealtest"
+	"trivet/test/kit/stealtest"
 	"trivet/test/kit/wait"
 	"trivet/tunnel"
 )

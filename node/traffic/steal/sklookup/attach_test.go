@@ -14,8 +14,8 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/sys/netns"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/stealtest"
 	"trivet/test/kit/errtest"
+	"trivet/test/kit/stealtest"
 	"trivet/test/kit/wait"
 )
 

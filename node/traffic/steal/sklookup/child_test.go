@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/stealtest"
+	"trivet/test/kit/stealtest"
 )
 
 // child is a traffic process.

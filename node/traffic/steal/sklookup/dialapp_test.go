@@ -12,7 +12,7 @@ import (
 
 	"trivet/internal/sys/netns"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/stealtest"
+	"trivet/test/kit/stealtest"
 )
 
 func TestPodLocalConnections(t *testing.T) {

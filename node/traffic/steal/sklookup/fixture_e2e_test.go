@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/stealtest"
 	"trivet/test/kit/needs"
+	"trivet/test/kit/stealtest"
 )
 
 // requireSkLookup skips the test if sk_lookup is unsupported.

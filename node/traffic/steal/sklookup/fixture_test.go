@@ -19,7 +19,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"trivet/node/traffic/steal/internal/stealtest"
+	"trivet/test/kit/stealtest"
 )
 
 func TestMain(m *testing.M) {

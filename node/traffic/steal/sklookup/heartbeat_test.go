@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/stealtest"
+	"trivet/test/kit/stealtest"
 )
 
 func TestHeartbeatAgeControlsStealing(t *testing.T) {

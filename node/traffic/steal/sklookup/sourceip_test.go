@@ -15,10 +15,10 @@ import (
 	"testing"
 
 	"trivet/internal/sys/netns"
-	"trivet/node/internal/cgrouptest"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/stealtest"
+	"trivet/test/kit/cgrouptest"
+	"trivet/test/kit/stealtest"
 )
 
 // startAppProcess runs appMain in the pod and in cgroup.

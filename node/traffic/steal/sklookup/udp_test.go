@@ -16,9 +16,9 @@ import (
 
 	"trivet/internal/sys/netns"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/stealtest"
 	"trivet/node/traffic/udp"
 	"trivet/test/kit/netnstest"
+	"trivet/test/kit/stealtest"
 )
 
 // udpApp starts a server in the pod that echoes datagrams prefixed with name. Its

@@ -1,6 +1,7 @@
 //go:build linux
 
-package devenv
+// Package devtest inspects and changes a development cluster for tests.
+package devtest
 
 import (
 	"bytes"
@@ -12,22 +13,25 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/client"
+	"trivet/dev/devenv"
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
+const pollInterval = 20 * time.Millisecond
+
 // Operators holds a separate operator connection to each server, so that their
 // responses can be compared.
 type Operators struct {
-	env *Env
+	env *devenv.Env
 	// Clients are in the order of Env.Servers.
 	Clients []operatorsvc.OperatorClient
 	pools   []*client.Pool
 }
 
-// Operators connects to every server. The caller must close the result.
-func (e *Env) Operators(ctx context.Context) (*Operators, error) {
+// Connect connects to every server. The caller must close the result.
+func Connect(ctx context.Context, e *devenv.Env) (*Operators, error) {
 	file, err := client.LoadFile(e.ContextFile)
 	if err != nil {
 		return nil, err

@@ -1,11 +1,12 @@
 //go:build linux
 
-package devenv
+package devtest
 
 import (
 	"errors"
 
 	"trivet/client"
+	"trivet/dev/devenv"
 	"trivet/dev/launch"
 	"trivet/internal/auth/provision"
 )
@@ -14,8 +15,8 @@ import (
 // starts it. If token is empty, AddServer issues the server's credentials itself.
 // Existing [Operators] do not include the new server.
 //
-// AddServer must not be called concurrently with other methods.
-func (e *Env) AddServer(name, token string) (*launch.Process, error) {
+// AddServer must not be called concurrently with other uses of e.
+func AddServer(e *devenv.Env, name, token string) (*launch.Process, error) {
 	if token == "" {
 		if _, err := e.Issue(provision.ServersDir, name); err != nil {
 			return nil, err
@@ -34,8 +35,8 @@ func (e *Env) AddServer(name, token string) (*launch.Process, error) {
 }
 
 // DropServer stops the last server and removes it from Servers. It must not be
-// called concurrently with other methods.
-func (e *Env) DropServer() error {
+// called concurrently with other uses of e.
+func DropServer(e *devenv.Env) error {
 	last := len(e.Servers) - 1
 	if last < 0 {
 		return errors.New("no server to drop")
@@ -45,24 +46,21 @@ func (e *Env) DropServer() error {
 	return err
 }
 
-// DataDir returns the data directory of the named server.
-func (e *Env) DataDir(name string) string { return e.Path(name) }
-
 // AddClient issues credentials for another developer and adds a CLI context of that name.
-func (e *Env) AddClient(name string) error {
+func AddClient(e *devenv.Env, name string) error {
 	dir, err := e.Issue(provision.ClientsDir, name)
 	if err != nil {
 		return err
 	}
-	return e.AddContext(name, dir)
+	return AddContext(e, name, dir)
 }
 
 // AddContext adds a CLI context that uses the given credentials directory.
-func (e *Env) AddContext(name, credentials string) error {
+func AddContext(e *devenv.Env, name, credentials string) error {
 	file, err := client.LoadFile(e.ContextFile)
 	if err != nil {
 		return err
 	}
-	file.Put(e.newContext(name, credentials))
+	file.Put(client.Context{Name: name, Servers: e.Addresses, Credentials: credentials, Namespace: devenv.SampleNamespace})
 	return file.Save()
 }
