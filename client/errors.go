@@ -51,16 +51,10 @@ const (
 const (
 	// ReasonNoContext means that the context file or the named context does not exist.
 	ReasonNoContext = "NO_CONTEXT"
-	// ReasonCertExpired means that a certificate has expired and cannot be renewed.
-	ReasonCertExpired = pki.ReasonExpired
 	// ReasonForeignCA means that the client and the server do not trust the same CA.
 	ReasonForeignCA = pki.ReasonForeignCA
-	// ReasonCertRefused means that the server rejected the client's certificate.
-	ReasonCertRefused = pki.ReasonRefused
 	// ReasonCertRevoked means that the certificate predates a denial or has a retired issuer.
 	ReasonCertRevoked = pki.ReasonRevoked
-	// ReasonRoleNotAllowed means that the certificate's role may not call the RPC.
-	ReasonRoleNotAllowed = "ROLE_NOT_ALLOWED"
 )
 
 // Reasons for errors on Kubernetes.
@@ -69,10 +63,6 @@ const (
 	ReasonNoKubeconfig = kubeaccess.ReasonNoKubeconfig
 	// ReasonNotInstalled means that the cluster has no trivet installation.
 	ReasonNotInstalled = kubeaccess.ReasonNotInstalled
-	// ReasonKubernetesForbidden means that an RBAC rule is missing. The message names it.
-	ReasonKubernetesForbidden = kube.ReasonForbidden
-	// ReasonKubernetesUnauthorized means that the Kubernetes credentials are invalid or expired.
-	ReasonKubernetesUnauthorized = kube.ReasonUnauthorized
 	// ReasonKubernetesUnavailable means that the API server is down or slow.
 	ReasonKubernetesUnavailable = kube.ReasonUnavailable
 )

@@ -39,7 +39,6 @@ func (s *Server) wireCatalog(svc *services) error {
 	s.tasks = append(s.tasks, func(ctx context.Context) { egress.Run(ctx, svc.feeds, s.cfg.Kubernetes.Namespace) })
 	s.health.Add(egress.Check)
 	svc.placement = &doctor.Kubernetes{Namespace: s.cfg.Kubernetes.Namespace, ListNodes: inv.ListNodes}
-	svc.metrics.MustRegister(inventoryMetrics(inv.Counts))
 	return nil
 }
 

@@ -126,7 +126,7 @@ func (s *Server) wireServices() (err error) {
 		raftMetrics(s.replica, s.engine), stateMetrics(s.machine, s.monitor), leaderExitMetrics(s.watch),
 		healthMetrics(s.health), buildMetrics(cfg.Version), identityMetrics(cfg.Source, s.sealer),
 		admissionMetrics(s.ports, svc.guard), s.leader.System().Collector("trivet"), relayMetrics(s.relay),
-		tunnelMetrics(svc.exchange, svc.outbound, s.registry), managerMetrics(svc.manager, svc.dns), findingMetrics(svc.diagnosis),
+		tunnelMetrics(svc.exchange, s.registry), managerMetrics(svc.manager, svc.dns), findingMetrics(svc.diagnosis),
 	)
 	s.wireBackups(svc)
 	evictor := identity.Evictor{

@@ -12,7 +12,10 @@ const unsentBytes = 256 << 10
 
 // LimitUnsent makes writes to c wait for a slow reader before the kernel has queued megabytes
 // for it. It does nothing unless c is a TCP connection.
-func LimitUnsent(c net.Conn) {
+func LimitUnsent(c net.Conn) { LimitUnsentTo(c, unsentBytes) }
+
+// LimitUnsentTo is like [LimitUnsent] with another number of bytes.
+func LimitUnsentTo(c net.Conn, bytes int) {
 	tcp, ok := innermost(c).(*net.TCPConn)
 	if !ok {
 		return
@@ -20,7 +23,7 @@ func LimitUnsent(c net.Conn) {
 	// These calls fail only if c is closed.
 	if raw, err := tcp.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, unsentBytes)
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, bytes)
 		})
 	}
 }

@@ -6,11 +6,11 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
+
+	"trivet/tunnel"
 )
 
 // A restartableServer is a gRPC server that can disconnect all clients and keep
@@ -56,7 +56,7 @@ func (s *restartableServer) serve(lis net.Listener) error {
 		if err != nil {
 			return err
 		}
-		limitUnsent(conn)
+		tunnel.LimitUnsentTo(conn, unsentBytes)
 		for !s.queue().put(conn) {
 			// The queue was closed by restart or stop. After a restart, try the new queue.
 			if s.isStopped() {
@@ -70,21 +70,6 @@ func (s *restartableServer) serve(lis net.Listener) error {
 // unsentBytes bounds the bytes that a socket queues beyond the data in flight. gRPC's streams are interleaved only
 // above the socket, so a longer queue of downloads would delay the answer to a keepalive.
 const unsentBytes = 64 << 10
-
-// limitUnsent applies unsentBytes to the socket below the wrappers of conn, if it has one.
-func limitUnsent(conn net.Conn) {
-	switch c := conn.(type) {
-	case syscall.Conn:
-		// These fail only for a closed socket.
-		if raw, err := c.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) {
-				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, unsentBytes)
-			})
-		}
-	case interface{ NetConn() net.Conn }:
-		limitUnsent(c.NetConn())
-	}
-}
 
 // startLocked starts the active server. The caller must hold mu.
 func (s *restartableServer) startLocked(addr net.Addr) {

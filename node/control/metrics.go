@@ -4,8 +4,6 @@ package control
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
-
-	"trivet/internal/rpc/serverpool"
 )
 
 // Metrics holds the metrics of the control stream and the fence store.
@@ -31,12 +29,4 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		m.rejected.WithLabelValues(reason)
 	}
 	return m
-}
-
-// RegisterPoolMetrics registers the failover counter of pool with reg.
-func RegisterPoolMetrics(reg prometheus.Registerer, pool *serverpool.Pool) {
-	reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
-		Name: "trivet_node_manager_failovers_total",
-		Help: "Number of times the node lost its current server.",
-	}, func() float64 { return float64(pool.Failovers()) }))
 }

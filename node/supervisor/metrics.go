@@ -7,7 +7,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"trivet/node/ipc"
-	"trivet/node/traffic/steal"
 )
 
 // Values of the reason label of the restart counters.
@@ -51,30 +50,16 @@ func (s *Supervisor) registerMetrics() {
 // stealCollector exports the counters of the sk_lookup programs.
 type stealCollector struct{ pods *podSet }
 
-var lookupsDesc = prometheus.NewDesc("trivet_node_steal_lookups_total",
-	"Socket lookups seen by the sk_lookup programs, by result.", []string{"result"}, nil)
-
 var overrunDesc = prometheus.NewDesc("trivet_node_datagrams_overrun_total",
 	"Stolen datagrams that the kernel dropped because the traffic process did not read them in time.", nil, nil)
 
 // Describe implements prometheus.Collector.
 func (c stealCollector) Describe(ch chan<- *prometheus.Desc) {
-	ch <- lookupsDesc
 	ch <- overrunDesc
 }
 
 // Collect implements prometheus.Collector.
 func (c stealCollector) Collect(ch chan<- prometheus.Metric) {
 	stats := c.pods.stats()
-	for result, n := range byResult(stats) {
-		ch <- prometheus.MustNewConstMetric(lookupsDesc, prometheus.CounterValue, float64(n), result)
-	}
 	ch <- prometheus.MustNewConstMetric(overrunDesc, prometheus.CounterValue, float64(stats.Overrun))
-}
-
-func byResult(s steal.Stats) map[string]uint64 {
-	return map[string]uint64{
-		"stolen": s.Stolen, "exempt": s.Exempt, "stale": s.Stale,
-		"no_listener": s.NoListener, "assign_error": s.AssignError, "not_armed": s.NotArmed,
-	}
 }

@@ -242,14 +242,8 @@ func (p *podSet) stats() steal.Stats {
 	return sum
 }
 
-// addStats sums the kernel-side counters.
+// addStats sums the kernel-side counters that are exported.
 func addStats(a, b steal.Stats) steal.Stats {
-	a.Stolen += b.Stolen
-	a.Exempt += b.Exempt
-	a.Stale += b.Stale
-	a.NoListener += b.NoListener
-	a.AssignError += b.AssignError
-	a.NotArmed += b.NotArmed
 	a.Overrun += b.Overrun
 	return a
 }

@@ -15,9 +15,6 @@ func (n *Carriers) RegisterMetrics(reg prometheus.Registerer) {
 		promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, load)
 	}
 	gauge("trivet_node_carriers", "Client carriers currently open.", func() float64 { return float64(n.Stats().Carriers) })
-	gauge("trivet_node_carrier_streams", "Streams currently open on carriers.", func() float64 { return float64(n.Stats().Streams) })
-	gauge("trivet_node_carrier_memory_bytes", "Memory reserved for stream windows and buffers beyond their minimum.",
-		func() float64 { return float64(n.budget.Used()) })
 	drops.Export(reg, "rejected_stream", func() uint64 { return n.Stats().Rejected })
 	drops.Export(reg, "withdrawn_stream", func() uint64 { return n.Stats().Withdrawn })
 	drops.Export(reg, "malformed_carrier", func() uint64 { return n.Stats().Violations })

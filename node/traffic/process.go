@@ -116,7 +116,6 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		return err
 	}
 	defer pool.Close()
-	control.RegisterPoolMetrics(registry, pool)
 	background, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	wg.Go(func() { reloadLoop(background, sources, certs, logger) })

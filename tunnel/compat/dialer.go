@@ -27,21 +27,18 @@ type Dialer struct {
 	// MaxOpen limits concurrent connections. Zero means [tunnel.MaxDialed].
 	MaxOpen int64
 
-	open                     atomic.Int64
-	reached, failed, refused atomic.Uint64
+	open             atomic.Int64
+	reached, refused atomic.Uint64
 }
 
-// DialerStats holds a Dialer's statistics. All but Open are cumulative.
+// DialerStats holds a Dialer's statistics.
 type DialerStats struct {
-	Open                     int64
-	Reached, Failed, Refused uint64
+	Reached, Refused uint64
 }
 
 // Stats returns the counters.
 func (d *Dialer) Stats() DialerStats {
-	return DialerStats{
-		Open: d.open.Load(), Reached: d.reached.Load(), Failed: d.failed.Load(), Refused: d.refused.Load(),
-	}
+	return DialerStats{Reached: d.reached.Load(), Refused: d.refused.Load()}
 }
 
 // Refuse sends DialReject without dialing. It returns cause, or the send error, for
@@ -71,7 +68,6 @@ func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo
 	conn, err := dial(dctx, info.ConnID.Protocol().String(), info.ConnID.Destination().String())
 	cancel()
 	if err != nil {
-		d.failed.Add(1)
 		return reject(s, errs.New(codes.Unavailable, tunnel.ReasonRejected, "connect to %s: %w", info.ConnID.Destination(), err))
 	}
 	d.reached.Add(1)

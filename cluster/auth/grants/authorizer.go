@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -70,8 +69,6 @@ type Authorizer struct {
 	mu       sync.Mutex
 	round    context.Context // done when access must be checked again; guarded by mu
 	endRound context.CancelFunc
-
-	endedIntercepts, endedStreams atomic.Uint64
 }
 
 // New returns an Authorizer. The caller must call Run.

@@ -111,7 +111,6 @@ func (a *Authorizer) revoke(ctx context.Context, row *commandv1.InterceptRow, ca
 	denial := errs.From(cause)
 	err := a.update(ctx, row, &commandv1.SetIntercept{Revoke: true, Message: "access was revoked: " + denial.Message, Hint: denial.Hint})
 	if err == nil {
-		a.endedIntercepts.Add(1)
 		a.cfg.Logger.Info("revoked intercept", "intercept", row.GetSpec().GetName(), "identity", row.GetIdentity(), "cause", cause)
 	} else if ctx.Err() == nil {
 		a.cfg.Logger.Warn("failed to revoke intercept; it continues", "intercept", row.GetSpec().GetName(), "err", err)

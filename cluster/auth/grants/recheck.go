@@ -110,7 +110,6 @@ func (a *Authorizer) Hold(ctx context.Context, check func(context.Context) error
 				err = check(round)
 			}
 			if IsDenied(err) || errs.Reason(err) == ReasonChanged {
-				a.endedStreams.Add(1)
 				stream.cancel(revocation{err})
 				return
 			}
@@ -124,9 +123,4 @@ func withoutWaiting(round context.Context) context.Context {
 	ctx, cancel := context.WithCancel(round)
 	cancel()
 	return ctx
-}
-
-// Revocations returns the number of revocations by kind.
-func (a *Authorizer) Revocations() map[string]uint64 {
-	return map[string]uint64{"intercept": a.endedIntercepts.Load(), "stream": a.endedStreams.Load()}
 }

@@ -83,8 +83,6 @@ type Config struct {
 	StageSealKey func(ctx context.Context, secret []byte) error
 	// Advertise is this server's main address.
 	Advertise string
-	// TTL returns the lifetime of new certificates. It defaults to pki.DefaultTTL.
-	TTL func(pki.Role) time.Duration
 	// VerifyClock, if not nil, returns an error while this server's clock is known to be
 	// wrong. It then issues no certificates by enrollment or renewal.
 	VerifyClock func() error
@@ -111,9 +109,6 @@ type Authority struct {
 
 // New returns an Authority after saving the keyring in cfg.DataDir.
 func New(cfg Config) (*Authority, error) {
-	if cfg.TTL == nil {
-		cfg.TTL = pki.DefaultTTL
-	}
 	if cfg.VerifyClock == nil {
 		cfg.VerifyClock = func() error { return nil }
 	}
@@ -168,7 +163,7 @@ func (a *Authority) activeCA(root *fsm.Root) (*pki.CA, error) {
 // it replaces, or nil.
 func (a *Authority) sign(ca *pki.CA, id pki.ID, cutoff int64, csr []byte, previous *x509.Certificate) (pki.Signed, error) {
 	now := a.now()
-	ttl := a.cfg.TTL(id.Role)
+	ttl := pki.DefaultTTL(id.Role)
 	if previous != nil && now.Before(previous.NotBefore) {
 		// The clock was ahead then or is behind now. The new certificate covers both cases.
 		ttl = max(ttl, previous.NotAfter.Sub(now))

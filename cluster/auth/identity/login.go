@@ -28,6 +28,6 @@ func (a *Authority) IssueLogin(t pki.Template, csr []byte) ([]byte, error) {
 	}
 	now := a.now()
 	t.Cutoff = new(max(cutoffOf(root, t.ID), a.cfg.Source.Revocations().Cutoff(t.ID)))
-	t.TTL = min(t.TTL, a.cfg.TTL(t.ID.Role), max(ca.NotAfter().Sub(now), time.Second))
+	t.TTL = min(t.TTL, pki.DefaultTTL(t.ID.Role), max(ca.NotAfter().Sub(now), time.Second))
 	return ca.SignCSR(csr, t, now)
 }

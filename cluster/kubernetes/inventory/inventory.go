@@ -285,14 +285,3 @@ func (v *Inventory) Hold(ctx context.Context, session string, w *commandv1.Workl
 	_, err := v.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: op}})
 	return err
 }
-
-// Counts returns the number of cached objects of each kind.
-func (v *Inventory) Counts() map[string]int {
-	v.mu.RLock()
-	defer v.mu.RUnlock()
-	counts := make(map[string]int)
-	for _, s := range sources {
-		counts[s.kind] = len(v.graph.byKind[s.kind])
-	}
-	return counts
-}

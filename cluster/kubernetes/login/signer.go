@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -59,7 +58,6 @@ type Signer struct {
 	mu    sync.Mutex // serializes insertion into users
 	users *lru.Cache // *history by user name
 
-	issued, refused, failed atomic.Uint64
 }
 
 // A task answers or deletes a request. The queue holds at most one of each kind for each
@@ -72,11 +70,6 @@ type task struct {
 
 // New returns a Signer.
 func New(cfg Config) *Signer { return &Signer{cfg: cfg, users: lru.New(maxUsers)} }
-
-// Stats returns the number of logins by result.
-func (s *Signer) Stats() map[string]uint64 {
-	return map[string]uint64{"issued": s.issued.Load(), "refused": s.refused.Load(), "failed": s.failed.Load()}
-}
 
 // Run serves requests until ctx is done.
 func (s *Signer) Run(ctx context.Context) {
@@ -131,7 +124,6 @@ func (s *Signer) work(ctx context.Context, queue workqueue.TypedDelayingInterfac
 		}
 		if err := s.runTask(ctx, t, store); err != nil && !apierrors.IsNotFound(err) {
 			if !apierrors.IsConflict(err) && ctx.Err() == nil {
-				s.failed.Add(1)
 				s.cfg.Logger.Warn("failed to process login request", "request", t.name, "err", err)
 			}
 			queue.AddAfter(t, retryDelay)
@@ -166,7 +158,6 @@ func (s *Signer) answer(ctx context.Context, req *request) error {
 		return err // another server may be able to sign
 	}
 	if err != nil {
-		s.refused.Add(1)
 		refusal := errs.From(err)
 		// Failed, unlike Denied, is valid after an approval.
 		addCondition(req, certificatesv1.CertificateFailed, refusal.Reason, strings.TrimSuffix(refusal.Message+"; "+refusal.Hint, "; "))
@@ -182,7 +173,6 @@ func (s *Signer) answer(ctx context.Context, req *request) error {
 	if err := s.cfg.Client.Update(ctx, kube.SigningRequests, "", req.Name, req, "status"); err != nil {
 		return err
 	}
-	s.issued.Add(1)
 	return nil
 }
 

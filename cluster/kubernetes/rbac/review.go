@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -51,8 +50,6 @@ type Reviewer struct {
 	// userReviews and nodeReviews count the reviews that wait or run, by name.
 	userReviews, nodeReviews *limit.Quota[string]
 	flights                  singleflight.Group
-
-	hits, allowed, denied, failed atomic.Uint64
 }
 
 // A question asks whether a user has a rule.
@@ -99,7 +96,6 @@ func (r *Reviewer) decide(ctx context.Context, q question) (bool, error) {
 	rule := q.rule
 	key := sha256.Sum256(fmt.Appendf(nil, "%q %s", []string{rule.Verb, rule.Group, rule.Resource, rule.Namespace, rule.Name}, q.user))
 	if cached, ok := r.decisions.Get(key); ok && r.isFresh(cached.(decision), q) {
-		r.hits.Add(1)
 		return cached.(decision).allowed, nil
 	}
 	if err := ctx.Err(); err != nil && !q.recheck {
@@ -112,14 +108,8 @@ func (r *Reviewer) decide(ctx context.Context, q question) (bool, error) {
 		if err != nil && q.recheck && rule.Namespace != "" && !r.bindings.mayGrant(q.user, rule) {
 			d, err = r.reviewUnbound(ctx, q.user, rule)
 		}
-		switch {
-		case err != nil:
-			r.failed.Add(1)
+		if err != nil {
 			return false, unavailable(err)
-		case d.allowed:
-			r.allowed.Add(1)
-		default:
-			r.denied.Add(1)
 		}
 		r.decisions.Add(key, d)
 		return d.allowed, nil
@@ -208,11 +198,4 @@ func (r *Reviewer) review(ctx context.Context, q question) (decision, error) {
 func unavailable(err error) error {
 	return errs.New(codes.FailedPrecondition, kube.ReasonUnavailable, "the trivet server cannot check permissions: %s", err.Error()).
 		WithHint("%s", errs.From(err).Hint)
-}
-
-// Stats returns the number of checks by result.
-func (r *Reviewer) Stats() map[string]uint64 {
-	return map[string]uint64{
-		"cached": r.hits.Load(), "allowed": r.allowed.Load(), "denied": r.denied.Load(), "failed": r.failed.Load(),
-	}
 }

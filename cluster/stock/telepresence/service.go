@@ -76,7 +76,6 @@ type Service struct {
 	// authority is cfg.Catalog on Kubernetes, and otherwise nil.
 	authority catalog.Authority
 
-	reportedIn, reportedOut atomic.Uint64
 	// lookups is a semaphore for DNS queries.
 	lookups        chan struct{}
 	lookupsRefused atomic.Uint64

@@ -243,17 +243,7 @@ func (s *Service) Depart(ctx context.Context, info *manager.SessionInfo) (*empty
 	return new(emptypb.Empty), s.cfg.Sessions.End(ctx, identity, info.GetSessionId())
 }
 
-// ReportMetrics records the byte counts of a finished stream. Unknown sessions are
-// ignored.
-func (s *Service) ReportMetrics(_ context.Context, m *manager.TunnelMetrics) (*emptypb.Empty, error) {
-	if _, ok := s.cfg.Core.Root().Session(m.GetClientSessionId()); ok {
-		s.reportedIn.Add(m.GetIngressBytes())
-		s.reportedOut.Add(m.GetEgressBytes())
-	}
+// ReportMetrics accepts and ignores the byte counts of a finished stream.
+func (s *Service) ReportMetrics(context.Context, *manager.TunnelMetrics) (*emptypb.Empty, error) {
 	return new(emptypb.Empty), nil
-}
-
-// Reported returns the bytes that agents reported to and from workstations.
-func (s *Service) Reported() (ingress, egress uint64) {
-	return s.reportedIn.Load(), s.reportedOut.Load()
 }

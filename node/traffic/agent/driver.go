@@ -204,7 +204,6 @@ func (d *driver) apply(ctx context.Context, p plan) map[string]*nodev1.ReviewInt
 	}
 	if d.pod == nil {
 		if err := d.attach(ctx); err != nil {
-			d.cfg.Metrics.armFailures.Inc()
 			d.cfg.Logger.Error("failed to attach to pod; retrying", "err", err)
 			d.retryAfter(d.backoff.Next())
 			d.trackRoutes(p)

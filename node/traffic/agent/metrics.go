@@ -17,8 +17,7 @@ var stateLabels = map[nodev1.PodState]string{nodev1.PodState_POD_STATE_INTERCEPT
 // Metrics holds the metrics shared by all agents of a process.
 type Metrics struct {
 	reviews, existing *prometheus.CounterVec
-	armed, sessions   prometheus.Gauge
-	armFailures       prometheus.Counter
+	armed             prometheus.Gauge
 }
 
 // NewMetrics creates the agent metrics and registers them with reg.
@@ -36,14 +35,6 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		armed: auto.NewGauge(prometheus.GaugeOpts{
 			Name: "trivet_node_ports_armed",
 			Help: "Ports whose new connections are stolen.",
-		}),
-		sessions: auto.NewGauge(prometheus.GaugeOpts{
-			Name: "trivet_node_agents_connected",
-			Help: "Agents connected to a server.",
-		}),
-		armFailures: auto.NewCounter(prometheus.CounterOpts{
-			Name: "trivet_node_arm_failures_total",
-			Help: "Failures to attach to a pod or to arm a port.",
 		}),
 	}
 	for _, mode := range []string{endedByMove, endedByGoAway, endedByClose, endedByReset} {

@@ -133,7 +133,6 @@ func (d *driver) setPorts(wanted map[forward.Port]portMode, watchErr error) map[
 			continue
 		}
 		if err := d.armPort(port, watchErr); err != nil {
-			d.cfg.Metrics.armFailures.Inc()
 			d.cfg.Logger.Error("failed to arm port", "port", port, "err", err)
 			failed[port], wanted[port] = err, disarmed // which undoes a partial arm
 		}

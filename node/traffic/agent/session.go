@@ -73,8 +73,6 @@ func (a *Agent) serveSession(ctx context.Context, server *serverpool.Conn, stock
 		return fmt.Errorf("register agent: %w", err)
 	}
 	a.session.swap(id)
-	a.cfg.Metrics.sessions.Inc()
-	defer a.cfg.Metrics.sessions.Dec()
 	a.cfg.Logger.Info("agent session established", "server", server.Server, "session", id)
 	onRegistered()
 

@@ -142,7 +142,6 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 		cfg: cfg, metrics: newMetrics(cfg.Registry, &cfg.Meter.total), dialer: new(compat.Dialer),
 		abandoned: limit.NewQuota[string](cmp.Or(cfg.MaxAbandoned, DefaultMaxAbandoned), math.MaxInt),
 	}
-	f.metrics.registerDialer(f.dialer)
 	ref, err := actor.Spawn(parent, actor.Spec[message]{
 		Name: "forwarder", Kind: "forwarder", Capacity: mailboxSize,
 		Lost: func(m message) {

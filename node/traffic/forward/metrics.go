@@ -10,7 +10,6 @@ import (
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/udp"
 	"trivet/tunnel"
-	"trivet/tunnel/compat"
 )
 
 // outcome is the metric label for where a stolen connection ended up.
@@ -148,21 +147,6 @@ func (m *metrics) registerHTTP() {
 		m.httpEvents.WithLabelValues(string(e))
 	}
 	m.reg.MustRegister(requests, m.httpEvents)
-}
-
-// registerDialer exports the statistics of outbound connections.
-func (m *metrics) registerDialer(d *compat.Dialer) {
-	m.reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "trivet_node_outbound_connections", Help: "Outbound connections from pods currently open.",
-	}, func() float64 { return float64(d.Stats().Open) }))
-	count := func(outcome string, load func() uint64) {
-		m.reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "trivet_node_outbound_dials_total", Help: "Outbound dials from pods, by outcome.", ConstLabels: prometheus.Labels{"outcome": outcome},
-		}, func() float64 { return float64(load()) }))
-	}
-	count("reached", func() uint64 { return d.Stats().Reached })
-	count("failed", func() uint64 { return d.Stats().Failed })
-	count("refused", func() uint64 { return d.Stats().Refused })
 }
 
 func (m *metrics) recordOutcome(out outcome, cause reason) {

@@ -39,13 +39,6 @@ const (
 	reasonUnreachable = "POD_PORT_UNREACHABLE"
 )
 
-// Values of the outcome label.
-const (
-	outcomeConnected = "connected"
-	outcomeDenied    = "denied"
-	outcomeFailed    = "failed"
-)
-
 // Config holds the dependencies of a Server.
 type Config struct {
 	// Node is the node's name, and GrantKeys returns the keys that verify its grants.
@@ -66,7 +59,6 @@ type Server struct {
 	cfg        Config
 	admissions *semaphore.Weighted // of maxAdmissions
 	open       prometheus.Gauge
-	outcomes   *prometheus.CounterVec
 }
 
 // New returns a Server and registers its metrics.
@@ -77,14 +69,8 @@ func New(cfg Config) *Server {
 		open: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "trivet_node_port_forward_connections_open", Help: "Port-forward connections currently open.",
 		}),
-		outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "trivet_node_port_forward_connections_total", Help: "Port-forward connections by outcome (connected, denied, failed).",
-		}, []string{"outcome"}),
 	}
-	for _, outcome := range []string{outcomeConnected, outcomeDenied, outcomeFailed} {
-		s.outcomes.WithLabelValues(outcome)
-	}
-	cfg.Registry.MustRegister(s.open, s.outcomes)
+	cfg.Registry.MustRegister(s.open)
 	return s
 }
 
@@ -104,12 +90,6 @@ func (s *Server) Serve(ctx context.Context, st *carrier.Stream) {
 	}
 	if err == nil {
 		return
-	}
-	forwardsPort := req.GetPodPort() != nil && !req.GetPodPort().GetDryRun()
-	if errs.Code(err) == codes.PermissionDenied {
-		s.outcomes.WithLabelValues(outcomeDenied).Inc()
-	} else if forwardsPort || req.GetPod().GetDial() != nil {
-		s.outcomes.WithLabelValues(outcomeFailed).Inc()
 	}
 	s.cfg.Logger.Debug("rejected port-forward connection", "user", st.Peer().ID.String(), "err", err)
 	st.Reset(err)
@@ -161,7 +141,6 @@ func userOf(st *carrier.Stream) string { return pki.Attributes(st.Peer().TLS.Pee
 
 // splice copies between st and conn, which was made in pod, until either ends or the pod is gone.
 func (s *Server) splice(ctx context.Context, pod *workload.Pod, st *carrier.Stream, conn net.Conn) {
-	s.outcomes.WithLabelValues(outcomeConnected).Inc()
 	s.open.Inc()
 	defer s.open.Dec()
 	ctx, cancel := context.WithCancel(ctx)

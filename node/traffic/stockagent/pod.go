@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"trivet/internal/limit"
 	"trivet/internal/retry"
@@ -54,20 +53,15 @@ type Config struct {
 
 // An Adapter holds the state that the pods of a traffic process share.
 type Adapter struct {
-	cfg                 Config
-	evictions, failures prometheus.Counter
+	cfg       Config
+	evictions prometheus.Counter
 }
 
 // New returns an Adapter and registers its metrics.
 func New(cfg Config) *Adapter {
-	auto := promauto.With(cfg.Registry)
 	return &Adapter{
 		cfg:       cfg,
 		evictions: drops.Counter(cfg.Registry, "agent_connection"),
-		failures: auto.NewCounter(prometheus.CounterOpts{
-			Name: "trivet_node_agent_service_failures_total",
-			Help: "Failures of the agent service listener in a pod.",
-		}),
 	}
 }
 
@@ -140,7 +134,6 @@ func (p *Pod) ServeAPI(ctx context.Context) {
 			err = p.api.Serve(ctx, ln)
 		}
 		if err != nil && ctx.Err() == nil {
-			p.failures.Inc()
 			p.logger.Warn("agent service failed; retrying", "port", port, "err", err)
 		}
 		_ = backoff.Wait(ctx) // the loop checks ctx

@@ -45,15 +45,8 @@ type Server struct {
 
 // NewServer returns a Server and registers its metrics.
 func NewServer(reg prometheus.Registerer) *Server {
-	open := prometheus.NewGaugeVec(prometheus.GaugeOpts{
-		Name: "trivet_node_sftp_open", Help: "SFTP resources in use, by kind (sessions, handles).",
-	}, []string{"kind"})
-	reg.MustRegister(open)
 	newQuota := func(kind string, perPod, total int) *quota {
-		return &quota{
-			kind: kind, units: limit.NewQuota[string](perPod, total),
-			open: open.WithLabelValues(kind), refused: drops.Counter(reg, "sftp_"+kind),
-		}
+		return &quota{kind: kind, units: limit.NewQuota[string](perPod, total), refused: drops.Counter(reg, "sftp_"+kind)}
 	}
 	return &Server{newQuota("sessions", maxPodSessions, maxSessions), newQuota("handles", maxPodHandles, maxHandles)}
 }
@@ -82,11 +75,10 @@ func (s *Server) Start(ctx context.Context, conn io.ReadWriteCloser, e Export) (
 	return closed, nil
 }
 
-// A quota limits a resource and exports its use.
+// A quota limits a resource and counts the refusals.
 type quota struct {
 	kind    string
 	units   *limit.Quota[string]
-	open    prometheus.Gauge
 	refused prometheus.Counter
 }
 
@@ -95,11 +87,9 @@ func (q *quota) acquire(pod string) error {
 		q.refused.Inc()
 		return errs.Errorf(codes.ResourceExhausted, "too many SFTP %s are open for the pod or on its node", q.kind)
 	}
-	q.open.Inc()
 	return nil
 }
 
 func (q *quota) release(pod string) {
 	q.units.Release(pod)
-	q.open.Dec()
 }
