@@ -41,7 +41,6 @@ var (
 		"connect":          developerRoles,
 		"catch":            developerRoles,
 		"run":              developerRoles,
-		"port-forward":     developerRoles,
 		"profile":          rowRoles,
 		"top":              rowRoles,
 	}
