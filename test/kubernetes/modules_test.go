@@ -149,7 +149,7 @@ func checkPeerNames(t *testing.T, ns, other namespace, dev *user) {
 		})
 	}
 	awaitPeers("web/web", "web/members", "-/-", "web/-")
-	if r := dev.trivet(t, "module", "watch", "tcp-connect", "-n", other.name); r.Code != render.ExitDenied || !strings.Contains(r.Err, "kubectl create rolebinding") {
+	if r := dev.trivet(t, "module", "watch", "tcp-connect", "-n", other.name); r.Code != render.ExitDenied || !strings.Contains(r.Err, "did you mean -n ") {
 		t.Errorf("watch of another namespace: exit %d, %s", r.Code, r.Err)
 	}
 	other.apply(t, `{apiVersion: rbac.authorization.k8s.io/v1, kind: Role, metadata: {name: api},

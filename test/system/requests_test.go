@@ -134,4 +134,8 @@ func TestReplayIntoSession(t *testing.T) {
 	want("status stock", true, "every request goes to the application")
 	want("stop", true, "")
 	want("replay", false, "trivet run stock -n "+harness.Namespace+" -- COMMAND")
+
+	forward := startCLI(t, "connect", c.Env(harness.ClientContext), "connect", "stock", fmt.Sprint(port))
+	forward.await(t, fmt.Sprint(":", port))
+	want("replay", false, "is forwarded to a pod")
 }

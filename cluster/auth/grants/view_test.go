@@ -99,7 +99,7 @@ func TestRequireViewNamesTheFix(t *testing.T) {
 		{"a//observe", "", "", ""},
 		{"a/web/observe", "a", "", ""},
 		{"a/web/observe", "a", "db", "--clusterrole trivet-developer --user u -n a"},
-		{"a//observe", "b", "", "--clusterrole trivet-developer --user u -n b"},
+		{"a//observe", "billing", "", "--clusterrole trivet-developer --user u -n billing"},
 		{"a//connect", "", "", "--clusterrole trivet-developer --user u -n a"},
 	} {
 		_, err := w.RequireView(t.Context(), newObserver(test.rule), test.namespace, test.workload)

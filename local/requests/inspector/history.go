@@ -15,6 +15,7 @@ import (
 
 	"trivet/client/capture"
 	"trivet/internal/errs"
+	"trivet/local/session/localapi"
 )
 
 // syncTimeout keeps a suspended process from hiding the requests of the other processes.
@@ -138,10 +139,14 @@ func (h *History) Replay(ctx context.Context, id string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	p, _ := h.findReceiver(id, e)
+	p, origin := h.findReceiver(id, e)
+	intercepted := p != nil && origin.Port != 0
 	switch {
 	case p == nil && len(h.Errors) > 0: // the process that does not answer may be the receiver
 		return "", errors.Join(h.Errors...)
+	case !intercepted && localapi.IsForward(h.stateDir, uint16(e.Port)): // the pod would repeat the side effects
+		return "", errs.Errorf(codes.FailedPrecondition, "localhost:%d is forwarded to a pod in the cluster", e.Port).
+			WithHint("end that forward, or run your program on another port and add --to PORT to the replay")
 	case p == nil:
 		const advice = "start your program first: trivet run %s -n %s -- COMMAND"
 		d, err := h.replayFromHere(ctx, id, podPortOrigin(e.Destination, new(net.Dialer).DialContext, advice))

@@ -22,6 +22,7 @@ import (
 	"trivet/internal/shell"
 	"trivet/local/network"
 	"trivet/local/network/hosts"
+	"trivet/local/session/localapi"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -147,6 +148,12 @@ func (c *connector) run(ctx context.Context, listeners []listener) error {
 	defer c.pool.Close()
 	conns := network.NewGroup(c.warn)
 	if len(c.mappings) > 0 {
+		// A replay must not take one of these ports for the user's own program.
+		if dir, err := c.app.StateDir(); err == nil {
+			for _, ln := range listeners {
+				defer localapi.MarkForward(dir, ln.Addr().(*net.TCPAddr).AddrPort().Port())()
+			}
+		}
 		return c.forward(ctx, conns, listeners)
 	}
 	pod, err := c.choosePod(ctx)
