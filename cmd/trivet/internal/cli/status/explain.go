@@ -66,7 +66,8 @@ func explain(list *operatorv1.ListInterceptsResponse, requests []namedRequest) e
 	for _, group := range groups {
 		byPort := map[int32][]*operatorv1.Intercept{}
 		for _, i := range group.intercepts {
-			if port := i.GetContainerPort(); !strings.EqualFold(i.GetProtocol(), "UDP") {
+			port := i.GetContainerPort()
+			if !strings.EqualFold(i.GetProtocol(), "UDP") {
 				byPort[port] = append(byPort[port], i)
 			}
 		}
