@@ -53,8 +53,8 @@ type Intercept struct {
 	nodeErr  *errs.Error // why a node is not connected, if any
 	ports    map[portKey]*localPort
 	leaseEnd time.Time // zero without a lease
-	warnings []string  // the most recent messages
-	err      error     // why it ended; nil if by Close
+	warnings errs.Repeats
+	err      error // why it ended; nil if by Close
 }
 
 // Intercept creates an intercept. It returns as soon as the manager has accepted
@@ -203,7 +203,7 @@ func (it *Intercept) notActiveError(ctx context.Context) error {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
 	cause := waitingForPods
-	hint := "check that " + it.spec.Workload + " has agents (trivet workload list) and that their nodes are healthy (trivet doctor)"
+	hint := "check that " + it.spec.Workload + " has ready pods (trivet list) and that their nodes are healthy (trivet doctor)"
 	switch state := it.info.GetState(); {
 	case state == sessionv1.Intercept_STATE_NO_PODS:
 		cause, hint = it.info.GetError().GetMessage(), it.info.GetError().GetHint()

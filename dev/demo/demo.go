@@ -12,11 +12,17 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 
+	"trivet/client"
 	"trivet/dev/devenv"
 	"trivet/dev/launch"
 	"trivet/dev/sample"
+	"trivet/internal/auth/provision"
+	"trivet/internal/retry"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 type demo struct {
@@ -24,6 +30,8 @@ type demo struct {
 	// local is the intercept with the user's copy of inventory, which listens on localAddr.
 	local     *job
 	localAddr string
+	// caught is the ID of the request that has failed.
+	caught string
 }
 
 // Run runs the demo with its files in dir, and leaves no process behind. program is how the
@@ -70,7 +78,7 @@ func (d *demo) tell(ctx context.Context, dir string) (err error) {
 func (d *demo) find(ctx context.Context) error {
 	if d.env.ModulesReason != "" {
 		d.say("Some orders fail. trivet top would trace them to inventory, but is skipped: %s.", d.env.ModulesReason)
-		return d.runUntil(ctx, "workload list", `inventory .* 1/1`)
+		return d.runUntil(ctx, "list", `inventory .* 1/1`)
 	}
 	d.say("Some orders fail. Record requests with eBPF, without restarting anything, and find the cause.")
 	if err := d.run(ctx, "module deploy "+devenv.SampleModule, ""); err != nil {
@@ -85,7 +93,9 @@ func (d *demo) find(ctx context.Context) error {
 
 func (d *demo) catch(ctx context.Context) error {
 	d.say("Catch the next request that fails in inventory.")
-	return d.run(ctx, "requests catch -w inventory --status 5xx", `quantity: +12`)
+	err := d.run(ctx, "catch inventory --status 5xx", `(?s)quantity: +12.*trivet replay (\S+)`)
+	d.caught = d.submatch
+	return err
 }
 
 func (d *demo) intercept(ctx context.Context) error {
@@ -96,7 +106,7 @@ func (d *demo) intercept(ctx context.Context) error {
 	}
 	d.localAddr = addrs[0]
 	_, port, _ := net.SplitHostPort(d.localAddr)
-	command := fmt.Sprintf("intercept create inventory -p %s --http-header x-dev=me -- trivet sample inventory --listen %s", port, d.localAddr)
+	command := fmt.Sprintf("intercept create inventory -p %s -H x-dev=me -- trivet sample inventory --listen %s", port, d.localAddr)
 	d.local, err = d.start(ctx, command)
 	if err != nil {
 		return err
@@ -109,12 +119,7 @@ func (d *demo) intercept(ctx context.Context) error {
 }
 
 func (d *demo) killLeader(ctx context.Context) error {
-	operators, err := d.env.Operators(ctx)
-	if err != nil {
-		return err
-	}
-	defer operators.Close()
-	i, err := operators.Leader(ctx)
+	i, err := d.findLeader(ctx)
 	if err != nil {
 		return err
 	}
@@ -130,9 +135,27 @@ func (d *demo) killLeader(ctx context.Context) error {
 	return d.runUntil(ctx, "operator raft list-peers", fmt.Sprintf(`server-[^%d] +\S+ +yes`, i+1))
 }
 
+// findLeader returns the index of the leader in d.env.Servers.
+func (d *demo) findLeader(ctx context.Context) (int, error) {
+	c := client.Context{Name: "dev", Servers: d.env.Addresses, Credentials: d.env.Path(provision.OperatorDir, devenv.UserName())}
+	pool, err := client.Dial(ctx, c, client.Options{})
+	if err != nil {
+		return 0, err
+	}
+	defer pool.Close()
+	for {
+		status, err := operatorsvc.NewOperatorClient(pool).Status(ctx, new(operatorv1.StatusRequest))
+		i := slices.IndexFunc(d.env.Servers, func(p *launch.Process) bool { return p.Name == status.GetLeader() })
+		if i >= 0 || err != nil {
+			return i, err
+		}
+		_ = retry.Sleep(ctx, attemptInterval) // for an election; the next call checks ctx
+	}
+}
+
 func (d *demo) replay(ctx context.Context) error {
 	d.say("Replay the caught request to your copy, where a debugger could be waiting.")
-	if err := d.run(ctx, "requests replay last is:caught", `now 500`); err != nil {
+	if err := d.run(ctx, "replay "+d.caught, `now 500`); err != nil {
 		return err
 	}
 	d.say("Your copy's output has the line with the bug: there is no box for a dozen.")

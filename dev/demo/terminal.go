@@ -30,6 +30,8 @@ const (
 
 // A terminal runs CLI commands and prints a transcript.
 type terminal struct {
+	// submatch is the text of the first group in the last pattern of run that had one.
+	submatch string
 	out      io.Writer
 	env      *devenv.Env // nil until the cluster has started
 	jobs     []*job
@@ -69,9 +71,7 @@ func (t *terminal) command(ctx context.Context, line string) *exec.Cmd {
 	if i := slices.Index(args, "trivet"); i >= 0 {
 		args[i] = t.env.Exe // it may not be on PATH
 	}
-	cmd := t.env.Command(ctx, args...)
-	cmd.Env = append(cmd.Env, "TMPDIR="+t.env.Dir)
-	return cmd
+	return t.env.Command(ctx, args...)
 }
 
 // run shows a command and its output. The command must succeed, and its output must match
@@ -90,6 +90,9 @@ func (t *terminal) repeat(ctx context.Context, line, want string, attempts int) 
 	pattern := regexp.MustCompile(want)
 	for attempt := 1; ; attempt++ {
 		out, err := t.command(ctx, line).CombinedOutput()
+		if ctx.Err() != nil {
+			return context.Cause(ctx) // the command's output would only say the same
+		}
 		t.watchdog.Reset(stallTimeout)
 		if err == nil && !pattern.Match(out) {
 			err = fmt.Errorf("the output does not match %#q", want)
@@ -98,6 +101,9 @@ func (t *terminal) repeat(ctx context.Context, line, want string, attempts int) 
 			continue
 		}
 		t.printf("%s", out)
+		if m := pattern.FindSubmatch(out); len(m) > 1 {
+			t.submatch = string(m[1])
+		}
 		if err != nil {
 			return fmt.Errorf("trivet %s: %w", line, err)
 		}

@@ -17,7 +17,6 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
 	"trivet/client"
 	"trivet/cluster"
@@ -28,7 +27,6 @@ import (
 	"trivet/internal/sys/cgroup"
 	"trivet/node"
 	"trivet/node/debug"
-	"trivet/node/module"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/steal/sklookup"
 )
@@ -43,7 +41,6 @@ const (
 	SampleName      = "sample"
 	SamplePort      = "http"
 	samplePort      = 8080
-	pollInterval    = 20 * time.Millisecond
 )
 
 // Options configures an [Env].
@@ -57,8 +54,6 @@ type Options struct {
 	Shop bool
 	// Modules lets the node run modules, including unsigned ones.
 	Modules bool
-	// Sinks configures the destinations of module rows. Its paths must be absolute.
-	Sinks module.SinkSettings
 	// Rootless makes the node proxy a plain listener, even if it could steal connections.
 	Rootless bool
 	// Operator gives the "dev" context the operator role instead of the client role.
@@ -82,7 +77,7 @@ func (o Options) probeSteal() error {
 	return sklookup.Probe()
 }
 
-// An Env is a running environment. Only AddServer and DropServer modify its fields.
+// An Env is a running environment.
 type Env struct {
 	launch.Cluster
 	// Servers are the server processes, starting with server-1. Addresses are their
@@ -263,16 +258,6 @@ func (e *Env) WaitReady(ctx context.Context, i int) error {
 	return e.Servers[i].WaitReady(ctx)
 }
 
-// Metric returns the sum of all series of a counter or gauge on Servers[i].
-func (e *Env) Metric(ctx context.Context, i int, name string) (float64, error) {
-	return e.Servers[i].Metric(ctx, name)
-}
-
-// NodeMetric is like Metric for the node.
-func (e *Env) NodeMetric(ctx context.Context, name string) (float64, error) {
-	return e.Node.Metric(ctx, name)
-}
-
 // startSample writes the workloads file and starts the sample, in its own network
 // namespace if possible.
 func (e *Env) startSample(ctx context.Context) error {
@@ -344,7 +329,7 @@ func (e *Env) startNode(ctx context.Context, o Options) error {
 	conf := e.NodeConfig(nodeName, e.Addresses, e.Path("workloads.yaml"))
 	conf["listen"], conf["admin"], conf["steal"] = "127.0.0.1:0", addrs[0], e.StealBackend
 	conf["debug"] = debug.Settings{Enabled: true, AllowOperators: true}
-	conf["modules"] = node.ModulesConfig{Enabled: o.Modules, AllowUnsigned: o.Modules, SinkSettings: o.Sinks, Limits: modpolicy.Limits{AllowPrivileged: o.Modules}}
+	conf["modules"] = node.ModulesConfig{Enabled: o.Modules, AllowUnsigned: o.Modules, Limits: modpolicy.Limits{AllowPrivileged: o.Modules}}
 	_, err = e.Issue(provision.NodesDir, nodeName)
 	if err := errors.Join(err, e.SaveConfig(nodeName, conf)); err != nil {
 		return err

@@ -108,7 +108,7 @@ func (r *run) useLogin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return sequence(ctx, login, r.commandAs(u, "workload", "list", "-n", namespace))
+	return sequence(ctx, login, r.commandAs(u, "list", "-n", namespace))
 }
 
 // prepareLogin creates a token and returns the action that redeems it.
@@ -132,7 +132,7 @@ func (r *run) useIntercept(ctx context.Context) error {
 	}
 	port, flags := guestPort, []string{pick(r, "--via=relay", "--via=direct", "--via=auto")}
 	if pick(r, true, false) {
-		port, flags = filterPort, append(flags, "--http-header="+filterHeader+"="+u.name)
+		port, flags = filterPort, append(flags, "--header="+filterHeader+"="+u.name)
 	}
 	if err := r.startIntercept(ctx, u, r.newLocalPort(), port, flags...); err != nil {
 		return err

@@ -23,7 +23,7 @@ func TestComposeUp(t *testing.T) {
 
 	// One intercept needs only Docker, and the other is that of a CLI on the host.
 	c.runCompose(strings.Fields("exec --detach cli trivet intercept create inventory --context developer " +
-		"-p 9090 --http-header x-dev=me -- trivet sample inventory --listen :9090")...)
+		"-p 9090 -H x-dev=me -- trivet sample inventory --listen :9090")...)
 	c.startIntercept("the laptop")
 
 	check := func(when string) {
@@ -39,8 +39,8 @@ func TestComposeUp(t *testing.T) {
 	c.runCompose("kill", leader)
 	c.awaitLeader(leader)
 	check("with " + leader + " dead")
-	c.awaitCLI("quantity: 12", "requests catch -w inventory --status 5xx --context developer")
-	c.awaitCLI("now 500", "requests replay last is:caught --context developer")
+	c.awaitCLI("quantity: 12", "catch inventory --status 5xx --context developer")
+	c.awaitCLI("now 500", "replay --context developer")
 	c.trivet("module deploy exec-snoop")
 	c.awaitCLI("cli", "module query", "SELECT DISTINCT workload FROM exec_snoop")
 	if state := c.run("docker", "inspect", "--format", "{{.State.Status}}", c.containerID(leader)); state != "exited" {

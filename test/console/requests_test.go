@@ -109,10 +109,17 @@ type inspection struct {
 	shop    *shop
 }
 
+// clearRequests removes the requests of earlier subtests.
+func (f *fixture) clearRequests(t *testing.T) {
+	if err := os.RemoveAll(filepath.Join(filepath.Dir(f.Dev.ContextFile), "requests")); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func (f *fixture) testRequests(t *testing.T) {
-	f.MustRun(t, "requests", "clear") // those of earlier subtests
+	f.clearRequests(t)
 	b := inspection{f.open(t, harness.ClientContext, "requests"), f.Cluster, startShop(t)}
-	b.awaitText("main", "No intercept is running")
+	b.awaitText("main", "No requests yet")
 	b.screenshot("requests-empty")
 	intercept := b.startIntercept("checkout")
 	b.awaitText("main", "Waiting for requests")
@@ -127,11 +134,11 @@ func (f *fixture) testRequests(t *testing.T) {
 	b.awaitText("#capture-summary", "no intercept is running")
 	b.awaitText("#exchange", "GET /api/products/")
 	b.click("#replay")
-	b.awaitText(".toast", "nothing on this machine intercepts")
+	b.awaitText(".toast", "nothing is listening on localhost")
 	b.click(".toast button")
 	b.click("#clear")
 	b.confirm()
-	b.awaitText("main", "No intercept is running")
+	b.awaitText("main", "No requests yet")
 	b.checkOtherProcesses()
 }
 
@@ -287,7 +294,7 @@ func (b inspection) checkFullCapture() {
 // checkOtherProcesses runs a sandbox, a detached wiretap to a Unix socket and an intercept
 // without capture at once, each with a filter.
 func (b inspection) checkOtherProcesses() {
-	target := []string{"-w", harness.Workload, "-p", fmt.Sprint(b.shop.port, ":", harness.PortName), "--http-header", "x-dev=ana"}
+	target := []string{"-w", harness.Workload, "-p", fmt.Sprint(b.shop.port, ":", harness.PortName), "--header", "x-dev=ana"}
 	// In the sandbox, the shop's port number belongs to another server.
 	sandbox := harness.Launch(b.t, harness.Command{Name: "run", Path: harness.Binary(b.t), Env: b.cluster.Env(harness.ClientContext), Args: slices.Concat(
 		[]string{"run", "--intercept-name", "sandbox", "--network", "namespace"}, target,
@@ -296,7 +303,7 @@ func (b inspection) checkOtherProcesses() {
 		append([]string{"intercept", "create", "tap", "--wiretap", "--detach", "-o", "json", "--address", "unix:" + b.shop.socket}, target...)...))
 	stopDetached := sync.OnceFunc(func() { _ = syscall.Kill(detached.Pid, syscall.SIGTERM) })
 	defer stopDetached()
-	private := b.startIntercept("private", "--no-capture", "--http-header", "x-dev=bo")
+	private := b.startIntercept("private", "--no-capture", "--header", "x-dev=bo")
 	wait.For(b.t, waitTimeout, "the command listens", func() error {
 		if output := sandbox.Stderr(); !strings.Contains(output, "SERVING") {
 			return errors.New(output)

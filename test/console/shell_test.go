@@ -13,6 +13,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
+	"trivet/dev/devenv"
 	"trivet/test/kit/harness"
 )
 
@@ -67,16 +68,26 @@ func checkForeignRequests(t *testing.T, link, page string) {
 }
 
 // testDev checks that the link of "trivet dev" leads to its own cluster, although the
-// environment selects another.
+// environment selects another, and what a cluster without nodes shows.
 func (f *fixture) testDev(t *testing.T) {
 	dev := harness.Launch(t, harness.Command{
-		Name: "dev", Path: harness.Binary(t), Env: f.Env(viewerContext),
-		Args: []string{"dev", "--dir", filepath.Join(harness.Dir(t), "dev"), "--servers", "1", "--nodes", "0"},
+		Name: "dev", Path: harness.Binary(t), Env: append(f.Env(viewerContext), "TRIVET_DEV_IDLE=1"),
+		Args: []string{"dev", "--dir", filepath.Join(harness.Dir(t), "dev"), "--servers", "1"},
 	})
 	b := openTab(t, f.browser, awaitLink(t, dev, 0))
-	b.awaitText("#no-report", "no node runs modules")
+	b.press("gn")
+	b.awaitText("main", "node-1")
 	b.press("gc")
 	b.awaitText(".stats", "1 of 1")
+
+	empty, err := devenv.Start(t.Context(), devenv.Options{Dir: filepath.Join(harness.Dir(t), "empty"), Servers: 1, Operator: true, Exe: harness.Binary(t)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = empty.Close() })
+	ui := harness.Launch(t, harness.Command{Name: "ui", Path: harness.Binary(t), Args: []string{"ui", "--no-open"}, Env: []string{"TRIVET_CONFIG=" + empty.ContextFile}})
+	b = openTab(t, f.browser, awaitLink(t, ui, 0))
+	b.awaitText("#no-report", "no node runs modules")
 	b.press("gn")
 	b.awaitText("main", "No nodes")
 }
@@ -84,7 +95,7 @@ func (f *fixture) testDev(t *testing.T) {
 func (f *fixture) testKeyboard(t *testing.T) {
 	b := f.open(t, harness.OperatorContext, "")
 	b.press("?")
-	b.awaitText("#help[open]", "Actors")
+	b.awaitText("#help[open]", "Modules")
 	b.screenshot("help")
 	b.press(kb.Escape + "gn")
 	b.awaitText("h1", "Nodes")
@@ -110,7 +121,7 @@ func (f *fixture) testKeyboard(t *testing.T) {
 // testUpdates checks that new content does not disturb the user.
 func (f *fixture) testUpdates(t *testing.T) {
 	// One intercept is listed from the start, and another arrives while the user types.
-	last := f.StartIntercept(t, harness.InterceptOptions{Name: "z-last", LocalPort: harness.FreePort(t), Args: []string{"--http-header", "x-user=z"}})
+	last := f.StartIntercept(t, harness.InterceptOptions{Name: "z-last", LocalPort: harness.FreePort(t), Args: []string{"--header", "x-user=z"}})
 	last.Await(t, waitTimeout, "active", 0)
 	defer last.Interrupt(t)
 	b := f.open(t, harness.OperatorContext, "intercepts")
@@ -119,7 +130,7 @@ func (f *fixture) testUpdates(t *testing.T) {
 	b.await(`(search.setAttribute("form", "none"), true)`)
 	b.fill("#search", "unsent")
 	b.await(`(search.setSelectionRange(2, 4), scrollTo(0, 10), window.row = document.querySelector("tbody tr"))`)
-	first := f.StartIntercept(t, harness.InterceptOptions{Name: "a-first", LocalPort: harness.FreePort(t), Args: []string{"--http-header", "x-user=a"}})
+	first := f.StartIntercept(t, harness.InterceptOptions{Name: "a-first", LocalPort: harness.FreePort(t), Args: []string{"--header", "x-user=a"}})
 	defer first.Interrupt(t)
 	b.awaitText("tbody", "a-first")
 	b.await(`document.activeElement === search && search.value === "unsent" && search.selectionStart === 2 && search.selectionEnd === 4`)
@@ -138,25 +149,27 @@ func (b *tab) follow(page string) {
 }
 
 func (f *fixture) testRoles(t *testing.T) {
-	pages := strings.Fields("cluster nodes nodes/node-1 nodes/node-1/actors doctor actors map " +
-		"workloads workloads/default/web workloads/default/web/pods workloads/default/web/intercepts intercepts")
+	pages := strings.Fields("cluster nodes nodes/node-1 workloads workloads/default/web workloads/default/web/pods workloads/default/web/intercepts intercepts modules sql")
 	for context, denied := range map[string]string{
-		viewerContext:         "nodes/node-1/actors actors",
-		harness.ClientContext: "nodes/node-1/actors actors",
-		debugContext: "cluster doctor actors intercepts " +
-			"workloads workloads/default/web/pods workloads/default/web/intercepts",
+		viewerContext:         "sql",
+		harness.ClientContext: "modules",
+		debugContext:          "cluster intercepts modules workloads/default/web/pods workloads/default/web/intercepts",
 	} {
 		t.Run(context, func(t *testing.T) {
 			b := f.open(t, context, "")
 			b.await(`!document.querySelector("[data-problem]")`)
+			menu := eval[[]string](b, `[...nav.children].map(a => a.href.split("/").pop())`)
 			for _, page := range pages {
 				b.follow(page)
 				if slices.Contains(strings.Fields(denied), page) {
 					b.awaitText("[data-problem=denied]", "role")
-				} else {
+					if slices.Contains(menu, page) {
+						t.Errorf("the menu has the page %s, which is denied", page)
+					}
+				} else if page != "sql" { // no module has stored rows yet
 					b.await(`!document.querySelector("[data-problem], main form[method=post]:not(#catch-form)")`)
 				}
-				if page == "actors" && context == viewerContext {
+				if page == "sql" && context == viewerContext {
 					b.screenshot("denied")
 				}
 			}

@@ -275,14 +275,14 @@ func (s *shopTest) testSession(t *testing.T) {
 	must(t, err)
 	must(t, first.Kill())
 
-	for _, command := range []string{"trivet requests list", "trivet requests show last"} {
+	for _, command := range []string{"trivet replay --list", "trivet replay --show"} {
 		if out, _ := s.run(t, "catalog", command); !strings.Contains(out, "/order/42") {
 			t.Errorf("%s lacks the request:\n%s", command, out)
 		}
 	}
 	second := s.start(t, "catalog", "DEVELOPER=alice-2 trivet exec -- python3 app.py")
 	s.run(t, "catalog", "trivet exec -- sh -c 'until curl -s localhost:8080 | grep alice-2; do sleep 0.2; done'")
-	s.run(t, "catalog", "trivet requests replay last")
+	s.run(t, "catalog", "trivet replay")
 	second.await(t, "POST /order/42 200")
 	s.checkCustomers(t, "catalog")
 }
@@ -324,7 +324,7 @@ func (s *shopTest) testStatefulSet(t *testing.T) {
 		}
 
 		port := laptopPort()
-		s.start(t, ".", "trivet port-forward pod/"+pod+" "+port+":6379")
+		s.start(t, ".", "trivet connect pod/"+pod+" "+port+":6379")
 		got, _ = s.run(t, ".", "until redis-cli -p "+port+" get owner; do sleep 0.2; done")
 		if got != pod {
 			t.Errorf("a port-forward to %s reached %q", pod, got)

@@ -17,7 +17,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// listedWorkload is an item of "trivet workload list".
+// listedWorkload is an item of "trivet list".
 type listedWorkload struct {
 	Name, Kind     string
 	Ready, Desired int
@@ -29,7 +29,7 @@ func (ns namespace) awaitWorkloads(t *testing.T, u *user, want ...string) {
 	slices.Sort(want)
 	wait.For(t, timeout, "the workloads are listed", func() error {
 		var list struct{ Items []listedWorkload }
-		r := u.trivet(t, "workload", "list", "-n", ns.name, "-o", "json")
+		r := u.trivet(t, "list", "-n", ns.name, "-o", "json")
 		if err := json.Unmarshal([]byte(r.Out), &list); err != nil || r.Code != 0 {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}
@@ -94,10 +94,10 @@ func TestWorkloadKinds(t *testing.T) {
 		"db": "deployment/db, statefulset/db", "svc/lost": "selects no workload", "job/run-1": "use cronjob/cron",
 	} {
 		must(t, dev.checkRefused(t, want, "intercept", "create", "refused", "-w", ref, "-p", "9000:8080"))
-		must(t, dev.checkRefused(t, want, "port-forward", ref, laptopPort()+":8080"))
+		must(t, dev.checkRefused(t, want, "connect", ref, laptopPort()+":8080"))
 	}
 	forwarded := laptopPort()
-	harness.Launch(t, dev.command(t, "trivet", "port-forward", "svc/b", forwarded+":80"))
+	harness.Launch(t, dev.command(t, "trivet", "connect", "svc/b", forwarded+":80"))
 	laptop := &http.Client{Transport: &http.Transport{DialContext: cluster.Dialer(kubetest.Laptop), DisableKeepAlives: true}}
 	wait.For(t, timeout, "the Service's port is forwarded", func() error {
 		_, err := get(t.Context(), laptop, "http://127.0.0.1:"+forwarded)

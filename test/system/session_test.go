@@ -83,7 +83,7 @@ func TestSession(t *testing.T) {
 				t.Errorf("%s remains", path)
 			}
 		}
-		if list := c.MustRun(t, "intercept", "list").Out; strings.Contains(list, harness.Workload) {
+		if list := c.MustRun(t, "list").Out; strings.Contains(list, "(port ") {
 			t.Errorf("an intercept remains:\n%s", list)
 		}
 		local(t, "stop").WantFailure(t, render.ExitNotFound, "no session", hint)
@@ -105,6 +105,8 @@ func TestSession(t *testing.T) {
 		wait.Until(t, "one session remains", func() bool { return local(t, "exec", "--", "true").Code == 0 })
 
 		expect(t, harness.Result{Out: "web\n"}, "exec", "-w", "deploy/"+harness.Workload, "--", "sh", "-c", script)
+		// Only this command has a proxy, not its session.
+		startCLI(t, "exec", append(offline, "http_proxy=http://127.0.0.1:1", "no_proxy=", "NO_PROXY="), "exec", "--", "sh", "-c", script).wantExit(t, 0, "webby proxy")
 		local(t, "stop")
 		foreground.wantExit(t, 0, "")
 	})

@@ -162,7 +162,7 @@ func (l laptop) testDoctor(t *testing.T) {
 
 func (l laptop) testFilteredIntercept(t *testing.T) {
 	port := fmt.Sprint(harness.FreePort(t))
-	i, pressCtrlC := l.startInConsole(t, "intercept", "create", "-w", harness.Workload, "-p", port+":http", "--http-header", "x-dev=wendy")
+	i, pressCtrlC := l.startInConsole(t, "intercept", "create", "-w", harness.Workload, "-p", port+":http", "--header", "x-dev=wendy")
 	i.Await(t, timeout, "active", 0)
 	wantText(t, "the first warning", i.Await(t, timeout, "warning", 0).Message, "listening", port)
 	harness.Launch(t, l.Command("app", "serve", port))
@@ -170,9 +170,9 @@ func (l laptop) testFilteredIntercept(t *testing.T) {
 	if got, err := l.call(t, "other"); got != harness.App {
 		t.Errorf("another developer got %q, %v", got, err)
 	}
-	wantText(t, "the list", l.MustRun(t, "trivet", "intercept", "list"), " root@")
-	wantText(t, "the requests", l.MustRun(t, "trivet", "requests", "list"), "GET", "200")
-	wantText(t, "the replay", l.MustRun(t, "trivet", "requests", "replay", "last"), "windows")
+	wantText(t, "the list", l.MustRun(t, "trivet", "list"), " root@")
+	wantText(t, "the requests", l.MustRun(t, "trivet", "replay", "--list"), "GET", "200")
+	wantText(t, "the replay", l.MustRun(t, "trivet", "replay"), "windows")
 	pressCtrlC()
 	if left := l.cluster.Intercepts(t, l.cluster.Leader(t)); len(left) > 0 {
 		t.Errorf("Ctrl-C left %v", left)
@@ -195,7 +195,7 @@ func (l laptop) testHosts(t *testing.T) {
 	if r := l.Run(t, "app", "get", "http://web:8080"); r.Code == 0 {
 		t.Fatal("the name works without trivet")
 	}
-	i, pressCtrlC := l.startInConsole(t, "connect", "--hosts", "-w", harness.Workload)
+	i, pressCtrlC := l.startInConsole(t, "connect", "--hosts", harness.Workload)
 	i.Await(t, timeout, "hosts", 0)
 	for _, name := range []string{"web", "web." + harness.Namespace} {
 		if got := l.MustRun(t, "app", "get", "http://"+name+":8080"); got != harness.App {
@@ -224,7 +224,7 @@ func (l laptop) testEnvironmentAndVolumes(t *testing.T) {
 	l.cluster.AddNode(t, "node-2", fmt.Appendf(nil, `workloads: [{namespace: %s, name: files, pods: [{name: files-0, ip: 127.0.0.1, containers: [
   {name: app, pid: %d, env: {X_COLOR: blü, x_color: red, Path: /pod}, volumes: [%q], ports: [{port: 80, listen: "127.0.0.1:%d", app: "127.0.0.1:9"}]}]}]}]`,
 		harness.Namespace, os.Getpid(), volume, harness.FreePort(t)))
-	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(l.cluster.MustRun(t, "workload", "list").Out, "files") })
+	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(l.cluster.MustRun(t, "list", "-A").Out, "files") })
 	i := l.start(t, "run", "-w", "files", "--network", "proxy", "--env-file", "pod.env", "--allow-env", "*", "--mount", "volumes")
 	i.Await(t, timeout, "ready", 0)
 
@@ -289,9 +289,9 @@ func (l laptop) testSession(t *testing.T) {
 
 // testConnect pastes the hint of the proxy into the shell that has started it.
 func (l laptop) testConnect(t *testing.T) {
-	hint := l.start(t, "connect", "-w", harness.Workload, "-p", "0").Await(t, timeout, "listening", 0).Hint
+	hint := l.start(t, "connect", harness.Workload, "-p", "0").Await(t, timeout, "listening", 0).Hint
 	wantText(t, "the hint outside cmd.exe", hint, "$env:http_proxy = 'http://127.0.0.1:")
-	proxy := harness.LaunchIntercept(t, "cmd", l.Command("cmd", "/c", "trivet", "connect", "-w", harness.Workload, "-p", "0", "-o", "jsonl"))
+	proxy := harness.LaunchIntercept(t, "cmd", l.Command("cmd", "/c", "trivet", "connect", harness.Workload, "-p", "0", "-o", "jsonl"))
 	l.WriteFile(t, "pasted.cmd", "@echo off\r\n"+proxy.Await(t, timeout, "listening", 0).Hint+"\r\napp get http://web:8080\r\n")
 	if got := l.MustRun(t, "cmd", "/c", "pasted.cmd"); got != harness.App {
 		t.Errorf("body = %q, want %q", got, harness.App)

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +15,7 @@ import (
 
 	"trivet/client/capture"
 	"trivet/internal/errs"
+	"trivet/local/session/localapi"
 )
 
 // syncTimeout keeps a suspended process from hiding the requests of the other processes.
@@ -112,10 +114,10 @@ func (h *History) Curl(id string, reveal bool) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if _, o := h.findReceiver(id, e); o != nil { // the local port may have changed
+	if _, o := h.findReceiver(id, e); o != nil && o.Port != 0 { // the local port may have changed
 		e.Network, e.Address = o.Network, o.Address
-	} else if e.Pod != "" {
-		e.Address = fmt.Sprint("localhost:", e.Port)
+	} else if o != nil || e.Pod != "" {
+		e.Network, e.Address = "tcp", fmt.Sprint("localhost:", e.Port)
 	}
 	return formatCurl(e, reveal)
 }
@@ -129,18 +131,26 @@ func (h *History) HAREntry(id string) (json.RawMessage, error) {
 	return encodeHAREntry(e)
 }
 
-// Replay sends a request, with its real credentials, to the running intercept of its workload
-// and port. Replay returns the ID of
-// the new request, which may be in progress and needs another [Open].
+// Replay sends a request, with its real credentials, to the local port of the running intercept of its
+// workload and port. Without one, it goes to the pod's port in the workload's session, or else on localhost.
+// Replay returns the ID of the new request, which may be in progress and needs another [Open].
 func (h *History) Replay(ctx context.Context, id string) (string, error) {
 	e, err := h.read(id, false)
 	if err != nil {
 		return "", err
 	}
-	p, _ := h.findReceiver(id, e)
+	p, origin := h.findReceiver(id, e)
+	intercepted := p != nil && origin.Port != 0
 	switch {
+	case p == nil && len(h.Errors) > 0: // the process that does not answer may be the receiver
+		return "", errors.Join(h.Errors...)
+	case !intercepted && localapi.IsForward(h.stateDir, uint16(e.Port)): // the pod would repeat the side effects
+		return "", errs.Errorf(codes.FailedPrecondition, "localhost:%d is forwarded to a pod in the cluster", e.Port).
+			WithHint("end that forward, or run your program on another port and add --to PORT to the replay")
 	case p == nil:
-		return "", cmp.Or(checkReplayable(e), errors.Join(h.Errors...), errNoIntercept(e))
+		const advice = "start your program first: trivet run %s -n %s -- COMMAND"
+		d, err := h.replayFromHere(ctx, id, podPortOrigin(e.Destination, new(net.Dialer).DialContext, advice))
+		return d.ID, err
 	case p.Run == "":
 		return "", errs.Errorf(codes.FailedPrecondition, "the intercept of %s/%s keeps no requests, so it cannot show a replay", e.Namespace, e.Workload).
 			WithHint("restart it without --no-capture")
@@ -154,9 +164,11 @@ func (h *History) findReceiver(id string, e *capture.Exchange) (process *Process
 	for _, p := range h.Processes {
 		switch i, rank := chooseOrigin(e, p.Origins); {
 		case rank == 0:
-		case p.Run == "": // the last resort, since it does not capture
-			process, origin = cmp.Or(process, &p), cmp.Or(origin, &p.Origins[i])
-		case p.hasCaptured(id):
+		case p.Run == "": // it does not capture, so it beats only a session, which may have other ports
+			if best <= sessionRank {
+				process, origin, best = &p, &p.Origins[i], sessionRank
+			}
+		case rank > sessionRank && p.hasCaptured(id):
 			return &p, &p.Origins[i]
 		case rank > best:
 			process, origin, best = &p, &p.Origins[i], rank

@@ -10,6 +10,7 @@ package podstream
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"slices"
@@ -38,13 +39,6 @@ const (
 	reasonUnreachable = "POD_PORT_UNREACHABLE"
 )
 
-// Values of the outcome label.
-const (
-	outcomeConnected = "connected"
-	outcomeDenied    = "denied"
-	outcomeFailed    = "failed"
-)
-
 // Config holds the dependencies of a Server.
 type Config struct {
 	// Node is the node's name, and GrantKeys returns the keys that verify its grants.
@@ -65,7 +59,6 @@ type Server struct {
 	cfg        Config
 	admissions *semaphore.Weighted // of maxAdmissions
 	open       prometheus.Gauge
-	outcomes   *prometheus.CounterVec
 }
 
 // New returns a Server and registers its metrics.
@@ -76,14 +69,8 @@ func New(cfg Config) *Server {
 		open: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "trivet_node_port_forward_connections_open", Help: "Port-forward connections currently open.",
 		}),
-		outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "trivet_node_port_forward_connections_total", Help: "Port-forward connections by outcome (connected, denied, failed).",
-		}, []string{"outcome"}),
 	}
-	for _, outcome := range []string{outcomeConnected, outcomeDenied, outcomeFailed} {
-		s.outcomes.WithLabelValues(outcome)
-	}
-	cfg.Registry.MustRegister(s.open, s.outcomes)
+	cfg.Registry.MustRegister(s.open)
 	return s
 }
 
@@ -103,12 +90,6 @@ func (s *Server) Serve(ctx context.Context, st *carrier.Stream) {
 	}
 	if err == nil {
 		return
-	}
-	forwardsPort := req.GetPodPort() != nil && !req.GetPodPort().GetDryRun()
-	if errs.Code(err) == codes.PermissionDenied {
-		s.outcomes.WithLabelValues(outcomeDenied).Inc()
-	} else if forwardsPort || req.GetPod().GetDial() != nil {
-		s.outcomes.WithLabelValues(outcomeFailed).Inc()
 	}
 	s.cfg.Logger.Debug("rejected port-forward connection", "user", st.Peer().ID.String(), "err", err)
 	st.Reset(err)
@@ -160,7 +141,6 @@ func userOf(st *carrier.Stream) string { return pki.Attributes(st.Peer().TLS.Pee
 
 // splice copies between st and conn, which was made in pod, until either ends or the pod is gone.
 func (s *Server) splice(ctx context.Context, pod *workload.Pod, st *carrier.Stream, conn net.Conn) {
-	s.outcomes.WithLabelValues(outcomeConnected).Inc()
 	s.open.Inc()
 	defer s.open.Dec()
 	ctx, cancel := context.WithCancel(ctx)
@@ -208,6 +188,8 @@ func (s *Server) authorize(req *carrierv1.PodPort, client pki.ID) (*workload.Pod
 func (s *Server) findPod(grant []byte, client pki.ID, use string, permits func(ticket.PodGrant) bool) (*workload.Pod, error) {
 	g, err := ticket.VerifyPodGrant(s.cfg.GrantKeys(), grant, time.Now())
 	switch {
+	case errors.Is(err, ticket.ErrExpired):
+		return nil, err
 	case err != nil:
 		return nil, errs.Errorf(codes.PermissionDenied, "invalid pod grant: %w", err)
 	case g.Client != client.String() || g.Node != s.cfg.Node:

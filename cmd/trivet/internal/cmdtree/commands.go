@@ -33,9 +33,9 @@ var Commands = append([]cli.Factory{
 	admin.NewNodeCommand,
 	admin.NewCommand,
 	admin.NewPolicyCommand,
-	run.NewPortForwardCommand,
 	profile.NewCommand,
-	requests.NewCommand,
+	requests.NewCatchCommand,
+	requests.NewReplayCommand,
 	run.NewCommand,
 	run.NewConnectCommand,
 	run.NewExecCommand,
@@ -46,7 +46,7 @@ var Commands = append([]cli.Factory{
 	ui.NewCommand,
 	ui.NewComposeCommand,
 	status.NewVersionCommand,
-	status.NewWorkloadCommand,
+	status.NewListCommand,
 }, daemon.Commands()...)
 
 func newModuleCommand(a *cli.App) *cobra.Command {

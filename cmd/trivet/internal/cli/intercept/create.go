@@ -39,13 +39,13 @@ Repeat --port to intercept several ports.
 NAME is the workload, or an entry of the nearest trivet.yaml, which supplies the
 flags that are not given. With --workload, NAME only names the intercept.
 
-With --http-header, --http-path, --http-method or --key, only matching HTTP and
+With --header, --route, --method or --key, only matching HTTP and
 gRPC requests are forwarded, so several people can share a port. A header value
 that contains .+ or one of ^$*?()[]{}|\ is a regular expression.
 
 The command runs in the foreground, prints one line per HTTP request,
 reconnects if a server fails, and removes the intercept when it exits.
-To inspect and replay the requests, use "trivet requests" or "trivet ui requests".
+To inspect and replay the requests, use "trivet replay" or "trivet ui requests".
 
 If COMMAND is given, it runs with the workload's environment variables and
 TRIVET_INTERCEPT_ID. When it exits, trivet removes the intercept and exits with
@@ -64,7 +64,7 @@ failed, removed, started or exited.`,
   trivet intercept create api -n shop -p 8080:http --for 2h -- go run .
 
   # Take only your own requests
-  trivet intercept create api -p 8080 --http-header x-dev=me
+  trivet intercept create api -p 8080 -H x-dev=me
 
   # Intercept two ports
   trivet intercept create api -p 8080:http -p 9001:admin

@@ -118,6 +118,11 @@ func (rt *Runtime) Note(err error) {
 	rt.report.event(e)
 }
 
+// Recovered tells the user that the problem of an earlier warning has ended.
+func (rt *Runtime) Recovered(news error) {
+	rt.report.event(client.Event{Kind: eventRecovered, Message: news.Error()})
+}
+
 // close ends a job with the given result, which is no success if data was lost.
 func (rt *Runtime) close(result error) error {
 	for _, f := range slices.Backward(rt.cleanups) {
@@ -281,7 +286,7 @@ func (rt *Runtime) openSession(ctx context.Context, c client.Context, specs []cl
 	records.Add(s.ID())
 	rt.report.onRenewed = func() { records.Add(s.ID()) }
 	if err := rt.serveLocalAPI(store, specs); err != nil {
-		rt.Warn(fmt.Errorf("'trivet requests' and 'trivet ui' will not work with this intercept: %w", err))
+		rt.Warn(fmt.Errorf("'trivet replay' and 'trivet ui' will not work with this intercept: %w", err))
 	}
 	// The session closes first, so that its last requests are saved.
 	rt.Defer(func() { records.Release(rt.report.closeSession(s)) })

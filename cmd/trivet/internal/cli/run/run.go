@@ -76,8 +76,8 @@ Without a command, it lasts until it is interrupted or "trivet stop" ends it.
 "trivet exec" starts further commands in a session, so with --detach a restart of
 your program costs nothing.`,
 		Example: `  trivet run -w checkout -- psql -h postgres
-  trivet run -w checkout -p 8080 --http-header x-dev=me -- go run .
-  trivet run -w checkout -p 8080 --http-header x-dev=me --detach
+  trivet run -w checkout -p 8080 -H x-dev=me -- go run .
+  trivet run -w checkout -p 8080 -H x-dev=me --detach
   trivet run -w checkout -p 8080 --docker -- -v ./src:/app/src checkout:dev
   trivet run -w checkout --also-proxy api.partner.example -- ./sync`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -151,7 +151,7 @@ func (r *runner) dialCommand(ctx context.Context, network, address string) (net.
 func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup session.Setup, err error) {
 	warn, cfg := network.Throttle(rt.Warn), rt.Pod
 	pod, err := openPod(ctx, r.app, rt.Pool, client.PodOptions{
-		Namespace: cfg.Namespace, Workload: cfg.Workload, Route: cfg.Route, OnStatus: reportMoves(warn, rt.Note),
+		Namespace: cfg.Namespace, Workload: cfg.Workload, Route: cfg.Route, OnStatus: reportMoves(warn, rt.Recovered, rt.Note),
 		Verbs: []client.Verb{client.VerbConnect, client.VerbEnv, client.VerbFiles},
 	})
 	if err != nil {
@@ -180,6 +180,7 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	}
 	rt.Origin.NamesOnly = r.usesHosts()
 
+	r.serveReplays(ctx, rt)
 	setup.Env = local.Environment()
 	router.AddEnvironment(setup.Env.Defaults)
 	stack := netstack.Config{Dial: router.Dial, Resolve: router.Resolve, Conns: conns, Warn: warn}
@@ -195,8 +196,8 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	} else if r.network == networkProxy {
 		err = r.attachProxy(rt, &setup, conns, router)
 	}
-	if warning := checkProxyVariables(setup.Env.Environ(), "pass --env %s="); warning != nil && r.network != networkProxy {
-		rt.Warn(warning)
+	if r.network != networkProxy {
+		setup.ClusterNames = func() []string { return r.proxied.listClusterNames(ctx, r.app, rt.Pool, pod) }
 	}
 	rt.DrainAtExit(conns, pod)
 	if s := r.sandbox.Load(); s != nil {
