@@ -16,13 +16,13 @@ x-container: &container
   logging: {driver: json-file, options: {max-size: 10m, max-file: "3"}}
 
 x-healthcheck: &healthcheck
-  test: [CMD, trivet, server, check]
+  test: [CMD, trivet, server, --config, /etc/trivet/server.yaml, --check, ready]
   interval: 10s
   start_period: 5m
 
 x-server: &server
   <<: *container
-  command: server run --config /etc/trivet/server.yaml
+  command: server --config /etc/trivet/server.yaml
   healthcheck: *healthcheck
   stop_grace_period: 20s # to transfer leadership and drain connections
 
@@ -49,9 +49,8 @@ services:
     <<: *container
     build: {context: ., args: [GO_IMAGE, BASE_IMAGE]}
     command: >
-      ca init --skip-existing --dir /pki --cluster compose
-      --server-name server-1 --server-name server-2 --server-name server-3
-      --node-name node-1 --operator-name operator --client-name developer
+      admin ca init compose --dir /pki
+      server/server-1 server/server-2 server/server-3 node/node-1 operator/operator client/developer
     depends_on: {}
     restart: "no"
     network_mode: none
@@ -84,14 +83,14 @@ services:
   # deploy/helm/trivet/templates/node.yaml gives the reason for each.
   node-1:
     <<: *container
-    command: node run --config /etc/trivet/node.yaml
+    command: node --config /etc/trivet/node.yaml
     user: "0:0"
     pid: host
     cap_add: [SYS_ADMIN, NET_ADMIN, SYS_PTRACE, DAC_OVERRIDE, DAC_READ_SEARCH, NET_RAW, SETUID, SETGID, KILL, LEASE, SYSLOG]
     security_opt: ["no-new-privileges:true", "apparmor:unconfined", "seccomp:unconfined", "label:disable"]
     healthcheck:
       <<: *healthcheck
-      test: [CMD, trivet, server, check, --admin, "127.0.0.1:7411"]
+      test: [CMD, trivet, node, --config, /etc/trivet/node.yaml, --check, ready]
     stop_grace_period: 20s
     tmpfs: [/tmp]
     volumes:
@@ -122,7 +121,7 @@ services:
   # Lets developers work in the namespace shop, then exits.
   grant:
     <<: *client
-    command: policy set developers --namespaces shop --allow steal,copy,replace,connect,env,files,observe --timeout 5m
+    command: admin policy set developers --namespaces shop --allow steal,copy,replace,connect,env,files,observe --timeout 5m
     depends_on: [server-1, server-2, server-3]
     restart: "no"
 

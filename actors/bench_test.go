@@ -161,7 +161,7 @@ func arriveOwnAgent(id string) *commandv1.Command {
 	return cmd
 }
 
-// BenchmarkSnapshot measures `trivet operator actors` with 30,000 agents.
+// BenchmarkSnapshot measures `trivet admin actors` with 30,000 agents.
 func BenchmarkSnapshot(b *testing.B) {
 	w := newFakeReplicator(b, fsm.Options{})
 	addSessions(w, 30_000, arriveOwnAgent)

@@ -47,16 +47,18 @@ func profileCase(ctx context.Context, dir string, c raftCase, t *trivetStore) er
 			name += " (leader)"
 		}
 		go func() {
-			stream, err := op.Profile(ctx, &operatorv1.ProfileRequest{Kind: "cpu", Duration: int64(c.load.duration + warmUp)})
+			stream, err := op.Collect(ctx, &operatorv1.CollectRequest{CpuProfile: int64(c.load.duration + warmUp)})
 			if err != nil {
 				done <- err
 				return
 			}
 			var data []byte
 			for err == nil {
-				var chunk *operatorv1.ProfileChunk
+				var chunk *operatorv1.CollectResponse
 				chunk, err = stream.Recv()
-				data = append(data, chunk.GetData()...)
+				if chunk.GetName() == "cpu.pprof" {
+					data = append(data, chunk.GetData()...)
+				}
 			}
 			if !errors.Is(err, io.EOF) {
 				done <- err

@@ -49,7 +49,7 @@ func (t *testbed) startOnKubernetes(ctx context.Context, s tunnelSuite) error {
 	t.laptop, t.entry = netHost{ns: c.Net(kubetest.Laptop)}, net.JoinHostPort(podIP, "8080")
 	for r, command := range map[role]string{roleNode: "node", roleRelay: "server"} {
 		t.pids[r], err = t.findOnKubernetes(func(args []string) bool {
-			return slices.Equal(args[:min(len(args), 3)], []string{"/trivet", command, "run"})
+			return slices.Equal(args[:min(len(args), 3)], []string{"/trivet", command, "--config"})
 		})
 		if err != nil {
 			return err

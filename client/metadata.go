@@ -2,13 +2,9 @@ package client
 
 import (
 	"context"
-	"fmt"
 
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
-	"trivet/internal/config"
-	"trivet/internal/errs"
 	"trivet/internal/rpc/serverpool"
 )
 
@@ -36,20 +32,6 @@ const (
 	// Linearizable observes every write acknowledged before the read.
 	Linearizable Consistency = "linearizable"
 )
-
-// ParseConsistency returns the named consistency level. The empty string is valid.
-func ParseConsistency(name string) (Consistency, error) {
-	names := []string{string(Stale), string(Default), string(Linearizable)}
-	switch c := Consistency(name); c {
-	case "", Stale, Default, Linearizable:
-		return c, nil
-	}
-	hint := "use one of: stale, default, linearizable"
-	if near := config.Closest(name, names); near != "" {
-		hint = fmt.Sprintf("did you mean %s?", near)
-	}
-	return "", errs.Errorf(codes.InvalidArgument, "unknown consistency %q", name).WithHint("%s", hint)
-}
 
 type consistencyKey struct{}
 

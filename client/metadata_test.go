@@ -3,10 +3,6 @@ package client
 import (
 	"strings"
 	"testing"
-
-	"google.golang.org/grpc/codes"
-
-	"trivet/internal/errs"
 )
 
 func TestWriterHeader(t *testing.T) {
@@ -33,18 +29,5 @@ func TestWriterHeader(t *testing.T) {
 	check(four, "/4/4")
 	if other := newWriter(); other.id == w.id || strings.Contains(w.id, "/") {
 		t.Errorf("writer IDs = %q and %q, want distinct IDs without a slash", other.id, w.id)
-	}
-}
-
-func TestParseConsistency(t *testing.T) {
-	t.Parallel()
-	for _, name := range []string{"", "stale", "default", "linearizable"} {
-		if c, err := ParseConsistency(name); err != nil || string(c) != name {
-			t.Errorf("ParseConsistency(%q) = %q, %v", name, c, err)
-		}
-	}
-	_, err := ParseConsistency("linear")
-	if e := errs.From(err); e.Code != codes.InvalidArgument || e.Hint != "did you mean linearizable?" {
-		t.Errorf("ParseConsistency(linear) = %v with hint %q, want a suggestion", err, e.Hint)
 	}
 }

@@ -80,7 +80,7 @@ func (p *Pod) GrantCommand(namespace string) string {
 	// The hash keeps the command from replacing another user's policy.
 	identity := p.pool.source.Credentials().ID.String()
 	name := fmt.Sprintf("%.50s-connect-%.4x", namespace, sha256.Sum256([]byte(identity)))
-	return fmt.Sprintf("trivet policy set %s --identities %s --namespaces %s --allow connect",
+	return fmt.Sprintf("trivet admin policy set %s --identities %s --namespaces %s --allow connect",
 		errs.ShellQuote(name), errs.ShellQuote(identity), errs.ShellQuote(namespace))
 }
 
@@ -94,7 +94,7 @@ func (p *Pod) explainRefusal(ip netip.Addr) string {
 	// Both commands replace the list.
 	subnets := append(slices.Clone(p.currentGrants().GetEgressSubnets()), netip.PrefixFrom(ip, ip.BitLen()).String())
 	list := strings.Join(subnets, ",")
-	command := "trivet operator config set network/pod-egress " + errs.ShellQuote(list)
+	command := "trivet admin set network/pod-egress " + errs.ShellQuote(list)
 	if k := p.pool.kubernetes; k != nil {
 		command = fmt.Sprintf("helm upgrade trivet deploy/helm/trivet -n %s --reuse-values --set %s",
 			k.Installation().Namespace, errs.ShellQuote("podEgress={"+list+"}"))

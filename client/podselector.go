@@ -162,7 +162,7 @@ func probePort(ctx context.Context, c *nodeCarrier, pod *carrierv1.GrantedPod, p
 	}
 	if err != nil && ctx.Err() != nil {
 		return errs.New(codes.Unavailable, carrier.ReasonNoCarrier, "cannot reach node %s: %w", pod.GetNode(), cmp.Or(c.Err(), ctx.Err())).
-			WithHint("run `trivet node list` to check that the node is connected")
+			WithHint("run `trivet admin node list` to check that the node is connected")
 	}
 	return err
 }

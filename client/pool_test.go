@@ -247,7 +247,7 @@ func TestEveryUnaryRPCIsClassified(t *testing.T) {
 	reads := map[string]bool{}
 	for _, m := range []string{
 		"Status", "ListSessions", "ListIntercepts", "GetIntercept", "ListNodes", "ListWorkloads", "GetConfig", "ListConfig", "Digest",
-		"ListPeers", "TransferLeadership", "RaftInfo", "GetActors", "Diagnose", "ListTokens", "ListIdentities", "GetAuthority", "GetRevocations", "GetLimits", "ListPolicies",
+		"TransferLeadership", "GetActors", "Diagnose", "ListTokens", "ListIdentities", "GetAuthority", "GetRevocations", "GetLimits", "ListPolicies",
 		// These writes are safe to repeat. A duplicate token is harmless because its
 		// secret is never delivered.
 		"AddPeer", "RemovePeer", "CreateToken", "RotateAuthority",

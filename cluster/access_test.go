@@ -135,7 +135,7 @@ func TestPolicyChangeEndsAccess(t *testing.T) {
 	}
 	f.awaitAudit("intercept.revoke", sess.GetSessionId()[:8]+":web", "")
 	got, err := alice.GetIntercept(f.ctx, &manager.GetInterceptRequest{Session: sess, Name: "web"})
-	if got.GetDisposition() != manager.InterceptDispositionType_BAD_ARGS || !strings.Contains(got.GetMessage(), "trivet policy set") {
+	if got.GetDisposition() != manager.InterceptDispositionType_BAD_ARGS || !strings.Contains(got.GetMessage(), "trivet admin policy set") {
 		t.Errorf("GetIntercept() = %v, %v; want a revoked intercept", got, err)
 	}
 	f.expectFrame(f.openTunnel(alice, sess, "10.0.0.5:81", ""), compat.CodeDialReject, "")

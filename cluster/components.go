@@ -150,6 +150,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		s.link.CheckElections,
 		func() health.Check { return health.CheckCatchUp(s.engine.CaughtUp()) },
 		s.checkDisk,
+		s.checkRollback,
 		func() health.Check {
 			creds := cfg.Source.Credentials()
 			return health.CheckCertificate(creds.NotBefore, creds.NotAfter)
@@ -197,9 +198,7 @@ func (s *Server) watchMembers(ctx context.Context) {
 			}
 		}
 		follower.Reconcile(ctx, others)
-		if !s.cfg.NoDeathWatch {
-			s.watch.Reconcile(ctx, voters)
-		}
+		s.watch.Reconcile(ctx, voters)
 		s.discovery.DetectRemoval(members)
 	})
 }
@@ -221,6 +220,21 @@ func (s *Server) checkDisk() health.Check {
 			c.Level = health.Critical
 		}
 		c.StaysReady = c.StaysReady && !p.Hung && !p.Failed
+	}
+	return c
+}
+
+// rollbackNotice is how long a rolled-back disk is reported. The leader repairs its log at once.
+const rollbackNotice = time.Hour
+
+// checkRollback warns if this server, as the leader, saw another return with an old copy of its disk.
+func (s *Server) checkRollback() health.Check {
+	c := health.Check{Name: "rollback", Level: health.OK, Message: "no follower has lost acknowledged writes"}
+	if r := s.replica.LastRollback(); r != nil && time.Since(r.Time) < rollbackNotice {
+		c.Level = health.Warning
+		c.Message = fmt.Sprintf("the server at %s returned with an old copy of its disk: its log ended at entry %d, but it had acknowledged %d",
+			r.Address, r.Last, r.Acknowledged)
+		c.Hint = "the leader resends the entries, but without a leader writes could have been lost; never restore one server's disk, replace the server instead"
 	}
 	return c
 }

@@ -80,8 +80,6 @@ type Config struct {
 	DigestInterval time.Duration
 	// NoSync disables fsync. Use it only in benchmarks.
 	NoSync bool
-	// NoDeathWatch leaves failover to Raft's timeouts, as a benchmark baseline.
-	NoDeathWatch bool
 	// DrainTimeout bounds the wait for streams at shutdown. It defaults to 5s.
 	DrainTimeout time.Duration
 	// Kubernetes is set if the server runs on Kubernetes.

@@ -35,7 +35,7 @@ const EnvPrefix = "TRIVET_SERVER_"
 // recentLog is the number of log bytes that a server retains for support bundles.
 const recentLog = 4 << 20
 
-// A ConfigFile is the configuration file of `trivet server run`. Optional settings that are
+// A ConfigFile is the configuration file of `trivet server`. Optional settings that are
 // zero are not written, so their defaults apply.
 type ConfigFile struct {
 	Name           string               `json:"name" doc:"Server name. Required; it must match the certificate."`
@@ -124,7 +124,7 @@ func LoadConfigFile(path string) (*ConfigFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	return f, config.Overlay(f, EnvPrefix, os.LookupEnv)
+	return f, config.Overlay(f, EnvPrefix, os.Environ())
 }
 
 // openCredentials returns a configuration that has only the server's credentials and

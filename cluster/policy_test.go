@@ -32,7 +32,7 @@ func TestInterceptPolicy(t *testing.T) {
 
 	req := &manager.CreateInterceptRequest{Session: bobSession, InterceptSpec: spec("bobs")}
 	if p, err := bob.PrepareIntercept(f.ctx, req); err != nil || !strings.Contains(p.GetError(), `no policy allows spiffe://test/client/bob access to namespace default`) ||
-		!strings.Contains(p.GetError(), "trivet policy set") {
+		!strings.Contains(p.GetError(), "trivet admin policy set") {
 		t.Errorf("PrepareIntercept() without a matching policy = %v, %v, want a denial", p, err)
 	}
 	if _, err := bob.CreateIntercept(f.ctx, req); errs.Reason(err) != grants.ReasonNoPolicy || errs.Code(err) != codes.PermissionDenied {

@@ -60,10 +60,10 @@ func (t *tx) putConfig(op *commandv1.PutConfig) *commandv1.Result {
 	if !exists || growth > 0 {
 		l := t.work.limits
 		if !exists && uint32(t.work.configs.rows.Len()) >= l.GetConfigKeys() {
-			return overLimit("configKeys", "limit of %d configuration keys reached", l.GetConfigKeys())
+			return overLimit("configKeys", uint64(l.GetConfigKeys()), "limit of %d configuration keys reached", l.GetConfigKeys())
 		}
 		if uint64(t.work.configBytes+growth) > l.GetConfigBytes() {
-			return overLimit("configBytes", "configuration storage is full: %d of %d bytes used", t.work.configBytes, l.GetConfigBytes())
+			return overLimit("configBytes", l.GetConfigBytes(), "configuration storage is full: %d of %d bytes used", t.work.configBytes, l.GetConfigBytes())
 		}
 	}
 	t.work.configBytes += growth

@@ -19,7 +19,7 @@ func (t *tx) drainNode(op *commandv1.DrainNode) *commandv1.Result {
 	row, ok := t.work.nodes.get(op.GetName())
 	if !ok {
 		return withHint(errorf(commandv1.Code_CODE_NOT_FOUND, "node %q not found", op.GetName()),
-			"run `trivet node list` to list nodes")
+			"run `trivet admin node list` to list nodes")
 	}
 	row = edit(row)
 	if op.GetUndo() {

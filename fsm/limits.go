@@ -72,7 +72,7 @@ func (t *tx) checkAgentCount() *commandv1.Result {
 	if caller == "" || collectIfFull(t.work.sessions.rows.Len(), agents, limit) == nil {
 		return nil
 	}
-	return overLimit("agentsPerNode", "%s has reached its limit of %d sessions", caller, limit)
+	return overLimit("agentsPerNode", uint64(limit), "%s has reached its limit of %d sessions", caller, limit)
 }
 
 // compatSessionFactor multiplies sessionsPerIdentity to bound all clients of the
@@ -97,7 +97,7 @@ func (t *tx) findSessionRoom(op *commandv1.ArriveClient) (replaced []*commandv1.
 	if own != nil && caller != "" {
 		row := findLongestAbsent(own, itself)
 		if row == nil {
-			return nil, allInUse("sessionsPerIdentity", "%s has reached its limit of %d sessions", caller, limit)
+			return nil, allInUse("sessionsPerIdentity", uint64(limit), "%s has reached its limit of %d sessions", caller, limit)
 		}
 		replaced = append(replaced, row)
 	}
@@ -108,7 +108,7 @@ func (t *tx) findSessionRoom(op *commandv1.ArriveClient) (replaced []*commandv1.
 	if all := collectIfFull(rows, t.work.compatClients, limit); all != nil {
 		row := findLongestAbsent(all, itself)
 		if row == nil {
-			return nil, allInUse("sessionsPerIdentity", "the compat port has reached its limit of %d sessions", limit)
+			return nil, allInUse("sessionsPerIdentity", uint64(limit/compatSessionFactor), "the compat port has reached its limit of %d sessions", limit)
 		}
 		replaced = append(replaced, row)
 	}
@@ -155,7 +155,7 @@ func (t *tx) findInterceptRoom(
 	if own := collectIfFull(rows, withoutChildren(t.work.interceptsOfIdentity(identity)), limit); own != nil {
 		row := findLongestAbsent(own, ownerOf)
 		if row == nil {
-			return nil, allInUse("interceptsPerIdentity", "%s has reached its limit of %d intercepts", identity, limit)
+			return nil, allInUse("interceptsPerIdentity", uint64(limit), "%s has reached its limit of %d intercepts", identity, limit)
 		}
 		replaced = append(replaced, row)
 		if row.GetSpec().GetNamespace() == namespace {
@@ -167,7 +167,7 @@ func (t *tx) findInterceptRoom(
 	if all := collectIfFull(rows, inNamespace, limit); all != nil {
 		row := findLongestAbsent(all, ownerOf)
 		if row == nil {
-			return nil, allInUse("interceptsPerNamespace", "namespace %q has reached its limit of %d intercepts", namespace, limit)
+			return nil, allInUse("interceptsPerNamespace", uint64(limit), "namespace %q has reached its limit of %d intercepts", namespace, limit)
 		}
 		replaced = append(replaced, row)
 	}
@@ -202,15 +202,15 @@ func findLongestAbsent[R any](rows []*R, sessionOf func(*R) *commandv1.SessionRo
 }
 
 // allInUse is overLimit for a limit that only connected clients fill.
-func allInUse(name, format string, args ...any) *commandv1.Result {
+func allInUse(name string, limit uint64, format string, args ...any) *commandv1.Result {
 	return withHint(errorf(commandv1.Code_CODE_RESOURCE_EXHAUSTED, format+", and all are in use", args...),
-		"stop a command that has one and retry in a few seconds, or ask an operator to raise it: trivet operator limits set %s=N", name)
+		"stop a command that has one and retry in a few seconds, or ask an operator to raise it: trivet admin set limits/%s %d", name, 2*limit)
 }
 
-// overLimit returns a rejection with a hint on how to raise the named limit.
-func overLimit(name, format string, args ...any) *commandv1.Result {
+// overLimit returns a rejection with a hint on how to double the named limit.
+func overLimit(name string, limit uint64, format string, args ...any) *commandv1.Result {
 	return withHint(errorf(commandv1.Code_CODE_RESOURCE_EXHAUSTED, format, args...),
-		"remove some, or ask an operator to raise it: trivet operator limits set %s=N", name)
+		"remove some, or ask an operator to raise it: trivet admin set limits/%s %d", name, 2*limit)
 }
 
 // firstRejection returns the first non-nil result.

@@ -46,7 +46,7 @@ func (t *tx) putNode(op *commandv1.PutNode) *commandv1.Result {
 		return res
 	}
 	if limit := t.work.limits.GetNodes(); !known && uint32(t.work.nodes.rows.Len()) >= limit {
-		return overLimit("nodes", "limit of %d nodes reached", limit)
+		return overLimit("nodes", uint64(limit), "limit of %d nodes reached", limit)
 	}
 	if known && old.GetBootId() == op.GetNode().GetBootId() && old.GetVersion() == op.GetNode().GetVersion() {
 		t.record = recordNever // only a reconnect

@@ -24,7 +24,7 @@ func (t *tx) putPolicy(op *commandv1.PutPolicy) *commandv1.Result {
 		return res
 	}
 	if limit := t.work.limits.GetPolicies(); !exists && uint32(t.work.policies.rows.Len()) >= limit {
-		return overLimit("policies", "limit of %d policies reached", limit)
+		return overLimit("policies", uint64(limit), "limit of %d policies reached", limit)
 	}
 	row := edit(p)
 	row.ChangedAt = t.now()

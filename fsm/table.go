@@ -236,6 +236,3 @@ func rowMessage(s *stored) proto.Message {
 	m, _ := s.row.(proto.Message)
 	return m
 }
-
-// TableNames returns the names of all tables.
-func TableNames() []string { return slices.Clone(tableNames[1:]) }

@@ -33,7 +33,7 @@ func (t *tx) createToken(op *commandv1.CreateToken) *commandv1.Result {
 			return cmp.Compare(a.GetExpiresAt(), b.GetExpiresAt())
 		})
 		if first.GetExpiresAt() >= t.now() {
-			return overLimit("tokens", "limit of %d tokens reached", limit)
+			return overLimit("tokens", uint64(limit), "limit of %d tokens reached", limit)
 		}
 		drop(t, &t.work.tokens, first.GetId())
 	}

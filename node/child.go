@@ -51,7 +51,7 @@ func (c *Config) marshalSettings() (json.RawMessage, error) {
 func InheritedSocket() (*os.File, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(socketFD, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFSOCK {
-		return nil, errors.New("no supervisor socket: this command must be started by `trivet node run`")
+		return nil, errors.New("no supervisor socket: this command must be started by `trivet node`")
 	}
 	unix.CloseOnExec(socketFD)
 	return os.NewFile(socketFD, "supervisor socket"), nil

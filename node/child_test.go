@@ -21,7 +21,7 @@ func TestChildRequiresSupervisorSocket(t *testing.T) {
 			cmd := exec.CommandContext(t.Context(), os.Args[0], trafficArg)
 			cmd.ExtraFiles = []*os.File{fd3}
 			out, err := cmd.CombinedOutput()
-			const want = "must be started by `trivet node run`"
+			const want = "must be started by `trivet node`"
 			if cmd.ProcessState.ExitCode() != 1 || !strings.Contains(string(out), want) {
 				t.Errorf("traffic process printed %q, %v; want exit status 1 and %q", out, err, want)
 			}

@@ -93,13 +93,19 @@ func (c *Config) SetDefaults() {
 	c.Log = LogConfig{Level: "info", Format: "text"}
 }
 
-// LoadConfig reads the file at path, applies the environment and validates the result.
-func LoadConfig(path string) (*Config, error) {
+// ReadConfig reads the file at path and applies the environment.
+func ReadConfig(path string) (*Config, error) {
 	c, err := config.Load[Config](path)
 	if err != nil {
 		return nil, err
 	}
-	if err := config.Overlay(c, EnvPrefix, os.LookupEnv); err != nil {
+	return c, config.Overlay(c, EnvPrefix, os.Environ())
+}
+
+// LoadConfig is like [ReadConfig], but also resolves paths and validates the result.
+func LoadConfig(path string) (*Config, error) {
+	c, err := ReadConfig(path)
+	if err != nil {
 		return nil, err
 	}
 	if c.Containerd != nil {

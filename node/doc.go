@@ -3,7 +3,7 @@
 // Package node contains the node daemon's configuration and the entry points of its
 // processes, which all run the same executable:
 //
-//	trivet node run      Run         package supervisor  restarts children, owns listeners
+//	trivet node      Run         package supervisor  restarts children, owns listeners
 //	  ├─ node traffic    RunTraffic  package traffic     intercepts and tunnels
 //	  ├─ node modules    RunModules  package module      modules and profiles (optional)
 //	  └─ node debug      RunDebug    package debug       logs, traces, images (optional)

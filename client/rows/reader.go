@@ -104,7 +104,7 @@ func (r *Reader) listNodes(ctx context.Context, conditions []Condition) ([]*oper
 	switch {
 	case len(missing) > 0:
 		// A misspelled name must not look like a node without rows.
-		return nil, errs.Errorf(codes.NotFound, "node %q not found", missing[0]).WithHint("run `trivet node list` to see the nodes")
+		return nil, errs.Errorf(codes.NotFound, "node %q not found", missing[0]).WithHint("run `trivet admin node list` to see the nodes")
 	case len(out) == 0:
 		return nil, errs.New(codes.NotFound, "NO_MODULES", "no node runs modules").
 			WithHint("set modules: {enabled: true} in the node configuration")

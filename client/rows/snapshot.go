@@ -291,7 +291,7 @@ func (s *Snapshot) selectNodes(candidates []*node, module string) (nodes []*node
 func (s *Snapshot) tolerate(module string, failures ...Failure) error {
 	if len(failures) > 0 && !s.scope.Partial {
 		return errs.New(codes.Unavailable, ReasonIncomplete, "cannot read all rows of %s: %s", module, describeFailures(failures)).
-			WithHint("add --partial to use the other nodes; if the node is gone for good, run 'trivet node delete %s'", errs.ShellQuote(failures[0].Node))
+			WithHint("add --partial to use the other nodes; if the node is gone for good, run 'trivet admin node delete %s'", errs.ShellQuote(failures[0].Node))
 	}
 	for _, f := range failures {
 		s.log.add(Warning{WarningNode, f.Node, module, "rows are missing from the result: " + errs.From(f.Err).Message})
@@ -309,7 +309,7 @@ func noAnswer(failures []Failure) error {
 		return errs.Errorf(codes.FailedPrecondition, "%s", describeFailures(failures))
 	}
 	return errs.Errorf(codes.Unavailable, "no node answered: %s", describeFailures(failures)).
-		WithHint("run 'trivet node list' to see which nodes are connected")
+		WithHint("run 'trivet admin node list' to see which nodes are connected")
 }
 
 func describeFailures(failures []Failure) string {

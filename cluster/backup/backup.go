@@ -155,7 +155,7 @@ func describeRestore(a *archive.Archive, current *fsm.Root) *operatorv1.RestoreS
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf("denials, restrictions, token uses and revocations, key rotations and policy changes "+
 			"made on the previous servers after %s are lost; repeat them now", a.Meta.CreatedAt.Format(time.RFC3339)))
 	} else if !slices.EqualFunc(slices.Collect(current.Policies), slices.Collect(saved.Policies), func(a, b *commandv1.PolicyRow) bool { return proto.Equal(a, b) }) {
-		resp.Warnings = append(resp.Warnings, "policy changes made after the snapshot were undone, which may grant access again; review `trivet policy list`")
+		resp.Warnings = append(resp.Warnings, "policy changes made after the snapshot were undone, which may grant access again; review `trivet admin policy list`")
 	}
 	return resp
 }
@@ -271,7 +271,7 @@ func restoreError(err error) error {
 		return errs.New(codes.Unavailable, "NOT_LEADER", "%w", err)
 	case errors.Is(err, replica.ErrUnknownOutcome):
 		return errs.New(codes.Unavailable, "UNKNOWN_OUTCOME", "%w", err).
-			WithHint("run `trivet operator raft info` and restore again if the restore epoch has not increased")
+			WithHint("restore again; a second restore undoes only the writes made since the first")
 	}
 	return errs.Errorf(codes.Aborted, "%w", err).WithHint("nothing was changed; try again")
 }

@@ -1,12 +1,5 @@
 //go:build linux
 
-// This file provides offline tools for a stopped server's data directory:
-// forcing a new Raft configuration after permanent loss of quorum, and inspecting
-// past state.
-//
-// Both reject a directory that is in use or has no state. [Recover] makes a backup
-// first, and [ReadState] works on a temporary copy.
-
 package backup
 
 import (
@@ -25,7 +18,6 @@ import (
 
 	"trivet/cluster/consensus/logstore"
 	"trivet/cluster/consensus/replica"
-	"trivet/fsm"
 	"trivet/internal/errs"
 )
 
@@ -51,21 +43,6 @@ func Recover(ctx context.Context, dir string, members []replica.Member, now time
 		return backup, err
 	}
 	return backup, nil
-}
-
-// ReadState returns a stopped server's state at a past point. It needs temporary space
-// for a copy of dir.
-func ReadState(ctx context.Context, dir string, at replica.At) (*fsm.Root, error) {
-	tmp, err := os.MkdirTemp("", "trivet-state-")
-	if err != nil {
-		return nil, fmt.Errorf("create temporary directory: %w", err)
-	}
-	defer os.RemoveAll(tmp)
-	work := filepath.Join(tmp, "data")
-	if err := copyDataDir(ctx, filepath.Clean(dir), work); err != nil {
-		return nil, err
-	}
-	return replica.Replay(work, at)
 }
 
 // copyDataDir copies an unused data directory to a new path. It removes a partial

@@ -5,11 +5,9 @@ package backup_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
-	"sync"
 	"testing"
 	"time"
 
@@ -40,19 +38,9 @@ func TestRecoverSingleSurvivor(t *testing.T) {
 	survivor := c.Leader()
 	id := survivor.Server.ID()
 	op := operatorsvc.NewOperatorClient(c.Conn(survivor, pki.RoleOperator, "op"))
-	first := put(ctx, t, op, "one")
+	put(ctx, t, op, "one")
 	put(ctx, t, op, "two")
-	last := put(ctx, t, op, "three")
-	// Concurrent writes share log entries.
-	var wg sync.WaitGroup
-	for i := range 64 {
-		wg.Go(func() {
-			if _, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: fmt.Sprint("other-", i)}); err != nil {
-				t.Error(err)
-			}
-		})
-	}
-	wg.Wait()
+	put(ctx, t, op, "three")
 	members := []replica.Member{{ID: id, Address: survivor.Address, Voter: true}}
 	now := time.Unix(1, 0)
 	if _, err := backup.Recover(ctx, survivor.DataDir, members, now); !errors.Is(err, backup.ErrInUse) {
@@ -66,22 +54,9 @@ func TestRecoverSingleSurvivor(t *testing.T) {
 		}
 	}
 	c.Stop(survivor)
-	for _, tc := range []struct {
-		at   replica.At
-		want string
-	}{{replica.At{}, "three"}, {replica.At{Revision: last}, "three"}, {replica.At{Revision: last - 1}, "two"}, {replica.At{Revision: first}, "one"}} {
-		root, err := backup.ReadState(ctx, survivor.DataDir, tc.at)
-		if err != nil {
-			t.Fatalf("at %+v: %v", tc.at, err)
-		}
-		if row, _ := root.Config("k"); string(row.GetValue()) != tc.want {
-			t.Errorf("value at %+v = %q, want %q", tc.at, row.GetValue(), tc.want)
-		}
-	}
-	for r := last; r < last+64; r += 7 {
-		if root, err := backup.ReadState(ctx, survivor.DataDir, replica.At{Revision: r}); err != nil || root.Revision() != r {
-			t.Errorf("at revision %d: %d, %v", r, root.Revision(), err)
-		}
+	end, err := replica.LastEntry(survivor.DataDir)
+	if err != nil || end.Term == 0 || end.Index < 3 {
+		t.Errorf("LastEntry() = %+v, %v; want a position after three writes", end, err)
 	}
 	if _, err := backup.Recover(ctx, survivor.DataDir, []replica.Member{{ID: "other", Address: "a:1", Voter: true}}, now.Add(time.Hour)); err == nil {
 		t.Error("recovered without the server itself")
@@ -99,9 +74,8 @@ func TestRecoverSingleSurvivor(t *testing.T) {
 		t.Errorf("after the recovery: %q, %v", got.GetValue(), err)
 	}
 	put(ctx, t, op, "four")
-	// Only the backup retains history from before the recovery.
-	if _, err := backup.ReadState(ctx, saved, replica.At{Revision: first}); err != nil {
-		t.Errorf("ReadState(backup): %v", err)
+	if got, err := replica.LastEntry(saved); err != nil || got != end {
+		t.Errorf("LastEntry(backup) = %+v, %v; want %+v", got, err, end)
 	}
 }
 

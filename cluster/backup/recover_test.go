@@ -21,9 +21,6 @@ func TestDirectoryWithoutStateIsRefused(t *testing.T) {
 	if _, err := backup.Recover(t.Context(), dir, nil, time.Now()); !errors.Is(err, replica.ErrNoState) {
 		t.Errorf("recover: %v", err)
 	}
-	if _, err := backup.ReadState(t.Context(), dir, replica.At{}); !errors.Is(err, replica.ErrNoState) {
-		t.Errorf("state: %v", err)
-	}
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 0 {
 		t.Errorf("ReadDir() = %v, %v; want empty", entries, err)
 	}

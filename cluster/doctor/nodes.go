@@ -92,7 +92,7 @@ func (f *facts) checkNode(n node, client *Client) (connected bool) {
 		return checkTricorderAgent(n)
 	}
 	if n.row.GetDrain() != nil {
-		n.add("drained", warning, n.formatHint("run `trivet node undrain NODE` after the maintenance"), "out of service")
+		n.add("drained", warning, n.formatHint("run `trivet admin node undrain NODE` after the maintenance"), "out of service")
 	}
 	if r := n.reports["traffic"]; r != nil && client == nil {
 		// A node that has reported since the expiry has renewed its certificate.
@@ -141,7 +141,7 @@ func (f *facts) checkNodeClock(n node) {
 func checkTricorderAgent(n node) (connected bool) {
 	switch agent := n.row.GetStockAgent(); {
 	case n.row.GetModulesAbsent():
-		n.add("connected", critical, n.formatHint("start the agent, or run `trivet node delete NODE`"), "the Tricorder agent is not connected")
+		n.add("connected", critical, n.formatHint("start the agent, or run `trivet admin node delete NODE`"), "the Tricorder agent is not connected")
 	case agent.GetProblem() != "":
 		n.add("modules", warning, "see docs/guides/integrate/peers.md", "the Tricorder agent is given no modules: %s", agent.GetProblem())
 	default:
@@ -157,12 +157,12 @@ func (f *facts) checkConnection(n node, client *Client) (connected bool) {
 		return true
 	}
 	level, message := critical, "not connected: the node or its traffic process is down, or cut off from the servers"
-	hint := "start the node and check its network; if it is gone for good, run `trivet node delete NODE`"
+	hint := "start the node and check its network; if it is gone for good, run `trivet admin node delete NODE`"
 	switch id, _ := f.root.Identity(n.row.GetIdentity()); {
 	case n.row.GetDrain() != nil:
 		level = warning
 	case id.GetDenied() && client == nil:
-		message, hint = "not connected: its identity is denied", "run `trivet node delete NODE`, or allow and enroll it again"
+		message, hint = "not connected: its identity is denied", "run `trivet admin node delete NODE`, or allow and enroll it again"
 	case f.local.GetLeader() == "":
 		level, message, hint = unknown, "not connected; nodes cannot register without a leader", "repair the servers first"
 	}

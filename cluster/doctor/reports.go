@@ -24,12 +24,12 @@ const (
 // nodeHints holds the repair for each check that a node may report. Nodes supply neither
 // hints nor new names, since operators run the hints and metrics carry the names.
 var nodeHints = map[string]string{
-	"certificate": "see the node's log for renewal errors; if it cannot renew, enroll it again with `trivet token create --role node --name NODE`",
+	"certificate": "see the node's log for renewal errors; if it cannot renew, enroll it again with `trivet admin token create --role node --name NODE`",
 	"cgroup":      "enable the memory, cpu and pids controllers on the machine and for the node's cgroup, or set modules.enabled to false",
 	"disk":        "free space in the node's state directory, or lower modules.retention.sizeMiB",
 	"overload":    "look for a flood of intercepted pods; if the traffic is real, raise the node's memory limit (node.resources in the chart) or its limit of open files",
 	"privileges":  "start trivet dev or the node with sudo, or use `docker compose up`",
-	"process":     "see the node's log and `trivet operator actors --node NODE`; restart the node if this persists",
+	"process":     "see the node's log and `trivet admin actors --node NODE`; restart the node if this persists",
 	"sink":        "repair the sink's disk, database or settings; `trivet module status` has the details",
 	"workloads":   "start containerd, or correct its socket (node.containerdSocket in the chart) or the workload file; the node's log has the error",
 }

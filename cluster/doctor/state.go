@@ -113,7 +113,7 @@ func (f *facts) checkRollout(sub subject, module *commandv1.ModuleRow) {
 
 // checkAuthority checks the active issuing CA and the root that signed it.
 func (f *facts) checkAuthority(out *findings) {
-	const rotate = "run `trivet ca rotate --dir DIR` with the root key"
+	const rotate = "run `trivet admin ca rotate --dir DIR` with the root key"
 	cluster := out.aboutCluster()
 	var issuers []*x509.Certificate
 	for key := range f.root.Keys {

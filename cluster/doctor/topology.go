@@ -16,7 +16,7 @@ func (f *facts) checkLeaders(out *findings) {
 		}
 	}
 	if len(leaders) > 1 {
-		out.aboutCluster().add("split", critical, "stop the servers that `trivet operator recover` left out, and empty their data directories",
+		out.aboutCluster().add("split", critical, "stop the servers that the recovery left out, and empty their data directories",
 			"the servers have formed separate clusters, led by %s", strings.Join(leaders, " and "))
 	}
 }

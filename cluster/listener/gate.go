@@ -25,10 +25,7 @@ var ungated = []string{
 	operatorsvc.Operator_Status_FullMethodName,
 	operatorsvc.Operator_Diagnose_FullMethodName,
 	operatorsvc.Operator_Digest_FullMethodName,
-	operatorsvc.Operator_ListPeers_FullMethodName,
-	operatorsvc.Operator_RaftInfo_FullMethodName,
 	operatorsvc.Operator_Collect_FullMethodName,
-	operatorsvc.Operator_Profile_FullMethodName,
 	operatorsvc.Operator_TransferLeadership_FullMethodName,
 }
 

@@ -2,10 +2,13 @@ package main
 
 import (
 	"encoding/json"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/spf13/cobra"
@@ -15,7 +18,6 @@ import (
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	processv1 "trivet/proto/trivet/process/v1"
 )
 
 func TestMain(m *testing.M) {
@@ -30,13 +32,11 @@ func TestListsInEveryFormat(t *testing.T) {
 	fx := clitest.New(t, 3, commands...)
 	clitest.Populate(fx)
 	for name, lines := range map[string][]string{
-		"node":      {"node list", "node list -o wide", "node list -o json", "node list -o yaml", "node list -o jsonl", "node delete n2", "node list"},
-		"process":   {"node processes", "node processes -o wide", "node processes --node n1 -o json", "node processes --node n3"},
+		"node":      {"admin node list", "admin node list -o wide", "admin node list -o json", "admin node list -o yaml", "admin node list -o jsonl", "admin node delete n2", "admin node list"},
 		"workload":  {"workload list", "workload list -n shop", "workload list -o wide", "workload list -o json", "workload list -n nowhere", "workload list -n nowhere -o json", "workload list -A", "workload list -A -n shop"},
-		"session":   {"operator sessions", "operator sessions -o wide", "operator sessions -o json"},
 		"intercept": {"intercept list", "intercept list -o wide", "intercept list -o json", "intercept get api", "intercept get 4f0c:api -o yaml", "intercept get none", "intercept get none -o json", "intercept delete api", "intercept delete api -o json", "intercept list"},
-		"operator":  {"operator raft list-peers", "operator raft list-peers -o json", "operator raft transfer-leadership --to s2", "operator raft transfer-leadership --to s2 -o json"},
-		"context":   {"context list", "context list -o json", "context show", "context show shop-operator -o json", "context show --context shop-operator", "context use shop-operator", "context list", "context use shp", "context show none -o json"},
+		"operator":  {"admin server transfer --to s2", "admin server transfer --to s2 -o json"},
+		"context":   {"context list", "context list -o json", "context use shop-operator", "context list", "context use shp"},
 	} {
 		fx.Golden(name, lines...)
 	}
@@ -56,7 +56,6 @@ func TestBadCommandLines(t *testing.T) {
 		"nonsense",
 		"status extra",
 		"status -o jsn",
-		"status --consistency linear",
 		"status --timeout soon",
 		"status --timeout",
 		"status --timeout -1s",
@@ -79,8 +78,12 @@ func TestBadCommandLines(t *testing.T) {
 		"intercept lst -o json",
 		"module watch exits --for -1s",
 		"module sign exits",
-		"operator loglevel set debug --node a --workload b",
-		"operator state --data-dir data --table sesions",
+		"node list",
+		"node drain n1 --grace-period 1m",
+		"server run --config server.yaml",
+		"admin server list",
+		"node",
+		"admin ca init prod user/ann --dir pki",
 		"intercept create api -w web -p 80 --allow-env PATH",
 		"intercept create api -w web -p 80 --allow-env [ -- sh",
 	)
@@ -91,7 +94,7 @@ func TestHelp(t *testing.T) {
 	fx := clitest.New(t, 0, commands...)
 	for _, args := range [][]string{{}, {"--help"}, {"help"}} {
 		out, stderr, code := fx.Run(args...)
-		for _, word := range []string{"status", "intercept", "operator", "Exit codes:", "--consistency"} {
+		for _, word := range []string{"status", "intercept", "admin", "Exit codes:", "--context"} {
 			if !strings.Contains(out, word) {
 				t.Errorf("trivet %v: help does not mention %q", args, word)
 			}
@@ -100,7 +103,7 @@ func TestHelp(t *testing.T) {
 			t.Errorf("trivet %v: exit %d, stderr %q", args, code, stderr)
 		}
 	}
-	fx.Golden("help", "--help", "intercept --help", "intercept create --help", "operator raft")
+	fx.Golden("help", "--help", "intercept --help", "intercept create --help", "admin server")
 }
 
 func TestEveryCommandIsDocumented(t *testing.T) {
@@ -134,12 +137,12 @@ func TestServerErrors(t *testing.T) {
 		{errs.New(codes.Internal, "BROKEN", "a broken\nstate"), 1},
 		{errs.New(codes.DeadlineExceeded, "SLOW", "too slow"), 7},
 	} {
-		fx.Manager.InjectErrors("ListSessions", tt.err, tt.err)
-		_, stderr, code := fx.Run("operator", "sessions")
+		fx.Manager.InjectErrors("ListNodes", tt.err, tt.err)
+		_, stderr, code := fx.Run("admin", "node", "list")
 		if code != tt.exit || strings.Contains(stderr, "rpc error") || strings.Count(stderr, "\n") > 2 {
 			t.Errorf("%s: exit %d, %q", tt.err.Code, code, stderr)
 		}
-		_, stderr, _ = fx.Run("operator", "sessions", "-o", "json")
+		_, stderr, _ = fx.Run("admin", "node", "list", "-o", "json")
 		var v struct {
 			Error struct{ Code, Reason, Message, Hint string }
 		}
@@ -157,11 +160,11 @@ func TestTimeoutAndNoServer(t *testing.T) {
 		fx.Manager.InjectErrors("ListNodes", unavailable)
 	}
 	// The first answer must arrive in time, even on a busy machine.
-	if _, stderr, code := fx.Run("node", "list", "--timeout", "5s"); code != 6 || !strings.Contains(stderr, "no leader") {
+	if _, stderr, code := fx.Run("admin", "node", "list", "--timeout", "5s"); code != 6 || !strings.Contains(stderr, "no leader") {
 		t.Errorf("no leader: exit %d, %q", code, stderr)
 	}
 	fx.Manager.Server("s1").Kill()
-	if _, stderr, code := fx.Run("node", "list", "--timeout", "30s"); code != 6 || !strings.Contains(stderr, "the server cannot be reached") {
+	if _, stderr, code := fx.Run("admin", "node", "list", "--timeout", "30s"); code != 6 || !strings.Contains(stderr, "the server cannot be reached") {
 		t.Errorf("no server: exit %d, %q", code, stderr)
 	}
 }
@@ -174,13 +177,12 @@ func TestGlobalFlagsFromEnvironment(t *testing.T) {
 	fx.Env["TRIVET_NAMESPACE"] = "other"
 	fx.Env["TRIVET_CONTEXT"] = "shop-operator"
 	fx.Env["TRIVET_SERVER"] = fx.Manager.Servers[1].Address
-	fx.Env["TRIVET_CONSISTENCY"] = "linearizable"
 	out, _, code := fx.Run("workload", "list")
 	if code != 0 || !strings.Contains(out, `"name": "db"`) || strings.Contains(out, `"web"`) {
 		t.Errorf("exit %d, %s", code, out)
 	}
 	calls := fx.Manager.Calls("ListWorkloads")
-	if len(calls) != 1 || calls[0].Server != "s2" || calls[0].MD.Get("trivet-consistency")[0] != "linearizable" {
+	if len(calls) != 1 || calls[0].Server != "s2" {
 		t.Errorf("calls = %+v", calls)
 	}
 	// Flags take precedence.
@@ -210,7 +212,7 @@ func TestVersionNeedsNoServer(t *testing.T) {
 	}
 }
 
-func TestConfigCommands(t *testing.T) {
+func TestDaemonChecks(t *testing.T) {
 	fx := clitest.New(t, 1, commands...)
 	path := filepath.Join(t.TempDir(), "server.yaml")
 	write := func(text string) {
@@ -219,22 +221,24 @@ func TestConfigCommands(t *testing.T) {
 		}
 	}
 	write("name: s1\ndataDirr: /data\n")
-	if _, stderr, code := fx.Run("config", "validate", "--config", path); code != 2 || !strings.Contains(stderr, `did you mean "dataDir"?`) {
+	if _, stderr, code := fx.Run("server", "--config", path, "--check", "config"); code != 2 || !strings.Contains(stderr, `did you mean "dataDir"?`) {
 		t.Errorf("an unknown key: exit %d, %s", code, stderr)
 	}
-	write("name: s1\nraftMultiplier: 3\n")
-	out, stderr, code := fx.Run("config", "print", "--config", path)
-	if code != 0 || !strings.Contains(out, "raftMultiplier") || !strings.Contains(out, "default") {
-		t.Errorf("print: exit %d\n%s%s", code, out, stderr)
-	}
-	for _, kind := range []string{"server", "node"} {
-		out, stderr, code := fx.Run("config", "schema", "--kind", kind)
-		if code != 0 || !strings.Contains(out, `"additionalProperties": false`) {
-			t.Errorf("schema of %s: exit %d, %s%s", kind, code, out, stderr)
+	var status atomic.Int32
+	admin := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) }))
+	defer admin.Close()
+	write("admin: " + admin.Listener.Addr().String())
+	for _, daemon := range []string{"server", "node"} {
+		for answer, want := range map[int32]int{http.StatusOK: 0, http.StatusServiceUnavailable: 6} {
+			status.Store(answer)
+			if _, stderr, code := fx.Run(daemon, "--config", path, "--check", "ready"); code != want {
+				t.Errorf("%s answers %d: exit %d, want %d: %s", daemon, answer, code, want, stderr)
+			}
 		}
 	}
-	if _, _, code := fx.Run("config", "schema", "--kind", "boat"); code != 2 {
-		t.Errorf("an unknown kind: exit %d", code)
+	t.Setenv("TRIVET_NODE_LOGLEVEL", "debug")
+	if _, stderr, code := fx.Run("node", "--config", path); code != 2 || !strings.Contains(stderr, "TRIVET_NODE_LOG_LEVEL") {
+		t.Errorf("a misspelled variable: exit %d, %s", code, stderr)
 	}
 }
 
@@ -257,18 +261,4 @@ func TestUnknownSubcommandsFail(t *testing.T) {
 		}
 	}
 	check(cli.NewRoot(fx.NewApp(nil, nil), commands))
-}
-
-// A dead server makes the process list incomplete only if a node is missing.
-func TestProcessListWithServerDown(t *testing.T) {
-	t.Parallel()
-	fx := clitest.New(t, 1, commands...)
-	clitest.Populate(fx)
-	responses := []*processv1.ListResponse{{Problem: "server s2 is unreachable"}, {Node: "n2"}, {Node: "n1"}}
-	for n, want := range map[int]int{3: render.ExitOK, 2: render.ExitFailure} {
-		fx.Manager.Change(func() { fx.Manager.Processes = responses[:n] })
-		if _, stderr, code := fx.Run("node", "processes"); code != want {
-			t.Errorf("%d of 2 nodes reporting: exit %d, want %d: %s", n-1, code, want, stderr)
-		}
-	}
 }

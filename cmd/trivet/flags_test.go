@@ -37,7 +37,6 @@ var sharedFlags = map[string]string{
 	"token":       "an enrollment token",
 	"ttl":         "the lifetime of the issued credential",
 	"workload":    "the workload to act on",
-	"yes":         "confirm that data may be lost",
 }
 
 // visitCommands calls fn for cmd and the commands below it that help lists.

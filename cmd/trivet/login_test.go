@@ -84,7 +84,7 @@ func (fx *clusterFixture) mustRun(args ...string) string {
 
 func TestLogin(t *testing.T) {
 	fx := newClusterFixture(t)
-	token := strings.TrimSpace(fx.mustRun("token", "create", "--role", "client", "--name", "a*"))
+	token := strings.TrimSpace(fx.mustRun("admin", "token", "create", "--role", "client", "--name", "a*"))
 	if !strings.HasPrefix(token, "trivet1.") || strings.ContainsAny(token, " \n") {
 		t.Fatalf("malformed token %q", token)
 	}
@@ -109,30 +109,30 @@ func TestLogin(t *testing.T) {
 	if out := fx.mustRun("status"); !strings.Contains(out, "server-1") {
 		t.Errorf("status does not list server-1: %s", out)
 	}
-	if out := fx.mustRun("token", "list", "--context", "op"); !strings.Contains(out, "used") || strings.Contains(out, secret) {
+	if out := fx.mustRun("admin", "token", "list", "--context", "op"); !strings.Contains(out, "used") || strings.Contains(out, secret) {
 		t.Errorf("token list = %s, want a used token without its secret", out)
 	}
 	if out, stderr, code := fx.run("", "login", "--token", token, "--server", fx.Servers[0].Address); code != 4 || !strings.Contains(stderr, "was used by another key") {
 		t.Errorf("reused token: exit %d, %s%s", code, out, stderr)
 	}
 	// A second login replaces the context and deletes the old credentials.
-	token = strings.TrimSpace(fx.mustRun("token", "create", "--role", "client", "--name", "alice", "--context", "op"))
+	token = strings.TrimSpace(fx.mustRun("admin", "token", "create", "--role", "client", "--name", "alice", "--context", "op"))
 	fx.mustRun("login", "--token", token)
 	if _, err := os.Stat(c.Credentials); !os.IsNotExist(err) {
 		t.Errorf("old credentials were not removed: %v", err)
 	}
-	fx.mustRun("identity", "deny", "client/alice", "--reason", "left", "--context", "op")
+	fx.mustRun("admin", "identity", "deny", "client/alice", "--reason", "left", "--context", "op")
 	if out, stderr, code := fx.run("", "status"); code != 4 || !strings.Contains(stderr, "left") {
 		t.Errorf("denied: exit %d, %s%s", code, out, stderr)
 	}
-	if out := fx.mustRun("identity", "list", "--context", "op"); !strings.Contains(out, "spiffe://test/client/alice") {
+	if out := fx.mustRun("admin", "identity", "list", "--context", "op"); !strings.Contains(out, "spiffe://test/client/alice") {
 		t.Errorf("identity list does not contain alice: %s", out)
 	}
-	fx.mustRun("identity", "allow", "client/alice", "--context", "op")
+	fx.mustRun("admin", "identity", "allow", "client/alice", "--context", "op")
 	if out, stderr, code := fx.run("", "status"); code != 4 || !strings.Contains(stderr, "revoked") {
 		t.Errorf("old key after allow: exit %d, %s%s", code, out, stderr)
 	}
-	fx.mustRun("login", "--token", strings.TrimSpace(fx.mustRun("token", "create", "--role", "client", "--name", "alice", "--context", "op")))
+	fx.mustRun("login", "--token", strings.TrimSpace(fx.mustRun("admin", "token", "create", "--role", "client", "--name", "alice", "--context", "op")))
 	fx.mustRun("status")
 }
 
@@ -164,25 +164,79 @@ func TestExpiredCertificateIsRenewed(t *testing.T) {
 
 func TestCAShowAndRotate(t *testing.T) {
 	fx := newClusterFixture(t)
-	before := fx.mustRun("ca", "show", "--dir", filepath.Join(fx.Dir, "ca"))
-	if !strings.Contains(before, "issuing CA") || strings.Count(fx.mustRun("ca", "show"), "issuing CA") != 1 {
+	if before := fx.mustRun("admin", "ca", "show"); strings.Count(before, "issuing CA") != 1 {
 		t.Errorf("ca show = %s, want one issuing CA", before)
 	}
-	fx.mustRun("ca", "rotate", "--dir", filepath.Join(fx.Dir, "ca"))
-	if after := fx.mustRun("ca", "show", "--dir", filepath.Join(fx.Dir, "ca")); after == before {
-		t.Errorf("CA directory is unchanged after rotation: %s", after)
+	fx.mustRun("admin", "ca", "rotate", "--dir", filepath.Join(fx.Dir, "ca"))
+	if ca, err := pki.LoadCA(filepath.Join(fx.Dir, "ca")); err != nil || ca.Issuing().Equal(fx.CA.Issuing()) {
+		t.Errorf("CA directory is unchanged after rotation: %v", err)
 	}
-	if out := fx.mustRun("ca", "show"); strings.Count(out, "verify only") != 1 || strings.Count(out, "issuing CA") != 2 {
+	if out := fx.mustRun("admin", "ca", "show"); strings.Count(out, "verify only") != 1 || strings.Count(out, "issuing CA") != 2 {
 		t.Errorf("unexpected ca show output after rotation: %s", out)
 	}
-	fx.mustRun("ca", "rotate", "--seal-key")
-	if out := fx.mustRun("ca", "show"); strings.Count(out, "seal key") != 2 || strings.Count(out, "decrypt only") != 1 {
+	fx.mustRun("admin", "ca", "rotate", "--seal-key")
+	if out := fx.mustRun("admin", "ca", "show"); strings.Count(out, "seal key") != 2 || strings.Count(out, "decrypt only") != 1 {
 		t.Errorf("unexpected ca show output after rotation: %s", out)
 	}
-	if _, stderr, code := fx.run("", "ca", "rotate"); code != 2 || !strings.Contains(stderr, "--seal-key") {
+	if _, stderr, code := fx.run("", "admin", "ca", "rotate"); code != 2 || !strings.Contains(stderr, "--seal-key") {
 		t.Errorf("exit %d, %s", code, stderr)
 	}
 	// Enrollment works after both rotations. The new context inherits the current
 	// one's servers.
-	fx.mustRun("login", "--context", "vera", "--token", strings.TrimSpace(fx.mustRun("token", "create", "--role", "viewer", "--name", "vera")))
+	fx.mustRun("login", "--context", "vera", "--token", strings.TrimSpace(fx.mustRun("admin", "token", "create", "--role", "viewer", "--name", "vera")))
+}
+
+func TestCAInitAddsIdentities(t *testing.T) {
+	fx := &clusterFixture{t: t, home: t.TempDir()}
+	dir := filepath.Join(fx.home, "pki")
+	fx.mustRun("admin", "ca", "init", "prod", "server/s1", "--dir", dir)
+	out, stderr, code := fx.run("", "admin", "ca", "init", "prod", "server/s1", "client/ann", "--dir", dir)
+	if code != 0 || strings.Contains(out, "s1 ") || !strings.Contains(out, "ann") || !strings.Contains(stderr, "Kept") {
+		t.Errorf("second run: exit %d, %s%s", code, out, stderr)
+	}
+}
+
+func TestAllowLimitsANode(t *testing.T) {
+	fx := newClusterFixture(t)
+	fx.mustRun("admin", "identity", "deny", "node/n1")
+	fx.mustRun("admin", "identity", "allow", "node/n1", "--namespaces", "shop")
+	fx.mustRun("admin", "identity", "allow", "node/n1")
+	if out := fx.mustRun("admin", "identity", "list", "-o", "jsonl"); !strings.Contains(out, `"denied":false,"namespaces":["shop"]`) {
+		t.Errorf("want an allowed node that keeps its limit: %s", out)
+	}
+}
+
+func TestSettings(t *testing.T) {
+	fx := newClusterFixture(t)
+	for _, step := range []struct {
+		line, want string
+		code       int
+	}{
+		{"set limits/nodes 7", "", 0},
+		{"get limits/nodes", "7\n", 0},
+		{"unset limits/nodes", "", 0},
+		{"get limits/nodes", "10000\n", 0},
+		{"set limits/nodes 0", "not a positive integer", 2},
+		{"set limits/nodes 4294967296", "too large", 2},
+		{"set limits/configBytes 4294967296", "", 0},
+		{"set limits/nodes 7 --for 1h", "only to log levels", 2},
+		{"set loglevel debug", `did you mean "log-level"?`, 2},
+		{"set log-level/n1 debug", "unknown setting", 2},
+		{"unset limits/node", `did you mean "limits/nodes"?`, 2},
+		{"set log-level/node/n1 loud", "unknown log level", 2},
+		{"set log-level/node/n1 debug --for 1h", "", 0},
+		{"get", "debug (for ", 0},
+		{"set log-level/node/n1 debug --for 1ns", "", 0},
+		{"get log-level/node/n1", "expired", 3},
+		{"set nodes/expire-after soon", "invalid duration", 2},
+		{"set custom/owner team-a", "", 0},
+		{"get", "team-a", 0},
+		{"unset custom/owner", "", 0},
+		{"get custom/owner", "not found", 3},
+	} {
+		out, stderr, code := fx.run("", strings.Fields("admin "+step.line)...)
+		if code != step.code || !strings.Contains(out+stderr, step.want) {
+			t.Errorf("admin %s: exit %d, %s%s; want %d and %q", step.line, code, out, stderr, step.code, step.want)
+		}
+	}
 }

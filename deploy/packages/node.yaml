@@ -1,4 +1,4 @@
-# Configuration of trivet-node.service. "trivet config schema --kind node" describes
+# Configuration of trivet-node.service. docs/reference/configuration.md describes
 # every key. All users can read this file, so give a token as @FILE.
 
 # The service can write only below /var/lib/trivet-node.

@@ -1,4 +1,4 @@
-# Configuration of trivet-server.service. "trivet config schema" describes every key.
+# Configuration of trivet-server.service. docs/reference/configuration.md describes every key.
 # All users can read this file, so give a token as @FILE.
 
 # The service can write only below /var/lib/trivet-server.

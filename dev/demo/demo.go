@@ -127,7 +127,11 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err := d.compareOrders(ctx); err != nil {
 		return err
 	}
-	return d.runUntil(ctx, "operator raft list-peers", fmt.Sprintf(`server-[^%d] +\S+ +yes`, i+1))
+	i, err = operators.Leader(ctx)
+	if err == nil {
+		d.say("%s is the leader now.", d.env.Servers[i].Name)
+	}
+	return err
 }
 
 func (d *demo) replay(ctx context.Context) error {

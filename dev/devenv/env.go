@@ -350,7 +350,7 @@ func (e *Env) startNode(ctx context.Context, o Options) error {
 		return err
 	}
 	e.TrafficPIDFile = e.Path(nodeName, "traffic.pid")
-	e.Node = e.NewProcess(nodeName, "node", "run", "--config", e.ConfigPath(nodeName))
+	e.Node = e.NewProcess(nodeName, "node", "--config", e.ConfigPath(nodeName))
 	e.Node.AdminAddr = addrs[0]
 	if err := e.Node.Start(); err != nil {
 		return err

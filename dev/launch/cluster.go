@@ -42,7 +42,7 @@ func (c *Cluster) Path(elem ...string) string { return filepath.Join(c.Dir, file
 // Issue returns the credentials directory of an identity. It creates the credentials
 // and the CA if they are missing. roleDir is one of provision's directories.
 func (c *Cluster) Issue(roleDir, name string) (string, error) {
-	o := provision.Options{Dir: c.Dir, Cluster: ClusterName, TTL: credentialTTL, Keep: true}
+	o := provision.Options{Dir: c.Dir, Cluster: ClusterName, TTL: credentialTTL}
 	names := map[string]*[]string{
 		provision.ServersDir: &o.Servers, provision.NodesDir: &o.Nodes, provision.ClientsDir: &o.Clients, provision.OperatorDir: &o.Operators,
 	}
@@ -81,7 +81,7 @@ type Server struct {
 
 // NewServer returns a server with unused loopback addresses. It writes no file.
 func (c *Cluster) NewServer(name string) (*Server, error) {
-	s := &Server{Process: c.NewProcess(name, "server", "run", "--config", c.ConfigPath(name)), Config: c.Defaults, cluster: c}
+	s := &Server{Process: c.NewProcess(name, "server", "--config", c.ConfigPath(name)), Config: c.Defaults, cluster: c}
 	s.Config.Name, s.Config.DataDir, s.Config.Credentials = name, c.Path(name), c.Path(provision.ServersDir, name)
 	return s, s.MoveTo(nil, loopback)
 }

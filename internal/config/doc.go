@@ -9,6 +9,6 @@
 //
 //	f, err := config.Load[serverFile]("server.yaml")
 //	if err == nil {
-//		err = config.Overlay(f, "TRIVET_SERVER_", os.LookupEnv)
+//		err = config.Overlay(f, "TRIVET_SERVER_", os.Environ())
 //	}
 package config

@@ -192,8 +192,11 @@ func TestEnvironmentOverridesTheFile(t *testing.T) {
 		"T_SERVICE_HOST":          "injected by Kubernetes",
 	}
 	f := serverFile{Listen: "from file"}
-	lookup := func(k string) (string, bool) { v, ok := env[k]; return v, ok }
-	if err := config.Overlay(&f, "T_", lookup); err != nil {
+	environ := []string{"OTHER=1", "T_PORT=tcp://10.0.0.1:7400", "T_SERVICE_PORT_MAIN=7400", "T_0_PORT_7400_TCP_ADDR=10.0.0.1"}
+	for variable, text := range env {
+		environ = append(environ, variable+"="+text)
+	}
+	if err := config.Overlay(&f, "T_", environ); err != nil {
 		t.Fatal(err)
 	}
 	want := serverFile{
@@ -205,9 +208,9 @@ func TestEnvironmentOverridesTheFile(t *testing.T) {
 	}
 	for variable, text := range map[string]string{
 		"T_VERBOSE": "yes", "T_RAFT_MULTIPLIER": "x", "T_RAFT_ELECTION_TIMEOUT": "9", "T_PEERS": "a", "T_LABELS": "a=b",
+		"T_DATADIR": "/d", "T_PORT": "7400", "T_RAFT": "x",
 	} {
-		lookup := func(k string) (string, bool) { return text, k == variable }
-		err := config.Overlay(&serverFile{}, "T_", lookup)
+		err := config.Overlay(&serverFile{}, "T_", []string{variable + "=" + text})
 		if err == nil || !strings.Contains(err.Error(), variable) {
 			t.Errorf("%s=%s: error = %v, want one that names the variable", variable, text, err)
 		}

@@ -21,34 +21,45 @@ import (
 // TRIVET_SERVER_RAFT_ELECTION_TIMEOUT.
 //
 // It supports strings, numbers, booleans, text unmarshalers and comma-separated
-// string lists. Empty variables are ignored. So are unknown ones, because
-// Kubernetes injects variables with the same prefix.
-func Overlay(v any, prefix string, lookup func(string) (string, bool)) error {
-	return overlay(reflect.ValueOf(v).Elem(), prefix, lookup)
-}
-
-func overlay(v reflect.Value, prefix string, lookup func(string) (string, bool)) error {
-	fields := fieldsOf(v.Type())
-	names := slices.Sorted(maps.Keys(fields))
-	for _, name := range names {
-		field := fields[name]
-		variable := prefix + upperSnake(name)
-		target := v.FieldByIndex(field.Index)
-		if field.Type.Kind() == reflect.Struct && !isUnmarshaler(field.Type) {
-			if err := overlay(target, variable+"_", lookup); err != nil {
-				return err
+// string lists. environ has the form of [os.Environ]. Empty variables are ignored. An
+// unknown one is an error, unless Kubernetes injected it for a Service.
+func Overlay(v any, prefix string, environ []string) error {
+	fields := make(map[string]reflect.Value)
+	collectVariables(fields, reflect.ValueOf(v).Elem(), prefix)
+	for _, entry := range environ {
+		variable, text, _ := strings.Cut(entry, "=")
+		field, known := fields[variable]
+		switch {
+		case text == "" || !strings.HasPrefix(variable, prefix):
+			continue
+		case known:
+			if err := setText(field, text); err != nil {
+				return errs.Errorf(codes.InvalidArgument, "environment variable %s: %w", variable, err)
 			}
-			continue
-		}
-		text, ok := lookup(variable)
-		if !ok || text == "" {
-			continue
-		}
-		if err := setText(target, text); err != nil {
-			return errs.Errorf(codes.InvalidArgument, "environment variable %s: %w", variable, err)
+		case !serviceLink.MatchString(entry):
+			err := errs.Errorf(codes.InvalidArgument, "environment variable %s matches no configuration key", variable)
+			if suggestion := Closest(variable, slices.Sorted(maps.Keys(fields))); suggestion != "" {
+				return err.WithHint("did you mean %s?", suggestion)
+			}
+			return err.WithHint("unset it; docs/reference/configuration.md lists the keys")
 		}
 	}
 	return nil
+}
+
+// serviceLink matches the variables that Kubernetes sets in pods for a Service such as trivet-server.
+var serviceLink = regexp.MustCompile(`^\w+_(SERVICE_HOST=|SERVICE_PORT\w*=|PORT=\w+://|PORT_\d+_(TCP|UDP|SCTP))`)
+
+// collectVariables adds the fields of the struct v to fields, by the names of their variables.
+func collectVariables(fields map[string]reflect.Value, v reflect.Value, prefix string) {
+	for name, field := range fieldsOf(v.Type()) {
+		variable, target := prefix+upperSnake(name), v.FieldByIndex(field.Index)
+		if field.Type.Kind() == reflect.Struct && !isUnmarshaler(field.Type) {
+			collectVariables(fields, target, variable+"_")
+		} else {
+			fields[variable] = target
+		}
+	}
 }
 
 func setText(v reflect.Value, text string) error {

@@ -2,8 +2,6 @@ package config_test
 
 import (
 	"encoding/json"
-	"os"
-	"path/filepath"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -43,27 +41,5 @@ func TestSchemaListsEveryKeyWithTypeAndDefault(t *testing.T) {
 	}
 	if got["additionalProperties"] != false {
 		t.Error("schema allows unknown keys")
-	}
-}
-
-func TestExplainNamesTheSourceOfEachValue(t *testing.T) {
-	t.Parallel()
-	path := filepath.Join(t.TempDir(), "server.yaml")
-	if err := os.WriteFile(path, []byte("dataDir: /data\nraft: {multiplier: 3}\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	env := map[string]string{"TRIVET_SERVER_RAFT_ELECTION_TIMEOUT": "2s", "TRIVET_SERVER_LISTEN": ""}
-	got, err := config.Explain[serverFile](path, "TRIVET_SERVER_", func(k string) (string, bool) { v, ok := env[k]; return v, ok })
-	if err != nil {
-		t.Fatal(err)
-	}
-	want := []config.Value{
-		{Key: "dataDir", Value: json.RawMessage(`"/data"`), Source: "file"},
-		{Key: "listen", Value: json.RawMessage(`":7400"`), Source: "default"},
-		{Key: "raft.electionTimeout", Value: json.RawMessage(`"2s"`), Source: "TRIVET_SERVER_RAFT_ELECTION_TIMEOUT"},
-		{Key: "raft.multiplier", Value: json.RawMessage(`3`), Source: "file"},
-	}
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("values (-want +got):\n%s", diff)
 	}
 }

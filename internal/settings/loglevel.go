@@ -21,7 +21,7 @@ const KeyLogLevel = "log-level"
 func NodeLogLevel(node string) string { return KeyLogLevel + "/node/" + node }
 
 // NamespaceLogLevel returns the log level key for a namespace's agents.
-func NamespaceLogLevel(namespace string) string { return KeyLogLevel + "/agent/" + namespace }
+func NamespaceLogLevel(namespace string) string { return KeyLogLevel + "/workload/" + namespace }
 
 // AgentLogLevel returns the log level key for a workload's agents.
 func AgentLogLevel(namespace, workload string) string {
@@ -30,7 +30,7 @@ func AgentLogLevel(namespace, workload string) string {
 
 // IsLogLevel reports whether key holds a log level.
 func IsLogLevel(key string) bool {
-	return key == KeyLogLevel || strings.HasPrefix(key, KeyLogLevel+"/")
+	return key == KeyLogLevel || strings.HasPrefix(key, NodeLogLevel("")) || strings.HasPrefix(key, NamespaceLogLevel(""))
 }
 
 // LogLevel is a log level override. The zero value means no override.
@@ -46,7 +46,7 @@ func ParseLogLevel(text []byte) (LogLevel, error) {
 	var l LogLevel
 	if err := yaml.UnmarshalStrict(text, &l); err != nil {
 		return LogLevel{}, errs.Errorf(codes.InvalidArgument, "%s: %w", KeyLogLevel, err).
-			WithHint("expected YAML with level and an optional until; use `trivet operator loglevel set`")
+			WithHint("expected YAML with level and an optional until; use `trivet admin set log-level debug`")
 	}
 	name, _, err := loglevel.Parse(l.Level)
 	if err != nil {

@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package actortree serves the supervision trees of a node's processes for
-// `trivet operator actors --node`.
+// `trivet admin actors --node`.
 //
 // Each process publishes its tree to the supervisor with [Publish]. The traffic
 // process, which is the only one that is always enabled, runs [Serve].

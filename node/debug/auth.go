@@ -37,7 +37,7 @@ func authorize(ctx context.Context, roles []pki.Role) (string, error) {
 	}
 	if !slices.Contains(roles, id.Role) {
 		return id.String(), errs.Errorf(codes.PermissionDenied, "%s may not debug nodes", id).
-			WithHint("ask an operator for a debug token: trivet token create --role debug --name %s", id.Name)
+			WithHint("ask an operator for a debug token: trivet admin token create --role debug --name %s", id.Name)
 	}
 	return id.String(), nil
 }

@@ -23,11 +23,11 @@ var errNoMember = errors.New("not among the peers")
 func (r *run) peerID(ctx context.Context, s *server) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
-	resp, err := r.control(r.others(s)[0]).ListPeers(ctx, &operatorv1.ListPeersRequest{})
+	resp, err := r.control(r.others(s)[0]).Status(ctx, &operatorv1.StatusRequest{})
 	if err != nil {
 		return "", err
 	}
-	for _, p := range resp.GetPeers() {
+	for _, p := range resp.GetServers() {
 		if p.GetAddress() == s.Config.Advertise {
 			return p.GetId(), nil
 		}

@@ -142,7 +142,7 @@ func (r *run) logInAttackers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return sequence(ctx, r.commandAs(r.mallory, "workload", "list"), r.command("identity", "deny", "k8s:mallory"))
+	return sequence(ctx, r.commandAs(r.mallory, "workload", "list"), r.command("admin", "identity", "deny", "k8s:mallory"))
 }
 
 // A front is an attack on one kind of listener.

@@ -93,7 +93,7 @@ func (r *run) denyClient(ctx context.Context) error {
 // measureDenial denies u and records the time until it has lost all of conns.
 func (r *run) measureDenial(ctx context.Context, u *user, conns []*echoConn) error {
 	start := time.Now()
-	if err := r.command("identity", "deny", "client/"+u.name, "--reason", "stolen")(ctx); err != nil {
+	if err := r.command("admin", "identity", "deny", "client/"+u.name, "--reason", "stolen")(ctx); err != nil {
 		return err
 	}
 	for _, c := range conns {

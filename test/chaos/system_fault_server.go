@@ -52,7 +52,7 @@ func (r *run) joinServer(ctx context.Context, old *server) error {
 	if err := r.startServer(s); err != nil {
 		return err
 	}
-	args := []string{"operator", "raft", "add-peer", s.Config.Advertise}
+	args := []string{"admin", "server", "add", s.Config.Advertise}
 	if old != nil {
 		args = append(args, "--replaces", old.Name)
 	}
@@ -74,7 +74,7 @@ func (r *run) joinsServer(old *server) action {
 func (r *run) replaceServers(ctx context.Context) error {
 	for _, old := range slices.Clone(r.servers) {
 		stopFirst := []action{apply(r.destroyServer, old), r.joinsServer(old)}
-		addFirst := []action{r.joinsServer(nil), r.command("operator", "raft", "remove-peer", old.Name), apply(r.discardServer, old)}
+		addFirst := []action{r.joinsServer(nil), r.command("admin", "server", "remove", old.Name), apply(r.discardServer, old)}
 		if err := sequence(ctx, append(pick(r, stopFirst, addFirst), r.awaitModel)...); err != nil {
 			return err
 		}
@@ -155,7 +155,7 @@ func (r *run) recoversFrom(s *server) action {
 		r.allow(diverts, isTunneled) // no relay runs during the recovery
 		r.servers = []*server{s}
 		return sequence(ctx, apply(r.killServer, s),
-			r.command("operator", "recover", "--data-dir", s.Config.DataDir, "--with", strings.TrimSpace(string(id))+"="+s.Config.Advertise, "--yes"),
+			r.command("admin", "server", "recover", "--dir", s.Config.DataDir, strings.TrimSpace(string(id))+"="+s.Config.Advertise, "--force"),
 			apply(r.startServer, s), r.awaitServers)
 	}
 }
@@ -164,7 +164,7 @@ func (r *run) recoversFrom(s *server) action {
 // the nodes too, which requires a bundle that only the snapshot contains.
 func (r *run) restoreOnFreshServers(ctx context.Context) error {
 	file, version, written := r.cluster.Path(r.newName("snapshot")), r.modules.version, len(r.written)
-	if err := sequence(ctx, r.command("operator", "snapshot", "save", file), r.writeKey, r.rollOut); err != nil {
+	if err := sequence(ctx, r.command("admin", "snapshot", "save", file), r.writeKey, r.rollOut); err != nil {
 		return err
 	}
 	r.modules.version, r.written = version, r.written[:written]
@@ -174,7 +174,7 @@ func (r *run) restoreOnFreshServers(ctx context.Context) error {
 	}
 	startFresh := func(s *server) error { return errors.Join(os.RemoveAll(s.Config.Credentials), r.startWithPeers(s)) }
 	return sequence(ctx, apply(r.destroyServer, r.servers...), r.diagnoses("address", "be reached"), apply(startFresh, r.servers...), r.awaitServers,
-		pause(restoreDelay), r.command("operator", "snapshot", "restore", file, "--yes"), r.awaitModel, r.useFeatures)
+		pause(restoreDelay), r.command("admin", "snapshot", "restore", file, "--force"), r.awaitModel, r.useFeatures)
 }
 
 // expireServer restarts a server with an expired certificate, which it must renew itself.

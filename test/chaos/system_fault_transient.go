@@ -50,7 +50,7 @@ func (r *run) pickClockError() time.Duration {
 func (r *run) checkTime(ctx context.Context, offset time.Duration) error {
 	const tolerance = time.Minute
 	name := r.newName("guest")
-	if out := r.query(ctx, "token", "create", "--role", "client", "--name", name); out.code != 0 {
+	if out := r.query(ctx, "admin", "token", "create", "--role", "client", "--name", name); out.code != 0 {
 		return errors.New(out.String())
 	}
 	var tokens struct {
@@ -59,7 +59,7 @@ func (r *run) checkTime(ctx context.Context, offset time.Duration) error {
 			CreatedAt time.Time
 		}
 	}
-	if err := r.query(ctx, "token", "list").decode(&tokens); err != nil {
+	if err := r.query(ctx, "admin", "token", "list").decode(&tokens); err != nil {
 		return err
 	}
 	for _, token := range tokens.Items {
@@ -98,7 +98,7 @@ func (r *run) makesLeader(s *server) action {
 		if leads, err := s.Metric(ctx, "trivet_raft_is_leader"); err != nil || leads == 1 {
 			return err
 		}
-		out := r.query(ctx, "operator", "raft", "transfer-leadership", "--to", s.Name)
+		out := r.query(ctx, "admin", "server", "transfer", "--to", s.Name)
 		if out.code != 0 {
 			return errors.New(out.String())
 		}

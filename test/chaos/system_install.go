@@ -126,7 +126,7 @@ func (r *run) installOperator(ctx context.Context) error {
 		users = append(users, client+name)
 	}
 	return sequence(ctx, r.awaitServers,
-		r.command("policy", "set", "users", "--identities", strings.Join(users, ","), "--allow", "steal,connect,env,files"))
+		r.command("admin", "policy", "set", "users", "--identities", strings.Join(users, ","), "--allow", "steal,connect,env,files"))
 }
 
 // installIntercepts starts the permanent intercepts and the inbound traffic.

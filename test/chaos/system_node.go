@@ -91,7 +91,7 @@ func (r *run) addNode(ctx context.Context) error {
 	if err := disk.Mount(n.stateDir, nodeDiskSize); err != nil {
 		return err
 	}
-	n.Process = r.newProcess(name, n.host, "node", "run", "--config", r.cluster.ConfigPath(name))
+	n.Process = r.newProcess(name, n.host, "node", "--config", r.cluster.ConfigPath(name))
 	n.AdminAddr = "127.0.0.1:7411"
 	r.onClose(func() error { return errors.Join(n.killAll(), disk.Unmount(n.stateDir)) })
 	r.nodes = append(r.nodes, n)

@@ -185,26 +185,26 @@ func (r *run) checkModules(ctx context.Context) error {
 }
 
 func (r *run) writeKey(ctx context.Context) error {
-	key := r.newName("key")
+	key := "custom/" + r.newName("key")
 	r.written = append(r.written, key)
-	return r.command("operator", "config", "set", key, "value")(ctx)
+	return r.command("admin", "set", key, "value")(ctx)
 }
 
 func (r *run) checkKeys(ctx context.Context) error {
 	var list struct{ Items []struct{ Key string } }
-	if err := r.query(ctx, "operator", "config", "list").decode(&list); err != nil {
+	if err := r.query(ctx, "admin", "get").decode(&list); err != nil {
 		return err
 	}
 	got, want := map[string]bool{}, map[string]bool{}
 	for _, item := range list.Items {
-		if strings.HasPrefix(item.Key, "key-") {
+		if strings.HasPrefix(item.Key, "custom/key-") {
 			got[item.Key] = true
 		}
 	}
 	for _, key := range r.written {
 		want[key] = true
 	}
-	return compareReport("config list", got, want)
+	return compareReport("admin get", got, want)
 }
 
 func compareReport[V comparable](command string, got, want map[string]V) error {

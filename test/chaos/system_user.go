@@ -253,7 +253,7 @@ func (r *run) commandAs(u *user, args ...string) action {
 
 func (r *run) createToken(ctx context.Context, role, name string) (string, error) {
 	var created struct{ Token string }
-	if err := r.query(ctx, "token", "create", "--role", role, "--name", name).decode(&created); err != nil {
+	if err := r.query(ctx, "admin", "token", "create", "--role", role, "--name", name).decode(&created); err != nil {
 		return "", &Violation{CheckCommands, err.Error()}
 	}
 	return created.Token, nil

@@ -70,7 +70,7 @@ func (c *stack) awaitResponse(method, path, dev, want, when string) {
 func (c *stack) logIn() []string {
 	c.t.Helper()
 	env := []string{"TRIVET_CONFIG=" + c.t.TempDir() + "/config.yaml"}
-	token := c.trivet("token create --role client --name me")
+	token := c.trivet("admin token create --role client --name me")
 	args := []string{"login", "--token", token, "-n", "shop"}
 	for _, address := range serverAddrs {
 		args = append(args, "--server", address)

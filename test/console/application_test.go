@@ -127,9 +127,9 @@ func (f *fixture) nameProcesses(t *testing.T) {
 // checkOtherTeam checks what a developer who may observe only other workloads learns of this one.
 // In the same namespace, the console reaches the node that has the rows.
 func (f *fixture) checkOtherTeam(t *testing.T) {
-	defer f.MustRun(t, "policy", "delete", "other")
+	defer f.MustRun(t, "admin", "policy", "delete", "other")
 	for _, namespace := range []string{"bank", harness.Namespace} {
-		f.MustRun(t, "policy", "set", "other", "--namespaces", namespace, "--workloads", "ledger", "--allow", "observe,copy")
+		f.MustRun(t, "admin", "policy", "set", "other", "--namespaces", namespace, "--workloads", "ledger", "--allow", "observe,copy")
 		b := f.open(t, harness.OtherClientContext, "")
 		b.awaitText("main .empty", "No requests")
 		b.screenshot("map-other-team-" + namespace)

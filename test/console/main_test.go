@@ -60,7 +60,7 @@ func TestConsole(t *testing.T) {
 // addUser adds a CLI context for a new user and makes it the current one.
 func (f *fixture) addUser(t *testing.T, name, role string) {
 	t.Helper()
-	token := strings.TrimSpace(f.MustRun(t, "token", "create", "--role", role, "--name", name).Out)
+	token := strings.TrimSpace(f.MustRun(t, "admin", "token", "create", "--role", role, "--name", name).Out)
 	f.MustRun(t, "login", "--context", name, "--name", name, "--token", token, "--server", f.Dev.Addresses[f.Leader(t)])
 }
 

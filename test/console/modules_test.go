@@ -93,7 +93,7 @@ func (f *fixture) testModules(t *testing.T) {
 	b.screenshot("module-counters")
 
 	wait.Until(t, "the stopped node can be deleted", func() bool {
-		return f.Trivet(t, harness.OperatorContext, "node", "delete", secondNode).Code == 0
+		return f.Trivet(t, harness.OperatorContext, "admin", "node", "delete", secondNode).Code == 0
 	})
 	f.MustRun(t, "module", "undeploy", "exec-snoop")
 }

@@ -42,7 +42,7 @@ var replaceCases = []testCase{
 		f.setPolicy(&operatorv1.Policy{AllowSteal: true})
 		spec := f.spec("one", "web")
 		spec.Replace = true
-		f.wantRefusal(f.connect22("alice"), spec, "trivet policy allow "+f.ns+" replace")
+		f.wantRefusal(f.connect22("alice"), spec, "trivet admin policy allow "+f.ns+" replace")
 	}},
 	{"a workload with a sidecar is refused in the first call", func(f *fixture) {
 		f.startSidecar22()

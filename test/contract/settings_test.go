@@ -252,7 +252,7 @@ var logLevelCases = []testCase{
 		}
 		err := c.SetLogLevel(f.ctx, "debug", time.Minute)
 		f.wantCode(err, codes.PermissionDenied)
-		f.wantText(err, "--local-only", "trivet policy allow "+f.ns)
+		f.wantText(err, "--local-only", "trivet admin policy allow "+f.ns)
 	}},
 	{"changes and resets reach agents on every server", func(f *fixture) {
 		streams := make([]interface {

@@ -143,7 +143,7 @@ func (c *cluster) startNode(t *testing.T, exe string) {
 	conf, path := c.NodeConfig(t, 0), c.Dev.ConfigPath(harness.NodeName)
 	conf["compat"] = object{"agentPort": agentPort}
 	must(t, config.Save(path, conf, 0o600))
-	args := []string{"node", "run", "--config", path}
+	args := []string{"node", "--config", path}
 	c.Node = harness.Launch(t, harness.Command{Name: harness.NodeName, Path: exe, Args: args})
 	c.Node.AdminAddr = conf["admin"].(string)
 	must(t, c.Node.WaitReady(harness.Deadline(t, patience)))

@@ -62,16 +62,16 @@ func TestTenantIsolation(t *testing.T) {
 	}
 	alice.wantDenied(t, "missing RBAC rule", "workload", "list", "-n", b.name)
 	alice.wantDenied(t, "contains trivet itself", "workload", "list", "-n", kubetest.Namespace)
-	alice.wantDenied(t, "resourceNames: [operator]", "token", "list")
-	alice.wantDenied(t, "resourceNames: [viewer]", "policy", "list")
+	alice.wantDenied(t, "resourceNames: [operator]", "admin", "token", "list")
+	alice.wantDenied(t, "resourceNames: [viewer]", "admin", "policy", "list")
 
 	// Groups belong to a login, not to a name.
 	b.kubectl(t, "create", "rolebinding", "team", "--clusterrole=trivet-developer", "--group", b.name)
 	newUser(t, alice.name, b.name, b.name).mustTrivet(t, "workload", "list", "-n", b.name)
 	alice.wantDenied(t, "missing RBAC rule", "workload", "list", "-n", b.name)
 
-	admin.mustTrivet(t, "identity", "deny", "k8s:"+alice.name, "--reason", "left the company")
-	newUser(t, alice.name, a.name, "system:masters").wantDenied(t, "left the company", "token", "list")
+	admin.mustTrivet(t, "admin", "identity", "deny", "k8s:"+alice.name, "--reason", "left the company")
+	newUser(t, alice.name, a.name, "system:masters").wantDenied(t, "left the company", "admin", "token", "list")
 }
 
 func TestRBACRevocation(t *testing.T) {
@@ -123,8 +123,8 @@ func TestRoleRevocation(t *testing.T) {
 	sre := newUser(t, "sre@"+ns.name, ns.name)
 	const logs = "debug logs --node " + kubetest.Node1
 	debug := runHint(t, sre.wantDenied(t, "resourceNames: [debug]", strings.Fields(logs)...))
-	viewer := runHint(t, sre.wantDenied(t, "resourceNames: [viewer]", "policy", "list"))
-	sre.mustTrivet(t, "policy", "list")
+	viewer := runHint(t, sre.wantDenied(t, "resourceNames: [viewer]", "admin", "policy", "list"))
+	sre.mustTrivet(t, "admin", "policy", "list")
 	sre.wantDenied(t, "missing RBAC rule", "port-forward", "cart", ":8080")
 	follow := harness.Launch(t, sre.command(t, "sh", "-c", "exec trivet "+logs+" --follow >&2"))
 	awaitOutput(t, follow, "\n")
@@ -134,7 +134,7 @@ func TestRoleRevocation(t *testing.T) {
 		t.Errorf("debug logs after the revocation: exit %d, %v\n%s", code, err, follow.Stderr())
 	}
 	wait.For(t, timeout, "the viewer role ends", func() error {
-		if r := sre.trivet(t, "policy", "list"); r.Code != render.ExitDenied {
+		if r := sre.trivet(t, "admin", "policy", "list"); r.Code != render.ExitDenied {
 			return fmt.Errorf("exit %d: %s", r.Code, r.Err)
 		}
 		return nil

@@ -133,7 +133,7 @@ func TestSmallInstallation(t *testing.T) {
 	awaitDoctor("doctor finds the invalid subnet", func(r harness.Result) bool { return strings.Contains(r.Out, "did you mean 192.0.2.0/24?") })
 	helmRelease(t, "upgrade", cluster.Chart(), "--reuse-values", "--set", "podEgress={192.0.2.0/24}")
 	wait.Until(t, "podEgress applies", func() bool {
-		return strings.Contains(admin.trivet(t, "operator", "config", "get", "network/chart-pod-egress").Out, "192.0.2.0/24")
+		return strings.Contains(admin.trivet(t, "admin", "get", "network/chart-pod-egress").Out, "192.0.2.0/24")
 	})
 	if after := readServer(); after != before {
 		t.Errorf("changing podEgress took the servers from generation %s to %s", before, after)

@@ -110,14 +110,14 @@ func testTwoLostVolumes(t *testing.T) {
 
 func testAllVolumesLost(t *testing.T) {
 	admin := newAdmin(t)
-	admin.mustTrivet(t, "operator", "snapshot", "save", "backup.snap")
+	admin.mustTrivet(t, "admin", "snapshot", "save", "backup.snap")
 	loseVolumes(t, 0, 1, 2)
 	for n := range 3 {
 		awaitUnready(t, fmt.Sprint("traffic-manager-", n), "lost their volumes")
 	}
 	installation.kubectl(t, "delete", "configmap", kube.ClusterConfigMap)
 	awaitHealthy(t, admin)
-	admin.mustTrivet(t, "operator", "snapshot", "restore", "backup.snap", "--yes")
+	admin.mustTrivet(t, "admin", "snapshot", "restore", "backup.snap", "--force")
 	awaitHealthy(t, admin)
 	checkIntercept(t)
 }
@@ -125,12 +125,12 @@ func testAllVolumesLost(t *testing.T) {
 func testStolenServer(t *testing.T) {
 	must(t, cluster.AddVolumes(t.Context()))
 	admin := newAdmin(t)
-	admin.mustTrivet(t, "identity", "deny", "k8s:mallory")
+	admin.mustTrivet(t, "admin", "identity", "deny", "k8s:mallory")
 	stolen, err := cluster.IssuingCA(t.Context())
 	must(t, err)
 	guide, err := os.ReadFile("../../docs/guides/kubernetes/install.md")
 	must(t, err)
-	for line := range strings.Lines(regexp.MustCompile("trivet operator snapshot save stolen[^`]*").FindString(string(guide))) {
+	for line := range strings.Lines(regexp.MustCompile("trivet admin snapshot save stolen[^`]*").FindString(string(guide))) {
 		if args := strings.Fields(line); args[0] == "trivet" {
 			admin.mustTrivet(t, args[1:]...)
 		} else {
@@ -138,7 +138,7 @@ func testStolenServer(t *testing.T) {
 		}
 	}
 	awaitHealthy(t, admin)
-	if out := admin.mustTrivet(t, "identity", "list"); !strings.Contains(out, "mallory") {
+	if out := admin.mustTrivet(t, "admin", "identity", "list"); !strings.Contains(out, "mallory") {
 		t.Errorf("the denial was lost:\n%s", out)
 	}
 	current, err := cluster.IssuingCA(t.Context())

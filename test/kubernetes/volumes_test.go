@@ -4,6 +4,7 @@ package kubernetes
 
 import (
 	"fmt"
+	"path/filepath"
 	"testing"
 
 	"trivet/test/kit/harness"
@@ -32,7 +33,9 @@ func awaitHealthy(t *testing.T, admin *user) uint64 {
 		}
 		return nil
 	})
-	return harness.JSON[struct{ RestoreEpoch uint64 }](t, admin.trivet(t, "operator", "raft", "info", "-o", "json")).RestoreEpoch
+	file := filepath.Join(t.TempDir(), "state.snap")
+	admin.mustTrivet(t, "admin", "snapshot", "save", file)
+	return harness.JSON[struct{ RestoreEpoch uint64 }](t, admin.trivet(t, "admin", "snapshot", "inspect", file, "-o", "json")).RestoreEpoch
 }
 
 // testReplacement loses the volumes of the given servers in turn.

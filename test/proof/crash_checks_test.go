@@ -78,23 +78,23 @@ func (s *crashFixture) marker(t *testing.T) (value string) {
 
 func (s *crashFixture) epoch(t *testing.T) (epoch uint64) {
 	t.Helper()
-	wait.For(t, healthyTimeout, "RaftInfo succeeds", func() error {
-		r, err := s.c.Ops.Clients[0].RaftInfo(t.Context(), &operatorv1.RaftInfoRequest{})
+	wait.For(t, healthyTimeout, "Status succeeds", func() error {
+		r, err := s.c.Ops.Clients[0].Status(t.Context(), &operatorv1.StatusRequest{})
 		epoch = r.GetRestoreEpoch()
 		return err
 	})
 	return epoch
 }
 
-func (s *crashFixture) peers(t *testing.T) (out []*operatorv1.Peer) {
+func (s *crashFixture) peers(t *testing.T) (out []*operatorv1.Server) {
 	t.Helper()
 	n := 0
-	wait.For(t, healthyTimeout, "ListPeers succeeds", func() error {
+	wait.For(t, healthyTimeout, "Status succeeds", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), writeTimeout)
 		defer cancel()
 		n++
-		r, err := s.c.Ops.Clients[n%3].ListPeers(ctx, &operatorv1.ListPeersRequest{})
-		out = r.GetPeers()
+		r, err := s.c.Ops.Clients[n%3].Status(ctx, &operatorv1.StatusRequest{})
+		out = r.GetServers()
 		return err
 	})
 	return out
@@ -115,12 +115,12 @@ func (s *crashFixture) awaitVoters(t *testing.T, want int) {
 	wait.For(t, healthyTimeout, fmt.Sprintf("the cluster has %d voters", want), func() error {
 		first := ""
 		for i, op := range ops.Clients {
-			r, err := op.ListPeers(t.Context(), &operatorv1.ListPeersRequest{})
+			r, err := op.Status(t.Context(), &operatorv1.StatusRequest{})
 			if err != nil {
 				return err
 			}
 			leader, voters := "", 0
-			for _, p := range r.GetPeers() {
+			for _, p := range r.GetServers() {
 				if p.GetVoter() {
 					voters++
 				}
@@ -131,8 +131,8 @@ func (s *crashFixture) awaitVoters(t *testing.T, want int) {
 			if first == "" {
 				first = leader
 			}
-			if voters != want || len(r.GetPeers()) != want || leader == "" || leader != first {
-				return fmt.Errorf("%s lists %v", s.c.Dev.Servers[i].Name, r.GetPeers())
+			if voters != want || len(r.GetServers()) != want || leader == "" || leader != first {
+				return fmt.Errorf("%s lists %v", s.c.Dev.Servers[i].Name, r.GetServers())
 			}
 		}
 		return nil
@@ -193,7 +193,7 @@ func (s *crashFixture) checkAckedWrites(t *testing.T) {
 
 func (s *crashFixture) createToken(t *testing.T, role, name string) string {
 	t.Helper()
-	r := s.c.Trivet(t, harness.OperatorContext, "token", "create", "--role", role, "--name", name)
+	r := s.c.Trivet(t, harness.OperatorContext, "admin", "token", "create", "--role", role, "--name", name)
 	if r.Code != 0 {
 		t.Fatalf("token create: %s", r.Err)
 	}
@@ -209,7 +209,7 @@ func (s *crashFixture) checkLogin(t *testing.T) {
 	if r.Code != 0 {
 		t.Fatalf("log in: %s", r.Err)
 	}
-	if r := harness.Trivet(t, env, "operator", "sessions"); r.Code != 0 {
+	if r := harness.Trivet(t, env, "admin", "node", "list"); r.Code != 0 {
 		t.Errorf("use a new certificate: %s", r.Err)
 	}
 }

@@ -179,9 +179,9 @@ func (s *crashFixture) save(t *testing.T, runWithCrash func(*launch.Process, fun
 	var file string
 	runWithCrash(nil, func() []string {
 		file = filepath.Join(s.c.Dir, s.uniqueName("saved"))
-		return []string{"operator", "snapshot", "save", file}
+		return []string{"admin", "snapshot", "save", file}
 	})
-	if r := s.c.Trivet(t, harness.OperatorContext, "operator", "snapshot", "inspect", file); r.Code != 0 {
+	if r := s.c.Trivet(t, harness.OperatorContext, "admin", "snapshot", "inspect", file); r.Code != 0 {
 		t.Errorf("inspect saved snapshot: %s", r.Err)
 	}
 }
@@ -192,7 +192,7 @@ func (s *crashFixture) restore(t *testing.T, runWithCrash func(*launch.Process, 
 	s.put(t, "marker", before)
 	kept := s.w.acked()
 	file := filepath.Join(s.c.Dir, s.uniqueName("archive"))
-	s.retryCommand(t, func() []string { return []string{"operator", "snapshot", "save", file} })
+	s.retryCommand(t, func() []string { return []string{"admin", "snapshot", "save", file} })
 	s.put(t, "marker", after)
 	epoch := s.epoch(t)
 	first := true
@@ -205,7 +205,7 @@ func (s *crashFixture) restore(t *testing.T, runWithCrash func(*launch.Process, 
 			}
 		}
 		first = false
-		return []string{"operator", "snapshot", "restore", file, "--yes"}
+		return []string{"admin", "snapshot", "restore", file, "--force"}
 	})
 	s.w.resetTo(kept)
 	if got := s.marker(t); got != before {
@@ -231,7 +231,7 @@ func (s *crashFixture) join(t *testing.T, runWithCrash func(*launch.Process, fun
 	if err := p.Start(); err != nil {
 		t.Fatal(err)
 	}
-	runWithCrash(p, func() []string { return []string{"operator", "raft", "add-peer", address} })
+	runWithCrash(p, func() []string { return []string{"admin", "server", "add", address} })
 	s.awaitVoters(t, 4)
 	s.removeFourth(t, name, nil)
 }
@@ -247,7 +247,7 @@ func (s *crashFixture) remove(t *testing.T, runWithCrash func(*launch.Process, f
 		t.Fatal(err)
 	}
 	address := s.c.Dev.Addresses[3]
-	s.retryCommand(t, func() []string { return []string{"operator", "raft", "add-peer", address} })
+	s.retryCommand(t, func() []string { return []string{"admin", "server", "add", address} })
 	s.awaitVoters(t, 4)
 	s.removeFourth(t, name, func(args func() []string) { runWithCrash(p, args) })
 }
@@ -258,7 +258,7 @@ func (s *crashFixture) removeFourth(t *testing.T, name string, runWithCrash func
 	args := func() []string {
 		for _, p := range s.peers(t) {
 			if p.GetName() == name {
-				return []string{"operator", "raft", "remove-peer", p.GetId()}
+				return []string{"admin", "server", "remove", p.GetId()}
 			}
 		}
 		return nil
@@ -292,7 +292,7 @@ func (s *crashFixture) replace(t *testing.T, runWithCrash func(*launch.Process, 
 	if err := p.Start(); err != nil {
 		t.Fatal(err)
 	}
-	runWithCrash(p, func() []string { return []string{"operator", "raft", "add-peer", address, "--replaces", old} })
+	runWithCrash(p, func() []string { return []string{"admin", "server", "add", address, "--replaces", old} })
 	for _, x := range s.peers(t) {
 		if x.GetId() == old {
 			t.Errorf("%s is still a member", old)
@@ -301,9 +301,9 @@ func (s *crashFixture) replace(t *testing.T, runWithCrash func(*launch.Process, 
 }
 
 func (s *crashFixture) rotateCA(_ *testing.T, runWithCrash func(*launch.Process, func() []string)) {
-	runWithCrash(nil, func() []string { return []string{"ca", "rotate", "--dir", s.c.Dir} })
+	runWithCrash(nil, func() []string { return []string{"admin", "ca", "rotate", "--dir", s.c.Dir} })
 }
 
 func (s *crashFixture) rotateSeal(_ *testing.T, runWithCrash func(*launch.Process, func() []string)) {
-	runWithCrash(nil, func() []string { return []string{"ca", "rotate", "--seal-key"} })
+	runWithCrash(nil, func() []string { return []string{"admin", "ca", "rotate", "--seal-key"} })
 }

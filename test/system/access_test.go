@@ -26,8 +26,8 @@ func TestRevocationClosesConnections(t *testing.T) {
 	local := httptest.NewServer(http.NotFoundHandler())
 	defer local.Close()
 	for _, step := range []struct{ revoke, cause string }{
-		{"policy set dev --allow copy", `policy "dev" does not allow "steal"`},
-		{"identity deny client/" + devenv.UserName() + " --reason stolen", "stolen"},
+		{"admin policy set dev --allow copy", `policy "dev" does not allow "steal"`},
+		{"admin identity deny client/" + devenv.UserName() + " --reason stolen", "stolen"},
 	} {
 		i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Listener.Addr().(*net.TCPAddr).Port, Args: []string{"--via", "direct"}})
 		i.Await(t, waitTimeout, "active", 0)
@@ -54,6 +54,6 @@ func TestRevocationClosesConnections(t *testing.T) {
 		if e := i.Events("failed", 0); len(e) == 0 || !strings.Contains(e[0].Message, step.cause) {
 			t.Errorf("the owner was told %+v, want %q", e, step.cause)
 		}
-		c.MustRun(t, "policy", "allow", "dev", "steal")
+		c.MustRun(t, "admin", "policy", "allow", "dev", "steal")
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// actorTree is the output of `trivet operator actors -o json`.
+// actorTree is the output of `trivet admin actors -o json`.
 type actorTree struct {
 	Name, Kind, State, Error      string
 	PID, Restarts, ChildFailures  int
@@ -40,12 +40,12 @@ func (a actorTree) find(prefix string) actorTree {
 	return actorTree{}
 }
 
-// awaitActors runs `operator actors` until it succeeds with a tree that satisfies cond.
+// awaitActors runs `admin actors` until it succeeds with a tree that satisfies cond.
 func awaitActors(t *testing.T, c *harness.Cluster, flag, desc string, cond func(actorTree) bool) (tree actorTree) {
 	t.Helper()
 	wait.For(t, waitTimeout, desc, func() error {
 		tree = actorTree{}
-		r := c.Trivet(t, harness.OperatorContext, "operator", "actors", "-o", "json", flag)
+		r := c.Trivet(t, harness.OperatorContext, "admin", "actors", "-o", "json", flag)
 		if r.Code != 0 || json.Unmarshal([]byte(r.Out), &tree) != nil || !cond(tree) {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}
@@ -136,8 +136,8 @@ func TestActorsShowFailures(t *testing.T) {
 		if err := syscall.Kill(debugPID, syscall.SIGSTOP); err != nil {
 			t.Fatal(err)
 		}
-		r := c.Trivet(t, harness.OperatorContext, "operator", "actors", nodeFlag)
-		t.Logf("operator actors:\n%s%s", r.Out, r.Err)
+		r := c.Trivet(t, harness.OperatorContext, "admin", "actors", nodeFlag)
+		t.Logf("admin actors:\n%s%s", r.Out, r.Err)
 		if r.Code == 0 || !strings.Contains(r.Out, "did not respond") || !strings.Contains(r.Out, "module:exec-snoop") {
 			t.Errorf("exit %d, want a failure that still shows the other processes", r.Code)
 		}

@@ -137,7 +137,7 @@ func TestCatchOnEveryPod(t *testing.T) {
   {name: metrics, port: 90, listen: "127.0.0.1:%d", app: "127.0.0.1:9"}, {name: http, port: 80, listen: "127.0.0.1:%d", app: %q}]}]}]}]`,
 			harness.Namespace, i, harness.FreePort(t), port, app.Listener.Addr()))
 	}
-	c.MustRun(t, "policy", "set", "dev", "--allow", "copy")
+	c.MustRun(t, "admin", "policy", "set", "dev", "--allow", "copy")
 	wait.Until(t, "both pods are listed", func() bool {
 		return strings.Count(c.MustRun(t, "workload", "list", "-o", "json").Out, `"node-`) >= len(ports)
 	})

@@ -54,7 +54,7 @@ func awaitDoctor(t *testing.T, c *harness.Cluster, code int, text string) {
 func (f clockFixture) awaitTokens(t *testing.T, count int, offset time.Duration) {
 	t.Helper()
 	wait.For(t, waitTimeout, "all tokens expire in an hour", func() error {
-		r := f.Trivet(t, harness.OperatorContext, "token", "list", "-o", "json")
+		r := f.Trivet(t, harness.OperatorContext, "admin", "token", "list", "-o", "json")
 		if r.Code != 0 {
 			return fmt.Errorf("exit %d: %s", r.Code, r.Err)
 		}
@@ -120,7 +120,7 @@ func TestWrongClocksLeaveNothingBehind(t *testing.T) {
 	f.StartAppAndNode(t)
 	requireNoError(t, os.Unsetenv("TRIVET_FAULTS"))
 	local := harness.StartLocal(t)
-	createToken := func(t *testing.T) { f.MustRun(t, "token", "create", "--role", "viewer") }
+	createToken := func(t *testing.T) { f.MustRun(t, "admin", "token", "create", "--role", "viewer") }
 	createToken(t)
 	leased := f.Intercept(t, harness.InterceptOptions{Name: "leased", LocalPort: local.Port, Args: []string{"--for", "1h"}})
 

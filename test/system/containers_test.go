@@ -12,7 +12,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -259,15 +258,15 @@ func checkContainerDebugging(t *testing.T, c *harness.Cluster, rs replicas) {
 	}
 }
 
-// checkProcessList waits until "node processes" shows the current PID of every
+// checkProcessList waits until the node reports the current PID of every
 // container.
 func checkProcessList(t *testing.T, c *harness.Cluster, rs replicas) {
 	t.Helper()
 	wait.For(t, waitTimeout, "the container processes are listed", func() error {
-		r := c.Trivet(t, harness.OperatorContext, "node", "processes", "--node", harness.NodeName)
+		pids, err := c.ContainerPIDs(t)
 		for _, x := range rs {
-			if r.Code != 0 || !slices.Contains(strings.Fields(r.Out), strconv.Itoa(x.PID)) {
-				return fmt.Errorf("%s: PID %d is not listed; exit %d, %s%s", x.ID, x.PID, r.Code, r.Out, r.Err)
+			if err != nil || !slices.Contains(pids, x.PID) {
+				return fmt.Errorf("%s: PID %d is not among %v: %w", x.ID, x.PID, pids, err)
 			}
 		}
 		return nil

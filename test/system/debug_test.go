@@ -42,7 +42,7 @@ func testDebugAccess(t *testing.T, c *harness.Cluster) {
 // environment.
 func loginDebugUser(t *testing.T, c *harness.Cluster) (env []string) {
 	t.Helper()
-	token := strings.TrimSpace(c.Trivet(t, harness.OperatorContext, "token", "create", "--role", "debug", "--name", "dora").Out)
+	token := strings.TrimSpace(c.Trivet(t, harness.OperatorContext, "admin", "token", "create", "--role", "debug", "--name", "dora").Out)
 	env = []string{"TRIVET_CONFIG=" + filepath.Join(t.TempDir(), "context.yaml")}
 	if r := harness.Trivet(t, env, "login", "--token", token, "--name", "dora", "--server", c.Dev.Addresses[0]); r.Code != 0 {
 		t.Fatalf("login: exit %d, %s", r.Code, r.Err)

@@ -71,7 +71,7 @@ func TestDoctorNamesFaults(t *testing.T) {
 
 	startLoadBalancer(t, c)
 	f := doctorFixture{c, append(c.Env(""), "TRIVET_CONFIG="+filepath.Join(t.TempDir(), "context.yaml"))}
-	token := strings.TrimSpace(c.MustRun(t, "token", "create", "--role", "viewer", "--name", "vera").Out)
+	token := strings.TrimSpace(c.MustRun(t, "admin", "token", "create", "--role", "viewer", "--name", "vera").Out)
 	if r := f.run(t, "login", "--token", token, "--name", "vera"); r.Code != 0 {
 		t.Fatal(r.Err)
 	}
@@ -155,6 +155,6 @@ func (f doctorFixture) checkServerFaults(t *testing.T) {
 		return r.Code == 1 && strings.Contains(r.Out, formatFinding("cluster", "leader", "critical")) && f.run(t, "status").Code == 6
 	})
 	f.Restart(t, 1)
-	f.MustRun(t, "operator", "raft", "remove-peer", lost.Name)
+	f.MustRun(t, "admin", "server", "remove", lost.Name)
 	f.await(t, 0, formatFinding("cluster", "tolerance", "warning"))
 }

@@ -56,7 +56,7 @@ func TestBadInput(t *testing.T) {
 		{"expired certificate", "expired", create(), render.ExitDenied, "expired at", "trivet login"},
 		{
 			"operator RPC with client role", harness.ClientContext,
-			[]string{"operator", "sessions"},
+			[]string{"admin", "policy", "list"},
 			render.ExitDenied, "role client may not call", "roles [operator viewer]",
 		},
 		{
@@ -155,7 +155,7 @@ func TestDaemonsRejectBadConfig(t *testing.T) {
 		change(f)
 		path := filepath.Join(harness.Dir(t), "server.yaml")
 		saveConfig(t, path, f)
-		return harness.Trivet(t, nil, "server", "run", "--config", path)
+		return harness.Trivet(t, nil, "server", "--config", path)
 	}
 	t.Run("main port in use", func(t *testing.T) {
 		server(t, func(f map[string]any) { f["listen"] = c.Dev.Addresses[0] }).
@@ -186,7 +186,7 @@ func TestDaemonsRejectBadConfig(t *testing.T) {
 		f["workloadFile"] = f["workloadsFile"]
 		path := filepath.Join(harness.Dir(t), "node.yaml")
 		saveConfig(t, path, f)
-		harness.Trivet(t, nil, "node", "run", "--config", path).
+		harness.Trivet(t, nil, "node", "--config", path).
 			WantFailure(t, render.ExitUsage, `workloadFile: unknown key; did you mean "workloadsFile"?`, "keys allowed")
 	})
 	t.Run("node with client certificate", func(t *testing.T) {
@@ -194,7 +194,7 @@ func TestDaemonsRejectBadConfig(t *testing.T) {
 		f["credentials"] = c.CredentialsDir(provision.ClientsDir, harness.OtherClientContext)
 		path := filepath.Join(harness.Dir(t), "node.yaml")
 		saveConfig(t, path, f)
-		harness.Trivet(t, nil, "node", "run", "--config", path).
+		harness.Trivet(t, nil, "node", "--config", path).
 			WantFailure(t, render.ExitConflict, "not node", "credentials to this node's credentials directory")
 	})
 	t.Run("wiped Raft state", func(t *testing.T) {

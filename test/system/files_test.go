@@ -22,7 +22,7 @@ func TestEnvironmentAndVolumesOfAProcess(t *testing.T) {
 	c.AddNode(t, "node-2", fmt.Appendf(nil, `workloads: [{namespace: %s, name: files, pods: [{name: files-0, ip: 127.0.0.1, containers: [
   {name: proxy, ports: [{port: 80, listen: "127.0.0.1:%d", app: "127.0.0.1:9"}]},
   {name: app, pid: %d, env: {X_COLOR: blue, X_SECRET: secret}, volumes: [%q]}]}]}]`, harness.Namespace, harness.FreePort(t), os.Getpid(), volume))
-	c.MustRun(t, "policy", "set", "dev", "--allow", "steal,env,files", "--withhold-env", "X_SEC*")
+	c.MustRun(t, "admin", "policy", "set", "dev", "--allow", "steal,env,files", "--withhold-env", "X_SEC*")
 	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "workload", "list").Out, "files") })
 	r := c.MustRun(t, "intercept", "create", "-w", "files", "-p", strconv.Itoa(harness.FreePort(t)), "--container", "app", "--mount", t.TempDir(),
 		"--", "sh", "-c", `echo $X_COLOR $X_SECRET; cat "$TRIVET_ROOT$0/config"`, volume)

@@ -224,7 +224,7 @@ func remoteCommands(c *harness.Cluster) map[string]func(*testing.T) {
 		// A busy machine can fail health checks, so the exit code does not matter.
 		"doctor": func(t *testing.T) { wantAllServers(t, c.Trivet(t, harness.OperatorContext, "doctor", "--all")) },
 		"login and debug logs": func(t *testing.T) {
-			token := strings.TrimSpace(c.MustRun(t, "token", "create", "--role", "debug", "--name", "dora").Out)
+			token := strings.TrimSpace(c.MustRun(t, "admin", "token", "create", "--role", "debug", "--name", "dora").Out)
 			env := append(c.Env(""), "TRIVET_CONFIG="+filepath.Join(t.TempDir(), "context.yaml"))
 			if r := harness.TrivetIn(t, c.CLINet, env, "login", "--token", token, "--name", "dora"); r.Code != 0 {
 				t.Fatalf("login: %+v", r)
@@ -251,8 +251,8 @@ func testThroughGateway(t *testing.T, c *harness.Cluster) {
 		})
 	}
 	runConcurrently(t, remoteCommands(c))
-	c.MustRun(t, "operator", "bundle", "--file", filepath.Join(t.TempDir(), "bundle.tar.gz"))
-	c.MustRun(t, "operator", "snapshot", "save", filepath.Join(t.TempDir(), "snapshot"))
+	c.MustRun(t, "admin", "bundle", filepath.Join(t.TempDir(), "bundle.tar.gz"))
+	c.MustRun(t, "admin", "snapshot", "save", filepath.Join(t.TempDir(), "snapshot"))
 
 	module := newTestModule(t, "remote", "1.0.0")
 	module.deploy(t, c)
@@ -262,7 +262,7 @@ func testThroughGateway(t *testing.T, c *harness.Cluster) {
 		t.Fatal(err)
 	}
 	watch.awaitNewRow(t)
-	if r := c.Trivet(t, harness.OperatorContext, "operator", "bundle", "--file", filepath.Join(t.TempDir(), "partial.tar.gz")); r.Code != 1 {
+	if r := c.Trivet(t, harness.OperatorContext, "admin", "bundle", filepath.Join(t.TempDir(), "partial.tar.gz")); r.Code != 1 {
 		t.Errorf("bundle with a server down: %+v, want exit code 1", r)
 	}
 }

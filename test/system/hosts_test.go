@@ -280,9 +280,9 @@ func TestHosts(t *testing.T) {
 	})
 	run("grant", func(t *testing.T) {
 		p := l.connect(t, asUser, "-w web")
-		c.MustRun(t, "policy", "set", "dev", "--namespaces", harness.Namespace, "--allow", "connect")
+		c.MustRun(t, "admin", "policy", "set", "dev", "--namespaces", harness.Namespace, "--allow", "connect")
 		l.await(t, "grep -c data /etc/hosts; curl -fsS web:8080/name", "0\nweb")
-		c.MustRun(t, "policy", "set", "dev", "--namespaces", "data", "--allow", "connect")
+		c.MustRun(t, "admin", "policy", "set", "dev", "--namespaces", "data", "--allow", "connect")
 		wait.Until(t, "the session has ended", func() bool { return !p.Running() })
 	})
 }

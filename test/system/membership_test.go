@@ -41,9 +41,9 @@ func TestAllServersReplaced(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, name := range []string{old.Name, "misspelled"} {
-			r := c.MustRun(t, "operator", "raft", "add-peer", c.Dev.Addresses[last], "--replaces", name)
+			r := c.MustRun(t, "admin", "server", "add", c.Dev.Addresses[last], "--replaces", name)
 			if warned := strings.Contains(r.Err, "no server is removed"); warned != (name != old.Name) {
-				t.Errorf("add-peer --replaces %s: warned = %t: %s", name, warned, r.Err)
+				t.Errorf("server add --replaces %s: warned = %t: %s", name, warned, r.Err)
 			}
 		}
 		wantConnBackend(t, conn, harness.Local)
@@ -64,8 +64,8 @@ func TestAllServersReplaced(t *testing.T) {
 	if r := c.MustRun(t, "intercept", "delete", "main"); !strings.Contains(r.Err, "did not confirm the deletion") {
 		t.Errorf("intercept delete did not warn about the node: %q", r.Err)
 	}
-	c.MustRun(t, "operator", "config", "set", "nodes/expire-after", "1s")
-	wait.Until(t, "the node expires", func() bool { return !strings.Contains(c.MustRun(t, "node", "list").Out, harness.NodeName) })
+	c.MustRun(t, "admin", "set", "nodes/expire-after", "1s")
+	wait.Until(t, "the node expires", func() bool { return !strings.Contains(c.MustRun(t, "admin", "node", "list").Out, harness.NodeName) })
 	c.StartNode(t, 0)
 	awaitNodeList(t, c, " yes ")
 }
@@ -81,7 +81,7 @@ func awaitLearned(t *testing.T, dir, address string) {
 
 func awaitNodeList(t *testing.T, c *harness.Cluster, want string) {
 	t.Helper()
-	wait.Until(t, "node list shows "+want, func() bool { return strings.Contains(c.MustRun(t, "node", "list").Out, want) })
+	wait.Until(t, "node list shows "+want, func() bool { return strings.Contains(c.MustRun(t, "admin", "node", "list").Out, want) })
 }
 
 func TestNodeDrain(t *testing.T) {
@@ -92,7 +92,7 @@ func TestNodeDrain(t *testing.T) {
 	conn := openConn(t, c.V4)
 	wantConnBackend(t, conn, harness.Local)
 
-	r := c.Trivet(t, harness.OperatorContext, "node", "drain", harness.NodeName, "--grace", "1h", "--timeout", "3s")
+	r := c.Trivet(t, harness.OperatorContext, "admin", "node", "drain", harness.NodeName, "--grace-period", "1h", "--timeout", "3s")
 	if r.Code == 0 || !strings.Contains(r.Err, "has not confirmed") {
 		t.Errorf("drain with an open connection: exit %d, %s", r.Code, r.Err)
 	}
@@ -102,7 +102,7 @@ func TestNodeDrain(t *testing.T) {
 	wantBackend(t, c, harness.App)
 	wantConnBackend(t, conn, harness.Local)
 
-	if r := c.MustRun(t, "node", "drain", harness.NodeName, "--grace", "0"); !strings.Contains(r.Err, "were reset") {
+	if r := c.MustRun(t, "admin", "node", "drain", harness.NodeName, "--grace-period", "0"); !strings.Contains(r.Err, "were reset") {
 		t.Errorf("drain did not report the reset: %q", r.Err)
 	}
 	if err := awaitPeerClose(t, conn, waitTimeout); !errors.Is(err, syscall.ECONNRESET) {
@@ -123,7 +123,7 @@ func TestNodeDrain(t *testing.T) {
 	}
 
 	from := i.Mark()
-	c.MustRun(t, "node", "undrain", harness.NodeName)
+	c.MustRun(t, "admin", "node", "undrain", harness.NodeName)
 	i.Await(t, waitTimeout, "active", from)
 	wantBackend(t, c, harness.Local)
 	if out := c.AuditLog(t); !strings.Contains(out, "node.drain") || !strings.Contains(out, "node.undrain") {

@@ -80,7 +80,7 @@ func TestNodeServicesSurviveRelayDeath(t *testing.T) {
 	}
 	logs.await(t, "debug call.*Trace")
 	awaitOpenCalls(1)
-	c.MustRun(t, "identity", "deny", "debug/dora", "--reason", "left the team")
+	c.MustRun(t, "admin", "identity", "deny", "debug/dora", "--reason", "left the team")
 	logs.wantExit(t, render.ExitDenied, "left the team")
 	watch.wantExit(t, render.ExitDenied, "left the team")
 }

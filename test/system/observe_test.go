@@ -93,16 +93,16 @@ func TestObserve(t *testing.T) {
 		})
 	}
 
-	asOperator("policy", "set", "shop", "--namespaces", "shop", "--allow", "connect")
-	asDeveloper("module", "query", "SELECT 1").WantFailure(t, render.ExitDenied, `does not allow "observe"`, "trivet policy allow shop observe")
-	asOperator("policy", "allow", "shop", "observe")
+	asOperator("admin", "policy", "set", "shop", "--namespaces", "shop", "--allow", "connect")
+	asDeveloper("module", "query", "SELECT 1").WantFailure(t, render.ExitDenied, `does not allow "observe"`, "trivet admin policy allow shop observe")
+	asOperator("admin", "policy", "allow", "shop", "observe")
 	asDeveloper("module", "watch", "requests").WantFailure(t, render.ExitNotFound, "not found", "requests.enabled=true")
 	asOperator("module", "deploy", "tcp-connect")
 	awaitRows("web:1>?, web:2>?, web:3>shop/web")
-	asDeveloper("module", "watch", "tcp-connect", "-n", "bank").WantFailure(t, render.ExitDenied, `"observe" on namespace bank`, "trivet policy set")
-	asOperator("policy", "set", "data", "--namespaces", "data", "--allow", "observe")
+	asDeveloper("module", "watch", "tcp-connect", "-n", "bank").WantFailure(t, render.ExitDenied, `"observe" on namespace bank`, "trivet admin policy set")
+	asOperator("admin", "policy", "set", "data", "--namespaces", "data", "--allow", "observe")
 	awaitRows("web:1>?, web:2>data/db, web:3>shop/web")
-	asOperator("policy", "delete", "data")
+	asOperator("admin", "policy", "delete", "data")
 
 	// The other node is neither needed nor named.
 	if err := farNode.Kill(); err != nil {
@@ -143,7 +143,7 @@ func TestObserve(t *testing.T) {
 				t.Errorf("watched a row of namespace %q", namespace)
 			}
 			if rows == 10 {
-				asOperator("policy", "set", "shop", "--namespaces", "shop", "--allow", "connect")
+				asOperator("admin", "policy", "set", "shop", "--namespaces", "shop", "--allow", "connect")
 			}
 		}
 		if rows < 10 && err != nil {

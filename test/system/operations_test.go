@@ -137,7 +137,7 @@ func lowerSnapshotThreshold(t *testing.T, c *harness.Cluster) {
 		f := loadConfig(t, path)
 		f["snapshot"] = map[string]any{"threshold": 200, "interval": "1s", "trailingLogs": 50}
 		saveConfig(t, path, f)
-		if r := c.Trivet(t, "", "config", "validate", "--config", path); r.Code != 0 {
+		if r := c.Trivet(t, "", "server", "--config", path, "--check", "config"); r.Code != 0 {
 			t.Fatalf("validate configuration of %s: %s", p.Name, r.Err)
 		}
 	}
@@ -367,20 +367,20 @@ func wantNoSecrets(t *testing.T, c *harness.Cluster) {
 		return []byte(r.Out + r.Err)
 	}
 	bundle := filepath.Join(dir, "bundle.tar.gz")
-	operator("operator", "bundle", "--file", bundle, "--cpu-profile", "1s")
+	operator("admin", "bundle", bundle, "--for", "1s")
 	checkSupportBundle(t, c, bundle)
 
 	artifact{"audit log", "intercept.create", []byte(c.AuditLog(t))}.check(t)
 
 	snapshot := filepath.Join(dir, "state.tar")
-	operator("operator", "snapshot", "save", snapshot)
+	operator("admin", "snapshot", "save", snapshot)
 	raw, err := os.ReadFile(snapshot)
 	if err != nil {
 		t.Fatal(err)
 	}
 	artifact{"saved snapshot", harness.Workload + "-0", raw}.check(t)
-	artifact{"snapshot inspect", "intercepts", operator("operator", "snapshot", "inspect", snapshot, "-o", "json")}.check(t)
-	for _, list := range [][]string{{"operator", "sessions"}, {"intercept", "list"}, {"workload", "list"}, {"node", "list"}, {"status"}} {
+	artifact{"snapshot inspect", "intercepts", operator("admin", "snapshot", "inspect", snapshot, "-o", "json")}.check(t)
+	for _, list := range [][]string{{"intercept", "list"}, {"workload", "list"}, {"admin", "node", "list"}, {"status"}} {
 		artifact{strings.Join(list, " "), "\"", operator(append(list, "-o", "json")...)}.check(t)
 	}
 	other := c.Trivet(t, harness.OtherClientContext, "workload", "list", "-o", "json")

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -98,11 +97,11 @@ func (f *outageFixture) testOutage(t *testing.T, victim int) {
 
 func (f *outageFixture) featureChecks(victim int) map[string]func(*testing.T) {
 	return map[string]func(*testing.T){
-		"intercept":      func(t *testing.T) { f.testIntercept(t, victim) },
-		"module":         f.testModule,
-		"node processes": f.testProcessList,
-		"debug logs":     f.testDebugLogs,
-		"debug trace":    func(t *testing.T) { checkTrace(t, f.debugEnv) },
+		"intercept":    func(t *testing.T) { f.testIntercept(t, victim) },
+		"module":       f.testModule,
+		"process list": f.testProcessList,
+		"debug logs":   f.testDebugLogs,
+		"debug trace":  func(t *testing.T) { checkTrace(t, f.debugEnv) },
 	}
 }
 
@@ -156,9 +155,9 @@ func (f *outageFixture) testProcessList(t *testing.T) {
 	// The node reports a container only once it has an address.
 	netnstest.Connect(t, netnstest.New(t), container.Net(t))
 	wait.For(t, waitTimeout, "the new process is listed", func() error {
-		out := f.cluster.MustRun(t, "node", "processes", "--node", harness.NodeName).Out
-		if !slices.Contains(strings.Fields(out), strconv.Itoa(container.PID)) {
-			return fmt.Errorf("PID %d not found in:\n%s", container.PID, out)
+		pids, err := f.cluster.ContainerPIDs(t)
+		if err != nil || !slices.Contains(pids, container.PID) {
+			return fmt.Errorf("PID %d is not among %v: %w", container.PID, pids, err)
 		}
 		return nil
 	})

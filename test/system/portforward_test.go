@@ -191,16 +191,16 @@ func TestPortForwardAccess(t *testing.T) {
 
 	// A client that ignores the manager, here because it is cut off, is stopped by the node.
 	conn := dialWithoutManager(t, c, echoPort)
-	c.MustRun(t, "identity", "deny", "client/"+harness.OtherClientContext, "--reason", "test")
+	c.MustRun(t, "admin", "identity", "deny", "client/"+harness.OtherClientContext, "--reason", "test")
 	if _, err := conn.Read(make([]byte, 1)); client.Reason(err) != "POD_ACCESS_REVOKED" {
 		t.Errorf("Read() after the denial = %v, want POD_ACCESS_REVOKED", err)
 	}
 
-	c.MustRun(t, "policy", "set", "dev", "--namespaces", "other", "--allow", "steal")
+	c.MustRun(t, "admin", "policy", "set", "dev", "--namespaces", "other", "--allow", "steal")
 	p.wantExit(t, render.ExitDenied, "no policy allows")
-	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, "no policy allows", "trivet policy set")
-	c.MustRun(t, "policy", "set", "dev", "--allow", "copy")
-	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, `does not allow "connect"`, "trivet policy allow dev connect")
+	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, "no policy allows", "trivet admin policy set")
+	c.MustRun(t, "admin", "policy", "set", "dev", "--allow", "copy")
+	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, `does not allow "connect"`, "trivet admin policy allow dev connect")
 	audit := c.AuditLog(t)
 	if !strings.Contains(audit, "workload.port-forward") || !strings.Contains(audit, "access.connect") {
 		t.Errorf("accesses are missing from the audit log:\n%s", audit)

@@ -134,7 +134,7 @@ func TestProfile(t *testing.T) {
 	shopEnd, bankEnd := netnstest.Connect(t, shopNet, bankNet)
 	web, ledger := startShellPod(t, "shop", "web", shopNet, shopEnd), startShellPod(t, "bank", "ledger", bankNet, bankEnd)
 	c.AddNode(t, "near", []byte("workloads:"+web.entry+ledger.entry))
-	if r := c.Trivet(t, harness.OperatorContext, "policy", "set", "shop", "--namespaces", "shop", "--allow", "observe"); r.Code != 0 {
+	if r := c.Trivet(t, harness.OperatorContext, "admin", "policy", "set", "shop", "--namespaces", "shop", "--allow", "observe"); r.Code != 0 {
 		t.Fatal(r.Err)
 	}
 	testWorkloadProfile(t, c, web, ledger)

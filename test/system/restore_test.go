@@ -34,13 +34,13 @@ func TestRestoreOnFreshServers(t *testing.T) {
 	saved.deploy(t, c)
 	marker := saved.startWatch(t, c).awaitNewRow(t)
 	for range 3 { // the fresh servers will have a lower term
-		c.MustRun(t, "operator", "raft", "transfer-leadership")
+		c.MustRun(t, "admin", "server", "transfer")
 	}
 	local := harness.StartLocal(t)
 	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port})
 	runSnapshot := func(args ...string) harness.Result {
 		t.Helper()
-		return c.Trivet(t, harness.OperatorContext, append([]string{"operator", "snapshot"}, args...)...)
+		return c.Trivet(t, harness.OperatorContext, append([]string{"admin", "snapshot"}, args...)...)
 	}
 	ctx := harness.Deadline(t, 2*time.Minute)
 	if _, err := c.Ops.Clients[0].PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k", Value: []byte("before")}); err != nil {
@@ -62,11 +62,11 @@ func TestRestoreOnFreshServers(t *testing.T) {
 	unsaved.deploy(t, c)
 	newer.deploy(t, c)
 	saved.awaitUnloaded(t)
-	c.MustRun(t, "operator", "snapshot", "restore", file, "--yes")
+	c.MustRun(t, "admin", "snapshot", "restore", file, "--force")
 	unsaved.awaitUnloaded(t)
 	awaitDowngrade(t, c, newer, saved)
 	newer.deploy(t, c)
-	before := raftInfo(t, c)
+	before := firstStatus(t, c)
 
 	for _, p := range c.Dev.Servers {
 		if err := p.Kill(); err != nil {
@@ -108,11 +108,11 @@ func TestRestoreOnFreshServers(t *testing.T) {
 	i.Await(t, waitTimeout, "renewed", lost)
 	beforeRestore := i.Mark()
 	checkCorruptSnapshot(t, c, file)
-	if r := runSnapshot("restore", file, "--yes", "-o", "jsonl"); r.Code != 0 || !strings.Contains(r.Err, "are lost") || !strings.Contains(r.Out, `"revocationsLost":true`) {
+	if r := runSnapshot("restore", file, "--force", "-o", "jsonl"); r.Code != 0 || !strings.Contains(r.Err, "are lost") || !strings.Contains(r.Out, `"revocationsLost":true`) {
 		t.Fatalf("restore: exit %d, want 0 and a warning: %s%s", r.Code, r.Out, r.Err)
 	}
 	restored := time.Now()
-	after := raftInfo(t, c)
+	after := firstStatus(t, c)
 	if after.GetRestoreEpoch() <= before.GetRestoreEpoch() || after.GetClusterId() != before.GetClusterId() {
 		t.Errorf("restore epoch %d of %s before, %d of %s after", before.GetRestoreEpoch(), before.GetClusterId(), after.GetRestoreEpoch(), after.GetClusterId())
 	}
@@ -151,8 +151,8 @@ func TestRestoreOnFreshServers(t *testing.T) {
 	if r := harness.Trivet(t, env, "login", "--token", token.GetSecret(), "--name", "guest", "--server", c.Dev.Addresses[1]); r.Code != 0 {
 		t.Errorf("login with a restored token: %s", r.Err)
 	}
-	if r := harness.Trivet(t, env, "operator", "sessions"); r.Code != 0 {
-		t.Errorf("operator sessions after that login: %s", r.Err)
+	if r := harness.Trivet(t, env, "admin", "node", "list"); r.Code != 0 {
+		t.Errorf("node list after that login: %s", r.Err)
 	}
 	i.Interrupt(t)
 	wantBackend(t, c, harness.App)
@@ -160,7 +160,7 @@ func TestRestoreOnFreshServers(t *testing.T) {
 	saved.awaitStoredRow(t, c, marker)
 	c.WantSameState(t)
 	wait.Until(t, "a scheduled snapshot has the bundle", func() bool {
-		copied := runSnapshot("cat", filepath.Join(c.Dir, "backups")).Out
+		copied := runSnapshot("inspect", filepath.Join(c.Dir, "backups"), "--save", "-").Out
 		if err := os.WriteFile(file, []byte(copied), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -191,22 +191,22 @@ func checkCorruptSnapshot(t *testing.T, c *harness.Cluster, file string) {
 	if err := os.WriteFile(bad, raw, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	before := raftInfo(t, c)
-	r := c.Trivet(t, harness.OperatorContext, "operator", "snapshot", "restore", bad, "--yes", "-o", "json")
+	before := firstStatus(t, c)
+	r := c.Trivet(t, harness.OperatorContext, "admin", "snapshot", "restore", bad, "--force", "-o", "json")
 	if r.Code == 0 || !strings.Contains(r.Err+r.Out, "use another copy of the snapshot") {
 		t.Errorf("restore of a corrupt snapshot: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
-	if after := raftInfo(t, c); after.GetRestoreEpoch() != before.GetRestoreEpoch() || after.GetRevision() < before.GetRevision() {
+	if after := firstStatus(t, c); after.GetRestoreEpoch() != before.GetRestoreEpoch() || after.GetRevision() < before.GetRevision() {
 		t.Errorf("rejected snapshot changed the state from %v to %v", before, after)
 	}
 	c.WantSameState(t)
 }
 
-// raftInfo returns the RaftInfo of the first server, waiting until it is reachable.
-func raftInfo(t *testing.T, c *harness.Cluster) (r *operatorv1.RaftInfoResponse) {
+// firstStatus returns the Status of the first server, waiting until it is reachable.
+func firstStatus(t *testing.T, c *harness.Cluster) (r *operatorv1.StatusResponse) {
 	t.Helper()
-	wait.For(t, waitTimeout, "RaftInfo succeeds", func() (err error) {
-		r, err = c.Ops.Clients[0].RaftInfo(t.Context(), &operatorv1.RaftInfoRequest{})
+	wait.For(t, waitTimeout, "Status succeeds", func() (err error) {
+		r, err = c.Ops.Clients[0].Status(t.Context(), &operatorv1.StatusRequest{})
 		return err
 	})
 	return r
@@ -214,9 +214,9 @@ func raftInfo(t *testing.T, c *harness.Cluster) (r *operatorv1.RaftInfoResponse)
 
 func serverIDs(t *testing.T, c *harness.Cluster) (ids []string) {
 	t.Helper()
-	wait.For(t, waitTimeout, "ListPeers succeeds", func() error {
-		r, err := c.Ops.Clients[0].ListPeers(t.Context(), &operatorv1.ListPeersRequest{})
-		for _, p := range r.GetPeers() {
+	wait.For(t, waitTimeout, "Status succeeds", func() error {
+		r, err := c.Ops.Clients[0].Status(t.Context(), &operatorv1.StatusRequest{})
+		for _, p := range r.GetServers() {
 			ids = append(ids, p.GetId())
 		}
 		return err

@@ -97,7 +97,7 @@ func TestStolenServerProcedure(t *testing.T) {
 	if err := c.Dev.Servers[2].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	retire := []string{"ca", "rotate", "--dir", c.Dir, "--retire"}
+	retire := []string{"admin", "ca", "rotate", "--dir", c.Dir, "--retire"}
 	wantRefusal := func(cause string) {
 		t.Helper()
 		if r := c.Trivet(t, harness.OperatorContext, retire...); r.Code == 0 || !strings.Contains(r.Err, cause) {
@@ -107,21 +107,21 @@ func TestStolenServerProcedure(t *testing.T) {
 	wantRefusal("requires --server")
 	retire = append(retire, "--server", c.Dev.Addresses[0])
 	wantRefusal("lock out a server")
-	c.MustRun(t, "operator", "raft", "remove-peer", "server-3")
-	c.MustRun(t, "identity", "deny", "server/server-3", "--reason", "stolen")
+	c.MustRun(t, "admin", "server", "remove", "server-3")
+	c.MustRun(t, "admin", "identity", "deny", "server/server-3", "--reason", "stolen")
 	wantRefusal("node/" + harness.NodeName)
 	node, user := c.CredentialsDir(provision.NodesDir, harness.NodeName), c.CredentialsDir(provision.ClientsDir, devenv.UserName())
-	c.MustRun(t, append(retire, "--keep", filepath.Join(node, pki.ChainFile), "--keep", filepath.Join(user, pki.ChainFile))...)
+	c.MustRun(t, append(retire, filepath.Join(node, pki.ChainFile), filepath.Join(user, pki.ChainFile))...)
 	awaitClosed(t, stolen)
 	ring, err := seal.Load(filepath.Join(c.Dir, provision.CADir))
 	if err != nil || len(ring.IDs()) != 2 {
 		t.Fatalf("the CA directory lacks the new seal key: %v", err)
 	}
 	wait.Until(t, "the servers use that key", func() bool {
-		return strings.Contains(c.Trivet(t, harness.OperatorContext, "ca", "show").Out, ring.Active()+"  active")
+		return strings.Contains(c.Trivet(t, harness.OperatorContext, "admin", "ca", "show").Out, ring.Active()+"  active")
 	})
 
-	c.Trivet(t, "forged", "token", "list").WantFailure(t, render.ExitDenied, "retired", "trivet login")
+	c.Trivet(t, "forged", "admin", "token", "list").WantFailure(t, render.ExitDenied, "retired", "trivet login")
 	wait.Until(t, "the node refuses the forged certificate", func() bool {
 		src := openSource(t, forged)
 		conn, err := tls.Dial("tcp", c.DirectAddr, pki.ClientConfig(src, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleNode}}))
@@ -151,7 +151,7 @@ func TestStolenServerProcedure(t *testing.T) {
 func TestAccessLeaseEndsConnections(t *testing.T) {
 	t.Parallel()
 	c := harness.StartServers(t)
-	c.MustRun(t, "operator", "config", "set", "nodes/access-lease", "5s")
+	c.MustRun(t, "admin", "set", "nodes/access-lease", "5s")
 	c.StartAppAndNode(t)
 	paths := startEchoPaths(t, c)
 	intercepted, forwarded := openEchoConn(t, paths[0]), openEchoConn(t, paths[1])

@@ -134,21 +134,21 @@ func TestRun(t *testing.T) {
 	t.Run("network configuration changes", func(t *testing.T) {
 		p := start(t, "exec 3<"+sink+" && echo ready && cat <&3")
 		p.await(t, "ready\n")
-		c.MustRun(t, "operator", "config", "set", settings.KeyClusterInfo, "noOutbound: true")
+		c.MustRun(t, "admin", "set", settings.KeyClusterInfo, "noOutbound: true")
 		p.wantExit(t, 1, "revoked")
-		c.MustRun(t, "operator", "config", "set", settings.KeyClusterInfo, "noOutbound: false")
+		c.MustRun(t, "admin", "set", settings.KeyClusterInfo, "noOutbound: false")
 		wait.Until(t, "connections work again", func() bool { return c.Trivet(t, harness.ClientContext, args("exec 3<"+sink, nil)...).Code == 0 })
 	})
 	t.Run("revocation", func(t *testing.T) {
 		p := start(t, "exec 3<"+sink+" && echo ready && cat <&3")
 		p.await(t, "ready\n")
-		c.MustRun(t, "policy", "set", "dev", "--namespaces", harness.Namespace, "--allow", "connect")
+		c.MustRun(t, "admin", "policy", "set", "dev", "--namespaces", harness.Namespace, "--allow", "connect")
 		p.wantExit(t, 1, "revoked")
 		expect(t, "curl -s web:8080/name db.data.svc", harness.Result{Code: 6, Out: "web", Err: "db.data.svc was not found"})
 		expect(t, "curl -s "+end.V4.String(), harness.Result{Code: 7, Err: "are not allowed"})
 		expect(t, "curl -s 203.0.113.1", harness.Result{Code: 7, Err: "podEgress"}, "--also-proxy", "203.0.113.0/24")
 		expect(t, "curl -s db.data", harness.Result{Code: 6, Err: "--namespaces data --allow connect"})
-		c.MustRun(t, "policy", "set", "dev", "--allow", "env")
+		c.MustRun(t, "admin", "policy", "set", "dev", "--allow", "env")
 		expect(t, "echo started", harness.Result{Code: render.ExitDenied, Err: `does not allow "connect"`})
 		if audit := c.AuditLog(t); !strings.Contains(audit, "data/db") || !strings.Contains(audit, "OUTBOUND_NOT_ALLOWED") {
 			t.Errorf("connections are missing from the audit log:\n%s", audit)
@@ -161,7 +161,7 @@ func TestRunReachesPodEgress(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t)
 	c.CLIEnv = []string{"http_proxy=", "HTTP_PROXY="}
-	c.MustRun(t, "policy", "set", "dev", "--namespaces", harness.Namespace, "--allow", "connect,env,files")
+	c.MustRun(t, "admin", "policy", "set", "dev", "--namespaces", harness.Namespace, "--allow", "connect,env,files")
 	const database = "10.231.7.5"
 	c.Pod.AddAddress(t, "lo", netip.MustParsePrefix(database+"/32"))
 	ln, err := launch.Listen(openNetwork(t, c.Pod), database)
@@ -181,7 +181,7 @@ func TestRunReachesPodEgress(t *testing.T) {
 		return c.Trivet(t, harness.ClientContext, "run", "-w", harness.Workload, "--server", gateway.Addr().String(), "--", "curl", "-s", ln.Addr().String())
 	}
 	r := fetch()
-	fix := regexp.MustCompile(`trivet (operator config set \S+ ` + database + `/32)`).FindStringSubmatch(r.Err)
+	fix := regexp.MustCompile(`trivet (admin set \S+ ` + database + `/32)`).FindStringSubmatch(r.Err)
 	if r.Code != 7 || fix == nil {
 		t.Fatalf("got %+v, want a refusal and its fix", r)
 	}

@@ -68,7 +68,7 @@ func TestModuleSinks(t *testing.T) {
 	f.ModuleSettings = map[string]any{"postgres": map[string]any{"urlFile": f.pg.URLFile}, "prometheus": map[string]any{"enabled": true}}
 	f.StartAppAndNode(t)
 	snapshot := filepath.Join(f.Dir, "snapshot")
-	f.MustRun(t, "operator", "snapshot", "save", snapshot)
+	f.MustRun(t, "admin", "snapshot", "save", snapshot)
 	f.module.deploy(t, f.Cluster)
 
 	f.checkPrometheus(t)
@@ -76,7 +76,7 @@ func TestModuleSinks(t *testing.T) {
 	f.checkDeletion(t)
 	f.checkBacklogIsProtected(t)
 
-	f.MustRun(t, "operator", "snapshot", "restore", snapshot, "--yes")
+	f.MustRun(t, "admin", "snapshot", "restore", snapshot, "--force")
 	f.module.awaitUnloaded(t)
 	for _, node := range append(f.nodes, f.Node) {
 		if strings.Contains(node.Stderr(), f.pg.Password) {

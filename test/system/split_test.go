@@ -20,14 +20,15 @@ func TestServersThatReturnAfterRecovery(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	old, survivor := c.Dev.Servers[:2], c.Dev.Servers[2]
-	c.MustRun(t, "operator", "config", "set", "access", "granted")
+	c.MustRun(t, "admin", "set", "custom/access", "granted")
 	c.WantSameState(t)
 	for _, s := range c.Dev.Servers {
 		requireNoError(t, s.Kill())
 	}
-	c.MustRun(t, "operator", "recover", "--data-dir", c.Dev.DataDir(survivor.Name), "--with", "self="+c.Dev.Addresses[2], "--yes")
+	c.Trivet(t, "", "admin", "server", "recover", "--dir", c.Dev.DataDir(survivor.Name), "self="+c.Dev.Addresses[2]).WantFailure(t, 2, "log ends in term", "--force")
+	c.MustRun(t, "admin", "server", "recover", "--dir", c.Dev.DataDir(survivor.Name), "self="+c.Dev.Addresses[2], "--force")
 	c.Restart(t, 2)
-	c.MustRun(t, "operator", "config", "set", "access", "withdrawn")
+	c.MustRun(t, "admin", "set", "custom/access", "withdrawn")
 	wait.Until(t, "the node has stored the new epoch", func() bool {
 		known, _ := os.ReadFile(filepath.Join(c.Dir, harness.NodeName, "known-epoch"))
 		return len(known) > 0 && !strings.HasSuffix(string(known), " 0\n")
@@ -40,7 +41,7 @@ func TestServersThatReturnAfterRecovery(t *testing.T) {
 	}
 	requireNoError(t, c.Dev.WaitReady(harness.Deadline(t, waitTimeout), 0))
 	requireNoError(t, c.Dev.WaitReady(harness.Deadline(t, waitTimeout), 1))
-	if r := c.Trivet(t, harness.OperatorContext, "operator", "config", "get", "access"); r.Code == 0 || !strings.Contains(r.Err, "missed a recovery") {
+	if r := c.Trivet(t, harness.OperatorContext, "admin", "get", "custom/access"); r.Code == 0 || !strings.Contains(r.Err, "missed a recovery") {
 		t.Errorf("read from the old servers: exit %d\n%s%s", r.Code, r.Out, r.Err)
 	}
 	stopNode(t, c)
@@ -51,11 +52,11 @@ func TestServersThatReturnAfterRecovery(t *testing.T) {
 	for _, s := range old {
 		wait.Until(t, s.Name+" stops", func() bool { return !s.Running() })
 	}
-	if r := c.MustRun(t, "operator", "config", "get", "access"); !strings.Contains(r.Out, "withdrawn") {
+	if r := c.MustRun(t, "admin", "get", "custom/access"); !strings.Contains(r.Out, "withdrawn") {
 		t.Errorf("config get = %q, want the value from after the recovery", r.Out)
 	}
 	requireNoError(t, survivor.Kill())
-	if r := c.Trivet(t, "", "server", "run", "--config", c.Dev.ConfigPath(old[0].Name)); r.Code == 0 || !strings.Contains(r.Err, "recovered on "+survivor.Name) {
+	if r := c.Trivet(t, "", "server", "--config", c.Dev.ConfigPath(old[0].Name)); r.Code == 0 || !strings.Contains(r.Err, "recovered on "+survivor.Name) {
 		t.Errorf("restart of a dropped server: exit %d\n%s", r.Code, r.Err)
 	}
 }
@@ -103,7 +104,7 @@ func TestOneWayPartitions(t *testing.T) {
 		c.MakeLeader(t, 1)
 		harness.BlockDials(t, "", c.Dev.Addresses[1])
 		wait.Until(t, "another server leads and takes writes", func() bool {
-			return c.Trivet(t, harness.OperatorContext, "operator", "config", "set", "k", "v").Code == 0
+			return c.Trivet(t, harness.OperatorContext, "admin", "set", "custom/k", "v").Code == 0
 		})
 		awaitDoctor(t, c, 1, formatFinding(leader.Name, "connections", "critical"))
 	})

@@ -169,7 +169,7 @@ func startFaultyShop(t *testing.T, c *harness.Cluster) (call func() error) {
 	launch("bank", "ledger")
 	c.Modules = true
 	c.AddNode(t, harness.NodeName, []byte(workloads))
-	c.MustRun(t, "policy", "set", "dev", "--namespaces", "shop", "--allow", "observe")
+	c.MustRun(t, "admin", "policy", "set", "dev", "--namespaces", "shop", "--allow", "observe")
 
 	var r harness.Result
 	wait.Until(t, "the node serves rows", func() bool {

@@ -75,7 +75,7 @@ func TestTopNamesTLSSetting(t *testing.T) {
 	c.AddNode(t, harness.NodeName, fmt.Appendf(nil, `workloads:
 - {namespace: shop, name: web, pods: [{name: web-0, ip: 127.0.0.1, hostNetwork: true, containers: [{name: app, pid: %d}]}]}
 `, shop.PID()))
-	c.MustRun(t, "policy", "set", "dev", "--namespaces", "shop", "--allow", "observe")
+	c.MustRun(t, "admin", "policy", "set", "dev", "--namespaces", "shop", "--allow", "observe")
 
 	// await waits for a developer's view of the whole test, and the operator's of the module.
 	await := func(what string, advised, probed, read bool) {

@@ -49,31 +49,31 @@ func TestLogLevelCommand(t *testing.T) {
 		}
 		return r
 	}
-	c.Trivet(t, harness.OperatorContext, "operator", "loglevel", "set", "loud").WantFailure(t, 2, `unknown log level "loud"`, "use error, warn, info, debug, trace")
-	op("operator", "loglevel", "set", "debug", "--for", "1h")
-	if r := op("operator", "loglevel", "list"); !strings.Contains(r.Out, "cluster") || !strings.Contains(r.Out, "debug") {
+	c.Trivet(t, harness.OperatorContext, "admin", "set", "log-level", "loud").WantFailure(t, 2, `unknown log level "loud"`, "use error, warn, info, debug, trace")
+	op("admin", "set", "log-level", "debug", "--for", "1h")
+	if r := op("admin", "get"); !strings.Contains(r.Out, "log-level") || !strings.Contains(r.Out, "debug (for ") {
 		t.Errorf("list: %s", r.Out)
 	}
 	for _, s := range c.Dev.Servers {
 		wait.For(t, waitTimeout, s.Name+" logs at debug", func() error { return checkLogged(s.LogFile, "log level changed") })
 	}
-	op("operator", "loglevel", "reset")
+	op("admin", "unset", "log-level")
 	for _, s := range c.Dev.Servers {
 		wait.For(t, waitTimeout, s.Name+" logs as configured", func() error {
 			return checkLogged(s.LogFile, "log level reset")
 		})
 	}
-	if r := op("operator", "loglevel", "list", "-o", "jsonl"); r.Out != "" {
+	if r := op("admin", "get"); strings.Contains(r.Out, "log-level") {
 		t.Errorf("list after the reset: %s", r.Out)
 	}
-	op("operator", "config", "set", "telepresence/excluded-environment", "SECRET")
-	if r := op("operator", "config", "get", "telepresence/excluded-environment"); r.Out != "SECRET" {
+	op("admin", "set", "telepresence/excluded-environment", "SECRET")
+	if r := op("admin", "get", "telepresence/excluded-environment"); r.Out != "SECRET\n" {
 		t.Errorf("get: %q", r.Out)
 	}
-	c.Trivet(t, harness.OperatorContext, "operator", "config", "set", "telepresence/cluster.yaml", "podSubnets: [10.0.0.1/8]").
+	c.Trivet(t, harness.OperatorContext, "admin", "set", "telepresence/cluster.yaml", "podSubnets: [10.0.0.1/8]").
 		WantFailure(t, 2, "invalid subnet", "did you mean 10.0.0.0/8?")
-	op("operator", "config", "delete", "telepresence/excluded-environment")
-	c.Trivet(t, harness.OperatorContext, "operator", "config", "get", "telepresence/excluded-environment").WantFailure(t, 3, "not found", "trivet operator config list")
+	op("admin", "unset", "telepresence/excluded-environment")
+	c.Trivet(t, harness.OperatorContext, "admin", "get", "telepresence/excluded-environment").WantFailure(t, 3, "not found", "trivet admin get")
 }
 
 func TestWatchSessionsAndWorkloads(t *testing.T) {

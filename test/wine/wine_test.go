@@ -141,7 +141,7 @@ func (l laptop) testUnits(t *testing.T) {
 }
 
 func (l laptop) logIn(t *testing.T) {
-	l.WriteFile(t, "token.txt", redirected(l.cluster.MustRun(t, "token", "create", "--role", "operator", "--name", "wendy").Out))
+	l.WriteFile(t, "token.txt", redirected(l.cluster.MustRun(t, "admin", "token", "create", "--role", "operator", "--name", "wendy").Out))
 	l.MustRun(t, "trivet", "login", "--server", l.cluster.Dev.Addresses[0], "--token", "@token.txt", "--name", "wendy")
 	l.wantPrivate(t, `C:\users\root\.config\trivet\config.yaml`)
 }
@@ -308,7 +308,7 @@ func (l laptop) testProjectFile(t *testing.T) {
 
 // testSavedFiles checks the files that an operator keeps, some of them as PowerShell would save them.
 func (l laptop) testSavedFiles(t *testing.T) {
-	l.MustRun(t, "trivet", "operator", "snapshot", "save", "backup")
+	l.MustRun(t, "trivet", "admin", "snapshot", "save", "backup")
 	l.wantPrivate(t, "backup")
 	l.MustRun(t, "trivet", "module", "key", "signing")
 	l.wantPrivate(t, "signing")

@@ -67,7 +67,7 @@ func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.G
 		row, ok := root.Node(name)
 		if !ok || !mayReach(name) {
 			return nil, errs.Errorf(codes.NotFound, "node %q not found", name).
-				WithHint("run `trivet node list` to see the nodes")
+				WithHint("run `trivet admin node list` to see the nodes")
 		}
 		if req.GetService() == carrierv1.Service_SERVICE_DEBUG && !row.GetDebug() {
 			return nil, errs.Errorf(codes.FailedPrecondition, "debugging is disabled on node %q", name).

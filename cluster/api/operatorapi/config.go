@@ -61,8 +61,8 @@ func (s *Service) GetConfig(ctx context.Context, req *operatorv1.GetConfigReques
 	}
 	row, ok := root.Config(req.GetKey())
 	if !ok {
-		return nil, errs.Errorf(codes.NotFound, "config key %q not found", req.GetKey()).
-			WithHint("run `trivet operator config list` to list keys")
+		return nil, errs.Errorf(codes.NotFound, "setting %q not found", req.GetKey()).
+			WithHint("run `trivet admin get` to list the settings")
 	}
 	return &operatorv1.GetConfigResponse{Key: row.GetKey(), Value: row.GetValue(), ModifyRevision: row.GetModifyRevision(), Revision: root.Revision()}, nil
 }

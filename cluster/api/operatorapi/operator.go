@@ -106,7 +106,7 @@ func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*ope
 	out := &operatorv1.StatusResponse{
 		ClusterId: root.Meta().GetClusterId(), Server: s.cfg.Name, Version: s.cfg.Version,
 		Leader: s.cfg.Members.Name(leader), Term: s.cfg.Raft.Term(), Revision: root.Revision(), Servers: servers,
-		Ready: s.cfg.Health.Ready() == nil,
+		Ready: s.cfg.Health.Ready() == nil, RestoreEpoch: root.Meta().GetRestoreEpoch(),
 	}
 	visible, err := s.cfg.Access.Visible(ctx, grants.Caller(ctx))
 	if err != nil {

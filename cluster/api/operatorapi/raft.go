@@ -4,7 +4,6 @@ package operatorapi
 
 import (
 	"context"
-	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -32,19 +31,6 @@ func (s *Service) Digest(ctx context.Context, _ *operatorv1.DigestRequest) (*ope
 	}
 	sum := root.Digest()
 	return &operatorv1.DigestResponse{Server: s.cfg.Name, Revision: root.Revision(), Schema: fsm.SchemaVersion, Digest: sum[:]}, nil
-}
-
-// ListPeers lists the Raft configuration.
-func (s *Service) ListPeers(ctx context.Context, _ *operatorv1.ListPeersRequest) (*operatorv1.ListPeersResponse, error) {
-	servers, err := s.cfg.Members.Servers(ctx)
-	if err != nil {
-		return nil, err
-	}
-	out := &operatorv1.ListPeersResponse{Term: s.cfg.Raft.Term()}
-	for _, x := range servers {
-		out.Peers = append(out.Peers, &operatorv1.Peer{Id: x.GetId(), Name: x.GetName(), Address: x.GetAddress(), Leader: x.GetLeader(), Voter: x.GetVoter()})
-	}
-	return out, nil
 }
 
 // TransferLeadership moves leadership to another server.
@@ -77,25 +63,6 @@ func (s *Service) RemovePeer(ctx context.Context, req *operatorv1.RemovePeerRequ
 	}
 	s.recordAudit(ctx, "server.leave", p.GetName(), p.GetId())
 	return &operatorv1.RemovePeerResponse{Peer: p}, nil
-}
-
-// RaftInfo returns the local Raft status.
-func (s *Service) RaftInfo(context.Context, *operatorv1.RaftInfoRequest) (*operatorv1.RaftInfoResponse, error) {
-	raft, root := s.cfg.Raft, s.cfg.Core.Root()
-	info := raft.Info()
-	leader, _ := raft.Leader()
-	out := &operatorv1.RaftInfoResponse{
-		Id: raft.ID(), Name: s.cfg.Name, State: info.State, Term: info.Term, LeaderId: leader, LeaderName: s.cfg.Members.Name(leader),
-		FirstIndex: info.FirstIndex, LastIndex: info.LastIndex, CommitIndex: info.CommitIndex, AppliedIndex: info.AppliedIndex,
-		Revision: root.Revision(), SnapshotIndex: info.Snapshot.Index, SnapshotTerm: info.Snapshot.Term,
-		LogBytes:       uint64(max(0, raft.DiskStats().LogBytes)),
-		CommandVersion: fsm.CommandVersion, Schema: fsm.SchemaVersion,
-		RestoreEpoch: root.Meta().GetRestoreEpoch(), ClusterId: root.Meta().GetClusterId(),
-	}
-	if last := raft.LastContact(); info.State != "leader" && !last.IsZero() {
-		out.LastContact = int64(time.Since(last))
-	}
-	return out, nil
 }
 
 // recordAudit audits an action that is not itself a command.

@@ -10,9 +10,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Redacted returns row without environments, token hashes and sealed keys. It does
+// redacted returns row without environments, token hashes and sealed keys. It does
 // not modify row.
-func Redacted(row proto.Message) proto.Message {
+func redacted(row proto.Message) proto.Message {
 	switch row := row.(type) {
 	case *commandv1.SessionRow:
 		c := proto.CloneOf(row)
@@ -53,7 +53,7 @@ func redactAgent(a *commandv1.AgentInfo) {
 // rowHash returns the SHA-256 hash of the redacted row. It is stable across servers
 // of the same version.
 func rowHash(row proto.Message) []byte {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(Redacted(row))
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(redacted(row))
 	if err != nil {
 		// Unreachable: the row was decoded with the same schema.
 		panic(err)

@@ -6,8 +6,6 @@ import (
 	"bytes"
 	"context"
 	"runtime/pprof"
-	"runtime/trace"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -17,15 +15,13 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/doctor"
 	"trivet/internal/errs"
+	"trivet/internal/retry"
 	"trivet/internal/rpc/chunks"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-const (
-	// Durations of CPU profiles and execution traces.
-	defaultProfile = 10 * time.Second
-	maxProfile     = 5 * time.Minute
-)
+// maxProfile is the longest CPU profile.
+const maxProfile = 5 * time.Minute
 
 // Diagnose checks the parts of the cluster that the caller may see.
 func (s *Service) Diagnose(ctx context.Context, _ *operatorv1.DiagnoseRequest) (*operatorv1.DiagnoseResponse, error) {
@@ -74,79 +70,36 @@ func (s *Service) Collect(req *operatorv1.CollectRequest, stream grpc.ServerStre
 		}
 	}
 	for _, kind := range []string{"heap", "goroutine", "mutex", "block"} {
-		data, err := captureProfile(stream.Context(), kind, 0)
-		if err != nil {
-			return err
+		var buf bytes.Buffer
+		if err := pprof.Lookup(kind).WriteTo(&buf, 0); err != nil {
+			return errs.Errorf(codes.Internal, "write profile %s: %w", kind, err)
 		}
-		if err := emit(kind+".pprof", data); err != nil {
+		if err := emit(kind+".pprof", buf.Bytes()); err != nil {
 			return err
 		}
 	}
 	if req.GetCpuProfile() <= 0 {
 		return nil
 	}
-	data, err := captureProfile(stream.Context(), "cpu", time.Duration(req.GetCpuProfile()))
+	data, err := profileCPU(stream.Context(), time.Duration(req.GetCpuProfile()))
 	if err != nil {
 		return err
 	}
 	return emit("cpu.pprof", data)
 }
 
-// Profile sends a profile of this server's process.
-func (s *Service) Profile(req *operatorv1.ProfileRequest, stream grpc.ServerStreamingServer[operatorv1.ProfileChunk]) error {
-	data, err := captureProfile(stream.Context(), req.GetKind(), time.Duration(req.GetDuration()))
-	if err != nil {
-		return err
-	}
-	return chunks.Copy(func(p []byte) error { return stream.Send(&operatorv1.ProfileChunk{Data: p}) }, bytes.NewReader(data))
-}
-
-// profileMu is held during a CPU profile or trace, which are process-wide.
-var profileMu sync.Mutex
-
-func captureProfile(ctx context.Context, kind string, d time.Duration) ([]byte, error) {
-	switch kind {
-	case "cpu", "trace":
-		return timedProfile(ctx, kind, d)
-	case "heap", "goroutine", "mutex", "block", "allocs":
-		var buf bytes.Buffer
-		if err := pprof.Lookup(kind).WriteTo(&buf, 0); err != nil {
-			return nil, errs.Errorf(codes.Internal, "write profile %s: %w", kind, err)
-		}
-		return buf.Bytes(), nil
-	}
-	return nil, errs.Errorf(codes.InvalidArgument, "unknown profile %q", kind).
-		WithHint("valid profiles are cpu, heap, goroutine, mutex, block, allocs and trace")
-}
-
-func timedProfile(ctx context.Context, kind string, d time.Duration) ([]byte, error) {
-	if d == 0 {
-		d = defaultProfile
-	}
-	if d < 0 || d > maxProfile {
+// profileCPU returns a CPU profile of this process.
+func profileCPU(ctx context.Context, d time.Duration) ([]byte, error) {
+	if d > maxProfile {
 		return nil, errs.Errorf(codes.InvalidArgument, "invalid profile duration %s", d).WithHint("the maximum is %s", maxProfile)
 	}
-	if !profileMu.TryLock() {
-		// The Go runtime runs only one CPU profile and one trace at a time.
-		return nil, errs.Errorf(codes.FailedPrecondition, "another profile is in progress").WithHint("try again when it is done")
-	}
-	defer profileMu.Unlock()
 	var buf bytes.Buffer
-	start, stop := pprof.StartCPUProfile, pprof.StopCPUProfile
-	if kind == "trace" {
-		start, stop = trace.Start, trace.Stop
+	if err := pprof.StartCPUProfile(&buf); err != nil {
+		return nil, errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("try again when the other profile is done")
 	}
-	if err := start(&buf); err != nil {
-		return nil, errs.Errorf(codes.FailedPrecondition, "start profile %s: %w", kind, err)
-	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-	stop()
-	return buf.Bytes(), ctx.Err()
+	err := retry.Sleep(ctx, d)
+	pprof.StopCPUProfile()
+	return buf.Bytes(), err
 }
 
 // GetActors returns the leader's supervision tree.

@@ -131,7 +131,7 @@ func (s *Service) RemoveNode(ctx context.Context, req *operatorv1.RemoveNodeRequ
 		return nil, err
 	}
 	if _, ok := root.Node(req.GetName()); !ok {
-		return nil, errs.Errorf(codes.NotFound, "node %q not found", req.GetName()).WithHint("run `trivet node list` to list nodes")
+		return nil, errs.Errorf(codes.NotFound, "node %q not found", req.GetName()).WithHint("run `trivet admin node list` to list nodes")
 	}
 	if len(s.cfg.View.Servers(actors.ControlStreamID(req.GetName()))) > 0 {
 		return nil, errs.Errorf(codes.FailedPrecondition, "node %q is connected", req.GetName()).WithHint("stop the node first")

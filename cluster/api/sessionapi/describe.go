@@ -213,7 +213,7 @@ func explainNoPods(root *fsm.Root, w *commandv1.WorkloadRow, name string) *errs.
 	case w.GetKubernetes() != nil:
 		cause = fsm.ExplainNoAgent(w)
 	}
-	advice := "check `trivet workload list` and `trivet node list`"
+	advice := "check `trivet workload list` and `trivet admin node list`"
 	if command := catalog.StartCommand(w); command != "" {
 		advice = "to start one: " + command
 	}
@@ -254,7 +254,7 @@ func checkPod(root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod, port
 		}
 		return state, errs.Errorf(codes.Unavailable,
 			"no trivet node on %s serves pod %s; its traffic goes to the application", pod.GetNode(), pod.GetName()).
-			WithHint("check that a trivet node runs there with `trivet node list`")
+			WithHint("check that a trivet node runs there with `trivet admin node list`")
 	}
 	for _, port := range ports {
 		switch state, report := fsm.PodView(port, pod.GetUid()); state {
@@ -271,7 +271,7 @@ func checkPod(root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod, port
 
 func drainError(w *commandv1.WorkloadRow, pod *commandv1.Pod) *errs.Error {
 	return errs.New(codes.FailedPrecondition, "NODE_DRAINED", "an operator drained %s; new connections to workload %s there go to the application",
-		pod.GetNode(), w.GetName()).WithHint("the intercept resumes there after `trivet node undrain`")
+		pod.GetNode(), w.GetName()).WithHint("the intercept resumes there after `trivet admin node undrain %s`", pod.GetNode())
 }
 
 // checkPort reports a port number that may be a typo.

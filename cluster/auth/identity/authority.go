@@ -147,7 +147,7 @@ func (a *Authority) activeCA(root *fsm.Root) (*pki.CA, error) {
 	row := activeKey(root, KindIssuing)
 	if row == nil {
 		return nil, errs.New(codes.Unavailable, ReasonNoIssuingKey, "cluster has no issuing CA").
-			WithHint("it is imported from the server credentials at first start; otherwise run `trivet ca rotate --dir DIR`").
+			WithHint("it is imported from the server credentials at first start; otherwise run `trivet admin ca rotate --dir DIR`").
 			WithRetry(time.Second)
 	}
 	a.mu.Lock()
@@ -190,7 +190,7 @@ func (a *Authority) renewSelf(_ context.Context, csr []byte) (pki.Signed, error)
 	root := a.cfg.Core.Root()
 	if row, ok := root.Identity(id.String()); ok && row.GetDenied() {
 		return pki.Signed{}, errs.New(codes.PermissionDenied, ReasonDenied, "%s is on the deny-list: %s", id, row.GetReason()).
-			WithHint("an operator can restore access with `trivet identity allow server/%s`", id.Name)
+			WithHint("an operator can restore access with `trivet admin identity allow server/%s`", id.Name)
 	}
 	ca, err := a.activeCA(root)
 	retired := err == nil && a.isRetired(ca)

@@ -135,7 +135,7 @@ func (a *Authority) Renew(ctx context.Context, caller pki.ID, previous *x509.Cer
 	}
 	if !pki.Renewable(caller.Role) {
 		return nil, errs.Errorf(codes.PermissionDenied, "certificates of role %s cannot be renewed", caller.Role).
-			WithHint("ask an operator for a token: trivet token create --role %s", caller.Role)
+			WithHint("ask an operator for a token: trivet admin token create --role %s --name %s", caller.Role, errs.ShellQuote(caller.Name))
 	}
 	if err := a.cfg.VerifyClock(); err != nil {
 		return nil, err

@@ -53,7 +53,7 @@ func (s *Sealer) Check(mismatched []string, total int) health.Check {
 			c.Level = health.Critical // only the minority becomes unready
 		}
 		c.Message = "no seal key in common with " + strings.Join(mismatched, ", ")
-		c.Hint = "copy the " + seal.FileName + " file created by `trivet ca init` to every server"
+		c.Hint = "copy the " + seal.FileName + " file created by `trivet admin ca init` to every server"
 	} else if err := s.verifyKeys(); err != nil {
 		c.Level, c.Message, c.Hint = health.Warning, err.Error(), errs.From(err).Hint
 	}

@@ -17,7 +17,7 @@ func (a *Authority) IssueLogin(t pki.Template, csr []byte) ([]byte, error) {
 	root := a.cfg.Core.Root()
 	if row, _ := root.Identity(t.ID.String()); row.GetDenied() {
 		return nil, errs.New(codes.PermissionDenied, ReasonDenied, "%s is on the deny-list: %s", t.ID, row.GetReason()).
-			WithHint("an operator can restore access with `trivet identity allow`")
+			WithHint("an operator can restore access with `trivet admin identity allow %s`", errs.ShellQuote(t.ID.String()))
 	}
 	ca, err := a.activeCA(root)
 	if errs.Reason(err) == ReasonNoIssuingKey {

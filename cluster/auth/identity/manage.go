@@ -83,7 +83,7 @@ func (a *Authority) RotateIssuing(ctx context.Context, caller string, certPEM, k
 	}
 	if now := a.now(); now.After(ca.NotAfter()) {
 		return nil, errs.New(codes.InvalidArgument, pki.ReasonExpired, "issuing CA expired at %s", ca.NotAfter().UTC().Format(time.RFC3339)).
-			WithHint("create a new one with `trivet ca rotate`")
+			WithHint("create a new one with `trivet admin ca rotate --dir DIR`")
 	}
 	root, err := a.cfg.Core.Read(ctx, engine.Linearizable, 0)
 	if err != nil {

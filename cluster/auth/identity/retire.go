@@ -53,14 +53,14 @@ func (a *Authority) planRetirement(ctx context.Context, root *fsm.Root, r *Retir
 	if len(lost) > 0 && !r.Force {
 		return nil, errs.Errorf(codes.FailedPrecondition, "retirement would lock out %d of the identities in use, including %s",
 			len(lost), strings.Join(lost[:min(len(lost), maxNamed)], ", ")).
-			WithHint("pass the tls.crt of each with --keep, or use --force and give them new tokens")
+			WithHint("pass the tls.crt of each as an argument, or use --force and give them new tokens")
 	}
 	return plan, nil
 }
 
 func serverLockout(cause error) error {
 	return errs.Errorf(codes.FailedPrecondition, "retirement would lock out a server: %w", cause).
-		WithHint("start the server, or remove it with `trivet operator raft remove-peer`")
+		WithHint("start the server, or remove it with `trivet admin server remove NAME`")
 }
 
 // listLiveIdentities returns the sorted URIs of nodes and of the owners of sessions.

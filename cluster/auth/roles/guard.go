@@ -210,7 +210,7 @@ func tlsState(ctx context.Context) (tls.ConnectionState, error) {
 
 func errUnauthenticated() error {
 	return errs.New(codes.Unauthenticated, ReasonNoIdentity, "no client certificate").
-		WithHint("use a context created by `trivet ca init` or `trivet login`")
+		WithHint("use a context created by `trivet admin ca init` or `trivet login`")
 }
 
 func (g *Guard) checkRole(id pki.ID, method string) error {
@@ -237,7 +237,7 @@ func (g *Guard) checkDenyList(id pki.ID) error {
 // DeniedError returns the error for an identity on the deny-list.
 func DeniedError(uri, reason string) *errs.Error {
 	return errs.New(codes.PermissionDenied, ReasonDenied, "%s is on the deny-list: %s", uri, cmp.Or(reason, "no reason given")).
-		WithHint("an operator can restore access with `trivet identity allow`")
+		WithHint("an operator can restore access with `trivet admin identity allow %s`", errs.ShellQuote(uri))
 }
 
 func newLogLimiter() *rate.Limiter { return rate.NewLimiter(rate.Every(time.Second/logRate), logBurst) }

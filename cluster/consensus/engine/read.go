@@ -86,7 +86,7 @@ func (e *Engine) Read(ctx context.Context, level Level, seen uint64) (*fsm.Root,
 	defer cancel()
 	if err := e.cfg.Replica.WaitRevision(wctx, rev); err != nil {
 		return nil, errs.New(codes.Unavailable, "BEHIND", "this server has not reached revision %d: %w", rev, err).
-			WithHint("read from another server, or with --consistency stale")
+			WithHint("try again, or choose another server with --server")
 	}
 	e.caughtUp.Store(true)
 	return e.Root(), nil

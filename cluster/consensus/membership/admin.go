@@ -85,10 +85,6 @@ func (a *Admin) AddPeer(ctx context.Context, req *operatorv1.AddPeerRequest) (*o
 	if info.GetAddress() != req.GetAddress() {
 		a.manager.log.Info("adding server under its advertised address", "requested", req.GetAddress(), "advertised", info.GetAddress())
 	}
-	if req.GetId() != "" && req.GetId() != info.GetId() {
-		return nil, errs.Errorf(codes.FailedPrecondition, "server at %s has ID %s, not %s", req.GetAddress(), info.GetId(), req.GetId()).
-			WithHint("omit --id, or find the ID in the server's log")
-	}
 	// On a retry, the replaced server may already be gone.
 	replaces := req.GetReplaces()
 	if old, err := a.resolve(replaces); err == nil {
@@ -174,9 +170,12 @@ func (a *Admin) resolve(nameOrID string) (replica.Member, error) {
 		return *m, nil
 	}
 	members = slices.DeleteFunc(members, func(m replica.Member) bool { return a.Name(m.ID) != nameOrID })
-	if len(members) != 1 {
-		return replica.Member{}, errs.Errorf(codes.NotFound, "server %q is not in the configuration or is ambiguous", nameOrID).
-			WithHint("run `trivet operator raft list-peers` to list servers and their IDs")
+	if len(members) == 0 {
+		return replica.Member{}, errs.Errorf(codes.NotFound, "server %q is not in the configuration", nameOrID).WithHint("run `trivet status` to list servers")
+	}
+	if len(members) > 1 {
+		return replica.Member{}, errs.Errorf(codes.InvalidArgument, "server name %q is ambiguous", nameOrID).
+			WithHint("use an ID: %s is at %s, and %s at %s", members[0].ID, members[0].Address, members[1].ID, members[1].Address)
 	}
 	return members[0], nil
 }
@@ -223,7 +222,7 @@ func toAPIError(err error) error {
 	case errors.Is(err, replica.ErrNotLeader):
 		return errs.New(codes.Unavailable, "NOT_LEADER", "%w", err)
 	case errors.Is(err, replica.ErrMembershipChanged), errors.Is(err, replica.ErrUnknownOutcome):
-		return errs.Errorf(codes.Aborted, "%w", err).WithHint("check `trivet operator raft list-peers` and try again")
+		return errs.Errorf(codes.Aborted, "%w", err).WithHint("check `trivet status` and try again")
 	}
 	return err
 }

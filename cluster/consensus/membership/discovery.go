@@ -177,7 +177,7 @@ func (d *Discovery) advance(ctx context.Context) (time.Duration, error) {
 		return joinInterval, d.replacePredecessor(ctx)
 	case pending:
 		return joinInterval, errs.Errorf(codes.FailedPrecondition, "the cluster already exists").
-			WithHint("if this server lost its data, run `trivet operator raft add-peer %s --replaces %s`", d.cfg.Local.Address, d.cfg.Local.Identity.Name)
+			WithHint("if this server lost its data, run `trivet admin server add %s --replaces %s`", d.cfg.Local.Address, d.cfg.Local.Identity.Name)
 	}
 	if err := d.bootstrap(ctx); err != nil {
 		return joinInterval, err
@@ -310,7 +310,7 @@ func (d *Discovery) bootstrap(ctx context.Context) error {
 	}
 	if names, _ := d.SealKeyMismatches(); len(names) > 0 {
 		return errs.Errorf(codes.FailedPrecondition, "cannot bootstrap: no seal key in common with %s", strings.Join(names, ", ")).
-			WithHint("copy the %s file created by `trivet ca init` to every server", seal.FileName)
+			WithHint("copy the %s file created by `trivet admin ca init` to every server", seal.FileName)
 	}
 	self := d.cfg.Raft.ID()
 	var members []replica.Member

@@ -96,7 +96,7 @@ func (m *Manager) lock(ctx context.Context) error {
 		return nil
 	case <-ctx.Done():
 		return errs.Errorf(codes.Aborted, "another membership change is in progress: %w", ctx.Err()).
-			WithHint("wait for it to finish; see `trivet operator raft list-peers`")
+			WithHint("wait for it to finish; see `trivet status`")
 	}
 }
 
@@ -176,13 +176,13 @@ func (m *Manager) validateJoin(ctx context.Context, members []replica.Member, s 
 		}
 		if member.Address == s.Address || m.servers.Name(member.ID) == s.Name {
 			return errs.Errorf(codes.AlreadyExists, "server %s at %s already exists with ID %s", m.servers.Name(member.ID), member.Address, member.ID).
-				WithHint("if it lost its data or is permanently down, run `trivet operator raft add-peer %s --replaces %s`", s.Address, member.ID).
+				WithHint("if it lost its data or is permanently down, run `trivet admin server add %s --replaces %s`", s.Address, member.ID).
 				WithMeta("id", member.ID)
 		}
 	}
 	if voters >= MaxVoters {
 		return errs.Errorf(codes.FailedPrecondition, "cluster already has the maximum of %d servers", voters).
-			WithHint("remove one first with `trivet operator raft remove-peer`")
+			WithHint("remove one first with `trivet admin server remove NAME`")
 	}
 	old := findMember(members, replaces)
 	if old == nil {
@@ -293,7 +293,7 @@ func (m *Manager) remove(ctx context.Context, id string, force bool) error {
 	s := findMember(members, id)
 	if s == nil {
 		return errs.Errorf(codes.NotFound, "server %q is not in the configuration", id).
-			WithHint("run `trivet operator raft list-peers` to list servers")
+			WithHint("run `trivet status` to list servers")
 	}
 	if s.Voter && countVoters(members) == 1 {
 		return errs.Errorf(codes.FailedPrecondition, "cannot remove %s: it is the only voter", m.servers.Name(id)).
@@ -371,7 +371,7 @@ func (m *Manager) checkQuorum(ctx context.Context, members []replica.Member, exc
 	}
 	return errs.New(codes.FailedPrecondition, "QUORUM_AT_RISK", "change would lose quorum: %d voters, only %d reachable (unreachable: %s)",
 		total, alive, strings.Join(dead, ", ")).
-		WithHint("restart the unreachable servers, or replace them with `trivet operator raft add-peer ADDRESS --replaces NAME`")
+		WithHint("restart the unreachable servers, or replace them with `trivet admin server add ADDRESS --replaces NAME`")
 }
 
 // Run stores changed addresses and promotes members whose join was interrupted,

@@ -82,7 +82,7 @@ func (d *Discovery) updateStatus(resp *peerv1.HelloResponse) {
 	err := errs.New(codes.FailedPrecondition, "STATE_LOST",
 		"%s reports that server %s had Raft state, but data directory %s has none", peer.GetName(), self, d.cfg.DataDir).
 		WithHint("restore the files, or empty the directory, start the server and run "+
-			"`trivet operator raft add-peer %s --replaces %s`", d.cfg.Local.Address, self)
+			"`trivet admin server add %s --replaces %s`", d.cfg.Local.Address, self)
 	d.fail(err)
 }
 
@@ -145,7 +145,7 @@ func (d *Discovery) Err() error {
 		return errs.Errorf(codes.Unavailable, "this server was removed from the cluster").WithHint("use another server")
 	case d.pending.Load():
 		return errs.Errorf(codes.Unavailable, "this server is not a cluster member yet").
-			WithHint("use another server, or add this one with `trivet operator raft add-peer`")
+			WithHint("use another server, or add this one with `trivet admin server add %s`", d.cfg.Local.Address)
 	}
 	return nil
 }
@@ -184,7 +184,7 @@ func (d *Discovery) Check() health.Check {
 		c.Message, c.Hint = "this server lost its data and is rejoining the cluster", "wait before stopping another server"
 	case d.pending.Load():
 		c.Message = fmt.Sprintf("this server (ID %s) is not a cluster member yet", d.cfg.Raft.ID())
-		c.Hint = fmt.Sprintf("run `trivet operator raft add-peer %s`; if the server lost its data, add --replaces with its previous ID", d.cfg.Local.Address)
+		c.Hint = fmt.Sprintf("run `trivet admin server add %s`; if the server lost its data, add --replaces with its previous ID", d.cfg.Local.Address)
 	case !d.cfg.Raft.IsMember():
 		c.Message = "waiting for the other initial servers"
 		c.Hint = "start all servers listed in `peers`"

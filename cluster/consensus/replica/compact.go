@@ -79,7 +79,7 @@ func makeRoom(log *logstore.Store, snapshots *logstore.Snapshots) {
 // some may never have committed, and pass them on as a leader.
 func (r *Replica) dropSuperseded() {
 	if running := r.book.raft.Load(); running != nil && running.State() == raft.Leader {
-		return // the log before a restore remains useful for `operator state`
+		return // only a follower installs the snapshot of another log
 	}
 	latest := r.snapshots.Latest()
 	first, err := r.log.FirstIndex()

@@ -121,48 +121,6 @@ func (r *Replica) LastEntry() (term, index uint64) {
 	return term, index
 }
 
-// Info describes a replica's Raft state.
-type Info struct {
-	State       string
-	Term        uint64
-	FirstIndex  uint64
-	LastIndex   uint64
-	CommitIndex uint64
-	// AppliedIndex is the newest entry that the state machine has applied;
-	// Raft's own entries never reach it.
-	AppliedIndex  uint64
-	Snapshot      Position
-	Configuration uint64
-}
-
-// Info returns the current Raft state.
-func (r *Replica) Info() Info {
-	s := r.raft.Stats()
-	first, err := r.tracked.FirstIndex()
-	if err != nil {
-		first = 0
-	}
-	return Info{
-		State: stateName(r.raft.State()), Term: r.raft.CurrentTerm(), FirstIndex: first, LastIndex: r.raft.LastIndex(),
-		CommitIndex: r.raft.CommitIndex(), AppliedIndex: r.cfg.Machine.Root().Position().Index,
-		Snapshot:      Position{parseUint(s["last_snapshot_term"]), parseUint(s["last_snapshot_index"])},
-		Configuration: parseUint(s["latest_configuration_index"]),
-	}
-}
-
-func stateName(s raft.RaftState) string {
-	switch s {
-	case raft.Leader:
-		return "leader"
-	case raft.Candidate:
-		return "candidate"
-	case raft.Follower:
-		return "follower"
-	default:
-		return "shutdown"
-	}
-}
-
 func parseUint(s string) uint64 {
 	n, err := strconv.ParseUint(s, 10, 64)
 	if err != nil {

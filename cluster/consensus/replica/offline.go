@@ -10,11 +10,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/consensus/logstore"
 	"trivet/fsm"
-	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // ErrNoState means that the data directory contains no server state.
@@ -143,107 +141,21 @@ func (o *offline) listKnownServers() (servers []raft.Server, err error) {
 	return servers, nil
 }
 
-// At selects a point in a server's history. The zero value is the latest.
-type At struct {
-	// Set at most one of the log index, state revision and leader time.
-	Index    uint64
-	Revision uint64
-	Time     time.Time
-}
-
-// exceededBy reports whether the given position is after at.
-func (at At) exceededBy(index, revision uint64, stamp int64) bool {
-	switch {
-	case at.Index > 0:
-		return index > at.Index
-	case at.Revision > 0:
-		return revision > at.Revision
-	case !at.Time.IsZero():
-		return stamp > at.Time.UnixNano()
-	}
-	return false
-}
-
-// ErrCompacted means that the requested point has been compacted out of the log.
-var ErrCompacted = errors.New("the requested point has been compacted from the log")
-
-// Replay returns a stopped server's latest state at or before at. The tail of its
-// log may be uncommitted. Replay may modify dataDir, so pass a copy.
-func Replay(dataDir string, at At) (root *fsm.Root, err error) {
+// LastEntry returns the position of the last entry in a stopped server's log.
+func LastEntry(dataDir string) (p Position, err error) {
 	o, err := openOffline(dataDir)
 	if err != nil {
-		return nil, fmt.Errorf("replay: %w", err)
+		return p, err
 	}
 	defer func() { err = errors.Join(err, o.close()) }()
-	machine, next, err := o.restoreBefore(at)
-	if err != nil {
-		return nil, fmt.Errorf("replay: %w", err)
+	if latest := o.snaps.Latest(); latest != nil {
+		p = Position{Index: latest.Index, Term: latest.Term}
 	}
 	last, err := o.store.LastIndex()
-	if err != nil {
-		return nil, fmt.Errorf("replay: %w", err)
+	if err != nil || last <= p.Index {
+		return p, err
 	}
-	for ; next <= last; next++ {
-		var l raft.Log
-		if err := o.store.GetLog(next, &l); err != nil {
-			if errors.Is(err, raft.ErrLogNotFound) {
-				err = ErrCompacted
-			}
-			return nil, fmt.Errorf("replay entry %d: %w", next, err)
-		}
-		if l.Type != raft.LogCommand || l.Index <= machine.Root().Position().Index {
-			continue // changes no state, or is part of the snapshot
-		}
-		entry := new(commandv1.Entry)
-		if err := proto.Unmarshal(l.Data, entry); err != nil {
-			return nil, fmt.Errorf("replay entry %d: %w", next, err)
-		}
-		n := len(entry.GetCommands())
-		past := n > 0 && at.exceededBy(l.Index, machine.Root().Revision()+uint64(n), entry.GetCommands()[n-1].GetTime())
-		if past {
-			// The revision may fall inside a batched entry.
-			if at.Revision <= machine.Root().Revision() {
-				break
-			}
-			entry.Commands = entry.GetCommands()[:at.Revision-machine.Root().Revision()]
-		}
-		if _, err := machine.Apply(fsm.Position{Index: l.Index, Term: l.Term}, entry); err != nil {
-			return nil, fmt.Errorf("replay entry %d: %w", next, err)
-		}
-		if past {
-			break
-		}
-	}
-	return machine.Root(), nil
-}
-
-// restoreBefore returns a machine restored from the latest snapshot not after at,
-// or an empty machine, and the next log index.
-func (o *offline) restoreBefore(at At) (*fsm.Machine, uint64, error) {
-	snaps, err := o.snaps.List()
-	if err != nil {
-		return nil, 0, fmt.Errorf("list snapshots: %w", err)
-	}
-	for _, s := range snaps {
-		machine := fsm.New(fsm.Options{RingSize: 1})
-		_, r, err := o.snaps.Open(s.ID)
-		if err != nil {
-			return nil, 0, fmt.Errorf("open snapshot %s: %w", s.ID, err)
-		}
-		err = errors.Join(machine.Restore(r), r.Close())
-		if err != nil {
-			return nil, 0, fmt.Errorf("read snapshot %s: %w", s.ID, err)
-		}
-		if root := machine.Root(); !at.exceededBy(s.Index, root.Revision(), root.Meta().GetTime()) {
-			return machine, s.Index + 1, nil
-		}
-	}
-	first, err := o.store.FirstIndex()
-	switch {
-	case err != nil:
-		return nil, 0, fmt.Errorf("read the log: %w", err)
-	case first > 1:
-		return nil, 0, ErrCompacted
-	}
-	return fsm.New(fsm.Options{RingSize: 1}), 1, nil
+	var l raft.Log
+	err = o.store.GetLog(last, &l)
+	return Position{Index: l.Index, Term: l.Term}, err
 }

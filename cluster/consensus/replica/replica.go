@@ -49,6 +49,7 @@ type Replica struct {
 	confirmer     *confirmer
 	confirmations *Rounds[uint64] // of the leader's term
 	book          *addressBook
+	rollbacks     *rollbackDetector
 	hasState      bool
 	fresh         bool
 	// recoveryEpoch is the content of epochFile, or 0.
@@ -174,7 +175,8 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		MaxPool: transportPool, MaxRPCsInFlight: 1, Timeout: transportTimeout,
 		MsgpackUseNewTimeFormat: true, Logger: newHCLog(cfg.Logger.With("component", "raft-transport")),
 	})}
-	sender := &resendingTransport{transport: r.transport, book: book, stalled: func() bool {
+	r.rollbacks = &rollbackDetector{logger: cfg.Logger}
+	sender := &resendingTransport{transport: r.transport, book: book, rollbacks: r.rollbacks, stalled: func() bool {
 		return store.Stalled() > baseHeartbeat*time.Duration(cfg.Multiplier)
 	}}
 	err = store.Serve(r.reportFatal, func() (err error) {

@@ -83,6 +83,7 @@ type resendingTransport struct {
 	stalled func() bool
 	// installed maps a server's ID to the last installation that it confirmed.
 	installed sync.Map
+	rollbacks *rollbackDetector
 }
 
 // An installation is a snapshot at index that a follower stored in a leader's term.
@@ -127,7 +128,11 @@ func (t *resendingTransport) AppendEntries(
 		time.Sleep(resendInterval)
 	}
 	for attempt := 0; ; attempt++ {
+		acknowledged := t.rollbacks.acknowledged(id, args.Term)
 		err := t.transport.AppendEntries(id, target, args, resp)
+		if err == nil {
+			t.rollbacks.observe(id, target, acknowledged, args, resp)
+		}
 		if err == nil || heartbeat {
 			return err
 		}

@@ -5,12 +5,16 @@ package replica
 import (
 	"errors"
 	"net"
+	"os"
+	"path/filepath"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"trivet/test/kit/wait"
 )
 
 // tcp is a raft.StreamLayer.
@@ -122,4 +126,33 @@ func TestVotesReachAPeerThatWasRestarted(t *testing.T) {
 		}
 	}
 	first.kill(t)
+}
+
+func TestRollbackOfAFollowerIsDetected(t *testing.T) {
+	c := testCluster{open(t, t.TempDir(), "127.0.0.1:0", nil), open(t, t.TempDir(), "127.0.0.1:0", nil), open(t, t.TempDir(), "127.0.0.1:0", nil)}
+	bootstrap(t, c...)
+	follower := c.follower(t)
+	c.checkConverged(t)
+	follower.stop(t)
+	old := filepath.Join(t.TempDir(), "old")
+	if err := os.CopyFS(old, os.DirFS(follower.cfg.DataDir)); err != nil {
+		t.Fatal(err)
+	}
+	follower.restart(t)
+	c.leader(t).write(t, "later", 3)
+	c.checkConverged(t)
+	for _, m := range c {
+		if r := m.LastRollback(); r != nil {
+			t.Fatalf("LastRollback() = %+v after a plain restart", r)
+		}
+	}
+
+	follower.stop(t)
+	follower.cfg.DataDir = old
+	follower.restart(t)
+	wait.Until(t, "the leader notices", func() bool { return c.leader(t).LastRollback() != nil })
+	if r := c.leader(t).LastRollback(); r.Address != follower.cfg.Advertise || r.Last >= r.Acknowledged {
+		t.Errorf("LastRollback() = %+v, want lost entries at %s", r, follower.cfg.Advertise)
+	}
+	c.checkConverged(t)
 }

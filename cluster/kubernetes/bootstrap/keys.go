@@ -26,7 +26,7 @@ import (
 )
 
 const (
-	// The keys of the Secret are named like the files of "trivet ca init".
+	// The keys of the Secret are named like the files of "trivet admin ca init".
 	keyRootCert = "root.crt"
 	keyRootKey  = "root.key"
 	keyKeyring  = seal.FileName

@@ -35,7 +35,7 @@ func (s *Service) GetClientConfig(ctx context.Context, _ *emptypb.Empty) (*manag
 	text, err := completeClientConfig(row.GetValue(), managed)
 	if err != nil {
 		return nil, errs.Errorf(codes.FailedPrecondition, "%s is not a YAML mapping: %w", settings.KeyClientConfig, err).
-			WithHint("correct it with `trivet operator config set %s @FILE`", settings.KeyClientConfig)
+			WithHint("correct it with `trivet admin set %s @FILE`", settings.KeyClientConfig)
 	}
 	return &manager.CLIConfig{ConfigYaml: text}, nil
 }
@@ -85,7 +85,7 @@ func (s *Service) GetKnownWorkloadKinds(context.Context, *manager.SessionInfo) (
 func (s *Service) GetLogs(context.Context, *manager.GetLogsRequest) (*manager.LogsResponse, error) {
 	return &manager.LogsResponse{
 		PodLogs: map[string]string{}, PodYaml: map[string]string{},
-		ErrMsg: "GetLogs is deprecated, and trivet's logs concern all namespaces; ask an operator to run `trivet operator bundle`",
+		ErrMsg: "GetLogs is deprecated, and trivet's logs concern all namespaces; ask an operator to run `trivet admin bundle`",
 	}, nil
 }
 

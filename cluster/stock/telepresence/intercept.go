@@ -123,7 +123,7 @@ func (s *Service) waitAgents(ctx context.Context, w *commandv1.WorkloadRow, enou
 		canHaveAgent := func(p *commandv1.Pod) bool { return p.GetSidecar() || !root.IsDrained(p.GetNode()) }
 		if pods := row.GetPods(); len(pods) > 0 && !slices.ContainsFunc(pods, canHaveAgent) {
 			return root, errs.New(codes.FailedPrecondition, "NODE_DRAINED", "all pods of workload %s are on drained nodes", name).
-				WithHint("ask an operator to run `trivet node undrain %s`", pods[0].GetNode())
+				WithHint("ask an operator to run `trivet admin node undrain %s`", pods[0].GetNode())
 		}
 		if countAgents(root, ns, name) >= min(enough, s.countExpectedAgents(row)) {
 			return root, nil

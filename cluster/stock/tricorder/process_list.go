@@ -51,7 +51,7 @@ func (s *ProcessService) List(req *processv1.ListRequest, out grpc.ServerStreami
 			return err
 		}
 		if _, ok := root.Node(req.GetNode()); !ok {
-			return errs.Errorf(codes.NotFound, "node %q not found", req.GetNode()).WithHint("run `trivet node list` to list nodes")
+			return errs.Errorf(codes.NotFound, "node %q not found", req.GetNode()).WithHint("run `trivet admin node list` to list nodes")
 		}
 	}
 	others, err := s.cfg.Others()
@@ -88,7 +88,7 @@ func (s *ProcessService) List(req *processv1.ListRequest, out grpc.ServerStreami
 	wg.Wait()
 	if err == nil && len(sources) == 0 && req.GetNode() != "" {
 		err = errs.Errorf(codes.Unavailable, "node %q is not reporting processes to any server", req.GetNode()).
-			WithHint("check that the node is connected with `trivet node list`")
+			WithHint("check that the node is connected with `trivet admin node list`")
 	}
 	return err
 }

@@ -60,7 +60,7 @@ func (t Token) SecretHash() []byte {
 func ParseToken(text string) (Token, error) {
 	bad := func(problem string) error {
 		return errs.Errorf(codes.InvalidArgument, "malformed token: %s", problem).
-			WithHint("copy the entire token printed by `trivet token create`: trivet1.ID.SECRET.HASH")
+			WithHint("copy the entire token printed by `trivet admin token create`: trivet1.ID.SECRET.HASH")
 	}
 	parts := strings.Split(strings.TrimSpace(text), ".")
 	if len(parts) != 4 || parts[0] != tokenPrefix {

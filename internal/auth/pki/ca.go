@@ -38,7 +38,7 @@ const (
 const (
 	caExistsHint = "a new CA would invalidate existing credentials; choose another directory, " +
 		"or remove the existing CA if it is unused"
-	caMissingHint = "specify the directory created by trivet ca init"
+	caMissingHint = "specify the directory created by trivet admin ca init"
 )
 
 // A CA issues a cluster's certificates. Its root signs only issuing CAs, which sign
@@ -89,7 +89,7 @@ func newIssuing(
 ) (*x509.Certificate, error) {
 	tmpl := caTemplate(cluster, "trivet issuing CA", now, IssuingTTL)
 	tmpl.MaxPathLenZero = true
-	if err := checkValidity(root, now, "root CA", "create a CA for a new cluster: trivet ca init"); err != nil {
+	if err := checkValidity(root, now, "root CA", "create a CA for a new cluster: trivet admin ca init CLUSTER --dir DIR"); err != nil {
 		return nil, err
 	}
 	if tmpl.NotAfter.After(root.NotAfter) {

@@ -194,7 +194,7 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 
 // leafExpiry returns the expiry for t, which is never after the expiry of the issuing CA.
 func (ca *CA) leafExpiry(t Template, now time.Time) (time.Time, error) {
-	if err := checkValidity(ca.issuing, now, "issuing CA", "renew it: trivet ca rotate"); err != nil {
+	if err := checkValidity(ca.issuing, now, "issuing CA", "renew it: trivet admin ca rotate --dir DIR"); err != nil {
 		return time.Time{}, err
 	}
 	ttl := t.TTL
@@ -206,7 +206,7 @@ func (ca *CA) leafExpiry(t Template, now time.Time) (time.Time, error) {
 		return time.Time{}, errs.Errorf(codes.InvalidArgument,
 			"issue certificate for %s: lifetime %s is out of range; the issuing CA expires at %s",
 			t.ID, ttl, formatTime(ca.issuing.NotAfter)).
-			WithHint("request at most %s, or renew the issuing CA: trivet ca rotate", left.Truncate(time.Minute))
+			WithHint("request at most %s, or renew the issuing CA: trivet admin ca rotate --dir DIR", left.Truncate(time.Minute))
 	}
 	// Trim up to Skew so that IssuingTTL can be requested from a new CA.
 	return now.Add(min(ttl, left)), nil

@@ -253,7 +253,7 @@ func TestRenewAt(t *testing.T) {
 	}{
 		{RoleNode, day, (day + Skew) / 3},
 		{RoleClient, time.Hour, (time.Hour + Skew) / 3},
-		// Long-lived credentials from `trivet ca init` are not renewed early.
+		// Long-lived credentials from `trivet admin ca init` are not renewed early.
 		{RoleClient, 90 * day, (12*time.Hour + Skew) / 3},
 		{RoleServer, 90 * day, (7*day + Skew) / 3},
 	} {

@@ -50,7 +50,7 @@ func ParseCA(rootsPEM, issuingPEM, keyPEM []byte) (*CA, error) {
 		}
 		if !issuing[0].IsCA || !issuing[0].MaxPathLenZero {
 			return nil, invalidError("issuing certificate must be a CA with a path length of 0").
-				WithHint("create it with: trivet ca rotate")
+				WithHint("create it with: trivet admin ca rotate --dir DIR")
 		}
 		return &CA{Cluster: cluster, root: root, issuing: issuing[0], issuingKey: key}, nil
 	}

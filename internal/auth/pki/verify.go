@@ -60,7 +60,7 @@ func chainError(err error, certs []*x509.Certificate, now time.Time) error {
 	for _, c := range certs {
 		hint := "renew the certificate, or check the clocks on both machines"
 		if c.IsCA {
-			hint = "renew the issuing CA (trivet ca rotate) and issue new credentials"
+			hint = "renew the issuing CA (trivet admin ca rotate --dir DIR) and issue new credentials"
 		}
 		if err := checkValidity(c, now, describeCert(c), hint); err != nil {
 			return err

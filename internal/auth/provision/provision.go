@@ -22,7 +22,7 @@ const (
 
 // Options configures [Init].
 type Options struct {
-	// Dir is the output directory. Existing credentials are never overwritten.
+	// Dir is the output directory. Names that already have credentials are skipped.
 	Dir string
 	// Cluster is the cluster name used in all identities.
 	Cluster string
@@ -30,8 +30,6 @@ type Options struct {
 	Servers, Nodes, Clients, Operators []string
 	// TTL is the lifetime of the leaf certificates.
 	TTL time.Duration
-	// Keep skips names that already have credentials instead of failing.
-	Keep bool
 }
 
 // Issued describes a credentials directory written by [Init].
@@ -70,7 +68,7 @@ func Init(o Options, now time.Time) ([]Issued, error) {
 		for _, name := range group.names {
 			id := pki.ID{Cluster: o.Cluster, Role: group.role, Name: name}
 			dir := filepath.Join(o.Dir, group.dir, name)
-			if _, err := os.Stat(filepath.Join(dir, pki.ChainFile)); o.Keep && err == nil {
+			if _, err := os.Stat(filepath.Join(dir, pki.ChainFile)); err == nil {
 				continue
 			}
 			b, err := ca.Issue(pki.Template{ID: id, TTL: o.TTL}, now)

@@ -25,7 +25,7 @@ func Load(dir string) (*Keyring, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, errs.Errorf(codes.NotFound, "no keyring in %s: %w", dir, fs.ErrNotExist).
-			WithHint("copy the keyring file that trivet ca init wrote to the server's credentials directory")
+			WithHint("copy the keyring file that trivet admin ca init wrote to the server's credentials directory")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("load keyring: %w", err)

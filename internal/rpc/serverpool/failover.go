@@ -192,7 +192,7 @@ func newOutage(failures, learned []error) *outage {
 		summary = "the server cannot be reached" // a pool for one server knows nothing of other servers
 	}
 	o.err = errs.New(codes.Unavailable, ReasonNoServer, "%s: %s", summary, strings.Join(messages, "; ")).
-		WithHint("%s", cmp.Or(hint, "check that the servers are running and that the addresses are correct (trivet context show)"))
+		WithHint("%s", cmp.Or(hint, "check that the servers are running and that the addresses are correct (trivet context list)"))
 	return o
 }
 

@@ -12,23 +12,18 @@ import (
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
-	processv1 "trivet/proto/trivet/process/v1"
 )
 
-// OperatorData holds the canned responses of the operator and process services.
+// OperatorData holds the canned responses of the operator service.
 type OperatorData struct {
 	Status    operatorv1.StatusResponse
 	Nodes     []*operatorv1.Node
-	Processes []*processv1.ListResponse
 	Workloads []*operatorv1.Workload
 	Clients   []*operatorv1.Session
 	// Listed holds the intercepts to list in addition to those of ClientSessions.
 	Listed []*operatorv1.Intercept
-	Peers  []*operatorv1.Peer
 	// Findings is the result of Diagnose, which fails if there are none.
 	Findings []*operatorv1.Finding
-	// Limits is read by GetLimits and replaced by SetLimits.
-	Limits *operatorv1.Limits
 	// Policies is returned in this order by ListPolicies.
 	Policies []*operatorv1.Policy
 	// Support is each server's contribution to a support bundle.
@@ -38,7 +33,6 @@ type OperatorData struct {
 func newOperatorData() OperatorData {
 	return OperatorData{
 		Findings: []*operatorv1.Finding{{Kind: "cluster", Target: "cluster", Check: "leader", Level: "ok", Message: "s1 is the leader"}},
-		Limits:   &operatorv1.Limits{SessionsPerIdentity: 64, Nodes: 10_000},
 	}
 }
 
@@ -150,12 +144,6 @@ func (o *operatorService) Collect(_ *operatorv1.CollectRequest, stream grpc.Serv
 		}
 	}
 	return nil
-}
-
-func (o *operatorService) ListPeers(context.Context, *operatorv1.ListPeersRequest) (*operatorv1.ListPeersResponse, error) {
-	o.m.mu.Lock()
-	defer o.m.mu.Unlock()
-	return &operatorv1.ListPeersResponse{Peers: o.m.Peers, Term: o.m.Status.GetTerm()}, nil
 }
 
 func (o *operatorService) TransferLeadership(

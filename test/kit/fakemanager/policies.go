@@ -11,17 +11,6 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-func (o *operatorService) GetLimits(context.Context, *operatorv1.GetLimitsRequest) (*operatorv1.GetLimitsResponse, error) {
-	o.m.mu.Lock()
-	defer o.m.mu.Unlock()
-	return &operatorv1.GetLimitsResponse{Limits: proto.CloneOf(o.m.Limits), Revision: o.m.Status.GetRevision()}, nil
-}
-
-func (o *operatorService) SetLimits(_ context.Context, r *operatorv1.SetLimitsRequest) (*operatorv1.SetLimitsResponse, error) {
-	o.m.Change(func() { o.m.Limits = r.GetLimits() })
-	return &operatorv1.SetLimitsResponse{Revision: o.m.Status.GetRevision() + 1}, nil
-}
-
 func (o *operatorService) ListPolicies(context.Context, *operatorv1.ListPoliciesRequest) (*operatorv1.ListPoliciesResponse, error) {
 	o.m.mu.Lock()
 	defer o.m.mu.Unlock()

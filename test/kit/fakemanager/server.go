@@ -20,7 +20,6 @@ import (
 	"trivet/proto/trivet/module/v1/modulesvc"
 	"trivet/proto/trivet/node/v1/nodesvc"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
-	"trivet/proto/trivet/process/v1/processsvc"
 	"trivet/proto/trivet/session/v1/sessionsvc"
 	"trivet/tunnel/compat"
 )
@@ -70,7 +69,6 @@ func (s *Server) Start() {
 	nodesvc.RegisterNodeControlServer(g, &nodeService{m: s.m})
 	carriersvc.RegisterCarriersServer(g, &carrierService{m: s.m})
 	modulesvc.RegisterModulesServer(g, &moduleService{m: s.m})
-	processsvc.RegisterProcessesServer(g, &processService{m: s.m})
 	deployersvc.RegisterModuleDeployerServer(g, tricorderService{})
 	deployersvc.RegisterProcessCollectorServer(g, tricorderService{})
 

@@ -333,7 +333,7 @@ func (c *Cluster) LaunchNode(t testing.TB, first int) {
 func (c *Cluster) launchNode(t testing.TB, logName, exe string, conf map[string]any) *Process {
 	t.Helper()
 	path := c.writeConfig(t, conf["name"].(string)+".yaml", conf)
-	node := Launch(t, Command{Name: logName, Path: exe, Args: []string{"node", "run", "--config", path}})
+	node := Launch(t, Command{Name: logName, Path: exe, Args: []string{"node", "--config", path}})
 	node.AdminAddr = conf["admin"].(string)
 	return node
 }

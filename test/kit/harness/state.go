@@ -10,6 +10,12 @@ import (
 	"testing"
 	"time"
 
+	"trivet/client"
+	"trivet/internal/rpc/listing"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
+	processv1 "trivet/proto/trivet/process/v1"
+	"trivet/proto/trivet/process/v1/processsvc"
 	"trivet/test/kit/wait"
 )
 
@@ -28,12 +34,12 @@ type InterceptInfo struct {
 	Message     string `json:"message"`
 }
 
-// Session is an item of "trivet operator sessions -o json".
+// Session is a session of a client or an agent.
 type Session struct {
-	ID       string   `json:"id"`
-	Kind     string   `json:"kind"`
-	Name     string   `json:"name"`
-	Attached []string `json:"attached"`
+	ID       string
+	Kind     string
+	Name     string
+	Attached []string
 }
 
 // Intercepts returns the intercepts listed by one server, sorted by ID.
@@ -48,10 +54,54 @@ func (c *Cluster) Intercepts(t testing.TB, server int) []InterceptInfo {
 // Sessions returns the sessions listed by one server, sorted by ID.
 func (c *Cluster) Sessions(t testing.TB, server int) []Session {
 	t.Helper()
-	r := c.Trivet(t, OperatorContext, "operator", "sessions", "--server", c.Dev.Addresses[server], "-o", "json")
-	out := JSON[listOutput[Session]](t, r).Items
-	slices.SortFunc(out, func(a, b Session) int { return cmp.Compare(a.ID, b.ID) })
+	r, err := operatorsvc.NewOperatorClient(c.dialOperator(t, server)).ListSessions(Deadline(t, sameStateTimeout), new(operatorv1.ListSessionsRequest))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var out []Session
+	for _, s := range r.GetSessions() {
+		out = append(out, Session{ID: s.GetId(), Kind: s.GetKind(), Name: s.GetName(), Attached: s.GetAttached()})
+	}
 	return out
+}
+
+// dialOperator returns a new pool for one server, which is closed when the test ends.
+func (c *Cluster) dialOperator(t testing.TB, server int) *client.Pool {
+	t.Helper()
+	file, err := client.LoadFile(c.Dev.ContextFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	operator, err := file.Get(OperatorContext)
+	if err != nil {
+		t.Fatal(err)
+	}
+	operator.Servers, operator.Pinned = []string{c.Dev.Addresses[server]}, true
+	pool, err := client.Dial(Deadline(t, sameStateTimeout), operator, client.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { pool.Close() })
+	return pool
+}
+
+// ContainerPIDs returns the processes that the node reports through Tricorder's contract.
+func (c *Cluster) ContainerPIDs(t testing.TB) (pids []int, err error) {
+	t.Helper()
+	pool := c.dialOperator(t, c.RunningServers()[0])
+	stream, err := processsvc.NewProcessesClient(pool).List(Deadline(t, sameStateTimeout), &processv1.ListRequest{Node: NodeName})
+	if err != nil {
+		return nil, err
+	}
+	err = listing.ForEachMessage(stream, func(r *processv1.ListResponse) error {
+		for _, container := range r.GetContainers() {
+			for _, p := range container.GetProcList() {
+				pids = append(pids, int(p.GetId()))
+			}
+		}
+		return nil
+	})
+	return pids, err
 }
 
 // SessionIDs is like Sessions but returns only the IDs.
@@ -100,8 +150,8 @@ func (c *Cluster) MakeLeader(t testing.TB, server int) {
 		if leader == server {
 			return nil
 		}
-		r := c.Trivet(t, OperatorContext, "operator", "raft", "transfer-leadership", "--to", c.Dev.Servers[server].Name)
-		return fmt.Errorf("leader is %s; transfer-leadership: exit %d, %s", c.Dev.Servers[leader].Name, r.Code, r.Err)
+		r := c.Trivet(t, OperatorContext, "admin", "server", "transfer", "--to", c.Dev.Servers[server].Name)
+		return fmt.Errorf("leader is %s; transfer: exit %d, %s", c.Dev.Servers[leader].Name, r.Code, r.Err)
 	})
 }
 

@@ -35,7 +35,7 @@ install_deb() {
 
 start_services() {
   ip address add 192.0.2.1/32 dev lo
-  trivet ca init --dir pki --cluster prod --server-name server-1 --node-name node-1 --operator-name op
+  trivet admin ca init --dir pki --cluster prod --server-name server-1 --node-name node-1 --operator-name op
   cp -rT pki/servers/server-1 /var/lib/trivet-server/credentials
   chown -R trivet: /var/lib/trivet-server
   cp -rT pki/nodes/node-1 /var/lib/trivet-node/credentials
@@ -45,7 +45,7 @@ start_services() {
   systemctl enable --now trivet-server trivet-node
   install -D -m 600 /dev/stdin .config/trivet/config.yaml <<<'{currentContext: prod, contexts: [
     {name: prod, servers: ["192.0.2.1:7400"], credentials: /root/pki/operators/op, namespace: shop}]}'
-  await prints node-1 trivet node list
+  await prints node-1 trivet admin node list
   trivet status
 }
 
@@ -62,7 +62,7 @@ intercept() {
   printf '            %s\n' "pid: $(property MainPID api)" 'volumes: [/srv/application]' >>/etc/trivet/workloads.yaml
   await prints api trivet workload list
   await prints application request
-  trivet policy set shop --namespaces shop --allow steal,connect,env,files
+  trivet admin policy set shop --namespaces shop --allow steal,connect,env,files
   busybox httpd -p 127.0.0.1:9090 -h /srv/laptop
   trivet intercept create -w api -p 9090:http --env-file env --mount volumes &
   client=$!

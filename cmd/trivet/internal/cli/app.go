@@ -40,7 +40,7 @@ type App struct {
 
 // GlobalFlags holds the flags common to all commands.
 type GlobalFlags struct {
-	Context, Namespace, output, consistency   string
+	Context, Namespace, output                string
 	kubeconfig, kubeContext, managerNamespace string
 	Servers                                   []string
 	Timeout                                   time.Duration
@@ -152,7 +152,7 @@ func (a *App) Dial(ctx context.Context) (*client.Pool, error) {
 	if src, err := Credentials(c); err == nil && src.Credentials().Warning() != "" {
 		a.Warn(src.Credentials().Warning())
 	}
-	return client.Dial(ctx, c, client.Options{Consistency: a.Consistency()})
+	return client.Dial(ctx, c, client.Options{})
 }
 
 // StateDir returns the directory that holds the context file and other CLI state.
@@ -164,9 +164,6 @@ func (a *App) StateDir() (string, error) {
 	return filepath.Dir(path), nil
 }
 
-// Consistency returns the value of --consistency.
-func (a *App) Consistency() client.Consistency { return client.Consistency(a.Flags.consistency) }
-
 // parseGlobalFlags validates the global flags before a command runs.
 func (a *App) parseGlobalFlags() error {
 	format, err := render.ParseFormat(a.Flags.output)
@@ -174,9 +171,6 @@ func (a *App) parseGlobalFlags() error {
 		return err
 	}
 	a.Flags.format = format
-	if _, err := client.ParseConsistency(a.Flags.consistency); err != nil {
-		return err
-	}
 	if a.Flags.Timeout < 0 {
 		return render.Usagef("--timeout must not be negative")
 	}

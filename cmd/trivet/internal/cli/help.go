@@ -18,8 +18,7 @@ var commandSections = []section{
 	{"Developer Commands:", "connect exec intercept port-forward project requests run stop ui workload"},
 	{"Observability and Debugging Commands:", "debug doctor module profile status top"},
 	{"Setup Commands:", "context demo dev login"},
-	{"Access Control Commands:", "ca identity policy token"},
-	{"Cluster Management Commands:", "config node operator server"},
+	{"Cluster Management Commands:", "admin node server"},
 }
 
 // maxUngroupedFlags is the length of the longest list of flags that needs no sections.

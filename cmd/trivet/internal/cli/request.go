@@ -6,8 +6,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"trivet/internal/rpc/listing"
-	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
@@ -36,12 +34,4 @@ func (a *App) WithAPITimeout(timeout time.Duration, fn func(Request) error) func
 		defer pool.Close()
 		return fn(Request{Ctx: ctx, Args: args, API: operatorsvc.NewOperatorClient(pool)})
 	}
-}
-
-// ListConfigKeys returns all cluster configuration keys and their revision.
-func ListConfigKeys(q Request) ([]*operatorv1.ConfigKey, uint64, error) {
-	return listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.ConfigKey, string, uint64, error) {
-		r, err := q.API.ListConfig(q.Ctx, &operatorv1.ListConfigRequest{Page: p})
-		return r.GetKeys(), r.GetNextPageToken(), r.GetRevision(), err
-	})
 }

@@ -48,7 +48,6 @@ denied, 5 conflict, 6 unavailable, 7 timeout, 130 interrupted.`,
 	a.addGlobalFlags(root.PersistentFlags())
 	CompleteFlag(root, "context", a.CompleteContexts)
 	CompleteFlag(root, "output", CompleteValues("table", "wide", "json", "yaml", "jsonl"))
-	CompleteFlag(root, "consistency", CompleteValues("stale", "default", "linearizable"))
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		if err := a.applyEnvironment(cmd.Root().PersistentFlags()); err != nil {
 			return err
@@ -121,7 +120,6 @@ func (a *App) addGlobalFlags(f *pflag.FlagSet) {
 	f.StringVarP(&a.Flags.Namespace, "namespace", "n", "", "Use this `namespace`")
 	f.StringVarP(&a.Flags.output, "output", "o", "table", "Output `format`: table, wide, json, yaml or jsonl")
 	f.DurationVar(&a.Flags.Timeout, "timeout", 0, "Time to wait before giving up (default 15s for most commands)")
-	f.StringVar(&a.Flags.consistency, "consistency", "", "Read consistency `level`: stale, default or linearizable")
 	f.SortFlags = false
 }
 

@@ -21,18 +21,14 @@ import (
 
 // Commands lists the portable commands, followed by the commands that need Linux.
 var Commands = append([]cli.Factory{
-	admin.NewCACommand,
 	login.NewContextCommand,
 	debug.NewCommand,
 	doctor.NewCommand,
-	admin.NewIdentityCommand,
 	intercept.NewCommand,
 	intercept.NewProjectCommand,
 	login.NewCommand,
 	newModuleCommand,
-	admin.NewNodeCommand,
 	admin.NewCommand,
-	admin.NewPolicyCommand,
 	run.NewPortForwardCommand,
 	profile.NewCommand,
 	requests.NewCommand,
@@ -41,7 +37,6 @@ var Commands = append([]cli.Factory{
 	run.NewExecCommand,
 	run.NewStopCommand,
 	status.NewCommand,
-	admin.NewTokenCommand,
 	top.NewCommand,
 	ui.NewCommand,
 	ui.NewComposeCommand,

@@ -3,7 +3,6 @@
 package daemon
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -13,43 +12,61 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 )
 
-// checkTimeout is the default timeout of "server check".
+// checkTimeout is the default timeout of "--check ready".
 const checkTimeout = 2 * time.Second
 
-// newServerCheckCmd provides a health check for container images without curl.
-func newServerCheckCmd(app *cli.App) *cobra.Command {
-	var admin string
-	cmd := &cobra.Command{
-		Use:   "check",
-		Short: "Check whether a local server is ready",
-		Long: `Check whether a local server is ready.
+// Values of --check.
+const (
+	checkConfig = "config"
+	checkReady  = "ready"
+)
 
-Exits with code 6 if it is not. Intended for container health checks.`,
-		Args: cli.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx, cancel := app.TimeoutOr(cmd.Context(), checkTimeout)
-			defer cancel()
-			return checkReady(ctx, app.Out, "http://"+admin+"/readyz")
-		},
+// daemonFlags holds the flags that "trivet server" and "trivet node" share.
+type daemonFlags struct{ path, token, check string }
+
+func (d *daemonFlags) register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&d.path, "config", "", "Configuration `file`")
+	cmd.Flags().StringVar(&d.token, "token", "", "Enrollment `token` for the first start, @FILE to read a file, or - for standard input")
+	cmd.Flags().StringVar(&d.check, "check", "", "Only check this `condition`: config (the file is valid) or ready (the running daemon is ready)")
+	cli.CompleteFlag(cmd, "check", cli.CompleteValues(checkConfig, checkReady))
+	redirectVerbs(cmd)
+	cmd.PreRunE = func(*cobra.Command, []string) error {
+		if d.path == "" {
+			return render.Usagef("--config is required").WithHint("this command runs a daemon; to manage %[1]ss, see `trivet admin %[1]s --help`", cmd.Name())
+		}
+		if d.check != "" && d.check != checkConfig && d.check != checkReady {
+			return render.Usagef("unknown --check %q", d.check).WithHint("use config or ready")
+		}
+		return nil
 	}
-	cmd.Flags().StringVar(&admin, "admin", cluster.DefaultAdmin, "Admin `address` of the server")
-	return cmd
 }
 
-func checkReady(ctx context.Context, out io.Writer, url string) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
-	if err != nil {
-		return render.Usagef("invalid --admin address: %w", err)
+func (d *daemonFlags) reportValid(a *cli.App) error {
+	return render.Object(a.Printer(), map[string]any{"file": d.path, "valid": true}, func(w io.Writer) error {
+		_, err := fmt.Fprintf(w, "%s is valid\n", d.path)
+		return err
+	})
+}
+
+// probe asks the daemon whether it is ready. Container images have no curl for that.
+func (d *daemonFlags) probe(cmd *cobra.Command, a *cli.App, admin string) error {
+	if admin == "" {
+		return render.Usagef("%s disables health checks", d.path).WithHint("set admin to an address")
 	}
-	resp, err := http.DefaultClient.Do(req)
+	ctx, cancel := a.LocalTimeout(cmd.Context(), checkTimeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+admin+"/readyz", nil)
 	if err != nil {
-		return errs.Errorf(codes.Unavailable, "%w", err).WithHint("check that the server is running and that --admin matches its configuration")
+		return render.Usagef("%s: admin: %w", d.path, err)
+	}
+	resp, err := new(http.Transport).RoundTrip(req) // never through a proxy
+	if err != nil {
+		return errs.Errorf(codes.Unavailable, "%w", err).WithHint("check that the %s is running with this configuration", cmd.Name())
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 4<<10))
@@ -58,8 +75,8 @@ func checkReady(ctx context.Context, out io.Writer, url string) error {
 	}
 	text := strings.TrimSpace(string(body))
 	if resp.StatusCode != http.StatusOK {
-		return errs.Errorf(codes.Unavailable, "the server is not ready: %s", text).WithHint("run 'trivet doctor' for details")
+		return errs.Errorf(codes.Unavailable, "the %s is not ready: %s", cmd.Name(), text).WithHint("run 'trivet doctor' for details")
 	}
-	_, err = fmt.Fprintln(out, text)
+	_, err = fmt.Fprintln(a.Out, text)
 	return err
 }

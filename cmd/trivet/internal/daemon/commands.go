@@ -10,7 +10,7 @@ import (
 
 // Commands returns the commands of this package.
 func Commands() []cli.Factory {
-	return []cli.Factory{newServerCmd, newNodeCmd, newConfigCmd, newDevCmd, newDemoCmd, newSampleCmd, newModuleCmd, newOperatorCmd}
+	return []cli.Factory{newServerCmd, newNodeCmd, newDevCmd, newDemoCmd, newSampleCmd, newModuleCmd, newAdminCmd}
 }
 
 // newModuleCmd extends the portable module command.
@@ -18,7 +18,7 @@ func newModuleCmd(a *cli.App) *cobra.Command {
 	return extendGroup("module", newModuleRunCmd(a))
 }
 
-// newOperatorCmd adds the offline tools to the portable operator command.
-func newOperatorCmd(a *cli.App) *cobra.Command {
-	return extendGroup("operator", newRecoverCmd(a), newStateCmd(a), extendGroup("snapshot", newSnapshotInspectCmd(a), newSnapshotListCmd(a), newSnapshotCatCmd(a)))
+// newAdminCmd adds the offline tools to the portable admin command.
+func newAdminCmd(a *cli.App) *cobra.Command {
+	return extendGroup("admin", extendGroup("server", newRecoverCmd(a)), extendGroup("snapshot", newSnapshotInspectCmd(a)))
 }

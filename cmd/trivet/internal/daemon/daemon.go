@@ -4,6 +4,7 @@
 package daemon
 
 import (
+	"cmp"
 	"runtime"
 	"slices"
 	"strings"
@@ -13,13 +14,11 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
+	"trivet/internal/render"
 )
 
 // linuxOnly lists the commands that have a placeholder on other systems.
-var linuxOnly = []string{
-	"config", "demo", "dev", "module run", "node run",
-	"operator recover", "operator snapshot cat", "operator snapshot inspect", "operator snapshot list", "operator state", "server",
-}
+var linuxOnly = []string{"admin server recover", "admin snapshot inspect", "demo", "dev", "module run", "node", "server"}
 
 // newPlaceholder returns a hidden command at path that fails regardless of its
 // arguments.
@@ -35,11 +34,41 @@ func newPlaceholder(path string) cli.Factory {
 			FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true},
 			RunE:               func(*cobra.Command, []string) error { return unsupportedError(path) },
 		}
+		if path == "node" || path == "server" {
+			redirectVerbs(cmd)
+		}
 		for _, parent := range slices.Backward(names[:last]) {
 			cmd = extendGroup(parent, cmd)
 		}
 		return cmd
 	}
+}
+
+// redirectVerbs makes the command of a daemon answer a guess such as "trivet node list"
+// with the command that does the task.
+func redirectVerbs(cmd *cobra.Command) {
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 {
+			return nil
+		}
+		kind := cmd.Name()
+		fix := "trivet admin " + kind + " --help"
+		switch kind + " " + args[0] {
+		case "node list", "node drain", "node undrain", "node delete", "server add", "server remove", "server transfer", "server recover":
+			fix = "trivet admin " + kind + " " + strings.Join(args, " ")
+		case "node ls":
+			fix = "trivet admin node list"
+		case "server list", "server ls", "server status":
+			fix = "trivet status"
+		case "node run", "node start", "server run", "server start":
+			fix = "trivet " + kind + " --config FILE"
+		}
+		return render.Usagef("unknown command %q for %q; did you mean %q?", args[0], cmd.CommandPath(), fix)
+	}
+	// The flags of the guessed command are unknown too.
+	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		return cmp.Or(cmd.Args(cmd, cmd.Flags().Args()), cmd.Root().FlagErrorFunc()(cmd, err))
+	})
 }
 
 func unsupportedError(command string) error {

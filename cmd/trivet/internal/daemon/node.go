@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"os"
 
@@ -17,32 +18,39 @@ import (
 	"trivet/node/module/worker"
 )
 
-// newNodeCmd adds the daemon's entry points to the portable node command.
 func newNodeCmd(app *cli.App) *cobra.Command {
-	cmd := &cobra.Command{Use: "node", Short: "Manage nodes"}
-	var path, token string
-	run := &cobra.Command{
-		Use:   "run --config FILE",
+	var flags daemonFlags
+	cmd := &cobra.Command{
+		Use:   "node --config FILE",
 		Short: "Run the node daemon",
 		Long: `Run the node daemon, which serves intercepts, modules and debugging on this
-machine. It requires root.
+machine. It requires root. To list or drain nodes, see "trivet admin node".
 
-"trivet config schema --kind node" describes the configuration file. Variables
-such as TRIVET_NODE_LOG_LEVEL override it. The daemon handles these signals:
+docs/reference/configuration.md describes the file. Variables such as
+TRIVET_NODE_LOG_LEVEL override it. The daemon handles these signals:
 
   SIGHUP   Reload the workloads file and the credentials
   SIGUSR2  Reload the binary and the configuration, keeping TCP connections
   SIGTERM  Return the traffic to the applications and exit`,
-		Args: cli.NoArgs,
+		Example: `  sudo trivet node --config node.yaml
+  trivet node --config node.yaml --check ready`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			cfg, err := node.LoadConfig(path)
+			if flags.check == checkReady {
+				// The probe needs only the address, and must not depend on the container runtime.
+				cfg, err := node.ReadConfig(flags.path)
+				if err != nil {
+					return err
+				}
+				return flags.probe(cmd, app, cfg.Admin)
+			}
+			cfg, err := node.LoadConfig(flags.path)
 			if err != nil {
 				return err
 			}
-			cfg.Version = build.Version
-			if token != "" {
-				cfg.Token = token
+			if flags.check == checkConfig {
+				return flags.reportValid(app)
 			}
+			cfg.Version, cfg.Token = build.Version, cmp.Or(flags.token, cfg.Token)
 			if err := enrollIfNeeded(cmd.Context(), app, cfg.Credentials, enroll.Request{
 				Token: cfg.Token, Role: pki.RoleNode, Name: cfg.Name, Servers: cfg.Servers, Learned: serverpool.OpenAddressBook(cfg.StateDir),
 			}); err != nil {
@@ -51,9 +59,8 @@ such as TRIVET_NODE_LOG_LEVEL override it. The daemon handles these signals:
 			return node.Run(cmd.Context(), cfg)
 		},
 	}
-	run.Flags().StringVar(&path, "config", "node.yaml", "Configuration `file`")
-	run.Flags().StringVar(&token, "token", "", "Enrollment `token` for the first start, @FILE to read a file, or - for standard input")
-	cmd.AddCommand(run,
+	flags.register(cmd)
+	cmd.AddCommand(
 		newNodeProcessCmd("traffic", "Run the traffic process (internal)", node.RunTraffic),
 		newNodeProcessCmd("debug", "Run the debug process (internal)", node.RunDebug),
 		newNodeProcessCmd("modules", "Run the modules process (internal)", node.RunModules),

@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -18,40 +19,40 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modinfer"
-	"trivet/internal/render"
 	"trivet/modules"
 )
 
 func newServerCmd(app *cli.App) *cobra.Command {
-	cmd := &cobra.Command{Use: "server", Short: "Run and check manager servers"}
-	var path, token string
-	var noDeathWatch, noSync bool
-	run := &cobra.Command{
-		Use:   "run --config FILE",
-		Short: "Run a manager server",
-		Long: `Run a manager server.
+	var flags daemonFlags
+	cmd := &cobra.Command{
+		Use:   "server --config FILE",
+		Short: "Run a server",
+		Long: `Run a server.
 
-"trivet config schema" describes the configuration file. Variables such as
+docs/reference/configuration.md describes the file. Variables such as
 TRIVET_SERVER_LOG_LEVEL override it.
 
 On SIGTERM, the server transfers leadership, redirects its clients to the other
-servers and exits.`,
-		Args: cli.NoArgs,
+servers and exits. To add or remove servers, see "trivet admin server".`,
+		Example: `  trivet server --config server.yaml
+  trivet server --config server.yaml --check config`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if path == "" {
-				return render.Usagef("--config is required").WithHint("specify the server's YAML configuration file")
-			}
+			ctx, path := cmd.Context(), flags.path
 			f, err := cluster.LoadConfigFile(path)
 			if err != nil {
 				return err
 			}
-			if token != "" {
-				f.Token = token
+			if flags.check == checkReady {
+				return flags.probe(cmd, app, f.Admin)
 			}
-			if err := enrollIfNeeded(cmd.Context(), app, f.Credentials, f.EnrollRequest()); err != nil {
-				return err
+			f.Token = cmp.Or(flags.token, f.Token)
+			// A check must not use up the token.
+			if flags.check == "" {
+				if err := enrollIfNeeded(ctx, app, f.Credentials, f.EnrollRequest()); err != nil {
+					return err
+				}
 			}
-			cfg, err := f.Open(cmd.Context(), path, app.Err)
+			cfg, err := f.Open(ctx, path, app.Err)
 			if err != nil {
 				return err
 			}
@@ -59,17 +60,13 @@ servers and exits.`,
 			if err != nil {
 				return fmt.Errorf("%s: modules.deploy: %w", path, err)
 			}
-			cfg.NoDeathWatch, cfg.NoSync = noDeathWatch, noSync
-			return addStartHint(cluster.RunProcess(cmd.Context(), cfg), path)
+			if flags.check == checkConfig {
+				return flags.reportValid(app)
+			}
+			return addStartHint(cluster.RunProcess(ctx, cfg), path)
 		},
 	}
-	run.Flags().StringVar(&path, "config", "", "Configuration `file`")
-	run.Flags().StringVar(&token, "token", "", "Enrollment `token` for the first start, @FILE to read a file, or - for standard input")
-	run.Flags().BoolVar(&noDeathWatch, "no-death-watch", false, "Detect leader failure by Raft timeouts only")
-	run.Flags().BoolVar(&noSync, "no-sync", false, "Do not sync the log to disk (unsafe; for benchmarks)")
-	_ = run.Flags().MarkHidden("no-death-watch")
-	_ = run.Flags().MarkHidden("no-sync")
-	cmd.AddCommand(run, newServerCheckCmd(app))
+	flags.register(cmd)
 	return cmd
 }
 

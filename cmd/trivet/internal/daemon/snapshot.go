@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"os"
 	"slices"
 	"strconv"
@@ -22,46 +23,63 @@ import (
 	"trivet/internal/render"
 )
 
-// verifySnapshot reads a snapshot file and copies it to w.
-func verifySnapshot(path string, w io.Writer) (archive.Meta, error) {
+func newSnapshotInspectCmd(a *cli.App) *cobra.Command {
+	var save string
+	cmd := &cobra.Command{
+		Use:   "inspect PATH",
+		Short: "Verify and summarize a snapshot, or copy it (offline)",
+		Long: `Verify and summarize a snapshot, or copy it (offline).
+
+PATH is a file, or a directory of scheduled snapshots. For a directory, the
+command lists the snapshots and uses the newest. "--save -" copies a snapshot
+out of a container that has no shell.`,
+		Example: `  trivet admin snapshot inspect backup.snap
+  kubectl -n trivet exec traffic-manager-0 -- /trivet admin snapshot inspect /data/backups --save - >backup.snap`,
+		SuggestFor: []string{"list", "cat", "verify"},
+		Args:       cli.OneArg("a snapshot PATH"),
+		RunE: func(_ *cobra.Command, args []string) error {
+			path := args[0]
+			if files, err := backup.List(path); err == nil {
+				if len(files) == 0 {
+					return render.Usagef("%s contains no scheduled snapshots", path).WithHint("check backups.interval and backups.dir in the server's configuration")
+				}
+				for _, f := range files[:len(files)-1] {
+					a.Printer().Notef("older: %s", f.Path)
+				}
+				path = files[len(files)-1].Path
+				a.Printer().Notef("newest: %s", path)
+			}
+			return inspectSnapshot(a, path, save)
+		},
+	}
+	cmd.Flags().StringVar(&save, "save", "", "Copy the snapshot to this new `file`, or - for standard output")
+	return cmd
+}
+
+// inspectSnapshot verifies the snapshot at path. It then copies it if save is set, and
+// otherwise prints a summary.
+func inspectSnapshot(a *cli.App, path, save string) error {
 	f, err := os.Open(path)
 	if err != nil {
-		return archive.Meta{}, fmt.Errorf("read snapshot: %w", err)
+		return fmt.Errorf("read snapshot: %w", err)
 	}
 	defer f.Close()
 	s, err := archive.Open(f)
 	if err != nil {
-		return archive.Meta{}, errs.Errorf(codes.DataLoss, "%s: %w", path, err).WithHint("use another snapshot")
+		return errs.Errorf(codes.DataLoss, "%s: %w", path, err).WithHint("use another snapshot")
 	}
-	if _, err = f.Seek(0, io.SeekStart); err == nil && w != io.Discard {
-		_, err = io.Copy(w, f)
+	switch content := io.NewSectionReader(f, 0, math.MaxInt64); save {
+	case "":
+		err = printSnapshot(a, s.Meta)
+	case "-":
+		_, err = io.Copy(a.Out, content)
+	default:
+		err = cli.WriteNewFile(save, content)
 	}
-	return s.Meta, err
-}
-
-func checkComplete(m archive.Meta) error {
-	if missing := m.MissingBundles(); len(missing) > 0 {
+	if missing := s.Meta.MissingBundles(); err == nil && len(missing) > 0 {
 		return render.PartialFailuref("the snapshot can be restored, but lacks module bundles: %s", strings.Join(missing, ", "))
 	}
-	return nil
-}
-
-func newSnapshotInspectCmd(a *cli.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "inspect FILE",
-		Short: "Verify and summarize a snapshot file (offline)",
-		Args:  cli.OneArg("a snapshot FILE"),
-		RunE: func(_ *cobra.Command, args []string) error {
-			m, err := verifySnapshot(args[0], io.Discard)
-			if err != nil {
-				return err
-			}
-			if err := printSnapshot(a, m); err != nil {
-				return err
-			}
-			return checkComplete(m)
-		},
-	}
+	return err
 }
 
 func printSnapshot(a *cli.App, m archive.Meta) error {
@@ -85,49 +103,4 @@ func printSnapshot(a *cli.App, m archive.Meta) error {
 		{Name: "SIGNER", Value: func(b archive.Bundle) string { return b.Signer }},
 		{Name: "INCLUDED", Value: func(b archive.Bundle) string { return strconv.FormatBool(!b.Missing) }},
 	})
-}
-
-func newSnapshotListCmd(a *cli.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "list DIR",
-		Short: "List the scheduled snapshots in a directory (offline)",
-		Args:  cli.OneArg("a snapshot DIR"),
-		RunE: func(_ *cobra.Command, args []string) error {
-			files, err := backup.List(args[0])
-			if err != nil {
-				return err
-			}
-			return render.List(a.Printer(), files, 0, "snapshots", []render.Column[backup.File]{
-				{Name: "FILE", Value: func(f backup.File) string { return f.Path }},
-				{Name: "COMPLETE", Value: func(f backup.File) string { return strconv.FormatBool(f.Complete) }},
-			})
-		},
-	}
-}
-
-func newSnapshotCatCmd(a *cli.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "cat PATH",
-		Short: "Verify a snapshot and write it to standard output (offline)",
-		Long: `Verify a snapshot and write it to standard output (offline).
-
-PATH is a file, or a directory whose newest scheduled snapshot is used. Run it
-with "kubectl exec" to copy a snapshot out of an image that has no shell.`,
-		Args: cli.OneArg("a snapshot PATH"),
-		RunE: func(_ *cobra.Command, args []string) error {
-			path := args[0]
-			if files, err := backup.List(path); err == nil {
-				if len(files) == 0 {
-					return render.Usagef("%s contains no scheduled snapshots", path).WithHint("check backups.interval and backups.dir in the server's configuration")
-				}
-				path = files[len(files)-1].Path
-				a.Printer().Notef("Copying %s", path)
-			}
-			m, err := verifySnapshot(path, a.Out)
-			if err != nil {
-				return err
-			}
-			return checkComplete(m)
-		},
-	}
 }

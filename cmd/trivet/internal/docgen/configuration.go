@@ -3,7 +3,6 @@
 package main
 
 import (
-	"bytes"
 	_ "embed"
 	"encoding/json"
 	"errors"
@@ -19,9 +18,11 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"trivet/client"
+	"trivet/cluster"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/config"
+	"trivet/node"
 	"trivet/node/workload"
 )
 
@@ -31,7 +32,8 @@ var configurationTemplate string
 func renderConfiguration(p *page) error {
 	p.title("Configuration reference", "doc tags, values.yaml and cmd/trivet/internal/docgen")
 	return template.Must(template.New("").Funcs(template.FuncMap{
-		"daemonSchema":   daemonSchema,
+		"serverSchema":   func() ([]byte, error) { return config.Schema[cluster.ConfigFile]("") },
+		"nodeSchema":     func() ([]byte, error) { return config.Schema[node.Config]("") },
 		"workloadSchema": workload.Schema,
 		"contextSchema":  func() ([]byte, error) { return config.Schema[client.File]("") },
 		"readFile":       os.ReadFile,
@@ -56,12 +58,6 @@ func checkDescribed(rows [][]string, source string) (err error) {
 		}
 	}
 	return err
-}
-
-func daemonSchema(kind string) ([]byte, error) {
-	var out bytes.Buffer
-	err := runTrivet(&out, "config", "schema", "--kind", kind)
-	return out.Bytes(), err
 }
 
 // schemaTable lists the keys in a result of [config.Schema].

@@ -1,7 +1,7 @@
 {{/* The configuration files. Settings that differ between pods come from the environment. */}}
 
 {{- define "trivet.serverConfig" -}}
-# "trivet operator recover" puts its backup next to the directory.
+# "trivet admin server recover" puts its backup next to the directory.
 dataDir: /data/server
 admin: ":7401"
 peers:

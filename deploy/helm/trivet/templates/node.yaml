@@ -53,7 +53,7 @@ spec:
         - name: node
           image: {{ include "trivet.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [/trivet, node, run, --config, /etc/trivet/node.yaml]
+          command: [/trivet, node, --config, /etc/trivet/node.yaml]
           env:
             - name: TRIVET_NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}

@@ -62,7 +62,7 @@ spec:
         - name: server
           image: {{ include "trivet.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [/trivet, server, run, --config, /etc/trivet/server.yaml]
+          command: [/trivet, server, --config, /etc/trivet/server.yaml]
           env:
             - name: TRIVET_SERVER_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

@@ -148,7 +148,9 @@ type StatusResponse struct {
 	// Number of workloads.
 	Workloads uint32 `protobuf:"varint,12,opt,name=workloads,proto3" json:"workloads,omitempty"`
 	// Whether the responding server has a leader and no critical health check.
-	Ready         bool `protobuf:"varint,13,opt,name=ready,proto3" json:"ready,omitempty"`
+	Ready bool `protobuf:"varint,13,opt,name=ready,proto3" json:"ready,omitempty"`
+	// Increases with each restore or recovery.
+	RestoreEpoch  uint64 `protobuf:"varint,14,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -272,6 +274,13 @@ func (x *StatusResponse) GetReady() bool {
 		return x.Ready
 	}
 	return false
+}
+
+func (x *StatusResponse) GetRestoreEpoch() uint64 {
+	if x != nil {
+		return x.RestoreEpoch
+	}
+	return 0
 }
 
 // Server is a cluster member and its status.
@@ -2502,7 +2511,7 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x04Page\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\rR\x04size\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\tR\x05token\"\x0f\n" +
-	"\rStatusRequest\"\xfb\x02\n" +
+	"\rStatusRequest\"\xa0\x03\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -2520,7 +2529,8 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"intercepts\x12\x14\n" +
 	"\x05nodes\x18\v \x01(\rR\x05nodes\x12\x1c\n" +
 	"\tworkloads\x18\f \x01(\rR\tworkloads\x12\x14\n" +
-	"\x05ready\x18\r \x01(\bR\x05ready\"\xe2\x01\n" +
+	"\x05ready\x18\r \x01(\bR\x05ready\x12#\n" +
+	"\rrestore_epoch\x18\x0e \x01(\x04R\frestoreEpoch\"\xe2\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +

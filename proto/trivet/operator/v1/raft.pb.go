@@ -103,114 +103,20 @@ func (x *Peer) GetVoter() bool {
 	return false
 }
 
-// ListPeersRequest is the request of ListPeers.
-type ListPeersRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListPeersRequest) Reset() {
-	*x = ListPeersRequest{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListPeersRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListPeersRequest) ProtoMessage() {}
-
-func (x *ListPeersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListPeersRequest.ProtoReflect.Descriptor instead.
-func (*ListPeersRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{1}
-}
-
-// ListPeersResponse is the response of ListPeers.
-type ListPeersResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// All members.
-	Peers []*Peer `protobuf:"bytes,1,rep,name=peers,proto3" json:"peers,omitempty"`
-	// Current Raft term.
-	Term          uint64 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListPeersResponse) Reset() {
-	*x = ListPeersResponse{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListPeersResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListPeersResponse) ProtoMessage() {}
-
-func (x *ListPeersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListPeersResponse.ProtoReflect.Descriptor instead.
-func (*ListPeersResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *ListPeersResponse) GetPeers() []*Peer {
-	if x != nil {
-		return x.Peers
-	}
-	return nil
-}
-
-func (x *ListPeersResponse) GetTerm() uint64 {
-	if x != nil {
-		return x.Term
-	}
-	return 0
-}
-
 // AddPeerRequest is the request of AddPeer.
 type AddPeerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Expected Raft server ID. If empty, any ID is accepted.
-	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Address (host:port) of the main port.
-	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	// Name or ID of a stopped server to replace. Optional.
-	Replaces      string `protobuf:"bytes,3,opt,name=replaces,proto3" json:"replaces,omitempty"`
+	Replaces      string `protobuf:"bytes,2,opt,name=replaces,proto3" json:"replaces,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AddPeerRequest) Reset() {
 	*x = AddPeerRequest{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[3]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -222,7 +128,7 @@ func (x *AddPeerRequest) String() string {
 func (*AddPeerRequest) ProtoMessage() {}
 
 func (x *AddPeerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[3]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -235,14 +141,7 @@ func (x *AddPeerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPeerRequest.ProtoReflect.Descriptor instead.
 func (*AddPeerRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *AddPeerRequest) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
+	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *AddPeerRequest) GetAddress() string {
@@ -270,7 +169,7 @@ type AddPeerResponse struct {
 
 func (x *AddPeerResponse) Reset() {
 	*x = AddPeerResponse{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[4]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -282,7 +181,7 @@ func (x *AddPeerResponse) String() string {
 func (*AddPeerResponse) ProtoMessage() {}
 
 func (x *AddPeerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[4]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -295,7 +194,7 @@ func (x *AddPeerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPeerResponse.ProtoReflect.Descriptor instead.
 func (*AddPeerResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{4}
+	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *AddPeerResponse) GetPeer() *Peer {
@@ -318,7 +217,7 @@ type RemovePeerRequest struct {
 
 func (x *RemovePeerRequest) Reset() {
 	*x = RemovePeerRequest{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[5]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -330,7 +229,7 @@ func (x *RemovePeerRequest) String() string {
 func (*RemovePeerRequest) ProtoMessage() {}
 
 func (x *RemovePeerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[5]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -343,7 +242,7 @@ func (x *RemovePeerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePeerRequest.ProtoReflect.Descriptor instead.
 func (*RemovePeerRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{5}
+	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *RemovePeerRequest) GetId() string {
@@ -371,7 +270,7 @@ type RemovePeerResponse struct {
 
 func (x *RemovePeerResponse) Reset() {
 	*x = RemovePeerResponse{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[6]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -383,7 +282,7 @@ func (x *RemovePeerResponse) String() string {
 func (*RemovePeerResponse) ProtoMessage() {}
 
 func (x *RemovePeerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[6]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -396,7 +295,7 @@ func (x *RemovePeerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePeerResponse.ProtoReflect.Descriptor instead.
 func (*RemovePeerResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{6}
+	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RemovePeerResponse) GetPeer() *Peer {
@@ -417,7 +316,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[7]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -429,7 +328,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[7]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -442,7 +341,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{7}
+	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TransferLeadershipRequest) GetTo() string {
@@ -465,7 +364,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[8]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -477,7 +376,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[8]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -490,7 +389,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{8}
+	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TransferLeadershipResponse) GetFrom() string {
@@ -507,251 +406,6 @@ func (x *TransferLeadershipResponse) GetLeader() string {
 	return ""
 }
 
-// RaftInfoRequest is the request of RaftInfo.
-type RaftInfoRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RaftInfoRequest) Reset() {
-	*x = RaftInfoRequest{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RaftInfoRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RaftInfoRequest) ProtoMessage() {}
-
-func (x *RaftInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RaftInfoRequest.ProtoReflect.Descriptor instead.
-func (*RaftInfoRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{9}
-}
-
-// RaftInfoResponse is the Raft status of the responding server.
-type RaftInfoResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Raft server ID.
-	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Server name.
-	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// One of "leader", "follower", "candidate" and "shutdown".
-	State string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
-	// Current term.
-	Term uint64 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
-	// ID of the leader. Empty if unknown.
-	LeaderId string `protobuf:"bytes,5,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
-	// Name of the leader. Empty if unknown.
-	LeaderName string `protobuf:"bytes,6,opt,name=leader_name,json=leaderName,proto3" json:"leader_name,omitempty"`
-	// Index of the oldest retained log entry.
-	FirstIndex uint64 `protobuf:"varint,7,opt,name=first_index,json=firstIndex,proto3" json:"first_index,omitempty"`
-	// Index of the newest log entry.
-	LastIndex uint64 `protobuf:"varint,8,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
-	// Index of the last committed entry.
-	CommitIndex uint64 `protobuf:"varint,9,opt,name=commit_index,json=commitIndex,proto3" json:"commit_index,omitempty"`
-	// Index of the last entry applied to the state machine.
-	AppliedIndex uint64 `protobuf:"varint,10,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	// Revision of the state machine.
-	Revision uint64 `protobuf:"varint,11,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Last index covered by the newest snapshot.
-	SnapshotIndex uint64 `protobuf:"varint,12,opt,name=snapshot_index,json=snapshotIndex,proto3" json:"snapshot_index,omitempty"`
-	// Term of the entry at snapshot_index.
-	SnapshotTerm uint64 `protobuf:"varint,13,opt,name=snapshot_term,json=snapshotTerm,proto3" json:"snapshot_term,omitempty"`
-	// Size of the log on disk.
-	LogBytes uint64 `protobuf:"varint,14,opt,name=log_bytes,json=logBytes,proto3" json:"log_bytes,omitempty"`
-	// Nanoseconds since the last leader contact. 0 on the leader.
-	LastContact int64 `protobuf:"varint,15,opt,name=last_contact,json=lastContact,proto3" json:"last_contact,omitempty"`
-	// Newest supported command version.
-	CommandVersion uint32 `protobuf:"varint,16,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
-	// Version of the state schema.
-	Schema uint32 `protobuf:"varint,17,opt,name=schema,proto3" json:"schema,omitempty"`
-	// Number of snapshot restores.
-	RestoreEpoch uint64 `protobuf:"varint,18,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
-	// Cluster name.
-	ClusterId     string `protobuf:"bytes,19,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RaftInfoResponse) Reset() {
-	*x = RaftInfoResponse{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RaftInfoResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RaftInfoResponse) ProtoMessage() {}
-
-func (x *RaftInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RaftInfoResponse.ProtoReflect.Descriptor instead.
-func (*RaftInfoResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *RaftInfoResponse) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-func (x *RaftInfoResponse) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RaftInfoResponse) GetState() string {
-	if x != nil {
-		return x.State
-	}
-	return ""
-}
-
-func (x *RaftInfoResponse) GetTerm() uint64 {
-	if x != nil {
-		return x.Term
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetLeaderId() string {
-	if x != nil {
-		return x.LeaderId
-	}
-	return ""
-}
-
-func (x *RaftInfoResponse) GetLeaderName() string {
-	if x != nil {
-		return x.LeaderName
-	}
-	return ""
-}
-
-func (x *RaftInfoResponse) GetFirstIndex() uint64 {
-	if x != nil {
-		return x.FirstIndex
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetLastIndex() uint64 {
-	if x != nil {
-		return x.LastIndex
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetCommitIndex() uint64 {
-	if x != nil {
-		return x.CommitIndex
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetAppliedIndex() uint64 {
-	if x != nil {
-		return x.AppliedIndex
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetSnapshotIndex() uint64 {
-	if x != nil {
-		return x.SnapshotIndex
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetSnapshotTerm() uint64 {
-	if x != nil {
-		return x.SnapshotTerm
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetLogBytes() uint64 {
-	if x != nil {
-		return x.LogBytes
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetLastContact() int64 {
-	if x != nil {
-		return x.LastContact
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetCommandVersion() uint32 {
-	if x != nil {
-		return x.CommandVersion
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetSchema() uint32 {
-	if x != nil {
-		return x.Schema
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetRestoreEpoch() uint64 {
-	if x != nil {
-		return x.RestoreEpoch
-	}
-	return 0
-}
-
-func (x *RaftInfoResponse) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
 // DigestRequest is the request of Digest.
 type DigestRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -761,7 +415,7 @@ type DigestRequest struct {
 
 func (x *DigestRequest) Reset() {
 	*x = DigestRequest{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[11]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -773,7 +427,7 @@ func (x *DigestRequest) String() string {
 func (*DigestRequest) ProtoMessage() {}
 
 func (x *DigestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[11]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -786,7 +440,7 @@ func (x *DigestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestRequest.ProtoReflect.Descriptor instead.
 func (*DigestRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{11}
+	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{7}
 }
 
 // DigestResponse is the response of Digest.
@@ -807,7 +461,7 @@ type DigestResponse struct {
 
 func (x *DigestResponse) Reset() {
 	*x = DigestResponse{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[12]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -819,7 +473,7 @@ func (x *DigestResponse) String() string {
 func (*DigestResponse) ProtoMessage() {}
 
 func (x *DigestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[12]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -832,7 +486,7 @@ func (x *DigestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestResponse.ProtoReflect.Descriptor instead.
 func (*DigestResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{12}
+	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DigestResponse) GetServer() string {
@@ -872,7 +526,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[13]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -884,7 +538,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[13]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -897,7 +551,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{13}
+	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{9}
 }
 
 // SnapshotChunk is part of a snapshot archive.
@@ -916,7 +570,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[14]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -928,7 +582,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[14]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -941,7 +595,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{14}
+	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SnapshotChunk) GetData() []byte {
@@ -990,7 +644,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[15]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1002,7 +656,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_raft_proto_msgTypes[15]
+	mi := &file_trivet_operator_v1_raft_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1015,7 +669,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{15}
+	return file_trivet_operator_v1_raft_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RestoreSnapshotResponse) GetRevision() uint64 {
@@ -1084,15 +738,10 @@ const file_trivet_operator_v1_raft_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06leader\x18\x04 \x01(\bR\x06leader\x12\x14\n" +
-	"\x05voter\x18\x05 \x01(\bR\x05voter\"\x12\n" +
-	"\x10ListPeersRequest\"W\n" +
-	"\x11ListPeersResponse\x12.\n" +
-	"\x05peers\x18\x01 \x03(\v2\x18.trivet.operator.v1.PeerR\x05peers\x12\x12\n" +
-	"\x04term\x18\x02 \x01(\x04R\x04term\"V\n" +
-	"\x0eAddPeerRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
-	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x1a\n" +
-	"\breplaces\x18\x03 \x01(\tR\breplaces\"?\n" +
+	"\x05voter\x18\x05 \x01(\bR\x05voter\"F\n" +
+	"\x0eAddPeerRequest\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1a\n" +
+	"\breplaces\x18\x02 \x01(\tR\breplaces\"?\n" +
 	"\x0fAddPeerResponse\x12,\n" +
 	"\x04peer\x18\x01 \x01(\v2\x18.trivet.operator.v1.PeerR\x04peer\"9\n" +
 	"\x11RemovePeerRequest\x12\x0e\n" +
@@ -1104,33 +753,7 @@ const file_trivet_operator_v1_raft_proto_rawDesc = "" +
 	"\x02to\x18\x01 \x01(\tR\x02to\"H\n" +
 	"\x1aTransferLeadershipResponse\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x16\n" +
-	"\x06leader\x18\x02 \x01(\tR\x06leader\"\x11\n" +
-	"\x0fRaftInfoRequest\"\xd3\x04\n" +
-	"\x10RaftInfoResponse\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
-	"\x05state\x18\x03 \x01(\tR\x05state\x12\x12\n" +
-	"\x04term\x18\x04 \x01(\x04R\x04term\x12\x1b\n" +
-	"\tleader_id\x18\x05 \x01(\tR\bleaderId\x12\x1f\n" +
-	"\vleader_name\x18\x06 \x01(\tR\n" +
-	"leaderName\x12\x1f\n" +
-	"\vfirst_index\x18\a \x01(\x04R\n" +
-	"firstIndex\x12\x1d\n" +
-	"\n" +
-	"last_index\x18\b \x01(\x04R\tlastIndex\x12!\n" +
-	"\fcommit_index\x18\t \x01(\x04R\vcommitIndex\x12#\n" +
-	"\rapplied_index\x18\n" +
-	" \x01(\x04R\fappliedIndex\x12\x1a\n" +
-	"\brevision\x18\v \x01(\x04R\brevision\x12%\n" +
-	"\x0esnapshot_index\x18\f \x01(\x04R\rsnapshotIndex\x12#\n" +
-	"\rsnapshot_term\x18\r \x01(\x04R\fsnapshotTerm\x12\x1b\n" +
-	"\tlog_bytes\x18\x0e \x01(\x04R\blogBytes\x12!\n" +
-	"\flast_contact\x18\x0f \x01(\x03R\vlastContact\x12'\n" +
-	"\x0fcommand_version\x18\x10 \x01(\rR\x0ecommandVersion\x12\x16\n" +
-	"\x06schema\x18\x11 \x01(\rR\x06schema\x12#\n" +
-	"\rrestore_epoch\x18\x12 \x01(\x04R\frestoreEpoch\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x13 \x01(\tR\tclusterId\"\x0f\n" +
+	"\x06leader\x18\x02 \x01(\tR\x06leader\"\x0f\n" +
 	"\rDigestRequest\"t\n" +
 	"\x0eDigestResponse\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x1a\n" +
@@ -1166,34 +789,29 @@ func file_trivet_operator_v1_raft_proto_rawDescGZIP() []byte {
 	return file_trivet_operator_v1_raft_proto_rawDescData
 }
 
-var file_trivet_operator_v1_raft_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_trivet_operator_v1_raft_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_trivet_operator_v1_raft_proto_goTypes = []any{
 	(*Peer)(nil),                       // 0: trivet.operator.v1.Peer
-	(*ListPeersRequest)(nil),           // 1: trivet.operator.v1.ListPeersRequest
-	(*ListPeersResponse)(nil),          // 2: trivet.operator.v1.ListPeersResponse
-	(*AddPeerRequest)(nil),             // 3: trivet.operator.v1.AddPeerRequest
-	(*AddPeerResponse)(nil),            // 4: trivet.operator.v1.AddPeerResponse
-	(*RemovePeerRequest)(nil),          // 5: trivet.operator.v1.RemovePeerRequest
-	(*RemovePeerResponse)(nil),         // 6: trivet.operator.v1.RemovePeerResponse
-	(*TransferLeadershipRequest)(nil),  // 7: trivet.operator.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 8: trivet.operator.v1.TransferLeadershipResponse
-	(*RaftInfoRequest)(nil),            // 9: trivet.operator.v1.RaftInfoRequest
-	(*RaftInfoResponse)(nil),           // 10: trivet.operator.v1.RaftInfoResponse
-	(*DigestRequest)(nil),              // 11: trivet.operator.v1.DigestRequest
-	(*DigestResponse)(nil),             // 12: trivet.operator.v1.DigestResponse
-	(*SaveSnapshotRequest)(nil),        // 13: trivet.operator.v1.SaveSnapshotRequest
-	(*SnapshotChunk)(nil),              // 14: trivet.operator.v1.SnapshotChunk
-	(*RestoreSnapshotResponse)(nil),    // 15: trivet.operator.v1.RestoreSnapshotResponse
+	(*AddPeerRequest)(nil),             // 1: trivet.operator.v1.AddPeerRequest
+	(*AddPeerResponse)(nil),            // 2: trivet.operator.v1.AddPeerResponse
+	(*RemovePeerRequest)(nil),          // 3: trivet.operator.v1.RemovePeerRequest
+	(*RemovePeerResponse)(nil),         // 4: trivet.operator.v1.RemovePeerResponse
+	(*TransferLeadershipRequest)(nil),  // 5: trivet.operator.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 6: trivet.operator.v1.TransferLeadershipResponse
+	(*DigestRequest)(nil),              // 7: trivet.operator.v1.DigestRequest
+	(*DigestResponse)(nil),             // 8: trivet.operator.v1.DigestResponse
+	(*SaveSnapshotRequest)(nil),        // 9: trivet.operator.v1.SaveSnapshotRequest
+	(*SnapshotChunk)(nil),              // 10: trivet.operator.v1.SnapshotChunk
+	(*RestoreSnapshotResponse)(nil),    // 11: trivet.operator.v1.RestoreSnapshotResponse
 }
 var file_trivet_operator_v1_raft_proto_depIdxs = []int32{
-	0, // 0: trivet.operator.v1.ListPeersResponse.peers:type_name -> trivet.operator.v1.Peer
-	0, // 1: trivet.operator.v1.AddPeerResponse.peer:type_name -> trivet.operator.v1.Peer
-	0, // 2: trivet.operator.v1.RemovePeerResponse.peer:type_name -> trivet.operator.v1.Peer
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	0, // 0: trivet.operator.v1.AddPeerResponse.peer:type_name -> trivet.operator.v1.Peer
+	0, // 1: trivet.operator.v1.RemovePeerResponse.peer:type_name -> trivet.operator.v1.Peer
+	2, // [2:2] is the sub-list for method output_type
+	2, // [2:2] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_trivet_operator_v1_raft_proto_init() }
@@ -1207,7 +825,7 @@ func file_trivet_operator_v1_raft_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_operator_v1_raft_proto_rawDesc), len(file_trivet_operator_v1_raft_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

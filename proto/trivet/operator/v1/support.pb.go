@@ -307,108 +307,6 @@ func (x *CollectResponse) GetData() []byte {
 	return nil
 }
 
-// ProfileRequest is the request of Profile.
-type ProfileRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of cpu, heap, goroutine, mutex, block, allocs and trace.
-	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// Duration in nanoseconds for cpu and trace, up to 5 minutes. Defaults to 10
-	// seconds.
-	Duration      int64 `protobuf:"varint,2,opt,name=duration,proto3" json:"duration,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ProfileRequest) Reset() {
-	*x = ProfileRequest{}
-	mi := &file_trivet_operator_v1_support_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ProfileRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ProfileRequest) ProtoMessage() {}
-
-func (x *ProfileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_support_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ProfileRequest.ProtoReflect.Descriptor instead.
-func (*ProfileRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_support_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *ProfileRequest) GetKind() string {
-	if x != nil {
-		return x.Kind
-	}
-	return ""
-}
-
-func (x *ProfileRequest) GetDuration() int64 {
-	if x != nil {
-		return x.Duration
-	}
-	return 0
-}
-
-// ProfileChunk is part of a pprof profile or Go execution trace.
-type ProfileChunk struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The next bytes of the profile.
-	Data          []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ProfileChunk) Reset() {
-	*x = ProfileChunk{}
-	mi := &file_trivet_operator_v1_support_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ProfileChunk) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ProfileChunk) ProtoMessage() {}
-
-func (x *ProfileChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_support_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ProfileChunk.ProtoReflect.Descriptor instead.
-func (*ProfileChunk) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_support_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *ProfileChunk) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
 var File_trivet_operator_v1_support_proto protoreflect.FileDescriptor
 
 const file_trivet_operator_v1_support_proto_rawDesc = "" +
@@ -430,12 +328,7 @@ const file_trivet_operator_v1_support_proto_rawDesc = "" +
 	"cpuProfile\"9\n" +
 	"\x0fCollectResponse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\"@\n" +
-	"\x0eProfileRequest\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1a\n" +
-	"\bduration\x18\x02 \x01(\x03R\bduration\"\"\n" +
-	"\fProfileChunk\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04dataB,Z*trivet/proto/trivet/operator/v1;operatorv1b\x06proto3"
+	"\x04data\x18\x02 \x01(\fR\x04dataB,Z*trivet/proto/trivet/operator/v1;operatorv1b\x06proto3"
 
 var (
 	file_trivet_operator_v1_support_proto_rawDescOnce sync.Once
@@ -449,15 +342,13 @@ func file_trivet_operator_v1_support_proto_rawDescGZIP() []byte {
 	return file_trivet_operator_v1_support_proto_rawDescData
 }
 
-var file_trivet_operator_v1_support_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_trivet_operator_v1_support_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_trivet_operator_v1_support_proto_goTypes = []any{
 	(*DiagnoseRequest)(nil),  // 0: trivet.operator.v1.DiagnoseRequest
 	(*DiagnoseResponse)(nil), // 1: trivet.operator.v1.DiagnoseResponse
 	(*Finding)(nil),          // 2: trivet.operator.v1.Finding
 	(*CollectRequest)(nil),   // 3: trivet.operator.v1.CollectRequest
 	(*CollectResponse)(nil),  // 4: trivet.operator.v1.CollectResponse
-	(*ProfileRequest)(nil),   // 5: trivet.operator.v1.ProfileRequest
-	(*ProfileChunk)(nil),     // 6: trivet.operator.v1.ProfileChunk
 }
 var file_trivet_operator_v1_support_proto_depIdxs = []int32{
 	2, // 0: trivet.operator.v1.DiagnoseResponse.findings:type_name -> trivet.operator.v1.Finding
@@ -479,7 +370,7 @@ func file_trivet_operator_v1_support_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_operator_v1_support_proto_rawDesc), len(file_trivet_operator_v1_support_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

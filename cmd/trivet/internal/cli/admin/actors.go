@@ -37,8 +37,8 @@ With --node, the tree has one branch for each enabled process of the node. If a
 process does not respond, the command shows the others and exits non-zero.
 
 Requires the operator role. With --node, the debug role is also accepted.`,
-		Example: `  trivet operator actors
-  trivet operator actors --node node-1 -o json`,
+		Example: `  trivet admin actors
+  trivet admin actors --node node-1 -o json`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.Timeout(cmd.Context())
@@ -69,14 +69,14 @@ func showLeaderActors(ctx context.Context, a *cli.App, pool *client.Pool) error 
 }
 
 func showNodeActors(ctx context.Context, a *cli.App, pool *client.Pool, node string) error {
-	conns, err := pool.DialNodes(ctx, carrierv1.Service_SERVICE_INSPECT, []string{node}, "trivet operator actors")
+	conns, err := pool.DialNodes(ctx, carrierv1.Service_SERVICE_INSPECT, []string{node}, "trivet admin actors")
 	if err != nil {
 		return err
 	}
 	defer conns[0].Close()
 	resp, err := operatorsvc.NewNodeInspectorClient(conns[0]).GetNodeActors(ctx, new(operatorv1.GetNodeActorsRequest))
 	if errs.Code(err) == codes.Unavailable {
-		return errs.From(err).WithHint("the node or its traffic process may be down; run 'trivet node list' to check")
+		return errs.From(err).WithHint("the node or its traffic process may be down; run 'trivet admin node list' to check")
 	}
 	if err != nil {
 		return err

@@ -45,26 +45,28 @@ type bundleView struct {
 }
 
 func newBundleCmd(a *cli.App) *cobra.Command {
-	var file string
 	var cpu time.Duration
 	cmd := &cobra.Command{
-		Use:   "bundle",
+		Use:   "bundle [FILE]",
 		Short: "Collect a support bundle from all servers",
 		Long: `Collect a support bundle from all servers.
 
 Writes the logs, configuration, metrics, health checks and profiles of each
-server to a .tar.gz archive. It contains no cluster state, workload environments
-or keys, but it does include server names, addresses and log messages.
+server to a new .tar.gz archive. It contains no cluster state, workload
+environments or keys, but it does include server names, addresses and log
+messages.
 
 If collection fails for some servers, the archive is still written and the exit
 code is 1.`,
-		Example: `  trivet operator bundle --cpu-profile 10s`,
-		Args:    cli.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		Example: `  trivet admin bundle
+  trivet admin bundle support.tar.gz --for 10s`,
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := a.TimeoutOr(cmd.Context(), cpu+2*collectTimeout)
 			defer cancel()
-			if file == "" {
-				file = "trivet-bundle-" + a.Now().UTC().Format("20060102-150405") + ".tar.gz"
+			file := "trivet-bundle-" + a.Now().UTC().Format("20060102-150405") + ".tar.gz"
+			if len(args) > 0 {
+				file = args[0]
 			}
 			v, err := collectBundle(ctx, a, file, cpu)
 			if err != nil {
@@ -83,8 +85,7 @@ code is 1.`,
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&file, "file", "", "Write the archive to this new `file` (default trivet-bundle-TIME.tar.gz)")
-	cmd.Flags().DurationVar(&cpu, "cpu-profile", 0, "Include a CPU profile of this `duration` from each server")
+	cmd.Flags().DurationVar(&cpu, "for", 0, "Also profile the CPU of each server for this duration")
 	return cmd
 }
 

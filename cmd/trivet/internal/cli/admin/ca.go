@@ -4,61 +4,68 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
-	"trivet/internal/errs"
+	"trivet/internal/render"
 )
 
 // defaultLeafTTL is long because credentials issued offline are not renewed until
 // they are in use.
 const defaultLeafTTL = 90 * 24 * time.Hour
 
-// NewCACommand returns the "trivet ca" command.
-func NewCACommand(app *cli.App) *cobra.Command {
+func newCACmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "ca", Short: "Manage the cluster's certificate authority"}
-	o := provision.Options{}
-	init := &cobra.Command{
-		Use:   "init --dir DIR --cluster NAME",
+	cmd.AddCommand(newInitCmd(a), newShowCmd(a), newRotateCmd(a))
+	return cmd
+}
+
+func newInitCmd(a *cli.App) *cobra.Command {
+	var o provision.Options
+	names := map[pki.Role]*[]string{pki.RoleServer: &o.Servers, pki.RoleNode: &o.Nodes, pki.RoleClient: &o.Clients, pki.RoleOperator: &o.Operators}
+	cmd := &cobra.Command{
+		Use:   "init CLUSTER [ROLE/NAME...] --dir DIR",
 		Short: "Create a CA and initial credentials",
 		Long: `Create a CA and initial credentials.
 
-Writes one credentials directory (ca.crt, tls.crt, tls.key) for each name. Run
-the command again with the same --dir and --cluster to add names. No server is
-needed.`,
-		Example: `  trivet ca init --dir pki --cluster prod --server-name server-1 --operator-name alice`,
-		Args:    cli.NoArgs,
-		RunE: func(*cobra.Command, []string) error {
-			if o.Dir == "" || o.Cluster == "" {
-				return errs.Errorf(codes.InvalidArgument, "--dir and --cluster are required").
-					WithHint("for example: trivet ca init --dir pki --cluster prod --server-name server-1 --server-name server-2 --server-name server-3")
+Writes one credentials directory (ca.crt, tls.crt, tls.key) for each identity.
+ROLE is server, node, operator or client. Run the command again to add
+identities; it keeps the credentials that exist. No server is needed.`,
+		Example: `  trivet admin ca init prod server/server-1 operator/alice --dir pki`,
+		Args:    cobra.MinimumNArgs(1),
+		RunE: func(_ *cobra.Command, args []string) error {
+			o.Cluster = args[0]
+			for _, id := range args[1:] {
+				role, name, _ := strings.Cut(id, "/")
+				list := names[pki.Role(role)]
+				if list == nil || name == "" {
+					return render.Usagef("invalid identity %q", id).WithHint("use server/NAME, node/NAME, operator/NAME or client/NAME")
+				}
+				*list = append(*list, name)
 			}
 			issued, err := provision.Init(o, time.Now())
 			// Credentials that were written before a failure are listed too.
 			for _, m := range issued {
-				fmt.Fprintf(app.Out, "%-10s %-24s %s (valid until %s)\n", m.ID.Role, m.ID.Name, m.Dir, m.NotAfter.Format(time.DateOnly))
+				fmt.Fprintf(a.Out, "%-10s %-24s %s (valid until %s)\n", m.ID.Role, m.ID.Name, m.Dir, m.NotAfter.Format(time.DateOnly))
 			}
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(app.Err, "Move %s/%s/root.key to secure offline storage. The running cluster does not need it.\n", o.Dir, provision.CADir)
+			if kept := len(args[1:]) - len(issued); kept > 0 {
+				a.Printer().Notef("Kept the existing credentials of %d of these identities. To replace credentials, delete their directory first.", kept)
+			}
+			a.Printer().Notef("Move %s to secure offline storage. The running cluster does not need it.", filepath.Join(o.Dir, provision.CADir, "root.key"))
 			return nil
 		},
 	}
-	f := init.Flags()
-	f.StringVar(&o.Dir, "dir", "", "Output `directory` for the CA and credentials")
-	f.StringVar(&o.Cluster, "cluster", "", "Cluster `name`, used in every identity")
-	f.StringArrayVar(&o.Servers, "server-name", nil, "Issue server credentials for this `name` (repeatable)")
-	f.StringArrayVar(&o.Nodes, "node-name", nil, "Issue node credentials for this `name` (repeatable)")
-	f.StringArrayVar(&o.Clients, "client-name", nil, "Issue client credentials for this `name` (repeatable)")
-	f.StringArrayVar(&o.Operators, "operator-name", nil, "Issue operator credentials for this `name` (repeatable)")
-	f.BoolVar(&o.Keep, "skip-existing", false, "Skip names that already have credentials")
-	f.DurationVar(&o.TTL, "ttl", defaultLeafTTL, "Certificate lifetime")
-	cmd.AddCommand(init, newShowCmd(app), newRotateCmd(app))
+	cmd.Flags().StringVar(&o.Dir, "dir", "", "Output `directory` for the CA and credentials")
+	cmd.Flags().DurationVar(&o.TTL, "ttl", defaultLeafTTL, "Certificate lifetime")
+	_ = cmd.MarkFlagRequired("dir")
 	return cmd
 }
 

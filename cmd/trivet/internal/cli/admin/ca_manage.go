@@ -46,50 +46,21 @@ func viewCACert(c *x509.Certificate, active bool) caCert {
 }
 
 func newShowCmd(a *cli.App) *cobra.Command {
-	var dir string
-	cmd := &cobra.Command{
-		Use:   "show [--dir DIR]",
+	return &cobra.Command{
+		Use:   "show",
 		Short: "Show the CA certificates and seal keys",
 		Args:  cli.NoArgs,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if dir != "" {
-				v, err := offlineCA(dir)
-				if err != nil {
-					return err
-				}
-				return printCA(a, v)
+		RunE: a.WithAPI(func(q cli.Request) error {
+			r, err := q.API.GetAuthority(q.Ctx, &operatorv1.GetAuthorityRequest{})
+			if err != nil {
+				return err
 			}
-			return a.WithAPI(func(q cli.Request) error {
-				r, err := q.API.GetAuthority(q.Ctx, &operatorv1.GetAuthorityRequest{})
-				if err != nil {
-					return err
-				}
-				return printCA(a, onlineCA(r))
-			})(cmd, args)
-		},
+			return printCA(a, viewCA(r))
+		}),
 	}
-	cmd.Flags().StringVar(&dir, "dir", "", "Read the CA from this `directory` instead of the cluster")
-	return cmd
 }
 
-func offlineCA(dir string) (caView, error) {
-	dir = caDir(dir)
-	ca, err := pki.LoadCA(dir)
-	if err != nil {
-		return caView{}, err
-	}
-	v := caView{
-		Cluster: ca.Cluster, Roots: []caCert{viewCACert(ca.Root(), true)}, Issuing: []caCert{viewCACert(ca.Issuing(), true)},
-	}
-	if ring, err := seal.Load(dir); err == nil {
-		v.SealKey, v.SealKeys = ring.Active(), ring.IDs()
-	} else if !errors.Is(err, fs.ErrNotExist) {
-		return caView{}, err
-	}
-	return v, nil
-}
-
-func onlineCA(r *operatorv1.GetAuthorityResponse) caView {
+func viewCA(r *operatorv1.GetAuthorityResponse) caView {
 	v := caView{Cluster: r.GetClusterName(), SealKey: r.GetSealKeyId(), SealKeys: r.GetSealKeyIds()}
 	for _, c := range parseCertificates(r.GetRoots()) {
 		v.Roots = append(v.Roots, viewCACert(c, true))
@@ -144,10 +115,9 @@ func printCA(a *cli.App, v caView) error {
 func newRotateCmd(a *cli.App) *cobra.Command {
 	var dir string
 	var sealKey bool
-	var keep []string
 	req := new(operatorv1.RotateAuthorityRequest)
 	cmd := &cobra.Command{
-		Use:   "rotate {--dir DIR [--retire] | --seal-key}",
+		Use:   "rotate {--dir DIR [--retire [CERTIFICATE...]] | --seal-key}",
 		Short: "Rotate the issuing CA or the seal key",
 		Long: `Rotate the issuing CA or the seal key.
 
@@ -156,17 +126,17 @@ the servers. Existing certificates remain valid until they expire. If the
 rotation is interrupted, run the command again.
 
 Add --retire if an issuing key was stolen. It revokes all tokens and all earlier
-certificates, except yours, those of the servers and those given with --keep.
+certificates, except yours, those of the servers and the CERTIFICATE files.
 It also activates a seal key that the old ones do not reveal, and adds it to the
 keyring in DIR. It requires --server with the address of a server that you still
-trust. On Kubernetes, see "trivet operator snapshot restore --help".
+trust. On Kubernetes, see "trivet admin snapshot restore --help".
 
 With --seal-key, the servers generate a new key for encrypting secrets at rest.
 Stored keys are re-encrypted immediately, and workload environments on their
 next update. Old seal keys are kept for decryption.
 
 Requires the operator role.`,
-		Args: cli.NoArgs,
+		Args: cobra.ArbitraryArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			switch {
 			case (dir == "") == !sealKey:
@@ -177,8 +147,8 @@ Requires the operator role.`,
 				// A thief can pose as any server at the stolen one's address.
 				return render.Usagef("--retire requires --server, because the new key must not be sent to a stolen server").
 					WithHint(`give the address of a server that you trust; on Kubernetes, see "A stolen server" in docs/guides/kubernetes/install.md`)
-			case !req.GetRetire() && (req.GetForce() || len(keep) > 0):
-				return render.Usagef("--keep and --force require --retire")
+			case !req.GetRetire() && (req.GetForce() || len(q.Args) > 0):
+				return render.Usagef("certificates to keep and --force require --retire")
 			case sealKey:
 				r, err := q.API.RotateAuthority(q.Ctx, &operatorv1.RotateAuthorityRequest{})
 				if err != nil {
@@ -187,13 +157,12 @@ Requires the operator role.`,
 				a.Printer().Notef("%s is now active", r.GetIssuer().GetId())
 				return nil
 			}
-			return rotateIssuing(a, q, caDir(dir), req, keep)
+			return rotateIssuing(a, q, caDir(dir), req, q.Args)
 		}),
 	}
 	cmd.Flags().StringVar(&dir, "dir", "", "CA `directory` that contains the root key")
 	cmd.Flags().BoolVar(&sealKey, "seal-key", false, "Rotate the seal key")
 	cmd.Flags().BoolVar(&req.Retire, "retire", false, "Revoke the earlier issuing CAs and their certificates")
-	cmd.Flags().StringArrayVar(&keep, "keep", nil, "Keep the certificate in this `file` valid (repeatable)")
 	cmd.Flags().BoolVar(&req.Force, "force", false, "Retire even if nodes or connected users lose access")
 	return cmd
 }
@@ -203,11 +172,11 @@ func rotateIssuing(a *cli.App, q cli.Request, dir string, req *operatorv1.Rotate
 	for _, path := range keep {
 		data, err := fsutil.ReadText(path)
 		if err != nil {
-			return render.Usagef("--keep: %v", err)
+			return render.Usagef("certificate to keep: %v", err)
 		}
 		chain, err := pki.ParseChain(data)
 		if err != nil {
-			return render.Usagef("--keep %s: %v", path, err)
+			return render.Usagef("%s: %v", path, err)
 		}
 		req.Keep = append(req.Keep, chain[0].Raw)
 	}

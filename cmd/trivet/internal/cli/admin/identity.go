@@ -32,8 +32,7 @@ func viewIdentity(i *operatorv1.Identity) identityView {
 	}
 }
 
-// NewIdentityCommand returns the "trivet identity" command.
-func NewIdentityCommand(a *cli.App) *cobra.Command {
+func newIdentityCmd(a *cli.App) *cobra.Command {
 	identity := cli.Group(&cobra.Command{
 		Use:   "identity",
 		Short: "Deny or restore access for identities",
@@ -45,11 +44,11 @@ ROLE/NAME or as a SPIFFE URI. A Kubernetes user is k8s:USER, in all roles.
 
 A denial revokes the identity's certificates and the tokens that it created for
 good. After "allow", the identity needs a new token or Kubernetes login.`,
-		Example: `  trivet identity deny client/alice --reason 'laptop stolen'
-  trivet identity allow client/alice
-  trivet identity deny k8s:alice@example.com`,
+		Example: `  trivet admin identity deny client/alice --reason 'laptop stolen'
+  trivet admin identity allow client/alice
+  trivet admin identity deny k8s:alice@example.com`,
 	})
-	identity.AddCommand(newIdentityListCmd(a), newIdentitySetCmd(a, true), newIdentitySetCmd(a, false), newRestrictCmd(a))
+	identity.AddCommand(newIdentityListCmd(a), newDenyCmd(a), newIdentityAllowCmd(a))
 	return identity
 }
 
@@ -77,59 +76,58 @@ func newIdentityListCmd(a *cli.App) *cobra.Command {
 	}
 }
 
-// newIdentitySetCmd returns the deny command if denied is set, and otherwise the allow
-// command.
-func newIdentitySetCmd(a *cli.App, denied bool) *cobra.Command {
-	cmd := &cobra.Command{Use: "allow IDENTITY", Short: "Restore access for a denied identity", Args: cli.OneArg("an identity, such as client/alice")}
-	var reason string
-	if denied {
-		cmd.Use, cmd.Short = "deny IDENTITY", "Deny all access for an identity"
-		cmd.Flags().StringVar(&reason, "reason", "", "Show this `text` to the denied user")
+func newDenyCmd(a *cli.App) *cobra.Command {
+	req := &operatorv1.SetIdentityRequest{Denied: true}
+	cmd := &cobra.Command{
+		Use:   "deny IDENTITY",
+		Short: "Deny all access for an identity",
+		Args:  cli.OneArg("an identity, such as client/alice"),
+		RunE:  a.WithAPI(func(q cli.Request) error { return setIdentity(a, q, req, "denied") }),
 	}
-	cmd.RunE = a.WithAPI(func(q cli.Request) error {
-		uri, err := identityURI(q.Ctx, a, q.Args[0])
-		if err != nil {
-			return err
-		}
-		if _, err := q.API.SetIdentity(q.Ctx, &operatorv1.SetIdentityRequest{Uri: uri, Denied: denied, Reason: reason}); err != nil {
-			return err
-		}
-		outcome := "allowed"
-		if denied {
-			outcome = "denied"
-		}
-		a.Printer().Notef("%s %s", uri, outcome)
-		return nil
-	})
+	cmd.Flags().StringVar(&req.Reason, "reason", "", "Show this `text` to the denied user")
 	return cmd
 }
 
-func newRestrictCmd(a *cli.App) *cobra.Command {
+func newIdentityAllowCmd(a *cli.App) *cobra.Command {
 	scope := new(operatorv1.NodeScope)
 	cmd := &cobra.Command{
-		Use:   "restrict node/NAME",
-		Short: "Limit the namespaces and addresses of a node's pods",
-		Long: `Limit the namespaces and addresses of a node's pods.
+		Use:   "allow IDENTITY",
+		Short: "Restore access for an identity, or limit a node to some pods",
+		Long: `Restore access for an identity, or limit a node to some pods.
 
-Servers ignore all other pods that the node reports. You can restrict a node
-before it enrolls. Without flags, the command removes the restrictions.`,
-		Example: "  trivet identity restrict node/web-1 --namespaces shop --subnets 10.1.7.0/24",
-		Args:    cli.OneArg("a node identity, such as node/web-1"),
+With either flag, both limits of a node are replaced, and servers ignore all
+other pods that it reports. You can set them before the node enrolls.
+--namespaces '*' alone lifts them.`,
+		Example: `  trivet admin identity allow client/alice
+  trivet admin identity allow node/web-1 --namespaces shop --subnets 10.1.7.0/24`,
+		SuggestFor: []string{"restrict"},
+		Args:       cli.OneArg("an identity, such as client/alice"),
 		RunE: a.WithAPI(func(q cli.Request) error {
-			uri, err := identityURI(q.Ctx, a, q.Args[0])
-			if err != nil {
-				return err
+			// The limits come first, so that a denied node never returns without them.
+			if scope.Namespaces != nil || scope.Subnets != nil {
+				if err := setIdentity(a, q, &operatorv1.SetIdentityRequest{Scope: scope}, "has new limits"); err != nil {
+					return err
+				}
 			}
-			if _, err := q.API.SetIdentity(q.Ctx, &operatorv1.SetIdentityRequest{Uri: uri, Scope: scope}); err != nil {
-				return err
-			}
-			a.Printer().Notef("restrictions of %s set", uri)
-			return nil
+			return setIdentity(a, q, new(operatorv1.SetIdentityRequest), "allowed")
 		}),
 	}
-	cmd.Flags().StringSliceVar(&scope.Namespaces, "namespaces", nil, "Namespace `patterns` (default: all)")
-	cmd.Flags().StringSliceVar(&scope.Subnets, "subnets", nil, "`CIDRs` of pod addresses (default: all)")
+	cmd.Flags().StringSliceVar(&scope.Namespaces, "namespaces", nil, "Namespace `patterns` of a node's pods")
+	cmd.Flags().StringSliceVar(&scope.Subnets, "subnets", nil, "`CIDRs` of a node's pods")
 	return cmd
+}
+
+// setIdentity sends req for the identity in the command's argument, and prints outcome.
+func setIdentity(a *cli.App, q cli.Request, req *operatorv1.SetIdentityRequest, outcome string) (err error) {
+	req.Uri, err = identityURI(q.Ctx, a, q.Args[0])
+	if err != nil {
+		return err
+	}
+	if _, err := q.API.SetIdentity(q.Ctx, req); err != nil {
+		return err
+	}
+	a.Printer().Notef("%s %s", req.GetUri(), outcome)
+	return nil
 }
 
 // identityURI expands ROLE/NAME or k8s:USER to a SPIFFE URI in the current cluster.

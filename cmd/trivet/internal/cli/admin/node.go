@@ -10,9 +10,8 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// NewNodeCommand returns the "trivet node" command.
-func NewNodeCommand(a *cli.App) *cobra.Command {
-	node := cli.Group(&cobra.Command{Use: "node", Short: "Manage nodes"})
+func newNodeCmd(a *cli.App) *cobra.Command {
+	node := cli.Group(&cobra.Command{Use: "node", Aliases: []string{"nodes"}, Short: "List, drain and delete nodes"})
 	node.AddCommand(&cobra.Command{
 		Use:   "list",
 		Short: "List nodes",
@@ -44,6 +43,6 @@ Requires the operator role.`,
 			return err
 		}),
 	})
-	node.AddCommand(newDrainCommand(a), newUndrainCommand(a), newProcessesCommand(a))
+	node.AddCommand(newDrainCommand(a), newUndrainCommand(a))
 	return node
 }

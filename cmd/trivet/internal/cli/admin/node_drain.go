@@ -11,7 +11,6 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/nodeview"
-	"trivet/internal/render"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/listing"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -46,7 +45,7 @@ func newDrainCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "drain NAME",
 		Short: "Take a node out of service",
-		Long: `Take a node out of service until "trivet node undrain".
+		Long: `Take a node out of service until "trivet admin node undrain".
 
 New connections to its pods go to the application. The node takes no new port-forwards or
 module versions. The command succeeds when the node confirms that its intercepted and
@@ -55,19 +54,16 @@ forwarded connections have ended. Interrupting it does not undo the drain.
 Requires the operator role.`,
 		Args: cli.OneArg("a node NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if grace < 0 {
-				return render.Usagef("--grace must not be negative")
-			}
 			return a.WithAPITimeout(grace+confirmTimeout, drain)(cmd, args)
 		},
 	}
-	cmd.Flags().DurationVar(&grace, "grace", nodeview.DefaultGrace, "Time after which open connections are reset")
+	cmd.Flags().DurationVar(&grace, "grace-period", nodeview.DefaultGrace, "Time after which open connections are reset")
 	return cmd
 }
 
 // awaitDrain polls until the node confirms its drain.
 func awaitDrain(q cli.Request, name string) (*operatorv1.NodeDrain, error) {
-	const hint = "the drain stays in effect; follow it with `trivet node list`"
+	const hint = "the drain stays in effect; follow it with `trivet admin node list`"
 	for lastSeen := time.Now(); ; {
 		nodes, _, err := listing.Nodes(q.Ctx, q.API)
 		if err != nil {

@@ -43,7 +43,7 @@ func allowVerbs(p *operatorv1.Policy, names []string) error {
 	for _, name := range names {
 		i := slices.Index(verbs, name)
 		if i < 0 {
-			return render.Usagef("unknown verb %q", name).WithHint("use one of: %s", strings.Join(verbs, ", "))
+			return render.Usagef("unknown permission %q", name).WithHint("use one of: %s", strings.Join(verbs, ", "))
 		}
 		*verbFields(p)[i] = true
 	}
@@ -66,8 +66,7 @@ func viewPolicy(p *operatorv1.Policy) policyView {
 	return v
 }
 
-// NewPolicyCommand returns the "trivet policy" command.
-func NewPolicyCommand(a *cli.App) *cobra.Command {
+func newPolicyCmd(a *cli.App) *cobra.Command {
 	policy := cli.Group(&cobra.Command{
 		Use:   "policy",
 		Short: "Manage access policies",
@@ -75,7 +74,7 @@ func NewPolicyCommand(a *cli.App) *cobra.Command {
 
 Policies are evaluated by order, then by name, and the first match decides. If
 none matches, only Kubernetes RBAC can allow a request. Changes also apply to
-running intercepts and connections. The verbs are:
+running intercepts and connections. The permissions are:
 
   steal    Redirect traffic
   copy     Receive a copy of traffic
@@ -85,7 +84,7 @@ running intercepts and connections. The verbs are:
   files    Access files
   observe  Read the requests, profiles and other rows of modules
 
-Any verb in a namespace allows listing its workloads.
+Any permission in a namespace allows listing its workloads.
 
 Changing policies requires the operator role.`,
 	})
@@ -140,8 +139,8 @@ func newPolicySetCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Create or replace a policy",
-		Example: `  trivet policy set readers --order 10 --identities 'spiffe://prod/client/*' --allow copy
-  trivet policy set payments --namespaces payments --allow steal --require-filter --max-duration 2h`,
+		Example: `  trivet admin policy set readers --order 10 --identities 'spiffe://prod/client/*' --allow copy
+  trivet admin policy set payments --namespaces payments --allow steal --require-filter --max-duration 2h`,
 		Args: cli.OneArg("a policy NAME"),
 		RunE: a.WithAPI(func(q cli.Request) error {
 			p.Name, p.MaxDuration = q.Args[0], int64(maxDuration)
@@ -156,7 +155,7 @@ func newPolicySetCmd(a *cli.App) *cobra.Command {
 	flags.StringSliceVar(&p.Identities, "identities", nil, "SPIFFE URI `patterns` to match; * matches within the cluster, role or name (default: all)")
 	flags.StringSliceVar(&p.Namespaces, "namespaces", nil, "Namespace `patterns` to match (default: all)")
 	flags.StringSliceVar(&p.Workloads, "workloads", nil, "Workload `patterns` to match (default: all)")
-	flags.StringSliceVar(&allow, "allow", nil, "Allow these `verbs`: "+strings.Join(verbs, ", "))
+	flags.StringSliceVar(&allow, "allow", nil, "Allow these `permissions`: "+strings.Join(verbs, ", "))
 	flags.BoolVar(&p.RequireFilter, "require-filter", false, "Require intercepts to filter by header or path")
 	flags.DurationVar(&maxDuration, "max-duration", 0, "Maximum intercept duration (default: unlimited)")
 	flags.StringSliceVar(&p.WithheldEnvironment, "withhold-env", nil, "Hide environment variables that match these `patterns` from the client")
@@ -166,12 +165,12 @@ func newPolicySetCmd(a *cli.App) *cobra.Command {
 
 func newAllowCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
-		Use:     "allow NAME VERB[,VERB...]",
-		Short:   "Add verbs to a policy",
-		Example: "  trivet policy allow payments connect,env",
+		Use:     "allow NAME PERMISSION[,PERMISSION...]",
+		Short:   "Add permissions to a policy",
+		Example: "  trivet admin policy allow payments connect,env",
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 2 {
-				return render.Usagef("expected a policy NAME and verbs").WithHint("for example: trivet policy allow payments connect,env")
+				return render.Usagef("expected a policy NAME and permissions").WithHint("for example: trivet admin policy allow payments connect,env")
 			}
 			return nil
 		},
@@ -182,7 +181,7 @@ func newAllowCmd(a *cli.App) *cobra.Command {
 			}
 			i := slices.IndexFunc(policies, func(p *operatorv1.Policy) bool { return p.GetName() == q.Args[0] })
 			if i < 0 {
-				return errs.Errorf(codes.NotFound, "policy %q not found", q.Args[0]).WithHint("create it with `trivet policy set`")
+				return errs.Errorf(codes.NotFound, "policy %q not found", q.Args[0]).WithHint("create it with `trivet admin policy set`")
 			}
 			p := policies[i]
 			if err := allowVerbs(p, strings.Split(q.Args[1], ",")); err != nil {

@@ -30,7 +30,7 @@ The snapshot includes every acknowledged write and the module bundles. If a
 bundle is lost, FILE is saved without it and the exit code is 1. Secrets are
 encrypted with the servers' keyring, which is not included; back up the keyring
 separately. FILE must not exist.`,
-		Example: `  trivet operator snapshot save backup.snap`,
+		Example: `  trivet admin snapshot save backup.snap`,
 		Args:    cli.OneArg("an output FILE"),
 		RunE: a.WithAPITimeout(snapshotTimeout, func(q cli.Request) error {
 			stream, err := q.API.SaveSnapshot(q.Ctx, &operatorv1.SaveSnapshotRequest{})
@@ -77,7 +77,7 @@ type restoredView struct {
 }
 
 func newSnapshotRestoreCmd(a *cli.App) *cobra.Command {
-	var yes, newKeys bool
+	var force, newKeys bool
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Replace the cluster state with a snapshot",
@@ -91,11 +91,11 @@ cannot know those made after the snapshot, and the command warns of that.
 
 With --new-keys, servers that have a new CA keep it, and discard the snapshot's
 keys, tokens and sessions. Use it if the old CA was stolen or lost.`,
-		Example: `  trivet operator snapshot restore backup.snap --yes`,
+		Example: `  trivet admin snapshot restore backup.snap --force`,
 		Args:    cli.OneArg("a snapshot FILE"),
 		RunE: a.WithAPITimeout(snapshotTimeout, func(q cli.Request) error {
-			if !yes {
-				return render.Usagef("restoring a snapshot replaces all cluster state").WithHint("pass --yes to confirm")
+			if !force {
+				return render.Usagef("restoring a snapshot replaces all cluster state").WithHint("pass --force to confirm")
 			}
 			f, err := os.Open(q.Args[0])
 			if err != nil {
@@ -119,7 +119,7 @@ keys, tokens and sessions. Use it if the old CA was stolen or lost.`,
 			return printRestored(a, r)
 		}),
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "Confirm that all cluster state is replaced")
+	cmd.Flags().BoolVar(&force, "force", false, "Confirm that all cluster state is replaced")
 	cmd.Flags().BoolVar(&newKeys, "new-keys", false, "Restore on servers that have a new CA")
 	return cmd
 }

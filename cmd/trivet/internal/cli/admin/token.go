@@ -50,8 +50,7 @@ func (t tokenView) state(now time.Time) string {
 	return "active"
 }
 
-// NewTokenCommand returns the "trivet token" command.
-func NewTokenCommand(a *cli.App) *cobra.Command {
+func newTokenCmd(a *cli.App) *cobra.Command {
 	token := cli.Group(&cobra.Command{
 		Use:   "token",
 		Short: "Manage enrollment tokens",
@@ -76,8 +75,8 @@ func newCreateCmd(a *cli.App) *cobra.Command {
 		Long: `Create an enrollment token.
 
 The token is printed once and cannot be retrieved later.`,
-		Example: `  trivet token create --role client --name alice
-  trivet token create --role node --name 'node-*' --uses 10 --ttl 24h`,
+		Example: `  trivet admin token create --role client --name alice
+  trivet admin token create --role node --name 'node-*' --uses 10 --ttl 24h`,
 		Args: cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			if req.GetRole() == "" {
@@ -154,14 +153,14 @@ func newRevokeCmd(a *cli.App) *cobra.Command {
 		Short: "Revoke an enrollment token",
 		Long: `Revoke an enrollment token.
 
-Certificates already issued remain valid. Use "trivet identity deny" to block
+Certificates already issued remain valid. Use "trivet admin identity deny" to block
 them.`,
 		Args: cli.OneArg("a token ID"),
 		RunE: a.WithAPI(func(q cli.Request) error {
 			if _, err := q.API.RevokeToken(q.Ctx, &operatorv1.RevokeTokenRequest{Id: q.Args[0]}); err != nil {
 				return err
 			}
-			a.Printer().Notef("token %s revoked; use 'trivet identity deny' to block certificates already issued", q.Args[0])
+			a.Printer().Notef("token %s revoked; use 'trivet admin identity deny' to block certificates already issued", q.Args[0])
 			return nil
 		}),
 	}

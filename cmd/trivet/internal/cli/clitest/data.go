@@ -5,9 +5,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"trivet/proto/tricorder/deployer"
 	operatorv1 "trivet/proto/trivet/operator/v1"
-	processv1 "trivet/proto/trivet/process/v1"
 )
 
 // Populate fills the fake manager with sample servers, nodes, workloads, sessions
@@ -25,7 +23,6 @@ func Populate(fx *Fixture) {
 				Id: "id-" + s.Name, Name: s.Name, Address: s.Address, Leader: i == 0, Voter: true, Reachable: true,
 				Version: "0.1.0", Revision: 42,
 			})
-			f.Peers = append(f.Peers, &operatorv1.Peer{Id: "id-" + s.Name, Name: s.Name, Address: s.Address, Leader: i == 0, Voter: true})
 		}
 		f.Nodes = []*operatorv1.Node{
 			{Name: "n1", Version: "0.1.0", StealBackend: "sk_lookup", Kernel: "6.12", BootId: "b-1", Workloads: 2, Pods: 3, Connected: true, ReportedAt: ago(time.Minute)},
@@ -38,13 +35,6 @@ func Populate(fx *Fixture) {
 				ServicePorts: []*operatorv1.ServicePort{{Service: "front", Name: "web", Port: 8080, Protocol: "TCP", Target: "http"}},
 			},
 			{Namespace: "other", Name: "db", Kind: "process", Pods: 1, Ready: 1, Desired: 1, Ports: []*operatorv1.Port{{Port: 5432}}},
-		}
-		f.Processes = []*processv1.ListResponse{
-			{Node: "n1", Containers: []*deployer.ProcessInfo{{
-				Container: &deployer.ContainerInfo{Id: "containerd://4f0c", Name: "web", PodName: "web-1", PodUid: "uid-1"},
-				ProcList:  []*deployer.Process{{Id: 4711, CreateTime: ago(time.Hour).AsTime().UnixMilli()}, {Id: 4712, CreateTime: ago(time.Minute).AsTime().UnixMilli()}},
-			}}},
-			{Node: "n2", Problem: "node n2 did not report 1 container"},
 		}
 		f.Clients = []*operatorv1.Session{
 			{

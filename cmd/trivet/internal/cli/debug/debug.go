@@ -63,7 +63,7 @@ func (t *debugTarget) dialDebug(ctx context.Context, purpose string) (conn *grpc
 
 func (t *debugTarget) dialThroughServers(ctx context.Context, purpose string) (conn *grpc.ClientConn, closeConn func(), err error) {
 	if t.node == "" {
-		return nil, nil, render.Usagef("--node is required").WithHint("run 'trivet node list' to see the available nodes")
+		return nil, nil, render.Usagef("--node is required").WithHint("run 'trivet admin node list' to see the available nodes")
 	}
 	pool, err := t.a.Dial(ctx)
 	if err != nil {

@@ -168,7 +168,7 @@ func imageLoads(ctx context.Context, pool *client.Pool, size int64) ([]*imageLoa
 	}
 	nodes = slices.DeleteFunc(nodes, func(n *operatorv1.Node) bool { return n.GetStockAgent() != nil })
 	if len(nodes) == 0 {
-		return nil, errs.Errorf(codes.NotFound, "the cluster has no nodes").WithHint("see 'trivet node run --help'")
+		return nil, errs.Errorf(codes.NotFound, "the cluster has no nodes").WithHint("see 'trivet node --help'")
 	}
 	return render.Map(nodes, func(n *operatorv1.Node) *imageLoad { return &imageLoad{node: n.GetName(), size: size} }), nil
 }

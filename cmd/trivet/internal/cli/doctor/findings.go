@@ -131,7 +131,7 @@ func checkClock(server string, ahead time.Duration) []Finding {
 }
 
 func describeError(target, check string, err error) Finding {
-	return Finding{"context", target, check, "critical", render.Cause(err), cmp.Or(errs.From(err).Hint, "see `trivet context show`")}
+	return Finding{"context", target, check, "critical", render.Cause(err), cmp.Or(errs.From(err).Hint, "see `trivet context list -o wide`")}
 }
 
 func checkCredentials(c client.Context) Finding {

@@ -210,7 +210,7 @@ func (rt *Runtime) start(ctx context.Context, job Job, specs []client.InterceptS
 	if err != nil {
 		return err
 	}
-	rt.Pool, err = client.Dial(startCtx, c, client.Options{Prefer: rt.options.attach, Consistency: a.Consistency(), PrepareRoute: rt.options.route})
+	rt.Pool, err = client.Dial(startCtx, c, client.Options{Prefer: rt.options.attach, PrepareRoute: rt.options.route})
 	if err != nil {
 		return err
 	}

@@ -2,11 +2,9 @@ package login
 
 import (
 	"fmt"
-	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"sigs.k8s.io/yaml"
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
@@ -89,15 +87,17 @@ $XDG_CONFIG_HOME or ~/.config.
 The built-in context "kubernetes" follows the current context of your kubeconfig.
 It applies if you have no other context, or pass --kubeconfig or --kube-context.`,
 	})
-	context.AddCommand(newListCmd(a), newUseCmd(a), newShowCmd(a))
+	context.AddCommand(newListCmd(a), newUseCmd(a))
 	return context
 }
 
 func newListCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "list",
-		Short: "List contexts",
-		Args:  cli.NoArgs,
+		Use:        "list",
+		Short:      "List contexts, and mark the current one",
+		Aliases:    []string{"ls"},
+		SuggestFor: []string{"show", "current", "get"},
+		Args:       cli.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			items, err := listContexts(a)
 			if err != nil {
@@ -134,41 +134,6 @@ func newUseCmd(a *cli.App) *cobra.Command {
 			}
 			a.Printer().Notef("switched to context %s", args[0])
 			return nil
-		},
-	}
-}
-
-func newShowCmd(a *cli.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "show [NAME]",
-		Short: "Show a context",
-		Long: `Show a context.
-
-Defaults to the current context. Private keys are never printed.`,
-
-		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteContexts),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) > 1 {
-				return cli.OneArg("")(cmd, args)
-			}
-			opts := a.LoadOptions()
-			current, _ := client.LoadContext(client.LoadOptions{Getenv: a.Getenv}) // there may be none
-			if len(args) == 1 {
-				opts.Context = args[0]
-			}
-			c, err := client.LoadContext(opts)
-			if err != nil {
-				return err
-			}
-			v := viewContext(c, isSame(c, current))
-			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				data, err := yaml.Marshal(v)
-				if err != nil {
-					return fmt.Errorf("encode output: %w", err)
-				}
-				_, err = w.Write(data)
-				return err
-			})
 		},
 	}
 }

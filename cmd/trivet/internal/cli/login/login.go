@@ -46,7 +46,7 @@ On Kubernetes this is not needed: every command logs in with the kubeconfig.`,
 		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if text == "" {
-				return render.Usagef("--token is required").WithHint("ask an operator to run: trivet token create --role client --name %s", a.UserName())
+				return render.Usagef("--token is required").WithHint("ask an operator to run: trivet admin token create --role client --name %s", a.UserName())
 			}
 			token, err := a.ReadToken(text)
 			if err != nil {

@@ -34,12 +34,10 @@ const (
 	Operator_ListConfig_FullMethodName         = "/trivet.operator.v1.Operator/ListConfig"
 	Operator_DeleteConfig_FullMethodName       = "/trivet.operator.v1.Operator/DeleteConfig"
 	Operator_Digest_FullMethodName             = "/trivet.operator.v1.Operator/Digest"
-	Operator_ListPeers_FullMethodName          = "/trivet.operator.v1.Operator/ListPeers"
 	Operator_TransferLeadership_FullMethodName = "/trivet.operator.v1.Operator/TransferLeadership"
 	Operator_Watch_FullMethodName              = "/trivet.operator.v1.Operator/Watch"
 	Operator_AddPeer_FullMethodName            = "/trivet.operator.v1.Operator/AddPeer"
 	Operator_RemovePeer_FullMethodName         = "/trivet.operator.v1.Operator/RemovePeer"
-	Operator_RaftInfo_FullMethodName           = "/trivet.operator.v1.Operator/RaftInfo"
 	Operator_SaveSnapshot_FullMethodName       = "/trivet.operator.v1.Operator/SaveSnapshot"
 	Operator_RestoreSnapshot_FullMethodName    = "/trivet.operator.v1.Operator/RestoreSnapshot"
 	Operator_CreateToken_FullMethodName        = "/trivet.operator.v1.Operator/CreateToken"
@@ -52,7 +50,6 @@ const (
 	Operator_RotateAuthority_FullMethodName    = "/trivet.operator.v1.Operator/RotateAuthority"
 	Operator_Collect_FullMethodName            = "/trivet.operator.v1.Operator/Collect"
 	Operator_GetActors_FullMethodName          = "/trivet.operator.v1.Operator/GetActors"
-	Operator_Profile_FullMethodName            = "/trivet.operator.v1.Operator/Profile"
 	Operator_Diagnose_FullMethodName           = "/trivet.operator.v1.Operator/Diagnose"
 	Operator_GetLimits_FullMethodName          = "/trivet.operator.v1.Operator/GetLimits"
 	Operator_SetLimits_FullMethodName          = "/trivet.operator.v1.Operator/SetLimits"
@@ -100,8 +97,6 @@ type OperatorClient interface {
 	DeleteConfig(ctx context.Context, in *v1.DeleteConfigRequest, opts ...grpc.CallOption) (*v1.DeleteConfigResponse, error)
 	// Digest returns a hash of the server's local state, for comparing replicas.
 	Digest(ctx context.Context, in *v1.DigestRequest, opts ...grpc.CallOption) (*v1.DigestResponse, error)
-	// ListPeers lists the members of the Raft configuration.
-	ListPeers(ctx context.Context, in *v1.ListPeersRequest, opts ...grpc.CallOption) (*v1.ListPeersResponse, error)
 	// TransferLeadership moves leadership and waits for the new leader.
 	TransferLeadership(ctx context.Context, in *v1.TransferLeadershipRequest, opts ...grpc.CallOption) (*v1.TransferLeadershipResponse, error)
 	// Watch streams state changes. A watch can resume from its last revision on
@@ -113,8 +108,6 @@ type OperatorClient interface {
 	// RemovePeer removes a server. If it is the leader, leadership is transferred
 	// first.
 	RemovePeer(ctx context.Context, in *v1.RemovePeerRequest, opts ...grpc.CallOption) (*v1.RemovePeerResponse, error)
-	// RaftInfo returns the server's local Raft status. It needs no leader.
-	RaftInfo(ctx context.Context, in *v1.RaftInfoRequest, opts ...grpc.CallOption) (*v1.RaftInfoResponse, error)
 	// SaveSnapshot streams an archive of the replicated state, including every
 	// write acknowledged before the call.
 	SaveSnapshot(ctx context.Context, in *v1.SaveSnapshotRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.SnapshotChunk], error)
@@ -143,8 +136,6 @@ type OperatorClient interface {
 	Collect(ctx context.Context, in *v1.CollectRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.CollectResponse], error)
 	// GetActors returns the leader's actor supervision tree.
 	GetActors(ctx context.Context, in *v1.GetActorsRequest, opts ...grpc.CallOption) (*v1.GetActorsResponse, error)
-	// Profile streams a runtime profile of the server process.
-	Profile(ctx context.Context, in *v1.ProfileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ProfileChunk], error)
 	// Diagnose checks the whole cluster. It needs no leader. A client gets only the
 	// availability of the servers, of its namespaces' nodes and of its own intercepts.
 	Diagnose(ctx context.Context, in *v1.DiagnoseRequest, opts ...grpc.CallOption) (*v1.DiagnoseResponse, error)
@@ -309,16 +300,6 @@ func (c *operatorClient) Digest(ctx context.Context, in *v1.DigestRequest, opts 
 	return out, nil
 }
 
-func (c *operatorClient) ListPeers(ctx context.Context, in *v1.ListPeersRequest, opts ...grpc.CallOption) (*v1.ListPeersResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.ListPeersResponse)
-	err := c.cc.Invoke(ctx, Operator_ListPeers_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *operatorClient) TransferLeadership(ctx context.Context, in *v1.TransferLeadershipRequest, opts ...grpc.CallOption) (*v1.TransferLeadershipResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(v1.TransferLeadershipResponse)
@@ -362,16 +343,6 @@ func (c *operatorClient) RemovePeer(ctx context.Context, in *v1.RemovePeerReques
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(v1.RemovePeerResponse)
 	err := c.cc.Invoke(ctx, Operator_RemovePeer_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *operatorClient) RaftInfo(ctx context.Context, in *v1.RaftInfoRequest, opts ...grpc.CallOption) (*v1.RaftInfoResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.RaftInfoResponse)
-	err := c.cc.Invoke(ctx, Operator_RaftInfo_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -519,25 +490,6 @@ func (c *operatorClient) GetActors(ctx context.Context, in *v1.GetActorsRequest,
 	return out, nil
 }
 
-func (c *operatorClient) Profile(ctx context.Context, in *v1.ProfileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ProfileChunk], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[4], Operator_Profile_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[v1.ProfileRequest, v1.ProfileChunk]{ClientStream: stream}
-	if err := x.ClientStream.SendMsg(in); err != nil {
-		return nil, err
-	}
-	if err := x.ClientStream.CloseSend(); err != nil {
-		return nil, err
-	}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Operator_ProfileClient = grpc.ServerStreamingClient[v1.ProfileChunk]
-
 func (c *operatorClient) Diagnose(ctx context.Context, in *v1.DiagnoseRequest, opts ...grpc.CallOption) (*v1.DiagnoseResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(v1.DiagnoseResponse)
@@ -637,8 +589,6 @@ type OperatorServer interface {
 	DeleteConfig(context.Context, *v1.DeleteConfigRequest) (*v1.DeleteConfigResponse, error)
 	// Digest returns a hash of the server's local state, for comparing replicas.
 	Digest(context.Context, *v1.DigestRequest) (*v1.DigestResponse, error)
-	// ListPeers lists the members of the Raft configuration.
-	ListPeers(context.Context, *v1.ListPeersRequest) (*v1.ListPeersResponse, error)
 	// TransferLeadership moves leadership and waits for the new leader.
 	TransferLeadership(context.Context, *v1.TransferLeadershipRequest) (*v1.TransferLeadershipResponse, error)
 	// Watch streams state changes. A watch can resume from its last revision on
@@ -650,8 +600,6 @@ type OperatorServer interface {
 	// RemovePeer removes a server. If it is the leader, leadership is transferred
 	// first.
 	RemovePeer(context.Context, *v1.RemovePeerRequest) (*v1.RemovePeerResponse, error)
-	// RaftInfo returns the server's local Raft status. It needs no leader.
-	RaftInfo(context.Context, *v1.RaftInfoRequest) (*v1.RaftInfoResponse, error)
 	// SaveSnapshot streams an archive of the replicated state, including every
 	// write acknowledged before the call.
 	SaveSnapshot(*v1.SaveSnapshotRequest, grpc.ServerStreamingServer[v1.SnapshotChunk]) error
@@ -680,8 +628,6 @@ type OperatorServer interface {
 	Collect(*v1.CollectRequest, grpc.ServerStreamingServer[v1.CollectResponse]) error
 	// GetActors returns the leader's actor supervision tree.
 	GetActors(context.Context, *v1.GetActorsRequest) (*v1.GetActorsResponse, error)
-	// Profile streams a runtime profile of the server process.
-	Profile(*v1.ProfileRequest, grpc.ServerStreamingServer[v1.ProfileChunk]) error
 	// Diagnose checks the whole cluster. It needs no leader. A client gets only the
 	// availability of the servers, of its namespaces' nodes and of its own intercepts.
 	Diagnose(context.Context, *v1.DiagnoseRequest) (*v1.DiagnoseResponse, error)
@@ -748,9 +694,6 @@ func (UnimplementedOperatorServer) DeleteConfig(context.Context, *v1.DeleteConfi
 func (UnimplementedOperatorServer) Digest(context.Context, *v1.DigestRequest) (*v1.DigestResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Digest not implemented")
 }
-func (UnimplementedOperatorServer) ListPeers(context.Context, *v1.ListPeersRequest) (*v1.ListPeersResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListPeers not implemented")
-}
 func (UnimplementedOperatorServer) TransferLeadership(context.Context, *v1.TransferLeadershipRequest) (*v1.TransferLeadershipResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TransferLeadership not implemented")
 }
@@ -762,9 +705,6 @@ func (UnimplementedOperatorServer) AddPeer(context.Context, *v1.AddPeerRequest) 
 }
 func (UnimplementedOperatorServer) RemovePeer(context.Context, *v1.RemovePeerRequest) (*v1.RemovePeerResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemovePeer not implemented")
-}
-func (UnimplementedOperatorServer) RaftInfo(context.Context, *v1.RaftInfoRequest) (*v1.RaftInfoResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method RaftInfo not implemented")
 }
 func (UnimplementedOperatorServer) SaveSnapshot(*v1.SaveSnapshotRequest, grpc.ServerStreamingServer[v1.SnapshotChunk]) error {
 	return status.Error(codes.Unimplemented, "method SaveSnapshot not implemented")
@@ -801,9 +741,6 @@ func (UnimplementedOperatorServer) Collect(*v1.CollectRequest, grpc.ServerStream
 }
 func (UnimplementedOperatorServer) GetActors(context.Context, *v1.GetActorsRequest) (*v1.GetActorsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetActors not implemented")
-}
-func (UnimplementedOperatorServer) Profile(*v1.ProfileRequest, grpc.ServerStreamingServer[v1.ProfileChunk]) error {
-	return status.Error(codes.Unimplemented, "method Profile not implemented")
 }
 func (UnimplementedOperatorServer) Diagnose(context.Context, *v1.DiagnoseRequest) (*v1.DiagnoseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Diagnose not implemented")
@@ -1096,24 +1033,6 @@ func _Operator_Digest_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Operator_ListPeers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(v1.ListPeersRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(OperatorServer).ListPeers(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Operator_ListPeers_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(OperatorServer).ListPeers(ctx, req.(*v1.ListPeersRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _Operator_TransferLeadership_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(v1.TransferLeadershipRequest)
 	if err := dec(in); err != nil {
@@ -1175,24 +1094,6 @@ func _Operator_RemovePeer_Handler(srv interface{}, ctx context.Context, dec func
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(OperatorServer).RemovePeer(ctx, req.(*v1.RemovePeerRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Operator_RaftInfo_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(v1.RaftInfoRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(OperatorServer).RaftInfo(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Operator_RaftInfo_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(OperatorServer).RaftInfo(ctx, req.(*v1.RaftInfoRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1388,17 +1289,6 @@ func _Operator_GetActors_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Operator_Profile_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(v1.ProfileRequest)
-	if err := stream.RecvMsg(m); err != nil {
-		return err
-	}
-	return srv.(OperatorServer).Profile(m, &grpc.GenericServerStream[v1.ProfileRequest, v1.ProfileChunk]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Operator_ProfileServer = grpc.ServerStreamingServer[v1.ProfileChunk]
-
 func _Operator_Diagnose_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(v1.DiagnoseRequest)
 	if err := dec(in); err != nil {
@@ -1571,10 +1461,6 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Operator_Digest_Handler,
 		},
 		{
-			MethodName: "ListPeers",
-			Handler:    _Operator_ListPeers_Handler,
-		},
-		{
 			MethodName: "TransferLeadership",
 			Handler:    _Operator_TransferLeadership_Handler,
 		},
@@ -1585,10 +1471,6 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemovePeer",
 			Handler:    _Operator_RemovePeer_Handler,
-		},
-		{
-			MethodName: "RaftInfo",
-			Handler:    _Operator_RaftInfo_Handler,
 		},
 		{
 			MethodName: "CreateToken",
@@ -1670,11 +1552,6 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Collect",
 			Handler:       _Operator_Collect_Handler,
-			ServerStreams: true,
-		},
-		{
-			StreamName:    "Profile",
-			Handler:       _Operator_Profile_Handler,
 			ServerStreams: true,
 		},
 	},

@@ -55,7 +55,7 @@ func TestBundleContents(t *testing.T) {
 		}
 	})
 	path := filepath.Join(t.TempDir(), "b.tar.gz")
-	if _, stderr, code := fx.Run("operator", "bundle", "--file", path, "--context", "shop-operator"); code != 0 {
+	if _, stderr, code := fx.Run("admin", "bundle", path, "--context", "shop-operator"); code != 0 {
 		t.Fatalf("exit %d: %s", code, stderr)
 	}
 	got := unpack(t, path)
@@ -70,7 +70,7 @@ func TestBundleContents(t *testing.T) {
 		t.Errorf("files %v, log %q", names, got["trivet-bundle/s1/log.jsonl"])
 	}
 	// An existing archive is never overwritten.
-	if _, stderr, code := fx.Run("operator", "bundle", "--file", path, "--context", "shop-operator"); code == 0 || !strings.Contains(stderr, "already exists") {
+	if _, stderr, code := fx.Run("admin", "bundle", path, "--context", "shop-operator"); code == 0 || !strings.Contains(stderr, "already exists") {
 		t.Errorf("existing file: exit %d, %s", code, stderr)
 	}
 }
@@ -83,7 +83,7 @@ func TestBundleRejectsPathTraversal(t *testing.T) {
 			fx.Manager.Support = []*operatorv1.CollectResponse{{Name: "log.jsonl", Data: []byte("x")}, {Name: name, Data: []byte("x")}}
 		})
 		path := filepath.Join(t.TempDir(), "b.tar.gz")
-		_, stderr, code := fx.Run("operator", "bundle", "--file", path, "--context", "shop-operator")
+		_, stderr, code := fx.Run("admin", "bundle", path, "--context", "shop-operator")
 		if code != 1 || !strings.Contains(stderr, "sent invalid file name") {
 			t.Fatalf("%q: exit %d, %s", name, code, stderr)
 		}
@@ -93,13 +93,4 @@ func TestBundleRejectsPathTraversal(t *testing.T) {
 			}
 		}
 	}
-}
-
-func TestLimitsCommands(t *testing.T) {
-	t.Parallel()
-	fx := clitest.New(t, 1, NewCommand)
-	clitest.Populate(fx)
-	fx.Golden("limits", "operator limits get", "operator limits get -o json", "operator limits set sessionsPerIdentity=3 nodes=7",
-		"operator limits set sesionsPerIdentity=3", "operator limits set nodes", "operator limits set nodes=-1", "operator limits set nodes=4294967296",
-		"operator limits set", "operator limits get -o jsonl")
 }

@@ -1,0 +1,147 @@
+package admin
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/render"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// peerView is the output form of a Raft member.
+type peerView struct {
+	ID      string `json:"id"`
+	Name    string `json:"name"`
+	Address string `json:"address"`
+	Leader  bool   `json:"leader"`
+	Voter   bool   `json:"voter"`
+}
+
+func viewPeer(p *operatorv1.Peer) peerView {
+	return peerView{ID: p.GetId(), Name: p.GetName(), Address: p.GetAddress(), Leader: p.GetLeader(), Voter: p.GetVoter()}
+}
+
+func newServerCmd(a *cli.App) *cobra.Command {
+	cmd := cli.Group(&cobra.Command{
+		Use:   "server",
+		Short: "Add, remove and recover servers, and move the leadership",
+		Long: `Add, remove and recover servers, and move the leadership.
+
+"trivet status" lists the servers.`,
+		Aliases:    []string{"servers"},
+		SuggestFor: []string{"raft"},
+	})
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) > 0 && (args[0] == "list" || args[0] == "ls") {
+			return render.Usagef("unknown command %q for %q; did you mean %q?", args[0], cmd.CommandPath(), "trivet status")
+		}
+		return nil
+	}
+	cmd.AddCommand(newAddPeerCmd(a), newRemovePeerCmd(a), newTransferCmd(a))
+	return cmd
+}
+
+// transferView is the result of a leadership transfer.
+type transferView struct {
+	From   string `json:"from"`
+	Leader string `json:"leader"`
+}
+
+func newTransferCmd(a *cli.App) *cobra.Command {
+	var to string
+	cmd := &cobra.Command{
+		Use:   "transfer",
+		Short: "Transfer leadership to another server",
+		Args:  cli.NoArgs,
+		RunE: a.WithAPI(func(q cli.Request) error {
+			r, err := q.API.TransferLeadership(q.Ctx, &operatorv1.TransferLeadershipRequest{To: to})
+			if err != nil {
+				return err
+			}
+			v := transferView{From: r.GetFrom(), Leader: r.GetLeader()}
+			return render.Object(a.Printer(), v, func(w io.Writer) error {
+				if v.From == v.Leader {
+					_, err := fmt.Fprintf(w, "%s is still the leader\n", render.Clean(v.Leader))
+					return err
+				}
+				_, err := fmt.Fprintf(w, "leadership transferred from %s to %s\n", render.Clean(v.From), render.Clean(v.Leader))
+				return err
+			})
+		}),
+	}
+	cmd.Flags().StringVar(&to, "to", "", "Name or ID of the target `server` (default: chosen by the leader)")
+	cli.CompleteFlag(cmd, "to", a.CompleteServers())
+	return cmd
+}
+
+// membershipTimeout is long because a new server must catch up before it becomes a
+// voter.
+const membershipTimeout = 2 * time.Minute
+
+func newAddPeerCmd(a *cli.App) *cobra.Command {
+	var replaces string
+	cmd := &cobra.Command{
+		Use:   "add ADDRESS",
+		Short: "Add a running server to the cluster",
+		Long: `Add a running server to the cluster.
+
+ADDRESS is the server's host:port. The server becomes a voter once it has caught
+up with the log.`,
+		Args: cli.OneArg("a server ADDRESS"),
+		RunE: a.WithAPITimeout(membershipTimeout, func(q cli.Request) error {
+			// An unknown server is not an error, because the command may be a repetition.
+			if replaces != "" && isAbsentPeer(q, replaces) {
+				a.Warn(fmt.Sprintf("server %q is not a member, so no server is removed; see `trivet status`", replaces))
+			}
+			r, err := q.API.AddPeer(q.Ctx, &operatorv1.AddPeerRequest{Address: q.Args[0], Replaces: replaces})
+			if err != nil {
+				return err
+			}
+			return printPeer(a, r.GetPeer(), "added as a voter")
+		}),
+	}
+	cmd.Flags().StringVar(&replaces, "replaces", "", "Name or ID of a `server` to remove once the new one is a voter")
+	cli.CompleteFlag(cmd, "replaces", a.CompleteServers())
+	return cmd
+}
+
+// isAbsentPeer reports whether the members can be listed and none has the name or ID.
+func isAbsentPeer(q cli.Request, nameOrID string) bool {
+	r, err := q.API.Status(q.Ctx, &operatorv1.StatusRequest{})
+	return err == nil && len(r.GetServers()) > 0 &&
+		!slices.ContainsFunc(r.GetServers(), func(p *operatorv1.Server) bool { return p.GetName() == nameOrID || p.GetId() == nameOrID })
+}
+
+func newRemovePeerCmd(a *cli.App) *cobra.Command {
+	var force bool
+	cmd := &cobra.Command{
+		Use:     "remove NAME",
+		Aliases: []string{"delete"},
+		Short:   "Remove a server from the cluster by name or ID",
+		Args:    cli.OneArg("a server NAME or ID"),
+
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteServers()),
+		RunE: a.WithAPITimeout(membershipTimeout, func(q cli.Request) error {
+			r, err := q.API.RemovePeer(q.Ctx, &operatorv1.RemovePeerRequest{Id: q.Args[0], Force: force})
+			if err != nil {
+				return err
+			}
+			return printPeer(a, r.GetPeer(), "removed; stop it and do not reuse its data directory")
+		}),
+	}
+	cmd.Flags().BoolVar(&force, "force", false, "Remove the server even if the remaining ones currently lack a quorum")
+	return cmd
+}
+
+func printPeer(a *cli.App, p *operatorv1.Peer, outcome string) error {
+	v := viewPeer(p)
+	return render.Object(a.Printer(), v, func(w io.Writer) error {
+		_, err := fmt.Fprintf(w, "%s (%s) %s\n", render.Clean(v.Name), v.ID, outcome)
+		return err
+	})
+}
