@@ -37,6 +37,8 @@ var sharedFlags = map[string]string{
 	"token":       "an enrollment token",
 	"ttl":         "the lifetime of the issued credential",
 	"workload":    "the workload to act on",
+
+	"grace-period": "the time to finish before trivet ends something by force",
 }
 
 // visitCommands calls fn for cmd and the commands below it that help lists.

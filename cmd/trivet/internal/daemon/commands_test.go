@@ -20,10 +20,13 @@ func TestEveryCommandHasAPlaceholder(t *testing.T) {
 		for _, sub := range cmd.Commands() {
 			check(sub)
 		}
-		if cmd.HasSubCommands() || cmd.Hidden {
+		if cmd.HasAvailableSubCommands() || cmd.Hidden {
 			return
 		}
-		args := append(strings.Fields(cmd.CommandPath()), "--config", "file", "arg", "-o", "json")
+		args := append(strings.Fields(cmd.CommandPath()), "--config", "file", "-o", "json")
+		if cmd.Name() != "node" && cmd.Name() != "server" {
+			args = append(args, "arg")
+		}
 		if _, stderr, code := f.Run(args...); code != render.ExitFailure || !strings.Contains(stderr, "is not supported on") {
 			t.Errorf("%v: exit %d, %s; want an unsupported command", args, code, stderr)
 		}
@@ -39,5 +42,12 @@ func TestLocalClusterPlaceholdersPointToCompose(t *testing.T) {
 		if _, stderr, _ := f.Run(command); !strings.Contains(stderr, "docker compose up") {
 			t.Errorf("trivet %s printed %q, want a hint to use Compose", command, stderr)
 		}
+	}
+}
+
+func TestNodePlaceholderNamesTheAdminCommand(t *testing.T) {
+	f := &clitest.Fixture{T: t, Commands: render.Map(linuxOnly, newPlaceholder)}
+	if _, stderr, _ := f.Run("node", "drain", "n1"); !strings.Contains(stderr, "trivet admin node drain n1") {
+		t.Errorf("trivet node drain printed %q, want the command under admin", stderr)
 	}
 }
