@@ -39,7 +39,7 @@ func (rt *Runtime) printSummary() {
 	}
 	for _, line := range append(lines, rt.Summary...) {
 		if line != "" {
-			rt.report.event(client.Event{Kind: eventSummary, Message: line})
+			rt.report.event(client.Event{Kind: eventSummary, Message: adaptToMachine(line)})
 		}
 	}
 }
