@@ -132,7 +132,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err := d.compareOrders(ctx); err != nil {
 		return err
 	}
-	i, err = operators.Leader(ctx)
+	i, err = d.findLeader(ctx)
 	if err == nil {
 		d.say("%s is the leader now.", d.env.Servers[i].Name)
 	}

@@ -26,7 +26,7 @@ func TestServersThatReturnAfterRecovery(t *testing.T) {
 		requireNoError(t, s.Kill())
 	}
 	c.Trivet(t, "", "admin", "server", "recover", "--dir", c.Dev.Path(survivor.Name), "self="+c.Dev.Addresses[2]).WantFailure(t, 2, "log ends in term", "--force")
-	c.MustRun(t, "admin", "server", "recover", "--dir", c.Dev.DataDir(survivor.Name), "self="+c.Dev.Addresses[2], "--force")
+	c.MustRun(t, "admin", "server", "recover", "--dir", c.Dev.Path(survivor.Name), "self="+c.Dev.Addresses[2], "--force")
 	c.Restart(t, 2)
 	c.MustRun(t, "admin", "set", "custom/access", "withdrawn")
 	wait.Until(t, "the node has stored the new epoch", func() bool {
