@@ -2,7 +2,6 @@ package actors
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -90,11 +89,7 @@ func (m *modulePlan) planInstances() {
 
 // willRetry never gives up on a module that has run, because a pod may have caused its failures.
 func willRetry(i *commandv1.InstanceRow) bool {
-	return hasAttemptsLeft(i) || (i.GetState() == deployer.ModuleInstanceState_FAILED && i.GetHasRun())
-}
-
-func hasAttemptsLeft(i *commandv1.InstanceRow) bool {
-	return i.GetState() == deployer.ModuleInstanceState_FAILED && i.GetAttempts() < maxAttempts
+	return i.GetState() == deployer.ModuleInstanceState_FAILED && (i.GetAttempts() < maxAttempts || i.GetHasRun())
 }
 
 func (m *modulePlan) planPreflight() {
@@ -134,20 +129,8 @@ func (m *modulePlan) planWave() {
 		return
 	}
 
-	slots := p.Wave - p.Assigned
-	if limit := int(r.GetMaxUnavailable()); limit > 0 {
-		slots = min(slots, limit-(p.Assigned-p.Succeeded))
-	}
-	if m.assignNodes(slots) || p.Succeeded+p.Failed < p.Assigned {
+	if m.assignNodes(p.Wave-p.Assigned) || p.Succeeded+p.Failed < size {
 		return // wait for results
-	}
-	// Every result is in, yet no slot is free: failed nodes hold them all. Only a retry
-	// can still release one.
-	if p.Assigned < p.Wave {
-		if !slices.ContainsFunc(m.assignedInstances(), hasAttemptsLeft) {
-			m.rollBack("%d failed nodes use up the max-unavailable limit; %s", p.Failed, m.firstInstanceError())
-		}
-		return
 	}
 	if r.GetBakeTime() == 0 || m.elapsed(m.bakeStart(), time.Duration(r.GetBakeTime())) {
 		m.advance("%d of %d nodes updated", p.Succeeded, p.Nodes+p.Absent)

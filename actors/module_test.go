@@ -32,8 +32,6 @@ type fleet struct {
 	respond func(node, digest string) string
 	// runs holds each node's running digest.
 	runs map[string]string
-	// peakUnavailable is the most nodes that were starting or failed at once.
-	peakUnavailable int
 	// down holds the nodes that have no module stream.
 	down map[string]bool
 }
@@ -54,7 +52,6 @@ func newFleet(s *fixture, nodes int) *fleet {
 	f.must(&commandv1.Command{StampedId: "r0", Op: &commandv1.Command_StartRollout{StartRollout: &commandv1.StartRollout{Module: "snoop", Digest: digest("a")}}})
 	s.start()
 	f.runFor(time.Second)
-	f.peakUnavailable = 0 // ignore the initial rollout
 	return f
 }
 
@@ -112,12 +109,6 @@ func (f *fleet) execute(i *commandv1.InstanceRow) {
 func (f *fleet) runFor(d time.Duration) {
 	for end := time.Now().Add(d); time.Now().Before(end); {
 		f.advance(100 * time.Millisecond)
-		unavailable := 0
-		if r, ok := f.m.Root().UnfinishedRollout("snoop"); ok {
-			p := f.m.Root().Progress(r)
-			unavailable = p.Assigned - p.Succeeded
-		}
-		f.peakUnavailable = max(f.peakUnavailable, unavailable)
 		f.step()
 	}
 }
@@ -176,7 +167,7 @@ func TestRolloutWaves(t *testing.T) {
 	t.Parallel()
 	withFixture(t, func(t *testing.T, s *fixture) {
 		f := newFleet(s, 50)
-		f.rollOut(&commandv1.StartRollout{Waves: []uint32{10, 50, 100}, MaxUnavailable: 4, BakeTime: int64(time.Minute), Preflight: true})
+		f.rollOut(&commandv1.StartRollout{Waves: []uint32{10, 50, 100}, BakeTime: int64(time.Minute), Preflight: true})
 		start := time.Now()
 		f.runFor(30 * time.Second)
 		if n := f.countAssigned(); n != 5 {
@@ -184,9 +175,6 @@ func TestRolloutWaves(t *testing.T) {
 		}
 		f.runFor(3*time.Minute + 30*time.Second)
 		f.wantRollout(rolloutDone, 2, "50 of 50 nodes updated")
-		if f.peakUnavailable != 4 {
-			t.Errorf("peak unavailable nodes = %d, want 4", f.peakUnavailable)
-		}
 		r, _ := f.m.Root().Rollout("r1")
 		if took := time.Unix(0, r.GetEndedAt()).Sub(start); took < 3*time.Minute {
 			t.Errorf("rollout took %v, want at least three bake times", took)
@@ -228,10 +216,6 @@ func TestRolloutRollsBack(t *testing.T) {
 			},
 			op: &commandv1.StartRollout{Waves: []uint32{10, 100}, Preflight: true}, assigned: 5, message: "n000: no response within 2m0s",
 		},
-		"failures use up max unavailable": {
-			respond: failing(0), op: &commandv1.StartRollout{Waves: []uint32{100}, FailureThreshold: 50, MaxUnavailable: 2},
-			assigned: 11, message: "2 failed nodes use up the max-unavailable limit",
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -263,7 +247,7 @@ func TestRolloutSurvivesFailovers(t *testing.T) {
 					f.respond = failing(20)
 					state, message = rolloutRolledBack, "1 of 30 nodes"
 				}
-				f.rollOut(&commandv1.StartRollout{Waves: []uint32{10, 50, 100}, MaxUnavailable: 3, Preflight: seed%4 > 1 && seed%2 == 0})
+				f.rollOut(&commandv1.StartRollout{Waves: []uint32{10, 50, 100}, Preflight: seed%4 > 1 && seed%2 == 0})
 				for range 20 {
 					f.withLock(func() {
 						f.onPropose = func(*commandv1.Command) fault { return fault(faults.IntN(3)) }
@@ -274,9 +258,6 @@ func TestRolloutSurvivesFailovers(t *testing.T) {
 				}
 				f.runFor(time.Minute)
 				f.wantRollout(state, wave, message)
-				if f.peakUnavailable > 3 {
-					t.Errorf("peak unavailable nodes = %d, want at most 3", f.peakUnavailable)
-				}
 			})
 		})
 	}

@@ -45,7 +45,7 @@ func TestAbsentNodeJoinsLate(t *testing.T) {
 				f := newFleet(s, 2)
 				f.kill(canary)
 				tc.before(f)
-				f.rollOut(&commandv1.StartRollout{Waves: []uint32{50, 100}, MaxUnavailable: 1, Preflight: tc.preflight})
+				f.rollOut(&commandv1.StartRollout{Waves: []uint32{50, 100}, Preflight: tc.preflight})
 				f.runFor(tc.wait)
 				f.wantRollout(rolloutDone, 1, "1 of 2 nodes updated")
 

@@ -90,7 +90,7 @@ func (f *floodRun) deploy(ctx context.Context, devFlags ...string) (node, server
 }
 
 func (f *floodRun) countStoredRows(ctx context.Context) (int, error) {
-	out, err := f.run(ctx, "module", "query", "SELECT count(*) AS n FROM flood", "-o", "jsonl")
+	out, err := f.run(ctx, "sql", "SELECT count(*) AS n FROM flood", "-o", "jsonl")
 	if err != nil {
 		return 0, err
 	}

@@ -70,21 +70,16 @@ func Profiler(ctx context.Context, o ProfilerOptions) (_ *Result, err error) {
 		return nil, fmt.Errorf("time eBPF programs: %w", err)
 	}
 	defer stats.Close()
-	for _, hertz := range []int{19, 99} {
-		name, results := fmt.Sprint(hertz, " Hz"), make(map[string][]measurement)
-		for range o.Rounds {
-			m, err := measureProfiler(ctx, r, modules, hertz)
-			if err != nil {
-				return nil, err
-			}
-			fmt.Fprintf(o.Progress, "%s: %s\n", name, m)
-			results[subjectTrivet] = append(results[subjectTrivet], m)
+	results := make(map[string][]measurement)
+	for range o.Rounds {
+		m, err := measureProfiler(ctx, r, modules)
+		if err != nil {
+			return nil, err
 		}
-		addSubjectRows(res, name, []string{subjectTrivet}, []column{{metricOverhead, "%"}, {metricInKernel, "%"}}, results)
-		if hertz == 19 {
-			checkTargets(res, name, []targetSpec{atMost(metricOverhead, 1)}, results)
-		}
+		fmt.Fprintf(o.Progress, "99 Hz: %s\n", m)
+		results[subjectTrivet] = append(results[subjectTrivet], m)
 	}
+	addSubjectRows(res, "99 Hz", []string{subjectTrivet}, []column{{metricOverhead, "%"}, {metricInKernel, "%"}}, results)
 	return res, nil
 }
 
@@ -114,11 +109,11 @@ func startBusyNode(ctx context.Context, r *floodRun) (modules []int, err error) 
 	return modules, err
 }
 
-func measureProfiler(ctx context.Context, r *floodRun, modules []int, hertz int) (measurement, error) {
+func measureProfiler(ctx context.Context, r *floodRun, modules []int) (measurement, error) {
 	var profile struct{ Cores float64 }
 	recorded := make(chan error, 1)
 	go func() {
-		out, err := r.run(ctx, "profile", "--node", devNode, "--rate", fmt.Sprint(hertz), "--for", (profilerWarmup + profilerWindow + 2*floodSettleTime).String(), "-o", "json")
+		out, err := r.run(ctx, "profile", "--node", devNode, "--for", (profilerWarmup + profilerWindow + 2*floodSettleTime).String(), "-o", "json")
 		if err == nil {
 			err = json.Unmarshal(out, &profile)
 		}

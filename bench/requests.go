@@ -139,7 +139,7 @@ func (r *requestsRun) measureRound(ctx context.Context, served, archived map[str
 	traced, err1 := r.serve(ctx, r.origin)
 	tracedTar, err2 := r.archive(ctx)
 	stored, err3 := r.countNewRequests(ctx)
-	_, err = r.run(ctx, "module", "undeploy", "requests", "--wait")
+	_, err = r.run(ctx, "module", "delete", "requests", "--wait")
 	if err := errors.Join(err1, err2, err3, err); err != nil {
 		return err
 	}
@@ -204,7 +204,7 @@ func (r *requestsRun) archive(ctx context.Context) (measurement, error) {
 // countNewRequests returns how many requests were stored, for both sides, since the last call.
 func (r *requestsRun) countNewRequests(ctx context.Context) (float64, error) {
 	const query = "SELECT count(*) / 2 AS n FROM requests WHERE command IN ('wrk', 'nginx') AND status = '200'"
-	out, err := r.run(ctx, "module", "query", query, "-o", "jsonl")
+	out, err := r.run(ctx, "sql", query, "-o", "jsonl")
 	if err != nil {
 		return 0, err
 	}

@@ -172,7 +172,7 @@ func (f *ConfigFile) Open(ctx context.Context, path string, w io.Writer) (Config
 	cfg.Trust.Keys, err = modbundle.ReadKeys(f.Modules.Trust)
 	if err != nil {
 		return cfg, errs.Errorf(codes.InvalidArgument, "%s: modules.trust: %w", path, err).
-			WithHint("each entry must be a public key file created by 'trivet module key'")
+			WithHint("each entry must be a public key file such as the KEY.pub that 'trivet module build MODULE --key-file KEY' creates")
 	}
 	if len(f.NameServers) > 0 {
 		cfg.DNS, err = dns.NameServers(f.NameServers)

@@ -72,7 +72,7 @@ func seedCommands(r *fixture) []*commandv1.Command {
 		"key k kind=issuing active sealed=x if=0", "delete-key issuing/1", "policy p order=1 identity=* steal copy filter max=60 withheld=AWS_*",
 		"delete-policy all", "limits sessions=1 bytes=10", "remove-server s1",
 		"bundle snoop c signer=k", "presence absent=n1", "undeploy snoop", "delete-module snoop", "assign snoop b n1 gen=20",
-		"result snoop n1 failed message=x gen=21", "reset snoop n1@21", "rollout snoop b wave=50 wave=100 max=1", "control r1 paused",
+		"result snoop n1 failed message=x gen=21", "reset snoop n1@21", "rollout snoop b wave=50 wave=100", "control r1 paused",
 		"advance r1 seen=22 back",
 	}
 	in := &interpreter{fixture: r}

@@ -23,7 +23,7 @@ func (t *tx) getOrNewModule(name string) (*commandv1.ModuleRow, *commandv1.Resul
 	}
 	if t.work.modules.rows.Len() >= maxModules {
 		return nil, withHint(errorf(commandv1.Code_CODE_RESOURCE_EXHAUSTED,
-			"limit of %d modules reached", maxModules), "delete undeployed modules")
+			"limit of %d modules reached", maxModules), "remove one that is stopped with: trivet module delete NAME --force")
 	}
 	return &commandv1.ModuleRow{Name: name, State: undeployed}, nil
 }
@@ -84,7 +84,7 @@ func (t *tx) deleteModule(op *commandv1.DeleteModule) *commandv1.Result {
 		return res
 	}
 	if row.GetState() == deployed {
-		return withHint(errorf(commandv1.Code_CODE_FAILED_PRECONDITION, "module %q is deployed", name), "undeploy it first")
+		return withHint(errorf(commandv1.Code_CODE_FAILED_PRECONDITION, "module %q is deployed", name), "stop it first")
 	}
 	// An instance row is the only record of a program that may still be loaded.
 	for i := range t.work.InstancesOf(name) {

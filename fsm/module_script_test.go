@@ -175,7 +175,7 @@ func (in *interpreter) startRollout(a arguments) *commandv1.Command {
 	for _, w := range a.named["wave"] {
 		op.Waves = append(op.Waves, uint32(number(w)))
 	}
-	op.MaxUnavailable, op.FailureThreshold = uint32(number(a.get("max", "0"))), uint32(number(a.get("threshold", "0")))
+	op.FailureThreshold = uint32(number(a.get("threshold", "0")))
 	op.BakeTime = int64(duration(a.get("bake", "0")))
 	op.Selector, op.Preflight = labels(a, "on"), a.has("preflight")
 	return c

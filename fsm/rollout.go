@@ -44,7 +44,7 @@ func (t *tx) startRollout(op *commandv1.StartRollout) *commandv1.Result {
 	}
 	row := &commandv1.RolloutRow{
 		Id: t.cmd.GetStampedId(), Module: op.GetModule(), ToDigest: op.GetDigest(), Waves: waves,
-		MaxUnavailable: op.GetMaxUnavailable(), BakeTime: op.GetBakeTime(), FailureThreshold: op.GetFailureThreshold(),
+		BakeTime: op.GetBakeTime(), FailureThreshold: op.GetFailureThreshold(),
 		State: rolloutRunning, WaveStartedAt: t.now(), CreatedBy: t.cmd.GetIdentity(), CreatedAt: t.now(), Selector: op.GetSelector(),
 	}
 	if op.GetPreflight() {
@@ -85,7 +85,6 @@ func samePlan(a, b *commandv1.RolloutRow) bool {
 	return a.GetToDigest() == b.GetToDigest() &&
 		maps.Equal(a.GetSelector(), b.GetSelector()) &&
 		slices.Equal(a.GetWaves(), b.GetWaves()) &&
-		a.GetMaxUnavailable() == b.GetMaxUnavailable() &&
 		a.GetBakeTime() == b.GetBakeTime() &&
 		a.GetFailureThreshold() == b.GetFailureThreshold()
 }
@@ -204,7 +203,7 @@ func (t *tx) checkNoRollout(module string) *commandv1.Result {
 		return nil
 	}
 	return withHint(errorf(commandv1.Code_CODE_FAILED_PRECONDITION,
-		"rollout %q of module %q is still in progress", row.GetId(), module), "wait for it to finish, or cancel it with: trivet module abort")
+		"rollout %q of module %q is still in progress", row.GetId(), module), "wait for it to finish, or cancel it with: trivet module rollback "+module)
 }
 
 func rolloutNotFound(id string) *commandv1.Result {
@@ -230,8 +229,8 @@ func reachedBy(row *commandv1.RolloutRow, i *commandv1.InstanceRow) bool {
 	return unfinished(row) && i.GetDesiredState() == deployed && i.GetDigest() == row.GetToDigest()
 }
 
-// checkRolloutBounds rejects assignments that exceed the wave size or the
-// max-unavailable limit, as a guard against bugs in the actor. Reassignments are
+// checkRolloutBounds rejects assignments that exceed the wave size, as a guard
+// against bugs in the actor. Reassignments are
 // always allowed.
 func (t *tx) checkRolloutBounds(row *commandv1.RolloutRow, nodes []string) *commandv1.Result {
 	p := t.work.Progress(row)
@@ -249,7 +248,7 @@ func (t *tx) checkRolloutBounds(row *commandv1.RolloutRow, nodes []string) *comm
 	fail := func(format string, args ...any) *commandv1.Result {
 		return errorf(commandv1.Code_CODE_FAILED_PRECONDITION, format, args...)
 	}
-	switch limit := row.GetMaxUnavailable(); {
+	switch {
 	case len(added) == 0:
 		return nil
 	case row.GetState() == rolloutPaused:
@@ -258,9 +257,6 @@ func (t *tx) checkRolloutBounds(row *commandv1.RolloutRow, nodes []string) *comm
 		return fail("rollout %q is still in its pre-flight check", row.GetId())
 	case p.Assigned+len(added) > p.Wave:
 		return fail("wave %d of rollout %q allows %d nodes, got %d", row.GetWave()+1, row.GetId(), p.Wave, p.Assigned+len(added))
-	case limit > 0 && uint64(p.Assigned-p.Succeeded+len(added)) > uint64(limit):
-		return fail("rollout %q allows %d unavailable nodes, got %d",
-			row.GetId(), limit, p.Assigned-p.Succeeded+len(added))
 	}
 	return nil
 }

@@ -121,23 +121,15 @@ func List(res *modulev1.ListResponse) []Module {
 
 // NewRollback returns the request that deploys the previous version of m to the same
 // nodes. It names the digest, so it is safe to retry on another server.
-func NewRollback(m *modulev1.Module, s *modulev1.Strategy) (*modulev1.DeployRequest, error) {
-	if err := checkRollback(m); err != nil {
-		return nil, err
-	}
-	return &modulev1.DeployRequest{Name: m.GetName(), Digest: m.GetPreviousDigest(), Selector: m.GetSelector(), Strategy: s}, nil
-}
-
-func checkRollback(m *modulev1.Module) error {
+func NewRollback(m *modulev1.Module) (*modulev1.DeployRequest, error) {
 	switch {
 	case InProgress(m.GetRollout()):
-		return errs.Errorf(codes.FailedPrecondition, "module %s has a rollout in progress", m.GetName()).
-			WithHint("cancel it with: trivet module abort %s", m.GetName())
+		return nil, errs.Errorf(codes.FailedPrecondition, "module %s has a rollout in progress", m.GetName())
 	case !m.GetDeployed():
-		return errs.Errorf(codes.FailedPrecondition, "module %s is not deployed", m.GetName())
+		return nil, errs.Errorf(codes.FailedPrecondition, "module %s is not deployed", m.GetName())
 	case m.GetPreviousDigest() == "":
-		return errs.Errorf(codes.FailedPrecondition, "module %s has no previous version", m.GetName()).
-			WithHint("stop it with: trivet module undeploy %s", m.GetName())
+		return nil, errs.Errorf(codes.FailedPrecondition, "module %s has no previous version", m.GetName()).
+			WithHint("stop it with: trivet module delete %s", m.GetName())
 	}
-	return nil
+	return &modulev1.DeployRequest{Name: m.GetName(), Digest: m.GetPreviousDigest(), Selector: m.GetSelector()}, nil
 }

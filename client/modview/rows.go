@@ -35,18 +35,28 @@ func NewReader(pool *client.Pool, nodes []string, purpose string) *rows.Reader {
 	return &rows.Reader{Pool: pool, Nodes: nodes, Purpose: strings.ToValidUTF8(purpose[:min(len(purpose), maxPurpose)], "")}
 }
 
+// CutPod returns the name in a reference such as pod/db-0, and whether ref has that form.
+func CutPod(ref string) (name string, ok bool) {
+	kind, name, _ := strings.Cut(ref, "/")
+	return name, name != "" && slices.Contains([]string{"po", "pod", "pods"}, strings.ToLower(kind))
+}
+
 // ParseConditions parses filters such as "pid=12" and adds conditions for the namespace
 // and the workload, unless they are empty.
 func ParseConditions(namespace, workload string, filters []string) ([]rows.Condition, error) {
-	if kind, name, ok := strings.Cut(workload, "/"); ok {
-		return nil, errs.Errorf(codes.InvalidArgument, "rows do not record the workload kind %q", kind).
-			WithHint("use -w %s", errs.ShellQuote(name))
-	}
 	filters = slices.Clone(filters)
 	if namespace != "" {
 		filters = append(filters, rowset.ColumnNamespace+"="+namespace)
 	}
-	if workload != "" {
+	pod, isPod := CutPod(workload)
+	switch kind, name, hasKind := strings.Cut(workload, "/"); {
+	case isPod:
+		filters = append(filters, rowset.ColumnPod+"="+pod)
+	case hasKind && slices.Contains([]string{"svc", "service", "services"}, strings.ToLower(kind)):
+		return nil, errs.Errorf(codes.InvalidArgument, "rows record workloads, not Services").WithHint("name the workload behind %s", workload)
+	case hasKind:
+		filters = append(filters, rowset.ColumnWorkload+"="+name)
+	case workload != "":
 		filters = append(filters, rowset.ColumnWorkload+"="+workload)
 	}
 	conditions := make([]rows.Condition, len(filters))

@@ -66,9 +66,13 @@ func (f *facts) checkInstances(sub subject, module *commandv1.ModuleRow) {
 		}
 	}
 	hint := fmt.Sprintf("see `trivet module status %s`", sub.target)
+	retry := "deploy"
+	if _, rollingOut := f.root.UnfinishedRollout(sub.target); !rollingOut && module.GetState() != deployer.ModuleState_DEPLOYED {
+		retry = "delete" // the nodes failed to stop it
+	}
 	switch {
 	case len(failed) > 0:
-		sub.add("instances", critical, fmt.Sprintf("%s, fix the cause and run `trivet module retry %s`", hint, sub.target),
+		sub.add("instances", critical, fmt.Sprintf("%s, fix the cause and run `trivet module %s %s`", hint, retry, sub.target),
 			"failed on %d of %d nodes; %s: %.400s", len(failed), total, failed[0].GetNode(), failed[0].GetMessage())
 	case module.GetState() != deployer.ModuleState_DEPLOYED:
 		// The module is not meant to run.
@@ -89,7 +93,7 @@ func (f *facts) checkRollout(sub subject, module *commandv1.ModuleRow) {
 	}
 	switch last.GetState() {
 	case commandv1.RolloutState_ROLLOUT_STATE_PAUSED:
-		sub.add("rollout", warning, fmt.Sprintf("run `trivet module resume %s` or `trivet module abort %[1]s`", sub.target), "paused in wave %d", last.GetWave()+1)
+		sub.add("rollout", warning, fmt.Sprintf("run `trivet module deploy %s` to continue, or `trivet module rollback %[1]s`", sub.target), "paused in wave %d", last.GetWave()+1)
 	case commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK:
 		// A later change of the module, or a day, makes the rollback old news.
 		if last.GetEndedAt() >= module.GetChangedAt() && f.since(last.GetEndedAt()) < day {
@@ -104,7 +108,7 @@ func (f *facts) checkRollout(sub subject, module *commandv1.ModuleRow) {
 		}
 		// A wave makes no progress while it bakes.
 		if idle := f.since(progress); idle-stallTimeout > time.Duration(last.GetBakeTime()) {
-			sub.add("rollout", critical, fmt.Sprintf("see `trivet module status %s`, or run `trivet module abort %[1]s`", sub.target),
+			sub.add("rollout", critical, fmt.Sprintf("see `trivet module status %s`, or run `trivet module rollback %[1]s`", sub.target),
 				"stuck in wave %d for %s", last.GetWave()+1, idle)
 		}
 	default:

@@ -12,14 +12,14 @@ import (
 
 func TestModuleBuiltins(t *testing.T) {
 	fx := clitest.New(t, 1, commands...)
-	for name, want := range map[string]string{
-		"":          `(?s)block-latency +Histograms.*tcp-retransmit +Retransmitted`,
-		"dns-snoop": `(?s)rcode +text +Such as NXDOMAIN.*port +53[^\n]*The port of DNS servers`,
-		"nosuch":    `unknown built-in module "nosuch"`,
+	for args, want := range map[string]string{
+		"list":              `(?s)block-latency +Histograms.*tcp-retransmit +Retransmitted`,
+		"inspect dns-snoop": `(?s)Such as NXDOMAIN.*port: [^\n]*53[^\n]*The port of DNS servers`,
+		"inspect nosuch":    `"nosuch"`,
 	} {
-		out, stderr, code := fx.Run(strings.Fields("module builtins " + name)...)
-		if (code != 0) != (name == "nosuch") || !regexp.MustCompile(want).MatchString(out+stderr) {
-			t.Errorf("module builtins %s: exit %d, want output matching %s:\n%s%s", name, code, want, out, stderr)
+		out, stderr, code := fx.Run(strings.Fields("module --context shop-operator " + args)...)
+		if (code != 0) != (args == "inspect nosuch") || !regexp.MustCompile(want).MatchString(out+stderr) {
+			t.Errorf("module %s: exit %d, want output matching %s:\n%s%s", args, code, want, out, stderr)
 		}
 	}
 }

@@ -78,7 +78,6 @@ func TestBadCommandLines(t *testing.T) {
 		"context use",
 		"intercept lst -o json",
 		"module watch exits --for -1s",
-		"module sign exits",
 		"operator loglevel set debug --node a --workload b",
 		"operator state --data-dir data --table sesions",
 		"intercept create api -w web -p 80 --allow-env PATH",

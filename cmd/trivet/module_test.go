@@ -48,12 +48,11 @@ SEC("raw_tp/sched_process_exec") int notify(void *ctx) { calls++; return bpf_sen
 	}
 	wantError("requires a privileged module", "module", "build", at("signal.bpf.c"), "--file", at("signal"))
 	ok("module", "build", at("signal.bpf.c"), "--file", at("signal"), "--privileged")
-	ok("module", "key", at("key"))
-	wantError("already exists", "module", "key", at("key"))
-	wantError("is not signed", "module", "verify", at("m"), "--key-file", at("key.pub"))
-	ok("module", "sign", at("m"), "--key-file", at("key"))
-	ok("module", "verify", at("m"), "--key-file", at("key.pub"))
-	wantError("invalid ed25519 key", "module", "verify", at("m"), "--key-file", at("key"))
+	ok("module", "build", "exec-snoop", "--file", at("other"), "--key-file", at("key"))
+	wantError("is not signed", "module", "inspect", at("m"), "--key-file", at("key.pub"))
+	ok("module", "build", at("m"), "--file", at("m"), "--key-file", at("key"))
+	ok("module", "inspect", at("m"), "--key-file", at("key.pub"))
+	wantError("invalid ed25519 key", "module", "inspect", at("m"), "--key-file", at("key"))
 	raw, err := os.ReadFile(at("m"))
 	if err != nil {
 		t.Fatal(err)
@@ -61,7 +60,7 @@ SEC("raw_tp/sched_process_exec") int notify(void *ctx) { calls++; return bpf_sen
 	if err := os.WriteFile(at("m"), []byte(strings.Replace(string(raw), "1.0.0", "6.6.6", 1)), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	wantError("is not signed", "module", "verify", at("m"), "--key-file", at("key.pub"))
+	wantError("is not signed", "module", "inspect", at("m"), "--key-file", at("key.pub"))
 	if os.Getuid() != 0 {
 		wantError("requires root", "module", "run", at("m"))
 		return
@@ -79,8 +78,7 @@ SEC("raw_tp/sched_process_exec") int notify(void *ctx) { calls++; return bpf_sen
 			}
 		}
 	}()
-	ok("module", "verify", at("m"), "--load")
-	out := ok("module", "run", at("m"), "--max-rows", "3", "--filter", "path=/bin/true", "--columns", "pid,path", "-o", "jsonl")
+	out := ok("module", "run", at("m"), "--count", "3", "--filter", "path=/bin/true", "--columns", "pid,path", "-o", "jsonl")
 	close(stop)
 	<-done
 	lines := strings.Split(strings.TrimSpace(out), "\n")

@@ -23,7 +23,7 @@ func changeModule(r *console.Request) (console.Result, error) {
 	}
 	api := modulesvc.NewModulesClient(r.Pool)
 	control := func(state modulev1.RolloutState, verb string) (console.Result, error) {
-		_, err := api.Control(r.Context(), &modulev1.ControlRequest{Name: m.GetName(), State: state, Message: verb + " by " + r.Identity.Name})
+		_, err := api.Control(r.Context(), &modulev1.ControlRequest{Name: m.GetName(), State: state})
 		return console.Result{Message: "Rollout " + verb}, err
 	}
 	switch action := r.PathValue("action"); action {
@@ -34,7 +34,7 @@ func changeModule(r *console.Request) (console.Result, error) {
 	case "abort":
 		return control(modulev1.RolloutState_ROLLOUT_STATE_ABORTED, "aborted")
 	case "rollback":
-		req, err := modview.NewRollback(m, nil)
+		req, err := modview.NewRollback(m)
 		if err == nil {
 			_, err = api.Deploy(r.Context(), req)
 		}
@@ -43,7 +43,7 @@ func changeModule(r *console.Request) (console.Result, error) {
 		_, err := api.Undeploy(r.Context(), &modulev1.UndeployRequest{Name: m.GetName()})
 		return console.Result{Message: "The nodes are stopping " + m.GetName()}, err
 	case "retry":
-		_, err := api.Retry(r.Context(), &modulev1.RetryRequest{Name: m.GetName()})
+		_, err := api.Deploy(r.Context(), &modulev1.DeployRequest{Name: m.GetName()})
 		return console.Result{Message: "Retry started"}, err
 	default:
 		return console.Result{}, console.NotFoundf("unknown action %q", action)

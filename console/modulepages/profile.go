@@ -78,7 +78,7 @@ func (c *profileCache) loadWorkloadProfile(r *console.Request) (any, error) {
 	}
 	req := &profilev1.RecordRequest{
 		Namespace: r.PathValue("namespace"), Workload: console.ObjectName(r.PathValue("name")), Pod: strings.TrimSpace(r.Param("pod")),
-		Duration: durationpb.New(duration), Hertz: profiling.ProfileHertz,
+		Duration: durationpb.New(duration),
 	}
 	v.Recording, v.Err = profiling.RecordProfile(r.Context(), newReader(r, "profile "+req.Workload), req)
 	if rec := v.Recording; rec != nil {
@@ -103,7 +103,7 @@ func (c *profileCache) loadProfile(r *console.Request) (any, error) {
 	case errors.Is(err, stackprof.ErrNoStacks):
 		v.Unsupported = true
 	case errors.Is(err, stackprof.ErrTooLarge):
-		v.Err = render.Usagef("%w", err).WithHint("select a shorter time, a namespace or a workload, or use trivet module profile")
+		v.Err = render.Usagef("%w", err).WithHint("select a shorter time, a namespace or a workload, or use trivet module watch with --since and --save")
 	case err != nil:
 		v.Err = err
 	case len(p.Samples()) > 0:

@@ -139,10 +139,10 @@ func (c *versionCache) loadRollout(r *console.Request) (any, error) {
 
 func newRolloutView(m *modulev1.Module) *rolloutView {
 	summary, rollout := modview.NewModule(m), m.GetRollout()
-	_, rollbackErr := modview.NewRollback(m, nil)
+	_, rollbackErr := modview.NewRollback(m)
 	v := &rolloutView{
 		Module: m, State: summary.State, RolloutState: modview.RolloutState(rollout), InProgress: modview.InProgress(rollout),
-		CanRollBack: rollbackErr == nil, CanRetry: len(summary.NodesIn(modview.Failed)) > 0, Counts: make(map[string]int),
+		CanRollBack: rollbackErr == nil, CanRetry: len(summary.NodesIn(modview.Failed)) > 0 && summary.State != "undeployed", Counts: make(map[string]int),
 	}
 	nodes := make(map[string]*nodeView)
 	for i, instance := range m.GetInstances() {

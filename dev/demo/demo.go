@@ -80,7 +80,7 @@ func (d *demo) find(ctx context.Context) error {
 		return err
 	}
 	d.say("The errors start in inventory. And where does checkout spend its time?")
-	return d.runUntil(ctx, "profile -w checkout --for 5s", `bestDiscount`)
+	return d.runUntil(ctx, "profile checkout --for 5s", `bestDiscount`)
 }
 
 func (d *demo) catch(ctx context.Context) error {

@@ -44,22 +44,23 @@ var pprofMu sync.Mutex
 // fileStyle hides the menus, which need a server.
 const fileStyle = `<style>#view, #sample, #refine, #action-menu { display: none !important }</style>`
 
-// RenderFlameGraph returns the flame graph of p as a page that needs no server and no other file.
-func RenderFlameGraph(p *stackprof.Profile) ([]byte, error) {
+// writeFlameGraph writes the flame graph of p as a page that needs no server and no other file.
+func writeFlameGraph(p *stackprof.Profile, w io.Writer) error {
 	var data bytes.Buffer
 	if err := p.WritePprof(&data); err != nil {
-		return nil, err
+		return err
 	}
 	r, err := http.NewRequest(http.MethodGet, "/flamegraph", nil)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	page := &pageBuffer{header: make(http.Header), status: http.StatusOK}
 	ServeFlameGraph(page, r, "flamegraph", data.Bytes())
 	if page.status != http.StatusOK {
-		return nil, fmt.Errorf("pprof: %s", bytes.TrimSpace(page.Bytes()))
+		return fmt.Errorf("pprof: %s", bytes.TrimSpace(page.Bytes()))
 	}
-	return append(page.Bytes(), fileStyle...), nil
+	_, err = w.Write(append(page.Bytes(), fileStyle...))
+	return err
 }
 
 // A pageBuffer is an [http.ResponseWriter] in memory.

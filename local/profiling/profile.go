@@ -17,11 +17,8 @@ import (
 	profilev1 "trivet/proto/trivet/profile/v1"
 )
 
-// Defaults for recording a profile.
-const (
-	ProfileDuration = 10 * time.Second
-	ProfileHertz    = 99
-)
+// ProfileDuration is the default length of a recording.
+const ProfileDuration = 10 * time.Second
 
 // A Recording is the CPU profile of all nodes. It can be encoded as JSON.
 type Recording struct {
@@ -57,7 +54,7 @@ func RecordProfile(ctx context.Context, reader *rows.Reader, req *profilev1.Reco
 	if coversNothing := len(r.Nodes) == 0 || (req.GetWorkload() != "" && len(r.Pods) == 0); coversNothing {
 		return nil, explainNothing(req, result.Missed)
 	}
-	period := time.Second / time.Duration(req.GetHertz())
+	period := time.Second / stackprof.Hertz
 	r.Profile, r.Seconds = stackprof.New(period, time.Now().Add(-duration), duration), duration.Seconds()
 	for _, node := range r.Nodes {
 		if err := r.add(node, result.Nodes[node], period); err != nil {

@@ -71,7 +71,7 @@ func (s kernelSession) Stream(ctx context.Context, emit func(string) error) erro
 type containerdLoader struct{ loader *image.Loader }
 
 func (l containerdLoader) Load(ctx context.Context, r io.Reader, opts LoadOptions) (LoadResult, error) {
-	loaded, err := l.loader.Load(ctx, r, image.Options{Unpack: opts.Unpack, Name: opts.Name})
+	loaded, err := l.loader.Load(ctx, r, image.Options{Name: opts.Name})
 	var result LoadResult
 	for _, img := range loaded.Images {
 		result.Images = append(result.Images, img.Name)

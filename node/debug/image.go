@@ -19,8 +19,6 @@ import (
 
 // LoadOptions holds the options that LoadImage receives as metadata.
 type LoadOptions struct {
-	// Unpack also unpacks the layers, so that the image is ready to run.
-	Unpack bool
 	// Name, if set, replaces the names of the archive's only image.
 	Name string
 }
@@ -85,7 +83,7 @@ func (s *Service) importArchive(ctx context.Context, archive io.Reader) (LoadRes
 		return LoadResult{}, errs.Errorf(codes.Unavailable, "this node has no container runtime configured").
 			WithHint("set containerd in the node configuration")
 	}
-	opts := LoadOptions{Unpack: metadataValue(ctx, debugmd.Unpack) == "true", Name: metadataValue(ctx, debugmd.Image)}
+	opts := LoadOptions{Name: metadataValue(ctx, debugmd.Image)}
 	var result LoadResult
 	err := s.imageLoads.run(ctx, newLoadActor(func(ctx context.Context) (err error) {
 		result, err = s.cfg.Images.Load(ctx, archive, opts)

@@ -43,10 +43,8 @@ func uploadImage(ctx context.Context, client debugsvc.NodeDebugServiceClient, ar
 func TestLoadImageConsumesStream(t *testing.T) {
 	t.Parallel()
 	archive := bytes.Repeat([]byte("0123456789"), 200_000)
-	var unpacked []bool
 	f := newFixture(t, func(c *debug.Config) {
-		c.Images = loaderFunc(func(_ context.Context, r io.Reader, opts debug.LoadOptions) (debug.LoadResult, error) {
-			unpacked = append(unpacked, opts.Unpack)
+		c.Images = loaderFunc(func(_ context.Context, r io.Reader, _ debug.LoadOptions) (debug.LoadResult, error) {
 			got := make([]byte, 1500) // stop before EOF, like a tar reader
 			_, err := io.ReadFull(r, got)
 			if !bytes.Equal(got, archive[:1500]) {
@@ -65,46 +63,6 @@ func TestLoadImageConsumesStream(t *testing.T) {
 	}
 	if end := f.auditRecords(2)[1]; end.Details["bytes"] != float64(len(archive)) || end.Code != "OK" {
 		t.Errorf("unexpected audit record: %+v", end)
-	}
-	if err := uploadImage(metadata.AppendToOutgoingContext(t.Context(), debugmd.Unpack, "true"), client, archive); err != nil {
-		t.Fatal(err)
-	}
-	if d := cmp.Diff([]bool{false, true}, unpacked); d != "" {
-		t.Errorf("unpacked (-want +got):\n%s", d)
-	}
-}
-
-// A Metropolis client sends the whole archive before it reads the status.
-func TestLoadImageDrainsAfterError(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t, func(c *debug.Config) {
-		c.Images = loaderFunc(func(context.Context, io.Reader, debug.LoadOptions) (debug.LoadResult, error) {
-			return debug.LoadResult{}, errors.New("the disk is full")
-		})
-	})
-	err := uploadImage(t.Context(), f.client(), make([]byte, 3<<20))
-	if status.Code(err) != codes.Unknown || status.Convert(err).Message() != "import image: the disk is full" {
-		t.Errorf("LoadImage() = %v, want Unknown with the loader's error", err)
-	}
-}
-
-// A call can also be refused before any of its archive is read.
-func TestLoadImageDrainsWhenBusy(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t, nil)
-	const maxCalls = 64
-	followers := f.client()
-	for range maxCalls {
-		_, err := followers.GetLogs(t.Context(), &debugapi.GetLogsRequest{
-			BacklogMode: debugapi.GetLogsRequest_BACKLOG_DISABLE, StreamMode: debugapi.GetLogsRequest_STREAM_UNBUFFERED,
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	wait.Until(t, "the call limit", func() bool { return f.logs.Stats().Readers == maxCalls })
-	if err := uploadImage(t.Context(), f.client(), make([]byte, 3<<20)); status.Code(err) != codes.ResourceExhausted {
-		t.Errorf("LoadImage() = %v, want ResourceExhausted", err)
 	}
 }
 

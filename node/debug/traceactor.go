@@ -162,7 +162,7 @@ func (t *traceActor) result() error {
 	}
 	if t.unfinished > 0 {
 		return errs.Errorf(codes.Unavailable, "trace is incomplete: events were lost after an internal error").
-			WithHint("run `trivet debug logs root.debug --recursive` for the stack trace")
+			WithHint("run `trivet debug logs root.debug` for the stack trace")
 	}
 	return nil
 }

@@ -135,7 +135,7 @@ func (r *run) checkSink(ctx context.Context, n *node, atLeast int64) error {
 	if r.hasQuorum() {
 		var stored struct{ N int64 }
 		sql := fmt.Sprintf("SELECT count(*) AS n %s AND code >= %d", from, -last)
-		if err := r.runAs(ctx, r.operator, "module", "query", sql, "--node", n.Name, "-o", "jsonl").decode(&stored); err != nil {
+		if err := r.runAs(ctx, r.operator, "sql", sql, "--node", n.Name, "-o", "jsonl").decode(&stored); err != nil {
 			return err
 		}
 		if stored.N != total {

@@ -93,7 +93,7 @@ func TestComposeFaults(t *testing.T) {
 	c.awaitBackend("the laptop", "after everything was stopped")
 	c.awaitActiveIntercept()
 	c.awaitNewRows()
-	c.awaitCLI("bestDiscount", "profile -w checkout --for 2s")
+	c.awaitCLI("bestDiscount", "profile checkout --for 2s")
 }
 
 // awaitActiveIntercept waits until the test's intercept is the only one and is

@@ -19,7 +19,7 @@ func TestComposeUp(t *testing.T) {
 	c.checkKeyIsolation()
 	c.checkConsole()
 	c.awaitCLI("inventory", "top --context developer")
-	c.awaitCLI("bestDiscount", "profile -w checkout --for 2s --context developer")
+	c.awaitCLI("bestDiscount", "profile checkout --for 2s --context developer")
 
 	// One intercept needs only Docker, and the other is that of a CLI on the host.
 	c.runCompose(strings.Fields("exec --detach cli trivet intercept create inventory --context developer " +
@@ -42,7 +42,7 @@ func TestComposeUp(t *testing.T) {
 	c.awaitCLI("quantity: 12", "requests catch -w inventory --status 5xx --context developer")
 	c.awaitCLI("now 500", "requests replay last is:caught --context developer")
 	c.trivet("module deploy exec-snoop")
-	c.awaitCLI("cli", "module query", "SELECT DISTINCT workload FROM exec_snoop")
+	c.awaitCLI("cli", "sql", "SELECT DISTINCT workload FROM exec_snoop")
 	if state := c.run("docker", "inspect", "--format", "{{.State.Status}}", c.containerID(leader)); state != "exited" {
 		t.Errorf("%s is %s, want it to stay dead", leader, state)
 	}
@@ -52,7 +52,7 @@ func TestComposeUp(t *testing.T) {
 func (c *stack) awaitNewRows() {
 	c.t.Helper()
 	now := time.Now().UTC().Format(time.RFC3339Nano)
-	c.awaitCLI("inventory", "module query --since "+now, "SELECT DISTINCT workload FROM requests WHERE namespace = 'shop'")
+	c.awaitCLI("inventory", "sql --since "+now, "SELECT DISTINCT workload FROM requests WHERE namespace = 'shop'")
 }
 
 // awaitCLI repeats [stack.tryTrivet] until it succeeds and prints want.

@@ -27,7 +27,7 @@ func (f *fixture) testApplication(t *testing.T) {
 	f.nameProcesses(t)
 	operator.click("#deploy button")
 	operator.confirm()
-	defer f.MustRun(t, "module", "undeploy", "requests")
+	defer f.MustRun(t, "module", "delete", "requests")
 	operator.awaitText("#running", "1 of 1")
 
 	// The pod lacks the directory, so nginx answers with 500.

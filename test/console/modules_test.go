@@ -61,7 +61,7 @@ func (f *fixture) testModuleAggregates(t *testing.T) {
 	}
 	f.MustRun(t, "module", "deploy", "../system/testdata/stacks", "--skip-preflight")
 	checkProfile(t, b, runHostileSymbol(t))
-	f.MustRun(t, "module", "undeploy", "stacks")
+	f.MustRun(t, "module", "delete", "stacks")
 	checkHistograms(t, b)
 	b.follow("modules/runq-latency")
 	b.click("#undeploy")
@@ -95,7 +95,7 @@ func (f *fixture) testModules(t *testing.T) {
 	wait.Until(t, "the stopped node can be deleted", func() bool {
 		return f.Trivet(t, harness.OperatorContext, "node", "delete", secondNode).Code == 0
 	})
-	f.MustRun(t, "module", "undeploy", "exec-snoop")
+	f.MustRun(t, "module", "delete", "exec-snoop")
 }
 
 func (f *fixture) checkRollout(t *testing.T, b *tab) {

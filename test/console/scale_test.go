@@ -80,7 +80,7 @@ func (f *fixture) checkLargeRollout(t *testing.T, b *tab, conns []*grpc.ClientCo
 	b.fill("#search", "sim-0199")
 	b.awaitText(".pager", "1–1 of 1 ")
 	t.Log("search in a rollout:", time.Since(start).Round(time.Millisecond))
-	f.MustRun(t, "module", "undeploy", "exec-snoop", "--wait=false")
+	f.MustRun(t, "module", "delete", "exec-snoop", "--wait=false")
 }
 
 // simulateNodes connects n nodes with one workload each until the test ends.

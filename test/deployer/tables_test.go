@@ -72,7 +72,7 @@ func TestStockAgentsStoreRows(t *testing.T) {
 		return strings.HasPrefix(f.instances(name)["compat:late"], "FAILED create the PostgreSQL table mine: ")
 	})
 	must(t, pg.Start(f.ctx))
-	_, err := f.modules().Retry(f.ctx, &modulev1.RetryRequest{Name: name})
+	_, err := f.modules().Deploy(f.ctx, &modulev1.DeployRequest{Name: name})
 	must(t, err)
 	running["compat:late"] = "RUNNING"
 	f.waitForInstances(name, running)

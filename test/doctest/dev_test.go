@@ -33,7 +33,7 @@ func TestDev(t *testing.T) {
 	// The node must learn the new process of a pod.
 	u.launch(nil, "cd / && trivet dev kill checkout")
 	u.await(dev, "checkout exited")
-	u.run("trivet profile -w checkout --for 2s", "bestDiscount")
+	u.run("trivet profile checkout --for 2s", "bestDiscount")
 	u.checkNetwork()
 	u.stop(dev, syscall.SIGHUP) // the terminal closes
 
@@ -42,7 +42,7 @@ func TestDev(t *testing.T) {
 	u.run("trivet status", "")
 	u.checkNetwork()
 	const repair = "with sudo, or use `docker compose up`"
-	for _, command := range []string{"top", "profile -w checkout", "module deploy exec-snoop", "debug trace --node node-1 --event sched:sched_switch"} {
+	for _, command := range []string{"top", "profile checkout", "module deploy exec-snoop", "debug trace --node node-1 --event sched:sched_switch"} {
 		u.run("! trivet "+command, repair)
 	}
 	u.run("trivet doctor | grep privileges", repair)

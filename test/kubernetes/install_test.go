@@ -224,7 +224,7 @@ func TestDebugFromDaemonSet(t *testing.T) {
 	setup(t)
 	admin := newAdmin(t)
 
-	out := admin.mustTrivet(t, "debug", "trace", "--node", kubetest.Node1, "--event", "sched:sched_switch", "--max-lines", "5")
+	out := admin.mustTrivet(t, "debug", "trace", "--node", kubetest.Node1, "--event", "sched:sched_switch", "--count", "5")
 	if !strings.Contains(out, "sched_switch") {
 		t.Errorf("trace = %q, want sched_switch events", out)
 	}
@@ -232,7 +232,7 @@ func TestDebugFromDaemonSet(t *testing.T) {
 	const image = "localhost/loaded:1"
 	archive := filepath.Join(admin.home, "image.tar")
 	run(t, kubetest.Node2, "sh", "-ec", `ctr -n k8s.io images tag --force "$0" "$1"; ctr -n k8s.io images export "$2" "$1"`, kubetest.Toolbox, image, archive)
-	admin.mustTrivet(t, "debug", "load-image", "--node", kubetest.Node1, "--unpack", archive)
+	admin.mustTrivet(t, "debug", "load-image", "--node", kubetest.Node1, archive)
 	if out := run(t, kubetest.Node1, "ctr", "-n", "k8s.io", "images", "remove", image); out != image {
 		t.Errorf("removed image %q, want %s", out, image)
 	}

@@ -160,7 +160,7 @@ func TestKubeconfigRoles(t *testing.T) {
 	admin := newAdmin(t)
 	undeploy := admin.deployTCPConnect(t)
 	stop := startLoad(t, url)
-	if out := u.mustTrivet(t, "module", "watch", "tcp-connect", "--max-rows", "1"); !strings.Contains(out, "node-") {
+	if out := u.mustTrivet(t, "module", "watch", "tcp-connect", "--count", "1"); !strings.Contains(out, "node-") {
 		t.Errorf("module watch = %q, want a row", out)
 	}
 	stop()

@@ -179,11 +179,11 @@ func (l *lifecycle) deployModule(t *testing.T) {
 	l.shop.kubectl(t, "exec", "deployment/checkout", "--", "whoami")
 	const query = `SELECT command FROM "exec-snoop" WHERE command = 'whoami' LIMIT 1`
 	wait.For(t, timeout, "the module records a command", func() error {
-		r := l.admin.trivet(t, "module", "query", query)
+		r := l.admin.trivet(t, "sql", query)
 		if r.Code != 0 || !strings.Contains(r.Out, "whoami") {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}
-		narrate(t, "$ trivet module query %q\n%s", query, r.Out)
+		narrate(t, "$ trivet sql %q\n%s", query, r.Out)
 		return nil
 	})
 }

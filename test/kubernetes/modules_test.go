@@ -64,7 +64,7 @@ func TestPodsOnRows(t *testing.T) {
 	other := newNamespace(t)
 	other.deploySample(t, "api", 1)
 	other.newDeveloper(t, "dev").awaitExecutions(t, "pod", nil)
-	admin.mustTrivet(t, "module", "undeploy", "exec-snoop")
+	admin.mustTrivet(t, "module", "delete", "exec-snoop")
 
 	undeploy := admin.deployTCPConnect(t)
 	checkPeerNames(t, ns, other, dev)
@@ -84,7 +84,7 @@ func (u *user) deployTCPConnect(t *testing.T) (undeploy func()) {
 	u.mustTrivet(t, "module", "deploy", "tcp-connect")
 	return func() {
 		t.Helper()
-		u.mustTrivet(t, "module", "undeploy", "tcp-connect")
+		u.mustTrivet(t, "module", "delete", "tcp-connect")
 		unlock()
 	}
 }
@@ -104,7 +104,7 @@ containers: [{name: app, image: $IMAGE, command: [sample, -spin]}]`))
 		}
 	}
 	wait.For(t, timeout, "the profile names the hot function", func() error {
-		r := dev.trivet(t, "profile", "-w", "busy", "--for", "2s", "-o", "json")
+		r := dev.trivet(t, "profile", "busy", "--for", "2s", "-o", "json")
 		if r.Code != 0 {
 			return fmt.Errorf("exit %d: %s", r.Code, r.Err)
 		}
@@ -117,7 +117,7 @@ containers: [{name: app, image: $IMAGE, command: [sample, -spin]}]`))
 	if len(profile.Pods) != 2 || len(profile.Nodes) != 2 {
 		t.Errorf("the profile covers the pods %q on %q, want two on two nodes", profile.Pods, profile.Nodes)
 	}
-	if r := dev.trivet(t, "profile", "-n", other.name, "-w", "api"); r.Code != render.ExitDenied {
+	if r := dev.trivet(t, "profile", "-n", other.name, "api"); r.Code != render.ExitDenied {
 		t.Errorf("profile of another namespace: exit %d, %s", r.Code, r.Err)
 	}
 }
@@ -134,7 +134,7 @@ func checkPeerNames(t *testing.T, ns, other namespace, dev *user) {
 			since := time.Now().Format(time.RFC3339Nano)
 			ns.kubectl(t, "exec", web[0].Name, "-c", "app", "--", "sh", "-c", connect)
 			query := []string{
-				"module", "query", "--since", since, "-o", "jsonl",
+				"sql", "--since", since, "-o", "jsonl",
 				`SELECT group_concat(ifnull(peer_workload, '-') || '/' || ifnull(peer_service, '-'), ' ' ORDER BY time) AS peers FROM "tcp-connect"`,
 			}
 			// The node stores rows in batches, so the first query can be too early.
@@ -166,7 +166,7 @@ func checkRequests(t *testing.T) {
 	url, dev := ns.deploySample(t, "web", 1), ns.newDeveloper(t, "dev")
 	wait.For(t, timeout, "the developer reads a request", func() error {
 		awaitBody(t, url, "app")
-		r := dev.trivet(t, "module", "query", "-o", "jsonl", "SELECT DISTINCT workload, status FROM requests WHERE side = 'server' AND operation = 'GET'")
+		r := dev.trivet(t, "sql", "-o", "jsonl", "SELECT DISTINCT workload, status FROM requests WHERE side = 'server' AND operation = 'GET'")
 		if strings.TrimSpace(r.Out) != `{"workload":"web","status":"200"}` {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}
@@ -181,7 +181,7 @@ func (u *user) awaitExecutions(t *testing.T, expression string, flags []string, 
 	query := fmt.Sprintf(`SELECT %s AS name, count(*) AS n FROM "exec-snoop" WHERE path = '/bin/uname' GROUP BY %[1]s`, expression)
 	slices.Sort(want)
 	wait.For(t, timeout, "the executions are counted by "+expression, func() error {
-		r := u.trivet(t, append([]string{"module", "query", query, "-o", "jsonl"}, flags...)...)
+		r := u.trivet(t, append([]string{"sql", query, "-o", "jsonl"}, flags...)...)
 		var got []string
 		for line := range strings.Lines(r.Out) {
 			var row struct {

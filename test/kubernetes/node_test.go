@@ -111,12 +111,12 @@ func (m machine) recordPackets(t *testing.T, ns namespace) {
 		// Both ports are closed, so each call sends one packet. A slow node may be restarting the module.
 		ns.kubectl(t, "exec", pods[0].Name, "--", "sh", "-c", "! nc "+pods[1].Status.PodIP+" 18000")
 		m.run(t, `! bash -c ': </dev/tcp/127.0.0.1/18001'`)
-		if r := admin.trivet(t, "module", "query", query); r.Code != 0 || !strings.Contains(r.Out, "18000") || !strings.Contains(r.Out, "18001") {
+		if r := admin.trivet(t, "sql", query); r.Code != 0 || !strings.Contains(r.Out, "18000") || !strings.Contains(r.Out, "18001") {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}
 		return nil
 	})
-	admin.mustTrivet(t, "module", "undeploy", "ports")
+	admin.mustTrivet(t, "module", "delete", "ports")
 	ns.kubectl(t, "delete", "deployment", "pair", "--wait=false")
 }
 

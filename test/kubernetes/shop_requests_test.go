@@ -76,7 +76,7 @@ func TestRequestsMatchLogs(t *testing.T) {
 	must(t, err)
 
 	const leaks = `SELECT * FROM requests WHERE concat(operation, route, statement, status) LIKE '%secret%' LIMIT 5`
-	if out := admin.mustTrivet(t, "module", "query", "-n", ns.name, "-o", "jsonl", leaks); strings.TrimSpace(out) != "" {
+	if out := admin.mustTrivet(t, "sql", "-n", ns.name, "-o", "jsonl", leaks); strings.TrimSpace(out) != "" {
 		t.Errorf("rows hold secrets:\n%s", out)
 	}
 }
@@ -161,9 +161,9 @@ func readRows(t *testing.T, u *user, ns namespace, start time.Time) ledger {
 		// Both nodes see it, because they share a kernel. It also talks to the API server.
 		{query + "trace_id IS NOT NULL OR status = 'lost'", "--node", kubetest.Node1, "--filter", "command=" + strings.TrimSpace(string(command))},
 	} {
-		r := u.trivet(t, slices.Concat([]string{"module", "query", "-o", "jsonl", "--since", start.Format(time.RFC3339Nano)}, selection)...)
+		r := u.trivet(t, slices.Concat([]string{"sql", "-o", "jsonl", "--since", start.Format(time.RFC3339Nano)}, selection)...)
 		if r.Err != "" {
-			t.Logf("module query: exit %d: %s", r.Code, r.Err)
+			t.Logf("sql: exit %d: %s", r.Code, r.Err)
 		}
 		for line := range strings.Lines(r.Out) {
 			var row struct {

@@ -74,7 +74,7 @@ func (l *lifecycle) startRecording(t *testing.T) (check func()) {
 	awaitRow := func(execute, want string) {
 		wait.For(t, timeout, "the module has a row for "+want, func() error {
 			l.shop.kubectl(t, "exec", "deployment/checkout", "--", execute)
-			r := l.admin.trivet(t, "module", "query", `SELECT command FROM "exec-snoop" WHERE command = '`+want+`' LIMIT 1`)
+			r := l.admin.trivet(t, "sql", `SELECT command FROM "exec-snoop" WHERE command = '`+want+`' LIMIT 1`)
 			if r.Code != 0 || !strings.Contains(r.Out, want) {
 				return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 			}

@@ -148,7 +148,7 @@ func (v *virtualNode) exhaustMemory(t *testing.T) {
 		}
 		return errors.New("not in the log")
 	})
-	v.admin.mustTrivet(t, "module", "undeploy", "hog")
+	v.admin.mustTrivet(t, "module", "delete", "hog")
 
 	// The kubelet asks the kernel to kill a whole container, also when the machine runs out.
 	status := v.run(t, `sh -c 'echo 0 >/sys/fs/cgroup$(cut -d: -f3- /proc/`+pid("traffic")+`/cgroup)/cgroup.procs
@@ -223,7 +223,7 @@ func (v *virtualNode) reboot(t *testing.T) {
 		if _, err := cluster.Kubectl(t.Context(), nil, "-n", v.shop.name, "exec", "deployment/checkout", "--", "whoami"); err != nil {
 			return err
 		}
-		if r := v.admin.trivet(t, "module", "query", query); r.Code != 0 || !strings.Contains(r.Out, "checkout") {
+		if r := v.admin.trivet(t, "sql", query); r.Code != 0 || !strings.Contains(r.Out, "checkout") {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}
 		return nil

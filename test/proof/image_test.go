@@ -54,7 +54,7 @@ func TestImageLoaderMemory(t *testing.T) {
 	before, start := currentRSS(t, os.Getpid()), time.Now()
 	reports := 0
 	result, err := image.Loader{Address: d.Address}.Load(t.Context(), archive, image.Options{
-		Unpack: true, Snapshotter: "native", Progress: func(int64) { reports++ },
+		Progress: func(int64) { reports++ },
 	})
 	archive.Close()
 	if err := <-written; err != nil {

@@ -110,7 +110,7 @@ func TestActorsShowFailures(t *testing.T) {
 
 	t.Run("panicking trace", func(t *testing.T) {
 		env := loginDebugUser(t, c)
-		trace := []string{"debug", "trace", nodeFlag, "--event", "sched:sched_switch", "--max-lines", "1"}
+		trace := []string{"debug", "trace", nodeFlag, "--event", "sched:sched_switch", "--count", "1"}
 		if err := fsutil.WriteFile(faults, []byte(`{"tracePanic": true}`), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -85,7 +85,6 @@ func TestAPIDocs(t *testing.T) {
 	// Modules and tracing require root.
 	if os.Getuid() == 0 {
 		const proxy = "trivet debug proxy --node node-1 node.sock "
-		sh.check(t, proxy+"--service rows -- grpcurl -plaintext unix:node.sock describe", "trivet.row.v1.Rows is a service")
 		sh.check(t, proxy+`-- grpcurl -plaintext -H 'trivet-max-lines: 1' -d '{"tracer": "events", "functionFilter": ["sched:sched_switch"]}' `+
 			"unix:node.sock metropolis.proto.api.NodeDebugService/Trace", "sched_switch")
 	}

@@ -61,7 +61,7 @@ func checkTrace(t *testing.T, env []string) {
 			_ = exec.CommandContext(ctx, "/bin/true").Run()
 		}
 	})
-	r := harness.Trivet(t, env, "debug", "trace", "--node", harness.NodeName, "--event", "sched:sched_process_exec", "--max-lines", "3")
+	r := harness.Trivet(t, env, "debug", "trace", "--node", harness.NodeName, "--event", "sched:sched_process_exec", "--count", "3")
 	if r.Code != 0 || strings.Count(r.Out, "sched_process_exec: filename=") != 3 {
 		t.Errorf("trace: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}

@@ -70,7 +70,7 @@ func TestGuestsRunOnNodes(t *testing.T) {
 	}
 
 	dir := filepath.Join(t.TempDir(), "exits")
-	c.MustRun(t, "module", "init", dir, "--guest", "c")
+	c.MustRun(t, "module", "init", dir, "--wasm")
 	must(errors.Join(os.Remove(dir+"/logic.c"), os.Remove(dir+"/module.yaml"), os.CopyFS(dir, os.DirFS("testdata/goguest"))))
 	logic, err := os.ReadFile(dir + "/logic.go")
 	must(err)
@@ -85,7 +85,7 @@ func TestGuestsRunOnNodes(t *testing.T) {
 	for _, action := range []string{"works", "works", "fails", "works", "works"} {
 		must(exec.Command("sh", "-c", "printf guest-"+action+" >/proc/self/comm").Run())
 	}
-	await(`{"n":4}`, "module", "query", "-o", "jsonl", "SELECT sum(exits) AS n FROM exits WHERE command LIKE 'guest-%'")
+	await(`{"n":4}`, "sql", "-o", "jsonl", "SELECT sum(exits) AS n FROM exits WHERE command LIKE 'guest-%'")
 	await("guest reported failure", "module", "status", "exits")
 
 	dir = t.TempDir()
@@ -99,5 +99,5 @@ func TestGuestsRunOnNodes(t *testing.T) {
 	must(os.WriteFile(dir+"/calls.bcc.c", []byte(strings.ReplaceAll(string(source), "-7", "-9")), 0o600))
 	deploy(dir)
 	_, _ = unix.Getpriority(-9, 42) // fails with EINVAL, which is 22
-	await(`{"a":42,"b":-22}`, "module", "query", "-o", "jsonl", `SELECT a, b FROM "priority-calls" WHERE probe = 'r'`)
+	await(`{"a":42,"b":-22}`, "sql", "-o", "jsonl", `SELECT a, b FROM "priority-calls" WHERE probe = 'r'`)
 }

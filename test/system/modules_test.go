@@ -64,9 +64,9 @@ func TestModulesRunOnNodes(t *testing.T) {
 	if r := c.Trivet(t, harness.OperatorContext, "module", "deploy", bad.writeBundle(t)); r.Code == 0 || !strings.Contains(r.Err, "sched_process_lunch") {
 		t.Errorf("deploy of a broken module: exit %d, stderr %q; want a failure that names the tracepoint", r.Code, r.Err)
 	}
-	ok("module", "undeploy", "lunch")
+	ok("module", "delete", "lunch")
 
-	ok("module", "undeploy", "exec-snoop")
+	ok("module", "delete", "exec-snoop")
 	list(`"name":"exec-snoop","state":"undeployed"`)
 	wait.For(t, waitTimeout, "the eBPF program is unloaded", func() error {
 		if n := countBPFPrograms(t, "on_exec"); n != 0 {
@@ -101,7 +101,7 @@ func testTables(t *testing.T, c *harness.Cluster) {
 	calls.wantRunning(t, c)
 	const both = "SELECT (SELECT count(*) FROM two_tables_calls) > 0 AS calls, (SELECT count(*) FROM two_tables_counts) > 0 AS counts"
 	stored := func() string {
-		return strings.Join(strings.Fields(c.MustRun(t, "module", "query", both, "-o", "jsonl").Out), "")
+		return strings.Join(strings.Fields(c.MustRun(t, "sql", both, "-o", "jsonl").Out), "")
 	}
 	wait.Until(t, "both tables have rows", func() bool { return stored() == `{"calls":true,"counts":true}` })
 	if r := c.Trivet(t, harness.OperatorContext, "module", "watch", m.name, "--for", "1s"); r.Code == 0 || !strings.Contains(r.Err, "two-tables_calls, two-tables_counts") {
@@ -141,11 +141,11 @@ func TestModulesSurviveHungServer(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer func() { _ = server.Signal(syscall.SIGCONT) }()
-			run(t, "module", "undeploy", "tcp-connect")
+			run(t, "module", "delete", "tcp-connect")
 			wantPrograms(t, 0)
 			run(t, "module", "deploy", "tcp-connect")
 			wantPrograms(t, 1)
-			run(t, "module", "query", `SELECT count(*) FROM "tcp-connect"`)
+			run(t, "sql", `SELECT count(*) FROM "tcp-connect"`)
 		})
 		c.WantSameState(t)
 	}

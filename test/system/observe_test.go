@@ -73,7 +73,7 @@ func TestObserve(t *testing.T) {
 		}
 	}
 	asDeveloper := func(args ...string) harness.Result { return c.Trivet(t, harness.ClientContext, args...) }
-	query := []string{"module", "query", "-o", "jsonl", `SELECT group_concat(row, ', ') AS rows FROM (SELECT DISTINCT
+	query := []string{"sql", "-o", "jsonl", `SELECT group_concat(row, ', ') AS rows FROM (SELECT DISTINCT
 		workload || ':' || remote_port || '>' || ifnull(peer_namespace || '/' || peer_workload, '?') AS row FROM "tcp-connect" ORDER BY 1)`}
 	awaitRows := func(want string) {
 		t.Helper()
@@ -94,7 +94,7 @@ func TestObserve(t *testing.T) {
 	}
 
 	asOperator("policy", "set", "shop", "--namespaces", "shop", "--allow", "connect")
-	asDeveloper("module", "query", "SELECT 1").WantFailure(t, render.ExitDenied, `does not allow "observe"`, "trivet policy allow shop observe")
+	asDeveloper("sql", "SELECT 1").WantFailure(t, render.ExitDenied, `does not allow "observe"`, "trivet policy allow shop observe")
 	asOperator("policy", "allow", "shop", "observe")
 	asDeveloper("module", "watch", "requests").WantFailure(t, render.ExitNotFound, "not found", "requests.enabled=true")
 	asOperator("module", "deploy", "tcp-connect")

@@ -69,11 +69,11 @@ func testAggregates(t *testing.T, c *harness.Cluster) {
 	run("", "deploy", "runq-latency")
 	run("", "deploy", "testdata/stacks")
 	filter, file := fmt.Sprint("--filter=pid=", startHostileProcess(t)), filepath.Join(t.TempDir(), "cpu.pb.gz")
-	run(";main;hot ", "profile", "stacks", filter, "--since=10m")
-	run("syscall", "profile", "stacks", filter, "--folded=-", "--pprof", file) // a kernel function
-	run("", "undeploy", "stacks")
-	run("", "undeploy", "runq-latency")
-	run("node="+harness.NodeName+"  total=", "histogram", "runq-latency", "--by=node")
+	run(";main;hot ", "watch", "stacks", filter, "--since=10m", "--save=-")
+	run("syscall", "watch", "stacks", filter, "--since=10m", "--save=-", "--save", file) // a kernel function
+	run("", "delete", "stacks")
+	run("", "delete", "runq-latency")
+	run("node="+harness.NodeName+"  total=", "watch", "runq-latency", "--since=1h", "--by=node")
 
 	data, _ := os.ReadFile(file)
 	p, err := profile.ParseData(data)
@@ -93,12 +93,13 @@ func testWorkloadProfile(t *testing.T, c *harness.Cluster, web, ledger *shellPod
 	}
 	asDeveloper := func(args ...string) harness.Result { return profile(harness.ClientContext, args...) }
 	ledger.run(t, "exec sha256sum /dev/zero")
-	if r := asDeveloper("-n", "shop", "-w", "web"); r.Code != 0 || r.Out != "" || !strings.Contains(r.Err, "0 samples") || !strings.Contains(r.Err, "idle") {
+	if r := asDeveloper("-n", "shop", "web"); r.Code != 0 || r.Out != "" || !strings.Contains(r.Err, "0 samples") || !strings.Contains(r.Err, "idle") {
 		t.Errorf("profile of an idle workload: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
-	asDeveloper("-n", "bank", "-w", "ledger").WantFailure(t, render.ExitDenied, `"observe"`, "trivet policy")
-	asDeveloper("-n", "shop", "-w", "wbe").WantFailure(t, render.ExitNotFound, `"wbe" not found`, "trivet workload list")
-	asDeveloper("--node", "near").WantFailure(t, render.ExitDenied, "requires the operator or debug role", "-w")
+	asDeveloper("-n", "bank", "ledger").WantFailure(t, render.ExitDenied, `"observe"`, "trivet policy")
+	asDeveloper("-n", "shop", "wbe").WantFailure(t, render.ExitNotFound, `"wbe" not found`, "trivet workload list")
+	asDeveloper("-n", "shop", "pod/web-9").WantFailure(t, render.ExitNotFound, `pod "web-9" not found`, "")
+	asDeveloper("--node", "near").WantFailure(t, render.ExitDenied, "requires the operator or debug role", "trivet profile WORKLOAD")
 
 	web.run(t, "exec "+buildSpinner(t))
 	page := filepath.Join(t.TempDir(), "flame.html")
@@ -112,17 +113,17 @@ func testWorkloadProfile(t *testing.T, c *harness.Cluster, web, ledger *shellPod
 		})
 		return r
 	}
-	await(`%  +hot +main\n`, func() harness.Result { return asDeveloper("-n", "shop", "-w", "web", "--html", page) })
+	await(`%  +hot +main\n`, func() harness.Result { return asDeveloper("-n", "shop", "pod/web-0", "--save", page) })
 	if html, err := os.ReadFile(page); !strings.Contains(string(html), `"hot"`) {
 		t.Errorf("the flame graph lacks the hot function: %v", err)
 	}
-	r := await(`;main;hot;.*getppid;\[kernel\] `, func() harness.Result { return asDeveloper("-n", "shop", "-w", "web", "--folded", "-") })
+	r := await(`;main;hot;.*getppid;\[kernel\] `, func() harness.Result { return asDeveloper("-n", "shop", "web", "--save", "-") })
 	if strings.Contains(r.Out, "_[k]") || strings.Contains(r.Out, "sha256sum") {
 		t.Errorf("a developer sees the kernel or another namespace:\n%s", r.Out)
 	}
-	await(`(?ms)^sha256sum;.*^spin;[^\n]*;main;hot;[^\n]*_\[k\]`, func() harness.Result { return profile(harness.OperatorContext, "--node", "near", "--folded", "-") })
+	await(`(?ms)^sha256sum;.*^spin;[^\n]*;main;hot;[^\n]*_\[k\]`, func() harness.Result { return profile(harness.OperatorContext, "--node", "near", "--save", "-") })
 	await(`^(spin;.*\n)+$`, func() harness.Result {
-		return profile(harness.OperatorContext, "--node", "near", "--pid", fmt.Sprint(web.pid), "--folded", "-")
+		return profile(harness.OperatorContext, "--node", "near", "--pid", fmt.Sprint(web.pid), "--save", "-")
 	})
 }
 
@@ -145,7 +146,7 @@ func TestProfile(t *testing.T) {
 	c.Modules = false
 	c.AddNode(t, "far", []byte("workloads:"+strings.Replace(startShellPod(t, "shop", "web", farNet, farEnd).entry, "web-0", "web-1", 1)))
 	wait.For(t, waitTimeout, "the profile names the pod that it lacks", func() error {
-		r := c.Trivet(t, harness.ClientContext, "profile", "--for", "1s", "-n", "shop", "-w", "web", "-o", "json")
+		r := c.Trivet(t, harness.ClientContext, "profile", "--for", "1s", "-n", "shop", "web", "-o", "json")
 		if r.Code != 1 || !strings.Contains(r.Out, `"hot"`) || !strings.Contains(r.Err, "pod web-1 on node far was not sampled: modules are disabled") {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}

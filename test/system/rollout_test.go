@@ -72,12 +72,16 @@ func TestRolloutExitStatus(t *testing.T) {
 
 	run(succeeds, "not confirmed", "deploy", v2, "--bake", "1h", "--skip-preflight", "--wait=false")
 	run(succeeds, "paused", "pause", "exec-snoop")
-	run(fails, "stopped waiting", "resume", "exec-snoop", "--timeout", "3s")
-	run(succeeds, "1 running", "abort", "exec-snoop")
+	run(fails, "stopped waiting", "deploy", "exec-snoop", "--timeout", "3s")
+	run(succeeds, "running, wave 1", "list")
+	run(succeeds, "paused", "pause", "exec-snoop")
+	run(fails, "still in progress", "deploy", v1)
+	run(succeeds, "running, wave 1", "deploy", v2, "--wait=false")
+	run(succeeds, digest1, "rollback", "exec-snoop", "-o", "json")
 
 	if err := c.Node.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	run(fails, "is absent", "deploy", v2)
-	run(succeeds, "is absent", "undeploy", "exec-snoop")
+	run(succeeds, "is absent", "delete", "exec-snoop")
 }

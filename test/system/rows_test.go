@@ -61,7 +61,7 @@ func TestModuleWatchAndQuery(t *testing.T) {
 		t.Errorf("unexpected row %+v", row)
 	}
 
-	query := []string{"module", "query", `SELECT DISTINCT arguments, node FROM "exec-snoop" WHERE arguments LIKE '%rows-witness seen'`, "-o", "jsonl"}
+	query := []string{"sql", `SELECT DISTINCT arguments, node FROM "exec-snoop" WHERE arguments LIKE '%rows-witness seen'`, "-o", "jsonl"}
 	wait.For(t, waitTimeout, "the query returns the row", func() error {
 		if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != 0 || strings.TrimSpace(r.Out) != fmt.Sprintf(`{"arguments":%q,"node":%q}`, witness+" seen", harness.NodeName) {
 			return fmt.Errorf("exit %d, %s%s", r.Code, r.Out, r.Err)
@@ -69,7 +69,7 @@ func TestModuleWatchAndQuery(t *testing.T) {
 		return nil
 	})
 	// An oversized query fails for its caller and leaves the watch connected.
-	if r := c.Trivet(t, harness.OperatorContext, "module", "query", "SELECT length(repeat('x', 200000000))"); r.Code == 0 || !strings.Contains(r.Err, "for one value") {
+	if r := c.Trivet(t, harness.OperatorContext, "sql", "SELECT length(repeat('x', 200000000))"); r.Code == 0 || !strings.Contains(r.Err, "for one value") {
 		t.Errorf("oversized query: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 	if text := watch.Stderr(); strings.Contains(text, "disconnected") {
@@ -158,7 +158,7 @@ func wantClusterCount(t *testing.T, c *harness.Cluster, witness string) []string
 		}
 	}
 	sql := fmt.Sprintf(`SELECT count(*) n, count(DISTINCT node) nodes FROM "exec-snoop" WHERE arguments = '%s counted'`, witness)
-	count := []string{"module", "query", sql, "--since", "10m", "-o", "jsonl"}
+	count := []string{"sql", sql, "--since", "10m", "-o", "jsonl"}
 	wait.For(t, waitTimeout, "the query counts the rows of both nodes", func() error {
 		if r := c.MustRun(t, count...); r.Out != countOnTwoNodes {
 			return errors.New(r.Out + r.Err)

@@ -69,7 +69,7 @@ func (m *testModule) deploy(t *testing.T, c *harness.Cluster) {
 
 func (m *testModule) undeploy(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	c.MustRun(t, "module", "undeploy", m.name)
+	c.MustRun(t, "module", "delete", m.name)
 	m.awaitUnloaded(t)
 }
 
@@ -87,21 +87,21 @@ func (m *testModule) awaitUnloaded(t *testing.T) {
 }
 
 // wantRunning checks that this version is loaded and that a new event appears in
-// both "module watch" and "module query".
+// both "module watch" and "sql".
 func (m *testModule) wantRunning(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	m.wantLoaded(t)
 	m.awaitStoredRow(t, c, m.startWatch(t, c).awaitNewRow(t))
 }
 
-// awaitStoredRow waits until "module query" returns the row with the given marker.
+// awaitStoredRow waits until "sql" returns the row with the given marker.
 // Rows are stored in batches, so the result may be empty at first, but no query may fail.
 func (m *testModule) awaitStoredRow(t *testing.T, c *harness.Cluster, marker string) {
 	t.Helper()
 	// An exact match excludes the exec event of the query command itself.
 	query := fmt.Sprintf("SELECT arguments FROM %q WHERE arguments = '/bin/true %s'", m.name, marker)
-	wait.Until(t, "module query returns the row", func() bool {
-		return strings.Contains(c.MustRun(t, "module", "query", query, "-o", "jsonl").Out, marker)
+	wait.Until(t, "sql returns the row", func() bool {
+		return strings.Contains(c.MustRun(t, "sql", query, "-o", "jsonl").Out, marker)
 	})
 }
 

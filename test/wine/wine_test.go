@@ -310,21 +310,20 @@ func (l laptop) testProjectFile(t *testing.T) {
 func (l laptop) testSavedFiles(t *testing.T) {
 	l.MustRun(t, "trivet", "operator", "snapshot", "save", "backup")
 	l.wantPrivate(t, "backup")
-	l.MustRun(t, "trivet", "module", "key", "signing")
+	l.MustRun(t, "trivet", "module", "build", "exec-snoop", "--file", "snoop.trivet", "--key-file", "signing")
 	l.wantPrivate(t, "signing")
 	l.WriteFile(t, "signing", redirected(l.ReadFile(t, "signing")))
-	l.MustRun(t, "trivet", "module", "build", "exec-snoop", "--file", "snoop.trivet")
-	l.MustRun(t, "trivet", "module", "sign", "snoop.trivet", "--key-file", "signing")
+	l.MustRun(t, "trivet", "module", "build", "snoop.trivet", "--key-file", "signing")
 }
 
 func (l laptop) testQuery(t *testing.T) {
 	l.MustRun(t, "trivet", "module", "deploy", "exec-snoop")
-	defer l.cluster.MustRun(t, "module", "undeploy", "exec-snoop")
+	defer l.cluster.MustRun(t, "module", "delete", "exec-snoop")
 	marker := rand.Text()
 	must(t, exec.Command("/bin/true", marker).Run())
 	query := fmt.Sprintf(`SELECT count(*) AS n FROM exec_snoop WHERE arguments = '/bin/true %s'`, marker)
 	wait.For(t, timeout, "the query finds the row", func() error {
-		if got := l.MustRun(t, "trivet", "module", "query", query, "-o", "jsonl"); got != `{"n":1}` {
+		if got := l.MustRun(t, "trivet", "sql", query, "-o", "jsonl"); got != `{"n":1}` {
 			return fmt.Errorf("result = %s", got)
 		}
 		return nil

@@ -183,7 +183,7 @@ func (s *nodeScan) next() (bool, error) {
 	s.received++
 	if s.received > s.limits.ScanRows {
 		return false, sqlvalue.TooLarge("%d matching rows in %s", s.limits.ScanRows, s.Module).
-			WithHint("select less with WHERE or --since, or raise --max-scan; %s", sqlvalue.PostgresHint)
+			WithHint("select less with WHERE or --since; %s", sqlvalue.PostgresHint)
 	}
 	s.batch.Data, _ = rowset.DecodeRow(s.batch.Data, s.row) // the stream has validated it
 	s.batch.Len--

@@ -75,10 +75,7 @@ type plan struct {
 // configuration does not list it.
 func planModule(root *fsm.Root, name, digest string, now time.Time) plan {
 	m, _ := root.Module(name)
-	var last *commandv1.RolloutRow
-	for rollout := range root.RolloutsOf(name) {
-		last = rollout
-	}
+	last := lastRollout(root, name)
 	_, rolling := root.UnfinishedRollout(name)
 	deployed := m.GetState() == deployer.ModuleState_DEPLOYED
 	ours := last != nil && last.GetCreatedBy() == ""

@@ -4,7 +4,6 @@ package moduleapi
 
 import (
 	"context"
-	"slices"
 
 	"google.golang.org/grpc/codes"
 
@@ -17,27 +16,100 @@ import (
 	modulev1 "trivet/proto/trivet/module/v1"
 )
 
-// Deploy starts a rollout, which the module's actor on the leader then drives.
+// Deploy starts or continues a rollout, which the module's actor on the leader then drives.
 func (s *Service) Deploy(ctx context.Context, req *modulev1.DeployRequest) (*modulev1.DeployResponse, error) {
-	strategy := req.GetStrategy()
-	m, err := s.proposeChange(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_StartRollout{StartRollout: &commandv1.StartRollout{
-		Module:           req.GetName(),
-		Digest:           req.GetDigest(),
-		Selector:         req.GetSelector(),
-		Waves:            strategy.GetWaves(),
-		MaxUnavailable:   strategy.GetMaxUnavailable(),
-		BakeTime:         int64(strategy.GetBakeTime().AsDuration()),
-		FailureThreshold: strategy.GetFailureThreshold(),
-		Preflight:        !strategy.GetSkipPreflight(),
-	}}})
+	root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
+	if err != nil {
+		return nil, err
+	}
+	cmds, err := planDeploy(root, req, roles.Caller(ctx).Name)
+	if err != nil {
+		return nil, err
+	}
+	m, err := s.proposeChange(ctx, req.GetName(), cmds...)
 	return &modulev1.DeployResponse{Module: m}, err
 }
 
-// Undeploy stops a module on all nodes.
+// planDeploy returns the commands that carry out the request of the user with the given name.
+func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*commandv1.Command, error) {
+	name, strategy := req.GetName(), req.GetStrategy()
+	start := &commandv1.StartRollout{
+		Module: name, Digest: req.GetDigest(), Selector: req.GetSelector(), Waves: strategy.GetWaves(),
+		BakeTime: int64(strategy.GetBakeTime().AsDuration()), FailureThreshold: strategy.GetFailureThreshold(), Preflight: !strategy.GetSkipPreflight(),
+	}
+	hasPlan := len(start.Selector)+len(start.Waves) > 0 || start.BakeTime != 0 || start.FailureThreshold != 0
+	module, _ := root.Module(name)
+	last := lastRollout(root, name)
+	_, rollingOut := root.UnfinishedRollout(name)
+	retry := resetFailed(root, name)
+	if start.Digest == "" {
+		failing := len(retry) > 0
+		switch isDeployed := module.GetState() == deployer.ModuleState_DEPLOYED; {
+		case last == nil:
+			return nil, errs.New(codes.NotFound, fsm.ReasonModuleNotFound, "module %q not found", name)
+		case isDeployed && !rollingOut && !hasPlan && (failing || last.GetState() != commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK):
+			return retry, nil
+		case last.GetState() == commandv1.RolloutState_ROLLOUT_STATE_ABORTED && module.GetDigest() != "":
+			// Nobody wants the version whose rollout was canceled.
+			last = &commandv1.RolloutRow{ToDigest: module.GetDigest(), Selector: module.GetSelector()}
+		}
+		start.Digest = last.GetToDigest()
+	}
+	continues := rollingOut && start.Digest == last.GetToDigest()
+	if (continues || req.GetDigest() == "") && len(start.Selector) == 0 {
+		start.Selector = last.GetSelector()
+	}
+	if (continues || req.GetDigest() == "") && !hasPlan {
+		start.Waves, start.BakeTime, start.FailureThreshold = last.GetWaves(), last.GetBakeTime(), last.GetFailureThreshold()
+	}
+	// The state machine accepts the plan of the unfinished rollout, and refuses any other.
+	cmds := []*commandv1.Command{{Op: &commandv1.Command_StartRollout{StartRollout: start}}}
+	if !continues {
+		return cmds, nil
+	}
+	cmds = append(cmds, retry...)
+	if last.GetState() == commandv1.RolloutState_ROLLOUT_STATE_PAUSED {
+		cmds = append(cmds, controlRollout(last, commandv1.RolloutState_ROLLOUT_STATE_RUNNING, user))
+	}
+	return cmds, nil
+}
+
+// lastRollout returns the latest rollout of a module, or nil.
+func lastRollout(root *fsm.Root, module string) (last *commandv1.RolloutRow) {
+	for rollout := range root.RolloutsOf(module) {
+		last = rollout
+	}
+	return last
+}
+
+// resetFailed returns the command, if any is needed, that retries the instances that failed.
+func resetFailed(root *fsm.Root, module string) []*commandv1.Command {
+	reset := &commandv1.ResetInstances{Module: module}
+	for i := range root.InstancesOf(module) {
+		if i.GetState() == deployer.ModuleInstanceState_FAILED {
+			reset.Items = append(reset.Items, &commandv1.ResetInstances_Item{Node: i.GetNode(), SeenModifyRevision: i.GetModifyRevision()})
+		}
+	}
+	if len(reset.Items) == 0 {
+		return nil
+	}
+	return []*commandv1.Command{{Op: &commandv1.Command_ResetInstances{ResetInstances: reset}}}
+}
+
+func controlRollout(rollout *commandv1.RolloutRow, state commandv1.RolloutState, user string) *commandv1.Command {
+	return &commandv1.Command{Op: &commandv1.Command_ControlRollout{
+		ControlRollout: &commandv1.ControlRollout{Id: rollout.GetId(), State: state, Message: "requested by " + user},
+	}}
+}
+
+// Undeploy stops a module on all nodes, also on those that failed to stop it before.
 func (s *Service) Undeploy(ctx context.Context, req *modulev1.UndeployRequest) (*modulev1.UndeployResponse, error) {
-	m, err := s.proposeChange(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_UndeployModule{
-		UndeployModule: &commandv1.UndeployModule{Name: req.GetName()},
-	}})
+	root, _, err := s.readModule(ctx, req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	cmds := []*commandv1.Command{{Op: &commandv1.Command_UndeployModule{UndeployModule: &commandv1.UndeployModule{Name: req.GetName()}}}}
+	m, err := s.proposeChange(ctx, req.GetName(), append(cmds, resetFailed(root, req.GetName())...)...)
 	return &modulev1.UndeployResponse{Module: m}, err
 }
 
@@ -52,31 +124,8 @@ func (s *Service) Control(ctx context.Context, req *modulev1.ControlRequest) (*m
 		return nil, errs.Errorf(codes.FailedPrecondition, "module %q has no rollout in progress", req.GetName()).
 			WithHint("see the result of the last rollout with: trivet module list")
 	}
-	m, err := s.proposeChange(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_ControlRollout{
-		ControlRollout: &commandv1.ControlRollout{Id: rollout.GetId(), State: rolloutStateFromAPI(req.GetState()), Message: req.GetMessage()},
-	}})
+	m, err := s.proposeChange(ctx, req.GetName(), controlRollout(rollout, rolloutStateFromAPI(req.GetState()), roles.Caller(ctx).Name))
 	return &modulev1.ControlResponse{Module: m}, err
-}
-
-// Retry resets the selected instances so that they are assigned again.
-func (s *Service) Retry(ctx context.Context, req *modulev1.RetryRequest) (*modulev1.RetryResponse, error) {
-	root, _, err := s.readModule(ctx, req.GetName())
-	if err != nil {
-		return nil, err
-	}
-	reset := &commandv1.ResetInstances{Module: req.GetName()}
-	for i := range root.InstancesOf(req.GetName()) {
-		named := slices.Contains(req.GetNodes(), i.GetNode())
-		failed := i.GetState() == deployer.ModuleInstanceState_FAILED
-		if named || (len(req.GetNodes()) == 0 && failed) {
-			reset.Items = append(reset.Items, &commandv1.ResetInstances_Item{Node: i.GetNode(), SeenModifyRevision: i.GetModifyRevision()})
-		}
-	}
-	if len(reset.GetItems()) < len(req.GetNodes()) {
-		return nil, errs.Errorf(codes.NotFound, "not all of the nodes %q have an instance of module %q", req.GetNodes(), req.GetName())
-	}
-	m, err := s.proposeChange(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_ResetInstances{ResetInstances: reset}})
-	return &modulev1.RetryResponse{Module: m}, err
 }
 
 // Delete deletes an undeployed module.
@@ -87,10 +136,12 @@ func (s *Service) Delete(ctx context.Context, req *modulev1.DeleteRequest) (*mod
 	return new(modulev1.DeleteResponse), err
 }
 
-// proposeChange commits cmd on behalf of the caller and returns the updated module.
-func (s *Service) proposeChange(ctx context.Context, name string, cmd *commandv1.Command) (*modulev1.Module, error) {
-	if _, err := s.cfg.Core.Propose(ctx, roles.Caller(ctx).String(), nil, cmd); err != nil {
-		return nil, err
+// proposeChange commits cmds in order on behalf of the caller and returns the updated module.
+func (s *Service) proposeChange(ctx context.Context, name string, cmds ...*commandv1.Command) (*modulev1.Module, error) {
+	for _, cmd := range cmds {
+		if _, err := s.cfg.Core.Propose(ctx, roles.Caller(ctx).String(), nil, cmd); err != nil {
+			return nil, err
+		}
 	}
 	root, row, err := s.readModule(ctx, name)
 	if err != nil {

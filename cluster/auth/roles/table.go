@@ -146,7 +146,6 @@ var table = map[string][]pki.Role{
 	moduleSvc + "Deploy":   roles(pki.RoleOperator),
 	moduleSvc + "Undeploy": roles(pki.RoleOperator),
 	moduleSvc + "Control":  roles(pki.RoleOperator),
-	moduleSvc + "Retry":    roles(pki.RoleOperator),
 	moduleSvc + "Delete":   roles(pki.RoleOperator),
 	moduleSvc + "Get":      roles(pki.RoleOperator, pki.RoleViewer),
 	moduleSvc + "List":     roles(pki.RoleOperator, pki.RoleViewer),

@@ -18,8 +18,8 @@ import (
 var templates embed.FS
 
 // Init creates a working module in dir, whose last element is the module's name, and
-// returns the names of its files. guest is "c" or empty. Init overwrites nothing.
-func Init(dir, guest string) ([]string, error) {
+// returns the names of its files. wasm adds a guest in C. Init overwrites nothing.
+func Init(dir string, wasm bool) ([]string, error) {
 	abs, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, err
@@ -30,13 +30,8 @@ func Init(dir, guest string) ([]string, error) {
 			WithHint("use up to 63 lowercase letters, digits and single dashes, as in slow-reads")
 	}
 	files := []string{modbundle.ManifestFile, mainSource, "event.h", "trivet.h"}
-	switch guest {
-	case "":
-	case "c":
+	if wasm {
 		files = append(files, cGuest, "trivet_guest.h")
-	default:
-		return nil, errs.Errorf(codes.InvalidArgument, "no template for guest language %q", guest).
-			WithHint("use c; docs/guides/modules/writing.md shows guests in Go and Rust")
 	}
 	for _, file := range files {
 		if _, err := os.Lstat(filepath.Join(dir, file)); err == nil {
@@ -47,7 +42,7 @@ func Init(dir, guest string) ([]string, error) {
 		return nil, err
 	}
 	for _, file := range files {
-		content, err := renderFile(file, name, guest)
+		content, err := renderFile(file, name, wasm)
 		if err != nil {
 			return nil, err
 		}
@@ -58,7 +53,7 @@ func Init(dir, guest string) ([]string, error) {
 	return files, nil
 }
 
-func renderFile(file, name, guest string) ([]byte, error) {
+func renderFile(file, name string, wasm bool) ([]byte, error) {
 	if strings.HasPrefix(file, "trivet") && strings.HasSuffix(file, ".h") {
 		return headers.ReadFile("include/" + file)
 	}
@@ -67,6 +62,6 @@ func renderFile(file, name, guest string) ([]byte, error) {
 		return nil, err
 	}
 	var out bytes.Buffer
-	err = t.Execute(&out, map[string]string{"Name": name, "Guest": guest})
+	err = t.Execute(&out, map[string]any{"Name": name, "Guest": wasm})
 	return out.Bytes(), err
 }

@@ -35,7 +35,7 @@ func Verify(trusted []ed25519.PublicKey, d Digest, signature []byte) (ed25519.Pu
 		problem = "is not signed"
 	}
 	return nil, errs.Errorf(codes.PermissionDenied, "bundle %s %s", d, problem).
-		WithHint("run `trivet module sign` with a key listed under modules.trust in the server and node configuration; " +
+		WithHint("run `trivet module build MODULE --key-file KEY` with a key listed under modules.trust in the server and node configuration; " +
 			"on Kubernetes, the keys are the chart value modules.trustedKeys")
 }
 
@@ -138,5 +138,5 @@ func parseKey[K any](file []byte, kind string, parse func([]byte) (any, error)) 
 
 func badKey(err error) error {
 	return errs.Errorf(codes.InvalidArgument, "invalid ed25519 key: %w", err).
-		WithHint("generate one with `trivet module key` or `openssl genpkey -algorithm ed25519`")
+		WithHint("let `trivet module build MODULE --key-file NEW_FILE` create one, or use `openssl genpkey -algorithm ed25519`")
 }

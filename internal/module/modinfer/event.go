@@ -85,7 +85,7 @@ func (r *resolver) resolveEventColumns() error {
 func (r *resolver) chooseFraming(s stream, siblings []btf.Type, flexible bool) (modbundle.Framing, error) {
 	size := r.m.Size
 	exact := slices.Contains(s.sizes, size)
-	if alike := filter(siblings, func(t btf.Type) bool { return bpfobject.Sizeof(t) == size }); len(alike) > 1 && r.Struct != "" {
+	if alike := filter(siblings, func(t btf.Type) bool { return bpfobject.Sizeof(t) == size }); len(alike) > 1 && r.chosenStruct {
 		r.warnf("%s have the same size, so all such events are decoded as %s; --program can separate them", describeTypes(alike), r.m.Struct)
 	}
 	switch {
@@ -95,7 +95,7 @@ func (r *resolver) chooseFraming(s stream, siblings []btf.Type, flexible bool) (
 		return "", nil
 	case !exact:
 		return "", mismatch("%s has %d bytes, but the events have %v", r.m.Struct, size, s.sizes).
-			WithHint("choose another type with --struct, or set framing: variable")
+			WithHint("in a file for --manifest, choose another type with `struct: NAME`, or write `framing: variable`")
 	case slices.Max(s.sizes) == size && !slices.ContainsFunc(siblings, func(t btf.Type) bool { return bpfobject.Sizeof(t) != size }):
 		return modbundle.Variable, nil // the shorter events are prefixes
 	}
@@ -124,7 +124,7 @@ func (r *resolver) findRowType(s stream) (t btf.Type, candidates []btf.Type, err
 	candidates = r.listCandidates(s, locals)
 	if name := cmp.Or(r.m.Struct, r.findGadgetType()); name != "" {
 		// A bundle keeps the name after its DWARF has been removed.
-		if t = r.lookupStruct(name, locals); t == nil && (r.Struct != "" || !r.hasLayout()) {
+		if t = r.lookupStruct(name, locals); t == nil && !r.hasLayout() {
 			return nil, nil, mismatch("the object has no struct %s; candidates: %s", name, describeTypes(candidates))
 		}
 		return t, candidates, nil
@@ -136,7 +136,7 @@ func (r *resolver) findRowType(s stream) (t btf.Type, candidates []btf.Type, err
 		return named[0], candidates, nil
 	}
 	return nil, nil, incomplete("several types fit the events in map %s: %s", r.m.Events, describeTypes(candidates)).
-		WithHint("choose one, as in --struct %s", candidates[0].TypeName())
+		WithHint("choose one: write the line `struct: %s` in a file, and pass that with --manifest", candidates[0].TypeName())
 }
 
 func (r *resolver) hasDeclaredFields(t btf.Type) bool {

@@ -43,7 +43,6 @@ type Overrides struct {
 	// Output selects a single table by its name, or names a map, an iterator or
 	// comma-separated variables.
 	Output     string
-	Struct     string
 	Interval   time.Duration
 	Privileged bool
 }
@@ -172,9 +171,11 @@ type resolver struct {
 	variables []bpfobject.Variable
 	facts     *bpfflow.Facts
 	hasGuest  bool
-	gadget    *gadget.Object // nil for other objects
-	metadata  gadget.Metadata
-	caveats   *[]string // of the module's manifest, which each table copies
+	// chosenStruct is set if the user names the type of the events and leaves their layout open.
+	chosenStruct bool
+	gadget       *gadget.Object // nil for other objects
+	metadata     gadget.Metadata
+	caveats      *[]string // of the module's manifest, which each table copies
 }
 
 // addCaveat records a lasting limit of the module's rows.

@@ -19,7 +19,7 @@ func (r *resolver) reconstructColumns(s stream) error {
 	leaves := listWrittenFields(s.region(0))
 	switch {
 	case bpfobject.HasDWARF(r.object):
-		return incomplete("no struct fits the events in map %s", r.m.Events).WithHint("name one with --struct, or %s", hint)
+		return incomplete("no struct fits the events in map %s", r.m.Events).WithHint("name one with `struct: NAME` in a file for --manifest, or %s", hint)
 	case len(leaves) == 0 || len(s.sizes) > 1:
 		return incomplete("the object has no struct type for the events in map %s; it is usually only in DWARF, which llvm-strip and bpftool remove", r.m.Events).
 			WithHint("use the object as clang -g wrote it, or %s", hint)

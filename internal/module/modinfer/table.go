@@ -23,8 +23,8 @@ type plan struct {
 func (r *resolver) resolveTables() error {
 	if r.m.Decoder != "" {
 		// The decoder determines the output, so the programs need no analysis.
-		if r.hasGuest || r.Output != "" || r.Struct != "" || r.Interval != 0 {
-			return mismatch("a module with a decoder cannot have a guest, or another map, struct or interval")
+		if r.hasGuest || r.Output != "" || r.Interval != 0 {
+			return mismatch("a module with a decoder cannot have a guest, or another map or interval")
 		}
 		return nil
 	}
@@ -81,8 +81,8 @@ func (r *resolver) planTables(found outputs) (plans []plan, err error) {
 		plans = []plan{r.selectTable(plans)}
 	case len(plans) == 0:
 		return r.chooseTables(found)
-	case r.m.Source() == "" && (len(r.m.Columns) > 0 || r.hasGuest || r.Struct != ""):
-		return nil, mismatch("with several tables, columns, a guest and --struct require events or poll beside them, or --map")
+	case r.m.Source() == "" && (len(r.m.Columns) > 0 || r.hasGuest || r.m.Struct != ""):
+		return nil, mismatch("with several tables, columns, a guest and struct require events or poll beside them, or --map")
 	}
 	written := strings.Split(strings.Join(found.all(), ","), ",")
 	for _, p := range plans {
@@ -134,7 +134,7 @@ func (r *resolver) chooseTables(found outputs) (plans []plan, err error) {
 	case r.usesHeader():
 		rest = nil // the author would have declared them
 	}
-	describesOne := len(r.m.Columns)+len(r.m.Metrics) > 0 || r.m.Struct+r.Struct != "" || r.hasGuest || r.m.Sample
+	describesOne := len(r.m.Columns)+len(r.m.Metrics) > 0 || r.m.Struct != "" || r.hasGuest || r.m.Sample
 	switch {
 	case len(best) == 0:
 		return nil, incomplete("found no ring buffer, perf event array, map or variable that the programs write to").
@@ -175,12 +175,10 @@ func (r *resolver) resolveTable(p plan, found outputs) (modbundle.Output, error)
 	t.m = new(*r.m)
 	t.m.Output = p.Output
 	if p.Name != "" {
-		t.hasGuest, t.GuestRow, t.Struct, t.m.WasmFunction = false, nil, "", ""
+		t.hasGuest, t.GuestRow, t.m.WasmFunction = false, nil, ""
 	}
-	if t.Struct != "" && t.m.Struct != "" && t.Struct != t.m.Struct {
-		t.m.Columns, t.m.Size, t.m.Framing = nil, 0, "" // they describe another type
-	}
-	t.m.Struct = strings.TrimPrefix(cmp.Or(t.Struct, t.m.Struct), "struct ")
+	t.m.Struct = strings.TrimPrefix(t.m.Struct, "struct ")
+	t.chosenStruct = t.m.Struct != "" && !t.hasLayout()
 	if err := t.setOutput(p.source, found); err != nil {
 		return t.m.Output, err
 	}

@@ -55,7 +55,7 @@ func (l Limits) CheckMaps(specs map[string]*ebpf.MapSpec, cpus, perfBytes int) e
 	if limit := cmp.Or(int(l.MaxMapMiB), 192+2*cpus); total > float64(limit)*mib {
 		return errs.Errorf(codes.ResourceExhausted, "maps need %.0f MiB of kernel memory (%.0f MiB for %s), limit is %d MiB",
 			math.Ceil(total/mib), largestSize/mib, largest, limit).
-			WithHint("set smaller sizes under maps in module.yaml, or raise modules.maxMapMiB on nodes or --max-map-mib for 'module run'")
+			WithHint("set smaller sizes under maps in module.yaml, or raise modules.maxMapMiB on nodes")
 	}
 	return nil
 }

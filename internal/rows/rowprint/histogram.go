@@ -34,7 +34,7 @@ func explainHistogramError(err error, columns rowset.Columns) error {
 func (p *Printer) printHistograms() error {
 	all := p.histograms.Histograms()
 	p.histograms = histogram.Set{By: p.options.By}
-	for _, h := range keepTop(p, all, "histograms") {
+	for _, h := range all {
 		if err := p.printHistogram(h); err != nil {
 			return err
 		}

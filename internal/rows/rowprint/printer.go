@@ -19,7 +19,7 @@ import (
 var ErrLimit = errors.New("row limit reached")
 
 const (
-	// histogramInterval is the default of [Options.Every] on a terminal.
+	// histogramInterval is the time between live histograms on a terminal.
 	histogramInterval = 5 * time.Second
 	// topDelay is the time for which a top list waits for the other blocks of a poll
 	// and for other nodes. It is shorter than the usual polling interval.
@@ -43,10 +43,10 @@ type Printer struct {
 }
 
 // New returns a Printer, which must be closed if it is live. It fails if the options
-// conflict or a profile cannot be created.
+// conflict.
 func New(out *render.Printer, o Options) (*Printer, error) {
-	if err := cmp.Or(o.validate(), o.CheckProfileFiles(out)); err != nil {
-		return nil, err
+	if o.SaveProfile != nil && o.By != nil {
+		return nil, render.Usagef("--save cannot be combined with --by")
 	}
 	return &Printer{options: o, out: out, rows: rowWriter{out: out, live: o.Live}, histograms: histogram.Set{By: o.By}}, nil
 }
@@ -101,18 +101,18 @@ func (p *Printer) dispatch(b rowset.Block) error {
 	if err := o.Check(b.Columns); err != nil || b.Len == 0 {
 		return err
 	}
-	liveTable := o.Live && !o.Raw && !p.out.Format.Structured()
-	summarize := o.wantsHistogram() || o.Top > 0 || liveTable
 	switch {
-	case o.WantsProfile():
-		return p.addStacks(b)
-	case summarize && histogram.Supports(b.Columns):
-		liveOnTerminal := o.Live && p.out.Width > 0
-		if o.Every > 0 || liveOnTerminal {
-			p.scheduleSummaries(cmp.Or(o.Every, histogramInterval))
+	case o.SaveProfile != nil:
+		if err := p.profile.AddRows(b); err != nil {
+			return render.Usagef("profile is incomplete: %w", err).WithHint("select a shorter time, a namespace or a workload")
+		}
+		return nil
+	case (o.Histograms || o.By != nil) && histogram.Supports(b.Columns):
+		if o.Live && p.out.Width > 0 {
+			p.scheduleSummaries(histogramInterval)
 		}
 		return explainHistogramError(p.histograms.Add(b), b.Columns)
-	case summarize && rankColumn(b.Columns) >= 0:
+	case o.Live && !p.out.Format.Structured() && rankColumn(b.Columns) >= 0:
 		p.scheduleSummaries(topDelay)
 		p.top.add(b)
 		if p.top.size > maxTopSize {
@@ -151,23 +151,14 @@ func (p *Printer) printSummaries() {
 func (p *Printer) Close() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.options.WantsProfile() {
-		return cmp.Or(p.err, p.options.SaveProfile(p.out, &p.profile))
+	if p.options.SaveProfile != nil {
+		return cmp.Or(p.err, p.options.SaveProfile(&p.profile))
 	}
 	p.printSummaries()
 	if p.err != nil {
 		return p.err
 	}
 	return p.rows.close()
-}
-
-// keepTop applies [Options.Top] to a sorted list.
-func keepTop[T any](p *Printer, sorted []T, noun string) []T {
-	if n := p.options.Top; n > 0 && uint(len(sorted)) > n {
-		p.out.Notef("showing %d of %d %s", n, len(sorted), noun)
-		return sorted[:n]
-	}
-	return sorted
 }
 
 func writeOutput(w io.Writer, data []byte) error {

@@ -1,11 +1,10 @@
 package rowprint
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"math"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -17,7 +16,6 @@ import (
 	"trivet/internal/render"
 	"trivet/internal/rows/stackprof"
 	"trivet/rowset"
-	"trivet/test/kit/errtest"
 )
 
 // block encodes values. Each column has the form name:type[:role[:unit]].
@@ -120,10 +118,10 @@ func TestHistograms(t *testing.T) {
 
 disk=sdb  total=1
 [0s, 1µs)  1 |██████████|
-`, render.Table, Options{Histogram: true}, "ab", a, b)
+`, render.Table, Options{Histograms: true}, "ab", a, b)
 	expect(t, `{"node":"b","unit":"ns","total":7,"buckets":[{"low":1000,"high":1999,"count":6},{"low":8000,"high":null,"count":1}]}`+"\n",
-		render.JSONL, Options{By: []string{"node"}, Top: 1}, "ab", a, b)
-	expect(t, "total=1\n[524µs, 1.05ms)  1 |██████████|\n", render.Table, Options{Histogram: true}, "",
+		render.JSONL, Options{By: []string{"node"}}, "ab", block(buckets), b)
+	expect(t, "total=1\n[524µs, 1.05ms)  1 |██████████|\n", render.Table, Options{Histograms: true}, "",
 		block("pid:uint:pid low:uint:low:ns high:uint:high n:uint:count", nil, 1<<19, 1<<20-1, 1))
 	expect(t, "total=2\n[0, 2) bytes  2 |██████████|\n\ntotal=1\n[0s, 2ns)  1 |██████████|\n", render.Table, Options{By: []string{}}, "",
 		block("low:uint:low:bytes high:uint:high n:uint:count", 0, 1, 2), block(buckets, "sda", 0, 1, 1))
@@ -132,30 +130,30 @@ disk=sdb  total=1
 func TestTopListAppearsWhileRunning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
-		p, err := New(&render.Printer{Out: w, Err: io.Discard}, Options{Live: true, Top: 2})
+		p, err := New(&render.Printer{Out: w, Err: io.Discard}, Options{Live: true})
 		const columns = "k:uint:key n:uint:count"
 		if err := errors.Join(err, p.Write("", block(columns, 1, 9, 2, 5)), p.Write("", block(columns, 3, 10))); err != nil {
 			t.Fatal(err)
 		}
 		buf := make([]byte, 100)
 		n, err := r.Read(buf)
-		if want := "K        N\n3        10\n1        9\n"; string(buf[:n]) != want || errors.Join(err, p.Close()) != nil {
+		if want := "K        N\n3        10\n1        9\n2        5\n"; string(buf[:n]) != want || errors.Join(err, p.Close()) != nil {
 			t.Errorf("output = %q, %v; want %q", buf[:n], err, want)
 		}
 	})
 }
 
 func TestProfile(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "cpu.pb.gz")
 	a := block("command:text pod:text u:stack:userStack:100Hz k:stack:kernelStack:100Hz",
 		"web", "web-1", "main;read", "read", "web", "web-1", "main;read", "read", "a;b\n", nil, nil, nil)
 	b := block("comm:text u:stack:userStack:50Hz k:stack:kernelStack:50Hz n:uint:count", "web", "main;read", "read", 3)
-	expect(t, "a\\x3bb\\n;[no stack] 1\nweb;main;read;read_[k] 5\n", render.Table, Options{Pprof: path, Folded: "-"}, "ab", a, b)
-	if err := printBlocks(io.Discard, render.Table, Options{Pprof: path}, ""); !errtest.Is(err, "NOT_FOUND: no samples") {
-		t.Errorf("empty profile: %v, want NOT_FOUND: no samples", err)
+	var folded, data bytes.Buffer
+	save := func(p *stackprof.Profile) error { return errors.Join(p.WriteFolded(&folded), p.WritePprof(&data)) }
+	err := printBlocks(io.Discard, render.Table, Options{SaveProfile: save}, "ab", a, b)
+	if want := "a\\x3bb\\n;[no stack] 1\nweb;main;read;read_[k] 5\n"; err != nil || folded.String() != want {
+		t.Errorf("folded stacks = %q, %v; want %q", &folded, err, want)
 	}
-	data, _ := os.ReadFile(path)
-	p, err := profile.ParseData(data)
+	p, err := profile.Parse(&data)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -168,20 +166,8 @@ func TestProfile(t *testing.T) {
 	}
 }
 
-func TestProfileNamesTheCauseOfGaps(t *testing.T) {
-	for stack, want := range map[string]string{"": "collect-ustack", stackprof.FrameUnknown: "the process ended"} {
-		var p stackprof.Profile
-		var notes strings.Builder
-		err := p.Add(stackprof.Sample{Count: 1, Site: stackprof.Site{User: stack}})
-		err = errors.Join(err, (&Options{Folded: "-"}).SaveProfile(&render.Printer{Out: io.Discard, Err: &notes}, &p))
-		if got := notes.String(); err != nil || !strings.Contains(got, want) || strings.Contains(got, "frame pointers") != (stack != "") {
-			t.Errorf("stack %q: notes = %q, %v; want only the advice with %q", stack, got, err, want)
-		}
-	}
-}
-
 func TestInapplicableOptions(t *testing.T) {
-	for _, o := range []Options{{Folded: "-"}, {Pprof: t.TempDir()}, {By: []string{"nosuch"}}, {Raw: true, Top: 1}, {Every: -1}} {
+	for _, o := range []Options{{SaveProfile: func(*stackprof.Profile) error { return nil }}, {By: []string{"nosuch"}}} {
 		if err := printBlocks(io.Discard, render.Table, o, "", block(buckets, "sda", 0, 1, 1)); render.ExitCode(err) != render.ExitUsage {
 			t.Errorf("%+v: %v, want a usage error", o, err)
 		}

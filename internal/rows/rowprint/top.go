@@ -64,7 +64,7 @@ func (p *Printer) printTop() error {
 	for shape := range top.shapes {
 		p.rows.headed = false
 		entries := slices.DeleteFunc(slices.Clone(top.entries), func(e topEntry) bool { return e.shape != shape })
-		for _, e := range keepTop(p, entries, "entries") {
+		for _, e := range entries {
 			if err := p.rows.add(e.row); err != nil {
 				return err
 			}

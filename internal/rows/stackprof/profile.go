@@ -11,6 +11,9 @@ import (
 	"trivet/rowset"
 )
 
+// Hertz is the sampling rate of CPU profiles. It is not 100, which would be in step with timers.
+const Hertz = 99
+
 const (
 	// maxSize limits the estimated memory of a Profile, in bytes.
 	maxSize = 1 << 30

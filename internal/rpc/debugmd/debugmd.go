@@ -14,8 +14,6 @@ const (
 
 // Metadata keys for LoadImage.
 const (
-	// Unpack, if "true" in the request, unpacks the images after importing them.
-	Unpack = "trivet-unpack"
 	// Image in the request names the archive's only image. In the trailer it lists the
 	// names of the imported images.
 	Image = "trivet-image"

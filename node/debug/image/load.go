@@ -62,10 +62,6 @@ type Options struct {
 	// Name replaces the names of the archive's only image. Without it, an image that
 	// has no name is called localhost/import-DIGEST:TAG.
 	Name string
-	// Unpack unpacks the images now rather than on first use, with Snapshotter or
-	// containerd's default.
-	Unpack      bool
-	Snapshotter string
 	// MaxBytes limits both the archive's content and, separately, the uncompressed
 	// layers. The default is DefaultMaxBytes.
 	MaxBytes int64
@@ -141,7 +137,7 @@ func (l Loader) Load(ctx context.Context, r io.Reader, o Options) (result Result
 	}
 	named, err := nameImages(all, o.Name)
 	if err == nil {
-		err = l.install(ctx, c, s, named, o)
+		err = l.install(ctx, c, s, named)
 	}
 	if err != nil {
 		return Result{}, wrapStoreError(err)
@@ -154,12 +150,7 @@ func (l Loader) Load(ctx context.Context, r io.Reader, o Options) (result Result
 }
 
 // install makes verified images available to the container runtimes.
-func (l Loader) install(ctx context.Context, c *client.Client, s *store, all []verifiedImage, o Options) error {
-	if o.Unpack && !l.DockerOnly {
-		if err := unpack(ctx, c, all, o.Snapshotter); err != nil {
-			return err
-		}
-	}
+func (l Loader) install(ctx context.Context, c *client.Client, s *store, all []verifiedImage) error {
 	if err := l.copyToDocker(ctx, s, all); err != nil || l.DockerOnly {
 		return err
 	}
@@ -245,17 +236,6 @@ func isStoreError(err error) bool {
 	return errors.As(err, &known) || errdefs.IsUnavailable(err) || errdefs.IsResourceExhausted(err) || errdefs.IsInternal(err) ||
 		errdefs.IsUnknown(err) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) ||
 		errdefs.IsCanceled(err) || errdefs.IsDeadlineExceeded(err)
-}
-
-func unpack(ctx context.Context, c *client.Client, all []verifiedImage, snapshotter string) error {
-	for _, f := range all {
-		// Use the manifest, because the index may refer to missing platforms.
-		i := client.NewImage(c, images.Image{Name: f.name, Target: f.manifest})
-		if err := i.Unpack(ctx, snapshotter); err != nil {
-			return fmt.Errorf("unpack %s: %w", f.name, err)
-		}
-	}
-	return nil
 }
 
 // tagImages creates or updates the image records, rolling back on failure.

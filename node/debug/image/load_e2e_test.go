@@ -59,7 +59,7 @@ func TestLoadFormats(t *testing.T) {
 		for _, archive := range [][]byte{archive, gzipBytes(t, archive)} {
 			var read int64
 			got, err := Loader{Address: d.Address}.Load(t.Context(), bytes.NewReader(archive), Options{
-				Namespace: namespace, Unpack: true, Snapshotter: "native", Progress: func(n int64) { read = n },
+				Namespace: namespace, Progress: func(n int64) { read = n },
 			})
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
@@ -73,8 +73,8 @@ func TestLoadFormats(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if ready, err := i.IsUnpacked(ctx, "native"); err != nil || !ready {
-			t.Errorf("IsUnpacked(%s) = %v, %v; want true", name, ready, err)
+		if err := i.Unpack(ctx, "native"); err != nil {
+			t.Errorf("Unpack(%s): %v", name, err)
 		}
 	}
 	for _, object := range d.Inventory(t, namespace) {
@@ -105,7 +105,7 @@ func TestLoadedImageRuns(t *testing.T) {
 	d := containerdtest.Start(t)
 	archive := containerdtest.Tar(t, containerdtest.Greeter(t).Docker(t)...)
 	if _, err := (Loader{Address: d.Address}).Load(t.Context(), bytes.NewReader(archive), Options{
-		Namespace: namespace, Unpack: true, Snapshotter: "native",
+		Namespace: namespace,
 	}); err != nil {
 		t.Fatal(err)
 	}

@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 }
 
 func request(workload string, duration time.Duration) *profilev1.RecordRequest {
-	return &profilev1.RecordRequest{Namespace: "shop", Workload: workload, Duration: durationpb.New(duration), Hertz: sampler.MaxHertz}
+	return &profilev1.RecordRequest{Namespace: "shop", Workload: workload, Duration: durationpb.New(duration)}
 }
 
 // fold returns one line of the form "command;outer;inner" for each sample.

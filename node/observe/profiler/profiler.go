@@ -187,7 +187,7 @@ func (p *Profiler) plan() (req sampler.Request, wait time.Duration) {
 	defer p.mu.Unlock()
 	req.Processes, wait = make(map[uint32]uint32), pollInterval
 	for r := range p.recordings {
-		req.Hertz = max(req.Hertz, int(r.req.GetHertz()))
+		req.Hertz = sampler.MaxHertz
 		maps.Copy(req.Processes, r.processes)
 		wait = min(wait, r.nextPoll())
 	}

@@ -287,7 +287,7 @@ func TestOneProcess(t *testing.T) {
 	done := make(chan error)
 	go func() {
 		var err error
-		resp, err = f.Record(t.Context(), &profilev1.RecordRequest{Pid: uint32(thread.PID), Duration: durationpb.New(maxDuration), Hertz: sampler.MaxHertz})
+		resp, err = f.Record(t.Context(), &profilev1.RecordRequest{Pid: uint32(thread.PID), Duration: durationpb.New(maxDuration)})
 		done <- err
 	}()
 	wait.For(t, timeout, "the thread's function is named", func() error {

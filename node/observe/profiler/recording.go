@@ -45,8 +45,6 @@ func validate(req *profilev1.RecordRequest) error {
 	switch d := req.GetDuration().AsDuration(); {
 	case d < time.Second || d > maxDuration:
 		return errs.Errorf(codes.InvalidArgument, "the duration must be between 1s and %s", maxDuration)
-	case req.GetHertz() < 1 || req.GetHertz() > sampler.MaxHertz:
-		return errs.Errorf(codes.InvalidArgument, "the rate must be between 1 and %d samples per second", sampler.MaxHertz)
 	case inWorkload && (req.GetNamespace() == "" || req.GetWorkload() == "" || req.GetPid() != 0):
 		return errs.Errorf(codes.InvalidArgument, "select either a namespace and a workload, or a process")
 	}
@@ -78,8 +76,6 @@ type recording struct {
 	// when the processes in awaited are ready or gone.
 	processes map[uint32]uint32
 	awaited   []uint32
-	// credit thins the samples while another recording needs a higher rate.
-	credit map[uint32]float64 // by PID
 
 	resp           *profilev1.RecordResponse
 	frames         map[string]uint32
@@ -95,7 +91,7 @@ type site struct {
 
 func newRecording(req *profilev1.RecordRequest, find func([]uint32, time.Duration) map[uint32]pods.Process, running []pods.Process) *recording {
 	r := &recording{
-		req: req, find: find, done: make(chan struct{}), processes: make(map[uint32]uint32), credit: make(map[uint32]float64),
+		req: req, find: find, done: make(chan struct{}), processes: make(map[uint32]uint32),
 		resp: new(profilev1.RecordResponse), frames: make(map[string]uint32), samples: make(map[site]*profilev1.Sample),
 		pods: make(map[string]bool), warnings: make(map[string]bool),
 	}
@@ -124,7 +120,6 @@ func (r *recording) selects(p pods.Process) bool {
 func (r *recording) track(p pods.Process) {
 	if !p.Running || !r.selects(p) {
 		delete(r.processes, p.PID)
-		delete(r.credit, p.PID)
 		return
 	}
 	if r.req.GetWorkload() != "" {
@@ -218,13 +213,7 @@ func (r *recording) addSamples(report *sampler.Report, found map[uint32]pods.Pro
 		if problem := report.Ready[s.PID]; problem != "" {
 			r.warn("a process of %q has no stacks: %s", s.Command, problem)
 		}
-		// Rounding keeps the total right for processes that have a single sample.
-		credit := r.credit[s.PID] + float64(s.Count)*float64(r.req.GetHertz())/float64(report.Hertz)
-		count := uint32(credit + 0.5)
-		r.credit[s.PID] = credit - float64(count)
-		if count > 0 {
-			r.findSample(p.Names, s, report.Frames).Count += count
-		}
+		r.findSample(p.Names, s, report.Frames).Count += s.Count
 	}
 }
 

@@ -30,12 +30,11 @@ func findFake(pids []uint32, _ time.Duration) map[uint32]pods.Process {
 	return found
 }
 
-func TestRecordingWaitsSelectsAndThins(t *testing.T) {
+func TestRecordingWaitsAndSelects(t *testing.T) {
 	req := request("web", 2*time.Second)
-	req.Hertz = 11
 	r := newRecording(req, findFake, nil)
 	report := &sampler.Report{Elapsed: time.Second, Hertz: 99, Frames: []string{"secret", "early"}, Samples: []sampler.Sample{
-		{PID: 1, Command: "app", User: []uint32{1}, Count: 9}, {PID: 2, Command: "other", User: []uint32{0}, Count: 90},
+		{PID: 1, Command: "app", User: []uint32{1}, Count: 1}, {PID: 2, Command: "other", User: []uint32{0}, Count: 90},
 	}}
 	for range 5 {
 		r.add(report)
@@ -51,7 +50,7 @@ func TestRecordingWaitsSelectsAndThins(t *testing.T) {
 	}
 	resp := r.result()
 	if got := fold(resp); !slices.Equal(got, []string{"app;hot?", "app;hot?"}) || strings.Contains(resp.String(), "secret") {
-		t.Errorf("got %v, want a ninth of the 18 samples of process 1", resp)
+		t.Errorf("got %v, want the 2 samples of process 1", resp)
 	}
 }
 
@@ -73,7 +72,7 @@ func TestRecordingEndsWithItsProcess(t *testing.T) {
 		phase phase
 		want  time.Duration
 	}{{preparing, 0}, {sampling, 1700 * time.Millisecond}} {
-		req := &profilev1.RecordRequest{Pid: 1, Duration: durationpb.New(time.Minute), Hertz: sampler.MaxHertz}
+		req := &profilev1.RecordRequest{Pid: 1, Duration: durationpb.New(time.Minute)}
 		r := newRecording(req, func([]uint32, time.Duration) map[uint32]pods.Process {
 			return map[uint32]pods.Process{1: {PID: 1, LocalPID: 1, Ended: 300 * time.Millisecond}}
 		}, []pods.Process{{PID: 1, LocalPID: 1, Running: true}})

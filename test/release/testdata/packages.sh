@@ -71,7 +71,7 @@ intercept() {
   await grep -q application volumes/srv/application/name
 }
 
-has_rows() { prints sleep trivet module query 'SELECT * FROM "exec-snoop"'; }
+has_rows() { prints sleep trivet sql 'SELECT * FROM "exec-snoop"'; }
 
 observe() {
   trivet module deploy exec-snoop --timeout 2m
@@ -79,7 +79,7 @@ observe() {
   trivet profile --node node-1 --for 1s --timeout 5m
   grep -q trivet-limited "/proc/$(</var/lib/trivet-node/state/modules.pid)/cgroup"
   trivet debug logs --node node-1 --tail 1
-  trivet debug trace --node node-1 --event sched:sched_switch --max-lines 1
+  trivet debug trace --node node-1 --event sched:sched_switch --count 1
 }
 
 # upgrade_with COMMAND... checks that a reinstallation restarts nothing, keeps the

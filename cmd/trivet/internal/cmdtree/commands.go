@@ -1,8 +1,6 @@
 package cmdtree
 
 import (
-	"github.com/spf13/cobra"
-
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/admin"
 	"trivet/cmd/trivet/internal/cli/debug"
@@ -29,7 +27,8 @@ var Commands = append([]cli.Factory{
 	intercept.NewCommand,
 	intercept.NewProjectCommand,
 	login.NewCommand,
-	newModuleCommand,
+	module.NewCommand,
+	module.NewSQLCommand,
 	admin.NewNodeCommand,
 	admin.NewCommand,
 	admin.NewPolicyCommand,
@@ -48,7 +47,3 @@ var Commands = append([]cli.Factory{
 	status.NewVersionCommand,
 	status.NewWorkloadCommand,
 }, daemon.Commands()...)
-
-func newModuleCommand(a *cli.App) *cobra.Command {
-	return module.NewCommand(a, daemon.CheckModule)
-}

@@ -161,20 +161,20 @@ func runDev(ctx context.Context, app *cli.App, o devOptions) (err error) {
 }
 
 // recordRequests deploys the module that records requests if the node can run it. Otherwise it
-// removes the deployment of an earlier run with sudo, which would now be reported as failed.
+// stops the deployment of an earlier run with sudo, which would now be reported as failed.
 func recordRequests(ctx context.Context, env *devenv.Env, progress func(string, ...any)) error {
 	verb := "deploy"
 	if env.ModulesReason != "" {
-		verb = "undeploy"
+		verb = "delete"
 	}
 	cmd := env.Command(ctx, "module", verb, devenv.SampleModule)
 	out, err := cmd.CombinedOutput()
-	neverDeployed := verb == "undeploy" && cmd.ProcessState.ExitCode() == render.ExitNotFound
+	neverDeployed := verb == "delete" && cmd.ProcessState.ExitCode() == render.ExitNotFound
 	if err != nil && !neverDeployed {
 		return fmt.Errorf("%s the module %s: %w: %s", verb, devenv.SampleModule, cmp.Or(ctx.Err(), err), out)
 	}
 	if verb == "deploy" {
-		progress("recording this machine's requests (to stop: trivet module undeploy %s)", devenv.SampleModule)
+		progress("recording this machine's requests (to stop: trivet module delete %s)", devenv.SampleModule)
 	}
 	return nil
 }
@@ -223,7 +223,7 @@ Find out why some orders fail, catch one, and see what keeps checkout busy:
 
   trivet top
   trivet requests catch -w inventory --status 5xx
-  trivet profile -w checkout
+  trivet profile checkout
 `
 	tryWithoutModules = `
 List the services, catch an order that fails, and call one service from another:

@@ -36,14 +36,14 @@ import (
 // reportInterval is the time between checks for new warnings.
 const reportInterval = 500 * time.Millisecond
 
+// localMapMiB limits the kernel memory of maps only enough to stop an accident.
+const localMapMiB = 2048
+
 // A moduleRun holds the flags and state of "module run".
 type moduleRun struct {
-	app       *cli.App
-	duration  time.Duration
-	maxMapMiB uint32
-	filters   module.FilterFlags
-	columns   []string
-	output    rowprint.Options
+	app     *cli.App
+	filters module.FilterFlags
+	output  module.OutputFlags
 
 	warnings    []string // as last reported
 	probedFiles int
@@ -70,12 +70,9 @@ layout, or a built-in module:
 ` + strings.Join(modules.Names(), ", ") + ".",
 		Example: `  trivet module run exec-snoop --filter 'command~^curl' --columns pid,arguments
   trivet module run ./my-module --for 10s -o jsonl
-  trivet module run off-cpu --for 10s --pprof waits.pb.gz`,
+  trivet module run off-cpu --for 10s --save waits.html`,
 		Args: cli.OneArg("a MODULE"),
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
-			if r.duration < 0 {
-				return render.Usagef("--for must not be negative")
-			}
 			return cmp.Or(a.RequireStreamingFormat(cmd), requireRoot())
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -88,11 +85,8 @@ layout, or a built-in module:
 	}
 	loader = module.NewLoader(a, cmd)
 	loader.CompileLocalOnly()
-	cmd.Flags().DurationVar(&r.duration, "for", 0, "Stop after this duration")
-	cmd.Flags().Uint32Var(&r.maxMapMiB, "max-map-mib", 0, "Limit the kernel memory of maps to `n` MiB (default 192 plus 2 for each CPU)")
-	cmd.Flags().StringSliceVar(&r.columns, "columns", nil, "Print only these `columns`")
 	r.filters.Add(cmd)
-	r.output.AddLiveFlags(cmd.Flags())
+	r.output.Add(cmd)
 	return cmd
 }
 
@@ -108,27 +102,10 @@ func requireRoot() error {
 func localWorkers(a *cli.App) worker.Config {
 	return worker.Config{
 		Command: func() *exec.Cmd { return exec.Command("/proc/self/exe", "node", "module") },
-		Limits:  modpolicy.Limits{AllowPrivileged: true, MaxCPUPercent: math.MaxInt32},
+		Limits:  modpolicy.Limits{AllowPrivileged: true, MaxCPUPercent: math.MaxInt32, MaxMapMiB: localMapMiB},
 		Output:  func(line string) { a.Printer().Notef("%s", line) },
 		Logger:  slog.New(slog.DiscardHandler),
 	}
-}
-
-// CheckModule returns an error if the local kernel cannot load b.
-func CheckModule(ctx context.Context, a *cli.App, b *modbundle.Bundle) error {
-	if err := requireRoot(); err != nil {
-		return err
-	}
-	host := worker.New(localWorkers(a))
-	defer host.Close()
-	warnings, err := host.Verify(ctx, b)
-	if err != nil {
-		return wrapLoadError(b, err)
-	}
-	for _, message := range warnings {
-		a.Warn(message)
-	}
-	return nil
 }
 
 // wrapLoadError adds the module name to err and keeps its hint and details.
@@ -140,11 +117,11 @@ func wrapLoadError(b *modbundle.Bundle, err error) error {
 
 // run prints the module's rows until ctx is done or a limit is reached.
 func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle) error {
-	tables, err := r.selectTables(b.Manifest)
+	printer, err := r.output.NewPrinter(r.app.Printer(), true)
 	if err != nil {
 		return err
 	}
-	printer, err := rowprint.New(r.app.Printer(), r.output)
+	tables, err := r.selectTables(b.Manifest)
 	if err != nil {
 		return err
 	}
@@ -154,7 +131,7 @@ func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle) error {
 		defer t.lookup.Close()
 	}
 	cfg := localWorkers(r.app)
-	cfg.LocalPID, cfg.Limits.MaxMapMiB = resolver.LocalPID, r.maxMapMiB
+	cfg.LocalPID = resolver.LocalPID
 	host := worker.New(cfg)
 	defer host.Close()
 
@@ -228,7 +205,7 @@ func (r *moduleRun) selectTables(m *modbundle.Manifest) (tables []*localTable, e
 
 // newFilter returns the filter that the flags select, and checks that its result can be printed.
 func (r *moduleRun) newFilter(conditions []rowset.Condition, columns rowset.Columns) (*rowfilter.Filter, error) {
-	filter := rowfilter.New(conditions, r.columns)
+	filter := rowfilter.New(conditions, r.output.Columns)
 	if err := filter.Check(columns); err != nil {
 		return nil, err
 	}
@@ -239,8 +216,8 @@ func (r *moduleRun) newFilter(conditions []rowset.Condition, columns rowset.Colu
 // monitor reports changes in the module's state until it is time to stop.
 func (r *moduleRun) monitor(ctx context.Context, w *worker.Worker, tables []*localTable) {
 	var deadline <-chan time.Time
-	if r.duration > 0 {
-		deadline = time.After(r.duration)
+	if r.output.Duration > 0 {
+		deadline = time.After(r.output.Duration)
 	}
 	for {
 		r.reportWarnings(w, tables)

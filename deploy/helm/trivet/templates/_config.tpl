@@ -44,7 +44,7 @@ modules:
   {{- if not .Values.modules.enabled }}
   {{- fail "requests.enabled requires modules.enabled" }}
   {{- else if .Values.modules.trustedKeys }}
-  {{- fail "requests.enabled deploys an unsigned module, which modules.trustedKeys forbids. Instead, run: trivet module build requests && trivet module sign requests.trivet --key KEY && trivet module deploy requests.trivet" }}
+  {{- fail "requests.enabled deploys an unsigned module, which modules.trustedKeys forbids. Instead, run: trivet module build requests --key-file KEY && trivet module deploy requests.trivet" }}
   {{- end }}
   deploy: [requests]
   {{- end }}

@@ -27,8 +27,8 @@ import (
 	"trivet/node/observe/symbols"
 )
 
-// MaxHertz is the highest sampling rate. It is not 100, which would be in step with timers.
-const MaxHertz = 99
+// MaxHertz is the highest sampling rate.
+const MaxHertz = stackprof.Hertz
 
 const (
 	// settleTime lets the library store the unwind tables, which it does in the background.

@@ -609,9 +609,6 @@ type RolloutRow struct {
 	ToDigest   string `protobuf:"bytes,4,opt,name=to_digest,json=toDigest,proto3" json:"to_digest,omitempty"`
 	// The cumulative percentage of nodes in each wave, increasing to 100.
 	Waves []uint32 `protobuf:"varint,5,rep,packed,name=waves,proto3" json:"waves,omitempty"`
-	// How many updated nodes may be starting or failed at once. Zero means no
-	// limit.
-	MaxUnavailable uint32 `protobuf:"varint,6,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
 	// How long a wave must stay healthy before the rollout advances.
 	BakeTime int64 `protobuf:"varint,7,opt,name=bake_time,json=bakeTime,proto3" json:"bake_time,omitempty"`
 	// The percentage of a wave's nodes that may fail without causing a rollback.
@@ -698,13 +695,6 @@ func (x *RolloutRow) GetWaves() []uint32 {
 		return x.Waves
 	}
 	return nil
-}
-
-func (x *RolloutRow) GetMaxUnavailable() uint32 {
-	if x != nil {
-		return x.MaxUnavailable
-	}
-	return 0
 }
 
 func (x *RolloutRow) GetBakeTime() int64 {
@@ -1198,7 +1188,6 @@ type StartRollout struct {
 	Digest string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
 	// Empty means a single wave.
 	Waves            []uint32          `protobuf:"varint,3,rep,packed,name=waves,proto3" json:"waves,omitempty"`
-	MaxUnavailable   uint32            `protobuf:"varint,4,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
 	BakeTime         int64             `protobuf:"varint,5,opt,name=bake_time,json=bakeTime,proto3" json:"bake_time,omitempty"`
 	FailureThreshold uint32            `protobuf:"varint,6,opt,name=failure_threshold,json=failureThreshold,proto3" json:"failure_threshold,omitempty"`
 	Selector         map[string]string `protobuf:"bytes,7,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -1257,13 +1246,6 @@ func (x *StartRollout) GetWaves() []uint32 {
 		return x.Waves
 	}
 	return nil
-}
-
-func (x *StartRollout) GetMaxUnavailable() uint32 {
-	if x != nil {
-		return x.MaxUnavailable
-	}
-	return 0
 }
 
 func (x *StartRollout) GetBakeTime() int64 {
@@ -1740,7 +1722,7 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\arollout\x18\x03 \x01(\tR\arollout\x12\x18\n" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\x12'\n" +
 	"\x0fcreate_revision\x18\x05 \x01(\x04R\x0ecreateRevision\x12'\n" +
-	"\x0fmodify_revision\x18\x06 \x01(\x04R\x0emodifyRevision\"\xb9\x05\n" +
+	"\x0fmodify_revision\x18\x06 \x01(\x04R\x0emodifyRevision\"\x90\x05\n" +
 	"\n" +
 	"RolloutRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
@@ -1748,8 +1730,7 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\vfrom_digest\x18\x03 \x01(\tR\n" +
 	"fromDigest\x12\x1b\n" +
 	"\tto_digest\x18\x04 \x01(\tR\btoDigest\x12\x14\n" +
-	"\x05waves\x18\x05 \x03(\rR\x05waves\x12'\n" +
-	"\x0fmax_unavailable\x18\x06 \x01(\rR\x0emaxUnavailable\x12\x1b\n" +
+	"\x05waves\x18\x05 \x03(\rR\x05waves\x12\x1b\n" +
 	"\tbake_time\x18\a \x01(\x03R\bbakeTime\x12+\n" +
 	"\x11failure_threshold\x18\b \x01(\rR\x10failureThreshold\x125\n" +
 	"\x05state\x18\t \x01(\x0e2\x1f.trivet.command.v1.RolloutStateR\x05state\x12\x12\n" +
@@ -1802,12 +1783,11 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x05items\x18\x02 \x03(\v2&.trivet.command.v1.ResetInstances.ItemR\x05items\x1aL\n" +
 	"\x04Item\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x120\n" +
-	"\x14seen_modify_revision\x18\x02 \x01(\x04R\x12seenModifyRevision\"\xed\x02\n" +
+	"\x14seen_modify_revision\x18\x02 \x01(\x04R\x12seenModifyRevision\"\xc4\x02\n" +
 	"\fStartRollout\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x14\n" +
-	"\x05waves\x18\x03 \x03(\rR\x05waves\x12'\n" +
-	"\x0fmax_unavailable\x18\x04 \x01(\rR\x0emaxUnavailable\x12\x1b\n" +
+	"\x05waves\x18\x03 \x03(\rR\x05waves\x12\x1b\n" +
 	"\tbake_time\x18\x05 \x01(\x03R\bbakeTime\x12+\n" +
 	"\x11failure_threshold\x18\x06 \x01(\rR\x10failureThreshold\x12I\n" +
 	"\bselector\x18\a \x03(\v2-.trivet.command.v1.StartRollout.SelectorEntryR\bselector\x12\x1c\n" +

@@ -787,9 +787,6 @@ type Strategy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The cumulative percentage of nodes in each wave, increasing to 100.
 	Waves []uint32 `protobuf:"varint,1,rep,packed,name=waves,proto3" json:"waves,omitempty"`
-	// How many updated nodes may be starting or failed at once. Zero means no
-	// limit.
-	MaxUnavailable uint32 `protobuf:"varint,2,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
 	// How long each wave must stay healthy before the rollout advances.
 	BakeTime *durationpb.Duration `protobuf:"bytes,3,opt,name=bake_time,json=bakeTime,proto3" json:"bake_time,omitempty"`
 	// The percentage of a wave's nodes that may fail. A wave in which every node
@@ -836,13 +833,6 @@ func (x *Strategy) GetWaves() []uint32 {
 		return x.Waves
 	}
 	return nil
-}
-
-func (x *Strategy) GetMaxUnavailable() uint32 {
-	if x != nil {
-		return x.MaxUnavailable
-	}
-	return 0
 }
 
 func (x *Strategy) GetBakeTime() *durationpb.Duration {
@@ -1183,7 +1173,9 @@ type DeployRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The module name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The digest of a pushed bundle of that module.
+	// The digest of a pushed bundle of that module. If it is empty, Deploy continues
+	// the unfinished rollout, or else retries the nodes that failed, or else repeats
+	// a rollout that was rolled back or a deployment that was stopped.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
 	// The labels that a node must have. Empty selects all nodes.
 	Selector map[string]string `protobuf:"bytes,3,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -1395,9 +1387,7 @@ type ControlRequest struct {
 	// The module name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// PAUSED, RUNNING or ABORTED.
-	State RolloutState `protobuf:"varint,2,opt,name=state,proto3,enum=trivet.module.v1.RolloutState" json:"state,omitempty"`
-	// An optional reason, stored in Rollout.message.
-	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	State         RolloutState `protobuf:"varint,2,opt,name=state,proto3,enum=trivet.module.v1.RolloutState" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1446,13 +1436,6 @@ func (x *ControlRequest) GetState() RolloutState {
 	return RolloutState_ROLLOUT_STATE_UNSPECIFIED
 }
 
-func (x *ControlRequest) GetMessage() string {
-	if x != nil {
-		return x.Message
-	}
-	return ""
-}
-
 // ControlResponse is the result of Control.
 type ControlResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1499,107 +1482,6 @@ func (x *ControlResponse) GetModule() *Module {
 	return nil
 }
 
-// RetryRequest selects instances to retry.
-type RetryRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The module name.
-	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Node names. Empty selects all nodes on which the module failed.
-	Nodes         []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RetryRequest) Reset() {
-	*x = RetryRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RetryRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RetryRequest) ProtoMessage() {}
-
-func (x *RetryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RetryRequest.ProtoReflect.Descriptor instead.
-func (*RetryRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *RetryRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RetryRequest) GetNodes() []string {
-	if x != nil {
-		return x.Nodes
-	}
-	return nil
-}
-
-// RetryResponse is the result of Retry.
-type RetryResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The updated module.
-	Module        *Module `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RetryResponse) Reset() {
-	*x = RetryResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RetryResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RetryResponse) ProtoMessage() {}
-
-func (x *RetryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RetryResponse.ProtoReflect.Descriptor instead.
-func (*RetryResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *RetryResponse) GetModule() *Module {
-	if x != nil {
-		return x.Module
-	}
-	return nil
-}
-
 // DeleteRequest selects a module to delete.
 type DeleteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1611,7 +1493,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[21]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1623,7 +1505,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[21]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1636,7 +1518,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{21}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DeleteRequest) GetName() string {
@@ -1655,7 +1537,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[22]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1667,7 +1549,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[22]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1680,7 +1562,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{22}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{20}
 }
 
 // GetRequest selects a module to read.
@@ -1694,7 +1576,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[23]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1706,7 +1588,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[23]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1719,7 +1601,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{23}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetRequest) GetName() string {
@@ -1740,7 +1622,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[24]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1752,7 +1634,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[24]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1765,7 +1647,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{24}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetResponse) GetModule() *Module {
@@ -1784,7 +1666,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[25]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1796,7 +1678,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[25]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1809,7 +1691,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{25}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{23}
 }
 
 // ListResponse is the result of List.
@@ -1827,7 +1709,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[26]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1839,7 +1721,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[26]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1852,7 +1734,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{26}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListResponse) GetModules() []*Module {
@@ -1939,10 +1821,9 @@ const file_trivet_module_v1_module_proto_rawDesc = "" +
 	"\tsucceeded\x18\x04 \x01(\rR\tsucceeded\x12\x16\n" +
 	"\x06failed\x18\x05 \x01(\rR\x06failed\x12\x18\n" +
 	"\achecked\x18\x06 \x01(\rR\achecked\x12\x16\n" +
-	"\x06absent\x18\a \x01(\rR\x06absent\"\xd5\x01\n" +
+	"\x06absent\x18\a \x01(\rR\x06absent\"\xac\x01\n" +
 	"\bStrategy\x12\x14\n" +
-	"\x05waves\x18\x01 \x03(\rR\x05waves\x12'\n" +
-	"\x0fmax_unavailable\x18\x02 \x01(\rR\x0emaxUnavailable\x126\n" +
+	"\x05waves\x18\x01 \x03(\rR\x05waves\x126\n" +
 	"\tbake_time\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\bbakeTime\x12+\n" +
 	"\x11failure_threshold\x18\x04 \x01(\rR\x10failureThreshold\x12%\n" +
 	"\x0eskip_preflight\x18\x05 \x01(\bR\rskipPreflight\"?\n" +
@@ -1976,17 +1857,11 @@ const file_trivet_module_v1_module_proto_rawDesc = "" +
 	"\x0fUndeployRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"D\n" +
 	"\x10UndeployResponse\x120\n" +
-	"\x06module\x18\x01 \x01(\v2\x18.trivet.module.v1.ModuleR\x06module\"t\n" +
+	"\x06module\x18\x01 \x01(\v2\x18.trivet.module.v1.ModuleR\x06module\"Z\n" +
 	"\x0eControlRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
-	"\x05state\x18\x02 \x01(\x0e2\x1e.trivet.module.v1.RolloutStateR\x05state\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage\"C\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x1e.trivet.module.v1.RolloutStateR\x05state\"C\n" +
 	"\x0fControlResponse\x120\n" +
-	"\x06module\x18\x01 \x01(\v2\x18.trivet.module.v1.ModuleR\x06module\"8\n" +
-	"\fRetryRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05nodes\x18\x02 \x03(\tR\x05nodes\"A\n" +
-	"\rRetryResponse\x120\n" +
 	"\x06module\x18\x01 \x01(\v2\x18.trivet.module.v1.ModuleR\x06module\"#\n" +
 	"\rDeleteRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x10\n" +
@@ -2031,7 +1906,7 @@ func file_trivet_module_v1_module_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_module_v1_module_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_trivet_module_v1_module_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_trivet_module_v1_module_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_trivet_module_v1_module_proto_goTypes = []any{
 	(InstanceState)(0),            // 0: trivet.module.v1.InstanceState
 	(RolloutState)(0),             // 1: trivet.module.v1.RolloutState
@@ -2054,51 +1929,48 @@ var file_trivet_module_v1_module_proto_goTypes = []any{
 	(*UndeployResponse)(nil),      // 18: trivet.module.v1.UndeployResponse
 	(*ControlRequest)(nil),        // 19: trivet.module.v1.ControlRequest
 	(*ControlResponse)(nil),       // 20: trivet.module.v1.ControlResponse
-	(*RetryRequest)(nil),          // 21: trivet.module.v1.RetryRequest
-	(*RetryResponse)(nil),         // 22: trivet.module.v1.RetryResponse
-	(*DeleteRequest)(nil),         // 23: trivet.module.v1.DeleteRequest
-	(*DeleteResponse)(nil),        // 24: trivet.module.v1.DeleteResponse
-	(*GetRequest)(nil),            // 25: trivet.module.v1.GetRequest
-	(*GetResponse)(nil),           // 26: trivet.module.v1.GetResponse
-	(*ListRequest)(nil),           // 27: trivet.module.v1.ListRequest
-	(*ListResponse)(nil),          // 28: trivet.module.v1.ListResponse
-	nil,                           // 29: trivet.module.v1.Module.SelectorEntry
-	nil,                           // 30: trivet.module.v1.Rollout.PreflightErrorsEntry
-	nil,                           // 31: trivet.module.v1.DeployRequest.SelectorEntry
-	(*timestamppb.Timestamp)(nil), // 32: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 33: google.protobuf.Duration
+	(*DeleteRequest)(nil),         // 21: trivet.module.v1.DeleteRequest
+	(*DeleteResponse)(nil),        // 22: trivet.module.v1.DeleteResponse
+	(*GetRequest)(nil),            // 23: trivet.module.v1.GetRequest
+	(*GetResponse)(nil),           // 24: trivet.module.v1.GetResponse
+	(*ListRequest)(nil),           // 25: trivet.module.v1.ListRequest
+	(*ListResponse)(nil),          // 26: trivet.module.v1.ListResponse
+	nil,                           // 27: trivet.module.v1.Module.SelectorEntry
+	nil,                           // 28: trivet.module.v1.Rollout.PreflightErrorsEntry
+	nil,                           // 29: trivet.module.v1.DeployRequest.SelectorEntry
+	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 31: google.protobuf.Duration
 }
 var file_trivet_module_v1_module_proto_depIdxs = []int32{
-	32, // 0: trivet.module.v1.Bundle.push_time:type_name -> google.protobuf.Timestamp
-	29, // 1: trivet.module.v1.Module.selector:type_name -> trivet.module.v1.Module.SelectorEntry
+	30, // 0: trivet.module.v1.Bundle.push_time:type_name -> google.protobuf.Timestamp
+	27, // 1: trivet.module.v1.Module.selector:type_name -> trivet.module.v1.Module.SelectorEntry
 	4,  // 2: trivet.module.v1.Module.instances:type_name -> trivet.module.v1.Instance
 	5,  // 3: trivet.module.v1.Module.rollout:type_name -> trivet.module.v1.Rollout
 	0,  // 4: trivet.module.v1.Instance.state:type_name -> trivet.module.v1.InstanceState
-	32, // 5: trivet.module.v1.Instance.assign_time:type_name -> google.protobuf.Timestamp
+	30, // 5: trivet.module.v1.Instance.assign_time:type_name -> google.protobuf.Timestamp
 	1,  // 6: trivet.module.v1.Rollout.state:type_name -> trivet.module.v1.RolloutState
 	6,  // 7: trivet.module.v1.Rollout.waves:type_name -> trivet.module.v1.Wave
 	7,  // 8: trivet.module.v1.Rollout.progress:type_name -> trivet.module.v1.Progress
-	30, // 9: trivet.module.v1.Rollout.preflight_errors:type_name -> trivet.module.v1.Rollout.PreflightErrorsEntry
-	32, // 10: trivet.module.v1.Rollout.create_time:type_name -> google.protobuf.Timestamp
-	32, // 11: trivet.module.v1.Rollout.end_time:type_name -> google.protobuf.Timestamp
-	33, // 12: trivet.module.v1.Rollout.bake_time:type_name -> google.protobuf.Duration
-	33, // 13: trivet.module.v1.Strategy.bake_time:type_name -> google.protobuf.Duration
+	28, // 9: trivet.module.v1.Rollout.preflight_errors:type_name -> trivet.module.v1.Rollout.PreflightErrorsEntry
+	30, // 10: trivet.module.v1.Rollout.create_time:type_name -> google.protobuf.Timestamp
+	30, // 11: trivet.module.v1.Rollout.end_time:type_name -> google.protobuf.Timestamp
+	31, // 12: trivet.module.v1.Rollout.bake_time:type_name -> google.protobuf.Duration
+	31, // 13: trivet.module.v1.Strategy.bake_time:type_name -> google.protobuf.Duration
 	2,  // 14: trivet.module.v1.PushResponse.bundle:type_name -> trivet.module.v1.Bundle
-	31, // 15: trivet.module.v1.DeployRequest.selector:type_name -> trivet.module.v1.DeployRequest.SelectorEntry
+	29, // 15: trivet.module.v1.DeployRequest.selector:type_name -> trivet.module.v1.DeployRequest.SelectorEntry
 	8,  // 16: trivet.module.v1.DeployRequest.strategy:type_name -> trivet.module.v1.Strategy
 	3,  // 17: trivet.module.v1.DeployResponse.module:type_name -> trivet.module.v1.Module
 	3,  // 18: trivet.module.v1.UndeployResponse.module:type_name -> trivet.module.v1.Module
 	1,  // 19: trivet.module.v1.ControlRequest.state:type_name -> trivet.module.v1.RolloutState
 	3,  // 20: trivet.module.v1.ControlResponse.module:type_name -> trivet.module.v1.Module
-	3,  // 21: trivet.module.v1.RetryResponse.module:type_name -> trivet.module.v1.Module
-	3,  // 22: trivet.module.v1.GetResponse.module:type_name -> trivet.module.v1.Module
-	3,  // 23: trivet.module.v1.ListResponse.modules:type_name -> trivet.module.v1.Module
-	2,  // 24: trivet.module.v1.ListResponse.bundles:type_name -> trivet.module.v1.Bundle
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	3,  // 21: trivet.module.v1.GetResponse.module:type_name -> trivet.module.v1.Module
+	3,  // 22: trivet.module.v1.ListResponse.modules:type_name -> trivet.module.v1.Module
+	2,  // 23: trivet.module.v1.ListResponse.bundles:type_name -> trivet.module.v1.Bundle
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_trivet_module_v1_module_proto_init() }
@@ -2112,7 +1984,7 @@ func file_trivet_module_v1_module_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_module_v1_module_proto_rawDesc), len(file_trivet_module_v1_module_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   30,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

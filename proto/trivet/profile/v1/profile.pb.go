@@ -36,9 +36,7 @@ type RecordRequest struct {
 	// A process in the node's PID namespace, instead of a workload.
 	Pid uint32 `protobuf:"varint,4,opt,name=pid,proto3" json:"pid,omitempty"`
 	// How long to sample, from 1 second to 5 minutes.
-	Duration *durationpb.Duration `protobuf:"bytes,5,opt,name=duration,proto3" json:"duration,omitempty"`
-	// Samples for each second of CPU time, from 1 to 99.
-	Hertz         uint32 `protobuf:"varint,6,opt,name=hertz,proto3" json:"hertz,omitempty"`
+	Duration      *durationpb.Duration `protobuf:"bytes,5,opt,name=duration,proto3" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -106,13 +104,6 @@ func (x *RecordRequest) GetDuration() *durationpb.Duration {
 		return x.Duration
 	}
 	return nil
-}
-
-func (x *RecordRequest) GetHertz() uint32 {
-	if x != nil {
-		return x.Hertz
-	}
-	return 0
 }
 
 // RecordResponse is the profile of one node.
@@ -312,14 +303,13 @@ var File_trivet_profile_v1_profile_proto protoreflect.FileDescriptor
 
 const file_trivet_profile_v1_profile_proto_rawDesc = "" +
 	"\n" +
-	"\x1ftrivet/profile/v1/profile.proto\x12\x11trivet.profile.v1\x1a\x1egoogle/protobuf/duration.proto\"\xba\x01\n" +
+	"\x1ftrivet/profile/v1/profile.proto\x12\x11trivet.profile.v1\x1a\x1egoogle/protobuf/duration.proto\"\xa4\x01\n" +
 	"\rRecordRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x10\n" +
 	"\x03pod\x18\x03 \x01(\tR\x03pod\x12\x10\n" +
 	"\x03pid\x18\x04 \x01(\rR\x03pid\x125\n" +
-	"\bduration\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\bduration\x12\x14\n" +
-	"\x05hertz\x18\x06 \x01(\rR\x05hertz\"\xc4\x01\n" +
+	"\bduration\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\bduration\"\xc4\x01\n" +
 	"\x0eRecordResponse\x12\x16\n" +
 	"\x06frames\x18\x01 \x03(\tR\x06frames\x123\n" +
 	"\asamples\x18\x02 \x03(\v2\x19.trivet.profile.v1.SampleR\asamples\x12\x12\n" +

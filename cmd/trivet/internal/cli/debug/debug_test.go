@@ -36,8 +36,6 @@ type fakeNode struct {
 	logs      *logtree.Tree
 	image     []byte // the last archive received
 	traceArgs []string
-	// onLoad, if not nil, is called after an archive is received.
-	onLoad func()
 }
 
 // Open implements debug.Tracer. It records its arguments.
@@ -67,9 +65,6 @@ func (d *fakeNode) Load(_ context.Context, r io.Reader, _ debug.LoadOptions) (_ 
 	d.image, err = io.ReadAll(r)
 	if string(d.image) == "rubbish" {
 		err = errors.New("not an archive")
-	}
-	if d.onLoad != nil {
-		d.onLoad()
 	}
 	return debug.LoadResult{Images: []string{"docker.io/library/web:1"}}, err
 }
@@ -128,18 +123,15 @@ func TestDebugLogs(t *testing.T) {
 	leveled := line("root.traffic", "W0102 15:04:05.000006 file.go:42] first") + line("root.traffic", "W0102 15:04:05.000006 file.go:42] second")
 	raw := line("containers.shop.api.app", "R hello ?[31mred")
 	for args, want := range map[string]string{
-		"":                         leveled + raw,
-		"--tail 1":                 raw,
-		"--tail 0":                 "",
-		"--min-severity warning":   leveled,
-		"--min-severity error":     "",
-		"root":                     "",
-		"root --recursive":         leveled,
-		"containers.shop.api.app":  raw,
-		"-o jsonl containers -r":   `{"dn":"containers.shop.api.app","lines":["hello \u001b[31mred"]}` + "\n",
-		"--recursive root.traffic": leveled,
+		"":                        leveled + raw,
+		"--tail 1":                raw,
+		"--tail 0":                "",
+		"root":                    leveled,
+		"root.debug":              "",
+		"containers.shop.api.app": raw,
+		"-o jsonl containers":     `{"dn":"containers.shop.api.app","lines":["hello \u001b[31mred"]}` + "\n",
 	} {
-		out, stderr, code := fx.Run(append([]string{"debug", "logs", "--node", "n", "--node-address", address}, strings.Fields(args)...)...)
+		out, stderr, code := fx.Run(append([]string{"debug", "logs", "--node", address}, strings.Fields(args)...)...)
 		if code != 0 || stderr != "" {
 			t.Errorf("%q: exit %d, %s", args, code, stderr)
 		}
@@ -152,7 +144,7 @@ func TestDebugLogs(t *testing.T) {
 func TestDebugLogsFollowsUntilInterrupted(t *testing.T) {
 	t.Parallel()
 	fx, d, address := newLocalNode(t)
-	run := fx.Start("debug", "logs", "--node-address", address, "--follow", "--tail", "0")
+	run := fx.Start("debug", "logs", "--node", address, "--follow", "--tail", "0")
 	wait.Until(t, "log stream is open", func() bool { return d.logs.Stats().Readers > 0 })
 	d.logs.Append(logtree.Raw("root", "live", 0))
 	if line, ok := run.Out.Next(20 * time.Second); !ok || !strings.HasSuffix(line, " R live") {
@@ -168,11 +160,11 @@ func TestDebugTrace(t *testing.T) {
 	t.Parallel()
 	fx, d, address := newLocalNode(t)
 	for args, want := range map[string][]string{
-		"--event sched:a --event sched:b --max-lines 2":                          {"events", "0s", "sched:a", "sched:b"},
-		"--tracer function --function f* --event sched:a --max-lines 2 --for 1h": {"function", "1h0m0s", "f*", "sched:a"},
-		"--tracer function_graph --function f --graph-function g --max-lines 2":  {"function_graph", "0s", "f", "g"},
+		"--event sched:a --event sched:b --count 2":        {"events", "0s", "sched:a", "sched:b"},
+		"--function f* --event sched:a --count 2 --for 1h": {"function", "1h0m0s", "f*", "sched:a"},
+		"--tracer function_graph --function g --count 2":   {"function_graph", "0s", "g"},
 	} {
-		out, stderr, code := fx.Run(append([]string{"debug", "trace", "--node-address", address}, strings.Fields(args)...)...)
+		out, stderr, code := fx.Run(append([]string{"debug", "trace", "--node", address}, strings.Fields(args)...)...)
 		if code != 0 || out != strings.Repeat("bash-1 [000] 1.0: event\n", 2) {
 			t.Errorf("%q: exit %d, %s%s", args, code, out, stderr)
 		}
@@ -186,7 +178,7 @@ func TestDebugKubeconfig(t *testing.T) {
 	t.Parallel()
 	fx, _, address := newLocalNode(t)
 	file := filepath.Join(t.TempDir(), "kubeconfig")
-	out, stderr, code := fx.Run("debug", "kubeconfig", "--node-address", address, "--group", "viewers", "--file", file)
+	out, stderr, code := fx.Run("debug", "kubeconfig", "--node", address, "--group", "viewers", "--file", file)
 	if code != 0 || out != "saved "+file+" for user alice\n" {
 		t.Errorf("exit %d, %s%s", code, out, stderr)
 	}
@@ -197,7 +189,7 @@ func TestDebugKubeconfig(t *testing.T) {
 	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 {
 		t.Errorf("mode = %v, %v; want 0600", st.Mode(), err)
 	}
-	if _, stderr, code := fx.Run("debug", "kubeconfig", "--node-address", address, "--file", file); code != render.ExitConflict {
+	if _, stderr, code := fx.Run("debug", "kubeconfig", "--node", address, "--file", file); code != render.ExitConflict {
 		t.Errorf("existing file: exit %d, %s", code, stderr)
 	}
 }
@@ -210,22 +202,16 @@ func TestDebugErrors(t *testing.T) {
 		code int
 		text string
 	}{
-		{"logs", render.ExitUsage, "--node is required"},
-		{"logs --node-address 192.0.2.1:7837", render.ExitUsage, "not a loopback address"},
-		{"logs --node-address " + address + " a..b", render.ExitUsage, "invalid DN"},
-		{"logs --node-address " + address + " --min-severity warn", render.ExitUsage, "did you mean warning"},
-		{"logs --node-address " + address + " a b", render.ExitUsage, "accepts one argument"},
-		{"logs --node-address " + address + " -o json", render.ExitUsage, "use -o jsonl"},
-		{"trace --node-address " + address, render.ExitUsage, "no function or event specified"},
-		{"trace --node-address " + address + " --function f", render.ExitUsage, "--tracer function"},
-		{"load-image --node-address " + address + " none.tar", render.ExitNotFound, "none.tar"},
-		{"load-image --node-address " + address + " --parallel 2 none.tar", render.ExitUsage, "--all-nodes"},
-		{"load-image --all-nodes --node n none.tar", render.ExitUsage, "omit --node"},
-		{"load-image --all-nodes --parallel 0 none.tar", render.ExitUsage, "at least 1"},
-		{"load-image --all-nodes none.tar", render.ExitNotFound, "none.tar"},
-		{"load-image --all-nodes -", render.ExitUsage, "to a file first"},
-		{"load-image --all-nodes /dev/null", render.ExitUsage, "to a file first"},
-		{"kubeconfig --node-address " + address + " --group system:masters", render.ExitDenied, "debug.kubeconfig.allow"},
+		{"logs --node 192.0.2.1:7837", render.ExitUsage, "not a loopback address"},
+		{"logs --node " + address + " a..b", render.ExitUsage, "invalid DN"},
+		{"logs --node " + address + " a b", render.ExitUsage, "accepts one argument"},
+		{"logs --node " + address + " -o json", render.ExitUsage, "use -o jsonl"},
+		{"trace --node " + address, render.ExitUsage, "no function or event specified"},
+		{"load-image --node " + address + " none.tar", render.ExitNotFound, "none.tar"},
+		{"load-image --all --node n none.tar", render.ExitUsage, "omit --node"},
+		{"load-image --all -", render.ExitUsage, "to a file first"},
+		{"load-image --all /dev/null", render.ExitUsage, "to a file first"},
+		{"kubeconfig --node " + address + " --group system:masters", render.ExitDenied, "debug.kubeconfig.allow"},
 	} {
 		if _, stderr, code := fx.Run(append([]string{"debug"}, strings.Fields(tt.args)...)...); code != tt.code || !strings.Contains(stderr, tt.text) {
 			t.Errorf("%s: exit %d, %s", tt.args, code, stderr)
@@ -238,7 +224,7 @@ func TestDebugLogsMarksTruncatedLines(t *testing.T) {
 	fx, d, address := newLocalNode(t)
 	d.logs.Append(logtree.Raw("a", "start", 5000))
 	for format, want := range map[string]string{"table": " R start...\n", "jsonl": `["start"],"originalLength":5000}` + "\n"} {
-		if out, stderr, _ := fx.Run("debug", "logs", "--node-address", address, "-o", format); !strings.HasSuffix(out, want) {
+		if out, stderr, _ := fx.Run("debug", "logs", "--node", address, "-o", format); !strings.HasSuffix(out, want) {
 			t.Errorf("-o %s printed %q, %q; want the suffix %q", format, out, stderr, want)
 		}
 	}

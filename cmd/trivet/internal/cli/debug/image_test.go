@@ -3,16 +3,12 @@
 package debug
 
 import (
-	"bytes"
 	"context"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"testing"
-
-	"github.com/google/go-cmp/cmp"
 
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/auth/pki"
@@ -47,11 +43,11 @@ func addDebugNode(fx *clitest.Fixture, name string, d *fakeNode, images debug.Im
 func TestDebugLoadImage(t *testing.T) {
 	t.Parallel()
 	fx, d, address := newLocalNode(t)
-	out, stderr, code := fx.Run("debug", "load-image", imageFile(t, strings.Repeat("x", 3<<20)), "--node-address", address)
+	out, stderr, code := fx.Run("debug", "load-image", imageFile(t, strings.Repeat("x", 3<<20)), "--node", address)
 	if code != 0 || out != "loaded docker.io/library/web:1 (3 MiB)\n" || stderr != "" || len(d.image) != 3<<20 {
 		t.Errorf("exit %d, %s%s; node received %d bytes", code, out, stderr, len(d.image))
 	}
-	if _, stderr, code := fx.Run("debug", "load-image", imageFile(t, "rubbish"), "--node-address", address); code != render.ExitFailure || !strings.Contains(stderr, "not an archive") {
+	if _, stderr, code := fx.Run("debug", "load-image", imageFile(t, "rubbish"), "--node", address); code != render.ExitFailure || !strings.Contains(stderr, "not an archive") {
 		t.Errorf("exit %d, %s", code, stderr)
 	}
 }
@@ -60,22 +56,15 @@ func TestDebugLoadImageOnAllNodes(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
 	var good [3]fakeNode
-	var active, peak atomic.Int32
 	for i, name := range []string{"a", "b", "c"} {
-		good[i].onLoad = func() {
-			if n := active.Add(1); n > peak.Load() {
-				peak.Store(n)
-			}
-			defer active.Add(-1)
-		}
 		addDebugNode(fx, name, &good[i], &good[i])
 	}
 	load := func(args ...string) (out, stderr string, code int) {
 		t.Helper()
-		return fx.Run(append([]string{"debug", "load-image", "--all-nodes", "--context", "shop-operator", imageFile(t, "an image")}, args...)...)
+		return fx.Run(append([]string{"debug", "load-image", "--all", "--context", "shop-operator", imageFile(t, "an image")}, args...)...)
 	}
-	if out, stderr, code := load("--parallel", "1"); code != 0 || stderr != "" || strings.Count(out, "docker.io/library/web:1") != 3 || peak.Load() != 1 {
-		t.Errorf("exit %d, %d concurrent loads:\n%s%s", code, peak.Load(), out, stderr)
+	if out, stderr, code := load(); code != 0 || stderr != "" || strings.Count(out, "docker.io/library/web:1") != 3 {
+		t.Errorf("exit %d:\n%s%s", code, out, stderr)
 	}
 
 	// Two failing nodes do not affect the others.
@@ -100,52 +89,17 @@ func TestDebugLoadImageOnAllNodes(t *testing.T) {
 	}
 }
 
-func TestLoadImageProgressEvents(t *testing.T) {
+func TestOnlyNodeNeedsNoFlag(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
-	release := make(chan struct{})
-	d := &fakeNode{onLoad: func() { <-release }}
-	addDebugNode(fx, "a", d, d)
-	for _, where := range [][]string{{"--node", "a"}, {"--all-nodes"}} {
-		run := fx.Start(append([]string{"debug", "load-image", "--context", "shop-operator", "-o", "jsonl", imageFile(t, "an image")}, where...)...)
-		if e := run.AwaitEvent(eventProgress); e["node"] != "a" || e["size"] != 8.0 {
-			t.Errorf("%v: unexpected progress event %v", where, e)
-		}
-		release <- struct{}{}
-		if e := run.AwaitEvent(eventLoaded); !cmp.Equal(e["images"], []any{"docker.io/library/web:1"}) {
-			t.Errorf("%v: unexpected final event %v", where, e)
-		}
-		if code := run.Wait(); code != 0 {
-			t.Errorf("%v: exit %d, %s", where, code, run.Err)
-		}
+	a := new(fakeNode)
+	addDebugNode(fx, "a", a, a)
+	load := []string{"debug", "load-image", "--context", "shop-operator", imageFile(t, "an image")}
+	if _, stderr, code := fx.Run(load...); code != 0 || string(a.image) != "an image" {
+		t.Errorf("one node: exit %d, %s", code, stderr)
 	}
-}
-
-func TestProgressText(t *testing.T) {
-	t.Parallel()
-	loads := make([]*imageLoad, 4)
-	for i, phase := range []int32{loadDone, loadFailed, loadSending, loadImporting} {
-		loads[i] = &imageLoad{node: string(rune('a' + i)), size: 200}
-		loads[i].phase.Store(phase)
-		loads[i].sent.Store(50)
-	}
-	for _, tt := range []struct {
-		loads []*imageLoad
-		width int
-		want  string
-	}{
-		{loads, 80, clearLine + "1 of 4 nodes done, 1 failed; c 25%, d importing" + clearLine},
-		{loads, 20, clearLine + "1 of 4 nodes done, " + clearLine},
-		{loads, 0, "1 of 4 nodes done, 1 failed; c 25%, d importing\n"},
-		{loads[2:3], 80, clearLine + "50 B of 200 B (25%) sent" + clearLine},
-		{loads[3:], 0, "50 B sent, importing\n"},
-	} {
-		var out bytes.Buffer
-		m := &progressMeter{p: &render.Printer{Err: &out}, loads: tt.loads, width: tt.width, quit: make(chan struct{})}
-		m.show()
-		m.stop()
-		if out.String() != tt.want {
-			t.Errorf("%d columns: %q, want %q", tt.width, out.String(), tt.want)
-		}
+	addDebugNode(fx, "b", new(fakeNode), nil)
+	if _, stderr, code := fx.Run(load...); code != render.ExitUsage || !strings.Contains(stderr, "--node, such as a, b") {
+		t.Errorf("two nodes: exit %d, %s", code, stderr)
 	}
 }

@@ -10,16 +10,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/config"
 	"trivet/internal/render"
 	"trivet/internal/rpc/listing"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/debugsvc"
 	"trivet/proto/metropolis/logentry"
 )
-
-// severities lists the values of --min-severity in increasing order.
-var severities = []string{"info", "warning", "error", "fatal"}
 
 // logView is the output form of a log entry.
 type logView struct {
@@ -65,20 +61,19 @@ func (v logView) writeText(w io.Writer) error {
 }
 
 func newLogsCmd(t *debugTarget) *cobra.Command {
-	var follow, recursive bool
+	var follow bool
 	var tail int64
-	var minSeverity string
 	cmd := &cobra.Command{
 		Use:   "logs [SOURCE]",
 		Short: "Print the logs of a node and its containers",
 		Long: `Print the logs of a node and its containers.
 
-SOURCE is a dot-separated name (a Metropolis DN). The node's own processes log
-under "root", and containers under "containers.NAMESPACE.POD.CONTAINER". Without
-SOURCE, all logs are printed.`,
-		Example: `  trivet debug logs --node node-1 --tail 100 --follow
-  trivet debug logs --node node-1 root.traffic --recursive --min-severity warning
-  trivet debug logs --node node-1 containers.shop --recursive`,
+SOURCE is a dot-separated name, and includes the names below it. The node's own
+processes log under "root", and containers under "containers.NAMESPACE.POD.CONTAINER".
+Without SOURCE, all logs are printed.`,
+		Example: `  trivet debug logs --tail 100 -f
+  trivet debug logs root.traffic --node node-1
+  trivet debug logs containers.shop --node node-1`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return nil
@@ -91,19 +86,7 @@ SOURCE, all logs are printed.`,
 			if len(args) == 1 {
 				req.Dn = args[0]
 			}
-			if recursive || req.Dn == "" {
-				// The empty name is the top of the tree, so its children are all the logs.
-				req.Filters = append(req.Filters, &logentry.LogFilter{
-					Filter: &logentry.LogFilter_WithChildren_{WithChildren: &logentry.LogFilter_WithChildren{}},
-				})
-			}
-			if minSeverity != "" {
-				f, err := severityFilter(minSeverity)
-				if err != nil {
-					return err
-				}
-				req.Filters = append(req.Filters, f)
-			}
+			req.Filters = []*logentry.LogFilter{{Filter: &logentry.LogFilter_WithChildren_{WithChildren: &logentry.LogFilter_WithChildren{}}}}
 			switch {
 			case tail == 0:
 				req.BacklogMode = debugapi.GetLogsRequest_BACKLOG_DISABLE
@@ -130,27 +113,6 @@ SOURCE, all logs are printed.`,
 	}
 	f := cmd.Flags()
 	f.BoolVarP(&follow, "follow", "f", false, "Stream new entries until interrupted")
-	f.BoolVarP(&recursive, "recursive", "r", false, "Include the sources nested under SOURCE")
 	f.Int64Var(&tail, "tail", -1, "Print only the last `n` entries, or all if negative")
-	f.StringVar(&minSeverity, "min-severity", "", "Minimum `severity`: "+strings.Join(severities, ", "))
-	cli.CompleteFlag(cmd, "min-severity", cli.CompleteValues(severities...))
 	return cmd
-}
-
-// severityFilter returns the log filter for a --min-severity value.
-func severityFilter(name string) (*logentry.LogFilter, error) {
-	for i, s := range severities {
-		if strings.EqualFold(s, name) {
-			return &logentry.LogFilter{Filter: &logentry.LogFilter_LeveledWithMinimumSeverity_{
-				LeveledWithMinimumSeverity: &logentry.LogFilter_LeveledWithMinimumSeverity{
-					Minimum: logentry.LeveledLogSeverity_INFO + logentry.LeveledLogSeverity(i),
-				},
-			}}, nil
-		}
-	}
-	hint := "use " + strings.Join(severities, ", ")
-	if suggestion := config.Closest(name, severities); suggestion != "" {
-		hint = fmt.Sprintf("did you mean %s? %s", suggestion, hint)
-	}
-	return nil, render.Usagef("unknown --min-severity %q", name).WithHint("%s", hint)
 }

@@ -13,24 +13,15 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/render"
 	"trivet/local/session/localapi"
 	"trivet/local/session/proctree"
-	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
-var proxyServices = map[string]carrierv1.Service{
-	"debug":   carrierv1.Service_SERVICE_DEBUG,
-	"rows":    carrierv1.Service_SERVICE_ROWS,
-	"inspect": carrierv1.Service_SERVICE_INSPECT,
-}
-
 func newProxyCmd(t *debugTarget) *cobra.Command {
-	var serviceName string
-	cmd := &cobra.Command{
+	return &cobra.Command{
 		Use:   "proxy SOCKET [-- COMMAND [ARG...]]",
-		Short: "Expose a node's gRPC API on a local Unix socket",
-		Long: `Expose a node's gRPC API on a local Unix socket.
+		Short: "Expose a node's gRPC debug API on a local Unix socket",
+		Long: `Expose a node's gRPC debug API on a local Unix socket.
 
 Nodes are reached through the servers' relays, which generic gRPC clients such
 as grpcurl cannot use. The proxy forwards their calls with your credentials. Only
@@ -46,31 +37,16 @@ The proxy runs until it is interrupted or, if COMMAND is given, until it exits.`
 			return cli.OneArg("a SOCKET path")(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			service, ok := proxyServices[serviceName]
-			if !ok {
-				return render.Usagef("unknown service %q", serviceName).WithHint("use debug, rows or inspect")
-			}
-			if t.node == "" || t.address != "" {
-				return render.Usagef("proxy requires --node and does not support --node-address")
-			}
 			dialCtx, cancel := t.a.Timeout(cmd.Context())
 			defer cancel()
-			pool, err := t.a.Dial(dialCtx)
+			conn, closeConn, err := t.dial(dialCtx, cmd.CommandPath())
 			if err != nil {
 				return err
 			}
-			defer pool.Close()
-			conns, err := pool.DialNodes(dialCtx, service, []string{t.node}, cmd.CommandPath())
-			if err != nil {
-				return err
-			}
-			defer conns[0].Close()
-			return runProxy(cmd.Context(), t.a, conns[0], args[0], args[1:])
+			defer closeConn()
+			return runProxy(cmd.Context(), t.a, conn, args[0], args[1:])
 		},
 	}
-	cmd.Flags().StringVar(&serviceName, "service", "debug", "Node `service` to expose: debug, rows or inspect")
-	cli.CompleteFlag(cmd, "service", cli.CompleteValues("debug", "rows", "inspect"))
-	return cmd
 }
 
 // runProxy forwards RPCs from a Unix socket to conn until ctx is done or the

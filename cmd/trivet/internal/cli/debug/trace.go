@@ -21,6 +21,9 @@ import (
 // eventsOnly is the pseudo-tracer that enables trace events only.
 const eventsOnly = "events"
 
+// graphTracer is the tracer that also follows the callees of the selected functions.
+const graphTracer = "function_graph"
+
 func newTraceCmd(t *debugTarget) *cobra.Command {
 	req := &debugapi.TraceRequest{}
 	var events []string
@@ -31,25 +34,28 @@ func newTraceCmd(t *debugTarget) *cobra.Command {
 		Short: "Trace kernel functions and events on a node",
 		Long: `Trace kernel functions and events on a node.
 
-Streams ftrace output until interrupted, or until --for or --max-lines is
+Streams ftrace output until interrupted, or until --for or --count is
 reached.`,
-		Example: `  trivet debug trace --node node-1 --event sched:sched_process_exec --for 10s
-  trivet debug trace --node node-1 --tracer function --function 'vfs_*' --max-lines 100
-  trivet debug trace --node node-1 --tracer function_graph --graph-function vfs_read --for 5s`,
+		Example: `  trivet debug trace --event sched:sched_process_exec --for 10s
+  trivet debug trace --function 'vfs_*' --count 100
+  trivet debug trace --tracer function_graph --function vfs_read --for 5s`,
 		Args: cli.NoArgs,
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
 			case limit < 0:
-				return render.Usagef("--max-lines must not be negative")
-			case req.Tracer == "" && len(req.FunctionFilter)+len(req.GraphFunctionFilter) > 0:
-				return render.Usagef("--function and --graph-function require --tracer").WithHint("use --tracer function or --tracer function_graph")
-			case req.Tracer == "" && len(events) == 0:
-				return render.Usagef("no function or event specified").WithHint("use --event or --tracer; see %q", cmd.CommandPath()+" --help")
+				return render.Usagef("--count must not be negative")
+			case req.Tracer == "" && len(req.FunctionFilter)+len(events) == 0:
+				return render.Usagef("no function or event specified").WithHint("use --event or --function; see %q", cmd.CommandPath()+" --help")
 			}
 			return t.a.RequireStreamingFormat(cmd)
 		},
 		RunE: t.withService(func(ctx context.Context, api debugsvc.NodeDebugServiceClient, _ []string) error {
-			if req.Tracer == "" {
+			switch {
+			case req.Tracer == graphTracer:
+				req.FunctionFilter, req.GraphFunctionFilter = nil, req.FunctionFilter
+			case req.Tracer == "" && len(req.FunctionFilter) > 0:
+				req.Tracer = "function"
+			case req.Tracer == "":
 				// The contract has no field for events, so they take the place of the functions.
 				req.Tracer, req.FunctionFilter, events = eventsOnly, events, nil
 			}
@@ -75,11 +81,10 @@ reached.`,
 		}),
 	}
 	f := cmd.Flags()
-	f.StringVar(&req.Tracer, "tracer", "", "Kernel tracer `name`, such as function or function_graph")
+	f.StringVar(&req.Tracer, "tracer", "", "Kernel tracer `name`; function_graph also shows the callees of --function")
 	f.StringArrayVar(&req.FunctionFilter, "function", nil, "Trace only functions that match this `pattern` (repeatable)")
-	f.StringArrayVar(&req.GraphFunctionFilter, "graph-function", nil, "Trace only this `function` and its callees (repeatable)")
 	f.StringArrayVar(&events, "event", nil, "Trace this `system:event` (repeatable)")
-	f.IntVar(&limit, "max-lines", 0, "Stop after `n` lines")
+	f.IntVar(&limit, "count", 0, "Stop after `n` lines")
 	f.DurationVar(&duration, "for", 0, "Stop after this duration")
 	return cmd
 }

@@ -8,9 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/spf13/cobra"
-
-	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbuild"
@@ -18,12 +15,10 @@ import (
 
 func TestMain(m *testing.M) { clitest.Main(m) }
 
-func newTestCommand(a *cli.App) *cobra.Command { return NewCommand(a, nil) }
-
 // Modules for stock Tricorder agents are packaged without a compiler.
 func TestBuildTricorderModule(t *testing.T) {
 	t.Parallel()
-	fx := clitest.New(t, 1, newTestCommand)
+	fx := clitest.New(t, 1, NewCommand)
 	dir := t.TempDir()
 	for name, content := range map[string]string{
 		"module.json": `{"name": "count_packets", "ebpf": {"code": "", "probes": [{"type": 0, "target": "ip_rcv", "entry": "count"}]}}`,
@@ -43,27 +38,27 @@ func TestBuildTricorderModule(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, built, err := Load(t.Context(), file); err != nil || built != fromJSON {
+	if _, built, err := new(Loader).Load(t.Context(), file); err != nil || built != fromJSON {
 		t.Errorf("bundle digest = %s, want %s (error %v)", built, fromJSON, err)
 	}
 }
 
 func TestArtifactKeepsItsSignature(t *testing.T) {
 	t.Parallel()
-	fx, dir := clitest.New(t, 1, newTestCommand), t.TempDir()
+	fx, dir := clitest.New(t, 1, NewCommand), t.TempDir()
 	key, bundle, image := filepath.Join(dir, "key"), filepath.Join(dir, "m.trivet"), filepath.Join(dir, "layout:1")
 	for _, step := range []struct {
 		args []string
 		ok   bool
 	}{
-		{[]string{"key", key}, true},
+		{[]string{"build", "exec-snoop", "--file", bundle + "2", "--key-file", key}, true},
 		{[]string{"build", "exec-snoop", "--file", bundle}, true},
 		{[]string{"push", bundle, image}, true},
-		{[]string{"verify", image, "--key-file", key + ".pub"}, false},
-		{[]string{"sign", image, "--key-file", key}, false},
-		{[]string{"sign", bundle, "--key-file", key}, true},
+		{[]string{"inspect", image, "--key-file", key + ".pub"}, false},
+		{[]string{"build", image, "--file", bundle, "--key-file", key}, true},
 		{[]string{"push", bundle, image}, true},
-		{[]string{"verify", image, "--key-file", key + ".pub"}, true},
+		{[]string{"inspect", image, "--key-file", key + ".pub"}, true},
+		{[]string{"inspect", bundle + "2", "--key-file", key + ".pub"}, true}, // the key was created once
 		{[]string{"inspect", image}, true},
 	} {
 		if out, stderr, code := fx.Run(append([]string{"module"}, step.args...)...); (code == 0) != step.ok {
@@ -90,7 +85,7 @@ func TestForeignInputsSayWhatIsAccepted(t *testing.T) {
 		if err := os.WriteFile(path, []byte(c.content), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := Load(t.Context(), path); err == nil || !strings.Contains(err.Error()+"; "+errs.From(err).Hint, c.want) {
+		if _, _, err := new(Loader).Load(t.Context(), path); err == nil || !strings.Contains(err.Error()+"; "+errs.From(err).Hint, c.want) {
 			t.Errorf("Load(%s) = %v, want %q", name, err, c.want)
 		}
 	}

@@ -5,80 +5,70 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
 
 	"trivet/client/modview"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	modulev1 "trivet/proto/trivet/module/v1"
-	"trivet/proto/trivet/module/v1/modulesvc"
 )
 
 func newDeleteCmd(a *cli.App) *cobra.Command {
-	var force bool
 	cmd := &cobra.Command{
-		Use:   "delete NAME",
-		Short: "Delete an undeployed module",
-		Long: `Delete a module with its bundles, rollout history and stored rows. Every node
-must have confirmed that the module is stopped. Rows in PostgreSQL remain.
+		Use:        "delete NAME",
+		Short:      "Remove a module from all nodes",
+		SuggestFor: []string{"undeploy", "stop", "remove", "rm", "uninstall"},
+		Long: `Stop a module on all nodes and cancel its rollout, if any. Disconnected nodes
+stop it when they return.
 
-Without --force, the command fails if a node has rows that PostgreSQL has not
-received. A disconnected node cannot be checked, which causes a warning. It
-deletes its rows when it returns.
+Its rows can be queried until they expire, their export to PostgreSQL continues,
+and "trivet module deploy NAME" starts it again. With --force, the rows and all
+versions of the module are deleted too; rows that PostgreSQL already has remain there.
 
 Requires the operator role.`,
 		Args: cli.OneArg("a module name"),
 	}
-	remove := withModules(a, func(ctx context.Context, api modulesAPI, args []string) error {
-		_, err := api.Delete(ctx, &modulev1.DeleteRequest{Name: args[0]})
-		return err
+	force := cmd.Flags().Bool("force", false, "Also delete the module's versions and stored rows, even those that await export")
+	withWait(a, cmd, func(ctx context.Context, api modulesAPI, name string) (*modulev1.Module, confirmFunc, error) {
+		res, err := api.Undeploy(ctx, &modulev1.UndeployRequest{Name: name})
+		return res.GetModule(), (*waiter).waitForNodes, err
+	})
+	stop := cmd.RunE
+	purge := withModules(a, func(ctx context.Context, api modulesAPI, args []string) error {
+		return deleteStopped(ctx, a, api, args[0])
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if err := checkExported(a, cmd, args[0]); err != nil {
-			if !force {
-				return err
-			}
-			a.Printer().Notef("Warning: %s", render.Cause(err))
+		if err := stop(cmd, args); err != nil {
+			return err
 		}
-		return remove(cmd, args)
+		if *force {
+			return purge(cmd, args)
+		}
+		a.Printer().Notef("Its stored rows and versions are kept; --force deletes them too.")
+		return nil
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "Discard rows that PostgreSQL has not received")
 	return cmd
 }
 
-// checkExported fails if a node has an export backlog for an undeployed module.
-func checkExported(a *cli.App, cmd *cobra.Command, module string) error {
-	ctx, cancel := a.Timeout(cmd.Context())
-	defer cancel()
-	r, err := newRowReader(ctx, a, cmd, []string{module}, nil)
-	if err != nil {
-		return err
-	}
-	defer r.Pool.Close()
-	res, err := modulesvc.NewModulesClient(r.Pool).Get(ctx, &modulev1.GetRequest{Name: module})
-	if err != nil || res.GetModule().GetDeployed() {
-		return err // the server refuses to delete a deployed module
-	}
-	statuses, failed, err := r.Status(ctx, module)
+// deleteStopped deletes a stopped module, and reports the rows that were lost before their export.
+func deleteStopped(ctx context.Context, a *cli.App, api modulesAPI, module string) error {
+	statuses, failed, err := modview.NewReader(api.pool, nil, "trivet module delete "+module).Status(ctx, module)
 	if err != nil && errs.Reason(err) != modview.ReasonNoModules {
 		return fmt.Errorf("check for unexported rows: %w", err)
+	}
+	if _, err := api.Delete(ctx, &modulev1.DeleteRequest{Name: module}); err != nil {
+		return err
 	}
 	for _, f := range failed {
 		a.Printer().Notef("Warning: cannot check node %s, which will discard any unexported rows: %s", f.Node, render.Cause(f.Err))
 	}
-	var backlogs []string
 	for _, node := range slices.Sorted(maps.Keys(statuses)) {
 		if n := modview.CountUnexported(statuses[node]); n > 0 {
-			backlogs = append(backlogs, fmt.Sprintf("%d on %s", n, node))
+			a.Printer().Notef("Warning: node %s discards %d rows that PostgreSQL has not received", node, n)
 		}
 	}
-	if len(backlogs) == 0 {
-		return nil
-	}
-	return errs.Errorf(codes.FailedPrecondition, "module %s has rows that PostgreSQL has not received: %s", module, strings.Join(backlogs, ", ")).
-		WithHint("follow the export with `trivet module status %s`, or pass --force to discard them", module)
+	a.Printer().Notef("Deleted module %s with its stored rows.", module)
+	return nil
 }

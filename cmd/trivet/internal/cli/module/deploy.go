@@ -2,59 +2,32 @@ package module
 
 import (
 	"context"
-	"time"
+	"slices"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/client/modview"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
+	"trivet/internal/render"
+	"trivet/modules"
 	modulev1 "trivet/proto/trivet/module/v1"
 )
 
-// strategyFlags are the flags that configure a rollout.
-type strategyFlags struct {
-	waves          []uint
-	bake           time.Duration
-	maxUnavailable uint32
-	maxFailed      uint32
-	skipPreflight  bool
-}
-
-func addStrategyFlags(cmd *cobra.Command) *strategyFlags {
-	f, flags := new(strategyFlags), cmd.Flags()
-	flags.UintSliceVar(&f.waves, "waves", nil, "Cumulative `percentages` of nodes per wave; a final 100 is implied")
-	flags.DurationVar(&f.bake, "bake", 0, "How long each wave must stay healthy before the rollout continues")
-	flags.Uint32Var(&f.maxUnavailable, "max-unavailable", 0, "Maximum `number` of nodes that are starting or failed at once (default no limit)")
-	flags.Uint32Var(&f.maxFailed, "max-failed", 0, "Maximum `percentage` of a wave's nodes that may fail")
-	flags.BoolVar(&f.skipPreflight, "skip-preflight", false, "Do not check the module on all nodes before the first wave")
-	return f
-}
-
-func (f *strategyFlags) strategy() *modulev1.Strategy {
-	s := &modulev1.Strategy{
-		MaxUnavailable:   f.maxUnavailable,
-		BakeTime:         durationpb.New(f.bake),
-		FailureThreshold: f.maxFailed,
-		SkipPreflight:    f.skipPreflight,
-	}
-	for _, w := range f.waves {
-		s.Waves = append(s.Waves, uint32(w))
-	}
-	if n := len(s.Waves); n > 0 && s.Waves[n-1] < 100 {
-		s.Waves = append(s.Waves, 100)
-	}
-	return s
-}
-
 func newDeployCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "deploy MODULE",
-		Short: "Deploy a module to the nodes",
+		Use:        "deploy MODULE",
+		Short:      "Deploy a module to the nodes, or continue a paused or failed rollout",
+		SuggestFor: []string{"resume", "retry", "apply", "install", "start"},
 		Long: `Upload a module and roll it out to the nodes that have modules enabled,
 replacing any version with the same name. MODULE is a bundle, an eBPF object or
 source, a directory, a built-in module, a Tricorder module.json, or an OCI
 reference or layout.
+
+MODULE can also be the name of a module in the cluster. This resumes its paused
+rollout, retries it where it failed, or starts it again after "module delete".
 
 Every node first loads the module without running it (the pre-flight check).
 The nodes are then updated, in waves if --waves is set. If too many fail, all of
@@ -72,132 +45,99 @@ Requires the operator role.`,
   trivet module deploy ./exits --waves 5,25 --bake 10m --on zone=a`,
 		Args: cli.OneArg("a MODULE"),
 	}
-	flags := addStrategyFlags(cmd)
-	loader := NewLoader(a, cmd)
-	selector := cmd.Flags().StringToString("on", nil, "Deploy only to nodes with these `labels` (KEY=VALUE,...)")
-	return withWait(a, cmd, (*waiter).waitForRollout, func(ctx context.Context, api modulesAPI, args []string) (*modulev1.Module, error) {
-		b, digest, err := push(ctx, api, loader, args[0])
-		if err != nil {
-			return nil, err
+	loader, flags := NewLoader(a, cmd), cmd.Flags()
+	req := &modulev1.DeployRequest{Strategy: new(modulev1.Strategy)}
+	waves := flags.UintSlice("waves", nil, "Cumulative `percentages` of nodes per wave; a final 100 is implied")
+	bake := flags.Duration("bake", 0, "How long each wave must stay healthy before the rollout continues")
+	flags.Uint32Var(&req.Strategy.FailureThreshold, "max-failed", 0, "Maximum `percentage` of a wave's nodes that may fail")
+	flags.BoolVar(&req.Strategy.SkipPreflight, "skip-preflight", false, "Do not check the module on all nodes before the first wave")
+	flags.StringToStringVar(&req.Selector, "on", nil, "Deploy only to nodes with these `labels` (KEY=VALUE,...)")
+	return withWait(a, cmd, func(ctx context.Context, api modulesAPI, name string) (*modulev1.Module, confirmFunc, error) {
+		if n := len(*waves); n > 0 && (*waves)[n-1] < 100 {
+			*waves = append(*waves, 100)
 		}
-		res, err := api.Deploy(ctx, &modulev1.DeployRequest{
-			Name: b.Manifest.Name, Digest: digest.String(), Selector: *selector, Strategy: flags.strategy(),
-		})
-		return res.GetModule(), err
+		req.Name = name
+		req.Strategy.Waves = render.Map(*waves, func(w uint) uint32 { return uint32(w) })
+		req.Strategy.BakeTime = durationpb.New(*bake)
+		return deploy(ctx, api, loader, req)
 	})
+}
+
+// deploy uploads the module that req names, unless the cluster has it, and sends req.
+func deploy(ctx context.Context, api modulesAPI, loader *Loader, req *modulev1.DeployRequest) (*modulev1.Module, confirmFunc, error) {
+	var stored *modulev1.Module
+	if loader.isBareName(req.GetName()) {
+		res, err := api.Get(ctx, &modulev1.GetRequest{Name: req.GetName()})
+		if err != nil && errs.Code(err) != codes.NotFound {
+			return nil, nil, err
+		}
+		stored = res.GetModule()
+	}
+	rollingOut := modview.InProgress(stored.GetRollout())
+	failing := stored.GetDeployed() && len(modview.NewModule(stored).NodesIn(modview.Failed)) > 0
+	// With nothing to continue, the name of a built-in module means the version in this program.
+	if builtin := slices.Contains(modules.Names(), req.GetName()); stored == nil || (builtin && !rollingOut && !failing) {
+		b, digest, err := push(ctx, api, loader, req.GetName())
+		if err != nil {
+			return nil, nil, err
+		}
+		req.Name, req.Digest = b.Manifest.Name, digest.String()
+	}
+	res, err := api.Deploy(ctx, req)
+	if startedNone := !rollingOut && res.GetModule().GetRollout().GetId() == stored.GetRollout().GetId(); startedNone {
+		return res.GetModule(), (*waiter).waitForRetry, err
+	}
+	return res.GetModule(), (*waiter).waitForRollout, err
 }
 
 func newRollbackCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "rollback NAME",
-		Short: "Return a module to its previous version",
-		Long: `Roll out the version that was deployed before the current one, to the same
-nodes. Rolling back twice restores the current version.
+		Use:        "rollback NAME",
+		Short:      "Cancel a rollout, or return a module to its previous version",
+		SuggestFor: []string{"abort", "cancel", "undo"},
+		Long: `Cancel a rollout that is running or paused, and wait for the nodes to return to
+their previous state.
 
-A failed rollout rolls back automatically. To cancel one that is in progress,
-use "trivet module abort".
+If there is none, roll out the version that was deployed before the current one,
+to the same nodes. Doing that twice restores the current version. A failed rollout
+rolls back by itself.
 
 Requires the operator role.`,
 		Args: cli.OneArg("a module name"),
 	}
-	flags := addStrategyFlags(cmd)
-	return withWait(a, cmd, (*waiter).waitForRollout, func(ctx context.Context, api modulesAPI, args []string) (*modulev1.Module, error) {
-		current, err := api.Get(ctx, &modulev1.GetRequest{Name: args[0]})
+	return withWait(a, cmd, func(ctx context.Context, api modulesAPI, name string) (*modulev1.Module, confirmFunc, error) {
+		current, err := api.Get(ctx, &modulev1.GetRequest{Name: name})
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
-		req, err := modview.NewRollback(current.GetModule(), flags.strategy())
+		if modview.InProgress(current.GetModule().GetRollout()) {
+			res, err := api.Control(ctx, &modulev1.ControlRequest{Name: name, State: modulev1.RolloutState_ROLLOUT_STATE_ABORTED})
+			return res.GetModule(), (*waiter).waitForNodes, err
+		}
+		req, err := modview.NewRollback(current.GetModule())
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		res, err := api.Deploy(ctx, req)
-		return res.GetModule(), err
+		return res.GetModule(), (*waiter).waitForRollout, err
 	})
-}
-
-func newUndeployCmd(a *cli.App) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:   "undeploy NAME",
-		Short: "Stop a module on all nodes",
-		Long: `Stop a module on all nodes and abort its rollout, if any. The command waits for
-the connected nodes and lists the others, which stop the module when they
-reconnect.
-
-Requires the operator role.`,
-		Args: cli.OneArg("a module name"),
-	}
-	return withWait(a, cmd, (*waiter).waitForNodes, func(ctx context.Context, api modulesAPI, args []string) (*modulev1.Module, error) {
-		res, err := api.Undeploy(ctx, &modulev1.UndeployRequest{Name: args[0]})
-		return res.GetModule(), err
-	})
-}
-
-// setRolloutState adds the --reason flag to cmd and returns the change that puts
-// a module's rollout into the given state.
-func setRolloutState(cmd *cobra.Command, state modulev1.RolloutState) changeFunc {
-	reason := cmd.Flags().String("reason", "", "Explanatory `text` to show in the rollout's status")
-	return func(ctx context.Context, api modulesAPI, args []string) (*modulev1.Module, error) {
-		res, err := api.Control(ctx, &modulev1.ControlRequest{Name: args[0], State: state, Message: *reason})
-		return res.GetModule(), err
-	}
 }
 
 func newPauseCmd(a *cli.App) *cobra.Command {
-	cmd := &cobra.Command{
+	return &cobra.Command{
 		Use:   "pause NAME",
 		Short: "Pause a rollout",
 		Long: `Pause a rollout. Nodes that already have the new version keep it.
+"trivet module deploy NAME" continues it, and "trivet module rollback NAME" cancels it.
 
 Requires the operator role.`,
 		Args: cli.OneArg("a module name"),
+		RunE: withModules(a, func(ctx context.Context, api modulesAPI, args []string) error {
+			res, err := api.Control(ctx, &modulev1.ControlRequest{Name: args[0], State: modulev1.RolloutState_ROLLOUT_STATE_PAUSED})
+			if err != nil {
+				return err
+			}
+			return showModule(a, res.GetModule())
+		}),
 	}
-	pause := setRolloutState(cmd, modulev1.RolloutState_ROLLOUT_STATE_PAUSED)
-	cmd.RunE = withModules(a, func(ctx context.Context, api modulesAPI, args []string) error {
-		m, err := pause(ctx, api, args)
-		if err != nil {
-			return err
-		}
-		return showModule(a, m)
-	})
-	return cmd
-}
-
-func newResumeCmd(a *cli.App) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:   "resume NAME",
-		Short: "Resume a paused rollout",
-		Long: `Resume a paused rollout and wait for it, as "trivet module deploy" does.
-
-Requires the operator role.`,
-		Args: cli.OneArg("a module name"),
-	}
-	return withWait(a, cmd, (*waiter).waitForRollout, setRolloutState(cmd, modulev1.RolloutState_ROLLOUT_STATE_RUNNING))
-}
-
-func newAbortCmd(a *cli.App) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:   "abort NAME",
-		Short: "Cancel a rollout in progress",
-		Long: `Cancel a rollout and wait for the nodes to return to their previous state.
-
-Requires the operator role.`,
-		Args: cli.OneArg("a module name"),
-	}
-	return withWait(a, cmd, (*waiter).waitForNodes, setRolloutState(cmd, modulev1.RolloutState_ROLLOUT_STATE_ABORTED))
-}
-
-func newRetryCmd(a *cli.App) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:   "retry NAME [NODE...]",
-		Short: "Retry a module on nodes where it failed",
-		Long: `Retry a module on the given nodes, or on all nodes where it failed. The command
-fails if any of them fails again.
-
-Requires the operator role.`,
-		Args: cobra.MinimumNArgs(1),
-	}
-	return withWait(a, cmd, (*waiter).waitForRetry, func(ctx context.Context, api modulesAPI, args []string) (*modulev1.Module, error) {
-		res, err := api.Retry(ctx, &modulev1.RetryRequest{Name: args[0], Nodes: args[1:]})
-		return res.GetModule(), err
-	})
 }

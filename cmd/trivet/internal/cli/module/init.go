@@ -20,22 +20,22 @@ type initView struct {
 }
 
 func newInitCmd(a *cli.App) *cobra.Command {
-	var guest string
+	var wasm bool
 	cmd := &cobra.Command{
 		Use:   "init NAME",
 		Short: "Create a module to start from",
 		Long: `Create a module to start from.
 
 Writes a working, commented module and trivet's headers to the directory NAME.
-With --guest, it includes a WebAssembly guest that aggregates the events.
+With --wasm, it includes a WebAssembly program in C that aggregates the events.
 
-Compiling it requires clang and libbpf's headers, plus lld for a guest.`,
-		Example: `  trivet module init exits --guest c
+Compiling it requires clang and libbpf's headers, plus lld for WebAssembly.`,
+		Example: `  trivet module init exits
   sudo trivet module run ./exits`,
 		Args: cli.OneArg("a NAME"),
 		RunE: func(_ *cobra.Command, args []string) error {
 			dir := filepath.Clean(args[0])
-			files, err := modbuild.Init(dir, guest)
+			files, err := modbuild.Init(dir, wasm)
 			if err != nil {
 				return err
 			}
@@ -48,6 +48,6 @@ Compiling it requires clang and libbpf's headers, plus lld for a guest.`,
 			})
 		},
 	}
-	cmd.Flags().StringVar(&guest, "guest", "", "Add a guest in this `language`, which must be c")
+	cmd.Flags().BoolVar(&wasm, "wasm", false, "Add a WebAssembly program that processes the events")
 	return cmd
 }

@@ -1,6 +1,7 @@
 package module
 
 import (
+	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"io"
@@ -20,8 +21,9 @@ import (
 
 func newInspectCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "inspect MODULE",
-		Short: "Show a module's manifest and parameters",
+		Use:        "inspect MODULE",
+		Short:      "Show a module's columns and parameters, and verify its signature",
+		SuggestFor: []string{"verify", "describe", "show"},
 		Long: `Show a module's complete manifest, including the parts inferred from its eBPF
 object, and its parameters.
 
@@ -29,20 +31,42 @@ Edit the output and pass it with --manifest, or save it as module.yaml in the
 module's directory. If the object leaves something open, the command prints a
 draft and exits non-zero.`,
 		Example: `  trivet module inspect exec-snoop
-  trivet module inspect ./runqlat.bpf.o > module.yaml`,
+  trivet module inspect ./runqlat.bpf.o > module.yaml
+  trivet module inspect exits.trivet --key-file release.pub`,
 		Args: cli.OneArg("a MODULE"),
 	}
 	loader := NewLoader(a, cmd)
+	keyFile := cmd.Flags().String("key-file", "", "Fail unless the module is signed with the key whose public part is in this `file`")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		b, _, err := loader.Load(cmd.Context(), args[0])
+		b, digest, err := loader.Load(cmd.Context(), args[0])
 		if draft, ok := errors.AsType[*modinfer.DraftError](err); ok {
 			b = draft.Draft
 		} else if err != nil {
 			return err
 		}
+		if *keyFile != "" && err == nil {
+			if err := verifySignature(*keyFile, digest, loader, args[0]); err != nil {
+				return err
+			}
+			a.Printer().Notef("The signature is valid.")
+		}
 		return errors.Join(err, render.Object(a.Printer(), b.Manifest, func(w io.Writer) error { return writeManifest(w, b) }))
 	}
 	return cmd
+}
+
+// verifySignature checks the signature of a loaded module against a public key.
+func verifySignature(keyFile string, d modbundle.Digest, loader *Loader, name string) error {
+	key, err := readKey(keyFile, modbundle.ParsePublicKey)
+	if err != nil {
+		return err
+	}
+	signature, err := loader.readSignature(name)
+	if err != nil {
+		return err
+	}
+	_, err = modbundle.Verify([]ed25519.PublicKey{key}, d, signature)
+	return err
 }
 
 // writeManifest writes module.yaml, with the available parameters as comments.

@@ -11,7 +11,9 @@ import (
 
 	"trivet/client/modview"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/module/modbundle"
 	"trivet/internal/render"
+	"trivet/modules"
 	modulev1 "trivet/proto/trivet/module/v1"
 )
 
@@ -66,21 +68,50 @@ var listColumns = []render.Column[modview.Module]{
 }
 
 func newListCmd(a *cli.App) *cobra.Command {
+	list := withModules(a, func(ctx context.Context, api modulesAPI, _ []string) error {
+		res, err := api.List(ctx, new(modulev1.ListRequest))
+		if err != nil {
+			return err
+		}
+		return render.List(a.Printer(), modview.List(res), res.GetRevision(), "modules", listColumns)
+	})
 	return &cobra.Command{
-		Use:   "list",
-		Short: "List modules and their rollouts",
-		Long: `List modules with their latest rollout and the number of nodes in each state.
-Absent nodes are disconnected; they catch up when they reconnect. Long messages
-are shortened; -o yaml shows them in full.
+		Use:        "list",
+		Short:      "List the built-in modules and those in the cluster",
+		Aliases:    []string{"ls"},
+		SuggestFor: []string{"builtins", "get"},
+		Long: `List the built-in modules, and then the cluster's modules with their latest rollout
+and the number of nodes in each state. Absent nodes are disconnected; they catch up
+when they reconnect. Long messages are shortened; -o yaml shows them in full, and
+has only the cluster's modules.
 
 Requires the operator or viewer role.`,
 		Args: cli.NoArgs,
-		RunE: withModules(a, func(ctx context.Context, api modulesAPI, _ []string) error {
-			res, err := api.List(ctx, new(modulev1.ListRequest))
-			if err != nil {
+		RunE: func(cmd *cobra.Command, args []string) error {
+			// The built-in modules come first, so that they appear without a cluster too.
+			if err := listBuiltins(a.Printer()); err != nil {
 				return err
 			}
-			return render.List(a.Printer(), modview.List(res), res.GetRevision(), "modules", listColumns)
-		}),
+			return list(cmd, args)
+		},
 	}
+}
+
+func listBuiltins(out *render.Printer) error {
+	if out.Format.Structured() {
+		return nil
+	}
+	var manifests []*modbundle.Manifest
+	for _, name := range modules.Names() {
+		b, err := modules.Bundle(name)
+		if err != nil {
+			return err
+		}
+		manifests = append(manifests, b.Manifest)
+	}
+	defer fmt.Fprintln(out.Out)
+	return render.List(out, manifests, 0, "modules", []render.Column[*modbundle.Manifest]{
+		{Name: "BUILT-IN", Value: func(m *modbundle.Manifest) string { return m.Name }},
+		{Name: "DESCRIPTION", Value: func(m *modbundle.Manifest) string { return m.Description }},
+	})
 }

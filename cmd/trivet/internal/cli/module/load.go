@@ -51,7 +51,6 @@ func NewLoader(a *cli.App, cmd *cobra.Command) *Loader {
 	flags.StringSliceVar(&o.Programs, "program", nil, "Attach only the eBPF programs with these `names`")
 	flags.StringArrayVar(&o.Targets, "target", nil, "Attach to an interface, a function or BINARY:FUNCTION, as `[PROGRAM=]TARGET` (repeatable)")
 	flags.StringVar(&o.Output, "map", "", "Read only the table, the map, or the comma-separated variables with this `name`")
-	flags.StringVar(&o.Struct, "struct", "", "Decode events as the C struct with this `name`")
 	flags.DurationVar(&o.Interval, "interval", 0, "Time between reads of a polled map or an iterator")
 	flags.StringArrayVar(&l.mapSizes, "map-size", nil, "Set the entries of a map or the bytes of a buffer, as `MAP=N` (repeatable)")
 	flags.BoolVar(&o.Privileged, "privileged", false, "Allow programs that can change system behavior")
@@ -64,9 +63,11 @@ func NewLoader(a *cli.App, cmd *cobra.Command) *Loader {
 // CompileLocalOnly makes l compile sources only for the architecture of this machine.
 func (l *Loader) CompileLocalOnly() { l.options.LocalOnly = true }
 
-// Load reads a module without changing its configuration.
-func Load(ctx context.Context, name string) (*modbundle.Bundle, modbundle.Digest, error) {
-	return new(Loader).Load(ctx, name)
+// isBareName reports whether name is no file or artifact, and no flag configures the module.
+func (l *Loader) isBareName(name string) bool {
+	_, err := os.Stat(name)
+	configured := l.manifest != "" || len(l.params)+len(l.mapSizes) > 0 || !reflect.ValueOf(l.options.Overrides).IsZero()
+	return err != nil && modbundle.IsModuleName(name) && !configured
 }
 
 // Load reads a module from an eBPF object or source, a bundle, a Tricorder module.json,

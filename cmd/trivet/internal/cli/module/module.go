@@ -2,13 +2,10 @@
 package module
 
 import (
-	"context"
-	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -16,7 +13,6 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/module/modoci"
 	"trivet/internal/render"
 	"trivet/internal/sys/fsutil"
 )
@@ -24,36 +20,35 @@ import (
 // File name suffixes of a module bundle and of its detached signature.
 const bundleSuffix, signatureSuffix = ".trivet", ".sig"
 
-// A CheckFunc returns an error if the local kernel cannot load a module.
-type CheckFunc func(context.Context, *cli.App, *modbundle.Bundle) error
-
 // NewCommand returns the "trivet module" command.
-func NewCommand(a *cli.App, check CheckFunc) *cobra.Command {
+func NewCommand(a *cli.App) *cobra.Command {
 	cmd := cli.Group(&cobra.Command{
 		Use:   "module",
-		Short: "Build, deploy and query eBPF and WASM observability modules",
+		Short: "Build, deploy and watch eBPF programs on the nodes",
 	})
-	cmd.AddCommand(newInitCmd(a), newBuiltinsCmd(a), newBuildCmd(a), newInspectCmd(a), newKeyCmd(a), newSignCmd(a), newVerifyCmd(a, check),
-		newPushCmd(a), newDeployCmd(a), newUndeployCmd(a), newListCmd(a),
-		newRollbackCmd(a), newPauseCmd(a), newResumeCmd(a), newAbortCmd(a),
-		newRetryCmd(a), newDeleteCmd(a),
-		newWatchCmd(a), newQueryCmd(a), newProfileCmd(a), newHistogramCmd(a), newStatusCmd(a))
+	cmd.AddCommand(newInitCmd(a), newBuildCmd(a), newPushCmd(a), newInspectCmd(a), newDeployCmd(a), newPauseCmd(a),
+		newRollbackCmd(a), newStatusCmd(a), newListCmd(a), newWatchCmd(a), newDeleteCmd(a))
 	return cmd
 }
 
 func newBuildCmd(a *cli.App) *cobra.Command {
-	var out string
+	var out, keyFile string
 	var loader *Loader
 	cmd := &cobra.Command{
-		Use:   "build MODULE",
-		Short: "Compile a module into a bundle",
+		Use:        "build MODULE",
+		Short:      "Compile a module into a bundle, and sign it",
+		SuggestFor: []string{"sign", "key", "compile"},
 		Long: `Compile a module into a bundle.
 
 MODULE is an eBPF source (*.bpf.c) or object, a Tricorder module, or a directory
 like those that "trivet module init" creates. Sources can include libbpf's headers,
-vmlinux.h and trivet.h. Builds are reproducible with the same compilers and headers.`,
-		Example: `  trivet module build ./exits`,
-		Args:    cli.OneArg("a MODULE"),
+vmlinux.h and trivet.h. Builds are reproducible with the same compilers and headers.
+
+With --key-file, the signature is written beside the bundle, as BUNDLE.sig. If the
+key does not exist, it is created, with its public key in FILE.pub.`,
+		Example: `  trivet module build ./exits
+  trivet module build exec-snoop --key-file release`,
+		Args: cli.OneArg("a MODULE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			b, _, err := loader.Load(cmd.Context(), args[0])
 			if err != nil {
@@ -69,11 +64,17 @@ vmlinux.h and trivet.h. Builds are reproducible with the same compilers and head
 			if err := os.WriteFile(out, raw, 0o644); err != nil {
 				return err
 			}
+			if keyFile != "" {
+				if err := sign(a, out, modbundle.DigestOf(raw), keyFile); err != nil {
+					return err
+				}
+			}
 			return showBundle(a, out, b, modbundle.DigestOf(raw))
 		},
 	}
 	loader = NewLoader(a, cmd)
 	cmd.Flags().StringVar(&out, "file", "", "Output `file` (default NAME"+bundleSuffix+")")
+	cmd.Flags().StringVar(&keyFile, "key-file", "", "Sign the bundle with the private key in this `file`")
 	return cmd
 }
 
@@ -103,32 +104,31 @@ func readBundle(path string) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(f, modbundle.MaxSize+1))
 }
 
-func newKeyCmd(a *cli.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "key FILE",
-		Short: "Generate a key pair for signing modules",
-		Long: `Generate a key pair for signing modules.
-
-Writes the private key to FILE and the public key to FILE.pub.`,
-		Args: cli.OneArg("a file"),
-		RunE: func(_ *cobra.Command, args []string) error {
-			private, public, err := modbundle.NewKey()
-			if err != nil {
-				return err
-			}
-			for _, f := range []struct {
-				path    string
-				content []byte
-				mode    os.FileMode
-			}{{args[0], private, 0o600}, {args[0] + ".pub", public, 0o644}} {
-				if err := writeNew(f.path, f.content, f.mode); err != nil {
-					return err
-				}
-			}
-			a.Printer().Notef("saved private key %s and public key %s.pub", args[0], args[0])
-			return nil
-		},
+// sign writes the signature of a bundle. It creates the key if there is none.
+func sign(a *cli.App, bundle string, digest modbundle.Digest, keyFile string) error {
+	if _, err := os.Stat(keyFile); errors.Is(err, os.ErrNotExist) {
+		if err := createKey(keyFile); err != nil {
+			return err
+		}
+		a.Printer().Notef("Created the private key %s. To trust it, add %[1]s.pub to modules.trust on the servers and nodes.", keyFile)
 	}
+	key, err := readKey(keyFile, modbundle.ParsePrivateKey)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(bundle+signatureSuffix, modbundle.Sign(key, digest), 0o644)
+}
+
+func createKey(path string) error {
+	private, public, err := modbundle.NewKey()
+	if err != nil {
+		return err
+	}
+	// The public key comes first: if it exists, the private key was lost or its name is misspelled.
+	if err := writeNew(path+".pub", public, 0o644); err != nil {
+		return err
+	}
+	return writeNew(path, private, 0o600)
 }
 
 // writeNew creates a file. It fails if the file exists.
@@ -151,85 +151,4 @@ func readKey[K any](path string, parse func([]byte) (K, error)) (none K, err err
 		return none, err
 	}
 	return parse(raw)
-}
-
-func newSignCmd(a *cli.App) *cobra.Command {
-	var keyFile string
-	cmd := &cobra.Command{
-		Use:   "sign BUNDLE",
-		Short: "Sign a module bundle, creating BUNDLE" + signatureSuffix,
-		Args:  cli.OneArg("a bundle"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if modoci.IsArtifact(args[0]) {
-				return render.Usagef("%s is an OCI artifact, not a bundle", args[0]).
-					WithHint("save it with `trivet module build`, sign that file, and publish it with `trivet module push`")
-			}
-			b, digest, err := Load(cmd.Context(), args[0])
-			if err != nil {
-				return err
-			}
-			key, err := readKey(keyFile, modbundle.ParsePrivateKey)
-			if err != nil {
-				return err
-			}
-			if err := os.WriteFile(args[0]+signatureSuffix, modbundle.Sign(key, digest), 0o644); err != nil {
-				return err
-			}
-			return showBundle(a, args[0]+signatureSuffix, b, digest)
-		},
-	}
-	cmd.Flags().StringVar(&keyFile, "key-file", "", "Private key `file`")
-	_ = cmd.MarkFlagRequired("key-file")
-	return cmd
-}
-
-func newVerifyCmd(a *cli.App, check CheckFunc) *cobra.Command {
-	var keyFile string
-	var load bool
-	var loader *Loader
-	cmd := &cobra.Command{
-		Use:   "verify MODULE",
-		Short: "Verify a module's signature or kernel compatibility",
-		Args:  cli.OneArg("a MODULE"),
-		Example: `  trivet module verify exits.trivet --key-file release.pub
-  sudo trivet module verify ./exits --load`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			b, digest, err := loader.Load(cmd.Context(), args[0])
-			if err == nil && keyFile != "" {
-				err = verifySignature(keyFile, digest, loader, args[0])
-			}
-			if err == nil && load {
-				err = check(cmd.Context(), a, b)
-			}
-			if err != nil {
-				return err
-			}
-			if keyFile != "" {
-				a.Printer().Notef("the signature is valid")
-			}
-			if load {
-				a.Printer().Notef("this kernel accepts the module")
-			}
-			return showBundle(a, filepath.Base(args[0]), b, digest)
-		},
-	}
-	cmd.Flags().StringVar(&keyFile, "key-file", "", "Verify the signature with this public key `file`")
-	cmd.Flags().BoolVar(&load, "load", false, "Check the programs with the local kernel without attaching them (Linux, root)")
-	loader = NewLoader(a, cmd)
-	cmd.MarkFlagsOneRequired("key-file", "load")
-	return cmd
-}
-
-// verifySignature checks the signature of a loaded module against a public key.
-func verifySignature(keyFile string, d modbundle.Digest, loader *Loader, name string) error {
-	key, err := readKey(keyFile, modbundle.ParsePublicKey)
-	if err != nil {
-		return err
-	}
-	signature, err := loader.readSignature(name)
-	if err != nil {
-		return err
-	}
-	_, err = modbundle.Verify([]ed25519.PublicKey{key}, d, signature)
-	return err
 }

@@ -20,11 +20,14 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// wantOutput runs a module command as the operator. It compares the output with
+// wantOutput runs sql or a module command as the operator. It compares the output with
 // whitespace collapsed, and expects no messages unless stderr lists some.
 func wantOutput(fx *clitest.Fixture, args []string, code int, out string, stderr ...string) {
 	fx.T.Helper()
-	gotOut, gotErr, gotCode := fx.Run(append([]string{"module", "--context", "shop-operator"}, args...)...)
+	if args[0] != "sql" {
+		args = append([]string{"module"}, args...)
+	}
+	gotOut, gotErr, gotCode := fx.Run(append(args, "--context", "shop-operator")...)
 	missing := slices.ContainsFunc(stderr, func(want string) bool { return !strings.Contains(gotErr, want) })
 	if gotCode != code || strings.Join(strings.Fields(gotOut), " ") != out || missing || (len(stderr) == 0 && gotErr != "") {
 		fx.T.Errorf("%q: exit %d\n%s%swant exit %d, %q and %q", args, gotCode, gotOut, gotErr, code, out, stderr)
@@ -33,7 +36,7 @@ func wantOutput(fx *clitest.Fixture, args []string, code int, out string, stderr
 
 func TestModuleWatchFollowsAllNodes(t *testing.T) {
 	t.Parallel()
-	fx := clitest.New(t, 1, newTestCommand)
+	fx := clitest.New(t, 1, NewCommand, NewSQLCommand)
 	const schema = "namespace:text workload:text pid:uint "
 	a, b := rowtest.AddNode(t, fx.Manager, "a"), rowtest.AddNode(t, fx.Manager, "b")
 	onA, onB := a.Start("exits", schema+"code:int"), b.Start("exits", schema+"signal:int") // different versions
@@ -80,7 +83,7 @@ func TestModuleWatchFollowsAllNodes(t *testing.T) {
 
 func TestModuleWatchRejectsUnknownNames(t *testing.T) {
 	t.Parallel()
-	fx := clitest.New(t, 1, newTestCommand)
+	fx := clitest.New(t, 1, NewCommand, NewSQLCommand)
 	rowtest.AddNode(t, fx.Manager, "a").Start("exits", "pid:uint")
 	wantOutput(fx, strings.Fields("watch typo"), render.ExitNotFound, "", `"typo" not found`) // according to the nodes
 	fx.Manager.Change(func() { fx.Manager.Modules = []*modulev1.Module{{Name: "exits"}, {Name: "stopped"}} })
@@ -89,9 +92,9 @@ func TestModuleWatchRejectsUnknownNames(t *testing.T) {
 	wantOutput(fx, strings.Fields("watch stopped --for 200ms"), render.ExitUnavailable, "", "was not running")
 }
 
-func TestModuleQueryMergesNodes(t *testing.T) {
+func TestSQLMergesNodes(t *testing.T) {
 	t.Parallel()
-	fx := clitest.New(t, 1, newTestCommand)
+	fx := clitest.New(t, 1, NewCommand, NewSQLCommand)
 	old := time.Now().Add(-time.Hour)
 	var node *rowtest.Node
 	for _, name := range []string{"a", "b"} {
@@ -104,29 +107,33 @@ func TestModuleQueryMergesNodes(t *testing.T) {
 	node.Store.RecordGap("exits", store.Gap{Cause: store.CauseKernel, From: old, To: old, Rows: 7})
 	fx.Manager.Change(func() { fx.Manager.Nodes = append(fx.Manager.Nodes, &operatorv1.Node{Name: "no-modules"}) })
 	count := func(flags string) []string {
-		return append([]string{"query", "SELECT count(*) n FROM exits"}, strings.Fields(flags)...)
+		return append([]string{"sql", "SELECT count(*) n FROM exits"}, strings.Fields(flags)...)
 	}
 	wantOutput(fx, count(""), 0, "N 6", "exits on node b: 7 rows are missing", string(store.CauseKernel))
 	wantOutput(fx, count("--since 30m"), 0, "N 4")
-	wantOutput(fx, count("--until 30m --node a -o jsonl"), 0, `{"n":1}`)
+	wantOutput(fx, count("--since 30m --node a -o jsonl"), 0, `{"n":2}`)
 	wantOutput(fx, count("-n shop --node a"), 0, "N 2")
 	wantOutput(fx, count("-w web --since 30m"), 0, "N 2")
-	wantOutput(fx, count("--since 2d --until 47h"), 0, "N 0")
-	wantOutput(fx, count("--since 2d --until 49h"), render.ExitUsage, "", "earlier")
-	wantOutput(fx, count("--since 1m --until 2m"), render.ExitUsage, "", "earlier")
+	wantOutput(fx, count("-w deploy/web --since 30m"), 0, "N 2")
+	wantOutput(fx, count("-w svc/web"), render.ExitUsage, "", "not Services")
+	watch := func(flags string) []string {
+		return strings.Fields("watch exits --node a --columns workload -o jsonl " + flags)
+	}
+	wantOutput(fx, watch("--since 30m"), 0, `{"node":"a","workload":"web"} {"node":"a","workload":"db"}`)
+	wantOutput(fx, watch("--since 30m --count 1"), 0, `{"node":"a","workload":"web"}`)
+	wantOutput(fx, watch("--since 2h --for 90m"), 0, `{"node":"a","workload":null}`)
 	wantOutput(fx, count("--filter pdi=1"), render.ExitUsage, "", "unknown column")
 	wantOutput(fx, count("--node none"), render.ExitNotFound, "", `node "none" not found`)
-	wantOutput(fx, count("--max-scan 5"), render.ExitUnavailable, "", "PostgreSQL")
-	wantOutput(fx, []string{"query", "SELECT 1 n, 2 n", "-o", "jsonl"}, 0, `{"n":1,"n_2":2}`)
+	wantOutput(fx, []string{"sql", "SELECT 1 n, 2 n", "-o", "jsonl"}, 0, `{"n":1,"n_2":2}`)
 }
 
 func TestMisspelledWorkloadWarns(t *testing.T) {
 	t.Parallel()
-	fx := clitest.New(t, 1, newTestCommand)
+	fx := clitest.New(t, 1, NewCommand, NewSQLCommand)
 	rowtest.AddNode(t, fx.Manager, "a").Start("exits", "namespace:text workload:text").Add(time.Now(), "shop", "ended")
 	fx.Manager.Change(func() { fx.Manager.Workloads = []*operatorv1.Workload{{Namespace: "shop", Name: "idle"}} })
 	count := func(flags ...string) []string {
-		return append([]string{"query", "SELECT count(*) n FROM exits"}, flags...)
+		return append([]string{"sql", "SELECT count(*) n FROM exits"}, flags...)
 	}
 	wantOutput(fx, count("-n", "shpo"), 0, "N 0", `no workload in namespace "shpo"`)
 	wantOutput(fx, count("-n", "shop", "-w", "idel"), 0, "N 0", `no workload "idel" in namespace "shop"`)
@@ -150,7 +157,7 @@ func (failingSink) Status() map[string]sink.Status {
 
 func TestModuleStatus(t *testing.T) {
 	t.Parallel()
-	fx := clitest.New(t, 1, newTestCommand)
+	fx := clitest.New(t, 1, NewCommand, NewSQLCommand)
 	node := rowtest.AddNode(t, fx.Manager, "a", failingSink{})
 	for _, name := range []string{"exits", "opens"} {
 		node.Start(name, "").Report(instance.Counters{Produced: 5, Processed: 3, Filtered: 2, LossUnknown: name == "opens"}, "program skipped")

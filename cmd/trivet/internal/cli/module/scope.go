@@ -8,16 +8,12 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
 
 	"trivet/client/modview"
 	"trivet/client/rows"
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/internal/rpc/listing"
 	operatorv1 "trivet/proto/trivet/operator/v1"
-	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 // newRowReader returns a reader whose requests are audited with the command line.
@@ -32,10 +28,6 @@ func newRowReader(ctx context.Context, a *cli.App, cmd *cobra.Command, args, nod
 	return modview.NewReader(pool, nodes, cmd.CommandPath()+" "+strings.Join(args, " ")), nil
 }
 
-func nodesFlag(cmd *cobra.Command, nodes *[]string) {
-	cmd.Flags().StringArrayVar(nodes, "node", nil, "Read only from this `node` (repeatable)")
-}
-
 // FilterFlags holds the flags that select rows by their values.
 type FilterFlags struct {
 	filters  []string
@@ -45,7 +37,7 @@ type FilterFlags struct {
 // Add defines --filter and --workload. The namespace is a global flag.
 func (f *FilterFlags) Add(cmd *cobra.Command) {
 	cmd.Flags().StringArrayVar(&f.filters, "filter", nil, "Use only rows that match this `filter`, such as pid=12 (repeatable; all must match)")
-	cmd.Flags().StringVarP(&f.workload, "workload", "w", "", "Use only rows from the workload with this `name`")
+	cmd.Flags().StringVarP(&f.workload, "workload", "w", "", "Use only rows from this `workload`, such as api or pod/db-0")
 }
 
 // Conditions returns the selected conditions. The context's default namespace does not
@@ -58,17 +50,15 @@ func (f *FilterFlags) Conditions(a *cli.App) ([]rows.Condition, error) {
 // an error, because rows outlive their workloads and a watch can precede one.
 func (f *FilterFlags) warnIfUnknown(ctx context.Context, a *cli.App, r *rows.Reader) {
 	namespace := a.Flags.Namespace
-	if namespace == "" && f.workload == "" {
+	if _, isPod := modview.CutPod(f.workload); isPod || namespace+f.workload == "" {
 		return
 	}
 	ctx, cancel := a.Timeout(ctx)
 	defer cancel()
-	workloads, _, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
-		resp, err := operatorsvc.NewOperatorClient(r.Pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: namespace, Page: p})
-		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
-	})
+	workloads, err := cli.ListWorkloads(ctx, r.Pool, namespace)
+	name := f.workload[strings.IndexByte(f.workload, '/')+1:]
 	// The debug role may read rows but not list workloads.
-	if err != nil || slices.ContainsFunc(workloads, func(w *operatorv1.Workload) bool { return f.workload == "" || w.GetName() == f.workload }) {
+	if err != nil || slices.ContainsFunc(workloads, func(w *operatorv1.Workload) bool { return name == "" || w.GetName() == name }) {
 		return
 	}
 	missing := "workload"
@@ -99,12 +89,12 @@ type scopeFlags struct {
 	scope   rows.Scope
 }
 
-func (s *scopeFlags) add(cmd *cobra.Command) {
+func (s *scopeFlags) add(a *cli.App, cmd *cobra.Command) {
 	s.filters.Add(cmd)
-	nodesFlag(cmd, &s.nodes)
+	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
 	f := cmd.Flags()
-	f.Var(timeFlag{&s.scope.Since}, "since", "Use only rows from this time on: an age such as 10m, or RFC 3339")
-	f.Var(timeFlag{&s.scope.Until}, "until", "Use only rows before this time")
+	f.StringArrayVar(&s.nodes, "node", nil, "Read only from this `node` (repeatable)")
+	f.Var(timeFlag{&s.scope.Since}, "since", "Use the stored rows from this time on: an age such as 10m, or RFC 3339")
 	f.BoolVar(&s.scope.Partial, "partial", false, "Warn instead of failing if some nodes cannot be read")
 }
 
@@ -114,9 +104,6 @@ func (s *scopeFlags) read(a *cli.App, cmd *cobra.Command, args []string, fn func
 	if err != nil {
 		return err
 	}
-	if !s.scope.Until.IsZero() && !s.scope.Since.Before(s.scope.Until) {
-		return errs.Errorf(codes.InvalidArgument, "--since must be earlier than --until")
-	}
 	ctx, cancel := a.TimeoutOr(cmd.Context(), modview.ScanTimeout)
 	defer cancel()
 	r, err := newRowReader(ctx, a, cmd, args, s.nodes)
@@ -125,22 +112,6 @@ func (s *scopeFlags) read(a *cli.App, cmd *cobra.Command, args []string, fn func
 	}
 	defer r.Pool.Close()
 	return fn(ctx, r)
-}
-
-// scan visits the selected rows of a module and prints the warnings.
-func (s *scopeFlags) scan(a *cli.App, cmd *cobra.Command, module string, visit func(node string, b rows.Block) error) error {
-	return s.read(a, cmd, []string{module}, func(ctx context.Context, r *rows.Reader) error {
-		found := false
-		warnings, err := r.Scan(ctx, rows.ScanRequest{Module: module, Scope: s.scope}, func(node string, b rows.Block) error {
-			found = true
-			return visit(node, b)
-		})
-		modview.ReportWarnings(a.Printer().Notef, warnings)
-		if err == nil && !found {
-			s.filters.warnIfUnknown(ctx, a, r)
-		}
-		return err
-	})
 }
 
 // printFailures prints a warning for each node that failed.

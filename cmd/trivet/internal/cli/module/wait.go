@@ -1,7 +1,6 @@
 package module
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -21,15 +20,18 @@ import (
 // maxNodeWarnings bounds the per-node warnings that one command prints.
 const maxNodeWarnings = 10
 
-// A changeFunc changes a module's desired state and returns the module.
-type changeFunc func(ctx context.Context, api modulesAPI, args []string) (*modulev1.Module, error)
+// A changeFunc changes a module's desired state. It returns the module, and the function that
+// waits for the outcome.
+type changeFunc func(ctx context.Context, api modulesAPI, name string) (*modulev1.Module, confirmFunc, error)
 
-// withWait adds the --wait flag to cmd and makes it run change, followed by
-// confirm. Only an explicit --timeout limits confirm: a rollout can take hours.
-func withWait(a *cli.App, cmd *cobra.Command, confirm func(*waiter, context.Context) error, change changeFunc) *cobra.Command {
+type confirmFunc = func(*waiter, context.Context) error
+
+// withWait adds the --wait flag to cmd and makes it run change, followed by its
+// confirmation. Only an explicit --timeout limits the wait: a rollout can take hours.
+func withWait(a *cli.App, cmd *cobra.Command, change changeFunc) *cobra.Command {
 	wait := cmd.Flags().Bool("wait", true, "Wait for the nodes to confirm the change")
 	cmd.RunE = withModules(a, func(ctx context.Context, api modulesAPI, args []string) error {
-		m, err := change(ctx, api, args)
+		m, confirm, err := change(ctx, api, args[0])
 		if err != nil {
 			return err
 		}
@@ -40,7 +42,7 @@ func withWait(a *cli.App, cmd *cobra.Command, confirm func(*waiter, context.Cont
 		if a.Flags.Timeout == 0 {
 			ctx = cmd.Context()
 		}
-		w := &waiter{api: api, notef: a.Printer().Notef, module: m, nodes: args[1:]}
+		w := &waiter{api: api, notef: a.Printer().Notef, module: m}
 		if err := confirm(w, ctx); err != nil {
 			return err
 		}
@@ -54,7 +56,6 @@ type waiter struct {
 	api    modulesvc.ModulesClient
 	notef  func(format string, args ...any)
 	module *modulev1.Module // the latest state
-	nodes  []string         // if not empty, other nodes are ignored
 
 	lastProgress string
 }
@@ -83,7 +84,7 @@ func (w *waiter) rolloutResult() error {
 	if r.GetState() == modulev1.RolloutState_ROLLOUT_STATE_ABORTED {
 		outcome = "aborted"
 	}
-	err := errs.New(codes.Aborted, "ROLLED_BACK", "rollout of module %s was %s: %s", v.Name, outcome, cmp.Or(r.GetMessage(), "no reason given"))
+	err := errs.New(codes.Aborted, "ROLLED_BACK", "rollout of module %s was %s: %s", v.Name, outcome, r.GetMessage())
 	if !w.module.GetDeployed() {
 		return err.WithHint("the module is not deployed")
 	}
@@ -99,18 +100,10 @@ func (w *waiter) waitForNodes(ctx context.Context) error {
 	return w.checkNoFailures()
 }
 
-// waitForRetry is like waitForNodes, but a deployed module must also be running.
+// waitForRetry is like waitForNodes, but the module must also be running.
 func (w *waiter) waitForRetry(ctx context.Context) error {
-	rollingOut := modview.InProgress(w.module.GetRollout())
 	if err := w.waitForNodes(ctx); err != nil {
 		return err
-	}
-	switch {
-	case rollingOut && !modview.InProgress(w.module.GetRollout()):
-		// After a rollback, the nodes are healthy but run the wrong version.
-		return w.rolloutResult()
-	case !rollingOut && !w.module.GetDeployed():
-		return nil // an undeploy was retried
 	}
 	return w.checkRunning()
 }
@@ -141,13 +134,7 @@ func unconfirmedError(module string, cause error) error {
 		WithHint("the change was accepted and may still take effect; check with: trivet module list")
 }
 
-func (w *waiter) view() modview.Module {
-	v := modview.NewModule(w.module)
-	if len(w.nodes) > 0 {
-		v.Nodes = slices.DeleteFunc(v.Nodes, func(n modview.Instance) bool { return !slices.Contains(w.nodes, n.Node) })
-	}
-	return v
-}
+func (w *waiter) view() modview.Module { return modview.NewModule(w.module) }
 
 // settled reports whether every connected node has responded.
 func (w *waiter) settled() bool {

@@ -58,8 +58,8 @@ func TestWaiterOutcome(t *testing.T) {
 		{"undeployed", undeploy, module(done), "", ""},
 		{"undeploy skips absent node", undeploy, module(done, absent), "", "node c is absent"},
 		{"undeploy failed", undeploy, module(done, failed), "ABORTED: failed on", "b: no BTF"},
+		{"retry after an old rollback", retry, module(rolledBack, running), "", ""},
 		{"retry failed", retry, module(done, running, failed), "ABORTED: failed on", "b: no BTF"},
-		{"retry causes a rollback", retry, module(rolledBack, running), "ROLLED_BACK", "a: verifier error"},
 		{"retry of absent node", retry, module(done, absent), "FAILED_PRECONDITION: no matching node", "node c is absent"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -16,49 +16,74 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rows/rowprint"
+	"trivet/internal/rows/stackprof"
+	"trivet/local/profiling"
 	"trivet/rowset"
 )
 
 func newWatchCmd(a *cli.App) *cobra.Command {
 	w := &rowWatch{app: a}
 	cmd := &cobra.Command{
-		Use:   "watch NAME",
-		Short: "Stream a module's output from all nodes",
-		Long: `Stream a module's output from all nodes.
-
-For a module with several tables, NAME can be MODULE_TABLE.
+		Use:        "watch NAME",
+		Short:      "Print a module's rows, histograms or stacks from all nodes",
+		SuggestFor: []string{"histogram", "profile", "tail", "logs"},
+		Long: `Print a module's output from all nodes as it arrives, or with --since what they
+have stored. Histograms are drawn, summed over time and nodes; -o jsonl prints their
+rows. --save turns stacks into a profile. For a module with several tables, NAME can
+be MODULE_TABLE. To aggregate other rows, use "trivet sql".
 
 A filter has the form COLUMN OP VALUE, where OP is =, !=, <, <=, >, >= or ~
-(regular expression). The nodes apply the filters, -n and -w. Disconnected nodes
-and lost rows are reported on standard error.
+(regular expression). Disconnected nodes and lost rows are reported on standard error.
 
-The verb observe covers the rows of your own workloads, and the operator and
-debug roles all rows.`,
+You see the rows of the workloads that you may observe, and with the operator or
+debug role all rows.`,
 		Example: `  trivet module watch exec-snoop -n shop -w checkout
   trivet module watch exec-snoop --filter 'command~^curl' --columns pid,arguments
-  trivet module watch tcp-connect --node node-1 --for 10s -o jsonl`,
+  trivet module watch runq-latency --since 10m --by workload
+  trivet module watch off-cpu --since 1h --for 10m --save waits.html`,
 		Args: cli.OneArg("a module NAME"),
-		PreRunE: func(cmd *cobra.Command, _ []string) error {
-			return a.RequireStreamingFormat(cmd)
-		},
 		RunE: w.run,
 	}
-	nodesFlag(cmd, &w.nodes)
-	w.filters.Add(cmd)
-	w.output.AddLiveFlags(cmd.Flags())
-	cmd.Flags().StringSliceVar(&w.req.Columns, "columns", nil, "Print only these `columns`")
-	cmd.Flags().DurationVar(&w.duration, "for", 0, "Stop after this duration")
+	w.flags.add(a, cmd)
+	w.output.Add(cmd)
 	return cmd
+}
+
+// OutputFlags holds the flags with which "module run" and "module watch" print rows.
+type OutputFlags struct {
+	rowprint.Options
+	Columns  []string
+	Duration time.Duration
+	files    []string
+}
+
+// Add defines the flags.
+func (o *OutputFlags) Add(cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.StringSliceVar(&o.Columns, "columns", nil, "Print only these `columns`")
+	f.DurationVar(&o.Duration, "for", 0, "Stop after this duration")
+	f.Uint64Var(&o.MaxRows, "count", 0, "Stop after `n` rows")
+	f.StringSliceVar(&o.By, "by", nil, "Draw a histogram for each value of these `columns`; '' merges all (default: the module's key)")
+	f.StringArrayVar(&o.files, "save", nil, profiling.SaveUsage)
+}
+
+// NewPrinter checks the flags, completes o.Options and returns their printer.
+func (o *OutputFlags) NewPrinter(out *render.Printer, live bool) (*rowprint.Printer, error) {
+	o.Live, o.Histograms = live, !out.Format.Structured()
+	if len(o.files) > 0 {
+		o.SaveProfile = func(p *stackprof.Profile) error { return profiling.SaveStacks(out, o.files, p) }
+	}
+	if err := profiling.CheckFiles(out, o.files); err != nil {
+		return nil, err
+	}
+	return rowprint.New(out, o.Options)
 }
 
 // rowWatch implements "module watch".
 type rowWatch struct {
-	app      *cli.App
-	req      rows.WatchRequest
-	nodes    []string
-	filters  FilterFlags
-	output   rowprint.Options
-	duration time.Duration
+	app    *cli.App
+	flags  scopeFlags
+	output OutputFlags
 
 	printer *rowprint.Printer
 	// observed is set once the module is known to run on any node.
@@ -67,31 +92,59 @@ type rowWatch struct {
 }
 
 func (w *rowWatch) run(cmd *cobra.Command, args []string) (err error) {
+	live := w.flags.scope.Since.IsZero()
+	w.output.Columns = slices.DeleteFunc(w.output.Columns, func(name string) bool { return name == rowset.ColumnNode }) // always printed
+	w.printer, err = w.output.NewPrinter(w.app.Printer(), live)
+	switch {
+	case err != nil:
+		return err
+	case live:
+		return w.follow(cmd, args)
+	case w.output.Duration > 0:
+		w.flags.scope.Until = w.flags.scope.Since.Add(w.output.Duration)
+	}
+	return w.flags.read(w.app, cmd, args, func(ctx context.Context, r *rows.Reader) error { return w.scan(ctx, r, args[0]) })
+}
+
+// scan prints the stored rows.
+func (w *rowWatch) scan(ctx context.Context, r *rows.Reader, module string) error {
+	found := false
+	warnings, err := r.Scan(ctx, rows.ScanRequest{Module: module, Columns: w.output.Columns, Scope: w.flags.scope}, func(node string, b rows.Block) error {
+		found = true
+		return w.printer.Write(node, b)
+	})
+	modview.ReportWarnings(w.app.Printer().Notef, warnings)
+	if err != nil && !errors.Is(err, rowprint.ErrLimit) {
+		return err // without Close, an incomplete aggregate is not printed
+	}
+	if !found {
+		w.flags.filters.warnIfUnknown(ctx, w.app, r)
+	}
+	return w.printer.Close()
+}
+
+// follow prints rows as they arrive.
+func (w *rowWatch) follow(cmd *cobra.Command, args []string) error {
 	ctx := cmd.Context()
-	w.req.Module, w.notices = args[0], modview.NewNotices(args[0], w.app.Printer().Notef)
-	w.req.Columns = slices.DeleteFunc(w.req.Columns, func(name string) bool { return name == rowset.ColumnNode }) // always printed
-	w.req.Conditions, err = w.filters.Conditions(w.app)
-	if err != nil {
+	conditions, err := w.flags.filters.Conditions(w.app)
+	if err := cmp.Or(w.app.RequireStreamingFormat(cmd), err); err != nil {
 		return err
 	}
-	r, err := newRowReader(ctx, w.app, cmd, args, w.nodes)
+	r, err := newRowReader(ctx, w.app, cmd, args, w.flags.nodes)
 	if err != nil {
 		return err
 	}
 	defer r.Pool.Close()
-	w.printer, err = rowprint.New(w.app.Printer(), w.output)
-	if err != nil {
-		return err
-	}
-	w.filters.warnIfUnknown(ctx, w.app, r)
-	if w.duration > 0 {
+	w.notices = modview.NewNotices(args[0], w.app.Printer().Notef)
+	w.flags.filters.warnIfUnknown(ctx, w.app, r)
+	if w.output.Duration > 0 {
 		// A deadline would reach the nodes, whose streams could then fail first.
 		var cancel context.CancelCauseFunc
 		ctx, cancel = context.WithCancelCause(ctx)
 		defer cancel(nil)
-		defer time.AfterFunc(w.duration, func() { cancel(rowprint.ErrLimit) }).Stop()
+		defer time.AfterFunc(w.output.Duration, func() { cancel(rowprint.ErrLimit) }).Stop()
 	}
-	err = r.Watch(ctx, w.req, w.handleEvent)
+	err = r.Watch(ctx, rows.WatchRequest{Module: args[0], Columns: w.output.Columns, Conditions: conditions}, w.handleEvent)
 	closeErr := w.printer.Close()
 	switch {
 	case cmd.Context().Err() != nil:

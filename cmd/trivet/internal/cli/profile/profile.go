@@ -4,32 +4,34 @@ package profile
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"trivet/client"
 	"trivet/client/modview"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/internal/rows/rowprint"
 	"trivet/internal/rows/stackprof"
 	"trivet/local/browser"
 	"trivet/local/profiling"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
 	profilev1 "trivet/proto/trivet/profile/v1"
 )
 
 const (
 	// maxFunctions limits the table, except with -o wide.
 	maxFunctions = 15
-	// maxDuration and maxHertz are the limits of the nodes.
-	maxDuration, maxHertz = 5 * time.Minute, 99
+	// maxDuration is the limit of the nodes.
+	maxDuration = 5 * time.Minute
 )
 
 type command struct {
@@ -37,33 +39,28 @@ type command struct {
 	req      profilev1.RecordRequest
 	duration time.Duration
 	nodes    []string
-	html     string
-	files    rowprint.Options
+	files    []string
 }
 
 // NewCommand returns the "trivet profile" command.
 func NewCommand(a *cli.App) *cobra.Command {
 	c := &command{app: a}
 	cmd := &cobra.Command{
-		Use:   "profile",
-		Short: "Show where a workload spends CPU time",
-		Long: `Sample the stacks of all pods of a workload and print the hottest functions.
+		Use:         "profile [WORKLOAD]",
+		Short:       "Show where a workload spends CPU time",
+		SuggestFor:  []string{"flamegraph", "pprof", "cpu"},
+		Annotations: map[string]string{"common": "for save node"},
+		Long: `Sample all pods of a workload, print the hottest functions and open a flame graph.
+It reads native code, Go, Python, Node.js, Java and others, with no change to the pods.
 
-It reads native code, Go, Python, Node.js, Java and other runtimes, and needs no
-flag, agent or restart in the pods. SELF is the share of the samples in which a
-function was running, and TOTAL includes its callees. CALLED FROM is the nearest
-function of the application.
-
-Unless you name a file, a flame graph is saved in the temporary directory, and
-opened if there is a terminal and a display. The exit code is 1 if a pod or node
-could not be sampled.
-
-A workload requires the verb observe. A whole node or a process requires the
-operator or debug role.`,
-		Example: `  trivet profile -n shop -w checkout
-  trivet profile -w checkout --for 1m --html cpu.html --pprof cpu.pb.gz
-  trivet profile --node node-1 --pid 4711`,
-		Args: cli.NoArgs,
+SELF is the share of samples in which a function was running, and TOTAL includes its
+callees. CALLED FROM is the nearest function of the application. The exit code is 1 if
+a pod could not be sampled.`,
+		Example: `  trivet profile checkout
+  trivet profile deploy/checkout --for 1m --save cpu.html
+  trivet profile pod/db-0 --save cpu.pb.gz`,
+		Args:              cli.OptionalWorkload(&c.req.Workload),
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if cmd.Flags().Changed("pid") && c.req.Pid == 0 {
 				return render.Usagef("--pid 0 is not a process").WithHint("omit --pid to sample the whole node")
@@ -72,39 +69,24 @@ operator or debug role.`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringVarP(&c.req.Workload, "workload", "w", "", "Sample the pods of the workload with this `name`")
-	f.StringVar(&c.req.Pod, "pod", "", "Sample only the workload's pod with this `name`")
-	f.StringArrayVar(&c.nodes, "node", nil, "Sample only on this `node` (repeatable); without --workload, all its processes")
+	f.StringArrayVar(&c.nodes, "node", nil, "Sample only on this `node` (repeatable); without a workload, all its processes, as an operator")
 	f.Uint32Var(&c.req.Pid, "pid", 0, "Sample only the node's process with this `ID`")
 	f.DurationVar(&c.duration, "for", profiling.ProfileDuration, "Sample for this `duration`, up to 5m")
-	f.Uint32Var(&c.req.Hertz, "rate", profiling.ProfileHertz, "Take this `number` of samples for each second of CPU time, up to 99")
-	f.StringVar(&c.html, "html", "", "Write a flame graph to this `file`")
-	c.files.AddProfileFlags(f)
-	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
+	f.StringArrayVar(&c.files, "save", nil, profiling.SaveUsage)
 	return cmd
 }
 
 func (c *command) validate(out *render.Printer) error {
 	req := &c.req
-	if kind, name, ok := strings.Cut(req.Workload, "/"); ok {
-		return render.Usagef("profiles do not distinguish the workload kind %q", kind).WithHint("use -w %s", errs.ShellQuote(name))
-	}
 	switch {
 	case req.Pid != 0 && (len(c.nodes) != 1 || req.Workload != ""):
-		return render.Usagef("--pid requires one --node and no --workload")
-	case req.Workload == "" && (len(c.nodes) == 0 || req.Pod != ""):
-		return render.Usagef("no workload is selected").WithHint("use -w WORKLOAD, or as an operator --node NAME")
+		return render.Usagef("--pid requires one --node and no workload")
+	case req.Workload == "" && len(c.nodes) == 0:
+		return render.Usagef("no workload is selected").WithHint("name one, as in: trivet profile WORKLOAD; an operator can also profile a whole node with --node")
 	case c.duration < time.Second || c.duration > maxDuration:
 		return render.Usagef("--for must be between 1s and 5m")
-	case req.Hertz < 1 || req.Hertz > maxHertz:
-		return render.Usagef("--rate must be between 1 and %d", maxHertz)
-	case c.html == "-":
-		return render.Usagef("--html requires a file")
 	}
-	if err := rowprint.CheckWritable(c.html); err != nil {
-		return render.Usagef("write flame graph: %w", err)
-	}
-	return c.files.CheckProfileFiles(out)
+	return profiling.CheckFiles(out, c.files)
 }
 
 func (c *command) run(ctx context.Context) error {
@@ -116,7 +98,7 @@ func (c *command) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if usesStdout := c.files.Pprof == "-" || c.files.Folded == "-"; !usesStdout {
+	if !slices.Contains(c.files, "-") {
 		if err := render.Object(out, r, func(io.Writer) error { return writeFunctions(out, r) }); err != nil {
 			return err
 		}
@@ -127,7 +109,7 @@ func (c *command) run(ctx context.Context) error {
 		out.Notef("%s.", r.Summary())
 	}
 	if c.req.Pid != 0 {
-		out.Notef("This covers the threads of the process, but no child processes. To include them, omit --pid or use -w.")
+		out.Notef("This covers the threads of the process, but no child processes. To include them, omit --pid or name a workload.")
 	}
 	for _, line := range r.Advice() {
 		out.Notef("%s", line)
@@ -160,12 +142,52 @@ func (c *command) record(ctx context.Context, out *render.Printer) (*profiling.R
 		return nil, err
 	}
 	defer pool.Close()
+	if err := c.resolveWorkload(dialCtx, pool); err != nil {
+		return nil, err
+	}
 	if out.Width > 0 {
 		out.Notef("Sampling for %s...", c.duration)
 	}
 	ctx, cancel = c.app.TimeoutOr(ctx, c.duration+modview.ScanTimeout+time.Minute)
 	defer cancel()
 	return profiling.RecordProfile(ctx, modview.NewReader(pool, c.nodes, "trivet "+strings.Join(c.app.Args, " ")), &c.req)
+}
+
+// resolveWorkload turns KIND/NAME into the name of a workload, and for pod/NAME also selects the pod.
+func (c *command) resolveWorkload(ctx context.Context, pool *client.Pool) (err error) {
+	pod, isPod := modview.CutPod(c.req.Workload)
+	switch {
+	case isPod:
+		c.req.Pod = pod
+		c.req.Workload, err = findOwner(ctx, pool, c.req.Namespace, pod)
+	case strings.Contains(c.req.Workload, "/"):
+		c.req.Workload, err = cli.FindWorkload(ctx, pool, c.req.Namespace, c.req.Workload)
+	}
+	return err
+}
+
+// findOwner returns the name of the workload that has a pod.
+func findOwner(ctx context.Context, pool *client.Pool, namespace, pod string) (string, error) {
+	workloads, err := cli.ListWorkloads(ctx, pool, namespace)
+	if err != nil {
+		return "", err
+	}
+	// Only a request for one workload lists its pods, so the likely owners come first.
+	likely := slices.DeleteFunc(slices.Clone(workloads), func(w *operatorv1.Workload) bool { return !strings.HasPrefix(pod, w.GetName()) })
+	for _, candidate := range append(likely, workloads...) {
+		resp, err := operatorsvc.NewOperatorClient(pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: namespace, Name: candidate.GetName()})
+		if err != nil {
+			return "", err
+		}
+		for _, w := range resp.GetWorkloads() {
+			for _, p := range w.GetPodDetails() {
+				if p.GetName() == pod {
+					return w.GetName(), nil
+				}
+			}
+		}
+	}
+	return "", errs.Errorf(codes.NotFound, "pod %q not found in namespace %q", pod, namespace)
 }
 
 func writeFunctions(out *render.Printer, r *profiling.Recording) error {
@@ -186,39 +208,24 @@ func writeFunctions(out *render.Printer, r *profiling.Recording) error {
 
 // save writes the files that the flags name, or else a temporary flame graph.
 func (c *command) save(out *render.Printer, r *profiling.Recording) error {
-	named := c.html != "" || c.files.WantsProfile()
-	switch {
-	case r.Samples == 0 && named:
+	switch named := len(c.files) > 0; {
+	case named && r.Samples == 0:
 		return render.PartialFailuref("there are no samples, so no file was written")
-	case r.Samples == 0, !named && out.Format.Structured():
+	case named:
+		return profiling.Save(out, c.files, r.Profile)
+	case r.Samples == 0, out.Format.Structured():
 		return nil
 	}
-	if err := c.files.WriteProfile(out, r.Profile); err != nil || (named && c.html == "") {
+	f, err := os.CreateTemp("", "trivet-profile-*.html")
+	if err != nil {
 		return err
 	}
-	page, err := profiling.RenderFlameGraph(r.Profile)
-	if err != nil {
-		return fmt.Errorf("draw flame graph: %w", err)
+	if err := cmp.Or(f.Close(), profiling.Save(out, []string{f.Name()}, r.Profile)); err != nil || out.Width == 0 {
+		return err
 	}
-	var f *os.File
-	if named {
-		f, err = os.Create(c.html)
-	} else {
-		f, err = os.CreateTemp("", "trivet-profile-*.html")
-	}
-	if err == nil {
-		_, err = f.Write(page)
-		err = errors.Join(err, f.Close())
-	}
-	if err != nil {
-		return fmt.Errorf("write flame graph: %w", err)
-	}
-	out.Notef("Flame graph: %s", f.Name())
-	if !named && out.Width > 0 {
-		// Without a browser, the user has the name of the file.
-		if open, err := browser.OpenCommand(f.Name(), c.app.Getenv); err == nil && open.Start() == nil {
-			_ = open.Process.Release()
-		}
+	// Without a browser, the user has the name of the file.
+	if open, err := browser.OpenCommand(f.Name(), c.app.Getenv); err == nil && open.Start() == nil {
+		_ = open.Process.Release()
 	}
 	return nil
 }

@@ -27,15 +27,14 @@ var File_trivet_module_v1_modulesvc_module_service_proto protoreflect.FileDescri
 
 const file_trivet_module_v1_modulesvc_module_service_proto_rawDesc = "" +
 	"\n" +
-	"/trivet/module/v1/modulesvc/module_service.proto\x12\x10trivet.module.v1\x1a\x1dtrivet/module/v1/module.proto2\xf9\x05\n" +
+	"/trivet/module/v1/modulesvc/module_service.proto\x12\x10trivet.module.v1\x1a\x1dtrivet/module/v1/module.proto2\xaf\x05\n" +
 	"\aModules\x12G\n" +
 	"\x04Push\x12\x1d.trivet.module.v1.PushRequest\x1a\x1e.trivet.module.v1.PushResponse(\x01\x12J\n" +
 	"\x05Store\x12\x1e.trivet.module.v1.StoreRequest\x1a\x1f.trivet.module.v1.StoreResponse(\x01\x12G\n" +
 	"\x04Pull\x12\x1d.trivet.module.v1.PullRequest\x1a\x1e.trivet.module.v1.PullResponse0\x01\x12K\n" +
 	"\x06Deploy\x12\x1f.trivet.module.v1.DeployRequest\x1a .trivet.module.v1.DeployResponse\x12Q\n" +
 	"\bUndeploy\x12!.trivet.module.v1.UndeployRequest\x1a\".trivet.module.v1.UndeployResponse\x12N\n" +
-	"\aControl\x12 .trivet.module.v1.ControlRequest\x1a!.trivet.module.v1.ControlResponse\x12H\n" +
-	"\x05Retry\x12\x1e.trivet.module.v1.RetryRequest\x1a\x1f.trivet.module.v1.RetryResponse\x12K\n" +
+	"\aControl\x12 .trivet.module.v1.ControlRequest\x1a!.trivet.module.v1.ControlResponse\x12K\n" +
 	"\x06Delete\x12\x1f.trivet.module.v1.DeleteRequest\x1a .trivet.module.v1.DeleteResponse\x12B\n" +
 	"\x03Get\x12\x1c.trivet.module.v1.GetRequest\x1a\x1d.trivet.module.v1.GetResponse\x12E\n" +
 	"\x04List\x12\x1d.trivet.module.v1.ListRequest\x1a\x1e.trivet.module.v1.ListResponseB3Z1trivet/proto/trivet/module/v1/modulesvc;modulesvcb\x06proto3"
@@ -47,20 +46,18 @@ var file_trivet_module_v1_modulesvc_module_service_proto_goTypes = []any{
 	(*v1.DeployRequest)(nil),    // 3: trivet.module.v1.DeployRequest
 	(*v1.UndeployRequest)(nil),  // 4: trivet.module.v1.UndeployRequest
 	(*v1.ControlRequest)(nil),   // 5: trivet.module.v1.ControlRequest
-	(*v1.RetryRequest)(nil),     // 6: trivet.module.v1.RetryRequest
-	(*v1.DeleteRequest)(nil),    // 7: trivet.module.v1.DeleteRequest
-	(*v1.GetRequest)(nil),       // 8: trivet.module.v1.GetRequest
-	(*v1.ListRequest)(nil),      // 9: trivet.module.v1.ListRequest
-	(*v1.PushResponse)(nil),     // 10: trivet.module.v1.PushResponse
-	(*v1.StoreResponse)(nil),    // 11: trivet.module.v1.StoreResponse
-	(*v1.PullResponse)(nil),     // 12: trivet.module.v1.PullResponse
-	(*v1.DeployResponse)(nil),   // 13: trivet.module.v1.DeployResponse
-	(*v1.UndeployResponse)(nil), // 14: trivet.module.v1.UndeployResponse
-	(*v1.ControlResponse)(nil),  // 15: trivet.module.v1.ControlResponse
-	(*v1.RetryResponse)(nil),    // 16: trivet.module.v1.RetryResponse
-	(*v1.DeleteResponse)(nil),   // 17: trivet.module.v1.DeleteResponse
-	(*v1.GetResponse)(nil),      // 18: trivet.module.v1.GetResponse
-	(*v1.ListResponse)(nil),     // 19: trivet.module.v1.ListResponse
+	(*v1.DeleteRequest)(nil),    // 6: trivet.module.v1.DeleteRequest
+	(*v1.GetRequest)(nil),       // 7: trivet.module.v1.GetRequest
+	(*v1.ListRequest)(nil),      // 8: trivet.module.v1.ListRequest
+	(*v1.PushResponse)(nil),     // 9: trivet.module.v1.PushResponse
+	(*v1.StoreResponse)(nil),    // 10: trivet.module.v1.StoreResponse
+	(*v1.PullResponse)(nil),     // 11: trivet.module.v1.PullResponse
+	(*v1.DeployResponse)(nil),   // 12: trivet.module.v1.DeployResponse
+	(*v1.UndeployResponse)(nil), // 13: trivet.module.v1.UndeployResponse
+	(*v1.ControlResponse)(nil),  // 14: trivet.module.v1.ControlResponse
+	(*v1.DeleteResponse)(nil),   // 15: trivet.module.v1.DeleteResponse
+	(*v1.GetResponse)(nil),      // 16: trivet.module.v1.GetResponse
+	(*v1.ListResponse)(nil),     // 17: trivet.module.v1.ListResponse
 }
 var file_trivet_module_v1_modulesvc_module_service_proto_depIdxs = []int32{
 	0,  // 0: trivet.module.v1.Modules.Push:input_type -> trivet.module.v1.PushRequest
@@ -69,22 +66,20 @@ var file_trivet_module_v1_modulesvc_module_service_proto_depIdxs = []int32{
 	3,  // 3: trivet.module.v1.Modules.Deploy:input_type -> trivet.module.v1.DeployRequest
 	4,  // 4: trivet.module.v1.Modules.Undeploy:input_type -> trivet.module.v1.UndeployRequest
 	5,  // 5: trivet.module.v1.Modules.Control:input_type -> trivet.module.v1.ControlRequest
-	6,  // 6: trivet.module.v1.Modules.Retry:input_type -> trivet.module.v1.RetryRequest
-	7,  // 7: trivet.module.v1.Modules.Delete:input_type -> trivet.module.v1.DeleteRequest
-	8,  // 8: trivet.module.v1.Modules.Get:input_type -> trivet.module.v1.GetRequest
-	9,  // 9: trivet.module.v1.Modules.List:input_type -> trivet.module.v1.ListRequest
-	10, // 10: trivet.module.v1.Modules.Push:output_type -> trivet.module.v1.PushResponse
-	11, // 11: trivet.module.v1.Modules.Store:output_type -> trivet.module.v1.StoreResponse
-	12, // 12: trivet.module.v1.Modules.Pull:output_type -> trivet.module.v1.PullResponse
-	13, // 13: trivet.module.v1.Modules.Deploy:output_type -> trivet.module.v1.DeployResponse
-	14, // 14: trivet.module.v1.Modules.Undeploy:output_type -> trivet.module.v1.UndeployResponse
-	15, // 15: trivet.module.v1.Modules.Control:output_type -> trivet.module.v1.ControlResponse
-	16, // 16: trivet.module.v1.Modules.Retry:output_type -> trivet.module.v1.RetryResponse
-	17, // 17: trivet.module.v1.Modules.Delete:output_type -> trivet.module.v1.DeleteResponse
-	18, // 18: trivet.module.v1.Modules.Get:output_type -> trivet.module.v1.GetResponse
-	19, // 19: trivet.module.v1.Modules.List:output_type -> trivet.module.v1.ListResponse
-	10, // [10:20] is the sub-list for method output_type
-	0,  // [0:10] is the sub-list for method input_type
+	6,  // 6: trivet.module.v1.Modules.Delete:input_type -> trivet.module.v1.DeleteRequest
+	7,  // 7: trivet.module.v1.Modules.Get:input_type -> trivet.module.v1.GetRequest
+	8,  // 8: trivet.module.v1.Modules.List:input_type -> trivet.module.v1.ListRequest
+	9,  // 9: trivet.module.v1.Modules.Push:output_type -> trivet.module.v1.PushResponse
+	10, // 10: trivet.module.v1.Modules.Store:output_type -> trivet.module.v1.StoreResponse
+	11, // 11: trivet.module.v1.Modules.Pull:output_type -> trivet.module.v1.PullResponse
+	12, // 12: trivet.module.v1.Modules.Deploy:output_type -> trivet.module.v1.DeployResponse
+	13, // 13: trivet.module.v1.Modules.Undeploy:output_type -> trivet.module.v1.UndeployResponse
+	14, // 14: trivet.module.v1.Modules.Control:output_type -> trivet.module.v1.ControlResponse
+	15, // 15: trivet.module.v1.Modules.Delete:output_type -> trivet.module.v1.DeleteResponse
+	16, // 16: trivet.module.v1.Modules.Get:output_type -> trivet.module.v1.GetResponse
+	17, // 17: trivet.module.v1.Modules.List:output_type -> trivet.module.v1.ListResponse
+	9,  // [9:18] is the sub-list for method output_type
+	0,  // [0:9] is the sub-list for method input_type
 	0,  // [0:0] is the sub-list for extension type_name
 	0,  // [0:0] is the sub-list for extension extendee
 	0,  // [0:0] is the sub-list for field type_name

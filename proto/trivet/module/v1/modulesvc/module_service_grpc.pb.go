@@ -28,7 +28,6 @@ const (
 	Modules_Deploy_FullMethodName   = "/trivet.module.v1.Modules/Deploy"
 	Modules_Undeploy_FullMethodName = "/trivet.module.v1.Modules/Undeploy"
 	Modules_Control_FullMethodName  = "/trivet.module.v1.Modules/Control"
-	Modules_Retry_FullMethodName    = "/trivet.module.v1.Modules/Retry"
 	Modules_Delete_FullMethodName   = "/trivet.module.v1.Modules/Delete"
 	Modules_Get_FullMethodName      = "/trivet.module.v1.Modules/Get"
 	Modules_List_FullMethodName     = "/trivet.module.v1.Modules/List"
@@ -49,15 +48,14 @@ type ModulesClient interface {
 	Store(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[v1.StoreRequest, v1.StoreResponse], error)
 	// Pull downloads a bundle. Nodes and servers may call it too.
 	Pull(ctx context.Context, in *v1.PullRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.PullResponse], error)
-	// Deploy starts a rollout. If an identical rollout is in progress, Deploy
-	// returns it; any other unfinished rollout is a FAILED_PRECONDITION error.
+	// Deploy starts a rollout. If one of the same bundle is unfinished, and the
+	// request has its settings or none, Deploy resumes it and retries its failed
+	// nodes; any other unfinished rollout is a FAILED_PRECONDITION error.
 	Deploy(ctx context.Context, in *v1.DeployRequest, opts ...grpc.CallOption) (*v1.DeployResponse, error)
 	// Undeploy stops a module on all nodes and aborts its rollout, if any.
 	Undeploy(ctx context.Context, in *v1.UndeployRequest, opts ...grpc.CallOption) (*v1.UndeployResponse, error)
 	// Control pauses, resumes or aborts a rollout.
 	Control(ctx context.Context, in *v1.ControlRequest, opts ...grpc.CallOption) (*v1.ControlResponse, error)
-	// Retry resends a module's desired state to nodes.
-	Retry(ctx context.Context, in *v1.RetryRequest, opts ...grpc.CallOption) (*v1.RetryResponse, error)
 	// Delete deletes a module with its bundles and rollouts. The module must be
 	// undeployed and have no instances.
 	Delete(ctx context.Context, in *v1.DeleteRequest, opts ...grpc.CallOption) (*v1.DeleteResponse, error)
@@ -150,16 +148,6 @@ func (c *modulesClient) Control(ctx context.Context, in *v1.ControlRequest, opts
 	return out, nil
 }
 
-func (c *modulesClient) Retry(ctx context.Context, in *v1.RetryRequest, opts ...grpc.CallOption) (*v1.RetryResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.RetryResponse)
-	err := c.cc.Invoke(ctx, Modules_Retry_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *modulesClient) Delete(ctx context.Context, in *v1.DeleteRequest, opts ...grpc.CallOption) (*v1.DeleteResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(v1.DeleteResponse)
@@ -205,15 +193,14 @@ type ModulesServer interface {
 	Store(grpc.ClientStreamingServer[v1.StoreRequest, v1.StoreResponse]) error
 	// Pull downloads a bundle. Nodes and servers may call it too.
 	Pull(*v1.PullRequest, grpc.ServerStreamingServer[v1.PullResponse]) error
-	// Deploy starts a rollout. If an identical rollout is in progress, Deploy
-	// returns it; any other unfinished rollout is a FAILED_PRECONDITION error.
+	// Deploy starts a rollout. If one of the same bundle is unfinished, and the
+	// request has its settings or none, Deploy resumes it and retries its failed
+	// nodes; any other unfinished rollout is a FAILED_PRECONDITION error.
 	Deploy(context.Context, *v1.DeployRequest) (*v1.DeployResponse, error)
 	// Undeploy stops a module on all nodes and aborts its rollout, if any.
 	Undeploy(context.Context, *v1.UndeployRequest) (*v1.UndeployResponse, error)
 	// Control pauses, resumes or aborts a rollout.
 	Control(context.Context, *v1.ControlRequest) (*v1.ControlResponse, error)
-	// Retry resends a module's desired state to nodes.
-	Retry(context.Context, *v1.RetryRequest) (*v1.RetryResponse, error)
 	// Delete deletes a module with its bundles and rollouts. The module must be
 	// undeployed and have no instances.
 	Delete(context.Context, *v1.DeleteRequest) (*v1.DeleteResponse, error)
@@ -248,9 +235,6 @@ func (UnimplementedModulesServer) Undeploy(context.Context, *v1.UndeployRequest)
 }
 func (UnimplementedModulesServer) Control(context.Context, *v1.ControlRequest) (*v1.ControlResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Control not implemented")
-}
-func (UnimplementedModulesServer) Retry(context.Context, *v1.RetryRequest) (*v1.RetryResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Retry not implemented")
 }
 func (UnimplementedModulesServer) Delete(context.Context, *v1.DeleteRequest) (*v1.DeleteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Delete not implemented")
@@ -361,24 +345,6 @@ func _Modules_Control_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Modules_Retry_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(v1.RetryRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(ModulesServer).Retry(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Modules_Retry_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(ModulesServer).Retry(ctx, req.(*v1.RetryRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _Modules_Delete_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(v1.DeleteRequest)
 	if err := dec(in); err != nil {
@@ -451,10 +417,6 @@ var Modules_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Control",
 			Handler:    _Modules_Control_Handler,
-		},
-		{
-			MethodName: "Retry",
-			Handler:    _Modules_Retry_Handler,
 		},
 		{
 			MethodName: "Delete",

@@ -1,0 +1,63 @@
+package module
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"trivet/client/modview"
+	"trivet/client/rows"
+	"trivet/client/rows/query"
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/rows/rowprint"
+)
+
+// NewSQLCommand returns the "trivet sql" command.
+func NewSQLCommand(a *cli.App) *cobra.Command {
+	var flags scopeFlags
+	cmd := &cobra.Command{
+		Use:         "sql QUERY",
+		Short:       "Query recorded requests and other events with SQL",
+		SuggestFor:  []string{"query", "select"},
+		Annotations: map[string]string{"common": "since workload filter"},
+		Long: `Run one SELECT statement, in PostgreSQL's dialect, over the rows of all nodes. Each
+deployed module has a table; requests holds the workloads' requests. -n, -w, --since
+and --filter apply to every table.
+
+You see the rows of the workloads that you may observe. Missing periods are reported
+on standard error. The query fails if a node cannot be read, and after two minutes.`,
+		Example: `  trivet sql 'SELECT * FROM requests ORDER BY time DESC LIMIT 10'
+  trivet sql 'SELECT workload, status, count(*) FROM requests GROUP BY 1, 2' --since 10m
+  trivet sql 'SELECT table_name, column_name, data_type FROM information_schema.columns'`,
+		Args: cli.OneArg("a SELECT statement"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return flags.read(a, cmd, args, func(ctx context.Context, r *rows.Reader) error {
+				result, err := query.Run(ctx, r, query.Request{SQL: args[0], Scope: flags.scope})
+				if err != nil {
+					return err
+				}
+				if result.Scanned == 0 {
+					defer flags.filters.warnIfUnknown(ctx, a, r)
+				}
+				defer modview.ReportWarnings(a.Printer().Notef, result.Warnings) // last, so that they stay in view
+				return printResult(cmd.Context(), a, result)
+			})
+		},
+	}
+	flags.add(a, cmd)
+	return cmd
+}
+
+func printResult(ctx context.Context, a *cli.App, result *query.Result) error {
+	p, err := rowprint.New(a.Printer(), rowprint.Options{})
+	if err != nil {
+		return err
+	}
+	for _, b := range result.Blocks {
+		if err = cmp.Or(p.Write("", b), context.Cause(ctx)); err != nil {
+			break
+		}
+	}
+	return cmp.Or(err, p.Close())
+}
