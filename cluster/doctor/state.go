@@ -66,12 +66,12 @@ func (f *facts) checkInstances(sub subject, module *commandv1.ModuleRow) {
 		}
 	}
 	hint := fmt.Sprintf("see `trivet module status %s`", sub.target)
-	retry := "deploy"
-	if _, rollingOut := f.root.UnfinishedRollout(sub.target); !rollingOut && module.GetState() != deployer.ModuleState_DEPLOYED {
-		retry = "delete" // the nodes failed to stop it
-	}
 	switch {
 	case len(failed) > 0:
+		retry := "deploy"
+		if failed[0].GetDesiredState() == deployer.ModuleState_UNDEPLOYED && module.GetState() != deployer.ModuleState_DEPLOYED {
+			retry = "delete" // the node failed to stop it
+		}
 		sub.add("instances", critical, fmt.Sprintf("%s, fix the cause and run `trivet module %s %s`", hint, retry, sub.target),
 			"failed on %d of %d nodes; %s: %.400s", len(failed), total, failed[0].GetNode(), failed[0].GetMessage())
 	case module.GetState() != deployer.ModuleState_DEPLOYED:

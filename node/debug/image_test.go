@@ -66,6 +66,40 @@ func TestLoadImageConsumesStream(t *testing.T) {
 	}
 }
 
+// A Metropolis client sends the whole archive before it reads the status.
+func TestLoadImageDrainsAfterError(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, func(c *debug.Config) {
+		c.Images = loaderFunc(func(context.Context, io.Reader, debug.LoadOptions) (debug.LoadResult, error) {
+			return debug.LoadResult{}, errors.New("the disk is full")
+		})
+	})
+	err := uploadImage(t.Context(), f.client(), make([]byte, 3<<20))
+	if status.Code(err) != codes.Unknown || status.Convert(err).Message() != "import image: the disk is full" {
+		t.Errorf("LoadImage() = %v, want Unknown with the loader's error", err)
+	}
+}
+
+// A call can also be refused before any of its archive is read.
+func TestLoadImageDrainsWhenBusy(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, nil)
+	const maxCalls = 64
+	followers := f.client()
+	for range maxCalls {
+		_, err := followers.GetLogs(t.Context(), &debugapi.GetLogsRequest{
+			BacklogMode: debugapi.GetLogsRequest_BACKLOG_DISABLE, StreamMode: debugapi.GetLogsRequest_STREAM_UNBUFFERED,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	wait.Until(t, "the call limit", func() bool { return f.logs.Stats().Readers == maxCalls })
+	if err := uploadImage(t.Context(), f.client(), make([]byte, 3<<20)); status.Code(err) != codes.ResourceExhausted {
+		t.Errorf("LoadImage() = %v, want ResourceExhausted", err)
+	}
+}
+
 func TestLoadImageCancel(t *testing.T) {
 	t.Parallel()
 	seen := make(chan error, 1)

@@ -52,10 +52,7 @@ func TestImageLoaderMemory(t *testing.T) {
 	debug.FreeOSMemory()
 	resetPeakRSS(t, os.Getpid())
 	before, start := currentRSS(t, os.Getpid()), time.Now()
-	reports := 0
-	result, err := image.Loader{Address: d.Address}.Load(t.Context(), archive, image.Options{
-		Progress: func(int64) { reports++ },
-	})
+	result, err := image.Loader{Address: d.Address}.Load(t.Context(), archive, image.Options{})
 	archive.Close()
 	if err := <-written; err != nil {
 		t.Error(err)
@@ -68,8 +65,8 @@ func TestImageLoaderMemory(t *testing.T) {
 		t.Fatal(err)
 	}
 	grown := peak - before
-	if result.Bytes < imageBytes || reports < 2 {
-		t.Errorf("%+v after %d reports", result, reports)
+	if result.Bytes < imageBytes {
+		t.Errorf("read too little: %+v", result)
 	}
 	if grown > imageMemory {
 		t.Errorf("the load took %d MiB of memory, want at most %d", grown>>20, imageMemory>>20)

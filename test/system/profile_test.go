@@ -98,7 +98,7 @@ func testWorkloadProfile(t *testing.T, c *harness.Cluster, web, ledger *shellPod
 	}
 	asDeveloper("-n", "bank", "ledger").WantFailure(t, render.ExitDenied, `"observe"`, "trivet policy")
 	asDeveloper("-n", "shop", "wbe").WantFailure(t, render.ExitNotFound, `"wbe" not found`, "trivet workload list")
-	asDeveloper("-n", "shop", "pod/web-9").WantFailure(t, render.ExitNotFound, `pod "web-9" not found`, "")
+	asDeveloper("-n", "shop", "pod/web-9").WantFailure(t, render.ExitNotFound, `pod "web-9" not found`, "name the workload")
 	asDeveloper("--node", "near").WantFailure(t, render.ExitDenied, "requires the operator or debug role", "trivet profile WORKLOAD")
 
 	web.run(t, "exec "+buildSpinner(t))

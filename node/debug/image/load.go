@@ -38,8 +38,6 @@ const (
 	// call to containerd.
 	cleanupTimeout = time.Minute
 	connectTimeout = 10 * time.Second
-	// progressInterval is the minimum time between progress reports.
-	progressInterval = 100 * time.Millisecond
 )
 
 // Loader imports images into containerd. It is safe for concurrent use.
@@ -65,9 +63,6 @@ type Options struct {
 	// MaxBytes limits both the archive's content and, separately, the uncompressed
 	// layers. The default is DefaultMaxBytes.
 	MaxBytes int64
-	// Progress, if set, is called synchronously with the number of bytes read, at
-	// most ten times per second and once at the end.
-	Progress func(read int64)
 }
 
 // Result describes a successful load.
@@ -181,7 +176,6 @@ func newLease(ctx context.Context, c *client.Client, address string) (leases.Lea
 // ingest writes the archive's blobs to the store and returns its index.
 func ingest(ctx context.Context, s *store, in *countingReader, o Options) (ocispec.Descriptor, error) {
 	none := ocispec.Descriptor{}
-	in.r = &progressReader{r: in.r, report: o.Progress}
 	files, err := decompress(in)
 	if err != nil {
 		return none, errors.Join(in.err, err)
@@ -200,9 +194,6 @@ func ingest(ctx context.Context, s *store, in *countingReader, o Options) (ocisp
 		return none, invalidError("archive contains no readable image: %w", err)
 	case err != nil:
 		return none, err
-	}
-	if o.Progress != nil {
-		o.Progress(in.n)
 	}
 	return index, nil
 }
@@ -280,22 +271,4 @@ func platformError(otherPlatforms []string) error {
 	return errs.Errorf(codes.FailedPrecondition, "archive has no image for %s, only for %s",
 		platforms.DefaultString(), strings.Join(slices.Compact(otherPlatforms), ", ")).
 		WithHint("build or save the image for the node's platform: docker build --platform, ctr image export --platform")
-}
-
-// progressReader periodically reports the number of bytes read.
-type progressReader struct {
-	r      io.Reader
-	report func(int64)
-	n      int64
-	last   time.Time
-}
-
-func (p *progressReader) Read(buf []byte) (int, error) {
-	n, err := p.r.Read(buf)
-	p.n += int64(n)
-	if now := time.Now(); p.report != nil && now.Sub(p.last) >= progressInterval {
-		p.last = now
-		p.report(p.n)
-	}
-	return n, err
 }

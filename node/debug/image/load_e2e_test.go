@@ -57,15 +57,14 @@ func TestLoadFormats(t *testing.T) {
 	} {
 		archive := containerdtest.Tar(t, files...)
 		for _, archive := range [][]byte{archive, gzipBytes(t, archive)} {
-			var read int64
 			got, err := Loader{Address: d.Address}.Load(t.Context(), bytes.NewReader(archive), Options{
-				Namespace: namespace, Progress: func(n int64) { read = n },
+				Namespace: namespace,
 			})
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
-			if len(got.Images) != 1 || got.Images[0].Name != name || got.Bytes != int64(len(archive)) || read != got.Bytes {
-				t.Errorf("Load(%s): unexpected result %+v with progress %d", name, got, read)
+			if len(got.Images) != 1 || got.Images[0].Name != name || got.Bytes != int64(len(archive)) {
+				t.Errorf("Load(%s): unexpected result %+v", name, got)
 			}
 		}
 		ctx := containerdtest.In(t, namespace)

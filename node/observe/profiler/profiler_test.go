@@ -27,7 +27,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/rows/stackprof"
 	"trivet/node/observe/pods"
-	"trivet/node/observe/profiler/sampler"
 	profilev1 "trivet/proto/trivet/profile/v1"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"

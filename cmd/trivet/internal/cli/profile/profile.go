@@ -187,7 +187,7 @@ func findOwner(ctx context.Context, pool *client.Pool, namespace, pod string) (s
 			}
 		}
 	}
-	return "", errs.Errorf(codes.NotFound, "pod %q not found in namespace %q", pod, namespace)
+	return "", errs.Errorf(codes.NotFound, "pod %q not found in namespace %q", pod, namespace).WithHint("to sample all pods of a workload, name the workload")
 }
 
 func writeFunctions(out *render.Printer, r *profiling.Recording) error {
