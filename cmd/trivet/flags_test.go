@@ -16,6 +16,8 @@ import (
 // sharedFlags gives the one meaning of each flag whose help differs between commands.
 // A flag that means something else needs another name.
 var sharedFlags = map[string]string{
+	"all":         "everything that the command could select",
+	"count":       "how many items to print before the command ends",
 	"dir":         "the directory in which the command keeps its files",
 	"file":        "the file to write",
 	"for":         "how long the command's effect lasts",
@@ -30,8 +32,6 @@ var sharedFlags = map[string]string{
 	"node":        "the node to act on",
 	"pid":         "the process to act on",
 	"port":        "a port of this machine, or the workload's port that leads to it",
-	"quiet":       "print less about work that succeeds",
-	"reason":      "an explanation for other users",
 	"since":       "the start of the period to read",
 	"to":          "the server that receives something",
 	"token":       "an enrollment token",
