@@ -91,7 +91,7 @@ func (f *floodRun) deploy(ctx context.Context, nodeEnv ...string) (node, servers
 }
 
 func (f *floodRun) countStoredRows(ctx context.Context) (int, error) {
-	out, err := f.run(ctx, "module", "query", "SELECT count(*) AS n FROM flood", "-o", "jsonl")
+	out, err := f.run(ctx, "sql", "SELECT count(*) AS n FROM flood", "-o", "jsonl")
 	if err != nil {
 		return 0, err
 	}

@@ -79,7 +79,6 @@ func TestBadCommandLines(t *testing.T) {
 		"context use",
 		"intercept lst -o json",
 		"module watch exits --for -1s",
-		"module sign exits",
 		"node list",
 		"node drain n1 --grace-period 1m",
 		"server run --config server.yaml",

@@ -67,7 +67,7 @@ func (c *profileCache) loadWorkloadProfile(r *console.Request) (any, error) {
 	}
 	req := &profilev1.RecordRequest{
 		Namespace: r.PathValue("namespace"), Workload: console.ObjectName(r.PathValue("name")), Pod: strings.TrimSpace(r.Param("pod")),
-		Duration: durationpb.New(duration), Hertz: profiling.ProfileHertz,
+		Duration: durationpb.New(duration),
 	}
 	v.Recording, v.Err = profiling.RecordProfile(r.Context(), newReader(r, "profile "+req.Workload), req)
 	if rec := v.Recording; rec != nil {

@@ -43,10 +43,8 @@ func uploadImage(ctx context.Context, client debugsvc.NodeDebugServiceClient, ar
 func TestLoadImageConsumesStream(t *testing.T) {
 	t.Parallel()
 	archive := bytes.Repeat([]byte("0123456789"), 200_000)
-	var unpacked []bool
 	f := newFixture(t, func(c *debug.Config) {
-		c.Images = loaderFunc(func(_ context.Context, r io.Reader, opts debug.LoadOptions) (debug.LoadResult, error) {
-			unpacked = append(unpacked, opts.Unpack)
+		c.Images = loaderFunc(func(_ context.Context, r io.Reader, _ debug.LoadOptions) (debug.LoadResult, error) {
 			got := make([]byte, 1500) // stop before EOF, like a tar reader
 			_, err := io.ReadFull(r, got)
 			if !bytes.Equal(got, archive[:1500]) {
@@ -65,12 +63,6 @@ func TestLoadImageConsumesStream(t *testing.T) {
 	}
 	if end := f.auditRecords(2)[1]; end.Details["bytes"] != float64(len(archive)) || end.Code != "OK" {
 		t.Errorf("unexpected audit record: %+v", end)
-	}
-	if err := uploadImage(metadata.AppendToOutgoingContext(t.Context(), debugmd.Unpack, "true"), client, archive); err != nil {
-		t.Fatal(err)
-	}
-	if d := cmp.Diff([]bool{false, true}, unpacked); d != "" {
-		t.Errorf("unpacked (-want +got):\n%s", d)
 	}
 }
 

@@ -82,7 +82,7 @@ func (f *fixture) testModules(t *testing.T) {
 	wait.Until(t, "the stopped node can be deleted", func() bool {
 		return f.Trivet(t, harness.OperatorContext, "admin", "node", "delete", secondNode).Code == 0
 	})
-	f.MustRun(t, "module", "undeploy", "exec-snoop")
+	f.MustRun(t, "module", "delete", "exec-snoop")
 }
 
 func (f *fixture) checkRollout(t *testing.T, b *tab) {

@@ -38,8 +38,6 @@ const (
 	// call to containerd.
 	cleanupTimeout = time.Minute
 	connectTimeout = 10 * time.Second
-	// progressInterval is the minimum time between progress reports.
-	progressInterval = 100 * time.Millisecond
 )
 
 // Loader imports images into containerd. It is safe for concurrent use.
@@ -62,16 +60,9 @@ type Options struct {
 	// Name replaces the names of the archive's only image. Without it, an image that
 	// has no name is called localhost/import-DIGEST:TAG.
 	Name string
-	// Unpack unpacks the images now rather than on first use, with Snapshotter or
-	// containerd's default.
-	Unpack      bool
-	Snapshotter string
 	// MaxBytes limits both the archive's content and, separately, the uncompressed
 	// layers. The default is DefaultMaxBytes.
 	MaxBytes int64
-	// Progress, if set, is called synchronously with the number of bytes read, at
-	// most ten times per second and once at the end.
-	Progress func(read int64)
 }
 
 // Result describes a successful load.
@@ -141,7 +132,7 @@ func (l Loader) Load(ctx context.Context, r io.Reader, o Options) (result Result
 	}
 	named, err := nameImages(all, o.Name)
 	if err == nil {
-		err = l.install(ctx, c, s, named, o)
+		err = l.install(ctx, c, s, named)
 	}
 	if err != nil {
 		return Result{}, wrapStoreError(err)
@@ -154,12 +145,7 @@ func (l Loader) Load(ctx context.Context, r io.Reader, o Options) (result Result
 }
 
 // install makes verified images available to the container runtimes.
-func (l Loader) install(ctx context.Context, c *client.Client, s *store, all []verifiedImage, o Options) error {
-	if o.Unpack && !l.DockerOnly {
-		if err := unpack(ctx, c, all, o.Snapshotter); err != nil {
-			return err
-		}
-	}
+func (l Loader) install(ctx context.Context, c *client.Client, s *store, all []verifiedImage) error {
 	if err := l.copyToDocker(ctx, s, all); err != nil || l.DockerOnly {
 		return err
 	}
@@ -190,7 +176,6 @@ func newLease(ctx context.Context, c *client.Client, address string) (leases.Lea
 // ingest writes the archive's blobs to the store and returns its index.
 func ingest(ctx context.Context, s *store, in *countingReader, o Options) (ocispec.Descriptor, error) {
 	none := ocispec.Descriptor{}
-	in.r = &progressReader{r: in.r, report: o.Progress}
 	files, err := decompress(in)
 	if err != nil {
 		return none, errors.Join(in.err, err)
@@ -209,9 +194,6 @@ func ingest(ctx context.Context, s *store, in *countingReader, o Options) (ocisp
 		return none, invalidError("archive contains no readable image: %w", err)
 	case err != nil:
 		return none, err
-	}
-	if o.Progress != nil {
-		o.Progress(in.n)
 	}
 	return index, nil
 }
@@ -245,17 +227,6 @@ func isStoreError(err error) bool {
 	return errors.As(err, &known) || errdefs.IsUnavailable(err) || errdefs.IsResourceExhausted(err) || errdefs.IsInternal(err) ||
 		errdefs.IsUnknown(err) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) ||
 		errdefs.IsCanceled(err) || errdefs.IsDeadlineExceeded(err)
-}
-
-func unpack(ctx context.Context, c *client.Client, all []verifiedImage, snapshotter string) error {
-	for _, f := range all {
-		// Use the manifest, because the index may refer to missing platforms.
-		i := client.NewImage(c, images.Image{Name: f.name, Target: f.manifest})
-		if err := i.Unpack(ctx, snapshotter); err != nil {
-			return fmt.Errorf("unpack %s: %w", f.name, err)
-		}
-	}
-	return nil
 }
 
 // tagImages creates or updates the image records, rolling back on failure.
@@ -300,22 +271,4 @@ func platformError(otherPlatforms []string) error {
 	return errs.Errorf(codes.FailedPrecondition, "archive has no image for %s, only for %s",
 		platforms.DefaultString(), strings.Join(slices.Compact(otherPlatforms), ", ")).
 		WithHint("build or save the image for the node's platform: docker build --platform, ctr image export --platform")
-}
-
-// progressReader periodically reports the number of bytes read.
-type progressReader struct {
-	r      io.Reader
-	report func(int64)
-	n      int64
-	last   time.Time
-}
-
-func (p *progressReader) Read(buf []byte) (int, error) {
-	n, err := p.r.Read(buf)
-	p.n += int64(n)
-	if now := time.Now(); p.report != nil && now.Sub(p.last) >= progressInterval {
-		p.last = now
-		p.report(p.n)
-	}
-	return n, err
 }

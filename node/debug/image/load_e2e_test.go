@@ -57,15 +57,14 @@ func TestLoadFormats(t *testing.T) {
 	} {
 		archive := containerdtest.Tar(t, files...)
 		for _, archive := range [][]byte{archive, gzipBytes(t, archive)} {
-			var read int64
 			got, err := Loader{Address: d.Address}.Load(t.Context(), bytes.NewReader(archive), Options{
-				Namespace: namespace, Unpack: true, Snapshotter: "native", Progress: func(n int64) { read = n },
+				Namespace: namespace,
 			})
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
-			if len(got.Images) != 1 || got.Images[0].Name != name || got.Bytes != int64(len(archive)) || read != got.Bytes {
-				t.Errorf("Load(%s): unexpected result %+v with progress %d", name, got, read)
+			if len(got.Images) != 1 || got.Images[0].Name != name || got.Bytes != int64(len(archive)) {
+				t.Errorf("Load(%s): unexpected result %+v", name, got)
 			}
 		}
 		ctx := containerdtest.In(t, namespace)
@@ -73,8 +72,8 @@ func TestLoadFormats(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if ready, err := i.IsUnpacked(ctx, "native"); err != nil || !ready {
-			t.Errorf("IsUnpacked(%s) = %v, %v; want true", name, ready, err)
+		if err := i.Unpack(ctx, "native"); err != nil {
+			t.Errorf("Unpack(%s): %v", name, err)
 		}
 	}
 	for _, object := range d.Inventory(t, namespace) {
@@ -105,7 +104,7 @@ func TestLoadedImageRuns(t *testing.T) {
 	d := containerdtest.Start(t)
 	archive := containerdtest.Tar(t, containerdtest.Greeter(t).Docker(t)...)
 	if _, err := (Loader{Address: d.Address}).Load(t.Context(), bytes.NewReader(archive), Options{
-		Namespace: namespace, Unpack: true, Snapshotter: "native",
+		Namespace: namespace,
 	}); err != nil {
 		t.Fatal(err)
 	}

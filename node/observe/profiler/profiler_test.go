@@ -27,7 +27,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/rows/stackprof"
 	"trivet/node/observe/pods"
-	"trivet/node/observe/profiler/sampler"
 	profilev1 "trivet/proto/trivet/profile/v1"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
@@ -287,7 +286,7 @@ func TestOneProcess(t *testing.T) {
 	done := make(chan error)
 	go func() {
 		var err error
-		resp, err = f.Record(t.Context(), &profilev1.RecordRequest{Pid: uint32(thread.PID), Duration: durationpb.New(maxDuration), Hertz: sampler.MaxHertz})
+		resp, err = f.Record(t.Context(), &profilev1.RecordRequest{Pid: uint32(thread.PID), Duration: durationpb.New(maxDuration)})
 		done <- err
 	}()
 	wait.For(t, timeout, "the thread's function is named", func() error {

@@ -1,8 +1,6 @@
 package cmdtree
 
 import (
-	"github.com/spf13/cobra"
-
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/admin"
 	"trivet/cmd/trivet/internal/cli/debug"
@@ -27,7 +25,8 @@ var Commands = append([]cli.Factory{
 	intercept.NewCommand,
 	intercept.NewProjectCommand,
 	login.NewCommand,
-	newModuleCommand,
+	module.NewCommand,
+	module.NewSQLCommand,
 	admin.NewCommand,
 	profile.NewCommand,
 	requests.NewCatchCommand,
@@ -43,7 +42,3 @@ var Commands = append([]cli.Factory{
 	status.NewVersionCommand,
 	status.NewListCommand,
 }, daemon.Commands()...)
-
-func newModuleCommand(a *cli.App) *cobra.Command {
-	return module.NewCommand(a, daemon.CheckModule)
-}
