@@ -212,7 +212,7 @@ func (b *kubernetesBench) timeIntercept(ctx context.Context) (float64, error) {
 			return 0, fmt.Errorf("wait for the application: %w", err)
 		}
 	}
-	cmd := b.command(ctx, "intercept", "create", "web", "-w", "web", "-p", b.localPort, "-o", "jsonl")
+	cmd := b.command(ctx, "intercept", "web", "--all", "-p", b.localPort, "-o", "jsonl")
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return 0, err

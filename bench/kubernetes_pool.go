@@ -81,7 +81,7 @@ func (b *kubernetesBench) timeFilters(ctx context.Context, pool *busyPool) (seco
 			return seconds, fmt.Errorf("wait for the application: %w", err)
 		}
 		running, interrupt := context.WithCancel(ctx)
-		cmd := b.command(running, "intercept", "create", "web", "-w", "web", "-p", b.localPort, "--header", "x-dev=me", "--quiet")
+		cmd := b.command(running, "intercept", "web", "-p", b.localPort, "--header", "x-dev=me", "--quiet")
 		start := time.Now()
 		if err := b.cluster.Net(kubetest.Laptop).Do(cmd.Start); err != nil {
 			interrupt()

@@ -41,7 +41,7 @@ func (b *kubernetesBench) measureRoundTrips(ctx context.Context) error {
 	defer link.Close()
 	run := func(rtt time.Duration) (seconds float64, err error) {
 		link.Reset(rtt)
-		cmd := b.command(ctx, "run", "-w", "web", "--kubeconfig", kubeconfig, "--", "/bin/sh", "-c", checkVolumes)
+		cmd := b.command(ctx, "run", "web", "--kubeconfig", kubeconfig, "--", "/bin/sh", "-c", checkVolumes)
 		start := time.Now()
 		if err := b.cluster.Net(kubetest.Laptop).Do(cmd.Run); err != nil {
 			return 0, fmt.Errorf("trivet run: %w", err)
@@ -82,7 +82,7 @@ func (b *kubernetesBench) measureExec(ctx context.Context, kubeconfig string) (e
 		}
 		return nil
 	}
-	if err := run("run", "-w", "web", "--kubeconfig", kubeconfig, "--detach"); err != nil {
+	if err := run("run", "web", "--kubeconfig", kubeconfig, "--detach"); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, run("stop")) }()

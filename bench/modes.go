@@ -61,7 +61,7 @@ func compareModes(mebibytes int) tunnelLoad {
 		} {
 			out, err := t.laptop.run(ctx, "unshare", slices.Concat(
 				[]string{"--mount", "sh", "-ec", `mount --bind "$0" /etc/hosts; exec env "$@"`, hostsFile, t.config}, engine.Env,
-				[]string{t.exe, "run", "--workload", devenv.SampleName, "--via", "relay"}, args)...)
+				[]string{t.exe, "run", devenv.SampleName, "--via", "relay"}, args)...)
 			if err != nil {
 				return nil, err
 			}

@@ -63,7 +63,7 @@ func filterSuites(window time.Duration) []tunnelSuite {
 func (t *testbed) startFilters(ctx context.Context) error {
 	for i := range filterCount {
 		name := fmt.Sprint("filter-", i)
-		p := t.addProcess(t.laptop, name, t.exe, "intercept", "create", name, "--workload", devenv.SampleName,
+		p := t.addProcess(t.laptop, name, t.exe, "intercept", devenv.SampleName, "--name", name,
 			"--port", formatPort(t.addrs[0])+":"+devenv.SamplePort, fmt.Sprintf(filterKinds[i%len(filterKinds)], i))
 		p.Env = []string{t.config}
 		if _, err := startAndMatch(ctx, p, interceptActive); err != nil {

@@ -58,7 +58,7 @@ func (t *testbed) startOnKubernetes(ctx context.Context, s tunnelSuite) error {
 	if err := t.startLocal(ctx, s); err != nil {
 		return err
 	}
-	p := t.addProcess(t.laptop, "intercept", c.Binary(), "intercept", "create", benchName, "--workload", "web", "--port", formatPort(t.local))
+	p := t.addProcess(t.laptop, "intercept", c.Binary(), "intercept", "web", "--name", benchName, "--all", "--port", formatPort(t.local))
 	p.Env, p.ClearEnv = t.kube.developerEnv(), true
 	return t.startClient(ctx, p)
 }

@@ -42,7 +42,7 @@ func runSuites(mebibytes int) []tunnelSuite {
 // runForNumber runs a CLI command on the sample and returns the number that its child
 // prints after "result=".
 func (t *testbed) runForNumber(ctx context.Context, subcommand string, child ...string) (n float64, err error) {
-	flags := []string{"--workload", devenv.SampleName, "--via", "relay", "--"}
+	flags := []string{devenv.SampleName, "--via", "relay", "--"}
 	out, err := t.laptop.run(ctx, "env", slices.Concat([]string{t.config, t.exe}, strings.Fields(subcommand), flags, child)...)
 	if err != nil {
 		return 0, err
@@ -80,7 +80,7 @@ func compareDownloads(mebibytes int) tunnelLoad {
 			return speed * 8 / 1e9, err
 		}
 		out, outErr := download("run --network namespace", inPod.Addr().String())
-		in, inErr := download(fmt.Sprintf("intercept create download --port %d:%d", local.Addr().(*net.TCPAddr).Port, downloadPort), fmt.Sprint(podIP, ":", downloadPort))
+		in, inErr := download(fmt.Sprintf("intercept --name download --all --port %d:%d", local.Addr().(*net.TCPAddr).Port, downloadPort), fmt.Sprint(podIP, ":", downloadPort))
 		return measurement{metricRate: out, metricInboundRate: in, metricRunRatio: out / in}, errors.Join(outErr, inErr)
 	}
 }

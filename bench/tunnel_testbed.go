@@ -346,7 +346,7 @@ func (t *testbed) startIntercept(ctx context.Context) error {
 		delete(t.pids, roleRelay)
 	}
 	p := t.addProcess(t.laptop, "intercept", t.exe,
-		"intercept", "create", benchName, "--workload", devenv.SampleName, "--port", formatPort(t.local)+":"+devenv.SamplePort, "--via", route)
+		"intercept", devenv.SampleName, "--name", benchName, "--all", "--port", formatPort(t.local)+":"+devenv.SamplePort, "--via", route)
 	p.Env = []string{t.config}
 	return t.startClient(ctx, p)
 }

@@ -27,7 +27,7 @@ func (s *Session) lookupMessage(m *appapi.Message) appapi.Info {
 	caller := m.Caller[strings.LastIndexByte(m.Caller, ':')+1:]
 	for _, share := range s.listShares(caller) {
 		if share.takes(m) {
-			return appapi.Info{Intercepted: true, ClientSide: true, Metadata: share.metadata}
+			return appapi.Info{Intercepted: true, ClientSide: true}
 		}
 	}
 	return appapi.Info{ClientSide: true}
@@ -51,7 +51,6 @@ func (s *Session) listShares(name string) (shares []*messageShare) {
 type messageShare struct {
 	// own has an entry for each port. The entries of other intercepts in preceding are tried first.
 	own, preceding []portFilter
-	metadata       map[string]string
 }
 
 type portFilter struct {
@@ -64,7 +63,7 @@ func newMessageShare(spec InterceptSpec, info *sessionv1.Intercept) *messageShar
 	if info.GetApiPort() == 0 || spec.Catch != nil {
 		return nil
 	}
-	share := &messageShare{metadata: spec.Metadata}
+	share := &messageShare{}
 	filter, _ := httpfilter.Parse(spec.Filter.headerFilters(), spec.Filter.Paths) // Validate has accepted it
 	for _, p := range info.GetPorts() {
 		share.own = append(share.own, portFilter{uint16(p.GetNumber()), filter})

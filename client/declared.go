@@ -213,7 +213,7 @@ func (p *Pod) buildVolumes(ctx context.Context, container string) (declaredVolum
 		out.volumes, out.files = append(out.volumes, volume), append(out.files, files...)
 	}
 	*warning = *errs.Errorf(codes.FailedPrecondition, "workload %s has no replicas, so %.1000s", p.opts.Workload, strings.Join(gaps, "; ")).
-		WithHint("%s", p.suggestFixes(r, "confirm with --skip-volume PATH"))
+		WithHint("%s", p.suggestFixes(r, "confirm with --volume PATH-"))
 	p.built[c.GetName()] = out
 	return out, nil
 }

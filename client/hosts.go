@@ -32,11 +32,11 @@ type Hosts struct {
 	Incomplete []string
 }
 
-// WatchHosts calls update with the hosts of namespace and of the namespaces in others that the user may
-// list, at once and after each change. If others is empty, it stands for all namespaces. It survives the loss
+// WatchHosts calls update with the hosts of namespace and of the other namespaces that the user may
+// list, at once and after each change. It survives the loss
 // of a server, and returns when ctx is done or the user may no longer list namespace.
-func (p *Pool) WatchHosts(ctx context.Context, namespace string, others []string, update func(Hosts)) error {
-	req, resuming := &carrierv1.WatchHostsRequest{Namespace: cmp.Or(namespace, p.namespace), OtherNamespaces: others}, false
+func (p *Pool) WatchHosts(ctx context.Context, namespace string, update func(Hosts)) error {
+	req, resuming := &carrierv1.WatchHostsRequest{Namespace: cmp.Or(namespace, p.namespace)}, false
 	return p.RunStream(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		stream, err := carriersvc.NewCarriersClient(conn).WatchHosts(ctx, req)
 		if err != nil {

@@ -50,9 +50,6 @@ func (f DialerFunc) Dial(ctx context.Context, address string) (net.Conn, error) 
 
 // Options configures a [Pool]. Zero fields select the defaults.
 type Options struct {
-	// Prefer is the address of the server to try first. It need not be one of
-	// the context's servers, which remain available for failover.
-	Prefer string
 	// Consistency is the consistency level of reads.
 	Consistency Consistency
 	// CallTimeout bounds unary RPCs whose context has no deadline.
@@ -147,10 +144,6 @@ func (p *Pool) start(ctx context.Context, c Context) error {
 	}
 	opts := p.opts
 	cfg.Servers = slices.Clone(cfg.Servers)
-	if opts.Prefer != "" {
-		others := slices.DeleteFunc(cfg.Servers, func(addr string) bool { return addr == opts.Prefer })
-		cfg.Servers = slices.Insert(others, 0, opts.Prefer)
-	}
 	cfg.CallTimeout, cfg.OutageTimeout, cfg.DialTimeout = opts.CallTimeout, opts.OutageTimeout, opts.DialTimeout
 	cfg.PingAfter, cfg.PingTimeout = opts.PingAfter, opts.PingTimeout
 	cfg.Dialer, cfg.AddMetadata, cfg.Logger = opts.Dialer, p.addConsistency, opts.Log

@@ -15,7 +15,6 @@ import (
 
 	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	nodev1 "trivet/proto/trivet/node/v1"
 	sessionv1 "trivet/proto/trivet/session/v1"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/fakemanager"
@@ -349,13 +348,13 @@ func TestSpecAndStatusCrossTheWire(t *testing.T) {
 	it := interceptTo(t, s, 8080, func(sp *InterceptSpec) {
 		sp.Port, sp.ExtraPorts, sp.LocalHost = "http", []PortMapping{{Local: 5353, Remote: "53/UDP"}}, "127.0.0.2"
 		sp.Filter = HTTPFilter{Headers: map[string]string{"x-dev": "me"}, Paths: []string{"/a"}, Methods: []string{"GET"}, Key: "k"}
-		sp.Wiretap, sp.Force, sp.Existing, sp.ProbeUserAgent, sp.Lease = true, true, ExistingKill, "probe/", time.Hour
+		sp.Wiretap, sp.Force, sp.Lease = true, true, time.Hour
 	})
 	wantRequest := &sessionv1.CreateInterceptRequest{
 		SessionId: s.ID(), Name: "api", Namespace: "shop", Workload: "web", LocalAddress: "127.0.0.2",
 		Ports:   []*sessionv1.PortMapping{{Remote: "http", Local: 8080}, {Remote: "53/UDP", Local: 5353}},
 		Filter:  &sessionv1.HttpFilter{Headers: map[string]string{"x-dev": "me"}, Paths: []string{"/a"}, Methods: []string{"GET"}, Key: "k"},
-		Wiretap: true, Force: true, Existing: nodev1.ExistingConnections_EXISTING_CONNECTIONS_KILL, ProbeUserAgent: "probe/",
+		Wiretap: true, Force: true,
 		Lease: durationpb.New(time.Hour),
 	}
 	f.Change(func() {
@@ -486,10 +485,6 @@ func TestInterceptSpecValidate(t *testing.T) {
 	s := testSpec()
 	if err := s.Validate(); err != nil {
 		t.Error(err)
-	}
-	s.Existing = "kil"
-	if e := Details(s.Validate()); e.Code != codes.InvalidArgument || e.Hint != "did you mean kill?" {
-		t.Errorf("unknown mode: error = %+v, want a suggestion", e)
 	}
 }
 

@@ -12,9 +12,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/internal/config"
 	"trivet/internal/errs"
-	nodev1 "trivet/proto/trivet/node/v1"
 	sessionv1 "trivet/proto/trivet/session/v1"
 )
 
@@ -52,19 +50,10 @@ type InterceptSpec struct {
 	// match go to [SessionOptions.Capture], and are announced by [EventCaught]. Port may be
 	// empty if the workload has one HTTP port.
 	Catch *Catch
-	// Existing determines the treatment of connections that are already established.
-	// The default is ExistingMove.
-	Existing ExistingMode
 	// Replace pauses the container and resets its inbound and outbound TCP
-	// connections, regardless of Existing. The node answers the container's probes, and
+	// connections. The node answers the container's probes, and
 	// refuses the intercept if one is an exec probe.
 	Replace bool
-	// ProbeUserAgent, if set, keeps the HTTP requests whose User-Agent starts with it
-	// away from the local process. Kubernetes probes do not need it.
-	ProbeUserAgent string
-	// Metadata holds the pairs that /intercept-info reports with the messages that the intercept takes,
-	// also to the pods. See [Session.ServeAPI].
-	Metadata map[string]string
 	// Force replaces a conflicting intercept whose client is disconnected.
 	Force bool
 	// Lease, if positive, ends the intercept after this duration.
@@ -82,40 +71,6 @@ type InterceptSpec struct {
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// ExistingMode is a policy for connections that were established with the
-// application before an intercept began.
-type ExistingMode string
-
-// Policies for established connections.
-const (
-	// ExistingMove brings each one to the intercept between two requests. Streams, such as
-	// WebSockets, stay with the application and are reported as a warning.
-	ExistingMove ExistingMode = "move"
-	// ExistingKill closes them immediately.
-	ExistingKill ExistingMode = "kill"
-)
-
-var existingModes = map[ExistingMode]nodev1.ExistingConnections{
-	ExistingMove: nodev1.ExistingConnections_EXISTING_CONNECTIONS_UNSPECIFIED,
-	ExistingKill: nodev1.ExistingConnections_EXISTING_CONNECTIONS_KILL,
-}
-
-// ExistingModeNames returns the values of [ExistingMode], starting with the default.
-func ExistingModeNames() []string {
-	return []string{string(ExistingMove), string(ExistingKill)}
-}
-
-func (m ExistingMode) validate(intercept string) error {
-	if _, ok := existingModes[cmp.Or(m, ExistingMove)]; ok {
-		return nil
-	}
-	hint := "use one of: " + strings.Join(ExistingModeNames(), ", ")
-	if near := config.Closest(string(m), ExistingModeNames()); near != "" {
-		hint = "did you mean " + near + "?"
-	}
-	return errs.Errorf(codes.InvalidArgument, "intercept %q: unknown mode %q for existing connections", intercept, m).WithHint("%s", hint)
-}
-
 // A PortMapping forwards a pod port to a local port.
 type PortMapping struct {
 	// Local is the port of the local process.
@@ -128,8 +83,6 @@ var namePattern = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-
 
 var hostPattern = regexp.MustCompile(`^([\w.-]*|unix:.+)$`)
 
-var userAgentPattern = regexp.MustCompile(`^[ -~]{0,100}$`)
-
 // Validate checks the specification without contacting the manager.
 func (s InterceptSpec) Validate() error {
 	bad := func(format string, args ...any) *errs.Error {
@@ -141,12 +94,9 @@ func (s InterceptSpec) Validate() error {
 			WithHint("use 1 to 63 letters, digits, '.', '-' and '_'; begin and end with a letter or digit")
 	case s.Workload == "":
 		return bad("intercept %q: no workload specified", s.Name).
-			WithHint("specify one with --workload; run trivet workload list to see the choices")
+			WithHint("'trivet list' shows the workloads")
 	case s.Catch == nil && s.hasPorts() && (s.LocalPort < 1 || s.LocalPort > 65535):
 		return bad("intercept %q: invalid port %d", s.Name, s.LocalPort).WithHint("use a port from 1 to 65535")
-	case !userAgentPattern.MatchString(s.ProbeUserAgent):
-		return bad("intercept %q: invalid probe User-Agent %q", s.Name, s.ProbeUserAgent).
-			WithHint("use up to 100 printable ASCII characters, for example kube-probe/")
 	case s.Replace && (s.Wiretap || s.Filter.isSet()):
 		return bad("intercept %q: filters and wiretaps need the application, so they cannot replace its container", s.Name)
 	case s.Hold < 0:
@@ -154,7 +104,7 @@ func (s InterceptSpec) Validate() error {
 	case s.Lease < 0:
 		return bad("intercept %q: negative lease %s", s.Name, s.Lease)
 	}
-	if err := cmp.Or(s.Existing.validate(s.Name), s.validateCatch()); err != nil {
+	if err := s.validateCatch(); err != nil {
 		return err
 	}
 	for _, p := range s.ExtraPorts {
@@ -207,8 +157,8 @@ func (s InterceptSpec) resolveTarget(ctx context.Context) (netip.AddrPort, error
 func (s InterceptSpec) request(session string, local netip.Addr) *sessionv1.CreateInterceptRequest {
 	req := &sessionv1.CreateInterceptRequest{
 		SessionId: session, Name: s.Name, Namespace: s.Namespace, Workload: s.Workload, LocalAddress: local.String(),
-		Wiretap: s.Wiretap || s.Catch != nil, Replace: s.Replace, Existing: existingModes[s.Existing], ProbeUserAgent: s.ProbeUserAgent, Force: s.Force,
-		Metadata: s.Metadata, Container: s.Container, Catch: s.Catch.toProto(),
+		Wiretap: s.Wiretap || s.Catch != nil, Replace: s.Replace, Force: s.Force,
+		Container: s.Container, Catch: s.Catch.toProto(),
 	}
 	if s.hasPorts() {
 		req.Ports = []*sessionv1.PortMapping{{Remote: s.Port, Local: uint32(s.LocalPort)}}

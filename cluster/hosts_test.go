@@ -50,7 +50,6 @@ func TestWatchHosts(t *testing.T) {
 	k.send("ADDED", "Pod", "solo", "", "spec: {hostname: web-7, subdomain: web, containers: [{name: app, ports: [{containerPort: 7000}]}]}")
 	alice("db[] [5432] [], " + apiServer + ", web[] [8080] [53], web-7.web[] [7000] [53]")
 	watch("mallory", &carrierv1.WatchHostsRequest{Namespace: "team-a"})(apiServer)
-	watch("mallory", &carrierv1.WatchHostsRequest{Namespace: "team-a", OtherNamespaces: []string{"default", ""}})(apiServer)
 
 	var many []string
 	for port := range 3000 {

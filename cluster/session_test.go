@@ -129,7 +129,7 @@ func TestTypedOptionsReachTheNode(t *testing.T) {
 	s := f.openSession(f.Servers[1])
 	created, err := s.create(func(r *sessionv1.CreateInterceptRequest) {
 		r.Ports = append(r.Ports, &sessionv1.PortMapping{Remote: "53/UDP", Local: 5353})
-		r.Existing, r.ProbeUserAgent, r.Lease = nodev1.ExistingConnections_EXISTING_CONNECTIONS_KILL, "lb/", durationpb.New(time.Hour)
+		r.Lease = durationpb.New(time.Hour)
 	})
 	must(t, err)
 	wantPorts := []*sessionv1.Port{
@@ -147,7 +147,7 @@ func TestTypedOptionsReachTheNode(t *testing.T) {
 		want := &nodev1.Intercept{
 			Id: port.GetId(), SessionId: s.id, Namespace: "default", Workload: "echo", State: nodev1.Intercept_STATE_INACTIVE,
 			Container: "app", Port: int32(port.GetNumber()), Protocol: port.GetProtocol(), TargetHost: "127.0.0.1", TargetPort: int32(port.GetLocal()),
-			Existing: nodev1.ExistingConnections_EXISTING_CONNECTIONS_KILL, ProbeUserAgent: "lb/", LeaseUntil: got.GetLeaseUntil(),
+			LeaseUntil:     got.GetLeaseUntil(),
 			CreateRevision: created.GetCreateRevision(),
 		}
 		if d := cmp.Diff(want, got, protocmp.Transform()); d != "" || got.GetLeaseUntil() == 0 {
@@ -329,7 +329,6 @@ func TestInvalidInterceptRequests(t *testing.T) {
 		"INVALID_ARGUMENT: local port 65536":           func(r *request) { r.Ports[0].Local = 65536 },
 		"INVALID_ARGUMENT: additional port":            func(r *request) { r.Ports = append(r.Ports, &sessionv1.PortMapping{Local: 1}) },
 		"INVALID_ARGUMENT: not printable":              func(r *request) { r.Name = "a\x1b" },
-		"INVALID_ARGUMENT: unknown policy":             func(r *request) { r.Existing = 7 },
 		"INVALID_ARGUMENT: cannot replace":             func(r *request) { r.Replace, r.Wiretap = true, true },
 		"INVALID_ARGUMENT: must be a wiretap":          func(r *request) { r.Catch, r.Ports[0].Local = &nodev1.Catch{SlowerThan: 1}, 0 },
 		"INVALID_ARGUMENT: needs a status":             func(r *request) { r.Catch, r.Ports[0].Local, r.Wiretap = new(nodev1.Catch), 0, true },

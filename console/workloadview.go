@@ -60,11 +60,11 @@ func list(r *Request, namespace, name string) ([]*Workload, error) {
 
 func (w *Workload) qualifyName() string { return strings.ToLower(w.GetKind()) + "/" + w.GetName() }
 
-// SuggestCommand returns a command that intercepts the workload's first port.
+// SuggestCommand returns a command that takes the user's own requests to the workload's first port.
 func (w *Workload) SuggestCommand() string {
 	port := "8080"
 	if ports := w.GetPorts(); len(ports) > 0 {
 		port += ":" + cmp.Or(ports[0].GetName(), fmt.Sprint(ports[0].GetPort()))
 	}
-	return fmt.Sprintf("trivet intercept create mine -n %s --workload %s --port %s", errs.ShellQuote(w.GetNamespace()), errs.ShellQuote(w.Ref), errs.ShellQuote(port))
+	return fmt.Sprintf("trivet intercept %s -n %s -p %s", errs.ShellQuote(w.Ref), errs.ShellQuote(w.GetNamespace()), errs.ShellQuote(port))
 }

@@ -64,7 +64,7 @@ func (c *Conflict) Message() string {
 // Hint suggests how to resolve the conflict.
 func (c *Conflict) Hint() string {
 	if c.Displaceable() && c.With.GetCompat() {
-		return fmt.Sprintf("its owner is away: retry in %d minutes, or with `trivet intercept create --force`", compatAwayMinutes)
+		return fmt.Sprintf("its owner is away: retry in %d minutes, or with --force in trivet's own client", compatAwayMinutes)
 	}
 	if c.Displaceable() && c.With.GetSpec().GetCarriers() {
 		return fmt.Sprintf("its owner is away: retry in %d seconds, or with --force", carrierAwaySeconds)
@@ -100,9 +100,9 @@ func (c *Conflict) HintFor(session *commandv1.SessionRow, spec *commandv1.Interc
 	case spec.GetReplace() || c.With.GetSpec().GetReplace():
 		return fmt.Sprintf("ask %q to remove it", owner)
 	case !hasFilter(c.With.GetSpec()):
-		return fmt.Sprintf("ask %q to remove it; to share the port, both intercepts need a filter such as -H x-dev=NAME", owner)
+		return fmt.Sprintf("ask %q to remove it; to share the port, both intercepts must take only some requests, as trivet does without --all", owner)
 	default:
-		return fmt.Sprintf("use a filter that distinguishes the two, such as -H x-dev=NAME, or ask %q to remove it", owner)
+		return fmt.Sprintf("use a filter that distinguishes the two, such as a header of your own, or ask %q to remove it", owner)
 	}
 }
 

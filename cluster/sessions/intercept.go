@@ -47,7 +47,7 @@ func (s *Service) Authorize(ctx context.Context, sess *commandv1.SessionRow, spe
 	if !spec.GetCarriers() && (target.Pod != "" || len(target.Others) > 0) {
 		// The Telepresence contract describes an intercept by one whole workload.
 		return nil, errs.Errorf(codes.InvalidArgument, "%s is not one whole workload", ref).
-			WithHint("name a workload, such as %s, or use `trivet intercept create`", target.Workload.GetName())
+			WithHint("name a workload, such as %s, or use trivet's own client", target.Workload.GetName())
 	}
 	spec.PodName, spec.WholeService = target.Pod, target.Service != "" && spec.GetCarriers()
 	spec.Workload, spec.ServiceName = target.Workload.GetName(), cmp.Or(target.Service, spec.GetServiceName())

@@ -17,7 +17,7 @@ func newKubernetesCommand(output, exe *string) *cobra.Command {
 		Use:   "kubernetes",
 		Short: "Measure the first intercepted request, and a large cluster",
 		Long: `Install the Helm chart on a real Kubernetes cluster and measure the time from the
-start of "trivet intercept create" to the first intercepted request. Derive the round
+start of "trivet intercept" to the first intercepted request. Derive the round
 trips of "trivet run" from its duration at two delays to the API server, and time
 "trivet exec" and a filter behind a busy keep-alive pool. Then add simulated nodes
 and pods, keep replacing pods, and measure the first time again, along with the

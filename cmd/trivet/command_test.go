@@ -47,7 +47,7 @@ func TestBadCommandLines(t *testing.T) {
 	fx := clitest.New(t, 1, commands...)
 	clitest.Populate(fx)
 	fx.Golden("usage",
-		"intercept create api --workload web --prot 8080",
+		"intercept web --prot 8080",
 		"status --ouput json",
 		"status -z",
 		"intercpt list",
@@ -62,17 +62,23 @@ func TestBadCommandLines(t *testing.T) {
 		"status --timeout -1s",
 		"status --server localhost",
 		"status --context shp",
-		"intercept create",
-		"intercept create a b --workload w --port 1",
-		"intercept create --port 8080",
-		"intercept create api --workload web",
-		"intercept create api --workload web --port http",
-		"intercept create api --workload web --port 70000",
-		"intercept create a:b --workload web --port 80",
-		"intercept create api --workload web --port 80 --for -1s",
-		"intercept create api --workload web --port 80 -o json",
-		"intercept create api --workload web --port 80 --detach -- sh",
-		"intercept create api --workload web --port 80 --",
+		"intercept",
+		"intercept a b --port 1",
+		"intercept --port 8080",
+		"intercept web",
+		"intercept web --port http",
+		"intercept web --port 70000",
+		"intercept web --name a:b --port 80",
+		"intercept web --port 80 --for -1s",
+		"intercept web --port 80 -o json",
+		"intercept web --port 80 --detach -- sh",
+		"intercept web --port 80 --",
+		"intercept web -p 80 --all -H a:b",
+		"intercept web -p 80 --replace",
+		"intercept web -p 53/UDP",
+		"run web --all",
+		"run web go run .",
+		"run web -- no-such-command",
 		"intercept get",
 		"intercept get a b",
 		"context use",
@@ -81,8 +87,8 @@ func TestBadCommandLines(t *testing.T) {
 		"module sign exits",
 		"operator loglevel set debug --node a --workload b",
 		"operator state --data-dir data --table sesions",
-		"intercept create api -w web -p 80 --allow-env PATH",
-		"intercept create api -w web -p 80 --allow-env [ -- sh",
+		"intercept web -p 80 --env PATH",
+		"intercept web -p 80 --env [ -- sh",
 	)
 }
 
@@ -100,7 +106,7 @@ func TestHelp(t *testing.T) {
 			t.Errorf("trivet %v: exit %d, stderr %q", args, code, stderr)
 		}
 	}
-	fx.Golden("help", "--help", "intercept --help", "intercept create --help", "operator raft")
+	fx.Golden("help", "--help", "intercept --help", "operator raft")
 }
 
 func TestEveryCommandIsDocumented(t *testing.T) {

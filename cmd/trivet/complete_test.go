@@ -11,10 +11,10 @@ func TestCompletion(t *testing.T) {
 	fx := clitest.New(t, 2, commands...)
 	clitest.Populate(fx)
 	for line, want := range map[string]string{
-		"intercept get a":                         "api",
-		"intercept get z":                         "",
-		"intercept create x --workload w":         "web",
-		"context use shop":                        "shop shop-operator",
+		"intercept get a":  "api",
+		"intercept get z":  "",
+		"intercept w":      "web",
+		"context use shop": "shop shop-operator",
 		"operator raft transfer-leadership --to ": "s1 s2",
 		"status --output j":                       "json jsonl",
 		"operator profile g":                      "goroutine",

@@ -96,7 +96,7 @@ func (d *demo) intercept(ctx context.Context) error {
 	}
 	d.localAddr = addrs[0]
 	_, port, _ := net.SplitHostPort(d.localAddr)
-	command := fmt.Sprintf("intercept create inventory -p %s -H x-dev=me -- trivet sample inventory --listen %s", port, d.localAddr)
+	command := fmt.Sprintf("intercept inventory -p %s -H x-dev=me -- trivet sample inventory --listen %s", port, d.localAddr)
 	d.local, err = d.start(ctx, command)
 	if err != nil {
 		return err

@@ -48,11 +48,24 @@ var exitCodes = map[codes.Code]int{
 
 // ExitCode returns the exit code for err, or ExitOK if err is nil.
 func ExitCode(err error) int {
+	if e, ok := errors.AsType[exitError](err); ok {
+		return e.code
+	}
 	if code, ok := exitCodes[codeOf(err)]; ok {
 		return code
 	}
 	return ExitFailure
 }
+
+// WithExitCode returns an error like err for which [ExitCode] is code.
+func WithExitCode(err error, code int) error { return exitError{err, code} }
+
+type exitError struct {
+	error
+	code int
+}
+
+func (e exitError) Unwrap() error { return e.error }
 
 // codeOf is like errs.Code but also recognizes joined and wrapped context errors.
 func codeOf(err error) codes.Code {

@@ -205,7 +205,7 @@ func (c *copier) refresh(ctx context.Context, v volume, seed bool) {
 		for _, cause := range slices.Sorted(maps.Keys(omitted)) {
 			slices.Sort(omitted[cause])
 			c.warnOnce(v.Path+cause, warningf(reasonVolume, "not copied (%s): %s", cause, joinNames(omitted[cause], 10)).
-				WithHint("ignore files that you do not need with --skip-volume PATH"))
+				WithHint("ignore files that you do not need with --volume PATH-"))
 		}
 		attempted()
 		if v.declared {
@@ -258,7 +258,7 @@ func (c *copier) awaitFirstCopy(parent context.Context) []Bind {
 		select {
 		case <-v.attempted:
 		default:
-			c.cfg.Warn(warningf(reasonVolume, "volume %s is still being copied", v.Path).WithHint("ignore it with --skip-volume PATH"))
+			c.cfg.Warn(warningf(reasonVolume, "volume %s is still being copied", v.Path).WithHint("ignore it with --volume PATH-"))
 		}
 	}
 	return c.listBinds(p)

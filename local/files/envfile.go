@@ -15,7 +15,7 @@ const formatJSON = "json"
 
 // lineFormats encode one variable each, or report that they cannot represent it.
 var lineFormats = map[string]func(name, value string) (string, bool){
-	"dotenv": encodeDotenv, "shell": encodeShell, "docker": encodeDocker,
+	"dotenv": encodeDotenv, "shell": encodeShell,
 }
 
 var (
@@ -27,7 +27,7 @@ var (
 
 func (o *Options) format() string {
 	byExtension := map[string]string{".json": formatJSON, ".sh": "shell"}
-	return cmp.Or(o.envFormat, byExtension[strings.ToLower(filepath.Ext(o.envFile))], "dotenv")
+	return cmp.Or(byExtension[strings.ToLower(filepath.Ext(o.envFile))], "dotenv")
 }
 
 // encodeEnv encodes NAME=VALUE pairs and lists the names that format cannot represent.

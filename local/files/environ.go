@@ -79,7 +79,7 @@ func (l *Local) applyEnv(workload, own map[string]string) error {
 	}
 	if l.opts.envFile != "" {
 		data, omitted := encodeEnv(l.opts.format(), slices.Concat(env, fixed))
-		l.warnEnv(omitted, "not representable in format "+l.opts.format(), "--env-format json holds any name, and shell any value")
+		l.warnEnv(omitted, "not representable in format "+l.opts.format(), "a .json file holds any name, and a .sh file any value")
 		if err := fsutil.WriteFile(l.opts.envFile, data, 0o600); err != nil {
 			return fmt.Errorf("--env-file: %w", err)
 		}
@@ -94,7 +94,7 @@ func (l *Local) applyEnv(workload, own map[string]string) error {
 	return nil
 }
 
-// splitEnv makes overrides of fixed and of the workload's variables that --allow-env names.
+// splitEnv makes overrides of fixed and of the workload's variables that --env names.
 func (o *Options) splitEnv(workload, fixed []string) Environment {
 	e := Environment{Overrides: fixed}
 	for _, pair := range workload {
@@ -109,13 +109,11 @@ func (o *Options) splitEnv(workload, fixed []string) Environment {
 
 // selects reports whether the user wants a workload variable, if it is safe.
 func (o *Options) selects(name string) bool {
-	switch {
-	case matchAny(o.exclude, name):
-		return false
-	case slices.Contains([]string{"PATH", "HOME", "HOSTNAME"}, localName(name)):
-		return slices.Contains(o.allow, name) // no pattern such as * is meant to include them
+	if slices.Contains(o.allow, name) {
+		return true // so that "*-,A" selects only A
 	}
-	return len(o.include) == 0 || matchAny(o.include, name)
+	// No pattern such as * is meant to include these.
+	return !matchAny(o.exclude, name) && !slices.Contains([]string{"PATH", "HOME", "HOSTNAME"}, localName(name))
 }
 
 func (l *Local) warnLocallySet(env []string) {
@@ -142,7 +140,7 @@ func (l *Local) dropSameNames(env []string) (kept []string) {
 			dropped = append(dropped, name)
 		}
 	}
-	l.warnEnv(dropped, "hidden by others that differ only in case", "choose with --env-exclude NAME, or read both from --env-file")
+	l.warnEnv(dropped, "hidden by others that differ only in case", "choose with --env NAME-, or read both from --env-file")
 	return kept
 }
 
@@ -151,7 +149,7 @@ func (l *Local) dropSameNames(env []string) (kept []string) {
 func suggestFlags(names []string) string {
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !plainName.MatchString(name) || len(name) > 200 })
 	list := cmp.Or(strings.Join(names[:min(len(names), maxNames)], ","), "NAME")
-	return fmt.Sprintf("add --allow-env %s; otherwise add --env-exclude %[1]s (both also work in trivet.yaml)", list)
+	return fmt.Sprintf("add --env %s; otherwise add --env %s- (both also work in trivet.yaml)", list, strings.ReplaceAll(list, ",", "-,"))
 }
 
 func (l *Local) warnEnv(names []string, cause, hint string) {

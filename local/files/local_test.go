@@ -96,8 +96,8 @@ func exists(name string) bool {
 func TestInvalidFlags(t *testing.T) {
 	for _, args := range []string{
 		"--mount=true", "--mount=false",
-		"--env A=1", "--env-file e --env =1", "--env-file e --env-include [", "--env-format json", "--env-file e --env-format xml",
-		"--env-file .", "--env-file none/e", "--mount .", "--mount doc.go", "--volume /a", "--mount m --skip-volume a",
+		"--env A=1", "--env-file e --env =1", "--env-file e --env [", "--env-file e --env -", "--env-file e --env A,,B",
+		"--env-file .", "--env-file none/e", "--mount .", "--mount doc.go", "--volume /a", "--mount m --volume a-",
 	} {
 		if o := parseFlags(t, strings.Fields(args)...); o.Validate(false) == nil {
 			t.Errorf("Validate(%s) succeeded", args)
@@ -115,7 +115,7 @@ func TestPrecedence(t *testing.T) {
 	}
 	file := t.TempDir() + "/env"
 	must(t, os.WriteFile(file, nil, 0o644))
-	l := p.start(t, "--env-file", file, "--env-include=X_*,PATH", "--env-exclude=X_EX*", "--allow-env=X_ALLOWED", "--env=X_SET=a,b=c", "--skip-volume=/")
+	l := p.start(t, "--env-file", file, "--env=X_EX*-,OTHER-", "--env=X_A*ED-,X_ALLOWED", "--env=X_SET=a,b=c", "--volume=/-")
 	got := slices.DeleteFunc(l.Environment().Environ(), func(s string) bool { return !strings.HasPrefix(s, "X_") && !strings.HasSuffix(s, "=pod") })
 	slices.Sort(got)
 	if fmt.Sprint(got) != "[X_ALLOWED=pod X_LOCAL=mine X_PLAIN=pod X_SET=a,b=c]" {
@@ -132,7 +132,7 @@ func TestNamesOnWindows(t *testing.T) {
 	defer func(old bool) { ignoresCase = old }(ignoresCase)
 	ignoresCase = true
 	p := &fakePod{env: map[string]string{"Path": "pod", "x_set": "pod", "X_TWICE": "1", "x_twice": "2", "X_SAME": "1", "x_same": "1"}}
-	env := p.start(t, "--allow-env=*", "--env=X_SET=mine", "--skip-volume=/").Environment()
+	env := p.start(t, "--env=*", "--env=X_SET=mine", "--volume=/-").Environment()
 	if got := fmt.Sprint(env.Defaults, env.Overrides); got != "[] [X_SET=mine X_SAME=1 X_TWICE=1]" {
 		t.Errorf("Environment() = %s", got)
 	}
@@ -184,7 +184,7 @@ func TestVolumesAreChosenRefreshedAndRevoked(t *testing.T) {
 		p.volumes = append(p.volumes, client.Volume{Path: remote + name, HostPath: name == "/a/host"})
 	}
 	p.volumes = append(p.volumes, client.Volume{Path: "/a/../.."})
-	l := p.start(t, "--mount", mount, "--volume", remote+"/a,"+remote+"/a/nested,/typo", "--skip-volume", remote+"/skipped")
+	l := p.start(t, "--mount", mount, "--volume", remote+"/a,"+remote+"/a/nested,/typo", "--volume", remote+"/skipped-")
 	p.wantWarnings(t, "/host: it is a hostPath", "/shadow: it would hide", "invalid path", "no volume at /typo")
 	copied := mount + remote
 	if want := []Bind{{copied + "/a", remote + "/a"}}; !slices.Equal(l.Binds(), want) || !slices.Contains(l.Environment().Environ(), "TRIVET_ROOT="+mount) {

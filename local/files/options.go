@@ -5,6 +5,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -14,61 +15,71 @@ import (
 
 // Options holds the flags for the environment and the volumes.
 type Options struct {
-	container                          string
-	envFile, envFormat                 string
-	include, exclude, allow, overrides []string
-	mount                              string
-	volumes, skipVolumes               []string
+	container, envFile, mount string
+	envFlags, volumeFlags     []string
+
+	// Validate sorts the values of --env and --volume into these.
+	overrides, allow, exclude []string
+	volumes, skipVolumes      []string
 }
 
 // AddFlags registers the flags.
 func (o *Options) AddFlags(f *pflag.FlagSet) {
 	f.StringVar(&o.container, "container", "", "Use the container with this `name` (default: the one that has the port, else as kubectl chooses)")
-	f.StringVar(&o.envFile, "env-file", "", "Write the workload's environment to this `file`")
-	f.StringVar(&o.envFormat, "env-format", "", "The `format` of --env-file: dotenv, json, shell or docker (default by extension)")
-	f.StringSliceVar(&o.include, "env-include", nil, "Use only the workload variables that match these `patterns`")
-	f.StringSliceVar(&o.exclude, "env-exclude", nil, "Ignore the workload variables that match these `patterns`")
-	f.StringArrayVar(&o.overrides, "env", nil, "Set a variable as `NAME=VALUE` (repeatable)")
-	f.StringSliceVar(&o.allow, "allow-env", nil, "Use workload variables that match these `patterns` even if unsafe or set locally")
+	f.StringArrayVar(&o.envFlags, "env", nil, "Set a variable with `NAME=VALUE`; NAME insists on the pod's value, and NAME- leaves it out (repeatable)")
+	f.StringVar(&o.envFile, "env-file", "", "Write the pod's environment to this `file`: .json, .sh, or else dotenv")
 	f.StringVar(&o.mount, "mount", "", "Keep a copy of the container's volumes in this empty `directory`")
-	f.StringSliceVar(&o.volumes, "volume", nil, "Use the volumes at these `paths` even if they are skipped by default")
-	f.StringSliceVar(&o.skipVolumes, "skip-volume", nil, "Ignore the volumes and files at or below these `paths`")
+	f.StringArrayVar(&o.volumeFlags, "volume", nil, "Use the volume at `PATH` even if it is skipped by default; PATH- leaves out what is at or below it (repeatable)")
 }
+
+// OnlyExcludes reports whether a value of --env or --volume only leaves things out.
+func OnlyExcludes(value string) bool {
+	return !strings.Contains(value, "=") && !slices.ContainsFunc(splitList(value), func(item string) bool { return !strings.HasSuffix(item, "-") })
+}
+
+func splitList(value string) []string { return strings.Split(value, ",") }
 
 // Container returns the value of --container.
 func (o *Options) Container() string { return o.container }
 
-// Validate returns a usage error for flags that are malformed or would have no effect.
+// Validate parses the flags, and returns a usage error for those that are malformed or would
+// have no effect.
 func (o *Options) Validate(hasCommand bool) error {
-	for _, flag := range []struct {
-		name   string
-		values []string
-	}{{"env-include", o.include}, {"env-exclude", o.exclude}, {"allow-env", o.allow}, {"env", o.overrides}} {
-		for _, value := range flag.values {
-			if !hasCommand && o.envFile == "" {
-				return render.Usagef("--%s requires --env-file or a command after --", flag.name)
-			}
-			if flag.name == "env" {
-				if strings.Index(value, "=") < 1 {
-					return render.Usagef("invalid --env %q: must be NAME=VALUE", value)
-				}
-			} else if _, err := path.Match(value, ""); err != nil {
-				// Match reports a malformed pattern whatever the name is.
-				return render.Usagef("invalid --%s %q: %w", flag.name, value, err)
+	switch {
+	case len(o.envFlags) > 0 && !hasCommand && o.envFile == "":
+		return render.Usagef("--env requires --env-file or a command after --")
+	case len(o.volumeFlags) > 0 && !hasCommand && o.mount == "":
+		return render.Usagef("--volume requires --mount")
+	}
+	return cmp.Or(o.parseEnv(), o.validateEnvFile(), o.parseVolumes())
+}
+
+// parseEnv accepts NAME=VALUE, and lists of patterns such as "A,B_*,C-".
+func (o *Options) parseEnv() error {
+	for _, value := range o.envFlags {
+		if strings.Index(value, "=") > 0 {
+			o.overrides = append(o.overrides, value)
+			continue
+		}
+		for _, item := range splitList(value) {
+			pattern, excluded := strings.CutSuffix(item, "-")
+			_, err := path.Match(pattern, "") // it reports a malformed pattern whatever the name is
+			switch {
+			case err != nil || pattern == "" || strings.Contains(pattern, "="):
+				return render.Usagef("invalid --env %q: must be NAME=VALUE, NAME or NAME-", value).WithHint("the last two may have a *, as in 'AWS_*-'")
+			case excluded:
+				o.exclude = append(o.exclude, pattern)
+			default:
+				o.allow = append(o.allow, pattern)
 			}
 		}
 	}
-	return cmp.Or(o.validateEnvFile(), o.validateVolumes(hasCommand))
+	return nil
 }
 
 func (o *Options) validateEnvFile() error {
-	switch {
-	case o.envFile == "" && o.envFormat != "":
-		return render.Usagef("--env-format requires --env-file")
-	case o.envFile == "":
+	if o.envFile == "" {
 		return nil
-	case o.format() != formatJSON && lineFormats[o.format()] == nil:
-		return render.Usagef("invalid --env-format %s: must be one of dotenv, json, shell, docker", o.envFormat)
 	}
 	if _, err := os.Stat(filepath.Dir(o.envFile)); err != nil {
 		return render.Usagef("invalid --env-file: %w", err)
@@ -79,21 +90,20 @@ func (o *Options) validateEnvFile() error {
 	return nil
 }
 
-func (o *Options) validateVolumes(hasCommand bool) error {
+func (o *Options) parseVolumes() error {
 	// Telepresence accepts these values. As paths, they would put Secrets in the working directory.
 	if name := filepath.Base(o.mount); name == "true" || name == "false" {
 		return render.Usagef("--mount takes a directory, not %q", name).
-			WithHint("name an empty directory or omit --mount; to run a command without volumes, use --skip-volume /")
+			WithHint("name an empty directory or omit --mount; to run a command without volumes, use --volume /-")
 	}
-	for _, list := range [][]string{o.volumes, o.skipVolumes} {
-		for i, name := range list {
-			if !path.IsAbs(name) {
-				return render.Usagef("invalid volume %q: must be an absolute path in the container", name)
-			}
-			if o.mount == "" && !hasCommand {
-				return render.Usagef("--volume and --skip-volume require --mount")
-			}
-			list[i] = path.Clean(name)
+	for _, value := range slices.Concat(render.Map(o.volumeFlags, splitList)...) {
+		switch name, excluded := strings.CutSuffix(value, "-"); {
+		case !path.IsAbs(name):
+			return render.Usagef("invalid --volume %q: must be an absolute path in the container", value)
+		case excluded:
+			o.skipVolumes = append(o.skipVolumes, path.Clean(name))
+		default:
+			o.volumes = append(o.volumes, path.Clean(name))
 		}
 	}
 	if o.mount == "" {

@@ -72,7 +72,7 @@ func (c *copier) makePlan(listed []client.Volume, first bool) *plan {
 		case p.contains(v.Path), slices.ContainsFunc(c.opts.skipVolumes, func(dir string) bool { return isWithin(v.Path, dir) }):
 			// The volume is part of another one, or the user has excluded it.
 		case len(p.volumes) == maxVolumes:
-			c.warnOnce("count", warningf(reasonVolume, "only %d volumes are copied", maxVolumes).WithHint("choose with --skip-volume PATH"))
+			c.warnOnce("count", warningf(reasonVolume, "only %d volumes are copied", maxVolumes).WithHint("choose with --volume PATH-"))
 		default:
 			if target, ok := c.chooseVolume(v); ok {
 				p.volumes = append(p.volumes, volume{remoteVolume{Path: v.Path}, target, v.Declared, make(chan struct{})})
@@ -144,7 +144,7 @@ func (c *copier) reportSkipped(name, cause string) {
 		argument = "PATH"
 	}
 	c.warnOnce(name, warningf(reasonVolume, "skipped volume %s: %s", name, cause).
-		WithHint("to use it anyway, add --volume %s; otherwise add --skip-volume %[1]s (both also work in trivet.yaml)", argument))
+		WithHint("to use it anyway, add --volume %s; otherwise add --volume %[1]s- (both also work in trivet.yaml)", argument))
 }
 
 // listBinds returns the outermost volumes that have a copy.

@@ -92,7 +92,7 @@ func TestTypicalPodNeedsNoWarning(t *testing.T) {
 }
 
 func TestHintNamesOnlyPlainVariables(t *testing.T) {
-	if got := suggestFlags([]string{"A", "b;id", "C"}); !strings.HasPrefix(got, "add --allow-env A,C; otherwise add --env-exclude A,C ") {
+	if got := suggestFlags([]string{"A", "b;id", "C"}); !strings.HasPrefix(got, "add --env A,C; otherwise add --env A-,C- ") {
 		t.Errorf("hint = %q", got)
 	}
 }
@@ -100,7 +100,7 @@ func TestHintNamesOnlyPlainVariables(t *testing.T) {
 func TestVariablesOfEveryPodAreIgnored(t *testing.T) {
 	for _, name := range []string{"PATH", "HOME", "HOSTNAME"} {
 		if new(Options).selects(name) || !(&Options{allow: []string{name}}).selects(name) {
-			t.Errorf("%s must be ignored unless --allow-env names it", name)
+			t.Errorf("%s must be ignored unless --env names it", name)
 		}
 	}
 }

@@ -122,7 +122,10 @@ func (r *run) stopUser(u *user) error {
 func (r *run) startIntercept(ctx context.Context, u *user, local, port int, flags ...string) error {
 	u.port = port
 	ctx, u.stopEcho = context.WithCancel(ctx)
-	args := []string{"intercept", "create", u.name, "--no-project", "-w", "web", "-p", fmt.Sprint(local, ":", port)}
+	args := []string{"intercept", "web", "--name", u.name, "--project", "none", "-p", fmt.Sprint(local, ":", port)}
+	if !slices.ContainsFunc(flags, func(flag string) bool { return strings.HasPrefix(flag, "--header") }) {
+		args = append(args, "--all")
+	}
 	if err := errors.Join(r.startEcho(ctx, u.host, local, u.name), r.startCommand(u, append(args, flags...)...)); err != nil {
 		return err
 	}

@@ -22,7 +22,7 @@ func TestComposeUp(t *testing.T) {
 	c.awaitCLI("bestDiscount", "profile -w checkout --for 2s --context developer")
 
 	// One intercept needs only Docker, and the other is that of a CLI on the host.
-	c.runCompose(strings.Fields("exec --detach cli trivet intercept create inventory --context developer " +
+	c.runCompose(strings.Fields("exec --detach cli trivet intercept inventory --context developer " +
 		"-p 9090 -H x-dev=me -- trivet sample inventory --listen :9090")...)
 	c.startIntercept("the laptop")
 

@@ -93,7 +93,7 @@ func (c *stack) startIntercept(text string) {
 	c.t.Cleanup(local.Close)
 	p := harness.Launch(c.t, harness.Command{
 		Name: "intercept", Path: harness.Binary(c.t), Net: c.ns, Env: c.logIn(),
-		Args: []string{"intercept", "create", "mine", "--workload", "frontend", "--port", portOf(ln), "--header", "x-dev=host"},
+		Args: []string{"intercept", "frontend", "--name", "mine", "--port", portOf(ln), "--header", "x-dev=host"},
 	})
 	c.t.Cleanup(func() {
 		if err := p.Signal(syscall.SIGINT); err != nil {

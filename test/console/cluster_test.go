@@ -70,7 +70,7 @@ func (f *fixture) testIntercepts(t *testing.T) {
 	viewer.awaitText(".routes", hostile)
 	viewer.screenshot("workloads")
 	viewer.click("tbody td:last-child")
-	viewer.awaitText("#intercept", "trivet intercept create")
+	viewer.awaitText("#intercept", "trivet intercept")
 	viewer.click("#workload-tabs [href$=intercepts]")
 	viewer.await(`parseFloat(document.querySelector('tr[id$="/reads"] .rate').innerText) > 0`)
 	viewer.screenshot("workload")

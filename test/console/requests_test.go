@@ -287,13 +287,13 @@ func (b inspection) checkFullCapture() {
 // checkOtherProcesses runs a sandbox, a detached wiretap to a Unix socket and an intercept
 // without capture at once, each with a filter.
 func (b inspection) checkOtherProcesses() {
-	target := []string{"-w", harness.Workload, "-p", fmt.Sprint(b.shop.port, ":", harness.PortName), "--header", "x-dev=ana"}
+	target := []string{harness.Workload, "-p", fmt.Sprint(b.shop.port, ":", harness.PortName), "--header", "x-dev=ana"}
 	// In the sandbox, the shop's port number belongs to another server.
 	sandbox := harness.Launch(b.t, harness.Command{Name: "run", Path: harness.Binary(b.t), Env: b.cluster.Env(harness.ClientContext), Args: slices.Concat(
-		[]string{"run", "--intercept-name", "sandbox", "--network", "namespace"}, target,
+		[]string{"run", "--name", "sandbox", "--network", "namespace"}, target,
 		[]string{"--", "/usr/bin/python3", "-c", fmt.Sprintf(sandboxServer, b.shop.port)})})
 	detached := harness.JSON[struct{ Pid int }](b.t, b.cluster.Trivet(b.t, harness.ClientContext,
-		append([]string{"intercept", "create", "tap", "--wiretap", "--detach", "-o", "json", "--address", "unix:" + b.shop.socket}, target...)...))
+		append([]string{"intercept", "--name", "tap", "--wiretap", "--detach", "-o", "json", "--address", "unix:" + b.shop.socket}, target...)...))
 	stopDetached := sync.OnceFunc(func() { _ = syscall.Kill(detached.Pid, syscall.SIGTERM) })
 	defer stopDetached()
 	private := b.startIntercept("private", "--no-capture", "--header", "x-dev=bo")

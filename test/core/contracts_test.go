@@ -78,7 +78,7 @@ func TestMetropolisClient(t *testing.T) {
 	c.killAsLeader(c.findRelay())
 	// The node logs the name of a new intercept.
 	const name = "after-failover"
-	c.start(c.NewProcess("intercept", "intercept", "create", name, "--workload", devenv.SampleName, "--port", "9"))
+	c.start(c.NewProcess("intercept", "intercept", devenv.SampleName, "--name", name, "--all", "--port", "9"))
 	for {
 		entries, err := logs.Recv()
 		must(t, err)

@@ -39,7 +39,7 @@ func startLaptop(t *testing.T) *net.TCPAddr {
 func TestInterceptUnderLoad(t *testing.T) {
 	c := startCluster(t)
 	port := fmt.Sprint(startLaptop(t).Port)
-	cli := c.start(c.NewProcess("intercept", "intercept", "create", devenv.SampleName, "--port", port, "--via", "relay"))
+	cli := c.start(c.NewProcess("intercept", "intercept", devenv.SampleName, "--all", "--port", port, "--via", "relay"))
 	c.awaitOutput(cli, 0, "is active")
 	sample, err := url.Parse(c.URLs[0])
 	must(t, err)

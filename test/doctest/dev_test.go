@@ -119,10 +119,10 @@ func (u *devUser) followSuggestions(dev *harness.Process, wants ...string) {
 // checkNetwork calls a service by name, and sends the request that an intercept suggests.
 func (u *devUser) checkNetwork() {
 	u.t.Helper()
-	u.run("trivet run -w frontend -- curl -sS http://checkout:8080/", "checkout at ")
-	for _, command := range []string{"intercept create", "run -w"} {
+	u.run("trivet run frontend -- curl -sS http://checkout:8080/", "checkout at ")
+	for _, command := range []string{"intercept", "run"} {
 		// The local process is another service, so that its answer stands out.
-		p := u.launch(nonroot.Args(), "exec trivet "+command+" checkout -p 8080 -H x-dev=me -- trivet sample inventory")
+		p := u.launch(nonroot.Args(), "exec trivet "+command+" checkout -p 8080 -- trivet sample inventory")
 		u.run(findLine(u.await(p, "inventory is listening"), "try: "), "inventory at ")
 		u.run("curl -sS $SAMPLE_URL/products", "tea $4.50")
 		u.stop(p, syscall.SIGINT)

@@ -149,7 +149,7 @@ func (c *cluster) startNode(t *testing.T, exe string) {
 	must(t, c.Node.WaitReady(harness.Deadline(t, patience)))
 }
 
-// A developer runs "trivet intercept create" and a local backend, which has the intercept's name.
+// A developer runs "trivet intercept" and a local backend, which has the intercept's name.
 type developer struct {
 	*harness.Intercept
 	pod *pod

@@ -57,7 +57,7 @@ func TestTenantIsolation(t *testing.T) {
 		{alice, kubetest.Namespace, "traffic-manager", "contains trivet itself"},
 		{admin, kubetest.Namespace, "traffic-manager", "contains trivet itself"},
 	} {
-		c.user.wantDenied(t, c.cause, "intercept", "create", "x", "-n", c.namespace, "-w", c.workload, "-p", "9:8080", "--", "env")
+		c.user.wantDenied(t, c.cause, "intercept", "-n", c.namespace, c.workload, "-p", "9:8080", "--", "env")
 		c.user.wantDenied(t, c.cause, "port-forward", "-n", c.namespace, c.workload, ":8080")
 	}
 	alice.wantDenied(t, "missing RBAC rule", "workload", "list", "-n", b.name)
@@ -89,16 +89,16 @@ rules: [{apiGroups: [trivet.dev], resources: [workloads], resourceNames: [cart],
 	awaitBody(t, url, "app")
 
 	// One verb on one workload allows listing and intercepting, without the environment.
-	r := zoe.trivet(t, "intercept", "create", "env", "-w", "svc/cart", "-p", local.port+":80", "--", "env")
+	r := zoe.trivet(t, "intercept", "svc/cart", "--name", "env", "--all", "-p", local.port+":80", "--", "env")
 	if r.Code != 0 || strings.Contains(r.Out, "hunter2") || !strings.Contains(r.Err, "verbs: [env]") {
 		t.Errorf("intercept without the verb env: exit %d\n%s%s", r.Code, r.Out, r.Err)
 	}
-	zoe.wantDenied(t, "missing RBAC rule", "intercept", "create", "x", "-w", "other", "-p", local.port+":80")
+	zoe.wantDenied(t, "missing RBAC rule", "intercept", "other", "--name", "x", "--all", "-p", local.port+":80")
 	runHint(t, zoe.wantDenied(t, "verbs: [connect]", "port-forward", "cart", ":8080"))
-	if out := zoe.mustTrivet(t, "intercept", "create", "env", "-w", "cart", "-p", local.port+":80", "--", "env"); !strings.Contains(out, "hunter2") {
+	if out := zoe.mustTrivet(t, "intercept", "cart", "--name", "env", "--all", "-p", local.port+":80", "--", "env"); !strings.Contains(out, "hunter2") {
 		t.Errorf("the environment is missing after the grant:\n%s", out)
 	}
-	intercept := zoe.intercept(t, "cart", "-w", "cart", "-p", local.port+":80")
+	intercept := zoe.intercept(t, "cart", "cart", "-p", local.port+":80")
 	must(t, checkBody(t.Context(), url, "laptop"))
 	admin := newAdmin(t)
 	for _, out := range []string{admin.mustTrivet(t, "intercept", "list", "-n", ns.name), auditLog(t)} {

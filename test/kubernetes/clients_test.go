@@ -40,7 +40,7 @@ var networkModes = []networkMode{
 func startContainer(t *testing.T, u *user, script string, flags ...string) (*harness.Process, func(string, ...string)) {
 	engine := dockertest.Start(t, cluster.Dir)
 	must(t, engine.Admit(unprivilegedID))
-	args := slices.Concat([]string{"env"}, engine.Env, []string{"trivet", "run", "-w", "web"}, flags,
+	args := slices.Concat([]string{"env"}, engine.Env, []string{"trivet", "run", "web"}, flags,
 		[]string{"--docker", "--", "--user", fmt.Sprint(unprivilegedID), "--workdir", u.home})
 	java, _ := filepath.Glob("/etc/java-*")
 	for _, path := range append(java, "/etc/passwd", "/etc/postgresql-common", u.home, cluster.Sample()) {

@@ -63,7 +63,7 @@ func TestConsoleWithKubeconfig(t *testing.T) {
 	shop := newNamespace(t)
 	shop.deploySample(t, "checkout", 1)
 	ann := shop.newDeveloper(t, "ann")
-	ann.intercept(t, "mine", "-w", "checkout", "-p", ann.startLocal(t, "ann").port+":http", "--header=x-dev=ann")
+	ann.intercept(t, "mine", "checkout", "-p", ann.startLocal(t, "ann").port+":http", "--header=x-dev=ann")
 
 	bob := shop.newDeveloper(t, "bob").openConsole(t)
 	bob.await(t, "", "<h1>Service map</h1>")

@@ -31,7 +31,7 @@ func TestEnvironmentComesFromTheSpec(t *testing.T) {
 	alice := shop.newDeveloper(t, "alice")
 	shop.awaitRollout(t, "deployment/web")
 
-	r := alice.trivet(t, "intercept", "create", "web", "-w", "web", "-p", laptopPort()+":80", "--", "env")
+	r := alice.trivet(t, "intercept", "web", "--all", "-p", laptopPort()+":80", "--", "env")
 	for _, want := range []string{"X_DB=db\n", "X_URL=sql://db\n", "X_PASSWORD=secret\n"} {
 		if !strings.Contains(r.Out, want) {
 			t.Errorf("environment lacks %q", want)
@@ -67,17 +67,17 @@ spec:
 	other.kubectl(t, "wait", "--for=condition=Ready", "pod/forger", "--timeout", timeout.String())
 
 	local := alice.startLocal(t, "laptop")
-	env := alice.mustTrivet(t, "intercept", "create", "env", "-w", "db", "-p", local.port, "--", "env")
+	env := alice.mustTrivet(t, "intercept", "db", "--name", "env", "--all", "-p", local.port, "--", "env")
 	if strings.Contains(env, "X_FORGED") || !strings.Contains(env, "DB_SERVICE_HOST=") {
 		t.Errorf("environment is not that of %s:\n%s", victim.Name, env)
 	}
-	alice.intercept(t, "db", "-w", "db", "-p", local.port)
+	alice.intercept(t, "db", "db", "-p", local.port)
 	must(t, checkBody(t.Context(), url, "laptop"))
 	must(t, checkBody(t.Context(), "http://"+other.pods(t, "app=db")[0].Status.PodIP+":8080", "forger"))
 
 	const kubeletPort = ":10250"
 	for _, args := range [][]string{
-		{"intercept", "create", "host", "-w", "host", "-p", laptopPort() + kubeletPort, "--", "true"},
+		{"intercept", "host", "--all", "-p", laptopPort() + kubeletPort, "--", "true"},
 		{"port-forward", "host", laptopPort() + kubeletPort},
 	} {
 		if r := mallory.trivet(t, args...); r.Code == 0 || !strings.Contains(r.Err, "host network") {

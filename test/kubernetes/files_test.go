@@ -58,7 +58,7 @@ func TestEnvironmentAndFiles(t *testing.T) {
 	}
 	runOnce := func(script string) harness.Result {
 		t.Helper()
-		return alice.trivet(t, "intercept", "create", "once", "-w", "web", "-p", laptopPort(), "--mount", "once", "--", "sh", "-c", script)
+		return alice.trivet(t, "intercept", "web", "--name", "once", "--all", "-p", laptopPort(), "--mount", "once", "--", "sh", "-c", script)
 	}
 
 	r := runOnce("cd $TRIVET_ROOT; find * ! -type d | sort | sed s,var/run/secrets/kubernetes.io/serviceaccount/,,")
@@ -72,7 +72,7 @@ func TestEnvironmentAndFiles(t *testing.T) {
 	}
 	awaitFile("once/etc/db/password", "")
 
-	i := alice.intercept(t, "web", "-w", "web", "-p", laptopPort(), "--mount", "m", "--container=app", "--env-file=env", "--env-include=COLOR")
+	i := alice.intercept(t, "web", "web", "-p", laptopPort(), "--mount", "m", "--container=app", "--env-file=env", "--env=*-,COLOR")
 	awaitFile("env", fmt.Sprintf("COLOR='deep blue'\nTELEPRESENCE_ROOT=%[1]s/m\nTRIVET_ROOT=%[1]s/m\n", alice.home))
 	awaitFile("m/etc/db/old", "one")
 	setSecret("password: dHdv") // "two"

@@ -139,7 +139,7 @@ func TestKubeconfigRoles(t *testing.T) {
 	url := ns.deploySample(t, "web", 1)
 	u.awaitLogin(t, u.name, pki.RoleViewer)
 
-	u.intercept(t, "web", "-w", "web", "-p", u.startLocal(t, "laptop").port)
+	u.intercept(t, "web", "web", "-p", u.startLocal(t, "laptop").port)
 	must(t, checkBody(t.Context(), url, "laptop"))
 	pod := ns.pods(t, "app=web")[0]
 	for want, args := range map[string][]string{
@@ -197,7 +197,7 @@ func TestKubeconfigWithoutWebSockets(t *testing.T) {
 	must(t, os.Chmod(u.home, 0o500))
 
 	service := ns.deploySample(t, "web", 1)
-	u.intercept(t, "web", "-w", "web", "-p", u.startLocal(t, "laptop").port)
+	u.intercept(t, "web", "web", "-p", u.startLocal(t, "laptop").port)
 	must(t, checkBody(t.Context(), service, "laptop"))
 }
 
@@ -252,7 +252,7 @@ func TestKubeconfigLoginOutlivesCertificate(t *testing.T) {
 	local := u.startLocal(t, "laptop")
 	u.awaitLogin(t, u.name, pki.RoleClient)
 	expiry := u.shortenCachedCertificate(t, 30*time.Second)
-	i := u.intercept(t, "web", "-w", "web", "-p", local.port)
+	i := u.intercept(t, "web", "web", "-p", local.port)
 	finish, stop := startDownload(t, url, "laptop"), startLoad(t, url)
 
 	ns.stayHealthy(t, time.Until(expiry)+5*time.Second)

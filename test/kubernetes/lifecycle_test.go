@@ -86,8 +86,8 @@ func (l *lifecycle) startIntercept(t *testing.T) {
 
 	narrate(t, "\nAlice has a kubeconfig and one RoleBinding. Her laptop reaches only the API server.")
 	l.runWithFilter(t)
-	narrate(t, "$ trivet intercept create checkout -w svc/checkout -p %s:80", l.local.port)
-	l.intercept = l.alice.intercept(t, "checkout", "-w", "svc/checkout", "-p", l.local.port+":80")
+	narrate(t, "$ trivet intercept svc/checkout -p %s:80 --all", l.local.port)
+	l.intercept = l.alice.intercept(t, "checkout", "svc/checkout", "-p", l.local.port+":80")
 	must(t, checkBody(t.Context(), l.url, "laptop"))
 	narrate(t, "ok: requests to both replicas reach the laptop")
 }
@@ -104,7 +104,7 @@ func (l *lifecycle) stopLocalProcess(t *testing.T) {
 	}
 	l.shop.awaitRollout(t, "deployment")
 	for name, port := range ports {
-		l.alice.intercept(t, name, "-w", "deploy/"+name, "-p", port)
+		l.alice.intercept(t, name, "deploy/"+name, "-p", port)
 		url := "http://" + l.shop.serviceAddress(t, name, 80)
 		if name == "https" {
 			url = "https://" + l.shop.pods(t, "app=https")[0].Status.PodIP + ":8443"
@@ -201,7 +201,7 @@ func (l *lifecycle) readLogs(t *testing.T) {
 func (l *lifecycle) uninstall(t *testing.T) {
 	narrate(t, "\nUninstalling with an intercept, a replaced container and a module in place.\n$ helm uninstall trivet -n trivet")
 	replaced := l.shop.deploySample(t, "replaced", 1)
-	l.alice.intercept(t, "replaced", "-w", "replaced", "-p", l.local.port, "--replace")
+	l.alice.intercept(t, "replaced", "replaced", "-p", l.local.port, "--replace")
 	awaitBody(t, replaced, "laptop")
 	awaitTraceRemoved := l.startTrace(t)
 	objects := listBPFObjects(t)

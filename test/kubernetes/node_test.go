@@ -55,11 +55,11 @@ initContainers: [{name: sidecar, image: $IMAGE, command: [sleep, "1000000"], res
 	local := alice.startLocal(t, "laptop")
 
 	// Only its sockets show which container has the port.
-	alice.intercept(t, "undeclared", "-w", "undeclared", "-p", local.port+":8080", "--replace")
+	alice.intercept(t, "undeclared", "undeclared", "-p", local.port+":8080", "--replace")
 	ns.awaitPaused(t, ns.pods(t, "app=undeclared")[0], true)
 
 	// A new replica is paused once its sockets show that it has started.
-	alice.intercept(t, "wrapped", "-w", "wrapped", "-p", local.port+":8080", "--replace")
+	alice.intercept(t, "wrapped", "wrapped", "-p", local.port+":8080", "--replace")
 	ns.kubectl(t, "scale", "deployment/wrapped", "--replicas", "2")
 	ns.awaitRollout(t, "deployment/wrapped")
 	for _, pod := range ns.pods(t, "app=wrapped") {
@@ -85,7 +85,7 @@ func (m machine) readMemoryVolume(t *testing.T, ns namespace) {
 command: [sh, -c, "cd /data; echo hello >file; ln -s file link; ln -s missing broken; exec sample"],
 ports: [{containerPort: 8080}], readinessProbe: {httpGet: {port: 8080}, timeoutSeconds: 5}, volumeMounts: [{name: data, mountPath: /data}]}]`))
 	ns.awaitRollout(t, "deployment/files")
-	r := ns.newDeveloper(t, "reader").trivet(t, "intercept", "create", "files", "-w", "files", "-p", laptopPort(), "--mount", "files", "--", "cat", "files/data/link")
+	r := ns.newDeveloper(t, "reader").trivet(t, "intercept", "files", "--all", "-p", laptopPort(), "--mount", "files", "--", "cat", "files/data/link")
 	if r.Code != 0 || !strings.Contains(r.Out, "hello") {
 		t.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 	}

@@ -41,7 +41,7 @@ func TestPortForwardFailover(t *testing.T) {
 	must(t, syscall.Kill(pid, syscall.SIGSTOP))
 	resume := func() { _ = syscall.Kill(pid, syscall.SIGCONT) }
 	defer resume()
-	i := u.intercept(t, "web", "-w", "web", "-p", local.port)
+	i := u.intercept(t, "web", "web", "-p", local.port)
 	must(t, checkBody(t.Context(), url, "laptop"))
 	resume()
 

@@ -95,7 +95,7 @@ func TestProbesThroughSidecars(t *testing.T) {
 		probedContainer("tcp", tcpProxyCommand, `grpc: {port: 9080}`, `httpGet: {port: 9443, scheme: HTTPS}`))
 	alice, ip := ns.newDeveloper(t, "alice"), pod.Status.PodIP
 	local := alice.startLocal(t, "laptop")
-	args := []string{"-w", "web", "-p", local.port + ":8080", "-p", local.tlsPort + ":8443"}
+	args := []string{"web", "-p", local.port + ":8080", "-p", local.tlsPort + ":8443"}
 
 	i := alice.intercept(t, "web", args...)
 	for _, url := range []string{"http://" + ip + ":8000", "http://" + ip + ":9080", "https://" + ip + ":8443", "http://" + ns.serviceAddress(t, "web", 80)} {
@@ -116,7 +116,7 @@ func TestProbesThroughSidecars(t *testing.T) {
 	ns.stayHealthy(t, probeFailureTime)
 
 	i.Interrupt(t)
-	r := alice.trivet(t, "intercept", "create", "web", "-w", "web", "-p", local.port+":8080", "--replace")
+	r := alice.trivet(t, "intercept", "web", "--all", "-p", local.port+":8080", "--replace")
 	if r.Code == 0 || !strings.Contains(r.Out+r.Err, "readiness probe is an exec probe") {
 		t.Errorf("--replace with an exec probe: exit %d, %s%s; want a refusal", r.Code, r.Out, r.Err)
 	}
@@ -130,7 +130,7 @@ func TestProbesOfReplacedContainer(t *testing.T) {
 		probedContainer("app", appCommand, `httpGet: {port: 8443, scheme: HTTPS}`, `grpc: {port: 8080}`))
 	alice, url := ns.newDeveloper(t, "alice"), "http://"+ns.serviceAddress(t, "web", 80)
 	local := alice.startLocal(t, "laptop")
-	i := alice.intercept(t, "web", "-w", "web", "-p", local.port, "--replace")
+	i := alice.intercept(t, "web", "web", "-p", local.port, "--replace")
 	ns.awaitPaused(t, pod, true)
 	must(t, checkBody(t.Context(), "http://"+pod.Status.PodIP+":8000", "laptop"))
 	suspend(t, local)
@@ -159,8 +159,8 @@ func TestProbesDuringOutages(t *testing.T) {
 	local := alice.startLocal(t, "laptop")
 	replaced := ns.deployProbed(t, "replaced", container)
 	ns.awaitRollout(t, "deployment/plain")
-	alice.intercept(t, "plain", "-w", "plain", "-p", local.port)
-	i := alice.intercept(t, "replaced", "-w", "replaced", "-p", local.port, "--replace")
+	alice.intercept(t, "plain", "plain", "-p", local.port)
+	i := alice.intercept(t, "replaced", "replaced", "-p", local.port, "--replace")
 	suspend(t, local)
 
 	ns.awaitPaused(t, replaced, true)

@@ -152,7 +152,7 @@ func testStolenServer(t *testing.T) {
 func checkIntercept(t *testing.T) {
 	ns := newNamespace(t)
 	url, alice := ns.deploySample(t, "web", 2), ns.newDeveloper(t, "alice")
-	alice.intercept(t, "web", "-w", "web", "-p", alice.startLocal(t, "laptop").port)
+	alice.intercept(t, "web", "web", "-p", alice.startLocal(t, "laptop").port)
 	awaitBody(t, url, "laptop")
 }
 

@@ -53,9 +53,13 @@ const runPodSpec = `volumes: [{name: key, secret: {secretName: key}}],
 containers: [{name: app, image: $IMAGE, command: [sample], volumeMounts: [{name: key, mountPath: /etc/shop}],
   env: [{name: DATABASE_URL, value: "postgres://shop@postgres/postgres"}]}]`
 
-// startRun starts "trivet run -w web" with a shell script. finish checks its output.
+// startRun starts "trivet run" with a shell script, for web unless flags starts with a workload.
+// finish checks its output.
 func (u *user) startRun(t *testing.T, tun bool, script string, flags ...string) (p *harness.Process, finish func(stdout string, stderr ...string)) {
-	return u.startScript(t, tun, script, slices.Concat([]string{"trivet", "run", "-w", "web"}, flags, []string{"--"})...)
+	if len(flags) == 0 || strings.HasPrefix(flags[0], "-") {
+		flags = append([]string{"web"}, flags...)
+	}
+	return u.startScript(t, tun, script, slices.Concat([]string{"trivet", "run"}, flags, []string{"--"})...)
 }
 
 // startScript is like startRun for a shell whose command line follows prefix.
@@ -110,7 +114,7 @@ func TestRun(t *testing.T) {
 	run(t, kubetest.Laptop, "sh", "-ec", nonroot.AllowSudo(unprivilegedID, cluster.Binary()))
 	t.Run("hosts without TUN", func(t *testing.T) { u.testHosts(t, ns, foreign) })
 	t.Run("inbound on port 80", func(t *testing.T) {
-		p, _ := u.startRun(t, true, cluster.Sample()+" -name laptop -listen :80", "-p", "80")
+		p, _ := u.startRun(t, true, cluster.Sample()+" -name laptop -listen :80", "-p", "80", "--all")
 		awaitBody(t, url, "laptop")
 		must(t, p.Signal(syscall.SIGTERM))
 		awaitBody(t, url, "app")

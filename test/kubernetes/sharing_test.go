@@ -58,7 +58,7 @@ func TestSharedService(t *testing.T) {
 	} {
 		u := s.shop.newDeveloper(t, to.name)
 		s.locals[to] = u.startLocal(t, to.name)
-		u.intercept(t, to.name, "-w", "svc/checkout", "-p", s.locals[to].port+":80", "--attach", s.leader+":7400", filter)
+		u.intercept(t, to.name, "svc/checkout", "-p", s.locals[to].port+":80", "--server", s.leader+":7400", filter)
 	}
 	t.Run("source address", s.checkSourceAddress)
 	t.Run("breakpoint", s.stopDeveloper)
@@ -144,8 +144,8 @@ func (s *sharedService) disturbLoad(t *testing.T) {
 	visitUntil := func(requests int64) {
 		for more := true; more; more = load.ctx.Err() == nil && load.requests.Load() < requests {
 			visits++
-			filter := dave.startIntercept(t, fmt.Sprint("filter-", visits), "-w", "checkout", "-p", port, "--header=x-dev=dave")
-			tap := dave.intercept(t, fmt.Sprint("tap-", visits), "-w", "checkout", "-p", port, "--header=x-other=1", "--wiretap")
+			filter := dave.startIntercept(t, fmt.Sprint("filter-", visits), "checkout", "-p", port, "--header=x-dev=dave")
+			tap := dave.intercept(t, fmt.Sprint("tap-", visits), "checkout", "-p", port, "--header=x-other=1", "--wiretap")
 			tap.Interrupt(t)
 			filter.Await(t, timeout, "active", 0)
 			must(t, probe.call(toDave, 0))

@@ -290,7 +290,7 @@ func (s *shopTest) testSession(t *testing.T) {
 func (s *shopTest) testCrashing(t *testing.T) {
 	s.ns.kubectl(t, "wait", "pod", "--selector", "app=crashing", "--timeout", buildTimeout.String(),
 		"--for", "jsonpath={.status.containerStatuses[0].state.waiting.reason}=CrashLoopBackOff")
-	got, _ := s.run(t, ".", `trivet run -w crashing -- sh -c 'echo $ROLE $ENV $(psql -tA "$DATABASE_URL" -c "SELECT name FROM products")'`)
+	got, _ := s.run(t, ".", `trivet run crashing -- sh -c 'echo $ROLE $ENV $(psql -tA "$DATABASE_URL" -c "SELECT name FROM products")'`)
 	if want := "crashing staging tea"; got != want {
 		t.Errorf("the command printed %q, want %q", got, want)
 	}
@@ -299,7 +299,7 @@ func (s *shopTest) testCrashing(t *testing.T) {
 // testNoReplicas expects only the literal variables, because the quick start's RoleBinding does
 // not let alice read a Secret.
 func (s *shopTest) testNoReplicas(t *testing.T) {
-	got, stderr := s.run(t, ".", `trivet run -w reports -- sh -c 'echo $ROLE $(psql -tA -h postgres -U shop postgres -c "SELECT name FROM products")'`)
+	got, stderr := s.run(t, ".", `trivet run reports -- sh -c 'echo $ROLE $(psql -tA -h postgres -U shop postgres -c "SELECT name FROM products")'`)
 	t.Logf("trivet printed:\n%s", stderr)
 	if want := "reports tea"; got != want || !strings.Contains(stderr, "database") {
 		t.Errorf("the command printed %q, want %q and a warning about the Secret database", got, want)
@@ -308,7 +308,7 @@ func (s *shopTest) testNoReplicas(t *testing.T) {
 
 func (s *shopTest) testSidecar(t *testing.T) {
 	for _, workload := range []string{"catalog", "svc/catalog"} {
-		role, stderr := s.run(t, ".", "trivet run -w "+workload+" -- printenv ROLE")
+		role, stderr := s.run(t, ".", "trivet run "+workload+" -- printenv ROLE")
 		if role != "catalog" || !strings.Contains(stderr, "container catalog") {
 			t.Errorf("-w %s used the container %q, want catalog and its name in:\n%s", workload, role, stderr)
 		}
@@ -318,7 +318,7 @@ func (s *shopTest) testSidecar(t *testing.T) {
 func (s *shopTest) testStatefulSet(t *testing.T) {
 	for _, pod := range []string{"kv-0", "kv-1"} {
 		s.ns.kubectl(t, "exec", pod, "--", "redis-cli", "set", "owner", pod)
-		got, _ := s.run(t, ".", "trivet run -w pod/"+pod+` -- sh -c 'echo $POD_NAME $(redis-cli -h $POD_NAME.kv get owner)'`)
+		got, _ := s.run(t, ".", "trivet run pod/"+pod+` -- sh -c 'echo $POD_NAME $(redis-cli -h $POD_NAME.kv get owner)'`)
 		if want := pod + " " + pod; got != want {
 			t.Errorf("the command printed %q, want %q", got, want)
 		}
@@ -438,7 +438,7 @@ func (s *shopTest) testWorker(t *testing.T) {
 		})
 	}
 	awaitConsumer("blpop")
-	term := s.start(t, ".", `trivet run -w worker --replace -- sh -c 'while :; do redis-cli -h $REDIS_HOST brpop jobs 0 || sleep 1; done'`)
+	term := s.start(t, ".", `trivet run worker --replace --all -- sh -c 'while :; do redis-cli -h $REDIS_HOST brpop jobs 0 || sleep 1; done'`)
 	awaitConsumer("brpop")
 	s.Redis(t, "lpush", "jobs", "j1", "j2", "j3", "j4", "j5")
 	term.await(t, `(?s)j1.*j2.*j3.*j4.*j5`)

@@ -40,7 +40,7 @@ func (l *lifecycle) startReplacement(t *testing.T) (check func()) {
 	l.shop.apply(t, deployment("ticking", 1, tickingPod))
 	t.Cleanup(func() { l.shop.kubectl(t, "delete", "deployment", "ticking", "--wait=false") })
 	l.shop.awaitRollout(t, "deployment/ticking")
-	l.alice.intercept(t, "ticking", "-w", "ticking", "-p", l.local.port+":8080", "--replace")
+	l.alice.intercept(t, "ticking", "ticking", "-p", l.local.port+":8080", "--replace")
 	url := "http://" + l.shop.serviceAddress(t, "ticking", 80)
 	awaitBody(t, url, "laptop")
 	l.shop.awaitPaused(t, l.shop.pods(t, "app=ticking")[0], true)

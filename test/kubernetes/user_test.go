@@ -93,10 +93,10 @@ func (u *user) mustTrivet(t *testing.T, args ...string) string {
 	return r.Out
 }
 
-// startIntercept starts "trivet intercept create", which runs until the test ends.
+// startIntercept starts "trivet intercept", which runs until the test ends.
 func (u *user) startIntercept(t *testing.T, name string, args ...string) *harness.Intercept {
 	t.Helper()
-	return harness.LaunchIntercept(t, name, u.command(t, append([]string{"trivet", "intercept", "create", name, "-o", "jsonl"}, args...)...))
+	return harness.LaunchIntercept(t, name, u.command(t, append([]string{"trivet", "intercept", "--name", name, "-o", "jsonl"}, harness.WithAll(args)...)...))
 }
 
 // intercept is like startIntercept but waits until the intercept is active.

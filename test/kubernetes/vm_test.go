@@ -111,7 +111,7 @@ func (v *virtualNode) startIntercept(t *testing.T) {
 	v.shop.awaitRollout(t, "deployment/checkout")
 	v.url = "http://" + v.shop.serviceAddress(t, "checkout", 80)
 	awaitBody(t, v.url, "app")
-	v.alice.intercept(t, "checkout", "-w", "checkout", "-p", v.local.port)
+	v.alice.intercept(t, "checkout", "checkout", "-p", v.local.port)
 	awaitBody(t, v.url, "laptop")
 	t.Log("requests to the pod reach the laptop")
 }
@@ -235,7 +235,7 @@ func (v *virtualNode) reboot(t *testing.T) {
 func (v *virtualNode) uninstall(t *testing.T) {
 	v.shop.apply(t, deployment("replaced", 1, v.place()+"containers: ["+sampleContainer+"]"))
 	v.shop.awaitRollout(t, "deployment/replaced")
-	v.alice.intercept(t, "replaced", "-w", "replaced", "-p", v.local.port, "--replace")
+	v.alice.intercept(t, "replaced", "replaced", "-p", v.local.port, "--replace")
 	v.shop.awaitPaused(t, v.shop.pods(t, "app=replaced")[0], true)
 
 	run(t, kubetest.Laptop, "helm", "uninstall", "trivet", "-n", kubetest.Namespace)

@@ -51,7 +51,7 @@ func TestWindows(t *testing.T) {
 	checkLogin("system:serviceaccount:" + ns.name + ":default")
 
 	port := laptopPort()
-	m.MustRun(t, "trivet", "run", "-w", "web", "-p", port, "--detach")
+	m.MustRun(t, "trivet", "run", "web", "-p", port, "--all", "--detach")
 	ns.deploySample(t, "api", 1)
 	wait.For(t, timeout, "a new Service gets a name", func() error {
 		if r := m.Run(t, "app", "get", "http://api."+ns.name+".svc.cluster.local"); r.Code != 0 || !strings.HasPrefix(r.Out, "app") {

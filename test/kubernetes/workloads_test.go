@@ -93,7 +93,7 @@ func TestWorkloadKinds(t *testing.T) {
 	for ref, want := range map[string]string{
 		"db": "deployment/db, statefulset/db", "svc/lost": "selects no workload", "job/run-1": "use cronjob/cron",
 	} {
-		must(t, dev.checkRefused(t, want, "intercept", "create", "refused", "-w", ref, "-p", "9000:8080"))
+		must(t, dev.checkRefused(t, want, "intercept", ref, "--name", "refused", "--all", "-p", "9000:8080"))
 		must(t, dev.checkRefused(t, want, "port-forward", ref, laptopPort()+":8080"))
 	}
 	forwarded := laptopPort()
@@ -107,7 +107,7 @@ func TestWorkloadKinds(t *testing.T) {
 	for _, c := range []struct{ service, ref, port string }{{"a", "deploy/db", ":80"}, {"b", "svc/b", ":public"}, {"long", long, ""}} {
 		url := "http://" + ns.serviceAddress(t, c.service, 80)
 		awaitBody(t, url, "app")
-		dev.intercept(t, c.service, "-w", c.ref, "-p", dev.startLocal(t, c.service).port+c.port)
+		dev.intercept(t, c.service, c.ref, "-p", dev.startLocal(t, c.service).port+c.port)
 		must(t, checkBody(t.Context(), url, c.service))
 	}
 
@@ -116,10 +116,10 @@ func TestWorkloadKinds(t *testing.T) {
 	ns.kubectl(t, "rollout", "status", "deploy/stable", "sts/canary", "--timeout", timeout.String())
 	url := "http://" + ns.serviceAddress(t, "split", 80)
 	awaitBody(t, url, "app")
-	split := dev.intercept(t, "split", "-w", "svc/split", "-p", dev.startLocal(t, "split").port)
+	split := dev.intercept(t, "split", "svc/split", "-p", dev.startLocal(t, "split").port)
 	must(t, checkBody(t.Context(), url, "split"))
 	split.Interrupt(t)
-	dev.intercept(t, "one", "-w", "pod/canary-0", "-p", dev.startLocal(t, "one").port)
+	dev.intercept(t, "one", "pod/canary-0", "-p", dev.startLocal(t, "one").port)
 	must(t, checkBody(t.Context(), "http://"+ns.kubectl(t, "get", "pod/canary-0", "-o", "jsonpath={.status.podIP}")+":8080", "one"))
 }
 
@@ -130,7 +130,7 @@ func TestWorkloadComesAndGoes(t *testing.T) {
 	dev := ns.newDeveloper(t, "alice")
 	local := dev.startLocal(t, "laptop")
 	ns.apply(t, deployment("web", 0, "containers: ["+sampleContainer+"]")+serviceManifest("named", "web", "http"))
-	i := dev.startIntercept(t, "web", "-w", "svc/named", "-p", local.port)
+	i := dev.startIntercept(t, "web", "svc/named", "-p", local.port)
 	if e := i.Await(t, timeout, "no-agent", 0); !strings.Contains(e.Message, "no replicas") {
 		t.Errorf("message = %q, want it to mention the replicas", e.Message)
 	}
@@ -167,7 +167,7 @@ func TestWorkloadsThatDoNotRun(t *testing.T) {
 		{"idle", "app app", "waits for a replica"},
 	} {
 		t.Run(tc.workload, func(t *testing.T) {
-			_, finish := dev.startRun(t, true, "echo $ROLE $(curl -fsS api) $(cat /etc/shop/key)", "-w", tc.workload, "-p", "8080")
+			_, finish := dev.startRun(t, true, "echo $ROLE $(curl -fsS api) $(cat /etc/shop/key)", tc.workload, "-p", "8080", "--all")
 			finish(tc.want, tc.message)
 		})
 	}
@@ -198,7 +198,7 @@ spec:
 	url := "http://" + ns.serviceAddress(t, "web", 80)
 	awaitBody(t, url, "app")
 	ns.awaitWorkloads(t, dev, "Rollout/web 1/1")
-	dev.intercept(t, "web", "-w", "ro/web", "-p", dev.startLocal(t, "laptop").port)
+	dev.intercept(t, "web", "ro/web", "-p", dev.startLocal(t, "laptop").port)
 	must(t, checkBody(t.Context(), url, "laptop"))
 }
 
@@ -218,7 +218,7 @@ func TestWorkloadPodWithoutNode(t *testing.T) {
 	ns.kubectl(t, "patch", "pod/on-ghost", "--subresource=status", "-p",
 		`{"status": {"containerStatuses": [{"name": "app", "state": {"running": {}}}]}}`)
 	ns.awaitWorkloads(t, dev, "ConfigMap/web 1/2")
-	r := dev.trivet(t, "intercept", "create", "web", "-w", "web", "-p", local.port+":8088", "--", "true")
+	r := dev.trivet(t, "intercept", "web", "--all", "-p", local.port+":8088", "--", "true")
 	for _, want := range []string{"no trivet node on ghost serves pod on-ghost", "does not declare port 8088/TCP"} {
 		if r.Code != 0 || !strings.Contains(r.Err, want) {
 			t.Errorf("exit %d, %s; want success and the warning %q", r.Code, r.Err, want)
@@ -231,7 +231,7 @@ func TestWorkloadsWithoutPermission(t *testing.T) {
 	needs.Proof(t)
 	ns := newNamespace(t)
 	url, dev := ns.deploySample(t, "web", 1), ns.newDeveloper(t, "alice")
-	dev.intercept(t, "web", "-w", "web", "-p", dev.startLocal(t, "laptop").port)
+	dev.intercept(t, "web", "web", "-p", dev.startLocal(t, "laptop").port)
 
 	rules := kubectl(t, "get", "clusterrole/trivet-server", "-o", "jsonpath={.rules}")
 	setRules := func(rules string) { kubectl(t, "patch", "clusterrole/trivet-server", "-p", `{"rules": `+rules+`}`) }
@@ -242,7 +242,7 @@ func TestWorkloadsWithoutPermission(t *testing.T) {
 	}()
 	awaitWorkloadCheck(t, 1)
 	const rule = "resources: [services], verbs: [list]"
-	must(t, dev.checkRefused(t, rule, "intercept", "create", "other", "-w", "web", "-p", "9000:9000"))
+	must(t, dev.checkRefused(t, rule, "intercept", "web", "--name", "other", "--all", "-p", "9000:9000"))
 	if r := newAdmin(t).trivet(t, "doctor"); !strings.Contains(r.Out, rule) {
 		t.Errorf("doctor does not name the rule:\n%s%s", r.Out, r.Err)
 	}

@@ -77,7 +77,7 @@ func TestQueueConsumers(t *testing.T) {
 		t.Helper()
 		script := `echo "api $TELEPRESENCE_API_PORT $TELEPRESENCE_INTERCEPT_ID` +
 			` $(curl -sS --noproxy '*' -H a:1 -H b:1 -H c:1 localhost:$TELEPRESENCE_API_PORT/consume-here)."; exec sleep 600`
-		args = append(args, "-w", "worker", "--header", header+"=1", "--metadata", "owner="+name, "--", "sh", "-c", script)
+		args = append(args, "worker", "--header", header+"=1", "--", "sh", "-c", script)
 		p := startCLI(t, name, c.Env(context), args...)
 		match := p.await(t, `api (\d+) (\S+) true\.`)
 		return p, consumer{name: name, port: match[1], intercept: match[2], ns: netnstest.Host(t)}
@@ -92,18 +92,18 @@ func TestQueueConsumers(t *testing.T) {
 
 	// Neither the same filter nor a workload that never asks would give bob anything.
 	for workload, want := range map[string]string{"worker": "conflicts with", harness.Workload: "--port 8080"} {
-		r := c.Trivet(t, harness.OtherClientContext, "run", "-w", workload, "--header", "a=1", "--", "true")
+		r := c.Trivet(t, harness.OtherClientContext, "run", workload, "--header", "a=1", "--", "true")
 		if r.Code == 0 || !strings.Contains(r.Err, want) {
 			t.Errorf("a filter without a port on %s: %+v, want an error with %q", workload, r, want)
 		}
 	}
 
 	// Bob's filter has more headers, so it wins where both match. His port is taken.
-	bobCLI, bob := start("bob", harness.OtherClientContext, "b", "intercept", "create", "-p", "8080", "--header", "c=1")
+	bobCLI, bob := start("bob", harness.OtherClientContext, "b", "intercept", "-p", "8080", "--header", "c=1")
 	bobCLI.await(t, "/consume-here is at port "+bob.port)
 	expect(map[string]string{"": "pod", "b": "pod", "a": "alice", "b c": "bob", "a b c": "bob"}, pod, alice, bob)
 	for asker, clientSide := range map[consumer]bool{pod: false, bob: true} {
-		want := fmt.Sprintf(`{"intercepted":true,"clientSide":%t,"metadata":{"owner":"bob"}}`, clientSide)
+		want := fmt.Sprintf(`{"intercepted":true,"clientSide":%t}`, clientSide)
 		if got, err := asker.ask(t.Context(), "/intercept-info", "a b c"); got != want {
 			t.Errorf("%s: /intercept-info = %q, %v; want %q", asker.name, got, err, want)
 		}

@@ -16,7 +16,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// TestForegroundIntercept covers the lifecycle of the "intercept create" command.
+// TestForegroundIntercept covers the lifecycle of the "intercept" command.
 func TestForegroundIntercept(t *testing.T) {
 	harness.Require(t, harness.NGINX, harness.Curl)
 	c := harness.Start(t)

@@ -160,8 +160,8 @@ func TestDocker(t *testing.T) {
 	t.Parallel()
 	l := startDockerLaptop(t)
 	const (
-		run       = "run -w web --docker -- "
-		intercept = "-w web -p 80:" + harness.PortName + " --hold 1h"
+		run       = "run web --docker -- "
+		intercept = "web -p 80:" + harness.PortName + " --all"
 	)
 
 	l.subtest(t, "outbound", func(t *testing.T) {
@@ -181,7 +181,7 @@ func TestDocker(t *testing.T) {
 curl -fsS web.%s:8080/name {host.docker.internal,mine}:%d; echo " $(hostname)"
 for to in udp/web/%d {udp,tcp}/127.0.0.1/%d; do exec 3<>/dev/$to; printf x >&3; head -c1 <&3; done
 curl -s web:1`, harness.Namespace, laptop.Addr().(*net.TCPAddr).Port, udp, local)
-		flags := fmt.Sprintf("run -w web --to-pod %d:%d/UDP,%[1]d:%[3]s --docker -- --add-host mine:host-gateway -h box", local, udp, startPodEcho(t, l.Cluster))
+		flags := fmt.Sprintf("run web --to-pod %d:%d/UDP,%[1]d:%[3]s --docker -- --add-host mine:host-gateway -h box", local, udp, startPodEcho(t, l.Cluster))
 		want := fmt.Sprintf("%x  -\nweblaptoplaptop box\nxxx", sha256.Sum256(big))
 		l.expect(t, harness.Result{Code: 7, Out: want, Err: "cannot reach web:1"}, l.args(flags, script)...)
 	})
@@ -193,7 +193,7 @@ curl -s web:1`, harness.Namespace, laptop.Addr().(*net.TCPAddr).Port, udp, local
 		}
 	})
 	l.subtest(t, "environment and volumes", func(t *testing.T) {
-		p := l.start(t, l.args("run -w files --env X_FLAG=trivet --docker -- -u 1234 -e X_FLAG=docker", fmt.Sprintf(`trap 'exit 5' TERM
+		p := l.start(t, l.args("run files --env X_FLAG=trivet --docker -- -u 1234 -e X_FLAG=docker", fmt.Sprintf(`trap 'exit 5' TERM
 echo "$X_COLOR $X_FLAG $X_SECRET $X_KEY $(hostname)."; touch %s/own
 while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; done`, l.volume, l.file))...)
 		p.await(t, `blue docker pa\$\$ 'word line 1\nline 2 files-0\.\nvolumes: oldold old, own\.`)
@@ -299,7 +299,7 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 		wait.For(t, waitTimeout, "nothing remains", func() error { return l.checkClean(t) })
 	})
 	l.subtest(t, "sidecar ends", func(t *testing.T) {
-		p := l.start(t, "run", "-w", "files", "--docker")
+		p := l.start(t, "run", "files", "--docker")
 		p.await(t, "using pod")
 		l.engine.Run(t, "kill", l.engine.Run(t, "ps", "--quiet"))
 		p.wantExit(t, render.ExitUnavailable, "the sidecar container .* has ended")
@@ -307,11 +307,11 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 	l.subtest(t, "Compose", func(t *testing.T) { testCompose(t, l, intercept) })
 	l.subtest(t, "no silent escape", func(t *testing.T) {
 		trivet := func(line string) harness.Result { return l.Trivet(t, harness.ClientContext, strings.Fields(line)...) }
-		trivet("run -w web -p 80 -- docker run --rm app").WantFailure(t, render.ExitUsage, "outside the session", "trivet run -w web -p 80 --docker -- --rm app")
+		trivet("run web -p 80 -- docker run --rm app").WantFailure(t, render.ExitUsage, "outside the session", "trivet run web -p 80 --docker -- --rm app")
 		trivet(run+"--network host app").WantFailure(t, render.ExitUsage, "--network cannot be used", "host.docker.internal")
-		p := l.start(t, "run", "-w", "web")
+		p := l.start(t, "run", "web")
 		p.await(t, "using pod")
-		trivet("exec -- docker compose up").WantFailure(t, render.ExitUsage, "outside the session", "-w web --docker -- docker compose up")
+		trivet("exec -- docker compose up").WantFailure(t, render.ExitUsage, "outside the session", " web --docker -- docker compose up")
 		l.MustRun(t, "stop")
 	})
 }
@@ -345,9 +345,9 @@ func testCompose(t *testing.T, l *dockerLaptop, intercept string) {
 		t.Error(err)
 	}
 
-	session := l.detach(t, "-w files")
-	l.Trivet(t, harness.ClientContext, up()...).WantFailure(t, render.ExitUsage, "no service files", "--compose-service: one of db, web")
-	p = l.start(t, up("--compose-service", "web")...)
+	session := l.detach(t, "files")
+	l.Trivet(t, harness.ClientContext, up()...).WantFailure(t, render.ExitUsage, "no service files", "one of db, web")
+	p = l.start(t, append(up(), "web")...)
 	p.await(t, "(?s)listening on 80 .*overrides variables of the workload: X_COLOR")
 	conn, err := net.Dial("tcp", fmt.Sprint("localhost:", local))
 	content, _ := os.ReadFile(l.file)

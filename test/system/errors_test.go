@@ -35,7 +35,7 @@ func TestBadInput(t *testing.T) {
 		if !slices.Contains(args, "--port") {
 			args = append(args, "--port", port)
 		}
-		return append([]string{"intercept", "create", "mine", "--workload", harness.Workload}, args...)
+		return append([]string{"intercept", harness.Workload, "--name", "mine", "--all"}, args...)
 	}
 	addForeignContext(t, c)
 	addExpiredContext(t, c)

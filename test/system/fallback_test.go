@@ -230,7 +230,7 @@ func TestHeldRequestOutlivesIntercept(t *testing.T) {
 	for name, filter := range map[string][]string{"port": nil, "filter": {"--route", "/*"}} {
 		t.Run(name, func(t *testing.T) {
 			local := harness.StartLocal(t)
-			i := c.Intercept(t, harness.InterceptOptions{Name: name, LocalPort: local.Port, Args: append(filter, "--hold", "1h")})
+			i := c.Intercept(t, harness.InterceptOptions{Name: name, LocalPort: local.Port, Args: filter})
 			if err := local.Stop(); err != nil {
 				t.Fatal(err)
 			}

@@ -24,7 +24,7 @@ func TestEnvironmentAndVolumesOfAProcess(t *testing.T) {
   {name: app, pid: %d, env: {X_COLOR: blue, X_SECRET: secret}, volumes: [%q]}]}]}]`, harness.Namespace, harness.FreePort(t), os.Getpid(), volume))
 	c.MustRun(t, "policy", "set", "dev", "--allow", "steal,env,files", "--withhold-env", "X_SEC*")
 	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "workload", "list").Out, "files") })
-	r := c.MustRun(t, "intercept", "create", "-w", "files", "-p", strconv.Itoa(harness.FreePort(t)), "--container", "app", "--mount", t.TempDir(),
+	r := c.MustRun(t, "intercept", "files", "--all", "-p", strconv.Itoa(harness.FreePort(t)), "--container", "app", "--mount", t.TempDir(),
 		"--", "sh", "-c", `echo $X_COLOR $X_SECRET; cat "$TRIVET_ROOT$0/config"`, volume)
 	if want := "blue\ncontent"; r.Out != want {
 		t.Errorf("output = %q, want %q\n%s", r.Out, want, r.Err)

@@ -95,11 +95,11 @@ func TestFiltersShareAPort(t *testing.T) {
 }
 
 func checkFilterCommands(t *testing.T, c *harness.Cluster) {
-	const create, why = "intercept create eve -p 1:" + harness.PortName + " -w " + harness.Workload, "intercept why -w " + harness.Workload
+	const create, why = "intercept --name eve -p 1:" + harness.PortName + " " + harness.Workload, "intercept why -w " + harness.Workload
 	for command, want := range map[string]string{
 		create + " --header x-dev=^an":  `:ann" of client`,
 		create + " --header x-dev=a(":   "at position 2",
-		create + " --key eve --replace": "cannot",
+		create + " --key eve --replace": "needs --all",
 		"intercept list":                "key=bob, method=GET",
 		why + " --key bob":              "goes to intercept bob",
 		why + " --header x-dev=al":      `needs x-dev=ann, but the value is "al"`,

@@ -216,7 +216,7 @@ func TestHosts(t *testing.T) {
 		if err := l.check(asRoot, "mknod -m 666 /dev/net/tun c 10 200"); err != nil {
 			t.Fatal(err)
 		}
-		l.expect(t, `trivet run -n data -w db --network namespace -- sh -c 'curl -fsS web/name; getent hosts echo || echo " only"' 2>/dev/null`, "db only")
+		l.expect(t, `trivet run -n data db --network namespace -- sh -c 'curl -fsS web/name; getent hosts echo || echo " only"' 2>/dev/null`, "db only")
 		_ = l.check(asRoot, "rm /dev/net/tun")
 		_ = first.Stop()
 		l.expect(t, fetch, "webdb")
@@ -232,19 +232,19 @@ func TestHosts(t *testing.T) {
 		if l.checkClean() == nil {
 			t.Error("the killed helper has left nothing")
 		}
-		l.expect(t, "trivet run -w web -- echo done", "done")
+		l.expect(t, "trivet run web -- echo done", "done")
 	})
 	run("run", func(t *testing.T) {
-		l.expect(t, "trivet run -w web -- "+fetch, "webdb", "using the hosts file", "--device /dev/net/tun --security-opt seccomp=unconfined", "not reachable")
-		l.expect(t, "trivet run -w web --also-proxy github.com:80 -- curl -fsS github.com/name -w .", "db.")
-		l.expect(t, "HTTPS_PROXY=echo:3128 NO_PROXY='*' trivet run -w web -- getent hosts echo || echo kept", "left alone: echo,", "kept")
+		l.expect(t, "trivet run web -- "+fetch, "webdb", "using the hosts file", "--device /dev/net/tun --security-opt seccomp=unconfined", "not reachable")
+		l.expect(t, "trivet run web --also-proxy github.com:80 -- curl -fsS github.com/name -w .", "db.")
+		l.expect(t, "HTTPS_PROXY=echo:3128 NO_PROXY='*' trivet run web -- getent hosts echo || echo kept", "left alone: echo,", "kept")
 		// Another program's connection does not hold up the session's end.
-		l.expect(t, `trivet run -w web -- sh -c 'touch up; until [ -e held ]; do sleep 0.1; done' &
+		l.expect(t, `trivet run web -- sh -c 'touch up; until [ -e held ]; do sleep 0.1; done' &
 			until [ -e up ]; do sleep 0.1; done; exec 3</dev/tcp/web/8080; touch held; wait $!; echo exit $?`, "exit 0")
 	})
 	run("detached", func(t *testing.T) {
 		_ = l.check(asRoot, "rm "+nonroot.SudoLog)
-		const detach = "trivet run -w web -p 8080:" + harness.PortName + " --detach; "
+		const detach = "trivet run web -p 8080:" + harness.PortName + " --all --detach; "
 		l.expect(t, detach+detach+"trivet exec -- curl -fsS db.data/name; echo .; trivet stop", "already running", "db.\n", "stopped")
 		if err := l.check(asRoot, "grep -c COMMAND= "+nonroot.SudoLog, "1\n"); err != nil {
 			t.Error(err)
@@ -264,18 +264,18 @@ func TestHosts(t *testing.T) {
 		_ = second.Stop()
 		l.start(t, asUser, "python3 -m http.server 8081")
 		l.await(t, "curl -fsS localhost:8081/hosts", "printer")
-		if err := l.check(user, "trivet run -w web --also-proxy web:8081 -- true", "gets the connections for: web.default.svc:8081"); err != nil {
+		if err := l.check(user, "trivet run web --also-proxy web:8081 -- true", "gets the connections for: web.default.svc:8081"); err != nil {
 			t.Error(err)
 		}
 		server := `python3 -c 'import socket; socket.create_server(("", 8080)); print("bound")'`
-		if err := l.check(user, "trivet run -w web -p 8080:"+harness.PortName+" -- "+server, "bound", "gets the connections for: web."); err != nil {
+		if err := l.check(user, "trivet run web -p 8080:"+harness.PortName+" --all -- "+server, "bound", "gets the connections for: web."); err != nil {
 			t.Error(err)
 		}
 	})
 	run("no permission", func(t *testing.T) {
-		l.expect(t, "cp trivet other; SUDO_ASKPASS=/bin/false ./other run -w web -- touch started || ls started",
+		l.expect(t, "cp trivet other; SUDO_ASKPASS=/bin/false ./other run web -- touch started || ls started",
 			"sudo has failed", "seccomp=unconfined", "--docker", "--network proxy", "ls: cannot access")
-		l.expect(t, "echo 'also-proxy: github.com:80' >project.yaml; trivet run -w web --project project.yaml -- true", "need your trust")
+		l.expect(t, "echo 'also-proxy: github.com:80' >project.yaml; trivet run web --project project.yaml -- true", "need your trust")
 		l.expect(t, "PATH=/none ./trivet connect --hosts", "sudo is not installed", "omit --hosts")
 	})
 	run("grant", func(t *testing.T) {

@@ -117,7 +117,7 @@ func TestNodeDrain(t *testing.T) {
 		Name: "forward", Path: harness.Binary(t), Env: c.Env(harness.ClientContext), Args: []string{"port-forward", harness.Workload, ":" + harness.PortName},
 	})
 	wait.Until(t, "port-forward reports the drain", func() bool { return strings.Contains(forward.Stderr(), "is drained") })
-	r = c.Trivet(t, harness.ClientContext, "intercept", "create", "late", "--workload", harness.Workload, "--port", "1:"+harness.AdminPortName, "--timeout", "3s")
+	r = c.Trivet(t, harness.ClientContext, "intercept", harness.Workload, "--name", "late", "--all", "--port", "1:"+harness.AdminPortName, "--timeout", "3s")
 	if r.Code == 0 || !strings.Contains(r.Err, "drained") {
 		t.Errorf("new intercept: exit %d, %s", r.Code, r.Err)
 	}

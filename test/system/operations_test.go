@@ -119,7 +119,7 @@ func plantSecrets(t *testing.T, c *harness.Cluster) {
 // the secrets.
 func wantSecretsInCommandEnv(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 	t.Helper()
-	r := c.Trivet(t, harness.ClientContext, "intercept", "create", "second", "--workload", harness.Workload,
+	r := c.Trivet(t, harness.ClientContext, "intercept", harness.Workload, "--name", "second", "--all",
 		"--port", fmt.Sprintf("%d:%s", local.Port, harness.AdminPortName), "--", "env")
 	for _, canary := range canaries {
 		if r.Code != 0 || !strings.Contains(r.Out, canary) {

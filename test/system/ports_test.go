@@ -34,7 +34,7 @@ func TestMultiPortIntercept(t *testing.T) {
 		t.Errorf("intercept list = %s, want one intercept", r.Out)
 	}
 	// Another client cannot intercept the additional port.
-	other := c.Trivet(t, harness.OtherClientContext, "intercept", "create", "mine", "--workload", harness.Workload,
+	other := c.Trivet(t, harness.OtherClientContext, "intercept", harness.Workload, "--name", "mine", "--all",
 		"--port", fmt.Sprintf("%d:%s", admin.Port, harness.AdminPortName))
 	other.WantFailure(t, 5, "conflicts with intercept", "filter")
 

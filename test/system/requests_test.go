@@ -32,7 +32,7 @@ func TestReplayAfterCrash(t *testing.T) {
 	c := harness.Start(t)
 	run := func(port int, mode string, flags ...string) *backgroundCLI {
 		t.Helper()
-		args := append([]string{"run", "-w", harness.Workload, "-p", fmt.Sprint(port, ":", harness.PortName), "--network", "namespace", "--hold", "0"}, flags...)
+		args := append([]string{"run", harness.Workload, "-p", fmt.Sprint(port, ":", harness.PortName), "--network", "namespace", "--all"}, flags...)
 		p := startCLI(t, "run", c.Env(harness.ClientContext), append(args, "--", "/usr/bin/python3", "-c", crashingServer, fmt.Sprint(port), mode)...)
 		p.await(t, "SERVING")
 		return p

@@ -50,7 +50,7 @@ func TestRun(t *testing.T) {
 	sink := fmt.Sprint("/dev/tcp/db.data/", ln.Addr().(*net.TCPAddr).Port)
 
 	args := func(script string, flags []string) []string {
-		return slices.Concat([]string{"run", "-w", harness.Workload, "--via", "relay", "-v"}, flags, []string{"--", "bash", "-c", script})
+		return slices.Concat([]string{"run", harness.Workload, "--via", "relay", "-v"}, flags, []string{"--", "bash", "-c", script})
 	}
 	start := func(t *testing.T, script string, flags ...string) *backgroundCLI {
 		return startCLI(t, "run", c.Env(harness.ClientContext), args(script, flags)...)
@@ -95,7 +95,7 @@ func TestRun(t *testing.T) {
 	t.Run("inbound", func(t *testing.T) {
 		// The command exits with much of its response still on the way.
 		const server = `import socket; c, _ = socket.create_server(("127.0.0.1", 80)).accept(); c.sendall(bytes(20000000))`
-		p := start(t, "echo ready; exec /usr/bin/python3 -c '"+server+"'", "-p", "80:"+harness.PortName)
+		p := start(t, "echo ready; exec /usr/bin/python3 -c '"+server+"'", "-p", "80:"+harness.PortName, "--all")
 		p.await(t, "ready\n")
 		conn, err := c.V4.Dial(t.Context())
 		if err != nil {
@@ -111,7 +111,7 @@ func TestRun(t *testing.T) {
 		p.wantExit(t, 0, "")
 	})
 	t.Run("command does not listen", func(t *testing.T) {
-		p := start(t, "curl -s web:8080; exec sleep 1000", "-p", "80:"+harness.PortName, "--hold", "0")
+		p := start(t, "curl -s web:8080; exec sleep 1000", "-p", "80:"+harness.PortName, "--all")
 		p.await(t, "the command is not listening on port 80")
 		_ = p.Signal(syscall.SIGTERM)
 		p.wantExit(t, 128+int(syscall.SIGTERM), "")
@@ -178,7 +178,7 @@ func TestRunReachesPodEgress(t *testing.T) {
 	}
 	defer netsim.NewLink(gateway, func() (net.Conn, error) { return net.Dial("tcp", c.Dev.Addresses[0]) }).Close()
 	fetch := func() harness.Result {
-		return c.Trivet(t, harness.ClientContext, "run", "-w", harness.Workload, "--server", gateway.Addr().String(), "--", "curl", "-s", ln.Addr().String())
+		return c.Trivet(t, harness.ClientContext, "run", harness.Workload, "--server", gateway.Addr().String(), "--", "curl", "-s", ln.Addr().String())
 	}
 	r := fetch()
 	fix := regexp.MustCompile(`trivet (operator config set \S+ ` + database + `/32)`).FindStringSubmatch(r.Err)
@@ -203,7 +203,7 @@ func TestConnectionsEndWithTheirPod(t *testing.T) {
 	}
 	defer ln.Close()
 	script := fmt.Sprintf("exec 3</dev/tcp/db/%d && echo ready && cat <&3", ln.Addr().(*net.TCPAddr).Port)
-	p := startCLI(t, "run", c.Env(harness.ClientContext), "run", "-w", "db", "--", "bash", "-c", script)
+	p := startCLI(t, "run", c.Env(harness.ClientContext), "run", "db", "--", "bash", "-c", script)
 	p.await(t, "ready\n")
 	if err := errors.Join(os.WriteFile(c.Dev.Path("node-2-workloads.yaml"), []byte("workloads: []"), 0o600), node.Signal(syscall.SIGHUP)); err != nil {
 		t.Fatal(err)
@@ -235,7 +235,7 @@ func TestRunRoundTrips(t *testing.T) {
 	var counts []int
 	for _, ms := range []time.Duration{100, 100, 200, 200, 400, 400, 600, 600} {
 		link.Reset(ms * time.Millisecond)
-		r := c.MustRun(t, "run", "-w", "files", "--server", ln.Addr().String(), "--via", "relay", "--mount", mount,
+		r := c.MustRun(t, "run", "files", "--server", ln.Addr().String(), "--via", "relay", "--mount", mount,
 			"--", "sh", "-c", `cat "$0"/*/sub/key`, mount+dir)
 		if r.Out != "configsecrettoken" {
 			t.Fatalf("got %+v, want the content of the volumes", r)

@@ -39,17 +39,17 @@ func TestSession(t *testing.T) {
 		Log string
 	}
 	detach := func(t *testing.T, flags ...string) process {
-		p := harness.JSON[process](t, harness.Trivet(t, env, append([]string{"run", "-w", harness.Workload, "--detach", "-o", "json"}, flags...)...))
+		p := harness.JSON[process](t, harness.Trivet(t, env, append([]string{"run", harness.Workload, "--detach", "-o", "json"}, flags...)...))
 		stop := exec.Command(harness.Binary(t), "stop", "--pid", fmt.Sprint(p.Pid))
 		stop.Env = offline
 		t.Cleanup(func() { _ = stop.Run() }) // fails unless the test has left the session running
 		return p
 	}
-	const hint = "trivet run -w WORKLOAD --detach"
+	const hint = "trivet run WORKLOAD --detach"
 	local(t, "exec", "--", "true").WantFailure(t, render.ExitNotFound, "no session", hint)
 
 	t.Run("detached", func(t *testing.T) {
-		flags := []string{"-p", "80:" + harness.PortName, "--hold", "1h", "--env", "FIXED=session"}
+		flags := []string{"-p", "80:" + harness.PortName, "--all", "--env", "FIXED=session"}
 		session := detach(t, flags...)
 		if again := detach(t, flags...); again != session {
 			t.Errorf("the same command started %v beside %v", again, session)
@@ -90,10 +90,10 @@ func TestSession(t *testing.T) {
 	})
 	t.Run("several", func(t *testing.T) {
 		proxied := detach(t, "--network", "proxy")
-		foreground := startCLI(t, "run", env, "run", "-w", harness.Workload, "--", "sh", "-c", "echo ready; exec sleep 1000")
+		foreground := startCLI(t, "run", env, "run", harness.Workload, "--", "sh", "-c", "echo ready; exec sleep 1000")
 		foreground.await(t, "ready\n")
 		local(t, "exec", "--", "true").WantFailure(t, render.ExitUsage, fmt.Sprintf("web (pid %d)", proxied.Pid), fmt.Sprint("--pid ", proxied.Pid))
-		local(t, "exec", "-w", "other", "--", "true").WantFailure(t, render.ExitNotFound, "these are running", "trivet run -w other")
+		local(t, "exec", "-w", "other", "--", "true").WantFailure(t, render.ExitNotFound, "these are running", "trivet run other")
 		const script = "curl -fsS web:8080/name; echo ${http_proxy:+ by proxy}"
 		expect(t, harness.Result{Out: "webby proxy\n"}, "exec", "--pid", fmt.Sprint(proxied.Pid), "--", "sh", "-c", script)
 
@@ -115,7 +115,7 @@ func TestSession(t *testing.T) {
 		}
 		defer ln.Close()
 		port := fmt.Sprint(ln.Addr().(*net.TCPAddr).Port, ":", harness.PortName)
-		p := startCLI(t, "run", env, "run", "-w", harness.Workload, "-p", port, "--hold", "0", "--", "sh", "-c", "curl -s web:8080; exec sleep 1000")
+		p := startCLI(t, "run", env, "run", harness.Workload, "-p", port, "--all", "--", "sh", "-c", "curl -s web:8080; exec sleep 1000")
 		p.await(t, "but a program outside the session is")
 		local(t, "stop")
 		p.wantExit(t, 0, "")

@@ -45,7 +45,7 @@ func testTakeover(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 	if got := c.Intercepts(t, 0); len(got) != 1 {
 		t.Errorf("intercepts = %+v, want only the live one", got)
 	}
-	c.Trivet(t, harness.ClientContext, "intercept", "create", "-w", harness.Workload, "-p", "8080").
+	c.Trivet(t, harness.ClientContext, "intercept", harness.Workload, "--all", "-p", "8080").
 		WantFailure(t, render.ExitConflict, mine.ID, "it is your own")
 
 	o.Context, o.Port = harness.OtherClientContext, harness.AdminPortName

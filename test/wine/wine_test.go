@@ -162,7 +162,7 @@ func (l laptop) testDoctor(t *testing.T) {
 
 func (l laptop) testFilteredIntercept(t *testing.T) {
 	port := fmt.Sprint(harness.FreePort(t))
-	i, pressCtrlC := l.startInConsole(t, "intercept", "create", "-w", harness.Workload, "-p", port+":http", "--header", "x-dev=wendy")
+	i, pressCtrlC := l.startInConsole(t, "intercept", harness.Workload, "-p", port+":http", "--header", "x-dev=wendy")
 	i.Await(t, timeout, "active", 0)
 	wantText(t, "the first warning", i.Await(t, timeout, "warning", 0).Message, "listening", port)
 	harness.Launch(t, l.Command("app", "serve", port))
@@ -206,7 +206,7 @@ func (l laptop) testHosts(t *testing.T) {
 	awaitOriginal()
 
 	// It is also the default of "trivet run", and is undone after a crash.
-	session := l.start(t, "run", "-w", harness.Workload)
+	session := l.start(t, "run", harness.Workload)
 	session.Await(t, timeout, "ready", 0)
 	if got := l.MustRun(t, "trivet", "exec", "--", "app", "get", "http://web:8080"); got != harness.App {
 		t.Errorf("body = %q, want %q", got, harness.App)
@@ -225,7 +225,7 @@ func (l laptop) testEnvironmentAndVolumes(t *testing.T) {
   {name: app, pid: %d, env: {X_COLOR: blü, x_color: red, Path: /pod}, volumes: [%q], ports: [{port: 80, listen: "127.0.0.1:%d", app: "127.0.0.1:9"}]}]}]}]`,
 		harness.Namespace, os.Getpid(), volume, harness.FreePort(t)))
 	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(l.cluster.MustRun(t, "workload", "list").Out, "files") })
-	i := l.start(t, "run", "-w", "files", "--network", "proxy", "--env-file", "pod.env", "--allow-env", "*", "--mount", "volumes")
+	i := l.start(t, "run", "files", "--network", "proxy", "--env-file", "pod.env", "--env", "*", "--mount", "volumes")
 	i.Await(t, timeout, "ready", 0)
 
 	wantText(t, "the environment file", l.ReadFile(t, "pod.env"), "X_COLOR='blü'\n", `TRIVET_ROOT='C:\work\volumes'`)
@@ -260,7 +260,7 @@ func (l laptop) testEnvironmentAndVolumes(t *testing.T) {
 
 func (l laptop) testSession(t *testing.T) {
 	port := fmt.Sprint(harness.FreePort(t))
-	l.MustRun(t, "trivet", "run", "-w", harness.Workload, "-p", port+":http", "--env", "X_COLOR=-session", "--network", "proxy", "--detach")
+	l.MustRun(t, "trivet", "run", harness.Workload, "-p", port+":http", "--all", "--env", "X_COLOR=-session", "--network", "proxy", "--detach")
 	if r := l.Run(t, "trivet", "exec", "--", "cmd", "/c", "exit 42"); r.Code != 42 {
 		t.Errorf("exit code = %d, want 42: %s", r.Code, r.Err)
 	}
@@ -337,8 +337,8 @@ func (l laptop) testLeaderDeath(t *testing.T) {
 	_, _ = rand.Read(content)
 	c.Nginx.WriteFile(t, "large", content)
 	leader := c.Leader(t)
-	download := harness.LaunchIntercept(t, "download", l.Command("trivet", "run", "-w", harness.Workload, "--network", "proxy",
-		"--via", "relay", "--attach", c.Dev.Addresses[leader], "--", "app", "download", "http://web:8080/large"))
+	download := harness.LaunchIntercept(t, "download", l.Command("trivet", "run", harness.Workload, "--network", "proxy",
+		"--via", "relay", "--server", c.Dev.Addresses[leader], "--server", c.Dev.Addresses[(leader+1)%len(c.Dev.Addresses)], "--", "app", "download", "http://web:8080/large"))
 	download.Await(t, timeout, "started", 0)
 	c.AwaitCarriers(t, leader)
 	must(t, c.Dev.Servers[leader].Kill())

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// maxHostNamespaces bounds the lists of namespaces in a request and in a response.
+	// maxHostNamespaces bounds the list of incomplete namespaces in a response.
 	maxHostNamespaces = 64
 	// hostsMinInterval is the least time between two listings, which a change of any Service causes.
 	hostsMinInterval = 500 * time.Millisecond
@@ -30,8 +30,8 @@ const (
 
 // WatchHosts streams the hosts of the namespaces that the caller may list.
 func (s *Service) WatchHosts(req *carrierv1.WatchHostsRequest, stream grpc.ServerStreamingServer[carrierv1.WatchHostsResponse]) error {
-	if req.GetNamespace() == "" || len(req.GetOtherNamespaces()) > maxHostNamespaces {
-		return errs.Errorf(codes.InvalidArgument, "request a namespace and at most %d others", maxHostNamespaces)
+	if req.GetNamespace() == "" {
+		return errs.Errorf(codes.InvalidArgument, "namespace must not be empty")
 	}
 	ctx := stream.Context()
 	sub, own := grants.Caller(ctx), grants.Request{Namespace: req.GetNamespace(), Verb: grants.List}
@@ -81,11 +81,7 @@ func (s *Service) listHosts(ctx context.Context, sub grants.Subject, req *carrie
 		return nil, err
 	}
 	var list catalog.HostList
-	others := slices.Clone(req.GetOtherNamespaces())
-	if len(others) == 0 {
-		others = s.cfg.Catalog.HostNamespaces()
-	}
-	others = slices.DeleteFunc(others, func(namespace string) bool {
+	others := slices.DeleteFunc(slices.Clone(s.cfg.Catalog.HostNamespaces()), func(namespace string) bool {
 		return namespace == "" || namespace == req.GetNamespace() || !visible(namespace)
 	})
 	slices.Sort(others)

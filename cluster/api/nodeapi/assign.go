@@ -109,7 +109,7 @@ func toIntercept(root *fsm.Root, row *commandv1.InterceptRow, pods []*commandv1.
 		State: toState(row), PodName: spec.GetPodName(), Pods: make(map[string]nodev1.PodState), Bypassing: make(map[string]string),
 		Container: spec.GetContainerName(), Port: spec.GetContainerPort(), PortName: row.GetPortName(), Protocol: spec.GetProtocol(),
 		HeaderFilters: spec.GetHeaderFilters(), PathFilters: spec.GetPathFilters(), Wiretap: spec.GetWiretap(), Replace: spec.GetReplace(),
-		Existing: spec.GetExisting(), ProbeUserAgent: spec.GetProbeUserAgent(), LeaseUntil: parent.GetLeaseUntil(), Catch: spec.GetCatch(),
+		LeaseUntil: parent.GetLeaseUntil(), Catch: spec.GetCatch(),
 		TargetHost: spec.GetTargetHost(), TargetPort: spec.GetTargetPort(), Metadata: parent.GetSpec().GetTelepresence().GetMetadata(),
 	}
 	if !spec.GetCarriers() {

@@ -24,7 +24,6 @@ import (
 	"trivet/internal/http/httpfilter"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
-	nodev1 "trivet/proto/trivet/node/v1"
 	sessionv1 "trivet/proto/trivet/session/v1"
 	"trivet/proto/trivet/session/v1/sessionsvc"
 )
@@ -159,7 +158,6 @@ func invalid(format string, args ...any) error {
 
 // validate checks the fields that the state machine would accept or misname.
 func validate(req *sessionv1.CreateInterceptRequest) error {
-	_, knownPolicy := nodev1.ExistingConnections_name[int32(req.GetExisting())]
 	switch {
 	case req.GetName() == "":
 		return invalid("name must not be empty")
@@ -169,8 +167,6 @@ func validate(req *sessionv1.CreateInterceptRequest) error {
 		return invalid("workload must not be empty")
 	case len(req.GetPorts()) == 0 && !req.GetReplace() && proto.Size(req.GetFilter()) == 0:
 		return invalid("ports must not be empty")
-	case !knownPolicy:
-		return invalid("unknown policy %d for existing connections", req.GetExisting())
 	case req.GetReplace() && (req.GetWiretap() || proto.Size(req.GetFilter()) > 0):
 		return invalid("filters and wiretaps need the application, so they cannot replace its container")
 	}
@@ -207,11 +203,8 @@ func toSpec(client *commandv1.ClientInfo, req *sessionv1.CreateInterceptRequest)
 		TargetHost:    cmp.Or(req.GetLocalAddress(), "127.0.0.1"),
 		ContainerName: req.GetContainer(), NoDefaultPort: len(req.GetPorts()) == 0, TryTargetPort: req.GetCatch() == nil,
 		Mechanism: "tcp", HeaderFilters: httpfilter.Headers(filter.GetHeaders(), filter.GetMethods(), filter.GetKey()), PathFilters: filter.GetPaths(),
-		Wiretap: req.GetWiretap(), Replace: req.GetReplace(), Existing: req.GetExisting(), ProbeUserAgent: req.GetProbeUserAgent(),
+		Wiretap: req.GetWiretap(), Replace: req.GetReplace(),
 		Carriers: true, Catch: req.GetCatch(),
-	}
-	if len(req.GetMetadata()) > 0 {
-		spec.Telepresence = &commandv1.TelepresenceOptions{Metadata: req.GetMetadata()}
 	}
 	if proto.Size(filter) > 0 {
 		spec.Mechanism = "http"

@@ -28,7 +28,7 @@ const (
 )
 
 var errCompatReplace = errs.New(codes.PermissionDenied, fsm.ReasonCompatNotAllowed, "a client without a certificate or a token may not replace a container").
-	WithHint("use `trivet intercept create --replace`, or ask an operator to set the chart value telepresence.allowReplace (compat.allowReplace in server.yaml)")
+	WithHint("use trivet's own client, or ask an operator to set the chart value telepresence.allowReplace (compat.allowReplace in server.yaml)")
 
 // IsDenied reports whether err is a definite refusal.
 func IsDenied(err error) bool {

@@ -14,7 +14,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	commandv1 "trivet/proto/trivet/command/v1"
-	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // InterceptRequests returns the permissions that an intercept needs.
@@ -23,9 +22,7 @@ func InterceptRequests(spec *commandv1.InterceptSpec) []Request {
 	if spec.GetWiretap() {
 		reqs = append(reqs, Request{spec.GetNamespace(), spec.GetWorkload(), Copy})
 	}
-	// A copy may move the application's connections between requests, but not reset them.
-	closesExisting := spec.GetExisting() == nodev1.ExistingConnections_EXISTING_CONNECTIONS_KILL
-	if !spec.GetWiretap() || spec.GetReplace() || closesExisting {
+	if !spec.GetWiretap() || spec.GetReplace() {
 		reqs = append(reqs, Request{spec.GetNamespace(), spec.GetWorkload(), Steal})
 	}
 	if spec.GetReplace() {

@@ -32,7 +32,7 @@ var (
 	}
 	omittedExcess = omission{
 		"there are too many Services, so some of these namespaces' are missing",
-		"choose the namespaces with --hosts-namespaces",
+		"name those that you need with --also-proxy NAME.NAMESPACE:PORT",
 	}
 	omittedTaken = omission{
 		"another session has these names, so they lead to its namespace or cluster",

@@ -36,13 +36,11 @@ const (
 type Command struct {
 	line line
 	run  *runLine // nil for Compose
-	// services are the Compose services that the user has chosen.
-	services []string
 }
 
 // ParseCommand returns a usage error unless args can join a session. first is set for the command
 // of "trivet run", with which the session begins and ends.
-func ParseCommand(args, services []string, first bool) (*Command, error) {
+func ParseCommand(args []string, first bool) (*Command, error) {
 	l, ok := splitLine(args)
 	switch {
 	case !ok:
@@ -55,7 +53,7 @@ func ParseCommand(args, services []string, first bool) (*Command, error) {
 		return nil, render.Usagef("only the docker command itself can join a session, without a wrapper or global flags").
 			WithHint("after --, use: %s; select the engine with DOCKER_HOST or DOCKER_CONTEXT", l.suggest())
 	}
-	c := &Command{line: l, services: services}
+	c := &Command{line: l}
 	detach := l.verb == "up" && slices.ContainsFunc(l.rest, func(arg string) bool { return arg == "-d" || arg == "--detach" || arg == "--wait" })
 	if !l.isCompose() {
 		var err error
@@ -72,8 +70,6 @@ func ParseCommand(args, services []string, first bool) (*Command, error) {
 			WithHint("start the session with trivet run --docker --detach, and then: trivet exec -- %s", l.suggest())
 	case c.Hostname() != "" && !first:
 		return nil, render.Usagef("--hostname cannot be used, because the containers of a session share the pod's name").WithHint("omit it")
-	case c.run != nil && len(services) > 0:
-		return nil, render.Usagef("--compose-service requires a command of Compose")
 	}
 	return c, nil
 }

@@ -53,7 +53,7 @@ func (j *Joined) prepareCompose(ctx context.Context, c *Command, env files.Envir
 	if err := yaml.Unmarshal(text, &m); err != nil {
 		return change, fmt.Errorf("parse the Compose model: %w", err)
 	}
-	j.Services, err = m.choose(c.services, j.session.Workload)
+	j.Services, err = m.choose(l.rest, j.session.Workload)
 	if err != nil {
 		return change, err
 	}
@@ -73,23 +73,21 @@ func (j *Joined) prepareCompose(ctx context.Context, c *Command, env files.Envir
 	return change, yaml.NewEncoder(file).Encode(m)
 }
 
-// choose returns the services that join: the services that the user has named, or else the one
-// that is named like the workload, or the only one.
-func (m *model) choose(named []string, workload string) ([]string, error) {
+// choose returns the services that join: the one that is named like the workload, or else those
+// among the arguments of the Compose command, or the only one.
+func (m *model) choose(args []string, workload string) ([]string, error) {
 	all := slices.Sorted(maps.Keys(m.Services))
-	if len(named) == 0 && len(all) == 1 {
+	named := slices.DeleteFunc(slices.Clone(all), func(name string) bool { return !slices.Contains(args, name) })
+	switch {
+	case slices.Contains(all, workload):
+		return []string{workload}, nil
+	case len(named) > 0:
+		return named, nil
+	case len(all) == 1:
 		return all, nil
 	}
-	if len(named) == 0 {
-		named = []string{workload}
-	}
-	for _, name := range named {
-		if !slices.Contains(all, name) {
-			return nil, render.Usagef("the Compose project has no service %s", name).
-				WithHint("before --, name the service that joins the session with --compose-service: one of %s", strings.Join(all, ", "))
-		}
-	}
-	return slices.Compact(slices.Sorted(slices.Values(named))), nil
+	return nil, render.Usagef("the Compose project has no service %s", workload).
+		WithHint("name the service that joins the session, as in 'docker compose up SERVICE': one of %s", strings.Join(all, ", "))
 }
 
 // takeChange moves the ports and the host names of s to c.
@@ -148,7 +146,7 @@ func (s *service) join(info Info, env files.Environment, report func(problem, hi
 		own, set := s.Environment[name]
 		return !set || fmt.Sprint(own) == defaults[name]
 	})
-	report("overrides variables of the workload", "to use the workload's values, name them in --allow-env of trivet run", hidden)
+	report("overrides variables of the workload", "to use the workload's values, name them in --env of trivet run", hidden)
 	s.Environment = merge(defaults, s.Environment, toMap(env.Overrides))
 }
 

@@ -53,7 +53,7 @@ func parseRun(args []string) (*runLine, error) {
 		args = rest
 	}
 	if len(args) == 0 {
-		return nil, render.Usagef("the container needs an image").WithHint("for example: trivet run -w web --docker -- -it alpine sh")
+		return nil, render.Usagef("the container needs an image").WithHint("for example: trivet run web --docker -- -it alpine sh")
 	}
 	r.args = append(r.args, args...)
 	return r, nil

@@ -106,7 +106,7 @@ func TestParseRefusesConflicts(t *testing.T) {
 		{"docker start db", false, "without trivet"},
 		{"psql", false, "docker run IMAGE psql"},
 	} {
-		_, err := ParseCommand(strings.Fields(tt.command), nil, tt.first)
+		_, err := ParseCommand(strings.Fields(tt.command), tt.first)
 		if got := describe(err); !strings.Contains(got, tt.want) || (got == "") != (tt.want == "") {
 			t.Errorf("%+v: got %q", tt, got)
 		}
@@ -114,7 +114,7 @@ func TestParseRefusesConflicts(t *testing.T) {
 }
 
 func TestVariablesReachNeitherArgumentsNorDocker(t *testing.T) {
-	c, err := ParseCommand(strings.Fields("docker run -d app"), nil, false)
+	c, err := ParseCommand(strings.Fields("docker run -d app"), false)
 	if err != nil {
 		t.Fatal(err)
 	}

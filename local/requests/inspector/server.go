@@ -156,6 +156,6 @@ func chooseOrigin(e *capture.Exchange, origins []capture.Origin) (index, rank in
 
 func errNoIntercept(e *capture.Exchange) error {
 	return errs.Errorf(codes.FailedPrecondition, "nothing on this machine intercepts port %d of %s/%s in %s", e.Port, e.Namespace, e.Workload, e.Cluster).
-		WithHint("start your program first, as in: trivet run -n %s -w %s -p LOCAL:%d -- COMMAND; or name its address: trivet requests replay ID --to PORT",
+		WithHint("start your program first, as in: trivet run -n %s %s -p LOCAL:%d -- COMMAND; or name its address: trivet requests replay ID --to PORT",
 			e.Namespace, e.Workload, e.Port)
 }

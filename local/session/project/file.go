@@ -78,7 +78,7 @@ func Load(path string, getenv func(string) string) (*File, error) {
 	}
 	root, err := readDocument(path)
 	if err != nil {
-		return nil, render.Usagef("%s: %w", path, err).WithHint("correct the file, or ignore it with --no-project")
+		return nil, render.Usagef("%s: %w", path, err).WithHint("correct the file, or ignore it with --project none")
 	}
 	f := &File{Path: path, getenv: getenv}
 	settings, err := f.parseMapping(root)

@@ -2,9 +2,7 @@ package project
 
 import (
 	"crypto/sha256"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -86,12 +84,4 @@ func (t Trust) Grant(sensitive []string) error {
 		return err
 	}
 	return fsutil.WriteFile(t.record, digest(sensitive), 0o600)
-}
-
-// Revoke removes the record, if there is one.
-func (t Trust) Revoke() error {
-	if err := os.Remove(t.record); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
 }

@@ -265,7 +265,7 @@ func TestDecideResolvesTarget(t *testing.T) {
 	p := decideFor(testPod(), nil, []*nodev1.Intercept{info})
 	want := forward.Target{
 		Intercept: "session:name", Client: "session", Container: "sidecar",
-		Addr: netip.MustParseAddrPort("127.0.0.1:3000"), Replace: true, Existing: killExisting,
+		Addr: netip.MustParseAddrPort("127.0.0.1:3000"), Replace: true,
 		Transport: forward.GRPCTunnel, Latency: 2 * time.Second,
 	}
 	if got := p.routes["session:name"]; got.Target != want || got.Port != tcpPort(7070) {

@@ -10,13 +10,6 @@ import (
 
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
-	nodev1 "trivet/proto/trivet/node/v1"
-)
-
-// The policies for connections that predate an intercept.
-const (
-	moveExisting = nodev1.ExistingConnections_EXISTING_CONNECTIONS_UNSPECIFIED
-	killExisting = nodev1.ExistingConnections_EXISTING_CONNECTIONS_KILL
 )
 
 const (
@@ -43,7 +36,7 @@ func (d *driver) handleExisting(r *routeState) string {
 	}
 	count, err := d.countExisting(rule)
 	action := "moved between requests"
-	if r.Existing == killExisting {
+	if r.Replace { // they would hang
 		action = "closed"
 		d.start(func(ctx context.Context) { d.resetExisting(ctx, to, rule) })
 	}
@@ -128,7 +121,7 @@ func connsToReset(conns []steal.ExistingConn, queued map[netip.AddrPort]bool) (d
 func (d *driver) setMovers() {
 	wanted := map[forward.Port][]*routeState{}
 	for _, r := range d.portRoutes() {
-		if r.inEffect && !d.overloaded && r.Existing == moveExisting && r.Port.Protocol == steal.TCP {
+		if r.inEffect && !d.overloaded && !r.Replace && r.Port.Protocol == steal.TCP {
 			wanted[r.Port] = append(wanted[r.Port], r)
 		}
 	}

@@ -14,21 +14,21 @@ import (
 
 func TestExistingConnections(t *testing.T) {
 	t.Parallel()
-	for mode, want := range map[nodev1.ExistingConnections]string{
-		moveExisting: "1 existing connection: moved between requests",
-		killExisting: "1 existing connection: closed",
+	for replace, want := range map[bool]string{
+		false: "1 existing connection: moved between requests",
+		true:  "1 existing connection: closed",
 	} {
-		t.Run(mode.String(), func(t *testing.T) {
+		t.Run(want, func(t *testing.T) {
 			t.Parallel()
 			r := newFixture(t, fixtureOptions{})
 			early := r.dial()
 			expectGreeting(t, early, "app")
-			r.activate(func(i *nodev1.Intercept) { i.Existing = mode })
+			r.activate(func(i *nodev1.Intercept) { i.Replace = replace })
 			message := r.manager.State().Verdicts["client-1:one"].GetMessage()
-			if !strings.HasSuffix(message, want) {
-				t.Errorf("review message = %q, want suffix %q", message, want)
+			if !strings.Contains(message, want) {
+				t.Errorf("review message = %q, want %q", message, want)
 			}
-			if mode == moveExisting {
+			if !replace {
 				expectEcho(t, early, "still here")
 				return
 			}

@@ -110,7 +110,7 @@ func TestOverloadedWholePortGoesToApplication(t *testing.T) {
 	load, monitor := newLoad(limit.Usage{})
 	r := newFixture(t, fixtureOptions{forwarder: forward.Config{Monitor: monitor}})
 	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
-	r.activate(func(i *nodev1.Intercept) { i.Existing = killExisting })
+	r.activate()
 	first := r.dial()
 	expectGreeting(t, first, "laptop")
 	load.Store(&limit.Usage{Descriptors: 1})
@@ -181,7 +181,7 @@ func TestUnknownOptionIsRefused(t *testing.T) {
 	t.Parallel()
 	for _, newer := range []func(*nodev1.Intercept){
 		func(i *nodev1.Intercept) { i.ProtoReflect().SetUnknown([]byte{0xf8, 0x7f, 1}) }, // field 2047
-		func(i *nodev1.Intercept) { i.Existing = 99 },
+		func(i *nodev1.Intercept) { i.State = 99 },
 	} {
 		r := newFixture(t, fixtureOptions{})
 		r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", newer))

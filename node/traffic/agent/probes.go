@@ -13,17 +13,10 @@ import (
 // watchProbes protects the probes on the given ports. That includes bypassed ports, where
 // probes must not count as missed connections.
 func (d *driver) watchProbes(ports map[forward.Port]portMode) error {
-	userAgents := map[forward.Port]string{}
-	for _, r := range d.usableRoutes() {
-		// Only the owner of a whole port may withhold requests from it.
-		if !r.SharesPort() {
-			userAgents[r.Port] = r.ProbeUserAgent
-		}
-	}
 	answered, watched := d.answeredPorts(), map[uint16]probes.Port{}
 	for port := range ports {
 		if port.Protocol == steal.TCP {
-			watched[port.Number] = probes.Port{Answered: answered[port], UserAgent: userAgents[port]}
+			watched[port.Number] = probes.Port{Answered: answered[port]}
 		}
 	}
 	if err := d.pod.WatchProbes(watched); err != nil {
@@ -87,8 +80,5 @@ func (d *driver) warnOwner(r *routeState) {
 	}
 	if r.notPaused != nil {
 		d.pod.Warn(r.Target, forward.Warning{Message: fmt.Sprintf("container %q is not paused, because %v", r.target().Container, r.notPaused)})
-	}
-	if r.SharesPort() && r.ProbeUserAgent != "" {
-		d.pod.Warn(r.Target, forward.Warning{Message: "the probe User-Agent has no effect on a filter or a wiretap"})
 	}
 }

@@ -105,16 +105,13 @@ func TestForwardedProbeReachesApplication(t *testing.T) {
 	p.expect("app", p.kubelet, "POD:8000/both")
 }
 
-func TestProbeUserAgent(t *testing.T) {
+func TestPodWithoutProbesIsNotParsed(t *testing.T) {
 	p := newProbedPod(t, probedOptions{})
 	p.activate(native)
 	p.expect("laptop", p.kubelet, "POD:8000/")
 	if n := p.metric("trivet_node_http_requests_total", "none"); n != 0 {
 		t.Errorf("parsed %v requests without any probe, want 0", n)
 	}
-	p.activate(native, func(i *nodev1.Intercept) { i.ProbeUserAgent = "kube-probe/" })
-	p.expect("app", p.curl, "POD:8080/", "-A", "kube-probe/1.30")
-	p.expect("laptop", p.curl, "POD:8080/")
 }
 
 // newExhaustedMonitor returns the monitor of a node that never has a descriptor to spare.

@@ -93,10 +93,7 @@ func resolveRule(pod *workload.Pod, in *nodev1.Intercept) (r forward.Rule, err e
 func newTarget(in *nodev1.Intercept) forward.Target {
 	t := forward.Target{
 		Intercept: in.GetId(), CreateRevision: in.GetCreateRevision(), Client: in.GetSessionId(),
-		Replace: in.GetReplace(), Existing: in.GetExisting(), ProbeUserAgent: in.GetProbeUserAgent(),
-	}
-	if t.Replace {
-		t.Existing = killExisting // they would hang
+		Replace: in.GetReplace(),
 	}
 	if tunnel := in.GetGrpcTunnel(); tunnel != nil {
 		t.Transport = forward.GRPCTunnel

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"trivet/node/traffic/steal"
-	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // Port identifies a TCP or UDP port of a pod.
@@ -50,10 +49,6 @@ type Target struct {
 	Transport Transport
 	// Replace disables the fallback to the application.
 	Replace bool
-	// ProbeUserAgent, if set, is the User-Agent prefix of requests that the owner declines.
-	ProbeUserAgent string
-	// Existing is the policy for connections established before the intercept.
-	Existing nodev1.ExistingConnections
 	// Latency and DialTimeout are the settings of a GRPCTunnel.
 	Latency, DialTimeout time.Duration
 }

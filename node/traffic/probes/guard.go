@@ -80,8 +80,6 @@ type hostState struct {
 type Port struct {
 	// Answered makes the node answer the probes instead of the application.
 	Answered bool
-	// UserAgent, if set, is the User-Agent prefix of further probes from any caller.
-	UserAgent string
 }
 
 // portState is the immutable state of a watched port.
@@ -131,7 +129,7 @@ func (g *Guard) Watch(ports map[uint16]Port) error {
 }
 
 func (g *Guard) newPortState(number uint16, ports map[uint16]Port) *portState {
-	s := &portState{answered: ports[number].Answered, rules: g.deriveRules(number, ports[number].UserAgent)}
+	s := &portState{answered: ports[number].Answered, rules: g.deriveRules(number)}
 	for _, p := range g.probes {
 		direct := p.GetPort() == int32(number)
 		s.probed = s.probed || direct

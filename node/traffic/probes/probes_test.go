@@ -63,7 +63,7 @@ func TestRulesDoNotGrowWithProbes(t *testing.T) {
 		probe := &nodev1.Probe{Kind: nodev1.Probe_KIND_HTTPS, Port: 1, Path: "/" + strings.Repeat("a", i)}
 		pod.Containers = append(pod.Containers, workload.Container{Spec: &nodev1.ContainerSpec{Probes: []*nodev1.Probe{probe}}})
 	}
-	if got, want := len(NewGuard(pod, nil).deriveRules(80, "")), len(kubeletAgents)+maxGuesses; got != want {
+	if got, want := len(NewGuard(pod, nil).deriveRules(80)), len(kubeletAgents)+maxGuesses; got != want {
 		t.Errorf("a port has %d rules, want %d", got, want)
 	}
 }
@@ -77,7 +77,7 @@ func TestCommandPaths(t *testing.T) {
 		"/usr/bin/pg_isready -h localhost":                       nil,
 	} {
 		var got []string
-		for _, r := range (&Guard{guesses: commandPaths([]string{"sh", "-c", command})}).deriveRules(8080, "") {
+		for _, r := range (&Guard{guesses: commandPaths([]string{"sh", "-c", command})}).deriveRules(8080) {
 			got = append(got, r.path)
 		}
 		if !slices.Equal(got, want) {

@@ -68,17 +68,17 @@ func (g *Guard) HasRules(port uint16) bool {
 // [Guard.RouteTLS].
 func (g *Guard) MayCarryProbes(src, dst netip.AddrPort) bool {
 	s := g.lookupPort(dst.Port())
-	return s != nil && slices.ContainsFunc(s.rules, func(r rule) bool { return r.anyCaller || isPodLocal(src, dst) })
+	return s != nil && len(s.rules) > 0 && isPodLocal(src, dst)
 }
 
 // RouteRequest is like [Guard.RouteConn] for one request.
 func (g *Guard) RouteRequest(req *http1.Request, src, dst netip.AddrPort) *Route {
 	s := g.lookupPort(dst.Port())
-	if s == nil {
+	if s == nil || !isPodLocal(src, dst) {
 		return nil
 	}
 	for _, r := range s.rules {
-		if (r.anyCaller || isPodLocal(src, dst)) && r.matches(req) && (!r.duringExec || g.isExecWaiting()) {
+		if r.matches(req) && (!r.duringExec || g.isExecWaiting()) {
 			return &Route{s.answered, forwardedWarning(r.subject)}
 		}
 	}

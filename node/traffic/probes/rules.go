@@ -39,8 +39,6 @@ var urlPattern = regexp.MustCompile(`(?:https?://[^\s/:'"\[]+|localhost|127\.0\.
 type rule struct {
 	// agent is a prefix of the User-Agent, and path the whole path. One of them is set.
 	agent, path string
-	// anyCaller extends the rule to callers outside the pod.
-	anyCaller bool
 	// duringExec restricts the rule to the time when an exec probe is waiting for
 	// another port.
 	duringExec bool
@@ -66,12 +64,9 @@ type guess struct {
 	direct uint16
 }
 
-// deriveRules returns the rules for Port.UserAgent and for the probes that may
+// deriveRules returns the rules for the probes that may
 // reach port through a proxy, the certain rules first.
-func (g *Guard) deriveRules(port uint16, extraAgent string) (rules []rule) {
-	if extraAgent != "" {
-		rules = append(rules, rule{agent: extraAgent, anyCaller: true})
-	}
+func (g *Guard) deriveRules(port uint16) (rules []rule) {
 	// A transparent proxy also forwards the probes of port itself.
 	if slices.ContainsFunc(g.probes, sendsRequest) {
 		for _, agent := range kubeletAgents {

@@ -7,6 +7,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"sync"
@@ -18,7 +19,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// An Event is one line of output from "trivet intercept create -o jsonl".
+// An Event is one line of output from "trivet intercept -o jsonl".
 type Event struct {
 	Event      string    `json:"event"`
 	Time       time.Time `json:"time"`
@@ -42,7 +43,7 @@ type Event struct {
 	Count      uint64    `json:"count"`
 }
 
-// An Intercept is a running "trivet intercept create" command.
+// An Intercept is a running "trivet intercept" command.
 type Intercept struct {
 	*Process
 	Name string
@@ -81,7 +82,7 @@ func (e *eventLog) Write(p []byte) (int, error) {
 	}
 }
 
-// InterceptOptions are the arguments of "trivet intercept create".
+// InterceptOptions are the arguments of "trivet intercept".
 type InterceptOptions struct {
 	// Name is the intercept's name. Port is the workload port, by default PortName.
 	Name, Port string
@@ -91,6 +92,8 @@ type InterceptOptions struct {
 	Attach int
 	// LocalPort receives the intercepted traffic.
 	LocalPort int
+	// Own keeps the default of the CLI. Otherwise, --all applies unless Args choose the requests.
+	Own bool
 	// Args are appended to the command line.
 	Args []string
 }
@@ -100,11 +103,24 @@ func (o InterceptOptions) args(c *Cluster) []string {
 	if port == "" {
 		port = PortName
 	}
-	args := []string{"intercept", "create", o.Name, "--workload", Workload, "--port", strconv.Itoa(o.LocalPort) + ":" + port, "-o", "jsonl"}
+	args := []string{"intercept", Workload, "--name", o.Name, "--port", strconv.Itoa(o.LocalPort) + ":" + port, "-o", "jsonl"}
 	if c.CLINet == nil {
-		args = append(args, "--attach", c.Dev.Addresses[o.Attach])
+		for _, address := range slices.Concat(c.Dev.Addresses[o.Attach:], c.Dev.Addresses[:o.Attach]) {
+			args = append(args, "--server", address)
+		}
 	}
-	return append(args, o.Args...)
+	if o.Own {
+		return append(args, o.Args...)
+	}
+	return append(args, WithAll(o.Args)...)
+}
+
+// WithAll adds --all to the flags of an intercept, unless they have an HTTP condition.
+func WithAll(flags []string) []string {
+	if slices.ContainsFunc(flags, regexp.MustCompile(`^(-H|-X|--header|--route|--method|--key)(=|$)`).MatchString) {
+		return flags
+	}
+	return append([]string{"--all"}, flags...)
 }
 
 // StartIntercept starts an intercept without waiting for it to become active. The

@@ -64,7 +64,7 @@ intercept() {
   await prints application request
   trivet policy set shop --namespaces shop --allow steal,connect,env,files
   busybox httpd -p 127.0.0.1:9090 -h /srv/laptop
-  trivet intercept create -w api -p 9090:http --env-file env --mount volumes &
+  trivet intercept api --all -p 9090:http --env-file env --mount volumes &
   client=$!
   await prints laptop request
   await grep -q COLOR env

@@ -32,7 +32,7 @@ var (
 	// commandRoles also applies to subcommands. The default is readerRoles.
 	commandRoles = map[string][]client.Role{
 		"debug":            debugRoles,
-		"intercept create": developerRoles,
+		"intercept":        developerRoles,
 		"intercept delete": developerRoles,
 		"module histogram": rowRoles,
 		"module profile":   rowRoles,

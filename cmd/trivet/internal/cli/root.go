@@ -31,8 +31,8 @@ modules on nodes, and streams node logs and kernel traces:
   trivet top -n shop
   trivet profile -w checkout
   trivet workload list
-  trivet intercept create checkout --port 8080 -- go run .
-  trivet run -w checkout -- psql -h postgres
+  trivet intercept checkout --port 8080 -- go run .
+  trivet run checkout -- psql -h postgres
 
 On Kubernetes, a kubeconfig is all you need. Elsewhere, run "trivet login".
 Each global flag can also be set in the environment, as in TRIVET_CONTEXT.

@@ -27,7 +27,7 @@ var Commands = append([]cli.Factory{
 	doctor.NewCommand,
 	admin.NewIdentityCommand,
 	intercept.NewCommand,
-	intercept.NewProjectCommand,
+
 	login.NewCommand,
 	newModuleCommand,
 	admin.NewNodeCommand,

@@ -230,7 +230,7 @@ List the services, catch an order that fails, and call one service from another:
 
   trivet workload list
   trivet requests catch -w inventory --status 5xx
-  trivet run -w frontend --network proxy -- curl -s http://checkout:8080/prices
+  trivet run frontend --network proxy -- curl -s http://checkout:8080/prices
 `
 )
 

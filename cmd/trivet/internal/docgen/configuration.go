@@ -139,10 +139,10 @@ func isSection(n *yaml.Node) bool {
 // projectTable lists the flags that trivet.yaml may set.
 func projectTable() string {
 	root := newRoot(io.Discard)
-	allowed, usage := intercept.ProjectKeys(root), map[string]string{}
+	allowed, usage := intercept.ProjectKeys(root), map[string]string{"workload": "The workload, unless the command names one"}
 	for _, cmd := range append(descendants(root), root) {
-		// Only the commands that read trivet.yaml have --no-project.
-		if cmd != root && cmd.Flags().Lookup("no-project") == nil {
+		// Only the commands that read trivet.yaml have --trust.
+		if cmd != root && cmd.Flags().Lookup("trust") == nil {
 			continue
 		}
 		for _, f := range ownFlags(cmd) {

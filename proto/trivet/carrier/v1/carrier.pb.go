@@ -2136,11 +2136,9 @@ func (x *WatchPodGrantsResponse) GetStartCommand() string {
 type WatchHostsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The namespace of the pod. Required.
-	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Up to 64 further namespaces. The default is all.
-	OtherNamespaces []string `protobuf:"bytes,2,rep,name=other_namespaces,json=otherNamespaces,proto3" json:"other_namespaces,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	Namespace     string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WatchHostsRequest) Reset() {
@@ -2178,13 +2176,6 @@ func (x *WatchHostsRequest) GetNamespace() string {
 		return x.Namespace
 	}
 	return ""
-}
-
-func (x *WatchHostsRequest) GetOtherNamespaces() []string {
-	if x != nil {
-		return x.OtherNamespaces
-	}
-	return nil
 }
 
 // WatchHostsResponse replaces all earlier responses.
@@ -3525,10 +3516,9 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\rstart_command\x18\v \x01(\tR\fstartCommand\x1aU\n" +
 	"\vDeniedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
-	"\x05value\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\x05value:\x028\x01\"\\\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\x05value:\x028\x01\"1\n" +
 	"\x11WatchHostsRequest\x12\x1c\n" +
-	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12)\n" +
-	"\x10other_namespaces\x18\x02 \x03(\tR\x0fotherNamespaces\"\x90\x01\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\"\x90\x01\n" +
 	"\x12WatchHostsResponse\x12\x16\n" +
 	"\x06domain\x18\x01 \x01(\tR\x06domain\x12-\n" +
 	"\x05hosts\x18\x02 \x03(\v2\x17.trivet.carrier.v1.HostR\x05hosts\x123\n" +

@@ -373,9 +373,7 @@ type InterceptSpec struct {
 	HeaderFilters map[string]string `protobuf:"bytes,27,rep,name=header_filters,json=headerFilters,proto3" json:"header_filters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	PathFilters   []string          `protobuf:"bytes,28,rep,name=path_filters,json=pathFilters,proto3" json:"path_filters,omitempty"`
 	// If no port is named and the workload has no default, try target_port.
-	TryTargetPort  bool                   `protobuf:"varint,29,opt,name=try_target_port,json=tryTargetPort,proto3" json:"try_target_port,omitempty"`
-	Existing       v1.ExistingConnections `protobuf:"varint,30,opt,name=existing,proto3,enum=trivet.node.v1.ExistingConnections" json:"existing,omitempty"`
-	ProbeUserAgent string                 `protobuf:"bytes,31,opt,name=probe_user_agent,json=probeUserAgent,proto3" json:"probe_user_agent,omitempty"`
+	TryTargetPort bool `protobuf:"varint,29,opt,name=try_target_port,json=tryTargetPort,proto3" json:"try_target_port,omitempty"`
 	// Connections reach the client on carriers, and not through the gRPC tunnel.
 	Carriers     bool                 `protobuf:"varint,32,opt,name=carriers,proto3" json:"carriers,omitempty"`
 	Telepresence *TelepresenceOptions `protobuf:"bytes,33,opt,name=telepresence,proto3" json:"telepresence,omitempty"`
@@ -585,20 +583,6 @@ func (x *InterceptSpec) GetTryTargetPort() bool {
 		return x.TryTargetPort
 	}
 	return false
-}
-
-func (x *InterceptSpec) GetExisting() v1.ExistingConnections {
-	if x != nil {
-		return x.Existing
-	}
-	return v1.ExistingConnections(0)
-}
-
-func (x *InterceptSpec) GetProbeUserAgent() string {
-	if x != nil {
-		return x.ProbeUserAgent
-	}
-	return ""
 }
 
 func (x *InterceptSpec) GetCarriers() bool {
@@ -1191,7 +1175,7 @@ const file_trivet_command_v1_sessions_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1ai\n" +
 	"\x0fContainersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12@\n" +
-	"\x05value\x18\x02 \x01(\v2*.trivet.command.v1.AgentInfo.ContainerInfoR\x05value:\x028\x01\"\xe3\t\n" +
+	"\x05value\x18\x02 \x01(\v2*.trivet.command.v1.AgentInfo.ContainerInfoR\x05value:\x028\x01\"\xf8\b\n" +
 	"\rInterceptSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x1a\n" +
@@ -1221,9 +1205,7 @@ const file_trivet_command_v1_sessions_proto_rawDesc = "" +
 	"\awiretap\x18\x1a \x01(\bR\awiretap\x12Z\n" +
 	"\x0eheader_filters\x18\x1b \x03(\v23.trivet.command.v1.InterceptSpec.HeaderFiltersEntryR\rheaderFilters\x12!\n" +
 	"\fpath_filters\x18\x1c \x03(\tR\vpathFilters\x12&\n" +
-	"\x0ftry_target_port\x18\x1d \x01(\bR\rtryTargetPort\x12?\n" +
-	"\bexisting\x18\x1e \x01(\x0e2#.trivet.node.v1.ExistingConnectionsR\bexisting\x12(\n" +
-	"\x10probe_user_agent\x18\x1f \x01(\tR\x0eprobeUserAgent\x12\x1a\n" +
+	"\x0ftry_target_port\x18\x1d \x01(\bR\rtryTargetPort\x12\x1a\n" +
 	"\bcarriers\x18  \x01(\bR\bcarriers\x12J\n" +
 	"\ftelepresence\x18! \x01(\v2&.trivet.command.v1.TelepresenceOptionsR\ftelepresence\x12\x19\n" +
 	"\bpod_name\x18\" \x01(\tR\apodName\x12#\n" +
@@ -1334,31 +1316,29 @@ var file_trivet_command_v1_sessions_proto_goTypes = []any{
 	nil,                             // 16: trivet.command.v1.Review.MetadataEntry
 	nil,                             // 17: trivet.command.v1.Review.EnvironmentEntry
 	nil,                             // 18: trivet.command.v1.Review.MountsEntry
-	(v1.ExistingConnections)(0),     // 19: trivet.node.v1.ExistingConnections
-	(*v1.Catch)(nil),                // 20: trivet.node.v1.Catch
+	(*v1.Catch)(nil),                // 19: trivet.node.v1.Catch
 }
 var file_trivet_command_v1_sessions_proto_depIdxs = []int32{
 	7,  // 0: trivet.command.v1.AgentInfo.mechanisms:type_name -> trivet.command.v1.AgentInfo.Mechanism
 	9,  // 1: trivet.command.v1.AgentInfo.environment:type_name -> trivet.command.v1.AgentInfo.EnvironmentEntry
 	10, // 2: trivet.command.v1.AgentInfo.containers:type_name -> trivet.command.v1.AgentInfo.ContainersEntry
 	13, // 3: trivet.command.v1.InterceptSpec.header_filters:type_name -> trivet.command.v1.InterceptSpec.HeaderFiltersEntry
-	19, // 4: trivet.command.v1.InterceptSpec.existing:type_name -> trivet.node.v1.ExistingConnections
-	4,  // 5: trivet.command.v1.InterceptSpec.telepresence:type_name -> trivet.command.v1.TelepresenceOptions
-	20, // 6: trivet.command.v1.InterceptSpec.catch:type_name -> trivet.node.v1.Catch
-	14, // 7: trivet.command.v1.TelepresenceOptions.metadata:type_name -> trivet.command.v1.TelepresenceOptions.MetadataEntry
-	0,  // 8: trivet.command.v1.Review.disposition:type_name -> trivet.command.v1.Disposition
-	15, // 9: trivet.command.v1.Review.headers:type_name -> trivet.command.v1.Review.HeadersEntry
-	16, // 10: trivet.command.v1.Review.metadata:type_name -> trivet.command.v1.Review.MetadataEntry
-	17, // 11: trivet.command.v1.Review.environment:type_name -> trivet.command.v1.Review.EnvironmentEntry
-	18, // 12: trivet.command.v1.Review.mounts:type_name -> trivet.command.v1.Review.MountsEntry
-	11, // 13: trivet.command.v1.AgentInfo.ContainerInfo.environment:type_name -> trivet.command.v1.AgentInfo.ContainerInfo.EnvironmentEntry
-	12, // 14: trivet.command.v1.AgentInfo.ContainerInfo.mounts:type_name -> trivet.command.v1.AgentInfo.ContainerInfo.MountsEntry
-	8,  // 15: trivet.command.v1.AgentInfo.ContainersEntry.value:type_name -> trivet.command.v1.AgentInfo.ContainerInfo
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	4,  // 4: trivet.command.v1.InterceptSpec.telepresence:type_name -> trivet.command.v1.TelepresenceOptions
+	19, // 5: trivet.command.v1.InterceptSpec.catch:type_name -> trivet.node.v1.Catch
+	14, // 6: trivet.command.v1.TelepresenceOptions.metadata:type_name -> trivet.command.v1.TelepresenceOptions.MetadataEntry
+	0,  // 7: trivet.command.v1.Review.disposition:type_name -> trivet.command.v1.Disposition
+	15, // 8: trivet.command.v1.Review.headers:type_name -> trivet.command.v1.Review.HeadersEntry
+	16, // 9: trivet.command.v1.Review.metadata:type_name -> trivet.command.v1.Review.MetadataEntry
+	17, // 10: trivet.command.v1.Review.environment:type_name -> trivet.command.v1.Review.EnvironmentEntry
+	18, // 11: trivet.command.v1.Review.mounts:type_name -> trivet.command.v1.Review.MountsEntry
+	11, // 12: trivet.command.v1.AgentInfo.ContainerInfo.environment:type_name -> trivet.command.v1.AgentInfo.ContainerInfo.EnvironmentEntry
+	12, // 13: trivet.command.v1.AgentInfo.ContainerInfo.mounts:type_name -> trivet.command.v1.AgentInfo.ContainerInfo.MountsEntry
+	8,  // 14: trivet.command.v1.AgentInfo.ContainersEntry.value:type_name -> trivet.command.v1.AgentInfo.ContainerInfo
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_sessions_proto_init() }

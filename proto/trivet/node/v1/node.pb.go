@@ -23,56 +23,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ExistingConnections is a policy for the connections that were established with
-// the application before an intercept began.
-type ExistingConnections int32
-
-const (
-	// They are moved to the intercept between requests. Streams stay with the application.
-	ExistingConnections_EXISTING_CONNECTIONS_UNSPECIFIED ExistingConnections = 0
-	// They are closed at once.
-	ExistingConnections_EXISTING_CONNECTIONS_KILL ExistingConnections = 1
-)
-
-// Enum value maps for ExistingConnections.
-var (
-	ExistingConnections_name = map[int32]string{
-		0: "EXISTING_CONNECTIONS_UNSPECIFIED",
-		1: "EXISTING_CONNECTIONS_KILL",
-	}
-	ExistingConnections_value = map[string]int32{
-		"EXISTING_CONNECTIONS_UNSPECIFIED": 0,
-		"EXISTING_CONNECTIONS_KILL":        1,
-	}
-)
-
-func (x ExistingConnections) Enum() *ExistingConnections {
-	p := new(ExistingConnections)
-	*p = x
-	return p
-}
-
-func (x ExistingConnections) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (ExistingConnections) Descriptor() protoreflect.EnumDescriptor {
-	return file_trivet_node_v1_node_proto_enumTypes[0].Descriptor()
-}
-
-func (ExistingConnections) Type() protoreflect.EnumType {
-	return &file_trivet_node_v1_node_proto_enumTypes[0]
-}
-
-func (x ExistingConnections) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use ExistingConnections.Descriptor instead.
-func (ExistingConnections) EnumDescriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{0}
-}
-
 // PodState is the state of an intercept in one pod.
 type PodState int32
 
@@ -114,11 +64,11 @@ func (x PodState) String() string {
 }
 
 func (PodState) Descriptor() protoreflect.EnumDescriptor {
-	return file_trivet_node_v1_node_proto_enumTypes[1].Descriptor()
+	return file_trivet_node_v1_node_proto_enumTypes[0].Descriptor()
 }
 
 func (PodState) Type() protoreflect.EnumType {
-	return &file_trivet_node_v1_node_proto_enumTypes[1]
+	return &file_trivet_node_v1_node_proto_enumTypes[0]
 }
 
 func (x PodState) Number() protoreflect.EnumNumber {
@@ -127,7 +77,7 @@ func (x PodState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PodState.Descriptor instead.
 func (PodState) EnumDescriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{1}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{0}
 }
 
 // State says what the pods of the workload should do.
@@ -176,11 +126,11 @@ func (x Intercept_State) String() string {
 }
 
 func (Intercept_State) Descriptor() protoreflect.EnumDescriptor {
-	return file_trivet_node_v1_node_proto_enumTypes[2].Descriptor()
+	return file_trivet_node_v1_node_proto_enumTypes[1].Descriptor()
 }
 
 func (Intercept_State) Type() protoreflect.EnumType {
-	return &file_trivet_node_v1_node_proto_enumTypes[2]
+	return &file_trivet_node_v1_node_proto_enumTypes[1]
 }
 
 func (x Intercept_State) Number() protoreflect.EnumNumber {
@@ -241,11 +191,11 @@ func (x Probe_Kind) String() string {
 }
 
 func (Probe_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_trivet_node_v1_node_proto_enumTypes[3].Descriptor()
+	return file_trivet_node_v1_node_proto_enumTypes[2].Descriptor()
 }
 
 func (Probe_Kind) Type() protoreflect.EnumType {
-	return &file_trivet_node_v1_node_proto_enumTypes[3]
+	return &file_trivet_node_v1_node_proto_enumTypes[2]
 }
 
 func (x Probe_Kind) Number() protoreflect.EnumNumber {
@@ -1013,10 +963,6 @@ type Intercept struct {
 	Wiretap bool `protobuf:"varint,13,opt,name=wiretap,proto3" json:"wiretap,omitempty"`
 	// Whether the container is paused.
 	Replace bool `protobuf:"varint,14,opt,name=replace,proto3" json:"replace,omitempty"`
-	// What happens to the connections that are already established.
-	Existing ExistingConnections `protobuf:"varint,15,opt,name=existing,proto3,enum=trivet.node.v1.ExistingConnections" json:"existing,omitempty"`
-	// HTTP requests whose User-Agent starts with this stay with the application.
-	ProbeUserAgent string `protobuf:"bytes,16,opt,name=probe_user_agent,json=probeUserAgent,proto3" json:"probe_user_agent,omitempty"`
 	// When the node must end the intercept by itself, in Unix nanoseconds on the
 	// manager's clock, or 0 for never.
 	LeaseUntil int64 `protobuf:"varint,17,opt,name=lease_until,json=leaseUntil,proto3" json:"lease_until,omitempty"`
@@ -1168,20 +1114,6 @@ func (x *Intercept) GetReplace() bool {
 		return x.Replace
 	}
 	return false
-}
-
-func (x *Intercept) GetExisting() ExistingConnections {
-	if x != nil {
-		return x.Existing
-	}
-	return ExistingConnections_EXISTING_CONNECTIONS_UNSPECIFIED
-}
-
-func (x *Intercept) GetProbeUserAgent() string {
-	if x != nil {
-		return x.ProbeUserAgent
-	}
-	return ""
 }
 
 func (x *Intercept) GetLeaseUntil() int64 {
@@ -3433,7 +3365,8 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"intercepts\x18\x05 \x03(\v2\x19.trivet.node.v1.InterceptR\n" +
 	"intercepts\x12\x19\n" +
-	"\bapi_port\x18\x06 \x01(\rR\aapiPort\"\xb0\v\n" +
+	"\bapi_port\x18\x06 \x01(\rR\aapiPort\"\xc5\n" +
+	"\n" +
 	"\tIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
 	"\n" +
@@ -3450,9 +3383,7 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\x0eheader_filters\x18\v \x03(\v2,.trivet.node.v1.Intercept.HeaderFiltersEntryR\rheaderFilters\x12!\n" +
 	"\fpath_filters\x18\f \x03(\tR\vpathFilters\x12\x18\n" +
 	"\awiretap\x18\r \x01(\bR\awiretap\x12\x18\n" +
-	"\areplace\x18\x0e \x01(\bR\areplace\x12?\n" +
-	"\bexisting\x18\x0f \x01(\x0e2#.trivet.node.v1.ExistingConnectionsR\bexisting\x12(\n" +
-	"\x10probe_user_agent\x18\x10 \x01(\tR\x0eprobeUserAgent\x12\x1f\n" +
+	"\areplace\x18\x0e \x01(\bR\areplace\x12\x1f\n" +
 	"\vlease_until\x18\x11 \x01(\x03R\n" +
 	"leaseUntil\x12\x1f\n" +
 	"\vtarget_host\x18\x12 \x01(\tR\n" +
@@ -3658,10 +3589,7 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\rHealthProblem\x12\x14\n" +
 	"\x05check\x18\x01 \x01(\tR\x05check\x12\x1a\n" +
 	"\bcritical\x18\x02 \x01(\bR\bcritical\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage*Z\n" +
-	"\x13ExistingConnections\x12$\n" +
-	" EXISTING_CONNECTIONS_UNSPECIFIED\x10\x00\x12\x1d\n" +
-	"\x19EXISTING_CONNECTIONS_KILL\x10\x01*m\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage*m\n" +
 	"\bPodState\x12\x19\n" +
 	"\x15POD_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11POD_STATE_PENDING\x10\x01\x12\x19\n" +
@@ -3680,120 +3608,118 @@ func file_trivet_node_v1_node_proto_rawDescGZIP() []byte {
 	return file_trivet_node_v1_node_proto_rawDescData
 }
 
-var file_trivet_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_trivet_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
 var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_trivet_node_v1_node_proto_goTypes = []any{
-	(ExistingConnections)(0),        // 0: trivet.node.v1.ExistingConnections
-	(PodState)(0),                   // 1: trivet.node.v1.PodState
-	(Intercept_State)(0),            // 2: trivet.node.v1.Intercept.State
-	(Probe_Kind)(0),                 // 3: trivet.node.v1.Probe.Kind
-	(*Fence)(nil),                   // 4: trivet.node.v1.Fence
-	(*NodeReport)(nil),              // 5: trivet.node.v1.NodeReport
-	(*NodeHello)(nil),               // 6: trivet.node.v1.NodeHello
-	(*Workloads)(nil),               // 7: trivet.node.v1.Workloads
-	(*Workload)(nil),                // 8: trivet.node.v1.Workload
-	(*Pod)(nil),                     // 9: trivet.node.v1.Pod
-	(*Container)(nil),               // 10: trivet.node.v1.Container
-	(*ContainerPort)(nil),           // 11: trivet.node.v1.ContainerPort
-	(*DesiredState)(nil),            // 12: trivet.node.v1.DesiredState
-	(*Intercept)(nil),               // 13: trivet.node.v1.Intercept
-	(*Catch)(nil),                   // 14: trivet.node.v1.Catch
-	(*GrpcTunnel)(nil),              // 15: trivet.node.v1.GrpcTunnel
-	(*AgentReport)(nil),             // 16: trivet.node.v1.AgentReport
-	(*Agent)(nil),                   // 17: trivet.node.v1.Agent
-	(*ContainerExport)(nil),         // 18: trivet.node.v1.ContainerExport
-	(*AgentSession)(nil),            // 19: trivet.node.v1.AgentSession
-	(*EndAgentRequest)(nil),         // 20: trivet.node.v1.EndAgentRequest
-	(*EndAgentResponse)(nil),        // 21: trivet.node.v1.EndAgentResponse
-	(*ReviewInterceptRequest)(nil),  // 22: trivet.node.v1.ReviewInterceptRequest
-	(*ReviewInterceptResponse)(nil), // 23: trivet.node.v1.ReviewInterceptResponse
-	(*LogLevel)(nil),                // 24: trivet.node.v1.LogLevel
-	(*AgentAssignment)(nil),         // 25: trivet.node.v1.AgentAssignment
-	(*PodSpec)(nil),                 // 26: trivet.node.v1.PodSpec
-	(*ContainerSpec)(nil),           // 27: trivet.node.v1.ContainerSpec
-	(*Probe)(nil),                   // 28: trivet.node.v1.Probe
-	(*VolumeMount)(nil),             // 29: trivet.node.v1.VolumeMount
-	(*AdmitClientRequest)(nil),      // 30: trivet.node.v1.AdmitClientRequest
-	(*AdmitClientResponse)(nil),     // 31: trivet.node.v1.AdmitClientResponse
-	(*ListPodOwnersRequest)(nil),    // 32: trivet.node.v1.ListPodOwnersRequest
-	(*ListPodOwnersResponse)(nil),   // 33: trivet.node.v1.ListPodOwnersResponse
-	(*PodOwner)(nil),                // 34: trivet.node.v1.PodOwner
-	(*ResolvePeersRequest)(nil),     // 35: trivet.node.v1.ResolvePeersRequest
-	(*PeerQuery)(nil),               // 36: trivet.node.v1.PeerQuery
-	(*ResolvePeersResponse)(nil),    // 37: trivet.node.v1.ResolvePeersResponse
-	(*PeerAnswer)(nil),              // 38: trivet.node.v1.PeerAnswer
-	(*PeerOwner)(nil),               // 39: trivet.node.v1.PeerOwner
-	(*Drain)(nil),                   // 40: trivet.node.v1.Drain
-	(*DrainResult)(nil),             // 41: trivet.node.v1.DrainResult
-	(*ReportHealthRequest)(nil),     // 42: trivet.node.v1.ReportHealthRequest
-	(*TrafficSample)(nil),           // 43: trivet.node.v1.TrafficSample
-	(*InterceptCounts)(nil),         // 44: trivet.node.v1.InterceptCounts
-	(*ReportHealthResponse)(nil),    // 45: trivet.node.v1.ReportHealthResponse
-	(*HealthProblem)(nil),           // 46: trivet.node.v1.HealthProblem
-	nil,                             // 47: trivet.node.v1.NodeHello.LabelsEntry
-	nil,                             // 48: trivet.node.v1.Container.EnvironmentEntry
-	nil,                             // 49: trivet.node.v1.Intercept.PodsEntry
-	nil,                             // 50: trivet.node.v1.Intercept.HeaderFiltersEntry
-	nil,                             // 51: trivet.node.v1.Intercept.MetadataEntry
-	nil,                             // 52: trivet.node.v1.Intercept.BypassingEntry
-	nil,                             // 53: trivet.node.v1.Agent.ContainersEntry
-	nil,                             // 54: trivet.node.v1.ContainerExport.EnvironmentEntry
-	nil,                             // 55: trivet.node.v1.Probe.HeadersEntry
-	nil,                             // 56: trivet.node.v1.PeerOwner.HeadlessServicesEntry
-	nil,                             // 57: trivet.node.v1.TrafficSample.InterceptsEntry
+	(PodState)(0),                   // 0: trivet.node.v1.PodState
+	(Intercept_State)(0),            // 1: trivet.node.v1.Intercept.State
+	(Probe_Kind)(0),                 // 2: trivet.node.v1.Probe.Kind
+	(*Fence)(nil),                   // 3: trivet.node.v1.Fence
+	(*NodeReport)(nil),              // 4: trivet.node.v1.NodeReport
+	(*NodeHello)(nil),               // 5: trivet.node.v1.NodeHello
+	(*Workloads)(nil),               // 6: trivet.node.v1.Workloads
+	(*Workload)(nil),                // 7: trivet.node.v1.Workload
+	(*Pod)(nil),                     // 8: trivet.node.v1.Pod
+	(*Container)(nil),               // 9: trivet.node.v1.Container
+	(*ContainerPort)(nil),           // 10: trivet.node.v1.ContainerPort
+	(*DesiredState)(nil),            // 11: trivet.node.v1.DesiredState
+	(*Intercept)(nil),               // 12: trivet.node.v1.Intercept
+	(*Catch)(nil),                   // 13: trivet.node.v1.Catch
+	(*GrpcTunnel)(nil),              // 14: trivet.node.v1.GrpcTunnel
+	(*AgentReport)(nil),             // 15: trivet.node.v1.AgentReport
+	(*Agent)(nil),                   // 16: trivet.node.v1.Agent
+	(*ContainerExport)(nil),         // 17: trivet.node.v1.ContainerExport
+	(*AgentSession)(nil),            // 18: trivet.node.v1.AgentSession
+	(*EndAgentRequest)(nil),         // 19: trivet.node.v1.EndAgentRequest
+	(*EndAgentResponse)(nil),        // 20: trivet.node.v1.EndAgentResponse
+	(*ReviewInterceptRequest)(nil),  // 21: trivet.node.v1.ReviewInterceptRequest
+	(*ReviewInterceptResponse)(nil), // 22: trivet.node.v1.ReviewInterceptResponse
+	(*LogLevel)(nil),                // 23: trivet.node.v1.LogLevel
+	(*AgentAssignment)(nil),         // 24: trivet.node.v1.AgentAssignment
+	(*PodSpec)(nil),                 // 25: trivet.node.v1.PodSpec
+	(*ContainerSpec)(nil),           // 26: trivet.node.v1.ContainerSpec
+	(*Probe)(nil),                   // 27: trivet.node.v1.Probe
+	(*VolumeMount)(nil),             // 28: trivet.node.v1.VolumeMount
+	(*AdmitClientRequest)(nil),      // 29: trivet.node.v1.AdmitClientRequest
+	(*AdmitClientResponse)(nil),     // 30: trivet.node.v1.AdmitClientResponse
+	(*ListPodOwnersRequest)(nil),    // 31: trivet.node.v1.ListPodOwnersRequest
+	(*ListPodOwnersResponse)(nil),   // 32: trivet.node.v1.ListPodOwnersResponse
+	(*PodOwner)(nil),                // 33: trivet.node.v1.PodOwner
+	(*ResolvePeersRequest)(nil),     // 34: trivet.node.v1.ResolvePeersRequest
+	(*PeerQuery)(nil),               // 35: trivet.node.v1.PeerQuery
+	(*ResolvePeersResponse)(nil),    // 36: trivet.node.v1.ResolvePeersResponse
+	(*PeerAnswer)(nil),              // 37: trivet.node.v1.PeerAnswer
+	(*PeerOwner)(nil),               // 38: trivet.node.v1.PeerOwner
+	(*Drain)(nil),                   // 39: trivet.node.v1.Drain
+	(*DrainResult)(nil),             // 40: trivet.node.v1.DrainResult
+	(*ReportHealthRequest)(nil),     // 41: trivet.node.v1.ReportHealthRequest
+	(*TrafficSample)(nil),           // 42: trivet.node.v1.TrafficSample
+	(*InterceptCounts)(nil),         // 43: trivet.node.v1.InterceptCounts
+	(*ReportHealthResponse)(nil),    // 44: trivet.node.v1.ReportHealthResponse
+	(*HealthProblem)(nil),           // 45: trivet.node.v1.HealthProblem
+	nil,                             // 46: trivet.node.v1.NodeHello.LabelsEntry
+	nil,                             // 47: trivet.node.v1.Container.EnvironmentEntry
+	nil,                             // 48: trivet.node.v1.Intercept.PodsEntry
+	nil,                             // 49: trivet.node.v1.Intercept.HeaderFiltersEntry
+	nil,                             // 50: trivet.node.v1.Intercept.MetadataEntry
+	nil,                             // 51: trivet.node.v1.Intercept.BypassingEntry
+	nil,                             // 52: trivet.node.v1.Agent.ContainersEntry
+	nil,                             // 53: trivet.node.v1.ContainerExport.EnvironmentEntry
+	nil,                             // 54: trivet.node.v1.Probe.HeadersEntry
+	nil,                             // 55: trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	nil,                             // 56: trivet.node.v1.TrafficSample.InterceptsEntry
 }
 var file_trivet_node_v1_node_proto_depIdxs = []int32{
-	6,  // 0: trivet.node.v1.NodeReport.hello:type_name -> trivet.node.v1.NodeHello
-	7,  // 1: trivet.node.v1.NodeReport.workloads:type_name -> trivet.node.v1.Workloads
-	41, // 2: trivet.node.v1.NodeReport.drained:type_name -> trivet.node.v1.DrainResult
-	4,  // 3: trivet.node.v1.NodeHello.highest:type_name -> trivet.node.v1.Fence
-	47, // 4: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
-	8,  // 5: trivet.node.v1.Workloads.workloads:type_name -> trivet.node.v1.Workload
-	9,  // 6: trivet.node.v1.Workload.pods:type_name -> trivet.node.v1.Pod
-	10, // 7: trivet.node.v1.Pod.containers:type_name -> trivet.node.v1.Container
-	11, // 8: trivet.node.v1.Container.ports:type_name -> trivet.node.v1.ContainerPort
-	48, // 9: trivet.node.v1.Container.environment:type_name -> trivet.node.v1.Container.EnvironmentEntry
-	4,  // 10: trivet.node.v1.DesiredState.fence:type_name -> trivet.node.v1.Fence
-	25, // 11: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
-	24, // 12: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
-	40, // 13: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
-	13, // 14: trivet.node.v1.DesiredState.intercepts:type_name -> trivet.node.v1.Intercept
-	2,  // 15: trivet.node.v1.Intercept.state:type_name -> trivet.node.v1.Intercept.State
-	49, // 16: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
-	50, // 17: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
-	0,  // 18: trivet.node.v1.Intercept.existing:type_name -> trivet.node.v1.ExistingConnections
-	15, // 19: trivet.node.v1.Intercept.grpc_tunnel:type_name -> trivet.node.v1.GrpcTunnel
-	51, // 20: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
-	52, // 21: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
-	14, // 22: trivet.node.v1.Intercept.catch:type_name -> trivet.node.v1.Catch
-	17, // 23: trivet.node.v1.AgentReport.agent:type_name -> trivet.node.v1.Agent
-	53, // 24: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
-	54, // 25: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
-	1,  // 26: trivet.node.v1.ReviewInterceptRequest.state:type_name -> trivet.node.v1.PodState
-	18, // 27: trivet.node.v1.ReviewInterceptRequest.container:type_name -> trivet.node.v1.ContainerExport
-	26, // 28: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
-	24, // 29: trivet.node.v1.AgentAssignment.log_level:type_name -> trivet.node.v1.LogLevel
-	27, // 30: trivet.node.v1.PodSpec.containers:type_name -> trivet.node.v1.ContainerSpec
-	28, // 31: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
-	29, // 32: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
-	3,  // 33: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
-	55, // 34: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
-	34, // 35: trivet.node.v1.ListPodOwnersResponse.pods:type_name -> trivet.node.v1.PodOwner
-	36, // 36: trivet.node.v1.ResolvePeersRequest.queries:type_name -> trivet.node.v1.PeerQuery
-	38, // 37: trivet.node.v1.ResolvePeersResponse.answers:type_name -> trivet.node.v1.PeerAnswer
-	39, // 38: trivet.node.v1.PeerAnswer.owners:type_name -> trivet.node.v1.PeerOwner
-	56, // 39: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
-	46, // 40: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.node.v1.HealthProblem
-	43, // 41: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
-	57, // 42: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
-	1,  // 43: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
-	18, // 44: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
-	44, // 45: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
-	46, // [46:46] is the sub-list for method output_type
-	46, // [46:46] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	5,  // 0: trivet.node.v1.NodeReport.hello:type_name -> trivet.node.v1.NodeHello
+	6,  // 1: trivet.node.v1.NodeReport.workloads:type_name -> trivet.node.v1.Workloads
+	40, // 2: trivet.node.v1.NodeReport.drained:type_name -> trivet.node.v1.DrainResult
+	3,  // 3: trivet.node.v1.NodeHello.highest:type_name -> trivet.node.v1.Fence
+	46, // 4: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
+	7,  // 5: trivet.node.v1.Workloads.workloads:type_name -> trivet.node.v1.Workload
+	8,  // 6: trivet.node.v1.Workload.pods:type_name -> trivet.node.v1.Pod
+	9,  // 7: trivet.node.v1.Pod.containers:type_name -> trivet.node.v1.Container
+	10, // 8: trivet.node.v1.Container.ports:type_name -> trivet.node.v1.ContainerPort
+	47, // 9: trivet.node.v1.Container.environment:type_name -> trivet.node.v1.Container.EnvironmentEntry
+	3,  // 10: trivet.node.v1.DesiredState.fence:type_name -> trivet.node.v1.Fence
+	24, // 11: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
+	23, // 12: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
+	39, // 13: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
+	12, // 14: trivet.node.v1.DesiredState.intercepts:type_name -> trivet.node.v1.Intercept
+	1,  // 15: trivet.node.v1.Intercept.state:type_name -> trivet.node.v1.Intercept.State
+	48, // 16: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
+	49, // 17: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
+	14, // 18: trivet.node.v1.Intercept.grpc_tunnel:type_name -> trivet.node.v1.GrpcTunnel
+	50, // 19: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
+	51, // 20: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
+	13, // 21: trivet.node.v1.Intercept.catch:type_name -> trivet.node.v1.Catch
+	16, // 22: trivet.node.v1.AgentReport.agent:type_name -> trivet.node.v1.Agent
+	52, // 23: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
+	53, // 24: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
+	0,  // 25: trivet.node.v1.ReviewInterceptRequest.state:type_name -> trivet.node.v1.PodState
+	17, // 26: trivet.node.v1.ReviewInterceptRequest.container:type_name -> trivet.node.v1.ContainerExport
+	25, // 27: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
+	23, // 28: trivet.node.v1.AgentAssignment.log_level:type_name -> trivet.node.v1.LogLevel
+	26, // 29: trivet.node.v1.PodSpec.containers:type_name -> trivet.node.v1.ContainerSpec
+	27, // 30: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
+	28, // 31: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
+	2,  // 32: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
+	54, // 33: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
+	33, // 34: trivet.node.v1.ListPodOwnersResponse.pods:type_name -> trivet.node.v1.PodOwner
+	35, // 35: trivet.node.v1.ResolvePeersRequest.queries:type_name -> trivet.node.v1.PeerQuery
+	37, // 36: trivet.node.v1.ResolvePeersResponse.answers:type_name -> trivet.node.v1.PeerAnswer
+	38, // 37: trivet.node.v1.PeerAnswer.owners:type_name -> trivet.node.v1.PeerOwner
+	55, // 38: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	45, // 39: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.node.v1.HealthProblem
+	42, // 40: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
+	56, // 41: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
+	0,  // 42: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
+	17, // 43: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
+	43, // 44: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
+	45, // [45:45] is the sub-list for method output_type
+	45, // [45:45] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_trivet_node_v1_node_proto_init() }
@@ -3806,7 +3732,7 @@ func file_trivet_node_v1_node_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_node_v1_node_proto_rawDesc), len(file_trivet_node_v1_node_proto_rawDesc)),
-			NumEnums:      4,
+			NumEnums:      3,
 			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   0,

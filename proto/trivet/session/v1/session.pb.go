@@ -447,16 +447,10 @@ type CreateInterceptRequest struct {
 	Wiretap bool `protobuf:"varint,8,opt,name=wiretap,proto3" json:"wiretap,omitempty"`
 	// Whether the container is paused.
 	Replace bool `protobuf:"varint,9,opt,name=replace,proto3" json:"replace,omitempty"`
-	// What happens to the connections that are already established.
-	Existing v11.ExistingConnections `protobuf:"varint,10,opt,name=existing,proto3,enum=trivet.node.v1.ExistingConnections" json:"existing,omitempty"`
-	// HTTP requests whose User-Agent starts with this stay with the application.
-	ProbeUserAgent string `protobuf:"bytes,11,opt,name=probe_user_agent,json=probeUserAgent,proto3" json:"probe_user_agent,omitempty"`
 	// Whether to displace conflicting intercepts whose owners are disconnected.
 	Force bool `protobuf:"varint,12,opt,name=force,proto3" json:"force,omitempty"`
 	// If set, the intercept ends after this time. A policy may shorten it.
 	Lease *durationpb.Duration `protobuf:"bytes,13,opt,name=lease,proto3" json:"lease,omitempty"`
-	// What the API for applications reports with the messages that the intercept takes.
-	Metadata map[string]string `protobuf:"bytes,14,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The container to replace and to take the environment from. The default is the one
 	// that has the first port, or else the workload's default container.
 	Container string `protobuf:"bytes,15,opt,name=container,proto3" json:"container,omitempty"`
@@ -560,20 +554,6 @@ func (x *CreateInterceptRequest) GetReplace() bool {
 	return false
 }
 
-func (x *CreateInterceptRequest) GetExisting() v11.ExistingConnections {
-	if x != nil {
-		return x.Existing
-	}
-	return v11.ExistingConnections(0)
-}
-
-func (x *CreateInterceptRequest) GetProbeUserAgent() string {
-	if x != nil {
-		return x.ProbeUserAgent
-	}
-	return ""
-}
-
 func (x *CreateInterceptRequest) GetForce() bool {
 	if x != nil {
 		return x.Force
@@ -584,13 +564,6 @@ func (x *CreateInterceptRequest) GetForce() bool {
 func (x *CreateInterceptRequest) GetLease() *durationpb.Duration {
 	if x != nil {
 		return x.Lease
-	}
-	return nil
-}
-
-func (x *CreateInterceptRequest) GetMetadata() map[string]string {
-	if x != nil {
-		return x.Metadata
 	}
 	return nil
 }
@@ -1283,7 +1256,7 @@ const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"intercepts\x18\x02 \x03(\v2\x1c.trivet.session.v1.InterceptR\n" +
 	"intercepts\x12D\n" +
-	"\atickets\x18\x03 \x01(\v2*.trivet.carrier.v1.GetRelayTicketsResponseR\atickets\"\xda\x05\n" +
+	"\atickets\x18\x03 \x01(\v2*.trivet.carrier.v1.GetRelayTicketsResponseR\atickets\"\xdd\x03\n" +
 	"\x16CreateInterceptRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -1294,18 +1267,11 @@ const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\rlocal_address\x18\x06 \x01(\tR\flocalAddress\x125\n" +
 	"\x06filter\x18\a \x01(\v2\x1d.trivet.session.v1.HttpFilterR\x06filter\x12\x18\n" +
 	"\awiretap\x18\b \x01(\bR\awiretap\x12\x18\n" +
-	"\areplace\x18\t \x01(\bR\areplace\x12?\n" +
-	"\bexisting\x18\n" +
-	" \x01(\x0e2#.trivet.node.v1.ExistingConnectionsR\bexisting\x12(\n" +
-	"\x10probe_user_agent\x18\v \x01(\tR\x0eprobeUserAgent\x12\x14\n" +
+	"\areplace\x18\t \x01(\bR\areplace\x12\x14\n" +
 	"\x05force\x18\f \x01(\bR\x05force\x12/\n" +
-	"\x05lease\x18\r \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12S\n" +
-	"\bmetadata\x18\x0e \x03(\v27.trivet.session.v1.CreateInterceptRequest.MetadataEntryR\bmetadata\x12\x1c\n" +
+	"\x05lease\x18\r \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12\x1c\n" +
 	"\tcontainer\x18\x0f \x01(\tR\tcontainer\x12+\n" +
-	"\x05catch\x18\x10 \x01(\v2\x15.trivet.node.v1.CatchR\x05catch\x1a;\n" +
-	"\rMetadataEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +
+	"\x05catch\x18\x10 \x01(\v2\x15.trivet.node.v1.CatchR\x05catch\";\n" +
 	"\vPortMapping\x12\x16\n" +
 	"\x06remote\x18\x01 \x01(\tR\x06remote\x12\x14\n" +
 	"\x05local\x18\x02 \x01(\rR\x05local\"\xd0\x01\n" +
@@ -1388,7 +1354,7 @@ func file_trivet_session_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_session_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_session_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_trivet_session_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_trivet_session_v1_session_proto_goTypes = []any{
 	(Intercept_State)(0),               // 0: trivet.session.v1.Intercept.State
 	(*OpenSessionRequest)(nil),         // 1: trivet.session.v1.OpenSessionRequest
@@ -1406,42 +1372,38 @@ var file_trivet_session_v1_session_proto_goTypes = []any{
 	(*PortFilter)(nil),                 // 13: trivet.session.v1.PortFilter
 	(*Port)(nil),                       // 14: trivet.session.v1.Port
 	(*Pod)(nil),                        // 15: trivet.session.v1.Pod
-	nil,                                // 16: trivet.session.v1.CreateInterceptRequest.MetadataEntry
-	nil,                                // 17: trivet.session.v1.HttpFilter.HeadersEntry
-	nil,                                // 18: trivet.session.v1.Intercept.EnvironmentEntry
-	nil,                                // 19: trivet.session.v1.PortFilter.HeaderFiltersEntry
-	(*v1.GetRelayTicketsResponse)(nil), // 20: trivet.carrier.v1.GetRelayTicketsResponse
-	(v11.ExistingConnections)(0),       // 21: trivet.node.v1.ExistingConnections
-	(*durationpb.Duration)(nil),        // 22: google.protobuf.Duration
-	(*v11.Catch)(nil),                  // 23: trivet.node.v1.Catch
-	(*v1.Problem)(nil),                 // 24: trivet.carrier.v1.Problem
-	(v11.PodState)(0),                  // 25: trivet.node.v1.PodState
+	nil,                                // 16: trivet.session.v1.HttpFilter.HeadersEntry
+	nil,                                // 17: trivet.session.v1.Intercept.EnvironmentEntry
+	nil,                                // 18: trivet.session.v1.PortFilter.HeaderFiltersEntry
+	(*v1.GetRelayTicketsResponse)(nil), // 19: trivet.carrier.v1.GetRelayTicketsResponse
+	(*durationpb.Duration)(nil),        // 20: google.protobuf.Duration
+	(*v11.Catch)(nil),                  // 21: trivet.node.v1.Catch
+	(*v1.Problem)(nil),                 // 22: trivet.carrier.v1.Problem
+	(v11.PodState)(0),                  // 23: trivet.node.v1.PodState
 }
 var file_trivet_session_v1_session_proto_depIdxs = []int32{
 	12, // 0: trivet.session.v1.SessionState.intercepts:type_name -> trivet.session.v1.Intercept
-	20, // 1: trivet.session.v1.SessionState.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
+	19, // 1: trivet.session.v1.SessionState.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
 	8,  // 2: trivet.session.v1.CreateInterceptRequest.ports:type_name -> trivet.session.v1.PortMapping
 	9,  // 3: trivet.session.v1.CreateInterceptRequest.filter:type_name -> trivet.session.v1.HttpFilter
-	21, // 4: trivet.session.v1.CreateInterceptRequest.existing:type_name -> trivet.node.v1.ExistingConnections
-	22, // 5: trivet.session.v1.CreateInterceptRequest.lease:type_name -> google.protobuf.Duration
-	16, // 6: trivet.session.v1.CreateInterceptRequest.metadata:type_name -> trivet.session.v1.CreateInterceptRequest.MetadataEntry
-	23, // 7: trivet.session.v1.CreateInterceptRequest.catch:type_name -> trivet.node.v1.Catch
-	17, // 8: trivet.session.v1.HttpFilter.headers:type_name -> trivet.session.v1.HttpFilter.HeadersEntry
-	14, // 9: trivet.session.v1.Intercept.ports:type_name -> trivet.session.v1.Port
-	0,  // 10: trivet.session.v1.Intercept.state:type_name -> trivet.session.v1.Intercept.State
-	24, // 11: trivet.session.v1.Intercept.error:type_name -> trivet.carrier.v1.Problem
-	15, // 12: trivet.session.v1.Intercept.pods:type_name -> trivet.session.v1.Pod
-	24, // 13: trivet.session.v1.Intercept.warnings:type_name -> trivet.carrier.v1.Problem
-	18, // 14: trivet.session.v1.Intercept.environment:type_name -> trivet.session.v1.Intercept.EnvironmentEntry
-	13, // 15: trivet.session.v1.Intercept.preceding:type_name -> trivet.session.v1.PortFilter
-	19, // 16: trivet.session.v1.PortFilter.header_filters:type_name -> trivet.session.v1.PortFilter.HeaderFiltersEntry
-	25, // 17: trivet.session.v1.Pod.state:type_name -> trivet.node.v1.PodState
-	24, // 18: trivet.session.v1.Pod.problem:type_name -> trivet.carrier.v1.Problem
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	20, // 4: trivet.session.v1.CreateInterceptRequest.lease:type_name -> google.protobuf.Duration
+	21, // 5: trivet.session.v1.CreateInterceptRequest.catch:type_name -> trivet.node.v1.Catch
+	16, // 6: trivet.session.v1.HttpFilter.headers:type_name -> trivet.session.v1.HttpFilter.HeadersEntry
+	14, // 7: trivet.session.v1.Intercept.ports:type_name -> trivet.session.v1.Port
+	0,  // 8: trivet.session.v1.Intercept.state:type_name -> trivet.session.v1.Intercept.State
+	22, // 9: trivet.session.v1.Intercept.error:type_name -> trivet.carrier.v1.Problem
+	15, // 10: trivet.session.v1.Intercept.pods:type_name -> trivet.session.v1.Pod
+	22, // 11: trivet.session.v1.Intercept.warnings:type_name -> trivet.carrier.v1.Problem
+	17, // 12: trivet.session.v1.Intercept.environment:type_name -> trivet.session.v1.Intercept.EnvironmentEntry
+	13, // 13: trivet.session.v1.Intercept.preceding:type_name -> trivet.session.v1.PortFilter
+	18, // 14: trivet.session.v1.PortFilter.header_filters:type_name -> trivet.session.v1.PortFilter.HeaderFiltersEntry
+	23, // 15: trivet.session.v1.Pod.state:type_name -> trivet.node.v1.PodState
+	22, // 16: trivet.session.v1.Pod.problem:type_name -> trivet.carrier.v1.Problem
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_trivet_session_v1_session_proto_init() }
@@ -1455,7 +1417,7 @@ func file_trivet_session_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_session_v1_session_proto_rawDesc), len(file_trivet_session_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   19,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

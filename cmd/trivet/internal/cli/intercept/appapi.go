@@ -6,7 +6,6 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 
 	"google.golang.org/grpc/codes"
@@ -14,7 +13,6 @@ import (
 	"trivet/client"
 	"trivet/internal/errs"
 	"trivet/internal/http/appapi"
-	"trivet/internal/render"
 )
 
 // serveApplicationAPI serves /consume-here until the job ends, if an intercepted container
@@ -60,19 +58,4 @@ func listenLoopback(port int) (listeners []net.Listener, bound int, err error) {
 		listeners = append(listeners, v6)
 	}
 	return listeners, bound, nil
-}
-
-// applyMetadata parses the values of --metadata.
-func (t *target) applyMetadata(spec *client.InterceptSpec) error {
-	for _, pair := range t.metadata {
-		key, value, ok := strings.Cut(pair, "=")
-		if !ok || key == "" {
-			return render.Usagef("invalid --metadata %q: must be KEY=VALUE", pair)
-		}
-		if spec.Metadata == nil {
-			spec.Metadata = map[string]string{}
-		}
-		spec.Metadata[key] = value
-	}
-	return nil
 }

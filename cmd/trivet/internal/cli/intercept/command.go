@@ -12,7 +12,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/spf13/pflag"
 	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
@@ -24,29 +23,21 @@ import (
 	"trivet/local/session/proctree"
 )
 
-// defaultGrace is the default of a pod's terminationGracePeriodSeconds.
-const defaultGrace = 30 * time.Second
+// grace is how long a command may run after it was told to stop. It is the default of a pod's
+// terminationGracePeriodSeconds. Only tests change it.
+var grace = 30 * time.Second
 
-// A Command is a program of the user, which "intercept create", "run" or "exec" starts.
+// A Command is a program of the user, which "intercept", "run" or "exec" starts.
 type Command struct {
 	// Args starts with the program. It is empty if there is no command.
 	Args []string
 	// Container is the parsed form of Args in a session for containers.
 	Container *sidecar.Command
-	grace     time.Duration
-}
-
-// AddFlags defines the flags of the command.
-func (c *Command) AddFlags(f *pflag.FlagSet) {
-	f.DurationVar(&c.grace, "grace-period", defaultGrace, "Kill the command this long after it was told to stop")
 }
 
 // Validate finds a mistyped program before an intercept disturbs the workload. It accepts
 // any path, which may be in a volume.
 func (c *Command) Validate() error {
-	if c.grace < 0 {
-		return render.Usagef("--grace-period must not be negative")
-	}
 	if len(c.Args) == 0 {
 		return nil
 	}
@@ -56,12 +47,13 @@ func (c *Command) Validate() error {
 	return nil
 }
 
+// newStartError returns an error with the exit code that a shell would have.
 func newStartError(err error) error {
-	code := codes.FailedPrecondition
+	code, exit := codes.FailedPrecondition, 126
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, exec.ErrNotFound) {
-		code = codes.NotFound
+		code, exit = codes.NotFound, 127
 	}
-	return errs.Errorf(code, "start command: %w", err)
+	return render.WithExitCode(errs.Errorf(code, "start command: %w", err), exit)
 }
 
 // CatchSignals catches the signals for [Process.Supervise] until stop is called.
@@ -92,7 +84,7 @@ func (c *Command) Start(a *cli.App, setup session.Setup) (*Process, error) {
 	}
 	cmd := proctree.Command(c.Args[0], c.Args[1:]...)
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = setup.Env.Environ(), a.In, a.Out, a.Err
-	opts := proctree.Options{Grace: c.grace, Sandbox: setup.Sandbox}
+	opts := proctree.Options{Grace: grace, Sandbox: setup.Sandbox}
 	if setup.Sandbox != "" {
 		cmd.Env, opts.Exempt = sandbox.SeparateDaemons(setup.Sandbox, cmd.Env)
 	}
@@ -128,8 +120,7 @@ func (p *Process) Supervise(ctx context.Context, signals <-chan os.Signal, warn 
 			}
 			if len(result.Killed) > 0 {
 				warn(errs.Errorf(codes.DeadlineExceeded, "killed what was still running %v after it was told to stop: pid %s",
-					result.Waited, strings.Join(render.Map(result.Killed, strconv.Itoa), ", ")).
-					WithHint("--grace-period sets the time after a signal; processes that a finished command leaves behind get at most 3s"))
+					result.Waited, strings.Join(render.Map(result.Killed, strconv.Itoa), ", ")))
 			}
 			return result.Code, nil
 		}

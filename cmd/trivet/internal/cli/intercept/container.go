@@ -36,7 +36,7 @@ func (c *Command) startContainer(a *cli.App, setup session.Setup) (*Process, err
 	}
 	cmd := exec.Command(joined.Args[0], joined.Args[1:]...)
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = joined.Env, a.In, joined.Watch(a.Out), joined.Watch(a.Err)
-	tree, err := proctree.Start(cmd, proctree.Options{Grace: c.grace})
+	tree, err := proctree.Start(cmd, proctree.Options{Grace: grace})
 	if err != nil {
 		joined.Close()
 		return nil, newStartError(err)
@@ -76,7 +76,7 @@ func (o *Options) EndAbandoned(a *cli.App, cmd *cobra.Command, job Job, wait fun
 	}
 	ctx, cancel := a.TimeoutOr(cmd.Context(), activeTimeout)
 	defer cancel()
-	pool, err := client.Dial(ctx, c, client.Options{Prefer: o.attach})
+	pool, err := client.Dial(ctx, c, client.Options{})
 	if err != nil {
 		return err
 	}

@@ -24,85 +24,48 @@ const socketTimeout = 2 * time.Second
 
 const sessionUsage = "to join: trivet exec -- COMMAND; to stop: trivet stop"
 
-func newCreateCmd(a *cli.App) *cobra.Command {
+// NewCommand returns the "trivet intercept" command.
+func NewCommand(a *cli.App) *cobra.Command {
 	var o Options
 	cmd := &cobra.Command{
-		Use:   "create [NAME] --port LOCAL[:REMOTE] [flags] [-- COMMAND...]",
-		Short: "Intercept a workload",
-		Long: `Intercept a workload.
+		Use:   "intercept [WORKLOAD] -p LOCAL[:REMOTE] [flags] [-- COMMAND...]",
+		Short: "Send your requests for a workload to a program that you start",
+		Long: `Send requests for a workload to a port of this machine, until you interrupt it.
+Only requests that carry your key arrive; the pods answer everyone else. The
+start prints the key in a curl command. -H, --route and -X replace the key.
 
-New connections to the workload's port REMOTE are forwarded to localhost:LOCAL.
-REMOTE is the name or number of a Service port or a container port. It is
-optional if the workload exposes one port, or has a port numbered LOCAL.
-Repeat --port to intercept several ports.
-
-NAME is the workload, or an entry of the nearest trivet.yaml, which supplies the
-flags that are not given. With --workload, NAME only names the intercept.
-
-With --header, --route, --method or --key, only matching HTTP and
-gRPC requests are forwarded, so several people can share a port. A header value
-that contains .+ or one of ^$*?()[]{}|\ is a regular expression.
-
-The command runs in the foreground, prints one line per HTTP request,
-reconnects if a server fails, and removes the intercept when it exits.
-To inspect and replay the requests, use "trivet requests" or "trivet ui requests".
-
-If COMMAND is given, it runs with the workload's environment variables and
-TRIVET_INTERCEPT_ID. When it exits, trivet removes the intercept and exits with
-the same code. Variables that describe the image, such as PATH, are ignored.
-Those that can load code, such as BASH_ENV, are withheld and listed in a
-warning. Use --allow-env to pass them.
-
-With -o jsonl, each line is one event: project, created, connected,
-reconnecting, renewed, waiting, active, summary, ready, no-agent, request,
-omitted, connection, closed, holding, refused, resumed, fallback, note, warning,
-failed, removed, started or exited.`,
-		Example: `  # Forward the traffic of workload api to local port 8080
-  trivet intercept create api --port 8080
-
-  # Run a local build with the workload's environment for up to two hours
-  trivet intercept create api -n shop -p 8080:http --for 2h -- go run .
-
-  # Take only your own requests
-  trivet intercept create api -p 8080 -H x-dev=me
-
-  # Intercept two ports
-  trivet intercept create api -p 8080:http -p 9001:admin
-
-  # Intercept a UDP port
-  trivet intercept create dns -p 5353:53/UDP`,
-		Args: func(cmd *cobra.Command, args []string) error {
-			if names, _ := splitAtDash(cmd, args); len(names) > 0 {
-				return cli.OneArg("a NAME")(cmd, names)
-			}
-			return nil
-		},
-		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),
+Unlike "trivet run", it gives your program no access to the pod's network.
+The nearest trivet.yaml supplies the workload and flags that you omit.`,
+		Example: `  trivet intercept checkout -p 8080
+  trivet intercept checkout -p 3000:http --env-file .env --detach
+  trivet intercept checkout -p 8080 -H 'x-dev: me'
+  trivet intercept checkout -p 8080 --wiretap`,
+		Annotations: map[string]string{"common": "port all header env-file detach"},
+		SuggestFor:  []string{"steal", "mirror", "wiretap"},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			names, command := splitAtDash(cmd, args)
-			if cmd.ArgsLenAtDash() >= 0 && len(command) == 0 {
-				return render.Usagef("missing command after --").WithHint("specify a command to run, or omit --")
-			}
-			if len(names) > 0 {
-				o.argument = names[0]
+			job, err := ParseJob(cmd, args)
+			if err != nil {
+				return err
 			}
 			// Such a container can be intended: it receives the traffic on a published port.
 			warn := func(err error) { PrintWarning(a, err) }
-			if err := sidecar.CheckNative(command, []string{"trivet", "run", "FLAGS"}, warn); err != nil {
+			if err := sidecar.CheckNative(job.Command, []string{"trivet", "run", "WORKLOAD", "FLAGS"}, warn); err != nil {
 				warn(err)
 			}
-			return o.Run(a, cmd, Job{Command: command})
+			return o.Run(a, cmd, job)
 		},
 	}
 	o.AddFlags(a, cmd)
 	return cmd
 }
 
-func splitAtDash(cmd *cobra.Command, args []string) (before, after []string) {
-	if n := cmd.ArgsLenAtDash(); n >= 0 {
-		return args[:n], args[n:]
+// ParseJob returns a job with the arguments [WORKLOAD] [-- COMMAND...].
+func ParseJob(cmd *cobra.Command, args []string) (job Job, err error) {
+	job.Workload, job.Command, err = cli.CutWorkload(cmd, args)
+	if err == nil && cmd.ArgsLenAtDash() >= 0 && len(job.Command) == 0 {
+		err = render.Usagef("missing command after --").WithHint("specify a command to run, or omit --")
 	}
-	return args, nil
+	return job, err
 }
 
 // runDetached reruns the command in the background without --detach and returns once the

@@ -30,7 +30,7 @@ func TestWorkloadEnvironmentDoesNotRunCode(t *testing.T) {
 		fx.Manager.Change(func() { fx.Manager.Template.Environment = map[string]string{"APP": "web", tt.name: tt.value} })
 		run := func(flags ...string) string {
 			stdout, stderr, code := fx.Run(slices.Concat(
-				[]string{"intercept", "create", "api", "-w", "web", "-p", "9"}, flags,
+				[]string{"intercept", "web", "--name", "api", "--all", "-p", "9"}, flags,
 				[]string{"--", "bash", "-c", "true $((WORKERS)); echo $APP"})...)
 			if code != 0 || stdout != "web\n" {
 				t.Fatalf("%s: exit %d, stdout %q, stderr %s", tt.name, code, stdout, stderr)
@@ -41,8 +41,8 @@ func TestWorkloadEnvironmentDoesNotRunCode(t *testing.T) {
 			t.Errorf("%s was not withheld:\n%s", tt.name, stderr)
 		}
 		// This also proves that the payload works.
-		if stderr := run("--allow-env", tt.name); !strings.Contains(stderr, "injected") || strings.Contains(stderr, "withheld") {
-			t.Errorf("%s was withheld despite --allow-env:\n%s", tt.name, stderr)
+		if stderr := run("--env", tt.name); !strings.Contains(stderr, "injected") || strings.Contains(stderr, "withheld") {
+			t.Errorf("%s was withheld despite --env:\n%s", tt.name, stderr)
 		}
 	}
 }

@@ -29,7 +29,15 @@ import (
 	"trivet/tunnel"
 )
 
-func TestMain(m *testing.M) { clitest.Main(m, NewCommand) }
+// graceVariable shortens the grace period of a process that a test starts.
+const graceVariable = "TEST_GRACE_PERIOD"
+
+func TestMain(m *testing.M) {
+	if d, err := time.ParseDuration(os.Getenv(graceVariable)); err == nil {
+		grace = d
+	}
+	clitest.Main(m, NewCommand)
+}
 
 // localServer starts a TCP server that writes "hello" to each connection and closes
 // it.
@@ -79,12 +87,12 @@ func TestCreateFollowsAndCleansUp(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 2, NewCommand)
 	port := localServer(t)
-	run := fx.Start("intercept", "create", "api", "--workload", "web", "--port", port+":http", "--attach", fx.Manager.Servers[1].Address, "-o", "jsonl")
+	run := fx.Start("intercept", "web", "--name", "api", "--all", "--port", port+":http", "--server", fx.Manager.Servers[1].Address, "--server", fx.Manager.Servers[0].Address, "-o", "jsonl")
 	if e := run.AwaitEvent("created"); e["id"] != "session-1:api" || e["session"] != "session-1" {
 		t.Errorf("created = %v", e)
 	}
 	run.AwaitEvent("active")
-	// --attach selects the first server.
+	// The servers are tried in order.
 	if calls := fx.Manager.Calls("CreateIntercept"); len(calls) != 1 || calls[0].Server != "s2" {
 		t.Errorf("calls = %+v", calls)
 	}
@@ -124,7 +132,7 @@ func TestCreateTextOutput(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
 	const port = "9" // nothing listens on it
-	run := fx.Start("intercept", "create", "api", "--workload", "web", "--port", port)
+	run := fx.Start("intercept", "web", "--name", "api", "--all", "--port", port)
 	line := func(prefix string) {
 		t.Helper()
 		got, ok := run.Out.Next(10 * time.Second)
@@ -135,7 +143,7 @@ func TestCreateTextOutput(t *testing.T) {
 	// The missing listener is reported at startup and for each connection.
 	line("warning: nothing is listening on 127.0.0.1:" + port)
 	line("  start your local process on port " + port)
-	line("intercept api is active: shop/web port 80 -> 127.0.0.1:" + port)
+	line("intercept api is active: shop/web port 80 -> 127.0.0.1:" + port + " (ALL requests, from every caller)")
 	if got := dialIntercept(t, fx.Manager, port); got != "rejected" {
 		t.Errorf("response = %q, want a rejection", got)
 	}
@@ -153,8 +161,8 @@ func TestCreateTextOutput(t *testing.T) {
 func TestCreateWarnsOfAContainer(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
-	_, stderr, _ := fx.Run("intercept", "create", "web", "--port", "8080", "--", "/missing/docker", "run", "app")
-	if !strings.Contains(stderr, "trivet run FLAGS --docker") {
+	_, stderr, _ := fx.Run("intercept", "web", "--port", "8080", "--", "/missing/docker", "run", "app")
+	if !strings.Contains(stderr, "trivet run WORKLOAD FLAGS --docker") {
 		t.Errorf("want a warning that names --docker, got:\n%s", stderr)
 	}
 }
@@ -163,7 +171,7 @@ func TestCreateEndsWithItsIntercept(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
 	port := localServer(t)
-	run := fx.Start("intercept", "create", "api", "--workload", "web", "--port", port, "-o", "jsonl")
+	run := fx.Start("intercept", "web", "--name", "api", "--all", "--port", port, "-o", "jsonl")
 	run.AwaitEvent("active")
 	if _, stderr, code := fx.Run("intercept", "delete", "api"); code != 0 {
 		t.Fatalf("delete: exit %d, %s", code, stderr)
@@ -173,7 +181,7 @@ func TestCreateEndsWithItsIntercept(t *testing.T) {
 		t.Errorf("exit %d, %s", code, run.Err)
 	}
 
-	run = fx.Start("intercept", "create", "api", "--workload", "web", "--port", port, "-o", "jsonl", "--for", "1s")
+	run = fx.Start("intercept", "web", "--name", "api", "--all", "--port", port, "-o", "jsonl", "--for", "1s")
 	id := run.AwaitEvent("created")["id"].(string)
 	run.AwaitEvent("active")
 	fx.Manager.RemoveIntercept(id) // simulate lease expiry
@@ -187,7 +195,7 @@ func TestCreateErrors(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
 	port := localServer(t)
-	args := []string{"intercept", "create", "api", "--workload", "web", "--port", port}
+	args := []string{"intercept", "web", "--name", "api", "--all", "--port", port}
 	fx.Manager.InjectErrors("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "port 80 is bob's").WithHint("use --force"))
 	out, stderr, code := fx.Run(args...)
 	if code != 5 || out != "" || stderr != "Error: create intercept \"api\": port 80 is bob's\nHint:  use --force\n" {
@@ -221,7 +229,7 @@ func TestCreateRunsCommand(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
 	fx.Manager.Change(func() { fx.Manager.Template.Environment = map[string]string{"APP": "web", "PATH": "/nowhere"} })
-	out, stderr, code := fx.Run("intercept", "create", "api", "--workload", "web", "--port", localServer(t), "-o", "jsonl", "--",
+	out, stderr, code := fx.Run("intercept", "web", "--name", "api", "--all", "--port", localServer(t), "-o", "jsonl", "--",
 		"sh", "-c", "echo $APP $TRIVET_INTERCEPT_ID $PATH; exit 7")
 	if code != 7 || out != "web session-1:api "+os.Getenv("PATH")+"\n" {
 		t.Errorf("exit %d, stdout %q, stderr %s", code, out, stderr)
@@ -231,12 +239,12 @@ func TestCreateRunsCommand(t *testing.T) {
 			t.Errorf("stderr has no %s: %s", event, stderr)
 		}
 	}
-	_, stderr, code = fx.Run("intercept", "create", "api", "--workload", "web", "--port", "9", "--", "no-such-command")
-	if code != 3 || !strings.Contains(stderr, "no-such-command") || strings.Contains(stderr, "is active") {
+	_, stderr, code = fx.Run("intercept", "web", "--name", "api", "--all", "--port", "9", "--", "no-such-command")
+	if code != 127 || !strings.Contains(stderr, "no-such-command") || strings.Contains(stderr, "is active") {
 		t.Errorf("unknown command: exit %d, %s", code, stderr)
 	}
 	// Losing the intercept terminates the command.
-	run := fx.Start("intercept", "create", "api", "--workload", "web", "--port", "9", "--", "sh", "-c", "echo up; exec sleep 60")
+	run := fx.Start("intercept", "web", "--name", "api", "--all", "--port", "9", "--", "sh", "-c", "echo up; exec sleep 60")
 	if line, _ := run.Out.Next(10 * time.Second); line != "up" {
 		t.Fatalf("the command did not start: %s", run.Err)
 	}
@@ -254,7 +262,7 @@ func TestSignalsReachTheCommand(t *testing.T) {
 			t.Parallel()
 			fx := clitest.New(t, 1, NewCommand)
 			script := `trap "exit 9" USR1; trap "exit 11" INT; trap "exit 12" TERM; echo up; while :; do sleep 0.05; done`
-			cmd := fx.Process("intercept", "create", "api", "--workload", "web", "--port", "9", "--", "sh", "-c", script)
+			cmd := fx.Process("intercept", "web", "--name", "api", "--all", "--port", "9", "--", "sh", "-c", script)
 			var stderr bytes.Buffer
 			cmd.Stderr = &stderr
 			out, err := cmd.StdoutPipe()
@@ -286,7 +294,7 @@ func TestSignalsReachTheCommand(t *testing.T) {
 func TestInterruptedProcessCleansUp(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
-	cmd := fx.Process("intercept", "create", "api", "--workload", "web", "--port", localServer(t), "-o", "jsonl")
+	cmd := fx.Process("intercept", "web", "--name", "api", "--all", "--port", localServer(t), "-o", "jsonl")
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -314,7 +322,7 @@ func TestDetach(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
 	port := localServer(t)
-	out, err := fx.Process("intercept", "create", "api", "--workload", "web", "--port", port, "--detach", "-o", "json").Output()
+	out, err := fx.Process("intercept", "web", "--name", "api", "--all", "--port", port, "--detach", "-o", "json").Output()
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
@@ -340,7 +348,7 @@ func TestDetach(t *testing.T) {
 	})
 
 	fx.Manager.InjectErrors("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "port 80 is bob's").WithHint("use --force"))
-	cmd := fx.Process("intercept", "create", "api", "--workload", "web", "--port", port, "--detach")
+	cmd := fx.Process("intercept", "web", "--name", "api", "--all", "--port", port, "--detach")
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	_ = cmd.Run() // the exit code is checked below

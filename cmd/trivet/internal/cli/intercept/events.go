@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
@@ -166,10 +168,11 @@ func (r *reporter) closeSession(s *client.Session) bool {
 	r.log.stop()
 	err := s.Close(ctx)
 	r.printer.Wait()
-	if err != nil {
+	// The manager ends the sessions of a user who is denied, and the command says so.
+	if err != nil && errs.Code(err) != codes.PermissionDenied {
 		r.event(client.Event{
 			Kind: client.EventWarning, Message: "failed to close the session: " + render.Cause(err),
-			Hint: "traffic returns to the application; your next intercept removes this one",
+			Hint: "the pods answer the requests again, and the cluster removes the intercept later",
 		})
 	}
 	return err == nil

@@ -87,10 +87,10 @@ func (rt *Runtime) watchCommand(ctx context.Context) error {
 func hashSettings(a *cli.App, flags *pflag.FlagSet, job Job, notice string) string {
 	c, _ := a.Context() // if it is invalid, the start fails
 	h := sha256.New()
-	fmt.Fprintln(h, c.Name, c.Namespace, job.Command, notice)
+	fmt.Fprintln(h, c.Name, c.Namespace, job.Workload, job.Command, notice)
 	flags.VisitAll(func(f *pflag.Flag) {
 		// The background process gets other values for these.
-		if f.Name != "detach" && f.Name != "output" && f.Name != "timeout" {
+		if f.Name != "detach" && f.Name != "trust" && f.Name != "output" && f.Name != "timeout" {
 			fmt.Fprintln(h, f.Name, f.Value)
 		}
 	})
@@ -132,7 +132,7 @@ func (rt *Runtime) serveCommands(setup session.Setup) error {
 // finishCommands ends the commands that have joined, and delivers the last responses of all.
 func (rt *Runtime) finishCommands(ctx context.Context) {
 	if rt.server != nil {
-		graceCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rt.options.command.grace+leaveTime)
+		graceCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace+leaveTime)
 		defer cancel()
 		rt.server.EndCommands(graceCtx)
 	}

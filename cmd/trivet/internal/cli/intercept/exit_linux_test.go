@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -17,7 +18,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// A process is a running "intercept create".
+// A process is a running "intercept".
 type process struct {
 	*exec.Cmd
 	t     *testing.T
@@ -26,7 +27,8 @@ type process struct {
 	lines *bufio.Scanner
 }
 
-// startProcess starts the command in a new session, on a pipe or a terminal.
+// startProcess starts the command in a new session, on a pipe or a terminal. A first
+// argument such as "grace=3s" sets its grace period.
 func startProcess(t *testing.T, terminal bool, args ...string) *process {
 	t.Helper()
 	needs.Signals(t)
@@ -39,7 +41,12 @@ func startProcess(t *testing.T, terminal bool, args ...string) *process {
 		t.Fatal(err)
 	}
 	defer far.Close()
-	cmd := fx.Process(append([]string{"intercept", "create", "-v", "-w", "web", "-p", "9"}, args...)...)
+	var period string
+	if len(args) > 0 && strings.HasPrefix(args[0], "grace=") {
+		period, args = strings.TrimPrefix(args[0], "grace="), args[1:]
+	}
+	cmd := fx.Process(append([]string{"intercept", "web", "-v", "-p", "9"}, args...)...)
+	cmd.Env = append(cmd.Env, graceVariable+"="+period)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = far, far, far
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: terminal}
 	if err := cmp.Or(near.SetDeadline(time.Now().Add(3*wait.Timeout)), cmd.Start()); err != nil {
@@ -116,7 +123,7 @@ func TestProcessTreeEnds(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := startProcess(t, false, "--grace-period", "3s", "--", "sh", "-c", script)
+			p := startProcess(t, false, "grace=3s", "--", "sh", "-c", script)
 			for seen := 0; seen < 2 && p.lines.Scan(); {
 				if line := p.lines.Text(); line == "daemon" || strings.HasPrefix(line, "started") {
 					seen++
@@ -128,6 +135,19 @@ func TestProcessTreeEnds(t *testing.T) {
 				t.Errorf("a descendant still holds the output: %v", err)
 			}
 		})
+	}
+}
+
+func TestTrustPrompt(t *testing.T) {
+	t.Parallel()
+	for answer, code := range map[string]int{"y\n": 7, "\n": 2} {
+		file := filepath.Join(writeProject(t, "env: CODE=7"), "trivet.yaml")
+		p := startProcess(t, true, "--project", file, "--", "sh", "-c", "exit $CODE")
+		p.awaitLine(`env: "CODE=7"`)
+		if _, err := p.out.WriteString(answer); err != nil {
+			t.Fatal(err)
+		}
+		p.wantExit(code)
 	}
 }
 
@@ -143,7 +163,7 @@ func TestGracePeriod(t *testing.T) {
 	})
 	t.Run("killed", func(t *testing.T) {
 		t.Parallel()
-		p := startProcess(t, false, "--grace-period", "10ms", "--", "sh", "-c", `trap '' TERM; echo ready; exec sleep 600`)
+		p := startProcess(t, false, "grace=10ms", "--", "sh", "-c", `trap '' TERM; echo ready; exec sleep 600`)
 		p.awaitLine("ready")
 		sendSignal(syscall.SIGTERM)(p)
 		p.awaitLine("killed what was still running 10ms after")

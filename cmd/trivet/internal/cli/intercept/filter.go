@@ -2,6 +2,7 @@ package intercept
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -18,7 +19,7 @@ func (o *FilterOptions) AddFlags(f *pflag.FlagSet) {
 	f.StringArrayVarP(&o.headers, "header", "H", nil, "Take only requests with the header `'NAME: VALUE'`; a value such as '^a.*' is a regular expression (repeatable)")
 	f.StringArrayVar(&o.routes, "route", nil, "Take only requests for this `path`, such as '/api/*' or 'GET /order/{id}' (repeatable)")
 	f.StringArrayVarP(&o.methods, "method", "X", nil, "Take only requests with this `method` (repeatable)")
-	f.StringArrayVar(&o.keys, "key", nil, "Take only requests whose W3C baggage contains trivet=`KEY`")
+	f.StringArrayVar(&o.keys, "key", nil, "Take only requests with this `KEY`, as in the header 'trivet: KEY', such as one that a team shares")
 }
 
 // Parse returns the filter that the flags describe, or a usage error.
@@ -61,22 +62,45 @@ func (o *FilterOptions) Parse() (client.HTTPFilter, error) {
 	return filter, nil
 }
 
-// filterOptions adds --wiretap to the flags of a filter.
+// conditionFlags are the flags of [FilterOptions].
+var conditionFlags = []string{"header", "route", "method", "key"}
+
+// filterOptions holds the flags that choose the traffic of an intercept.
 type filterOptions struct {
 	FilterOptions
-	wiretap bool
+	all, wiretap bool
 }
 
 func (o *filterOptions) addFlags(f *pflag.FlagSet) {
+	f.BoolVar(&o.all, "all", false, "Take the traffic of every caller, as a port that is not HTTP needs")
 	o.AddFlags(f)
-	f.BoolVar(&o.wiretap, "wiretap", false, "Receive copies, and let the application respond")
+	f.BoolVar(&o.wiretap, "wiretap", false, "Receive copies of everyone's requests, and let the pod respond")
 }
 
-// apply sets the filter and wiretap fields of spec.
+// apply sets the filter and wiretap fields of spec, whose ports must be set. See takesOwn.
 func (o *filterOptions) apply(spec *client.InterceptSpec) (err error) {
 	spec.Wiretap = o.wiretap
 	spec.Filter, err = o.Parse()
-	return err
+	isUDP := func(p client.PortMapping) bool { return strings.HasSuffix(strings.ToUpper(p.Remote), "/UDP") }
+	hasUDP := isUDP(client.PortMapping{Remote: spec.Port}) || slices.ContainsFunc(spec.ExtraPorts, isUDP)
+	switch {
+	case err != nil:
+		return err
+	case o.all && spec.Filter.String() != "":
+		return render.Usagef("--all cannot be used with -H, --route, -X or --key").WithHint("omit --all to take only the requests that match")
+	case spec.Replace && !o.all:
+		return render.Usagef("--replace pauses the container for every caller, so it needs --all").
+			WithHint("omit --replace to leave the others alone, or add --all if nobody else depends on this workload")
+	case hasUDP && o.takesOwn(*spec):
+		return render.Usagef("UDP has no header to tell your traffic from that of others").WithHint("add --all to take every caller's traffic")
+	}
+	return nil
+}
+
+// takesOwn reports whether spec needs the user's key, because no flag chooses its traffic.
+// Copies harm nobody, so a wiretap needs none.
+func (o *filterOptions) takesOwn(spec client.InterceptSpec) bool {
+	return spec.LocalPort != 0 && !o.all && !o.wiretap && spec.Filter.String() == ""
 }
 
 // splitRoute parses PATH or, as "trivet top" prints it, "METHOD PATH".
@@ -92,7 +116,7 @@ var placeholder = regexp.MustCompile(`\\\{\w+\\\}`)
 
 // pathPattern converts a route to an element of [client.HTTPFilter.Paths].
 func pathPattern(path string) string {
-	if start, ok := strings.CutSuffix(path, "/..."); ok { // "trivet top" has shortened it
+	if start, ok := strings.CutSuffix(path, "/…"); ok { // "trivet top" has shortened it
 		path = start + "/*"
 	}
 	quoted := regexp.QuoteMeta(path)

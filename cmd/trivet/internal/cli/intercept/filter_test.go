@@ -14,6 +14,7 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -26,7 +27,7 @@ func TestFilterFlags(t *testing.T) {
 		"--header a=":                         "must be 'NAME: VALUE'",
 		"-H a:_b -X get":                      "a=b, method=GET",
 		"--route get_/order/{id}.json":        `method=GET, path~^/order/[^/]+\.json$`,
-		"--route /a/{id}/... --route /b/...":  "path~^/a/[^/]+/.*$ or path=/b/*",
+		"--route /a/{id}/… --route /b/…":      "path~^/a/[^/]+/.*$ or path=/b/*",
 		"--route GET_/a --route POST_/b":      "the same methods",
 		"--route GET_/a -X POST":              "the same methods",
 		"--header a=1 --header A=2":           "is repeated",
@@ -45,6 +46,23 @@ func TestFilterFlags(t *testing.T) {
 		}
 		if (err == nil && spec.Filter.String() != want) || (err != nil && !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s: filter %q, %v; want %q", args, spec.Filter, err, want)
+		}
+	}
+}
+
+func TestStartLineSaysWhoseRequests(t *testing.T) {
+	t.Parallel()
+	fx := clitest.New(t, 1, NewCommand)
+	for flags, want := range map[string]string{
+		"":                 "(only your requests, with key=alice-",
+		"--all":            "(ALL requests, from every caller)",
+		"-H a:b":           "(only requests with a=b)",
+		"--key team":       "(only requests with key=team)",
+		"--wiretap":        "(copies of all requests)",
+		"--wiretap -X GET": "(copies of requests with method=GET)",
+	} {
+		if _, stderr, code := fx.Run(strings.Fields("intercept web -p 9 " + flags + " -- " + os.Args[0] + " -test.run=^$")...); code != 0 || !strings.Contains(stderr, want) {
+			t.Errorf("%q: exit %d, want %q in:\n%s", flags, code, want, stderr)
 		}
 	}
 }

@@ -113,16 +113,6 @@ func interceptColumns(a *cli.App) []render.Column[interceptView] {
 	}
 }
 
-// NewCommand returns the "trivet intercept" command.
-func NewCommand(a *cli.App) *cobra.Command {
-	intercept := cli.Group(&cobra.Command{
-		Use:   "intercept",
-		Short: "Redirect a workload's traffic to this machine",
-	})
-	intercept.AddCommand(newCreateCmd(a), newListCmd(a), newGetCmd(a), newDeleteCmd(a), newWhyCmd(a))
-	return intercept
-}
-
 func newListCmd(a *cli.App) *cobra.Command {
 	var own bool
 	cmd := &cobra.Command{

@@ -3,7 +3,6 @@ package intercept
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -19,40 +18,37 @@ import (
 )
 
 const (
-	// defaultHold covers a typical rebuild and is below the 30 s timeout of many callers.
-	defaultHold = 15 * time.Second
+	// hold is how long connections wait for a restart. It covers a typical rebuild,
+	// and is below the 30 s timeout of many callers.
+	hold = 15 * time.Second
 	// maxNameLength is the limit of [client.InterceptSpec.Name].
 	maxNameLength = 63
 )
 
-// Options holds the flags that "intercept create" and "run" share.
+// Options holds the flags that "intercept" and "run" share.
 type Options struct {
 	// Pod holds the flags for the workload's environment and files.
 	Pod files.Options
 
-	target            target
-	command           Command
-	argument          string // NAME of "intercept create"
-	name              string
-	route             client.Route
-	attach            string
-	toPod             []string
-	logRate           int
-	noCapture         bool
-	quiet, verbose    bool
-	project           string
-	noProject, detach bool
+	target         target
+	command        Command
+	name           string
+	route          client.Route
+	toPod          []string
+	noCapture      bool
+	quiet, verbose bool
+	project        string
+	trust, detach  bool
 }
 
 // A target holds the flags that can differ between the intercepts of one command.
 type target struct {
-	name, namespace          string
-	workload, address        string
-	ports, metadata          []string
-	filter                   filterOptions
-	hold, lease              time.Duration
-	force, replace           bool
-	existing, probeUserAgent string
+	name, namespace   string
+	workload, address string
+	ports             []string
+	filter            filterOptions
+	lease             time.Duration
+	force, replace    bool
 }
 
 // AddFlags defines the flags on cmd. A project file can set these and any other flags of
@@ -63,54 +59,33 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 	o.target.addFlags(f)
 	f.StringSliceVar(&o.toPod, "to-pod", nil, "Forward `[LOCAL:]PORT[/UDP]` of localhost to the pod, such as to a sidecar")
 	o.Pod.AddFlags(f)
-	f.StringVar(&o.name, "intercept-name", "", "Intercept `name`, or an entry of trivet.yaml (default: the workload's name)")
-	f.IntVar(&o.logRate, "log-rate", client.DefaultRequestRate, "Summarize HTTP requests above this `number` per second")
-	f.BoolVar(&o.noCapture, "no-capture", false, "Do not keep recent requests for trivet requests and trivet ui")
+	f.StringVar(&o.name, "name", "", "The `name` of the intercept, or of an entry in trivet.yaml (default: the workload's)")
+	f.BoolVar(&o.noCapture, "no-capture", false, "Do not keep recent requests for replay and the console")
 	f.BoolVarP(&o.quiet, "quiet", "q", false, "Print only warnings and errors")
 	f.BoolVarP(&o.verbose, "verbose", "v", false, "Also print details, such as servers, nodes and withheld variables")
 	cmd.MarkFlagsMutuallyExclusive("quiet", "verbose")
 	f.BoolVar(&o.detach, "detach", false, "Continue in the background once everything is ready")
-	o.command.AddFlags(f)
 	cli.AddRouteFlag(cmd, &o.route)
-	f.StringVar(&o.attach, "attach", "", "Connect to this server `address` first; the others are used for failover")
-	f.StringVar(&o.project, "project", "", "Read flags from this `file` instead of the nearest trivet.yaml")
-	f.BoolVar(&o.noProject, "no-project", false, "Ignore trivet.yaml")
-	cmd.MarkFlagsMutuallyExclusive("project", "no-project")
-	project.MarkCommandLineOnly(f, "detach", "project", "no-project")
-	project.MarkSensitive(f, "attach", "env", "allow-env", "volume")
+	f.StringVar(&o.project, "project", "", "Read flags from this `file` instead of the nearest trivet.yaml; none reads no file")
+	f.BoolVar(&o.trust, "trust", false, "Accept the sensitive settings of trivet.yaml, until they change, without a question")
+	project.MarkCommandLineOnly(f, "detach", "project", "trust")
 	project.MarkPath(f, "env-file", "mount")
-	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
-	cli.CompleteFlag(cmd, "existing", cli.CompleteValues(client.ExistingModeNames()...))
+	cmd.ValidArgsFunction = cli.CompleteFirstArg(a.CompleteWorkloads())
 }
 
 func (t *target) addFlags(f *pflag.FlagSet) {
-	f.StringVarP(&t.workload, "workload", "w", "", "Workload `name`, or KIND/NAME such as deploy/web, svc/web or pod/db-1")
-	f.StringArrayVarP(&t.ports, "port", "p", nil, "Port mapping as `LOCAL[:REMOTE]` (repeatable)")
+	f.StringArrayVarP(&t.ports, "port", "p", nil, "Receive your requests to the workload at the port `LOCAL[:REMOTE]` (repeatable)")
 	f.StringVar(&t.address, "address", "", "Forward to this `host`, or to unix:PATH (default: 127.0.0.1 or ::1)")
 	t.filter.addFlags(f)
-	f.StringArrayVar(&t.metadata, "metadata", nil, "Report `KEY=VALUE` to queue consumers that ask /intercept-info (repeatable)")
-	f.DurationVar(&t.hold, "hold", defaultHold, "Hold connections this long while the local process restarts")
 	f.DurationVar(&t.lease, "for", 0, "Remove the intercept after this duration")
 	f.BoolVar(&t.force, "force", false, "Replace a conflicting intercept whose owner is disconnected")
-	f.StringVar(&t.existing, "existing", string(client.ExistingMove), "Established connection `policy`: move (between requests) or kill (streams too)")
-	f.BoolVar(&t.replace, "replace", false, "Pause the workload's container, close its inbound and outbound connections and answer its probes")
-	f.StringVar(&t.probeUserAgent, "probe-user-agent", "", "Leave health checks with this User-Agent `prefix` to the application (automatic for the kubelet)")
-	project.MarkSensitive(f, "force")
-}
-
-func checkChoice(value string, choices []string) error {
-	if !slices.Contains(choices, value) {
-		return fmt.Errorf("must be one of %s", strings.Join(choices, ", "))
-	}
-	return nil
+	f.BoolVar(&t.replace, "replace", false, "With --all, also pause the container, so that it does no background work")
+	project.MarkSensitive(f, "force", "all")
 }
 
 // validate checks the flags that apply to the whole command.
 func (o *Options) validate(job Job) error {
-	switch {
-	case o.logRate < 1:
-		return render.Usagef("--log-rate must be positive")
-	case o.detach && len(job.Command) > 0:
+	if o.detach && len(job.Command) > 0 {
 		return render.Usagef("--detach cannot be used with a command").WithHint("omit one of them; after trivet run --detach, trivet exec starts the command")
 	}
 	if _, err := parsePodPorts(o.toPod); err != nil {
@@ -118,11 +93,6 @@ func (o *Options) validate(job Job) error {
 	}
 	if err := o.command.Validate(); err != nil {
 		return err
-	}
-	if o.attach != "" {
-		if err := client.ValidateAddress(o.attach); err != nil {
-			return err
-		}
 	}
 	if err := o.Pod.Validate(job.runsCommands()); err != nil || job.Validate == nil {
 		return err
@@ -139,8 +109,8 @@ func needsIntercept(spec client.InterceptSpec) bool {
 func (t *target) buildSpec(job Job) (client.InterceptSpec, error) {
 	spec := client.InterceptSpec{
 		Name: cmp.Or(t.name, defaultName(t.workload)), Workload: t.workload, Namespace: t.namespace,
-		Force: t.force, Lease: t.lease, Replace: t.replace, ProbeUserAgent: t.probeUserAgent, Existing: client.ExistingMode(t.existing),
-		LocalHost: t.address, Hold: t.hold, Starting: job.runsCommands(), Dial: job.Dial,
+		Force: t.force, Lease: t.lease, Replace: t.replace,
+		LocalHost: t.address, Hold: hold, Starting: job.runsCommands(), Dial: job.Dial,
 	}
 	if strings.HasPrefix(t.address, "[") {
 		spec.LocalHost = strings.Trim(t.address, "[]")
@@ -148,21 +118,18 @@ func (t *target) buildSpec(job Job) (client.InterceptSpec, error) {
 	if !isLoopback(t.address) {
 		spec.Dial = nil // the job's dialer reaches only the command's own loopback interface
 	}
-	if err := checkChoice(t.existing, client.ExistingModeNames()); err != nil {
-		return spec, render.Usagef("invalid --existing %s: %w", t.existing, err)
-	}
-	switch err := cmp.Or(t.applyPorts(&spec), t.filter.apply(&spec), t.applyMetadata(&spec)); {
+	switch err := cmp.Or(t.applyPorts(&spec), t.filter.apply(&spec)); {
 	case t.workload == "":
-		return spec, render.Usagef("a workload is required").WithHint("name one with --workload; 'trivet workload list' shows them")
+		return spec, render.Usagef("a workload is required").WithHint("name it as the first argument; 'trivet list' shows the workloads")
 	case err != nil:
 		return spec, err
 	case len(t.ports) > 0, needsIntercept(spec) && t.address == "":
 		return spec, spec.Validate()
 	case !job.PortOptional:
 		return spec, render.Usagef("--port is required").WithHint("specify the port that your process listens on, for example --port 8080")
-	case t.lease > 0 || t.address != "" || len(t.metadata) > 0 || spec.Wiretap:
+	case t.lease > 0 || t.address != "" || t.filter.all || spec.Wiretap:
 		// Without a port there is no intercept, and these flags would be ignored.
-		return spec, render.Usagef("--port is required with --wiretap, --for, --metadata or --address").
+		return spec, render.Usagef("--port is required with --all, --wiretap, --for or --address").
 			WithHint("add the port that the command listens on, or omit those flags to intercept nothing")
 	}
 	return spec, nil

@@ -38,22 +38,24 @@ func (o *Options) loadTargets(a *cli.App, cmd *cobra.Command, job Job) (targets 
 	if err != nil {
 		return nil, "", err
 	}
-	if err := o.applyArgument(cmd.Flags(), file); err != nil {
-		return nil, "", err
-	}
 	if file == nil {
-		o.target.name = o.name
+		o.target.name, o.target.workload = o.name, job.Workload
 		return []*target{&o.target}, "", nil
 	}
 	if err := checkKeys(file, cmd.Root()); err != nil {
 		return nil, "", err
 	}
+	if o.trust {
+		if err := grantTrust(a, file, listSensitive(file, cmd.Root())); err != nil {
+			return nil, "", err
+		}
+	}
 	if err := checkTrust(a, file, cmd.Root()); err != nil {
 		return nil, "", err
 	}
 	l := &projectLoader{file: file, flags: cmd.Flags()}
-	// "run -w web -- psql" must not take the traffic of web, in whichever directory it runs.
-	l.noIntercept = job.PortOptional && o.target.workload != "" && len(o.target.ports) == 0 && !o.target.replace && o.name == ""
+	// "run web -- psql" must not take the traffic of web, in whichever directory it runs.
+	l.noIntercept = job.PortOptional && job.Workload != "" && len(o.target.ports) == 0 && !o.target.replace && o.name == ""
 	perTarget := new(target).newFlagSet()
 	shared := slices.DeleteFunc(slices.Clone(file.Settings), func(s project.Setting) bool {
 		return perTarget.Lookup(s.Name) != nil || !l.isRelevant(s.Name, job)
@@ -61,12 +63,12 @@ func (o *Options) loadTargets(a *cli.App, cmd *cobra.Command, job Job) (targets 
 	if err := l.apply(l.flags, shared); err != nil {
 		return nil, "", err
 	}
-	entries, err := selectEntries(file, o.name, o.target.workload)
+	entries, err := selectEntries(file, o.name, job.Workload)
 	if err != nil {
 		return nil, "", err
 	}
 	for _, entry := range entries {
-		t, err := l.buildTarget(entry)
+		t, err := l.buildTarget(entry, job.Workload)
 		if err != nil {
 			return nil, "", err
 		}
@@ -76,24 +78,10 @@ func (o *Options) loadTargets(a *cli.App, cmd *cobra.Command, job Job) (targets 
 	return targets, l.formatNotice(), nil
 }
 
-// applyArgument sets the flag that NAME stands for. file may be nil.
-func (o *Options) applyArgument(flags *pflag.FlagSet, file *project.File) error {
-	isEntry := file != nil && slices.ContainsFunc(file.Intercepts, func(e project.Intercept) bool { return e.Name == o.argument })
-	switch {
-	case o.argument == "":
-		return nil
-	case o.target.workload == "" && !isEntry:
-		return flags.Set("workload", o.argument) // as a flag, it overrides the file's workload
-	case o.name != "":
-		return render.Usagef("NAME cannot be used with --intercept-name")
-	}
-	return flags.Set("intercept-name", o.argument)
-}
-
 func (l *projectLoader) formatNotice() string {
 	notice := strings.TrimSuffix("using "+l.file.Path+": "+strings.Join(l.applied, " "), ": ")
 	if l.skippedPort {
-		notice += " (nothing is intercepted; omit --workload to use the file's ports)"
+		notice += " (nothing is intercepted; omit the workload to use the file's ports)"
 	}
 	return notice
 }
@@ -103,9 +91,9 @@ func (l *projectLoader) formatNotice() string {
 func (l *projectLoader) isRelevant(name string, job Job) bool {
 	usesEnv := job.runsCommands() || l.isSet("env-file")
 	switch name {
-	case "env", "env-include", "env-exclude", "allow-env":
+	case "env":
 		return usesEnv
-	case "volume", "skip-volume":
+	case "volume":
 		return job.Launch != nil || l.isSet("mount")
 	}
 	// A cluster that the user has named replaces the file's, by whichever flags.
@@ -127,12 +115,12 @@ func commonNamespace(targets []*target) string {
 // openProject returns nil if no file applies.
 func (o *Options) openProject(a *cli.App) (*project.File, error) {
 	path := o.project
-	if dir, err := os.Getwd(); err == nil && path == "" && !o.noProject {
+	if dir, err := os.Getwd(); err == nil && path == "" {
 		if path, err = project.Find(dir); err != nil {
 			return nil, err
 		}
 	}
-	if path == "" {
+	if path == "" || path == "none" {
 		return nil, nil
 	}
 	return project.Load(path, func(name string) string {
@@ -149,6 +137,7 @@ func (t *target) newFlagSet() *pflag.FlagSet {
 	f := pflag.NewFlagSet("", pflag.ContinueOnError)
 	t.addFlags(f)
 	f.StringVar(&t.namespace, "namespace", "", "")
+	f.StringVar(&t.workload, "workload", "", "")
 	return f
 }
 
@@ -170,6 +159,7 @@ var clusterFlags = []string{"context", "kubeconfig", "kube-context", "manager-na
 func projectFlags(root *cobra.Command) map[string]*pflag.Flag {
 	flags, global := map[string]*pflag.Flag{}, root.PersistentFlags()
 	collectFlags(root, flags)
+	flags["workload"] = new(target).newFlagSet().Lookup("workload") // an argument on the command line
 	project.MarkSensitive(global, clusterFlags...)
 	project.MarkPath(global, "kubeconfig")
 	global.VisitAll(func(f *pflag.Flag) {
@@ -196,7 +186,7 @@ func checkKeys(file *project.File, root *cobra.Command) error {
 			if similar := config.Closest(s.Name, slices.Sorted(maps.Keys(allowed))); similar != "" {
 				return s.Errorf("unknown key %q; did you mean %q?", s.Name, similar)
 			}
-			return s.Errorf("unknown key %q", s.Name).WithHint("keys are the long names of flags; use --no-project to ignore the file")
+			return s.Errorf("unknown key %q", s.Name).WithHint("keys are the long names of flags; use --project none to ignore the file")
 		case !ok:
 			return s.Errorf("a project file cannot set %s", s.Name).WithHint("remove it, and pass it on the command line")
 		case i >= len(file.Settings) && !IsInterceptKey(s.Name):
@@ -207,7 +197,7 @@ func checkKeys(file *project.File, root *cobra.Command) error {
 }
 
 func collectFlags(cmd *cobra.Command, flags map[string]*pflag.Flag) {
-	if cmd.Flags().Lookup("no-project") != nil {
+	if cmd.Flags().Lookup("trust") != nil {
 		cmd.Flags().VisitAll(func(f *pflag.Flag) { flags[f.Name] = f })
 	}
 	for _, sub := range cmd.Commands() {
@@ -230,7 +220,7 @@ func selectEntries(file *project.File, name, workload string) ([]project.Interce
 		return selected, nil
 	case workload == "" && len(file.Intercepts) > 0:
 		names := render.Map(file.Intercepts, func(e project.Intercept) string { return e.Name })
-		return nil, render.Usagef("%s has no intercept %q", file.Path, name).WithHint("use one of %s, or add --workload", strings.Join(names, ", "))
+		return nil, render.Usagef("%s has no intercept %q", file.Path, name).WithHint("use one of %s, or name a workload", strings.Join(names, ", "))
 	}
 	return []project.Intercept{{Name: name}}, nil
 }
@@ -245,27 +235,36 @@ func workloadOf(file *project.File, entry project.Intercept) string {
 	return entry.Name
 }
 
-func (l *projectLoader) buildTarget(entry project.Intercept) (t *target, err error) {
+func (l *projectLoader) buildTarget(entry project.Intercept, workload string) (t *target, err error) {
 	t = &target{name: entry.Name}
 	flags := t.newFlagSet()
 	flags.VisitAll(func(to *pflag.Flag) {
 		from := l.flags.Lookup(to.Name)
-		to.Changed = from.Changed
-		if !from.Changed {
+		if from == nil || !from.Changed {
 			return
 		}
+		to.Changed = true
 		if list, ok := from.Value.(pflag.SliceValue); ok {
 			err = errors.Join(err, to.Value.(pflag.SliceValue).Replace(list.GetSlice()))
 		} else {
 			err = errors.Join(err, to.Value.Set(from.Value.String()))
 		}
 	})
-	settings := slices.Concat(entry.Settings, l.file.Settings)
-	if l.noIntercept {
-		l.skippedPort = l.skippedPort || slices.ContainsFunc(settings, func(s project.Setting) bool { return s.Name == "port" })
-		settings = slices.DeleteFunc(settings, func(s project.Setting) bool { return s.Name != "namespace" })
+	if workload != "" {
+		err = errors.Join(err, flags.Set("workload", workload))
 	}
-	err = cmp.Or(err, l.apply(flags, settings))
+	for _, settings := range [][]project.Setting{entry.Settings, l.file.Settings} {
+		// --all and the conditions exclude each other, so either overrides the other.
+		hasConditions := slices.ContainsFunc(conditionFlags, flags.Changed)
+		isOverridden := func(s project.Setting) bool {
+			if l.noIntercept {
+				l.skippedPort = l.skippedPort || s.Name == "port"
+				return s.Name != "namespace"
+			}
+			return (s.Name == "all" && hasConditions) || (t.filter.all && slices.Contains(conditionFlags, s.Name))
+		}
+		err = cmp.Or(err, l.apply(flags, slices.DeleteFunc(slices.Clone(settings), isOverridden)))
+	}
 	if len(l.file.Intercepts) > 0 {
 		t.workload = cmp.Or(t.workload, entry.Name)
 	}
@@ -302,8 +301,6 @@ func checkValue(flag, value string) (err error) {
 		_, err = parsePort(value)
 	case "header":
 		_, _, err = splitHeader(value)
-	case "existing":
-		err = checkChoice(value, client.ExistingModeNames())
 	}
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -47,19 +48,17 @@ intercepts:
 	const web, second = "web web (team) 127.0.0.1:8080 alice;", "second deploy/cart (other) 127.0.0.1:8081 b;"
 	fx := clitest.New(t, 1, NewCommand)
 	for args, want := range map[string]string{
-		"":                                      web + second,
-		"second":                                second,
-		"cart":                                  "second cart (other) 127.0.0.1:8081 b;",
-		"sts/db -p 2":                           "db sts/db (team) 127.0.0.1:2 alice;",
-		"mine -w db -p 2":                       "mine db (team) 127.0.0.1:2 alice;",
-		"db --intercept-name mine -p 2":         "mine db (team) 127.0.0.1:2 alice;",
-		"second -p 3 --no-project --header k=v": "second second (shop) 127.0.0.1:3 v;",
-		"-w web":                                web,
-		"web -n n -p 1 --header x-dev=c":        "web web (n) 127.0.0.1:1 c;",
-		"-w sts/db -p 2":                        "db sts/db (team) 127.0.0.1:2 alice;",
-		"-w a -p 3 --no-project --header k=v":   "a a (shop) 127.0.0.1:3 v;",
+		"":                                  web + second,
+		"--name second":                     second,
+		"cart":                              "second cart (other) 127.0.0.1:8081 b;",
+		"sts/db -p 2":                       "db sts/db (team) 127.0.0.1:2 alice;",
+		"db --name mine -p 2":               "mine db (team) 127.0.0.1:2 alice;",
+		"second -p 3 --project none -H k=v": "second second (shop) 127.0.0.1:3 v;",
+		"web":                               web,
+		"web -n n -p 1 -H x-dev=c":          "web web (n) 127.0.0.1:1 c;",
+		"cart --all":                        "second cart (other) 127.0.0.1:8081 caller;",
 	} {
-		_, stderr, code := fx.Run(strings.Fields("intercept create " + args + " -- true")...)
+		_, stderr, code := fx.Run(strings.Fields("intercept " + args + " -- true")...)
 		got := ""
 		for line := range strings.Lines(stderr) {
 			f := strings.Fields(line)
@@ -69,7 +68,7 @@ intercepts:
 				got += fmt.Sprintf("%s %s (%s) %s %s;", f[1], workload, namespace, f[8], filter)
 			}
 		}
-		if code != 0 || got != want || strings.HasPrefix(stderr, "using "+dir) == strings.Contains(args, "no-project") {
+		if code != 0 || got != want || strings.HasPrefix(stderr, "using "+dir) == strings.Contains(args, "--project none") {
 			t.Errorf("%q: exit %d, intercepts %q, want %q:\n%s", args, code, got, want, stderr)
 		}
 	}
@@ -82,7 +81,7 @@ func TestArgumentOverridesProjectWorkload(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
 	file := filepath.Join(writeProject(t, "workload: web\nport: 8080"), project.FileName)
-	if _, stderr, code := fx.Run("intercept", "create", "cart", "--project", file, "--", "true"); code != 0 || !strings.Contains(stderr, "intercept cart is active: shop/cart ") {
+	if _, stderr, code := fx.Run("intercept", "cart", "--project", file, "--", "true"); code != 0 || !strings.Contains(stderr, "intercept cart is active: shop/cart ") {
 		t.Errorf("exit %d, want an intercept of cart:\n%s", code, stderr)
 	}
 }
@@ -92,16 +91,17 @@ func TestProjectFileWithOptionalPort(t *testing.T) {
 	fx := clitest.New(t, 1, func(a *cli.App) *cobra.Command {
 		var o Options
 		cmd := &cobra.Command{Use: "run", RunE: func(cmd *cobra.Command, args []string) error {
-			return o.Run(a, cmd, Job{Command: args, PortOptional: true})
+			workload, command, _ := cli.CutWorkload(cmd, args)
+			return o.Run(a, cmd, Job{Workload: workload, Command: command, PortOptional: true})
 		}}
 		o.AddFlags(a, cmd)
 		return cmd
 	})
-	const both, none = "127.0.0.1:8080, port 81 -> 127.0.0.1:8081 (key=k)", ": --namespace=team (nothing is intercepted"
+	const both, none = "127.0.0.1:8080, port 81 -> 127.0.0.1:8081 (only requests with key=k)", ": --namespace=team (nothing is intercepted"
 	for _, text := range []string{"workload: web\nport: [8080, '8081:81']", "intercepts: {web: {port: [8080, '8081:81']}}\nport: 2"} {
 		file := filepath.Join(writeProject(t, "namespace: team\nkey: k\n"+text), project.FileName)
 		for args, want := range map[string]string{
-			"": both, "--intercept-name web": both, "-w web -p 1": "127.0.0.1:1 (key=k)", "-w web": none, "-w db": none,
+			"": both, "--name web": both, "web -p 1": "127.0.0.1:1 (only requests with key=k)", "web": none, "db": none,
 		} {
 			_, stderr, code := fx.Run(append([]string{"run", "--project", file}, strings.Fields(args+" -- true")...)...)
 			if code != 0 || !strings.Contains(stderr, want) || strings.Contains(stderr, "is active") == (want == none) {
@@ -135,8 +135,9 @@ func TestProjectFileErrors(t *testing.T) {
 		"command: [sh]":                      `cannot set command`,
 		"kubeconfig: evil":                   untrusted,
 		"server: evil:1":                     untrusted,
-		"attach: evil:1":                     untrusted,
-		"allow-env: '*'":                     untrusted,
+		"all: true":                          untrusted,
+		"env: 'A-,B'":                        untrusted,
+		"env: '*'":                           untrusted,
 		"volume: /etc":                       untrusted,
 		"env: {LD_PRELOAD: ./evil.so}":       untrusted,
 		"address: evil.example":              untrusted,
@@ -147,7 +148,7 @@ func TestProjectFileErrors(t *testing.T) {
 		"mount: link/new":                    untrusted,
 	} {
 		file := filepath.Join(writeProject(t, text), project.FileName)
-		if _, stderr, code := fx.Run("intercept", "create", "--project", file, "--", "true"); code != 2 || !strings.Contains(stderr, want) {
+		if _, stderr, code := fx.Run("intercept", "--project", file, "--", "true"); code != 2 || !strings.Contains(stderr, want) {
 			t.Errorf("%q: exit %d, %s; want %q", text, code, stderr, want)
 		}
 	}
@@ -155,22 +156,16 @@ func TestProjectFileErrors(t *testing.T) {
 
 func TestProjectTrust(t *testing.T) {
 	t.Parallel()
-	fx := clitest.New(t, 1, NewCommand, NewProjectCommand)
+	fx := clitest.New(t, 1, NewCommand)
 	fx.Env["API_TOKEN"] = "hunter2"
 	fx.Manager.Change(func() { fx.Manager.Template.Environment = map[string]string{"PERL5OPT": "-w"} })
-	const text = "workload: web\ncontext: shop\nallow-env: [PERL5OPT]\nenv: {ENV: staging, RUBYOPT: -rx}\nmetadata: {a: '${API_TOKEN}'}\n"
+	const text = "workload: web\ncontext: shop\nenv: [PERL5OPT, X-, ENV=staging, RUBYOPT=-rx, 'A=${API_TOKEN}']\n"
 	file := filepath.Join(writeProject(t, text+"port: 1"), project.FileName)
-	want := func(file string, wantCode int, want string) {
+	want := func(file string, wantCode int, want string, flags ...string) {
 		t.Helper()
-		out, stderr, code := fx.Run("intercept", "create", "--project", file, "--", "sh", "-c", "echo $PERL5OPT $ENV $RUBYOPT")
+		out, stderr, code := fx.Run(slices.Concat([]string{"intercept", "--project", file}, flags, []string{"--", "sh", "-c", "echo $PERL5OPT $ENV $RUBYOPT"})...)
 		if code != wantCode || !strings.Contains(out+stderr, want) || strings.Contains(stderr, "hunter2") {
 			t.Fatalf("exit %d, %s%s; want %d, %q", code, out, stderr, wantCode, want)
-		}
-	}
-	run := func(verb string) {
-		t.Helper()
-		if _, stderr, code := fx.Run("project", verb, file); code != 0 {
-			t.Fatal(stderr)
 		}
 	}
 	rewrite := func(text string) {
@@ -178,17 +173,14 @@ func TestProjectTrust(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	want(file, 2, "\n  allow-env: \"PERL5OPT\"\n  env: \"ENV=staging\"\n  env: \"RUBYOPT=-rx\"\n  metadata: \"a=${API_TOKEN}\"\n")
-	want(file, 2, "run: trivet project trust "+file+"\n")
-	run("trust")
-	want(file, 0, "-w staging -rx\n")
+	want(file, 2, "\n  env: \"PERL5OPT\"\n  env: \"ENV=staging\"\n  env: \"RUBYOPT=-rx\"\n  env: \"A=${API_TOKEN}\"\n")
+	want(file, 2, "--trust\n")
+	want(file, 0, "-w staging -rx\n", "--trust")
+	want(file, 0, "staging -rx\n")
 	want(filepath.Join(writeProject(t, text+"port: 1"), project.FileName), 2, "need your trust")
 	rewrite(text + "port: 2")
-	want(file, 0, "-w staging -rx\n")
+	want(file, 0, "staging -rx\n")
 	rewrite(strings.Replace(text, "-rx", "-ry", 1) + "port: 2")
 	want(file, 2, "has changed since you trusted it")
-	run("trust")
-	want(file, 0, "-ry\n")
-	run("untrust")
-	want(file, 2, "need your trust")
+	want(file, 0, "-ry\n", "--trust")
 }

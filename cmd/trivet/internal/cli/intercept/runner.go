@@ -41,6 +41,8 @@ const (
 
 // A Job is the work that runs while the intercepts are active. All fields are optional.
 type Job struct {
+	// Workload is the command's argument, which overrides the project file.
+	Workload string
 	// Command is the user's command and its arguments.
 	Command []string
 	// Container is [Command.Container].
@@ -80,6 +82,8 @@ type Runtime struct {
 	options  *Options
 	report   *reporter
 	cleanups []func()
+	// ownKey is the user's key, if an intercept uses it by default.
+	ownKey string
 	// server is nil unless other commands can join.
 	server *session.Server
 	info   session.Info
@@ -172,7 +176,7 @@ func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) (err error) {
 		rt.openToCommands(specs, settings)
 	}
 	ctx := rt.watchSignals(cmd.Context())
-	if err = rt.start(ctx, job, specs); err == nil {
+	if err = rt.start(ctx, job, targets, specs); err == nil {
 		return rt.runJob(ctx, job)
 	}
 	// If a signal has interrupted the start, its exit status replaces the error that it caused.
@@ -202,7 +206,7 @@ func (rt *Runtime) watchSignals(ctx context.Context) context.Context {
 }
 
 // start returns once the intercepts are active.
-func (rt *Runtime) start(ctx context.Context, job Job, specs []client.InterceptSpec) error {
+func (rt *Runtime) start(ctx context.Context, job Job, targets []*target, specs []client.InterceptSpec) error {
 	a := rt.app
 	startCtx, cancel := a.TimeoutOr(ctx, activeTimeout)
 	defer cancel()
@@ -210,11 +214,21 @@ func (rt *Runtime) start(ctx context.Context, job Job, specs []client.InterceptS
 	if err != nil {
 		return err
 	}
-	rt.Pool, err = client.Dial(startCtx, c, client.Options{Prefer: rt.options.attach, Consistency: a.Consistency(), PrepareRoute: rt.options.route})
+	rt.Pool, err = client.Dial(startCtx, c, client.Options{Consistency: a.Consistency(), PrepareRoute: rt.options.route})
 	if err != nil {
 		return err
 	}
 	rt.Defer(rt.Pool.Close)
+	for i, t := range targets {
+		if !t.filter.takesOwn(specs[i]) {
+			continue
+		}
+		rt.ownKey, err = c.Key(startCtx)
+		if err != nil {
+			return err
+		}
+		specs[i].Filter.Key = rt.ownKey
+	}
 	first := specs[0]
 	rt.Pod = files.Config{
 		Pool: rt.Pool, Namespace: cmp.Or(first.Namespace, c.Namespace), Workload: first.Workload,
@@ -272,7 +286,7 @@ func (rt *Runtime) openSession(ctx context.Context, c client.Context, specs []cl
 	}
 	s, err := client.OpenSession(ctx, rt.Pool, client.SessionOptions{
 		Name: client.UserName(a.Getenv), Version: build.Version, Namespace: c.Namespace,
-		Route: rt.options.route, RequestRate: rt.options.logRate, Capture: store,
+		Route: rt.options.route, Capture: store,
 	})
 	if err != nil {
 		return err

@@ -4,12 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 
 	"trivet/client"
-	"trivet/internal/errs"
 	"trivet/internal/http/httpfilter"
+	"trivet/internal/render"
 	"trivet/internal/shell"
 )
 
@@ -29,13 +30,13 @@ type Origin struct {
 func (rt *Runtime) printSummary() {
 	var lines []string
 	for _, i := range rt.Intercepts {
-		lines = append(lines, describeIntercept(i.Spec(), i.Status()))
+		lines = append(lines, describeIntercept(i.Spec(), i.Status())+" ("+describeRequests(i.Spec(), rt.ownKey)+")")
 	}
 	if len(rt.Intercepts) == 0 {
 		lines = append(lines, describeOrigin(rt.Origin, client.InterceptStatus{}))
 	} else {
 		spec, status := rt.Intercepts[0].Spec(), rt.Intercepts[0].Status()
-		lines = append(lines, describeOrigin(rt.Origin, status), suggestRequest(rt.Origin, spec.Filter, status))
+		lines = append(lines, describeOrigin(rt.Origin, status), suggestRequest(rt.Origin, spec, status, rt.locate()))
 	}
 	for _, line := range append(lines, rt.Summary...) {
 		if line != "" {
@@ -59,10 +60,31 @@ func describeIntercept(spec client.InterceptSpec, status client.InterceptStatus)
 	if spec.Replace {
 		text += " (replacing container " + status.Container + ")"
 	}
-	if traffic := describeTraffic(spec.Filter.String(), spec.Wiretap, ""); traffic != "" {
-		text += " (" + traffic + ")"
-	}
 	return text
+}
+
+// describeRequests says whose requests an intercept takes.
+func describeRequests(spec client.InterceptSpec, ownKey string) string {
+	switch filter := spec.Filter.String(); {
+	case spec.Wiretap && filter == "":
+		return "copies of all requests"
+	case spec.Wiretap:
+		return "copies of requests with " + filter
+	case filter == "":
+		return "ALL requests, from every caller"
+	case ownKey != "" && spec.Filter.Key == ownKey:
+		return "only your requests, with " + filter
+	default:
+		return "only requests with " + filter
+	}
+}
+
+// locate returns the flags with which a second command finds the same cluster.
+func (rt *Runtime) locate() []string {
+	if rt.options.project != "" {
+		return append(rt.app.ClusterArgs(), "--project", rt.options.project)
+	}
+	return rt.app.ClusterArgs()
 }
 
 // describeOrigin names the pod and the container. It returns "" if no pod is known.
@@ -88,7 +110,9 @@ func describeOrigin(origin Origin, status client.InterceptStatus) string {
 }
 
 // suggestRequest returns a line with a curl command that the intercept would receive, or "".
-func suggestRequest(origin Origin, f client.HTTPFilter, status client.InterceptStatus) string {
+// cluster has the flags that select the cluster.
+func suggestRequest(origin Origin, spec client.InterceptSpec, status client.InterceptStatus, cluster []string) string {
+	f := spec.Filter
 	filter, err := httpfilter.Parse(httpfilter.Headers(f.Headers, f.Methods, f.Key), f.Paths)
 	if err != nil || len(status.Ports) == 0 || status.NoReplicas {
 		return ""
@@ -98,11 +122,13 @@ func suggestRequest(origin Origin, f client.HTTPFilter, status client.InterceptS
 		return ""
 	}
 	// The address exists only in the cluster. The proxy reaches it from any machine, without privileges.
-	run := fmt.Sprintf("try: trivet run -n %s -w %s --network proxy --", errs.ShellQuote(status.Namespace), errs.ShellQuote(status.Workload))
-	words, syntax := []string{run, "curl"}, shell.Current()
+	syntax := shell.Current()
+	target := syntax.Quote(spec.Workload) + " -n " + syntax.Quote(status.Namespace)
+	run := slices.Concat([]string{"try: trivet run", target}, render.Map(cluster, syntax.Quote), []string{"--network proxy --"})
+	words := []string{strings.Join(run, " "), "curl"}
 	_, notAnAddress := netip.ParseAddrPort(port.Address)
 	if origin.HasNetwork && (!origin.NamesOnly || notAnAddress != nil) {
-		words[0] = "try: trivet exec --"
+		words[0] = "try: trivet exec " + target + " --"
 	}
 	switch method := string(req.Method); method {
 	case "GET":

@@ -1,20 +1,18 @@
 package intercept
 
 import (
-	"cmp"
+	"bufio"
 	"fmt"
-	"io"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
+	"golang.org/x/term"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/local/files"
 	"trivet/local/session/project"
 )
 
@@ -29,12 +27,18 @@ func mayHavePort(destination string) bool {
 // listSensitive returns the settings of file that need the user's trust.
 func listSensitive(file *project.File, root *cobra.Command) []string {
 	return file.ListSensitive(projectFlags(root), func(flag, value string) bool {
-		takesName := flag == "also-proxy" && mayHavePort(value)
-		return takesName || (flag == "address" && !isLoopback(value))
+		switch flag {
+		case "env", "volume":
+			return !files.OnlyExcludes(value)
+		case "also-proxy":
+			return mayHavePort(value)
+		}
+		return flag == "address" && !isLoopback(value)
 	})
 }
 
-// checkTrust refuses a file with sensitive settings that the user has not accepted.
+// checkTrust asks about the sensitive settings of file that the user has not accepted. Without a
+// terminal, it refuses them.
 func checkTrust(a *cli.App, file *project.File, root *cobra.Command) error {
 	sensitive := listSensitive(file, root)
 	if len(sensitive) == 0 {
@@ -49,96 +53,39 @@ func checkTrust(a *cli.App, file *project.File, root *cobra.Command) error {
 			problem = "has changed since you trusted it"
 		}
 	}
-	command := "trivet project trust"
-	if nearest, _ := findProject(); nearest != file.Path {
-		command += " " + file.Path
+	const risk = "they can run code on this machine, expose its data or affect other users"
+	if isTerminal(a.In) && isTerminal(a.Err) {
+		fmt.Fprintf(a.Err, "%s %s; %s:\n  %s\nAccept them? [y/N] ",
+			render.Clean(file.Path), problem, risk, strings.Join(render.Map(sensitive, render.Clean), "\n  "))
+		if readYes(a) {
+			return grantTrust(a, file, sensitive)
+		}
+		return render.Usagef("%s is not trusted", file.Path).WithHint("to ignore the file, add --project none")
 	}
 	return render.Usagef("%s %s", file.Path, problem).WithMeta(render.DetailKey, strings.Join(sensitive, "\n")).
-		WithHint("they can run code on this machine or expose its data; to accept them, run: %s", command)
+		WithHint("%s; to accept them, give run or intercept the flag --trust", risk)
 }
 
-// findProject returns the path of the nearest project file, or "".
-func findProject() (string, error) {
-	dir, err := os.Getwd()
-	if err != nil {
-		return "", err
+func isTerminal(stream any) bool {
+	f, ok := stream.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+// readYes reads one line from the terminal.
+func readYes(a *cli.App) bool {
+	line, _ := bufio.NewReader(a.In).ReadString('\n') // no answer means no
+	answer := strings.ToLower(strings.TrimSpace(line))
+	return answer == "y" || answer == "yes"
+}
+
+// grantTrust accepts these settings of file until they change.
+func grantTrust(a *cli.App, file *project.File, sensitive []string) error {
+	if len(sensitive) == 0 {
+		return nil
 	}
-	return project.Find(dir)
-}
-
-// NewProjectCommand returns the "trivet project" command.
-func NewProjectCommand(a *cli.App) *cobra.Command {
-	cmd := &cobra.Command{Use: "project", Short: "Trust the settings of a trivet.yaml"}
-	cmd.AddCommand(&cobra.Command{
-		Use:   "trust [FILE]",
-		Short: "Accept the sensitive settings of a project file",
-		Long: `Accept the sensitive settings of FILE, or of the nearest trivet.yaml, and print
-them. These settings, such as allow-env and volume, can run code on this machine
-or expose its data.
-
-Trust applies to you, to the file's path and to those settings. It must be given
-again when they change. The command asks no question, so it also works in CI.`,
-		Args: cobra.MaximumNArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error { return grantTrust(a, cmd.Root(), args) },
-	}, &cobra.Command{
-		Use:   "untrust [FILE]",
-		Short: "Withdraw your trust in a project file",
-		Args:  cobra.MaximumNArgs(1),
-		RunE: func(_ *cobra.Command, args []string) error {
-			path, trust, err := selectTrust(a, args)
-			if err != nil {
-				return err
-			}
-			if err := trust.Revoke(); err != nil {
-				return err
-			}
-			return printTrust(a, trustView{Path: path}, "is not trusted")
-		},
-	})
-	return cmd
-}
-
-// selectTrust returns the absolute path and the record of the file in args, or else of the nearest.
-func selectTrust(a *cli.App, args []string) (path string, _ project.Trust, err error) {
-	if len(args) > 0 {
-		path, err = filepath.Abs(args[0])
-	} else if path, err = findProject(); err == nil && path == "" {
-		err = errs.Errorf(codes.NotFound, "there is no %s in this directory or above it", project.FileName).WithHint("name the file")
-	}
-	dir, dirErr := a.StateDir()
-	return path, project.TrustOf(dir, path), cmp.Or(err, dirErr)
-}
-
-func grantTrust(a *cli.App, root *cobra.Command, args []string) error {
-	path, trust, err := selectTrust(a, args)
+	dir, err := a.StateDir()
 	if err != nil {
 		return err
 	}
-	file, err := (&Options{project: path}).openProject(a)
-	if err != nil {
-		return err
-	}
-	if err := checkKeys(file, root); err != nil {
-		return err
-	}
-	v := trustView{Path: path, Trusted: listSensitive(file, root)}
-	if len(v.Trusted) == 0 {
-		return printTrust(a, v, "has no settings that need your trust")
-	}
-	if err := trust.Grant(v.Trusted); err != nil {
-		return err
-	}
-	return printTrust(a, v, "is trusted with these settings:")
-}
-
-type trustView struct {
-	Path    string   `json:"path"`
-	Trusted []string `json:"trusted,omitempty"`
-}
-
-func printTrust(a *cli.App, v trustView, state string) error {
-	return render.Object(a.Printer(), v, func(w io.Writer) error {
-		_, err := fmt.Fprintln(w, strings.Join(append([]string{render.Clean(v.Path) + " " + state}, render.Map(v.Trusted, render.Clean)...), "\n  "))
-		return err
-	})
+	return project.TrustOf(dir, file.Path).Grant(sensitive)
 }

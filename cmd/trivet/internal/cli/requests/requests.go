@@ -83,7 +83,7 @@ func selectRequest(ctx context.Context, a *cli.App, args []string) (*inspector.H
 	}
 	if len(all) == 0 {
 		return nil, "", errs.Errorf(codes.NotFound, "no requests have been captured").
-			WithHint("catch one with 'trivet requests catch -w WORKLOAD', or intercept a port with 'trivet run -w WORKLOAD -p PORT -- COMMAND'")
+			WithHint("catch one with 'trivet requests catch -w WORKLOAD', or intercept a port with 'trivet run WORKLOAD -p PORT -- COMMAND'")
 	}
 	return h, all[len(all)-1].ID, nil
 }

@@ -98,9 +98,6 @@ func (c *connector) validate() error {
 	if format := c.app.Printer().Format; format.Structured() && format != render.JSONL {
 		return render.Usagef("connect does not support -o %s", format).WithHint("use -o jsonl")
 	}
-	if len(c.proxied.hosts.namespaces) > 0 && !c.hosts {
-		return render.Usagef("--hosts-namespaces requires --hosts")
-	}
 	return c.proxied.validate()
 }
 

@@ -39,35 +39,27 @@ const (
 	janitorVariable = "TRIVET_JANITOR"
 )
 
-// dockerOptions holds the flags for containers that "run" and "exec" share.
+// dockerOptions holds the flag for containers that "run" and "exec" share.
 type dockerOptions struct {
-	enabled  bool
-	services []string
+	enabled bool
 }
 
 func (o *dockerOptions) addFlags(f *pflag.FlagSet) {
 	f.BoolVar(&o.enabled, "docker", false, "Run a container: the arguments after -- are those of docker run, or a docker compose command")
-	f.StringSliceVar(&o.services, "compose-service", nil, "The Compose `services` that join the session (default: the one named like the workload)")
-	project.MarkCommandLineOnly(f, "docker", "compose-service") // a file must not turn a program's name into an image's
+	project.MarkCommandLineOnly(f, "docker") // a file must not turn a program's name into an image's
 }
 
-// checkNative refuses the flags and commands that need --docker. run is the "trivet run" command of the session.
-func (o *dockerOptions) checkNative(a *cli.App, args, run []string) error {
-	if err := sidecar.CheckNative(args, run, func(err error) { intercept.PrintWarning(a, err) }); err != nil {
-		return err
-	}
-	if len(o.services) > 0 {
-		return render.Usagef("--compose-service requires a session with --docker")
-	}
-	return nil
+// checkNative refuses the commands that need --docker. run is the "trivet run" command of the session.
+func checkNative(a *cli.App, args, run []string) error {
+	return sidecar.CheckNative(args, run, func(err error) { intercept.PrintWarning(a, err) })
 }
 
 // prepare adapts the command of "trivet exec" to the kind of its session.
 func (o *dockerOptions) prepare(a *cli.App, s *session.Session, setup session.Setup, command *intercept.Command) (err error) {
 	if setup.Containers == nil {
-		return o.checkNative(a, command.Args, slices.Concat([]string{"trivet", "run"}, a.ClusterArgs(), []string{"-n", s.Namespace, "-w", s.Workloads[0]}))
+		return checkNative(a, command.Args, slices.Concat([]string{"trivet", "run"}, a.ClusterArgs(), []string{"-n", s.Namespace, s.Workloads[0]}))
 	}
-	command.Container, err = sidecar.ParseCommand(command.Args, o.services, false)
+	command.Container, err = sidecar.ParseCommand(command.Args, false)
 	return err
 }
 
@@ -96,7 +88,7 @@ type dockerRunner struct {
 func (r *runner) runJob(cmd *cobra.Command, job intercept.Job) (err error) {
 	d := &r.docker
 	if !d.enabled {
-		if err := d.checkNative(r.app, job.Command, withoutMode(r.app.Args)); err != nil {
+		if err := checkNative(r.app, job.Command, withoutMode(r.app.Args)); err != nil {
 			return err
 		}
 		return r.options.Run(r.app, cmd, job)
@@ -109,13 +101,11 @@ func (r *runner) runJob(cmd *cobra.Command, job intercept.Job) (err error) {
 		return render.Usagef("--network cannot be used with --docker").WithHint("omit it; containers get the pod's network on every system")
 	case len(job.Command) > 0:
 		job.Command = sidecar.ExpandCommand(job.Command)
-		job.Container, err = sidecar.ParseCommand(job.Command, d.services, true)
+		job.Container, err = sidecar.ParseCommand(job.Command, true)
 		if err != nil {
 			return err
 		}
 		d.hostname = job.Container.Hostname()
-	case len(d.services) > 0:
-		return render.Usagef("--compose-service requires a command of Compose").WithHint("pass it to trivet exec")
 	}
 	ctx, cancel := r.app.LocalTimeout(cmd.Context(), cli.DefaultTimeout)
 	defer cancel()

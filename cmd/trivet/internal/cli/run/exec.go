@@ -45,7 +45,7 @@ In a session of "trivet run --docker", the command must be "docker run" or
 "docker compose up", whose container then joins the session.
 
 ` + selectionHelp,
-		Example: `  trivet run -w checkout -p 8080 -H x-dev=me --detach
+		Example: `  trivet run checkout -p 8080 --detach
   trivet exec -- go run .
   trivet exec -- psql -h postgres
   trivet stop`,
@@ -71,7 +71,6 @@ In a session of "trivet run --docker", the command must be "docker run" or
 		},
 	}
 	s.addFlags(cmd)
-	command.AddFlags(cmd.Flags())
 	docker.addFlags(cmd.Flags())
 	cmd.Flags().SetInterspersed(false)
 	return cmd
@@ -163,10 +162,10 @@ func (s *selector) find(ctx context.Context, a *cli.App) (*session.Session, erro
 		return nil, silent // it may be the one that the user means
 	case len(all) == 0:
 		return nil, errs.Errorf(codes.NotFound, "no session is running").
-			WithHint("start one with: trivet run -w %s --detach", cmp.Or(s.workload, "WORKLOAD"))
+			WithHint("start one with: trivet run %s --detach", cmp.Or(s.workload, "WORKLOAD"))
 	case len(found) == 0:
 		return nil, errs.Errorf(codes.NotFound, "no session matches; these are running: %s", describeAll(all)).
-			WithHint("choose one of them, or start another with: trivet run -w %s --detach", cmp.Or(s.workload, "WORKLOAD"))
+			WithHint("choose one of them, or start another with: trivet run %s --detach", cmp.Or(s.workload, "WORKLOAD"))
 	case len(found) > 1 && !explicit:
 		workloads, err := intercept.ListProjectWorkloads(a)
 		if err != nil {

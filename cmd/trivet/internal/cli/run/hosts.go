@@ -16,7 +16,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/spf13/pflag"
 	"google.golang.org/grpc/codes"
 
 	"trivet/client"
@@ -29,19 +28,14 @@ import (
 	"trivet/local/network/hostsfile"
 )
 
-// A hostsMode holds the flags and the helper of "connect --hosts" and "run --network hosts".
+// A hostsMode holds the settings and the helper of "connect --hosts" and "run --network hosts".
 type hostsMode struct {
-	namespaces []string
 	// extra has the values of --also-proxy with a port, and portless the values without one.
 	extra    []hosts.Endpoint
 	portless []string
 
 	policy hostsfile.Policy
 	helper *hostsfile.Helper
-}
-
-func (m *hostsMode) addFlags(f *pflag.FlagSet) {
-	f.StringSliceVar(&m.namespaces, "hosts-namespaces", nil, "Put only these other `namespaces` into the hosts file (default: all that you may list)")
 }
 
 // takePorts keeps the values of --also-proxy that have the form HOST:PORT, and returns all without ports.
@@ -96,7 +90,7 @@ func (m *hostsMode) publish(ctx context.Context, a *cli.App, pool *client.Pool, 
 	}
 	cfg.Needed = render.Map(needed, hostOf)
 	cfg.Watch = func(ctx context.Context, update func(client.Hosts)) error {
-		return pool.WatchHosts(ctx, m.policy.Namespace, m.namespaces, update)
+		return pool.WatchHosts(ctx, m.policy.Namespace, update)
 	}
 	if len(m.portless) > 0 {
 		cfg.Warn(errs.Errorf(codes.FailedPrecondition, "--also-proxy %s applies only where a Service leads there", strings.Join(m.portless, ",")).

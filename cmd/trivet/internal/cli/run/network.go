@@ -26,7 +26,6 @@ type proxyOptions struct {
 func (o *proxyOptions) addFlags(f *pflag.FlagSet) {
 	f.StringSliceVar(&o.also, "also-proxy", nil, "Also reach these `destinations` through the pod: addresses, subnets, domains or HOST:PORT")
 	f.StringSliceVar(&o.never, "never-proxy", nil, "Always reach these `destinations` from this machine")
-	o.hosts.addFlags(f)
 }
 
 func (o *proxyOptions) validate() (err error) {

@@ -56,49 +56,36 @@ type runner struct {
 func NewCommand(a *cli.App) *cobra.Command {
 	r := &runner{app: a, checkSandbox: sync.OnceValue(sandbox.Check)}
 	cmd := &cobra.Command{
-		Use:   "run -w WORKLOAD [flags] [-- COMMAND [ARG...]]",
+		Use:   "run [WORKLOAD] [flags] [-- COMMAND [ARG...]]",
 		Short: "Run a local command as if it were in a pod",
-		Long: `Run a local command with the environment, DNS, outbound TCP and UDP, and volumes
-of a workload's pod. The Internet, local networks and localhost are reached
-from this machine. With --port, the command also receives the workload's traffic,
-as with "trivet intercept create". Without it, nothing is intercepted.
+		Long: `Run a local command with the network, environment and files of a workload's pod.
+With -p, it also receives the requests that carry your key; the pods answer
+everyone else. The start prints the key in a curl command.
 
-On Linux, the command gets its own network and mount namespaces, which needs no
-root. Where that is impossible, as on macOS and Windows, the names of Services are
-added to the hosts file, as by "trivet connect --hosts". That needs an
-administrator, for which trivet asks once.
-
-With --docker, a container gets all of this instead, on every system. The
-arguments after -- are then those of "docker run", or a "docker compose up".
-
-All of this is a session, which ends with the command and has its exit code.
-Without a command, it lasts until it is interrupted or "trivet stop" ends it.
-"trivet exec" starts further commands in a session, so with --detach a restart of
-your program costs nothing.`,
-		Example: `  trivet run -w checkout -- psql -h postgres
-  trivet run -w checkout -p 8080 -H x-dev=me -- go run .
-  trivet run -w checkout -p 8080 -H x-dev=me --detach
-  trivet run -w checkout -p 8080 --docker -- -v ./src:/app/src checkout:dev
-  trivet run -w checkout --also-proxy api.partner.example -- ./sync`,
-		Args: func(cmd *cobra.Command, args []string) error {
-			// Either there is nothing, or a command follows the dash.
-			if dash := cmd.ArgsLenAtDash(); (len(args) > 0) != (dash == 0) {
-				return render.Usagef("run takes only a command, after --").WithHint("for example: trivet run -w web -- curl http://api")
-			}
-			return nil
-		},
+The session ends with the command. Without one, it lasts until "trivet stop",
+and "trivet exec" starts commands in it. The nearest trivet.yaml supplies the
+workload and flags that you omit.`,
+		Example: `  trivet run checkout -- psql -h postgres
+  trivet run checkout -p 8080 -- go run .
+  trivet run checkout -p 8080 -H 'x-dev: me' --detach
+  trivet run checkout -p 8080 --docker -- -v ./src:/app/src checkout:dev`,
+		Annotations: map[string]string{"common": "port all header env detach docker"},
+		SuggestFor:  []string{"start", "project"},
 		RunE: func(cmd *cobra.Command, args []string) error {
+			job, err := intercept.ParseJob(cmd, args)
+			if err != nil {
+				return err
+			}
 			defer r.checking.Wait()
-			return r.runJob(cmd, intercept.Job{
-				Command: args, PortOptional: true, Validate: r.validate,
-				Elevate: r.elevate, Dial: r.dialCommand, Launch: r.launch,
-			})
+			job.PortOptional, job.Validate = true, r.validate
+			job.Elevate, job.Dial, job.Launch = r.elevate, r.dialCommand, r.launch
+			return r.runJob(cmd, job)
 		},
 	}
 	r.options.AddFlags(a, cmd)
 	r.proxied.addFlags(cmd.Flags())
 	r.docker.addFlags(cmd.Flags())
-	cmd.Flags().StringVar(&r.network, "network", networkAuto, "Network `mode`: namespace, hosts, proxy, or auto for the first two in turn")
+	cmd.Flags().StringVar(&r.network, "network", networkAuto, "Network `mode`: namespace (Linux), hosts (needs an administrator), proxy, or auto for the first two in turn")
 	cli.CompleteFlag(cmd, "network", cli.CompleteValues(networks...))
 	return cmd
 }
@@ -143,7 +130,7 @@ func (r *runner) dialCommand(ctx context.Context, network, address string) (net.
 	refusal := errs.New(codes.FailedPrecondition, client.ReasonNoListener, "the command is not listening on port %d: %w", to.Port(), sockutil.ErrConnRefused)
 	if s.ListensOutside(to.Port()) {
 		return nil, errs.New(refusal.Code, refusal.Reason, "the command is not listening on port %d, but a program outside the session is: %w", to.Port(), sockutil.ErrConnRefused).
-			WithHint("start that program with trivet exec; if a daemon such as Docker's starts it, use trivet intercept create")
+			WithHint("start that program with trivet exec; if a daemon such as Docker's starts it, use trivet intercept")
 	}
 	return nil, refusal
 }
