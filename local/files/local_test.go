@@ -69,7 +69,9 @@ func parseFlags(t *testing.T, args ...string) (o Options) {
 
 func (p *fakePod) start(t *testing.T, args ...string) *Local {
 	t.Helper()
-	l, err := Start(t.Context(), parseFlags(t, args...), Config{Source: p, FetchEnv: true, Command: true, RealPaths: true, Warn: func(err error) {
+	opts := parseFlags(t, args...)
+	must(t, opts.Validate(true))
+	l, err := Start(t.Context(), opts, Config{Source: p, FetchEnv: true, Command: true, RealPaths: true, Warn: func(err error) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.warnings += err.Error() + "\n"
@@ -155,7 +157,7 @@ func TestQuoting(t *testing.T) {
 				t.Errorf("sh read %q from %s as %q, %v", value, format, out, err)
 			}
 		}
-		if data, _ := encodeEnv("docker", env); (multiline && len(data) > 0) || (!multiline && string(data) != env[0]+"\n") {
+		if data, _ := (Environment{Defaults: env}).EncodeDocker(); (multiline && len(data) > 0) || (!multiline && string(data) != env[0]+"\n") {
 			t.Errorf("docker format of %q = %q", value, data)
 		}
 		var object map[string]string

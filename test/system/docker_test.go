@@ -331,12 +331,12 @@ func testCompose(t *testing.T, l *dockerLaptop, intercept string) {
 	if err := os.WriteFile(file, model, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	up := func(flags ...string) []string {
-		return slices.Concat([]string{"exec"}, flags, []string{"--"}, compose, []string{"-f", file, "up", "web"})
+	up := func(services ...string) []string {
+		return slices.Concat([]string{"exec", "--"}, compose, []string{"-f", file, "up"}, services)
 	}
 
 	l.detach(t, intercept)
-	p := l.start(t, up()...)
+	p := l.start(t, up("web")...)
 	if got, want := l.greetCaller(t), `[None, None, '$own', 'no file']`; got != want {
 		t.Errorf("intercepted: got %s, want %s\n%s", got, want, p.Stderr())
 	}
@@ -347,7 +347,7 @@ func testCompose(t *testing.T, l *dockerLaptop, intercept string) {
 
 	session := l.detach(t, "files")
 	l.Trivet(t, harness.ClientContext, up()...).WantFailure(t, render.ExitUsage, "no service files", "one of db, web")
-	p = l.start(t, append(up(), "web")...)
+	p = l.start(t, up("web")...)
 	p.await(t, "(?s)listening on 80 .*overrides variables of the workload: X_COLOR")
 	conn, err := net.Dial("tcp", fmt.Sprint("localhost:", local))
 	content, _ := os.ReadFile(l.file)
