@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"net"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -96,6 +97,29 @@ func (p *Pod) Volumes(ctx context.Context, container string) ([]Volume, error) {
 		volumes = append(volumes, Volume{Path: v.GetPath(), HostPath: v.GetHostPath()})
 	}
 	return volumes, err
+}
+
+// A SidecarPort is a port of the pod's localhost that Container serves.
+type SidecarPort struct {
+	Container string
+	Network   string // tcp or udp
+	Number    uint16
+}
+
+// SidecarPorts lists, by number, the ports that the containers beside container declare or listen
+// on, except for the proxy of a service mesh. It requires VerbConnect.
+func (p *Pod) SidecarPorts(ctx context.Context, container string) (ports []SidecarPort, err error) {
+	if p.SubstituteWorkload() != "" {
+		return nil, nil // its containers belong to another application
+	}
+	info, err := p.describeContainer(ctx, &carrierv1.PodStream{
+		Action: &carrierv1.PodStream_SidecarPorts{SidecarPorts: p.selectContainer(container)},
+	})
+	for _, s := range info.GetSidecarPorts() {
+		ports = append(ports, SidecarPort{s.GetContainer(), s.GetNetwork(), uint16(s.GetNumber())})
+	}
+	slices.SortFunc(ports, func(a, b SidecarPort) int { return cmp.Compare(a.Number, b.Number) })
+	return ports, err
 }
 
 // A VolumeFile is a file or a directory in a volume.

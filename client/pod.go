@@ -131,6 +131,26 @@ func (p *Pod) Name() string {
 	return p.route.pod.GetName()
 }
 
+// AwaitUID returns the UID of the current pod. While none is reachable, it returns last if that
+// pod is not known to be gone, and otherwise waits for one.
+func (p *Pod) AwaitUID(ctx context.Context, last string) (string, error) {
+	for p.Err() == nil {
+		p.mu.Lock()
+		r, pods := p.route, p.grants.GetPods()
+		p.mu.Unlock()
+		uid := cmp.Or(r.pod.GetUid(), last)
+		if slices.ContainsFunc(pods, func(pod *carrierv1.GrantedPod) bool { return pod.GetUid() == uid }) {
+			return uid, nil
+		}
+		select {
+		case <-r.ctx.Done():
+		case <-ctx.Done():
+			return "", cmp.Or(r.err, ctx.Err())
+		}
+	}
+	return "", p.Err()
+}
+
 // Addresses returns the IP addresses of the current pod, or nil while none is reachable.
 func (p *Pod) Addresses() (ips []netip.Addr) {
 	p.mu.Lock()

@@ -96,7 +96,7 @@ func (c *Conflict) HintFor(session *commandv1.SessionRow, spec *commandv1.Interc
 	case own && session.GetCompat():
 		return fmt.Sprintf("it is your own: run `telepresence leave %s` where you created it", c.parent.GetSpec().GetName())
 	case own:
-		return fmt.Sprintf("it is your own: stop the other command, or run `trivet intercept delete %s`", c.parent.GetSpec().GetName())
+		return fmt.Sprintf("it is your own: stop the other command, or run `trivet stop %s`", c.parent.GetId())
 	case spec.GetReplace() || c.With.GetSpec().GetReplace():
 		return fmt.Sprintf("ask %q to remove it", owner)
 	case !hasFilter(c.With.GetSpec()):

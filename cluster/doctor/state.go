@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/cluster/auth/identity"
+	"trivet/internal/errs"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -36,7 +37,7 @@ func (f *facts) checkIntercepts(out *findings, client *Client) {
 			level = critical
 		}
 		out.about("intercept", spec.GetName()).add("owner", level,
-			"wake or reconnect the client, or remove the intercept with `trivet intercept delete`",
+			"wake or reconnect the client, or remove the intercept with `trivet stop "+errs.ShellQuote(row.GetId())+"`",
 			"%s was found to be away %s ago, so the requests of intercept %s go to %s/%s",
 			row.GetIdentity(), f.since(row.GetAwaySince()), row.GetId(), spec.GetNamespace(), spec.GetWorkload())
 	}

@@ -34,7 +34,7 @@ func TestListsInEveryFormat(t *testing.T) {
 		"process":   {"node processes", "node processes -o wide", "node processes --node n1 -o json", "node processes --node n3"},
 		"workload":  {"workload list", "workload list -n shop", "workload list -o wide", "workload list -o json", "workload list -n nowhere", "workload list -n nowhere -o json", "workload list -A", "workload list -A -n shop"},
 		"session":   {"operator sessions", "operator sessions -o wide", "operator sessions -o json"},
-		"intercept": {"intercept list", "intercept list -o wide", "intercept list -o json", "intercept get api", "intercept get 4f0c:api -o yaml", "intercept get none", "intercept get none -o json", "intercept delete api", "intercept delete api -o json", "intercept list"},
+		"intercept": {"intercept list", "intercept list -o wide", "intercept list -o json", "intercept get api", "intercept get 4f0c:api -o yaml", "intercept get none", "intercept get none -o json", "stop api", "stop api -o json", "intercept list"},
 		"operator":  {"operator raft list-peers", "operator raft list-peers -o json", "operator raft transfer-leadership --to s2", "operator raft transfer-leadership --to s2 -o json"},
 		"context":   {"context list", "context list -o json", "context show", "context show shop-operator -o json", "context show --context shop-operator", "context use shop-operator", "context list", "context use shp", "context show none -o json"},
 	} {

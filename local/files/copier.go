@@ -1,11 +1,13 @@
 package files
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -37,6 +39,10 @@ type copier struct {
 	wg   sync.WaitGroup
 	// first receives the first plan, which is empty if the volumes could not be listed.
 	first chan *plan
+	// renew asks for a new plan, and takes the channel that receives it.
+	renew chan chan *plan
+	// late holds the volumes of the current plan that should be bound, but came after the first.
+	late atomic.Pointer[[]string]
 	// snapshot waits for the small volumes, which are read while the volumes are listed.
 	snapshot func() *snapshot
 
@@ -45,7 +51,7 @@ type copier struct {
 }
 
 func startCopier(ctx context.Context, opts Options, cfg Config) (c *copier, err error) {
-	c = &copier{opts: opts, cfg: cfg, first: make(chan *plan, 1), warned: map[string]bool{}}
+	c = &copier{opts: opts, cfg: cfg, first: make(chan *plan, 1), renew: make(chan chan *plan), warned: map[string]bool{}}
 	if opts.mount != "" {
 		c.dir, err = openCopyDir(opts.mount)
 		if err != nil {
@@ -132,6 +138,7 @@ func (c *copier) run(ctx context.Context) {
 	var failing outage
 	current := new(plan)
 	defer func() { current.stopWorkers() }()
+	waiting := c.first // for the next plan
 	for first := true; ctx.Err() == nil; first = false {
 		listed, err := c.listVolumes(ctx)
 		if ctx.Err() != nil {
@@ -147,7 +154,7 @@ func (c *copier) run(ctx context.Context) {
 		} else if news {
 			c.warnUnlisted(err)
 		}
-		changed := err == nil && (first || !slices.Equal(listed, current.listed))
+		changed := err == nil && (waiting != nil || !slices.Equal(listed, current.listed))
 		if !first && slices.ContainsFunc(listed, func(v client.Volume) bool { return v.Declared }) {
 			// The copies from the last pod are better than copies made from its specification.
 			current.stopWorkers()
@@ -155,11 +162,28 @@ func (c *copier) run(ctx context.Context) {
 		} else if revoked || changed {
 			current = c.switchPlan(ctx, current, c.makePlan(listed, first))
 		}
-		if first {
-			c.first <- current
+		if waiting != nil {
+			waiting <- current
+			waiting = nil
 		}
-		_ = retry.Sleep(ctx, refreshInterval) // the loop checks ctx
+		select {
+		case waiting = <-c.renew:
+		case <-time.After(refreshInterval):
+		case <-ctx.Done():
+		}
 	}
+}
+
+// copyAgain starts a pass over each volume, and waits a bounded time for them.
+func (c *copier) copyAgain(parent context.Context) {
+	ctx, cancel := context.WithTimeout(parent, firstCopyTimeout)
+	defer cancel()
+	next := make(chan *plan, 1)
+	select {
+	case c.renew <- next:
+	case <-ctx.Done():
+	}
+	c.awaitCopy(parent, ctx, next)
 }
 
 func (c *copier) warnUnlisted(cause error) {
@@ -184,8 +208,13 @@ func (c *copier) switchPlan(ctx context.Context, old, next *plan) *plan {
 		}
 	}
 	ctx, next.stop = context.WithCancel(ctx)
+	var late []string
+	defer c.late.Store(&late)
+	wasLate := cmp.Or(c.late.Load(), new([]string))
 	for _, v := range next.volumes {
-		if v.target != "" && !next.first && !old.contains(v.Path) {
+		isNew := !old.contains(v.Path) || slices.Contains(*wasLate, v.Path)
+		if v.target != "" && !next.first && isNew {
+			late = append(late, v.Path)
 			c.warnNotBound(v.Path)
 		}
 		next.workers.Go(func() { c.refresh(ctx, v, next.first) })
@@ -235,9 +264,16 @@ func (c *copier) copyVolume(ctx context.Context, v remoteVolume, seed bool) (omi
 func (c *copier) awaitFirstCopy(parent context.Context) []Bind {
 	ctx, cancel := context.WithTimeout(parent, firstCopyTimeout)
 	defer cancel()
-	var p *plan
+	if p := c.awaitCopy(parent, ctx, c.first); p != nil {
+		return c.listBinds(p)
+	}
+	return nil
+}
+
+// awaitCopy waits for the next plan and its first passes. When only ctx ends, it warns about what is missing.
+func (c *copier) awaitCopy(parent, ctx context.Context, next <-chan *plan) (p *plan) {
 	select {
-	case p = <-c.first:
+	case p = <-next:
 	case <-ctx.Done():
 		if parent.Err() == nil {
 			c.cfg.Warn(warningf(reasonVolume, "volumes are not available yet and will appear only in %s", c.dir.Path()))
@@ -261,5 +297,5 @@ func (c *copier) awaitFirstCopy(parent context.Context) []Bind {
 			c.cfg.Warn(warningf(reasonVolume, "volume %s is still being copied", v.Path).WithHint("ignore it with --skip-volume PATH"))
 		}
 	}
-	return c.listBinds(p)
+	return p
 }

@@ -40,9 +40,9 @@ func (e Environment) Environ() []string {
 	return (&exec.Cmd{Env: slices.Concat(e.Defaults, os.Environ(), e.Overrides)}).Environ() // the last value wins
 }
 
-// applyEnv writes the environment file and computes the command's environment. own holds
-// the variables that trivet sets.
-func (l *Local) applyEnv(workload, own map[string]string) error {
+// applyEnv writes the environment file and computes the command's environment.
+func (l *Local) applyEnv(workload map[string]string) error {
+	own := l.own
 	for _, pair := range l.opts.overrides {
 		name, value, _ := strings.Cut(pair, "=")
 		own[name] = value
@@ -51,7 +51,7 @@ func (l *Local) applyEnv(workload, own map[string]string) error {
 	for name := range own {
 		overridden[localName(name)] = true
 	}
-	var env, ignoredNames, withheldNames []string
+	var env, ignoredNames, modes, withheldNames []string
 	for _, name := range slices.Sorted(maps.Keys(workload)) {
 		if overridden[localName(name)] || !l.opts.selects(name) {
 			continue
@@ -65,12 +65,17 @@ func (l *Local) applyEnv(workload, own map[string]string) error {
 			env = append(env, name+"="+value)
 		case ignored:
 			ignoredNames = append(ignoredNames, name)
+		case productionMode:
+			modes = append(modes, name)
 		case withheld:
 			withheldNames = append(withheldNames, name)
 		}
 	}
 	if len(ignoredNames) > 0 {
 		l.cfg.notef("ignored variables that describe the image: %s", joinNames(ignoredNames, maxNames))
+	}
+	if len(modes) > 0 {
+		l.notice = fmt.Sprintf("tools run in development mode; for the pod's production mode, add --allow-env %s", strings.Join(modes, ","))
 	}
 	l.warnEnv(withheldNames, "withheld", "they can affect local programs; if you trust the workload, "+suggestFlags(withheldNames))
 	var fixed []string
@@ -155,7 +160,8 @@ func suggestFlags(names []string) string {
 }
 
 func (l *Local) warnEnv(names []string, cause, hint string) {
-	if len(names) > 0 {
+	if len(names) > 0 && !slices.Equal(names, l.warned[cause]) {
+		l.warned[cause] = names
 		l.cfg.Warn(warningf(reasonEnv, "workload environment variables %s: %s", cause, joinNames(names, maxNames)).WithHint("%s", hint))
 	}
 }

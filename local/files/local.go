@@ -72,6 +72,9 @@ type Local struct {
 	opts   Options
 	cfg    Config
 	env    Environment
+	own    map[string]string // the variables that trivet sets
+	notice string
+	warned map[string][]string // the variables of the last warning, by its cause
 	binds  []Bind
 	pod    *lazyPod // nil if the caller supplied the source
 	copier *copier  // nil without volumes
@@ -83,7 +86,7 @@ type Local struct {
 func Start(ctx context.Context, opts Options, cfg Config) (*Local, error) {
 	cfg.Container = cmp.Or(opts.container, cfg.Env["TELEPRESENCE_CONTAINER"], cfg.Container)
 	cfg.FetchEnv = cfg.FetchEnv || opts.container != ""
-	l := &Local{opts: opts, cfg: cfg}
+	l := &Local{opts: opts, cfg: cfg, own: map[string]string{}, warned: map[string][]string{}}
 	if cfg.Source == nil {
 		l.pod = newLazyPod(cfg, l.needsVolumes())
 		l.cfg.Source = l.pod
@@ -100,8 +103,7 @@ func (l *Local) needsVolumes() bool {
 }
 
 func (l *Local) start(ctx context.Context) (err error) {
-	own := map[string]string{}
-	maps.Copy(own, l.cfg.Variables)
+	maps.Copy(l.own, l.cfg.Variables)
 	if l.needsVolumes() {
 		l.copier, err = startCopier(ctx, l.opts, l.cfg)
 		if err != nil {
@@ -111,7 +113,7 @@ func (l *Local) start(ctx context.Context) (err error) {
 		if l.cfg.InContainer {
 			root = "/"
 		}
-		own["TRIVET_ROOT"], own["TELEPRESENCE_ROOT"] = root, root
+		l.own["TRIVET_ROOT"], l.own["TELEPRESENCE_ROOT"] = root, root
 	} else if len(l.opts.volumes) > 0 {
 		l.cfg.Warn(warningf(reasonVolume, "--volume has no effect, because no volumes are copied").WithHint("add --mount DIR"))
 	}
@@ -120,7 +122,7 @@ func (l *Local) start(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		if err := l.applyEnv(env, own); err != nil {
+		if err := l.applyEnv(env); err != nil {
 			return err
 		}
 	}
@@ -129,6 +131,34 @@ func (l *Local) start(ctx context.Context) (err error) {
 	}
 	return context.Cause(ctx)
 }
+
+// Refresh updates the environment, its file and the volumes after the pod was replaced. It must
+// not run concurrently with the other methods.
+func (l *Local) Refresh(ctx context.Context) error {
+	env, err := l.loadEnv(ctx)
+	if err != nil {
+		return err
+	}
+	if l.copier != nil {
+		l.copier.copyAgain(ctx)
+	}
+	return cmp.Or(ctx.Err(), l.applyEnv(env))
+}
+
+// CheckBinds returns a warning if the pod has gained volumes that Binds lacks.
+func (l *Local) CheckBinds() error {
+	if l.copier == nil {
+		return nil
+	}
+	if late := l.copier.late.Load(); late != nil && len(*late) > 0 {
+		return warningf(reasonVolume, "the pod has new volumes, which are only below %s: %s", l.copier.dir.Path(), joinNames(*late, maxNames)).
+			WithHint("restart the session to get them at their real paths")
+	}
+	return nil
+}
+
+// Notice returns a line about the environment for the start of a session, or "".
+func (l *Local) Notice() string { return l.notice }
 
 func (l *Local) loadEnv(ctx context.Context) (map[string]string, error) {
 	if !l.cfg.FetchEnv {

@@ -24,6 +24,16 @@ var imageNames = strings.Fields(`
 	GOLANG_VERSION GOPATH GOROOT GOTOOLCHAIN GOCACHE GOMODCACHE GO111MODULE GOOS GOARCH CGO_ENABLED RUST_VERSION
 	DOTNET_VERSION DOTNET_SDK_VERSION DOTNET_ROOT DOTNET_RUNNING_IN_CONTAINER* DOTNET_GENERATE_* ASPNET_VERSION APP_UID NUGET_*`)
 
+// modeNames holds the variables that switch a language's tools between development and
+// production, and productionValues their values for the latter. An image is built with those,
+// under which package managers omit development dependencies and servers do not reload. Other
+// values, such as staging, choose the application's configuration.
+var (
+	modeNames = strings.Fields(`NODE_ENV BABEL_ENV BUN_ENV YARN_PRODUCTION RAILS_ENV RACK_ENV HANAMI_ENV APP_ENV FLASK_ENV
+		MIX_ENV ASPNETCORE_ENVIRONMENT DOTNET_ENVIRONMENT GIN_MODE`)
+	productionValues = []string{"production", "prod", "release", "true"}
+)
+
 // unsafeNames holds upper-case [path.Match] patterns for the well-known variables that load code
 // into local programs or reconfigure them. The list is a precaution, and cannot be complete.
 var unsafeNames = []string{
@@ -79,6 +89,8 @@ const (
 	passed treatment = iota
 	// ignored is for a variable that describes the image or its machine.
 	ignored
+	// productionMode is for a variable that would put development tools into that mode.
+	productionMode
 	// withheld is for an unsafe variable that the application may miss.
 	withheld
 )
@@ -92,6 +104,8 @@ func chooseTreatment(name, value string, allow []string) treatment {
 		return passed
 	case describesImage(normalize(name), value):
 		return ignored
+	case slices.Contains(modeNames, normalize(name)) && slices.Contains(productionValues, strings.ToLower(value)):
+		return productionMode
 	case IsSafe(name, value):
 		return passed
 	}

@@ -48,11 +48,11 @@ func TestUnsafeVariables(t *testing.T) {
 
 func TestVerdicts(t *testing.T) {
 	for want, pairs := range map[treatment]string{
-		passed: `ENV=staging | ENV=test | DOTNET_ENVIRONMENT=Staging | SERVER_SERVLET_CONTEXTPATH=/shop | GIT_SHA=4f2a | LD_SDK_KEY=sdk-1
+		passed: `DD_ENV=production | ENV=staging | ENV=test | DOTNET_ENVIRONMENT=Staging | SERVER_SERVLET_CONTEXTPATH=/shop | GIT_SHA=4f2a | LD_SDK_KEY=sdk-1
 			DB_OPTIONS=sslmode=require&x=1 | DB_OPTIONS=-c search_path=shop | DB_PASSWORD=k3$(x9! | DB_PASSWORD=k3$(x9)! | URL=http://$(HOST)/
 			MANAGEMENT_ENDPOINTS_WEB_BASEPATH=/m | SPRING_PROFILES_ACTIVE=a,b | LOGGING_CONFIG=classpath:logback.xml | Storage__RootPath=/data
 			JAVA_OPTS=-Xmx512m -XX:+UseG1GC -Dspring.profiles.active=qa | JAVA_TOOL_OPTIONS=-XX:MaxRAMPercentage=75.0 | JAVA_OPTS=
-			RAILS_ENV=production | RUBY_YJIT_ENABLE=1 | RUBYOPT=--yjit | DJANGO_SETTINGS_MODULE=shop.settings | FLASK_APP=src/app.py
+			RAILS_ENV=staging | RUBY_YJIT_ENABLE=1 | RUBYOPT=--yjit | DJANGO_SETTINGS_MODULE=shop.settings | FLASK_APP=src/app.py
 			PYTHONUNBUFFERED=1 | PYTHONWARNINGS=ignore | NODE_OPTIONS=--max-old-space-size=4096 | UV_THREADPOOL_SIZE=16 | GODEBUG=netdns=go
 			ASPNETCORE_URLS=http://+:80 | DOTNET_gcServer=0 | DOTNET_SYSTEM_GLOBALIZATION_INVARIANT=true | App__FeatureFlags=a,b
 			AWS_REGION=eu-west-1 | AWS_WEB_IDENTITY_TOKEN_FILE=/var/run/t | DD_GIT_COMMIT_SHA=1 | OTEL_SERVICE_NAME=a | REDIS_OPTIONS={"db": 1}
@@ -60,7 +60,9 @@ func TestVerdicts(t *testing.T) {
 			SSH_HOST=a | GH_APP_ID=1 | DOCKER_IMAGE_TAG=1 | BUNDLE_ID=com.a | LOADER_BATCH_SIZE=5 | ENABLE_EDITOR=true | APP_VERSION=1 | TZ=UTC
 			JAVA_API_SERVICE_HOST=10.0.0.1 | PYTHON_API_PORT=tcp://[fd00::1]:80 | GIT_SYNC_PORT_80_TCP_PROTO=tcp | RUBY_API_URL=http://ruby-api:80/v1
 			WP_HOME=https://shop.example | GPG_KEY=-----BEGIN | LC_API_URL=a | PIP_CACHE_SERVICE_HOST=10.0.0.1 | JAVA_OPTS=-Dshop.region=eu`,
-		ignored: `PATH=/bin | JAVA_HOME=/opt/java | JAVA_VERSION=jdk-21 | LANG=C.UTF-8 | LANGUAGE=en | LC_ALL=C | NODE_VERSION=22 | YARN_VERSION=1
+		productionMode: `NODE_ENV=production | RAILS_ENV=production | RACK_ENV=production | FLASK_ENV=production | MIX_ENV=prod
+			ASPNETCORE_ENVIRONMENT=Production | GIN_MODE=release | YARN_PRODUCTION=true`,
+		ignored: `NPM_CONFIG_PRODUCTION=true | PATH=/bin | JAVA_HOME=/opt/java | JAVA_VERSION=jdk-21 | LANG=C.UTF-8 | LANGUAGE=en | LC_ALL=C | NODE_VERSION=22 | YARN_VERSION=1
 			PYTHON_VERSION=3 | PYTHON_SHA256=1 | PYTHONPATH=/app | PIP_NO_CACHE_DIR=1 | GOPATH=/go | GOTOOLCHAIN=local | GEM_HOME=/g
 			PERL5LIB=/app/lib | RUBYLIB=/app/lib | BUNDLE_APP_CONFIG=/g | BUNDLE_GEMFILE=/v/Gemfile | LD_PRELOAD=/v/a.so | LD_PRELOAD=true | DOTNET_RUNNING_IN_CONTAINER=true | PHP_CFLAGS=-O2
 			PYENV_VERSION=../../v | UV_INDEX_URL=http://a | SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt`,

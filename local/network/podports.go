@@ -5,13 +5,16 @@ package network
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
 	"trivet/client"
+	"trivet/internal/sys/sockutil"
 	"trivet/tunnel"
 )
 
@@ -19,12 +22,6 @@ import (
 const podPortTimeout = 15 * time.Second
 
 var loopbackIPv4 = netip.AddrFrom4([4]byte{127, 0, 0, 1})
-
-// A PodPort pairs a port of this machine with one of the pod.
-type PodPort struct {
-	Network       string // tcp or udp
-	Local, Remote uint16
-}
 
 // A PortForwarder serves ports for one pod.
 type PortForwarder struct {
@@ -41,35 +38,41 @@ func NewPortForwarder(pod *client.Pod, conns *Group, warn func(error)) *PortForw
 	return &PortForwarder{pod: pod, conns: conns, warn: warn}
 }
 
-// Listen serves p on 127.0.0.1 and, if possible, on ::1.
-func (f *PortForwarder) Listen(p PodPort) error {
-	if err := f.listen(loopbackIPv4, p); err != nil {
+// Dial connects to a port of the pod's localhost.
+func (f *PortForwarder) Dial(ctx context.Context, network string, port uint16) (net.Conn, error) {
+	dialCtx, cancel := context.WithTimeout(ctx, podPortTimeout)
+	defer cancel()
+	conn, err := f.pod.Dial(dialCtx, network, netip.AddrPortFrom(loopbackIPv4, port))
+	if err != nil && ctx.Err() == nil {
+		f.warn(err)
+	}
+	return conn, err
+}
+
+// Divert serves a port of the pod on this machine's 127.0.0.1 and, if possible, ::1.
+func (f *PortForwarder) Divert(_ context.Context, network string, port uint16) error {
+	// macOS and Windows would let a socket on localhost take the connections of a server on all addresses.
+	if addrs, _ := sockutil.Listeners(network, port); slices.ContainsFunc(addrs, netip.Addr.IsUnspecified) || slices.Contains(addrs, netip.IPv6Loopback()) {
+		return errors.New("a local program listens on it")
+	}
+	if err := f.listen(network, netip.AddrPortFrom(loopbackIPv4, port)); err != nil {
 		return err
 	}
-	_ = f.listen(netip.IPv6Loopback(), p) // IPv6 may be disabled
+	_ = f.listen(network, netip.AddrPortFrom(netip.IPv6Loopback(), port)) // IPv6 may be disabled
 	return nil
 }
 
-func (f *PortForwarder) listen(ip netip.Addr, p PodPort) error {
-	address := netip.AddrPortFrom(ip, p.Local).String()
-	dial := func(ctx context.Context) (net.Conn, error) {
-		dialCtx, cancel := context.WithTimeout(ctx, podPortTimeout)
-		defer cancel()
-		conn, err := f.pod.Dial(dialCtx, p.Network, netip.AddrPortFrom(loopbackIPv4, p.Remote))
-		if err != nil && ctx.Err() == nil {
-			f.warn(err)
-		}
-		return conn, err
-	}
-	if p.Network == "udp" {
-		pc, err := net.ListenPacket(p.Network, address)
+func (f *PortForwarder) listen(network string, address netip.AddrPort) error {
+	dial := func(ctx context.Context) (net.Conn, error) { return f.Dial(ctx, network, address.Port()) }
+	if network == "udp" {
+		pc, err := net.ListenPacket(network, address.String())
 		if err == nil {
 			f.sockets = append(f.sockets, pc)
 			f.wg.Go(func() { f.conns.ServePackets(pc, dial) })
 		}
 		return err
 	}
-	ln, err := net.Listen(p.Network, address)
+	ln, err := net.Listen(network, address.String())
 	if err != nil {
 		return err
 	}

@@ -27,6 +27,9 @@ const pollInterval = 20 * time.Millisecond
 // logRetention is how long a log is kept after its last line.
 const logRetention = 7 * 24 * time.Hour
 
+// maxLogs limits the numbered logs of one name.
+const maxLogs = 100
+
 // ReadyEvent is the event with which a command reports that its start is complete.
 const ReadyEvent = "ready"
 
@@ -106,14 +109,16 @@ func StartDetached(ctx context.Context, stateDir, name string, child *exec.Cmd) 
 	}
 }
 
-// createLog creates the log of a background process, as a temporary file if the state
-// directory is missing or read-only.
+// createLog creates logs/NAME.jsonl, with a number if a running process has that, or a temporary
+// file if the state directory is missing or read-only.
 func createLog(stateDir, name string) (*os.File, error) {
-	dir := filepath.Join(stateDir, "intercepts")
+	dir := filepath.Join(stateDir, "logs")
 	if stateDir != "" && os.MkdirAll(dir, 0o700) == nil {
 		pruneLogs(dir)
-		if log, err := os.CreateTemp(dir, name+"-*.jsonl"); err == nil {
-			return log, nil
+		for n, base := 1, name; n <= maxLogs; n, base = n+1, fmt.Sprint(name, "-", n+1) {
+			if log, err := claimLog(filepath.Join(dir, base+".jsonl")); err == nil {
+				return log, nil
+			}
 		}
 	}
 	return os.CreateTemp("", "trivet-"+name+"-*.jsonl")

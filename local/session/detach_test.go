@@ -21,3 +21,24 @@ func TestReadLogKeepsWarnings(t *testing.T) {
 		}
 	}
 }
+
+func TestLogIsNamedAfterItsSession(t *testing.T) {
+	dir := t.TempDir()
+	create := func(want string) *os.File {
+		t.Helper()
+		log, err := createLog(dir, "api")
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = log.Close() })
+		if data, err := os.ReadFile(filepath.Join(dir, "logs", want)); filepath.Base(log.Name()) != want || len(data) > 0 || err != nil {
+			t.Errorf("%s has %q, %v; want an empty %s", log.Name(), data, err, want)
+		}
+		_, _ = log.WriteString("event")
+		return log
+	}
+	first := create("api.jsonl")
+	create("api-2.jsonl")
+	_ = first.Close()
+	create("api.jsonl")
+}

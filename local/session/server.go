@@ -79,13 +79,20 @@ func (s *Server) Serve(stateDir string, info Info, setup Setup, onStop func()) (
 	info.Pid = os.Getpid()
 	mux := http.NewServeMux()
 	infoMethod.Handle(mux, func(context.Context, struct{}) (Info, error) { return info, nil })
-	joinMethod.Handle(mux, func(context.Context, struct{}) (joinReply, error) {
+	joinMethod.Handle(mux, func(ctx context.Context, _ struct{}) (joinReply, error) {
+		s.mu.Lock()
+		reply := joinReply{setup, s.next} // the command gets the warnings of Refresh
+		s.mu.Unlock()
+		var err error
+		if setup.Refresh != nil {
+			err = setup.Refresh(ctx, &reply.Setup)
+		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.ending {
 			return joinReply{}, errEnding
 		}
-		return joinReply{setup, s.next}, nil
+		return reply, err
 	})
 	holdMethod.Handle(mux, func(ctx context.Context, _ struct{}) (struct{}, error) {
 		s.change(func() { s.commands++ })

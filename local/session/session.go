@@ -28,6 +28,11 @@ type Info struct {
 	// supplies the network and the environment.
 	Namespace string   `json:"namespace"`
 	Workloads []string `json:"workloads"`
+	// Cluster is [trivet/client.Context.DescribeCluster].
+	Cluster string `json:"cluster,omitempty"`
+	// Dir and Started say where and when the session was started.
+	Dir     string    `json:"dir,omitempty"`
+	Started time.Time `json:"started,omitzero"`
 	// Settings is equal for sessions that were started in the same way.
 	Settings string `json:"settings,omitempty"`
 	// Log is empty unless the session is detached.
@@ -37,6 +42,10 @@ type Info struct {
 // A Setup holds the settings that a command needs to run as if it were in the pod.
 type Setup struct {
 	Env files.Environment
+	// Pod is the name of the pod that Env comes from.
+	Pod string
+	// Refresh, if set, updates a copy of the Setup for each command that joins.
+	Refresh func(context.Context, *Setup) error `json:"-"`
 	// Sandbox is the directory of the session's sandbox, or empty if it has none.
 	Sandbox string
 	// Containers is set if the session is for containers, and for nothing else.

@@ -133,7 +133,7 @@ func (r *run) loseQuorum(ctx context.Context) error {
 		return err
 	}
 	return sequence(ctx, r.diagnoses("leader", ""), r.awaitModel, r.awaitSink, apply(r.startServer, lost...), r.awaitServers,
-		r.command("intercept", "delete", dying.name), apply(r.stopUser, dying, leased))
+		r.command("stop", dying.name), apply(r.stopUser, dying, leased))
 }
 
 // destroyQuorum recovers the cluster from its last server.

@@ -165,7 +165,7 @@ func TestKubeconfigRoles(t *testing.T) {
 	}
 	stop()
 	undeploy()
-	u.mustTrivet(t, "intercept", "delete", "web")
+	u.mustTrivet(t, "stop", "web")
 
 	kubectl(t, "delete", "clusterrolebinding", ns.name+"viewer", ns.name+"debug")
 	u.awaitLogin(t, u.name, pki.RoleClient)

@@ -91,7 +91,7 @@ func (l *dockerLaptop) expect(t *testing.T, want harness.Result, args ...string)
 // detach starts a session and returns its process ID.
 func (l *dockerLaptop) detach(t *testing.T, flags string) int {
 	p := harness.JSON[struct{ Pid int }](t, l.Trivet(t, harness.ClientContext, strings.Fields("run --docker --detach -o json "+flags)...))
-	stop := exec.Command(harness.Binary(t), "stop", "--pid", fmt.Sprint(p.Pid))
+	stop := exec.Command(harness.Binary(t), "stop", "--all")
 	stop.Env = l.Env(harness.ClientContext)
 	t.Cleanup(func() { _ = stop.Run() }) // fails unless the test has left the session running
 	return p.Pid
@@ -176,14 +176,25 @@ func TestDocker(t *testing.T) {
 		go func() {
 			_ = http.Serve(laptop, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "laptop") }))
 		}()
-		udp, local := startPodUDPEcho(t, l.Cluster), harness.FreePort(t)
+		udp := startPodUDPEcho(t, l.Cluster)
 		script := fmt.Sprintf(`curl -fsS web:8080/big | sha256sum
 curl -fsS web.%s:8080/name {host.docker.internal,mine}:%d; echo " $(hostname)"
-for to in udp/web/%d {udp,tcp}/127.0.0.1/%d; do exec 3<>/dev/$to; printf x >&3; head -c1 <&3; done
-curl -s web:1`, harness.Namespace, laptop.Addr().(*net.TCPAddr).Port, udp, local)
-		flags := fmt.Sprintf("run -w web --to-pod %d:%d/UDP,%[1]d:%[3]s --docker -- --add-host mine:host-gateway -h box", local, udp, startPodEcho(t, l.Cluster))
-		want := fmt.Sprintf("%x  -\nweblaptoplaptop box\nxxx", sha256.Sum256(big))
+exec 3<>/dev/udp/web/%d; printf x >&3; head -c1 <&3
+curl -s web:1`, harness.Namespace, laptop.Addr().(*net.TCPAddr).Port, udp)
+		const flags = "run -w web --docker -- --add-host mine:host-gateway -h box"
+		want := fmt.Sprintf("%x  -\nweblaptoplaptop box\nx", sha256.Sum256(big))
 		l.expect(t, harness.Result{Code: 7, Out: want, Err: "cannot reach web:1"}, l.args(flags, script)...)
+	})
+	l.subtest(t, "sidecars and a new pod", func(t *testing.T) {
+		api := startDeployment(t, l.Cluster)
+		l.detach(t, "-w api")
+		api.deploy(t, "r2")
+		wait.Until(t, "a container has the new pod's variables", func() bool {
+			return l.Trivet(t, harness.ClientContext, l.args("exec --docker --", "echo $RELEASE")...).Out == "r2\n"
+		})
+		script := fmt.Sprintf("curl -fsS 127.0.0.1:%d; /usr/bin/python3 -c '%s'", api.port, bindPodIP)
+		l.expect(t, harness.Result{Out: "sidecar of r2"}, l.args("exec --docker --", script)...)
+		l.MustRun(t, "stop")
 	})
 	l.subtest(t, "standard input", func(t *testing.T) {
 		cmd := exec.Command(harness.Binary(t), l.args(run+"-i", "tr a-z A-Z; exit 42")...)

@@ -103,7 +103,7 @@ func (f doctorFixture) checkAbsentClient(t *testing.T, i *harness.Intercept) {
 			t.Errorf("doctor as %s, want the intercept: %t:\n%s%s", user, want, r.Out, r.Err)
 		}
 	}
-	f.MustRun(t, "intercept", "delete", i.ID)
+	f.MustRun(t, "stop", i.ID)
 	f.await(t, 0, "")
 }
 

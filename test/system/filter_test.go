@@ -73,7 +73,7 @@ func TestFiltersShareAPort(t *testing.T) {
 		})
 	}
 	caller.want("Baggage: trivet=bob", harness.App)
-	c.MustRun(t, "intercept", "delete", "bob")
+	c.MustRun(t, "stop", "bob")
 	if err := c.Dev.Servers[0].Kill(); err != nil {
 		t.Fatal(err)
 	}

@@ -61,8 +61,8 @@ func TestAllServersReplaced(t *testing.T) {
 
 	stopNode(t, c)
 	awaitNodeList(t, c, " no ")
-	if r := c.MustRun(t, "intercept", "delete", "main"); !strings.Contains(r.Err, "did not confirm the deletion") {
-		t.Errorf("intercept delete did not warn about the node: %q", r.Err)
+	if r := c.MustRun(t, "stop", "main"); !strings.Contains(r.Err, "did not confirm the deletion") {
+		t.Errorf("stop did not warn about the node: %q", r.Err)
 	}
 	c.MustRun(t, "operator", "config", "set", "nodes/expire-after", "1s")
 	wait.Until(t, "the node expires", func() bool { return !strings.Contains(c.MustRun(t, "node", "list").Out, harness.NodeName) })

@@ -102,7 +102,7 @@ func TestConnectionsSurviveNodeUpgrades(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if r := c.Trivet(t, harness.ClientContext, "intercept", "delete", "main"); r.Code != 0 {
+	if r := c.Trivet(t, harness.ClientContext, "stop", "main"); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
 	if err := last.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {

@@ -150,7 +150,7 @@ func TestConnectionsSurviveRelayLoss(t *testing.T) {
 		t.Fatal(err)
 	}
 	removed := time.Now()
-	if r := c.Trivet(t, harness.ClientContext, "intercept", "delete", "main"); r.Code != 0 {
+	if r := c.Trivet(t, harness.ClientContext, "stop", "main"); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
 	if err := conn.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {

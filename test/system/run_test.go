@@ -30,7 +30,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// TestRun covers "trivet run", "trivet connect" and --to-pod without Kubernetes.
+// TestRun covers "trivet run" and "trivet connect" without Kubernetes.
 func TestRun(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t)
@@ -73,10 +73,8 @@ func TestRun(t *testing.T) {
 		expect(t, "curl -fsS web:8080/big | sha256sum", harness.Result{Out: fmt.Sprintf("%x  -\n", sha256.Sum256(big))})
 		expect(t, "curl -s db.data:1", harness.Result{Code: 7, Err: "cannot reach db.data:1"})
 	})
-	t.Run("UDP and --to-pod", func(t *testing.T) {
-		port, local := startPodUDPEcho(t, c), harness.FreePort(t)
-		script := fmt.Sprintf("for to in udp/web/%d {udp,tcp}/127.0.0.1/%d; do exec 3<>/dev/$to; printf x >&3; head -c1 <&3; done", port, local)
-		expect(t, script, harness.Result{Out: "xxx"}, "--to-pod", fmt.Sprintf("%d:%d/UDP,%[1]d:%[3]s", local, port, startPodEcho(t, c)))
+	t.Run("UDP", func(t *testing.T) {
+		expect(t, fmt.Sprintf("exec 3<>/dev/udp/web/%d; printf x >&3; head -c1 <&3", startPodUDPEcho(t, c)), harness.Result{Out: "x"})
 	})
 	t.Run("drain", func(t *testing.T) {
 		p := start(t, "head -c 20000000 /dev/zero >"+sink)

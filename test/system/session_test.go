@@ -40,12 +40,12 @@ func TestSession(t *testing.T) {
 	}
 	detach := func(t *testing.T, flags ...string) process {
 		p := harness.JSON[process](t, harness.Trivet(t, env, append([]string{"run", "-w", harness.Workload, "--detach", "-o", "json"}, flags...)...))
-		stop := exec.Command(harness.Binary(t), "stop", "--pid", fmt.Sprint(p.Pid))
+		stop := exec.Command(harness.Binary(t), "stop", "--all")
 		stop.Env = offline
 		t.Cleanup(func() { _ = stop.Run() }) // fails unless the test has left the session running
 		return p
 	}
-	const hint = "trivet run -w WORKLOAD --detach"
+	const hint = "trivet run WORKLOAD --detach"
 	local(t, "exec", "--", "true").WantFailure(t, render.ExitNotFound, "no session", hint)
 
 	t.Run("detached", func(t *testing.T) {
@@ -54,7 +54,7 @@ func TestSession(t *testing.T) {
 		if again := detach(t, flags...); again != session {
 			t.Errorf("the same command started %v beside %v", again, session)
 		}
-		r := harness.Trivet(t, append(c.Env(""), "OWN=caller", "FIXED=caller"), "exec", "sh", "-c", "echo $OWN $FIXED ${TRIVET_INTERCEPT_ID:+id}; exit 42")
+		r := harness.Trivet(t, append(c.Env(""), "OWN=caller", "FIXED=caller"), "exec", "--", "sh", "-c", "echo $OWN $FIXED ${TRIVET_INTERCEPT_ID:+id}; exit 42")
 		if r.Code != 42 || r.Out != "caller session id\n" {
 			t.Errorf("exec: %+v", r)
 		}
@@ -86,25 +86,24 @@ func TestSession(t *testing.T) {
 		if list := c.MustRun(t, "intercept", "list").Out; strings.Contains(list, harness.Workload) {
 			t.Errorf("an intercept remains:\n%s", list)
 		}
-		local(t, "stop").WantFailure(t, render.ExitNotFound, "no session", hint)
+		local(t, "stop").WantFailure(t, render.ExitNotFound, "no session", "trivet status")
 	})
 	t.Run("several", func(t *testing.T) {
 		proxied := detach(t, "--network", "proxy")
 		foreground := startCLI(t, "run", env, "run", "-w", harness.Workload, "--", "sh", "-c", "echo ready; exec sleep 1000")
 		foreground.await(t, "ready\n")
-		local(t, "exec", "--", "true").WantFailure(t, render.ExitUsage, fmt.Sprintf("web (pid %d)", proxied.Pid), fmt.Sprint("--pid ", proxied.Pid))
-		local(t, "exec", "-w", "other", "--", "true").WantFailure(t, render.ExitNotFound, "these are running", "trivet run -w other")
+		local(t, "exec", "other", "--", "true").WantFailure(t, render.ExitNotFound, "these are running", "trivet run other")
 		const script = "curl -fsS web:8080/name; echo ${http_proxy:+ by proxy}"
-		expect(t, harness.Result{Out: "webby proxy\n"}, "exec", "--pid", fmt.Sprint(proxied.Pid), "--", "sh", "-c", script)
+		expect(t, harness.Result{Out: "webby proxy\n"}, "exec", "--", "sh", "-c", script)
 
 		// A command does not outlive a session that is killed.
-		p := startCLI(t, "exec", offline, "exec", "--pid", fmt.Sprint(proxied.Pid), "--", "sh", "-c", "echo ready; exec sleep 1000")
+		p := startCLI(t, "exec", offline, "exec", "--", "sh", "-c", "echo ready; exec sleep 1000")
 		p.await(t, "ready\n")
 		_ = syscall.Kill(proxied.Pid, syscall.SIGKILL)
 		p.wantExit(t, 128+int(syscall.SIGTERM), "its session has ended")
 		wait.Until(t, "one session remains", func() bool { return local(t, "exec", "--", "true").Code == 0 })
 
-		expect(t, harness.Result{Out: "web\n"}, "exec", "-w", "deploy/"+harness.Workload, "--", "sh", "-c", script)
+		expect(t, harness.Result{Out: "web\n"}, "exec", "deploy/"+harness.Workload, "--", "sh", "-c", script)
 		local(t, "stop")
 		foreground.wantExit(t, 0, "")
 	})

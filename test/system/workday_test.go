@@ -51,7 +51,7 @@ func testTakeover(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 	o.Context, o.Port = harness.OtherClientContext, harness.AdminPortName
 	theirs := c.Intercept(t, o)
 	deleteAs := func(user string, i *harness.Intercept, want int) {
-		if r := c.Trivet(t, user, "intercept", "delete", o.Name); r.Code != 0 {
+		if r := c.Trivet(t, user, "stop", o.Name); r.Code != 0 {
 			t.Fatal(r.Err)
 		}
 		if code, err := i.Wait(harness.Deadline(t, waitTimeout)); err != nil || code != want {

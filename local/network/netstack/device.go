@@ -73,7 +73,7 @@ func (d *Device) Configure(addresses []netip.Addr, warnf func(string, ...any)) (
 		if !ip.IsGlobalUnicast() {
 			continue // a loopback address is there already
 		}
-		if err := d.assignAddress(ip); err != nil {
+		if err := d.AddAddress(ip); err != nil {
 			warnf("the command does not have the pod's address %s: %v", ip, err)
 		} else {
 			assigned = append(assigned, ip)
@@ -85,7 +85,8 @@ func (d *Device) Configure(addresses []netip.Addr, warnf func(string, ...any)) (
 	return assigned, err
 }
 
-func (d *Device) assignAddress(ip netip.Addr) error {
+// AddAddress assigns an address of a pod, as Configure does.
+func (d *Device) AddAddress(ip netip.Addr) error {
 	if err := d.prepareDetour(ip); err != nil {
 		return err
 	}

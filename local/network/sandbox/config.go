@@ -1,6 +1,8 @@
 package sandbox
 
 import (
+	"context"
+	"net"
 	"net/netip"
 
 	"trivet/local/network/netstack"
@@ -10,6 +12,8 @@ import (
 type Config struct {
 	// Network gets the commands' connections to all but loopback addresses, and the warnings.
 	Network netstack.Config
+	// DialPod gets the connections to the ports of [Sandbox.Divert].
+	DialPod func(ctx context.Context, network string, port uint16) (net.Conn, error)
 	// Addresses are given to the command's interface. Connections to them go to Network,
 	// unless a command listens on the port.
 	Addresses []netip.Addr

@@ -13,6 +13,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/local/network/netstack"
 )
 
 const (
@@ -28,9 +30,12 @@ type (
 		Binds     []Bind
 		Addresses []netip.Addr
 	}
-	// A request holds the arguments of socket(2).
-	request struct{ Domain, Type, Protocol int }
-	reply   struct {
+	// A request holds the arguments of socket(2), or else an address to assign.
+	request struct {
+		Domain, Type, Protocol int
+		Address                netip.Addr
+	}
+	reply struct {
 		Errno    syscall.Errno
 		Error    string
 		Warnings []string
@@ -42,7 +47,7 @@ type (
 // A control connects the parent to the holder, or to a supervisor.
 type control struct {
 	conn *net.UnixConn
-	mu   sync.Mutex // serializes socket
+	mu   sync.Mutex // serializes calls
 	buf  []byte
 }
 
@@ -99,11 +104,15 @@ func (c *control) receive(message any) (int, error) {
 }
 
 // socket is the socketFunc of the sandbox.
-func (c *control) socket(domain, typ, protocol int) (fd int, err error) {
+func (c *control) socket(domain, typ, protocol int) (int, error) {
+	return c.call(request{Domain: domain, Type: typ, Protocol: protocol})
+}
+
+func (c *control) call(req request) (fd int, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var r reply
-	if err = c.send(request{Domain: domain, Type: typ, Protocol: protocol}, noFD); err == nil {
+	if err = c.send(req, noFD); err == nil {
 		fd, err = c.receive(&r)
 	}
 	switch {
@@ -116,14 +125,20 @@ func (c *control) socket(domain, typ, protocol int) (fd int, err error) {
 }
 
 // serveSockets answers requests until the parent is gone.
-func (c *control) serveSockets() error {
+func (c *control) serveSockets(device *netstack.Device) error {
 	for {
 		var req request
 		if _, err := c.receive(&req); err != nil {
 			return err
 		}
-		fd, err := unix.Socket(req.Domain, req.Type, req.Protocol)
-		errno, _ := errors.AsType[syscall.Errno](err)
+		fd, errno := noFD, syscall.Errno(0)
+		if !req.Address.IsValid() {
+			var err error
+			fd, err = unix.Socket(req.Domain, req.Type, req.Protocol)
+			errno, _ = errors.AsType[syscall.Errno](err)
+		} else if device.AddAddress(req.Address) != nil {
+			errno = unix.EADDRNOTAVAIL
+		}
 		if err := c.send(reply{Errno: errno}, fd); err != nil {
 			return err
 		}

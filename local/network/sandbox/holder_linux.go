@@ -45,12 +45,13 @@ func RunHelper() {
 		os.Exit(1)
 	}
 	var result reply
-	tun, err := buildNamespaces(req, &result)
+	var device netstack.Device
+	tun, err := buildNamespaces(req, &device, &result)
 	if err != nil {
 		result.Error = err.Error()
 	}
 	if c.send(result, tun) == nil && err == nil {
-		_ = c.serveSockets()
+		_ = c.serveSockets(&device)
 	}
 	if req.Dir != "" {
 		// The parent may have been killed.
@@ -61,7 +62,7 @@ func RunHelper() {
 }
 
 // buildNamespaces returns the TUN device.
-func buildNamespaces(req setup, result *reply) (int, error) {
+func buildNamespaces(req setup, device *netstack.Device, result *reply) (int, error) {
 	tun, err := createTUN()
 	if err != nil {
 		return noFD, err
@@ -69,7 +70,7 @@ func buildNamespaces(req setup, result *reply) (int, error) {
 	warnf := func(format string, args ...any) {
 		result.Warnings = append(result.Warnings, fmt.Sprintf(format, args...))
 	}
-	result.Addresses, err = configureNetwork(req.Addresses, warnf)
+	result.Addresses, err = configureNetwork(device, req.Addresses, warnf)
 	if err != nil {
 		return noFD, fmt.Errorf("configure the network namespace: %w", err)
 	}
@@ -126,8 +127,8 @@ func createTUN() (int, error) {
 	return fd, nil
 }
 
-// configureNetwork returns the addresses that it has assigned.
-func configureNetwork(addresses []netip.Addr, warnf func(string, ...any)) ([]netip.Addr, error) {
+// configureNetwork opens device, and returns the addresses that it has assigned.
+func configureNetwork(device *netstack.Device, addresses []netip.Addr, warnf func(string, ...any)) ([]netip.Addr, error) {
 	tun, err := net.InterfaceByName(tunName)
 	if err != nil {
 		return nil, err
@@ -137,8 +138,7 @@ func configureNetwork(addresses []netip.Addr, warnf func(string, ...any)) ([]net
 		return nil, os.NewSyscallError("socket", err)
 	}
 	socket := os.NewFile(uintptr(fd), "rtnetlink")
-	defer socket.Close()
-	device := netstack.Device{Index: tun.Index, Exchange: func(request []byte) ([]byte, error) {
+	*device = netstack.Device{Index: tun.Index, Exchange: func(request []byte) ([]byte, error) {
 		if _, err := socket.Write(request); err != nil {
 			return nil, err
 		}

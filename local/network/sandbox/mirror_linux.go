@@ -64,6 +64,8 @@ type mirror struct {
 	mu           sync.Mutex
 	host, inside *side // guarded by mu
 	closed       bool  // guarded by mu
+	// diverted holds the endpoints in the sandbox that lead to the pod. It is guarded by mu.
+	diverted []endpoint
 }
 
 func newMirror(cfg Config, inside socketFunc) *mirror {
@@ -93,10 +95,24 @@ func (m *mirror) update() error {
 		return err
 	}
 	onHost, inside := m.host.listLoopback(), m.inside.listLoopback()
+	for _, e := range m.diverted {
+		onHost[e] = true
+	}
 	maps.DeleteFunc(onHost, func(e endpoint, _ bool) bool { return inside[e] || slices.Contains(m.cfg.OwnPorts, e.addr.Port()) })
 	m.reconcile(m.inside, m.host, onHost)
 	m.reconcile(m.host, m.inside, inside)
 	return nil
+}
+
+// divert leads e to the pod from the next update on.
+func (m *mirror) divert(e endpoint) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.diverted = append(m.diverted, e)
+	if proxy := m.inside.proxies[e]; proxy != nil {
+		_ = proxy.Close() // it leads to the host
+		delete(m.inside.proxies, e)
+	}
 }
 
 // accepts reports whether a listener or a proxy in the sandbox takes connections to e.
@@ -158,6 +174,9 @@ func (m *mirror) startProxy(from, to *side, e endpoint) (io.Closer, error) {
 	conns, config := m.cfg.Network.Conns, net.ListenConfig{Control: from.socket.replace}
 	config.SetMultipathTCP(false)
 	dial := func(ctx context.Context) (net.Conn, error) { return to.socket.dial(ctx, e) }
+	if from == m.inside && slices.Contains(m.diverted, e) {
+		dial = func(ctx context.Context) (net.Conn, error) { return m.cfg.DialPod(ctx, e.network, e.addr.Port()) }
+	}
 	if e.network == "udp" {
 		pc, err := config.ListenPacket(context.Background(), e.network, e.addr.String())
 		if err == nil {

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -36,6 +35,8 @@ type Sandbox struct {
 	joins  net.Listener
 	stop   context.CancelFunc
 	wg     sync.WaitGroup
+	// addresses has a key for each address of a pod that the sandbox has.
+	addresses sync.Map
 }
 
 // A holder is the process that has built the namespaces.
@@ -88,7 +89,10 @@ func New(cfg Config) (_ *Sandbox, err error) {
 	for _, text := range result.Warnings {
 		cfg.Network.Warn(errors.New(text))
 	}
-	s.cfg.Addresses, s.mirror = result.Addresses, newMirror(cfg, s.holder.socket)
+	for _, ip := range result.Addresses {
+		s.addresses.Store(ip, nil)
+	}
+	s.mirror = newMirror(cfg, s.holder.socket)
 	link, err := fdbased.New(&fdbased.Options{FDs: []int{s.holder.tun}, MTU: netstack.MTU, RXChecksumOffload: true, ProcessorsPerChannel: 1})
 	if err != nil {
 		return nil, err
@@ -172,11 +176,28 @@ func isPrivileged() bool {
 // lasts as long as the sandbox.
 func (s *Sandbox) Dir() string { return s.dir }
 
+// AddAddress adds to [Config.Addresses].
+func (s *Sandbox) AddAddress(_ context.Context, ip netip.Addr) error {
+	_, err := s.holder.call(request{Address: ip})
+	if err == nil {
+		s.addresses.Store(ip, nil)
+	}
+	return err
+}
+
+// Divert leads a port of the sandbox's localhost to [Config.DialPod] instead of the host.
+func (s *Sandbox) Divert(_ context.Context, network string, port uint16) error {
+	for _, ip := range []netip.Addr{netstack.LoopbackIPv4, netip.IPv6Loopback()} {
+		s.mirror.divert(endpoint{network, netip.AddrPortFrom(ip, port)})
+	}
+	return s.mirror.update()
+}
+
 // dialOut makes a connection for a command. The pod's address leads to a command that
 // listens on the port, as it would in the pod, and otherwise to the pod's own containers.
 func (s *Sandbox) dialOut(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
 	e := endpoint{network, to}
-	if slices.Contains(s.cfg.Addresses, to.Addr()) && s.mirror.update() == nil && s.mirror.accepts(e) {
+	if _, own := s.addresses.Load(to.Addr()); own && s.mirror.update() == nil && s.mirror.accepts(e) {
 		return socketFunc(s.holder.socket).dialSelf(ctx, e)
 	}
 	return s.cfg.Network.Dial(ctx, network, to)

@@ -31,6 +31,12 @@ func RunHelper() { proctree.RunSupervisor(nil) }
 // Dir returns "".
 func (*Sandbox) Dir() string { return "" }
 
+// AddAddress returns the error of Check.
+func (*Sandbox) AddAddress(context.Context, netip.Addr) error { return Check() }
+
+// Divert returns the error of Check.
+func (*Sandbox) Divert(context.Context, string, uint16) error { return Check() }
+
 // ListensOutside returns false.
 func (*Sandbox) ListensOutside(uint16) bool { return false }
 

@@ -97,12 +97,16 @@ func (s *Sidecar) dialOut(ctx context.Context, network string, to netip.AddrPort
 		wildcard := l.Addr.Addr().IsUnspecified() && l.Addr.Addr().Is4() == to.Addr().Is4()
 		return l.Network == network && l.Addr.Port() == to.Port() && (wildcard || l.Addr == to)
 	}
+	_, added := s.added.Load(to.Addr())
+	own := added || slices.Contains(s.cfg.Addresses, to.Addr())
 	switch ip := to.Addr(); {
+	case ip.IsLoopback() && !slices.Contains(s.cfg.Shared, Endpoint{network, to}):
+		return s.cfg.DialPod(ctx, network, to.Port())
 	case ip == netstack.Gateway && network == "tcp":
 		return new(net.Dialer).DialContext(ctx, network, fmt.Sprint("localhost:", to.Port())) // tries ::1 too
 	case ip == netstack.Gateway, ip.IsLoopback():
 		return new(net.Dialer).DialContext(ctx, network, fmt.Sprint("127.0.0.1:", to.Port()))
-	case slices.Contains(s.cfg.Addresses, ip) && s.Update(ctx, Change{}) == nil && slices.ContainsFunc(*s.listeners.Load(), accepts):
+	case own && s.Update(ctx, Change{}) == nil && slices.ContainsFunc(*s.listeners.Load(), accepts):
 		return s.stack.Dial(ctx, network, to)
 	}
 	return s.cfg.Network.Dial(ctx, network, to)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -44,6 +45,8 @@ type Config struct {
 	Hostname string
 	// Network gets all of the containers' connections, except connections to this machine and to each other.
 	Network netstack.Config
+	// DialPod gets the connections to the ports of [Sidecar.Divert].
+	DialPod func(ctx context.Context, network string, port uint16) (net.Conn, error)
 	// Addresses are given to their interface. Connections to them go to Network, unless a
 	// container listens on the port.
 	Addresses []netip.Addr
@@ -126,12 +129,14 @@ type Sidecar struct {
 	failure error
 
 	listeners atomic.Pointer[[]netstack.Listener] // of the last scan
+	added     sync.Map                            // has a key for each address of AddAddress
 
 	// The following are guarded by mu, which also orders the scans.
 	mu        sync.Mutex
 	published map[Endpoint]uint16 // ports of the containers, by local address
 	proxies   map[Endpoint]*proxy
 	hosts     map[string]netip.Addr
+	device    netstack.Device
 	closed    bool
 }
 
@@ -257,10 +262,8 @@ func (s *Sidecar) configureNetwork(ctx context.Context, index int) (err error) {
 	if err != nil {
 		return err
 	}
-	device := netstack.Device{Index: index, Exchange: func(request []byte) ([]byte, error) {
-		responses, err := s.link.call(ctx, frameRoute, request)
-		return slices.Concat(responses...), err
-	}}
+	s.device.Index = index
+	device := s.useDevice(ctx)
 	warnf := func(format string, args ...any) { network.Warn(fmt.Errorf(format, args...)) }
 	s.cfg.Addresses, err = device.Configure(s.cfg.Addresses, warnf)
 	if err != nil {
@@ -273,6 +276,31 @@ func (s *Sidecar) configureNetwork(ctx context.Context, index int) (err error) {
 	}
 	// A failure would otherwise appear only with the first intercepted connection.
 	return s.Update(ctx, Change{})
+}
+
+// useDevice returns the containers' interface, whose requests ctx limits. The caller must hold
+// s.mu once the sidecar has started.
+func (s *Sidecar) useDevice(ctx context.Context) *netstack.Device {
+	s.device.Exchange = func(request []byte) ([]byte, error) {
+		responses, err := s.link.call(ctx, frameRoute, request)
+		return slices.Concat(responses...), err
+	}
+	return &s.device
+}
+
+// AddAddress adds to [Config.Addresses].
+func (s *Sidecar) AddAddress(ctx context.Context, ip netip.Addr) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.added.Store(ip, nil)
+	return s.useDevice(ctx).AddAddress(ip)
+}
+
+// Divert leads a port of the containers' 127.0.0.1 to [Config.DialPod].
+func (s *Sidecar) Divert(ctx context.Context, network string, port uint16) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.useDevice(ctx).DivertLoopback(network, port)
 }
 
 // writeHosts replaces /etc/hosts, which the containers share. The caller must hold s.mu

@@ -73,6 +73,17 @@ func (r *Records) Add(id string) {
 	})
 }
 
+// List returns the IDs of the sessions of this machine, including those of dead processes.
+func (r *Records) List() (ids []string) {
+	entries, _ := os.ReadDir(r.dir)
+	for _, e := range entries {
+		if id, err := hex.DecodeString(e.Name()); err == nil {
+			ids = append(ids, string(id))
+		}
+	}
+	return ids
+}
+
 // Release unlocks the record. Unless the session has ended, the next command ends it.
 func (r *Records) Release(ended bool) {
 	if r.lock == nil {

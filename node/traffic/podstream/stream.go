@@ -56,6 +56,8 @@ func (s *Server) servePod(ctx context.Context, st *carrier.Stream) error {
 		return serveEnvironment(ctx, r, action.Environment)
 	case *carrierv1.PodStream_Volumes:
 		return serveVolumes(ctx, r, action.Volumes)
+	case *carrierv1.PodStream_SidecarPorts:
+		return serveSidecarPorts(ctx, r, action.SidecarPorts)
 	case *carrierv1.PodStream_Snapshot:
 		return s.serveSnapshot(ctx, r, action.Snapshot)
 	case *carrierv1.PodStream_Files:

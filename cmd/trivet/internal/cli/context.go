@@ -33,7 +33,7 @@ var (
 	commandRoles = map[string][]client.Role{
 		"debug":            debugRoles,
 		"intercept create": developerRoles,
-		"intercept delete": developerRoles,
+		"stop":             developerRoles,
 		"module histogram": rowRoles,
 		"module profile":   rowRoles,
 		"module query":     rowRoles,

@@ -31,7 +31,7 @@ var flagSections = []section{
 	{"Request Flags:", "http-header http-path http-method key wiretap log-rate no-capture"},
 	{"Intercept Flags:", "intercept-name address hold existing replace probe-user-agent"},
 	{"Environment and Volume Flags:", "container env env-file env-format env-include env-exclude allow-env mount volume skip-volume"},
-	{"Network Flags:", "to-pod network also-proxy never-proxy route attach"},
+	{"Network Flags:", "network also-proxy never-proxy route attach"},
 	{"Project Flags:", "project no-project"},
 	{"Rollout Flags:", "on waves bake max-failed max-unavailable skip-preflight wait"},
 	{"Build Flags:", "define include source-only"},

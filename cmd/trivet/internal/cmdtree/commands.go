@@ -39,7 +39,7 @@ var Commands = append([]cli.Factory{
 	run.NewCommand,
 	run.NewConnectCommand,
 	run.NewExecCommand,
-	run.NewStopCommand,
+	intercept.NewStopCommand,
 	status.NewCommand,
 	admin.NewTokenCommand,
 	top.NewCommand,

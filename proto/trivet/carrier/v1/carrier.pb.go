@@ -1355,6 +1355,7 @@ type PodStream struct {
 	//	*PodStream_Volumes
 	//	*PodStream_Files
 	//	*PodStream_Snapshot
+	//	*PodStream_SidecarPorts
 	Action        isPodStream_Action `protobuf_oneof:"action"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1458,6 +1459,15 @@ func (x *PodStream) GetSnapshot() *PodSnapshot {
 	return nil
 }
 
+func (x *PodStream) GetSidecarPorts() *PodContainer {
+	if x != nil {
+		if x, ok := x.Action.(*PodStream_SidecarPorts); ok {
+			return x.SidecarPorts
+		}
+	}
+	return nil
+}
+
 type isPodStream_Action interface {
 	isPodStream_Action()
 }
@@ -1492,6 +1502,11 @@ type PodStream_Snapshot struct {
 	Snapshot *PodSnapshot `protobuf:"bytes,7,opt,name=snapshot,proto3,oneof"`
 }
 
+type PodStream_SidecarPorts struct {
+	// Lists the ports of the other containers. Requires the verb connect.
+	SidecarPorts *PodContainer `protobuf:"bytes,8,opt,name=sidecar_ports,json=sidecarPorts,proto3,oneof"`
+}
+
 func (*PodStream_Dial) isPodStream_Action() {}
 
 func (*PodStream_Lookup) isPodStream_Action() {}
@@ -1503,6 +1518,8 @@ func (*PodStream_Volumes) isPodStream_Action() {}
 func (*PodStream_Files) isPodStream_Action() {}
 
 func (*PodStream_Snapshot) isPodStream_Action() {}
+
+func (*PodStream_SidecarPorts) isPodStream_Action() {}
 
 // PodDial connects from a pod. The node accepts the stream once it is connected.
 type PodDial struct {
@@ -1624,8 +1641,8 @@ func (x *PodLookup) GetExternal() bool {
 	return false
 }
 
-// PodContainer selects a container. For environment and volumes, the node writes one
-// ContainerInfo and closes the stream.
+// PodContainer selects a container. For environment, volumes and sidecar_ports, the node
+// writes one ContainerInfo and closes the stream.
 type PodContainer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The container's name. Empty selects the default.
@@ -1803,7 +1820,9 @@ type ContainerInfo struct {
 	// One line for each omission.
 	Warnings []string `protobuf:"bytes,4,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// For a snapshot, the files of some volumes. A volume is either complete or absent.
-	Files         []*VolumeFile `protobuf:"bytes,5,rep,name=files,proto3" json:"files,omitempty"`
+	Files []*VolumeFile `protobuf:"bytes,5,rep,name=files,proto3" json:"files,omitempty"`
+	// The ports that the pod's other containers declare or listen on.
+	SidecarPorts  []*SidecarPort `protobuf:"bytes,6,rep,name=sidecar_ports,json=sidecarPorts,proto3" json:"sidecar_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1873,6 +1892,77 @@ func (x *ContainerInfo) GetFiles() []*VolumeFile {
 	return nil
 }
 
+func (x *ContainerInfo) GetSidecarPorts() []*SidecarPort {
+	if x != nil {
+		return x.SidecarPorts
+	}
+	return nil
+}
+
+// SidecarPort is a port that a container reaches on localhost.
+type SidecarPort struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the container that serves it.
+	Container string `protobuf:"bytes,1,opt,name=container,proto3" json:"container,omitempty"`
+	// "tcp" or "udp".
+	Network string `protobuf:"bytes,2,opt,name=network,proto3" json:"network,omitempty"`
+	// The port number.
+	Number        uint32 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SidecarPort) Reset() {
+	*x = SidecarPort{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SidecarPort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SidecarPort) ProtoMessage() {}
+
+func (x *SidecarPort) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SidecarPort.ProtoReflect.Descriptor instead.
+func (*SidecarPort) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *SidecarPort) GetContainer() string {
+	if x != nil {
+		return x.Container
+	}
+	return ""
+}
+
+func (x *SidecarPort) GetNetwork() string {
+	if x != nil {
+		return x.Network
+	}
+	return ""
+}
+
+func (x *SidecarPort) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
 // Workload identifies a workload.
 type Workload struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1886,7 +1976,7 @@ type Workload struct {
 
 func (x *Workload) Reset() {
 	*x = Workload{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1898,7 +1988,7 @@ func (x *Workload) String() string {
 func (*Workload) ProtoMessage() {}
 
 func (x *Workload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1911,7 +2001,7 @@ func (x *Workload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workload.ProtoReflect.Descriptor instead.
 func (*Workload) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{22}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Workload) GetNamespace() string {
@@ -1944,7 +2034,7 @@ type WatchPodGrantsRequest struct {
 
 func (x *WatchPodGrantsRequest) Reset() {
 	*x = WatchPodGrantsRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1956,7 +2046,7 @@ func (x *WatchPodGrantsRequest) String() string {
 func (*WatchPodGrantsRequest) ProtoMessage() {}
 
 func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1969,7 +2059,7 @@ func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodGrantsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{23}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *WatchPodGrantsRequest) GetWorkload() *Workload {
@@ -2027,7 +2117,7 @@ type WatchPodGrantsResponse struct {
 
 func (x *WatchPodGrantsResponse) Reset() {
 	*x = WatchPodGrantsResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2039,7 +2129,7 @@ func (x *WatchPodGrantsResponse) String() string {
 func (*WatchPodGrantsResponse) ProtoMessage() {}
 
 func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2052,7 +2142,7 @@ func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodGrantsResponse.ProtoReflect.Descriptor instead.
 func (*WatchPodGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{24}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *WatchPodGrantsResponse) GetPods() []*GrantedPod {
@@ -2145,7 +2235,7 @@ type WatchHostsRequest struct {
 
 func (x *WatchHostsRequest) Reset() {
 	*x = WatchHostsRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2157,7 +2247,7 @@ func (x *WatchHostsRequest) String() string {
 func (*WatchHostsRequest) ProtoMessage() {}
 
 func (x *WatchHostsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2170,7 +2260,7 @@ func (x *WatchHostsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchHostsRequest.ProtoReflect.Descriptor instead.
 func (*WatchHostsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{25}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *WatchHostsRequest) GetNamespace() string {
@@ -2202,7 +2292,7 @@ type WatchHostsResponse struct {
 
 func (x *WatchHostsResponse) Reset() {
 	*x = WatchHostsResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2214,7 +2304,7 @@ func (x *WatchHostsResponse) String() string {
 func (*WatchHostsResponse) ProtoMessage() {}
 
 func (x *WatchHostsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2227,7 +2317,7 @@ func (x *WatchHostsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchHostsResponse.ProtoReflect.Descriptor instead.
 func (*WatchHostsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{26}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WatchHostsResponse) GetDomain() string {
@@ -2273,7 +2363,7 @@ type Host struct {
 
 func (x *Host) Reset() {
 	*x = Host{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2285,7 +2375,7 @@ func (x *Host) String() string {
 func (*Host) ProtoMessage() {}
 
 func (x *Host) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2298,7 +2388,7 @@ func (x *Host) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Host.ProtoReflect.Descriptor instead.
 func (*Host) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{27}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Host) GetNamespace() string {
@@ -2358,7 +2448,7 @@ type DeclaredContainer struct {
 
 func (x *DeclaredContainer) Reset() {
 	*x = DeclaredContainer{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2370,7 +2460,7 @@ func (x *DeclaredContainer) String() string {
 func (*DeclaredContainer) ProtoMessage() {}
 
 func (x *DeclaredContainer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2383,7 +2473,7 @@ func (x *DeclaredContainer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredContainer.ProtoReflect.Descriptor instead.
 func (*DeclaredContainer) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{28}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DeclaredContainer) GetName() string {
@@ -2423,7 +2513,7 @@ type DeclaredVolume struct {
 
 func (x *DeclaredVolume) Reset() {
 	*x = DeclaredVolume{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2435,7 +2525,7 @@ func (x *DeclaredVolume) String() string {
 func (*DeclaredVolume) ProtoMessage() {}
 
 func (x *DeclaredVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2448,7 +2538,7 @@ func (x *DeclaredVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredVolume.ProtoReflect.Descriptor instead.
 func (*DeclaredVolume) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{29}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DeclaredVolume) GetPath() string {
@@ -2496,7 +2586,7 @@ type DeclaredVariable struct {
 
 func (x *DeclaredVariable) Reset() {
 	*x = DeclaredVariable{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2508,7 +2598,7 @@ func (x *DeclaredVariable) String() string {
 func (*DeclaredVariable) ProtoMessage() {}
 
 func (x *DeclaredVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2521,7 +2611,7 @@ func (x *DeclaredVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredVariable.ProtoReflect.Descriptor instead.
 func (*DeclaredVariable) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{30}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DeclaredVariable) GetName() string {
@@ -2637,7 +2727,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2649,7 +2739,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2662,7 +2752,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{31}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Problem) GetCode() uint32 {
@@ -2716,7 +2806,7 @@ type GrantedPod struct {
 
 func (x *GrantedPod) Reset() {
 	*x = GrantedPod{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2728,7 +2818,7 @@ func (x *GrantedPod) String() string {
 func (*GrantedPod) ProtoMessage() {}
 
 func (x *GrantedPod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2741,7 +2831,7 @@ func (x *GrantedPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedPod.ProtoReflect.Descriptor instead.
 func (*GrantedPod) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{32}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GrantedPod) GetName() string {
@@ -2807,7 +2897,7 @@ type HoldAccessRequest struct {
 
 func (x *HoldAccessRequest) Reset() {
 	*x = HoldAccessRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2819,7 +2909,7 @@ func (x *HoldAccessRequest) String() string {
 func (*HoldAccessRequest) ProtoMessage() {}
 
 func (x *HoldAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2832,7 +2922,7 @@ func (x *HoldAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessRequest.ProtoReflect.Descriptor instead.
 func (*HoldAccessRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HoldAccessRequest) GetReleased() []uint64 {
@@ -2883,7 +2973,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2895,7 +2985,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2908,7 +2998,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{34}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Access) GetClient() string {
@@ -2999,7 +3089,7 @@ type View struct {
 
 func (x *View) Reset() {
 	*x = View{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3011,7 +3101,7 @@ func (x *View) String() string {
 func (*View) ProtoMessage() {}
 
 func (x *View) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3024,7 +3114,7 @@ func (x *View) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use View.ProtoReflect.Descriptor instead.
 func (*View) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{35}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *View) GetRules() []*ViewRule {
@@ -3049,7 +3139,7 @@ type ViewRule struct {
 
 func (x *ViewRule) Reset() {
 	*x = ViewRule{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3061,7 +3151,7 @@ func (x *ViewRule) String() string {
 func (*ViewRule) ProtoMessage() {}
 
 func (x *ViewRule) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3074,7 +3164,7 @@ func (x *ViewRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewRule.ProtoReflect.Descriptor instead.
 func (*ViewRule) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{36}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ViewRule) GetNamespaces() []string {
@@ -3111,7 +3201,7 @@ type HoldAccessResponse struct {
 
 func (x *HoldAccessResponse) Reset() {
 	*x = HoldAccessResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3123,7 +3213,7 @@ func (x *HoldAccessResponse) String() string {
 func (*HoldAccessResponse) ProtoMessage() {}
 
 func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3136,7 +3226,7 @@ func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessResponse.ProtoReflect.Descriptor instead.
 func (*HoldAccessResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{37}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *HoldAccessResponse) GetDecisions() map[uint64]*AccessDecision {
@@ -3168,7 +3258,7 @@ type AccessDecision struct {
 
 func (x *AccessDecision) Reset() {
 	*x = AccessDecision{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3180,7 +3270,7 @@ func (x *AccessDecision) String() string {
 func (*AccessDecision) ProtoMessage() {}
 
 func (x *AccessDecision) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3193,7 +3283,7 @@ func (x *AccessDecision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessDecision.ProtoReflect.Descriptor instead.
 func (*AccessDecision) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{38}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *AccessDecision) GetAllowed() bool {
@@ -3232,7 +3322,7 @@ type AdmitPodStreamRequest struct {
 
 func (x *AdmitPodStreamRequest) Reset() {
 	*x = AdmitPodStreamRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3244,7 +3334,7 @@ func (x *AdmitPodStreamRequest) String() string {
 func (*AdmitPodStreamRequest) ProtoMessage() {}
 
 func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3257,7 +3347,7 @@ func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamRequest.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{39}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *AdmitPodStreamRequest) GetStream() *PodStream {
@@ -3303,7 +3393,7 @@ type AdmitPodStreamResponse struct {
 
 func (x *AdmitPodStreamResponse) Reset() {
 	*x = AdmitPodStreamResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3315,7 +3405,7 @@ func (x *AdmitPodStreamResponse) String() string {
 func (*AdmitPodStreamResponse) ProtoMessage() {}
 
 func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3328,7 +3418,7 @@ func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamResponse.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{40}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *AdmitPodStreamResponse) GetDestination() *Workload {
@@ -3470,7 +3560,7 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\aPodPort\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\tR\x04port\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\x8e\x03\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\xd6\x03\n" +
 	"\tPodStream\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\x120\n" +
 	"\x04dial\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.PodDialH\x00R\x04dial\x126\n" +
@@ -3478,7 +3568,8 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\venvironment\x18\x04 \x01(\v2\x1f.trivet.carrier.v1.PodContainerH\x00R\venvironment\x12;\n" +
 	"\avolumes\x18\x05 \x01(\v2\x1f.trivet.carrier.v1.PodContainerH\x00R\avolumes\x127\n" +
 	"\x05files\x18\x06 \x01(\v2\x1f.trivet.carrier.v1.PodContainerH\x00R\x05files\x12<\n" +
-	"\bsnapshot\x18\a \x01(\v2\x1e.trivet.carrier.v1.PodSnapshotH\x00R\bsnapshotB\b\n" +
+	"\bsnapshot\x18\a \x01(\v2\x1e.trivet.carrier.v1.PodSnapshotH\x00R\bsnapshot\x12F\n" +
+	"\rsidecar_ports\x18\b \x01(\v2\x1f.trivet.carrier.v1.PodContainerH\x00R\fsidecarPortsB\b\n" +
 	"\x06action\"5\n" +
 	"\aPodDial\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x10\n" +
@@ -3496,13 +3587,18 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"VolumeFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data\"\xcd\x01\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\"\x92\x02\n" +
 	"\rContainerInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\venvironment\x18\x02 \x03(\fR\venvironment\x125\n" +
 	"\avolumes\x18\x03 \x03(\v2\x1b.trivet.node.v1.VolumeMountR\avolumes\x12\x1a\n" +
 	"\bwarnings\x18\x04 \x03(\tR\bwarnings\x123\n" +
-	"\x05files\x18\x05 \x03(\v2\x1d.trivet.carrier.v1.VolumeFileR\x05files\"<\n" +
+	"\x05files\x18\x05 \x03(\v2\x1d.trivet.carrier.v1.VolumeFileR\x05files\x12C\n" +
+	"\rsidecar_ports\x18\x06 \x03(\v2\x1e.trivet.carrier.v1.SidecarPortR\fsidecarPorts\"]\n" +
+	"\vSidecarPort\x12\x1c\n" +
+	"\tcontainer\x18\x01 \x01(\tR\tcontainer\x12\x18\n" +
+	"\anetwork\x18\x02 \x01(\tR\anetwork\x12\x16\n" +
+	"\x06number\x18\x03 \x01(\rR\x06number\"<\n" +
 	"\bWorkload\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"|\n" +
@@ -3646,7 +3742,7 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(Caught_Ending)(0),              // 1: trivet.carrier.v1.Caught.Ending
@@ -3672,35 +3768,36 @@ var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(*PodSnapshot)(nil),             // 21: trivet.carrier.v1.PodSnapshot
 	(*VolumeFile)(nil),              // 22: trivet.carrier.v1.VolumeFile
 	(*ContainerInfo)(nil),           // 23: trivet.carrier.v1.ContainerInfo
-	(*Workload)(nil),                // 24: trivet.carrier.v1.Workload
-	(*WatchPodGrantsRequest)(nil),   // 25: trivet.carrier.v1.WatchPodGrantsRequest
-	(*WatchPodGrantsResponse)(nil),  // 26: trivet.carrier.v1.WatchPodGrantsResponse
-	(*WatchHostsRequest)(nil),       // 27: trivet.carrier.v1.WatchHostsRequest
-	(*WatchHostsResponse)(nil),      // 28: trivet.carrier.v1.WatchHostsResponse
-	(*Host)(nil),                    // 29: trivet.carrier.v1.Host
-	(*DeclaredContainer)(nil),       // 30: trivet.carrier.v1.DeclaredContainer
-	(*DeclaredVolume)(nil),          // 31: trivet.carrier.v1.DeclaredVolume
-	(*DeclaredVariable)(nil),        // 32: trivet.carrier.v1.DeclaredVariable
-	(*Problem)(nil),                 // 33: trivet.carrier.v1.Problem
-	(*GrantedPod)(nil),              // 34: trivet.carrier.v1.GrantedPod
-	(*HoldAccessRequest)(nil),       // 35: trivet.carrier.v1.HoldAccessRequest
-	(*Access)(nil),                  // 36: trivet.carrier.v1.Access
-	(*View)(nil),                    // 37: trivet.carrier.v1.View
-	(*ViewRule)(nil),                // 38: trivet.carrier.v1.ViewRule
-	(*HoldAccessResponse)(nil),      // 39: trivet.carrier.v1.HoldAccessResponse
-	(*AccessDecision)(nil),          // 40: trivet.carrier.v1.AccessDecision
-	(*AdmitPodStreamRequest)(nil),   // 41: trivet.carrier.v1.AdmitPodStreamRequest
-	(*AdmitPodStreamResponse)(nil),  // 42: trivet.carrier.v1.AdmitPodStreamResponse
-	nil,                             // 43: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	nil,                             // 44: trivet.carrier.v1.GrantedPod.PortsEntry
-	nil,                             // 45: trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	nil,                             // 46: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	(*v1.VolumeMount)(nil),          // 47: trivet.node.v1.VolumeMount
-	(*v1.PodSpec)(nil),              // 48: trivet.node.v1.PodSpec
+	(*SidecarPort)(nil),             // 24: trivet.carrier.v1.SidecarPort
+	(*Workload)(nil),                // 25: trivet.carrier.v1.Workload
+	(*WatchPodGrantsRequest)(nil),   // 26: trivet.carrier.v1.WatchPodGrantsRequest
+	(*WatchPodGrantsResponse)(nil),  // 27: trivet.carrier.v1.WatchPodGrantsResponse
+	(*WatchHostsRequest)(nil),       // 28: trivet.carrier.v1.WatchHostsRequest
+	(*WatchHostsResponse)(nil),      // 29: trivet.carrier.v1.WatchHostsResponse
+	(*Host)(nil),                    // 30: trivet.carrier.v1.Host
+	(*DeclaredContainer)(nil),       // 31: trivet.carrier.v1.DeclaredContainer
+	(*DeclaredVolume)(nil),          // 32: trivet.carrier.v1.DeclaredVolume
+	(*DeclaredVariable)(nil),        // 33: trivet.carrier.v1.DeclaredVariable
+	(*Problem)(nil),                 // 34: trivet.carrier.v1.Problem
+	(*GrantedPod)(nil),              // 35: trivet.carrier.v1.GrantedPod
+	(*HoldAccessRequest)(nil),       // 36: trivet.carrier.v1.HoldAccessRequest
+	(*Access)(nil),                  // 37: trivet.carrier.v1.Access
+	(*View)(nil),                    // 38: trivet.carrier.v1.View
+	(*ViewRule)(nil),                // 39: trivet.carrier.v1.ViewRule
+	(*HoldAccessResponse)(nil),      // 40: trivet.carrier.v1.HoldAccessResponse
+	(*AccessDecision)(nil),          // 41: trivet.carrier.v1.AccessDecision
+	(*AdmitPodStreamRequest)(nil),   // 42: trivet.carrier.v1.AdmitPodStreamRequest
+	(*AdmitPodStreamResponse)(nil),  // 43: trivet.carrier.v1.AdmitPodStreamResponse
+	nil,                             // 44: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	nil,                             // 45: trivet.carrier.v1.GrantedPod.PortsEntry
+	nil,                             // 46: trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	nil,                             // 47: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	(*v1.VolumeMount)(nil),          // 48: trivet.node.v1.VolumeMount
+	(*v1.PodSpec)(nil),              // 49: trivet.node.v1.PodSpec
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
-	24, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	25, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
 	4,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
 	5,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
 	14, // 4: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
@@ -3719,37 +3816,39 @@ var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	20, // 17: trivet.carrier.v1.PodStream.volumes:type_name -> trivet.carrier.v1.PodContainer
 	20, // 18: trivet.carrier.v1.PodStream.files:type_name -> trivet.carrier.v1.PodContainer
 	21, // 19: trivet.carrier.v1.PodStream.snapshot:type_name -> trivet.carrier.v1.PodSnapshot
-	20, // 20: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
-	47, // 21: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
-	22, // 22: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
-	24, // 23: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	34, // 24: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	33, // 25: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
-	43, // 26: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	30, // 27: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
-	3,  // 28: trivet.carrier.v1.WatchPodGrantsResponse.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
-	29, // 29: trivet.carrier.v1.WatchHostsResponse.hosts:type_name -> trivet.carrier.v1.Host
-	32, // 30: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
-	31, // 31: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
-	32, // 32: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
-	44, // 33: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
-	45, // 34: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	24, // 35: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
-	38, // 36: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
-	46, // 37: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	33, // 38: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
-	37, // 39: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
-	17, // 40: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
-	24, // 41: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
-	48, // 42: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
-	33, // 43: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
-	36, // 44: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
-	40, // 45: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
-	46, // [46:46] is the sub-list for method output_type
-	46, // [46:46] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	20, // 20: trivet.carrier.v1.PodStream.sidecar_ports:type_name -> trivet.carrier.v1.PodContainer
+	20, // 21: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
+	48, // 22: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
+	22, // 23: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
+	24, // 24: trivet.carrier.v1.ContainerInfo.sidecar_ports:type_name -> trivet.carrier.v1.SidecarPort
+	25, // 25: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	35, // 26: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	34, // 27: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
+	44, // 28: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	31, // 29: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
+	3,  // 30: trivet.carrier.v1.WatchPodGrantsResponse.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
+	30, // 31: trivet.carrier.v1.WatchHostsResponse.hosts:type_name -> trivet.carrier.v1.Host
+	33, // 32: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
+	32, // 33: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
+	33, // 34: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
+	45, // 35: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
+	46, // 36: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	25, // 37: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
+	39, // 38: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
+	47, // 39: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	34, // 40: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
+	38, // 41: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
+	17, // 42: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
+	25, // 43: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
+	49, // 44: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
+	34, // 45: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
+	37, // 46: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
+	41, // 47: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
+	48, // [48:48] is the sub-list for method output_type
+	48, // [48:48] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -3773,8 +3872,9 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		(*PodStream_Volumes)(nil),
 		(*PodStream_Files)(nil),
 		(*PodStream_Snapshot)(nil),
+		(*PodStream_SidecarPorts)(nil),
 	}
-	file_trivet_carrier_v1_carrier_proto_msgTypes[30].OneofWrappers = []any{
+	file_trivet_carrier_v1_carrier_proto_msgTypes[31].OneofWrappers = []any{
 		(*DeclaredVariable_Value)(nil),
 		(*DeclaredVariable_ConfigMap)(nil),
 		(*DeclaredVariable_Secret)(nil),
@@ -3786,7 +3886,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   45,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

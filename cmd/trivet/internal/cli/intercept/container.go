@@ -20,7 +20,7 @@ import (
 	"trivet/local/session/sessionlock"
 )
 
-// joinTimeout limits reading a Compose project and asking the session for its ports.
+// joinTimeout limits joining a session, and again reading a Compose project and asking for its ports.
 const joinTimeout = time.Minute
 
 // startContainer is [Command.Start] for a command of Docker.
@@ -49,15 +49,8 @@ func (rt *Runtime) Fail(err error) { rt.end(err) }
 
 // ListServedPorts returns the ports of localhost that the job serves for its commands.
 func (rt *Runtime) ListServedPorts() (served []sidecar.Endpoint) {
-	add := func(network string, port uint16) {
-		served = append(served, sidecar.Endpoint{Network: network, Addr: netip.AddrPortFrom(netstack.LoopbackIPv4, port)})
-	}
-	ports, _ := parsePodPorts(rt.options.toPod) // validated
-	for _, p := range ports {
-		add(p.Network, p.Local)
-	}
 	if port, err := strconv.ParseUint(rt.Pod.Variables[appapi.PortVariable], 10, 16); err == nil {
-		add("tcp", uint16(port))
+		served = append(served, sidecar.Endpoint{Network: "tcp", Addr: netip.AddrPortFrom(netstack.LoopbackIPv4, uint16(port))})
 	}
 	return served
 }

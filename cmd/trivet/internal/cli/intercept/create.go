@@ -22,8 +22,6 @@ import (
 // socketTimeout limits one exchange with an intercept process.
 const socketTimeout = 2 * time.Second
 
-const sessionUsage = "to join: trivet exec -- COMMAND; to stop: trivet stop"
-
 func newCreateCmd(a *cli.App) *cobra.Command {
 	var o Options
 	cmd := &cobra.Command{
@@ -112,12 +110,7 @@ func runDetached(ctx context.Context, a *cli.App, job Job, specs []client.Interc
 	stateDir, _ := a.StateDir() // without one, the log is a temporary file
 	// An IDE repeats its task before every launch.
 	if s := findSession(ctx, a, stateDir, settings); s != nil {
-		return render.Object(a.Printer(), &session.Detached{Name: specs[0].Name, Pid: s.Pid, Log: s.Log}, func(w io.Writer) error {
-			if !quiet {
-				fmt.Fprintf(w, "this session is already running (pid %d); %s\n", s.Pid, sessionUsage)
-			}
-			return nil
-		})
+		return reportRunning(ctx, a, s, specs[0].Name, quiet)
 	}
 	a.AwaitSignIn(ctx) // the background process has no terminal
 	args := slices.DeleteFunc(slices.Clone(a.Args), func(arg string) bool {
@@ -146,11 +139,11 @@ func runDetached(ctx context.Context, a *cli.App, job Job, specs []client.Interc
 		}
 		var stop []string
 		for _, spec := range specs {
-			stop = append(stop, "trivet intercept delete "+spec.Name)
+			stop = append(stop, strings.Join(slices.Concat([]string{"trivet stop", spec.Name}, render.Map(a.ClusterArgs(), errs.ShellQuote)), " "))
 		}
 		usage := "to stop: " + strings.Join(stop, "; ")
 		if settings != "" {
-			usage = sessionUsage
+			usage = describeUsage(ctx, a, p.Pid)
 		}
 		if !quiet {
 			fmt.Fprintf(w, "%s\nrunning in the background (log %s); %s\n", strings.Join(p.Summary, "\n"), p.Log, usage)

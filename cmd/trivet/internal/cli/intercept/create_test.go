@@ -161,11 +161,11 @@ func TestCreateWarnsOfAContainer(t *testing.T) {
 
 func TestCreateEndsWithItsIntercept(t *testing.T) {
 	t.Parallel()
-	fx := clitest.New(t, 1, NewCommand)
+	fx := clitest.New(t, 1, NewCommand, NewStopCommand)
 	port := localServer(t)
 	run := fx.Start("intercept", "create", "api", "--workload", "web", "--port", port, "-o", "jsonl")
 	run.AwaitEvent("active")
-	if _, stderr, code := fx.Run("intercept", "delete", "api"); code != 0 {
+	if _, stderr, code := fx.Run("stop", "api"); code != 0 {
 		t.Fatalf("delete: exit %d, %s", code, stderr)
 	}
 	run.AwaitEvent("removed")
@@ -312,7 +312,7 @@ func TestInterruptedProcessCleansUp(t *testing.T) {
 
 func TestDetach(t *testing.T) {
 	t.Parallel()
-	fx := clitest.New(t, 1, NewCommand)
+	fx := clitest.New(t, 1, NewCommand, NewStopCommand)
 	port := localServer(t)
 	out, err := fx.Process("intercept", "create", "api", "--workload", "web", "--port", port, "--detach", "-o", "json").Output()
 	if err != nil {
@@ -325,7 +325,7 @@ func TestDetach(t *testing.T) {
 	if got := dialIntercept(t, fx.Manager, port); got != "hello" {
 		t.Errorf("response = %q, want hello", got)
 	}
-	if _, stderr, code := fx.Run("intercept", "delete", "api"); code != 0 {
+	if _, stderr, code := fx.Run("stop", "api"); code != 0 {
 		t.Errorf("delete: exit %d, %s", code, stderr)
 	}
 	// The background process exits and closes its session.

@@ -16,7 +16,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/local/session"
-	"trivet/local/session/project"
 )
 
 const (
@@ -102,7 +101,7 @@ func (rt *Runtime) openToCommands(specs []client.InterceptSpec, settings string)
 	rt.server = session.NewServer()
 	rt.info = session.Info{
 		Workloads: render.Map(specs, func(s client.InterceptSpec) string { return WorkloadName(s.Workload) }),
-		Settings:  settings, Log: session.OwnLog(),
+		Settings:  settings, Log: session.OwnLog(), Dir: workDir(), Started: time.Now(),
 	}
 	rt.report.observe = func(e client.Event) {
 		if e.Kind == client.EventWarning || e.Kind == client.EventRefused || countsMissed(e) {
@@ -115,7 +114,8 @@ func (rt *Runtime) openToCommands(specs []client.InterceptSpec, settings string)
 func (rt *Runtime) serveCommands(setup session.Setup) error {
 	dir, err := rt.app.StateDir()
 	if err == nil {
-		rt.info.Namespace = rt.Pod.Namespace
+		c, _ := rt.app.Context() // the start has used it
+		rt.info.Namespace, rt.info.Cluster = rt.Pod.Namespace, c.DescribeCluster()
 		err = rt.server.Serve(dir, rt.info, setup, func() { rt.end(nil) })
 	}
 	if err == nil {
@@ -143,15 +143,3 @@ func (rt *Runtime) finishCommands(ctx context.Context) {
 
 // WorkloadName returns the name by which a session lists a reference such as deploy/web.
 func WorkloadName(reference string) string { return defaultName(reference) }
-
-// ListProjectWorkloads returns the names of the workloads in the nearest project file.
-func ListProjectWorkloads(a *cli.App) (names []string, err error) {
-	file, err := new(Options).openProject(a)
-	if file == nil {
-		return nil, err
-	}
-	for _, entry := range append(file.Intercepts, project.Intercept{}) {
-		names = append(names, WorkloadName(workloadOf(file, entry)))
-	}
-	return names, nil
-}

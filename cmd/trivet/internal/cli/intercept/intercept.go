@@ -119,7 +119,7 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Use:   "intercept",
 		Short: "Redirect a workload's traffic to this machine",
 	})
-	intercept.AddCommand(newCreateCmd(a), newListCmd(a), newGetCmd(a), newDeleteCmd(a), newWhyCmd(a))
+	intercept.AddCommand(newCreateCmd(a), newListCmd(a), newGetCmd(a), newWhyCmd(a))
 	return intercept
 }
 
@@ -162,47 +162,6 @@ func newGetCmd(a *cli.App) *cobra.Command {
 			v := viewIntercept(i)
 			return render.Object(a.Printer(), v, func(io.Writer) error {
 				return render.List(a.Printer(), []interceptView{v}, 0, "intercepts", interceptColumns(a))
-			})
-		}),
-	}
-}
-
-// deletedView is the output of "intercept delete".
-type deletedView struct {
-	ID       string `json:"id"`
-	Name     string `json:"name"`
-	Revision uint64 `json:"revision"`
-	// UnconfirmedNodes may still apply the intercept.
-	UnconfirmedNodes []string `json:"unconfirmedNodes,omitempty"`
-}
-
-func newDeleteCmd(a *cli.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "delete NAME",
-		Short: "Delete an intercept by name or ID",
-		Long: `Delete an intercept by name or ID.
-
-The command warns about each node that does not confirm the deletion within two
-seconds. Deleting another user's intercept requires the operator role.`,
-		Args: cli.OneArg("an intercept NAME or ID"),
-
-		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteIntercepts()),
-		RunE: a.WithAPI(func(q cli.Request) error {
-			i, err := q.API.GetIntercept(q.Ctx, &operatorv1.GetInterceptRequest{Name: q.Args[0]})
-			if err != nil {
-				return err
-			}
-			r, err := q.API.DeleteIntercept(q.Ctx, &operatorv1.DeleteInterceptRequest{Id: i.GetId()})
-			if err != nil {
-				return err
-			}
-			for _, node := range r.GetDisconnectedNodes() {
-				a.Warn("node " + render.Clean(node) + " did not confirm the deletion; it may still redirect traffic")
-			}
-			v := deletedView{ID: i.GetId(), Name: i.GetName(), Revision: r.GetRevision(), UnconfirmedNodes: r.GetDisconnectedNodes()}
-			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "intercept %s (owner %s) deleted\n", render.Clean(i.GetName()), render.Clean(i.GetClient()))
-				return err
 			})
 		}),
 	}

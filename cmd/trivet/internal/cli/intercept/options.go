@@ -36,7 +36,6 @@ type Options struct {
 	name              string
 	route             client.Route
 	attach            string
-	toPod             []string
 	logRate           int
 	noCapture         bool
 	quiet, verbose    bool
@@ -61,7 +60,6 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.SortFlags = false
 	o.target.addFlags(f)
-	f.StringSliceVar(&o.toPod, "to-pod", nil, "Forward `[LOCAL:]PORT[/UDP]` of localhost to the pod, such as to a sidecar")
 	o.Pod.AddFlags(f)
 	f.StringVar(&o.name, "intercept-name", "", "Intercept `name`, or an entry of trivet.yaml (default: the workload's name)")
 	f.IntVar(&o.logRate, "log-rate", client.DefaultRequestRate, "Summarize HTTP requests above this `number` per second")
@@ -112,9 +110,6 @@ func (o *Options) validate(job Job) error {
 		return render.Usagef("--log-rate must be positive")
 	case o.detach && len(job.Command) > 0:
 		return render.Usagef("--detach cannot be used with a command").WithHint("omit one of them; after trivet run --detach, trivet exec starts the command")
-	}
-	if _, err := parsePodPorts(o.toPod); err != nil {
-		return err
 	}
 	if err := o.command.Validate(); err != nil {
 		return err

@@ -75,6 +75,8 @@ type Runtime struct {
 	Origin Origin
 	// Summary has further lines for the startup summary.
 	Summary []string
+	// Overrides has the NAME=VALUE pairs that commands get whichever pod they use.
+	Overrides []string
 
 	app      *cli.App
 	options  *Options
@@ -229,9 +231,6 @@ func (rt *Runtime) start(ctx context.Context, job Job, specs []client.InterceptS
 		// The time at a password prompt does not count.
 		startCtx, cancel = a.TimeoutOr(ctx, activeTimeout)
 		defer cancel()
-	}
-	if err := rt.forwardPodPorts(startCtx); err != nil {
-		return err
 	}
 	if specs = slices.DeleteFunc(specs, func(s client.InterceptSpec) bool { return !needsIntercept(s) }); len(specs) == 0 {
 		return nil // the job only uses the pod, which needs no session
@@ -406,8 +405,9 @@ func (rt *Runtime) prepare(ctx context.Context, job Job) (session.Setup, error) 
 	}
 	setup, err := launch(ctx, rt)
 	if len(rt.Intercepts) > 0 {
-		setup.Env.Overrides = append(setup.Env.Overrides, interceptIDVariable+"="+rt.Intercepts[0].ID())
+		rt.Overrides = append(rt.Overrides, interceptIDVariable+"="+rt.Intercepts[0].ID())
 	}
+	setup.Env.Overrides = slices.Concat(setup.Env.Overrides, rt.Overrides)
 	if err == nil && rt.server != nil {
 		err = rt.serveCommands(setup)
 	}
@@ -420,6 +420,7 @@ func applyPodOptions(ctx context.Context, rt *Runtime) (session.Setup, error) {
 		return session.Setup{}, err
 	}
 	rt.Defer(local.Close)
+	rt.Summary = append(rt.Summary, local.Notice())
 	return session.Setup{Env: local.Environment()}, nil
 }
 

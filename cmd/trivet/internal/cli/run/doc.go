@@ -1,3 +1,3 @@
-// Package run implements "trivet run", "trivet exec", "trivet stop", "trivet port-forward" and "trivet connect",
+// Package run implements "trivet run", "trivet exec", "trivet port-forward" and "trivet connect",
 // which give local programs the network of a pod.
 package run

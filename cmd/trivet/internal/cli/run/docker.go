@@ -25,7 +25,6 @@ import (
 	"trivet/internal/render"
 	"trivet/internal/sys/sockutil"
 	"trivet/local/files"
-	"trivet/local/network/netstack"
 	"trivet/local/network/sidecar"
 	"trivet/local/session"
 	"trivet/local/session/proctree"
@@ -147,7 +146,7 @@ func (d *dockerRunner) dial(ctx context.Context, network, address string) (net.C
 }
 
 // attachSidecar starts the sidecar of the session.
-func (r *runner) attachSidecar(ctx context.Context, rt *intercept.Runtime, setup *session.Setup, pod *client.Pod, local *files.Local, network netstack.Config) error {
+func (r *runner) attachSidecar(ctx context.Context, rt *intercept.Runtime, setup *session.Setup, f *follower, cfg sidecar.Config) error {
 	name := sidecar.NewName()
 	dismiss, err := startJanitor(r.app.Args, name)
 	if err != nil {
@@ -155,19 +154,19 @@ func (r *runner) attachSidecar(ctx context.Context, rt *intercept.Runtime, setup
 	}
 	rt.DeferLast(dismiss)
 	workload := intercept.WorkloadName(rt.Pod.Workload)
-	s, err := r.docker.engine.Start(ctx, sidecar.Config{
-		Name: name, Hostname: cmp.Or(r.docker.hostname, pod.Name(), workload), Network: network,
-		Addresses: pod.Addresses(), Binds: local.Binds(), Shared: rt.ListServedPorts(),
-	})
+	cfg.Name, cfg.Hostname = name, cmp.Or(r.docker.hostname, f.name, workload)
+	cfg.Addresses, cfg.Binds, cfg.Shared = f.addresses, f.local.Binds(), rt.ListServedPorts()
+	s, err := r.docker.engine.Start(ctx, cfg)
 	if err != nil {
 		return err
 	}
 	rt.Defer(s.Close)
 	r.docker.sidecar.Store(s)
+	f.divert, f.addAddress = s.Divert, s.AddAddress
 	go func() { rt.Fail(s.Wait()) }() // ends with Close, when the job's result is settled
 	setup.Containers = &sidecar.Session{Info: s.Info, Workload: workload, Update: s.Update}
 	rt.Origin.HasNetwork = false // for the programs of this machine
-	rt.DrainAtExit(network.Conns, pod)
+	rt.DrainAtExit(cfg.Network.Conns, f.pod)
 	rt.Defer(s.EndContainers) // their open connections would never drain
 	return nil
 }

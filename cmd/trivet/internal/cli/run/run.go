@@ -25,6 +25,7 @@ import (
 	"trivet/local/network/hosts"
 	"trivet/local/network/netstack"
 	"trivet/local/network/sandbox"
+	"trivet/local/network/sidecar"
 	"trivet/local/session"
 )
 
@@ -161,7 +162,8 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	cfg.Source, cfg.FetchEnv, cfg.RealPaths = pod, true, r.docker.enabled || r.usesSandbox()
 	cfg.InContainer = r.docker.enabled
 	conns, router := network.NewGroup(warn), network.NewRouter(func() network.Pod { return pod }, r.proxied.rules, warn)
-	rt.Defer(conns.Close)
+	forwarder := network.NewPortForwarder(pod, conns, warn)
+	rt.Defer(forwarder.Close) // and conns
 	if r.usesHosts() {
 		p, err := r.attachHosts(ctx, rt, hosts.Config{Router: router, Conns: conns, Warn: warn, OwnPorts: listLocalPorts(rt.Intercepts)})
 		if err != nil {
@@ -169,6 +171,15 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 		}
 		cfg.Rewrite = p.Rewrite
 	}
+	f := &follower{
+		rt: rt, pod: pod, container: cmp.Or(r.options.Pod.Container(), cfg.Container), router: router, divert: forwarder.Divert,
+		ignoresSidecars: r.proxied.rules.KeepsLocal("localhost"), name: pod.Name(), addresses: pod.Addresses(),
+	}
+	if f.uid, err = pod.AwaitUID(ctx, ""); err != nil {
+		return setup, err
+	}
+	listPorts := sync.OnceValues(func() ([]client.SidecarPort, error) { return f.listPorts(ctx) })
+	r.checking.Go(func() { _, _ = listPorts() }) // while the environment is read
 	local, err := files.Start(ctx, r.options.Pod, cfg)
 	if err != nil {
 		return setup, err
@@ -180,29 +191,40 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	}
 	rt.Origin.NamesOnly = r.usesHosts()
 
-	setup.Env = local.Environment()
+	f.local, setup.Env, setup.Refresh = local, local.Environment(), f.refresh
+	rt.Summary = append(rt.Summary, local.Notice())
 	router.AddEnvironment(setup.Env.Defaults)
 	stack := netstack.Config{Dial: router.Dial, Resolve: router.Resolve, Conns: conns, Warn: warn}
-	if r.docker.enabled {
-		err = r.attachSidecar(ctx, rt, &setup, pod, local, stack)
-		return setup, err
-	}
-	if r.usesSandbox() {
-		err = r.attachSandbox(rt, &setup, sandbox.Config{
-			Network: stack, OwnPorts: listLocalPorts(rt.Intercepts), Addresses: pod.Addresses(),
+	switch {
+	case r.docker.enabled:
+		err = r.attachSidecar(ctx, rt, &setup, f, sidecar.Config{Network: stack, DialPod: forwarder.Dial})
+	case r.usesSandbox():
+		err = r.attachSandbox(rt, &setup, f, sandbox.Config{
+			Network: stack, DialPod: forwarder.Dial, OwnPorts: listLocalPorts(rt.Intercepts), Addresses: f.addresses,
 			Binds: render.Map(local.Binds(), func(b files.Bind) sandbox.Bind { return sandbox.Bind{Source: b.Local, Target: b.Real} }),
 		})
-	} else if r.network == networkProxy {
-		err = r.attachProxy(rt, &setup, conns, router)
+	case r.network == networkProxy:
+		err = r.attachProxy(rt, conns, router)
 	}
-	if warning := checkProxyVariables(setup.Env.Environ(), "pass --env %s="); warning != nil && r.network != networkProxy {
-		rt.Warn(warning)
+	if err != nil {
+		return setup, err
 	}
-	rt.DrainAtExit(conns, pod)
+	if !r.docker.enabled {
+		if warning := checkProxyVariables(setup.Env.Environ(), "pass --env %s="); warning != nil && r.network != networkProxy {
+			rt.Warn(warning)
+		}
+		rt.DrainAtExit(conns, pod)
+	}
 	if s := r.sandbox.Load(); s != nil {
 		rt.Defer(s.EndProcesses) // the open connections of a build daemon would never drain
 	}
-	return setup, err
+	ports, err := listPorts()
+	if err != nil {
+		rt.Warn(network.Explain(err, "localhost does not lead to the pod's other containers yet"))
+	}
+	rt.Summary = append(rt.Summary, f.addPorts(ctx, ports))
+	f.run(ctx)
+	return setup, nil
 }
 
 func listLocalPorts(intercepts []*client.Intercept) (ports []uint16) {
@@ -217,18 +239,18 @@ func listLocalPorts(intercepts []*client.Intercept) (ports []uint16) {
 	return ports
 }
 
-func (r *runner) attachSandbox(rt *intercept.Runtime, setup *session.Setup, cfg sandbox.Config) error {
+func (r *runner) attachSandbox(rt *intercept.Runtime, setup *session.Setup, f *follower, cfg sandbox.Config) error {
 	s, err := sandbox.New(cfg)
 	if err != nil {
 		return err
 	}
 	rt.Defer(s.Close)
 	r.sandbox.Store(s)
-	setup.Sandbox = s.Dir()
+	setup.Sandbox, f.divert, f.addAddress = s.Dir(), s.Divert, s.AddAddress
 	return nil
 }
 
-func (r *runner) attachProxy(rt *intercept.Runtime, setup *session.Setup, conns *network.Group, router *network.Router) error {
+func (r *runner) attachProxy(rt *intercept.Runtime, conns *network.Group, router *network.Router) error {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
@@ -238,7 +260,7 @@ func (r *runner) attachProxy(rt *intercept.Runtime, setup *session.Setup, conns 
 	rt.Defer(network.StartProxy(ln, conns, router.DialName))
 	for _, entry := range network.ProxyVariables(ln.Addr()) {
 		name, value, _ := strings.Cut(entry, "=")
-		setup.Env.Overrides = append(setup.Env.Overrides, entry, strings.ToUpper(name)+"="+value)
+		rt.Overrides = append(rt.Overrides, entry, strings.ToUpper(name)+"="+value)
 	}
 	rt.Summary = append(rt.Summary, "only programs that honor http_proxy or all_proxy reach the cluster, which excludes Java, Node and psql")
 	return nil

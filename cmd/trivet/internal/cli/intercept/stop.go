@@ -1,0 +1,174 @@
+package intercept
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
+	"trivet/internal/render"
+	"trivet/internal/rpc/listing"
+	"trivet/local/session"
+	"trivet/local/session/sessionlock"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// A stopper holds the state of one "trivet stop". Its exported fields are the output.
+type stopper struct {
+	Sessions   []session.Info `json:"sessions,omitempty"`
+	Intercepts []removedView  `json:"intercepts,omitempty"`
+
+	app   *cli.App
+	name  string
+	all   bool
+	lines []string
+}
+
+type removedView struct {
+	ID   string `json:"id"`
+	Name string `json:"name"`
+	// UnconfirmedNodes may still apply the intercept.
+	UnconfirmedNodes []string `json:"unconfirmedNodes,omitempty"`
+}
+
+// NewStopCommand returns the "trivet stop" command.
+func NewStopCommand(a *cli.App) *cobra.Command {
+	s := &stopper{app: a}
+	cmd := &cobra.Command{
+		Use:   "stop [WORKLOAD|NAME]",
+		Short: "End a session, or remove an intercept",
+		Long: `End a session of "trivet run" with its commands and intercepts. Among several
+sessions, the one that was started in this directory or above it is chosen.
+
+If no session matches, remove your intercepts of the workload, or the intercept
+with that name or ID, wherever it was started. Only an operator can remove
+another user's intercept.`,
+		Example: `  trivet stop
+  trivet stop checkout
+  trivet stop --all`,
+		SuggestFor:        []string{"leave", "quit", "kill", "down", "delete"},
+		Args:              cli.OptionalWorkload(&s.name),
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			err := s.stop(cmd)
+			if len(s.lines) == 0 {
+				if err != nil {
+					return err
+				}
+				s.lines = []string{"nothing is running"}
+			}
+			return errors.Join(err, render.Object(a.Printer(), s, func(w io.Writer) error {
+				_, err := fmt.Fprintln(w, strings.Join(render.Map(s.lines, render.Clean), "\n"))
+				return err
+			}))
+		},
+	}
+	cmd.Flags().BoolVar(&s.all, "all", false, "End all sessions and intercepts that you started on this machine")
+	return cmd
+}
+
+func (s *stopper) stop(cmd *cobra.Command) error {
+	found, others, err := listSessions(cmd.Context(), s.app, s.name)
+	if err == nil && !s.all && len(found) > 0 {
+		found, err = narrowSessions(s.app, found, "trivet stop%s")
+	}
+	if err != nil && !s.all {
+		return err
+	}
+	for _, c := range found {
+		if failure := c.Stop(cmd.Context()); failure != nil {
+			err = errors.Join(err, failure)
+			continue
+		}
+		if c.Log != "" {
+			_ = os.Remove(c.Log) // else it expires
+		}
+		s.Sessions = append(s.Sessions, session.Info{Pid: c.Pid, Namespace: c.Namespace, Workloads: c.Workloads})
+		s.lines = append(s.lines, "session of "+describeSession(c)+" stopped")
+	}
+	c, _ := s.app.Context() // if it is invalid, no intercept can be removed
+	dir, _ := s.app.StateDir()
+	local := sessionlock.Open(dir, c)
+	// Without a name, only this machine's intercepts count, and the cluster need not be asked for none.
+	needsCluster := (s.all || len(found) == 0) && ((s.name != "" && !s.all) || len(local.List()) > 0)
+	if needsCluster {
+		err = errors.Join(err, s.app.WithAPI(func(q cli.Request) error { return s.removeIntercepts(q, local.List()) })(cmd, nil))
+	}
+	if err != nil || s.all || len(s.lines) > 0 {
+		return err
+	}
+	return newNoSessionError(s.name, others).WithHint("'trivet status' shows your sessions and intercepts")
+}
+
+// removeIntercepts removes the intercepts that the arguments select. local holds the IDs of
+// this machine's sessions: people may share an identity, so that alone does not make an intercept one's own.
+func (s *stopper) removeIntercepts(q cli.Request, local []string) error {
+	found, _, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Intercept, string, uint64, error) {
+		r, err := q.API.ListIntercepts(q.Ctx, &operatorv1.ListInterceptsRequest{Namespace: s.app.Flags.Namespace, Own: true, Page: p})
+		return r.GetIntercepts(), r.GetNextPageToken(), r.GetRevision(), err
+	})
+	if err != nil {
+		return err
+	}
+	isLocal := func(i *operatorv1.Intercept) bool { return slices.Contains(local, i.GetClientSessionId()) }
+	found = slices.DeleteFunc(found, func(i *operatorv1.Intercept) bool {
+		named := s.name == "" || s.name == i.GetId() || s.name == i.GetName() || WorkloadName(s.name) == i.GetWorkload()
+		needsLocal := s.all || s.name == ""
+		return !named || (needsLocal && !isLocal(i))
+	})
+	found = prefer(prefer(found, isLocal), func(i *operatorv1.Intercept) bool { return s.all || i.GetName() == s.name })
+	differs := func(i *operatorv1.Intercept) bool {
+		return i.GetNamespace() != found[0].GetNamespace() || i.GetWorkload() != found[0].GetWorkload()
+	}
+	switch {
+	case s.all:
+	case len(found) == 0 && s.name != "":
+		found, err = s.findForeign(q)
+	case slices.ContainsFunc(found, differs):
+		choices := render.Map(found, s.suggest)
+		return render.Usagef("you have %d intercepts", len(found)).WithHint("choose one: %s", strings.Join(choices, "; "))
+	}
+	for _, i := range found {
+		r, failure := q.API.DeleteIntercept(q.Ctx, &operatorv1.DeleteInterceptRequest{Id: i.GetId()})
+		if failure != nil {
+			err = errors.Join(err, failure)
+			continue
+		}
+		for _, node := range r.GetDisconnectedNodes() {
+			s.app.Warn("node " + render.Clean(node) + " did not confirm the deletion; it may still redirect traffic")
+		}
+		s.Intercepts = append(s.Intercepts, removedView{i.GetId(), i.GetName(), r.GetDisconnectedNodes()})
+		s.lines = append(s.lines, fmt.Sprintf("intercept %s (owner %s) removed", i.GetName(), i.GetClient()))
+	}
+	return err
+}
+
+// findForeign returns another user's intercept, if the caller may see it.
+func (s *stopper) findForeign(q cli.Request) ([]*operatorv1.Intercept, error) {
+	i, err := q.API.GetIntercept(q.Ctx, &operatorv1.GetInterceptRequest{Name: s.name})
+	switch namespace := s.app.Flags.Namespace; {
+	case errs.Code(err) == codes.NotFound:
+		return nil, nil
+	case err != nil:
+		return nil, err
+	case namespace != "" && namespace != i.GetNamespace() && s.name != i.GetId():
+		return nil, nil
+	case s.name == i.GetWorkload() && i.GetOwnerState() != "AWAY":
+		// An operator whose own session has ended must not end a colleague's by repeating the command.
+		return nil, errs.Errorf(codes.FailedPrecondition, "you have no session of %s, and %s is using the intercept of that name", s.name, i.GetClient()).
+			WithHint("to remove it anyway: %s", s.suggest(i))
+	}
+	return []*operatorv1.Intercept{i}, nil
+}
+
+// suggest returns the command that removes exactly i.
+func (s *stopper) suggest(i *operatorv1.Intercept) string {
+	return "trivet stop " + strings.Join(render.Map(append([]string{i.GetId()}, s.app.ClusterArgs()...), errs.ShellQuote), " ")
+}
