@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 
+	"trivet/internal/render"
 	"trivet/test/kit/harness"
 )
 
@@ -39,7 +41,8 @@ func TestDefaultLeavesOthersAlone(t *testing.T) {
 		if r := c.Trivet(t, harness.ClientContext, try...); r.Code != 0 || requests.Load() != before+1 {
 			t.Errorf("%q: %+v; the local process got %d requests, want 1", try, r, requests.Load()-before)
 		}
-		p.Interrupt(t)
+		_ = p.Signal(syscall.SIGINT)
+		p.wantExit(t, render.ExitInterrupted, "")
 		other.want("X-Other: 1", harness.App)
 	}
 	if len(keys) != 1 {

@@ -34,7 +34,6 @@ type Options struct {
 	command        Command
 	name           string
 	route          client.Route
-	toPod          []string
 	noCapture      bool
 	quiet, verbose bool
 	project        string
@@ -57,7 +56,6 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.SortFlags = false
 	o.target.addFlags(f)
-	f.StringSliceVar(&o.toPod, "to-pod", nil, "Forward `[LOCAL:]PORT[/UDP]` of localhost to the pod, such as to a sidecar")
 	o.Pod.AddFlags(f)
 	f.StringVar(&o.name, "name", "", "The `name` of the intercept, or of an entry in trivet.yaml (default: the workload's)")
 	f.BoolVar(&o.noCapture, "no-capture", false, "Do not keep recent requests for replay and the console")
@@ -87,9 +85,6 @@ func (t *target) addFlags(f *pflag.FlagSet) {
 func (o *Options) validate(job Job) error {
 	if o.detach && len(job.Command) > 0 {
 		return render.Usagef("--detach cannot be used with a command").WithHint("omit one of them; after trivet run --detach, trivet exec starts the command")
-	}
-	if _, err := parsePodPorts(o.toPod); err != nil {
-		return err
 	}
 	if err := o.command.Validate(); err != nil {
 		return err
