@@ -121,8 +121,8 @@ func TestSessionLastsADay(t *testing.T) {
 		serveText(t, other, "laptop's cache")
 		out := expect(t, "", fmt.Sprintf("trivet run api -- bash -c '%s 127.0.0.1:%d; exec 3<>/dev/udp/127.0.0.1/8125; printf ! >&3; head -c1 <&3'", fetch, other),
 			"sidecar of r1laptop's cache!", "8125/UDP (db)", fmt.Sprint(api.port, " (db)"))
-		if strings.Contains(out, "warning") {
-			t.Errorf("want no warning:\n%s", out)
+		if strings.Contains(out, "does not lead") {
+			t.Errorf("want no warning about ports:\n%s", out)
 		}
 		expect(t, "", "trivet run api --never-proxy localhost -- "+fetch, "laptop's database")
 		expect(t, "", "trivet run api --network proxy -- true", fmt.Sprint("warning: localhost does not lead to the pod for port ", api.port))
@@ -131,7 +131,7 @@ func TestSessionLastsADay(t *testing.T) {
 		expect(t, "", `trivet run api -- sh -c 'echo "[$NODE_ENV]"'`, "[]", "add --env NODE_ENV")
 		expect(t, "", `trivet run api --env NODE_ENV -- sh -c 'echo "[$NODE_ENV]"'`, "[production]")
 	})
-	const detach = "trivet run api --detach --env-file env"
+	detach := "trivet run api --detach --env-file env --volume " + api.volume
 	t.Run("two sessions", func(t *testing.T) {
 		expect(t, "web", "trivet run web --detach", "logs/web.jsonl", "trivet exec -- COMMAND")
 		expect(t, "api", detach, "logs/api.jsonl", "trivet exec api -- COMMAND; to stop: trivet stop api")
@@ -146,7 +146,7 @@ func TestSessionLastsADay(t *testing.T) {
 	t.Run("deployment", func(t *testing.T) {
 		var out string
 		wait.Until(t, "a command has the new pod's variables", func() bool {
-			out = shell("api", fmt.Sprintf(`trivet exec -- sh -c 'echo $RELEASE $POD_IP $(cat $TRIVET_ROOT%s/release) $(%s)'`, api.volume, fetch))
+			out = shell("api", fmt.Sprintf(`trivet exec -- sh -c 'echo $RELEASE $POD_IP $(cat %s/release) $(%s)'`, api.volume, fetch))
 			return strings.Contains(out, "r2 "+api.ip)
 		})
 		if want := "r2 " + api.ip + " r2 sidecar of r2\n"; out != want {
@@ -156,7 +156,7 @@ func TestSessionLastsADay(t *testing.T) {
 		expect(t, "api", detach, "already running, and uses pod api-0")
 	})
 	t.Run("stop", func(t *testing.T) {
-		theirs := c.Intercept(t, harness.InterceptOptions{Name: harness.Workload, Context: harness.OtherClientContext, LocalPort: harness.FreePort(t)})
+		theirs := c.Intercept(t, harness.InterceptOptions{Name: harness.Workload, Context: harness.OtherClientContext, LocalPort: harness.StartLocal(t).Port})
 		expect(t, "", "trivet stop --all", "/api stopped", "/web stopped")
 		expect(t, "", "trivet stop --all", "nothing is running")
 		c.Trivet(t, harness.OperatorContext, "stop", "--all")

@@ -102,7 +102,11 @@ func runDetached(ctx context.Context, a *cli.App, job Job, specs []client.Interc
 		}
 		var stop []string
 		for _, spec := range specs {
-			stop = append(stop, strings.Join(slices.Concat([]string{"trivet stop", spec.Name}, render.Map(a.ClusterArgs(), errs.ShellQuote)), " "))
+			name := spec.Name
+			if found, _, _ := listSessions(ctx, a, name); len(found) > 0 {
+				name = strings.TrimSuffix(p.ID, specs[0].Name) + name // the name alone would stop that session
+			}
+			stop = append(stop, strings.Join(slices.Concat([]string{"trivet stop", errs.ShellQuote(name)}, render.Map(a.ClusterArgs(), errs.ShellQuote)), " "))
 		}
 		usage := "to stop: " + strings.Join(stop, "; ")
 		if settings != "" {
