@@ -9,7 +9,6 @@ import (
 	"syscall"
 	"testing"
 
-	"trivet/internal/render"
 	"trivet/test/kit/harness"
 )
 
@@ -42,7 +41,7 @@ func TestDefaultLeavesOthersAlone(t *testing.T) {
 			t.Errorf("%q: %+v; the local process got %d requests, want 1", try, r, requests.Load()-before)
 		}
 		_ = p.Signal(syscall.SIGINT)
-		p.wantExit(t, render.ExitInterrupted, "")
+		p.wantExit(t, 130, "")
 		other.want("X-Other: 1", harness.App)
 	}
 	if len(keys) != 1 {
