@@ -162,7 +162,8 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 		rt: rt, pod: pod, container: cmp.Or(r.options.Pod.Container(), cfg.Container), router: router, divert: forwarder.Divert,
 		ignoresSidecars: r.proxied.rules.KeepsLocal("localhost"), name: pod.Name(), addresses: pod.Addresses(),
 	}
-	if f.uid, err = pod.AwaitUID(ctx, ""); err != nil {
+	f.uid, err = pod.AwaitUID(ctx, "")
+	if err != nil {
 		return setup, err
 	}
 	listPorts := sync.OnceValues(func() ([]client.SidecarPort, error) { return f.listPorts(ctx) })
