@@ -91,7 +91,7 @@ func (l *dockerLaptop) expect(t *testing.T, want harness.Result, args ...string)
 // detach starts a session and returns its process ID.
 func (l *dockerLaptop) detach(t *testing.T, flags string) int {
 	p := harness.JSON[struct{ Pid int }](t, l.Trivet(t, harness.ClientContext, strings.Fields("run --docker --detach -o json "+flags)...))
-	stop := exec.Command(harness.Binary(t), "stop", "--pid", fmt.Sprint(p.Pid))
+	stop := exec.Command(harness.Binary(t), "stop", "--all")
 	stop.Env = l.Env(harness.ClientContext)
 	t.Cleanup(func() { _ = stop.Run() }) // fails unless the test has left the session running
 	return p.Pid
@@ -160,8 +160,8 @@ func TestDocker(t *testing.T) {
 	t.Parallel()
 	l := startDockerLaptop(t)
 	const (
-		run       = "run -w web --docker -- "
-		intercept = "-w web -p 80:" + harness.PortName + " --hold 1h"
+		run       = "run web --docker -- "
+		intercept = "web -p 80:" + harness.PortName + " --all"
 	)
 
 	l.subtest(t, "outbound", func(t *testing.T) {
@@ -176,14 +176,25 @@ func TestDocker(t *testing.T) {
 		go func() {
 			_ = http.Serve(laptop, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "laptop") }))
 		}()
-		udp, local := startPodUDPEcho(t, l.Cluster), harness.FreePort(t)
+		udp := startPodUDPEcho(t, l.Cluster)
 		script := fmt.Sprintf(`curl -fsS web:8080/big | sha256sum
 curl -fsS web.%s:8080/name {host.docker.internal,mine}:%d; echo " $(hostname)"
-for to in udp/web/%d {udp,tcp}/127.0.0.1/%d; do exec 3<>/dev/$to; printf x >&3; head -c1 <&3; done
-curl -s web:1`, harness.Namespace, laptop.Addr().(*net.TCPAddr).Port, udp, local)
-		flags := fmt.Sprintf("run -w web --to-pod %d:%d/UDP,%[1]d:%[3]s --docker -- --add-host mine:host-gateway -h box", local, udp, startPodEcho(t, l.Cluster))
-		want := fmt.Sprintf("%x  -\nweblaptoplaptop box\nxxx", sha256.Sum256(big))
+exec 3<>/dev/udp/web/%d; printf x >&3; head -c1 <&3
+curl -s web:1`, harness.Namespace, laptop.Addr().(*net.TCPAddr).Port, udp)
+		const flags = "run web --docker -- --add-host mine:host-gateway -h box"
+		want := fmt.Sprintf("%x  -\nweblaptoplaptop box\nx", sha256.Sum256(big))
 		l.expect(t, harness.Result{Code: 7, Out: want, Err: "cannot reach web:1"}, l.args(flags, script)...)
+	})
+	l.subtest(t, "sidecars and a new pod", func(t *testing.T) {
+		api := startDeployment(t, l.Cluster)
+		l.detach(t, "api")
+		api.deploy(t, "r2")
+		wait.Until(t, "a container has the new pod's variables", func() bool {
+			return l.Trivet(t, harness.ClientContext, l.args("exec --docker --", "echo $RELEASE")...).Out == "r2\n"
+		})
+		script := fmt.Sprintf("curl -fsS 127.0.0.1:%d; /usr/bin/python3 -c '%s'", api.port, bindPodIP)
+		l.expect(t, harness.Result{Out: "sidecar of r2"}, l.args("exec --docker --", script)...)
+		l.MustRun(t, "stop")
 	})
 	l.subtest(t, "standard input", func(t *testing.T) {
 		cmd := exec.Command(harness.Binary(t), l.args(run+"-i", "tr a-z A-Z; exit 42")...)
@@ -193,7 +204,7 @@ curl -s web:1`, harness.Namespace, laptop.Addr().(*net.TCPAddr).Port, udp, local
 		}
 	})
 	l.subtest(t, "environment and volumes", func(t *testing.T) {
-		p := l.start(t, l.args("run -w files --env X_FLAG=trivet --docker -- -u 1234 -e X_FLAG=docker", fmt.Sprintf(`trap 'exit 5' TERM
+		p := l.start(t, l.args("run files --env X_FLAG=trivet --docker -- -u 1234 -e X_FLAG=docker", fmt.Sprintf(`trap 'exit 5' TERM
 echo "$X_COLOR $X_FLAG $X_SECRET $X_KEY $(hostname)."; touch %s/own
 while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; done`, l.volume, l.file))...)
 		p.await(t, `blue docker pa\$\$ 'word line 1\nline 2 files-0\.\nvolumes: oldold old, own\.`)
@@ -299,7 +310,7 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 		wait.For(t, waitTimeout, "nothing remains", func() error { return l.checkClean(t) })
 	})
 	l.subtest(t, "sidecar ends", func(t *testing.T) {
-		p := l.start(t, "run", "-w", "files", "--docker")
+		p := l.start(t, "run", "files", "--docker")
 		p.await(t, "using pod")
 		l.engine.Run(t, "kill", l.engine.Run(t, "ps", "--quiet"))
 		p.wantExit(t, render.ExitUnavailable, "the sidecar container .* has ended")
@@ -307,11 +318,11 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 	l.subtest(t, "Compose", func(t *testing.T) { testCompose(t, l, intercept) })
 	l.subtest(t, "no silent escape", func(t *testing.T) {
 		trivet := func(line string) harness.Result { return l.Trivet(t, harness.ClientContext, strings.Fields(line)...) }
-		trivet("run -w web -p 80 -- docker run --rm app").WantFailure(t, render.ExitUsage, "outside the session", "trivet run -w web -p 80 --docker -- --rm app")
+		trivet("run web -p 80 -- docker run --rm app").WantFailure(t, render.ExitUsage, "outside the session", "trivet run web -p 80 --docker -- --rm app")
 		trivet(run+"--network host app").WantFailure(t, render.ExitUsage, "--network cannot be used", "host.docker.internal")
-		p := l.start(t, "run", "-w", "web")
+		p := l.start(t, "run", "web")
 		p.await(t, "using pod")
-		trivet("exec -- docker compose up").WantFailure(t, render.ExitUsage, "outside the session", "-w web --docker -- docker compose up")
+		trivet("exec -- docker compose up").WantFailure(t, render.ExitUsage, "outside the session", " web --docker -- docker compose up")
 		l.MustRun(t, "stop")
 	})
 }
@@ -331,12 +342,12 @@ func testCompose(t *testing.T, l *dockerLaptop, intercept string) {
 	if err := os.WriteFile(file, model, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	up := func(flags ...string) []string {
-		return slices.Concat([]string{"exec"}, flags, []string{"--"}, compose, []string{"-f", file, "up", "web"})
+	up := func(services ...string) []string {
+		return slices.Concat([]string{"exec", "--"}, compose, []string{"-f", file, "up"}, services)
 	}
 
 	l.detach(t, intercept)
-	p := l.start(t, up()...)
+	p := l.start(t, up("web")...)
 	if got, want := l.greetCaller(t), `[None, None, '$own', 'no file']`; got != want {
 		t.Errorf("intercepted: got %s, want %s\n%s", got, want, p.Stderr())
 	}
@@ -345,9 +356,9 @@ func testCompose(t *testing.T, l *dockerLaptop, intercept string) {
 		t.Error(err)
 	}
 
-	session := l.detach(t, "-w files")
-	l.Trivet(t, harness.ClientContext, up()...).WantFailure(t, render.ExitUsage, "no service files", "--compose-service: one of db, web")
-	p = l.start(t, up("--compose-service", "web")...)
+	session := l.detach(t, "files")
+	l.Trivet(t, harness.ClientContext, up()...).WantFailure(t, render.ExitUsage, "no service files", "one of db, web")
+	p = l.start(t, up("web")...)
 	p.await(t, "(?s)listening on 80 .*overrides variables of the workload: X_COLOR")
 	conn, err := net.Dial("tcp", fmt.Sprint("localhost:", local))
 	content, _ := os.ReadFile(l.file)

@@ -73,7 +73,7 @@ func TestFiltersShareAPort(t *testing.T) {
 		})
 	}
 	caller.want("Baggage: trivet=bob", harness.App)
-	c.MustRun(t, "intercept", "delete", "bob")
+	c.MustRun(t, "stop", "bob")
 	if err := c.Dev.Servers[0].Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -95,13 +95,13 @@ func TestFiltersShareAPort(t *testing.T) {
 }
 
 func checkFilterCommands(t *testing.T, c *harness.Cluster) {
-	const create, why = "intercept create eve -p 1:" + harness.PortName + " -w " + harness.Workload, "status " + harness.Workload
+	const create, why = "intercept --name eve -p 1:" + harness.PortName + " " + harness.Workload, "status " + harness.Workload
 	for command, want := range map[string]string{
 		create + " --header x-dev=^an":  `:ann" of client`,
 		create + " --header x-dev=a(":   "at position 2",
-		create + " --key eve --replace": "cannot",
-		"list":                          "key=bob, method=GET",
-		why + " -H baggage=trivet=bob":  "goes to intercept bob",
+		create + " --key eve --replace": "needs --all",
+		"list": "key=bob, method=GET",
+		why + " -H baggage=trivet=bob": "goes to intercept bob",
 		why + " --header x-dev=al":      `needs x-dev=ann, but the value is "al"`,
 	} {
 		r := c.Trivet(t, harness.ClientContext, strings.Fields(command)...)

@@ -62,8 +62,8 @@ func TestAllServersReplaced(t *testing.T) {
 
 	stopNode(t, c)
 	awaitNodeList(t, c, " no ")
-	if r := c.MustRun(t, "intercept", "delete", "main"); !strings.Contains(r.Err, "did not confirm the deletion") {
-		t.Errorf("intercept delete did not warn about the node: %q", r.Err)
+	if r := c.MustRun(t, "stop", "main"); !strings.Contains(r.Err, "did not confirm the deletion") {
+		t.Errorf("stop did not warn about the node: %q", r.Err)
 	}
 	c.MustRun(t, "admin", "set", "nodes/expire-after", "1s")
 	wait.Until(t, "the node expires", func() bool { return !strings.Contains(c.MustRun(t, "admin", "node", "list").Out, harness.NodeName) })
@@ -118,7 +118,7 @@ func TestNodeDrain(t *testing.T) {
 		Name: "forward", Path: harness.Binary(t), Env: c.Env(harness.ClientContext), Args: []string{"connect", harness.Workload, ":" + harness.PortName},
 	})
 	wait.Until(t, "port-forward reports the drain", func() bool { return strings.Contains(forward.Stderr(), "is drained") })
-	r = c.Trivet(t, harness.ClientContext, "intercept", "create", "late", "--workload", harness.Workload, "--port", "1:"+harness.AdminPortName, "--timeout", "3s")
+	r = c.Trivet(t, harness.ClientContext, "intercept", harness.Workload, "--name", "late", "--all", "--port", "1:"+harness.AdminPortName, "--timeout", "3s")
 	if r.Code == 0 || !strings.Contains(r.Err, "drained") {
 		t.Errorf("new intercept: exit %d, %s", r.Code, r.Err)
 	}

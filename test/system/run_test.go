@@ -30,7 +30,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// TestRun covers "trivet run", "trivet connect" and --to-pod without Kubernetes.
+// TestRun covers "trivet run" and "trivet connect" without Kubernetes.
 func TestRun(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t)
@@ -50,7 +50,7 @@ func TestRun(t *testing.T) {
 	sink := fmt.Sprint("/dev/tcp/db.data/", ln.Addr().(*net.TCPAddr).Port)
 
 	args := func(script string, flags []string) []string {
-		return slices.Concat([]string{"run", "-w", harness.Workload, "--via", "relay", "-v"}, flags, []string{"--", "bash", "-c", script})
+		return slices.Concat([]string{"run", harness.Workload, "--via", "relay", "-v"}, flags, []string{"--", "bash", "-c", script})
 	}
 	start := func(t *testing.T, script string, flags ...string) *backgroundCLI {
 		return startCLI(t, "run", c.Env(harness.ClientContext), args(script, flags)...)
@@ -80,10 +80,8 @@ func TestRun(t *testing.T) {
 		expect(t, "curl -fsS web:8080/big | sha256sum", harness.Result{Out: fmt.Sprintf("%x  -\n", sha256.Sum256(big))})
 		expect(t, "curl -s db.data:1", harness.Result{Code: 7, Err: "cannot reach db.data:1"})
 	})
-	t.Run("UDP and --to-pod", func(t *testing.T) {
-		port, local := startPodUDPEcho(t, c), harness.FreePort(t)
-		script := fmt.Sprintf("for to in udp/web/%d {udp,tcp}/127.0.0.1/%d; do exec 3<>/dev/$to; printf x >&3; head -c1 <&3; done", port, local)
-		expect(t, script, harness.Result{Out: "xxx"}, "--to-pod", fmt.Sprintf("%d:%d/UDP,%[1]d:%[3]s", local, port, startPodEcho(t, c)))
+	t.Run("UDP", func(t *testing.T) {
+		expect(t, fmt.Sprintf("exec 3<>/dev/udp/web/%d; printf x >&3; head -c1 <&3", startPodUDPEcho(t, c)), harness.Result{Out: "x"})
 	})
 	t.Run("drain", func(t *testing.T) {
 		p := start(t, "head -c 20000000 /dev/zero >"+sink)
@@ -102,7 +100,7 @@ func TestRun(t *testing.T) {
 	t.Run("inbound", func(t *testing.T) {
 		// The command exits with much of its response still on the way.
 		const server = `import socket; c, _ = socket.create_server(("127.0.0.1", 80)).accept(); c.sendall(bytes(20000000))`
-		p := start(t, "echo ready; exec /usr/bin/python3 -c '"+server+"'", "-p", "80:"+harness.PortName)
+		p := start(t, "echo ready; exec /usr/bin/python3 -c '"+server+"'", "-p", "80:"+harness.PortName, "--all")
 		p.await(t, "ready\n")
 		conn, err := c.V4.Dial(t.Context())
 		if err != nil {
@@ -118,7 +116,7 @@ func TestRun(t *testing.T) {
 		p.wantExit(t, 0, "")
 	})
 	t.Run("command does not listen", func(t *testing.T) {
-		p := start(t, "curl -s web:8080; exec sleep 1000", "-p", "80:"+harness.PortName, "--hold", "0")
+		p := start(t, "curl -s web:8080; exec sleep 1000", "-p", "80:"+harness.PortName, "--all")
 		p.await(t, "the command is not listening on port 80")
 		_ = p.Signal(syscall.SIGTERM)
 		p.wantExit(t, 128+int(syscall.SIGTERM), "")
@@ -185,7 +183,7 @@ func TestRunReachesPodEgress(t *testing.T) {
 	}
 	defer netsim.NewLink(gateway, func() (net.Conn, error) { return net.Dial("tcp", c.Dev.Addresses[0]) }).Close()
 	fetch := func() harness.Result {
-		return c.Trivet(t, harness.ClientContext, "run", "-w", harness.Workload, "--server", gateway.Addr().String(), "--", "curl", "-s", ln.Addr().String())
+		return c.Trivet(t, harness.ClientContext, "run", harness.Workload, "--server", gateway.Addr().String(), "--", "curl", "-s", ln.Addr().String())
 	}
 	r := fetch()
 	fix := regexp.MustCompile(`trivet (admin set \S+ ` + database + `/32)`).FindStringSubmatch(r.Err)
@@ -210,7 +208,7 @@ func TestConnectionsEndWithTheirPod(t *testing.T) {
 	}
 	defer ln.Close()
 	script := fmt.Sprintf("exec 3</dev/tcp/db/%d && echo ready && cat <&3", ln.Addr().(*net.TCPAddr).Port)
-	p := startCLI(t, "run", c.Env(harness.ClientContext), "run", "-w", "db", "--", "bash", "-c", script)
+	p := startCLI(t, "run", c.Env(harness.ClientContext), "run", "db", "--", "bash", "-c", script)
 	p.await(t, "ready\n")
 	if err := errors.Join(os.WriteFile(c.Dev.Path("node-2-workloads.yaml"), []byte("workloads: []"), 0o600), node.Signal(syscall.SIGHUP)); err != nil {
 		t.Fatal(err)
@@ -242,7 +240,7 @@ func TestRunRoundTrips(t *testing.T) {
 	var counts []int
 	for _, ms := range []time.Duration{100, 100, 200, 200, 400, 400, 600, 600} {
 		link.Reset(ms * time.Millisecond)
-		r := c.MustRun(t, "run", "-w", "files", "--server", ln.Addr().String(), "--via", "relay", "--mount", mount,
+		r := c.MustRun(t, "run", "files", "--server", ln.Addr().String(), "--via", "relay", "--mount", mount,
 			"--", "sh", "-c", `cat "$0"/*/sub/key`, mount+dir)
 		if r.Out != "configsecrettoken" {
 			t.Fatalf("got %+v, want the content of the volumes", r)

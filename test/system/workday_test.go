@@ -45,13 +45,13 @@ func testTakeover(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 	if got := c.Intercepts(t, 0); len(got) != 1 {
 		t.Errorf("intercepts = %+v, want only the live one", got)
 	}
-	c.Trivet(t, harness.ClientContext, "intercept", "create", "-w", harness.Workload, "-p", "8080").
+	c.Trivet(t, harness.ClientContext, "intercept", harness.Workload, "--all", "-p", "8080").
 		WantFailure(t, render.ExitConflict, mine.ID, "it is your own")
 
 	o.Context, o.Port = harness.OtherClientContext, harness.AdminPortName
 	theirs := c.Intercept(t, o)
 	deleteAs := func(user string, i *harness.Intercept, want int) {
-		if r := c.Trivet(t, user, "intercept", "delete", o.Name); r.Code != 0 {
+		if r := c.Trivet(t, user, "stop", o.Name); r.Code != 0 {
 			t.Fatal(r.Err)
 		}
 		if code, err := i.Wait(harness.Deadline(t, waitTimeout)); err != nil || code != want {

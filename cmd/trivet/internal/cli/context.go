@@ -32,9 +32,9 @@ var (
 	// commandRoles also applies to subcommands. The default is readerRoles.
 	commandRoles = map[string][]client.Role{
 		"debug":            debugRoles,
-		"intercept create": developerRoles,
-		"intercept delete": developerRoles,
-		"sql":              rowRoles,
+		"intercept": developerRoles,
+		"stop": developerRoles,
+		"sql": rowRoles,
 		"module watch":     rowRoles,
 		"connect":          developerRoles,
 		"catch":            developerRoles,

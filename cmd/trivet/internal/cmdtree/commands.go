@@ -23,7 +23,7 @@ var Commands = append([]cli.Factory{
 	debug.NewCommand,
 	doctor.NewCommand,
 	intercept.NewCommand,
-	intercept.NewProjectCommand,
+
 	login.NewCommand,
 	module.NewCommand,
 	module.NewSQLCommand,
@@ -34,7 +34,7 @@ var Commands = append([]cli.Factory{
 	run.NewCommand,
 	run.NewConnectCommand,
 	run.NewExecCommand,
-	run.NewStopCommand,
+	intercept.NewStopCommand,
 	status.NewCommand,
 	top.NewCommand,
 	ui.NewCommand,

@@ -20,7 +20,7 @@ import (
 	"trivet/local/session/sessionlock"
 )
 
-// joinTimeout limits reading a Compose project and asking the session for its ports.
+// joinTimeout limits joining a session, and again reading a Compose project and asking for its ports.
 const joinTimeout = time.Minute
 
 // startContainer is [Command.Start] for a command of Docker.
@@ -36,7 +36,7 @@ func (c *Command) startContainer(a *cli.App, setup session.Setup) (*Process, err
 	}
 	cmd := exec.Command(joined.Args[0], joined.Args[1:]...)
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = joined.Env, a.In, joined.Watch(a.Out), joined.Watch(a.Err)
-	tree, err := proctree.Start(cmd, proctree.Options{Grace: c.grace})
+	tree, err := proctree.Start(cmd, proctree.Options{Grace: grace})
 	if err != nil {
 		joined.Close()
 		return nil, newStartError(err)
@@ -49,15 +49,8 @@ func (rt *Runtime) Fail(err error) { rt.end(err) }
 
 // ListServedPorts returns the ports of localhost that the job serves for its commands.
 func (rt *Runtime) ListServedPorts() (served []sidecar.Endpoint) {
-	add := func(network string, port uint16) {
-		served = append(served, sidecar.Endpoint{Network: network, Addr: netip.AddrPortFrom(netstack.LoopbackIPv4, port)})
-	}
-	ports, _ := parsePodPorts(rt.options.toPod) // validated
-	for _, p := range ports {
-		add(p.Network, p.Local)
-	}
 	if port, err := strconv.ParseUint(rt.Pod.Variables[appapi.PortVariable], 10, 16); err == nil {
-		add("tcp", uint16(port))
+		served = append(served, sidecar.Endpoint{Network: "tcp", Addr: netip.AddrPortFrom(netstack.LoopbackIPv4, uint16(port))})
 	}
 	return served
 }
@@ -76,7 +69,7 @@ func (o *Options) EndAbandoned(a *cli.App, cmd *cobra.Command, job Job, wait fun
 	}
 	ctx, cancel := a.TimeoutOr(cmd.Context(), activeTimeout)
 	defer cancel()
-	pool, err := client.Dial(ctx, c, client.Options{Prefer: o.attach})
+	pool, err := client.Dial(ctx, c, client.Options{})
 	if err != nil {
 		return err
 	}

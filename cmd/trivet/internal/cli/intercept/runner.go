@@ -41,6 +41,8 @@ const (
 
 // A Job is the work that runs while the intercepts are active. All fields are optional.
 type Job struct {
+	// Workload is the command's argument, which overrides the project file.
+	Workload string
 	// Command is the user's command and its arguments.
 	Command []string
 	// Container is [Command.Container].
@@ -75,11 +77,15 @@ type Runtime struct {
 	Origin Origin
 	// Summary has further lines for the startup summary.
 	Summary []string
+	// Overrides has the NAME=VALUE pairs that commands get whichever pod they use.
+	Overrides []string
 
 	app      *cli.App
 	options  *Options
 	report   *reporter
 	cleanups []func()
+	// ownKey is the user's key, if an intercept uses it by default.
+	ownKey string
 	// server is nil unless other commands can join.
 	server *session.Server
 	info   session.Info
@@ -177,7 +183,7 @@ func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) (err error) {
 		rt.openToCommands(specs, settings)
 	}
 	ctx := rt.watchSignals(cmd.Context())
-	if err = rt.start(ctx, job, specs); err == nil {
+	if err = rt.start(ctx, job, targets, specs); err == nil {
 		return rt.runJob(ctx, job)
 	}
 	// If a signal has interrupted the start, its exit status replaces the error that it caused.
@@ -207,7 +213,7 @@ func (rt *Runtime) watchSignals(ctx context.Context) context.Context {
 }
 
 // start returns once the intercepts are active.
-func (rt *Runtime) start(ctx context.Context, job Job, specs []client.InterceptSpec) error {
+func (rt *Runtime) start(ctx context.Context, job Job, targets []*target, specs []client.InterceptSpec) error {
 	a := rt.app
 	startCtx, cancel := a.TimeoutOr(ctx, activeTimeout)
 	defer cancel()
@@ -215,11 +221,21 @@ func (rt *Runtime) start(ctx context.Context, job Job, specs []client.InterceptS
 	if err != nil {
 		return err
 	}
-	rt.Pool, err = client.Dial(startCtx, c, client.Options{Prefer: rt.options.attach, PrepareRoute: rt.options.route})
+	rt.Pool, err = client.Dial(startCtx, c, client.Options{PrepareRoute: rt.options.route})
 	if err != nil {
 		return err
 	}
 	rt.Defer(rt.Pool.Close)
+	for i, t := range targets {
+		if !t.filter.takesOwn(specs[i]) {
+			continue
+		}
+		rt.ownKey, err = c.Key(startCtx)
+		if err != nil {
+			return err
+		}
+		specs[i].Filter.Key = rt.ownKey
+	}
 	first := specs[0]
 	rt.Pod = files.Config{
 		Pool: rt.Pool, Namespace: cmp.Or(first.Namespace, c.Namespace), Workload: first.Workload,
@@ -234,9 +250,6 @@ func (rt *Runtime) start(ctx context.Context, job Job, specs []client.InterceptS
 		// The time at a password prompt does not count.
 		startCtx, cancel = a.TimeoutOr(ctx, activeTimeout)
 		defer cancel()
-	}
-	if err := rt.forwardPodPorts(startCtx); err != nil {
-		return err
 	}
 	if specs = slices.DeleteFunc(specs, func(s client.InterceptSpec) bool { return !needsIntercept(s) }); len(specs) == 0 {
 		return nil // the job only uses the pod, which needs no session
@@ -277,7 +290,7 @@ func (rt *Runtime) openSession(ctx context.Context, c client.Context, specs []cl
 	}
 	s, err := client.OpenSession(ctx, rt.Pool, client.SessionOptions{
 		Name: client.UserName(a.Getenv), Version: build.Version, Namespace: c.Namespace,
-		Route: rt.options.route, RequestRate: rt.options.logRate, Capture: store,
+		Route: rt.options.route, Capture: store,
 	})
 	if err != nil {
 		return err
@@ -411,8 +424,9 @@ func (rt *Runtime) prepare(ctx context.Context, job Job) (session.Setup, error) 
 	}
 	setup, err := launch(ctx, rt)
 	if len(rt.Intercepts) > 0 {
-		setup.Env.Overrides = append(setup.Env.Overrides, interceptIDVariable+"="+rt.Intercepts[0].ID())
+		rt.Overrides = append(rt.Overrides, interceptIDVariable+"="+rt.Intercepts[0].ID())
 	}
+	setup.Env.Overrides = slices.Concat(setup.Env.Overrides, rt.Overrides)
 	if err == nil && rt.server != nil {
 		err = rt.serveCommands(setup)
 	}
@@ -425,6 +439,7 @@ func applyPodOptions(ctx context.Context, rt *Runtime) (session.Setup, error) {
 		return session.Setup{}, err
 	}
 	rt.Defer(local.Close)
+	rt.Summary = append(rt.Summary, local.Notice())
 	return session.Setup{Env: local.Environment()}, nil
 }
 

@@ -25,6 +25,7 @@ import (
 	"trivet/local/network/hosts"
 	"trivet/local/network/netstack"
 	"trivet/local/network/sandbox"
+	"trivet/local/network/sidecar"
 	"trivet/local/session"
 )
 
@@ -56,49 +57,36 @@ type runner struct {
 func NewCommand(a *cli.App) *cobra.Command {
 	r := &runner{app: a, checkSandbox: sync.OnceValue(sandbox.Check)}
 	cmd := &cobra.Command{
-		Use:   "run -w WORKLOAD [flags] [-- COMMAND [ARG...]]",
+		Use:   "run [WORKLOAD] [flags] [-- COMMAND [ARG...]]",
 		Short: "Run a local command as if it were in a pod",
-		Long: `Run a local command with the environment, DNS, outbound TCP and UDP, and volumes
-of a workload's pod. The Internet, local networks and localhost are reached
-from this machine. With --port, the command also receives the workload's traffic,
-as with "trivet intercept create". Without it, nothing is intercepted.
+		Long: `Run a local command with the network, environment and files of a workload's pod.
+With -p, it also receives the requests that carry your key; the pods answer
+everyone else. The start prints the key in a curl command.
 
-On Linux, the command gets its own network and mount namespaces, which needs no
-root. Where that is impossible, as on macOS and Windows, the names of Services are
-added to the hosts file, as by "trivet connect --hosts". That needs an
-administrator, for which trivet asks once.
-
-With --docker, a container gets all of this instead, on every system. The
-arguments after -- are then those of "docker run", or a "docker compose up".
-
-All of this is a session, which ends with the command and has its exit code.
-Without a command, it lasts until it is interrupted or "trivet stop" ends it.
-"trivet exec" starts further commands in a session, so with --detach a restart of
-your program costs nothing.`,
-		Example: `  trivet run -w checkout -- psql -h postgres
-  trivet run -w checkout -p 8080 -H x-dev=me -- go run .
-  trivet run -w checkout -p 8080 -H x-dev=me --detach
-  trivet run -w checkout -p 8080 --docker -- -v ./src:/app/src checkout:dev
-  trivet run -w checkout --also-proxy api.partner.example -- ./sync`,
-		Args: func(cmd *cobra.Command, args []string) error {
-			// Either there is nothing, or a command follows the dash.
-			if dash := cmd.ArgsLenAtDash(); (len(args) > 0) != (dash == 0) {
-				return render.Usagef("run takes only a command, after --").WithHint("for example: trivet run -w web -- curl http://api")
-			}
-			return nil
-		},
+The session ends with the command. Without one, it lasts until "trivet stop",
+and "trivet exec" starts commands in it. The nearest trivet.yaml supplies the
+workload and flags that you omit.`,
+		Example: `  trivet run checkout -- psql -h postgres
+  trivet run checkout -p 8080 -- go run .
+  trivet run checkout -p 8080 -H 'x-dev: me' --detach
+  trivet run checkout -p 8080 --docker -- -v ./src:/app/src checkout:dev`,
+		Annotations: map[string]string{"common": "port all header env detach docker"},
+		SuggestFor:  []string{"start", "project"},
 		RunE: func(cmd *cobra.Command, args []string) error {
+			job, err := intercept.ParseJob(cmd, args)
+			if err != nil {
+				return err
+			}
 			defer r.checking.Wait()
-			return r.runJob(cmd, intercept.Job{
-				Command: args, PortOptional: true, Validate: r.validate,
-				Elevate: r.elevate, Dial: r.dialCommand, Launch: r.launch,
-			})
+			job.PortOptional, job.Validate = true, r.validate
+			job.Elevate, job.Dial, job.Launch = r.elevate, r.dialCommand, r.launch
+			return r.runJob(cmd, job)
 		},
 	}
 	r.options.AddFlags(a, cmd)
 	r.proxied.addFlags(cmd.Flags())
 	r.docker.addFlags(cmd.Flags())
-	cmd.Flags().StringVar(&r.network, "network", networkAuto, "Network `mode`: namespace, hosts, proxy, or auto for the first two in turn")
+	cmd.Flags().StringVar(&r.network, "network", networkAuto, "Network `mode`: namespace (Linux), hosts (needs an administrator), proxy, or auto for the first two in turn")
 	cli.CompleteFlag(cmd, "network", cli.CompleteValues(networks...))
 	return cmd
 }
@@ -143,7 +131,7 @@ func (r *runner) dialCommand(ctx context.Context, network, address string) (net.
 	refusal := errs.New(codes.FailedPrecondition, client.ReasonNoListener, "the command is not listening on port %d: %w", to.Port(), sockutil.ErrConnRefused)
 	if s.ListensOutside(to.Port()) {
 		return nil, errs.New(refusal.Code, refusal.Reason, "the command is not listening on port %d, but a program outside the session is: %w", to.Port(), sockutil.ErrConnRefused).
-			WithHint("start that program with trivet exec; if a daemon such as Docker's starts it, use trivet intercept create")
+			WithHint("start that program with trivet exec; if a daemon such as Docker's starts it, use trivet intercept")
 	}
 	return nil, refusal
 }
@@ -161,7 +149,8 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	cfg.Source, cfg.FetchEnv, cfg.RealPaths = pod, true, r.docker.enabled || r.usesSandbox()
 	cfg.InContainer = r.docker.enabled
 	conns, router := network.NewGroup(warn), network.NewRouter(func() network.Pod { return pod }, r.proxied.rules, warn)
-	rt.Defer(conns.Close)
+	forwarder := network.NewPortForwarder(pod, conns, warn)
+	rt.Defer(forwarder.Close) // and conns
 	if r.usesHosts() {
 		p, err := r.attachHosts(ctx, rt, hosts.Config{Router: router, Conns: conns, Warn: warn, OwnPorts: listLocalPorts(rt.Intercepts)})
 		if err != nil {
@@ -169,6 +158,16 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 		}
 		cfg.Rewrite = p.Rewrite
 	}
+	f := &follower{
+		rt: rt, pod: pod, container: cmp.Or(r.options.Pod.Container(), cfg.Container), router: router, divert: forwarder.Divert,
+		ignoresSidecars: r.proxied.rules.KeepsLocal("localhost"), name: pod.Name(), addresses: pod.Addresses(),
+	}
+	f.uid, err = pod.AwaitUID(ctx, "")
+	if err != nil {
+		return setup, err
+	}
+	listPorts := sync.OnceValues(func() ([]client.SidecarPort, error) { return f.listPorts(ctx) })
+	r.checking.Go(func() { _, _ = listPorts() }) // while the environment is read
 	local, err := files.Start(ctx, r.options.Pod, cfg)
 	if err != nil {
 		return setup, err
@@ -181,29 +180,40 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	rt.Origin.NamesOnly = r.usesHosts()
 
 	r.serveReplays(ctx, rt)
-	setup.Env = local.Environment()
+	f.local, setup.Env, setup.Refresh = local, local.Environment(), f.refresh
+	rt.Summary = append(rt.Summary, local.Notice())
 	router.AddEnvironment(setup.Env.Defaults)
 	stack := netstack.Config{Dial: router.Dial, Resolve: router.Resolve, Conns: conns, Warn: warn}
-	if r.docker.enabled {
-		err = r.attachSidecar(ctx, rt, &setup, pod, local, stack)
-		return setup, err
-	}
-	if r.usesSandbox() {
-		err = r.attachSandbox(rt, &setup, sandbox.Config{
-			Network: stack, OwnPorts: listLocalPorts(rt.Intercepts), Addresses: pod.Addresses(),
+	switch {
+	case r.docker.enabled:
+		err = r.attachSidecar(ctx, rt, &setup, f, sidecar.Config{Network: stack, DialPod: forwarder.Dial})
+	case r.usesSandbox():
+		err = r.attachSandbox(rt, &setup, f, sandbox.Config{
+			Network: stack, DialPod: forwarder.Dial, OwnPorts: listLocalPorts(rt.Intercepts), Addresses: f.addresses,
 			Binds: render.Map(local.Binds(), func(b files.Bind) sandbox.Bind { return sandbox.Bind{Source: b.Local, Target: b.Real} }),
 		})
-	} else if r.network == networkProxy {
-		err = r.attachProxy(rt, &setup, conns, router)
+	case r.network == networkProxy:
+		err = r.attachProxy(rt, conns, router)
 	}
-	if r.network != networkProxy {
-		setup.ClusterNames = func() []string { return r.proxied.listClusterNames(ctx, r.app, rt.Pool, pod) }
+	if err != nil {
+		return setup, err
 	}
-	rt.DrainAtExit(conns, pod)
+	if !r.docker.enabled {
+		if r.network != networkProxy {
+			setup.ClusterNames = func() []string { return r.proxied.listClusterNames(ctx, r.app, rt.Pool, pod) }
+		}
+		rt.DrainAtExit(conns, pod)
+	}
 	if s := r.sandbox.Load(); s != nil {
 		rt.Defer(s.EndProcesses) // the open connections of a build daemon would never drain
 	}
-	return setup, err
+	ports, err := listPorts()
+	if err != nil {
+		rt.Warn(network.Explain(err, "localhost does not lead to the pod's other containers yet"))
+	}
+	rt.Summary = append(rt.Summary, f.addPorts(ctx, ports))
+	f.run(ctx)
+	return setup, nil
 }
 
 func listLocalPorts(intercepts []*client.Intercept) (ports []uint16) {
@@ -218,18 +228,18 @@ func listLocalPorts(intercepts []*client.Intercept) (ports []uint16) {
 	return ports
 }
 
-func (r *runner) attachSandbox(rt *intercept.Runtime, setup *session.Setup, cfg sandbox.Config) error {
+func (r *runner) attachSandbox(rt *intercept.Runtime, setup *session.Setup, f *follower, cfg sandbox.Config) error {
 	s, err := sandbox.New(cfg)
 	if err != nil {
 		return err
 	}
 	rt.Defer(s.Close)
 	r.sandbox.Store(s)
-	setup.Sandbox = s.Dir()
+	setup.Sandbox, f.divert, f.addAddress = s.Dir(), s.Divert, s.AddAddress
 	return nil
 }
 
-func (r *runner) attachProxy(rt *intercept.Runtime, setup *session.Setup, conns *network.Group, router *network.Router) error {
+func (r *runner) attachProxy(rt *intercept.Runtime, conns *network.Group, router *network.Router) error {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
@@ -239,7 +249,7 @@ func (r *runner) attachProxy(rt *intercept.Runtime, setup *session.Setup, conns 
 	rt.Defer(network.StartProxy(ln, conns, router.DialName))
 	for _, entry := range network.ProxyVariables(ln.Addr()) {
 		name, value, _ := strings.Cut(entry, "=")
-		setup.Env.Overrides = append(setup.Env.Overrides, entry, strings.ToUpper(name)+"="+value)
+		rt.Overrides = append(rt.Overrides, entry, strings.ToUpper(name)+"="+value)
 	}
 	rt.Summary = append(rt.Summary, "only programs that honor http_proxy or all_proxy reach the cluster, which excludes Java, Node and psql")
 	return nil
