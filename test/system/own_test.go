@@ -42,7 +42,7 @@ func TestDefaultLeavesOthersAlone(t *testing.T) {
 			t.Errorf("%q: %+v; the local process got %d requests, want 1", try, r, requests.Load()-before)
 		}
 		_ = p.Signal(syscall.SIGINT)
-		p.wantExit(t, render.ExitInterrupted, "")
+		p.wantExit(t, render.ExitInterrupt, "")
 		other.want("X-Other: 1", harness.App)
 	}
 	if len(keys) != 1 {
