@@ -16,19 +16,15 @@ import (
 // sharedFlags gives the one meaning of each flag whose help differs between commands.
 // A flag that means something else needs another name.
 var sharedFlags = map[string]string{
+	"all":        "everything, where the default is a part",
 	"dir":        "the directory in which the command keeps its files",
 	"file":       "the file to write",
 	"for":        "how long the command's effect lasts",
 	"force":      "override the command's safety check",
-	"header":     "a header of the requests in question",
-	"method":     "the method of the requests in question",
-	"route":      "the path of the requests in question",
-	"key":        "the baggage key of the requests in question",
 	"key-file":   "a file with one half of a signing key",
 	"name":       "the name of an identity",
 	"namespaces": "the namespaces that a rule covers",
 	"node":       "the node to act on",
-	"pid":        "the process to act on",
 	"port":       "a port of this machine, or the workload's port that leads to it",
 	"quiet":      "print less about work that succeeds",
 	"reason":     "an explanation for other users",

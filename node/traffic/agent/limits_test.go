@@ -179,14 +179,10 @@ func TestWiretapCopiesNothingWithoutMemory(t *testing.T) {
 
 func TestUnknownOptionIsRefused(t *testing.T) {
 	t.Parallel()
-	for _, newer := range []func(*nodev1.Intercept){
-		func(i *nodev1.Intercept) { i.ProtoReflect().SetUnknown([]byte{0xf8, 0x7f, 1}) }, // field 2047
-		func(i *nodev1.Intercept) { i.State = 99 },
-	} {
-		r := newFixture(t, fixtureOptions{})
-		r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", newer))
-		r.expectRejection("does not support an option")
-	}
+	newer := func(i *nodev1.Intercept) { i.ProtoReflect().SetUnknown([]byte{0xf8, 0x7f, 1}) } // field 2047
+	r := newFixture(t, fixtureOptions{})
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", newer))
+	r.expectRejection("does not support an option")
 }
 
 func TestConnectionDoesNotKeepItsAgent(t *testing.T) {

@@ -34,6 +34,7 @@ chosen. In a session with --docker, the command is "docker run" or "docker compo
 		Example: `  trivet run checkout --detach
   trivet exec -- go run .
   trivet exec checkout -- psql -h postgres`,
+		Args:              cobra.ArbitraryArgs, // splitExecArgs checks them
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			workload, args, err := splitExecArgs(cmd, args)
