@@ -30,7 +30,6 @@ var sharedFlags = map[string]string{
 	"name": "the name of an identity",
 	"namespaces": "the namespaces that a rule covers",
 	"node": "the node to act on",
-	"pid": "the process to act on",
 	"port": "a port of this machine, or the workload's port that leads to it",
 	"since": "the start of the period to read",
 	"to": "the server that receives something",
