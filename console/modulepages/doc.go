@@ -1,6 +1,6 @@
-// Package modulepages provides the console's pages about modules: the built-in ones, rollouts,
-// live rows, counters, charts, histograms, profiles and SQL.
+// Package modulepages provides the console's pages about modules and what they record: the
+// built-in ones, rollouts, profiles and SQL.
 //
 // Every read from the nodes is audited and can be expensive, so only the pages that ask
-// the servers, and the live rows, refresh by themselves.
+// the servers refresh by themselves.
 package modulepages

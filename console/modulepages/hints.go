@@ -5,14 +5,11 @@ import (
 	"sync"
 	"time"
 
-	"trivet/client/rows"
 	"trivet/console"
 	"trivet/internal/render"
 	"trivet/internal/rpc/listing"
-	"trivet/modules"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
-	"trivet/rowset"
 )
 
 const (
@@ -22,14 +19,12 @@ const (
 	maxNames = 300
 )
 
-// A hintCache holds the choices that the pages offer the user: names for the filter fields, and the tables
-// of each module. A missing hint disables no feature, so failures are not reported.
+// A hintCache holds the names that the filter fields offer. A missing name disables no feature,
+// so failures are not reported.
 type hintCache struct {
 	mu      sync.Mutex
 	names   map[string][]string // by field; replaced, never modified
 	updated time.Time
-	tables  []string  // replaced, never modified
-	learned time.Time // of tables
 }
 
 // updateNames lists the namespaces, workloads and nodes, unless it has done so recently.
@@ -61,39 +56,4 @@ func (c *hintCache) suggest(field string) []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.names[field]
-}
-
-// setTables records the tables in a snapshot.
-func (c *hintCache) setTables(s *rows.Snapshot) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.tables, c.learned = s.Modules(), time.Now()
-}
-
-// learnTables asks the nodes for the tables of the page's module, unless it has done so
-// recently or the module is built in.
-func (c *hintCache) learnTables(r *console.Request) {
-	module := rowset.ModuleOf(r.PathValue("name"))
-	c.mu.Lock()
-	known := time.Since(c.learned) < namesLifetime || module == "" || slices.Contains(modules.Names(), module)
-	if !known {
-		c.learned = time.Now() // a failure is not retried at once
-	}
-	c.mu.Unlock()
-	if known {
-		return
-	}
-	if snapshot, err := newReader(r, "list tables").Snapshot(r.Context(), rows.Scope{Partial: true}); err == nil {
-		defer snapshot.Close()
-		c.setTables(snapshot)
-	}
-}
-
-// listOtherTables returns the other tables of a table's module.
-func (c *hintCache) listOtherTables(table string) []string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(c.tables), func(other string) bool {
-		return other == table || rowset.ModuleOf(other) != rowset.ModuleOf(table)
-	})
 }

@@ -9,7 +9,6 @@ import (
 	"trivet/client"
 	"trivet/client/modview"
 	"trivet/console"
-	"trivet/rowset"
 )
 
 //go:embed files
@@ -33,27 +32,23 @@ var tones = map[string]string{
 // New returns the module pages.
 func New() console.Section {
 	versions, profiles, hints := new(versionCache), new(profileCache), new(hintCache)
-	tails := &tailSet{hints: hints}
 	return console.Section{
 		Files: files,
 		Funcs: template.FuncMap{
-			"tone":        func(state string) string { return tones[state] },
-			"suggest":     hints.suggest,
-			"moduleOf":    rowset.ModuleOf,
-			"otherTables": hints.listOtherTables,
-			"examples":    func(module string) []example { return examples[module] },
+			"tone":     func(state string) string { return tones[state] },
+			"suggest":  hints.suggest,
+			"examples": func(module string) []example { return examples[module] },
 		},
 		Pages: []console.Page{
 			{
 				Path: "/sql", Title: "SQL", Template: "sql.html", Nav: console.Nav{Key: "s", For: (*console.Request).CanObserve},
-				Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: hints.withNames(hints.loadSQL),
+				Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: withRowAccess(hints.loadSQL),
 			},
 			{
 				Path: "/modules", Title: "Modules", Template: "modules.html", Nav: console.Nav{Key: "m"},
 				Roles: listRoles, Refresh: 2 * time.Second, Load: loadModules,
 			},
 			{Path: "/modules/{name}", Title: "Module", Template: "rollout.html", Roles: listRoles, Load: versions.loadRollout},
-			{Path: "/modules/{name}/rows", Title: "Live rows", Template: "rows.html", Load: hints.withNames(tails.loadRows)},
 			{
 				Path: "/workloads/{namespace}/{name}/profile", Title: "Profile", Template: "workload-profile.html",
 				Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: withRowAccess(profiles.loadWorkloadProfile),
@@ -68,18 +63,6 @@ func New() console.Section {
 			{Path: "/profiles/{id}/files/{format}", Load: profiles.download},
 		},
 		Frames: map[string]http.Handler{"/profiles/{id}/{view}": profiles},
-		Close:  tails.close,
-	}
-}
-
-// withNames is like withRowAccess, for a page whose fields suggest names.
-func (c *hintCache) withNames(load func(*console.Request) (any, error)) func(*console.Request) (any, error) {
-	return func(r *console.Request) (any, error) {
-		c.updateNames(r)
-		return withRowAccess(func(r *console.Request) (any, error) {
-			c.learnTables(r)
-			return load(r)
-		})(r)
 	}
 }
 

@@ -34,21 +34,21 @@ type sqlView struct {
 
 func (c *hintCache) loadSQL(r *console.Request) (any, error) {
 	v := new(sqlView)
+	c.updateNames(r)
 	if strings.TrimSpace(r.Param("sql")) == "" {
-		v.Err = v.listTables(r, c)
+		v.Err = v.listTables(r)
 	} else {
 		v.Err = v.loadResult(r)
 	}
 	return v, nil
 }
 
-func (v *sqlView) listTables(r *console.Request, hints *hintCache) error {
+func (v *sqlView) listTables(r *console.Request) error {
 	snapshot, err := newReader(r, "list tables").Snapshot(r.Context(), rows.Scope{Partial: true})
 	if err != nil {
 		return err
 	}
 	defer snapshot.Close()
-	hints.setTables(snapshot)
 	v.Tables = make(map[string][]column)
 	for _, module := range snapshot.Modules() {
 		columns, err := snapshot.Columns(module)
@@ -90,9 +90,9 @@ func (v *sqlView) loadResult(r *console.Request) error {
 			if len(t.Rows) == maxResultRows || len(t.Rows)*len(values) >= maxCells {
 				break
 			}
-			row := tableRow{ID: uint64(len(t.Rows))}
+			var row []cell
 			for i, value := range values {
-				row.Cells = append(row.Cells, newCell(b.Columns[i].Type, value))
+				row = append(row, newCell(b.Columns[i].Type, value))
 			}
 			t.Rows = append(t.Rows, row)
 		}

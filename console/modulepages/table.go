@@ -22,10 +22,8 @@ const (
 // A table is the argument of the "rows" template. Its values are text, so JavaScript
 // never rounds a 64-bit number.
 type table struct {
-	// Prefix tells the IDs of a page's tables apart.
-	Prefix  string
 	Columns []column
-	Rows    []tableRow
+	Rows    [][]cell
 }
 
 type column struct {
@@ -33,17 +31,10 @@ type column struct {
 	Type       rows.Type
 }
 
-type tableRow struct {
-	ID    uint64
-	Cells []cell
-}
-
 type cell struct{ Text, Class string }
 
 // Folded reports whether the cell shows only its beginning until it is opened.
 func (c cell) Folded() bool { return len(c.Text) > foldBytes }
-
-var nullCell = cell{"-", "muted"}
 
 func newColumn(c rows.Column) column {
 	return column{Name: string(render.AppendText(nil, []byte(c.Name))), Unit: render.Clean(c.Unit), Type: c.Type}

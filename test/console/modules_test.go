@@ -65,15 +65,11 @@ func (f *fixture) testModules(t *testing.T) {
 	b := f.open(t, harness.OperatorContext, "modules")
 	second := f.AddNode(t, secondNode, []byte("workloads: []"))
 	f.checkRollout(t, b)
-	marker := checkLiveRows(t, b)
-	checkSQL(t, b, marker)
+	checkSQL(t, b)
 
-	b.visit("modules/exec-snoop/rows")
-	b.awaitText("#tail", "2 of 2 nodes")
 	if err := second.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	b.awaitText("#warnings", secondNode)
 	b.visit("sql?sql=" + url.QueryEscape(`SELECT node, command, count(*) AS runs FROM "exec-snoop" GROUP BY 1, 2 ORDER BY 3 DESC LIMIT 8`))
 	b.awaitText("#warnings", secondNode)
 	b.awaitText("#rows td", harness.NodeName)
@@ -141,41 +137,8 @@ func (f *fixture) checkViewerCannotAct(t *testing.T, form string) {
 	for _, action := range []string{"pause", "resume", "abort", "rollback", "retry", "undeploy"} {
 		wantDenied("POST", "modules/exec-snoop/"+action, form)
 	}
-	wantDenied("GET", "modules/exec-snoop/rows", "")
+	wantDenied("GET", "sql", "")
 	wantDenied("GET", "sql/result?sql=SELECT+1", "")
-}
-
-// checkLiveRows returns the argument that marks the rows that it caused.
-func checkLiveRows(t *testing.T, b *tab) (marker string) {
-	marker = rand.Text()[:8]
-	emit := func(text string) {
-		if err := exec.Command("/bin/true", marker, text).Run(); err != nil {
-			t.Fatal(err)
-		}
-	}
-	b.visit("modules/exec-snoop/rows?filter=typo%3D1")
-	b.awaitText("[data-problem=invalid]", "typo")
-	b.fill("#filter-0", "arguments~"+marker)
-	b.click("#rows-form button")
-	b.awaitText("#tail", "2 of 2 nodes")
-	emit(rowScript)
-	b.awaitText("#rows td", rowScript)
-
-	b.click("#hold")
-	b.awaitText("#live", "Paused")
-	for i := range 60 {
-		emit(fmt.Sprint("later-", i))
-	}
-	wait.Until(t, "the console has the rows of both nodes", func() bool {
-		return strings.Contains(eval[string](b, `fetch(location).then(r => r.text())`), "Newest 100 of 122")
-	})
-	if strings.Contains(b.text("#rows"), "later-") {
-		t.Error("a paused page shows new rows")
-	}
-	b.click("#hold")
-	b.awaitText("#rows tr:first-child", "later-59")
-	b.screenshot("module-rows")
-	return marker
 }
 
 // resubmit submits the page's form until the nodes have stored rows that yield text.
@@ -197,7 +160,11 @@ func fetchLink(b *tab, selector string) string {
 	return eval[string](b, `fetch(document.querySelector(`+quote(selector)+`).href).then(r => r.text())`)
 }
 
-func checkSQL(t *testing.T, b *tab, marker string) {
+func checkSQL(t *testing.T, b *tab) {
+	marker := rand.Text()[:8]
+	if err := exec.Command("/bin/true", marker, rowScript).Run(); err != nil {
+		t.Fatal(err)
+	}
 	b.click("#nav [data-go=s]")
 	b.awaitText("#tables", "arguments")
 	b.screenshot("module-tables")
@@ -222,8 +189,8 @@ func checkSQL(t *testing.T, b *tab, marker string) {
 	b.click("#run")
 	b.awaitText("#result", "No rows")
 
-	// The query has shown that the row is stored.
-	b.visit("modules/exec-snoop/rows?filter=arguments~" + marker + ".*onerror")
-	b.awaitText("#earlier td", rowScript)
-	b.screenshot("module-rows-earlier")
+	b.visit("modules/exec-snoop")
+	b.click("#newest")
+	b.awaitText("#rows th", "arguments")
+	b.screenshot("module-rows")
 }

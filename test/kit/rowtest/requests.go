@@ -43,12 +43,16 @@ func (m *Module) AddRequests(n int, r Request) {
 	if r.Client {
 		side = "client"
 	}
+	tls := 0
+	if r.TLS {
+		tls = 1
+	}
 	namespace, workload, _ := strings.Cut(r.Workload, "/")
 	peerNamespace, peerWorkload, _ := strings.Cut(r.PeerWorkload, "/")
 	serviceNamespace, service, _ := strings.Cut(r.PeerService, "/")
 	peer := netip.MustParseAddrPort(cmp.Or(r.PeerAddress, "10.0.0.1:80"))
 	row := NewBlock(m.columns, cmp.Or(r.Time, time.Now()), r.Command, namespace, r.Pod, workload, side, cmp.Or(r.Protocol, "http"),
 		r.Operation, r.Route, r.Statement, r.Status, cmp.Or(r.Outcome, "ok"), int(cmp.Or(r.Latency, time.Millisecond)), peer.Addr(), int(peer.Port()),
-		cmp.Or(peerNamespace, serviceNamespace), peerWorkload, service, max(r.Weight, 1), r.TLS)
+		cmp.Or(peerNamespace, serviceNamespace), peerWorkload, service, max(r.Weight, 1), tls)
 	m.table.Append(rowset.Block{Columns: m.columns, Len: n, Data: bytes.Repeat(row.Data, n)})
 }
