@@ -15,6 +15,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/client"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -182,7 +183,8 @@ func (s *simulation) checkHostileRows() {
 
 func recordHostileSymbol(context.Context, *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
 	return &profilev1.RecordResponse{
-		Frames: []string{rowScript, "main"}, Samples: []*profilev1.Sample{{Pod: "checkout-0", Command: "checkout", UserStack: []uint32{0, 1}, Count: 100}},
+		Pods: []string{"checkout-0"}, Duration: durationpb.New(time.Second), Frames: []string{rowScript, "main"},
+		Samples: []*profilev1.Sample{{Pod: "checkout-0", Command: "checkout", UserStack: []uint32{0, 1}, Count: 100}},
 	}, nil
 }
 

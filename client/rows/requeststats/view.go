@@ -227,7 +227,8 @@ func (r *Report) warnOfTLS(sources []rows.Source) {
 	isOff := slices.ContainsFunc(sources, func(s rows.Source) bool { return s.Running && s.IgnoresTLS })
 	seesTLS := slices.ContainsFunc(r.Workloads, func(w Workload) bool {
 		reasons := slices.Concat(w.Served.Reasons, w.Calls.Reasons)
-		return slices.ContainsFunc(reasons, func(c Count) bool { return c.Status == "encrypted" })
+		// Every machine has other processes that use TLS, trivet among them.
+		return w.Workload != "" && slices.ContainsFunc(reasons, func(c Count) bool { return c.Status == "encrypted" })
 	})
 	if isOff && seesTLS {
 		r.warn(rows.WarningDegraded, tlsWarning)
