@@ -91,6 +91,7 @@ func (s *simulation) addShop() {
 	s.manager.Change(func() {
 		s.manager.Workloads = []*operatorv1.Workload{{
 			Namespace: "shop", Name: "checkout", Kind: "Deployment", Ready: 2, Desired: 2, Ports: []*operatorv1.Port{{Name: "http", Port: 8080, Protocol: "TCP"}},
+			PodDetails: []*operatorv1.Pod{{Name: "checkout-0", Node: "node-1", State: "ready"}},
 		}}
 	})
 	type request = rowtest.Request

@@ -307,7 +307,7 @@ func (b inspection) checkOtherProcesses() {
 	b.send("api/shared", "-H", "X-Dev: ana")
 
 	b.visit("requests?q=intercept:tap")
-	b.awaitText("#exchange", "wiretap's copy")
+	b.awaitText("#exchange", "a copy of the request")
 	b.awaitText(".notice", "Capture is off for private")
 	b.awaitText(".pager", "filtered from 2")
 	b.screenshot("requests-wiretap")
