@@ -184,7 +184,7 @@ func (s *simulation) checkHostileRows() {
 
 func recordHostileSymbol(context.Context, *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
 	return &profilev1.RecordResponse{
-		Pods: []string{"checkout-0"}, Duration: durationpb.New(time.Second), Frames: []string{rowScript, "main"},
+		Pods: []string{"checkout-0"}, Duration: durationpb.New(time.Second), Frames: []string{"main", rowScript},
 		Samples: []*profilev1.Sample{{Pod: "checkout-0", Command: "checkout", UserStack: []uint32{0, 1}, Count: 100}},
 	}, nil
 }
