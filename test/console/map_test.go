@@ -15,6 +15,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/client"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -90,6 +91,7 @@ func (s *simulation) addShop() {
 	s.manager.Change(func() {
 		s.manager.Workloads = []*operatorv1.Workload{{
 			Namespace: "shop", Name: "checkout", Kind: "Deployment", Ready: 2, Desired: 2, Ports: []*operatorv1.Port{{Name: "http", Port: 8080, Protocol: "TCP"}},
+			PodDetails: []*operatorv1.Pod{{Name: "checkout-0", Node: "node-1", State: "ready"}},
 		}}
 	})
 	type request = rowtest.Request
@@ -182,7 +184,8 @@ func (s *simulation) checkHostileRows() {
 
 func recordHostileSymbol(context.Context, *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
 	return &profilev1.RecordResponse{
-		Frames: []string{rowScript, "main"}, Samples: []*profilev1.Sample{{Pod: "checkout-0", Command: "checkout", UserStack: []uint32{0, 1}, Count: 100}},
+		Pods: []string{"checkout-0"}, Duration: durationpb.New(time.Second), Frames: []string{"main", rowScript},
+		Samples: []*profilev1.Sample{{Pod: "checkout-0", Command: "checkout", UserStack: []uint32{0, 1}, Count: 100}},
 	}, nil
 }
 
