@@ -19,7 +19,8 @@ type HTTPFilter struct {
 	Paths []string
 	// Methods lists the accepted methods, such as "GET".
 	Methods []string
-	// Key requires the member trivet=Key in the W3C baggage header.
+	// Key requires the header "trivet: Key", or trivet=Key in the W3C baggage or as a cookie.
+	// It takes precedence over the filters of other users. See [Context.Key].
 	Key string
 }
 

@@ -5,8 +5,10 @@ package operatorapi
 import (
 	"context"
 
+	"trivet/cluster/auth/grants"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
+	"trivet/internal/http/httpfilter"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -16,14 +18,22 @@ type interceptConverter func(*commandv1.InterceptRow) *operatorv1.Intercept
 
 // newInterceptConverter returns a converter that adds the traffic rates if req asks for them.
 func (s *Service) newInterceptConverter(ctx context.Context, root *fsm.Root, req *operatorv1.ListInterceptsRequest) (interceptConverter, error) {
+	caller := grants.Caller(ctx).Identity
+	convert := func(row *commandv1.InterceptRow) *operatorv1.Intercept {
+		i := toIntercept(row)
+		if row.GetIdentity() != caller {
+			i.HeaderFilters = httpfilter.HideKey(i.GetHeaderFilters())
+		}
+		return i
+	}
 	if !req.GetTraffic() {
-		return toIntercept, nil
+		return convert, nil
 	}
 	traffic, err := s.cfg.Diagnosis.ReadTraffic(ctx)
 	// Only the nodes that run a workload can affect its rates.
 	nodes := make(map[catalog.Key][]string)
 	return func(row *commandv1.InterceptRow) *operatorv1.Intercept {
-		i, ids := toIntercept(row), []string{row.GetId()}
+		i, ids := convert(row), []string{row.GetId()}
 		if req.GetWorkload() == "" { // additional ports are not listed separately
 			for port := range root.InterceptsOf(row.GetSessionId()) {
 				if port.GetParent() == row.GetId() {

@@ -19,6 +19,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/http/httpfilter"
 	"trivet/internal/rpc/encoded"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -131,7 +132,7 @@ func (s *Service) foreignIntercept(row *commandv1.InterceptRow) *manager.Interce
 		Disposition: manager.InterceptDispositionType(row.GetDisposition()),
 		Spec: &manager.InterceptSpec{
 			Name: spec.GetName(), Client: spec.GetClient(), Namespace: spec.GetNamespace(), Agent: spec.GetWorkload(), WorkloadKind: spec.GetWorkloadKind(),
-			Mechanism: spec.GetMechanism(), HeaderFilters: spec.GetHeaderFilters(), PathFilters: spec.GetPathFilters(),
+			Mechanism: spec.GetMechanism(), HeaderFilters: httpfilter.HideKey(spec.GetHeaderFilters()), PathFilters: spec.GetPathFilters(),
 			ContainerName: spec.GetContainerName(), ContainerPort: spec.GetContainerPort(), Protocol: spec.GetProtocol(), ServicePortName: spec.GetServicePortName(),
 			Replace: spec.GetReplace(), Wiretap: spec.GetWiretap(), NoDefaultPort: spec.GetNoDefaultPort(),
 		},

@@ -5,7 +5,7 @@
 //
 // A header value is compared with the first field of that name. If it contains a
 // regular expression metacharacter, it is an unanchored RE2 expression. The contract
-// has no field for methods or baggage, so [MethodHeader] and [KeyHeader] stand in.
+// has no field for methods or routing keys, so [MethodHeader] and [KeyHeader] stand in.
 //
 // A path is compared with the decoded request path, without the query. It may start with
 // ":path-equal:", ":path-prefix:" or ":path-regex:". Otherwise it must equal the

@@ -26,7 +26,7 @@ func (f *Filter) Example() *http1.Request {
 	for _, h := range f.headers {
 		name, value := h.name, h.example()
 		if name == KeyHeader {
-			name, value = "baggage", BaggageMember+"="+url.PathEscape(value)
+			name, value = "baggage", KeyName+"="+url.PathEscape(value)
 		}
 		req.Fields = append(req.Fields, http1.Field{Name: []byte(name), Value: []byte(value)})
 	}

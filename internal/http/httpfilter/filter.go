@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
+	"strings"
 
 	"trivet/internal/http/http1"
 )
@@ -38,7 +39,7 @@ func (f *Filter) Explain(req *http1.Request) string {
 	case h == nil:
 		return fmt.Sprintf("needs %s, but the path is %q", f.describePaths(), req.Path())
 	case h.name == KeyHeader:
-		return fmt.Sprintf("needs %s=%s in the baggage header", BaggageMember, h.text)
+		return fmt.Sprintf("needs %s in the header, baggage member or cookie named %s", describeKey(h.text, "the key %s", "%s's key"), KeyName)
 	case req.Get(h.name) == nil:
 		return fmt.Sprintf("needs %s, but the header is missing", h.describe(h.name))
 	default:
@@ -74,29 +75,33 @@ func (f *Filter) matchPath(req *http1.Request) bool {
 	return len(f.paths) == 0
 }
 
-// mayContainKey spares most filters from parsing the baggage.
-func mayContainKey(baggage []byte, key string) bool {
-	if bytes.Contains(baggage, []byte(key)) {
-		return true
-	}
-	// The key may be percent-encoded.
-	return bytes.IndexByte(baggage, '%') >= 0 && bytes.Contains(baggage, []byte(BaggageMember))
-}
-
-// hasKey searches all baggage headers, whose syntax is at https://www.w3.org/TR/baggage/.
+// hasKey reports whether req carries key, which may be hidden, in a header, in baggage or in a
+// cookie. The syntax of baggage is at https://www.w3.org/TR/baggage/.
 func hasKey(req *http1.Request, key string) bool {
 	for _, field := range req.Fields {
-		if !field.Is("baggage") || !mayContainKey(field.Value, key) {
+		separator := ","
+		switch {
+		case field.Is(KeyName) && isKey(field.Value, key):
+			return true
+		case field.Is("cookie"):
+			separator = ";"
+		case !field.Is("baggage"):
 			continue
 		}
-		for member := range bytes.SplitSeq(field.Value, []byte(",")) {
-			member, _, _ = bytes.Cut(member, []byte(";"))
+		if !bytes.Contains(field.Value, []byte(KeyName)) {
+			continue // this spares most requests the parsing
+		}
+		for member := range bytes.SplitSeq(field.Value, []byte(separator)) {
+			member, _, _ = bytes.Cut(member, []byte(";")) // the properties of baggage
 			name, value, _ := bytes.Cut(member, []byte("="))
-			if string(bytes.TrimSpace(name)) == BaggageMember &&
-				string(http1.AppendUnescaped(make([]byte, 0, 64), bytes.TrimSpace(value))) == key {
+			if string(bytes.TrimSpace(name)) == KeyName && isKey(http1.AppendUnescaped(make([]byte, 0, 64), bytes.Trim(value, " \t\"")), key) {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+func isKey(value []byte, key string) bool {
+	return string(value) == key || (strings.Contains(key, digestMark) && hide(string(value)) == key)
 }

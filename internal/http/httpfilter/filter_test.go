@@ -22,7 +22,7 @@ func split(text string) (headers map[string]string, paths []string) {
 }
 
 func TestMatch(t *testing.T) {
-	const noKey = "needs trivet=K in the baggage header"
+	const noKey = "needs the key K in the header, baggage member or cookie named trivet"
 	for _, c := range []struct{ filter, line, fields, mismatch string }{
 		{"", "GET /", "a: b", ""},
 		{"X-Dev=me", "GET /", "x-DEV:  me ", ""},
@@ -42,6 +42,13 @@ func TestMatch(t *testing.T) {
 		{":method=PUT,GET", "POST /", "a: b", "needs method=GET|PUT, but the method is POST"},
 		{":key=K", "GET /", "baggage: a=b\r\nBaggage: c=d , trivet = %4B ;p=1", ""},
 		{":key=K", "GET /", "baggage: trivet=K2,xtrivet=K,a=b;trivet=K", noKey},
+		{":key=K", "GET /", "trivet: other\r\nTrivet: K", ""},
+		{":key=K", "GET /", "trivet: K2\r\nx-trivet: K\r\nx: trivet=K", noKey},
+		{":key=K", "GET /", "Cookie: a=b,c; trivet=K; d=e", ""},
+		{":key=K", "GET /", "cookie: a=b\r\ncookie: trivet=\"K\"", ""},
+		{":key=K", "GET /", "cookie: xtrivet=K; trivet=K2; a=b,trivet=K; trivet", noKey},
+		{":key=" + hide("ann-K"), "GET /", "cookie: trivet=ann-K", ""},
+		{":key=" + hide("ann-K"), "GET /", "trivet: ann-L", "needs ann's key in the header, baggage member or cookie named trivet"},
 	} {
 		f, err := Parse(split(c.filter))
 		if err != nil {
@@ -53,6 +60,16 @@ func TestMatch(t *testing.T) {
 		}
 		if got := f.Explain(req); got != c.mismatch || f.Match(req) != (got == "") {
 			t.Errorf("%q on %q %q: Explain() = %q, want %q", c.filter, c.line, c.fields, got, c.mismatch)
+		}
+	}
+}
+
+func TestHideKey(t *testing.T) {
+	for key, want := range map[string]string{"ann-secret": "ann's requests, a=b", "secret": "another user's requests, a=b"} {
+		headers := Headers(map[string]string{"a": "b"}, nil, key)
+		hidden := HideKey(headers)
+		if got := ShapeOf(hidden, nil).String(); got != want || strings.Contains(hidden[KeyHeader], "secret") || headers[KeyHeader] != key {
+			t.Errorf("HideKey(%q) = %q, described as %q; want %q", headers, hidden, got, want)
 		}
 	}
 }
@@ -86,6 +103,8 @@ func TestConflict(t *testing.T) {
 		{"a=" + Exact("a@b.c"), "a=" + Exact("a@b.cd"), ""},
 		{":key=a.b", ":key=a.c", ""},
 		{":key=a", ":key=a /x", "header"},
+		{":key=a", "a=1", ""},
+		{":key=a", "/*", ""},
 		{"a=1", "b=2", ""},
 		{"a=1 :method=GET", "a=1 :method=PUT", ""},
 		{":method=GET,PUT", ":method=PUT", "method"},
@@ -100,7 +119,7 @@ func TestConflict(t *testing.T) {
 }
 
 func TestOrder(t *testing.T) {
-	want := []string{"a=1 :key=k", "a=1 /long", "a=1 :method=GET", "a=1", "/long/*", "/*", ":method=GET", ""}
+	want := []string{"a=1 :key=k", ":key=k", "a=1 b=2", "a=1 /long", "a=1 :method=GET", "a=1", "/long/*", "/*", ":method=GET", ""}
 	got := slices.Clone(want)
 	slices.Reverse(got)
 	slices.SortStableFunc(got, func(a, b string) int { return ShapeOf(split(a)).Compare(ShapeOf(split(b))) })

@@ -1,11 +1,13 @@
 package httpfilter
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"maps"
 	"strings"
 )
 
-// Headers returns the header filters that also require one of methods and the baggage
+// Headers returns the header filters that also require one of methods and the routing
 // key, each unless it is empty. It does not modify headers.
 func Headers(headers map[string]string, methods []string, key string) map[string]string {
 	out := make(map[string]string, len(headers))
@@ -17,4 +19,32 @@ func Headers(headers map[string]string, methods []string, key string) map[string
 		out[KeyHeader] = key
 	}
 	return out
+}
+
+// digestMark separates the name of a hidden key's user from the digest of the key.
+const digestMark = "#sha256:"
+
+// HideKey returns header filters that select the same requests as headers, but do not reveal
+// the routing key. It does not modify headers.
+func HideKey(headers map[string]string) map[string]string {
+	if key := headers[KeyHeader]; key != "" {
+		return Headers(headers, nil, hide(key))
+	}
+	return headers
+}
+
+func hide(key string) string {
+	user, _, named := strings.Cut(key, "-")
+	if !named {
+		user = "another user"
+	}
+	return fmt.Sprintf("%s%s%.12x", user, digestMark, sha256.Sum256([]byte(key)))
+}
+
+// describeKey formats key with plain or, if it is hidden, the name of its user with hidden.
+func describeKey(key, plain, hidden string) string {
+	if user, _, isHidden := strings.Cut(key, digestMark); isHidden {
+		return fmt.Sprintf(hidden, user)
+	}
+	return fmt.Sprintf(plain, key)
 }

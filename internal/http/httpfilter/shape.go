@@ -10,12 +10,12 @@ import (
 const (
 	// MethodHeader takes a comma-separated list of methods, one of which must match.
 	MethodHeader = ":method"
-	// KeyHeader takes the exact value of the W3C baggage member [BaggageMember].
+	// KeyHeader takes the exact value of the header, W3C baggage member or cookie [KeyName].
 	KeyHeader = ":key"
 )
 
-// BaggageMember is the name of the baggage member that carries a routing key.
-const BaggageMember = "trivet"
+// KeyName is the name of the header, baggage member or cookie that carries a routing key.
+const KeyName = "trivet"
 
 // A header is a condition on a header or on the routing key.
 type header struct {
@@ -27,6 +27,7 @@ type header struct {
 // only on the filter's text.
 type Shape struct {
 	headers []header // sorted
+	keys    int      // the number of headers that are routing keys
 	methods []string
 	paths   []pattern
 }
@@ -39,6 +40,7 @@ func ShapeOf(headers map[string]string, paths []string) Shape {
 		case MethodHeader:
 			s.methods = append(s.methods, strings.Split(value, ",")...)
 		case KeyHeader:
+			s.keys++
 			s.headers = append(s.headers, header{lower, newPattern(kindEqual, value, value)})
 		default:
 			s.headers = append(s.headers, header{lower, parseValue(value)})
@@ -99,11 +101,12 @@ func covers(large, small []header) bool {
 	return true
 }
 
-// Compare is negative if s is tried before o: the filter with more headers comes first,
-// then the one with the longer path, then one with methods. Callers break ties by
-// intercept ID.
+// Compare is negative if s is tried before o: a filter with a key comes first, then the one
+// with more headers, then the one with the longer path, then one with methods. Callers break
+// ties by intercept ID.
 func (s Shape) Compare(o Shape) int {
 	return cmp.Or(
+		cmp.Compare(o.keys, s.keys),
 		cmp.Compare(len(o.headers), len(s.headers)),
 		cmp.Compare(o.longestPath(), s.longestPath()),
 		cmp.Compare(min(len(o.methods), 1), min(len(s.methods), 1)),
@@ -147,7 +150,11 @@ func (s Shape) IsSelective() bool {
 func (s Shape) String() string {
 	var parts []string
 	for _, h := range s.headers {
-		parts = append(parts, h.describe(strings.TrimPrefix(h.name, ":")))
+		if h.name == KeyHeader {
+			parts = append(parts, describeKey(h.text, "key=%s", "%s's requests"))
+		} else {
+			parts = append(parts, h.describe(strings.TrimPrefix(h.name, ":")))
+		}
 	}
 	if len(s.methods) > 0 {
 		parts = append(parts, s.describeMethods())

@@ -1005,7 +1005,7 @@ type Intercept struct {
 	PortName string `protobuf:"bytes,9,opt,name=port_name,json=portName,proto3" json:"port_name,omitempty"`
 	// "TCP" or "UDP". Empty means TCP.
 	Protocol string `protobuf:"bytes,10,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	// Required headers. The keys of package httpfilter also select methods and baggage.
+	// Required headers. The keys of package httpfilter also select methods and routing keys.
 	HeaderFilters map[string]string `protobuf:"bytes,11,rep,name=header_filters,json=headerFilters,proto3" json:"header_filters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The accepted paths.
 	PathFilters []string `protobuf:"bytes,12,rep,name=path_filters,json=pathFilters,proto3" json:"path_filters,omitempty"`

@@ -676,7 +676,8 @@ type HttpFilter struct {
 	Paths []string `protobuf:"bytes,2,rep,name=paths,proto3" json:"paths,omitempty"`
 	// The accepted methods, such as "GET".
 	Methods []string `protobuf:"bytes,3,rep,name=methods,proto3" json:"methods,omitempty"`
-	// Requires the member trivet=KEY in the W3C baggage header.
+	// Requires the header "trivet: KEY", or trivet=KEY in the W3C baggage or as a
+	// cookie.
 	Key           string `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -113,7 +113,7 @@ func (o *whyOptions) request() (*http1.Request, error) {
 	req := &http1.Request{Method: []byte(strings.ToUpper(o.method)), Target: []byte(o.path)}
 	headers := o.headers
 	if o.key != "" {
-		headers = append(headers, "baggage="+httpfilter.BaggageMember+"="+url.PathEscape(o.key))
+		headers = append(headers, "baggage="+httpfilter.KeyName+"="+url.PathEscape(o.key))
 	}
 	for _, text := range headers {
 		name, value, err := splitHeader(text)
