@@ -151,6 +151,7 @@ func (t *tx) checkPodReported(info *commandv1.AgentInfo) *commandv1.Result {
 		return nil
 	}
 	workload, _ := t.work.Workload(info.GetNamespace(), info.GetName())
+	known := false
 	for _, pod := range workload.GetPods() {
 		same := pod.GetUid() == info.GetPodUid()
 		if info.GetPodUid() == "" && workload.GetKubernetes() == nil {
@@ -159,6 +160,10 @@ func (t *tx) checkPodReported(info *commandv1.AgentInfo) *commandv1.Result {
 		if same && pod.GetNode() == node && !pod.GetSidecar() {
 			return nil
 		}
+		known = known || same
+	}
+	if !known {
+		t.record = recordNever // an agent that starts with its pod can overtake the node's report
 	}
 	return withHint(errorf(commandv1.Code_CODE_PERMISSION_DENIED,
 		"node %q has not reported pod %q (uid %q) of workload %s/%s", node, info.GetPodName(),

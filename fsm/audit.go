@@ -14,7 +14,7 @@ const systemConfig = "trivet/"
 // Bounds of the subject and the detail of an audit text, in bytes.
 const maxAuditSubject, maxAuditDetail = 512, 1024
 
-// auditMode determines whether a successful command is audited.
+// auditMode determines whether a command is audited.
 type auditMode uint8
 
 const (
@@ -41,7 +41,7 @@ func (t *tx) describeForAudit(res *commandv1.Result) *commandv1.AuditText {
 // isAudited selects changes and, of the rejections, only permission denials.
 func (t *tx) isAudited(res *commandv1.Result) bool {
 	if res.GetCode() != commandv1.Code_CODE_OK {
-		return res.GetCode() == commandv1.Code_CODE_PERMISSION_DENIED
+		return res.GetCode() == commandv1.Code_CODE_PERMISSION_DENIED && t.record != recordNever
 	}
 	changed := len(t.events) > t.start
 	return t.record == recordAlways || (t.record == recordChange && changed)
@@ -156,7 +156,7 @@ func (t *tx) describeResourceCommand(res *commandv1.Result) auditText {
 		return text
 	case *commandv1.Command_ArriveAgent:
 		info := op.ArriveAgent.GetInfo()
-		return auditText{"agent.arrive", info.GetNamespace() + "/" + info.GetName(), info.GetPodName()}
+		return auditText{"agent.arrive", info.GetNamespace() + "/" + info.GetName(), cmp.Or(res.GetMessage(), info.GetPodName())}
 	case *commandv1.Command_Depart:
 		return auditText{"session.depart", op.Depart.GetSessionId(), ""}
 	case *commandv1.Command_ExpireSessions:

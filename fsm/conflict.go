@@ -99,6 +99,10 @@ func (c *Conflict) HintFor(session *commandv1.SessionRow, spec *commandv1.Interc
 		return fmt.Sprintf("it is your own: stop the other command, or run `trivet intercept delete %s`", c.parent.GetSpec().GetName())
 	case spec.GetReplace() || c.With.GetSpec().GetReplace():
 		return fmt.Sprintf("ask %q to remove it", owner)
+	case hasKey(spec) && !hasFilter(c.With.GetSpec()):
+		return fmt.Sprintf("ask %q to remove it, or to take only their own requests so that you can share the port", owner)
+	case spec.GetCarriers() && !hasFilter(spec) && hasFilter(c.With.GetSpec()):
+		return fmt.Sprintf("leave out --all to take only your own requests, or ask %q to remove it", owner)
 	case !hasFilter(c.With.GetSpec()):
 		return fmt.Sprintf("ask %q to remove it; to share the port, both intercepts need a filter such as -H x-dev=NAME", owner)
 	default:
@@ -173,6 +177,10 @@ func filterOf(spec *commandv1.InterceptSpec) httpfilter.Shape {
 
 func hasFilter(spec *commandv1.InterceptSpec) bool {
 	return len(spec.GetHeaderFilters())+len(spec.GetPathFilters()) > 0
+}
+
+func hasKey(spec *commandv1.InterceptSpec) bool {
+	return spec.GetHeaderFilters()[httpfilter.KeyHeader] != ""
 }
 
 // queueMessages is the pseudo-port that a filter without a port claims: the messages for which the

@@ -96,6 +96,9 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 	if res != nil {
 		return res
 	}
+	if res := checkKeyedPorts(workload, append(ports, resolved)); res != nil {
+		return res
+	}
 	replaced, res := t.findInterceptRoom(session, resolved)
 	if res != nil {
 		return res

@@ -312,6 +312,48 @@ func isHTTPName(name string) bool {
 		!slices.Contains([]string{"metrics", "monitoring", "health", "admin", "debug"}, suffix)
 }
 
+// otherProtocols are the names of ports that certainly do not serve plain HTTP. "tcp" is not
+// among them, because users of service meshes give that name to HTTP ports too.
+var otherProtocols = strings.Fields(`amqp amqps cql dns grpcs https kafka kubernetes.io/wss ldap memcache memcached mongo mongodb mqtt
+	mssql mysql nats postgres postgresql redis sftp smtp ssh tls`)
+
+// findOtherProtocol returns the protocol of spec's port if that is known not to be plain HTTP.
+func findOtherProtocol(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) (protocol string) {
+	if strings.EqualFold(spec.GetProtocol(), protocolUDP) {
+		return protocolUDP
+	}
+	for _, p := range ListPorts(w) {
+		if numberOf(p.Port) != (portID{number: spec.GetContainerPort(), protocol: protocolTCP}) {
+			continue
+		}
+		name := cmp.Or(p.ServicePort.GetAppProtocol(), p.Port.GetName(), p.ServicePort.GetName())
+		name = strings.TrimPrefix(strings.ToLower(name), "tcp-")
+		// A load balancer may end the TLS that the name of a Service's port refers to.
+		offloaded := p.ServicePort.GetAppProtocol()+p.Port.GetName() == "" && slices.Contains([]string{"https", "grpcs", "tls"}, name)
+		if isHTTPName(name) {
+			return ""
+		} else if slices.Contains(otherProtocols, name) && !offloaded {
+			protocol = name
+		}
+	}
+	return protocol
+}
+
+// checkKeyedPorts refuses a key for a port on which no request can carry one. Other filters are
+// not checked, so that they can serve a port with a misleading name.
+func checkKeyedPorts(w *commandv1.WorkloadRow, specs []*commandv1.InterceptSpec) *commandv1.Result {
+	for _, spec := range specs {
+		if !hasKey(spec) || spec.GetCatch() != nil {
+			continue
+		}
+		if protocol := findOtherProtocol(w, spec); protocol != "" {
+			return withHint(invalid("port %d of workload %s is for %s, not plain HTTP, so your requests cannot be told from others",
+				spec.GetContainerPort(), spec.GetWorkload(), protocol), "add --all to take the traffic of all callers")
+		}
+	}
+	return nil
+}
+
 // mayHavePort reports whether the workload has a Service or container port with the number,
 // or declares no ports.
 func mayHavePort(w *commandv1.WorkloadRow, number int32) bool {

@@ -213,8 +213,8 @@ func pairs(list []string) map[string]string {
 	}
 	out := map[string]string{}
 	for _, item := range list {
-		key, value, _ := strings.Cut(item, ":")
-		out[key] = value
+		key, value, _ := strings.Cut(item[1:], ":") // a reserved header starts with a colon
+		out[item[:1]+key] = value
 	}
 	return out
 }
@@ -515,7 +515,7 @@ func spec(a arguments) *commandv1.InterceptSpec {
 		PortIdentifier: a.get("port", ""), Protocol: a.get("protocol", ""),
 		ContainerName: a.get("container", ""), HeaderFilters: pairs(a.named["header"]),
 		PathFilters: a.named["path"], PodPorts: a.named["pod-port"],
-		Wiretap: a.has("wiretap"), Replace: a.has("replace"), NoDefaultPort: a.has("no-default-port"),
+		Carriers: a.has("carriers"), Wiretap: a.has("wiretap"), Replace: a.has("replace"), NoDefaultPort: a.has("no-default-port"),
 	}
 }
 

@@ -159,7 +159,9 @@ func (o *object) setService(s *corev1.Service) {
 		o.selector, o.ips = flatten(s.Spec.Selector), parseAll(s.Spec.ClusterIPs, netip.ParseAddr)
 	}
 	for _, p := range s.Spec.Ports {
-		o.ports = append(o.ports, &commandv1.ServicePort{Name: p.Name, Port: p.Port, Protocol: string(p.Protocol), Target: p.TargetPort.String()})
+		o.ports = append(o.ports, &commandv1.ServicePort{
+			Name: p.Name, Port: p.Port, Protocol: string(p.Protocol), Target: p.TargetPort.String(), AppProtocol: ptr.Deref(p.AppProtocol, ""),
+		})
 	}
 }
 

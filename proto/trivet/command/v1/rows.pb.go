@@ -1864,7 +1864,9 @@ type ServicePort struct {
 	// "TCP" or "UDP".
 	Protocol string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// The name or decimal number of a container port.
-	Target        string `protobuf:"bytes,4,opt,name=target,proto3" json:"target,omitempty"`
+	Target string `protobuf:"bytes,4,opt,name=target,proto3" json:"target,omitempty"`
+	// The optional appProtocol of Kubernetes.
+	AppProtocol   string `protobuf:"bytes,5,opt,name=app_protocol,json=appProtocol,proto3" json:"app_protocol,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1923,6 +1925,13 @@ func (x *ServicePort) GetProtocol() string {
 func (x *ServicePort) GetTarget() string {
 	if x != nil {
 		return x.Target
+	}
+	return ""
+}
+
+func (x *ServicePort) GetAppProtocol() string {
+	if x != nil {
+		return x.AppProtocol
 	}
 	return ""
 }
@@ -3757,12 +3766,13 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x10\n" +
 	"\x03ips\x18\x03 \x03(\fR\x03ips\x124\n" +
 	"\x05ports\x18\x04 \x03(\v2\x1e.trivet.command.v1.ServicePortR\x05ports\x120\n" +
-	"\x06routes\x18\x05 \x03(\v2\x18.trivet.command.v1.RouteR\x06routes\"i\n" +
+	"\x06routes\x18\x05 \x03(\v2\x18.trivet.command.v1.RouteR\x06routes\"\x8c\x01\n" +
 	"\vServicePort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\x05R\x04port\x12\x1a\n" +
 	"\bprotocol\x18\x03 \x01(\tR\bprotocol\x12\x16\n" +
-	"\x06target\x18\x04 \x01(\tR\x06target\"\x85\x01\n" +
+	"\x06target\x18\x04 \x01(\tR\x06target\x12!\n" +
+	"\fapp_protocol\x18\x05 \x01(\tR\vappProtocol\"\x85\x01\n" +
 	"\tConfigRow\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12'\n" +
