@@ -106,6 +106,26 @@ func TestMissedConnectionsAreReported(t *testing.T) {
 	}
 }
 
+func TestMissedOlderRequestsAreReportedOnce(t *testing.T) {
+	t.Parallel()
+	f, s := startSession(t)
+	it := interceptTo(t, s, 8080, func(sp *InterceptSpec) { sp.Filter.Key = "k" })
+	for _, reason := range []string{"not_moved", "not_moved", "overloaded"} {
+		m := &carrierv1.Missed{Intercept: it.ID(), Count: 1, Reason: reason}
+		wantAccepted(t, f.TunnelNode.OpenStream(&carrierv1.Open{Target: &carrierv1.Open_Missed{Missed: m}}))
+	}
+	if e := awaitEvent(t, s, EventWarning); !strings.HasPrefix(e.Message, "a matching request was missed") {
+		t.Errorf("event = %+v", e)
+	}
+	for e := (Event{}); e.Kind != EventFallback; {
+		var err error
+		e, err = s.Next(t.Context())
+		if err != nil || strings.Contains(e.Message, "already open") {
+			t.Fatalf("after the warning: %+v, %v", e, err)
+		}
+	}
+}
+
 func TestNodeWarningsAreReportedOnce(t *testing.T) {
 	t.Parallel()
 	f, s := startSession(t)

@@ -157,17 +157,21 @@ func TestBusyPool(t *testing.T) {
 	i := start()
 
 	// The streams are reported and keep working.
-	wait.For(t, waitTimeout, "a warning about the streams", func() error {
+	ping := func() {
 		_, _ = io.WriteString(socket, webSocketFrame)
 		if _, err := io.ReadFull(echoes, make([]byte, len(webSocketFrame))); err != nil {
 			t.Fatalf("WebSocket: %v", err)
 		}
-		if warnings := fmt.Sprint(i.Events("warning", 0)); !strings.Contains(warnings, "older connection") {
+	}
+	wait.For(t, waitTimeout, "a warning about the streams", func() error {
+		ping()
+		if warnings := fmt.Sprint(i.Events("warning", 0)); !strings.Contains(warnings, "are streams") {
 			return fmt.Errorf("warnings: %s", warnings)
 		}
 		return nil
 	})
 	wait.For(t, waitTimeout, "why names both streams", func() error {
+		ping()
 		out := c.MustRun(t, "intercept", "why", "-w", harness.Workload, "--header", "x-dev=me").Out
 		if !strings.Contains(out, "still with the application: 2 older connections from "+socket.LocalAddr().(*net.TCPAddr).IP.String()) {
 			return fmt.Errorf("output: %s", out)
@@ -187,10 +191,7 @@ func TestBusyPool(t *testing.T) {
 	for _, l := range loads {
 		t.Logf("%d requests for the application, %d for the developer", l.app.Load(), l.local.Load())
 	}
-	_, _ = io.WriteString(socket, webSocketFrame)
-	if _, err := io.ReadFull(echoes, make([]byte, len(webSocketFrame))); err != nil {
-		t.Errorf("WebSocket: %v", err)
-	}
+	ping()
 }
 
 // A poolCall sends a request with the header x-dev and returns the backend that answered.

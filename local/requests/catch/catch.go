@@ -139,7 +139,9 @@ type watcher struct {
 	limit      uint64
 	// matches includes the exchanges that were lost in this process, because the session counts them.
 	matches uint64
-	ready   bool
+	// unchecked counts the requests on connections that were open before the start.
+	unchecked uint64
+	ready     bool
 }
 
 func (w *watcher) watch(ctx, startCtx context.Context) error {
@@ -147,6 +149,10 @@ func (w *watcher) watch(ctx, startCtx context.Context) error {
 		e, err := w.session.Next(wait)
 		switch {
 		case ctx.Err() != nil:
+			// Any start on a busy port misses a few requests, which matters only if none was caught.
+			if w.matches == 0 && w.unchecked > 0 {
+				w.Warn(fmt.Errorf("the first request on an already open connection cannot be checked, and there were %d of them", w.unchecked))
+			}
 			return context.Cause(ctx)
 		case err != nil:
 			wait, err = ctx, w.checkStart(startCtx)
@@ -188,7 +194,9 @@ func (w *watcher) handle(e client.Event) error {
 		w.records.Add(w.session.ID())
 	case client.EventFailed, client.EventRemoved:
 		return e.Err
-	case client.EventWarning, client.EventFallback, client.EventNoAgent:
+	case client.EventFallback:
+		w.unchecked += e.Count
+	case client.EventWarning, client.EventNoAgent:
 		w.Warn(errs.Errorf(codes.Unavailable, "%s", e.Message).WithHint("%s", e.Hint))
 	case client.EventWaiting:
 		if w.ready {

@@ -85,6 +85,9 @@ func (d *driver) describeRoute(r *routeState, exported exports) *nodev1.ReviewIn
 	if m := d.movers[r.Port]; m != nil {
 		review.Bypassing = *m.bypassing.Load()
 	}
+	if cause := d.pod.Unreadable(r.Port); cause != "" && r.ReadsRequests() {
+		review.Bypassing = fmt.Sprintf("all connections, because port %d %s", r.Port.Number, cause)
+	}
 	pod := d.cfg.Pod
 	container := findContainer(pod, r.target().Container)
 	if r.waiting {

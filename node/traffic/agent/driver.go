@@ -9,7 +9,6 @@ import (
 	"maps"
 	"runtime"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -94,8 +93,6 @@ type routeState struct {
 	existingNote string
 	// late is set until the owner knows that the intercept was active before this pod had it.
 	late bool
-	// warned is set once a mover has told the owner about connections that it cannot move.
-	warned atomic.Bool
 
 	// err says why the route is not in effect, and notPaused why its container runs
 	// although it is replaced. Each plan sets them anew.
@@ -144,9 +141,9 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 		if !d.retryAt.IsZero() {
 			again = time.After(time.Until(d.retryAt))
 		}
-		var overload <-chan struct{}
+		var overload, unreadable <-chan struct{}
 		if len(d.ports) > 0 && d.ownership == owned {
-			count = time.After(countInterval)
+			count, unreadable = time.After(countInterval), d.pod.UnreadableChanged()
 			if !d.overloaded {
 				overload = d.pod.OverloadSeen()
 			}
@@ -154,6 +151,7 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 		select {
 		case p = <-plans:
 		case <-d.reapply:
+		case <-unreadable:
 		case <-again:
 			d.retryAt = time.Time{}
 			d.pause.retry = d.pause.err != nil

@@ -3,7 +3,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,6 +29,9 @@ const (
 	reportDelay = 3 * time.Second
 	// maxHolds limits the delays of a connection that cannot be moved. Most need two.
 	maxHolds = 5
+	// stuckScans is the number of busy listings after which a connection counts as a stream. A
+	// request and its response, however slow, account for two.
+	stuckScans = 3
 	// maxCallers is the number of addresses that a report names.
 	maxCallers = 3
 )
@@ -39,8 +41,7 @@ const (
 type mover struct {
 	cfg *Config
 	pod *forward.Pod
-	// routes identifies the routes that the mover serves, and rules has a copy of their rules. Of a
-	// route, the mover uses only the field warned.
+	// routes identifies the routes that the mover serves, and rules has a copy of their rules.
 	routes []*routeState
 	rules  []forward.Rule
 	stop   func()
@@ -81,13 +82,31 @@ type oldConn struct {
 	err error
 	// seen is the progress at the last step, and scanned that at the last listing.
 	seen, scanned takeover.Progress
-	// busyScans counts the listings that found progress.
-	busyScans int
+	// busyScans counts the consecutive listings that found progress since the last request began or
+	// the mover gave up. exchanges counts the listings that found progress in both directions.
+	busyScans, exchanges int
 }
 
-// isStuck reports whether c carries traffic that the routes miss. A single slow response
-// does not count.
-func (c *oldConn) isStuck() bool { return c.err != nil || c.busyScans > 1 }
+// isStuck reports whether c carries traffic that the routes miss, and is not about to move.
+func (c *oldConn) isStuck() bool { return c.busyScans >= stuckScans }
+
+// isOtherProtocol reports whether the server keeps answering something that is not HTTP.
+func (c *oldConn) isOtherProtocol() bool {
+	return c.kind == takeover.Opaque && c.holds == 0 && c.err == nil && c.exchanges > 1
+}
+
+// recordScan notes the progress that a listing has found.
+func (c *oldConn) recordScan(now takeover.Progress) {
+	if now.Sent != c.scanned.Sent && now.Received != c.scanned.Received {
+		c.exchanges++
+	}
+	if now != c.scanned {
+		c.busyScans++
+	} else if !c.isStuck() {
+		c.busyScans = 0
+	}
+	c.scanned = now
+}
 
 func (d *driver) startMover(routes []*routeState) *mover {
 	m := &mover{
@@ -180,18 +199,23 @@ func (m *mover) scan() error {
 			m.conns[existing.Cookie] = c
 		}
 		c.ExistingConn = existing
+		readable := false
 		m.withSocket(c, func(s takeover.Socket) error {
 			now, err := s.Progress()
-			if known && now != c.scanned {
-				c.busyScans++
-			}
-			c.scanned = now
-			if known || err != nil {
+			if err != nil {
 				return err
 			}
-			c.seen = now
+			readable = true
+			if known {
+				c.recordScan(now)
+				return nil
+			}
+			c.seen, c.scanned = now, now
 			return m.watch(c, s)
 		})
+		if !readable {
+			c.busyScans++ // it may be busy; if it was only closing, the next listing lacks it
+		}
 	}
 	for cookie, c := range m.conns {
 		if !open[cookie] {
@@ -233,7 +257,7 @@ func (m *mover) withSocket(c *oldConn, use func(takeover.Socket) error) {
 
 // leave lets all traffic of c pass to the application.
 func (m *mover) leave(c *oldConn) {
-	c.stage = left
+	c.stage, c.busyScans = left, 0
 	if m.watcher != nil {
 		m.watcher.Forget(c.Cookie)
 	}
@@ -280,7 +304,7 @@ func (m *mover) serve(ctx context.Context, deadline time.Time) {
 			return
 		case c == nil || c.stage == left:
 		case kind == takeover.Request:
-			c.stage, c.kind, c.heldAt = held, takeover.Silent, time.Now()
+			c.stage, c.kind, c.heldAt, c.busyScans = held, takeover.Silent, time.Now(), 0
 			c.holds++
 			deadline = earlier(deadline, c.heldAt.Add(settleTime))
 		default:
@@ -344,6 +368,9 @@ func (m *mover) takesPort() bool {
 // unless an intercept takes it from the application anyway.
 func (m *mover) move(c *oldConn, s takeover.Socket) error {
 	req, certain := m.watcher.Held(s, c.Cookie)
+	if req != nil {
+		m.pod.RecordHTTP(m.rules[0].Port)
+	}
 	matching := m.match(req)
 	diverted := req != nil && slices.ContainsFunc(matching, func(r forward.Rule) bool { return !r.Wiretap })
 	taken := diverted || m.takesPort()
@@ -362,12 +389,11 @@ func (m *mover) move(c *oldConn, s takeover.Socket) error {
 	return nil
 }
 
-// match returns the rules that select req. If req is nil, its head is unknown, and any may.
+// match returns the rules that are known to select req, which is nil if its head is unknown.
 func (m *mover) match(req *http1.Request) []forward.Rule {
-	if req == nil {
-		return m.rules
-	}
-	return slices.DeleteFunc(slices.Clone(m.rules), func(r forward.Rule) bool { return !r.Filter.Match(req) })
+	return slices.DeleteFunc(slices.Clone(m.rules), func(r forward.Rule) bool {
+		return r.Filter != nil && (req == nil || !r.Filter.Match(req))
+	})
 }
 
 // release lets a held request pass to the application. req is nil if its head is unknown.
@@ -418,27 +444,26 @@ func (m *mover) publish() {
 	}
 }
 
-// warn tells each owner about the stuck connections, once.
+// warn tells each owner about the connections that will not move. The messages name no pod and
+// no count, so that the owner sees each of them once.
 func (m *mover) warn() {
-	stuck, _ := m.split()
-	if len(stuck) == 0 {
-		return
-	}
-	var err error
-	for _, c := range stuck {
-		err = cmp.Or(err, c.err)
-	}
-	cause := "never idle"
-	if err != nil {
-		cause = "not movable: " + err.Error()
-	}
-	described := describeConns(stuck)
-	for i, r := range m.rules {
-		if !m.routes[i].warned.Swap(true) {
-			m.pod.Warn(r.Target, forward.Warning{
-				Message: fmt.Sprintf("the intercept does not get %s to port %d of pod %s (%s)", described, r.Port.Number, m.cfg.Pod.Name, cause),
-				Hint:    "to reset them, which interrupts their callers, start again with --existing kill",
-			})
+	for _, c := range m.conns {
+		for _, r := range m.rules {
+			switch {
+			case c.isOtherProtocol() && r.ReadsRequests():
+				m.pod.RecordUnreadable(r, forward.NotHTTP)
+			case !c.isStuck():
+			case c.err != nil:
+				m.pod.Warn(r.Target, forward.Warning{
+					Message: fmt.Sprintf("requests on some older connections to port %d cannot be checked, and go to the pod", r.Port.Number),
+					Hint:    "new connections are not affected; the cause: " + c.err.Error(),
+				})
+			case r.Catch == nil: // a stream has no further request to catch
+				m.pod.Warn(r.Target, forward.Warning{
+					Message: fmt.Sprintf("some older connections to port %d are streams, such as WebSockets, and stay with the pod", r.Port.Number),
+					Hint:    "if one of them is yours, reconnect",
+				})
+			}
 		}
 	}
 }

@@ -58,6 +58,9 @@ type Pod struct {
 	// spliced has a *connection key for each TCP connection that goes to the application whole.
 	// Its value is true if the connection is known not to be HTTP.
 	spliced sync.Map
+	// unreadable holds, by Port, NotHTTP or usesTLS until the port receives a request, and then "".
+	unreadable        sync.Map
+	unreadableChanged chan struct{}
 	// moving is held while a connection is taken from the application, which uses the listener.
 	moving sync.Mutex
 	// yielded is set once the next process owns the armed ports.
@@ -75,6 +78,7 @@ func (f *Forwarder) NewPod(pod *workload.Pod, backend steal.Backend, tunnels Tun
 		name: pod.Namespace + "/" + pod.Name, Backend: backend, Probes: probes.NewGuard(pod, backend), Routes: newRoutes(),
 		Logger: f.cfg.Logger.With("pod", pod.Namespace+"/"+pod.Name), metrics: f.metrics, tunnels: tunnels, refs: 1,
 		forwarder: f, probeSlots: make(chan struct{}, maxProbeSlots), overloadSeen: make(chan struct{}, 1),
+		unreadableChanged: make(chan struct{}, 1),
 	}
 }
 

@@ -47,6 +47,7 @@ type requestRouter struct {
 	// probe is set once the connection has turned out to be unreadable and a possible probe.
 	probe    atomic.Pointer[probes.Route]
 	legCount atomic.Uint32
+	isHTTP   sync.Once
 	// owner is the connection that is routed.
 	owner *connection
 }
@@ -87,6 +88,7 @@ func (c *connection) startTaps(ctx context.Context, taps []*httproute.Tap) (fini
 
 // Route implements httproute.Router.
 func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
+	r.isHTTP.Do(func() { r.pod.RecordHTTP(r.port()) })
 	rules, metrics := r.pod.Routes.rulesOf(r.port()), r.forwarder.metrics
 	d := httproute.Decision{To: rules.defaultDestination()}
 	if route := r.pod.Probes.RouteRequest(req, r.caller, r.dst); route != nil {
@@ -163,9 +165,9 @@ func (r *requestRouter) Observe(e httproute.Event) {
 	switch e {
 	case httproute.PassedTLS:
 		r.probe.Store(r.pod.Probes.RouteTLS(r.caller, r.dst))
-		r.observeSpliced("TLS connections")
+		r.observeSpliced(usesTLS)
 	case httproute.PassedOther:
-		r.observeSpliced("connections that are not HTTP")
+		r.observeSpliced(NotHTTP)
 	case httproute.PassedLong:
 		r.observeUnread(fmt.Sprintf("requests with more than %d KiB of headers or %d fields", http1.MaxHead>>10, http1.MaxFields))
 	case httproute.PassedSlow:
@@ -173,13 +175,13 @@ func (r *requestRouter) Observe(e httproute.Event) {
 	}
 }
 
-func (r *requestRouter) observeSpliced(traffic string) {
+func (r *requestRouter) observeSpliced(cause string) {
 	rules := r.pod.Routes.rulesOf(r.port())
 	if rules.plain == nil && r.probe.Load() == nil {
 		r.pod.spliced.Store(r.owner, true)
 	}
 	for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
-		r.warnUnseen(rr, traffic)
+		r.pod.RecordUnreadable(rr.Rule, cause)
 	}
 }
 
@@ -187,19 +189,8 @@ func (r *requestRouter) observeUnread(traffic string) {
 	rules := r.pod.Routes.rulesOf(r.port())
 	for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
 		r.pod.missed.add(rr.Target, reasonHeadLimit, false, 1)
-		r.warnUnseen(rr, traffic)
+		r.pod.Warn(rr.Target, Warning{Message: fmt.Sprintf("port %d receives %s, which cannot be checked and go to the pod", r.dst.Port(), traffic)})
 	}
-}
-
-func (r *requestRouter) warnUnseen(rr *ruleRoute, traffic string) {
-	if rr.Catch != nil {
-		r.pod.Warn(rr.Target, Warning{Message: fmt.Sprintf("port %v receives %s, which cannot be caught", r.port(), traffic)})
-		return
-	}
-	r.pod.Warn(rr.Target, Warning{
-		Message: fmt.Sprintf("port %v receives %s, which the filter cannot see; they pass through", r.port(), traffic),
-		Hint:    "remove the filter to get whole connections",
-	})
 }
 
 // A leg carries some of a caller's requests to one client. Its far end is served like a

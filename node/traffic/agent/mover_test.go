@@ -1,0 +1,34 @@
+//go:build linux
+
+package agent
+
+import (
+	"testing"
+
+	"trivet/node/traffic/takeover"
+)
+
+func TestOnlyLastingTrafficIsReported(t *testing.T) {
+	// Each letter is a listing that found data from the caller, the server, both or neither.
+	for scans, want := range map[string]struct{ stuck, otherProtocol bool }{
+		"cs....":   {},
+		"cs.cs.cs": {},
+		"cb.":      {},
+		"sss...":   {stuck: true},
+		"b..b":     {otherProtocol: true},
+	} {
+		c, now := &oldConn{kind: takeover.Opaque}, takeover.Progress{}
+		for _, scan := range scans {
+			if scan == 'c' || scan == 'b' {
+				now.Received++
+			}
+			if scan == 's' || scan == 'b' {
+				now.Sent++
+			}
+			c.recordScan(now)
+		}
+		if c.isStuck() != want.stuck || c.isOtherProtocol() != want.otherProtocol {
+			t.Errorf("%s: stuck %v, other protocol %v; want %+v", scans, c.isStuck(), c.isOtherProtocol(), want)
+		}
+	}
+}
