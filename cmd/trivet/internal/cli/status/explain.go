@@ -49,7 +49,7 @@ func (o *explainOptions) run(ctx context.Context, a *cli.App) error {
 			return err
 		}
 		keyed := *req
-		keyed.Fields = []http1.Field{{Name: []byte("baggage"), Value: []byte(httpfilter.BaggageMember + "=" + key)}}
+		keyed.Fields = []http1.Field{{Name: []byte("baggage"), Value: []byte(httpfilter.KeyName + "=" + key)}}
 		requests = []namedRequest{{"a request with your key (" + key + ")", &keyed}, {"a request without your key", req}}
 	}
 	view := explain(list, requests)
