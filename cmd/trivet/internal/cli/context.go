@@ -31,16 +31,16 @@ var (
 
 	// commandRoles also applies to subcommands. The default is readerRoles.
 	commandRoles = map[string][]client.Role{
-		"debug":            debugRoles,
-		"intercept": developerRoles,
-		"stop": developerRoles,
-		"sql": rowRoles,
-		"module watch":     rowRoles,
-		"connect":          developerRoles,
-		"catch":            developerRoles,
-		"run":              developerRoles,
-		"profile":          rowRoles,
-		"top":              rowRoles,
+		"debug":        debugRoles,
+		"intercept":    developerRoles,
+		"stop":         developerRoles,
+		"sql":          rowRoles,
+		"module watch": rowRoles,
+		"connect":      developerRoles,
+		"catch":        developerRoles,
+		"run":          developerRoles,
+		"profile":      rowRoles,
+		"top":          rowRoles,
 	}
 )
 

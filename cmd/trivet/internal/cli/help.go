@@ -30,15 +30,12 @@ const maxUngroupedFlags = 12
 // flagSections groups the flags of every command that has many, which works because a
 // name has one meaning. Unlisted flags come first.
 var flagSections = []section{
-	{"Request Flags:", "header route method key wiretap log-rate no-capture"},
-	{"Intercept Flags:", "intercept-name address hold existing replace probe-user-agent"},
-	{"Environment and Volume Flags:", "container env env-file env-format env-include env-exclude allow-env mount volume skip-volume"},
-	{"Network Flags:", "network also-proxy never-proxy route attach"},
-	{"Project Flags:", "project no-project"},
-	{"Rollout Flags:", "on waves bake max-failed max-unavailable skip-preflight wait"},
+	{"Intercept Flags:", "route method key wiretap replace to no-capture"},
+	{"Environment and Volume Flags:", "container env env-file mount volume"},
+	{"Network Flags:", "network also-proxy never-proxy via"},
+	{"Rollout Flags:", "on waves bake max-failed skip-preflight wait"},
 	{"Build Flags:", "define include source-only"},
-	{"Manifest Flags:", "manifest program target map struct interval param map-size privileged"},
-	{"Output Flags:", "columns raw by every top html pprof folded"},
+	{"Manifest Flags:", "manifest program target map interval param map-size privileged"},
 }
 
 // helpTemplate puts the examples and the commands or common flags before the description.

@@ -28,7 +28,8 @@ func (a *App) Scope(text string) string {
 		hasAny := func(flags ...string) bool {
 			return slices.ContainsFunc(words, func(w string) bool { return slices.Contains(flags, w) })
 		}
-		isNamespaced := slices.Contains(namespacedCommands, command)
+		namesWorkload := command == "status" && len(words) > 2
+		isNamespaced := namesWorkload || slices.Contains(namespacedCommands, command)
 		if !isNamespaced && !slices.Contains(clusterCommands, command) {
 			return line
 		}

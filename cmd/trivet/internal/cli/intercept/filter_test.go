@@ -1,6 +1,7 @@
 package intercept
 
 import (
+	"os"
 	"strings"
 	"testing"
 

@@ -19,6 +19,7 @@ import (
 	"trivet/local/files"
 	"trivet/local/network"
 	"trivet/local/session"
+	"trivet/local/session/localapi"
 )
 
 const (
@@ -41,6 +42,8 @@ type follower struct {
 	addAddress func(context.Context, netip.Addr) error
 	// ignoresSidecars is set by --never-proxy localhost.
 	ignoresSidecars bool
+	// stateDir is set if the commands' localhost is this machine's.
+	stateDir string
 
 	mu        sync.Mutex // guards local and the following
 	uid, name string
@@ -155,6 +158,7 @@ func (f *follower) addPorts(ctx context.Context, ports []client.SidecarPort) str
 			failed, cause = append(failed, name), err
 		} else {
 			added = append(added, name)
+			f.markForward(p)
 		}
 	}
 	if cause != nil {
@@ -165,4 +169,20 @@ func (f *follower) addPorts(ctx context.Context, ports []client.SidecarPort) str
 		return ""
 	}
 	return "localhost leads to the pod's other containers on port " + strings.Join(added, ", ")
+}
+
+// leadsToPod reports whether a TCP address of the commands' localhost belongs to another container of the pod.
+func (f *follower) leadsToPod(address string) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.ContainsFunc(f.ports, func(p client.SidecarPort) bool {
+		return p.Network == "tcp" && strings.HasSuffix(address, fmt.Sprint(":", p.Number))
+	})
+}
+
+// markForward keeps a replay to this machine's localhost from reaching the pod through p.
+func (f *follower) markForward(p client.SidecarPort) {
+	if f.stateDir != "" && p.Network == "tcp" {
+		f.rt.Defer(localapi.MarkForward(f.stateDir, p.Number))
+	}
 }

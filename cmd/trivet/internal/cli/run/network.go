@@ -83,7 +83,7 @@ func (o *proxyOptions) listClusterNames(ctx context.Context, a *cli.App, pool *c
 	ctx, cancel := a.Timeout(ctx)
 	defer cancel()
 	var services client.Hosts
-	_ = pool.WatchHosts(ctx, pod.Network().Namespace, nil, func(h client.Hosts) {
+	_ = pool.WatchHosts(ctx, pod.Network().Namespace, func(h client.Hosts) {
 		services = h
 		cancel()
 	})

@@ -13,13 +13,13 @@ import (
 
 // serveReplays lets "trivet replay" reach the session's programs, whose ports may not be on this
 // machine's localhost: they may be privileged, in a container, or in use by another session.
-func (r *runner) serveReplays(ctx context.Context, rt *intercept.Runtime) {
-	if err := r.tryServeReplays(ctx, rt); err != nil && ctx.Err() == nil {
+func (r *runner) serveReplays(ctx context.Context, rt *intercept.Runtime, f *follower) {
+	if err := r.tryServeReplays(ctx, rt, f); err != nil && ctx.Err() == nil {
 		rt.Warn(fmt.Errorf("a replay will not find this session, and needs --to: %w", err))
 	}
 }
 
-func (r *runner) tryServeReplays(ctx context.Context, rt *intercept.Runtime) error {
+func (r *runner) tryServeReplays(ctx context.Context, rt *intercept.Runtime, f *follower) error {
 	c, err := r.app.Context()
 	if err != nil {
 		return err
@@ -43,7 +43,13 @@ func (r *runner) tryServeReplays(ctx context.Context, rt *intercept.Runtime) err
 	if r.docker.enabled {
 		dial = r.docker.dial
 	}
-	stop, err := inspector.ServeSession(dir, destinations, dial, rt.Warn)
+	dialOwnProgram := func(ctx context.Context, network, address string) (net.Conn, error) {
+		if f.leadsToPod(address) { // which would repeat the request's side effects
+			return nil, fmt.Errorf("in the session, %s leads to another container of the pod", address)
+		}
+		return dial(ctx, network, address)
+	}
+	stop, err := inspector.ServeSession(dir, destinations, dialOwnProgram, rt.Warn)
 	if err == nil {
 		rt.Defer(stop)
 	}

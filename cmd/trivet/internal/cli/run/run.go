@@ -179,7 +179,6 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	}
 	rt.Origin.NamesOnly = r.usesHosts()
 
-	r.serveReplays(ctx, rt)
 	f.local, setup.Env, setup.Refresh = local, local.Environment(), f.refresh
 	rt.Summary = append(rt.Summary, local.Notice())
 	router.AddEnvironment(setup.Env.Defaults)
@@ -211,7 +210,11 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	if err != nil {
 		rt.Warn(network.Explain(err, "localhost does not lead to the pod's other containers yet"))
 	}
+	if !r.docker.enabled && !r.usesSandbox() {
+		f.stateDir, _ = r.app.StateDir() // without one, there is nothing to replay
+	}
 	rt.Summary = append(rt.Summary, f.addPorts(ctx, ports))
+	r.serveReplays(ctx, rt, f)
 	f.run(ctx)
 	return setup, nil
 }
