@@ -228,5 +228,5 @@ func (p *localPort) explain(err error) *errs.Error {
 		place = "that socket"
 	}
 	return errs.New(codes.FailedPrecondition, ReasonNoListener, "nothing is listening on %s", p.addresses[0]).
-		WithHint("start your local process on %s, or name its host with --address", place)
+		WithHint("start your local process on %s, or name its host with --to", place)
 }

@@ -11,13 +11,13 @@ func TestCompletion(t *testing.T) {
 	fx := clitest.New(t, 2, commands...)
 	clitest.Populate(fx)
 	for line, want := range map[string]string{
-		"catch w":                     "web",
-		"list z":                      "",
-		"intercept w":                 "web",
-		"context use shop":            "shop shop-operator",
-		"admin server transfer --to ": "s1 s2",
-		"status --output j":           "json jsonl",
-		"admin set nodes/e":           "nodes/expire-after",
+		"catch w":                "web",
+		"list z":                 "",
+		"intercept w":            "web",
+		"context use shop":       "shop shop-operator",
+		"admin server transfer ": "s1 s2",
+		"status --output j":      "json jsonl",
+		"admin set nodes/e":      "nodes/expire-after",
 	} {
 		out, _, code := fx.Run(append([]string{"__complete"}, strings.Split(line, " ")...)...)
 		lines := strings.Fields(out)

@@ -98,7 +98,7 @@ func (r *run) makesLeader(s *server) action {
 		if leads, err := s.Metric(ctx, "trivet_raft_is_leader"); err != nil || leads == 1 {
 			return err
 		}
-		out := r.query(ctx, "admin", "server", "transfer", "--to", s.Name)
+		out := r.query(ctx, "admin", "server", "transfer", s.Name)
 		if out.code != 0 {
 			return errors.New(out.String())
 		}

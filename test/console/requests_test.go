@@ -300,7 +300,7 @@ func (b inspection) checkOtherProcesses() {
 		[]string{"run", "--name", "sandbox", "--network", "namespace"}, target,
 		[]string{"--", "/usr/bin/python3", "-c", fmt.Sprintf(sandboxServer, b.shop.port)})})
 	detached := harness.JSON[struct{ Pid int }](b.t, b.cluster.Trivet(b.t, harness.ClientContext,
-		append([]string{"intercept", "--name", "tap", "--wiretap", "--detach", "-o", "json", "--address", "unix:" + b.shop.socket}, target...)...))
+		append([]string{"intercept", "--name", "tap", "--wiretap", "--detach", "-o", "json", "--to", "unix:" + b.shop.socket}, target...)...))
 	stopDetached := sync.OnceFunc(func() { _ = syscall.Kill(detached.Pid, syscall.SIGTERM) })
 	defer stopDetached()
 	private := b.startIntercept("private", "--no-capture", "--header", "x-dev=bo")

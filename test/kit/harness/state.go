@@ -153,7 +153,7 @@ func (c *Cluster) MakeLeader(t testing.TB, server int) {
 		if leader == server {
 			return nil
 		}
-		r := c.Trivet(t, OperatorContext, "admin", "server", "transfer", "--to", c.Dev.Servers[server].Name)
+		r := c.Trivet(t, OperatorContext, "admin", "server", "transfer", c.Dev.Servers[server].Name)
 		return fmt.Errorf("leader is %s; transfer: exit %d, %s", c.Dev.Servers[leader].Name, r.Code, r.Err)
 	})
 }

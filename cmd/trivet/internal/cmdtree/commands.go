@@ -23,7 +23,6 @@ var Commands = append([]cli.Factory{
 	debug.NewCommand,
 	doctor.NewCommand,
 	intercept.NewCommand,
-
 	login.NewCommand,
 	module.NewCommand,
 	module.NewSQLCommand,

@@ -15,7 +15,7 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Long: `Manage access, settings, nodes, servers and backups.
 
 Changes require the operator role. Most lists also accept the viewer role.`,
-		SuggestFor: []string{"operator", "ca", "identity", "policy", "token", "config", "snapshot", "backup"},
+		SuggestFor: []string{"operator"},
 	})
 	snapshot := cli.Group(&cobra.Command{Use: "snapshot", Short: "Back up and restore the cluster state", SuggestFor: []string{"backup", "restore"}})
 	snapshot.AddCommand(newSnapshotSaveCmd(a), newSnapshotRestoreCmd(a))

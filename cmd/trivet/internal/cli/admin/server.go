@@ -53,12 +53,16 @@ type transferView struct {
 }
 
 func newTransferCmd(a *cli.App) *cobra.Command {
-	var to string
-	cmd := &cobra.Command{
-		Use:   "transfer",
-		Short: "Transfer leadership to another server",
-		Args:  cli.NoArgs,
+	return &cobra.Command{
+		Use:               "transfer [SERVER]",
+		Short:             "Transfer leadership to another server",
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteServers()),
 		RunE: a.WithAPI(func(q cli.Request) error {
+			var to string // the leader chooses
+			if len(q.Args) > 0 {
+				to = q.Args[0]
+			}
 			r, err := q.API.TransferLeadership(q.Ctx, &operatorv1.TransferLeadershipRequest{To: to})
 			if err != nil {
 				return err
@@ -74,9 +78,6 @@ func newTransferCmd(a *cli.App) *cobra.Command {
 			})
 		}),
 	}
-	cmd.Flags().StringVar(&to, "to", "", "Name or ID of the target `server` (default: chosen by the leader)")
-	cli.CompleteFlag(cmd, "to", a.CompleteServers())
-	return cmd
 }
 
 // membershipTimeout is long because a new server must catch up before it becomes a

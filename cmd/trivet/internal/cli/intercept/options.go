@@ -3,6 +3,7 @@ package intercept
 import (
 	"cmp"
 	"fmt"
+	"net"
 	"strconv"
 	"strings"
 	"time"
@@ -74,7 +75,7 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 
 func (t *target) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVarP(&t.ports, "port", "p", nil, "Receive your requests to the workload at the port `LOCAL[:REMOTE]` (repeatable)")
-	f.StringVar(&t.address, "address", "", "Forward to this `host`, or to unix:PATH (default: 127.0.0.1 or ::1)")
+	f.StringVar(&t.address, "to", "", "Send requests to this `address` instead of localhost: a host, or unix:PATH")
 	t.filter.addFlags(f)
 	f.DurationVar(&t.lease, "for", 0, "Remove the intercept after this duration")
 	f.BoolVar(&t.force, "force", false, "Replace a conflicting intercept whose owner is disconnected")
@@ -108,6 +109,9 @@ func (t *target) buildSpec(job Job) (client.InterceptSpec, error) {
 		Force: t.force, Lease: t.lease, Replace: t.replace,
 		LocalHost: t.address, Hold: hold, Starting: job.runsCommands(), Dial: job.Dial,
 	}
+	if _, port, err := net.SplitHostPort(t.address); err == nil && !strings.HasPrefix(t.address, "unix:") {
+		return spec, render.Usagef("--to %s has a port", t.address).WithHint("name only the host, and add -p %s", port)
+	}
 	if strings.HasPrefix(t.address, "[") {
 		spec.LocalHost = strings.Trim(t.address, "[]")
 	}
@@ -125,7 +129,7 @@ func (t *target) buildSpec(job Job) (client.InterceptSpec, error) {
 		return spec, render.Usagef("--port is required").WithHint("specify the port that your process listens on, for example --port 8080")
 	case t.lease > 0 || t.address != "" || t.filter.all || spec.Wiretap:
 		// Without a port there is no intercept, and these flags would be ignored.
-		return spec, render.Usagef("--port is required with --all, --wiretap, --for or --address").
+		return spec, render.Usagef("--port is required with --all, --wiretap, --for or --to").
 			WithHint("add the port that the command listens on, or omit those flags to intercept nothing")
 	}
 	return spec, nil

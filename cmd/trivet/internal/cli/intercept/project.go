@@ -305,7 +305,7 @@ func checkValue(flag, value string) (err error) {
 	return err
 }
 
-// isLoopback reports whether the value of --address stays on the loopback interface.
+// isLoopback reports whether the value of --to stays on the loopback interface.
 func isLoopback(address string) bool {
 	ip, _ := netip.ParseAddr(strings.Trim(address, "[]"))
 	return address == "" || address == "localhost" || ip.IsLoopback()

@@ -33,7 +33,7 @@ func listSensitive(file *project.File, root *cobra.Command) []string {
 		case "also-proxy":
 			return mayHavePort(value)
 		}
-		return flag == "address" && !isLoopback(value)
+		return flag == "to" && !isLoopback(value)
 	})
 }
 

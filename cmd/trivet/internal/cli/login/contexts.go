@@ -76,8 +76,9 @@ func isSame(a, b client.Context) bool {
 // NewContextCommand returns the "trivet context" command.
 func NewContextCommand(a *cli.App) *cobra.Command {
 	context := cli.Group(&cobra.Command{
-		Use:   "context",
-		Short: "Manage cluster contexts",
+		Use:        "context",
+		Short:      "Manage cluster contexts",
+		SuggestFor: []string{"config", "ctx"},
 		Long: `Manage cluster contexts.
 
 A context names a cluster's servers, your credentials and a default namespace.

@@ -3,6 +3,7 @@ package run
 import (
 	"context"
 	"fmt"
+	"net"
 
 	"trivet/client/capture"
 	"trivet/cmd/trivet/internal/cli/intercept"

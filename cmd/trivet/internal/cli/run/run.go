@@ -71,7 +71,7 @@ workload and flags that you omit.`,
   trivet run checkout -p 8080 -H 'x-dev: me' --detach
   trivet run checkout -p 8080 --docker -- -v ./src:/app/src checkout:dev`,
 		Annotations: map[string]string{"common": "port all header env detach docker"},
-		SuggestFor:  []string{"start", "project"},
+		SuggestFor:  []string{"start", "shell", "env", "project"},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			job, err := intercept.ParseJob(cmd, args)
 			if err != nil {

@@ -91,7 +91,7 @@ without.`,
   # Explain why a request does not reach your program
   trivet status checkout
   trivet status checkout -H 'x-dev: me' --route 'POST /order'`,
-		SuggestFor: []string{"why", "explain", "sessions", "ps", "whoami"},
+		SuggestFor: []string{"why", "explain", "sessions", "ps", "whoami", "auth", "cluster-info"},
 		Args:       cli.OptionalWorkload(&o.workload),
 
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),

@@ -34,6 +34,7 @@ has a button that prints a new link.`,
 		Example: `  trivet ui
   trivet ui workloads/shop/checkout
   trivet ui --no-open --port 7500   # for ssh -L 7500:127.0.0.1:7500`,
+		SuggestFor:        []string{"console", "dashboard", "web"},
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: cli.CompleteValues(mainPages...),
 		RunE: func(cmd *cobra.Command, args []string) error {
