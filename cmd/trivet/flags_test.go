@@ -25,7 +25,6 @@ var sharedFlags = map[string]string{
 	"header":     "a header of the requests in question",
 	"method":     "the method of the requests in question",
 	"route":      "the path of the requests in question",
-	"key":        "the baggage key of the requests in question",
 	"key-file":   "a file with one half of a signing key",
 	"name":       "the name of an identity",
 	"namespaces": "the namespaces that a rule covers",
@@ -35,9 +34,7 @@ var sharedFlags = map[string]string{
 	"to":         "the server that receives something",
 	"token":      "an enrollment token",
 	"ttl":        "the lifetime of the issued credential",
-	"workload":   "the workload to act on",
-
-	"grace-period": "the time to finish before trivet ends something by force",
+	"save":       "the file that receives the result",
 }
 
 // visitCommands calls fn for cmd and the commands below it that help lists.

@@ -43,7 +43,7 @@ func TestWrongGuessesNameTheFix(t *testing.T) {
 		"logs":                              "trivet debug logs",
 		"get pods":                          "trivet list",
 		"workload ls":                       "trivet list",
-		"catch api":                         "trivet catch",
+		"requests catch api":                "trivet catch",
 		"port-forward api 80":               "trivet connect",
 		"leave api":                         "trivet stop",
 		"policy list":                       "trivet admin policy list",

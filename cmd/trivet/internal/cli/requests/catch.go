@@ -88,7 +88,7 @@ the permission "copy".`,
 	f.StringArrayVarP(&o.spec.Ports, "port", "p", nil, "The workload's port, by name or number; of `LOCAL[:REMOTE]`, the last part counts (repeatable; default: its HTTP port)")
 	f.StringSliceVar(&o.spec.Statuses, "status", nil, "Catch requests with one of these `statuses`, such as 5xx, 502,503 or UNAVAILABLE (default failed)")
 	f.DurationVar(&o.spec.SlowerThan, "slower-than", 0, "Catch only requests that take longer than this; without --status, any status matches")
-	f.IntVar(&o.spec.Limit, "count", 1, "Exit after this many requests, or never if 0")
+	f.IntVar(&o.spec.Limit, "count", 1, "Exit after `n` requests, or never if 0")
 	f.DurationVar(&o.duration, "for", 0, "Stop waiting after this time")
 	o.filter.AddFlags(f)
 	cli.AddRouteFlag(cmd, &o.route)
