@@ -94,7 +94,7 @@ func (s *Session) checkNodes(previous map[string]outage) nodeStatus {
 			continue
 		}
 		status.err = errs.New(codes.Unavailable, ReasonNodeUnreachable, "no tunnel to node %s: %v", name, cmp.Or(nodes[name].Err(), errStillConnecting)).
-			WithHint("traffic on that node goes to the application; check trivet admin node list and the --via setting")
+			WithHint("traffic on that node goes to the application; check the node with 'trivet admin node list', or change --via")
 		if time.Since(o.since) < status.grace {
 			status.connecting = changed
 		} else if !o.reported {

@@ -24,8 +24,11 @@ var (
 	quoted    = regexp.MustCompile(`'[^']*'|"[^"]*"`)
 	flagWord  = regexp.MustCompile(`^--?([a-zA-Z][a-z-]*)`)
 	// mention matches what may be a command line in a message, a template or a comment.
-	mention = regexp.MustCompile("(?:^|[\\s'\"`>])(trivet [a-z](?:[^'\"`<\\\\\n;,|&)]|,\\S)*)")
+	mention = regexp.MustCompile("(?:^|[\\s'\"`>])(trivet [a-z](?:[^'\"`<\\\\\n;,|&)#]|,\\S)*)")
 )
+
+// nounPhrases only look like commands.
+var nounPhrases = []string{"trivet bundle", "trivet module bundle", "trivet workloads"}
 
 // Users copy commands from hints, help, the console, the chart's notes and the documentation, so
 // every command and flag in them must exist.
@@ -46,7 +49,7 @@ func TestSuggestedCommandsExist(t *testing.T) {
 			lines = commandLines(text)
 		} else {
 			for _, m := range mention.FindAllStringSubmatch(text, -1) {
-				if commandWords[strings.Fields(m[1])[1]] {
+				if commandWords[strings.Fields(m[1])[1]] && !slices.Contains(nounPhrases, strings.TrimSpace(m[1])) {
 					lines = append(lines, m[1])
 				}
 			}

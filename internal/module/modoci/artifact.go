@@ -110,7 +110,7 @@ func (g *Gadget) read(ctx context.Context, source content.Fetcher, manifests []o
 	case g.Metadata != nil:
 		return errs.Errorf(codes.InvalidArgument, "the gadget has no eBPF program; its rows come from code in Inspektor Gadget itself")
 	}
-	return errs.Errorf(codes.InvalidArgument, "the image is neither a trivet module nor an index of gadgets for amd64 or arm64").
+	return errs.Errorf(codes.InvalidArgument, "the image is neither a module nor an index of gadgets for amd64 or arm64").
 		WithHint("publish a module with `trivet module push MODULE REFERENCE`")
 }
 

@@ -34,7 +34,7 @@ func unknownCommand(parent *cobra.Command, args []string) error {
 	err := render.Usagef("unknown command %q for %q", args[0], parent.CommandPath())
 	var suggestions []string
 	for _, cmd := range similarCommands(parent, args[0]) {
-		// "trivet policy list" means "trivet admin policy list".
+		// "policy list" means "admin policy list".
 		if sub, _, err := cmd.Find(args[1:]); err == nil {
 			cmd = sub
 		}
