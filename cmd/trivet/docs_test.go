@@ -115,7 +115,7 @@ func findUnknown(root *cobra.Command, words []string) string {
 	cmd := root
 	for i, word := range words {
 		switch {
-		case word == "--" || strings.HasPrefix(word, ">") || strings.HasPrefix(word, "<"):
+		case word == "--" || word == "|" || word == "&&" || strings.HasPrefix(word, ">") || strings.HasPrefix(word, "<"):
 			return ""
 		case strings.HasPrefix(word, "-"):
 			m := flagWord.FindStringSubmatch(word)

@@ -100,8 +100,8 @@ func checkFilterCommands(t *testing.T, c *harness.Cluster) {
 		create + " --header x-dev=^an":  `:ann" of client`,
 		create + " --header x-dev=a(":   "at position 2",
 		create + " --key eve --replace": "needs --all",
-		"list": "key=bob, method=GET",
-		why + " -H baggage=trivet=bob": "goes to intercept bob",
+		"list":                          "key=bob, method=GET",
+		why + " -H baggage=trivet=bob":  "goes to intercept bob",
 		why + " --header x-dev=al":      `needs x-dev=ann, but the value is "al"`,
 	} {
 		r := c.Trivet(t, harness.ClientContext, strings.Fields(command)...)

@@ -24,7 +24,8 @@ func (p *Pod) RecordUnreadable(r Rule, cause string) {
 	if !known {
 		p.signalUnreadable()
 	}
-	switch port := r.Port.Number; {
+	port := r.Port.Number
+	switch {
 	case first == "" && cause == usesTLS:
 		p.Warn(r.Target, Warning{Message: fmt.Sprintf("port %d also receives TLS connections, whose requests cannot be read and go to the pod", port)})
 	case first == "":

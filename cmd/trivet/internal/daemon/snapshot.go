@@ -68,7 +68,8 @@ func inspectSnapshot(a *cli.App, path, save string) error {
 	if err != nil {
 		return errs.Errorf(codes.DataLoss, "%s: %w", path, err).WithHint("use another snapshot")
 	}
-	switch content := io.NewSectionReader(f, 0, math.MaxInt64); save {
+	content := io.NewSectionReader(f, 0, math.MaxInt64)
+	switch save {
 	case "":
 		err = printSnapshot(a, s.Meta)
 	case "-":

@@ -25,7 +25,7 @@ func TestExplainRoute(t *testing.T) {
 	for _, rule := range explainRoute(80, []*operatorv1.Intercept{
 		{Name: "tap", Disposition: "ACTIVE", Wiretap: true},
 		{Name: "path", Disposition: "ACTIVE", PathFilters: []string{"/api/*"}},
-		{Name: "away", Disposition: "ACTIVE", OwnerState: "AWAY", HeaderFilters: map[string]string{"x": "1"}},
+		{Name: "away", Disposition: "ACTIVE", OwnerState: "AWAY", HeaderFilters: map[string]string{":key": "a", "x": "1"}},
 		{Name: "key", Disposition: "ACTIVE", HeaderFilters: map[string]string{":key": "a"}},
 	}, newRequest(t, "GET /api/{id}", "x: 1", "baggage: trivet=a")).Rules {
 		got = append(got, rule.Intercept+" "+rule.Result)
