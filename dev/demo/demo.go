@@ -27,11 +27,11 @@ import (
 
 type demo struct {
 	*terminal
-	// local is the intercept with the user's copy of inventory, which listens on localAddr.
-	local     *job
+	// localAddr is where the user's copy of inventory listens.
 	localAddr string
-	// caught is the ID of the request that has failed.
-	caught string
+	// interceptJob sends the requests that carry key to that copy.
+	interceptJob *job
+	key          string
 }
 
 // Run runs the demo with its files in dir, and leaves no process behind. program is how the
@@ -67,7 +67,7 @@ func (d *demo) tell(ctx context.Context, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	for _, step := range []func(context.Context) error{d.find, d.catch, d.intercept, d.killLeader, d.replay, d.leave} {
+	for _, step := range []func(context.Context) error{d.find, d.catch, d.replay, d.intercept, d.killLeader, d.leave} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -93,28 +93,44 @@ func (d *demo) find(ctx context.Context) error {
 
 func (d *demo) catch(ctx context.Context) error {
 	d.say("Catch the next request that fails in inventory.")
-	err := d.run(ctx, "catch inventory --status 5xx", `(?s)quantity: +12.*trivet replay (\S+)`)
-	d.caught = d.submatch
-	return err
+	return d.run(ctx, "catch inventory --status 5xx", `quantity: +12`)
 }
 
-func (d *demo) intercept(ctx context.Context) error {
-	d.say("Run your own copy of inventory. It gets only the requests with your header.")
+// replay starts the user's copy without "trivet run", which would ask for an administrator's
+// password on a machine that forbids user namespaces.
+func (d *demo) replay(ctx context.Context) error {
+	d.say("Start your own copy of inventory, where a debugger could be waiting, and replay the request to it.")
 	addrs, err := launch.FreeAddrs(1)
 	if err != nil {
 		return err
 	}
 	d.localAddr = addrs[0]
-	_, port, _ := net.SplitHostPort(d.localAddr)
-	command := fmt.Sprintf("intercept inventory -p %s -H x-dev=me -- trivet sample inventory --listen %s", port, d.localAddr)
-	d.local, err = d.start(ctx, command)
+	program, err := d.start(ctx, "sample inventory --listen "+d.localAddr)
 	if err != nil {
 		return err
 	}
-	if err := d.follow(d.local, `inventory is listening`); err != nil {
+	if err := d.follow(program, `inventory is listening`); err != nil {
 		return err
 	}
-	d.say("Order from frontend, two hops away, with and without the header.")
+	if err := d.run(ctx, "replay --to "+d.localAddr, `now 500`); err != nil {
+		return err
+	}
+	d.say("Your copy's output has the line with the bug: there is no box for a dozen.")
+	return d.follow(program, `panic at inventory\.go:\d+: .*index out of range`)
+}
+
+func (d *demo) intercept(ctx context.Context) (err error) {
+	d.say("Give your copy live requests. It gets only those that carry your key.")
+	_, port, _ := net.SplitHostPort(d.localAddr)
+	d.interceptJob, err = d.start(ctx, "intercept inventory -p "+port)
+	if err != nil {
+		return err
+	}
+	if err := d.follow(d.interceptJob, `is active: .* key=([^\s)]+)`); err != nil {
+		return err
+	}
+	d.key = d.submatch
+	d.say("Order from frontend, two hops away, with and without the key.")
 	return d.compareOrders(ctx)
 }
 
@@ -157,20 +173,11 @@ func (d *demo) findLeader(ctx context.Context) (int, error) {
 	}
 }
 
-func (d *demo) replay(ctx context.Context) error {
-	d.say("Replay the caught request to your copy, where a debugger could be waiting.")
-	if err := d.run(ctx, "replay "+d.caught, `now 500`); err != nil {
-		return err
-	}
-	d.say("Your copy's output has the line with the bug: there is no box for a dozen.")
-	return d.follow(d.local, `panic at inventory\.go:\d+: .*index out of range`)
-}
-
 func (d *demo) leave(ctx context.Context) error {
 	d.say("End the intercept. The cluster serves your requests again.")
-	d.printf("$ kill -INT %d\n", d.local.pid)
-	d.local.stop()
-	return d.order(ctx, "me", inCluster)
+	d.printf("$ kill -INT %d\n", d.interceptJob.pid)
+	d.interceptJob.stop()
+	return d.order(ctx, d.key, inCluster)
 }
 
 // The copies of inventory.
@@ -180,16 +187,16 @@ const (
 )
 
 func (d *demo) compareOrders(ctx context.Context) error {
-	return errors.Join(d.order(ctx, "me", onLaptop), d.order(ctx, "", inCluster))
+	return errors.Join(d.order(ctx, d.key, onLaptop), d.order(ctx, "", inCluster))
 }
 
-// order sends an order to frontend, with the header of developer unless that is empty, and
+// order sends an order to frontend, with key unless that is empty, and
 // checks which copy of inventory packs it. The machine may not have curl.
-func (d *demo) order(ctx context.Context, developer, want string) error {
-	label, header := "no header", http.Header{}
-	if developer != "" {
-		label = "x-dev: " + developer
-		header.Set("X-Dev", developer)
+func (d *demo) order(ctx context.Context, key, want string) error {
+	label, header := "no key", http.Header{}
+	if key != "" {
+		label = "your key"
+		header.Set("Baggage", "trivet="+key)
 	}
 	status, body, err := sample.Send(ctx, http.MethodPost, d.env.URLs[0]+"order", header, "item=tea&quantity=2")
 	if err != nil {

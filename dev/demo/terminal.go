@@ -30,7 +30,7 @@ const (
 
 // A terminal runs CLI commands and prints a transcript.
 type terminal struct {
-	// submatch is the text of the first group in the last pattern of run that had one.
+	// submatch is the text of the first group in the last pattern of follow that had one.
 	submatch string
 	out      io.Writer
 	env      *devenv.Env // nil until the cluster has started
@@ -101,9 +101,6 @@ func (t *terminal) repeat(ctx context.Context, line, want string, attempts int) 
 			continue
 		}
 		t.printf("%s", out)
-		if m := pattern.FindSubmatch(out); len(m) > 1 {
-			t.submatch = string(m[1])
-		}
 		if err != nil {
 			return fmt.Errorf("trivet %s: %w", line, err)
 		}
@@ -149,7 +146,11 @@ func (t *terminal) follow(j *job, want string) error {
 	for j.output.Scan() {
 		// Other lines are not progress: a job could repeat a warning forever.
 		fmt.Fprintln(t.out, j.output.Text())
-		if pattern.Match(j.output.Bytes()) {
+		m := pattern.FindStringSubmatch(j.output.Text())
+		if len(m) > 1 {
+			t.submatch = m[1]
+		}
+		if m != nil {
 			return nil
 		}
 	}

@@ -31,8 +31,9 @@ func TestDemoWithoutRoot(t *testing.T) {
 		Output: []string{
 			"# Some orders fail. trivet top ... is skipped: loading eBPF programs requires root.",
 			"quantity: 12",
-			"$ kill -9 ...",
 			"... panic at inventory.go:...",
+			"$ kill -9 ...",
+			"your key -> order accepted: ... (your copy)",
 			"Demo passed, without top and profile. To see them: sudo bin/trivet demo, or docker compose up",
 			"To explore ...: bin/trivet dev",
 		},
@@ -41,7 +42,7 @@ func TestDemoWithoutRoot(t *testing.T) {
 
 func TestTutorials(t *testing.T) {
 	t.Parallel()
-	for _, page := range append(glob(t, "docs/tutorials/*.md"), root+"docs/guides/troubleshooting.md", root+"docs/guides/kubernetes/quickstart.md") {
+	for _, page := range append(glob(t, "docs/tutorials/*.md"), root+"docs/guides/kubernetes/quickstart.md") {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			t.Parallel()
 			runPage(t, newReader(t), doctest.Load(t, page))

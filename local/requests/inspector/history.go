@@ -76,7 +76,7 @@ type Listing struct {
 	Matches []Summary
 }
 
-// List returns the requests that match a filter, as described in docs/guides/intercept/inspector.md.
+// List returns the requests that match every word of a filter, such as "POST 5xx -/healthz".
 func (h *History) List(ctx context.Context, filter string) (l Listing, _ error) {
 	files, err := h.archive.prune()
 	terms := strings.Fields(strings.ToLower(filter))
