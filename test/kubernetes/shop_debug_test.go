@@ -27,24 +27,26 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// loadRecipe returns the code block of the IDE guide that contains text.
-func loadRecipe(t *testing.T, text string) string {
+// loadRecipe returns the code block of a guide that contains text.
+func loadRecipe(t *testing.T, guide, text string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/guides/intercept/ide.md")
+	page, err := os.ReadFile("../../docs/guides/" + guide)
 	must(t, err)
 	for _, block := range regexp.MustCompile("(?s)```\\w+\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
 		if strings.Contains(block[1], text) {
 			return block[1]
 		}
 	}
-	t.Fatalf("the IDE guide has no block with %q", text)
+	t.Fatalf("%s has no block with %q", guide, text)
 	return ""
 }
 
 // startSession starts the guide's session for a service, in the directory of its project.
 func (s *shopTest) startSession(t *testing.T, service string) {
 	t.Helper()
-	s.run(t, service, strings.ReplaceAll(loadRecipe(t, "--detach"), "checkout", service))
+	command, _, _ := strings.Cut(strings.TrimPrefix(loadRecipe(t, "ide.md", "--detach"), "$ "), "\n")
+	// The shop's callers mark a developer's requests with a header of their own.
+	s.run(t, service, strings.ReplaceAll(command, "checkout", service)+" -H 'x-dev: alice'")
 	t.Cleanup(func() { s.run(t, service, "trivet stop") })
 }
 
@@ -72,7 +74,7 @@ func (s *shopTest) startDebugging(t *testing.T, debugger, service, source string
 	d.line = 1 + strings.Count(before, "\n")
 
 	var launch struct{ Configurations []map[string]any }
-	must(t, json.Unmarshal([]byte(strings.ReplaceAll(loadRecipe(t, `"configurations"`), "${workspaceFolder}", folder)), &launch))
+	must(t, json.Unmarshal([]byte(strings.ReplaceAll(loadRecipe(t, "ide.md", `"configurations"`), "${workspaceFolder}", folder)), &launch))
 	d.config = launch.Configurations[slices.IndexFunc(launch.Configurations, func(c map[string]any) bool { return c["type"] == debugger })]
 
 	var file struct {
@@ -81,7 +83,7 @@ func (s *shopTest) startDebugging(t *testing.T, debugger, service, source string
 			ProblemMatcher struct{ Background struct{ EndsPattern string } }
 		}
 	}
-	must(t, json.Unmarshal([]byte(loadRecipe(t, `"tasks"`)), &file))
+	must(t, json.Unmarshal([]byte(loadRecipe(t, "ide.md", `"tasks"`)), &file))
 	for _, task := range file.Tasks {
 		if task.Label == d.config["preLaunchTask"] {
 			// GOFLAGS could remove the paths that a breakpoint needs.
@@ -231,7 +233,7 @@ func (s *shopTest) testDebugpy(t *testing.T) {
 	d := s.startDebugging(t, "debugpy", "catalog", "app.py")
 	interpreter := fmt.Sprint(d.config["python"])
 	must(t, os.MkdirAll(filepath.Dir(interpreter), 0o755))
-	must(t, os.WriteFile(interpreter, []byte(loadRecipe(t, "#!/bin/sh")), 0o755))
+	must(t, os.WriteFile(interpreter, []byte(loadRecipe(t, "ide.md", "#!/bin/sh")), 0o755))
 	// The extension runs its adapter with the configuration's interpreter, and sets cwd.
 	d.config["cwd"] = filepath.Dir(d.file)
 	out, in := d.startPiped(t, "DEVELOPER=alice "+interpreter+" -m debugpy.adapter")
@@ -241,8 +243,16 @@ func (s *shopTest) testDebugpy(t *testing.T) {
 // testInspector speaks the protocol at https://chromedevtools.github.io/devtools-protocol/v8/.
 func (s *shopTest) testInspector(t *testing.T) {
 	d := s.startDebugging(t, "node", "cart", "server.js")
+	// Like VS Code, reach the program through NODE_OPTIONS, which trivet must pass on.
+	const address = "127.0.0.1:9229"
+	command := fmt.Sprint("DEVELOPER=alice NODE_OPTIONS=--inspect-brk=", address, " ", d.config["runtimeExecutable"])
+	args, _ := d.config["runtimeArgs"].([]any)
+	for _, arg := range append(args, d.config["program"]) {
+		command += fmt.Sprint(" ", arg)
+	}
+	s.start(t, d.service, command).await(t, "Debugger listening")
 	dial := cluster.Dialer(kubetest.Laptop)
-	list, err := get(t.Context(), &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}, "http://"+d.address("address")+"/json/list")
+	list, err := get(t.Context(), &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}, "http://"+address+"/json/list")
 	must(t, err)
 	var targets []struct{ WebSocketDebuggerURL string }
 	must(t, json.Unmarshal([]byte(list), &targets))
@@ -324,7 +334,10 @@ func (s *shopTest) testJDWP(t *testing.T) {
 }
 
 func (s *shopTest) testCI(t *testing.T) {
-	out, _ := s.run(t, "catalog", "export JOB_ID=17 DEVELOPER=alice-job\n"+loadRecipe(t, "JOB_ID"))
+	// The guide's script is for the sample shop of "trivet dev".
+	script := strings.NewReplacer("checkout", "catalog", "-m http.server 8080", "app.py", "frontend:8080/products", "catalog/order").
+		Replace(loadRecipe(t, "scripts.md", "JOB_ID"))
+	out, _ := s.run(t, "catalog", "export JOB_ID=17 DEVELOPER=alice-job\n"+script)
 	if !strings.Contains(out, "alice-job tea") {
 		t.Errorf("the job's build did not answer its request:\n%s", out)
 	}

@@ -25,7 +25,7 @@ func suggestRemedy(root fs.FS, err error) string {
 	case inContainer:
 		return "for namespaces, start this container with " + containerFlags + " (runArgs in devcontainer.json)"
 	case begins("proc/sys/kernel/apparmor_restrict_unprivileged_userns", "1"):
-		return "AppArmor restricts user namespaces; install the profile deploy/apparmor/trivet as described in docs/guides/intercept/run.md"
+		return "AppArmor restricts user namespaces; install the profile deploy/apparmor/trivet as described in docs/guides/run.md"
 	case strings.Contains(err.Error(), tunPath):
 		return tunPath + " must exist with mode 0666; a container needs " + containerFlags
 	}
