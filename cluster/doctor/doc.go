@@ -7,5 +7,5 @@
 // A diagnosis asks every member for its own checks and those reports, so it takes one
 // round trip however many nodes there are, and needs no quorum.
 //
-// docs/guides/operate/runbook.md lists the checks.
+// docs/guides/runbook.md lists the checks.
 package doctor

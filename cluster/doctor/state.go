@@ -133,7 +133,7 @@ func (f *facts) checkAuthority(out *findings) {
 	f.checkExpiry(cluster, "issuer", issuers[0].NotAfter, rotate)
 	for _, root := range parseCertificates(f.rootPEM) {
 		if issuers[0].CheckSignatureFrom(root) == nil {
-			f.checkExpiry(cluster, "root", root.NotAfter, "replace the root as described in docs/guides/operate/identity.md")
+			f.checkExpiry(cluster, "root", root.NotAfter, "replace the root; see \"A certificate expires\" in docs/guides/runbook.md")
 			return
 		}
 	}

@@ -41,7 +41,7 @@ func TestDemoWithoutRoot(t *testing.T) {
 
 func TestTutorials(t *testing.T) {
 	t.Parallel()
-	for _, page := range append(glob(t, "docs/tutorials/*.md"), root+"docs/guides/troubleshooting.md", root+"docs/guides/kubernetes/quickstart.md") {
+	for _, page := range append(glob(t, "docs/tutorials/*.md"), root+"docs/guides/troubleshooting.md", root+"docs/guides/install.md") {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			t.Parallel()
 			runPage(t, newReader(t), doctest.Load(t, page))

@@ -69,6 +69,9 @@ func (s *Session) Run(t testing.TB, b Block) {
 	}
 }
 
+// Output returns what the latest command in the terminal of b has printed so far.
+func (s *Session) Output(b Block) string { return s.terminals[b.terminal].process.Stderr() }
+
 // Interrupt presses Ctrl-C in the terminal of b.
 func (s *Session) Interrupt(t testing.TB, b Block) {
 	t.Helper()

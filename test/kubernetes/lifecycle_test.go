@@ -85,7 +85,8 @@ func (l *lifecycle) startIntercept(t *testing.T) {
 	awaitBody(t, l.url, "app")
 
 	narrate(t, "\nAlice has a kubeconfig and one RoleBinding. Her laptop reaches only the API server.")
-	l.runWithFilter(t)
+	l.debugRequest(t)
+	l.runWithKey(t)
 	narrate(t, "$ trivet intercept svc/checkout -p %s:80 --all", l.local.port)
 	l.intercept = l.alice.intercept(t, "checkout", "svc/checkout", "-p", l.local.port+":80")
 	must(t, checkBody(t.Context(), l.url, "laptop"))
@@ -174,8 +175,8 @@ func (l *lifecycle) rollWorkload(t *testing.T) {
 }
 
 func (l *lifecycle) deployModule(t *testing.T) {
-	narrate(t, "\nRecording program executions on every node.")
-	l.admin.runBlock(t, loadQuickStart(t, "observe"))
+	narrate(t, "\nRecording program executions on every node.\n$ trivet module deploy exec-snoop")
+	l.admin.mustTrivet(t, "module", "deploy", "exec-snoop")
 	l.shop.kubectl(t, "exec", "deployment/checkout", "--", "whoami")
 	const query = `SELECT command FROM "exec-snoop" WHERE command = 'whoami' LIMIT 1`
 	wait.For(t, timeout, "the module records a command", func() error {

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"testing"
 
@@ -21,7 +22,7 @@ import (
 // loadQuickStart returns the named block of the quick start.
 func loadQuickStart(t *testing.T, name string) doctest.Block {
 	t.Helper()
-	blocks := doctest.Load(t, "../../docs/guides/kubernetes/quickstart.md")
+	blocks := doctest.Load(t, "../../docs/guides/install.md")
 	blocks = slices.DeleteFunc(blocks, func(b doctest.Block) bool { return b.Kubernetes != name })
 	if len(blocks) != 1 {
 		t.Fatalf("the quick start has %d blocks named %s, want 1", len(blocks), name)
@@ -62,16 +63,32 @@ func grantAccess(t *testing.T) {
 	}).Run(t, loadQuickStart(t, "grant"))
 }
 
-func (l *lifecycle) runWithFilter(t *testing.T) {
+// debugRequest finds and catches a failing request, and replays it to alice's build.
+func (l *lifecycle) debugRequest(t *testing.T) {
 	script := fmt.Sprintf("#!/bin/sh\nexec %s -name alice\n", cluster.Sample())
 	must(t, os.WriteFile(filepath.Join(l.alice.home, "checkout"), []byte(script), 0o755))
+	stop := startLoad(t, l.url+"/total")
+	l.alice.runBlock(t, loadQuickStart(t, "find"))
+	stop()
+
+	b := loadQuickStart(t, "build")
+	s := l.alice.runBlock(t, b)
+	l.alice.runBlock(t, loadQuickStart(t, "replay"))
+	s.Interrupt(t, b)
+	narrate(t, "ok: the request that fails in the cluster succeeds in her build\n")
+}
+
+// runWithKey needs the build that debugRequest has written.
+func (l *lifecycle) runWithKey(t *testing.T) {
 	b := loadQuickStart(t, "run")
 	s := l.alice.runBlock(t, b)
+	// The block has checked that the output has this header.
+	baggage := regexp.MustCompile(`'baggage: ([^']*)'`).FindStringSubmatch(s.Output(b))[1]
 
 	req, err := http.NewRequestWithContext(harness.Deadline(t, timeout), http.MethodGet, l.url, nil)
 	must(t, err)
-	req.Header.Set("X-Dev", "alice")
-	wait.For(t, timeout, "a request with the header reaches the command", func() error {
+	req.Header.Set("Baggage", baggage)
+	wait.For(t, timeout, "a request with the key reaches the command", func() error {
 		resp, err := caller().Do(req)
 		if err != nil {
 			return err
@@ -84,5 +101,5 @@ func (l *lifecycle) runWithFilter(t *testing.T) {
 	})
 	must(t, checkBody(t.Context(), l.url, "app"))
 	s.Interrupt(t, b)
-	narrate(t, "ok: only requests with her header reach the laptop\n")
+	narrate(t, "ok: only requests with her key reach the laptop\n")
 }

@@ -20,7 +20,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// TestRecovery follows the procedures in docs/guides/kubernetes/install.md.
+// TestRecovery follows the procedures in docs/guides/upgrade.md and install.md.
 func TestRecovery(t *testing.T) {
 	needs.Proof(t)
 	setup(t)
@@ -100,7 +100,7 @@ func testTwoLostVolumes(t *testing.T) {
 		return nil
 	})
 
-	guide, err := os.ReadFile("../../docs/guides/kubernetes/install.md")
+	guide, err := os.ReadFile("../../docs/guides/upgrade.md")
 	must(t, err)
 	run(t, kubetest.Laptop, "sh", "-ec", regexp.MustCompile("survivor=[^`]*").FindString(string(guide)))
 	if got := awaitHealthy(t, admin); got <= epoch {
@@ -128,7 +128,7 @@ func testStolenServer(t *testing.T) {
 	admin.mustTrivet(t, "admin", "identity", "deny", "k8s:mallory")
 	stolen, err := cluster.IssuingCA(t.Context())
 	must(t, err)
-	guide, err := os.ReadFile("../../docs/guides/kubernetes/install.md")
+	guide, err := os.ReadFile("../../docs/guides/install.md")
 	must(t, err)
 	for line := range strings.Lines(regexp.MustCompile("trivet admin snapshot save stolen[^`]*").FindString(string(guide))) {
 		if args := strings.Fields(line); args[0] == "trivet" {

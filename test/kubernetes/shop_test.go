@@ -153,9 +153,10 @@ func (s *shopTest) exec(t *testing.T, project, script string) *exec.Cmd {
 }
 
 // quickStartCommand returns the quick start's "trivet run" for another service and program.
+// A header replaces the key, because the shop's services forward that header.
 func quickStartCommand(t *testing.T, service, program string) string {
 	t.Helper()
-	return strings.NewReplacer("./checkout", program, "checkout", service).Replace(loadQuickStart(t, "run").Steps[0].Command)
+	return strings.NewReplacer("-- ./checkout", "-H x-dev=alice -- "+program, "checkout", service).Replace(loadQuickStart(t, "run").Steps[0].Command)
 }
 
 // startGradleDaemon runs a build outside of trivet, as an IDE does when it opens a project.
@@ -168,7 +169,7 @@ func (s *shopTest) startGradleDaemon(t *testing.T) {
 	}
 }
 
-// asAlice returns a caller with the quick start's header, through the ingress.
+// asAlice returns a caller with the header of quickStartCommand, through the ingress.
 func (s *shopTest) asAlice(service string) shop.Caller {
 	return s.HTTP(shop.Request{Service: service, Developer: "alice"})
 }

@@ -68,9 +68,9 @@ func TestEveryAlertHasCases(t *testing.T) {
 
 func TestEveryAlertHasRunbookEntry(t *testing.T) {
 	entries := make(map[string]string)
-	for section := range strings.SplitSeq(readFile(t, "../../docs/guides/operate/runbook.md"), "\n## ") {
+	for section := range strings.SplitSeq(readFile(t, "../../docs/guides/runbook.md"), "\n## ") {
 		title, text, _ := strings.Cut(section, "\n")
-		entries["docs/guides/operate/runbook.md#"+strings.ToLower(strings.ReplaceAll(title, " ", "-"))] = text
+		entries["docs/guides/runbook.md#"+strings.ToLower(strings.ReplaceAll(title, " ", "-"))] = text
 	}
 	for _, r := range readRules(t) {
 		if url := r.Annotations["runbook_url"]; r.Alert != "" && !strings.Contains(entries[url], "`"+r.Alert+"`") {

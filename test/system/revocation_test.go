@@ -82,7 +82,7 @@ func awaitClosed(t *testing.T, conn net.Conn) {
 	t.Logf("closed after %s", time.Since(start))
 }
 
-// The test follows "A stolen server" in docs/guides/operate/identity.md.
+// The test follows "A stolen server" in docs/guides/without-kubernetes.md.
 func TestStolenServerProcedure(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t)

@@ -32,7 +32,7 @@ type Retirement struct {
 func (a *Authority) planRetirement(ctx context.Context, root *fsm.Root, r *Retirement) (*commandv1.Retirement, error) {
 	if a.cfg.Root != nil {
 		return nil, errs.Errorf(codes.FailedPrecondition, "the servers hold the root key, so a thief could create another issuing CA").
-			WithHint(`replace the root; see "A stolen server" in docs/guides/kubernetes/install.md`)
+			WithHint(`replace the root; see "A stolen server" in docs/guides/install.md`)
 	}
 	servers, err := a.cfg.ServerCertificates(ctx)
 	if err != nil {

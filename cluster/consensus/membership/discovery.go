@@ -194,7 +194,7 @@ func (d *Discovery) replacePredecessor(ctx context.Context) error {
 	err := d.join(ctx, predecessor)
 	if errs.Code(err) == codes.Unavailable {
 		return errs.New(codes.Unavailable, "NO_LEADER", "its data is lost, and the other servers have no quorum to replace it").
-			WithHint(`start the other servers; if another one lost its data too, see "Lost volumes" in docs/guides/kubernetes/install.md`)
+			WithHint(`start the other servers; if another one lost its data too, see "Lost volumes" in docs/guides/upgrade.md`)
 	}
 	return err
 }

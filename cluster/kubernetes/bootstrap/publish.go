@@ -29,7 +29,7 @@ const (
 	// clusterIDPoll is how often Run reads the cluster ID from memory.
 	clusterIDPoll = 200 * time.Millisecond
 
-	recoveryHint = `see "Lost volumes" in docs/guides/kubernetes/install.md`
+	recoveryHint = `see "Lost volumes" in docs/guides/upgrade.md`
 )
 
 var serviceAccounts = corev1.SchemeGroupVersion.WithResource("serviceaccounts")

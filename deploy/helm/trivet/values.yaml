@@ -171,7 +171,7 @@ metrics:
     # The labels by which your Prometheus selects rules.
     labels: {}
     # The location of your copy of the runbook, to which the alerts link.
-    runbookURL: docs/guides/operate/runbook.md
+    runbookURL: docs/guides/runbook.md
     # The names of alerts to leave out.
     disabled: []
   dashboard:

@@ -15,7 +15,7 @@ tests:
           - exp_labels: {severity: critical, job: t}
             exp_annotations:
               summary: Prometheus can scrape no trivet server.
-              runbook_url: docs/guides/operate/runbook.md#no-server-is-scraped
+              runbook_url: docs/guides/runbook.md#no-server-is-scraped
 
   - interval: 1m
     input_series:
@@ -29,7 +29,7 @@ tests:
           - exp_labels: {severity: critical, job: t}
             exp_annotations:
               summary: The servers have no leader and accept no changes.
-              runbook_url: docs/guides/operate/runbook.md#the-quorum-is-lost
+              runbook_url: docs/guides/runbook.md#the-quorum-is-lost
 
   - interval: 1m
     input_series:
@@ -45,7 +45,7 @@ tests:
           - exp_labels: {severity: critical, job: t, kind: server, check: reachable, level: critical}
             exp_annotations:
               summary: 2 server(s) fail the reachable check.
-              runbook_url: docs/guides/operate/runbook.md#a-server-is-down-or-gone
+              runbook_url: docs/guides/runbook.md#a-server-is-down-or-gone
 
   - interval: 1m
     input_series:
@@ -61,7 +61,7 @@ tests:
           - exp_labels: {severity: critical, job: t, kind: server, check: digest, level: critical}
             exp_annotations:
               summary: 2 server(s) fail the digest check.
-              runbook_url: docs/guides/operate/runbook.md#a-server-is-unhealthy
+              runbook_url: docs/guides/runbook.md#a-server-is-unhealthy
 
   - interval: 1m
     input_series:
@@ -75,7 +75,7 @@ tests:
           - exp_labels: {severity: warning, job: t, instance: s1}
             exp_annotations:
               summary: The disk of server s1 is over 90% full.
-              runbook_url: docs/guides/operate/runbook.md#a-server-is-unhealthy
+              runbook_url: docs/guides/runbook.md#a-server-is-unhealthy
 
   - interval: 1m
     input_series:
@@ -88,7 +88,7 @@ tests:
           - exp_labels: {severity: warning, job: t}
             exp_annotations:
               summary: The state of a server differed from the others in the last hour.
-              runbook_url: docs/guides/operate/runbook.md#a-server-is-unhealthy
+              runbook_url: docs/guides/runbook.md#a-server-is-unhealthy
 
   - interval: 1m
     input_series:
@@ -101,7 +101,7 @@ tests:
           - exp_labels: {severity: warning, job: t}
             exp_annotations:
               summary: The servers held more than four elections in 15 minutes.
-              runbook_url: docs/guides/operate/runbook.md#the-servers-are-overloaded
+              runbook_url: docs/guides/runbook.md#the-servers-are-overloaded
 
   - interval: 1m
     input_series:
@@ -114,7 +114,7 @@ tests:
           - exp_labels: {severity: warning, job: t}
             exp_annotations:
               summary: The servers refuse changes because their queues are full.
-              runbook_url: docs/guides/operate/runbook.md#the-servers-are-overloaded
+              runbook_url: docs/guides/runbook.md#the-servers-are-overloaded
 
   - interval: 1m
     input_series:
@@ -129,7 +129,7 @@ tests:
           - exp_labels: {severity: warning, job: t, kind: node, check: connected, level: critical}
             exp_annotations:
               summary: 2 node(s) are not connected.
-              runbook_url: docs/guides/operate/runbook.md#a-node-is-dead-or-partitioned
+              runbook_url: docs/guides/runbook.md#a-node-is-dead-or-partitioned
 
   - interval: 1m
     input_series:
@@ -145,7 +145,7 @@ tests:
           - exp_labels: {severity: warning, job: t, kind: node, check: process, level: critical}
             exp_annotations:
               summary: 2 node process(es) fail the process check.
-              runbook_url: docs/guides/operate/runbook.md#a-node-is-unhealthy
+              runbook_url: docs/guides/runbook.md#a-node-is-unhealthy
 
   - interval: 1m
     input_series:
@@ -160,7 +160,7 @@ tests:
           - exp_labels: {severity: warning, job: t, kind: module, check: instances, level: critical}
             exp_annotations:
               summary: 2 module(s) fail the instances check.
-              runbook_url: docs/guides/operate/runbook.md#a-module-or-sink-fails
+              runbook_url: docs/guides/runbook.md#a-module-or-sink-fails
 
   - interval: 1m
     input_series:
@@ -175,7 +175,7 @@ tests:
           - exp_labels: {severity: warning, job: t, kind: node, check: sink, level: critical}
             exp_annotations:
               summary: Nodes cannot store or export module rows.
-              runbook_url: docs/guides/operate/runbook.md#a-module-or-sink-fails
+              runbook_url: docs/guides/runbook.md#a-module-or-sink-fails
 
   - interval: 1m
     input_series:
@@ -190,7 +190,7 @@ tests:
           - exp_labels: {severity: warning, job: t, module: m}
             exp_annotations:
               summary: Module m loses over 1% of its events.
-              runbook_url: docs/guides/operate/runbook.md#a-module-loses-events
+              runbook_url: docs/guides/runbook.md#a-module-loses-events
 
   - interval: 1m
     input_series:
@@ -205,7 +205,7 @@ tests:
           - exp_labels: {severity: warning, job: t, kind: cluster, check: issuer, level: warning}
             exp_annotations:
               summary: The cluster issuer needs to be renewed.
-              runbook_url: docs/guides/operate/runbook.md#a-certificate-expires
+              runbook_url: docs/guides/runbook.md#a-certificate-expires
 
   - interval: 1m
     input_series:
@@ -220,7 +220,7 @@ tests:
           - exp_labels: {severity: critical, job: t, kind: node, check: certificate, level: critical}
             exp_annotations:
               summary: The node certificate is invalid or about to expire.
-              runbook_url: docs/guides/operate/runbook.md#a-certificate-expires
+              runbook_url: docs/guides/runbook.md#a-certificate-expires
 
   - name: a partitioned server is ignored
     interval: 1m
@@ -240,4 +240,4 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: Prometheus can scrape no trivet server.
-              runbook_url: docs/guides/operate/runbook.md#no-server-is-scraped
+              runbook_url: docs/guides/runbook.md#no-server-is-scraped

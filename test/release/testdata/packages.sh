@@ -1,5 +1,5 @@
 #!/bin/bash
-# Installs, uses, upgrades and removes the packages as in docs/guides/operate/install.md. boot.sh runs it.
+# Installs, uses, upgrades and removes the packages as in docs/guides/without-kubernetes.md. boot.sh runs it.
 set -Eeuo pipefail
 [ -d /dist ] && systemd-detect-virt --quiet --container || exit
 exec >/test.log 2>&1
@@ -35,7 +35,7 @@ install_deb() {
 
 start_services() {
   ip address add 192.0.2.1/32 dev lo
-  trivet admin ca init --dir pki --cluster prod --server-name server-1 --node-name node-1 --operator-name op
+  trivet admin ca init prod server/server-1 node/node-1 operator/op --dir pki
   cp -rT pki/servers/server-1 /var/lib/trivet-server/credentials
   chown -R trivet: /var/lib/trivet-server
   cp -rT pki/nodes/node-1 /var/lib/trivet-node/credentials

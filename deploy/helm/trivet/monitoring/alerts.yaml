@@ -1,4 +1,4 @@
-# Prometheus rules for trivet. See docs/guides/operate/monitoring.md.
+# Prometheus rules for trivet. See docs/guides/runbook.md.
 groups:
   - name: trivet
     rules:
@@ -19,7 +19,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Prometheus can scrape no trivet server."
-          runbook_url: docs/guides/operate/runbook.md#no-server-is-scraped
+          runbook_url: docs/guides/runbook.md#no-server-is-scraped
 
       - alert: TrivetNoLeader
         expr: max by (cluster, job) (trivet_raft_has_leader) == 0
@@ -27,7 +27,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The servers have no leader and accept no changes."
-          runbook_url: docs/guides/operate/runbook.md#the-quorum-is-lost
+          runbook_url: docs/guides/runbook.md#the-quorum-is-lost
 
       - alert: TrivetServerDown
         expr: job:trivet_findings:max{kind="server", check=~"reachable|ready|membership", level="critical"}
@@ -35,7 +35,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} server(s) fail the {{ $labels.check }} check."
-          runbook_url: docs/guides/operate/runbook.md#a-server-is-down-or-gone
+          runbook_url: docs/guides/runbook.md#a-server-is-down-or-gone
 
       - alert: TrivetServerUnhealthy
         expr: job:trivet_findings:max{kind="server", check!~"reachable|ready|membership|certificate", level=~"critical|unknown"}
@@ -43,7 +43,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} server(s) fail the {{ $labels.check }} check."
-          runbook_url: docs/guides/operate/runbook.md#a-server-is-unhealthy
+          runbook_url: docs/guides/runbook.md#a-server-is-unhealthy
 
       - alert: TrivetServerDiskLow
         expr: trivet_raft_disk_free_bytes / trivet_raft_disk_bytes < 0.1
@@ -51,7 +51,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of server {{ $labels.instance }} is over 90% full."
-          runbook_url: docs/guides/operate/runbook.md#a-server-is-unhealthy
+          runbook_url: docs/guides/runbook.md#a-server-is-unhealthy
 
       - alert: TrivetStateMismatch
         expr: max by (cluster, job) (increase(trivet_fsm_hash_mismatch_total[1h])) > 0
@@ -59,7 +59,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The state of a server differed from the others in the last hour."
-          runbook_url: docs/guides/operate/runbook.md#a-server-is-unhealthy
+          runbook_url: docs/guides/runbook.md#a-server-is-unhealthy
 
       - alert: TrivetFrequentElections
         expr: max by (cluster, job) (changes(trivet_raft_term[15m])) > 4
@@ -67,7 +67,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The servers held more than four elections in 15 minutes."
-          runbook_url: docs/guides/operate/runbook.md#the-servers-are-overloaded
+          runbook_url: docs/guides/runbook.md#the-servers-are-overloaded
 
       - alert: TrivetWritesRefused
         expr: sum by (cluster, job) (rate(trivet_raft_proposals_refused_total[5m])) > 0
@@ -75,7 +75,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The servers refuse changes because their queues are full."
-          runbook_url: docs/guides/operate/runbook.md#the-servers-are-overloaded
+          runbook_url: docs/guides/runbook.md#the-servers-are-overloaded
 
       - alert: TrivetNodeDown
         expr: job:trivet_findings:max{kind="node", check="connected", level="critical"}
@@ -83,7 +83,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} node(s) are not connected."
-          runbook_url: docs/guides/operate/runbook.md#a-node-is-dead-or-partitioned
+          runbook_url: docs/guides/runbook.md#a-node-is-dead-or-partitioned
 
       - alert: TrivetNodeUnhealthy
         expr: job:trivet_findings:max{kind="node", check!~"connected|sink|certificate", level="critical"}
@@ -91,7 +91,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} node process(es) fail the {{ $labels.check }} check."
-          runbook_url: docs/guides/operate/runbook.md#a-node-is-unhealthy
+          runbook_url: docs/guides/runbook.md#a-node-is-unhealthy
 
       - alert: TrivetModuleFailing
         expr: job:trivet_findings:max{kind="module", level="critical"}
@@ -99,7 +99,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} module(s) fail the {{ $labels.check }} check."
-          runbook_url: docs/guides/operate/runbook.md#a-module-or-sink-fails
+          runbook_url: docs/guides/runbook.md#a-module-or-sink-fails
 
       - alert: TrivetSinkFailing
         expr: job:trivet_findings:max{kind="node", check="sink", level="critical"}
@@ -107,7 +107,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Nodes cannot store or export module rows."
-          runbook_url: docs/guides/operate/runbook.md#a-module-or-sink-fails
+          runbook_url: docs/guides/runbook.md#a-module-or-sink-fails
 
       - alert: TrivetModuleLosingEvents
         expr: |
@@ -117,7 +117,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Module {{ $labels.module }} loses over 1% of its events."
-          runbook_url: docs/guides/operate/runbook.md#a-module-loses-events
+          runbook_url: docs/guides/runbook.md#a-module-loses-events
 
       - alert: TrivetCertificateExpiring
         expr: job:trivet_findings:max{check=~"certificate|issuer|root", level="warning"}
@@ -125,7 +125,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.kind }} {{ $labels.check }} needs to be renewed."
-          runbook_url: docs/guides/operate/runbook.md#a-certificate-expires
+          runbook_url: docs/guides/runbook.md#a-certificate-expires
 
       - alert: TrivetCertificateCritical
         expr: job:trivet_findings:max{check=~"certificate|issuer|root", level="critical"}
@@ -133,4 +133,4 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The {{ $labels.kind }} {{ $labels.check }} is invalid or about to expire."
-          runbook_url: docs/guides/operate/runbook.md#a-certificate-expires
+          runbook_url: docs/guides/runbook.md#a-certificate-expires

@@ -21,7 +21,7 @@ spec:
 {{- end }}
 {{- with .Values.metrics.prometheusRule }}
 {{- if .enabled }}
-{{- $file := $.Files.Get "monitoring/alerts.yaml" | replace "docs/guides/operate/runbook.md" .runbookURL | fromYaml }}
+{{- $file := $.Files.Get "monitoring/alerts.yaml" | replace "docs/guides/runbook.md" .runbookURL | fromYaml }}
 {{- $group := first $file.groups }}
 {{- $rules := list }}
 {{- $unknown := .disabled }}

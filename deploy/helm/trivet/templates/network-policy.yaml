@@ -1,4 +1,4 @@
-{{- /* The connections that docs/guides/kubernetes/install.md lists. No policy applies to port-forwards or probes. */ -}}
+{{- /* The connections that trivet needs. No policy applies to port-forwards or probes. */ -}}
 {{- if .Values.networkPolicy.enabled }}
 {{- $sidecars := and .Values.telepresence.namespaces .Values.telepresence.sidecarAgents }}
 apiVersion: networking.k8s.io/v1

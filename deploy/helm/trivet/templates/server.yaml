@@ -1,7 +1,7 @@
 {{- $replicas := int .Values.server.replicas }}
 {{- $installed := dig "metadata" "annotations" "trivet.dev/servers" "" (lookup "apps/v1" "StatefulSet" .Release.Namespace "traffic-manager") }}
 {{- if and $installed (ne $installed (toString $replicas)) }}
-{{- fail (printf "server.replicas must stay %s; see \"Small clusters\" in docs/guides/kubernetes/install.md" $installed) }}
+{{- fail (printf "server.replicas must stay %s; see \"Small clusters\" in docs/guides/install.md" $installed) }}
 {{- end }}
 # Stock Telepresence clients expect the name traffic-manager.
 apiVersion: apps/v1

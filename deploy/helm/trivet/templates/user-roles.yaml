@@ -1,4 +1,4 @@
-{{- /* The roles that docs/guides/kubernetes/access.md describes. */ -}}
+{{- /* The roles that docs/guides/access.md describes. */ -}}
 # Bind this role in each namespace that a developer works in.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

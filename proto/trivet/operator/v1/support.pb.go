@@ -121,7 +121,7 @@ type Finding struct {
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// Name of the object, or "*" for a summary.
 	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
-	// Stable name of the check, such as "disk". docs/guides/operate/runbook.md lists them.
+	// Stable name of the check, such as "disk". docs/guides/runbook.md lists them.
 	Check string `protobuf:"bytes,3,opt,name=check,proto3" json:"check,omitempty"`
 	// One of "ok", "skipped", "note", "warning", "unknown" and "critical". The last
 	// two mean that the cluster is not known to be healthy.

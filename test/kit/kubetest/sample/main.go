@@ -4,6 +4,7 @@
 //
 //	GET /bytes/N          N bytes of the ChaCha8 stream with a zero seed
 //	/sample.Sample/Echo   a gRPC method that returns its request
+//	GET /total            status 500 in a pod, whose name is "app", and 200 elsewhere
 //	other paths           the name of the process, which is also in the header Served-By
 //
 // Responses repeat the header Request-Id and have the caller's address in Peer.
@@ -54,6 +55,11 @@ func main() {
 	mux.Handle("/grpc.health.v1.Health/", rpc)
 	mux.Handle("/sample.Sample/", rpc)
 	mux.HandleFunc("GET /bytes/{n}", serveBytes)
+	if *name == "app" {
+		mux.HandleFunc("GET /total", func(w http.ResponseWriter, _ *http.Request) {
+			http.Error(w, "internal error", http.StatusInternalServerError)
+		})
+	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		_, _ = io.WriteString(w, *name)

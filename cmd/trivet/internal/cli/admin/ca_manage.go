@@ -146,7 +146,7 @@ Requires the operator role.`,
 			case req.GetRetire() && len(a.Flags.Servers) == 0:
 				// A thief can pose as any server at the stolen one's address.
 				return render.Usagef("--retire requires --server, because the new key must not be sent to a stolen server").
-					WithHint(`give the address of a server that you trust; on Kubernetes, see "A stolen server" in docs/guides/kubernetes/install.md`)
+					WithHint(`give the address of a server that you trust; on Kubernetes, see "A stolen server" in docs/guides/install.md`)
 			case !req.GetRetire() && (req.GetForce() || len(q.Args) > 0):
 				return render.Usagef("certificates to keep and --force require --retire")
 			case sealKey:

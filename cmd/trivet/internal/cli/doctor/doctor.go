@@ -26,7 +26,7 @@ modules, sinks, certificates and intercepts. One reachable server is enough,
 even without a leader. Most checks need the operator or viewer role.
 
 The exit code is 1 if a finding is critical or unknown. Warnings do not affect
-it. docs/guides/operate/runbook.md describes each check and its repair.`,
+it. docs/guides/runbook.md describes each check and its repair.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.TimeoutOr(cmd.Context(), cli.AllServersTimeout)
