@@ -153,7 +153,7 @@ func (s *shopTest) exec(t *testing.T, project, script string) *exec.Cmd {
 }
 
 // quickStartCommand returns the quick start's "trivet run" for another service and program.
-// A header replaces the key, because the shop's services forward that header.
+// It replaces the key with the header that the shop's callers send.
 func quickStartCommand(t *testing.T, service, program string) string {
 	t.Helper()
 	return strings.NewReplacer("-- ./checkout", "-H x-dev=alice -- "+program, "checkout", service).Replace(loadQuickStart(t, "run").Steps[0].Command)
