@@ -10,7 +10,8 @@ import (
 	"trivet/rowset"
 )
 
-// TestBundles checks the properties that docs/guides/modules/builtin.md promises.
+// TestBundles checks that each built-in module names its pod, runs without privileges on
+// any supported kernel, and describes its parameters to "trivet module inspect".
 func TestBundles(t *testing.T) {
 	t.Parallel()
 	if len(Names()) == 0 {

@@ -143,7 +143,7 @@ func checkTricorderAgent(n node) (connected bool) {
 	case n.row.GetModulesAbsent():
 		n.add("connected", critical, n.formatHint("start the agent, or run `trivet admin node delete NODE`"), "the Tricorder agent is not connected")
 	case agent.GetProblem() != "":
-		n.add("modules", warning, "see docs/guides/integrate/peers.md", "the Tricorder agent is given no modules: %s", agent.GetProblem())
+		n.add("modules", warning, "see docs/guides/upstream.md", "the Tricorder agent is given no modules: %s", agent.GetProblem())
 	default:
 		n.add("report", skipped, "", "Tricorder agents do not report their health")
 	}

@@ -3,7 +3,7 @@
 // Package egress authorizes and routes clients' connections into the cluster.
 //
 // A client may reach pod addresses and the subnets in the cluster's network
-// configuration (see docs/guides/integrate/peers.md). Through the agent of a workload that it
+// configuration (see docs/guides/upstream.md). Through the agent of a workload that it
 // intercepts, it may also reach every address that the workload can reach. Addresses outside all namespaces
 // need a grant for all namespaces, except the Kubernetes API server and the subnets in podEgress.
 //

@@ -33,7 +33,7 @@ func TestExamplesFitTheirModules(t *testing.T) {
 			queries = append(queries, e.SQL)
 		}
 	}
-	for _, guide := range []string{"requests.md", "modules/queries.md", "modules/sinks.md"} {
+	for _, guide := range []string{"requests.md", "sql.md", "export.md"} {
 		text, err := os.ReadFile("../../docs/guides/" + guide)
 		found := regexp.MustCompile(`(?m)^SELECT [^;]*;`).FindAllString(string(text), -1)
 		if len(found) == 0 {

@@ -87,7 +87,7 @@ func ParseNetwork(text []byte) (Network, error) {
 	var n Network
 	if err := yaml.UnmarshalStrict(text, &n); err != nil {
 		return Network{}, errs.Errorf(codes.InvalidArgument, "%s: %w", KeyClusterInfo, err).
-			WithHint("the value is YAML; docs/guides/integrate/peers.md lists its keys")
+			WithHint("the value is YAML; docs/guides/upstream.md lists its keys")
 	}
 	if err := checkSubnets(KeyClusterInfo, slices.Concat(n.ServiceSubnets, n.PodSubnets, n.AlsoProxy, n.NeverProxy, n.AllowConflicting, n.PodEgress)); err != nil {
 		return Network{}, err

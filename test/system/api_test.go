@@ -17,7 +17,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// TestAPIDocs runs the commands in docs/guides/integrate/api.md against `trivet dev`, then checks
+// TestAPIDocs runs the commands in docs/guides/api.md against `trivet dev`, then checks
 // that reflection also works for the services that have no example there.
 func TestAPIDocs(t *testing.T) {
 	needs.Machine(t)
@@ -25,7 +25,7 @@ func TestAPIDocs(t *testing.T) {
 	if _, err := exec.LookPath("grpcurl"); err != nil {
 		t.Skip("SKIP reason: grpcurl is not on PATH")
 	}
-	doc, err := os.ReadFile("../../docs/guides/integrate/api.md")
+	doc, err := os.ReadFile("../../docs/guides/api.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,20 +51,24 @@ func TestAPIDocs(t *testing.T) {
 		}
 	}
 	if examples == 0 {
-		t.Fatal("docs/guides/integrate/api.md has no examples")
+		t.Fatal("docs/guides/api.md has no examples")
 	}
 
-	reference, err := os.ReadFile("../../docs/reference/api.md")
+	contracts, err := os.ReadFile("../../docs/reference/contracts.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, service := range strings.Fields(sh.check(t, "rpc $SERVER list", "")) {
 		// -protoset-out resolves every transitive import.
 		sh.check(t, "rpc -protoset-out /dev/null $SERVER describe "+service, service+" is a service")
-		if !strings.Contains(string(doc)+string(reference), strings.Replace(service, "v1alpha", "v1", 1)) {
-			t.Errorf("neither docs/guides/integrate/api.md nor the reference mentions %s", service)
+		isUpstream := strings.Contains(string(contracts), service[:strings.LastIndex(service, ".")])
+		if !isUpstream && !strings.HasPrefix(service, "grpc.reflection.") && !strings.Contains(string(doc), service) {
+			t.Errorf("docs/guides/api.md does not mention %s", service)
 		}
 	}
+	sh.check(t, "rpc $SERVER telepresence.manager.Manager/Version", `"name": "OSS trivet", "version": "v2.29.0"`)
+	sh.check(t, "rpc $SERVER grpc.health.v1.Health/Check", `"SERVING"`)
+	checkInterceptCalls(t, sh)
 
 	// A validation error also proves that the request reached its handler.
 	const node, server, invalid = "nodes/node-1", "servers/server-2", "ERROR: Code: InvalidArgument"
@@ -84,13 +88,28 @@ func TestAPIDocs(t *testing.T) {
 
 	// Modules and tracing require root.
 	if os.Getuid() == 0 {
-		const proxy = "trivet debug proxy --node node-1 node.sock "
+		const proxy = "TRIVET_CONFIG=.trivet/context.yaml trivet debug proxy --node node-1 node.sock "
 		sh.check(t, proxy+`-- grpcurl -plaintext -H 'trivet-max-lines: 1' -d '{"tracer": "events", "functionFilter": ["sched:sched_switch"]}' `+
 			"unix:node.sock metropolis.proto.api.NodeDebugService/Trace", "sched_switch")
 	}
 
 	if out, err := sh.run(t, "grpcurl -insecure -connect-timeout 2 $SERVER list"); err == nil {
 		t.Errorf("reflection succeeded without a client certificate:\n%s", out)
+	}
+}
+
+// checkInterceptCalls takes an intercept through its life without the SDK.
+func checkInterceptCalls(t *testing.T, sh *docShell) {
+	const sessions = " $SERVER trivet.session.v1.Sessions/"
+	sh.check(t, `rpc -d '{"name": "me"}'`+sessions+"OpenSession | tee session.json", `"id"`)
+	for _, step := range []struct{ flags, method, fields, want string }{
+		{"", "CreateIntercept", `, "name": "mine", "workload": "frontend", "ports": [{"local": 9000}], "filter": {"headers": {"x-dev": "me"}}, "lease": "600s"`, `"name": "mine"`},
+		{"-max-time 3", "WatchSession", "", `STATE_WAITING ... "tickets" ... ERROR: Code: DeadlineExceeded`},
+		{"", "DeleteIntercept", `, "name": "mine"`, "{}"},
+		{"-max-time 3", "WatchSession", `, "intercepts": ["mine"]`, "STATE_ENDED ... INTERCEPT_DELETED ... ERROR: Code: DeadlineExceeded"},
+		{"", "CloseSession", "", "{}"},
+	} {
+		sh.check(t, fmt.Sprintf(`rpc %s -d '{"sessionId": '$(jq .id session.json)'%s}'`, step.flags, step.fields)+sessions+step.method, step.want)
 	}
 }
 

@@ -1,6 +1,6 @@
 // Package query runs a SQL statement over the stored module rows of all nodes.
 //
-// The dialect is a part of PostgreSQL's, which docs/guides/modules/queries.md describes. A
+// The dialect is a part of PostgreSQL's, which docs/guides/sql.md describes. A
 // statement gives the answer that PostgreSQL would give for the same rows, or an error.
 //
 // Package sqlcompile checks the statement's types and translates it, and SQLite runs the

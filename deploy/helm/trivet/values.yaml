@@ -190,7 +190,7 @@ applicationAPI:
 
 telepresence:
   # The namespaces that stock Telepresence clients may use. Clients without a token
-  # bypass RBAC there, and everyone who may log in can be one: see docs/guides/integrate/peers.md.
+  # bypass RBAC there, and everyone who may log in can be one: see docs/guides/upstream.md.
   namespaces: []
   # Rejects clients that send no Kubernetes token, such as Telepresence 2.22.
   requireToken: false
@@ -205,7 +205,7 @@ telepresence:
 tricorder:
   # Accepts stock Tricorder agents at trivet-tricorder.NAMESPACE:50051. They are not
   # authenticated: host-network pods and machines that reach the pod network can read the
-  # deployed modules, pose as an agent and fail a rollout. See docs/guides/integrate/peers.md.
+  # deployed modules, pose as an agent and fail a rollout. See docs/guides/upstream.md.
   enabled: false
   # The namespaces whose processes the agents report, besides telepresence.namespaces.
   # "*" selects all. Whoever poses as an agent learns the names of their pods.
@@ -223,5 +223,5 @@ tricorder:
 metropolis:
   # Serves Metropolis's dbg on 127.0.0.1:7837 in each node pod. It is not authenticated:
   # whoever may port-forward to those pods can read the logs of all containers, trace the
-  # kernel, replace images and use debug.kubeconfig. See docs/guides/integrate/peers.md.
+  # kernel, replace images and use debug.kubeconfig. See docs/guides/upstream.md.
   enabled: false

@@ -2,7 +2,7 @@
 
 // Package wasm runs a module's WebAssembly guest, which converts events to rows.
 //
-// [Guest] implements trivet's ABI, which docs/guides/modules/writing.md specifies, and
+// [Guest] implements trivet's ABI, which docs/guides/writing-modules.md specifies, and
 // [Tricorder] the ABI of Tricorder modules. Both call the guest once per event, so
 // the instruction limit is independent of the event rate and a fault loses only its
 // own event.

@@ -1,4 +1,4 @@
-{{- /* The objects that stock Telepresence peers need; see docs/guides/integrate/peers.md. */ -}}
+{{- /* The objects that stock Telepresence peers need; see docs/guides/upstream.md. */ -}}
 {{- with .Values.telepresence.namespaces }}
 {{- if or (has "*" .) (has $.Release.Namespace .) }}
 {{- fail (printf "telepresence.namespaces must not contain \"*\" or trivet's own namespace %q" $.Release.Namespace) }}

@@ -351,7 +351,7 @@ func (c *compiler) noSuchFunction(name string, args []expr) error {
 	types, signatures := typesOf(args), c.library.Lookup(name)
 	if len(signatures) == 0 {
 		return invalid("no such function: %s(%s)", name, describeTypes(types)).
-			WithHint("%s", cmp.Or(replacements[name], "docs/guides/modules/queries.md lists the functions"))
+			WithHint("%s", cmp.Or(replacements[name], "docs/guides/sql.md lists the functions"))
 	}
 	if plainName(name) != name {
 		return invalid("the operator %s does not take %s", name, strings.ReplaceAll(describeTypes(types), ", ", " and ")).

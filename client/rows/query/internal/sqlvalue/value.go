@@ -27,7 +27,7 @@ func TooLarge(format string, args ...any) *errs.Error {
 }
 
 // PostgresHint ends the hint of every error about a limit.
-const PostgresHint = "for larger queries, use the PostgreSQL sink (docs/guides/modules/sinks.md)"
+const PostgresHint = "for larger queries, use the PostgreSQL sink (docs/guides/export.md)"
 
 // Recover turns a panic with an [errs.Error] into an error. It must be deferred.
 func Recover(err *error) {

@@ -63,7 +63,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Operator inspects and manages a cluster. Any server accepts any RPC and
-// forwards writes to the leader. See docs/guides/integrate/api.md for roles, consistency and
+// forwards writes to the leader. See docs/guides/api.md for roles, consistency and
 // errors.
 type OperatorClient interface {
 	// Status summarizes the cluster from the server's local state. It needs no
@@ -555,7 +555,7 @@ func (c *operatorClient) DeletePolicy(ctx context.Context, in *v1.DeletePolicyRe
 // for forward compatibility.
 //
 // Operator inspects and manages a cluster. Any server accepts any RPC and
-// forwards writes to the leader. See docs/guides/integrate/api.md for roles, consistency and
+// forwards writes to the leader. See docs/guides/api.md for roles, consistency and
 // errors.
 type OperatorServer interface {
 	// Status summarizes the cluster from the server's local state. It needs no
