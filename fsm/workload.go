@@ -17,7 +17,7 @@ const MaxWorkloadBytes = 4 << 20
 func workloadNotFound(namespace, name string) *commandv1.Result {
 	return withHint(reject(commandv1.Code_CODE_NOT_FOUND, ReasonWorkloadNotFound,
 		"workload %s/%s not found", namespace, name),
-		"no node has reported it and it has no agent: check the name and the namespace")
+		"no node has reported it: check the name and the namespace")
 }
 
 // reportWorkloads replaces the pods reported by one node.

@@ -140,7 +140,7 @@ func moduleNotFound(module string, modules map[string]*modulev1.Module) *errs.Er
 	case module == "requests":
 		return err.WithHint("an administrator can turn on request tracing with the chart value requests.enabled=true, or with: trivet module deploy requests")
 	case modules == nil:
-		return err.WithHint("an operator can deploy it with: trivet module deploy %s; the verb observe covers it only if its manifest has observable: true",
+		return err.WithHint("an operator can deploy it with: trivet module deploy %s; the permission observe covers it only if its manifest has observable: true",
 			errs.ShellQuote(module))
 	}
 	return err.WithHint("run 'trivet module list' to see the available modules")

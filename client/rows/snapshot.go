@@ -211,7 +211,7 @@ func (s *Snapshot) Columns(module string) (Columns, error) {
 	switch {
 	case len(failures) > 0:
 		return nil, errs.New(codes.Unavailable, ReasonIncomplete, "module %q not found on the nodes that answered; %s", module, describeFailures(failures)).
-			WithHint("run 'trivet module list' to check the name")
+			WithHint("try again; an operator can check the name with 'trivet module list'")
 	case len(others) > 0:
 		return nil, tableNotFound(module, others)
 	case s.modules[rowset.ModuleOf(module)] != nil:
@@ -291,7 +291,7 @@ func (s *Snapshot) selectNodes(candidates []*node, module string) (nodes []*node
 func (s *Snapshot) tolerate(module string, failures ...Failure) error {
 	if len(failures) > 0 && !s.scope.Partial {
 		return errs.New(codes.Unavailable, ReasonIncomplete, "cannot read all rows of %s: %s", module, describeFailures(failures)).
-			WithHint("add --partial to use the other nodes; if the node is gone for good, run 'trivet admin node delete %s'", errs.ShellQuote(failures[0].Node))
+			WithHint("add --partial to use the other nodes; if the node is gone for good, an operator can run 'trivet admin node delete %s'", errs.ShellQuote(failures[0].Node))
 	}
 	for _, f := range failures {
 		s.log.add(Warning{WarningNode, f.Node, module, "rows are missing from the result: " + errs.From(f.Err).Message})

@@ -30,7 +30,7 @@ var nodeHints = map[string]string{
 	"overload":    "look for a flood of intercepted pods; if the traffic is real, raise the node's memory limit (node.resources in the chart) or its limit of open files",
 	"privileges":  "start trivet dev or the node with sudo, or use `docker compose up`",
 	"process":     "see the node's log and `trivet admin actors --node NODE`; restart the node if this persists",
-	"sink":        "repair the sink's disk, database or settings; `trivet module status` has the details",
+	"sink":        "repair the sink's disk, database or settings; `trivet module status NAME` has the details",
 	"workloads":   "start containerd, or correct its socket (node.containerdSocket in the chart) or the workload file; the node's log has the error",
 }
 

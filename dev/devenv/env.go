@@ -175,7 +175,7 @@ func (e *Env) start(ctx context.Context, o Options, progress func(string, ...any
 	if err := e.startNode(ctx, o); err != nil {
 		return err
 	}
-	progress("node connected (steal backend: %s)", e.StealBackend)
+	progress("node connected (intercepts use %s)", e.StealBackend)
 	return nil
 }
 

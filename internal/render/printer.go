@@ -13,6 +13,8 @@ type Printer struct {
 	Format   Format
 	// Width is the terminal width in columns. If it is 0, tables are not truncated.
 	Width int
+	// Scope, if set, completes the commands that a note suggests.
+	Scope func(note string) string
 }
 
 // list is the JSON and YAML form of a list.
@@ -58,7 +60,11 @@ func Object(p *Printer, v any, text func(w io.Writer) error) error {
 
 // Notef writes a line of progress or a warning to p.Err, in every format.
 func (p *Printer) Notef(format string, args ...any) {
-	fmt.Fprintln(p.Err, Clean(fmt.Sprintf(format, args...)))
+	note := fmt.Sprintf(format, args...)
+	if p.Scope != nil {
+		note = p.Scope(note)
+	}
+	fmt.Fprintln(p.Err, Clean(note))
 }
 
 func (p *Printer) writeDocument(v any) error {

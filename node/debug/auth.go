@@ -27,7 +27,7 @@ func authorize(ctx context.Context, roles []pki.Role) (string, error) {
 	if !ok {
 		if !isLocal(p.Addr) {
 			return p.Addr.String(), errs.Errorf(codes.Unauthenticated,
-				"remote caller %s presented no certificate", p.Addr).WithHint("connect with `trivet debug --node`")
+				"remote caller %s presented no certificate", p.Addr).WithHint("connect with `trivet debug proxy --node NODE SOCKET`")
 		}
 		return "local " + p.Addr.String(), nil
 	}

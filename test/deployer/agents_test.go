@@ -69,7 +69,7 @@ func TestStockAgents(t *testing.T) {
 
 	// A trivet bundle skips the stock agent, which fails neither its check nor its wave.
 	other := f.deploy(trivetBundle(t))
-	f.waitForInstances(other, map[string]string{"compat:worker": "SKIPPED stock Tricorder agents run only Tricorder modules", "worker": "RUNNING"})
+	f.waitForInstances(other, map[string]string{"compat:worker": "SKIPPED upstream Tricorder agents run only Tricorder modules", "worker": "RUNNING"})
 	f.undeploy(other)
 	f.waitForInstances(other, map[string]string{})
 	runs("return 2")
@@ -184,7 +184,7 @@ func TestStockAgentsSkipPreflight(t *testing.T) {
 		t.Errorf("agent runs %v, want only %s", got, name)
 	}
 	f.startRollout(tricorderBundle(t, "int x;", `"type": 0`, `"type": 6`), &modulev1.Strategy{SkipPreflight: true})
-	f.wantRollback(name, "no connected node can run the module; compat:n: stock Tricorder agents cannot attach USDT probes")
+	f.wantRollback(name, "no connected node can run the module; compat:n: upstream Tricorder agents cannot attach USDT probes")
 	f.waitForInstances(name, map[string]string{"compat:n": "RUNNING"})
 	name = f.startRollout(trivetBundle(t), nil)
 	f.wantRollback(name, "run only Tricorder modules")

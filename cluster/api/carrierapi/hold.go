@@ -39,7 +39,7 @@ const (
 
 var (
 	errRevoked     = errs.New(codes.PermissionDenied, "POD_ACCESS_REVOKED", "access to the workload was revoked")
-	errNoneVisible = errs.New(codes.PermissionDenied, "POD_ACCESS_REVOKED", "the verb observe was revoked")
+	errNoneVisible = errs.New(codes.PermissionDenied, "POD_ACCESS_REVOKED", "the permission observe was revoked")
 )
 
 // A verdict is the outcome of a check.

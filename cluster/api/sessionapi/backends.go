@@ -236,5 +236,5 @@ func (s *Service) checkBackends(w *commandv1.WorkloadRow, spec *commandv1.Interc
 	}
 	slices.Sort(names)
 	return errs.Errorf(codes.FailedPrecondition, "svc/%s also sends requests to %.300s, which this intercept does not get", service, strings.Join(names, ", ")).
-		WithHint("to intercept all of them, use -w svc/%s", service)
+		WithHint("to intercept all of them, name the workload as svc/%s", service)
 }

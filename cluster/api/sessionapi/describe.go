@@ -244,7 +244,7 @@ func checkPod(root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod, port
 	switch {
 	case pod.GetSidecar():
 		return nodev1.PodState_POD_STATE_FAILED, errs.New(errStockAgent.Code, errStockAgent.Reason,
-			"pod %s has a stock Telepresence agent; its traffic goes to the application", pod.GetName()).WithHint("%s", errStockAgent.Hint)
+			"pod %s has a Telepresence sidecar; its traffic goes to the application", pod.GetName()).WithHint("%s", errStockAgent.Hint)
 	case root.IsDrained(pod.GetNode()):
 		return nodev1.PodState_POD_STATE_FAILED, drainError(w, pod)
 	case !hasAgent:
@@ -271,7 +271,7 @@ func checkPod(root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod, port
 
 func drainError(w *commandv1.WorkloadRow, pod *commandv1.Pod) *errs.Error {
 	return errs.New(codes.FailedPrecondition, "NODE_DRAINED", "an operator drained %s; new connections to workload %s there go to the application",
-		pod.GetNode(), w.GetName()).WithHint("the intercept resumes there after `trivet admin node undrain %s`", pod.GetNode())
+		pod.GetNode(), w.GetName()).WithHint("the intercept resumes there once an operator runs `trivet admin node undrain %s`", pod.GetNode())
 }
 
 // checkPort reports a port number that may be a typo.

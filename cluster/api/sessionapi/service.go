@@ -139,7 +139,7 @@ func (s *Service) DeleteIntercept(ctx context.Context, req *sessionv1.DeleteInte
 	return new(sessionv1.DeleteInterceptResponse), s.cfg.Sessions.DeleteIntercept(ctx, sess, req.GetName())
 }
 
-var errStockAgent = errs.New(codes.FailedPrecondition, "STOCK_AGENT", "workload has a stock Telepresence agent, which cannot tunnel to this client").
+var errStockAgent = errs.New(codes.FailedPrecondition, "STOCK_AGENT", "workload has a Telepresence sidecar, which cannot tunnel to this client").
 	WithHint("run trivet node on the workload's host, or use the Telepresence client")
 
 // hasStockAgent reports whether a pod of w has an agent that does not accept carriers.

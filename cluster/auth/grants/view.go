@@ -22,7 +22,7 @@ import (
 // maxViewBytes bounds the size of the view that a node holds for one user. It fits thousands of namespaces.
 const maxViewBytes = 256 << 10
 
-var errViewTooLarge = errs.Errorf(codes.PermissionDenied, "the policies and RBAC rules for the verb observe take more than %d bytes", maxViewBytes).
+var errViewTooLarge = errs.Errorf(codes.PermissionDenied, "the policies and RBAC rules for the permission observe take more than %d bytes", maxViewBytes).
 	WithHint("ask an operator to replace lists of names with patterns, or for the debug role")
 
 // View returns the workloads on which sub has the verb Observe. It has no rules if there are

@@ -85,7 +85,7 @@ const reasonNotAllowed = "OUTBOUND_NOT_ALLOWED"
 // notAllowed is the same for a foreign pod and an unused address.
 func notAllowed(to netip.AddrPort) error {
 	return errs.New(codes.PermissionDenied, reasonNotAllowed, "outbound connections to %s are not allowed", to).
-		WithHint("a pod or Service requires the verb connect in its namespace, and any other address requires it in all or an entry in podEgress; see docs/guides/integrate/peers.md")
+		WithHint("a pod or Service requires the permission connect in its namespace, and any other address requires it in all or an entry in podEgress; see docs/guides/integrate/peers.md")
 }
 
 // asNetworkUser returns the subject that decides which destinations and names sub gets. RBAC

@@ -38,7 +38,7 @@ const (
 	// noRecord is the stock agent's error for undeploying an unknown module.
 	noRecord = "could not find deployment record"
 	// noDatabase is the reason why stock agents are skipped without [Config.Database].
-	noDatabase = "the servers have no database in which to create tables for stock Tricorder agents; set tricorder.postgres"
+	noDatabase = "the servers have no database in which to create tables for upstream Tricorder agents; set tricorder.postgres"
 )
 
 var (

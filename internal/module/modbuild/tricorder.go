@@ -38,7 +38,7 @@ func (b *builder) buildTricorder(ctx context.Context, description string) (*modb
 			WithHint("edit %s", description)
 	}
 	if len(b.Define) > 0 {
-		b.warn("-D does not apply to stock Tricorder agents, which receive the source")
+		b.warn("-D does not apply to upstream Tricorder agents, which receive the source")
 	}
 	bundle, err := modbundle.FromTricorder(os.DirFS(b.dir), description)
 	if err != nil || b.SourceOnly {
@@ -47,7 +47,7 @@ func (b *builder) buildTricorder(ctx context.Context, description string) (*modb
 	if err := b.compileTricorder(ctx, bundle); err != nil {
 		e := *errs.From(err)
 		e.Message = err.Error()
-		return nil, e.WithHint("%s", strings.TrimPrefix(e.Hint+"; to run only on stock Tricorder agents, use --source-only", "; "))
+		return nil, e.WithHint("%s", strings.TrimPrefix(e.Hint+"; to run only on upstream Tricorder agents, use --source-only", "; "))
 	}
 	raw, err := bundle.Pack()
 	if err != nil {

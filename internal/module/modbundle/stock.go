@@ -37,10 +37,10 @@ var stockExports = []string{"malloc_input_buf", "get_input_buf", "get_input_buf_
 func (b *Bundle) StockModule() (*module.Module, error) {
 	m := b.TricorderModule()
 	if m == nil {
-		return nil, errors.New("stock Tricorder agents run only Tricorder modules")
+		return nil, errors.New("upstream Tricorder agents run only Tricorder modules")
 	}
 	if err := cmp.Or(checkStockProgram(m.GetEbpf()), checkStockGuest(m.GetWasm()), checkStockOutput(m)); err != nil {
-		return nil, fmt.Errorf("stock Tricorder agents %w", err)
+		return nil, fmt.Errorf("upstream Tricorder agents %w", err)
 	}
 	schema := m.GetWasm().GetOutputSchema()
 	schema.Name = strings.ToLower(cmp.Or(schema.GetName(), stockTable(b.Manifest.Name)))

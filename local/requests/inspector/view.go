@@ -110,6 +110,8 @@ func splitPhases(t capture.Timing) Phases {
 type Detail struct {
 	Summary
 	Phases
+	// Cluster is [capture.Store.Cluster].
+	Cluster           string
 	FullTarget, Proto string
 	// From is empty for a replay. To is the address of the local process, or names the pod.
 	From, To          string
@@ -141,6 +143,7 @@ func describe(id string, e *capture.Exchange, reveal bool) Detail {
 	_, query, _ := strings.Cut(r.target, "?")
 	d := Detail{
 		Summary: summarize(id, e), Phases: splitPhases(e.Timing), FullTarget: r.target, Proto: e.Proto, To: e.Address, Wiretap: e.Wiretap, Query: parsePairs(query),
+		Cluster:  e.Cluster,
 		Request:  r.describeMessage(e, &e.Request, r.maskedMessage),
 		Response: r.describeMessage(e, &e.Response, response),
 	}

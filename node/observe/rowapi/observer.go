@@ -17,7 +17,7 @@ import (
 
 // Texts that observers get instead of messages that may name other namespaces.
 const (
-	askOperator    = "; an operator can see the details with 'trivet module status'"
+	askOperator    = "; an operator can see the details with 'trivet module status NAME'"
 	textFailed     = "the cause is not shown" + askOperator
 	textUnreadable = "the stored rows cannot be read" + askOperator
 	textDegraded   = "some rows may be missing or incomplete" + askOperator

@@ -72,7 +72,7 @@ func (c *call) checkProfile(req *profilev1.RecordRequest) error {
 		return errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "profiling a node or a process requires the operator or debug role").
 			WithHint("name a workload, as in: trivet profile WORKLOAD")
 	case !view.Shows(c.observer.current(), req.GetNamespace(), req.GetWorkload()):
-		return errs.Errorf(codes.PermissionDenied, "profiling %s/%s requires the verb observe", req.GetNamespace(), req.GetWorkload())
+		return errs.Errorf(codes.PermissionDenied, "profiling %s/%s requires the permission observe", req.GetNamespace(), req.GetWorkload())
 	}
 	return nil
 }

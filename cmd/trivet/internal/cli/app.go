@@ -33,9 +33,10 @@ type App struct {
 	Flags GlobalFlags
 	Args  []string // without the program name
 
-	context    func() (client.Context, error)
-	roles      []client.Role // that the command can use
-	completing bool          // the shell is asking for completions
+	context     func() (client.Context, error)
+	roles       []client.Role // that the command can use
+	clusterArgs []string      // see SuggestCluster
+	completing  bool          // the shell is asking for completions
 }
 
 // GlobalFlags holds the flags common to all commands.
@@ -87,7 +88,7 @@ func (a *App) Run(ctx context.Context, args []string, commands ...Factory) int {
 
 // Printer returns a printer for the selected output format.
 func (a *App) Printer() *render.Printer {
-	p := &render.Printer{Out: a.Out, Err: a.Err, Format: a.Flags.format}
+	p := &render.Printer{Out: a.Out, Err: a.Err, Format: a.Flags.format, Scope: a.Scope}
 	if f, ok := a.Out.(*os.File); ok {
 		if width, _, err := term.GetSize(int(f.Fd())); err == nil {
 			p.Width = width

@@ -60,18 +60,6 @@ func withPrefix(all []string, prefix string) []string {
 	return out
 }
 
-// CompleteIntercepts completes intercept names.
-func (a *App) CompleteIntercepts() cobra.CompletionFunc {
-	return a.CompleteFromAPI(func(ctx context.Context, api operatorsvc.OperatorClient) ([]string, error) {
-		r, err := api.ListIntercepts(ctx, &operatorv1.ListInterceptsRequest{Namespace: a.Flags.Namespace})
-		var out []string
-		for _, i := range r.GetIntercepts() {
-			out = append(out, i.GetName())
-		}
-		return out, err
-	})
-}
-
 // CompleteWorkloads completes workload names, also after a kind, as in "deploy/".
 func (a *App) CompleteWorkloads() cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {

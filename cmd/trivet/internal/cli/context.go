@@ -72,7 +72,7 @@ func (a *App) LoadOptions() client.LoadOptions {
 
 // ClusterArgs returns the flags with which a suggested command reaches the same cluster.
 func (a *App) ClusterArgs() (args []string) {
-	f := a.Flags
+	f, args := a.Flags, slices.Clone(a.clusterArgs)
 	for _, flag := range [][2]string{
 		{"context", f.Context}, {"kubeconfig", f.kubeconfig}, {"kube-context", f.kubeContext}, {"manager-namespace", f.managerNamespace},
 	} {

@@ -21,7 +21,7 @@ func NewRoot(a *App, commands []Factory) *cobra.Command {
 	root := Group(&cobra.Command{
 		Use:   "trivet",
 		Short: "Find what is wrong in a cluster, and reproduce it on your machine",
-		Example: `  trivet top -n shop                        # which requests fail, and where
+		Example: `  trivet top                                # which requests fail, and where
   trivet catch checkout --status 5xx        # keep the next failing request
   trivet run checkout -- dlv debug .        # your build, with the pod's network and environment
   trivet replay                             # send the caught request to your build

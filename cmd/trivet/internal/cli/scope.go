@@ -12,19 +12,20 @@ import (
 // These commands depend on the namespace, or only on the cluster.
 var (
 	namespacedCommands = strings.Fields("top profile sql list catch run exec stop intercept connect")
-	clusterCommands    = strings.Fields("ui module debug status doctor admin")
+	clusterCommands    = strings.Fields("ui module debug status doctor admin replay")
 )
 
-// suggestedCommand matches a command line in a sentence, which ends at a quote or at
-// punctuation that a space follows. Its submatch is the top-level command.
-var suggestedCommand = regexp.MustCompile(`\btrivet ([a-z]+)\b(?:[^'"\n;,]|[;,]\S)*`)
+// suggestedCommand matches a command line in a sentence, which ends at a quote, a parenthesis
+// or punctuation that a space follows. Its submatch is the top-level command.
+var suggestedCommand = regexp.MustCompile(`\btrivet ([a-z]+)\b(?:[^'"\x60()\n;,]|[;,]\S)*`)
 
 // Scope adds the flags that selected the cluster and the namespace of this invocation to each
 // command that text suggests. The text may come from a server, which knows neither.
 func (a *App) Scope(text string) string {
 	return suggestedCommand.ReplaceAllStringFunc(text, func(line string) string {
 		command := suggestedCommand.FindStringSubmatch(line)[1]
-		words := strings.Fields(line)
+		own, _, _ := strings.Cut(line, " -- ") // the rest belongs to the user's command
+		words := strings.Fields(own)
 		hasAny := func(flags ...string) bool {
 			return slices.ContainsFunc(words, func(w string) bool { return slices.Contains(flags, w) })
 		}
@@ -43,6 +44,20 @@ func (a *App) Scope(text string) string {
 		// Global flags may come first, which is right wherever the command line ends.
 		return strings.Join(append([]string{"trivet"}, render.Map(args, errs.ShellQuote)...), " ") + strings.TrimPrefix(line, "trivet")
 	})
+}
+
+// SuggestCluster makes suggested commands select the cluster that [client.Context.DescribeCluster]
+// has described, unless it is the current one or a flag selects another.
+func (a *App) SuggestCluster(description string) {
+	current, _ := a.Context() // an invalid one differs from all
+	if len(a.ClusterArgs()) > 0 || current.DescribeCluster() == description {
+		return
+	}
+	if name, ok := strings.CutPrefix(description, "context "); ok {
+		a.clusterArgs = []string{"--context", name}
+	} else if name, ok := strings.CutPrefix(description, "Kubernetes context "); ok {
+		a.clusterArgs = []string{"--kube-context", name}
+	}
 }
 
 // scopeHint applies [App.Scope] to the hint of err.

@@ -267,7 +267,7 @@ func startConsole(ctx context.Context, app *cli.App, contextFile string) (stop f
 			close(ready)
 		})
 		if err != nil && ctx.Err() == nil {
-			app.Warn(fmt.Sprintf("the console is unavailable: %v; to try again, run trivet ui after the source command above", err))
+			app.Warn(fmt.Sprintf("the console is unavailable: %v; to try again, run `trivet ui` after the source command above", err))
 		}
 	}()
 	select {

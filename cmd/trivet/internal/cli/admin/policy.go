@@ -181,7 +181,7 @@ func newAllowCmd(a *cli.App) *cobra.Command {
 			}
 			i := slices.IndexFunc(policies, func(p *operatorv1.Policy) bool { return p.GetName() == q.Args[0] })
 			if i < 0 {
-				return errs.Errorf(codes.NotFound, "policy %q not found", q.Args[0]).WithHint("create it with `trivet admin policy set`")
+				return errs.Errorf(codes.NotFound, "policy %q not found", q.Args[0]).WithHint("run `trivet admin policy list` to see the policies")
 			}
 			p := policies[i]
 			if err := allowVerbs(p, strings.Split(q.Args[1], ",")); err != nil {

@@ -39,9 +39,9 @@ func checkOverlaps(local, services []netip.Prefix) (findings []Finding) {
 			if !own.Overlaps(remote) {
 				continue
 			}
-			hint := fmt.Sprintf("trivet run tries both sides; to use only this machine's, pass --never-proxy %s", own)
+			hint := fmt.Sprintf("a session tries both sides; to use only this machine's, start it with --never-proxy %s", own)
 			if own.Bits() < remote.Bits() {
-				hint = "trivet run uses the cluster's; to reach a local address there, pass --never-proxy ADDRESS"
+				hint = "a session uses the cluster's; to reach a local address there, start it with --never-proxy ADDRESS"
 			}
 			findings = append(findings, Finding{
 				"context", "local", "subnets", "warning", fmt.Sprintf("this machine's network %s overlaps the Service subnet %s", own, remote), hint,

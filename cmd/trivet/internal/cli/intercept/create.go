@@ -106,7 +106,7 @@ func runDetached(ctx context.Context, a *cli.App, job Job, specs []client.Interc
 			if found, _, _ := listSessions(ctx, a, name); len(found) > 0 {
 				name = strings.TrimSuffix(p.ID, specs[0].Name) + name // the name alone would stop that session
 			}
-			stop = append(stop, strings.Join(slices.Concat([]string{"trivet stop", errs.ShellQuote(name)}, render.Map(a.ClusterArgs(), errs.ShellQuote)), " "))
+			stop = append(stop, a.Scope("trivet stop "+errs.ShellQuote(name)))
 		}
 		usage := "to stop: " + strings.Join(stop, "; ")
 		if settings != "" {

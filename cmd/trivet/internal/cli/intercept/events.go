@@ -76,6 +76,7 @@ type eventView struct {
 
 // A reporter prints events, one per line. Printing is safe for concurrent use.
 type reporter struct {
+	scope func(hint string) string // see [cli.App.Scope]
 	jsonl bool
 	// log selects the events of text output. JSON output has all of them.
 	log *textLog
@@ -102,7 +103,8 @@ type reporter struct {
 // newReporter uses standard error if standard output is reserved.
 func newReporter(a *cli.App, v verbosity, reserved, named bool) *reporter {
 	r := &reporter{
-		out: a.Out, jsonl: a.Printer().Format == render.JSONL, log: newTextLog(v), now: a.Now, named: named, broken: make(chan struct{}),
+		scope: a.Scope,
+		out:   a.Out, jsonl: a.Printer().Format == render.JSONL, log: newTextLog(v), now: a.Now, named: named, broken: make(chan struct{}),
 	}
 	if reserved {
 		r.out = a.Err
@@ -112,7 +114,7 @@ func newReporter(a *cli.App, v verbosity, reserved, named bool) *reporter {
 
 // PrintWarning prints the message and the hint of err as a session in the foreground does.
 func PrintWarning(a *cli.App, err error) {
-	r := &reporter{out: a.Err, log: newTextLog(quiet), broken: make(chan struct{})}
+	r := &reporter{out: a.Err, scope: a.Scope, log: newTextLog(quiet), broken: make(chan struct{})}
 	r.event(warningEvent("", err))
 }
 
@@ -128,7 +130,7 @@ func (r *reporter) printEvents(ctx context.Context, s *client.Session) {
 	noWait, cancel := context.WithCancel(context.Background())
 	cancel()
 	var buf bytes.Buffer
-	batch := &reporter{out: &buf, jsonl: r.jsonl, log: r.log, now: r.now, named: r.named, observe: r.observe}
+	batch := &reporter{out: &buf, scope: r.scope, jsonl: r.jsonl, log: r.log, now: r.now, named: r.named, observe: r.observe}
 	for {
 		e, err := s.Next(ctx)
 		if errors.Is(err, io.EOF) {
@@ -182,6 +184,9 @@ func (r *reporter) closeSession(s *client.Session) bool {
 func (r *reporter) event(e client.Event) {
 	if r.observe != nil {
 		r.observe(e)
+	}
+	if e.Hint != "" {
+		e.Hint = r.scope(e.Hint)
 	}
 	if !r.jsonl {
 		r.printText(e)

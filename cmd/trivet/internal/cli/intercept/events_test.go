@@ -11,7 +11,7 @@ import (
 
 func TestRequestLines(t *testing.T) {
 	var out strings.Builder
-	r := &reporter{out: &out, log: newTextLog(normal)}
+	r := &reporter{out: &out, scope: strings.Clone, log: newTextLog(normal)}
 	r.event(client.Event{Kind: client.EventConnection, HTTP: true, Missed: 2})
 	for _, q := range []client.Request{
 		{Method: "GET", Path: "/\x1b[2J\x9b 500\n", Status: 200, Complete: true},
@@ -67,7 +67,7 @@ func TestVerbosity(t *testing.T) {
 	}
 	for _, v := range []verbosity{quiet, normal, verbose} {
 		var out strings.Builder
-		r := &reporter{out: &out, log: newTextLog(v)}
+		r := &reporter{out: &out, scope: strings.Clone, log: newTextLog(v)}
 		for i, step := range steps {
 			out.Reset()
 			r.event(step.event)

@@ -132,7 +132,7 @@ func (s *stopper) removeIntercepts(q cli.Request, local []string) error {
 	case len(found) == 0 && s.name != "":
 		found, err = s.findForeign(q)
 	case slices.ContainsFunc(found, differs):
-		choices := render.Map(found, s.suggest)
+		choices := render.Map(found, suggestStop)
 		return render.Usagef("you have %d intercepts", len(found)).WithHint("choose one: %s", strings.Join(choices, "; "))
 	}
 	for _, i := range found {
@@ -163,12 +163,12 @@ func (s *stopper) findForeign(q cli.Request) ([]*operatorv1.Intercept, error) {
 	case s.name == i.GetWorkload() && i.GetOwnerState() != "AWAY":
 		// An operator whose own session has ended must not end a colleague's by repeating the command.
 		return nil, errs.Errorf(codes.FailedPrecondition, "you have no session of %s, and %s is using the intercept of that name", s.name, i.GetClient()).
-			WithHint("to remove it anyway: %s", s.suggest(i))
+			WithHint("to remove it anyway: %s", suggestStop(i))
 	}
 	return []*operatorv1.Intercept{i}, nil
 }
 
-// suggest returns the command that removes exactly i.
-func (s *stopper) suggest(i *operatorv1.Intercept) string {
-	return "trivet stop " + strings.Join(render.Map(append([]string{i.GetId()}, s.app.ClusterArgs()...), errs.ShellQuote), " ")
+// suggestStop returns the command that removes exactly i.
+func suggestStop(i *operatorv1.Intercept) string {
+	return "trivet stop " + errs.ShellQuote(i.GetId())
 }

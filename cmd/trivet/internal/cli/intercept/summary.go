@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
-	"slices"
 	"strconv"
 	"strings"
 
 	"trivet/client"
 	"trivet/internal/http/httpfilter"
-	"trivet/internal/render"
 	"trivet/internal/shell"
 )
 
@@ -36,7 +34,7 @@ func (rt *Runtime) printSummary() {
 		lines = append(lines, describeOrigin(rt.Origin, client.InterceptStatus{}))
 	} else {
 		spec, status := rt.Intercepts[0].Spec(), rt.Intercepts[0].Status()
-		lines = append(lines, describeOrigin(rt.Origin, status), suggestRequest(rt.Origin, spec, status, rt.locate()))
+		lines = append(lines, describeOrigin(rt.Origin, status), rt.app.Scope(suggestRequest(rt.Origin, spec, status, rt.options.project)))
 	}
 	for _, line := range append(lines, rt.Summary...) {
 		if line != "" {
@@ -79,14 +77,6 @@ func describeRequests(spec client.InterceptSpec, ownKey string) string {
 	}
 }
 
-// locate returns the flags with which a second command finds the same cluster.
-func (rt *Runtime) locate() []string {
-	if rt.options.project != "" {
-		return append(rt.app.ClusterArgs(), "--project", rt.options.project)
-	}
-	return rt.app.ClusterArgs()
-}
-
 // describeOrigin names the pod and the container. It returns "" if no pod is known.
 func describeOrigin(origin Origin, status client.InterceptStatus) string {
 	if origin.Pod == "" && len(status.Pods) > 0 {
@@ -110,8 +100,8 @@ func describeOrigin(origin Origin, status client.InterceptStatus) string {
 }
 
 // suggestRequest returns a line with a curl command that the intercept would receive, or "".
-// cluster has the flags that select the cluster.
-func suggestRequest(origin Origin, spec client.InterceptSpec, status client.InterceptStatus, cluster []string) string {
+// project is the value of --project.
+func suggestRequest(origin Origin, spec client.InterceptSpec, status client.InterceptStatus, project string) string {
 	f := spec.Filter
 	filter, err := httpfilter.Parse(httpfilter.Headers(f.Headers, f.Methods, f.Key), f.Paths)
 	if err != nil || len(status.Ports) == 0 || status.NoReplicas {
@@ -124,8 +114,11 @@ func suggestRequest(origin Origin, spec client.InterceptSpec, status client.Inte
 	// The address exists only in the cluster. The proxy reaches it from any machine, without privileges.
 	syntax := shell.Current()
 	target := syntax.Quote(spec.Workload) + " -n " + syntax.Quote(status.Namespace)
-	run := slices.Concat([]string{"try: trivet run", target}, render.Map(cluster, syntax.Quote), []string{"--network proxy --"})
-	words := []string{strings.Join(run, " "), "curl"}
+	run := "try: trivet run " + target
+	if project != "" {
+		run += " --project " + syntax.Quote(project)
+	}
+	words := []string{run + " --network proxy --", "curl"}
 	_, notAnAddress := netip.ParseAddrPort(port.Address)
 	if origin.HasNetwork && (!origin.NamesOnly || notAnAddress != nil) {
 		words[0] = "try: trivet exec " + target + " --"

@@ -21,16 +21,16 @@ func TestSuggestRequest(t *testing.T) {
 		"http://web.shop/a%20b":                       {Methods: []string{"PUT", "GET"}, Paths: []string{":path-equal:/a b"}},
 		"http://web.shop/v1/a":                        {Paths: []string{":path-regex:/v[0-9]/[^/]+"}},
 	} {
-		if got := suggestRequest(Origin{HasNetwork: true}, client.InterceptSpec{Workload: "web", Filter: filter}, status, nil); got != "try: trivet exec web -n shop -- curl "+want {
+		if got := suggestRequest(Origin{HasNetwork: true}, client.InterceptSpec{Workload: "web", Filter: filter}, status, ""); got != "try: trivet exec web -n shop -- curl "+want {
 			t.Errorf("suggestRequest(%s) = %s, want curl %s", filter, got, want)
 		}
 	}
-	const outside = "try: trivet run svc/web -n shop --context prod --network proxy -- curl http://web.shop/"
-	if got := suggestRequest(Origin{}, client.InterceptSpec{Workload: "svc/web"}, status, []string{"--context", "prod"}); got != outside {
+	const outside = "try: trivet run svc/web -n shop --project web.yaml --network proxy -- curl http://web.shop/"
+	if got := suggestRequest(Origin{}, client.InterceptSpec{Workload: "svc/web"}, status, "web.yaml"); got != outside {
 		t.Errorf("suggestRequest() = %s, want %s", got, outside)
 	}
 	// A request that would not match is worse than none.
-	if got := suggestRequest(Origin{}, client.InterceptSpec{Filter: client.HTTPFilter{Headers: headers{"x-dev": `a\bb`}}}, status, nil); got != "" {
+	if got := suggestRequest(Origin{}, client.InterceptSpec{Filter: client.HTTPFilter{Headers: headers{"x-dev": `a\bb`}}}, status, ""); got != "" {
 		t.Errorf("suggestRequest() = %s for a filter that nothing matches", got)
 	}
 }

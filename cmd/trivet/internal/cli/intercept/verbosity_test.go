@@ -9,7 +9,7 @@ import (
 
 func TestEachProblemIsPrintedOnce(t *testing.T) {
 	var out strings.Builder
-	r := &reporter{out: &out, log: newTextLog(normal)}
+	r := &reporter{out: &out, scope: strings.Clone, log: newTextLog(normal)}
 	for _, e := range []client.Event{
 		{Kind: client.EventWarning, Message: "node a is silent for 2.5s"},
 		{Kind: client.EventWarning, Message: "node a is silent for 1m3s"},

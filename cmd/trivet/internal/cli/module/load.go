@@ -56,7 +56,7 @@ func NewLoader(a *cli.App, cmd *cobra.Command) *Loader {
 	flags.BoolVar(&o.Privileged, "privileged", false, "Allow programs that can change system behavior")
 	flags.StringArrayVarP(&l.options.Include, "include", "I", nil, "Search this `directory` for headers (repeatable)")
 	flags.StringArrayVarP(&l.options.Define, "define", "D", nil, "Define a C macro, as `NAME[=VALUE]` (repeatable)")
-	flags.BoolVar(&l.options.SourceOnly, "source-only", false, "Do not compile a Tricorder module; only stock Tricorder agents can run it")
+	flags.BoolVar(&l.options.SourceOnly, "source-only", false, "Do not compile a Tricorder module; only upstream Tricorder agents can run it")
 	return l
 }
 

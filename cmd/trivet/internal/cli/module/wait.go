@@ -69,7 +69,7 @@ func (w *waiter) waitForRollout(ctx context.Context) error {
 	w.warnAboutNodes()
 	running := w.view().NodesIn(modview.Running)
 	if i := slices.IndexFunc(running, func(n modview.Instance) bool { return n.Table != "" }); i >= 0 {
-		w.notef("stock Tricorder agents write to the PostgreSQL table %s, which trivet's queries do not read", running[i].Table)
+		w.notef("upstream Tricorder agents write to the PostgreSQL table %s, which trivet's queries do not read", running[i].Table)
 	}
 	return w.rolloutResult()
 }

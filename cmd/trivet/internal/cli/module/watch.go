@@ -153,7 +153,7 @@ func (w *rowWatch) follow(cmd *cobra.Command, args []string) error {
 		return err
 	case !w.observed:
 		return errs.Errorf(codes.Unavailable, "module %s was not running on any reachable node", args[0]).
-			WithHint("run 'trivet module list' to see the deployed modules")
+			WithHint("an operator can see the deployed modules with 'trivet module list'")
 	}
 	return closeErr
 }

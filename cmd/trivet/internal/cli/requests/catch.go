@@ -216,7 +216,7 @@ func formatCaught(a *cli.App, d inspector.Detail, full bool) []string {
 	if full {
 		lines = slices.Concat(lines, formatMessages(d), []string{""})
 	}
-	replay := "  trivet replay " + d.ID
+	replay := a.Scope("  trivet replay " + d.ID)
 	switch {
 	case d.Unreplayable != "":
 		return append(lines, "  It cannot be replayed: "+d.Unreplayable)

@@ -93,6 +93,7 @@ func (o *replayOptions) run(ctx context.Context, a *cli.App, args []string) erro
 	}
 	d, err := replay(ctx, a, h, id, o.address)
 	if err != nil {
+		a.SuggestCluster(original.Cluster)
 		return fmt.Errorf("replay %s: %w", id, err)
 	}
 	v := replayView{newDetailView(d), newSummaryView(original.Summary)}
@@ -151,7 +152,7 @@ func printList(ctx context.Context, a *cli.App, h *inspector.History) error {
 func printRequest(a *cli.App, d inspector.Detail) error {
 	err := render.Object(a.Printer(), newDetailView(d), func(w io.Writer) error { return writeLines(w, formatExchange(d)) })
 	if err == nil && d.Masked && !a.Printer().Format.Structured() {
-		a.Printer().Notef("%s", a.Scope("To see the masked values, run 'trivet ui requests'."))
+		a.Printer().Notef("To see the masked values, run 'trivet ui requests'.")
 	}
 	return err
 }

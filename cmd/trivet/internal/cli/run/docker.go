@@ -10,7 +10,6 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
-	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -56,7 +55,7 @@ func checkNative(a *cli.App, args, run []string) error {
 // prepare adapts the command of "trivet exec" to the kind of its session.
 func (o *dockerOptions) prepare(a *cli.App, s *session.Session, setup session.Setup, command *intercept.Command) (err error) {
 	if setup.Containers == nil {
-		return checkNative(a, command.Args, slices.Concat([]string{"trivet", "run"}, a.ClusterArgs(), []string{"-n", s.Namespace, s.Workloads[0]}))
+		return checkNative(a, command.Args, []string{"trivet", "run", "-n", s.Namespace, s.Workloads[0]})
 	}
 	command.Container, err = sidecar.ParseCommand(command.Args, false)
 	return err

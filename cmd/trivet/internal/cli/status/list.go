@@ -142,7 +142,7 @@ func runList(ctx context.Context, a *cli.App, ref string, all bool) error {
 		views = slices.DeleteFunc(views, func(w workloadView) bool { return !slices.ContainsFunc(found.GetWorkloads(), w.isNamed) })
 	}
 	if len(views) == 0 && !all && !a.Printer().Format.Structured() {
-		a.Printer().Notef("No workloads found in namespace %s. %s", namespace, a.Scope("To see the others, run 'trivet list -A'."))
+		a.Printer().Notef("No workloads found in namespace %s. To see the others, run 'trivet list -A'.", namespace)
 		return nil
 	}
 	columns := []render.Column[workloadView]{
