@@ -234,20 +234,22 @@ func (s *story) interrupt(p *backgroundCLI) {
 // copyFromConsole returns the command of the Copy button on a page.
 func (s *story) copyFromConsole(line string) string {
 	s.t.Helper()
-	ui := s.start(line)
-	link := ui.await(s.t, `(http://\S+)\n`)[1]
+	link := s.start(line).await(s.t, `(http://[^/]+)(/\S+)\n`)
 	jar, _ := cookiejar.New(nil)
-	resp, err := (&http.Client{Jar: jar}).Get(link)
-	if err != nil {
-		s.t.Fatal(err)
+	find := func(path, pattern string) string {
+		resp, err := (&http.Client{Jar: jar}).Get(link[1] + path)
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		page, err := io.ReadAll(resp.Body)
+		match := regexp.MustCompile(pattern).FindSubmatch(page)
+		if match == nil {
+			s.t.Fatalf("%s lacks %s (%v):\n%s", path, pattern, err, page)
+		}
+		return html.UnescapeString(string(match[1]))
 	}
-	defer resp.Body.Close()
-	page, err := io.ReadAll(resp.Body)
-	match := regexp.MustCompile(`data-copy="(trivet [^"]*)"`).FindSubmatch(page)
-	if match == nil {
-		s.t.Fatalf("%s has no command to copy (%v):\n%s", link, err, page)
-	}
-	return html.UnescapeString(string(match[1]))
+	return find(find(link[2], `id="next" href="([^"]*)"`), `data-copy="(trivet [^"]*)"`)
 }
 
 // TestStory goes from a failing route to a breakpoint by running the commands that trivet prints,
