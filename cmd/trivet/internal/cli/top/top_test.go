@@ -171,7 +171,7 @@ exit 3
 	})
 	wantOutput(t, fx, "top chekout", `
 Error: workload "chekout" not found in namespace "shop"
-Hint:  did you mean -w checkout?
+Hint:  did you mean checkout?
 exit 3
 `)
 	for _, ref := range []string{"checkout", "deploy/checkout", "deployments.apps/checkout", "svc/till"} {
@@ -181,7 +181,7 @@ No requests of shop/checkout in the last 5m. Send a request, or look further bac
 	}
 	wantOutput(t, fx, "top -n shop svc/unknown", `
 Error: workload "svc/unknown" not found in namespace "shop"
-Hint:  run 'trivet list -n shop' to see the workloads
+Hint:  run 'trivet -n shop list' to see the workloads
 exit 3
 `)
 	wantOutput(t, fx, "top -n shop -A", `
