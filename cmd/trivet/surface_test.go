@@ -51,7 +51,15 @@ func TestWrongGuessesNameTheFix(t *testing.T) {
 		"node drain n1":                     "trivet admin node drain",
 		"module query select":               "trivet sql",
 		"modules list":                      "trivet module list",
-		"top -l app=api":                    "trivet top api",
+		"top -l app=api":                    "first argument",
+		"top -w":                            "refreshes by itself",
+		"top --sort-by latency":             "trivet sql",
+		"top --status 500":                  "trivet catch",
+		"logs -f api":                       "kubectl logs",
+		"run -it api -- sh":                 "leave it out",
+		"intercept api 8080:9000":           "-p 8080:9000",
+		"intercept api -p 80 --mirror":      "--wiretap",
+		"profile api -o cpu.pprof":          "--save",
 		"run -w api":                        "trivet run api",
 		"run api go run .":                  "trivet run api -- go run .",
 		"profile api --duration 30s":        "--for",
@@ -85,11 +93,12 @@ func TestHintsKeepTheClusterAndNamespace(t *testing.T) {
 	a := new(clitest.Fixture).NewApp(nil, nil)
 	a.Args, a.Flags.Context, a.Flags.Namespace = []string{"top", "--context", "prod", "-n", "shop"}, "prod", "shop"
 	for hint, want := range map[string]string{
-		"run 'trivet list' to see them":              "run 'trivet --context prod -n shop list' to see them",
-		"try trivet top -A, or trivet run api -- ls": "try trivet --context prod top -A, or trivet --context prod -n shop run api -- ls",
-		`see "trivet admin node list"`:               `see "trivet --context prod admin node list"`,
-		"trivet cannot do that; run 'trivet login'":  "trivet cannot do that; run 'trivet login'",
-		"run 'trivet top --context other -n a'":      "run 'trivet top --context other -n a'",
+		"run 'trivet list' to see them":                   "run 'trivet --context prod -n shop list' to see them",
+		"try trivet top -A, or trivet run api -- ls":      "try trivet --context prod top -A, or trivet --context prod -n shop run api -- ls",
+		`see "trivet admin node list"`:                    `see "trivet --context prod admin node list"`,
+		"trivet cannot do that; run 'trivet login'":       "trivet cannot do that; run 'trivet login'",
+		"ask an operator to run 'trivet admin node list'": "ask an operator to run 'trivet admin node list'",
+		"run 'trivet top --context other -n a'":           "run 'trivet top --context other -n a'",
 	} {
 		if got := a.Scope(hint); got != want {
 			t.Errorf("Scope(%q) = %q, want %q", hint, got, want)

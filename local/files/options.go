@@ -25,8 +25,8 @@ type Options struct {
 
 // AddFlags registers the flags.
 func (o *Options) AddFlags(f *pflag.FlagSet) {
-	f.StringVar(&o.container, "container", "", "Use the container with this `name` (default: the one that has the port, else as kubectl chooses)")
-	f.StringArrayVar(&o.envFlags, "env", nil, "Set a variable with `NAME=VALUE`; NAME insists on the pod's value, and NAME- leaves it out (repeatable)")
+	f.StringVarP(&o.container, "container", "c", "", "Use the container with this `name` (default: the one that has the port, else as kubectl chooses)")
+	f.StringArrayVarP(&o.envFlags, "env", "e", nil, "Set a variable with `NAME=VALUE`; NAME insists on the pod's value, and NAME- leaves it out (repeatable)")
 	f.StringVar(&o.envFile, "env-file", "", "Write the pod's environment to this `file`: .json, .sh, or else dotenv")
 	f.StringVar(&o.mount, "mount", "", "Keep a copy of the container's volumes in this empty `directory`")
 	f.StringArrayVar(&o.volumeFlags, "volume", nil, "Use the volume at `PATH` even if it is skipped by default; PATH- leaves out what is at or below it (repeatable)")

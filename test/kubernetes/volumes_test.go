@@ -33,7 +33,7 @@ func awaitHealthy(t *testing.T, admin *user) uint64 {
 		}
 		return nil
 	})
-	file := filepath.Join(t.TempDir(), "state.snap")
+	file := filepath.Join(admin.home, "state.snap")
 	admin.mustTrivet(t, "admin", "snapshot", "save", file)
 	return harness.JSON[struct{ RestoreEpoch uint64 }](t, admin.trivet(t, "admin", "snapshot", "inspect", file, "-o", "json")).RestoreEpoch
 }

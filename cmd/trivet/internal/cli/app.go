@@ -12,10 +12,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
 	"trivet/client"
 	"trivet/internal/auth/pki"
+	"trivet/internal/errs"
 	"trivet/internal/render"
 )
 
@@ -167,8 +169,11 @@ func (a *App) StateDir() (string, error) {
 }
 
 // parseGlobalFlags validates the global flags before a command runs.
-func (a *App) parseGlobalFlags() error {
+func (a *App) parseGlobalFlags(cmd *cobra.Command) error {
 	format, err := render.ParseFormat(a.Flags.output)
+	if err != nil && cmd.Flags().Lookup("save") != nil {
+		return errs.From(err).WithHint("-o selects table, wide, json, yaml or jsonl; --save names a file to write")
+	}
 	if err != nil {
 		return err
 	}

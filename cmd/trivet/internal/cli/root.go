@@ -47,7 +47,7 @@ denied, 5 conflict, 6 unavailable, 7 timeout, 130 interrupted.`,
 			return err
 		}
 		a.roles, a.completing = rolesFor(cmd), cmd.Name() == cobra.ShellCompRequestCmd
-		return a.parseGlobalFlags()
+		return a.parseGlobalFlags(cmd)
 	}
 	for _, newCommand := range commands {
 		mergeCommand(root, newCommand(a))

@@ -22,6 +22,10 @@ var suggestedCommand = regexp.MustCompile(`\btrivet ([a-z]+)\b(?:[^'"\x60()\n;,]
 // Scope adds the flags that selected the cluster and the namespace of this invocation to each
 // command that text suggests. The text may come from a server, which knows neither.
 func (a *App) Scope(text string) string {
+	// What follows "an operator" is for someone else, who has other contexts.
+	if mine, theirs, found := strings.Cut(text, "an operator"); found {
+		return a.Scope(mine) + "an operator" + theirs
+	}
 	return suggestedCommand.ReplaceAllStringFunc(text, func(line string) string {
 		command := suggestedCommand.FindStringSubmatch(line)[1]
 		own, _, _ := strings.Cut(line, " -- ") // the rest belongs to the user's command

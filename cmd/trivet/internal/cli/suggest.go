@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -13,25 +14,60 @@ import (
 	"trivet/internal/render"
 )
 
-// foreignFlags maps the flags of kubectl, curl and Telepresence to those that do the same here.
-var foreignFlags = map[string][]string{
-	"duration":    {"for", "since"},
-	"seconds":     {"for"},
-	"http-header": {"header"},
-	"path":        {"route"},
-	"request":     {"method"},
-	"limit":       {"count", "tail"},
-	"json":        {"output"},
-	"format":      {"output"},
-	"file":        {"save"},
-	"out":         {"save", "output"},
-	"background":  {"detach"},
-	"yes":         {"force"},
+// foreignFlags lists the flags of kubectl, curl, Docker and Telepresence that a flag here stands for.
+var foreignFlags = map[string]string{
+	"for":         "--duration --seconds --ttl --time -d",
+	"since":       "--duration --last --window --since-time",
+	"count":       "--limit --max --once --follow -f -c -N",
+	"detach":      "--background --daemon -d",
+	"force":       "--yes -y -f",
+	"header":      "--http-header --filter --match",
+	"route":       "--path --http-path --url --endpoint",
+	"method":      "--request --http-method",
+	"slower-than": "--latency --slow --min-duration --min-latency",
+	"status":      "--code --errors --failed --error",
+	"wiretap":     "--mirror --copy --tap --shadow",
+	"to":          "--port --url --target --host --address -p",
+	"save":        "--file --out --flamegraph --html --pprof --format",
+	"output":      "--json --yaml --wide --format --file --out",
+	"mount":       "--files",
+	"no-open":     "--no-browser",
+}
+
+// kubectlAdvice answers flags that have no counterpart here.
+var kubectlAdvice = map[string]string{
+	"-i -t --stdin --tty":                    "leave it out: a command that trivet starts always has your terminal",
+	"-w --watch -f --follow --interval":      "leave it out: in a terminal, top refreshes by itself; repeat other commands with watch(1)",
+	"--sort-by --sort --field-selector":      `"trivet top" lists the worst first; to sort or select in other ways, use "trivet sql" or -o json`,
+	"-A --all-namespaces":                    "this command works in one namespace, which -n selects",
+	"-l --selector --pod --deployment --app": "name the workload as the first argument, as in api or pod/db-0; labels are not supported",
+}
+
+// otherTools answers commands that a user may expect, but that are another tool's job.
+var otherTools = map[string]string{
+	"logs log":                  `for a pod's log, use "kubectl logs"; "trivet debug logs" prints trivet's own log on a node`,
+	"cp mount":                  `to copy a pod's volumes, use "trivet run WORKLOAD --mount DIR"`,
+	"curl":                      `to call a Service as a pod would, use "trivet run WORKLOAD -- curl URL"`,
+	"install uninstall upgrade": "use Helm for that; docs/guides/install.md has the commands",
+	"apply edit scale rollout restart events attach": "trivet does not manage workloads; use kubectl for that",
+}
+
+// lookUp returns the value whose key has word among its words, or "".
+func lookUp(table map[string]string, word string) string {
+	for words, value := range table {
+		if slices.Contains(strings.Fields(words), word) {
+			return value
+		}
+	}
+	return ""
 }
 
 // unknownCommand returns the error for args, which do not start with a subcommand of parent.
 func unknownCommand(parent *cobra.Command, args []string) error {
 	err := render.Usagef("unknown command %q for %q", args[0], parent.CommandPath())
+	if advice := lookUp(otherTools, args[0]); advice != "" && !parent.HasParent() {
+		return err.WithHint("%s", advice)
+	}
 	var suggestions []string
 	for _, cmd := range similarCommands(parent, args[0]) {
 		// "policy list" means "admin policy list".
@@ -96,24 +132,42 @@ func flagError(cmd *cobra.Command, err error) error {
 
 // flagHint says what to use in place of a flag, such as "-l" or "--duration", that cmd lacks.
 func flagHint(cmd *cobra.Command, flag string) string {
-	selectsWorkload := slices.Contains([]string{"-w", "--workload", "-l", "--selector", "--pod", "--deployment"}, flag)
-	if selectsWorkload && strings.Contains(cmd.Use, "WORKLOAD") {
-		return fmt.Sprintf("the workload is the first argument, as in %q or %q", cmd.CommandPath()+" api", cmd.CommandPath()+" pod/db-0")
+	// In kubectl, and so for top and list, -w means to watch.
+	namesWorkload := flag == "--workload" || (flag == "-w" && cmd.Flags().Lookup("all-namespaces") == nil)
+	if namesWorkload && strings.Contains(cmd.Use, "WORKLOAD") {
+		return fmt.Sprintf("the workload is the first argument, as in %q", cmd.CommandPath()+" api")
 	}
-	var names []string
+	var names, own []string
+	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) { own = append(own, f.Name) })
 	cmd.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
-	if name, isLong := strings.CutPrefix(flag, "--"); isLong {
-		for _, candidate := range append(slices.Clone(foreignFlags[name]), config.Closest(name, names)) {
-			if f := cmd.Flags().Lookup(candidate); f != nil {
-				_, usage := pflag.UnquoteUsage(f)
-				return fmt.Sprintf("did you mean --%s (%s)?", f.Name, usage)
-			}
+	suggest := func(name string) string {
+		_, usage := pflag.UnquoteUsage(cmd.Flags().Lookup(name))
+		return fmt.Sprintf("did you mean --%s (%s)?", name, usage)
+	}
+	// The command's own flags are likelier than the global ones.
+	for _, name := range slices.Concat(own, names) {
+		if slices.Contains(strings.Fields(foreignFlags[name]), flag) {
+			return suggest(name)
 		}
 	}
-	var own []string
-	cmd.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) { own = append(own, "--"+f.Name) })
-	if len(own) == 0 || len(own) > maxUngroupedFlags {
-		return fmt.Sprintf("see %q", cmd.CommandPath()+" --help")
+	if advice := lookUp(kubectlAdvice, flag); advice != "" {
+		return advice
 	}
-	return fmt.Sprintf("%q explains the flags, which are %s", cmd.CommandPath()+" --help", strings.Join(own, ", "))
+	if closest := config.Closest(flag, names); closest != "" && strings.HasPrefix(flag, "--") {
+		return suggest(closest)
+	}
+	hint := fmt.Sprintf("%s has only the global flags", cmd.CommandPath())
+	if len(own) > 0 {
+		hint = fmt.Sprintf("%s has only --%s, and the global flags", cmd.CommandPath(), strings.Join(own, ", --"))
+	}
+	if others := commandsWithFlag(cmd.Root(), flag); len(others) > 0 {
+		hint += fmt.Sprintf("; %s belongs to %s", flag, strings.Join(others, " and "))
+	}
+	return hint
+}
+
+// commandsWithFlag returns the quoted top-level commands that have flag.
+func commandsWithFlag(root *cobra.Command, flag string) []string {
+	found := filterCommands(root.Commands(), func(c *cobra.Command) bool { return c.Flags().Lookup(strings.TrimPrefix(flag, "--")) != nil })
+	return render.Map(found, func(c *cobra.Command) string { return strconv.Quote(c.CommandPath()) })
 }

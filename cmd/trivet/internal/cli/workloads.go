@@ -116,8 +116,12 @@ func CutWorkload(cmd *cobra.Command, args []string) (workload string, command []
 	case 1:
 		return args[0], command, nil
 	}
-	return "", nil, render.Usagef("%s accepts one workload, got extra argument %q", cmd.CommandPath(), args[1]).
-		WithHint("put -- before your command: %s %s -- %s", cmd.CommandPath(), args[0], strings.Join(render.Map(args[1:], errs.ShellQuote), " "))
+	usage := render.Usagef("%s accepts one workload, got extra argument %q", cmd.CommandPath(), args[1])
+	isPort := strings.Trim(args[1], "0123456789:") == ""
+	if isPort && cmd.Flags().Lookup("port") != nil {
+		return "", nil, usage.WithHint("a port follows -p, as in: -p %s", args[1])
+	}
+	return "", nil, usage.WithHint("put -- before your command: %s %s -- %s", cmd.CommandPath(), args[0], strings.Join(render.Map(args[1:], errs.ShellQuote), " "))
 }
 
 // OptionalWorkload accepts the arguments of a command with the usage "[WORKLOAD]", and stores the workload.
