@@ -63,10 +63,10 @@ func TestBadInput(t *testing.T) {
 			"client RPC with node role", "node", create(), render.ExitDenied,
 			"role node may not call", "roles [client operator]",
 		},
-		{"unknown flag", "", create("--worklaod", "x"), render.ExitUsage, "unknown flag --worklaod; did you mean --workload?", "--help"},
-		{"unknown command", "", []string{"intercpet", "list"}, render.ExitUsage, `did you mean "intercept"?`, "--help"},
+		{"unknown flag", "", create("--detahc"), render.ExitUsage, "unknown flag --detahc", "did you mean --detach"},
+		{"unknown command", "", []string{"intercpet", "list"}, render.ExitUsage, "unknown command", `did you mean "trivet intercept"`},
 		{
-			"unknown workload", "", create("--workload", "wbe"), render.ExitNotFound,
+			"unknown workload", "", []string{"intercept", "wbe", "-p", port}, render.ExitNotFound,
 			"workload default/wbe not found", "check the name and the namespace",
 		},
 		{

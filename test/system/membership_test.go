@@ -24,7 +24,7 @@ func TestAllServersReplaced(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	c.NodeServers = c.ServerAddrs(0)
-	opts := harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--via", "relay"}}
+	opts := harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Attach: -1, Args: []string{"--via", "relay"}}
 	i := c.Intercept(t, opts)
 	conn := openConn(t, c.V4)
 	wantConnBackend(t, conn, harness.Local)

@@ -198,7 +198,7 @@ func TestPortForwardAccess(t *testing.T) {
 
 	c.MustRun(t, "admin", "policy", "set", "dev", "--namespaces", "other", "--allow", "steal")
 	p.wantExit(t, render.ExitDenied, "no policy allows")
-	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, "no policy allows", "trivet admin policy set")
+	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, "no policy allows", "did you mean -n other?")
 	c.MustRun(t, "admin", "policy", "set", "dev", "--allow", "copy")
 	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, `does not allow "connect"`, "trivet admin policy allow dev connect")
 	audit := c.AuditLog(t)

@@ -36,7 +36,7 @@ func TestMultiPortIntercept(t *testing.T) {
 	// Another client cannot intercept the additional port.
 	other := c.Trivet(t, harness.OtherClientContext, "intercept", harness.Workload, "--name", "mine", "--all",
 		"--port", fmt.Sprintf("%d:%s", admin.Port, harness.AdminPortName))
-	other.WantFailure(t, 5, "conflicts with intercept", "filter")
+	other.WantFailure(t, 5, "conflicts with intercept", "without --all")
 
 	leader := c.Leader(t)
 	if err := c.Dev.Servers[leader].Kill(); err != nil {

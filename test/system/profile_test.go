@@ -96,7 +96,7 @@ func testWorkloadProfile(t *testing.T, c *harness.Cluster, web, ledger *shellPod
 	if r := asDeveloper("-n", "shop", "web"); r.Code != 0 || r.Out != "" || !strings.Contains(r.Err, "0 samples") || !strings.Contains(r.Err, "idle") {
 		t.Errorf("profile of an idle workload: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
-	asDeveloper("-n", "bank", "ledger").WantFailure(t, render.ExitDenied, `"observe"`, "trivet policy")
+	asDeveloper("-n", "bank", "ledger").WantFailure(t, render.ExitDenied, `"observe"`, "trivet admin policy")
 	asDeveloper("-n", "shop", "wbe").WantFailure(t, render.ExitNotFound, `"wbe" not found`, "trivet list")
 	asDeveloper("-n", "shop", "pod/web-9").WantFailure(t, render.ExitNotFound, `pod "web-9" not found`, "name the workload")
 	asDeveloper("--node", "near").WantFailure(t, render.ExitDenied, "requires the operator or debug role", "trivet profile WORKLOAD")

@@ -124,7 +124,7 @@ func TestReplayIntoSession(t *testing.T) {
 
 	// The session is for a pod, and this machine's localhost does not lead to its program.
 	other.Close()
-	p := startCLI(t, "run", c.Env(harness.ClientContext), "run", "-w", "pod/stock-0", "--network", "namespace", "--",
+	p := startCLI(t, "run", c.Env(harness.ClientContext), "run", "pod/stock-0", "--network", "namespace", "--",
 		"/usr/bin/python3", "-c", strings.Replace(crashingServer, "127.0.0.1", "127.0.0.2", 1), fmt.Sprint(port), "fixed")
 	p.await(t, "SERVING")
 	want("replay", true, "now 202")

@@ -50,16 +50,18 @@ func testTakeover(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 
 	o.Context, o.Port = harness.OtherClientContext, harness.AdminPortName
 	theirs := c.Intercept(t, o)
-	deleteAs := func(user string, i *harness.Intercept, want int) {
-		if r := c.Trivet(t, user, "stop", o.Name); r.Code != 0 {
+	deleteAs := func(user, name string, i *harness.Intercept, want int) {
+		if r := c.Trivet(t, user, "stop", name); r.Code != 0 {
 			t.Fatal(r.Err)
 		}
 		if code, err := i.Wait(harness.Deadline(t, waitTimeout)); err != nil || code != want {
 			t.Errorf("deleted by %s: exit %d, %v, want %d: %s", user, code, err, want, i.Stderr())
 		}
 	}
-	deleteAs(harness.ClientContext, mine, 0)
-	deleteAs(harness.OperatorContext, theirs, render.ExitNotFound)
+	deleteAs(harness.ClientContext, o.Name, mine, 0)
+	// The workload's name is not enough to end a colleague's work.
+	c.Trivet(t, harness.OperatorContext, "stop", o.Name).WantFailure(t, render.ExitConflict, "is using the intercept", "trivet stop "+theirs.ID)
+	deleteAs(harness.OperatorContext, theirs.ID, theirs, render.ExitNotFound)
 }
 
 // testHotReload kills the local server five times under callers that never retry.

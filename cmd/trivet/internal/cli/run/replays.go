@@ -14,13 +14,7 @@ import (
 
 // serveReplays lets "trivet replay" reach the session's programs, whose ports may not be on this
 // machine's localhost: they may be privileged, in a container, or in use by another session.
-func (r *runner) serveReplays(ctx context.Context, rt *intercept.Runtime, f *follower) {
-	if err := r.tryServeReplays(ctx, rt, f); err != nil && ctx.Err() == nil {
-		rt.Warn(fmt.Errorf("a replay will not find this session, and needs --to: %w", err))
-	}
-}
-
-func (r *runner) tryServeReplays(ctx context.Context, rt *intercept.Runtime, f *follower) error {
+func (r *runner) serveReplays(rt *intercept.Runtime, f *follower, listWorkloads func() ([]string, error)) error {
 	c, err := r.app.Context()
 	if err != nil {
 		return err
@@ -29,15 +23,12 @@ func (r *runner) tryServeReplays(ctx context.Context, rt *intercept.Runtime, f *
 	if err != nil {
 		return err
 	}
-	// A request names its workload, while the user may have named a Service or a pod.
-	ctx, cancel := r.app.Timeout(ctx)
-	defer cancel()
-	found, err := operatorsvc.NewOperatorClient(rt.Pool).ListIntercepts(ctx, &operatorv1.ListInterceptsRequest{Namespace: rt.Pod.Namespace, Workload: rt.Pod.Workload})
-	if len(found.GetWorkloads()) == 0 {
+	workloads, err := listWorkloads()
+	if len(workloads) == 0 {
 		return err
 	}
 	var destinations []capture.Destination
-	for _, name := range found.GetWorkloads() {
+	for _, name := range workloads {
 		destinations = append(destinations, capture.Destination{Cluster: c.DescribeCluster(), Namespace: rt.Pod.Namespace, Workload: name})
 	}
 	dial := r.dialCommand
@@ -55,4 +46,13 @@ func (r *runner) tryServeReplays(ctx context.Context, rt *intercept.Runtime, f *
 		rt.Defer(stop)
 	}
 	return err
+}
+
+// listWorkloads returns the session's workloads. A request names its workload, while the user
+// may have named a Service or a pod.
+func (r *runner) listWorkloads(ctx context.Context, rt *intercept.Runtime) ([]string, error) {
+	ctx, cancel := r.app.Timeout(ctx)
+	defer cancel()
+	found, err := operatorsvc.NewOperatorClient(rt.Pool).ListIntercepts(ctx, &operatorv1.ListInterceptsRequest{Namespace: rt.Pod.Namespace, Workload: rt.Pod.Workload})
+	return found.GetWorkloads(), err
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"strings"
@@ -167,7 +168,10 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 		return setup, err
 	}
 	listPorts := sync.OnceValues(func() ([]client.SidecarPort, error) { return f.listPorts(ctx) })
-	r.checking.Go(func() { _, _ = listPorts() }) // while the environment is read
+	listWorkloads := sync.OnceValues(func() ([]string, error) { return r.listWorkloads(ctx, rt) })
+	// Both are asked for while the environment is read.
+	r.checking.Go(func() { _, _ = listPorts() })
+	r.checking.Go(func() { _, _ = listWorkloads() })
 	local, err := files.Start(ctx, r.options.Pod, cfg)
 	if err != nil {
 		return setup, err
@@ -214,7 +218,9 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 		f.stateDir, _ = r.app.StateDir() // without one, there is nothing to replay
 	}
 	rt.Summary = append(rt.Summary, f.addPorts(ctx, ports))
-	r.serveReplays(ctx, rt, f)
+	if err := r.serveReplays(rt, f, listWorkloads); err != nil && ctx.Err() == nil {
+		rt.Warn(fmt.Errorf("a replay will not find this session, and needs --to: %w", err))
+	}
 	f.run(ctx)
 	return setup, nil
 }
