@@ -88,7 +88,8 @@ type InterceptOptions struct {
 	Name, Port string
 	// Context is the CLI context, by default ClientContext.
 	Context string
-	// Attach is the index of the server to connect to first.
+	// Attach is the index of the server to connect to first. With -1, the command uses the
+	// context's servers, and so learns of new ones.
 	Attach int
 	// LocalPort receives the intercepted traffic.
 	LocalPort int
@@ -104,7 +105,7 @@ func (o InterceptOptions) args(c *Cluster) []string {
 		port = PortName
 	}
 	args := []string{"intercept", Workload, "--name", o.Name, "--port", strconv.Itoa(o.LocalPort) + ":" + port, "-o", "jsonl"}
-	if c.CLINet == nil {
+	if c.CLINet == nil && o.Attach >= 0 {
 		for _, address := range slices.Concat(c.Dev.Addresses[o.Attach:], c.Dev.Addresses[:o.Attach]) {
 			args = append(args, "--server", address)
 		}
