@@ -81,11 +81,11 @@ func deniedByDefault(sub Subject, req Request) *errs.Error {
 	name := fmt.Sprintf("%.63s-%.4x", cmp.Or(req.Namespace, "all"), sha256.Sum256([]byte(sub.Identity)))
 	return errs.New(codes.PermissionDenied, ReasonNoPolicy, "no policy allows %s %s", sub.Identity, req.describe()).
 		WithHint("an operator can grant it with: trivet admin policy set %s --identities %s --namespaces %s --allow %s",
-			errs.ShellQuote(name), errs.ShellQuote(sub.Identity), errs.ShellQuote(cmp.Or(req.Namespace, "*")), strings.Join(verbNames(grantable), ","))
+			errs.ShellQuote(name), errs.ShellQuote(sub.Identity), errs.ShellQuote(cmp.Or(req.Namespace, "*")), req.Verb.least())
 }
 
 func deniedByPolicy(p *commandv1.PolicyRow, req Request) error {
 	// The policy's patterns may name other teams, so the hint does not repeat them.
 	return errs.New(codes.PermissionDenied, fsm.ReasonPolicyDenied, "policy %q does not allow %s", p.GetName(), req.describe()).
-		WithHint("an operator can grant it with: trivet admin policy allow %s %s", errs.ShellQuote(p.GetName()), strings.Join(verbNames(req.Verb.sufficient()), ","))
+		WithHint("an operator can grant it with: trivet admin policy allow %s %s", errs.ShellQuote(p.GetName()), req.Verb.least())
 }

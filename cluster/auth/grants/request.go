@@ -43,6 +43,14 @@ func (v Verb) sufficient() []Verb {
 	return []Verb{v}
 }
 
+// least returns the grantable verb that satisfies v and allows the least else.
+func (v Verb) least() Verb {
+	if v == Use || v == List {
+		return Observe
+	}
+	return v
+}
+
 // A Request is an action to authorize. An empty Namespace or Workload requires a grant
 // that is not limited to particular namespaces or workloads.
 type Request struct {

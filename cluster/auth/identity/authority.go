@@ -185,7 +185,7 @@ func (a *Authority) renewSelf(_ context.Context, csr []byte) (pki.Signed, error)
 	root := a.cfg.Core.Root()
 	if row, ok := root.Identity(id.String()); ok && row.GetDenied() {
 		return pki.Signed{}, errs.New(codes.PermissionDenied, ReasonDenied, "%s is on the deny-list: %s", id, row.GetReason()).
-			WithHint("an operator can restore access with `trivet admin identity allow server/%s`", id.Name)
+			WithHint("an operator can lift the denial with `trivet admin identity allow server/%s`", id.Name)
 	}
 	ca, err := a.activeCA(root)
 	retired := err == nil && a.isRetired(ca)

@@ -70,9 +70,7 @@ func newPolicyCmd(a *cli.App) *cobra.Command {
 	policy := cli.Group(&cobra.Command{
 		Use:   "policy",
 		Short: "Manage access policies",
-		Long: `Manage access policies.
-
-Policies are evaluated by order, then by name, and the first match decides. If
+		Long: `Policies are evaluated by order, then by name, and the first match decides. If
 none matches, only Kubernetes RBAC can allow a request. Changes also apply to
 running intercepts and connections. The permissions are:
 
@@ -147,7 +145,14 @@ func newPolicySetCmd(a *cli.App) *cobra.Command {
 			if err := allowVerbs(p, allow); err != nil {
 				return err
 			}
-			return putPolicy(a, q, &operatorv1.PutPolicyRequest{Policy: p})
+			existing, _, err := listPolicies(q)
+			if err != nil {
+				return err
+			}
+			if err := putPolicy(a, q, &operatorv1.PutPolicyRequest{Policy: p}); err != nil || len(existing) > 0 {
+				return err
+			}
+			return noteFirstPolicy(a, q)
 		}),
 	}
 	flags := cmd.Flags()
@@ -161,6 +166,19 @@ func newPolicySetCmd(a *cli.App) *cobra.Command {
 	flags.StringSliceVar(&p.WithheldEnvironment, "withhold-env", nil, "Hide environment variables that match these `patterns` from the client")
 	cli.CompleteFlag(cmd, "allow", cli.CompleteValues(verbs...))
 	return cmd
+}
+
+// noteFirstPolicy says who is left out, because a development cluster is open until its first policy.
+func noteFirstPolicy(a *cli.App, q cli.Request) error {
+	self, err := a.Identity(q.Ctx)
+	if err != nil || self.IsKubernetes() { // whom RBAC still gives access
+		return err
+	}
+	args := []string{"--identities", "spiffe://" + self.Cluster + "/operator/*", "--allow", strings.Join(verbs, ",")}
+	out := a.Printer()
+	out.Notef("This is the first policy: users whom no policy matches, even operators, cannot intercept or observe workloads.")
+	out.Notef("To allow operators everything: trivet admin policy set operators %s", strings.Join(render.Map(append(args, a.ClusterArgs()...), errs.ShellQuote), " "))
+	return nil
 }
 
 func newAllowCmd(a *cli.App) *cobra.Command {
@@ -218,10 +236,8 @@ func newDeleteCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete NAME",
 		Short: "Delete a policy",
-		Long: `Delete a policy.
-
-Intercepts and connections that depend on it end within two seconds.`,
-		Args: cli.OneArg("a policy NAME"),
+		Long:  `Intercepts and connections that depend on it end within two seconds.`,
+		Args:  cli.OneArg("a policy NAME"),
 		RunE: a.WithAPI(func(q cli.Request) error {
 			r, err := q.API.DeletePolicy(q.Ctx, &operatorv1.DeletePolicyRequest{Name: q.Args[0]})
 			if err != nil {
