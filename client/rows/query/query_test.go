@@ -286,6 +286,7 @@ func TestBadQueries(t *testing.T) {
 		{`SELECT 1 FROM exec_snoop WHERE mac = 'aa'`, `'\x00ff'`},
 		{`SELECT 1 FROM exec_snoop WHERE ip = '10.0.0.0/8'`, "<<= '10.0.0.0/8'"},
 		{`SELECT 1 FROM exec_snoop WHERE node = 3`, "single quotes"},
+		{`SELECT 1 FROM exec_snoop WHERE node >= 500`, "status LIKE '5%'"},
 		{`SELECT 1 FROM exec_snoop WHERE time > DATETIME('now', '-5m')`, "now() - interval '5 minutes'"},
 		{`SELECT 1 FROM exec_snoop WHERE count(*) > 1`, "HAVING"},
 		{`SELECT count(*) FILTER (WHERE bool_or(ok)) OVER () FROM exec_snoop`, "not allowed in FILTER"},

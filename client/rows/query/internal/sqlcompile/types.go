@@ -176,7 +176,8 @@ func suggestConversion(types ...sqlvalue.Type) string {
 	case has(sqlvalue.JSON):
 		return "get a field as text with ->>, and cast that, as in (data ->> 'size')::numeric"
 	case has(sqlvalue.Text) && hasNumber:
-		return "put text in 'single quotes', or cast it, as in x::numeric"
+		return "match text with 'single quotes' or a pattern, as in status LIKE '5%' (outcome = 'error' finds failed requests " +
+			"of any protocol); x::numeric works only if every value is a number"
 	}
 	return "convert a value with a cast, such as x::text or x::integer"
 }
