@@ -127,7 +127,6 @@ func TestDebugLogs(t *testing.T) {
 		"--tail 1":                raw,
 		"--tail 0":                "",
 		"root":                    leveled,
-		"root.debug":              "",
 		"containers.shop.api.app": raw,
 		"-o jsonl containers":     `{"dn":"containers.shop.api.app","lines":["hello \u001b[31mred"]}` + "\n",
 	} {
@@ -137,6 +136,19 @@ func TestDebugLogs(t *testing.T) {
 		}
 		if d := cmp.Diff(want, out); d != "" {
 			t.Errorf("%q (-want +got):\n%s", args, d)
+		}
+	}
+}
+
+func TestDebugLogsRejectsUnknownSource(t *testing.T) {
+	t.Parallel()
+	fx, d, address := newLocalNode(t)
+	d.logs.Append(logtree.Raw("root.traffic", "a", 0))
+	d.logs.Append(logtree.Raw("containers.shop.api.app", "b", 0))
+	for _, args := range []string{"checkout", "checkout -f", "root.nosuch", "roo --tail 0"} {
+		_, stderr, code := fx.Run(append([]string{"debug", "logs", "--node", address}, strings.Fields(args)...)...)
+		if code == 0 || !strings.Contains(stderr, "containers.shop, root.traffic") || !strings.Contains(stderr, "kubectl logs") {
+			t.Errorf("%q: exit %d, %s", args, code, stderr)
 		}
 	}
 }

@@ -1,15 +1,20 @@
 package debug
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rpc/listing"
 	"trivet/proto/metropolis/debugapi"
@@ -60,17 +65,84 @@ func (v logView) writeText(w io.Writer) error {
 	return nil
 }
 
+// A logQuery selects the last tail entries at or below source, or all if tail is negative.
+type logQuery struct {
+	source string
+	tail   int64
+	follow bool
+}
+
+func (q logQuery) read(ctx context.Context, api debugsvc.NodeDebugServiceClient, visit func(*logentry.LogEntry) error) error {
+	req := &debugapi.GetLogsRequest{Dn: q.source, BacklogMode: debugapi.GetLogsRequest_BACKLOG_ALL, StreamMode: debugapi.GetLogsRequest_STREAM_DISABLE}
+	req.Filters = []*logentry.LogFilter{{Filter: &logentry.LogFilter_WithChildren_{WithChildren: &logentry.LogFilter_WithChildren{}}}}
+	switch {
+	case q.tail == 0:
+		req.BacklogMode = debugapi.GetLogsRequest_BACKLOG_DISABLE
+	case q.tail > 0:
+		req.BacklogMode, req.BacklogCount = debugapi.GetLogsRequest_BACKLOG_COUNT, q.tail
+	}
+	if q.follow {
+		req.StreamMode = debugapi.GetLogsRequest_STREAM_UNBUFFERED
+	}
+	stream, err := api.GetLogs(ctx, req)
+	if err != nil {
+		return err
+	}
+	return listing.ForEachMessage(stream, func(m *debugapi.GetLogsResponse) error {
+		for _, e := range append(m.GetBacklogEntries(), m.GetStreamEntries()...) {
+			if err := visit(e); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// listSources returns the sources of the entries, each cut to its first two names.
+func (q logQuery) listSources(ctx context.Context, api debugsvc.NodeDebugServiceClient) ([]string, error) {
+	sources := make(map[string]bool)
+	err := q.read(ctx, api, func(e *logentry.LogEntry) error {
+		names := strings.Split(e.GetDn(), ".")
+		sources[strings.Join(names[:min(len(names), 2)], ".")] = true
+		return nil
+	})
+	return slices.Sorted(maps.Keys(sources)), err
+}
+
+// checkSource returns an error if the source has no entries, which the Metropolis API does not report.
+func (q logQuery) checkSource(ctx context.Context, api debugsvc.NodeDebugServiceClient, out *render.Printer) error {
+	if q.source == "" {
+		return nil
+	}
+	if found, err := (logQuery{source: q.source, tail: 1}).listSources(ctx, api); err != nil || len(found) > 0 {
+		return err
+	}
+	sources, err := logQuery{tail: -1}.listSources(ctx, api)
+	if err != nil {
+		return err
+	}
+	known := cmp.Or(strings.Join(sources, ", "), "none")
+	parent, _, _ := strings.Cut(q.source, ".")
+	// A process or container that has been silent so far may still write something.
+	if q.follow && slices.ContainsFunc(sources, func(s string) bool { return strings.HasPrefix(s, parent+".") }) {
+		out.Notef("Waiting for the first entry of %s. The node's sources so far: %s", q.source, known)
+		return nil
+	}
+	return errs.Errorf(codes.NotFound, "the node has no log entries from %q; its sources are: %s", q.source, known).
+		WithHint("this command prints trivet's log; for a pod's own log, use kubectl logs")
+}
+
 func newLogsCmd(t *debugTarget) *cobra.Command {
 	var follow bool
 	var tail int64
 	cmd := &cobra.Command{
 		Use:   "logs [SOURCE]",
-		Short: "Print the logs of a node and its containers",
-		Long: `Print the logs of a node and its containers.
+		Short: "Print the log of trivet itself on a node",
+		Long: `SOURCE is a dot-separated name, and includes the names below it. trivet's
+processes log under "root". A node that collects the logs of its containers has them
+under "containers.NAMESPACE.POD.CONTAINER". Without SOURCE, all logs are printed.
 
-SOURCE is a dot-separated name, and includes the names below it. The node's own
-processes log under "root", and containers under "containers.NAMESPACE.POD.CONTAINER".
-Without SOURCE, all logs are printed.`,
+For a pod's own log, use "kubectl logs".`,
 		Example: `  trivet debug logs --tail 100 -f
   trivet debug logs root.traffic --node node-1
   trivet debug logs containers.shop --node node-1`,
@@ -82,33 +154,22 @@ Without SOURCE, all logs are printed.`,
 		},
 		PreRunE: func(cmd *cobra.Command, _ []string) error { return t.a.RequireStreamingFormat(cmd) },
 		RunE: t.withService(func(ctx context.Context, api debugsvc.NodeDebugServiceClient, args []string) error {
-			req := &debugapi.GetLogsRequest{BacklogMode: debugapi.GetLogsRequest_BACKLOG_ALL, StreamMode: debugapi.GetLogsRequest_STREAM_DISABLE}
-			if len(args) == 1 {
-				req.Dn = args[0]
-			}
-			req.Filters = []*logentry.LogFilter{{Filter: &logentry.LogFilter_WithChildren_{WithChildren: &logentry.LogFilter_WithChildren{}}}}
-			switch {
-			case tail == 0:
-				req.BacklogMode = debugapi.GetLogsRequest_BACKLOG_DISABLE
-			case tail > 0:
-				req.BacklogMode, req.BacklogCount = debugapi.GetLogsRequest_BACKLOG_COUNT, tail
-			}
+			q := logQuery{source: strings.Join(args, ""), tail: tail, follow: follow}
 			if follow {
-				req.StreamMode = debugapi.GetLogsRequest_STREAM_UNBUFFERED
+				if err := q.checkSource(ctx, api, t.a.Printer()); err != nil {
+					return err
+				}
 			}
-			stream, err := api.GetLogs(ctx, req)
-			if err != nil {
+			printed := false
+			err := q.read(ctx, api, func(e *logentry.LogEntry) error {
+				printed = true
+				v := viewLog(e)
+				return render.Object(t.a.Printer(), v, v.writeText)
+			})
+			if err != nil || printed {
 				return err
 			}
-			return listing.ForEachMessage(stream, func(m *debugapi.GetLogsResponse) error {
-				for _, e := range append(m.GetBacklogEntries(), m.GetStreamEntries()...) {
-					v := viewLog(e)
-					if err := render.Object(t.a.Printer(), v, v.writeText); err != nil {
-						return err
-					}
-				}
-				return nil
-			})
+			return q.checkSource(ctx, api, t.a.Printer())
 		}),
 	}
 	f := cmd.Flags()
