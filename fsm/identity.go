@@ -100,11 +100,12 @@ func aliasesOf(uri string) []string {
 	return uris
 }
 
-// OwnerName returns the name to show for an intercept's owner: the Kubernetes user or else
-// the name that the client chose.
+// OwnerName returns the name to show for an intercept's owner: that of the identity, or, for a
+// client of the compat port that Kubernetes has not authenticated, the name that it chose.
 func OwnerName(row *commandv1.InterceptRow) string {
 	_, name := RoleOf(row.GetIdentity())
-	if user, ok := strings.CutPrefix(name, kubernetesPrefix); ok {
+	user, isKubernetes := strings.CutPrefix(name, kubernetesPrefix)
+	if isKubernetes || (name != "" && !row.GetCompat()) {
 		return user
 	}
 	return row.GetSpec().GetClient()
