@@ -175,8 +175,12 @@ func wrap(text string, width int) (lines []string) {
 	for line := range strings.SplitSeq(strings.TrimSuffix(text, "\n"), "\n") {
 		s, line := cutStyle(line)
 		for utf8.RuneCountInString(line) > width {
-			runes := []rune(line)
-			lines, line = append(lines, s.apply(string(runes[:width]))), string(runes[width:])
+			head := string([]rune(line)[:width])
+			// Only a word that is longer than a line is split.
+			if space := strings.LastIndexByte(line[:len(head)+1], ' '); space > 0 {
+				head = head[:space]
+			}
+			lines, line = append(lines, s.apply(head)), strings.TrimPrefix(line[len(head):], " ")
 		}
 		lines = append(lines, s.apply(line))
 	}

@@ -97,3 +97,9 @@ func TestWrapKeepsStyle(t *testing.T) {
 		t.Errorf("wrap = %q, want %q", got, want)
 	}
 }
+
+func TestWrapKeepsWords(t *testing.T) {
+	if got, want := strings.Join(wrap("not decoded at all", 6), "|"), "not|decode|d at|all"; got != want {
+		t.Errorf("wrap = %q, want %q", got, want)
+	}
+}

@@ -3,6 +3,7 @@ package top
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -53,15 +54,20 @@ func (p *page) write(out *render.Printer, limit int) error {
 
 // writeNotes prints notes to standard error about the data that the tables leave out.
 func (p *page) writeNotes(out *render.Printer) {
-	if p.whyEmpty != "" {
-		out.Notef("No requests %s in the last %s. %s", p.scope(), p.period(), p.whyEmpty)
+	note := func(format string, args ...any) {
+		for _, line := range wrap(render.Clean(fmt.Sprintf(format, args...)), cmp.Or(out.Width, math.MaxInt)) {
+			out.Notef("%s", line)
+		}
 	}
-	modview.ReportWarnings(out.Notef, p.Warnings)
+	if p.whyEmpty != "" {
+		note("No requests %s in the last %s. %s", p.scope(), p.period(), p.whyEmpty)
+	}
+	modview.ReportWarnings(note, p.Warnings)
 	if text := describeUndecoded(p.Workloads); text != "" {
-		out.Notef("Warning: %s", text)
+		note("Warning: %s", text)
 	}
 	if p.stale != nil {
-		out.Notef("Warning: these numbers are not being updated: %s", render.Cause(p.stale))
+		note("Warning: these numbers are not being updated: %s", render.Cause(p.stale))
 	}
 }
 

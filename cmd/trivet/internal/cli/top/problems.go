@@ -15,8 +15,8 @@ import (
 const (
 	// maxProblems is as many as a reader takes in. The wide format has no such limit.
 	maxProblems = 30
-	// countWidth is the width of a terminal from which problems keep their counts, however long their text.
-	countWidth = 90
+	// narrowWidth is the width of a terminal below which counts are written as fractions.
+	narrowWidth = 90
 )
 
 func (p *page) writeProblems(w *writer) {
@@ -59,7 +59,7 @@ func styleProblem(p requeststats.Problem) style {
 	return red
 }
 
-// problemColumns fits a terminal by shortening the request. A narrow one may also lose the count.
+// problemColumns fits a terminal by shortening the request. A narrow one also has shorter counts.
 func (p *page) problemColumns(problems []requeststats.Problem, width int) []render.Column[requeststats.Problem] {
 	where := func(problem requeststats.Problem) string {
 		r := problem.Route
@@ -69,25 +69,24 @@ func (p *page) problemColumns(problems []requeststats.Problem, width int) []rend
 		return p.name(r.Workload) + " -> " + p.name(r.Dependency)
 	}
 	count := func(problem requeststats.Problem) string {
+		if width > 0 && width < narrowWidth {
+			return fmt.Sprintf("%d/%d", problem.Count, problem.Total)
+		}
 		return fmt.Sprintf("%d of %d", problem.Count, problem.Total)
 	}
 	need := func(cell func(requeststats.Problem) string) int {
 		const gap = 2
 		return gap + slices.Max(render.Map(problems, func(problem requeststats.Problem) int { return len(cell(problem)) }))
 	}
-	room, narrow := maxName, false
+	room := maxName
 	if width > 0 {
-		room = width - need(where) - need(p.describe)
-		narrow = width < countWidth && room-need(count) < minName
-		if !narrow {
-			room -= need(count)
-		}
+		room = width - need(where) - need(p.describe) - need(count)
 	}
 	return []render.Column[requeststats.Problem]{
 		{Name: "WHERE", Value: where},
 		{Name: "REQUEST", MaxWidth: max(room, minName), Value: func(problem requeststats.Problem) string { return problem.Route.Title() }},
 		{Name: "PROBLEM", Value: p.describe},
-		{Name: "COUNT", Wide: narrow, Value: count},
+		{Name: "COUNT", Value: count},
 	}
 }
 

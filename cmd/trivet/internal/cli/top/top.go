@@ -31,12 +31,13 @@ func NewCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "top [WORKLOAD]",
 		Short: "Show which requests are failing or slow",
-		Long: `Show the rate, errors and latency of each workload's requests, and list the routes,
-queries and DNS names that fail or are slow. With a workload, show each of its
-routes and dependencies. -o wide adds pods and callers.
+		Long: `Show each workload's request rate, errors and latency, and the routes, queries and
+DNS names that fail or are slow. With a workload, show its routes and dependencies;
+-o wide adds pods and callers. Rows with problems come first, then the busiest;
+"trivet sql" answers other questions.
 
-In a terminal, the numbers are updated until you press q. Otherwise they are
-printed once, and the exit code is 1 if a node did not answer.`,
+A terminal is updated until you press q. Otherwise, top prints once, and exits
+with 1 if a node did not answer.`,
 		Example: `  trivet top
   trivet top checkout --since 30s
   trivet top deploy/checkout -n shop

@@ -285,7 +285,7 @@ func TestFitsSmallScreen(t *testing.T) {
 	}
 	lines := p.fit(render.Table, 79, 23)
 	screen := strings.Join(lines, "\n")
-	for _, want := range []string{"Requests in", "POST /order", "SQLSTATE 23505", "DNS timeout", "unanswered", "GET /price", "SELECT sum", "more;"} {
+	for _, want := range []string{"Requests in", "COUNT", "POST /order", "SQLSTATE 23505", "DNS timeout", "unanswered", "GET /price", "SELECT s", "more;"} {
 		if len(lines) > 23 || !strings.Contains(screen, want) {
 			t.Errorf("the screen is too long or lacks %q:\n%s", want, screen)
 		}
