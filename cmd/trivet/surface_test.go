@@ -96,3 +96,14 @@ func TestHintsKeepTheClusterAndNamespace(t *testing.T) {
 		}
 	}
 }
+
+// The help template prints Short itself.
+func TestLongDoesNotRepeatShort(t *testing.T) {
+	t.Parallel()
+	visitCommands(cli.NewRoot(new(clitest.Fixture).NewApp(nil, nil), commands), func(cmd *cobra.Command) {
+		firstSentence, _, _ := strings.Cut(cmd.Long, ".")
+		if cmd.Long != "" && (strings.HasPrefix(cmd.Long, cmd.Short) || strings.HasPrefix(cmd.Short, firstSentence)) {
+			t.Errorf("the Long of %s repeats %q", cmd.CommandPath(), cmd.Short)
+		}
+	})
+}

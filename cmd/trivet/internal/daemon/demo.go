@@ -19,9 +19,7 @@ func newDemoCmd(app *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "demo",
 		Short: "Find, catch and replay a failing request while servers fail",
-		Long: `Find, catch and replay a failing request while servers fail.
-
-Starts the cluster of "trivet dev", finds the service that makes orders fail, and
+		Long: `Starts the cluster of "trivet dev", finds the service that makes orders fail, and
 catches one of its requests. It then intercepts that service, kills the leader,
 and replays the request on a local process. Each command is shown with its output.
 

@@ -51,9 +51,7 @@ func newDevCmd(app *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "dev",
 		Short: "Run a local development cluster",
-		Long: `Run a local development cluster.
-
-Starts servers, a node, the web console and a sample shop under light load:
+		Long: `Starts servers, a node, the web console and a sample shop under light load:
 frontend calls checkout, which calls inventory. The shop has a bug and a hot
 function to find. Processes that exit are restarted until you press Ctrl-C.
 

@@ -20,7 +20,7 @@ func newDevKillCmd(app *cli.App, dir *string) *cobra.Command {
 	return &cobra.Command{
 		Use:   "kill PROCESS",
 		Short: "Kill a process of the development cluster",
-		Long: `Kill a process of the development cluster, which restarts it after two seconds.
+		Long: `The cluster restarts the process after two seconds.
 
 PROCESS is a server such as server-1, node-1, or a workload such as inventory or
 load. To send another signal, find its process ID in PROCESS.pid in --dir.`,

@@ -56,9 +56,7 @@ func newModuleRunCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run MODULE",
 		Short: "Run a module on this machine",
-		Long: `Run a module on this machine.
-
-Prints the module's rows until interrupted, then a summary of processed and lost
+		Long: `Prints the module's rows until interrupted, then a summary of processed and lost
 events. Exits non-zero if the module fails or an event cannot be converted to
 rows. Requires root but no cluster.
 

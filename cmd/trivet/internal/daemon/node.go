@@ -23,7 +23,7 @@ func newNodeCmd(app *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "node --config FILE",
 		Short: "Run the node daemon",
-		Long: `Run the node daemon, which serves intercepts, modules and debugging on this
+		Long: `The daemon serves intercepts, modules and debugging on this
 machine. It requires root. To list or drain nodes, see "trivet admin node".
 
 docs/reference/configuration.md describes the file. Variables such as

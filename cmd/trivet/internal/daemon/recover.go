@@ -39,9 +39,7 @@ func newRecoverCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "recover ID=ADDRESS... --dir DIR",
 		Short: "Recover from a permanent loss of quorum (offline)",
-		Long: `Recover from a permanent loss of quorum (offline).
-
-Makes the listed servers the only members in a stopped server's data directory,
+		Long: `Makes the listed servers the only members in a stopped server's data directory,
 after making a backup. Run it with the same list on every surviving server, then
 start them. Each ID is in the server's file server-id. A sole survivor can use
 "self" as its ID.

@@ -27,9 +27,7 @@ func newServerCmd(app *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "server --config FILE",
 		Short: "Run a server",
-		Long: `Run a server.
-
-docs/reference/configuration.md describes the file. Variables such as
+		Long: `docs/reference/configuration.md describes the file. Variables such as
 TRIVET_SERVER_LOG_LEVEL override it.
 
 On SIGTERM, the server transfers leadership, redirects its clients to the other

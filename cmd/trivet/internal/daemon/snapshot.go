@@ -28,9 +28,7 @@ func newSnapshotInspectCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "inspect PATH",
 		Short: "Verify and summarize a snapshot, or copy it (offline)",
-		Long: `Verify and summarize a snapshot, or copy it (offline).
-
-PATH is a file, or a directory of scheduled snapshots. For a directory, the
+		Long: `PATH is a file, or a directory of scheduled snapshots. For a directory, the
 command lists the snapshots and uses the newest. "--save -" copies a snapshot
 out of a container that has no shell.`,
 		Example: `  trivet admin snapshot inspect backup.snap

@@ -26,9 +26,7 @@ func newActorsCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "actors",
 		Short: "Show the actor supervision tree of the leader or a node",
-		Long: `Show the actor supervision tree of the leader or a node.
-
-Each actor is listed with its restarts, mailbox depth and capacity, and last
+		Long: `Each actor is listed with its restarts, mailbox depth and capacity, and last
 failure. A supervisor also reports the failures of children that have exited.
 At most 50 children are listed per supervisor; those with failures, a state other
 than running or queued messages take precedence.

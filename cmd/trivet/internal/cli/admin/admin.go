@@ -10,11 +10,9 @@ import (
 // NewCommand returns the "trivet admin" command.
 func NewCommand(a *cli.App) *cobra.Command {
 	admin := cli.Group(&cobra.Command{
-		Use:   "admin",
-		Short: "Manage access, settings, nodes, servers and backups",
-		Long: `Manage access, settings, nodes, servers and backups.
-
-Changes require the operator role. Most lists also accept the viewer role.`,
+		Use:        "admin",
+		Short:      "Manage access, settings, nodes, servers and backups",
+		Long:       `Changes require the operator role. Most lists also accept the viewer role.`,
 		SuggestFor: []string{"operator"},
 	})
 	snapshot := cli.Group(&cobra.Command{Use: "snapshot", Short: "Back up and restore the cluster state", SuggestFor: []string{"backup", "restore"}})

@@ -49,9 +49,7 @@ func newBundleCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bundle [FILE]",
 		Short: "Collect a support bundle from all servers",
-		Long: `Collect a support bundle from all servers.
-
-Writes the logs, configuration, metrics, health checks and profiles of each
+		Long: `Writes the logs, configuration, metrics, health checks and profiles of each
 server to a new .tar.gz archive. It contains no cluster state, workload
 environments or keys, but it does include server names, addresses and log
 messages.

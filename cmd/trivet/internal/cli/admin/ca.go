@@ -31,9 +31,7 @@ func newInitCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "init CLUSTER [ROLE/NAME...] --dir DIR",
 		Short: "Create a CA and initial credentials",
-		Long: `Create a CA and initial credentials.
-
-Writes one credentials directory (ca.crt, tls.crt, tls.key) for each identity.
+		Long: `Writes one credentials directory (ca.crt, tls.crt, tls.key) for each identity.
 ROLE is server, node, operator or client. Run the command again to add
 identities; it keeps the credentials that exist. No server is needed.`,
 		Example: `  trivet admin ca init prod server/server-1 operator/alice --dir pki`,

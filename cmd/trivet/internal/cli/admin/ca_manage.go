@@ -119,9 +119,7 @@ func newRotateCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rotate {--dir DIR [--retire [CERTIFICATE...]] | --seal-key}",
 		Short: "Rotate the issuing CA or the seal key",
-		Long: `Rotate the issuing CA or the seal key.
-
-With --dir, signs a new issuing CA with the root key in DIR and uploads it to
+		Long: `With --dir, signs a new issuing CA with the root key in DIR and uploads it to
 the servers. Existing certificates remain valid until they expire. If the
 rotation is interrupted, run the command again.
 

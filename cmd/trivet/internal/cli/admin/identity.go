@@ -36,9 +36,7 @@ func newIdentityCmd(a *cli.App) *cobra.Command {
 	identity := cli.Group(&cobra.Command{
 		Use:   "identity",
 		Short: "Deny or restore access for identities",
-		Long: `Deny or restore access for identities.
-
-Servers reject all requests and certificate renewals from a denied identity, and
+		Long: `Servers reject all requests and certificate renewals from a denied identity, and
 end its intercepts and connections within two seconds. Specify an identity as
 ROLE/NAME or as a SPIFFE URI. A Kubernetes user is k8s:USER, in all roles.
 
@@ -93,9 +91,7 @@ func newIdentityAllowCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "allow IDENTITY",
 		Short: "Restore access for an identity, or limit a node to some pods",
-		Long: `Restore access for an identity, or limit a node to some pods.
-
-With either flag, both limits of a node are replaced, and servers ignore all
+		Long: `With either flag, both limits of a node are replaced, and servers ignore all
 other pods that it reports. You can set them before the node enrolls.
 --namespaces '*' alone lifts them.`,
 		Example: `  trivet admin identity allow client/alice

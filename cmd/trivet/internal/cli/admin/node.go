@@ -28,9 +28,7 @@ func newNodeCmd(a *cli.App) *cobra.Command {
 		Use:     "delete NAME",
 		Aliases: []string{"remove"},
 		Short:   "Delete a decommissioned node",
-		Long: `Delete a decommissioned node.
-
-Also removes the node's pods and module assignments from the cluster state. The node
+		Long: `Also removes the node's pods and module assignments from the cluster state. The node
 registers again if it returns. By default, a node is deleted after an hour without contact.
 
 Requires the operator role.`,

@@ -45,7 +45,7 @@ func newDrainCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "drain NAME",
 		Short: "Take a node out of service",
-		Long: `Take a node out of service until "trivet admin node undrain".
+		Long: `The node stays out of service until "trivet admin node undrain".
 
 New connections to its pods go to the application. The node takes no new port-forwards or
 module versions. The command succeeds when the node confirms that its intercepted and
@@ -87,9 +87,7 @@ func newUndrainCommand(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "undrain NAME",
 		Short: "Return a drained node to service",
-		Long: `Return a drained node to service.
-
-Its intercepts resume, and its modules catch up in the background.
+		Long: `Its intercepts resume, and its modules catch up in the background.
 
 Requires the operator role.`,
 		Args: cli.OneArg("a node NAME"),

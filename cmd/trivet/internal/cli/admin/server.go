@@ -28,11 +28,9 @@ func viewPeer(p *operatorv1.Peer) peerView {
 
 func newServerCmd(a *cli.App) *cobra.Command {
 	cmd := cli.Group(&cobra.Command{
-		Use:   "server",
-		Short: "Add, remove and recover servers, and move the leadership",
-		Long: `Add, remove and recover servers, and move the leadership.
-
-"trivet status" lists the servers.`,
+		Use:        "server",
+		Short:      "Add, remove and recover servers, and move the leadership",
+		Long:       `"trivet status" lists the servers.`,
 		Aliases:    []string{"servers"},
 		SuggestFor: []string{"raft"},
 	})
@@ -89,9 +87,7 @@ func newAddPeerCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "add ADDRESS",
 		Short: "Add a running server to the cluster",
-		Long: `Add a running server to the cluster.
-
-ADDRESS is the server's host:port. The server becomes a voter once it has caught
+		Long: `ADDRESS is the server's host:port. The server becomes a voter once it has caught
 up with the log.`,
 		Args: cli.OneArg("a server ADDRESS"),
 		RunE: a.WithAPITimeout(membershipTimeout, func(q cli.Request) error {

@@ -69,11 +69,9 @@ type setting struct {
 
 func newGetCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "get [KEY]",
-		Short: "Show the cluster's settings, or the value of one",
-		Long: `Show the cluster's settings, or the value of one.
-
-The list has all limits, and the other settings that have been set.`,
+		Use:               "get [KEY]",
+		Short:             "Show the cluster's settings, or the value of one",
+		Long:              `The list has all limits, and the other settings that have been set.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: completeKeys,
 		RunE: a.WithAPI(func(q cli.Request) error {
@@ -161,9 +159,7 @@ func newSetCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set KEY VALUE",
 		Short: "Change a setting: a log level, a limit or another",
-		Long: `Change a setting: a log level, a limit or another.
-
-VALUE may be @FILE to read a file, or - to read standard input. The keys are:
+		Long: `VALUE may be @FILE to read a file, or - to read standard input. The keys are:
 
   log-level                             ` + strings.Join(loglevel.Names(), ", ") + `
   log-level/node/NODE                   The level of one node

@@ -24,9 +24,7 @@ func newSnapshotSaveCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "save FILE",
 		Short: "Save a snapshot of the cluster state",
-		Long: `Save a snapshot of the cluster state.
-
-The snapshot includes every acknowledged write and the module bundles. If a
+		Long: `The snapshot includes every acknowledged write and the module bundles. If a
 bundle is lost, FILE is saved without it and the exit code is 1. Secrets are
 encrypted with the servers' keyring, which is not included; back up the keyring
 separately. FILE must not exist.`,
@@ -81,9 +79,7 @@ func newSnapshotRestoreCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Replace the cluster state with a snapshot",
-		Long: `Replace the cluster state with a snapshot.
-
-The snapshot is verified before anything changes. Writes in progress fail, nodes
+		Long: `The snapshot is verified before anything changes. Writes in progress fail, nodes
 reject assignments issued before the restore, and session expiry timers restart.
 
 Denials, restrictions, tokens and key rotations are not rolled back. Fresh servers

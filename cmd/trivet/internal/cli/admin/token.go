@@ -54,9 +54,7 @@ func newTokenCmd(a *cli.App) *cobra.Command {
 	token := cli.Group(&cobra.Command{
 		Use:   "token",
 		Short: "Manage enrollment tokens",
-		Long: `Manage enrollment tokens.
-
-A token can be exchanged for a certificate with a given role and a name that
+		Long: `A token can be exchanged for a certificate with a given role and a name that
 matches a pattern. Users pass it to "trivet login"; servers and nodes read it
 from --token or their configuration.
 
@@ -72,9 +70,7 @@ func newCreateCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create --role ROLE",
 		Short: "Create an enrollment token",
-		Long: `Create an enrollment token.
-
-The token is printed once and cannot be retrieved later.`,
+		Long:  `The token is printed once and cannot be retrieved later.`,
 		Example: `  trivet admin token create --role client --name alice
   trivet admin token create --role node --name 'node-*' --uses 10 --ttl 24h`,
 		Args: cli.NoArgs,
@@ -151,9 +147,7 @@ func newRevokeCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "revoke ID",
 		Short: "Revoke an enrollment token",
-		Long: `Revoke an enrollment token.
-
-Certificates already issued remain valid. Use "trivet admin identity deny" to block
+		Long: `Certificates already issued remain valid. Use "trivet admin identity deny" to block
 them.`,
 		Args: cli.OneArg("a token ID"),
 		RunE: a.WithAPI(func(q cli.Request) error {

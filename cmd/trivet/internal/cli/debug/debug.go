@@ -35,9 +35,7 @@ func NewCommand(a *cli.App) *cobra.Command {
 	cmd := cli.Group(&cobra.Command{
 		Use:   "debug",
 		Short: "Debug a node with logs, kernel traces and test images",
-		Long: `Debug a node with logs, kernel traces and test images.
-
-The node's configuration must set debug.enabled. The node records every request
+		Long: `The node's configuration must set debug.enabled. The node records every request
 in debug-audit.jsonl in its state directory.
 
 Requires the debug role.`,

@@ -20,9 +20,7 @@ func newKubeconfigCmd(t *debugTarget) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "kubeconfig",
 		Short: "Create a short-lived kubeconfig for a node's Kubernetes API",
-		Long: `Create a short-lived kubeconfig for a node's Kubernetes API.
-
-The kubeconfig is valid for one hour by default and has the permissions bound to
+		Long: `The kubeconfig is valid for one hour by default and has the permissions bound to
 the given user and groups. Privileged names such as system:masters are rejected
 unless the node's configuration allows them.`,
 		Example: `  trivet debug kubeconfig --node node-1 --group developers --file ./kubeconfig

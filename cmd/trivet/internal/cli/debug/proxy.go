@@ -21,9 +21,7 @@ func newProxyCmd(t *debugTarget) *cobra.Command {
 	return &cobra.Command{
 		Use:   "proxy SOCKET [-- COMMAND [ARG...]]",
 		Short: "Expose a node's gRPC debug API on a local Unix socket",
-		Long: `Expose a node's gRPC debug API on a local Unix socket.
-
-Nodes are reached through the servers' relays, which generic gRPC clients such
+		Long: `Nodes are reached through the servers' relays, which generic gRPC clients such
 as grpcurl cannot use. The proxy forwards their calls with your credentials. Only
 your user can connect to the socket.
 

@@ -32,9 +32,7 @@ func newTraceCmd(t *debugTarget) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "trace",
 		Short: "Trace kernel functions and events on a node",
-		Long: `Trace kernel functions and events on a node.
-
-Streams ftrace output until interrupted, or until --for or --count is
+		Long: `Streams ftrace output until interrupted, or until --for or --count is
 reached.`,
 		Example: `  trivet debug trace --event sched:sched_process_exec --for 10s
   trivet debug trace --function 'vfs_*' --count 100

@@ -19,9 +19,7 @@ func NewCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "Diagnose client and cluster problems",
-		Long: `Diagnose client and cluster problems.
-
-Checks your credentials and the cluster's servers, nodes, module bundles,
+		Long: `Checks your credentials and the cluster's servers, nodes, module bundles,
 modules, sinks, certificates and intercepts. One reachable server is enough,
 even without a leader. Most checks need the operator or viewer role.
 

@@ -79,9 +79,7 @@ func NewContextCommand(a *cli.App) *cobra.Command {
 		Use:        "context",
 		Short:      "Manage cluster contexts",
 		SuggestFor: []string{"config", "ctx"},
-		Long: `Manage cluster contexts.
-
-A context names a cluster's servers, your credentials and a default namespace.
+		Long: `A context names a cluster's servers, your credentials and a default namespace.
 Contexts are stored in $TRIVET_CONFIG, or by default in trivet/config.yaml under
 $XDG_CONFIG_HOME or ~/.config.
 

@@ -34,9 +34,7 @@ func NewCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "login --token TOKEN [--server ADDRESS]",
 		Short: "Log in to a cluster with an enrollment token",
-		Long: `Log in to a cluster with an enrollment token.
-
-Exchanges the token for a certificate, saves a context and makes it current. The
+		Long: `Exchanges the token for a certificate, saves a context and makes it current. The
 context is named after the cluster unless --context is set, and replaces any
 context with the same name. An interrupted login can be retried with the same
 token.

@@ -127,7 +127,7 @@ func newPauseCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "pause NAME",
 		Short: "Pause a rollout",
-		Long: `Pause a rollout. Nodes that already have the new version keep it.
+		Long: `Nodes that already have the new version keep it.
 "trivet module deploy NAME" continues it, and "trivet module rollback NAME" cancels it.
 
 Requires the operator role.`,

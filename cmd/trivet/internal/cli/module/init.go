@@ -24,9 +24,7 @@ func newInitCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "init NAME",
 		Short: "Create a module to start from",
-		Long: `Create a module to start from.
-
-Writes a working, commented module and trivet's headers to the directory NAME.
+		Long: `Writes a working, commented module and trivet's headers to the directory NAME.
 With --wasm, it includes a WebAssembly program in C that aggregates the events.
 
 Compiling it requires clang and libbpf's headers, plus lld for WebAssembly.`,

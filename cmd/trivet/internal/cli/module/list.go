@@ -1,6 +1,7 @@
 package module
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -27,6 +28,9 @@ func showModule(a *cli.App, m *modulev1.Module) error {
 			}
 		}
 		text := v.State
+		if text == "undeployed" {
+			text = "deleted from the nodes"
+		}
 		if modview.InProgress(m.GetRollout()) {
 			text += "; " + v.Rollout
 		} else if len(counts) > 0 {
@@ -77,22 +81,18 @@ func newListCmd(a *cli.App) *cobra.Command {
 	})
 	return &cobra.Command{
 		Use:        "list",
-		Short:      "List the built-in modules and those in the cluster",
+		Short:      "List the cluster's modules and the built-in ones",
 		Aliases:    []string{"ls"},
 		SuggestFor: []string{"builtins", "get"},
-		Long: `List the built-in modules, and then the cluster's modules with their latest rollout
-and the number of nodes in each state. Absent nodes are disconnected; they catch up
-when they reconnect. Long messages are shortened; -o yaml shows them in full, and
-has only the cluster's modules.
+		Long: `Each of the cluster's modules has its latest rollout and the number of nodes in each
+state. Absent nodes are disconnected; they catch up when they reconnect. Long messages
+are shortened; -o yaml shows them in full, and has only the cluster's modules.
 
 Requires the operator or viewer role.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			// The built-in modules come first, so that they appear without a cluster too.
-			if err := listBuiltins(a.Printer()); err != nil {
-				return err
-			}
-			return list(cmd, args)
+			// The built-in modules appear without a cluster too.
+			return cmp.Or(list(cmd, args), listBuiltins(a.Printer()))
 		},
 	}
 }
@@ -109,7 +109,7 @@ func listBuiltins(out *render.Printer) error {
 		}
 		manifests = append(manifests, b.Manifest)
 	}
-	defer fmt.Fprintln(out.Out)
+	fmt.Fprintln(out.Out)
 	return render.List(out, manifests, 0, "modules", []render.Column[*modbundle.Manifest]{
 		{Name: "BUILT-IN", Value: func(m *modbundle.Manifest) string { return m.Name }},
 		{Name: "DESCRIPTION", Value: func(m *modbundle.Manifest) string { return m.Description }},

@@ -38,9 +38,7 @@ func newBuildCmd(a *cli.App) *cobra.Command {
 		Use:        "build MODULE",
 		Short:      "Compile a module into a bundle, and sign it",
 		SuggestFor: []string{"sign", "key", "compile"},
-		Long: `Compile a module into a bundle.
-
-MODULE is an eBPF source (*.bpf.c) or object, a Tricorder module, or a directory
+		Long: `MODULE is an eBPF source (*.bpf.c) or object, a Tricorder module, or a directory
 like those that "trivet module init" creates. Sources can include libbpf's headers,
 vmlinux.h and trivet.h. Builds are reproducible with the same compilers and headers.
 

@@ -47,7 +47,7 @@ func newPushCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "push MODULE [REFERENCE]",
 		Short: "Upload a module to the servers, or publish it in a registry",
-		Long: `Upload a module without deploying it.
+		Long: `The module is not deployed.
 
 MODULE is a bundle, an eBPF object or source, a directory, a built-in module, a
 Tricorder module.json, or an OCI reference or layout. The signature is read from

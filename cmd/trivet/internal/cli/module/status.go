@@ -55,9 +55,7 @@ func newStatusCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status NAME",
 		Short: "Show a module's state and event counters on each node",
-		Long: `Show a module's state and event counters on each node.
-
-Counters are totals since the node started. An event is FILTERED if the program
+		Long: `Counters are totals since the node started. An event is FILTERED if the program
 discarded it, DROPPED if the node could not keep up, and FAILED if the module
 could not process it. DROPPED is unknown for a program that does not count its
 losses. Each resulting row is either written to the node's disk or dropped.

@@ -286,7 +286,10 @@ func printStatus(a *cli.App, w io.Writer, v statusView) error {
 	p := a.Printer()
 	fmt.Fprintln(w, render.Clean(v.headline()))
 	for _, f := range v.Problems {
-		p.Notef("%s", f)
+		// Servers share a machine on purpose in development, and doctor reports it elsewhere.
+		if f.Check != "placement" || p.Format == render.Wide {
+			p.Notef("%s", f)
+		}
 	}
 	if v.Leader != "" && len(v.Sessions)+len(v.Intercepts) == 0 {
 		fmt.Fprintln(w, "You have no sessions or intercepts.")

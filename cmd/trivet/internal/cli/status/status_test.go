@@ -48,3 +48,17 @@ func TestStatus(t *testing.T) {
 		t.Errorf("without servers: exit %d, %q, %q", code, out, stderr)
 	}
 }
+
+func TestStatusLeavesPlacementToDoctor(t *testing.T) {
+	t.Parallel()
+	fx := clitest.New(t, 1, NewCommand)
+	clitest.Populate(fx)
+	fx.Manager.Change(func() {
+		fx.Manager.Findings = []*operatorv1.Finding{{Kind: "cluster", Target: "cluster", Check: "placement", Level: "warning", Message: "one machine"}}
+	})
+	for format, want := range map[string]bool{"table": false, "wide": true, "json": true} {
+		if out, stderr, _ := fx.Run("status", "-o", format); strings.Contains(out+stderr, "one machine") != want {
+			t.Errorf("-o %s printed %s%s; want the warning: %t", format, out, stderr, want)
+		}
+	}
+}
