@@ -15,7 +15,7 @@ func TestModuleBuiltins(t *testing.T) {
 	fx := clitest.New(t, 1, commands...)
 	fx.Manager.Change(func() { fx.Manager.Modules = []*modulev1.Module{{Name: "exits"}} })
 	for args, want := range map[string]string{
-		"list":              `(?s)block-latency +Histograms.*tcp-retransmit +Retransmitted.*exits`,
+		"list":              `(?s)exits.*block-latency +Histograms.*tcp-retransmit +Retransmitted`,
 		"inspect dns-snoop": `(?s)Such as NXDOMAIN.*port: [^\n]*53[^\n]*The port of DNS servers`,
 		"inspect nosuch":    `"nosuch"`,
 	} {
