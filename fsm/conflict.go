@@ -21,6 +21,8 @@ type Conflict struct {
 
 	// parent is With or, for an additional port, the intercept that it belongs to.
 	parent *commandv1.InterceptRow
+	// stopName selects parent in "trivet stop".
+	stopName string
 }
 
 // Displaceable reports whether the existing intercept's owner is away, so that
@@ -96,7 +98,7 @@ func (c *Conflict) HintFor(session *commandv1.SessionRow, spec *commandv1.Interc
 	case own && session.GetCompat():
 		return fmt.Sprintf("it is your own: run `telepresence leave %s` where you created it", c.parent.GetSpec().GetName())
 	case own:
-		return fmt.Sprintf("it is your own: stop the other command, or run `trivet stop %s`", c.parent.GetId())
+		return fmt.Sprintf("it is your own: stop the other command, or run `trivet stop %s`", c.stopName)
 	case spec.GetReplace() || c.With.GetSpec().GetReplace():
 		return fmt.Sprintf("ask %q to remove it", owner)
 	case hasKey(spec) && !hasFilter(c.With.GetSpec()):
@@ -155,10 +157,23 @@ func (r *Root) conflicts(spec *commandv1.InterceptSpec, self string) []*Conflict
 		}
 		if port, cause := requested.conflictWith(newClaim(w, row.GetSpec())); cause != "" {
 			parent, _ := r.Intercept(familyID(row))
-			out = append(out, &Conflict{With: row, Port: port, Cause: cause, parent: parent})
+			out = append(out, &Conflict{With: row, Port: port, Cause: cause, parent: parent, stopName: r.stopName(parent)})
 		}
 	}
 	return out
+}
+
+// stopName returns the name of row, or its ID if the name would also select another intercept
+// that its owner has of the workload.
+func (r *Root) stopName(row *commandv1.InterceptRow) string {
+	spec := row.GetSpec()
+	for o := range r.InterceptsFor(spec.GetNamespace(), spec.GetWorkload()) {
+		sharesName := o.GetSpec().GetName() == spec.GetName() || spec.GetName() == spec.GetWorkload()
+		if sharesName && familyID(o) != row.GetId() && o.GetIdentity() == row.GetIdentity() {
+			return row.GetId()
+		}
+	}
+	return spec.GetName()
 }
 
 // A claim is the traffic that an intercept reserves.
@@ -295,6 +310,9 @@ func (c claim) filterConflict(o claim) string {
 		return "it takes part of the traffic, and the new intercept has no filter"
 	}
 	if kind := filterOf(c.spec).Conflict(filterOf(o.spec)); kind != "" {
+		if hasKey(c.spec) && hasKey(o.spec) {
+			return "it takes requests with the same key"
+		}
 		return "a request can match the " + kind + " filters of both"
 	}
 	return ""

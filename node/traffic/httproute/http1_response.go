@@ -12,8 +12,13 @@ import (
 	"trivet/tunnel"
 )
 
-// noResponse is the text of a 502 response.
-const noResponse = "the process that serves this request sent no valid response"
+// explainBadGateway returns the text of a 502 response. A node cannot tell why a diverted request failed.
+func explainBadGateway(diverted bool) string {
+	if diverted {
+		return "an intercept took this request, but nothing is listening on its local port, or the program there sent no valid response"
+	}
+	return "the application sent no valid response"
+}
 
 var (
 	errUnrequestedSwitch = &http1.Error{Text: "protocol switch that was not requested"}
@@ -193,7 +198,7 @@ func (c *http1Conn) dropLocked(u *upstream) {
 		ex := c.pending[0]
 		ex.recordings.endResponse(false)
 		c.router.Observe(BadGateway)
-		c.respondLocked(func() { c.writeError(http.StatusBadGateway, noResponse, ex) })
+		c.respondLocked(func() { c.writeError(http.StatusBadGateway, explainBadGateway(u.diverted), ex) })
 		c.completeLocked()
 		if ex.close {
 			c.closeAfterResponseLocked()

@@ -224,7 +224,7 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	recorded.endResponse(err == nil)
 	if err != nil {
-		c.passFailure(w, r, err)
+		c.passFailure(w, r, d.Diverted, err)
 	}
 }
 

@@ -39,7 +39,7 @@ func isUnprocessed(err error) bool {
 
 // passFailure ends a stream as nearly as possible as it would have ended on a direct
 // connection, because callers decide from the kind of failure whether to retry.
-func (c *http2Conn) passFailure(w http.ResponseWriter, r *http.Request, err error) {
+func (c *http2Conn) passFailure(w http.ResponseWriter, r *http.Request, diverted bool, err error) {
 	switch reset, isReset := errors.AsType[streamError](err); {
 	case r.Context().Err() != nil:
 		panic(http.ErrAbortHandler)
@@ -54,7 +54,7 @@ func (c *http2Conn) passFailure(w http.ResponseWriter, r *http.Request, err erro
 		writeHTTP2Error(w, http.StatusRequestHeaderFieldsTooLarge, "the head is larger than the server allows")
 	case !errors.Is(err, errCutResponse):
 		c.router.Observe(BadGateway)
-		writeHTTP2Error(w, http.StatusBadGateway, noResponse)
+		writeHTTP2Error(w, http.StatusBadGateway, explainBadGateway(diverted))
 	case isGRPC(w.Header()):
 		w.Header().Set(http.TrailerPrefix+"Grpc-Status", grpcUnavailable)
 		w.Header().Set(http.TrailerPrefix+"Grpc-Message", "trivet: the server closed the connection")
