@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -108,8 +109,8 @@ func (h *History) Get(id string, reveal bool) (Detail, error) {
 	return describe(id, e, reveal), nil
 }
 
-// Curl returns a request as a shell command. reveal turns masking off.
-func (h *History) Curl(id string, reveal bool) (string, error) {
+// Curl returns a request as a shell command. reveal turns masking off. header is as for [History.Replay].
+func (h *History) Curl(id string, reveal bool, header ...capture.Field) (string, error) {
 	e, err := h.read(id, true)
 	if err != nil {
 		return "", err
@@ -119,6 +120,7 @@ func (h *History) Curl(id string, reveal bool) (string, error) {
 	} else if o != nil || e.Pod != "" {
 		e.Network, e.Address = "tcp", fmt.Sprint("localhost:", e.Port)
 	}
+	setHeader(e, header)
 	return formatCurl(e, reveal)
 }
 
@@ -134,7 +136,8 @@ func (h *History) HAREntry(id string) (json.RawMessage, error) {
 // Replay sends a request, with its real credentials, to the local port of the running intercept of its
 // workload and port. Without one, it goes to the pod's port in the workload's session, or else on localhost.
 // Replay returns the ID of the new request, which may be in progress and needs another [Open].
-func (h *History) Replay(ctx context.Context, id string) (string, error) {
+// The fields of header replace those with the same names.
+func (h *History) Replay(ctx context.Context, id string, header ...capture.Field) (string, error) {
 	e, err := h.read(id, false)
 	if err != nil {
 		return "", err
@@ -149,13 +152,35 @@ func (h *History) Replay(ctx context.Context, id string) (string, error) {
 			WithHint("end that forward, or run your program on another port and add --to PORT to the replay")
 	case p == nil:
 		const advice = "start your program first: trivet run %s -n %s -- COMMAND"
-		d, err := h.replayFromHere(ctx, id, podPortOrigin(e.Destination, new(net.Dialer).DialContext, advice))
+		if o := h.findPortOwner(ctx, e.Port); o != nil {
+			return "", errs.Errorf(codes.FailedPrecondition, "the request is for %s/%s, but the program on localhost:%d runs for %s/%s", e.Namespace, e.Workload, e.Port, o.Namespace, o.Workload).
+				WithHint(advice+"; to choose a port yourself, add --to PORT to the replay", errs.ShellQuote(e.Workload), errs.ShellQuote(e.Namespace))
+		}
+		d, err := h.replayFromHere(ctx, id, podPortOrigin(e.Destination, new(net.Dialer).DialContext, advice), header)
 		return d.ID, err
 	case p.Run == "":
 		return "", errs.Errorf(codes.FailedPrecondition, "the intercept of %s/%s keeps no requests, so it cannot show a replay", e.Namespace, e.Workload).
 			WithHint("restart it without --no-capture")
 	}
-	return replayMethod.Call(ctx, h.stateDir, p.name, replayRequest{id})
+	return replayMethod.Call(ctx, h.stateDir, p.name, replayRequest{id, header})
+}
+
+// findPortOwner returns the intercept that leads to a port of localhost, or a session in which a
+// program listens on it, or nil.
+func (h *History) findPortOwner(ctx context.Context, port int) *capture.Origin {
+	for _, p := range h.Processes {
+		for _, o := range p.Origins {
+			to, _ := netip.ParseAddrPort(strings.Replace(o.Address, "localhost", "127.0.0.1", 1))
+			owns := to.Addr().IsLoopback() && int(to.Port()) == port
+			if o.Port == 0 {
+				owns, _ = listensMethod.Call(ctx, h.stateDir, p.name, port) // a session that has just ended owns nothing
+			}
+			if owns {
+				return &o
+			}
+		}
+	}
+	return nil
 }
 
 // findReceiver returns the process and port to which e would be replayed, or nil.

@@ -57,6 +57,14 @@ func (s *server) startReplay(ctx context.Context, e *capture.Exchange) (uint64, 
 	}
 }
 
+// setHeader adds fields to the request of e, in place of those with the same names.
+func setHeader(e *capture.Exchange, fields capture.Fields) {
+	for _, f := range fields {
+		e.Request.Header = e.Request.Header.Without(f.Name)
+	}
+	e.Request.Header = append(e.Request.Header, fields...)
+}
+
 // A replay is a connection for one exchange, which is captured like an intercepted one.
 type replay struct {
 	net.Conn

@@ -59,19 +59,20 @@ func (r *Run) get(number uint64) (Detail, error) {
 func (d Detail) IsSettled() bool { return !d.Pending || d.Receive > streamWait }
 
 // ReplayTo sends a request, with its real credentials, from this process to an address: PORT,
-// HOST:PORT or unix:PATH. It returns the new request once that is settled.
-func (h *History) ReplayTo(ctx context.Context, id, address string) (Detail, error) {
+// HOST:PORT or unix:PATH. It returns the new request once that is settled. header is as for [History.Replay].
+func (h *History) ReplayTo(ctx context.Context, id, address string, header ...capture.Field) (Detail, error) {
 	var to capture.Origin
 	if err := setAddress(&to, address); err != nil {
 		return Detail{}, err
 	}
-	return h.replayFromHere(ctx, id, to)
+	return h.replayFromHere(ctx, id, to, header)
 }
 
 // replayFromHere is like [History.ReplayTo]. It needs the Network, Address and Dial of to.
-func (h *History) replayFromHere(ctx context.Context, id string, to capture.Origin) (Detail, error) {
+func (h *History) replayFromHere(ctx context.Context, id string, to capture.Origin, header capture.Fields) (Detail, error) {
 	e, err := h.read(id, true)
 	if err == nil {
+		setHeader(e, header)
 		err = checkReplayable(e)
 	}
 	if err != nil {

@@ -84,3 +84,44 @@ func TestCutCopyIsNotReplayed(t *testing.T) {
 		}
 	}
 }
+
+func TestReplayAvoidsProgramOfOtherWorkload(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	id := f.catch("item", 0, true).ID
+	f.stop()
+	check := func(want string) {
+		t.Helper()
+		if _, err := f.open().Replay(t.Context(), id); !errtest.Is(err, "FAILED_PRECONDITION: "+want) {
+			t.Errorf("Replay() = %v, want %s", err, want)
+		}
+	}
+	for want, dial := range map[string]dialFunc{
+		"runs for /db":         func(ctx context.Context, _, _ string) (net.Conn, error) { return f.origin.Dial(ctx) },
+		"nothing is listening": func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed },
+	} {
+		stop := must(ServeSession(f.dir, []capture.Destination{{Workload: "db"}}, dial, func(err error) { t.Error(err) }))
+		check(want)
+		stop()
+	}
+	f.origin.Workload, f.origin.Network, f.origin.Address = "cart", "tcp", "127.0.0.1:1"
+	f.start(new(capture.Store))
+	check("runs for /cart")
+}
+
+func TestReplaySetsHeaders(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	id := f.catch("item", 0, true).ID
+	header := capture.Fields{{Name: "authorization", Value: "new"}, {Name: "x-debug", Value: "1"}}
+	must(f.open().Replay(t.Context(), id, header...))
+	must(f.open().ReplayTo(t.Context(), id, "unix:"+f.origin.Address, header...))
+	for range 2 {
+		if got := (<-f.received).Header; strings.Join(got["Authorization"], ",") != "new" || got.Get("X-Debug") != "1" {
+			t.Errorf("received %v", got)
+		}
+	}
+	if curl := must(f.open().Curl(id, false, header...)); !strings.Contains(curl, "x-debug: 1") {
+		t.Errorf("Curl() = %s", curl)
+	}
+}

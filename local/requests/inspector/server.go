@@ -2,6 +2,7 @@ package inspector
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"net/http"
 	"slices"
@@ -22,6 +23,8 @@ const (
 	syncMethod localapi.Method[struct{}, Process] = "/requests/sync"
 	// replayMethod returns the ID of the new request, which may be in progress.
 	replayMethod localapi.Method[replayRequest, string] = "/requests/replay"
+	// listensMethod reports whether a program of a session accepts connections on a port.
+	listensMethod localapi.Method[int, bool] = "/requests/listens"
 	// clearMethod empties the memory and cancels the replays.
 	clearMethod localapi.Method[struct{}, struct{}] = "/requests/clear"
 )
@@ -41,6 +44,8 @@ type Process struct {
 // A replayRequest selects a request. It cannot name a destination.
 type replayRequest struct {
 	ID string
+	// Header replaces the fields of the same names.
+	Header capture.Fields
 }
 
 // Config describes a process with intercepts.
@@ -112,6 +117,7 @@ func Register(mux *http.ServeMux, cfg Config) (stop func()) {
 	s.replays.SetLimit(maxReplays)
 	syncMethod.Handle(mux, s.sync)
 	replayMethod.Handle(mux, s.replay)
+	listensMethod.Handle(mux, s.listens)
 	clearMethod.Handle(mux, func(context.Context, struct{}) (struct{}, error) {
 		s.resetReplays(ctx)
 		s.saver.clear()
@@ -139,6 +145,17 @@ func (s *server) sync(context.Context, struct{}) (Process, error) {
 	return Process{Stats: s.saver.store.Stats(), Intercepts: s.cfg.Intercepts, Run: s.saver.run, Origins: s.listOrigins()}, err
 }
 
+func (s *server) listens(ctx context.Context, port int) (bool, error) {
+	if s.cfg.dialSession == nil {
+		return false, nil
+	}
+	conn, err := s.cfg.dialSession(ctx, "tcp", fmt.Sprint("localhost:", port))
+	if err == nil {
+		_ = conn.Close()
+	}
+	return err == nil, nil
+}
+
 func (s *server) listOrigins() []capture.Origin {
 	origins := s.cfg.Origins()
 	for i := range origins {
@@ -152,6 +169,7 @@ func (s *server) replay(ctx context.Context, req replayRequest) (string, error) 
 	if err != nil {
 		return "", err
 	}
+	setHeader(e, req.Header)
 	if err := checkReplayable(e); err != nil {
 		return "", err
 	}

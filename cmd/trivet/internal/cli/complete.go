@@ -159,3 +159,10 @@ func CompleteFlag(cmd *cobra.Command, flag string, fn cobra.CompletionFunc) {
 		panic(err)
 	}
 }
+
+// CompleteNoFiles keeps the shell from offering file names as the values of flags.
+func CompleteNoFiles(cmd *cobra.Command, flags ...string) {
+	for _, flag := range flags {
+		CompleteFlag(cmd, flag, cobra.NoFileCompletions)
+	}
+}

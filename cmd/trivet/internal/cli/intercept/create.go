@@ -30,13 +30,15 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Short: "Send your requests for a workload to a program that you start",
 		Long: `Send requests for a workload to a port of this machine, until you interrupt it.
 Only requests that carry your key arrive; the pods answer everyone else. The
-start prints the key in a curl command. -H, --route and -X replace the key.
+start prints the key in a curl command. -H, --route and -X replace the key,
+unless you add --key mine.
 
 Unlike "trivet run", it gives your program no access to the pod's network.
 The nearest trivet.yaml supplies the workload and flags that you omit.`,
 		Example: `  trivet intercept checkout -p 8080
   trivet intercept checkout -p 3000:http --env-file .env --detach
   trivet intercept checkout -p 8080 -H 'x-dev: me'
+  trivet intercept checkout -p 8080 --route /prices --key mine
   trivet intercept checkout -p 8080 --wiretap`,
 		Annotations: map[string]string{"common": "port all header env-file detach"},
 		SuggestFor:  []string{"steal", "mirror", "wiretap"},

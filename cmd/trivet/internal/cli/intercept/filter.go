@@ -11,15 +11,18 @@ import (
 	"trivet/internal/render"
 )
 
+// OwnKey is the value of --key that stands for the user's key. [FilterOptions.Parse] leaves it as it is.
+const OwnKey = "mine"
+
 // FilterOptions holds the flags that select requests.
 type FilterOptions struct{ headers, routes, methods, keys []string }
 
 // AddFlags defines the flags.
 func (o *FilterOptions) AddFlags(f *pflag.FlagSet) {
 	f.StringArrayVarP(&o.headers, "header", "H", nil, "Take only requests with the header `'NAME: VALUE'`; a value such as '^a.*' is a regular expression (repeatable)")
-	f.StringArrayVar(&o.routes, "route", nil, "Take only requests for this `path`, such as '/api/*' or 'GET /order/{id}' (repeatable)")
-	f.StringArrayVarP(&o.methods, "method", "X", nil, "Take only requests with this `method` (repeatable)")
-	f.StringArrayVar(&o.keys, "key", nil, "Take only requests with this `KEY`, as in the header 'trivet: KEY', such as one that a team shares")
+	f.StringArrayVar(&o.routes, "route", nil, "Take every caller's requests for this `path`, such as '/api/*' or 'GET /order/{id}'; -H or --key narrows them (repeatable)")
+	f.StringArrayVarP(&o.methods, "method", "X", nil, "Take every caller's requests with this `method`; -H or --key narrows them (repeatable)")
+	f.StringArrayVar(&o.keys, "key", nil, "Take only requests with this `KEY`, as in the header 'trivet: KEY': one that a team shares, or '"+OwnKey+"' for your own")
 }
 
 // Parse returns the filter that the flags describe, or a usage error.

@@ -47,12 +47,15 @@ func TestStartLineSaysWhoseRequests(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
 	for flags, want := range map[string]string{
-		"":                 "(only your requests, with key=alice-",
-		"--all":            "(ALL requests, from every caller)",
-		"-H a:b":           "(only requests with a=b)",
-		"--key team":       "(only requests with key=team)",
-		"--wiretap":        "(copies of all requests)",
-		"--wiretap -X GET": "(copies of requests with method=GET)",
+		"":                  "(only your requests, with key=alice-",
+		"--all":             "(ALL requests, from every caller)",
+		"-H a:b":            "(only requests with a=b)",
+		"--route /a":        "(EVERY caller's requests with path=/a; add --key mine",
+		"-X GET":            "(EVERY caller's requests with method=GET",
+		"-X GET --key mine": "(only your requests, with key=alice-",
+		"--key team":        "(only requests with key=team)",
+		"--wiretap":         "(copies of all requests)",
+		"--wiretap -X GET":  "(copies of requests with method=GET)",
 	} {
 		if _, stderr, code := fx.Run(strings.Fields("intercept web -p 9 " + flags + " -- " + os.Args[0] + " -test.run=^$")...); code != 0 || !strings.Contains(stderr, want) {
 			t.Errorf("%q: exit %d, want %q in:\n%s", flags, code, want, stderr)

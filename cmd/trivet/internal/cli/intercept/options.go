@@ -69,6 +69,7 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 	f.BoolVar(&o.trust, "trust", false, "Accept the sensitive settings of trivet.yaml, until they change, without a question")
 	project.MarkCommandLineOnly(f, "detach", "project", "trust")
 	project.MarkPath(f, "env-file", "mount")
+	cli.CompleteNoFiles(cmd, "port", "header", "route", "method", "key")
 	cmd.Args = cobra.ArbitraryArgs // ParseJob checks them
 	cmd.ValidArgsFunction = cli.CompleteFirstArg(a.CompleteWorkloads())
 }

@@ -84,7 +84,7 @@ type Runtime struct {
 	options  *Options
 	report   *reporter
 	cleanups []func()
-	// ownKey is the user's key, if an intercept uses it by default.
+	// ownKey is the user's key, if an intercept uses it.
 	ownKey string
 	// server is nil unless other commands can join.
 	server *session.Server
@@ -227,7 +227,7 @@ func (rt *Runtime) start(ctx context.Context, job Job, targets []*target, specs 
 	}
 	rt.Defer(rt.Pool.Close)
 	for i, t := range targets {
-		if !t.filter.takesOwn(specs[i]) {
+		if !t.filter.takesOwn(specs[i]) && specs[i].Filter.Key != OwnKey {
 			continue
 		}
 		rt.ownKey, err = c.Key(startCtx)

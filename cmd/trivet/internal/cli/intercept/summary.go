@@ -7,7 +7,10 @@ import (
 	"strconv"
 	"strings"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/client"
+	"trivet/internal/errs"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/shell"
 )
@@ -23,12 +26,44 @@ type Origin struct {
 	NamesOnly bool
 }
 
+// otherProtocols names the customary users of ports.
+var otherProtocols = map[int]string{
+	443: "TLS", 1433: "SQL Server", 3306: "MySQL", 4222: "NATS", 5432: "PostgreSQL", 5672: "AMQP",
+	6379: "Redis", 8443: "TLS", 9042: "Cassandra", 9092: "Kafka", 11211: "Memcached", 27017: "MongoDB",
+}
+
+// GuessOtherProtocol returns the protocol that port probably carries instead of plain HTTP, or "".
+func GuessOtherProtocol(port client.InterceptPort) string {
+	if kind, _, _ := strings.Cut(port.Name, "-"); kind == "http" || kind == "http2" || kind == "grpc" {
+		return ""
+	}
+	return otherProtocols[port.Number]
+}
+
+// checkProtocol returns an error if the conditions of spec can probably match nothing on port.
+func checkProtocol(spec client.InterceptSpec, port client.InterceptPort) error {
+	other := GuessOtherProtocol(port)
+	if other == "" || spec.Filter.String() == "" {
+		return nil
+	}
+	err := errs.Errorf(codes.InvalidArgument, "port %d is usually %s, which cannot carry a key or match a condition, so probably nothing will arrive", port.Number, other)
+	if spec.Wiretap {
+		return err.WithHint("start again without conditions to receive copies of all traffic")
+	}
+	return err.WithHint("start again with --all and no conditions to take the traffic of all callers")
+}
+
 // printSummary prints the startup summary: one line for each intercept, one for the pod, and
 // one with a request to try.
 func (rt *Runtime) printSummary() {
 	var lines []string
 	for _, i := range rt.Intercepts {
 		lines = append(lines, describeIntercept(i.Spec(), i.Status())+" ("+describeRequests(i.Spec(), rt.ownKey)+")")
+		for _, port := range i.Status().Ports {
+			if err := checkProtocol(i.Spec(), port); err != nil {
+				rt.Warn(err)
+			}
+		}
 	}
 	if len(rt.Intercepts) == 0 {
 		lines = append(lines, describeOrigin(rt.Origin, client.InterceptStatus{}))
@@ -72,6 +107,8 @@ func describeRequests(spec client.InterceptSpec, ownKey string) string {
 		return "ALL requests, from every caller"
 	case ownKey != "" && spec.Filter.Key == ownKey:
 		return "only your requests, with " + filter
+	case spec.Filter.Key == "" && len(spec.Filter.Headers) == 0:
+		return "EVERY caller's requests with " + filter + "; add --key " + OwnKey + " to take only yours"
 	default:
 		return "only requests with " + filter
 	}
@@ -108,7 +145,7 @@ func suggestRequest(origin Origin, spec client.InterceptSpec, status client.Inte
 		return ""
 	}
 	req, port := filter.Example(), status.Ports[0]
-	if req == nil || port.Address == "" || port.Protocol != "TCP" {
+	if req == nil || port.Address == "" || port.Protocol != "TCP" || GuessOtherProtocol(port) != "" {
 		return ""
 	}
 	// The address exists only in the cluster. The proxy reaches it from any machine, without privileges.

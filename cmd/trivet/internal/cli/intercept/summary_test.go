@@ -34,3 +34,17 @@ func TestSuggestRequest(t *testing.T) {
 		t.Errorf("suggestRequest() = %s for a filter that nothing matches", got)
 	}
 }
+
+func TestPortThatIsNotHTTP(t *testing.T) {
+	keyed := client.InterceptSpec{Filter: client.HTTPFilter{Key: "k"}}
+	for name, isRedis := range map[string]bool{"": true, "cache": true, "http-admin": false} {
+		port := client.InterceptPort{Name: name, Number: 6379, Protocol: "TCP", Address: "web:6379"}
+		err, try := checkProtocol(keyed, port), suggestRequest(Origin{}, keyed, client.InterceptStatus{Ports: []client.InterceptPort{port}}, "")
+		if (err != nil) != isRedis || (try == "") != isRedis {
+			t.Errorf("port %q: warning %v, suggestion %q", name, err, try)
+		}
+		if err := checkProtocol(client.InterceptSpec{}, port); err != nil {
+			t.Errorf("port %q with --all: %v", name, err)
+		}
+	}
+}

@@ -31,12 +31,6 @@ var errExpired = errors.New("the time to wait has passed")
 // unfinishedDelay is how long a node waits for the end of a slow request. See [client.Catch].
 const unfinishedDelay = 10 * time.Second
 
-// otherProtocols names the customary users of ports.
-var otherProtocols = map[int]string{
-	443: "TLS", 1433: "SQL Server", 3306: "MySQL", 4222: "NATS", 5432: "PostgreSQL", 5672: "AMQP",
-	6379: "Redis", 8443: "TLS", 9042: "Cassandra", 9092: "Kafka", 11211: "Memcached", 27017: "MongoDB",
-}
-
 type catchOptions struct {
 	spec     catch.Spec
 	filter   intercept.FilterOptions
@@ -92,6 +86,8 @@ the permission "copy".`,
 	f.DurationVar(&o.duration, "for", 0, "Stop waiting after this time")
 	o.filter.AddFlags(f)
 	cli.AddRouteFlag(cmd, &o.route)
+	cli.CompleteNoFiles(cmd, "port", "header", "route", "method", "key")
+	cli.CompleteFlag(cmd, "status", cli.CompleteValues("failed", "4xx", "5xx"))
 	return cmd
 }
 
@@ -129,6 +125,12 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 	if err != nil {
 		return err
 	}
+	if o.spec.Filter.Key == intercept.OwnKey {
+		o.spec.Filter.Key, err = c.Key(dialCtx)
+		if err != nil {
+			return err
+		}
+	}
 	dir, err := a.StateDir()
 	if err != nil {
 		return err
@@ -147,7 +149,7 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 			for _, status := range ports {
 				workload = status.Workload
 				for _, port := range status.Ports {
-					if other := otherProtocols[port.Number]; other != "" {
+					if other := intercept.GuessOtherProtocol(port); other != "" {
 						intercept.PrintWarning(a, errs.Errorf(codes.InvalidArgument, "port %d is usually %s, but a catch sees only HTTP and gRPC without TLS", port.Number, other).
 							WithHint("catch the request that causes the call, at the workload that makes it"))
 					}

@@ -6,12 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
+	"trivet/client/capture"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/retry"
@@ -22,8 +26,9 @@ import (
 const pollInterval = 100 * time.Millisecond
 
 type replayOptions struct {
-	address    string
-	list, show bool
+	address          string
+	headers          []string
+	list, show, curl bool
 }
 
 // NewReplayCommand returns the "trivet replay" command.
@@ -44,9 +49,12 @@ for 10 minutes, which leaves time for a breakpoint.`,
   # Send it to a program that listens on another port than the pod
   trivet replay --to 3000
 
-  # List the requests of the last day, and print the last one
+  # Send it with another header
+  trivet replay -H 'x-debug: 1'
+
+  # List the requests of the last day, and print the last one for curl
   trivet replay --list
-  trivet replay --show`,
+  trivet replay --curl`,
 		SuggestFor: []string{"requests", "resend"},
 		Args: func(cmd *cobra.Command, args []string) error {
 			if o.list || len(args) == 0 {
@@ -54,6 +62,7 @@ for 10 minutes, which leaves time for a breakpoint.`,
 			}
 			return cli.OneArg("an ID")(cmd, args)
 		},
+		ValidArgsFunction: cli.CompleteFirstArg(completeIDs(a)),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			if a.Flags.Timeout > 0 {
@@ -66,13 +75,43 @@ for 10 minutes, which leaves time for a breakpoint.`,
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.address, "to", "", "Send it to this `address`: PORT, HOST:PORT or unix:PATH")
+	f.StringArrayVarP(&o.headers, "header", "H", nil, "Set or replace the header `'NAME: VALUE'` of the request (repeatable)")
 	f.BoolVar(&o.list, "list", false, "List the requests on this machine, and send nothing")
 	f.BoolVar(&o.show, "show", false, "Print the request and its response, and send nothing")
-	cmd.MarkFlagsMutuallyExclusive("to", "list", "show")
+	f.BoolVar(&o.curl, "curl", false, "Print the request as a curl command with masked credentials, and send nothing")
+	cmd.MarkFlagsMutuallyExclusive("to", "list", "show", "curl")
+	cmd.MarkFlagsMutuallyExclusive("header", "list", "show")
+	cli.CompleteNoFiles(cmd, "to", "header")
 	return cmd
 }
 
+// completeIDs completes the IDs of requests, the latest first.
+func completeIDs(a *cli.App) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, _ []string, prefix string) (ids []string, _ cobra.ShellCompDirective) {
+		ctx, cancel := context.WithTimeout(cmd.Context(), cli.CompletionTimeout)
+		defer cancel()
+		var all []inspector.Summary
+		if h, err := openHistory(ctx, a); err == nil {
+			all, _ = listMatches(cmd.Context(), a, h, "") // completion cannot show an error
+		}
+		for _, s := range slices.Backward(all) {
+			if strings.HasPrefix(s.ID, prefix) {
+				ids = append(ids, cobra.CompletionWithDesc(s.ID, render.Clean(s.Workload+" "+s.Method+" "+s.Target)))
+			}
+		}
+		return ids, cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveKeepOrder
+	}
+}
+
 func (o *replayOptions) run(ctx context.Context, a *cli.App, args []string) error {
+	changes, err := intercept.ParseRequest("", "/", o.headers)
+	if err != nil {
+		return err
+	}
+	var header capture.Fields
+	for _, f := range changes.Fields {
+		header = append(header, capture.Field{Name: string(f.Name), Value: string(f.Value)})
+	}
 	h, err := openHistory(ctx, a)
 	if err != nil {
 		return err
@@ -91,7 +130,10 @@ func (o *replayOptions) run(ctx context.Context, a *cli.App, args []string) erro
 	if o.show {
 		return printRequest(a, original)
 	}
-	d, err := replay(ctx, a, h, id, o.address)
+	if o.curl {
+		return printCurl(a, h, original, header)
+	}
+	d, err := replay(ctx, a, h, id, o.address, header)
 	if err != nil {
 		a.SuggestCluster(original.Cluster)
 		return fmt.Errorf("replay %s: %w", id, err)
@@ -124,7 +166,7 @@ func listMatches(ctx context.Context, a *cli.App, h *inspector.History, filter s
 // selectRequest returns the ID in args, or else that of the last request. It skips replays, so
 // that each attempt at a fix is compared with the original.
 func selectRequest(ctx context.Context, a *cli.App, h *inspector.History, args []string) (string, error) {
-	if len(args) > 0 {
+	if len(args) > 0 && args[0] != "last" {
 		return args[0], nil
 	}
 	all, err := listMatches(ctx, a, h, "-is:replay")
@@ -157,12 +199,26 @@ func printRequest(a *cli.App, d inspector.Detail) error {
 	return err
 }
 
-// replay returns once the response has ended, or has proved to be a stream. address may be empty.
-func replay(ctx context.Context, a *cli.App, h *inspector.History, original, address string) (d inspector.Detail, _ error) {
-	if address != "" {
-		return h.ReplayTo(ctx, original, address)
+func printCurl(a *cli.App, h *inspector.History, d inspector.Detail, header capture.Fields) error {
+	command, err := h.Curl(d.ID, false, header...)
+	if err != nil {
+		return err
 	}
-	id, err := h.Replay(ctx, original)
+	return render.Object(a.Printer(), map[string]string{"id": d.ID, "curl": command}, func(w io.Writer) error {
+		_, err := fmt.Fprintln(w, command)
+		if d.Masked {
+			a.Printer().Notef("To see the masked values, run 'trivet ui requests'.")
+		}
+		return err
+	})
+}
+
+// replay returns once the response has ended, or has proved to be a stream. address may be empty.
+func replay(ctx context.Context, a *cli.App, h *inspector.History, original, address string, header capture.Fields) (d inspector.Detail, _ error) {
+	if address != "" {
+		return h.ReplayTo(ctx, original, address, header...)
+	}
+	id, err := h.Replay(ctx, original, header...)
 	if err != nil {
 		return d, err
 	}

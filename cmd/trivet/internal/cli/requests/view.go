@@ -146,7 +146,7 @@ func formatMessages(d inspector.Detail) []string {
 func formatReplay(original inspector.Summary, d inspector.Detail) []string {
 	before, after := newSummaryView(original), newSummaryView(d.Summary)
 	return appendResponse([]string{
-		fmt.Sprintf("Replayed %s to %s as %s: %s %s", d.ReplayOf, d.To, d.ID, d.Method, d.Target),
+		fmt.Sprintf("Replayed %s for %s/%s to %s as %s: %s %s", d.ReplayOf, original.Namespace, original.Workload, d.To, d.ID, d.Method, d.Target),
 		fmt.Sprintf("Status: was %s after %s, now %s after %s", before.formatStatus(), before.formatDuration(), after.formatStatus(), after.formatDuration()),
 	}, d)
 }

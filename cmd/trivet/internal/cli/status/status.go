@@ -111,6 +111,7 @@ without.`,
 	f.StringArrayVarP(&o.headers, "header", "H", nil, "Explain a request with the header `'NAME: VALUE'` (repeatable)")
 	f.StringVar(&o.route, "route", "", "Explain a request for this `path`, such as /cart or 'POST /order' (default /)")
 	f.StringVarP(&o.method, "method", "X", "", "Explain a request with this `method` (default GET)")
+	cli.CompleteNoFiles(cmd, "header", "route", "method")
 	return cmd
 }
 
