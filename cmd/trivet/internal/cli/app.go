@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -171,6 +172,9 @@ func (a *App) StateDir() (string, error) {
 // parseGlobalFlags validates the global flags before a command runs.
 func (a *App) parseGlobalFlags(cmd *cobra.Command) error {
 	format, err := render.ParseFormat(a.Flags.output)
+	if strings.Contains(a.Flags.output, "=") { // kubectl's jsonpath, go-template or custom-columns
+		return errs.From(err).WithHint("use -o json, and select fields with jq")
+	}
 	if err != nil && cmd.Flags().Lookup("save") != nil {
 		return errs.From(err).WithHint("-o selects table, wide, json, yaml or jsonl; --save names a file to write")
 	}

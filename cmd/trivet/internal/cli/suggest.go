@@ -36,9 +36,12 @@ var foreignFlags = map[string]string{
 
 // kubectlAdvice answers flags that have no counterpart here.
 var kubectlAdvice = map[string]string{
-	"-i -t --stdin --tty":                    "leave it out: a command that trivet starts always has your terminal",
-	"-w --watch -f --follow --interval":      "leave it out: in a terminal, top refreshes by itself; repeat other commands with watch(1)",
-	"--sort-by --sort --field-selector":      `"trivet top" lists the worst first; to sort or select in other ways, use "trivet sql" or -o json`,
+	"-i -t --stdin --tty":               "leave out -i and -t: a command that trivet starts always has your terminal",
+	"-v --verbose --debug --details":    "leave it out; -o wide and -o json print more",
+	"--last --latest":                   `leave it out: "trivet replay" sends the last request unless you name one`,
+	"-w --watch -f --follow --interval": "leave it out: in a terminal, top refreshes by itself; repeat other commands with watch(1)",
+	"--sort-by --sort --field-selector --status --errors --route --path --method --filter --limit": `use SQL to select or sort requests, as in: ` +
+		`trivet sql "SELECT * FROM requests WHERE outcome = 'error' ORDER BY latency DESC NULLS LAST LIMIT 10"`,
 	"-A --all-namespaces":                    "this command works in one namespace, which -n selects",
 	"-l --selector --pod --deployment --app": "name the workload as the first argument, as in api or pod/db-0; labels are not supported",
 }
@@ -68,18 +71,41 @@ func unknownCommand(parent *cobra.Command, args []string) error {
 	if advice := lookUp(otherTools, args[0]); advice != "" && !parent.HasParent() {
 		return err.WithHint("%s", advice)
 	}
-	var suggestions []string
-	for _, cmd := range similarCommands(parent, args[0]) {
-		// "policy list" means "admin policy list".
-		if sub, _, err := cmd.Find(args[1:]); err == nil {
-			cmd = sub
+	// "policy list" means "admin policy list", and kubectl's "get nodes" means "admin node list".
+	commands := findBelow(similarCommands(parent, args[0]), args[1:])
+	if len(args) > 1 {
+		if byNoun := findByNoun(parent.Root(), args[0], args[1]); byNoun != nil {
+			commands = []*cobra.Command{byNoun}
 		}
-		suggestions = append(suggestions, fmt.Sprintf("%q (%s)", cmd.CommandPath(), cmd.Short))
 	}
+	suggestions := render.Map(commands, func(c *cobra.Command) string { return fmt.Sprintf("%q (%s)", c.CommandPath(), c.Short) })
 	if len(suggestions) == 0 {
 		return err.WithHint("run %q to list the commands", parent.CommandPath()+" --help")
 	}
 	return err.WithHint("did you mean %s?", strings.Join(suggestions, " or "))
+}
+
+// findBelow replaces each command by its subcommand that args name, if there is one.
+func findBelow(commands []*cobra.Command, args []string) []*cobra.Command {
+	return render.Map(commands, func(c *cobra.Command) *cobra.Command {
+		sub, _, _ := c.Find(args) // which returns c if it finds no other
+		return sub
+	})
+}
+
+// findByNoun returns the command that does what kubectl's "VERB NOUN" would, or nil.
+func findByNoun(root *cobra.Command, verb, noun string) *cobra.Command {
+	if verb == "get" || verb == "describe" {
+		verb = "list"
+	}
+	singular := strings.TrimSuffix(strings.Replace(noun, "ies", "y", 1), "s")
+	for level := root.Commands(); len(level) > 0; level = children(level) {
+		groups := filterCommands(level, func(c *cobra.Command) bool { return c.Name() == singular })
+		if found := filterCommands(children(groups), func(c *cobra.Command) bool { return c.Name() == verb }); len(found) > 0 {
+			return found[0]
+		}
+	}
+	return nil
 }
 
 // similarCommands returns the commands that a user may mean by the unknown subcommand word of parent.
@@ -145,16 +171,28 @@ func flagHint(cmd *cobra.Command, flag string) string {
 		return fmt.Sprintf("did you mean --%s (%s)?", name, usage)
 	}
 	// The command's own flags are likelier than the global ones.
-	for _, name := range slices.Concat(own, names) {
-		if slices.Contains(strings.Fields(foreignFlags[name]), flag) {
-			return suggest(name)
+	findCounterpart := func(flag string) string {
+		for _, name := range slices.Concat(own, names) {
+			if flag == "--"+name || slices.Contains(strings.Fields(foreignFlags[name]), flag) {
+				return name
+			}
 		}
+		return ""
+	}
+	if name := findCounterpart(flag); name != "" {
+		return suggest(name)
 	}
 	if advice := lookUp(kubectlAdvice, flag); advice != "" {
 		return advice
 	}
 	if closest := config.Closest(flag, names); closest != "" && strings.HasPrefix(flag, "--") {
 		return suggest(closest)
+	}
+	// One word of the flag may be enough, as "path" is in --path-prefix.
+	for word := range strings.SplitSeq(flag, "-") {
+		if name := findCounterpart("--" + word); name != "" {
+			return suggest(name)
+		}
 	}
 	hint := fmt.Sprintf("%s has only the global flags", cmd.CommandPath())
 	if len(own) > 0 {

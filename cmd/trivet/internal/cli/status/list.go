@@ -105,7 +105,7 @@ details.`,
 				return err
 			}
 			if all && ref != "" {
-				return render.Usagef("a workload cannot be used with --all-namespaces").WithHint("name its namespace with -n")
+				return render.Usagef("a workload cannot be used with --all-namespaces").WithHint("leave out %q to list all workloads, or name its namespace with -n", ref)
 			}
 			ctx, cancel := a.Timeout(cmd.Context())
 			defer cancel()
