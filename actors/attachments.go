@@ -218,9 +218,9 @@ func (t *attachments) owner(sessionID string) owner {
 	return owner{Present: p.dial > 0, Since: p.since, Closed: p.closed}
 }
 
-// size returns the number of tracked sessions and servers.
-func (t *attachments) size() (sessions, servers int) {
+// size returns the number of tracked sessions.
+func (t *attachments) size() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return len(t.sessions), len(t.servers)
+	return len(t.sessions)
 }

@@ -111,7 +111,7 @@ func TestAttachmentsForgetSessionsWithoutRow(t *testing.T) {
 		delete(log.rows, id)
 		table.forget(id)
 	}
-	if sessions, _ := table.size(); sessions != 0 {
+	if sessions := table.size(); sessions != 0 {
 		t.Errorf("%d sessions remembered, want 0", sessions)
 	}
 	if held := len(table.servers["a"].held); held != 0 {
@@ -128,7 +128,7 @@ func TestAttachmentsKeepStreamsOfARemovedSessionUntilTheyClose(t *testing.T) {
 		t.Error("an open dial stream was forgotten with the row")
 	}
 	table.set("a", "boot", false, []Attachment{{SessionID: "s"}})
-	if sessions, _ := table.size(); sessions != 0 {
+	if sessions := table.size(); sessions != 0 {
 		t.Errorf("%d sessions remembered after the last stream, want 0", sessions)
 	}
 }

@@ -13,13 +13,13 @@ type decision struct {
 	Commands []*commandv1.Command
 	// Wake, if nonzero, requests another decision after this delay.
 	Wake time.Duration
-	// Effects are logged and counted.
+	// Effects are logged.
 	Effects []effect
 	// Done stops the actor because its row was deleted.
 	Done bool
 }
 
-// An effect is an event that is logged and counted.
+// An effect is an event that is logged.
 type effect int
 
 const (

@@ -58,8 +58,6 @@ func (j *janitor) tick(ctx *actor.Ctx[janitorMsg]) {
 	ctx.After(l.cfg.Limits.Tick, ticked)
 	// Account for a pause first, so that it does not count as missed heartbeats.
 	if gap := l.clock.tick(); gap > 0 {
-		l.counters.pauses.Add(1)
-		l.counters.paused.Add(int64(gap))
 		ctx.Logger().Warn("process was paused; extending all deadlines", "gap", gap)
 	}
 	now := l.clock.now()
@@ -159,14 +157,5 @@ func (l *Leader) proposeExpiries(ctx context.Context, batch []expiry) outcome {
 	for _, e := range batch {
 		op.Items = append(op.Items, &commandv1.ExpireSessions_Item{SessionId: e.id, SeenModifyRevision: e.revision})
 	}
-	l.counters.expiriesProposed.Add(uint64(len(batch)))
-	result := l.propose(ctx, []*commandv1.Command{{Op: &commandv1.Command_ExpireSessions{ExpireSessions: op}}})
-	// The state machine skips rows that have changed, so count the sessions that are really gone.
-	root := l.cfg.Replicator.Root()
-	for _, e := range batch {
-		if row, ok := root.Session(e.id); !ok || row.CreateRevision > e.revision {
-			l.counters.expired.Add(1)
-		}
-	}
-	return result
+	return l.propose(ctx, []*commandv1.Command{{Op: &commandv1.Command_ExpireSessions{ExpireSessions: op}}})
 }

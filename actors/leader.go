@@ -179,9 +179,7 @@ func (l *Leader) Ready() <-chan struct{} { return l.ready }
 // becomeReady closes ready. The projector calls it.
 func (l *Leader) becomeReady() {
 	l.readyOnce.Do(func() {
-		took := l.clock.running()
-		l.counters.readyAfter.Store(int64(took))
-		l.log.Info("leader is ready", "took", took, "actors", len(l.directory))
+		l.log.Info("leader is ready", "took", l.clock.running(), "actors", len(l.directory))
 		close(l.ready)
 	})
 }
@@ -200,11 +198,6 @@ func (l *Leader) Touch(sessionID string, lastActivity time.Time) bool {
 		// The projector may not have reached the session yet. The heartbeat still counts.
 		l.sessions.load(sessionID)
 		ok = l.sessions.touch(sessionID, activity, wall)
-	}
-	if ok {
-		l.counters.touches.Add(1)
-	} else {
-		l.counters.unknownTouches.Add(1)
 	}
 	return ok
 }
@@ -246,7 +239,6 @@ func (l *Leader) propose(ctx context.Context, cmds []*commandv1.Command) outcome
 	defer cancel()
 	results, err := l.cfg.Replicator.Propose(ctx, cmds...)
 	if err != nil {
-		l.counters.unknown.Add(1)
 		l.log.Debug("proposal outcome unknown", "commands", len(cmds), "err", err)
 		return outcomeUnknown
 	}
@@ -262,7 +254,6 @@ func (l *Leader) propose(ctx context.Context, cmds []*commandv1.Command) outcome
 			return outcomeRejected
 		}
 	}
-	l.counters.applied.Add(1)
 	return outcomeApplied
 }
 
@@ -274,7 +265,6 @@ func (l *Leader) confirmLeadership(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, l.cfg.Limits.ProposeTimeout)
 	defer cancel()
 	if err := l.cfg.Replicator.ConfirmLeader(ctx); err != nil {
-		l.counters.notConfirmed.Add(1)
 		l.log.Debug("leadership is not confirmed", "err", err)
 		return false
 	}

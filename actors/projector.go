@@ -313,11 +313,9 @@ func (p *projector) syncActor(root *fsm.Root, key rowKey) {
 	if known {
 		switch err := entry.ref.Offer(rowHint{}); {
 		case err == nil:
-			p.l.counters.hints.Add(1)
 			return
 		case !errors.Is(err, actor.ErrStopped) || !isDone(entry.ref.Done()):
 			// The mailbox is full, or the actor is stopping and may yet be quarantined.
-			p.l.counters.hintsDeferred.Add(1)
 			p.deferred[key] = struct{}{}
 			return
 		}

@@ -309,8 +309,8 @@ func TestMassExpiryIsBatched(t *testing.T) {
 			t.Fatalf("%d sessions left", got)
 		}
 		stats := s.leader.Stats()
-		if stats.Expired != n || stats.Agents != 0 || stats.AgentActors != 0 {
-			t.Errorf("expired %d, agents %d, agent actors %d", stats.Expired, stats.Agents, stats.AgentActors)
+		if stats.Agents != 0 || stats.AgentActors != 0 {
+			t.Errorf("agents %d, agent actors %d", stats.Agents, stats.AgentActors)
 		}
 		if got, least := s.countProposed(isExpire), n/maxExpiries; got > 2*least {
 			t.Errorf("%d commands for %d sessions", got, n)
@@ -340,9 +340,6 @@ func TestPauseOfTheLeaderMovesAllDeadlines(t *testing.T) {
 		s.wantIntercept(icept, dispActive, ownerAway, "7 s without its owner")
 		s.advance(10 * time.Second)
 		s.wantSession(agent, false, "77 s without a Remain")
-		if got := s.leader.Stats(); got.Pauses != 1 || got.Paused < time.Hour {
-			t.Errorf("pauses %d, paused %v", got.Pauses, got.Paused)
-		}
 	})
 }
 

@@ -425,20 +425,6 @@ func TestGoexitInStopHookIsContained(t *testing.T) {
 	})
 }
 
-func TestSlowHandlersAreCounted(t *testing.T) {
-	bubble(t, Options{}, func(t *testing.T, s *System) {
-		type D = time.Duration
-		ref := mustSpawn(t, s, script[D]{handle: func(_ *Ctx[D], d D) error {
-			time.Sleep(d)
-			return nil
-		}}.spec("a"))
-		mustOffer(t, ref, time.Millisecond, 11*time.Millisecond, 0)
-		time.Sleep(time.Second)
-		synctest.Wait()
-		wantEqual(t, "Slow", s.Stats().Kinds["a"].Slow, 1)
-	})
-}
-
 func TestIdleActorsHaveNoGoroutine(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		const actors = 100

@@ -35,7 +35,6 @@ func (m *mailbox) runBatch() (idle bool) {
 		m.owner.crashed(errGoexit)
 		m.dispatcher.Schedule(m.loopFunc)
 	}()
-	clock := m.kind.now()
 	for range m.dispatcher.Throughput() {
 		step, msg := m.next()
 		switch step {
@@ -45,12 +44,6 @@ func (m *mailbox) runBatch() (idle bool) {
 		case stepDeliver:
 			m.invoker.InvokeUserMessage(deliverySignal{})
 			m.current = item{}
-			// Read the clock once per message: the end of one is the start of the next.
-			start := clock
-			clock = m.kind.now()
-			if clock-start > slowHandler {
-				m.kind.slow.Add(1)
-			}
 			continue
 		case stepSystem:
 			m.invoker.InvokeSystemMessage(msg)
@@ -60,7 +53,6 @@ func (m *mailbox) runBatch() (idle bool) {
 				m.invoker.InvokeSystemMessage(msg)
 			}
 		}
-		clock = m.kind.now()
 	}
 	finished = true
 	return false

@@ -47,7 +47,7 @@ func (f *fakeActor) InvokeUserMessage(m any) {
 // newFake returns an actor whose mailbox loop runs synchronously.
 func newFake(capacity int) (f *fakeActor, connect func()) {
 	f = &fakeActor{}
-	f.mb = &mailbox{owner: f, kind: &counters{epoch: time.Now()}, capacity: capacity}
+	f.mb = &mailbox{owner: f, kind: new(counters), capacity: capacity}
 	return f, func() {
 		f.mb.RegisterHandlers(f, actor.NewSynchronizedDispatcher(2))
 		f.mb.Start()

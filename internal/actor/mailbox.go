@@ -139,7 +139,6 @@ func (m *mailbox) push(ctx context.Context, msg any) error {
 // capacity.
 func (m *mailbox) accept(msg any) {
 	m.user.push(msg)
-	m.kind.observeDepth(int64(m.user.len()))
 }
 
 // post adds an item to the internal queue. It fails only if the mailbox is closed.

@@ -51,7 +51,6 @@ func TestOfferRefusesWhenFull(t *testing.T) {
 		}
 		stats := s.Stats().Kinds["gated"]
 		wantEqual(t, "Full", stats.Full, 12)
-		wantEqual(t, "Depth", stats.Depth, 8)
 	})
 }
 

@@ -128,7 +128,7 @@ func TestQuarantineLeavesSiblingsAlone(t *testing.T) {
 			t.Errorf("sibling (-want +got):\n%s", diff)
 		}
 		stats := s.Stats().Kinds["bad"]
-		if diff := cmp.Diff(KindStats{Depth: 2, Lost: 2, Failures: 6, Restarts: 5, Quarantined: 1}, stats); diff != "" {
+		if diff := cmp.Diff(KindStats{Lost: 2, Failures: 6, Restarts: 5, Quarantined: 1}, stats); diff != "" {
 			t.Errorf("stats (-want +got):\n%s", diff)
 		}
 	})

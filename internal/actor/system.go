@@ -141,7 +141,7 @@ func (s *System) counters(kind string) *counters {
 	defer s.mu.Unlock()
 	c := s.kinds[kind]
 	if c == nil {
-		c = &counters{name: kind, epoch: time.Now()}
+		c = &counters{name: kind}
 		s.kinds[kind] = c
 	}
 	return c

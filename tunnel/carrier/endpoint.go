@@ -48,17 +48,14 @@ type Config struct {
 
 // Stats describes a Client or a Node.
 type Stats struct {
-	// Carriers and Streams are current counts. Suspended is the number of streams
-	// that are waiting for a carrier.
-	Carriers, Streams, Suspended int
+	// Carriers and Streams are current counts.
+	Carriers, Streams int
 	// Opened, Rejected, Withdrawn and Resumed count streams since the start.
 	Opened, Rejected, Withdrawn, Resumed uint64
 	// Violations counts sessions ended by a protocol violation.
 	Violations uint64
-	// In and Out count payload bytes from and to peers.
-	In, Out uint64
-	// LongestStall is the longest time that a stream waited for a new carrier.
-	LongestStall time.Duration
+	// Out counts payload bytes sent to peers.
+	Out uint64
 }
 
 // An endpoint holds the sessions of a Client or a Node. Its mutex is acquired after
@@ -69,14 +66,13 @@ type endpoint struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
-	opened, rejected, withdrawn, resumed, in, out atomic.Uint64
-	violations                                    atomic.Uint64
+	opened, rejected, withdrawn, resumed, out atomic.Uint64
+	violations                                atomic.Uint64
 
-	mu           sync.Mutex
-	sessions     map[sessionID]*session
-	byOwner      map[string][]*session // the same sessions
-	changed      event                 // a session was added, removed, connected or disconnected
-	longestStall time.Duration
+	mu       sync.Mutex
+	sessions map[sessionID]*session
+	byOwner  map[string][]*session // the same sessions
+	changed  event                 // a session was added, removed, connected or disconnected
 }
 
 func (e *endpoint) init(cfg Config) {
@@ -121,21 +117,16 @@ func (e *endpoint) Flush(ctx context.Context) error {
 func (e *endpoint) Stats() Stats {
 	stats := Stats{
 		Opened: e.opened.Load(), Rejected: e.rejected.Load(), Withdrawn: e.withdrawn.Load(), Resumed: e.resumed.Load(),
-		Violations: e.violations.Load(), In: e.in.Load(), Out: e.out.Load(),
+		Violations: e.violations.Load(), Out: e.out.Load(),
 	}
 	for _, s := range e.listSessions() {
 		s.mu.Lock()
 		stats.Streams += s.flow.NumStreams()
 		if s.link != nil {
 			stats.Carriers++
-		} else {
-			stats.Suspended += s.flow.NumStreams()
 		}
 		s.mu.Unlock()
 	}
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	stats.LongestStall = e.longestStall
 	return stats
 }
 
@@ -149,20 +140,6 @@ type StreamStats struct {
 	In, Out uint64
 	// Resumes counts changes of carrier.
 	Resumes int
-}
-
-// Streams lists the open streams, oldest first.
-func (e *endpoint) Streams() []StreamStats {
-	var list []StreamStats
-	for _, s := range e.listSessions() {
-		s.mu.Lock()
-		for st := range s.streams {
-			list = append(list, st.statsLocked())
-		}
-		s.mu.Unlock()
-	}
-	slices.SortFunc(list, func(a, b StreamStats) int { return a.Began.Compare(b.Began) })
-	return list
 }
 
 // An event wakes any number of waiters. Its owner's mutex guards it.

@@ -129,9 +129,13 @@ func TestClientLeavesFailedRelay(t *testing.T) {
 	for name, fail := range map[string]func(*relay){"killed": (*relay).kill, "hung": (*relay).hang} {
 		t.Run(name, func(t *testing.T) {
 			simulateStream(t, func(t *testing.T, f *fixture, a, b *Stream) {
+				onClient := a
+				if a.session.endpoint != &f.client.endpoint {
+					onClient = b
+				}
 				wantPath := func(path string, resumes int) {
 					t.Helper()
-					if got := f.client.Streams()[0]; got.Path != path || got.Resumes != resumes {
+					if got := onClient.Stats(); got.Path != path || got.Resumes != resumes {
 						t.Errorf("stream uses path %q after %d resumptions, want %q after %d", got.Path, got.Resumes, path, resumes)
 					}
 				}

@@ -307,9 +307,6 @@ func (s *session) attach(l *link, generation, offset uint64) (time.Duration, err
 			s.endpoint.resumed.Add(1)
 		}
 	}
-	s.endpoint.mu.Lock()
-	s.endpoint.longestStall = max(s.endpoint.longestStall, longest)
-	s.endpoint.mu.Unlock()
 
 	l.lastTick = time.Now()
 	s.peer.Store(&Peer{ID: l.peer, TLS: l.tls.ConnectionState(), Owner: s.peer.Load().Owner})

@@ -185,7 +185,7 @@ func (sp *splicer) downloadLocked() error {
 		case st.aborted:
 			return st.err
 		case sp.detached && st.err == nil:
-			st.countIn(sp.observed)
+			st.stats.In += uint64(sp.observed)
 			sp.consumeLocked(sp.observed)
 			return ErrDetached
 		case writeErr != nil && (sp.uploadDone || st.err != nil):
@@ -201,7 +201,7 @@ func (sp *splicer) downloadLocked() error {
 			var n int
 			n, writeErr = sp.socket.write(blocks)
 			s.mu.Lock()
-			st.countIn(n)
+			st.stats.In += uint64(n)
 			sp.consumeLocked(n)
 		case st.flow.FinReceived() && !sp.finDelivered && writeErr == nil:
 			sp.finDelivered = true

@@ -78,10 +78,6 @@ func (st *Stream) Peer() Peer { return *st.session.peer.Load() }
 func (st *Stream) Stats() StreamStats {
 	st.session.mu.Lock()
 	defer st.session.mu.Unlock()
-	return st.statsLocked()
-}
-
-func (st *Stream) statsLocked() StreamStats {
 	stats := st.stats
 	if l := st.session.link; l != nil {
 		stats.Path = l.path
@@ -142,7 +138,7 @@ func (st *Stream) Read(p []byte) (int, error) {
 			for _, b := range st.flow.Peek(make([][]byte, 0, 8)) {
 				n += copy(p[n:], b)
 			}
-			st.countIn(n)
+			st.stats.In += uint64(n)
 			st.flow.Consume(n)
 			return n, nil
 		case st.flow.FinReceived():
@@ -152,11 +148,6 @@ func (st *Stream) Read(p []byte) (int, error) {
 		}
 		st.read.ready.Wait()
 	}
-}
-
-func (st *Stream) countIn(n int) {
-	st.stats.In += uint64(n)
-	st.session.endpoint.in.Add(uint64(n))
 }
 
 // Write implements [net.Conn]. It blocks while flow control allows no more data.
@@ -336,7 +327,7 @@ func (e *streamEvents) Deliver(p []byte) int {
 		return 0
 	}
 	n := e.splice.deliverLocked(p)
-	(*Stream)(e).countIn(n)
+	e.stats.In += uint64(n)
 	return n
 }
 

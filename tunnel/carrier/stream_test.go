@@ -56,7 +56,7 @@ func TestStreamsShareOneCarrier(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Minute)
-		want := Stats{Carriers: 1, Streams: 100, Opened: 100, In: 1050, Out: 1050}
+		want := Stats{Carriers: 1, Streams: 100, Opened: 100, Out: 1050}
 		if client, node := f.client.Stats(), f.node.Stats(); client != want || node != want {
 			t.Errorf("Stats() = %+v on the client and %+v on the node, want %+v", client, node, want)
 		}
