@@ -1,7 +1,6 @@
 package config
 
 import (
-	"encoding/json"
 	"reflect"
 
 	"github.com/invopop/jsonschema"
@@ -9,7 +8,7 @@ import (
 
 // Schema returns the JSON Schema (draft 2020-12) for files of type T. Descriptions
 // come from the fields' doc tags, and defaults from [Defaulter].
-func Schema[T any](title string) ([]byte, error) {
+func Schema[T any]() *jsonschema.Schema {
 	r := jsonschema.Reflector{
 		Anonymous:                  true,
 		DoNotReference:             true,
@@ -19,13 +18,8 @@ func Schema[T any](title string) ([]byte, error) {
 	}
 	v := newWithDefaults[T]()
 	s := r.Reflect(v)
-	s.Title = title
 	addDefaults(s, reflect.ValueOf(v).Elem())
-	out, err := json.MarshalIndent(s, "", "  ")
-	if err != nil {
-		return nil, err
-	}
-	return append(out, '\n'), nil
+	return s
 }
 
 // customSchema returns the schema for t, or nil to derive it by reflection.
@@ -35,8 +29,6 @@ func customSchema(t reflect.Type) *jsonschema.Schema {
 		return &jsonschema.Schema{Type: "string", Examples: []any{"500ms", "2h"}}
 	case isUnmarshaler(t):
 		return &jsonschema.Schema{Type: "string"}
-	case reflect.Zero(t).CanUint():
-		return &jsonschema.Schema{Type: "integer", Minimum: "0"}
 	}
 	return nil
 }

@@ -11,7 +11,7 @@ import (
 
 func TestSchemaListsEveryKeyWithTypeAndDefault(t *testing.T) {
 	t.Parallel()
-	raw, err := config.Schema[serverFile]("a server")
+	raw, err := json.Marshal(config.Schema[serverFile]())
 	if err != nil {
 		t.Fatal(err)
 	}

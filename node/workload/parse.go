@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/google/uuid"
+	"github.com/invopop/jsonschema"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/config"
@@ -105,7 +106,7 @@ func Parse(file, node string, data []byte) (*Set, error) {
 }
 
 // Schema returns the JSON Schema of the workload file.
-func Schema() ([]byte, error) { return config.Schema[fileDoc]("trivet workloads") }
+func Schema() *jsonschema.Schema { return config.Schema[fileDoc]() }
 
 // parser validates a fileDoc and converts it to a Set.
 type parser struct {

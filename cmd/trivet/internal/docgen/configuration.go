@@ -32,10 +32,10 @@ var configurationTemplate string
 func renderConfiguration(p *page) error {
 	p.title("Configuration reference", "doc tags, values.yaml and cmd/trivet/internal/docgen")
 	return template.Must(template.New("").Funcs(template.FuncMap{
-		"serverSchema":   func() ([]byte, error) { return config.Schema[cluster.ConfigFile]("") },
-		"nodeSchema":     func() ([]byte, error) { return config.Schema[node.Config]("") },
+		"serverSchema":   config.Schema[cluster.ConfigFile],
+		"nodeSchema":     config.Schema[node.Config],
 		"workloadSchema": workload.Schema,
-		"contextSchema":  func() ([]byte, error) { return config.Schema[client.File]("") },
+		"contextSchema":  config.Schema[client.File],
 		"readFile":       os.ReadFile,
 		"schemaTable":    schemaTable,
 		"valuesTable":    valuesTable,
@@ -61,12 +61,8 @@ func checkDescribed(rows [][]string, source string) (err error) {
 }
 
 // schemaTable lists the keys in a result of [config.Schema].
-func schemaTable(data []byte) (string, error) {
-	var s jsonschema.Schema
-	if err := json.Unmarshal(data, &s); err != nil {
-		return "", err
-	}
-	rows := schemaRows("", &s)
+func schemaTable(s *jsonschema.Schema) (string, error) {
+	rows := schemaRows("", s)
 	return formatTable(rows, "Key", "Type", "Description"), checkDescribed(rows, "a doc tag")
 }
 
@@ -78,7 +74,7 @@ func schemaRows(prefix string, object *jsonschema.Schema) (rows [][]string) {
 		key, s := prefix+pair.Key, pair.Value
 		text := escape(s.Description)
 		if s.Default != nil && text != "" {
-			value, _ := json.Marshal(s.Default) // it was decoded from JSON
+			value, _ := json.Marshal(s.Default) // a configuration value
 			text += " Defaults to " + code(strings.Trim(string(value), `"`)) + "."
 		}
 		rows = append(rows, []string{code(key), schemaType(s), text})

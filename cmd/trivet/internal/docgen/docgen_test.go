@@ -5,6 +5,8 @@ package main
 import (
 	"strings"
 	"testing"
+
+	"trivet/internal/config"
 )
 
 func TestEscapes(t *testing.T) {
@@ -23,7 +25,12 @@ func TestUndescribedKeysFail(t *testing.T) {
 	if want := "`a.c` needs a comment in values.yaml"; err == nil || err.Error() != want {
 		t.Errorf("valuesTable() = %v, want %s", err, want)
 	}
-	_, err = schemaTable([]byte(`{"properties": {"a": {"description": "Described.", "items": {"properties": {"b": {"default": 1}}}}}}`))
+	type file struct {
+		A []struct {
+			B int `json:"b"`
+		} `json:"a" doc:"Described."`
+	}
+	_, err = schemaTable(config.Schema[file]())
 	if want := "`a[].b` needs a doc tag"; err == nil || err.Error() != want {
 		t.Errorf("schemaTable() = %v, want %s", err, want)
 	}
