@@ -72,9 +72,5 @@ type containerdLoader struct{ loader *image.Loader }
 
 func (l containerdLoader) Load(ctx context.Context, r io.Reader, opts LoadOptions) (LoadResult, error) {
 	loaded, err := l.loader.Load(ctx, r, image.Options{Name: opts.Name})
-	var result LoadResult
-	for _, img := range loaded.Images {
-		result.Images = append(result.Images, img.Name)
-	}
-	return result, err
+	return LoadResult{Images: loaded.Images}, err
 }

@@ -27,7 +27,6 @@ type verifiedImage struct {
 	target ocispec.Descriptor
 	// manifest is the manifest for this platform.
 	manifest ocispec.Descriptor
-	bytes    int64
 }
 
 // checker walks from the archive's index to the layers and verifies that each blob
@@ -37,8 +36,8 @@ type checker struct {
 	store *store
 	// remaining and max are the budget for uncompressed layers, in bytes.
 	remaining, max int64
-	// manifests and layers cache image sizes and diff IDs.
-	manifests map[digest.Digest]int64
+	// manifests and layers cache the results of checkManifest and diffID.
+	manifests map[digest.Digest]bool
 	layers    map[digest.Digest]digest.Digest
 	// otherPlatforms lists the platforms that were skipped.
 	otherPlatforms []string
@@ -59,13 +58,13 @@ func (c *checker) check(ctx context.Context, index ocispec.Descriptor) ([]verifi
 		if err != nil {
 			return nil, err
 		}
-		manifest, size, err := c.resolve(ctx, desc)
+		manifest, err := c.resolve(ctx, desc)
 		if err != nil {
 			return nil, err
 		}
 		if manifest.Digest != "" {
 			desc.Data = nil
-			out = append(out, verifiedImage{name: name, target: desc, manifest: manifest, bytes: size})
+			out = append(out, verifiedImage{name: name, target: desc, manifest: manifest})
 		}
 	}
 	if len(out) == 0 {
@@ -91,85 +90,82 @@ func imageName(desc ocispec.Descriptor) (string, error) {
 	return ref.String(), nil
 }
 
-// resolve returns this platform's manifest and the image size, given a manifest or
+// resolve returns this platform's manifest, given a manifest or
 // an index. It returns a zero descriptor if no platform matches.
-func (c *checker) resolve(ctx context.Context, desc ocispec.Descriptor) (ocispec.Descriptor, int64, error) {
+func (c *checker) resolve(ctx context.Context, desc ocispec.Descriptor) (ocispec.Descriptor, error) {
 	none := ocispec.Descriptor{}
 	if !images.IsIndexType(desc.MediaType) {
-		size, err := c.checkManifest(ctx, desc)
-		if err != nil || size == 0 {
-			return none, 0, err
+		ok, err := c.checkManifest(ctx, desc)
+		if err != nil || !ok {
+			return none, err
 		}
-		return desc, size, nil
+		return desc, nil
 	}
 	var doc ocispec.Index
 	if err := c.store.readJSON(ctx, desc, &doc); err != nil {
-		return none, 0, err
+		return none, err
 	}
 	if len(doc.Manifests) > maxChildren {
-		return none, 0, invalidError("index %s has too many images: %d", desc.Digest, len(doc.Manifests))
+		return none, invalidError("index %s has too many images: %d", desc.Digest, len(doc.Manifests))
 	}
 	for _, m := range doc.Manifests {
 		if images.IsIndexType(m.MediaType) {
-			return none, 0, invalidError("index %s is nested too deeply", desc.Digest)
+			return none, invalidError("index %s is nested too deeply", desc.Digest)
 		}
 		// Manifests for other platforms may be absent from the archive.
 		if m.Platform != nil && !platforms.Default().Match(*m.Platform) {
 			c.otherPlatforms = append(c.otherPlatforms, platforms.Format(*m.Platform))
 			continue
 		}
-		size, err := c.checkManifest(ctx, m)
+		ok, err := c.checkManifest(ctx, m)
 		if err != nil {
-			return none, 0, err
+			return none, err
 		}
-		if size != 0 {
-			return m, size, c.linkChildren(ctx, desc, m)
+		if ok {
+			return m, c.linkChildren(ctx, desc, m)
 		}
 	}
-	return none, 0, nil
+	return none, nil
 }
 
-// checkManifest verifies an image and returns its size, or 0 if it is for another
-// platform.
-func (c *checker) checkManifest(ctx context.Context, desc ocispec.Descriptor) (int64, error) {
-	if size, done := c.manifests[desc.Digest]; done {
-		return size, nil // several names may refer to one image
+// checkManifest verifies an image and reports whether it is for this platform.
+func (c *checker) checkManifest(ctx context.Context, desc ocispec.Descriptor) (bool, error) {
+	if ok, done := c.manifests[desc.Digest]; done {
+		return ok, nil // several names may refer to one image
 	}
 	if !images.IsManifestType(desc.MediaType) {
-		return 0, invalidError("manifest %s has unsupported media type %.64q", desc.Digest, desc.MediaType)
+		return false, invalidError("manifest %s has unsupported media type %.64q", desc.Digest, desc.MediaType)
 	}
 	var doc ocispec.Manifest
 	if err := c.store.readJSON(ctx, desc, &doc); err != nil {
-		return 0, err
+		return false, err
 	}
 	var config ocispec.Image
 	if !images.IsConfigType(doc.Config.MediaType) || len(doc.Layers) > maxChildren {
-		return 0, invalidError("%s is not a valid image manifest", desc.Digest)
+		return false, invalidError("%s is not a valid image manifest", desc.Digest)
 	}
 	if err := c.store.readJSON(ctx, doc.Config, &config); err != nil {
-		return 0, err
+		return false, err
 	}
-	c.manifests[desc.Digest] = 0
+	c.manifests[desc.Digest] = false
 	// Not an error: an archive may hold the image for several platforms.
 	if !platforms.Default().Match(config.Platform) {
 		c.otherPlatforms = append(c.otherPlatforms, platforms.Format(config.Platform))
-		return 0, nil
+		return false, nil
 	}
 	if len(doc.Layers) != len(config.RootFS.DiffIDs) {
-		return 0, invalidError("manifest %s has %d layers, but its config lists %d", desc.Digest, len(doc.Layers), len(config.RootFS.DiffIDs))
+		return false, invalidError("manifest %s has %d layers, but its config lists %d", desc.Digest, len(doc.Layers), len(config.RootFS.DiffIDs))
 	}
-	size := desc.Size + doc.Config.Size
 	for i, layer := range doc.Layers {
 		if err := c.checkLayer(ctx, layer, config.RootFS.DiffIDs[i]); err != nil {
-			return 0, err
+			return false, err
 		}
-		size += layer.Size
 	}
 	if err := c.linkChildren(ctx, desc, append([]ocispec.Descriptor{doc.Config}, doc.Layers...)...); err != nil {
-		return 0, err
+		return false, err
 	}
-	c.manifests[desc.Digest] = size
-	return size, nil
+	c.manifests[desc.Digest] = true
+	return true, nil
 }
 
 // linkChildren protects blobs from garbage collection while parent exists.

@@ -88,10 +88,10 @@ func TestLoadNamesImages(t *testing.T) {
 		files := sample("").OCI(t)
 		files[1].Data = bytes.Replace(files[1].Data, []byte(`"io.containerd.image.name":""`), fmt.Appendf(nil, `"org.opencontainers.image.ref.name":%q`, tt.tag), 1)
 		got, err := Loader{Address: d.Address}.Load(t.Context(), bytes.NewReader(containerdtest.Tar(t, files...)), Options{Namespace: namespace, Name: tt.name})
-		if err != nil || len(got.Images) != 1 || !strings.HasSuffix(got.Images[0].Name, tt.wantSuffix) {
+		if err != nil || len(got.Images) != 1 || !strings.HasSuffix(got.Images[0], tt.wantSuffix) {
 			t.Fatalf("%+v: Load() = %+v, %v", tt, got, err)
 		}
-		if _, err := d.Client.GetImage(containerdtest.In(t, namespace), got.Images[0].Name); err != nil {
+		if _, err := d.Client.GetImage(containerdtest.In(t, namespace), got.Images[0]); err != nil {
 			t.Error(err)
 		}
 	}

@@ -67,16 +67,9 @@ type Options struct {
 
 // Result describes a successful load.
 type Result struct {
-	Images []Image
+	// Images holds the fully qualified references.
+	Images []string
 	// Bytes is the size of the archive before decompression.
-	Bytes int64
-}
-
-// Image describes an imported image.
-type Image struct {
-	// Name is the fully qualified reference, and Digest is the digest of its target.
-	Name, Digest string
-	// Bytes is the size of the image in containerd's store.
 	Bytes int64
 }
 
@@ -124,7 +117,7 @@ func (l Loader) Load(ctx context.Context, r io.Reader, o Options) (result Result
 	}
 	check := checker{
 		store: s, remaining: o.MaxBytes, max: o.MaxBytes,
-		manifests: map[digest.Digest]int64{}, layers: map[digest.Digest]digest.Digest{},
+		manifests: map[digest.Digest]bool{}, layers: map[digest.Digest]digest.Digest{},
 	}
 	all, err := check.check(ctx, index)
 	if err != nil {
@@ -139,7 +132,7 @@ func (l Loader) Load(ctx context.Context, r io.Reader, o Options) (result Result
 	}
 	result.Bytes = in.n
 	for _, f := range named {
-		result.Images = append(result.Images, Image{Name: f.name, Digest: f.target.Digest.String(), Bytes: f.bytes})
+		result.Images = append(result.Images, f.name)
 	}
 	return result, nil
 }

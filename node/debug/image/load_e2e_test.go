@@ -63,7 +63,7 @@ func TestLoadFormats(t *testing.T) {
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
-			if len(got.Images) != 1 || got.Images[0].Name != name || got.Bytes != int64(len(archive)) {
+			if len(got.Images) != 1 || got.Images[0] != name || got.Bytes != int64(len(archive)) {
 				t.Errorf("Load(%s): unexpected result %+v", name, got)
 			}
 		}
