@@ -33,22 +33,10 @@ const (
 	Linearizable Consistency = "linearizable"
 )
 
-type consistencyKey struct{}
-
-// WithConsistency returns a context whose RPCs use c instead of
-// [Options.Consistency].
-func WithConsistency(ctx context.Context, c Consistency) context.Context {
-	return context.WithValue(ctx, consistencyKey{}, c)
-}
-
 // addConsistency adds the requested consistency level to the outgoing metadata.
 func (p *Pool) addConsistency(ctx context.Context) context.Context {
-	consistency := p.opts.Consistency
-	if c, ok := ctx.Value(consistencyKey{}).(Consistency); ok {
-		consistency = c
-	}
-	if consistency != "" {
-		ctx = metadata.AppendToOutgoingContext(ctx, ConsistencyKey, string(consistency))
+	if p.opts.Consistency != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, ConsistencyKey, string(p.opts.Consistency))
 	}
 	return ctx
 }

@@ -121,7 +121,7 @@ func TestMonotonicReads(t *testing.T) {
 		f.Change(func() { f.Revision = r })
 		respondingServer(t, p)
 	}
-	if _, err := operatorsvc.NewOperatorClient(p).Status(WithConsistency(t.Context(), Linearizable), &operatorv1.StatusRequest{}); err != nil {
+	if _, err := operatorsvc.NewOperatorClient(p).Status(t.Context(), &operatorv1.StatusRequest{}); err != nil {
 		t.Fatal(err)
 	}
 	var sent, consistency []string
@@ -132,7 +132,7 @@ func TestMonotonicReads(t *testing.T) {
 	if want := []string{"", "41", "41", "41", "42"}; !slices.Equal(sent, want) {
 		t.Errorf("revisions sent = %q, want %q", sent, want)
 	}
-	if want := []string{"stale", "stale", "stale", "stale", "linearizable"}; !slices.Equal(consistency, want) {
+	if want := []string{"stale", "stale", "stale", "stale", "stale"}; !slices.Equal(consistency, want) {
 		t.Errorf("consistency sent = %q, want %q", consistency, want)
 	}
 }

@@ -104,7 +104,7 @@ func (s *Server) wireServices() (err error) {
 		Catalog: s.catalog, Access: svc.access, NodeConnected: s.isNodeConnected,
 		Core: s.engine, Registry: s.registry, View: s.view, Exchange: svc.exchange, Outbound: svc.outbound,
 		Sessions: svc.sessions, ContainerEnvironments: s.sealer.ContainerEnvironments,
-		Digest: s.sealer.Digest, Endpoint: s.managerEndpoint(), Compat: cfg.Compat.confinement(),
+		Digest: s.sealer.Digest, Endpoint: s.managerEndpoint(),
 		APIServer: s.findAPIService(),
 		Names:     dns.Router{Broker: svc.dns, Self: s.ID(), Locate: s.view.Servers, Client: s.dir.ClientOf},
 		Resolver:  dns.NewResolver(cfg.DNS), EndedByPeer: s.endedByPeer, Stopping: s.stopping, Logger: s.log,
@@ -153,7 +153,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	inspector := actorInspector{Name: s.cfg.Name, System: s.leader.System(), IsLeader: s.replica.IsLeader, OnLeader: s.dir.TryLeader}
 	operator := operatorapi.New(operatorapi.Config{
 		Name: s.cfg.Name, Version: s.cfg.Version, Core: s.engine, Raft: s.replica, Members: admin, Snapshots: s.backup,
-		Health: s.health, Authority: s.authority, View: s.view, Stopping: s.stopping, Logger: s.log,
+		Health: s.health, Authority: s.authority, View: s.view, Stopping: s.stopping,
 		Actors: inspector.Actors, Diagnosis: svc.diagnosis, Catalog: s.catalog, Access: svc.access, Audit: s.audit,
 		SupportFiles: []doctor.BundleFile{
 			doctor.DescribeProcess(s.ID(), s.local), doctor.DescribeConfig(s.cfg.Describe), doctor.DescribeHealth(s.health),

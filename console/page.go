@@ -89,7 +89,6 @@ type Result struct {
 // A Download serves a file. Its fields have the same meaning as in a [Page].
 type Download struct {
 	Path    string
-	Roles   []client.Role
 	Timeout time.Duration
 	Load    func(*Request) (File, error)
 }

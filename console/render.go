@@ -118,7 +118,7 @@ func (s *Server) serveAction(action Action) http.HandlerFunc {
 
 func (s *Server) serveDownload(download Download) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		file, err := callHandler(s.newRequest(r), download.Roles, download.Timeout, download.Load)
+		file, err := callHandler(s.newRequest(r), nil, download.Timeout, download.Load)
 		if err != nil {
 			writeProblem(w, err)
 			return

@@ -9,7 +9,6 @@ package operatorapi
 
 import (
 	"context"
-	"log/slog"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -53,7 +52,6 @@ type Config struct {
 	Actors func(context.Context) (*operatorv1.GetActorsResponse, error)
 	// SupportFiles are sent by Collect, along with the status and profiles.
 	SupportFiles []doctor.BundleFile
-	Logger       *slog.Logger
 	Audit        *audit.Log
 }
 

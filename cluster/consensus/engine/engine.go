@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -71,7 +70,6 @@ type Config struct {
 	Audit *audit.Log
 	// DiskFull, if set, reports that a commit would use the reserve of a full disk.
 	DiskFull func() bool
-	Logger   *slog.Logger
 }
 
 // Secrets protects the sensitive fields of commands.

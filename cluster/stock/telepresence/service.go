@@ -57,8 +57,6 @@ type Config struct {
 	// Names queries agents, and Resolver is the fallback.
 	Names    dns.Router
 	Resolver *dns.Resolver
-	// Compat restricts callers without a certificate. If nil, they are not served.
-	Compat   *roles.Confinement
 	Endpoint Endpoint
 	// APIServer is the address at which pods reach the Kubernetes API server, if any.
 	APIServer netip.AddrPort

@@ -21,7 +21,6 @@ package stockagent
 
 import (
 	"context"
-	"log/slog"
 	"net"
 	"net/netip"
 	"sync"
@@ -80,7 +79,6 @@ type apiConfig struct {
 	Monitor *limit.Monitor
 	// OnEvict, if not nil, is called for each evicted connection.
 	OnEvict func()
-	Logger  *slog.Logger
 }
 
 // apiService is the agent service of one pod. It is safe for concurrent use.

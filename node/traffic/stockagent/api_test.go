@@ -85,7 +85,7 @@ func newFixture(t *testing.T) *fixture {
 	r.service = newAPIService(apiConfig{
 		Monitor: monitor,
 		Network: podnet.Of(&workload.Pod{Name: "echo-0", IP: netip.MustParseAddr("10.1.2.3")}), Version: "v2.30.0",
-		Clients: newAdmitter(pool, leasetest.Start(t, pool, logger), "uid-0"), Dialer: r.dialer, Logger: logger,
+		Clients: newAdmitter(pool, leasetest.Start(t, pool, logger), "uid-0"), Dialer: r.dialer,
 	})
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -82,7 +82,7 @@ func (a *Adapter) NewPod(pod *workload.Pod, session func() string, logger *slog.
 		p.api = newAPIService(apiConfig{
 			Network: podnet.Of(pod), Version: contractVersion,
 			Clients: newAdmitter(a.cfg.Pool, a.cfg.Leases, pod.UID),
-			Dial:    p.dialFromPod, Dialer: a.cfg.Forwarder.Dialer(), Monitor: a.cfg.Monitor, OnEvict: a.evictions.Inc, Logger: logger,
+			Dial:    p.dialFromPod, Dialer: a.cfg.Forwarder.Dialer(), Monitor: a.cfg.Monitor, OnEvict: a.evictions.Inc,
 		})
 	}
 	return p

@@ -144,15 +144,3 @@ func splitHeader(text string) (name, value string, err error) {
 func looksLikeRegexp(value string) bool {
 	return strings.ContainsAny(value, `^$*?()[]{}|\`) || strings.Contains(value, ".+")
 }
-
-// describeTraffic summarizes a filter, the wiretap option and the conditions of a catch. It returns
-// "" for none of them.
-func describeTraffic(filter string, wiretap bool, catch string) string {
-	if catch != "" {
-		return strings.TrimSuffix("catch: "+catch+", "+filter, ", ")
-	}
-	if wiretap {
-		return strings.TrimSuffix("wiretap: "+filter, ": ")
-	}
-	return filter
-}
