@@ -130,7 +130,7 @@ func TestClientLeavesFailedRelay(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			simulateStream(t, func(t *testing.T, f *fixture, a, b *Stream) {
 				onClient := a
-				if a.session.endpoint != &f.client.endpoint {
+				if b.session.client {
 					onClient = b
 				}
 				wantPath := func(path string, resumes int) {
