@@ -57,6 +57,8 @@ func TestWrongGuessesNameTheFix(t *testing.T) {
 		"top --status 500":                  "trivet sql",
 		"get nodes -o wide":                 "trivet admin node list",
 		"delete policies team":              "trivet admin policy delete",
+		"context use-context dev":           "trivet context use",
+		"describe deploy/api":               "-o yaml",
 		"replay --last":                     "leave it out",
 		"run api --path-prefix /a":          "did you mean --route",
 		"list -o jsonpath={.items}":         "jq",

@@ -49,6 +49,7 @@ var kubectlAdvice = map[string]string{
 // otherTools answers commands that a user may expect, but that are another tool's job.
 var otherTools = map[string]string{
 	"logs log":                  `for a pod's log, use "kubectl logs"; "trivet debug logs" prints trivet's own log on a node`,
+	"describe":                  `"trivet list WORKLOAD -o yaml" has what trivet knows, and "kubectl describe" the rest`,
 	"cp mount":                  `to copy a pod's volumes, use "trivet run WORKLOAD --mount DIR"`,
 	"curl":                      `to call a Service as a pod would, use "trivet run WORKLOAD -- curl URL"`,
 	"install uninstall upgrade": "use Helm for that; docs/guides/install.md has the commands",
@@ -95,7 +96,7 @@ func findBelow(commands []*cobra.Command, args []string) []*cobra.Command {
 
 // findByNoun returns the command that does what kubectl's "VERB NOUN" would, or nil.
 func findByNoun(root *cobra.Command, verb, noun string) *cobra.Command {
-	if verb == "get" || verb == "describe" {
+	if verb == "get" {
 		verb = "list"
 	}
 	singular := strings.TrimSuffix(strings.Replace(noun, "ies", "y", 1), "s")
@@ -110,8 +111,9 @@ func findByNoun(root *cobra.Command, verb, noun string) *cobra.Command {
 
 // similarCommands returns the commands that a user may mean by the unknown subcommand word of parent.
 func similarCommands(parent *cobra.Command, word string) []*cobra.Command {
+	verb, _, _ := strings.Cut(word, "-") // as in kubectl's "use-context"
 	isNamed := func(c *cobra.Command) bool {
-		return c.Name() == word || c.Name()+"s" == word || slices.Contains(c.SuggestFor, word)
+		return c.Name() == word || c.Name() == verb || c.Name()+"s" == word || slices.Contains(c.SuggestFor, word)
 	}
 	// The nearest commands come first: those of parent, then each level of the whole tree.
 	if found := filterCommands(parent.Commands(), isNamed); len(found) > 0 {

@@ -96,7 +96,7 @@ details.`,
   # Show one workload and its intercepts
   trivet list deploy/checkout -o yaml`,
 		Aliases:    []string{"ls"},
-		SuggestFor: []string{"get", "workload", "workloads", "intercepts", "pods", "services", "describe"},
+		SuggestFor: []string{"get", "workload", "workloads", "intercepts", "pods", "services"},
 		Args:       cli.OptionalWorkload(&ref),
 
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),
