@@ -27,6 +27,7 @@ type ModulesConfig struct {
 	AllowUnsigned bool     `json:"allowUnsigned,omitempty" doc:"Permit an empty trust list, which disables signature checks."`
 	MaxMemoryMiB  uint32   `json:"maxMemoryMiB,omitempty" doc:"Memory of all modules together, with their maps. Requires ownCgroup. Defaults to half of the node's limit, or 2048 if it has none."`
 	Network       string   `json:"network,omitempty" doc:"Network namespace whose interfaces modules see, such as /proc/1/ns/net. Defaults to the node's own."`
+	WorkloadsOnly bool     `json:"workloadsOnly,omitempty" doc:"Record only the processes of workloads, instead of all in the node's PID namespace."`
 	module.SinkSettings
 }
 
@@ -100,6 +101,7 @@ func RunModules(ctx context.Context, socket *os.File) error {
 			Pool:            pool,
 			Containerd:      in.cfg.Containerd,
 			WorkloadsFile:   in.cfg.WorkloadsFile,
+			WorkloadsOnly:   in.cfg.Modules.WorkloadsOnly,
 			Certs:           certs,
 			Listener:        listener,
 			HoldView:        listener.HoldView,

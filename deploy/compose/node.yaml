@@ -9,4 +9,6 @@ admin: 127.0.0.1:7411
 modules:
   enabled: true
   allowUnsigned: true
+  # The node shares the PID namespace of the engine's machine, which may be your laptop.
+  workloadsOnly: true
 debug: {enabled: true, allowOperators: true}

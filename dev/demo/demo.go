@@ -61,7 +61,7 @@ func Run(ctx context.Context, dir, program string, out io.Writer) error {
 func (d *demo) tell(ctx context.Context, dir string) (err error) {
 	d.say("Start three servers, a node, and a shop with customers: frontend -> checkout -> inventory.")
 	d.env, err = devenv.Start(ctx, devenv.Options{
-		Dir: dir, Servers: 3, Nodes: 1, Shop: true, Modules: true, Operator: true,
+		Dir: dir, Servers: 3, Nodes: 1, Shop: true, Modules: true, WorkloadsOnly: true, Operator: true,
 		Progress: func(format string, args ...any) { d.printf(format+"\n", args...) },
 	})
 	if err != nil {

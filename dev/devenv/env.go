@@ -54,6 +54,8 @@ type Options struct {
 	Shop bool
 	// Modules lets the node run modules, including unsigned ones.
 	Modules bool
+	// WorkloadsOnly keeps the node from recording the other programs on this machine.
+	WorkloadsOnly bool
 	// Rootless makes the node proxy a plain listener, even if it could steal connections.
 	Rootless bool
 	// Operator gives the "dev" context the operator role instead of the client role.
@@ -329,7 +331,9 @@ func (e *Env) startNode(ctx context.Context, o Options) error {
 	conf := e.NodeConfig(nodeName, e.Addresses, e.Path("workloads.yaml"))
 	conf["listen"], conf["admin"], conf["steal"] = "127.0.0.1:0", addrs[0], e.StealBackend
 	conf["debug"] = debug.Settings{Enabled: true, AllowOperators: true}
-	conf["modules"] = node.ModulesConfig{Enabled: o.Modules, AllowUnsigned: o.Modules, Limits: modpolicy.Limits{AllowPrivileged: o.Modules}}
+	conf["modules"] = node.ModulesConfig{
+		Enabled: o.Modules, AllowUnsigned: o.Modules, WorkloadsOnly: o.WorkloadsOnly, Limits: modpolicy.Limits{AllowPrivileged: o.Modules},
+	}
 	_, err = e.Issue(provision.NodesDir, nodeName)
 	if err := errors.Join(err, e.SaveConfig(nodeName, conf)); err != nil {
 		return err

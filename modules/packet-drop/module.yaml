@@ -7,6 +7,7 @@ paramHelp:
   port: Only this source or destination port; 0 for all
 columns:
   - {name: cgroup, nullIf: 0, description: "Of the socket; NULL if the packet had none, as when it is forwarded"}
+  - {name: netns_id, nullIf: 0, description: The inode of the network namespace}
   - {name: reason, description: "The kernel's, such as NETFILTER_DROP or SOCKET_RCVBUFF; OTHER for a rare one"}
   - {name: protocol, description: "TCP, UDP, ICMP, ICMPV6 or a number"}
   - {name: source_ip}

@@ -35,7 +35,26 @@ struct trace_event_raw_kfree_skb {
 	void *rx_sk;
 } KERNEL;
 
+struct net {
+	struct {
+		unsigned int inum;
+	} ns;
+} KERNEL;
+
+struct net_device {
+	struct {
+		struct net *net;
+	} nd_net;
+} KERNEL;
+
+struct sock_common___net {
+	struct {
+		struct net *net;
+	} skc_net;
+} KERNEL;
+
 struct sk_buff {
+	struct net_device *dev;
 	struct sock *sk;
 	__be16 protocol;
 	u16 network_header;
@@ -44,6 +63,7 @@ struct sk_buff {
 
 struct key {
 	trivet_cgroup cgroup;
+	u64 netns_id;
 	u64 location[2]; /* a stack of one frame */
 	trivet_ip source_ip;
 	trivet_ip destination_ip;
@@ -116,6 +136,10 @@ int BPF_PROG(on_drop, struct sk_buff *skb, u64 location)
 	state = BPF_CORE_READ(sk, __sk_common.skc_state);
 	if (state != TIME_WAIT && state <= CLOSING) /* the others are too short to have a cgroup */
 		key.cgroup = socket_cgroup(sk);
+	if (sk)
+		key.netns_id = BPF_CORE_READ((struct sock_common___net *)sk, skc_net.net, ns.inum);
+	else
+		key.netns_id = BPF_CORE_READ(skb, dev, nd_net.net, ns.inum);
 	packets = bpf_map_lookup_elem(&drops, &key);
 	if (!packets) {
 		bpf_map_update_elem(&drops, &key, &zero, BPF_NOEXIST);

@@ -25,6 +25,31 @@
 
 const volatile u32 pid = 0;
 
+/* Set by the loader: the inode of the node's PID namespace, or 0 for the initial one. */
+const volatile u32 trivet_pid_namespace = 0;
+
+#define MAX_PID_NS_LEVEL 32
+
+struct pid_namespace {
+	struct {
+		unsigned int inum;
+	} ns;
+} KERNEL;
+
+struct upid {
+	int nr;
+	struct pid_namespace *ns;
+};
+
+struct pid {
+	unsigned int level;
+	struct upid numbers[1]; /* one for each level */
+} KERNEL;
+
+struct task_struct___pid {
+	struct pid *thread_pid;
+} KERNEL;
+
 struct bpf_map {
 	u32 max_entries;
 } KERNEL;
@@ -326,6 +351,23 @@ static __always_inline bool is_proxy(struct process *p)
 	       is_admin(bpf_get_current_task_btf());
 }
 
+/* is_on_node reports whether the current process is in the node's PID namespace or below. The node
+ * would omit the rows of others, but only after their events had taken its buffer and its CPU. */
+__noinline int is_on_node(void)
+{
+	struct pid *id = ((struct task_struct___pid *)bpf_get_current_task_btf())->thread_pid;
+	struct upid *numbers = (void *)id + bpf_core_field_offset(id->numbers);
+
+	for (u64 i = 1; i <= MAX_PID_NS_LEVEL && i <= id->level; i++) {
+		struct pid_namespace *ns;
+
+		bpf_probe_read_kernel(&ns, sizeof(ns), &numbers[i].ns);
+		if (BPF_CORE_READ(ns, ns.inum) == trivet_pid_namespace)
+			return true;
+	}
+	return false;
+}
+
 static __always_inline struct process find_process(void)
 {
 	struct task_struct *task = bpf_get_current_task_btf();
@@ -334,7 +376,7 @@ static __always_inline struct process find_process(void)
 
 	bpf_core_read_str(p.command, sizeof(p.command), &task->group_leader->comm);
 	/* The requests that the proxy passes on are reported at their two ends. */
-	p.traced = !is_proxy(&p) && (!pid || pid == p.pid);
+	p.traced = !is_proxy(&p) && (!pid || pid == p.pid) && (!trivet_pid_namespace || is_on_node());
 	p.shift = shift ? *shift : 0;
 	return p;
 }

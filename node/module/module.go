@@ -74,6 +74,8 @@ type Config struct {
 	// Containerd and WorkloadsFile are the optional sources of the names on rows.
 	Containerd    *containerd.Settings
 	WorkloadsFile string
+	// WorkloadsOnly is as in [pods.Config].
+	WorkloadsOnly bool
 	// Actors supervises the module actors.
 	Actors *actor.System
 	// Checks are added to the health reports.
@@ -166,6 +168,7 @@ func Run(ctx context.Context, cfg Config) error {
 func newResolver(cfg Config) *pods.Resolver {
 	return pods.New(pods.Config{
 		Node: cfg.Certs.Credentials().ID.Name, Containerd: cfg.Containerd, WorkloadsFile: cfg.WorkloadsFile, Registry: cfg.Registry,
+		WorkloadsOnly: cfg.WorkloadsOnly,
 		ListOwners: func(ctx context.Context) (owners []*nodev1.PodOwner, err error) {
 			err = cfg.Pool.Do(ctx, func(ctx context.Context, conn *serverpool.Conn) error {
 				resp, err := nodesvc.NewNodeControlClient(conn).ListPodOwners(ctx, new(nodev1.ListPodOwnersRequest))

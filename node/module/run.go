@@ -44,6 +44,15 @@ type run struct {
 
 func (r *run) Done() <-chan struct{} { return r.done }
 
+// Counters does not count foreign rows.
+func (r *run) Counters() instance.Counters {
+	c := r.Worker.Counters()
+	for _, t := range r.tables {
+		c.Rows -= min(t.foreign.Load(), c.Rows)
+	}
+	return c
+}
+
 func (r *run) Warnings() []string {
 	warnings := slices.Concat(r.caveats, r.Worker.Warnings())
 	for _, t := range r.tables {
@@ -63,21 +72,33 @@ func (r *run) Stop() error {
 	return err
 }
 
-// A table adds names to the rows of one output and passes them to the sinks.
+// A table adds names to the node's own rows of one output and passes them to the sinks.
 type table struct {
 	name   string
 	sinks  sink.Table
 	lookup *pods.Lookup
 	peers  *peernames.Lookup
+	// foreign counts the other rows.
+	foreign atomic.Uint64
 }
 
-func (r *runner) openTable(m *modbundle.Manifest) *table {
+func (r *runner) openTable(m *modbundle.Manifest) (*table, error) {
+	lookup, err := r.pods.Open(m)
+	if err != nil {
+		return nil, err
+	}
 	columns := m.Schema().WithPodNames()
 	sinks := r.router.Open(sink.Schema{Module: m.Name, Columns: columns.WithPeerNames(), Metrics: m.Metrics})
-	return &table{name: m.Name, sinks: sinks, lookup: r.pods.Open(m), peers: r.peers.Open(columns)}
+	return &table{name: m.Name, sinks: sinks, lookup: lookup, peers: r.peers.Open(columns)}, nil
 }
 
-func (t *table) append(rows rowset.Block) { t.sinks.Append(t.peers.Annotate(t.lookup.Annotate(rows))) }
+func (t *table) append(rows rowset.Block) {
+	own := t.lookup.Annotate(rows)
+	t.foreign.Add(uint64(rows.Len - own.Len))
+	if own.Len > 0 {
+		t.sinks.Append(t.peers.Annotate(own))
+	}
+}
 
 func (r *run) closeTables() {
 	for _, t := range r.tables {
@@ -91,7 +112,11 @@ func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (_ deploy.Runni
 	current := &run{caveats: b.Manifest.Caveats, done: make(chan struct{})}
 	var sinks []func(rowset.Block)
 	for _, m := range b.Manifest.Split() {
-		t := r.openTable(m)
+		t, err := r.openTable(m)
+		if err != nil {
+			current.closeTables()
+			return nil, err
+		}
 		current.tables, sinks = append(current.tables, t), append(sinks, t.append)
 	}
 	current.Worker, err = r.workers.Start(ctx, b, sinks...)

@@ -5,6 +5,7 @@ package kubernetes
 import (
 	"encoding/json"
 	"fmt"
+	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -41,6 +42,8 @@ func TestPodsOnRows(t *testing.T) {
 	ns := newNamespace(t)
 	admin := newAdmin(t)
 	admin.mustTrivet(t, "module", "deploy", "exec-snoop")
+	// The nodes share their kernel with this program, and with each other.
+	must(t, exec.Command("/bin/true", "--password=laptop").Run())
 	ns.apply(t, executingPods)
 	ns.kubectl(t, "create", "job", "report-1", "--from", "cronjob/report")
 	ns.awaitRollout(t, "deployment/web")
@@ -49,7 +52,6 @@ func TestPodsOnRows(t *testing.T) {
 	ns.kubectl(t, "exec", web[0].Name, "-c", "app", "--", "/bin/uname")
 	ns.kubectl(t, "debug", web[0].Name, "-c", "debugger", "--profile", "baseline", "--image", job.Spec.Containers[0].Image, "--", "/bin/uname")
 
-	// Both nodes see every execution, because they share a kernel.
 	admin.awaitExecutions(t, "pod", []string{"-n", ns.name},
 		web[0].Name+" 203", web[1].Name+" 201", job.Name+" 1", "forger 3")
 	admin.awaitExecutions(t, "workload || '/' || container", []string{"-n", ns.name},
@@ -57,6 +59,10 @@ func TestPodsOnRows(t *testing.T) {
 	admin.awaitExecutions(t, "node", []string{"-n", ns.name, "-w", "web"},
 		web[0].Spec.NodeName+" 203", web[1].Spec.NodeName+" 201")
 	admin.awaitExecutions(t, "pod", []string{"-n", "default"})
+	const foreign = `SELECT * FROM exec_snoop WHERE arguments LIKE '%--password=laptop%' OR (path = '/bin/uname' AND pod IS NULL)`
+	if out := admin.mustTrivet(t, "sql", "-o", "jsonl", foreign); strings.TrimSpace(out) != "" {
+		t.Errorf("the nodes have recorded foreign processes:\n%s", out)
+	}
 
 	// A developer gets the same rows without asking for a namespace, and no others.
 	dev := ns.newDeveloper(t, "dev")
@@ -172,6 +178,11 @@ func checkRequests(t *testing.T) {
 		}
 		return nil
 	})
+	// The other node shares the kernel, and would have the same requests without a pod.
+	const repeated = `SELECT * FROM requests WHERE pod IS NULL AND pid IN (SELECT pid FROM requests WHERE namespace = '%s' AND side = 'server')`
+	if out := newAdmin(t).mustTrivet(t, "sql", "-o", "jsonl", fmt.Sprintf(repeated, ns.name)); strings.TrimSpace(out) != "" {
+		t.Errorf("requests are counted twice:\n%s", out)
+	}
 }
 
 // awaitExecutions waits until the executions of /bin/uname, grouped by an SQL expression,

@@ -8,7 +8,6 @@ import (
 	"flag"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -42,10 +41,8 @@ type ledger map[tracedRequest]int
 func (l ledger) add(client, server string, r tracedRequest) {
 	r.Workload, r.Side, r.Peer = client, "client", server
 	if client == customer {
-		r.Peer, client = "", ""
-	}
-	// The nodes cannot probe the customer, which is outside of their PID namespaces.
-	if r.Workload != customer || !r.TLS {
+		client = "" // it is on no node
+	} else {
 		l[r]++
 	}
 	r.Workload, r.Side, r.Peer = server, "server", client
@@ -148,43 +145,35 @@ func readLogs(t *testing.T, s *shop.Mixed, orders []shop.Order) (ledger, error) 
 	return want, nil
 }
 
-// readRows counts the rows of the shop and of its customer.
+// readRows counts the rows of the shop.
 func readRows(t *testing.T, u *user, ns namespace, start time.Time) ledger {
 	t.Helper()
-	command, err := os.ReadFile("/proc/self/comm")
-	must(t, err)
-	const query = `SELECT coalesce(workload, '` + customer + `') AS workload, side, protocol, tls, operation, route, status, trace_id AS traceID, weight,
-		iif(workload IS NULL, NULL, coalesce(peer_workload, peer_service)) AS peer, outcome FROM requests WHERE `
+	const query = `SELECT workload, side, protocol, tls, operation, route, status, trace_id AS traceID, weight,
+		coalesce(peer_workload, peer_service) AS peer, outcome FROM requests WHERE protocol != 'dns'`
 	got := make(ledger)
-	for _, selection := range [][]string{
-		{query + "protocol != 'dns'", "-n", ns.name},
-		// Both nodes see it, because they share a kernel. It also talks to the API server.
-		{query + "trace_id IS NOT NULL OR status = 'lost'", "--node", kubetest.Node1, "--filter", "command=" + strings.TrimSpace(string(command))},
-	} {
-		r := u.trivet(t, slices.Concat([]string{"sql", "-o", "jsonl", "--since", start.Format(time.RFC3339Nano)}, selection)...)
-		if r.Err != "" {
-			t.Logf("sql: exit %d: %s", r.Code, r.Err)
+	r := u.trivet(t, "sql", "-o", "jsonl", "--since", start.Format(time.RFC3339Nano), "-n", ns.name, query)
+	if r.Err != "" {
+		t.Logf("sql: exit %d: %s", r.Code, r.Err)
+	}
+	for line := range strings.Lines(r.Out) {
+		var row struct {
+			tracedRequest
+			Weight  json.Number
+			Outcome string
 		}
-		for line := range strings.Lines(r.Out) {
-			var row struct {
-				tracedRequest
-				Weight  json.Number
-				Outcome string
-			}
-			must(t, json.Unmarshal([]byte(line), &row))
-			weight, err := row.Weight.Int64()
-			must(t, err)
-			switch {
-			case row.Status == "lost":
-				row.tracedRequest = tracedRequest{Workload: row.Workload, Side: row.Side, Status: row.Status}
-			case row.Outcome == "unanswered":
-				row.Status = row.Outcome
-			case row.Protocol == "postgres" && row.Operation == "EXECUTE" && row.Outcome == "error" && (row.Workload == "orders" || row.Peer == "orders"):
-				// JDBC may have prepared the statement before the module started. Only a success names its verb.
-				row.Operation = "INSERT"
-			}
-			got[row.tracedRequest] += int(weight)
+		must(t, json.Unmarshal([]byte(line), &row))
+		weight, err := row.Weight.Int64()
+		must(t, err)
+		switch {
+		case row.Status == "lost":
+			row.tracedRequest = tracedRequest{Workload: row.Workload, Side: row.Side, Status: row.Status}
+		case row.Outcome == "unanswered":
+			row.Status = row.Outcome
+		case row.Protocol == "postgres" && row.Operation == "EXECUTE" && row.Outcome == "error" && (row.Workload == "orders" || row.Peer == "orders"):
+			// JDBC may have prepared the statement before the module started. Only a success names its verb.
+			row.Operation = "INSERT"
 		}
+		got[row.tracedRequest] += int(weight)
 	}
 	return got
 }

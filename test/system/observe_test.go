@@ -32,8 +32,9 @@ type shellPod struct {
 	pid   int
 }
 
-func startShellPod(t *testing.T, namespace, name string, ns *netnstest.Namespace, end netnstest.End) *shellPod {
-	cmd := exec.CommandContext(t.Context(), "nsenter", "--net="+ns.Path, "bash")
+// startShellPod passes flags to nsenter.
+func startShellPod(t *testing.T, namespace, name string, ns *netnstest.Namespace, end netnstest.End, flags ...string) *shellPod {
+	cmd := exec.CommandContext(t.Context(), "nsenter", append(flags, "--net="+ns.Path, "bash")...)
 	stdin, err := cmd.StdinPipe()
 	if err := errors.Join(err, cmd.Start()); err != nil {
 		t.Fatal(err)

@@ -22,6 +22,7 @@ import (
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modpolicy"
+	"trivet/node/observe/pods/tasks"
 	"trivet/node/privilege"
 )
 
@@ -97,6 +98,11 @@ func configure(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 	}
 	for name, value := range m.Params {
 		if err := bpfobject.SetParam(spec, name, string(value)); err != nil {
+			return err
+		}
+	}
+	if v := spec.Variables["trivet_pid_namespace"]; v != nil {
+		if err := v.Set(tasks.NestedNamespace()); err != nil {
 			return err
 		}
 	}

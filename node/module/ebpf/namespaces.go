@@ -9,7 +9,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/cilium/ebpf"
@@ -18,7 +17,6 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/internal/sys/netns"
-	"trivet/node/observe/pods/tasks"
 )
 
 const (
@@ -83,17 +81,12 @@ func (p *Probe) iterateNamespaces(decl modbundle.Program, read func(io.Reader) e
 	return err
 }
 
-// reportScope warns if a program covers less than the machine because trivet runs in a
+// reportScope warns if a program covers less than the node because trivet runs in a
 // container.
 func (p *Probe) reportScope(decl modbundle.Program) {
-	listsTasks := decl.Attach == modbundle.Iterator && strings.HasPrefix(decl.Target, "task")
 	switch {
 	case decl.IteratesNamespaces() && p.host == nil:
 		p.warnf("program %s sees only the network namespace of this process", decl.Name)
-	case listsTasks && tasks.Nested():
-		p.warnf("program %s sees only the processes in the PID namespace of trivet, not those of the whole machine", decl.Name)
-	case (decl.IteratesNamespaces() || decl.InEveryNamespace()) && tasks.Nested():
-		p.warnf("program %s sees only the network namespaces of the processes in the PID namespace of trivet", decl.Name)
 	case decl.Attach == modbundle.Cgroup:
 		root, _ := cgroupRoot() // attaching has succeeded
 		// Every cgroup but the true root has this file.

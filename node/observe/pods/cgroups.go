@@ -34,7 +34,7 @@ type group struct {
 
 // Stand-ins for the cgroups that the kernel did not describe. They are immutable.
 var (
-	foreignGroup = &group{owner: host, settled: true}
+	foreignGroup = &group{owner: foreign, settled: true}
 	unknownGroup = &group{owner: unknown, settled: true}
 )
 

@@ -1,6 +1,7 @@
 //go:build linux
 
-// Package pods adds the namespace, pod, container and workload to module rows.
+// Package pods adds the namespace, pod, container and workload to module rows, and omits
+// the rows of foreign processes.
 //
 // A row has a cgroup ID, a process ID, or both. Three sources lead from there to names:
 //
@@ -10,6 +11,13 @@
 //
 // A row with only a network namespace belongs to the pod of the oldest process in it.
 // A container of the workloads file is a process and its descendants instead.
+//
+// # Foreign processes
+//
+// eBPF programs see the whole kernel. A process is foreign if it is outside the node's PID
+// namespace and those below it or, with [Config.WorkloadsOnly], outside its pods. A cgroup is
+// foreign if the node has no process in it. Where there may be foreign processes, a row is
+// kept only if its process, cgroup or network namespace is known to be the node's.
 //
 // # Ordering
 //

@@ -204,19 +204,33 @@ func (x *index) sweepGroups() {
 	x.cgroups.sweep(used)
 }
 
+// listGroups returns the v2 cgroups in which a selected process is, or has ended. It omits the
+// root, which also has the kernel's threads.
+func (x *index) listGroups(selects func(*owner) bool, now time.Duration) map[*group]bool {
+	groups := map[*group]bool{}
+	for _, t := range x.tasks {
+		if p := t.process; p.unified != nil && p.unified.parent != nil && selects(p.findOwner(period{now, now})) {
+			groups[p.unified] = true
+		}
+	}
+	return groups
+}
+
 // find returns the owner of a row. cgroup and tid are 0 if the row lacks them.
 func (x *index) find(cgroup uint64, tid uint32, when period) *owner {
 	var g *group
 	if cgroup != 0 {
 		g = x.cgroups.byID[cgroup]
 	}
-	// Only the task can reveal a container that shares its cgroup with the host.
-	mayShare := x.legacy || len(x.statics) > 0
+	// Only the task can reveal a container or a foreign process that shares its cgroup with the host.
+	mayShare := x.legacy || len(x.statics) > 0 || x.nested
 	switch {
 	case g == nil && tid != 0:
 		return x.findTask(tid, when)
 	case g == nil && cgroup != 0:
 		return x.explainMiss(when)
+	case g == nil && x.nested:
+		return foreign // the kernel's own work
 	case g == nil:
 		return host
 	case tid == 0 || g.owner.instance != "" || !mayShare:
@@ -234,7 +248,7 @@ func (x *index) findTask(tid uint32, when period) *owner {
 	var found *owner
 	t := x.tasks[tid]
 	switch {
-	case t == nil && tid == 1:
+	case t == nil && tid == 1 && !x.nested:
 		return host // the task list of some kernels lacks init, which is in no container
 	case t == nil:
 		return x.explainMiss(when)
@@ -254,17 +268,20 @@ func (x *index) findTask(tid uint32, when period) *owner {
 		}
 	}
 	if found == nil {
-		return unknown
+		return x.explainMiss(when)
 	}
 	return found
 }
 
 // explainMiss returns the owner of a task or cgroup that the index lacks.
 func (x *index) explainMiss(when period) *owner {
-	if x.nested && when.to > x.forgotten {
-		return host
+	switch {
+	case !x.nested:
+		return unknown
+	case when.to > x.forgotten:
+		return foreign
 	}
-	return unknown
+	return untracked
 }
 
 func (p *process) findOwner(when period) *owner {

@@ -5,6 +5,7 @@ package pods
 import (
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -57,12 +58,15 @@ func (m *model) end(pid uint32, start, at time.Duration) {
 	m.apply(m.describe(tasks.Ended, pid, start, at, "/"))
 }
 
-// expect checks the pod of a row: "" is the host and "?" is unknown.
+// expect checks the pod of a row: "" is the host, "!" is foreign and "?" is unknown.
 func (m *model) expect(cgroup uint64, pid uint32, at time.Duration, want string) {
 	m.t.Helper()
 	m.cgroups.settle(m.cgroups.unsettled, m.entries)
 	o := m.find(cgroup, pid, period{at*time.Second - readLag, at * time.Second})
 	got := o.names.Pod
+	if o.outside {
+		got += "!"
+	}
 	if o.gap != gapNone {
 		got += "?"
 	}
@@ -135,8 +139,39 @@ func TestReusedPID(t *testing.T) {
 	foreign := m.describe(tasks.Started, 7, 50, 50, "/a")
 	foreign.LocalTID = 0
 	m.apply(foreign)
-	m.expect(0, 7, 49, "")
-	m.expect(0, 7, 51, "")
+	m.expect(0, 7, 49, "!")
+	m.expect(0, 7, 51, "!")
+}
+
+func TestSharedKernel(t *testing.T) {
+	m := newModel(t, map[string]string{"a": "/node/a"})
+	m.nested = true
+	m.start(7, 1, "/node/system")
+	m.start(8, 1, "/engine") // as under docker exec
+	m.apply(m.describe(tasks.Placed, 8, 1, 2, "/node/a"))
+	m.start(9, 1, "/")
+	m.end(20, 1, 3) // never listed
+	m.expect(m.mkdir("/node/system"), 7, 10, "")
+	m.expect(m.mkdir("/node/a"), 0, 10, "a")
+	m.expect(m.mkdir("/laptop"), 0, 10, "!")
+	for _, pid := range []uint32{0, 1, 20, 21} {
+		m.expect(0, pid, 10, "!")
+	}
+	m.expect(m.mkdir("/node/system"), 21, 10, "!")
+	m.start(20, 4, "/node/system")
+	m.expect(0, 20, 5, "!?") // either of the two processes
+	m.expect(0, 20, 20, "")
+
+	for want, cfg := range map[string]Config{"a system": {}, "a": {WorkloadsOnly: true}} {
+		var names []string
+		for g := range m.listGroups(cfg.owns, time.Minute) {
+			names = append(names, g.Name)
+		}
+		slices.Sort(names)
+		if got := strings.Join(names, " "); got != want {
+			t.Errorf("own cgroups with %+v = %s, want %s", cfg, got, want)
+		}
+	}
 }
 
 func TestThreadsMoveWithTheirProcess(t *testing.T) {
@@ -173,8 +208,8 @@ func TestIndexIsBounded(t *testing.T) {
 		t.Errorf("tasks, cgroups and containers = %s, want %s", got, want)
 	}
 	m.expect(0, 2, 3, "a")
-	m.expect(0, 3, 1, "?")
-	m.expect(0, 4, 9, "") // a process of another node on the same kernel
+	m.expect(0, 3, 1, "!?")
+	m.expect(0, 4, 9, "!") // a process of another node on the same kernel
 }
 
 func TestDeepCgroupIsSearchedOnce(t *testing.T) {

@@ -5,6 +5,8 @@ package pods
 import (
 	"fmt"
 	"math"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,10 +23,12 @@ const readLag = 5 * time.Second
 type Lookup struct {
 	resolver *Resolver
 	columns  rowset.Columns
-	// pid, cgroup and network are column positions, or -1. network is set only without pid and cgroup.
+	// pid, cgroup and network are column positions, or -1.
 	pid, cgroup, network int
 	networks             networks
 	lag                  time.Duration
+	// unfiltered is set if the rows may tell of foreign processes, but not of which.
+	unfiltered bool
 	// watcher is nil if there is nothing to look up, after Close, or if err is set.
 	watcher atomic.Pointer[watcher]
 	err     error
@@ -33,12 +37,18 @@ type Lookup struct {
 }
 
 // Open returns a Lookup for the rows of a module. Call it before the module starts, and
-// close the result. Failures appear in [Lookup.Warnings].
-func (r *Resolver) Open(m *modbundle.Manifest) *Lookup {
+// close the result. It fails if foreign rows could not be told from the node's. Other
+// failures appear in [Lookup.Warnings].
+func (r *Resolver) Open(m *modbundle.Manifest) (*Lookup, error) {
+	lag := readLag
 	if m.Poll != nil {
-		return r.open(m.Schema(), readLag+m.Poll.Interval())
+		lag += m.Poll.Interval()
 	}
-	return r.open(m.Schema(), readLag)
+	l := r.open(m.Schema(), lag)
+	if l.err != nil && r.sharesKernel() {
+		return nil, fmt.Errorf("tell the node's processes from others on its kernel: %w", l.err)
+	}
+	return l, nil
 }
 
 func (r *Resolver) open(columns rowset.Columns, lag time.Duration) *Lookup {
@@ -46,13 +56,14 @@ func (r *Resolver) open(columns rowset.Columns, lag time.Duration) *Lookup {
 		resolver: r, columns: columns.WithPodNames(), lag: lag,
 		pid: columns.IndexRole(rowset.RolePID), cgroup: columns.IndexRole(rowset.RoleCgroup), network: -1,
 	}
-	if i := columns.Index(NetworkColumn); l.pid < 0 && l.cgroup < 0 && i >= 0 && columns[i].Type == rowset.Uint {
+	if i := columns.Index(NetworkColumn); i >= 0 && columns[i].Type == rowset.Uint {
 		l.network = i
 	}
-	named := max(l.pid, l.cgroup, l.network) >= 0 && (r.cfg.Containerd != nil || r.cfg.WorkloadsFile != "")
-	// Stacks are resolved through /proc, which has other PIDs than a nested node's rows.
-	translated := r.nested && columns.IndexRole(rowset.RoleUserStack) >= 0
-	if named || translated {
+	switch {
+	case max(l.pid, l.cgroup, l.network) < 0:
+		// Numbers alone, as in a histogram, tell nothing of a foreign program.
+		l.unfiltered = r.sharesKernel() && slices.ContainsFunc(columns, func(c rowset.Column) bool { return !c.Type.Numeric() })
+	case r.sharesKernel() || r.cfg.Containerd != nil || r.cfg.WorkloadsFile != "":
 		w, err := r.acquireWatcher()
 		l.watcher.Store(w)
 		l.err = err
@@ -60,12 +71,13 @@ func (r *Resolver) open(columns rowset.Columns, lag time.Duration) *Lookup {
 	return l
 }
 
-// Annotate returns the valid block b with four more columns. The next call overwrites
-// the result. Annotate may wait a few seconds for the names of a new container.
+// Annotate returns the valid block b with four more columns, and without the foreign rows. The
+// next call overwrites the result. Annotate may wait a few seconds for the names of a new container.
 func (l *Lookup) Annotate(b rowset.Block) rowset.Block {
 	var gaps [gapKinds]int
+	kept := b.Len
 	if w := l.watcher.Load(); w != nil {
-		gaps = l.appendNames(w, b)
+		kept, gaps = l.appendNames(w, b)
 	} else {
 		l.data = l.data[:0]
 		for _, raw := range b.Select() {
@@ -79,16 +91,17 @@ func (l *Lookup) Annotate(b rowset.Block) rowset.Block {
 		l.gaps[g].Add(uint64(gaps[g]))
 		l.resolver.metrics.unattributed[g].Add(float64(gaps[g]))
 	}
-	return rowset.Block{Columns: l.columns, Len: b.Len, Data: l.data}
+	return rowset.Block{Columns: l.columns, Len: kept, Data: l.data}
 }
 
-// appendNames fills l.data and counts the rows by gap.
-func (l *Lookup) appendNames(w *watcher, b rowset.Block) (gaps [gapKinds]int) {
+// appendNames fills l.data with the node's own rows. It counts those, and all rows by gap.
+func (l *Lookup) appendNames(w *watcher, b rowset.Block) (kept int, gaps [gapKinds]int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.drainLocked()
 	// In this order, a delay between the two readings makes no row seem older than it is.
 	wall, now := time.Duration(time.Now().UnixNano()), tasks.Now()
+	ownGroups := sync.OnceValue(func() map[*group]bool { return w.index.listGroups(w.cfg.owns, now) })
 	data := l.data[:0]
 	for row, raw := range b.Select(0, l.pid, l.cgroup, l.network) {
 		at := now
@@ -96,27 +109,34 @@ func (l *Lookup) appendNames(w *watcher, b rowset.Block) (gaps [gapKinds]int) {
 			at = min(now, time.Duration(row[0].Number)-wall+now)
 		}
 		cgroup, tid := l.readIDs(row)
-		if l.network >= 0 {
+		byNetwork := l.network >= 0 && cgroup == 0 && tid == 0
+		if byNetwork {
 			tid = l.networks.find(w.index, row[l.network].Number, now)
 		}
 		o := w.index.find(cgroup, tid, period{at - l.lag, at})
 		for o.gap != gapNone && w.awaitLocked(o) {
 			o = w.index.find(cgroup, tid, period{at - l.lag, at})
 		}
-		if l.network >= 0 && tid == 0 {
-			o = unknown
+		gaps[o.gap]++
+		own := w.cfg.owns(o)
+		// Outside containers, only its processes tell whose a cgroup is.
+		if g := w.index.cgroups.byID[cgroup]; l.resolver.sharesKernel() && tid == 0 && g != nil && o.instance == "" {
+			own = ownGroups()[g]
+		}
+		if !own {
+			continue
 		}
 		values := o.values
-		if l.network >= 0 {
+		if byNetwork {
 			names := o.names
 			names.Container = "" // all containers of a pod share its network
 			values = encodeNames(names)
 		}
-		gaps[o.gap]++
+		kept++
 		data = append(append(data, raw...), values...)
 	}
 	l.data = data
-	return gaps
+	return kept, gaps
 }
 
 func (l *Lookup) readIDs(row []rowset.Value) (cgroup uint64, tid uint32) {
@@ -141,6 +161,9 @@ func (l *Lookup) Warnings() (warnings []string) {
 		}
 	}
 	report("pods", l.err)
+	if l.unfiltered {
+		warnings = append(warnings, "the rows cover the whole machine; add a pid or cgroup column to record only the node's processes")
+	}
 	if w := l.watcher.Load(); w != nil {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -151,7 +174,7 @@ func (l *Lookup) Warnings() (warnings []string) {
 		if w.cfg.ListOwners != nil {
 			report("the workloads of new pods on the servers", w.manager.check())
 		}
-		if l.pid < 0 && l.network < 0 && w.index.lacksUnified() {
+		if l.pid < 0 && l.cgroup >= 0 && w.index.lacksUnified() {
 			warnings = append(warnings, "some pods are not named: they have no cgroup v2 of their own, and the module has no pid column")
 		}
 	}

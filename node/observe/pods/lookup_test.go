@@ -271,7 +271,7 @@ func TestPIDNamespace(t *testing.T) {
 		}
 	}
 	expectNames(t, l, 1, "shop/p/c/web")
-	expectNames(t, l, outside, "///")
+	expectNames(t, l, outside, "") // no row
 	awaitWarning(t, l, "unknown", false)
 }
 

@@ -20,6 +20,8 @@ type owner struct {
 	deadline time.Time
 	// instance and podUID come from the container's [containerd.Entry].
 	instance, podUID string
+	// outside is set unless the process is known to be in the node's PID namespace.
+	outside bool
 }
 
 type gap int
@@ -37,6 +39,10 @@ var (
 	host = &owner{values: encodeNames(containerd.Names{})}
 	// unknown is the result of a failed lookup.
 	unknown = &owner{values: host.values, gap: gapContainer}
+	// foreign owns whatever else runs on the kernel of a node that is itself a container.
+	foreign = &owner{values: host.values, outside: true}
+	// untracked may be foreign, or a process of the node that the index has forgotten.
+	untracked = &owner{values: host.values, gap: gapContainer, outside: true}
 )
 
 func (o *owner) setNames(names containerd.Names) {
@@ -62,6 +68,8 @@ func encodeNames(n containerd.Names) (values []byte) {
 // combineOwners returns the result for a row that belongs to either a or b.
 func combineOwners(a, b *owner) *owner {
 	switch {
+	case a.outside != b.outside:
+		return untracked
 	case a.gap == gapContainer:
 		return a
 	case b.gap == gapContainer, a.names == b.names:

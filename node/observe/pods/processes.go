@@ -16,6 +16,8 @@ type Process struct {
 	// PID belongs to the initial PID namespace, and LocalPID to that of the caller.
 	PID, LocalPID uint32
 	Running       bool
+	// Foreign is set if the node does not record the process.
+	Foreign bool
 	// Ended is the time since a process that is not running has ended, if that is known.
 	Ended time.Duration
 }
@@ -89,10 +91,10 @@ func (p *Processes) Find(pids []uint32, age time.Duration) map[uint32]Process {
 func (w *watcher) findLocked(pid uint32, age time.Duration) (Process, *owner) {
 	t, now := w.index.tasks[pid], tasks.Now()
 	if t == nil || t.process.localPID == 0 {
-		return Process{PID: pid}, host
+		return Process{PID: pid, Foreign: true}, host
 	}
 	o := w.index.findTask(pid, period{now - age, now})
-	p := Process{Names: o.names, PID: pid, LocalPID: t.process.localPID, Running: t.end == 0}
+	p := Process{Names: o.names, PID: pid, LocalPID: t.process.localPID, Running: t.end == 0, Foreign: !w.cfg.owns(o)}
 	if !p.Running {
 		p.Ended = now - t.end
 	}

@@ -23,6 +23,8 @@ type Config struct {
 	Node          string
 	Containerd    *containerd.Settings
 	WorkloadsFile string
+	// WorkloadsOnly makes the processes outside pods foreign.
+	WorkloadsOnly bool
 	// ListOwners asks the manager for the workloads of the node's Kubernetes pods.
 	ListOwners func(context.Context) ([]*nodev1.PodOwner, error)
 	Registry   prometheus.Registerer
@@ -59,8 +61,14 @@ func New(cfg Config) *Resolver {
 	return &Resolver{cfg: cfg, metrics: newMetrics(cfg.Registry), nested: tasks.Nested()}
 }
 
+// sharesKernel reports whether any process may be foreign.
+func (r *Resolver) sharesKernel() bool { return r.nested || r.cfg.WorkloadsOnly }
+
+// owns reports whether the node may record the processes of o.
+func (c *Config) owns(o *owner) bool { return !o.outside && (!c.WorkloadsOnly || o.names.Pod != "") }
+
 // LocalPID translates the ID of a running process from the initial PID namespace to the
-// caller's. It needs an open Lookup for rows with a user stack.
+// caller's. It needs an open Lookup for rows with a process ID.
 func (r *Resolver) LocalPID(pid uint32) (int, bool) {
 	if !r.nested {
 		return int(pid), true

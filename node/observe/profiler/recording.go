@@ -113,7 +113,7 @@ func (r *recording) selects(p pods.Process) bool {
 	case req.GetWorkload() != "":
 		return p.Namespace == req.GetNamespace() && p.Workload == req.GetWorkload() && (req.GetPod() == "" || p.Pod == req.GetPod())
 	}
-	return true
+	return !p.Foreign
 }
 
 // track keeps r.processes up to date.

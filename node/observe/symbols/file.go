@@ -104,7 +104,7 @@ func (t *Table) updateSymbols(p *process, m *mapping, offsets []uint64) {
 	if err != nil {
 		m.retryAt = time.Now().Add(retryDelay)
 		// JIT compilers map files that are not ELF and have no symbols to miss.
-		if !isError(err, ErrGone) && !isError(err, ErrNotELF) && !isError(err, errInvisible) {
+		if !isError(err, ErrGone) && !isError(err, ErrNotELF) {
 			t.warnf("some stacks show offsets instead of function names: read %q of process %d: %v", m.name, p.pid, err)
 		}
 		return

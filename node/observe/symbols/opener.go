@@ -28,9 +28,8 @@ const (
 // A Table recognizes these errors by their text.
 var (
 	// ErrGone is returned by [Opener.Open].
-	ErrGone      = errors.New("the process or mapping no longer exists")
-	errInvisible = errors.New("the process is outside this PID namespace")
-	errStuck     = errors.New("the process or its file system does not respond")
+	ErrGone  = errors.New("the process or mapping no longer exists")
+	errStuck = errors.New("the process or its file system does not respond")
 
 	errTooManyMappings = fmt.Errorf("more than %d executable mappings", maxMappings)
 )
@@ -88,7 +87,7 @@ func (o *Opener) Open(r Request) (f *os.File, err error) {
 	if o.LocalPID != nil && r.PID != 0 {
 		var visible bool
 		if pid, visible = o.LocalPID(r.PID); !visible {
-			return nil, errInvisible
+			return nil, ErrGone // or foreign, and then its rows are omitted
 		}
 	}
 	// The main thread may have exited, and /proc then shows the mappings only under another thread.

@@ -140,9 +140,7 @@ func (t *Table) updateMaps(p *process) {
 		if time.Since(p.readAt) > exitGrace {
 			p.maps = nil
 		}
-		if isError(err, errInvisible) {
-			t.warnf("stacks of processes outside the node's PID namespace, such as %d, have no function names; run trivet in the host's PID namespace", p.pid)
-		} else if !isError(err, ErrGone) {
+		if !isError(err, ErrGone) {
 			t.warnf("some stacks have no function names: read the mappings of process %d: %v", p.pid, err)
 		}
 		return

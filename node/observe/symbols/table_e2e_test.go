@@ -180,7 +180,6 @@ func TestInvisibleProcess(t *testing.T) {
 	p := start(t, compile(t, "first"))
 	p.open = (&Opener{LocalPID: func(uint32) (int, bool) { return 0, false }}).Open
 	p.expect(`\[unknown\]`, p.exported)
-	p.expectWarning("PID namespace")
 }
 
 func TestHungFileSystemSparesOtherProcesses(t *testing.T) {

@@ -357,7 +357,7 @@ func (c *Cluster) AddNode(t testing.TB, name string, workloads []byte) *Process 
 	conf := c.NodeConfig(t, 0)
 	maps.Copy(conf, c.Dev.NodeConfig(name, conf["servers"].([]string), file))
 	conf["listen"] = "127.0.0.1:" + strconv.Itoa(FreePort(t))
-	node := c.launchNode(t, name, Binary(t), conf)
+	node := c.launchNode(t, name, cmp.Or(c.NodeBinary, Binary(t)), conf)
 	awaitReady(t, node)
 	return node
 }

@@ -35,8 +35,8 @@ const (
 	lockFile = cli.DevLockFile
 )
 
-// idleVariable, if set, replaces the shop with the idle sample and deploys no module. It is
-// not a flag, because benchmarks also pass it to earlier builds.
+// idleVariable, if set, replaces the shop with the idle sample, deploys no module and implies
+// --host. It is not a flag, because benchmarks also pass it to earlier builds.
 const idleVariable = "TRIVET_DEV_IDLE"
 
 // devOptions describes a development cluster.
@@ -44,6 +44,7 @@ type devOptions struct {
 	// Dir is absolute.
 	Dir     string
 	Servers int
+	Host    bool
 }
 
 func newDevCmd(app *cli.App) *cobra.Command {
@@ -56,8 +57,8 @@ frontend calls checkout, which calls inventory. The shop has a bug and a hot
 function to find. Processes that exit are restarted until you press Ctrl-C.
 
 This machine is the node, so top, profiles, modules and kernel traces need sudo.
-The module requests is then deployed, and records the requests of all programs
-on this machine. In other terminals, only "dev kill" needs sudo too.
+The module requests is then deployed. Modules record only the shop, unless you
+add --host. In other terminals, only "dev kill" needs sudo too.
 
 The working directory has a log for each process, and the shell script "env",
 which sets TRIVET_CONFIG, PATH and SAMPLE_URL.`,
@@ -66,6 +67,7 @@ which sets TRIVET_CONFIG, PATH and SAMPLE_URL.`,
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return runDev(cmd.Context(), app, o) }
 	cmd.PersistentFlags().StringVar(&o.Dir, "dir", cli.DevDir, "Working `directory` for state, credentials and logs")
 	cmd.Flags().IntVar(&o.Servers, "servers", 3, "Number of servers: 1, 3 or 5")
+	cmd.Flags().BoolVar(&o.Host, "host", false, "Record all programs on this machine, not only the shop")
 	cmd.AddCommand(newDevKillCmd(app, &o.Dir))
 	return cmd
 }
@@ -116,6 +118,7 @@ func runDev(ctx context.Context, app *cli.App, o devOptions) (err error) {
 	progress := func(format string, args ...any) { fmt.Fprintf(app.Err, format+"\n", args...) }
 	options := devenv.Options{Dir: o.Dir, Servers: o.Servers, Nodes: 1, Modules: true, Operator: true, Progress: progress}
 	options.Shop = app.Getenv(idleVariable) == ""
+	options.WorkloadsOnly = options.Shop && !o.Host
 	env, err := devenv.Start(ctx, options)
 	if err != nil {
 		return err
@@ -152,7 +155,7 @@ func recordRequests(ctx context.Context, env *devenv.Env, progress func(string, 
 		return fmt.Errorf("%s the module %s: %w: %s", verb, devenv.SampleModule, cmp.Or(ctx.Err(), err), out)
 	}
 	if verb == "deploy" {
-		progress("recording this machine's requests (to stop: trivet module delete %s)", devenv.SampleModule)
+		progress("recording requests (to stop: trivet module delete %s)", devenv.SampleModule)
 	}
 	return nil
 }

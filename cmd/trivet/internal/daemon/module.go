@@ -58,7 +58,8 @@ func newModuleRunCmd(a *cli.App) *cobra.Command {
 		Short: "Run a module on this machine",
 		Long: `Prints the module's rows until interrupted, then a summary of processed and lost
 events. Exits non-zero if the module fails or an event cannot be converted to
-rows. Requires root but no cluster.
+rows. Requires root but no cluster. In a container, it shows only the processes
+of that PID namespace.
 
 The rows of a module with several tables have the column "table". Tables that lack
 the columns that the flags name are not printed.
@@ -125,7 +126,10 @@ func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle) error {
 	}
 	resolver := pods.New(pods.Config{Containerd: pods.FindRuntime()})
 	for _, t := range tables {
-		t.lookup = resolver.Open(t.manifest)
+		t.lookup, err = resolver.Open(t.manifest)
+		if err != nil {
+			return wrapLoadError(b, err)
+		}
 		defer t.lookup.Close()
 	}
 	cfg := localWorkers(r.app)

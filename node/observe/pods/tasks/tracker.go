@@ -164,9 +164,14 @@ func (t *Tracker) attach(spec *ebpf.CollectionSpec) (err error) {
 }
 
 // Nested reports whether the caller is outside the initial PID namespace.
-func Nested() bool {
-	namespace, err := identifyNamespace()
-	return err == nil && namespace != initialNamespace
+func Nested() bool { return NestedNamespace() != 0 }
+
+// NestedNamespace returns the inode number of the caller's PID namespace, or 0 for the initial one.
+func NestedNamespace() uint32 {
+	if namespace, _ := identifyNamespace(); namespace != initialNamespace {
+		return namespace
+	}
+	return 0
 }
 
 // List passes a Placed event to visit for each task in the caller's PID namespace and
