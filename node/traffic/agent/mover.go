@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"slices"
@@ -13,7 +14,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/http/http1"
 	"trivet/internal/retry"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
@@ -21,14 +21,12 @@ import (
 )
 
 const (
-	// settleTime lets the rest of a held request arrive.
-	settleTime = 10 * time.Millisecond
 	// maxScanInterval caps the time between listings of a port's connections.
 	maxScanInterval = 4 * time.Second
 	// reportDelay is how long connections may take to move before their owner is told.
 	reportDelay = 3 * time.Second
-	// maxHolds limits the delays of a connection that cannot be moved. Most need two.
-	maxHolds = 5
+	// maxFailures limits the attempts on a connection that cannot be moved.
+	maxFailures = 20
 	// stuckScans is the number of busy listings after which a connection counts as a stream. A
 	// request and its response, however slow, account for two.
 	stuckScans = 3
@@ -58,26 +56,14 @@ type mover struct {
 	moved map[netip.AddrPort]bool
 }
 
-// A stage says what a mover is waiting for on a connection.
-type stage uint8
-
-const (
-	// watched: for the caller to send data, or for the moment to act on that data.
-	watched stage = iota
-	// held: for the moment to move a connection whose next request is held back.
-	held
-	// left: for the connection to end.
-	left
-)
-
 // An oldConn is a connection that bypasses the routes.
 type oldConn struct {
 	steal.ExistingConn
-	stage stage
-	kind  takeover.Kind
-	// holds counts the requests that were held back, and heldAt is the time of the last.
-	holds  int
-	heldAt time.Time
+	kind takeover.Kind
+	// left is set once the mover only waits for the connection to end.
+	left bool
+	// requests counts the HTTP/1 requests that have passed, and failures those that were invalid or held in vain.
+	requests, failures int
 	// err says why the connection cannot be moved.
 	err error
 	// seen is the progress at the last step, and scanned that at the last listing.
@@ -92,7 +78,7 @@ func (c *oldConn) isStuck() bool { return c.busyScans >= stuckScans }
 
 // isOtherProtocol reports whether the server keeps answering something that is not HTTP.
 func (c *oldConn) isOtherProtocol() bool {
-	return c.kind == takeover.Opaque && c.holds == 0 && c.err == nil && c.exchanges > 1
+	return c.kind == takeover.Opaque && c.requests == 0 && c.err == nil && c.exchanges > 1
 }
 
 // recordScan notes the progress that a listing has found.
@@ -170,9 +156,11 @@ func (m *mover) run(ctx context.Context) {
 			}
 			continue
 		}
-		for next, end := m.poll(), time.Now().Add(interval); time.Now().Before(end) && ctx.Err() == nil; {
-			m.serve(ctx, next)
-			next = m.poll()
+		for end := time.Now().Add(interval); time.Now().Before(end) && ctx.Err() == nil; {
+			for _, c := range m.conns {
+				m.step(c)
+			}
+			m.serve(ctx)
 			m.publish()
 		}
 		interval = min(2*interval, maxScanInterval)
@@ -249,15 +237,19 @@ func (m *mover) withSocket(c *oldConn, use func(takeover.Socket) error) {
 	case errors.Is(err, os.ErrClosed):
 		m.forget(c)
 	default:
-		m.cfg.Logger.Debug("failed to move existing connection", "source", c.From, "err", err)
-		m.leave(c)
-		c.err = err
+		m.giveUp(c, err)
 	}
+}
+
+func (m *mover) giveUp(c *oldConn, err error) {
+	m.cfg.Logger.Debug("failed to move existing connection", "source", c.From, "err", err)
+	m.leave(c)
+	c.err = err
 }
 
 // leave lets all traffic of c pass to the application.
 func (m *mover) leave(c *oldConn) {
-	c.stage, c.busyScans = left, 0
+	c.left, c.busyScans = true, 0
 	if m.watcher != nil {
 		m.watcher.Forget(c.Cookie)
 	}
@@ -288,60 +280,36 @@ func (m *mover) forgetAll() {
 	}
 }
 
-// serve acts on the data that callers send, until deadline or until a held request has settled.
-func (m *mover) serve(ctx context.Context, deadline time.Time) {
-	if m.watcher == nil {
-		_ = retry.Sleep(ctx, time.Until(deadline))
-		return
+// serve acts on the data that callers send, for pollInterval.
+func (m *mover) serve(ctx context.Context) {
+	deadline := time.Now().Add(pollInterval)
+	if m.watcher != nil {
+		if err := m.watcher.Serve(ctx, deadline, m.handle); err != nil {
+			m.cfg.Logger.Warn("failed to watch existing connections; retrying", "port", m.rules[0].Port, "err", err)
+		}
 	}
-	defer context.AfterFunc(ctx, m.watcher.Interrupt)()
-	for time.Now().Before(deadline) {
-		cookie, kind, err := m.watcher.Next(deadline)
-		switch c := m.conns[cookie]; {
-		case errors.Is(err, os.ErrDeadlineExceeded):
-			// The wait is rounded down to milliseconds, so the loop decides.
-		case err != nil:
-			return
-		case c == nil || c.stage == left:
-		case kind == takeover.Request:
-			c.stage, c.kind, c.heldAt, c.busyScans = held, takeover.Silent, time.Now(), 0
-			c.holds++
-			deadline = earlier(deadline, c.heldAt.Add(settleTime))
-		default:
-			c.kind = max(c.kind, kind)
-			if c.kind == takeover.HTTP2 {
-				m.step(c)
-			}
+	_ = retry.Sleep(ctx, time.Until(deadline))
+}
+
+func (m *mover) handle(e takeover.Event) {
+	switch c := m.conns[e.Cookie]; {
+	case c == nil || c.left:
+	case e.Movable:
+		m.withSocket(c, func(s takeover.Socket) error { return m.move(c, s) })
+	case e.Kind == takeover.Request:
+		m.recordPassed(c, e)
+	default:
+		c.kind = max(c.kind, e.Kind)
+		if c.kind == takeover.HTTP2 {
+			m.step(c)
 		}
 	}
 }
 
-// poll steps all connections and returns when to do so again.
-func (m *mover) poll() time.Time {
-	wait := pollInterval
-	for _, c := range m.conns {
-		m.step(c)
-		if c.stage == held {
-			wait = settleTime
-		}
-	}
-	return time.Now().Add(wait)
-}
-
-func earlier(a, b time.Time) time.Time {
-	if a.Before(b) {
-		return a
-	}
-	return b
-}
-
-// step does the next thing that c is ready for.
+// step does the next thing that a connection of another protocol than HTTP/1 is ready for.
 func (m *mover) step(c *oldConn) {
 	switch {
-	case c.stage == left, c.stage == held && time.Since(c.heldAt) < settleTime:
-	case c.stage == held:
-		m.withSocket(c, func(s takeover.Socket) error { return m.move(c, s) })
-	case c.kind == takeover.Silent:
+	case c.left, c.kind == takeover.Request:
 	case c.kind == takeover.HTTP2:
 		m.watcher.Sample(c.Cookie)
 		m.withSocket(c, func(s takeover.Socket) error { return m.countEnded(c, endedByGoAway, s.GoAway(&c.seen)) })
@@ -361,51 +329,42 @@ func (m *mover) takesPort() bool {
 	return slices.ContainsFunc(m.rules, func(r forward.Rule) bool { return !r.SharesPort() })
 }
 
-// move takes over a connection whose request is held, or lets the request pass.
-//
-// Text in a body can pose as a request. If it went to the application on a new connection, it
-// would have bypassed the caller's checks. So a doubtful request stays on its connection,
-// unless an intercept takes it from the application anyway.
+// move takes over a connection whose request is held.
 func (m *mover) move(c *oldConn, s takeover.Socket) error {
-	req, certain := m.watcher.Held(s, c.Cookie)
-	if req != nil {
-		m.pod.RecordHTTP(m.rules[0].Port)
-	}
-	matching := m.match(req)
-	diverted := req != nil && slices.ContainsFunc(matching, func(r forward.Rule) bool { return !r.Wiretap })
-	taken := diverted || m.takesPort()
-	movable := (certain || taken) && m.watcher.IsHolding(c.Cookie)
-	if !movable {
-		for _, r := range matching {
-			m.pod.RecordBypassed(r.Target, forward.BypassNotMoved, 1)
-		}
-		return m.release(c, s, req)
-	}
-	if err := m.countEnded(c, endedByMove, m.cfg.Forwarder.Adopt(m.pod, c.To, s, certain)); err != nil {
+	err := m.cfg.Forwarder.Adopt(m.pod, c.To, func(ln net.Listener) (net.Conn, error) { return m.watcher.Move(s, ln) })
+	if m.countEnded(c, endedByMove, err) != nil {
 		return err
 	}
+	m.pod.RecordHTTP(m.rules[0].Port)
 	m.forget(c)
 	m.moved[c.From] = true
 	return nil
 }
 
-// match returns the rules that are known to select req, which is nil if its head is unknown.
-func (m *mover) match(req *http1.Request) []forward.Rule {
-	return slices.DeleteFunc(slices.Clone(m.rules), func(r forward.Rule) bool {
-		return r.Filter != nil && (req == nil || !r.Filter.Match(req))
-	})
-}
-
-// release lets a held request pass to the application. req is nil if its head is unknown.
-func (m *mover) release(c *oldConn, s takeover.Socket, req *http1.Request) error {
-	if c.holds >= maxHolds {
-		return errors.New("the start of a request cannot be found")
+// recordPassed reports a request that went to the application to the rules that would have selected it.
+func (m *mover) recordPassed(c *oldConn, e takeover.Event) {
+	c.kind, c.busyScans = takeover.Silent, 0
+	c.requests++
+	if e.Head != nil {
+		m.pod.RecordHTTP(m.rules[0].Port)
+		if e.Head.Upgrade == nil {
+			c.kind = takeover.Request // its body must not be taken for HTTP/2
+		}
 	}
-	c.stage = watched
-	if req != nil && req.Upgrade == nil {
-		c.kind = takeover.Request // its body must not be taken for HTTP/2
+	for _, r := range m.rules {
+		if r.Filter == nil || (e.Head != nil && r.Filter.Match(e.Head)) {
+			m.pod.RecordBypassed(r.Target, forward.BypassNotMoved, 1)
+			if !r.Wiretap {
+				m.watcher.Hurry(c.Cookie) // the developer will try again
+			}
+		}
 	}
-	return m.watcher.Release(s, c.Cookie)
+	if e.Delayed || e.Head == nil {
+		c.failures++
+	}
+	if c.failures >= maxFailures {
+		m.giveUp(c, errors.New("the start of a request cannot be found"))
+	}
 }
 
 // countEnded records the result of an attempt to end c's time with the application.

@@ -97,19 +97,18 @@ func (p *Pod) SplicedConns(rules ...Rule) []steal.ExistingConn {
 
 // Adopt moves a connection to dst away from the application and serves it like a stolen one. If
 // the node is overloaded, it returns takeover.ErrBusy, and the connection stays where it is.
-// Unless it is certain that a request comes next, only one is routed.
-func (f *Forwarder) Adopt(pod *Pod, dst netip.AddrPort, s takeover.Socket, certain bool) error {
+func (f *Forwarder) Adopt(pod *Pod, dst netip.AddrPort, move func(net.Listener) (net.Conn, error)) error {
 	if f.checkRoom() != nil {
-		pod.signalOverload() // which stops the moving and lets held requests pass
+		pod.signalOverload() // which stops the moving
 		return takeover.ErrBusy
 	}
 	if !pod.Acquire() {
 		return errAgentStopped
 	}
-	in := inbound{protocol: steal.TCP, dst: dst, pod: pod, accepted: time.Now(), doubtful: !certain}
+	in := inbound{protocol: steal.TCP, dst: dst, pod: pod, accepted: time.Now()}
 	var err error
 	pod.moving.Lock()
-	in.conn, err = s.Move(pod.Backend.Listener())
+	in.conn, err = move(pod.Backend.Listener())
 	pod.moving.Unlock()
 	if err != nil {
 		pod.Release()

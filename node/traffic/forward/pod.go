@@ -28,8 +28,6 @@ type inbound struct {
 	idleTimeout time.Duration
 	// probeSlot is set if the connection holds one of its pod's probeSlots.
 	probeSlot bool
-	// doubtful is set if the first bytes of the connection may be the body of an earlier request.
-	doubtful bool
 }
 
 func (s inbound) port() Port { return Port{s.dst.Port(), s.protocol} }

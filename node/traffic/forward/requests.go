@@ -70,7 +70,7 @@ func (c *connection) routeRequests(ctx context.Context, rules *portRules) (outco
 	c.limitUnread()
 	httproute.Serve(ctx, c.conn, r, httproute.Options{
 		Memory: c.forwarder.memoryLevel, StallTimeout: c.forwarder.cfg.StallTimeout,
-		Drain: rules.drain, CloseIdle: stale, OneRequest: c.doubtful,
+		Drain: rules.drain, CloseIdle: stale,
 	})
 	return outcomeRouted, reasonClean
 }

@@ -32,7 +32,6 @@ type fixture struct {
 	events          sync.Map
 	memory          atomic.Int64 // a MemoryLevel
 	drain           chan struct{}
-	oneRequest      atomic.Bool
 	closeIdle, stop context.CancelFunc
 }
 
@@ -51,7 +50,7 @@ func newStallFixture(t testing.TB, stallTimeout time.Duration) *fixture {
 			wg.Go(func() {
 				Serve(ctx, conn, f, Options{
 					Memory:       func() MemoryLevel { return MemoryLevel(f.memory.Load()) },
-					StallTimeout: stallTimeout, Drain: f.drain, CloseIdle: idle, OneRequest: f.oneRequest.Load(),
+					StallTimeout: stallTimeout, Drain: f.drain, CloseIdle: idle,
 				})
 			})
 		}

@@ -243,7 +243,7 @@ func (c *http1Conn) admit(ctx context.Context, d Decision, recorded recordings, 
 }
 
 func (c *http1Conn) canSendLocked(to Destination) bool {
-	if c.closing || (c.opts.OneRequest && len(c.pending) > 0) {
+	if c.closing {
 		return false
 	}
 	if len(c.pending) == 0 {

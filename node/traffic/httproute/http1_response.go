@@ -115,8 +115,6 @@ func (c *http1Conn) copyResponseLocked(u *upstream) {
 		length, end = 0, endSwitch
 	case resp.Close, length == http1.UntilClose, ex.close && u.diverted:
 		end = endClose
-	case c.opts.OneRequest:
-		end, announce = endClose, true
 	case len(c.pending) == 1 && !c.admitting && !c.backlog && isClosed(c.opts.Drain):
 		// The port is draining, and no request would be lost: ask the caller to reconnect.
 		end, announce = endClose, true

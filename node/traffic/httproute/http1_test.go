@@ -242,16 +242,6 @@ func TestDrainAnnouncesClose(t *testing.T) {
 	caller.expectEOF()
 }
 
-func TestOneRequest(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t)
-	f.oneRequest.Store(true)
-	caller := f.call(marked + get)
-	f.accept(f.dev, marked).send(devOK)
-	caller.expect("HTTP/1.1 200 OK\r\nContent-Length: 3\r\nConnection: close\r\n\r\ndev")
-	caller.expectEOF()
-}
-
 func TestCloseIdle(t *testing.T) {
 	f, caller, _ := start(t)
 	f.closeIdle()

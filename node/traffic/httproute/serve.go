@@ -79,9 +79,6 @@ type Options struct {
 	// CloseIdle is done when an HTTP/1 connection must also be closed if it is idle.
 	// As with any server's idle timeout, that can cross a request on the wire.
 	CloseIdle context.Context
-	// OneRequest ends an HTTP/1 connection after its first response, with "Connection: close".
-	// Requests that are pipelined behind it are dropped.
-	OneRequest bool
 }
 
 // lingerTimeout is how long a caller may take to close its side of an ended connection.

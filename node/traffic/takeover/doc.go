@@ -7,16 +7,16 @@
 // quiet WebSocket and a paused event stream look alike, and any close can cross a request
 // on the wire. So a [Watcher] waits for the caller's next data.
 //
-//   - An HTTP/1 request proves that the previous exchange is over. A socket filter keeps it
-//     from the application, unacknowledged. [Socket.Move] then recreates the connection in
-//     this process with TCP_REPAIR, and the caller's retransmission arrives there.
-//     Data that looks like a request may be part of a body, unless it follows a request that
-//     [Watcher.Release] has let pass and the server has answered.
+//   - An HTTP/1 request proves that the previous exchange is over. The first one passes, and a
+//     socket filter copies its head, which says where the next one starts. The filter keeps that
+//     one from the application and copies it whole. The Watcher recreates the connection in this
+//     process with TCP_REPAIR and resends the copy, so the caller need not retransmit.
 //   - HTTP/2 has state that cannot be moved. [Socket.GoAway] asks the caller to open its
 //     next streams on a new connection, and lets the open ones finish.
 //   - A WebSocket is recognized, so that it can be left alone.
 //
-// If this process dies or hangs, the filter releases a request after 500 ms.
+// The filter holds requests only while [Watcher.Serve] is keeping up. If this process dies or
+// hangs just then, the filter lets retransmissions pass after 500 ms.
 //
-// The package needs Linux 5.8, CAP_NET_ADMIN, and CAP_BPF or CAP_SYS_ADMIN.
+// The package needs Linux 5.8, CAP_NET_ADMIN, CAP_NET_RAW, and CAP_BPF or CAP_SYS_ADMIN.
 package takeover

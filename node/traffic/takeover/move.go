@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"syscall"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -28,28 +29,23 @@ const (
 	scalesOffset = 6
 )
 
-// interimResponse is shorter than a final response.
-const interimResponse = "HTTP/1.1 100 Continue\r\n\r\n"
-
 // A checkpoint is the state of a connection whose queues are empty.
 type checkpoint struct {
 	sendSeq, recvSeq, timestamp int
 	// window is struct tcp_repair_window.
-	window  [20]byte
+	window  struct{ sndWl1, sndWnd, maxWindow, rcvWnd, rcvWup uint32 }
 	options []unix.TCPRepairOpt
 }
 
-// Move takes the connection from its server, which sees it end, and returns it. The caller
-// notices nothing. A [Watcher] must be holding the caller's data back.
+// Move takes the connection of a held [Event] from its server, which sees it end, and returns it.
+// The caller notices nothing. Move returns ErrBusy unless the server has answered all that it received.
 //
 // For a moment the connection has no socket. ln is the listener of package sockutil that gets its
 // segments then, and would answer them with a reset. It serves one Move at a time.
-//
-// Move returns ErrBusy unless the server has answered all that it received.
-func (s Socket) Move(ln net.Listener) (net.Conn, error) {
+func (w *Watcher) Move(s Socket, ln net.Listener) (net.Conn, error) {
 	st, err := s.state()
-	awaitsBody := err == nil && st.Bytes_received > 0 && st.progress().Sent <= uint64(len(interimResponse))
-	if err != nil || awaitsBody || !st.isAnswered() {
+	isHolding := w.lookup(w.current.Cookie).Until > monotonic()+moveTime
+	if err != nil || !isHolding || !st.isAnswered() {
 		return nil, cmp.Or(err, ErrBusy)
 	}
 	twin, remote, err := s.newTwin()
@@ -58,7 +54,7 @@ func (s Socket) Move(ln net.Listener) (net.Conn, error) {
 	}
 	file := os.NewFile(uintptr(twin), "moved connection")
 	defer file.Close()
-	if err := s.moveTo(twin, remote, ln); err != nil {
+	if err := w.moveTo(s, twin, remote, ln); err != nil {
 		return nil, err
 	}
 	return net.FileConn(file)
@@ -71,32 +67,41 @@ func (s Socket) newTwin() (_ Socket, remote unix.Sockaddr, _ error) {
 	if err := cmp.Or(localErr, remoteErr); err != nil {
 		return 0, nil, err
 	}
-	family := unix.AF_INET6
-	if _, is4 := local.(*unix.SockaddrInet4); is4 {
-		family = unix.AF_INET
-	}
-	fd, err := unix.IoctlRetInt(int(s), unix.SIOCGSKNS)
+	twin, err := s.newSibling(familyOf(local), unix.SOCK_STREAM, unix.IPPROTO_TCP)
 	if err != nil {
 		return 0, nil, err
 	}
-	ns, err := netns.FromFile(os.NewFile(uintptr(fd), "socket's namespace"))
-	if err != nil {
-		return 0, nil, err
-	}
-	defer ns.Close()
-	if err := ns.Do(func() (err error) {
-		fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
-		return err
-	}); err != nil {
-		return 0, nil, err
-	}
-	netns.LimitSocket(fd)
-	twin := Socket(fd)
-	if err := cmp.Or(twin.set(unix.TCP_REPAIR, unix.TCP_REPAIR_ON), unix.Bind(fd, local)); err != nil {
+	netns.LimitSocket(int(twin))
+	if err := cmp.Or(twin.set(unix.TCP_REPAIR, unix.TCP_REPAIR_ON), unix.Bind(int(twin), local)); err != nil {
 		twin.Close()
 		return 0, nil, err
 	}
 	return twin, remote, nil
+}
+
+// newSibling creates a socket in the namespace of s.
+func (s Socket) newSibling(family, kind, protocol int) (Socket, error) {
+	fd, err := unix.IoctlRetInt(int(s), unix.SIOCGSKNS)
+	if err != nil {
+		return 0, err
+	}
+	ns, err := netns.FromFile(os.NewFile(uintptr(fd), "socket's namespace"))
+	if err != nil {
+		return 0, err
+	}
+	defer ns.Close()
+	err = ns.Do(func() (err error) {
+		fd, err = unix.Socket(family, kind|unix.SOCK_CLOEXEC, protocol)
+		return err
+	})
+	return Socket(fd), err
+}
+
+func familyOf(sa unix.Sockaddr) int {
+	if _, is4 := sa.(*unix.SockaddrInet4); is4 {
+		return unix.AF_INET
+	}
+	return unix.AF_INET6
 }
 
 // unmapped turns the IPv4 address of a dual-stack socket into a plain one.
@@ -108,14 +113,18 @@ func unmapped(sa unix.Sockaddr, err error) (unix.Sockaddr, error) {
 }
 
 // moveTo disconnects s and connects twin in its place. In repair mode, neither sends a segment.
-func (s Socket) moveTo(twin Socket, remote unix.Sockaddr, ln net.Listener) error {
+func (w *Watcher) moveTo(s, twin Socket, remote unix.Sockaddr, ln net.Listener) error {
 	if err := s.set(unix.TCP_REPAIR, unix.TCP_REPAIR_ON); err != nil {
 		return fmt.Errorf("enter repair mode: %w", err)
 	}
 	defer func() { _ = s.leaveRepair() }()
 	c, err := s.save()
-	if err != nil {
-		return err
+	if err != nil || uint32(c.recvSeq) != w.current.Seq {
+		return cmp.Or(err, ErrBusy)
+	}
+	// The caller may have filled the window that it was offered.
+	if size, _ := unix.GetsockoptInt(int(twin), unix.SOL_SOCKET, unix.SO_RCVBUF); int(c.window.rcvWnd) > size/2 {
+		_ = unix.SetsockoptInt(int(twin), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, min(int(c.window.rcvWnd), w.reader.BufferSize()))
 	}
 	if err := cmp.Or(
 		twin.set(unix.TCP_REPAIR_QUEUE, sendQueue), twin.set(unix.TCP_QUEUE_SEQ, c.sendSeq),
@@ -125,7 +134,10 @@ func (s Socket) moveTo(twin Socket, remote unix.Sockaddr, ln net.Listener) error
 	}
 
 	// The caller has received everything, so all of its segments acknowledge sendSeq.
-	if err := sockutil.Ignore(ln, uint32(c.sendSeq)); err != nil {
+	w.lease.Moving = uint32(c.sendSeq)
+	defer twin.Unwatch()
+	defer func() { _ = sockutil.Ignore(ln, uint32(c.sendSeq)) }() // restores the listener's own filter
+	if err := cmp.Or(w.kernel.Lease.Put(uint32(0), w.lease), twin.attach(w.kernel.Moving), w.attachToListener(ln)); err != nil {
 		return err
 	}
 	if err := s.disconnect(); err != nil {
@@ -143,12 +155,25 @@ func (s Socket) moveTo(twin Socket, remote unix.Sockaddr, ln net.Listener) error
 	if err := cmp.Or(err,
 		twin.set(unix.TCP_TIMESTAMP, c.timestamp),
 		unix.SetsockoptTCPRepairOpt(int(twin), unix.IPPROTO_TCP, unix.TCP_REPAIR_OPTIONS, c.options),
-		unix.SetsockoptString(int(twin), unix.IPPROTO_TCP, unix.TCP_REPAIR_WINDOW, string(c.window[:])),
+		unix.SetsockoptString(int(twin), unix.IPPROTO_TCP, unix.TCP_REPAIR_WINDOW, unsafe.String((*byte)(unsafe.Pointer(&c.window)), unsafe.Sizeof(c.window))),
 		twin.leaveRepair(),
 	); err != nil {
 		return fmt.Errorf("restore connection: %w", err)
 	}
 	return nil
+}
+
+func (w *Watcher) attachToListener(ln net.Listener) error {
+	socket, ok := ln.(syscall.Conn)
+	if !ok {
+		return nil
+	}
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return err
+	}
+	controlErr := raw.Control(func(fd uintptr) { err = Socket(fd).attach(w.kernel.Moving) })
+	return cmp.Or(controlErr, err)
 }
 
 // save reads the state of s, which is in repair mode, so that the server cannot change it.
@@ -179,7 +204,7 @@ func (s Socket) save() (c checkpoint, err error) {
 		scales := uint32(*(*uint8)(unsafe.Add(unsafe.Pointer(st.TCPInfo), scalesOffset)))
 		c.options = append(c.options, unix.TCPRepairOpt{Code: unix.TCPOPT_WINDOW, Val: scales&0xf | scales>>4<<16})
 	}
-	_, windowErr := getOption(s, unix.IPPROTO_TCP, unix.TCP_REPAIR_WINDOW, unsafe.Pointer(&c.window), uint32(len(c.window)))
+	_, windowErr := getOption(s, unix.IPPROTO_TCP, unix.TCP_REPAIR_WINDOW, unsafe.Pointer(&c.window), uint32(unsafe.Sizeof(c.window)))
 	if err := cmp.Or(err, windowErr); err != nil {
 		return c, fmt.Errorf("save connection: %w", err)
 	}

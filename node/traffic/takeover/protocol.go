@@ -16,7 +16,7 @@ const (
 	Stream
 	// HTTP2 is a sequence of HTTP/2 frames that no other protocol resembles.
 	HTTP2
-	// Request is the start of an HTTP/1 request, which the filter holds back.
+	// Request is the start of an HTTP/1 request.
 	Request
 )
 

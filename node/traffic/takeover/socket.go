@@ -8,6 +8,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 )
 
@@ -32,6 +33,10 @@ func (s Socket) Close() { _ = unix.Close(int(s)) }
 // Unwatch removes the filter of a [Watcher].
 func (s Socket) Unwatch() {
 	_ = unix.SetsockoptInt(int(s), unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0) // there may be none
+}
+
+func (s Socket) attach(filter *ebpf.Program) error {
+	return os.NewSyscallError("attach socket filter", unix.SetsockoptInt(int(s), unix.SOL_SOCKET, unix.SO_ATTACH_BPF, filter.FD()))
 }
 
 // Progress counts the payload bytes of a connection.

@@ -3,11 +3,12 @@
 package takeover
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -33,6 +34,7 @@ type fixture struct {
 	socket         Socket
 	watcher        *Watcher
 	cookie         uint64
+	events         []Event
 }
 
 func newFixture(t *testing.T, host string) *fixture {
@@ -83,43 +85,86 @@ func (f *fixture) pass(from, to net.Conn, text string) {
 func (f *fixture) watch() {
 	f.Helper()
 	var err error
-	f.watcher, err = NewWatcher()
-	if errors.Is(err, ebpf.ErrNotSupported) || errors.Is(err, errors.ErrUnsupported) {
-		f.Skip(err)
+	if f.watcher == nil {
+		f.watcher, err = NewWatcher()
+		if errors.Is(err, ebpf.ErrNotSupported) || errors.Is(err, errors.ErrUnsupported) {
+			f.Skip(err)
+		}
+		f.must(err)
+		f.Cleanup(f.watcher.Close)
 	}
-	f.must(err)
-	f.Cleanup(f.watcher.Close)
 	f.cookie, err = unix.GetsockoptUint64(int(f.socket), unix.SOL_SOCKET, unix.SO_COOKIE)
 	f.must(err)
 	f.must(f.watcher.Watch(f.socket, f.cookie))
 }
 
-// hold sends text and waits until it is reported as a request. It returns whether that is certain.
-func (f *fixture) hold(text string) bool {
+func (f *fixture) send(texts ...string) {
 	f.Helper()
-	_, err := io.WriteString(f.caller, text)
-	f.must(err)
-	if got, kind, err := f.watcher.Next(time.Now().Add(time.Minute)); got != f.cookie || kind != Request {
-		f.Fatalf("Next() = %d, %d, %v; want a request on socket %d", got, kind, err, f.cookie)
+	for _, text := range texts {
+		_, err := io.WriteString(f.caller, text)
+		f.must(err)
 	}
-	_, certain := f.watcher.Held(f.socket, f.cookie)
-	return certain
 }
 
-// release lets the held text pass.
-func (f *fixture) release(text string) {
-	f.Helper()
-	f.must(f.watcher.Release(f.socket, f.cookie))
-	f.expect(f.server, text)
+// drain handles the reports so far, and holds nothing.
+func (f *fixture) drain() {
+	f.must(f.watcher.Serve(f.Context(), time.Now(), func(e Event) { f.events = append(f.events, e) }))
 }
 
-// passUnheld sends text, which must not be reported as a request.
-func (f *fixture) passUnheld(text string) {
+// exchange has the server answer a request.
+func (f *fixture) exchange(text string) {
 	f.Helper()
 	f.pass(f.caller, f.server, text)
-	if _, kind, err := f.watcher.Next(time.Now()); !errors.Is(err, os.ErrDeadlineExceeded) {
-		f.Fatalf("Next() after %q = %d, %v; want no report", text, kind, err)
+	f.pass(f.server, f.caller, response)
+	f.drain()
+}
+
+// offer sends texts under a lease that no slowness ends, and returns whether they are held.
+func (f *fixture) offer(texts ...string) bool {
+	f.Helper()
+	before := f.watcher.lookup(f.cookie)
+	f.watcher.renew(monotonic() + time.Hour)
+	f.send(texts...)
+	wait.Until(f, "the filter has seen the data", func() bool {
+		now := f.watcher.lookup(f.cookie)
+		return now.Start != before.Start || now.Next != before.Next
+	})
+	state := f.watcher.lookup(f.cookie)
+	if state.Until != 0 {
+		state.Until += time.Hour
+		f.must(f.watcher.kernel.Watches.Put(f.cookie, state))
 	}
+	return state.Until != 0
+}
+
+// move moves the connection if its held request is movable, and returns nil otherwise.
+func (f *fixture) move() (moved net.Conn) {
+	f.Helper()
+	f.must(f.watcher.Serve(f.Context(), time.Now(), func(e Event) {
+		if e.Movable {
+			var err error
+			moved, err = f.watcher.Move(f.socket, f.listener)
+			f.must(err)
+			f.Cleanup(func() { moved.Close() })
+			f.watcher.Forget(f.cookie)
+		}
+	}))
+	return moved
+}
+
+// expectQueued is like expect, for data that must not have waited for a retransmission. Loopback
+// delivers while it sends, so the data is there already.
+func (f *fixture) expectQueued(c net.Conn, want string) {
+	f.Helper()
+	raw, err := c.(*net.TCPConn).SyscallConn()
+	f.must(err)
+	var st state
+	f.must(raw.Control(func(fd uintptr) { st, err = Socket(fd).state() }))
+	f.must(err)
+	if st.unread < len(want) {
+		f.Errorf("%d of %d bytes have arrived", st.unread, len(want))
+	}
+	f.expect(c, want)
 }
 
 // newUsedFixture returns a watched connection that has carried one exchange before.
@@ -131,11 +176,20 @@ func newUsedFixture(t *testing.T) *fixture {
 	return f
 }
 
-func TestFirstRequestIsCertain(t *testing.T) {
-	f := newFixture(t, "127.0.0.1")
-	f.watch()
-	if !f.hold("PROPFIND / HTTP/1.1\r\n\r\n") {
-		t.Error("the first bytes of a connection are not certain to be a request")
+func post(size int) string {
+	return fmt.Sprintf("POST / HTTP/1.1\r\nContent-Length: %d\r\n\r\n", size) + strings.Repeat("0123456", size)[:size]
+}
+
+func TestFirstRequestPassesAndIsReported(t *testing.T) {
+	f := newUsedFixture(t)
+	head := []string{"PROPFIND / HTTP/1.1\r\n", "Cookie: " + strings.Repeat("c", 4000) + "\r\nX-Dev: me\r\n\r\n"}
+	if f.offer(head...) {
+		t.Fatal("the first request is held")
+	}
+	f.expect(f.server, strings.Join(head, ""))
+	f.drain()
+	if len(f.events) != 1 || f.events[0].Head == nil || string(f.events[0].Head.Get("x-dev")) != "me" {
+		t.Errorf("events = %+v, want the whole head", f.events)
 	}
 }
 
@@ -144,23 +198,24 @@ func TestRequestAfterExchange(t *testing.T) {
 		first string
 		want  bool
 	}{
-		"no body":  {request, true},
-		"body":     {"POST / HTTP/1.1\r\nContent-Length: 2\r\n\r\nhi", true},
-		"chunks":   {"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", true},
-		"upgrade":  {"GET / HTTP/1.1\r\nUpgrade: tcp\r\nConnection: upgrade\r\n\r\n", false},
-		"not HTTP": {"GET /key\r\n", false},
-		"two":      {request + request, false},
+		"no body":    {request, true},
+		"body":       {post(2), true},
+		"chunks":     {"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", true},
+		"upgrade":    {"GET / HTTP/1.1\r\nUpgrade: tcp\r\nConnection: upgrade\r\n\r\n", false},
+		"not HTTP":   {"GET /key\r\n", false},
+		"odd method": {"get / HTTP/1.1\r\n\r\n", false},
+		"two":        {request + request, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newUsedFixture(t)
-			if f.hold(tc.first) {
-				t.Error("the first request after Watch is certain, although it may continue an earlier one")
+			f.watcher.Hurry(f.cookie)
+			f.exchange(tc.first)
+			f.offer(request)
+			moved := f.move()
+			if (moved != nil) != tc.want {
+				t.Fatalf("the next request is moved: %t, want %t", moved != nil, tc.want)
 			}
-			f.release(tc.first)
-			f.pass(f.server, f.caller, response)
-			if got := f.hold(request); got != tc.want {
-				t.Errorf("the next request is certain: %t, want %t", got, tc.want)
-			}
+			f.expect(cmp.Or(moved, f.server), request)
 		})
 	}
 }
@@ -168,78 +223,174 @@ func TestRequestAfterExchange(t *testing.T) {
 // The server may speak in the middle of a body, with "100 Continue" or an early response.
 func TestBodyIsNoRequest(t *testing.T) {
 	f := newUsedFixture(t)
-	head := fmt.Sprintf("POST / HTTP/1.1\r\nContent-Length: %d\r\n\r\n", 2*len(request))
-	f.hold(head)
-	f.release(head)
-	f.pass(f.server, f.caller, "HTTP/1.1 100 Continue\r\n\r\n")
-	f.passUnheld(request)
-	f.pass(f.server, f.caller, response)
-	f.passUnheld(request)
+	f.watcher.Hurry(f.cookie)
+	f.pass(f.caller, f.server, fmt.Sprintf("POST / HTTP/1.1\r\nContent-Length: %d\r\n\r\n", 2*len(request)))
+	for _, answer := range []string{"HTTP/1.1 100 Continue\r\n\r\n", response} {
+		f.pass(f.server, f.caller, answer)
+		f.drain()
+		f.offer(request)
+		if f.move() != nil {
+			t.Fatalf("the body was moved after %q", answer)
+		}
+		f.expectQueued(f.server, request)
+	}
+	if len(f.events) != 1 {
+		t.Errorf("events = %+v, want one request", f.events)
+	}
 }
 
-func TestRequestNeedsAnAnswerBeforeIt(t *testing.T) {
+func TestIsAnswered(t *testing.T) {
 	f := newUsedFixture(t)
-	f.passUnheld("head with an odd method")
+	f.pass(f.caller, f.server, "ping")
 	if f.watcher.IsAnswered(f.cookie) {
 		t.Error("IsAnswered() = true before the response")
 	}
-	f.passUnheld(request)
-	f.pass(f.server, f.caller, response)
+	f.pass(f.server, f.caller, "pong")
 	wait.Until(t, "the response is acknowledged", func() bool { return f.watcher.IsAnswered(f.cookie) })
-	if f.hold(request) {
-		t.Error("a request after unknown data is certain")
-	}
-}
-
-func TestHeadInSeveralSegments(t *testing.T) {
-	f := newUsedFixture(t)
-	f.hold("GET / HTTP/1.1\r\n")
-	_, err := io.WriteString(f.caller, "Cookie: "+strings.Repeat("c", 4000)+"\r\nX-Dev: me\r\n\r\n")
-	f.must(err)
-	wait.Until(t, "the whole head is known", func() bool {
-		_, _, _ = f.watcher.Next(time.Now())
-		req, _ := f.watcher.Held(f.socket, f.cookie)
-		return req != nil && string(req.Get("x-dev")) == "me"
-	})
 }
 
 func TestMove(t *testing.T) {
-	for _, host := range []string{"127.0.0.1", "::1"} {
-		t.Run(host, func(t *testing.T) {
-			f := newFixture(t, host)
-			f.pass(f.caller, f.server, request)
-			if _, err := f.socket.Move(f.listener); !errors.Is(err, ErrBusy) {
-				t.Fatalf("Move() before the response = %v, want ErrBusy", err)
-			}
-			f.pass(f.server, f.caller, response)
-			var moved net.Conn
-			wait.For(t, time.Minute, "the response is acknowledged", func() (err error) {
-				moved, err = f.socket.Move(f.listener)
-				return err
+	for name, writes := range map[string][]string{
+		"small":  {request},
+		"split":  {"POST / HTTP/1.1\r\n", "Content-Length: 2\r\n\r\n", "hi"},
+		"pieces": {post(40_001)},
+		"chunks": {"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n", "2\r\nhi\r\n", "0\r\n\r\n"},
+		"expect": {"POST / HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n"},
+	} {
+		for _, host := range []string{"127.0.0.1", "::1"} {
+			t.Run(name+" "+host, func(t *testing.T) {
+				f := newArmedFixture(t, host)
+				if !f.offer(writes...) {
+					t.Fatal("the second request is not held")
+				}
+				moved := f.move()
+				f.expectQueued(moved, strings.Join(writes, ""))
+				if _, err := f.server.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
+					t.Errorf("server read %v, want EOF", err)
+				}
+				f.pass(moved, f.caller, response)
+				f.pass(f.caller, moved, request)
 			})
-			defer moved.Close()
-			if _, err := f.server.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-				t.Errorf("server read %v, want EOF", err)
+		}
+	}
+}
+
+func newArmedFixture(t *testing.T, host string) *fixture {
+	f := newFixture(t, host)
+	f.arm()
+	return f
+}
+
+func (f *fixture) arm() {
+	f.watch()
+	f.watcher.Hurry(f.cookie)
+	f.exchange(request)
+}
+
+func TestMoveKeepsHalfClose(t *testing.T) {
+	f := newArmedFixture(t, "127.0.0.1")
+	f.offer(request)
+	f.must(f.caller.(*net.TCPConn).CloseWrite())
+	moved := f.move()
+	f.expectQueued(moved, request)
+	if _, err := moved.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
+		t.Errorf("read %v, want EOF", err)
+	}
+	f.pass(moved, f.caller, response)
+}
+
+func TestBodyBeyondWindow(t *testing.T) {
+	f := newArmedFixture(t, "127.0.0.1")
+	text := post(8 << 20)
+	f.offer(text[:100])
+	go func() { _, _ = io.WriteString(f.caller, text[100:]) }()
+	f.expect(f.move(), text)
+}
+
+func TestUnmovedRequestIsResent(t *testing.T) {
+	f := newArmedFixture(t, "127.0.0.1")
+	if !f.offer(request) {
+		t.Fatal("the second request is not held")
+	}
+	f.drain()
+	f.expectQueued(f.server, request)
+	if last := f.events[len(f.events)-1]; last.Head == nil || !last.Delayed {
+		t.Errorf("last event = %+v, want a delayed request", last)
+	}
+}
+
+func TestNothingIsHeldOutsideServe(t *testing.T) {
+	f := newArmedFixture(t, "127.0.0.1")
+	ctx, cancel := context.WithCancel(t.Context())
+	f.pass(f.caller, f.server, request)
+	f.must(f.watcher.Serve(ctx, time.Now().Add(time.Hour), func(Event) { cancel() }))
+	f.pass(f.server, f.caller, response)
+	f.send(request)
+	f.expectQueued(f.server, request)
+}
+
+// After a long pause, the server's idle timer might fire during a hold.
+func TestLongPause(t *testing.T) {
+	for name, tc := range map[string]struct {
+		pauses []time.Duration
+		// wantHeld says whether the last request is held. No other may be.
+		wantHeld bool
+	}{
+		"first":                 {[]time.Duration{10 * time.Second}, false},
+		"longer than the last":  {[]time.Duration{10 * time.Second, 20 * time.Second}, false},
+		"shorter than the last": {[]time.Duration{20 * time.Second, time.Second}, true},
+		"ever longer":           {[]time.Duration{time.Second, 10 * time.Second, 20 * time.Second, 30 * time.Second}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newUsedFixture(t)
+			f.exchange(request)
+			for i, pause := range tc.pauses {
+				wait.Until(t, "the response is acknowledged", func() bool { return f.watcher.IsAnswered(f.cookie) })
+				state := f.watcher.lookup(f.cookie)
+				state.AckedAt -= pause
+				f.must(f.watcher.kernel.Watches.Put(f.cookie, state))
+				if held, want := f.offer(request), tc.wantHeld && i == len(tc.pauses)-1; held != want {
+					t.Fatalf("request after %v is held: %t, want %t", pause, held, want)
+				}
+				f.drain()
+				f.expect(f.server, request)
+				f.pass(f.server, f.caller, response)
 			}
-			f.pass(f.caller, moved, request)
-			f.pass(moved, f.caller, response)
 		})
 	}
 }
 
-// A caller retransmits a held request at about the time of the move.
+// A caller may be sending all through the move, to the old socket, the listener and the new socket.
 func TestSegmentsDuringMove(t *testing.T) {
 	ns := netnstest.New(t).NS
-	for _, host := range slices.Repeat([]string{"127.0.0.1", "::1"}, 50) {
+	for _, host := range slices.Repeat([]string{"127.0.0.1", "::1"}, 15) {
 		f := connect(t, ns, host)
+		f.arm()
+		f.offer(request)
 		stop := f.sendProbes()
-		moved, err := f.socket.Move(f.listener)
+		moved := f.move()
 		stop()
-		f.must(err)
-		f.pass(f.caller, moved, request)
+		f.expectQueued(moved, request)
 		f.pass(moved, f.caller, response)
-		moved.Close()
 	}
+}
+
+// Between the old socket and the new one, the listener gets the caller's data.
+func TestListenerCapturesData(t *testing.T) {
+	f := newUsedFixture(t)
+	f.pass(f.caller, f.server, "first")
+	f.watcher.lease.Moving = f.watcher.lookup(f.cookie).Ack
+	f.watcher.renew(0)
+	f.must(f.watcher.attachToListener(f.listener))
+	f.must(f.socket.set(unix.TCP_REPAIR, unix.TCP_REPAIR_ON))
+	f.must(f.socket.disconnect())
+	f.send("second")
+	wait.Until(t, "the data is captured", func() bool { return f.watcher.reader.AvailableBytes() > 0 })
+	f.must(f.watcher.reader.ReadInto(&f.watcher.record))
+	if got := string(f.watcher.record.RawSample); !strings.HasSuffix(got, "second") {
+		t.Errorf("record = %q, want the data", got)
+	}
+	f.send("this fails after a reset")
 }
 
 // sendProbes makes the caller send empty segments without a pause.
@@ -263,11 +414,13 @@ func (f *fixture) sendProbes() (stop func()) {
 	}
 }
 
-func TestHeldRequestIsReleased(t *testing.T) {
-	f := newFixture(t, "127.0.0.1")
-	f.watch()
-	f.hold(request)
-	f.expect(f.server, request)
+func TestHoldEndsWithoutTheNode(t *testing.T) {
+	f := newArmedFixture(t, "127.0.0.1")
+	f.watcher.renew(monotonic() + time.Hour)
+	f.pass(f.caller, f.server, request)
+	if f.watcher.lookup(f.cookie).Until == 0 {
+		t.Error("the request was not held")
+	}
 }
 
 func TestCloseIdle(t *testing.T) {

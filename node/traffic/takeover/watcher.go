@@ -4,10 +4,14 @@ package takeover
 
 import (
 	"bytes"
+	"cmp"
+	"context"
 	_ "embed"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
+	"math"
 	"net/http"
 	"os"
 	"time"
@@ -25,32 +29,36 @@ import (
 var object []byte
 
 const (
-	// maxHead is how much of a held request is reported. It exceeds the ten segments that a
-	// caller sends before it waits for an acknowledgment.
+	// maxHead is the size of the longest head that is read.
 	maxHead = 16 << 10
 	// sampleSize is how much of any other segment is reported.
 	sampleSize = 256
 	// moveTime is the part of a hold that must remain for a move to begin.
 	moveTime = 100 * time.Millisecond
-)
+	// renewInterval is how often Serve renews its lease, which lasts for leaseTime.
+	renewInterval, leaseTime = 20 * time.Millisecond, 30 * time.Millisecond
+	// maxHeld bounds the requests that wait for each other's moves.
+	maxHeld = 16
 
-// The offsets in struct record of filter.bpf.c, and the values of its kind.
-const (
-	recordCookie = 0
-	recordKind   = 8
-	recordSeq    = 12
-	recordSize   = 16
-	recordData   = 20
-
-	kindHeldFirst = 1
-	kindHeldMore  = 2
+	// shortGap is a pause between requests that no server's idle timeout is expected to approach.
+	shortGap = 300 * time.Millisecond
+	// maxHeldBody is the size of a body that surely fits in the ring.
+	maxHeldBody = 256 << 10
+	// patience is the number of requests on a connection after which the next is held in any case.
+	patience = 4
 )
 
 // watch is struct watch of filter.bpf.c.
 type watch struct {
-	Until                             uint64
+	Until, AckedAt                    time.Duration
 	Start, Ack, DataAck, Next, Passed uint32
 	_                                 uint32
+}
+
+// lease is struct lease of filter.bpf.c.
+type lease struct {
+	Until         time.Duration
+	Holds, Moving uint32
 }
 
 // ErrFiltered reports that the server has given a socket a filter, which must stay.
@@ -61,23 +69,57 @@ var ErrFiltered = errors.New("the socket has a filter of its own")
 type Watcher struct {
 	kernel struct {
 		Filter  *ebpf.Program `ebpf:"trivet_takeover"`
+		Moving  *ebpf.Program `ebpf:"trivet_moving"`
 		Watches *ebpf.Map     `ebpf:"trivet_watches"`
 		Wanted  *ebpf.Map     `ebpf:"trivet_wanted"`
+		Armed   *ebpf.Map     `ebpf:"trivet_armed"`
+		Lease   *ebpf.Map     `ebpf:"trivet_lease"`
 		Records *ebpf.Map     `ebpf:"trivet_records"`
 	}
 	reader  *ringbuf.Reader
 	record  ringbuf.Record
+	current segment
+	lease   lease
+	// raw has a raw socket for each address family in use.
+	raw     map[int]Socket
 	callers map[uint64]*caller
+	// longestGap is the longest pause before a request that the server has been seen to allow.
+	longestGap time.Duration
 }
 
-// A caller is a Watcher's record of the data that one socket receives.
+// A caller is a Watcher's record of the requests on one socket.
 type caller struct {
-	// held is the start of the held request, whose sequence number is seq.
-	held []byte
+	requests int
+	// seq is the sequence number of the last request, and head has its bytes until its head is complete.
 	seq  uint32
-	// follows reports whether a request at a sequence number follows the request that was released
-	// last. It is nil unless that request is known.
-	follows func(seq uint32) bool
+	head []byte
+	// wasHeld is set if that request was held before it passed.
+	wasHeld bool
+	// framing says how to find the next request, and end is its sequence number.
+	framing framing
+	end     uint32
+}
+
+type framing uint8
+
+const (
+	framingUnknown framing = iota
+	framingLength
+	// framingChunks: a proxy starts each write with the size of a chunk, which is no request line.
+	framingChunks
+)
+
+// An Event is something that a caller has sent.
+type Event struct {
+	Cookie uint64
+	Kind   Kind
+	// Movable is set if a request is certain to start here, and is being held. Unless the
+	// handler calls [Watcher.Move], it then passes, which is another Event.
+	Movable bool
+	// Head is the head of a request that has passed to the server, or nil if it is invalid. Delayed
+	// is set if it was held first.
+	Head    *http1.Request
+	Delayed bool
 }
 
 // NewWatcher loads the filter.
@@ -86,7 +128,7 @@ func NewWatcher() (*Watcher, error) {
 	if err != nil {
 		return nil, fmt.Errorf("parse BPF object: %w", err)
 	}
-	w := &Watcher{callers: map[uint64]*caller{}}
+	w := &Watcher{callers: map[uint64]*caller{}, raw: map[int]Socket{}, lease: lease{Holds: maxHeld}}
 	if err := spec.LoadAndAssign(&w.kernel, nil); err != nil {
 		return nil, fmt.Errorf("load socket filter: %w", err)
 	}
@@ -103,21 +145,37 @@ func (w *Watcher) Close() {
 	if w.reader != nil {
 		_ = w.reader.Close()
 	}
+	for _, raw := range w.raw {
+		raw.Close()
+	}
 	k := w.kernel
-	_, _, _, _ = k.Filter.Close(), k.Records.Close(), k.Wanted.Close(), k.Watches.Close()
+	for _, object := range []io.Closer{k.Filter, k.Moving, k.Records, k.Lease, k.Armed, k.Wanted, k.Watches} {
+		_ = object.Close()
+	}
 }
 
-// Watch has the next HTTP/1 request to s held back and reported.
+// Watch has the HTTP/1 requests to s reported. All sockets must be of one server.
 func (w *Watcher) Watch(s Socket, cookie uint64) error {
 	// With an empty buffer, the result is the length of a classic filter.
 	if length, _ := getOption(s, unix.SOL_SOCKET, unix.SO_GET_FILTER, nil, 0); length > 0 {
 		return ErrFiltered
 	}
+	local, err := unmapped(unix.Getsockname(int(s)))
+	if err != nil {
+		return err
+	}
+	if _, isOpen := w.raw[familyOf(local)]; !isOpen {
+		raw, err := s.newSibling(familyOf(local), unix.SOCK_RAW, unix.IPPROTO_RAW)
+		if err != nil {
+			return fmt.Errorf("open raw socket: %w", err)
+		}
+		w.raw[familyOf(local)] = raw
+	}
 	if err := w.kernel.Watches.Put(cookie, watch{}); err != nil {
 		return fmt.Errorf("watch socket: %w", err)
 	}
 	w.callers[cookie] = new(caller)
-	return os.NewSyscallError("attach socket filter", unix.SetsockoptInt(int(s), unix.SOL_SOCKET, unix.SO_ATTACH_BPF, w.kernel.Filter.FD()))
+	return s.attach(w.kernel.Filter)
 }
 
 // Sample has the next segment of a watched socket reported, whatever its kind.
@@ -127,7 +185,7 @@ func (w *Watcher) Sample(cookie uint64) {
 
 // Forget lets all segments of a socket pass.
 func (w *Watcher) Forget(cookie uint64) {
-	_, _ = w.kernel.Watches.Delete(cookie), w.kernel.Wanted.Delete(cookie)
+	_, _, _ = w.kernel.Watches.Delete(cookie), w.kernel.Wanted.Delete(cookie), w.kernel.Armed.Delete(cookie)
 	delete(w.callers, cookie)
 }
 
@@ -137,13 +195,11 @@ func (w *Watcher) lookup(cookie uint64) (state watch) {
 	return state
 }
 
-// IsHolding reports whether a request is held back for long enough to move its socket.
-func (w *Watcher) IsHolding(cookie uint64) bool {
+// monotonic returns the time of the filter's clock.
+func monotonic() time.Duration {
 	var now unix.Timespec
-	if unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) != nil {
-		return false
-	}
-	return time.Duration(int64(w.lookup(cookie).Until)-now.Nano()) > moveTime
+	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // it always exists
+	return time.Duration(now.Nano())
 }
 
 // IsAnswered reports whether the caller has sent data since Watch, and has received
@@ -153,79 +209,133 @@ func (w *Watcher) IsAnswered(cookie uint64) bool {
 	return state.Passed != 0 && state.Ack != state.DataAck
 }
 
-// Held returns the head of the request that Next has reported, or nil if it is invalid or
-// incomplete. Unless certain is set, it may be part of a body that only looks like a request.
-func (w *Watcher) Held(s Socket, cookie uint64) (_ *http1.Request, certain bool) {
-	c := w.callers[cookie]
-	if c.follows != nil {
-		certain = c.follows(c.seq)
-	} else {
-		progress, err := s.Progress()
-		certain = err == nil && progress == Progress{}
+// Hurry has the next request of a socket held after any pause.
+func (w *Watcher) Hurry(cookie uint64) {
+	if c := w.callers[cookie]; c != nil {
+		c.requests = max(c.requests, patience)
 	}
-	req := new(http1.Request)
-	if http1.NewReader(bytes.NewReader(c.held)).ReadRequest(req) != nil {
-		return nil, certain
-	}
-	return req, certain
 }
 
-// Release gives the held request to the server, and has the next request held. If the server
-// responds, the next data is certainly a request.
-func (w *Watcher) Release(s Socket, cookie uint64) error {
-	st, err := s.state()
-	if err != nil {
-		return err
+// Serve calls handle for each Event until deadline or the end of ctx. Requests are held only
+// meanwhile, so handle must be quick.
+func (w *Watcher) Serve(ctx context.Context, deadline time.Time, handle func(Event)) error {
+	var err error
+	for err == nil && ctx.Err() == nil && time.Now().Before(deadline) {
+		w.renew(monotonic() + leaseTime)
+		err = w.read(time.Now().Add(renewInterval), handle)
 	}
-	c := w.callers[cookie]
-	req, _ := w.Held(s, cookie)
-	end := c.seq + 1
-	c.held, c.follows = nil, nil
-	switch {
-	case req == nil, !st.isAnswered():
-	case req.Upgrade != nil, string(req.Method) == http.MethodConnect:
-		// The following bytes belong to another protocol.
-	case req.BodyLength == http1.Chunked:
-		// A proxy starts each write with the size of a chunk, which is no request line.
-		c.follows = func(uint32) bool { return true }
-	case req.BodyLength < 1<<30:
-		end = c.seq + uint32(len(req.Raw)) + uint32(req.BodyLength)
-		c.follows = func(seq uint32) bool { return seq == end }
+	w.renew(0)
+	// The filter may have just seen the lease.
+	err = cmp.Or(err, w.read(time.Now().Add(2*time.Millisecond), handle))
+	for backlog := w.reader.AvailableBytes(); err == nil && backlog > 0; backlog -= len(w.record.RawSample) {
+		if w.reader.AvailableBytes() == 0 {
+			break
+		}
+		err = w.read(time.Now(), handle)
 	}
-	state := w.lookup(cookie)
-	if err := w.kernel.Watches.Put(cookie, watch{Ack: state.Ack, DataAck: state.Ack, Next: end, Passed: 1}); err != nil {
-		return fmt.Errorf("release request: %w", err)
+	return err
+}
+
+func (w *Watcher) renew(until time.Duration) {
+	w.lease.Until = until
+	_ = w.kernel.Lease.Put(uint32(0), w.lease) // an array has room
+}
+
+// read handles records until deadline, and at least one if there is any.
+func (w *Watcher) read(deadline time.Time, handle func(Event)) error {
+	w.reader.SetDeadline(deadline)
+	for more := true; more; more = time.Now().Before(deadline) {
+		err := w.reader.ReadInto(&w.record)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			break
+		} else if err != nil {
+			return err
+		}
+		n, err := binary.Decode(w.record.RawSample, binary.NativeEndian, &w.current.recordHeader)
+		if err != nil {
+			return err
+		}
+		w.current.data = w.record.RawSample[n:]
+		w.dispatch(&w.current, handle)
 	}
 	return nil
 }
 
-// Next returns the next report. At the deadline its error is os.ErrDeadlineExceeded.
-func (w *Watcher) Next(deadline time.Time) (cookie uint64, _ Kind, _ error) {
-	w.reader.SetDeadline(deadline)
-	for {
-		if err := w.reader.ReadInto(&w.record); err != nil {
-			return 0, Silent, err
+func (w *Watcher) dispatch(s *segment, handle func(Event)) {
+	if s.has(flagHeld | flagFirst) {
+		if c := w.callers[s.Cookie]; c != nil && c.startsRequest(s.Seq) {
+			handle(Event{Cookie: s.Cookie, Kind: Request, Movable: true})
 		}
-		b := w.record.RawSample
-		cookie = binary.NativeEndian.Uint64(b[recordCookie:])
-		seq, data := binary.NativeEndian.Uint32(b[recordSeq:]), b[recordData:]
-		c, watched := w.callers[cookie]
-		if !watched {
-			continue
-		}
-		switch binary.NativeEndian.Uint32(b[recordKind:]) {
-		case kindHeldFirst:
-			c.held, c.seq = bytes.Clone(data), seq
-			return cookie, Request, nil
-		case kindHeldMore:
-			if c.held != nil && seq == c.seq+uint32(len(c.held)) {
-				c.held = append(c.held, data[:min(len(data), maxHead-len(c.held))]...)
-			}
-		default:
-			return cookie, classify(data, int(binary.NativeEndian.Uint32(b[recordSize:]))), nil
+		// End the hold. This does nothing if the socket is forgotten.
+		state := w.lookup(s.Cookie)
+		state.Until, state.DataAck = 0, state.Ack
+		_ = w.kernel.Watches.Update(s.Cookie, state, ebpf.UpdateExist)
+		w.lease.Holds++
+		defer w.renew(w.lease.Until)
+	}
+	if s.has(flagHeld) {
+		s.resend(w.raw)
+	}
+	switch c := w.callers[s.Cookie]; {
+	case c == nil:
+	case s.has(flagSample):
+		handle(Event{Cookie: s.Cookie, Kind: classify(s.data, int(s.Size))})
+	case s.has(flagFirst) && !c.isInBody(s.Seq):
+		w.longestGap = max(w.longestGap, s.Gap)
+		*c = caller{requests: c.requests + 1, seq: s.Seq, head: []byte{}, wasHeld: s.has(flagHeld)}
+		fallthrough
+	case c.head != nil && s.Seq == c.seq+uint32(len(c.head)):
+		c.head = append(c.head, s.data...)
+		if len(c.head) >= maxHead || bytes.Contains(c.head, []byte("\n\r\n")) || bytes.Contains(c.head, []byte("\n\n")) {
+			req := c.parseHead()
+			handle(Event{Cookie: s.Cookie, Kind: Request, Head: req, Delayed: c.wasHeld})
+			w.arm(s.Cookie, c)
 		}
 	}
 }
 
-// Interrupt makes a call of Next return. Unlike the other methods, any goroutine may call it.
-func (w *Watcher) Interrupt() { _ = w.reader.Flush() }
+// arm decides whether the next request is held.
+//
+// A hold is brief, but the server's idle timer could fire just then. So wait for a request after
+// a pause that is short, or shorter than one that the server has allowed. Waiting must not last
+// forever, so the margin shrinks with each request. A connection that outlives them all is
+// unlikely to be close to the timeout.
+func (w *Watcher) arm(cookie uint64, c *caller) {
+	const firstMargin = 400 * time.Millisecond
+	maxGap := time.Duration(math.MaxInt64)
+	if c.requests < patience {
+		maxGap = max(shortGap, w.longestGap-firstMargin>>c.requests)
+	}
+	mayOverflow := c.framing == framingLength && c.end-c.seq > maxHeldBody && c.requests < patience
+	if c.framing == framingUnknown || mayOverflow || w.callers[cookie] == nil {
+		_ = w.kernel.Armed.Delete(cookie)
+		return
+	}
+	_ = w.kernel.Armed.Put(cookie, maxGap) // it has as much room as Watches
+}
+
+// parseHead returns the last request, or nil if it is invalid, and notes where it ends.
+func (c *caller) parseHead() *http1.Request {
+	req := new(http1.Request)
+	err := http1.NewReader(bytes.NewReader(c.head)).ReadRequest(req)
+	c.head = nil
+	switch {
+	case err != nil:
+		return nil
+	case req.Upgrade != nil, string(req.Method) == http.MethodConnect:
+		// The following bytes belong to another protocol.
+	case req.BodyLength == http1.Chunked:
+		c.framing = framingChunks
+	case req.BodyLength < 1<<30:
+		c.framing, c.end = framingLength, c.seq+uint32(len(req.Raw))+uint32(req.BodyLength)
+	}
+	return req
+}
+
+// startsRequest reports whether what looks like a request at seq is one. Text in a body can pose
+// as a request, and on a new connection to the server it would have bypassed the caller's checks.
+func (c *caller) startsRequest(seq uint32) bool {
+	return c.framing == framingChunks || (c.framing == framingLength && seq == c.end)
+}
+
+func (c *caller) isInBody(seq uint32) bool { return c.framing == framingLength && int32(seq-c.end) < 0 }

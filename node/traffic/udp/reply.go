@@ -155,20 +155,24 @@ func header(from, to netip.AddrPort, b []byte) (h [headerSize]byte) {
 	binary.BigEndian.PutUint16(h[0:], from.Port())
 	binary.BigEndian.PutUint16(h[2:], to.Port())
 	binary.BigEndian.PutUint16(h[4:], uint16(size))
-	// Start with the pseudo-header.
-	sum := addChecksum(0, from.Addr().AsSlice())
-	sum = addChecksum(sum, to.Addr().AsSlice())
-	sum += unix.IPPROTO_UDP + uint64(size)
-	sum = addChecksum(addChecksum(sum, h[:]), b)
-	for sum > 0xffff {
-		sum = sum>>16 + sum&0xffff
-	}
-	sum ^= 0xffff
+	sum := Checksum(unix.IPPROTO_UDP, from.Addr().AsSlice(), to.Addr().AsSlice(), h[:], b)
 	if sum == 0 {
 		sum = 0xffff // zero means no checksum
 	}
-	binary.BigEndian.PutUint16(h[6:], uint16(sum))
+	binary.BigEndian.PutUint16(h[6:], sum)
 	return h
+}
+
+// Checksum returns the checksum of a UDP or TCP packet between two IP addresses.
+func Checksum(protocol int, from, to, header, payload []byte) uint16 {
+	sum := uint64(protocol + len(header) + len(payload))
+	for _, b := range [...][]byte{from, to, header, payload} {
+		sum = addChecksum(sum, b)
+	}
+	for sum > 0xffff {
+		sum = sum>>16 + sum&0xffff
+	}
+	return ^uint16(sum)
 }
 
 // addChecksum adds b, padded to an even length, to an unfolded Internet checksum.

@@ -8,6 +8,7 @@
 #define TRIVET_TAKEOVER_ABI_H
 
 typedef unsigned char __u8;
+typedef unsigned short __u16;
 typedef int __s32;
 typedef unsigned int __u32;
 typedef unsigned long long __u64;
@@ -20,31 +21,38 @@ typedef unsigned long long __u64;
 #define bpf_ntohl(x) __builtin_bswap32(x)
 
 #define BPF_MAP_TYPE_HASH 1
+#define BPF_MAP_TYPE_ARRAY 2
 #define BPF_MAP_TYPE_PERCPU_ARRAY 6
 #define BPF_MAP_TYPE_RINGBUF 27
 #define BPF_F_NO_PREALLOC 1
+#define BPF_HDR_START_NET 1
+#define BPF_RB_AVAIL_DATA 0
 
 /* The context of a socket filter. On a TCP socket, its data starts at the TCP header. */
 struct __sk_buff {
 	__u32 len;
 };
 
-/* The start of a TCP header. */
+/* A TCP header without options. */
 struct tcphdr {
-	__u32 ports;
+	__u16 source, dest;
 	__u32 seq;
 	__u32 ack;
 	__u8 offset;	/* the upper half is the header's size in words */
 	__u8 flags;
+	__u16 window, check, urgent;
 };
 
-#define TCP_FIN 1
+#define TCP_FIN 0x01
+#define TCP_ACK 0x10
 
 static void *(*const bpf_map_lookup_elem)(void *map, const void *key) = (void *)1;
 static long (*const bpf_map_delete_elem)(void *map, const void *key) = (void *)3;
 static __u64 (*const bpf_ktime_get_ns)(void) = (void *)5;
 static long (*const bpf_skb_load_bytes)(const void *skb, __u32 offset, void *to, __u64 len) = (void *)26;
 static __u64 (*const bpf_get_socket_cookie)(void *ctx) = (void *)46;
+static long (*const bpf_skb_load_bytes_relative)(const void *skb, __u32 offset, void *to, __u32 len, __u32 header) = (void *)68;
 static long (*const bpf_ringbuf_output)(void *ring, void *data, __u64 size, __u64 flags) = (void *)130;
+static __u64 (*const bpf_ringbuf_query)(void *ring, __u64 what) = (void *)134;
 
 #endif
