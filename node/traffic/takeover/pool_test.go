@@ -80,7 +80,8 @@ func TestPoolWithoutPauses(t *testing.T) {
 		cancel()
 	}()
 	err := w.Serve(ctx, time.Now().Add(time.Hour), func(e Event) {
-		if f := pool[e.Cookie]; e.Movable {
+		if e.Movable {
+			f := pool[e.Cookie]
 			if moved, err := w.Move(f.socket, f.listener); err == nil {
 				t.Cleanup(func() { moved.Close() })
 				w.Forget(e.Cookie)

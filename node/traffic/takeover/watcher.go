@@ -227,10 +227,8 @@ func (w *Watcher) Serve(ctx context.Context, deadline time.Time, handle func(Eve
 	w.renew(0)
 	// The filter may have just seen the lease.
 	err = cmp.Or(err, w.read(time.Now().Add(2*time.Millisecond), handle))
-	for backlog := w.reader.AvailableBytes(); err == nil && backlog > 0; backlog -= len(w.record.RawSample) {
-		if w.reader.AvailableBytes() == 0 {
-			break
-		}
+	// Under a flood the ring never empties, but all holds are in its present content.
+	for left := w.reader.AvailableBytes(); err == nil && left > 0 && w.reader.AvailableBytes() > 0; left -= len(w.record.RawSample) {
 		err = w.read(time.Now(), handle)
 	}
 	return err
