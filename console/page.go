@@ -181,6 +181,9 @@ func (r *Request) requireRole(roles []client.Role) error {
 		WithHint("ask an administrator for the role or select another context, then start trivet ui again")
 }
 
+// IsRefresh reports whether the browser already shows the page.
+func (r *Request) IsRefresh() bool { return r.Header.Get("Trivet-Refresh") != "" }
+
 // Param returns a query parameter, or "" if it is absent.
 func (r *Request) Param(name string) string { return r.URL.Query().Get(name) }
 

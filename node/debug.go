@@ -4,7 +4,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"os"
 	"runtime/debug"
@@ -13,7 +12,6 @@ import (
 	"strings"
 
 	"github.com/containerd/containerd/v2/client"
-	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/mem"
 
@@ -31,9 +29,7 @@ const (
 	// debugMemory is the debug process's soft memory limit in bytes, four times the
 	// size of the log tree.
 	debugMemory = 256 << 20
-	// auxNice and auxOOMScoreAdj make auxiliary processes yield CPU and memory to
-	// workloads.
-	auxNice        = 10
+	// auxOOMScoreAdj makes auxiliary processes yield memory to workloads.
 	auxOOMScoreAdj = 500
 )
 
@@ -56,8 +52,8 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 	return runChild(ctx, socket, debugProcess, func(ctx context.Context, in childEnv) error {
 		logs := logtree.New(logtree.Config{})
 		logger := nodedebug.CaptureLogs(in.logger, in.level, logs, debugProcess)
-		if err := lowerPriority(debugMemory); err != nil {
-			logger.Warn("failed to lower process priority", "err", err)
+		if err := yieldMemory(debugMemory); err != nil {
+			logger.Warn("failed to raise the OOM score", "err", err)
 		}
 		actors, stopActors := in.startActors(debugProcess, logger)
 		defer stopActors()
@@ -87,16 +83,14 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 	})
 }
 
-// lowerPriority sets a soft memory limit in bytes, lowers the CPU priority, and
-// makes this process a preferred target of the OOM killer.
-func lowerPriority(memory int64) error {
-	debug.SetMemoryLimit(memory)
-	// PRIO_PGRP covers all threads; each child has its own process group.
-	err := unix.Setpriority(unix.PRIO_PGRP, 0, auxNice)
+// yieldMemory sets a soft memory limit in bytes, and makes this process a preferred target of
+// the OOM killer. Its CPU priority stays, because users wait for it when the node is busiest.
+func yieldMemory(limit int64) error {
+	debug.SetMemoryLimit(limit)
 	const path = "/proc/self/oom_score_adj"
 	text, _ := os.ReadFile(path)
 	if score, _ := strconv.Atoi(strings.TrimSpace(string(text))); score >= auxOOMScoreAdj {
-		return err // the kubelet has set a higher one
+		return nil // the kubelet has set a higher one
 	}
-	return errors.Join(err, os.WriteFile(path, []byte(strconv.Itoa(auxOOMScoreAdj)), 0o644))
+	return os.WriteFile(path, []byte(strconv.Itoa(auxOOMScoreAdj)), 0o644)
 }

@@ -8,11 +8,13 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"syscall"
 
 	"trivet/internal/module/modpolicy"
 	"trivet/internal/sys/netns"
 	"trivet/node/control"
 	"trivet/node/module"
+	"trivet/node/module/worker"
 	"trivet/node/relayclient"
 	"trivet/node/report"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -53,6 +55,14 @@ const (
 	modulesMemory = 512 << 20
 )
 
+// RunModuleWorker is the entry point of a module's worker; see [worker.Run]. It yields the CPU
+// to the workloads, and to the modules process, which answers users.
+func RunModuleWorker(ctx context.Context, socket *os.File) error {
+	const nice = 10
+	_, _, _ = syscall.AllThreadsSyscall(syscall.SYS_SETPRIORITY, syscall.PRIO_PROCESS, 0, nice) // fails with cgo, or if it is nicer already
+	return worker.Run(ctx, socket)
+}
+
 // RunModules is the entry point of the modules process. It takes ownership of the
 // socket to the supervisor and runs until ctx is done or the supervisor exits.
 func RunModules(ctx context.Context, socket *os.File) error {
@@ -64,8 +74,8 @@ func RunModules(ctx context.Context, socket *os.File) error {
 		}
 		// Leave most of a small limit to the workers.
 		softLimit := min(modulesMemory, cmp.Or(int64(limited.memory().LimitMiB)<<20/2, modulesMemory))
-		if err := lowerPriority(softLimit); err != nil {
-			in.logger.Warn("failed to lower process priority", "err", err)
+		if err := yieldMemory(softLimit); err != nil {
+			in.logger.Warn("failed to raise the OOM score", "err", err)
 		}
 		var closeLog func()
 		in.logger, closeLog = in.cfg.forwardLogs(in.logger, in.level, modulesProcess)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 	"unicode"
 
@@ -33,6 +34,26 @@ const (
 func NewReader(pool *client.Pool, nodes []string, purpose string) *rows.Reader {
 	purpose = strings.Join(strings.Fields(purpose), " ")
 	return &rows.Reader{Pool: pool, Nodes: nodes, Purpose: strings.ToValidUTF8(purpose[:min(len(purpose), maxPurpose)], "")}
+}
+
+// NoteSlow returns a [rows.Reader.OnSlow] that names each of the first few slow nodes once.
+func NoteSlow(note Notef) func(node string) {
+	const maxNoted = 3
+	var mu sync.Mutex
+	var noted []string
+	return func(node string) {
+		mu.Lock()
+		defer mu.Unlock()
+		if len(noted) < maxNoted && !slices.Contains(noted, node) {
+			noted = append(noted, node)
+			note("%s", DescribeWait(node))
+		}
+	}
+}
+
+// DescribeWait tells the user which node a read is waiting for.
+func DescribeWait(node string) string {
+	return "Waiting for node " + node + ", which is slow to answer..."
 }
 
 // CutPod returns the name in a reference such as pod/db-0, and whether ref has that form.

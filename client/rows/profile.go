@@ -16,12 +16,8 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	profilev1 "trivet/proto/trivet/profile/v1"
 	"trivet/proto/trivet/profile/v1/profilesvc"
-	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
 )
-
-// profileSlack is the time that a node may need besides the duration of a profile.
-const profileSlack = 150 * time.Second
 
 var (
 	errNoProfiler = errs.Errorf(codes.FailedPrecondition, "modules are disabled on the node, and with them the profiler")
@@ -126,15 +122,17 @@ func (r *Reader) listPods(ctx context.Context, req *profilev1.RecordRequest) (ma
 }
 
 func (n *node) record(ctx context.Context, req *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
-	// A node that does not answer should not hold up the result for all of profileSlack.
-	probeCtx, cancel := n.limitWait(ctx)
-	defer cancel()
-	_, err := n.api.Describe(probeCtx, new(rowv1.DescribeRequest), grpc.MaxCallRecvMsgSize(maxMessage))
+	// Record cannot be repeated, so it waits until the node is known to answer.
+	_, err := n.describe(ctx)
 	if code := errs.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
 		return nil, err
 	}
-	ctx, cancel = context.WithTimeout(ctx, req.GetDuration().AsDuration()+profileSlack)
-	defer cancel()
+	if deadline, ok := ctx.Deadline(); ok {
+		// The profiles of the other nodes must survive this node's timeout.
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-time.Until(deadline)/50))
+		defer cancel()
+	}
 	resp, err := profilesvc.NewProfilerClient(n.conn).Record(ctx, req, grpc.MaxCallRecvMsgSize(maxMessage))
 	for _, s := range resp.GetSamples() {
 		if last := slices.Max(slices.Concat(s.GetUserStack(), s.GetKernelStack(), []uint32{0})); int(last) >= len(resp.GetFrames()) {

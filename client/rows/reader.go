@@ -1,11 +1,15 @@
 package rows
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"iter"
+	"math"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -13,6 +17,7 @@ import (
 
 	"trivet/client"
 	"trivet/internal/errs"
+	"trivet/internal/retry"
 	"trivet/internal/rows/rowfilter"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
@@ -20,6 +25,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/proto/trivet/row/v1/rowsvc"
 	"trivet/rowset"
+	"trivet/tunnel/carrier"
 )
 
 const (
@@ -27,11 +33,13 @@ const (
 	maxCalls, maxStreams = 64, 16
 	// maxMessage limits the size of a response, which may hold very large rows.
 	maxMessage = 16 << 20
-	// responseTimeout is how long a node may stay silent.
-	responseTimeout = 15 * time.Second
-	// disconnectedTimeout applies to a node without a control stream, which can still
+	// A node is slow if it stays silent, or its rows are behind, for slowAfter.
+	slowAfter = 5 * time.Second
+	// retryPause is the time between attempts to reach a connected node.
+	retryPause = time.Second
+	// briefTimeout applies to a node without a control stream, which can still
 	// respond if only its traffic process is down.
-	disconnectedTimeout = 3 * time.Second
+	briefTimeout = 3 * time.Second
 )
 
 // Error reasons.
@@ -42,7 +50,7 @@ const (
 
 var (
 	errDisconnected = errs.Errorf(codes.Unavailable, "the node is not connected")
-	errStalled      = errs.Errorf(codes.Unavailable, "the node did not respond in time")
+	errStalled      = errs.Errorf(codes.Unavailable, "the node is connected, but too slow to answer in time")
 )
 
 // A Reader calls the Rows service on a set of nodes.
@@ -55,6 +63,9 @@ type Reader struct {
 	Exclude []string
 	// Purpose is recorded in the manager's audit log.
 	Purpose string
+	// OnSlow, if set, is called when an operation has waited for a node for some seconds. The wait
+	// lasts as long as the context allows. Calls can be concurrent and repeated.
+	OnSlow func(node string)
 }
 
 // A Failure is an error from one node.
@@ -167,9 +178,11 @@ func tableNotFound(name string, others []string) *errs.Error {
 
 // A node is a connection to the Rows service of one node.
 type node struct {
+	reader    *Reader
 	name      string
-	index     int  // among the nodes that were dialed together
-	connected bool // according to the manager
+	index     int         // among the nodes that were dialed together
+	connected atomic.Bool // according to the manager, or because the node has answered
+	stalled   atomic.Bool // an earlier call has waited in vain, and none has succeeded since
 	conn      *grpc.ClientConn
 	api       rowsvc.RowsClient
 }
@@ -188,7 +201,9 @@ func (r *Reader) dial(ctx context.Context, listed []*operatorv1.Node) ([]*node, 
 			return nil, err
 		}
 		for i, conn := range conns {
-			nodes = append(nodes, &node{names[i], len(nodes), part[i].GetConnected(), conn, rowsvc.NewRowsClient(conn)})
+			n := &node{reader: r, name: names[i], index: len(nodes), conn: conn, api: rowsvc.NewRowsClient(conn)}
+			n.connected.Store(part[i].GetConnected())
+			nodes = append(nodes, n)
 		}
 	}
 	return nodes, nil
@@ -213,18 +228,70 @@ func closeAll(nodes []*node) {
 	forEach(nodes, maxCalls, func(n *node) { _ = n.conn.Close() })
 }
 
-// limitWait returns the context for a unary call.
-func (n *node) limitWait(ctx context.Context) (context.Context, context.CancelFunc) {
-	if !n.connected {
-		return context.WithTimeout(ctx, disconnectedTimeout)
+// await calls ask, and cancels it with errStalled when four fifths of the time of ctx have
+// passed. The rest is for the other nodes' rows and for the result.
+func (n *node) await(ctx context.Context, cancel context.CancelCauseFunc, ask func() error) error {
+	limit := time.Duration(math.MaxInt64)
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = time.Until(deadline) / 5 * 4
 	}
-	return context.WithTimeout(ctx, responseTimeout)
+	defer time.AfterFunc(limit, func() { cancel(errStalled) }).Stop()
+	if n.reader.OnSlow != nil {
+		notified := make(chan struct{})
+		slow := time.AfterFunc(slowAfter, func() {
+			defer close(notified)
+			n.reader.OnSlow(n.name)
+		})
+		defer func() {
+			if !slow.Stop() {
+				<-notified
+			}
+		}()
+	}
+	if err := ask(); err != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	return nil
+}
+
+// call makes a call that may be repeated. The connection to a node that is short of CPU fails
+// like that to a dead one, so call tries again for as long as the servers hear from the node.
+func (n *node) call(ctx context.Context, ask func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	// A node that has stalled must not hold up every update of a live view.
+	if !n.connected.Load() || n.stalled.Load() {
+		defer time.AfterFunc(briefTimeout, func() { cancel(errStalled) }).Stop()
+	}
+	err := n.await(ctx, cancel, func() error {
+		for {
+			err := ask(ctx)
+			if errs.Reason(err) != carrier.ReasonNoCarrier || !n.connected.Load() || retry.Sleep(ctx, retryPause) != nil {
+				return err
+			}
+			n.checkConnected(ctx)
+			n.conn.ResetConnectBackoff()
+		}
+	})
+	n.stalled.Store(errors.Is(err, errStalled))
+	if err == nil {
+		n.connected.Store(true) // only its control stream can be down
+	}
+	return err
+}
+
+// checkConnected updates n.connected, unless the servers do not answer.
+func (n *node) checkConnected(ctx context.Context) {
+	listed, err := (&Reader{Pool: n.reader.Pool, Nodes: []string{n.name}}).listNodes(ctx, nil)
+	if err == nil || errs.Code(err) == codes.NotFound {
+		n.connected.Store(err == nil && listed[0].GetConnected())
+	}
 }
 
 // explain replaces a transport error with a clearer one.
 func (n *node) explain(err error) error {
 	switch code := errs.Code(err); {
-	case !n.connected && (code == codes.Unavailable || code == codes.DeadlineExceeded):
+	case !n.connected.Load() && (code == codes.Unavailable || code == codes.DeadlineExceeded):
 		return errDisconnected
 	case code == codes.DeadlineExceeded:
 		return errStalled

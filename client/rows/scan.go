@@ -163,28 +163,35 @@ func filterNodes(nodes []*node, conditions []Condition) (_ []*node, rest []Condi
 func (s *Snapshot) scanNode(ctx context.Context, n *node, req ScanRequest, out chan<- Batch) error {
 	t, previous := s.tables[n.index][req.Module], s.previous[tableID{n.name, req.Module}]
 	s.log.addState(n.name, req.Module, t.GetState())
+	s.log.addLag(n.name, req.Module, t, req.Conditions)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	silence := time.AfterFunc(responseTimeout, func() { cancel(errStalled) })
-	defer silence.Stop()
-	stream, err := n.api.Scan(ctx, &rowv1.ScanRequest{
-		Module: req.Module, Columns: req.Columns, Conditions: rowproto.EncodeConditions(req.Conditions),
-		FirstRow: previous.GetEndRow(), EndRow: proto.Uint64(t.GetEndRow()), Top: req.Top, AllowMissing: true,
-	}, grpc.MaxCallRecvMsgSize(maxMessage))
-	if err != nil {
-		return cmp.Or(context.Cause(ctx), err)
+	var stream grpc.ServerStreamingClient[rowv1.ScanResponse]
+	var resp *rowv1.ScanResponse
+	receive := func() (err error) {
+		resp, err = stream.Recv()
+		return err
 	}
+	// Until the first response, the scan can begin again.
+	err := n.call(ctx, func(attempt context.Context) (err error) {
+		defer context.AfterFunc(attempt, func() { cancel(context.Cause(attempt)) })()
+		stream, err = n.api.Scan(ctx, &rowv1.ScanRequest{
+			Module: req.Module, Columns: req.Columns, Conditions: rowproto.EncodeConditions(req.Conditions),
+			FirstRow: previous.GetEndRow(), EndRow: proto.Uint64(t.GetEndRow()), Top: req.Top, AllowMissing: true,
+		}, grpc.MaxCallRecvMsgSize(maxMessage))
+		if err != nil {
+			return err
+		}
+		return receive()
+	})
 	var gaps []*rowv1.Gap
 	defer func() { s.log.addGaps(n.name, req.Module, gaps) }()
-	for {
-		silence.Reset(responseTimeout)
-		resp, err := stream.Recv()
-		silence.Stop()
+	for ; ; err = n.await(ctx, cancel, receive) {
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {
-			return cmp.Or(context.Cause(ctx), err)
+			return err
 		}
 		if len(resp.GetGaps()) > 0 {
 			gaps = resp.GetGaps()

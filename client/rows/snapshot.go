@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
@@ -24,6 +25,8 @@ import (
 
 // maxNamedFailures limits the nodes that an error message names.
 const maxNamedFailures = 5
+
+const slowHint = "the node may be short of CPU; raise --timeout to wait longer"
 
 // A Snapshot is the set of rows that each node had stored when the snapshot was taken.
 // Its scans never see later rows. It does not delay retention; rows that are evicted
@@ -48,6 +51,8 @@ type table struct {
 	columns Columns
 	// clockOffset is how far the node's clock was ahead of the local one.
 	clockOffset time.Duration
+	// end is the time on the node's clock up to which its rows are complete.
+	end time.Time
 }
 
 type tableID struct{ node, module string }
@@ -153,7 +158,8 @@ func (s *Snapshot) connect(ctx context.Context, listed []*operatorv1.Node) error
 	for i, l := range listed {
 		n := open[l.GetName()]
 		delete(open, n.name)
-		n.index, n.connected = i, l.GetConnected()
+		n.index = i
+		n.connected.Store(l.GetConnected())
 		s.nodes = append(s.nodes, n)
 	}
 	closeAll(slices.Collect(maps.Values(open)))
@@ -162,9 +168,11 @@ func (s *Snapshot) connect(ctx context.Context, listed []*operatorv1.Node) error
 
 // describe returns the node's tables by module.
 func (n *node) describe(ctx context.Context) (map[string]table, error) {
-	ctx, cancel := n.limitWait(ctx)
-	defer cancel()
-	resp, err := n.api.Describe(ctx, new(rowv1.DescribeRequest))
+	var resp *rowv1.DescribeResponse
+	err := n.call(ctx, func(ctx context.Context) (err error) {
+		resp, err = n.api.Describe(ctx, new(rowv1.DescribeRequest), grpc.MaxCallRecvMsgSize(maxMessage))
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -175,7 +183,7 @@ func (n *node) describe(ctx context.Context) (map[string]table, error) {
 		if err != nil {
 			return nil, malformed(err)
 		}
-		tables[t.GetModule()] = table{t, columns, offset}
+		tables[t.GetModule()] = table{t, columns, offset, resp.GetTime().AsTime().Add(-t.GetLag().AsDuration())}
 	}
 	return tables, nil
 }
@@ -230,6 +238,9 @@ type Source struct {
 	// Start is the time from which the node has rows, apart from gaps. It is zero if the
 	// module has never run there.
 	Start time.Time
+	// End is the time up to which the node had processed its events when it answered. Like
+	// Start, it is on the node's clock.
+	End time.Time
 	// ClockOffset is how far the node's clock is ahead of the local one. The time that
 	// the node's response took to arrive makes it too small.
 	ClockOffset time.Duration
@@ -245,7 +256,7 @@ func (s *Snapshot) Sources(module string) []Source {
 		}
 		t := s.tables[n.index][module]
 		state := t.GetState()
-		source := Source{Node: n.name, Running: state.GetRunning(), IgnoresTLS: state.GetIgnoresTls(), ClockOffset: t.clockOffset}
+		source := Source{Node: n.name, Running: state.GetRunning(), IgnoresTLS: state.GetIgnoresTls(), ClockOffset: t.clockOffset, End: t.end}
 		if start := t.GetStartTime(); start != nil {
 			source.Start = start.AsTime()
 		}
@@ -290,8 +301,14 @@ func (s *Snapshot) selectNodes(candidates []*node, module string) (nodes []*node
 // into an error otherwise.
 func (s *Snapshot) tolerate(module string, failures ...Failure) error {
 	if len(failures) > 0 && !s.scope.Partial {
-		return errs.New(codes.Unavailable, ReasonIncomplete, "cannot read all rows of %s: %s", module, describeFailures(failures)).
-			WithHint("add --partial to use the other nodes; if the node is gone for good, an operator can run 'trivet admin node delete %s'", errs.ShellQuote(failures[0].Node))
+		err := errs.New(codes.Unavailable, ReasonIncomplete, "cannot read all rows of %s: %s", module, describeFailures(failures))
+		if i := slices.IndexFunc(failures, func(f Failure) bool { return errors.Is(f.Err, errDisconnected) }); i >= 0 {
+			return err.WithHint("add --partial to use the other nodes; if the node is gone for good, an operator can run 'trivet admin node delete %s'", errs.ShellQuote(failures[i].Node))
+		}
+		if errors.Is(failures[0].Err, errStalled) {
+			return err.WithHint(slowHint + ", or add --partial to use the other nodes")
+		}
+		return err.WithHint("add --partial to use the other nodes")
 	}
 	for _, f := range failures {
 		s.log.add(Warning{WarningNode, f.Node, module, "rows are missing from the result: " + errs.From(f.Err).Message})
@@ -308,8 +325,11 @@ func noAnswer(failures []Failure) error {
 	if !slices.ContainsFunc(failures, func(f Failure) bool { return errs.Code(f.Err) != codes.FailedPrecondition }) {
 		return errs.Errorf(codes.FailedPrecondition, "%s", describeFailures(failures))
 	}
-	return errs.Errorf(codes.Unavailable, "no node answered: %s", describeFailures(failures)).
-		WithHint("run 'trivet admin node list' to see which nodes are connected")
+	err := errs.Errorf(codes.Unavailable, "no node answered: %s", describeFailures(failures))
+	if errors.Is(failures[0].Err, errStalled) {
+		return err.WithHint(slowHint)
+	}
+	return err.WithHint("run 'trivet admin node list' to see which nodes are connected")
 }
 
 func describeFailures(failures []Failure) string {

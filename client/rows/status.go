@@ -9,10 +9,12 @@ import (
 // Status returns a module's state and counters by node name, and the nodes that
 // failed. The error is non-nil only if the nodes could not be listed or dialed.
 func (r *Reader) Status(ctx context.Context, module string) (map[string]*rowv1.StatusResponse, []Failure, error) {
-	return collect(ctx, r, nil, func(ctx context.Context, n *node) (*rowv1.StatusResponse, error) {
-		ctx, cancel := n.limitWait(ctx)
-		defer cancel()
-		return n.api.Status(ctx, &rowv1.StatusRequest{Module: module})
+	return collect(ctx, r, nil, func(ctx context.Context, n *node) (resp *rowv1.StatusResponse, err error) {
+		err = n.call(ctx, func(ctx context.Context) error {
+			resp, err = n.api.Status(ctx, &rowv1.StatusRequest{Module: module})
+			return err
+		})
+		return resp, err
 	})
 }
 

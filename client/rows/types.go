@@ -63,6 +63,9 @@ const (
 	WarningNode WarningKind = "node"
 	// WarningGap means that a node lacks rows in the selected period.
 	WarningGap WarningKind = "gap"
+	// WarningLate means that a node has yet to process a part of the selected period. The
+	// message names the node.
+	WarningLate WarningKind = "late"
 	// WarningDegraded means that a module or a sink is not working fully.
 	WarningDegraded WarningKind = "degraded"
 	// WarningInexact means that some numbers are estimates.
@@ -82,7 +85,7 @@ type Warning struct {
 
 // String returns the message with its module and node.
 func (w Warning) String() string {
-	if w.Node == "" {
+	if w.Node == "" || w.Kind == WarningLate {
 		return w.Message
 	}
 	return fmt.Sprintf("%s on node %s: %s", w.Module, w.Node, w.Message)

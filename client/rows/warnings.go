@@ -9,7 +9,9 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/rows/rowfilter"
 	rowv1 "trivet/proto/trivet/row/v1"
+	"trivet/rowset"
 )
 
 // A warningLog is a set of warnings. The zero value is empty, and it is safe for
@@ -47,6 +49,21 @@ func (l *warningLog) addState(node, module string, state *rowv1.ModuleState) {
 	}
 	for _, text := range StateWarnings(state) {
 		l.add(Warning{WarningDegraded, node, module, text})
+	}
+}
+
+// addLag warns if the node is behind, unless conditions select only earlier rows.
+func (l *warningLog) addLag(node, module string, t table, conditions []Condition) {
+	lag := t.GetLag().AsDuration()
+	endsEarlier := func(c Condition) bool {
+		if !strings.EqualFold(c.Column, rowset.ColumnTime) || (c.Operator != rowfilter.Less && c.Operator != rowfilter.LessEqual) {
+			return false
+		}
+		accept, err := rowfilter.Compile(c, rowset.Time)
+		return err == nil && !accept(Value{Number: uint64(t.end.UnixNano()), Valid: true})
+	}
+	if lag >= slowAfter && !slices.ContainsFunc(conditions, endsEarlier) {
+		l.add(Warning{WarningLate, node, module, fmt.Sprintf("data up to %s, node %s is %s behind", t.end.Local().Format(time.TimeOnly), node, lag.Round(time.Second))})
 	}
 }
 

@@ -24,6 +24,8 @@ import (
 const (
 	// discoverInterval is how often a watch lists the nodes.
 	discoverInterval = 2 * time.Second
+	// checkTimeout is how long a slow node may delay the rows of the others. It joins later.
+	checkTimeout = 20 * time.Second
 	// Backoff bounds for a node that is connected but whose stream fails.
 	minRetryDelay, maxRetryDelay = 250 * time.Millisecond, 30 * time.Second
 )
@@ -97,9 +99,11 @@ func (r *Reader) checkWatch(ctx context.Context, req WatchRequest, modules map[s
 	moduleExists := modules[rowset.ModuleOf(req.Module)] != nil
 	filtered := len(req.Columns)+len(req.Conditions) > 0
 	nodes, failures, err := collect(ctx, r, req.Conditions, func(ctx context.Context, n *node) (map[string]table, error) {
-		if !n.connected {
+		if !n.connected.Load() {
 			return nil, errDisconnected
 		}
+		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+		defer cancel()
 		return n.describe(ctx)
 	})
 	var columns Columns

@@ -12,6 +12,7 @@ import (
 
 	"trivet/client"
 	"trivet/client/modview"
+	"trivet/client/rows"
 	"trivet/client/rows/requeststats"
 	"trivet/console"
 	"trivet/internal/errs"
@@ -59,7 +60,9 @@ type section struct {
 // A reading is a report, or the reason why there is none.
 type reading struct {
 	*requeststats.Report
-	Warnings   []string
+	Warnings []string
+	// Late says why the report does not reach the present.
+	Late       []string
 	Undeployed bool
 	// Err says why the requests cannot be read. Without any reason, they are still being read.
 	Err error
@@ -79,25 +82,35 @@ func (s *section) read(r *console.Request, q requeststats.Query) (reading, error
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), patience)
 	defer cancel()
-	last := s.views.update(ctx, q, func() source {
-		return requeststats.NewView(modview.NewReader(pool, nil, "trivet ui: requests"), q)
+	last := s.views.update(ctx, q, func(onSlow func(string)) source {
+		reader := modview.NewReader(pool, nil, "trivet ui: requests")
+		reader.OnSlow = onSlow
+		return requeststats.NewView(reader, q)
 	})
+	var late []string
+	if last.slowNode != "" {
+		late = append(late, modview.DescribeWait(last.slowNode))
+	}
 	switch {
 	case last.err != nil:
-		return reading{Err: last.err, Undeployed: errs.Reason(last.err) == modview.ReasonModuleNotFound}, nil
+		return reading{Late: late, Err: last.err, Undeployed: errs.Reason(last.err) == modview.ReasonModuleNotFound}, nil
 	case last.report == nil:
 		r.Refresh = patience
-		return reading{}, nil
+		return reading{Late: late}, nil
 	case len(last.report.Workloads) == 0 && wasUndeployed(r):
 		return reading{Undeployed: true}, nil
 	}
-	v := reading{Report: last.report}
-	if time.Since(last.time) > maxAge {
-		v.Warnings = append(v.Warnings, "the rates are from "+last.time.Format(time.TimeOnly)+"; newer ones are being read")
+	if last.slowNode != "" || time.Since(last.time) > maxAge {
+		late = append(late, "The rates are from "+last.time.Format(time.TimeOnly)+"; newer ones are being read.")
 	}
-	modview.ReportWarnings(func(format string, args ...any) {
-		v.Warnings = append(v.Warnings, strings.TrimPrefix(fmt.Sprintf(format, args...), "Warning: "))
-	}, last.report.Warnings)
+	v := reading{Report: last.report, Late: late}
+	collect := func(texts *[]string, isLate bool) {
+		modview.ReportWarnings(func(format string, args ...any) {
+			*texts = append(*texts, strings.TrimPrefix(fmt.Sprintf(format, args...), "Warning: "))
+		}, selectItems(last.report.Warnings, func(w rows.Warning) bool { return (w.Kind == rows.WarningLate) == isLate }))
+	}
+	collect(&v.Late, true)
+	collect(&v.Warnings, false)
 	return v, nil
 }
 

@@ -148,7 +148,7 @@ func drawCharts(buckets []requeststats.Bucket, total requeststats.Traffic) (char
 		rate := func(name, color string, count func(measurement) uint64) console.Series {
 			return console.Series{Name: name, Color: color, Values: render.Map(buckets, func(b requeststats.Bucket) *float64 {
 				if b.Duration == 0 {
-					return nil // the module was not running
+					return nil // the module was not running, or is behind
 				}
 				return new(float64(count(measure(side.of(b.Traffic)))) / b.Duration.Seconds())
 			})}

@@ -30,6 +30,9 @@ type source interface {
 	Close()
 }
 
+// An openFunc returns a source that calls onSlow with the nodes that delay an update.
+type openFunc func(onSlow func(node string)) source
+
 // A viewSet keeps a view open for each query that a browser shows, so that a refresh reads only
 // the new rows. An update outlives the request that began it, which the browser cancels with
 // every key that the user types into a search.
@@ -54,11 +57,13 @@ type result struct {
 	report *requeststats.Report
 	err    error
 	time   time.Time
+	// slowNode delays the next update.
+	slowNode string
 }
 
 // update returns a current result or, if ctx is done first, the latest. That is zero before the
 // first. It calls open if the query has no view.
-func (s *viewSet) update(ctx context.Context, q requeststats.Query, open func() source) result {
+func (s *viewSet) update(ctx context.Context, q requeststats.Query, open openFunc) result {
 	for {
 		v := s.get(q, open)
 		if v == nil {
@@ -80,7 +85,7 @@ func (s *viewSet) update(ctx context.Context, q requeststats.Query, open func() 
 }
 
 // get returns the view of a query, or nil if the set is closed.
-func (s *viewSet) get(q requeststats.Query, open func() source) *view {
+func (s *viewSet) get(q requeststats.Query, open openFunc) *view {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -100,7 +105,11 @@ func (s *viewSet) get(q requeststats.Query, open func() source) *view {
 	v.last.Store(new(result))
 	s.open = append(s.open, v)
 	s.wg.Go(func() {
-		v.serve(ctx, open())
+		v.serve(ctx, open(func(node string) {
+			waiting := *v.last.Load()
+			waiting.slowNode = node
+			v.last.Store(&waiting)
+		}))
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.open = slices.DeleteFunc(s.open, func(other *view) bool { return other == v })
@@ -120,7 +129,7 @@ func (v *view) serve(ctx context.Context, src source) {
 				limited, cancel := context.WithTimeout(ctx, modview.ScanTimeout)
 				report, err := src.Update(limited)
 				cancel()
-				v.last.Store(&result{report, err, time.Now()})
+				v.last.Store(&result{report: report, err: err, time: time.Now()})
 				expires = time.Now().Add(lifetime(err))
 			}
 			close(updated)

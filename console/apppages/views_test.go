@@ -32,7 +32,7 @@ func TestViews(t *testing.T) {
 		read := func(buckets int, patience time.Duration) result {
 			ctx, cancel := context.WithTimeout(t.Context(), patience)
 			defer cancel()
-			return set.update(ctx, requeststats.Query{Buckets: buckets}, func() source {
+			return set.update(ctx, requeststats.Query{Buckets: buckets}, func(func(string)) source {
 				src.open.Add(1)
 				return &src
 			})

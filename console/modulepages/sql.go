@@ -2,6 +2,9 @@ package modulepages
 
 import (
 	"bytes"
+	"cmp"
+	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -24,6 +27,8 @@ const (
 // An sqlView is the data of sql.html: a result, or the tables if there is no query.
 type sqlView struct {
 	Outcome
+	// Late names the node for which a refresh will wait.
+	Late     []string
 	Tables   map[string][]column
 	Result   *table
 	Download string // a URL
@@ -35,16 +40,32 @@ type sqlView struct {
 func (c *hintCache) loadSQL(r *console.Request) (any, error) {
 	v := new(sqlView)
 	c.updateNames(r)
+	ctx, cancel := context.WithCancelCause(r.Context())
+	defer cancel(nil)
+	reader := newReader(r, cmp.Or(r.Param("sql"), "list tables"))
+	if !r.IsRefresh() {
+		// The page appears without the data of a slow node, and then asks again.
+		reader.OnSlow = func(node string) { cancel(slowNodeError(node)) }
+	}
 	if strings.TrimSpace(r.Param("sql")) == "" {
-		v.Err = v.listTables(r)
+		v.Err = v.listTables(ctx, reader)
 	} else {
-		v.Err = v.loadResult(r)
+		v.Err = v.loadResult(ctx, r, reader)
+	}
+	if slow, ok := errors.AsType[slowNodeError](context.Cause(ctx)); ok {
+		r.Refresh = time.Millisecond
+		return &sqlView{Late: []string{slow.Error()}}, nil
 	}
 	return v, nil
 }
 
-func (v *sqlView) listTables(r *console.Request) error {
-	snapshot, err := newReader(r, "list tables").Snapshot(r.Context(), rows.Scope{Partial: true})
+// A slowNodeError is the name of a node.
+type slowNodeError string
+
+func (e slowNodeError) Error() string { return modview.DescribeWait(string(e)) }
+
+func (v *sqlView) listTables(ctx context.Context, reader *rows.Reader) error {
+	snapshot, err := reader.Snapshot(ctx, rows.Scope{Partial: true})
 	if err != nil {
 		return err
 	}
@@ -60,19 +81,19 @@ func (v *sqlView) listTables(r *console.Request) error {
 	return nil
 }
 
-func runQuery(r *console.Request, partial bool) (*query.Result, error) {
+func runQuery(ctx context.Context, r *console.Request, reader *rows.Reader, partial bool) (*query.Result, error) {
 	scope, err := parseScope(r)
 	if err != nil {
 		return nil, err
 	}
 	scope.Partial = partial
 	req := query.Request{SQL: r.Param("sql"), Scope: scope, Limits: query.Limits{ResultBytes: maxResultBytes}}
-	return query.Run(r.Context(), newReader(r, req.SQL), req)
+	return query.Run(ctx, reader, req)
 }
 
-func (v *sqlView) loadResult(r *console.Request) error {
+func (v *sqlView) loadResult(ctx context.Context, r *console.Request, reader *rows.Reader) error {
 	start := time.Now()
-	result, err := runQuery(r, true)
+	result, err := runQuery(ctx, r, reader, true)
 	if err != nil {
 		return err
 	}
@@ -103,7 +124,7 @@ func (v *sqlView) loadResult(r *console.Request) error {
 // downloadResult runs the query again. A file cannot show warnings, so every node must
 // respond, unless the link comes from a page that has already warned of missing nodes.
 func downloadResult(r *console.Request) (console.File, error) {
-	result, err := runQuery(r, r.Param("partial") != "")
+	result, err := runQuery(r.Context(), r, newReader(r, r.Param("sql")), r.Param("partial") != "")
 	if err != nil {
 		return console.File{}, err
 	}

@@ -2,7 +2,7 @@
 
 const slowMillis = 4000; // a refresh that takes longer marks the page as stale
 const retryMillis = 1000;
-const labels = { live: "Live", paused: "Paused", selected: "Paused for selection", stale: "Stale", snapshot: "Refresh" };
+const labels = { live: "Live", late: "Delayed", paused: "Paused", selected: "Paused for selection", stale: "Stale", snapshot: "Refresh" };
 export const stoppedMessage = "The console is not running. Start trivet ui again and open its link.";
 
 const main = document.getElementById("main");
@@ -28,7 +28,8 @@ function currentState() {
   if (!banner.hidden) return "stale";
   if (interval() <= 0) return "snapshot";
   if (paused) return "paused";
-  return hasSelection() ? "selected" : "live";
+  if (hasSelection()) return "selected";
+  return document.getElementById("late") ? "late" : "live";
 }
 
 function showState() {
@@ -119,8 +120,8 @@ async function load(url, headers, show) {
 // refresh reloads the current page. Unless forced, it yields to a selection or a click.
 export async function refresh(force = true) {
   if (main.hasAttribute("aria-busy")) return; // a navigation is under way
-  const slow = setTimeout(() => banner.hidden && markStale("Waiting for an answer."), slowMillis);
-  await load(shown, etag ? { "If-None-Match": etag } : {}, (response, page) => {
+  const slow = setTimeout(() => banner.hidden && !document.getElementById("late") && markStale("Waiting for an answer."), slowMillis);
+  await load(shown, { "Trivet-Refresh": "true", ...(etag && { "If-None-Match": etag }) }, (response, page) => {
     if (response.status === 503 && !main.hasAttribute("data-failed")) {
       markStale(`Retrying: ${page.querySelector("[data-problem] .message").textContent}`);
       return false;
@@ -175,7 +176,7 @@ function schedule() {
 }
 
 indicator.addEventListener("click", () => {
-  paused = currentState() === "live";
+  paused = ["live", "late"].includes(currentState());
   getSelection().removeAllRanges();
   showState();
   if (!paused) refresh();

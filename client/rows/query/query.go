@@ -14,6 +14,7 @@ import (
 
 	"trivet/client/rows"
 	"trivet/client/rows/query/internal/sqlcompile"
+	"trivet/client/rows/query/internal/sqlsyntax"
 	"trivet/client/rows/query/internal/sqlvalue"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowproto"
@@ -72,6 +73,13 @@ type Result struct {
 // SQLite cannot be interrupted within one call of a function such as a match. If ctx
 // ends during such a call, Run returns, and a goroutine remains until the call ends.
 func Run(ctx context.Context, r *rows.Reader, req Request) (*Result, error) {
+	// These mistakes need no node to be found.
+	if len(req.SQL) > maxSQLBytes || strings.ContainsRune(req.SQL, 0) {
+		return nil, sqlvalue.Invalid("the statement exceeds %d KiB or contains a NUL byte", maxSQLBytes>>10)
+	}
+	if _, err := sqlsyntax.Parse(req.SQL); err != nil {
+		return nil, err
+	}
 	snapshot, err := r.Snapshot(ctx, req.Scope)
 	if err != nil {
 		return nil, err
@@ -146,9 +154,6 @@ func (e *execution) run(sql string) (_ *Result, err error) {
 			err = e.explain(e.err)
 		}
 	}()
-	if len(sql) > maxSQLBytes || strings.ContainsRune(sql, 0) {
-		return nil, sqlvalue.Invalid("the statement exceeds %d KiB or contains a NUL byte", maxSQLBytes>>10)
-	}
 	library := sqlvalue.NewLibrary(sqlvalue.Options{Now: time.Now(), Resolution: e.resolution, MemoryBytes: e.limits.MemoryBytes})
 	program, err := sqlcompile.Compile(sql, e.snapshot, library)
 	if err != nil {

@@ -485,3 +485,53 @@ func TestDeadNode(t *testing.T) {
 		f.wantError(Request{SQL: "SELECT 1 FROM everywhere WHERE node = 'dead'", Scope: rows.Scope{Partial: true}}, "UNAVAILABLE: no node answered", "node dead")
 	})
 }
+
+func TestLateNodeWarnsOnlyOfItsPeriod(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t)
+	m := f.addNode("a").Start("m", "")
+	m.Add(epoch)
+	m.FallBehind(25 * time.Second)
+	until := time.Now().Add(-time.Minute)
+	for _, tc := range []struct {
+		req  Request
+		late bool
+	}{
+		{Request{SQL: "SELECT node FROM m"}, true},
+		{Request{SQL: "SELECT node FROM m WHERE time < now()"}, true},
+		{Request{SQL: "SELECT node FROM m WHERE time < '" + until.Format(time.RFC3339) + "'"}, false},
+		{Request{SQL: "SELECT node FROM m", Scope: rows.Scope{Until: until}}, false},
+	} {
+		if w := f.want(tc.req, "a").Warnings; strings.Contains(fmt.Sprint(w), "behind") != tc.late {
+			t.Errorf("%+v: warnings = %v", tc.req, w)
+		}
+	}
+}
+
+func TestSlowNodeIsAwaited(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t)
+	f.addNode("a").Start("m", "").Add(epoch)
+	f.addNode("slow").Stop() // the servers still hear from it
+	f.wantError(Request{SQL: "show tables"}, "INVALID_ARGUMENT", "only SELECT")
+
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	_, err := Run(ctx, f.reader, Request{SQL: "SELECT node FROM m"})
+	if e := errs.From(err); !strings.Contains(e.Message, "node slow: the node is connected, but too slow") || strings.Contains(e.Hint, "delete") {
+		t.Errorf("after the timeout: %v (%s)", err, e.Hint)
+	}
+
+	waiting := make(chan struct{})
+	notify := sync.OnceFunc(func() { close(waiting) })
+	f.reader.OnSlow = func(node string) {
+		if node == "slow" {
+			notify()
+		}
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { f.wantError(Request{SQL: "SELECT node FROM m"}, rows.ReasonIncomplete, "node delete slow") })
+	<-waiting
+	f.manager.Change(func() { f.manager.Nodes[1].Connected = false }) // it was dead after all
+}

@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 )
 
 // agreement is the ratio from which two ends are taken to have seen the same requests. Requests
@@ -22,7 +21,7 @@ type link struct {
 }
 
 // buildEdges joins the flows of clients and servers.
-func buildEdges(flows *table, period time.Duration) []Edge {
+func buildEdges(flows *table, period periodFunc) []Edge {
 	links := make(map[pair]*link)
 	for k, c := range flows.cells {
 		p := pair{k.self, k.peer}
@@ -40,7 +39,11 @@ func buildEdges(flows *table, period time.Duration) []Edge {
 	for _, p := range pairs {
 		if l := links[p]; l != nil {
 			slices.Sort(l.protocols)
-			edges = append(edges, Edge{From: p.from, To: p.to, Protocols: slices.Compact(l.protocols), Stats: l.best().stats(period)})
+			recorder := p.from
+			if l.best() == &l.served {
+				recorder = p.to
+			}
+			edges = append(edges, Edge{From: p.from, To: p.to, Protocols: slices.Compact(l.protocols), Stats: l.best().stats(period(recorder, ""))})
 		}
 	}
 	return edges

@@ -18,7 +18,7 @@ const Other = "(other)"
 // names, except for Problems. In JSON, durations are nanoseconds.
 type Report struct {
 	// Start and End bound the period on the nodes' clocks. It is shorter than the query's
-	// if the module has not run for that long.
+	// if the module has not run for that long. It ends where the most advanced node has got to.
 	Start time.Time `json:"start"`
 	End   time.Time `json:"end"`
 
@@ -122,7 +122,7 @@ type Pod struct {
 type Bucket struct {
 	Start time.Time `json:"start"`
 	// Duration is the part of the bucket that lies in the report's period, to which the
-	// rates refer. It is zero before the module ran.
+	// rates refer. It is zero before the module ran, and where a node is behind.
 	Duration time.Duration `json:"duration"`
 	Traffic
 }

@@ -46,6 +46,8 @@ var columns = [...]string{
 type request struct {
 	time                                            time.Time
 	self, peer                                      Endpoint
+	address                                         netip.AddrPort // of the peer
+	node                                            string
 	served, tls                                     bool
 	pod, protocol, operation, name, status, outcome string
 	latency                                         time.Duration
@@ -91,27 +93,30 @@ func (v *record) decode() request {
 	if r.self.Workload == "" {
 		r.self.Command = cmp.Or(v.text(colCommand), Other)
 	}
-	r.peer = v.peer(r.served)
+	address, _ := netip.AddrFromSlice(v[colPeerAddress].Bytes)
+	r.address = netip.AddrPortFrom(address.Unmap(), uint16(v[colPeerPort].Number))
+	if r.served {
+		r.address = netip.AddrPortFrom(address.Unmap(), 0) // a caller's port differs with each connection
+	}
+	r.peer = v.peer(r.address, r.served)
 	return r
 }
 
 // peer returns the other end by the most specific of its names.
-func (v *record) peer(served bool) Endpoint {
+func (v *record) peer(address netip.AddrPort, served bool) Endpoint {
 	if name := v.text(colPeerWorkload); name != "" {
 		return Endpoint{Namespace: v.text(colPeerNamespace), Workload: name}
 	}
 	if name := v.text(colPeerService); name != "" {
 		return Endpoint{Namespace: v.text(colPeerNamespace), Service: name}
 	}
-	address, ok := netip.AddrFromSlice(v[colPeerAddress].Bytes)
 	switch {
-	case !ok:
+	case !address.IsValid():
 		return Endpoint{Address: "(unknown)"}
 	case served:
-		// A caller's port differs with each connection.
-		return Endpoint{Address: address.Unmap().String()}
+		return Endpoint{Address: address.Addr().String()}
 	}
-	return Endpoint{Address: netip.AddrPortFrom(address.Unmap(), uint16(v[colPeerPort].Number)).String()}
+	return Endpoint{Address: address.String()}
 }
 
 func (v *record) text(column int) string { return truncate(v[column].Bytes, maxName) }

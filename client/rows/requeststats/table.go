@@ -3,6 +3,7 @@ package requeststats
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
 )
 
@@ -12,9 +13,9 @@ const maxCells = 8192
 // A key identifies a cell. Each table leaves the fields empty that it does not need.
 type key struct {
 	// self recorded the requests, as their server if served is set.
-	self, peer                     Endpoint
-	served                         bool
-	pod, protocol, operation, name string
+	self, peer                           Endpoint
+	served                               bool
+	node, pod, protocol, operation, name string
 }
 
 // coarser returns the key into which k is combined with similar keys. Repeated calls end at one
@@ -24,6 +25,8 @@ func (k key) coarser() key {
 	switch {
 	case k.pod != "" && k.pod != Other:
 		k.pod = Other
+	case k.node != "":
+		k.node = ""
 	case k.name != Other && k.operation+k.name != "":
 		k.operation, k.name = "", Other
 	case k.peer != Endpoint{} && k.peer != other:
@@ -88,9 +91,10 @@ func (c *cell) importance() float64 {
 	return float64(c.requests+c.undecoded) + 100*float64(c.errors+c.unanswered+slow)
 }
 
-func (t *table) merge(other *table) {
+func (t *table) merge(other *table, names peerNames) {
 	t.combined = t.combined || other.combined
 	for k, c := range other.cells {
+		k.peer = names.complete(k.self, k.peer)
 		t.cell(k).merge(c)
 	}
 }
@@ -111,13 +115,14 @@ func ensure[K comparable, V any](m map[K]*V, k K) *V {
 // displacing pods or peers.
 type summary struct {
 	pods, flows, routes table
+	names               peerNames
 	sampled             bool
 }
 
 // add records a request of one of the report's workloads.
 func (s *summary) add(r *request) {
 	s.addFlow(r)
-	s.pods.cell(key{self: r.self, served: r.served, pod: r.pod}).add(r)
+	s.pods.cell(key{self: r.self, served: r.served, node: r.node, pod: r.pod}).add(r)
 	route := key{self: r.self, served: r.served, protocol: r.protocol, operation: r.operation, name: r.name}
 	if !r.served {
 		route.peer = r.peer
@@ -130,16 +135,57 @@ func (s *summary) add(r *request) {
 // addFlow records a request only for the edges.
 func (s *summary) addFlow(r *request) {
 	s.sampled = s.sampled || r.weight > 1
+	// A loopback address means another workload in each pod.
+	if r.peer.Address == "" && r.address.IsValid() && !r.address.Addr().IsLoopback() {
+		s.names.add(peerAddress{r.self.Namespace, r.address}, r.peer)
+	}
 	if r.self.Workload != "" {
 		s.flows.cell(key{self: r.self, peer: r.peer, served: r.served, protocol: r.protocol}).add(r)
 	}
 }
 
-func (s *summary) merge(other *summary) {
-	s.pods.merge(&other.pods)
-	s.flows.merge(&other.flows)
-	s.routes.merge(&other.routes)
+func (s *summary) merge(other *summary, names peerNames) {
+	s.pods.merge(&other.pods, nil)
+	s.flows.merge(&other.flows, names)
+	s.routes.merge(&other.routes, names)
 	s.sampled = s.sampled || other.sampled
+}
+
+// A peerAddress is an address in the rows of a namespace. That of a caller has the port 0.
+type peerAddress struct {
+	namespace string
+	address   netip.AddrPort
+}
+
+// peerNames holds the names that rows have for at most maxCells addresses. A node that has just
+// started, or cannot reach the servers, records only the address. The name is zero if rows disagree.
+type peerNames map[peerAddress]Endpoint
+
+func (n peerNames) add(a peerAddress, name Endpoint) {
+	switch old, known := n[a]; {
+	case known && old != name:
+		n[a] = Endpoint{}
+	case !known && len(n) < maxCells:
+		n[a] = name
+	}
+}
+
+func (n peerNames) merge(other peerNames) {
+	for a, name := range other {
+		n.add(a, name)
+	}
+}
+
+// complete returns the peer of self by name, if other rows have one for its address.
+func (n peerNames) complete(self, peer Endpoint) Endpoint {
+	if peer.Address == "" {
+		return peer
+	}
+	address, _ := netip.ParseAddrPort(peer.Address)
+	if caller, err := netip.ParseAddr(peer.Address); err == nil {
+		address = netip.AddrPortFrom(caller, 0)
+	}
+	return cmp.Or(n[peerAddress{self.Namespace, address}], peer)
 }
 
 // sides holds a cell for each side of some requests.

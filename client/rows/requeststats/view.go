@@ -47,7 +47,8 @@ func Read(ctx context.Context, r *rows.Reader, q Query) (*Report, error) {
 	return v.Update(ctx)
 }
 
-// A View reports on a period that ends at the time of each update. The period grows by up
+// A View reports on a period that ends at each update, or earlier if all nodes are behind.
+// The period grows by up
 // to a tenth before the oldest requests leave it. A View is not safe for concurrent use.
 type View struct {
 	reader   *rows.Reader
@@ -99,14 +100,18 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 	sources := v.snapshot.Sources(Module)
 	offset := clockOffset(sources)
 	now := time.Now().Add(offset).Round(0)
-	if v.window != nil && now.Before(v.window.end.Add(-maxSkew)) {
+	if v.window != nil && now.Before(v.window.now.Add(-maxSkew)) {
 		v.Close() // the clocks were set back, and the window lies in the future
 		return v.update(ctx)
 	}
-	if v.window == nil {
-		v.window = newWindow(v.query, now)
+	ends := make(map[string]time.Time)
+	for _, s := range filter(sources, func(s rows.Source) bool { return s.Running }) {
+		ends[s.Node] = s.End.Add(offset - s.ClockOffset).Local()
 	}
-	v.window.advance(now)
+	if v.window == nil {
+		v.window = newWindow(v.query)
+	}
+	v.window.advance(now, ends)
 	if err := v.readRows(ctx); err != nil {
 		return nil, err
 	}
@@ -171,7 +176,7 @@ func equal(column, value string) []rows.Condition {
 }
 
 // scan visits the new rows that satisfy the conditions.
-func (v *View) scan(ctx context.Context, visit func(rows.Block), conditions []rows.Condition) error {
+func (v *View) scan(ctx context.Context, visit func(rows.Batch), conditions []rows.Condition) error {
 	stream, err := v.snapshot.Scan(ctx, rows.ScanRequest{
 		Module: Module, Columns: columns[:], Scope: rows.Scope{Since: v.window.start, Conditions: conditions},
 	})
@@ -187,7 +192,7 @@ func (v *View) scan(ctx context.Context, visit func(rows.Block), conditions []ro
 		if err != nil {
 			return err
 		}
-		visit(batch.Block)
+		visit(batch)
 	}
 }
 

@@ -299,13 +299,13 @@ func TestYoungModule(t *testing.T) {
 
 func TestWindowForgets(t *testing.T) {
 	start := time.Unix(1000, 0)
-	w := newWindow(Query{Period: 100 * time.Second, Buckets: 10}, start)
+	w := newWindow(Query{Period: 100 * time.Second, Buckets: 10})
 	schema := rowtest.ParseColumns("time:time workload:text")
 	for i := range 1000 {
 		now := start.Add(time.Duration(i) * time.Second)
-		w.advance(now)
-		w.add(rowtest.NewBlock(schema, now, "api"))
-		w.add(rowtest.NewBlock(schema, now.Add(time.Hour), "ahead"))
+		w.advance(now, nil)
+		w.add(rows.Batch{Block: rowtest.NewBlock(schema, now, "api")})
+		w.add(rows.Batch{Block: rowtest.NewBlock(schema, now.Add(time.Hour), "ahead")})
 	}
 	r := w.report(time.Time{})
 	if got := r.Workloads[1].Calls.Requests; got != 110 || r.End.Sub(r.Start) != 109*time.Second {
@@ -319,12 +319,13 @@ func TestWindowForgets(t *testing.T) {
 func TestFloodKeepsTotalsAndFailures(t *testing.T) {
 	const flood = 5 * maxCells
 	now := time.Now()
-	w := newWindow(Query{Period: time.Minute}, now)
+	w := newWindow(Query{Period: time.Minute})
+	w.advance(now, nil)
 	schema := rowtest.ParseColumns("time:time workload:text route:text peer_workload:text outcome:text status:text")
-	w.add(rowtest.NewBlock(schema, now, "api", "/order", "db", "error", "500"))
+	w.add(rows.Batch{Block: rowtest.NewBlock(schema, now, "api", "/order", "db", "error", "500")})
 	for i := range flood {
 		unique := fmt.Sprint(i)
-		w.add(rowtest.NewBlock(schema, now, "api", unique, unique, "ok", "404"))
+		w.add(rows.Batch{Block: rowtest.NewBlock(schema, now, "api", unique, unique, "ok", "404")})
 	}
 	r := w.report(time.Time{})
 	var routed uint64
@@ -350,4 +351,62 @@ func TestLateStatusIsCounted(t *testing.T) {
 	if len(got) != maxStatuses+1 || got[0] != (Count{"23505", 50}) || got[maxStatuses] != (Count{Other, 93}) {
 		t.Errorf("counts = %v", got)
 	}
+}
+
+func TestReportEndsWhereTheNodeHasGot(t *testing.T) {
+	f := newFleet(t)
+	m := f.addNode("a")
+	m.AddRequests(40, row{Workload: "shop/api", Time: time.Now().Add(-30 * time.Second)})
+	m.FallBehind(25 * time.Second)
+	r := f.read(Query{Period: 20 * time.Second})
+	wantLines(t, r.Workloads, func(w Workload) string { return fmt.Sprint(w.Served.Rate) }, "2")
+	wantWarning(t, r, "data up to "+r.End.Format(time.TimeOnly)+", node a is ")
+}
+
+func TestRatesOfALateNode(t *testing.T) {
+	now := time.Unix(1000, 0)
+	w := newWindow(Query{Period: 100 * time.Second, Buckets: 10})
+	w.advance(now, map[string]time.Time{"fast": now, "slow": now.Add(-25 * time.Second)})
+	schema := rowtest.ParseColumns("time:time workload:text pod:text")
+	// Each pod sends one request a second.
+	for age := 100 * time.Second; age > 0; age -= time.Second {
+		w.add(rows.Batch{Node: "fast", Block: rowtest.NewBlock(schema, now.Add(-age), "both", "b0")})
+		if age > 25*time.Second {
+			w.add(rows.Batch{Node: "slow", Block: rowtest.NewBlock(schema, now.Add(-age), "both", "b1")})
+			w.add(rows.Batch{Node: "slow", Block: rowtest.NewBlock(schema, now.Add(-age), "late", "l0")})
+		}
+	}
+	r := w.report(time.Time{})
+	format := func(s Stats) string { return fmt.Sprintf("%.3g", s.Rate) }
+	wantLines(t, r.Workloads, func(w Workload) string { return format(w.Calls) }, "2", "1")
+	wantLines(t, r.Routes, func(r Route) string { return format(r.Stats) }, "2", "1")
+	wantLines(t, r.Edges, func(e Edge) string { return format(e.Stats) }, "2", "1")
+	wantLines(t, r.Pods, func(p Pod) string { return format(p.Calls) }, "1", "1", "1")
+	wantLines(t, r.Buckets, func(b Bucket) string {
+		if b.Duration == 0 {
+			return "-"
+		}
+		return format(b.Calls)
+	}, "3", "3", "3", "3", "3", "3", "-", "-", "-", "-")
+}
+
+func TestUnnamedPeerTakesTheNameOfOtherRows(t *testing.T) {
+	f := newFleet(t)
+	m := f.addNode("a")
+	call := func(age time.Duration, workload, address, service string) {
+		m.AddRequests(1, row{Time: time.Now().Add(-age), Workload: workload, Client: true, PeerAddress: address, PeerService: service})
+	}
+	call(time.Minute, "shop/api", "10.96.0.1:5432", "shop/postgres")
+	call(0, "shop/api", "10.96.0.1:5432", "")
+	call(0, "shop/cron", "10.96.0.1:5432", "")
+	call(0, "bank/ledger", "10.96.0.1:5432", "") // its namespace may not see the name
+	for _, service := range []string{"shop/new", "shop/old", ""} {
+		call(0, "shop/web", "10.96.0.2:80", service)
+	}
+	r := f.read(Query{})
+	want := []string{"ledger > 10.96.0.1:5432 1", "api > postgres 2", "cron > postgres 1", "web > 10.96.0.2:80 1", "web > new 1", "web > old 1"}
+	wantLines(t, r.Edges, func(e Edge) string { return fmt.Sprint(e.From.Name(), " > ", e.To.Name(), " ", e.Requests) }, want...)
+	wantLines(t, r.Routes, func(r Route) string {
+		return fmt.Sprint(r.Workload.Name(), " > ", r.Dependency.Name(), " ", r.Requests)
+	}, want...)
 }

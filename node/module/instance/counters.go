@@ -2,7 +2,11 @@
 
 package instance
 
-import "trivet/node/module/ebpf"
+import (
+	"time"
+
+	"trivet/node/module/ebpf"
+)
 
 // Counters holds the event and row totals of an instance. For a polled module, an
 // event is an entry that yields rows.
@@ -24,6 +28,16 @@ type Counters struct {
 	LossUnknown bool
 	// Goroutines is the number in the process. Only workers set it.
 	Goroutines uint64
+	// Watermark is the time on the monotonic clock before which all events have been processed.
+	Watermark time.Duration
+}
+
+// Lag returns the age of the watermark, or zero without one.
+func (c Counters) Lag() time.Duration {
+	if c.Watermark == 0 {
+		return 0
+	}
+	return max(readMonotonic()-c.Watermark, 0)
 }
 
 // Merge raises c to the counts that the programs maintain, which may be more recent.

@@ -14,6 +14,9 @@ import (
 	"trivet/internal/module/modbundle"
 )
 
+// minEventHeader is the least number of bytes that a buffer needs for an event, besides its data.
+const minEventHeader = 8
+
 // A task is periodic work of the event loop.
 type task struct {
 	every time.Duration
@@ -89,7 +92,13 @@ func runTasks(tasks []task) (next time.Time, err error) {
 func (i *Instance) readEvents(deadline time.Time) (err error) {
 	for _, o := range i.outputs {
 		o.rows.decoder.ReadClocks()
+		began, interrupted := readMonotonic(), false
+		if o.unread <= 0 {
+			o.markedAt = began
+			o.unread, _ = o.Events.Backlog()
+		}
 		o.Events.Read(func(event []byte, monotonic uint64) bool {
+			o.unread -= len(event) + minEventHeader
 			if monotonic != 0 {
 				o.rows.decoder.SetTime(monotonic)
 			}
@@ -101,10 +110,16 @@ func (i *Instance) readEvents(deadline time.Time) (err error) {
 				return true
 			}
 			err = i.flushAndPut(o, event)
-			return err == nil && time.Now().Before(deadline)
+			interrupted = err != nil || !time.Now().Before(deadline)
+			return !interrupted
 		})
-		if err != nil {
+		switch {
+		case err != nil:
 			return err
+		case !interrupted:
+			o.readUntil, o.unread = began, 0
+		case o.unread <= 0:
+			o.readUntil = max(o.readUntil, o.markedAt) // a buffer that is never empty still advances
 		}
 	}
 	return nil
@@ -130,8 +145,10 @@ func (i *Instance) flushAndPut(o *output, event []byte) error {
 // flush passes the buffered events to the sink. It returns an error once conversions
 // have failed too often.
 func (i *Instance) flush() (failure error) {
+	watermark := readMonotonic()
 	for n, o := range i.outputs {
 		lost, err := o.converter.flush()
+		watermark = min(watermark, o.readUntil)
 		if n == 0 && i.program != nil && o.buffered > 2*lost {
 			i.failures = i.failures[:0] // a guest that handles most events keeps running
 		}
@@ -139,6 +156,9 @@ func (i *Instance) flush() (failure error) {
 		i.countEvents(o.buffered-lost, lost)
 		o.buffered, failure = 0, errors.Join(failure, err)
 	}
+	i.mu.Lock()
+	i.counters.Watermark = max(i.counters.Watermark, watermark)
+	i.mu.Unlock()
 	i.notifyFlushed()
 	return i.recordFailure(failure)
 }

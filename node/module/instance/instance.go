@@ -110,6 +110,7 @@ func Start(ctx context.Context, cfg Config) (*Instance, error) {
 	}
 	run, stop := context.WithCancel(context.WithoutCancel(ctx))
 	i.stop, i.attachedAt = stop, readMonotonic()
+	i.counters.Watermark = i.attachedAt
 	detached := make(chan error, 1)
 	go func() {
 		defer stop()
@@ -153,6 +154,10 @@ type output struct {
 	rows      rowBuffer
 	entries   *row.Table // nil unless the source is polled
 	onlySize  int        // the size of the events that mixed framing accepts, or 0
+	// The converter has received all events from before readUntil. It will have received those
+	// from before markedAt after another unread bytes. The times come from readMonotonic.
+	readUntil, markedAt time.Duration
+	unread              int
 }
 
 func (i *Instance) addOutput(source *ebpf.Output) *output {

@@ -64,6 +64,8 @@ type requestConverter struct {
 	// advised holds the advice that was given since the last tick, by connection.
 	advised map[uint64]uint8
 	usage   usage // at the last adjustment of the sample
+	// adjustedUntil is the value of latest at that adjustment.
+	adjustedUntil time.Duration
 	// untilClock is the number of bytes until the clock is read.
 	untilClock int
 	// overdue is set when the sample must be adjusted before the next event.
@@ -113,6 +115,7 @@ func (c *requestConverter) put(raw []byte) bool {
 		return true
 	}
 	c.latest = max(c.latest, e.time())
+	c.out.readUntil = max(c.out.readUntil, c.latest)
 	if e.hasProcess() {
 		c.sampler.recordEvent(e.cgroup(), e.shift(), len(e.data()))
 	}
@@ -244,10 +247,11 @@ func (c *requestConverter) adjustSample() error {
 	used, size := c.out.Events.Backlog()
 	changed := c.sampler.adjust(load{
 		elapsed: elapsed,
+		spanned: c.latest - c.adjustedUntil,
 		budget:  100 * (now.cpu - c.usage.cpu).Seconds() / elapsed.Seconds() / float64(i.budget().CPU),
 		backlog: float64(used) / float64(size),
 	})
-	c.usage = now
+	c.usage, c.adjustedUntil = now, c.latest
 	for _, cgroup := range changed {
 		c.resampled[cgroup] = readMonotonic()
 		if shift := c.sampler.shift(cgroup); shift == 0 {

@@ -2,7 +2,10 @@
 
 package instance
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 const (
 	// sampleInterval is the time between decisions of a connectionSampler.
@@ -17,13 +20,16 @@ const (
 	bytesPerEvent = 2048
 	// A cgroup that costs fewer events a second than minSampledRate is not the cause of an overload.
 	minSampledRate = 3000
+	// Nor is a burst, until it exceeds that rate by burstEvents. An excess counts up to maxSurplus.
+	burstEvents, maxSurplus = 2 * minSampledRate, 5 * minSampledRate
 	// maxSampled is the size of the map shifts.
 	maxSampled = 4096
 )
 
 // A load describes the interval since the previous decision.
 type load struct {
-	elapsed time.Duration
+	// spanned is the time in which its events happened. It exceeds elapsed while a backlog shrinks.
+	elapsed, spanned time.Duration
 	// budget is the used share of the CPU budget, and backlog that of the ring buffer.
 	budget, backlog float64
 }
@@ -36,7 +42,9 @@ type connectionSampler struct {
 	latestCgroup uint64
 	latestCost   *cost
 	// shifts has the cgroups of which one in 1<<shift connections is reported.
-	shifts       map[uint64]uint8
+	shifts map[uint64]uint8
+	// surplus has the cgroups' recent events beyond minSampledRate.
+	surplus      map[uint64]float64
 	calm, excess time.Duration
 	backlog      float64 // at the previous decision
 }
@@ -69,7 +77,7 @@ func (s *connectionSampler) findCost(cgroup uint64) *cost {
 	c := s.costs[cgroup]
 	if c == nil {
 		if s.costs == nil {
-			s.costs, s.shifts = make(map[uint64]*cost), make(map[uint64]uint8)
+			s.costs, s.shifts, s.surplus = make(map[uint64]*cost), make(map[uint64]uint8), make(map[uint64]float64)
 		}
 		c = new(cost)
 		s.costs[cgroup] = c
@@ -83,6 +91,42 @@ func (s *connectionSampler) shift(cgroup uint64) uint8 { return s.shifts[cgroup]
 func (s *connectionSampler) adjust(l load) (changed []uint64) {
 	defer clear(s.costs)
 	s.latestCost = nil
+	changed = slices.Concat(s.releaseQuiet(max(l.elapsed, l.spanned)), s.followLoad(l))
+	slices.Sort(changed)
+	return slices.Compact(changed)
+}
+
+// releaseQuiet updates the surplus, and doubles the samples of the cgroups that have none left.
+// A node that is short of CPU may never be calm, but they are not the cause.
+func (s *connectionSampler) releaseQuiet(elapsed time.Duration) (changed []uint64) {
+	for cgroup, c := range s.costs {
+		s.surplus[cgroup] += c.events
+	}
+	for cgroup, events := range s.surplus {
+		events = min(events-minSampledRate*elapsed.Seconds(), maxSurplus)
+		switch {
+		case events > 0:
+			s.surplus[cgroup] = events
+		case s.shifts[cgroup] > 0:
+			s.grow(cgroup)
+			changed, s.surplus[cgroup] = append(changed, cgroup), burstEvents // delays the next step
+		default:
+			delete(s.surplus, cgroup)
+		}
+	}
+	return changed
+}
+
+// grow doubles the sample of a sampled cgroup.
+func (s *connectionSampler) grow(cgroup uint64) {
+	s.shifts[cgroup]--
+	if s.shifts[cgroup] == 0 {
+		delete(s.shifts, cgroup)
+	}
+}
+
+// followLoad shrinks the samples under overload, and lets them grow after it.
+func (s *connectionSampler) followLoad(l load) (changed []uint64) {
 	// A worker that was merely kept from the CPU catches up, and its backlog shrinks.
 	congested := l.backlog > 0.9 || (s.backlog > 0.25 && l.backlog >= s.backlog)
 	s.backlog = l.backlog
@@ -105,10 +149,7 @@ func (s *connectionSampler) adjust(l load) (changed []uint64) {
 	s.calm = 0
 	for cgroup := range s.shifts {
 		changed = append(changed, cgroup)
-		s.shifts[cgroup]--
-		if s.shifts[cgroup] == 0 {
-			delete(s.shifts, cgroup)
-		}
+		s.grow(cgroup)
 	}
 	return changed
 }
@@ -132,7 +173,8 @@ func (s *connectionSampler) shrink(elapsed time.Duration, share float64) (change
 		}
 		shift := s.shifts[cgroup]
 		hasRoom := shift > 0 || len(s.shifts) < maxSampled
-		if largest.events <= minSampledRate*elapsed.Seconds() || shift == maxShift || !hasRoom {
+		isBusy := largest.events > minSampledRate*elapsed.Seconds() && s.surplus[cgroup] > burstEvents
+		if !isBusy || shift == maxShift || !hasRoom {
 			break
 		}
 		s.shifts[cgroup]++

@@ -149,3 +149,41 @@ func TestSamplerSparesCheaperPods(t *testing.T) {
 		t.Errorf("the shifts are %v, want none for the cheaper pod", s.shifts)
 	}
 }
+
+// The node is starved, so its ring stays full and it is never calm.
+func TestSamplerSparesLowRates(t *testing.T) {
+	t.Parallel()
+	const quiet = 1
+	var s connectionSampler
+	offer := func(events int, spanned time.Duration) {
+		for range events >> s.shift(quiet) {
+			s.recordEvent(quiet, s.shift(quiet), 0)
+		}
+		s.adjust(load{elapsed: sampleInterval, spanned: spanned, backlog: 1})
+	}
+	// 0.4 requests a second, each with a response of megabytes.
+	for interval := range 1000 {
+		if interval%25 == 0 {
+			offer(2000, 0)
+		} else {
+			offer(0, 0)
+		}
+		if s.shift(quiet) > 0 {
+			t.Fatalf("a burst was sampled in interval %d", interval)
+		}
+	}
+	offer(25_000, 25*time.Second)
+	if s.shift(quiet) > 0 {
+		t.Fatal("a backlog of 1,000 events a second was sampled")
+	}
+	offer(100_000, 0)
+	if s.shift(quiet) == 0 {
+		t.Fatal("a million events a second were not sampled")
+	}
+	for range 100 {
+		offer(0, 0)
+	}
+	if s.shift(quiet) > 0 {
+		t.Error("the sample outlasts the load")
+	}
+}

@@ -34,6 +34,8 @@ const (
 	// Rows are sent when sendThreshold bytes are buffered or sendInterval has passed. On
 	// its way to the store and to a watch, a message costs as much as a thousand rows.
 	sendThreshold, sendInterval = 192 << 10, 80 * time.Millisecond
+	// idleInterval is how often a message goes out only to advance the watermark.
+	idleInterval = time.Second
 	// memoryLimit is the memory available to a worker, in bytes. WASM compilation
 	// needs most of it.
 	memoryLimit = 512 << 20
@@ -112,7 +114,8 @@ func (p *process) handleRequest(ctx context.Context, reading *sync.WaitGroup) er
 	if err != nil {
 		return err
 	}
-	err = header{Kind: msgReady, Counters: instance.Counters{LossUnknown: i.Counters().LossUnknown}}.write(p.host, newMessage())
+	initial := i.Counters()
+	err = header{Kind: msgReady, Counters: instance.Counters{LossUnknown: initial.LossUnknown, Watermark: initial.Watermark}}.write(p.host, newMessage())
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	reading.Go(func() {
@@ -168,7 +171,8 @@ func (p *process) bufferRows(table int, b rowset.Block) {
 }
 
 func (p *process) onFlush(counters instance.Counters) {
-	p.dirty = p.dirty || counters != p.counters
+	p.counters.Watermark = counters.Watermark
+	p.dirty = p.dirty || counters != p.counters || time.Since(p.lastSend) >= idleInterval
 	p.counters = counters
 	// No timer is needed, because the instance flushes periodically.
 	if p.dirty && (len(p.rows) >= sendThreshold || time.Since(p.lastSend) >= sendInterval) {

@@ -244,7 +244,7 @@ func (w *Worker) raiseCounters(reported instance.Counters, newRows uint64) {
 	c.Merge(ebpf.Counts{Produced: reported.Produced, Dropped: reported.Dropped, Filtered: reported.Filtered})
 	c.LossUnknown = c.LossUnknown || reported.LossUnknown
 	c.Rows += newRows
-	c.Goroutines = reported.Goroutines
+	c.Goroutines, c.Watermark = reported.Goroutines, max(c.Watermark, reported.Watermark)
 }
 
 // exitErrorLocked returns the error for a worker that exited without sending

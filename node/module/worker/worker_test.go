@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modpolicy"
@@ -111,7 +112,7 @@ func TestRowsAndCounters(t *testing.T) {
 	if err := w.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(instance.Counters{Produced: 1000, Processed: 1000, Rows: 1000}, w.Counters()); diff != "" {
+	if diff := cmp.Diff(instance.Counters{Produced: 1000, Processed: 1000, Rows: 1000}, w.Counters(), cmpopts.IgnoreFields(instance.Counters{}, "Watermark")); diff != "" {
 		t.Errorf("Counters() mismatch (-want +got):\n%s", diff)
 	}
 	for i := range uint64(1000) {

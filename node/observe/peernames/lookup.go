@@ -86,7 +86,11 @@ func (l *Lookup) appendNames(b rowset.Block) (awaited []*entry, missed bool) {
 			data = l.appendAnswer(data, row, e, at)
 			continue
 		}
-		data, missed = appendPeer(data, "", "", ""), true
+		if e != nil && e.answer != nil && e.hasOwner() {
+			data = l.appendAnswer(data, row, e, at) // unless a newer answer comes in time
+		} else {
+			data, missed = appendPeer(data, "", "", ""), true
+		}
 		if l.resolver.mayWaitLocked(e, now) {
 			awaited = append(awaited, e)
 		}

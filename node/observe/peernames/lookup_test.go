@@ -148,21 +148,26 @@ func TestSteadyRowsDoNotWait(t *testing.T) {
 	})
 }
 
-func TestNoGuessWithoutServers(t *testing.T) {
+func TestLastKnownNameWithoutServers(t *testing.T) {
 	runTest(t, func(t *testing.T, f *fixture) {
 		f.set("10.0.0.1", &nodev1.PeerOwner{Namespace: "data", Workload: "db"})
 		f.want("shop/web", 0, "10.0.0.1:80", "data/db/")
 		f.change(func() { f.err = errors.New("no server") })
-		time.Sleep(validity)
-		f.want("shop/web", 0, "10.0.0.1:80", "//")
+		for _, pause := range []time.Duration{time.Minute, 2 * namedAge} {
+			time.Sleep(pause)
+			f.want("shop/web", 0, "10.0.0.1:80", "data/db/")
+		}
 		began := time.Now()
 		f.want("shop/web", 0, "10.0.0.2:80", "//")
 		if time.Since(began) > 0 || !strings.Contains(fmt.Sprint(f.Warnings()), "no server") {
 			t.Errorf("a row waited %s for failing servers, with the warnings %q", time.Since(began), f.Warnings())
 		}
 		f.change(func() { f.err = nil })
+		f.set("10.0.0.1", &nodev1.PeerOwner{Namespace: "data", Workload: "new"})
 		time.Sleep(warningTime + time.Second)
-		f.want("shop/web", 0, "10.0.0.1:80", "data/db/")
+		f.name("shop/web", 0, "10.0.0.1:80") // asks again, without waiting for servers that have failed
+		time.Sleep(time.Second)
+		f.want("shop/web", 0, "10.0.0.1:80", "data/new/")
 		if w := f.Warnings(); w != nil {
 			t.Errorf("warnings after the outage: %q", w)
 		}

@@ -23,8 +23,9 @@ const (
 	// A new pod may send before the servers know its address, so for reportLag an address
 	// without an owner is asked for every retryAge.
 	reportLag, retryAge = 10 * time.Second, 250 * time.Millisecond
-	// idleAge is the age at which an answer is dropped.
-	idleAge = 5 * time.Second
+	// idleAge is the age at which an answer is dropped. One that names an owner is kept for
+	// namedAge, and during an outage, in case the servers cannot be asked again.
+	idleAge, namedAge = 5 * time.Second, 10 * time.Minute
 
 	// maxEntries bounds the cache and the queue.
 	maxEntries = 16384
@@ -145,8 +146,14 @@ func (r *Resolver) signal() {
 func (r *Resolver) prune() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	now := time.Now()
-	maps.DeleteFunc(r.entries, func(_ query, e *entry) bool { return !e.queued && now.Sub(e.sent) > idleAge })
+	now, hasRoom := time.Now(), len(r.entries) < maxEntries/2
+	maps.DeleteFunc(r.entries, func(_ query, e *entry) bool {
+		age := now.Sub(e.sent)
+		if hasRoom && e.hasOwner() {
+			return !e.queued && r.err == nil && age > namedAge
+		}
+		return !e.queued && age > idleAge
+	})
 }
 
 // findLocked returns the entry for an address, and queues it if its answer is missing or
@@ -161,6 +168,8 @@ func (r *Resolver) findLocked(namespace []byte, addr netip.Addr, now time.Time) 
 		r.entries[e.query] = e
 	case !e.isDue(now):
 		return e
+	case now.Sub(e.sent) > idleAge:
+		e.created = now // a new pod may have the address
 	}
 	e.queued, r.queue = true, append(r.queue, e)
 	r.signal()
@@ -187,7 +196,7 @@ func (e *entry) covers(at time.Time) bool {
 	return e != nil && e.answer != nil && at.Sub(e.sent) < validity
 }
 
-// findOwner returns the owner at a time that e covers, or nil.
+// findOwner returns the owner at a time, or nil. After e's validity, that is the last known one.
 func (e *entry) findOwner(at time.Time) *nodev1.PeerOwner {
 	for _, o := range e.answer.GetOwners() {
 		started := o.GetStartAge() == 0 || e.received.Sub(at) <= time.Duration(o.GetStartAge())

@@ -64,7 +64,7 @@ func (last *run) counters() instance.Counters {
 		counters.Filtered += current.Filtered
 		counters.LossUnknown = counters.LossUnknown || current.LossUnknown
 		counters.Rows += current.Rows
-		counters.Goroutines = current.Goroutines
+		counters.Goroutines, counters.Watermark = current.Goroutines, current.Watermark
 	}
 	return counters
 }

@@ -15,6 +15,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowproto"
+	"trivet/node/module/instance"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
 )
@@ -88,8 +89,14 @@ func (s *Service) Describe(ctx context.Context, _ *rowv1.DescribeRequest) (*rowv
 		return nil, errs.Status(err)
 	}
 	defer c.release()
-	resp := &rowv1.DescribeResponse{Time: timestamppb.Now()}
+	resp := new(rowv1.DescribeResponse)
+	var progress []instance.Counters // by table
 	for _, module := range s.cfg.Store.Modules() {
+		// The bounds must cover all rows before the watermark.
+		counters, running, _ := s.cfg.Runs.Status(rowset.ModuleOf(module))
+		if !running {
+			counters.Watermark = 0
+		}
 		// Read the bounds first, so that the columns cover all rows within them.
 		_, end, boundsErr := s.cfg.Store.Bounds(module)
 		columns, err := c.mergeSchemas(module)
@@ -106,7 +113,12 @@ func (s *Service) Describe(ctx context.Context, _ *rowv1.DescribeRequest) (*rowv
 		if c.observer != nil && table.GetError() != "" {
 			table.Error = textUnreadable
 		}
-		resp.Tables = append(resp.Tables, table)
+		resp.Tables, progress = append(resp.Tables, table), append(progress, counters)
+	}
+	// The clocks are read last, because a slow node would otherwise seem to have a wrong one.
+	resp.Time = timestamppb.Now()
+	for i, table := range resp.Tables {
+		table.Lag = durationpb.New(progress[i].Lag())
 	}
 	return resp, nil
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"trivet/client"
 	"trivet/client/rows"
@@ -167,6 +168,12 @@ func (m *Module) Report(counters instance.Counters, warnings ...string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.counters, m.warnings = counters, warnings
+}
+
+// FallBehind makes the module's rows end at the given age, from now on.
+func (m *Module) FallBehind(lag time.Duration) {
+	now := instance.Counters{Watermark: 1}.Lag() // the age of the clock's origin
+	m.Report(instance.Counters{Watermark: now - lag})
 }
 
 // Counters returns the reported counters.

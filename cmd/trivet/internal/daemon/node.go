@@ -15,7 +15,6 @@ import (
 	"trivet/internal/build"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node"
-	"trivet/node/module/worker"
 )
 
 func newNodeCmd(app *cli.App) *cobra.Command {
@@ -64,7 +63,7 @@ TRIVET_NODE_LOG_LEVEL override it. The daemon handles these signals:
 		newNodeProcessCmd("traffic", "Run the traffic process (internal)", node.RunTraffic),
 		newNodeProcessCmd("debug", "Run the debug process (internal)", node.RunDebug),
 		newNodeProcessCmd("modules", "Run the modules process (internal)", node.RunModules),
-		newNodeProcessCmd("module", "Run a module worker (internal)", worker.Run),
+		newNodeProcessCmd("module", "Run a module worker (internal)", node.RunModuleWorker),
 		newNodeProcessCmd("profiler", "Run the worker of the profiler (internal)", node.RunProfiler))
 	return cmd
 }

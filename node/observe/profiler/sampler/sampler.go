@@ -159,9 +159,6 @@ func limitResources() error {
 	if err != nil {
 		return err
 	}
-	// The modules yield to applications, but the busiest node is the one that a user waits to
-	// profile. This needs CAP_SYS_NICE, and matters only to a node that has no cgroup of its own.
-	_ = unix.Setpriority(unix.PRIO_PGRP, 0, 0)
 	limit := usage.VmData + maxMemory
 	return errors.Join(
 		unix.Setrlimit(unix.RLIMIT_DATA, &unix.Rlimit{Cur: limit, Max: limit}),

@@ -938,7 +938,10 @@ type Table struct {
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	// When the module first ran on the node, or the age limit of rows if that is later.
 	// Gaps describe the time since. It is unset if the module has never run.
-	StartTime     *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// How long before DescribeResponse.time the rows end. The running module has processed
+	// all earlier events. It is about a second unless the node is short of CPU.
+	Lag           *durationpb.Duration `protobuf:"bytes,7,opt,name=lag,proto3" json:"lag,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1011,6 +1014,13 @@ func (x *Table) GetError() string {
 func (x *Table) GetStartTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.StartTime
+	}
+	return nil
+}
+
+func (x *Table) GetLag() *durationpb.Duration {
+	if x != nil {
+		return x.Lag
 	}
 	return nil
 }
@@ -1550,7 +1560,7 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\x0fDescribeRequest\"p\n" +
 	"\x10DescribeResponse\x12,\n" +
 	"\x06tables\x18\x01 \x03(\v2\x14.trivet.row.v1.TableR\x06tables\x12.\n" +
-	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xec\x01\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x99\x02\n" +
 	"\x05Table\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12/\n" +
 	"\acolumns\x18\x02 \x03(\v2\x15.trivet.row.v1.ColumnR\acolumns\x12\x17\n" +
@@ -1558,7 +1568,8 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\x05state\x18\x04 \x01(\v2\x1a.trivet.row.v1.ModuleStateR\x05state\x12\x14\n" +
 	"\x05error\x18\x05 \x01(\tR\x05error\x129\n" +
 	"\n" +
-	"start_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\"\xa1\x02\n" +
+	"start_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12+\n" +
+	"\x03lag\x18\a \x01(\v2\x19.google.protobuf.DurationR\x03lag\"\xa1\x02\n" +
 	"\vScanRequest\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x18\n" +
 	"\acolumns\x18\x02 \x03(\tR\acolumns\x128\n" +
@@ -1649,18 +1660,19 @@ var file_trivet_row_v1_row_proto_depIdxs = []int32{
 	0,  // 10: trivet.row.v1.Table.columns:type_name -> trivet.row.v1.Column
 	5,  // 11: trivet.row.v1.Table.state:type_name -> trivet.row.v1.ModuleState
 	19, // 12: trivet.row.v1.Table.start_time:type_name -> google.protobuf.Timestamp
-	4,  // 13: trivet.row.v1.ScanRequest.conditions:type_name -> trivet.row.v1.Condition
-	13, // 14: trivet.row.v1.ScanRequest.top:type_name -> trivet.row.v1.Top
-	3,  // 15: trivet.row.v1.ScanResponse.block:type_name -> trivet.row.v1.Block
-	15, // 16: trivet.row.v1.ScanResponse.gaps:type_name -> trivet.row.v1.Gap
-	19, // 17: trivet.row.v1.Gap.start_time:type_name -> google.protobuf.Timestamp
-	19, // 18: trivet.row.v1.Gap.end_time:type_name -> google.protobuf.Timestamp
-	5,  // 19: trivet.row.v1.StatusResponse.state:type_name -> trivet.row.v1.ModuleState
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	18, // 13: trivet.row.v1.Table.lag:type_name -> google.protobuf.Duration
+	4,  // 14: trivet.row.v1.ScanRequest.conditions:type_name -> trivet.row.v1.Condition
+	13, // 15: trivet.row.v1.ScanRequest.top:type_name -> trivet.row.v1.Top
+	3,  // 16: trivet.row.v1.ScanResponse.block:type_name -> trivet.row.v1.Block
+	15, // 17: trivet.row.v1.ScanResponse.gaps:type_name -> trivet.row.v1.Gap
+	19, // 18: trivet.row.v1.Gap.start_time:type_name -> google.protobuf.Timestamp
+	19, // 19: trivet.row.v1.Gap.end_time:type_name -> google.protobuf.Timestamp
+	5,  // 20: trivet.row.v1.StatusResponse.state:type_name -> trivet.row.v1.ModuleState
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_trivet_row_v1_row_proto_init() }

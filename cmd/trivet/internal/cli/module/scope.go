@@ -25,7 +25,9 @@ func newRowReader(ctx context.Context, a *cli.App, cmd *cobra.Command, args, nod
 	if err != nil {
 		return nil, err
 	}
-	return modview.NewReader(pool, nodes, cmd.CommandPath()+" "+strings.Join(args, " ")), nil
+	r := modview.NewReader(pool, nodes, cmd.CommandPath()+" "+strings.Join(args, " "))
+	r.OnSlow = modview.NoteSlow(a.Printer().Notef)
+	return r, nil
 }
 
 // FilterFlags holds the flags that select rows by their values.

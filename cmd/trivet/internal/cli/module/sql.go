@@ -26,7 +26,8 @@ deployed module has a table; requests holds the workloads' requests. -n, -w, --s
 and --filter apply to every table.
 
 You see the rows of the workloads that you may observe. Missing periods are reported
-on standard error. The query fails if a node cannot be read, and after two minutes.`,
+on standard error. The query fails if a node cannot be read. It waits for slow nodes
+within --timeout, which defaults to two minutes.`,
 		Example: `  trivet sql 'SELECT * FROM requests ORDER BY time DESC LIMIT 10'
   trivet sql 'SELECT workload, status, count(*) FROM requests GROUP BY 1, 2' --since 10m
   trivet sql 'SELECT table_name, column_name, data_type FROM information_schema.columns'`,

@@ -150,7 +150,9 @@ func (c *command) record(ctx context.Context, out *render.Printer) (*profiling.R
 	}
 	ctx, cancel = c.app.TimeoutOr(ctx, c.duration+modview.ScanTimeout+time.Minute)
 	defer cancel()
-	return profiling.RecordProfile(ctx, modview.NewReader(pool, c.nodes, "trivet "+strings.Join(c.app.Args, " ")), &c.req)
+	reader := modview.NewReader(pool, c.nodes, "trivet "+strings.Join(c.app.Args, " "))
+	reader.OnSlow = modview.NoteSlow(out.Notef)
+	return profiling.RecordProfile(ctx, reader, &c.req)
 }
 
 // resolveWorkload turns KIND/NAME into the name of a workload, and for pod/NAME also selects the pod.

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/term"
 	"google.golang.org/grpc/codes"
 
+	"trivet/client/modview"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
@@ -131,6 +132,11 @@ func (c *command) redraw(ctx context.Context, t *terminal, p *page) (*page, erro
 		if err := retry.Sleep(ctx, updateInterval); err != nil {
 			return p, err
 		}
+		c.reader.OnSlow = modview.NoteSlow(func(format string, args ...any) {
+			waiting := *p
+			waiting.waiting = fmt.Sprintf(format, args...)
+			_ = t.draw(&waiting, c.app.Printer().Format) // the next draw reports a failure
+		})
 		next, err := c.update(ctx)
 		switch code := errs.Code(err); {
 		case err == nil:

@@ -34,6 +34,8 @@ type page struct {
 	whyEmpty string
 	// stale is the error that has kept the report from being updated.
 	stale error
+	// waiting names the node that delays the next report.
+	waiting string
 }
 
 // write prints the tables, each with at most limit rows.
@@ -65,6 +67,9 @@ func (p *page) writeNotes(out *render.Printer) {
 	modview.ReportWarnings(note, p.Warnings)
 	if text := describeUndecoded(p.Workloads); text != "" {
 		note("Warning: %s", text)
+	}
+	if p.waiting != "" {
+		note("%s", p.waiting)
 	}
 	if p.stale != nil {
 		note("Warning: these numbers are not being updated: %s", render.Cause(p.stale))

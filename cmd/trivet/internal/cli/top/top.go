@@ -70,8 +70,9 @@ type command struct {
 	query requeststats.Query
 	all   bool
 
-	pool *client.Pool
-	view *requeststats.View
+	pool   *client.Pool
+	reader *rows.Reader
+	view   *requeststats.View
 }
 
 func (c *command) run(ctx context.Context) error {
@@ -79,7 +80,9 @@ func (c *command) run(ctx context.Context) error {
 		return err
 	}
 	defer c.pool.Close()
-	c.view = requeststats.NewView(modview.NewReader(c.pool, nil, "trivet "+strings.Join(c.app.Args, " ")), c.query)
+	c.reader = modview.NewReader(c.pool, nil, "trivet "+strings.Join(c.app.Args, " "))
+	c.reader.OnSlow = modview.NoteSlow(c.app.Printer().Notef)
+	c.view = requeststats.NewView(c.reader, c.query)
 	defer c.view.Close()
 	page, err := c.update(ctx)
 	if err != nil {
