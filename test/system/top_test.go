@@ -17,15 +17,18 @@ import (
 	"os"
 	"os/exec"
 	"path"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/prometheus/procfs"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
@@ -300,4 +303,50 @@ func wantLiveTop(t *testing.T, c *harness.Cluster, line *regexp.Regexp) {
 	if cmd.ProcessState.ExitCode() != render.ExitInterrupt || !line.Match(last) {
 		t.Errorf("after Ctrl-C: %v:\n%s", err, last)
 	}
+}
+
+// TestTopShowsBacklogAsLate stops a worker, as a shortage of CPU would.
+func TestTopShowsBacklogAsLate(t *testing.T) {
+	needs.Machine(t)
+	harness.Require(t)
+	c := harness.StartServers(t)
+	c.Modules = true
+	c.AddNode(t, harness.NodeName, []byte("workloads: []\n"))
+	c.MustRun(t, "module", "deploy", "requests")
+	text, err := os.ReadFile(filepath.Join(c.Dir, harness.NodeName, "modules.pid"))
+	requireNoError(t, err)
+	procs, err := procfs.AllProcs()
+	requireNoError(t, err)
+	var modules, worker procfs.ProcStat
+	for _, p := range procs {
+		switch stat, _ := p.Stat(); strings.TrimSpace(string(text)) {
+		case strconv.Itoa(stat.PID):
+			modules = stat
+		case strconv.Itoa(stat.PPID):
+			worker = stat
+		}
+	}
+	if worker.PID == 0 {
+		t.Fatal("the node has no worker")
+	}
+	if self, _ := unix.Getpriority(unix.PRIO_PROCESS, 0); modules.Nice != 20-self {
+		t.Errorf("reads are served at nice %d", modules.Nice)
+	}
+	late := regexp.MustCompile(`data up to \d\d:\d\d:\d\d, node ` + harness.NodeName + ` is \w+ behind`)
+	await := func(want bool) {
+		for _, args := range [][]string{{"top", "-A"}, {"sql", "SELECT count(*) FROM requests"}} {
+			wait.For(t, waitTimeout, fmt.Sprint(args[0], " is late: ", want), func() error {
+				if r := c.Trivet(t, harness.OperatorContext, args...); r.Code != 0 || late.MatchString(r.Err) != want {
+					return fmt.Errorf("exit %d: %s", r.Code, r.Err)
+				}
+				return nil
+			})
+		}
+	}
+	requireNoError(t, syscall.Kill(worker.PID, syscall.SIGSTOP))
+	resume := sync.OnceFunc(func() { _ = syscall.Kill(worker.PID, syscall.SIGCONT) })
+	defer resume()
+	await(true)
+	resume()
+	await(false)
 }

@@ -468,6 +468,7 @@ func TestDeadNode(t *testing.T) {
 	f.addNode("idle")
 	f.manager.AddNode("dead", false)
 	f.manager.Change(func() {
+		f.manager.Nodes[2].Connected = false
 		f.manager.Modules = []*modulev1.Module{
 			{Name: "everywhere", Deployed: true},
 			{Name: "selected", Deployed: true, Selector: map[string]string{"zone": "a"}, Instances: []*modulev1.Instance{{Node: "a"}}},
