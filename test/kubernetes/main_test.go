@@ -71,6 +71,9 @@ func setup(t *testing.T) {
 	must(t, shared.err) // another test may just have failed to install
 	t.Cleanup(func() { logPodsOnFailure(t, kubetest.Namespace) })
 	if !shared.installed {
+		if kubectl(t, "get", "namespace", kubetest.Namespace, "--ignore-not-found") == "" {
+			runAsRoot(t, loadQuickStart(t, "namespace"))
+		}
 		command := append(strings.Fields(loadInstallCommand(t)), "--values", "test/kubernetes/testdata/values.yaml")
 		shared.err = cluster.InstallWith(t.Context(), harness.Binary(t), command)
 		must(t, shared.err)

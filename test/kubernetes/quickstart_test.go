@@ -55,12 +55,14 @@ func (u *user) runBlock(t *testing.T, b doctest.Block) *doctest.Session {
 	return s
 }
 
-// grantAccess runs as root, because other users may be unable to execute kubectl.
-func grantAccess(t *testing.T) {
+func grantAccess(t *testing.T) { runAsRoot(t, loadQuickStart(t, "grant")) }
+
+// runAsRoot runs a block with kubectl, which other users may be unable to execute.
+func runAsRoot(t *testing.T, b doctest.Block) {
 	doctest.NewSession(func(args ...string) harness.Command {
 		cmd := cluster.Command(t.Context(), kubetest.Laptop, args...)
 		return harness.Command{Name: args[0], Path: cmd.Path, Args: cmd.Args[1:]}
-	}).Run(t, loadQuickStart(t, "grant"))
+	}).Run(t, b)
 }
 
 // debugRequest finds and catches a failing request, and replays it to alice's build.

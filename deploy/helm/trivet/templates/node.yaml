@@ -78,6 +78,7 @@ spec:
             seLinuxOptions: {type: spc_t}
             capabilities:
               drop: [ALL]
+              # SYS_ADMIN includes BPF, which kind's nodes lack under Docker 20.10.
               add:
                 - SYS_ADMIN # enter network namespaces, load eBPF programs, mount tracefs
                 - NET_ADMIN # redirect connections
@@ -89,7 +90,6 @@ spec:
                 - SETUID # run module workers as an unprivileged user
                 - SETGID
                 - KILL # stop them
-                - BPF # let them read their maps before Linux 5.19
                 - LEASE # remove uprobes before another user's program is overwritten
                 - SYSLOG # resolve kernel addresses in stack traces
                 {{- end }}
