@@ -13,6 +13,7 @@ import (
 	"trivet/cluster/doctor"
 	"trivet/cluster/kubernetes/feed"
 	"trivet/cluster/kubernetes/inventory"
+	"trivet/cluster/kubernetes/rollout"
 )
 
 // wireCatalog selects the source of workloads: the Kubernetes API or the nodes' reports.
@@ -38,6 +39,9 @@ func (s *Server) wireCatalog(svc *services) error {
 	egress := newPodEgressSetter(s.engine, s.replica.IsLeader)
 	s.tasks = append(s.tasks, func(ctx context.Context) { egress.Run(ctx, svc.feeds, s.cfg.Kubernetes.Namespace) })
 	s.health.Add(egress.Check)
+	s.tasks = append(s.tasks, func(ctx context.Context) {
+		rollout.Run(ctx, s.cfg.Kubernetes.Client, svc.feeds, s.cfg.Kubernetes.Namespace, s.replica.IsLeader, s.log.With("component", "rollout"))
+	})
 	svc.placement = &doctor.Kubernetes{Namespace: s.cfg.Kubernetes.Namespace, ListNodes: inv.ListNodes}
 	return nil
 }

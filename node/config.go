@@ -109,6 +109,11 @@ func LoadConfig(path string) (*Config, error) {
 		return nil, err
 	}
 	if c.Containerd != nil {
+		if c.ownPod() != "" {
+			if err := containerd.CheckRuntime(os.Getpid()); err != nil {
+				return nil, err
+			}
+		}
 		// The socket's path differs between Docker Engine, Docker Desktop and other runtimes.
 		useOwnRuntime := c.Containerd.Address == "" && containerd.HasStarted(os.Getpid())
 		if c.ownPod() != "" || useOwnRuntime {

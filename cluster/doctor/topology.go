@@ -78,7 +78,7 @@ func (f *facts) checkCoverage(out *findings) {
 	})
 	for _, name := range missing {
 		out.about("node", name).add("installed", warning,
-			"unless the node is new, see `kubectl -n "+f.namespace+" describe daemonset "+NodeDaemonSet+"` and the logs of its pods",
+			"unless the node is new, see `kubectl -n "+f.namespace+" describe daemonset "+NodeDaemonSet+"` and the logs of its pods; if it was full, run `helm upgrade` again",
 			"trivet does not run on this Kubernetes node, so its pods cannot be intercepted")
 	}
 	all := out.about("node", "*")
@@ -88,6 +88,6 @@ func (f *facts) checkCoverage(out *findings) {
 		all.add("installed", warning, "correct node.nodeSelector or node.tolerations in the chart's values",
 			"trivet is set to run on none of the %d Kubernetes nodes", f.unselectedNodes)
 	default:
-		all.add("installed", skipped, "", "node.nodeSelector or node.tolerations leaves out %d Kubernetes nodes", f.unselectedNodes)
+		all.add("installed", skipped, "", "the chart leaves out %d Kubernetes nodes", f.unselectedNodes)
 	}
 }

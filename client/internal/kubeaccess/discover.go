@@ -92,11 +92,24 @@ func (c *Cluster) readInstallation(ctx context.Context, namespace string) (*Inst
 		return nil, errs.New(codes.NotFound, ReasonNotInstalled, "trivet is not running in namespace %s of %s", namespace, c).
 			WithHint("omit --manager-namespace to find the installation")
 	case apierrors.IsNotFound(err), err == nil && (len(in.Servers) == 0 || in.CA == ""):
-		return nil, notReady(namespace, "the servers have not published the ConfigMap "+kube.ClusterConfigMap)
+		return nil, c.explainUnpublished(ctx, namespace)
 	case err != nil:
 		return nil, err
 	}
 	return in, nil
+}
+
+// explainUnpublished says why no server has started, as far as the user may see that.
+func (c *Cluster) explainUnpublished(ctx context.Context, namespace string) error {
+	var pod corev1.Pod
+	_ = c.client.Load().Get(ctx, kube.Pods, namespace, "traffic-manager-0", &pod) // only administrators may
+	for _, condition := range pod.Status.Conditions {
+		if condition.Reason == corev1.PodReasonUnschedulable {
+			return errs.Errorf(codes.Unavailable, "no trivet server is ready: pod %s is Pending: %s", pod.Name, condition.Message).
+				WithHint("the servers need room and storage; check with `kubectl -n %s get pods,pvc,storageclass`, and see docs/guides/install.md", namespace)
+		}
+	}
+	return notReady(namespace, "the servers have not published the ConfigMap "+kube.ClusterConfigMap)
 }
 
 // String describes the cluster for messages.

@@ -52,7 +52,7 @@ func (o *object) setController(from runtime.Object) {
 	case *appsv1.DaemonSet:
 		template, o.desired = &c.Spec.Template, c.Status.DesiredNumberScheduled
 		settled = c.Status.ObservedGeneration >= c.Generation && c.Status.NumberAvailable >= o.desired
-		o.placement = &placement{flatten(template.Spec.NodeSelector), template.Spec.Tolerations}
+		o.placement = &placement{flatten(template.Spec.NodeSelector), template.Spec.Tolerations, template.Spec.Affinity}
 	case *batchv1.Job:
 		template, o.desired, settled = &c.Spec.Template, c.Status.Active, true
 		failed = slices.ContainsFunc(c.Status.Conditions, func(c batchv1.JobCondition) bool {

@@ -4,6 +4,7 @@ package inventory
 
 import (
 	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/klog/v2"
@@ -15,15 +16,32 @@ import (
 type placement struct {
 	selector    []string // like object.labels
 	tolerations []corev1.Toleration
+	affinity    *corev1.Affinity
 }
 
 // admits reports whether the pods are meant to run on node. Kubernetes lets a DaemonSet
 // tolerate more, but only taints of nodes that are in trouble.
 func (p *placement) admits(node *object) bool {
 	lacksLabel := slices.ContainsFunc(p.selector, func(label string) bool { return !slices.Contains(node.nodeLabels, label) })
-	return !lacksLabel && !slices.ContainsFunc(node.taints, func(taint corev1.Taint) bool {
+	return !lacksLabel && p.matchesAffinity(node) && !slices.ContainsFunc(node.taints, func(taint corev1.Taint) bool {
 		return taint.Effect != corev1.TaintEffectPreferNoSchedule && !slices.ContainsFunc(p.tolerations, func(t corev1.Toleration) bool {
 			return t.ToleratesTaint(klog.Logger{}, &taint, true)
+		})
+	})
+}
+
+// matchesAffinity considers only labels. The chart leaves out by name the nodes that need a repair.
+func (p *placement) matchesAffinity(node *object) bool {
+	if p.affinity == nil || p.affinity.NodeAffinity == nil || p.affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution == nil {
+		return true
+	}
+	return slices.ContainsFunc(p.affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms, func(term corev1.NodeSelectorTerm) bool {
+		return !slices.ContainsFunc(term.MatchExpressions, func(r corev1.NodeSelectorRequirement) bool {
+			found := slices.ContainsFunc(node.nodeLabels, func(label string) bool {
+				key, value, _ := strings.Cut(label, "=")
+				return key == r.Key && (len(r.Values) == 0 || slices.Contains(r.Values, value))
+			})
+			return found == (r.Operator == corev1.NodeSelectorOpNotIn || r.Operator == corev1.NodeSelectorOpDoesNotExist)
 		})
 	})
 }

@@ -541,4 +541,8 @@ func TestListNodes(t *testing.T) {
 	fx.expect("with a selector", list(), "[gpu plain spot] 1")
 	fx.put("DaemonSet", "agent", "", "spec: {template: {spec: {nodeSelector: {os: linux}}}}")
 	fx.expect("without tolerations", list(), "[plain spot] 2")
+	fx.put("Node", "virtual", "labels: {os: linux, type: virtual}", "")
+	fx.put("DaemonSet", "agent", "", `spec: {template: {spec: {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [
+		{matchExpressions: [{key: os, operator: In, values: [linux]}, {key: type, operator: NotIn, values: [virtual]}]}]}}}}}}`)
+	fx.expect("with an affinity", list(), "[plain spot] 3")
 }

@@ -3,6 +3,8 @@ image:
   repository: trivet
   # The image tag. Defaults to the chart's appVersion.
   tag: ""
+  # Pins the image, as in sha256:0123...
+  digest: ""
   # Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
 # Secrets for a private registry, such as [{name: registry-credentials}].
@@ -14,6 +16,13 @@ clusterName: kubernetes
 # the verb connect may reach. Leave out the nodes, whose NodePorts lead to every namespace.
 podEgress: []
 
+# The default of fullnameOverride.
+nameOverride: ""
+# Replaces "trivet" in the names of the PriorityClass and the monitoring objects. The other
+# names and the selectors are fixed, because clients find the installation by them.
+fullnameOverride: ""
+# Labels for all objects.
+commonLabels: {}
 # Annotations for all pods.
 podAnnotations: {}
 # Labels for all pods.
@@ -28,8 +37,8 @@ log:
 server:
   # The number of servers, 3 or 1. It cannot change after the installation.
   replicas: 3
-  # Keeps two of three servers running while nodes are drained. A node that has two
-  # servers on local volumes then cannot be drained.
+  # Keeps two of three servers running while nodes are drained. It is left out if Helm
+  # sees fewer than three nodes for the servers.
   disruptionBudget: true
   # Scales the Raft timeouts, from 1 to 10. The default tolerates shared CPUs and
   # network volumes. Failover after a crash does not wait for these timeouts.
@@ -50,7 +59,7 @@ server:
     className: ""
   # The resources of each server. A CPU limit would delay heartbeats.
   resources:
-    requests: {cpu: 100m, memory: 128Mi}
+    requests: {cpu: 30m, memory: 64Mi}
     limits: {memory: 2Gi}
   # Keeps the servers on different nodes.
   # "required" needs three nodes. "preferred" also fits smaller clusters.
@@ -61,6 +70,19 @@ server:
   tolerations: []
   # The PriorityClass of the servers.
   priorityClassName: ""
+  # The affinity of the servers. Rules of podAntiAffinity replace those of the same kind from antiAffinity.
+  affinity: {}
+  # How the servers are spread, in addition to antiAffinity.
+  topologySpreadConstraints: []
+  # More environment variables for the servers.
+  extraEnv: []
+  # More volumes for the servers.
+  extraVolumes: []
+  # Where those volumes are mounted.
+  extraVolumeMounts: []
+  serviceAccount:
+    # Annotations for the ServiceAccount of the servers.
+    annotations: {}
 
 node:
   # The host's containerd socket. Defaults to that of the containerd that runs the node pod.
@@ -73,9 +95,10 @@ node:
   # The number or percentage of nodes that are upgraded at a time.
   maxSurge: 10%
   # The resources of each node pod, including its modules. On a busy node, the CPU request
-  # is all that intercepted connections get. A CPU limit would stall them.
+  # is all that intercepted connections get. A CPU limit would stall them. On nodes where
+  # Helm sees less room, the pod requests nothing.
   resources:
-    requests: {cpu: 250m, memory: 128Mi}
+    requests: {cpu: 40m, memory: 256Mi}
     limits: {memory: 2Gi}
   # The labels of the nodes that run trivet. Only their pods can be intercepted.
   nodeSelector: {kubernetes.io/os: linux}
@@ -84,6 +107,17 @@ node:
   # The PriorityClass of the node pods. Defaults to a class that the chart creates,
   # which ranks above ordinary workloads but never preempts them.
   priorityClassName: ""
+  # The affinity of the node pods. Nodes that cannot run trivet are left out in any case.
+  affinity: {}
+  # More environment variables for the node pods.
+  extraEnv: []
+  # More volumes for the node pods.
+  extraVolumes: []
+  # Where those volumes are mounted.
+  extraVolumeMounts: []
+  serviceAccount:
+    # Annotations for the ServiceAccount of the node pods.
+    annotations: {}
 
 login:
   # Groups that may log in without an RBAC rule of trivet, because a webhook

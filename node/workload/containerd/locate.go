@@ -7,7 +7,9 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/pkg/namespaces"
@@ -49,44 +51,69 @@ func FindSocket(root string) string {
 // the host's PID namespace, reaches the host's socket. If socket is empty, it is that of the
 // containerd that started the container. The path is valid for as long as the container runs.
 func LocateFromContainer(pid int, socket string) (string, error) {
-	shim, announced, err := findShim(pid)
+	s, err := findShim(pid)
 	if err != nil {
 		return "", fmt.Errorf("find the container's runtime: %w", err)
 	}
-	root := fmt.Sprintf("/proc/%d/root", shim)
+	root := fmt.Sprintf("/proc/%d/root", s.pid)
 	// The kernel would resolve a link such as /var/run against the container's root.
-	return fs.RootPath(root, cmp.Or(socket, announced, FindSocket(root), DefaultAddress))
+	return fs.RootPath(root, cmp.Or(socket, s.socket, FindSocket(root), DefaultAddress))
 }
 
 // HasStarted reports whether process pid runs in a container of containerd, such as one of
 // Docker, with the host's PID namespace.
 func HasStarted(pid int) bool {
-	_, socket, err := findShim(pid)
-	return err == nil && socket != ""
+	s, err := findShim(pid)
+	return err == nil && s.socket != ""
 }
 
-// findShim returns the ancestor of pid that containerd started, and the socket that it was
-// given. Under another runtime, it returns the first process and no socket.
-func findShim(pid int) (shim int, socket string, err error) {
+// CheckRuntime returns an error if process pid, in a pod with the host's PID namespace, was
+// started by CRI-O or Docker.
+func CheckRuntime(pid int) error {
+	s, err := findShim(pid)
+	if err != nil || s.otherRuntime == "" {
+		return err
+	}
+	return errs.Errorf(codes.FailedPrecondition, "this node runs its pods with %s, and trivet works only with containerd", s.otherRuntime).
+		WithHint("select only nodes with containerd in the chart's value node.nodeSelector")
+}
+
+// A shim is the process with which a runtime watches over a container.
+type shim struct {
+	pid          int
+	socket       string // of containerd, or empty
+	otherRuntime string // "Docker", "CRI-O" or empty
+}
+
+// findShim returns the shim among the ancestors of pid. Unless containerd has started
+// one, it stands for the first process.
+func findShim(pid int) (shim, error) {
 	for pid > 1 {
 		proc, err := procfs.NewProc(pid)
 		if err != nil {
-			return 0, "", err
+			return shim{}, err
 		}
 		args, err := proc.CmdLine()
 		if err != nil {
-			return 0, "", err
+			return shim{}, err
+		}
+		if len(args) > 0 && strings.HasPrefix(filepath.Base(args[0]), "conmon") {
+			return shim{pid: 1, otherRuntime: "CRI-O"}, nil
 		}
 		if i := slices.Index(args, "-address"); i > 0 && i+1 < len(args) && slices.Contains(args, "-namespace") {
-			return pid, args[i+1], nil
+			s := shim{pid: pid, socket: args[i+1]}
+			if slices.Contains(args, dockerNamespace) {
+				s.otherRuntime = "Docker"
+			}
+			return s, nil
 		}
 		stat, err := proc.Stat()
 		if err != nil {
-			return 0, "", err
+			return shim{}, err
 		}
 		pid = stat.PPID
 	}
-	return 1, "", nil
+	return shim{pid: 1}, nil
 }
 
 // CheckOwnPod returns an error unless the daemon behind c runs the Kubernetes pod with the

@@ -1,10 +1,13 @@
 {{/* Object names are fixed: a cluster has one installation, and clients look it up by name. */}}
 
+{{/* Names the few objects that nothing looks up. */}}
+{{- define "trivet.fullname" -}}
+{{ .Values.fullnameOverride | default .Values.nameOverride | default "trivet" }}
+{{- end }}
+
 {{- define "trivet.labels" -}}
-app.kubernetes.io/name: trivet
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- $own := dict "app.kubernetes.io/name" "trivet" "app.kubernetes.io/instance" .Release.Name "app.kubernetes.io/version" .Chart.AppVersion "app.kubernetes.io/managed-by" .Release.Service }}
+{{- merge $own .Values.commonLabels | toYaml }}
 {{- end }}
 
 {{/* Selects the pods of a component, "server" or "node". */}}
@@ -16,6 +19,45 @@ app.kubernetes.io/component: {{ . }}
 {{- define "trivet.image" -}}
 {{- /* toJson keeps a numeric tag out of exponent notation. */ -}}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion | toJson | trimAll "\"" }}
+{{- with .Values.image.digest }}@{{ . }}{{ end }}
+{{- end }}
+
+{{/* Leaves out other architectures, Fargate and virtual nodes. */}}
+{{- define "trivet.supportedNodes" -}}
+- {key: kubernetes.io/os, operator: In, values: [linux]}
+- {key: kubernetes.io/arch, operator: In, values: [amd64, arm64]}
+- {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+- {key: type, operator: NotIn, values: [virtual-kubelet]}
+{{- end }}
+
+{{/*
+Narrows .affinity to the supported nodes, without those named in .except, and to those named in .only
+if there are any. Kubernetes needs one term to match, and every requirement in that term.
+*/}}
+{{- define "trivet.affinity" -}}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- $affinity := deepCopy (.affinity | default dict) }}
+{{- $terms := list }}
+{{- range $term := dig "nodeAffinity" $required "nodeSelectorTerms" (list dict) $affinity }}
+  {{- $expressions := concat ($term.matchExpressions | default list) (include "trivet.supportedNodes" $ | fromYamlArray) }}
+  {{- range $only := $.only | default (list "") }}
+    {{- $fields := $term.matchFields | default list }}
+    {{- range $.except }}
+      {{- $fields = append $fields (dict "key" "metadata.name" "operator" "NotIn" "values" (list .)) }}
+    {{- end }}
+    {{- with $only }}
+      {{- $fields = append $fields (dict "key" "metadata.name" "operator" "In" "values" (list .)) }}
+    {{- end }}
+    {{- $terms = append $terms (dict "matchExpressions" $expressions) }}
+    {{- with $fields }}{{ $_ := set (last $terms) "matchFields" . }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- mergeOverwrite $affinity (dict "nodeAffinity" (dict $required (dict "nodeSelectorTerms" $terms))) | toJson }}
+{{- end }}
+
+{{/* Continues a list with the items of a value. */}}
+{{- define "trivet.items" -}}
+{{- with . }}{{ toYaml . }}{{ end }}
 {{- end }}
 
 {{/*
@@ -60,17 +102,21 @@ downwardAPI:
     {{- end }}
 {{- end }}
 
-{{/* The startup probe allows ten minutes to obtain credentials and load the state. The readiness probe comes last, so that a caller can add to it. */}}
+{{/*
+A restart only adds load to a starved node, so one answer in ten minutes keeps a container alive, and it
+has half an hour to start. The readiness probe comes last, so that a caller can add to it.
+*/}}
 {{- define "trivet.probes" -}}
 startupProbe:
   httpGet: {path: /livez, port: admin}
   periodSeconds: 1
-  timeoutSeconds: 5
-  failureThreshold: 600
+  timeoutSeconds: 60
+  failureThreshold: 1800
 livenessProbe:
   httpGet: {path: /livez, port: admin}
-  timeoutSeconds: 5
-  failureThreshold: 6
+  periodSeconds: 60
+  timeoutSeconds: 60
+  failureThreshold: 10
 readinessProbe:
   httpGet: {path: /readyz, port: admin}
   periodSeconds: 2

@@ -2,13 +2,10 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: trivet
+  name: {{ include "trivet.fullname" $ }}
   namespace: {{ $.Release.Namespace | quote }}
   labels:
-    {{- include "trivet.labels" $ | nindent 4 }}
-    {{- with .Values.metrics.podMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- merge (dict) .Values.metrics.podMonitor.labels (include "trivet.labels" $ | fromYaml) | toYaml | nindent 4 }}
 spec:
   selector:
     matchLabels:
@@ -40,7 +37,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: trivet
+  name: {{ include "trivet.fullname" $ }}
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- merge (dict) .labels (include "trivet.labels" $ | fromYaml) | toYaml | nindent 4 }}
@@ -54,7 +51,7 @@ spec:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: trivet-dashboard
+  name: {{ include "trivet.fullname" $ }}-dashboard
   namespace: {{ .namespace | default $.Release.Namespace | quote }}
   labels:
     {{- merge (dict) .labels (include "trivet.labels" $ | fromYaml) | toYaml | nindent 4 }}

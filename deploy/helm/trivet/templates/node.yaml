@@ -1,3 +1,18 @@
+{{- include "trivet.survey" . }}
+{{- include "trivet.checkPodSecurity" . }}
+{{- $priorityClass := printf "%s-node" (include "trivet.fullname" .) }}
+{{- /*
+Helm waits for a pod on every node whose taints the DaemonSet tolerates, and a toleration cannot have
+exceptions. So while a node is down, the other taints are listed. It gets its pod when it returns.
+*/}}
+{{- $tolerations := .Values.node.tolerations }}
+{{- $all := dict "operator" "Exists" }}
+{{- if and .cluster.down (has $all $tolerations) }}
+  {{- $tolerations = append (without $tolerations $all) (dict "operator" "Exists" "effect" "NoExecute") }}
+  {{- range sortAlpha .cluster.taints }}
+    {{- $tolerations = append $tolerations (dict "key" . "operator" "Exists") }}
+  {{- end }}
+{{- end }}
 # The account has no permissions. Its tokens only prove a node's name to the servers.
 apiVersion: v1
 kind: ServiceAccount
@@ -6,24 +21,38 @@ metadata:
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "trivet.labels" $ | nindent 4 }}
+  {{- with .Values.node.serviceAccount.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 automountServiceAccountToken: false
 {{- if not .Values.node.priorityClassName }}
 ---
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
-  name: trivet-node
+  name: {{ $priorityClass }}
   labels:
     {{- include "trivet.labels" $ | nindent 4 }}
 description: Keeps trivet's node pods from being evicted before the workloads whose connections they carry.
 value: 1000000
 preemptionPolicy: Never
 {{- end }}
+{{- /* A second DaemonSet, without requests, serves the nodes that have nothing left to request. */}}
+{{- range $packed := ternary (list false) (list false true) (empty .cluster.packed) }}
+{{- with $ }}
+{{- $placement := dict "affinity" .Values.node.affinity "except" (concat .cluster.otherRuntime .cluster.full .cluster.packed) }}
+{{- $resources := .Values.node.resources }}
+{{- $metadata := include "trivet.podMetadata" (list . "node" "7411") | fromYaml }}
+{{- if $packed }}
+  {{- $placement = dict "affinity" .Values.node.affinity "only" .cluster.packed }}
+  {{- $resources = set (deepCopy ($resources | default dict)) "requests" (dict "cpu" "0" "memory" "0") }}
+  {{- $_ := set $metadata.labels "trivet.dev/packed" "true" }}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: trivet-node
+  name: trivet-node{{ if $packed }}-packed{{ end }}
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "trivet.labels" $ | nindent 4 }}
@@ -31,13 +60,17 @@ spec:
   selector:
     matchLabels:
       {{- include "trivet.selector" "node" | nindent 6 }}
+      {{- if $packed }}
+      trivet.dev/packed: "true"
+      {{- end }}
   # The new pod takes over from the old one before it reports ready.
+  # Where both do not fit, the servers delete the old one first.
   updateStrategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: {{ toJson .Values.node.maxSurge }}, maxUnavailable: 0}
   template:
     metadata:
-      {{- include "trivet.podMetadata" (list . "node" "7411") | nindent 6 }}
+      {{- toYaml $metadata | nindent 6 }}
     spec:
       serviceAccountName: trivet-node
       # Handing over and cleaning up take time too.
@@ -47,8 +80,9 @@ spec:
       hostPID: true
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.node.nodeSelector }}
-      tolerations: {{ toJson .Values.node.tolerations }}
-      priorityClassName: {{ .Values.node.priorityClassName | default "trivet-node" | quote }}
+      tolerations: {{ toJson $tolerations }}
+      affinity: {{ include "trivet.affinity" $placement }}
+      priorityClassName: {{ .Values.node.priorityClassName | default $priorityClass | quote }}
       containers:
         - name: node
           image: {{ include "trivet.image" . | quote }}
@@ -59,6 +93,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: TRIVET_NODE_INSTANCE
               valueFrom: {fieldRef: {fieldPath: metadata.uid}}
+            {{- include "trivet.items" .Values.node.extraEnv | nindent 12 }}
           ports:
             - {name: direct, containerPort: 7410}
             - {name: admin, containerPort: 7411}
@@ -66,7 +101,7 @@ spec:
             # During an upgrade, Kubernetes deletes an unready pod without waiting for its successor.
             # The servers restart at the same time, so this allows two minutes without them.
             failureThreshold: 60
-          resources: {{ toJson .Values.node.resources }}
+          resources: {{ toJson $resources }}
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             runAsUser: 0
@@ -107,7 +142,9 @@ spec:
             {{- if .Values.modules.postgres.caSecret }}
             - {name: postgres-ca, mountPath: /etc/trivet-postgres-ca, readOnly: true}
             {{- end }}
+            {{- include "trivet.items" .Values.node.extraVolumeMounts | nindent 12 }}
       volumes:
+        {{- include "trivet.items" .Values.node.extraVolumes | nindent 8 }}
         {{- with .Values.modules.postgres.secret }}
         # A missing Secret appears in "trivet module status" and does not stop the node.
         - name: postgres
@@ -145,3 +182,5 @@ spec:
           hostPath: {path: /sys/fs/cgroup, type: Directory}
         - name: pod-logs
           hostPath: {path: /var/log/pods, type: Directory}
+{{- end }}
+{{- end }}

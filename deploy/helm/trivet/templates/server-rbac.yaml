@@ -5,6 +5,9 @@ metadata:
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "trivet.labels" $ | nindent 4 }}
+  {{- with .Values.server.serviceAccount.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -107,6 +110,10 @@ rules:
     resources: [roles]
     resourceNames: [trivet-login]
     verbs: [bind]
+  # An old node pod whose successor does not fit beside it.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [delete]
   # The owner of the ConfigMap.
   - apiGroups: [""]
     resources: [serviceaccounts]

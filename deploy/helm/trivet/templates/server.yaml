@@ -3,6 +3,18 @@
 {{- if and $installed (ne $installed (toString $replicas)) }}
 {{- fail (printf "server.replicas must stay %s; see \"Small clusters\" in docs/guides/install.md" $installed) }}
 {{- end }}
+{{- include "trivet.survey" . }}
+{{- if .cluster.visible }}
+{{- include "trivet.checkStorage" . }}
+{{- end }}
+{{- $servers := dict "matchLabels" (include "trivet.selector" "server" | fromYaml) }}
+{{- $byNode := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $servers }}
+{{- $byZone := dict "topologyKey" "topology.kubernetes.io/zone" "labelSelector" $servers }}
+{{- $apart := dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $byNode) (dict "weight" 100 "podAffinityTerm" $byZone)) }}
+{{- if eq .Values.server.antiAffinity "required" }}
+{{- $_ := set $apart "requiredDuringSchedulingIgnoredDuringExecution" (list $byNode) }}
+{{- end }}
+{{- $affinity := merge (deepCopy .Values.server.affinity) (dict "podAntiAffinity" $apart) }}
 # Stock Telepresence clients expect the name traffic-manager.
 apiVersion: apps/v1
 kind: StatefulSet
@@ -33,24 +45,10 @@ spec:
       {{- with .Values.server.priorityClassName }}
       priorityClassName: {{ quote . }}
       {{- end }}
-      affinity:
-        podAntiAffinity:
-          {{- if eq .Values.server.antiAffinity "required" }}
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  {{- include "trivet.selector" "server" | nindent 18 }}
-          {{- end }}
-          preferredDuringSchedulingIgnoredDuringExecution:
-            {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: {{ . }}
-                labelSelector:
-                  matchLabels:
-                    {{- include "trivet.selector" "server" | nindent 20 }}
-            {{- end }}
+      affinity: {{ include "trivet.affinity" (dict "affinity" $affinity) }}
+      {{- with .Values.server.topologySpreadConstraints }}
+      topologySpreadConstraints: {{ toJson . }}
+      {{- end }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -70,6 +68,7 @@ spec:
               value: $(TRIVET_SERVER_NAME){{ include "trivet.addressSuffix" . }}
             - name: TRIVET_SERVER_KUBERNETES_POD_ADDRESS
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            {{- include "trivet.items" .Values.server.extraEnv | nindent 12 }}
           ports:
             - {name: main, containerPort: 7400}
             - {name: admin, containerPort: 7401}
@@ -89,7 +88,9 @@ spec:
             {{- if .Values.tricorder.postgres.caSecret }}
             - {name: postgres-ca, mountPath: /etc/trivet-postgres-ca, readOnly: true}
             {{- end }}
+            {{- include "trivet.items" .Values.server.extraVolumeMounts | nindent 12 }}
       volumes:
+        {{- include "trivet.items" .Values.server.extraVolumes | nindent 8 }}
         {{- with .Values.tricorder.postgres.secret }}
         # A missing Secret fails the rollouts to stock agents and does not stop the server.
         - name: postgres
@@ -116,7 +117,9 @@ spec:
           requests:
             storage: {{ .Values.server.storage.size }}
   {{- end }}
-{{- if and .Values.server.disruptionBudget (gt $replicas 1) }}
+{{- /* With fewer nodes, one has the quorum, and a budget would block its drain forever. */}}
+{{- $redundant := or (not .cluster.visible) (ge (int .cluster.serverNodes) $replicas) }}
+{{- if and .Values.server.disruptionBudget (gt $replicas 1) $redundant }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -127,6 +130,7 @@ metadata:
     {{- include "trivet.labels" $ | nindent 4 }}
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       {{- include "trivet.selector" "server" | nindent 6 }}

@@ -1,10 +1,11 @@
 {{- /* The roles that docs/guides/access.md describes. */ -}}
+{{- $labels := merge (dict "app.kubernetes.io/name" "trivet") .Values.commonLabels | toJson -}}
 # Bind this role in each namespace that a developer works in.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: trivet-developer
-  labels: {app.kubernetes.io/name: trivet}
+  labels: {{ $labels }}
 rules:
   - apiGroups: [trivet.dev]
     resources: [workloads]
@@ -15,7 +16,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: trivet-connect
-  labels: {app.kubernetes.io/name: trivet}
+  labels: {{ $labels }}
 rules:
   - apiGroups: [trivet.dev]
     resources: [workloads]
@@ -27,7 +28,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: trivet-{{ . }}
-  labels: {app.kubernetes.io/name: trivet}
+  labels: {{ $labels }}
 rules:
   - apiGroups: [trivet.dev]
     resources: [roles]
@@ -40,7 +41,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: trivet-login
-  labels: {app.kubernetes.io/name: trivet}
+  labels: {{ $labels }}
   annotations:
     trivet.dev/namespace: {{ .Release.Namespace | quote }}
 rules:
@@ -66,7 +67,7 @@ kind: Role
 metadata:
   name: trivet-login
   namespace: {{ .Release.Namespace | quote }}
-  labels: {app.kubernetes.io/name: trivet}
+  labels: {{ $labels }}
 rules:
   - apiGroups: [""]
     resources: [configmaps]
@@ -107,7 +108,7 @@ metadata:
   {{- if eq $kind "Role" }}
   namespace: {{ $.Release.Namespace | quote }}
   {{- end }}
-  labels: {app.kubernetes.io/name: trivet}
+  labels: {{ $labels }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: trivet-login}
 {{- with $.Values.login.groups }}
 ---
@@ -118,7 +119,7 @@ metadata:
   {{- if eq $kind "Role" }}
   namespace: {{ $.Release.Namespace | quote }}
   {{- end }}
-  labels: {app.kubernetes.io/name: trivet}
+  labels: {{ $labels }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: trivet-login}
 subjects:
   {{- range . }}

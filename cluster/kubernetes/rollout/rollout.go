@@ -1,0 +1,138 @@
+//go:build linux
+
+package rollout
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/types"
+
+	"trivet/cluster/kubernetes/feed"
+	"trivet/internal/kube"
+	"trivet/internal/retry"
+)
+
+const checkInterval, deleteTimeout = 2 * time.Second, 30 * time.Second
+
+// A pod is one of trivet's servers or node pods that is not terminating.
+type pod struct {
+	name, image, revision           string
+	node                            string // where a node pod runs or should run; empty for a server
+	ready, restarted, unschedulable bool
+}
+
+// Run makes room for the new node pods in trivet's namespace until ctx is done.
+func Run(ctx context.Context, client *kube.Client, feeds *feed.Client, namespace string, isLeader func() bool, log *slog.Logger) {
+	var (
+		mu   sync.Mutex
+		pods = map[string]*pod{}
+		wg   sync.WaitGroup
+	)
+	defer wg.Wait()
+	watch := feed.Feed[pod]{
+		Resource: kube.Pods, Namespace: namespace, Trim: trim,
+		Update: func(name types.NamespacedName, p *pod) {
+			mu.Lock()
+			defer mu.Unlock()
+			delete(pods, name.Name)
+			if p != nil {
+				pods[p.name] = p
+			}
+		},
+		Replace: func(all []*pod) {
+			mu.Lock()
+			defer mu.Unlock()
+			clear(pods)
+			for _, p := range all {
+				pods[p.name] = p
+			}
+		},
+	}
+	wg.Go(func() { watch.Run(ctx, feeds) })
+	for retry.Sleep(ctx, checkInterval) == nil {
+		if !isLeader() {
+			continue
+		}
+		mu.Lock()
+		all := slices.Collect(maps.Values(pods))
+		mu.Unlock()
+		for _, old := range findBlocking(all) {
+			log.Info("deleting a node pod, because its successor does not fit beside it", "pod", old.name, "node", old.node)
+			err := client.REST(kube.Pods).Delete().Namespace(namespace).Resource(kube.Pods.Resource).Name(old.name).Timeout(deleteTimeout).Do(ctx).Error()
+			if err != nil && ctx.Err() == nil {
+				log.Warn("failed to delete the node pod; retrying", "pod", old.name, "err", err)
+			}
+		}
+	}
+}
+
+// findBlocking returns the node pods that take the room of a successor that is likely to work.
+func findBlocking(pods []*pod) (blocking []*pod) {
+	for _, next := range pods {
+		if next.node == "" || !next.unschedulable {
+			continue
+		}
+		old := slices.IndexFunc(pods, func(p *pod) bool { return p.node == next.node && !p.unschedulable && p.revision != next.revision })
+		if old >= 0 && isLikelyToWork(next, pods) {
+			blocking = append(blocking, pods[old])
+		}
+	}
+	return blocking
+}
+
+// isLikelyToWork keeps a broken upgrade from removing trivet from one full node after another.
+func isLikelyToWork(next *pod, pods []*pod) bool {
+	var imageWorks, revisionCrashes bool
+	for _, p := range pods {
+		if p.revision == next.revision && p.ready {
+			return true
+		}
+		// If all nodes are full, only a server can show that the image works.
+		imageWorks = imageWorks || p.image == next.image && p.ready
+		revisionCrashes = revisionCrashes || p.revision == next.revision && p.restarted
+	}
+	return imageWorks && !revisionCrashes
+}
+
+func trim(o runtime.Object) *pod {
+	in := o.(*corev1.Pod)
+	component := in.Labels["app.kubernetes.io/component"]
+	// An injected sidecar may come before trivet's container.
+	own := slices.IndexFunc(in.Spec.Containers, func(c corev1.Container) bool { return c.Name == component })
+	if own < 0 || in.DeletionTimestamp != nil {
+		return nil
+	}
+	p := &pod{name: in.Name, image: in.Spec.Containers[own].Image, revision: in.Labels[appsv1.ControllerRevisionHashLabelKey]}
+	p.restarted = slices.ContainsFunc(in.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool { return s.RestartCount > 0 })
+	for _, c := range in.Status.Conditions {
+		p.ready = p.ready || c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue
+		p.unschedulable = p.unschedulable || c.Reason == corev1.PodReasonUnschedulable
+	}
+	if in.Spec.ServiceAccountName == "trivet-node" {
+		p.node = findTarget(in.Spec.Affinity)
+	}
+	return p
+}
+
+// findTarget returns the node to which a DaemonSet has tied its pod.
+func findTarget(a *corev1.Affinity) string {
+	if a == nil || a.NodeAffinity == nil || a.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution == nil {
+		return ""
+	}
+	for _, term := range a.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms {
+		for _, field := range term.MatchFields {
+			if field.Operator == corev1.NodeSelectorOpIn && len(field.Values) == 1 {
+				return field.Values[0]
+			}
+		}
+	}
+	return ""
+}
