@@ -1,5 +1,4 @@
 {{- include "trivet.survey" . }}
-{{- include "trivet.checkPodSecurity" . }}
 {{- $priorityClass := printf "%s-node" (include "trivet.fullname" .) }}
 {{- /*
 Helm waits for a pod on every node whose taints the DaemonSet tolerates, and a toleration cannot have

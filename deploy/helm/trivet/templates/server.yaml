@@ -5,6 +5,7 @@
 {{- end }}
 {{- include "trivet.survey" . }}
 {{- if .cluster.visible }}
+{{- include "trivet.checkPodSecurity" . }}
 {{- include "trivet.checkStorage" . }}
 {{- end }}
 {{- $servers := dict "matchLabels" (include "trivet.selector" "server" | fromYaml) }}
