@@ -96,8 +96,8 @@ func isLikelyToWork(next *pod, pods []*pod) bool {
 			return true
 		}
 		// If all nodes are full, only a server can show that the image works.
-		imageWorks = imageWorks || p.image == next.image && p.ready
-		revisionCrashes = revisionCrashes || p.revision == next.revision && p.restarted
+		imageWorks = imageWorks || (p.image == next.image && p.ready)
+		revisionCrashes = revisionCrashes || (p.revision == next.revision && p.restarted)
 	}
 	return imageWorks && !revisionCrashes
 }
@@ -113,7 +113,7 @@ func trim(o runtime.Object) *pod {
 	p := &pod{name: in.Name, image: in.Spec.Containers[own].Image, revision: in.Labels[appsv1.ControllerRevisionHashLabelKey]}
 	p.restarted = slices.ContainsFunc(in.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool { return s.RestartCount > 0 })
 	for _, c := range in.Status.Conditions {
-		p.ready = p.ready || c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue
+		p.ready = p.ready || (c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue)
 		p.unschedulable = p.unschedulable || c.Reason == corev1.PodReasonUnschedulable
 	}
 	if in.Spec.ServiceAccountName == "trivet-node" {

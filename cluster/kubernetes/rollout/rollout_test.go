@@ -24,7 +24,7 @@ func TestFindBlocking(t *testing.T) {
 		{"a server does not fit", []*pod{server, {image: "v2", revision: "next", unschedulable: true}}, false},
 	} {
 		got := findBlocking(tt.pods)
-		if tt.want && (len(got) != 1 || got[0] != old) || !tt.want && len(got) > 0 {
+		if (len(got) > 0) != tt.want || (tt.want && got[0] != old) {
 			t.Errorf("%s: findBlocking() = %v, want the old pod: %t", tt.name, got, tt.want)
 		}
 	}

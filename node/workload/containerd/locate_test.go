@@ -27,7 +27,7 @@ func TestCheckRuntime(t *testing.T) {
 		err := CheckRuntime(cmd.Process.Pid)
 		_ = in.Close()
 		_ = cmd.Wait() // read fails at the end of the input
-		if (err != nil) != (want != "") || err != nil && !strings.Contains(err.Error(), want) {
+		if (err != nil) != (want != "") || (err != nil && !strings.Contains(err.Error(), want)) {
 			t.Errorf("below %s, CheckRuntime() = %v, want %q", args, err, want)
 		}
 	}
