@@ -26,6 +26,7 @@ import (
 	"trivet/cluster/presence"
 	"trivet/fsm"
 	"trivet/internal/limit"
+	"trivet/internal/rpc/dialer"
 )
 
 // open binds the ports and opens the data directory. On error it leaves nothing open.
@@ -148,6 +149,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		s.discovery.Check,
 		s.link.CheckLeader,
 		s.link.CheckElections,
+		s.checkDNS,
 		func() health.Check { return health.CheckCatchUp(s.engine.CaughtUp()) },
 		s.checkDisk,
 		s.checkRollback,
@@ -245,4 +247,15 @@ func (s *Server) describeDiskProblem() string {
 		return problems[0].Message
 	}
 	return ""
+}
+
+func (s *Server) checkDNS() health.Check {
+	members, _, _ := s.replica.Members() // none before it has joined
+	var others []string
+	for _, m := range members {
+		if m.ID != s.ID() {
+			others = append(others, m.Address)
+		}
+	}
+	return health.CheckDNS(others, dialer.LookupError)
 }

@@ -4,7 +4,6 @@ package cluster
 
 import (
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"fmt"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"trivet/cluster/health"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
+	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/settings"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -53,17 +53,17 @@ func (s *Server) fetchServerCertificates(ctx context.Context) ([]*x509.Certifica
 	}
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
-	d := tls.Dialer{Config: pki.ClientConfig(s.cfg.Source, pki.Policy{ALPN: []string{"h2"}, Names: s.denyList.Verify})}
+	conf := pki.ClientConfig(s.cfg.Source, pki.Policy{ALPN: []string{"h2"}, Names: s.denyList.Verify})
 	leaves := []*x509.Certificate{s.cfg.Source.Credentials().Leaf()}
 	for _, m := range members {
 		if m.ID == s.ID() {
 			continue
 		}
-		conn, err := d.DialContext(ctx, "tcp", m.Address)
+		conn, err := dialer.Server{}.DialTLS(ctx, m.Address, conf)
 		if err != nil {
 			return nil, fmt.Errorf("connect to %s: %w", m.Address, err)
 		}
-		leaves = append(leaves, conn.(*tls.Conn).ConnectionState().PeerCertificates[0])
+		leaves = append(leaves, conn.ConnectionState().PeerCertificates[0])
 		_ = conn.Close()
 	}
 	return leaves, nil

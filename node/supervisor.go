@@ -134,7 +134,7 @@ func preflight(ctx context.Context, cfg *Config, logger *slog.Logger) error {
 	}
 	rctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
-	if err := enroll.Refresh(rctx, certs, dialer.TCP{}, cfg.Servers, serverpool.OpenAddressBook(cfg.StateDir)); err != nil {
+	if err := enroll.Refresh(rctx, certs, dialer.Server{}, cfg.Servers, serverpool.OpenAddressBook(cfg.StateDir)); err != nil {
 		return err
 	}
 	creds := certs.Credentials()

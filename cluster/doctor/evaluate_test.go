@@ -14,6 +14,7 @@ import (
 	"trivet/cluster/auth/identity"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/replica"
+	"trivet/cluster/health"
 	"trivet/internal/auth/pki"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -247,5 +248,44 @@ func TestManyFindingsAreSummarized(t *testing.T) {
 	}
 	if got := all.summarize()[maxPerClass:]; !strings.HasPrefix(got[0].Message, "950 more") || got[1].Level != healthy {
 		t.Errorf("findings beyond the limit = %v, want a summary of 950", got[:2])
+	}
+}
+
+func TestFailedLookupIsNamed(t *testing.T) {
+	for name, c := range map[string]struct {
+		from int
+		want string
+	}{
+		"by this server":    {0, "cluster dns critical"},
+		"by another server": {1, "s1 connections critical"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			var addresses []string
+			for i, s := range f.servers {
+				s.Address = s.name + ".example:7400"
+				if i != c.from {
+					addresses = append(addresses, s.Address)
+					f.block(c.from, i)
+				}
+			}
+			check := health.CheckDNS(addresses, func(string) error { return errors.New("timeout") })
+			f.servers[c.from].health.Checks = []*operatorv1.Finding{{Check: check.Name, Level: check.Level, Message: check.Message, Hint: check.Hint}}
+			// A developer does not see the servers' own checks.
+			for _, client := range []*Client{nil, {"ann", func(string) bool { return true }}} {
+				var named []string
+				for _, x := range f.evaluate(client).summarize() {
+					if strings.Contains(x.Hint, "firewall") {
+						t.Errorf("finding blames a firewall: %v", x)
+					}
+					if x.Hint == health.RepairDNS {
+						named = append(named, x.Target+" "+x.Check+" "+x.Level)
+					}
+				}
+				if !slices.Contains(named, c.want) {
+					t.Errorf("findings about DNS = %q, want %q among them", named, c.want)
+				}
+			}
+		})
 	}
 }

@@ -5,8 +5,10 @@ package doctor
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"trivet/cluster/consensus/replica"
+	"trivet/cluster/health"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -30,6 +32,13 @@ func (s *server) responded() bool { return s.health.GetServer().GetId() == s.ID 
 func (s *server) hasClockProblem() bool {
 	return slices.ContainsFunc(s.health.GetChecks(), func(c *operatorv1.Finding) bool {
 		return c.GetCheck() == "clock" && c.GetLevel() != healthy && c.GetLevel() != skipped
+	})
+}
+
+// cannotLookUp reports whether the check "dns" in a server's response lists target.
+func cannotLookUp(h *peerv1.HealthResponse, target *server) bool {
+	return slices.ContainsFunc(h.GetChecks(), func(c *operatorv1.Finding) bool {
+		return c.GetCheck() == "dns" && strings.Contains(c.GetMessage(), " "+target.Address)
 	})
 }
 
@@ -66,6 +75,10 @@ func (f *facts) checkQuorum(out *findings) {
 	}
 	cluster, quorum := out.aboutCluster(), voters/2+1
 	i := slices.IndexFunc(f.servers, func(s *server) bool { return followers[s.ID] >= quorum })
+	isUnresolved := func(s *server) bool { return s.err != nil && cannotLookUp(f.local, s) }
+	if i < 0 && slices.ContainsFunc(f.servers, isUnresolved) {
+		cluster.add("dns", critical, health.RepairDNS, "%s cannot look up the servers that it does not reach", f.local.GetServer().GetName())
+	}
 	// This server may be the one that is cut off, so the cluster may still have a leader.
 	if i < 0 && slices.ContainsFunc(f.servers, f.isOutOfReach) {
 		cluster.add("leader", unknown, "choose another server with --server",
@@ -99,6 +112,8 @@ func (f *facts) checkServers(out *findings, client *Client) {
 		case f.isDenied(s):
 			sub.add("membership", critical, fmt.Sprintf("run `trivet admin server remove %s`, or `trivet admin identity allow server/%[1]s`", s.name),
 				"still a member, although its identity is denied")
+		case f.isOutOfReach(s) && cannotLookUp(f.local, s):
+			sub.add("reachable", unknown, health.RepairDNS, "not checked: it runs, but %s cannot look up %s", self.GetName(), s.Address)
 		case f.isOutOfReach(s):
 			sub.add("reachable", unknown, "repair the connection between the servers", "not checked: it runs, but %s cannot connect to it", self.GetName())
 		case s.err != nil:

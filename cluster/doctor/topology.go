@@ -5,6 +5,8 @@ package doctor
 import (
 	"slices"
 	"strings"
+
+	"trivet/cluster/health"
 )
 
 // checkLeaders reports a second leader, which servers that return after a recovery can elect.
@@ -53,7 +55,16 @@ func (f *facts) listBlockedFrom(target *server) []*server {
 // fault is probably there. Otherwise it is with the server that cannot connect.
 func (f *facts) checkConnections(out *findings) {
 	for _, target := range f.servers {
-		switch blocked := f.listBlockedFrom(target); len(blocked) {
+		var blocked []*server
+		for _, s := range f.listBlockedFrom(target) {
+			if cannotLookUp(s.health, target) {
+				out.about("server", s.name).add("connections", critical, health.RepairDNS,
+					"cannot connect to %s, because the lookup of %s fails", target.name, target.Address)
+			} else {
+				blocked = append(blocked, s)
+			}
+		}
+		switch len(blocked) {
 		case 0:
 		case 1:
 			out.about("server", blocked[0].name).add("connections", critical, "check the firewalls and routes from this server to that address",

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -37,6 +38,27 @@ func CheckCertificate(notBefore, notAfter time.Time) Check {
 		c.Hint = "renewal is automatic; check the server log for renewal errors"
 	}
 	return c
+}
+
+// RepairDNS is the hint for a server that cannot look up another.
+const RepairDNS = "check that DNS answers the servers and knows their names; on Kubernetes, see `kubectl -n kube-system get pods -l k8s-app=kube-dns`"
+
+// CheckDNS warns if lookupError fails for any of the other servers' addresses, and lists those.
+func CheckDNS(addresses []string, lookupError func(address string) error) Check {
+	var failed []string
+	var firstErr error
+	for _, address := range addresses {
+		if err := lookupError(address); err != nil {
+			failed, firstErr = append(failed, address), cmp.Or(firstErr, err)
+		}
+	}
+	if firstErr == nil {
+		return Check{Name: "dns", Level: OK, Message: "no lookup of another server fails"}
+	}
+	return Check{
+		Name: "dns", Level: Warning, Hint: RepairDNS,
+		Message: fmt.Sprintf("cannot look up %s, and relies on last known addresses: %v", strings.Join(failed, " and "), firstErr),
+	}
 }
 
 // CheckLatency warns if the network is too slow for the leader lease. rtts is

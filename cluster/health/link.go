@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"trivet/internal/retry"
+	"trivet/internal/rpc/dialer"
 )
 
 const (
@@ -112,6 +113,9 @@ func (l *Link) CheckLeader() Check {
 	case l.BlockedLeader() != "":
 		c.Message = "hears the leader, but cannot connect to it at " + address
 		c.Hint = "check the firewalls and routes from this server to that address"
+		if err := dialer.LookupError(address); err != nil {
+			c.Message, c.Hint = c.Message+": "+err.Error(), RepairDNS
+		}
 	default:
 		c.Level, c.Message = OK, "in contact with a leader"
 	}

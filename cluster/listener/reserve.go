@@ -5,7 +5,6 @@ package listener
 import (
 	"context"
 	"crypto/tls"
-	"net"
 	"net/netip"
 	"strings"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/limit"
 	"trivet/internal/retry"
+	"trivet/internal/rpc/dialer"
 )
 
 const (
@@ -44,8 +44,7 @@ func resolveMember(ctx context.Context, member string) []netip.Addr {
 	ctx, cancel := context.WithTimeout(ctx, reserveInterval)
 	defer cancel()
 	_, address, _ := strings.Cut(member, "@")
-	host, _, _ := net.SplitHostPort(address)
-	addrs, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	addrs, _ := dialer.Lookup(ctx, address)
 	return addrs
 }
 

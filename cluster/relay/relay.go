@@ -13,6 +13,7 @@ import (
 
 	"trivet/cluster/presence"
 	"trivet/internal/auth/ticket"
+	"trivet/internal/rpc/dialer"
 )
 
 const (
@@ -184,7 +185,7 @@ func (r *Relay) forward(claims ticket.RelayTicket) (*endpoint, ticket.Status) {
 func (r *Relay) dialHop(s Server, claims ticket.RelayTicket) (*endpoint, error) {
 	ctx, cancel := context.WithTimeout(r.ctx, hopTimeout)
 	defer cancel()
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.Address)
+	conn, err := dialer.Server{}.Dial(ctx, s.Address)
 	if err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/retry"
+	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
 )
 
@@ -37,6 +38,7 @@ func Connect(ctx context.Context, wg *sync.WaitGroup, servers []string, stateDir
 	if err != nil {
 		return nil, nil, err
 	}
+	dialer.KeepAddresses(stateDir)
 	pool, err := NewPool(servers, serverpool.OpenAddressBook(stateDir), certs, logger)
 	if err != nil {
 		return nil, nil, err

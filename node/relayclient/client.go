@@ -48,7 +48,7 @@ type Config struct {
 	// Start, if not nil, delays connecting to relays until it is closed. Tickets are
 	// fetched regardless.
 	Start <-chan struct{}
-	// Dial connects to a relay. The default dials TCP.
+	// Dial connects to a relay. The default is [dialer.Server].
 	Dial   dialer.Func
 	Logger *slog.Logger
 }
@@ -67,7 +67,7 @@ type client struct {
 // Run offers the service at every relay until ctx is done.
 func Run(ctx context.Context, cfg Config) {
 	if cfg.Dial == nil {
-		cfg.Dial = dialer.TCP{}.Dial
+		cfg.Dial = dialer.Server{}.Dial
 	}
 	c := &client{Config: cfg, dialers: make(map[string]context.CancelFunc), idle: make(map[string]int), changed: make(chan struct{})}
 	defer c.wg.Wait()

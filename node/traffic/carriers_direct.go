@@ -12,6 +12,7 @@ import (
 
 	"trivet/internal/limit"
 	"trivet/internal/retry"
+	"trivet/internal/rpc/dialer"
 	"trivet/tunnel"
 )
 
@@ -32,10 +33,10 @@ type directPort struct {
 // newDirectPort takes ownership of ln. If advertise is empty, it advertises ln's
 // address or, for a wildcard listener, the local address on the route to manager
 // (HOST:PORT).
-func newDirectPort(ln net.Listener, advertise, manager string) (*directPort, error) {
+func newDirectPort(ctx context.Context, ln net.Listener, advertise, manager string) (*directPort, error) {
 	if advertise == "" {
 		var err error
-		if advertise, err = advertiseAddr(manager, ln.Addr().(*net.TCPAddr)); err != nil {
+		if advertise, err = advertiseAddr(ctx, manager, ln.Addr().(*net.TCPAddr)); err != nil {
 			return nil, errors.Join(err, ln.Close())
 		}
 	}
@@ -43,10 +44,10 @@ func newDirectPort(ln net.Listener, advertise, manager string) (*directPort, err
 }
 
 // advertiseAddr returns the address of ln as seen from the manager's network.
-func advertiseAddr(manager string, ln *net.TCPAddr) (string, error) {
+func advertiseAddr(ctx context.Context, manager string, ln *net.TCPAddr) (string, error) {
 	ip := ln.IP
 	if ip.IsUnspecified() {
-		conn, err := net.Dial("udp", manager) // sends nothing
+		conn, err := dialer.Server{}.DialContext(ctx, "udp", manager) // sends nothing
 		if err != nil {
 			return "", fmt.Errorf("find local address for route to %s: %w", manager, err)
 		}

@@ -26,7 +26,7 @@ func listenDirect(t *testing.T, address, advertise string) (*directPort, error) 
 	if err != nil {
 		t.Fatal(err)
 	}
-	return newDirectPort(ln, advertise, "127.0.0.1:7400")
+	return newDirectPort(t.Context(), ln, advertise, "127.0.0.1:7400")
 }
 
 func newNative(t *testing.T) *Carriers {

@@ -110,6 +110,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	if err != nil {
 		return err
 	}
+	dialer.KeepAddresses(cfg.StateDir)
 	learned := serverpool.OpenAddressBook(cfg.StateDir)
 	pool, err := control.NewPool(cfg.Servers, learned, certs, logger)
 	if err != nil {
@@ -120,7 +121,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	defer stop()
 	wg.Go(func() { reloadLoop(background, sources, certs, logger) })
 	wg.Go(func() {
-		enroll.AutoRenew(background, certs, enroll.RemoteSigner(certs, dialer.TCP{}, cfg.Servers, learned), logger)
+		enroll.AutoRenew(background, certs, enroll.RemoteSigner(certs, dialer.Server{}, cfg.Servers, learned), logger)
 	})
 
 	monitor := newMonitor(cfg.Memory, registry)

@@ -107,5 +107,5 @@ func (s *supervisorLink) openDirect(ctx context.Context, cfg *ProcessConfig) (*d
 	if err := errors.Join(err, f.Close()); err != nil {
 		return nil, fmt.Errorf("adopt client listener: %w", err)
 	}
-	return newDirectPort(ln, cfg.Advertise, cfg.Servers[0])
+	return newDirectPort(ctx, ln, cfg.Advertise, cfg.Servers[0])
 }

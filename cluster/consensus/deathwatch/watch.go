@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"trivet/internal/retry"
+	"trivet/internal/rpc/dialer"
 )
 
 const (
@@ -227,9 +228,10 @@ func (w *Watch) elect(dead string, term uint64) {
 // an exiting process may close its connections a few milliseconds before its
 // listener.
 func refused(ctx context.Context, address string) bool {
-	d := net.Dialer{Timeout: redialTimeout}
 	for wait := time.Millisecond; ; wait *= 2 {
-		conn, err := d.DialContext(ctx, "tcp", address)
+		dialCtx, cancel := context.WithTimeout(ctx, redialTimeout)
+		conn, err := dialer.Server{}.Dial(dialCtx, address)
+		cancel()
 		if err == nil {
 			conn.Close()
 		}

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"trivet/internal/errs"
+	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/portmux"
 	"trivet/proto/trivet/peer/v1/peersvc"
 	"trivet/tunnel/compat"
@@ -68,6 +69,7 @@ func (p *Pool) Conn(address string) (*grpc.ClientConn, error) {
 		return nil, fmt.Errorf("dial server %s: the pool is closed", address)
 	}
 	c, err := grpc.NewClient("passthrough:///"+address,
+		grpc.WithContextDialer(dialer.Server{}.Dial),
 		grpc.WithTransportCredentials(portmux.ClientCredentials(p.tls, asUnavailable)),
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(compat.Codec{})),
 		grpc.WithStaticStreamWindowSize(streamWindowBytes), grpc.WithStaticConnWindowSize(connWindowBytes),

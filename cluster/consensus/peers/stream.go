@@ -13,6 +13,8 @@ import (
 
 	"github.com/hashicorp/raft"
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/rpc/dialer"
 )
 
 // Protocols on the main port besides gRPC's h2.
@@ -72,8 +74,8 @@ func withALPN(conf *tls.Config, proto string) *tls.Config {
 }
 
 func dialTLS(ctx context.Context, address string, conf *tls.Config, control func(string, string, syscall.RawConn) error) (net.Conn, error) {
-	d := tls.Dialer{NetDialer: &net.Dialer{KeepAlive: 5 * time.Second, Control: control}, Config: conf}
-	c, err := d.DialContext(ctx, "tcp", address)
+	d := dialer.Server{Options: net.Dialer{KeepAlive: 5 * time.Second, Control: control}}
+	c, err := d.DialTLS(ctx, address, conf)
 	if err != nil {
 		return nil, fmt.Errorf("dial server %s: %w", address, err)
 	}

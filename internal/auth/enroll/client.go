@@ -39,7 +39,7 @@ type Request struct {
 	Servers []string
 	// Learned, if not nil, holds further addresses.
 	Learned *serverpool.AddressBook
-	// Dialer connects to the servers. The default is [dialer.TCP].
+	// Dialer connects to the servers. The default is [dialer.Server].
 	Dialer dialer.Dialer
 	// Now defaults to time.Now.
 	Now func() time.Time

@@ -71,7 +71,7 @@ type Config struct {
 	PingTimeout time.Duration
 	// Heartbeats replaces most health checks by the stream of [HeartbeatService].
 	Heartbeats bool
-	// Dialer opens the connections. The default is [dialer.TCP].
+	// Dialer opens the connections. The default is [dialer.Server].
 	Dialer dialer.Dialer
 	// AddMetadata, if set, is applied to the context of every RPC.
 	AddMetadata func(context.Context) context.Context
@@ -88,7 +88,7 @@ func (c Config) withDefaults() Config {
 	c.PingTimeout = cmp.Or(c.PingTimeout, DefaultPingTimeout)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Dialer == nil {
-		c.Dialer = dialer.TCP{}
+		c.Dialer = dialer.Server{}
 	}
 	return c
 }

@@ -158,8 +158,8 @@ func (s *server) dial(ctx context.Context) (*Conn, error) {
 		errs.Errorf(codes.Unavailable, "no response within %s", timeout))
 	defer cancel()
 	tlsConn, err := s.dialTLS(ctx)
-	if errs.Reason(err) == dialer.ReasonProxy {
-		return nil, err // names the proxy even after a timeout
+	if _, isLookup := errors.AsType[*net.DNSError](err); isLookup || errs.Reason(err) == dialer.ReasonProxy {
+		return nil, err // names the lookup or the proxy even after a timeout
 	}
 	if err != nil {
 		return nil, cmp.Or(context.Cause(ctx), err)

@@ -4,7 +4,9 @@ package podstream
 
 import (
 	"context"
+	"errors"
 	"math"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -83,6 +85,10 @@ func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.
 	servers := network.ReadResolvConf(ctx).Servers
 	for _, candidate := range admission.GetNames() {
 		resp, err := dnsutil.Exchange(ctx, network.DialContext, servers, candidate, qtype)
+		if _, unanswered := errors.AsType[net.Error](err); unanswered && pod.Kubernetes {
+			return nil, errs.Errorf(codes.Unavailable, "the cluster's DNS does not answer pod %s at %s", pod.Name, strings.Join(servers, ", ")).
+				WithHint("IP addresses still work; an administrator can check the DNS pods with: kubectl -n kube-system get pods -l k8s-app=kube-dns")
+		}
 		if err != nil {
 			return nil, errs.Errorf(codes.Unavailable, "look up %s in pod %s: %w", candidate, pod.Name, err)
 		}

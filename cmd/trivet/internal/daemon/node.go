@@ -13,6 +13,7 @@ import (
 	"trivet/internal/auth/enroll"
 	"trivet/internal/auth/pki"
 	"trivet/internal/build"
+	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node"
 	"trivet/node/module/worker"
@@ -51,6 +52,7 @@ TRIVET_NODE_LOG_LEVEL override it. The daemon handles these signals:
 				return flags.reportValid(app)
 			}
 			cfg.Version, cfg.Token = build.Version, cmp.Or(flags.token, cfg.Token)
+			dialer.KeepAddresses(cfg.StateDir)
 			if err := enrollIfNeeded(cmd.Context(), app, cfg.Credentials, enroll.Request{
 				Token: cfg.Token, Role: pki.RoleNode, Name: cfg.Name, Servers: cfg.Servers, Learned: serverpool.OpenAddressBook(cfg.StateDir),
 			}); err != nil {

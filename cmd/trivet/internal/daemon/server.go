@@ -19,6 +19,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modinfer"
+	"trivet/internal/rpc/dialer"
 	"trivet/modules"
 )
 
@@ -44,6 +45,7 @@ servers and exits. To add or remove servers, see "trivet admin server".`,
 				return flags.probe(cmd, app, f.Admin)
 			}
 			f.Token = cmp.Or(flags.token, f.Token)
+			dialer.KeepAddresses(f.DataDir)
 			// A check must not use up the token.
 			if flags.check == "" {
 				if err := enrollIfNeeded(ctx, app, f.Credentials, f.EnrollRequest()); err != nil {

@@ -42,7 +42,8 @@ spec:
       serviceAccountName: trivet-node
       # Handing over and cleaning up take time too.
       terminationGracePeriodSeconds: {{ add .Values.node.drainSeconds 60 }}
-      enableServiceLinks: false
+      # The variables give the servers' cluster IPs while DNS is down.
+      enableServiceLinks: true
       # The node reaches containerd and the namespaces of other pods through /proc.
       hostPID: true
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}

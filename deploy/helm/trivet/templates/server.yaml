@@ -26,7 +26,8 @@ spec:
       {{- include "trivet.podMetadata" (list . "server" "7401") | nindent 6 }}
     spec:
       serviceAccountName: trivet-server
-      enableServiceLinks: false
+      # The variables give the servers' cluster IPs while DNS is down.
+      enableServiceLinks: true
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.server.nodeSelector }}
       tolerations: {{ toJson .Values.server.tolerations }}
