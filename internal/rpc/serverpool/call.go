@@ -40,7 +40,7 @@ func (p *Pool) Do(ctx context.Context, fn Func) error {
 		case err == nil:
 			return nil
 		case hasEnded(ctx):
-			return cmp.Or(unavailable, explainTimeout(conn, err))
+			return cmp.Or(unavailable, err)
 		case errs.Code(err) != codes.Unavailable:
 			return err
 		}
@@ -55,7 +55,7 @@ func (p *Pool) Do(ctx context.Context, fn Func) error {
 // explainTimeout says what is known about a call that timed out without a word from its server.
 func explainTimeout(conn *Conn, err error) error {
 	e := errs.From(err)
-	if e.Code != codes.DeadlineExceeded || e.Hint != "" {
+	if e == nil || e.Code != codes.DeadlineExceeded || e.Hint != "" {
 		return err
 	}
 	problem := "did not answer in time"
@@ -82,7 +82,7 @@ func (p *Pool) Invoke(ctx context.Context, method string, args, reply any, opts 
 		defer cancel()
 	}
 	return p.Do(ctx, func(ctx context.Context, conn *Conn) error {
-		return conn.Invoke(ctx, method, args, reply, opts...)
+		return explainTimeout(conn, conn.Invoke(ctx, method, args, reply, opts...))
 	})
 }
 

@@ -303,3 +303,12 @@ func TestTimeoutOfRetryKeepsTheCause(t *testing.T) {
 		t.Errorf("Do() = %v, want %v", err, errNoQuorum)
 	}
 }
+
+func TestTimeoutNamesTheServer(t *testing.T) {
+	t.Parallel()
+	pool, conn := connect(t, fakemanager.New(t, 1))
+	_, err := healthpb.NewHealthClient(pool).Check(&lateContext{t.Context(), time.Now()}, new(healthpb.HealthCheckRequest))
+	if e := errs.From(err); errs.Code(err) != codes.DeadlineExceeded || !strings.Contains(e.Message, conn.Server) || e.Hint == "" {
+		t.Errorf("Check() = %v, want a timeout that names %s and has a hint", err, conn.Server)
+	}
+}
