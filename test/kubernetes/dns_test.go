@@ -50,6 +50,8 @@ func TestWithoutClusterDNS(t *testing.T) {
 	t.Run("outage", func(t *testing.T) {
 		defer scaleCoreDNS(t, 1)
 		scaleCoreDNS(t, 0)
+		admin.mustTrivet(t, "module", "deploy", "requests")
+		defer admin.mustTrivet(t, "module", "delete", "requests")
 		t.Run("refused", func(t *testing.T) { replaceAndUse(t, "alice", 0, 1, 2) })
 		for _, node := range kubetest.Nodes {
 			run(t, node, "nft", dropDNS)
