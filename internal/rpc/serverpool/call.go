@@ -52,6 +52,19 @@ func (p *Pool) Do(ctx context.Context, fn Func) error {
 	}
 }
 
+// explainTimeout says what is known about a call that timed out without a word from its server.
+func explainTimeout(conn *Conn, err error) error {
+	e := errs.From(err)
+	if e == nil || e.Code != codes.DeadlineExceeded || e.Hint != "" {
+		return err
+	}
+	problem := "did not answer in time"
+	if !conn.serving.Load() {
+		problem = "is not ready, and no other server could take the request"
+	}
+	return errs.New(e.Code, e.Reason, "server %s %s: %w", conn, problem, err).WithHint("run `trivet status` to see why")
+}
+
 // hasEnded reports whether ctx is done or past its deadline. gRPC reads the clock itself, so on
 // a busy machine a call can time out before the timer of its context has fired.
 func hasEnded(ctx context.Context) bool {
@@ -69,7 +82,7 @@ func (p *Pool) Invoke(ctx context.Context, method string, args, reply any, opts 
 		defer cancel()
 	}
 	return p.Do(ctx, func(ctx context.Context, conn *Conn) error {
-		return conn.Invoke(ctx, method, args, reply, opts...)
+		return explainTimeout(conn, conn.Invoke(ctx, method, args, reply, opts...))
 	})
 }
 
