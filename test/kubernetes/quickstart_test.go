@@ -22,7 +22,7 @@ import (
 // loadQuickStart returns the named block of the quick start.
 func loadQuickStart(t *testing.T, name string) doctest.Block {
 	t.Helper()
-	blocks := doctest.Load(t, "../../docs/guides/install.md")
+	blocks := append(doctest.Load(t, "../../README.md"), doctest.Load(t, "../../docs/guides/install.md")...)
 	blocks = slices.DeleteFunc(blocks, func(b doctest.Block) bool { return b.Kubernetes != name })
 	if len(blocks) != 1 {
 		t.Fatalf("the quick start has %d blocks named %s, want 1", len(blocks), name)
