@@ -126,6 +126,7 @@ func startKind(t *testing.T) *kindCluster {
 		// Stopping the engine would leave the nodes' cgroups behind.
 		k.run(t, "kind delete cluster")
 	})
+	k.run(t, "ip link set lo up")
 	k.run(t, fmt.Sprintf("kind create cluster --image node:test --config '%s/cluster.yaml' --retain --wait 5m", files))
 	return k
 }

@@ -68,4 +68,6 @@ if [[ ! -d $cache ]]; then
 	trap 'rm -rf --one-file-system "$work"' EXIT
 	build >&2
 fi
-tar -c --numeric-owner -C "$cache" . -C "$(readlink -f "$(dirname "$0")")/node" .
+# Docker refuses an archive that has a path twice.
+cd "$(dirname "$0")/node"
+find . -type f -printf '%P\n' | tar -c --numeric-owner --anchored --exclude ./etc/containerd/config.toml -C "$cache" . -C "$PWD" -T -
