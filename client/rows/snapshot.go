@@ -194,6 +194,17 @@ func (s *Snapshot) Modules() []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
+// Starting reports whether the servers are starting a module on a connected node. It is false
+// for a caller who may not list modules.
+func (s *Snapshot) Starting(module string) bool {
+	m := s.modules[module]
+	return m.GetRollout().GetState() == modulev1.RolloutState_ROLLOUT_STATE_PREFLIGHT ||
+		slices.ContainsFunc(m.GetInstances(), func(i *modulev1.Instance) bool {
+			state := i.GetState()
+			return !i.GetAbsent() && (state == modulev1.InstanceState_INSTANCE_STATE_PENDING || state == modulev1.InstanceState_INSTANCE_STATE_STARTING)
+		})
+}
+
 // Columns returns the columns of all stored versions of a module. A name appears once
 // for each of its types. The error is NotFound if no node has the module.
 func (s *Snapshot) Columns(module string) (Columns, error) {

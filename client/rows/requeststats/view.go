@@ -74,14 +74,26 @@ func (v *View) Close() {
 
 // Update reads the rows that are new since the last update, and returns a report that
 // belongs to the caller. Nodes that fail become warnings, unless all do. If the module is
-// not deployed, the error is NotFound and its hint names the fix. An update after an error
-// starts afresh.
+// not deployed, the error is NotFound and its hint names the fix. If it is starting, Update
+// waits for the first node. An update after an error starts afresh.
 func (v *View) Update(ctx context.Context) (*Report, error) {
-	report, err := v.update(ctx)
-	if err != nil {
+	for {
+		report, err := v.update(ctx)
+		if err == nil {
+			return report, nil
+		}
+		// "helm install --wait" returns before the nodes have started their modules.
+		starting := errs.Code(err) == codes.NotFound && v.snapshot != nil && v.snapshot.Starting(Module)
 		v.Close()
+		if !starting {
+			return nil, err
+		}
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+			return nil, errs.Errorf(codes.Unavailable, "the module %s is still starting", Module).WithHint("run 'trivet module status %s'", Module)
+		}
 	}
-	return report, err
 }
 
 func (v *View) update(ctx context.Context) (*Report, error) {

@@ -17,8 +17,10 @@ import (
 	"trivet/client/rows/requeststats"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/render"
+	modulev1 "trivet/proto/trivet/module/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/rowtest"
+	"trivet/test/kit/wait"
 )
 
 func TestMain(m *testing.M) { clitest.Main(m, NewCommand) }
@@ -148,6 +150,20 @@ checkout  0.05   0%      100%        -    -
 		if !strings.Contains(out, want) {
 			t.Errorf("top -A lacks %q:\n%s", want, out)
 		}
+	}
+}
+
+func TestWaitsForStartingModule(t *testing.T) {
+	fx, n := newFixture(t)
+	fx.Manager.Change(func() {
+		starting := &modulev1.Instance{Node: "node-1", State: modulev1.InstanceState_INSTANCE_STATE_STARTING}
+		fx.Manager.Modules = []*modulev1.Module{{Name: "requests", Deployed: true, Instances: []*modulev1.Instance{starting}}}
+	})
+	top := fx.Start("top", "-A")
+	wait.Until(t, "top looks again", func() bool { return len(fx.Manager.Calls("List")) > 1 })
+	addShop(n.StartRequests())
+	if code := top.Wait(); code != 0 {
+		t.Errorf("top exited with %d", code)
 	}
 }
 
