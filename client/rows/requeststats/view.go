@@ -128,7 +128,7 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 		return nil, notDeployed() // only its old rows are left
 	}
 	report.warnOfTLS(sources)
-	report.warnOfSources(sources, offset, v.query.Period)
+	report.warnOfSources(sources, offset, v.query.Period, v.snapshot.Starting(Module))
 	report.Warnings = append(append([]rows.Warning{}, v.snapshot.Warnings()...), report.Warnings...)
 	return report, nil
 }
@@ -248,7 +248,7 @@ func (r *Report) warnOfTLS(sources []rows.Source) {
 }
 
 // warnOfSources reports the times and the nodes for which the module has no rows.
-func (r *Report) warnOfSources(sources []rows.Source, offset, period time.Duration) {
+func (r *Report) warnOfSources(sources []rows.Source, offset, period time.Duration, starting bool) {
 	if covered := r.End.Sub(r.Start); covered < period {
 		r.warn(rows.WarningGap, fmt.Sprintf("requests have been recorded for only %s, so the numbers cover that time", covered.Round(time.Second)))
 	}
@@ -257,8 +257,11 @@ func (r *Report) warnOfSources(sources []rows.Source, offset, period time.Durati
 			r.warn(rows.WarningDegraded, fmt.Sprintf(format, nameNodes(affected)))
 		}
 	}
-	warn("requests are not being recorded on %s, where the module "+Module+" is not running; "+deployHint,
-		func(s rows.Source) bool { return !s.Running })
+	reason := "is not running; " + deployHint
+	if starting {
+		reason = "has not started yet"
+	}
+	warn("requests are not being recorded on %s, where the module "+Module+" "+reason, func(s rows.Source) bool { return !s.Running })
 	warn("recording began later on %s, so rates can be too low",
 		func(s rows.Source) bool { return s.Start.Sub(r.Start) > max(r.End.Sub(r.Start)/epochs, maxSkew) })
 	warn("the clock is wrong on %s, so requests from there may belong to another period",

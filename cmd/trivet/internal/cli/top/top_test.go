@@ -165,6 +165,11 @@ func TestWaitsForStartingModule(t *testing.T) {
 	if code := top.Wait(); code != 0 {
 		t.Errorf("top exited with %d", code)
 	}
+
+	rowtest.AddNode(t, fx.Manager, "node-2")
+	if _, stderr, _ := fx.Run("top", "-A"); !strings.Contains(stderr, "on node node-2, where the module requests has not started yet\n") {
+		t.Errorf("top does not explain the second node:\n%s", stderr)
+	}
 }
 
 func TestExplainsEmptyResult(t *testing.T) {
