@@ -75,14 +75,26 @@ func (v *View) Close() {
 
 // Update reads the rows that are new since the last update, and returns a report that
 // belongs to the caller. Nodes that fail become warnings, unless all do. If the module is
-// not deployed, the error is NotFound and its hint names the fix. An update after an error
-// starts afresh.
+// not deployed, the error is NotFound and its hint names the fix. If it is starting, Update
+// waits for the first node. An update after an error starts afresh.
 func (v *View) Update(ctx context.Context) (*Report, error) {
-	report, err := v.update(ctx)
-	if err != nil {
+	for {
+		report, err := v.update(ctx)
+		if err == nil {
+			return report, nil
+		}
+		// "helm install --wait" returns before the nodes have started their modules.
+		starting := errs.Code(err) == codes.NotFound && v.snapshot != nil && v.snapshot.Starting(Module)
 		v.Close()
+		if !starting {
+			return nil, err
+		}
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+			return nil, errs.Errorf(codes.Unavailable, "the module %s is still starting", Module).WithHint("run 'trivet module status %s'", Module)
+		}
 	}
-	return report, err
 }
 
 func (v *View) update(ctx context.Context) (*Report, error) {
@@ -121,7 +133,7 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 		return nil, notDeployed() // only its old rows are left
 	}
 	report.warnOfTLS(sources)
-	report.warnOfSources(sources, offset, v.query.Period)
+	report.warnOfSources(sources, offset, v.query.Period, v.snapshot.Starting(Module))
 	report.Warnings = append(append([]rows.Warning{}, v.snapshot.Warnings()...), report.Warnings...)
 	return report, nil
 }
@@ -241,7 +253,7 @@ func (r *Report) warnOfTLS(sources []rows.Source) {
 }
 
 // warnOfSources reports the times and the nodes for which the module has no rows.
-func (r *Report) warnOfSources(sources []rows.Source, offset, period time.Duration) {
+func (r *Report) warnOfSources(sources []rows.Source, offset, period time.Duration, starting bool) {
 	if covered := r.End.Sub(r.Start); covered < period {
 		r.warn(rows.WarningGap, fmt.Sprintf("requests have been recorded for only %s, so the numbers cover that time", covered.Round(time.Second)))
 	}
@@ -250,8 +262,11 @@ func (r *Report) warnOfSources(sources []rows.Source, offset, period time.Durati
 			r.warn(rows.WarningDegraded, fmt.Sprintf(format, nameNodes(affected)))
 		}
 	}
-	warn("requests are not being recorded on %s, where the module "+Module+" is not running; "+deployHint,
-		func(s rows.Source) bool { return !s.Running })
+	reason := "is not running; " + deployHint
+	if starting {
+		reason = "has not started yet"
+	}
+	warn("requests are not being recorded on %s, where the module "+Module+" "+reason, func(s rows.Source) bool { return !s.Running })
 	warn("recording began later on %s, so rates can be too low",
 		func(s rows.Source) bool { return s.Start.Sub(r.Start) > max(r.End.Sub(r.Start)/epochs, maxSkew) })
 	warn("the clock is wrong on %s, so requests from there may belong to another period",
