@@ -203,7 +203,7 @@ func (t *tx) checkNoRollout(module string) *commandv1.Result {
 		return nil
 	}
 	return withHint(errorf(commandv1.Code_CODE_FAILED_PRECONDITION,
-		"rollout %q of module %q is still in progress", row.GetId(), module), "wait for it to finish, or cancel it with: trivet module rollback "+module)
+		"rollout %q of module %q is still in progress", row.GetId(), module), "wait for it to finish, or cancel it with: trivet module rollback %s", module)
 }
 
 func rolloutNotFound(id string) *commandv1.Result {

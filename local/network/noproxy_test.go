@@ -12,8 +12,10 @@ func TestBypassProxy(t *testing.T) {
 	names := func() []string {
 		return ListClusterNames(client.PodNetwork{Namespace: "shop", Cluster: []netip.Prefix{netip.MustParsePrefix("10.96.0.0/12")}},
 			client.Hosts{Domain: "k8s.example", List: []client.Host{
-				{Namespace: "shop", Service: "db"}, {Namespace: "shop", Service: "db", Hostname: "db-0"},
-				{Namespace: "data", Service: "kv"}, {Namespace: "dev", Service: "api"},
+				{Namespace: "shop", Service: "db"},
+				{Namespace: "shop", Service: "db", Hostname: "db-0"},
+				{Namespace: "data", Service: "kv"},
+				{Namespace: "dev", Service: "api"},
 			}})
 	}
 	const cluster = ".svc,.k8s.example,10.96.0.0/12,db,.data,.shop,api.dev"

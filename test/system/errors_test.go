@@ -66,7 +66,9 @@ func TestBadInput(t *testing.T) {
 		{"unknown flag", "", create("--detahc"), render.ExitUsage, "unknown flag --detahc", "did you mean --detach"},
 		{"unknown command", "", []string{"intercpet", "list"}, render.ExitUsage, "unknown command", `did you mean "trivet intercept"`},
 		{
-			"unknown workload", "", []string{"intercept", "wbe", "-p", port}, render.ExitNotFound,
+			"unknown workload", "",
+			[]string{"intercept", "wbe", "-p", port},
+			render.ExitNotFound,
 			"workload default/wbe not found", "check the name and the namespace",
 		},
 		{

@@ -57,7 +57,6 @@ type Signer struct {
 
 	mu    sync.Mutex // serializes insertion into users
 	users *lru.Cache // *history by user name
-
 }
 
 // A task answers or deletes a request. The queue holds at most one of each kind for each

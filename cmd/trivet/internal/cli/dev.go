@@ -15,8 +15,12 @@ import (
 	"trivet/internal/sys/fsutil"
 )
 
-// DevDir is the default directory of "trivet dev", in which DevLockFile is locked while it runs.
-const DevDir, DevLockFile = ".trivet", "dev.lock"
+const (
+	// DevDir is the default directory of "trivet dev".
+	DevDir = ".trivet"
+	// DevLockFile is the file in that directory that is locked while the cluster runs.
+	DevLockFile = "dev.lock"
+)
 
 // CheckDevRunning fails unless a development cluster runs in dir.
 func CheckDevRunning(dir string) error {
