@@ -238,7 +238,7 @@ func TestRolloutSurvivesFailovers(t *testing.T) {
 	for seed := range uint64(10) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			withFixture(t, func(t *testing.T, s *fixture) {
+			withFixture(t, func(_ *testing.T, s *fixture) {
 				// The proposing goroutines need their own source.
 				rng, faults := rand.New(rand.NewPCG(seed, 0)), rand.New(rand.NewPCG(seed, 1))
 				f := newFleet(s, 30)
