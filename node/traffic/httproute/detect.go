@@ -62,6 +62,12 @@ func (e *earlyConn) close() {
 	}
 }
 
+// isUnused reports whether e is open, and nothing was sent on it in either direction.
+func (e *earlyConn) isUnused() bool {
+	data, ended := peek(e.conn)
+	return !data && !ended && e.sent+len(e.received) == 0 && e.err == nil && !isStale(e.conn)
+}
+
 // detect returns the caller's protocol and the early connection, if it made one.
 //
 // No timeout decides the protocol. While the input may still become a request line, it is
@@ -90,6 +96,11 @@ func (s *session) detect(ctx context.Context) (protocol, *earlyConn) {
 	_ = e.conn.SetReadDeadline(time.Now())
 	<-done
 	_ = e.conn.SetReadDeadline(time.Time{})
+	if unread, _ := peek(s.caller); interrupted && unread && len(e.received) == 0 {
+		// The caller has sent before it could see the destination's close.
+		_ = s.caller.SetReadDeadline(time.Now().Add(lingerTimeout))
+		p, interrupted = s.readUntilKnown(nil)
+	}
 	if interrupted {
 		return protocolOther, e
 	}

@@ -5,8 +5,11 @@
 // destination. Upstream connections are dialed on demand and never shared between callers.
 //
 // The default destination is transparent: when it closes or resets its connection, the
-// caller sees the same. A request for any other destination is called diverted. A
-// failure there yields status 502 and leaves the caller's other requests alone.
+// caller sees the same. But a request that has reached the router by then, and was not yet
+// forwarded, gets a new connection. No HTTP/1 request is sent twice.
+//
+// A request for any other destination is called diverted. A failure there yields status 502
+// and leaves the caller's other requests alone.
 //
 // There are no response timeouts, because a destination may be stopped in a debugger.
 // Over HTTP/2, such a destination can use up neither the connection's flow-control

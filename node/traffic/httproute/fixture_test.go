@@ -33,6 +33,8 @@ type fixture struct {
 	memory          atomic.Int64 // a MemoryLevel
 	drain           chan struct{}
 	oneRequest      atomic.Bool
+	// beforeRoute, if set, can delay a request.
+	beforeRoute     atomic.Pointer[func()]
 	closeIdle, stop context.CancelFunc
 }
 
@@ -77,6 +79,9 @@ func listen(t testing.TB) *net.TCPListener {
 }
 
 func (f *fixture) Route(req *http1.Request) Decision {
+	if delay := f.beforeRoute.Load(); delay != nil {
+		(*delay)()
+	}
 	switch {
 	case req.Get("x-dev") != nil:
 		return Decision{To: f.dev, Diverted: true}

@@ -148,6 +148,7 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 		}
 		c.mu.Lock()
 		c.uploading = false
+		c.input.arrived.Store(false)
 		ended := c.ending != endNotYet
 		c.mu.Unlock()
 		if ended {
@@ -158,11 +159,12 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 
 // limitHead starts the deadline of a head that has begun but is incomplete.
 func (c *http1Conn) limitHead() {
-	if c.headTimed || len(bytes.TrimLeft(c.in.Buffered(), "\r\n")) == 0 {
-		return
+	if len(bytes.TrimLeft(c.in.Buffered(), "\r\n")) == 0 {
+		c.input.arrived.Store(false)
+	} else if !c.headTimed {
+		c.headTimed = true
+		c.setReadDeadline(time.Now().Add(HeadTimeout))
 	}
-	c.headTimed = true
-	c.setReadDeadline(time.Now().Add(HeadTimeout))
 }
 
 // clearHeadDeadline reports whether the deadline in effect was that of limitHead.
@@ -228,7 +230,7 @@ func (c *http1Conn) admit(ctx context.Context, d Decision, recorded recordings, 
 		return nil
 	}
 	// A pipelined request follows the pending requests, which keeps the responses in order.
-	if len(c.pending) == 0 && (c.current == nil || c.current.to != d.To || d.Diverted || !c.current.isUsable()) {
+	if len(c.pending) == 0 && (c.current == nil || c.current.to != d.To || d.Diverted || !c.current.isReusable()) {
 		c.switchUpstreamLocked(ctx, d, early)
 	}
 	req := &c.req
@@ -262,7 +264,7 @@ func (c *http1Conn) maySwitchLocked() bool {
 // switchUpstreamLocked sets c.current. It releases the mutex to dial.
 func (c *http1Conn) switchUpstreamLocked(ctx context.Context, d Decision, early *earlyConn) {
 	for to, u := range c.upstreams {
-		if !u.isUsable() || time.Since(u.idleSince) > maxUpstreamIdle {
+		if !u.isReusable() || time.Since(u.idleSince) > maxUpstreamIdle {
 			u.dropped = true
 			_ = u.conn.Close()
 			delete(c.upstreams, to)
@@ -274,7 +276,7 @@ func (c *http1Conn) switchUpstreamLocked(ctx context.Context, d Decision, early 
 	}
 	c.mu.Unlock()
 	u := &upstream{to: d.To, conn: c.dial(ctx, d.To, early)}
-	u.rw, u.in = newSocketIO(u.conn), http1.NewReader(u)
+	u.rw, u.in = newSocketIO(u.conn, new(inputFlag)), http1.NewReader(u)
 	c.mu.Lock()
 	c.current, c.upstreams[d.To] = u, u
 	c.workers.Go(func() { c.forwardResponses(u) })
@@ -282,7 +284,7 @@ func (c *http1Conn) switchUpstreamLocked(ctx context.Context, d Decision, early 
 
 // dial represents a failure as a connection that was reset, which needs the same handling.
 func (c *http1Conn) dial(ctx context.Context, to Destination, early *earlyConn) net.Conn {
-	if early != nil && early.to == to && early.sent+len(early.received) == 0 && early.err == nil && !isStale(early.conn) {
+	if early != nil && early.to == to && early.isUnused() {
 		return early.conn
 	}
 	early.close()
@@ -440,9 +442,22 @@ func (c *http1Conn) closeWhenIdle() {
 }
 
 func (c *http1Conn) closeIfIdleLocked() {
-	if len(c.pending) == 0 && !c.admitting && !c.backlog {
+	if len(c.pending) == 0 && !c.backlog && !c.hasNextRequestLocked() {
 		c.endLocked(endClose)
 	}
+}
+
+// hasNextRequestLocked reports whether a request has begun to arrive and is not yet pending. A
+// close would lose it, however long it has waited for this process to be scheduled.
+func (c *http1Conn) hasNextRequestLocked() bool {
+	if c.admitting {
+		return true
+	}
+	c.input.arrived.mu.Lock()
+	defer c.input.arrived.mu.Unlock()
+	unread, _ := peek(c.caller)
+	// During an upload, the flag stands for the last request.
+	return unread || (c.input.arrived.Load() && !c.uploading)
 }
 
 // abort closes the connection at once, with a reset unless it is idle.

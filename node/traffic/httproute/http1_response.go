@@ -41,6 +41,13 @@ type upstream struct {
 
 func (u *upstream) isUsable() bool { return !u.dropped && !isStale(u.conn) }
 
+// isReusable reports whether an idle upstream can take a request. It asks the kernel, because
+// forwardResponses may not have run since the server closed the connection.
+func (u *upstream) isReusable() bool {
+	data, ended := peek(u.conn)
+	return !data && !ended && u.isUsable()
+}
+
 func (u *upstream) Read(p []byte) (int, error) {
 	n, err := u.rw.Read(p)
 	return n, u.guard.ReadError(u.conn, err)
@@ -80,9 +87,9 @@ func (c *http1Conn) forwardResponses(u *upstream) {
 			// Another goroutine has already dealt with u.
 		case err == nil && expected:
 			c.copyResponseLocked(u)
-		case u == c.current && !u.diverted && (expected || !c.admitting):
-			// The caller sees the same end as it would without the proxy. If an idle upstream ends while a
-			// request is being admitted, that request gets a new upstream instead.
+		case u == c.current && !u.diverted && (expected || !c.hasNextRequestLocked()):
+			// The caller sees the same end as it would without the proxy. If an idle upstream ends after a
+			// request has reached the proxy, that request gets a new upstream instead.
 			c.mirrorEndLocked(u, err)
 		default:
 			// Other upstreams must not be able to end the caller's connection.

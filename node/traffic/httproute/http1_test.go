@@ -189,6 +189,48 @@ func TestApplicationCloseIsMirrored(t *testing.T) {
 	}
 }
 
+// A request that waits in a slow router must not be lost to a close that comes after it.
+func TestIdleCloseSparesArrivedRequest(t *testing.T) {
+	for name, farewell := range map[string]string{"close": "", "timeout": "HTTP/1.1 408 Timeout\r\n\r\n"} {
+		t.Run(name, func(t *testing.T) {
+			f, caller, app := start(t)
+			arrived, resume := make(chan struct{}), make(chan struct{})
+			f.beforeRoute.Store(new(func() {
+				close(arrived)
+				select {
+				case <-resume:
+				case <-t.Context().Done():
+				}
+			}))
+			caller.send(get)
+			<-arrived
+			app.send(farewell)
+			_ = app.CloseWrite()
+			app.expectEOF()
+			close(resume)
+			f.accept(f.app, get).pass(caller, ok)
+		})
+	}
+}
+
+// The caller sends before the application closes, but the router may see either first.
+func TestRequestRacesWithIdleClose(t *testing.T) {
+	f, caller, app := start(t)
+	for range 200 {
+		caller.send(get)
+		_ = app.CloseWrite()
+		if got, _ := io.ReadAll(app); len(got) > 0 {
+			// The application has it, so it must not be sent again.
+			caller.expectEOF()
+			caller.Close()
+			caller = f.call(get)
+		}
+		app.Close()
+		app = f.accept(f.app, get)
+		app.pass(caller, ok)
+	}
+}
+
 func TestEarlyRefusalOfUpload(t *testing.T) {
 	_, caller, app := start(t)
 	const refusal = "HTTP/1.1 413 Too Large\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"

@@ -44,6 +44,16 @@ type callerInput struct {
 	beforeRead func()
 	// progress is odd during a read, and changes with each.
 	progress atomic.Uint64
+	// arrived is cleared between HTTP/1 requests.
+	arrived inputFlag
+}
+
+// An inputFlag is set when data is read from a socket.
+type inputFlag struct {
+	atomic.Bool
+	// mu is held from a system call until the flag is set, so that a holder finds data either
+	// in the kernel or in the flag.
+	mu sync.Mutex
 }
 
 func (in *callerInput) Read(p []byte) (int, error) {

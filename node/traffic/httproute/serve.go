@@ -102,8 +102,9 @@ type session struct {
 // Serve takes ownership of caller and routes its traffic until it ends and all copies
 // for taps are finished. When ctx is done, exchanges in progress are reset.
 func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
-	rw := newSocketIO(caller)
-	s := &session{caller: caller, input: callerInput{Reader: rw}, out: rw, router: router, opts: opts}
+	s := &session{caller: caller, router: router, opts: opts}
+	rw := newSocketIO(caller, &s.input.arrived)
+	s.input.Reader, s.out = rw, rw
 	s.in = http1.NewReader(&s.input)
 	tunnel.ResetOnClose(caller, true)
 	switch protocol, early := s.detect(ctx); protocol {

@@ -7,4 +7,6 @@ import (
 	"net"
 )
 
-func newSocketIO(conn net.Conn) io.ReadWriter { return conn }
+func newSocketIO(conn net.Conn, _ *inputFlag) io.ReadWriter { return conn }
+
+func peek(net.Conn) (data, ended bool) { return false, false }

@@ -27,7 +27,8 @@ type transfer struct {
 }
 
 // newSocketIO returns the cheapest way to use conn from one reader and one writer at a time.
-func newSocketIO(conn net.Conn) io.ReadWriter {
+// If conn is a socket, its reads set flag.
+func newSocketIO(conn net.Conn, flag *inputFlag) io.ReadWriter {
 	sc, ok := conn.(syscall.Conn)
 	if !ok {
 		return conn
@@ -37,9 +38,33 @@ func newSocketIO(conn net.Conn) io.ReadWriter {
 		return conn
 	}
 	s := &socket{conn: conn, raw: raw}
-	s.read.bind(sockutil.ReadNonblocking)
+	s.read.bind(func(fd int, p []byte) (int, error) {
+		flag.mu.Lock()
+		defer flag.mu.Unlock()
+		n, err := sockutil.ReadNonblocking(fd, p)
+		if n > 0 {
+			flag.Store(true)
+		}
+		return n, err
+	})
 	s.write.bind(sockutil.WriteNonblocking)
 	return s
+}
+
+// peek reports whether the kernel has unread data for conn, or the end of its input. It may be
+// called during a read.
+func peek(conn net.Conn) (data, ended bool) {
+	sc, ok := conn.(syscall.Conn)
+	if !ok {
+		return false, false
+	}
+	if raw, err := sc.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			n, _, err := syscall.Recvfrom(int(fd), make([]byte, 1), syscall.MSG_PEEK)
+			data, ended = n > 0, n <= 0 && !errors.Is(err, syscall.EAGAIN)
+		})
+	}
+	return data, ended
 }
 
 func (t *transfer) bind(call func(int, []byte) (int, error)) {
