@@ -1,0 +1,3 @@
+// Package harmless checks that filters and catches lose no request of other callers (promise
+// P10), with real HTTP servers whose idle timeouts the callers keep running into.
+package harmless
