@@ -56,11 +56,10 @@ type path struct {
 }
 
 type fixture struct {
-	cluster   *harness.Cluster
-	servers   []*server
-	paths     []*path
-	key       string
-	localPort int
+	cluster *harness.Cluster
+	servers []*server
+	paths   []*path
+	key     string
 
 	mu sync.Mutex
 	// takeovers counts the rounds that moved a direct caller's connection.
@@ -143,12 +142,14 @@ func newFixture(t *testing.T) *fixture {
 		}
 	}
 
-	local := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body)
-		w.Header().Set("X-Conn", developer)
-	}))
-	t.Cleanup(local.Close)
-	f.localPort = local.Listener.Addr().(*net.TCPAddr).Port
+	for _, s := range f.servers {
+		local := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+			w.Header().Set("X-Conn", developer)
+		}))
+		t.Cleanup(local.Close)
+		s.localPort = local.Listener.Addr().(*net.TCPAddr).Port
+	}
 	getenv := func(key string) string { return map[string]string{"TRIVET_CONFIG": c.Dev.ContextFile}[key] }
 	user, err := client.LoadContext(client.LoadOptions{Context: harness.ClientContext, Getenv: getenv})
 	if err != nil {
@@ -189,17 +190,17 @@ func (f *fixture) newCaller(r *round, p *path, port, index int, seed uint64, res
 
 // command returns the arguments for a round, and the header line of the requests that they select.
 func (f *fixture) command(n int) (args []string, match string) {
-	name, port := fmt.Sprint("--name=round-", n), fmt.Sprintf("--port=%d:", f.localPort)
+	name := fmt.Sprint("--name=round-", n)
 	switch n % 3 {
 	case 0:
 		args, match = []string{"intercept", harness.Workload, name, "-o", "jsonl"}, "Trivet: "+f.key
 	case 1:
 		args, match = []string{"intercept", harness.Workload, name, "-o", "jsonl", "-H", "x-dev: me"}, "X-Dev: me"
 	default:
-		args, match, port = []string{"catch", harness.Workload, "--count=0"}, "X-Dev: fail", "--port="
+		args, match = []string{"catch", harness.Workload, "--count=0"}, "X-Dev: fail"
 	}
 	for _, s := range f.servers {
-		args = append(args, fmt.Sprint(port, s.port(n)))
+		args = append(args, fmt.Sprintf("--port=%d:%d", s.localPort, s.port(n)))
 	}
 	return args, match + "\r\n"
 }
@@ -245,10 +246,13 @@ func (f *fixture) runRound(t *testing.T, n int) {
 	})
 	await := func(desc string, cond func() bool) {
 		wait.For(t, waitTimeout, fmt.Sprint(args, ": ", desc), func() error {
-			if !cond() {
-				return fmt.Errorf("messages: %s", cli.Stderr())
+			switch running := cli.Running(); {
+			case cond():
+				return nil
+			case !running:
+				t.Fatalf("%s has exited: %s", args, cli.Stderr())
 			}
-			return nil
+			return fmt.Errorf("messages: %s", cli.Stderr())
 		})
 	}
 	await("it starts", func() bool {

@@ -57,6 +57,8 @@ func (o *output) String() string {
 type server struct {
 	name      string
 	firstPort int
+	// localPort is where the developer receives its requests.
+	localPort int
 	// received has the path of each request that the application has processed.
 	received output
 }
