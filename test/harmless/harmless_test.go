@@ -252,7 +252,7 @@ func (f *fixture) runRound(t *testing.T, n int) {
 			case !running:
 				t.Fatalf("%s has exited: %s", args, cli.Stderr())
 			}
-			return fmt.Errorf("messages: %s", cli.Stderr())
+			return fmt.Errorf("output: %.2000s%s", out, cli.Stderr())
 		})
 	}
 	await("it starts", func() bool {
