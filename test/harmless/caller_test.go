@@ -27,6 +27,9 @@ import (
 // developer is the X-Conn header of the developer's responses.
 const developer = "developer"
 
+// raceWindow is how close to the idle timeout a request races with the close on any connection.
+const raceWindow = 20 * time.Millisecond
+
 var (
 	errWrongAnswer = errors.New("wrong answer")
 	lastID         atomic.Int64
@@ -38,6 +41,7 @@ type count int
 const (
 	sent          count = iota // requests that match nothing
 	broken                     // of those, ended by a close, a reset or a proxy's error
+	raced                      // the same after a gap within raceWindow, apart so that their noise hides no other loss
 	late                       // not answered within shortDeadline, if the caller has it
 	retransmitted              // sent again by the caller's kernel
 	closedFirst                // connections that a caller found closed before it sent, which is no loss
@@ -45,7 +49,7 @@ const (
 	numCounts
 )
 
-var countNames = [numCounts]string{"sent", "broken", "late", "retransmitted", "closed first", "moved"}
+var countNames = [numCounts]string{"sent", "broken", "raced", "late", "retransmitted", "closed first", "moved"}
 
 type tally [numCounts]atomic.Int64
 
@@ -83,9 +87,9 @@ func (c *caller) nextGap() time.Duration {
 	case c.match != "":
 		return between(200*time.Millisecond, 400*time.Millisecond)
 	case n < 5: // a delay of one retransmission would cross the timeout
-		return idleTimeout + between(-200*time.Millisecond, -10*time.Millisecond)
+		return idleTimeout + between(-200*time.Millisecond, -raceWindow)
 	case n < 8: // the request races with the close
-		return idleTimeout + between(-10*time.Millisecond, 10*time.Millisecond)
+		return idleTimeout + between(-raceWindow, raceWindow)
 	}
 	return between(0, idleTimeout)
 }
@@ -96,7 +100,7 @@ func (c *caller) run(ctx context.Context) {
 		if c.match != "" && i%2 == 1 {
 			c.sendMatching()
 		} else {
-			c.sendUnmatched()
+			c.sendUnmatched(gap)
 		}
 	}
 }
@@ -108,7 +112,7 @@ func (c *caller) sendMatching() {
 	}
 }
 
-func (c *caller) sendUnmatched() {
+func (c *caller) sendUnmatched(gap time.Duration) {
 	c.tally[sent].Add(1)
 	switch peer, err := c.post(""); {
 	case peer == developer, errors.Is(err, errWrongAnswer):
@@ -116,6 +120,8 @@ func (c *caller) sendUnmatched() {
 	case err == nil:
 	case errors.Is(err, os.ErrDeadlineExceeded) && c.timeout == shortDeadline:
 		c.tally[late].Add(1)
+	case gap >= idleTimeout-raceWindow:
+		c.tally[raced].Add(1)
 	default:
 		c.tally[broken].Add(1)
 		c.round.t.Logf("%s, port %d, %v: %v", c.name, c.port, c.round.phase.Load(), err)

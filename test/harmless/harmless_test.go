@@ -40,7 +40,10 @@ const (
 )
 
 var (
-	rounds = needs.Scale(8, 104)
+	// The node is restarted after each batch of rounds, because a pod can have only 128 ports on the
+	// routing path.
+	batches, batchSize = needs.Scale(1, 4), needs.Scale(8, 28)
+	rounds             = batches * batchSize
 	// significance is the probability below which an excess of losses is not taken for chance.
 	significance = needs.Scale(1e-4, 1e-3)
 )
@@ -60,6 +63,8 @@ type fixture struct {
 	servers []*server
 	paths   []*path
 	key     string
+	// movedByNode includes the connections of Traefik, which no caller can see.
+	movedByNode int
 
 	mu sync.Mutex
 	// takeovers counts the rounds that moved a direct caller's connection.
@@ -84,17 +89,15 @@ type round struct {
 func TestOtherCallersLoseNothing(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	f := newFixture(t)
-	var wg sync.WaitGroup
-	for lane := range lanes {
-		wg.Go(func() {
-			t.Run(fmt.Sprint("lane", lane), func(t *testing.T) {
-				for n := lane; n < rounds; n += lanes {
-					f.runRound(t, n)
-				}
-			})
-		})
+	for batch := range batches {
+		if batch > 0 {
+			if err := f.cluster.Node.Stop(); err != nil {
+				t.Fatal(err)
+			}
+			f.cluster.StartNode(t, 0)
+		}
+		f.runBatch(t, batch*batchSize)
 	}
-	wg.Wait()
 
 	total := &path{name: "all"}
 	for _, p := range f.paths {
@@ -171,6 +174,25 @@ func newFixture(t *testing.T) *fixture {
 		})
 	}
 	return f
+}
+
+func (f *fixture) runBatch(t *testing.T, firstRound int) {
+	var wg sync.WaitGroup
+	for lane := range lanes {
+		wg.Go(func() {
+			t.Run(fmt.Sprint("lane", lane), func(t *testing.T) {
+				for n := lane; n < batchSize; n += lanes {
+					f.runRound(t, firstRound+n)
+				}
+			})
+		})
+	}
+	wg.Wait()
+	n, err := f.cluster.Node.Metric(t.Context(), "trivet_node_existing_ended_total")
+	if err != nil {
+		t.Error(err)
+	}
+	f.movedByNode += int(n)
 }
 
 // newCaller returns the caller with an index. Callers with the same seed and index have the same schedule.
@@ -289,7 +311,7 @@ func (f *fixture) runRound(t *testing.T, n int) {
 func (p *path) checkLosses(t *testing.T) {
 	// On a busy machine, any proxy makes requests late. A retransmission is the cause that
 	// does not depend on the machine.
-	for _, kind := range needs.Scale([]count{broken, retransmitted}, []count{broken, retransmitted, late}) {
+	for _, kind := range needs.Scale([]count{broken, raced, retransmitted}, []count{broken, raced, retransmitted, late}) {
 		got, control := p.trivet[kind].Load(), p.control[kind].Load()
 		if chance := chanceOfHeads(got, got+control); chance < significance {
 			t.Errorf("%s: %d requests were %s with trivet and %d in the control, which has a chance of %.1g", p.name, got, countNames[kind], control, chance)
@@ -322,11 +344,7 @@ func (f *fixture) report(t *testing.T) {
 	_ = table.Flush()
 	load, _ := os.ReadFile("/proc/loadavg")
 	t.Logf("load average %s%s", load, &text)
-	all, err := f.cluster.Node.Metric(t.Context(), "trivet_node_existing_ended_total")
-	if err != nil {
-		t.Error(err)
-	}
-	t.Logf("%d starts and stops, %d with a takeover; the node took over %g connections, with those of Traefik", len(f.delays), f.takeovers, all)
+	t.Logf("%d starts and stops, %d with a takeover; the node took over %d connections, with those of Traefik", len(f.delays), f.takeovers, f.movedByNode)
 	slices.Sort(f.delays)
 	if len(f.delays) > 0 {
 		t.Logf("all busy callers reached the developer after %v (median), at most %v", f.delays[len(f.delays)/2], slices.Max(f.delays))

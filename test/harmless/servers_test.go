@@ -52,8 +52,8 @@ func (o *output) String() string {
 	return o.buf.String()
 }
 
-// A server is one process in the pod. It has a port for each round, because a port stays on the
-// node's routing path after a filter, and a control port for each lane.
+// A server is one process in the pod. It has a port for each round of a batch, because a port stays
+// on the node's routing path after a filter, and a control port for each lane.
 type server struct {
 	name      string
 	firstPort int
@@ -63,14 +63,14 @@ type server struct {
 	received output
 }
 
-func (s *server) port(round int) int { return s.firstPort + lanes + round }
+func (s *server) port(round int) int { return s.firstPort + lanes + round%batchSize }
 
 func (s *server) controlPort(round int) int { return s.firstPort + round%lanes }
 
 func startServer(t *testing.T, c *harness.Cluster, name string, firstPort int) *server {
 	s, idle := &server{name: name, firstPort: firstPort}, fmt.Sprint(idleTimeout.Seconds())
 	var ports []string
-	for port := firstPort; port < s.port(rounds); port++ {
+	for port := firstPort; port <= s.port(batchSize-1); port++ {
 		ports = append(ports, fmt.Sprint(port))
 	}
 	run := func(program string, args ...string) {
@@ -115,7 +115,7 @@ func startTraefik(t *testing.T, c *harness.Cluster, servers []*server) {
 		args = append(args, fmt.Sprintf("--entryPoints.c%d.address=%v", caller, traefikAddr(caller)))
 		fmt.Fprintf(&conf, "[http.serversTransports.c%d]\nmaxIdleConnsPerHost = 200\n", caller)
 		for _, s := range servers {
-			for port := s.firstPort; port < s.port(rounds); port++ {
+			for port := s.firstPort; port <= s.port(batchSize-1); port++ {
 				fmt.Fprintf(&conf, `[http.routers.c%[1]d-%[2]d]
 entryPoints = ["c%[1]d"]
 rule = 'Host("p%[2]d")'
