@@ -59,6 +59,8 @@ type Pod struct {
 	// unreadable holds, by Port, NotHTTP or usesTLS until the port receives a request, and then "".
 	unreadable        sync.Map
 	unreadableChanged chan struct{}
+	// idleTimeouts holds a *httproute.IdleTimeout for each Port that has been routed per request.
+	idleTimeouts sync.Map
 	// moving is held while a connection is taken from the application, which uses the listener.
 	moving sync.Mutex
 	// yielded is set once the next process owns the armed ports.

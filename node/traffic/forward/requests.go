@@ -68,9 +68,10 @@ func (c *connection) routeRequests(ctx context.Context, rules *portRules) (outco
 	defer r.legs.Wait()
 	defer c.pod.spliced.Delete(c)
 	c.limitUnread()
+	idleTimeout, _ := c.pod.idleTimeouts.LoadOrStore(r.port(), new(httproute.IdleTimeout))
 	httproute.Serve(ctx, c.conn, r, httproute.Options{
 		Memory: c.forwarder.memoryLevel, StallTimeout: c.forwarder.cfg.StallTimeout,
-		Drain: rules.drain, CloseIdle: stale,
+		Drain: rules.drain, CloseIdle: stale, IdleTimeout: idleTimeout.(*httproute.IdleTimeout),
 	})
 	return outcomeRouted, reasonClean
 }

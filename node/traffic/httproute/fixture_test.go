@@ -35,6 +35,7 @@ type fixture struct {
 	// beforeRoute, if set, can delay a request.
 	beforeRoute     atomic.Pointer[func()]
 	closeIdle, stop context.CancelFunc
+	idleTimeout     IdleTimeout
 }
 
 func newFixture(t testing.TB) *fixture { return newStallFixture(t, 0) }
@@ -52,7 +53,7 @@ func newStallFixture(t testing.TB, stallTimeout time.Duration) *fixture {
 			wg.Go(func() {
 				Serve(ctx, conn, f, Options{
 					Memory:       func() MemoryLevel { return MemoryLevel(f.memory.Load()) },
-					StallTimeout: stallTimeout, Drain: f.drain, CloseIdle: idle,
+					StallTimeout: stallTimeout, Drain: f.drain, CloseIdle: idle, IdleTimeout: &f.idleTimeout,
 				})
 			})
 		}

@@ -230,7 +230,7 @@ func (c *http1Conn) admit(ctx context.Context, d Decision, recorded recordings, 
 		return nil
 	}
 	// A pipelined request follows the pending requests, which keeps the responses in order.
-	if len(c.pending) == 0 && (c.current == nil || c.current.to != d.To || d.Diverted || !c.current.isReusable()) {
+	if len(c.pending) == 0 && (c.current == nil || c.current.to != d.To || d.Diverted || !c.mayReuseLocked(c.current)) {
 		c.switchUpstreamLocked(ctx, d, early)
 	}
 	req := &c.req
@@ -261,10 +261,16 @@ func (c *http1Conn) maySwitchLocked() bool {
 	return n > 0 && (c.pending[n-1].upgrade || c.pending[n-1].connect)
 }
 
+// mayReuseLocked reports whether the idle upstream u should get the next request.
+func (c *http1Conn) mayReuseLocked(u *upstream) bool {
+	expiring := !u.diverted && !u.idleSince.IsZero() && c.opts.IdleTimeout.isNear(time.Since(u.idleSince))
+	return !expiring && u.isReusable()
+}
+
 // switchUpstreamLocked sets c.current. It releases the mutex to dial.
 func (c *http1Conn) switchUpstreamLocked(ctx context.Context, d Decision, early *earlyConn) {
 	for to, u := range c.upstreams {
-		if !u.isReusable() || time.Since(u.idleSince) > maxUpstreamIdle {
+		if !c.mayReuseLocked(u) || time.Since(u.idleSince) > maxUpstreamIdle {
 			u.dropped = true
 			_ = u.conn.Close()
 			delete(c.upstreams, to)

@@ -82,6 +82,10 @@ func (c *http1Conn) forwardResponses(u *upstream) {
 		if err == nil && expected {
 			err = u.checkResponse(c.pending[0])
 		}
+		closedWhileIdle := !expected && !u.dropped && !u.diverted && !u.idleSince.IsZero() && c.ending == endNotYet
+		if closedWhileIdle {
+			c.opts.IdleTimeout.observe(time.Since(u.idleSince))
+		}
 		switch {
 		case u.dropped || c.ending != endNotYet:
 			// Another goroutine has already dealt with u.

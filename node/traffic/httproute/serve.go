@@ -79,6 +79,8 @@ type Options struct {
 	// CloseIdle is done when an HTTP/1 connection must also be closed if it is idle.
 	// As with any server's idle timeout, that can cross a request on the wire.
 	CloseIdle context.Context
+	// IdleTimeout, if set, is shared by the connections to one default destination.
+	IdleTimeout *IdleTimeout
 }
 
 // lingerTimeout is how long a caller may take to close its side of an ended connection.
