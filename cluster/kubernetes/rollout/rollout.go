@@ -57,6 +57,7 @@ func Run(ctx context.Context, client *kube.Client, feeds *feed.Client, namespace
 		},
 	}
 	wg.Go(func() { watch.Run(ctx, feeds) })
+	vacated := vacatedNodes{}
 	for retry.Sleep(ctx, checkInterval) == nil {
 		if !isLeader() {
 			continue
@@ -65,13 +66,43 @@ func Run(ctx context.Context, client *kube.Client, feeds *feed.Client, namespace
 		all := slices.Collect(maps.Values(pods))
 		mu.Unlock()
 		for _, old := range findBlocking(all) {
+			if !vacated.mayAdd(old, all) {
+				continue
+			}
 			log.Info("deleting a node pod, because its successor does not fit beside it", "pod", old.name, "node", old.node)
 			err := client.REST(kube.Pods).Delete().Namespace(namespace).Resource(kube.Pods.Resource).Name(old.name).Timeout(deleteTimeout).Do(ctx).Error()
-			if err != nil && ctx.Err() == nil {
+			if err == nil {
+				vacated[old.node] = old
+			} else if ctx.Err() == nil {
 				log.Warn("failed to delete the node pod; retrying", "pod", old.name, "err", err)
 			}
 		}
 	}
+}
+
+// vacatedNodes holds, by node, the last pod that this server has deleted there.
+type vacatedNodes map[string]*pod
+
+// mayAdd reports whether old may be deleted too. A successor can stay pending or unready even
+// with the room, so the rollout risks one node at first, and one more for each that has recovered.
+func (v vacatedNodes) mayAdd(old *pod, pods []*pod) bool {
+	if last := v[old.node]; last != nil && last.name == old.name {
+		return false // the watch has not reported the deletion yet
+	}
+	budget := 1
+	for node, deleted := range v {
+		onNode := func(p *pod) bool { return p.node == node }
+		recovered := slices.ContainsFunc(pods, func(p *pod) bool { return onNode(p) && p.name != deleted.name && p.ready })
+		switch {
+		case deleted.revision != old.revision, !slices.ContainsFunc(pods, onNode):
+			// It belongs to an earlier rollout, or the node has left the cluster.
+		case recovered:
+			budget++
+		default:
+			budget--
+		}
+	}
+	return budget > 0
 }
 
 // findBlocking returns the node pods that take the room of a successor that is likely to work.

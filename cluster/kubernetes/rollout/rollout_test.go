@@ -29,3 +29,28 @@ func TestFindBlocking(t *testing.T) {
 		}
 	}
 }
+
+// A successor that requests more than any node has must not cost one node after another its pod.
+func TestRolloutStopsAtVacatedNodeThatDoesNotRecover(t *testing.T) {
+	old := &pod{name: "old", node: "b", revision: "1", ready: true}
+	deleted, earlier := &pod{name: "deleted", revision: "1"}, &pod{name: "earlier", revision: "0"}
+	for _, tt := range []struct {
+		name    string
+		vacated vacatedNodes
+		other   *pod
+		want    bool
+	}{
+		{"the first node", vacatedNodes{}, &pod{node: "a", revision: "1", ready: true}, true},
+		{"the last successor is pending", vacatedNodes{"a": deleted}, &pod{node: "a", revision: "2", unschedulable: true}, false},
+		{"the last successor is not ready", vacatedNodes{"a": deleted}, &pod{node: "a", revision: "2"}, false},
+		{"the last successor is ready", vacatedNodes{"a": deleted}, &pod{node: "a", revision: "2", ready: true}, true},
+		{"the last node is gone", vacatedNodes{"gone": deleted}, &pod{node: "a", revision: "2"}, true},
+		{"an earlier rollout", vacatedNodes{"a": earlier, "b": earlier}, &pod{node: "a", revision: "1"}, true},
+		{"after a rollback", vacatedNodes{"b": deleted}, &pod{node: "a", revision: "1", ready: true}, true},
+		{"the pod is already deleted", vacatedNodes{"a": deleted, "b": old}, &pod{node: "a", revision: "2", ready: true}, false},
+	} {
+		if got := tt.vacated.mayAdd(old, []*pod{old, tt.other}); got != tt.want {
+			t.Errorf("%s: mayAdd() = %t, want %t", tt.name, got, tt.want)
+		}
+	}
+}

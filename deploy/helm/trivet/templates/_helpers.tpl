@@ -7,7 +7,7 @@
 
 {{- define "trivet.labels" -}}
 {{- $own := dict "app.kubernetes.io/name" "trivet" "app.kubernetes.io/instance" .Release.Name "app.kubernetes.io/version" .Chart.AppVersion "app.kubernetes.io/managed-by" .Release.Service }}
-{{- merge $own .Values.commonLabels | toYaml }}
+{{- merge $own (.Values.commonLabels | default dict) | toYaml }}
 {{- end }}
 
 {{/* Selects the pods of a component, "server" or "node". */}}

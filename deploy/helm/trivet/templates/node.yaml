@@ -20,7 +20,7 @@ metadata:
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "trivet.labels" $ | nindent 4 }}
-  {{- with .Values.node.serviceAccount.annotations }}
+  {{- with (.Values.node.serviceAccount).annotations }}
   annotations: {{ toJson . }}
   {{- end }}
 automountServiceAccountToken: false

@@ -5,7 +5,7 @@ metadata:
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "trivet.labels" $ | nindent 4 }}
-  {{- with .Values.server.serviceAccount.annotations }}
+  {{- with (.Values.server.serviceAccount).annotations }}
   annotations: {{ toJson . }}
   {{- end }}
 ---

@@ -15,7 +15,7 @@
 {{- if eq .Values.server.antiAffinity "required" }}
 {{- $_ := set $apart "requiredDuringSchedulingIgnoredDuringExecution" (list $byNode) }}
 {{- end }}
-{{- $affinity := merge (deepCopy .Values.server.affinity) (dict "podAntiAffinity" $apart) }}
+{{- $affinity := merge (deepCopy (.Values.server.affinity | default dict)) (dict "podAntiAffinity" $apart) }}
 # Stock Telepresence clients expect the name traffic-manager.
 apiVersion: apps/v1
 kind: StatefulSet

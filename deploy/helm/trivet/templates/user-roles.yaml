@@ -1,5 +1,5 @@
 {{- /* The roles that docs/guides/access.md describes. */ -}}
-{{- $labels := merge (dict "app.kubernetes.io/name" "trivet") .Values.commonLabels | toJson -}}
+{{- $labels := merge (dict "app.kubernetes.io/name" "trivet") (.Values.commonLabels | default dict) | toJson -}}
 # Bind this role in each namespace that a developer works in.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
