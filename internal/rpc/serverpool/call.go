@@ -55,14 +55,14 @@ func (p *Pool) Do(ctx context.Context, fn Func) error {
 // explainTimeout says what is known about a call that timed out without a word from its server.
 func explainTimeout(conn *Conn, err error) error {
 	e := errs.From(err)
-	if e == nil || e.Code != codes.DeadlineExceeded || e.Hint != "" {
+	if e == nil || e.Code != codes.DeadlineExceeded || e.Reason != "" || e.Hint != "" {
 		return err
 	}
 	problem := "did not answer in time"
 	if !conn.serving.Load() {
 		problem = "is not ready, and no other server could take the request"
 	}
-	return errs.New(e.Code, e.Reason, "server %s %s: %w", conn, problem, err).WithHint("run `trivet status` to see why")
+	return errs.Errorf(e.Code, "server %s %s: %w", conn, problem, err).WithHint("run `trivet status` to see why")
 }
 
 // hasEnded reports whether ctx is done or past its deadline. gRPC reads the clock itself, so on
