@@ -4,6 +4,7 @@ package kubernetes
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"testing"
 
@@ -35,6 +36,7 @@ func awaitHealthy(t *testing.T, admin *user) uint64 {
 	})
 	file := filepath.Join(admin.home, "state.snap")
 	admin.mustTrivet(t, "admin", "snapshot", "save", file)
+	defer os.Remove(file)
 	return harness.JSON[struct{ RestoreEpoch uint64 }](t, admin.trivet(t, "admin", "snapshot", "inspect", file, "-o", "json")).RestoreEpoch
 }
 

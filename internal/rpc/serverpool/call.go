@@ -55,7 +55,7 @@ func (p *Pool) Do(ctx context.Context, fn Func) error {
 // explainTimeout says what is known about a call that timed out without a word from its server.
 func explainTimeout(conn *Conn, err error) error {
 	e := errs.From(err)
-	if e == nil || e.Code != codes.DeadlineExceeded || e.Reason != "" || e.Hint != "" {
+	if e == nil || e.Code != codes.DeadlineExceeded || e.Reason != errs.CodeName(e.Code) || e.Hint != "" {
 		return err
 	}
 	problem := "did not answer in time"
