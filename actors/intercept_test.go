@@ -161,7 +161,7 @@ func TestFailoverGracePeriod(t *testing.T) {
 }
 
 func TestAgentChangesWhileOwnerIsAway(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(_ *testing.T, s *fixture) {
 		agent, client, icept := s.startWithIntercept()
 		s.attach("a", client, 0, 0)
 		s.advance(6 * time.Second)
