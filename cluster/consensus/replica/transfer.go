@@ -35,10 +35,26 @@ func (r *Replica) TransferLeadership(id, address string) error {
 	} else {
 		f = r.raft.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(address))
 	}
-	if err := f.Error(); err != nil {
+	if err := awaitTransfer(f, transferTimeout); err != nil {
 		return fmt.Errorf("transfer leadership: %w", err)
 	}
 	return nil
+}
+
+// transferTimeout exceeds every election timeout, after which Raft should give up a transfer.
+const transferTimeout = 30 * time.Second
+
+// awaitTransfer returns the result of f, or ErrUnknownOutcome after timeout. hashicorp/raft can
+// leave a transfer unanswered if the leadership is lost meanwhile. One goroutine then remains.
+func awaitTransfer(f raft.Future, timeout time.Duration) error {
+	done := make(chan error, 1)
+	go func() { done <- f.Error() }()
+	select {
+	case err := <-done:
+		return err
+	case <-time.After(timeout):
+		return ErrUnknownOutcome
+	}
 }
 
 // probeSuccessor returns the first other voter to respond. A non-empty only
