@@ -30,7 +30,7 @@ func TestDenialNamesTheUsersNamespaces(t *testing.T) {
 	}{
 		{alice, "shpo", `^did you mean -n shop\?$`},
 		{bob, "shpo", `^did you mean -n shop\?$`},
-		{alice, "default", `^did you mean -n shop or -n web\?$`},
+		{alice, "default", `^did you mean -n shop or -n web\? Otherwise, .* -n default$`},
 		{alice, "billing", `^did you mean -n shop or -n web\? Otherwise, .* rolebinding .* -n billing$`},
 		// Only the verb is missing.
 		{alice, "shop", `^an administrator .* -n shop$`},

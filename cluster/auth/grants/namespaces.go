@@ -47,8 +47,5 @@ func (a *Authorizer) suggestNamespace(ctx context.Context, sub Subject, namespac
 	if closest := config.Closest(namespace, names); closest != "" {
 		return e.WithHint("did you mean -n %s?", closest)
 	}
-	if namespace == "default" { // which the user has probably not chosen
-		return e.WithHint("did you mean %s?", choices)
-	}
 	return e.WithHint("did you mean %s? Otherwise, %s", choices, e.Hint)
 }
