@@ -44,13 +44,16 @@ columns:
   - {name: route, type: "text[1024]", description: "The path with IDs collapsed and without the query, or the DNS name"}
   - {name: statement, type: "text[4096]", description: SQL without literals and comments}
   - {name: status, type: "text[64]", description: "Such as 200, UNAVAILABLE, 23505, NXDOMAIN or ECONNREFUSED; for undecoded traffic, the reason"}
+  - {name: http_status, type: u16, description: The status of an HTTP or FastCGI response as a number}
   - {name: outcome, type: "text[16]", description: "ok, error, unanswered or undecoded"}
   - {name: latency, type: duration, description: "Until the response's last byte, or how long an unanswered request has waited"}
+  - {name: queued, type: duration, description: "How long the request, or at a client the response, lay in the socket before the process read it"}
   - {name: request_bytes, type: u64, unit: bytes}
   - {name: response_bytes, type: u64, unit: bytes}
   - {name: trace_id, type: "text[32]", description: From the traceparent or B3 headers}
   - {name: peer_address, type: ip, description: The other end as the process sees it}
   - {name: peer_port, type: u16}
+  - {name: peer_host, type: "text[256]", description: "The host name by which a client addressed its server, if that is known"}
   - {name: weight, type: u32, role: count, description: "The number of requests that the row stands for: 1, or more while the node samples"}
 metrics:
   - name: requests

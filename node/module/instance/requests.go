@@ -35,13 +35,16 @@ var requestColumns = []struct {
 	{"route", rowset.Text},
 	{"statement", rowset.Text},
 	{"status", rowset.Text},
+	{"http_status", rowset.Uint},
 	{"outcome", rowset.Text},
 	{"latency", rowset.Duration},
+	{"queued", rowset.Duration},
 	{"request_bytes", rowset.Uint},
 	{"response_bytes", rowset.Uint},
 	{"trace_id", rowset.Text},
 	{"peer_address", rowset.IP},
 	{"peer_port", rowset.Uint},
+	{"peer_host", rowset.Text},
 	{"weight", rowset.Uint},
 }
 
@@ -195,11 +198,17 @@ func (c *requestConverter) appendRow(r *requests.Request) {
 	b = appendText(b, r.Route)
 	b = appendText(b, r.Statement)
 	b = appendText(b, r.Status)
-	b = appendText(b, string(r.Outcome))
-	if r.Outcome == requests.Undecoded {
+	if r.HTTPStatus == 0 {
 		b = rowset.AppendNull(b)
 	} else {
+		b = rowset.AppendNumber(b, uint64(r.HTTPStatus))
+	}
+	b = appendText(b, string(r.Outcome))
+	if r.Outcome == requests.Undecoded {
+		b = rowset.AppendNull(rowset.AppendNull(b))
+	} else {
 		b = rowset.AppendNumber(b, uint64(max(r.Latency, 0)))
+		b = rowset.AppendNumber(b, uint64(max(r.Queued, 0)))
 	}
 	b = rowset.AppendNumber(b, r.RequestBytes)
 	b = rowset.AppendNumber(b, r.ResponseBytes)
@@ -210,6 +219,7 @@ func (c *requestConverter) appendRow(r *requests.Request) {
 	} else {
 		b = rowset.AppendNull(rowset.AppendNull(b))
 	}
+	b = appendText(b, r.PeerHost)
 	rows.block.Data = rowset.AppendNumber(b, uint64(r.Weight))
 	rows.block.Len++
 	// One event or tick can end thousands of requests.

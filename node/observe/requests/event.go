@@ -156,14 +156,20 @@ type Request struct {
 	// Statement is SQL without literals and comments.
 	Statement string
 	Status    string
-	Outcome   Outcome
+	// HTTPStatus is that of an HTTP or FastCGI response, and otherwise zero.
+	HTTPStatus uint16
+	Outcome    Outcome
 	// Latency lasts until the last byte of the response, or is the time that an Unanswered
 	// request had waited. It has no meaning for an Undecoded one.
-	Latency                     time.Duration
+	Latency time.Duration
+	// Queued is how long the request, or at a client the response, lay in the socket unread.
+	Queued                      time.Duration
 	RequestBytes, ResponseBytes uint64
 	// TraceID is 16 or 32 hexadecimal digits, or empty.
 	TraceID string
 	Peer    netip.AddrPort
+	// PeerHost is the name by which a client addressed its server, or empty.
+	PeerHost string
 	// Weight is at least 1.
 	Weight uint32
 }
