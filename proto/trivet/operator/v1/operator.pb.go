@@ -2001,7 +2001,9 @@ type ListWorkloadsRequest struct {
 	// Page to return.
 	Page *Page `protobuf:"bytes,2,opt,name=page,proto3" json:"page,omitempty"`
 	// If set, only the workloads with this name are listed, and they include pod_details.
-	Name          string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// If set, every listed workload includes pod_details.
+	PodDetails    bool `protobuf:"varint,4,opt,name=pod_details,json=podDetails,proto3" json:"pod_details,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2055,6 +2057,13 @@ func (x *ListWorkloadsRequest) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *ListWorkloadsRequest) GetPodDetails() bool {
+	if x != nil {
+		return x.PodDetails
+	}
+	return false
 }
 
 // ListWorkloadsResponse is the response of ListWorkloads.
@@ -2146,7 +2155,7 @@ type Workload struct {
 	Desired uint32 `protobuf:"varint,10,opt,name=desired,proto3" json:"desired,omitempty"`
 	// Ports of the Kubernetes Services that select the workload.
 	ServicePorts []*ServicePort `protobuf:"bytes,11,rep,name=service_ports,json=servicePorts,proto3" json:"service_ports,omitempty"`
-	// The pods, ordered by node. Set only if the request names the workload.
+	// The pods, ordered by node. Set only if the request names the workload or sets pod_details.
 	PodDetails    []*Pod `protobuf:"bytes,12,rep,name=pod_details,json=podDetails,proto3" json:"pod_details,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2278,7 +2287,21 @@ type Pod struct {
 	// One of "ready", "unready", "pending" and "terminating".
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	// Names of the containers.
-	Containers    []string `protobuf:"bytes,5,rep,name=containers,proto3" json:"containers,omitempty"`
+	Containers []string `protobuf:"bytes,5,rep,name=containers,proto3" json:"containers,omitempty"`
+	// When the pod was created. This field and those below are set only on Kubernetes.
+	Created *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=created,proto3" json:"created,omitempty"`
+	// Equal for the pods of one template. Empty if unknown.
+	Revision string `protobuf:"bytes,7,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Number of restarts of all containers.
+	Restarts uint32 `protobuf:"varint,8,opt,name=restarts,proto3" json:"restarts,omitempty"`
+	// Why the pod or a container does not run, such as "CrashLoopBackOff", "ImagePullBackOff"
+	// or "Unschedulable".
+	WaitingReason string `protobuf:"bytes,9,opt,name=waiting_reason,json=waitingReason,proto3" json:"waiting_reason,omitempty"`
+	// When the pod's readiness last changed.
+	StateSince *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=state_since,json=stateSince,proto3" json:"state_since,omitempty"`
+	// The latest exit of any container, whether it has been restarted or not. An init
+	// container that succeeded does not count.
+	LastExit      *ContainerExit `protobuf:"bytes,11,opt,name=last_exit,json=lastExit,proto3" json:"last_exit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2348,6 +2371,121 @@ func (x *Pod) GetContainers() []string {
 	return nil
 }
 
+func (x *Pod) GetCreated() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Created
+	}
+	return nil
+}
+
+func (x *Pod) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *Pod) GetRestarts() uint32 {
+	if x != nil {
+		return x.Restarts
+	}
+	return 0
+}
+
+func (x *Pod) GetWaitingReason() string {
+	if x != nil {
+		return x.WaitingReason
+	}
+	return ""
+}
+
+func (x *Pod) GetStateSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StateSince
+	}
+	return nil
+}
+
+func (x *Pod) GetLastExit() *ContainerExit {
+	if x != nil {
+		return x.LastExit
+	}
+	return nil
+}
+
+// ContainerExit describes how a container ended.
+type ContainerExit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Container name.
+	Container string `protobuf:"bytes,1,opt,name=container,proto3" json:"container,omitempty"`
+	// Reason, such as "OOMKilled", "Error" or "Completed".
+	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Exit code; 128 plus the number of the signal if one killed it.
+	Code int32 `protobuf:"varint,3,opt,name=code,proto3" json:"code,omitempty"`
+	// When it ended.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=time,proto3" json:"time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContainerExit) Reset() {
+	*x = ContainerExit{}
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContainerExit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContainerExit) ProtoMessage() {}
+
+func (x *ContainerExit) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContainerExit.ProtoReflect.Descriptor instead.
+func (*ContainerExit) Descriptor() ([]byte, []int) {
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *ContainerExit) GetContainer() string {
+	if x != nil {
+		return x.Container
+	}
+	return ""
+}
+
+func (x *ContainerExit) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *ContainerExit) GetCode() int32 {
+	if x != nil {
+		return x.Code
+	}
+	return 0
+}
+
+func (x *ContainerExit) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
 // ServicePort is one port of a Kubernetes Service.
 type ServicePort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2367,7 +2505,7 @@ type ServicePort struct {
 
 func (x *ServicePort) Reset() {
 	*x = ServicePort{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2379,7 +2517,7 @@ func (x *ServicePort) String() string {
 func (*ServicePort) ProtoMessage() {}
 
 func (x *ServicePort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2392,7 +2530,7 @@ func (x *ServicePort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
 func (*ServicePort) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{28}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ServicePort) GetService() string {
@@ -2447,7 +2585,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[29]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2459,7 +2597,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[29]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2472,7 +2610,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{29}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Port) GetName() string {
@@ -2671,11 +2809,13 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x11DrainNodeResponse\"'\n" +
 	"\x11RemoveNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x14\n" +
-	"\x12RemoveNodeResponse\"v\n" +
+	"\x12RemoveNodeResponse\"\x97\x01\n" +
 	"\x14ListWorkloadsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12,\n" +
 	"\x04page\x18\x02 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"\x97\x01\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1f\n" +
+	"\vpod_details\x18\x04 \x01(\bR\n" +
+	"podDetails\"\x97\x01\n" +
 	"\x15ListWorkloadsResponse\x12:\n" +
 	"\tworkloads\x18\x01 \x03(\v2\x1c.trivet.operator.v1.WorkloadR\tworkloads\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
@@ -2694,7 +2834,7 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	" \x01(\rR\adesired\x12D\n" +
 	"\rservice_ports\x18\v \x03(\v2\x1f.trivet.operator.v1.ServicePortR\fservicePorts\x128\n" +
 	"\vpod_details\x18\f \x03(\v2\x17.trivet.operator.v1.PodR\n" +
-	"podDetails\"s\n" +
+	"podDetails\"\x85\x03\n" +
 	"\x03Pod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
@@ -2702,7 +2842,20 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x05state\x18\x04 \x01(\tR\x05state\x12\x1e\n" +
 	"\n" +
 	"containers\x18\x05 \x03(\tR\n" +
-	"containers\"\x83\x01\n" +
+	"containers\x124\n" +
+	"\acreated\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x12\x1a\n" +
+	"\brevision\x18\a \x01(\tR\brevision\x12\x1a\n" +
+	"\brestarts\x18\b \x01(\rR\brestarts\x12%\n" +
+	"\x0ewaiting_reason\x18\t \x01(\tR\rwaitingReason\x12;\n" +
+	"\vstate_since\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"stateSince\x12>\n" +
+	"\tlast_exit\x18\v \x01(\v2!.trivet.operator.v1.ContainerExitR\blastExit\"\x89\x01\n" +
+	"\rContainerExit\x12\x1c\n" +
+	"\tcontainer\x18\x01 \x01(\tR\tcontainer\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x12\n" +
+	"\x04code\x18\x03 \x01(\x05R\x04code\x12.\n" +
+	"\x04time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x83\x01\n" +
 	"\vServicePort\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -2727,7 +2880,7 @@ func file_trivet_operator_v1_operator_proto_rawDescGZIP() []byte {
 	return file_trivet_operator_v1_operator_proto_rawDescData
 }
 
-var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*Page)(nil),                    // 0: trivet.operator.v1.Page
 	(*StatusRequest)(nil),           // 1: trivet.operator.v1.StatusRequest
@@ -2757,43 +2910,48 @@ var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*ListWorkloadsResponse)(nil),   // 25: trivet.operator.v1.ListWorkloadsResponse
 	(*Workload)(nil),                // 26: trivet.operator.v1.Workload
 	(*Pod)(nil),                     // 27: trivet.operator.v1.Pod
-	(*ServicePort)(nil),             // 28: trivet.operator.v1.ServicePort
-	(*Port)(nil),                    // 29: trivet.operator.v1.Port
-	nil,                             // 30: trivet.operator.v1.Intercept.HeaderFiltersEntry
-	(*timestamppb.Timestamp)(nil),   // 31: google.protobuf.Timestamp
-	(deployer.AgentState)(0),        // 32: tricorder.deployer.servicepb.AgentState
-	(*durationpb.Duration)(nil),     // 33: google.protobuf.Duration
+	(*ContainerExit)(nil),           // 28: trivet.operator.v1.ContainerExit
+	(*ServicePort)(nil),             // 29: trivet.operator.v1.ServicePort
+	(*Port)(nil),                    // 30: trivet.operator.v1.Port
+	nil,                             // 31: trivet.operator.v1.Intercept.HeaderFiltersEntry
+	(*timestamppb.Timestamp)(nil),   // 32: google.protobuf.Timestamp
+	(deployer.AgentState)(0),        // 33: tricorder.deployer.servicepb.AgentState
+	(*durationpb.Duration)(nil),     // 34: google.protobuf.Duration
 }
 var file_trivet_operator_v1_operator_proto_depIdxs = []int32{
 	3,  // 0: trivet.operator.v1.StatusResponse.servers:type_name -> trivet.operator.v1.Server
 	0,  // 1: trivet.operator.v1.ListSessionsRequest.page:type_name -> trivet.operator.v1.Page
 	6,  // 2: trivet.operator.v1.ListSessionsResponse.sessions:type_name -> trivet.operator.v1.Session
-	31, // 3: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
+	32, // 3: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
 	0,  // 4: trivet.operator.v1.ListInterceptsRequest.page:type_name -> trivet.operator.v1.Page
 	10, // 5: trivet.operator.v1.ListInterceptsResponse.intercepts:type_name -> trivet.operator.v1.Intercept
-	31, // 6: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
-	31, // 7: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
-	31, // 8: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
-	30, // 9: trivet.operator.v1.Intercept.header_filters:type_name -> trivet.operator.v1.Intercept.HeaderFiltersEntry
+	32, // 6: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
+	32, // 7: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
+	32, // 8: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
+	31, // 9: trivet.operator.v1.Intercept.header_filters:type_name -> trivet.operator.v1.Intercept.HeaderFiltersEntry
 	11, // 10: trivet.operator.v1.Intercept.traffic:type_name -> trivet.operator.v1.InterceptTraffic
 	0,  // 11: trivet.operator.v1.ListNodesRequest.page:type_name -> trivet.operator.v1.Page
 	15, // 12: trivet.operator.v1.ListNodesRequest.rows:type_name -> trivet.operator.v1.RowSelection
 	17, // 13: trivet.operator.v1.ListNodesResponse.nodes:type_name -> trivet.operator.v1.Node
-	31, // 14: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
+	32, // 14: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
 	19, // 15: trivet.operator.v1.Node.drain:type_name -> trivet.operator.v1.NodeDrain
 	18, // 16: trivet.operator.v1.Node.stock_agent:type_name -> trivet.operator.v1.StockAgent
-	32, // 17: trivet.operator.v1.StockAgent.state:type_name -> tricorder.deployer.servicepb.AgentState
-	33, // 18: trivet.operator.v1.DrainNodeRequest.grace:type_name -> google.protobuf.Duration
+	33, // 17: trivet.operator.v1.StockAgent.state:type_name -> tricorder.deployer.servicepb.AgentState
+	34, // 18: trivet.operator.v1.DrainNodeRequest.grace:type_name -> google.protobuf.Duration
 	0,  // 19: trivet.operator.v1.ListWorkloadsRequest.page:type_name -> trivet.operator.v1.Page
 	26, // 20: trivet.operator.v1.ListWorkloadsResponse.workloads:type_name -> trivet.operator.v1.Workload
-	29, // 21: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
-	28, // 22: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
+	30, // 21: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
+	29, // 22: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
 	27, // 23: trivet.operator.v1.Workload.pod_details:type_name -> trivet.operator.v1.Pod
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	32, // 24: trivet.operator.v1.Pod.created:type_name -> google.protobuf.Timestamp
+	32, // 25: trivet.operator.v1.Pod.state_since:type_name -> google.protobuf.Timestamp
+	28, // 26: trivet.operator.v1.Pod.last_exit:type_name -> trivet.operator.v1.ContainerExit
+	32, // 27: trivet.operator.v1.ContainerExit.time:type_name -> google.protobuf.Timestamp
+	28, // [28:28] is the sub-list for method output_type
+	28, // [28:28] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_trivet_operator_v1_operator_proto_init() }
@@ -2807,7 +2965,7 @@ func file_trivet_operator_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_operator_v1_operator_proto_rawDesc), len(file_trivet_operator_v1_operator_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
