@@ -13,6 +13,7 @@ import (
 	"trivet/fsm"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 // A Catalog describes the cluster's workloads. It is safe for concurrent use. Results
@@ -72,6 +73,9 @@ type Authority interface {
 	// Declared returns the containers of a pod that have not been created or, if pod is nil,
 	// the containers of the workload's template. The result may hold secrets.
 	Declared(workload *commandv1.WorkloadRow, pod *commandv1.Pod) []*carrierv1.DeclaredContainer
+	// DescribePods returns the pods of a workload by node and name, with their restarts and
+	// revisions. Unlike the row, it includes the pods that have no node.
+	DescribePods(workload *commandv1.WorkloadRow) []*operatorv1.Pod
 }
 
 // SidecarContainer is the container name of a stock Telepresence agent.
@@ -142,6 +146,22 @@ func FindPod(c Catalog, node, uid string) (Placement, bool) {
 		}
 	}
 	return Placement{}, false
+}
+
+var podStates = map[commandv1.PodPhase]string{
+	commandv1.PodPhase_POD_PHASE_UNSPECIFIED: "ready",
+	commandv1.PodPhase_POD_PHASE_UNREADY:     "unready",
+	commandv1.PodPhase_POD_PHASE_PENDING:     "pending",
+	commandv1.PodPhase_POD_PHASE_TERMINATING: "terminating",
+}
+
+// DescribePod converts a pod for the operator API. The caller owns the result.
+func DescribePod(p *commandv1.Pod) *operatorv1.Pod {
+	pod := &operatorv1.Pod{Name: p.GetName(), Node: p.GetNode(), Ip: p.GetIp(), State: podStates[p.GetPhase()]}
+	for _, c := range p.GetContainers() {
+		pod.Containers = append(pod.Containers, c.GetName())
+	}
+	return pod
 }
 
 // Addresses returns the addresses of a workload's running pods.

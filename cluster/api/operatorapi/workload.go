@@ -202,28 +202,20 @@ func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloa
 				return nil, false
 			}
 			x := toWorkload(root, w)
-			if req.GetName() != "" {
-				x.PodDetails = describePods(w)
+			if req.GetName() != "" || req.GetPodDetails() {
+				x.PodDetails = s.describePods(w)
 			}
 			return x, true
 		})
 	return out, err
 }
 
-var podStates = map[commandv1.PodPhase]string{
-	commandv1.PodPhase_POD_PHASE_UNSPECIFIED: "ready",
-	commandv1.PodPhase_POD_PHASE_UNREADY:     "unready",
-	commandv1.PodPhase_POD_PHASE_PENDING:     "pending",
-	commandv1.PodPhase_POD_PHASE_TERMINATING: "terminating",
-}
-
-func describePods(w *commandv1.WorkloadRow) (pods []*operatorv1.Pod) {
+func (s *Service) describePods(w *commandv1.WorkloadRow) (pods []*operatorv1.Pod) {
+	if authority, ok := s.cfg.Catalog.(catalog.Authority); ok {
+		return authority.DescribePods(w)
+	}
 	for _, p := range w.GetPods() {
-		pod := &operatorv1.Pod{Name: p.GetName(), Node: p.GetNode(), Ip: p.GetIp(), State: podStates[p.GetPhase()]}
-		for _, c := range p.GetContainers() {
-			pod.Containers = append(pod.Containers, c.GetName())
-		}
-		pods = append(pods, pod)
+		pods = append(pods, catalog.DescribePod(p))
 	}
 	return pods
 }

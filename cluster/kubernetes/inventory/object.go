@@ -20,6 +20,7 @@ import (
 	"trivet/cluster/catalog"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 // The kinds that the inventory watches in addition to those of package catalog.
@@ -49,6 +50,8 @@ type object struct {
 	pod        *commandv1.Pod
 	desired    int32
 	state      commandv1.WorkloadState
+	// status is kept apart from pod, so that it never reaches the replicated state or an agent.
+	status *operatorv1.Pod
 	// privileged marks a pod that has control of its node.
 	privileged bool
 	// defaultContainer is the value of kubectl's annotation.

@@ -41,7 +41,7 @@ func (o *object) setPod(p *corev1.Pod) {
 			running[s.Name] = s.ContainerID
 		}
 	}
-	o.labels, o.desired = flatten(p.Labels), 1
+	o.labels, o.desired, o.status = flatten(p.Labels), 1, statusOf(p)
 	o.setContainers(&p.ObjectMeta, &p.Spec, created)
 	if p.Spec.Hostname != "" {
 		o.hostname, o.subdomain = p.Spec.Hostname, p.Spec.Subdomain

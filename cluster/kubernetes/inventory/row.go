@@ -21,13 +21,18 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// assemble returns the row of an existing workload, under the given name.
-func (g *graph) assemble(w id, name string) *commandv1.WorkloadRow {
+// sortedPodsOf returns the pods of a workload by node and name.
+func (g *graph) sortedPodsOf(w id) []*object {
 	pods := g.podsOf(w)
 	slices.SortFunc(pods, func(a, b *object) int {
 		return cmp.Or(cmp.Compare(a.pod.GetNode(), b.pod.GetNode()), cmp.Compare(a.name, b.name))
 	})
-	o := g.objects[w]
+	return pods
+}
+
+// assemble returns the row of an existing workload, under the given name.
+func (g *graph) assemble(w id, name string) *commandv1.WorkloadRow {
+	o, pods := g.objects[w], g.sortedPodsOf(w)
 	if o == nil { // a foreign owner
 		settled := !slices.ContainsFunc(pods, func(p *object) bool { return !isReady(p) })
 		o = &object{uid: pods[0].owner.uid, desired: int32(len(pods)), state: stateOf(settled, false)}
