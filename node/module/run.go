@@ -4,7 +4,9 @@ package module
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -37,6 +39,7 @@ type runner struct {
 type run struct {
 	*worker.Worker
 	tables    []*table
+	usage     usageTable
 	caveats   []string
 	done      chan struct{}
 	stoppedAt atomic.Pointer[time.Time] // set by Stop
@@ -50,6 +53,7 @@ func (r *run) Counters() instance.Counters {
 	for _, t := range r.tables {
 		c.Rows -= min(t.foreign.Load(), c.Rows)
 	}
+	c.Rows += r.usage.rows.Load()
 	return c
 }
 
@@ -61,6 +65,9 @@ func (r *run) Warnings() []string {
 				warnings = append(warnings, message)
 			}
 		}
+	}
+	if err := r.usage.err.Load(); err != nil && *err != nil {
+		warnings = append(warnings, fmt.Sprint("cannot read the CPU and memory use of some pods: ", *err))
 	}
 	return warnings
 }
@@ -128,13 +135,43 @@ func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (_ deploy.Runni
 	for _, t := range current.tables {
 		r.store.RecordStart(t.name)
 	}
+	var wg sync.WaitGroup
+	if b.Manifest.Decoder == modbundle.RequestsDecoder {
+		r.startUsage(&wg, current, b.Manifest)
+	}
 	go func() {
 		defer close(current.done)
+		defer wg.Wait()
 		defer current.closeTables()
 		r.recordLosses(current, began)
-		r.recordStop(current)
+		for _, t := range current.tables {
+			r.recordStop(current, t.name)
+		}
 	}()
 	return current, nil
+}
+
+// usageTable is the state of the table requests_pods. Its rows come from this process, because
+// a worker cannot open files.
+type usageTable struct {
+	rows atomic.Uint64
+	err  atomic.Pointer[error] // of the latest reading
+}
+
+// startUsage records the table requests_pods until the worker exits.
+func (r *runner) startUsage(wg *sync.WaitGroup, w *run, m *modbundle.Manifest) {
+	name, columns := m.Name+"_"+pods.UsageTable, pods.UsageColumns(m.Observable)
+	sinks := r.router.Open(sink.Schema{Module: name, Columns: columns})
+	r.store.RecordStart(name)
+	wg.Go(func() {
+		defer sinks.Close()
+		r.pods.RecordUsage(w.Worker.Done(), columns, func(rows rowset.Block, err error) {
+			sinks.Append(rows)
+			w.usage.rows.Add(uint64(rows.Len))
+			w.usage.err.Store(&err)
+		})
+		r.recordStop(w, name)
+	})
 }
 
 // recordLosses records the events that a worker loses, until it exits. The programs count
@@ -162,7 +199,7 @@ func (r *runner) recordLosses(w *run, since time.Time) {
 	}
 }
 
-func (r *runner) recordStop(ended *run) {
+func (r *runner) recordStop(ended *run, table string) {
 	at, cause := time.Now(), store.CauseFailed
 	if requested := ended.stoppedAt.Load(); requested != nil {
 		at, cause = *requested, store.CauseStopped
@@ -172,7 +209,5 @@ func (r *runner) recordStop(ended *run) {
 		cause = store.CauseRestart
 	default:
 	}
-	for _, t := range ended.tables {
-		r.store.RecordStop(t.name, at, cause)
-	}
+	r.store.RecordStop(table, at, cause)
 }

@@ -143,11 +143,9 @@ func (s *Subtree) Remove() {
 }
 
 // OOMKills returns how many processes of a leaf were killed for lack of memory.
-func (s *Subtree) OOMKills(leaf Leaf) (n uint64) {
+func (s *Subtree) OOMKills(leaf Leaf) uint64 {
 	events, _ := s.memory.dir.ReadFile(path.Join(string(leaf), s.memory.choose("memory.oom_control", "memory.events")))
-	_, count, _ := strings.Cut(string(events), "\noom_kill ")
-	_, _ = fmt.Sscan(count, &n) // without the leaf, there were none
-	return n
+	return uint64(max(parseAfter(events, "\noom_kill "), 0)) // without the leaf, there were none
 }
 
 func (c *controller) open(groups []procfs.Cgroup) error {
@@ -233,13 +231,8 @@ func (c *controller) write(file, value string) error {
 	return err
 }
 
-// readLimit returns Unlimited if the file is missing, or has "max" or version 1's
-// equivalent, which is the largest number of whole pages.
+// readLimit returns Unlimited if the file is missing or sets no limit.
 func (c *controller) readLimit(file string) int64 {
 	text, _ := c.dir.ReadFile(file)
-	n, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
-	if err != nil || n > Unlimited/2 {
-		return Unlimited
-	}
-	return n
+	return lowerLimit(parseAfter(text, ""), Unlimited)
 }

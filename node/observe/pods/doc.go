@@ -12,6 +12,8 @@
 // A row with only a network namespace belongs to the pod of the oldest process in it.
 // A container of the workloads file is a process and its descendants instead.
 //
+// The same index tells which cgroups to read for the table requests_pods; see [Resolver.RecordUsage].
+//
 // # Foreign processes
 //
 // eBPF programs see the whole kernel. A process is foreign if it is outside the node's PID

@@ -1,0 +1,222 @@
+//go:build linux
+
+package pods
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"trivet/internal/sys/cgroup"
+	"trivet/node/observe/pods/tasks"
+	"trivet/node/workload/containerd"
+	"trivet/rowset"
+)
+
+// usageInterval is the time between two rows of a container.
+const usageInterval = 5 * time.Second
+
+var errNoCgroup = errors.New("the container runtime does not have their cgroups in /sys/fs/cgroup")
+
+// UsageTable is the name of the table with the [UsageColumns], within the module requests.
+const UsageTable = "pods"
+
+// UsageColumns returns the columns of the rows of [Resolver.RecordUsage]. docs/guides/sql.md describes them.
+func UsageColumns(observable bool) rowset.Columns {
+	columns := rowset.Columns{
+		{Name: rowset.ColumnTime, Type: rowset.Time},
+		{Name: "duration", Type: rowset.Duration},
+		{Name: "cpu", Type: rowset.Duration},
+		{Name: "cpu_wait", Type: rowset.Duration},
+		{Name: "periods", Type: rowset.Uint},
+		{Name: "throttled_periods", Type: rowset.Uint},
+		{Name: "cpu_limit", Type: rowset.Uint, Unit: "millicores"},
+		{Name: "memory", Type: rowset.Uint, Unit: "bytes"},
+		{Name: "memory_limit", Type: rowset.Uint, Unit: "bytes"},
+		{Name: "oom_kills", Type: rowset.Uint},
+	}
+	for i := range columns {
+		columns[i].Observable = observable
+	}
+	return columns.WithPodNames()
+}
+
+// A container is a running container. Times are on the clock of [tasks.Now].
+type container struct {
+	owner // a copy, which needs no lock
+	// pid and start belong to its oldest process. cgroup is the name of the runtime's cgroup.
+	pid    int
+	start  time.Duration
+	cgroup string
+
+	meter cgroup.Meter
+	usage cgroup.Usage
+	read  time.Duration // the time of usage
+}
+
+// A containerKey stays the same when a container of the workloads file restarts, as its cgroup may.
+type containerKey struct {
+	instance string
+	static   containerd.Names
+}
+
+// RecordUsage reads the cgroups of all containers every five seconds until done is closed. It calls
+// report with their rows, which may be none, and the reason why some are missing, or nil.
+func (r *Resolver) RecordUsage(done <-chan struct{}, columns rowset.Columns, report func(rowset.Block, error)) {
+	w, err := r.acquireWatcher()
+	if err != nil {
+		report(rowset.Block{}, err)
+		return
+	}
+	defer r.releaseWatcher()
+	ticker := time.NewTicker(usageInterval)
+	defer ticker.Stop()
+	recorder := usageRecorder{columns: columns, listed: tasks.Now()}
+	for {
+		report(recorder.read(w.listContainers()))
+		select {
+		case <-ticker.C:
+		case <-done:
+			return
+		}
+	}
+}
+
+// listContainers returns the running containers of pods, and the key of each process by its local ID.
+func (w *watcher) listContainers() (map[containerKey]*container, map[int]containerKey) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.drainLocked()
+	// Waiting releases the lock, so it cannot happen while the tasks are read.
+	for _, o := range w.listRecentLocked(gapWorkload) {
+		for waiting := true; waiting; {
+			waiting = o.gap != gapNone && w.awaitLocked(o)
+		}
+	}
+	return w.index.listContainers(tasks.Now())
+}
+
+func (x *index) listContainers(now time.Duration) (containers map[containerKey]*container, processes map[int]containerKey) {
+	containers, processes = map[containerKey]*container{}, map[int]containerKey{}
+	for _, t := range x.tasks {
+		p := t.process
+		if t.end != 0 || p.localPID == 0 {
+			continue
+		}
+		o := p.findOwner(period{now, now})
+		key := containerKey{instance: o.instance}
+		if o == p.static {
+			key.static = o.names
+		}
+		processes[int(p.localPID)] = key
+		// A sandbox has no container name.
+		if c := containers[key]; o.names.Pod == "" || o.names.Container == "" || (c != nil && c.start <= p.start) {
+			continue
+		}
+		containers[key] = &container{owner: *o, pid: int(p.localPID), start: p.start}
+		for g := p.group; g != nil && g.owner == o; g = g.parent {
+			containers[key].cgroup = g.Name
+		}
+	}
+	return containers, processes
+}
+
+// A usageRecorder turns the totals of cgroups into rows for intervals.
+type usageRecorder struct {
+	columns rowset.Columns
+	// previous has the containers that could be read at the time listed.
+	previous map[containerKey]*container
+	listed   time.Duration
+}
+
+// read returns the rows since the previous call. The error tells why a container has none.
+func (r *usageRecorder) read(running map[containerKey]*container, processes map[int]containerKey) (rows rowset.Block, failure error) {
+	rows.Columns = r.columns
+	listed := tasks.Now()
+	for key, c := range running {
+		last := r.previous[key]
+		delete(r.previous, key)
+		isNew := key.instance != "" && c.start > r.listed
+		var err error
+		switch {
+		case key.instance == "":
+			// Processes can enter and leave such a cgroup at any time. One that is unknown has just been forked.
+			c.meter, err = cgroup.FindExclusive(c.pid, func(pid int) bool { other, known := processes[pid]; return known && other != key })
+		case last == nil || isNew || last.read-last.start < time.Second: // the runtime joins the hierarchies one by one
+			c.meter, err = cgroup.FindContainer(c.pid, c.cgroup)
+			if hasEnded := errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH); !hasEnded && c.meter == (cgroup.Meter{}) {
+				failure = cmp.Or(err, errNoCgroup)
+			}
+			c.meter.InPod = c.podUID != ""
+		default:
+			c.meter = last.meter
+		}
+		if err != nil && last != nil {
+			c.meter = last.meter // the process has just ended
+		}
+		if isNew {
+			last = &container{meter: c.meter, read: c.start} // the runtime makes a cgroup for each start
+		}
+		if !c.update(last, &rows) {
+			delete(running, key)
+		}
+	}
+	// If the cgroup of an ended container still exists, it tells whether that was killed for memory.
+	for _, last := range r.previous {
+		new(*last).update(last, &rows)
+	}
+	r.previous, r.listed = running, listed
+	return rows, failure
+}
+
+// update reads c, and appends its row if last, which may be nil, is an earlier reading of the same cgroups.
+func (c *container) update(last *container, rows *rowset.Block) (ok bool) {
+	var err error
+	if c.usage, err = c.meter.Read(); err != nil {
+		return false
+	}
+	c.read = tasks.Now()
+	if last != nil && last.meter == c.meter && !wasReset(last.usage, c.usage) {
+		rows.Data = append(appendUsage(rows.Data, c.read-last.read, last.usage, c.usage), c.values...)
+		rows.Len++
+	}
+	return true
+}
+
+// wasReset reports whether a total has fallen, as when a cgroup is created again under its old name.
+func wasReset(a, b cgroup.Usage) bool {
+	fell := func(a, b int64) bool { return b < a && b != cgroup.Unknown }
+	return fell(int64(a.CPU), int64(b.CPU)) || fell(int64(a.CPUWait), int64(b.CPUWait)) || fell(a.OOMKills, b.OOMKills) ||
+		fell(a.Quotas[0].Periods, b.Quotas[0].Periods)
+}
+
+func appendUsage(data []byte, interval time.Duration, a, b cgroup.Usage) []byte {
+	increase := func(a, b int64) int64 {
+		if a == cgroup.Unknown || b == cgroup.Unknown {
+			return cgroup.Unknown
+		}
+		return b - a
+	}
+	// Of the container's quota and the pod's, the one that ran out more often counts.
+	var quota cgroup.Quota
+	for i := range b.Quotas {
+		q := cgroup.Quota{Periods: b.Quotas[i].Periods - a.Quotas[i].Periods, Throttled: b.Quotas[i].Throttled - a.Quotas[i].Throttled}
+		if quota.Periods == 0 || q.Throttled > quota.Throttled {
+			quota = q
+		}
+	}
+	for _, n := range []int64{
+		time.Now().UnixNano(), int64(interval), increase(int64(a.CPU), int64(b.CPU)), increase(int64(a.CPUWait), int64(b.CPUWait)),
+		quota.Periods, quota.Throttled, b.CPULimit, b.Memory, b.MemoryLimit, increase(a.OOMKills, b.OOMKills),
+	} {
+		if n < 0 {
+			data = rowset.AppendNull(data)
+		} else {
+			data = rowset.AppendNumber(data, uint64(n))
+		}
+	}
+	return data
+}

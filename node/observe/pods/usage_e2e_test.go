@@ -1,0 +1,37 @@
+//go:build e2e
+
+package pods
+
+import (
+	"testing"
+
+	"github.com/containerd/containerd/v2/pkg/oci"
+
+	"trivet/node/observe/pods/tasks"
+)
+
+// TestUsageOfNewContainer expects a row from the first reading after each start.
+func TestUsageOfNewContainer(t *testing.T) {
+	t.Parallel()
+	d, cfg := startRuntime(t)
+	l := openLookup(t, cfg)
+	r := usageRecorder{columns: UsageColumns(true), listed: tasks.Now()}
+	spec := makePodSpec("web-1")
+	spec.Options = []oci.SpecOpts{oci.WithCPUCFS(25000, 100000), oci.WithMemoryLimit(64 << 20)}
+	web := d.Run(t, spec)
+	for range 2 {
+		awaitNames(t, l, web.PID, "shop/web-1/app/")
+		rows, err := r.read(l.watcher.Load().listContainers())
+		if err != nil || rows.Len != 1 {
+			t.Fatalf("got %d rows and %v, want one", rows.Len, err)
+		}
+		for row := range rows.Rows() {
+			get := func(name string) uint64 { return row[rows.Columns.Index(name)].Number }
+			if get("cpu") == 0 || get("memory") == 0 || get("cpu_limit") != 250 || get("memory_limit") != 64<<20 {
+				t.Errorf("got %v, want some use, and limits of 250 millicores and 64 MiB", row)
+			}
+		}
+		web.Stop(t)
+		web.Start(t)
+	}
+}
