@@ -41,7 +41,7 @@ func New(namespace string) console.Section {
 	return console.Section{
 		Files: files,
 		Funcs: template.FuncMap{
-			"clean": render.Clean, "measure": measure,
+			"clean": render.Clean, "measure": measure, "suggest": suggest,
 			"periods": func() []string { return periods },
 		},
 		Pages: []console.Page{
@@ -50,6 +50,18 @@ func New(namespace string) console.Section {
 		},
 		Close: s.views.close,
 	}
+}
+
+// suggest returns the command line for a step of the diagnosis.
+func suggest(r *console.Request, c requeststats.Command) string {
+	args := slices.Clone(c.Args)
+	if c.Namespace != "" {
+		args = append(args, "-n", c.Namespace)
+	}
+	if args[0] == "trivet" {
+		return r.Command(args[1:]...)
+	}
+	return strings.Join(render.Map(args, errs.ShellQuote), " ")
 }
 
 type section struct {

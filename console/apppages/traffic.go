@@ -33,7 +33,7 @@ type trafficView struct {
 	Total    requeststats.Traffic
 	Charts   []console.Chart
 
-	Urgent             excerpt[requeststats.Problem]
+	Urgent             excerpt[requeststats.Cause]
 	Served, Calls      excerpt[requeststats.Route]
 	Outgoing, Incoming excerpt[requeststats.Edge]
 	PodTraffic         excerpt[requeststats.Pod]
@@ -57,14 +57,14 @@ func (s *section) loadTraffic(r *console.Request) (_ any, err error) {
 	if v.Report == nil && v.Err == nil && !v.Undeployed {
 		return v, nil
 	}
-	if v.Report == nil || len(v.Workloads)+len(v.Edges) == 0 {
+	if v.Report == nil || len(v.Workloads)+len(v.Edges)+len(v.Causes) == 0 {
 		return v, missing
 	}
 	if len(v.Workloads) > 0 {
 		v.Total = v.Workloads[0].Traffic
 	}
 	v.Charts = drawCharts(v.Buckets, v.Total)
-	v.Urgent = takeFirst(v.Problems, maxProblems)
+	v.Urgent = takeFirst(v.Causes, maxCauses)
 	routeStats := func(r requeststats.Route) requeststats.Stats { return r.Stats }
 	edgeStats := func(e requeststats.Edge) requeststats.Stats { return e.Stats }
 	v.Served = takeUrgent(selectItems(v.Routes, requeststats.Route.Served), routeStats)

@@ -11,15 +11,15 @@ import (
 	"trivet/internal/render"
 )
 
-// maxProblems limits the problems that a page lists.
-const maxProblems = 6
+// maxCauses limits the causes that a page lists.
+const maxCauses = 6
 
 // A workloadsView is the data of workloads.html.
 type workloadsView struct {
 	reading
 	Namespaces []string
 	Graph      *graph // nil without requests
-	Urgent     excerpt[requeststats.Problem]
+	Urgent     excerpt[requeststats.Cause]
 	List       console.List[workloadRow]
 }
 
@@ -110,14 +110,16 @@ func (s *section) loadWorkloads(r *console.Request) (_ any, err error) {
 			selected, isSelected[w.Endpoint] = append(selected, w.Workload), true
 		}
 	}
-	if len(selected) == 0 {
-		return v, nil
+	if len(selected) > 0 {
+		v.Graph = newGraph(v.Report, selected, r.Param("q") == "")
 	}
-	v.Graph = newGraph(v.Report, selected, r.Param("q") == "")
-	problems := selectItems(v.Problems, func(p requeststats.Problem) bool {
-		return isSelected[p.Route.Workload] || (p.Kind == requeststats.KindUnanswered && isSelected[p.Route.Dependency])
-	})
-	v.Urgent = takeFirst(omitEchoes(problems), maxProblems)
+	if v.Report != nil {
+		// A workload that cannot start has a cause, but no requests.
+		matching := console.Search(r, rows, workloadRow.describe)
+		v.Urgent = takeFirst(selectItems(v.Causes, func(c requeststats.Cause) bool {
+			return slices.ContainsFunc(matching, func(w workloadRow) bool { return c.Involves(w.Endpoint) })
+		}), maxCauses)
+	}
 	return v, nil
 }
 
@@ -145,20 +147,4 @@ func joinWorkloads(catalog []*console.Workload, report *requeststats.Report) (ro
 		return cmp.Or(a.rank()-b.rank(), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name(), b.Name()))
 	})
 	return rows
-}
-
-// omitEchoes removes a caller's problem if the workload that it calls has the same one.
-func omitEchoes(problems []requeststats.Problem) []requeststats.Problem {
-	type key struct {
-		server requeststats.Endpoint
-		kind   requeststats.Kind
-		route  string
-	}
-	served := make(map[key]bool)
-	for _, p := range problems {
-		if p.Route.Served() {
-			served[key{p.Route.Workload, p.Kind, p.Route.Title()}] = true
-		}
-	}
-	return slices.DeleteFunc(problems, func(p requeststats.Problem) bool { return served[key{p.Route.Dependency, p.Kind, p.Route.Title()}] })
 }

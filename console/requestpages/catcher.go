@@ -76,6 +76,9 @@ func parseCatch(r *console.Request) (spec catch.Spec, err error) {
 	if method := form.Get("verb"); method != "" {
 		spec.Filter.Methods = []string{method}
 	}
+	if status := form.Get("status"); status != "" {
+		spec.Statuses = []string{status}
+	}
 	if text := form.Get("slower"); text != "" {
 		spec.SlowerThan, err = time.ParseDuration(text)
 		if err != nil {

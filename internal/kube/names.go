@@ -30,3 +30,13 @@ const (
 	// TokenAudience is the audience of the ServiceAccount tokens of trivet's pods.
 	TokenAudience = "trivet"
 )
+
+// IsMeshProxy reports whether a container has the name of a service mesh's sidecar, through which
+// all of a pod's connections pass.
+func IsMeshProxy(container string) bool {
+	switch container {
+	case "istio-proxy", "linkerd-proxy", "kuma-sidecar", "envoy-sidecar", "consul-dataplane":
+		return true
+	}
+	return false
+}

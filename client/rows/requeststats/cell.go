@@ -24,41 +24,31 @@ var bins, _ = mapping.NewLogarithmicMapping(accuracy)
 
 // A cell accumulates requests. The zero value is empty.
 type cell struct {
-	requests, errors, unanswered, undecoded uint64
-	statuses, reasons                       counts
-	latencies                               *store.BufferedPaginatedStore // nil without answers
-	max                                     time.Duration
-	plaintext                               bool // some request was outside TLS
-	// first and last bound the times at which the requests began.
-	first, last time.Time
-	history     *history // only for routes, and nil if all is well
-}
-
-// extend makes first and last include t.
-func (c *cell) extend(t time.Time) {
-	if t.After(c.last) {
-		c.last = t
-	}
-	if !t.IsZero() && (c.first.IsZero() || t.Before(c.first)) {
-		c.first = t
-	}
+	requests, errors, unanswered, waiting, undecoded uint64
+	statuses, reasons                                counts
+	latencies                                        *store.BufferedPaginatedStore // nil without answers
+	max                                              time.Duration
+	plaintext                                        bool    // some request was outside TLS
+	history                                          history // only for routes
 }
 
 func (c *cell) add(r *request) {
-	c.extend(r.time)
 	c.plaintext = c.plaintext || !r.tls
 	switch r.outcome {
-	case "undecoded":
+	case undecoded:
 		c.undecoded += r.weight
 		c.reasons.add(r.status, r.weight)
 		return
-	case "unanswered":
+	case waiting:
+		c.waiting += r.weight
+		return
+	case unanswered:
 		c.requests += r.weight
 		c.unanswered += r.weight
 		return
-	case "error":
+	case failed:
 		c.errors += r.weight
-		c.statuses.add(r.status, r.weight)
+		c.statuses.add(describeStatus(r.protocol, r.status), r.weight)
 	}
 	c.requests += r.weight
 	c.max = max(c.max, r.latency)
@@ -76,17 +66,13 @@ func (c *cell) merge(other *cell) {
 	c.requests += other.requests
 	c.errors += other.errors
 	c.unanswered += other.unanswered
+	c.waiting += other.waiting
 	c.undecoded += other.undecoded
 	c.statuses.merge(other.statuses)
 	c.reasons.merge(other.reasons)
 	c.max = max(c.max, other.max)
 	c.plaintext = c.plaintext || other.plaintext
-	c.extend(other.first)
-	c.extend(other.last)
-	if other.history != nil {
-		c.history = cmp.Or(c.history, new(history))
-		c.history.merge(other.history)
-	}
+	c.history.merge(other.history)
 	if other.latencies != nil {
 		c.sketch().MergeWith(other.latencies)
 	}
@@ -102,30 +88,13 @@ func (c *cell) percentile(q float64) time.Duration {
 	return min(time.Duration(bins.Value(c.latencies.KeyAtRank(rank))), c.max)
 }
 
-// slowerThan returns the number of answers that took at least limit, and their total time
-// in seconds.
-func (c *cell) slowerThan(limit time.Duration) (n uint64, seconds float64) {
-	if c.latencies == nil || c.max < limit {
-		return 0, 0
-	}
-	first := bins.Index(float64(limit))
-	c.latencies.ForEach(func(bin int, count float64) (stop bool) {
-		if bin >= first {
-			n += uint64(count)
-			seconds += count * bins.Value(bin) / float64(time.Second)
-		}
-		return false
-	})
-	return n, seconds
-}
-
 // stats summarizes c, which may be nil, as the requests of a period.
 func (c *cell) stats(period time.Duration) Stats {
 	if c == nil {
 		return Stats{}
 	}
 	s := Stats{
-		Requests: c.requests, Errors: c.errors, Unanswered: c.unanswered, Undecoded: c.undecoded,
+		Requests: c.requests, Errors: c.errors, Unanswered: c.unanswered, Waiting: c.waiting, Undecoded: c.undecoded,
 		Statuses: c.statuses.sorted(), Reasons: c.reasons.sorted(),
 		P50: c.percentile(0.5), P90: c.percentile(0.9), P99: c.percentile(0.99), Max: c.max,
 	}

@@ -14,15 +14,15 @@ const agreement = 0.9
 
 type pair struct{ from, to Endpoint }
 
-// A link holds the requests that both ends of a pair have recorded.
-type link struct {
+// A bothEnds holds the requests that both ends of a pair have recorded.
+type bothEnds struct {
 	sides
 	protocols []string
 }
 
 // buildEdges joins the flows of clients and servers.
 func buildEdges(flows *table, period periodFunc) []Edge {
-	links := make(map[pair]*link)
+	links := make(map[pair]*bothEnds)
 	for k, c := range flows.cells {
 		p := pair{k.self, k.peer}
 		if k.served {
@@ -51,7 +51,7 @@ func buildEdges(flows *table, period periodFunc) []Edge {
 
 // best returns the side that describes the link. Only the client knows of requests that
 // never arrived. The server knows more if the client's node is silent or its TLS unreadable.
-func (l *link) best() *cell {
+func (l *bothEnds) best() *cell {
 	serverKnowsMore := float64(l.calls.requests) < agreement*float64(l.served.requests)
 	if serverKnowsMore || l.calls.requests+l.calls.undecoded == 0 {
 		return &l.served
@@ -60,7 +60,7 @@ func (l *link) best() *cell {
 }
 
 // joinLoopback removes the servers' side of the requests that a pod sends to itself.
-func joinLoopback(links map[pair]*link, pairs []pair) {
+func joinLoopback(links map[pair]*bothEnds, pairs []pair) {
 	callsItself := make(map[Endpoint]bool)
 	for _, p := range pairs {
 		if to, err := netip.ParseAddrPort(p.to.Address); err == nil && to.Addr().IsLoopback() {
@@ -77,7 +77,7 @@ func joinLoopback(links map[pair]*link, pairs []pair) {
 // dropBehindServices removes the client's side of requests to a Service whose workloads
 // have recorded them. It is unknown which workloads these are, so they are recognized as
 // the ones in its namespace that were called in the same protocol, but not by name.
-func dropBehindServices(links map[pair]*link, pairs []pair) {
+func dropBehindServices(links map[pair]*bothEnds, pairs []pair) {
 	type origin struct {
 		from                Endpoint
 		namespace, protocol string

@@ -15,7 +15,7 @@ const Module = "requests"
 const Other = "(other)"
 
 // A Report summarizes the requests that began in a period. Its lists are sorted by their
-// names, except for Problems. In JSON, durations are nanoseconds.
+// names, except for Causes. In JSON, durations are nanoseconds.
 type Report struct {
 	// Start and End bound the period on the nodes' clocks. It is shorter than the query's
 	// if the module has not run for that long. It ends where the most advanced node has got to.
@@ -30,9 +30,10 @@ type Report struct {
 	// Buckets divide the query's period, oldest first. They are aligned to the clock, so the
 	// last is incomplete and the period's first moments are in none.
 	Buckets []Bucket `json:"buckets,omitempty"`
-	// Problems lists the routes that fail or are slow: causes, then problems with a Via, then delays
-	// that are minor beside these, then problems that have ended, and in each group the most serious first.
-	Problems []Problem `json:"problems"`
+	// Causes is empty if nothing is wrong. Those that last come first, and among them those that harm the most requests.
+	Causes []Cause `json:"causes"`
+	// HidesTLS is set if workloads use TLS, and the nodes are not set to read the requests inside it.
+	HidesTLS bool `json:"hidesTLS,omitempty"`
 	// Warnings name each way in which the numbers are incomplete or estimated. Callers
 	// must show them.
 	Warnings []rows.Warning `json:"warnings"`
@@ -40,10 +41,12 @@ type Report struct {
 
 // Stats describes a set of requests.
 type Stats struct {
-	// Requests includes Errors and Unanswered, but not Undecoded.
+	// Requests includes Errors and Unanswered, but not Waiting or Undecoded.
 	Requests   uint64 `json:"requests"`
 	Errors     uint64 `json:"errors"`
 	Unanswered uint64 `json:"unanswered"`
+	// Waiting counts the requests that are in progress, and have been for a second or more.
+	Waiting uint64 `json:"waiting"`
 	// Undecoded counts the rows of traffic that could not be read as requests.
 	Undecoded uint64 `json:"undecoded"`
 	// Rate is Requests per second.
@@ -59,28 +62,22 @@ type Stats struct {
 	Max time.Duration `json:"max"`
 }
 
-// A Count is the number of requests with one status.
+// A Count is the number of requests with one status, which is in words where its protocol has only a code.
 type Count struct {
 	Status string `json:"status"`
 	Count  uint64 `json:"count"`
 }
 
-// Label returns the status, in plain words if it is trivet's own.
-func (c Count) Label() string {
-	if c.Status == "retried" {
-		return "DNS timeout"
-	}
-	return c.Status
-}
-
-// An Endpoint is one end of a request. Exactly one of Workload, Service, Address and
-// Command is set.
+// An Endpoint is one end of a request. Exactly one of Workload, Service, Host,
+// Address and Command is set.
 type Endpoint struct {
-	// Namespace is empty for an Address, and for a Command outside all pods.
+	// Namespace is empty for a Host or an Address, for the cluster's DNS, and for a Command outside all pods.
 	Namespace string `json:"namespace,omitempty"`
 	Workload  string `json:"workload,omitempty"`
 	// Service names a server whose workload is unknown.
 	Service string `json:"service,omitempty"`
+	// Host is the name by which clients address a server that is not known as a Service or workload.
+	Host string `json:"host,omitempty"`
 	// Address is that of a peer without a name that the reader may see. That of a server
 	// includes the port.
 	Address string `json:"address,omitempty"`
@@ -89,7 +86,20 @@ type Endpoint struct {
 }
 
 // Name returns the endpoint's name without its namespace.
-func (e Endpoint) Name() string { return cmp.Or(e.Workload, e.Service, e.Address, e.Command) }
+func (e Endpoint) Name() string { return cmp.Or(e.Workload, e.Service, e.Host, e.Address, e.Command) }
+
+// NameIn returns the name for a reader who looks at a namespace. It puts a process that is not a workload in
+// brackets, as ps does.
+func (e Endpoint) NameIn(namespace string) string {
+	name := e.Name()
+	if e.Command != "" {
+		name = "[" + name + "]"
+	}
+	if e.Namespace != "" && e.Namespace != namespace {
+		return e.Namespace + "/" + name
+	}
+	return name
+}
 
 func (e Endpoint) compare(other Endpoint) int {
 	return cmp.Or(cmp.Compare(e.Namespace, other.Namespace), cmp.Compare(e.Name(), other.Name()),
@@ -98,7 +108,7 @@ func (e Endpoint) compare(other Endpoint) int {
 
 // Traffic holds both sides of a process's requests.
 type Traffic struct {
-	// Served describes the requests that were received, and Calls the requests that were sent.
+	// Served describes the requests that were received, and Calls those that were sent, without DNS queries.
 	Served Stats `json:"served"`
 	Calls  Stats `json:"calls"`
 }
@@ -107,8 +117,6 @@ type Traffic struct {
 type Workload struct {
 	Endpoint
 	Traffic
-	// FirstSeen is when the first of these requests began.
-	FirstSeen time.Time `json:"firstSeen"`
 }
 
 // A Pod is one pod of a workload.
@@ -138,28 +146,38 @@ type Route struct {
 	Name string `json:"name,omitempty"`
 	// TLS is set if all requests were read inside TLS.
 	TLS bool `json:"tls,omitempty"`
+	// Troubled is set if the requests suffer from one of the report's causes.
+	Troubled bool `json:"troubled,omitempty"`
 	Stats
 }
 
 // Catchable reports whether a catch or an intercept's filter can see the requests at their server.
-func (r Route) Catchable() bool { return r.HTTP() && !r.TLS }
+func (r Route) Catchable() bool { return r.HTTP() && !r.TLS && r.Protocol != "fastcgi" }
 
 // Served reports whether the workload is the server of the route.
 func (r Route) Served() bool { return r.Dependency == Endpoint{} }
 
-// HTTP reports whether the protocol is a version of HTTP, or gRPC.
-func (r Route) HTTP() bool {
-	return r.Protocol == "http" || r.Protocol == "http2" || r.Protocol == "grpc"
+// HTTP reports whether the protocol is a version of HTTP, gRPC or FastCGI.
+func (r Route) HTTP() bool { return isHTTP(r.Protocol) }
+
+func isHTTP(protocol string) bool {
+	return protocol == "http" || protocol == "http2" || protocol == "grpc" || protocol == "fastcgi"
 }
+
+func (r Route) isSQL() bool { return r.Protocol == "postgres" || r.Protocol == "mysql" }
 
 // Title returns the operation and the name, as in "GET /orders/{id}" or "SELECT ?".
 func (r Route) Title() string {
-	sql := r.Protocol == "postgres" || r.Protocol == "mysql"
+	sql := r.isSQL()
 	switch {
 	case sql && r.Name == "" && !slices.Contains([]string{"", "connect", "PING"}, r.Operation):
 		return r.Operation + " (text not seen)" // it was prepared before the recording began
+	case r.Name+r.Operation == "" && r.Protocol == "tls":
+		return "requests inside TLS"
+	case r.Name+r.Operation == "":
+		return "unnamed requests"
 	case r.Name == "":
-		return cmp.Or(r.Operation, r.Protocol)
+		return r.Operation
 	case r.Operation == "", r.Protocol == "grpc", sql:
 		return r.Name // it includes the operation
 	}

@@ -66,12 +66,13 @@ func (t *table) cell(k key) *cell {
 
 // shrink frees at least a quarter of the table by combining the least important cells.
 func (t *table) shrink() {
-	t.combined = true
+	t.learnRoutes()
 	type ranked struct {
 		key        key
 		importance float64
 	}
 	for len(t.cells) > maxCells*3/4 {
+		t.combined = true
 		all := make([]ranked, 0, len(t.cells))
 		for k, c := range t.cells {
 			all = append(all, ranked{k, c.importance()})
@@ -85,10 +86,19 @@ func (t *table) shrink() {
 	}
 }
 
+// learnRoutes combines the paths that differ only in a parameter, and returns their patterns.
+func (t *table) learnRoutes() patterns {
+	learned, cells := learnPatterns(t.cells), t.cells
+	t.cells = make(map[key]*cell)
+	for k, c := range cells {
+		ensure(t.cells, learned.apply(k)).merge(c)
+	}
+	return learned
+}
+
 // importance lets a failure or a slow answer outweigh many ordinary requests.
 func (c *cell) importance() float64 {
-	slow, _ := c.slowerThan(minSlow)
-	return float64(c.requests+c.undecoded) + 100*float64(c.errors+c.unanswered+slow)
+	return float64(c.requests+c.undecoded) + 100*(float64(c.errors+c.unanswered+c.waiting)+c.max.Seconds())
 }
 
 func (t *table) merge(other *table, names peerNames) {
@@ -116,50 +126,61 @@ func ensure[K comparable, V any](m map[K]*V, k K) *V {
 type summary struct {
 	pods, flows, routes table
 	names               peerNames
-	sampled             bool
 }
 
-// add records a request of one of the report's workloads.
+func newSummary() *summary { return &summary{names: make(peerNames)} }
+
 func (s *summary) add(r *request) {
-	s.addFlow(r)
-	s.pods.cell(key{self: r.self, served: r.served, node: r.node, pod: r.pod}).add(r)
+	// A loopback address means another workload in each pod.
+	if r.address.IsValid() && !r.address.Addr().IsLoopback() {
+		s.names.learn(r)
+	}
+	if r.self.Workload != "" {
+		s.flows.cell(key{self: r.self, peer: r.peer, served: r.served, protocol: r.protocol}).add(r)
+	}
+	if pod := s.pods.cell(key{self: r.self, served: r.served, node: r.node, pod: r.pod}); r.isCounted() {
+		pod.add(r)
+	}
 	route := key{self: r.self, served: r.served, protocol: r.protocol, operation: r.operation, name: r.name}
 	if !r.served {
 		route.peer = r.peer
 	}
 	c := s.routes.cell(route)
 	c.add(r)
-	c.remember(r)
+	if r.outcome != undecoded {
+		c.history.add(newSample(r))
+	}
 }
 
-// addFlow records a request only for the edges.
-func (s *summary) addFlow(r *request) {
-	s.sampled = s.sampled || r.weight > 1
-	// A loopback address means another workload in each pod.
-	if r.peer.Address == "" && r.address.IsValid() && !r.address.Addr().IsLoopback() {
-		s.names.add(peerAddress{r.self.Namespace, r.address}, r.peer)
-	}
-	if r.self.Workload != "" {
-		s.flows.cell(key{self: r.self, peer: r.peer, served: r.served, protocol: r.protocol}).add(r)
-	}
-}
+// isCounted reports whether a request belongs in the totals of its workload. One call can need many DNS queries.
+func (r *request) isCounted() bool { return r.served || r.protocol != "dns" }
 
 func (s *summary) merge(other *summary, names peerNames) {
 	s.pods.merge(&other.pods, nil)
 	s.flows.merge(&other.flows, names)
 	s.routes.merge(&other.routes, names)
-	s.sampled = s.sampled || other.sampled
 }
 
 // A peerAddress is an address in the rows of a namespace. That of a caller has the port 0.
 type peerAddress struct {
 	namespace string
 	address   netip.AddrPort
+	// asHost selects the address's host name, instead of its name in the cluster.
+	asHost bool
 }
 
 // peerNames holds the names that rows have for at most maxCells addresses. A node that has just
 // started, or cannot reach the servers, records only the address. The name is zero if rows disagree.
 type peerNames map[peerAddress]Endpoint
+
+func (n peerNames) learn(r *request) {
+	switch {
+	case r.peer.Address == "":
+		n.add(peerAddress{r.self.Namespace, r.address, false}, r.peer)
+	case r.peer.Host != "":
+		n.add(peerAddress{r.self.Namespace, r.address, true}, Endpoint{Host: r.peer.Host})
+	}
+}
 
 func (n peerNames) add(a peerAddress, name Endpoint) {
 	switch old, known := n[a]; {
@@ -185,7 +206,7 @@ func (n peerNames) complete(self, peer Endpoint) Endpoint {
 	if caller, err := netip.ParseAddr(peer.Address); err == nil {
 		address = netip.AddrPortFrom(caller, 0)
 	}
-	return cmp.Or(n[peerAddress{self.Namespace, address}], peer)
+	return cmp.Or(n[peerAddress{self.Namespace, address, false}], Endpoint{Host: peer.Host}, n[peerAddress{self.Namespace, address, true}], peer)
 }
 
 // sides holds a cell for each side of some requests.

@@ -1,10 +1,12 @@
 package requeststats
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +16,10 @@ import (
 	"trivet/client/rows"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
+	"trivet/internal/rows/rowproto"
+	"trivet/internal/rpc/listing"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 const (
@@ -24,8 +30,8 @@ const (
 
 	// maxSkew is the difference between clocks that deserves a warning.
 	maxSkew = 20 * time.Second
-	// maxNamedNodes limits the nodes that a warning names.
-	maxNamedNodes = 3
+	// maxNamed limits the nodes or workloads that a warning names.
+	maxNamed = 3
 )
 
 // A Query selects the requests of a report.
@@ -38,6 +44,11 @@ type Query struct {
 	Period time.Duration
 	// Buckets is the number of [Report.Buckets].
 	Buckets int
+}
+
+// selects reports whether the query's workload, if it has one, is e.
+func (q Query) selects(e Endpoint) bool {
+	return q.Workload == "" || e == Endpoint{Namespace: q.Namespace, Workload: q.Workload}
 }
 
 // Read returns one report. See [View.Update] for its errors.
@@ -120,21 +131,34 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 	for _, s := range filter(sources, func(s rows.Source) bool { return s.Running }) {
 		ends[s.Node] = s.End.Add(offset - s.ClockOffset).Local()
 	}
-	if v.window == nil {
+	isFirst := v.window == nil
+	if isFirst {
 		v.window = newWindow(v.query)
 	}
 	v.window.advance(now, ends)
 	if err := v.readRows(ctx); err != nil {
 		return nil, err
 	}
+	// A gap in the earlier past leaves the report's numbers as they are.
+	warnings := v.snapshot.Warnings()
+	if isFirst {
+		if err := v.readPast(ctx, moduleStart(sources)); err != nil {
+			return nil, err
+		}
+	}
 	report := v.window.report(moduleStart(sources))
 	running := slices.ContainsFunc(sources, func(s rows.Source) bool { return s.Running })
-	if !running && len(report.Workloads) == 0 && len(v.snapshot.Warnings()) == 0 {
+	if !running && len(report.Workloads) == 0 && len(warnings) == 0 {
 		return nil, notDeployed() // only its old rows are left
 	}
-	report.warnOfTLS(sources)
-	report.warnOfSources(sources, offset, v.query.Period, v.snapshot.Starting(Module))
-	report.Warnings = append(append([]rows.Warning{}, v.snapshot.Warnings()...), report.Warnings...)
+	report.noteTLS(sources)
+	report.warnOfUndecoded(v.query.Namespace)
+	report.warnOfSources(sources, offset, v.snapshot.Starting(Module))
+	// A node warns for all its pods after one slow lookup of a name.
+	if !slices.ContainsFunc(report.Edges, func(e Edge) bool { return e.To.Address != "" }) {
+		warnings = filter(warnings, func(w rows.Warning) bool { return !strings.HasPrefix(w.Message, rowproto.PeerWarning) })
+	}
+	report.Warnings = append(append([]rows.Warning{}, warnings...), report.Warnings...)
 	return report, nil
 }
 
@@ -169,14 +193,41 @@ func (v *View) advanceSnapshot(ctx context.Context) (err error) {
 	return err
 }
 
+// readRows reads the whole namespace even for one workload, because its trouble can begin in another.
 func (v *View) readRows(ctx context.Context) error {
-	q := v.query
-	err := v.scan(ctx, v.window.add, equal("workload", q.Workload))
-	if err != nil || q.Workload == "" {
+	w := v.window
+	workloads, _, err := listing.AllPages(func(page *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
+		resp, err := operatorsvc.NewOperatorClient(v.reader.Pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: v.query.Namespace, Page: page, PodDetails: true})
+		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
+	})
+	// The debug role may read rows but not list workloads.
+	if err != nil && errs.Code(err) != codes.PermissionDenied {
 		return err
 	}
-	// A workload that hangs records nothing. Only its callers in the namespace know.
-	return v.scan(ctx, v.window.addCallers, slices.Concat(equal("side", "client"), equal("peer_namespace", q.Namespace), equal("peer_workload", q.Workload)))
+	w.catalog = newCatalog(workloads)
+	oldestEnd := earliest(append(slices.Collect(maps.Values(w.nodeEnds)), w.end)...)
+	return cmp.Or(
+		v.scan(ctx, Module, columns, rows.Scope{Since: w.start}, w.add),
+		v.scan(ctx, Module+"_waiting", columns, rows.Scope{Since: oldestEnd.Add(-2 * waitInterval)}, w.addWaits),
+		v.scan(ctx, Module+"_pods", usageColumns, rows.Scope{Since: w.start}, w.addUsage),
+	)
+}
+
+// readPast reads two earlier minutes, so that trouble that is older than the window has a past to be compared with.
+func (v *View) readPast(ctx context.Context, first time.Time) error {
+	w := v.window
+	for _, age := range []time.Duration{45 * time.Minute, 5 * time.Minute} {
+		start := latest(first, w.start.Add(-age))
+		first = earliest(start.Add(time.Minute), w.start)
+		if !first.After(start) {
+			return nil
+		}
+		w.pastPeriods = append(w.pastPeriods, period{start, first})
+		if err := v.scan(ctx, Module, columns, rows.Scope{Since: start, Until: first}, w.addPast); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // equal returns the condition that a column has a value, or none if the value is empty.
@@ -187,11 +238,14 @@ func equal(column, value string) []rows.Condition {
 	return []rows.Condition{{Column: column, Operator: rowfilter.Equal, Values: []string{value}}}
 }
 
-// scan visits the new rows that satisfy the conditions.
-func (v *View) scan(ctx context.Context, visit func(rows.Batch), conditions []rows.Condition) error {
-	stream, err := v.snapshot.Scan(ctx, rows.ScanRequest{
-		Module: Module, Columns: columns[:], Scope: rows.Scope{Since: v.window.start, Conditions: conditions},
-	})
+// scan visits the new rows of a table, if any node has it. It reads those of the columns that the table has.
+func (v *View) scan(ctx context.Context, table string, names []string, scope rows.Scope, visit func(rows.Batch)) error {
+	stored, err := v.snapshot.Columns(table)
+	if err != nil {
+		return nil //nolint:nilerr // the nodes that did not answer have a warning already
+	}
+	names = filter(names, func(name string) bool { return stored.Index(name) >= 0 })
+	stream, err := v.snapshot.Scan(ctx, rows.ScanRequest{Module: table, Columns: names, Scope: scope})
 	if err != nil {
 		return err
 	}
@@ -234,29 +288,31 @@ func moduleStart(sources []rows.Source) (start time.Time) {
 	return start
 }
 
-const tlsWarning = "requests inside TLS are not shown, because the setting requests.tls is off; an operator can run " +
-	"'helm upgrade trivet deploy/helm/trivet -n trivet --reuse-values --set requests.tls=true', " +
-	"or without Helm 'trivet module deploy requests --param tls=true'"
-
-// warnOfTLS names the setting that would make encrypted traffic readable. It goes by the
-// nodes' present state, because the rows may be older than a change of the setting.
-func (r *Report) warnOfTLS(sources []rows.Source) {
+// noteTLS sets HidesTLS. It goes by the nodes' present state, because the rows may be older than a
+// change of the setting.
+func (r *Report) noteTLS(sources []rows.Source) {
 	isOff := slices.ContainsFunc(sources, func(s rows.Source) bool { return s.Running && s.IgnoresTLS })
-	seesTLS := slices.ContainsFunc(r.Workloads, func(w Workload) bool {
-		reasons := slices.Concat(w.Served.Reasons, w.Calls.Reasons)
-		// Every machine has other processes that use TLS, trivet among them.
-		return w.Workload != "" && slices.ContainsFunc(reasons, func(c Count) bool { return c.Status == "encrypted" })
-	})
-	if isOff && seesTLS {
-		r.warn(rows.WarningDegraded, tlsWarning)
+	// Every machine has other processes that use TLS, trivet among them.
+	r.HidesTLS = isOff && slices.ContainsFunc(r.Routes, func(route Route) bool { return route.Protocol == "tls" && route.Workload.Workload != "" })
+}
+
+// warnOfUndecoded names the workloads whose numbers lack a noticeable part of their requests.
+func (r *Report) warnOfUndecoded(namespace string) {
+	var names []string
+	for _, w := range r.Workloads {
+		lost := w.Served.Undecoded + w.Calls.Undecoded
+		// Each connection that is older than the recording can cost a request or two.
+		if lost >= 10 && 20*lost >= w.Served.Requests+w.Calls.Requests {
+			names = append(names, fmt.Sprintf("%s (%s)", w.NameIn(namespace), slices.Concat(w.Served.Reasons, w.Calls.Reasons)[0].Status))
+		}
+	}
+	if len(names) > 0 {
+		r.warn(rows.WarningInexact, "some requests could not be decoded and are not counted: "+nameSome(names))
 	}
 }
 
-// warnOfSources reports the times and the nodes for which the module has no rows.
-func (r *Report) warnOfSources(sources []rows.Source, offset, period time.Duration, starting bool) {
-	if covered := r.End.Sub(r.Start); covered < period {
-		r.warn(rows.WarningGap, fmt.Sprintf("requests have been recorded for only %s, so the numbers cover that time", covered.Round(time.Second)))
-	}
+// warnOfSources reports the nodes for which the module has no rows.
+func (r *Report) warnOfSources(sources []rows.Source, offset time.Duration, starting bool) {
 	warn := func(format string, affects func(rows.Source) bool) {
 		if affected := filter(sources, affects); len(affected) > 0 {
 			r.warn(rows.WarningDegraded, fmt.Sprintf(format, nameNodes(affected)))
@@ -278,12 +334,15 @@ func nameNodes(sources []rows.Source) string {
 		return "node " + sources[0].Node
 	}
 	var names []string
-	for _, s := range sources[:min(len(sources), maxNamedNodes)] {
+	for _, s := range sources {
 		names = append(names, s.Node)
 	}
-	text := "nodes " + strings.Join(names, ", ")
-	if more := len(sources) - len(names); more > 0 {
-		text += fmt.Sprintf(" and %d more", more)
+	return "nodes " + nameSome(names)
+}
+
+func nameSome(names []string) string {
+	if more := len(names) - maxNamed; more > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamed], ", "), more)
 	}
-	return text
+	return strings.Join(names, ", ")
 }

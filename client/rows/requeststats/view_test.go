@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/google/go-cmp/cmp/cmpopts"
 	"google.golang.org/grpc/codes"
 
 	"trivet/client/rows"
@@ -97,12 +96,12 @@ func TestStats(t *testing.T) {
 			P50: milliseconds(50), P90: milliseconds(90), P99: milliseconds(99), Max: milliseconds(100),
 		}}},
 		{Endpoint: Endpoint{Namespace: "shop", Workload: "worker"}, Traffic: Traffic{Calls: Stats{
-			Requests: 3, Errors: 3, Rate: 0.03, Statuses: []Count{{"503", 2}, {"500", 1}},
+			Requests: 3, Errors: 3, Rate: 0.03, Statuses: []Count{{"HTTP 503", 2}, {"HTTP 500", 1}},
 			P50: milliseconds(1), P90: milliseconds(1), P99: milliseconds(1), Max: milliseconds(1),
 		}}},
 	}
 	near := cmp.Comparer(func(a, b time.Duration) bool { return math.Abs(float64(a-b)) <= accuracy*float64(max(a, b)) })
-	if diff := cmp.Diff(want, r.Workloads, near, cmpopts.IgnoreFields(Workload{}, "FirstSeen")); diff != "" {
+	if diff := cmp.Diff(want, r.Workloads, near); diff != "" {
 		t.Errorf("workloads (-want +got):\n%s", diff)
 	}
 	wantLines(t, r.Pods, func(p Pod) string { return fmt.Sprint(p.Name, " ", p.Served.Requests) }, "api-1 200", "api-2 10")
@@ -113,7 +112,6 @@ func TestStats(t *testing.T) {
 	if len(r.Buckets) != 10 || total != 210 {
 		t.Errorf("%d buckets hold %d requests, want 10 and 210", len(r.Buckets), total)
 	}
-	wantWarning(t, r, "sample")
 }
 
 func TestEdgesCountEachRequestOnce(t *testing.T) {
@@ -156,93 +154,6 @@ func TestEdgesCountEachRequestOnce(t *testing.T) {
 	wantLines(t, r.Callers(Endpoint{Namespace: "shop", Workload: "api"}), formatEdge,
 		"api > api 2, 0 unanswered", "java > api 20, 0 unanswered", "web > api 104, 4 unanswered")
 	wantLines(t, r.Workloads, func(w Workload) string { return fmt.Sprint(w.Name(), " ", w.Served.Requests) }, "api 122")
-}
-
-func TestProblemsAreNotHiddenByOtherTraffic(t *testing.T) {
-	f := newFleet(t)
-	m := f.addNode("a")
-	add := func(good, bad int, r row, status, outcome string, latency time.Duration) {
-		r.Workload = "shop/api"
-		m.AddRequests(good, r)
-		r.Status, r.Outcome, r.Latency = status, outcome, latency
-		m.AddRequests(bad, r)
-	}
-	add(20000, 3, row{Operation: "GET", Route: "/healthz"}, "200", "ok", 80*time.Millisecond)
-	add(490, 10, row{Operation: "GET", Route: "/price"}, "200", "ok", 90*time.Millisecond)
-	add(490, 10, row{Client: true, Protocol: "postgres", Operation: "SELECT", Statement: "SELECT ?"}, "", "ok", time.Second)
-	add(480, 20, row{Client: true, Protocol: "postgres", Operation: "INSERT", Statement: "INSERT ?"}, "23505", "error", 0)
-	add(495, 5, row{Client: true, Protocol: "dns", Operation: "A", Route: "ship.example"}, "retried", "error", 5*time.Second)
-	add(490, 10, row{Client: true, Operation: "GET", Route: "/stock"}, "", "unanswered", 30*time.Second)
-	add(1, 1, row{Client: true, Protocol: "mysql", Operation: "UPDATE"}, "1062", "error", 0)
-	add(1, 10, row{Client: true, Protocol: "redis", Operation: "BLPOP"}, "", "ok", 5*time.Second)
-	wantLines(t, f.read(Query{}).Problems, func(p Problem) string { return fmt.Sprint(p.Kind, " ", p.Count, " ", p.Route.Title()) },
-		"errors 20 INSERT ?", "unanswered 10 GET /stock", "errors 5 A ship.example", "errors 1 UPDATE (text not seen)", "slow 10 SELECT ?", "slow 10 GET /price")
-}
-
-func TestCausesComeFirst(t *testing.T) {
-	const ms = time.Millisecond
-	f := newFleet(t)
-	m := f.addNode("a")
-	start := time.Now().Add(-4 * time.Minute)
-	// every adds n requests, which begin 10 s apart.
-	every := func(n int, offset time.Duration, from, to string, r row) {
-		for i := range n {
-			r.Time = start.Add(offset + time.Duration(i)*10*time.Second)
-			r.Workload, r.Pod, r.Client, r.PeerWorkload = "shop/"+from, from, true, "shop/"+to
-			m.AddRequests(1, r)
-			if r.Protocol != "tcp" {
-				r.Workload, r.Pod, r.Client, r.PeerWorkload = "shop/"+to, to, false, "shop/"+from
-				m.AddRequests(1, r)
-			}
-		}
-	}
-	every(23, 0, "user", "web", row{Route: "/pay", Outcome: "error", Latency: 9 * ms})
-	every(22, ms, "web", "billing", row{Route: "/charges", Outcome: "error", Latency: 6 * ms})
-	every(21, 2*ms, "billing", "db", row{Protocol: "postgres", Statement: "INSERT", Outcome: "error"})
-	// The request that fails does not wait for this call.
-	every(9, 3*ms, "billing", "risk", row{Route: "/score", Outcome: "unanswered", Latency: 10 * time.Second})
-	every(20, time.Second, "user", "web", row{Route: "/restock", Latency: 910 * ms})
-	every(20, time.Second+ms, "web", "db", row{Protocol: "postgres", Statement: "SELECT", Latency: 900 * ms})
-	// This route is as often as slow, but at other times.
-	every(20, 5*time.Second, "user", "web", row{Route: "/facets", Latency: time.Second})
-	m.AddRequests(50, row{Time: start, Workload: "shop/billing", Client: true, PeerWorkload: "shop/db", Protocol: "tcp", Operation: "connect", Outcome: "error"})
-
-	wantLines(t, f.read(Query{}).Problems, func(p Problem) string {
-		return fmt.Sprintf("%s>%s %s %d/%d via=%s ended=%t", p.Route.Workload.Name(), p.Route.Dependency.Name(), p.Route.Title(), p.Count, p.Total, p.Via.Name(), p.Ended)
-	},
-		"billing>db INSERT 21/21 via= ended=false",
-		"billing>risk /score 9/9 via= ended=false",
-		"web> /facets 20/20 via= ended=false",
-		"web>db SELECT 20/20 via= ended=false",
-		"web> /pay 23/23 via=billing ended=false",
-		"billing> /charges 22/22 via=db ended=false",
-		"web> /restock 20/20 via=db ended=false",
-		"billing>db connect 50/71 via= ended=true")
-}
-
-func TestMinorDelaysComeLastAndOnce(t *testing.T) {
-	const ms = time.Millisecond
-	f := newFleet(t)
-	m := f.addNode("a")
-	for i := range 50 {
-		at := time.Now().Add(-time.Duration(i+1) * time.Second)
-		m.AddRequests(1, row{Time: at, Workload: "shop/web", Pod: "web", Route: "/pay", Outcome: "error", Latency: 9 * ms})
-		m.AddRequests(1, row{Time: at.Add(ms), Workload: "shop/web", Pod: "web", Client: true, PeerWorkload: "shop/db", Protocol: "postgres", Statement: "INSERT", Outcome: "error"})
-	}
-	slow := func(n int, r row) {
-		m.AddRequests(400, r)
-		r.Latency = 70 * ms
-		m.AddRequests(n, r)
-	}
-	slow(4, row{Workload: "shop/web", Route: "/pay"})
-	slow(7, row{Workload: "shop/user", Client: true, PeerWorkload: "shop/web", Route: "/pay"})
-	// Most of these are slow on the way.
-	slow(3, row{Workload: "shop/web", Route: "/far"})
-	slow(9, row{Workload: "shop/user", Client: true, PeerWorkload: "shop/web", Route: "/far"})
-
-	wantLines(t, f.read(Query{}).Problems, func(p Problem) string {
-		return fmt.Sprintf("%s %s %s via=%s", p.Route.Workload.Name(), p.Route.Title(), p.Kind, p.Via.Name())
-	}, "web INSERT errors via=", "web /pay errors via=db", "user /far slow via=", "web /pay slow via=", "web /far slow via=")
 }
 
 func TestViewReadsEachRowOnce(t *testing.T) {
@@ -294,7 +205,6 @@ func TestYoungModule(t *testing.T) {
 	if start := n.Store.Start(Module); !r.Start.Equal(start) || r.Workloads[0].Served.Rate != 10/r.End.Sub(start).Seconds() {
 		t.Errorf("the rate from %s to %s is %f, but the module started at %s", r.Start, r.End, r.Workloads[0].Served.Rate, start)
 	}
-	wantWarning(t, r, "recorded for only")
 }
 
 func TestWindowForgets(t *testing.T) {
@@ -321,11 +231,11 @@ func TestFloodKeepsTotalsAndFailures(t *testing.T) {
 	now := time.Now()
 	w := newWindow(Query{Period: time.Minute})
 	w.advance(now, nil)
-	schema := rowtest.ParseColumns("time:time workload:text route:text peer_workload:text outcome:text status:text")
-	w.add(rows.Batch{Block: rowtest.NewBlock(schema, now, "api", "/order", "db", "error", "500")})
+	schema := rowtest.ParseColumns("time:time workload:text protocol:text route:text peer_workload:text outcome:text status:text")
+	w.add(rows.Batch{Block: rowtest.NewBlock(schema, now, "api", "http", "/order", "db", "error", "500")})
 	for i := range flood {
 		unique := fmt.Sprint(i)
-		w.add(rows.Batch{Block: rowtest.NewBlock(schema, now, "api", unique, unique, "ok", "404")})
+		w.add(rows.Batch{Block: rowtest.NewBlock(schema, now, "api", "http", unique, unique, "ok", "404")})
 	}
 	r := w.report(time.Time{})
 	var routed uint64
@@ -335,7 +245,7 @@ func TestFloodKeepsTotalsAndFailures(t *testing.T) {
 	if len(r.Routes) > maxCells || len(r.Edges) > maxCells || routed != flood+1 || r.Workloads[0].Calls.Requests != routed {
 		t.Errorf("%d routes hold %d requests, and there are %d edges", len(r.Routes), routed, len(r.Edges))
 	}
-	wantLines(t, r.Problems, func(p Problem) string { return p.Route.Title() }, "/order")
+	wantLines(t, r.Causes, formatCause, "errors: db fails /order with HTTP 500")
 	wantWarning(t, r, Other)
 }
 

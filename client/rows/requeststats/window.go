@@ -1,6 +1,8 @@
 package requeststats
 
 import (
+	"cmp"
+	"iter"
 	"maps"
 	"slices"
 	"time"
@@ -14,6 +16,9 @@ const epochs = 10
 // minLag is how far a node must be behind the others to get a shorter period for its rates.
 const minLag = 2 * time.Second
 
+// waitInterval is the time between two snapshots in requests_waiting.
+const waitInterval = 2 * time.Second
+
 // A window holds the requests of a moving period.
 type window struct {
 	query Query
@@ -24,9 +29,24 @@ type window struct {
 	epochs   []*summary // the first begins at start
 	// buckets is keyed by the start of a bucket in Unix nanoseconds.
 	buckets map[int64]*sides
+
+	catalog catalog
+	// past holds the requests of pastPeriods, which precede the window. They only serve for comparison.
+	past        *summary
+	pastPeriods []period
+	// waits holds the latest rows of requests_waiting, by node.
+	waits      map[string][]request
+	containers map[containerID]*container
+	// meshed holds the workloads whose sidecars' rows were left out.
+	meshed map[Endpoint]bool
 }
 
-func newWindow(q Query) *window { return &window{query: q, buckets: make(map[int64]*sides)} }
+func newWindow(q Query) *window {
+	return &window{
+		query: q, buckets: make(map[int64]*sides), past: newSummary(),
+		waits: make(map[string][]request), containers: make(map[containerID]*container), meshed: make(map[Endpoint]bool),
+	}
+}
 
 func (w *window) epoch() time.Duration { return w.query.Period / epochs }
 
@@ -47,27 +67,68 @@ func (w *window) advance(now time.Time, nodeEnds map[string]time.Time) {
 	w.start = w.start.Add(expired * w.epoch())
 	w.epochs = slices.Delete(w.epochs, 0, min(int(expired), len(w.epochs)))
 	maps.DeleteFunc(w.buckets, func(start int64, _ *sides) bool { return start < w.start.UnixNano() })
+	w.expireUsage()
 }
 
-// add records the requests of the report's workloads.
+// requests yields the rows of requests or requests_waiting in a reused value. A sidecar repeats the
+// requests of its application in both directions, so its rows are left out.
+func (w *window) requests(b rows.Batch) iter.Seq[*request] {
+	return func(yield func(*request) bool) {
+		var r request
+		for v := range records(b.Block, columns) {
+			r = decodeRequest(v, w.catalog)
+			r.node = b.Node
+			if w.catalog.isSidecar(r.self, r.container) {
+				w.meshed[r.self] = true
+			} else if !yield(&r) {
+				return
+			}
+		}
+	}
+}
+
+// add records rows of the table requests.
 func (w *window) add(b rows.Batch) {
-	for r := range requests(b.Block) {
-		r.node = b.Node
+	for r := range w.requests(b) {
 		at := w.clamp(r.time)
 		w.epochAt(at).add(r)
-		if w.query.Buckets > 0 {
+		if w.query.Buckets > 0 && w.query.selects(r.self) && r.isCounted() {
 			ensure(w.buckets, at.Truncate(w.bucket()).UnixNano()).side(r.served).add(r)
 		}
 	}
 }
 
-// addCallers records the requests that other workloads have sent to the query's workload.
-func (w *window) addCallers(b rows.Batch) {
-	for r := range requests(b.Block) {
-		if r.self != r.peer { // add has seen the workload's requests to itself
-			w.epochAt(w.clamp(r.time)).addFlow(r)
+// addPast records rows of the table requests from pastPeriods.
+func (w *window) addPast(b rows.Batch) {
+	for r := range w.requests(b) {
+		w.past.add(r)
+	}
+}
+
+// addWaits records rows of the table requests_waiting. Each snapshot replaces the node's previous one.
+func (w *window) addWaits(b rows.Batch) {
+	for r := range w.requests(b) {
+		waits := w.waits[b.Node]
+		if len(waits) > 0 && snapshotTime(r).Sub(snapshotTime(&waits[0])) > waitInterval/2 {
+			waits = waits[:0]
+		}
+		w.waits[b.Node] = append(waits, *r)
+	}
+}
+
+func snapshotTime(wait *request) time.Time { return wait.time.Add(wait.latency) }
+
+// summarizeWaits returns the requests that are still waiting. A node on which none wait writes no snapshot.
+func (w *window) summarizeWaits() *summary {
+	s := newSummary()
+	for node, waits := range w.waits {
+		if cmp.Or(w.nodeEnds[node], w.end).Sub(snapshotTime(&waits[0])) < waitInterval+slack {
+			for i := range waits {
+				s.add(&waits[i])
+			}
 		}
 	}
+	return s
 }
 
 // clamp keeps the rows of a node whose clock is ahead from growing the window.
@@ -77,10 +138,12 @@ func (w *window) clamp(t time.Time) time.Time {
 
 func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
 
+func earliest(times ...time.Time) time.Time { return slices.MinFunc(times, time.Time.Compare) }
+
 func (w *window) epochAt(t time.Time) *summary {
 	i := int(t.Sub(w.start) / w.epoch())
 	for len(w.epochs) <= i {
-		w.epochs = append(w.epochs, &summary{names: make(peerNames)})
+		w.epochs = append(w.epochs, newSummary())
 	}
 	return w.epochs[i]
 }
@@ -89,51 +152,84 @@ func (w *window) epochAt(t time.Time) *summary {
 func (w *window) report(moduleStart time.Time) *Report {
 	var all summary
 	names := make(peerNames)
-	for _, s := range w.epochs {
+	current := append(slices.Clip(w.epochs), w.summarizeWaits())
+	names.merge(w.past.names)
+	for _, s := range current {
 		names.merge(s.names)
 	}
-	for _, s := range w.epochs {
+	for _, s := range current {
 		all.merge(s, names)
 	}
+	learned := all.routes.learnRoutes()
 	start := w.clamp(moduleStart)
-	r := &Report{Start: start, End: latest(start, w.end), Workloads: []Workload{}, Pods: []Pod{}, Routes: []Route{}, Problems: []Problem{}}
+	r := &Report{Start: start, End: latest(start, w.end), Workloads: []Workload{}, Pods: []Pod{}, Routes: []Route{}}
+	routes := make(map[key]*Route)
+	r.Causes = w.diagnose(period{r.Start, r.End}, collectSamples(append(current, w.past), names, learned, routes))
 	period := w.findPeriods(r, &all.pods)
-	workloads := r.addPods(&all.pods, period)
-	peers := make(map[key]*cell)
-	for k, c := range all.routes.cells {
-		total := ensure(peers, key{self: k.self, peer: k.peer})
-		total.requests += c.requests + c.undecoded
-		total.extend(c.last)
-	}
-	for _, k := range all.routes.sortedKeys() {
+
+	// The rows of other workloads were needed for the causes, and for the callers of one that hangs.
+	maps.DeleteFunc(all.pods.cells, func(k key, _ *cell) bool { return !w.query.selects(k.self) })
+	maps.DeleteFunc(all.flows.cells, func(k key, _ *cell) bool {
+		fromSidecar := k.served && k.peer == k.self && w.meshed[k.self]
+		return fromSidecar || (!w.query.selects(k.self) && !w.query.selects(k.peer))
+	})
+	r.addPods(&all.pods, period)
+	for _, k := range filter(all.routes.sortedKeys(), func(k key) bool { return w.query.selects(k.self) }) {
 		c := all.routes.cells[k]
-		route := Route{Workload: k.self, Dependency: k.peer, Protocol: k.protocol, Operation: k.operation, Name: k.name, TLS: !c.plaintext, Stats: c.stats(period(k.self, ""))}
+		route := *cmp.Or(routes[k], newRoute(k))
+		route.TLS, route.Stats = !c.plaintext, c.stats(period(k.self, ""))
 		r.Routes = append(r.Routes, route)
-		// A connect has a row only if it fails, so the peer's other requests stand for the connects that succeed.
-		among := c
-		if k.operation == "connect" && k.name == "" {
-			among = peers[key{self: k.self, peer: k.peer}]
-		}
-		for _, p := range findProblems(route, c, ensure(workloads, k.self).side(k.served).percentile(0.5)) {
-			p.Total, p.samples = among.requests, c.history.latest(&p)
-			p.date(among.last)
-			r.Problems = append(r.Problems, p)
-		}
 	}
-	markEffects(r.Problems)
-	r.Problems = dropRepeats(r.Problems)
-	sortProblems(r.Problems)
 	r.Edges = buildEdges(&all.flows, period)
 	if w.query.Buckets > 0 {
 		w.addBuckets(r, &all.pods)
-	}
-	if all.sampled {
-		r.warn(rows.WarningInexact, "a busy node recorded only a sample of its requests, so the numbers are estimates and rare failures can be missing")
 	}
 	if all.pods.combined || all.flows.combined || all.routes.combined {
 		r.warn(rows.WarningInexact, "there are too many routes, peers or pods to list; some requests of the less busy ones are counted under "+Other)
 	}
 	return r
+}
+
+func newRoute(k key) *Route {
+	return &Route{Workload: k.self, Dependency: k.peer, Protocol: k.protocol, Operation: k.operation, Name: k.name}
+}
+
+// collectSamples returns the samples of each link, in no order. It adds the routes that they refer to to routes.
+func collectSamples(summaries []*summary, names peerNames, learned patterns, routes map[key]*Route) map[link]samples {
+	requests := make(map[link]samples)
+	for _, s := range summaries {
+		histories := make(map[key]*history)
+		for k, c := range s.routes.cells {
+			k.peer = names.complete(k.self, k.peer)
+			k = learned.apply(k)
+			if routes[k] == nil {
+				routes[k] = newRoute(k)
+				routes[k].TLS = !c.plaintext
+			}
+			ensure(histories, k).merge(c.history)
+		}
+		for k, h := range histories {
+			for _, sample := range h.samples() {
+				sample.route = routes[k]
+				requests[link{k.self, k.peer}] = append(requests[link{k.self, k.peer}], sample)
+			}
+		}
+	}
+	return requests
+}
+
+// diagnose returns the causes that concern the query.
+func (w *window) diagnose(p period, requests map[link]samples) []Cause {
+	d := &diagnosis{
+		catalog: w.catalog, period: p, namespace: w.query.Namespace, past: w.pastPeriods, requests: requests,
+		// The samples of a long period lie further apart.
+		quiet: max(lasting, w.epoch()/3),
+	}
+	d.containers = slices.SortedFunc(maps.Values(w.containers), func(a, b *container) int {
+		return cmp.Or(a.workload.compare(b.workload), cmp.Compare(a.pod, b.pod), cmp.Compare(a.name, b.name))
+	})
+	selected := Endpoint{Namespace: w.query.Namespace, Workload: w.query.Workload}
+	return slices.DeleteFunc(d.run(), func(c Cause) bool { return selected.Workload != "" && !c.Involves(selected) })
 }
 
 // A periodFunc returns the time to which the rates of a pod refer, or those of a workload if pod is empty.
@@ -167,8 +263,8 @@ func (w *window) findPeriods(r *Report, pods *table) periodFunc {
 	}
 }
 
-// addPods sets the pods and the workloads, and returns the workloads' cells.
-func (r *Report) addPods(t *table, period periodFunc) map[Endpoint]*sides {
+// addPods sets the pods and the workloads.
+func (r *Report) addPods(t *table, period periodFunc) {
 	workloads, pods := make(map[Endpoint]*sides), make(map[key]*sides)
 	for k, c := range t.cells {
 		ensure(workloads, k.self).side(k.served).merge(c)
@@ -177,15 +273,11 @@ func (r *Report) addPods(t *table, period periodFunc) map[Endpoint]*sides {
 		}
 	}
 	for _, e := range slices.SortedFunc(maps.Keys(workloads), Endpoint.compare) {
-		var both cell
-		both.extend(workloads[e].served.first)
-		both.extend(workloads[e].calls.first)
-		r.Workloads = append(r.Workloads, Workload{e, workloads[e].traffic(period(e, "")), both.first})
+		r.Workloads = append(r.Workloads, Workload{e, workloads[e].traffic(period(e, ""))})
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(pods), key.compare) {
 		r.Pods = append(r.Pods, Pod{k.self, k.pod, pods[k].traffic(period(k.self, k.pod))})
 	}
-	return workloads
 }
 
 func (w *window) addBuckets(r *Report, pods *table) {

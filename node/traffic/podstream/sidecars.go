@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
+	"trivet/internal/kube"
 	"trivet/node/traffic/probes"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -18,9 +19,6 @@ import (
 
 // firstEphemeralPort is the default start of net.ipv4.ip_local_port_range.
 const firstEphemeralPort = 32768
-
-// meshProxies serve no port to the application, except for one that shuts them down when it exits.
-var meshProxies = []string{"istio-proxy", "linkerd-proxy", "kuma-sidecar"}
 
 type containerPort struct {
 	network string
@@ -42,7 +40,8 @@ func serveSidecarPorts(ctx context.Context, r podRequest, req *carrierv1.PodCont
 		return err
 	}
 	for _, c := range r.pod.Containers {
-		if c.Name == own.Name || slices.Contains(meshProxies, c.Name) {
+		// A mesh's proxy serves no port to the application, except for one that shuts it down.
+		if c.Name == own.Name || kube.IsMeshProxy(c.Name) {
 			continue
 		}
 		ports, err := listPorts(r.pod, c)

@@ -161,7 +161,7 @@ func (t *terminal) draw(p *page, format render.Format) error {
 }
 
 // fit returns the lines of the page with as many rows as a screen holds. If that is too
-// small for any, the end of the page remains, which has the problems and the warnings.
+// small for any, the end of the page remains, which has the causes and the warnings.
 func (p *page) fit(format render.Format, width, height int) []string {
 	var lines []string
 	for limit := height; limit > 0; limit-- {

@@ -15,20 +15,21 @@ import (
 
 const (
 	// statsWidth is about the width of the columns that follow a name.
-	statsWidth = 46
+	statsWidth = 55
 	// minName and maxName bound the width to which a route is shortened.
 	minName, maxName = 16, 100
-	// newAge is how long a workload's hanging requests are likely to be missing from the report.
-	newAge = 30 * time.Second
 )
+
+const tlsNote = "Note: requests inside TLS have no routes or statuses. An operator can turn those on with the chart's requests.tls=true, " +
+	"or with 'trivet module deploy requests --param tls=true'."
 
 // A page is the text form of a report. All text from rows passes through render, which
 // removes control characters.
 type page struct {
 	*requeststats.Report
 	query requeststats.Query
-	// target returns the arguments that select a workload in a suggested command.
-	target func(requeststats.Endpoint) string
+	// format returns a suggested command line.
+	format func(requeststats.Command) string
 	color  bool
 	// whyEmpty is set if the report has no requests.
 	whyEmpty string
@@ -50,7 +51,7 @@ func (p *page) write(out *render.Printer, limit int) error {
 	} else {
 		p.writeWorkload(w)
 	}
-	p.writeProblems(w)
+	p.writeCauses(w)
 	return w.err
 }
 
@@ -65,22 +66,14 @@ func (p *page) writeNotes(out *render.Printer) {
 		note("No requests %s in the last %s. %s", p.scope(), p.period(), p.whyEmpty)
 	}
 	modview.ReportWarnings(note, p.Warnings)
-	if text := describeUndecoded(p.Workloads); text != "" {
-		note("Warning: %s", text)
+	if p.HidesTLS && !out.Format.Structured() {
+		note("%s", tlsNote)
 	}
 	if p.waiting != "" {
 		note("%s", p.waiting)
 	}
 	if p.stale != nil {
 		note("Warning: these numbers are not being updated: %s", render.Cause(p.stale))
-	}
-}
-
-// noteNew tells the reader of a page that is not updated if it has come too early.
-func (p *page) noteNew(out *render.Printer) {
-	isNew := func(w requeststats.Workload) bool { return w.Workload != "" && p.End.Sub(w.FirstSeen) < newAge }
-	if i := slices.IndexFunc(p.Workloads, isNew); i >= 0 && p.query.Period > 2*newAge {
-		out.Notef("Note: the requests of %s have only just begun. One that hangs appears after 10s, so look again.", p.name(p.Workloads[i].Endpoint))
 	}
 }
 
@@ -96,29 +89,13 @@ func (p *page) scope() string {
 	return "in all namespaces"
 }
 
-// name omits the selected namespace, and puts an endpoint that is not a workload in brackets, as ps does.
-func (p *page) name(e requeststats.Endpoint) string {
-	name := e.Name()
-	if e.Command != "" {
-		name = "[" + name + "]"
-	}
-	if e.Namespace != "" && e.Namespace != p.query.Namespace {
-		return e.Namespace + "/" + name
-	}
-	return name
-}
+func (p *page) name(e requeststats.Endpoint) string { return e.NameIn(p.query.Namespace) }
 
 func (p *page) writeWorkloads(w *writer) {
-	troubled := make(map[requeststats.Endpoint]bool)
-	for _, problem := range p.Problems {
-		troubled[problem.Route.Workload] = true
-		if problem.Kind == requeststats.KindUnanswered {
-			troubled[problem.Route.Dependency] = true
-		}
-	}
 	var lines []line
 	for _, workload := range p.Workloads {
-		lines = append(lines, line{p.name(workload.Endpoint), workload.Served, workload.Calls, troubled[workload.Endpoint]})
+		troubled := slices.ContainsFunc(p.Causes, func(c requeststats.Cause) bool { return c.Ended.IsZero() && c.Involves(workload.Endpoint) })
+		lines = append(lines, line{p.name(workload.Endpoint), workload.Served, workload.Calls, troubled})
 	}
 	w.table(sortLines(lines), append(statsColumns("WORKLOAD", 0), callColumns...))
 }
@@ -139,7 +116,7 @@ func (p *page) writeWorkload(w *writer) {
 		callers = append(callers, line{name: p.name(e.From), Stats: e.Stats, troubled: e.Errors+e.Unanswered > 0})
 	}
 	// A workload that hangs records nothing, so the callers' view is all there is.
-	if wide || slices.ContainsFunc(callers, func(l line) bool { return l.Unanswered > 0 }) || len(p.Routes) == 0 {
+	if wide || slices.ContainsFunc(callers, func(l line) bool { return l.Unanswered+l.Waiting > 0 }) || len(p.Routes) == 0 {
 		w.table(sortLines(callers), statsColumns("CALLER", width))
 	}
 	for _, pod := range p.Pods {
@@ -152,17 +129,9 @@ func (p *page) writeWorkload(w *writer) {
 
 // groupRoutes returns sorted lines by dependency. The routes that are served have none.
 func (p *page) groupRoutes() map[requeststats.Endpoint][]line {
-	type id struct {
-		dependency requeststats.Endpoint
-		title      string
-	}
-	troubled := make(map[id]bool)
-	for _, problem := range p.Problems {
-		troubled[id{problem.Route.Dependency, problem.Route.Title()}] = true
-	}
 	groups := make(map[requeststats.Endpoint][]line)
 	for _, r := range p.Routes {
-		groups[r.Dependency] = append(groups[r.Dependency], line{name: r.Title(), Stats: r.Stats, troubled: troubled[id{r.Dependency, r.Title()}]})
+		groups[r.Dependency] = append(groups[r.Dependency], line{name: r.Title(), Stats: r.Stats, troubled: r.Troubled})
 	}
 	for _, lines := range groups {
 		sortLines(lines)
@@ -239,6 +208,7 @@ func statsColumns(heading string, width int) []render.Column[line] {
 		{Name: "REQUESTS", Wide: true, Value: func(l line) string { return render.OptionalNumber(l.Requests) }},
 		{Name: "ERRORS", Value: func(l line) string { return formatShare(l.Errors, l.Requests) }},
 		{Name: "UNANSWERED", Value: func(l line) string { return formatShare(l.Unanswered, l.Requests) }},
+		{Name: "WAITING", Value: func(l line) string { return render.OptionalNumber(l.Waiting) }},
 		{Name: "UNDECODED", Wide: true, Value: func(l line) string { return render.OptionalNumber(l.Undecoded + l.calls.Undecoded) }},
 		{Name: "P50", Value: func(l line) string { return formatLatency(l.P50) }},
 		{Name: "P90", Wide: true, Value: func(l line) string { return formatLatency(l.P90) }},

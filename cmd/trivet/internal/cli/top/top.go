@@ -30,11 +30,11 @@ func NewCommand(a *cli.App) *cobra.Command {
 	c := &command{app: a, query: requeststats.Query{Period: requeststats.DefaultPeriod}}
 	cmd := &cobra.Command{
 		Use:   "top [WORKLOAD]",
-		Short: "Show which requests are failing or slow",
-		Long: `Show each workload's request rate, errors and latency, and the routes, queries and
-DNS names that fail or are slow. With a workload, show its routes and dependencies;
--o wide adds pods and callers. Rows with problems come first, then the busiest;
-"trivet sql" answers other questions.
+		Short: "Show what is wrong, and why",
+		Long: `Show each workload's request rate, errors and latency, and then one entry for each
+cause of trouble, with its evidence, its effects and the next command. With a workload,
+show its routes and dependencies; -o wide adds pods and callers. "trivet sql" answers
+other questions.
 
 A terminal is updated until you press q. Otherwise, top prints once, and exits
 with 1 if a node did not answer.`,
@@ -95,7 +95,6 @@ func (c *command) run(ctx context.Context) error {
 	if err := c.print(page, math.MaxInt); err != nil {
 		return err
 	}
-	page.noteNew(c.app.Printer())
 	if slices.ContainsFunc(page.Warnings, func(w rows.Warning) bool { return w.Kind == rows.WarningNode }) {
 		return render.PartialFailuref("the result is incomplete, because a node did not answer")
 	}
@@ -142,8 +141,8 @@ func (c *command) update(ctx context.Context) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &page{Report: report, query: c.query, target: c.formatTarget}
-	if len(report.Workloads)+len(report.Edges) == 0 {
+	p := &page{Report: report, query: c.query, format: c.formatCommand}
+	if len(report.Workloads)+len(report.Edges)+len(report.Causes) == 0 {
 		p.whyEmpty, err = c.explainEmpty(ctx)
 	}
 	return p, err
@@ -179,13 +178,4 @@ func (c *command) explainEmpty(ctx context.Context) (string, error) {
 		return "", cli.WorkloadNotFound(q.Namespace, q.Workload, workloads)
 	}
 	return fmt.Sprintf("Send a request, or look further back with --since %s.", formatPeriod(max(time.Hour, 4*q.Period))), nil
-}
-
-// formatTarget returns the arguments with which another command selects a workload of this cluster.
-func (c *command) formatTarget(w requeststats.Endpoint) string {
-	args := []string{w.Workload}
-	if c.app.Flags.Namespace != "" || w.Namespace != c.query.Namespace {
-		args = append(args, "-n", w.Namespace)
-	}
-	return strings.Join(render.Map(append(args, c.app.ClusterArgs()...), errs.ShellQuote), " ")
 }

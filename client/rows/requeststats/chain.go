@@ -1,0 +1,176 @@
+package requeststats
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// explain follows a symptom to its cause. It returns nil if the symptom turns out to be none.
+func (d *diagnosis) explain(s *symptom) *Cause {
+	var effects []*symptom
+	for {
+		step, known := d.steps[s]
+		// Calls can form a cycle.
+		if !known || slices.Contains(effects, step.next) {
+			step.cause, step.next = d.examine(s, effects)
+			d.steps[s] = step
+		}
+		switch {
+		case step.next != nil:
+			s, effects = step.next, slices.Insert(effects, 0, s)
+			continue
+		case step.cause == nil:
+			return nil
+		}
+		c := *step.cause
+		c.roots, c.effects = []*symptom{s}, effects
+		c.Since, c.last = cmp.Or(c.Since, s.start), latest(c.last, s.end)
+		return &c
+	}
+}
+
+// A step is a result of examine.
+type step struct {
+	cause *Cause
+	next  *symptom
+}
+
+// examine returns either the cause of s, or a symptom that is closer to it and not among visited.
+func (d *diagnosis) examine(s *symptom, visited []*symptom) (_ *Cause, next *symptom) {
+	// near returns a workload's symptoms of the same time.
+	near := func(w Endpoint) []*symptom {
+		return filter(d.symptoms[w], func(other *symptom) bool {
+			return other != s && !slices.Contains(visited, other) && s.overlap(other.period) > -slack
+		})
+	}
+	if s.isServed() {
+		// A pod that lacks CPU time is also slow in its calls.
+		if c := cmp.Or(d.findExit(s.self, s), d.findCPUShortage(s.self, s)); c != nil {
+			return c, nil
+		}
+		if next := findAwaited(s, near(s.self)); next != nil {
+			return nil, next
+		}
+		return cmp.Or(d.findLostDependency(s), d.blameServer(s.self, s)), nil
+	}
+	if s.class == queueing {
+		// A client may read its responses whenever it likes, but not because it has no CPU.
+		return d.findCPUShortage(s.self, s), nil
+	}
+	if c := d.findOutage(s); c != nil {
+		return c, nil
+	}
+	for _, server := range d.servers(s.peer) {
+		next = cmp.Or(next, findMirror(s, near(server)))
+	}
+	// A server that refuses a bad request is not at fault. One that fails for one pod of a caller
+	// can be, since a connection leads to one of its own pods.
+	c := d.findRollout(s)
+	if next == nil || !s.route().HTTP() {
+		c = cmp.Or(c, d.findReplica(s))
+	}
+	if c != nil {
+		d.excused[next] = true
+		return c, nil
+	}
+	if next != nil {
+		return nil, next
+	}
+	return d.blameDependency(s), nil
+}
+
+// findAwaited returns the symptom of the calls that made a workload's requests bad, or nil.
+func findAwaited(s *symptom, candidates []*symptom) *symptom {
+	calls := filter(candidates, func(c *symptom) bool { return !c.isServed() && c.class != queueing })
+	if s.class == queueing {
+		// These requests wait for workers, which may all be waiting for calls.
+		i := slices.IndexFunc(candidates, func(c *symptom) bool {
+			return c.isServed() && c.class != queueing && c.isDelayed() && findAwaited(c, calls) != nil
+		})
+		if i < 0 {
+			return nil
+		}
+		return candidates[i]
+	}
+	var best *symptom
+	var bestScore float64
+	// One request can be slow through many kinds of calls to a dependency.
+	byLink, explainedBy := make(map[link]samples), make(map[link]float64)
+	for _, call := range calls {
+		byLink[call.link] = append(byLink[call.link], call.bad...)
+	}
+	for l, bad := range byLink {
+		explainedBy[l] = explainedShare(s, bad)
+	}
+	for _, call := range calls {
+		explained, alone := explainedBy[call.link], explainedShare(s, call.bad)
+		// A proxy or a circuit breaker that has given up on a dependency fails without calling it.
+		beganTogether := s.isNew && call.isNew && !call.isMinor && s.start.Sub(call.start) > -2*slack && s.start.Sub(call.start) < lasting
+		if beganTogether && (s.class == failing || call.isDelayed()) {
+			explained += 0.5
+		}
+		if score := explained + alone/10; explained >= 0.5 && score > bestScore {
+			best, bestScore = call, score
+		}
+	}
+	return best
+}
+
+// explainedShare returns the part of the bad requests of s whose trouble the bad calls account for.
+func explainedShare(s *symptom, calls samples) float64 {
+	isDelayed := s.isDelayed()
+	calls = calls.where(func(call sample) bool { return s.overlap(period{call.start, call.end()}) >= 0 })
+	if slices.ContainsFunc(calls, func(call sample) bool { return call.weight > 2 && !call.isWaiting() }) {
+		// Samples of many requests do not line up, so their amounts are compared.
+		if isDelayed {
+			return min(float64(calls.sum(sample.delay))/float64(max(s.bad.sum(sample.delay), 1)), 1)
+		}
+		return min(calls.where(func(call sample) bool { return call.outcome != succeeded }).count()/s.bad.count(), 1)
+	}
+	explained := s.bad.where(func(request sample) bool {
+		serving := period{request.start.Add(request.queued), request.end()}
+		var waited time.Duration
+		for _, call := range calls {
+			if call.pod != request.pod {
+				continue
+			}
+			hasFailed := call.outcome != succeeded && !call.isWaiting()
+			if hasFailed && s.class == failing && serving.contains(call.end()) {
+				return true
+			}
+			waited += max(serving.overlap(period{call.start, call.end()}), 0)
+		}
+		return isDelayed && waited > 0 && 2*waited >= request.own()-request.usual
+	})
+	return explained.count() / s.bad.count()
+}
+
+// findMirror returns the server's view of the bad calls of s, or nil.
+func findMirror(s *symptom, candidates []*symptom) (best *symptom) {
+	names := make(map[[2]string]bool)
+	for _, call := range s.bad {
+		names[call.title()] = true
+	}
+	// Where one end cannot decode the requests, there are no names to compare.
+	isOpaque := func(r sample) bool { return r.route.Operation == "" || r.route.Operation == "handshake" }
+	isDelayed := s.isDelayed()
+	var bestScore float64
+	for _, served := range filter(candidates, (*symptom).isServed) {
+		if s.bad.mostly(sample.isConnect) || (served.isDelayed() != isDelayed && served.class != s.class) {
+			continue
+		}
+		same := served.bad.where(func(r sample) bool { return names[r.title()] || isOpaque(r) || isOpaque(s.bad[0]) })
+		score := same.during(s.widen(slack)).count()
+		// Requests that a stuck server has yet to read have no rows there.
+		if served.class == queueing || slices.ContainsFunc(served.bad, sample.isWaiting) {
+			score += 0.5
+		} else if 4*score < s.bad.count() {
+			continue
+		}
+		if score > bestScore {
+			best, bestScore = served, score
+		}
+	}
+	return best
+}

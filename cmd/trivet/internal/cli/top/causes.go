@@ -1,0 +1,82 @@
+package top
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"trivet/client/rows/requeststats"
+	"trivet/internal/errs"
+	"trivet/internal/render"
+)
+
+// maxCauses and maxEffects are as many as a reader takes in. The wide format has no such limits.
+const maxCauses, maxEffects = 10, 5
+
+// writeCauses prints the diagnosis. Where room is short, the first cause keeps its details the longest.
+func (p *page) writeCauses(w *writer) {
+	if len(p.Causes) == 0 {
+		w.printf(plain, "")
+		w.printf(green, "No problems: no requests keep failing or have become slow, and no pod is in trouble.")
+		return
+	}
+	causes, effects := min(len(p.Causes), 2*min(w.limit, len(p.Causes))), w.limit
+	if w.out.Format != render.Wide {
+		causes, effects = min(causes, maxCauses), min(effects, maxEffects)
+	}
+	wasDetailed := true
+	for i, c := range p.Causes[:causes] {
+		// What has ended needs less attention than what goes on.
+		isDetailed := i == 0 || w.out.Format == render.Wide || (c.Ended.IsZero() && 3*i < w.limit)
+		if isDetailed || wasDetailed {
+			w.printf(plain, "")
+		}
+		wasDetailed = isDetailed
+		if c.Ended.IsZero() {
+			w.printf(red, "%s, %s.", c.When(p.End), c.Summary)
+		} else {
+			w.printf(plain, "%s, %s. That has ended.", c.When(p.End), c.Summary)
+		}
+		if isDetailed {
+			p.writeDetails(w, c, effects)
+		}
+	}
+	if more := len(p.Causes) - causes; more > 0 {
+		w.printf(plain, "(%d more; to see all, add -o wide and pipe the output)", more)
+	}
+}
+
+func (p *page) writeDetails(w *writer, c requeststats.Cause, maxEffects int) {
+	// list prints lines beside one label.
+	list := func(s style, label string, lines []string) {
+		for _, line := range lines {
+			w.printf(s, "  %-9s %s", label, line)
+			label = ""
+		}
+	}
+	list(plain, "Evidence:", c.Evidence)
+	shown := c.Effects[:min(len(c.Effects), maxEffects)]
+	effects := render.Map(shown, func(e requeststats.Effect) string { return "in " + p.name(e.Workload) + ", " + e.Summary })
+	if more := c.Effects[len(shown):]; len(more) > 0 {
+		effects = append(effects, fmt.Sprintf("and in %d more workloads", len(more)))
+	}
+	list(plain, "Effects:", effects)
+	list(cyan, "Next:", render.Map(c.Next, p.format))
+}
+
+// formatCommand returns a suggested command for the cluster and the namespace that the user has selected.
+func (c *command) formatCommand(next requeststats.Command) string {
+	args := slices.Clone(next.Args)
+	isTrivet := args[0] == "trivet"
+	// kubectl can have another default namespace.
+	if next.Namespace != "" && (!isTrivet || c.app.Flags.Namespace != "" || next.Namespace != c.query.Namespace) {
+		args = append(args, "-n", next.Namespace)
+	}
+	if isTrivet {
+		args = append(args, c.app.ClusterArgs()...)
+	}
+	if args[1] == "top" && c.query.Period != requeststats.DefaultPeriod {
+		args = append(args, "--since", formatPeriod(c.query.Period))
+	}
+	return strings.Join(render.Map(args, errs.ShellQuote), " ")
+}
