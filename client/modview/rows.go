@@ -3,6 +3,7 @@ package modview
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,8 +26,6 @@ const (
 	maxPurpose = 200
 	// ScanTimeout is the default timeout for reading stored rows.
 	ScanTimeout = 2 * time.Minute
-	// maxWarnings limits the printed warnings of each kind.
-	maxWarnings = 20
 )
 
 // NewReader returns a reader of the named nodes, or of all. The purpose is shortened to
@@ -105,19 +104,23 @@ func ParseTime(text string) (time.Time, error) {
 	return time.Time{}, errors.New("want an age such as 10m or 2d, or a time such as 2026-01-02T15:04:05Z")
 }
 
-// ReportWarnings reports the first warnings of each kind and counts the remaining warnings.
+// ReportWarnings reports all warnings in one line, if there are any. Of those about single nodes,
+// it gives the first of each kind and counts the others.
 func ReportWarnings(note Notef, warnings []rows.Warning) {
-	counts, omitted := make(map[rows.WarningKind]int), 0
-	for _, w := range warnings {
-		counts[w.Kind]++
-		if counts[w.Kind] > maxWarnings {
+	var texts []string
+	omitted := 0
+	for i, w := range warnings {
+		if w.Node != "" && slices.ContainsFunc(warnings[:i], func(old rows.Warning) bool { return old.Node != "" && old.Kind == w.Kind }) {
 			omitted++
 		} else {
-			note("Warning: %s", render.Clean(w.String()))
+			texts = append(texts, render.Clean(w.String()))
 		}
 	}
 	if omitted > 0 {
-		note("Warning: %d similar warnings omitted; select a node to see its own", omitted)
+		texts = append(texts, fmt.Sprintf("and %d more, which 'trivet module status' shows", omitted))
+	}
+	if len(texts) > 0 {
+		note("Warning: %s", strings.Join(texts, "; "))
 	}
 }
 
@@ -146,13 +149,10 @@ func (n *Notices) Report(e rows.Event) {
 		n.reportState(e.Node, e.State)
 	}
 	if e.Missed > 0 {
-		n.note("Warning: %d rows dropped on node %s: client too slow", e.Missed, e.Node)
+		n.note("Warning: rows from node %s may be missing: they came faster than they could be printed", e.Node)
 	}
-	if e.EventsDropped > 0 {
-		n.note("Warning: %d events dropped on node %s: buffer full", e.EventsDropped, e.Node)
-	}
-	if e.EventsFailed > 0 {
-		n.note("Warning: %d events lost on node %s: the module failed to process them", e.EventsFailed, e.Node)
+	if e.Gap != "" {
+		n.note("Warning: %s", render.Clean(e.Gap))
 	}
 }
 
@@ -173,10 +173,10 @@ func (n *Notices) reportState(node string, state *rowv1.ModuleState) {
 	// A warning is not new if only a count in it has grown.
 	withoutDigits := func(text string) string { return strings.Join(strings.FieldsFunc(text, unicode.IsDigit), "") }
 	known := make(map[string]bool)
-	for _, text := range rows.StateWarnings(old) {
+	for _, text := range old.GetWarnings() {
 		known[withoutDigits(text)] = true
 	}
-	for _, text := range rows.StateWarnings(state) {
+	for _, text := range state.GetWarnings() {
 		if !known[withoutDigits(text)] {
 			n.note("Warning: %s on node %s: %s", n.module, node, render.Clean(text))
 		}

@@ -71,6 +71,8 @@ type Counts struct {
 	// LossesUnknown makes Events and Dropped lower bounds.
 	LossesUnknown bool   `json:"lossesUnknown"`
 	ProbedFiles   uint32 `json:"probedFiles,omitempty"`
+	// LagSeconds is the age of the latest time up to which all events have been processed.
+	LagSeconds float64 `json:"lagSeconds"`
 }
 
 // DescribeDropped returns Dropped, qualified if it is only a lower bound.
@@ -155,15 +157,19 @@ func fetchBacklogs(ctx context.Context, r *rows.Reader, module string, note Note
 
 func (v *Status) addStatus(s *rowv1.StatusResponse) {
 	state := s.GetState()
-	v.Warnings = rows.StateWarnings(state)
+	v.Warnings = state.GetWarnings()
 	v.Counts = &Counts{
 		Events: s.GetEventsProduced(), Processed: s.GetEventsProcessed(), Filtered: s.GetEventsFiltered(), Dropped: s.GetEventsDropped(),
 		Failed: s.GetEventsFailed(), Rows: s.GetRows(), LossesUnknown: s.GetLossesUnknown(), ProbedFiles: s.GetProbedFiles(),
+		LagSeconds: s.GetLag().AsDuration().Seconds(),
 	}
 	for _, sink := range state.GetSinks() {
 		v.Sinks = append(v.Sinks, Sink{
 			sink.GetName(), sink.GetWritten(), sink.GetDropped(), sink.GetPending(), sink.GetLag().AsDuration().Seconds(), sink.GetError(),
 		})
+		if sink.GetError() != "" {
+			v.Warnings = append(v.Warnings, fmt.Sprintf("%s sink: %s", sink.GetName(), sink.GetError()))
+		}
 		if sink.GetName() == storeSink {
 			v.Counts.RowsWritten, v.Counts.RowsDropped = sink.GetWritten(), sink.GetDropped()
 		}

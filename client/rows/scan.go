@@ -185,7 +185,7 @@ func (s *Snapshot) scanNode(ctx context.Context, n *node, req ScanRequest, out c
 		return receive()
 	})
 	var gaps []*rowv1.Gap
-	defer func() { s.log.addGaps(n.name, req.Module, gaps) }()
+	defer func() { s.log.addGaps(n.name, gaps) }()
 	for ; ; err = n.await(ctx, cancel, receive) {
 		if errors.Is(err, io.EOF) {
 			return nil

@@ -276,7 +276,7 @@ func (s *Snapshot) Sources(module string) []Source {
 	return sources
 }
 
-// Warnings returns the warnings about all scans so far, sorted by module and node.
+// Warnings returns the warnings about all scans so far.
 func (s *Snapshot) Warnings() []Warning { return s.log.list() }
 
 func (s *Snapshot) markFailed(n *node, err error) {

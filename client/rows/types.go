@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"trivet/internal/rows/rowfilter"
-	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
 )
 
@@ -22,7 +21,7 @@ type (
 	Type = rowset.Type
 	// A Value is one field of a row. Its Any method returns it as a Go value.
 	Value = rowset.Value
-	// A Condition is a filter with the fields and rules of [rowv1.Condition].
+	// A Condition is a filter with the fields and rules of the message trivet.row.v1.Condition.
 	Condition = rowset.Condition
 )
 
@@ -61,12 +60,12 @@ type WarningKind string
 const (
 	// WarningNode means that a node's rows could not be read.
 	WarningNode WarningKind = "node"
-	// WarningGap means that a node lacks rows in the selected period.
+	// WarningGap means that the selected workloads may lack rows in the selected period.
 	WarningGap WarningKind = "gap"
 	// WarningLate means that a node has yet to process a part of the selected period. The
 	// message names the node.
 	WarningLate WarningKind = "late"
-	// WarningDegraded means that a module or a sink is not working fully.
+	// WarningDegraded means that a module is not working fully.
 	WarningDegraded WarningKind = "degraded"
 	// WarningInexact means that some numbers are estimates.
 	WarningInexact WarningKind = "inexact"
@@ -89,15 +88,4 @@ func (w Warning) String() string {
 		return w.Message
 	}
 	return fmt.Sprintf("%s on node %s: %s", w.Module, w.Node, w.Message)
-}
-
-// StateWarnings returns a module's warnings and the errors of its sinks.
-func StateWarnings(state *rowv1.ModuleState) []string {
-	all := slices.Clone(state.GetWarnings())
-	for _, sink := range state.GetSinks() {
-		if sink.GetError() != "" {
-			all = append(all, fmt.Sprintf("%s sink: %s", sink.GetName(), sink.GetError()))
-		}
-	}
-	return all
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -17,29 +18,40 @@ import (
 // A warningLog is a set of warnings. The zero value is empty, and it is safe for
 // concurrent use.
 type warningLog struct {
-	mu sync.Mutex
-	// warnings is guarded by mu. Its keys identify the subject of a warning.
-	warnings map[Warning]Warning
+	mu       sync.Mutex
+	warnings map[Warning]bool // guarded by mu
+	gaps     []*rowv1.Gap     // guarded by mu
+	gapNodes []string         // guarded by mu
 }
 
-func (l *warningLog) add(w Warning) { l.replace(w.Message, w) }
-
-// replace adds w in place of the node's earlier warning on the same subject.
-func (l *warningLog) replace(subject string, w Warning) {
+func (l *warningLog) add(w Warning) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.warnings == nil {
-		l.warnings = make(map[Warning]Warning)
+		l.warnings = make(map[Warning]bool)
 	}
-	l.warnings[Warning{w.Kind, w.Node, w.Module, subject}] = w
+	l.warnings[w] = true
 }
 
+func (l *warningLog) addGaps(node string, gaps []*rowv1.Gap) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(gaps) > 0 {
+		l.gaps, l.gapNodes = append(l.gaps, gaps...), append(l.gapNodes, "node "+node)
+	}
+}
+
+// list returns the warnings, of which one describes all gaps.
 func (l *warningLog) list() []Warning {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return slices.SortedFunc(maps.Values(l.warnings), func(a, b Warning) int {
+	all := slices.SortedFunc(maps.Keys(l.warnings), func(a, b Warning) int {
 		return cmp.Or(cmp.Compare(a.Module, b.Module), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Message, b.Message))
 	})
+	if len(l.gaps) > 0 {
+		all = append(all, Warning{Kind: WarningGap, Message: describeGaps(l.gaps, l.gapNodes...)})
+	}
+	return all
 }
 
 func (l *warningLog) addState(node, module string, state *rowv1.ModuleState) {
@@ -47,7 +59,7 @@ func (l *warningLog) addState(node, module string, state *rowv1.ModuleState) {
 		line, _, _ := strings.Cut(state.GetError(), "\n")
 		l.add(Warning{WarningDegraded, node, module, "the module has failed: " + line})
 	}
-	for _, text := range StateWarnings(state) {
+	for _, text := range state.GetWarnings() {
 		l.add(Warning{WarningDegraded, node, module, text})
 	}
 }
@@ -67,37 +79,45 @@ func (l *warningLog) addLag(node, module string, t table, conditions []Condition
 	}
 }
 
-// addGaps adds one warning for each cause.
-func (l *warningLog) addGaps(node, module string, gaps []*rowv1.Gap) {
-	byCause := make(map[string][]*rowv1.Gap)
+// describeGaps says whose rows may be missing, when and why. It gives no count, because nobody
+// knows how many of them a query would have selected. Without gaps, the result is empty.
+func describeGaps(gaps []*rowv1.Gap, nodes ...string) string {
+	if len(gaps) == 0 {
+		return ""
+	}
+	var scopes, causes []string
+	start, end := gaps[0].GetStartTime().AsTime(), time.Unix(0, 0)
 	for _, g := range gaps {
-		byCause[g.GetCause()] = append(byCause[g.GetCause()], g)
+		scopes, causes = append(scopes, path.Join(g.GetNamespace(), g.GetWorkload())), append(causes, g.GetCause())
+		if t := g.GetStartTime().AsTime(); t.Before(start) {
+			start = t
+		}
+		if t := g.GetEndTime().AsTime(); t.After(end) {
+			end = t
+		}
 	}
-	for cause, gaps := range byCause {
-		subject := fmt.Sprint(cause, gaps[0].GetStartTime().AsTime(), len(gaps))
-		l.replace(subject, Warning{WarningGap, node, module, describeGaps(gaps) + ": " + cause})
+	subject, period := "rows", "from "+formatTime(start)
+	if !slices.Contains(scopes, "") {
+		subject += " of " + listSome(scopes)
 	}
+	if start.Unix() <= 0 {
+		period = "before " + formatTime(end.Add(time.Second-1))
+	} else if end.Unix() > 0 {
+		period += " to " + formatTime(end.Add(time.Second-1)) // rounds up, so that a short period is not printed as an empty one
+	}
+	return fmt.Sprintf("%s may be missing %s on %s: %s", subject, period, listSome(nodes), listSome(causes))
 }
 
-func describeGaps(gaps []*rowv1.Gap) string {
-	var rows uint64
-	var times []time.Time
-	counted := true
-	for _, g := range gaps {
-		rows, counted = rows+g.GetRows(), counted && g.GetRows() > 0
-		times = append(times, g.GetStartTime().AsTime(), g.GetEndTime().AsTime())
+// listSome joins the first few distinct texts, and counts the others.
+func listSome(texts []string) string {
+	const most = 3
+	if texts = slices.Compact(slices.Sorted(slices.Values(texts))); len(texts) > most {
+		texts = append(texts[:most], fmt.Sprintf("and %d more", len(texts)-most))
 	}
-	text := "rows may be missing"
-	if counted {
-		text = fmt.Sprintf("%d rows are missing", rows)
-	}
-	if len(gaps) > 1 {
-		text += fmt.Sprintf(" in %d periods", len(gaps))
-	}
-	start, end := slices.MinFunc(times, time.Time.Compare), slices.MaxFunc(times, time.Time.Compare)
-	if start.Unix() <= 0 {
-		return fmt.Sprintf("%s before %s", text, end.Format(time.RFC3339))
-	}
-	end = end.Add(time.Second - 1) // rounds up, so that a short period is not printed as an empty one
-	return fmt.Sprintf("%s between %s and %s", text, start.Format(time.RFC3339), end.Format(time.RFC3339))
+	return strings.Join(texts, ", ")
+}
+
+// formatTime returns the local time, without the date if it is today's.
+func formatTime(t time.Time) string {
+	return strings.TrimPrefix(t.Local().Format(time.DateTime), time.Now().Format(time.DateOnly+" "))
 }

@@ -49,9 +49,10 @@ type Event struct {
 	// State is set in a node's first event and when the module's state changes.
 	State *rowv1.ModuleState
 	// Missed counts the rows, matching or not, that the node skipped because the
-	// receiver was too slow. EventsDropped and EventsFailed count events that did not
-	// become rows. All three are increments.
-	Missed, EventsDropped, EventsFailed uint64
+	// receiver was too slow. It is an increment.
+	Missed uint64
+	// Gap, if not empty, says which of the selected rows have begun to be missing, and why.
+	Gap string
 	// Joined marks the first response from a node that reconnected or joined after the
 	// watch began.
 	Joined bool
@@ -312,7 +313,7 @@ func (w *watch) recvResponses(ctx context.Context, n *node) error {
 		}
 		w.emit(ctx, Event{
 			Node: n.name, Block: block, State: resp.GetState(), Joined: joined,
-			Missed: resp.GetMissed(), EventsDropped: resp.GetEventsDropped(), EventsFailed: resp.GetEventsFailed(),
+			Missed: resp.GetMissed(), Gap: describeGaps(resp.GetGaps(), "node "+n.name),
 		})
 	}
 }

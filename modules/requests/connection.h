@@ -373,10 +373,12 @@ static __always_inline struct process find_process(void)
 	struct task_struct *task = bpf_get_current_task_btf();
 	struct process p = {.pid = task->tgid, .cgroup = bpf_get_current_cgroup_id()};
 	u8 *shift = bpf_map_lookup_elem(&shifts, &p.cgroup);
+	u64 foreign = mark_key(p.pid, MARK_FOREIGN);
 
 	bpf_core_read_str(p.command, sizeof(p.command), &task->group_leader->comm);
 	/* The requests that the proxy passes on are reported at their two ends. */
-	p.traced = !is_proxy(&p) && (!pid || pid == p.pid) && (!trivet_pid_namespace || is_on_node());
+	p.traced = !is_proxy(&p) && (!pid || pid == p.pid) && (!trivet_pid_namespace || is_on_node()) &&
+		   !bpf_map_lookup_elem(&marks, &foreign);
 	p.shift = shift ? *shift : 0;
 	return p;
 }
@@ -401,6 +403,7 @@ __noinline int report_refusal(u64 sk)
 	if (!p.traced)
 		return 0;
 	trivet_lost();
+	mark_process(p.pid, p.cgroup, MARK_LOST);
 	now = bpf_ktime_get_ns();
 	last = bpf_map_lookup_elem(&refusals, &p.cgroup);
 	if (last && now < *last + REFUSED_INTERVAL)
@@ -502,6 +505,7 @@ static __always_inline bool is_sampled_out(struct event *e, u32 random)
 	if (!(random & ((1u << e->shift) - 1)))
 		return false;
 	trivet_lost();
+	mark_process(e->pid, e->cgroup, MARK_SAMPLED);
 	return true;
 }
 
@@ -534,6 +538,8 @@ static __always_inline bool admit(struct event *e, struct connection *c, u64 tim
 		e->flags |= IGNORED;
 	}
 	c->last_event = e->time;
+	if (e->time / 64 % 1024 == 0) /* one event in 1,024 */
+		mark_process(e->pid, e->cgroup, MARK_BUSY);
 	return true;
 }
 
@@ -541,7 +547,7 @@ static __always_inline bool admit(struct event *e, struct connection *c, u64 tim
  * context of any task. */
 static __always_inline void report_state(struct connection *c, enum kind kind)
 {
-	struct event e = {.time = bpf_ktime_get_ns(), .cgroup = c->process.cgroup, .kind = kind, .error = c->error};
+	struct event e = {.time = bpf_ktime_get_ns(), .cgroup = c->process.cgroup, .pid = c->process.pid, .kind = kind, .error = c->error};
 
 	if (!c->last_event)
 		return;

@@ -64,6 +64,41 @@ struct {
 	__type(value, u64);
 } overflow SEC(".maps");
 
+/* node/module/ebpf/marks.go has the same values. */
+enum mark {
+	MARK_FOREIGN, /* set by the node, which would omit the process's rows */
+	MARK_BUSY,    /* it has many events */
+	MARK_SAMPLED,
+	MARK_LOST,
+};
+
+/* marks tells the node whose events are missing, so that it warns only their readers. The node
+ * removes what it has read. The value is the cgroup. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 4096);
+	__type(key, u64);
+	__type(value, u64);
+} marks SEC(".maps");
+
+static __always_inline u64 mark_key(u32 process, enum mark mark)
+{
+	return (u64)mark << 32 | process;
+}
+
+static __always_inline void add_mark(u64 key, u64 cgroup)
+{
+	if (!bpf_map_lookup_elem(&marks, &key))
+		bpf_map_update_elem(&marks, &key, &cgroup, BPF_NOEXIST);
+}
+
+/* mark_process is add_mark for callers whose stack has no room. */
+__noinline int mark_process(u32 process, u64 cgroup, enum mark mark)
+{
+	add_mark(mark_key(process, mark), cgroup);
+	return 0;
+}
+
 static __always_inline void note_overflow(u64 cgroup, u64 time)
 {
 	u64 *last = bpf_map_lookup_elem(&overflow, &cgroup);
@@ -79,10 +114,12 @@ static __always_inline struct event *begin_event(struct event *e, const u64 capa
 {
 	struct event *out = trivet_begin(&events, sizeof(*out) + capacity);
 
-	if (out)
+	if (out) {
 		*out = *e;
-	else
+	} else {
 		note_overflow(e->cgroup, e->time);
+		add_mark(mark_key(e->pid, MARK_LOST), e->cgroup);
+	}
 	return out;
 }
 

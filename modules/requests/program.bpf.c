@@ -171,6 +171,7 @@ static __always_inline void report_next_message(struct call *call, int result, u
 
 	if (!b) {
 		trivet_lost();
+		mark_process(bpf_get_current_pid_tgid() >> 32, bpf_get_current_cgroup_id(), MARK_LOST);
 		return;
 	}
 	if (b->sk != call->sk || b->headers != call->data || b->next >= call->messages)

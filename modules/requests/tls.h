@@ -329,8 +329,10 @@ __noinline int drop_orphan(struct connection *c, u64 sk)
 {
 	if (!c || !c->session_process || bpf_map_lookup_elem(&sessions, (&(struct local){c->session_process, c->session})))
 		return false;
-	if (c->last_event)
+	if (c->last_event) {
 		trivet_lost();
+		mark_process(c->process.pid, c->process.cgroup, MARK_LOST);
+	}
 	end_connection(sk, LOST);
 	return true;
 }

@@ -10,6 +10,7 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
+	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
 	"trivet/node/module/worker"
 	"trivet/node/observe/peernames"
@@ -37,7 +38,7 @@ type runner struct {
 type run struct {
 	*worker.Worker
 	tables    []*table
-	caveats   []string
+	manifest  *modbundle.Manifest
 	done      chan struct{}
 	stoppedAt atomic.Pointer[time.Time] // set by Stop
 }
@@ -53,10 +54,23 @@ func (r *run) Counters() instance.Counters {
 	return c
 }
 
+// Warnings describes the module's health, including its past.
 func (r *run) Warnings() []string {
-	warnings := slices.Concat(r.caveats, r.Worker.Warnings())
+	return r.addWarnings(slices.Concat(r.manifest.Caveats, r.Worker.Warnings()), (*pods.Lookup).Warnings)
+}
+
+// Limitations returns the warnings that may concern any answer, because no gap says whom they
+// affect and when. A decoder reports all that it misses in gaps or rows.
+func (r *run) Limitations() []string {
+	if r.manifest.Decoder != "" {
+		return r.addWarnings(nil, func(*pods.Lookup) []string { return nil })
+	}
+	return r.addWarnings(slices.Concat(r.manifest.Caveats, r.Worker.Warnings()), (*pods.Lookup).Problems)
+}
+
+func (r *run) addWarnings(warnings []string, ofPods func(*pods.Lookup) []string) []string {
 	for _, t := range r.tables {
-		for _, message := range slices.Concat(t.lookup.Warnings(), t.peers.Warnings()) {
+		for _, message := range slices.Concat(ofPods(t.lookup), t.peers.Warnings()) {
 			if !slices.Contains(warnings, message) {
 				warnings = append(warnings, message)
 			}
@@ -109,7 +123,7 @@ func (r *run) closeTables() {
 
 // start is a [deploy.StartFunc].
 func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (_ deploy.Running, err error) {
-	current := &run{caveats: b.Manifest.Caveats, done: make(chan struct{})}
+	current := &run{manifest: b.Manifest, done: make(chan struct{})}
 	var sinks []func(rowset.Block)
 	for _, m := range b.Manifest.Split() {
 		t, err := r.openTable(m)
@@ -143,23 +157,57 @@ func (r *runner) recordLosses(w *run, since time.Time) {
 	ticker := time.NewTicker(lossInterval)
 	defer ticker.Stop()
 	var before instance.Counters
+	var unnamed uint64
+	lookup := w.tables[0].lookup
 	for exited := false; !exited; {
 		select {
 		case <-ticker.C:
 		case <-w.Worker.Done():
 			exited = true
 		}
-		after, now := w.Counters(), time.Now()
-		for _, t := range w.tables {
-			if after.Dropped > before.Dropped {
-				r.store.RecordGap(t.name, store.Gap{Cause: store.CauseKernel, From: since, To: now, Rows: after.Dropped - before.Dropped})
+		after := w.Counters()
+		marks, complete := w.TakeMarks()
+		now := time.Now()
+		gaps := followMarks(marks, lookup.Find, w.SetForeign)
+		// Complete marks leave out only the programs that the kernel skipped to prevent recursion.
+		// The decoder finds those losses by the offsets of the connection, and reports them in rows.
+		if after.Dropped > before.Dropped && !complete {
+			gaps = append(gaps, store.Gap{Cause: store.CauseKernel})
+		}
+		if after.Failed > before.Failed {
+			gaps = append(gaps, store.Gap{Cause: store.CauseConvert})
+		}
+		if n := lookup.Unnamed(); n > unnamed {
+			if unnamed = n; len(lookup.Problems()) > 0 {
+				gaps = append(gaps, store.Gap{Cause: store.CauseUnnamed})
 			}
-			if after.Failed > before.Failed {
-				r.store.RecordGap(t.name, store.Gap{Cause: store.CauseConvert, From: since, To: now, Rows: after.Failed - before.Failed})
+		}
+		for _, t := range w.tables {
+			for _, gap := range gaps {
+				gap.From, gap.To = since, now
+				r.store.RecordGap(t.name, gap)
 			}
 		}
 		before, since = after, now
 	}
+}
+
+// followMarks returns the gaps of the node's own processes, without their times. It makes the programs
+// skip the foreign processes that have marks, whose events would only crowd out the others.
+func followMarks(marks []ebpf.Mark, find func(cgroup uint64, pid uint32) pods.Origin, setForeign func(pid uint32, foreign bool)) (gaps []store.Gap) {
+	for _, mark := range marks {
+		p := find(mark.Cgroup, mark.PID)
+		setForeign(mark.PID, p.Foreign && p.Running && !p.Unknown)
+		// With MarkForeign, the process was skipped after it had become a workload.
+		gap := store.Gap{Cause: store.CauseKernel, Scoped: !p.Unknown, Namespace: p.Namespace, Workload: p.Workload}
+		if mark.Kind == ebpf.MarkSampled {
+			gap.Cause = store.CauseSampled
+		}
+		if !p.Foreign && mark.Kind != ebpf.MarkBusy && !slices.Contains(gaps, gap) {
+			gaps = append(gaps, gap)
+		}
+	}
+	return gaps
 }
 
 func (r *runner) recordStop(ended *run) {

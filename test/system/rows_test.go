@@ -112,7 +112,7 @@ func TestModuleWatchAndQuery(t *testing.T) {
 		return nil
 	})
 	wait.For(t, waitTimeout, "the query reports the outage as a gap", func() error {
-		if r := c.Trivet(t, harness.OperatorContext, count...); r.Out != countOnTwoNodes || !strings.Contains(r.Err, harness.NodeName+": rows may be missing between") {
+		if r := c.Trivet(t, harness.OperatorContext, count...); r.Out != countOnTwoNodes || !strings.Contains(r.Err, "rows may be missing from ") {
 			return errors.New(r.Out + r.Err)
 		}
 		return nil

@@ -26,11 +26,14 @@ func (p *Probe) Counts() (Counts, error) {
 	return Counter{p.collection.Maps[bpfobject.CountsMap]}.Counts()
 }
 
-func (p *Probe) shareCounter() error {
+func (p *Probe) shareMaps() (err error) {
 	if m := p.collection.Maps[bpfobject.CountsMap]; m != nil && p.host != nil {
-		return p.host.ShareCounter(m.FD())
+		err = p.host.ShareCounter(m.FD())
 	}
-	return nil
+	if m := p.collection.Maps["marks"]; m != nil && p.host != nil && p.manifest.Decoder != "" {
+		err = errors.Join(err, p.host.ShareMarks(m.FD()))
+	}
+	return err
 }
 
 // A Counter is a handle to a module's counter map. It remains readable after the

@@ -31,6 +31,8 @@ import (
 type Host interface {
 	// ShareCounter passes the counter map for [OpenCounter].
 	ShareCounter(fd int) error
+	// ShareMarks passes the map for [OpenMarks].
+	ShareMarks(fd int) error
 	// Attach passes a uprobe or a network program for the host to attach until the result
 	// is closed. Their targets come and go, and a packet socket would let its owner send.
 	Attach(decl modbundle.Program, fd int) (io.Closer, error)
@@ -216,7 +218,7 @@ func (p *Probe) open(spec *ebpf.CollectionSpec) error {
 		return classify("", fmt.Errorf("enable BPF statistics: %w", err))
 	}
 	p.stats = stats
-	if err := p.shareCounter(); err != nil {
+	if err := p.shareMaps(); err != nil {
 		return classify("", err)
 	}
 	for _, table := range p.manifest.Split() {

@@ -7,13 +7,16 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"slices"
 	"sync/atomic"
 	"testing"
 
+	cilium "github.com/cilium/ebpf"
 	"github.com/miekg/dns"
 
 	"trivet/internal/module/modbundle"
 	"trivet/modules"
+	"trivet/node/module/ebpf"
 	"trivet/rowset"
 	"trivet/test/kit/wait"
 )
@@ -64,6 +67,18 @@ func TestLookupsAreSampled(t *testing.T) {
 	check(shifts.Put(cgroup.Load(), uint8(1)))
 	for id := range uint16(lookups) {
 		lookUp(id)
+	}
+	m, err := i.probe.Map("marks")
+	check(err)
+	marks, self := &ebpf.Marks{Map: m.(*cilium.Map)}, uint32(os.Getpid())
+	if got, complete := marks.Take(); !complete || !slices.Contains(got, ebpf.Mark{PID: self, Kind: ebpf.MarkSampled, Cgroup: cgroup.Load()}) {
+		t.Errorf("Take() = %v, %t; want this process to be marked as sampled", got, complete)
+	}
+	marks.SetForeign(self, true)
+	before := i.Counters().Produced
+	lookUp(0)
+	if got, _ := marks.Take(); i.Counters().Produced != before || !slices.Equal(got, []ebpf.Mark{{PID: self}}) {
+		t.Errorf("a foreign process has %d events and the marks %v", i.Counters().Produced-before, got)
 	}
 	check(i.Stop())
 	if got := len(sample); got < lookups/4 || got > lookups*3/4 {

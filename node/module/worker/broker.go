@@ -41,6 +41,7 @@ type broker struct {
 
 	sealed  atomic.Bool
 	counter atomic.Pointer[ebpf.Counter] // closed by the Worker
+	marks   atomic.Pointer[ebpf.Marks]   // likewise
 	uprobes atomic.Pointer[uprobe.Set]
 
 	mu    sync.Mutex
@@ -74,7 +75,7 @@ func (b *broker) serve(ctx context.Context, conn *net.UnixConn) {
 func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, error) {
 	var req call
 	err := json.Unmarshal(body, &req)
-	needsFD := req.Op == opCounter || req.Op == opUprobe || req.Op == opNetwork || req.Op == opIterate
+	needsFD := req.Op == opCounter || req.Op == opMarks || req.Op == opUprobe || req.Op == opNetwork || req.Op == opIterate
 	if err != nil || !b.permits(req) || (fd != noFD) != needsFD {
 		closeFD(fd)
 		return nil, fmt.Errorf("host refuses the call %.100q", body)
@@ -84,6 +85,11 @@ func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, err
 		counter, err := ebpf.OpenCounter(fd)
 		b.counter.Store(&counter)
 		return nil, err
+	case opMarks:
+		var marks *ebpf.Marks
+		if marks, err = ebpf.OpenMarks(fd); err == nil {
+			b.marks.Store(marks)
+		}
 	case opUprobe:
 		p := uprobe.NewProbe(b.manifest, b.manifest.Programs[req.Program])
 		if b.checking {
@@ -134,6 +140,8 @@ func (b *broker) permits(req call) bool {
 	switch req.Op {
 	case opCounter:
 		return setup && b.counter.Load() == nil
+	case opMarks:
+		return setup && b.manifest.Decoder != "" && b.marks.Load() == nil
 	case opUprobe:
 		return mayAttach && programs[req.Program].IsUprobe()
 	case opNetwork:

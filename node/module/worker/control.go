@@ -33,8 +33,8 @@ const noFD = -1
 type operation string
 
 const (
-	// opCounter passes the counter map.
-	opCounter operation = "counter"
+	// opCounter passes the counter map, and opMarks the map of a decoder's marks.
+	opCounter, opMarks operation = "counter", "marks"
 	// opUprobe passes a uprobe program.
 	opUprobe operation = "uprobe"
 	// opNetwork passes a network program, which the host attaches at once.
@@ -141,6 +141,9 @@ func (c *controlClient) openFile(r symbols.Request) (*os.File, error) {
 
 // ShareCounter implements ebpf.Host.
 func (c *controlClient) ShareCounter(fd int) error { return c.send(call{Op: opCounter}, fd) }
+
+// ShareMarks implements ebpf.Host.
+func (c *controlClient) ShareMarks(fd int) error { return c.send(call{Op: opMarks}, fd) }
 
 // Attach implements ebpf.Host.
 func (c *controlClient) Attach(decl modbundle.Program, fd int) (io.Closer, error) {

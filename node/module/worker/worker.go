@@ -122,6 +122,22 @@ func (w *Worker) Counters() instance.Counters {
 	return w.counters
 }
 
+// TakeMarks is like [ebpf.Marks.Take]. It is incomplete without a decoder, and after the exit.
+func (w *Worker) TakeMarks() (marks []ebpf.Mark, complete bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.broker.marks.Load().Take()
+}
+
+// SetForeign tells the programs of a decoder whether to skip a process.
+func (w *Worker) SetForeign(pid uint32, foreign bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if marks := w.broker.marks.Load(); marks != nil {
+		marks.SetForeign(pid, foreign)
+	}
+}
+
 func (w *Worker) refreshCountersLocked() {
 	var counts ebpf.Counts
 	if counter := w.broker.counter.Load(); counter != nil {
@@ -168,6 +184,9 @@ func (w *Worker) finish(cleanExit bool, waitErr error) {
 	w.refreshCountersLocked()
 	if counter := w.broker.counter.Swap(nil); counter != nil {
 		_ = counter.Close()
+	}
+	if marks := w.broker.marks.Swap(nil); marks != nil {
+		_ = marks.Close()
 	}
 	if cleanExit {
 		if !w.broker.checking && !w.stopping && w.err == nil {

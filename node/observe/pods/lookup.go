@@ -19,7 +19,7 @@ import (
 // of a row may be either.
 const readLag = 5 * time.Second
 
-// A Lookup annotates the rows of one module. Only Warnings may be called concurrently.
+// A Lookup annotates the rows of one module. Calls of Annotate must not overlap.
 type Lookup struct {
 	resolver *Resolver
 	columns  rowset.Columns
@@ -113,10 +113,7 @@ func (l *Lookup) appendNames(w *watcher, b rowset.Block) (kept int, gaps [gapKin
 		if byNetwork {
 			tid = l.networks.find(w.index, row[l.network].Number, now)
 		}
-		o := w.index.find(cgroup, tid, period{at - l.lag, at})
-		for o.gap != gapNone && w.awaitLocked(o) {
-			o = w.index.find(cgroup, tid, period{at - l.lag, at})
-		}
+		o := w.awaitOwnerLocked(cgroup, tid, period{at - l.lag, at})
 		gaps[o.gap]++
 		own := w.cfg.owns(o)
 		// Outside containers, only its processes tell whose a cgroup is.
@@ -139,6 +136,36 @@ func (l *Lookup) appendNames(w *watcher, b rowset.Block) (kept int, gaps [gapKin
 	return kept, gaps
 }
 
+// awaitOwnerLocked is like index.find, but waits for the names of a new container.
+func (w *watcher) awaitOwnerLocked(cgroup uint64, tid uint32, when period) *owner {
+	o := w.index.find(cgroup, tid, when)
+	for o.gap != gapNone && w.awaitLocked(o) {
+		o = w.index.find(cgroup, tid, when)
+	}
+	return o
+}
+
+// An Origin describes the rows that a process would have now.
+type Origin struct {
+	Namespace, Workload string
+	// Unknown is set if the process may be in any container. Foreign is set if Annotate omits its rows.
+	Unknown, Foreign, Running bool
+}
+
+// Find describes a recent process. cgroup may be 0. Like Annotate, it may wait.
+func (l *Lookup) Find(cgroup uint64, pid uint32) Origin {
+	w := l.watcher.Load()
+	if w == nil {
+		return Origin{Unknown: l.err != nil}
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.drainLocked()
+	now := tasks.Now()
+	o, t := w.awaitOwnerLocked(cgroup, pid, period{now - l.lag, now}), w.index.tasks[pid]
+	return Origin{o.names.Namespace, o.names.Workload, o.gap == gapContainer, !w.cfg.owns(o), t != nil && t.end == 0}
+}
+
 func (l *Lookup) readIDs(row []rowset.Value) (cgroup uint64, tid uint32) {
 	if l.cgroup >= 0 {
 		cgroup = row[l.cgroup].Number
@@ -153,8 +180,11 @@ func (l *Lookup) readIDs(row []rowset.Value) (cgroup uint64, tid uint32) {
 	return cgroup, tid
 }
 
-// Warnings describes the current problems and counts the rows that lack names.
-func (l *Lookup) Warnings() (warnings []string) {
+// Unnamed returns the number of rows so far that lack names which they may have.
+func (l *Lookup) Unnamed() uint64 { return l.gaps[gapContainer].Load() + l.gaps[gapWorkload].Load() }
+
+// Problems describes why new rows may lack names.
+func (l *Lookup) Problems() (warnings []string) {
 	report := func(subject string, err error) {
 		if err != nil {
 			warnings = append(warnings, fmt.Sprintf("cannot look up %s: %v", subject, err))
@@ -178,6 +208,12 @@ func (l *Lookup) Warnings() (warnings []string) {
 			warnings = append(warnings, "some pods are not named: they have no cgroup v2 of their own, and the module has no pid column")
 		}
 	}
+	return warnings
+}
+
+// Warnings returns the Problems, and counts the rows that lack names.
+func (l *Lookup) Warnings() []string {
+	warnings := l.Problems()
 	if n := l.gaps[gapContainer].Load(); n > 0 {
 		warnings = append(warnings, fmt.Sprintf("rows whose container is unknown: %d", n))
 	}

@@ -5,10 +5,11 @@ package rowapi
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/view"
-	"trivet/node/observe/store"
+	"trivet/internal/rows/rowproto"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
@@ -149,22 +150,29 @@ func (c *call) hides(module string) bool {
 	return c.observer != nil && !c.cfg.Runs.isObservable(module)
 }
 
-// restrictState returns the part of a module's state that the caller may see.
-func (c *call) restrictState(module string, state *rowv1.ModuleState) *rowv1.ModuleState {
-	state = omitCounters(state)
+// readState returns the part of a module's state that concerns its rows and that the caller may see.
+func (c *call) readState(name string) *rowv1.ModuleState {
+	if c.hides(name) {
+		return new(rowv1.ModuleState)
+	}
+	module := rowset.ModuleOf(name)
+	_, running, failure := c.cfg.Runs.Status(module)
+	state := &rowv1.ModuleState{Running: running, Error: errorText(failure), IgnoresTls: c.cfg.Runs.ignoresTLS(module)}
+	if run, ok := c.cfg.Runs.current(module).(interface{ Limitations() []string }); ok && running {
+		state.Warnings = cleanTexts(run.Limitations())
+	}
 	if c.observer == nil {
 		return state
 	}
-	if c.hides(module) {
-		return new(rowv1.ModuleState)
+	if failure != nil {
+		state.Error = textFailed
 	}
-	out := &rowv1.ModuleState{Running: state.GetRunning(), IgnoresTls: state.GetIgnoresTls()}
-	if state.GetError() != "" {
-		out.Error = textFailed
+	for i, text := range state.GetWarnings() {
+		state.Warnings[i] = textDegraded
+		if strings.HasPrefix(text, rowproto.PeerWarning) {
+			state.Warnings[i] = rowproto.PeerWarning + textFailed
+		}
 	}
-	storeFails := slices.ContainsFunc(state.GetSinks(), func(sink *rowv1.SinkState) bool { return sink.GetName() == store.Name })
-	if storeFails || len(state.GetWarnings()) > 0 {
-		out.Warnings = []string{textDegraded}
-	}
-	return out
+	state.Warnings = slices.Compact(state.GetWarnings())
+	return state
 }

@@ -114,10 +114,10 @@ func TestObserverScansOnlyItsView(t *testing.T) {
 	}
 }
 
-func TestObserverGetsCountsButNoDetails(t *testing.T) {
+func TestObserverGetsGapsButNoDetails(t *testing.T) {
 	f, m := newObserved(t)
 	addSamples(m)
-	f.Store.RecordGap("m", store.Gap{Cause: store.CauseKernel, From: time.Now(), To: time.Now(), Rows: 1234})
+	f.Store.RecordGap("m", store.Gap{Cause: store.CauseKernel, From: time.Now(), To: time.Now()})
 	m.Report(instance.Counters{}, "cannot probe /srv/bank/ledger")
 	resp, err := f.api.Describe(t.Context(), new(rowv1.DescribeRequest))
 	if err != nil {
@@ -130,8 +130,8 @@ func TestObserverGetsCountsButNoDetails(t *testing.T) {
 	m.Add(1, 4, "s", "shop", "web", nil, nil, nil)
 
 	got, gaps, err := f.scan(t, &rowv1.ScanRequest{Module: "m", EndRow: &end})
-	if err != nil || !slices.Equal(got, visibleSamples) || len(gaps) == 0 || gaps[0].GetRows() != 1234 {
-		t.Errorf("rows before the end = %q with the gaps %v, %v; want the samples and a count", got, gaps, err)
+	if err != nil || !slices.Equal(got, visibleSamples) || len(gaps) == 0 {
+		t.Errorf("rows before the end = %q with the gaps %v, %v; want the samples and a gap", got, gaps, err)
 	}
 	got, _, err = f.scan(t, &rowv1.ScanRequest{Module: "m", Columns: []string{"n"}, FirstRow: end})
 	if !slices.Equal(got, []string{"4"}) {
@@ -139,33 +139,43 @@ func TestObserverGetsCountsButNoDetails(t *testing.T) {
 	}
 }
 
-func TestGapsReachOnlyTheirNamespaces(t *testing.T) {
+func TestGapsReachOnlyTheirWorkloads(t *testing.T) {
 	f, m := newObserved(t)
 	addSamples(m)
 	for _, namespace := range []string{"bank", "data", ""} {
 		f.Store.RecordGap("m", store.Gap{Cause: store.CauseEvicted, From: time.Now(), To: time.Now(), Scoped: true, Namespace: namespace})
 	}
+	for _, scope := range [][2]string{{"shop", "web"}, {"shop", "cart"}} {
+		f.Store.RecordGap("m", store.Gap{Cause: store.CauseKernel, From: time.Now(), To: time.Now(), Scoped: true, Namespace: scope[0], Workload: scope[1]})
+	}
+	f.View.Store(&carrierv1.View{Rules: []*carrierv1.ViewRule{
+		{Namespaces: []string{"data"}, Allow: true}, {Namespaces: []string{"shop"}, Workloads: []string{"web"}, Allow: true},
+	}})
 	observer, operator := f.api, f.dial(t, pki.RoleOperator)
 	for name, test := range map[string]struct {
 		api        rowsvc.RowsClient
 		conditions []*rowv1.Condition
-		want       string // what follows the cause, or "none"
+		want       string
 	}{
-		"operator":            {operator, nil, " (only for bank, data, processes outside pods)"},
-		"selected":            {operator, where("NAMESPACE", "=", "bank", "shop"), " (only for bank)"},
-		"not selected":        {operator, where("namespace", "=", "shop"), "none"},
-		"host":                {operator, where("namespace", "is null"), ""},
-		"observer":            {observer, where("n", ">", "0"), " (only for data)"},
-		"observer of another": {observer, where("namespace", "=", "bank"), "none"},
+		"operator":            {operator, nil, "/ bank/ data/ shop/cart shop/web"},
+		"namespaces":          {operator, where("NAMESPACE", "=", "bank", "other"), "bank/"},
+		"another namespace":   {operator, where("namespace", "=", "other"), ""},
+		"workload":            {operator, where("workload", "=", "cart"), "bank/ data/ shop/cart"},
+		"another workload":    {operator, append(where("namespace", "=", "shop"), where("workload", "=", "db")...), ""},
+		"later":               {operator, where("time", ">", time.Now().Add(time.Second).Format(time.RFC3339Nano)), ""},
+		"host":                {operator, where("namespace", "is null"), "/"},
+		"observer":            {observer, where("n", ">", "0"), "data/ shop/web"},
+		"observer of another": {observer, where("namespace", "=", "bank"), ""},
 	} {
 		f.api = test.api
 		_, gaps, err := f.scan(t, &rowv1.ScanRequest{Module: "m", Conditions: test.conditions})
-		got := "none"
-		if len(gaps) > 0 {
-			got = strings.TrimPrefix(gaps[0].GetCause(), string(store.CauseEvicted))
+		var scopes []string
+		for _, g := range gaps {
+			scopes = append(scopes, g.GetNamespace()+"/"+g.GetWorkload())
 		}
-		if got != test.want || err != nil {
-			t.Errorf("%s: got the gaps %v, %v; want %q", name, gaps, err, test.want)
+		slices.Sort(scopes)
+		if got := strings.Join(slices.Compact(scopes), " "); got != test.want || err != nil {
+			t.Errorf("%s: got gaps for %q, %v; want %q", name, got, err, test.want)
 		}
 	}
 }
@@ -222,8 +232,13 @@ func TestObserverWatchFollowsItsView(t *testing.T) {
 	addSamples(m)
 	wantRows("90 bank ledger - - -")
 
-	m.Report(instance.Counters{Dropped: 5, Failed: 1})
-	if resp := next(); resp.GetEventsDropped() != 5 || resp.GetEventsFailed() != 1 {
-		t.Errorf("after a loss, got %v; want its counts", resp)
+	// Only the last of these concerns the watch.
+	m.Report(instance.Counters{Dropped: 5})
+	for _, g := range []store.Gap{{Cause: store.CauseKernel, Namespace: "shop"}, {Cause: store.CauseEvicted, Namespace: "bank"}, {Cause: store.CauseKernel, Namespace: "bank"}} {
+		g.From, g.To, g.Scoped = time.Now(), time.Now(), true
+		f.Store.RecordGap("m", g)
+	}
+	if gaps := next().GetGaps(); len(gaps) != 1 || gaps[0].GetNamespace() != "bank" || gaps[0].GetCause() != string(store.CauseKernel) {
+		t.Errorf("got the gaps %v, want the loss in bank", gaps)
 	}
 }

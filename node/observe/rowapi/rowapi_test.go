@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
@@ -23,6 +24,7 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
+	"trivet/node/observe/store"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
 	"trivet/test/kit/fakemanager"
@@ -114,19 +116,19 @@ func TestWatchReportsStateAndLosses(t *testing.T) {
 		t.Fatalf("state = %v, want not running", state)
 	}
 	m := f.Start("m", "b:bytes")
-	m.Report(instance.Counters{Dropped: 5, Failed: 1, Goroutines: 5})
+	f.Store.RecordGap("m", store.Gap{Cause: store.CauseKernel, From: time.Now(), To: time.Now()})
 	const total = 50 // exceeds the queue and all windows
 	for range total {
 		m.Add(1, make([]byte, 1<<20))
 	}
-	var rows, missed, dropped, failed uint64
-	for rows+missed < total || dropped == 0 {
+	var rows, missed, gaps uint64
+	for rows+missed < total || gaps == 0 {
 		resp := next()
 		rows, missed = rows+uint64(resp.GetBlock().GetCount()), missed+resp.GetMissed()
-		dropped, failed = dropped+resp.GetEventsDropped(), failed+resp.GetEventsFailed()
+		gaps += uint64(len(resp.GetGaps()))
 	}
-	if missed == 0 || rows+missed != total || dropped != 5 || failed != 1 {
-		t.Errorf("got %d rows, %d missed, %d dropped and %d failed", rows, missed, dropped, failed)
+	if missed == 0 || rows+missed != total || gaps != 1 {
+		t.Errorf("got %d rows, %d missed and %d gaps", rows, missed, gaps)
 	}
 	start := f.Runs.Track(func(context.Context, *modbundle.Bundle) (deploy.Running, error) { return nil, errors.New("bad \xff") })
 	_, _ = start(t.Context(), &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: "m"}})

@@ -4,17 +4,13 @@ package rowapi
 
 import (
 	"context"
-	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"trivet/internal/auth/view"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
@@ -31,14 +27,9 @@ const (
 	progressInterval = 2 * time.Second
 	// messageBytes is the size at which a scan sends the rows that it has collected.
 	messageBytes = 64 << 10
-	// maxNamed limits the namespaces in the cause of a gap.
-	maxNamed = 5
 )
 
-var (
-	idColumn         = rowset.Column{Name: rowset.ColumnRow, Type: rowset.Uint, Observable: true}
-	namespaceColumns = rowset.Columns{{Name: rowset.ColumnNamespace, Type: rowset.Text}}
-)
+var idColumn = rowset.Column{Name: rowset.ColumnRow, Type: rowset.Uint, Observable: true}
 
 // Scan streams a module's stored rows.
 func (s *Service) Scan(req *rowv1.ScanRequest, out grpc.ServerStreamingServer[rowv1.ScanResponse]) error {
@@ -72,8 +63,6 @@ type scan struct {
 	send func(*rowv1.ScanResponse) error
 
 	bounds store.Range
-	// namespaces has the request's conditions on namespaceColumns.
-	namespaces *rowfilter.Filter
 	// top holds the sorted IDs of the only rows to return, unless it is nil.
 	top []uint64
 
@@ -123,9 +112,6 @@ func (s *scan) run(ctx context.Context) error {
 		filter = rowfilter.New(conditions, columns.Names())
 	}
 	s.bounds.Since, s.bounds.Until = rowfilter.Period(conditions)
-	s.namespaces = rowfilter.New(slices.DeleteFunc(slices.Clone(conditions), func(c rowset.Condition) bool {
-		return namespaceColumns.Index(c.Column) < 0
-	}), nil)
 	s.bounds.FirstRow, s.bounds.EndRow = s.req.GetFirstRow(), math.MaxInt64
 	if s.req.EndRow != nil {
 		s.bounds.EndRow = min(s.bounds.EndRow, s.req.GetEndRow())
@@ -215,52 +201,9 @@ func (s *scan) flush() error {
 }
 
 func (s *scan) sendGaps() error {
-	gaps := s.cfg.Store.Gaps(s.req.GetModule(), store.Range{Since: s.bounds.Since, Until: s.bounds.Until})
-	gaps = slices.DeleteFunc(gaps, func(g store.Gap) bool { return g.Scoped && !s.mayCover(g.Namespace) })
+	gaps := s.findGaps(s.req, s.bounds)
 	if len(gaps) == 0 {
 		return nil
 	}
-	resp, causes := new(rowv1.ScanResponse), describeCauses(gaps)
-	for _, g := range gaps {
-		resp.Gaps = append(resp.Gaps, &rowv1.Gap{Cause: causes[g.Cause], Rows: g.Rows, StartTime: timestamppb.New(g.From), EndTime: timestamppb.New(g.To)})
-	}
-	return s.send(resp)
-}
-
-// mayCover reports whether the scan can return rows of a namespace, which is empty outside pods.
-func (s *scan) mayCover(namespace string) bool {
-	if s.observer != nil && !view.ShowsSome(s.observer.current(), namespace) {
-		return false
-	}
-	b := rowset.Block{Columns: namespaceColumns, Len: 1}
-	b.Data = rowset.AppendValue(nil, rowset.Text, rowset.Value{Bytes: []byte(namespace), Valid: namespace != ""})
-	selected, err := s.namespaces.Apply(b)
-	return err != nil || selected.Len > 0
-}
-
-// describeCauses returns the text for each cause. It names the namespaces if only some have lost rows.
-func describeCauses(gaps []store.Gap) map[store.Cause]string {
-	scopes, general := make(map[store.Cause][]string), make(map[store.Cause]bool)
-	for _, g := range gaps {
-		scopes[g.Cause] = append(scopes[g.Cause], g.Namespace)
-		general[g.Cause] = general[g.Cause] || !g.Scoped
-	}
-	texts := make(map[store.Cause]string)
-	for cause, namespaces := range scopes {
-		slices.Sort(namespaces)
-		namespaces = slices.Compact(namespaces)
-		if general[cause] || slices.Equal(namespaces, []string{""}) {
-			texts[cause] = string(cause)
-			continue
-		}
-		// The empty namespace sorts first. Give it a name and list it last.
-		if namespaces[0] == "" {
-			namespaces = append(namespaces[1:], "processes outside pods")
-		}
-		if more := len(namespaces) - maxNamed; more > 0 {
-			namespaces = append(namespaces[:maxNamed], fmt.Sprintf("and %d more", more))
-		}
-		texts[cause] = fmt.Sprintf("%s (only for %s)", cause, strings.Join(namespaces, ", "))
-	}
-	return texts
+	return s.send(&rowv1.ScanResponse{Gaps: gaps})
 }

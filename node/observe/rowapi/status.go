@@ -25,12 +25,7 @@ func (s *Service) Status(ctx context.Context, req *rowv1.StatusRequest) (*rowv1.
 	if findPeer(ctx).ID.Role == pki.RoleClient {
 		return nil, errs.Status(errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "a module's status may name other namespaces, so it requires the operator or debug role"))
 	}
-	return s.readStatus(req.GetModule()), nil
-}
-
-// readStatus takes the name of a module or of one of its tables.
-func (s *Service) readStatus(name string) *rowv1.StatusResponse {
-	module := rowset.ModuleOf(name)
+	module := rowset.ModuleOf(req.GetModule())
 	counters, running, failure := s.cfg.Runs.Status(module)
 	state := &rowv1.ModuleState{Running: running, Error: errorText(failure), IgnoresTls: s.cfg.Runs.ignoresTLS(module)}
 	status := &rowv1.StatusResponse{
@@ -45,20 +40,21 @@ func (s *Service) readStatus(name string) *rowv1.StatusResponse {
 	}
 	run := s.cfg.Runs.current(module)
 	if w, ok := run.(interface{ Warnings() []string }); ok && running {
-		for _, text := range w.Warnings() {
-			state.Warnings = append(state.Warnings, strings.ToValidUTF8(text, "\uFFFD"))
-		}
+		state.Warnings = cleanTexts(w.Warnings())
+	}
+	if running {
+		status.Lag = durationpb.New(counters.Lag())
 	}
 	if p, ok := run.(interface{ ProbedFiles() int }); ok && running {
 		status.ProbedFiles = uint32(p.ProbedFiles())
 	}
-	for _, sink := range s.cfg.Router.Status(name) {
+	for _, sink := range s.cfg.Router.Status(req.GetModule()) {
 		state.Sinks = append(state.Sinks, &rowv1.SinkState{
 			Name: sink.Sink, Written: sink.Written, Dropped: sink.Dropped, Pending: sink.Pending,
 			Lag: durationpb.New(sink.Lag), Error: errorText(sink.Err),
 		})
 	}
-	return status
+	return status, nil
 }
 
 // errorText returns err's message as valid UTF-8, which protobuf requires.
@@ -69,17 +65,12 @@ func errorText(err error) string {
 	return strings.ToValidUTF8(err.Error(), "\uFFFD")
 }
 
-// omitCounters returns the part of a state that does not change with every row.
-func omitCounters(state *rowv1.ModuleState) *rowv1.ModuleState {
-	out := &rowv1.ModuleState{
-		Running: state.GetRunning(), Error: state.GetError(), Warnings: state.GetWarnings(), IgnoresTls: state.GetIgnoresTls(),
+// cleanTexts does the same for several texts.
+func cleanTexts(texts []string) (clean []string) {
+	for _, text := range texts {
+		clean = append(clean, strings.ToValidUTF8(text, "\uFFFD"))
 	}
-	for _, sink := range state.GetSinks() {
-		if sink.GetError() != "" {
-			out.Sinks = append(out.Sinks, &rowv1.SinkState{Name: sink.GetName(), Error: sink.GetError()})
-		}
-	}
-	return out
+	return clean
 }
 
 // Describe lists the stored modules. An unreadable table does not hide the other tables.
@@ -105,7 +96,7 @@ func (s *Service) Describe(ctx context.Context, _ *rowv1.DescribeRequest) (*rowv
 		}
 		table := &rowv1.Table{
 			Module: module, Columns: rowproto.EncodeColumns(columns), EndRow: end,
-			State: c.restrictState(module, s.readStatus(module).GetState()), Error: errorText(cmp.Or(boundsErr, err)),
+			State: c.readState(module), Error: errorText(cmp.Or(boundsErr, err)),
 		}
 		if start := s.cfg.Store.Start(module); !start.IsZero() {
 			table.StartTime = timestamppb.New(start)

@@ -4,6 +4,7 @@ package rowapi
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -11,12 +12,16 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
+	"trivet/node/observe/store"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
 )
 
-// statusInterval is how often a watch polls the module's state and counters.
+// statusInterval is how often a watch polls the module's state and gaps.
 const statusInterval = time.Second
+
+// liveCauses are those of the gaps that a watch shares with the store.
+var liveCauses = []store.Cause{store.CauseKernel, store.CauseSampled, store.CauseConvert, store.CauseUnnamed}
 
 // Watch streams a module's rows as they are produced.
 func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[rowv1.WatchResponse]) error {
@@ -34,7 +39,7 @@ func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[
 	if err != nil {
 		return errs.Status(err)
 	}
-	w := &watch{call: c, req: req, filter: filter, send: out.Send}
+	w := &watch{call: c, req: req, filter: filter, send: out.Send, began: time.Now()}
 	return errs.Status(w.run(ctx))
 }
 
@@ -44,8 +49,10 @@ type watch struct {
 	req    *rowv1.WatchRequest
 	filter *rowfilter.Filter
 	send   func(*rowv1.WatchResponse) error
-	// reported is the status that the client last received.
-	reported *rowv1.StatusResponse
+	began  time.Time
+	// state and gaps are what the client knows.
+	state *rowv1.ModuleState
+	gaps  []*rowv1.Gap
 }
 
 func (w *watch) run(ctx context.Context) error {
@@ -68,25 +75,22 @@ func (w *watch) run(ctx context.Context) error {
 	return err
 }
 
-// sendStatus reports state changes and newly lost events.
+// sendStatus reports a change of the state, and the gaps that have begun.
 func (w *watch) sendStatus() error {
-	old, now := w.reported, w.readStatus(w.req.GetModule())
-	now.State = w.restrictState(w.req.GetModule(), now.GetState())
-	w.reported = now
-	if old == nil {
-		return w.send(&rowv1.WatchResponse{State: now.GetState()})
+	module, resp := w.req.GetModule(), new(rowv1.WatchResponse)
+	if state := w.readState(module); !proto.Equal(state, w.state) {
+		resp.State, w.state = state, state
 	}
-	resp := &rowv1.WatchResponse{
-		EventsDropped: now.GetEventsDropped() - min(old.GetEventsDropped(), now.GetEventsDropped()),
-		EventsFailed:  now.GetEventsFailed() - min(old.GetEventsFailed(), now.GetEventsFailed()),
+	gaps := w.findGaps(w.req, store.Range{Since: w.began})
+	for _, g := range gaps {
+		g.EndTime = nil // a gap that only grows is not new
+		known := slices.ContainsFunc(w.gaps, func(old *rowv1.Gap) bool { return proto.Equal(old, g) })
+		if !known && !w.hides(module) && slices.Contains(liveCauses, store.Cause(g.GetCause())) {
+			resp.Gaps = append(resp.Gaps, g)
+		}
 	}
-	if w.hides(w.req.GetModule()) {
-		resp.Reset()
-	}
-	if !proto.Equal(old.GetState(), now.GetState()) {
-		resp.State = now.GetState()
-	}
-	if proto.Size(resp) == 0 {
+	w.gaps = gaps
+	if resp.GetState() == nil && len(resp.GetGaps()) == 0 {
 		return nil
 	}
 	return w.send(resp)

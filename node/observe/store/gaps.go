@@ -8,10 +8,16 @@ import (
 // A Cause explains a gap, as a phrase for users.
 type Cause string
 
-// Causes of lost events and rows.
+// Causes of rows that never reached a sink, and so are also missing from a watch.
 const (
-	CauseKernel  Cause = "events were dropped in the kernel"
-	CauseConvert Cause = "events could not be converted to rows, or were in a worker that died"
+	CauseKernel  Cause = "the node could not keep up"
+	CauseSampled Cause = "the node recorded only a sample, in which sum(weight) estimates a count"
+	CauseConvert Cause = "the module failed to process some events"
+	CauseUnnamed Cause = "the node could not find out their pods"
+)
+
+// Causes of rows that the store has lost.
+const (
 	CauseQueue   Cause = "the store could not keep up"
 	CauseWrite   Cause = "the store could not write"
 	CauseEvicted Cause = "the store reached its size limit"
@@ -28,10 +34,10 @@ const (
 )
 
 const (
-	// maxGaps limits the gaps of a module, besides one for each cause and namespace. Beyond it,
+	// maxGaps limits the gaps of a module, besides one for each cause and scope. Beyond it,
 	// the closest gaps are merged.
 	maxGaps = 64
-	// maxScopes limits the pairs of cause and namespace. Beyond it, the oldest gaps count for all namespaces.
+	// maxScopes limits the pairs of cause and scope. Beyond it, the oldest gaps count for all namespaces.
 	maxScopes = 256
 	// mergeDistance joins the consecutive losses of one overload.
 	mergeDistance = 2 * time.Second
@@ -42,18 +48,20 @@ type Gap struct {
 	Cause Cause     `json:"cause"`
 	From  time.Time `json:"from"`
 	To    time.Time `json:"to"`
-	// Rows is the number of missing rows or events, or zero if it is unknown.
+	// Rows is the number of rows that the store has lost, or zero if it is unknown.
 	Rows uint64 `json:"rows"`
 	// Scoped is set if only the rows of Namespace are missing, which is empty outside pods.
 	Scoped    bool   `json:"scoped,omitempty"`
 	Namespace string `json:"namespace,omitempty"`
+	// Workload, if set, narrows the scope further.
+	Workload string `json:"workload,omitempty"`
 }
 
 // A gapKind holds the fields that gaps must share to be merged.
 type gapKind struct {
-	cause     Cause
-	scoped    bool
-	namespace string
+	cause               Cause
+	scoped              bool
+	namespace, workload string
 }
 
 // history records the life of a module on this node.
@@ -78,7 +86,7 @@ func (h *history) add(gaps ...Gap) {
 		i, j, distance, scopes := closestGaps(h.Gaps)
 		if scopes > maxScopes {
 			oldest := &h.Gaps[slices.IndexFunc(h.Gaps, func(g Gap) bool { return g.Scoped })]
-			oldest.Scoped, oldest.Namespace = false, ""
+			oldest.Scoped, oldest.Namespace, oldest.Workload = false, "", ""
 			continue
 		}
 		mustMerge := distance <= mergeDistance || len(h.Gaps) > maxGaps+scopes
@@ -98,7 +106,7 @@ func (h *history) add(gaps ...Gap) {
 func closestGaps(gaps []Gap) (i, j int, distance time.Duration, scopes int) {
 	previous := make(map[gapKind]int, len(gaps))
 	for n, gap := range gaps {
-		kind := gapKind{gap.Cause, gap.Scoped, gap.Namespace}
+		kind := gapKind{gap.Cause, gap.Scoped, gap.Namespace, gap.Workload}
 		if p, ok := previous[kind]; ok {
 			d := gap.From.Sub(gaps[p].To)
 			if gap.Cause == CauseEvicted {

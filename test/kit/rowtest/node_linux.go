@@ -125,9 +125,9 @@ type Module struct {
 	table   sink.Table
 	columns rowset.Columns
 
-	mu       sync.Mutex // guards the following fields
-	counters instance.Counters
-	warnings []string
+	mu             sync.Mutex // guards the following fields
+	counters       instance.Counters
+	warnings, past []string
 }
 
 // Start replaces the running version of a module. The schema, such as
@@ -183,8 +183,22 @@ func (m *Module) Counters() instance.Counters {
 	return m.counters
 }
 
-// Warnings returns the reported warnings.
+// ReportPast sets the warnings that concern no answer.
+func (m *Module) ReportPast(warnings ...string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.past = warnings
+}
+
+// Warnings returns all reported warnings.
 func (m *Module) Warnings() []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Concat(m.warnings, m.past)
+}
+
+// Limitations returns the warnings from Report.
+func (m *Module) Limitations() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.warnings

@@ -498,10 +498,10 @@ type ModuleState struct {
 	Running bool `protobuf:"varint,1,opt,name=running,proto3" json:"running,omitempty"`
 	// The error that stopped the module or prevented it from starting, if any.
 	Error string `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
-	// The ways in which the running module is degraded.
+	// The ways in which the running module is degraded. Watch and Describe list only those
+	// that may affect any row, and that no gap describes.
 	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	// The state of the node's store and of the other sinks. Watch and Describe list
-	// only the name and error of failing sinks.
+	// The state of the node's store and of the other sinks. Only Status lists them.
 	Sinks []*SinkState `protobuf:"bytes,4,rep,name=sinks,proto3" json:"sinks,omitempty"`
 	// Whether the module records requests, but is set not to read those inside TLS.
 	IgnoresTls    bool `protobuf:"varint,5,opt,name=ignores_tls,json=ignoresTls,proto3" json:"ignores_tls,omitempty"`
@@ -755,10 +755,8 @@ type WatchResponse struct {
 	Block *Block `protobuf:"bytes,1,opt,name=block,proto3" json:"block,omitempty"`
 	// The number of rows, matching or not, skipped because the client was too slow.
 	Missed uint64 `protobuf:"varint,2,opt,name=missed,proto3" json:"missed,omitempty"`
-	// The number of events lost to a full buffer or to sampling.
-	EventsDropped uint64 `protobuf:"varint,3,opt,name=events_dropped,json=eventsDropped,proto3" json:"events_dropped,omitempty"`
-	// The number of events that could not be converted to rows.
-	EventsFailed uint64 `protobuf:"varint,4,opt,name=events_failed,json=eventsFailed,proto3" json:"events_failed,omitempty"`
+	// The gaps that have begun and may affect the selected rows. They have no end_time.
+	Gaps []*Gap `protobuf:"bytes,3,rep,name=gaps,proto3" json:"gaps,omitempty"`
 	// Set in the first response and whenever the state changes.
 	State         *ModuleState `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -809,18 +807,11 @@ func (x *WatchResponse) GetMissed() uint64 {
 	return 0
 }
 
-func (x *WatchResponse) GetEventsDropped() uint64 {
+func (x *WatchResponse) GetGaps() []*Gap {
 	if x != nil {
-		return x.EventsDropped
+		return x.Gaps
 	}
-	return 0
-}
-
-func (x *WatchResponse) GetEventsFailed() uint64 {
-	if x != nil {
-		return x.EventsFailed
-	}
-	return 0
+	return nil
 }
 
 func (x *WatchResponse) GetState() *ModuleState {
@@ -1208,7 +1199,7 @@ type ScanResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The next matching rows.
 	Block *Block `protobuf:"bytes,1,opt,name=block,proto3" json:"block,omitempty"`
-	// All gaps in the selected period. A later list replaces an earlier one.
+	// All gaps of the selected period, namespaces and workloads. A later list replaces an earlier one.
 	Gaps          []*Gap `protobuf:"bytes,2,rep,name=gaps,proto3" json:"gaps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1258,17 +1249,19 @@ func (x *ScanResponse) GetGaps() []*Gap {
 	return nil
 }
 
-// Gap is a period in which rows are missing.
+// Gap is a period in which rows may be missing.
 type Gap struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The cause, as a phrase for users.
 	Cause string `protobuf:"bytes,1,opt,name=cause,proto3" json:"cause,omitempty"`
-	// The number of missing rows or events, or zero if it is unknown.
-	Rows uint64 `protobuf:"varint,2,opt,name=rows,proto3" json:"rows,omitempty"`
 	// The start of the period.
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// The end of the period.
-	EndTime       *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	EndTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	// The only namespace that is affected, if any.
+	Namespace string `protobuf:"bytes,5,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The only workload of that namespace that is affected, if any.
+	Workload      string `protobuf:"bytes,6,opt,name=workload,proto3" json:"workload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1310,13 +1303,6 @@ func (x *Gap) GetCause() string {
 	return ""
 }
 
-func (x *Gap) GetRows() uint64 {
-	if x != nil {
-		return x.Rows
-	}
-	return 0
-}
-
 func (x *Gap) GetStartTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.StartTime
@@ -1329,6 +1315,20 @@ func (x *Gap) GetEndTime() *timestamppb.Timestamp {
 		return x.EndTime
 	}
 	return nil
+}
+
+func (x *Gap) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Gap) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
 }
 
 // StatusRequest selects a module.
@@ -1399,7 +1399,9 @@ type StatusResponse struct {
 	// Rows generated from processed events.
 	Rows uint64 `protobuf:"varint,8,opt,name=rows,proto3" json:"rows,omitempty"`
 	// The number of files to which the module's uprobes are attached.
-	ProbedFiles   uint32 `protobuf:"varint,9,opt,name=probed_files,json=probedFiles,proto3" json:"probed_files,omitempty"`
+	ProbedFiles uint32 `protobuf:"varint,9,opt,name=probed_files,json=probedFiles,proto3" json:"probed_files,omitempty"`
+	// As in Table.
+	Lag           *durationpb.Duration `protobuf:"bytes,10,opt,name=lag,proto3" json:"lag,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1497,6 +1499,13 @@ func (x *StatusResponse) GetProbedFiles() uint32 {
 	return 0
 }
 
+func (x *StatusResponse) GetLag() *durationpb.Duration {
+	if x != nil {
+		return x.Lag
+	}
+	return nil
+}
+
 var File_trivet_row_v1_row_proto protoreflect.FileDescriptor
 
 const file_trivet_row_v1_row_proto_rawDesc = "" +
@@ -1550,12 +1559,11 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"conditions\x18\x03 \x03(\v2\x18.trivet.row.v1.ConditionR\n" +
 	"conditions\x12#\n" +
 	"\rallow_missing\x18\x04 \x01(\bR\fallowMissing\x12\x14\n" +
-	"\x05typed\x18\x05 \x01(\bR\x05typed\"\xd1\x01\n" +
+	"\x05typed\x18\x05 \x01(\bR\x05typed\"\xad\x01\n" +
 	"\rWatchResponse\x12*\n" +
 	"\x05block\x18\x01 \x01(\v2\x14.trivet.row.v1.BlockR\x05block\x12\x16\n" +
-	"\x06missed\x18\x02 \x01(\x04R\x06missed\x12%\n" +
-	"\x0eevents_dropped\x18\x03 \x01(\x04R\reventsDropped\x12#\n" +
-	"\revents_failed\x18\x04 \x01(\x04R\feventsFailed\x120\n" +
+	"\x06missed\x18\x02 \x01(\x04R\x06missed\x12&\n" +
+	"\x04gaps\x18\x03 \x03(\v2\x12.trivet.row.v1.GapR\x04gaps\x120\n" +
 	"\x05state\x18\x05 \x01(\v2\x1a.trivet.row.v1.ModuleStateR\x05state\"\x11\n" +
 	"\x0fDescribeRequest\"p\n" +
 	"\x10DescribeResponse\x12,\n" +
@@ -1591,15 +1599,16 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\x04rows\x18\x03 \x01(\rR\x04rows\"b\n" +
 	"\fScanResponse\x12*\n" +
 	"\x05block\x18\x01 \x01(\v2\x14.trivet.row.v1.BlockR\x05block\x12&\n" +
-	"\x04gaps\x18\x02 \x03(\v2\x12.trivet.row.v1.GapR\x04gaps\"\xa1\x01\n" +
+	"\x04gaps\x18\x02 \x03(\v2\x12.trivet.row.v1.GapR\x04gaps\"\xc7\x01\n" +
 	"\x03Gap\x12\x14\n" +
-	"\x05cause\x18\x01 \x01(\tR\x05cause\x12\x12\n" +
-	"\x04rows\x18\x02 \x01(\x04R\x04rows\x129\n" +
+	"\x05cause\x18\x01 \x01(\tR\x05cause\x129\n" +
 	"\n" +
 	"start_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x125\n" +
-	"\bend_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\"'\n" +
+	"\bend_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x12\x1c\n" +
+	"\tnamespace\x18\x05 \x01(\tR\tnamespace\x12\x1a\n" +
+	"\bworkload\x18\x06 \x01(\tR\bworkload\"'\n" +
 	"\rStatusRequest\x12\x16\n" +
-	"\x06module\x18\x01 \x01(\tR\x06module\"\xe9\x02\n" +
+	"\x06module\x18\x01 \x01(\tR\x06module\"\x96\x03\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x05state\x18\x01 \x01(\v2\x1a.trivet.row.v1.ModuleStateR\x05state\x12'\n" +
 	"\x0fevents_produced\x18\x02 \x01(\x04R\x0eeventsProduced\x12)\n" +
@@ -1609,7 +1618,9 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\revents_failed\x18\x06 \x01(\x04R\feventsFailed\x12%\n" +
 	"\x0elosses_unknown\x18\a \x01(\bR\rlossesUnknown\x12\x12\n" +
 	"\x04rows\x18\b \x01(\x04R\x04rows\x12!\n" +
-	"\fprobed_files\x18\t \x01(\rR\vprobedFilesB\"Z trivet/proto/trivet/row/v1;rowv1b\x06proto3"
+	"\fprobed_files\x18\t \x01(\rR\vprobedFiles\x12+\n" +
+	"\x03lag\x18\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\x03lagB\"Z trivet/proto/trivet/row/v1;rowv1b\x06proto3"
 
 var (
 	file_trivet_row_v1_row_proto_rawDescOnce sync.Once
@@ -1654,25 +1665,27 @@ var file_trivet_row_v1_row_proto_depIdxs = []int32{
 	18, // 4: trivet.row.v1.SinkState.lag:type_name -> google.protobuf.Duration
 	4,  // 5: trivet.row.v1.WatchRequest.conditions:type_name -> trivet.row.v1.Condition
 	3,  // 6: trivet.row.v1.WatchResponse.block:type_name -> trivet.row.v1.Block
-	5,  // 7: trivet.row.v1.WatchResponse.state:type_name -> trivet.row.v1.ModuleState
-	11, // 8: trivet.row.v1.DescribeResponse.tables:type_name -> trivet.row.v1.Table
-	19, // 9: trivet.row.v1.DescribeResponse.time:type_name -> google.protobuf.Timestamp
-	0,  // 10: trivet.row.v1.Table.columns:type_name -> trivet.row.v1.Column
-	5,  // 11: trivet.row.v1.Table.state:type_name -> trivet.row.v1.ModuleState
-	19, // 12: trivet.row.v1.Table.start_time:type_name -> google.protobuf.Timestamp
-	18, // 13: trivet.row.v1.Table.lag:type_name -> google.protobuf.Duration
-	4,  // 14: trivet.row.v1.ScanRequest.conditions:type_name -> trivet.row.v1.Condition
-	13, // 15: trivet.row.v1.ScanRequest.top:type_name -> trivet.row.v1.Top
-	3,  // 16: trivet.row.v1.ScanResponse.block:type_name -> trivet.row.v1.Block
-	15, // 17: trivet.row.v1.ScanResponse.gaps:type_name -> trivet.row.v1.Gap
-	19, // 18: trivet.row.v1.Gap.start_time:type_name -> google.protobuf.Timestamp
-	19, // 19: trivet.row.v1.Gap.end_time:type_name -> google.protobuf.Timestamp
-	5,  // 20: trivet.row.v1.StatusResponse.state:type_name -> trivet.row.v1.ModuleState
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	15, // 7: trivet.row.v1.WatchResponse.gaps:type_name -> trivet.row.v1.Gap
+	5,  // 8: trivet.row.v1.WatchResponse.state:type_name -> trivet.row.v1.ModuleState
+	11, // 9: trivet.row.v1.DescribeResponse.tables:type_name -> trivet.row.v1.Table
+	19, // 10: trivet.row.v1.DescribeResponse.time:type_name -> google.protobuf.Timestamp
+	0,  // 11: trivet.row.v1.Table.columns:type_name -> trivet.row.v1.Column
+	5,  // 12: trivet.row.v1.Table.state:type_name -> trivet.row.v1.ModuleState
+	19, // 13: trivet.row.v1.Table.start_time:type_name -> google.protobuf.Timestamp
+	18, // 14: trivet.row.v1.Table.lag:type_name -> google.protobuf.Duration
+	4,  // 15: trivet.row.v1.ScanRequest.conditions:type_name -> trivet.row.v1.Condition
+	13, // 16: trivet.row.v1.ScanRequest.top:type_name -> trivet.row.v1.Top
+	3,  // 17: trivet.row.v1.ScanResponse.block:type_name -> trivet.row.v1.Block
+	15, // 18: trivet.row.v1.ScanResponse.gaps:type_name -> trivet.row.v1.Gap
+	19, // 19: trivet.row.v1.Gap.start_time:type_name -> google.protobuf.Timestamp
+	19, // 20: trivet.row.v1.Gap.end_time:type_name -> google.protobuf.Timestamp
+	5,  // 21: trivet.row.v1.StatusResponse.state:type_name -> trivet.row.v1.ModuleState
+	18, // 22: trivet.row.v1.StatusResponse.lag:type_name -> google.protobuf.Duration
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_trivet_row_v1_row_proto_init() }

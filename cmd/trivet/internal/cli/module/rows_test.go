@@ -4,6 +4,7 @@ package module
 
 import (
 	"errors"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -109,7 +110,7 @@ func TestSQLMergesNodes(t *testing.T) {
 	count := func(flags string) []string {
 		return append([]string{"sql", "SELECT count(*) n FROM exits"}, strings.Fields(flags)...)
 	}
-	wantOutput(fx, count(""), 0, "N 6", "exits on node b: 7 rows are missing", string(store.CauseKernel))
+	wantOutput(fx, count(""), 0, "N 6", "Warning: rows may be missing from ", "on node b: "+string(store.CauseKernel))
 	wantOutput(fx, count("--since 30m"), 0, "N 4")
 	wantOutput(fx, count("--since 30m --node a -o jsonl"), 0, `{"n":2}`)
 	wantOutput(fx, count("-n shop --node a"), 0, "N 2")
@@ -125,6 +126,32 @@ func TestSQLMergesNodes(t *testing.T) {
 	wantOutput(fx, count("--filter pdi=1"), render.ExitUsage, "", "unknown column")
 	wantOutput(fx, count("--node none"), render.ExitNotFound, "", `node "none" not found`)
 	wantOutput(fx, []string{"sql", "SELECT 1 n, 2 n", "-o", "jsonl"}, 0, `{"n":1,"n_2":2}`)
+}
+
+func TestOnlyAffectedAnswersWarn(t *testing.T) {
+	t.Parallel()
+	fx := clitest.New(t, 1, NewCommand, NewSQLCommand)
+	old := time.Now().Add(-8 * time.Minute)
+	for _, name := range []string{"a", "b"} {
+		node := rowtest.AddNode(t, fx.Manager, name, failingSink{})
+		m := node.Start("exits", "namespace:text workload:text")
+		m.Add(time.Now(), "shop", "web")
+		m.Add(time.Now(), "shop", "db")
+		m.ReportPast("the node has sampled")
+		for _, cause := range []store.Cause{store.CauseKernel, store.CauseSampled} {
+			node.Store.RecordGap("exits", store.Gap{Cause: cause, From: old, To: old, Scoped: true, Namespace: "shop", Workload: "db"})
+			node.Store.RecordGap("exits", store.Gap{Cause: cause, From: old, To: time.Now(), Scoped: true})
+		}
+	}
+	count := func(flags string) []string {
+		return append([]string{"sql", "SELECT count(*) n FROM exits", "--context", "shop-operator"}, strings.Fields(flags)...)
+	}
+	wantOutput(fx, count("-n shop -w web"), 0, "N 2")
+	wantOutput(fx, count("-n shop --since 5m"), 0, "N 4")
+	_, got, _ := fx.Run(count("-n shop")...)
+	if strings.Count(got, "\n") != 1 || !strings.HasPrefix(got, "Warning: rows of shop/db may be missing from ") || !strings.Contains(got, "on node a, node b: ") {
+		t.Errorf("got %q, want one line about shop/db", got)
+	}
 }
 
 func TestMisspelledWorkloadWarns(t *testing.T) {
@@ -166,7 +193,15 @@ func TestModuleStatus(t *testing.T) {
 			fx.Manager.Modules = append(fx.Manager.Modules, &modulev1.Module{Name: name, Instances: instances})
 		})
 	}
-	const start = "NODE STATE EVENTS PROCESSED FILTERED DROPPED FAILED ROWS ROWS WRITTEN ROWS DROPPED SINKS MESSAGE a running 5 3 2 "
+	const start = "NODE STATE LAG EVENTS PROCESSED FILTERED DROPPED FAILED ROWS ROWS WRITTEN ROWS DROPPED SINKS MESSAGE a running 0s 5 3 2 "
 	wantOutput(fx, []string{"status", "opens"}, 0, start+"unknown 0 0 0 0 sqlite ok -", "opens on node a: program skipped")
 	wantOutput(fx, []string{"status", "exits"}, render.ExitFailure, start+"0 0 0 0 0 sqlite ok, postgres failing (3 pending for 60s) -", "postgres sink: connection refused")
+
+	m := node.Start("opens", "")
+	m.FallBehind(time.Minute)
+	m.ReportPast("the node has sampled")
+	out, notes, _ := fx.Run("module", "status", "opens", "--context", "shop-operator")
+	if !regexp.MustCompile(`running +([6-9]\d|\d{3})s `).MatchString(out) || !strings.Contains(notes, "has sampled") {
+		t.Errorf("got\n%s%swant a lag of a minute and the past warning", out, notes)
+	}
 }

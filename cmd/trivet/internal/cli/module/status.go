@@ -30,6 +30,7 @@ func countColumn[T any](name string, of func(*modview.Counts) T) render.Column[m
 var moduleStatusColumns = []render.Column[modview.Status]{
 	{Name: "NODE", Value: func(v modview.Status) string { return v.Node }},
 	{Name: "STATE", Value: func(v modview.Status) string { return v.State }},
+	countColumn("LAG", func(c *modview.Counts) string { return fmt.Sprintf("%.0fs", c.LagSeconds) }),
 	countColumn("EVENTS", func(c *modview.Counts) uint64 { return c.Events }),
 	countColumn("PROCESSED", func(c *modview.Counts) uint64 { return c.Processed }),
 	countColumn("FILTERED", func(c *modview.Counts) uint64 { return c.Filtered }),
@@ -55,7 +56,8 @@ func newStatusCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status NAME",
 		Short: "Show a module's state and event counters on each node",
-		Long: `Counters are totals since the node started. An event is FILTERED if the program
+		Long: `LAG is how far the node is behind its events; about a second is normal.
+Counters are totals since the node started. An event is FILTERED if the program
 discarded it, DROPPED if the node could not keep up, and FAILED if the module
 could not process it. DROPPED is unknown for a program that does not count its
 losses. Each resulting row is either written to the node's disk or dropped.

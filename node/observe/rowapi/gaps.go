@@ -1,0 +1,47 @@
+//go:build linux
+
+package rowapi
+
+import (
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"trivet/internal/auth/view"
+	"trivet/internal/rows/rowfilter"
+	"trivet/internal/rows/rowproto"
+	"trivet/node/observe/store"
+	rowv1 "trivet/proto/trivet/row/v1"
+	"trivet/rowset"
+)
+
+// findGaps returns the gaps in a period that may have held rows which the call selects.
+func (c *call) findGaps(req selection, period store.Range) (gaps []*rowv1.Gap) {
+	conditions := rowproto.DecodeConditions(req.GetConditions())
+	selects := func(column, name string) bool {
+		return !slices.ContainsFunc(conditions, func(c rowset.Condition) bool {
+			if !strings.EqualFold(c.Column, column) {
+				return false
+			}
+			accept, err := rowfilter.Compile(c, rowset.Text)
+			return err == nil && !accept(rowset.Value{Bytes: []byte(name), Valid: name != ""})
+		})
+	}
+	for _, g := range c.cfg.Store.Gaps(req.GetModule(), period) {
+		// Rows outside pods are known to have no workload.
+		anyWorkload := g.Workload == "" && g.Namespace != ""
+		selected := selects(rowset.ColumnNamespace, g.Namespace) && (anyWorkload || selects(rowset.ColumnWorkload, g.Workload))
+		if o := c.observer; o != nil && anyWorkload {
+			selected = selected && view.ShowsSome(o.current(), g.Namespace)
+		} else if o != nil {
+			selected = selected && view.Shows(o.current(), g.Namespace, g.Workload)
+		}
+		if selected || !g.Scoped {
+			gaps = append(gaps, &rowv1.Gap{
+				Cause: string(g.Cause), StartTime: timestamppb.New(g.From), EndTime: timestamppb.New(g.To), Namespace: g.Namespace, Workload: g.Workload,
+			})
+		}
+	}
+	return gaps
+}
