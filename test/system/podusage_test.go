@@ -78,5 +78,4 @@ func TestPodUsage(t *testing.T) {
 		t.Fatal(err)
 	}
 	await("hungry 1", "SELECT workload, oom_kills FROM requests_pods WHERE oom_kills > 0 AND memory_limit = 32 * 1024 * 1024", developer)
-	t.Log(operator("sql", "SELECT * FROM requests_pods").Out)
 }

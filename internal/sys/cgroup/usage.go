@@ -5,6 +5,7 @@ package cgroup
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"path"
@@ -16,6 +17,8 @@ import (
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
+
+const mountPoint = "/sys/fs/cgroup"
 
 // Unknown stands for a value that the kernel does not report for the container alone.
 const Unknown = -1
@@ -44,22 +47,29 @@ type Meter struct {
 	InPod bool
 }
 
-// FindContainer returns the Meter of the cgroup with the given name, which a container's main process pid is in or below.
-func FindContainer(pid int, name string) (Meter, error) {
-	parent, err := readParent(pid) // it belongs to the runtime
-	if err != nil {
-		return Meter{}, err
-	}
-	return findMeter(parent, pid, func(dir string) string {
-		if above, _, found := strings.Cut(dir+"/", "/"+name+"/"); found {
-			return above + "/" + name
+// FindContainer returns the Meter of the cgroup with the given name. pids lists the processes in
+// and below it, oldest first. The error is [ErrNotInContainer] if they have all ended.
+func FindContainer(pids []int, name string) (Meter, error) {
+	for _, pid := range pids {
+		parent, _ := readParent(pid) // that of the main process belongs to the runtime
+		m, err := findMeter(parent, pid, func(dir string) string {
+			if above, _, found := strings.Cut(dir+"/", "/"+name+"/"); found {
+				return above + "/" + name
+			}
+			return ""
+		})
+		if err == nil && m == (Meter{}) {
+			return m, errors.New("the container runtime does not have their cgroups in " + mountPoint)
 		}
-		return ""
-	})
+		if !errors.Is(err, ErrNotInContainer) {
+			return m, err
+		}
+	}
+	return Meter{}, ErrNotInContainer
 }
 
 // FindExclusive returns the Meter of the cgroups of process pid that hold no process for which
-// isOther is true.
+// isOther is true. The error is [ErrNotInContainer] if the process has ended.
 func FindExclusive(pid int, isOther func(pid int) bool) (Meter, error) {
 	return findMeter(1, pid, func(dir string) string {
 		root, err := os.Open(dir)
@@ -77,14 +87,18 @@ func FindExclusive(pid int, isOther func(pid int) bool) (Meter, error) {
 // findMeter returns the directories that choose derives from those of process pid. The caller's
 // cgroup namespace may hide them, so it prefers the namespace and mounts of the process viewer.
 func findMeter(viewer, pid int, choose func(dir string) string) (Meter, error) {
-	const mount = "/sys/fs/cgroup"
-	root := fmt.Sprint("/proc/", viewer, "/root", mount)
+	root := fmt.Sprint("/proc/", viewer, "/root", mountPoint)
 	groups, err := readCgroupsAs(viewer, pid)
 	if mounted, _ := os.ReadDir(root); err != nil || len(mounted) == 0 {
-		root = mount
+		root = mountPoint
 		groups, err = readCgroups(pid)
 	}
-	return newMeter(root, groups, choose), err
+	m := newMeter(root, groups, choose)
+	// A process leaves its cgroups as it exits. Even a zombie has no root directory.
+	if _, gone := os.Readlink(fmt.Sprint("/proc/", pid, "/root")); errors.Is(gone, os.ErrNotExist) || errors.Is(gone, unix.ESRCH) {
+		return Meter{}, ErrNotInContainer
+	}
+	return m, err
 }
 
 func newMeter(root string, groups []procfs.Cgroup, choose func(dir string) string) (m Meter) {

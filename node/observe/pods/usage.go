@@ -5,10 +5,8 @@ package pods
 import (
 	"cmp"
 	"errors"
-	"io/fs"
+	"slices"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/cgroup"
 	"trivet/node/observe/pods/tasks"
@@ -18,8 +16,6 @@ import (
 
 // usageInterval is the time between two rows of a container.
 const usageInterval = 5 * time.Second
-
-var errNoCgroup = errors.New("the container runtime does not have their cgroups in /sys/fs/cgroup")
 
 // UsageTable is the name of the table with the [UsageColumns], within the module requests.
 const UsageTable = "pods"
@@ -47,8 +43,9 @@ func UsageColumns(observable bool) rowset.Columns {
 // A container is a running container. Times are on the clock of [tasks.Now].
 type container struct {
 	owner // a copy, which needs no lock
-	// pid and start belong to its oldest process. cgroup is the name of the runtime's cgroup.
-	pid    int
+	// pids lists its processes, oldest first, and start belongs to the first. A process stays
+	// listed until shortly after it is reaped. cgroup is the name of the runtime's cgroup.
+	pids   []int
 	start  time.Duration
 	cgroup string
 
@@ -101,24 +98,30 @@ func (w *watcher) listContainers() (map[containerKey]*container, map[int]contain
 
 func (x *index) listContainers(now time.Duration) (containers map[containerKey]*container, processes map[int]containerKey) {
 	containers, processes = map[containerKey]*container{}, map[int]containerKey{}
+	var running []*process
 	for _, t := range x.tasks {
-		p := t.process
-		if t.end != 0 || p.localPID == 0 {
-			continue
+		if isLeader := t.start == t.process.start; isLeader && t.end == 0 && t.process.localPID != 0 {
+			running = append(running, t.process)
 		}
+	}
+	slices.SortFunc(running, func(a, b *process) int { return cmp.Compare(a.start, b.start) })
+	for _, p := range running {
 		o := p.findOwner(period{now, now})
 		key := containerKey{instance: o.instance}
 		if o == p.static {
 			key.static = o.names
 		}
 		processes[int(p.localPID)] = key
-		// A sandbox has no container name.
-		if c := containers[key]; o.names.Pod == "" || o.names.Container == "" || (c != nil && c.start <= p.start) {
+		if o.names.Pod == "" || o.names.Container == "" { // a sandbox has no container name
 			continue
 		}
-		containers[key] = &container{owner: *o, pid: int(p.localPID), start: p.start}
+		if containers[key] == nil {
+			containers[key] = &container{owner: *o, start: p.start}
+		}
+		c := containers[key]
+		c.pids = append(c.pids, int(p.localPID))
 		for g := p.group; g != nil && g.owner == o; g = g.parent {
-			containers[key].cgroup = g.Name
+			c.cgroup = g.Name
 		}
 	}
 	return containers, processes
@@ -138,29 +141,26 @@ func (r *usageRecorder) read(running map[containerKey]*container, processes map[
 	listed := tasks.Now()
 	for key, c := range running {
 		last := r.previous[key]
-		delete(r.previous, key)
-		isNew := key.instance != "" && c.start > r.listed
+		if key.instance != "" && c.start > r.listed {
+			last = &container{start: c.start, read: c.start} // the runtime makes a cgroup for each start, whose totals begin at zero
+		}
 		var err error
 		switch {
 		case key.instance == "":
 			// Processes can enter and leave such a cgroup at any time. One that is unknown has just been forked.
-			c.meter, err = cgroup.FindExclusive(c.pid, func(pid int) bool { other, known := processes[pid]; return known && other != key })
-		case last == nil || isNew || last.read-last.start < time.Second: // the runtime joins the hierarchies one by one
-			c.meter, err = cgroup.FindContainer(c.pid, c.cgroup)
-			if hasEnded := errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH); !hasEnded && c.meter == (cgroup.Meter{}) {
-				failure = cmp.Or(err, errNoCgroup)
-			}
+			c.meter, err = cgroup.FindExclusive(c.pids[0], func(pid int) bool { other, known := processes[pid]; return known && other != key })
+		case last == nil || last.read-last.start < time.Second: // the runtime joins the hierarchies one by one
+			c.meter, err = cgroup.FindContainer(c.pids, c.cgroup)
 			c.meter.InPod = c.podUID != ""
 		default:
 			c.meter = last.meter
 		}
-		if err != nil && last != nil {
-			c.meter = last.meter // the process has just ended
+		if err == nil {
+			delete(r.previous, key)
+		} else if !errors.Is(err, cgroup.ErrNotInContainer) {
+			failure = err
 		}
-		if isNew {
-			last = &container{meter: c.meter, read: c.start} // the runtime makes a cgroup for each start
-		}
-		if !c.update(last, &rows) {
+		if err != nil || !c.update(last, &rows) {
 			delete(running, key)
 		}
 	}
@@ -179,7 +179,10 @@ func (c *container) update(last *container, rows *rowset.Block) (ok bool) {
 		return false
 	}
 	c.read = tasks.Now()
-	if last != nil && last.meter == c.meter && !wasReset(last.usage, c.usage) {
+	if last == nil {
+		return true
+	}
+	if isFirst := last.read == last.start; isFirst || (last.meter == c.meter && !wasReset(last.usage, c.usage)) {
 		rows.Data = append(appendUsage(rows.Data, c.read-last.read, last.usage, c.usage), c.values...)
 		rows.Len++
 	}

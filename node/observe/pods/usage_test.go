@@ -26,8 +26,8 @@ func TestListContainers(t *testing.T) {
 	m.end(6, 3, 4)
 	m.cgroups.settle(m.cgroups.unsettled, m.entries)
 	got, _ := m.listContainers(5 * time.Second)
-	if c := got[containerKey{instance: "app"}]; len(got) != 1 || c == nil || c.pid != 4 || c.cgroup != "app.scope" {
-		t.Errorf("got %v with app = %+v, want only app, with process 4 in app.scope", got, c)
+	if c := got[containerKey{instance: "app"}]; len(got) != 1 || c == nil || fmt.Sprint(c.pids) != "[4 5]" || c.cgroup != "app.scope" {
+		t.Errorf("got %v with app = %+v, want only app, with processes 4 and 5 in app.scope", got, c)
 	}
 }
 
