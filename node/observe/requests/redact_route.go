@@ -1,18 +1,17 @@
 package requests
 
-import (
-	"bytes"
-	"strings"
-)
+import "bytes"
 
 const (
 	maxSegments = 10
-	// A longer segment, or one with more words, is a token or the title of an article.
-	maxSegment, maxWords = 48, 5
+	// A longer segment, word of small letters, or word with digits is a token or free text.
+	maxSegment, maxWord, maxMixedWord = 64, 24, 15
+	// maxSuffix is the length of the longest file extension or custom method.
+	maxSuffix = 16
 )
 
 // appendRoute appends the path of an HTTP request target to dst, with "{id}" for each segment
-// that does not consist of words. truncated says that the end of target is missing.
+// that is plainly an identifier. truncated says that the end of target is missing.
 func appendRoute(dst, target []byte, truncated bool) []byte {
 	path := target
 	for _, end := range [...]byte{'?', '#'} {
@@ -44,99 +43,47 @@ func appendRoute(dst, target []byte, truncated bool) []byte {
 	return dst
 }
 
+// appendSegment keeps the word after an identifier, as in {id}.json and {id}:cancel.
 func appendSegment(dst, segment []byte) []byte {
-	if isName(segment) {
-		return append(dst, segment...)
+	stem, suffix := segment, []byte(nil)
+	if i := bytes.LastIndexAny(segment, ".:"); i > 0 && isSuffix(segment[i+1:]) && !bytes.ContainsAny(segment, "@%") {
+		stem, suffix = segment[:i], segment[i:]
 	}
-	dst = append(dst, "{id}"...)
-	if i := bytes.LastIndexByte(segment, '.'); i >= 0 && extensions[string(segment[i+1:])] {
-		dst = append(dst, segment[i:]...)
+	if len(segment) > maxSegment || isIdentifier(stem) {
+		return append(append(dst, "{id}"...), suffix...)
 	}
-	return dst
+	return append(dst, segment...)
 }
 
-func isName(segment []byte) bool {
-	if len(segment) > maxSegment {
-		return false
-	}
-	if isVersion(segment) {
-		return true
-	}
-	words, start := 0, 0
-	for i := 0; i <= len(segment); i++ {
-		if i < len(segment) && !isSeparator(segment[i]) {
-			continue
-		}
-		if !isWord(segment[start:i]) {
-			return false
-		}
-		words, start = words+1, i+1
-	}
-	return words <= maxWords
+func isSuffix(b []byte) bool {
+	return len(b) > 0 && len(b) <= maxSuffix && isLetter(b[0]) && !isIdentifier(b)
 }
 
-// isVersion matches v1, v2.1 and v1beta2.
-func isVersion(b []byte) bool {
-	if len(b) < 2 || b[0] != 'v' || !isDigit(b[1]) {
-		return false
-	}
-	b = b[2:]
-	for _, stage := range []string{".", "alpha", "beta"} {
-		if rest, ok := bytes.CutPrefix(b, []byte(stage)); ok {
-			b = rest
+// isIdentifier matches what must stay out of the rows: numbers, UUIDs, random tokens, e-mail addresses
+// and escaped text. Other values, such as names, are left to the reader, who sees how many a segment has.
+func isIdentifier(b []byte) bool {
+	var digits, capitals, run int
+	var runHasDigit bool
+	for _, c := range b {
+		switch run++; {
+		case isDigit(c):
+			digits, runHasDigit = digits+1, true
+		case 'A' <= c && c <= 'Z':
+			capitals++
+		case c == '-' || c == '_' || c == '.' || c == ':' || c == '$' || c == '~':
+			run, runHasDigit = 0, false
+		case !isLetter(c):
+			return true
+		}
+		if (run > maxMixedWord && runHasDigit) || (run > maxWord && capitals == 0) {
+			return true
 		}
 	}
-	return len(b) == 0 || (len(b) == 1 && isDigit(b[0]))
+	// Names have few digits, as in sha256 or 2.0, and at most a capital for each word, as in getUserByID.
+	isNumber := digits > 3 || (digits > 0 && digits == len(b))
+	isRandom := len(b) >= 10 && 3*(capitals+2*digits-1) >= len(b)
+	return isNumber || isRandom
 }
 
-// isWord tells words, also in camel case, from numbers and random letters.
-func isWord(word []byte) bool {
-	var upper, hex, consonants int
-	for _, c := range word {
-		if !isLetter(c) {
-			return isVersion(word) || wordsWithDigits[string(word)]
-		}
-		lower := c | 0x20
-		if c != lower {
-			upper++
-		}
-		if lower <= 'f' {
-			hex++
-		}
-		consonants++
-		if isVowel(lower) {
-			consonants = 0
-		}
-		if consonants > 6 {
-			return false
-		}
-	}
-	// A long run of hex letters, or many capitals, suggests an ID or a token.
-	switch n := len(word); {
-	case n >= 16:
-		return hex < n && upper*10 < n*3 && (upper > 0 || n <= 32)
-	case n >= 8:
-		return hex < n && upper*5 < n*2
-	}
-	return true
-}
-
-var (
-	wordsWithDigits = setOf("2fa a11y auth0 base64 e2e ec2 h2 http2 i18n ipv4 ipv6 k8s l10n md5 oauth1 oauth2 p2p s3 saml2 sha1 sha256 utf8 x509")
-	extensions      = setOf("css csv gif gz htm html ico jpeg jpg js json m3u8 map mp3 mp4 pdf php png svg ts txt wasm webp woff woff2 xml zip")
-)
-
-func setOf(words string) map[string]bool {
-	set := make(map[string]bool)
-	for word := range strings.FieldsSeq(words) {
-		set[word] = true
-	}
-	return set
-}
-
-func isSeparator(c byte) bool { return c == '-' || c == '_' || c == '.' }
-func isVowel(c byte) bool {
-	return c == 'a' || c == 'e' || c == 'i' || c == 'o' || c == 'u' || c == 'y'
-}
 func isDigit(c byte) bool  { return '0' <= c && c <= '9' }
 func isLetter(c byte) bool { return 'a' <= c|0x20 && c|0x20 <= 'z' }

@@ -1,6 +1,7 @@
 package requests
 
 import (
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"unicode/utf8"
@@ -14,19 +15,45 @@ func TestRoute(t *testing.T) {
 		"/apis/v1beta2/oauth2/healthz":    "/apis/v1beta2/oauth2/healthz",
 		"/getUserByID/.well-known/a_b.js": "/getUserByID/.well-known/a_b.js",
 		"/u/123e4567-e89b-12d3-a456-426614174000": "/u/{id}",
-		"/u/a@b.example/a%40b/sku-12/user1":       "/u/{id}/{id}/{id}/{id}",
-		"/t/deadbeef/xKqPzLmWaB/qwrtzpsdf":        "/t/{id}/{id}/{id}",
+		"/u/a@b.example/a%40b.example/user-10442": "/u/{id}/{id}/{id}",
+		"/t/9f86d081/xKqPzLmWaB/k3j9x0qzpw7a":     "/t/{id}/{id}/{id}",
+		"/t/qwrtzpsdfghjklyxcvbnmqwrtz/555-0100":  "/t/{id}/{id}",
 		"/t/eyJhbGciOiJub25lIn0.e30.":             "/t/{id}",
-		"/static/app.3f2a.js":                     "/static/{id}.js",
-		"/blog/how-we-made-our-shop-much-faster":  "/blog/{id}",
-		"/cart;jsessionid=secret/add#secret":      "/cart/add",
-		"http://user:secret@host/a/1?secret":      "/a/{id}",
-		"http://user:secret@host?next=/secret":    "/",
-		"secret.example:443":                      "",
-		"/\xff/a/b/c/d/e/f/g/h/i/j/k":             "/{id}/a/b/c/d/e/f/g/h/i/…",
+		"/static/app.3f2a91c4.js":                 "/static/{id}.js",
+		"/v1/jobs/17:cancel":                      "/v1/jobs/{id}:cancel",
+		"/v1/jobs:cancel":                         "/v1/jobs:cancel",
+		"/odata/$batch":                           "/odata/$batch",
+		"/api/2.0/x":                              "/api/2.0/x",
+		"/wiki/Special:Search":                    "/wiki/Special:Search",
+		"/users/jane.doe":                         "/users/jane.doe",
+		"/temporal.api.workflowservice.v1.WorkflowService/PollWorkflowTaskQueue": "/temporal.api.workflowservice.v1.WorkflowService/PollWorkflowTaskQueue",
+		"/cart;jsessionid=secret/add#secret":                                     "/cart/add",
+		"http://user:secret@host/a/1?secret":                                     "/a/{id}",
+		"http://user:secret@host?next=/secret":                                   "/",
+		"secret.example:443":                                                     "",
+		"/\xff/a/b/c/d/e/f/g/h/i/j/k":                                            "/{id}/a/b/c/d/e/f/g/h/i/…",
 	} {
 		if got := string(appendRoute(nil, []byte(target), false)); got != want {
 			t.Errorf("%q has the route %q, want %q", target, got, want)
+		}
+	}
+}
+
+func TestRandomTokensLeaveRoutes(t *testing.T) {
+	const base64 = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-_"
+	random := rand.New(rand.NewPCG(1, 2))
+	for _, tc := range []struct{ base, length int }{{16, 16}, {36, 32}, {62, 22}, {64, 22}, {64, 43}} {
+		token, kept := make([]byte, tc.length), 0
+		for range 10000 {
+			for i := range token {
+				token[i] = base64[random.IntN(tc.base)]
+			}
+			if !strings.HasPrefix(string(appendSegment(nil, token)), "{id}") {
+				kept++
+			}
+		}
+		if kept > 100 {
+			t.Errorf("%d of 10000 tokens with %d digits in base %d are kept", kept, tc.length, tc.base)
 		}
 	}
 }
@@ -93,7 +120,7 @@ func FuzzRoute(f *testing.F) {
 	f.Add("http://a@b/c/1.js;d")
 	f.Fuzz(func(t *testing.T, path string) {
 		route := string(appendRoute(nil, []byte(path), false))
-		if !utf8.ValidString(route) || len(route) > 500 || strings.ContainsAny(route, "?@%=: ") {
+		if !utf8.ValidString(route) || len(route) > 700 || strings.ContainsAny(route, "?@%= ") {
 			t.Errorf("%q has the route %q", path, route)
 		}
 		if got := string(appendRoute(nil, []byte(path+"?/secret"), false)); got != route {
