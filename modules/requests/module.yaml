@@ -38,7 +38,7 @@ columns:
   - {name: command, type: "text[16]"}
   - {name: cgroup, type: u64, role: cgroup}
   - {name: side, type: "text[8]", description: client or server}
-  - {name: protocol, type: "text[16]", description: "http, http2, grpc, postgres, mysql, redis or dns; tcp for a connect that failed; tls or unknown if undecoded"}
+  - {name: protocol, type: "text[16]", description: "http, http2, grpc, fastcgi, postgres, mysql, redis or dns; tcp for a connect that failed; tls or unknown if undecoded"}
   - {name: tls, type: bool, description: The request was read inside TLS}
   - {name: operation, type: "text[256]", description: "Such as GET, SELECT, HGET, AAAA, connect or a gRPC method"}
   - {name: route, type: "text[1024]", description: "The path with IDs collapsed and without the query, or the DNS name"}

@@ -39,6 +39,7 @@ var protocols = []struct {
 	{startsPostgres, newPostgres},
 	{startsMySQL, newMySQL},
 	{startsRedis, newRedis},
+	{startsFastCGI, newFastCGI},
 }
 
 // A client's thread can read a response before the write of the request returns in another.
@@ -59,6 +60,7 @@ type conn struct {
 	promoted time.Duration
 
 	origin
+	claim claim
 	// now is the time of the latest event.
 	now            time.Duration
 	sent, received position
@@ -132,6 +134,9 @@ func (c *conn) add(e *Event) {
 	in := &c.tracker.input
 	*in = input{data: e.Data[:min(len(e.Data), e.Size)], time: e.Time}
 	in.unseen = e.Size - len(in.data)
+	if e.Offset == 0 && !c.tls && isClientHello(in.data) {
+		c.claimHost(serverName(in.data), false)
+	}
 	if c.decoder == nil && !c.detect(e, in) {
 		return
 	}

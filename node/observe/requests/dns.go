@@ -74,7 +74,7 @@ func (t *Tracker) addDatagram(e *Event) {
 	if err != nil || question.Class != dnsmessage.ClassINET {
 		return
 	}
-	key := lookupKey{name: t.dnsName(&question.Name), kind: question.Type, cgroup: e.Cgroup, pid: e.PID}
+	key := lookupKey{name: t.hostText(question.Name.Data[:question.Name.Length]), kind: question.Type, cgroup: e.Cgroup, pid: e.PID}
 	a := queryID{conn: e.Conn, id: header.ID}
 	side := Client
 	if e.Sent == header.Response {
@@ -85,16 +85,17 @@ func (t *Tracker) addDatagram(e *Event) {
 		return
 	}
 	t.answerLookup(e, key, a, header.RCode)
-	if side == Server {
+	if side == Client {
+		t.learnAddresses(e, key.name, &parser)
+	} else {
 		// The event of the query may have had no peer.
 		key.client, a.port = netip.Addr{}, 0
 		t.answerLookup(e, key, a, header.RCode)
 	}
 }
 
-// dnsName returns name in lower case, since resolvers vary the case, and without its last dot.
-func (t *Tracker) dnsName(name *dnsmessage.Name) string {
-	b := name.Data[:name.Length]
+// hostText returns a name in lower case, since resolvers vary the case, and without its last dot. It changes b.
+func (t *Tracker) hostText(b []byte) string {
 	for i, c := range b {
 		switch {
 		case 'A' <= c && c <= 'Z':

@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package requests turns the socket events of the built-in module "requests" into one
-// [Request] for each exchange of HTTP/1, HTTP/2, gRPC, PostgreSQL, MySQL, Redis and DNS,
+// [Request] for each exchange of HTTP/1, HTTP/2, gRPC, FastCGI, PostgreSQL, MySQL, Redis and DNS,
 // and for each connect that fails or hangs.
 //
 // It does no I/O, reads no clock and starts no goroutine. Payloads are hostile input, and

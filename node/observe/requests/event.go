@@ -125,8 +125,6 @@ const (
 	// StatusLost means that events were lost, or that the bytes which tell where a request or
 	// its response begins were not captured.
 	StatusLost = "lost"
-	// StatusHeaderTable means that HTTP/2 headers refer to earlier headers that were not seen.
-	StatusHeaderTable = "header table missed"
 	// StatusMemory means that the request was dropped to stay within a memory limit.
 	StatusMemory = "memory limit"
 	// StatusConnections stands for the traffic of connections beyond the node's limit.
@@ -138,7 +136,7 @@ const (
 )
 
 // A Request is a row of the table "requests". Its text is valid UTF-8, and holds no query
-// string, header value, SQL literal, key or error message.
+// string, SQL literal, key or error message, and no header value but a host and a trace ID.
 type Request struct {
 	// Time is when the first byte moved, on the clock of the events.
 	Time    time.Duration
@@ -146,7 +144,7 @@ type Request struct {
 	Cgroup  uint64
 	Command string
 	Side    Side
-	// Protocol is http, http2, grpc, postgres, mysql, redis, dns, tcp, tls or unknown.
+	// Protocol is http, http2, grpc, fastcgi, postgres, mysql, redis, dns, tcp, tls or unknown.
 	Protocol string
 	TLS      bool
 	// Operation is a method, a command, the first word of a statement, a DNS type or "connect".
@@ -156,7 +154,7 @@ type Request struct {
 	// Statement is SQL without literals and comments.
 	Statement string
 	Status    string
-	// HTTPStatus is that of an HTTP or FastCGI response, and otherwise zero.
+	// HTTPStatus is that of an HTTP or FastCGI response, even if its end was lost, and otherwise zero.
 	HTTPStatus uint16
 	Outcome    Outcome
 	// Latency lasts until the last byte of the response, or is the time that an Unanswered

@@ -14,6 +14,7 @@ type origin struct {
 	cgroup      uint64
 	command     string
 	peer        netip.AddrPort
+	host        string
 	side        Side
 	tls         bool
 }
@@ -40,7 +41,7 @@ func (o *origin) newRequest(protocol string, start time.Duration) (r Request) {
 func (o *origin) initRequest(r *Request, protocol string, start time.Duration) {
 	r.Time, r.Protocol, r.Outcome = start, protocol, OK
 	r.PID, r.Cgroup, r.Command, r.Weight = o.pid, o.cgroup, o.command, o.weight
-	r.Side, r.TLS, r.Peer = o.side, o.tls, o.peer
+	r.Side, r.TLS, r.Peer, r.PeerHost = o.side, o.tls, o.peer, o.host
 }
 
 // An exchange is a request that awaits the end of its response.

@@ -60,14 +60,27 @@ type httpCodec struct {
 
 func newHTTP1(c *conn) decoder {
 	h := new(httpCodec)
-	h.requests.OnField = func(f http1.Field) {
-		if x := h.last(); x != nil && isTraceField(f) {
-			setTraceID(&x.TraceID, f)
-		}
-	}
-	h.requests.Initials = traceInitials
+	h.requests.OnField, h.requests.Initials = h.field, fieldInitials
 	h.responses.Responses = true
 	return h.init(c, h, "http", time.Second)
+}
+
+var fieldInitials = http1.InitialsOf("host", "traceparent", "x-b3-traceid", "b3", "x-forwarded-for", "x-real-ip", "forwarded", "via")
+
+// field applies a header field to the latest request.
+func (h *httpCodec) field(f http1.Field) {
+	x := h.last()
+	switch {
+	case f.Is("host"):
+		h.conn.claimHost(f.Value, true)
+	case isProxyField(f):
+		h.conn.markIndirect()
+	case x != nil && isTraceField(f):
+		setTraceID(&x.TraceID, f)
+	}
+	if x != nil {
+		x.PeerHost = h.conn.host
+	}
 }
 
 func (h *httpCodec) startsRequest(data []byte) bool { return startsHTTP1(data) }
@@ -82,7 +95,7 @@ func (h *httpCodec) size() int {
 
 func (h *httpCodec) reset(dir direction) {
 	if dir == toServer {
-		h.requests, h.lineBytes = http1.Scanner{OnField: h.requests.OnField, Initials: traceInitials}, 0
+		h.requests, h.lineBytes = http1.Scanner{OnField: h.requests.OnField, Initials: fieldInitials}, 0
 	} else {
 		h.responses = http1.Scanner{Responses: true}
 	}
@@ -138,6 +151,9 @@ func (h *httpCodec) request(in *input) {
 }
 
 func (h *httpCodec) open(method, target []byte, truncated bool) {
+	if !bytes.HasPrefix(target, []byte("/")) {
+		h.conn.markIndirect() // a proxy is asked for a URL or a tunnel
+	}
 	x := h.begin(h.start)
 	x.RequestBytes, h.lineBytes = h.lineBytes, 0
 	x.Operation, x.Route = h.conn.tracker.method(method), h.findRoute(target, truncated)
@@ -213,13 +229,16 @@ var httpStatuses = func() (texts [1000]string) {
 
 // setHTTPStatus records a status of three digits.
 func (x *exchange) setHTTPStatus(status int) {
-	x.Status = httpStatuses[status]
+	x.Status, x.HTTPStatus = httpStatuses[status], uint16(status)
 	if status >= 500 {
 		x.Outcome = Error
 	}
 }
 
-var traceInitials = http1.InitialsOf("traceparent", "x-b3-traceid", "b3")
+// isProxyField matches the fields that a proxy adds to a request.
+func isProxyField(f http1.Field) bool {
+	return f.Is("x-forwarded-for") || f.Is("x-real-ip") || f.Is("forwarded") || f.Is("via")
+}
 
 func isTraceField(f http1.Field) bool {
 	return f.Is("traceparent") || f.Is("x-b3-traceid") || f.Is("b3")

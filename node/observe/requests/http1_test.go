@@ -35,7 +35,7 @@ func TestColumns(t *testing.T) {
 		tr.move(toClient, "", 70000) // sendfile
 		want := []Request{{
 			Time: start, PID: 7, Cgroup: 9, Command: "app", Side: side, Protocol: "http", TLS: true, Operation: "POST",
-			Route: "/orders/{id}", Status: "500", Outcome: Error, Latency: 4 * time.Millisecond, TraceID: "80f198ee56343ba8",
+			Route: "/orders/{id}", Status: "500", HTTPStatus: 500, Outcome: Error, Latency: 4 * time.Millisecond, TraceID: "80f198ee56343ba8",
 			RequestBytes: uint64(len(head) + 900), ResponseBytes: uint64(len(interim+final) + 70000), Peer: testPeer, Weight: 4,
 		}}
 		if diff := cmp.Diff(want, tr.rows, cmpopts.EquateComparable(testPeer)); diff != "" {

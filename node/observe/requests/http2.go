@@ -5,6 +5,7 @@ package requests
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"maps"
 	"math"
 	"strconv"
@@ -61,7 +62,8 @@ func (h frameHeader) isUsual() bool {
 	return false
 }
 
-// scanFrames reports whether data is a series of frames, and whether one of them is a request.
+// scanFrames reports whether data is a series of frames, and whether one of them is a request or a
+// ping, which is all that an idle connection shows.
 func scanFrames(data []byte) (ok, hasRequest bool) {
 	for len(data) >= frameHeaderSize {
 		h, body := frameHeader(data), data[frameHeaderSize:]
@@ -70,12 +72,13 @@ func scanFrames(data []byte) (ok, hasRequest bool) {
 		}
 		if h.kind() == http2.FrameHeaders {
 			block := headerBlock(&message{header: h, body: body[:min(len(body), h.length())], length: h.length()})
-			// The static table has GET and POST at 2 and 3, and the schemes at 6 and 7. They
-			// come among the first fields, and are in no response.
+			// The static table has GET and POST at 2 and 3, the name :path at 4 and 5, and the
+			// schemes at 6 and 7. They come among the first fields, and are in no response.
 			for _, c := range block[:min(len(block), 4)] {
-				hasRequest = hasRequest || c&^0x05 == 0x82
+				hasRequest = hasRequest || c&^0x05 == 0x82 || c&^0x41 == 0x04
 			}
 		}
+		hasRequest = hasRequest || h.kind() == http2.FramePing
 		ok, data = true, body[min(len(body), h.length()):]
 	}
 	return ok, hasRequest
@@ -120,15 +123,27 @@ func headerBlock(m *message) []byte {
 // headers holds the fields of a header block that the decoder uses.
 type headers struct {
 	method, path, status, contentType, grpcStatus string
-	traceID                                       string
-	// incomplete is set if a field is unknown.
-	incomplete bool
+	authority, traceID                            string
+	// incomplete is set if a field is unknown, and proxied if a proxy has added one.
+	incomplete, proxied bool
+	// unnamed is the value of the previous field, if only its name is unknown. unnamedStatus is such
+	// a value that is a number and precedes a text, as grpc-status precedes grpc-message.
+	unnamed, unnamedStatus string
 }
 
 func (h *headers) add(f hpack.HeaderField) {
+	isMessage := f.Value != "" && (f.Name == "" || f.Name == "grpc-message")
+	if isMessage && h.unnamedStatus == "" && len(h.unnamed) <= 2 && strings.Trim(h.unnamed, "0123456789") == "" {
+		h.unnamedStatus = h.unnamed
+	}
+	h.unnamed = ""
 	switch f.Name {
 	case "":
-		h.incomplete = true
+		h.incomplete, h.unnamed = true, f.Value
+	case ":authority":
+		h.authority = f.Value
+	case "x-forwarded-for", "x-real-ip", "forwarded", "via":
+		h.proxied = true
 	case ":method":
 		h.method = f.Value
 	case ":path":
@@ -185,6 +200,9 @@ func (half *http2Half) decodeBlock(h *headers) error {
 	half.tableSize = max(half.tableSize, findTableSize(half.block))
 	half.table.SetAllowedMaxDynamicTableSize(uint32(half.tableSize))
 	_, err := half.table.Write(half.block)
+	if half.missed && isInvalidIndex(err) {
+		half.truncated, err = true, nil // the sender's table is larger than the placeholders
+	}
 	if half.truncated {
 		half.table, half.missed, h.incomplete = nil, true, true
 		return err
@@ -198,6 +216,12 @@ func (half *http2Half) decodeBlock(h *headers) error {
 	// The decoder keeps its latest input in memory.
 	_, err = half.table.DecodeFull(staticField)
 	return err
+}
+
+func isInvalidIndex(err error) bool {
+	failure, _ := errors.AsType[hpack.DecodingError](err)
+	_, ok := errors.AsType[hpack.InvalidIndexError](failure.Err)
+	return ok
 }
 
 // staticField is a header block that leaves the table as it is.
@@ -218,14 +242,8 @@ func findTableSize(block []byte) (largest int) {
 	return largest
 }
 
-// Steps of a stream.
-const (
-	streamNamed uint8 = iota
-	// streamUnnamed has a method or path that refers to a missed table entry.
-	streamUnnamed
-	// streamMaybeGRPC is a POST with an unknown content type.
-	streamMaybeGRPC
-)
+// streamMaybeGRPC is the step of a POST with an unknown content type.
+const streamMaybeGRPC = 1
 
 // http2Decoder decodes HTTP/2 and gRPC.
 type http2Decoder struct {
@@ -240,6 +258,8 @@ type http2Decoder struct {
 	// skips is set if requests may have been missed since then.
 	skips   bool
 	started bool
+	// hasGRPC is set once a response has been that of gRPC.
+	hasGRPC bool
 }
 
 func newHTTP2(c *conn) decoder {
@@ -385,7 +405,7 @@ func (d *http2Decoder) endBlock(dir direction, now time.Duration) bool {
 	}
 	if x := d.streams[id]; x != nil {
 		if dir == toClient {
-			respond(x, &fields, h.has(http2.FlagHeadersEndStream))
+			d.respond(x, &fields, h.has(http2.FlagHeadersEndStream))
 		}
 		d.advance(x, dir, &m, now)
 	}
@@ -405,28 +425,28 @@ func (d *http2Decoder) countSkipped(id uint32) {
 
 func (d *http2Decoder) open(id uint32, h *headers, start time.Duration) {
 	t := d.conn.tracker
+	if h.proxied || h.method == "CONNECT" {
+		d.conn.markIndirect()
+	}
+	if h.authority != "" {
+		d.conn.claimHost([]byte(h.authority), true)
+	}
 	x := &exchange{Request: d.conn.newRequest("http2", start)}
 	x.TraceID = h.traceID
 	if h.method != "" {
 		x.Operation = t.method([]byte(h.method[:min(len(h.method), maxMethod)]))
 	}
-	grpc := h.contentType == "application/grpc" || strings.HasPrefix(h.contentType, "application/grpc+")
-	maybeGRPC := h.incomplete && h.contentType == "" && h.method == "POST"
-	if grpc {
-		x.Protocol = "grpc"
-		x.wait = noDeadline // until the client has sent all of its messages
-	}
-	switch {
-	case h.incomplete && (h.method == "" || h.path == ""):
-		x.step = streamUnnamed
-	case grpc && isGRPCPath(h.path):
+	grpc := isGRPCType(h.contentType)
+	if grpc && isGRPCPath(h.path) {
 		x.Route = h.path
-		x.Operation = h.path[strings.LastIndexByte(h.path, '/')+1:]
-	default:
+	} else {
 		x.Route = t.route([]byte(h.path[:min(len(h.path), maxPath)]), len(h.path) > maxPath)
-		if maybeGRPC {
-			x.step = streamMaybeGRPC
-		}
+	}
+	if grpc {
+		x.setGRPC()
+		x.wait = noDeadline // until the client has sent all of its messages
+	} else if h.incomplete && h.contentType == "" && h.method == "POST" {
+		x.step = streamMaybeGRPC
 	}
 	if len(d.streams) == maxPending {
 		t.reportUndecoded(x, StatusMemory)
@@ -436,6 +456,21 @@ func (d *http2Decoder) open(id uint32, h *headers, start time.Duration) {
 		d.streams = make(map[uint32]*exchange)
 	}
 	d.streams[id] = x
+}
+
+func isGRPCType(contentType string) bool {
+	return contentType == "application/grpc" || strings.HasPrefix(contentType, "application/grpc+")
+}
+
+// setGRPC turns a request of HTTP/2 into a call of the method that its route names, if it is known.
+func (x *exchange) setGRPC() {
+	x.Protocol, x.Operation, x.HTTPStatus, x.step = "grpc", "", 0, 0
+	if isGRPCPath(x.Route) {
+		x.Operation = x.Route[strings.LastIndexByte(x.Route, '/')+1:]
+	}
+	if x.Outcome == OK {
+		x.Status = ""
+	}
 }
 
 // isGRPCPath matches /package.Service/Method.
@@ -450,38 +485,39 @@ var grpcCodes = strings.Fields(`OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_E
 	DATA_LOSS UNAUTHENTICATED`)
 
 // respond applies the headers or trailers of a response.
-func respond(x *exchange, h *headers, last bool) {
+func (d *http2Decoder) respond(x *exchange, h *headers, last bool) {
 	status, _ := strconv.Atoi(h.status)
 	if status >= 100 && status < 200 {
 		return
 	}
 	first := x.wait != streaming
 	x.wait = streaming
+	// Only gRPC has trailers in practice. A call that fails at once has them in its only block.
+	unknownTrailers := h.incomplete && last && (!first || (d.hasGRPC && status == 200 && h.contentType == ""))
+	if x.step == streamMaybeGRPC && (unknownTrailers || h.grpcStatus != "" || isGRPCType(h.contentType)) {
+		x.setGRPC()
+	}
 	grpc := x.Protocol == "grpc"
+	d.hasGRPC = d.hasGRPC || grpc
+	if h.grpcStatus == "" && last && status <= 200 {
+		h.grpcStatus = h.unnamedStatus
+	}
 	switch {
-	case h.grpcStatus != "" && (grpc || x.step != streamNamed):
+	case grpc && h.grpcStatus != "":
 		code, err := strconv.ParseUint(h.grpcStatus, 10, 8)
 		if err != nil || int(code) >= len(grpcCodes) {
 			code = 2 // as clients do
 		}
-		if x.step == streamMaybeGRPC {
-			x.step = streamUnnamed // its route has been collapsed like that of plain HTTP
-		}
-		x.Protocol, x.Status, x.Outcome = "grpc", grpcCodes[code], OK
+		x.Status, x.Outcome = grpcCodes[code], OK
 		if code != 0 {
 			x.Outcome = Error
 		}
 	case status > 200 && status < 1000 && grpc:
 		x.fail(httpStatuses[status]) // from a proxy
-	case h.incomplete && last && (grpc || x.step == streamMaybeGRPC):
-		x.step = streamUnnamed
-	case grpc && last && x.Outcome == OK:
+	case grpc && last && !h.incomplete && x.Outcome == OK:
 		x.fail(grpcCodes[2])
-	case grpc:
-	case status >= 200 && status < 1000:
+	case !grpc && status >= 200 && status < 1000:
 		x.setHTTPStatus(status)
-	case first:
-		x.step = streamUnnamed
 	}
 }
 
@@ -499,16 +535,8 @@ func (d *http2Decoder) advance(x *exchange, dir direction, m *message, now time.
 	}
 	x.ResponseBytes += m.size()
 	if last {
-		d.finish(x, now)
+		d.conn.tracker.report(x, now)
 		delete(d.streams, h.stream())
-	}
-}
-
-func (d *http2Decoder) finish(x *exchange, end time.Duration) {
-	if x.step == streamUnnamed {
-		d.conn.tracker.reportUndecoded(x, StatusHeaderTable)
-	} else {
-		d.conn.tracker.report(x, end)
 	}
 }
 
@@ -520,7 +548,7 @@ func (d *http2Decoder) reset(x *exchange, dir direction, code http2.ErrCode, now
 	benign := code == http2.ErrCodeNo || (dir == toServer && code == http2.ErrCodeCancel)
 	switch {
 	case benign && x.wait == streaming:
-		d.finish(x, now)
+		d.conn.tracker.report(x, now)
 	case dir == toServer && x.wait != streaming:
 		// The client has given up.
 		x.Status = name
@@ -543,7 +571,7 @@ func (d *http2Decoder) expire(now time.Duration) {
 func (d *http2Decoder) close(now time.Duration) {
 	for _, x := range d.streams {
 		if x.wait == streaming {
-			d.finish(x, now)
+			d.conn.tracker.report(x, now)
 		} else {
 			d.conn.tracker.reportUnanswered(x, now)
 		}

@@ -5,10 +5,12 @@ package requests
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"net"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
@@ -103,16 +105,64 @@ func TestHTTP2MissedTable(t *testing.T) {
 		exchange(5, "/old", "200")
 		exchange(7, "/new", "503")
 		exchange(9, "/new", "502")
-		tr.want("http2 GET /new -> error 502", "http2 GET -> undecoded header table missed",
-			"http2 GET /new -> undecoded header table missed", "http2 GET /new -> error 502")
+		tr.want("http2 GET /new -> error 502", "http2 GET -> ok 200", "http2 GET /new -> ok", "http2 GET /new -> error 502")
 
 		// These move /new away from the index that it had.
 		tr.offsets[toServer] += uint64(len(client.get(11, "/a") + client.get(13, "/b")))
 		exchange(15, "/b", "200")
-		if lost := tr.want("http2 -> undecoded lost", "http2 GET -> undecoded header table missed")[0]; lost.Weight != 2 {
+		if lost := tr.want("http2 -> undecoded lost", "http2 GET -> ok 200")[0]; lost.Weight != 2 {
 			t.Errorf("%d requests are counted as lost, want 2", lost.Weight)
 		}
 	})
+}
+
+// The channel has made calls before the first event, so most of its fields are unknown.
+func TestOldGRPCChannel(t *testing.T) {
+	bothSides(t, func(t *testing.T, tr *trace) {
+		client, server := newHTTP2Peer(), newHTTP2Peer()
+		id := uint32(1)
+		call := func(path string, response func() string) {
+			id += 2
+			tr.request(client.headers(id, true, ":method=POST", ":scheme=http", ":path="+path, "content-type=application/grpc"))
+			tr.response(response())
+		}
+		succeed := func() string {
+			return server.headers(id, false, ":status=200", "content-type=application/grpc") + server.headers(id, true, "grpc-status=0", "grpc-message=")
+		}
+		fail := func() string {
+			return server.headers(id, true, ":status=200", "content-type=application/grpc", "grpc-status=11", "grpc-message=compacted")
+		}
+		client.call(id, true)
+		succeed()
+		tr.offsets = [2]uint64{midstream, midstream}
+		for range maxOpaqueTurns {
+			tr.request(client.take(client.WritePing(false, [8]byte{})))
+			tr.response(server.take(server.WritePing(true, [8]byte{})))
+		}
+
+		call("/a.B/C", succeed)
+		call("/a.B/C", fail)
+		call("/etcdserverpb.KV/Range", fail)
+		call("/etcdserverpb.KV/Range", succeed)
+		const known = "grpc Range /etcdserverpb.KV/Range -> "
+		for _, r := range tr.want("grpc -> ok", "grpc -> error OUT_OF_RANGE", known+"error OUT_OF_RANGE", known+"ok") {
+			if r.Latency != time.Millisecond || r.HTTPStatus != 0 {
+				t.Errorf("got the latency %v and the HTTP status %d", r.Latency, r.HTTPStatus)
+			}
+		}
+	})
+}
+
+func TestHTTP2MissedLargeTable(t *testing.T) {
+	tr, client, server := newTrace(t, Server), newHTTP2Peer(), newHTTP2Peer()
+	client.table.SetMaxDynamicTableSizeLimit(maxTable)
+	client.table.SetMaxDynamicTableSize(maxTable)
+	for i := range 200 {
+		client.get(1, fmt.Sprint("/old", i))
+	}
+	tr.request(client.get(3, "/old0"))
+	tr.response(server.headers(3, true, ":status=500"))
+	tr.want("http2 GET -> error 500")
 }
 
 // A tracedConn passes the bytes of a client's connection to a trace.

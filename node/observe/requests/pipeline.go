@@ -221,6 +221,7 @@ func (p *pipeline) finish(end time.Duration) {
 	p.overlaps = p.overlaps || overlaps
 	if overlaps && p.paired && !p.proven {
 		// The response may be to a request that is not in the queue.
+		x.HTTPStatus = 0
 		p.abandon(StatusLost)
 		return
 	}

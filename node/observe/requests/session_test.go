@@ -33,6 +33,14 @@ var sessions = map[string][]string{
 		"http2 GET /broken -> error 503",
 		"http2 GET /empty -> ok 204",
 	},
+	"php-fpm": {
+		"fastcgi GET /wiki/Special:Search -> ok 200",
+		"fastcgi POST /orders/{id} -> ok 200",
+		"fastcgi GET /login -> ok 302",
+		"fastcgi GET /broken -> error 500",
+		"fastcgi GET /missing -> ok 404",
+	},
+	"php-fpm-once": {"fastcgi GET /once -> ok 200"},
 	"psql": {
 		"postgres CREATE CREATE TABLE t (id int PRIMARY KEY, v text) -> ok",
 		"postgres INSERT INSERT INTO t VALUES (?) -> ok",
@@ -183,7 +191,11 @@ func checkTruthful(t *testing.T, what string, rows []Request, want []string) (de
 		if r.Statement == "" && (r.Operation == "EXECUTE" || r.Operation == "QUERY") {
 			request = r.Protocol
 		}
-		next := slices.IndexFunc(want, func(w string) bool { return strings.HasPrefix(w, request) && strings.HasSuffix(w, " -> "+result) })
+		// The status of HTTP/2 and FastCGI may be unknown too.
+		unknownStatus := (r.Protocol == "http2" || r.Protocol == "fastcgi") && result == "ok"
+		next := slices.IndexFunc(want, func(w string) bool {
+			return strings.HasPrefix(w, request) && (unknownStatus || strings.HasSuffix(w, " -> "+result))
+		})
 		if next < 0 {
 			t.Errorf("%s: wrong row %q in\n%s", what, line, strings.Join(describe(rows), "\n"))
 			return decoded

@@ -45,6 +45,10 @@ type Tracker struct {
 	lookupCount int
 	unread      map[unreadKey]*Request
 
+	// aliases has the names of each address, the latest first.
+	aliases map[addressKey][]alias
+	served  map[servedKey]bool
+
 	texts    map[string]string
 	textSize int
 	scratch  []byte
@@ -60,6 +64,8 @@ func NewTracker(emit func(*Request)) *Tracker {
 		secure:  make(map[uint64]*conn),
 		lookups: make(map[lookupKey][]*lookup),
 		unread:  make(map[unreadKey]*Request),
+		aliases: make(map[addressKey][]alias),
+		served:  make(map[servedKey]bool),
 		texts:   make(map[string]string),
 	}
 }
@@ -142,11 +148,14 @@ func (t *Tracker) open(e *Event) *conn {
 	}
 	c = &conn{tracker: t, id: e.Conn, origin: origin{tls: e.TLS}}
 	if socket := t.plain[e.Conn]; socket != nil {
-		c.side, c.peer = socket.side, socket.peer
+		c.side, c.peer, c.host, c.claim.indirect = socket.side, socket.peer, socket.host, socket.claim.indirect
 		// The probes have come too late for this connection.
 		if e.Offset > 0 && !socket.joined {
 			socket.flushOpaque(e.Time)
 		}
+	} else if e.Side == Client {
+		c.update(t, e)
+		c.findHost(false)
 	}
 	c.element = t.conns.PushFront(c)
 	t.streams(e.TLS)[e.Conn] = c

@@ -2,7 +2,7 @@
 """Records the sessions in this directory between Debian's clients and servers.
 
 Run it as root, here. It needs postgresql, mariadb-server-core, mariadb-client-core, redis-server,
-nginx, curl, nodejs, default-jdk-headless, libmariadb-java and libpostgresql-jdbc-java.
+nginx, php-fpm, curl, nodejs, default-jdk-headless, libmariadb-java and libpostgresql-jdbc-java.
 Each line of a session is one read by a proxy: ">" from the client or "<" from the server, and the
 bytes, quoted as in Go. Every value that must not appear in a row contains "secret".
 """
@@ -186,3 +186,33 @@ const get = (path, headers) => new Promise((end) => session.request({{":path": p
   session.close();
 }})();""")
     record("node-http2", "node client.js")
+
+write("index.php", """<?php
+switch (explode("?", $_SERVER["REQUEST_URI"])[0]) {
+case "/login": header("Location: /secret"); break;
+case "/missing": http_response_code(404); break;
+case "/broken": error_log("Status: 200 secret"); throw new Exception("secret");
+default: echo "Status: 500\\n\\n", str_repeat("secret", 50);
+}""")
+write("fpm.conf", f"[global]\nerror_log = fpm.log\n[www]\nlisten = 127.0.0.1:{SERVER}\npm = static\npm.max_children = 1\n")
+write("front.conf", f"""
+daemon off; pid pid; events {{}}
+http {{
+  access_log off; client_body_temp_path body; fastcgi_temp_path body; proxy_temp_path body; scgi_temp_path body; uwsgi_temp_path body;
+  upstream php {{ server 127.0.0.1:{PROXY}; keepalive 1; }}
+  server {{
+    listen unix:{tmp.name}/front;
+    include /etc/nginx/fastcgi_params;
+    fastcgi_param SCRIPT_FILENAME {tmp.name}/index.php;
+    location / {{ fastcgi_pass php; fastcgi_keep_conn on; }}
+    location /once {{ fastcgi_pass 127.0.0.1:{PROXY}; }}
+  }}
+}}""")
+with serve(f"exec {glob.glob('/usr/sbin/php-fpm*')[-1]} -n -F -p . -y fpm.conf -d display_errors=0 -d log_errors=1"):
+    for name, calls in {
+        "php-fpm": [f"'shop/wiki/Special:Search?secret' -H 'traceparent: {TRACE}'", "shop/orders/17 -d secret", "shop/login",
+                    f"shop/broken -H 'Cookie: {'secret' * 50}'", "shop/missing"],
+        "php-fpm-once": ["shop/once"],
+    }.items():
+        curl = "; ".join("curl -s --unix-socket front " + call for call in calls)
+        record(name, f"/usr/sbin/nginx -p . -e stderr -c front.conf & sleep 1; {curl}; kill $!; wait")
