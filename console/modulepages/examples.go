@@ -8,6 +8,8 @@ var examples = map[string][]example{
 	"requests": {
 		{"Failing requests", `SELECT workload, side, operation, coalesce(route, statement) AS target, status, sum(weight) AS requests
 FROM requests WHERE outcome IN ('error', 'unanswered') GROUP BY 1, 2, 3, 4, 5 ORDER BY requests DESC LIMIT 50`},
+		{"HTTP statuses from 400 up", `SELECT workload, operation, route, http_status, sum(weight) AS requests
+FROM requests WHERE side = 'server' AND http_status >= 400 GROUP BY 1, 2, 3, 4 ORDER BY requests DESC LIMIT 50`},
 		{"Slowest requests", `SELECT time, workload, side, operation, coalesce(route, statement) AS target, status, latency, trace_id
 FROM requests WHERE latency IS NOT NULL ORDER BY latency DESC LIMIT 50`},
 	},

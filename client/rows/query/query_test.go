@@ -273,6 +273,7 @@ func TestBadQueries(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t)
 	f.addNode("a").Start("exec-snoop", "took:duration ok:bool mac:bytes ip:ip").Add(epoch, 1, 1, []byte{0xaa}, netip.IPv6Loopback())
+	f.addNode("b").Start("requests", "status:text").Add(epoch, "OK")
 	file := filepath.Join(t.TempDir(), "out.db")
 	for _, tt := range [][2]string{
 		{`SELECT "tok" FROM "exec-snoop"`, "node, time, took"},
@@ -286,7 +287,9 @@ func TestBadQueries(t *testing.T) {
 		{`SELECT 1 FROM exec_snoop WHERE mac = 'aa'`, `'\x00ff'`},
 		{`SELECT 1 FROM exec_snoop WHERE ip = '10.0.0.0/8'`, "<<= '10.0.0.0/8'"},
 		{`SELECT 1 FROM exec_snoop WHERE node = 3`, "single quotes"},
-		{`SELECT 1 FROM exec_snoop WHERE node >= 500`, "status LIKE '5%'"},
+		{`SELECT 1 FROM requests WHERE status >= 500`, "http_status >= 500"},
+		{`SELECT 1 FROM requests WHERE status >= '500'`, "http_status >= 500"},
+		{`SELECT 1 FROM requests WHERE status BETWEEN '500' AND '599'`, "http_status >= 500"},
 		{`SELECT 1 FROM exec_snoop WHERE time > DATETIME('now', '-5m')`, "now() - interval '5 minutes'"},
 		{`SELECT 1 FROM exec_snoop WHERE count(*) > 1`, "HAVING"},
 		{`SELECT count(*) FILTER (WHERE bool_or(ok)) OVER () FROM exec_snoop`, "not allowed in FILTER"},

@@ -109,6 +109,7 @@ func (c *compiler) storedTable(module string) *source {
 	for i, stored := range s.stored.Columns {
 		if !stored.SortKey {
 			e := expr{sql: fmt.Sprintf("%s.c%d", s.alias, i), typ: stored.Type, stack: stored.Stored == rowset.Stack, stored: true}
+			e.status = stored.Name == "status" && module == "requests"
 			s.columns = append(s.columns, column{expr: e, name: stored.Name, label: stored.Name, hidden: stored.Name == rowset.ColumnRow})
 		}
 	}

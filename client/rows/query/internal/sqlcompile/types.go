@@ -25,6 +25,7 @@ type expr struct {
 	fractional bool
 	stack      bool // the text is a stack trace
 	stored     bool // the expression is a column of a module
+	status     bool // it is requests.status, which holds the codes of all protocols
 }
 
 func boolean(format string, args ...any) expr {
@@ -33,7 +34,7 @@ func boolean(format string, args ...any) expr {
 
 // variable returns an expression that yields values of e or NULL.
 func (e expr) variable(sql string) expr {
-	e.sql, e.value, e.stored = sql, nil, false
+	e.sql, e.value, e.stored, e.status = sql, nil, false, false
 	if e.typ == sqlvalue.Unknown {
 		e.typ = sqlvalue.Text
 	}
@@ -160,6 +161,8 @@ func (c *compiler) requireConstant(e expr, t sqlvalue.Type, what string) sqlvalu
 	return *e.value
 }
 
+const statusHint = "for requests, use http_status >= 500, or outcome = 'error' for the failures of any protocol"
+
 // suggestConversion returns the hint for types that do not go together.
 func suggestConversion(types ...sqlvalue.Type) string {
 	has := func(t sqlvalue.Type) bool { return slices.Contains(types, t) }
@@ -176,8 +179,7 @@ func suggestConversion(types ...sqlvalue.Type) string {
 	case has(sqlvalue.JSON):
 		return "get a field as text with ->>, and cast that, as in (data ->> 'size')::numeric"
 	case has(sqlvalue.Text) && hasNumber:
-		return "match text with 'single quotes' or a pattern, as in status LIKE '5%' (outcome = 'error' finds failed requests " +
-			"of any protocol); x::numeric works only if every value is a number"
+		return "match text with 'single quotes'; x::numeric works only if every value is a number; " + statusHint
 	}
 	return "convert a value with a cast, such as x::text or x::integer"
 }
@@ -243,6 +245,8 @@ func (c *compiler) adaptConstant(operator string, e, other expr) expr {
 		if t, ok := sqlvalue.ParseTime(text); ok {
 			return c.constant(sqlvalue.Time, sqlvalue.Encode(int64(t.Sub(time.Unix(0, 0)))))
 		}
+	case other.status && len(text) == 3 && strings.Trim(text, "0123456789") == "" && slices.Contains([]string{"<", "<=", ">", ">="}, operator):
+		panic(invalid("status is text, in which 'OK' sorts after '%s'", text).WithHint("%s", statusHint))
 	case e.typ == sqlvalue.Unknown && other.typ == sqlvalue.Inet && other.stored:
 		if p, err := netip.ParsePrefix(text); err == nil && !p.IsSingleIP() && slices.Contains([]string{"=", "<>", "IN"}, operator) {
 			panic(invalid("an address is never equal to the network %s", p).WithHint("test whether it is in the network with x <<= '%s'", p))
