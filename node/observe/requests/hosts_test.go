@@ -131,6 +131,20 @@ func TestEachRequestHasItsHost(t *testing.T) {
 	}
 }
 
+func TestEncryptedHostsDoNotShareARow(t *testing.T) {
+	tr := newTrace(t, Client)
+	for _, host := range []string{"a.example", "b.example"} {
+		tr.offsets = [2]uint64{}
+		tr.request(helloFor(host))
+		tr.response(serverHello)
+		tr.add(Close)
+	}
+	tr.end()
+	if len(tr.rows) != 2 || tr.rows[0].PeerHost == tr.rows[1].PeerHost {
+		t.Errorf("got %+v, want one row for each host", tr.rows)
+	}
+}
+
 func TestHostsAreLimited(t *testing.T) {
 	tr := newTrace(t, Client)
 	for i := range maxHosts + 10 {

@@ -118,6 +118,7 @@ func isClientHello(record []byte) bool { return len(record) > 5 && record[0] == 
 
 // An unreadKey identifies the undecodable traffic that shares a row.
 type unreadKey struct {
+	host           string
 	cgroup         uint64
 	side           Side
 	encrypted, tls bool
@@ -135,14 +136,14 @@ func (c *conn) flushOpaque(now time.Duration) {
 		return
 	}
 
-	key := unreadKey{cgroup: c.cgroup, side: Client, encrypted: o.encrypted, tls: c.tls, peer: c.peer}
+	key := unreadKey{cgroup: c.cgroup, side: Client, encrypted: o.encrypted, tls: c.tls, peer: c.peer, host: c.host}
 	// A client's port differs for each connection, so leave it out of the key.
 	if c.side == Server || (c.side == UnknownSide && c.peer.Port() >= firstEphemeralPort) {
 		key.side, key.peer = Server, netip.AddrPortFrom(c.peer.Addr(), 0)
 		requestBytes, responseBytes = responseBytes, requestBytes
 	}
 	if t.unread[key] == nil && len(t.unread) >= maxUnread {
-		key.peer = netip.AddrPort{}
+		key.peer, key.host = netip.AddrPort{}, ""
 	}
 	r := t.unread[key]
 	if r == nil {
@@ -151,6 +152,7 @@ func (c *conn) flushOpaque(now time.Duration) {
 		if o.encrypted {
 			r.Protocol, r.Status = "tls", StatusEncrypted
 		}
+		r.PeerHost = key.host
 		t.unread[key] = r
 	}
 	r.RequestBytes += requestBytes
