@@ -38,7 +38,10 @@ struct call {
 	u64 data;    /* a buffer or an array of struct iovec; 0 if the data is not in memory */
 	u64 buffers; /* the length of the array, or 0 */
 	u64 address; /* the peer's struct sockaddr, or 0 */
-	u64 departure; /* when the data of a TCP send left, or 0 if some is still queued */
+	union {
+		u64 departure; /* when the data of a TCP send left, or 0 if some is still queued */
+		u64 arrival;   /* for a TCP receive, the low half of jiffies when data last arrived */
+	};
 	u32 sequence;  /* TCP's number of the byte after the call's data */
 	u32 following; /* the bytes that the same call has moved after this message */
 	u32 fd;

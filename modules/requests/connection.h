@@ -12,8 +12,9 @@
 #define IPPROTO_MPTCP 262
 #define CAP_SYS_ADMIN 21
 
-/* IGNORED_INTERVAL is the time between events of a connection that is not decoded. */
-#define IGNORED_INTERVAL 1000000000ULL
+/* A connection that is not decoded has an event for each change of direction, from which the decoder
+ * times its turns, and otherwise at most one in IGNORED_INTERVAL. */
+#define IGNORED_INTERVAL 5000000ULL
 /* REFUSED_INTERVAL is the time between a cgroup's events REFUSED. */
 #define REFUSED_INTERVAL 1000000000ULL
 
@@ -85,6 +86,11 @@ struct sock___stream {
 } KERNEL;
 
 struct tcp_sock {
+	struct {
+		struct {
+			u32 lrcvtime; /* the low half of jiffies when data last arrived */
+		} icsk_ack;
+	} inet_conn;
 	u32 write_seq;  /* follows the last byte that the process has written */
 	u32 copied_seq; /* follows the last byte that it has read */
 	u32 snd_nxt;
@@ -131,7 +137,9 @@ struct connection {
 	 * are kept while the process and the epoch stay the same. */
 	struct process process;
 	u32 epoch;
+	u32 arrival; /* as in struct call, at the latest receive */
 	u8 ignored;
+	u8 last_kind; /* of the latest event */
 	trivet_ip peer_address;
 	u16 peer_port;
 	u8 flags;
@@ -259,13 +267,14 @@ static __always_inline bool is_accepted(u64 sk)
 	return BPF_CORE_READ((struct sock___stream *)sk, sk_max_ack_backlog);
 }
 
-/* SET_PROGRESS sets the sequence and the departure of a call. read is BPF_CORE_READ or, for a
- * pointer whose type the verifier knows, the faster LOAD. */
+/* SET_PROGRESS sets the sequence, and the departure or arrival, of a call. read is BPF_CORE_READ or,
+ * for a pointer whose type the verifier knows, the faster LOAD. */
 #define LOAD(pointer, field) ((pointer)->field)
 #define SET_PROGRESS(call, tp, read)                                                                 \
 	do {                                                                                         \
 		if ((call)->received) {                                                              \
 			(call)->sequence = read(tp, copied_seq);                                     \
+			(call)->arrival = read(tp, inet_conn.icsk_ack.lrcvtime);                     \
 			barrier();                                                                   \
 			break;                                                                       \
 		}                                                                                    \
@@ -513,8 +522,10 @@ static __always_inline bool is_sampled_out(struct event *e, u32 random)
  * is that of the event, or 0 for now. */
 static __always_inline bool admit(struct event *e, struct connection *c, u64 time)
 {
-	u32 epoch = bpf_jiffies64() >> EPOCH_SHIFT;
+	u32 jiffies = bpf_jiffies64(), epoch = jiffies >> EPOCH_SHIFT;
 
+	if (e->kind == RECEIVED && c->sequenced)
+		e->age = jiffies - c->arrival;
 	if (c->epoch != epoch || c->process.pid != bpf_get_current_task_btf()->tgid)
 		refresh_connection(c, epoch);
 	if (!describe_process(e, &c->process))
@@ -533,13 +544,14 @@ static __always_inline bool admit(struct event *e, struct connection *c, u64 tim
 	}
 	e->time = time ?: bpf_ktime_get_ns();
 	if (c->ignored > (e->flags & PLAINTEXT)) {
-		if (e->time < c->last_event + IGNORED_INTERVAL)
+		if (e->kind == c->last_kind && e->time < c->last_event + IGNORED_INTERVAL)
 			return false;
 		e->flags |= IGNORED;
 	}
 	c->last_event = e->time;
 	if (e->time / 64 % 1024 == 0) /* one event in 1,024 */
 		mark_process(e->pid, e->cgroup, MARK_BUSY);
+	c->last_kind = e->kind;
 	return true;
 }
 

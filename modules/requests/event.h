@@ -51,6 +51,8 @@ struct event {
 	u8 flags;
 	u8 shift; /* the connection stands for 1 << shift */
 	u8 error; /* an errno */
+	u32 age; /* for RECEIVED, the ticks of the kernel's timer since data last reached the socket */
+	u32 unused;
 };
 
 TRIVET_EVENTS(events, 32 << 20);

@@ -89,8 +89,10 @@ __noinline int report_stream(struct call *call)
 	t.event.kind = received ? RECEIVED : SENT;
 	t.event.offset = end - call->size;
 	t.event.reverse = received ? c->offset[SENT] : c->offset[RECEIVED];
+	if (received)
+		c->arrival = call->arrival;
 	/* A send returns after the response if a peer on the same CPU preempts it. */
-	if (!c->tls && admit(&t.event, c, c->sequenced ? call->departure : 0)) {
+	if (!c->tls && admit(&t.event, c, c->sequenced && !received ? call->departure : 0)) {
 		start_transfer(&t, call->size);
 		/* With MSG_TRUNC, TCP discards the data. */
 		if (call->data && !(t.event.flags & IGNORED) && !(received && call->flags & MSG_TRUNC))

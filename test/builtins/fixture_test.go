@@ -164,13 +164,15 @@ type recording struct {
 	*uprobeHost
 	// Both return the rows so far.
 	rows, stop func() []row
+	// table returns the rows so far of the module's further table that has the given column.
+	table func(column string) []row
 }
 
 // startModule starts b and records the rows in which column has the given value.
 func startModule(t *testing.T, b *modbundle.Bundle, column string, value uint64) recording {
 	t.Helper()
 	var mu sync.Mutex
-	var rows []row
+	var rows, further []row
 	snapshot := func() []row {
 		mu.Lock()
 		defer mu.Unlock()
@@ -184,17 +186,21 @@ func startModule(t *testing.T, b *modbundle.Bundle, column string, value uint64)
 	t.Cleanup(host.close)
 	i, err := instance.Start(t.Context(), instance.Config{
 		Bundle: b, Loader: &hosted, Log: log, Warn: log, Symbols: table,
-		Sink: func(_ int, block rowset.Block) {
+		Sink: func(table int, block rowset.Block) {
 			mu.Lock()
 			defer mu.Unlock()
 			index := block.Columns.Index(column)
 			for values := range block.Rows() {
-				if values[index].Number == value {
+				if index >= 0 && values[index].Number == value {
 					r := make(row)
 					for n, c := range block.Columns {
 						r[c.Name] = values[n].Any(c.Type)
 					}
-					rows = append(rows, r)
+					if table > 0 && b.Manifest.Decoder != "" {
+						further = append(further, r)
+					} else {
+						rows = append(rows, r)
+					}
 				}
 			}
 		},
@@ -210,7 +216,12 @@ func startModule(t *testing.T, b *modbundle.Bundle, column string, value uint64)
 		return rows
 	})
 	t.Cleanup(func() { stop() })
-	return recording{i, host, snapshot, stop}
+	findTable := func(column string) []row {
+		mu.Lock()
+		defer mu.Unlock()
+		return slices.DeleteFunc(slices.Clone(further), func(r row) bool { return r[column] == nil })
+	}
+	return recording{i, host, snapshot, stop, findTable}
 }
 
 // project formats the space-separated columns of each row, with "-" for NULL.

@@ -539,11 +539,10 @@ func TestRequestsUndecoded(t *testing.T) {
 	client, server := s.connect("127.0.0.1", 80, 1)
 	noise, total := strings.Repeat("\xfe", 1000), uint64(0)
 	wait.Until(t, "the programs omit the connection's events", func() bool {
-		const calls = 100
+		const calls = 1000
 		before := module.Counters().Produced
 		for range calls {
 			client.pass(server, noise)
-			server.pass(client, "\xfe")
 			total += uint64(len(noise))
 		}
 		return module.Counters().Produced-before < calls
@@ -560,6 +559,72 @@ func TestRequestsUndecoded(t *testing.T) {
 	wantDistinct(t, module.stop(), "side protocol outcome latency", "client unknown undecoded -", "server unknown undecoded -")
 }
 
+// Turns are timed also on an old connection, and after the programs have stopped copying its data.
+func TestRequestsTurns(t *testing.T) {
+	skipInVM(t)
+	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
+		client, server := newSandbox(t).connect("127.0.0.1", 80, 1)
+		module := traceSelf(t, b)
+		record := "\x17\x03\x03\x00\xc8" + strings.Repeat("\xfe", 200)
+		wait.Until(t, "the connection has had turns for a while", func() bool {
+			client.pass(server, record)
+			server.pass(client, record)
+			return len(where(module.rows(), "outcome", "ok")) > 0
+		})
+		client.pass(server, record)
+		wait.Until(t, "both sides wait", func() bool { return len(module.table("waited")) >= 2 })
+		wantDistinct(t, module.table("waited"), "side protocol peer_port weight", "client tls 80 1", "server tls 0 1")
+		client.close()
+		server.close()
+		rows := module.stop()
+		wantDistinct(t, where(rows, "outcome", "ok"), "side protocol operation", "client tls -", "server tls -")
+		wantRows(t, where(rows, "outcome", "unanswered"), "side protocol", "client tls", "server tls")
+	})
+}
+
+// The time in which data lies in a socket is counted, and that of a silent connection is not.
+func TestRequestsQueued(t *testing.T) {
+	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
+		const delay, precision = 200 * time.Millisecond, 50 * time.Millisecond
+		s := newSandbox(t)
+		module := traceSelf(t, b)
+		listener, address := s.newSocket("127.0.0.1", 80)
+		must(t, unix.Bind(listener.fd, address))
+		must(t, unix.Listen(listener.fd, 1))
+		client, _ := s.newSocket("127.0.0.1", 0)
+		must(t, unix.Connect(client.fd, address))
+		server := &socket{t, -1}
+		defer server.close()
+		// limits has the longest time that each row's data can have been queued.
+		limits := make(map[string]time.Duration)
+		passLate := func(name string, from, to *socket, text string) {
+			time.Sleep(delay)
+			start := time.Now()
+			from.move(unix.Write, []byte(text))
+			time.Sleep(delay)
+			if to.fd < 0 {
+				var err error
+				to.fd, _, err = unix.Accept4(listener.fd, unix.SOCK_CLOEXEC)
+				must(t, err)
+			}
+			to.move(unix.Read, make([]byte, len(text)))
+			limits[name] = time.Since(start)
+		}
+		for _, route := range []string{"/unaccepted", "/kept"} {
+			passLate("server "+route, client, server, get(route))
+			passLate("client "+route, server, client, okResponse)
+		}
+		rows := module.stop()
+		wantRows(t, rows, requestColumns, onBothSides("/unaccepted", "/kept")...)
+		for i, name := range project(rows, "side route") {
+			queued, latency := rows[i]["queued"].(time.Duration), rows[i]["latency"].(time.Duration)
+			if queued < delay-precision || queued > limits[name]+precision || latency < queued+delay {
+				t.Errorf("%s: queued for %v of %v, want %v to %v, and %v more in all", name, queued, latency, delay, limits[name], delay)
+			}
+		}
+	})
+}
+
 // A flood beyond the CPU budget is sampled, and a quiet cgroup is not.
 func TestRequestsOverload(t *testing.T) {
 	skipInVM(t)
@@ -573,7 +638,10 @@ func TestRequestsOverload(t *testing.T) {
 	module, err := instance.Start(t.Context(), instance.Config{
 		Bundle: loadRequests(t), Loader: loader, Log: func(line string) { t.Error(line) },
 		Warn: func(text string) { warnings = append(warnings, text) },
-		Sink: func(_ int, b rowset.Block) {
+		Sink: func(table int, b rowset.Block) {
+			if table > 0 {
+				return
+			}
 			mu.Lock()
 			defer mu.Unlock()
 			cgroup, weight := b.Columns.Index("cgroup"), b.Columns.Index("weight")
@@ -681,8 +749,8 @@ func TestRequestsOutlastCostlyCalls(t *testing.T) {
 	must(t, module.Stop())
 }
 
-// Only the request whose response cannot have been lost is called unanswered.
-func TestRequestsDeadline(t *testing.T) {
+// Only the request whose response cannot have been lost is listed as waiting.
+func TestRequestsWaiting(t *testing.T) {
 	skipInVM(t)
 	s := newSandbox(t)
 	b := loadRequests(t)
@@ -699,14 +767,11 @@ func TestRequestsDeadline(t *testing.T) {
 	must(t, unix.SetsockoptSockFprog(hanging.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: 1, Filter: &dropAll}))
 	must(t, unix.SetNonblock(hanging.fd, true))
 	_ = unix.Connect(hanging.fd, address) // in progress
-	wait.For(t, time.Minute, "the deadline passes", func() error {
-		if n := module.Counters().Rows; n < 5 {
-			return fmt.Errorf("got %d rows", n)
-		}
-		return nil
-	})
-	wantRows(t, module.stop(), "side operation route outcome", "client GET /lost undecoded", "server GET /lost undecoded",
-		"client GET /silent unanswered", "server GET /silent unanswered", "client connect - unanswered")
+	wait.Until(t, "the connect is listed", func() bool { return len(where(module.table("waited"), "operation", "connect")) > 0 })
+	server.pass(client, "HTTP/1.1 504 Late\r\nContent-Length: 0\r\n\r\n")
+	hanging.close()
+	wantRows(t, module.stop(), "side operation route status", "client GET /silent 504", "server GET /silent 504", "client connect - ECANCELED")
+	wantDistinct(t, module.table("waited"), "side operation route peer_port weight", "client GET /silent 90 1", "server GET /silent 0 1", "client connect - 99 1")
 }
 
 // A raw socket names TCP as its protocol, but has no TCP state, and no hook sees it close.

@@ -233,10 +233,8 @@ func TestTLS(t *testing.T) {
 	if module.Counters().Dropped == dropped {
 		t.Error("the eviction does not count as a loss")
 	}
-	if os.Getenv("TRIVET_VM") != "" {
-		// On a starved emulator, a handshake really goes unanswered for long enough to get a row.
-		rows = slices.DeleteFunc(rows, func(r row) bool { return fmt.Sprint(r["protocol"], " ", r["outcome"]) == "tls unanswered" })
-	}
+	// On a starved machine, a connect or a handshake really takes long enough to get a row.
+	rows = slices.DeleteFunc(rows, func(r row) bool { return r["operation"] == "connect" || r["operation"] == "handshake" })
 	for i, pair := range pairs {
 		t.Run(pair[0]+" to "+pair[1], func(t *testing.T) {
 			for _, p := range []*peer{clients[i], servers[i]} {
@@ -302,10 +300,10 @@ func TestTLSIsOffByDefault(t *testing.T) {
 	for _, p := range []*peer{client, server} {
 		wait.Until(t, "the traffic is counted", func() bool { return len(where(module.rows(), "pid", p.cmd.Process.Pid)) > 0 })
 	}
-	wantDistinct(t, module.stop(), "protocol status outcome", "tls encrypted undecoded")
+	wantDistinct(t, where(module.stop(), "outcome", "ok"), "protocol operation", "tls -")
 }
 
-// What the probes miss counts as undecoded: the start of a connection, or a whole program.
+// What the probes miss has only its turns: the start of a connection, or a whole program.
 func TestTLSUndecoded(t *testing.T) {
 	needs.Programs(t, "strip") // the virtual machine runs only TestTLS
 	s := newTLSSandbox(t)
@@ -317,7 +315,7 @@ func TestTLSUndecoded(t *testing.T) {
 	for side, p := range map[string]*peer{"client": client, "server": server} {
 		wait.For(t, wait.Timeout, "the "+side+" has rows for both phases", func() error {
 			rows := where(module.rows(), "pid", p.cmd.Process.Pid)
-			decoded, missed := where(rows, "outcome", "ok"), project(where(rows, "status", "encrypted"), "peer_address")
+			decoded, missed := where(where(rows, "tls", true), "outcome", "ok"), project(where(rows, "protocol", "tls"), "peer_address")
 			if len(decoded) != connections*requestsPerPhase || len(slices.Compact(sorted(missed))) != connections {
 				return fmt.Errorf("got %d requests, and undecoded traffic of %v", len(decoded), missed)
 			}
@@ -339,7 +337,7 @@ func TestTLSUndecoded(t *testing.T) {
 		return err
 	}))
 	wait.Until(t, "the traffic is counted", func() bool { return len(where(own.rows(), "peer_port", 443)) > 0 })
-	wantDistinct(t, where(own.stop(), "peer_port", 443), tlsColumns, "client tls false - encrypted undecoded 127.0.0.1")
+	wantDistinct(t, where(own.stop(), "peer_port", 443), tlsColumns, "client tls false - - ok 127.0.0.1")
 }
 
 func TestTLSLaterPrograms(t *testing.T) {

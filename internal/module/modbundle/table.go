@@ -56,13 +56,18 @@ func (m *Manifest) validateTables() error {
 	}
 	tables := m.Split()
 	for i, t := range tables {
-		err := errors.Join(t.validateOutput(), t.validateColumns(), t.validateMetrics())
+		err := errors.Join(t.validateColumns(), t.validateMetrics())
+		// The node itself fills the further tables of a module with a decoder.
+		builtIn := m.Decoder != "" && i > 0 && t.Poll == nil && t.Events == ""
+		if !builtIn {
+			err = errors.Join(t.validateOutput(), err)
+		}
 		if err != nil && t.Name != m.Name {
 			err = fmt.Errorf("table %s: %w", t.Name, err)
 		}
 		p = append(p, err)
 		// Reading consumes events, and polling removes idle entries.
-		clashes := func(other *Manifest) bool { return other.Name == t.Name || other.Source() == t.Source() }
+		clashes := func(other *Manifest) bool { return other.Name == t.Name || (!builtIn && other.Source() == t.Source()) }
 		p.require(!slices.ContainsFunc(tables[:i], clashes), "table %s: an earlier table has the same name or source", t.Name)
 	}
 	return errors.Join(p...)

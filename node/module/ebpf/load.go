@@ -223,10 +223,10 @@ func (p *Probe) open(spec *ebpf.CollectionSpec) error {
 	}
 	for _, table := range p.manifest.Split() {
 		o := &Output{Table: table, Events: emptyReader{}}
-		if table.Poll == nil {
-			err = p.openEvents(o)
-		} else {
+		if table.Poll != nil {
 			err = p.openPoller(o, spec)
+		} else if table.Events != "" { // otherwise the node fills the table
+			err = p.openEvents(o)
 		}
 		if err != nil {
 			return err

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -19,11 +20,17 @@ import (
 // besides its data.
 const clockInterval, eventOverhead = 32 << 10, 256
 
-// requestColumns lists the values that appendRow writes.
-var requestColumns = []struct {
+type column struct {
 	name string
 	kind rowset.Type
-}{
+}
+
+func (o *output) hasColumns(want []column) bool {
+	return slices.EqualFunc(o.rows.block.Columns, want, func(c rowset.Column, w column) bool { return c.Name == w.name && c.Type == w.kind })
+}
+
+// requestColumns lists the values that appendRow writes.
+var requestColumns = []column{
 	{"time", rowset.Time},
 	{"pid", rowset.Uint},
 	{"command", rowset.Text},
@@ -53,6 +60,7 @@ var requestColumns = []struct {
 type requestConverter struct {
 	instance *Instance
 	out      *output
+	waiting  *output // the table requests_waiting
 	tracker  *requests.Tracker
 	sampler  connectionSampler
 	// These maps are described in modules/requests.
@@ -64,6 +72,8 @@ type requestConverter struct {
 	cause     cause
 	// resampled has the time of each cgroup's last change of sample, for a minute.
 	resampled map[uint64]time.Duration
+	// overflowed caches the map overflow during a tick.
+	overflowed map[uint64]time.Duration
 	// advised holds the advice that was given since the last tick, by connection.
 	advised map[uint64]uint8
 	usage   usage // at the last adjustment of the sample
@@ -71,6 +81,8 @@ type requestConverter struct {
 	adjustedUntil time.Duration
 	// untilClock is the number of bytes until the clock is read.
 	untilClock int
+	// ticks counts the calls of tick.
+	ticks int
 	// overdue is set when the sample must be adjusted before the next event.
 	overdue bool
 }
@@ -90,14 +102,12 @@ const (
 )
 
 func (i *Instance) startRequestConverter(o *output) (_ *requestConverter, err error) {
-	columns := o.rows.block.Columns
-	for n, want := range requestColumns {
-		if len(columns) != len(requestColumns) || columns[n].Name != want.name || columns[n].Type != want.kind {
-			return nil, errors.New("the columns differ from those of the built-in module requests")
-		}
+	waiting := slices.IndexFunc(i.outputs, func(o *output) bool { return o.hasColumns(waitingColumns) })
+	if !o.hasColumns(requestColumns) || waiting < 0 {
+		return nil, errors.New("the columns differ from those of the built-in module requests")
 	}
 	c := &requestConverter{instance: i, out: o, advised: make(map[uint64]uint8), resampled: make(map[uint64]time.Duration)}
-	c.tracker = requests.NewTracker(c.appendRow)
+	c.tracker, c.waiting = requests.NewTracker(c.appendRow), i.outputs[waiting]
 	for name, m := range map[string]*ebpf.Map{"ignored": &c.ignored, "shifts": &c.shifts, "overflow": &c.overflow} {
 		*m, err = i.probe.Map(name)
 		if err != nil {
@@ -161,8 +171,12 @@ func (c *requestConverter) mayHaveMissed(r *requests.Request) bool {
 	if r.Protocol == "dns" && r.Time <= c.resampled[r.Cgroup] {
 		return true // a datagram has no connection whose end could be reported
 	}
-	var last time.Duration
-	return c.overflow.Lookup(r.Cgroup, &last) == nil && r.Time <= last
+	last, ok := c.overflowed[r.Cgroup]
+	if !ok {
+		_ = c.overflow.Lookup(r.Cgroup, &last) // it fails if there has been none
+		c.overflowed[r.Cgroup] = last
+	}
+	return r.Time <= last
 }
 
 // wasWatched reports whether all programs were attached for as long as r waited. Otherwise one of
@@ -183,20 +197,7 @@ func (c *requestConverter) appendRow(r *requests.Request) {
 	}
 	c.sampler.recordRow(r.Cgroup, uint64(r.Weight))
 	rows := &c.out.rows
-	b := rowset.AppendNumber(rows.block.Data, rows.decoder.UnixTime(uint64(r.Time)))
-	b = rowset.AppendNumber(b, uint64(r.PID))
-	b = appendText(b, r.Command)
-	b = rowset.AppendNumber(b, r.Cgroup)
-	b = appendText(b, r.Side.String())
-	b = appendText(b, r.Protocol)
-	var tls uint64
-	if r.TLS {
-		tls = 1
-	}
-	b = rowset.AppendNumber(b, tls)
-	b = appendText(b, r.Operation)
-	b = appendText(b, r.Route)
-	b = appendText(b, r.Statement)
+	b := c.appendIdentity(rows.block.Data, r.Time, r)
 	b = appendText(b, r.Status)
 	if r.HTTPStatus == 0 {
 		b = rowset.AppendNull(b)
@@ -213,19 +214,42 @@ func (c *requestConverter) appendRow(r *requests.Request) {
 	b = rowset.AppendNumber(b, r.RequestBytes)
 	b = rowset.AppendNumber(b, r.ResponseBytes)
 	b = appendText(b, r.TraceID)
-	if r.Peer.IsValid() {
-		b = rowset.AppendBytes(b, r.Peer.Addr().AsSlice())
-		b = rowset.AppendNumber(b, uint64(r.Peer.Port()))
-	} else {
-		b = rowset.AppendNull(rowset.AppendNull(b))
-	}
-	b = appendText(b, r.PeerHost)
+	b = appendPeer(b, r)
 	rows.block.Data = rowset.AppendNumber(b, uint64(r.Weight))
 	rows.block.Len++
 	// One event or tick can end thousands of requests.
 	if len(rows.block.Data) >= 2*batchBytes {
 		rows.send()
 	}
+}
+
+// appendIdentity appends the columns from time to statement, with which both tables begin.
+func (c *requestConverter) appendIdentity(b []byte, at time.Duration, r *requests.Request) []byte {
+	b = rowset.AppendNumber(b, c.out.rows.decoder.UnixTime(uint64(at)))
+	b = rowset.AppendNumber(b, uint64(r.PID))
+	b = appendText(b, r.Command)
+	b = rowset.AppendNumber(b, r.Cgroup)
+	b = appendText(b, r.Side.String())
+	b = appendText(b, r.Protocol)
+	var tls uint64
+	if r.TLS {
+		tls = 1
+	}
+	b = rowset.AppendNumber(b, tls)
+	b = appendText(b, r.Operation)
+	b = appendText(b, r.Route)
+	return appendText(b, r.Statement)
+}
+
+// appendPeer appends peer_address, peer_port and peer_host.
+func appendPeer(b []byte, r *requests.Request) []byte {
+	if r.Peer.IsValid() {
+		b = rowset.AppendBytes(b, r.Peer.Addr().AsSlice())
+		b = rowset.AppendNumber(b, uint64(r.Peer.Port()))
+	} else {
+		b = rowset.AppendNull(rowset.AppendNull(b))
+	}
+	return appendText(b, r.PeerHost)
 }
 
 func appendText(data []byte, text string) []byte {
@@ -281,10 +305,12 @@ func (c *requestConverter) tick() error {
 	if used, _ := c.out.Events.Backlog(); used == 0 {
 		now = readMonotonic()
 	}
-	c.cause = causeTime
+	c.cause, c.overflowed = causeTime, make(map[uint64]time.Duration)
 	c.tracker.Expire(now)
 	if c.instance.drained {
 		c.tracker.Flush(now)
+	} else if c.ticks++; c.ticks%ticksPerSnapshot == 0 {
+		c.sendWaiting(now)
 	}
 	maps.DeleteFunc(c.resampled, func(_ uint64, at time.Duration) bool { return now-at > time.Minute })
 	return nil

@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"trivet/node/observe/requests"
 )
 
@@ -16,7 +18,7 @@ import (
 // bundles outlive the node's binary, so another layout needs another name for the decoder.
 type socketEvent []byte
 
-const socketEventSize = 88
+const socketEventSize = 96
 
 // Values of enum kind.
 const (
@@ -54,6 +56,20 @@ func (e socketEvent) data() []byte        { return e[socketEventSize:][:e.captur
 func (e socketEvent) has(flag uint8) bool { return e.flags()&flag != 0 }
 func (e socketEvent) hasProcess() bool    { return e.kind() <= eventConnecting }
 
+// jiffy is the period of the kernel's timer.
+var jiffy = func() time.Duration {
+	var t unix.Timespec
+	_ = unix.ClockGetres(unix.CLOCK_MONOTONIC_COARSE, &t) // cannot fail
+	return time.Duration(t.Nano())
+}()
+
+// queued returns how long the data had lain in the socket at least. The first tick may have
+// come right after the data, so it does not count.
+func (e socketEvent) queued() time.Duration {
+	ticks := int32(binary.LittleEndian.Uint32(e[88:]))
+	return min(max(time.Duration(ticks)-1, 0)*jiffy, e.time())
+}
+
 // isValid reports whether the other methods may be called.
 func (e socketEvent) isValid() bool {
 	return len(e) >= socketEventSize && e.kind() <= eventRefused && e.shift() <= maxShift &&
@@ -70,6 +86,7 @@ var eventKinds = [...]requests.Kind{
 func (e socketEvent) decode(out *requests.Event) {
 	// A composite literal would be built elsewhere and then copied.
 	out.Kind, out.Conn, out.Time = eventKinds[e.kind()], e.connection(), e.time()
+	out.Queued = e.queued()
 	out.Sent, out.TLS, out.Side = e.kind() == eventSent, e.has(flagPlaintext), requests.Client
 	out.Offset, out.Reverse, out.HasReverse = e.offset(), e.reverse(), e.kind() != eventSampledOut
 	out.Size, out.Data, out.Errno = e.size(), e.data(), syscall.Errno(e[87])

@@ -22,6 +22,8 @@ type decoder interface {
 	// lose declares that bytes are missing before the next input.
 	lose(dir direction)
 	expire(now time.Duration)
+	// waiting visits the requests whose response is due, and for which nothing has moved since the given time.
+	waiting(since time.Duration, visit func(*exchange))
 	close(now time.Duration)
 	// abandon reports the open requests as undecoded.
 	abandon(why string)
@@ -90,6 +92,7 @@ type position struct {
 
 func (c *conn) size() int {
 	size := 3*entrySize + c.earlySize + cap(c.early)*int(unsafe.Sizeof(heldInput{}))
+	size += cap(c.opaque.timed) * int(unsafe.Sizeof(turnGroup{}))
 	if c.decoder != nil {
 		size += c.decoder.size()
 	}
@@ -111,14 +114,27 @@ func (c *conn) failConnect(e *Event) {
 	c.tracker.report(c.connect, e.Time)
 }
 
+// endConnect ends a connect or handshake that has succeeded. It gets a row if it could be seen waiting.
+func (c *conn) endConnect(now time.Duration) {
+	if c.connect != nil && now-c.connect.Time >= minWait {
+		if c.connect.Protocol == "tls" {
+			c.setEnd(&c.connect.Request, now)
+		}
+		c.tracker.report(c.connect, now)
+	}
+	c.connect = nil
+}
+
 func (c *conn) add(e *Event) {
 	c.now = e.Time
 	if e.Size <= 0 {
 		return
 	}
 	c.update(c.tracker, e)
-	if c.connect != nil && (!e.Sent || c.connect.Protocol == "tcp") {
-		c.connect = nil
+	if c.connect != nil && c.connect.Protocol == "tcp" {
+		c.connect = nil // its end was lost
+	} else if c.connect != nil && !e.Sent {
+		c.endConnect(e.Time)
 	}
 
 	if e.HasReverse {
@@ -165,6 +181,7 @@ func (c *conn) skipTo(sent bool, offset uint64) {
 	case c.decoder == nil:
 		c.opaque.probe.n = 0
 		c.opaque.count(sent, offset-at.offset, c.now)
+		c.opaque.turn.skip(c.isRequest(sent), offset-at.offset)
 	case sent == (c.side == Client):
 		if len(c.early) > 0 {
 			c.dropEarly()
@@ -235,9 +252,6 @@ func (c *conn) leaveProtocol(in *input) {
 }
 
 func (c *conn) expire(now time.Duration) {
-	if c.connect != nil && now-c.connect.Time >= Deadline {
-		c.tracker.reportUnanswered(c.connect, now)
-	}
 	if len(c.early) > 0 && now-c.early[0].time >= earlyTime {
 		c.dropEarly()
 	}
@@ -258,6 +272,9 @@ func (c *conn) close(now time.Duration) {
 	if c.decoder != nil {
 		c.decoder.close(now)
 	} else {
+		if x := c.findAwaited(now - goodbyeTime); x != nil {
+			c.tracker.reportUnanswered(x, now)
+		}
 		c.flushOpaque(now)
 	}
 }

@@ -77,11 +77,13 @@ func TestPostgresTLS(t *testing.T) {
 	tr.request(clientHello)
 	tr.response(serverHello)
 	tr.end()
-	tr.want("tls -> undecoded encrypted")
+	tr.want("tls -> ok")
 
 	tr = newTrace(t, Client)
 	tr.request(pg(t, &pgproto3.SSLRequest{}))
-	tr.wait(Deadline)
+	tr.wait(time.Minute)
+	tr.wantWaiting("1 postgres connect")
+	tr.end()
 	tr.want("postgres connect -> unanswered")
 }
 

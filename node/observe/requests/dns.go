@@ -17,6 +17,8 @@ const (
 	// retryDelay is less than any resolver's timeout. Queries that are closer together are
 	// separate lookups or, with one ID, one lookup that asks several servers at once.
 	retryDelay = 200 * time.Millisecond
+	// giveUpTime is the silence after which a lookup counts as given up. Resolvers wait 5 s by default.
+	giveUpTime = 10 * time.Second
 	// maxAttempts is the number of attempts that glibc makes with three servers.
 	maxAttempts = 6
 	// maxSameLookups limits the concurrent lookups of one name by one client.
@@ -120,7 +122,7 @@ func findRetried(lookups []*lookup, a queryID, now time.Duration) *lookup {
 	// Some resolvers, such as Go's, take a new socket and a new ID for each attempt.
 	for _, l := range lookups {
 		sameClient := l.Side == Client || l.Peer.IsValid()
-		if sameClient && now-l.active >= retryDelay && len(l.attempts) < maxAttempts && !l.reported {
+		if sameClient && now-l.active >= retryDelay && len(l.attempts) < maxAttempts {
 			return l
 		}
 	}
@@ -191,11 +193,11 @@ func (t *Tracker) answerLookup(e *Event, key lookupKey, a queryID, code dnsmessa
 func (t *Tracker) expireLookups(now time.Duration) {
 	for key := range t.lookups {
 		t.removeLookups(key, func(l *lookup) bool {
-			if now-l.Time >= Deadline {
+			givenUp := now-l.active >= giveUpTime
+			if givenUp {
 				t.reportUnanswered(&l.exchange, now)
 			}
-			// A lookup that has been reported still absorbs its retries.
-			return now-l.active >= Deadline
+			return givenUp
 		})
 	}
 }

@@ -53,6 +53,8 @@ type Event struct {
 	// Time is on a monotonic clock. For a send, the start of the call is better than its
 	// end, which can be later than the arrival of the response in another thread.
 	Time time.Duration
+	// Queued is the least time that received Data had lain in the socket.
+	Queued time.Duration
 	// Sent is true if the process sent the bytes, and false if it received them.
 	Sent bool
 	// TLS marks plaintext from a TLS library. It has the Conn of its socket, so that the
@@ -100,8 +102,8 @@ const (
 	// CaptureAll asks for as much as possible. HTTP/2 needs it from its preface on: a header
 	// block that follows a large body in one call changes the table for all later requests.
 	CaptureAll
-	// CaptureNothing means that the stream cannot be decoded. Events without Data, however rare,
-	// still count its bytes by their Offset and Size. The Close is still needed.
+	// CaptureNothing means that the stream cannot be decoded. It still needs its Close, and events
+	// without Data: one at each change of direction, and one every few milliseconds in between.
 	CaptureNothing
 )
 
@@ -114,7 +116,7 @@ const (
 	// Error is a 5xx status, a gRPC code other than OK, an error response of a database,
 	// a failed connect, or a DNS query that failed or needed a retry.
 	Error Outcome = "error"
-	// Unanswered means that the connection or stream ended first, or that [Deadline] passed.
+	// Unanswered means that the connection or stream ended first, or that a DNS query was given up.
 	Unanswered Outcome = "unanswered"
 	// Undecoded means that the outcome is unknown. The status says why.
 	Undecoded Outcome = "undecoded"
@@ -129,16 +131,16 @@ const (
 	StatusMemory = "memory limit"
 	// StatusConnections stands for the traffic of connections beyond the node's limit.
 	StatusConnections = "connection limit"
-	// StatusEncrypted stands for TLS traffic whose library has no probes.
+	// StatusEncrypted stands for TLS traffic whose library has no probes, and which has no turns.
 	StatusEncrypted = "encrypted"
-	// StatusUnknown stands for traffic in a protocol that has no decoder.
+	// StatusUnknown stands for traffic in a protocol that has no decoder, and which has no turns.
 	StatusUnknown = "unknown protocol"
 )
 
 // A Request is a row of the table "requests". Its text is valid UTF-8, and holds no query
 // string, SQL literal, key or error message, and no header value but a host and a trace ID.
 type Request struct {
-	// Time is when the first byte moved, on the clock of the events.
+	// Time is when the first byte was sent or, at a server, reached the socket, on the clock of the events.
 	Time    time.Duration
 	PID     uint32
 	Cgroup  uint64
@@ -158,7 +160,7 @@ type Request struct {
 	HTTPStatus uint16
 	Outcome    Outcome
 	// Latency lasts until the last byte of the response, or is the time that an Unanswered
-	// request had waited. It has no meaning for an Undecoded one.
+	// request had waited. It includes Queued, and has no meaning for an Undecoded one.
 	Latency time.Duration
 	// Queued is how long the request, or at a client the response, lay in the socket unread.
 	Queued                      time.Duration

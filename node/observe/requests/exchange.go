@@ -17,12 +17,17 @@ type origin struct {
 	host        string
 	side        Side
 	tls         bool
+	// arrived is when the data of the latest read had reached the socket, at the latest.
+	arrived time.Duration
 }
 
 func (o *origin) update(t *Tracker, e *Event) {
 	o.pid, o.cgroup, o.weight = e.PID, e.Cgroup, max(e.Weight, 1)
 	if o.command != string(e.Command) {
 		o.command = t.intern(e.Command)
+	}
+	if !e.Sent {
+		o.arrived = e.Time - e.Queued
 	}
 	if e.Peer.IsValid() {
 		o.peer = e.Peer
@@ -39,12 +44,37 @@ func (o *origin) newRequest(protocol string, start time.Duration) (r Request) {
 
 // initRequest is newRequest without a copy. r must be zero.
 func (o *origin) initRequest(r *Request, protocol string, start time.Duration) {
-	r.Time, r.Protocol, r.Outcome = start, protocol, OK
+	o.setStart(r, start)
+	r.Protocol, r.Outcome = protocol, OK
 	r.PID, r.Cgroup, r.Command, r.Weight = o.pid, o.cgroup, o.command, o.weight
 	r.Side, r.TLS, r.Peer, r.PeerHost = o.side, o.tls, o.peer, o.host
 }
 
-// An exchange is a request that awaits the end of its response.
+// setStart records when the process sent or read the first byte of r.
+func (o *origin) setStart(r *Request, start time.Duration) {
+	r.Time = start
+	if o.side == Server {
+		r.Queued = max(start-o.arrived, 0)
+	}
+}
+
+// setEnd records that the process sent or read the last byte of the response to r at end.
+func (o *origin) setEnd(r *Request, end time.Duration) {
+	if o.side == Client {
+		r.Queued = max(end-max(o.arrived, r.Time), 0)
+	}
+}
+
+// arrival returns the Time of the row for a request that is in progress.
+func (r *Request) arrival() time.Duration {
+	if r.Side == Server {
+		return r.Time - r.Queued
+	}
+	return r.Time
+}
+
+// An exchange is a request that awaits the end of its response. Until it is reported, its Time
+// is when the process sent or read it.
 type exchange struct {
 	Request
 	// active is when the latest byte of the request moved.
@@ -68,10 +98,10 @@ const exchangeSize = int(unsafe.Sizeof(exchange{})) + 640
 type waitState uint8
 
 const (
-	// due is unanswered after the Deadline.
+	// due is listed as waiting while its connection is silent.
 	due waitState = iota
-	// noDeadline may take any time, but must end before the connection does.
-	noDeadline
+	// indefinite may take any time without being listed, but must end before the connection does.
+	indefinite
 	// streaming has been answered, and goes on until either side has had enough.
 	streaming
 )
@@ -85,7 +115,7 @@ func (t *Tracker) report(x *exchange, end time.Duration) {
 	if x.reported || uninteresting {
 		return
 	}
-	x.reported = true
+	x.reported, x.Time = true, x.arrival()
 	x.Latency = max(end-x.Time, 0)
 	t.emit(&x.Request)
 }

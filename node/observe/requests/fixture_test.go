@@ -59,7 +59,7 @@ func (tr *trace) move(dir direction, data string, unseen int) {
 	e.Reverse, e.HasReverse = tr.offsets[1-dir], true
 	tr.offsets[dir] += uint64(e.Size)
 	tr.add(Data)
-	e.HasReverse = false
+	e.HasReverse, e.Queued = false, 0
 	clear(e.Data) // the caller reuses its buffer
 }
 
@@ -77,10 +77,25 @@ func (tr *trace) wait(d time.Duration) {
 func (tr *trace) end() {
 	tr.t.Helper()
 	tr.add(Close)
-	tr.wait(2 * Deadline)
+	tr.wait(2 * giveUpTime)
 	if k := tr.tracker; k.size != 0 || len(k.plain)+len(k.secure)+len(k.lookups)+len(k.unread)+k.lookupCount > 0 {
 		tr.t.Errorf("the Tracker still holds %d bytes and %d lookups", k.size, k.lookupCount)
 	}
+}
+
+// wantWaiting checks and returns the groups of waiting requests.
+func (tr *trace) wantWaiting(lines ...string) []*Request {
+	tr.t.Helper()
+	groups := tr.tracker.Waiting(tr.event.Time, func(*Request) bool { return true })
+	var got []string
+	for _, r := range groups {
+		got = append(got, strings.Join(strings.Fields(fmt.Sprint(r.Weight, " ", r.Protocol, " ", r.Operation, " ", r.Route, r.Statement)), " "))
+	}
+	slices.Sort(got)
+	if diff := cmp.Diff(lines, got); diff != "" {
+		tr.t.Fatalf("waiting (-want +got):\n%s", diff)
+	}
+	return groups
 }
 
 func describe(rows []Request) (lines []string) {

@@ -187,7 +187,7 @@ func (h *httpCodec) response(in *input) {
 		// The final response is still to come.
 	case token == http1.Start:
 		x.setHTTPStatus(s.Status)
-		x.wait = noDeadline
+		x.wait = indefinite
 		// These responses have no body, even if they declare a length.
 		if tunnel || x.Operation == "HEAD" {
 			s.OmitBody()

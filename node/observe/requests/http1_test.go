@@ -90,13 +90,17 @@ func TestPipelining(t *testing.T) {
 func TestUnanswered(t *testing.T) {
 	bothSides(t, func(t *testing.T, tr *trace) {
 		tr.request(get("/slow"))
-		tr.wait(Deadline - time.Second)
-		tr.want()
+		tr.wantWaiting()
 		tr.wait(time.Minute)
-		if got := tr.want("http GET /slow -> unanswered")[0].Latency; got != Deadline {
-			t.Errorf("it had waited %v, want %v", got, Deadline)
+		tr.want()
+		if got := tr.wantWaiting("1 http GET /slow")[0].Latency; got != time.Minute {
+			t.Errorf("it has waited %v, want a minute", got)
 		}
-		tr.response(reply("200"))
+		tr.response(reply("504"))
+		tr.wantWaiting()
+		if got := tr.want("http GET /slow -> error 504")[0].Latency; got != time.Minute+time.Millisecond {
+			t.Errorf("the latency is %v, want a minute", got)
+		}
 		tr.request(get("/next"))
 		tr.response(reply("404"))
 		tr.request(get("/last"))
@@ -117,6 +121,7 @@ func TestEndOfConnection(t *testing.T) {
 		tr.response(response)
 		tr.wait(time.Minute)
 		tr.want()
+		tr.wantWaiting()
 		tr.end()
 		tr.want("http GET /events -> " + want)
 	}
@@ -136,7 +141,7 @@ func TestSlowUpload(t *testing.T) {
 	tr := newTrace(t, Server)
 	tr.request("PUT /file HTTP/1.1\r\nContent-Length: 5\r\n\r\n")
 	for range 5 {
-		tr.wait(Deadline / 2)
+		tr.wait(5 * time.Second)
 		tr.request("x")
 	}
 	tr.response(reply("201"))
@@ -188,13 +193,12 @@ func TestResponseWithoutRequest(t *testing.T) {
 	})
 }
 
-func TestLateResponseHasNoRow(t *testing.T) {
+func TestResponseAfterConnectionIsForgotten(t *testing.T) {
 	bothSides(t, func(_ *testing.T, tr *trace) {
 		tr.request(get("/a"))
-		tr.wait(30 * Deadline)
-		tr.response(reply("200"))
-		tr.end()
-		tr.want("http GET /a -> unanswered")
+		tr.wait(idleLimit)
+		tr.wantWaiting()
+		tr.want("http GET /a -> undecoded lost")
 
 		// The programs meet the socket at the response.
 		tr.offsets = [2]uint64{midstream, midstream}

@@ -330,6 +330,11 @@ func (d *http2Decoder) forget(dir direction) {
 	if dir == toClient {
 		d.abandon(StatusLost) // any of the streams may have ended
 	}
+	for _, x := range d.streams {
+		if x.wait == due {
+			x.wait = indefinite // the client may have reset it
+		}
+	}
 }
 
 // frame handles a frame that ended now, and reports whether it is valid.
@@ -444,9 +449,9 @@ func (d *http2Decoder) open(id uint32, h *headers, start time.Duration) {
 	}
 	if grpc {
 		x.setGRPC()
-		x.wait = noDeadline // until the client has sent all of its messages
+		x.wait = indefinite // until the client has sent all of its messages
 	} else if h.incomplete && h.contentType == "" && h.method == "POST" {
-		x.step = streamMaybeGRPC
+		x.step, x.wait = streamMaybeGRPC, indefinite
 	}
 	if len(d.streams) == maxPending {
 		t.reportUndecoded(x, StatusMemory)
@@ -528,13 +533,14 @@ func (d *http2Decoder) advance(x *exchange, dir direction, m *message, now time.
 	if dir == toServer {
 		x.RequestBytes += m.size()
 		x.active = now
-		if last && x.wait == noDeadline {
+		if last && x.wait == indefinite {
 			x.wait = due
 		}
 		return
 	}
 	x.ResponseBytes += m.size()
 	if last {
+		d.conn.setEnd(&x.Request, now)
 		d.conn.tracker.report(x, now)
 		delete(d.streams, h.stream())
 	}
@@ -559,11 +565,12 @@ func (d *http2Decoder) reset(x *exchange, dir direction, code http2.ErrCode, now
 	}
 }
 
-func (d *http2Decoder) expire(now time.Duration) {
-	for id, x := range d.streams {
-		if x.wait == due && now-x.active >= Deadline {
-			d.conn.tracker.reportUnanswered(x, now)
-			delete(d.streams, id)
+func (*http2Decoder) expire(time.Duration) {}
+
+func (d *http2Decoder) waiting(since time.Duration, visit func(*exchange)) {
+	for _, x := range d.streams {
+		if x.wait == due && x.active <= since {
+			visit(x)
 		}
 	}
 }

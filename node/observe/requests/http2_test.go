@@ -68,16 +68,17 @@ func TestHTTP2Streams(t *testing.T) {
 		tr.response(server.headers(3, false, ":status=103") + server.headers(3, false, ":status=200") +
 			server.take(server.WriteRSTStream(5, http2.ErrCodeRefusedStream)) + server.headers(11, true, ":status=404"))
 		tr.request(client.take(client.WriteRSTStream(7, http2.ErrCodeCancel)))
-		tr.wait(3 * Deadline)
+		tr.wait(time.Minute)
 		tr.want("http2 GET /refused -> error REFUSED_STREAM", "grpc C /a.B/C -> error 404",
-			"http2 GET /abandoned -> unanswered CANCEL", "http2 GET /hang -> unanswered")
+			"http2 GET /abandoned -> unanswered CANCEL")
+		tr.wantWaiting("1 http2 GET /hang")
 
 		tr.response(server.headers(1, true, ":status=200") + server.headers(9, false, ":status=200"))
 		tr.move(toClient, server.take(server.WriteData(9, false, make([]byte, 5000)))[:20], 4989)
 		tr.response(server.headers(9, true, "grpc-status=14", "grpc-message=secret"))
 		tr.request(client.take(client.WriteRSTStream(3, http2.ErrCodeCancel)))
 		tr.end()
-		tr.want("grpc C /a.B/C -> error UNAVAILABLE", "http2 GET /events -> ok 200")
+		tr.want("http2 GET /hang -> ok 200", "grpc C /a.B/C -> error UNAVAILABLE", "http2 GET /events -> ok 200")
 	})
 }
 

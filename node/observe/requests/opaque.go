@@ -27,6 +27,9 @@ type opaque struct {
 	lastSent      bool
 	turns, events int
 	encrypted     bool
+	turn          turn
+	// timed holds the turns that have not been reported.
+	timed []turnGroup
 
 	// sent and received are the bytes that have not been reported. The first moved at since.
 	sent, received uint64
@@ -102,6 +105,7 @@ func (c *conn) detect(e *Event, in *input) bool {
 	}
 
 	o.count(e.Sent, uint64(e.Size), e.Time)
+	c.followTurn(e)
 	// The answer to a handshake is still worth seeing.
 	if (o.encrypted && c.connect == nil) || o.turns > maxOpaqueTurns || o.events > maxOpaqueEvents {
 		c.advice = CaptureNothing
@@ -120,50 +124,92 @@ func isClientHello(record []byte) bool { return len(record) > 5 && record[0] == 
 type unreadKey struct {
 	host           string
 	cgroup         uint64
+	pid            uint32 // a workload need not have a cgroup of its own
 	side           Side
 	encrypted, tls bool
 	peer           netip.AddrPort
+	// scale is that of a turnGroup, or 0 for traffic without turns.
+	scale int
 }
 
-// flushOpaque moves the counted bytes to the Tracker, so that short connections share a row.
+// hasPlaintext reports whether the TLS library is traced too, whose events account for the bytes of c.
+func (c *conn) hasPlaintext() bool { return !c.tls && c.tracker.secure[c.id] != nil }
+
+func (o *opaque) protocol() string {
+	if o.encrypted {
+		return "tls"
+	}
+	return "unknown"
+}
+
+// flushOpaque moves the counted bytes and turns to the Tracker, so that short connections share a row.
 func (c *conn) flushOpaque(now time.Duration) {
-	t, o := c.tracker, &c.opaque
+	o := &c.opaque
 	requestBytes, responseBytes := o.sent, o.received
-	o.sent, o.received = 0, 0
-	// If the TLS library is traced too, its plaintext events already account for these bytes.
-	hasPlaintext := !c.tls && t.secure[c.id] != nil
-	if requestBytes+responseBytes == 0 || hasPlaintext || c.connect != nil {
+	timed := o.timed
+	o.sent, o.received, o.timed = 0, 0, o.timed[:0]
+	if (requestBytes+responseBytes == 0 && len(timed) == 0) || c.hasPlaintext() || c.connect != nil {
 		return
 	}
 
-	key := unreadKey{cgroup: c.cgroup, side: Client, encrypted: o.encrypted, tls: c.tls, peer: c.peer, host: c.host}
+	key := unreadKey{cgroup: c.cgroup, pid: c.pid, side: Client, encrypted: o.encrypted, tls: c.tls, peer: c.peer, host: c.host}
 	// A client's port differs for each connection, so leave it out of the key.
 	if c.side == Server || (c.side == UnknownSide && c.peer.Port() >= firstEphemeralPort) {
 		key.side, key.peer = Server, netip.AddrPortFrom(c.peer.Addr(), 0)
 		requestBytes, responseBytes = responseBytes, requestBytes
 	}
+	if len(timed) == 0 {
+		// Without a turn, there is no request whose outcome could be known.
+		r := c.findUnread(key, min(o.since, now))
+		r.Outcome, r.Status, r.Weight = Undecoded, StatusUnknown, c.weight
+		if o.encrypted {
+			r.Status = StatusEncrypted
+		}
+		r.RequestBytes += requestBytes
+		r.ResponseBytes += responseBytes
+	}
+	var turns uint64
+	for _, g := range timed {
+		turns += uint64(g.count)
+	}
+	for _, g := range timed {
+		key.scale = g.scale
+		r, weight := c.findUnread(key, g.start), g.count*c.weight
+		r.Weight += weight
+		r.Latency += g.latency * time.Duration(c.weight)
+		r.Queued += g.queued * time.Duration(c.weight)
+		// The turns share the bytes evenly.
+		r.RequestBytes += requestBytes * uint64(weight) / turns
+		r.ResponseBytes += responseBytes * uint64(weight) / turns
+	}
+}
+
+// findUnread returns the row in which the traffic of key adds up.
+func (c *conn) findUnread(key unreadKey, start time.Duration) *Request {
+	t := c.tracker
 	if t.unread[key] == nil && len(t.unread) >= maxUnread {
-		key.peer, key.host = netip.AddrPort{}, ""
+		key.pid, key.peer, key.host = 0, netip.AddrPort{}, ""
 	}
 	r := t.unread[key]
 	if r == nil {
-		r = new(c.newRequest("unknown", min(o.since, now)))
-		r.Side, r.Peer, r.Outcome, r.Status = key.side, key.peer, Undecoded, StatusUnknown
-		if o.encrypted {
-			r.Protocol, r.Status = "tls", StatusEncrypted
-		}
-		r.PeerHost = key.host
+		r = new(c.newRequest(c.opaque.protocol(), start))
+		r.Side, r.Peer, r.PeerHost, r.Queued, r.Weight = key.side, key.peer, key.host, 0, 0
 		t.unread[key] = r
 	}
-	r.RequestBytes += requestBytes
-	r.ResponseBytes += responseBytes
+	return r
 }
 
 func (t *Tracker) expireUnread(now time.Duration) {
 	for key, r := range t.unread {
-		if now-r.Time >= unreadInterval {
-			t.emit(r)
-			delete(t.unread, key)
+		if now-r.Time < unreadInterval {
+			continue
 		}
+		if r.Outcome != Undecoded {
+			// The row describes the average turn.
+			r.Latency, r.Queued = r.Latency/time.Duration(r.Weight), r.Queued/time.Duration(r.Weight)
+			r.RequestBytes, r.ResponseBytes = r.RequestBytes/uint64(r.Weight), r.ResponseBytes/uint64(r.Weight)
+		}
+		t.emit(r)
+		delete(t.unread, key)
 	}
 }

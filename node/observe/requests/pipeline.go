@@ -26,6 +26,8 @@ const (
 	maxPending = 1024
 	// provingTurns is how often a queue must be empty at a turn to show that it misses no request.
 	provingTurns = 8
+	// turnSilence is the silence after which a request begins a turn, although no response was seen.
+	turnSilence = 10 * time.Second
 	// blindTime is the silence that ends a response whose last byte cannot be recognized.
 	blindTime = 2 * time.Second
 	// skimTime tells a client that does not want a body from a client that gave up waiting for it.
@@ -116,7 +118,7 @@ func (p *pipeline) decode(dir direction, in *input) {
 
 func (p *pipeline) decodeRequests(in *input) {
 	silence := in.time - max(p.lastRequest, p.lastResponse)
-	if p.answered || silence >= Deadline {
+	if p.answered || silence >= turnSilence {
 		p.turn, p.settled, p.probe.n = true, silence >= p.settleTime, 0
 	}
 	p.lastRequest, p.answered = in.time, false
@@ -225,6 +227,7 @@ func (p *pipeline) finish(end time.Duration) {
 		p.abandon(StatusLost)
 		return
 	}
+	p.conn.setEnd(&x.Request, end)
 	p.conn.tracker.report(x, end)
 	p.pop()
 }
@@ -336,16 +339,18 @@ func (p *pipeline) surplus(in *input) {
 }
 
 func (p *pipeline) expire(now time.Duration) {
-	if p.blind {
-		if p.pending() > 0 && now-p.lastResponse >= blindTime {
-			p.finish(p.lastResponse)
-		}
+	if p.blind && p.pending() > 0 && now-p.lastResponse >= blindTime {
+		p.finish(p.lastResponse)
+	}
+}
+
+func (p *pipeline) waiting(since time.Duration, visit func(*exchange)) {
+	if p.blind || p.lastResponse > since {
 		return
 	}
 	for i := p.first; i < len(p.queue) && p.queue[i].wait == due; i++ {
-		x := &p.queue[i]
-		if now-max(x.active, p.lastResponse) >= Deadline {
-			p.conn.tracker.reportCutOff(x, p.lastResponse, now)
+		if x := &p.queue[i]; x.active <= since {
+			visit(x)
 		}
 	}
 }

@@ -131,9 +131,10 @@ func (p *postgresCodec) current(m *message) *exchange {
 	if x == nil || x.step&pgSealed != 0 {
 		x = p.begin(m.start)
 		x.auxiliary = true
-	} else if x.wait == noDeadline {
+	} else if x.wait == indefinite {
 		// The client has prepared the statement at some earlier time.
-		x.Time, x.wait = m.start, due
+		p.conn.setStart(&x.Request, m.start)
+		x.wait = due
 	}
 	return x
 }
@@ -203,7 +204,7 @@ func (p *postgresCodec) parse(m *message, name, rest []byte) {
 	if x := p.last(); x != nil && x.step == pgParsed {
 		// The statement before is only prepared.
 		x.step |= pgSealed
-		if x.wait == noDeadline && x == p.head() {
+		if x.wait == indefinite && x == p.head() {
 			p.finish(p.lastResponse)
 		}
 	}
@@ -256,7 +257,7 @@ func (p *postgresCodec) answer(x *exchange, m *message, in *input) {
 	switch m.header[0] {
 	case '1', '3', 't', 'T', 'n':
 		if x.step&pgSealed == 0 {
-			x.wait = noDeadline // the client has sent a Flush, and may go on whenever it likes
+			x.wait = indefinite // the client has sent a Flush, and may go on whenever it likes
 		} else if x.auxiliary && !synced {
 			p.finish(in.time)
 		}

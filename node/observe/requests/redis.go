@@ -111,7 +111,7 @@ func (c *redisCodec) command(in *input) {
 		x.Operation, x.auxiliary = "", true // many clients do not wait for the reply
 	}
 	if slices.Contains(redisBlocking, operation) {
-		x.wait = noDeadline
+		x.wait = indefinite
 	}
 	if slices.Contains(redisSubscriptions, operation) {
 		x.count, c.subscribed = s.length-1, true

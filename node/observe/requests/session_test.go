@@ -178,7 +178,7 @@ func checkTruthful(t *testing.T, what string, rows []Request, want []string) (de
 	t.Helper()
 	for i, line := range describe(rows) {
 		r := rows[i]
-		if r.Outcome == Undecoded || r.Outcome == Unanswered {
+		if r.Outcome == Undecoded || r.Outcome == Unanswered || r.Protocol == "unknown" {
 			// Only the server's error tells that the words in this statement are not names.
 			if strings.Contains(line, "secret") && r.Statement != "SELECT ? ? secret secret" {
 				t.Errorf("%s: the row %q has a secret", what, line)
@@ -319,7 +319,7 @@ func FuzzTracker(f *testing.F) {
 				tr.event.Sent, tr.event.Data, tr.event.Size = dir == toServer, data, n
 				tr.add(Datagram)
 			case 2:
-				tr.wait(Deadline)
+				tr.wait(turnSilence)
 			case 3:
 				tr.add(Kind(flags & 7))
 			default:

@@ -8,10 +8,6 @@ import (
 	"time"
 )
 
-// Deadline is how long a request may wait in silence before it is reported as [Unanswered].
-// An answer that comes later is not reported.
-const Deadline = 10 * time.Second
-
 // Memory limits, in estimated bytes. A connection that is dropped for such a limit is picked up
 // again at a later request, like a connection that is older than the Tracker.
 const (
@@ -44,6 +40,8 @@ type Tracker struct {
 	lookups     map[lookupKey][]*lookup
 	lookupCount int
 	unread      map[unreadKey]*Request
+	// answering holds the servers that have answered the first message of a connection.
+	answering map[serverKey]bool
 
 	// aliases has the names of each address, the latest first.
 	aliases map[addressKey][]alias
@@ -59,14 +57,15 @@ type Tracker struct {
 // The Request is valid only during the call; its strings may be kept.
 func NewTracker(emit func(*Request)) *Tracker {
 	return &Tracker{
-		emit:    emit,
-		plain:   make(map[uint64]*conn),
-		secure:  make(map[uint64]*conn),
-		lookups: make(map[lookupKey][]*lookup),
-		unread:  make(map[unreadKey]*Request),
-		aliases: make(map[addressKey][]alias),
-		served:  make(map[servedKey]bool),
-		texts:   make(map[string]string),
+		emit:      emit,
+		plain:     make(map[uint64]*conn),
+		secure:    make(map[uint64]*conn),
+		lookups:   make(map[lookupKey][]*lookup),
+		unread:    make(map[unreadKey]*Request),
+		answering: make(map[serverKey]bool),
+		aliases:   make(map[addressKey][]alias),
+		served:    make(map[servedKey]bool),
+		texts:     make(map[string]string),
 	}
 }
 
@@ -88,7 +87,7 @@ func (t *Tracker) Add(e *Event) Advice {
 		t.account(c)
 	case ConnectSucceeded:
 		if c := t.plain[e.Conn]; c != nil {
-			c.connect = nil
+			c.endConnect(e.Time)
 		}
 	case ConnectFailed:
 		c := t.open(e)
@@ -103,13 +102,15 @@ func (t *Tracker) Add(e *Event) Advice {
 	return CapturePrefix
 }
 
-// Expire reports the requests that have waited too long. Call it about once a second, after
+// Expire reports the requests whose end only time reveals. Call it about once a second, after
 // adding the events up to now.
 func (t *Tracker) Expire(now time.Duration) {
 	for e := t.conns.Front(); e != nil; {
 		c := e.Value.(*conn)
 		e = e.Next()
 		if now-c.now >= idleLimit {
+			c.waiting(now, func(x *exchange) { t.reportUndecoded(x, StatusLost) })
+			c.opaque.turn = turn{}
 			c.close(now)
 			t.remove(c)
 			continue

@@ -27,8 +27,16 @@ func TestConnect(t *testing.T) {
 
 	tr.add(ConnectStarted)
 	tr.wait(time.Minute)
+	tr.wantWaiting("1 tcp connect")
+	tr.event.Errno = syscall.ETIMEDOUT
 	tr.add(ConnectFailed)
-	tr.want("tcp connect -> unanswered")
+	tr.want("tcp connect -> error ETIMEDOUT")
+
+	tr.add(ConnectStarted)
+	tr.wait(3 * time.Second)
+	tr.add(ConnectSucceeded)
+	tr.wantWaiting()
+	tr.want("tcp connect -> ok")
 
 	tr.add(ConnectStarted)
 	tr.add(Close)
@@ -40,6 +48,7 @@ func TestConnect(t *testing.T) {
 	tr.want()
 	tr.request(clientHello)
 	tr.wait(time.Minute)
+	tr.wantWaiting("1 tls handshake")
 	tr.end()
 	tr.want("tls handshake -> unanswered")
 }
@@ -56,9 +65,9 @@ func TestUndecodable(t *testing.T) {
 			tr.move(toClient, "", 100)
 			tr.add(Close)
 		}
-		tr.wait(Deadline)
-		if r := tr.want("tls -> undecoded encrypted")[0]; r.RequestBytes != 27 || r.ResponseBytes != 3327 {
-			t.Errorf("got %d and %d bytes, want 27 and 3327", r.RequestBytes, r.ResponseBytes)
+		tr.wait(unreadInterval)
+		if r := tr.want("tls -> ok")[0]; r.Weight != 3 || r.RequestBytes != 9 || r.ResponseBytes != 1109 {
+			t.Errorf("got %d turns of %d and %d bytes, want 3 of 9 and 1109", r.Weight, r.RequestBytes, r.ResponseBytes)
 		}
 
 		for range maxOpaqueTurns {
@@ -69,7 +78,9 @@ func TestUndecodable(t *testing.T) {
 			t.Errorf("the advice is %d, want CaptureNothing", tr.advice)
 		}
 		tr.end()
-		tr.want("unknown -> undecoded unknown protocol")
+		if r := tr.want("unknown -> ok")[0]; r.Weight != maxOpaqueTurns || r.Latency != time.Millisecond {
+			t.Errorf("got %d turns of %v, want %d of 1ms", r.Weight, r.Latency, maxOpaqueTurns)
+		}
 	})
 }
 
@@ -144,9 +155,16 @@ func TestDNS(t *testing.T) {
 			tr.dns(7, 7, "never")
 			tr.wait(5 * time.Second)
 		}
-		tr.dns(7, 7, "never", dnsmessage.RCodeSuccess)
+		tr.wantWaiting("1 dns AAAA never")
 		tr.end()
 		tr.want("dns AAAA never -> unanswered")
+
+		for range 3 {
+			tr.dns(7, 7, "late")
+			tr.wait(5 * time.Second)
+		}
+		tr.dns(7, 7, "late", dnsmessage.RCodeServerFailure)
+		tr.want("dns AAAA late -> error SERVFAIL")
 	})
 }
 

@@ -1,0 +1,76 @@
+//go:build linux
+
+package requests
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+const (
+	// minWait is the silence after which a request is listed as waiting.
+	minWait = time.Second
+	// maxGroups limits the groups of waiting requests in one cgroup, and maxAllGroups those in all.
+	// Further requests are grouped only by cgroup, side and protocol.
+	maxGroups, maxAllGroups = 128, 2048
+)
+
+// Waiting returns the requests that have waited for a response for at least a second, and for which
+// keep returns true. Those of one process with the same name and peer form one result, whose Latency
+// is the wait of the oldest and whose Weight is their number. The port of a server's peer is 0.
+func (t *Tracker) Waiting(now time.Duration, keep func(*Request) bool) []*Request {
+	groups, counts := make(map[Request]*Request), make(map[uint64]int)
+	visit := func(x *exchange) {
+		if (x.auxiliary && x.Operation == "") || !keep(&x.Request) {
+			return
+		}
+		key := Request{
+			PID: x.PID, Cgroup: x.Cgroup, Command: x.Command, Side: x.Side, Protocol: x.Protocol, TLS: x.TLS,
+			Operation: x.Operation, Route: x.Route, Statement: x.Statement, Peer: x.Peer, PeerHost: x.PeerHost,
+		}
+		if x.Side == Server {
+			key.Peer = netip.AddrPortFrom(x.Peer.Addr(), 0)
+		}
+		if groups[key] == nil && (counts[x.Cgroup] >= maxGroups || len(groups) >= maxAllGroups) {
+			key = Request{Cgroup: x.Cgroup, Side: x.Side, Protocol: x.Protocol}
+		}
+		g := groups[key]
+		if g == nil {
+			g = new(key)
+			g.PID, g.Command = x.PID, x.Command
+			groups[key] = g
+			counts[x.Cgroup]++
+		}
+		g.Latency, g.Weight = max(g.Latency, now-x.arrival()), g.Weight+x.Weight
+	}
+	since := now - minWait
+	for e := t.conns.Front(); e != nil; e = e.Next() {
+		e.Value.(*conn).waiting(since, visit)
+	}
+	for _, lookups := range t.lookups {
+		for _, l := range lookups {
+			if l.Time <= since {
+				visit(&l.exchange)
+			}
+		}
+	}
+	return slices.Collect(maps.Values(groups))
+}
+
+// waiting is like the method of a decoder.
+func (c *conn) waiting(since time.Duration, visit func(*exchange)) {
+	switch {
+	case c.connect != nil:
+		if c.connect.Time <= since {
+			visit(c.connect)
+		}
+	case c.decoder != nil:
+		c.decoder.waiting(since, visit)
+	default:
+		if x := c.findAwaited(since); x != nil {
+			visit(x)
+		}
+	}
+}
