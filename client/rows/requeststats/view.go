@@ -300,10 +300,11 @@ func (r *Report) noteTLS(sources []rows.Source) {
 func (r *Report) warnOfUndecoded(namespace string) {
 	var names []string
 	for _, w := range r.Workloads {
-		lost := w.Served.Undecoded + w.Calls.Undecoded
+		// Traffic in one direction, such as a stream of logs, has no requests that could be missing.
+		reasons := filter(slices.Concat(w.Served.Reasons, w.Calls.Reasons), func(c Count) bool { return c.Status != "encrypted" && c.Status != "unknown protocol" })
 		// Each connection that is older than the recording can cost a request or two.
-		if lost >= 10 && 20*lost >= w.Served.Requests+w.Calls.Requests {
-			names = append(names, fmt.Sprintf("%s (%s)", w.NameIn(namespace), slices.Concat(w.Served.Reasons, w.Calls.Reasons)[0].Status))
+		if len(reasons) > 0 && reasons[0].Count >= max(10, (w.Served.Requests+w.Calls.Requests)/20) {
+			names = append(names, fmt.Sprintf("%s (%s)", w.NameIn(namespace), reasons[0].Status))
 		}
 	}
 	if len(names) > 0 {
