@@ -76,8 +76,12 @@ func (r *Recording) add(node string, resp *profilev1.RecordResponse, period time
 	for _, s := range resp.GetSamples() {
 		cpu := time.Duration(s.GetCount()) * period
 		r.Cores += cpu.Seconds() / max(resp.GetDuration().AsDuration().Seconds(), period.Seconds())
+		var caller string
+		if at := int(s.GetCaller()); at > 0 && at <= len(s.GetUserStack()) {
+			caller = join(s.GetUserStack()[at-1 : at])
+		}
 		err := r.Profile.Add(stackprof.Sample{Count: int64(s.GetCount()), Time: cpu, Site: stackprof.Site{
-			User: join(s.GetUserStack()), Kernel: join(s.GetKernelStack()), Command: s.GetCommand(),
+			User: join(s.GetUserStack()), Kernel: join(s.GetKernelStack()), Caller: caller, Command: s.GetCommand(),
 			Node: node, Namespace: s.GetNamespace(), Pod: s.GetPod(), Container: s.GetContainer(), Workload: s.GetWorkload(),
 		}})
 		if err != nil {

@@ -16,7 +16,8 @@ func TestAdviceOnSymbols(t *testing.T) {
 		"add (app.py);python3.11+0x11b0": false,
 	} {
 		p := new(stackprof.Profile)
-		if err := p.Add(stackprof.Sample{Site: stackprof.Site{User: stack}, Count: 100}); err != nil {
+		caller, _, _ := strings.Cut(stack, ";")
+		if err := p.Add(stackprof.Sample{Site: stackprof.Site{User: stack, Caller: caller}, Count: 100}); err != nil {
 			t.Fatal(err)
 		}
 		r := &Recording{Quality: p.Quality(), Functions: p.Functions()}

@@ -37,7 +37,10 @@ func (s *Site) Frames() []string {
 	return frames
 }
 
-func escape(text string) string { return string(render.AppendText(nil, []byte(text))) }
+// escape makes text printable. It keeps backslashes single, as in PHP's namespaces.
+func escape(text string) string {
+	return strings.ReplaceAll(string(render.AppendText(nil, []byte(text))), `\\`, `\`)
+}
 
 func (p *Profile) hasTime() bool {
 	return p.period > 0 || slices.ContainsFunc(p.samples, func(s Sample) bool { return s.Time > 0 })

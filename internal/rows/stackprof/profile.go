@@ -32,6 +32,8 @@ var (
 type Site struct {
 	// User and Kernel list frames separated by semicolons, outermost first.
 	User, Kernel string
+	// Caller is the frame of User on whose behalf the innermost frame ran.
+	Caller string
 
 	Node, Namespace, Pod, Container, Workload, Command string
 }

@@ -73,8 +73,7 @@ type Function struct {
 	// Self counts the samples in which it is the innermost frame, and Total all that have it.
 	Self  int64 `json:"self"`
 	Total int64 `json:"total"`
-	// Caller is the function on whose behalf it ran most often: the nearest one of a
-	// runtime such as Python, or else the nearest user function that has a name.
+	// Caller is its most frequent [Site.Caller].
 	Caller string `json:"caller,omitempty"`
 }
 
@@ -94,7 +93,7 @@ func (p *Profile) Functions() []Function {
 			callers[leaf] = make(map[string]int64)
 		}
 		self[leaf] += s.Count
-		callers[leaf][findCaller(frames, leaf)] += s.Count
+		callers[leaf][escape(s.Caller)] += s.Count
 		slices.Sort(frames)
 		for _, frame := range slices.Compact(frames) { // recursion counts once
 			total[frame] += s.Count
@@ -105,20 +104,6 @@ func (p *Profile) Functions() []Function {
 		functions = append(functions, Function{Name: name, Self: self[name], Total: total[name], Caller: rank(callers[name])[0]})
 	}
 	return functions
-}
-
-func findCaller(frames []string, leaf string) (caller string) {
-	for _, frame := range slices.Backward(frames) {
-		isFunction := !isUnnamed(frame) && frame[0] != '[' && !strings.HasSuffix(frame, KernelSuffix)
-		switch {
-		case frame == leaf || !isFunction:
-		case isInterpreted(frame):
-			return frame
-		case caller == "":
-			caller = frame
-		}
-	}
-	return caller
 }
 
 // rank returns the keys by descending count.

@@ -9,12 +9,12 @@ import (
 func TestSummary(t *testing.T) {
 	var p Profile
 	for _, s := range []Sample{
-		{Count: 5, Site: Site{User: "main;app+0x10;price (app.py);price (app.py);PyNumber_Add;libc.so.6+0x20"}},
-		{Count: 4, Site: Site{User: "main;app+0x10;price (app.py);price (app.py)"}},
-		{Count: 3, Site: Site{User: "[truncated];write", Kernel: FrameKernel}},
+		{Count: 5, Site: Site{User: "main;app+0x10;price (app.py);price (app.py);PyNumber_Add;libc.so.6+0x20", Caller: "price (app.py)"}},
+		{Count: 4, Site: Site{User: "main;app+0x10;price (app.py);price (app.py)", Caller: "main"}},
+		{Count: 3, Site: Site{User: "[truncated];Shop\\write", Kernel: FrameKernel, Caller: `Shop\write`}},
 		{Count: 1, Site: Site{User: FrameNoStack}},
 		{Count: 1},
-		{Count: 1, Site: Site{User: "main;[anonymous]", Kernel: "entry;fault"}},
+		{Count: 1, Site: Site{User: "main;[anonymous]", Kernel: "entry;fault", Caller: "main"}},
 	} {
 		if err := p.Add(s); err != nil {
 			t.Fatal(err)
@@ -26,7 +26,7 @@ func TestSummary(t *testing.T) {
 	want := []Function{
 		{"libc.so.6+0x20", 5, 5, "price (app.py)"},
 		{"price (app.py)", 4, 9, "main"},
-		{"[kernel]", 3, 3, "write"},
+		{"[kernel]", 3, 3, `Shop\write`},
 		{"[no stack]", 2, 2, ""},
 		{"fault_[k]", 1, 1, "main"},
 	}

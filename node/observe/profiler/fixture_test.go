@@ -35,12 +35,16 @@ func request(workload string, duration time.Duration) *profilev1.RecordRequest {
 	return &profilev1.RecordRequest{Namespace: "shop", Workload: workload, Duration: durationpb.New(duration)}
 }
 
-// fold returns one line of the form "command;outer;inner" for each sample.
+// fold returns one line of the form "command;outer;inner" for each sample, followed by
+// " <- caller" if it has one.
 func fold(resp *profilev1.RecordResponse) (stacks []string) {
 	for _, s := range resp.GetSamples() {
 		stack := s.GetCommand()
 		for _, id := range s.GetUserStack() {
 			stack += ";" + resp.GetFrames()[id]
+		}
+		if at := s.GetCaller(); at > 0 {
+			stack += " <- " + resp.GetFrames()[s.GetUserStack()[at-1]]
 		}
 		stacks = append(stacks, slices.Repeat([]string{stack}, int(s.GetCount()))...)
 	}

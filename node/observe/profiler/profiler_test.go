@@ -97,6 +97,21 @@ func (f *fixture) awaitCPU(t *testing.T, name string, cpu time.Duration) {
 	})
 }
 
+// A program is a shell command, and what its profile must show.
+type program struct {
+	command string
+	wants   []want
+}
+
+// A want is a pattern that a share of the lines of [fold] must match. With the share warned, it is
+// the pattern of a warning. Otherwise there must be no warning about a runtime.
+type want struct {
+	pattern string
+	percent int
+}
+
+const warned = -1
+
 func TestPrograms(t *testing.T) {
 	needs.Root(t)
 	needs.Programs(t, "gcc", "objcopy", "go", "javac", "java", "node", "/usr/bin/python3", "sqlite3", "xz")
@@ -105,16 +120,9 @@ func TestPrograms(t *testing.T) {
 		t.Fatalf("build: %v: %s", err, out)
 	}
 	const entry = `^[^;]*;[^;[]*;__libc_start_main;`
-	type want struct {
-		pattern string
-		percent int
-	}
-	programs := map[string]struct {
-		command string
-		wants   []want
-	}{
+	checkPrograms(t, files, map[string]program{
 		"fp":     {"./cart-fp", []want{{";main;serve;add_prices", 90}}},
-		"nofp":   {"./cart-nofp", []want{{";main;serve;add_prices", 90}}},
+		"nofp":   {"./cart-nofp", []want{{";main;serve;add_prices", 90}, {" <- add_prices$", 80}}},
 		"split":  {"./cart-split", []want{{";main;serve;add_prices", 90}}},
 		"thread": {"./cart-nofp thread", []want{{";work;serve;add_prices", 90}}},
 		"go":     {"./cart-go", []want{{";runtime.main;main.main;main.serve;main.add_prices", 90}}},
@@ -126,7 +134,58 @@ func TestPrograms(t *testing.T) {
 			`sqlite3 :memory: 'WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) SELECT max(hex(i)) FROM n'`,
 			[]want{{entry + ".*sqlite3_step", 95}},
 		},
+	})
+}
+
+func TestCallers(t *testing.T) {
+	needs.Root(t)
+	needs.Programs(t, "go", "javac", "java", "node", "/usr/bin/python3", "perl")
+	files := t.TempDir()
+	const build = `cp -r . "$0"; javac -d "$0" Shop.java; cd go; export CGO_ENABLED=0
+		go build -trimpath -o "$0/shop"; go build -trimpath -ldflags='-s -w -buildid=' -o "$0/stripped"`
+	cmd := exec.Command("sh", "-ec", build, files)
+	cmd.Dir = "testdata/callers"
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("build: %v: %s", err, out)
 	}
+	checkPrograms(t, files, map[string]program{
+		"go":       {"./shop main", []want{{`sha256.* <- main.priceBasket$`, 80}}},
+		"stripped": {"./stripped", []want{{`sha256.* <- shop/basket.Price$`, 80}}},
+		"python":   {"/usr/bin/python3 shop.py", []want{{`\(copy.py\).* <- price_basket \(shop.py\)$`, 50}}},
+		// V8 may inline priceBasket.
+		"node": {"node shop.js", []want{{`inspect.* <- \S+ \(shop.js\)$`, 50}}},
+		"java": {"java -XX:+UseSerialGC -XX:-UsePerfData -XX:TieredStopAtLevel=1 Shop", []want{{`java.math.* <- Shop.priceBasket \(Shop.java\)$`, 50}}},
+		"perl": {"perl shop.pl", []want{{`\(Wrap.pm\).* <- Shop::price_basket \(shop.pl\)$`, 80}}},
+		// The library would know an identical copy by its content.
+		"renamed": {
+			`sh -c 'cp /usr/bin/python3 app; echo >>app; exec ./app shop.py'`,
+			[]want{{`^the Python functions in pod renamed-0 could not be read: app: .*python3.N`, warned}},
+		},
+	})
+}
+
+func TestMoreRuntimes(t *testing.T) {
+	needs.Proof(t)
+	needs.Programs(t, "ruby", "php", "luajit", "pwsh")
+	files, err := filepath.Abs("testdata/callers")
+	check(t, err)
+	checkPrograms(t, files, map[string]program{
+		// Debian's Ruby is stripped.
+		"ruby": {"ruby shop.rb", []want{{`add_tax \(tax.rb\).* <- .*price_basket \(shop.rb\)$`, 40}}},
+		"php":  {"php shop.php", []want{{`Tax\\add \(tax.php\).* <- Shop\\Cart\\price_basket \(shop.php\)$`, 80}}},
+		// PowerShell is a self-contained .NET application. Shop.dll is smaller than a page.
+		"dotnet": {
+			"env HOME=/mnt POWERSHELL_TELEMETRY_OPTOUT=1 POWERSHELL_UPDATECHECK=Off DOTNET_SYSTEM_GLOBALIZATION_INVARIANT=1 pwsh shop.ps1",
+			[]want{{`System.Num.* <- Shop.PriceBasket \(`, 50}},
+		},
+		"lua": {"luajit -e 'while true do end'", []want{{`^the Lua functions in pod lua-0 could not be read: .*does not support`, warned}}},
+	})
+}
+
+// checkPrograms runs the programs at once and profiles each. The samples of a program count from
+// the first recording that shows what its first want asks for.
+func checkPrograms(t *testing.T, files string, programs map[string]program) {
+	t.Helper()
 	commands := make(map[string]string)
 	for name, p := range programs {
 		commands[name] = "exec " + p.command
@@ -139,7 +198,7 @@ func TestPrograms(t *testing.T) {
 	for name, p := range programs {
 		wg.Go(func() {
 			// On a busy machine, enough samples take several recordings.
-			var stacks []string
+			var stacks, warnings []string
 			for recording := 0; len(stacks) < 80; recording++ {
 				resp, err := f.Record(t.Context(), request(name, 2*time.Second))
 				if err != nil || !slices.Equal(resp.GetPods(), []string{name + "-0"}) {
@@ -147,13 +206,23 @@ func TestPrograms(t *testing.T) {
 					return
 				}
 				got := fold(resp)
-				// A starved worker needs some recordings to read ten programs.
-				loading := len(stacks) == 0 && recording < 10 && strings.Contains(strings.Join(got, "\n"), stackprof.FrameNoStack)
-				if !loading {
-					stacks = append(stacks, got...)
+				// A starved worker needs some recordings to read ten programs, and some start slowly.
+				starting := p.wants[0].percent != warned && !slices.ContainsFunc(got, regexp.MustCompile(p.wants[0].pattern).MatchString)
+				loading := starting || strings.Contains(strings.Join(got, "\n"), stackprof.FrameNoStack)
+				if !loading || len(stacks) > 0 || recording >= 15 {
+					stacks, warnings = append(stacks, got...), append(warnings, resp.GetWarnings()...)
 				}
 			}
 			_ = syscall.Kill(f.pids[name], syscall.SIGSTOP) // leaves the CPU to the others
+			if w := p.wants[0]; w.percent == warned {
+				if !slices.ContainsFunc(warnings, regexp.MustCompile(w.pattern).MatchString) {
+					t.Errorf("%s: got the warnings %q, want %s", name, warnings, w.pattern)
+				}
+				return
+			}
+			if strings.Contains(fmt.Sprint(warnings), "could not be read") {
+				t.Errorf("%s: got the warnings %q", name, warnings)
+			}
 			for _, w := range p.wants {
 				others := slices.DeleteFunc(slices.Clone(stacks), regexp.MustCompile(w.pattern).MatchString)
 				t.Logf("%s: %d of %d samples match %s", name, len(stacks)-len(others), len(stacks), w.pattern)

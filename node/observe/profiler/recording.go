@@ -38,6 +38,9 @@ const (
 	sampleLag = time.Second
 	// maxWarnings limits the warnings of a response.
 	maxWarnings = 16
+	// A runtime counts as unread if more than minUnread samples of a pod are, and more than
+	// one in unreadShare. Fewer occur whenever a JIT compiler has just mapped new code.
+	minUnread, unreadShare = 4, 4
 )
 
 func validate(req *profilev1.RecordRequest) error {
@@ -81,8 +84,16 @@ type recording struct {
 	frames         map[string]uint32
 	samples        map[site]*profilev1.Sample
 	pods, warnings map[string]bool
+	runtimes       map[podRuntime]sampleCounts
 	bytes          int
 }
+
+type podRuntime struct {
+	sampler.Runtime
+	pod string
+}
+
+type sampleCounts struct{ all, unread uint32 }
 
 type site struct {
 	containerd.Names
@@ -93,7 +104,7 @@ func newRecording(req *profilev1.RecordRequest, find func([]uint32, time.Duratio
 	r := &recording{
 		req: req, find: find, done: make(chan struct{}), processes: make(map[uint32]uint32),
 		resp: new(profilev1.RecordResponse), frames: make(map[string]uint32), samples: make(map[site]*profilev1.Sample),
-		pods: make(map[string]bool), warnings: make(map[string]bool),
+		pods: make(map[string]bool), warnings: make(map[string]bool), runtimes: make(map[podRuntime]sampleCounts),
 	}
 	// Most programs of a whole node are idle, and not worth the memory of their unwind tables.
 	if wholeNode := req.GetWorkload() == "" && req.GetPid() == 0; !wholeNode {
@@ -213,6 +224,14 @@ func (r *recording) addSamples(report *sampler.Report, found map[uint32]pods.Pro
 		if problem := report.Ready[s.PID]; problem != "" {
 			r.warn("a process of %q has no stacks: %s", s.Command, problem)
 		}
+		if key := (podRuntime{s.Runtime, p.Pod}); key.Name != "" && r.bytes <= maxBytes {
+			counts := r.runtimes[key]
+			counts.all += s.Count
+			if s.Unread {
+				counts.unread += s.Count
+			}
+			r.runtimes[key] = counts
+		}
 		r.findSample(p.Names, s, report.Frames).Count += s.Count
 	}
 }
@@ -233,7 +252,7 @@ func (r *recording) findSample(names containerd.Names, s sampler.Sample, frames 
 	if r.samples[key] == nil {
 		r.samples[key] = &profilev1.Sample{
 			Namespace: names.Namespace, Workload: names.Workload, Pod: names.Pod, Container: names.Container, Command: key.command,
-			UserStack: user, KernelStack: kernel,
+			UserStack: user, KernelStack: kernel, Caller: s.Caller,
 		}
 		r.resp.Samples = append(r.resp.Samples, r.samples[key])
 		r.bytes += entryBytes + 4*(len(user)+len(kernel)) + len(stacks) + len(names.Namespace+names.Workload+names.Pod+names.Container)
@@ -258,6 +277,15 @@ func (r *recording) intern(stack []uint32, frames []string) []uint32 {
 }
 
 func (r *recording) result() *profilev1.RecordResponse {
+	for key, counts := range r.runtimes {
+		if counts.unread > max(minUnread, counts.all/unreadShare) {
+			place := "outside pods"
+			if key.pod != "" {
+				place = "in pod " + key.pod
+			}
+			r.warn("the %s functions %s could not be read: %s", key.Name, place, key.Reason)
+		}
+	}
 	r.resp.Duration = durationpb.New(r.elapsed)
 	r.resp.Pods, r.resp.Warnings = slices.Sorted(maps.Keys(r.pods)), slices.Sorted(maps.Keys(r.warnings))
 	return r.resp

@@ -83,3 +83,27 @@ func TestRecordingEndsWithItsProcess(t *testing.T) {
 		}
 	}
 }
+
+func TestRecordingWarnsOfUnreadRuntimes(t *testing.T) {
+	for _, tt := range []struct {
+		read, unread uint32
+		want         []string
+	}{
+		{0, 50, []string{"the Ruby functions in pod web-0 could not be read: too old"}},
+		{50, 50, []string{"the Ruby functions in pod web-0 could not be read: too old"}},
+		{90, 10, nil},
+		{0, 2, nil},
+	} {
+		r := newRecording(request("web", maxDuration), findFake, nil)
+		r.phase = sampling
+		ruby := sampler.Runtime{Name: "Ruby", Reason: "too old"}
+		r.add(&sampler.Report{Samples: []sampler.Sample{
+			{PID: 1, Runtime: ruby, Count: tt.read},
+			{PID: 1, Runtime: ruby, Count: tt.unread, Unread: true},
+			{PID: 2, Runtime: sampler.Runtime{Name: "Secret"}, Count: 99, Unread: true},
+		}})
+		if got := r.result().GetWarnings(); !slices.Equal(got, tt.want) {
+			t.Errorf("%d read and %d unread samples: got %q, want %q", tt.read, tt.unread, got, tt.want)
+		}
+	}
+}

@@ -70,7 +70,16 @@ type Sample struct {
 	// User and Kernel are indexes into [Report.Frames], outermost first.
 	User, Kernel []uint32
 	Count        uint32
+	// Caller is the position in User, from 1, of the application's nearest function, or 0.
+	Caller uint32
+	// Runtime is zero if the process has none. Unread is set if it was running a program,
+	// but the stack has none of the program's functions.
+	Runtime Runtime
+	Unread  bool
 }
+
+// A Runtime is an interpreter or a JIT compiler. Reason explains its unread samples, if it has any.
+type Runtime struct{ Name, Reason string }
 
 type sampler struct {
 	unwinder *unwinder

@@ -4,6 +4,7 @@ package sampler
 
 import (
 	"context"
+	"debug/buildinfo"
 	"errors"
 	"fmt"
 	"runtime"
@@ -61,6 +62,7 @@ type trace struct {
 // An unwinder adapts the OpenTelemetry profiler. It lasts as long as the process.
 type unwinder struct {
 	tracer *tracer.Tracer
+	loader loader
 	// entry is the program that unwinds a sample.
 	entry *ebpf.Program
 	// events lists the processes to read, and counters holds the library's metrics.
@@ -76,18 +78,19 @@ type unwinder struct {
 	mu       sync.Mutex // guards the following fields
 	traces   []trace
 	buffered int
-	// inodes lists the files that have each content.
-	inodes map[libpf.FileID][]uint64
+	files    map[libpf.FileID]nativeFile
 }
 
 func startUnwinder(ctx context.Context) (*unwinder, error) {
 	if err := errors.Join(tracefs.Mount(), unwindGoExactly()); err != nil {
 		return nil, err
 	}
-	u := &unwinder{inodes: make(map[libpf.FileID][]uint64)}
+	u := &unwinder{files: make(map[libpf.FileID]nativeFile)}
 	runtimes := interpreterconfig.AllInterpreters()
 	// Labels are not reported, and package symbols names Go functions as it does for modules.
 	runtimes.ThreadContext.Disabled, runtimes.Go.Labels.Disabled, runtimes.Go.Symbolization.Disabled = true, true, true
+	// Otherwise the library loses the outer Ruby frames wherever one C function of Ruby calls another.
+	runtimes.Ruby.SkipNativeResume = true
 	cfg := &tracer.Config{
 		TraceReporter: u, ExecutableReporter: u, ProcessMetaEnrichers: []process.MetaEnricher{u},
 		Intervals: intervals{}, InterpretersConfig: runtimes, KernelVersionCheck: true,
@@ -100,6 +103,9 @@ func startUnwinder(ctx context.Context) (*unwinder, error) {
 	var err error
 	u.tracer, err = tracer.NewTracer(ctx, cfg)
 	if err != nil {
+		return nil, err
+	}
+	if err := u.loader.install(u.tracer); err != nil {
 		return nil, err
 	}
 	u.tracer.StartPIDEventProcessor(ctx)
@@ -154,17 +160,25 @@ func (*unwinder) Unload() error { return nil }
 
 // ReportExecutable implements [reporter.ExecutableReporter].
 func (u *unwinder) ReportExecutable(e *reporter.ExecutableMetadata) {
+	id := e.MappingFile.Value().FileID
+	file := u.findFile(id)
+	if e.Mapping == nil || slices.Contains(file.inodes, e.Mapping.Inode) {
+		return
+	}
+	file.inodes, file.path = append(file.inodes, e.Mapping.Inode), e.Mapping.Path
+	if r, err := e.Process.OpenMappingFile(e.Mapping); err == nil {
+		file.build, _ = buildinfo.Read(r)
+		r.Close()
+	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if id := e.MappingFile.Value().FileID; e.Mapping != nil && !slices.Contains(u.inodes[id], e.Mapping.Inode) {
-		u.inodes[id] = append(u.inodes[id], e.Mapping.Inode)
-	}
+	u.files[id] = file
 }
 
-func (u *unwinder) findInodes(id libpf.FileID) []uint64 {
+func (u *unwinder) findFile(id libpf.FileID) nativeFile {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.inodes[id]
+	return u.files[id]
 }
 
 // ReportTraceEvent implements [reporter.TraceReporter].

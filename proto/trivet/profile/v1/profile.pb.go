@@ -208,7 +208,10 @@ type Sample struct {
 	// Like user_stack. Empty in user mode.
 	KernelStack []uint32 `protobuf:"varint,7,rep,packed,name=kernel_stack,json=kernelStack,proto3" json:"kernel_stack,omitempty"`
 	// The number of samples.
-	Count         uint32 `protobuf:"varint,8,opt,name=count,proto3" json:"count,omitempty"`
+	Count uint32 `protobuf:"varint,8,opt,name=count,proto3" json:"count,omitempty"`
+	// The position in user_stack, from 1, of the nearest function of the application other than
+	// the running one. Without one, it is that of a library. 0 if no caller has a name.
+	Caller        uint32 `protobuf:"varint,9,opt,name=caller,proto3" json:"caller,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -299,6 +302,13 @@ func (x *Sample) GetCount() uint32 {
 	return 0
 }
 
+func (x *Sample) GetCaller() uint32 {
+	if x != nil {
+		return x.Caller
+	}
+	return 0
+}
+
 var File_trivet_profile_v1_profile_proto protoreflect.FileDescriptor
 
 const file_trivet_profile_v1_profile_proto_rawDesc = "" +
@@ -315,7 +325,7 @@ const file_trivet_profile_v1_profile_proto_rawDesc = "" +
 	"\asamples\x18\x02 \x03(\v2\x19.trivet.profile.v1.SampleR\asamples\x12\x12\n" +
 	"\x04pods\x18\x03 \x03(\tR\x04pods\x125\n" +
 	"\bduration\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\bduration\x12\x1a\n" +
-	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"\xe4\x01\n" +
+	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"\xfc\x01\n" +
 	"\x06Sample\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x10\n" +
@@ -325,7 +335,8 @@ const file_trivet_profile_v1_profile_proto_rawDesc = "" +
 	"\n" +
 	"user_stack\x18\x06 \x03(\rR\tuserStack\x12!\n" +
 	"\fkernel_stack\x18\a \x03(\rR\vkernelStack\x12\x14\n" +
-	"\x05count\x18\b \x01(\rR\x05countB*Z(trivet/proto/trivet/profile/v1;profilev1b\x06proto3"
+	"\x05count\x18\b \x01(\rR\x05count\x12\x16\n" +
+	"\x06caller\x18\t \x01(\rR\x06callerB*Z(trivet/proto/trivet/profile/v1;profilev1b\x06proto3"
 
 var (
 	file_trivet_profile_v1_profile_proto_rawDescOnce sync.Once

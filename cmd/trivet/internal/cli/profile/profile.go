@@ -51,7 +51,8 @@ func NewCommand(a *cli.App) *cobra.Command {
 		SuggestFor:  []string{"flamegraph", "pprof", "cpu"},
 		Annotations: map[string]string{"common": "for save node"},
 		Long: `Sample all pods of a workload, print the hottest functions and open a flame graph.
-It reads native code, Go, Python, Node.js, Java and others, with no change to the pods.
+It reads native code, Go, Python, Node.js, Java, .NET, Ruby, PHP and Perl, with no
+change to the pods.
 
 SELF is the share of samples in which a function was running, and TOTAL includes its
 callees. CALLED FROM is the nearest function of the application. The exit code is 1 if

@@ -1,0 +1,7 @@
+const tax = require('tax');
+
+function priceBasket() {
+  return tax.add();
+}
+
+while (priceBasket());
