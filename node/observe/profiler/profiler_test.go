@@ -176,7 +176,7 @@ func TestMoreRuntimes(t *testing.T) {
 		// PowerShell is a self-contained .NET application. Shop.dll is smaller than a page.
 		"dotnet": {
 			"env HOME=/mnt POWERSHELL_TELEMETRY_OPTOUT=1 POWERSHELL_UPDATECHECK=Off DOTNET_SYSTEM_GLOBALIZATION_INVARIANT=1 pwsh shop.ps1",
-			[]want{{`System.Num.* <- Shop.PriceBasket \(`, 50}},
+			[]want{{`System.Num.* <- Shop.PriceBasket \(`, 20}}, // the JIT compiler has up to half
 		},
 		"lua": {"luajit -e 'while true do end'", []want{{`^the Lua functions in pod lua-0 could not be read: .*does not support`, warned}}},
 	})
