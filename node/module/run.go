@@ -215,7 +215,8 @@ func (r *runner) recordLosses(w *run, since time.Time) {
 			gaps = append(gaps, store.Gap{Cause: store.CauseConvert})
 		}
 		if n := lookup.Unnamed(); n > unnamed {
-			if unnamed = n; len(lookup.Problems()) > 0 {
+			unnamed = n
+			if len(lookup.Problems()) > 0 {
 				gaps = append(gaps, store.Gap{Cause: store.CauseUnnamed})
 			}
 		}

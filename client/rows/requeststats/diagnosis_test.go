@@ -126,11 +126,13 @@ func (s *shop) call(h hop) (latency time.Duration, ok bool) {
 	}
 	latency = h.queued + ms/10
 	for _, next := range h.below() {
-		if next.age, next.n, next.fromPod = h.age-latency, h.n, h.pod; next.age < 0 || h.status != "" {
+		next.age, next.n, next.fromPod = h.age-latency, h.n, h.pod
+		if next.age < 0 || h.status != "" {
 			break
 		}
 		took, ok := s.call(next)
-		if latency += took; !ok {
+		latency += took
+		if !ok {
 			h.status = "500"
 		}
 	}

@@ -144,7 +144,8 @@ func (d *diagnosis) blameLookups(s *symptom) *Cause {
 	// The others are the same name with search domains.
 	name := slices.MinFunc(s.bad, func(a, b sample) int { return len(a.name) - len(b.name) }).name
 	c := &Cause{Kind: KindDNS, Workload: s.peer}
-	switch resolver := d.name(s.peer); {
+	resolver := d.name(s.peer)
+	switch {
 	case s.bad[0].status == "NXDOMAIN":
 		c.Workload, c.Summary = s.self, fmt.Sprintf("%s looks up %s, which does not exist", d.name(s.self), name)
 		return c

@@ -134,7 +134,8 @@ func (ss samples) median(of func(sample) time.Duration) time.Duration {
 	slices.SortFunc(values, func(a, b weighted) int { return cmp.Compare(a.value, b.value) })
 	rest := ss.count() / 2
 	for _, v := range values {
-		if rest -= v.weight; rest <= 0 {
+		rest -= v.weight
+		if rest <= 0 {
 			return v.value
 		}
 	}

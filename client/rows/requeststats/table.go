@@ -138,7 +138,8 @@ func (s *summary) add(r *request) {
 	if r.self.Workload != "" {
 		s.flows.cell(key{self: r.self, peer: r.peer, served: r.served, protocol: r.protocol}).add(r)
 	}
-	if pod := s.pods.cell(key{self: r.self, served: r.served, node: r.node, pod: r.pod}); r.isCounted() {
+	pod := s.pods.cell(key{self: r.self, served: r.served, node: r.node, pod: r.pod})
+	if r.isCounted() {
 		pod.add(r)
 	}
 	route := key{self: r.self, served: r.served, protocol: r.protocol, operation: r.operation, name: r.name}

@@ -163,7 +163,8 @@ func (m Meter) Read() (Usage, error) {
 	}
 	dir := cmp.Or(m.memory, m.unified)
 	u.OOMKills = parseAfter(read(dir, events), "\noom_kill ")
-	if u.Memory = parseAfter(read(dir, current), ""); u.Memory != Unknown {
+	u.Memory = parseAfter(read(dir, current), "")
+	if u.Memory != Unknown {
 		u.Memory = max(u.Memory-max(parseAfter(read(dir, "memory.stat"), inactive), 0), 0)
 	}
 

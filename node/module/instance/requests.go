@@ -307,9 +307,10 @@ func (c *requestConverter) tick() error {
 	}
 	c.cause, c.overflowed = causeTime, make(map[uint64]time.Duration)
 	c.tracker.Expire(now)
+	c.ticks++
 	if c.instance.drained {
 		c.tracker.Flush(now)
-	} else if c.ticks++; c.ticks%ticksPerSnapshot == 0 {
+	} else if c.ticks%ticksPerSnapshot == 0 {
 		c.sendWaiting(now)
 	}
 	maps.DeleteFunc(c.resampled, func(_ uint64, at time.Duration) bool { return now-at > time.Minute })

@@ -175,7 +175,8 @@ func (r *usageRecorder) read(running map[containerKey]*container, processes map[
 // update reads c, and appends its row if last, which may be nil, is an earlier reading of the same cgroups.
 func (c *container) update(last *container, rows *rowset.Block) (ok bool) {
 	var err error
-	if c.usage, err = c.meter.Read(); err != nil {
+	c.usage, err = c.meter.Read()
+	if err != nil {
 		return false
 	}
 	c.read = tasks.Now()

@@ -92,7 +92,8 @@ func (c *conn) claimHost(authority []byte, defaultPorts bool) {
 	t.scratch = append(t.scratch[:0], authority...)
 	c.claim.authority = t.hostText(t.scratch)
 	name, port, hasPort := strings.Cut(c.claim.authority, ":")
-	if c.claim.name = strings.TrimSuffix(name, "."); !isHostName(c.claim.name) {
+	c.claim.name = strings.TrimSuffix(name, ".")
+	if !isHostName(c.claim.name) {
 		c.claim.name = ""
 	}
 	key := servedKey{c.cgroup, c.claim.name}

@@ -65,7 +65,8 @@ func isIdentifier(b []byte) bool {
 	var digits, capitals, run int
 	var runHasDigit bool
 	for _, c := range b {
-		switch run++; {
+		run++
+		switch {
 		case isDigit(c):
 			digits, runHasDigit = digits+1, true
 		case 'A' <= c && c <= 'Z':

@@ -153,7 +153,8 @@ func (c *conn) addReply(e *Event) {
 	case prompt && !isSetup && e.Time >= u.doubtUntil:
 		u.replies++
 	}
-	if t := c.tracker; u.opening && prompt && !spokeTwice && c.side == Client {
+	if u.opening && prompt && !spokeTwice && c.side == Client {
+		t := c.tracker
 		if len(t.answering) >= maxAnswering {
 			clear(t.answering)
 		}

@@ -79,7 +79,7 @@ func findGoOrigin(build *buildinfo.BuildInfo, name string) origin {
 	own := []string{"main", build.Main.Path}
 	for _, m := range build.Deps {
 		// Modules without a version come from the application's own source tree.
-		if m.Version == "(devel)" || m.Replace != nil && m.Replace.Version == "(devel)" {
+		if m.Version == "(devel)" || (m.Replace != nil && m.Replace.Version == "(devel)") {
 			own = append(own, m.Path)
 		}
 	}

@@ -88,7 +88,8 @@ func (l *loader) load(maps interpreter.EbpfHandler, info *interpreter.LoaderInfo
 	var found []interpreter.Data
 	for _, w := range l.wrapped {
 		data, loadErr := w.Load(maps, info)
-		if err = cmp.Or(err, loadErr); loadErr == nil && data != nil {
+		err = cmp.Or(err, loadErr)
+		if loadErr == nil && data != nil {
 			found = append(found, data)
 		}
 	}
