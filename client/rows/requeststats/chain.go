@@ -84,14 +84,8 @@ func (d *diagnosis) examine(s *symptom, visited []*symptom) (_ *Cause, next *sym
 func findAwaited(s *symptom, candidates []*symptom) *symptom {
 	calls := filter(candidates, func(c *symptom) bool { return !c.isServed() && c.class != queueing })
 	if s.class == queueing {
-		// These requests wait for workers, which may all be waiting for calls.
-		i := slices.IndexFunc(candidates, func(c *symptom) bool {
-			return c.isServed() && c.class != queueing && c.isDelayed() && findAwaited(c, calls) != nil
-		})
-		if i < 0 {
-			return nil
-		}
-		return candidates[i]
+		// These requests wait for workers, which may spend their time waiting for calls.
+		return findSlowestCalls(s, calls)
 	}
 	var best *symptom
 	var bestScore float64
@@ -115,6 +109,24 @@ func findAwaited(s *symptom, candidates []*symptom) *symptom {
 		}
 	}
 	return best
+}
+
+// findSlowestCalls returns the calls whose delay takes most of the time in which requests were being served, or nil.
+func findSlowestCalls(s *symptom, calls []*symptom) (slowest *symptom) {
+	var most, total time.Duration
+	for _, call := range calls {
+		delay := call.bad.sum(func(r sample) time.Duration { return min(r.delay(), max(s.overlap(period{r.start, r.end()}), 0)) })
+		total += delay
+		if delay > most {
+			slowest, most = call, delay
+		}
+	}
+	// A server that queues requests internally counts that as serving them.
+	isStuck := slowest != nil && slowest.bad.median(sample.delay) >= maxWait
+	if 2*total < s.length() || (2*total < s.bad.sum(sample.own) && !isStuck) {
+		return nil
+	}
+	return slowest
 }
 
 // explainedShare returns the part of the bad requests of s whose trouble the bad calls account for.

@@ -55,14 +55,23 @@ func (d *diagnosis) describe(c *Cause) {
 	if c.Summary == "" {
 		c.Summary = d.summarize(c)
 	}
-	own := filter(symptoms, isOwn)
-	if len(own) == 0 && c.Kind != KindContention {
+	own := filter(c.roots, isOwn)
+	if served := filter(own, (*symptom).isServed); len(served) > 0 {
+		own = served
+	} else if len(own) == 0 && c.Kind != KindContention {
 		own = c.roots
 	}
 	var routes []string
+	isListed := make(map[string]bool)
 	for _, s := range mergeSymptoms(own) {
-		for _, bad := range s.bad.byRoute() {
-			routes = append(routes, d.describeRequests(s, bad))
+		groups := s.bad.byRoute()
+		if s.route().Protocol == "dns" {
+			groups = []samples{s.bad} // one lookup makes many queries
+		}
+		for _, bad := range groups {
+			if title := describeRoutes(bad); !isListed[title] {
+				routes, isListed[title] = append(routes, d.describeRequests(s, bad)), true
+			}
 		}
 	}
 	if len(routes) > maxEvidence {
@@ -182,6 +191,10 @@ func describeRoutes(ss samples) string {
 	switch {
 	case route.Protocol == "dns" && len(routes) > 1:
 		return "lookups"
+	case len(routes) == 1 && route.Protocol == "grpc":
+		// The package is the longest part of a method's name, and says the least.
+		title := route.Title()
+		return truncate([]byte(title[strings.LastIndexByte(title, '.')+1:]), maxTitle)
 	case len(routes) == 1:
 		return truncate([]byte(route.Title()), maxTitle)
 	case route.HTTP():

@@ -247,12 +247,12 @@ func (d *diagnosis) date(c *Cause) {
 	var intervals []time.Duration
 	var isNew, hasRecovered bool
 	for _, s := range filter(c.symptoms(), isMajor) {
-		c.impact += s.impact()
+		c.impact += s.impact() / (1 + float64(max(d.end.Sub(s.end), 0))/float64(d.quiet))
 		isNew = isNew || s.isNew
 		intervals = append(intervals, s.length()/time.Duration(len(s.bad)))
 		routes := s.routes()
 		hasRecovered = hasRecovered || slices.ContainsFunc(d.requests[s.link].during(period{c.last, d.end}), func(r sample) bool {
-			return !r.isFailure() && (routes[r.route] || s.bad[0].isConnect() || r.route.Protocol == "dns")
+			return !r.isWaiting() && (routes[r.route] || s.bad[0].isSetup())
 		})
 	}
 	// Without a good request, only a longer silence suggests that the trouble is over.

@@ -330,6 +330,9 @@ func TestDiagnosis(t *testing.T) {
 		"a closed port": {func(s *shop) { s.fault = when("db", refuse) }, []string{"down: db refuses connections"}},
 		"a full worker pool": {func(s *shop) {
 			s.fault = when("api", func(h *hop) { h.queued = (faultAge - h.age) / 4 })
+			for age := faultAge; age > 0; age -= time.Second / 4 {
+				s.record("api-v1-0", "server", "web", hop{age: age, protocol: "http", verb: "GET", subject: "/report"}, time.Second)
+			}
 		}, []string{"saturated: all workers of api are busy, so requests queue up"}},
 		"throttling": {func(s *shop) {
 			s.fault, s.state = when("web", func(h *hop) { h.work += 300 * ms }), recently("web-v1-0", usage{cpu: 50 * ms, periods: 49, throttled: 31})
@@ -345,7 +348,7 @@ func TestDiagnosis(t *testing.T) {
 		"an OOM kill": {func(s *shop) {
 			pod := s.workloads["db"].PodDetails[0]
 			pod.State, pod.Restarts, pod.LastExit = "unready", 1, &operatorv1.ContainerExit{Reason: "OOMKilled", Code: 137, Time: s.ago(faultAge)}
-			s.fault = when("db", refuse)
+			pod.StateSince, s.fault = s.ago(faultAge), when("db", refuse)
 		}, []string{"oom: db was killed for lack of memory"}},
 		"an OOM kill of one worker": {func(s *shop) {
 			s.state = func(pod string, age time.Duration, u *usage) {

@@ -106,10 +106,23 @@ func (t timeline) divide(s span) []span {
 		return append(t.divide(span{s.from, split}), t.divide(span{split, s.to})...)
 	}
 	// A pause between two bursts has bad requests on both sides, so no single point shows it.
-	if pause := t.longestPause(s); contrast(t.tally(pause), t.tally(s).minus(t.tally(pause))) > significant {
+	pause := t.longestPause(s)
+	if pause.to > 0 && (contrast(t.tally(pause), t.tally(s).minus(t.tally(pause))) > significant || t.isLongPause(pause, s)) {
 		return append(t.divide(span{s.from, pause.from}), t.divide(span{pause.to, s.to})...)
 	}
 	return []span{s}
+}
+
+// isLongPause reports whether a pause takes far longer than the others in s. That tells more than
+// its few requests on a route that is rarely used.
+func (t timeline) isLongPause(pause, s span) bool {
+	took, whole := t.between(pause.from-1, pause.to), t.between(s.from, s.to-1)
+	return took > 3*lasting && took.Seconds() > 8*(whole-took).Seconds()/max(t.tally(s).bad-2, 1)
+}
+
+// between returns the time between the starts of two requests.
+func (t timeline) between(from, to int) time.Duration {
+	return t.samples[to].start.Sub(t.samples[from].start)
 }
 
 // longestPause returns the most good requests in a row.
@@ -126,10 +139,9 @@ func (t timeline) longestPause(s span) (longest span) {
 
 // continues reports whether b belongs to the episode of a, which precedes it.
 func (t timeline) continues(a, b span, quiet time.Duration) bool {
-	between := func(from, to int) time.Duration { return t.samples[to].start.Sub(t.samples[from].start) }
 	// An outage must stand apart from the errors that a busy service always has.
 	isBackground := func(s, other span) bool {
-		return between(s.from, s.to-1) > 2*quiet && 4*t.tally(s).share() < t.tally(other).share()
+		return t.between(s.from, s.to-1) > 2*quiet && 4*t.tally(s).share() < t.tally(other).share()
 	}
-	return between(a.to-1, b.from) < quiet && !isBackground(a, b) && !isBackground(b, a)
+	return t.between(a.to-1, b.from) < quiet && !isBackground(a, b) && !isBackground(b, a)
 }

@@ -174,7 +174,7 @@ func (r Route) Title() string {
 		return r.Operation + " (text not seen)" // it was prepared before the recording began
 	case r.Name+r.Operation == "" && r.Protocol == "tls":
 		return "requests inside TLS"
-	case r.Name+r.Operation == "":
+	case r.Name == "" && (r.Operation == "" || r.HTTP()):
 		return "unnamed requests"
 	case r.Name == "":
 		return r.Operation

@@ -213,8 +213,9 @@ var tableName = regexp.MustCompile("(?i)\\b(?:FROM|INTO|UPDATE|JOIN)\\s+(?:[\"`]
 func (d *diagnosis) findLocker(w Endpoint, s *symptom) *Route {
 	blocked := s.routes()
 	served := d.requests[link{self: w}]
-	for _, r := range slices.Backward(served.during(period{s.start.Add(-time.Minute), s.start.Add(slack)})) {
-		if blocked[r.route] || r.usual > 0 {
+	for _, r := range slices.Backward(served.during(period{s.start.Add(-time.Minute), s.start})) {
+		onlyReads := r.route.Operation == "SELECT" && !strings.Contains(strings.ToUpper(r.name), " FOR ")
+		if blocked[r.route] || r.usual > 0 || onlyReads {
 			continue
 		}
 		for route := range blocked {
@@ -253,6 +254,11 @@ func (d *diagnosis) findSaturation(w Endpoint, s *symptom) *Cause {
 		return nil
 	}
 	working := served.where(func(r sample) bool { return s.overlap(period{r.start, r.end()}) > 0 })
+	if i >= 0 && 4*working.sum(sample.own) < d.symptoms[w][i].bad.median(queuedOf) {
+		// The requests waited, but not for other requests.
+		c.Kind, c.Summary = KindFrozen, d.name(w)+" stalls before it reads requests"
+		return c
+	}
 	if routes := working.byRoute(); len(routes) > 1 {
 		most := slices.MaxFunc(routes, func(a, b samples) int { return cmp.Compare(a.sum(sample.own), b.sum(sample.own)) })
 		c.addEvidence("%s takes %s of the workers' time", most[0].route.Title(), FormatShare(float64(most.sum(sample.own))/float64(max(working.sum(sample.own), 1))))

@@ -94,7 +94,12 @@ func (d *diagnosis) listExits(w Endpoint) (exits []exit) {
 	for _, p := range d.pods(w) {
 		if e := p.GetLastExit(); e != nil && e.GetTime().AsTime().After(d.start) {
 			at := e.GetTime().AsTime().Local()
-			exits = append(exits, exit{period{at, at}, p.GetName(), e.GetContainer(), e.GetCode(), e.GetReason() == "OOMKilled"})
+			// Kubernetes keeps only the latest exit of a loop, which began when the pod became unready.
+			first := at
+			if !isReady(p) && p.GetStateSince() != nil {
+				first = latest(earliest(at, p.GetStateSince().AsTime().Local()), d.start)
+			}
+			exits = append(exits, exit{period{first, at}, p.GetName(), e.GetContainer(), e.GetCode(), e.GetReason() == "OOMKilled"})
 		}
 	}
 	for _, c := range d.containersOf(w, "") {
@@ -120,8 +125,7 @@ func (d *diagnosis) findExit(w Endpoint, s *symptom) *Cause {
 	if s != nil {
 		isCutOff := s.bad.mostly(func(r sample) bool { return r.isConnect() || r.outcome == unanswered })
 		exits = filter(exits, func(e exit) bool {
-			// Kubernetes keeps only the latest exit of a loop.
-			atStart, meanwhile := e.widen(lasting).contains(s.start), e.overlap(s.period) > -slack
+			atStart, meanwhile := e.widen(lasting).contains(s.start), e.overlap(s.period) > -lasting
 			return atStart || (meanwhile && isCutOff) || (isDown(e) && s.end.After(e.start) && !s.isServed())
 		})
 	}
@@ -132,7 +136,7 @@ func (d *diagnosis) findExit(w Endpoint, s *symptom) *Cause {
 	e := exits[len(exits)-1]
 	c := &Cause{Kind: KindCrash, Workload: w, Pod: e.pod, Since: exits[0].start, last: e.end, isPresent: slices.ContainsFunc(exits, isDown)}
 	if s != nil {
-		c.Since = earliest(c.Since, s.start)
+		c.Since = earliest(c.Since, s.bad[0].end())
 	}
 	if c.isPresent {
 		c.last = d.end
@@ -244,7 +248,8 @@ func (d *diagnosis) findStuckPod(w Endpoint) *Cause {
 // findUnready checks whether the calls of s fail because their server has no ready pod.
 func (d *diagnosis) findUnready(w Endpoint, s *symptom) *Cause {
 	entry, pods := d.workloads[w], d.pods(w)
-	if entry == nil || slices.ContainsFunc(pods, isReady) || d.end.Sub(s.end) > d.quiet {
+	workedSince := slices.ContainsFunc(d.requests[s.link].during(period{s.end.Add(slack), d.end}), func(r sample) bool { return r.outcome == succeeded })
+	if entry == nil || slices.ContainsFunc(pods, isReady) || workedSince {
 		return nil
 	}
 	// A server that hangs or lacks CPU time fails its probes too.

@@ -47,6 +47,9 @@ func newSample(r *request) sample {
 	switch {
 	case r.protocol == "grpc" && slices.Contains(callerCodes, r.status), isHTTP(r.protocol) && strings.HasPrefix(r.status, "4"), r.status == "NXDOMAIN":
 		s.outcome = rejected
+	case r.status == "ECANCELED" && r.latency < noticeable:
+		// A process can take the error of an ICMP rejection from its socket before the kernel ends the connect.
+		s.status = "ECONNREFUSED"
 	case r.status == "ECANCELED", r.status == "ETIMEDOUT":
 		s.outcome = unanswered // a connect that was given up
 	}
@@ -73,6 +76,11 @@ func (s sample) isWaiting() bool { return s.outcome == waiting }
 
 // isConnect reports whether the request is a connect, which has a row only if it fails or hangs.
 func (s sample) isConnect() bool { return s.route.Protocol == "tcp" }
+
+// isSetup reports whether the request only prepares another. Those never wait on purpose.
+func (s sample) isSetup() bool {
+	return s.isConnect() || s.route.Operation == "handshake" || s.route.Protocol == "dns"
+}
 
 // rank puts samples in a random but repeatable order.
 func (s sample) rank() uint64 {

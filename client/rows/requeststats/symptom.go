@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 // Limits that separate trouble from noise. They were chosen with test/incidents.
@@ -21,6 +23,8 @@ const (
 	noticeable, lasting, severe = 100 * time.Millisecond, 10 * time.Second, 2 * time.Second
 	// A single request is stuck after maxWait.
 	maxWait = 5 * time.Second
+	// longestPoll is how long a request that waits on purpose is taken to last at most.
+	longestPoll = 150 * time.Second
 	// slack allows for the clocks of two nodes.
 	slack = time.Second
 )
@@ -164,13 +168,20 @@ func (d *diagnosis) findFailures(all samples) *symptom {
 		isFrequent := e.during.bad >= minFailures && e.during.share() >= minFailureShare
 		// Someone who has tried a route once wants to know that it failed.
 		isRarelyUsed := all.count() <= minSamples && e.bad[0].outcome == failed && e.bad[0].route.HTTP()
-		return newSymptom(failing, e, !isFrequent && !isRarelyUsed)
+		s := newSymptom(failing, e, !isFrequent && !isRarelyUsed)
+		if e.bad.mostly(sample.isConnect) {
+			// A connect to a pod that is gone takes minutes to fail, long after a new pod has come.
+			s.end = earliest(s.end, e.bad[len(e.bad)-1].start.Add(lasting))
+		}
+		return s
 	})
 }
 
 // findRejections looks for requests that used to succeed, and now nearly all get an answer such as 404.
 func (d *diagnosis) findRejections(all samples) *symptom {
-	isRejected := func(s sample) bool { return s.outcome == rejected && s.usual > 0 && s.route.Protocol != "dns" }
+	isRejected := func(s sample) bool {
+		return s.outcome == rejected && s.usual > 0 && s.name != "" && s.route.Protocol != "dns"
+	}
 	return d.findLatest(all, isRejected, func(e episode) *symptom {
 		if !e.isWorse() || e.during.share() < 0.8 || len(e.bad) < minSamples || e.bad.period().length() < lasting {
 			return nil
@@ -209,10 +220,13 @@ func (d *diagnosis) findDelays(all samples) *symptom {
 				return nil
 			}
 			delay, p := e.bad.median(sample.delay), e.bad.period()
-			persists := p.length() >= lasting && d.end.Sub(p.end) < d.quiet && e.during.share() >= 0.01
-			return newSymptom(slow, e, delay < severe && (delay < noticeable || !persists))
+			persists := p.length() >= lasting && d.end.Sub(p.end) < d.quiet
+			// A few requests that are a little slow cost the average one next to nothing.
+			isNoticed := delay >= noticeable && e.during.share()*delay.Seconds() >= minDelay.Seconds() && persists
+			isPoll := e.bad.median(latencyOf) >= lasting && !e.bad.mostly(sample.isFailure) && d.areAdditional(e.bad, all)
+			return newSymptom(slow, e, isPoll || (delay < severe && !isNoticed))
 		})
-		if s != nil && (worst == nil || (worst.isMinor && !s.isMinor) || (worst.isMinor == s.isMinor && s.end.Sub(worst.end) > d.quiet)) {
+		if s != nil && (worst == nil || d.isClearer(s, worst)) {
 			worst = s
 		}
 	}
@@ -224,17 +238,46 @@ func (d *diagnosis) findDelays(all samples) *symptom {
 		stuck = slices.Concat(worst.bad, stuck).sorted()
 	}
 	p := stuck.period()
-	return &symptom{period: p, class: slow, bad: stuck, isNew: true, share: stuck.count() / all.during(p).count()}
+	// The polls that were waiting when the recording began have no rows, so their successors look new.
+	mayBePolls := (worst != nil && worst.isMinor && worst.bad.median(latencyOf) >= lasting) || d.recorded(period{all[0].start, p.start}) < longestPoll
+	isPoll := mayBePolls && !stuck[0].isSetup() && d.areAdditional(stuck, all)
+	return &symptom{period: p, class: slow, bad: stuck, isNew: true, isMinor: isPoll, share: stuck.count() / all.during(p).count()}
+}
+
+// isClearer reports whether s, which was found with a higher limit than other, describes the delay better.
+func (d *diagnosis) isClearer(s, other *symptom) bool {
+	if s.isMinor != other.isMinor {
+		return other.isMinor
+	}
+	// A low limit joins an incident with the small delays around it.
+	isCore := other.end.Sub(s.end) < d.quiet && 2*s.bad.count() >= other.bad.during(s.period).count()
+	return isCore || s.end.Sub(other.end) > d.quiet
+}
+
+// areAdditional reports whether slow requests come on top of quick ones, which go on at their former
+// rate. Long polls do, while a fault makes the quick ones slow.
+func (d *diagnosis) areAdditional(slow, all samples) bool {
+	p, limit := slow.period(), slow.median(latencyOf)/slowFactor
+	routes := (&symptom{bad: slow}).routes()
+	quick := all.where(func(s sample) bool { return routes[s.route] && s.latency < limit && !s.isWaiting() })
+	before := quick.before(p.start)
+	if len(before) == 0 {
+		return false
+	}
+	past := d.recorded(period{before[0].start, p.start})
+	return quick.during(p).count()/p.length().Seconds() >= before.count()/past.Seconds()/2
 }
 
 // findStuck returns the requests that are still waiting, if they normally do not.
 func (d *diagnosis) findStuck(all samples) samples {
 	return slices.Concat(filter(all.where(sample.isWaiting).byRoute(), func(waits samples) bool {
 		oldest := waits[0]
-		// No connect, handshake or lookup waits on purpose.
-		isSetup := oldest.isConnect() || oldest.route.Operation == "handshake" || oldest.route.Protocol == "dns"
+		isReadyAgain := func(p *operatorv1.Pod) bool { return isReady(p) && p.GetStateSince().AsTime().After(oldest.start) }
+		if oldest.isConnect() && slices.ContainsFunc(d.pods(oldest.route.Dependency), isReadyAgain) {
+			return false // it was meant for an earlier pod
+		}
 		earlier := all.before(oldest.start).where(func(s sample) bool { return s.route == oldest.route })
-		return oldest.latency >= max(maxWait, slowFactor*oldest.usual) && (isSetup || d.isUnusual(waits, earlier))
+		return oldest.latency >= max(maxWait, slowFactor*oldest.usual) && (oldest.isSetup() || d.isUnusual(waits, earlier))
 	})...).sorted()
 }
 

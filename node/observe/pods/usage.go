@@ -183,7 +183,11 @@ func (c *container) update(last *container, rows *rowset.Block) (ok bool) {
 	if last == nil {
 		return true
 	}
-	if isFirst := last.read == last.start; isFirst || (last.meter == c.meter && !wasReset(last.usage, c.usage)) {
+	isFirst := last.read == last.start
+	if isFirst {
+		last.usage.Quotas[1] = c.usage.Quotas[1] // the pod's totals include its earlier containers
+	}
+	if isFirst || (last.meter == c.meter && !wasReset(last.usage, c.usage)) {
 		rows.Data = append(appendUsage(rows.Data, c.read-last.read, last.usage, c.usage), c.values...)
 		rows.Len++
 	}
