@@ -135,10 +135,12 @@ func explainedShare(s *symptom, calls samples) float64 {
 	calls = calls.where(func(call sample) bool { return s.overlap(period{call.start, call.end()}) >= 0 })
 	if slices.ContainsFunc(calls, func(call sample) bool { return call.weight > 2 && !call.isWaiting() }) {
 		// Samples of many requests do not line up, so their amounts are compared.
+		amount := calls.where(func(call sample) bool { return call.outcome != succeeded }).count() / s.bad.count()
 		if isDelayed {
-			return min(float64(calls.sum(sample.delay))/float64(max(s.bad.sum(sample.delay), 1)), 1)
+			amount = float64(calls.sum(sample.delay)) / float64(max(s.bad.sum(sample.delay), 1))
 		}
-		return min(calls.where(func(call sample) bool { return call.outcome != succeeded }).count()/s.bad.count(), 1)
+		p := calls.sorted().period().widen(lasting / 2)
+		return min(amount, s.bad.where(func(r sample) bool { return p.overlap(period{r.start, r.end()}) >= 0 }).count()/s.bad.count())
 	}
 	explained := s.bad.where(func(request sample) bool {
 		serving := period{request.start.Add(request.queued), request.end()}

@@ -256,7 +256,8 @@ func (d *diagnosis) findSaturation(w Endpoint, s *symptom) *Cause {
 	working := served.where(func(r sample) bool { return s.overlap(period{r.start, r.end()}) > 0 })
 	if i >= 0 && 4*working.sum(sample.own) < d.symptoms[w][i].bad.median(queuedOf) {
 		// The requests waited, but not for other requests.
-		c.Kind, c.Summary = KindFrozen, d.name(w)+" stalls before it reads requests"
+		c = &Cause{Kind: KindFrozen, Workload: w, Summary: d.name(w) + " stalls before it reads requests"}
+		c.addEvidence("they lay unread for about %s, while it served next to nothing", FormatLatency(d.symptoms[w][i].bad.median(queuedOf)))
 		return c
 	}
 	if routes := working.byRoute(); len(routes) > 1 {

@@ -216,15 +216,17 @@ func (d *diagnosis) findDelays(all samples) *symptom {
 	for limit := minDelay; limit < time.Minute; limit *= 4 {
 		isSlow := func(s sample) bool { return s.usual > 0 && s.own() > max(slowFactor*s.usual, s.usual+limit) }
 		s := d.findLatest(all, isSlow, func(e episode) *symptom {
-			if len(e.bad) < minSamples || !e.isWorse() || !d.isUnusual(e.bad, e.earlier) {
+			delay, p := e.bad.median(sample.delay), e.bad.period()
+			// A few requests that were stuck can have held up many others.
+			isFew := len(e.bad) < minSamples || !e.isWorse()
+			if (isFew && delay < maxWait) || !d.isUnusual(e.bad, e.earlier) {
 				return nil
 			}
-			delay, p := e.bad.median(sample.delay), e.bad.period()
 			persists := p.length() >= lasting && d.end.Sub(p.end) < d.quiet
 			// A few requests that are a little slow cost the average one next to nothing.
 			isNoticed := delay >= noticeable && e.during.share()*delay.Seconds() >= minDelay.Seconds() && persists
 			isPoll := e.bad.median(latencyOf) >= lasting && !e.bad.mostly(sample.isFailure) && d.areAdditional(e.bad, all)
-			return newSymptom(slow, e, isPoll || (delay < severe && !isNoticed))
+			return newSymptom(slow, e, isFew || isPoll || (delay < severe && !isNoticed))
 		})
 		if s != nil && (worst == nil || d.isClearer(s, worst)) {
 			worst = s
@@ -239,7 +241,7 @@ func (d *diagnosis) findDelays(all samples) *symptom {
 	}
 	p := stuck.period()
 	// The polls that were waiting when the recording began have no rows, so their successors look new.
-	mayBePolls := (worst != nil && worst.isMinor && worst.bad.median(latencyOf) >= lasting) || d.recorded(period{all[0].start, p.start}) < longestPoll
+	mayBePolls := (worst != nil && worst.isMinor && len(worst.bad) >= minSamples && worst.bad.median(latencyOf) >= lasting) || d.recorded(period{all[0].start, p.start}) < longestPoll
 	isPoll := mayBePolls && !stuck[0].isSetup() && d.areAdditional(stuck, all)
 	return &symptom{period: p, class: slow, bad: stuck, isNew: true, isMinor: isPoll, share: stuck.count() / all.during(p).count()}
 }
