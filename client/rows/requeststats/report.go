@@ -195,6 +195,13 @@ type Edge struct {
 	Stats
 }
 
+// Troubled reports whether a cause that has not ended involves all the endpoints.
+func (r *Report) Troubled(endpoints ...Endpoint) bool {
+	return slices.ContainsFunc(r.Causes, func(c Cause) bool {
+		return c.Ended.IsZero() && len(filter(endpoints, c.Involves)) == len(endpoints)
+	})
+}
+
 // Dependencies returns the edges from an endpoint.
 func (r *Report) Dependencies(of Endpoint) []Edge {
 	return filter(r.Edges, func(e Edge) bool { return e.From == of })

@@ -17,7 +17,7 @@ const maxCauses, maxEffects = 10, 5
 func (p *page) writeCauses(w *writer) {
 	if len(p.Causes) == 0 {
 		w.printf(plain, "")
-		w.printf(green, "No problems: no requests keep failing or have become slow, and no pod is in trouble.")
+		w.paragraph(green, "", "No problems: no requests keep failing or have become slow, and no pod is in trouble.")
 		return
 	}
 	causes, effects := min(len(p.Causes), 2*min(w.limit, len(p.Causes))), w.limit
@@ -32,36 +32,40 @@ func (p *page) writeCauses(w *writer) {
 			w.printf(plain, "")
 		}
 		wasDetailed = isDetailed
-		if c.Ended.IsZero() {
-			w.printf(red, "%s, %s.", c.When(p.End), c.Summary)
+		if sentence := c.When(p.End) + ", " + c.Summary + "."; c.Ended.IsZero() {
+			w.paragraph(red, "", sentence)
 		} else {
-			w.printf(plain, "%s, %s. That has ended.", c.When(p.End), c.Summary)
+			w.paragraph(plain, "", sentence+" That has ended.")
 		}
 		if isDetailed {
 			p.writeDetails(w, c, effects)
 		}
 	}
-	if more := len(p.Causes) - causes; more > 0 {
-		w.printf(plain, "(%d more; to see all, add -o wide and pipe the output)", more)
-	}
+	w.omitted(len(p.Causes) - causes)
 }
 
 func (p *page) writeDetails(w *writer, c requeststats.Cause, maxEffects int) {
 	// list prints lines beside one label.
-	list := func(s style, label string, lines []string) {
+	list := func(label string, lines []string, show func(label, line string)) {
 		for _, line := range lines {
-			w.printf(s, "  %-9s %s", label, line)
+			show(fmt.Sprintf("  %-9s ", label), line)
 			label = ""
 		}
 	}
-	list(plain, "Evidence:", c.Evidence)
+	sentence := func(label, line string) { w.paragraph(plain, label, line) }
+	list("Evidence:", c.Evidence, sentence)
 	shown := c.Effects[:min(len(c.Effects), maxEffects)]
 	effects := render.Map(shown, func(e requeststats.Effect) string { return "in " + p.name(e.Workload) + ", " + e.Summary })
 	if more := c.Effects[len(shown):]; len(more) > 0 {
-		effects = append(effects, fmt.Sprintf("and in %d more workloads", len(more)))
+		effects = append(effects, fmt.Sprintf("and in %d more", len(more)))
 	}
-	list(plain, "Effects:", effects)
-	list(cyan, "Next:", render.Map(c.Next, p.format))
+	list("Effects:", effects, sentence)
+	isThisPage := func(next requeststats.Command) bool {
+		return slices.Equal(next.Args, []string{"trivet", "top", p.query.Workload})
+	}
+	commands := render.Map(slices.DeleteFunc(slices.Clone(c.Next), isThisPage), p.format)
+	// A command stays on one line, so that it can be copied.
+	list("Next:", commands, func(label, line string) { w.printf(cyan, "%s%s", label, line) })
 }
 
 // formatCommand returns a suggested command for the cluster and the namespace that the user has selected.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -161,7 +162,7 @@ func (t *terminal) draw(p *page, format render.Format) error {
 }
 
 // fit returns the lines of the page with as many rows as a screen holds. If that is too
-// small for any, the end of the page remains, which has the causes and the warnings.
+// small for any, the start of the first cause remains, and the end of the page with the warnings.
 func (p *page) fit(format render.Format, width, height int) []string {
 	var lines []string
 	for limit := height; limit > 0; limit-- {
@@ -173,6 +174,10 @@ func (p *page) fit(format render.Format, width, height int) []string {
 		if len(lines) <= height {
 			return lines
 		}
+	}
+	first := slices.IndexFunc(lines, func(l string) bool { return len(p.Causes) > 0 && strings.Contains(l, p.Causes[0].When(p.End)) })
+	if first >= 0 && first < len(lines)-height {
+		return slices.Concat(lines[first:][:height-height/3], lines[len(lines)-height/3:])
 	}
 	return lines[len(lines)-height:]
 }

@@ -48,7 +48,7 @@ func TestTerminal(t *testing.T) {
 			output := bufio.NewReader(screen)
 			for range 2 {
 				frame := readFrame(t, output)
-				failing := regexp.MustCompile(`\n(\x1b\[31m)?checkout +POST /order +4% errors: HTTP 500 +20 of 500`).FindStringSubmatch(frame)
+				failing := regexp.MustCompile(`\n(\x1b\[31m)?Since \S+, postgres (?s:.*) 60 of 60 `).FindStringSubmatch(frame)
 				if failing == nil || (failing[1] == "") != (c.noColor != "") || strings.Contains(frame, resetStyle) != (c.noColor == "") {
 					t.Errorf("with NO_COLOR=%s, the count is missing or the color is wrong:\n%q", c.noColor, frame)
 				}

@@ -15,7 +15,7 @@ import (
 
 const (
 	// statsWidth is about the width of the columns that follow a name.
-	statsWidth = 55
+	statsWidth = 50
 	// minName and maxName bound the width to which a route is shortened.
 	minName, maxName = 16, 100
 )
@@ -94,36 +94,31 @@ func (p *page) name(e requeststats.Endpoint) string { return e.NameIn(p.query.Na
 func (p *page) writeWorkloads(w *writer) {
 	var lines []line
 	for _, workload := range p.Workloads {
-		troubled := slices.ContainsFunc(p.Causes, func(c requeststats.Cause) bool { return c.Ended.IsZero() && c.Involves(workload.Endpoint) })
-		lines = append(lines, line{p.name(workload.Endpoint), workload.Served, workload.Calls, troubled})
+		lines = append(lines, line{p.name(workload.Endpoint), workload.Served, workload.Calls, p.Troubled(workload.Endpoint)})
 	}
-	w.table(sortLines(lines), append(statsColumns("WORKLOAD", 0), callColumns...))
+	w.table(sortLines(lines), "WORKLOAD", callColumns...)
 }
 
 func (p *page) writeWorkload(w *writer) {
-	width := maxName
-	if w.out.Width > 0 {
-		width = max(w.out.Width-statsWidth, minName)
-	}
 	self := requeststats.Endpoint{Namespace: p.query.Namespace, Workload: p.query.Workload}
 	routes := p.groupRoutes()
-	w.table(routes[requeststats.Endpoint{}], statsColumns("ROUTE", width))
-	w.table(p.listDependencies(self, routes, w.limit), statsColumns("DEPENDENCY", width))
+	w.table(routes[requeststats.Endpoint{}], "ROUTE")
+	w.table(p.listDependencies(self, routes, w.limit), "DEPENDENCY")
 
 	wide := w.out.Format == render.Wide
 	var callers, pods []line
 	for _, e := range p.Callers(self) {
-		callers = append(callers, line{name: p.name(e.From), Stats: e.Stats, troubled: e.Errors+e.Unanswered > 0})
+		callers = append(callers, line{name: p.name(e.From), Stats: e.Stats, troubled: p.Troubled(e.From, self)})
 	}
 	// A workload that hangs records nothing, so the callers' view is all there is.
 	if wide || slices.ContainsFunc(callers, func(l line) bool { return l.Unanswered+l.Waiting > 0 }) || len(p.Routes) == 0 {
-		w.table(sortLines(callers), statsColumns("CALLER", width))
+		w.table(sortLines(callers), "CALLER")
 	}
 	for _, pod := range p.Pods {
 		pods = append(pods, line{name: pod.Name, Stats: pod.Served, calls: pod.Calls})
 	}
 	if wide {
-		w.table(pods, append(statsColumns("POD", 0), callColumns...))
+		w.table(pods, "POD", callColumns...)
 	}
 }
 
@@ -201,14 +196,20 @@ func sortLines(lines []line) []line {
 	return lines
 }
 
-func statsColumns(heading string, width int) []render.Column[line] {
+// statsColumns returns the columns for lines on a screen of a width, which is zero if there is no screen.
+func statsColumns(heading string, screen int, lines []line) []render.Column[line] {
+	width := maxName
+	if screen > 0 {
+		width = max(screen-statsWidth, minName)
+	}
+	anyWaits := slices.ContainsFunc(lines, func(l line) bool { return l.Waiting > 0 })
 	return []render.Column[line]{
 		{Name: heading, MaxWidth: width, Value: func(l line) string { return l.name }},
 		{Name: "REQ/S", Value: func(l line) string { return formatRate(l.Rate) }},
 		{Name: "REQUESTS", Wide: true, Value: func(l line) string { return render.OptionalNumber(l.Requests) }},
 		{Name: "ERRORS", Value: func(l line) string { return formatShare(l.Errors, l.Requests) }},
 		{Name: "UNANSWERED", Value: func(l line) string { return formatShare(l.Unanswered, l.Requests) }},
-		{Name: "WAITING", Value: func(l line) string { return render.OptionalNumber(l.Waiting) }},
+		{Name: "WAITING", Wide: !anyWaits, Value: func(l line) string { return render.OptionalNumber(l.Waiting) }},
 		{Name: "UNDECODED", Wide: true, Value: func(l line) string { return render.OptionalNumber(l.Undecoded + l.calls.Undecoded) }},
 		{Name: "P50", Value: func(l line) string { return formatLatency(l.P50) }},
 		{Name: "P90", Wide: true, Value: func(l line) string { return formatLatency(l.P90) }},
@@ -250,25 +251,34 @@ func (w *writer) printf(s style, format string, args ...any) {
 	w.err = cmp.Or(w.err, err)
 }
 
-func (w *writer) table(lines []line, columns []render.Column[line]) {
-	shown := lines[:min(len(lines), w.limit)]
-	writeTable(w, shown, len(lines)-len(shown), columns, line.style)
+// paragraph prints text beside a label, and breaks it to the width of the terminal.
+func (w *writer) paragraph(s style, label, text string) {
+	for _, line := range wrap(render.Clean(text), max(cmp.Or(w.out.Width, math.MaxInt)-len(label), minName)) {
+		w.printf(s, "%s%s", label, line)
+		label = strings.Repeat(" ", len(label))
+	}
 }
 
-// writeTable prints a table unless it is empty, and the number of rows that it lacks.
-func writeTable[T any](w *writer, items []T, omitted int, columns []render.Column[T], styleOf func(T) style) {
-	if len(items) == 0 {
+// table prints a table unless it is empty, and the number of rows that it lacks.
+func (w *writer) table(lines []line, heading string, more ...render.Column[line]) {
+	shown := lines[:min(len(lines), w.limit)]
+	if len(shown) == 0 {
 		return
 	}
 	var text strings.Builder
-	_ = render.List(&render.Printer{Out: &text, Format: w.out.Format, Width: w.out.Width}, items, 0, "", columns) // a Builder cannot fail
+	out := &render.Printer{Out: &text, Format: w.out.Format, Width: w.out.Width}
+	_ = render.List(out, shown, 0, "", append(statsColumns(heading, w.out.Width, shown), more...)) // a Builder cannot fail
 	rows := strings.Split(text.String(), "\n")
 	w.printf(plain, "")
 	w.printf(bold, "%s", rows[0])
-	for i, item := range items {
-		w.printf(styleOf(item), "%s", rows[1+i])
+	for i, l := range shown {
+		w.printf(l.style(), "%s", rows[1+i])
 	}
-	if omitted > 0 {
-		w.printf(plain, "(%d more; to see all, add -o wide and pipe the output)", omitted)
+	w.omitted(len(lines) - len(shown))
+}
+
+func (w *writer) omitted(n int) {
+	if n > 0 {
+		w.printf(plain, "(%d more; to see all, add -o wide and pipe the output)", n)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -33,38 +34,52 @@ func newFixture(t *testing.T) (*clitest.Fixture, *rowtest.Node) {
 	return fx, rowtest.AddNode(t, fx.Manager, "node-1")
 }
 
-// addShop records five faults, each in a few percent of one route, among many probes.
+// addEach adds a row for each of the last seconds. change may alter it.
+func addEach(m *rowtest.Module, now time.Time, seconds int, r row, change func(age int, r *row)) {
+	for age := seconds; age > 0; age-- {
+		r := r
+		r.Time = now.Add(-time.Duration(age) * time.Second)
+		if change != nil {
+			change(age, &r)
+		}
+		m.AddRequests(1, r)
+	}
+}
+
+// addShop records four minutes, with three faults in the last one, among many probes.
 func addShop(m *rowtest.Module) {
 	const ms = time.Millisecond
-	call := func(from, to string, good, bad int, r row, status, outcome string, latency time.Duration) {
-		failed := r
-		failed.Status, failed.Outcome, failed.Latency = status, outcome, latency
-		for r, n := range map[row]int{r: good, failed: bad} {
-			r.Workload, r.Pod, r.Client, r.PeerWorkload = from, from[len("shop/"):]+"-0", true, to
-			m.AddRequests(n, r)
-			if to != "" && r.Outcome != "unanswered" {
-				r.Workload, r.Pod, r.Client, r.PeerWorkload = to, "", false, from
-				m.AddRequests(n, r)
+	now := time.Now()
+	// add records a request at its server, and at its client unless that is empty.
+	add := func(from, to string, r row, change func(int, *row)) {
+		if to != "" {
+			r.Workload, r.PeerWorkload = to, from
+			addEach(m, now, 240, r, change)
+		}
+		if from != "" {
+			r.Workload, r.PeerWorkload, r.Client = from, to, true
+			addEach(m, now, 240, r, change)
+		}
+	}
+	fail := func(status string, every int) func(int, *row) {
+		return func(age int, r *row) {
+			if age <= 60 && (age-1)%every == 0 {
+				r.Outcome, r.Status = "error", status
 			}
 		}
 	}
 	order := row{Operation: "POST", Route: "/order", Latency: 4 * ms}
-	call("shop/web", "shop/checkout", 480, 20, order, "500", "error", 4*ms)
-	order.Workload = "shop/web"
-	m.AddRequests(480, order)
-	order.Status, order.Outcome = "500", "error"
-	m.AddRequests(21, order)
-	call("shop/web", "shop/checkout", 490, 10, row{Operation: "GET", Route: "/price"}, "200", "ok", 90*ms)
-	sql := func(operation, rest string) row {
-		return row{Protocol: "postgres", Operation: operation, Statement: operation + rest}
-	}
-	call("shop/checkout", "shop/postgres", 480, 20, sql("INSERT", " INTO orders VALUES (?)"), "23505", "error", ms)
-	call("shop/worker", "shop/postgres", 97, 3, sql("SELECT", " sum(total) FROM orders"), "", "ok", 800*ms)
-	call("shop/checkout", "", 198, 2, row{Protocol: "dns", Operation: "A", Route: "ship.example", PeerAddress: "10.96.0.10:53"}, "retried", "error", 5*time.Second)
-	call("shop/checkout", "shop/stock", 0, 15, row{Operation: "GET", Route: "/stock/{id}"}, "", "unanswered", 10*time.Second)
-	m.AddRequests(30000, row{Workload: "shop/checkout", Pod: "checkout-0", Operation: "GET", Route: "/healthz", Latency: ms / 5})
-	m.AddRequests(4, row{Workload: "shop/billing", Client: true, Protocol: "tls", Outcome: "undecoded", Status: "encrypted"})
-	m.AddRequests(300, row{Workload: "bank/ledger", Protocol: "grpc", Route: "/bank.Ledger/Post", Outcome: "error", Status: "UNAVAILABLE"})
+	add("", "shop/web", order, fail("500", 1))
+	add("shop/web", "shop/checkout", order, fail("500", 1))
+	add("shop/checkout", "shop/postgres", row{Protocol: "postgres", Operation: "INSERT", Statement: "INSERT INTO orders VALUES (?)"}, fail("23505", 1))
+	add("", "shop/search", row{Operation: "GET", Route: "/find"}, func(age int, r *row) {
+		if age <= 60 {
+			r.Latency = 400 * ms
+		}
+	})
+	add("shop/worker", "", row{Protocol: "dns", Operation: "A", Route: "mail.shop.svc.cluster.local", PeerAddress: "10.96.0.10:53"}, fail("SERVFAIL", 3))
+	add("", "shop/checkout", row{Operation: "GET", Route: "/healthz", Latency: ms / 5, Weight: 100}, nil)
+	add("", "bank/ledger", row{Protocol: "grpc", Route: "/bank.Ledger/Post"}, fail("UNAVAILABLE", 1))
 }
 
 var timeOfDay = regexp.MustCompile(`\d\d:\d\d:\d\d`)
@@ -81,76 +96,79 @@ func wantOutput(t *testing.T, fx *clitest.Fixture, line, want string) {
 	}
 }
 
+// wantMatches checks that the output of a command has the patterns in order.
+func wantMatches(t *testing.T, fx *clitest.Fixture, line string, patterns ...string) (out string) {
+	t.Helper()
+	out, stderr, code := fx.Run(strings.Fields(line)...)
+	t.Logf("trivet %s\n%s%s", line, out, stderr)
+	if code != 0 || stderr != "" {
+		t.Errorf("trivet %s: exit %d, want 0 and no warning", line, code)
+	}
+	rest := out
+	for _, pattern := range patterns {
+		if at := regexp.MustCompile("(?m)" + pattern).FindStringIndex(rest); at != nil {
+			rest = rest[at[1]:]
+		} else {
+			t.Errorf("trivet %s: %s is missing or out of order", line, pattern)
+		}
+	}
+	return out
+}
+
 func TestFindsFaults(t *testing.T) {
 	fx, n := newFixture(t)
 	addShop(n.StartRequests())
-	wantOutput(t, fx, "top", `
-Requests in namespace shop in the 5m before 12:00:00
-
-WORKLOAD  REQ/S  ERRORS  UNANSWERED  P50    P99    CALLS/S  FAILED CALLS
-checkout  103    0.065%  0%          0.2ms  3.9ms  2.4      5.2%
-web       1.7    4.2%    0%          3.9ms  3.9ms  3.3      2%
-worker    -      -       -           -      -      0.33     0%
-postgres  2      3.3%    0%          1ms    1ms    -        -
-billing   -      -       -           -      -      -        -
-
-WHERE                      REQUEST                        PROBLEM                    COUNT
-checkout                   POST /order                    4% errors: HTTP 500        20 of 500
-web                        POST /order                    4.2% errors: HTTP 500      21 of 501
-checkout -> postgres       INSERT INTO orders VALUES (?)  4% errors: SQLSTATE 23505  20 of 500
-checkout -> stock          GET /stock/{id}                100% unanswered            15 of 15
-checkout -> 10.96.0.10:53  A ship.example                 1% errors: DNS timeout     2 of 200
-worker -> postgres         SELECT sum(total) FROM orders  3% over 50ms, up to 800ms  3 of 100
-checkout                   GET /price                     2% over 50ms, up to 90ms   10 of 500
-
-Next:
-  trivet top checkout
-  trivet catch checkout --status 5xx --route 'POST /order'
-Warning: some traffic could not be decoded and is not counted: billing (4, mostly "encrypted")
-Note: the requests of billing have only just begun. One that hangs appears after 10s, so look again.
-`)
-	wantOutput(t, fx, "top -n shop checkout", `
-Requests of shop/checkout in the 5m before 12:00:00
-
-ROUTE         REQ/S  ERRORS  UNANSWERED  P50    P99
-POST /order   1.7    4%      0%          3.9ms  3.9ms
-GET /price    1.7    0%      0%          1ms    89ms
-GET /healthz  100    0%      0%          0.2ms  0.2ms
-
-DEPENDENCY                       REQ/S  ERRORS  UNANSWERED  P50  P99
-postgres (postgres)              1.7    4%      0%          1ms  1ms
-  INSERT INTO orders VALUES (?)  1.7    4%      0%          1ms  1ms
-10.96.0.10:53 (dns)              0.67   1%      0%          1ms  1ms
-  A ship.example                 0.67   1%      0%          1ms  1ms
-stock (http)                     0.05   0%      100%        -    -
-  GET /stock/{id}                0.05   0%      100%        -    -
-
-WHERE                      REQUEST                        PROBLEM                    COUNT
-checkout                   POST /order                    4% errors: HTTP 500        20 of 500
-checkout -> postgres       INSERT INTO orders VALUES (?)  4% errors: SQLSTATE 23505  20 of 500
-checkout -> stock          GET /stock/{id}                100% unanswered            15 of 15
-checkout -> 10.96.0.10:53  A ship.example                 1% errors: DNS timeout     2 of 200
-checkout                   GET /price                     2% over 50ms, up to 90ms   10 of 500
-
-Next:
-  trivet catch checkout -n shop --status 5xx --route 'POST /order'
-Note: the requests of checkout have only just begun. One that hangs appears after 10s, so look again.
-`)
-	wantOutput(t, fx, "top stock", `
-Requests of shop/stock in the 5m before 12:00:00
-
-CALLER    REQ/S  ERRORS  UNANSWERED  P50  P99
-checkout  0.05   0%      100%        -    -
-`)
-	out, _, _ := fx.Run("top", "-A", "--since", "1h", "--context", "shop-operator")
-	for _, want := range []string{
-		"bank/ledger ", "shop/checkout -> shop/postgres",
-		"trivet top ledger -n bank --context shop-operator --since 1h\n", "catch ledger -n bank --context shop-operator --status UNAVAILABLE --route /bank.Ledger/Post\n",
-	} {
-		if !strings.Contains(out, want) {
-			t.Errorf("top -A lacks %q:\n%s", want, out)
-		}
+	statement := []string{
+		`^Since \S+, postgres .*INSERT.*unique violation`,
+		`^  Evidence: INSERT INTO orders VALUES \(\?\): 60 of 60 `,
+		`^  Effects:  in checkout, POST /order: 60 of 60 .*HTTP 500`,
+		`^            in web, POST /order`,
+		`^  Next:     trivet catch checkout --status 5xx --route 'POST /order'( -n shop)?$`,
 	}
+	wantMatches(t, fx, "top", slices.Concat([]string{
+		`^Requests in namespace shop in the 5m before`,
+		`^WORKLOAD +REQ/S +ERRORS +UNANSWERED +P50 +P99 +CALLS/S +FAILED CALLS$`,
+		`^checkout +81 +0.25% +0% +0.2ms +0.2ms +0.8 +25%$`,
+	}, statement)...)
+	wantMatches(t, fx, "top", `^Since \S+, search .*slow`, `400ms instead of 1ms`, `trivet catch search --slower-than 200ms --route 'GET /find'$`)
+	wantMatches(t, fx, "top", `^Since \S+, cluster DNS `, `server failure`, `kubectl get pods .* -n kube-system$`)
+	out := wantMatches(t, fx, "top -n shop checkout", slices.Concat([]string{
+		`^ROUTE +REQ/S`, `^POST /order +0.8 +25% `, `^GET /healthz +80 +0% `,
+		`^DEPENDENCY`, `^postgres \(postgres\) +0.8 +25% `, `^  INSERT INTO orders VALUES \(\?\) +0.8 +25% `,
+	}, statement)...)
+	if strings.Count(out, "Since") != 1 || !strings.Contains(out, " -n shop\n") {
+		t.Errorf("top checkout shows the causes of others, or drops -n:\n%s", out)
+	}
+	const all = "top -A --since 1h --context shop-operator"
+	wantMatches(t, fx, all, `^bank/ledger `, `in shop/checkout, `)
+	wantMatches(t, fx, all, `catch ledger --status UNAVAILABLE --route /bank.Ledger/Post -n bank --context shop-operator$`)
+}
+
+// A workload that hangs records nothing, so its callers' view is shown.
+func TestShowsWaitingCallers(t *testing.T) {
+	fx, n := newFixture(t)
+	call := row{Workload: "shop/checkout", Client: true, PeerWorkload: "shop/stock", Operation: "GET", Route: "/stock"}
+	addEach(n.StartRequests(), time.Now().Add(-time.Minute), 60, call, nil)
+	// This snapshot is the latest for as long as the test may take.
+	call.Time, call.Latency, call.Weight = time.Now().Add(time.Minute), 2*time.Minute, 7
+	n.StartWaiting().AddRequests(1, call)
+	wantMatches(t, fx, "top stock", `^CALLER +REQ/S +ERRORS +UNANSWERED +WAITING +P50`, `^checkout +0.2 +0% +0% +7 `)
+}
+
+func TestEndedAndHealthy(t *testing.T) {
+	fx, n := newFixture(t)
+	m := n.StartRequests()
+	addEach(m, time.Now(), 240, row{Workload: "shop/web", Route: "/"}, nil)
+	addEach(m, time.Now(), 240, row{Workload: "shop/api", Route: "/"}, func(age int, r *row) {
+		if age > 120 && age < 150 {
+			r.Outcome, r.Status = "error", "503"
+		}
+	})
+	wantMatches(t, fx, "top web", `^No problems`)
+	if out := wantMatches(t, fx, "top api", `ended`); strings.Contains(out, "trivet top") {
+		t.Error("top suggests the command that the user has just run")
+	}
+	wantMatches(t, fx, "top --since 1h", `^From \S+ to \S+, api .*HTTP 503.* ended`, `Next: +trivet top api --since 1h$`)
 }
 
 func TestWaitsForStartingModule(t *testing.T) {
@@ -212,45 +230,33 @@ exit 2
 `)
 }
 
-func TestWorstProblemStaysFirst(t *testing.T) {
-	fx, n := newFixture(t)
-	m := n.StartRequests()
-	m.AddRequests(60, row{Workload: "shop/stock", Client: true, PeerWorkload: "shop/db", Protocol: "postgres", Statement: "SELECT ?", Latency: time.Second})
-	m.AddRequests(700, row{Workload: "shop/stock", Route: "/stock"})
-	m.AddRequests(60, row{Workload: "shop/stock", Route: "/stock", Latency: time.Second / 2})
-	out, _, _ := fx.Run("top")
-	if !regexp.MustCompile(`SELECT \? +100% over .*\nstock +/stock `).MatchString(out) {
-		t.Errorf("the statement is not above the route:\n%s", out)
-	}
-}
-
 func TestSuggestsWhatCanWork(t *testing.T) {
-	const slow = 200 * time.Millisecond
+	const slow = 400 * time.Millisecond
 	for name, c := range map[string]struct {
 		n    int
 		bad  row
 		want string
 	}{
-		"one slow call":  {1, row{Operation: "GET", Route: "/a/{id}", Latency: 53 * time.Millisecond}, ""},
-		"two slow calls": {2, row{Operation: "GET", Route: "/a/{id}", Latency: slow}, ""},
-		"slow route":     {3, row{Operation: "GET", Route: "/a/{id}", Latency: slow}, "trivet catch api --slower-than 50ms --route 'GET /a/{id}'\n  trivet profile api"},
-		"slow database":  {3, row{Protocol: "postgres", Statement: "SELECT ?", Latency: slow}, "trivet profile api"},
-		"no path":        {1, row{Operation: "GET", Outcome: "error", Status: "500"}, "trivet catch api --status 5xx"},
-		"not HTTP":       {1, row{Protocol: "redis", Operation: "GET", Outcome: "error", Status: "ERR"}, ""},
-		"only a client":  {1, row{Client: true, Route: "/a", Outcome: "error", Status: "500"}, ""},
-		"inside TLS":     {1, row{TLS: true, Route: "/a", Outcome: "error", Status: "500"}, ""},
+		"one slow call": {1, row{Operation: "GET", Route: "/a/{id}", Latency: slow}, ""},
+		"slow route":    {60, row{Operation: "GET", Route: "/a/{id}", Latency: slow}, "trivet catch api --slower-than 200ms --route 'GET /a/{id}'"},
+		"slow database": {60, row{Protocol: "postgres", Statement: "SELECT ?", Latency: slow}, ""},
+		"no path":       {60, row{Operation: "GET", Outcome: "error", Status: "500"}, "trivet catch api --status 5xx"},
+		"not HTTP":      {60, row{Protocol: "redis", Operation: "GET", Outcome: "error", Status: "ERR"}, ""},
+		"FastCGI":       {60, row{Protocol: "fastcgi", Route: "/a", Outcome: "error", Status: "500"}, ""},
+		"only a client": {60, row{Client: true, Route: "/a", Outcome: "error", Status: "500"}, ""},
+		"inside TLS":    {60, row{TLS: true, Route: "/a", Outcome: "error", Status: "500"}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			fx, n := newFixture(t)
-			m := n.StartRequests()
 			c.bad.Workload = "shop/api"
-			good := c.bad
-			good.Latency, good.Outcome, good.Status = 0, "", ""
-			m.AddRequests(4, good)
-			m.AddRequests(c.n, c.bad)
-			out, _, _ := fx.Run("top", "api")
-			if _, next, _ := strings.Cut(out, "Next:"); strings.TrimSpace(next) != c.want || !strings.Contains(out, "shop/api") {
-				t.Errorf("want the next step %q:\n%s", c.want, out)
+			addEach(n.StartRequests(), time.Now(), 120, c.bad, func(age int, r *row) {
+				if age > c.n {
+					r.Latency, r.Outcome, r.Status = 0, "", ""
+				}
+			})
+			out := wantMatches(t, fx, "top api")
+			if got := regexp.MustCompile(`trivet catch .*`).FindString(out); got != c.want || strings.Contains(out, "No problems") != (c.n == 1) {
+				t.Errorf("want the catch %q, and a cause unless only one call was bad", c.want)
 			}
 		})
 	}
@@ -274,7 +280,7 @@ func TestHostileText(t *testing.T) {
 	for _, workload := range []string{"shop/web", "shop/" + evil, evil + "/"} {
 		for _, outcome := range []string{"error", "undecoded"} {
 			r := row{Workload: workload, Pod: evil, Command: evil, Protocol: "grpc", Route: evil, Status: evil, Outcome: outcome, PeerService: evil + "/" + evil}
-			m.AddRequests(1, r)
+			m.AddRequests(5, r)
 			r.Client, r.Protocol, r.Operation = true, evil, evil
 			m.AddRequests(1, r)
 		}
@@ -285,13 +291,15 @@ func TestHostileText(t *testing.T) {
 		if code != 0 || !utf8.ValidString(text) || strings.ContainsFunc(text, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }) {
 			t.Errorf("top %s: exit %d: %q", args, code, text)
 		}
-		if _, next, _ := strings.Cut(out, "Next:"); strings.Count(next, "$(id)") != strings.Count(next, `'\''$(id)'`) {
+		commands := regexp.MustCompile(`(?m)^  (Next:)? +trivet .*`).FindAllString(out, -1)
+		next := strings.Join(commands, "\n")
+		if strings.Count(next, "$(id)") != strings.Count(next, `'\''$(id)'`) || (args == "-A" && !strings.Contains(next, "$(id)")) {
 			t.Errorf("top %s suggests %s", args, next)
 		}
 	}
 }
 
-// A screen of 80 by 24 shows each fault, even beside 200 failing workloads.
+// A small screen shows the first cause and the warnings, even beside 200 failing workloads.
 func TestFitsSmallScreen(t *testing.T) {
 	fx, n := newFixture(t)
 	m := n.StartRequests()
@@ -300,15 +308,26 @@ func TestFitsSmallScreen(t *testing.T) {
 		m.AddRequests(1, row{Workload: fmt.Sprint("shop/w", i), Route: "/", Outcome: "error", Status: "503"})
 	}
 	out, _, _ := fx.Run("top", "-o", "json")
-	p := &page{query: requeststats.Query{Namespace: "shop", Period: requeststats.DefaultPeriod}, target: requeststats.Endpoint.Name}
+	p := &page{query: requeststats.Query{Namespace: "shop"}, format: func(c requeststats.Command) string { return strings.Join(c.Args, " ") }}
 	if err := json.Unmarshal([]byte(out), &p.Report); err != nil {
 		t.Fatal(err)
 	}
-	lines := p.fit(render.Table, 79, 23)
-	screen := strings.Join(lines, "\n")
-	for _, want := range []string{"Requests in", "COUNT", "POST /order", "SQLSTATE 23505", "DNS timeout", "unanswered", "GET /price", "SELECT s", "more;"} {
-		if len(lines) > 23 || !strings.Contains(screen, want) {
-			t.Errorf("the screen is too long or lacks %q:\n%s", want, screen)
+	p.waiting = "Waiting for node-2"
+	for _, c := range []struct {
+		width, height int
+		want          []string
+	}{
+		{99, 29, []string{"Requests in", "WORKLOAD", "in web, ", "trivet catch checkout", "search", "more;"}},
+		{79, 23, []string{"Requests in", "WORKLOAD", "trivet catch checkout", "more;"}},
+		{49, 9, []string{"  Evidence: INSERT", "\n            "}},
+	} {
+		lines := p.fit(render.Table, c.width, c.height)
+		screen := strings.Join(lines, "\n")
+		t.Logf("%d by %d:\n%s", c.width, c.height, screen)
+		for _, want := range append(c.want, ", postgres ", p.waiting) {
+			if len(lines) > c.height || !strings.Contains(screen, want) {
+				t.Errorf("the screen of %d by %d is too long or lacks %q", c.width, c.height, want)
+			}
 		}
 	}
 }
