@@ -19,6 +19,7 @@ const (
 	kindWorkload  = "workload"
 	kindNamespace = "namespace"
 	kindService   = "service"
+	kindHost      = "host"
 	kindAddress   = "address"
 	// kindCallers stands for all callers that have only an address.
 	kindCallers = "callers"
@@ -39,9 +40,11 @@ type node struct {
 	nodeKey
 	// Served measures the requests that the node has recorded, or else the requests that its callers have recorded.
 	Served, Calls measurement
-	// Workloads counts the selected workloads that the node stands for, and Failing the ones with
-	// failures. A node without any is only a neighbor.
+	// Workloads counts the selected workloads that the node stands for, and Failing the ones that
+	// are troubled. A node without any is only a neighbor.
 	Workloads, Failing int
+	// Troubled follows the diagnosis, since a healthy application also has errors, which it handles.
+	Troubled bool
 
 	called measurement
 }
@@ -50,6 +53,7 @@ type edge struct {
 	From, To *node
 	measurement
 	Protocols []string
+	Troubled  bool
 }
 
 // A graph is the argument of the "graph" template.
@@ -87,6 +91,8 @@ func (g *graph) keyOf(e requeststats.Endpoint, isCaller bool) nodeKey {
 		return nodeKey{kindWorkload, e.Namespace, e.Workload}
 	case e.Service != "":
 		return nodeKey{kindService, e.Namespace, e.Service}
+	case e.Host != "":
+		return nodeKey{kindHost, "", e.Host}
 	case isCaller:
 		return nodeKey{kindCallers, "", "Other callers"}
 	}
@@ -94,34 +100,38 @@ func (g *graph) keyOf(e requeststats.Endpoint, isCaller bool) nodeKey {
 }
 
 // isDrawn omits the edges that would make every workload a neighbor of the same node.
-func isDrawn(e requeststats.Edge) bool {
+func isDrawn(e requeststats.Edge, isTroubled bool) bool {
 	to, _ := netip.ParseAddrPort(e.To.Address)
 	from, _ := netip.ParseAddr(e.From.Address)
-	isHealthyDNS := slices.Equal(e.Protocols, []string{"dns"}) && measure(e.Stats).Failed == 0
+	isHealthyDNS := slices.Equal(e.Protocols, []string{"dns"}) && !isTroubled
 	return !isHealthyDNS && !to.Addr().IsLoopback() && !from.IsLoopback()
 }
 
 func (g *graph) build(report *requeststats.Report, selected []requeststats.Workload) {
 	nodes, isSelected := make(map[nodeKey]*node), make(map[requeststats.Endpoint]bool)
-	get := func(k nodeKey) *node {
+	get := func(k nodeKey, e requeststats.Endpoint) *node {
 		nodes[k] = cmp.Or(nodes[k], &node{nodeKey: k})
+		nodes[k].Troubled = nodes[k].Troubled || report.Troubled(e)
 		return nodes[k]
 	}
 	for _, w := range selected {
-		n := get(g.keyOf(w.Endpoint, false))
+		n := get(g.keyOf(w.Endpoint, false), w.Endpoint)
 		isSelected[w.Endpoint] = true
 		n.Workloads++
-		if measure(w.Served).Failed+measure(w.Calls).Failed > 0 {
+		if report.Troubled(w.Endpoint) {
 			n.Failing++
 		}
 	}
 	edges := make(map[[2]nodeKey]*edge)
 	for _, e := range report.Edges {
 		ends := [2]nodeKey{g.keyOf(e.From, true), g.keyOf(e.To, false)}
-		if ends[0] == ends[1] || !isDrawn(e) || (!isSelected[e.From] && !isSelected[e.To]) {
+		// The diagnosis says nothing of callers that record no requests.
+		isTroubled := report.Troubled(e.From, e.To) || (!isSelected[e.From] && measure(e.Stats).Failed > 0 && report.Troubled(e.To))
+		if ends[0] == ends[1] || !isDrawn(e, isTroubled) || (!isSelected[e.From] && !isSelected[e.To]) {
 			continue
 		}
-		sum := cmp.Or(edges[ends], &edge{From: get(ends[0]), To: get(ends[1])})
+		sum := cmp.Or(edges[ends], &edge{From: get(ends[0], e.From), To: get(ends[1], e.To)})
+		sum.Troubled = sum.Troubled || isTroubled
 		sum.add(measure(e.Stats))
 		sum.Protocols = slices.Compact(slices.Sorted(slices.Values(append(sum.Protocols, e.Protocols...))))
 		sum.To.called.add(measure(e.Stats))
@@ -159,7 +169,7 @@ func (g *graph) trim() {
 	for _, n := range selected {
 		if len(selected) <= maxNodes {
 			keep(maxNodes, n)
-		} else if n.Served.Failed > 0 {
+		} else if n.Troubled || n.Served.Failed > 0 {
 			keep(maxNodes/2, n) // the other half is for their neighbors, which may be the cause
 		}
 	}

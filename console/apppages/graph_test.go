@@ -26,26 +26,32 @@ func call(from, to requeststats.Endpoint, protocol string, s requeststats.Stats)
 
 func TestGraph(t *testing.T) {
 	web, api, hung := workload("a/web"), workload("a/api"), workload("b/hung")
-	dns := requeststats.Endpoint{Namespace: "kube-system", Service: "dns"}
+	dns, host := requeststats.Endpoint{Service: "cluster DNS"}, requeststats.Endpoint{Host: "pay.example"}
 	address := func(a string) requeststats.Endpoint { return requeststats.Endpoint{Address: a} }
 	report := &requeststats.Report{
 		Workloads: []requeststats.Workload{{Endpoint: web, Traffic: requeststats.Traffic{Served: stats(30, 0)}}, {Endpoint: api}},
 		Edges: []requeststats.Edge{
 			call(address("10.0.0.1"), web, "http", stats(10, 0)), call(address("10.0.0.2"), web, "http", stats(20, 0)),
-			call(web, dns, "dns", stats(5, 0)), call(api, dns, "dns", stats(5, 1)),
+			call(web, dns, "dns", stats(500, 1)), call(api, dns, "dns", stats(5, 4)), call(api, host, "grpc", stats(10, 5)),
 			call(web, address("127.0.0.1:6379"), "redis", stats(9, 0)), call(web, web, "http", stats(9, 0)),
 			call(web, hung, "http", requeststats.Stats{Requests: 4, Unanswered: 4}),
+		},
+		Causes: []requeststats.Cause{
+			{Workload: dns, Effects: []requeststats.Effect{{Workload: api}}},
+			{Workload: hung, Effects: []requeststats.Effect{{Workload: web}}},
+			{Workload: host, Effects: []requeststats.Effect{{Workload: api}}, Ended: time.Now()},
 		},
 	}
 	g := newGraph(report, report.Workloads, true)
 	var got []string
 	for _, e := range g.Edges {
-		got = append(got, fmt.Sprintf("%s → %s: %d of %d failed, p99 %d; the target is %q", e.From.Name, e.To.Name, e.Failed, e.Requests, e.P99, e.To.Served.Tone()))
+		got = append(got, fmt.Sprintf("%s → %s: %d of %d failed, p99 %d; red: arrow %t, %s %t", e.From.Name, e.To.Name, e.Failed, e.Requests, e.P99, e.Troubled, e.To.Kind, e.To.Troubled))
 	}
 	want := []string{
-		`Other callers → web: 0 of 30 failed, p99 0; the target is ""`, // percentiles cannot be added
-		`api → dns: 1 of 5 failed, p99 5; the target is "bad"`,
-		`web → hung: 4 of 4 failed, p99 0; the target is "bad"`,
+		`Other callers → web: 0 of 30 failed, p99 0; red: arrow false, workload true`, // percentiles cannot be added
+		`api → cluster DNS: 4 of 5 failed, p99 5; red: arrow true, service true`,
+		`api → pay.example: 5 of 10 failed, p99 10; red: arrow false, host false`,
+		`web → hung: 4 of 4 failed, p99 0; red: arrow true, workload true`,
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("edges (-want +got):\n%s", diff)

@@ -8,9 +8,6 @@ import (
 	"trivet/console"
 )
 
-// badShare is the share of failed requests from which they are shown in red instead of yellow.
-const badShare = 0.01
-
 // A measurement holds the numbers that the map shows for a set of requests. Unlike percentiles, counts can be added.
 type measurement struct {
 	// Failed counts errors and unanswered requests.
@@ -40,17 +37,6 @@ func (m *measurement) add(other measurement) {
 // Percent returns the share of failed requests, as in "2.5%".
 func (m measurement) Percent() string {
 	return console.FormatDecimal(100*float64(m.Failed)/float64(max(m.Requests, 1))) + "%"
-}
-
-// Tone returns the style class for the share of failed requests.
-func (m measurement) Tone() string {
-	switch {
-	case m.Failed == 0:
-		return ""
-	case float64(m.Failed) < badShare*float64(m.Requests):
-		return "warn"
-	}
-	return "bad"
 }
 
 // compareUrgency puts the most failures first, and then the most requests.

@@ -102,9 +102,10 @@ func (s *section) loadWorkloads(r *console.Request) (_ any, err error) {
 	v.Namespaces = slices.Compact(slices.Sorted(slices.Values(v.Namespaces)))
 	v.List = console.Paginate(r, rows, workloadRow.describe)
 
+	matching := console.Search(r, rows, workloadRow.describe)
 	var selected []requeststats.Workload
 	isSelected := make(map[requeststats.Endpoint]bool)
-	for _, w := range console.Search(r, rows, workloadRow.describe) {
+	for _, w := range matching {
 		// Workloads of different kinds share the requests of their name.
 		if w.hasTraffic() && !isSelected[w.Endpoint] {
 			selected, isSelected[w.Endpoint] = append(selected, w.Workload), true
@@ -115,7 +116,6 @@ func (s *section) loadWorkloads(r *console.Request) (_ any, err error) {
 	}
 	if v.Report != nil {
 		// A workload that cannot start has a cause, but no requests.
-		matching := console.Search(r, rows, workloadRow.describe)
 		v.Urgent = takeFirst(selectItems(v.Causes, func(c requeststats.Cause) bool {
 			return slices.ContainsFunc(matching, func(w workloadRow) bool { return c.Involves(w.Endpoint) })
 		}), maxCauses)
