@@ -14,6 +14,7 @@ import (
 
 	"trivet/client/rows"
 	"trivet/internal/errs"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/rowtest"
 )
@@ -319,4 +320,184 @@ func TestUnnamedPeerTakesTheNameOfOtherRows(t *testing.T) {
 	wantLines(t, r.Routes, func(r Route) string {
 		return fmt.Sprint(r.Workload.Name(), " > ", r.Dependency.Name(), " ", r.Requests)
 	}, want...)
+}
+
+func formatRoute(r Route) string {
+	return fmt.Sprintf("%s > %s: %s %d", r.Workload.Name(), r.Dependency.Name(), r.Title(), r.Requests)
+}
+
+func formatCulprit(c Cause) string { return fmt.Sprint(c.Kind, " ", c.Workload.Name()) }
+
+func (f *fleet) setWorkloads(workloads ...*operatorv1.Workload) {
+	f.manager.Change(func() { f.manager.Workloads = workloads })
+}
+
+// addSteady adds a row for each second between two ages.
+func addSteady(m *rowtest.Module, now time.Time, from, to time.Duration, r row) {
+	for age := from; age > to; age -= time.Second {
+		r.Time = now.Add(-age)
+		m.AddRequests(1, r)
+	}
+}
+
+func TestSidecarsLeaveTablesAsTheyAre(t *testing.T) {
+	read := func(meshed bool) (lines []string) {
+		f := newFleet(t)
+		m := f.addNode("a")
+		call := func(from, to, route string) {
+			out := row{Workload: from, Container: "app", Client: true, PeerWorkload: to, Route: route}
+			in := row{Workload: to, Container: "app", PeerWorkload: from, Route: route}
+			if meshed {
+				// Each proxy serves the request and sends it on, and the second hides the caller from the application.
+				for _, leg := range []row{{Workload: from, PeerWorkload: from}, out, in, {Workload: to, Client: true, PeerWorkload: to}} {
+					leg.Container, leg.Route = "istio-proxy", route
+					m.AddRequests(10, leg)
+				}
+				in.PeerWorkload, in.PeerAddress = to, "127.0.0.6:40000"
+			}
+			m.AddRequests(10, out)
+			m.AddRequests(10, in)
+		}
+		call("shop/load", "shop/checkout", "/order")
+		call("shop/checkout", "shop/stock", "/stock")
+		r := f.read(Query{Namespace: "shop"})
+		for _, w := range r.Workloads {
+			lines = append(lines, fmt.Sprint(w.Name(), " serves ", w.Served.Requests, " and sends ", w.Calls.Requests))
+		}
+		for _, route := range r.Routes {
+			lines = append(lines, formatRoute(route))
+		}
+		for _, e := range r.Edges {
+			lines = append(lines, formatEdge(e))
+		}
+		return lines
+	}
+	if plain := read(false); len(plain) != 3+4+2 {
+		t.Errorf("without a mesh: %q", plain)
+	} else if diff := cmp.Diff(plain, read(true)); diff != "" {
+		t.Errorf("(-without +with a mesh):\n%s", diff)
+	}
+}
+
+func TestGatewayKeepsItsProxysRows(t *testing.T) {
+	f := newFleet(t)
+	f.setWorkloads(&operatorv1.Workload{Namespace: "shop", Name: "gateway", PodDetails: []*operatorv1.Pod{
+		{Name: "gateway-0", State: "ready", Containers: []string{"istio-proxy"}},
+	}})
+	f.addNode("a").AddRequests(3, row{Workload: "shop/gateway", Container: "istio-proxy", Route: "/"})
+	wantLines(t, f.read(Query{}).Routes, formatRoute, "gateway > : / 3")
+}
+
+func TestNamesOfPeers(t *testing.T) {
+	f := newFleet(t)
+	f.setWorkloads(&operatorv1.Workload{Namespace: "shop", Name: "postgres", ServicePorts: []*operatorv1.ServicePort{{Service: "db"}, {Service: "db"}}})
+	m := f.addNode("a")
+	for _, r := range []row{
+		// A Service and its only workload are one peer.
+		{PeerService: "shop/db", PeerAddress: "10.96.0.5:5432"},
+		{PeerWorkload: "shop/postgres", PeerAddress: "10.1.0.5:5432"},
+		// Two hosts share an address, so a failed connect could be meant for either.
+		{PeerHost: "a.example", PeerAddress: "192.0.2.1:443"},
+		{PeerHost: "b.example", PeerAddress: "192.0.2.1:443"},
+		{Protocol: "tcp", Operation: "connect", Outcome: "error", PeerAddress: "192.0.2.1:443"},
+		// One host has two addresses.
+		{PeerHost: "pay.example", PeerAddress: "192.0.2.2:443"},
+		{PeerHost: "pay.example", PeerAddress: "192.0.2.3:443"},
+		{Protocol: "tcp", Operation: "connect", Outcome: "error", PeerAddress: "192.0.2.3:443"},
+		// An operator sees the resolver's Service, and a developer only what it is asked.
+		{Protocol: "dns", Route: "pay.example", PeerService: "kube-system/kube-dns", PeerAddress: "10.96.0.10:53"},
+		{Protocol: "dns", Route: "db.shop.svc.cluster.local", PeerAddress: "169.254.20.10:53"},
+		{Protocol: "dns", Route: "pay.example", PeerAddress: "169.254.20.10:53"},
+		{Protocol: "dns", Route: "pay.example", PeerAddress: "192.0.2.53:53"},
+	} {
+		r.Workload, r.Client = "shop/api", true
+		m.AddRequests(1, r)
+	}
+	wantLines(t, f.read(Query{Namespace: "shop"}).Edges, func(e Edge) string { return fmt.Sprint(e.To.Name(), " ", e.Requests) },
+		"192.0.2.1:443 1", "192.0.2.53:53 1", "a.example 1", "b.example 1", "cluster DNS 3", "pay.example 3", "postgres 2")
+}
+
+func TestStatusesInWords(t *testing.T) {
+	f := newFleet(t)
+	m := f.addNode("a")
+	for i, r := range []row{
+		{Protocol: "postgres", Status: "23505"}, {Protocol: "postgres", Status: "ZZ999"},
+		{Protocol: "mysql", Status: "1213"}, {Protocol: "mysql", Status: "9999"},
+		{Protocol: "tcp", Status: "ECONNREFUSED"}, {Protocol: "fastcgi", Status: "502"}, {Protocol: "grpc", Status: "UNAVAILABLE"},
+	} {
+		r.Workload, r.Outcome = fmt.Sprint("shop/w", i), "error"
+		m.AddRequests(1, r)
+	}
+	wantLines(t, f.read(Query{}).Workloads, func(w Workload) string { return w.Served.Statuses[0].Status },
+		"unique violation", "SQLSTATE ZZ999", "deadlock", "MySQL error 9999", "connection refused", "HTTP 502", "UNAVAILABLE")
+}
+
+func TestOnlyTheLatestWaitsCount(t *testing.T) {
+	now := time.Unix(1000, 0)
+	w := newWindow(Query{Period: time.Minute})
+	w.advance(now, nil)
+	schema := rowtest.ParseColumns("time:time workload:text side:text route:text waited:duration weight:uint")
+	add := func(node string, age time.Duration, route string, n int) {
+		w.addWaits(rows.Batch{Node: node, Block: rowtest.NewBlock(schema, now.Add(-age), "api", "server", route, int(time.Second), n)})
+	}
+	add("a", waitInterval, "/x", 100)
+	add("a", 0, "/x", 3)
+	add("a", 0, "/y", 4)
+	add("b", time.Second, "/x", 2)
+	add("c", 3*waitInterval, "/x", 100) // these have ended, so the node wrote no more
+	wantLines(t, w.report(time.Time{}).Workloads, func(w Workload) string { return fmt.Sprint(w.Served.Waiting, " of ", w.Served.Requests) }, "9 of 0")
+}
+
+func TestOldTroubleHasAPast(t *testing.T) {
+	f := newFleet(t)
+	m, now := f.addNode("a"), time.Now()
+	// The period and the minutes before it are slow. Only api was ever faster.
+	slow := row{Workload: "shop/api", Route: "/", Latency: 900 * time.Millisecond}
+	addSteady(m, now, 47*time.Minute, 44*time.Minute, row{Workload: "shop/api", Route: "/"})
+	addSteady(m, now, 7*time.Minute, 0, slow)
+	slow.Workload = "shop/reports"
+	addSteady(m, now, 47*time.Minute, 44*time.Minute, slow)
+	addSteady(m, now, 7*time.Minute, 0, slow)
+	r := f.read(Query{Period: time.Minute})
+	wantLines(t, r.Causes, formatCulprit, "slow api")
+	if n := r.Workloads[0].Served.Requests; n > 60 {
+		t.Errorf("a minute has %d requests, so the past was counted", n)
+	}
+}
+
+func TestWorkloadShowsCauseInDependency(t *testing.T) {
+	f := newFleet(t)
+	m, now := f.addNode("a"), time.Now()
+	for i, r := range []row{
+		{Workload: "shop/web", Route: "/order"},
+		{Workload: "shop/web", Route: "/stock", Client: true, PeerWorkload: "shop/stock"},
+		{Workload: "shop/stock", Route: "/stock", PeerWorkload: "shop/web"},
+		{Workload: "shop/mail", Route: "/send"},
+	} {
+		r.Outcome, r.Status, r.Latency = "error", "500", time.Duration(10-2*i)*time.Millisecond
+		addSteady(m, now.Add(time.Duration(i)*time.Millisecond), 30*time.Second, 0, r)
+	}
+	r := f.read(Query{Namespace: "shop", Workload: "web"})
+	wantLines(t, r.Causes, formatCulprit, "errors stock")
+	wantLines(t, r.Routes, formatRoute, "web > : /order 30", "web > stock: /stock 30")
+}
+
+func TestFloodOfPathsBecomesOneRoute(t *testing.T) {
+	const flood = 3 * maxCells
+	now := time.Now()
+	w := newWindow(Query{Period: time.Minute})
+	w.advance(now, nil)
+	schema := rowtest.ParseColumns("time:time workload:text side:text protocol:text route:text")
+	w.add(rows.Batch{Block: rowtest.NewBlock(schema, now, "wiki", "server", "http", "/login")})
+	for i := range flood {
+		w.add(rows.Batch{Block: rowtest.NewBlock(schema, now, "wiki", "server", "http", fmt.Sprint("/wiki/page", i))})
+	}
+	r := w.report(time.Time{})
+	// The last few paths can be too few to be taken for a parameter.
+	if last := r.Routes[len(r.Routes)-1]; r.Routes[0].Name != "/login" || last.Name != "/wiki/{id}" || last.Requests < flood-manyValues {
+		t.Errorf("there are %d routes, from %s to %s", len(r.Routes), formatRoute(r.Routes[0]), formatRoute(last))
+	}
+	if len(r.Warnings) > 0 {
+		t.Errorf("warnings = %v, want none", r.Warnings)
+	}
 }
