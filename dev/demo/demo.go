@@ -84,7 +84,7 @@ func (d *demo) find(ctx context.Context) error {
 	if err := d.run(ctx, "module deploy "+devenv.SampleModule, ""); err != nil {
 		return err
 	}
-	if err := d.runUntil(ctx, "top", `(?s)POST /reserve .*\(via inventory\)`); err != nil {
+	if err := d.runUntil(ctx, "top", `(?s)inventory fails POST /reserve .*in checkout, `); err != nil {
 		return err
 	}
 	d.say("The errors start in inventory. And where does checkout spend its time?")

@@ -37,19 +37,19 @@ func (f *fixture) testApplication(t *testing.T) {
 	sendRequests(t, f.V4)
 	wait.For(t, waitTimeout, "the map shows the failure", func() error {
 		order()
-		if text := developer.text("main"); !strings.Contains(text, "PUT /upload/orders/{id}") {
+		if text := developer.text("main"); !strings.Contains(text, "fails PUT /upload/orders/{id}") {
 			return fmt.Errorf("page: %s", text)
 		}
 		return nil
 	})
 	developer.wantReadableMap()
-	developer.awaitText(`[id="workload-default/web"]`, "status 500")
+	developer.awaitText(`[id="workload-default/web"]`, "HTTP 500")
 	developer.screenshot("map-developer")
 	developer.click(".map-node[title=web]")
-	developer.awaitText("#served-routes", "status 500")
+	developer.awaitText("#served-routes", "HTTP 500")
 	developer.screenshot("workload-developer")
 
-	developer.click("#urgent button")
+	developer.click("#urgent form button")
 	developer.awaitText("#catch", "/upload/orders/*")
 	developer.click("#catch button")
 	developer.awaitText("main", "No requests yet")

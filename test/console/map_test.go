@@ -32,6 +32,8 @@ type simulation struct {
 	node    *rowtest.Node
 	module  *rowtest.Module
 	random  *rand.Rand
+	// now is the time of the latest requests.
+	now time.Time
 }
 
 func TestServiceMap(t *testing.T) {
@@ -42,6 +44,7 @@ func TestServiceMap(t *testing.T) {
 		s.addShop()
 		s.checkSmallMap()
 		s.checkWorkload()
+		s.now = time.Now()
 		s.checkHostileRows()
 		s.checkHostileProfile()
 	})
@@ -60,7 +63,7 @@ func startSimulation(t *testing.T, browser context.Context) *simulation {
 		t.Fatal(err)
 	}
 	ui := harness.Launch(t, harness.Command{Name: "ui", Path: harness.Binary(t), Args: []string{"ui", "--no-open"}, Env: []string{"TRIVET_CONFIG=" + config}})
-	s.tab = openTab(t, browser, awaitLink(t, ui, 0))
+	s.tab, s.now = openTab(t, browser, awaitLink(t, ui, 0)), time.Now()
 	return s
 }
 
@@ -80,7 +83,7 @@ func (s *simulation) record(from, to string, r rowtest.Request) {
 func (s *simulation) call(from, to string, n int, r rowtest.Request) {
 	rows, latency := min(n, 200), cmp.Or(r.Latency, 4*time.Millisecond)
 	for i := range rows {
-		r.Time, r.Weight = time.Now().Add(-time.Duration(i)*time.Second), n/rows
+		r.Time, r.Weight = s.now.Add(-time.Duration(i)*time.Second), n/rows
 		r.Latency = latency + time.Duration(s.random.ExpFloat64()*float64(latency)/3)
 		s.record(from, to, r)
 	}
@@ -104,6 +107,7 @@ func (s *simulation) addShop() {
 	s.call(checkout, postgres, 2600, request{Protocol: "postgres", Operation: "INSERT", Statement: insert})
 	s.call(checkout, postgres, 400, request{Protocol: "postgres", Operation: "INSERT", Statement: insert, Status: "23505", Outcome: "error"})
 	s.call(checkout, "", 30, request{Protocol: "tls", Status: "TLS of an unknown library", Outcome: "undecoded", PeerAddress: "203.0.113.7:443"})
+	s.call(checkout, "", 2000, request{Protocol: "grpc", Route: "/pay.Cards/Get", PeerHost: "pay.example", PeerAddress: "203.0.113.8:443"})
 	s.call(checkout, "", 600, request{Protocol: "dns", Operation: "A", Route: "postgres.shop.svc", PeerService: "kube-system/kube-dns", Latency: 300 * time.Microsecond})
 }
 
@@ -123,16 +127,17 @@ func (s *simulation) checkSmallMap() {
 	s.awaitText("#map", "203.0.113.7:443")
 	s.awaitText(".map-node.bad[title=checkout]", "4% failed")
 	s.awaitText("#urgent", "POST /order")
-	s.awaitText("#urgent", "23505")
+	s.awaitText("#urgent", "unique violation")
+	s.awaitText(".map-node.host:not(.bad)", "pay.example")
 	s.await(`/2\/2.*\/s\s+4%/s.test(document.getElementById("workload-shop/checkout").innerText)`)
 	s.wantReadableMap()
 	s.screenshot("map")
-	if text := s.text("#map"); strings.Contains(text, "kube-dns") || s.count(".edge.bad") != 2 || s.count("#map-text tbody tr") != s.count(".edge") {
+	if text := s.text("#map"); strings.Contains(text, "DNS") || s.count(".edge.bad") != 2 || s.count("#map-text tbody tr") != s.count(".edge") {
 		s.t.Errorf("want two failing arrows, a table row for each arrow and no DNS:\n%s", text)
 	}
 
 	// A refresh keeps the focus, and draws what is new.
-	s.await(`(document.querySelector("#search").focus(), true)`)
+	s.await(`(document.querySelector("#urgent form button").focus(), true)`)
 	s.press(kb.Tab + kb.Tab)
 	s.await(`document.activeElement.matches(".map-node[title=checkout]") && document.querySelector(".faded")`)
 	s.call("shop/web", "shop/search", 100, rowtest.Request{Operation: "GET", Route: "/"})
@@ -144,7 +149,7 @@ func (s *simulation) checkSmallMap() {
 
 func (s *simulation) checkWorkload() {
 	for selector, text := range map[string]string{
-		"#served": "10,000 requests", "#served .bad": "4%", "#served-routes tr:first-child": "POST /order", "#callers": "web",
+		"#served": "10,000 requests", "#served .warn": "4%", "#served-routes tr:first-child": "POST /order", "#callers": "web",
 		"#dependencies": "30 not decoded", "#calls": "INSERT INTO orders", "#pod-traffic": "checkout-1", "#intercept": "trivet intercept checkout -n shop -p 8080:http",
 	} {
 		s.awaitText(selector, text)
@@ -172,7 +177,7 @@ func (s *simulation) checkWorkload() {
 func (s *simulation) checkHostileRows() {
 	const name = `"><img src=x onerror=alert(1)>`
 	long := strings.Repeat("W", 900)
-	s.call("shop/"+name, "shop/checkout", 1, rowtest.Request{Protocol: name, Operation: "\u202eGET", Route: rowScript + long, Status: name + long, Outcome: "error"})
+	s.call("shop/"+name, "shop/checkout", 20, rowtest.Request{Protocol: name, Operation: "\u202eGET", Route: rowScript + long, Status: name + long, Outcome: "error"})
 	for page, selector := range map[string]string{"workloads": "#map", "workloads/shop/checkout": "#callers"} {
 		s.follow(page)
 		s.awaitText(selector, name)
@@ -226,7 +231,10 @@ func (s *simulation) checkLargeMap(namespaces int) {
 			s.record(name(i-10), name(i), get)
 		}
 		if i == 148 || i == 36 {
-			s.record(from, name(i), rowtest.Request{Operation: "POST", Route: "/v1/entries", Status: "503", Outcome: "error", Weight: i})
+			// Failures that are far apart do not count as ended while the test runs.
+			for age := range time.Duration(5) {
+				s.record(from, name(i), rowtest.Request{Time: s.now.Add(-age * time.Minute), Operation: "POST", Route: "/v1/entries", Status: "503", Outcome: "error", Weight: i})
+			}
 		}
 	}
 	s.awaitText("#workloads .pager", "of 200")
@@ -234,7 +242,7 @@ func (s *simulation) checkLargeMap(namespaces int) {
 	s.wantReadableMap()
 	s.screenshot(fmt.Sprint("map-200-in-", namespaces))
 	if namespaces > 1 {
-		s.awaitText(".map-node[title=payments]", "20 workloads, 2 failing")
+		s.awaitText(".map-node[title=payments]", "20 workloads, 2 in trouble")
 		s.click(".map-node[title=payments]")
 		s.awaitText("#workloads .pager", "of 20")
 		s.wantReadableMap()

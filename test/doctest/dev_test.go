@@ -28,7 +28,7 @@ func TestDev(t *testing.T) {
 	u := &devUser{t: t, dir: nonroot.Dir(t, harness.Binary(t)), net: netnstest.New(t)}
 
 	dev := u.launch([]string{"env", "SUDO_UID=4242", "SUDO_GID=4242"}, "exec ./trivet dev --servers 1")
-	u.followSuggestions(dev, "(via inventory)", "quantity: 12", "bestDiscount")
+	u.followSuggestions(dev, "inventory fails POST /reserve", "quantity: 12", "bestDiscount")
 	u.run("! trivet dev kill checkout", "run: sudo ")
 	// The node must learn the new process of a pod.
 	u.await(u.launch(nil, "cd / && trivet dev kill checkout"), "killed checkout")

@@ -259,19 +259,19 @@ func TestStory(t *testing.T) {
 	harness.Require(t)
 	s := startStory(t)
 	const where = " -n shop --context " + harness.ClientContext
-	const catchLine = `  (trivet .*catch .*)\n`
+	const catchLine = `Next: +(trivet .*catch .*)\n`
 	var next []string
 	wait.For(t, waitTimeout, "top shows the failures", func() error {
 		s.awaitOthers()
 		output, _ := s.run("trivet top" + where)
-		next = regexp.MustCompile(`Next:\n  (trivet .*top .*)\n` + catchLine).FindStringSubmatch(output)
+		next = regexp.MustCompile(catchLine).FindStringSubmatch(output)
 		if next == nil {
 			return fmt.Errorf("output:\n%s", output)
 		}
 		return nil
 	})
-	s.follow(next[1], 0, catchLine)
-	caught := s.follow(next[2], 0, `(?s:POST /order: 500.*)\n  (trivet .* -- COMMAND)\n  (trivet .*)\n`)
+	s.follow("trivet top checkout"+where, 0, catchLine)
+	caught := s.follow(next[1], 0, `(?s:POST /order: 500.*)\n  (trivet .* -- COMMAND)\n  (trivet .*)\n`)
 	run, replay := caught[0], caught[1]
 	s.interrupt(s.debug(run, replay, "POST large"))
 

@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -23,15 +24,16 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/procfs"
-	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"trivet/client/rows/requeststats"
 	"trivet/internal/render"
 	"trivet/internal/sys/cgroup"
 	"trivet/test/kit/dnstest"
@@ -46,8 +48,8 @@ const (
 	// faultyShopEnv makes the test binary run runFaultyShop with its arguments, in
 	// the cgroup that it names.
 	faultyShopEnv = "TRIVET_TEST_FAULTY_SHOP"
-	// Each route of the shop gets shopRequests requests, and every faultEvery-th has a fault.
-	shopRequests, faultEvery = 100, 25
+	// Each workload of the shop gets a request per shopInterval. Once the faults begin, every faultEvery-th has one.
+	shopInterval, faultEvery = 100 * time.Millisecond, 10
 )
 
 // joinCgroup moves this process to a new cgroup. A node under load samples by cgroup, so the
@@ -62,26 +64,10 @@ func joinCgroup(name string) {
 	}
 }
 
-// runFaultyShop runs a worker that only sends queries, or the checkout service.
+// runFaultyShop runs a service of the shop. A request with the ID 0 meets the fault of its route.
 func runFaultyShop(args []string) {
 	joinCgroup(os.Getenv(faultyShopEnv))
 	ctx := context.Background()
-	db, err := pgx.Connect(ctx, args[0])
-	if err != nil {
-		log.Fatal(err)
-	}
-	if len(args) == 1 {
-		for n := 1; ; n++ {
-			seconds := 0.01
-			if n%faultEvery == 0 {
-				seconds = 0.3
-			}
-			// A statement that was prepared before the recording began would have no text.
-			if _, err := db.Exec(ctx, "SELECT pg_sleep($1)", pgx.QueryExecModeExec, seconds); err != nil {
-				log.Fatal(err)
-			}
-		}
-	}
 	listen, nameServer, stock := args[1], args[2], args[3]
 	handle := func(pattern string, serve func(id int) error) {
 		http.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
@@ -91,20 +77,26 @@ func runFaultyShop(args []string) {
 			}
 		})
 	}
-	handle("/healthz", func(int) error { return nil })
 	handle("/price/{id}", func(id int) error {
-		if id%faultEvery == 0 {
+		if id == 0 {
 			time.Sleep(600 * time.Millisecond)
 		}
 		return nil
 	})
-	handle("/order/{id}", func(id int) error {
-		if id%faultEvery == 0 {
-			id--
-		}
-		_, err := db.Exec(ctx, "INSERT INTO orders VALUES ($1)", id)
+	db, err := pgx.Connect(ctx, args[0])
+	if err != nil {
+		log.Fatal(err)
+	}
+	var mu sync.Mutex // guards db
+	query := func(sql string, arg any) error {
+		mu.Lock()
+		defer mu.Unlock()
+		// A statement that was prepared before the recording began would have no text.
+		_, err := db.Exec(ctx, sql, pgx.QueryExecModeExec, arg)
 		return err
-	})
+	}
+	handle("/order/{id}", func(id int) error { return query("INSERT INTO orders VALUES ($1)", id) })
+	handle("/report/{id}", func(id int) error { return query("SELECT pg_sleep(CASE $1::int WHEN 0 THEN 0.6 ELSE 0 END)", id) })
 	resolver := &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) { return net.Dial("udp", nameServer) }}
 	handle("/ship/{id}", func(int) error {
 		_, err := resolver.LookupIP(ctx, "ip4", "carrier.example.")
@@ -120,9 +112,10 @@ func runFaultyShop(args []string) {
 	log.Fatal(http.ListenAndServe(listen, nil))
 }
 
-// A lossyConn loses one packet for each shopRequests that it delivers.
+// A lossyConn loses every faultEvery-th packet once isFaulty is set.
 type lossyConn struct {
 	net.PacketConn
+	isFaulty *atomic.Bool
 	received int
 }
 
@@ -133,43 +126,47 @@ func (c *lossyConn) ReadFrom(p []byte) (int, net.Addr, error) {
 			return n, from, err
 		}
 		c.received++
-		if c.received%(shopRequests+1) != 1 {
+		if !c.isFaulty.Load() || c.received%faultEvery != 0 {
 			return n, from, nil
 		}
 	}
 }
 
-// startFaultyShop starts the shop, and a node that records its requests. It returns a
-// function that sends a round of requests.
-func startFaultyShop(t *testing.T, c *harness.Cluster) (call func() error) {
+// startFaultyShop starts the shop, and a node that records its requests. It sends
+// requests until stop is called.
+func startFaultyShop(t *testing.T, c *harness.Cluster, isFaulty *atomic.Bool) (stop func()) {
 	db := pgtest.Run(t)
-	if _, err := db.Query(t.Context(), "CREATE TABLE orders (id int PRIMARY KEY)"); err != nil {
+	if _, err := db.Query(t.Context(), "CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (0)"); err != nil {
 		t.Fatal(err)
 	}
 	packets, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	dnstest.Serve(t, &lossyConn{PacketConn: packets}, dnstest.Zone{"carrier.example.": {"A 192.0.2.1"}})
+	dnstest.Serve(t, &lossyConn{PacketConn: packets, isFaulty: isFaulty}, dnstest.Zone{"carrier.example.": {"A 192.0.2.1"}})
 	stock := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		if id, _ := strconv.Atoi(path.Base(r.URL.Path)); id%faultEvery == 0 {
+		if id, _ := strconv.Atoi(path.Base(r.URL.Path)); id == 0 {
 			<-r.Context().Done()
 		}
 	}))
 	t.Cleanup(stock.Close)
 
-	nameServer, listen := packets.LocalAddr().String(), fmt.Sprint("127.0.0.1:", harness.FreePort(t))
+	nameServer := packets.LocalAddr().String()
+	var urls []string
 	workloads := "workloads:\n"
-	launch := func(namespace, name string, args ...string) {
+	launch := func(namespace, name, route string) {
+		listen := fmt.Sprint("127.0.0.1:", harness.FreePort(t))
+		urls = append(urls, "http://"+listen+route)
 		group := fmt.Sprintf("trivet-top-%d-%s", os.Getpid(), name)
 		t.Cleanup(func() { _ = cgroup.Remove(group) }) // an empty one is harmless
-		p := harness.Launch(t, harness.Command{Name: name, Path: os.Args[0], Args: append([]string{db.URL}, args...), Env: []string{faultyShopEnv + "=" + group}})
+		p := harness.Launch(t, harness.Command{Name: name, Path: os.Args[0], Args: []string{db.URL, listen, nameServer, stock.URL}, Env: []string{faultyShopEnv + "=" + group}})
 		workloads += fmt.Sprintf("- {namespace: %s, name: %s, pods: [{name: %[2]s-0, ip: 127.0.0.1, hostNetwork: true, containers: [{name: app, pid: %d}]}]}\n",
 			namespace, name, p.PID())
 	}
-	launch("shop", "checkout", listen, nameServer, stock.URL)
-	launch("shop", "worker")
-	launch("bank", "ledger")
+	for name, route := range map[string]string{"checkout": "/order/", "pricing": "/price/", "reports": "/report/", "shipping": "/ship/", "cart": "/cart/"} {
+		launch("shop", name, route)
+	}
+	launch("bank", "ledger", "/price/")
 	c.Modules = true
 	c.AddNode(t, harness.NodeName, []byte(workloads))
 	c.MustRun(t, "admin", "policy", "set", "dev", "--namespaces", "shop", "--allow", "observe")
@@ -181,62 +178,62 @@ func startFaultyShop(t *testing.T, c *harness.Cluster) (call func() error) {
 	})
 	r.WantFailure(t, render.ExitNotFound, "not being recorded", "trivet module deploy requests")
 	c.MustRun(t, "module", "deploy", "requests", "--param", fmt.Sprint("dns_port=", netip.MustParseAddrPort(nameServer).Port()))
-	return func() error {
-		_, err := db.Query(t.Context(), "TRUNCATE orders")
-		return cmp.Or(err, callShop("http://"+listen))
+	ctx, cancel := context.WithCancel(t.Context())
+	var calls sync.WaitGroup
+	for _, url := range urls {
+		calls.Go(func() { callShop(ctx, url, isFaulty) })
+	}
+	stop = func() { cancel(); calls.Wait() }
+	t.Cleanup(stop)
+	return stop
+}
+
+// callShop sends requests to a route, one at a time, until ctx is done.
+func callShop(ctx context.Context, url string, isFaulty *atomic.Bool) {
+	ticks := time.Tick(shopInterval)
+	for n := 1; ctx.Err() == nil; n++ {
+		<-ticks
+		id := n
+		if isFaulty.Load() && n%faultEvery == 0 {
+			id = 0
+		}
+		// Requests that do not arrive are missed in top.
+		if resp, err := http.Get(fmt.Sprint(url, id)); err == nil {
+			_, _ = io.Copy(io.Discard, resp.Body)
+			resp.Body.Close()
+		}
 	}
 }
 
-// callShop sends the requests of each route in turn, with ten probes for each.
-func callShop(url string) error {
-	var g errgroup.Group
-	for _, route := range []string{"/price/", "/order/", "/ship/", "/cart/"} {
-		g.Go(func() error {
-			for id := 1; id <= shopRequests; id++ {
-				for _, target := range append(slices.Repeat([]string{"/healthz"}, 10), fmt.Sprint(route, id)) {
-					resp, err := http.Get(url + target)
-					if err != nil {
-						return err
-					}
-					_, _ = io.Copy(io.Discard, resp.Body)
-					resp.Body.Close()
-				}
-			}
-			return nil
-		})
-	}
-	return g.Wait()
-}
-
-// TestTopFindsFaults checks that one command shows five rare faults to a developer who
-// may only observe one namespace, and nothing of another.
+// TestTopFindsFaults checks that one command shows five faults, each in a few requests, to a
+// developer who may only observe one namespace, and nothing of another.
 func TestTopFindsFaults(t *testing.T) {
 	needs.Machine(t)
 	harness.Require(t)
 	c := harness.StartServers(t)
-	call := startFaultyShop(t, c)
-	want := []string{
-		`checkout +GET /order/\{id\} +4% errors: HTTP 500 (\(.*\))? +4 of 100`,
-		`checkout +GET /price/\{id\} +[\d.]+% over `,
-		`checkout -> \S+ +INSERT INTO orders VALUES \S+ +4% errors: SQLSTATE 23505 +4 of 100`,
-		`checkout -> \S+ +A carrier.example +1% errors: DNS timeout +1 of 100`,
-		`checkout -> \S+ +GET /stock/\{id\} +[\d.]+% unanswered`,
-		`worker -> \S+ +SELECT pg_sleep\S+ +[\d.]+% over `,
-		`trivet top checkout -n shop`,
-		`trivet catch checkout -n shop --status 5xx --route 'GET /order/\{id\}'`,
-	}
-	// The machine's other tests can make the node lose events, which calls for another round.
-	const roundTimeout = 10 * time.Second
-	var start, end time.Time
-	wait.For(t, 4*waitTimeout, "top shows the faults", func() error {
-		if time.Since(end) > roundTimeout {
-			start = time.Now()
-			if err := call(); err != nil {
-				t.Fatal(err)
-			}
-			end = time.Now()
+	var isFaulty atomic.Bool
+	stop := startFaultyShop(t, c, &isFaulty)
+	wait.For(t, 4*waitTimeout, "each route has a past", func() error {
+		r := c.Trivet(t, harness.ClientContext, "top", "-n", "shop", "-o", "json")
+		var report requeststats.Report
+		err := json.Unmarshal([]byte(r.Out), &report)
+		if len(report.Workloads) != 5 || slices.ContainsFunc(report.Workloads, func(w requeststats.Workload) bool { return w.Served.Requests < 250 }) {
+			return errors.Join(err, fmt.Errorf("%+v%s", report.Workloads, r.Err))
 		}
-		r := c.Trivet(t, harness.ClientContext, "top", "-n", "shop", "--since", start.Add(-roundTimeout/2).Format(time.RFC3339Nano))
+		return nil
+	})
+	isFaulty.Store(true)
+	want := []string{
+		`Since .*INSERT.*unique violation`,
+		`in checkout, GET /order/\{id\}: .*HTTP 500`,
+		`trivet catch checkout --status 5xx --route 'GET /order/\{id\}' -n shop`,
+		`Since \S+, pricing .*slow`,
+		`SELECT pg_sleep.* took `,
+		`carrier.example.*timeout`,
+		`GET /stock/\{id\}.*no answer`,
+	}
+	wait.For(t, 4*waitTimeout, "top shows the faults", func() error {
+		r := c.Trivet(t, harness.ClientContext, "top", "-n", "shop")
 		for _, pattern := range want {
 			if r.Code != 0 || !regexp.MustCompile(pattern).MatchString(r.Out) {
 				return fmt.Errorf("exit %d without %s:\n%s%s", r.Code, pattern, r.Out, r.Err)
@@ -245,6 +242,7 @@ func TestTopFindsFaults(t *testing.T) {
 		t.Log(r.Out, r.Err)
 		return nil
 	})
+	stop()
 	if r := c.Trivet(t, harness.ClientContext, "top", "-A", "-o", "json"); !strings.Contains(r.Out, "checkout") || strings.Contains(r.Out+r.Err, "ledger") {
 		t.Errorf("the developer's view of all namespaces: %s%s", r.Out, r.Err)
 	}
@@ -252,8 +250,9 @@ func TestTopFindsFaults(t *testing.T) {
 		t.Errorf("the operator's view of all namespaces: %s%s", r.Out, r.Err)
 	}
 	c.Trivet(t, harness.ClientContext, "top", "-n", "bank").WantFailure(t, render.ExitDenied, "bank", "observe")
-	counted := regexp.MustCompile(`HTTP 500 (?:\(.*\))? +(\d+ of \d+)`).FindStringSubmatch(c.MustRun(t, "top", "-n", "shop").Out)
-	wantLiveTop(t, c, regexp.MustCompile(`HTTP 500 (?:\(.*\))? +`+counted[1]+`\b`))
+	const route = `GET /order/\{id\} +[\d.]+ +`
+	counted := regexp.MustCompile(route + `(\d+) `).FindStringSubmatch(c.MustRun(t, "top", "checkout", "-n", "shop", "-o", "wide").Out)
+	wantLiveTop(t, c, regexp.MustCompile(route+counted[1]+` `))
 }
 
 // wantLiveTop checks that a terminal keeps showing a line, without counting its requests
@@ -267,7 +266,7 @@ func wantLiveTop(t *testing.T, c *harness.Cluster, line *regexp.Regexp) {
 	if err := unix.IoctlSetWinsize(int(terminal.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: 60, Col: 140}); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(harness.Deadline(t, 2*waitTimeout), harness.Binary(t), "top", "checkout", "-n", "shop")
+	cmd := exec.CommandContext(harness.Deadline(t, 2*waitTimeout), harness.Binary(t), "top", "checkout", "-n", "shop", "-o", "wide")
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(c.Env(harness.ClientContext), "TERM=xterm", "NO_COLOR=1"), terminal, terminal
 	if err := cmp.Or(cmd.Start(), terminal.Close()); err != nil {
 		t.Fatal(err)

@@ -83,13 +83,13 @@ func TestTopNamesTLSSetting(t *testing.T) {
 		wait.For(t, 4*waitTimeout, what, func() error {
 			top := c.Trivet(t, harness.ClientContext, "top", "web", "-n", "shop", "--since", "1h")
 			status := c.Trivet(t, harness.OperatorContext, "module", "status", "requests")
-			advice := strings.Count(top.Err, "--set requests.tls=true")
+			advice := strings.Count(top.Err, "requests.tls=true")
 			if advice > 1 {
 				t.Fatalf("top repeats its advice:\n%s", top.Err)
 			}
 			got := [...]bool{advice == 1, strings.Contains(status.Out, "probing"), strings.Contains(top.Out, "GET /cart")}
 			// The rows of the first phase are encrypted in every later one too.
-			if got != [...]bool{advised, probed, read} || !strings.Contains(top.Err, `"encrypted"`) || status.Code != 0 {
+			if got != [...]bool{advised, probed, read} || !strings.Contains(top.Out, "inside TLS") || status.Code != 0 {
 				return fmt.Errorf("top printed\n%s%s\nand module status\n%s%s", top.Out, top.Err, status.Out, status.Err)
 			}
 			return nil
