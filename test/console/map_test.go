@@ -138,7 +138,11 @@ func (s *simulation) checkSmallMap() {
 
 	// A refresh keeps the focus, and draws what is new.
 	s.await(`(document.querySelector("#urgent form button").focus(), true)`)
-	s.press(kb.Tab + kb.Tab)
+	for range s.count(".map-node") {
+		if !eval[bool](s.tab, `document.activeElement.matches(".map-node[title=checkout]")`) {
+			s.press(kb.Tab)
+		}
+	}
 	s.await(`document.activeElement.matches(".map-node[title=checkout]") && document.querySelector(".faded")`)
 	s.call("shop/web", "shop/search", 100, rowtest.Request{Operation: "GET", Route: "/"})
 	s.awaitText("#map", "search")
