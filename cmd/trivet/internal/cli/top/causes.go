@@ -32,7 +32,8 @@ func (p *page) writeCauses(w *writer) {
 			w.printf(plain, "")
 		}
 		wasDetailed = isDetailed
-		if sentence := c.When(p.End) + ", " + c.Summary + "."; c.Ended.IsZero() {
+		sentence := c.When(p.End) + ", " + c.Summary + "."
+		if c.Ended.IsZero() {
 			w.paragraph(red, "", sentence)
 		} else {
 			w.paragraph(plain, "", sentence+" That has ended.")
