@@ -67,11 +67,12 @@ func startSimulation(t *testing.T, browser context.Context) *simulation {
 	return s
 }
 
-// record adds the rows of a request at those of its two workloads that are named.
+// record adds the rows of a request at those of its two workloads that are named. The
+// requests of one moment share a pod, so that a failure can be followed along its calls.
 func (s *simulation) record(from, to string, r rowtest.Request) {
 	add := func(self, peer string, client bool) {
 		if _, name, ok := strings.Cut(self, "/"); ok {
-			r.Workload, r.PeerWorkload, r.Client, r.Pod = self, peer, client, fmt.Sprint(name, "-", s.random.IntN(2))
+			r.Workload, r.PeerWorkload, r.Client, r.Pod = self, peer, client, fmt.Sprint(name, "-", r.Time.Unix()%2)
 			s.module.AddRequests(1, r)
 		}
 	}
@@ -153,7 +154,7 @@ func (s *simulation) checkSmallMap() {
 
 func (s *simulation) checkWorkload() {
 	for selector, text := range map[string]string{
-		"#served": "10,000 requests", "#served .warn": "4%", "#served-routes tr:first-child": "POST /order", "#callers": "web",
+		"#urgent": "unique violation", "#served": "10,000 requests", "#served .warn": "4%", "#served-routes tr:first-child": "POST /order", "#callers": "web",
 		"#dependencies": "30 not decoded", "#calls": "INSERT INTO orders", "#pod-traffic": "checkout-1", "#intercept": "trivet intercept checkout -n shop -p 8080:http",
 	} {
 		s.awaitText(selector, text)
