@@ -77,7 +77,7 @@ func (d *diagnosis) describe(c *Cause) {
 	if len(routes) > maxEvidence {
 		routes = append(routes[:maxEvidence-1], fmt.Sprintf("and %d more like these", len(routes)-maxEvidence+1))
 	}
-	c.Evidence = append(c.Evidence, routes...)
+	c.Evidence = slices.Concat(c.Evidence, routes)
 
 	for _, s := range symptoms {
 		if c.Involves(s.self) {
@@ -89,7 +89,10 @@ func (d *diagnosis) describe(c *Cause) {
 			suffered = served
 		}
 		worst := mergeSymptoms(suffered)[0]
-		c.Effects = append(c.Effects, Effect{s.self, d.describeRequests(worst, worst.bad)})
+		effect := Effect{s.self, d.describeRequests(worst, worst.bad)}
+		c.Effects = append(c.Effects, effect)
+		// Of a server that records nothing, the callers' view is all the evidence.
+		c.Evidence = slices.DeleteFunc(c.Evidence, func(line string) bool { return line == effect.Summary })
 	}
 	if !c.Ended.IsZero() {
 		// These would wait in vain.
@@ -130,7 +133,10 @@ func (d *diagnosis) summarize(c *Cause) string {
 	callers := filter(c.symptoms(), func(s *symptom) bool { return !s.isServed() && slices.Contains(d.servers(s.peer), c.Workload) })
 	if len(callers) > 0 && !route.HTTP() && route.Operation != "" {
 		// The evidence has the whole statement.
-		what = d.name(callers[0].self) + "'s " + route.Operation
+		what = strings.Replace(d.name(callers[0].self)+"'s ", "s's ", "s' ", 1) + route.Operation
+	}
+	if c.Kind != KindBlocked && bad.mostly(func(r sample) bool { return r.outcome == unanswered }) {
+		return fmt.Sprintf("%s leaves %s unanswered", name, what)
 	}
 	switch c.Kind {
 	case KindStatement:
@@ -168,16 +174,23 @@ func (d *diagnosis) describeRequests(s *symptom, bad samples) string {
 		routes := (&symptom{bad: bad}).routes()
 		all := d.requests[s.link].during(s.period).where(func(r sample) bool { return routes[r.route] && (s.class != failing || !r.isWaiting()) })
 		count += " of " + formatCount(all)
+		if isSampled := all.count() > float64(len(all)) && bad.count() < all.count(); isSampled {
+			count = "about " + FormatShare(bad.count()/all.count())
+		}
 	}
 	waits, usual := bad.where(sample.isWaiting), ""
 	if u := bad.median(usualOf); u > 0 {
 		usual = " instead of " + FormatLatency(u)
 	}
+	fate := "failed with " + describeFailure(bad)
+	if commonFailure(bad).lacksAnswer() {
+		fate = "got no answer"
+	}
 	switch {
 	case s.class == failing && s.isDelayed():
-		return fmt.Sprintf("%s: %s failed with %s after %s", subject, count, describeFailure(bad), FormatLatency(bad.median(latencyOf)))
+		return fmt.Sprintf("%s: %s %s after %s", subject, count, fate, FormatLatency(bad.median(latencyOf)))
 	case s.class == failing:
-		return fmt.Sprintf("%s: %s failed with %s", subject, count, describeFailure(bad))
+		return fmt.Sprintf("%s: %s %s", subject, count, fate)
 	case 2*len(waits) >= len(bad):
 		return fmt.Sprintf("%s: %s still waiting, for up to %s%s", subject, formatCount(waits), FormatLatency(waits[0].latency), usual)
 	}
@@ -222,7 +235,7 @@ func describeFailure(bad samples) string {
 	if s.lacksAnswer() {
 		return "no answer"
 	}
-	return describeStatus(s.route.Protocol, s.status)
+	return truncate([]byte(describeStatus(s.route.Protocol, s.status)), maxTitle)
 }
 
 func formatCount(ss samples) string { return fmt.Sprintf("%.0f", ss.count()) }
