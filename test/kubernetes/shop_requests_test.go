@@ -149,7 +149,7 @@ func readLogs(t *testing.T, s *shop.Mixed, orders []shop.Order) (ledger, error) 
 func readRows(t *testing.T, u *user, ns namespace, start time.Time) ledger {
 	t.Helper()
 	const query = `SELECT workload, side, protocol, tls, operation, route, status, trace_id AS traceID, weight,
-		coalesce(peer_workload, peer_service) AS peer, outcome FROM requests WHERE protocol != 'dns'`
+		coalesce(peer_workload, peer_service) AS peer, outcome FROM requests WHERE protocol != 'dns' AND (protocol NOT IN ('tls', 'unknown') OR outcome = 'undecoded')`
 	got := make(ledger)
 	r := u.trivet(t, "sql", "-o", "jsonl", "--since", start.Format(time.RFC3339Nano), "-n", ns.name, query)
 	if r.Err != "" {

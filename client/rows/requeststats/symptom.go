@@ -241,7 +241,9 @@ func (d *diagnosis) findDelays(all samples) *symptom {
 	}
 	p := stuck.period()
 	// The polls that were waiting when the recording began have no rows, so their successors look new.
-	mayBePolls := (worst != nil && worst.isMinor && len(worst.bad) >= minSamples && worst.bad.median(latencyOf) >= lasting) || d.recorded(period{all[0].start, p.start}) < longestPoll
+	isYoung := d.recorded(period{all[0].start, p.start}) < longestPoll
+	hasPolls := slices.ContainsFunc(all, func(s sample) bool { return s.outcome == succeeded && s.own() >= lasting })
+	mayBePolls := isYoung || hasPolls || stuck.count() < minSamples
 	isPoll := mayBePolls && !stuck[0].isSetup() && d.areAdditional(stuck, all)
 	return &symptom{period: p, class: slow, bad: stuck, isNew: true, isMinor: isPoll, share: stuck.count() / all.during(p).count()}
 }
