@@ -2,11 +2,9 @@ package rowproto
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"unicode"
-	"unicode/utf8"
 
 	"trivet/internal/rows/rowfilter"
 	rowv1 "trivet/proto/trivet/row/v1"
@@ -52,56 +50,6 @@ func DecodeColumns(columns []*rowv1.Column) (rowset.Columns, error) {
 // EncodeBlock returns the protobuf form of a valid block. It aliases b.Data.
 func EncodeBlock(b rowset.Block) *rowv1.Block {
 	return &rowv1.Block{Columns: EncodeColumns(b.Columns), Count: uint32(b.Len), Data: b.Data}
-}
-
-// maxTypedValues limits one message of [EncodeTyped], in which a value takes about 100 bytes of memory.
-const maxTypedValues = 4096
-
-// EncodeTyped returns a valid block as one or more messages with typed rows, for clients in other languages.
-func EncodeTyped(b rowset.Block) []*rowv1.Block {
-	last := &rowv1.Block{Columns: EncodeColumns(b.Columns)}
-	blocks := []*rowv1.Block{last}
-	for row := range b.Rows() {
-		if len(last.Rows)*len(row) >= maxTypedValues {
-			last = &rowv1.Block{Columns: last.Columns}
-			blocks = append(blocks, last)
-		}
-		values := make([]*rowv1.Value, len(row))
-		for i, v := range row {
-			values[i] = encodeValue(b.Columns[i].Type, v)
-		}
-		last.Rows = append(last.Rows, &rowv1.Row{Values: values})
-		last.Count++
-	}
-	return blocks
-}
-
-func encodeValue(t rowset.Type, v rowset.Value) *rowv1.Value {
-	out := new(rowv1.Value)
-	switch {
-	case !v.Valid:
-		// NULL has no kind.
-	case t == rowset.Uint:
-		out.Kind = &rowv1.Value_Unsigned{Unsigned: v.Number}
-	case t == rowset.Int:
-		out.Kind = &rowv1.Value_Signed{Signed: int64(v.Number)}
-	case t == rowset.Float:
-		out.Kind = &rowv1.Value_Number{Number: math.Float64frombits(v.Number)}
-	case t == rowset.Bool:
-		out.Kind = &rowv1.Value_Boolean{Boolean: v.Number != 0}
-	case t == rowset.Time:
-		out.Kind = &rowv1.Value_Time{Time: int64(v.Number)}
-	case t == rowset.Duration:
-		out.Kind = &rowv1.Value_Duration{Duration: int64(v.Number)}
-	case t == rowset.IP:
-		out.Kind = &rowv1.Value_Ip{Ip: fmt.Sprint(v.Any(t))}
-	case t == rowset.Bytes || !utf8.Valid(v.Bytes):
-		// A protobuf string must be valid UTF-8.
-		out.Kind = &rowv1.Value_Raw{Raw: v.Bytes}
-	default:
-		out.Kind = &rowv1.Value_Text{Text: string(v.Bytes)}
-	}
-	return out
 }
 
 // DecodeBlock validates and converts a block from a node. The result aliases

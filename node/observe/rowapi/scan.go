@@ -192,12 +192,7 @@ func (s *scan) flush() error {
 		return nil
 	}
 	s.pending, s.sentAt = rowset.Block{}, time.Now()
-	for _, block := range encodeBlock(b, s.req.GetTyped()) {
-		if err := s.send(&rowv1.ScanResponse{Block: block}); err != nil {
-			return err
-		}
-	}
-	return nil
+	return s.send(&rowv1.ScanResponse{Block: rowproto.EncodeBlock(b)})
 }
 
 func (s *scan) sendGaps() error {

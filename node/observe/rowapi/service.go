@@ -139,14 +139,6 @@ type selection interface {
 	GetAllowMissing() bool
 }
 
-// encodeBlock returns the messages for b, of which there is at least one.
-func encodeBlock(b rowset.Block, typed bool) []*rowv1.Block {
-	if typed {
-		return rowproto.EncodeTyped(b)
-	}
-	return []*rowv1.Block{rowproto.EncodeBlock(b)}
-}
-
 // newFilter validates a request and returns its filter. The request may also name
 // the extra columns.
 func (c *call) newFilter(req selection, extra ...rowset.Column) (*rowfilter.Filter, error) {

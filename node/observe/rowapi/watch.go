@@ -12,6 +12,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
+	"trivet/internal/rows/rowproto"
 	"trivet/node/observe/store"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
@@ -121,10 +122,5 @@ func (w *watch) sendRows(b rowset.Block) error {
 	if err != nil || (selected.Len == 0 && !announcesColumns) {
 		return err
 	}
-	for _, block := range encodeBlock(selected, w.req.GetTyped()) {
-		if err := w.send(&rowv1.WatchResponse{Block: block}); err != nil {
-			return err
-		}
-	}
-	return nil
+	return w.send(&rowv1.WatchResponse{Block: rowproto.EncodeBlock(selected)})
 }

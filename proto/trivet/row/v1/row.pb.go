@@ -98,258 +98,6 @@ func (x *Column) GetUnit() string {
 	return ""
 }
 
-// Row is one record of module output.
-type Row struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One value per column, in column order.
-	Values        []*Value `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Row) Reset() {
-	*x = Row{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Row) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Row) ProtoMessage() {}
-
-func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Row.ProtoReflect.Descriptor instead.
-func (*Row) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *Row) GetValues() []*Value {
-	if x != nil {
-		return x.Values
-	}
-	return nil
-}
-
-// Value is a single typed value.
-type Value struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unset for NULL.
-	//
-	// Types that are valid to be assigned to Kind:
-	//
-	//	*Value_Unsigned
-	//	*Value_Signed
-	//	*Value_Number
-	//	*Value_Boolean
-	//	*Value_Text
-	//	*Value_Raw
-	//	*Value_Time
-	//	*Value_Duration
-	//	*Value_Ip
-	Kind          isValue_Kind `protobuf_oneof:"kind"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Value) Reset() {
-	*x = Value{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Value) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Value) ProtoMessage() {}
-
-func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Value.ProtoReflect.Descriptor instead.
-func (*Value) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *Value) GetKind() isValue_Kind {
-	if x != nil {
-		return x.Kind
-	}
-	return nil
-}
-
-func (x *Value) GetUnsigned() uint64 {
-	if x != nil {
-		if x, ok := x.Kind.(*Value_Unsigned); ok {
-			return x.Unsigned
-		}
-	}
-	return 0
-}
-
-func (x *Value) GetSigned() int64 {
-	if x != nil {
-		if x, ok := x.Kind.(*Value_Signed); ok {
-			return x.Signed
-		}
-	}
-	return 0
-}
-
-func (x *Value) GetNumber() float64 {
-	if x != nil {
-		if x, ok := x.Kind.(*Value_Number); ok {
-			return x.Number
-		}
-	}
-	return 0
-}
-
-func (x *Value) GetBoolean() bool {
-	if x != nil {
-		if x, ok := x.Kind.(*Value_Boolean); ok {
-			return x.Boolean
-		}
-	}
-	return false
-}
-
-func (x *Value) GetText() string {
-	if x != nil {
-		if x, ok := x.Kind.(*Value_Text); ok {
-			return x.Text
-		}
-	}
-	return ""
-}
-
-func (x *Value) GetRaw() []byte {
-	if x != nil {
-		if x, ok := x.Kind.(*Value_Raw); ok {
-			return x.Raw
-		}
-	}
-	return nil
-}
-
-func (x *Value) GetTime() int64 {
-	if x != nil {
-		if x, ok := x.Kind.(*Value_Time); ok {
-			return x.Time
-		}
-	}
-	return 0
-}
-
-func (x *Value) GetDuration() int64 {
-	if x != nil {
-		if x, ok := x.Kind.(*Value_Duration); ok {
-			return x.Duration
-		}
-	}
-	return 0
-}
-
-func (x *Value) GetIp() string {
-	if x != nil {
-		if x, ok := x.Kind.(*Value_Ip); ok {
-			return x.Ip
-		}
-	}
-	return ""
-}
-
-type isValue_Kind interface {
-	isValue_Kind()
-}
-
-type Value_Unsigned struct {
-	// A uint.
-	Unsigned uint64 `protobuf:"varint,1,opt,name=unsigned,proto3,oneof"`
-}
-
-type Value_Signed struct {
-	// An int.
-	Signed int64 `protobuf:"zigzag64,2,opt,name=signed,proto3,oneof"`
-}
-
-type Value_Number struct {
-	// A float.
-	Number float64 `protobuf:"fixed64,3,opt,name=number,proto3,oneof"`
-}
-
-type Value_Boolean struct {
-	// A bool.
-	Boolean bool `protobuf:"varint,4,opt,name=boolean,proto3,oneof"`
-}
-
-type Value_Text struct {
-	// A text, json or stack value.
-	Text string `protobuf:"bytes,5,opt,name=text,proto3,oneof"`
-}
-
-type Value_Raw struct {
-	// A bytes value, or text that is not valid UTF-8.
-	Raw []byte `protobuf:"bytes,6,opt,name=raw,proto3,oneof"`
-}
-
-type Value_Time struct {
-	// A time in Unix nanoseconds.
-	Time int64 `protobuf:"fixed64,7,opt,name=time,proto3,oneof"`
-}
-
-type Value_Duration struct {
-	// A duration in nanoseconds.
-	Duration int64 `protobuf:"zigzag64,8,opt,name=duration,proto3,oneof"`
-}
-
-type Value_Ip struct {
-	// An IP address, such as "10.0.0.7" or "fd00::7".
-	Ip string `protobuf:"bytes,9,opt,name=ip,proto3,oneof"`
-}
-
-func (*Value_Unsigned) isValue_Kind() {}
-
-func (*Value_Signed) isValue_Kind() {}
-
-func (*Value_Number) isValue_Kind() {}
-
-func (*Value_Boolean) isValue_Kind() {}
-
-func (*Value_Text) isValue_Kind() {}
-
-func (*Value_Raw) isValue_Kind() {}
-
-func (*Value_Time) isValue_Kind() {}
-
-func (*Value_Duration) isValue_Kind() {}
-
-func (*Value_Ip) isValue_Kind() {}
-
 // Block holds rows of one version of a module, in the order of their arrival.
 type Block struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -357,19 +105,17 @@ type Block struct {
 	Columns []*Column `protobuf:"bytes,1,rep,name=columns,proto3" json:"columns,omitempty"`
 	// The number of rows.
 	Count uint32 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	// The values, row by row, unless the request set typed. Each starts with an unsigned varint:
+	// The values, row by row. Each starts with an unsigned varint:
 	// 0 is NULL, 1 precedes an unsigned varint, 2 precedes a little-endian 64-bit
 	// number, and 3+n precedes n bytes.
-	Data []byte `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
-	// The rows, if the request set typed.
-	Rows          []*Row `protobuf:"bytes,4,rep,name=rows,proto3" json:"rows,omitempty"`
+	Data          []byte `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Block) Reset() {
 	*x = Block{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[3]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -381,7 +127,7 @@ func (x *Block) String() string {
 func (*Block) ProtoMessage() {}
 
 func (x *Block) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[3]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -394,7 +140,7 @@ func (x *Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Block.ProtoReflect.Descriptor instead.
 func (*Block) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{3}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *Block) GetColumns() []*Column {
@@ -418,13 +164,6 @@ func (x *Block) GetData() []byte {
 	return nil
 }
 
-func (x *Block) GetRows() []*Row {
-	if x != nil {
-		return x.Rows
-	}
-	return nil
-}
-
 // Condition is a filter on one column. NULL satisfies only "is null".
 type Condition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -442,7 +181,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[4]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -454,7 +193,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[4]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -467,7 +206,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{4}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Condition) GetColumn() string {
@@ -511,7 +250,7 @@ type ModuleState struct {
 
 func (x *ModuleState) Reset() {
 	*x = ModuleState{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[5]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -523,7 +262,7 @@ func (x *ModuleState) String() string {
 func (*ModuleState) ProtoMessage() {}
 
 func (x *ModuleState) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[5]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -536,7 +275,7 @@ func (x *ModuleState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ModuleState.ProtoReflect.Descriptor instead.
 func (*ModuleState) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{5}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ModuleState) GetRunning() bool {
@@ -595,7 +334,7 @@ type SinkState struct {
 
 func (x *SinkState) Reset() {
 	*x = SinkState{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[6]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -607,7 +346,7 @@ func (x *SinkState) String() string {
 func (*SinkState) ProtoMessage() {}
 
 func (x *SinkState) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[6]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -620,7 +359,7 @@ func (x *SinkState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SinkState.ProtoReflect.Descriptor instead.
 func (*SinkState) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{6}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SinkState) GetName() string {
@@ -676,16 +415,14 @@ type WatchRequest struct {
 	Conditions []*Condition `protobuf:"bytes,3,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// Whether to accept a module or column that the node does not know yet. A missing
 	// column is NULL in conditions and is omitted from blocks.
-	AllowMissing bool `protobuf:"varint,4,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
-	// Whether to return Block.rows, which needs no decoder but is much slower.
-	Typed         bool `protobuf:"varint,5,opt,name=typed,proto3" json:"typed,omitempty"`
+	AllowMissing  bool `protobuf:"varint,4,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[7]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -697,7 +434,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[7]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -710,7 +447,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{7}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *WatchRequest) GetModule() string {
@@ -741,13 +478,6 @@ func (x *WatchRequest) GetAllowMissing() bool {
 	return false
 }
 
-func (x *WatchRequest) GetTyped() bool {
-	if x != nil {
-		return x.Typed
-	}
-	return false
-}
-
 // WatchResponse holds the rows and changes since the previous response.
 type WatchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -765,7 +495,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[8]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -777,7 +507,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[8]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -790,7 +520,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{8}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *WatchResponse) GetBlock() *Block {
@@ -830,7 +560,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[9]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -842,7 +572,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[9]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -855,7 +585,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{9}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{7}
 }
 
 // DescribeResponse is the result of Describe.
@@ -871,7 +601,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[10]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -883,7 +613,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[10]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -896,7 +626,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{10}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DescribeResponse) GetTables() []*Table {
@@ -939,7 +669,7 @@ type Table struct {
 
 func (x *Table) Reset() {
 	*x = Table{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[11]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -951,7 +681,7 @@ func (x *Table) String() string {
 func (*Table) ProtoMessage() {}
 
 func (x *Table) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[11]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -964,7 +694,7 @@ func (x *Table) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Table.ProtoReflect.Descriptor instead.
 func (*Table) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{11}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Table) GetModule() string {
@@ -1035,16 +765,14 @@ type ScanRequest struct {
 	// Restricts the matching rows to those that sort first.
 	Top *Top `protobuf:"bytes,6,opt,name=top,proto3" json:"top,omitempty"`
 	// Excludes the rows before this ID, which must be an earlier Table.end_row.
-	FirstRow uint64 `protobuf:"varint,7,opt,name=first_row,json=firstRow,proto3" json:"first_row,omitempty"`
-	// Whether to return Block.rows, which needs no decoder but is much slower.
-	Typed         bool `protobuf:"varint,8,opt,name=typed,proto3" json:"typed,omitempty"`
+	FirstRow      uint64 `protobuf:"varint,7,opt,name=first_row,json=firstRow,proto3" json:"first_row,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[12]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1056,7 +784,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[12]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1069,7 +797,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{12}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ScanRequest) GetModule() string {
@@ -1121,13 +849,6 @@ func (x *ScanRequest) GetFirstRow() uint64 {
 	return 0
 }
 
-func (x *ScanRequest) GetTyped() bool {
-	if x != nil {
-		return x.Typed
-	}
-	return false
-}
-
 // Top selects the first rows in the order of a column. NULL is the smallest value,
 // and the lower ID wins a tie. The rows are still returned in the order of their IDs.
 type Top struct {
@@ -1144,7 +865,7 @@ type Top struct {
 
 func (x *Top) Reset() {
 	*x = Top{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[13]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1156,7 +877,7 @@ func (x *Top) String() string {
 func (*Top) ProtoMessage() {}
 
 func (x *Top) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[13]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1169,7 +890,7 @@ func (x *Top) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Top.ProtoReflect.Descriptor instead.
 func (*Top) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{13}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Top) GetColumn() string {
@@ -1207,7 +928,7 @@ type ScanResponse struct {
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[14]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1219,7 +940,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[14]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1232,7 +953,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{14}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ScanResponse) GetBlock() *Block {
@@ -1268,7 +989,7 @@ type Gap struct {
 
 func (x *Gap) Reset() {
 	*x = Gap{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[15]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1280,7 +1001,7 @@ func (x *Gap) String() string {
 func (*Gap) ProtoMessage() {}
 
 func (x *Gap) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[15]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1293,7 +1014,7 @@ func (x *Gap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gap.ProtoReflect.Descriptor instead.
 func (*Gap) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{15}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Gap) GetCause() string {
@@ -1342,7 +1063,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[16]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1354,7 +1075,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[16]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1367,7 +1088,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{16}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StatusRequest) GetModule() string {
@@ -1408,7 +1129,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[17]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1420,7 +1141,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[17]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1433,7 +1154,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{17}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StatusResponse) GetState() *ModuleState {
@@ -1515,25 +1236,11 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x12\n" +
 	"\x04role\x18\x03 \x01(\tR\x04role\x12\x12\n" +
-	"\x04unit\x18\x04 \x01(\tR\x04unit\"3\n" +
-	"\x03Row\x12,\n" +
-	"\x06values\x18\x01 \x03(\v2\x14.trivet.row.v1.ValueR\x06values\"\xed\x01\n" +
-	"\x05Value\x12\x1c\n" +
-	"\bunsigned\x18\x01 \x01(\x04H\x00R\bunsigned\x12\x18\n" +
-	"\x06signed\x18\x02 \x01(\x12H\x00R\x06signed\x12\x18\n" +
-	"\x06number\x18\x03 \x01(\x01H\x00R\x06number\x12\x1a\n" +
-	"\aboolean\x18\x04 \x01(\bH\x00R\aboolean\x12\x14\n" +
-	"\x04text\x18\x05 \x01(\tH\x00R\x04text\x12\x12\n" +
-	"\x03raw\x18\x06 \x01(\fH\x00R\x03raw\x12\x14\n" +
-	"\x04time\x18\a \x01(\x10H\x00R\x04time\x12\x1c\n" +
-	"\bduration\x18\b \x01(\x12H\x00R\bduration\x12\x10\n" +
-	"\x02ip\x18\t \x01(\tH\x00R\x02ipB\x06\n" +
-	"\x04kind\"\x8a\x01\n" +
+	"\x04unit\x18\x04 \x01(\tR\x04unit\"b\n" +
 	"\x05Block\x12/\n" +
 	"\acolumns\x18\x01 \x03(\v2\x15.trivet.row.v1.ColumnR\acolumns\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data\x12&\n" +
-	"\x04rows\x18\x04 \x03(\v2\x12.trivet.row.v1.RowR\x04rows\"W\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\"W\n" +
 	"\tCondition\x12\x16\n" +
 	"\x06column\x18\x01 \x01(\tR\x06column\x12\x1a\n" +
 	"\boperator\x18\x02 \x01(\tR\boperator\x12\x16\n" +
@@ -1551,15 +1258,14 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\adropped\x18\x03 \x01(\x04R\adropped\x12\x18\n" +
 	"\apending\x18\x04 \x01(\x04R\apending\x12+\n" +
 	"\x03lag\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"\xb5\x01\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"\x9f\x01\n" +
 	"\fWatchRequest\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x18\n" +
 	"\acolumns\x18\x02 \x03(\tR\acolumns\x128\n" +
 	"\n" +
 	"conditions\x18\x03 \x03(\v2\x18.trivet.row.v1.ConditionR\n" +
 	"conditions\x12#\n" +
-	"\rallow_missing\x18\x04 \x01(\bR\fallowMissing\x12\x14\n" +
-	"\x05typed\x18\x05 \x01(\bR\x05typed\"\xad\x01\n" +
+	"\rallow_missing\x18\x04 \x01(\bR\fallowMissing\"\xad\x01\n" +
 	"\rWatchResponse\x12*\n" +
 	"\x05block\x18\x01 \x01(\v2\x14.trivet.row.v1.BlockR\x05block\x12\x16\n" +
 	"\x06missed\x18\x02 \x01(\x04R\x06missed\x12&\n" +
@@ -1577,7 +1283,7 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\x05error\x18\x05 \x01(\tR\x05error\x129\n" +
 	"\n" +
 	"start_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12+\n" +
-	"\x03lag\x18\a \x01(\v2\x19.google.protobuf.DurationR\x03lag\"\xa1\x02\n" +
+	"\x03lag\x18\a \x01(\v2\x19.google.protobuf.DurationR\x03lag\"\x8b\x02\n" +
 	"\vScanRequest\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x18\n" +
 	"\acolumns\x18\x02 \x03(\tR\acolumns\x128\n" +
@@ -1587,8 +1293,7 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\rallow_missing\x18\x04 \x01(\bR\fallowMissing\x12\x1c\n" +
 	"\aend_row\x18\x05 \x01(\x04H\x00R\x06endRow\x88\x01\x01\x12$\n" +
 	"\x03top\x18\x06 \x01(\v2\x12.trivet.row.v1.TopR\x03top\x12\x1b\n" +
-	"\tfirst_row\x18\a \x01(\x04R\bfirstRow\x12\x14\n" +
-	"\x05typed\x18\b \x01(\bR\x05typedB\n" +
+	"\tfirst_row\x18\a \x01(\x04R\bfirstRowB\n" +
 	"\n" +
 	"\b_end_row\"Q\n" +
 	"\x03Top\x12\x16\n" +
@@ -1634,58 +1339,54 @@ func file_trivet_row_v1_row_proto_rawDescGZIP() []byte {
 	return file_trivet_row_v1_row_proto_rawDescData
 }
 
-var file_trivet_row_v1_row_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_trivet_row_v1_row_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_trivet_row_v1_row_proto_goTypes = []any{
 	(*Column)(nil),                // 0: trivet.row.v1.Column
-	(*Row)(nil),                   // 1: trivet.row.v1.Row
-	(*Value)(nil),                 // 2: trivet.row.v1.Value
-	(*Block)(nil),                 // 3: trivet.row.v1.Block
-	(*Condition)(nil),             // 4: trivet.row.v1.Condition
-	(*ModuleState)(nil),           // 5: trivet.row.v1.ModuleState
-	(*SinkState)(nil),             // 6: trivet.row.v1.SinkState
-	(*WatchRequest)(nil),          // 7: trivet.row.v1.WatchRequest
-	(*WatchResponse)(nil),         // 8: trivet.row.v1.WatchResponse
-	(*DescribeRequest)(nil),       // 9: trivet.row.v1.DescribeRequest
-	(*DescribeResponse)(nil),      // 10: trivet.row.v1.DescribeResponse
-	(*Table)(nil),                 // 11: trivet.row.v1.Table
-	(*ScanRequest)(nil),           // 12: trivet.row.v1.ScanRequest
-	(*Top)(nil),                   // 13: trivet.row.v1.Top
-	(*ScanResponse)(nil),          // 14: trivet.row.v1.ScanResponse
-	(*Gap)(nil),                   // 15: trivet.row.v1.Gap
-	(*StatusRequest)(nil),         // 16: trivet.row.v1.StatusRequest
-	(*StatusResponse)(nil),        // 17: trivet.row.v1.StatusResponse
-	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
+	(*Block)(nil),                 // 1: trivet.row.v1.Block
+	(*Condition)(nil),             // 2: trivet.row.v1.Condition
+	(*ModuleState)(nil),           // 3: trivet.row.v1.ModuleState
+	(*SinkState)(nil),             // 4: trivet.row.v1.SinkState
+	(*WatchRequest)(nil),          // 5: trivet.row.v1.WatchRequest
+	(*WatchResponse)(nil),         // 6: trivet.row.v1.WatchResponse
+	(*DescribeRequest)(nil),       // 7: trivet.row.v1.DescribeRequest
+	(*DescribeResponse)(nil),      // 8: trivet.row.v1.DescribeResponse
+	(*Table)(nil),                 // 9: trivet.row.v1.Table
+	(*ScanRequest)(nil),           // 10: trivet.row.v1.ScanRequest
+	(*Top)(nil),                   // 11: trivet.row.v1.Top
+	(*ScanResponse)(nil),          // 12: trivet.row.v1.ScanResponse
+	(*Gap)(nil),                   // 13: trivet.row.v1.Gap
+	(*StatusRequest)(nil),         // 14: trivet.row.v1.StatusRequest
+	(*StatusResponse)(nil),        // 15: trivet.row.v1.StatusResponse
+	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
 }
 var file_trivet_row_v1_row_proto_depIdxs = []int32{
-	2,  // 0: trivet.row.v1.Row.values:type_name -> trivet.row.v1.Value
-	0,  // 1: trivet.row.v1.Block.columns:type_name -> trivet.row.v1.Column
-	1,  // 2: trivet.row.v1.Block.rows:type_name -> trivet.row.v1.Row
-	6,  // 3: trivet.row.v1.ModuleState.sinks:type_name -> trivet.row.v1.SinkState
-	18, // 4: trivet.row.v1.SinkState.lag:type_name -> google.protobuf.Duration
-	4,  // 5: trivet.row.v1.WatchRequest.conditions:type_name -> trivet.row.v1.Condition
-	3,  // 6: trivet.row.v1.WatchResponse.block:type_name -> trivet.row.v1.Block
-	15, // 7: trivet.row.v1.WatchResponse.gaps:type_name -> trivet.row.v1.Gap
-	5,  // 8: trivet.row.v1.WatchResponse.state:type_name -> trivet.row.v1.ModuleState
-	11, // 9: trivet.row.v1.DescribeResponse.tables:type_name -> trivet.row.v1.Table
-	19, // 10: trivet.row.v1.DescribeResponse.time:type_name -> google.protobuf.Timestamp
-	0,  // 11: trivet.row.v1.Table.columns:type_name -> trivet.row.v1.Column
-	5,  // 12: trivet.row.v1.Table.state:type_name -> trivet.row.v1.ModuleState
-	19, // 13: trivet.row.v1.Table.start_time:type_name -> google.protobuf.Timestamp
-	18, // 14: trivet.row.v1.Table.lag:type_name -> google.protobuf.Duration
-	4,  // 15: trivet.row.v1.ScanRequest.conditions:type_name -> trivet.row.v1.Condition
-	13, // 16: trivet.row.v1.ScanRequest.top:type_name -> trivet.row.v1.Top
-	3,  // 17: trivet.row.v1.ScanResponse.block:type_name -> trivet.row.v1.Block
-	15, // 18: trivet.row.v1.ScanResponse.gaps:type_name -> trivet.row.v1.Gap
-	19, // 19: trivet.row.v1.Gap.start_time:type_name -> google.protobuf.Timestamp
-	19, // 20: trivet.row.v1.Gap.end_time:type_name -> google.protobuf.Timestamp
-	5,  // 21: trivet.row.v1.StatusResponse.state:type_name -> trivet.row.v1.ModuleState
-	18, // 22: trivet.row.v1.StatusResponse.lag:type_name -> google.protobuf.Duration
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	0,  // 0: trivet.row.v1.Block.columns:type_name -> trivet.row.v1.Column
+	4,  // 1: trivet.row.v1.ModuleState.sinks:type_name -> trivet.row.v1.SinkState
+	16, // 2: trivet.row.v1.SinkState.lag:type_name -> google.protobuf.Duration
+	2,  // 3: trivet.row.v1.WatchRequest.conditions:type_name -> trivet.row.v1.Condition
+	1,  // 4: trivet.row.v1.WatchResponse.block:type_name -> trivet.row.v1.Block
+	13, // 5: trivet.row.v1.WatchResponse.gaps:type_name -> trivet.row.v1.Gap
+	3,  // 6: trivet.row.v1.WatchResponse.state:type_name -> trivet.row.v1.ModuleState
+	9,  // 7: trivet.row.v1.DescribeResponse.tables:type_name -> trivet.row.v1.Table
+	17, // 8: trivet.row.v1.DescribeResponse.time:type_name -> google.protobuf.Timestamp
+	0,  // 9: trivet.row.v1.Table.columns:type_name -> trivet.row.v1.Column
+	3,  // 10: trivet.row.v1.Table.state:type_name -> trivet.row.v1.ModuleState
+	17, // 11: trivet.row.v1.Table.start_time:type_name -> google.protobuf.Timestamp
+	16, // 12: trivet.row.v1.Table.lag:type_name -> google.protobuf.Duration
+	2,  // 13: trivet.row.v1.ScanRequest.conditions:type_name -> trivet.row.v1.Condition
+	11, // 14: trivet.row.v1.ScanRequest.top:type_name -> trivet.row.v1.Top
+	1,  // 15: trivet.row.v1.ScanResponse.block:type_name -> trivet.row.v1.Block
+	13, // 16: trivet.row.v1.ScanResponse.gaps:type_name -> trivet.row.v1.Gap
+	17, // 17: trivet.row.v1.Gap.start_time:type_name -> google.protobuf.Timestamp
+	17, // 18: trivet.row.v1.Gap.end_time:type_name -> google.protobuf.Timestamp
+	3,  // 19: trivet.row.v1.StatusResponse.state:type_name -> trivet.row.v1.ModuleState
+	16, // 20: trivet.row.v1.StatusResponse.lag:type_name -> google.protobuf.Duration
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_trivet_row_v1_row_proto_init() }
@@ -1693,25 +1394,14 @@ func file_trivet_row_v1_row_proto_init() {
 	if File_trivet_row_v1_row_proto != nil {
 		return
 	}
-	file_trivet_row_v1_row_proto_msgTypes[2].OneofWrappers = []any{
-		(*Value_Unsigned)(nil),
-		(*Value_Signed)(nil),
-		(*Value_Number)(nil),
-		(*Value_Boolean)(nil),
-		(*Value_Text)(nil),
-		(*Value_Raw)(nil),
-		(*Value_Time)(nil),
-		(*Value_Duration)(nil),
-		(*Value_Ip)(nil),
-	}
-	file_trivet_row_v1_row_proto_msgTypes[12].OneofWrappers = []any{}
+	file_trivet_row_v1_row_proto_msgTypes[10].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_row_v1_row_proto_rawDesc), len(file_trivet_row_v1_row_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   18,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
