@@ -32,7 +32,7 @@ func (r *root) Start(ctx *actor.Ctx[rootMsg]) error {
 		{"nodes", &l.nodes},
 		{"agents", &l.agents},
 	} {
-		group, err := actor.SpawnGroup(ctx, g.name, actor.GroupPolicy{})
+		group, err := actor.SpawnGroup(ctx, g.name)
 		if err != nil {
 			return err
 		}

@@ -336,7 +336,7 @@ func TestSpawnErrors(t *testing.T) {
 		if _, err := Spawn(s, Spec[int]{Name: "x"}); err == nil {
 			t.Error("spawn without New succeeded")
 		}
-		if _, err := SpawnGroup(s, "", GroupPolicy{}); err == nil {
+		if _, err := SpawnGroup(s, ""); err == nil {
 			t.Error("spawn of a group without a name succeeded")
 		}
 		var ctx *Ctx[int]
@@ -348,15 +348,15 @@ func TestSpawnErrors(t *testing.T) {
 		shutdown(t, s)
 		_, err = Spawn(s, script[int]{}.spec("x"))
 		wantErr(t, "spawn after shutdown", err, ErrStopped)
-		_, err = SpawnGroup(s, "g", GroupPolicy{})
+		_, err = SpawnGroup(s, "g")
 		wantErr(t, "spawn of a group after shutdown", err, ErrStopped)
 	})
 }
 
 func TestNamesMayRepeat(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		g := mustGroup(t, s, "leader@3", GroupPolicy{})
-		agents := mustGroup(t, g, "agents", GroupPolicy{})
+		g := mustGroup(t, s, "leader@3")
+		agents := mustGroup(t, g, "agents")
 		a := mustSpawn(t, agents, script[int]{}.spec("agent:7f"))
 		b := mustSpawn(t, agents, script[int]{}.spec("agent:7f"))
 		wantEqual(t, "name", a.Name(), "leader@3.agents.agent:7f")
@@ -364,7 +364,7 @@ func TestNamesMayRepeat(t *testing.T) {
 		if a == b {
 			t.Error("two actors have equal refs")
 		}
-		wantEqual(t, "group name", agents.Name(), "leader@3.agents")
+		wantEqual(t, "group name", agents.core.path(), "leader@3.agents")
 	})
 }
 
@@ -372,7 +372,7 @@ func TestLoggerHasTheName(t *testing.T) {
 	var out logBuffer
 	options := Options{Name: "server-1", Logger: out.logger(slog.LevelInfo)}
 	bubble(t, options, func(t *testing.T, s *System) {
-		g := mustGroup(t, s, "g", GroupPolicy{})
+		g := mustGroup(t, s, "g")
 		mustSpawn(t, g, script[int]{start: func(c *Ctx[int]) error {
 			c.Logger().Info("hello")
 			c.Logger().Info("again")

@@ -119,7 +119,7 @@ func BenchmarkAsk(b *testing.B) {
 // retained by an idle actor.
 func BenchmarkSpawn(b *testing.B) {
 	s := NewSystem(Options{})
-	g, err := SpawnGroup(s, "g", GroupPolicy{})
+	g, err := SpawnGroup(s, "g")
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -53,7 +53,7 @@ func (s *Session) Stop(c *actor.Ctx[SessionMsg], reason actor.Reason) { fmt.Prin
 func Example() {
 	ctx := context.Background()
 	system := actor.NewSystem(actor.Options{})
-	sessions, err := actor.SpawnGroup(system, "sessions", actor.GroupPolicy{})
+	sessions, err := actor.SpawnGroup(system, "sessions")
 	if err != nil {
 		fmt.Println(err)
 		return

@@ -11,70 +11,28 @@ import (
 
 const groupKind = "group"
 
-// Defaults for [GroupPolicy].
+// A group escalates once at least minQuarantined of its children, and one in
+// quarantineShare, have been quarantined within quarantineWindow.
 const (
-	DefaultQuarantineMin   = 20
-	DefaultQuarantineShare = 0.1
-	DefaultGroupWindow     = time.Minute
+	minQuarantined   = 20
+	quarantineShare  = 10
+	quarantineWindow = time.Minute
 )
-
-// A GroupPolicy limits how many quarantined children a group tolerates. The limit
-// is exceeded when both QuarantineMin and QuarantineShare are reached within
-// Window. Zero fields use the defaults.
-type GroupPolicy struct {
-	// QuarantineMin is a number of children. Set it to 1 to use only the share.
-	QuarantineMin int
-	// QuarantineShare is a fraction of all children, including the children quarantined
-	// within Window.
-	QuarantineShare float64
-	// Window is how long a quarantined child counts toward the limit.
-	Window time.Duration
-	// OnExceed applies when the limit is exceeded or a child escalates. Escalate, the
-	// default, reports both to the parent. Quarantine quarantines an escalating
-	// child, or the group itself if the limit is exceeded.
-	OnExceed OnExceed
-}
-
-func (p GroupPolicy) withDefaults() GroupPolicy {
-	if p.QuarantineMin <= 0 {
-		p.QuarantineMin = DefaultQuarantineMin
-	}
-	if p.QuarantineShare <= 0 {
-		p.QuarantineShare = DefaultQuarantineShare
-	}
-	if p.Window <= 0 {
-		p.Window = DefaultGroupWindow
-	}
-	if p.OnExceed == OnExceedDefault {
-		p.OnExceed = Escalate
-	}
-	return p
-}
 
 // groupState is the group-specific part of a core. It is accessed only on the
 // mailbox goroutine.
 type groupState struct {
-	policy GroupPolicy
-	times  history // when children were quarantined
+	times history // when children were quarantined
 }
 
 // recordQuarantine returns the number of children quarantined within the window,
 // including this one, and the total number of children. The total is approximate
 // because running includes children that are still stopping.
 func (g *groupState) recordQuarantine(now time.Time, running int) (n, total int) {
-	g.times.prune(now, g.policy.Window)
+	g.times.prune(now, quarantineWindow)
 	total = running + len(g.times)
 	g.times = append(g.times, now)
 	return len(g.times), total
-}
-
-// limit returns the number of quarantined children that triggers OnExceed.
-func (g *groupState) limit(total int) int {
-	share := int(g.policy.QuarantineShare * float64(total))
-	if float64(share) < g.policy.QuarantineShare*float64(total) {
-		share++
-	}
-	return max(g.policy.QuarantineMin, share)
 }
 
 // A Group is a supervisor that handles no messages. Its children restart
@@ -83,21 +41,21 @@ func (g *groupState) limit(total int) int {
 type Group struct{ core *core }
 
 // SpawnGroup starts a group. It returns the same errors as [Spawn].
-func SpawnGroup(parent Parent, name string, policy GroupPolicy) (*Group, error) {
+func SpawnGroup(parent Parent, name string) (*Group, error) {
 	if name == "" {
 		return nil, errors.New("spawn group: name is empty")
 	}
 	p := parent.node()
-	g := newGroup(p.system, p, name, policy)
+	g := newGroup(p.system, p, name)
 	if err := spawnChild(parent, g.core); err != nil {
 		return nil, err
 	}
 	return g, nil
 }
 
-func newGroup(system *System, parent *core, name string, policy GroupPolicy) *Group {
+func newGroup(system *System, parent *core, name string) *Group {
 	c := newCore(system, parent, name, groupKind, 0)
-	c.group = &groupState{policy: policy.withDefaults()}
+	c.group = new(groupState)
 	c.hooks = groupHooks{c}
 	c.mb.supervisor = true
 	return &Group{c}
@@ -117,12 +75,8 @@ func (g *Group) RequestStop() { g.core.requestStop() }
 // Done returns a channel that is closed when the group has ended.
 func (g *Group) Done() <-chan struct{} { return g.core.doneChan() }
 
-// Err returns nil while Done is open, then ErrStopped, or an error that wraps
-// ErrFailed if the group was quarantined.
+// Err returns nil while Done is open, and then ErrStopped.
 func (g *Group) Err() error { return g.core.err() }
-
-// Name returns the dotted name, for logs.
-func (g *Group) Name() string { return g.core.path() }
 
 func (g *Group) node() *core { return g.core }
 

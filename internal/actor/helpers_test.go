@@ -130,9 +130,9 @@ func mustSpawn[M any](t *testing.T, p Parent, spec Spec[M]) Ref[M] {
 	return ref
 }
 
-func mustGroup(t *testing.T, p Parent, name string, policy GroupPolicy) *Group {
+func mustGroup(t *testing.T, p Parent, name string) *Group {
 	t.Helper()
-	g, err := SpawnGroup(p, name, policy)
+	g, err := SpawnGroup(p, name)
 	if err != nil {
 		t.Fatalf("spawn group %s: %v", name, err)
 	}

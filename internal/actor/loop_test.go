@@ -126,7 +126,7 @@ func TestMailboxSurvivesLibraryPanic(t *testing.T) {
 func TestLibraryPanic(t *testing.T) {
 	var out logBuffer
 	bubble(t, Options{Logger: out.logger(slog.LevelInfo)}, func(t *testing.T, s *System) {
-		g := mustGroup(t, s, "g", GroupPolicy{})
+		g := mustGroup(t, s, "g")
 		ref := mustSpawn(t, g, script[int]{}.spec("a"))
 		synctest.Wait()
 		for _, c := range []*core{g.core, ref.cell.core} {

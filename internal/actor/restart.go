@@ -8,15 +8,11 @@ import (
 type OnExceed uint8
 
 const (
-	// OnExceedDefault is Quarantine in a RestartPolicy and Escalate in a
-	// GroupPolicy.
-	OnExceedDefault OnExceed = iota
-	// Quarantine stops the actor or group permanently and counts it toward its
-	// parent's GroupPolicy. Siblings are unaffected.
-	Quarantine
-	// Escalate passes the failure to the parent: a parent group applies its
-	// GroupPolicy, and a parent actor fails. An escalating actor is stopped. An
-	// escalating group keeps running, because its other children are healthy.
+	// Quarantine stops the actor permanently. Siblings are unaffected, but a group
+	// escalates if too many of its children are quarantined.
+	Quarantine OnExceed = iota
+	// Escalate stops the actor and passes the failure to its parent. A parent actor
+	// fails. A group passes it on and keeps running, because its other children are healthy.
 	Escalate
 )
 
@@ -65,9 +61,6 @@ func (p RestartPolicy) withDefaults() RestartPolicy {
 	}
 	if p.Window <= 0 {
 		p.Window = DefaultRestartWindow
-	}
-	if p.OnExceed == OnExceedDefault {
-		p.OnExceed = Quarantine
 	}
 	return p
 }

@@ -134,7 +134,7 @@ func TestStepperWorkers(t *testing.T) {
 
 func TestStepperRestartsAndQuarantines(t *testing.T) {
 	s, sys := newSteppedSystem(t)
-	group, err := SpawnGroup(sys, "g", GroupPolicy{})
+	group, err := SpawnGroup(sys, "g")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,19 +9,11 @@ import (
 
 // failure is the report that the library delivers from a child to its supervisor.
 type failure struct {
-	child  *core
-	err    error
-	action directive
+	child *core
+	err   error
+	// escalated is set if child is a group that passes on the failure of a descendant.
+	escalated bool
 }
-
-// directive is the action that a failed child requests.
-type directive uint8
-
-const (
-	directiveRestart    directive = iota // apply the actor's RestartPolicy
-	directiveQuarantine                  // stop the group
-	directiveEscalate                    // apply the parent's policy to the group
-)
 
 // strategy is the supervisor strategy for all actors and groups. Its state lives in
 // the cores.
@@ -44,13 +36,10 @@ func (strategy) HandleFailure(
 	s := supervision{
 		Supervisor: supervisor, parent: f.child.parent, child: f.child, pid: pid, err: f.err,
 	}
-	switch f.action {
-	case directiveRestart:
-		s.restart()
-	case directiveQuarantine:
-		s.quarantine()
-	case directiveEscalate:
+	if f.escalated {
 		s.escalate()
+	} else {
+		s.restart()
 	}
 }
 
@@ -80,7 +69,7 @@ func (s *supervision) restart() {
 	s.quarantine()
 }
 
-// quarantine stops the child permanently and checks the parent's GroupPolicy.
+// quarantine stops the child permanently and escalates if its group has lost too many.
 func (s *supervision) quarantine() {
 	s.child.logger().Error("actor quarantined", failureAttrs(s.err)...)
 	s.child.kind.quarantined.Add(1)
@@ -90,35 +79,26 @@ func (s *supervision) quarantine() {
 		return // only groups limit their quarantined children
 	}
 	n, total := g.recordQuarantine(s.parent.system.exec.now(), len(s.Children()))
-	if n < g.limit(total) {
+	if n < minQuarantined || n*quarantineShare < total {
 		return
 	}
 	g.times = nil // count from zero for the next escalation
 	err := fmt.Errorf("%s: %d of %d children quarantined within %s, the last one: %w",
-		s.parent.path(), n, total, g.policy.Window, s.reason())
-	if g.policy.OnExceed == Quarantine {
-		s.propagate(err, directiveQuarantine)
-		return
-	}
-	s.propagate(err, directiveEscalate)
+		s.parent.path(), n, total, quarantineWindow, s.reason())
+	s.propagate(err)
 }
 
 // escalate turns the child's failure into a failure of the parent.
 func (s *supervision) escalate() {
-	g := s.parent.group
-	if g != nil && g.policy.OnExceed == Quarantine {
-		s.quarantine() // the group contains the failure
-		return
-	}
 	// A group keeps running, because its other children are healthy.
 	if s.child.group == nil {
 		s.stop()
 	}
-	if g == nil {
+	if s.parent.group == nil {
 		s.parent.fail(fmt.Errorf("child: %w", s.reason()))
 		return
 	}
-	s.propagate(s.reason(), directiveEscalate)
+	s.propagate(s.reason())
 }
 
 // reason returns the failure prefixed with the child's name. A group's errors
@@ -131,12 +111,12 @@ func (s *supervision) reason() error {
 }
 
 // propagate reports err to the parent's supervisor or, at the root, to OnEscalate.
-func (s *supervision) propagate(err error, action directive) {
+func (s *supervision) propagate(err error) {
 	if s.parent.parent == nil {
 		s.parent.system.reportEscalation(s.child.name, err)
 		return
 	}
-	s.EscalateFailure(&failure{child: s.parent, err: err, action: action}, nil)
+	s.EscalateFailure(&failure{child: s.parent, err: err, escalated: true}, nil)
 }
 
 func (s *supervision) stop() {

@@ -75,16 +75,6 @@ func TestPolicyDefaults(t *testing.T) {
 	}
 	wantEqual(t, "NoRestart", RestartPolicy{Intensity: NoRestart}.withDefaults().Intensity, 0)
 	wantEqual(t, "Max below Min", RestartPolicy{Min: time.Hour}.withDefaults().Max, time.Hour)
-	wantGroup := GroupPolicy{
-		QuarantineMin: 20, QuarantineShare: 0.1, Window: time.Minute, OnExceed: Escalate,
-	}
-	if diff := cmp.Diff(wantGroup, GroupPolicy{}.withDefaults()); diff != "" {
-		t.Errorf("group policy (-want +got):\n%s", diff)
-	}
-	g := groupState{policy: wantGroup}
-	for total, want := range map[int]int{0: 20, 200: 20, 201: 21, 1000: 100, 1001: 101} {
-		wantEqual(t, fmt.Sprintf("limit of %d", total), g.limit(total), want)
-	}
 }
 
 func TestQuarantineLeavesSiblingsAlone(t *testing.T) {
@@ -92,7 +82,7 @@ func TestQuarantineLeavesSiblingsAlone(t *testing.T) {
 	bubble(t, Options{Logger: out.logger(slog.LevelWarn), OnEscalate: func(child string, err error) {
 		t.Errorf("escalated: %s: %v", child, err)
 	}}, func(t *testing.T, s *System) {
-		g := mustGroup(t, s, "agents", GroupPolicy{})
+		g := mustGroup(t, s, "agents")
 		var log journal[string]
 		sibling := mustSpawn(t, g, recorderSpec(&log))
 		spec, times := failingSpec("bad", RestartPolicy{})
@@ -147,10 +137,10 @@ func (e *escalations) record(child string, reason error) {
 func TestGroupEscalatesWhenTooManyAreQuarantined(t *testing.T) {
 	var esc escalations
 	bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
-		leader := mustGroup(t, s, "leader@3", GroupPolicy{})
-		agents := mustGroup(t, leader, "agents", GroupPolicy{QuarantineMin: 3, QuarantineShare: 0.01})
+		leader := mustGroup(t, s, "leader@3")
+		agents := mustGroup(t, leader, "agents")
 		good := mustSpawn(t, agents, script[int]{}.spec("good"))
-		for i := range 3 {
+		for i := range minQuarantined {
 			if i > 0 && len(esc.all()) > 0 {
 				t.Errorf("escalated after %d: %v", i, esc.all())
 			}
@@ -158,8 +148,8 @@ func TestGroupEscalatesWhenTooManyAreQuarantined(t *testing.T) {
 			<-mustSpawn(t, agents, spec).Done()
 			synctest.Wait()
 		}
-		want := []string{"leader@3: leader@3.agents: 3 of 4 children quarantined within 1m0s, " +
-			"the last one: leader@3.agents.bad:2: start: boom"}
+		want := []string{"leader@3: leader@3.agents: 20 of 21 children quarantined within 1m0s, " +
+			"the last one: leader@3.agents.bad:19: start: boom"}
 		if diff := cmp.Diff(want, esc.all()); diff != "" {
 			t.Errorf("escalations (-want +got):\n%s", diff)
 		}
@@ -167,7 +157,7 @@ func TestGroupEscalatesWhenTooManyAreQuarantined(t *testing.T) {
 		wantEqual(t, "good", good.Err(), nil)
 		mustSpawn(t, agents, script[int]{}.spec("another"))
 		// The count was reset, so one more quarantine does not escalate.
-		spec, _ := failingSpec("bad:3", RestartPolicy{Intensity: NoRestart})
+		spec, _ := failingSpec("bad:20", RestartPolicy{Intensity: NoRestart})
 		<-mustSpawn(t, agents, spec).Done()
 		synctest.Wait()
 		wantEqual(t, "escalations", len(esc.all()), 1)
@@ -177,11 +167,11 @@ func TestGroupEscalatesWhenTooManyAreQuarantined(t *testing.T) {
 func TestQuarantinesAreForgottenAfterTheWindow(t *testing.T) {
 	var esc escalations
 	bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
-		g := mustGroup(t, s, "g", GroupPolicy{QuarantineMin: 2})
-		for range 5 {
+		g := mustGroup(t, s, "g")
+		for range 2 * minQuarantined {
 			spec, _ := failingSpec("bad", RestartPolicy{Intensity: NoRestart})
 			<-mustSpawn(t, g, spec).Done()
-			time.Sleep(DefaultGroupWindow)
+			time.Sleep(quarantineWindow)
 		}
 		wantEqual(t, "escalations", len(esc.all()), 0)
 	})
@@ -190,49 +180,18 @@ func TestQuarantinesAreForgottenAfterTheWindow(t *testing.T) {
 func TestQuarantineShare(t *testing.T) {
 	var esc escalations
 	bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
-		g := mustGroup(t, s, "g", GroupPolicy{QuarantineMin: 2})
-		for range 60 {
+		g := mustGroup(t, s, "g")
+		for range 220 {
 			mustSpawn(t, g, script[int]{}.spec("good"))
 		}
-		// The seventh quarantine reaches 10% of all children.
-		for i := range 7 {
+		// The 25th quarantine reaches 10% of all children.
+		for i := range 25 {
 			wantEqual(t, fmt.Sprintf("escalations after %d", i), len(esc.all()), 0)
 			spec, _ := failingSpec("bad", RestartPolicy{Intensity: NoRestart})
 			<-mustSpawn(t, g, spec).Done()
 			synctest.Wait()
 		}
 		wantEqual(t, "escalations", len(esc.all()), 1)
-	})
-}
-
-func TestGroupQuarantine(t *testing.T) {
-	var esc escalations
-	bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
-		outer := mustGroup(t, s, "outer", GroupPolicy{QuarantineMin: 2})
-		sibling := mustSpawn(t, outer, script[int]{}.spec("sibling"))
-		var groups []*Group
-		for range 2 {
-			g := mustGroup(t, outer, "inner", GroupPolicy{QuarantineMin: 1, OnExceed: Quarantine})
-			good := mustSpawn(t, g, script[int]{}.spec("good"))
-			spec, _ := failingSpec("bad", RestartPolicy{Intensity: NoRestart})
-			bad := mustSpawn(t, g, spec)
-			<-g.Done()
-			synctest.Wait() // let the parent process it
-			wantErr(t, "group", g.Err(), ErrFailed)
-			wantErr(t, "bad", bad.Err(), ErrFailed)
-			wantErr(t, "good", good.Err(), ErrStopped)
-			groups = append(groups, g)
-		}
-		synctest.Wait()
-		_, err := Spawn(groups[0], script[int]{}.spec("late"))
-		wantErr(t, "spawn", err, ErrStopped)
-		wantEqual(t, "sibling", sibling.Err(), nil)
-		wantEqual(t, "Quarantined groups", s.Stats().Kinds["group"].Quarantined, 2)
-		want := []string{"outer: outer: 2 of 3 children quarantined within 1m0s, the last one: " +
-			"outer.inner: 1 of 2 children quarantined within 1m0s, the last one: outer.inner.bad: start: boom"}
-		if diff := cmp.Diff(want, esc.all()); diff != "" {
-			t.Errorf("escalations (-want +got):\n%s", diff)
-		}
 	})
 }
 
@@ -256,8 +215,8 @@ func TestActorEscalation(t *testing.T) {
 	t.Run("below groups", func(t *testing.T) {
 		var esc escalations
 		bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
-			leader := mustGroup(t, s, "leader@3", GroupPolicy{})
-			inner := mustGroup(t, leader, "inner", GroupPolicy{})
+			leader := mustGroup(t, s, "leader@3")
+			inner := mustGroup(t, leader, "inner")
 			spec, _ := failingSpec("projector", escalating)
 			<-mustSpawn(t, inner, spec).Done()
 			synctest.Wait()
@@ -266,19 +225,6 @@ func TestActorEscalation(t *testing.T) {
 				t.Errorf("escalations (-want +got):\n%s", diff)
 			}
 			wantEqual(t, "group", leader.Err(), nil)
-		})
-	})
-
-	t.Run("contained by a group", func(t *testing.T) {
-		var esc escalations
-		bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
-			g := mustGroup(t, s, "g", GroupPolicy{OnExceed: Quarantine})
-			spec, _ := failingSpec("bad", escalating)
-			<-mustSpawn(t, g, spec).Done()
-			synctest.Wait()
-			wantEqual(t, "escalations", len(esc.all()), 0)
-			wantEqual(t, "Quarantined", s.Stats().Kinds["bad"].Quarantined, 1)
-			wantEqual(t, "group", g.Err(), nil)
 		})
 	})
 
@@ -308,12 +254,12 @@ func TestActorEscalation(t *testing.T) {
 			var groups journal[*Group]
 			mustSpawn(t, s, script[int]{start: func(c *Ctx[int]) error {
 				starts++
-				g, err := SpawnGroup(c, "g", GroupPolicy{QuarantineMin: 1})
+				g, err := SpawnGroup(c, "g")
 				if err != nil || starts > 1 {
 					return err
 				}
 				groups.add(g)
-				spec, _ := failingSpec("bad", RestartPolicy{Intensity: NoRestart})
+				spec, _ := failingSpec("bad", escalating)
 				_, err = Spawn(g, spec)
 				return err
 			}}.spec("parent"))
@@ -352,8 +298,8 @@ func TestParentFailsOnce(t *testing.T) {
 
 func TestStoppingAGroupStopsItsSubtreeFirst(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		leader := mustGroup(t, s, "leader", GroupPolicy{})
-		inner := mustGroup(t, leader, "inner", GroupPolicy{})
+		leader := mustGroup(t, s, "leader")
+		inner := mustGroup(t, leader, "inner")
 		var log journal[string]
 		slow := script[int]{
 			start: func(c *Ctx[int]) error {
@@ -428,7 +374,7 @@ func TestEscalationsOfOneChildAreMerged(t *testing.T) {
 func TestConcurrentSpawnAndStopOfAGroup(t *testing.T) {
 	s := NewSystem(Options{})
 	for range 20 {
-		g := mustGroup(t, s, "g", GroupPolicy{})
+		g := mustGroup(t, s, "g")
 		errs := make(chan error)
 		for range 4 {
 			go func() {

@@ -79,7 +79,7 @@ func NewSystem(o Options) *System {
 	// per event. The only possible dead letter is harmless: a Stop sent to a child
 	// that exited while its parent was stopping.
 	s.library.EventStream = zero(s.library.EventStream)
-	s.root = newGroup(s, nil, "root", GroupPolicy{})
+	s.root = newGroup(s, nil, "root")
 	s.root.core.register()
 	if _, err := s.library.Root.SpawnNamed(s.root.core.props(), "root"); err != nil {
 		panic(fmt.Sprintf("actor: spawn root: %v", err))

@@ -14,7 +14,7 @@ func TestShutdownStopsTheTree(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewSystem(Options{})
 		var log journal[string]
-		g := mustGroup(t, s, "g", GroupPolicy{})
+		g := mustGroup(t, s, "g")
 		for i := range 3 {
 			mustSpawn(t, g, script[int]{
 				stop: func(c *Ctx[int], _ Reason) { log.add(c.Name()) },

@@ -180,7 +180,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 		Source: p.cfg.Source, Listen: p.cfg.Listen, Release: p.cfg.Detach, Inherited: listening, Logger: p.cfg.Logger,
 	})
 	p.podAPI.SetPort(uint16(p.cfg.Fences.Last().GetApiPort()))
-	agents, err := actor.SpawnGroup(p.system, "agents", actor.GroupPolicy{})
+	agents, err := actor.SpawnGroup(p.system, "agents")
 	if err != nil {
 		return err
 	}

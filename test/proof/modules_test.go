@@ -115,7 +115,7 @@ func TestModuleCyclesDoNotLeak(t *testing.T) {
 func fillRegistry(t *testing.T, actors *actor.System) {
 	t.Helper()
 	for range 200_000 {
-		g, err := actor.SpawnGroup(actors, "filler", actor.GroupPolicy{})
+		g, err := actor.SpawnGroup(actors, "filler")
 		if err == nil {
 			err = g.Stop(t.Context())
 		}

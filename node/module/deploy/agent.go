@@ -85,7 +85,7 @@ type Agent struct {
 
 // New returns an Agent with no modules. The caller must close it.
 func New(cfg Config) (*Agent, error) {
-	group, err := actor.SpawnGroup(cfg.Actors, "modules", actor.GroupPolicy{})
+	group, err := actor.SpawnGroup(cfg.Actors, "modules")
 	if err != nil {
 		return nil, err
 	}
