@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"slices"
 	"sync/atomic"
 
@@ -89,7 +90,12 @@ func (c *core) props() *actor.Props {
 		actor.WithMailbox(func() actor.Mailbox { return &c.mb }),
 		actor.WithSupervisor(strategy{}),
 	}
-	if d := c.system.exec.dispatcher(c.group != nil); d != nil {
+	if stepper, ok := c.system.exec.(Stepper); ok {
+		var d actor.Dispatcher = stepDispatcher{stepper}
+		if c.group != nil {
+			// Spawn blocks on a group, so it runs in its caller until its mailbox is empty.
+			d = actor.NewSynchronizedDispatcher(math.MaxInt)
+		}
 		options = append(options, actor.WithDispatcher(d))
 	}
 	return actor.PropsFromProducer(func() actor.Actor { return c }, options...)
@@ -233,7 +239,7 @@ func (c *core) callStop(r Reason) {
 // restart a stopping actor or leave the parent waiting forever. Containing Goexit
 // requires a separate goroutine.
 func (c *core) contain(r Reason, step func()) {
-	c.system.exec.isolated(func() {
+	c.system.exec.Isolate(func() {
 		if err := Catch(step); err != nil {
 			c.logger().Error("actor panicked in its stop hook", append(failureAttrs(err), "reason", r.String())...)
 		}

@@ -35,7 +35,7 @@ func (inc *incarnation) contexts() (worker, inside context.Context) {
 	mb.mu.Lock()
 	defer mb.mu.Unlock()
 	if inc.ctx == nil {
-		inc.ctx, inc.cancel = context.WithCancel(inc.core.system.exec.bind(context.Background()))
+		inc.ctx, inc.cancel = context.WithCancel(inc.core.system.background())
 		inc.inside = context.WithValue(inc.ctx, insideKey{}, true)
 		if inc.ended {
 			inc.cancel()
@@ -74,7 +74,7 @@ func (inc *incarnation) startWorker(name string, f func(context.Context) any) {
 	}
 	mb.workers++
 	mb.mu.Unlock()
-	inc.core.system.exec.spawn(func() { inc.runWorker(ctx, name, f) })
+	inc.core.system.exec.Go(func() { inc.runWorker(ctx, name, f) })
 }
 
 // runWorker is the body of a worker goroutine. The mailbox defers restarts and
@@ -130,7 +130,7 @@ func (inc *incarnation) after(d time.Duration, msg any) *Timer {
 		t.next = inc.timers
 	}
 	inc.timers = t
-	t.timer = inc.core.system.exec.after(d, t.fire)
+	t.timer = inc.core.system.exec.AfterFunc(d, t.fire)
 	return t
 }
 

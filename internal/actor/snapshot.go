@@ -164,7 +164,7 @@ func (c *core) recordFailure(err error) {
 	if len(msg) > maxFailureBytes {
 		msg = msg[:maxFailureBytes] + "..."
 	}
-	f := &Failure{Actor: c.name, Message: strings.ToValidUTF8(msg, "?"), Time: c.system.exec.now()}
+	f := &Failure{Actor: c.name, Message: strings.ToValidUTF8(msg, "?"), Time: c.system.exec.Now()}
 
 	c.mb.mu.Lock()
 	c.tree.lastFailure = f

@@ -6,14 +6,16 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"trivet/test/kit/stepper"
 )
 
 var stepperStart = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // newSteppedSystem returns a system driven by a Stepper.
-func newSteppedSystem(t *testing.T) (*Stepper, *System) {
+func newSteppedSystem(t *testing.T) (*stepper.Stepper, *System) {
 	t.Helper()
-	s := NewStepper(stepperStart)
+	s := stepper.New(stepperStart)
 	sys := NewSystem(Options{Stepper: s})
 	s.Settle()
 	t.Cleanup(func() {

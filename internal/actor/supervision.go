@@ -54,7 +54,7 @@ type supervision struct {
 // restart schedules a restart, or applies OnExceed if the child has none left.
 func (s *supervision) restart() {
 	exec := s.child.system.exec
-	delay, ok := s.child.failures.nextRestart(s.child.policy, exec.now(), exec.jitter())
+	delay, ok := s.child.failures.nextRestart(s.child.policy, exec.Now(), exec.Jitter())
 	if ok {
 		s.child.logger().Warn("actor failed; restarting",
 			append(failureAttrs(s.err), "delay", delay, "failures", len(s.child.failures))...)
@@ -78,7 +78,7 @@ func (s *supervision) quarantine() {
 	if g == nil {
 		return // only groups limit their quarantined children
 	}
-	n, total := g.recordQuarantine(s.parent.system.exec.now(), len(s.Children()))
+	n, total := g.recordQuarantine(s.parent.system.exec.Now(), len(s.Children()))
 	if n < minQuarantined || n*quarantineShare < total {
 		return
 	}
@@ -129,7 +129,7 @@ func (c *core) restartAfter(d time.Duration, restart func()) {
 	c.mb.mu.Lock()
 	defer c.mb.mu.Unlock()
 	if !c.mb.stopping {
-		c.backoff = c.system.exec.after(d, restart)
+		c.backoff = c.system.exec.AfterFunc(d, restart)
 	}
 }
 

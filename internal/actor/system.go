@@ -28,14 +28,14 @@ type Options struct {
 	// for it. Pending escalations from the same child are coalesced.
 	OnEscalate func(child string, reason error)
 	// Stepper, if set, drives the system deterministically.
-	Stepper *Stepper
+	Stepper Stepper
 }
 
 // System is one tree of actors under one root supervisor.
 type System struct {
 	library *actor.ActorSystem
 	logger  *slog.Logger
-	exec    executor
+	exec    Executor
 	root    *Group
 	checked bool // behaviors run under package blockcheck
 
@@ -166,7 +166,7 @@ func (s *System) reportEscalation(child string, reason error) {
 	s.pending = append(s.pending, escalation{child, reason})
 	if !s.escalating {
 		s.escalating = true
-		s.exec.spawn(s.runEscalations)
+		s.exec.Go(s.runEscalations)
 	}
 }
 

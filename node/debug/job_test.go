@@ -12,11 +12,12 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
+	"trivet/test/kit/stepper"
 )
 
 func TestFullMailboxIsResourceExhausted(t *testing.T) {
 	// The stepper never runs, so the supervisor never drains its mailbox.
-	system := actor.NewSystem(actor.Options{Stepper: actor.NewStepper(time.Now())})
+	system := actor.NewSystem(actor.Options{Stepper: stepper.New(time.Now())})
 	runner, err := newJobRunner(system, "test", actor.RestartPolicy{})
 	if err != nil {
 		t.Fatal(err)

@@ -11,7 +11,7 @@
 // (presence.View). It models Raft, the forwarding of writes and keepalives,
 // connections, agents, clients and configuration writers.
 //
-// Each server has its own actor.Stepper, and therefore its own run queue and wall
+// Each server has its own stepper.Stepper, and therefore its own run queue and wall
 // clock. A step handles one actor message, fires one timer, resumes one worker or
 // runs one model event. The next step is always chosen at random.
 //

@@ -15,6 +15,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
+	"trivet/test/kit/stepper"
 )
 
 // ringSize is small, so that watches fall behind it.
@@ -25,7 +26,7 @@ type server struct {
 	w       *world
 	i       int
 	name    string
-	stepper *actor.Stepper
+	stepper *stepper.Stepper
 	system  *actor.System
 	skew    time.Duration
 	// lag bounds the time it takes to apply an entry.
@@ -51,7 +52,7 @@ type server struct {
 	streams        streamTable
 }
 
-func newServer(w *world, i int, st *actor.Stepper, sys *actor.System) *server {
+func newServer(w *world, i int, st *stepper.Stepper, sys *actor.System) *server {
 	s := &server{w: w, i: i, name: "s" + fmt.Sprint(i), stepper: st, system: sys}
 	s.skew = w.faults.between(-time.Second, time.Second)
 	st.SetSkew(s.skew)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"trivet/internal/actor"
+	"trivet/test/kit/stepper"
 )
 
 const (
@@ -22,7 +23,7 @@ var epoch = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 // Simulator runs simulations. It reuses its actor systems, which can take longer to
 // create than a run does. It is not safe for concurrent use.
 type Simulator struct {
-	steppers [servers]*actor.Stepper
+	steppers [servers]*stepper.Stepper
 	systems  [servers]*actor.System
 }
 
@@ -30,7 +31,7 @@ type Simulator struct {
 func New() *Simulator {
 	sim := &Simulator{}
 	for i := range servers {
-		sim.steppers[i] = actor.NewStepper(epoch)
+		sim.steppers[i] = stepper.New(epoch)
 		sim.systems[i] = actor.NewSystem(actor.Options{Stepper: sim.steppers[i]})
 		sim.steppers[i].Settle()
 	}

@@ -1,18 +1,16 @@
-package actor
+// Package stepper runs an actor system step by step, for simulations.
+package stepper
 
 import (
 	"cmp"
 	"container/heap"
-	"context"
 	"iter"
 	"time"
-
-	"github.com/asynkron/protoactor-go/actor"
 )
 
-// A Stepper runs a System deterministically for simulations. The caller controls
+// A Stepper implements actor.Stepper. The caller controls
 // the clock and the order of steps; the same choices produce the same run. Workers
-// must block only in Await or Park.
+// must block only in actor.Await or Park.
 //
 // A step handles one message, fires one timer, or runs a worker until it blocks or
 // returns. Steps execute only in Run. Groups are the exception: they run
@@ -33,14 +31,14 @@ type Stepper struct {
 	current *coroutine
 }
 
-// NewStepper returns a Stepper whose clock is set to start.
-func NewStepper(start time.Time) *Stepper { return &Stepper{start: start} }
+// New returns a Stepper whose clock is set to start.
+func New(start time.Time) *Stepper { return &Stepper{start: start} }
 
 // Reset restores the initial state. All actors must have stopped; Reset panics if a
 // worker is still parked.
 func (s *Stepper) Reset() {
 	if len(s.parked) > 0 {
-		panic("actor: Stepper.Reset called with parked workers")
+		panic("stepper: Reset called with parked workers")
 	}
 	*s = Stepper{start: s.start}
 }
@@ -123,7 +121,7 @@ func (s *Stepper) Waiting() int { return len(s.parked) }
 func (s *Stepper) Park(ready func() bool) {
 	c := s.current
 	if c == nil {
-		panic("actor: Stepper.Park called outside a worker")
+		panic("stepper: Park called outside a worker")
 	}
 	if ready() {
 		return
@@ -142,12 +140,20 @@ func (s *Stepper) resume(c *coroutine) {
 	}
 }
 
-func (s *Stepper) now() time.Time         { return s.start.Add(s.past + s.skew) }
-func (s *Stepper) elapsed() time.Duration { return s.past }
-func (s *Stepper) jitter() float64        { return 0.5 }
-func (s *Stepper) isolated(f func())      { f() }
+// Now returns the simulated wall clock time.
+func (s *Stepper) Now() time.Time { return s.start.Add(s.past + s.skew) }
 
-func (s *Stepper) spawn(f func()) {
+// Jitter always returns the middle of its range.
+func (s *Stepper) Jitter() float64 { return 0.5 }
+
+// Isolate calls f.
+func (s *Stepper) Isolate(f func()) { f() }
+
+// Schedule makes f a step.
+func (s *Stepper) Schedule(f func()) { s.ready = append(s.ready, f) }
+
+// Go makes f a worker, whose start is a step.
+func (s *Stepper) Go(f func()) {
 	s.ready = append(s.ready, func() {
 		c := &coroutine{}
 		c.next, _ = iter.Pull(func(yield func(struct{}) bool) {
@@ -158,38 +164,13 @@ func (s *Stepper) spawn(f func()) {
 	})
 }
 
-func (s *Stepper) after(d time.Duration, f func()) stopper {
+// AfterFunc makes f a step once d has elapsed.
+func (s *Stepper) AfterFunc(d time.Duration, f func()) interface{ Stop() bool } {
 	s.seq++
 	t := &stepTimer{at: s.past + max(d, 0), seq: s.seq, f: f}
 	heap.Push(&s.timers, t)
 	return t
 }
-
-// stepperKey marks the contexts of workers that run on a stepper.
-type stepperKey struct{}
-
-func (s *Stepper) bind(ctx context.Context) context.Context {
-	return context.WithValue(ctx, stepperKey{}, s)
-}
-
-// dispatcher runs actors step by step, but groups synchronously, because Spawn
-// blocks on the group.
-func (s *Stepper) dispatcher(group bool) actor.Dispatcher {
-	if group {
-		return actor.NewSynchronizedDispatcher(groupThroughput)
-	}
-	return stepDispatcher{s}
-}
-
-// groupThroughput is a group's batch size. The value is arbitrary, since the loop
-// runs until the mailbox is empty.
-const groupThroughput = 300
-
-// stepDispatcher makes each message of a mailbox a step.
-type stepDispatcher struct{ s *Stepper }
-
-func (d stepDispatcher) Schedule(f func()) { d.s.ready = append(d.s.ready, f) }
-func (stepDispatcher) Throughput() int     { return 1 }
 
 // stepTimer is a timer; f is nil once it has fired or was stopped.
 type stepTimer struct {
@@ -198,7 +179,7 @@ type stepTimer struct {
 	f   func()
 }
 
-// Stop implements stopper.
+// Stop reports whether it has kept the timer from firing.
 func (t *stepTimer) Stop() bool {
 	armed := t.f != nil
 	t.f = nil
