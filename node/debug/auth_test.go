@@ -83,8 +83,8 @@ func TestAuthorizationByRole(t *testing.T) {
 		return pki.NewSource(b)
 	}
 	f := newFixture(t, func(c *debug.Config) {
-		c.Images = loaderFunc(func(context.Context, io.Reader, debug.LoadOptions) (debug.LoadResult, error) {
-			return debug.LoadResult{}, nil
+		c.Images = loaderFunc(func(context.Context, io.Reader, string) ([]string, error) {
+			return nil, nil
 		})
 	})
 	ln, err := net.Listen("tcp", "127.0.0.1:0")

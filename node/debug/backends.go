@@ -4,14 +4,12 @@ package debug
 
 import (
 	"context"
-	"io"
 	"log/slog"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
 	"trivet/node/debug/ftrace"
-	"trivet/node/debug/image"
 	"trivet/node/privilege"
 )
 
@@ -65,12 +63,4 @@ func (s kernelSession) Stream(ctx context.Context, emit func(string) error) erro
 		s.logger.Warn("trace lost events", "lines", stats.Lines, "lost", stats.Lost)
 	}
 	return err
-}
-
-// containerdLoader implements [ImageLoader] with containerd.
-type containerdLoader struct{ loader *image.Loader }
-
-func (l containerdLoader) Load(ctx context.Context, r io.Reader, opts LoadOptions) (LoadResult, error) {
-	loaded, err := l.loader.Load(ctx, r, image.Options{Name: opts.Name})
-	return LoadResult{Images: loaded.Images}, err
 }

@@ -144,7 +144,7 @@ func TestMetropolisStatusCodes(t *testing.T) {
 			}
 			return errors.New("open trace_pipe: permission denied")
 		})
-		c.Images = loaderFunc(func(_ context.Context, r io.Reader, _ debug.LoadOptions) (debug.LoadResult, error) {
+		c.Images = loaderFunc(func(_ context.Context, r io.Reader, _ string) ([]string, error) {
 			data, err := io.ReadAll(r)
 			switch {
 			case err != nil:
@@ -155,7 +155,7 @@ func TestMetropolisStatusCodes(t *testing.T) {
 			default:
 				err = errors.New("not an archive")
 			}
-			return debug.LoadResult{}, err
+			return nil, err
 		})
 	})
 	conn := f.dial()

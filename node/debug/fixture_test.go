@@ -45,10 +45,10 @@ func (f streamFunc) Stream(ctx context.Context, emit func(string) error) error {
 func (streamFunc) Close() error                                                { return nil }
 
 // loaderFunc adapts a function to debug.ImageLoader.
-type loaderFunc func(ctx context.Context, r io.Reader, opts debug.LoadOptions) (debug.LoadResult, error)
+type loaderFunc func(ctx context.Context, r io.Reader, name string) ([]string, error)
 
-func (f loaderFunc) Load(ctx context.Context, r io.Reader, opts debug.LoadOptions) (debug.LoadResult, error) {
-	return f(ctx, r, opts)
+func (f loaderFunc) Load(ctx context.Context, r io.Reader, name string) ([]string, error) {
+	return f(ctx, r, name)
 }
 
 // fixture is a service with its log tree and audit log.

@@ -17,26 +17,15 @@ import (
 	"trivet/proto/metropolis/debugapi"
 )
 
-// LoadOptions holds the options that LoadImage receives as metadata.
-type LoadOptions struct {
-	// Name, if set, replaces the names of the archive's only image.
-	Name string
-}
-
-// LoadResult describes an imported archive.
-type LoadResult struct {
-	// Images lists the names of the imported images.
-	Images []string
-}
-
 // An ImageLoader imports image archives into a container runtime.
 type ImageLoader interface {
-	// Load imports the archive in r and enforces its own size limits. It need not
+	// Load imports the archive in r and returns the names of its images. name, if set, replaces
+	// the names of the only image. Load enforces its own size limits. It need not
 	// read to EOF, and must leave nothing behind on failure. An *errs.Error with code
 	// Unavailable means that the runtime is unreachable. As the Metropolis API
 	// prescribes, other errors reach the caller as Unknown, with their reason and
 	// hint.
-	Load(ctx context.Context, r io.Reader, opts LoadOptions) (LoadResult, error)
+	Load(ctx context.Context, r io.Reader, name string) ([]string, error)
 }
 
 // LoadImage imports a streamed image archive and returns the image names in the
@@ -51,7 +40,7 @@ func (s *Service) LoadImage(in grpc.ClientStreamingServer[debugapi.ImagePart, de
 			size += len(part.GetDataPart())
 			return part.GetDataPart(), err
 		})
-		result, err := s.importArchive(ctx, archive)
+		names, err := s.importArchive(ctx, archive)
 		if err != nil {
 			return err
 		}
@@ -60,8 +49,8 @@ func (s *Service) LoadImage(in grpc.ClientStreamingServer[debugapi.ImagePart, de
 		if _, err := io.Copy(io.Discard, archive); err != nil {
 			return err
 		}
-		details["images"] = result.Images
-		in.SetTrailer(metadata.MD{debugmd.Image: result.Images})
+		details["images"] = names
+		in.SetTrailer(metadata.MD{debugmd.Image: names})
 		return in.SendAndClose(&debugapi.LoadImageResponse{})
 	}})
 	if err != nil && isPlaintext(in.Context()) {
@@ -78,15 +67,14 @@ func (s *Service) LoadImage(in grpc.ClientStreamingServer[debugapi.ImagePart, de
 var imageLoadRestart = actor.RestartPolicy{Intensity: actor.NoRestart}
 
 // importArchive imports archive in an actor and maps errors to the contract's codes.
-func (s *Service) importArchive(ctx context.Context, archive io.Reader) (LoadResult, error) {
+func (s *Service) importArchive(ctx context.Context, archive io.Reader) (names []string, err error) {
 	if s.cfg.Images == nil {
-		return LoadResult{}, errs.Errorf(codes.Unavailable, "this node has no container runtime configured").
+		return nil, errs.Errorf(codes.Unavailable, "this node has no container runtime configured").
 			WithHint("set containerd in the node configuration")
 	}
-	opts := LoadOptions{Name: metadataValue(ctx, debugmd.Image)}
-	var result LoadResult
-	err := s.imageLoads.run(ctx, newLoadActor(func(ctx context.Context) (err error) {
-		result, err = s.cfg.Images.Load(ctx, archive, opts)
+	name := metadataValue(ctx, debugmd.Image)
+	err = s.imageLoads.run(ctx, newLoadActor(func(ctx context.Context) (err error) {
+		names, err = s.cfg.Images.Load(ctx, archive, name)
 		return err
 	}))
 	err = withDefaultCode(err, codes.Unknown, "import image")
@@ -96,7 +84,7 @@ func (s *Service) importArchive(ctx context.Context, archive io.Reader) (LoadRes
 		converted.Code = codes.Unknown
 		err = &converted
 	}
-	return result, err
+	return names, err
 }
 
 // A loadActor is the job of an image load. The loader cleans up after itself, so the

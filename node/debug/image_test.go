@@ -44,13 +44,13 @@ func TestLoadImageConsumesStream(t *testing.T) {
 	t.Parallel()
 	archive := bytes.Repeat([]byte("0123456789"), 200_000)
 	f := newFixture(t, func(c *debug.Config) {
-		c.Images = loaderFunc(func(_ context.Context, r io.Reader, _ debug.LoadOptions) (debug.LoadResult, error) {
+		c.Images = loaderFunc(func(_ context.Context, r io.Reader, _ string) ([]string, error) {
 			got := make([]byte, 1500) // stop before EOF, like a tar reader
 			_, err := io.ReadFull(r, got)
 			if !bytes.Equal(got, archive[:1500]) {
 				err = errors.New("archive content differs")
 			}
-			return debug.LoadResult{Images: []string{"docker.io/library/a:1", "b"}}, err
+			return []string{"docker.io/library/a:1", "b"}, err
 		})
 	})
 	client := f.client()
@@ -70,8 +70,8 @@ func TestLoadImageConsumesStream(t *testing.T) {
 func TestLoadImageDrainsAfterError(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, func(c *debug.Config) {
-		c.Images = loaderFunc(func(context.Context, io.Reader, debug.LoadOptions) (debug.LoadResult, error) {
-			return debug.LoadResult{}, errors.New("the disk is full")
+		c.Images = loaderFunc(func(context.Context, io.Reader, string) ([]string, error) {
+			return nil, errors.New("the disk is full")
 		})
 	})
 	err := uploadImage(t.Context(), f.client(), make([]byte, 3<<20))
@@ -104,10 +104,10 @@ func TestLoadImageCancel(t *testing.T) {
 	t.Parallel()
 	seen := make(chan error, 1)
 	f := newFixture(t, func(c *debug.Config) {
-		c.Images = loaderFunc(func(_ context.Context, r io.Reader, _ debug.LoadOptions) (debug.LoadResult, error) {
+		c.Images = loaderFunc(func(_ context.Context, r io.Reader, _ string) ([]string, error) {
 			_, err := io.Copy(io.Discard, r)
 			seen <- err
-			return debug.LoadResult{}, err
+			return nil, err
 		})
 	})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -132,7 +132,7 @@ func TestLoadImageCancel(t *testing.T) {
 func TestLoadImagePanicIsNotRetried(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, func(c *debug.Config) {
-		c.Images = loaderFunc(func(context.Context, io.Reader, debug.LoadOptions) (debug.LoadResult, error) { panic("boom") })
+		c.Images = loaderFunc(func(context.Context, io.Reader, string) ([]string, error) { panic("boom") })
 	})
 	err := uploadImage(t.Context(), f.client(), []byte("archive"))
 	if status.Code(err) != codes.Unknown || !strings.Contains(err.Error(), "boom") {

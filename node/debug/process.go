@@ -72,7 +72,7 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 		Actors: p.Actors, AllowOperators: p.Settings.AllowOperators,
 	}
 	if p.Containerd != nil {
-		cfg.Images = containerdLoader{p.Containerd}
+		cfg.Images = p.Containerd
 	}
 	if k := p.Settings.Kubeconfig; k.CAKey != "" {
 		cfg.Kubeconfig = NewKubeconfigIssuer(k.issuerConfig(), time.Now)

@@ -34,8 +34,6 @@ type verifiedImage struct {
 // for containerd's garbage collector.
 type checker struct {
 	store *store
-	// remaining and max are the budget for uncompressed layers, in bytes.
-	remaining, max int64
 	// manifests and layers cache the results of checkManifest and diffID.
 	manifests map[digest.Digest]bool
 	layers    map[digest.Digest]digest.Digest
@@ -214,11 +212,7 @@ func (c *checker) diffID(ctx context.Context, desc ocispec.Descriptor) (digest.D
 	}
 	if !isCompressed(head) {
 		// The digest was verified on import, so only the tar headers need to be read.
-		err := c.countLayer(io.NewSectionReader(blob, 0, desc.Size))
-		if err != nil && !isStoreError(err) {
-			err = wrapFormatError(err)
-		}
-		if err != nil {
+		if err := checkTar(io.NewSectionReader(blob, 0, desc.Size)); err != nil {
 			return "", fmt.Errorf("layer %s: %w", desc.Digest, err)
 		}
 		return desc.Digest, nil
@@ -228,56 +222,25 @@ func (c *checker) diffID(ctx context.Context, desc ocispec.Descriptor) (digest.D
 	if err != nil {
 		return "", err
 	}
-	defer stream.close()
+	defer stream.Close()
 	sum := digest.Canonical.Digester()
-	err = c.countLayer(io.TeeReader(&limitReader{stream, c.remaining, c.limitError()}, sum.Hash()))
+	err = checkTar(io.TeeReader(stream, sum.Hash()))
 	switch {
 	case in.err != nil:
 		return "", fmt.Errorf("read layer %s: %w", desc.Digest, in.err)
 	case err != nil:
-		return "", fmt.Errorf("layer %s: %w", desc.Digest, wrapFormatError(err))
+		return "", fmt.Errorf("layer %s: %w", desc.Digest, err)
 	}
 	return sum.Digest(), nil
 }
 
-// countLayer reads a layer and deducts its file sizes from the budget. Sparse
-// files can be far larger than the layer itself.
-func (c *checker) countLayer(layer io.Reader) error {
-	remaining := c.remaining
-	for r := tar.NewReader(layer); ; {
-		h, err := r.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			return err
-		}
-		remaining -= h.Size
-		if remaining < 0 {
-			return c.limitError()
-		}
+// checkTar reads a layer to its end, and fails unless it is a tar archive.
+func checkTar(layer io.Reader) (err error) {
+	for r := tar.NewReader(layer); err == nil; {
+		_, err = r.Next()
 	}
-	c.remaining = remaining
-	_, err := io.Copy(io.Discard, layer) // the padding is part of the digest
-	return err
-}
-
-func (c *checker) limitError() error {
-	return tooLargeError("uncompressed layers exceed %d MiB", c.max>>20)
-}
-
-// limitReader returns limitErr once its byte budget is exceeded.
-type limitReader struct {
-	r         io.Reader
-	remaining int64
-	limitErr  error
-}
-
-func (c *limitReader) Read(p []byte) (int, error) {
-	n, err := c.r.Read(p)
-	c.remaining -= int64(n)
-	if c.remaining < 0 {
-		return n, c.limitErr
+	if errors.Is(err, io.EOF) {
+		_, err = io.Copy(io.Discard, layer) // the padding is part of the digest
 	}
-	return n, err
+	return wrapFormatError(err)
 }

@@ -10,14 +10,8 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-const (
-	// maxWindow bounds the memory that a zstd stream may ask for.
-	maxWindow = 128 << 20
-	// Beyond ratioThreshold bytes of output, the compression ratio may not exceed
-	// maxRatio. Real images reach about 5, and zeros about 1000.
-	ratioThreshold = 256 << 20
-	maxRatio       = 200
-)
+// maxWindow bounds the memory that a zstd stream may ask for.
+const maxWindow = 128 << 20
 
 var (
 	magicGzip = []byte{0x1f, 0x8b}
@@ -44,24 +38,14 @@ func (i *countingReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// decompressor reads a possibly compressed stream and enforces maxRatio.
-type decompressor struct {
-	io.Reader
-	in    *countingReader
-	n     int64
-	plain bool
-	close func()
-}
-
-// decompress detects the compression format of in. The caller must close the
+// decompress detects the compression format of r. The caller must close the
 // result.
-func decompress(in *countingReader) (*decompressor, error) {
-	buf := bufio.NewReaderSize(in, 64<<10)
+func decompress(r io.Reader) (io.ReadCloser, error) {
+	buf := bufio.NewReaderSize(r, 64<<10)
 	head, err := buf.Peek(6)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, err
 	}
-	out := &decompressor{in: in, close: func() {}}
 	for name, magic := range unsupportedMagic {
 		if bytes.HasPrefix(head, magic) {
 			return nil, invalidError("unsupported compression %s; use gzip or zstd", name)
@@ -73,26 +57,15 @@ func decompress(in *countingReader) (*decompressor, error) {
 		if err != nil {
 			return nil, invalidError("archive is corrupt: %w", err)
 		}
-		out.Reader = z
+		return z, nil
 	case bytes.HasPrefix(head, magicZstd):
 		z, err := zstd.NewReader(buf, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true), zstd.WithDecoderMaxWindow(maxWindow))
 		if err != nil {
 			return nil, invalidError("archive is corrupt: %w", err)
 		}
-		out.Reader, out.close = z, z.Close
-	default:
-		out.Reader, out.plain = buf, true
+		return z.IOReadCloser(), nil
 	}
-	return out, nil
-}
-
-func (e *decompressor) Read(p []byte) (int, error) {
-	n, err := e.Reader.Read(p)
-	e.n += int64(n)
-	if !e.plain && e.n > ratioThreshold && e.n/maxRatio > e.in.n {
-		return n, invalidError("compressed data expands to more than %d times its size", maxRatio)
-	}
-	return n, err
+	return io.NopCloser(buf), nil
 }
 
 // isCompressed reports whether head starts with the gzip or zstd magic number.

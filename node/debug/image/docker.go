@@ -10,11 +10,13 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"sync"
 
 	"github.com/containerd/containerd/v2/core/images/archive"
 	"github.com/containerd/platforms"
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/actor"
 	"trivet/internal/errs"
 )
 
@@ -29,14 +31,16 @@ func (l Loader) copyToDocker(ctx context.Context, s *store, all []verifiedImage)
 		f.manifest.Annotations, f.manifest.Data = nil, nil
 		opts = append(opts, archive.WithManifest(f.manifest, f.name))
 	}
-	var loadErr error
-	exportErr := pipe(
-		func(w io.Writer) error { return archive.Export(ctx, s, w, opts...) },
-		func(r io.Reader) { loadErr = postArchive(ctx, l.Docker, r) })
-	if errors.Is(exportErr, errConsumerDone) {
-		exportErr = nil
-	}
-	if err := cmp.Or(exportErr, loadErr); err != nil {
+	r, w := io.Pipe()
+	var exporting sync.WaitGroup
+	exporting.Go(func() {
+		var err error
+		panicked := actor.Catch(func() { err = archive.Export(ctx, s, w, opts...) })
+		w.CloseWithError(cmp.Or(panicked, err)) // which fails the request
+	})
+	defer exporting.Wait()
+	defer r.Close()
+	if err := postArchive(ctx, l.Docker, r); err != nil {
 		return errs.Errorf(codes.Internal, "load image into Docker: %w", err).
 			WithHint("check the Docker daemon at %s, or remove moby from containerd.namespaces in the node configuration", l.Docker)
 	}

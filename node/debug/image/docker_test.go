@@ -56,7 +56,7 @@ func TestLoadIntoDocker(t *testing.T) {
 	d := containerdtest.Start(t)
 	loader := Loader{Address: d.Address, Docker: startDocker(t, d), DockerOnly: true}
 	load := func(name string) error {
-		_, err := loader.Load(t.Context(), bytes.NewReader(containerdtest.Tar(t, sample(name).OCI(t)...)), Options{Namespace: namespace})
+		_, err := loader.Load(t.Context(), bytes.NewReader(containerdtest.Tar(t, sample(name).OCI(t)...)), "")
 		return err
 	}
 	if err := load("registry.test/web:1"); err != nil {
@@ -87,11 +87,11 @@ func TestLoadNamesImages(t *testing.T) {
 	for _, tt := range []struct{ tag, name, wantSuffix string }{{"", "", ":untagged"}, {"v1", "", ":v1"}, {"v1", "web:2", "/library/web:2"}} {
 		files := sample("").OCI(t)
 		files[1].Data = bytes.Replace(files[1].Data, []byte(`"io.containerd.image.name":""`), fmt.Appendf(nil, `"org.opencontainers.image.ref.name":%q`, tt.tag), 1)
-		got, err := Loader{Address: d.Address}.Load(t.Context(), bytes.NewReader(containerdtest.Tar(t, files...)), Options{Namespace: namespace, Name: tt.name})
-		if err != nil || len(got.Images) != 1 || !strings.HasSuffix(got.Images[0], tt.wantSuffix) {
+		got, err := Loader{Address: d.Address}.Load(t.Context(), bytes.NewReader(containerdtest.Tar(t, files...)), tt.name)
+		if err != nil || len(got) != 1 || !strings.HasSuffix(got[0], tt.wantSuffix) {
 			t.Fatalf("%+v: Load() = %+v, %v", tt, got, err)
 		}
-		if _, err := d.Client.GetImage(containerdtest.In(t, namespace), got.Images[0]); err != nil {
+		if _, err := d.Client.GetImage(containerdtest.In(t, namespace), got[0]); err != nil {
 			t.Error(err)
 		}
 	}

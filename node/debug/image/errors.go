@@ -3,8 +3,10 @@ package image
 import (
 	"context"
 	"errors"
+	"io"
 
 	"github.com/containerd/errdefs"
+	"github.com/klauspost/compress/zstd"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
@@ -16,9 +18,18 @@ func invalidError(format string, args ...any) error {
 	return errs.Errorf(codes.InvalidArgument, format, args...).WithHint(formatHint)
 }
 
-func tooLargeError(format string, args ...any) error {
-	return errs.Errorf(codes.ResourceExhausted, format, args...).
-		WithHint("load fewer or smaller images at a time")
+// wrapFormatError converts a tar or decompression error into an error for the user. It
+// passes on the errors of the store.
+func wrapFormatError(err error) error {
+	switch {
+	case err == nil || isStoreError(err):
+		return err
+	case errors.Is(err, io.ErrUnexpectedEOF):
+		return invalidError("archive is truncated")
+	case errors.Is(err, zstd.ErrWindowSizeExceeded), errors.Is(err, zstd.ErrDecoderSizeExceeded):
+		return invalidError("archive's compression window exceeds %d MiB", maxWindow>>20)
+	}
+	return invalidError("not an image archive: %w", err)
 }
 
 // wrapStoreError adds a code, reason and hint to a containerd error.

@@ -9,7 +9,6 @@ import (
 	"net"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/containerd/containerd/v2/client"
@@ -23,15 +22,14 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 	"google.golang.org/grpc/codes"
 
-	"trivet/internal/actor"
 	"trivet/internal/errs"
 )
 
 const (
 	// DefaultNamespace is the containerd namespace that Kubernetes uses.
 	DefaultNamespace = "k8s.io"
-	// DefaultMaxBytes is the default for Options.MaxBytes.
-	DefaultMaxBytes = 32 << 30
+	// defaultMaxBytes limits the size of an archive after decompression.
+	defaultMaxBytes = 32 << 30
 	// leaseTTL is how long containerd keeps the content of a load that crashed.
 	leaseTTL = 24 * time.Hour
 	// cleanupTimeout bounds the cleanup after a load, and connectTimeout the first
@@ -51,50 +49,32 @@ type Loader struct {
 	DockerOnly bool
 	// CheckDaemon, if set, must accept the daemon before anything is stored in it.
 	CheckDaemon func(context.Context, *client.Client) error
+
+	maxBytes int64 // overrides defaultMaxBytes in tests
 }
 
-// Options configures a load. The zero value uses the defaults.
-type Options struct {
-	// Namespace is the containerd namespace. The default is DefaultNamespace.
-	Namespace string
-	// Name replaces the names of the archive's only image. Without it, an image that
-	// has no name is called localhost/import-DIGEST:TAG.
-	Name string
-	// MaxBytes limits both the archive's content and, separately, the uncompressed
-	// layers. The default is DefaultMaxBytes.
-	MaxBytes int64
-}
-
-// Result describes a successful load.
-type Result struct {
-	// Images holds the fully qualified references.
-	Images []string
-	// Bytes is the size of the archive before decompression.
-	Bytes int64
-}
-
-// Load imports the images in the archive r. Errors have one of this package's
-// reasons, or come from r or ctx. Load waits for any pending Read, so r must
-// unblock when ctx is done.
-func (l Loader) Load(ctx context.Context, r io.Reader, o Options) (result Result, err error) {
-	o.Namespace = cmp.Or(o.Namespace, DefaultNamespace)
-	o.MaxBytes = cmp.Or(o.MaxBytes, DefaultMaxBytes)
-	o.Name, err = normalizeName(o.Name)
+// Load imports the images in the archive r into [DefaultNamespace], and returns their fully
+// qualified references. name, if set, replaces the names of the archive's only image. Without
+// it, an image that has no name is called localhost/import-DIGEST:TAG.
+//
+// Errors are of type *errs.Error, or come from r or ctx. r must unblock when ctx is done.
+func (l Loader) Load(ctx context.Context, r io.Reader, name string) (refs []string, err error) {
+	name, err = normalizeName(name)
 	if err != nil {
-		return Result{}, err
+		return nil, err
 	}
 	c, err := client.New(l.Address)
 	if err != nil {
-		return Result{}, wrapStoreError(err)
+		return nil, wrapStoreError(err)
 	}
 	defer c.Close()
-	ctx = namespaces.WithNamespace(ctx, o.Namespace)
+	ctx = namespaces.WithNamespace(ctx, DefaultNamespace)
 	lease, err := newLease(ctx, c, l.Address)
 	if err != nil {
-		return Result{}, wrapStoreError(err)
+		return nil, wrapStoreError(err)
 	}
 	ctx = leases.WithLease(ctx, lease.ID)
-	s := &store{Store: c.ContentStore(), prefix: "trivet-" + lease.ID + "-", refs: map[string]bool{}}
+	s := &store{Store: c.ContentStore(), prefix: "trivet-" + lease.ID + "-"}
 	defer func() {
 		// Clean up even if ctx is canceled.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
@@ -107,34 +87,29 @@ func (l Loader) Load(ctx context.Context, r io.Reader, o Options) (result Result
 
 	if l.CheckDaemon != nil {
 		if err := l.CheckDaemon(ctx, c); err != nil {
-			return Result{}, wrapStoreError(err)
+			return nil, wrapStoreError(err)
 		}
 	}
-	in := &countingReader{r: r}
-	index, err := ingest(ctx, s, in, o)
+	index, err := ingest(ctx, s, &countingReader{r: r}, cmp.Or(l.maxBytes, defaultMaxBytes))
 	if err != nil {
-		return Result{}, wrapStoreError(err)
+		return nil, wrapStoreError(err)
 	}
-	check := checker{
-		store: s, remaining: o.MaxBytes, max: o.MaxBytes,
-		manifests: map[digest.Digest]bool{}, layers: map[digest.Digest]digest.Digest{},
-	}
+	check := checker{store: s, manifests: map[digest.Digest]bool{}, layers: map[digest.Digest]digest.Digest{}}
 	all, err := check.check(ctx, index)
 	if err != nil {
-		return Result{}, wrapStoreError(err)
+		return nil, wrapStoreError(err)
 	}
-	named, err := nameImages(all, o.Name)
+	named, err := nameImages(all, name)
 	if err == nil {
 		err = l.install(ctx, c, s, named)
 	}
 	if err != nil {
-		return Result{}, wrapStoreError(err)
+		return nil, wrapStoreError(err)
 	}
-	result.Bytes = in.n
 	for _, f := range named {
-		result.Images = append(result.Images, f.name)
+		refs = append(refs, f.name)
 	}
-	return result, nil
+	return refs, nil
 }
 
 // install makes verified images available to the container runtimes.
@@ -166,52 +141,31 @@ func newLease(ctx context.Context, c *client.Client, address string) (leases.Lea
 	return leases.Lease{}, fmt.Errorf("%w: %w", errdefs.ErrUnavailable, err)
 }
 
-// ingest writes the archive's blobs to the store and returns its index.
-func ingest(ctx context.Context, s *store, in *countingReader, o Options) (ocispec.Descriptor, error) {
-	none := ocispec.Descriptor{}
+// ingest writes the archive's blobs to the store and returns its index. The names in the
+// archive never reach a file system.
+func ingest(ctx context.Context, s *store, in *countingReader, maxBytes int64) (index ocispec.Descriptor, err error) {
 	files, err := decompress(in)
 	if err != nil {
-		return none, errors.Join(in.err, err)
+		return index, errors.Join(in.err, err)
 	}
-	defer files.close()
-	var index ocispec.Descriptor
-	sanitizeErr := pipe(
-		func(w io.Writer) error { return sanitize(w, files, o.MaxBytes) },
-		func(r io.Reader) { index, err = archive.ImportIndex(ctx, s, r) })
+	defer files.Close()
+	limited := &io.LimitedReader{R: files, N: maxBytes + 1}
+	index, err = archive.ImportIndex(ctx, s, limited)
+	if err == nil {
+		// Read to the end, so that the decompressor verifies its checksum.
+		_, err = io.Copy(io.Discard, limited)
+	}
 	switch {
 	case in.err != nil:
-		return none, fmt.Errorf("read archive: %w", in.err)
-	case sanitizeErr != nil && !errors.Is(sanitizeErr, errConsumerDone):
-		return none, sanitizeErr
-	case err != nil && !isStoreError(err):
-		return none, invalidError("archive contains no readable image: %w", err)
-	case err != nil:
-		return none, err
+		return index, fmt.Errorf("read archive: %w", in.err)
+	case in.n == 0:
+		return index, invalidError("archive is empty")
+	case limited.N == 0:
+		return index, errs.Errorf(codes.ResourceExhausted, "archive contains more than %d MiB", maxBytes>>20).
+			WithHint("load fewer or smaller images at a time")
 	}
-	return index, nil
+	return index, wrapFormatError(err)
 }
-
-// pipe streams the output of produce to consume, waits for both, and returns the
-// error from produce. A panic in either surfaces on the calling goroutine.
-func pipe(produce func(io.Writer) error, consume func(io.Reader)) error {
-	r, w := io.Pipe()
-	var err, producerPanic error
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		producerPanic = actor.Catch(func() { err = produce(w) })
-		w.CloseWithError(cmp.Or(producerPanic, err))
-	})
-	consumerPanic := actor.Catch(func() { consume(r) })
-	r.CloseWithError(errConsumerDone)
-	wg.Wait()
-	if panicked := cmp.Or(producerPanic, consumerPanic); panicked != nil {
-		panic(panicked)
-	}
-	return err
-}
-
-// errConsumerDone stops the producer of a pipe.
-var errConsumerDone = errors.New("pipe consumer has finished")
 
 // isStoreError reports whether err comes from the store rather than from malformed
 // content.

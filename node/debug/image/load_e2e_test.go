@@ -3,11 +3,9 @@
 package image
 
 import (
-	"archive/tar"
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"runtime"
@@ -18,6 +16,7 @@ import (
 	"github.com/containerd/containerd/v2/client"
 	"github.com/google/go-cmp/cmp"
 	"github.com/klauspost/compress/gzip"
+	"github.com/klauspost/compress/zstd"
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
@@ -26,7 +25,7 @@ import (
 	"trivet/test/kit/errtest"
 )
 
-const namespace = "test"
+const namespace = DefaultNamespace
 
 func sample(name string) containerdtest.Image {
 	return containerdtest.Image{Name: name, Files: map[string][]byte{"app": []byte("program of " + name)}, Entrypoint: []string{"/app"}}
@@ -56,14 +55,12 @@ func TestLoadFormats(t *testing.T) {
 		"registry.test/zipped:1": zipped.Layout(t, gzipBytes(t, layer), "application/vnd.oci.image.layer.v1.tar+gzip", containerdtest.Digest(layer)),
 	} {
 		archive := containerdtest.Tar(t, files...)
-		for _, archive := range [][]byte{archive, gzipBytes(t, archive)} {
-			got, err := Loader{Address: d.Address}.Load(t.Context(), bytes.NewReader(archive), Options{
-				Namespace: namespace,
-			})
+		for _, archive := range [][]byte{archive, gzipBytes(t, archive), zstd.EncodeTo(nil, archive)} {
+			got, err := Loader{Address: d.Address}.Load(t.Context(), bytes.NewReader(archive), "")
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
-			if len(got.Images) != 1 || got.Images[0] != name || got.Bytes != int64(len(archive)) {
+			if !slices.Equal(got, []string{name}) {
 				t.Errorf("Load(%s): unexpected result %+v", name, got)
 			}
 		}
@@ -90,7 +87,7 @@ func TestLoadChecksDaemon(t *testing.T) {
 		return containerd.CheckOwnPod(ctx, c, "node-pod")
 	}}
 	archive := containerdtest.Tar(t, sample("registry.test/app:1").Docker(t)...)
-	_, err := loader.Load(t.Context(), bytes.NewReader(archive), Options{Namespace: namespace})
+	_, err := loader.Load(t.Context(), bytes.NewReader(archive), "")
 	if err == nil || !strings.Contains(errs.From(err).Hint, "node.containerdSocket") {
 		t.Errorf("Load() = %v, want an error whose hint names the chart's value", err)
 	}
@@ -103,9 +100,7 @@ func TestLoadedImageRuns(t *testing.T) {
 	t.Parallel()
 	d := containerdtest.Start(t)
 	archive := containerdtest.Tar(t, containerdtest.Greeter(t).Docker(t)...)
-	if _, err := (Loader{Address: d.Address}).Load(t.Context(), bytes.NewReader(archive), Options{
-		Namespace: namespace,
-	}); err != nil {
+	if _, err := (Loader{Address: d.Address}).Load(t.Context(), bytes.NewReader(archive), ""); err != nil {
 		t.Fatal(err)
 	}
 	// Run uses the image that was just loaded.
@@ -113,22 +108,6 @@ func TestLoadedImageRuns(t *testing.T) {
 	if got := c.Status(t); got != string(client.Running) {
 		t.Errorf("container status = %s, want running", got)
 	}
-}
-
-// sparseLayer returns a layer with an empty 64 GiB sparse file. It patches the
-// header because archive/tar cannot write one.
-func sparseLayer(t testing.TB) []byte {
-	t.Helper()
-	layer := tarEntry(t, tar.Header{Name: "a", Format: tar.FormatGNU}, "")
-	layer[156] = tar.TypeGNUSparse
-	copy(layer[483:], "777777777777") // the file's size
-	copy(layer[148:156], "        ")  // the checksum field counts as spaces
-	sum := 0
-	for _, b := range layer[:512] {
-		sum += int(b)
-	}
-	copy(layer[148:], fmt.Sprintf("%06o\x00 ", sum))
-	return layer
 }
 
 // failingReader returns err instead of io.EOF.
@@ -148,13 +127,16 @@ func (f failingReader) Read(p []byte) (int, error) {
 func TestFailedLoadLeavesNoContent(t *testing.T) {
 	t.Parallel()
 	d := containerdtest.Start(t)
-	load := func(r io.Reader, o Options) error {
-		o.Namespace = namespace
-		_, err := Loader{Address: d.Address}.Load(t.Context(), r, o)
+	type options struct {
+		name     string
+		maxBytes int64
+	}
+	load := func(r io.Reader, o options) error {
+		_, err := Loader{Address: d.Address, maxBytes: o.maxBytes}.Load(t.Context(), r, o.name)
 		return err
 	}
 	existing := sample("registry.test/existing:1")
-	if err := load(bytes.NewReader(containerdtest.Tar(t, existing.OCI(t)...)), Options{}); err != nil {
+	if err := load(bytes.NewReader(containerdtest.Tar(t, existing.OCI(t)...)), options{}); err != nil {
 		t.Fatal(err)
 	}
 	before := d.Inventory(t, namespace)
@@ -172,25 +154,25 @@ func TestFailedLoadLeavesNoContent(t *testing.T) {
 	nameless := good
 	nameless.Name = ""
 	docker := good.Docker(t)
+	damaged := good.OCI(t)
+	damaged[2].Data = append([]byte("x"), damaged[2].Data[1:]...)
 	tests := map[string]struct {
 		files  []containerdtest.File
-		opts   Options
+		opts   options
 		reason string
 	}{
-		"wrong diff ID":          {good.Layout(t, gzipBytes(t, layer), zipType, containerdtest.Digest([]byte("x"))), Options{}, "INVALID_ARGUMENT"},
-		"missing layer":          {slices.Delete(good.OCI(t), 2, 3), Options{}, "INVALID_ARGUMENT"},
-		"malformed layer":        {good.Layout(t, []byte("nothing"), plainType, containerdtest.Digest([]byte("nothing"))), Options{}, "INVALID_ARGUMENT"},
-		"sparse file":            {good.Layout(t, sparseLayer(t), plainType, containerdtest.Digest(sparseLayer(t))), Options{}, "RESOURCE_EXHAUSTED"},
-		"gzipped sparse file":    {good.Layout(t, gzipBytes(t, sparseLayer(t)), zipType, containerdtest.Digest(sparseLayer(t))), Options{}, "RESOURCE_EXHAUSTED"},
-		"malformed gzip layer":   {good.Layout(t, []byte("\x1f\x8bnothing"), zipType, containerdtest.Digest(layer)), Options{}, "INVALID_ARGUMENT"},
-		"decompression bomb":     {good.Layout(t, gzipBytes(t, make([]byte, 8<<20)), zipType, containerdtest.Digest(layer)), Options{MaxBytes: 4 << 20}, "RESOURCE_EXHAUSTED"},
-		"too large":              {good.OCI(t), Options{MaxBytes: 1 << 19}, "RESOURCE_EXHAUSTED"},
-		"wrong platform":         {otherArch.OCI(t), Options{}, "FAILED_PRECONDITION: has no image for"},
-		"invalid name":           {nameless.OCI(t), Options{Name: "No Name"}, "INVALID_ARGUMENT"},
-		"Docker, missing config": {slices.Delete(slices.Clone(docker), 1, 2), Options{}, "INVALID_ARGUMENT"},
-		"Docker, wrong config":   {append([]containerdtest.File{docker[0], {Name: docker[1].Name, Data: good.Config(t, containerdtest.Digest([]byte("x")))}}, docker[2]), Options{}, "INVALID_ARGUMENT"},
-		"no manifest":            {[]containerdtest.File{{Name: "a", Data: layer}}, Options{}, "INVALID_ARGUMENT"},
-		"malformed manifest":     {[]containerdtest.File{{Name: "manifest.json", Data: []byte("{")}}, Options{}, "INVALID_ARGUMENT"},
+		"wrong diff ID":          {good.Layout(t, gzipBytes(t, layer), zipType, containerdtest.Digest([]byte("x"))), options{}, "INVALID_ARGUMENT"},
+		"damaged layer":          {damaged, options{}, "INVALID_ARGUMENT: damaged"},
+		"missing layer":          {slices.Delete(good.OCI(t), 2, 3), options{}, "INVALID_ARGUMENT"},
+		"malformed layer":        {good.Layout(t, []byte("nothing"), plainType, containerdtest.Digest([]byte("nothing"))), options{}, "INVALID_ARGUMENT"},
+		"malformed gzip layer":   {good.Layout(t, []byte("\x1f\x8bnothing"), zipType, containerdtest.Digest(layer)), options{}, "INVALID_ARGUMENT"},
+		"too large":              {good.OCI(t), options{maxBytes: 1 << 19}, "RESOURCE_EXHAUSTED"},
+		"wrong platform":         {otherArch.OCI(t), options{}, "FAILED_PRECONDITION: has no image for"},
+		"invalid name":           {nameless.OCI(t), options{name: "No Name"}, "INVALID_ARGUMENT"},
+		"Docker, missing config": {slices.Delete(slices.Clone(docker), 1, 2), options{}, "INVALID_ARGUMENT"},
+		"Docker, wrong config":   {append([]containerdtest.File{docker[0], {Name: docker[1].Name, Data: good.Config(t, containerdtest.Digest([]byte("x")))}}, docker[2]), options{}, "INVALID_ARGUMENT"},
+		"no manifest":            {[]containerdtest.File{{Name: "a", Data: layer}}, options{}, "INVALID_ARGUMENT"},
+		"malformed manifest":     {[]containerdtest.File{{Name: "manifest.json", Data: []byte("{")}}, options{}, "INVALID_ARGUMENT"},
 	}
 	for _, name := range slices.Sorted(maps.Keys(tests)) {
 		tt := tests[name]
@@ -205,20 +187,35 @@ func TestFailedLoadLeavesNoContent(t *testing.T) {
 
 	archive := containerdtest.Tar(t, good.OCI(t)...)
 	broken := errors.New("connection lost")
-	if err := load(failingReader{bytes.NewReader(archive[:len(archive)/2]), broken}, Options{}); !errors.Is(err, broken) {
+	if err := load(failingReader{bytes.NewReader(archive[:len(archive)/2]), broken}, options{}); !errors.Is(err, broken) {
 		t.Errorf("Load(failing reader) = %v, want the read error", err)
 	}
-	if err := load(bytes.NewReader(archive[:len(archive)/2]), Options{}); errs.Reason(err) != "INVALID_ARGUMENT" {
-		t.Errorf("Load(truncated archive) = %v, want INVALID_ARGUMENT", err)
+	zipped, badChecksum := gzipBytes(t, archive), gzipBytes(t, archive)
+	badChecksum[len(badChecksum)-8]++
+	for _, tt := range []struct {
+		archive []byte
+		want    string
+	}{
+		{nil, "empty"},
+		{archive[:100], "truncated"},
+		{archive[:len(archive)/2], "truncated"},
+		{zipped[:len(zipped)/2], "truncated"},
+		{badChecksum, "checksum"},
+		{bytes.Repeat([]byte("hello "), 200), "not an image archive"},
+		{[]byte("BZh91AY&SY"), "bzip2"},
+		{[]byte("\x28\xb5\x2f\xfd\x00\xf8\x00\x00\x00\x00\x00\x00"), "window"},
+	} {
+		if err := load(bytes.NewReader(tt.archive), options{}); !errtest.Is(err, "INVALID_ARGUMENT: "+tt.want) {
+			t.Errorf("Load(%.20q) = %v, want INVALID_ARGUMENT: %s", tt.archive, err, tt.want)
+		}
 	}
-	// The archive is read on a helper goroutine, whose panic must reach the caller.
 	panicking := &triggerReader{r: bytes.NewReader(archive), at: int64(len(archive) / 2), do: func() { panic(broken) }}
-	if err := actor.Catch(func() { _ = load(panicking, Options{}) }); !errors.Is(err, broken) {
+	if err := actor.Catch(func() { _ = load(panicking, options{}) }); !errors.Is(err, broken) {
 		t.Errorf("Load(panicking reader) panicked with %v, want %v", err, broken)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	halfway := &triggerReader{r: bytes.NewReader(archive), at: int64(len(archive) / 2), do: cancel}
-	if _, err := (Loader{Address: d.Address}).Load(ctx, halfway, Options{Namespace: namespace}); err == nil {
+	if _, err := (Loader{Address: d.Address}).Load(ctx, halfway, ""); err == nil {
 		t.Error("canceled Load() succeeded, want an error")
 	}
 	if diff := cmp.Diff(before, d.Inventory(t, namespace)); diff != "" {

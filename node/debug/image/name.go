@@ -11,7 +11,7 @@ import (
 	"trivet/internal/errs"
 )
 
-// normalizeName returns the fully qualified form of [Options.Name].
+// normalizeName returns the fully qualified form of a name that a user has chosen.
 func normalizeName(name string) (string, error) {
 	if name == "" {
 		return "", nil

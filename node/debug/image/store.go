@@ -4,7 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"sync"
+	"strconv"
 
 	"github.com/containerd/containerd/v2/core/content"
 	"github.com/containerd/containerd/v2/core/images"
@@ -12,35 +12,40 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
+const (
+	// maxWrites stops an archive of a file system early. An image has up to 127 layers,
+	// with up to three files each.
+	maxWrites = 10_000
+	// maxDocument limits the size of blobs that are read into memory: indexes,
+	// manifests and configs.
+	maxDocument = 4 << 20
+)
+
 // store wraps containerd's content store for one load. It isolates the load's
-// writes and limits document sizes.
+// writes and limits document sizes. Only one goroutine may write.
 type store struct {
 	content.Store
 	// prefix is unique to the load.
 	prefix string
-
-	mu   sync.Mutex
-	refs map[string]bool // guarded by mu; writes that were started
+	// refs lists the writes that were started.
+	refs []string
 }
 
-// Writer implements content.Ingester. It prefixes the ref so that concurrent loads
+// Writer implements content.Ingester. It replaces the ref so that concurrent loads
 // of the same file neither block nor resume each other.
 func (s *store) Writer(ctx context.Context, opts ...content.WriterOpt) (content.Writer, error) {
-	return s.Store.Writer(ctx, append(opts, func(o *content.WriterOpts) error {
-		o.Ref = s.prefix + o.Ref
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.refs[o.Ref] = true
-		return nil
-	})...)
+	if len(s.refs) == maxWrites {
+		return nil, invalidError("archive has more than %d files", maxWrites)
+	}
+	ref := s.prefix + strconv.Itoa(len(s.refs))
+	s.refs = append(s.refs, ref)
+	return s.Store.Writer(ctx, append(opts, content.WithRef(ref))...)
 }
 
 // abort cancels unfinished writes.
 func (s *store) abort(ctx context.Context) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	var failures []error
-	for ref := range s.refs {
+	for _, ref := range s.refs {
 		if err := s.Abort(ctx, ref); err != nil && !errdefs.IsNotFound(err) {
 			failures = append(failures, err)
 		}
@@ -86,7 +91,8 @@ func (s *store) checkBlob(ctx context.Context, desc ocispec.Descriptor) error {
 	info, err := s.Info(ctx, desc.Digest)
 	switch {
 	case errdefs.IsNotFound(err):
-		return invalidError("archive is missing %s (%s)", desc.Digest, desc.MediaType)
+		// The store names a blob by its content, so a damaged one is not found either.
+		return invalidError("%s (%s) is missing from the archive or damaged", desc.Digest, desc.MediaType)
 	case err != nil:
 		return err
 	case info.Size != desc.Size:

@@ -61,12 +61,12 @@ func (f fakeTrace) Stream(_ context.Context, emit func(string) error) error {
 }
 
 // Load implements debug.ImageLoader.
-func (d *fakeNode) Load(_ context.Context, r io.Reader, _ debug.LoadOptions) (_ debug.LoadResult, err error) {
+func (d *fakeNode) Load(_ context.Context, r io.Reader, _ string) (_ []string, err error) {
 	d.image, err = io.ReadAll(r)
 	if string(d.image) == "rubbish" {
 		err = errors.New("not an archive")
 	}
-	return debug.LoadResult{Images: []string{"docker.io/library/web:1"}}, err
+	return []string{"docker.io/library/web:1"}, err
 }
 
 // newLocalNode serves the debug service on loopback. It returns a fixture without a
