@@ -20,6 +20,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/node/debug"
+	"trivet/node/debug/ftrace"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/logentry"
 	"trivet/test/kit/peersim"
@@ -135,8 +136,8 @@ func TestMetropolisStatusCodes(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, func(c *debug.Config) {
 		c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigConfig{CACertificate: filepath.Join(t.TempDir(), "none")}, time.Now)
-		c.Tracer = tracerFunc(func(_ context.Context, name string, _, _ []string, _ debug.TraceOptions, _ func(string) error) error {
-			switch name {
+		c.Tracer = tracerFunc(func(_ context.Context, r ftrace.Request, _ func(string) error) error {
+			switch r.Tracer {
 			case "busy":
 				return errs.New(codes.FailedPrecondition, "TRACE_BUSY", "a trace is already in progress")
 			case "none":

@@ -21,6 +21,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/node/debug"
+	"trivet/node/debug/ftrace"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/debugsvc"
 	"trivet/test/kit/peersim"
@@ -29,13 +30,11 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// tracerFunc adapts a function to debug.Tracer.
-type tracerFunc func(ctx context.Context, tracer string, functions, graphs []string, opts debug.TraceOptions, emit func(string) error) error
-
-func (f tracerFunc) Open(t string, functions, graphs []string, opts debug.TraceOptions) (debug.TraceSession, error) {
-	return streamFunc(func(ctx context.Context, emit func(string) error) error {
-		return f(ctx, t, functions, graphs, opts, emit)
-	}), nil
+// tracerFunc returns a debug.Tracer whose sessions call f.
+func tracerFunc(f func(ctx context.Context, r ftrace.Request, emit func(string) error) error) debug.Tracer {
+	return func(r ftrace.Request) (debug.TraceSession, error) {
+		return streamFunc(func(ctx context.Context, emit func(string) error) error { return f(ctx, r, emit) }), nil
+	}
 }
 
 // streamFunc is a debug.TraceSession with nothing to restore.

@@ -17,13 +17,14 @@ import (
 	"trivet/internal/actor"
 	"trivet/internal/rpc/debugmd"
 	"trivet/node/debug"
+	"trivet/node/debug/ftrace"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/test/kit/errtest"
 )
 
 // busyTracer emits lines until it is stopped, and then returns an error like the
 // real tracer.
-func busyTracer(ctx context.Context, _ string, _, _ []string, _ debug.TraceOptions, emit func(string) error) error {
+func busyTracer(ctx context.Context, _ ftrace.Request, emit func(string) error) error {
 	for {
 		if err := emit("line \xff"); err != nil {
 			return errors.Join(errors.New("undone"), err)
@@ -35,7 +36,7 @@ func busyTracer(ctx context.Context, _ string, _, _ []string, _ debug.TraceOptio
 }
 
 // idleTracer emits nothing.
-func idleTracer(ctx context.Context, _ string, _, _ []string, _ debug.TraceOptions, _ func(string) error) error {
+func idleTracer(ctx context.Context, _ ftrace.Request, _ func(string) error) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
@@ -56,7 +57,7 @@ func drain(stream grpc.ServerStreamingClient[debugapi.TraceEvent]) (lines []stri
 func TestTraceLimits(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		tracer tracerFunc
+		tracer func(context.Context, ftrace.Request, func(string) error) error
 		limit  []string
 		lines  int
 	}{
@@ -66,7 +67,7 @@ func TestTraceLimits(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := newFixture(t, func(c *debug.Config) { c.Tracer = tt.tracer })
+			f := newFixture(t, func(c *debug.Config) { c.Tracer = tracerFunc(tt.tracer) })
 			stream, err := f.client().Trace(metadata.AppendToOutgoingContext(t.Context(), tt.limit...), &debugapi.TraceRequest{Tracer: "function"})
 			if err != nil {
 				t.Fatal(err)
@@ -106,16 +107,11 @@ func TestTraceCancel(t *testing.T) {
 
 func TestTraceOptions(t *testing.T) {
 	t.Parallel()
-	type traceArgs struct {
-		Tracer            string
-		Functions, Graphs []string
-		Options           debug.TraceOptions
-	}
-	var got traceArgs
+	var got ftrace.Request
 	f := newFixture(t, func(c *debug.Config) {
-		c.Tracer = tracerFunc(func(_ context.Context, name string, functions, graphs []string, o debug.TraceOptions, _ func(string) error) error {
-			o.Owner = o.Owner[:len("local")] // without the port
-			got = traceArgs{name, functions, graphs, o}
+		c.Tracer = tracerFunc(func(_ context.Context, r ftrace.Request, _ func(string) error) error {
+			r.Owner = r.Owner[:len("local")] // without the port
+			got = r
 			return nil
 		})
 	})
@@ -133,7 +129,7 @@ func TestTraceOptions(t *testing.T) {
 	if err := call(debugmd.Event, "sched:a", debugmd.Event, "sched:b", debugmd.MaxLines, "7"); err != nil {
 		t.Fatal(err)
 	}
-	want := traceArgs{"t", []string{"f", "g"}, []string{"h"}, debug.TraceOptions{Owner: "local", Events: []string{"sched:a", "sched:b"}, MaxLines: 7}}
+	want := ftrace.Request{Tracer: "t", Functions: []string{"f", "g"}, GraphFunctions: []string{"h"}, Owner: "local", Events: []string{"sched:a", "sched:b"}}
 	if d := cmp.Diff(want, got); d != "" {
 		t.Errorf("tracer arguments (-want +got):\n%s", d)
 	}
@@ -164,11 +160,11 @@ func TestTracePanic(t *testing.T) {
 			t.Parallel()
 			release := make(chan struct{})
 			f := newFixture(t, func(c *debug.Config) {
-				c.Tracer = tracerFunc(func(ctx context.Context, name string, _, _ []string, _ debug.TraceOptions, emit func(string) error) error {
+				c.Tracer = tracerFunc(func(ctx context.Context, r ftrace.Request, emit func(string) error) error {
 					if err := emit("x"); err != nil {
 						return err
 					}
-					if name == "faulty" {
+					if r.Tracer == "faulty" {
 						panic("boom")
 					}
 					return actor.Await(ctx, release, nil)

@@ -14,6 +14,7 @@ import (
 	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/fault"
+	"trivet/node/debug/ftrace"
 	"trivet/proto/metropolis/debugapi"
 )
 
@@ -39,11 +40,11 @@ var errLimitReached = errors.New("trace limit reached")
 // moment that a worker has acquired it, and restores it however the trace ends. After
 // a panic it starts over with the unused part of its limits.
 type traceActor struct {
-	tracer Tracer
-	req    *debugapi.TraceRequest
-	opts   TraceOptions
-	out    grpc.ServerStreamingServer[debugapi.TraceEvent]
-	call   context.Context // done when the caller leaves or the time limit is reached
+	tracer   Tracer
+	req      ftrace.Request
+	maxLines int // zero means no limit
+	out      grpc.ServerStreamingServer[debugapi.TraceEvent]
+	call     context.Context // done when the caller leaves or the time limit is reached
 
 	state actor.State
 	err   error // why the trace ended; valid in traceRestoring
@@ -66,7 +67,7 @@ func (t *traceActor) Start(c *actor.Ctx[stepDone]) error {
 		return nil
 	}
 	t.enter(c, traceConfiguring, func(context.Context) (err error) {
-		t.session, err = t.tracer.Open(t.req.GetTracer(), t.req.GetFunctionFilter(), t.req.GetGraphFunctionFilter(), t.opts)
+		t.session, err = t.tracer(t.req)
 		return err
 	})
 	return nil
@@ -145,7 +146,7 @@ func (t *traceActor) emit(line string) error {
 	return nil
 }
 
-func (t *traceActor) reachedMaxLines() bool { return t.opts.MaxLines > 0 && t.lines >= t.opts.MaxLines }
+func (t *traceActor) reachedMaxLines() bool { return t.maxLines > 0 && t.lines >= t.maxLines }
 
 func (t *traceActor) result() error {
 	finished := t.state == traceRestoring

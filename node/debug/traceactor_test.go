@@ -14,17 +14,18 @@ import (
 	"google.golang.org/grpc"
 
 	"trivet/internal/actor"
+	"trivet/node/debug/ftrace"
 	"trivet/proto/metropolis/debugapi"
 )
 
-// A slowKernel is a Tracer whose every call takes a second.
+// A slowKernel is a kernel whose every call takes a second.
 type slowKernel struct {
 	openErr       error
 	stream, close func() error // optional
 	opened, held  int
 }
 
-func (k *slowKernel) Open(string, []string, []string, TraceOptions) (TraceSession, error) {
+func (k *slowKernel) Open(ftrace.Request) (TraceSession, error) {
 	time.Sleep(time.Second)
 	if k.openErr != nil {
 		return nil, k.openErr
@@ -67,7 +68,7 @@ func startTrace(ctx context.Context, t *testing.T, system *actor.System, k *slow
 		t.Fatal(err)
 	}
 	result := make(chan error, 1)
-	go func() { result <- runner.run(ctx, &traceActor{tracer: k, out: discardEvents{}, call: ctx}) }()
+	go func() { result <- runner.run(ctx, &traceActor{tracer: k.Open, out: discardEvents{}, call: ctx}) }()
 	return result
 }
 

@@ -56,8 +56,8 @@ func TestTraceEvents(t *testing.T) {
 		return cmd.Run()
 	})
 	defer stop()
-	stats, err := tr.Trace(t.Context(), Request{Tracer: "events", Functions: []string{"sched:sched_process_ex[ei]*"}}, func(line string) error {
-		if lostEvents(line) == 0 && !strings.Contains(line, ": sched_process_exec: ") && !strings.Contains(line, ": sched_process_exit: ") {
+	err := trace(t.Context(), tr, Request{Tracer: "events", Functions: []string{"sched:sched_process_ex[ei]*"}}, func(line string) error {
+		if !isLossNotice(line) && !strings.Contains(line, ": sched_process_exec: ") && !strings.Contains(line, ": sched_process_exit: ") {
 			t.Errorf("line %q does not match the filter", line)
 		}
 		if strings.Contains(line, program) {
@@ -66,69 +66,38 @@ func TestTraceEvents(t *testing.T) {
 		return nil
 	})
 	if !errors.Is(err, errStop) {
-		t.Errorf("Trace() = %+v, %v; want the error from emit", stats, err)
+		t.Errorf("Trace() = %v; want the error from emit", err)
 	}
 }
 
-func TestLimits(t *testing.T) {
+func TestDeadlineWithoutEvents(t *testing.T) {
 	tr := newKernelTracer(t)
-	busy := Request{Tracer: "nop", Events: []string{"raw_syscalls:sys_enter"}}
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
+	defer cancel()
 	quiet := Request{Tracer: "nop", Events: []string{"sched:sched_process_hang"}}
-	run := func(t *testing.T, ctx context.Context, r Request) (lines int, stats Stats, err error) {
-		t.Helper()
-		stats, err = tr.Trace(ctx, r, func(string) error { lines++; return nil })
-		if lines != stats.Lines {
-			t.Errorf("emitted %d lines, but stats = %+v", lines, stats)
-		}
-		return lines, stats, err
+	if err := trace(ctx, tr, quiet, func(string) error { return nil }); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("trace() = %v, want DeadlineExceeded", err)
 	}
-	t.Run("lines", func(t *testing.T) {
-		defer loopInBackground(t, func() error { unix.Getppid(); return nil })()
-		r := busy
-		r.MaxLines = 7
-		if n, _, err := run(t, t.Context(), r); n != 7 || err != nil {
-			t.Errorf("unexpected result: %d lines, %v", n, err)
-		}
-	})
-	t.Run("duration with events", func(t *testing.T) {
-		defer loopInBackground(t, func() error { unix.Getppid(); return nil })()
-		r := busy
-		r.Duration = 20 * time.Millisecond
-		if n, _, err := run(t, t.Context(), r); n == 0 || err != nil {
-			t.Errorf("unexpected result: %d lines, %v", n, err)
-		}
-	})
-	t.Run("duration without events", func(t *testing.T) {
-		r := quiet
-		r.Duration = 20 * time.Millisecond
-		if n, _, err := run(t, t.Context(), r); n != 0 || err != nil {
-			t.Errorf("unexpected result: %d lines, %v", n, err)
-		}
-	})
-	t.Run("context deadline without events", func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
-		defer cancel()
-		if _, _, err := run(t, ctx, quiet); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("Trace() = %v, want DeadlineExceeded", err)
-		}
-	})
 }
 
-func TestLostEventsAreCounted(t *testing.T) {
+// isLossNotice reports whether line is like "CPU:3 [LOST 17 EVENTS]".
+func isLossNotice(line string) bool { return strings.Contains(line, " [LOST ") }
+
+func TestLostEventsAreReported(t *testing.T) {
 	tr := newKernelTracer(t)
 	defer loopInBackground(t, func() error { unix.Getppid(); return nil })()
 	stalled := false
-	stats, err := tr.Trace(t.Context(), Request{Tracer: "events", Events: []string{"raw_syscalls:sys_enter"}}, func(line string) error {
+	err := trace(t.Context(), tr, Request{Tracer: "events", Events: []string{"raw_syscalls:sys_enter"}}, func(line string) error {
 		for !stalled {
 			stalled = hasOverrun(t, tr)
 		}
-		if lostEvents(line) > 0 {
+		if isLossNotice(line) {
 			return errStop
 		}
 		return nil
 	})
-	if !errors.Is(err, errStop) || stats.Lost == 0 {
-		t.Errorf("Trace() = %+v, %v; want lost events", stats, err)
+	if !errors.Is(err, errStop) {
+		t.Errorf("Trace() = %v; want lost events", err)
 	}
 }
 
@@ -150,11 +119,8 @@ func hasOverrun(t *testing.T, tr *Tracer) bool {
 
 func TestInstanceLimit(t *testing.T) {
 	tr := newKernelTracer(t)
-	r := Request{Tracer: "events", Events: []string{"sched:sched_switch"}, MaxLines: 1}
-	trace := func() error {
-		_, err := tr.Trace(t.Context(), r, func(string) error { return nil })
-		return err
-	}
+	r := Request{Tracer: "events", Events: []string{"sched:sched_switch"}}
+	run := func() error { return trace(t.Context(), tr, r, func(string) error { return errStop }) }
 	var all []*Session
 	for range maxInstances {
 		s, err := newInstance(tr.root)
@@ -163,15 +129,15 @@ func TestInstanceLimit(t *testing.T) {
 		}
 		all = append(all, s)
 	}
-	if err := trace(); !errtest.Is(err, "FAILED_PRECONDITION: traces are already in progress") {
+	if err := run(); !errtest.Is(err, "FAILED_PRECONDITION: traces are already in progress") {
 		t.Errorf("Trace() at the limit = %v, want FAILED_PRECONDITION: traces are already in progress", err)
 	}
 	for i, s := range all {
 		if err := s.Close(); err != nil {
 			t.Error(err)
 		}
-		if err := trace(); err != nil {
-			t.Errorf("Trace() after closing %d instances = %v, want nil", i+1, err)
+		if err := run(); !errors.Is(err, errStop) {
+			t.Errorf("Trace() after closing %d instances = %v, want a line", i+1, err)
 		}
 	}
 }
@@ -208,7 +174,9 @@ func TestTopLevelTracer(t *testing.T) {
 	if err := writeSetting(tr.root, "set_event", printkEvent); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := tr.Trace(t.Context(), Request{Tracer: "blk", Duration: 20 * time.Millisecond}, func(string) error { return nil }); err != nil {
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
+	defer cancel()
+	if err := trace(ctx, tr, Request{Tracer: "blk"}, func(string) error { return nil }); !errors.Is(err, context.DeadlineExceeded) {
 		t.Error(err)
 	}
 	if value, err := readSetting(tr.root, "current_tracer"); value != tracerNop || err != nil {
@@ -231,7 +199,7 @@ func TestUnknownTracerOrEvent(t *testing.T) {
 		{Request{Tracer: "events", Events: []string{"sched:no_such_event"}}, "INVALID_ARGUMENT", "sched:no_such_event"},
 		{Request{Tracer: "events", Events: []string{"nosystem:*"}}, "INVALID_ARGUMENT", "nosystem:*"},
 	} {
-		_, err := tr.Trace(t.Context(), c.r, func(line string) error { return fmt.Errorf("traced %q", line) })
+		err := trace(t.Context(), tr, c.r, func(line string) error { return fmt.Errorf("traced %q", line) })
 		e := errs.From(err)
 		if e == nil || e.Code != codes.InvalidArgument || !errtest.Is(e, c.reason) || !strings.Contains(e.Message, c.wantText) || e.Hint == "" {
 			t.Errorf("Trace(%+v) = %+v, want InvalidArgument naming the value", c.r, e)

@@ -3,6 +3,7 @@
 package ftrace
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"testing"
@@ -66,4 +67,18 @@ func readSettings(t *testing.T, root string) map[string]string {
 		out[file] = value
 	}
 	return out
+}
+
+// trace opens a session, streams it to emit and closes it, even if emit panics.
+func trace(ctx context.Context, tr *Tracer, r Request, emit func(line string) error) (err error) {
+	s, err := tr.Open(r)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if closeErr := s.Close(); closeErr != nil {
+			err = closeErr
+		}
+	}()
+	return s.Stream(ctx, emit)
 }

@@ -29,7 +29,6 @@ const (
 // A Session is the exclusive use of a tracefs instance, private or top-level. It is
 // not safe for concurrent use.
 type Session struct {
-	request  Request
 	dir      string
 	instance bool
 	lock     *os.File

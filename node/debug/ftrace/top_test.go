@@ -34,7 +34,7 @@ func TestExclusiveTracer(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	lines, done := make(chan string), make(chan error, 1)
 	go func() {
-		_, err := first.Trace(ctx, Request{Tracer: "function_graph", GraphFunctions: []string{"vfs_read", "vfs_w*"}, Owner: "alice"},
+		err := trace(ctx, first, Request{Tracer: "function_graph", GraphFunctions: []string{"vfs_read", "vfs_w*"}, Owner: "alice"},
 			func(line string) error { lines <- line; return nil })
 		done <- err
 	}()
@@ -58,7 +58,7 @@ func TestExclusiveTracer(t *testing.T) {
 	}
 
 	none := func(line string) error { return errors.New("traced " + line) }
-	_, err = second.Trace(t.Context(), Request{Tracer: "function_graph"}, none)
+	err = trace(t.Context(), second, Request{Tracer: "function_graph"}, none)
 	e := errs.From(err)
 	if e == nil || e.Code != codes.FailedPrecondition || !errtest.Is(e, "FAILED_PRECONDITION: alice") || e.Meta["owner"] != "alice" ||
 		!strings.Contains(e.Message, "alice has been using the tracer function_graph for ") {
@@ -104,7 +104,7 @@ func TestForeignTraceIsUntouched(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = tr.Trace(t.Context(), Request{Tracer: "function_graph"}, func(line string) error { return errors.New("traced " + line) })
+		err = trace(t.Context(), tr, Request{Tracer: "function_graph"}, func(line string) error { return errors.New("traced " + line) })
 		if e := errs.From(err); e == nil || e.Code != codes.FailedPrecondition || !strings.Contains(e.Message, value) {
 			t.Errorf("%s: unexpected result %+v", file, e)
 		}
@@ -141,7 +141,7 @@ func TestPanicReleasesTracer(t *testing.T) {
 			t.Fatal(err)
 		}
 		panicked := actor.Catch(func() {
-			_, err = tr.Trace(t.Context(), Request{Tracer: "function_graph"}, func(string) error { panic("boom") })
+			err = trace(t.Context(), tr, Request{Tracer: "function_graph"}, func(string) error { panic("boom") })
 		})
 		if panicked == nil {
 			t.Fatalf("Trace() = %v, want a panic", err)

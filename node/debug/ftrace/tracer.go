@@ -4,7 +4,6 @@ package ftrace
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,7 +12,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
@@ -65,20 +63,8 @@ type Request struct {
 	// Events lists events to enable with any tracer, such as sched:sched_switch or
 	// syscalls:sys_enter_*.
 	Events []string
-	// MaxLines limits the number of lines. Zero means no limit.
-	MaxLines int
-	// Duration limits the running time. Zero means no limit.
-	Duration time.Duration
 	// Owner appears in the error returned to conflicting traces.
 	Owner string
-}
-
-// Stats summarizes a finished trace.
-type Stats struct {
-	// Lines counts the lines emitted.
-	Lines int
-	// Lost counts the events that the kernel overwrote before they were read.
-	Lost int
 }
 
 // New removes abandoned traces and probes the kernel's tracers. If this process
@@ -155,26 +141,7 @@ func (t *Tracer) Open(r Request) (*Session, error) {
 	if err != nil {
 		return nil, err
 	}
-	s, err := t.openSession(p, r)
-	if err != nil {
-		return nil, err
-	}
-	s.request = r
-	return s, nil
-}
-
-// Trace opens a session, streams it to emit and closes it, even if emit panics.
-func (t *Tracer) Trace(ctx context.Context, r Request, emit func(line string) error) (stats Stats, err error) {
-	s, err := t.Open(r)
-	if err != nil {
-		return Stats{}, err
-	}
-	defer func() {
-		if closeErr := s.Close(); closeErr != nil {
-			err = errors.Join(err, closeErr)
-		}
-	}()
-	return s.Stream(ctx, emit)
+	return t.openSession(p, r)
 }
 
 // openSession prefers a private instance, and uses the top-level one only for a

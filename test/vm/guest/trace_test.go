@@ -29,12 +29,11 @@ var errStop = errors.New("seen enough")
 // graphRequest traces the callees of vfs_read. Functions keeps the kernel from
 // patching every function, which is slow under emulation; it matches both callees
 // and unrelated functions.
-func graphRequest(owner string, lines int) ftrace.Request {
+func graphRequest(owner string) ftrace.Request {
 	return ftrace.Request{
 		Tracer:         "function_graph",
 		Functions:      []string{"vfs_*", "ksys_*", "rw_verify_area", "seq_read*"},
 		GraphFunctions: []string{"vfs_read"},
-		MaxLines:       lines,
 		Owner:          owner,
 	}
 }
@@ -91,13 +90,9 @@ func TestCallGraph(t *testing.T) {
 	}
 	filters := readSetting(t, "set_ftrace_filter") + readSetting(t, "set_graph_function")
 	var graph strings.Builder
-	const lines = 1000
-	stats, err := tr.Trace(t.Context(), graphRequest("", lines), func(line string) error {
-		graph.WriteString(line + "\n")
-		return nil
-	})
-	if err != nil || stats.Lines != lines {
-		t.Fatalf("Trace() = %+v, %v; want MaxLines lines", stats, err)
+	err := trace(t.Context(), tr, graphRequest(""), takeLines(1000, func(line string) { graph.WriteString(line + "\n") }))
+	if !errors.Is(err, errStop) {
+		t.Fatalf("Trace() = %v; want 1000 lines", err)
 	}
 	// Two spaces follow the last column before an outermost call, and more before a callee.
 	outermost := regexp.MustCompile(`(?m)\|  ([\w.]+)[^|\n]*\(\)`).FindAllStringSubmatch(graph.String(), -1)
@@ -120,7 +115,7 @@ func TestUnknownFunction(t *testing.T) {
 		{Tracer: "function", Functions: []string{"vfs_read", "no_such_function"}},
 		{Tracer: "function_graph", GraphFunctions: []string{"vfs_read", "no_such_function"}},
 	} {
-		_, err := tr.Trace(t.Context(), r, func(line string) error { return errors.New("traced " + line) })
+		err := trace(t.Context(), tr, r, func(line string) error { return errors.New("traced " + line) })
 		if errs.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "no_such_function") {
 			t.Errorf("Trace(%+v) = %v, want InvalidArgument naming the function", r, err)
 		}
@@ -132,16 +127,15 @@ func TestExcludedFunctions(t *testing.T) {
 	requireVM(t)
 	defer generateReads(t)()
 	tr := newTracer(t, filepath.Join(t.TempDir(), "trace.json"))
-	_, err := tr.Trace(t.Context(), ftrace.Request{Tracer: "function", Functions: []string{"vfs_[or]*", "!vfs_read"}, MaxLines: 100}, func(line string) error {
+	err := trace(t.Context(), tr, ftrace.Request{Tracer: "function", Functions: []string{"vfs_[or]*", "!vfs_read"}}, takeLines(100, func(line string) {
 		if !strings.Contains(line, ": vfs_") || strings.Contains(line, ": vfs_read ") {
 			t.Errorf("line %q does not match the filter", line)
 		}
-		return nil
-	})
-	if err != nil {
+	}))
+	if !errors.Is(err, errStop) {
 		t.Error(err)
 	}
-	_, err = tr.Trace(t.Context(), ftrace.Request{Tracer: "function", Functions: []string{"vfs_read", "!vfs_*"}}, func(line string) error { return errors.New("traced " + line) })
+	err = trace(t.Context(), tr, ftrace.Request{Tracer: "function", Functions: []string{"vfs_read", "!vfs_*"}}, func(line string) error { return errors.New("traced " + line) })
 	if errs.Reason(err) != "INVALID_ARGUMENT" {
 		t.Errorf("Trace(all excluded) = %v, want INVALID_ARGUMENT", err)
 	}
@@ -154,15 +148,15 @@ func TestSecondCallGraph(t *testing.T) {
 	defer generateReads(t)()
 	record := filepath.Join(t.TempDir(), "trace.json")
 	first, second := newTracer(t, record), newTracer(t, record)
-	graph := graphRequest("alice", 0)
+	graph := graphRequest("alice")
 	stop := func(string) error { return errStop }
 
-	_, err := first.Trace(t.Context(), graph, func(string) error {
-		_, err := second.Trace(t.Context(), graph, stop)
+	err := trace(t.Context(), first, graph, func(string) error {
+		err := trace(t.Context(), second, graph, stop)
 		if errs.Code(err) != codes.FailedPrecondition || errs.From(err).Meta["owner"] != "alice" {
 			t.Errorf("second Trace() = %v, want FailedPrecondition naming alice", err)
 		}
-		_, err = second.Trace(t.Context(), ftrace.Request{Tracer: "function", Functions: []string{"vfs_read"}}, func(line string) error {
+		err = trace(t.Context(), second, ftrace.Request{Tracer: "function", Functions: []string{"vfs_read"}}, func(line string) error {
 			if !strings.Contains(line, ": vfs_read ") {
 				t.Errorf("line %q does not match the filter", line)
 			}
@@ -176,7 +170,7 @@ func TestSecondCallGraph(t *testing.T) {
 	if !errors.Is(err, errStop) {
 		t.Error(err)
 	}
-	if _, err := second.Trace(t.Context(), graph, stop); !errors.Is(err, errStop) {
+	if err := trace(t.Context(), second, graph, stop); !errors.Is(err, errStop) {
 		t.Errorf("graph trace after the first one finished failed: %v", err)
 	}
 }
@@ -189,8 +183,8 @@ func traceForever(record string) error {
 		return err
 	}
 	announce := sync.OnceFunc(func() { fmt.Println("tracing") })
-	_, err = tr.Trace(context.Background(), graphRequest("", 0), func(string) error {
-		_, err := tr.Trace(context.Background(), ftrace.Request{Tracer: "events", Events: []string{"raw_syscalls:*"}}, func(string) error {
+	err = trace(context.Background(), tr, graphRequest(""), func(string) error {
+		err := trace(context.Background(), tr, ftrace.Request{Tracer: "events", Events: []string{"raw_syscalls:*"}}, func(string) error {
 			announce()
 			return nil
 		})
@@ -243,8 +237,8 @@ func TestKilledTrace(t *testing.T) {
 	if left := listInstances(t); len(left) != 0 {
 		t.Errorf("leaked instances: %v", left)
 	}
-	if _, err := tr.Trace(t.Context(), graphRequest("", 1), func(string) error { return nil }); err != nil {
-		t.Errorf("Trace() after cleanup = %v, want nil", err)
+	if err := trace(t.Context(), tr, graphRequest(""), func(string) error { return errStop }); !errors.Is(err, errStop) {
+		t.Errorf("Trace() after cleanup = %v, want a line", err)
 	}
 }
 
@@ -255,4 +249,30 @@ func listInstances(t *testing.T) []string {
 		t.Fatal(err)
 	}
 	return dirs
+}
+
+// trace opens a session, streams it to emit and closes it, even if emit panics.
+func trace(ctx context.Context, tr *ftrace.Tracer, r ftrace.Request, emit func(line string) error) (err error) {
+	s, err := tr.Open(r)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if closeErr := s.Close(); closeErr != nil {
+			err = closeErr
+		}
+	}()
+	return s.Stream(ctx, emit)
+}
+
+// takeLines returns a function that passes n lines to use, and then fails with errStop.
+func takeLines(n int, use func(line string)) func(string) error {
+	return func(line string) error {
+		use(line)
+		n--
+		if n == 0 {
+			return errStop
+		}
+		return nil
+	}
 }

@@ -24,6 +24,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/render"
 	"trivet/node/debug"
+	"trivet/node/debug/ftrace"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/logentry"
 	"trivet/test/kit/wait"
@@ -38,10 +39,10 @@ type fakeNode struct {
 	traceArgs []string
 }
 
-// Open implements debug.Tracer. It records its arguments.
-func (d *fakeNode) Open(tracer string, functions, graphs []string, o debug.TraceOptions) (debug.TraceSession, error) {
-	d.traceArgs = append([]string{tracer, o.Duration.String()}, append(append(functions, graphs...), o.Events...)...)
-	return fakeTrace{graphs}, nil
+// Open is a debug.Tracer. It records its arguments.
+func (d *fakeNode) Open(r ftrace.Request) (debug.TraceSession, error) {
+	d.traceArgs = slices.Concat([]string{r.Tracer}, r.Functions, r.GraphFunctions, r.Events)
+	return fakeTrace{r.GraphFunctions}, nil
 }
 
 // A fakeTrace emits lines until stopped.
@@ -49,7 +50,11 @@ type fakeTrace struct{ graphs []string }
 
 func (fakeTrace) Close() error { return nil }
 
-func (f fakeTrace) Stream(_ context.Context, emit func(string) error) error {
+func (f fakeTrace) Stream(ctx context.Context, emit func(string) error) error {
+	if slices.Contains(f.graphs, "idle") {
+		<-ctx.Done()
+		return ctx.Err()
+	}
 	if slices.Contains(f.graphs, "vfs_read") {
 		return emit(" 0)   2.000 us    |  vfs_read();")
 	}
@@ -92,7 +97,7 @@ func startService(t *testing.T, d *fakeNode, images debug.ImageLoader, serve fun
 		t.Fatal(err)
 	}
 	service, err := debug.New(debug.Config{
-		Logs: d.logs, Tracer: d, Images: images, Audit: log, Logger: slog.New(slog.DiscardHandler),
+		Logs: d.logs, Tracer: d.Open, Images: images, Audit: log, Logger: slog.New(slog.DiscardHandler),
 		Kubeconfig: debug.NewKubeconfigIssuer(debug.KubeconfigConfig{
 			CACertificate: filepath.Join(ca, "issuing.crt"), CAKey: filepath.Join(ca, "issuing.key"),
 		}, time.Now),
@@ -172,9 +177,9 @@ func TestDebugTrace(t *testing.T) {
 	t.Parallel()
 	fx, d, address := newLocalNode(t)
 	for args, want := range map[string][]string{
-		"--event sched:a --event sched:b --count 2":        {"events", "0s", "sched:a", "sched:b"},
-		"--function f* --event sched:a --count 2 --for 1h": {"function", "1h0m0s", "f*", "sched:a"},
-		"--tracer function_graph --function g --count 2":   {"function_graph", "0s", "g"},
+		"--event sched:a --event sched:b --count 2":        {"events", "sched:a", "sched:b"},
+		"--function f* --event sched:a --count 2 --for 1h": {"function", "f*", "sched:a"},
+		"--tracer function_graph --function g --count 2":   {"function_graph", "g"},
 	} {
 		out, stderr, code := fx.Run(append([]string{"debug", "trace", "--node", address}, strings.Fields(args)...)...)
 		if code != 0 || out != strings.Repeat("bash-1 [000] 1.0: event\n", 2) {
@@ -183,6 +188,10 @@ func TestDebugTrace(t *testing.T) {
 		if d := cmp.Diff(want, d.traceArgs); d != "" {
 			t.Errorf("%q: trace arguments (-want +got):\n%s", args, d)
 		}
+	}
+	// Only the time limit ends a trace without events.
+	if out, stderr, code := fx.Run("debug", "trace", "--node", address, "--tracer", "function_graph", "--function", "idle", "--for", "10ms"); code != 0 {
+		t.Errorf("--for: exit %d, %s%s", code, out, stderr)
 	}
 }
 
