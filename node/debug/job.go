@@ -6,7 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"sync/atomic"
 
 	"google.golang.org/grpc/codes"
 
@@ -14,12 +14,8 @@ import (
 	"trivet/internal/errs"
 )
 
-const (
-	// maxJobs limits the number of jobs that one supervisor runs at a time.
-	maxJobs = 16
-	// supervisorMailbox limits the requests queued for one supervisor.
-	supervisorMailbox = 16
-)
+// maxJobs limits the number of jobs of one kind that run at a time.
+const maxJobs = 16
 
 // A job is the actor of a trace or an image load. Its workers stream the data directly
 // to or from the RPC. An error is the result of the RPC; only a panic counts as an
@@ -36,16 +32,16 @@ type stepDone struct{ err error }
 
 // A jobRunner runs jobs of one kind, under a common supervisor.
 type jobRunner struct {
-	kind       string
-	supervisor actor.Ref[startJob]
+	kind    string
+	restart actor.RestartPolicy
+	group   *actor.Group
+	slots   chan struct{} // semaphore for running jobs
+	lastID  atomic.Uint64
 }
 
-func newJobRunner(parent actor.Parent, kind string, restart actor.RestartPolicy) (jobRunner, error) {
-	ref, err := actor.Spawn(parent, actor.Spec[startJob]{
-		Name: kind + "s", Kind: kind + "-supervisor", Capacity: supervisorMailbox,
-		New: func() actor.Behavior[startJob] { return &jobSupervisor{kind: kind, restart: restart} },
-	})
-	return jobRunner{kind: kind, supervisor: ref}, err
+func newJobRunner(parent actor.Parent, kind string, restart actor.RestartPolicy) (*jobRunner, error) {
+	group, err := actor.SpawnGroup(parent, kind+"s")
+	return &jobRunner{kind: kind, restart: restart, group: group, slots: make(chan struct{}, maxJobs)}, err
 }
 
 // run runs j and returns its result. After a panic, j restarts as the
@@ -53,13 +49,17 @@ func newJobRunner(parent actor.Parent, kind string, restart actor.RestartPolicy)
 //
 // Canceling ctx stops the actor, but run always waits for its workers, because
 // a gRPC stream must not be used after its handler has returned.
-func (r jobRunner) run(ctx context.Context, j job) error {
-	ref, err := actor.Ask(context.WithoutCancel(ctx), r.supervisor, func(reply actor.Reply[actor.Ref[stepDone]]) startJob {
-		return startJob{job: j, reply: reply}
-	})
-	if errors.Is(err, actor.ErrFull) {
-		return busyError("too many %s requests are queued on this node (limit %d)", r.kind, supervisorMailbox)
+func (r *jobRunner) run(ctx context.Context, j job) error {
+	select {
+	case r.slots <- struct{}{}:
+		defer func() { <-r.slots }()
+	default:
+		return busyError("too many %s requests are running on this node (limit %d)", r.kind, maxJobs)
 	}
+	ref, err := actor.Spawn(r.group, actor.Spec[stepDone]{
+		Name: fmt.Sprintf("%s:%d", r.kind, r.lastID.Add(1)), Kind: r.kind, Capacity: 1, Restart: r.restart,
+		New: func() actor.Behavior[stepDone] { return j },
+	})
 	if err != nil {
 		return err
 	}
@@ -76,41 +76,3 @@ func (r jobRunner) run(ctx context.Context, j job) error {
 func busyError(format string, args ...any) error {
 	return errs.New(codes.ResourceExhausted, ReasonBusy, format, args...).WithHint("retry after other debug calls have finished")
 }
-
-// startJob asks a jobSupervisor to spawn an actor for a job.
-type startJob struct {
-	job   job
-	reply actor.Reply[actor.Ref[stepDone]]
-}
-
-// jobSupervisor admits jobs and is the parent of their actors.
-type jobSupervisor struct {
-	kind    string
-	restart actor.RestartPolicy
-	lastID  int
-	running []actor.Ref[stepDone]
-}
-
-func (*jobSupervisor) Start(*actor.Ctx[startJob]) error { return nil }
-
-func (s *jobSupervisor) Handle(c *actor.Ctx[startJob], m startJob) error {
-	s.running = slices.DeleteFunc(s.running, func(ref actor.Ref[stepDone]) bool { return ref.Err() != nil })
-	if len(s.running) >= maxJobs {
-		m.reply.Fail(busyError("too many %s requests are running on this node (limit %d)", s.kind, maxJobs))
-		return nil
-	}
-	s.lastID++
-	ref, err := actor.Spawn(c, actor.Spec[stepDone]{
-		Name: fmt.Sprintf("%s:%d", s.kind, s.lastID), Kind: s.kind, Capacity: 1, Restart: s.restart,
-		New: func() actor.Behavior[stepDone] { return m.job },
-	})
-	if err != nil {
-		m.reply.Fail(err)
-		return nil
-	}
-	s.running = append(s.running, ref)
-	m.reply.Send(ref)
-	return nil
-}
-
-func (*jobSupervisor) Stop(*actor.Ctx[startJob], actor.Reason) {}

@@ -6,31 +6,12 @@ import (
 	"context"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
-	"trivet/test/kit/stepper"
 )
-
-func TestFullMailboxIsResourceExhausted(t *testing.T) {
-	// The stepper never runs, so the supervisor never drains its mailbox.
-	system := actor.NewSystem(actor.Options{Stepper: stepper.New(time.Now())})
-	runner, err := newJobRunner(system, "test", actor.RestartPolicy{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for range supervisorMailbox {
-		if err := runner.supervisor.Offer(startJob{}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := runner.run(t.Context(), nil); errs.Code(err) != codes.ResourceExhausted {
-		t.Errorf("run() = %v, want ResourceExhausted", err)
-	}
-}
 
 func TestJobLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -65,7 +65,7 @@ type Service struct {
 	cfg   Config
 	calls chan struct{} // semaphore for running calls
 
-	traces, imageLoads jobRunner
+	traces, imageLoads *jobRunner
 }
 
 // New returns a Service and spawns its supervisors under cfg.Actors.
