@@ -185,7 +185,7 @@ func TestKubeconfigRequiresAudit(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, func(c *debug.Config) {
 		c.Audit = debug.NewCallLog(filepath.Join(t.TempDir(), "none", "audit.jsonl"), debug.DefaultCallLogBytes)
-		c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigConfig{}, time.Now)
+		c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigSettings{}, time.Now)
 	})
 	client := f.client()
 	_, err := client.GetDebugKubeconfig(t.Context(), &debugapi.GetDebugKubeconfigRequest{Id: "dora"})
@@ -199,7 +199,7 @@ func TestKubeconfigRequiresAudit(t *testing.T) {
 
 func TestDeniedCallIsAudited(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, func(c *debug.Config) { c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigConfig{}, time.Now) })
+	f := newFixture(t, func(c *debug.Config) { c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigSettings{}, time.Now) })
 	_, err := f.client().GetDebugKubeconfig(t.Context(), &debugapi.GetDebugKubeconfigRequest{Id: "dora", Groups: []string{"system:masters"}})
 	if !errtest.Is(err, "PERMISSION_DENIED: built-in privileges") {
 		t.Errorf("GetDebugKubeconfig() = %v, want ReasonForbidden", err)

@@ -4,8 +4,6 @@ package debug
 
 import (
 	"net/netip"
-
-	"trivet/internal/config"
 )
 
 // DefaultListen is the address at which Metropolis clients expect the debug
@@ -19,17 +17,6 @@ type Settings struct {
 	Listen         string             `json:"listen,omitempty" doc:"Loopback address for clients without certificates. It gives every local user full access to the service, which runs as root."`
 	ContainerLogs  string             `json:"containerLogs,omitempty" doc:"CRI log directory, usually /var/log/pods. If empty, container logs are not collected."`
 	Kubeconfig     KubeconfigSettings `json:"kubeconfig,omitzero" doc:"Issuing of Kubernetes credentials."`
-}
-
-// KubeconfigSettings configures GetDebugKubeconfig, which is unavailable without a
-// CA.
-type KubeconfigSettings struct {
-	CACertificate string          `json:"caCertificate,omitempty" doc:"Certificate file of the API server's client CA."`
-	CAKey         string          `json:"caKey,omitempty" doc:"Key file of the API server's client CA."`
-	ServerCA      string          `json:"serverCA,omitempty" doc:"CA file that verifies the API server. Defaults to caCertificate."`
-	Server        string          `json:"server,omitempty" doc:"URL of the API server. Defaults to https://127.0.0.1:6443."`
-	Lifetime      config.Duration `json:"lifetime,omitempty" doc:"Validity period of the credentials. Defaults to 1h."`
-	Allow         []string        `json:"allow,omitempty" doc:"Privileged users and groups, such as system:masters, that may be issued."`
 }
 
 // Paths returns pointers to the settings that are file paths.
@@ -54,12 +41,5 @@ func (d *Settings) Validate(reject func(key, format string, args ...any)) {
 	}
 	if k.Lifetime < 0 {
 		reject("debug.kubeconfig.lifetime", "%s is negative", k.Lifetime)
-	}
-}
-
-func (k *KubeconfigSettings) issuerConfig() KubeconfigConfig {
-	return KubeconfigConfig{
-		CACertificate: k.CACertificate, CAKey: k.CAKey, ServerCA: k.ServerCA, Server: k.Server,
-		Lifetime: k.Lifetime.Duration(), Allow: k.Allow,
 	}
 }

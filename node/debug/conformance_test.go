@@ -135,7 +135,7 @@ func filter(number protowire.Number, content ...[]byte) []byte {
 func TestMetropolisStatusCodes(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, func(c *debug.Config) {
-		c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigConfig{CACertificate: filepath.Join(t.TempDir(), "none")}, time.Now)
+		c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigSettings{CACertificate: filepath.Join(t.TempDir(), "none")}, time.Now)
 		c.Tracer = tracerFunc(func(_ context.Context, r ftrace.Request, _ func(string) error) error {
 			switch r.Tracer {
 			case "busy":

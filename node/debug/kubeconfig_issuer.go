@@ -24,14 +24,26 @@ import (
 	"google.golang.org/grpc/codes"
 	"sigs.k8s.io/yaml"
 
+	"trivet/internal/config"
 	"trivet/internal/errs"
 )
 
-// Defaults for [KubeconfigConfig].
+// KubeconfigSettings configures GetDebugKubeconfig, which is unavailable without a
+// CA.
+type KubeconfigSettings struct {
+	CACertificate string          `json:"caCertificate,omitempty" doc:"Certificate file of the API server's client CA."`
+	CAKey         string          `json:"caKey,omitempty" doc:"Key file of the API server's client CA."`
+	ServerCA      string          `json:"serverCA,omitempty" doc:"CA file that verifies the API server. Defaults to caCertificate."`
+	Server        string          `json:"server,omitempty" doc:"URL of the API server. Defaults to https://127.0.0.1:6443."`
+	Lifetime      config.Duration `json:"lifetime,omitempty" doc:"Validity period of the credentials. Defaults to 1h."`
+	Allow         []string        `json:"allow,omitempty" doc:"Privileged users and groups, such as system:masters, that may be issued."`
+}
+
+// Defaults for [KubeconfigSettings].
 const (
 	// defaultAPIServer is the API server on the local machine.
 	defaultAPIServer = "https://127.0.0.1:6443"
-	// DefaultKubeconfigLifetime is how long a certificate is valid.
+	// DefaultKubeconfigLifetime is how long a certificate is valid, unless the CA expires first.
 	DefaultKubeconfigLifetime = time.Hour
 )
 
@@ -44,33 +56,17 @@ const (
 // backdate allows for clock skew on the API server.
 const backdate = time.Minute
 
-// KubeconfigConfig configures an KubeconfigIssuer. Zero fields use the defaults.
-type KubeconfigConfig struct {
-	// CACertificate and CAKey are the PEM files of the API server's client CA (its
-	// --client-ca-file).
-	CACertificate, CAKey string
-	// ServerCA is the CA file that verifies the API server. The default is
-	// CACertificate.
-	ServerCA string
-	// Server is the URL of the API server.
-	Server string
-	// Lifetime is how long a certificate is valid, capped at the CA's expiry.
-	Lifetime time.Duration
-	// Allow lists the privileged users and groups that may be issued.
-	Allow []string
-}
-
 // KubeconfigIssuer issues kubeconfigs. It rereads the CA for each one, so rotation takes
 // effect immediately. It is safe for concurrent use.
 type KubeconfigIssuer struct {
-	cfg KubeconfigConfig
+	cfg KubeconfigSettings
 	now func() time.Time
 }
 
 // NewKubeconfigIssuer returns an KubeconfigIssuer that uses now as its clock.
-func NewKubeconfigIssuer(cfg KubeconfigConfig, now func() time.Time) *KubeconfigIssuer {
+func NewKubeconfigIssuer(cfg KubeconfigSettings, now func() time.Time) *KubeconfigIssuer {
 	cfg.Server = cmp.Or(cfg.Server, defaultAPIServer)
-	cfg.Lifetime = cmp.Or(cfg.Lifetime, DefaultKubeconfigLifetime)
+	cfg.Lifetime = cmp.Or(cfg.Lifetime, config.Duration(DefaultKubeconfigLifetime))
 	cfg.ServerCA = cmp.Or(cfg.ServerCA, cfg.CACertificate)
 	return &KubeconfigIssuer{cfg: cfg, now: now}
 }
@@ -139,7 +135,7 @@ func (i *KubeconfigIssuer) issue(user string, groups []string) (IssuedKubeconfig
 	if !ca.Leaf.IsCA || now.After(ca.Leaf.NotAfter) {
 		return IssuedKubeconfig{}, fmt.Errorf("%s (valid until %s) has expired or is not a CA", i.cfg.CACertificate, ca.Leaf.NotAfter.UTC().Format(time.RFC3339))
 	}
-	end := now.Add(i.cfg.Lifetime)
+	end := now.Add(i.cfg.Lifetime.Duration())
 	if end.After(ca.Leaf.NotAfter) {
 		end = ca.Leaf.NotAfter
 	}

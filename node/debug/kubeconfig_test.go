@@ -30,6 +30,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"sigs.k8s.io/yaml"
 
+	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/node/debug"
 	"trivet/test/kit/errtest"
@@ -184,7 +185,7 @@ func TestIssue(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			ca := newCA(t, key, time.Now().Add(24*time.Hour))
-			issuer := debug.NewKubeconfigIssuer(debug.KubeconfigConfig{CACertificate: ca.cert, CAKey: ca.key, Server: startAPIServer(t, ca)}, time.Now)
+			issuer := debug.NewKubeconfigIssuer(debug.KubeconfigSettings{CACertificate: ca.cert, CAKey: ca.key, Server: startAPIServer(t, ca)}, time.Now)
 			issued, err := issuer.Issue("dora", []string{"viewers", "débogueurs"})
 			if err != nil {
 				t.Fatal(err)
@@ -209,8 +210,8 @@ func TestExpiredOrForeignCertificate(t *testing.T) {
 	url := startAPIServer(t, ca)
 	issue := func(from authority, now time.Time) string {
 		t.Helper()
-		issuer := debug.NewKubeconfigIssuer(debug.KubeconfigConfig{
-			CACertificate: from.cert, CAKey: from.key, ServerCA: ca.cert, Server: url, Lifetime: 10 * time.Minute,
+		issuer := debug.NewKubeconfigIssuer(debug.KubeconfigSettings{
+			CACertificate: from.cert, CAKey: from.key, ServerCA: ca.cert, Server: url, Lifetime: config.Duration(10 * time.Minute),
 		}, func() time.Time { return now })
 		issued, err := issuer.Issue("dora", nil)
 		if err != nil {
@@ -232,8 +233,8 @@ func TestExpiredOrForeignCertificate(t *testing.T) {
 func TestPrivilegedNames(t *testing.T) {
 	t.Parallel()
 	ca := newCA(t, ecKey(t), time.Now().Add(time.Minute))
-	cfg := debug.KubeconfigConfig{CACertificate: ca.cert, CAKey: ca.key, Allow: []string{"system:masters"}}
-	strict, lenient := debug.NewKubeconfigIssuer(debug.KubeconfigConfig{CACertificate: ca.cert, CAKey: ca.key}, time.Now), debug.NewKubeconfigIssuer(cfg, time.Now)
+	cfg := debug.KubeconfigSettings{CACertificate: ca.cert, CAKey: ca.key, Allow: []string{"system:masters"}}
+	strict, lenient := debug.NewKubeconfigIssuer(debug.KubeconfigSettings{CACertificate: ca.cert, CAKey: ca.key}, time.Now), debug.NewKubeconfigIssuer(cfg, time.Now)
 	for _, tt := range []struct {
 		user   string
 		groups []string
@@ -262,7 +263,7 @@ func TestPrivilegedNames(t *testing.T) {
 func TestIssueErrors(t *testing.T) {
 	t.Parallel()
 	ca := newCA(t, ecKey(t), time.Now().Add(time.Hour))
-	good := debug.NewKubeconfigIssuer(debug.KubeconfigConfig{CACertificate: ca.cert, CAKey: ca.key}, time.Now)
+	good := debug.NewKubeconfigIssuer(debug.KubeconfigSettings{CACertificate: ca.cert, CAKey: ca.key}, time.Now)
 	for name, err := range map[string]error{
 		"no user":         issue(good, ""),
 		"empty group":     issue(good, "dora", ""),
@@ -275,7 +276,7 @@ func TestIssueErrors(t *testing.T) {
 		}
 	}
 	old, other := newCA(t, ecKey(t), time.Now().Add(-time.Hour)), newCA(t, ecKey(t), time.Now().Add(time.Hour))
-	for name, cfg := range map[string]debug.KubeconfigConfig{
+	for name, cfg := range map[string]debug.KubeconfigSettings{
 		"missing files": {CACertificate: ca.cert + "x", CAKey: ca.key},
 		"foreign key":   {CACertificate: ca.cert, CAKey: other.key},
 		"expired CA":    {CACertificate: old.cert, CAKey: old.key},
@@ -285,7 +286,7 @@ func TestIssueErrors(t *testing.T) {
 			t.Errorf("%s: unexpected result %v", name, err)
 		}
 	}
-	if key, err := os.ReadFile(ca.key); err != nil || bytes.Contains([]byte(issue(debug.NewKubeconfigIssuer(debug.KubeconfigConfig{CACertificate: ca.key, CAKey: ca.key}, time.Now), "d").Error()), key[40:80]) {
+	if key, err := os.ReadFile(ca.key); err != nil || bytes.Contains([]byte(issue(debug.NewKubeconfigIssuer(debug.KubeconfigSettings{CACertificate: ca.key, CAKey: ca.key}, time.Now), "d").Error()), key[40:80]) {
 		t.Errorf("error message leaks the CA key (read error: %v)", err)
 	}
 }

@@ -75,7 +75,7 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 		cfg.Images = p.Containerd
 	}
 	if k := p.Settings.Kubeconfig; k.CAKey != "" {
-		cfg.Kubeconfig = NewKubeconfigIssuer(k.issuerConfig(), time.Now)
+		cfg.Kubeconfig = NewKubeconfigIssuer(k, time.Now)
 	}
 	service, err := New(cfg)
 	if err != nil {

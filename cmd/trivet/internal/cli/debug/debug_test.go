@@ -98,7 +98,7 @@ func startService(t *testing.T, d *fakeNode, images debug.ImageLoader, serve fun
 	}
 	service, err := debug.New(debug.Config{
 		Logs: d.logs, Tracer: d.Open, Images: images, Audit: log, Logger: slog.New(slog.DiscardHandler),
-		Kubeconfig: debug.NewKubeconfigIssuer(debug.KubeconfigConfig{
+		Kubeconfig: debug.NewKubeconfigIssuer(debug.KubeconfigSettings{
 			CACertificate: filepath.Join(ca, "issuing.crt"), CAKey: filepath.Join(ca, "issuing.key"),
 		}, time.Now),
 		Metrics: debug.NewMetrics(prometheus.NewRegistry(), d.logs),
