@@ -44,22 +44,8 @@ func (s *Supervisor) registerMetrics() {
 		pods, _ := ipc.SplitAttachments(s.pods.uids())
 		return float64(len(pods))
 	})
-	s.cfg.Registry.MustRegister(stealCollector{s.pods})
-}
-
-// stealCollector exports the counters of the sk_lookup programs.
-type stealCollector struct{ pods *podSet }
-
-var overrunDesc = prometheus.NewDesc("trivet_node_datagrams_overrun_total",
-	"Stolen datagrams that the kernel dropped because the traffic process did not read them in time.", nil, nil)
-
-// Describe implements prometheus.Collector.
-func (c stealCollector) Describe(ch chan<- *prometheus.Desc) {
-	ch <- overrunDesc
-}
-
-// Collect implements prometheus.Collector.
-func (c stealCollector) Collect(ch chan<- prometheus.Metric) {
-	stats := c.pods.stats()
-	ch <- prometheus.MustNewConstMetric(overrunDesc, prometheus.CounterValue, float64(stats.Overrun))
+	promauto.With(s.cfg.Registry).NewCounterFunc(prometheus.CounterOpts{
+		Name: "trivet_node_datagrams_overrun_total",
+		Help: "Stolen datagrams that the kernel dropped because the traffic process did not read them in time.",
+	}, s.pods.countOverrun)
 }

@@ -24,9 +24,9 @@ type podSet struct {
 	// beat is the shared heartbeat map. It is nil unless sk_lookup is in use.
 	beat *sklookup.Beat
 
-	mu          sync.Mutex
-	byUID       map[string]*pod // guarded by mu
-	closedStats steal.Stats     // guarded by mu; totals of closed attachments
+	mu      sync.Mutex
+	byUID   map[string]*pod // guarded by mu
+	overrun uint64          // guarded by mu; total of closed attachments
 }
 
 // pod is one pod's attachment. Exactly one field is set.
@@ -203,9 +203,8 @@ func (p *podSet) detachLocked(uid string) error {
 	delete(p.byUID, uid)
 	var errs []error
 	if att.skLookup != nil {
-		if st, err := att.skLookup.Stats(); err == nil {
-			p.closedStats = addStats(p.closedStats, st)
-		}
+		n, _ := att.skLookup.Overrun() // zero if it is unknown
+		p.overrun += n
 		errs = append(errs, att.skLookup.Close())
 	}
 	for _, ln := range att.listeners {
@@ -226,24 +225,16 @@ func (p *podSet) close() error {
 	return errors.Join(errs...)
 }
 
-// stats returns the totals of all current and past attachments.
-func (p *podSet) stats() steal.Stats {
+// countOverrun returns the datagrams that all current and past attachments have dropped.
+func (p *podSet) countOverrun() float64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	sum := p.closedStats
+	sum := p.overrun
 	for _, att := range p.byUID {
-		if att.skLookup == nil {
-			continue
-		}
-		if st, err := att.skLookup.Stats(); err == nil {
-			sum = addStats(sum, st)
+		if att.skLookup != nil {
+			n, _ := att.skLookup.Overrun() // zero if it is unknown
+			sum += n
 		}
 	}
-	return sum
-}
-
-// addStats sums the kernel-side counters that are exported.
-func addStats(a, b steal.Stats) steal.Stats {
-	a.Overrun += b.Overrun
-	return a
+	return float64(sum)
 }

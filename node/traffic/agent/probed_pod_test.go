@@ -26,6 +26,7 @@ import (
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/netnstest"
+	"trivet/test/kit/stealtest"
 	"trivet/test/kit/wait"
 )
 
@@ -219,10 +220,4 @@ func (p *probedPod) awaitWarning(text string) {
 	})
 }
 
-func (p *probedPod) countStolen() uint64 {
-	stats, err := p.attachment.Stats()
-	if err != nil {
-		p.t.Fatal(err)
-	}
-	return stats.Stolen
-}
+func (p *probedPod) countStolen() uint64 { return stealtest.ReadStats(p.t, p.attachment).Stolen }

@@ -155,16 +155,6 @@ func ReadName(t *testing.T, conn net.Conn) string {
 	return name
 }
 
-// Stat returns one counter of an attachment.
-func Stat(t *testing.T, a interface{ Stats() (steal.Stats, error) }, get func(steal.Stats) uint64) uint64 {
-	t.Helper()
-	s, err := a.Stats()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return get(s)
-}
-
 // failOpenDeadline is how soon after a crash or hang new connections must reach the
 // application.
 const failOpenDeadline = time.Second

@@ -26,7 +26,6 @@ type Attachment struct {
 	listener  *net.TCPListener
 	datagrams *os.File
 	ports     keyTable
-	stats     *bpfMap
 	exempt    *bpfMap
 
 	mu   sync.Mutex
@@ -77,7 +76,7 @@ func (a *Attachment) attach(ns *netns.Handle, beat *Beat, opts steal.Options) (e
 	if err != nil {
 		return err
 	}
-	a.ports.m, a.stats, a.exempt = &bpfMap{m: k.Ports}, &bpfMap{m: k.Stats}, &bpfMap{m: k.Exempt}
+	a.ports.m, a.exempt = &bpfMap{m: k.Ports}, &bpfMap{m: k.Exempt}
 	// The link keeps the program alive, and the program its maps.
 	defer k.Program.Close()
 	defer k.Sockets.Close()
@@ -115,15 +114,8 @@ func putSocket(sockets *ebpf.Map, slot uint32, socket syscall.Conn) error {
 // Namespace returns the ID of the attached network namespace.
 func (a *Attachment) Namespace() netns.ID { return a.ns.ID() }
 
-// Stats returns the counters accumulated since Attach.
-func (a *Attachment) Stats() (steal.Stats, error) {
-	s, err := readStats(a.stats)
-	if err != nil {
-		return s, err
-	}
-	s.Overrun, err = udp.Overrun(a.datagrams)
-	return s, err
-}
+// Overrun returns the number of stolen datagrams that a full socket buffer has dropped.
+func (a *Attachment) Overrun() (uint64, error) { return udp.Overrun(a.datagrams) }
 
 // DisarmAll disarms every key.
 func (a *Attachment) DisarmAll() error { return a.ports.clear() }
@@ -153,7 +145,7 @@ func (a *Attachment) detach() error {
 
 // closeRest closes everything but the link and the listener.
 func (a *Attachment) closeRest() error {
-	errs := []error{a.ports.m.close(), a.stats.close(), a.exempt.close()}
+	errs := []error{a.ports.m.close(), a.exempt.close()}
 	if a.datagrams != nil {
 		errs = append(errs, a.datagrams.Close())
 	}

@@ -206,7 +206,6 @@ func TestNoDescriptorIsLeaked(t *testing.T) {
 			t.Fatal(err)
 		}
 		h.Link.Close()
-		h.Stats.Close()
 		w, err := Adopt(h.Files)
 		if err != nil {
 			t.Fatal(err)

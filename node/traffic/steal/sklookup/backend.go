@@ -205,7 +205,3 @@ func isV4Only(ln *net.TCPListener) (bool, error) {
 }
 
 func adoptPorts(f *os.File) (*bpfMap, error) { return adoptMap(f, ebpf.Hash, keySize, keyStateSize) }
-
-func adoptStats(f *os.File) (*bpfMap, error) {
-	return adoptMap(f, ebpf.Array, 4, kernelStatsSize)
-}

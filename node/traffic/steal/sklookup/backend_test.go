@@ -35,7 +35,7 @@ func TestStolenConnectionShowsBothAddresses(t *testing.T) {
 			t.Errorf("RemoteAddr() = %v, want %v", got.RemoteAddr(), conn.LocalAddr())
 		}
 	}
-	if n := stealtest.Stat(t, r.att, func(s steal.Stats) uint64 { return s.Stolen }); n < 2 {
+	if n := stealtest.ReadStats(t, r.att).Stolen; n < 2 {
 		t.Errorf("%d stolen, want 2", n)
 	}
 }
@@ -63,7 +63,7 @@ func TestOnlyArmedPortsAreStolen(t *testing.T) {
 		}
 	}
 	both(8080, "app")
-	if n := stealtest.Stat(t, r.att, func(s steal.Stats) uint64 { return s.NotArmed }); n < 6 {
+	if n := stealtest.ReadStats(t, r.att).NotArmed; n < 6 {
 		t.Errorf("%d not armed, want 6", n)
 	}
 }
@@ -288,7 +288,7 @@ func TestCloseWhileInUse(t *testing.T) {
 			for {
 				err := errors.Join(r.backend.Arm(steal.AnyAddress(80)[0]), r.backend.Disarm(steal.AnyAddress(80)[0]), r.beat.Write())
 				if err == nil {
-					_, err = r.att.Stats()
+					err = r.att.DisarmAll()
 				}
 				if err != nil {
 					if !errors.Is(err, os.ErrClosed) {

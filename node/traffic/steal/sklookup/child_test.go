@@ -119,8 +119,8 @@ func TestWaitingConnectionSurvivesTheProcess(t *testing.T) {
 	r.StartApp(t, "tcp", ":8080", "app")
 	first := r.startChild(t, "hang")
 	v4, v6 := r.Dial(t, r.V4(8080)), r.Dial(t, r.V6(8080))
-	if s, err := r.att.Stats(); err != nil || s.Stolen < 2 {
-		t.Fatalf("%d stolen (%v), want 2", s.Stolen, err)
+	if n := stealtest.ReadStats(t, r.att).Stolen; n < 2 {
+		t.Fatalf("%d stolen, want 2", n)
 	}
 	first.kill()
 	second := r.startChild(t, "serve")

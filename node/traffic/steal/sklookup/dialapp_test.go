@@ -11,14 +11,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/netns"
-	"trivet/node/traffic/steal"
 	"trivet/test/kit/stealtest"
 )
 
 func TestPodLocalConnections(t *testing.T) {
 	r := newFixture(t)
 	stealtest.CheckPodLocal(t, r.Network, r.backend)
-	if n := stealtest.Stat(t, r.att, func(s steal.Stats) uint64 { return s.Exempt }); n < 5 {
+	if n := stealtest.ReadStats(t, r.att).Exempt; n < 5 {
 		t.Errorf("Stats.Exempt = %d, want at least 5", n)
 	}
 }

@@ -34,17 +34,17 @@ func FilesFrom(list []*os.File) (Files, error) {
 func (f Files) Close() error { return closeFiles(f.List()) }
 
 // HandoverCount is the number of descriptors in Handover.
-const HandoverCount = FileCount + 2
+const HandoverCount = FileCount + 1
 
 // Handover holds all descriptors of an Attachment, for the next supervisor.
 // Link keeps the program attached, so it must not reach any other process.
 type Handover struct {
 	Files
-	Stats, Link *os.File
+	Link *os.File
 }
 
 // List returns the descriptors in their fixed order, the descriptors of Files first.
-func (h Handover) List() []*os.File { return append(h.Files.List(), h.Stats, h.Link) }
+func (h Handover) List() []*os.File { return append(h.Files.List(), h.Link) }
 
 // HandoverFrom is the inverse of Handover.List.
 func HandoverFrom(list []*os.File) (Handover, error) {
@@ -52,7 +52,7 @@ func HandoverFrom(list []*os.File) (Handover, error) {
 		return Handover{}, fmt.Errorf("sk_lookup backend needs %d descriptors, got %d", HandoverCount, len(list))
 	}
 	files, err := FilesFrom(list[:FileCount])
-	return Handover{Files: files, Stats: list[FileCount], Link: list[FileCount+1]}, err
+	return Handover{Files: files, Link: list[FileCount]}, err
 }
 
 // Close closes the descriptors that are set.

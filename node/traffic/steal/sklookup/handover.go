@@ -48,10 +48,7 @@ func (a *Attachment) Handover() (Handover, error) {
 		return Handover{}, err
 	}
 	h := Handover{Files: files}
-	h.Stats, err = a.stats.file()
-	if err == nil {
-		h.Link, err = a.linkFile()
-	}
+	h.Link, err = a.linkFile()
 	if err != nil {
 		h.Close()
 		return Handover{}, fmt.Errorf("hand over %v: %w", a.ns, err)
@@ -105,10 +102,6 @@ func (a *Attachment) resume(h Handover) (err error) {
 	}
 	a.datagrams = h.Datagrams
 	a.ports.m, err = adoptPorts(h.Ports)
-	if err != nil {
-		return err
-	}
-	a.stats, err = adoptStats(h.Stats)
 	if err != nil {
 		return err
 	}

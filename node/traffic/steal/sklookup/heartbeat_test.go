@@ -47,7 +47,7 @@ func TestHeartbeatAgeControlsStealing(t *testing.T) {
 			}
 		}
 	}
-	if n := stealtest.Stat(t, r.att, func(s steal.Stats) uint64 { return s.Stale }); n < 5 {
+	if n := stealtest.ReadStats(t, r.att).Stale; n < 5 {
 		t.Errorf("%d stale, want 5", n)
 	}
 }

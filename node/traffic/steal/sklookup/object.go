@@ -31,7 +31,6 @@ type objects struct {
 	Program *ebpf.Program `ebpf:"trivet_steal"`
 	Ports   *ebpf.Map     `ebpf:"trivet_ports"`
 	Sockets *ebpf.Map     `ebpf:"trivet_sockets"`
-	Stats   *ebpf.Map     `ebpf:"trivet_stats"`
 	Exempt  *ebpf.Map     `ebpf:"trivet_exempt"`
 }
 

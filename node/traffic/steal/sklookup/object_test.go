@@ -48,6 +48,7 @@ func TestLayoutsMatchC(t *testing.T) {
 	if n := spec.Maps["trivet_ports"].MaxEntries; n != steal.MaxKeys {
 		t.Errorf("MaxEntries = %d, want %d", n, steal.MaxKeys)
 	}
+	const statsSize = 6 * 8 // of stealtest.Stats
 	stats, size := members(t, spec.Maps["trivet_stats"].Value)
 	want = []member{
 		{"stolen", 0, 8},
@@ -57,8 +58,8 @@ func TestLayoutsMatchC(t *testing.T) {
 		{"assign_error", 32, 8},
 		{"not_armed", 40, 8},
 	}
-	if diff := cmp.Diff(want, stats); diff != "" || size != kernelStatsSize {
-		t.Errorf("stats of %d bytes, want %d (-want +got)\n%s", size, kernelStatsSize, diff)
+	if diff := cmp.Diff(want, stats); diff != "" || size != statsSize {
+		t.Errorf("stats of %d bytes, want %d (-want +got)\n%s", size, statsSize, diff)
 	}
 	var stale uint64
 	if err := spec.Variables[staleVariable].Get(&stale); err != nil || stale != uint64(steal.DefaultStaleAfter) {

@@ -303,11 +303,11 @@ func TestOverrunIsCounted(t *testing.T) {
 		if _, err := conn.Write(big); err != nil {
 			t.Fatal(err)
 		}
-		s, err := r.att.Stats()
+		overrun, err := r.att.Overrun()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if s.Overrun > 0 {
+		if overrun > 0 {
 			return
 		}
 		if sent > 1<<20 {

@@ -30,7 +30,7 @@ struct key_state {
 	__u32 passed;	/* lookups that were neither exempt nor stolen */
 };
 
-/* Lookup counters. Must match kernelStats in stats.go. */
+/* Lookup counters, which only tests read. Must match stealtest.Stats. */
 struct stats {
 	__u64 stolen;		/* steered to the node's socket */
 	__u64 exempt;		/* armed, but exempt */
