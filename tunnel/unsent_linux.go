@@ -4,6 +4,8 @@ import (
 	"net"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/sys/sockutil"
 )
 
 // unsentBytes bounds the data that a socket queues beyond the data in flight. A smaller send buffer
@@ -16,14 +18,6 @@ func LimitUnsent(c net.Conn) { LimitUnsentTo(c, unsentBytes) }
 
 // LimitUnsentTo is like [LimitUnsent] with another number of bytes.
 func LimitUnsentTo(c net.Conn, bytes int) {
-	tcp, ok := innermost(c).(*net.TCPConn)
-	if !ok {
-		return
-	}
-	// These calls fail only if c is closed.
-	if raw, err := tcp.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, bytes)
-		})
-	}
+	// This fails only if c is closed or not a TCP socket.
+	_ = sockutil.WithFD(innermost(c), func(fd int) error { return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, bytes) })
 }

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/actor/blockcheck"
+	"trivet/internal/sys/sockutil"
 )
 
 const (
@@ -82,8 +83,8 @@ func (c *conn) write(m *message, files []*os.File) error {
 	if len(files) > 0 {
 		fds := make([]int, len(files))
 		for i, f := range files {
-			fds[i], err = descriptor(f)
-			if err != nil {
+			// The caller keeps f open.
+			if err := sockutil.WithFD(f, func(fd int) error { fds[i] = fd; return nil }); err != nil {
 				return fmt.Errorf("send %s: %w", m.Kind, err)
 			}
 		}
@@ -95,17 +96,6 @@ func (c *conn) write(m *message, files []*os.File) error {
 		return fmt.Errorf("send %s: %w", m.Kind, err)
 	}
 	return nil
-}
-
-// descriptor is like f.Fd but does not make the file blocking.
-func descriptor(f *os.File) (int, error) {
-	rc, err := f.SyscallConn()
-	if err != nil {
-		return -1, err
-	}
-	n := -1
-	err = rc.Control(func(fd uintptr) { n = int(fd) })
-	return n, err
 }
 
 // read returns the next message and its files, which the caller must close. It

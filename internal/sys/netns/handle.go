@@ -8,6 +8,8 @@ import (
 	"runtime"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/sys/sockutil"
 )
 
 // An ID uniquely identifies a network namespace for as long as it exists.
@@ -142,30 +144,14 @@ func (h *Handle) WithFD(fn func(fd int) error) error {
 
 // File returns a duplicate of the file descriptor, which the caller must close.
 func (h *Handle) File() (*os.File, error) {
-	var dup *os.File
-	err := h.WithFD(func(fd int) error {
-		n, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
-		if err != nil {
-			return fmt.Errorf("duplicate the descriptor: %w", err)
-		}
-		dup = os.NewFile(uintptr(n), h.file.Name())
-		return nil
-	})
-	return dup, err
+	fd, err := sockutil.Dup(h.file)
+	if err != nil {
+		return nil, fmt.Errorf("duplicate network namespace %s: %w", h.file.Name(), err)
+	}
+	return os.NewFile(uintptr(fd), h.file.Name()), nil
 }
 
 // Close releases the namespace. Its sockets remain usable.
 func (h *Handle) Close() error { return h.file.Close() }
 
-func (h *Handle) withFD(fn func(fd int) error) error {
-	rc, err := h.file.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var fnErr error
-	if err := rc.Control(func(fd uintptr) { fnErr = fn(int(fd)) }); err != nil {
-		// Control fails only on a closed file, but with an unexported error.
-		return os.ErrClosed
-	}
-	return fnErr
-}
+func (h *Handle) withFD(fn func(fd int) error) error { return sockutil.WithFD(h.file, fn) }

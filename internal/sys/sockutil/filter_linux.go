@@ -1,7 +1,6 @@
 package sockutil
 
 import (
-	"errors"
 	"math"
 	"net"
 	"os"
@@ -39,20 +38,12 @@ func refusePortZero(ln *net.TCPListener) error { return attachFilter(ln, nil) }
 func attachFilter(ln syscall.Conn, rules []unix.SockFilter) error {
 	pass := []unix.SockFilter{{Code: unix.BPF_RET | unix.BPF_K, K: math.MaxUint32}}
 	program := slices.Concat(dropIf(unix.BPF_H, sourcePortOffset, 0), rules, pass)
-	raw, err := ln.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var attachErr error
-	err = raw.Control(func(fd uintptr) {
-		attachErr = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})
-	})
-	return errors.Join(err, os.NewSyscallError("attach socket filter", attachErr))
+	return os.NewSyscallError("attach socket filter", WithFD(ln, func(fd int) error {
+		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})
+	}))
 }
 
 // detachFilter ignores errors: the connection is closed, or has no filter.
 func detachFilter(conn *net.TCPConn) {
-	if raw, err := conn.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0) })
-	}
+	_ = WithFD(conn, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0) })
 }

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/sys/sockutil"
 )
 
 // pipeSize is the requested pipe capacity in bytes, enough for a few thousand
@@ -33,7 +35,7 @@ func openFIFO(path string) (*os.File, error) {
 		err = fmt.Errorf("%s is not a FIFO; remove it", path)
 	}
 	if err == nil {
-		err = withFD(f, func(fd int) error {
+		err = sockutil.WithFD(f, func(fd int) error {
 			_, _ = unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, pipeSize) // best effort
 			return nil
 		})
@@ -43,16 +45,6 @@ func openFIFO(path string) (*os.File, error) {
 		return nil, err
 	}
 	return f, nil
-}
-
-// withFD calls do with f's descriptor. Unlike f.Fd, it preserves non-blocking mode.
-func withFD(f *os.File, do func(fd int) error) error {
-	rc, err := f.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var inner error
-	return errors.Join(rc.Control(func(fd uintptr) { inner = do(int(fd)) }), inner)
 }
 
 // NodeWriter writes records to a FIFO. It is safe for concurrent use.
@@ -98,7 +90,7 @@ func (w *NodeWriter) Write(r NodeRecord) {
 // tryWrite writes line atomically without blocking and reports whether it
 // succeeded.
 func (w *NodeWriter) tryWrite(line []byte) bool {
-	return withFD(w.f, func(fd int) error {
+	return sockutil.WithFD(w.f, func(fd int) error {
 		_, err := unix.Write(fd, line)
 		return err
 	}) == nil
@@ -109,7 +101,7 @@ func (w *NodeWriter) CatchCrash() error {
 	err := debug.SetCrashOutput(w.f, debug.CrashOptions{})
 	// SetCrashOutput made the descriptor blocking. A crash must not hang on a full
 	// pipe.
-	err = errors.Join(err, withFD(w.f, func(fd int) error { return unix.SetNonblock(fd, true) }))
+	err = errors.Join(err, sockutil.WithFD(w.f, func(fd int) error { return unix.SetNonblock(fd, true) }))
 	if err != nil {
 		return fmt.Errorf("redirect crash output: %w", err)
 	}

@@ -6,12 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/limit"
+	"trivet/internal/sys/sockutil"
 	"trivet/node/traffic/httproute"
 )
 
@@ -115,11 +115,5 @@ func (c *connection) limitUnread() {
 
 // setTCPOption does nothing unless conn is an open TCP socket.
 func setTCPOption(conn net.Conn, option, value int) {
-	sc, ok := conn.(syscall.Conn)
-	if !ok {
-		return
-	}
-	if raw, err := sc.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, option, value) })
-	}
+	_ = sockutil.WithFD(conn, func(fd int) error { return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, option, value) })
 }

@@ -54,16 +54,11 @@ func newSocketIO(conn net.Conn, flag *inputFlag) io.ReadWriter {
 // peek reports whether the kernel has unread data for conn, or the end of its input. It may be
 // called during a read.
 func peek(conn net.Conn) (data, ended bool) {
-	sc, ok := conn.(syscall.Conn)
-	if !ok {
-		return false, false
-	}
-	if raw, err := sc.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) {
-			n, _, err := syscall.Recvfrom(int(fd), make([]byte, 1), syscall.MSG_PEEK)
-			data, ended = n > 0, n <= 0 && !errors.Is(err, syscall.EAGAIN)
-		})
-	}
+	_ = sockutil.WithFD(conn, func(fd int) error {
+		n, _, err := syscall.Recvfrom(fd, make([]byte, 1), syscall.MSG_PEEK)
+		data, ended = n > 0, n <= 0 && !errors.Is(err, syscall.EAGAIN)
+		return nil
+	})
 	return data, ended
 }
 

@@ -7,11 +7,9 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"syscall"
-
-	"golang.org/x/sys/unix"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/sys/sockutil"
 	"trivet/node/workload"
 )
 
@@ -33,7 +31,7 @@ func (g *Guard) RouteConn(conn net.Conn, src, dst netip.AddrPort) *Route {
 		return &Route{s.answered, nodeWarning(dst.Port(), h.kubeletErr)}
 	case isPodLocal(src, dst) && g.checkExec(h) != nil:
 		return &Route{s.answered, podWarning(g.checkExec(h))}
-	case g.IsProbe(socketCookie(conn)):
+	case g.IsProbe(sockutil.Cookie(conn)):
 		return &Route{Answered: s.answered}
 	}
 	return nil
@@ -46,16 +44,6 @@ func (g *Guard) IsProbe(cookie uint64) bool {
 	}
 	h := g.host.Load()
 	return h != nil && h.tracer != nil && h.tracer.IsProbe(cookie)
-}
-
-// socketCookie returns the SO_COOKIE of conn, or 0 if it is not an open socket.
-func socketCookie(conn net.Conn) (cookie uint64) {
-	if c, ok := conn.(syscall.Conn); ok {
-		if raw, err := c.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) { cookie, _ = unix.GetsockoptUint64(int(fd), unix.SOL_SOCKET, unix.SO_COOKIE) })
-		}
-	}
-	return cookie
 }
 
 // HasRules reports whether any connection to port may carry probes among other requests.

@@ -6,10 +6,8 @@ import (
 	"errors"
 	"net"
 	"net/netip"
-	"os"
 
-	"golang.org/x/sys/unix"
-
+	"trivet/internal/sys/sockutil"
 	"trivet/node/traffic/sourceip"
 	"trivet/tunnel"
 )
@@ -43,26 +41,11 @@ type ExistingConn struct {
 // DescribeConn returns the ExistingConn for a connection that this process passes to the
 // application.
 func DescribeConn(c *net.TCPConn, to netip.AddrPort) ExistingConn {
-	withFD := func(use func(fd uintptr)) error {
-		raw, err := c.SyscallConn()
-		if err != nil || raw.Control(use) != nil {
-			return os.ErrClosed
-		}
-		return nil
+	return ExistingConn{
+		From: SourceAddr(c), To: to, Cookie: sockutil.Cookie(c),
+		Reset: func() error { tunnel.Reset(c); return nil },
+		Dup:   func() (int, error) { return sockutil.Dup(c) },
 	}
-	existing := ExistingConn{From: SourceAddr(c), To: to}
-	_ = withFD(func(fd uintptr) { existing.Cookie, _ = unix.GetsockoptUint64(int(fd), unix.SOL_SOCKET, unix.SO_COOKIE) })
-	existing.Reset = func() error {
-		tunnel.Reset(c)
-		return nil
-	}
-	existing.Dup = func() (dup int, err error) {
-		if closed := withFD(func(fd uintptr) { dup, err = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0) }); closed != nil {
-			return 0, closed
-		}
-		return dup, err
-	}
-	return existing
 }
 
 // SourceAddr returns the remote address of c, or the zero value if c is not TCP.

@@ -164,16 +164,10 @@ func (w *Watcher) moveTo(s, twin Socket, remote unix.Sockaddr, ln net.Listener) 
 }
 
 func (w *Watcher) attachToListener(ln net.Listener) error {
-	socket, ok := ln.(syscall.Conn)
-	if !ok {
+	if _, isSocket := ln.(syscall.Conn); !isSocket {
 		return nil
 	}
-	raw, err := socket.SyscallConn()
-	if err != nil {
-		return err
-	}
-	controlErr := raw.Control(func(fd uintptr) { err = Socket(fd).attach(w.kernel.Moving) })
-	return cmp.Or(controlErr, err)
+	return sockutil.WithFD(ln, func(fd int) error { return Socket(fd).attach(w.kernel.Moving) })
 }
 
 // save reads the state of s, which is in repair mode, so that the server cannot change it.

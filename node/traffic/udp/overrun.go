@@ -8,6 +8,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/sys/sockutil"
 )
 
 // SK_MEMINFO_VARS and SK_MEMINFO_DROPS from linux/sock_diag.h.
@@ -19,22 +21,15 @@ const (
 // Overrun returns the number of datagrams that a socket from Bind has dropped
 // because its buffer was full.
 func Overrun(f *os.File) (uint64, error) {
-	rc, err := f.SyscallConn()
-	if err != nil {
-		return 0, err
-	}
 	var info [memInfoVars]uint32
 	size := uint32(unsafe.Sizeof(info))
-	var errno unix.Errno
-	err = rc.Control(func(fd uintptr) {
-		_, _, errno = unix.Syscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_MEMINFO,
+	err := sockutil.WithFD(f, func(fd int) error {
+		_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_SOCKET, unix.SO_MEMINFO,
 			uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&size)), 0)
+		if errno != 0 {
+			return fmt.Errorf("get SO_MEMINFO: %w", errno)
+		}
+		return nil
 	})
-	if err != nil {
-		return 0, err
-	}
-	if errno != 0 {
-		return 0, fmt.Errorf("get SO_MEMINFO: %w", errno)
-	}
-	return uint64(info[memInfoDrops]), nil
+	return uint64(info[memInfoDrops]), err
 }

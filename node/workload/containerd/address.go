@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/netns"
+	"trivet/internal/sys/sockutil"
 	"trivet/node/workload"
 )
 
@@ -91,14 +92,11 @@ func daemonNetns(ctx context.Context, socket string) (netns.ID, error) {
 		return netns.ID{}, err
 	}
 	defer conn.Close()
-	raw, err := conn.(*net.UnixConn).SyscallConn()
-	if err != nil {
-		return netns.ID{}, err
-	}
 	var peer *unix.Ucred
-	var peerErr error
-	err = raw.Control(func(fd uintptr) { peer, peerErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) })
-	if err := errors.Join(err, peerErr); err != nil {
+	if err := sockutil.WithFD(conn, func(fd int) (err error) {
+		peer, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+		return err
+	}); err != nil {
 		return netns.ID{}, err
 	}
 	if peer.Pid == 0 {

@@ -14,6 +14,7 @@ import (
 	"github.com/cilium/ebpf/link"
 
 	"trivet/internal/sys/netns"
+	"trivet/internal/sys/sockutil"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/udp"
 )
@@ -97,16 +98,8 @@ func (a *Attachment) attach(ns *netns.Handle, beat *Beat, opts steal.Options) (e
 
 // putSocket stores socket in the program's sockmap.
 func putSocket(sockets *ebpf.Map, slot uint32, socket syscall.Conn) error {
-	rc, err := socket.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var putErr error
-	if err := rc.Control(func(fd uintptr) { putErr = sockets.Put(slot, uint64(fd)) }); err != nil {
-		return err
-	}
-	if putErr != nil {
-		return fmt.Errorf("store socket in sockmap slot %d: %w", slot, wrapUnsupported("sockmaps with listeners and UDP sockets", putErr))
+	if err := sockutil.WithFD(socket, func(fd int) error { return sockets.Put(slot, uint64(fd)) }); err != nil {
+		return fmt.Errorf("store socket in sockmap slot %d: %w", slot, wrapUnsupported("sockmaps with listeners and UDP sockets", err))
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/sys/sockutil"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/udp"
 )
@@ -189,19 +190,13 @@ func (l *stolenListener) Accept() (net.Conn, error) {
 }
 
 // isV4Only reports whether ln is an AF_INET socket.
-func isV4Only(ln *net.TCPListener) (bool, error) {
-	rc, err := ln.SyscallConn()
-	if err != nil {
-		return false, err
-	}
-	var domain int
-	var optErr error
-	if err := rc.Control(func(fd uintptr) {
-		domain, optErr = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_DOMAIN)
-	}); err != nil {
-		return false, err
-	}
-	return domain == unix.AF_INET, optErr
+func isV4Only(ln *net.TCPListener) (v4 bool, err error) {
+	err = sockutil.WithFD(ln, func(fd int) error {
+		domain, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)
+		v4 = domain == unix.AF_INET
+		return err
+	})
+	return v4, err
 }
 
 func adoptPorts(f *os.File) (*bpfMap, error) { return adoptMap(f, ebpf.Hash, keySize, keyStateSize) }

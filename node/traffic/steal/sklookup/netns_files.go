@@ -10,6 +10,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/sys/sockutil"
 )
 
 // closeFiles closes the non-nil files in list.
@@ -23,26 +25,9 @@ func closeFiles(list []*os.File) error {
 	return errors.Join(errs...)
 }
 
-// dup duplicates c's descriptor. The File methods of package net are unsuitable:
-// calling Fd on their result makes the socket blocking in all processes.
-func dup(c syscall.Conn) (int, error) {
-	rc, err := c.SyscallConn()
-	if err != nil {
-		return -1, err
-	}
-	var n int
-	var dupErr error
-	if err := rc.Control(func(fd uintptr) {
-		n, dupErr = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0)
-	}); err != nil {
-		return -1, err
-	}
-	return n, dupErr
-}
-
 // dupSocket returns a duplicate of c that stays nonblocking.
 func dupSocket(c syscall.Conn, name string) (*os.File, error) {
-	fd, err := dup(c)
+	fd, err := sockutil.Dup(c)
 	if err != nil {
 		return nil, fmt.Errorf("duplicate %s: %w", name, err)
 	}
@@ -67,7 +52,7 @@ func releaseFD(f *os.File) (int, error) {
 		return -1, errors.New("descriptor is missing")
 	}
 	defer f.Close()
-	return dup(f)
+	return sockutil.Dup(f)
 }
 
 // adoptListener returns the TCP listener that f refers to, and closes f.
