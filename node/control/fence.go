@@ -23,13 +23,6 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-// Values of the reason label for rejected states.
-const (
-	rejectedLower    = "lower"
-	rejectedForeign  = "foreign_cluster"
-	rejectedUnfenced = "unfenced"
-)
-
 // Error reasons returned by [FenceStore.Accept].
 const (
 	// ReasonForeignCluster means that a desired state comes from another cluster.
@@ -55,8 +48,7 @@ func compareFences(a, b *nodev1.Fence) int {
 // disk, without its intercepts: they are secret and change often. It is safe for
 // concurrent use.
 type FenceStore struct {
-	path    string
-	metrics *Metrics
+	path string
 
 	mu     sync.Mutex
 	last   *nodev1.DesiredState // guarded by mu; never modified in place
@@ -65,8 +57,8 @@ type FenceStore struct {
 
 // OpenFenceStore loads the store in dir. A corrupt file is an error, because stale
 // states could not be detected without it.
-func OpenFenceStore(dir string, metrics *Metrics) (*FenceStore, error) {
-	s := &FenceStore{path: filepath.Join(dir, stateFile), metrics: metrics}
+func OpenFenceStore(dir string) (*FenceStore, error) {
+	s := &FenceStore{path: filepath.Join(dir, stateFile)}
 	data, err := os.ReadFile(s.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return s, nil
@@ -89,7 +81,7 @@ func OpenFenceStore(dir string, metrics *Metrics) (*FenceStore, error) {
 
 // DiscardForeignState deletes the desired state in dir unless it is from cluster.
 func DiscardForeignState(dir, cluster string) error {
-	s, err := OpenFenceStore(dir, nil)
+	s, err := OpenFenceStore(dir)
 	if err != nil || s.last == nil || s.last.GetFence().GetClusterId() == cluster {
 		return err
 	}
@@ -111,19 +103,16 @@ func (s *FenceStore) Accept(desired *nodev1.DesiredState) error {
 	defer s.mu.Unlock()
 	fence, last := desired.GetFence(), s.last.GetFence()
 	if fence.GetClusterId() == "" {
-		s.metrics.rejected.WithLabelValues(rejectedUnfenced).Inc()
 		return errs.New(codes.InvalidArgument, ReasonStaleFence, "desired state has no cluster ID")
 	}
 	if last != nil {
 		if fence.GetClusterId() != last.GetClusterId() {
-			s.metrics.rejected.WithLabelValues(rejectedForeign).Inc()
 			return errs.New(codes.FailedPrecondition, ReasonForeignCluster,
 				"desired state is from cluster %s, but this node belongs to %s",
 				fence.GetClusterId(), last.GetClusterId()).
 				WithHint("to move the node to the other cluster, stop it and remove %s", s.path)
 		}
 		if compareFences(fence, last) < 0 {
-			s.metrics.rejected.WithLabelValues(rejectedLower).Inc()
 			return errs.New(codes.Aborted, ReasonStaleFence,
 				"desired state (epoch %d, term %d, revision %d) is older than (%d, %d, %d)",
 				fence.GetRestoreEpoch(), fence.GetTerm(), fence.GetRevision(),

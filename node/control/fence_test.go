@@ -8,8 +8,6 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/prometheus/client_golang/prometheus"
-	dto "github.com/prometheus/client_model/go"
 	"google.golang.org/protobuf/testing/protocmp"
 
 	"trivet/internal/errs"
@@ -26,29 +24,19 @@ func newState(epoch, term, revision uint64, uids ...string) *nodev1.DesiredState
 	return o
 }
 
-func openStore(t *testing.T, dir string) (*FenceStore, *Metrics) {
+func openStore(t *testing.T, dir string) *FenceStore {
 	t.Helper()
-	m := NewMetrics(prometheus.NewRegistry())
-	s, err := OpenFenceStore(dir, m)
+	s, err := OpenFenceStore(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return s, m
-}
-
-func metricValue(t *testing.T, m prometheus.Metric) float64 {
-	t.Helper()
-	var d dto.Metric
-	if err := m.Write(&d); err != nil {
-		t.Fatal(err)
-	}
-	return d.GetCounter().GetValue() + d.GetGauge().GetValue()
+	return s
 }
 
 func TestFenceStoreKeepsNewestState(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	s, m := openStore(t, dir)
+	s := openStore(t, dir)
 	if s.Last() != nil {
 		t.Fatalf("Last() of a new store = %v, want nil", s.Last())
 	}
@@ -78,13 +66,8 @@ func TestFenceStoreKeepsNewestState(t *testing.T) {
 	if d := cmp.Diff(want, s.Last(), protocmp.Transform()); d != "" {
 		t.Errorf("desired state mismatch (-want +got):\n%s", d)
 	}
-	for reason, n := range map[string]float64{rejectedLower: 3, rejectedForeign: 1, rejectedUnfenced: 1} {
-		if got := metricValue(t, m.rejected.WithLabelValues(reason)); got != n {
-			t.Errorf("%v states rejected as %s, want %v", got, reason, n)
-		}
-	}
 	// The state survives a restart.
-	next, _ := openStore(t, dir)
+	next := openStore(t, dir)
 	if d := cmp.Diff(want, next.Last(), protocmp.Transform()); d != "" {
 		t.Errorf("Last() after reopening (-want +got):\n%s", d)
 	}
@@ -99,7 +82,7 @@ func TestOpenCorruptFenceStore(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, stateFile), []byte("{\"fence\": "), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	_, err := OpenFenceStore(dir, NewMetrics(prometheus.NewRegistry()))
+	_, err := OpenFenceStore(dir)
 	if e := errs.From(err); e == nil || !errtest.Is(e, "DATA_LOSS: parse desired state") || e.Hint == "" {
 		t.Errorf("OpenFenceStore() = %v, want DATA_LOSS: parse desired state with a hint", err)
 	}
@@ -108,7 +91,7 @@ func TestOpenCorruptFenceStore(t *testing.T) {
 func TestInterceptsAreNotStored(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	s, _ := openStore(t, dir)
+	s := openStore(t, dir)
 	for revision, session := range []string{"first", "second"} {
 		desired := newState(0, 1, uint64(revision), "x")
 		desired.Intercepts = []*nodev1.Intercept{{SessionId: session}}
@@ -117,7 +100,7 @@ func TestInterceptsAreNotStored(t *testing.T) {
 		}
 	}
 	// The second state would have left its revision if it had been written.
-	stored, _ := openStore(t, dir)
+	stored := openStore(t, dir)
 	if d := cmp.Diff(newState(0, 1, 0, "x"), stored.Last(), protocmp.Transform()); d != "" {
 		t.Errorf("stored state (-want +got):\n%s", d)
 	}

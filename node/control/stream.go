@@ -45,7 +45,6 @@ type Stream struct {
 	// state, and with false when that stream ends.
 	OnConnected func(bool)
 	Logger      *slog.Logger
-	Metrics     *Metrics
 }
 
 // Run keeps the stream open until ctx is done.
@@ -128,7 +127,6 @@ func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server
 	connected := false
 	defer func() {
 		if connected {
-			s.Metrics.connected.Set(0)
 			s.OnConnected(false)
 		}
 	}()
@@ -149,7 +147,6 @@ func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server
 		}
 		if !connected {
 			connected = true
-			s.Metrics.connected.Set(1)
 			s.OnConnected(true)
 			s.Logger.Info("control stream connected", "server", server, "agents", len(desired.GetAgents()))
 		}

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 	"google.golang.org/protobuf/testing/protocmp"
 
@@ -85,15 +84,14 @@ func newFixture(t *testing.T, servers int, dir string) *fixture {
 	f.flush.Store(new(func(context.Context) error { return nil }))
 	f.servers = f.manager.Servers
 	logger := slog.New(slog.NewTextHandler(t.Output(), nil))
-	metrics := control.NewMetrics(prometheus.NewRegistry())
 	var err error
-	f.fences, err = control.OpenFenceStore(dir, metrics)
+	f.fences, err = control.OpenFenceStore(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	f.pool = f.manager.NodePool(logger)
 	stream := &control.Stream{
-		Pool: f.pool, Fences: f.fences, Source: f.source, Logger: logger, Metrics: metrics,
+		Pool: f.pool, Fences: f.fences, Source: f.source, Logger: logger,
 		Hello:          &nodev1.NodeHello{Name: "node-a", BootId: "boot", Version: "1.0.0", StealBackend: "proxy", StealReason: "no root", Kernel: "6"},
 		OnDesiredState: func(o *nodev1.DesiredState) { f.states <- o },
 		Flush:          func(ctx context.Context) error { return (*f.flush.Load())(ctx) },

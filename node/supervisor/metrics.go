@@ -5,8 +5,6 @@ package supervisor
 import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
-
-	"trivet/node/ipc"
 )
 
 // Values of the reason label of the restart counters.
@@ -37,13 +35,6 @@ func (sl *slot) registerMetrics(reg prometheus.Registerer) {
 }
 
 func (s *Supervisor) registerMetrics() {
-	promauto.With(s.cfg.Registry).NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "trivet_node_attachments",
-		Help: "Attached pods.",
-	}, func() float64 {
-		pods, _ := ipc.SplitAttachments(s.pods.uids())
-		return float64(len(pods))
-	})
 	promauto.With(s.cfg.Registry).NewCounterFunc(prometheus.CounterOpts{
 		Name: "trivet_node_datagrams_overrun_total",
 		Help: "Stolen datagrams that the kernel dropped because the traffic process did not read them in time.",

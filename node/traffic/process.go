@@ -105,8 +105,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	if err != nil {
 		return err
 	}
-	metrics := control.NewMetrics(registry)
-	fences, err := control.OpenFenceStore(cfg.StateDir, metrics)
+	fences, err := control.OpenFenceStore(cfg.StateDir)
 	if err != nil {
 		return err
 	}
@@ -179,7 +178,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
 		Native: clients, Handover: handover, Meter: meter, Monitor: monitor,
 		PublishActors: func(system *actor.System) { actortree.Publish(cfg.Supervisor, system) },
-		Logger:        logger, Level: cfg.Level, Registry: registry, ControlMetrics: metrics,
+		Logger:        logger, Level: cfg.Level, Registry: registry,
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/sync/errgroup"
 
 	"trivet/internal/actor"
@@ -90,8 +91,6 @@ type Config struct {
 	// Level, if set, lets the manager change Logger's level.
 	Level    *loglevel.Var
 	Registry prometheus.Registerer
-	// ControlMetrics are the metrics of the control stream.
-	ControlMetrics *control.Metrics
 }
 
 // process is the state of one call to Run.
@@ -130,6 +129,15 @@ func Run(ctx context.Context, cfg Config) error {
 		},
 	})
 	cfg.Registry.MustRegister(p.system.Collector("trivet_node"))
+	promauto.With(cfg.Registry).NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "trivet_node_manager_connected",
+		Help: "Whether the control stream is open and has delivered a desired state.",
+	}, func() float64 {
+		if p.connected.Load() {
+			return 1
+		}
+		return 0
+	})
 	if cfg.PublishActors != nil {
 		cfg.PublishActors(p.system)
 	}
@@ -295,7 +303,7 @@ func (p *process) watchDesiredState(ctx context.Context) {
 	// Push fails only on shutdown.
 	control := &control.Stream{
 		Pool: p.cfg.Pool, Fences: p.cfg.Fences, Source: p.cfg.Source, Hello: p.cfg.Hello, Drain: &p.drains,
-		Logger: p.cfg.Logger, Metrics: p.cfg.ControlMetrics, Flush: p.flushAgents,
+		Logger: p.cfg.Logger, Flush: p.flushAgents,
 		OnConnected: func(connected bool) {
 			p.setConnected(connected)
 			if !connected {

@@ -88,8 +88,7 @@ func startWithBackend(t *testing.T, backend string, drain time.Duration, attache
 	if err != nil {
 		t.Fatal(err)
 	}
-	metrics := control.NewMetrics(registry)
-	fences, err := control.OpenFenceStore(r.dir, metrics)
+	fences, err := control.OpenFenceStore(r.dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,7 +98,7 @@ func startWithBackend(t *testing.T, backend string, drain time.Duration, attache
 	go func() {
 		ended <- traffic.Run(ctx, traffic.Config{
 			Hello:  &nodev1.NodeHello{Name: "node-a", Version: "1.0.0", StealBackend: backend},
-			Source: source, Pool: pool, Fences: fences, ControlMetrics: metrics,
+			Source: source, Pool: pool, Fences: fences,
 			Attach: r.attach, Detach: r.detach, AttachedPods: attached, Beat: r.beat,
 			Status:        func(s ipc.Status) error { r.update(func() { r.status = s }); return nil },
 			ShutdownGrace: drain, Logger: logger, Registry: registry,
@@ -293,7 +292,7 @@ func TestDesiredStateIsPersisted(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.awaitAgents() // it departed
-	fences, err := control.OpenFenceStore(r.dir, control.NewMetrics(prometheus.NewRegistry()))
+	fences, err := control.OpenFenceStore(r.dir)
 	if err != nil {
 		t.Fatal(err)
 	}
