@@ -167,7 +167,7 @@ func (a *podAttacher) openBackend(attached ipc.Attached, pod *workload.Pod, prox
 		return w, nil
 	}
 	defer closeFiles(files)
-	if name != steal.NameProxy || len(files) != len(proxied) {
+	if name != steal.NameProxy || len(files) == 0 || len(files) != len(proxied) {
 		return nil, fmt.Errorf("got %d descriptors for backend %s, want %d",
 			len(files), name, len(proxied))
 	}
@@ -196,11 +196,7 @@ func (a *podAttacher) openProxy(pod *workload.Pod, proxied []workload.Port, file
 			Listener: tcp, Original: netip.AddrPortFrom(pod.IP, proxied[i].Number), App: proxied[i].App,
 		})
 	}
-	p, err := proxy.New(cfg)
-	if err != nil {
-		return fail(err)
-	}
-	return a.track(p), nil
+	return a.track(proxy.New(cfg)), nil
 }
 
 func closeFiles(files []*os.File) {

@@ -18,10 +18,7 @@ func TestProxyCountersOutliveBackend(t *testing.T) {
 		t.Fatal(err)
 	}
 	noApp := netip.MustParseAddrPort(tcptest.ReserveAddr(t))
-	p, err := proxy.New(proxy.Config{Routes: []proxy.Route{{Listener: ln, App: noApp}}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	p := proxy.New(proxy.Config{Routes: []proxy.Route{{Listener: ln, App: noApp}}})
 	a := newPodAttacher(nil, false)
 	b := a.track(p)
 	// The reset can arrive before Dial returns.

@@ -171,12 +171,9 @@ func (r *fixture) attach(_ context.Context, pod *workload.Pod) (steal.Backend, e
 	if err != nil {
 		return nil, err
 	}
-	p, err := proxy.New(proxy.Config{Routes: []proxy.Route{{
+	p := proxy.New(proxy.Config{Routes: []proxy.Route{{
 		Listener: ln.(*net.TCPListener), Original: netip.AddrPortFrom(pod.IP, 8080), App: netip.MustParseAddrPort(r.app),
 	}}})
-	if err != nil {
-		return nil, err
-	}
 	r.update(func() { r.proxies[pod.UID] = p })
 	p.Beat()
 	return p, nil

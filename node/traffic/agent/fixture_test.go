@@ -155,16 +155,13 @@ func (r *fixture) proxyAttacher(app string) attachFunc {
 	r.proxyAddr = ln.Addr().String()
 	r.pod.Containers[0].Ports[0].Listen = netip.MustParseAddrPort(r.proxyAddr)
 	return func(context.Context, *workload.Pod) (steal.Backend, error) {
-		p, err := proxy.New(proxy.Config{
+		p := proxy.New(proxy.Config{
 			StaleAfter: time.Hour,
 			Routes: []proxy.Route{{
 				Listener: ln.(*net.TCPListener), Original: netip.AddrPortFrom(r.pod.IP, 8080),
 				App: netip.MustParseAddrPort(app),
 			}},
 		})
-		if err != nil {
-			return nil, err
-		}
 		p.Beat()
 		return p, nil
 	}

@@ -3,13 +3,9 @@
 package proxy
 
 import (
-	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"time"
-
-	"trivet/node/traffic/steal"
 )
 
 const (
@@ -32,7 +28,7 @@ type Route struct {
 	App netip.AddrPort
 }
 
-// Config configures a Backend. Only Routes is required.
+// Config configures a Backend. It must have at least one route.
 type Config struct {
 	Routes []Route
 	// StaleAfter is the heartbeat age at which stealing stops. Zero means
@@ -47,36 +43,4 @@ type Config struct {
 	// DeferAccept leaves connections in the kernel's queue until Listener is first
 	// called, so that ports can be armed beforehand.
 	DeferAccept bool
-}
-
-func (c Config) validate() error {
-	var errs []error
-	if len(c.Routes) == 0 {
-		errs = append(errs, errors.New("no route"))
-	}
-	for i, r := range c.Routes {
-		if r.Listener == nil {
-			errs = append(errs, fmt.Errorf("route %d has no listener", i))
-		}
-		if !r.App.IsValid() || r.App.Port() == 0 {
-			errs = append(errs, fmt.Errorf("route %d has no application address", i))
-		}
-	}
-	if c.StaleAfter < 0 || c.MaxConns < 0 || c.Queue < 0 {
-		errs = append(errs, errors.New("negative limit"))
-	}
-	return errors.Join(errs...)
-}
-
-func (c Config) withDefaults() Config {
-	if c.StaleAfter == 0 {
-		c.StaleAfter = steal.DefaultStaleAfter
-	}
-	if c.MaxConns == 0 {
-		c.MaxConns = DefaultMaxConns
-	}
-	if c.Queue == 0 {
-		c.Queue = DefaultQueue
-	}
-	return c
 }

@@ -73,12 +73,11 @@ type Stats struct {
 	Refused uint64
 }
 
-// New starts a proxy. On success it takes ownership of the listeners in cfg.
-func New(cfg Config) (*Backend, error) {
-	if err := cfg.validate(); err != nil {
-		return nil, fmt.Errorf("start proxy: %w", err)
-	}
-	cfg = cfg.withDefaults()
+// New starts a proxy, and takes ownership of the listeners in cfg.
+func New(cfg Config) *Backend {
+	cfg.StaleAfter = cmp.Or(cfg.StaleAfter, steal.DefaultStaleAfter)
+	cfg.MaxConns = cmp.Or(cfg.MaxConns, DefaultMaxConns)
+	cfg.Queue = cmp.Or(cfg.Queue, DefaultQueue)
 	p := &Backend{
 		cfg:        cfg,
 		started:    time.Now(),
@@ -101,7 +100,7 @@ func New(cfg Config) (*Backend, error) {
 	if !cfg.DeferAccept {
 		p.startAccepting()
 	}
-	return p, nil
+	return p
 }
 
 // Name implements steal.Backend.

@@ -51,10 +51,7 @@ func newProxy(t *testing.T, change func(*Config)) (*Backend, netip.AddrPort) {
 	if change != nil {
 		change(&cfg)
 	}
-	p, err := New(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	p := New(cfg)
 	t.Cleanup(func() { p.Close() })
 	p.Beat()
 	return p, addrOf(proxyAddr)
@@ -352,21 +349,6 @@ func TestProxyCloseEndsEverything(t *testing.T) {
 	}
 	if err := p.Close(); err != nil {
 		t.Errorf("close again: %v", err)
-	}
-}
-
-func TestProxyConfigIsChecked(t *testing.T) {
-	ln := listenLoopback(t)
-	for name, cfg := range map[string]Config{
-		"no route":    {},
-		"no listener": {Routes: []Route{{App: originalAddr}}},
-		"no app":      {Routes: []Route{{Listener: ln}}},
-		"negative":    {Routes: []Route{{Listener: ln, App: originalAddr}}, Queue: -1},
-	} {
-		if p, err := New(cfg); err == nil {
-			p.Close()
-			t.Errorf("%s: New() succeeded, want an error", name)
-		}
 	}
 }
 
