@@ -47,15 +47,8 @@ type File struct {
 	rejected   atomic.Uint64
 	invalid    atomic.Bool
 	latest     *Latest
-	// stamp identifies the version last read. Run owns it.
-	stamp stamp
-}
-
-// stamp holds the file attributes used to detect a change.
-type stamp struct {
-	mod  time.Time
-	size int64
-	ino  any
+	// stamp identifies the version last read, and is nil if it was missing. Run owns it.
+	stamp fs.FileInfo
 }
 
 // Open reads the named node's workload file. The error lists every problem in the
@@ -65,7 +58,7 @@ func Open(path, node string, logger *slog.Logger) (*File, error) {
 		path: path, node: node, logger: logger,
 		reload: make(chan struct{}, 1),
 	}
-	st, err := statFile(path)
+	st, err := os.Stat(path)
 	if err != nil {
 		return nil, fileError(path, err)
 	}
@@ -113,8 +106,8 @@ func (f *File) Run(ctx context.Context) {
 // update rereads the file if it changed or force is set, and re-resolves the pods'
 // network namespaces.
 func (f *File) update(force bool) {
-	st, err := statFile(f.path)
-	if st == f.stamp && !force {
+	st, err := os.Stat(f.path)
+	if isSameVersion(st, f.stamp) && !force {
 		// The file is unchanged, or still missing and already reported.
 		current, _ := f.latest.Get()
 		if next := current.resolveNamespaces(); next != current {
@@ -153,12 +146,12 @@ func (f *File) read() (*Set, error) {
 	return Parse(f.path, f.node, data)
 }
 
-func statFile(path string) (stamp, error) {
-	st, err := os.Stat(path)
-	if err != nil {
-		return stamp{}, err
+// isSameVersion compares inodes too, which detects a file replaced within one clock tick.
+func isSameVersion(a, b fs.FileInfo) bool {
+	if a == nil || b == nil {
+		return a == b
 	}
-	return stamp{mod: st.ModTime(), size: st.Size(), ino: inode(st)}, nil
+	return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
 }
 
 func fileError(path string, err error) error {
