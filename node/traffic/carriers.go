@@ -51,8 +51,6 @@ type CarriersConfig struct {
 	Logger *slog.Logger
 	// Monitor says when to refuse the new streams of clients. It may be nil.
 	Monitor *limit.Monitor
-	// Dial connects to relays; nil means the system's dialer.
-	Dial func(ctx context.Context, address string) (net.Conn, error)
 	// Process and Pass route resumed streams between traffic processes; see
 	// carrier.NodeConfig.
 	Process string
@@ -165,7 +163,7 @@ func (n *Carriers) Run(ctx context.Context, waitServing func(context.Context) bo
 func (n *Carriers) runRelayClient(ctx context.Context, idleConns int, start <-chan struct{}) {
 	relayclient.Run(ctx, relayclient.Config{
 		Service: carrierv1.Service_SERVICE_TUNNEL, IdleConns: idleConns, Start: start, Pool: n.cfg.Pool,
-		OnGrantKeys: n.setGrantKeys, Serve: n.serveRelayed, Logger: n.cfg.Logger, Dial: n.cfg.Dial,
+		OnGrantKeys: n.setGrantKeys, Serve: n.serveRelayed, Logger: n.cfg.Logger,
 	})
 }
 
