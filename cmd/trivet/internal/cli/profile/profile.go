@@ -20,6 +20,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rows/stackprof"
+	"trivet/internal/rpc/listing"
 	"trivet/local/browser"
 	"trivet/local/profiling"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -171,23 +172,16 @@ func (c *command) resolveWorkload(ctx context.Context, pool *client.Pool) (err e
 
 // findOwner returns the name of the workload that has a pod.
 func findOwner(ctx context.Context, pool *client.Pool, namespace, pod string) (string, error) {
-	workloads, err := cli.ListWorkloads(ctx, pool, namespace)
+	workloads, _, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
+		resp, err := operatorsvc.NewOperatorClient(pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: namespace, Page: p, PodDetails: true})
+		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
+	})
 	if err != nil {
 		return "", err
 	}
-	// Only a request for one workload lists its pods, so the likely owners come first.
-	likely := slices.DeleteFunc(slices.Clone(workloads), func(w *operatorv1.Workload) bool { return !strings.HasPrefix(pod, w.GetName()) })
-	for _, candidate := range append(likely, workloads...) {
-		resp, err := operatorsvc.NewOperatorClient(pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: namespace, Name: candidate.GetName()})
-		if err != nil {
-			return "", err
-		}
-		for _, w := range resp.GetWorkloads() {
-			for _, p := range w.GetPodDetails() {
-				if p.GetName() == pod {
-					return w.GetName(), nil
-				}
-			}
+	for _, w := range workloads {
+		if slices.ContainsFunc(w.GetPodDetails(), func(p *operatorv1.Pod) bool { return p.GetName() == pod }) {
+			return w.GetName(), nil
 		}
 	}
 	return "", errs.Errorf(codes.NotFound, "pod %q not found in namespace %q", pod, namespace).WithHint("to sample all pods of a workload, name the workload")
