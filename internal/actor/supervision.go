@@ -9,19 +9,11 @@ import (
 
 // failure is the report that the library delivers from a child to its supervisor.
 type failure struct {
-	child  *core
-	err    error
-	action directive
+	child *core
+	err   error
+	// escalated is set if child is a group that passes on the failure of a descendant.
+	escalated bool
 }
-
-// directive is the action that a failed child requests.
-type directive uint8
-
-const (
-	directiveRestart    directive = iota // apply the actor's RestartPolicy
-	directiveQuarantine                  // stop the group
-	directiveEscalate                    // apply the parent's policy to the group
-)
 
 // strategy is the supervisor strategy for all actors and groups. Its state lives in
 // the cores.
@@ -44,13 +36,10 @@ func (strategy) HandleFailure(
 	s := supervision{
 		Supervisor: supervisor, parent: f.child.parent, child: f.child, pid: pid, err: f.err,
 	}
-	switch f.action {
-	case directiveRestart:
-		s.restart()
-	case directiveQuarantine:
-		s.quarantine()
-	case directiveEscalate:
+	if f.escalated {
 		s.escalate()
+	} else {
+		s.restart()
 	}
 }
 
@@ -65,7 +54,7 @@ type supervision struct {
 // restart schedules a restart, or applies OnExceed if the child has none left.
 func (s *supervision) restart() {
 	exec := s.child.system.exec
-	delay, ok := s.child.failures.nextRestart(s.child.policy, exec.now(), exec.jitter())
+	delay, ok := s.child.failures.nextRestart(s.child.policy, exec.Now(), exec.Jitter())
 	if ok {
 		s.child.logger().Warn("actor failed; restarting",
 			append(failureAttrs(s.err), "delay", delay, "failures", len(s.child.failures))...)
@@ -80,7 +69,7 @@ func (s *supervision) restart() {
 	s.quarantine()
 }
 
-// quarantine stops the child permanently and checks the parent's GroupPolicy.
+// quarantine stops the child permanently and escalates if its group has lost too many.
 func (s *supervision) quarantine() {
 	s.child.logger().Error("actor quarantined", failureAttrs(s.err)...)
 	s.child.kind.quarantined.Add(1)
@@ -89,36 +78,27 @@ func (s *supervision) quarantine() {
 	if g == nil {
 		return // only groups limit their quarantined children
 	}
-	n, total := g.recordQuarantine(s.parent.system.exec.now(), len(s.Children()))
-	if n < g.limit(total) {
+	n, total := g.recordQuarantine(s.parent.system.exec.Now(), len(s.Children()))
+	if n < minQuarantined || n*quarantineShare < total {
 		return
 	}
 	g.times = nil // count from zero for the next escalation
 	err := fmt.Errorf("%s: %d of %d children quarantined within %s, the last one: %w",
-		s.parent.path(), n, total, g.policy.Window, s.reason())
-	if g.policy.OnExceed == Quarantine {
-		s.propagate(err, directiveQuarantine)
-		return
-	}
-	s.propagate(err, directiveEscalate)
+		s.parent.path(), n, total, quarantineWindow, s.reason())
+	s.propagate(err)
 }
 
 // escalate turns the child's failure into a failure of the parent.
 func (s *supervision) escalate() {
-	g := s.parent.group
-	if g != nil && g.policy.OnExceed == Quarantine {
-		s.quarantine() // the group contains the failure
-		return
-	}
 	// A group keeps running, because its other children are healthy.
 	if s.child.group == nil {
 		s.stop()
 	}
-	if g == nil {
+	if s.parent.group == nil {
 		s.parent.fail(fmt.Errorf("child: %w", s.reason()))
 		return
 	}
-	s.propagate(s.reason(), directiveEscalate)
+	s.propagate(s.reason())
 }
 
 // reason returns the failure prefixed with the child's name. A group's errors
@@ -131,12 +111,12 @@ func (s *supervision) reason() error {
 }
 
 // propagate reports err to the parent's supervisor or, at the root, to OnEscalate.
-func (s *supervision) propagate(err error, action directive) {
+func (s *supervision) propagate(err error) {
 	if s.parent.parent == nil {
 		s.parent.system.reportEscalation(s.child.name, err)
 		return
 	}
-	s.EscalateFailure(&failure{child: s.parent, err: err, action: action}, nil)
+	s.EscalateFailure(&failure{child: s.parent, err: err, escalated: true}, nil)
 }
 
 func (s *supervision) stop() {
@@ -149,7 +129,7 @@ func (c *core) restartAfter(d time.Duration, restart func()) {
 	c.mb.mu.Lock()
 	defer c.mb.mu.Unlock()
 	if !c.mb.stopping {
-		c.backoff = c.system.exec.after(d, restart)
+		c.backoff = c.system.exec.AfterFunc(d, restart)
 	}
 }
 

@@ -28,14 +28,14 @@ type Options struct {
 	// for it. Pending escalations from the same child are coalesced.
 	OnEscalate func(child string, reason error)
 	// Stepper, if set, drives the system deterministically.
-	Stepper *Stepper
+	Stepper Stepper
 }
 
 // System is one tree of actors under one root supervisor.
 type System struct {
 	library *actor.ActorSystem
 	logger  *slog.Logger
-	exec    executor
+	exec    Executor
 	root    *Group
 	checked bool // behaviors run under package blockcheck
 
@@ -79,7 +79,7 @@ func NewSystem(o Options) *System {
 	// per event. The only possible dead letter is harmless: a Stop sent to a child
 	// that exited while its parent was stopping.
 	s.library.EventStream = zero(s.library.EventStream)
-	s.root = newGroup(s, nil, "root", GroupPolicy{})
+	s.root = newGroup(s, nil, "root")
 	s.root.core.register()
 	if _, err := s.library.Root.SpawnNamed(s.root.core.props(), "root"); err != nil {
 		panic(fmt.Sprintf("actor: spawn root: %v", err))
@@ -166,7 +166,7 @@ func (s *System) reportEscalation(child string, reason error) {
 	s.pending = append(s.pending, escalation{child, reason})
 	if !s.escalating {
 		s.escalating = true
-		s.exec.spawn(s.runEscalations)
+		s.exec.Go(s.runEscalations)
 	}
 }
 

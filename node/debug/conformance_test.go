@@ -20,6 +20,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/node/debug"
+	"trivet/node/debug/ftrace"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/logentry"
 	"trivet/test/kit/peersim"
@@ -134,9 +135,9 @@ func filter(number protowire.Number, content ...[]byte) []byte {
 func TestMetropolisStatusCodes(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, func(c *debug.Config) {
-		c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigConfig{CACertificate: filepath.Join(t.TempDir(), "none")}, time.Now)
-		c.Tracer = tracerFunc(func(_ context.Context, name string, _, _ []string, _ debug.TraceOptions, _ func(string) error) error {
-			switch name {
+		c.Kubeconfig = debug.NewKubeconfigIssuer(debug.KubeconfigSettings{CACertificate: filepath.Join(t.TempDir(), "none")}, time.Now)
+		c.Tracer = tracerFunc(func(_ context.Context, r ftrace.Request, _ func(string) error) error {
+			switch r.Tracer {
 			case "busy":
 				return errs.New(codes.FailedPrecondition, "TRACE_BUSY", "a trace is already in progress")
 			case "none":
@@ -144,7 +145,7 @@ func TestMetropolisStatusCodes(t *testing.T) {
 			}
 			return errors.New("open trace_pipe: permission denied")
 		})
-		c.Images = loaderFunc(func(_ context.Context, r io.Reader, _ debug.LoadOptions) (debug.LoadResult, error) {
+		c.Images = loaderFunc(func(_ context.Context, r io.Reader, _ string) ([]string, error) {
 			data, err := io.ReadAll(r)
 			switch {
 			case err != nil:
@@ -155,7 +156,7 @@ func TestMetropolisStatusCodes(t *testing.T) {
 			default:
 				err = errors.New("not an archive")
 			}
-			return debug.LoadResult{}, err
+			return nil, err
 		})
 	})
 	conn := f.dial()

@@ -72,10 +72,10 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 		Actors: p.Actors, AllowOperators: p.Settings.AllowOperators,
 	}
 	if p.Containerd != nil {
-		cfg.Images = containerdLoader{p.Containerd}
+		cfg.Images = p.Containerd
 	}
 	if k := p.Settings.Kubeconfig; k.CAKey != "" {
-		cfg.Kubeconfig = NewKubeconfigIssuer(k.issuerConfig(), time.Now)
+		cfg.Kubeconfig = NewKubeconfigIssuer(k, time.Now)
 	}
 	service, err := New(cfg)
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/cilium/ebpf/link"
 
 	"trivet/internal/sys/netns"
+	"trivet/internal/sys/sockutil"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/udp"
 )
@@ -26,7 +27,6 @@ type Attachment struct {
 	listener  *net.TCPListener
 	datagrams *os.File
 	ports     keyTable
-	stats     *bpfMap
 	exempt    *bpfMap
 
 	mu   sync.Mutex
@@ -77,7 +77,7 @@ func (a *Attachment) attach(ns *netns.Handle, beat *Beat, opts steal.Options) (e
 	if err != nil {
 		return err
 	}
-	a.ports.m, a.stats, a.exempt = &bpfMap{m: k.Ports}, &bpfMap{m: k.Stats}, &bpfMap{m: k.Exempt}
+	a.ports.m, a.exempt = &bpfMap{m: k.Ports}, &bpfMap{m: k.Exempt}
 	// The link keeps the program alive, and the program its maps.
 	defer k.Program.Close()
 	defer k.Sockets.Close()
@@ -98,16 +98,8 @@ func (a *Attachment) attach(ns *netns.Handle, beat *Beat, opts steal.Options) (e
 
 // putSocket stores socket in the program's sockmap.
 func putSocket(sockets *ebpf.Map, slot uint32, socket syscall.Conn) error {
-	rc, err := socket.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var putErr error
-	if err := rc.Control(func(fd uintptr) { putErr = sockets.Put(slot, uint64(fd)) }); err != nil {
-		return err
-	}
-	if putErr != nil {
-		return fmt.Errorf("store socket in sockmap slot %d: %w", slot, wrapUnsupported("sockmaps with listeners and UDP sockets", putErr))
+	if err := sockutil.WithFD(socket, func(fd int) error { return sockets.Put(slot, uint64(fd)) }); err != nil {
+		return fmt.Errorf("store socket in sockmap slot %d: %w", slot, wrapUnsupported("sockmaps with listeners and UDP sockets", err))
 	}
 	return nil
 }
@@ -115,15 +107,8 @@ func putSocket(sockets *ebpf.Map, slot uint32, socket syscall.Conn) error {
 // Namespace returns the ID of the attached network namespace.
 func (a *Attachment) Namespace() netns.ID { return a.ns.ID() }
 
-// Stats returns the counters accumulated since Attach.
-func (a *Attachment) Stats() (steal.Stats, error) {
-	s, err := readStats(a.stats)
-	if err != nil {
-		return s, err
-	}
-	s.Overrun, err = udp.Overrun(a.datagrams)
-	return s, err
-}
+// Overrun returns the number of stolen datagrams that a full socket buffer has dropped.
+func (a *Attachment) Overrun() (uint64, error) { return udp.Overrun(a.datagrams) }
 
 // DisarmAll disarms every key.
 func (a *Attachment) DisarmAll() error { return a.ports.clear() }
@@ -153,7 +138,7 @@ func (a *Attachment) detach() error {
 
 // closeRest closes everything but the link and the listener.
 func (a *Attachment) closeRest() error {
-	errs := []error{a.ports.m.close(), a.stats.close(), a.exempt.close()}
+	errs := []error{a.ports.m.close(), a.exempt.close()}
 	if a.datagrams != nil {
 		errs = append(errs, a.datagrams.Close())
 	}
