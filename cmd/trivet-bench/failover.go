@@ -21,18 +21,7 @@ func newFailoverCommand(output, exe *string) *cobra.Command {
 			"The disk mode requires a binary built with -tags chaos; partition requires root.\n\n" +
 			"With --sessions, the cluster is populated first and checked for lost sessions\nand intercepts after each round.",
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			var err error
-			o.Exe, err = findTrivet(*exe)
-			if err != nil {
-				return err
-			}
-			res, err := bench.Failover(cmd.Context(), o)
-			if err != nil {
-				return err
-			}
-			return printResult(res, *output, os.Stdout)
-		},
+		RunE: measure(bench.Failover, &o, &o.Exe, output, exe),
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.Dir, "dir", "", "Directory to keep data and logs in (default: temporary)")

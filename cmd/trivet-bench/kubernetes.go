@@ -25,18 +25,7 @@ leader's CPU and memory.
 
 Requires root and the programs of "make deps". Run it in the source tree.`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			var err error
-			o.Exe, err = findTrivet(*exe)
-			if err != nil {
-				return err
-			}
-			res, err := bench.Kubernetes(cmd.Context(), o)
-			if err != nil {
-				return err
-			}
-			return printResult(res, *output, os.Stdout)
-		},
+		RunE: measure(bench.Kubernetes, &o, &o.Exe, output, exe),
 	}
 	f := cmd.Flags()
 	f.IntVar(&o.Rounds, "rounds", 15, "Number of intercepts for each kind of login; 0 skips them")

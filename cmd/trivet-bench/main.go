@@ -40,6 +40,22 @@ func newRootCommand() *cobra.Command {
 	return cmd
 }
 
+// measure returns a RunE that stores the path of the binary in exeField, a field of options,
+// runs the benchmark and prints its result.
+func measure[O any](run func(context.Context, O) (*bench.Result, error), options *O, exeField, output, exe *string) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, _ []string) (err error) {
+		*exeField, err = findTrivet(*exe)
+		if err != nil {
+			return err
+		}
+		res, err := run(cmd.Context(), *options)
+		if err != nil {
+			return err
+		}
+		return printResult(res, *output, os.Stdout)
+	}
+}
+
 func printResult(r *bench.Result, output string, w io.Writer) error {
 	switch output {
 	case "json":

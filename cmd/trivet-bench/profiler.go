@@ -20,18 +20,7 @@ the CPU time that it profiles, at 19 and 99 samples per second.
 
 Requires root, Python, Node.js and sqlite3.`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			var err error
-			o.Exe, err = findTrivet(*exe)
-			if err != nil {
-				return err
-			}
-			res, err := bench.Profiler(cmd.Context(), o)
-			if err != nil {
-				return err
-			}
-			return printResult(res, *output, os.Stdout)
-		},
+		RunE: measure(bench.Profiler, &o, &o.Exe, output, exe),
 	}
 	cmd.Flags().IntVar(&o.Rounds, "rounds", 3, "Number of measurements per rate")
 	return cmd

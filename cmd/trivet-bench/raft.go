@@ -20,18 +20,7 @@ func newRaftCommand(output, exe *string) *cobra.Command {
 			"using 1, 64 and 1,024 concurrent clients. If etcd is installed, the same load\n" +
 			"runs against it, with and without TLS, in alternating rounds.",
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			var err error
-			o.Exe, err = findTrivet(*exe)
-			if err != nil {
-				return err
-			}
-			res, err := bench.Raft(cmd.Context(), o)
-			if err != nil {
-				return err
-			}
-			return printResult(res, *output, os.Stdout)
-		},
+		RunE: measure(bench.Raft, &o, &o.Exe, output, exe),
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.Dir, "dir", "", "Directory to keep data and logs in, on the disk to measure (default: temporary)")

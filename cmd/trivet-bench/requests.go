@@ -21,18 +21,7 @@ tar, which uses no sockets.
 
 Requires root, nginx, wrk and Go.`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			var err error
-			o.Exe, err = findTrivet(*exe)
-			if err != nil {
-				return err
-			}
-			res, err := bench.Requests(cmd.Context(), o)
-			if err != nil {
-				return err
-			}
-			return printResult(res, *output, os.Stdout)
-		},
+		RunE: measure(bench.Requests, &o, &o.Exe, output, exe),
 	}
 	cmd.Flags().IntVar(&o.Rounds, "rounds", 7, "Number of measurements per case")
 	return cmd

@@ -18,18 +18,7 @@ func newSessionsCommand(output, exe *string) *cobra.Command {
 		Short: "Measure the cost of keeping many sessions alive",
 		Long:  "Create many client sessions and measure the leader's CPU and memory. Half send\na heartbeat every 5 seconds, like Telepresence 2.20, and half every minute.",
 		Args:  cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			var err error
-			o.Exe, err = findTrivet(*exe)
-			if err != nil {
-				return err
-			}
-			res, err := bench.Sessions(cmd.Context(), o)
-			if err != nil {
-				return err
-			}
-			return printResult(res, *output, os.Stdout)
-		},
+		RunE:  measure(bench.Sessions, &o, &o.Exe, output, exe),
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.Dir, "dir", "", "Directory to keep data and logs in (default: temporary)")
@@ -47,18 +36,7 @@ func newWatchCommand(output, exe *string) *cobra.Command {
 		Short: "Measure how fast a change reaches many watchers",
 		Long:  "Start many watches on the agents of a namespace and measure how long an update\ntakes to reach all of them, for both delta and snapshot watches.",
 		Args:  cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			var err error
-			o.Exe, err = findTrivet(*exe)
-			if err != nil {
-				return err
-			}
-			res, err := bench.Watch(cmd.Context(), o)
-			if err != nil {
-				return err
-			}
-			return printResult(res, *output, os.Stdout)
-		},
+		RunE:  measure(bench.Watch, &o, &o.Exe, output, exe),
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.Dir, "dir", "", "Directory to keep data and logs in (default: temporary)")
@@ -79,18 +57,7 @@ build given with --compare.
 
 Requires root, clang and PostgreSQL.`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			var err error
-			o.Exe, err = findTrivet(*exe)
-			if err != nil {
-				return err
-			}
-			res, err := bench.Modules(cmd.Context(), o)
-			if err != nil {
-				return err
-			}
-			return printResult(res, *output, os.Stdout)
-		},
+		RunE: measure(bench.Modules, &o, &o.Exe, output, exe),
 	}
 	cmd.Flags().IntVar(&o.Rounds, "rounds", o.Rounds, "Number of measurements")
 	cmd.Flags().StringVar(&o.Compare, "compare", "", "Another trivet binary to measure")
