@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
@@ -28,7 +27,7 @@ import (
 //	          string, bytes           length, bytes
 //	          message                 message
 //	          list                    count, values
-//	          map                     count, keys and values, sorted by key
+//	          map                     count, keys and values, sorted by the text of the key
 //	unknown fields, if any, follow the last known one as number 2^29 (which no
 //	field can have), length, bytes as received.
 //
@@ -58,9 +57,6 @@ func (e *encoder) hmac(key []byte) hash.Hash {
 	e.mac.Reset()
 	return e.mac
 }
-
-// encodeMessage is the encode function of tables whose rows are messages.
-func encodeMessage[R proto.Message](e *encoder, row R) { e.message(row.ProtoReflect()) }
 
 func (e *encoder) uvarint(n uint64) { e.buf = binary.AppendUvarint(e.buf, n) }
 
@@ -134,31 +130,12 @@ func (e *encoder) mapping(fd protoreflect.FieldDescriptor, m protoreflect.Map) {
 		keys = append(keys, k)
 		return true
 	})
-	slices.SortFunc(keys, compareKeys)
+	slices.SortFunc(keys, func(a, b protoreflect.MapKey) int { return strings.Compare(a.String(), b.String()) })
 	e.uvarint(uint64(len(keys)))
 	for _, k := range keys {
 		e.scalar(fd.MapKey(), k.Value())
 		e.scalar(fd.MapValue(), m.Get(k))
 	}
-}
-
-// compareKeys orders two map keys of the same type.
-func compareKeys(a, b protoreflect.MapKey) int {
-	switch x := a.Interface().(type) {
-	case bool:
-		switch {
-		case x == b.Bool():
-			return 0
-		case b.Bool():
-			return -1
-		}
-		return 1
-	case int32, int64:
-		return cmp.Compare(a.Int(), b.Int())
-	case uint32, uint64:
-		return cmp.Compare(a.Uint(), b.Uint())
-	}
-	return strings.Compare(a.String(), b.String())
 }
 
 func (e *encoder) scalar(fd protoreflect.FieldDescriptor, v protoreflect.Value) {

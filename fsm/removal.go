@@ -6,20 +6,11 @@ import commandv1 "trivet/proto/trivet/command/v1"
 // asks at once; one that asks too late gets a less specific message.
 const maxRemovals = 256
 
-var removalKind = &kind[*commandv1.RemovalRow]{
-	id:     TableRemovals,
-	tag:    byte(TableRemovals),
-	newRow: func() *commandv1.RemovalRow { return new(commandv1.RemovalRow) },
-	key:    removalKey,
-	encode: func(e *encoder, row *commandv1.RemovalRow) { e.message(row.ProtoReflect()) },
-	stamp: func(row *commandv1.RemovalRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
-	revisions: func(row *commandv1.RemovalRow) (create, modify uint64) {
-		return row.GetCreateRevision(), row.GetModifyRevision()
-	},
-	silent: true,
-}
+var removalKind = func() *kind[*commandv1.RemovalRow] {
+	k := rowKind(TableRemovals, removalKey)
+	k.silent = true
+	return k
+}()
 
 // removalKey sorts the rows from the oldest to the newest.
 func removalKey(row *commandv1.RemovalRow) string {

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -118,17 +119,23 @@ type protoRow interface {
 }
 
 // rowKind describes a table whose rows are messages.
-func rowKind[R protoRow](
-	id Table, newRow func() R, key func(R) string, stamp func(row R, create, modify uint64),
-	index ...func(R, func(string)),
-) *kind[R] {
+func rowKind[T any, R interface {
+	*T
+	protoRow
+}](id Table, key func(R) string, index ...func(R, func(string))) *kind[R] {
+	fields := R(nil).ProtoReflect().Descriptor().Fields()
+	createField, modifyField := fields.ByName("create_revision"), fields.ByName("modify_revision")
 	return &kind[R]{
 		id:     id,
 		tag:    byte(id),
-		newRow: newRow,
+		newRow: func() R { return new(T) },
 		key:    key,
-		encode: encodeMessage[R],
-		stamp:  stamp,
+		encode: func(e *encoder, row R) { e.message(row.ProtoReflect()) },
+		stamp: func(row R, create, modify uint64) {
+			m := row.ProtoReflect()
+			m.Set(createField, protoreflect.ValueOfUint64(create))
+			m.Set(modifyField, protoreflect.ValueOfUint64(modify))
+		},
 		revisions: func(row R) (create, modify uint64) {
 			return row.GetCreateRevision(), row.GetModifyRevision()
 		},
@@ -156,11 +163,7 @@ const (
 
 var sessionKind = rowKind(
 	TableSessions,
-	func() *commandv1.SessionRow { return new(commandv1.SessionRow) },
 	(*commandv1.SessionRow).GetId,
-	func(row *commandv1.SessionRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
 	func(row *commandv1.SessionRow, emit func(string)) { // sessionsByIdentity
 		emit(keyPart(row.GetIdentity()))
 	},
@@ -173,11 +176,7 @@ var sessionKind = rowKind(
 
 var interceptKind = rowKind(
 	TableIntercepts,
-	func() *commandv1.InterceptRow { return new(commandv1.InterceptRow) },
 	(*commandv1.InterceptRow).GetId,
-	func(row *commandv1.InterceptRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
 	func(row *commandv1.InterceptRow, emit func(string)) { // interceptsBySession
 		emit(keyPart(row.GetSessionId()))
 	},
@@ -191,26 +190,15 @@ var interceptKind = rowKind(
 	},
 )
 
-var nodeKind = rowKind(
-	TableNodes,
-	func() *commandv1.NodeRow { return new(commandv1.NodeRow) },
-	(*commandv1.NodeRow).GetName,
-	func(row *commandv1.NodeRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
-)
+var nodeKind = rowKind(TableNodes, (*commandv1.NodeRow).GetName)
 
 // workloadKey is unambiguous because names cannot contain slashes.
 func workloadKey(namespace, name string) string { return namespace + "/" + name }
 
 var workloadKind = rowKind(
 	TableWorkloads,
-	func() *commandv1.WorkloadRow { return new(commandv1.WorkloadRow) },
 	func(row *commandv1.WorkloadRow) string {
 		return workloadKey(row.GetNamespace(), row.GetName())
-	},
-	func(row *commandv1.WorkloadRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
 	},
 	func(row *commandv1.WorkloadRow, emit func(string)) { // workloadsByNode
 		// The pods are sorted by node.
@@ -224,77 +212,21 @@ var workloadKind = rowKind(
 	},
 )
 
-var identityKind = rowKind(
-	TableIdentities,
-	func() *commandv1.IdentityRow { return new(commandv1.IdentityRow) },
-	(*commandv1.IdentityRow).GetUri,
-	func(row *commandv1.IdentityRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
-)
+var identityKind = rowKind(TableIdentities, (*commandv1.IdentityRow).GetUri)
 
-var tokenKind = rowKind(
-	TableTokens,
-	func() *commandv1.TokenRow { return new(commandv1.TokenRow) },
-	(*commandv1.TokenRow).GetId,
-	func(row *commandv1.TokenRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
-)
+var tokenKind = rowKind(TableTokens, (*commandv1.TokenRow).GetId)
 
-var configKind = rowKind(
-	TableConfig,
-	func() *commandv1.ConfigRow { return new(commandv1.ConfigRow) },
-	(*commandv1.ConfigRow).GetKey,
-	func(row *commandv1.ConfigRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
-)
+var configKind = rowKind(TableConfig, (*commandv1.ConfigRow).GetKey)
 
-var serverKind = rowKind(
-	TableServers,
-	func() *commandv1.ServerRow { return new(commandv1.ServerRow) },
-	(*commandv1.ServerRow).GetId,
-	func(row *commandv1.ServerRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
-)
+var serverKind = rowKind(TableServers, (*commandv1.ServerRow).GetId)
 
-var keyKind = rowKind(
-	TableKeys,
-	func() *commandv1.KeyRow { return new(commandv1.KeyRow) },
-	(*commandv1.KeyRow).GetId,
-	func(row *commandv1.KeyRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
-)
+var keyKind = rowKind(TableKeys, (*commandv1.KeyRow).GetId)
 
-var policyKind = rowKind(
-	TablePolicies,
-	func() *commandv1.PolicyRow { return new(commandv1.PolicyRow) },
-	(*commandv1.PolicyRow).GetName,
-	func(row *commandv1.PolicyRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
-)
+var policyKind = rowKind(TablePolicies, (*commandv1.PolicyRow).GetName)
 
-var bundleKind = rowKind(
-	TableBundles,
-	func() *commandv1.BundleRow { return new(commandv1.BundleRow) },
-	(*commandv1.BundleRow).GetDigest,
-	func(row *commandv1.BundleRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
-)
+var bundleKind = rowKind(TableBundles, (*commandv1.BundleRow).GetDigest)
 
-var moduleKind = rowKind(
-	TableModules,
-	func() *commandv1.ModuleRow { return new(commandv1.ModuleRow) },
-	(*commandv1.ModuleRow).GetName,
-	func(row *commandv1.ModuleRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
-)
+var moduleKind = rowKind(TableModules, (*commandv1.ModuleRow).GetName)
 
 // instanceKey returns the key of an instance or, with an empty node, the key prefix
 // of a module. Names cannot contain slashes.
@@ -302,11 +234,7 @@ func instanceKey(module, node string) string { return module + "/" + node }
 
 var instanceKind = rowKind(
 	TableInstances,
-	func() *commandv1.InstanceRow { return new(commandv1.InstanceRow) },
 	func(row *commandv1.InstanceRow) string { return instanceKey(row.GetModule(), row.GetNode()) },
-	func(row *commandv1.InstanceRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
 	func(row *commandv1.InstanceRow, emit func(string)) { // instancesByNode
 		emit(keyPart(row.GetNode()))
 	},
@@ -314,11 +242,7 @@ var instanceKind = rowKind(
 
 var rolloutKind = rowKind(
 	TableRollouts,
-	func() *commandv1.RolloutRow { return new(commandv1.RolloutRow) },
 	(*commandv1.RolloutRow).GetId,
-	func(row *commandv1.RolloutRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
 	func(row *commandv1.RolloutRow, emit func(string)) { // rolloutsByModule, oldest first
 		emit(keyPart(row.GetModule()) + bigEndian(row.GetCreateRevision()))
 	},
@@ -326,9 +250,5 @@ var rolloutKind = rowKind(
 
 var preflightKind = rowKind(
 	TablePreflights,
-	func() *commandv1.PreflightRow { return new(commandv1.PreflightRow) },
 	func(row *commandv1.PreflightRow) string { return instanceKey(row.GetModule(), row.GetNode()) },
-	func(row *commandv1.PreflightRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
 )

@@ -1,8 +1,6 @@
 package fsm
 
-import (
-	commandv1 "trivet/proto/trivet/command/v1"
-)
+import commandv1 "trivet/proto/trivet/command/v1"
 
 // metaKey is the key of the meta row in events.
 const metaKey = "meta"
@@ -58,10 +56,8 @@ func (t *tx) putServer(op *commandv1.PutServer) *commandv1.Result {
 		return res
 	}
 	old, ok := t.work.servers.get(row.GetId())
-	if want := op.IfModifyRevision; want != nil && *want != old.GetModifyRevision() {
-		return withHint(reject(commandv1.Code_CODE_ABORTED, ReasonConflict,
-			"server %q was changed: modify revision is %d, not %d", row.GetId(), old.GetModifyRevision(), *want),
-			"read the row again and retry the registration")
+	if res := compareRevision("server", row.GetId(), old.GetModifyRevision(), op.IfModifyRevision); res != nil {
+		return res
 	}
 	if ok && old.GetBootId() == row.GetBootId() && old.GetVersion() == row.GetVersion() {
 		t.record = recordNever // the same process is registering again
