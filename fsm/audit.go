@@ -88,8 +88,6 @@ func (t *tx) describeCommand(res *commandv1.Result) auditText {
 			detail += ", others retired"
 		}
 		return auditText{"key.put", op.PutKey.GetKey().GetId(), detail}
-	case *commandv1.Command_DeleteKey:
-		return auditText{"key.delete", op.DeleteKey.GetId(), ""}
 	case *commandv1.Command_PutPolicy:
 		return auditText{"policy.put", op.PutPolicy.GetPolicy().GetName(), ""}
 	case *commandv1.Command_DeletePolicy:

@@ -162,7 +162,6 @@ func genSet(t *rapid.T, c *commandv1.Command) {
 		Id: genIntercept(t), SeenModifyRevision: genRevision.Draw(t, "seen"),
 		Disposition: commandv1.Disposition(rapid.Int32Range(0, 10).Draw(t, "disposition")),
 		OwnerState:  commandv1.OwnerState(rapid.Int32Range(0, 4).Draw(t, "owner")),
-		ClearAgent:  rapid.Bool().Draw(t, "clear"),
 		Remove:      rapid.IntRange(0, 9).Draw(t, "remove") == 0,
 	}}
 }
@@ -270,12 +269,10 @@ func genOthers(t *rapid.T, c *commandv1.Command) {
 		}}
 	case 3:
 		c.Op = &commandv1.Command_RemoveServer{RemoveServer: &commandv1.RemoveServer{Id: "s1"}}
-	case 4:
+	case 4, 5:
 		c.Op = &commandv1.Command_PutKey{PutKey: &commandv1.PutKey{Key: &commandv1.KeyRow{
 			Id: genKey.Draw(t, "key"), Kind: genName.Draw(t, "kind"), Active: rapid.Bool().Draw(t, "active"),
 		}}}
-	case 5:
-		c.Op = &commandv1.Command_DeleteKey{DeleteKey: &commandv1.DeleteKey{Id: genKey.Draw(t, "key")}}
 	case 6:
 		c.Op = &commandv1.Command_PutPolicy{PutPolicy: &commandv1.PutPolicy{Policy: &commandv1.PolicyRow{
 			Name: genName.Draw(t, "policy"), AllowSteal: rapid.Bool().Draw(t, "steal"), MaxDuration: rapid.Int64Range(0, 5).Draw(t, "max") * 1e9,

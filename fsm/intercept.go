@@ -356,9 +356,6 @@ func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 		row.Pods = nil // they stop redirecting
 	}
 	row.User = cmp.Or(op.GetUser(), row.GetUser())
-	if op.GetClearAgent() {
-		clearAgent(row)
-	}
 	if proto.Equal(row, old) {
 		return withIntercept(old)
 	}

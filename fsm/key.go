@@ -20,22 +20,13 @@ func (t *tx) mayChangeKeys() bool {
 	return t.cmd.GetIdentity() == "" || role == roleServer || role == roleOperator
 }
 
-func keysDenied() *commandv1.Result {
-	return errorf(commandv1.Code_CODE_PERMISSION_DENIED, "only servers and operators may change keys")
-}
-
-func keyInUse(row *commandv1.KeyRow) *commandv1.Result {
-	return withHint(errorf(commandv1.Code_CODE_FAILED_PRECONDITION, "key %q is in use", row.GetId()),
-		"make another key of kind %q active first", row.GetKind())
-}
-
 // putKey stores a key. Activating it deactivates the other keys of its kind, which
 // remain for verification and decryption.
 func (t *tx) putKey(op *commandv1.PutKey) *commandv1.Result {
 	key := op.GetKey()
 	switch {
 	case !t.mayChangeKeys():
-		return keysDenied()
+		return errorf(commandv1.Code_CODE_PERMISSION_DENIED, "only servers and operators may change keys")
 	case key.GetId() == "" || key.GetKind() == "":
 		return invalid("key id and kind must not be empty")
 	case len(key.GetId()) > maxKeyText || len(key.GetKind()) > maxKeyText || len(key.GetSealKeyId()) > maxKeyText:
@@ -55,7 +46,9 @@ func (t *tx) putKey(op *commandv1.PutKey) *commandv1.Result {
 	case op.GetRetirement() != nil && !key.GetActive():
 		return invalid("only an active key can retire others")
 	case old.GetActive() && !key.GetActive():
-		return keyInUse(old) // its kind would be left without an active key
+		// Its kind would be left without an active key.
+		return withHint(errorf(commandv1.Code_CODE_FAILED_PRECONDITION, "key %q is in use", old.GetId()),
+			"make another key of kind %q active first", old.GetKind())
 	case !exists && t.work.keys.rows.Len() >= maxKeys:
 		return errorf(commandv1.Code_CODE_RESOURCE_EXHAUSTED, "limit of %d keys reached", maxKeys)
 	}
@@ -85,24 +78,6 @@ func (t *tx) putKey(op *commandv1.PutKey) *commandv1.Result {
 		t.retireKeys(row, r.GetKept())
 	}
 	return withKey(row)
-}
-
-func (t *tx) deleteKey(op *commandv1.DeleteKey) *commandv1.Result {
-	if !t.mayChangeKeys() {
-		return keysDenied()
-	}
-	row, ok := t.work.keys.get(op.GetId())
-	if res := compareRevision("key", op.GetId(), row.GetModifyRevision(), op.IfModifyRevision); res != nil {
-		return res
-	}
-	if !ok {
-		return done()
-	}
-	if row.GetActive() {
-		return keyInUse(row)
-	}
-	drop(t, &t.work.keys, op.GetId())
-	return done()
 }
 
 // compareRevision rejects the command if want is set and differs from the row's

@@ -44,7 +44,6 @@ var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_ConsumeToken](): on(1, (*commandv1.Command).GetConsumeToken, (*tx).consumeToken),
 	reflect.TypeFor[*commandv1.Command_RevokeToken]():  on(1, (*commandv1.Command).GetRevokeToken, (*tx).revokeToken),
 	reflect.TypeFor[*commandv1.Command_PutKey]():       on(1, (*commandv1.Command).GetPutKey, (*tx).putKey),
-	reflect.TypeFor[*commandv1.Command_DeleteKey]():    on(1, (*commandv1.Command).GetDeleteKey, (*tx).deleteKey),
 
 	reflect.TypeFor[*commandv1.Command_ArriveClient]():       on(1, (*commandv1.Command).GetArriveClient, (*tx).arriveClient),
 	reflect.TypeFor[*commandv1.Command_ArriveAgent]():        on(1, (*commandv1.Command).GetArriveAgent, (*tx).arriveAgent),

@@ -33,12 +33,10 @@ func (t *tx) putPolicy(op *commandv1.PutPolicy) *commandv1.Result {
 }
 
 func (t *tx) deletePolicy(op *commandv1.DeletePolicy) *commandv1.Result {
-	row, ok := t.work.policies.get(op.GetName())
-	if res := firstRejection(t.operatorOnly("policies"),
-		compareRevision("policy", op.GetName(), row.GetModifyRevision(), op.IfModifyRevision)); res != nil {
+	if res := t.operatorOnly("policies"); res != nil {
 		return res
 	}
-	if !ok {
+	if _, ok := t.work.policies.get(op.GetName()); !ok {
 		return errorf(commandv1.Code_CODE_NOT_FOUND, "policy %q not found", op.GetName())
 	}
 	drop(t, &t.work.policies, op.GetName())

@@ -71,7 +71,6 @@ func TestRestoreKeepsRevocations(t *testing.T) {
 		Id: "used", SecretHash: hash, Role: "client", Name: "x", KeyDigest: hash,
 	}}})
 	old.rotate("next")
-	old.run(&commandv1.Command{Op: &commandv1.Command_DeleteKey{DeleteKey: &commandv1.DeleteKey{Id: "original"}}})
 	after, fresh := old.Snapshot(), newTimeline(t, 2, 2000)
 	if err := old.Restore(bytes.NewBufferString(snapshotOf(t, fresh.Machine))); err != nil {
 		t.Fatal(err)
@@ -93,7 +92,8 @@ func TestRestoreKeepsRevocations(t *testing.T) {
 		if revoked, _ := root.tokens.get("revoked"); !revoked.GetRevoked() || used.GetUsesLeft() != 0 {
 			t.Errorf("%s: a token works again", name)
 		}
-		if key, _ := root.keys.get("next"); !key.GetActive() || root.Len(TableKeys) != 1 {
+		original, _ := root.keys.get("original")
+		if key, _ := root.keys.get("next"); !key.GetActive() || original.GetActive() {
 			t.Errorf("%s: the rotation was undone", name)
 		}
 	}

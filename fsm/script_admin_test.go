@@ -21,12 +21,6 @@ func (in *interpreter) putKey(a arguments) *commandv1.Command {
 	}}}
 }
 
-func (in *interpreter) deleteKey(a arguments) *commandv1.Command {
-	return &commandv1.Command{Op: &commandv1.Command_DeleteKey{DeleteKey: &commandv1.DeleteKey{
-		Id: a.pos(0), IfModifyRevision: revisionCondition(a),
-	}}}
-}
-
 func (in *interpreter) putPolicy(a arguments) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_PutPolicy{PutPolicy: &commandv1.PutPolicy{
 		Policy: &commandv1.PolicyRow{
@@ -39,9 +33,7 @@ func (in *interpreter) putPolicy(a arguments) *commandv1.Command {
 }
 
 func (in *interpreter) deletePolicy(a arguments) *commandv1.Command {
-	return &commandv1.Command{Op: &commandv1.Command_DeletePolicy{DeletePolicy: &commandv1.DeletePolicy{
-		Name: a.pos(0), IfModifyRevision: revisionCondition(a),
-	}}}
+	return &commandv1.Command{Op: &commandv1.Command_DeletePolicy{DeletePolicy: &commandv1.DeletePolicy{Name: a.pos(0)}}}
 }
 
 func (in *interpreter) setLimits(a arguments) *commandv1.Command {

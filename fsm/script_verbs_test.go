@@ -69,7 +69,6 @@ func newInterpreter(t *testing.T) *interpreter {
 		"uninstall":      command(in.uninstall),
 		"remove-server":  command(in.removeServer),
 		"key":            command(in.putKey),
-		"delete-key":     command(in.deleteKey),
 		"policy":         command(in.putPolicy),
 		"delete-policy":  command(in.deletePolicy),
 		"limits":         command(in.setLimits),
@@ -555,7 +554,7 @@ func (in *interpreter) set(a arguments) *commandv1.Command {
 		Disposition: disposition(a.get("disposition", "UNSPECIFIED")), Message: a.get("message", ""),
 		OwnerState: commandv1.OwnerState(enum(commandv1.OwnerState_value, "OWNER_STATE_",
 			a.get("owner", "UNSPECIFIED"))),
-		ClearAgent: a.has("clear-agent"), Remove: a.has("remove"),
+		Remove: a.has("remove"),
 	}
 	if s := a.get("seen", ""); s != "" {
 		op.SeenModifyRevision = number(s)
@@ -612,7 +611,7 @@ func TestEveryOperationHasAVerb(t *testing.T) {
 		"init", "server", "put", "delete", "identity", "token", "enroll", "revoke",
 		"arrive-client", "arrive-agent", "depart", "expire", "absent", "set-generation", "create", "remove",
 		"review", "set", "put-node", "remove-node", "report", "ensure-agent", "uninstall",
-		"remove-server", "key", "delete-key", "policy", "delete-policy", "limits",
+		"remove-server", "key", "policy", "delete-policy", "limits",
 		"bundle", "undeploy", "delete-module", "assign", "result", "reset",
 		"rollout", "control", "advance", "preflight", "presence", "upgrade-probe",
 		"hold-workload", "sync-workload", "drop-workload", "drain-node", "complete-drain",

@@ -95,7 +95,7 @@ func needsGrant(cmd *commandv1.Command) bool {
 func isRepair(cmd *commandv1.Command) bool {
 	switch cmd.GetOp().(type) {
 	case *commandv1.Command_PutIdentity, *commandv1.Command_RevokeToken, *commandv1.Command_PutPolicy, *commandv1.Command_DeletePolicy,
-		*commandv1.Command_PutKey, *commandv1.Command_DeleteKey, *commandv1.Command_SetLimits, *commandv1.Command_SetIntercept,
+		*commandv1.Command_PutKey, *commandv1.Command_SetLimits, *commandv1.Command_SetIntercept,
 		*commandv1.Command_RaiseEpoch, *commandv1.Command_PutServer, *commandv1.Command_RemoveServer, *commandv1.Command_CreateToken, *commandv1.Command_ConsumeToken,
 		*commandv1.Command_DeleteConfig, *commandv1.Command_UndeployModule, *commandv1.Command_DeleteModule,
 		*commandv1.Command_DrainNode, *commandv1.Command_CompleteDrain, *commandv1.Command_RemoveNode, *commandv1.Command_DropWorkload,

@@ -128,7 +128,6 @@ type Command struct {
 	//	*Command_CompleteDrain
 	//	*Command_RemoveServer
 	//	*Command_PutKey
-	//	*Command_DeleteKey
 	//	*Command_PutPolicy
 	//	*Command_DeletePolicy
 	//	*Command_SetLimits
@@ -523,15 +522,6 @@ func (x *Command) GetPutKey() *PutKey {
 	return nil
 }
 
-func (x *Command) GetDeleteKey() *DeleteKey {
-	if x != nil {
-		if x, ok := x.Op.(*Command_DeleteKey); ok {
-			return x.DeleteKey
-		}
-	}
-	return nil
-}
-
 func (x *Command) GetPutPolicy() *PutPolicy {
 	if x != nil {
 		if x, ok := x.Op.(*Command_PutPolicy); ok {
@@ -799,10 +789,6 @@ type Command_PutKey struct {
 	PutKey *PutKey `protobuf:"bytes,81,opt,name=put_key,json=putKey,proto3,oneof"`
 }
 
-type Command_DeleteKey struct {
-	DeleteKey *DeleteKey `protobuf:"bytes,82,opt,name=delete_key,json=deleteKey,proto3,oneof"`
-}
-
 type Command_PutPolicy struct {
 	PutPolicy *PutPolicy `protobuf:"bytes,83,opt,name=put_policy,json=putPolicy,proto3,oneof"`
 }
@@ -926,8 +912,6 @@ func (*Command_CompleteDrain) isCommand_Op() {}
 func (*Command_RemoveServer) isCommand_Op() {}
 
 func (*Command_PutKey) isCommand_Op() {}
-
-func (*Command_DeleteKey) isCommand_Op() {}
 
 func (*Command_PutPolicy) isCommand_Op() {}
 
@@ -2181,8 +2165,6 @@ type SetIntercept struct {
 	Disposition        Disposition            `protobuf:"varint,3,opt,name=disposition,proto3,enum=trivet.command.v1.Disposition" json:"disposition,omitempty"`
 	Message            string                 `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
 	OwnerState         OwnerState             `protobuf:"varint,5,opt,name=owner_state,json=ownerState,proto3,enum=trivet.command.v1.OwnerState" json:"owner_state,omitempty"`
-	// Also clear the serving agent.
-	ClearAgent bool `protobuf:"varint,6,opt,name=clear_agent,json=clearAgent,proto3" json:"clear_agent,omitempty"`
 	// Delete the intercept, because its lease has expired.
 	Remove bool `protobuf:"varint,7,opt,name=remove,proto3" json:"remove,omitempty"`
 	// End the intercept and show message to its owner. This applies even if the
@@ -2259,13 +2241,6 @@ func (x *SetIntercept) GetOwnerState() OwnerState {
 		return x.OwnerState
 	}
 	return OwnerState_OWNER_STATE_UNSPECIFIED
-}
-
-func (x *SetIntercept) GetClearAgent() bool {
-	if x != nil {
-		return x.ClearAgent
-	}
-	return false
 }
 
 func (x *SetIntercept) GetRemove() bool {
@@ -3084,59 +3059,6 @@ func (x *Retirement) GetSealKey() *KeyRow {
 	return nil
 }
 
-// DeleteKey deletes an inactive cluster key.
-type DeleteKey struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	Id               string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	IfModifyRevision *uint64                `protobuf:"varint,2,opt,name=if_modify_revision,json=ifModifyRevision,proto3,oneof" json:"if_modify_revision,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
-}
-
-func (x *DeleteKey) Reset() {
-	*x = DeleteKey{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteKey) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteKey) ProtoMessage() {}
-
-func (x *DeleteKey) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteKey.ProtoReflect.Descriptor instead.
-func (*DeleteKey) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{37}
-}
-
-func (x *DeleteKey) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-func (x *DeleteKey) GetIfModifyRevision() uint64 {
-	if x != nil && x.IfModifyRevision != nil {
-		return *x.IfModifyRevision
-	}
-	return 0
-}
-
 // PutPolicy creates or replaces an intercept policy.
 type PutPolicy struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
@@ -3148,7 +3070,7 @@ type PutPolicy struct {
 
 func (x *PutPolicy) Reset() {
 	*x = PutPolicy{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3160,7 +3082,7 @@ func (x *PutPolicy) String() string {
 func (*PutPolicy) ProtoMessage() {}
 
 func (x *PutPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3173,7 +3095,7 @@ func (x *PutPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicy.ProtoReflect.Descriptor instead.
 func (*PutPolicy) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{38}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PutPolicy) GetPolicy() *PolicyRow {
@@ -3192,16 +3114,15 @@ func (x *PutPolicy) GetIfModifyRevision() uint64 {
 
 // DeletePolicy deletes an intercept policy.
 type DeletePolicy struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	Name             string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	IfModifyRevision *uint64                `protobuf:"varint,2,opt,name=if_modify_revision,json=ifModifyRevision,proto3,oneof" json:"if_modify_revision,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeletePolicy) Reset() {
 	*x = DeletePolicy{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3213,7 +3134,7 @@ func (x *DeletePolicy) String() string {
 func (*DeletePolicy) ProtoMessage() {}
 
 func (x *DeletePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3226,7 +3147,7 @@ func (x *DeletePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicy.ProtoReflect.Descriptor instead.
 func (*DeletePolicy) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{39}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DeletePolicy) GetName() string {
@@ -3234,13 +3155,6 @@ func (x *DeletePolicy) GetName() string {
 		return x.Name
 	}
 	return ""
-}
-
-func (x *DeletePolicy) GetIfModifyRevision() uint64 {
-	if x != nil && x.IfModifyRevision != nil {
-		return *x.IfModifyRevision
-	}
-	return 0
 }
 
 // SetLimits replaces the cluster's limits.
@@ -3255,7 +3169,7 @@ type SetLimits struct {
 
 func (x *SetLimits) Reset() {
 	*x = SetLimits{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3267,7 +3181,7 @@ func (x *SetLimits) String() string {
 func (*SetLimits) ProtoMessage() {}
 
 func (x *SetLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3280,7 +3194,7 @@ func (x *SetLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimits.ProtoReflect.Descriptor instead.
 func (*SetLimits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{40}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SetLimits) GetLimits() *Limits {
@@ -3307,7 +3221,7 @@ type UpgradeProbe struct {
 
 func (x *UpgradeProbe) Reset() {
 	*x = UpgradeProbe{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3319,7 +3233,7 @@ func (x *UpgradeProbe) String() string {
 func (*UpgradeProbe) ProtoMessage() {}
 
 func (x *UpgradeProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3332,7 +3246,7 @@ func (x *UpgradeProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeProbe.ProtoReflect.Descriptor instead.
 func (*UpgradeProbe) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{40}
 }
 
 // Result is the outcome of one command. A rejection is a result too, and is the
@@ -3371,7 +3285,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3383,7 +3297,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3396,7 +3310,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{42}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Result) GetRevision() uint64 {
@@ -3653,7 +3567,7 @@ type AuditText struct {
 
 func (x *AuditText) Reset() {
 	*x = AuditText{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3665,7 +3579,7 @@ func (x *AuditText) String() string {
 func (*AuditText) ProtoMessage() {}
 
 func (x *AuditText) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3678,7 +3592,7 @@ func (x *AuditText) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditText.ProtoReflect.Descriptor instead.
 func (*AuditText) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{43}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *AuditText) GetAction() string {
@@ -3712,7 +3626,7 @@ type ExpireSessions_Item struct {
 
 func (x *ExpireSessions_Item) Reset() {
 	*x = ExpireSessions_Item{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3724,7 +3638,7 @@ func (x *ExpireSessions_Item) String() string {
 func (*ExpireSessions_Item) ProtoMessage() {}
 
 func (x *ExpireSessions_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3760,7 +3674,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"\x1ftrivet/command/v1/command.proto\x12\x11trivet.command.v1\x1a\x1ftrivet/command/v1/modules.proto\x1a\x1ctrivet/command/v1/rows.proto\x1a trivet/command/v1/sessions.proto\"?\n" +
 	"\x05Entry\x126\n" +
-	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\xf0\x1c\n" +
+	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\xb1\x1c\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12;\n" +
 	"\n" +
@@ -3808,8 +3722,6 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x0ecomplete_drain\x18I \x01(\v2 .trivet.command.v1.CompleteDrainH\x00R\rcompleteDrain\x12F\n" +
 	"\rremove_server\x18P \x01(\v2\x1f.trivet.command.v1.RemoveServerH\x00R\fremoveServer\x124\n" +
 	"\aput_key\x18Q \x01(\v2\x19.trivet.command.v1.PutKeyH\x00R\x06putKey\x12=\n" +
-	"\n" +
-	"delete_key\x18R \x01(\v2\x1c.trivet.command.v1.DeleteKeyH\x00R\tdeleteKey\x12=\n" +
 	"\n" +
 	"put_policy\x18S \x01(\v2\x1c.trivet.command.v1.PutPolicyH\x00R\tputPolicy\x12F\n" +
 	"\rdelete_policy\x18T \x01(\v2\x1f.trivet.command.v1.DeletePolicyH\x00R\fdeletePolicy\x12=\n" +
@@ -3924,16 +3836,14 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x02id\x18\x03 \x01(\tR\x02id\"s\n" +
 	"\x0fReviewIntercept\x121\n" +
 	"\x06review\x18\x01 \x01(\v2\x19.trivet.command.v1.ReviewR\x06review\x12-\n" +
-	"\x12sealed_environment\x18\x02 \x01(\fR\x11sealedEnvironment\"\xe5\x02\n" +
+	"\x12sealed_environment\x18\x02 \x01(\fR\x11sealedEnvironment\"\xc4\x02\n" +
 	"\fSetIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
 	"\x14seen_modify_revision\x18\x02 \x01(\x04R\x12seenModifyRevision\x12@\n" +
 	"\vdisposition\x18\x03 \x01(\x0e2\x1e.trivet.command.v1.DispositionR\vdisposition\x12\x18\n" +
 	"\amessage\x18\x04 \x01(\tR\amessage\x12>\n" +
 	"\vowner_state\x18\x05 \x01(\x0e2\x1d.trivet.command.v1.OwnerStateR\n" +
-	"ownerState\x12\x1f\n" +
-	"\vclear_agent\x18\x06 \x01(\bR\n" +
-	"clearAgent\x12\x16\n" +
+	"ownerState\x12\x16\n" +
 	"\x06remove\x18\a \x01(\bR\x06remove\x12\x16\n" +
 	"\x06revoke\x18\b \x01(\bR\x06revoke\x12\x12\n" +
 	"\x04user\x18\t \x01(\tR\x04user\x12\x12\n" +
@@ -3992,19 +3902,13 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"Retirement\x12\x12\n" +
 	"\x04kept\x18\x01 \x03(\tR\x04kept\x124\n" +
-	"\bseal_key\x18\x02 \x01(\v2\x19.trivet.command.v1.KeyRowR\asealKey\"e\n" +
-	"\tDeleteKey\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x121\n" +
-	"\x12if_modify_revision\x18\x02 \x01(\x04H\x00R\x10ifModifyRevision\x88\x01\x01B\x15\n" +
-	"\x13_if_modify_revision\"\x8b\x01\n" +
+	"\bseal_key\x18\x02 \x01(\v2\x19.trivet.command.v1.KeyRowR\asealKey\"\x8b\x01\n" +
 	"\tPutPolicy\x124\n" +
 	"\x06policy\x18\x01 \x01(\v2\x1c.trivet.command.v1.PolicyRowR\x06policy\x121\n" +
 	"\x12if_modify_revision\x18\x02 \x01(\x04H\x00R\x10ifModifyRevision\x88\x01\x01B\x15\n" +
-	"\x13_if_modify_revision\"l\n" +
+	"\x13_if_modify_revision\"\"\n" +
 	"\fDeletePolicy\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
-	"\x12if_modify_revision\x18\x02 \x01(\x04H\x00R\x10ifModifyRevision\x88\x01\x01B\x15\n" +
-	"\x13_if_modify_revision\"v\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"v\n" +
 	"\tSetLimits\x121\n" +
 	"\x06limits\x18\x01 \x01(\v2\x19.trivet.command.v1.LimitsR\x06limits\x126\n" +
 	"\tif_limits\x18\x02 \x01(\v2\x19.trivet.command.v1.LimitsR\bifLimits\"\x0e\n" +
@@ -4047,7 +3951,7 @@ func file_trivet_command_v1_command_proto_rawDescGZIP() []byte {
 	return file_trivet_command_v1_command_proto_rawDescData
 }
 
-var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*Entry)(nil),               // 0: trivet.command.v1.Entry
 	(*Command)(nil),             // 1: trivet.command.v1.Command
@@ -4086,48 +3990,47 @@ var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*RemoveServer)(nil),        // 34: trivet.command.v1.RemoveServer
 	(*PutKey)(nil),              // 35: trivet.command.v1.PutKey
 	(*Retirement)(nil),          // 36: trivet.command.v1.Retirement
-	(*DeleteKey)(nil),           // 37: trivet.command.v1.DeleteKey
-	(*PutPolicy)(nil),           // 38: trivet.command.v1.PutPolicy
-	(*DeletePolicy)(nil),        // 39: trivet.command.v1.DeletePolicy
-	(*SetLimits)(nil),           // 40: trivet.command.v1.SetLimits
-	(*UpgradeProbe)(nil),        // 41: trivet.command.v1.UpgradeProbe
-	(*Result)(nil),              // 42: trivet.command.v1.Result
-	(*AuditText)(nil),           // 43: trivet.command.v1.AuditText
-	(*ExpireSessions_Item)(nil), // 44: trivet.command.v1.ExpireSessions.Item
-	(*PutBundle)(nil),           // 45: trivet.command.v1.PutBundle
-	(*UndeployModule)(nil),      // 46: trivet.command.v1.UndeployModule
-	(*DeleteModule)(nil),        // 47: trivet.command.v1.DeleteModule
-	(*AssignInstances)(nil),     // 48: trivet.command.v1.AssignInstances
-	(*ReportInstance)(nil),      // 49: trivet.command.v1.ReportInstance
-	(*ResetInstances)(nil),      // 50: trivet.command.v1.ResetInstances
-	(*StartRollout)(nil),        // 51: trivet.command.v1.StartRollout
-	(*ControlRollout)(nil),      // 52: trivet.command.v1.ControlRollout
-	(*AdvanceRollout)(nil),      // 53: trivet.command.v1.AdvanceRollout
-	(*ReportPreflight)(nil),     // 54: trivet.command.v1.ReportPreflight
-	(*SetNodePresence)(nil),     // 55: trivet.command.v1.SetNodePresence
-	(*ServerRow)(nil),           // 56: trivet.command.v1.ServerRow
-	(*NodeScope)(nil),           // 57: trivet.command.v1.NodeScope
-	(*ClientInfo)(nil),          // 58: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),           // 59: trivet.command.v1.AgentInfo
-	(Generation)(0),             // 60: trivet.command.v1.Generation
-	(*InterceptSpec)(nil),       // 61: trivet.command.v1.InterceptSpec
-	(*Review)(nil),              // 62: trivet.command.v1.Review
-	(Disposition)(0),            // 63: trivet.command.v1.Disposition
-	(OwnerState)(0),             // 64: trivet.command.v1.OwnerState
-	(*NodeRow)(nil),             // 65: trivet.command.v1.NodeRow
-	(*WorkloadRow)(nil),         // 66: trivet.command.v1.WorkloadRow
-	(*Pod)(nil),                 // 67: trivet.command.v1.Pod
-	(*KeyRow)(nil),              // 68: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),           // 69: trivet.command.v1.PolicyRow
-	(*Limits)(nil),              // 70: trivet.command.v1.Limits
-	(Code)(0),                   // 71: trivet.command.v1.Code
-	(*SessionRow)(nil),          // 72: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),        // 73: trivet.command.v1.InterceptRow
-	(*ConfigRow)(nil),           // 74: trivet.command.v1.ConfigRow
-	(*TokenRow)(nil),            // 75: trivet.command.v1.TokenRow
-	(*BundleRow)(nil),           // 76: trivet.command.v1.BundleRow
-	(*ModuleRow)(nil),           // 77: trivet.command.v1.ModuleRow
-	(*RolloutRow)(nil),          // 78: trivet.command.v1.RolloutRow
+	(*PutPolicy)(nil),           // 37: trivet.command.v1.PutPolicy
+	(*DeletePolicy)(nil),        // 38: trivet.command.v1.DeletePolicy
+	(*SetLimits)(nil),           // 39: trivet.command.v1.SetLimits
+	(*UpgradeProbe)(nil),        // 40: trivet.command.v1.UpgradeProbe
+	(*Result)(nil),              // 41: trivet.command.v1.Result
+	(*AuditText)(nil),           // 42: trivet.command.v1.AuditText
+	(*ExpireSessions_Item)(nil), // 43: trivet.command.v1.ExpireSessions.Item
+	(*PutBundle)(nil),           // 44: trivet.command.v1.PutBundle
+	(*UndeployModule)(nil),      // 45: trivet.command.v1.UndeployModule
+	(*DeleteModule)(nil),        // 46: trivet.command.v1.DeleteModule
+	(*AssignInstances)(nil),     // 47: trivet.command.v1.AssignInstances
+	(*ReportInstance)(nil),      // 48: trivet.command.v1.ReportInstance
+	(*ResetInstances)(nil),      // 49: trivet.command.v1.ResetInstances
+	(*StartRollout)(nil),        // 50: trivet.command.v1.StartRollout
+	(*ControlRollout)(nil),      // 51: trivet.command.v1.ControlRollout
+	(*AdvanceRollout)(nil),      // 52: trivet.command.v1.AdvanceRollout
+	(*ReportPreflight)(nil),     // 53: trivet.command.v1.ReportPreflight
+	(*SetNodePresence)(nil),     // 54: trivet.command.v1.SetNodePresence
+	(*ServerRow)(nil),           // 55: trivet.command.v1.ServerRow
+	(*NodeScope)(nil),           // 56: trivet.command.v1.NodeScope
+	(*ClientInfo)(nil),          // 57: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),           // 58: trivet.command.v1.AgentInfo
+	(Generation)(0),             // 59: trivet.command.v1.Generation
+	(*InterceptSpec)(nil),       // 60: trivet.command.v1.InterceptSpec
+	(*Review)(nil),              // 61: trivet.command.v1.Review
+	(Disposition)(0),            // 62: trivet.command.v1.Disposition
+	(OwnerState)(0),             // 63: trivet.command.v1.OwnerState
+	(*NodeRow)(nil),             // 64: trivet.command.v1.NodeRow
+	(*WorkloadRow)(nil),         // 65: trivet.command.v1.WorkloadRow
+	(*Pod)(nil),                 // 66: trivet.command.v1.Pod
+	(*KeyRow)(nil),              // 67: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),           // 68: trivet.command.v1.PolicyRow
+	(*Limits)(nil),              // 69: trivet.command.v1.Limits
+	(Code)(0),                   // 70: trivet.command.v1.Code
+	(*SessionRow)(nil),          // 71: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),        // 72: trivet.command.v1.InterceptRow
+	(*ConfigRow)(nil),           // 73: trivet.command.v1.ConfigRow
+	(*TokenRow)(nil),            // 74: trivet.command.v1.TokenRow
+	(*BundleRow)(nil),           // 75: trivet.command.v1.BundleRow
+	(*ModuleRow)(nil),           // 76: trivet.command.v1.ModuleRow
+	(*RolloutRow)(nil),          // 77: trivet.command.v1.RolloutRow
 }
 var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.Entry.commands:type_name -> trivet.command.v1.Command
@@ -4164,62 +4067,61 @@ var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	32, // 31: trivet.command.v1.Command.complete_drain:type_name -> trivet.command.v1.CompleteDrain
 	34, // 32: trivet.command.v1.Command.remove_server:type_name -> trivet.command.v1.RemoveServer
 	35, // 33: trivet.command.v1.Command.put_key:type_name -> trivet.command.v1.PutKey
-	37, // 34: trivet.command.v1.Command.delete_key:type_name -> trivet.command.v1.DeleteKey
-	38, // 35: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
-	39, // 36: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
-	40, // 37: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
-	45, // 38: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
-	46, // 39: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
-	47, // 40: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
-	48, // 41: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
-	49, // 42: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
-	50, // 43: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
-	51, // 44: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
-	52, // 45: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
-	53, // 46: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
-	54, // 47: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
-	55, // 48: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
-	41, // 49: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
-	56, // 50: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	57, // 51: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
-	58, // 52: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
-	59, // 53: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
-	44, // 54: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	60, // 55: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	61, // 56: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
-	62, // 57: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
-	63, // 58: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
-	64, // 59: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	65, // 60: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	28, // 61: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	66, // 62: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	66, // 63: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	67, // 64: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	68, // 65: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	36, // 66: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
-	68, // 67: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
-	69, // 68: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	70, // 69: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	70, // 70: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	71, // 71: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	43, // 72: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
-	72, // 73: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	73, // 74: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	65, // 75: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	66, // 76: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	74, // 77: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	75, // 78: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	56, // 79: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	68, // 80: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	69, // 81: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	76, // 82: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	77, // 83: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	78, // 84: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	85, // [85:85] is the sub-list for method output_type
-	85, // [85:85] is the sub-list for method input_type
-	85, // [85:85] is the sub-list for extension type_name
-	85, // [85:85] is the sub-list for extension extendee
-	0,  // [0:85] is the sub-list for field type_name
+	37, // 34: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
+	38, // 35: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
+	39, // 36: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
+	44, // 37: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
+	45, // 38: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
+	46, // 39: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
+	47, // 40: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
+	48, // 41: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
+	49, // 42: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
+	50, // 43: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
+	51, // 44: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
+	52, // 45: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
+	53, // 46: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
+	54, // 47: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
+	40, // 48: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
+	55, // 49: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
+	56, // 50: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
+	57, // 51: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
+	58, // 52: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
+	43, // 53: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	59, // 54: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	60, // 55: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
+	61, // 56: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
+	62, // 57: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
+	63, // 58: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	64, // 59: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	28, // 60: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	65, // 61: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	65, // 62: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	66, // 63: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	67, // 64: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	36, // 65: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
+	67, // 66: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
+	68, // 67: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	69, // 68: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	69, // 69: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	70, // 70: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	42, // 71: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
+	71, // 72: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	72, // 73: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	64, // 74: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	65, // 75: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	73, // 76: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	74, // 77: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	55, // 78: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	67, // 79: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	68, // 80: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	75, // 81: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	76, // 82: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	77, // 83: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	84, // [84:84] is the sub-list for method output_type
+	84, // [84:84] is the sub-list for method input_type
+	84, // [84:84] is the sub-list for extension type_name
+	84, // [84:84] is the sub-list for extension extendee
+	0,  // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }
@@ -4263,7 +4165,6 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_CompleteDrain)(nil),
 		(*Command_RemoveServer)(nil),
 		(*Command_PutKey)(nil),
-		(*Command_DeleteKey)(nil),
 		(*Command_PutPolicy)(nil),
 		(*Command_DeletePolicy)(nil),
 		(*Command_SetLimits)(nil),
@@ -4285,9 +4186,7 @@ func file_trivet_command_v1_command_proto_init() {
 	file_trivet_command_v1_command_proto_msgTypes[8].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[35].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[37].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[38].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[39].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[42].OneofWrappers = []any{
+	file_trivet_command_v1_command_proto_msgTypes[41].OneofWrappers = []any{
 		(*Result_Session)(nil),
 		(*Result_Intercept)(nil),
 		(*Result_Node)(nil),
@@ -4307,7 +4206,7 @@ func file_trivet_command_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_command_proto_rawDesc), len(file_trivet_command_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   45,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
