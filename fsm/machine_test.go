@@ -192,7 +192,7 @@ func TestWorkloadRowIsBounded(t *testing.T) {
 				Workloads: []*commandv1.WorkloadReport{{
 					Namespace: "default", Name: "api", Pods: []*commandv1.Pod{{
 						Name: "p", Containers: []*commandv1.Container{{
-							Environment: map[string]string{"BIG": strings.Repeat("x", maxCommandBytes-1024)},
+							Id: strings.Repeat("x", maxCommandBytes-1024),
 						}},
 					}},
 				}},
@@ -314,7 +314,6 @@ func populate(r *fixture) {
 			Namespace: "default", Name: "web", Pods: []*commandv1.Pod{{
 				Name: "web-1", Uid: "w1", Containers: []*commandv1.Container{{
 					Name: "app", Ports: []*commandv1.ContainerPort{{Name: "http", Port: 80}},
-					Environment: map[string]string{"A": "1", "B": "2", "C": "3"},
 				}},
 			}},
 		}}},

@@ -138,9 +138,6 @@ func TestReportsWorkloadsAndReceivesDesiredState(t *testing.T) {
 	if len(w) != 1 || w[0].GetName() != "echo" || w[0].GetPods()[0].GetUid() != "u0" {
 		t.Fatalf("reported workloads = %v, want echo with pod u0", w)
 	}
-	if env := w[0].GetPods()[0].GetContainers()[0].GetEnvironment(); len(env) > 0 {
-		t.Errorf("report leaks the environment: %v", env)
-	}
 	revision := f.fences.Last().GetFence().GetRevision()
 	f.manager.Await("an acknowledgment", func(s fakemanager.State) bool { return revision > 0 && s.AcceptedRevision == revision })
 	f.source.update(t, "workloads: []")

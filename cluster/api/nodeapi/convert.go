@@ -23,7 +23,7 @@ func toStoredWorkloads(workloads []*nodev1.Workload) []*commandv1.WorkloadReport
 func toStoredPod(pod *nodev1.Pod) *commandv1.Pod {
 	stored := &commandv1.Pod{Name: pod.GetName(), Uid: pod.GetUid(), Ip: pod.GetIp(), HostNetwork: pod.GetHostNetwork()}
 	for _, c := range pod.GetContainers() {
-		container := &commandv1.Container{Name: c.GetName(), Id: c.GetId(), Environment: c.GetEnvironment()}
+		container := &commandv1.Container{Name: c.GetName(), Id: c.GetId()}
 		for _, p := range c.GetPorts() {
 			container.Ports = append(container.Ports, &commandv1.ContainerPort{Name: p.GetName(), Port: p.GetPort(), Protocol: p.GetProtocol()})
 		}

@@ -23,14 +23,6 @@ func redacted(row proto.Message) proto.Message {
 		c := proto.CloneOf(row)
 		c.Environment, c.SealedEnvironment = nil, nil
 		return c
-	case *commandv1.WorkloadRow:
-		c := proto.CloneOf(row)
-		for _, p := range c.GetPods() {
-			for _, x := range p.GetContainers() {
-				x.Environment, x.SealedEnvironment = nil, nil
-			}
-		}
-		return c
 	case *commandv1.TokenRow:
 		c := proto.CloneOf(row)
 		c.SecretHash, c.KeyDigests = nil, nil

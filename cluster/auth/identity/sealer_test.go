@@ -5,7 +5,6 @@ package identity
 import (
 	"bytes"
 	"log/slog"
-	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -27,41 +26,6 @@ func newSealer(t *testing.T) *Sealer {
 	return NewSealer(ring, t.TempDir(), fsm.New(fsm.Options{}).Root, slog.New(slog.DiscardHandler))
 }
 
-func TestEnvironmentCodec(t *testing.T) {
-	t.Parallel()
-	for _, envs := range []environments{
-		{},
-		{"": {}},
-		{"": {"A": "1", "B": "", "": "x"}, "/app": {"A": strings.Repeat("x", 1000)}, "/b": {}},
-	} {
-		got, err := decode(encode(envs))
-		if d := cmp.Diff(envs, got); err != nil || d != "" {
-			t.Errorf("%v\n%s", err, d)
-		}
-	}
-	whole := encode(environments{"": {"KEY": "value"}, "/app": {"A": "1"}})
-	for n := range whole {
-		if _, err := decode(whole[:n]); err == nil {
-			t.Errorf("decode() accepted the first %d of %d bytes", n, len(whole))
-		}
-	}
-}
-
-func FuzzDecodeEnvironment(f *testing.F) {
-	f.Add(encode(environments{"": {"KEY": "value"}, "/app": {"A": "1"}}))
-	f.Add([]byte{0xff, 0xff, 0xff, 0xff, 0x0f})
-	f.Fuzz(func(t *testing.T, data []byte) {
-		envs, err := decode(data)
-		if err != nil {
-			return
-		}
-		again, err := decode(encode(envs))
-		if d := cmp.Diff(envs, again); err != nil || d != "" {
-			t.Errorf("%v\n%s", err, d)
-		}
-	})
-}
-
 func TestSeal(t *testing.T) {
 	t.Parallel()
 	s := newSealer(t)
@@ -73,9 +37,6 @@ func TestSeal(t *testing.T) {
 		"agent": {Op: &commandv1.Command_ArriveAgent{ArriveAgent: &commandv1.ArriveAgent{Info: &commandv1.AgentInfo{
 			Name: "echo", Environment: env, Containers: map[string]*commandv1.AgentInfo_ContainerInfo{"app": {Environment: env, MountPoint: "/m"}},
 		}}}},
-		"report": {Op: &commandv1.Command_ReportWorkloads{ReportWorkloads: &commandv1.ReportWorkloads{Workloads: []*commandv1.WorkloadReport{{
-			Name: "echo", Pods: []*commandv1.Pod{{Uid: "u", Containers: []*commandv1.Container{{Name: "app", Environment: env}, {Name: "side"}}}},
-		}}}}},
 	} {
 		given := cmd.GetOp()
 		before := proto.CloneOf(cmd)
@@ -151,9 +112,9 @@ func (s *Sealer) openAgentInfo(row *commandv1.SessionRow) (*commandv1.AgentInfo,
 		return nil, err
 	}
 	out := proto.CloneOf(row.GetAgent())
-	out.Environment = envs[""]
+	out.Environment = envs.GetEnvironment()
 	for name, c := range out.GetContainers() {
-		c.Environment = envs["/"+name]
+		c.Environment = envs.GetContainers()[name].GetEnvironment()
 	}
 	return out, nil
 }

@@ -17,7 +17,7 @@ const (
 	// containerVariable names the container that an environment came from.
 	containerVariable = "TELEPRESENCE_CONTAINER"
 	// maxEnvironment bounds the environments in one message, in bytes. The servers store
-	// up to 192 KiB, including container names.
+	// up to 196 KiB, including container names and longer lengths.
 	maxEnvironment = 188 << 10
 	// maxVariable is the kernel's MAX_ARG_STRLEN. No program can start with more.
 	maxVariable = 128 << 10

@@ -1186,10 +1186,6 @@ type Container struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Ports []*ContainerPort       `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
-	// Secret: visible only to the owner of an intercept.
-	Environment map[string]string `protobuf:"bytes,3,rep,name=environment,proto3" json:"environment,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The encrypted environment. If set, environment is empty.
-	SealedEnvironment []byte `protobuf:"bytes,4,opt,name=sealed_environment,json=sealedEnvironment,proto3" json:"sealed_environment,omitempty"`
 	// RUNTIME://ID of the running container, if known. It changes on restart.
 	Id            string `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1236,20 +1232,6 @@ func (x *Container) GetName() string {
 func (x *Container) GetPorts() []*ContainerPort {
 	if x != nil {
 		return x.Ports
-	}
-	return nil
-}
-
-func (x *Container) GetEnvironment() map[string]string {
-	if x != nil {
-		return x.Environment
-	}
-	return nil
-}
-
-func (x *Container) GetSealedEnvironment() []byte {
-	if x != nil {
-		return x.SealedEnvironment
 	}
 	return nil
 }
@@ -3700,16 +3682,11 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\n" +
 	"terminated\x18\x03 \x01(\bR\n" +
 	"terminated\x12\x18\n" +
-	"\aproblem\x18\x04 \x01(\tR\aproblem\"\xa7\x02\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\"g\n" +
 	"\tContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x126\n" +
-	"\x05ports\x18\x02 \x03(\v2 .trivet.command.v1.ContainerPortR\x05ports\x12O\n" +
-	"\venvironment\x18\x03 \x03(\v2-.trivet.command.v1.Container.EnvironmentEntryR\venvironment\x12-\n" +
-	"\x12sealed_environment\x18\x04 \x01(\fR\x11sealedEnvironment\x12\x0e\n" +
-	"\x02id\x18\x05 \x01(\tR\x02id\x1a>\n" +
-	"\x10EnvironmentEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"S\n" +
+	"\x05ports\x18\x02 \x03(\v2 .trivet.command.v1.ContainerPortR\x05ports\x12\x0e\n" +
+	"\x02id\x18\x05 \x01(\tR\x02id\"S\n" +
 	"\rContainerPort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\x05R\x04port\x12\x1a\n" +
@@ -3987,7 +3964,7 @@ func file_trivet_command_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_command_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(Code)(0),                  // 0: trivet.command.v1.Code
 	(SessionKind)(0),           // 1: trivet.command.v1.SessionKind
@@ -4030,53 +4007,51 @@ var file_trivet_command_v1_rows_proto_goTypes = []any{
 	nil,                        // 38: trivet.command.v1.InterceptRow.HeadersEntry
 	nil,                        // 39: trivet.command.v1.InterceptRow.MetadataEntry
 	nil,                        // 40: trivet.command.v1.NodeRow.LabelsEntry
-	nil,                        // 41: trivet.command.v1.Container.EnvironmentEntry
-	(*ClientInfo)(nil),         // 42: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),          // 43: trivet.command.v1.AgentInfo
-	(*InterceptSpec)(nil),      // 44: trivet.command.v1.InterceptSpec
-	(Disposition)(0),           // 45: trivet.command.v1.Disposition
-	(*PodReport)(nil),          // 46: trivet.command.v1.PodReport
+	(*ClientInfo)(nil),         // 41: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),          // 42: trivet.command.v1.AgentInfo
+	(*InterceptSpec)(nil),      // 43: trivet.command.v1.InterceptSpec
+	(Disposition)(0),           // 44: trivet.command.v1.Disposition
+	(*PodReport)(nil),          // 45: trivet.command.v1.PodReport
 }
 var file_trivet_command_v1_rows_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.SessionRow.kind:type_name -> trivet.command.v1.SessionKind
-	42, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
-	43, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
+	41, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
+	42, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
 	2,  // 3: trivet.command.v1.SessionRow.generation:type_name -> trivet.command.v1.Generation
-	44, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
-	45, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
+	43, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
+	44, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
 	3,  // 6: trivet.command.v1.InterceptRow.owner_state:type_name -> trivet.command.v1.OwnerState
 	36, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
 	37, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
 	38, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
 	39, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
-	46, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
+	45, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
 	40, // 12: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
 	34, // 13: trivet.command.v1.NodeRow.drain:type_name -> trivet.command.v1.NodeDrain
 	10, // 14: trivet.command.v1.NodeRow.stock_agent:type_name -> trivet.command.v1.StockAgent
 	9,  // 15: trivet.command.v1.NodeRow.hosted:type_name -> trivet.command.v1.HostedNamespace
 	12, // 16: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
-	41, // 17: trivet.command.v1.Container.environment:type_name -> trivet.command.v1.Container.EnvironmentEntry
-	11, // 18: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
-	4,  // 19: trivet.command.v1.Pod.phase:type_name -> trivet.command.v1.PodPhase
-	13, // 20: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
-	15, // 21: trivet.command.v1.WorkloadRow.kubernetes:type_name -> trivet.command.v1.KubernetesWorkload
-	5,  // 22: trivet.command.v1.KubernetesWorkload.state:type_name -> trivet.command.v1.WorkloadState
-	11, // 23: trivet.command.v1.KubernetesWorkload.containers:type_name -> trivet.command.v1.Container
-	17, // 24: trivet.command.v1.KubernetesWorkload.services:type_name -> trivet.command.v1.Service
-	18, // 25: trivet.command.v1.Service.ports:type_name -> trivet.command.v1.ServicePort
-	16, // 26: trivet.command.v1.Service.routes:type_name -> trivet.command.v1.Route
-	21, // 27: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
-	25, // 28: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
-	27, // 29: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
-	26, // 30: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
-	30, // 31: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
-	31, // 32: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
-	32, // 33: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
-	34, // [34:34] is the sub-list for method output_type
-	34, // [34:34] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	11, // 17: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
+	4,  // 18: trivet.command.v1.Pod.phase:type_name -> trivet.command.v1.PodPhase
+	13, // 19: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
+	15, // 20: trivet.command.v1.WorkloadRow.kubernetes:type_name -> trivet.command.v1.KubernetesWorkload
+	5,  // 21: trivet.command.v1.KubernetesWorkload.state:type_name -> trivet.command.v1.WorkloadState
+	11, // 22: trivet.command.v1.KubernetesWorkload.containers:type_name -> trivet.command.v1.Container
+	17, // 23: trivet.command.v1.KubernetesWorkload.services:type_name -> trivet.command.v1.Service
+	18, // 24: trivet.command.v1.Service.ports:type_name -> trivet.command.v1.ServicePort
+	16, // 25: trivet.command.v1.Service.routes:type_name -> trivet.command.v1.Route
+	21, // 26: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
+	25, // 27: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
+	27, // 28: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
+	26, // 29: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
+	30, // 30: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
+	31, // 31: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
+	32, // 32: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
+	33, // [33:33] is the sub-list for method output_type
+	33, // [33:33] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_rows_proto_init() }
@@ -4096,7 +4071,7 @@ func file_trivet_command_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_rows_proto_rawDesc), len(file_trivet_command_v1_rows_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   36,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -708,9 +708,6 @@ type Container struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The ports that the container declares.
 	Ports []*ContainerPort `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
-	// Environment variables, which the manager stores encrypted. trivet's own
-	// nodes leave this empty and send them through the pod's agent instead.
-	Environment map[string]string `protobuf:"bytes,3,rep,name=environment,proto3" json:"environment,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// RUNTIME://ID of the running instance, or empty if it is stopped or unknown.
 	Id            string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -757,13 +754,6 @@ func (x *Container) GetName() string {
 func (x *Container) GetPorts() []*ContainerPort {
 	if x != nil {
 		return x.Ports
-	}
-	return nil
-}
-
-func (x *Container) GetEnvironment() map[string]string {
-	if x != nil {
-		return x.Environment
 	}
 	return nil
 }
@@ -3344,15 +3334,11 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"containers\x18\x04 \x03(\v2\x19.trivet.node.v1.ContainerR\n" +
 	"containers\x12!\n" +
-	"\fhost_network\x18\x05 \x01(\bR\vhostNetwork\"\xf2\x01\n" +
+	"\fhost_network\x18\x05 \x01(\bR\vhostNetwork\"d\n" +
 	"\tContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x123\n" +
-	"\x05ports\x18\x02 \x03(\v2\x1d.trivet.node.v1.ContainerPortR\x05ports\x12L\n" +
-	"\venvironment\x18\x03 \x03(\v2*.trivet.node.v1.Container.EnvironmentEntryR\venvironment\x12\x0e\n" +
-	"\x02id\x18\x04 \x01(\tR\x02id\x1a>\n" +
-	"\x10EnvironmentEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"S\n" +
+	"\x05ports\x18\x02 \x03(\v2\x1d.trivet.node.v1.ContainerPortR\x05ports\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\tR\x02id\"S\n" +
 	"\rContainerPort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\x05R\x04port\x12\x1a\n" +
@@ -3609,7 +3595,7 @@ func file_trivet_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
+var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_trivet_node_v1_node_proto_goTypes = []any{
 	(PodState)(0),                   // 0: trivet.node.v1.PodState
 	(Intercept_State)(0),            // 1: trivet.node.v1.Intercept.State
@@ -3658,16 +3644,15 @@ var file_trivet_node_v1_node_proto_goTypes = []any{
 	(*ReportHealthResponse)(nil),    // 44: trivet.node.v1.ReportHealthResponse
 	(*HealthProblem)(nil),           // 45: trivet.node.v1.HealthProblem
 	nil,                             // 46: trivet.node.v1.NodeHello.LabelsEntry
-	nil,                             // 47: trivet.node.v1.Container.EnvironmentEntry
-	nil,                             // 48: trivet.node.v1.Intercept.PodsEntry
-	nil,                             // 49: trivet.node.v1.Intercept.HeaderFiltersEntry
-	nil,                             // 50: trivet.node.v1.Intercept.MetadataEntry
-	nil,                             // 51: trivet.node.v1.Intercept.BypassingEntry
-	nil,                             // 52: trivet.node.v1.Agent.ContainersEntry
-	nil,                             // 53: trivet.node.v1.ContainerExport.EnvironmentEntry
-	nil,                             // 54: trivet.node.v1.Probe.HeadersEntry
-	nil,                             // 55: trivet.node.v1.PeerOwner.HeadlessServicesEntry
-	nil,                             // 56: trivet.node.v1.TrafficSample.InterceptsEntry
+	nil,                             // 47: trivet.node.v1.Intercept.PodsEntry
+	nil,                             // 48: trivet.node.v1.Intercept.HeaderFiltersEntry
+	nil,                             // 49: trivet.node.v1.Intercept.MetadataEntry
+	nil,                             // 50: trivet.node.v1.Intercept.BypassingEntry
+	nil,                             // 51: trivet.node.v1.Agent.ContainersEntry
+	nil,                             // 52: trivet.node.v1.ContainerExport.EnvironmentEntry
+	nil,                             // 53: trivet.node.v1.Probe.HeadersEntry
+	nil,                             // 54: trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	nil,                             // 55: trivet.node.v1.TrafficSample.InterceptsEntry
 }
 var file_trivet_node_v1_node_proto_depIdxs = []int32{
 	5,  // 0: trivet.node.v1.NodeReport.hello:type_name -> trivet.node.v1.NodeHello
@@ -3679,47 +3664,46 @@ var file_trivet_node_v1_node_proto_depIdxs = []int32{
 	8,  // 6: trivet.node.v1.Workload.pods:type_name -> trivet.node.v1.Pod
 	9,  // 7: trivet.node.v1.Pod.containers:type_name -> trivet.node.v1.Container
 	10, // 8: trivet.node.v1.Container.ports:type_name -> trivet.node.v1.ContainerPort
-	47, // 9: trivet.node.v1.Container.environment:type_name -> trivet.node.v1.Container.EnvironmentEntry
-	3,  // 10: trivet.node.v1.DesiredState.fence:type_name -> trivet.node.v1.Fence
-	24, // 11: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
-	23, // 12: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
-	39, // 13: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
-	12, // 14: trivet.node.v1.DesiredState.intercepts:type_name -> trivet.node.v1.Intercept
-	1,  // 15: trivet.node.v1.Intercept.state:type_name -> trivet.node.v1.Intercept.State
-	48, // 16: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
-	49, // 17: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
-	14, // 18: trivet.node.v1.Intercept.grpc_tunnel:type_name -> trivet.node.v1.GrpcTunnel
-	50, // 19: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
-	51, // 20: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
-	13, // 21: trivet.node.v1.Intercept.catch:type_name -> trivet.node.v1.Catch
-	16, // 22: trivet.node.v1.AgentReport.agent:type_name -> trivet.node.v1.Agent
-	52, // 23: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
-	53, // 24: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
-	0,  // 25: trivet.node.v1.ReviewInterceptRequest.state:type_name -> trivet.node.v1.PodState
-	17, // 26: trivet.node.v1.ReviewInterceptRequest.container:type_name -> trivet.node.v1.ContainerExport
-	25, // 27: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
-	23, // 28: trivet.node.v1.AgentAssignment.log_level:type_name -> trivet.node.v1.LogLevel
-	26, // 29: trivet.node.v1.PodSpec.containers:type_name -> trivet.node.v1.ContainerSpec
-	27, // 30: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
-	28, // 31: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
-	2,  // 32: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
-	54, // 33: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
-	33, // 34: trivet.node.v1.ListPodOwnersResponse.pods:type_name -> trivet.node.v1.PodOwner
-	35, // 35: trivet.node.v1.ResolvePeersRequest.queries:type_name -> trivet.node.v1.PeerQuery
-	37, // 36: trivet.node.v1.ResolvePeersResponse.answers:type_name -> trivet.node.v1.PeerAnswer
-	38, // 37: trivet.node.v1.PeerAnswer.owners:type_name -> trivet.node.v1.PeerOwner
-	55, // 38: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
-	45, // 39: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.node.v1.HealthProblem
-	42, // 40: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
-	56, // 41: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
-	0,  // 42: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
-	17, // 43: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
-	43, // 44: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
-	45, // [45:45] is the sub-list for method output_type
-	45, // [45:45] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	3,  // 9: trivet.node.v1.DesiredState.fence:type_name -> trivet.node.v1.Fence
+	24, // 10: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
+	23, // 11: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
+	39, // 12: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
+	12, // 13: trivet.node.v1.DesiredState.intercepts:type_name -> trivet.node.v1.Intercept
+	1,  // 14: trivet.node.v1.Intercept.state:type_name -> trivet.node.v1.Intercept.State
+	47, // 15: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
+	48, // 16: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
+	14, // 17: trivet.node.v1.Intercept.grpc_tunnel:type_name -> trivet.node.v1.GrpcTunnel
+	49, // 18: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
+	50, // 19: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
+	13, // 20: trivet.node.v1.Intercept.catch:type_name -> trivet.node.v1.Catch
+	16, // 21: trivet.node.v1.AgentReport.agent:type_name -> trivet.node.v1.Agent
+	51, // 22: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
+	52, // 23: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
+	0,  // 24: trivet.node.v1.ReviewInterceptRequest.state:type_name -> trivet.node.v1.PodState
+	17, // 25: trivet.node.v1.ReviewInterceptRequest.container:type_name -> trivet.node.v1.ContainerExport
+	25, // 26: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
+	23, // 27: trivet.node.v1.AgentAssignment.log_level:type_name -> trivet.node.v1.LogLevel
+	26, // 28: trivet.node.v1.PodSpec.containers:type_name -> trivet.node.v1.ContainerSpec
+	27, // 29: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
+	28, // 30: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
+	2,  // 31: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
+	53, // 32: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
+	33, // 33: trivet.node.v1.ListPodOwnersResponse.pods:type_name -> trivet.node.v1.PodOwner
+	35, // 34: trivet.node.v1.ResolvePeersRequest.queries:type_name -> trivet.node.v1.PeerQuery
+	37, // 35: trivet.node.v1.ResolvePeersResponse.answers:type_name -> trivet.node.v1.PeerAnswer
+	38, // 36: trivet.node.v1.PeerAnswer.owners:type_name -> trivet.node.v1.PeerOwner
+	54, // 37: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	45, // 38: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.node.v1.HealthProblem
+	42, // 39: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
+	55, // 40: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
+	0,  // 41: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
+	17, // 42: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
+	43, // 43: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_trivet_node_v1_node_proto_init() }
@@ -3733,7 +3717,7 @@ func file_trivet_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_node_v1_node_proto_rawDesc), len(file_trivet_node_v1_node_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   54,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
