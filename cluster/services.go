@@ -31,7 +31,6 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/cluster/stock/telepresence"
 	"trivet/cluster/stock/telepresence/rendezvous"
-	"trivet/internal/rpc/portmux"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	"trivet/proto/trivet/module/v1/modulesvc"
@@ -118,7 +117,7 @@ func (s *Server) wireServices() (err error) {
 		Info: s.discovery.Info, Name: s.dir.Name, Dial: s.pool.Client, NodeConnected: s.isNodeConnected,
 		NonMembers: s.dir.ListNonMembers, Kubernetes: svc.placement,
 	})
-	s.ports.Mux.Raw(portmux.RelayPreamble, s.relay.Serve)
+	s.ports.Mux.HandleRelay(s.relay.Serve)
 	s.ports.Register(s.handlers(svc))
 
 	svc.metrics.MustRegister(

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/url"
 	"sync/atomic"
 
 	"google.golang.org/grpc/credentials"
@@ -119,17 +118,5 @@ func tlsInfo(state tls.ConnectionState) credentials.TLSInfo {
 	return credentials.TLSInfo{
 		State:          state,
 		CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
-		SPIFFEID:       spiffeID(state),
 	}
-}
-
-// spiffeID returns the peer's only SPIFFE URI, or nil.
-func spiffeID(state tls.ConnectionState) *url.URL {
-	if len(state.PeerCertificates) == 0 {
-		return nil
-	}
-	if uris := state.PeerCertificates[0].URIs; len(uris) == 1 && uris[0].Scheme == "spiffe" {
-		return uris[0]
-	}
-	return nil
 }

@@ -3,8 +3,8 @@
 // # Routing
 //
 // A TLS connection goes to the listener for its ALPN protocol after a TLS 1.3
-// handshake. A connection with a registered prefix, such as [RelayPreamble], goes
-// to its raw handler. All other connections are closed and counted by [Reason]. Authentication
+// handshake. A connection that starts with [RelayPreamble] goes
+// to the relay handler. All other connections are closed and counted by [Reason]. Authentication
 // is left to the caller's tls.Config.
 //
 // Either kind may follow an HTTP upgrade, which is how the Kubernetes API server passes on
@@ -19,9 +19,9 @@
 //
 // # Ownership and concurrency
 //
-// The Mux owns a connection until Accept returns it or its raw handler returns. The
+// The Mux owns a connection until Accept returns it or the relay handler returns. The
 // receiver must then close it, and it counts as open until then. All methods are
-// safe for concurrent use, but calling Close from a raw handler or OnReject
+// safe for concurrent use, but calling Close from the relay handler or OnReject
 // deadlocks.
 //
 //	mux := portmux.New(ln, pki.ServerConfig(src, policy), portmux.Options{})

@@ -23,21 +23,23 @@ func (t *fakePeer) Write(p []byte) (int, error) { return t.written.Write(p) }
 // response is valid HTTP/2.
 func FuzzFirstCall(f *testing.F) {
 	preface := []byte(http2.ClientPreface)
-	f.Add(appendFrame(appendFrame(bytes.Clone(preface), frameSettings, 0, 0, nil), frameHeaders, flagEndHeaders, 1, []byte{0x82}))
-	f.Add(appendFrame(bytes.Clone(preface), frameHeaders, 0, 1<<31|7, nil))
+	call := bytes.NewBufferString(http2.ClientPreface)
+	out := http2.NewFramer(call, nil)
+	request := http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte{0x82}, EndHeaders: true}
+	if err := errors.Join(out.WriteSettings(), out.WriteHeaders(request)); err != nil {
+		f.Fatal(err)
+	}
+	f.Add(call.Bytes())
 	f.Add(append(bytes.Clone(preface), 0xff, 0xff, 0xff, 0, 0))
 	f.Add(preface[:5])
 	f.Fuzz(func(t *testing.T, data []byte) {
 		peer := &fakePeer{Reader: bytes.NewReader(data)}
-		stream, err := readFirstRequest(peer)
+		err := failFirstCall(peer, codes.ResourceExhausted, strings.Repeat("x", 200))
 		if read := len(data) - peer.Len(); read > lingerBytes {
 			t.Errorf("read %d bytes, want at most %d", read, lingerBytes)
 		}
 		if err != nil {
 			return
-		}
-		if _, err := peer.Write(statusFrames(stream, codes.ResourceExhausted, strings.Repeat("x", 100))); err != nil {
-			t.Fatal(err)
 		}
 		in := http2.NewFramer(io.Discard, &peer.written)
 		var last http2.Frame
@@ -46,17 +48,13 @@ func FuzzFirstCall(f *testing.F) {
 			if errors.Is(err, io.EOF) {
 				break
 			}
-			// A request on stream 0 is invalid, and so is the response to it.
-			if err != nil && stream != 0 {
-				t.Fatalf("stream %d: invalid HTTP/2 response: %v", stream, err)
-			}
 			if err != nil {
-				return
+				t.Fatalf("invalid HTTP/2 response: %v", err)
 			}
 			last = next
 		}
-		if end, ok := last.(*http2.GoAwayFrame); !ok || end.LastStreamID != stream {
-			t.Errorf("stream %d: last frame = %v, want GOAWAY", stream, last)
+		if end, ok := last.(*http2.GoAwayFrame); !ok || end.LastStreamID == 0 {
+			t.Errorf("last frame = %v, want GOAWAY", last)
 		}
 	})
 }

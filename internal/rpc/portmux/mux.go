@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -24,11 +25,12 @@ const (
 
 // Mux routes the connections of one port.
 type Mux struct {
-	ln      net.Listener
-	conf    *tls.Config
-	opts    Options
-	count   *counters
-	pending *gates
+	ln       net.Listener
+	conf     *tls.Config
+	opts     Options
+	open     atomic.Int64
+	rejected map[Reason]*atomic.Uint64 // keys never change
+	pending  *gates
 	// signers has a slot for each handshake that is at its costly part. It keeps half of the CPUs
 	// for established connections.
 	signers chan struct{}
@@ -41,14 +43,11 @@ type Mux struct {
 	certificates sync.Map // handshakeKey to *peerCertificate, for open connections
 
 	mu        sync.Mutex
-	serving   bool                      // guarded by mu
-	closed    bool                      // guarded by mu
-	listeners map[string]*listener      // guarded by mu
-	handlers  map[string]func(net.Conn) // guarded by mu
-	prefixes  []string                  // guarded by mu; longest first
-	owned     map[*conn]struct{}        // guarded by mu; to be closed by shutdown
-	delivered map[string]uint64         // guarded by mu
-	rawCount  map[string]uint64         // guarded by mu
+	serving   bool                 // guarded by mu
+	closed    bool                 // guarded by mu
+	listeners map[string]*listener // guarded by mu
+	relay     func(net.Conn)       // guarded by mu
+	owned     map[*conn]struct{}   // guarded by mu; to be closed by shutdown
 }
 
 // New returns a Mux that takes ownership of ln. It uses a copy of tlsConf, whose
@@ -58,16 +57,15 @@ func New(ln net.Listener, tlsConf *tls.Config, opts Options) *Mux {
 	m := &Mux{
 		ln:        ln,
 		opts:      opts,
-		count:     newCounters(),
+		rejected:  make(map[Reason]*atomic.Uint64),
 		pending:   newGates(opts.MaxPending),
 		signers:   make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1)),
 		done:      make(chan struct{}),
 		listeners: make(map[string]*listener),
-		handlers:  make(map[string]func(net.Conn)),
-		prefixes:  []string{RelayPreamble},
 		owned:     make(map[*conn]struct{}),
-		delivered: make(map[string]uint64),
-		rawCount:  make(map[string]uint64),
+	}
+	for _, r := range reasons {
+		m.rejected[r] = new(atomic.Uint64)
 	}
 	m.conf = m.withHelloHook(tlsConf)
 	return m
@@ -93,30 +91,17 @@ func (m *Mux) ALPN(name string) net.Listener {
 	return l
 }
 
-// Raw registers the handler for connections that start with prefix, or removes it
-// if handle is nil. It panics if prefix is empty or could start a TLS handshake.
+// HandleRelay sets the handler for connections that start with [RelayPreamble].
 //
 // Each handler call runs in its own goroutine and is responsible for closing the
-// connection, which replays the prefix, has no deadline, and implements NetConn and
+// connection, which replays the preamble, has no deadline, and implements NetConn and
 // CloseWrite. Mux.Close closes the connections of running handlers and waits for
 // them. A handler that returns keeps its connection. The connection can be evicted
 // until the handler calls its Authenticated method.
-func (m *Mux) Raw(prefix string, handle func(net.Conn)) {
-	if prefix == "" || prefix[0] == tlsHandshake {
-		panic(fmt.Sprintf("portmux: raw prefix %q conflicts with TLS", prefix))
-	}
+func (m *Mux) HandleRelay(handle func(net.Conn)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if handle == nil {
-		delete(m.handlers, prefix)
-		return
-	}
-	m.handlers[prefix] = handle
-	if !slices.Contains(m.prefixes, prefix) {
-		// Copy: peek reads the old slice without the lock.
-		m.prefixes = append(slices.Clone(m.prefixes), prefix)
-		slices.SortFunc(m.prefixes, func(a, b string) int { return len(b) - len(a) })
-	}
+	m.relay = handle
 }
 
 // Serve accepts connections until ctx is done, the Mux is closed or the listener
@@ -212,12 +197,9 @@ func (m *Mux) acceptLoop() error {
 		if !isTemporary(err) {
 			return fmt.Errorf("accept on %s: %w", m.ln.Addr(), err)
 		}
-		m.count.acceptErrors.Add(1)
-		wait := time.NewTimer(backoff.Next())
 		select {
-		case <-wait.C:
+		case <-time.After(backoff.Next()):
 		case <-m.done:
-			wait.Stop()
 			return nil
 		}
 	}
@@ -240,10 +222,9 @@ func isTemporary(err error) bool {
 
 // admit starts routing nc, or rejects it.
 func (m *Mux) admit(nc net.Conn) {
-	m.count.accepted.Add(1)
-	c := &conn{Conn: nc, open: &m.count.open}
+	c := &conn{Conn: nc, open: &m.open}
 	c.routing, c.stopRouting = context.WithTimeout(context.Background(), m.opts.HandshakeTimeout)
-	m.count.open.Add(1)
+	m.open.Add(1)
 	m.pending.enter(c, stageAccepted)
 	if reason := m.own(c); reason != "" {
 		m.reject(c, reason, nil)
@@ -288,7 +269,7 @@ func (m *Mux) report(c *conn, reason Reason, err error) {
 			reason = ReasonHandshakeLimit
 		}
 	}
-	m.count.rejected[reason].Add(1)
+	m.rejected[reason].Add(1)
 	if m.opts.OnReject != nil {
 		m.opts.OnReject(Rejection{Remote: c.RemoteAddr(), Reason: reason, Err: err})
 	}

@@ -18,11 +18,11 @@ import (
 	"trivet/test/kit/wait"
 )
 
-func TestRawHandlerSeesEveryByte(t *testing.T) {
+func TestRelayHandlerSeesEveryByte(t *testing.T) {
 	t.Parallel()
 	_, m := start(t, Options{})
 	got := make(chan string, 1)
-	m.Raw(RelayPreamble, func(nc net.Conn) {
+	m.HandleRelay(func(nc net.Conn) {
 		defer nc.Close()
 		if _, ok := nc.(interface{ NetConn() net.Conn }).NetConn().(*net.TCPConn); !ok {
 			t.Errorf("no TCP connection under %T", nc)
@@ -48,55 +48,8 @@ func TestRawHandlerSeesEveryByte(t *testing.T) {
 	}
 	waitClosed(t, nc)
 	wait.Until(t, "all connections to close", func() bool { return m.Stats().Open == 0 })
-	if s := m.Stats(); s.Raw[RelayPreamble] != 1 || len(rejected(m)) > 0 {
+	if s := m.Stats(); len(rejected(m)) > 0 {
 		t.Errorf("unexpected Stats(): %+v", s)
-	}
-}
-
-func TestRawHandlerRegistration(t *testing.T) {
-	t.Parallel()
-	_, m := start(t, Options{})
-	replyWith := func(s string) func(net.Conn) {
-		return func(nc net.Conn) {
-			defer nc.Close()
-			_, _ = io.CopyN(io.Discard, nc, 6)
-			_, _ = io.WriteString(nc, s)
-		}
-	}
-	roundTrip := func(s string) string {
-		nc := dial(t, m)
-		if _, err := io.WriteString(nc, s); err != nil {
-			t.Fatal(err)
-		}
-		b, err := io.ReadAll(nc)
-		if err != nil && !errors.Is(err, syscall.ECONNRESET) {
-			t.Fatal(err)
-		}
-		return string(b)
-	}
-	m.Raw(RelayPreamble, replyWith("short"))
-	m.Raw("TRVT2", replyWith("long"))
-	var got []string
-	for _, s := range []string{"TRVT1.", "TRVT2."} {
-		got = append(got, roundTrip(s))
-	}
-	m.Raw(RelayPreamble, nil)
-	got = append(got, roundTrip("TRVT1."))
-	if diff := cmp.Diff([]string{"short", "long", ""}, got); diff != "" {
-		t.Errorf("answers (-want +got):\n%s", diff)
-	}
-	if diff := cmp.Diff(map[Reason]uint64{ReasonNoHandler: 1}, rejected(m)); diff != "" {
-		t.Errorf("rejections (-want +got):\n%s", diff)
-	}
-	for _, bad := range []string{"", "\x16ab"} {
-		func() {
-			defer func() {
-				if recover() == nil {
-					t.Errorf("Raw(%q) did not panic", bad)
-				}
-			}()
-			m.Raw(bad, replyWith(""))
-		}()
 	}
 }
 
@@ -106,7 +59,7 @@ func TestCloseDropsPendingConnections(t *testing.T) {
 	m := New(listen(t), c.server(), Options{HandshakeTimeout: time.Hour})
 	l := m.ALPN(alpnH2)
 	entered := make(chan struct{})
-	m.Raw(RelayPreamble, func(nc net.Conn) {
+	m.HandleRelay(func(nc net.Conn) {
 		close(entered)
 		_, _ = io.Copy(io.Discard, nc) // until Close of the mux
 		_ = nc.Close()
@@ -122,7 +75,7 @@ func TestCloseDropsPendingConnections(t *testing.T) {
 	accepted := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	server := accept(t, l)
 	queued := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
-	wait.Until(t, "queued", func() bool { return m.Stats().Queued[alpnH2] == 1 })
+	wait.Until(t, "queued", func() bool { return len(l.(*listener).queue) == 1 })
 	<-entered
 
 	if err := m.Close(); err != nil {
@@ -201,7 +154,7 @@ func TestServeErrors(t *testing.T) {
 	m = New(listen(t), c.server(), Options{})
 	serve(t, m)
 	dial(t, m)
-	wait.Until(t, "served", func() bool { return m.Stats().Accepted == 1 })
+	wait.Until(t, "served", func() bool { return m.Stats().Open == 1 })
 	if err := m.Serve(context.Background()); err == nil {
 		t.Error("second Serve() succeeded")
 	}
@@ -257,8 +210,8 @@ func TestAcceptRetriesTemporaryErrors(t *testing.T) {
 	l := m.ALPN(alpnH2)
 	serve(t, m)
 	echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, l))
-	if n := m.Stats().AcceptErrors; n != uint64(len(temporary)) {
-		t.Errorf("%d accept errors counted, want %d", n, len(temporary))
+	if n := len(ln.errs); n > 0 {
+		t.Errorf("%d errors were not returned", n)
 	}
 }
 
@@ -269,11 +222,13 @@ func TestCloseInterruptsBackoff(t *testing.T) {
 	m := New(ln, c.server(), Options{})
 	stop := make(chan struct{})
 	fed := make(chan struct{})
+	var failures atomic.Int64
 	go func() {
 		defer close(fed)
 		for {
 			select {
 			case ln.errs <- syscall.EMFILE:
+				failures.Add(1)
 			case <-stop:
 				return
 			}
@@ -283,7 +238,7 @@ func TestCloseInterruptsBackoff(t *testing.T) {
 	// The loop blocks in a real Accept whenever no error is ready; dialing unblocks
 	// it.
 	dial(t, m)
-	wait.Until(t, "an error", func() bool { dial(t, m); return m.Stats().AcceptErrors >= 3 })
+	wait.Until(t, "an error", func() bool { dial(t, m); return failures.Load() >= 3 })
 	if err := m.Close(); err != nil {
 		t.Error(err)
 	}
@@ -344,7 +299,7 @@ func TestDeadlineCleared(t *testing.T) {
 			t.Errorf("deadline %v", d)
 		}
 	}
-	m.Raw(RelayPreamble, func(nc net.Conn) {
+	m.HandleRelay(func(nc net.Conn) {
 		check()
 		_ = nc.Close()
 		close(checked)

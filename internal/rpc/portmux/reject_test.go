@@ -114,10 +114,7 @@ func TestReject(t *testing.T) {
 			if diff := cmp.Diff(map[Reason]uint64{tc.reason: 1}, rejected(m)); diff != "" {
 				t.Errorf("rejections (-want +got):\n%s", diff)
 			}
-			wait.Until(t, "all connections to close", func() bool { s := m.Stats(); return s.Open == 0 && s.Handshaking == 0 })
-			if s := m.Stats(); s.Accepted != 1 || len(s.Delivered) > 0 {
-				t.Errorf("unexpected Stats(): %+v", s)
-			}
+			wait.Until(t, "all connections to close", func() bool { s := m.Stats(); return s.Open == 0 && s.Pending == 0 })
 			if len(reports) > 0 {
 				t.Errorf("reported again: %+v", <-reports)
 			}
@@ -148,17 +145,17 @@ func TestHandshakesAreBounded(t *testing.T) {
 	_, m := start(t, Options{MaxPending: 2, HandshakeTimeout: testTimeout})
 	begin := func() net.Conn {
 		nc := dial(t, m)
-		if _, err := nc.Write([]byte{tlsHandshake}); err != nil {
+		if _, err := nc.Write([]byte(tlsHandshake)); err != nil {
 			t.Fatal(err)
 		}
 		return nc
 	}
 	oldest := begin()
 	begin()
-	wait.Until(t, "two handshakes", func() bool { return m.Stats().Handshaking == 2 })
+	wait.Until(t, "two handshakes", func() bool { return m.Stats().Pending == 2 })
 	begin()
 	waitClosed(t, oldest)
-	wait.Until(t, "eviction", func() bool { s := m.Stats(); return s.Open == 2 && s.Handshaking == 2 })
+	wait.Until(t, "eviction", func() bool { s := m.Stats(); return s.Open == 2 && s.Pending == 2 })
 	if diff := cmp.Diff(map[Reason]uint64{ReasonHandshakeLimit: 1}, rejected(m)); diff != "" {
 		t.Errorf("rejections (-want +got):\n%s", diff)
 	}
@@ -184,7 +181,7 @@ func TestFloodEvictsItself(t *testing.T) {
 		const limit, flood = 32, 275
 		c, m := start(t, Options{MaxPending: limit, MaxConns: 8, HandshakeTimeout: testTimeout})
 		l := m.ALPN(alpnH2)
-		m.Raw(RelayPreamble, func(nc net.Conn) {
+		m.HandleRelay(func(nc net.Conn) {
 			defer nc.Close()
 			_, _ = io.Copy(io.Discard, nc)
 		})
@@ -201,7 +198,7 @@ func TestFloodEvictsItself(t *testing.T) {
 		for i := range flood {
 			_, _ = io.WriteString(dialFrom(1+i%5), prefix)
 		}
-		wait.Until(t, "evictions", func() bool { s := m.Stats(); return s.Accepted == flood+1 && s.Open == limit })
+		wait.Until(t, "evictions", func() bool { return m.Evictions() == flood+1-limit && m.Stats().Open == limit })
 		// This client shares an address with the flood.
 		echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, l))
 		if err := slow.Handshake(); err != nil {
@@ -235,7 +232,7 @@ func TestStalledFloodSparesHandshakeAtSameAddress(t *testing.T) {
 	conf := c.client(pki.RoleClient, alpnH2)
 	conf.VerifyConnection = func(tls.ConnectionState) error {
 		for range flood {
-			_, _ = dial(t, m).Write([]byte{tlsHandshake})
+			_, _ = dial(t, m).Write([]byte(tlsHandshake))
 		}
 		wait.Until(t, "evictions", func() bool { return m.Evictions() >= flood-limit })
 		return nil
@@ -270,7 +267,7 @@ func TestDeliveryReleasesHandshakeSlot(t *testing.T) {
 	t.Parallel()
 	c, m := start(t, Options{MaxPending: 1})
 	l := m.ALPN(alpnH2)
-	m.Raw(RelayPreamble, func(nc net.Conn) {
+	m.HandleRelay(func(nc net.Conn) {
 		defer nc.Close()
 		nc.(*conn).Authenticated()
 		_, _ = io.Copy(nc, nc)
@@ -289,7 +286,7 @@ func TestDeliveryReleasesHandshakeSlot(t *testing.T) {
 		echoRaw("TRVT hello")
 		tc := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 		accept(t, l)
-		wait.Until(t, "slot free", func() bool { return m.Stats().Handshaking == 0 })
+		wait.Until(t, "slot free", func() bool { return m.Stats().Pending == 0 })
 		echoRaw("still here")
 		_ = tc.Close()
 	}
@@ -320,7 +317,7 @@ func TestBacklogFull(t *testing.T) {
 	c, m := start(t, Options{Backlog: 1})
 	l := m.ALPN(alpnH2)
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
-	wait.Until(t, "queued", func() bool { return m.Stats().Queued[alpnH2] == 1 })
+	wait.Until(t, "queued", func() bool { return len(l.(*listener).queue) == 1 })
 	waitClosed(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)))
 	if diff := cmp.Diff(map[Reason]uint64{ReasonBacklog: 1}, rejected(m)); diff != "" {
 		t.Errorf("rejections (-want +got):\n%s", diff)

@@ -17,6 +17,17 @@ import (
 	"trivet/internal/retry"
 )
 
+// RelayPreamble is the prefix of the relay protocol.
+const RelayPreamble = "TRVT"
+
+// tlsHandshake is the content type of a TLS record that starts a handshake
+// (RFC 8446, section 5.1), and so the first byte of a TLS connection.
+const tlsHandshake = "\x16"
+
+// httpStarts are the first four bytes of plain HTTP requests; "PRI " is HTTP/2
+// without TLS.
+var httpStarts = []string{"GET ", "HEAD", "POST", "PUT ", "DELE", "CONN", "OPTI", "TRAC", "PATC", "PRI "}
+
 // Limits on draining a rejected connection; see rejectAndDrain.
 const (
 	lingerTime  = time.Second
@@ -60,7 +71,7 @@ func (m *Mux) withHelloHook(conf *tls.Config) *tls.Config {
 	return conf
 }
 
-// handle routes c. A raw handler runs in this goroutine.
+// handle routes c. The relay handler runs in this goroutine.
 func (m *Mux) handle(c *conn) {
 	defer m.wg.Done()
 	defer m.disown(c)
@@ -71,66 +82,57 @@ func (m *Mux) handle(c *conn) {
 	}
 }
 
-// route detects the protocol of c and delivers or rejects it. For a raw protocol it
+// route detects the protocol of c and delivers or rejects it. For the relay protocol it
 // returns the handler to run.
 func (m *Mux) route(c *conn) func(net.Conn) {
 	if err := c.SetDeadline(time.Now().Add(m.opts.HandshakeTimeout)); err != nil {
 		m.reject(c, ReasonPeerClosed, err)
 		return nil
 	}
-	v, err := m.peek(c)
-	if v.reason == ReasonHTTP && acceptUpgrade(c) {
-		v, err = m.peek(c)
+	start, err := c.peek()
+	if slices.Contains(httpStarts, start) && acceptUpgrade(c) {
+		start, err = c.peek()
 	}
-	if err != nil {
-		m.reject(c, ioReason(err, ReasonPeerClosed), err)
-		return nil
-	}
-	m.count.handshaking.Add(1)
-	defer m.count.handshaking.Add(-1)
 	switch {
-	case v.tls:
+	case err != nil:
+		m.reject(c, ioReason(err, ReasonPeerClosed), err)
+	case start == tlsHandshake:
 		m.handshake(c)
-	case v.raw == "":
-		m.reject(c, v.reason, nil)
+	case start == RelayPreamble:
+		return m.relayHandler(c)
+	case slices.Contains(httpStarts, start):
+		m.reject(c, ReasonHTTP, nil)
 	default:
-		return m.rawHandler(c, v.raw)
+		m.reject(c, ReasonUnknown, nil)
 	}
 	return nil
 }
 
-// peek reads until the protocol is known, never more than the longest prefix.
-func (m *Mux) peek(c *conn) (verdict, error) {
-	m.mu.Lock()
-	prefixes := m.prefixes
-	m.mu.Unlock()
-	buf := make([]byte, len(prefixes[0]))
-	n := 0
-	for {
-		k, err := c.Conn.Read(buf[n:])
-		n += k
-		if k > 0 {
-			if v := sniff(buf[:n], prefixes); !v.more {
-				c.prefix = buf[:n]
-				return v, nil
-			}
-		}
-		if err != nil {
-			return verdict{}, err
-		}
+// peek returns the bytes that identify the protocol: one for TLS, otherwise four. Read replays them.
+func (c *conn) peek() (string, error) {
+	buf := make([]byte, len(RelayPreamble))
+	n, err := io.ReadAtLeast(c.Conn, buf, 1)
+	if err == nil && string(buf[:1]) == tlsHandshake {
+		c.prefix = buf[:n]
+		return tlsHandshake, nil
 	}
+	if err == nil {
+		_, err = io.ReadFull(c.Conn, buf[n:])
+	}
+	if err != nil {
+		return "", err
+	}
+	c.prefix = buf
+	return string(buf), nil
 }
 
-func (m *Mux) rawHandler(c *conn, prefix string) func(net.Conn) {
+func (m *Mux) relayHandler(c *conn) func(net.Conn) {
 	if err := c.SetDeadline(time.Time{}); err != nil {
 		m.reject(c, ReasonPeerClosed, err)
 		return nil
 	}
 	m.mu.Lock()
-	h := m.handlers[prefix]
-	if h != nil {
-		m.rawCount[prefix]++
-	}
+	h := m.relay
 	m.mu.Unlock()
 	if h == nil {
 		m.reject(c, ReasonNoHandler, nil)
@@ -209,18 +211,16 @@ func (m *Mux) admitPeer(c *conn, state tls.ConnectionState) error {
 
 // isFull ignores pending connections, or a flood could use up MaxConns.
 func (m *Mux) isFull() bool {
-	return m.count.open.Load()-int64(m.pending.count()) >= int64(m.opts.MaxConns)
+	return m.open.Load()-int64(m.pending.count()) >= int64(m.opts.MaxConns)
 }
 
-// deliver transfers ownership of c to l and counts it atomically, so that neither
-// shutdown nor Stats can miss it.
+// deliver transfers ownership of c to l atomically, so that shutdown cannot miss it.
 func (m *Mux) deliver(c *conn, l *listener, tc *tls.Conn) (Reason, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	reason, ok := l.deliver(tc)
 	if ok {
 		delete(m.owned, c)
-		m.delivered[tc.ConnectionState().NegotiatedProtocol]++
 	}
 	return reason, ok
 }
