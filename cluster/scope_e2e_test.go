@@ -34,7 +34,7 @@ func TestForeignNamespaceIsOpaque(t *testing.T) {
 	volatile := regexp.MustCompile(`[0-9a-f-]{36}|\d+`)
 	for _, method := range clientMethods() {
 		used, ghost := f.probe(conn, method, "default", "echo"), f.probe(conn, method, "nowhere", "ghost")
-		if scope, _ := roles.ScopeOf(method); scope != roles.ScopePublic && !strings.HasSuffix(method, "/Status") &&
+		if scope := roles.ScopeOf(method); scope != roles.ScopePublic && !strings.HasSuffix(method, "/Status") &&
 			volatile.ReplaceAllString(used, "") != volatile.ReplaceAllString(alias.Replace(ghost), "") {
 			t.Errorf("%s reveals the workload:\n%s\n%s", method, used, ghost)
 		}

@@ -47,7 +47,7 @@ func (a *Authorizer) checkCall(ctx context.Context, method string) error {
 
 // needsRole reports whether an RPC relies on a role that RBAC granted.
 func needsRole(ctx context.Context, method string) bool {
-	scope, _ := roles.ScopeOf(method)
+	scope := roles.ScopeOf(method)
 	return scope == roles.ScopeRole && roles.User(ctx) != ""
 }
 

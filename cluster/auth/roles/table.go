@@ -1,6 +1,11 @@
 package roles
 
-import "trivet/internal/auth/pki"
+import (
+	"maps"
+	"slices"
+
+	"trivet/internal/auth/pki"
+)
 
 const (
 	mgrSvc  = "/telepresence.manager.Manager/"
@@ -31,172 +36,191 @@ var (
 	readers = roles(pki.RoleClient, pki.RoleOperator, pki.RoleViewer)
 )
 
-// table maps each RPC to the roles that may call it. Operators have all client
+// A Scope states how an RPC keeps a client within its namespaces.
+type Scope int
+
+const (
+	// ScopeRole RPCs do more for some roles than for clients, so the role of a Kubernetes
+	// user is confirmed on each call. It is the scope of all RPCs that clients cannot call.
+	ScopeRole Scope = iota
+	// ScopePublic RPCs reveal nothing about any namespace.
+	ScopePublic
+	// ScopeSession RPCs concern the caller's own session. They work without the
+	// Kubernetes API server.
+	ScopeSession
+	// ScopeNamespace RPCs consult package grants in their handlers.
+	ScopeNamespace
+)
+
+// A rule states who may call an RPC, and how it confines clients.
+type rule struct {
+	roles []pki.Role
+	scope Scope
+}
+
+// table has the rule of each RPC. Operators have all client
 // permissions, so a user needs only one certificate.
-var table = map[string][]pki.Role{
-	mgrSvc + "Version":                         users,
-	mgrSvc + "GetClientConfig":                 users,
-	mgrSvc + "GetTelepresenceAPI":              users,
-	mgrSvc + "GetKnownWorkloadKinds":           users,
-	mgrSvc + "GetAgentImageFQN":                owners,
-	mgrSvc + "GetAgentConfig":                  owners,
-	mgrSvc + "GetLogs":                         clients,
-	mgrSvc + "ArriveAsClient":                  clients,
-	mgrSvc + "ReconnectClient":                 clients,
-	mgrSvc + "ArriveAsAgent":                   agents,
-	mgrSvc + "ReconnectAgent":                  agents,
-	mgrSvc + "Remain":                          owners,
-	mgrSvc + "Depart":                          owners,
-	mgrSvc + "SetLogLevel":                     clients,
-	mgrSvc + "WatchLogLevel":                   agents,
-	mgrSvc + "WatchAgentPods":                  readers,
-	mgrSvc + "WatchAgentPodsDelta":             readers,
-	mgrSvc + "WatchAgentPodsInNamespacesDelta": readers,
-	mgrSvc + "WatchAgents":                     users,
-	mgrSvc + "WatchAgentsDelta":                readers,
-	mgrSvc + "WatchAgentsNS":                   users,
-	mgrSvc + "WatchIntercepts":                 users,
-	mgrSvc + "WatchInterceptsDelta":            users,
-	mgrSvc + "WatchWorkloads":                  readers,
-	mgrSvc + "WatchClusterInfo":                readers,
-	mgrSvc + "EnsureAgent":                     clients,
-	mgrSvc + "PrepareIntercept":                clients,
-	mgrSvc + "CreateIntercept":                 clients,
-	mgrSvc + "RemoveIntercept":                 clients,
-	mgrSvc + "UpdateIntercept":                 clients,
-	mgrSvc + "GetIntercept":                    owners,
-	mgrSvc + "ReviewIntercept":                 agents,
-	mgrSvc + "Lookup":                          clients,
-	mgrSvc + "LookupDNS":                       clients,
-	mgrSvc + "WatchLookupDNS":                  agents,
-	mgrSvc + "AgentLookupDNSResponse":          agents,
-	mgrSvc + "WatchDial":                       owners,
-	mgrSvc + "Tunnel":                          owners,
-	mgrSvc + "ReportMetrics":                   agents,
-	mgrSvc + "UninstallAgents":                 clients,
-	mgrSvc + "GetLicense":                      users,
-	mgrSvc + "CanConnectAmbassadorCloud":       users,
-	mgrSvc + "GetCloudConfig":                  users,
+var table = map[string]rule{
+	mgrSvc + "Version":                         {users, ScopePublic},
+	mgrSvc + "GetClientConfig":                 {users, ScopePublic},
+	mgrSvc + "GetTelepresenceAPI":              {users, ScopePublic},
+	mgrSvc + "GetKnownWorkloadKinds":           {users, ScopePublic},
+	mgrSvc + "GetAgentImageFQN":                {owners, ScopePublic},
+	mgrSvc + "GetAgentConfig":                  {owners, ScopeNamespace},
+	mgrSvc + "GetLogs":                         {clients, ScopePublic},
+	mgrSvc + "ArriveAsClient":                  {clients, ScopeSession},
+	mgrSvc + "ReconnectClient":                 {clients, ScopeNamespace},
+	mgrSvc + "ArriveAsAgent":                   {agents, ScopeRole},
+	mgrSvc + "ReconnectAgent":                  {agents, ScopeRole},
+	mgrSvc + "Remain":                          {owners, ScopeSession},
+	mgrSvc + "Depart":                          {owners, ScopeSession},
+	mgrSvc + "SetLogLevel":                     {clients, ScopeRole},
+	mgrSvc + "WatchLogLevel":                   {agents, ScopeRole},
+	mgrSvc + "WatchAgentPods":                  {readers, ScopeNamespace},
+	mgrSvc + "WatchAgentPodsDelta":             {readers, ScopeNamespace},
+	mgrSvc + "WatchAgentPodsInNamespacesDelta": {readers, ScopeNamespace},
+	mgrSvc + "WatchAgents":                     {users, ScopeNamespace},
+	mgrSvc + "WatchAgentsDelta":                {readers, ScopeNamespace},
+	mgrSvc + "WatchAgentsNS":                   {users, ScopeNamespace},
+	mgrSvc + "WatchIntercepts":                 {users, ScopeNamespace},
+	mgrSvc + "WatchInterceptsDelta":            {users, ScopeNamespace},
+	mgrSvc + "WatchWorkloads":                  {readers, ScopeNamespace},
+	mgrSvc + "WatchClusterInfo":                {readers, ScopePublic},
+	mgrSvc + "EnsureAgent":                     {clients, ScopeNamespace},
+	mgrSvc + "PrepareIntercept":                {clients, ScopeNamespace},
+	mgrSvc + "CreateIntercept":                 {clients, ScopeNamespace},
+	mgrSvc + "RemoveIntercept":                 {clients, ScopeSession},
+	mgrSvc + "UpdateIntercept":                 {clients, ScopePublic},
+	mgrSvc + "GetIntercept":                    {owners, ScopeNamespace},
+	mgrSvc + "ReviewIntercept":                 {agents, ScopeRole},
+	mgrSvc + "Lookup":                          {clients, ScopeNamespace},
+	mgrSvc + "LookupDNS":                       {clients, ScopeNamespace},
+	mgrSvc + "WatchLookupDNS":                  {agents, ScopeRole},
+	mgrSvc + "AgentLookupDNSResponse":          {agents, ScopeRole},
+	mgrSvc + "WatchDial":                       {owners, ScopeSession},
+	mgrSvc + "Tunnel":                          {owners, ScopeNamespace},
+	mgrSvc + "ReportMetrics":                   {agents, ScopeRole},
+	mgrSvc + "UninstallAgents":                 {clients, ScopeRole},
+	mgrSvc + "GetLicense":                      {users, ScopePublic},
+	mgrSvc + "CanConnectAmbassadorCloud":       {users, ScopePublic},
+	mgrSvc + "GetCloudConfig":                  {users, ScopePublic},
 
-	sessionSvc + "OpenSession":     clients,
-	sessionSvc + "WatchSession":    clients,
-	sessionSvc + "CreateIntercept": clients,
-	sessionSvc + "DeleteIntercept": clients,
-	sessionSvc + "CloseSession":    clients,
+	sessionSvc + "OpenSession":     {clients, ScopeSession},
+	sessionSvc + "WatchSession":    {clients, ScopeNamespace},
+	sessionSvc + "CreateIntercept": {clients, ScopeNamespace},
+	sessionSvc + "DeleteIntercept": {clients, ScopeSession},
+	sessionSvc + "CloseSession":    {clients, ScopeSession},
 
-	opSvc + "Status":             readers,
-	opSvc + "ListSessions":       roles(pki.RoleOperator, pki.RoleViewer),
-	opSvc + "ListIntercepts":     readers,
-	opSvc + "GetIntercept":       readers,
-	opSvc + "DeleteIntercept":    clients,
-	opSvc + "DrainNode":          roles(pki.RoleOperator),
-	opSvc + "RemoveNode":         roles(pki.RoleOperator),
-	opSvc + "ListNodes":          roles(pki.RoleClient, pki.RoleOperator, pki.RoleViewer, pki.RoleDebug),
-	opSvc + "ListWorkloads":      readers,
-	opSvc + "PutConfig":          roles(pki.RoleOperator),
-	opSvc + "ListConfig":         roles(pki.RoleOperator, pki.RoleViewer),
-	opSvc + "DeleteConfig":       roles(pki.RoleOperator),
-	opSvc + "GetConfig":          roles(pki.RoleOperator, pki.RoleViewer),
-	opSvc + "Digest":             roles(pki.RoleOperator, pki.RoleViewer),
-	opSvc + "TransferLeadership": roles(pki.RoleOperator),
-	opSvc + "Watch":              roles(pki.RoleOperator, pki.RoleViewer),
-	opSvc + "AddPeer":            roles(pki.RoleOperator),
-	opSvc + "RemovePeer":         roles(pki.RoleOperator),
-	opSvc + "SaveSnapshot":       roles(pki.RoleOperator),
-	opSvc + "RestoreSnapshot":    roles(pki.RoleOperator),
-	opSvc + "CreateToken":        roles(pki.RoleOperator),
-	opSvc + "ListTokens":         roles(pki.RoleOperator),
-	opSvc + "RevokeToken":        roles(pki.RoleOperator),
-	opSvc + "ListIdentities":     roles(pki.RoleOperator, pki.RoleViewer),
-	opSvc + "SetIdentity":        roles(pki.RoleOperator),
-	opSvc + "GetRevocations":     anyone,
-	opSvc + "GetAuthority":       roles(pki.RoleOperator, pki.RoleViewer),
-	opSvc + "RotateAuthority":    roles(pki.RoleOperator),
-	opSvc + "Collect":            roles(pki.RoleOperator),
-	opSvc + "GetActors":          roles(pki.RoleOperator),
-	opSvc + "Diagnose":           readers,
-	opSvc + "GetLimits":          roles(pki.RoleOperator, pki.RoleViewer),
-	opSvc + "SetLimits":          roles(pki.RoleOperator),
-	opSvc + "ListPolicies":       roles(pki.RoleOperator, pki.RoleViewer),
-	opSvc + "PutPolicy":          roles(pki.RoleOperator),
-	opSvc + "DeletePolicy":       roles(pki.RoleOperator),
+	opSvc + "Status":             {readers, ScopeNamespace},
+	opSvc + "ListSessions":       {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole},
+	opSvc + "ListIntercepts":     {readers, ScopeRole},
+	opSvc + "GetIntercept":       {readers, ScopeRole},
+	opSvc + "DeleteIntercept":    {clients, ScopeRole},
+	opSvc + "DrainNode":          {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "RemoveNode":         {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "ListNodes":          {roles(pki.RoleClient, pki.RoleOperator, pki.RoleViewer, pki.RoleDebug), ScopeRole},
+	opSvc + "ListWorkloads":      {readers, ScopeNamespace},
+	opSvc + "PutConfig":          {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "ListConfig":         {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole},
+	opSvc + "DeleteConfig":       {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "GetConfig":          {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole},
+	opSvc + "Digest":             {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole},
+	opSvc + "TransferLeadership": {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "Watch":              {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole},
+	opSvc + "AddPeer":            {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "RemovePeer":         {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "SaveSnapshot":       {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "RestoreSnapshot":    {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "CreateToken":        {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "ListTokens":         {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "RevokeToken":        {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "ListIdentities":     {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole},
+	opSvc + "SetIdentity":        {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "GetRevocations":     {anyone, ScopePublic},
+	opSvc + "GetAuthority":       {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole},
+	opSvc + "RotateAuthority":    {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "Collect":            {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "GetActors":          {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "Diagnose":           {readers, ScopeRole},
+	opSvc + "GetLimits":          {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole},
+	opSvc + "SetLimits":          {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "ListPolicies":       {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole},
+	opSvc + "PutPolicy":          {roles(pki.RoleOperator), ScopeRole},
+	opSvc + "DeletePolicy":       {roles(pki.RoleOperator), ScopeRole},
 
-	nodeSvc + "Sync":            roles(pki.RoleNode),
-	nodeSvc + "ServeAgent":      roles(pki.RoleNode),
-	nodeSvc + "EndAgent":        roles(pki.RoleNode),
-	nodeSvc + "ReviewIntercept": roles(pki.RoleNode),
-	nodeSvc + "AdmitClient":     roles(pki.RoleNode),
-	nodeSvc + "ReportHealth":    roles(pki.RoleNode),
-	nodeSvc + "ListPodOwners":   roles(pki.RoleNode),
-	nodeSvc + "ResolvePeers":    roles(pki.RoleNode),
+	nodeSvc + "Sync":            {roles(pki.RoleNode), ScopeRole},
+	nodeSvc + "ServeAgent":      {roles(pki.RoleNode), ScopeRole},
+	nodeSvc + "EndAgent":        {roles(pki.RoleNode), ScopeRole},
+	nodeSvc + "ReviewIntercept": {roles(pki.RoleNode), ScopeRole},
+	nodeSvc + "AdmitClient":     {roles(pki.RoleNode), ScopeRole},
+	nodeSvc + "ReportHealth":    {roles(pki.RoleNode), ScopeRole},
+	nodeSvc + "ListPodOwners":   {roles(pki.RoleNode), ScopeRole},
+	nodeSvc + "ResolvePeers":    {roles(pki.RoleNode), ScopeRole},
 
 	// Narrowed per service by serviceRoles.
-	carrierSvc + "GetRelayTickets": roles(pki.RoleClient, pki.RoleDebug, pki.RoleOperator, pki.RoleNode),
-	carrierSvc + "WatchPodGrants":  roles(pki.RoleClient, pki.RoleOperator),
-	carrierSvc + "WatchHosts":      roles(pki.RoleClient, pki.RoleOperator),
-	carrierSvc + "AdmitPodStream":  roles(pki.RoleNode),
-	carrierSvc + "HoldAccess":      roles(pki.RoleNode),
+	carrierSvc + "GetRelayTickets": {roles(pki.RoleClient, pki.RoleDebug, pki.RoleOperator, pki.RoleNode), ScopeNamespace},
+	carrierSvc + "WatchPodGrants":  {roles(pki.RoleClient, pki.RoleOperator), ScopeNamespace},
+	carrierSvc + "WatchHosts":      {roles(pki.RoleClient, pki.RoleOperator), ScopeNamespace},
+	carrierSvc + "AdmitPodStream":  {roles(pki.RoleNode), ScopeRole},
+	carrierSvc + "HoldAccess":      {roles(pki.RoleNode), ScopeRole},
 
-	moduleSvc + "Push":     roles(pki.RoleOperator),
-	moduleSvc + "Store":    roles(pki.RoleServer),
-	moduleSvc + "Pull":     roles(pki.RoleNode, pki.RoleOperator, pki.RoleServer),
-	moduleSvc + "Deploy":   roles(pki.RoleOperator),
-	moduleSvc + "Undeploy": roles(pki.RoleOperator),
-	moduleSvc + "Control":  roles(pki.RoleOperator),
-	moduleSvc + "Delete":   roles(pki.RoleOperator),
-	moduleSvc + "Get":      roles(pki.RoleOperator, pki.RoleViewer),
-	moduleSvc + "List":     roles(pki.RoleOperator, pki.RoleViewer),
+	moduleSvc + "Push":     {roles(pki.RoleOperator), ScopeRole},
+	moduleSvc + "Store":    {roles(pki.RoleServer), ScopeRole},
+	moduleSvc + "Pull":     {roles(pki.RoleNode, pki.RoleOperator, pki.RoleServer), ScopeRole},
+	moduleSvc + "Deploy":   {roles(pki.RoleOperator), ScopeRole},
+	moduleSvc + "Undeploy": {roles(pki.RoleOperator), ScopeRole},
+	moduleSvc + "Control":  {roles(pki.RoleOperator), ScopeRole},
+	moduleSvc + "Delete":   {roles(pki.RoleOperator), ScopeRole},
+	moduleSvc + "Get":      {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole},
+	moduleSvc + "List":     {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole},
 
-	deployerSvc + "DeployModule":   roles(pki.RoleNode),
-	collectorSvc + "ReportProcess": roles(pki.RoleNode),
-	processSvc + "List":            roles(pki.RoleOperator, pki.RoleViewer, pki.RoleServer),
+	deployerSvc + "DeployModule":   {roles(pki.RoleNode), ScopeRole},
+	collectorSvc + "ReportProcess": {roles(pki.RoleNode), ScopeRole},
+	processSvc + "List":            {roles(pki.RoleOperator, pki.RoleViewer, pki.RoleServer), ScopeRole},
 
-	peerSvc + "Hello":            roles(pki.RoleServer),
-	peerSvc + "Propose":          roles(pki.RoleServer),
-	peerSvc + "ReadRevision":     roles(pki.RoleServer),
-	peerSvc + "QueryAgent":       roles(pki.RoleServer),
-	peerSvc + "Touch":            roles(pki.RoleServer),
-	peerSvc + "WatchAttachments": roles(pki.RoleServer),
-	peerSvc + "Dial":             roles(pki.RoleServer),
-	peerSvc + "Transfer":         roles(pki.RoleServer),
-	peerSvc + "Relay":            roles(pki.RoleServer),
-	peerSvc + "ConfirmTerm":      roles(pki.RoleServer),
-	peerSvc + "Evidence":         roles(pki.RoleServer),
-	peerSvc + "Join":             roles(pki.RoleServer),
-	peerSvc + "Remove":           roles(pki.RoleServer),
-	peerSvc + "Health":           roles(pki.RoleServer),
-	peerSvc + "Digests":          roles(pki.RoleServer),
-	peerSvc + "ListBundles":      roles(pki.RoleServer),
-	peerSvc + "GetActors":        roles(pki.RoleServer),
-	peerSvc + "FetchState":       roles(pki.RoleServer),
-	peerSvc + "StageSealKey":     roles(pki.RoleServer),
-	peerSvc + "Restore":          roles(pki.RoleServer),
+	peerSvc + "Hello":            {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "Propose":          {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "ReadRevision":     {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "QueryAgent":       {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "Touch":            {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "WatchAttachments": {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "Dial":             {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "Transfer":         {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "Relay":            {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "ConfirmTerm":      {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "Evidence":         {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "Join":             {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "Remove":           {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "Health":           {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "Digests":          {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "ListBundles":      {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "GetActors":        {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "FetchState":       {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "StageSealKey":     {roles(pki.RoleServer), ScopeRole},
+	peerSvc + "Restore":          {roles(pki.RoleServer), ScopeRole},
 
 	// Guard also allows Enroll without a certificate.
-	enrollSvc + "Enroll":         anyone,
-	enrollSvc + "Reauthenticate": anyone,
-	enrollSvc + "Renew":          anyone,
+	enrollSvc + "Enroll":         {anyone, ScopePublic},
+	enrollSvc + "Reauthenticate": {anyone, ScopePublic},
+	enrollSvc + "Renew":          {anyone, ScopePublic},
 
-	"/grpc.health.v1.Health/Check": anyone,
-	"/grpc.health.v1.Health/Watch": anyone,
-	"/grpc.health.v1.Health/List":  anyone,
+	"/grpc.health.v1.Health/Check": {anyone, ScopePublic},
+	"/grpc.health.v1.Health/Watch": {anyone, ScopePublic},
+	"/grpc.health.v1.Health/List":  {anyone, ScopePublic},
 
-	"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo":      anyone,
-	"/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": anyone,
+	"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo":      {anyone, ScopePublic},
+	"/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": {anyone, ScopePublic},
 }
 
 // Roles returns the roles that may call the RPC with the given full method name,
 // and whether the table has an entry for it.
 func Roles(method string) (allowed []pki.Role, ok bool) {
 	r, ok := table[method]
-	return r, ok
+	return r.roles, ok
 }
 
 // Methods returns the full names of all RPCs in the table.
-func Methods() []string {
-	out := make([]string, 0, len(table))
-	for m := range table {
-		out = append(out, m)
-	}
-	return out
-}
+func Methods() []string { return slices.Collect(maps.Keys(table)) }
+
+// ScopeOf returns the scope of an RPC.
+func ScopeOf(method string) Scope { return table[method].scope }
