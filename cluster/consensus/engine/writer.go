@@ -3,10 +3,11 @@
 package engine
 
 import (
-	"container/list"
 	"context"
 	"fmt"
 	"sync"
+
+	"golang.org/x/sync/semaphore"
 )
 
 // window limits the span of a writer's outstanding request numbers. The state
@@ -19,17 +20,17 @@ type writer struct {
 	// process's writers by base.
 	base, name string
 	generation int
+	// slots has a unit taken for each number from lowest up to next.
+	slots *semaphore.Weighted
 
 	mu     sync.Mutex
 	next   uint64
 	lowest uint64
 	done   map[uint64]bool
-	// waiting is a FIFO of the callers blocked on a full window.
-	waiting list.List
 }
 
 func newWriter(name string) *writer {
-	return &writer{base: name, name: name, next: 1, lowest: 1, done: make(map[uint64]bool)}
+	return &writer{base: name, name: name, slots: semaphore.NewWeighted(window), next: 1, lowest: 1, done: make(map[uint64]bool)}
 }
 
 // successor returns a new writer of the next generation.
@@ -42,38 +43,14 @@ func (w *writer) successor() *writer {
 
 // begin takes the next number, waiting while the window is full.
 func (w *writer) begin(ctx context.Context) (number, lowest uint64, err error) {
-	w.mu.Lock()
-	for w.next >= w.lowest+window {
-		ready := make(chan struct{})
-		slot := w.waiting.PushBack(ready)
-		w.mu.Unlock()
-		select {
-		case <-ready:
-			w.mu.Lock()
-		case <-ctx.Done():
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			select {
-			case <-ready:
-				// Hand the slot to the next waiter.
-				w.wake(1)
-			default:
-				w.waiting.Remove(slot)
-			}
-			return 0, 0, ctx.Err()
-		}
+	if err := w.slots.Acquire(ctx, 1); err != nil {
+		return 0, 0, err
 	}
+	w.mu.Lock()
 	defer w.mu.Unlock()
 	number = w.next
 	w.next++
 	return number, w.lowest, nil
-}
-
-// wake unblocks up to n waiters. w.mu must be held.
-func (w *writer) wake(n int) {
-	for ; n > 0 && w.waiting.Len() > 0; n-- {
-		close(w.waiting.Remove(w.waiting.Front()).(chan struct{}))
-	}
 }
 
 // end marks number as finished. It must not be retried afterward.
@@ -81,11 +58,9 @@ func (w *writer) end(number uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.done[number] = true
-	moved := 0
 	for w.done[w.lowest] {
 		delete(w.done, w.lowest)
 		w.lowest++
-		moved++
+		w.slots.Release(1)
 	}
-	w.wake(moved)
 }
