@@ -66,10 +66,8 @@ func (c *carrierSet) currentNodes() map[string]*nodeCarrier {
 // sleep waits for d or until wake is signaled. It returns false if ctx is done
 // first.
 func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
-	t := time.NewTimer(max(d, 0))
-	defer t.Stop()
 	select {
-	case <-t.C:
+	case <-time.After(max(d, 0)):
 	case <-wake:
 	case <-ctx.Done():
 		return false

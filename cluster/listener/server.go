@@ -127,11 +127,9 @@ func (s *restartableServer) isDraining() bool { return s.draining.Load() > 0 }
 func drain(server *grpc.Server, grace time.Duration) {
 	done := make(chan struct{})
 	go func() { server.GracefulStop(); close(done) }()
-	t := time.NewTimer(grace)
-	defer t.Stop()
 	select {
 	case <-done:
-	case <-t.C:
+	case <-time.After(grace):
 		server.Stop()
 		<-done
 	}

@@ -123,12 +123,10 @@ func (r *Relay) Stop(grace time.Duration) {
 	}
 	r.mu.Unlock()
 	defer r.chunks.close()
-	timer := time.NewTimer(grace)
-	defer timer.Stop()
 	select {
 	case <-r.drained:
 		return
-	case <-timer.C:
+	case <-time.After(grace):
 	}
 	r.mu.Lock()
 	for s := range r.streams {

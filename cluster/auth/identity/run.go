@@ -49,20 +49,17 @@ func (a *Authority) Run(ctx context.Context) {
 		if due && a.cfg.IsLeader() {
 			a.reconcileKeys(ctx, root)
 		}
-		tick := time.NewTimer(a.nextInterval(root))
 		select {
 		case <-cur.Wait():
 			b := cur.Next()
 			root, changed = b.Root, b.Resync || b.Full || keysChanged(b.Events)
 			// Skip changes unrelated to keys.
 			due = changed || activeKey(root, KindIssuing) == nil
-		case <-tick.C:
+		case <-time.After(a.nextInterval(root)):
 			root, changed, due = a.cfg.Core.Root(), false, true
 		case <-ctx.Done():
-			tick.Stop()
 			return
 		}
-		tick.Stop()
 	}
 }
 

@@ -216,15 +216,12 @@ func callLeader[T any](ctx context.Context, e *Engine, local func(context.Contex
 		if left <= 0 {
 			return zero, e.noLeader(err)
 		}
-		pause := time.NewTimer(min(retryInterval, left))
 		select {
 		case <-epoch.Done():
-		case <-pause.C:
+		case <-time.After(min(retryInterval, left)):
 		case <-ctx.Done():
-			pause.Stop()
 			return zero, ctx.Err()
 		}
-		pause.Stop()
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/cluster/consensus/replica"
+	"trivet/internal/retry"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
 )
@@ -101,18 +102,13 @@ func (e *Engine) Touch(ctx context.Context, session string, lastActivity time.Ti
 
 func (b *touchBatcher) run(ctx context.Context) {
 	defer b.wg.Done()
-	tick := time.NewTimer(touchInterval)
-	defer tick.Stop()
 	for {
 		select {
 		case <-b.wake:
 		case <-ctx.Done():
 			return
 		}
-		tick.Reset(touchInterval)
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if retry.Sleep(ctx, touchInterval) != nil {
 			return
 		}
 		b.flush(ctx)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"trivet/fsm"
+	"trivet/internal/retry"
 )
 
 const (
@@ -178,14 +179,10 @@ func (m *Monitor) collectVotes(ctx context.Context, local fsm.DigestAt) votes {
 // retryDigests queries a lagging peer again. Under load, every peer lags by a few
 // milliseconds.
 func (m *Monitor) retryDigests(ctx context.Context, id string, revision uint64) (Report, error) {
-	pause := time.NewTimer(lagDelay)
-	defer pause.Stop()
-	select {
-	case <-pause.C:
-		return m.cfg.Peers.Digests(ctx, id, revision)
-	case <-ctx.Done():
-		return Report{}, ctx.Err()
+	if err := retry.Sleep(ctx, lagDelay); err != nil {
+		return Report{}, err
 	}
+	return m.cfg.Peers.Digests(ctx, id, revision)
 }
 
 // majority returns the digest shared by a majority of the voters, and their IDs.

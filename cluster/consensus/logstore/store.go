@@ -101,12 +101,10 @@ func (s *Store) close() error {
 	s.mu.Unlock()
 	done := make(chan error, 1)
 	go func() { done <- catchPanic(s.backend.Close) }()
-	timer := time.NewTimer(grace)
-	defer timer.Stop()
 	select {
 	case err := <-done:
 		return err
-	case <-timer.C:
+	case <-time.After(grace):
 		return fmt.Errorf("close log in %s: timed out waiting for a write", s.cfg.Dir)
 	}
 }

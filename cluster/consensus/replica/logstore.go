@@ -44,12 +44,10 @@ func (r *Replica) shutdownRaft() error {
 	f := r.raft.Shutdown()
 	done := make(chan error, 1)
 	go func() { done <- f.Error() }()
-	timer := time.NewTimer(closeGrace)
-	defer timer.Stop()
 	select {
 	case err := <-done:
 		return err
-	case <-timer.C:
+	case <-time.After(closeGrace):
 		return errors.New("close replica: Raft is blocked on a disk write")
 	}
 }

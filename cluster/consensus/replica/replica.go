@@ -229,12 +229,10 @@ func (r *Replica) Close() error {
 
 // waitClosed reports whether ch is closed within d.
 func waitClosed(ch <-chan struct{}, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
 	case <-ch:
 		return true
-	case <-timer.C:
+	case <-time.After(d):
 		return false
 	}
 }

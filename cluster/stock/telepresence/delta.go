@@ -155,9 +155,7 @@ func (w *watch) next() (b fsm.Batch, more bool, err error) {
 	}
 	if w.pause > 0 {
 		// Let further changes accumulate, so that they are sent together.
-		timer := time.NewTimer(w.pause)
-		defer timer.Stop()
-		if err := wait(ctx, w.s.cfg.Stopping, timer.C); err != nil {
+		if err := wait(ctx, w.s.cfg.Stopping, time.After(w.pause)); err != nil {
 			return b, false, err
 		}
 	}
