@@ -19,34 +19,16 @@ type decision struct {
 	Done bool
 }
 
-// An effect is an event that is logged.
-type effect int
+// An effect is an event that is logged. Its value is the message.
+type effect string
 
 const (
-	effectOwnerAway effect = iota + 1
-	effectOwnerBack
-	effectLeaseEnded
-	effectAgentsLost
-	effectAgentsBack
+	effectOwnerAway  effect = "owner away"
+	effectOwnerBack  effect = "owner back"
+	effectLeaseEnded effect = "lease ended"
+	effectAgentsLost effect = "agents lost"
+	effectAgentsBack effect = "agents back"
 )
-
-// String returns the log message.
-func (e effect) String() string {
-	switch e {
-	case effectOwnerAway:
-		return "owner away"
-	case effectOwnerBack:
-		return "owner back"
-	case effectLeaseEnded:
-		return "lease ended"
-	case effectAgentsLost:
-		return "agents lost"
-	case effectAgentsBack:
-		return "agents back"
-	default:
-		return "unknown effect"
-	}
-}
 
 // outcome is the result of a proposal.
 type outcome int

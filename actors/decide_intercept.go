@@ -137,11 +137,11 @@ func desiredChange(row *commandv1.InterceptRow, m interceptState, now instant, e
 		lost := max(ev.Owner.Since, m.FirstSeen)
 		deadline := max(lost.add(lim.OwnerGrace), instant(lim.FailoverGrace))
 		if now < deadline {
-			return nil, 0, soonest(wake, deadline.sub(now))
+			return nil, "", soonest(wake, deadline.sub(now))
 		}
 		cmd.OwnerState = commandv1.OwnerState_OWNER_STATE_AWAY
 		return cmd, effectOwnerAway, 0
 	default:
-		return nil, 0, wake
+		return nil, "", wake
 	}
 }

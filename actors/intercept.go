@@ -24,7 +24,7 @@ func (l *Leader) spawnIntercept(row *commandv1.InterceptRow) (actor.Ref[rowMsg],
 					Owner: l.attachments.interceptOwner(root, row), Wall: l.cfg.Now(), Outcome: result,
 				}, &l.cfg.Limits)
 				for _, e := range d.Effects {
-					ctx.Logger().Info(e.String(), "revision", row.GetModifyRevision(),
+					ctx.Logger().Info(string(e), "revision", row.GetModifyRevision(),
 						"disposition", row.GetDisposition().String(), "owner", row.GetOwnerState().String())
 				}
 				return d
