@@ -58,6 +58,14 @@ func Object(p *Printer, v any, text func(w io.Writer) error) error {
 	return text(p.Out)
 }
 
+// Resultf is like [Object] for a text that is one formatted message. It adds the final newline.
+func (p *Printer) Resultf(v any, format string, args ...any) error {
+	return Object(p, v, func(w io.Writer) error {
+		_, err := fmt.Fprintln(w, fmt.Sprintf(format, args...))
+		return err
+	})
+}
+
 // Notef writes a line of progress or a warning to p.Err, in every format.
 func (p *Printer) Notef(format string, args ...any) {
 	note := fmt.Sprintf(format, args...)

@@ -47,10 +47,7 @@ func (d *daemonFlags) register(cmd *cobra.Command) {
 }
 
 func (d *daemonFlags) reportValid(a *cli.App) error {
-	return render.Object(a.Printer(), map[string]any{"file": d.path, "valid": true}, func(w io.Writer) error {
-		_, err := fmt.Fprintf(w, "%s is valid\n", d.path)
-		return err
-	})
+	return a.Printer().Resultf(map[string]any{"file": d.path, "valid": true}, "%s is valid", d.path)
 }
 
 // probe asks the daemon whether it is ready. Container images have no curl for that.

@@ -3,8 +3,6 @@
 package daemon
 
 import (
-	"fmt"
-	"io"
 	"strings"
 	"time"
 
@@ -80,10 +78,7 @@ where the log ends, so that you can choose the most recent survivor.`,
 			if err != nil {
 				return errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint(hint)
 			}
-			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "recovered %s with %d servers; backup saved in %s\n", v.DataDir, len(v.Servers), v.Backup)
-				return err
-			})
+			return a.Printer().Resultf(v, "recovered %s with %d servers; backup saved in %s", v.DataDir, len(v.Servers), v.Backup)
 		},
 	}
 	f := cmd.Flags()

@@ -1,8 +1,6 @@
 package admin
 
 import (
-	"fmt"
-	"io"
 	"slices"
 	"strconv"
 	"strings"
@@ -226,10 +224,7 @@ func putPolicy(a *cli.App, q cli.Request, req *operatorv1.PutPolicyRequest) erro
 	}
 	v := viewPolicy(req.GetPolicy())
 	v.ModifyRevision = r.GetRevision()
-	return render.Object(a.Printer(), v, func(w io.Writer) error {
-		_, err := fmt.Fprintf(w, "policy %s set (revision %d)\n", v.Name, v.ModifyRevision)
-		return err
-	})
+	return a.Printer().Resultf(v, "policy %s set (revision %d)", v.Name, v.ModifyRevision)
 }
 
 func newDeleteCmd(a *cli.App) *cobra.Command {
@@ -244,10 +239,7 @@ func newDeleteCmd(a *cli.App) *cobra.Command {
 				return err
 			}
 			v := map[string]any{"name": q.Args[0], "revision": r.GetRevision()}
-			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "policy %s deleted\n", q.Args[0])
-				return err
-			})
+			return a.Printer().Resultf(v, "policy %s deleted", q.Args[0])
 		}),
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompletePolicies()),
 	}

@@ -137,8 +137,5 @@ func newRemovePeerCmd(a *cli.App) *cobra.Command {
 
 func printPeer(a *cli.App, p *operatorv1.Peer, outcome string) error {
 	v := viewPeer(p)
-	return render.Object(a.Printer(), v, func(w io.Writer) error {
-		_, err := fmt.Fprintf(w, "%s (%s) %s\n", render.Clean(v.Name), v.ID, outcome)
-		return err
-	})
+	return a.Printer().Resultf(v, "%s (%s) %s", render.Clean(v.Name), v.ID, outcome)
 }

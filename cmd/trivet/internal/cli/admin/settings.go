@@ -2,7 +2,6 @@ package admin
 
 import (
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strconv"
@@ -82,10 +81,7 @@ func newGetCmd(a *cli.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return render.Object(a.Printer(), s, func(w io.Writer) error {
-				_, err := fmt.Fprintln(w, strings.TrimSuffix(s.Value, "\n"))
-				return err
-			})
+			return a.Printer().Resultf(s, "%s", strings.TrimSuffix(s.Value, "\n"))
 		}),
 	}
 }

@@ -45,10 +45,7 @@ separately. FILE must not exist.`,
 				return err
 			}
 			v := map[string]any{"file": q.Args[0], "bytes": n.n, "missingBundles": missing}
-			err = render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "saved %s (%s)\n", q.Args[0], render.Bytes(n.n))
-				return err
-			})
+			err = a.Printer().Resultf(v, "saved %s (%s)", q.Args[0], render.Bytes(n.n))
 			return cmp.Or(err, reportMissing("saved", missing))
 		}),
 	}
@@ -128,10 +125,7 @@ func printRestored(a *cli.App, r *operatorv1.RestoreSnapshotResponse) error {
 	for _, text := range v.Warnings {
 		a.Printer().Notef("Warning: %s", text)
 	}
-	err := render.Object(a.Printer(), v, func(w io.Writer) error {
-		_, err := fmt.Fprintf(w, "restored: revision %d (sessions: %d, intercepts: %d, module bundles: %d)\n", v.Revision, v.Sessions, v.Intercepts, v.Bundles)
-		return err
-	})
+	err := a.Printer().Resultf(v, "restored: revision %d (sessions: %d, intercepts: %d, module bundles: %d)", v.Revision, v.Sessions, v.Intercepts, v.Bundles)
 	return cmp.Or(err, reportMissing("restored", v.MissingBundles))
 }
 

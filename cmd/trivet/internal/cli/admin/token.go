@@ -1,8 +1,6 @@
 package admin
 
 import (
-	"fmt"
-	"io"
 	"strconv"
 	"strings"
 	"time"
@@ -87,10 +85,7 @@ func newCreateCmd(a *cli.App) *cobra.Command {
 			v.Token = resp.GetSecret()
 			p := a.Printer()
 			p.Notef("token %s created: role %s, names %q, uses %d, expires %s", v.ID, v.Role, v.Name, v.UsesLeft, v.ExpiresAt.Format(time.RFC3339))
-			return render.Object(p, v, func(w io.Writer) error {
-				_, err := fmt.Fprintln(w, v.Token)
-				return err
-			})
+			return p.Resultf(v, "%s", v.Token)
 		}),
 	}
 	f := cmd.Flags()

@@ -105,10 +105,7 @@ func (u *imageUpload) load(cmd *cobra.Command, archive io.Reader, all bool) erro
 		if err != nil {
 			return err
 		}
-		return render.Object(u.a.Printer(), loadView{Node: u.node, Images: images}, func(w io.Writer) error {
-			_, err := fmt.Fprintf(w, "loaded %s (%s)\n", render.Clean(strings.Join(images, ", ")), render.Bytes(u.sent.Load()))
-			return err
-		})
+		return u.a.Printer().Resultf(loadView{Node: u.node, Images: images}, "loaded %s (%s)", render.Clean(strings.Join(images, ", ")), render.Bytes(u.sent.Load()))
 	})(cmd, nil)
 }
 

@@ -2,8 +2,6 @@ package debug
 
 import (
 	"context"
-	"fmt"
-	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -43,10 +41,7 @@ unless the node's configuration allows them.`,
 				return err
 			}
 			v := map[string]any{"file": file, "user": req.GetId(), "groups": append([]string{}, req.GetGroups()...)}
-			return render.Object(t.a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "saved %s for user %s\n", file, render.Clean(req.GetId()))
-				return err
-			})
+			return t.a.Printer().Resultf(v, "saved %s for user %s", file, render.Clean(req.GetId()))
 		}),
 	}
 	cmd.Flags().StringVar(&file, "file", "kubeconfig", "Write the kubeconfig to this new `file`")

@@ -2,8 +2,6 @@ package debug
 
 import (
 	"context"
-	"fmt"
-	"io"
 	"strconv"
 	"time"
 
@@ -71,10 +69,7 @@ reached.`,
 				return err
 			}
 			return listing.ForEachMessage(stream, func(e *debugapi.TraceEvent) error {
-				return render.Object(t.a.Printer(), map[string]string{"line": e.GetRawLine()}, func(w io.Writer) error {
-					_, err := fmt.Fprintln(w, render.Clean(e.GetRawLine()))
-					return err
-				})
+				return t.a.Printer().Resultf(map[string]string{"line": e.GetRawLine()}, "%s", render.Clean(e.GetRawLine()))
 			})
 		}),
 	}

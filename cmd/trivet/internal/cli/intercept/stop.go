@@ -3,7 +3,6 @@ package intercept
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"slices"
 	"strings"
@@ -64,10 +63,7 @@ another user's intercept.`,
 				}
 				s.lines = []string{"nothing is running"}
 			}
-			return errors.Join(err, render.Object(a.Printer(), s, func(w io.Writer) error {
-				_, err := fmt.Fprintln(w, strings.Join(render.Map(s.lines, render.Clean), "\n"))
-				return err
-			}))
+			return errors.Join(err, a.Printer().Resultf(s, "%s", strings.Join(render.Map(s.lines, render.Clean), "\n")))
 		},
 	}
 	cmd.Flags().BoolVar(&s.all, "all", false, "End all sessions and intercepts that you started on this machine")

@@ -1,8 +1,6 @@
 package module
 
 import (
-	"fmt"
-	"io"
 	"path/filepath"
 	"strings"
 
@@ -10,7 +8,6 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/module/modbuild"
-	"trivet/internal/render"
 )
 
 // initView is the output of "module init".
@@ -40,10 +37,7 @@ Compiling it requires clang and libbpf's headers, plus lld for WebAssembly.`,
 			if filepath.IsLocal(dir) && dir != "." {
 				dir = "./" + dir
 			}
-			return render.Object(a.Printer(), initView{dir, files}, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "Created %s with %s.\nRun it with: sudo trivet module run %[1]s\n", dir, strings.Join(files, ", "))
-				return err
-			})
+			return a.Printer().Resultf(initView{dir, files}, "Created %s with %s.\nRun it with: sudo trivet module run %[1]s", dir, strings.Join(files, ", "))
 		},
 	}
 	cmd.Flags().BoolVar(&wasm, "wasm", false, "Add a WebAssembly program that processes the events")

@@ -3,7 +3,6 @@ package module
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"os"
 
@@ -13,7 +12,6 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/render"
 	"trivet/internal/sys/fsutil"
 )
 
@@ -86,10 +84,7 @@ type moduleView struct {
 
 func showBundle(a *cli.App, file string, b *modbundle.Bundle, d modbundle.Digest) error {
 	v := moduleView{file, b.Manifest.Name, b.Manifest.Version, d.String()}
-	return render.Object(a.Printer(), v, func(w io.Writer) error {
-		_, err := fmt.Fprintf(w, "%s: module %s %s, %s\n", v.File, v.Name, v.Version, v.Digest)
-		return err
-	})
+	return a.Printer().Resultf(v, "%s: module %s %s, %s", v.File, v.Name, v.Version, v.Digest)
 }
 
 // readBundle reads at most one byte more than the maximum bundle size.

@@ -1,8 +1,6 @@
 package ui
 
 import (
-	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"strings"
@@ -78,10 +76,7 @@ func parsePage(sections []console.Section, args []string) (string, error) {
 }
 
 func printLink(a *cli.App, link string) {
-	err := render.Object(a.Printer(), map[string]string{"url": link}, func(w io.Writer) error {
-		_, err := fmt.Fprintf(w, "Console: %s\n", link)
-		return err
-	})
+	err := a.Printer().Resultf(map[string]string{"url": link}, "Console: %s", link)
 	a.Printer().Error(err)
 }
 
