@@ -151,8 +151,7 @@ func testEnrollmentFlood(t *testing.T, c *clustertest.Cluster) {
 		must(t, ctx.Err())
 		return errs.Reason(err) == identity.ReasonEnrollRate
 	}
-	forged, err := enroll.NewToken(rootHash)
-	must(t, err)
+	forged := enroll.NewToken(rootHash)
 	for range 10 {
 		for limited := false; !limited; {
 			limited = isLimited(forged.String())

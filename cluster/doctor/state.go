@@ -4,11 +4,11 @@ package doctor
 
 import (
 	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 	"time"
 
 	"trivet/cluster/auth/identity"
+	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -123,7 +123,7 @@ func (f *facts) checkAuthority(out *findings) {
 	var issuers []*x509.Certificate
 	for key := range f.root.Keys {
 		if key.GetKind() == identity.KindIssuing && key.GetActive() {
-			issuers = parseCertificates(key.GetPublic())
+			issuers = pki.ListCertificates(key.GetPublic())
 		}
 	}
 	if len(issuers) == 0 {
@@ -131,7 +131,7 @@ func (f *facts) checkAuthority(out *findings) {
 		return
 	}
 	f.checkExpiry(cluster, "issuer", issuers[0].NotAfter, rotate)
-	for _, root := range parseCertificates(f.rootPEM) {
+	for _, root := range pki.ListCertificates(f.rootPEM) {
 		if issuers[0].CheckSignatureFrom(root) == nil {
 			f.checkExpiry(cluster, "root", root.NotAfter, "replace the root; see \"A certificate expires\" in docs/guides/runbook.md")
 			return
@@ -152,13 +152,4 @@ func (f *facts) checkExpiry(sub subject, check string, notAfter time.Time, hint 
 	default:
 		sub.add(check, healthy, "", "valid until %s", formatTime(notAfter))
 	}
-}
-
-func parseCertificates(text []byte) (certs []*x509.Certificate) {
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if cert, err := x509.ParseCertificate(block.Bytes); err == nil {
-			certs = append(certs, cert)
-		}
-	}
-	return certs
 }

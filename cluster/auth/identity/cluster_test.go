@@ -182,10 +182,7 @@ func TestEnrollErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	guessed.Secret[0] ^= 1
-	unknown, err := enroll.NewToken(guessed.RootHash)
-	if err != nil {
-		t.Fatal(err)
-	}
+	unknown := enroll.NewToken(guessed.RootHash)
 	for name, c := range map[string]struct {
 		token  string
 		role   pki.Role

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/cluster/audit"
 	"trivet/cluster/consensus/engine"
@@ -165,18 +164,9 @@ func (a *Authority) issue(root *fsm.Root, ca *pki.CA, id pki.ID, csr []byte, pre
 	if err != nil {
 		return nil, err
 	}
-	end, err := pki.LeafExpiry(signed.Chain)
-	if err != nil {
-		return nil, err
-	}
-	out := &operatorv1.EnrollResponse{
-		Chain: signed.Chain, Roots: signed.Roots, Servers: a.serverAddresses(a.cfg.Core.Root()), Identity: id.String(), NotAfter: timestamppb.New(end),
-	}
+	out := &operatorv1.EnrollResponse{Chain: signed.Chain, Roots: signed.Roots, Servers: a.serverAddresses(a.cfg.Core.Root())}
 	if id.Role == pki.RoleServer {
 		out.Keyring = a.cfg.Sealer.Ring().Encode()
 	}
 	return out, nil
 }
-
-// rootHash returns the hash that pins ca's root in a token.
-func rootHash(ca *pki.CA) []byte { return pki.RootHash(ca.Root()) }

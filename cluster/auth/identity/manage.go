@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/cluster/consensus/engine"
 	"trivet/internal/auth/enroll"
@@ -49,10 +48,7 @@ func (a *Authority) CreateToken(ctx context.Context, caller string, req *operato
 	if err != nil {
 		return nil, "", err
 	}
-	token, err := enroll.NewToken(rootHash(ca))
-	if err != nil {
-		return nil, "", err
-	}
+	token := enroll.NewToken(pki.RootHash(ca.Root()))
 	glob, uses := req.GetNameGlob(), max(req.GetUses(), 1)
 	if glob == "" {
 		glob = "*"
@@ -110,7 +106,6 @@ func (a *Authority) RotateIssuing(ctx context.Context, caller string, certPEM, k
 	}
 	op := &commandv1.PutKey{Key: &commandv1.KeyRow{
 		Id: i.ID, Kind: KindIssuing, Sealed: i.SealedKey, SealKeyId: ring.Active(), Public: i.Certificate, Active: true,
-		NotAfter: ca.NotAfter().UnixNano(),
 	}}
 	if retire != nil {
 		op.Retirement, err = a.planRetirement(ctx, root, retire)
@@ -134,10 +129,7 @@ func (a *Authority) RotateSealKey(ctx context.Context, caller string) (*commandv
 		return nil, err
 	}
 	ring := a.cfg.Sealer.Ring()
-	secret, err := seal.NewSecret()
-	if err != nil {
-		return nil, err
-	}
+	secret := seal.NewSecret()
 	next, err := ring.With(secret)
 	if err != nil {
 		return nil, err
@@ -198,9 +190,5 @@ func (a *Authority) SetIdentity(ctx context.Context, caller pki.ID, req *engine.
 
 // Issuer converts a key row to its API form.
 func Issuer(row *commandv1.KeyRow) *operatorv1.Issuer {
-	out := &operatorv1.Issuer{Id: row.GetId(), Certificate: row.GetPublic(), Active: row.GetActive(), Retired: row.GetRetired()}
-	if end := row.GetNotAfter(); end != 0 {
-		out.NotAfter = timestamppb.New(time.Unix(0, end))
-	}
-	return out
+	return &operatorv1.Issuer{Id: row.GetId(), Certificate: row.GetPublic(), Active: row.GetActive(), Retired: row.GetRetired()}
 }

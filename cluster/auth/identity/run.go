@@ -144,7 +144,7 @@ func (a *Authority) importCA(ctx context.Context) error {
 		return err
 	}
 	cmd := &commandv1.KeyRow{
-		Id: i.ID, Kind: KindIssuing, Sealed: i.SealedKey, SealKeyId: key, Public: i.Certificate, Active: true, NotAfter: ca.NotAfter().UnixNano(),
+		Id: i.ID, Kind: KindIssuing, Sealed: i.SealedKey, SealKeyId: key, Public: i.Certificate, Active: true,
 	}
 	if _, err := a.putKey(ctx, "", cmd, new(uint64)); err != nil {
 		return err
@@ -153,33 +153,28 @@ func (a *Authority) importCA(ctx context.Context) error {
 	return nil
 }
 
-// reseal re-encrypts keys with the active seal key. Seal keys are exempt: each must
+// reseal re-encrypts issuing keys with the active seal key. Seal keys are exempt: each must
 // stay sealed with its predecessor.
 func (a *Authority) reseal(ctx context.Context, root *fsm.Root) {
 	ring := a.cfg.Sealer.Ring()
-	for _, kind := range resealedKinds {
-		for _, row := range keyRows(root, kind) {
-			if row.GetSealKeyId() == ring.Active() || row.GetRetired() {
-				continue
+	for _, row := range keyRows(root, KindIssuing) {
+		if row.GetSealKeyId() == ring.Active() || row.GetRetired() {
+			continue
+		}
+		plain, err := ring.Open(row.GetId(), row.GetSealed())
+		if err == nil {
+			next := &commandv1.KeyRow{
+				Id: row.GetId(), Kind: row.GetKind(), Sealed: ring.Seal(row.GetId(), plain), SealKeyId: ring.Active(),
+				Public: row.GetPublic(), Active: row.GetActive(), CreatedAt: row.GetCreatedAt(),
 			}
-			plain, err := ring.Open(row.GetId(), row.GetSealed())
-			if err == nil {
-				next := &commandv1.KeyRow{
-					Id: row.GetId(), Kind: row.GetKind(), Sealed: ring.Seal(row.GetId(), plain), SealKeyId: ring.Active(),
-					Public: row.GetPublic(), Active: row.GetActive(), NotAfter: row.GetNotAfter(), CreatedAt: row.GetCreatedAt(),
-				}
-				rev := row.GetModifyRevision()
-				_, err = a.putKey(ctx, "", next, &rev)
-			}
-			if err != nil {
-				a.cfg.Logger.Warn("failed to reseal key", "id", row.GetId(), "err", err)
-			}
+			rev := row.GetModifyRevision()
+			_, err = a.putKey(ctx, "", next, &rev)
+		}
+		if err != nil {
+			a.cfg.Logger.Warn("failed to reseal key", "id", row.GetId(), "err", err)
 		}
 	}
 }
-
-// resealedKinds lists the kinds of keys that reseal handles.
-var resealedKinds = []string{KindIssuing, "ticket"}
 
 // watchDenials calls denied for each newly denied identity until ctx is done. After
 // a restore or resync, it reports all denied identities.

@@ -21,10 +21,7 @@ func TestTicketKeyRotation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	secret, err := seal.NewSecret()
-	if err != nil {
-		t.Fatal(err)
-	}
+	secret := seal.NewSecret()
 	next, err := ring.With(secret)
 	if err != nil {
 		t.Fatal(err)
@@ -71,10 +68,7 @@ func TestTicketKeyRotationUnderWrongClock(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	secret, err := seal.NewSecret()
-	if err != nil {
-		t.Fatal(err)
-	}
+	secret := seal.NewSecret()
 	next, err := ring.With(secret)
 	if err != nil {
 		t.Fatal(err)

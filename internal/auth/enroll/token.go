@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/base32"
 	"encoding/hex"
-	"fmt"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -34,12 +33,10 @@ type Token struct {
 }
 
 // NewToken generates a token for the cluster with the given root hash.
-func NewToken(rootHash []byte) (Token, error) {
+func NewToken(rootHash []byte) Token {
 	raw := make([]byte, idBytes+secretBytes)
-	if _, err := rand.Read(raw); err != nil {
-		return Token{}, fmt.Errorf("generate token: %w", err)
-	}
-	return Token{ID: base32Lower.EncodeToString(raw[:idBytes]), Secret: raw[idBytes:], RootHash: rootHash}, nil
+	_, _ = rand.Read(raw) // never fails
+	return Token{ID: base32Lower.EncodeToString(raw[:idBytes]), Secret: raw[idBytes:], RootHash: rootHash}
 }
 
 // String returns the text form. It includes the secret and must not be logged.

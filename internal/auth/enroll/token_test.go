@@ -13,17 +13,14 @@ import (
 func TestTokenRoundTrip(t *testing.T) {
 	t.Parallel()
 	hash := bytes.Repeat([]byte{0xa5}, pki.RootHashLen)
-	token, err := NewToken(hash)
-	if err != nil {
-		t.Fatal(err)
-	}
+	token := NewToken(hash)
 	got, err := ParseToken(" " + token.String() + "\n")
 	if err != nil || got.ID != token.ID || !bytes.Equal(got.Secret, token.Secret) || !bytes.Equal(got.RootHash, hash) {
 		t.Errorf("got %+v, %v", got, err)
 	}
-	other, err := NewToken(hash)
-	if err != nil || other.ID == token.ID || bytes.Equal(other.SecretHash(), token.SecretHash()) {
-		t.Errorf("two tokens are the same: %v", err)
+	other := NewToken(hash)
+	if other.ID == token.ID || bytes.Equal(other.SecretHash(), token.SecretHash()) {
+		t.Error("two tokens are the same")
 	}
 	if len(token.Secret) != 16 || strings.ToLower(token.String()) != token.String() {
 		t.Errorf("%s", token)
@@ -32,10 +29,7 @@ func TestTokenRoundTrip(t *testing.T) {
 
 func TestParseTokenErrorsOmitSecret(t *testing.T) {
 	t.Parallel()
-	token, err := NewToken(make([]byte, pki.RootHashLen))
-	if err != nil {
-		t.Fatal(err)
-	}
+	token := NewToken(make([]byte, pki.RootHashLen))
 	text := token.String()
 	secret := strings.Split(text, ".")[2]
 	for _, bad := range []string{
@@ -55,10 +49,7 @@ func TestParseTokenErrorsOmitSecret(t *testing.T) {
 }
 
 func FuzzParseToken(f *testing.F) {
-	token, err := NewToken(make([]byte, pki.RootHashLen))
-	if err != nil {
-		f.Fatal(err)
-	}
+	token := NewToken(make([]byte, pki.RootHashLen))
 	f.Add(token.String())
 	f.Fuzz(func(t *testing.T, text string) {
 		got, err := ParseToken(text)

@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
-	"net"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -163,9 +162,7 @@ func TestSignCSR(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tmpl := Template{
-		ID: ID{"prod", RoleNode, "n1"}, DNS: []string{"n1.example.com"}, IPs: []net.IP{net.IPv4(192, 0, 2, 1)},
-	}
+	tmpl := Template{ID: ID{"prod", RoleNode, "n1"}}
 	chain, err := ca.SignCSR(csr, tmpl, testNow)
 	if err != nil {
 		t.Fatal(err)
@@ -174,8 +171,8 @@ func TestSignCSR(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if creds.ID != tmpl.ID || creds.Leaf().VerifyHostname("n1.example.com") != nil || creds.Leaf().VerifyHostname("192.0.2.1") != nil {
-		t.Errorf("signed %v, %v, %v", creds.ID, creds.Leaf().DNSNames, creds.Leaf().IPAddresses)
+	if creds.ID != tmpl.ID {
+		t.Errorf("signed %v", creds.ID)
 	}
 }
 

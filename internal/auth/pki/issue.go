@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
-	"net"
 	"net/url"
 	"strconv"
 	"time"
@@ -44,9 +43,6 @@ type Template struct {
 	ID ID
 	// TTL is the lifetime. Zero means the role's DefaultTTL.
 	TTL time.Duration
-	// DNS and IPs are extra SANs for browsers and other tools. trivet ignores them.
-	DNS []string
-	IPs []net.IP
 	// Attributes describes a Kubernetes user. It is required for such a user, and must be empty
 	// otherwise.
 	Attributes string
@@ -165,8 +161,6 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 	tmpl := &x509.Certificate{
 		Subject:               pkix.Name{Organization: []string{ca.Cluster}, CommonName: commonName(t.ID)},
 		URIs:                  []*url.URL{t.ID.URI()},
-		DNSNames:              t.DNS,
-		IPAddresses:           t.IPs,
 		NotBefore:             now.Add(-Skew),
 		NotAfter:              end,
 		BasicConstraintsValid: true,
@@ -180,7 +174,7 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 		tmpl.Subject.ExtraNames = []pkix.AttributeTypeAndValue{{Type: oidDescription, Value: t.Attributes}}
 	}
 	if t.ID.Role == RoleServer {
-		tmpl.DNSNames = append([]string{ServerDNSName}, t.DNS...)
+		tmpl.DNSNames = []string{ServerDNSName}
 	}
 	if t.ID.Role.needsServerAuth() {
 		tmpl.ExtKeyUsage = append(tmpl.ExtKeyUsage, x509.ExtKeyUsageServerAuth)

@@ -6,7 +6,6 @@ import (
 	"crypto/elliptic"
 	"crypto/x509"
 	"encoding/pem"
-	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -84,11 +83,8 @@ func keyMatches(cert *x509.Certificate, key *ecdsa.PrivateKey) bool {
 	return ok && pub.Equal(&key.PublicKey)
 }
 
-// LeafExpiry returns the expiry of the first certificate in a PEM chain.
-func LeafExpiry(chainPEM []byte) (time.Time, error) {
-	certs, err := parseCerts(chainPEM, "certificate chain")
-	if err != nil {
-		return time.Time{}, err
-	}
-	return certs[0].NotAfter, nil
+// ListCertificates returns the certificates in PEM data, or nil if it has anything else.
+func ListCertificates(data []byte) []*x509.Certificate {
+	certs, _ := parseCerts(data, "")
+	return certs
 }

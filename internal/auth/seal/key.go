@@ -19,12 +19,10 @@ const SecretLen = 32
 const idLen = 8
 
 // NewSecret generates a secret for a new key.
-func NewSecret() ([]byte, error) {
+func NewSecret() []byte {
 	secret := make([]byte, SecretLen)
-	if _, err := rand.Read(secret); err != nil {
-		return nil, fmt.Errorf("generate seal key: %w", err)
-	}
-	return secret, nil
+	_, _ = rand.Read(secret) // never fails
+	return secret
 }
 
 // DeriveSecret derives the secret of a key from another private key.

@@ -35,11 +35,7 @@ type Keyring struct {
 
 // New returns a keyring with one random key.
 func New() (*Keyring, error) {
-	secret, err := NewSecret()
-	if err != nil {
-		return nil, err
-	}
-	return new(Keyring).With(secret)
+	return new(Keyring).With(NewSecret())
 }
 
 // With returns a copy of r with secret as the active key.

@@ -89,10 +89,7 @@ func TestRotation(t *testing.T) {
 	t.Parallel()
 	old := newKeyring(t)
 	before := old.Seal("c", []byte("text"))
-	secret, err := NewSecret()
-	if err != nil {
-		t.Fatal(err)
-	}
+	secret := NewSecret()
 	next, err := old.With(secret)
 	if err != nil {
 		t.Fatal(err)

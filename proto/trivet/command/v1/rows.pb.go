@@ -2769,9 +2769,9 @@ func (x *Limits) GetAgentsPerNode() uint32 {
 // KeyRow is a cluster key.
 type KeyRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For example "issuing/<serial>" or "ticket/<number>".
+	// For example "issuing/<serial>".
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// "issuing" or "ticket".
+	// "issuing" or "seal".
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The private part, encrypted with the key named by seal_key_id.
 	Sealed    []byte `protobuf:"bytes,3,opt,name=sealed,proto3" json:"sealed,omitempty"`
@@ -2780,7 +2780,6 @@ type KeyRow struct {
 	Public []byte `protobuf:"bytes,5,opt,name=public,proto3" json:"public,omitempty"`
 	// At most one key of a kind is active. The others remain for verification.
 	Active         bool   `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`
-	NotAfter       int64  `protobuf:"varint,7,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
 	CreatedAt      int64  `protobuf:"varint,8,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,9,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,10,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
@@ -2862,13 +2861,6 @@ func (x *KeyRow) GetActive() bool {
 		return x.Active
 	}
 	return false
-}
-
-func (x *KeyRow) GetNotAfter() int64 {
-	if x != nil {
-		return x.NotAfter
-	}
-	return 0
 }
 
 func (x *KeyRow) GetCreatedAt() int64 {
@@ -3836,15 +3828,14 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x12workloads_per_node\x18\b \x01(\rR\x10workloadsPerNode\x12\x14\n" +
 	"\x05nodes\x18\t \x01(\rR\x05nodes\x12&\n" +
 	"\x0fagents_per_node\x18\n" +
-	" \x01(\rR\ragentsPerNode\"\xd0\x02\n" +
+	" \x01(\rR\ragentsPerNode\"\xb3\x02\n" +
 	"\x06KeyRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06sealed\x18\x03 \x01(\fR\x06sealed\x12\x1e\n" +
 	"\vseal_key_id\x18\x04 \x01(\tR\tsealKeyId\x12\x16\n" +
 	"\x06public\x18\x05 \x01(\fR\x06public\x12\x16\n" +
-	"\x06active\x18\x06 \x01(\bR\x06active\x12\x1b\n" +
-	"\tnot_after\x18\a \x01(\x03R\bnotAfter\x12\x1d\n" +
+	"\x06active\x18\x06 \x01(\bR\x06active\x12\x1d\n" +
 	"\n" +
 	"created_at\x18\b \x01(\x03R\tcreatedAt\x12'\n" +
 	"\x0fcreate_revision\x18\t \x01(\x04R\x0ecreateRevision\x12'\n" +

@@ -601,11 +601,7 @@ type EnrollResponse struct {
 	// Addresses (host:port) of all servers.
 	Servers []string `protobuf:"bytes,3,rep,name=servers,proto3" json:"servers,omitempty"`
 	// The cluster's seal keys. Set only for the server role.
-	Keyring []byte `protobuf:"bytes,4,opt,name=keyring,proto3" json:"keyring,omitempty"`
-	// SPIFFE ID in the certificate.
-	Identity string `protobuf:"bytes,5,opt,name=identity,proto3" json:"identity,omitempty"`
-	// Expiry time of the certificate.
-	NotAfter      *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
+	Keyring       []byte `protobuf:"bytes,4,opt,name=keyring,proto3" json:"keyring,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -664,20 +660,6 @@ func (x *EnrollResponse) GetServers() []string {
 func (x *EnrollResponse) GetKeyring() []byte {
 	if x != nil {
 		return x.Keyring
-	}
-	return nil
-}
-
-func (x *EnrollResponse) GetIdentity() string {
-	if x != nil {
-		return x.Identity
-	}
-	return ""
-}
-
-func (x *EnrollResponse) GetNotAfter() *timestamppb.Timestamp {
-	if x != nil {
-		return x.NotAfter
 	}
 	return nil
 }
@@ -1057,8 +1039,6 @@ type Issuer struct {
 	Certificate []byte `protobuf:"bytes,2,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// Whether it signs new certificates.
 	Active bool `protobuf:"varint,3,opt,name=active,proto3" json:"active,omitempty"`
-	// Expiry time.
-	NotAfter *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
 	// Whether its certificates are revoked.
 	Retired       bool `protobuf:"varint,5,opt,name=retired,proto3" json:"retired,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1114,13 +1094,6 @@ func (x *Issuer) GetActive() bool {
 		return x.Active
 	}
 	return false
-}
-
-func (x *Issuer) GetNotAfter() *timestamppb.Timestamp {
-	if x != nil {
-		return x.NotAfter
-	}
-	return nil
 }
 
 func (x *Issuer) GetRetired() bool {
@@ -1597,14 +1570,12 @@ const file_trivet_operator_v1_identity_proto_rawDesc = "" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x10\n" +
 	"\x03csr\x18\x04 \x01(\fR\x03csr\" \n" +
 	"\fRenewRequest\x12\x10\n" +
-	"\x03csr\x18\x01 \x01(\fR\x03csr\"\xc5\x01\n" +
+	"\x03csr\x18\x01 \x01(\fR\x03csr\"p\n" +
 	"\x0eEnrollResponse\x12\x14\n" +
 	"\x05chain\x18\x01 \x01(\fR\x05chain\x12\x14\n" +
 	"\x05roots\x18\x02 \x01(\fR\x05roots\x12\x18\n" +
 	"\aservers\x18\x03 \x03(\tR\aservers\x12\x18\n" +
-	"\akeyring\x18\x04 \x01(\fR\akeyring\x12\x1a\n" +
-	"\bidentity\x18\x05 \x01(\tR\bidentity\x127\n" +
-	"\tnot_after\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"\xbc\x01\n" +
+	"\akeyring\x18\x04 \x01(\fR\akeyring\"\xbc\x01\n" +
 	"\bIdentity\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x16\n" +
 	"\x06denied\x18\x02 \x01(\bR\x06denied\x12\x16\n" +
@@ -1631,12 +1602,11 @@ const file_trivet_operator_v1_identity_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x123\n" +
 	"\x05scope\x18\x04 \x01(\v2\x1d.trivet.operator.v1.NodeScopeR\x05scope\"1\n" +
 	"\x13SetIdentityResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"\xa5\x01\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\"l\n" +
 	"\x06Issuer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12 \n" +
 	"\vcertificate\x18\x02 \x01(\fR\vcertificate\x12\x16\n" +
-	"\x06active\x18\x03 \x01(\bR\x06active\x127\n" +
-	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12\x18\n" +
+	"\x06active\x18\x03 \x01(\bR\x06active\x12\x18\n" +
 	"\aretired\x18\x05 \x01(\bR\aretired\"\x15\n" +
 	"\x13GetAuthorityRequest\"\xc7\x01\n" +
 	"\x14GetAuthorityResponse\x12!\n" +
@@ -1710,20 +1680,18 @@ var file_trivet_operator_v1_identity_proto_depIdxs = []int32{
 	0,  // 2: trivet.operator.v1.CreateTokenResponse.token:type_name -> trivet.operator.v1.Token
 	26, // 3: trivet.operator.v1.ListTokensRequest.page:type_name -> trivet.operator.v1.Page
 	0,  // 4: trivet.operator.v1.ListTokensResponse.tokens:type_name -> trivet.operator.v1.Token
-	25, // 5: trivet.operator.v1.EnrollResponse.not_after:type_name -> google.protobuf.Timestamp
-	25, // 6: trivet.operator.v1.Identity.changed_at:type_name -> google.protobuf.Timestamp
-	11, // 7: trivet.operator.v1.Identity.scope:type_name -> trivet.operator.v1.NodeScope
-	26, // 8: trivet.operator.v1.ListIdentitiesRequest.page:type_name -> trivet.operator.v1.Page
-	10, // 9: trivet.operator.v1.ListIdentitiesResponse.identities:type_name -> trivet.operator.v1.Identity
-	11, // 10: trivet.operator.v1.SetIdentityRequest.scope:type_name -> trivet.operator.v1.NodeScope
-	25, // 11: trivet.operator.v1.Issuer.not_after:type_name -> google.protobuf.Timestamp
-	16, // 12: trivet.operator.v1.GetAuthorityResponse.issuers:type_name -> trivet.operator.v1.Issuer
-	16, // 13: trivet.operator.v1.RotateAuthorityResponse.issuer:type_name -> trivet.operator.v1.Issuer
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	25, // 5: trivet.operator.v1.Identity.changed_at:type_name -> google.protobuf.Timestamp
+	11, // 6: trivet.operator.v1.Identity.scope:type_name -> trivet.operator.v1.NodeScope
+	26, // 7: trivet.operator.v1.ListIdentitiesRequest.page:type_name -> trivet.operator.v1.Page
+	10, // 8: trivet.operator.v1.ListIdentitiesResponse.identities:type_name -> trivet.operator.v1.Identity
+	11, // 9: trivet.operator.v1.SetIdentityRequest.scope:type_name -> trivet.operator.v1.NodeScope
+	16, // 10: trivet.operator.v1.GetAuthorityResponse.issuers:type_name -> trivet.operator.v1.Issuer
+	16, // 11: trivet.operator.v1.RotateAuthorityResponse.issuer:type_name -> trivet.operator.v1.Issuer
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_trivet_operator_v1_identity_proto_init() }

@@ -3,7 +3,6 @@ package admin
 import (
 	"crypto/x509"
 	"encoding/hex"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
@@ -62,28 +61,17 @@ func newShowCmd(a *cli.App) *cobra.Command {
 
 func viewCA(r *operatorv1.GetAuthorityResponse) caView {
 	v := caView{Cluster: r.GetClusterName(), SealKey: r.GetSealKeyId(), SealKeys: r.GetSealKeyIds()}
-	for _, c := range parseCertificates(r.GetRoots()) {
+	for _, c := range pki.ListCertificates(r.GetRoots()) {
 		v.Roots = append(v.Roots, viewCACert(c, true))
 	}
 	for _, i := range r.GetIssuers() {
-		for _, c := range parseCertificates(i.GetCertificate()) {
+		for _, c := range pki.ListCertificates(i.GetCertificate()) {
 			view := viewCACert(c, i.GetActive())
 			view.Retired = i.GetRetired()
 			v.Issuing = append(v.Issuing, view)
 		}
 	}
 	return v
-}
-
-// parseCertificates parses PEM data, skipping blocks that are not certificates.
-func parseCertificates(data []byte) []*x509.Certificate {
-	var out []*x509.Certificate
-	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
-		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
-			out = append(out, c)
-		}
-	}
-	return out
 }
 
 func printCA(a *cli.App, v caView) error {
