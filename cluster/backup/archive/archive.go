@@ -1,7 +1,9 @@
 package archive
 
 import (
+	"archive/tar"
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -93,8 +95,7 @@ type Origin struct {
 func Write(w io.Writer, s *fsm.Snapshot, from Origin) (Meta, error) {
 	m := describe(s.Root())
 	m.Server, m.Version, m.CreatedAt = from.Server, from.Version, from.At.UTC()
-	hash := sha256.New()
-	size, err := s.WriteTo(hash)
+	size, err := s.WriteTo(io.Discard)
 	if err != nil {
 		return m, fmt.Errorf("measure the state: %w", err)
 	}
@@ -103,27 +104,27 @@ func Write(w io.Writer, s *fsm.Snapshot, from Origin) (Meta, error) {
 	if err != nil {
 		return m, err
 	}
-	out := &tarWriter{w: w}
-	out.file(metaName, raw)
-	out.begin(stateName, size)
-	if out.err == nil {
-		secondHash := sha256.New()
-		n, err := s.WriteTo(io.MultiWriter(out, secondHash))
-		switch {
-		case err != nil:
-			out.err = err
-		case n != size || !bytes.Equal(secondHash.Sum(nil), hash.Sum(nil)):
-			out.err = errors.New("state encoding is not deterministic")
-		}
+	out := tar.NewWriter(w)
+	err = writeState(out, raw, s, size)
+	if err == nil {
+		m.Bundles, err = writeBundles(out, s.Root(), from.ReadBundle)
 	}
-	out.pad(size)
-	out.file(sumsName, formatSums(raw, hash.Sum(nil)))
-	m.Bundles = writeBundles(out, s.Root(), from.ReadBundle)
-	out.end()
-	if out.err != nil {
-		return m, fmt.Errorf("write the snapshot archive: %w", out.err)
+	if err != nil {
+		return m, fmt.Errorf("write the snapshot archive: %w", err)
 	}
-	return m, nil
+	return m, out.Close()
+}
+
+// writeState writes the files that precede the bundles. It fails unless s has the given size.
+func writeState(out *tar.Writer, meta []byte, s *fsm.Snapshot, size int64) error {
+	if err := cmp.Or(writeFile(out, metaName, meta), out.WriteHeader(newHeader(stateName, size))); err != nil {
+		return err
+	}
+	hash := sha256.New()
+	if _, err := s.WriteTo(io.MultiWriter(out, hash)); err != nil {
+		return err
+	}
+	return writeFile(out, sumsName, formatSums(meta, hash.Sum(nil)))
 }
 
 func encodeMeta(m Meta) ([]byte, error) {

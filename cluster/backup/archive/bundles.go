@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"archive/tar"
 	"fmt"
 	"strings"
 
@@ -46,18 +47,19 @@ func bundleName(row *commandv1.BundleRow) string {
 	return "bundles/" + strings.TrimPrefix(row.GetDigest(), "sha256:")
 }
 
-func writeBundles(out *tarWriter, root *fsm.Root, read func(digest string) ([]byte, error)) []Bundle {
+func writeBundles(out *tar.Writer, root *fsm.Root, read func(digest string) ([]byte, error)) ([]Bundle, error) {
 	var bundles []Bundle
 	for row := range root.Bundles {
-		if out.err != nil {
-			break
+		content, err := read(row.GetDigest())
+		if err == nil {
+			err = writeFile(out, bundleName(row), content)
 		}
-		var content []byte
-		content, out.err = read(row.GetDigest())
-		out.file(bundleName(row), content)
+		if err != nil {
+			return nil, err
+		}
 		bundles = append(bundles, describeBundle(row, content))
 	}
-	return bundles
+	return bundles, nil
 }
 
 func readBundles(in *tarReader, root *fsm.Root, visit func(Bundle, []byte) error) ([]Bundle, error) {

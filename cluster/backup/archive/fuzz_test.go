@@ -1,8 +1,10 @@
 package archive
 
 import (
+	"archive/tar"
 	"bytes"
 	"crypto/sha256"
+	"errors"
 	"testing"
 )
 
@@ -28,14 +30,11 @@ func FuzzOpen(f *testing.F) {
 		// Try raw input, then input wrapped with valid checksums.
 		_, _ = Open(bytes.NewReader(loose))
 		var packed bytes.Buffer
-		out := &tarWriter{w: &packed}
-		out.file(metaName, meta)
-		out.file(stateName, content)
-		hash := sha256.Sum256(content)
-		out.file(sumsName, formatSums(meta, hash[:]))
-		out.end()
-		if out.err != nil {
-			t.Fatal(out.err)
+		out, hash := tar.NewWriter(&packed), sha256.Sum256(content)
+		if err := errors.Join(
+			writeFile(out, metaName, meta), writeFile(out, stateName, content), writeFile(out, sumsName, formatSums(meta, hash[:])), out.Close(),
+		); err != nil {
+			t.Fatal(err)
 		}
 		a, err := Open(bytes.NewReader(packed.Bytes()))
 		if err != nil {

@@ -18,59 +18,22 @@ const (
 	trailerSize = 2 * blockSize
 )
 
-// header returns the canonical tar header, which readers compare byte for byte.
-func header(name string, size int64) ([]byte, error) {
-	var buf bytes.Buffer
-	err := tar.NewWriter(&buf).WriteHeader(&tar.Header{
-		Format: tar.FormatUSTAR, Typeflag: tar.TypeReg, Name: name, Size: size, Mode: 0o600, ModTime: time.Unix(0, 0),
-	})
-	if err != nil {
-		return nil, fmt.Errorf("encode header of %s: %w", name, err)
+// newHeader returns the canonical header of a file, which readers compare byte for byte.
+func newHeader(name string, size int64) *tar.Header {
+	return &tar.Header{Format: tar.FormatUSTAR, Typeflag: tar.TypeReg, Name: name, Size: size, Mode: 0o600, ModTime: time.Unix(0, 0)}
+}
+
+func writeFile(out *tar.Writer, name string, content []byte) error {
+	if err := out.WriteHeader(newHeader(name, int64(len(content)))); err != nil {
+		return err
 	}
-	return buf.Bytes(), nil
+	_, err := out.Write(content)
+	return err
 }
 
 func padding(size int64) int64 { return (blockSize - size%blockSize) % blockSize }
 
-// A tarWriter writes a canonical tar. Its first error is sticky.
-type tarWriter struct {
-	w   io.Writer
-	err error
-}
-
-// Write implements io.Writer.
-func (t *tarWriter) Write(p []byte) (int, error) {
-	if t.err != nil {
-		return 0, t.err
-	}
-	n, err := t.w.Write(p)
-	t.err = err
-	return n, err
-}
-
-func (t *tarWriter) begin(name string, size int64) {
-	if t.err != nil {
-		return
-	}
-	h, err := header(name, size)
-	if err != nil {
-		t.err = err
-		return
-	}
-	_, _ = t.Write(h)
-}
-
-func (t *tarWriter) pad(size int64) { _, _ = t.Write(make([]byte, padding(size))) }
-
-func (t *tarWriter) file(name string, content []byte) {
-	t.begin(name, int64(len(content)))
-	_, _ = t.Write(content)
-	t.pad(int64(len(content)))
-}
-
-func (t *tarWriter) end() { _, _ = t.Write(make([]byte, trailerSize)) }
-
-// A tarReader accepts only the output of tarWriter.
+// A tarReader accepts only canonical headers, and zeros as padding.
 type tarReader struct{ r io.Reader }
 
 // begin reads a header and returns the size of the file.
@@ -84,8 +47,8 @@ func (t *tarReader) begin(name string, limit int64) (int64, error) {
 	if err != nil || size < 0 {
 		return 0, fmt.Errorf("%w: missing or invalid header for %s", ErrDamaged, name)
 	}
-	want, err := header(name, size)
-	if err != nil || !bytes.Equal(raw[:], want) {
+	var want bytes.Buffer
+	if err := tar.NewWriter(&want).WriteHeader(newHeader(name, size)); err != nil || !bytes.Equal(raw[:], want.Bytes()) {
 		return 0, fmt.Errorf("%w: missing or invalid header for %s", ErrDamaged, name)
 	}
 	if size > limit {
