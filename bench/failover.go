@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"trivet/dev/launch"
+	"trivet/test/kit/devtest"
 )
 
 // writableTargetMillis is the target time from election to first write on a
@@ -95,7 +95,7 @@ func (o FailoverOptions) selectModes(res *Result) ([]failureMode, error) {
 	if len(o.Modes) > 0 {
 		return modesNamed(o.Modes)
 	}
-	hasHooks, err := launch.HasBuildTag(o.Exe, "chaos")
+	hasHooks, err := devtest.HasBuildTag(o.Exe, "chaos")
 	if err != nil {
 		return nil, err
 	}

@@ -13,6 +13,7 @@ import (
 	"trivet/dev/launch"
 	"trivet/internal/fault"
 	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/netsim"
 )
 
@@ -107,12 +108,12 @@ func injectTransfer(ctx context.Context, _ *store, t *trivetStore, leader int) e
 }
 
 func injectDiskHang(_ context.Context, _ *store, t *trivetStore, leader int) error {
-	return t.servers[leader].SetFaults(fault.Faults{StoreHang: true})
+	return devtest.FaultsOf(t.cluster, t.servers[leader].Name).Set(fault.Faults{StoreHang: true})
 }
 
 // healDisk unblocks the disk and restarts the server if the hang made it exit.
 func healDisk(ctx context.Context, st *store, t *trivetStore, leader int) error {
-	if err := t.servers[leader].SetFaults(fault.Faults{}); err != nil {
+	if err := devtest.FaultsOf(t.cluster, t.servers[leader].Name).Set(fault.Faults{}); err != nil {
 		return fmt.Errorf("heal the disk: %w", err)
 	}
 	p := st.procs[leader]

@@ -25,6 +25,7 @@ import (
 	"trivet/internal/rpc/portmux"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/kit/devtest"
 )
 
 const benchName = "bench"
@@ -61,7 +62,7 @@ func newTrivet(o trivetOptions) (*trivetStore, error) {
 		cluster: &launch.Cluster{Exe: o.exe, Dir: o.dir, Defaults: defaults},
 	}
 	t.servers, err = t.cluster.NewServers(numServers, func(i int, s *launch.Server) error {
-		s.EnableFaults()
+		s.Env = append(s.Env, devtest.FaultsOf(t.cluster, s.Name).Variable())
 		err := s.MoveTo(topo.namespaces[i], topo.hosts[i])
 		t.procs, t.addresses = append(t.procs, s.Process), append(t.addresses, s.Config.Advertise)
 		return err

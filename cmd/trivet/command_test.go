@@ -37,7 +37,7 @@ func TestListsInEveryFormat(t *testing.T) {
 		"context":   {"context list", "context list -o json", "context use shop-operator", "context list", "context use shp"},
 	} {
 		fx := clitest.New(t, 3, commands...)
-		clitest.Populate(fx)
+		fx.Manager.Populate(clitest.Epoch)
 		fx.Golden(name, lines...)
 	}
 }
@@ -45,7 +45,7 @@ func TestListsInEveryFormat(t *testing.T) {
 func TestBadCommandLines(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, commands...)
-	clitest.Populate(fx)
+	fx.Manager.Populate(clitest.Epoch)
 	fx.Golden("usage",
 		"intercept web --prot 8080",
 		"status --ouput json",
@@ -134,7 +134,7 @@ func TestEveryCommandIsDocumented(t *testing.T) {
 func TestServerErrors(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, commands...)
-	clitest.Populate(fx)
+	fx.Manager.Populate(clitest.Epoch)
 	for _, tt := range []struct {
 		err  *errs.Error
 		exit int
@@ -179,7 +179,7 @@ func TestTimeoutAndNoServer(t *testing.T) {
 func TestGlobalFlagsFromEnvironment(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 2, commands...)
-	clitest.Populate(fx)
+	fx.Manager.Populate(clitest.Epoch)
 	fx.Env["TRIVET_OUTPUT"] = "json"
 	fx.Env["TRIVET_NAMESPACE"] = "other"
 	fx.Env["TRIVET_CONTEXT"] = "shop-operator"

@@ -9,7 +9,7 @@ import (
 
 func TestCompletion(t *testing.T) {
 	fx := clitest.New(t, 2, commands...)
-	clitest.Populate(fx)
+	fx.Manager.Populate(clitest.Epoch)
 	for line, want := range map[string]string{
 		"catch w":                "web",
 		"list z":                 "",

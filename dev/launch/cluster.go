@@ -3,17 +3,13 @@
 package launch
 
 import (
-	"encoding/json"
 	"errors"
-	"os"
 	"path/filepath"
 	"time"
 
 	"trivet/cluster"
 	"trivet/internal/auth/provision"
 	"trivet/internal/config"
-	"trivet/internal/fault"
-	"trivet/internal/sys/fsutil"
 	"trivet/internal/sys/netns"
 )
 
@@ -131,33 +127,3 @@ func (s *Server) Bootstrap(members []*Server) error {
 
 // Save writes the configuration file.
 func (s *Server) Save() error { return s.cluster.SaveConfig(s.Name, s.Config) }
-
-func (s *Server) faultFile() string { return s.cluster.Path(s.Name + ".faults") }
-
-// EnableFaults makes a server built with the "chaos" tag obey SetFaults from its next
-// start.
-func (s *Server) EnableFaults() { s.Env = append(s.Env, "TRIVET_FAULTS="+s.faultFile()) }
-
-// SetFaults replaces the injected faults.
-func (s *Server) SetFaults(f fault.Faults) error {
-	raw, err := json.Marshal(f)
-	if err != nil {
-		return err
-	}
-	return fsutil.WriteFile(s.faultFile(), raw, 0o600)
-}
-
-// TakeSeenFaults returns the server's latest report of the injected faults that it hit,
-// and deletes it. The result is zero if the server has hit none since the last call.
-func (s *Server) TakeSeenFaults() (seen fault.Seen, err error) {
-	path := s.faultFile() + fault.SeenSuffix
-	raw, err := os.ReadFile(path)
-	if errors.Is(err, os.ErrNotExist) {
-		return seen, nil
-	}
-	if err != nil {
-		return seen, err
-	}
-	err = json.Unmarshal(raw, &seen)
-	return seen, errors.Join(err, os.Remove(path))
-}

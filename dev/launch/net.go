@@ -50,14 +50,11 @@ var (
 
 // FreeAddrs returns n loopback TCP addresses that are currently unused and that no
 // recent call has returned. The ports are not reserved.
-func FreeAddrs(n int) ([]string, error) { return FreeAddrsIn(nil, "127.0.0.1", n) }
-
-// FreeAddrsIn is like [FreeAddrs] for the IPv4 address ip in ns.
-func FreeAddrsIn(ns *netns.Handle, ip string, n int) ([]string, error) {
+func FreeAddrs(n int) ([]string, error) {
 	addrs := make([]string, n)
 	for i := range addrs {
 		var err error
-		addrs[i], err = findFreeAddr(ns, ip)
+		addrs[i], err = findFreeAddr(nil, loopback)
 		if err != nil {
 			return nil, fmt.Errorf("find a free port: %w", err)
 		}

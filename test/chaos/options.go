@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"trivet/cluster"
-	"trivet/dev/launch"
 	"trivet/internal/fault"
 	"trivet/internal/retry"
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/netsim"
 )
 
@@ -141,8 +141,8 @@ func (o *Options) validate() error {
 // selectFaults returns the requested faults that can be injected, and the names of the
 // others by what they lack. unsupported is the result of [Suite.CheckSupported].
 func (o *Options) selectFaults(unsupported error) (kinds []faultKind, skipped map[Need][]string, err error) {
-	hasHooks, hooksErr := launch.HasBuildTag(o.Exe, Tags)
-	hasBugs, bugsErr := launch.HasBuildTag(o.Exe, "planted")
+	hasHooks, hooksErr := devtest.HasBuildTag(o.Exe, Tags)
+	hasBugs, bugsErr := devtest.HasBuildTag(o.Exe, "planted")
 	if err := errors.Join(hooksErr, bugsErr); err != nil {
 		return nil, nil, err
 	}

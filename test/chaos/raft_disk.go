@@ -48,18 +48,19 @@ func (r *run) fillDisk(ctx context.Context) error {
 func (r *run) withFaults(ctx context.Context, s *server, faults fault.Faults, f action) error {
 	r.logf("  inject %+v into %s", faults, s.Name)
 	s.mayExit = true
-	if _, err := s.TakeSeenFaults(); err != nil { // those of earlier steps
+	file := r.faultFile(s.Name)
+	if _, err := file.TakeSeen(); err != nil { // those of earlier steps
 		return err
 	}
-	if err := sequence(ctx, apply(s.SetFaults, faults), f); err != nil {
+	if err := sequence(ctx, apply(file.Set, faults), f); err != nil {
 		return err
 	}
-	seen, err := s.TakeSeenFaults()
+	seen, err := file.TakeSeen()
 	r.logf("  %s hit %+v", s.Name, seen)
 	if err == nil && seen == (fault.Seen{}) {
 		err = fmt.Errorf("%s did not hit the injected fault", s.Name)
 	}
-	return errors.Join(err, s.SetFaults(fault.Faults{}))
+	return errors.Join(err, file.Set(fault.Faults{}))
 }
 
 func (r *run) slowDisk(ctx context.Context) error {

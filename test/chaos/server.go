@@ -77,7 +77,7 @@ func (r *run) adopt(p *launch.Process) {
 	p.DeathSignal, p.ClearEnv = syscall.SIGKILL, true
 	p.Env = []string{
 		"PATH=" + os.Getenv("PATH"), "USER=" + p.Name, "HOME=" + r.cluster.Path("home", p.Name),
-		"TRIVET_CONFIG=" + r.contextFile(p.Name), "TRIVET_PLANT=" + string(r.Plant), "TRIVET_FAULTS=" + r.faultFile(p.Name),
+		"TRIVET_CONFIG=" + r.contextFile(p.Name), "TRIVET_PLANT=" + string(r.Plant), r.faultFile(p.Name).Variable(),
 	}
 }
 

@@ -4,7 +4,6 @@ package chaos
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -12,8 +11,8 @@ import (
 	"time"
 
 	"trivet/internal/fault"
-	"trivet/internal/sys/fsutil"
 	"trivet/test/chaos/disk"
+	"trivet/test/kit/devtest"
 	"trivet/test/kit/netsim"
 )
 
@@ -25,15 +24,14 @@ const (
 	wrongClockTime = 20 * time.Second
 )
 
-// faultFile returns the path of the faults of the processes with the given name.
-func (r *run) faultFile(name string) string { return r.cluster.Path(name + ".faults") }
+// faultFile returns the faults of the processes with the given name.
+func (r *run) faultFile(name string) devtest.FaultFile { return devtest.FaultsOf(r.cluster, name) }
 
 // setsFaults returns an action that replaces the faults of the named processes.
 func (r *run) setsFaults(f fault.Faults, names ...string) action {
 	return apply(func(name string) error {
 		r.logf("  set the faults of %s to %+v", name, f)
-		raw, err := json.Marshal(f)
-		return errors.Join(err, fsutil.WriteFile(r.faultFile(name), raw, 0o600))
+		return r.faultFile(name).Set(f)
 	}, names...)
 }
 

@@ -3,14 +3,13 @@
 package harness
 
 import (
-	"bytes"
 	"io"
 	"path/filepath"
-	"sync"
 	"testing"
 
 	"trivet/dev/launch"
 	"trivet/test/kit/netnstest"
+	"trivet/test/kit/output"
 )
 
 // A Command describes a process to [Launch].
@@ -32,25 +31,7 @@ type Command struct {
 // A Process is a child process of a test, with its standard error captured.
 type Process struct {
 	*launch.Process
-	stderr syncBuffer
-}
-
-// syncBuffer is a bytes.Buffer that is safe for concurrent use.
-type syncBuffer struct {
-	mu  sync.Mutex
-	buf bytes.Buffer // guarded by mu
-}
-
-func (b *syncBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.Write(p)
-}
-
-func (b *syncBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.String()
+	stderr output.Buffer
 }
 
 // Launch starts a process and stops it when the test ends.

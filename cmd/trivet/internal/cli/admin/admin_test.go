@@ -48,7 +48,7 @@ func unpack(t *testing.T, path string) map[string]string {
 
 func TestBundleContents(t *testing.T) {
 	fx := clitest.New(t, 2, NewCommand)
-	clitest.Populate(fx)
+	fx.Manager.Populate(clitest.Epoch)
 	fx.Manager.Change(func() {
 		fx.Manager.Support = []*operatorv1.CollectResponse{
 			{Name: "log.jsonl", Data: []byte("first ")}, {Name: "log.jsonl", Data: []byte("second")}, {Name: "heap.pprof", Data: []byte("h")},
@@ -78,7 +78,7 @@ func TestBundleContents(t *testing.T) {
 func TestBundleRejectsPathTraversal(t *testing.T) {
 	for _, name := range []string{"../evil", "/etc/evil", "a/b", ".."} {
 		fx := clitest.New(t, 1, NewCommand)
-		clitest.Populate(fx)
+		fx.Manager.Populate(clitest.Epoch)
 		fx.Manager.Change(func() {
 			fx.Manager.Support = []*operatorv1.CollectResponse{{Name: "log.jsonl", Data: []byte("x")}, {Name: name, Data: []byte("x")}}
 		})

@@ -9,7 +9,7 @@ import (
 func TestPolicyCommands(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
-	clitest.Populate(fx)
+	fx.Manager.Populate(clitest.Epoch)
 	fx.Golden("policy", "admin policy list",
 		"admin policy set readers --order 10 --identities spiffe://test/client/* --allow copy --withhold-env *_TOKEN",
 		"admin policy set payments --namespaces payments --allow steal,replace --require-filter --max-duration 2h -o json",

@@ -2,7 +2,6 @@
 package clitest
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"flag"
@@ -12,7 +11,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -23,6 +21,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/local/session/proctree"
 	"trivet/test/kit/fakemanager"
+	"trivet/test/kit/output"
 )
 
 // asMain is the environment variable that makes a test binary act as trivet.
@@ -82,7 +81,7 @@ func (fx *Fixture) NewApp(out, stderr io.Writer) *cli.App {
 // Run runs a command and returns its output and exit code.
 func (fx *Fixture) Run(args ...string) (out, stderr string, code int) {
 	fx.T.Helper()
-	var o, e syncBuffer
+	var o, e output.Buffer
 	ctx, cancel := context.WithTimeout(fx.T.Context(), time.Minute)
 	defer cancel()
 	code = fx.NewApp(&o, &e).Run(ctx, args, fx.Commands...)
@@ -133,8 +132,8 @@ func (fx *Fixture) Golden(name string, lines ...string) {
 type Running struct {
 	t      *testing.T
 	cancel context.CancelCauseFunc
-	Out    *lineBuffer
-	Err    *syncBuffer
+	Out    *output.Lines
+	Err    *output.Buffer
 	code   chan int
 }
 
@@ -142,7 +141,7 @@ type Running struct {
 func (fx *Fixture) Start(args ...string) *Running {
 	fx.T.Helper()
 	ctx, cancel := context.WithCancelCause(fx.T.Context())
-	run := &Running{t: fx.T, cancel: cancel, Out: newLineBuffer(), Err: &syncBuffer{}, code: make(chan int, 1)}
+	run := &Running{t: fx.T, cancel: cancel, Out: output.NewLines(), Err: &output.Buffer{}, code: make(chan int, 1)}
 	app := fx.NewApp(nil, run.Err)
 	app.Out = run.Out
 	go func() { run.code <- app.Run(ctx, args, fx.Commands...) }()
@@ -179,57 +178,6 @@ func (r *Running) Wait() int {
 	case <-time.After(20 * time.Second):
 		r.t.Fatal("timed out waiting for the command to exit")
 		return -1
-	}
-}
-
-// syncBuffer is a buffer that is safe for concurrent use.
-type syncBuffer struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (b *syncBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.Write(p)
-}
-
-func (b *syncBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.String()
-}
-
-// lineBuffer is a writer whose output is read line by line.
-type lineBuffer struct {
-	mu    sync.Mutex
-	part  []byte
-	lines chan string
-}
-
-func newLineBuffer() *lineBuffer { return &lineBuffer{lines: make(chan string, 4096)} }
-
-func (l *lineBuffer) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.part = append(l.part, b...)
-	for {
-		i := bytes.IndexByte(l.part, '\n')
-		if i < 0 {
-			return len(b), nil
-		}
-		l.lines <- string(l.part[:i])
-		l.part = l.part[i+1:]
-	}
-}
-
-// Next returns the next line, or false if none arrives within timeout.
-func (l *lineBuffer) Next(timeout time.Duration) (string, bool) {
-	select {
-	case line := <-l.lines:
-		return line, true
-	case <-time.After(timeout):
-		return "", false
 	}
 }
 

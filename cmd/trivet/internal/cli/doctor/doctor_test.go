@@ -16,7 +16,7 @@ func TestMain(m *testing.M) { clitest.Main(m) }
 
 func TestExitCodeMatchesFindings(t *testing.T) {
 	fx := clitest.New(t, 3, NewCommand)
-	clitest.Populate(fx)
+	fx.Manager.Populate(clitest.Epoch)
 	for level, want := range map[string]int{"ok": 0, "skipped": 0, "warning": 0, "unknown": 1, "critical": 1} {
 		fx.Manager.Change(func() {
 			fx.Manager.Findings = []*operatorv1.Finding{{Kind: "node", Target: "n1", Check: "disk", Level: level, Hint: "make room"}}
@@ -31,7 +31,7 @@ func TestExitCodeMatchesFindings(t *testing.T) {
 
 func TestUnavailableServers(t *testing.T) {
 	fx := clitest.New(t, 3, NewCommand)
-	clitest.Populate(fx)
+	fx.Manager.Populate(clitest.Epoch)
 	want := func(code int, text string, args ...string) {
 		t.Helper()
 		if out, stderr, got := fx.Run(append([]string{"doctor", "-o", "jsonl"}, args...)...); got != code || !strings.Contains(out, text) {

@@ -56,7 +56,7 @@ func TestExplainSeparatesPods(t *testing.T) {
 func TestExplainWithAndWithoutKey(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
-	clitest.Populate(fx)
+	fx.Manager.Populate(clitest.Epoch)
 	c, err := client.LoadContext(client.LoadOptions{Getenv: func(name string) string { return fx.Env[name] }})
 	if err != nil {
 		t.Fatal(err)

@@ -14,7 +14,7 @@ func TestMain(m *testing.M) { clitest.Main(m) }
 func TestStatus(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 3, NewCommand)
-	clitest.Populate(fx)
+	fx.Manager.Populate(clitest.Epoch)
 	fx.Golden("status", "status", "status --context shop-operator", "status -o json", "status web -H x-dev=me", "status db -n other")
 	// A dead server is marked unreachable.
 	fx.Manager.Change(func() {
@@ -52,7 +52,7 @@ func TestStatus(t *testing.T) {
 func TestStatusLeavesPlacementToDoctor(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
-	clitest.Populate(fx)
+	fx.Manager.Populate(clitest.Epoch)
 	fx.Manager.Change(func() {
 		fx.Manager.Findings = []*operatorv1.Finding{{Kind: "cluster", Target: "cluster", Check: "placement", Level: "warning", Message: "one machine"}}
 	})

@@ -1,4 +1,4 @@
-package clitest
+package fakemanager
 
 import (
 	"time"
@@ -9,10 +9,9 @@ import (
 )
 
 // Populate fills the fake manager with sample servers, nodes, workloads, sessions
-// and an intercept.
-func Populate(fx *Fixture) {
-	ago := func(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(Epoch.Add(-d)) }
-	f := fx.Manager
+// and an intercept, whose times precede now.
+func (f *Manager) Populate(now time.Time) {
+	ago := func(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(now.Add(-d)) }
 	f.Change(func() {
 		f.Status = operatorv1.StatusResponse{
 			ClusterId: "c-1", Version: "0.1.0", Leader: "s1", Term: 3, Revision: 42, Ready: true,
