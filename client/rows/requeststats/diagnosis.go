@@ -232,7 +232,7 @@ func (d *diagnosis) isNoise(c *Cause) bool {
 			return false
 		case s.bad.mostly(sample.lacksAnswer) && !s.bad[0].isConnect():
 			// Callers also give up on long polls, and on requests that they no longer need.
-			isHabit := s.share < 0.5 || d.recorded(s.period) > time.Minute
+			isHabit := s.share < 0.5 || hasPolls(d.requests[s.link]) || d.recorded(s.period) > time.Minute
 			return isHabit && (c.Kind == KindErrors || c.Kind == KindSlow || c.Kind == KindBlocked)
 		case s.isServed():
 			return !s.route().HTTP() && len(c.effects) > 0

@@ -87,17 +87,27 @@ func (r recording) diagnose(t *testing.T) []Cause {
 	w := newWindow(Query{Namespace: r.Namespace, Period: DefaultPeriod})
 	w.catalog = newCatalog(list.GetWorkloads())
 	w.advance(r.End, nil)
+	w.choosePast(r.Start)
 	for name, add := range map[string]func(rows.Batch){"requests": w.add, "requests_waiting": w.addWaits, "requests_pods": w.addUsage} {
 		columns := rowtest.ParseColumns(r.Tables[name].Schema)
 		for node, table := range r.Tables[name].Rows {
-			block := rows.Block{Columns: columns, Len: len(table)}
+			recent, past := rows.Block{Columns: columns}, rows.Block{Columns: columns}
 			for _, values := range table {
 				for i, v := range values {
 					values[i] = r.decode(columns[i].Type, v)
 				}
-				block.Data = append(block.Data, rowtest.NewBlock(columns, values...).Data...)
+				at, block := values[0].(time.Time), &recent
+				if at.Before(w.start) {
+					block = &past
+				}
+				if block == &recent || slices.ContainsFunc(w.pastPeriods, func(p period) bool { return p.contains(at) }) {
+					block.Data, block.Len = append(block.Data, rowtest.NewBlock(columns, values...).Data...), block.Len+1
+				}
 			}
-			add(rows.Batch{Node: node, Block: block})
+			add(rows.Batch{Node: node, Block: recent})
+			if name == Module {
+				w.addPast(rows.Batch{Node: node, Block: past})
+			}
 		}
 	}
 	return w.report(r.Start).Causes

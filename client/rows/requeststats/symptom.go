@@ -104,7 +104,8 @@ func (d *diagnosis) findSymptoms(l link, all samples) (found []*symptom) {
 			ss[i].usual = usual[ss[i].route]
 		}
 	}
-	for _, find := range []func(samples) *symptom{d.findFailures, d.findRejections, d.findDelays} {
+	findDelays := func(some samples) *symptom { return d.findDelays(some, all) }
+	for _, find := range []func(samples) *symptom{d.findFailures, d.findRejections, findDelays} {
 		isJudged := make(map[*Route]bool)
 		for _, route := range routes {
 			// Connects that succeed have no rows, and a resolver fails for all names at once.
@@ -121,7 +122,7 @@ func (d *diagnosis) findSymptoms(l link, all samples) (found []*symptom) {
 		}
 		found = append(found, find(rest))
 	}
-	found = append(found, d.findQueueing(all))
+	found = append(found, d.findQueueing(all), findOtherWaits(all, found))
 	if !l.isServed() {
 		found = append(found, findUnknownNames(all)...)
 	}
@@ -209,8 +210,8 @@ func findUnknownNames(all samples) (found []*symptom) {
 	return found
 }
 
-// findDelays looks for requests that have become slow, or are stuck.
-func (d *diagnosis) findDelays(all samples) *symptom {
+// findDelays looks for requests that have become slow, or are stuck. onLink has those of the other routes too.
+func (d *diagnosis) findDelays(all, onLink samples) *symptom {
 	var worst *symptom
 	// The delay that is unusual depends on the route, so several are tried.
 	for limit := minDelay; limit < time.Minute; limit *= 4 {
@@ -225,7 +226,7 @@ func (d *diagnosis) findDelays(all samples) *symptom {
 			persists := p.length() >= lasting && d.end.Sub(p.end) < d.quiet
 			// A few requests that are a little slow cost the average one next to nothing.
 			isNoticed := delay >= noticeable && e.during.share()*delay.Seconds() >= minDelay.Seconds() && persists
-			isPoll := e.bad.median(latencyOf) >= lasting && !e.bad.mostly(sample.isFailure) && d.areAdditional(e.bad, all)
+			isPoll := e.bad.median(latencyOf) >= lasting && !e.bad.mostly(sample.isFailure) && d.areAdditional(e.bad, onLink)
 			return newSymptom(slow, e, isFew || isPoll || (delay < severe && !isNoticed))
 		})
 		if s != nil && (worst == nil || d.isClearer(s, worst)) {
@@ -237,15 +238,34 @@ func (d *diagnosis) findDelays(all samples) *symptom {
 	case len(stuck) == 0:
 		return worst
 	case worst != nil && worst.overlap(stuck.period()) > -d.quiet:
-		stuck = slices.Concat(worst.bad, stuck).sorted()
+		// Small delays from before the first request got stuck have another cause.
+		isAlike := func(s sample) bool { return s.latency >= maxWait || s.start.After(stuck[0].start) }
+		stuck = slices.Concat(worst.bad.where(isAlike), stuck).sorted()
 	}
 	p := stuck.period()
 	// The polls that were waiting when the recording began have no rows, so their successors look new.
 	isYoung := d.recorded(period{all[0].start, p.start}) < longestPoll
-	hasPolls := slices.ContainsFunc(all, func(s sample) bool { return s.outcome == succeeded && s.own() >= lasting })
-	mayBePolls := isYoung || hasPolls || stuck.count() < minSamples
-	isPoll := mayBePolls && !stuck[0].isSetup() && d.areAdditional(stuck, all)
+	mayBePolls := isYoung || hasPolls(onLink) || stuck.count() < minSamples
+	isPoll := mayBePolls && !stuck[0].isSetup() && d.areAdditional(stuck, onLink)
 	return &symptom{period: p, class: slow, bad: stuck, isNew: true, isMinor: isPoll, share: stuck.count() / all.during(p).count()}
+}
+
+// hasPolls reports whether some requests have succeeded after a long wait.
+func hasPolls(all samples) bool {
+	return slices.ContainsFunc(all, func(s sample) bool { return s.outcome == succeeded && s.own() >= lasting })
+}
+
+// findOtherWaits returns the long waits of a link that no symptom has, such as those of routes without a past.
+// They prove nothing, but can be why other requests are stuck.
+func findOtherWaits(all samples, found []*symptom) *symptom {
+	waits := all.where(func(s sample) bool {
+		isTaken := func(other *symptom) bool { return other != nil && slices.Contains(other.bad, s) }
+		return s.isWaiting() && s.usual == 0 && s.latency >= maxWait && !slices.ContainsFunc(found, isTaken)
+	})
+	if len(waits) == 0 || hasPolls(all) {
+		return nil
+	}
+	return &symptom{period: waits.period(), class: slow, bad: waits, isMinor: true, share: 1}
 }
 
 // isClearer reports whether s, which was found with a higher limit than other, describes the delay better.
@@ -263,10 +283,12 @@ func (d *diagnosis) isClearer(s, other *symptom) bool {
 func (d *diagnosis) areAdditional(slow, all samples) bool {
 	p, limit := slow.period(), slow.median(latencyOf)/slowFactor
 	routes := (&symptom{bad: slow}).routes()
-	quick := all.where(func(s sample) bool { return routes[s.route] && s.latency < limit && !s.isWaiting() })
+	// A request without a name can belong to any route.
+	isSimilar := func(s sample) bool { return routes[s.route] || slow[0].route.Name == "" }
+	quick := all.where(func(s sample) bool { return isSimilar(s) && s.latency < limit && !s.isWaiting() })
 	before := quick.before(p.start)
-	if len(before) == 0 {
-		return false
+	if len(before) < minSamples {
+		return true
 	}
 	past := d.recorded(period{before[0].start, p.start})
 	return quick.during(p).count()/p.length().Seconds() >= before.count()/past.Seconds()/2
@@ -288,7 +310,7 @@ func (d *diagnosis) findStuck(all samples) samples {
 // isUnusual reports whether earlier requests show that the slow ones do not wait on purpose, as long polls do.
 // Their share says little about that, so it compares the numbers of requests that are in progress.
 func (d *diagnosis) isUnusual(slow, earlier samples) bool {
-	if len(earlier) < minSamples {
+	if len(earlier.where(func(s sample) bool { return s.outcome == succeeded })) < minSamples {
 		return false
 	}
 	past := d.recorded(period{earlier[0].start, slow[0].start})

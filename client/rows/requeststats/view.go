@@ -213,17 +213,10 @@ func (v *View) readRows(ctx context.Context) error {
 	)
 }
 
-// readPast reads two earlier minutes, so that trouble that is older than the window has a past to be compared with.
-func (v *View) readPast(ctx context.Context, first time.Time) error {
-	w := v.window
-	for _, age := range []time.Duration{45 * time.Minute, 5 * time.Minute} {
-		start := latest(first, w.start.Add(-age))
-		first = earliest(start.Add(time.Minute), w.start)
-		if !first.After(start) {
-			return nil
-		}
-		w.pastPeriods = append(w.pastPeriods, period{start, first})
-		if err := v.scan(ctx, Module, columns, rows.Scope{Since: start, Until: first}, w.addPast); err != nil {
+func (v *View) readPast(ctx context.Context, moduleStart time.Time) error {
+	v.window.choosePast(moduleStart)
+	for _, p := range v.window.pastPeriods {
+		if err := v.scan(ctx, Module, columns, rows.Scope{Since: p.start, Until: p.end}, v.window.addPast); err != nil {
 			return err
 		}
 	}

@@ -98,6 +98,18 @@ func (w *window) add(b rows.Batch) {
 	}
 }
 
+// choosePast sets pastPeriods to two minutes since the time first. With them, trouble that is older than the
+// window has something to be compared with.
+func (w *window) choosePast(first time.Time) {
+	for _, age := range []time.Duration{45 * time.Minute, 5 * time.Minute} {
+		start := latest(first, w.start.Add(-age))
+		first = earliest(start.Add(time.Minute), w.start)
+		if first.After(start) {
+			w.pastPeriods = append(w.pastPeriods, period{start, first})
+		}
+	}
+}
+
 // addPast records rows of the table requests from pastPeriods.
 func (w *window) addPast(b rows.Batch) {
 	for r := range w.requests(b) {
