@@ -49,7 +49,7 @@ func (d *diagnosis) examine(s *symptom, visited []*symptom) (_ *Cause, next *sym
 		if c := cmp.Or(d.findExit(s.self, s), d.findCPUShortage(s.self, s)); c != nil {
 			return c, nil
 		}
-		if next := findAwaited(s, near(s.self)); next != nil {
+		if next := cmp.Or(findAwaited(s, near(s.self)), findQueue(s, near(s.self))); next != nil {
 			return nil, next
 		}
 		return cmp.Or(d.findLostDependency(s), d.blameServer(s.self, s)), nil
@@ -109,6 +109,16 @@ func findAwaited(s *symptom, candidates []*symptom) *symptom {
 		}
 	}
 	return best
+}
+
+// findQueue returns the queue in which most of a workload's delayed requests may have waited, or nil.
+func findQueue(s *symptom, candidates []*symptom) *symptom {
+	for _, q := range candidates {
+		if q.isServed() && q.class == queueing && !q.isMinor && s.isDelayed() && s.bad.mostly(func(r sample) bool { return q.contains(r.end()) }) {
+			return q
+		}
+	}
+	return nil
 }
 
 // findSlowestCalls returns the calls whose delay takes most of the time in which requests were being served, or nil.

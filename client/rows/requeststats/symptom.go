@@ -212,27 +212,22 @@ func findUnknownNames(all samples) (found []*symptom) {
 
 // findDelays looks for requests that have become slow, or are stuck. onLink has those of the other routes too.
 func (d *diagnosis) findDelays(all, onLink samples) *symptom {
-	var worst *symptom
-	// The delay that is unusual depends on the route, so several are tried.
-	for limit := minDelay; limit < time.Minute; limit *= 4 {
-		isSlow := func(s sample) bool { return s.usual > 0 && s.own() > max(slowFactor*s.usual, s.usual+limit) }
-		s := d.findLatest(all, isSlow, func(e episode) *symptom {
-			delay, p := e.bad.median(sample.delay), e.bad.period()
-			// A few requests that were stuck can have held up many others.
-			isFew := len(e.bad) < minSamples || !e.isWorse()
-			if (isFew && delay < maxWait) || !d.isUnusual(e.bad, e.earlier) {
-				return nil
-			}
-			persists := p.length() >= lasting && d.end.Sub(p.end) < d.quiet
-			// A few requests that are a little slow cost the average one next to nothing.
-			isNoticed := delay >= noticeable && e.during.share()*delay.Seconds() >= minDelay.Seconds() && persists
-			isPoll := e.bad.median(latencyOf) >= lasting && !e.bad.mostly(sample.isFailure) && d.areAdditional(e.bad, onLink)
-			return newSymptom(slow, e, isFew || isPoll || (delay < severe && !isNoticed))
-		})
-		if s != nil && (worst == nil || d.isClearer(s, worst)) {
-			worst = s
-		}
+	isSlow := func(s sample, limit time.Duration) bool {
+		return s.usual > 0 && s.own() > max(slowFactor*s.usual, s.usual+limit)
 	}
+	worst := d.findClearest(all, minDelay, isSlow, func(e episode) *symptom {
+		delay, p := e.bad.median(sample.delay), e.bad.period()
+		// A few requests that were stuck can have held up many others.
+		isFew := len(e.bad) < minSamples || !e.isWorse()
+		if (isFew && delay < maxWait) || !d.isUnusual(e.bad, e.earlier) {
+			return nil
+		}
+		persists := p.length() >= lasting && d.end.Sub(p.end) < d.quiet
+		// A few requests that are a little slow cost the average one next to nothing.
+		isNoticed := delay >= noticeable && e.during.share()*delay.Seconds() >= minDelay.Seconds() && persists
+		isPoll := e.bad.median(latencyOf) >= lasting && !e.bad.mostly(sample.isFailure) && d.areAdditional(e.bad, onLink)
+		return newSymptom(slow, e, isFew || isPoll || (delay < severe && !isNoticed))
+	})
 	stuck := d.findStuck(all)
 	switch {
 	case len(stuck) == 0:
@@ -268,13 +263,25 @@ func findOtherWaits(all samples, found []*symptom) *symptom {
 	return &symptom{period: waits.period(), class: slow, bad: waits, isMinor: true, share: 1}
 }
 
+// findClearest is findLatest for delays. The delay that stands out depends on the route, so it tries
+// several limits, from least on.
+func (d *diagnosis) findClearest(all samples, least time.Duration, exceeds func(sample, time.Duration) bool, judge func(episode) *symptom) (best *symptom) {
+	for limit := least; limit < time.Minute; limit *= 4 {
+		s := d.findLatest(all, func(s sample) bool { return exceeds(s, limit) }, judge)
+		if s != nil && (best == nil || d.isClearer(s, best)) {
+			best = s
+		}
+	}
+	return best
+}
+
 // isClearer reports whether s, which was found with a higher limit than other, describes the delay better.
 func (d *diagnosis) isClearer(s, other *symptom) bool {
 	if s.isMinor != other.isMinor {
 		return other.isMinor
 	}
-	// A low limit joins an incident with the small delays around it.
-	isCore := other.end.Sub(s.end) < d.quiet && 2*s.bad.count() >= other.bad.during(s.period).count()
+	// A low limit joins an incident with the scattered delays around it. Of a delay that grows, it finds the start.
+	isCore := s.share > 1.2*other.share && other.end.Sub(s.end) < d.quiet && 2*s.bad.count() >= other.bad.during(s.period).count()
 	return isCore || s.end.Sub(other.end) > d.quiet
 }
 
@@ -328,8 +335,8 @@ func (d *diagnosis) isUnusual(slow, earlier samples) bool {
 
 // findQueueing looks for data that waited for the process to read it. That needs no past to compare with.
 func (d *diagnosis) findQueueing(all samples) *symptom {
-	isQueued := func(s sample) bool { return s.queued > max(2*noticeable, s.own()/2) }
-	return d.findLatest(all, isQueued, func(e episode) *symptom {
+	isQueued := func(s sample, limit time.Duration) bool { return s.queued > max(limit, s.own()/2) }
+	return d.findClearest(all, 2*noticeable, isQueued, func(e episode) *symptom {
 		if len(e.bad) < minSamples {
 			return nil
 		}
