@@ -365,8 +365,10 @@ func TestDiagnosis(t *testing.T) {
 				}
 			}
 		}, []string{"dns: cluster DNS does not answer", "errors: api fails 2 routes with HTTP 502 (ended)"}},
-		"a name that is gone": {func(s *shop) { s.fault = when("", func(h *hop) { h.status = "NXDOMAIN" }) },
-			[]string{"dns: web looks up api.shop.svc.cluster.local, which does not exist"}},
+		"a name that is gone": {
+			func(s *shop) { s.fault = when("", func(h *hop) { h.status = "NXDOMAIN" }) },
+			[]string{"dns: web looks up api.shop.svc.cluster.local, which does not exist"},
+		},
 		"a failing replica": {func(s *shop) {
 			s.fault = when("api", func(h *hop) {
 				if h.pod == "api-v1-1" {

@@ -98,7 +98,8 @@ func (w *window) addUsage(b rows.Batch) {
 		id := containerID{Endpoint{Namespace: v.text(useNamespace), Workload: v.text(useWorkload)}, v.text(usePod), v.text(useContainer)}
 		end := v.time(useTime)
 		u := usage{
-			period{end.Add(-v.duration(useDuration)), end}, v.duration(useCPU), v.duration(useCPUWait),
+			period{end.Add(-v.duration(useDuration)), end},
+			v.duration(useCPU), v.duration(useCPUWait),
 			v[usePeriods].Number, v[useThrottled].Number, v[useOOMKills].Number, v[useCPULimit].Number, v[useMemory].Number, v[useMemoryLimit].Number,
 		}
 		c := ensure(w.containers, id)

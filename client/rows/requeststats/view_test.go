@@ -421,9 +421,13 @@ func TestStatusesInWords(t *testing.T) {
 	f := newFleet(t)
 	m := f.addNode("a")
 	for i, r := range []row{
-		{Protocol: "postgres", Status: "23505"}, {Protocol: "postgres", Status: "ZZ999"},
-		{Protocol: "mysql", Status: "1213"}, {Protocol: "mysql", Status: "9999"},
-		{Protocol: "tcp", Status: "ECONNREFUSED"}, {Protocol: "fastcgi", Status: "502"}, {Protocol: "grpc", Status: "UNAVAILABLE"},
+		{Protocol: "postgres", Status: "23505"},
+		{Protocol: "postgres", Status: "ZZ999"},
+		{Protocol: "mysql", Status: "1213"},
+		{Protocol: "mysql", Status: "9999"},
+		{Protocol: "tcp", Status: "ECONNREFUSED"},
+		{Protocol: "fastcgi", Status: "502"},
+		{Protocol: "grpc", Status: "UNAVAILABLE"},
 	} {
 		r.Workload, r.Outcome = fmt.Sprint("shop/w", i), "error"
 		m.AddRequests(1, r)

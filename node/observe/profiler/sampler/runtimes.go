@@ -41,7 +41,10 @@ var runtimeKinds = []runtimeKind{
 	{"JavaScript", "napi_create_function", "Node.js, in a file named node"},
 	{".NET", "g_dacTable", "an application that is not published as a single file"},
 	{"Erlang", "enif_alloc", "a file named beam.smp"},
-	{"Lua", "lua_pcall", ""}, {"Lua", "lua_pcallk", ""}, {"PyPy", "pypy_main_startup", ""}, {"Mono", "mono_jit_init", ""},
+	{"Lua", "lua_pcall", ""},
+	{"Lua", "lua_pcallk", ""},
+	{"PyPy", "pypy_main_startup", ""},
+	{"Mono", "mono_jit_init", ""},
 }
 
 // A loader wraps the library's loaders of runtimes, to help them with the builds that they
