@@ -77,6 +77,13 @@ func (d *diagnosis) examine(s *symptom, visited []*symptom) (_ *Cause, next *sym
 	if next != nil {
 		return nil, next
 	}
+	// Only a route's latest trouble has a symptom, so the server's view of earlier trouble is gone.
+	isSuperseded := slices.ContainsFunc(d.symptoms[s.peer], func(later *symptom) bool {
+		return later.isServed() && !later.isMinor && later.start.After(s.end) && later.route().Title() == s.route().Title()
+	})
+	if isSuperseded {
+		return nil, nil
+	}
 	return d.blameDependency(s), nil
 }
 

@@ -206,7 +206,9 @@ func (d *diagnosis) findRollout(s *symptom) *Cause {
 	isOld := func(r sample) bool { return r.start.Before(created) || d.hasOtherRevision(s.self, r.pod, revision) }
 	similar := d.requests[s.link].where(func(r sample) bool { return routes[r.route] || s.bad[0].isConnect() || r.route.Protocol == "dns" })
 	old := similar.where(isOld)
-	failedBefore := s.class == failing && old.where(sample.isFailure).count() > old.count()*s.share/4
+	failure := commonFailure(s.bad)
+	isSameFailure := func(r sample) bool { return r.outcome == failure.outcome && r.status == failure.status }
+	failedBefore := s.class == failing && old.where(isSameFailure).count() > old.count()*s.share/4
 	workedAtFirst := similar.before(s.start).where(func(r sample) bool { return !isOld(r) }).count()*s.share >= minSamples
 	if slices.ContainsFunc(s.bad, isOld) || failedBefore || workedAtFirst || !d.hadOtherRevision(s.self, revision) {
 		return nil
