@@ -150,7 +150,7 @@ func findSlowestCalls(s *symptom, calls []*symptom) (slowest *symptom) {
 func explainedShare(s *symptom, calls samples) float64 {
 	isDelayed := s.isDelayed()
 	calls = calls.where(func(call sample) bool { return s.overlap(period{call.start, call.end()}) >= 0 })
-	if slices.ContainsFunc(calls, func(call sample) bool { return call.weight > 2 && !call.isWaiting() }) {
+	if slices.ContainsFunc(calls, func(call sample) bool { return call.weight > 1.1 && !call.isWaiting() }) {
 		// Samples of many requests do not line up, so their amounts are compared.
 		amount := calls.where(func(call sample) bool { return call.outcome != succeeded }).count() / s.bad.count()
 		if isDelayed {

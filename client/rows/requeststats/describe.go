@@ -130,10 +130,18 @@ func (d *diagnosis) summarize(c *Cause) string {
 	root := c.roots[0]
 	bad := mergeSymptoms(filter(c.roots, func(s *symptom) bool { return s.link == root.link && s.class == root.class }))[0].bad
 	name, what, route := d.name(c.Workload), describeRoutes(bad), root.route()
-	callers := filter(c.symptoms(), func(s *symptom) bool { return !s.isServed() && slices.Contains(d.servers(s.peer), c.Workload) })
-	if len(callers) > 0 && !route.HTTP() && route.Operation != "" {
+	calls := filter(c.symptoms(), func(s *symptom) bool { return !s.isServed() && s.route().Title() == route.Title() })
+	// A proxy only passes a statement on.
+	senders := filter(calls, func(s *symptom) bool {
+		return !slices.ContainsFunc(calls, func(other *symptom) bool { return other.peer == s.self })
+	})
+	hasOneSender := len(senders) > 0 && !slices.ContainsFunc(senders, func(s *symptom) bool { return s.self != senders[0].self })
+	switch {
+	case route.Operation == "connect":
+		what = "new connections"
+	case hasOneSender && !route.HTTP() && route.Operation != "":
 		// The evidence has the whole statement.
-		what = strings.Replace(d.name(callers[0].self)+"'s ", "s's ", "s' ", 1) + route.Operation
+		what = strings.Replace(d.name(senders[0].self)+"'s ", "s's ", "s' ", 1) + route.Operation
 	}
 	if c.Kind != KindBlocked && bad.mostly(func(r sample) bool { return r.outcome == unanswered }) {
 		return fmt.Sprintf("%s leaves %s unanswered", name, what)
@@ -144,7 +152,7 @@ func (d *diagnosis) summarize(c *Cause) string {
 	case KindErrors:
 		return fmt.Sprintf("%s fails %s with %s", name, what, describeFailure(bad))
 	case KindBlocked:
-		if route.isSQL() {
+		if route.isSQL() && route.Operation != "connect" {
 			return fmt.Sprintf("%s blocks %s, probably for a lock", name, what)
 		}
 		return fmt.Sprintf("%s hangs on %s", name, what)
@@ -170,7 +178,7 @@ func (d *diagnosis) describeRequests(s *symptom, bad samples) string {
 		subject += " to " + d.name(s.peer)
 	}
 	count := formatCount(bad)
-	if !bad[0].isConnect() {
+	if bad[0].route.Operation != "connect" {
 		routes := (&symptom{bad: bad}).routes()
 		all := d.requests[s.link].during(s.period).where(func(r sample) bool { return routes[r.route] && (s.class != failing || !r.isWaiting()) })
 		count += " of " + formatCount(all)

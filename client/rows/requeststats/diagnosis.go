@@ -118,6 +118,7 @@ type diagnosis struct {
 	// quiet is the time without bad requests after which they can have ended.
 	quiet      time.Duration
 	requests   map[link]samples
+	links      []link // the keys of requests, sorted
 	containers []*container
 	symptoms   map[Endpoint][]*symptom // by the workload that recorded them
 	steps      map[*symptom]step
@@ -137,7 +138,8 @@ func (d *diagnosis) recorded(p period) (sum time.Duration) {
 func (d *diagnosis) run() []Cause {
 	var symptoms []*symptom
 	d.symptoms, d.steps, d.excused = make(map[Endpoint][]*symptom), make(map[*symptom]step), make(map[*symptom]bool)
-	for _, l := range slices.SortedFunc(maps.Keys(d.requests), func(a, b link) int { return cmp.Or(a.self.compare(b.self), a.peer.compare(b.peer)) }) {
+	d.links = slices.SortedFunc(maps.Keys(d.requests), func(a, b link) int { return cmp.Or(a.self.compare(b.self), a.peer.compare(b.peer)) })
+	for _, l := range d.links {
 		found := d.findSymptoms(l, d.requests[l].sorted())
 		d.symptoms[l.self], symptoms = append(d.symptoms[l.self], found...), append(symptoms, found...)
 	}
@@ -226,9 +228,12 @@ func (d *diagnosis) isNoise(c *Cause) bool {
 	// Servers provoke errors and handle them, such as a duplicate key, or a refused IPv6 connection before
 	// one with IPv4. These are steady, and the server's own callers notice nothing.
 	isHandled := func(s *symptom) bool {
-		isSteady := s.class == failing && !s.isNew
+		all, routes := d.requests[s.link], s.routes()
+		// Clients also probe for what a server supports, with commands that never succeed.
+		isProbe := !s.route().HTTP() && !s.bad[0].isSetup() && s.route().Operation != "connect" && s.bad.count() < all.during(s.widen(lasting)).count()/2 &&
+			!slices.ContainsFunc(all, func(r sample) bool { return routes[r.route] && r.outcome == succeeded })
 		switch {
-		case !isSteady:
+		case s.class != failing, s.isNew && !isProbe:
 			return false
 		case s.bad.mostly(sample.lacksAnswer) && !s.bad[0].isConnect():
 			// Callers also give up on long polls, and on requests that they no longer need.
@@ -237,7 +242,7 @@ func (d *diagnosis) isNoise(c *Cause) bool {
 		case s.isServed():
 			return !s.route().HTTP() && len(c.effects) > 0
 		}
-		return s.share < 0.9 && len(d.requests[link{self: s.self}]) > 0
+		return (isProbe || s.share < 0.9) && len(d.requests[link{self: s.self}]) > 0
 	}
 	return !slices.ContainsFunc(symptoms, func(s *symptom) bool { return !s.isMinor && !isHandled(s) })
 }

@@ -383,6 +383,26 @@ func TestDiagnosis(t *testing.T) {
 		"a revision with a wrong statement": {func(s *shop) {
 			s.rollOut(when("db", func(h *hop) { h.subject, h.status = "SELECT colour FROM items", "42703" }))
 		}, []string{"rollout: the new revision of api has trouble with its calls to db"}},
+		"a slower revision after a worse incident": {func(s *shop) {
+			s.rollOut(when("api", func(h *hop) { h.work += 170 * ms }))
+			rollOut := s.fault
+			s.fault = func(h *hop) {
+				rollOut(h)
+				if h.to == "api" && h.age > 80*time.Second && h.age < 2*time.Minute {
+					h.work += 4 * time.Second
+				}
+			}
+		}, []string{"rollout: the new revision of api is slow"}},
+		"a command that the server has never known": {func(s *shop) {
+			for i := range 4 {
+				probe := hop{age: faultAge - time.Duration(i)*ms, protocol: "redis", verb: "CLIENT", status: "ERR"}
+				s.record("api-v1-0", "client", "cache", probe, ms)
+				s.record("cache-v1-0", "server", "api", probe, ms)
+			}
+		}, nil},
+		"too many connections": {func(s *shop) {
+			s.fault = when("db", func(h *hop) { h.verb, h.subject, h.status = "connect", "", "53300" })
+		}, []string{"statement: db refuses new connections (too many connections)"}},
 		"a good revision": {func(s *shop) { s.rollOut(func(*hop) {}) }, nil},
 		"a revision that does not start": {func(s *shop) {
 			pod := s.addPod("api-v2-0", faultAge)

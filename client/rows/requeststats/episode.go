@@ -63,9 +63,20 @@ func findEpisodes(all samples, isBad func(sample) bool, quiet time.Duration) (ep
 			joined = append(joined, s)
 		}
 	}
-	for _, s := range slices.Backward(joined) {
-		episodes = append(episodes, episode{all[s.from:s.to].where(isBad), all[:s.from], t.tally(s), t.sums[s.from]})
+	// An earlier incident is no part of the normal past, unless such times are common.
+	var incidents tally
+	for _, s := range joined {
+		before := t.sums[s.from]
+		if 3*incidents.all < before.all {
+			before = before.minus(incidents)
+		}
+		e := episode{all[s.from:s.to].where(isBad), all[:s.from], t.tally(s), before}
+		if e.isWorse() {
+			incidents = tally{incidents.bad + e.during.bad, incidents.all + e.during.all}
+		}
+		episodes = append(episodes, e)
 	}
+	slices.Reverse(episodes)
 	return episodes
 }
 

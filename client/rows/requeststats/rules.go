@@ -110,6 +110,9 @@ func (d *diagnosis) blameDependency(s *symptom) *Cause {
 		c := &Cause{Kind: KindUnreachable, Workload: s.peer, Summary: d.name(s.self) + " cannot connect to " + name}
 		if s.bad.mostly(func(r sample) bool { return r.status == "ECONNREFUSED" }) {
 			c.Kind, c.Summary = KindDown, name+" refuses connections"
+			if slices.ContainsFunc(d.pods(server), isReady) && d.end.Sub(s.end) < d.quiet {
+				c.addEvidence("it has a ready pod, so the port may be wrong, in the caller or in the Service")
+			}
 		}
 		// A full accept queue drops connections too.
 		return cmp.Or(d.findCPUShortage(server, s), d.findSaturation(server, s), c)
@@ -129,6 +132,10 @@ func (d *diagnosis) blameDependency(s *symptom) *Cause {
 	if atServer.count() >= s.bad.count()/2 && slowAtServer.count() < s.bad.count()/4 {
 		c := cmp.Or(d.findCPUShortage(s.self, s), &Cause{Kind: KindUnreachable, Workload: s.peer, Summary: fmt.Sprintf("the network between %s and %s is slow", d.name(s.self), name)})
 		c.addEvidence("%s itself answered in %s", name, FormatLatency(atServer.median(latencyOf)))
+		const minRTO = 200 * time.Millisecond // TCP_RTO_MIN in Linux
+		if delay := s.bad.median(sample.delay); delay >= minRTO && delay < minRTO+minDelay {
+			c.addEvidence("the delay is that of one retransmission, so packets are probably being lost")
+		}
 		return c
 	}
 	// Of a server whose rows the reader cannot see, only its callers know that it has stopped.

@@ -215,6 +215,9 @@ func (d *diagnosis) findRollout(s *symptom) *Cause {
 	}
 	c := &Cause{Kind: KindRollout, Workload: s.self, Summary: fmt.Sprintf("the new revision of %s %s", d.name(s.self), s.verb())}
 	c.addEvidence("it was rolled out at %s, and the old revision had no such trouble", created.Local().Format(time.TimeOnly))
+	if s.class == slow {
+		d.addLoad(c, s)
+	}
 	d.suggestUndo(c)
 	return c
 }
@@ -275,7 +278,7 @@ func (d *diagnosis) findUnready(w Endpoint, s *symptom) *Cause {
 // findLostDependency checks whether a workload began to fail when one that it used to call was lost. Clients
 // that watch their servers' health, or look up their addresses, then make no calls that could fail.
 func (d *diagnosis) findLostDependency(s *symptom) *Cause {
-	for _, l := range slices.SortedFunc(maps.Keys(d.requests), func(a, b link) int { return a.peer.compare(b.peer) }) {
+	for _, l := range d.links {
 		if l.self != s.self || l.isServed() || !s.isNew {
 			continue
 		}
@@ -378,6 +381,12 @@ func (d *diagnosis) addLoad(c *Cause, s *symptom) {
 	served := d.requests[link{self: c.Workload}]
 	earlier := period{latest(d.start, s.start.Add(-2*time.Minute)), s.start}
 	rate := func(p period) float64 { return served.during(p).count() / max(p.length(), time.Second).Seconds() }
+	for _, l := range filter(d.links, func(l link) bool { return l.self == c.Workload && !l.isServed() && l.peer != clusterDNS }) {
+		each := func(p period) float64 { return d.requests[l].during(p).count() / max(served.during(p).count(), 1) }
+		if before, now := each(earlier), each(s.period); before > 0 && now >= max(2*before, minSamples) {
+			c.addEvidence("it makes %s calls to %s for each request, instead of %s", FormatNumber(now), d.name(l.peer), FormatNumber(before))
+		}
+	}
 	if before, now := rate(earlier), rate(s.period); earlier.length() >= minPast && before > 0 && now >= 2*before {
 		c.addEvidence("its requests rose from %s to %s a second", FormatNumber(before), FormatNumber(now))
 	}

@@ -108,8 +108,8 @@ func (d *diagnosis) findSymptoms(l link, all samples) (found []*symptom) {
 	for _, find := range []func(samples) *symptom{d.findFailures, d.findRejections, findDelays} {
 		isJudged := make(map[*Route]bool)
 		for _, route := range routes {
-			// Connects that succeed have no rows, and a resolver fails for all names at once.
-			if route[0].isConnect() || route[0].route.Protocol == "dns" {
+			// Connects and logins that succeed have no rows, and a resolver fails for all names at once.
+			if route[0].route.Operation == "connect" || route[0].route.Protocol == "dns" {
 				continue
 			}
 			if s := find(route); s != nil && !s.isMinor {
@@ -213,7 +213,7 @@ func findUnknownNames(all samples) (found []*symptom) {
 // findDelays looks for requests that have become slow, or are stuck. onLink has those of the other routes too.
 func (d *diagnosis) findDelays(all, onLink samples) *symptom {
 	isSlow := func(s sample, limit time.Duration) bool {
-		return s.usual > 0 && s.own() > max(slowFactor*s.usual, s.usual+limit)
+		return s.usual > 0 && !s.isFailure() && s.own() > max(slowFactor*s.usual, s.usual+limit)
 	}
 	worst := d.findClearest(all, minDelay, isSlow, func(e episode) *symptom {
 		delay, p := e.bad.median(sample.delay), e.bad.period()
@@ -225,7 +225,7 @@ func (d *diagnosis) findDelays(all, onLink samples) *symptom {
 		persists := p.length() >= lasting && d.end.Sub(p.end) < d.quiet
 		// A few requests that are a little slow cost the average one next to nothing.
 		isNoticed := delay >= noticeable && e.during.share()*delay.Seconds() >= minDelay.Seconds() && persists
-		isPoll := e.bad.median(latencyOf) >= lasting && !e.bad.mostly(sample.isFailure) && d.areAdditional(e.bad, onLink)
+		isPoll := e.bad.median(latencyOf) >= lasting && d.areAdditional(e.bad, onLink)
 		return newSymptom(slow, e, isFew || isPoll || (delay < severe && !isNoticed))
 	})
 	stuck := d.findStuck(all)
@@ -326,6 +326,9 @@ func (d *diagnosis) isUnusual(slow, earlier samples) bool {
 	}
 	inProgress := func(ss samples, over time.Duration) float64 { return float64(ss.sum(latencyOf)) / float64(over) }
 	now, typical := inProgress(slow, slow.period().length()), slow.median(latencyOf)
+	if typical < time.Second {
+		return true
+	}
 	waitedBefore := inProgress(earlier.where(func(s sample) bool { return slowFactor*s.latency >= typical && s.outcome == succeeded }), past)
 	// Pollers of a queue wait for a shorter time while there is work, but are as many.
 	always := inProgress(earlier, past)

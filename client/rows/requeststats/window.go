@@ -254,11 +254,19 @@ func (w *window) findPeriods(r *Report, pods *table) periodFunc {
 		requests, rate float64
 		late           bool
 	}
+	firstSeen := make(map[Endpoint]time.Time)
+	for _, c := range w.containers {
+		firstSeen[c.workload] = earliest(c.intervals[0].start, cmp.Or(firstSeen[c.workload], r.End))
+	}
 	whole, totals := r.End.Sub(r.Start), make(map[key]*total)
 	for k, c := range pods.cells {
 		covered := whole
 		if end, ok := w.nodeEnds[k.node]; ok && r.End.Sub(end) >= minLag {
 			covered = max(end.Sub(r.Start), time.Second)
+		}
+		// A new workload had no requests before its first container started.
+		if absent := firstSeen[k.self].Sub(r.Start); absent > 2*usageInterval {
+			covered = max(covered-absent, time.Second)
 		}
 		for _, pod := range slices.Compact([]string{"", k.pod}) {
 			t := ensure(totals, key{self: k.self, pod: pod})

@@ -20,6 +20,10 @@ func (p *page) writeCauses(w *writer) {
 		w.paragraph(green, "", "No problems: no requests keep failing or have become slow, and no pod is in trouble.")
 		return
 	}
+	if !p.Causes[0].Ended.IsZero() {
+		w.printf(plain, "")
+		w.paragraph(green, "", "No problems now.")
+	}
 	causes, effects := min(len(p.Causes), 2*min(w.limit, len(p.Causes))), w.limit
 	if w.out.Format != render.Wide {
 		causes, effects = min(causes, maxCauses), min(effects, maxEffects)

@@ -27,6 +27,8 @@ const (
 	updateInterval = 2 * time.Second
 	// finalRows limits the tables that stay on the screen after the command ends.
 	finalRows = 50
+	// briefRows limits the tables of one workload, which can have hundreds of statements.
+	briefRows = 20
 )
 
 // Control sequences of ECMA-48 and xterm. The second screen has no cursor.

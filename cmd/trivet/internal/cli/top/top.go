@@ -92,7 +92,11 @@ func (c *command) run(ctx context.Context) error {
 		page.color = c.app.Getenv("NO_COLOR") == ""
 		return c.follow(ctx, t, page)
 	}
-	if err := c.print(page, math.MaxInt); err != nil {
+	limit := math.MaxInt
+	if c.query.Workload != "" && c.app.Printer().Format != render.Wide {
+		limit = briefRows
+	}
+	if err := c.print(page, limit); err != nil {
 		return err
 	}
 	if slices.ContainsFunc(page.Warnings, func(w rows.Warning) bool { return w.Kind == rows.WarningNode }) {
