@@ -313,7 +313,7 @@ func (d *diagnosis) findCPUShortage(w Endpoint, s *symptom) *Cause {
 		case u.length() == 0:
 		case u.throttledTime() >= needed && u.throttledShare() >= 0.1:
 			return d.newThrottled(c, u)
-		case u.cpuWait >= needed && u.cpuWait > u.cpu:
+		case u.cpuWait >= needed && u.cpuWait > max(u.cpu, u.length()/20):
 			return d.newContention(c, u)
 		}
 	}

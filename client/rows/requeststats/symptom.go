@@ -2,6 +2,7 @@ package requeststats
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -223,8 +224,8 @@ func (d *diagnosis) findDelays(all, onLink samples) *symptom {
 			return nil
 		}
 		persists := p.length() >= lasting && d.end.Sub(p.end) < d.quiet
-		// A few requests that are a little slow cost the average one next to nothing.
-		isNoticed := delay >= noticeable && e.during.share()*delay.Seconds() >= minDelay.Seconds() && persists
+		// A cache that misses somewhat more often is no incident. The average request must take twice as long.
+		isNoticed := delay >= noticeable && e.during.share()*delay.Seconds() >= max(2*minDelay, e.bad.median(usualOf)).Seconds() && persists
 		isPoll := e.bad.median(latencyOf) >= lasting && d.areAdditional(e.bad, onLink)
 		return newSymptom(slow, e, isFew || isPoll || (delay < severe && !isNoticed))
 	})
@@ -298,7 +299,9 @@ func (d *diagnosis) areAdditional(slow, all samples) bool {
 		return true
 	}
 	past := d.recorded(period{before[0].start, p.start})
-	return quick.during(p).count()/p.length().Seconds() >= before.count()/past.Seconds()/2
+	expected := before.count() * p.length().Seconds() / past.Seconds()
+	// The root is the deviation that chance causes.
+	return quick.during(p).count() >= expected/2-math.Sqrt(expected)
 }
 
 // findStuck returns the requests that are still waiting, if they normally do not.

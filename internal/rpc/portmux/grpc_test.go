@@ -105,8 +105,8 @@ func TestGRPCAndRaftShareThePort(t *testing.T) {
 	if caller.Addr.String() == "" || caller.LocalAddr.String() != m.Addr().String() {
 		t.Errorf("addresses %v, %v", caller.Addr, caller.LocalAddr)
 	}
-	if s := m.Stats(); len(rejected(m)) > 0 {
-		t.Errorf("unexpected Stats(): %+v", s)
+	if len(rejected(m)) > 0 {
+		t.Errorf("unexpected Stats(): %+v", m.Stats())
 	}
 }
 

@@ -48,8 +48,8 @@ func TestRelayHandlerSeesEveryByte(t *testing.T) {
 	}
 	waitClosed(t, nc)
 	wait.Until(t, "all connections to close", func() bool { return m.Stats().Open == 0 })
-	if s := m.Stats(); len(rejected(m)) > 0 {
-		t.Errorf("unexpected Stats(): %+v", s)
+	if len(rejected(m)) > 0 {
+		t.Errorf("unexpected Stats(): %+v", m.Stats())
 	}
 }
 
