@@ -17,7 +17,7 @@ import (
 	"trivet/tunnel/carrier"
 )
 
-// A Catch selects the exchanges with the application that satisfy both of its conditions.
+// A Catch selects the exchanges with the application that satisfy all of its conditions.
 // The nodes decide, so no other exchange leaves them. The zero value selects failed requests.
 type Catch struct {
 	// Statuses lists the accepted statuses: codes such as "503", classes such as "5xx", gRPC
@@ -26,8 +26,11 @@ type Catch struct {
 	// requests whose caller gives up before any response.
 	Statuses []string
 	// SlowerThan, if positive, is the time to the response's last byte that must be exceeded.
-	// An exchange that goes on for another 10 seconds is delivered unfinished.
+	// An exchange that goes on for another 3 seconds is delivered unfinished.
 	SlowerThan time.Duration
+	// ResponseText, if set, must occur in the response's decompressed body, or in its gRPC
+	// message. An [EventWarning] reports responses that are too large to search.
+	ResponseText string
 	// Limit, if positive, is the number of exchanges after which the session ignores the exchanges of
 	// all its catches.
 	Limit int
@@ -44,10 +47,10 @@ func (c *Catch) toProto() *nodev1.Catch {
 	switch {
 	case c == nil:
 		return nil
-	case len(c.Statuses) == 0 && c.SlowerThan == 0:
+	case len(c.Statuses) == 0 && c.SlowerThan == 0 && c.ResponseText == "":
 		return &nodev1.Catch{Statuses: []string{httpcatch.Failed}}
 	}
-	return &nodev1.Catch{Statuses: c.Statuses, SlowerThan: int64(c.SlowerThan)}
+	return &nodev1.Catch{Statuses: c.Statuses, SlowerThan: int64(c.SlowerThan), ResponseText: c.ResponseText}
 }
 
 func (s InterceptSpec) validateCatch() error {
@@ -89,5 +92,5 @@ func (f *forwarder) receiveCaught(ctx context.Context, st *carrier.Stream) {
 		to.Port = status.Ports[0].Number
 	}
 	id := f.s.opts.Capture.Add(capture.Origin{Destination: to, Intercept: it.spec.Name, From: from, Pod: header.GetPod()}, caught)
-	it.emit(Event{Kind: EventCaught, From: from, ID: id})
+	it.emit(Event{Kind: EventCaught, From: from, ID: id, Start: time.Unix(0, header.GetStart())})
 }

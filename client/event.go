@@ -88,6 +88,8 @@ type Event struct {
 	// connection's traffic.
 	HTTP    bool
 	Request *Request
+	// Start is when the request of an EventCaught began, on the clock of its node.
+	Start time.Time
 	// BytesIn and BytesOut count the bytes to and from the local process.
 	BytesIn, BytesOut uint64
 	Duration          time.Duration

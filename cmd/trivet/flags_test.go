@@ -25,6 +25,7 @@ var sharedFlags = map[string]string{
 	"header":     "a header of the requests in question",
 	"method":     "the method of the requests in question",
 	"route":      "the path of the requests in question",
+	"key":        "the key that the requests in question carry",
 	"key-file":   "a file with one half of a signing key",
 	"name":       "the name of an identity",
 	"namespaces": "the namespaces that a rule covers",

@@ -109,6 +109,11 @@ func TestCatchAndReplay(t *testing.T) {
 	// A replay does not count as the last request.
 	want("replay --show -o json", true, `"state": "dropped"`)
 
+	// Without --status, the text alone selects. This cluster records no calls, which costs one note.
+	byText := catch(port + " --response-text stock")
+	fail("fail", "500")
+	byText.wantExit(t, 0, `(?s)POST /order: 500 after .*out of stock\s+\(The pod's calls are not shown: [^\n]*\)\s+To debug`)
+
 	hungUp := catch(port)
 	_ = hungUp.Signal(syscall.SIGHUP)
 	hungUp.wantExit(t, 130, "")
@@ -155,4 +160,14 @@ func TestCatchOnEveryPod(t *testing.T) {
 	}
 	p.wantExit(t, 0, `in pod stock-0: PUT /hang: unfinished after .*\n  trivet replay`)
 	p.await(t, `in pod stock-1: PUT /hang: unfinished after .*\n  It cannot be replayed: the request body was truncated`)
+
+	p = startCLI(t, "catch", c.Env(harness.ClientContext), "catch", "stock", "--route", "/short", "--slower-than", "1ns")
+	p.await(t, "Waiting for requests")
+	conn, err := net.Dial("tcp", fmt.Sprint("127.0.0.1:", ports[0]))
+	if err != nil {
+		t.Fatal(err)
+	}
+	fmt.Fprint(conn, "GET /short HTTP/1.1\r\nHost: stock\r\n\r\n")
+	conn.Close()
+	p.wantExit(t, 0, `calls are not shown: you need the permission "observe"`)
 }

@@ -193,18 +193,25 @@ func (v *View) advanceSnapshot(ctx context.Context) (err error) {
 	return err
 }
 
-// readRows reads the whole namespace even for one workload, because its trouble can begin in another.
-func (v *View) readRows(ctx context.Context) error {
-	w := v.window
+func (v *View) readCatalog(ctx context.Context) (catalog, error) {
 	workloads, _, err := listing.AllPages(func(page *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
 		resp, err := operatorsvc.NewOperatorClient(v.reader.Pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: v.query.Namespace, Page: page, PodDetails: true})
 		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
 	})
 	// The debug role may read rows but not list workloads.
 	if err != nil && errs.Code(err) != codes.PermissionDenied {
+		return catalog{}, err
+	}
+	return newCatalog(workloads), nil
+}
+
+// readRows reads the whole namespace even for one workload, because its trouble can begin in another.
+func (v *View) readRows(ctx context.Context) (err error) {
+	w := v.window
+	w.catalog, err = v.readCatalog(ctx)
+	if err != nil {
 		return err
 	}
-	w.catalog = newCatalog(workloads)
 	oldestEnd := earliest(append(slices.Collect(maps.Values(w.nodeEnds)), w.end)...)
 	return cmp.Or(
 		v.scan(ctx, Module, columns, rows.Scope{Since: w.start}, w.add),

@@ -104,6 +104,7 @@ func (s *Service) describe(root *fsm.Root, row *commandv1.InterceptRow, env envi
 
 	out.Environment = env.variables
 	switch {
+	case row.GetSpec().GetCatch() != nil: // it starts no program that needs the environment
 	case env.err != nil:
 		out.Warnings = appendProblem(out.Warnings,
 			errs.Errorf(codes.FailedPrecondition, "the workload's environment is not available: %s", grants.Explain(env.err)))

@@ -21,6 +21,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"google.golang.org/genproto/googleapis/rpc/code"
 
@@ -39,8 +40,12 @@ const (
 	MaxHead = 64 << 10
 )
 
+// SlowGrace is how long a request that is already too slow may take to end, before it is sent unfinished.
+const SlowGrace = 3 * time.Second
+
 const (
 	maxStatuses = 32
+	maxText     = 256
 	// maxSlowerThan bounds the time for which a node keeps a copy.
 	maxSlowerThan = time.Hour
 )
@@ -54,20 +59,26 @@ var httpStatus = regexp.MustCompile(`^[1-5](\d\d|xx)$`)
 type Condition struct {
 	statuses   []string // in canonical spelling
 	slowerThan time.Duration
+	text       string
 }
 
 // Parse validates c. It returns nil if c is nil.
 func Parse(c *nodev1.Catch) (*Condition, error) {
-	out := &Condition{slowerThan: time.Duration(c.GetSlowerThan())}
+	out := &Condition{slowerThan: time.Duration(c.GetSlowerThan()), text: c.GetResponseText()}
 	switch {
 	case c == nil:
 		return nil, nil
+	case len(c.ProtoReflect().GetUnknown()) > 0:
+		// To ignore a condition would select requests that nobody has asked for.
+		return nil, errors.New("the catch has a condition that this version of trivet does not know")
+	case len(out.text) > maxText || !utf8.ValidString(out.text):
+		return nil, fmt.Errorf("the text to look for must be UTF-8 of at most %d bytes", maxText)
 	case out.slowerThan < 0 || out.slowerThan > maxSlowerThan:
 		return nil, fmt.Errorf("invalid duration %v: must be between 0 and 1h", out.slowerThan)
 	case len(c.GetStatuses()) > maxStatuses:
 		return nil, fmt.Errorf("a catch can have at most %d statuses", maxStatuses)
-	case len(c.GetStatuses()) == 0 && out.slowerThan == 0:
-		return nil, errors.New("a catch needs a status or a duration")
+	case len(c.GetStatuses()) == 0 && out.slowerThan == 0 && out.text == "":
+		return nil, errors.New("a catch needs a status, a duration or a text")
 	}
 	for _, text := range c.GetStatuses() {
 		status, ok := parseStatus(text)
@@ -97,12 +108,15 @@ func parseStatus(text string) (canonical string, ok bool) {
 // SlowerThan returns the time that an exchange must exceed, or 0.
 func (c *Condition) SlowerThan() time.Duration { return c.slowerThan }
 
+// HasText reports whether a match also depends on [Condition.MatchText].
+func (c *Condition) HasText() bool { return c.text != "" }
+
 // Equal reports whether c and o, which may be nil, are the same.
 func (c *Condition) Equal(o *Condition) bool {
 	if c == nil || o == nil {
 		return c == o
 	}
-	return c.slowerThan == o.slowerThan && slices.Equal(c.statuses, o.statuses)
+	return c.slowerThan == o.slowerThan && c.text == o.text && slices.Equal(c.statuses, o.statuses)
 }
 
 // String describes c, as in "status 502 or 503, slower than 1s". It is empty for nil.
@@ -113,6 +127,9 @@ func (c *Condition) String() string {
 	}
 	if c != nil && c.slowerThan > 0 {
 		parts = append(parts, "slower than "+c.slowerThan.String())
+	}
+	if c != nil && c.HasText() {
+		parts = append(parts, fmt.Sprintf("response contains %#q", c.text))
 	}
 	return strings.Join(parts, ", ")
 }
@@ -128,7 +145,7 @@ type Outcome struct {
 	Duration   time.Duration
 }
 
-// Match reports whether o satisfies c.
+// Match reports whether o satisfies c, apart from its text.
 func (c *Condition) Match(o Outcome) bool { return o.Duration >= c.slowerThan && c.MatchStatus(o) }
 
 // MatchStatus is like Match, but ignores the duration.

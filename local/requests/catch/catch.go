@@ -183,7 +183,7 @@ func (w *watcher) handle(e client.Event) error {
 	}
 	switch e.Kind {
 	case client.EventCaught:
-		return w.report(e.ID)
+		return w.report(e)
 	case client.EventActive:
 		w.checkReady()
 	case client.EventRenewed:
@@ -218,15 +218,21 @@ func (w *watcher) checkReady() {
 	}
 }
 
-func (w *watcher) report(number uint64) error {
+func (w *watcher) report(e client.Event) error {
 	w.matches++
-	d, err := w.run.Save(number)
+	d, err := w.run.Save(e.ID)
 	switch {
 	case errs.Code(err) == codes.NotFound:
 		w.Warn(err)
 		return nil
 	case err != nil:
 		return err
+	}
+	d.NodeStart = e.Start
+	for _, pod := range w.intercepts[0].Status().Pods {
+		if pod.Name == d.Pod {
+			d.Node = pod.Node
+		}
 	}
 	return w.Match(d)
 }

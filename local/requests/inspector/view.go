@@ -122,6 +122,9 @@ type Detail struct {
 	Masked bool
 	// Unreplayable is the reason that the request cannot be sent again, or empty.
 	Unreplayable string
+	// Node runs the Pod, and NodeStart is Start on its clock. The history keeps neither.
+	Node      string
+	NodeStart time.Time
 }
 
 // A Message is a request or response prepared for display.

@@ -16,6 +16,11 @@ import (
 // failure is worth that, but each also keeps its connection's memory.
 const maxHeldCopies = 16
 
+var unsearched = Warning{
+	Message: "some responses were not searched to their end: they exceed 1 MiB (4 MiB decompressed), have an unreadable encoding, or came too fast",
+	Hint:    "if the request that you want is not caught, select it with --route or -H",
+}
+
 // SendCaught implements httproute.Router.
 func (r *requestRouter) SendCaught(ctx context.Context, to httproute.Destination, c *httproute.Caught) error {
 	f, rr := r.forwarder, to.(*ruleRoute)

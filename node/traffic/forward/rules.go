@@ -94,7 +94,7 @@ func (p *Pod) SetRules(rules []Rule, kept []Port) {
 			rr.tap = &httproute.Tap{To: rr, OnDrop: func() { p.recordDroppedCopy(rule.Target) }}
 		}
 		if rule.Catch != nil {
-			rr.tap.Catch = &httproute.Catch{Condition: rule.Catch}
+			rr.tap.Catch = &httproute.Catch{Condition: rule.Catch, OnUnsearched: func() { p.Warn(rule.Target, unsearched) }}
 		}
 		next[rule.Intercept] = rr
 	}

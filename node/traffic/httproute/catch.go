@@ -25,6 +25,9 @@ const (
 // pass on only the exchanges that match.
 type Catch struct {
 	Condition *httpcatch.Condition
+	// OnUnsearched is called for each response that may have the condition's text in a part that
+	// could not be searched. It must not block.
+	OnUnsearched func()
 	// grace replaces catchGrace in tests.
 	grace time.Duration
 }
@@ -108,7 +111,26 @@ func (s *session) startRecordings(ctx context.Context, d Decision, http2, grpc b
 	return all
 }
 
-func (c *Catch) gracePeriod() time.Duration { return cmp.Or(c.grace, catchGrace) }
+func (c *Catch) gracePeriod() time.Duration {
+	if c.Condition.SlowerThan() > 0 {
+		return cmp.Or(c.grace, httpcatch.SlowGrace)
+	}
+	return cmp.Or(c.grace, catchGrace)
+}
+
+// hasText searches a copy, which is nil if it was lost.
+func (c *Catch) hasText(caught *Caught) bool {
+	found, complete := !c.Condition.HasText(), false
+	if caught != nil {
+		found, complete = c.Condition.MatchText(caught.Parts[responseHead], caught.Parts[responseBody], caught.Parts[responseTrailer])
+		body := caught.Header.GetParts()[responseBody]
+		complete = complete && body.GetKept() == body.GetSize()
+	}
+	if !found && !complete {
+		c.OnUnsearched()
+	}
+	return found
+}
 
 // update calls f for each undecided recording, and decides the recordings that f completes.
 func (all recordings) update(f func(*recording)) {
@@ -215,6 +237,11 @@ func (all recordings) discard() { all.update(func(r *recording) { r.decideLocked
 
 // checkUnfinished sends an exchange that matches although it has not ended.
 func (r *recording) checkUnfinished() {
+	// The search must not hold the lock, which the traffic needs. Parts only grow.
+	r.mu.Lock()
+	parts := r.parts
+	r.mu.Unlock()
+	hasText, _ := r.tap.Catch.Condition.MatchText(parts[responseHead], parts[responseBody], parts[responseTrailer])
 	recordings{r}.update(func(r *recording) {
 		catch, outcome := r.tap.Catch, r.outcome
 		if r.isPending() {
@@ -224,7 +251,7 @@ func (r *recording) checkUnfinished() {
 			}
 		}
 		// A pipelined request may still be waiting for its turn.
-		if r.sizes[requestHead] > 0 && catch.Condition.Match(outcome) {
+		if r.sizes[requestHead] > 0 && hasText && catch.Condition.Match(outcome) {
 			r.outcome = outcome
 			r.decideLocked(true)
 			return
@@ -236,7 +263,7 @@ func (r *recording) checkUnfinished() {
 	})
 }
 
-// decideLocked ends the recording, and delivers it in the background if it has matched.
+// decideLocked ends the recording, and if its outcome has matched, searches and delivers it in the background.
 func (r *recording) decideLocked(matched bool) {
 	r.timer.Stop()
 	r.timer = nil
@@ -249,7 +276,9 @@ func (r *recording) decideLocked(matched bool) {
 	if tap.copies.Add(1) > MaxTapCopies {
 		tap.copies.Add(-1)
 		r.loseLocked()
-		tap.OnDrop()
+		if tap.Catch.hasText(nil) {
+			tap.OnDrop()
+		}
 		return
 	}
 	caught, held := r.describeLocked(), r.held
@@ -257,7 +286,9 @@ func (r *recording) decideLocked(matched bool) {
 	workers.Go(func() {
 		defer tap.copies.Add(-1)
 		defer tap.release(held)
-		r.deliver(caught)
+		if tap.Catch.hasText(caught) {
+			r.deliver(caught)
+		}
 	})
 }
 
@@ -268,7 +299,7 @@ func (r *recording) describeLocked() *Caught {
 	}
 	header := &carrierv1.Caught{
 		Http2: r.http2, Ending: r.outcome.Ending, RequestComplete: !r.uploading && r.requestErr == nil,
-		Age: int64(time.Since(r.start)), Sent: int64(r.sent), FirstByte: int64(r.firstByte), Total: int64(r.outcome.Duration),
+		Start: r.start.UnixNano(), Age: int64(time.Since(r.start)), Sent: int64(r.sent), FirstByte: int64(r.firstByte), Total: int64(r.outcome.Duration),
 	}
 	parts := r.parts
 	for i, data := range parts {

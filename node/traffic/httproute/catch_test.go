@@ -40,7 +40,7 @@ func (f *fixture) setCatchWithGrace(grace time.Duration, catch *nodev1.Catch) *f
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	f.catch.Store(&Tap{OnDrop: f.tap.OnDrop, Catch: &Catch{Condition: condition, grace: grace}})
+	f.catch.Store(&Tap{OnDrop: f.tap.OnDrop, Catch: &Catch{Condition: condition, OnUnsearched: func() { f.unsearched.Add(1) }, grace: grace}})
 	return f
 }
 
@@ -150,6 +150,45 @@ func TestCatchSendsRequestThatHangs(t *testing.T) {
 	}
 	app.pass(caller, emptyOK)
 	f.wantNoMoreCaught()
+}
+
+func TestCatchByText(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t).setCatchWithGrace(time.Millisecond, &nodev1.Catch{ResponseText: `"errors"`})
+	const chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+	caller := f.call(catchHead)
+	app := f.accept(f.app, catchHead)
+	app.pass(caller, "HTTP/1.1 500 Oops\r\nContent-Length: 6\r\n\r\nerrors")
+	// A stream is caught once the text has passed, here in two chunks.
+	caller.pass(app, catchHead)
+	app.pass(caller, chunked+"5\r\n{\"err\r\n")
+	app.pass(caller, "4\r\nors\"\r\n")
+	if c := f.wantCaught(unfinished); string(c.Parts[responseBody]) != `{"errors"` {
+		t.Errorf("caught %q, want the response with the text", c.Parts)
+	}
+	f.wantNoMoreCaught()
+}
+
+func TestCatchByTextReportsLargeResponses(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t).setCatchWithGrace(time.Hour, &nodev1.Catch{ResponseText: "oops"})
+	serveH2C(t, f.app, func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		_, _ = w.Write(body)
+	})
+	caller, filler := f.call("").startHTTP2(), strings.Repeat("x", httpcatch.MaxBody)
+	for _, body := range []string{"fine", filler + "oops", "oops" + filler} {
+		if got := post(t.Context(), caller, "X-Catch", strings.NewReader(body)); got != "200 "+body {
+			t.Errorf("response = %.40q, want the request's body", got)
+		}
+	}
+	if c := f.wantCaught(complete); !strings.HasPrefix(string(c.Parts[responseBody]), "oops") {
+		t.Errorf("caught %.40q, want the last response", c.Parts[responseBody])
+	}
+	f.wantNoMoreCaught()
+	if n := f.unsearched.Load(); n != 1 {
+		t.Errorf("%d responses were reported as not searched, want 1", n)
+	}
 }
 
 func TestCatchCutsLargeBodies(t *testing.T) {

@@ -23,6 +23,7 @@ const testTimeout = 30 * time.Second
 // A fixture routes requests with an X-Dev header to dev and all others to app. Requests
 // with an X-Tap header are copied to dev, and those with an X-Catch header are offered to catch.
 type fixture struct {
+	unsearched      atomic.Int64
 	t               testing.TB
 	front, app, dev *net.TCPListener
 	tap             *Tap

@@ -15,7 +15,7 @@ import (
 // requestsSchema lists the columns of the module requests that summaries use.
 const requestsSchema = "command:text namespace:text pod:text workload:text side:text protocol:text operation:text route:text " +
 	"statement:text status:text outcome:text latency:duration peer_address:ip peer_port:uint " +
-	"peer_namespace:text peer_workload:text peer_service:text weight:uint tls:bool container:text peer_host:text"
+	"peer_namespace:text peer_workload:text peer_service:text weight:uint tls:bool container:text peer_host:text trace_id:text"
 
 // A Request is a row of the module requests. Workloads and Services have the form
 // "namespace/name". By default, it is a successful HTTP request that was served just now.
@@ -25,7 +25,7 @@ type Request struct {
 	Client, TLS                                            bool
 	Protocol, Operation, Route, Statement, Status, Outcome string
 	Latency                                                time.Duration
-	PeerWorkload, PeerService, PeerHost                    string
+	PeerWorkload, PeerService, PeerHost, TraceID           string
 	// PeerAddress includes the port.
 	PeerAddress string
 	Weight      int
@@ -58,6 +58,6 @@ func (m *Module) AddRequests(n int, r Request) {
 	peer := netip.MustParseAddrPort(cmp.Or(r.PeerAddress, "10.0.0.1:80"))
 	row := NewBlock(m.columns, cmp.Or(r.Time, time.Now()), r.Command, namespace, r.Pod, workload, side, cmp.Or(r.Protocol, "http"),
 		r.Operation, r.Route, r.Statement, r.Status, cmp.Or(r.Outcome, "ok"), int(cmp.Or(r.Latency, time.Millisecond)), peer.Addr(), int(peer.Port()),
-		cmp.Or(peerNamespace, serviceNamespace), peerWorkload, service, max(r.Weight, 1), tls, r.Container, r.PeerHost)
+		cmp.Or(peerNamespace, serviceNamespace), peerWorkload, service, max(r.Weight, 1), tls, r.Container, r.PeerHost, r.TraceID)
 	m.table.Append(rowset.Block{Columns: m.columns, Len: n, Data: bytes.Repeat(row.Data, n)})
 }

@@ -808,7 +808,9 @@ type Caught struct {
 	RequestComplete bool `protobuf:"varint,11,opt,name=request_complete,json=requestComplete,proto3" json:"request_complete,omitempty"`
 	// The head, the body and the trailer of the request, and then those of the response.
 	// A head is a start line and "name: value" lines. A body has no chunk or frame headers.
-	Parts         []*CaughtPart `protobuf:"bytes,12,rep,name=parts,proto3" json:"parts,omitempty"`
+	Parts []*CaughtPart `protobuf:"bytes,12,rep,name=parts,proto3" json:"parts,omitempty"`
+	// When the request began, since the Unix epoch on the node's clock, which also dates its rows.
+	Start         int64 `protobuf:"varint,13,opt,name=start,proto3" json:"start,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -925,6 +927,13 @@ func (x *Caught) GetParts() []*CaughtPart {
 		return x.Parts
 	}
 	return nil
+}
+
+func (x *Caught) GetStart() int64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
 }
 
 // CaughtPart gives the length of a head, a body or a trailer.
@@ -3505,7 +3514,7 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\awarning\x18\x05 \x01(\v2\x1a.trivet.carrier.v1.WarningH\x00R\awarning\x120\n" +
 	"\x03pod\x18\x06 \x01(\v2\x1c.trivet.carrier.v1.PodStreamH\x00R\x03pod\x123\n" +
 	"\x06caught\x18\a \x01(\v2\x19.trivet.carrier.v1.CaughtH\x00R\x06caughtB\b\n" +
-	"\x06target\"\xe4\x03\n" +
+	"\x06target\"\xfa\x03\n" +
 	"\x06Caught\x12\x1c\n" +
 	"\tintercept\x18\x01 \x01(\tR\tintercept\x12\x10\n" +
 	"\x03pod\x18\x02 \x01(\tR\x03pod\x12\x12\n" +
@@ -3520,7 +3529,8 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\x06ending\x18\n" +
 	" \x01(\x0e2 .trivet.carrier.v1.Caught.EndingR\x06ending\x12)\n" +
 	"\x10request_complete\x18\v \x01(\bR\x0frequestComplete\x123\n" +
-	"\x05parts\x18\f \x03(\v2\x1d.trivet.carrier.v1.CaughtPartR\x05parts\"s\n" +
+	"\x05parts\x18\f \x03(\v2\x1d.trivet.carrier.v1.CaughtPartR\x05parts\x12\x14\n" +
+	"\x05start\x18\r \x01(\x03R\x05start\"s\n" +
 	"\x06Ending\x12\x16\n" +
 	"\x12ENDING_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fENDING_COMPLETE\x10\x01\x12\x12\n" +

@@ -1176,7 +1176,7 @@ func (x *Intercept) GetCreateRevision() uint64 {
 	return 0
 }
 
-// Catch selects HTTP exchanges by their outcome. Both conditions must hold, and at least
+// Catch selects HTTP exchanges by their outcome. All conditions must hold, and at least
 // one is set.
 type Catch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1184,7 +1184,9 @@ type Catch struct {
 	// accepts all.
 	Statuses []string `protobuf:"bytes,1,rep,name=statuses,proto3" json:"statuses,omitempty"`
 	// The time that the exchange must exceed, in nanoseconds.
-	SlowerThan    int64 `protobuf:"varint,2,opt,name=slower_than,json=slowerThan,proto3" json:"slower_than,omitempty"`
+	SlowerThan int64 `protobuf:"varint,2,opt,name=slower_than,json=slowerThan,proto3" json:"slower_than,omitempty"`
+	// Text that the response's decompressed body, or its gRPC message, must contain.
+	ResponseText  string `protobuf:"bytes,3,opt,name=response_text,json=responseText,proto3" json:"response_text,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1231,6 +1233,13 @@ func (x *Catch) GetSlowerThan() int64 {
 		return x.SlowerThan
 	}
 	return 0
+}
+
+func (x *Catch) GetResponseText() string {
+	if x != nil {
+		return x.ResponseText
+	}
+	return ""
 }
 
 // GrpcTunnel holds the settings of the Telepresence tunnel.
@@ -3401,11 +3410,12 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\rSTATE_WAITING\x10\x01\x12\x10\n" +
 	"\fSTATE_ACTIVE\x10\x02\x12\x14\n" +
 	"\x10STATE_OWNER_AWAY\x10\x03\x12\x12\n" +
-	"\x0eSTATE_INACTIVE\x10\x04\"D\n" +
+	"\x0eSTATE_INACTIVE\x10\x04\"i\n" +
 	"\x05Catch\x12\x1a\n" +
 	"\bstatuses\x18\x01 \x03(\tR\bstatuses\x12\x1f\n" +
 	"\vslower_than\x18\x02 \x01(\x03R\n" +
-	"slowerThan\"\\\n" +
+	"slowerThan\x12#\n" +
+	"\rresponse_text\x18\x03 \x01(\tR\fresponseText\"\\\n" +
 	"\n" +
 	"GrpcTunnel\x12+\n" +
 	"\x11roundtrip_latency\x18\x01 \x01(\x03R\x10roundtripLatency\x12!\n" +

@@ -20,6 +20,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
+	"trivet/internal/http/httpcatch"
 	"trivet/internal/render"
 	"trivet/local/network"
 	"trivet/local/requests/catch"
@@ -27,9 +28,6 @@ import (
 )
 
 var errExpired = errors.New("the time to wait has passed")
-
-// unfinishedDelay is how long a node waits for the end of a slow request. See [client.Catch].
-const unfinishedDelay = 10 * time.Second
 
 type catchOptions struct {
 	spec     catch.Spec
@@ -44,8 +42,9 @@ func NewCatchCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "catch WORKLOAD",
 		Short: "Wait for a request that fails in the cluster, and keep it for replay",
-		Long: `Print the next request to a workload that fails or is slow, with its response,
-and keep it for a day for "trivet replay". The application answers as usual.
+		Long: `Print the next request to a workload that fails or is slow, with its response
+and the calls that its pod made meanwhile, and keep it for a day for "trivet
+replay". The application answers as usual.
 
 By default, a request has failed if it gets a 5xx status, a gRPC error or no
 complete response. The port must carry HTTP or gRPC without TLS, and you need
@@ -56,9 +55,12 @@ the permission "copy".`,
   # Catch a failure of a route that "trivet top" shows
   trivet catch checkout --route 'GET /order/{id}'
 
+  # Catch a GraphQL error, which has the status 200
+  trivet catch api --response-text '"errors"'
+
   # Catch five slow requests, waiting for at most a minute
   trivet catch deploy/checkout --slower-than 2s --count 5 --for 1m`,
-		Annotations: map[string]string{"common": "status slower-than route header count for"},
+		Annotations: map[string]string{"common": "status slower-than response-text route header count for"},
 		SuggestFor:  []string{"requests", "capture", "record"},
 		Args:        cli.OptionalWorkload(&o.spec.Workload),
 
@@ -82,11 +84,16 @@ the permission "copy".`,
 	f.StringArrayVarP(&o.spec.Ports, "port", "p", nil, "The workload's port, by name or number; of `LOCAL[:REMOTE]`, the last part counts (repeatable; default: its HTTP port)")
 	f.StringSliceVar(&o.spec.Statuses, "status", nil, "Catch requests with one of these `statuses`, such as 5xx, 502,503 or UNAVAILABLE (default failed)")
 	f.DurationVar(&o.spec.SlowerThan, "slower-than", 0, "Catch only requests that take longer than this; without --status, any status matches")
+	f.StringVar(&o.spec.ResponseText, "response-text", "", "Catch only requests whose response body contains this `text`; without --status, any status matches")
 	f.IntVar(&o.spec.Limit, "count", 1, "Exit after `n` requests, or never if 0")
 	f.DurationVar(&o.duration, "for", 0, "Stop waiting after this time")
 	o.filter.AddFlags(f)
+	f.Lookup("header").Usage = "Catch only requests with the header `'NAME: VALUE'`; a value such as '^a.*' is a regular expression (repeatable)"
+	f.Lookup("route").Usage = "Catch only requests for this `path`, such as '/api/*' or 'GET /order/{id}' (repeatable)"
+	f.Lookup("method").Usage = "Catch only requests with this `method` (repeatable)"
+	f.Lookup("key").Usage = "Catch only requests with this `KEY`, as in the header 'trivet: KEY'; '" + intercept.OwnKey + "' stands for your own"
 	cli.AddRouteFlag(cmd, &o.route)
-	cli.CompleteNoFiles(cmd, "port", "header", "route", "method", "key")
+	cli.CompleteNoFiles(cmd, "port", "header", "route", "method", "key", "response-text")
 	cli.CompleteFlag(cmd, "status", cli.CompleteValues("failed", "4xx", "5xx"))
 	return cmd
 }
@@ -98,6 +105,8 @@ func (o *catchOptions) complete(a *cli.App, cmd *cobra.Command) (err error) {
 		return render.Usagef("trivet catch requires a workload").WithHint("run 'trivet list' to see the choices")
 	case o.spec.Limit < 0 || o.duration < 0:
 		return render.Usagef("--count and --for must not be negative")
+	case o.spec.ResponseText == "" && cmd.Flags().Changed("response-text"):
+		return render.Usagef("--response-text must not be empty")
 	case o.spec.Limit != 1:
 		if err := a.RequireStreamingFormat(cmd); err != nil {
 			return err
@@ -135,6 +144,7 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 	if err != nil {
 		return err
 	}
+	callsCtx := ctx // --for limits only the wait for a request
 	limit := cmp.Or(o.duration, a.Flags.Timeout)
 	if limit > 0 {
 		ctx, cancel = context.WithTimeoutCause(ctx, limit, errExpired)
@@ -159,7 +169,12 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 		Warn: network.Throttle(func(err error) { intercept.PrintWarning(a, err) }),
 		Match: func(d inspector.Detail) error {
 			count++
-			return render.Object(a.Printer(), newDetailView(d), func(w io.Writer) error { return writeLines(w, formatCaught(a, d, o.spec.Limit == 1)) })
+			if o.spec.Limit == 1 {
+				return printWithCalls(callsCtx, a, pool, d)
+			}
+			return render.Object(a.Printer(), newDetailView(d), func(w io.Writer) error {
+				return writeLines(w, append(formatCaught(d), formatNextSteps(a, d, false)...))
+			})
 		},
 	})
 	switch {
@@ -182,8 +197,10 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 // matches, so it is unknown whether there were other requests, and in which protocol.
 func explainNoMatch(c client.Catch, waited time.Duration, workload string) string {
 	advice := "to catch a request that hangs, use --slower-than 1s without --status"
-	if c.SlowerThan > 0 && len(c.Statuses) == 0 {
-		delay := c.SlowerThan + unfinishedDelay
+	if c.ResponseText != "" {
+		advice = "the text must occur exactly, with the same case, spaces and escapes"
+	} else if c.SlowerThan > 0 && len(c.Statuses) == 0 {
+		delay := c.SlowerThan + httpcatch.SlowGrace
 		advice = fmt.Sprintf("a request that hangs is caught only %v after it began, so try --for %v", delay, 2*max(waited, delay))
 	}
 	return fmt.Sprintf("%s; 'trivet top %s' shows which requests fail or are slow, also those that a catch cannot see (TLS, databases)", advice, errs.ShellQuote(workload))
@@ -211,13 +228,13 @@ func describeCatch(spec catch.Spec, ports []client.InterceptStatus) string {
 	return fmt.Sprintf("Waiting for requests to %s/%s:%s (%s): %s", first.Namespace, first.Workload, strings.Join(numbers, ","), pods, conditions)
 }
 
-// formatCaught describes a match in full, or else in two lines.
-func formatCaught(a *cli.App, d inspector.Detail, full bool) []string {
+func formatCaught(d inspector.Detail) []string {
 	v := newSummaryView(d.Summary)
-	lines := []string{fmt.Sprintf("Caught %s in pod %s: %s %s: %s after %s", d.ID, d.Pod, d.Method, d.Target, v.formatStatus(), v.formatDuration())}
-	if full {
-		lines = slices.Concat(lines, formatMessages(d), []string{""})
-	}
+	return []string{fmt.Sprintf("Caught %s in pod %s: %s %s: %s after %s", d.ID, d.Pod, d.Method, d.Target, v.formatStatus(), v.formatDuration())}
+}
+
+// formatNextSteps says how to replay a match: in full, or else in one line.
+func formatNextSteps(a *cli.App, d inspector.Detail, full bool) (lines []string) {
 	replay := a.Scope("  trivet replay " + d.ID)
 	switch {
 	case d.Unreplayable != "":

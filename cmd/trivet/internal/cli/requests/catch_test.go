@@ -13,8 +13,8 @@ func TestExplainNoMatch(t *testing.T) {
 		catch client.Catch
 		want  string
 	}{
-		{client.Catch{SlowerThan: time.Second}, "only 11s after it began, so try --for 40s; 'trivet top risk'"},
-		{client.Catch{SlowerThan: time.Minute}, "only 1m10s after it began, so try --for 2m20s"},
+		{client.Catch{SlowerThan: time.Second}, "only 4s after it began, so try --for 40s; 'trivet top risk'"},
+		{client.Catch{SlowerThan: time.Minute}, "only 1m3s after it began, so try --for 2m6s"},
 		{client.Catch{SlowerThan: time.Second, Statuses: []string{"5xx"}}, "without --status"},
 		{client.Catch{}, "use --slower-than 1s"},
 	} {
