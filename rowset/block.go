@@ -113,9 +113,9 @@ func listShapes(columns Columns) []shape {
 	return shapes
 }
 
-// skipValues returns the data that follows one value of each shape. It costs a fraction of
+// checkValues returns the data that follows one value of each shape. It costs a fraction of
 // [DecodeRow]. skipped is less than len(shapes) if the next value is malformed.
-func skipValues(data []byte, shapes []shape) (rest []byte, skipped int) {
+func checkValues(data []byte, shapes []shape) (rest []byte, skipped int) {
 	at := 0
 	for i, want := range shapes {
 		if at >= len(data) {
@@ -170,7 +170,7 @@ func (b Block) Validate() error {
 	data, shapes := b.Data, listShapes(b.Columns)
 	for n := 0; n < b.Len && len(shapes) > 0; n++ {
 		var skipped int
-		data, skipped = skipValues(data, shapes)
+		data, skipped = checkValues(data, shapes)
 		if skipped < len(shapes) {
 			c := b.Columns[skipped]
 			return fmt.Errorf("row %d of %d is malformed: column %s has no value of type %s", n+1, b.Len, c.Name, c.Type)
@@ -200,41 +200,70 @@ func (b Block) Rows() iter.Seq2[[]Value, []byte] {
 // Select is like [Block.Rows], but faster because it decodes only the columns at the given
 // positions. The other values are NULL. It ignores negative positions.
 func (b Block) Select(positions ...int) iter.Seq2[[]Value, []byte] {
-	// A step skips some values and decodes the values that follow.
-	type step struct {
-		skip   []shape
-		decode []Value
-	}
 	return func(yield func([]Value, []byte) bool) {
-		shapes, row := listShapes(b.Columns), make([]Value, len(b.Columns))
-		var steps []step
-		for end := 0; end < len(row); {
-			start, first := end, end
-			for first < len(row) && !slices.Contains(positions, first) {
-				first++
+		var selected []int
+		for i := range b.Columns {
+			if slices.Contains(positions, i) {
+				selected = append(selected, i)
 			}
-			end = first
-			for end < len(row) && slices.Contains(positions, end) {
-				end++
-			}
-			steps = append(steps, step{shapes[start:first], row[first:end]})
 		}
-		rest := b.Data
+		data, row := b.Data, make([]Value, len(b.Columns))
 		for range b.Len {
-			data, ok := rest, true
-			for i := 0; ok && i < len(steps); i++ {
-				s := &steps[i]
-				if len(s.skip) > 0 {
-					rest, _ = skipValues(rest, s.skip)
-					ok = rest != nil
-				}
-				if len(s.decode) > 0 {
-					rest, ok = DecodeRow(rest, s.decode)
-				}
-			}
-			if !ok || !yield(row, data[:len(data)-len(rest)]) {
+			size := selectValues(data, row, selected)
+			if !yield(row, data[:size]) {
 				return
 			}
+			data = data[size:]
 		}
 	}
+}
+
+// selectValues decodes the values at the ascending positions of the first row of data, and returns
+// the size of that row. The row must be valid, which makes this faster than checkValues.
+func selectValues(data []byte, row []Value, positions []int) (size int) {
+	at, column := 0, 0
+	for _, i := range positions {
+		at, column = skipValues(data, at, i-column), i+1
+		v := &row[i]
+		switch tag := data[at]; tag {
+		case tagNull:
+			*v = Value{}
+			at++
+		case tagVarint:
+			number, n := binary.Uvarint(data[at+1:])
+			v.Number, v.Valid, at = number, true, at+1+n
+		case tagFixed:
+			v.Number, v.Valid, at = binary.LittleEndian.Uint64(data[at+1:]), true, at+9
+		default:
+			tag, n := binary.Uvarint(data[at:])
+			start := at + n
+			at = start + int(tag-tagBytes)
+			v.Bytes, v.Valid = data[start:at:at], true
+		}
+	}
+	return skipValues(data, at, len(row)-column)
+}
+
+// skipValues returns the offset that follows the n valid values at the offset at.
+func skipValues(data []byte, at, n int) int {
+	for ; n > 0; n-- {
+		tag := int(data[at])
+		at++
+		switch {
+		case tag == tagNull:
+		case tag == tagVarint:
+			for data[at] >= 0x80 {
+				at++
+			}
+			at++
+		case tag == tagFixed:
+			at += 8
+		case tag < 0x80:
+			at += tag - tagBytes
+		default:
+			tag, size := binary.Uvarint(data[at-1:])
+			at += size - 1 + int(tag-tagBytes)
+		}
+	}
+	return at
 }
