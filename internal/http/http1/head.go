@@ -16,8 +16,9 @@ const (
 // A Field is a header line. Value has no surrounding white space.
 type Field struct{ Name, Value []byte }
 
-// Is reports whether the field has the given name, which must be in lower case.
-func (f Field) Is(name string) bool { return equalFold(f.Name, name) }
+// Is reports whether the field has the given name, which must be in lower case. With a
+// value receiver, copying the field would take longer than the comparison.
+func (f *Field) Is(name string) bool { return equalFold(f.Name, name) }
 
 // A Head holds the parts common to requests and responses. Its slices point into the
 // [Reader]'s buffer and are valid until the next call that reads or copies.

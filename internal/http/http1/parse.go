@@ -56,7 +56,7 @@ func Detect(b []byte) (isRequest, certain bool) {
 	line, _, complete := bytes.Cut(trimEmptyLines(b), []byte("\n"))
 	line = bytes.TrimSuffix(line, []byte("\r"))
 	if complete {
-		_, err := new(Request).parseLine(line)
+		_, _, _, err := parseRequestLine(line)
 		return err == nil, true
 	}
 	n := TokenLength(line)
@@ -71,22 +71,22 @@ func Detect(b []byte) (isRequest, certain bool) {
 	return false, false
 }
 
-func (r *Request) parseLine(line []byte) (http10 bool, err error) {
+func parseRequestLine(line []byte) (method, target []byte, http10 bool, err error) {
 	n, last := TokenLength(line), bytes.LastIndexByte(line, ' ')
 	if n == 0 || last <= n+1 || line[n] != ' ' || !isVersion(line[last+1:]) || hasControl(line) {
-		return false, errRequestLine
+		return nil, nil, false, errRequestLine
 	}
-	r.Method, r.Target = line[:n], trimSpace(line[n+1:last])
-	return line[len(line)-1] == '0', nil
+	return line[:n], trimSpace(line[n+1 : last]), line[len(line)-1] == '0', nil
 }
 
 func (r *Request) parse(raw []byte) error {
 	r.Raw = raw
 	line, rest := cutLine(trimEmptyLines(raw))
-	http10, err := r.parseLine(line)
+	method, target, http10, err := parseRequestLine(line)
 	if err != nil {
 		return err
 	}
+	r.Method, r.Target = method, target
 	f, err := r.parseFields(rest, http10, true)
 	switch {
 	case err != nil:
@@ -167,7 +167,7 @@ func (h *Head) parseFields(b []byte, http10, strict bool) (f framing, err error)
 			h.Upgrade = field.Value
 		}
 		h.Fields = append(h.Fields, field)
-		if err := f.add(field); err != nil {
+		if err := f.add(&field); err != nil {
 			return f, err
 		}
 	}
@@ -178,7 +178,7 @@ func (h *Head) parseFields(b []byte, http10, strict bool) (f framing, err error)
 // closes reports whether the message is the last on its connection.
 func (f *framing) closes(http10 bool) bool { return f.close || (http10 && !f.keepAlive) }
 
-func (f *framing) add(field Field) error {
+func (f *framing) add(field *Field) error {
 	switch {
 	case field.Is("content-length"):
 		n, ok := parseDecimal(field.Value)

@@ -208,14 +208,13 @@ func (s *Scanner) scanStartLine(line []byte) Token {
 		s.http10, err = r.parseLine(line)
 		s.Status, s.bodiless = r.Status, r.isBodiless()
 	} else {
-		var r Request
-		s.http10, err = r.parseLine(line)
-		s.Method, s.Target = r.Method, r.Target
+		s.Method, s.Target, s.http10, err = parseRequestLine(line)
 	}
 	if err != nil {
 		return Invalid
 	}
-	s.state, s.Line, s.framing = inFields, line, framing{length: UntilClose}
+	s.state, s.Line = inFields, line
+	s.framing = framing{length: UntilClose}
 	return Start
 }
 
@@ -224,11 +223,11 @@ func (s *Scanner) scanField(line []byte) Token {
 	if i < 0 {
 		return NeedMore
 	}
-	field := Field{line[:i], trimSpace(line[i+1:])}
+	name, value := line[:i], trimSpace(line[i+1:])
 	if s.OnField != nil && s.Initials.has(line[0]) {
-		s.OnField(field)
+		s.OnField(Field{name, value})
 	}
-	if s.framing.add(field) != nil {
+	if s.framing.add(&Field{name, value}) != nil {
 		return Invalid
 	}
 	s.framing.lengthText = nil // it points into the caller's buffer

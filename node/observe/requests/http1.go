@@ -73,9 +73,9 @@ func (h *httpCodec) field(f http1.Field) {
 	switch {
 	case f.Is("host"):
 		h.conn.claimHost(f.Value, true)
-	case isProxyField(f):
+	case isProxyField(&f):
 		h.conn.markIndirect()
-	case x != nil && isTraceField(f):
+	case x != nil && isTraceField(&f):
 		setTraceID(&x.TraceID, f)
 	}
 	if x != nil {
@@ -236,11 +236,11 @@ func (x *exchange) setHTTPStatus(status int) {
 }
 
 // isProxyField matches the fields that a proxy adds to a request.
-func isProxyField(f http1.Field) bool {
+func isProxyField(f *http1.Field) bool {
 	return f.Is("x-forwarded-for") || f.Is("x-real-ip") || f.Is("forwarded") || f.Is("via")
 }
 
-func isTraceField(f http1.Field) bool {
+func isTraceField(f *http1.Field) bool {
 	return f.Is("traceparent") || f.Is("x-b3-traceid") || f.Is("b3")
 }
 
