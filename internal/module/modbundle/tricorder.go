@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/encoding/protojson"
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
@@ -31,12 +30,6 @@ const (
 	maxTricorder = 4<<20 - 4<<10
 	// tricorderVersion is displayed for Tricorder modules, which have no version.
 	tricorderVersion = "tricorder"
-)
-
-// Protobuf field numbers of Module and of the two Program messages.
-const (
-	fieldEBPF, fieldWasm = 2, 3
-	fieldCode            = 3
 )
 
 // wasmMagic begins every WebAssembly program.
@@ -70,49 +63,20 @@ func (c Column) fitsTricorder() bool {
 	return slices.Contains([]string{"i64", "bool", "time", "text", "json", "bytes"}, kind) && !c.Hidden && !c.IsEventTime() && !c.HasNames()
 }
 
-// checkTricorder verifies that the Tricorder module is cheap to decode and survives
+// checkTricorder verifies that the Tricorder module has little besides its code, and survives
 // re-encoding unchanged.
 func (b *Bundle) checkTricorder() error {
-	if n := len(b.Tricorder) - codeSize(b.Tricorder, 2); n > maxManifest {
-		return fmt.Errorf("%s has %d bytes of metadata, at most %d are allowed", TricorderFile, n, maxManifest)
-	}
 	m := new(module.Module)
 	if err := proto.Unmarshal(b.Tricorder, m); err != nil {
 		return fmt.Errorf("%s: %w", TricorderFile, err)
+	}
+	if n := len(b.Tricorder) - len(m.GetEbpf().GetCode()) - len(m.GetWasm().GetCode()); n > maxManifest {
+		return fmt.Errorf("%s has %d bytes of metadata, at most %d are allowed", TricorderFile, n, maxManifest)
 	}
 	if encoded, err := encode(m); err != nil || !bytes.Equal(encoded, b.Tricorder) {
 		return fmt.Errorf("%s is not in canonical form", TricorderFile)
 	}
 	return nil
-}
-
-// codeSize returns the total size of the code fields in an encoded Module. The
-// other fields need a tighter limit, because they can grow a hundredfold when
-// decoded.
-func codeSize(message []byte, depth int) (size int) {
-	for len(message) > 0 {
-		number, kind, n := protowire.ConsumeTag(message)
-		if n < 0 {
-			return size
-		}
-		message = message[n:]
-		if n = protowire.ConsumeFieldValue(number, kind, message); n < 0 {
-			return size
-		}
-		value := message[:n]
-		message = message[n:]
-		if kind != protowire.BytesType {
-			continue
-		}
-		value, _ = protowire.ConsumeBytes(value)
-		switch {
-		case depth == 1 && number == fieldCode:
-			size += len(value)
-		case depth == 2 && (number == fieldEBPF || number == fieldWasm):
-			size += codeSize(value, 1)
-		}
-	}
-	return size
 }
 
 func encode(m *module.Module) ([]byte, error) {
