@@ -43,6 +43,7 @@ require (
 	github.com/klauspost/compress v1.20.1
 	github.com/lib/pq v1.12.3
 	github.com/miekg/dns v1.1.73
+	github.com/moby/locker v1.0.1
 	github.com/moby/spdystream v0.5.1
 	github.com/moby/sys/atomicwriter v0.1.0
 	github.com/ncruces/go-sqlite3 v0.38.1
@@ -150,7 +151,6 @@ require (
 	github.com/mattn/go-isatty v0.0.17 // indirect
 	github.com/mdlayher/netlink v1.7.3-0.20250113171957-fbb4dce95f42 // indirect
 	github.com/mdlayher/socket v0.6.0 // indirect
-	github.com/moby/locker v1.0.1 // indirect
 	github.com/moby/sys/mountinfo v0.7.2 // indirect
 	github.com/moby/sys/sequential v0.6.0 // indirect
 	github.com/moby/sys/signal v0.7.1 // indirect

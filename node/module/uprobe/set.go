@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
+	"github.com/moby/locker"
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 
@@ -86,7 +87,7 @@ type Set struct {
 	done      chan struct{}
 	// changing serializes the comparison, attachment and removal of the files of one size,
 	// which alone can have the same inode. Unlike mu, it is held during I/O.
-	changing keyedLock[uint64]
+	changing locker.Locker
 	readers  chan struct{} // a semaphore of maxReaders
 
 	mu                sync.Mutex
@@ -276,7 +277,7 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error)
 			return nil, err
 		}
 	}
-	unlock := s.changing.lock(candidate.stamp.size)
+	unlock := s.lockSize(candidate.stamp.size)
 	f, err = s.shareFile(candidate)
 	unlock()
 	if f != nil || err != nil {
@@ -294,7 +295,7 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error)
 		return nil, nil
 	}
 
-	unlock = s.changing.lock(candidate.stamp.size)
+	unlock = s.lockSize(candidate.stamp.size)
 	defer unlock()
 	f, err = s.shareFile(candidate)
 	if f != nil || err != nil {
@@ -317,6 +318,13 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error)
 		s.watchers.Go(func() { s.discard(candidate) })
 	}
 	return candidate, nil
+}
+
+// lockSize takes s.changing for the files of one size.
+func (s *Set) lockSize(size uint64) (unlock func()) {
+	key := fmt.Sprint(size)
+	s.changing.Lock(key)
+	return func() { _ = s.changing.Unlock(key) } // fails only if it is not locked
 }
 
 // shareFile returns a reference to the file that has the inode of candidate, or nil. The
@@ -375,7 +383,7 @@ func (s *Set) release(f *file) {
 // have a reference then find it stale.
 func (s *Set) discard(f *file) {
 	f.close()
-	unlock := s.changing.lock(f.stamp.size)
+	unlock := s.lockSize(f.stamp.size)
 	defer unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
