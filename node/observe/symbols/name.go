@@ -6,53 +6,29 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
-	"sync/atomic"
-	"time"
 
 	"github.com/ianlancetaylor/demangle"
 )
 
-const (
-	// maxSymbol limits a name before demangling and maxName after it, in bytes.
-	maxSymbol, maxName = 4096, 400
-	// demangleTimeout is thousands of times the time that a real name takes.
-	demangleTimeout = time.Second
-)
-
-// overdueNames counts the calls of the demangler that have exceeded demangleTimeout.
-// They cannot be interrupted, so no more are started until they return.
-var overdueNames atomic.Int32
+// maxSymbol limits a name before demangling and maxName after it, in bytes.
+const maxSymbol, maxName = 4096, 400
 
 // demangleName returns a C++ or Rust name without parameters and template arguments,
 // as pprof shows it. It returns other names unchanged, except for a version.
-func demangleName(name string) string {
-	name, _, _ = strings.Cut(name, "@") // as in memcpy@@GLIBC_2.14
-	mangled := strings.HasPrefix(name, "_Z") || strings.HasPrefix(name, "_R")
-	if !mangled || overdueNames.Load() > 0 {
+func demangleName(symbol string) (name string) {
+	name, _, _ = strings.Cut(symbol, "@") // as in memcpy@@GLIBC_2.14
+	if !strings.HasPrefix(name, "_Z") && !strings.HasPrefix(name, "_R") {
 		return name
 	}
-	result := make(chan string, 2)
-	timer := time.AfterFunc(demangleTimeout, func() {
-		overdueNames.Add(1)
-		result <- name
-	})
-	go func() {
-		out := name
-		defer func() {
-			_ = recover() // the name is untrusted
-			if !timer.Stop() {
-				overdueNames.Add(-1)
-			}
-			result <- out
-		}()
-		const maxLengthLog2 = 9 // above maxName, so that cleanName marks the cut
-		masked, unmask := maskParameters(name)
-		text, err := demangle.ToString(masked, demangle.NoParams, demangle.NoEnclosingParams, demangle.NoTemplateParams, demangle.MaxLength(maxLengthLog2))
-		if err == nil {
-			out = unmask.Replace(text)
-		}
-	}()
-	return <-result
+	defer func() { _ = recover() }() // the name is untrusted
+
+	const maxLengthLog2 = 9 // above maxName, so that cleanName marks the cut
+	masked, unmask := maskParameters(name)
+	text, err := demangle.ToString(masked, demangle.NoParams, demangle.NoEnclosingParams, demangle.NoTemplateParams, demangle.MaxLength(maxLengthLog2))
+	if err != nil {
+		return name
+	}
+	return unmask.Replace(text)
 }
 
 // templateParameter matches the start of a <template-param> of the Itanium C++ ABI.

@@ -22,9 +22,6 @@ func TestTemplateParameters(t *testing.T) {
 		{"_ZN1a" + strings.Repeat("cvT_IN1a", 60) + "4Read", ""},
 	} {
 		got := demangleName(c.symbol)
-		if overdueNames.Load() > 0 {
-			t.Fatalf("the demangler is still busy with %s", c.symbol)
-		}
 		if c.want != "" && got != c.want {
 			t.Errorf("demangleName(%s) = %q, want %q", c.symbol, got, c.want)
 		}
