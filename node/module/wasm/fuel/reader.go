@@ -1,6 +1,7 @@
 package fuel
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 )
@@ -150,13 +151,7 @@ func (r *reader) skipConstExpr() {
 	}
 }
 
-func appendU32(b []byte, v uint32) []byte {
-	for v >= 0x80 {
-		b = append(b, byte(v)|0x80)
-		v >>= 7
-	}
-	return append(b, byte(v))
-}
+func appendU32(b []byte, v uint32) []byte { return binary.AppendUvarint(b, uint64(v)) }
 
 func appendS64(b []byte, v int64) []byte {
 	for {
