@@ -54,9 +54,7 @@ func admissionMetrics(ports *listener.Ports, guard *roles.Guard) prometheus.Coll
 	return collector(func(e emitter) {
 		stats := ports.Mux.Stats()
 		e.gauge("connections", "Open connections on the main port.", float64(stats.Open))
-		for reason, n := range stats.Rejected {
-			e.counters("connections_rejected_total", "Connections rejected on the main port.", "reason", counts{string(reason): n})
-		}
+		e.counter("connections_rejected_total", "Connections rejected on the main port.", stats.Rejected)
 		e.counters("connections_evicted_total", "Unauthenticated connections closed to make room for newer ones.", "port", ports.Evictions())
 		e.denied("main", guard.Denials())
 		e.counters("limit_refused_total", "Calls and connections refused by a limit.", "limit", ports.Refusals())

@@ -110,8 +110,8 @@ func Open(cfg Config) (*Ports, error) {
 	}), portmux.Options{
 		AnonymousALPN: pki.ALPNEnroll,
 		MaxPending:    maxPending, MaxConns: p.maxConns, Exempt: p.isServer, Admit: p.admission.admitConn, Expires: roles.Expires,
-		OnReject: func(r portmux.Rejection) {
-			cfg.Logger.Debug("connection rejected", "remote", r.Remote, "reason", r.Reason, "err", r.Err)
+		OnReject: func(remote net.Addr, cause error) {
+			cfg.Logger.Debug("connection rejected", "remote", remote, "err", cause)
 		},
 	})
 	if cfg.Compat != "" {

@@ -22,9 +22,6 @@ type conn struct {
 	onClose []func()
 	prefix  []byte // bytes left to replay; accessed only by the reader
 
-	// noALPN is set if the ClientHello offers no supported protocol.
-	noALPN bool
-
 	// routing is done when the time for the handshake is over, or the connection is interrupted.
 	routing     context.Context
 	stopRouting context.CancelFunc

@@ -4,7 +4,7 @@
 //
 // A TLS connection goes to the listener for its ALPN protocol after a TLS 1.3
 // handshake. A connection that starts with [RelayPreamble] goes
-// to the relay handler. All other connections are closed and counted by [Reason]. Authentication
+// to the relay handler. All other connections are closed and counted. Authentication
 // is left to the caller's tls.Config.
 //
 // Either kind may follow an HTTP upgrade, which is how the Kubernetes API server passes on

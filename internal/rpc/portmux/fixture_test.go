@@ -157,17 +157,6 @@ func waitClosed(t *testing.T, nc net.Conn) {
 	}
 }
 
-// rejected returns the non-zero rejection counters.
-func rejected(m *Mux) map[Reason]uint64 {
-	got := map[Reason]uint64{}
-	for r, n := range m.Stats().Rejected {
-		if n > 0 {
-			got[r] = n
-		}
-	}
-	return got
-}
-
 // echo checks that data flows in both directions.
 func echo(t *testing.T, a, b net.Conn) {
 	t.Helper()

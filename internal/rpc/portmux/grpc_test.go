@@ -105,8 +105,8 @@ func TestGRPCAndRaftShareThePort(t *testing.T) {
 	if caller.Addr.String() == "" || caller.LocalAddr.String() != m.Addr().String() {
 		t.Errorf("addresses %v, %v", caller.Addr, caller.LocalAddr)
 	}
-	if len(rejected(m)) > 0 {
-		t.Errorf("unexpected Stats(): %+v", m.Stats())
+	if s := m.Stats(); s.Rejected > 0 {
+		t.Errorf("unexpected Stats(): %+v", s)
 	}
 }
 
@@ -223,7 +223,7 @@ func TestPlaintextGRPCRejected(t *testing.T) {
 	if status.Code(err) != codes.Unavailable {
 		t.Errorf("call without TLS: %v", err)
 	}
-	if m.Stats().Rejected[ReasonHTTP] == 0 {
-		t.Errorf("rejected %v, want %s", rejected(m), ReasonHTTP)
+	if m.Stats().Rejected == 0 {
+		t.Error("no connection was rejected")
 	}
 }

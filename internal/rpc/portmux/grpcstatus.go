@@ -11,19 +11,21 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
 )
 
 // maxFrameSize is the default of HTTP/2, which applies because the server sends no settings.
 const maxFrameSize = 16 << 10
 
 // rejectWithStatus rejects a connection after its handshake. If a gRPC peer starts
-// an RPC within lingerTime, the RPC fails with code and msg.
-func (m *Mux) rejectWithStatus(c *conn, tc *tls.Conn, reason Reason, code codes.Code, msg string) {
-	defer m.reject(c, reason, nil)
+// an RPC within lingerTime, the RPC fails with the code and the text of cause.
+func (m *Mux) rejectWithStatus(c *conn, tc *tls.Conn, cause error) {
+	defer m.reject(c, cause)
 	if tc.ConnectionState().NegotiatedProtocol != alpnH2 || c.SetDeadline(time.Now().Add(lingerTime)) != nil {
 		return
 	}
-	if failFirstCall(tc, code, msg) == nil && tc.CloseWrite() == nil {
+	if failFirstCall(tc, errs.Code(cause), cause.Error()) == nil && tc.CloseWrite() == nil {
 		// Drain so that a reset does not discard the response; see rejectAndDrain.
 		_, _ = io.CopyN(io.Discard, c.Conn, lingerBytes)
 	}

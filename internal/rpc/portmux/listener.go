@@ -20,19 +20,18 @@ func newListener(addr net.Addr, backlog int) *listener {
 	return &listener{addr: addr, queue: make(chan *tls.Conn, backlog), done: make(chan struct{})}
 }
 
-// deliver enqueues c. On failure it returns the reason, and the caller still owns
-// c.
-func (l *listener) deliver(c *tls.Conn) (Reason, bool) {
+// deliver enqueues c. On failure the caller still owns c.
+func (l *listener) deliver(c *tls.Conn) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
-		return ReasonALPN, false
+		return errNoListener
 	}
 	select {
 	case l.queue <- c:
-		return "", true
+		return nil
 	default:
-		return ReasonBacklog, false
+		return errBacklog
 	}
 }
 

@@ -29,7 +29,7 @@ type Mux struct {
 	conf     *tls.Config
 	opts     Options
 	open     atomic.Int64
-	rejected map[Reason]*atomic.Uint64 // keys never change
+	rejected atomic.Uint64
 	pending  *gates
 	// signers has a slot for each handshake that is at its costly part. It keeps half of the CPUs
 	// for established connections.
@@ -57,15 +57,11 @@ func New(ln net.Listener, tlsConf *tls.Config, opts Options) *Mux {
 	m := &Mux{
 		ln:        ln,
 		opts:      opts,
-		rejected:  make(map[Reason]*atomic.Uint64),
 		pending:   newGates(opts.MaxPending),
 		signers:   make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1)),
 		done:      make(chan struct{}),
 		listeners: make(map[string]*listener),
 		owned:     make(map[*conn]struct{}),
-	}
-	for _, r := range reasons {
-		m.rejected[r] = new(atomic.Uint64)
 	}
 	m.conf = m.withHelloHook(tlsConf)
 	return m
@@ -226,23 +222,23 @@ func (m *Mux) admit(nc net.Conn) {
 	c.routing, c.stopRouting = context.WithTimeout(context.Background(), m.opts.HandshakeTimeout)
 	m.open.Add(1)
 	m.pending.enter(c, stageAccepted)
-	if reason := m.own(c); reason != "" {
-		m.reject(c, reason, nil)
+	if !m.own(c) {
+		m.reject(c, net.ErrClosed)
 		return
 	}
 	go m.handle(c)
 }
 
-// own makes the Mux responsible for closing c, or returns the reason to reject it.
-func (m *Mux) own(c *conn) Reason {
+// own makes the Mux responsible for closing c, unless it is closed.
+func (m *Mux) own(c *conn) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.closed {
-		return ReasonShutdown
+		return false
 	}
 	m.owned[c] = struct{}{}
 	m.wg.Add(1)
-	return ""
+	return true
 }
 
 // disown ends the Mux's ownership of c.
@@ -253,24 +249,18 @@ func (m *Mux) disown(c *conn) {
 }
 
 // reject counts and closes a connection.
-func (m *Mux) reject(c *conn, reason Reason, err error) {
-	m.report(c, reason, err)
+func (m *Mux) reject(c *conn, cause error) {
+	m.report(c, cause)
 	_ = c.Close()
 }
 
 // report counts the rejection of a connection.
-func (m *Mux) report(c *conn, reason Reason, err error) {
-	select {
-	case <-m.done:
-		// Shutdown is the real cause of any error by now.
-		reason = ReasonShutdown
-	default:
-		if c.evicted.Load() {
-			reason = ReasonHandshakeLimit
-		}
+func (m *Mux) report(c *conn, cause error) {
+	if c.evicted.Load() {
+		cause = errEvicted
 	}
-	m.rejected[reason].Add(1)
+	m.rejected.Add(1)
 	if m.opts.OnReject != nil {
-		m.opts.OnReject(Rejection{Remote: c.RemoteAddr(), Reason: reason, Err: err})
+		m.opts.OnReject(c.RemoteAddr(), cause)
 	}
 }

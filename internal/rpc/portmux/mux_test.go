@@ -12,8 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
-
 	"trivet/internal/auth/pki"
 	"trivet/test/kit/wait"
 )
@@ -48,8 +46,8 @@ func TestRelayHandlerSeesEveryByte(t *testing.T) {
 	}
 	waitClosed(t, nc)
 	wait.Until(t, "all connections to close", func() bool { return m.Stats().Open == 0 })
-	if len(rejected(m)) > 0 {
-		t.Errorf("unexpected Stats(): %+v", m.Stats())
+	if s := m.Stats(); s.Rejected > 0 {
+		t.Errorf("unexpected Stats(): %+v", s)
 	}
 }
 
@@ -85,8 +83,8 @@ func TestCloseDropsPendingConnections(t *testing.T) {
 		waitClosed(t, nc)
 	}
 	echo(t, accepted, server) // accepted connections survive Close
-	if diff := cmp.Diff(map[Reason]uint64{ReasonShutdown: 2}, rejected(m)); diff != "" {
-		t.Errorf("rejections (-want +got):\n%s", diff)
+	if n := m.Stats().Rejected; n != 2 {
+		t.Errorf("%d rejections, want 2", n)
 	}
 	if s := m.Stats(); s.Open != 1 || s.Pending != 0 {
 		t.Errorf("unexpected Stats(): %+v", s)
@@ -171,8 +169,8 @@ func TestListenerClose(t *testing.T) {
 		t.Fatal(err)
 	}
 	waitClosed(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)))
-	if diff := cmp.Diff(map[Reason]uint64{ReasonALPN: 1}, rejected(m)); diff != "" {
-		t.Errorf("rejections (-want +got):\n%s", diff)
+	if n := m.Stats().Rejected; n != 1 {
+		t.Errorf("%d rejections, want 1", n)
 	}
 	echo(t, dialTLS(t, m, c.client(pki.RoleServer, alpnRaft)), accept(t, raft))
 

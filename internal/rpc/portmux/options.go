@@ -45,7 +45,7 @@ type Options struct {
 	// OnReject, if set, is called for each rejected connection. It may run
 	// concurrently and must not block or call Close. Unauthenticated peers can
 	// trigger it, so rate-limit any logging.
-	OnReject func(Rejection)
+	OnReject func(remote net.Addr, cause error)
 }
 
 // A Conn is a connection that [Options.Admit] decides on.
@@ -65,16 +65,6 @@ type Admission struct {
 	Unprivileged bool
 	// Release, if set, is called when the connection closes.
 	Release func()
-}
-
-// A Rejection describes a rejected connection.
-type Rejection struct {
-	// Remote is the address of the peer.
-	Remote net.Addr
-	// Reason classifies the rejection.
-	Reason Reason
-	// Err is the underlying error, if any.
-	Err error
 }
 
 func (o Options) withDefaults() Options {

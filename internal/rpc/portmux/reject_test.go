@@ -3,8 +3,10 @@ package portmux
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"io"
 	"net"
+	"os"
 	"runtime"
 	"slices"
 	"sync/atomic"
@@ -12,11 +14,11 @@ import (
 	"time"
 	"weak"
 
-	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/limit"
 	"trivet/test/kit/wait"
 )
 
@@ -56,37 +58,41 @@ func TestReject(t *testing.T) {
 	anonymous.GetClientCertificate = nil
 
 	for _, tc := range []struct {
-		name   string
-		peer   func(*testing.T, net.Conn)
-		reason Reason
-		cause  string // reason of the error that OnReject gets
+		name  string
+		peer  func(*testing.T, net.Conn)
+		want  error  // nil for any failure of the TLS handshake
+		cause string // reason of the error that OnReject gets
 	}{
-		{"garbage", send("\x00\x01\x02\x03\x04\x05\x06\x07"), ReasonUnknown, ""},
-		{"ssh", send("SSH-2.0-x\r\n"), ReasonUnknown, ""},
-		{"HTTP", send("GET / HTTP/1.1\r\nHost: x\r\n\r\n"), ReasonHTTP, ""},
-		{"HTTP/2 without TLS", send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), ReasonHTTP, ""},
-		{"relay without handler", send("TRVT\x01rest"), ReasonNoHandler, ""},
-		{"TLS record with garbage", send("\x16\x03\x01\x00\x04abcd"), ReasonHandshake, ""},
-		{"health check of a load balancer", func(_ *testing.T, nc net.Conn) { _ = nc.Close() }, ReasonPeerClosed, ""},
-		{"silence", send(""), ReasonTimeout, ""},
-		{"half a preamble", send("TRV"), ReasonTimeout, ""},
-		{"half a hello", send("\x16\x03\x01\x01\x00\x01"), ReasonTimeout, ""},
-		{"padded chain", handshake(padded), ReasonCertificate, ""},
-		{"foreign CA", handshake(unverified), ReasonCertificate, pki.ReasonForeignCA},
-		{"peer that does not trust us", handshake(foreign.client(pki.RoleClient, alpnH2)), ReasonHandshake, pki.ReasonRefused},
-		{"wrong role for the protocol", handshake(c.client(pki.RoleClient, alpnRaft)), ReasonCertificate, pki.ReasonWrongRole},
-		{"other protocol", handshake(c.client(pki.RoleClient, "smtp")), ReasonALPN, ""},
-		{"HTTP/1.1 over TLS", handshake(c.client(pki.RoleClient, "http/1.1")), ReasonALPN, ""},
-		{"no protocol", handshake(c.client(pki.RoleClient)), ReasonALPN, ""},
-		{"protocol without listener", handshake(c.client(pki.RoleServer, alpnRaft)), ReasonALPN, ""},
-		{"TLS 1.2", handshake(old), ReasonHandshake, ""},
-		{"no certificate", handshake(anonymous), ReasonHandshake, ""},
+		{"garbage", send("\x00\x01\x02\x03\x04\x05\x06\x07"), errUnknown, ""},
+		{"ssh", send("SSH-2.0-x\r\n"), errUnknown, ""},
+		{"HTTP", send("GET / HTTP/1.1\r\nHost: x\r\n\r\n"), errPlainHTTP, ""},
+		{"HTTP/2 without TLS", send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), errPlainHTTP, ""},
+		{"relay without handler", send("TRVT\x01rest"), errNoListener, ""},
+		{"TLS record with garbage", send("\x16\x03\x01\x00\x04abcd"), nil, ""},
+		{"health check of a load balancer", func(_ *testing.T, nc net.Conn) { _ = nc.Close() }, io.EOF, ""},
+		{"silence", send(""), os.ErrDeadlineExceeded, ""},
+		{"half a preamble", send("TRV"), os.ErrDeadlineExceeded, ""},
+		{"half a hello", send("\x16\x03\x01\x01\x00\x01"), os.ErrDeadlineExceeded, ""},
+		{"padded chain", handshake(padded), limit.ErrHandshakeTooLarge, ""},
+		{"foreign CA", handshake(unverified), nil, pki.ReasonForeignCA},
+		{"peer that does not trust us", handshake(foreign.client(pki.RoleClient, alpnH2)), nil, pki.ReasonRefused},
+		{"wrong role for the protocol", handshake(c.client(pki.RoleClient, alpnRaft)), nil, pki.ReasonWrongRole},
+		{"other protocol", handshake(c.client(pki.RoleClient, "smtp")), nil, ""},
+		{"HTTP/1.1 over TLS", handshake(c.client(pki.RoleClient, "http/1.1")), errNoListener, ""},
+		{"no protocol", handshake(c.client(pki.RoleClient)), errNoListener, ""},
+		{"protocol without listener", handshake(c.client(pki.RoleServer, alpnRaft)), errNoListener, ""},
+		{"TLS 1.2", handshake(old), nil, ""},
+		{"no certificate", handshake(anonymous), nil, ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			reports := make(chan Rejection, 2)
-			opts := Options{OnReject: func(r Rejection) { reports <- r }}
-			if tc.reason == ReasonTimeout {
+			type rejection struct {
+				remote net.Addr
+				err    error
+			}
+			reports := make(chan rejection, 2)
+			opts := Options{OnReject: func(remote net.Addr, err error) { reports <- rejection{remote, err} }}
+			if errors.Is(tc.want, os.ErrDeadlineExceeded) {
 				opts.HandshakeTimeout = 50 * time.Millisecond
 			}
 			src := c.source(pki.RoleServer, "s1", time.Now())
@@ -100,19 +106,19 @@ func TestReject(t *testing.T) {
 			nc := dial(t, m)
 			tc.peer(t, nc)
 			report := <-reports
-			if report.Reason != tc.reason || report.Remote.String() != nc.LocalAddr().String() {
-				t.Errorf("reported %+v, want %s", report, tc.reason)
+			if (tc.want != nil && !errors.Is(report.err, tc.want)) || report.remote.String() != nc.LocalAddr().String() {
+				t.Errorf("reported %+v, want %v", report, tc.want)
 			}
 			if tc.cause != "" {
-				if got := pki.ExplainHandshake(report.Err, src); errs.Reason(got) != tc.cause {
+				if got := pki.ExplainHandshake(report.err, src); errs.Reason(got) != tc.cause {
 					t.Errorf("cause %v (%s), want %s", got, errs.Reason(got), tc.cause)
 				}
 			}
 			if nc.SetDeadline(time.Now().Add(testTimeout)) == nil { // not closed by the peer function
 				waitClosed(t, nc)
 			}
-			if diff := cmp.Diff(map[Reason]uint64{tc.reason: 1}, rejected(m)); diff != "" {
-				t.Errorf("rejections (-want +got):\n%s", diff)
+			if n := m.Stats().Rejected; n != 1 {
+				t.Errorf("%d rejections, want 1", n)
 			}
 			wait.Until(t, "all connections to close", func() bool { s := m.Stats(); return s.Open == 0 && s.Pending == 0 })
 			if len(reports) > 0 {
@@ -156,8 +162,8 @@ func TestHandshakesAreBounded(t *testing.T) {
 	begin()
 	waitClosed(t, oldest)
 	wait.Until(t, "eviction", func() bool { s := m.Stats(); return s.Open == 2 && s.Pending == 2 })
-	if diff := cmp.Diff(map[Reason]uint64{ReasonHandshakeLimit: 1}, rejected(m)); diff != "" {
-		t.Errorf("rejections (-want +got):\n%s", diff)
+	if n := m.Stats().Rejected; n != 1 {
+		t.Errorf("%d rejections, want 1", n)
 	}
 	if s := m.Stats(); s.Pending != 2 || s.Open != 2 {
 		t.Errorf("unexpected Stats(): %+v", s)
@@ -253,9 +259,9 @@ func TestAdmit(t *testing.T) {
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	server := accept(t, l)
 	wantRPCError(t, c, m, codes.ResourceExhausted, "close some")
-	wait.Until(t, "a rejection", func() bool { return m.Stats().Rejected[ReasonRefused] > 0 })
-	if diff := cmp.Diff(map[Reason]uint64{ReasonRefused: 1}, rejected(m)); diff != "" {
-		t.Errorf("rejections (-want +got):\n%s", diff)
+	wait.Until(t, "a rejection", func() bool { return m.Stats().Rejected > 0 })
+	if n := m.Stats().Rejected; n != 1 {
+		t.Errorf("%d rejections, want 1", n)
 	}
 	echo(t, dialTLS(t, m, c.client(pki.RoleOperator, alpnH2)), accept(t, l))
 	echo(t, first, server)
@@ -299,9 +305,9 @@ func TestOpenConnectionsAreBounded(t *testing.T) {
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	server := accept(t, l)
 	wantRPCError(t, c, m, codes.Unavailable, "try another one")
-	wait.Until(t, "a rejection", func() bool { return m.Stats().Rejected[ReasonConnLimit] > 0 })
-	if diff := cmp.Diff(map[Reason]uint64{ReasonConnLimit: 1}, rejected(m)); diff != "" {
-		t.Errorf("rejections (-want +got):\n%s", diff)
+	wait.Until(t, "a rejection", func() bool { return m.Stats().Rejected > 0 })
+	if n := m.Stats().Rejected; n != 1 {
+		t.Errorf("%d rejections, want 1", n)
 	}
 	echo(t, first, server)
 	if err := server.Close(); err != nil {
@@ -319,8 +325,8 @@ func TestBacklogFull(t *testing.T) {
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	wait.Until(t, "queued", func() bool { return len(l.(*listener).queue) == 1 })
 	waitClosed(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)))
-	if diff := cmp.Diff(map[Reason]uint64{ReasonBacklog: 1}, rejected(m)); diff != "" {
-		t.Errorf("rejections (-want +got):\n%s", diff)
+	if n := m.Stats().Rejected; n != 1 {
+		t.Errorf("%d rejections, want 1", n)
 	}
 	echo(t, first, accept(t, l))
 }

@@ -7,7 +7,6 @@ import (
 	"net"
 	"os"
 	"slices"
-	"syscall"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -34,13 +33,21 @@ const (
 	lingerBytes = 64 << 10
 )
 
+// Causes of rejections.
+var (
+	errPlainHTTP  = errors.New("HTTP without TLS")
+	errUnknown    = errors.New("unknown protocol")
+	errOldTLS     = errors.New("TLS before version 1.3")
+	errNoListener = errors.New("no listener for the protocol")
+	errBacklog    = errors.New("the listener's queue is full")
+	errEvicted    = errors.New("too many handshakes")
+	errFull       = errs.Errorf(codes.Unavailable, "server has reached its connection limit; try another one")
+)
+
 // refusalDelay keeps a refused peer from making handshakes in a tight loop.
 const refusalDelay = 500 * time.Millisecond
 
-// withHelloHook returns a copy of conf that moves a connection to stageHello, waits for a
-// CPU, and sets conn.noALPN if there is no common protocol.
-// crypto/tls has no typed error for that, and tolerates clients that
-// offer no ALPN, or only http/1.1 to an h2 server.
+// withHelloHook returns a copy of conf that moves a connection to stageHello and waits for a CPU.
 func (m *Mux) withHelloHook(conf *tls.Config) *tls.Config {
 	conf = conf.Clone()
 	conf.MinVersion = max(conf.MinVersion, tls.VersionTLS13)
@@ -53,18 +60,11 @@ func (m *Mux) withHelloHook(conf *tls.Config) *tls.Config {
 				return nil, err
 			}
 		}
-		offered := conf.NextProtos
-		if chosen != nil {
-			offered = chosen.NextProtos
-		}
 		if c, ok := hello.Conn.(*conn); ok {
 			m.pending.enter(c, stageHello)
 			if err := m.startSigning(c); err != nil {
 				return nil, err
 			}
-			c.noALPN = !slices.ContainsFunc(hello.SupportedProtos, func(p string) bool {
-				return slices.Contains(offered, p)
-			})
 		}
 		return chosen, nil
 	}
@@ -86,7 +86,7 @@ func (m *Mux) handle(c *conn) {
 // returns the handler to run.
 func (m *Mux) route(c *conn) func(net.Conn) {
 	if err := c.SetDeadline(time.Now().Add(m.opts.HandshakeTimeout)); err != nil {
-		m.reject(c, ReasonPeerClosed, err)
+		m.reject(c, err)
 		return nil
 	}
 	start, err := c.peek()
@@ -95,15 +95,15 @@ func (m *Mux) route(c *conn) func(net.Conn) {
 	}
 	switch {
 	case err != nil:
-		m.reject(c, ioReason(err, ReasonPeerClosed), err)
+		m.reject(c, err)
 	case start == tlsHandshake:
 		m.handshake(c)
 	case start == RelayPreamble:
 		return m.relayHandler(c)
 	case slices.Contains(httpStarts, start):
-		m.reject(c, ReasonHTTP, nil)
+		m.reject(c, errPlainHTTP)
 	default:
-		m.reject(c, ReasonUnknown, nil)
+		m.reject(c, errUnknown)
 	}
 	return nil
 }
@@ -128,14 +128,14 @@ func (c *conn) peek() (string, error) {
 
 func (m *Mux) relayHandler(c *conn) func(net.Conn) {
 	if err := c.SetDeadline(time.Time{}); err != nil {
-		m.reject(c, ReasonPeerClosed, err)
+		m.reject(c, err)
 		return nil
 	}
 	m.mu.Lock()
 	h := m.relay
 	m.mu.Unlock()
 	if h == nil {
-		m.reject(c, ReasonNoHandler, nil)
+		m.reject(c, errNoListener)
 	}
 	return h
 }
@@ -148,27 +148,27 @@ func (m *Mux) handshake(c *conn) {
 	c.handshake = nil
 	c.stopSigning()
 	if err != nil {
-		m.rejectAndDrain(c, handshakeReason(c, err), err)
+		m.rejectAndDrain(c, err)
 		return
 	}
 	state := tc.ConnectionState()
 	if state.Version < tls.VersionTLS13 { // GetConfigForClient may have lowered MinVersion
-		m.rejectAndDrain(c, ReasonHandshake, nil)
+		m.rejectAndDrain(c, errOldTLS)
 		return
 	}
 	m.mu.Lock()
 	l := m.listeners[state.NegotiatedProtocol]
 	m.mu.Unlock()
 	if l == nil || state.NegotiatedProtocol == "" {
-		m.rejectAndDrain(c, ReasonALPN, nil)
+		m.rejectAndDrain(c, errNoListener)
 		return
 	}
 	if err := c.SetDeadline(time.Time{}); err != nil {
-		m.reject(c, ReasonPeerClosed, err)
+		m.reject(c, err)
 		return
 	}
 	if m.isFull() && (m.opts.Exempt == nil || !m.opts.Exempt(state)) {
-		m.rejectWithStatus(c, tc, ReasonConnLimit, codes.Unavailable, "server has reached its connection limit; try another one")
+		m.rejectWithStatus(c, tc, errFull)
 		return
 	}
 	switch {
@@ -181,12 +181,12 @@ func (m *Mux) handshake(c *conn) {
 	default:
 		if err := m.admitPeer(c, state); err != nil {
 			_ = retry.Sleep(c.routing, refusalDelay) // it only ends sooner
-			m.rejectWithStatus(c, tc, ReasonRefused, errs.Code(err), err.Error())
+			m.rejectWithStatus(c, tc, err)
 			return
 		}
 	}
-	if reason, ok := m.deliver(c, l, tc); !ok {
-		m.reject(c, reason, nil)
+	if err := m.deliver(c, l, tc); err != nil {
+		m.reject(c, err)
 	}
 }
 
@@ -215,51 +215,27 @@ func (m *Mux) isFull() bool {
 }
 
 // deliver transfers ownership of c to l atomically, so that shutdown cannot miss it.
-func (m *Mux) deliver(c *conn, l *listener, tc *tls.Conn) (Reason, bool) {
+func (m *Mux) deliver(c *conn, l *listener, tc *tls.Conn) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	reason, ok := l.deliver(tc)
-	if ok {
+	err := l.deliver(tc)
+	if err == nil {
 		delete(m.owned, c)
 	}
-	return reason, ok
+	return err
 }
 
 // rejectAndDrain rejects a connection after a TLS alert. Closing a socket with
 // unread data sends a reset that can discard the alert, so it half-closes and
 // drains briefly first.
-func (m *Mux) rejectAndDrain(c *conn, reason Reason, err error) {
+func (m *Mux) rejectAndDrain(c *conn, err error) {
 	// This comes first, because err can hold the peer's parsed certificate, of several MiB.
-	m.report(c, reason, err)
+	m.report(c, err)
 	defer c.Close()
-	if reason == ReasonTimeout || reason == ReasonPeerClosed || c.CloseWrite() != nil {
+	if errors.Is(err, os.ErrDeadlineExceeded) || c.CloseWrite() != nil {
 		return
 	}
 	if c.SetReadDeadline(time.Now().Add(lingerTime)) == nil {
 		_, _ = io.CopyN(io.Discard, c.Conn, lingerBytes)
 	}
-}
-
-// handshakeReason classifies a handshake error.
-func handshakeReason(c *conn, err error) Reason {
-	var identity *errs.Error
-	switch {
-	case c.noALPN:
-		return ReasonALPN
-	case errors.Is(err, limit.ErrHandshakeTooLarge), errors.As(err, &identity):
-		return ReasonCertificate
-	}
-	return ioReason(err, ReasonHandshake)
-}
-
-// ioReason classifies an I/O error, defaulting to fallback.
-func ioReason(err error, fallback Reason) Reason {
-	switch {
-	case errors.Is(err, os.ErrDeadlineExceeded):
-		return ReasonTimeout
-	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF),
-		errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
-		return ReasonPeerClosed
-	}
-	return fallback
 }

@@ -47,8 +47,8 @@ func TestRefusedUpgrades(t *testing.T) {
 			_, m := start(t, Options{})
 			nc := test.dial(t, m)
 			_, _ = io.WriteString(nc, test.request)
-			if got, _ := io.ReadAll(nc); len(got) > 0 || rejected(m)[ReasonHTTP] != 1 {
-				t.Errorf("response = %q, rejected = %v, want none and %s", got, rejected(m), ReasonHTTP)
+			if got, _ := io.ReadAll(nc); len(got) > 0 || m.Stats().Rejected != 1 {
+				t.Errorf("response = %q, rejected = %d, want none and 1", got, m.Stats().Rejected)
 			}
 		})
 	}
