@@ -27,25 +27,7 @@ type Dialer struct {
 	// MaxOpen limits concurrent connections. Zero means [tunnel.MaxDialed].
 	MaxOpen int64
 
-	open             atomic.Int64
-	reached, refused atomic.Uint64
-}
-
-// DialerStats holds a Dialer's statistics.
-type DialerStats struct {
-	Reached, Refused uint64
-}
-
-// Stats returns the counters.
-func (d *Dialer) Stats() DialerStats {
-	return DialerStats{Reached: d.reached.Load(), Refused: d.refused.Load()}
-}
-
-// Refuse sends DialReject without dialing. It returns cause, or the send error, for
-// the stream handler to return.
-func (d *Dialer) Refuse(s Stream, cause error) error {
-	d.refused.Add(1)
-	return reject(s, cause)
+	open atomic.Int64
 }
 
 // Serve dials the target in info and forwards data until the connection closes. The
@@ -57,7 +39,7 @@ func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo
 	}
 	defer d.open.Add(-1)
 	if d.open.Add(1) > limit {
-		return d.Refuse(s, errs.Errorf(codes.ResourceExhausted, "outbound connection limit of %d reached", limit).
+		return Refuse(s, errs.Errorf(codes.ResourceExhausted, "outbound connection limit of %d reached", limit).
 			WithHint("use another server or agent").WithRetry(time.Second))
 	}
 	timeout := info.DialTimeout
@@ -68,9 +50,8 @@ func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo
 	conn, err := dial(dctx, info.ConnID.Protocol().String(), info.ConnID.Destination().String())
 	cancel()
 	if err != nil {
-		return reject(s, errs.New(codes.Unavailable, tunnel.ReasonRejected, "connect to %s: %w", info.ConnID.Destination(), err))
+		return Refuse(s, errs.New(codes.Unavailable, tunnel.ReasonRejected, "connect to %s: %w", info.ConnID.Destination(), err))
 	}
-	d.reached.Add(1)
 	if err := s.Send(NewDialOK()); err != nil {
 		_ = conn.Close()
 		return err
@@ -79,9 +60,9 @@ func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo
 	return Serve(ctx, s, side, conn, Options{Datagram: p == tunnel.UDP})
 }
 
-// reject sends DialReject and returns cause. A server stream is flushed when its
-// handler returns; a client stream has to wait for delivery.
-func reject(s Stream, cause error) error {
+// Refuse sends DialReject. It returns cause, or the send error, for the stream handler to return.
+// A server stream is flushed when its handler returns; a client stream has to wait for delivery.
+func Refuse(s Stream, cause error) error {
 	if c, ok := s.(*ClientStream); ok {
 		c.Reject()
 		return cause

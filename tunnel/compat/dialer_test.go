@@ -77,7 +77,7 @@ func TestDialerMaxOpen(t *testing.T) {
 	for range open {
 		<-results
 	}
-	if s := d.Stats(); d.open.Load() != 0 || s.Reached != 2 || s.Refused != 1 || dials.Load() != 2 {
-		t.Errorf("Stats() = %+v after %d dials, want 0 open, 2 reached, 1 refused", s, dials.Load())
+	if d.open.Load() != 0 || dials.Load() != 2 {
+		t.Errorf("%d open after %d dials, want 0 after 2", d.open.Load(), dials.Load())
 	}
 }

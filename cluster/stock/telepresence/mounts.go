@@ -38,7 +38,7 @@ func (s *Service) mountTunnel(ctx context.Context, stream managersvc.Manager_Tun
 		if grants.IsDenied(err) {
 			err = notAllowed(info.ConnID.Destination()) // do not reveal the owner of the address
 		}
-		return s.cfg.Outbound.Refuse(stream, err)
+		return compat.Refuse(stream, err)
 	}
 	s.cfg.Access.Hold(ctx, func(ctx context.Context) error { return s.cfg.Access.Check(ctx, sub, filesOf(agent)) })
 	return s.cfg.Exchange.Await(ctx, stream, info, agent.GetId(), rendezvous.ByClient)

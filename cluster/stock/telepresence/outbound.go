@@ -46,7 +46,7 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 	}
 	s.auditOutbound(sub, to, route, err)
 	if err != nil {
-		return s.cfg.Outbound.Refuse(stream, err)
+		return compat.Refuse(stream, err)
 	}
 	s.cfg.Access.Hold(ctx, func(ctx context.Context) error {
 		if !s.pods.IsOpen(s.Network(), route, to) {

@@ -225,7 +225,7 @@ func (s *apiService) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessag
 	}
 	ctx, err := s.cfg.Clients.Hold(stream.Context(), info.SessionID, info.ConnID.Destination().String())
 	if err != nil {
-		return s.cfg.Dialer.Refuse(stream, err)
+		return compat.Refuse(stream, err)
 	}
 	s.conns.Protect(ctx)
 	return s.cfg.Dialer.Serve(ctx, stream, compat.Server, info, s.cfg.Dial)

@@ -274,9 +274,6 @@ func TestLateTunnelIsNotDialedOutbound(t *testing.T) {
 	if m, err := r.openTunnel(info.ConnID).Recv(); status.Code(err) != codes.DeadlineExceeded {
 		t.Errorf("Recv() on late tunnel = %v, %v; want DeadlineExceeded", m, err)
 	}
-	if s := r.dialer.Stats(); s != (compat.DialerStats{}) {
-		t.Errorf("dialer stats = %+v, want zero", s)
-	}
 }
 
 func TestDialStreamClosesDuringRequest(t *testing.T) {
@@ -325,9 +322,6 @@ func TestOutboundConnections(t *testing.T) {
 	})
 	if err := compat.WaitDialOK(r.ctx, r.openTunnel(connID(t, to))); errs.Reason(err) != tunnel.ReasonRejected {
 		t.Errorf("dial to denied destination = %v, want a rejection", err)
-	}
-	if s := r.dialer.Stats(); s.Reached != 1 || s.Refused != 1 {
-		t.Errorf("%+v", s)
 	}
 }
 

@@ -128,7 +128,7 @@ func (p *Pod) serveDial(ctx context.Context, server *serverpool.Conn, session st
 	}
 	defer stream.Abort()
 	if err := checkRoom(p.cfg.Monitor); err != nil {
-		return p.cfg.Forwarder.Dialer().Refuse(stream, err)
+		return compat.Refuse(stream, err)
 	}
 	return p.cfg.Forwarder.Dialer().Serve(ctx, stream, compat.Opener, info, p.dialFromPod)
 }
