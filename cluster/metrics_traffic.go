@@ -29,7 +29,6 @@ func tunnelMetrics(exchange *rendezvous.Exchange, registry *presence.Registry) p
 		in := exchange.Stats()
 		e.gauge("tunnels", "Open gRPC tunnels.", float64(in.Open))
 		e.dropped("unanswered_tunnel", in.Failed)
-		e.counters("tunnel_bytes_total", "Bytes forwarded through gRPC tunnels.", "direction", directions(in.BytesIn, in.BytesTo))
 		e.dropped("dial_request", registry.Refused())
 	})
 }

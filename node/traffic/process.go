@@ -123,7 +123,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		enroll.AutoRenew(background, certs, enroll.RemoteSigner(certs, dialer.Server{}, cfg.Servers, learned), logger)
 	})
 
-	monitor := newMonitor(cfg.Memory, registry)
+	monitor := newMonitor(cfg.Memory)
 	clients := NewCarriers(CarriersConfig{
 		Name: cfg.Name, Certs: certs, Pool: pool, Monitor: monitor, Logger: logger, Process: welcome.Process,
 		Pass: func(process string, c *carrier.Handoff) error { return sendHandoff(cfg.StateDir, process, c) },

@@ -7,8 +7,6 @@ import (
 	"os"
 	"runtime/debug"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/limit"
@@ -21,7 +19,7 @@ const maxMemory = 4 << 30
 
 // newMonitor sets the Go runtime's memory limit and returns the monitor that measures against it.
 // memory is the bytes that the node's limit leaves to this process.
-func newMonitor(memory int64, reg prometheus.Registerer) *limit.Monitor {
+func newMonitor(memory int64) *limit.Monitor {
 	var machine unix.Sysinfo_t
 	if unix.Sysinfo(&machine) == nil {
 		memory = min(memory, int64(machine.Totalram)*int64(machine.Unit)/2)
@@ -30,16 +28,7 @@ func newMonitor(memory int64, reg prometheus.Registerer) *limit.Monitor {
 		// The last eighth is for the program's own pages and for the kernel.
 		debug.SetMemoryLimit(min(memory, maxMemory) / 8 * 7)
 	}
-	monitor := limit.NewMonitor(limit.Measure)
-	export := func(resource string, value func() float64) {
-		promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "trivet_node_traffic_usage_ratio", Help: "The part of its limit that the traffic process uses, by resource.",
-			ConstLabels: prometheus.Labels{"resource": resource},
-		}, value)
-	}
-	export("memory", func() float64 { return monitor.Usage().Memory })
-	export("descriptors", func() float64 { return monitor.Usage().Descriptors })
-	return monitor
+	return limit.NewMonitor(limit.Measure)
 }
 
 // checkOverload returns a check that fails while monitor reports a shortage.

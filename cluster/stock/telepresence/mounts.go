@@ -9,7 +9,6 @@ import (
 	"trivet/cluster/audit"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/egress"
-	"trivet/cluster/stock/telepresence/rendezvous"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -41,7 +40,7 @@ func (s *Service) mountTunnel(ctx context.Context, stream managersvc.Manager_Tun
 		return compat.Refuse(stream, err)
 	}
 	s.cfg.Access.Hold(ctx, func(ctx context.Context) error { return s.cfg.Access.Check(ctx, sub, filesOf(agent)) })
-	return s.cfg.Exchange.Await(ctx, stream, info, agent.GetId(), rendezvous.ByClient)
+	return s.cfg.Exchange.Await(ctx, stream, info, agent.GetId())
 }
 
 // findMountAgent returns the agent that has its SFTP server at to, or nil. It includes the

@@ -13,7 +13,6 @@ import (
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/egress"
 	"trivet/cluster/sessions"
-	"trivet/cluster/stock/telepresence/rendezvous"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/managersvc"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -60,7 +59,7 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 		return nil
 	})
 	if route.Agent != "" {
-		return s.cfg.Exchange.Await(ctx, stream, info, route.Agent, rendezvous.ByClient)
+		return s.cfg.Exchange.Await(ctx, stream, info, route.Agent)
 	}
 	return s.cfg.Outbound.Serve(ctx, stream, compat.Server, info, dialOutbound)
 }

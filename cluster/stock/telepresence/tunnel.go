@@ -13,7 +13,6 @@ import (
 	"trivet/actors"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/consensus/engine"
-	"trivet/cluster/stock/telepresence/rendezvous"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
@@ -124,7 +123,7 @@ func (s *Service) serveInbound(ctx context.Context, stream managersvc.Manager_Tu
 		}
 		return err
 	})
-	return s.cfg.Exchange.Await(ctx, stream, info, client, rendezvous.ByAgent)
+	return s.cfg.Exchange.Await(ctx, stream, info, client)
 }
 
 // admitInbound returns the intercepts of a client session that cover an agent's workload. If a

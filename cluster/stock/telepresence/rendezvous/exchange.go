@@ -66,9 +66,8 @@ type Exchange struct {
 	origins map[key]string
 	order   []key
 
-	counters tunnel.Counters
-	open     atomic.Int64
-	failed   atomic.Uint64
+	open   atomic.Int64
+	failed atomic.Uint64
 }
 
 type key struct {
@@ -102,36 +101,22 @@ func New(cfg Config) *Exchange {
 // Stats holds tunnel counters. Open and Waiting are current values; the other fields are
 // cumulative.
 type Stats struct {
-	Open             int64
-	Failed           uint64
-	BytesIn, BytesTo uint64
-	Waiting          int
+	Open    int64
+	Failed  uint64
+	Waiting int
 }
 
-// Stats returns the counters. Bytes are counted once, on the server where the
-// first end waits.
+// Stats returns the counters.
 func (x *Exchange) Stats() Stats {
 	x.mu.Lock()
 	waiting := len(x.waiting)
 	x.mu.Unlock()
-	return Stats{
-		Open: x.open.Load(), Failed: x.failed.Load(), Waiting: waiting,
-		BytesIn: x.counters.In.Load(), BytesTo: x.counters.Out.Load(),
-	}
+	return Stats{Open: x.open.Load(), Failed: x.failed.Load(), Waiting: waiting}
 }
-
-// An Initiator is the side that opened a tunnel.
-type Initiator int
-
-// Agents open inbound tunnels and clients outbound ones.
-const (
-	ByAgent Initiator = iota
-	ByClient
-)
 
 // Await sends session a dial request, waits for its end of the tunnel, and relays
 // between it and first until the tunnel closes.
-func (x *Exchange) Await(ctx context.Context, first compat.Stream, info compat.StreamInfo, session string, by Initiator) error {
+func (x *Exchange) Await(ctx context.Context, first compat.Stream, info compat.StreamInfo, session string) error {
 	k := key{session, info.ConnID}
 	w, err := x.register(k)
 	if err != nil {
@@ -145,16 +130,7 @@ func (x *Exchange) Await(ctx context.Context, first compat.Stream, info compat.S
 	}
 	x.open.Add(1)
 	defer x.open.Add(-1)
-	opts := x.options(k)
-	opts.Counters = &x.counters
-	if by == ByClient {
-		// Bytes are counted from the agent's point of view.
-		st := compat.Relay(ctx, second.stream, first, opts)
-		second.err = st.ErrA
-		close(second.done)
-		return st.ErrB
-	}
-	st := compat.Relay(ctx, first, second.stream, opts)
+	st := compat.Relay(ctx, first, second.stream, x.options(k))
 	second.err = st.ErrB
 	close(second.done)
 	return st.ErrA

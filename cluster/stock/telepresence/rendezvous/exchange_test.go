@@ -50,7 +50,7 @@ func TestTwoEndsOnOneServer(t *testing.T) {
 			t.Errorf("stats while the tunnel is open: %+v", s)
 		}
 		checkRoundTrip(t, first, second)
-		if s := r.Stats(); s != (Stats{BytesIn: uint64(len("request")), BytesTo: uint64(len("response"))}) {
+		if s := r.Stats(); s != (Stats{}) {
 			t.Errorf("stats at the end: %+v", s)
 		}
 	})

@@ -191,7 +191,7 @@ func (s *serverEnd) Recv() (*manager.TunnelMessage, error) {
 // await starts an end that waits for the client.
 func (r *fixture) await(id tunnel.ConnID, timeout time.Duration) *peerEnd {
 	return handle(r.t, func(ctx context.Context, s compat.Stream) error {
-		return r.Await(ctx, s, compat.StreamInfo{ConnID: id, SessionID: "agent", DialTimeout: timeout}, client, ByAgent)
+		return r.Await(ctx, s, compat.StreamInfo{ConnID: id, SessionID: "agent", DialTimeout: timeout}, client)
 	})
 }
 

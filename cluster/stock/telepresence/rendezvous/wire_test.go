@@ -72,7 +72,7 @@ func (s *testServer) Tunnel(stream managersvc.Manager_TunnelServer) error {
 	if err != nil {
 		return errs.Status(err)
 	}
-	return errs.Status(s.Await(stream.Context(), stream, info, to, ByAgent))
+	return errs.Status(s.Await(stream.Context(), stream, info, to))
 }
 
 func (s *testServer) dial(ctx context.Context) managersvc.Manager_TunnelClient {
