@@ -56,6 +56,8 @@ type InterceptPort struct {
 	Protocol string
 	// Address is the HOST:PORT at which callers in the cluster reach the port, if it is known.
 	Address string
+	// IngressURL is a URL at which an Ingress leads to the port, if there is one.
+	IngressURL string
 }
 
 // An InterceptPod is a pod of an intercepted workload.
@@ -89,6 +91,7 @@ func (it *Intercept) Status() InterceptStatus {
 	for _, p := range info.GetPorts() {
 		status.Ports = append(status.Ports, InterceptPort{
 			Name: p.GetName(), Number: int(p.GetNumber()), Local: int(p.GetLocal()), Protocol: p.GetProtocol(), Address: p.GetAddress(),
+			IngressURL: p.GetIngressUrl(),
 		})
 	}
 	for _, p := range info.GetPods() {

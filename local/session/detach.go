@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/http/httpfilter"
 	"trivet/internal/retry"
 	"trivet/local/session/proctree"
 )
@@ -36,6 +37,9 @@ const ReadyEvent = "ready"
 // SummaryEvent is an event whose message is one line of a command's startup summary.
 const SummaryEvent = "summary"
 
+// LinkEvent is an event with the fields of [httpfilter.Links].
+const LinkEvent = "link"
+
 // logVariable tells a background process the path of its log.
 const logVariable = "TRIVET_DETACHED_LOG"
 
@@ -49,6 +53,8 @@ type Detached struct {
 	ID   string `json:"id,omitempty"`
 	Pid  int    `json:"pid"`
 	Log  string `json:"log"`
+	// Links are empty unless an intercept has a key.
+	httpfilter.Links
 	// Warnings holds the warnings that the process has logged while starting.
 	Warnings []Warning `json:"warnings,omitempty"`
 	// Summary holds the messages of its [SummaryEvent]s.
@@ -146,6 +152,7 @@ func readLog(p *Detached) (ready bool, failure error) {
 		var line struct {
 			Event, ID, Message, Hint string
 			Error                    *struct{ Code, Reason, Message, Hint string }
+			httpfilter.Links
 		}
 		if json.Unmarshal(lines.Bytes(), &line) != nil {
 			continue
@@ -155,6 +162,8 @@ func readLog(p *Detached) (ready bool, failure error) {
 		switch line.Event {
 		case "warning":
 			p.Warnings = append(p.Warnings, Warning{line.Message, line.Hint})
+		case LinkEvent:
+			p.Links = line.Links
 		case SummaryEvent:
 			p.Summary = append(p.Summary, line.Message)
 		}

@@ -85,7 +85,7 @@ func describeRoutes(root *fsm.Root, target catalog.Target, convert interceptConv
 				Name: parent.GetSpec().GetName(), Client: fsm.OwnerName(parent), Disposition: i.GetDisposition(), OwnerState: i.GetOwnerState(),
 				ContainerPort: i.GetContainerPort(), ServicePortName: i.GetServicePortName(), Protocol: i.GetProtocol(),
 				HeaderFilters: i.GetHeaderFilters(), PathFilters: i.GetPathFilters(), Wiretap: i.GetWiretap(), Traffic: i.GetTraffic(),
-				Bypassing: i.GetBypassing(), Workload: i.GetWorkload(), OnlyPod: i.GetOnlyPod(), Catch: i.GetCatch(),
+				Bypassing: i.GetBypassing(), Workload: i.GetWorkload(), OnlyPod: i.GetOnlyPod(), Catch: i.GetCatch(), IngressUrl: i.GetIngressUrl(),
 			})
 		}
 	}

@@ -23,6 +23,8 @@ func (s *Service) newInterceptConverter(ctx context.Context, root *fsm.Root, req
 		i := toIntercept(row)
 		if row.GetIdentity() != caller {
 			i.HeaderFilters = httpfilter.HideKey(i.GetHeaderFilters())
+		} else if !row.GetRevoked() {
+			i.IngressUrl = catalog.FindIngressURL(root.WorkloadOf(row.GetSpec()), row.GetSpec())
 		}
 		return i
 	}

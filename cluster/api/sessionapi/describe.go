@@ -73,6 +73,7 @@ func (s *Service) describe(root *fsm.Root, row *commandv1.InterceptRow, env envi
 		out.Ports = append(out.Ports, &sessionv1.Port{
 			Id: port.GetId(), Name: p.GetServicePortName(), Number: uint32(p.GetContainerPort()),
 			Protocol: protocolOf(p), Local: uint32(p.GetTargetPort()), Address: findAddress(w, p), OtherIds: listCounterparts(others, p),
+			IngressUrl: catalog.FindIngressURL(w, p),
 		})
 		out.Warnings = appendProblem(out.Warnings, checkPort(listed, p))
 	}

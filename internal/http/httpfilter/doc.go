@@ -11,6 +11,8 @@
 // ":path-equal:", ":path-prefix:" or ":path-regex:". Otherwise it must equal the
 // request path, with * standing for any text.
 //
+// A browser gets a routing key as a cookie, by opening one of the [Links].
+//
 // [Shape] analyzes filters without package regexp, whose behavior may differ between
 // Go versions, so the replicated state machine can use it. [Filter] matches requests.
 package httpfilter

@@ -41,6 +41,14 @@ func hide(key string) string {
 	return fmt.Sprintf("%s%s%.12x", user, digestMark, sha256.Sum256([]byte(key)))
 }
 
+// VisibleKey returns the routing key in header filters, or "" if it is absent or hidden.
+func VisibleKey(headers map[string]string) string {
+	if strings.Contains(headers[KeyHeader], digestMark) {
+		return ""
+	}
+	return headers[KeyHeader]
+}
+
 // describeKey formats key with plain or, if it is hidden, the name of its user with hidden.
 func describeKey(key, plain, hidden string) string {
 	if user, _, isHidden := strings.Cut(key, digestMark); isHidden {

@@ -352,7 +352,7 @@ func (m *mover) recordPassed(c *oldConn, e takeover.Event) {
 		}
 	}
 	for _, r := range m.rules {
-		if r.Filter == nil || (e.Head != nil && r.Filter.Match(e.Head)) {
+		if r.Filter == nil || (e.Head != nil && (r.Filter.Match(e.Head) || r.Filter.IsLink(e.Head))) {
 			m.pod.RecordBypassed(r.Target, forward.BypassNotMoved, 1)
 			if !r.Wiretap {
 				m.watcher.Hurry(c.Cookie) // the developer will try again

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"net/netip"
 	"slices"
 	"sync"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/http/httpfilter"
 	"trivet/node/traffic/httproute"
 	"trivet/node/traffic/probes"
 	"trivet/tunnel"
@@ -33,8 +35,12 @@ var (
 )
 
 // application is the destination that stands for the pod's own process. The other destinations are
-// *Route, responder, nowhere and, for wiretaps, *ruleRoute.
+// *Route, responder, linkServer, nowhere and, for wiretaps, *ruleRoute.
 type application struct{}
+
+// linkServer is the destination that answers the links for a browser. It is on the node, so a link
+// works while the developer's program is down, and is not among the requests that they receive.
+type linkServer struct{}
 
 // A requestRouter implements httproute.Router for one stolen connection.
 type requestRouter struct {
@@ -102,6 +108,10 @@ func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
 		r.pod.missed.add(rules.plain.Target, reasonOverloaded, true, 1)
 		return httproute.Decision{To: nowhere{}}
 	}
+	isLink := func(rr *ruleRoute) bool { return rr.Filter.IsLink(req) }
+	if slices.ContainsFunc(rules.filters, isLink) || slices.ContainsFunc(rules.requestTaps, isLink) {
+		return httproute.Decision{To: linkServer{}, Diverted: true}
+	}
 	taker := r.matchFilters(rules.filters, req)
 	if taker != nil {
 		d.To, d.Diverted = taker.route, true
@@ -149,6 +159,8 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 		return nil, errOverloaded
 	case responder:
 		return probes.DialResponder()
+	case linkServer:
+		return httproute.DialHandler(http.HandlerFunc(httpfilter.ServeLink)), nil
 	case *Route:
 		return r.startLeg(&leg{route: to}), nil
 	case *ruleRoute:

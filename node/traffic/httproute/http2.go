@@ -339,6 +339,16 @@ func (c *http2Conn) closePools() {
 	c.pools = nil
 }
 
+// DialHandler returns a connection for [Router.Dial] on which h serves HTTP/1 and HTTP/2, until
+// the connection is closed.
+func DialHandler(h http.Handler) net.Conn {
+	near, far := tunnel.Pipe()
+	server := &http.Server{Handler: h, Protocols: onlyH2C(), ErrorLog: discardLog}
+	server.Protocols.SetHTTP1(true)
+	_ = server.Serve(&singleListener{far}) // returns at once and leaves the connection running
+	return near
+}
+
 // A singleListener returns one connection and is then closed.
 type singleListener struct{ conn net.Conn }
 

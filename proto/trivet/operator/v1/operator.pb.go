@@ -900,7 +900,10 @@ type Intercept struct {
 	OtherWorkloads []string `protobuf:"bytes,30,rep,name=other_workloads,json=otherWorkloads,proto3" json:"other_workloads,omitempty"`
 	// Set for a wiretap that gets only the exchanges with some outcome, such as
 	// "status 5xx". It has no target.
-	Catch         string `protobuf:"bytes,31,opt,name=catch,proto3" json:"catch,omitempty"`
+	Catch string `protobuf:"bytes,31,opt,name=catch,proto3" json:"catch,omitempty"`
+	// A URL at which an Ingress leads to the port, if there is one. Set only by
+	// ListIntercepts, for the caller's own intercepts.
+	IngressUrl    string `protobuf:"bytes,32,opt,name=ingress_url,json=ingressUrl,proto3" json:"ingress_url,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1148,6 +1151,13 @@ func (x *Intercept) GetOtherWorkloads() []string {
 func (x *Intercept) GetCatch() string {
 	if x != nil {
 		return x.Catch
+	}
+	return ""
+}
+
+func (x *Intercept) GetIngressUrl() string {
+	if x != nil {
+		return x.IngressUrl
 	}
 	return ""
 }
@@ -2710,7 +2720,7 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\x12\x1c\n" +
 	"\tworkloads\x18\x04 \x03(\tR\tworkloads\")\n" +
 	"\x13GetInterceptRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xb0\t\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xd1\t\n" +
 	"\tIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -2750,7 +2760,9 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\tbypassing\x18\x1c \x03(\tR\tbypassing\x12\x19\n" +
 	"\bonly_pod\x18\x1d \x01(\tR\aonlyPod\x12'\n" +
 	"\x0fother_workloads\x18\x1e \x03(\tR\x0eotherWorkloads\x12\x14\n" +
-	"\x05catch\x18\x1f \x01(\tR\x05catch\x1a@\n" +
+	"\x05catch\x18\x1f \x01(\tR\x05catch\x12\x1f\n" +
+	"\vingress_url\x18  \x01(\tR\n" +
+	"ingressUrl\x1a@\n" +
 	"\x12HeaderFiltersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x98\x02\n" +

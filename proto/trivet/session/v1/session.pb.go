@@ -1073,7 +1073,9 @@ type Port struct {
 	OtherIds []string `protobuf:"bytes,6,rep,name=other_ids,json=otherIds,proto3" json:"other_ids,omitempty"`
 	// HOST:PORT at which callers in the cluster reach the port: that of its Service,
 	// or else of one pod. It is empty if there is neither.
-	Address       string `protobuf:"bytes,7,opt,name=address,proto3" json:"address,omitempty"`
+	Address string `protobuf:"bytes,7,opt,name=address,proto3" json:"address,omitempty"`
+	// A URL at which an Ingress leads to the port, if there is one.
+	IngressUrl    string `protobuf:"bytes,8,opt,name=ingress_url,json=ingressUrl,proto3" json:"ingress_url,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1153,6 +1155,13 @@ func (x *Port) GetOtherIds() []string {
 func (x *Port) GetAddress() string {
 	if x != nil {
 		return x.Address
+	}
+	return ""
+}
+
+func (x *Port) GetIngressUrl() string {
+	if x != nil {
+		return x.IngressUrl
 	}
 	return ""
 }
@@ -1327,7 +1336,7 @@ const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\fpath_filters\x18\x03 \x03(\tR\vpathFilters\x1a@\n" +
 	"\x12HeaderFiltersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xab\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcc\x01\n" +
 	"\x04Port\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -1335,7 +1344,9 @@ const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\bprotocol\x18\x04 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05local\x18\x05 \x01(\rR\x05local\x12\x1b\n" +
 	"\tother_ids\x18\x06 \x03(\tR\botherIds\x12\x18\n" +
-	"\aaddress\x18\a \x01(\tR\aaddress\"\x93\x01\n" +
+	"\aaddress\x18\a \x01(\tR\aaddress\x12\x1f\n" +
+	"\vingress_url\x18\b \x01(\tR\n" +
+	"ingressUrl\"\x93\x01\n" +
 	"\x03Pod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12.\n" +

@@ -30,8 +30,8 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Short: "Send your requests for a workload to a program that you start",
 		Long: `Send requests for a workload to a port of this machine, until you interrupt it.
 Only requests that carry your key arrive; the pods answer everyone else. The
-start prints the key in a curl command. -H, --route and -X replace the key,
-unless you add --key mine.
+start prints the key in a curl command, and in a link for a browser. -H, --route
+and -X replace the key, unless you add --key mine.
 
 Unlike "trivet run", it gives your program no access to the pod's network.
 The nearest trivet.yaml supplies the workload and flags that you omit.`,

@@ -19,6 +19,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
+	"trivet/internal/http/httpfilter"
 	"trivet/internal/render"
 	"trivet/local/session"
 )
@@ -29,6 +30,7 @@ const (
 	eventReady     client.EventKind = session.ReadyEvent   // all intercepts are active and all files are written
 	eventCreated   client.EventKind = "created"            // the manager accepted the intercept
 	eventSummary   client.EventKind = session.SummaryEvent // one line of the startup summary
+	eventLink      client.EventKind = session.LinkEvent    // the links for a browser
 	eventNote      client.EventKind = "note"               // a detail that needs no action
 	eventRecovered client.EventKind = "recovered"          // the problem of a warning has ended
 	eventStarted   client.EventKind = "started"            // the user's command started
@@ -72,6 +74,7 @@ type eventView struct {
 	ExitCode   *int             `json:"exitCode,omitempty"`
 	Count      uint64           `json:"count,omitempty"`
 	Missed     uint64           `json:"missed,omitempty"`
+	httpfilter.Links
 }
 
 // A reporter prints events, one per line. Printing is safe for concurrent use.

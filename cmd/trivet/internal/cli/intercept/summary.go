@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -11,6 +13,7 @@ import (
 
 	"trivet/client"
 	"trivet/internal/errs"
+	"trivet/internal/http/http1"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/shell"
 )
@@ -53,8 +56,8 @@ func checkProtocol(spec client.InterceptSpec, port client.InterceptPort) error {
 	return err.WithHint("start again with --all and no conditions to take the traffic of all callers")
 }
 
-// printSummary prints the startup summary: one line for each intercept, one for the pod, and
-// one with a request to try.
+// printSummary prints the startup summary: one line for each intercept, one for the pod, one
+// with a request to try, and the links for a browser.
 func (rt *Runtime) printSummary() {
 	var lines []string
 	for _, i := range rt.Intercepts {
@@ -71,7 +74,11 @@ func (rt *Runtime) printSummary() {
 		spec, status := rt.Intercepts[0].Spec(), rt.Intercepts[0].Status()
 		lines = append(lines, describeOrigin(rt.Origin, status), rt.app.Scope(suggestRequest(rt.Origin, spec, status, rt.options.project)))
 	}
-	for _, line := range append(lines, rt.Summary...) {
+	links := findLinks(rt.Intercepts)
+	if links.Set != "" && rt.report.jsonl {
+		rt.report.show(eventView{Event: eventLink, Time: rt.report.now().UTC(), Links: links}, "")
+	}
+	for _, line := range slices.Concat(lines, DescribeLinks(links), rt.Summary) {
 		if line != "" {
 			rt.report.event(client.Event{Kind: eventSummary, Message: adaptToMachine(line)})
 		}
@@ -160,6 +167,10 @@ func suggestRequest(origin Origin, spec client.InterceptSpec, status client.Inte
 	if origin.HasNetwork && (!origin.NamesOnly || notAnAddress != nil) {
 		words[0] = "try: trivet exec " + target + " --"
 	}
+	address := "http://" + strings.TrimSuffix(port.Address, ":80") + string(req.Target)
+	if outside := routeThroughIngress(port.IngressURL, f, req); outside != "" {
+		words, address = []string{"try:", "curl"}, outside
+	}
 	switch method := string(req.Method); method {
 	case "GET":
 	case "HEAD":
@@ -170,5 +181,20 @@ func suggestRequest(origin Origin, spec client.InterceptSpec, status client.Inte
 	for _, field := range req.Fields {
 		words = append(words, "-H", syntax.Quote(string(field.Name)+": "+string(field.Value)))
 	}
-	return strings.Join(append(words, syntax.Quote("http://"+strings.TrimSuffix(port.Address, ":80")+string(req.Target))), " ")
+	return strings.Join(append(words, syntax.Quote(address)), " ")
+}
+
+// routeThroughIngress returns the URL for req, an example of f, at an Ingress. It returns "" if
+// there is no Ingress, or if the request would not get through it.
+func routeThroughIngress(ingress string, f client.HTTPFilter, req *http1.Request) string {
+	u, err := url.Parse(ingress)
+	switch {
+	case err != nil || ingress == "" || req.Get("host") != nil:
+		return ""
+	case len(f.Paths) == 0:
+		return ingress
+	case strings.HasPrefix(string(req.Path())+"/", strings.TrimSuffix(u.Path, "/")+"/"):
+		return u.Scheme + "://" + u.Host + string(req.Target)
+	}
+	return ""
 }

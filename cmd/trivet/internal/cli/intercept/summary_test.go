@@ -48,3 +48,18 @@ func TestPortThatIsNotHTTP(t *testing.T) {
 		}
 	}
 }
+
+func TestSuggestRequestThroughIngress(t *testing.T) {
+	port := client.InterceptPort{Protocol: "TCP", Address: "web.shop:80", IngressURL: "https://shop.test/api"}
+	status := client.InterceptStatus{Namespace: "shop", Ports: []client.InterceptPort{port}}
+	for want, filter := range map[string]client.HTTPFilter{
+		"curl -H 'baggage: trivet=k' https://shop.test/api":             {Key: "k"},
+		"curl -X POST https://shop.test/api/cart":                       {Methods: []string{"POST"}, Paths: []string{"/api/cart"}},
+		"trivet exec web -n shop -- curl http://web.shop/apiary":        {Paths: []string{"/apiary"}},
+		"trivet exec web -n shop -- curl -H 'host: a' http://web.shop/": {Headers: map[string]string{"host": "a"}},
+	} {
+		if got := suggestRequest(Origin{HasNetwork: true}, client.InterceptSpec{Workload: "web", Filter: filter}, status, ""); got != "try: "+want {
+			t.Errorf("suggestRequest(%s) = %s, want %s", filter, got, want)
+		}
+	}
+}

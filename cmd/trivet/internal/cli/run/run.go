@@ -62,7 +62,7 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Short: "Run a local command as if it were in a pod",
 		Long: `Run a local command with the network, environment and files of a workload's pod.
 With -p, it also receives the requests that carry your key; the pods answer
-everyone else. The start prints the key in a curl command.
+everyone else. The start prints the key in a curl command and a browser link.
 
 The session ends with the command. Without one, it lasts until "trivet stop",
 and "trivet exec" starts commands in it. The nearest trivet.yaml supplies the

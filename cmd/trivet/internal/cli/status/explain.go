@@ -131,6 +131,8 @@ type routeView struct {
 	Rules       []ruleView `json:"rules"`
 	// Bypassing describes the connections on which the request would miss the intercepts.
 	Bypassing []string `json:"bypassing,omitempty"`
+	// Links lead a browser to the destination, if that is the user's intercept with a key.
+	httpfilter.Links
 }
 
 type ruleView struct {
@@ -165,6 +167,7 @@ func explainRoute(port int32, intercepts []*operatorv1.Intercept, req namedReque
 		default:
 			rule.Receives, rule.Result, taken = true, "takes the request", true
 			route.Destination = fmt.Sprintf("intercept %s of %s", i.GetName(), i.GetClient())
+			route.Links = v.Links
 		}
 		// The intercepts of a port report the same connections.
 		if rule.Receives && route.Bypassing == nil {
@@ -192,6 +195,9 @@ func (v explanation) print(a *cli.App, w io.Writer) error {
 			fmt.Fprintln(w)
 		}
 		fmt.Fprintln(w, render.Clean(fmt.Sprintf("%s: %s goes to %s", where, route.Request, route.Destination)))
+		for _, line := range intercept.DescribeLinks(route.Links) {
+			fmt.Fprintln(w, " ", render.Clean(line))
+		}
 		for _, conns := range route.Bypassing {
 			fmt.Fprintln(w, "  still with the application:", render.Clean(conns))
 		}

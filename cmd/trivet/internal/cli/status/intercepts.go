@@ -37,6 +37,7 @@ type interceptView struct {
 	TargetHost     string     `json:"targetHost,omitempty"`
 	TargetPort     int32      `json:"targetPort,omitempty"`
 	CreatedAt      *time.Time `json:"createdAt,omitempty"`
+	httpfilter.Links
 }
 
 func viewIntercept(i *operatorv1.Intercept) interceptView {
@@ -46,6 +47,9 @@ func viewIntercept(i *operatorv1.Intercept) interceptView {
 		OwnerState: i.GetOwnerState(), Message: i.GetMessage(), ContainerPort: i.GetContainerPort(),
 		Filter: shapeOf(i).String(), Wiretap: i.GetWiretap(), Catch: i.GetCatch(),
 		TargetHost: i.GetTargetHost(), TargetPort: i.GetTargetPort(), CreatedAt: render.OptionalTime(i.GetCreatedAt()),
+	}
+	if key := httpfilter.VisibleKey(i.GetHeaderFilters()); key != "" {
+		v.Links = httpfilter.NewLinks(i.GetIngressUrl(), key)
 	}
 	switch {
 	case v.Disposition != "ACTIVE":

@@ -17,6 +17,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/doctor"
+	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/nodeview"
@@ -296,6 +297,11 @@ func printStatus(a *cli.App, w io.Writer, v statusView) error {
 		fmt.Fprintln(w, "You have no sessions or intercepts.")
 	}
 	err := cmp.Or(printTable(p, v.Sessions, sessionColumns), printTable(p, v.Intercepts, interceptColumns(a)))
+	for _, i := range v.Intercepts {
+		for _, line := range intercept.DescribeLinks(i.Links) {
+			fmt.Fprintln(w, render.Clean(i.Name+" "+line))
+		}
+	}
 	if isOperator(v.user) || p.Format == render.Wide {
 		return cmp.Or(err, printTable(p, v.Servers, serverColumns), printTable(p, v.Nodes, nodeview.Columns))
 	}
