@@ -128,10 +128,7 @@ func TestFrontEnd(t *testing.T) {
 		"traefik", "--global.checkNewVersion=false", "--global.sendAnonymousUsage=false", "--entryPoints.web.address=127.0.0.1:8000",
 		"--providers.file.filename=" + filepath.Join(dir, "routes.toml"),
 	}})
-	p := startCLI(t, "intercept", c.Env(harness.ClientContext), "intercept", harness.Workload, "-p", port+":"+harness.PortName, "--",
-		"testdata/frontend/node_modules/.bin/vite", dir, "--port", port)
-	links := p.await(t, `in a browser: add (\S+) .* and (\S+) to leave`)
-	p.await(t, "ready in")
+	// This also leaves Traefik with a connection that is older than the intercept.
 	wait.For(t, waitTimeout, "Traefik has its route", func() error {
 		curl := harness.Launch(t, harness.Command{Name: "curl", Path: harness.Curl.Path(t), Net: c.DownstreamNS, Args: []string{
 			"-fsS", "--noproxy", "*", "--resolve", "shop.test:8000:127.0.0.1", page,
@@ -141,10 +138,18 @@ func TestFrontEnd(t *testing.T) {
 		}
 		return nil
 	})
+	p := startCLI(t, "intercept", c.Env(harness.ClientContext), "intercept", harness.Workload, "-p", port+":"+harness.PortName, "--",
+		"testdata/frontend/node_modules/.bin/vite", dir, "--port", port)
+	links := p.await(t, `in a browser: add (\S+) .* and (\S+) to leave`)
+	p.await(t, "ready in")
 	browse := harness.Launch(t, harness.Command{Name: "browse", Path: "/usr/bin/env", Net: c.DownstreamNS, Args: []string{
 		"node", "testdata/frontend/browse.mjs", chromium, page, page + links[1], page + links[2], filepath.Join(dir, "main.js"),
 	}})
 	if code, err := browse.Wait(harness.Deadline(t, 5*time.Minute)); err != nil || code != 0 {
 		t.Errorf("browse: exit %d, %v\n%s\n%s%s", code, err, browse.Stderr(), p.out.String(), p.Stderr())
+	}
+	if strings.Contains(browse.Stderr(), "reloading") {
+		t.Log("the link was opened twice")
+		p.await(t, "a matching request was missed")
 	}
 }
