@@ -29,6 +29,7 @@ type demo struct {
 	*terminal
 	// localAddr is where the user's copy of inventory listens.
 	localAddr string
+	program   *job
 	// interceptJob sends the requests that carry key to that copy.
 	interceptJob *job
 	key          string
@@ -67,7 +68,8 @@ func (d *demo) tell(ctx context.Context, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	for _, step := range []func(context.Context) error{d.find, d.catch, d.replay, d.intercept, d.killLeader, d.leave} {
+	d.dir = dir
+	for _, step := range []func(context.Context) error{d.find, d.catch, d.replay, d.intercept, d.killLeader, d.leave, d.verify} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -92,8 +94,8 @@ func (d *demo) find(ctx context.Context) error {
 }
 
 func (d *demo) catch(ctx context.Context) error {
-	d.say("Catch the next request that fails in inventory.")
-	return d.run(ctx, "catch inventory --status 5xx", `quantity: +12`)
+	d.say("Catch the next request that fails in inventory, as a file that you could attach to a ticket.")
+	return d.run(ctx, "catch inventory --status 5xx --save bug.har", `(?s)quantity: +12.*Saved 1 request`)
 }
 
 // replay starts the user's copy without "trivet run", which would ask for an administrator's
@@ -105,18 +107,39 @@ func (d *demo) replay(ctx context.Context) error {
 		return err
 	}
 	d.localAddr = addrs[0]
-	program, err := d.start(ctx, "sample inventory --listen "+d.localAddr)
-	if err != nil {
+	if err := d.startProgram(ctx, sample.Inventory); err != nil {
 		return err
 	}
-	if err := d.follow(program, `inventory is listening`); err != nil {
-		return err
-	}
-	if err := d.run(ctx, "replay --to "+d.localAddr, `now 500`); err != nil {
+	if err := d.runFailing(ctx, "replay bug.har --expect 2xx --to "+d.localAddr, `expected 2xx, now 500`); err != nil {
 		return err
 	}
 	d.say("Your copy's output has the line with the bug: there is no box for a dozen.")
-	return d.follow(program, `panic at inventory\.go:\d+: .*index out of range`)
+	return d.follow(d.program, `panic at inventory\.go:\d+: .*index out of range`)
+}
+
+func (d *demo) startProgram(ctx context.Context, name string) (err error) {
+	d.program, err = d.start(ctx, "sample "+name+" --listen "+d.localAddr)
+	if err != nil {
+		return err
+	}
+	return d.follow(d.program, `inventory is listening`)
+}
+
+func (d *demo) verify(ctx context.Context) error {
+	d.say("Fix the line, restart your copy, and replay the same file.")
+	d.printf("$ kill -INT %d\n", d.program.pid)
+	d.program.stop()
+	if err := d.startProgram(ctx, sample.FixedInventory); err != nil {
+		return err
+	}
+	if err := d.run(ctx, "replay bug.har --expect 2xx --to "+d.localAddr, `now 200`); err != nil {
+		return err
+	}
+	d.say("Did the fix change another answer? Compare your copy with the cluster.")
+	if err := d.run(ctx, "catch inventory --route /stock --status 2xx --count 5 --save good.har", `Saved 5 requests`); err != nil {
+		return err
+	}
+	return d.run(ctx, "replay good.har --diff --to "+d.localAddr, `no difference in 5 requests`)
 }
 
 func (d *demo) intercept(ctx context.Context) (err error) {

@@ -34,6 +34,7 @@ type terminal struct {
 	submatch string
 	out      io.Writer
 	env      *devenv.Env // nil until the cluster has started
+	dir      string      // in which commands run
 	jobs     []*job
 	watchdog *time.Timer
 }
@@ -71,13 +72,27 @@ func (t *terminal) command(ctx context.Context, line string) *exec.Cmd {
 	if i := slices.Index(args, "trivet"); i >= 0 {
 		args[i] = t.env.Exe // it may not be on PATH
 	}
-	return t.env.Command(ctx, args...)
+	cmd := t.env.Command(ctx, args...)
+	cmd.Dir = t.dir
+	return cmd
 }
 
 // run shows a command and its output. The command must succeed, and its output must match
 // the regular expression want.
 func (t *terminal) run(ctx context.Context, line, want string) error {
 	return t.repeat(ctx, line, want, 1)
+}
+
+// runFailing is like run for a command that must exit with 1.
+func (t *terminal) runFailing(ctx context.Context, line, want string) error {
+	t.printf("$ trivet %s\n", line)
+	cmd := t.command(ctx, line)
+	out, _ := cmd.CombinedOutput() // the exit code tells
+	t.printf("%s", out)
+	if code := cmd.ProcessState.ExitCode(); code != 1 || !regexp.MustCompile(want).Match(out) {
+		return fmt.Errorf("trivet %s: exit code %d, want 1 and output that matches %#q", line, code, want)
+	}
+	return nil
 }
 
 // runUntil is like run for a result that takes a moment to appear. It shows the last attempt.

@@ -16,17 +16,21 @@ var (
 
 const maxQuantity = 12
 
+// chooseBox has the bug to find, and chooseBoxFixed is its fix.
+func chooseBox(quantity int) string      { return boxes[quantity/4] }
+func chooseBoxFixed(quantity int) string { return boxes[(quantity-1)/4] }
+
 // newInventory returns the service that packs orders.
-func newInventory() *http.ServeMux {
+func newInventory(choose func(quantity int) string) *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /stock", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintln(w, strings.Join(items, " "))
 	})
-	mux.HandleFunc("POST /reserve", reserve)
+	mux.HandleFunc("POST /reserve", func(w http.ResponseWriter, r *http.Request) { reserve(w, r, choose) })
 	return mux
 }
 
-func reserve(w http.ResponseWriter, r *http.Request) {
+func reserve(w http.ResponseWriter, r *http.Request, choose func(int) string) {
 	item := r.FormValue("item")
 	if !slices.Contains(items, item) {
 		http.Error(w, "item must be one of "+strings.Join(items, ", "), http.StatusBadRequest)
@@ -37,6 +41,5 @@ func reserve(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, fmt.Sprint("quantity must be from 1 to ", maxQuantity), http.StatusBadRequest)
 		return
 	}
-	box := boxes[quantity/4] // the bug to find: this should be (quantity-1)/4
-	fmt.Fprintf(w, "%d %s in a %s box, packed at %s\n", quantity, item, box, localAddr(r))
+	fmt.Fprintf(w, "%d %s in a %s box, packed at %s\n", quantity, item, choose(quantity), localAddr(r))
 }

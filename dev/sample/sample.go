@@ -31,6 +31,8 @@ const (
 	Frontend  = "frontend"
 	Checkout  = "checkout"
 	Inventory = "inventory"
+	// FixedInventory stands for the user's build after the fix.
+	FixedInventory = "inventory-fixed"
 )
 
 // timeout leaves time to look around at a breakpoint.
@@ -62,7 +64,9 @@ func Run(ctx context.Context, name, listen, upstream string) error {
 	case Checkout:
 		return serve(ctx, name, listen, newCheckout(cmp.Or(upstream, "http://inventory:8080")))
 	case Inventory:
-		return serve(ctx, name, listen, newInventory())
+		return serve(ctx, name, listen, newInventory(chooseBox))
+	case FixedInventory:
+		return serve(ctx, Inventory, listen, newInventory(chooseBoxFixed))
 	}
 	return fmt.Errorf("the sample has no program %q, only %s, %s, %s and %s", name, Frontend, Checkout, Inventory, Load)
 }

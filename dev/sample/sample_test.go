@@ -14,7 +14,7 @@ func startService(t *testing.T, h http.Handler) string {
 }
 
 func TestShop(t *testing.T) {
-	url := startService(t, newFrontend(startService(t, newCheckout(startService(t, newInventory())))))
+	url := startService(t, newFrontend(startService(t, newCheckout(startService(t, newInventory(chooseBox))))))
 	for _, tt := range []struct {
 		method, path, form string
 		status             int

@@ -34,6 +34,7 @@ func TestDemoWithoutRoot(t *testing.T) {
 			"... panic at inventory.go:...",
 			"$ kill -9 ...",
 			"your key -> order accepted: ... (your copy)",
+			"Passed: no difference in 5 requests.",
 			"Demo passed, without top and profile. To see them: sudo bin/trivet demo, or docker compose up",
 			"To explore ...: bin/trivet dev",
 		},

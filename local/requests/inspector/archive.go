@@ -31,6 +31,9 @@ const (
 // its number there.
 var idPattern = regexp.MustCompile(`^[a-z2-7]{4}-\d{1,20}$`)
 
+// IsID reports whether s has the form of a request's ID.
+func IsID(s string) bool { return idPattern.MatchString(s) }
+
 func formatID(run string, number uint64) string { return fmt.Sprintf("%s-%d", run, number) }
 
 // An archive is a private directory with a file for each request, named by its ID. One

@@ -86,7 +86,21 @@ func findCookies(header string) (spans []span) {
 // findInText returns the credentials in a URL or a body, in order. It looks for all
 // syntaxes at once and requires no valid document, because bodies are often mislabeled,
 // nested or truncated.
-func findInText(s string) (spans []span) {
+func findInText(s string) []span { return findCredentials(s, false) }
+
+// isAmidText reports whether s[i] is part of more text than random bytes usually form.
+func isAmidText(s string, i int) bool {
+	const minText = 10
+	for start := max(0, i-minText+1); start <= min(i, len(s)-minText); start++ {
+		if isText(s[start : start+minText]) {
+			return true
+		}
+	}
+	return false
+}
+
+// findCredentials implements findInText. In binary data, such as an image, it ignores matches by chance.
+func findCredentials(s string, binary bool) (spans []span) {
 	isForm := formPattern.MatchString(s)
 	for i := 0; i < len(s); i++ {
 		var found span
@@ -115,7 +129,7 @@ func findInText(s string) (spans []span) {
 				i = end - 1
 			}
 		}
-		if found.end > found.start {
+		if found.end > found.start && (!binary || isAmidText(s, i)) {
 			spans, i = append(spans, found), found.end-1
 		}
 	}

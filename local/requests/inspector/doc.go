@@ -1,4 +1,4 @@
-// Package inspector stores, formats, exports and replays captured requests.
+// Package inspector stores, formats, exports and replays captured requests, and reads them from HAR files.
 //
 // [Register] runs in each process that captures. It saves the requests as files, and sends
 // replays to that process's intercepts; [ServeSession] sends them into a session, and a [Run]

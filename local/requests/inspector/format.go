@@ -49,15 +49,15 @@ type Section struct {
 	Note string
 }
 
-func (m *masker) formatBody(msg maskedMessage) []Section {
+func formatBody(msg maskedMessage) []Section {
 	var sections []Section
 	switch kind, params, _ := mime.ParseMediaType(msg.header.Get("content-type")); {
 	case msg.body == "":
 		return nil
 	case strings.HasPrefix(kind, "multipart/"):
 		sections = formatParts(msg.body, params["boundary"])
-	case msg.binary && (strings.HasPrefix(kind, "application/grpc") || strings.HasPrefix(kind, "application/connect+")):
-		sections = m.formatFrames([]byte(msg.body), cmp.Or(msg.header.Get("grpc-encoding"), msg.header.Get("connect-content-encoding")))
+	case msg.binary && isFramed(msg.header):
+		sections = formatFrames([]byte(msg.body))
 	}
 	if len(sections) == 0 {
 		sections = []Section{formatData(msg.body, msg.header.Get("content-type"))}
@@ -190,22 +190,46 @@ func formatParts(body, boundary string) (sections []Section) {
 	}
 }
 
-func (m *masker) formatFrames(body []byte, coding string) (sections []Section) {
+// isFramed reports whether a body consists of messages with gRPC's prefix.
+func isFramed(h capture.Fields) bool {
+	kind := strings.ToLower(h.Get("content-type"))
+	isBase64 := strings.HasPrefix(kind, "application/grpc-web-text")
+	return !isBase64 && (strings.HasPrefix(kind, "application/grpc") || strings.HasPrefix(kind, "application/connect+"))
+}
+
+// decodeMessage is like decodeBody, but also decompresses gRPC messages. The result is a valid body.
+func decodeMessage(m *capture.Message) (out []byte, err error) {
+	body, err := decodeBody(m.Body, listCodings(m.Header))
+	coding := cmp.Or(m.Header.Get("grpc-encoding"), m.Header.Get("connect-content-encoding"))
+	if coding == "" || !isFramed(m.Header) {
+		return body, err
+	}
+	for len(body) >= grpcPrefixSize {
+		if len(out) > maxDecoded {
+			return out, fmt.Errorf("the messages exceed %d MiB", maxDecoded>>20)
+		}
+		end := min(uint64(len(body)), grpcPrefixSize+uint64(binary.BigEndian.Uint32(body[1:])))
+		if compressed := body[0]&1 != 0; compressed {
+			data, dataErr := decodeBody(body[grpcPrefixSize:end], []string{coding})
+			out = append(binary.BigEndian.AppendUint32(append(out, body[0]&^1), uint32(len(data))), data...)
+			err = cmp.Or(err, dataErr)
+		} else {
+			out = append(out, body[:end]...)
+		}
+		body = body[end:]
+	}
+	return append(out, body...), err
+}
+
+func formatFrames(body []byte) (sections []Section) {
 	for decoded := 0; len(body) >= grpcPrefixSize && len(sections) < maxSections && decoded < maxShown; {
-		compressed, size := body[0]&1 != 0, uint64(binary.BigEndian.Uint32(body[1:]))
+		size := uint64(binary.BigEndian.Uint32(body[1:]))
 		end := min(uint64(len(body)), grpcPrefixSize+size)
 		data := body[grpcPrefixSize:end]
-		var err error
-		if compressed {
-			data, err = decodeBody(data, []string{coding})
-			data = []byte(m.maskBinary(string(data)))
-		}
 		s := formatData(string(data), "application/protobuf")
 		s.Title = fmt.Sprintf("Message %d (%s)", len(sections)+1, render.Bytes(size))
 		if end < grpcPrefixSize+size {
 			s.Note = "This message is incomplete."
-		} else if err != nil {
-			s.Note = fmt.Sprintf("Part of this message is not shown: %v.", err)
 		}
 		sections, body, decoded = append(sections, s), body[end:], decoded+len(data)
 	}

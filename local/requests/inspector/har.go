@@ -1,6 +1,7 @@
 package inspector
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/base64"
 	"encoding/json"
@@ -52,7 +53,24 @@ func EncodeHAR(results iter.Seq2[json.RawMessage, error]) ([]byte, error) {
 	return json.Marshal(object{"log": object{"version": "1.2", "creator": creator, "entries": entries, "comment": comment}})
 }
 
-func encodeHAREntry(e *capture.Exchange) (json.RawMessage, error) {
+// A harSource is the member "_trivet" of an entry. It has what HAR cannot say.
+type harSource struct {
+	// ID names the capture, which has the masked values, on the machine that wrote the file.
+	ID        string `json:"id"`
+	Namespace string `json:"namespace"`
+	Workload  string `json:"workload"`
+	Port      int    `json:"port"`
+	// Unreplayable says why the entry does not have the whole request.
+	Unreplayable string `json:"unreplayable,omitempty"`
+	// EncodedBody is the request's body with its compression, unless it has a credential.
+	EncodedBody []byte `json:"encodedBody,omitempty"`
+	// MaskedBinary is set if the request's body has asterisks in place of a credential.
+	MaskedBinary bool `json:"maskedBinary,omitempty"`
+	// PartialResponse is set if the entry lacks some of the response's body.
+	PartialResponse bool `json:"partialResponse,omitempty"`
+}
+
+func encodeHAREntry(id string, e *capture.Exchange) (json.RawMessage, error) {
 	r, phases := maskRequest(e), splitPhases(e.Timing)
 	_, query, _ := strings.Cut(r.target, "?")
 	request := harMessage(e, &e.Request, r.maskedMessage)
@@ -66,11 +84,29 @@ func encodeHAREntry(e *capture.Exchange) (json.RawMessage, error) {
 	response["status"], response["statusText"] = e.Status, http.StatusText(e.Status)
 	response["content"], response["redirectURL"] = content, masked.header.Get("location")
 	ms := func(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
-	return json.Marshal(object{
+	source := harSource{
+		ID: id, Namespace: e.Namespace, Workload: e.Workload, Port: e.Port,
+		MaskedBinary: r.binary && r.bodyMasked, PartialResponse: isPartial(&e.Response, masked),
+	}
+	switch err := checkReplayable(e); {
+	case err != nil:
+		source.Unreplayable = errs.From(err).Message
+	case r.undecoded != nil:
+		source.Unreplayable = fmt.Sprintf("the file lacks the request body, whose credentials could not be masked (%v)", r.undecoded)
+	case !r.bodyMasked && r.body != string(e.Request.Body):
+		source.EncodedBody = e.Request.Body
+	}
+	// People read and edit these files.
+	var out bytes.Buffer
+	encoder := json.NewEncoder(&out)
+	encoder.SetEscapeHTML(false)
+	encoder.SetIndent("", " ")
+	err := encoder.Encode(object{
 		"startedDateTime": e.Start.Format("2006-01-02T15:04:05.000Z07:00"), "time": ms(e.Total),
-		"request": request, "response": response, "cache": object{}, "_intercept": e.Intercept,
+		"request": request, "response": response, "cache": object{}, "_trivet": source,
 		"timings": object{"send": ms(phases.Send), "wait": ms(phases.Wait), "receive": ms(phases.Receive)},
 	})
+	return out.Bytes(), err
 }
 
 // harURL returns a valid absolute URL, even if the caller sent a malformed one.

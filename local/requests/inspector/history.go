@@ -130,7 +130,7 @@ func (h *History) HAREntry(id string) (json.RawMessage, error) {
 	if err != nil {
 		return nil, err
 	}
-	return encodeHAREntry(e)
+	return encodeHAREntry(id, e)
 }
 
 // Replay sends a request, with its real credentials, to the local port of the running intercept of its
@@ -138,11 +138,15 @@ func (h *History) HAREntry(id string) (json.RawMessage, error) {
 // Replay returns the ID of the new request, which may be in progress and needs another [Open].
 // The fields of header replace those with the same names.
 func (h *History) Replay(ctx context.Context, id string, header ...capture.Field) (string, error) {
-	e, err := h.read(id, false)
+	return h.replay(ctx, replayRequest{ID: id, Header: header})
+}
+
+func (h *History) replay(ctx context.Context, req replayRequest) (string, error) {
+	e, err := req.load(h.archive)
 	if err != nil {
 		return "", err
 	}
-	p, origin := h.findReceiver(id, e)
+	p, origin := h.findReceiver(req.ID, e)
 	intercepted := p != nil && origin.Port != 0
 	switch {
 	case p == nil && len(h.Errors) > 0: // the process that does not answer may be the receiver
@@ -156,13 +160,13 @@ func (h *History) Replay(ctx context.Context, id string, header ...capture.Field
 			return "", errs.Errorf(codes.FailedPrecondition, "the request is for %s/%s, but the program on localhost:%d runs for %s/%s", e.Namespace, e.Workload, e.Port, o.Namespace, o.Workload).
 				WithHint(advice+"; to choose a port yourself, add --to PORT to the replay", errs.ShellQuote(e.Workload), errs.ShellQuote(e.Namespace))
 		}
-		d, err := h.replayFromHere(ctx, id, podPortOrigin(e.Destination, new(net.Dialer).DialContext, advice), header)
+		d, err := h.replayFromHere(ctx, req, podPortOrigin(e.Destination, new(net.Dialer).DialContext, advice))
 		return d.ID, err
 	case p.Run == "":
 		return "", errs.Errorf(codes.FailedPrecondition, "the intercept of %s/%s keeps no requests, so it cannot show a replay", e.Namespace, e.Workload).
 			WithHint("restart it without --no-capture")
 	}
-	return replayMethod.Call(ctx, h.stateDir, p.name, replayRequest{id, header})
+	return replayMethod.Call(ctx, h.stateDir, p.name, req)
 }
 
 // findPortOwner returns the intercept that leads to a port of localhost, or a session in which a
@@ -201,6 +205,9 @@ func (h *History) findReceiver(id string, e *capture.Exchange) (process *Process
 	}
 	return process, origin
 }
+
+// Remove removes a finished request.
+func (h *History) Remove(id string) error { return h.archive.remove(id) }
 
 // Clear removes all requests and cancels the replays.
 func (h *History) Clear(ctx context.Context) error {

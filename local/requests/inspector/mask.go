@@ -97,7 +97,7 @@ func (m *masker) maskText(s string) string { return m.replace(s, findInText(s), 
 
 // maskBinary keeps the length of s, on which binary formats depend.
 func (m *masker) maskBinary(s string) string {
-	return m.replace(s, findInText(s), func(s secret) string { return strings.Repeat("*", len(s.value)) })
+	return m.replace(s, findCredentials(s, true), func(s secret) string { return strings.Repeat("*", len(s.value)) })
 }
 
 func (m *masker) maskFields(fields capture.Fields) capture.Fields {
@@ -114,13 +114,15 @@ type maskedMessage struct {
 	// body has no content coding.
 	body   string
 	binary bool
+	// bodyMasked is set if body had a credential.
+	bodyMasked bool
 	// undecoded explains why body lacks some of the captured bytes.
 	undecoded error
 }
 
 func (m *masker) maskMessage(msg *capture.Message) maskedMessage {
 	out := maskedMessage{header: m.maskFields(msg.Header)}
-	body, err := decodeBody(msg.Body, listCodings(msg.Header))
+	body, err := decodeMessage(msg)
 	out.body, out.undecoded = string(body), err
 	if err != nil || !msg.Complete || msg.Size > capture.MaxBody {
 		out.body = trimPartialRune(out.body)
@@ -131,6 +133,7 @@ func (m *masker) maskMessage(msg *capture.Message) maskedMessage {
 	} else {
 		out.body = m.maskText(out.body)
 	}
+	out.bodyMasked = !strings.HasPrefix(string(body), out.body)
 	out.trailer = m.maskFields(msg.Trailer)
 	return out
 }

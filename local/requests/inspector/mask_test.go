@@ -78,7 +78,7 @@ func FuzzBody(f *testing.F) {
 			m.maskText(text)
 		}
 		for _, kind := range []string{"application/grpc", "text/xml", "multipart/mixed; boundary=b"} {
-			m.formatBody(m.maskMessage(&capture.Message{Header: capture.Fields{{Name: "content-type", Value: kind}}, Body: []byte(text)}))
+			formatBody(m.maskMessage(&capture.Message{Header: capture.Fields{{Name: "content-type", Value: kind}}, Body: []byte(text)}))
 		}
 	})
 }

@@ -18,7 +18,7 @@ func notReplayablef(format string, args ...any) *errs.Error {
 // checkReplayable refuses a request that would differ from the original if it were sent.
 func checkReplayable(e *capture.Exchange) error {
 	switch {
-	case e.Request.Size > capture.MaxBody:
+	case e.Request.Size > max(capture.MaxBody, int64(len(e.Request.Body))):
 		return notReplayablef("the request body was truncated at %d MiB", capture.MaxBody>>20)
 	case e.Request.FieldsTruncated:
 		return notReplayablef("the request headers were truncated")

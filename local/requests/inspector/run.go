@@ -22,6 +22,8 @@ const (
 	streamWait = 5 * time.Second
 	// settleInterval is the time between checks for the response to a replay in this process.
 	settleInterval = 10 * time.Millisecond
+	// maxPollInterval is the longest such time for a replay in another process.
+	maxPollInterval = 100 * time.Millisecond
 )
 
 // A Run adds finished requests to the history, for a process that takes no replays and
@@ -61,24 +63,47 @@ func (d Detail) IsSettled() bool { return !d.Pending || d.Receive > streamWait }
 // ReplayTo sends a request, with its real credentials, from this process to an address: PORT,
 // HOST:PORT or unix:PATH. It returns the new request once that is settled. header is as for [History.Replay].
 func (h *History) ReplayTo(ctx context.Context, id, address string, header ...capture.Field) (Detail, error) {
+	return h.replayTo(ctx, replayRequest{ID: id, Header: header}, address)
+}
+
+func (h *History) replayTo(ctx context.Context, req replayRequest, address string) (Detail, error) {
 	var to capture.Origin
 	if err := setAddress(&to, address); err != nil {
 		return Detail{}, err
 	}
-	return h.replayFromHere(ctx, id, to, header)
+	return h.replayFromHere(ctx, req, to)
+}
+
+// Send replays r to address, as [History.ReplayTo] does, or else as [History.Replay] does. It returns the
+// new request once that is settled.
+func (h *History) Send(ctx context.Context, r *Request, address string) (Detail, error) {
+	switch {
+	case r.Err != nil:
+		return Detail{}, r.Err
+	case address != "":
+		return h.replayTo(ctx, r.replay, address)
+	}
+	id, err := h.replay(ctx, r.replay)
+	for pause := time.Millisecond; err == nil; pause = min(2*pause, maxPollInterval) {
+		latest := Open(ctx, h.stateDir)
+		d, getErr := latest.Get(id, false)
+		// A process that does not answer may not have saved the replay yet.
+		unsaved := getErr != nil && len(latest.Errors) > 0
+		if !unsaved && d.IsSettled() && ctx.Err() == nil {
+			return d, getErr
+		}
+		err = retry.Sleep(ctx, pause)
+	}
+	return Detail{}, err
 }
 
 // replayFromHere is like [History.ReplayTo]. It needs the Network, Address and Dial of to.
-func (h *History) replayFromHere(ctx context.Context, id string, to capture.Origin, header capture.Fields) (Detail, error) {
-	e, err := h.read(id, true)
-	if err == nil {
-		setHeader(e, header)
-		err = checkReplayable(e)
-	}
+func (h *History) replayFromHere(ctx context.Context, req replayRequest, to capture.Origin) (Detail, error) {
+	e, err := req.load(h.archive)
 	if err != nil {
 		return Detail{}, err
 	}
-	to.Destination, to.ReplayOf = e.Destination, id
+	to.Destination, to.ReplayOf = e.Destination, req.ID
 	e.Origin = to
 	run, err := NewRun(h.stateDir, &capture.Store{Cluster: e.Cluster})
 	if err != nil {

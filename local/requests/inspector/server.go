@@ -44,8 +44,21 @@ type Process struct {
 // A replayRequest selects a request. It cannot name a destination.
 type replayRequest struct {
 	ID string
+	// Exchange is set if the request comes from a file. ID then only labels it.
+	Exchange *capture.Exchange
 	// Header replaces the fields of the same names.
 	Header capture.Fields
+}
+
+// load returns a copy of the request to send.
+func (r replayRequest) load(a archive) (e *capture.Exchange, err error) {
+	if r.Exchange != nil {
+		e = new(*r.Exchange)
+	} else if e, err = a.read(r.ID, true); err != nil {
+		return nil, err
+	}
+	setHeader(e, r.Header)
+	return e, checkReplayable(e)
 }
 
 // Config describes a process with intercepts.
@@ -165,12 +178,8 @@ func (s *server) listOrigins() []capture.Origin {
 }
 
 func (s *server) replay(ctx context.Context, req replayRequest) (string, error) {
-	e, err := s.saver.archive.read(req.ID, true)
+	e, err := req.load(s.saver.archive)
 	if err != nil {
-		return "", err
-	}
-	setHeader(e, req.Header)
-	if err := checkReplayable(e); err != nil {
 		return "", err
 	}
 	origins := s.listOrigins()

@@ -136,8 +136,9 @@ type Message struct {
 	// Content is the captured body without Codings, and Body its formatted beginning.
 	Content string
 	Body    []Section
-	// Notes describes the omissions.
-	Notes []string
+	// Partial is set if Content lacks some of the body, and Notes describes all omissions.
+	Partial bool
+	Notes   []string
 }
 
 func describe(id string, e *capture.Exchange, reveal bool) Detail {
@@ -147,8 +148,8 @@ func describe(id string, e *capture.Exchange, reveal bool) Detail {
 	d := Detail{
 		Summary: summarize(id, e), Phases: splitPhases(e.Timing), FullTarget: r.target, Proto: e.Proto, To: e.Address, Wiretap: e.Wiretap, Query: parsePairs(query),
 		Cluster:  e.Cluster,
-		Request:  r.describeMessage(e, &e.Request, r.maskedMessage),
-		Response: r.describeMessage(e, &e.Response, response),
+		Request:  describeMessage(e, &e.Request, r.maskedMessage),
+		Response: describeMessage(e, &e.Response, response),
 	}
 	d.Masked = r.replaced
 	if e.From.IsValid() {
@@ -163,11 +164,15 @@ func describe(id string, e *capture.Exchange, reveal bool) Detail {
 	return d
 }
 
-func (m *masker) describeMessage(e *capture.Exchange, raw *capture.Message, masked maskedMessage) Message {
+func describeMessage(e *capture.Exchange, raw *capture.Message, masked maskedMessage) Message {
 	return Message{
 		Header: masked.header, Trailer: masked.trailer, Size: uint64(raw.Size), Codings: strings.Join(listCodings(masked.header), ", "),
-		Content: masked.body, Body: m.formatBody(masked), Notes: listOmissions(e, raw, masked),
+		Content: masked.body, Body: formatBody(masked), Partial: isPartial(raw, masked), Notes: listOmissions(e, raw, masked),
 	}
+}
+
+func isPartial(raw *capture.Message, masked maskedMessage) bool {
+	return !raw.Complete || raw.Size > int64(len(raw.Body)) || masked.undecoded != nil
 }
 
 var endingNotes = map[capture.Ending]string{

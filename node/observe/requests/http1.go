@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/http/httppath"
 )
 
 // maxMethod is more than the length of any registered method.
@@ -216,7 +217,7 @@ func (t *Tracker) method(b []byte) string {
 }
 
 func (t *Tracker) route(target []byte, truncated bool) string {
-	t.scratch = appendRoute(t.scratch[:0], target, truncated)
+	t.scratch = httppath.AppendRoute(t.scratch[:0], target, truncated)
 	return t.intern(t.scratch)
 }
 

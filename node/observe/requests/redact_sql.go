@@ -273,3 +273,6 @@ func findVerb(word []byte) string {
 	}
 	return verbs[string(upper[:n])]
 }
+
+func isDigit(c byte) bool  { return '0' <= c && c <= '9' }
+func isLetter(c byte) bool { return 'a' <= c|0x20 && c|0x20 <= 'z' }

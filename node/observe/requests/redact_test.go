@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf8"
+
+	"trivet/internal/http/httppath"
 )
 
 func TestRoute(t *testing.T) {
@@ -33,7 +35,7 @@ func TestRoute(t *testing.T) {
 		"secret.example:443":                                                     "",
 		"/\xff/a/b/c/d/e/f/g/h/i/j/k":                                            "/{id}/a/b/c/d/e/f/g/h/i/…",
 	} {
-		if got := string(appendRoute(nil, []byte(target), false)); got != want {
+		if got := string(httppath.AppendRoute(nil, []byte(target), false)); got != want {
 			t.Errorf("%q has the route %q, want %q", target, got, want)
 		}
 	}
@@ -48,7 +50,7 @@ func TestRandomTokensLeaveRoutes(t *testing.T) {
 			for i := range token {
 				token[i] = base64[random.IntN(tc.base)]
 			}
-			if !strings.HasPrefix(string(appendSegment(nil, token)), "{id}") {
+			if !strings.HasPrefix(string(httppath.AppendRoute(nil, append([]byte("/"), token...), false)), "/{id}") {
 				kept++
 			}
 		}
@@ -119,11 +121,11 @@ func FuzzSQL(f *testing.F) {
 func FuzzRoute(f *testing.F) {
 	f.Add("http://a@b/c/1.js;d")
 	f.Fuzz(func(t *testing.T, path string) {
-		route := string(appendRoute(nil, []byte(path), false))
+		route := string(httppath.AppendRoute(nil, []byte(path), false))
 		if !utf8.ValidString(route) || len(route) > 700 || strings.ContainsAny(route, "?@%= ") {
 			t.Errorf("%q has the route %q", path, route)
 		}
-		if got := string(appendRoute(nil, []byte(path+"?/secret"), false)); got != route {
+		if got := string(httppath.AppendRoute(nil, []byte(path+"?/secret"), false)); got != route {
 			t.Errorf("a query changes the route from %q to %q", route, got)
 		}
 	})

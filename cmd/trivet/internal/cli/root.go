@@ -22,9 +22,9 @@ func NewRoot(a *App, commands []Factory) *cobra.Command {
 		Use:   "trivet",
 		Short: "Find what is wrong in a cluster, and reproduce it on your machine",
 		Example: `  trivet top                                # which requests fail, and where
-  trivet catch checkout --status 5xx        # keep the next failing request
+  trivet catch checkout --save bug.har      # keep the next failing request
   trivet run checkout -- dlv debug .        # your build, with the pod's network and environment
-  trivet replay                             # send the caught request to your build
+  trivet replay bug.har --expect 2xx        # send it that request; exits with 0 once it is fixed
   trivet run checkout -p 8080 -- go run .   # also receive live requests, but only your own`,
 		Long: `A workload is the first argument, in kubectl's forms: api, deploy/api or pod/db-0.
 On Kubernetes, a kubeconfig is all you need. Elsewhere, run "trivet login".

@@ -15,7 +15,7 @@ import (
 func newSampleCmd(app *cli.App) *cobra.Command {
 	var ns, group, listen, upstream string
 	cmd := &cobra.Command{
-		Use:    "sample [frontend|checkout|inventory|load]",
+		Use:    "sample [frontend|checkout|inventory|inventory-fixed|load]",
 		Short:  "Run a program of the sample shop, or else the workload of the tests",
 		Hidden: true,
 		Args:   cobra.MaximumNArgs(1),

@@ -34,6 +34,7 @@ type catchOptions struct {
 	filter   intercept.FilterOptions
 	duration time.Duration
 	route    client.Route
+	save     saver
 }
 
 // NewCatchCommand returns the "trivet catch" command.
@@ -49,8 +50,8 @@ replay". The application answers as usual.
 By default, a request has failed if it gets a 5xx status, a gRPC error or no
 complete response. The port must carry HTTP or gRPC without TLS, and you need
 the permission "copy".`,
-		Example: `  # Catch the next server error
-  trivet catch checkout --status 5xx
+		Example: `  # Catch the next server error, as a file for a ticket
+  trivet catch checkout --status 5xx --save bug.har
 
   # Catch a failure of a route that "trivet top" shows
   trivet catch checkout --route 'GET /order/{id}'
@@ -60,7 +61,7 @@ the permission "copy".`,
 
   # Catch five slow requests, waiting for at most a minute
   trivet catch deploy/checkout --slower-than 2s --count 5 --for 1m`,
-		Annotations: map[string]string{"common": "status slower-than response-text route header count for"},
+		Annotations: map[string]string{"common": "status slower-than response-text route header count for save"},
 		SuggestFor:  []string{"requests", "capture", "record"},
 		Args:        cli.OptionalWorkload(&o.spec.Workload),
 
@@ -73,6 +74,10 @@ the permission "copy".`,
 			signal.Ignore(syscall.SIGPIPE)
 			ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGHUP)
 			defer stop()
+			if err := o.save.open(a); err != nil {
+				return err
+			}
+			defer o.save.report(a)
 			err := o.run(ctx, a)
 			if err != nil && ctx.Err() != nil {
 				return cli.ExitStatus(render.ExitCode(cli.ErrInterrupted))
@@ -87,6 +92,7 @@ the permission "copy".`,
 	f.StringVar(&o.spec.ResponseText, "response-text", "", "Catch only requests whose response body contains this `text`; without --status, any status matches")
 	f.IntVar(&o.spec.Limit, "count", 1, "Exit after `n` requests, or never if 0")
 	f.DurationVar(&o.duration, "for", 0, "Stop waiting after this time")
+	f.StringVar(&o.save.path, "save", "", "Also write the requests to this HAR `file`, with credentials masked; it replaces an older one")
 	o.filter.AddFlags(f)
 	f.Lookup("header").Usage = "Catch only requests with the header `'NAME: VALUE'`; a value such as '^a.*' is a regular expression (repeatable)"
 	f.Lookup("route").Usage = "Catch only requests for this `path`, such as '/api/*' or 'GET /order/{id}' (repeatable)"
@@ -169,6 +175,9 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 		Warn: network.Throttle(func(err error) { intercept.PrintWarning(a, err) }),
 		Match: func(d inspector.Detail) error {
 			count++
+			if err := o.save.add(d); err != nil {
+				return err
+			}
 			if o.spec.Limit == 1 {
 				return printWithCalls(callsCtx, a, pool, d)
 			}

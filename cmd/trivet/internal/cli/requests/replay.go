@@ -2,13 +2,16 @@
 package requests
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -17,40 +20,48 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
+	"trivet/internal/http/httpcatch"
 	"trivet/internal/render"
-	"trivet/internal/retry"
 	"trivet/local/requests/inspector"
+	"trivet/local/requests/verdict"
+	nodev1 "trivet/proto/trivet/node/v1"
 )
-
-// pollInterval is the time between checks for the response to a replay.
-const pollInterval = 100 * time.Millisecond
 
 type replayOptions struct {
 	address          string
 	headers          []string
 	list, show, curl bool
+	expect           []string
+	rules            verdict.Rules
 }
 
 // NewReplayCommand returns the "trivet replay" command.
 func NewReplayCommand(a *cli.App) *cobra.Command {
 	var o replayOptions
 	cmd := &cobra.Command{
-		Use:   "replay [ID]",
-		Short: "Send a caught or intercepted request to your own program",
+		Use:   "replay [ID|FILE]",
+		Short: "Send caught requests to your own program, and check its responses",
 		Long: `Send a request again, with its real credentials, and print the old status and the
-new response. The default is the last request that was caught or intercepted.
+new response. The default is the last request that was caught or intercepted. FILE
+is a HAR file from "trivet catch --save" or from a browser.
 
 It goes to the local port of your intercept, or else to the pod's port in your
 "trivet run" of the workload, or else to that port on localhost. The command waits
-for 10 minutes, which leaves time for a breakpoint.`,
+for 10 minutes, which leaves time for a breakpoint. It never contacts the host
+that a file names, and follows no redirect.
+
+The exit code is 1 if --expect or --diff is not met, or if all requests are skipped.`,
 		Example: `  # Send the last request to your program
   trivet replay
 
-  # Send it to a program that listens on another port than the pod
-  trivet replay --to 3000
+  # Check that a bug is fixed
+  trivet replay bug.har --expect 2xx
 
-  # Send it with another header
-  trivet replay -H 'x-debug: 1'
+  # Check that no other response has changed
+  trivet replay good.har --diff --ignore updatedAt
+
+  # Send a browser's requests to a port, with your own credentials
+  trivet replay site.har --to 3000 -H 'Cookie: session=abc'
 
   # List the requests of the last day, and print the last one for curl
   trivet replay --list
@@ -60,7 +71,7 @@ for 10 minutes, which leaves time for a breakpoint.`,
 			if o.list || len(args) == 0 {
 				return cli.NoArgs(cmd, args)
 			}
-			return cli.OneArg("an ID")(cmd, args)
+			return cli.OneArg("an ID or a file")(cmd, args)
 		},
 		ValidArgsFunction: cli.CompleteFirstArg(completeIDs(a)),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -76,16 +87,24 @@ for 10 minutes, which leaves time for a breakpoint.`,
 	f := cmd.Flags()
 	f.StringVar(&o.address, "to", "", "Send it to this `address`: PORT, HOST:PORT or unix:PATH")
 	f.StringArrayVarP(&o.headers, "header", "H", nil, "Set or replace the header `'NAME: VALUE'` of the request (repeatable)")
+	f.StringSliceVar(&o.expect, "expect", nil, "Fail unless each response has one of these `statuses`, such as 2xx, 200,404 or OK")
+	f.BoolVar(&o.rules.Diff, "diff", false, "Fail unless each response has the recorded status and body")
+	f.StringSliceVar(&o.rules.Ignore, "ignore", nil, "Leave these JSON `fields` out of --diff: a name at any depth, or a path such as .items[].id")
+	f.BoolVar(&o.rules.Writes, "writes", false, "Of several requests, also send those other than GET, HEAD and OPTIONS, such as gRPC calls")
+	f.StringVar(&o.rules.Host, "site", "", "Of a browser's requests, send those for this `host` (default: the one with the most)")
 	f.BoolVar(&o.list, "list", false, "List the requests on this machine, and send nothing")
 	f.BoolVar(&o.show, "show", false, "Print the request and its response, and send nothing")
 	f.BoolVar(&o.curl, "curl", false, "Print the request as a curl command with masked credentials, and send nothing")
-	cmd.MarkFlagsMutuallyExclusive("to", "list", "show", "curl")
+	for _, sending := range []string{"to", "expect", "diff", "writes", "site"} {
+		cmd.MarkFlagsMutuallyExclusive(sending, "list", "show", "curl")
+	}
 	cmd.MarkFlagsMutuallyExclusive("header", "list", "show")
-	cli.CompleteNoFiles(cmd, "to", "header")
+	cli.CompleteNoFiles(cmd, "to", "header", "ignore", "site")
+	cli.CompleteFlag(cmd, "expect", cli.CompleteValues("2xx", "OK"))
 	return cmd
 }
 
-// completeIDs completes the IDs of requests, the latest first.
+// completeIDs completes HAR files, and the IDs of requests with the latest first.
 func completeIDs(a *cli.App) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, _ []string, prefix string) (ids []string, _ cobra.ShellCompDirective) {
 		ctx, cancel := context.WithTimeout(cmd.Context(), cli.CompletionTimeout)
@@ -99,11 +118,15 @@ func completeIDs(a *cli.App) cobra.CompletionFunc {
 				ids = append(ids, cobra.CompletionWithDesc(s.ID, render.Clean(s.Workload+" "+s.Method+" "+s.Target)))
 			}
 		}
-		return ids, cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveKeepOrder
+		files, _ := filepath.Glob(prefix + "*.har") // a malformed pattern matches nothing
+		return append(files, ids...), cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveKeepOrder
 	}
 }
 
 func (o *replayOptions) run(ctx context.Context, a *cli.App, args []string) error {
+	if err := o.completeRules(); err != nil {
+		return err
+	}
 	changes, err := intercept.ParseRequest("", "/", o.headers)
 	if err != nil {
 		return err
@@ -123,27 +146,56 @@ func (o *replayOptions) run(ctx context.Context, a *cli.App, args []string) erro
 	if err != nil {
 		return err
 	}
-	original, err := h.Get(id, false)
-	if err != nil {
+	requests, err := o.load(a, h, id, header)
+	switch {
+	case err != nil:
+		return err
+	case o.curl:
+		return printCurl(a, h, requests[0].Detail, header)
+	case o.show:
+		for _, r := range requests {
+			err = cmp.Or(err, printRequest(a, r.Detail))
+		}
 		return err
 	}
-	if o.show {
-		return printRequest(a, original)
+	return o.send(ctx, a, h, requests)
+}
+
+// completeRules validates the flags and fills in o.rules.
+func (o *replayOptions) completeRules() (err error) {
+	if o.rules.Ignore != nil && !o.rules.Diff {
+		return render.Usagef("--ignore requires --diff")
 	}
-	if o.curl {
-		return printCurl(a, h, original, header)
+	if o.expect == nil {
+		return nil
 	}
-	d, err := replay(ctx, a, h, id, o.address, header)
+	if len(o.expect) == 0 { // as from an unset variable in a script
+		return render.Usagef("--expect requires a status").WithHint(httpcatch.SyntaxHint)
+	}
+	o.rules.Expect, err = httpcatch.Parse(&nodev1.Catch{Statuses: o.expect})
 	if err != nil {
-		a.SuggestCluster(original.Cluster)
-		return fmt.Errorf("replay %s: %w", id, err)
+		return render.Usagef("--expect: %v", err).WithHint(httpcatch.SyntaxHint)
 	}
-	v := replayView{newDetailView(d), newSummaryView(original.Summary)}
-	err = render.Object(a.Printer(), v, func(w io.Writer) error { return writeLines(w, formatReplay(original.Summary, d)) })
-	if err == nil && d.Aborted {
-		return errs.Errorf(codes.Unavailable, "replay %s ended without a complete response", d.ID).WithHint("see whether your program has crashed")
+	return nil
+}
+
+// load returns the requests that an ID or the name of a file stands for.
+func (o *replayOptions) load(a *cli.App, h *inspector.History, name string, header capture.Fields) ([]*inspector.Request, error) {
+	switch _, err := os.Stat(name); {
+	case err != nil && inspector.IsID(name):
+		r, err := h.Load(name, header)
+		return []*inspector.Request{r}, err
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, errs.Errorf(codes.NotFound, "%q is not the ID of a request, nor a file", name).WithHint("leave it out for the last request; 'trivet replay --list' shows the IDs")
+	case o.curl:
+		return nil, render.Usagef("--curl requires the ID of a request, not a file")
 	}
-	return err
+	current, _ := a.Context() // a replay needs no cluster
+	requests, err := h.LoadFile(name, header, current.DescribeCluster())
+	if err == nil && len(requests) == 0 {
+		err = fmt.Errorf("%s has no requests", name)
+	}
+	return requests, err
 }
 
 func openHistory(ctx context.Context, a *cli.App) (*inspector.History, error) {
@@ -163,7 +215,7 @@ func listMatches(ctx context.Context, a *cli.App, h *inspector.History, filter s
 	return l.Matches, err
 }
 
-// selectRequest returns the ID in args, or else that of the last request. It skips replays, so
+// selectRequest returns the ID or file in args, or else that of the last request. It skips replays, so
 // that each attempt at a fix is compared with the original.
 func selectRequest(ctx context.Context, a *cli.App, h *inspector.History, args []string) (string, error) {
 	if len(args) > 0 && args[0] != "last" {
@@ -211,30 +263,4 @@ func printCurl(a *cli.App, h *inspector.History, d inspector.Detail, header capt
 		}
 		return err
 	})
-}
-
-// replay returns once the response has ended, or has proved to be a stream. address may be empty.
-func replay(ctx context.Context, a *cli.App, h *inspector.History, original, address string, header capture.Fields) (d inspector.Detail, _ error) {
-	if address != "" {
-		return h.ReplayTo(ctx, original, address, header...)
-	}
-	id, err := h.Replay(ctx, original, header...)
-	if err != nil {
-		return d, err
-	}
-	for {
-		h, err = openHistory(ctx, a)
-		if err != nil {
-			return d, err
-		}
-		d, err = h.Get(id, false)
-		// A process that does not answer may not have saved the replay yet.
-		unsaved := err != nil && len(h.Errors) > 0
-		if !unsaved && d.IsSettled() {
-			return d, err
-		}
-		if err := retry.Sleep(ctx, pollInterval); err != nil {
-			return d, fmt.Errorf("wait for the response: %w", err)
-		}
-	}
 }

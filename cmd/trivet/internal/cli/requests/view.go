@@ -145,8 +145,12 @@ func formatMessages(d inspector.Detail) []string {
 
 func formatReplay(original inspector.Summary, d inspector.Detail) []string {
 	before, after := newSummaryView(original), newSummaryView(d.Summary)
+	name := original.ID
+	if original.Workload != "" {
+		name += fmt.Sprintf(" for %s/%s", original.Namespace, original.Workload)
+	}
 	return appendResponse([]string{
-		fmt.Sprintf("Replayed %s for %s/%s to %s as %s: %s %s", d.ReplayOf, original.Namespace, original.Workload, d.To, d.ID, d.Method, d.Target),
+		fmt.Sprintf("Replayed %s to %s as %s: %s %s", name, d.To, d.ID, d.Method, d.Target),
 		fmt.Sprintf("Status: was %s after %s, now %s after %s", before.formatStatus(), before.formatDuration(), after.formatStatus(), after.formatDuration()),
 	}, d)
 }

@@ -1,4 +1,5 @@
-package requests
+// Package httppath turns the paths of requests into routes, such as /orders/{id}.
+package httppath
 
 import "bytes"
 
@@ -10,9 +11,9 @@ const (
 	maxSuffix = 16
 )
 
-// appendRoute appends the path of an HTTP request target to dst, with "{id}" for each segment
+// AppendRoute appends the path of an HTTP request target to dst, with "{id}" for each segment
 // that is plainly an identifier. truncated says that the end of target is missing.
-func appendRoute(dst, target []byte, truncated bool) []byte {
+func AppendRoute(dst, target []byte, truncated bool) []byte {
 	path := target
 	for _, end := range [...]byte{'?', '#'} {
 		if i := bytes.IndexByte(path, end); i >= 0 {
@@ -35,7 +36,7 @@ func appendRoute(dst, target []byte, truncated bool) []byte {
 		segment, path, more = bytes.Cut(path, []byte("/"))
 		dst = append(dst, '/')
 		if n == maxSegments || (truncated && !more) {
-			return append(dst, ellipsis...)
+			return append(dst, "…"...)
 		}
 		segment, _, _ = bytes.Cut(segment, []byte(";")) // as in ;jsessionid=
 		dst = appendSegment(dst, segment)

@@ -1,0 +1,399 @@
+package requests
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+
+	"trivet/client/capture"
+	"trivet/cmd/trivet/internal/cli/clitest"
+	"trivet/local/requests/inspector"
+)
+
+// A machine has its own history, and no cluster.
+type machine struct {
+	*clitest.Fixture
+	dir string
+}
+
+func newMachine(t *testing.T) *machine {
+	fx := clitest.New(t, 0, NewReplayCommand, NewCatchCommand)
+	_ = os.Remove(fx.Config)
+	return &machine{fx, filepath.Dir(fx.Config)}
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// An exchange is a request and a response, as lines of a head and a body. HTTP/2 has no first lines.
+type exchange struct{ line, header, body, status, responseHeader, response, trailer string }
+
+func get(target, response string) exchange {
+	return exchange{line: "GET " + target + " HTTP/1.1", header: "Host: shop.test\n", status: "HTTP/1.1 200 OK", response: response}
+}
+
+// save does what "catch --save" does with the copies from a node, and returns the file.
+func (m *machine) save(exchanges ...exchange) string {
+	path, store := filepath.Join(m.T.TempDir(), "a.har"), &capture.Store{Cluster: "context mine"}
+	run, err := inspector.NewRun(m.dir, store)
+	check(m.T, err)
+	file, err := inspector.NewHARFile(m.dir, path)
+	check(m.T, err)
+	r := store.NewRecorder(capture.Origin{Destination: capture.Destination{Namespace: "shop", Workload: "api", Port: 1}, Pod: "api-0"})
+	for _, e := range exchanges {
+		var line []byte
+		if e.line != "" {
+			line = []byte(e.line)
+		}
+		n := r.BeginRequest(time.Now(), line)
+		r.WriteHeader(n, false, []byte(e.header))
+		r.WriteBody(n, false, []byte(e.body))
+		r.EndRequest(n)
+		r.BeginResponse(n, []byte(e.status))
+		r.WriteHeader(n, true, []byte(e.responseHeader))
+		r.WriteBody(n, true, []byte(e.response))
+		r.WriteTrailer(n, true, []byte(e.trailer))
+		r.End(n, time.Millisecond, true)
+		d, err := run.Save(n)
+		check(m.T, err)
+		check(m.T, file.Add(d.ID))
+		if !json.Valid([]byte(read(m.T, path))) {
+			m.T.Fatalf("the file is invalid after %d requests", n)
+		}
+	}
+	return path
+}
+
+func read(t *testing.T, path string) string {
+	data, err := os.ReadFile(path)
+	check(t, err)
+	return string(data)
+}
+
+func write(t *testing.T, text string) string {
+	path := filepath.Join(t.TempDir(), "b.har")
+	check(t, os.WriteFile(path, []byte(text), 0o600))
+	return path
+}
+
+// want runs a command, and returns its output, which must have each of texts.
+func (m *machine) want(code int, line string, texts ...string) string {
+	m.T.Helper()
+	out, stderr, got := m.Run(strings.Fields(line)...)
+	out += stderr
+	for _, text := range append(texts, "") {
+		if got != code || !strings.Contains(out, text) {
+			m.T.Fatalf("%s: exit code %d, want %d and %q:\n%s", line, got, code, text, out)
+		}
+	}
+	return out
+}
+
+// A program is the user's build.
+type program struct {
+	address string
+	mu      sync.Mutex
+	seen    []string
+}
+
+func startProgram(t *testing.T, handle http.HandlerFunc) *program {
+	p := new(program)
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		p.mu.Lock()
+		p.seen = append(p.seen, strings.Join(strings.Fields(fmt.Sprintln(r.Method, r.RequestURI, r.Header.Get("Authorization"), r.Header.Get("Cookie"), r.Header.Get("Content-Encoding"))), " ")+"|"+string(body))
+		p.mu.Unlock()
+		handle(w, r)
+	}))
+	s.Config.Protocols = new(http.Protocols)
+	s.Config.Protocols.SetHTTP1(true)
+	s.Config.Protocols.SetUnencryptedHTTP2(true)
+	s.Start()
+	t.Cleanup(s.Close)
+	p.address = s.Listener.Addr().String()
+	return p
+}
+
+func (p *program) replay(file string) string { return "replay " + file + " --to " + p.address }
+
+// wantSeen checks the requests since the last call.
+func (p *program) wantSeen(t *testing.T, want ...string) {
+	t.Helper()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if got := strings.Join(p.seen, "\n"); got != strings.Join(want, "\n") {
+		t.Errorf("the program received %.600q, want %.600q", p.seen, want)
+	}
+	p.seen = nil
+}
+
+func respond(body string) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, body) }
+}
+
+func gzipped(s string) string {
+	var out bytes.Buffer
+	w := gzip.NewWriter(&out)
+	fmt.Fprint(w, s)
+	w.Close()
+	return out.String()
+}
+
+func TestDiffOfHundredRequests(t *testing.T) {
+	order := func(path string, price int) string {
+		return fmt.Sprintf(`{"path":%q,"served":%q,"trace":%q,"token":%q,"items":[{"lineId":%d,"price":%d}]}`,
+			path, time.Now().Format(time.RFC3339Nano), uuid.New(), uuid.New(), rand.Int(), price)
+	}
+	var caught []exchange
+	for i := range 100 {
+		path := fmt.Sprint("/orders/", i)
+		caught = append(caught, get(path, order(path, 5)))
+	}
+	m := newMachine(t)
+	file := m.save(caught...)
+	same := startProgram(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, order(r.URL.Path, 5)) })
+	wrong := startProgram(t, func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, order(r.URL.Path, 5+strings.Count(r.URL.Path, "/42")))
+	})
+	out := m.want(1, wrong.replay(file)+" --diff", "FAIL  GET /orders/{id}: 100 of 100", ".items[].price: was 5, now 6 (1 request)")
+	ignore := regexp.MustCompile(`--ignore '(.*)'`).FindStringSubmatch(out)[1]
+	if ignore != ".items[].lineId,.served,.trace" {
+		t.Errorf("the suggestion is %s", ignore)
+	}
+	m.want(0, same.replay(file)+" --diff --ignore "+ignore, "no difference in 100 requests")
+	m.want(1, wrong.replay(file)+" --diff --ignore lineId,served,trace", ".items[].price: was 5, now 6", "1 of 100 requests failed", "replay --show")
+	m.want(1, wrong.replay(file)+" --diff -o json --ignore "+ignore, `"failed": 1,`, `"field": ".items[].price"`)
+	if info, err := os.Stat(file); runtime.GOOS != "windows" && (err != nil || info.Mode() != 0o600) {
+		t.Errorf("the file is %v, %v", info, err)
+	}
+}
+
+func TestDiffBodies(t *testing.T) {
+	m := newMachine(t)
+	for _, c := range []struct{ was, now, want string }{
+		{`{"a":1,"b":[1.0]}`, `{"b": [1], "a": 1}`, ""},
+		{`{"a":9007199254740993}`, `{"a":9007199254740992}`, ".a: was 9007199254740993, now 9007199254740992"},
+		{`{"a":1}`, `{"a":"1"}`, `.a: was 1, now "1"`},
+		{`{"a":null}`, `{}`, ".a: was null, now absent"},
+		{`{"a":[]}`, `{"a":null}`, ".a: was [], now null"},
+		{`[1,2]`, `[1,2,3]`, ".[]: was absent, now 3"},
+		{`[{"a":1},{"a":2}]`, `[{"a":2},{"a":1}]`, ".[].a: was 1, now 2"},
+		{`{"pin":1,"next":"/a?token=abc&b=1"}`, `{"pin":22,"next":"/a?token=de&b=1"}`, ""},
+		{`{"next":"/a?token=abc&b=1"}`, `{"next":"/a?token=de&b=2"}`, ".next: was"},
+		{`{"token":"a"}`, `{}`, "now absent"},
+		{`1`, `2`, "body: was 1, now 2"},
+		{"a\nb\n", "a\nc\n", `body: was "b\n" in line 2, now "c\n"`},
+		{"a\n", "a\nb", `now "b"`},
+		{"", "a", `now "a"`},
+		{"\x00\xff", "\x00\xfe", "differ from offset 1"},
+	} {
+		m.want(min(1, len(c.want)), startProgram(t, respond(c.now)).replay(m.save(get("/", c.was)))+" --diff", c.want)
+	}
+	large := strings.Repeat("a", capture.MaxBody+1)
+	p := startProgram(t, respond(large))
+	m.want(1, p.replay(m.save(get("/", large)))+" --diff", "no response body was compared")
+	m.want(1, p.replay(m.save(get("/", "a")))+" --diff", "body: was")
+}
+
+func TestExpectAndWrites(t *testing.T) {
+	m := newMachine(t)
+	elsewhere := startProgram(t, respond(""))
+	t.Setenv("HTTP_PROXY", elsewhere.address)
+	p := startProgram(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/crash" {
+			panic(http.ErrAbortHandler)
+		}
+		http.Redirect(w, r, "http://"+elsewhere.address, http.StatusFound)
+	})
+	post := exchange{line: "POST /a HTTP/1.1", header: "Host: " + elsewhere.address + "\n", body: "b", status: "HTTP/1.1 500 "}
+	m.want(1, p.replay(m.save(post))+" --expect 2xx", "status: expected 2xx, now 302")
+	m.want(0, p.replay(m.save(post))+" --expect 200,3xx", "was 500", "Passed")
+	m.want(1, p.replay(m.save(post))+" --diff", "status: was 500, now 302")
+	p.wantSeen(t, "POST /a|b", "POST /a|b", "POST /a|b")
+	m.want(1, p.replay(m.save(post, post)), "Skipped 2 requests", "--writes", "no request was sent")
+	m.want(0, p.replay(m.save(post, get("/", ""))), "Skipped 1 request")
+	m.want(0, p.replay(m.save(post, get("/", "")))+" --writes")
+	p.wantSeen(t, "GET /|", "POST /a|b", "GET /|")
+	m.want(1, p.replay(m.save(get("/crash", "")))+" --expect 5xx", "a closed connection")
+	m.want(2, p.replay(m.save(post))+" --expect 2x", "invalid status")
+	elsewhere.wantSeen(t)
+}
+
+func TestMaskedValuesAreNeverSent(t *testing.T) {
+	owner, colleague, p := newMachine(t), newMachine(t), startProgram(t, respond("ok"))
+	inHeader := get("/h", "ok")
+	inHeader.header += "Authorization: Bearer hunter-1\nCookie: s=hunter-2\n"
+	inBody := exchange{line: "POST /b?token=hunter-3 HTTP/1.1", header: "Host: a\nContent-Encoding: gzip\n", body: gzipped(`{"n":"old","pin":4711}`), status: "HTTP/1.1 200 "}
+	file := owner.save(get("/", "ok"), inHeader, inBody)
+	if text := read(t, file); strings.Contains(text, "hunter") || strings.Contains(text, "encodedBody") {
+		t.Errorf("the file has a credential: %s", text)
+	}
+	owner.want(0, p.replay(file)+" --writes")
+	p.wantSeen(t, "GET /|", "GET /h Bearer hunter-1 s=hunter-2|", "POST /b?token=hunter-3 gzip|"+inBody.body)
+	owner.want(0, p.replay(write(t, strings.Replace(read(t, file), "old", "new", 1)))+" --writes")
+	p.wantSeen(t, "GET /|", "GET /h Bearer hunter-1 s=hunter-2|", `POST /b?token=hunter-3|{"n":"new","pin":4711}`)
+
+	const supply = " -H Authorization:mine -H Cookie:s=mine"
+	colleague.want(5, p.replay(file), "a.har#2", "-H 'Authorization: Bearer VALUE' -H 'Cookie: VALUE'")
+	colleague.want(5, p.replay(file)+supply+" --writes", "replace *masked-1* in the URL", "replace *masked-2* in the body")
+	inBody.header, inBody.line, inBody.body = "Host: a\n", "POST / HTTP/1.1", "\x00\x14/login?password=hunter-4"
+	colleague.want(5, p.replay(owner.save(inBody)), "binary body")
+	p.wantSeen(t)
+	colleague.want(0, p.replay(file)+supply+" --diff", "no difference in 2")
+	p.wantSeen(t, "GET / mine s=mine|", "GET /h mine s=mine|")
+}
+
+func TestBodiesReachColleagueIntact(t *testing.T) {
+	owner, colleague, p := newMachine(t), newMachine(t), startProgram(t, respond(""))
+	noise := make([]byte, capture.MaxBody-200)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(noise)
+	for coding, body := range map[string]string{
+		"":         "--b\r\nContent-Disposition: form-data; name=\"f\"; filename=\"a\"\r\n\r\n" + string(noise) + "\r\n--b--\r\n",
+		"gzip":     gzipped("thé\r\n"),
+		"identity": "\xff\x00",
+	} {
+		colleague.want(0, p.replay(owner.save(exchange{line: "PUT / HTTP/1.1", header: "Host: a\nContent-Encoding: " + coding + "\n", body: body})))
+		p.wantSeen(t, strings.TrimSpace("PUT / "+coding)+"|"+body)
+	}
+	truncated := owner.save(exchange{line: "PUT / HTTP/1.1", body: strings.Repeat("a", capture.MaxBody+1)})
+	owner.want(5, p.replay(truncated), "truncated")
+	colleague.want(5, p.replay(truncated), "truncated")
+	p.wantSeen(t)
+}
+
+func TestGRPC(t *testing.T) {
+	frame := func(flag byte, s string) string { return string([]byte{flag, 0, 0, 0, byte(len(s))}) + s }
+	call := exchange{
+		header: ":method: POST\n:path: /shop.Stock/Get\n:authority: a\ncontent-type: application/grpc\ngrpc-encoding: gzip\nte: trailers\n", body: frame(1, gzipped("\x08\x01")),
+		responseHeader: ":status: 200\ncontent-type: application/grpc\ngrpc-encoding: gzip\n", response: frame(1, gzipped("\x08\x02")), trailer: "grpc-status: 0\n",
+	}
+	serve := func(code string) *program {
+		return startProgram(t, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set(http.TrailerPrefix+"Grpc-Status", code)
+			fmt.Fprint(w, frame(0, "\x08\x02"))
+		})
+	}
+	owner, colleague, good := newMachine(t), newMachine(t), serve("0")
+	file := owner.save(call)
+	colleague.want(0, good.replay(file)+" --diff --expect OK", "HTTP/2 200")
+	good.wantSeen(t, "POST /shop.Stock/Get|"+call.body)
+	colleague.want(1, serve("13").replay(file)+" --expect 2xx", "now Internal")
+	colleague.want(1, serve("5").replay(file)+" --diff", "was OK, now NotFound")
+	call.body = frame(1, gzipped("\x0a\x14/a?password=hunter-1"))
+	colleague.want(5, good.replay(owner.save(call)), "binary body")
+}
+
+func TestFileFindsSessionOfColleague(t *testing.T) {
+	colleague, p := newMachine(t), startProgram(t, respond("ok"))
+	file := newMachine(t).save(get("/a", "ok"), get("/b", "ok"))
+	colleague.want(5, "replay "+file, "nothing is listening on localhost:1", "trivet run api -n shop")
+	stop, err := inspector.ServeSession(colleague.dir, []capture.Destination{{Cluster: "context theirs", Namespace: "shop", Workload: "api"}},
+		func(_ context.Context, network, _ string) (net.Conn, error) { return net.Dial(network, p.address) }, func(err error) { t.Error(err) })
+	check(t, err)
+	defer stop()
+	colleague.want(0, "replay --diff "+file, "no difference in 2")
+	p.wantSeen(t, "GET /a|", "GET /b|")
+}
+
+func TestInterruptPrintsSummary(t *testing.T) {
+	m, waiting := newMachine(t), make(chan struct{})
+	p := startProgram(t, func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/hang" {
+			close(waiting)
+			<-r.Context().Done()
+		}
+	})
+	r := m.Start(strings.Fields(p.replay(m.save(get("/", ""), get("/hang", ""), get("/", ""))) + " --diff")...)
+	<-waiting
+	r.Interrupt()
+	if code := r.Wait(); code != 130 {
+		t.Errorf("exit code %d, want 130", code)
+	}
+	p.wantSeen(t, "GET /|", "GET /hang|")
+}
+
+// Playwright recorded chromium.har from a page whose server answered as the one here does.
+func TestChromium(t *testing.T) {
+	m := newMachine(t)
+	p := startProgram(t, func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.URL.Path == "/":
+			fmt.Fprint(w, `<script src=/app.js></script><img src="data:image/gif;base64,R0lGODlhAQABAAAAACw=">`)
+		case r.URL.Path == "/old":
+			http.Redirect(w, r, "/api/items/7", http.StatusFound)
+		case r.Header.Get("If-None-Match") != "":
+			w.WriteHeader(http.StatusNotModified)
+		case r.URL.Path == "/cached":
+			fmt.Fprint(w, `{"v":1}`)
+		default:
+			fmt.Fprintf(w, `{"method":%q,"url":%q,"cookie_count":%d,"size":%d}`, r.Method, r.RequestURI, len(r.Header.Get("Cookie")), r.ContentLength)
+		}
+	})
+	const file = "testdata/chromium.har"
+	m.want(2, "replay "+file, "--to PORT")
+	m.want(0, p.replay(file)+" --diff --writes", "No difference in 7 requests", "static files", "WebSockets", "--site stats.test", "whole request body")
+	p.wantSeen(t, "GET /|", "GET /api/items/12?q=a|b sid=abc|", "GET /old sid=abc|", "GET /api/items/7 sid=abc|", "GET /cached sid=abc|", "GET /cached sid=abc|",
+		`POST /api/order sid=abc|{"item":"thé"}`, "POST /api/form sid=abc|a=b+c%26d")
+	m.want(0, p.replay(file)+" --diff --site stats.test")
+	p.wantSeen(t, "GET /hit|")
+}
+
+func TestOtherExports(t *testing.T) {
+	m, p := newMachine(t), startProgram(t, respond("ok"))
+	file := func(entries ...string) string {
+		return write(t, "\ufeff"+`{"log":{"entries":[`+strings.Join(entries, ",")+"]}}")
+	}
+	const cached = `{"request":{"method":"GET","url":"https://u:p@a.test?b#c","httpVersion":"h3","headers":[{"name":":path","value":"/?b"},
+		{"name":"cookie","value":"a=1"},{"name":"cookie","value":"b=2"}]},"response":{"status":304,"content":{"size":2,"text":"b2s=","encoding":"base64"}}}`
+	const form = `{"request":{"method":"POST","url":"http://a.test/","postData":{"mimeType":"application/x-www-form-urlencoded","params":[{"name":"a","value":"b&c"}]}},
+		"response":{"status":200,"content":{"size":2}}}`
+	m.want(0, p.replay(file(cached, form, `{"request":{"method":"GET","url":"data:,a"}}`))+" --diff --writes", "not for HTTP", "1 more")
+	m.want(1, p.replay(file(form))+" --diff", "no response body was compared")
+	p.wantSeen(t, "GET /?b a=1; b=2|", "POST /|a=b%26c", "POST /|a=b%26c")
+	for path, want := range map[string]string{
+		write(t, `{"log":{"entries":[`+cached): "not a valid HAR file: line 2",
+		write(t, `{}`):                         "not a HAR file",
+		file():                                 "has no requests",
+		file(cached, `{}`):                     "request 2: it lacks a method",
+		file(cached, `{"request":[]}`):         "unexpected array in",
+		file(strings.Replace(cached, "b2s=", "!", 1)): "damaged",
+	} {
+		m.want(1, p.replay(path), want)
+	}
+	m.want(5, p.replay(file(strings.Replace(cached, "a=1", `a\r\nb: c`, 1))), "invalid header")
+	m.want(3, p.replay("none.har"), "nor a file")
+	p.wantSeen(t)
+}
+
+func TestSaveKeepsOtherFiles(t *testing.T) {
+	m := newMachine(t)
+	source, old := write(t, "package main"), m.save(get("/old", ""))
+	m.want(5, "catch api --save "+source, "is not a HAR file")
+	m.want(1, "catch api --save "+filepath.Join(source, "a.har"), "cannot write")
+	_, _, code := m.Run("catch", "api", "--save", old)
+	if code == 0 || !strings.Contains(read(t, old), "/old") || read(t, source) != "package main" {
+		t.Errorf("a catch without a cluster exited with %d, or changed a file", code)
+	}
+}

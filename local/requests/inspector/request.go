@@ -1,0 +1,157 @@
+package inspector
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/client/capture"
+	"trivet/internal/errs"
+)
+
+// Placeholder matches the text that stands for a masked value.
+var Placeholder = regexp.MustCompile(regexp.QuoteMeta(placeholderPrefix) + `\d+\*`)
+
+// A Request is a recorded request for [History.Send].
+type Request struct {
+	// Detail is the recording, masked. For a file, its ID is as in "bug.har#1".
+	Detail
+	// Host is the host in the URL, and Asset marks a static file. Only a browser's requests have them.
+	Host  string
+	Asset bool
+	// Err says why the request cannot be sent. NeedsSecrets is set if the reason is a masked value.
+	Err          error
+	NeedsSecrets bool
+
+	replay replayRequest
+}
+
+// Load returns a request of the history. The fields of header replace those with the same names.
+func (h *History) Load(id string, header capture.Fields) (*Request, error) {
+	d, err := h.Get(id, false)
+	return &Request{Detail: d, replay: replayRequest{ID: id, Header: header}}, err
+}
+
+// LoadFile returns the requests of a HAR file, or an error if any part is damaged. Masked values come from
+// header, which is as for [History.Load], or from the history. If the workload of a request has
+// sessions in several clusters, it goes to the one in cluster.
+func (h *History) LoadFile(path string, header capture.Fields, cluster string) ([]*Request, error) {
+	entries, err := readHAR(path)
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", path, err)
+	}
+	requests := make([]*Request, len(entries))
+	for i, entry := range entries {
+		requests[i], err = h.loadEntry(entry, fmt.Sprintf("%s#%d", filepath.Base(path), i+1), header, cluster)
+		if err != nil {
+			return nil, fmt.Errorf("read %s: request %d: %w", path, i+1, err)
+		}
+	}
+	return requests, nil
+}
+
+func (h *History) loadEntry(entry harEntry, name string, header capture.Fields, cluster string) (*Request, error) {
+	r, err := entry.toRequest(name)
+	if err != nil {
+		return nil, err
+	}
+	e := r.replay.Exchange
+	e.Cluster, r.replay.Header = h.findCluster(e.Destination, cluster), header
+	own, saved := h.findCapture(entry)
+	switch {
+	case own == nil:
+	case reflect.DeepEqual(saved.Request, entry.Request):
+		// The capture has the exact bytes.
+		r.replay.ID, r.replay.Exchange, r.Cluster = entry.Source.ID, nil, own.Cluster
+		r.Err = checkReplayable(own)
+		return r, nil
+	default:
+		unmask(e, own)
+	}
+	setHeader(e, header)
+	r.Err = cmp.Or(r.Err, checkReplayable(e))
+	if r.Err == nil {
+		r.Err = checkUnmasked(e, entry.Source != nil && entry.Source.MaskedBinary)
+		r.NeedsSecrets = r.Err != nil
+	}
+	return r, nil
+}
+
+// findCluster returns a cluster in which the user has a session or intercept of the workload, or else
+// preferred. A file names none, because colleagues call the same cluster by different names.
+func (h *History) findCluster(d capture.Destination, preferred string) (cluster string) {
+	for _, p := range h.Processes {
+		for _, o := range p.Origins {
+			if o.Namespace == d.Namespace && o.Workload == d.Workload && (cluster == "" || o.Cluster == preferred) {
+				cluster = o.Cluster
+			}
+		}
+	}
+	return cmp.Or(cluster, preferred)
+}
+
+// findCapture returns the capture from which entry was written, or nil, and the entry as it was then.
+func (h *History) findCapture(entry harEntry) (own *capture.Exchange, saved harEntry) {
+	if entry.Source == nil {
+		return nil, saved
+	}
+	own, err := h.read(entry.Source.ID, true)
+	if err != nil {
+		return nil, saved
+	}
+	data, _ := encodeHAREntry(entry.Source.ID, own) // saved then stays empty
+	// Another machine may have used the same ID.
+	if json.Unmarshal(data, &saved) != nil || saved.StartedDateTime != entry.StartedDateTime {
+		return nil, saved
+	}
+	return own, saved
+}
+
+// unmask replaces the placeholders in e, which is an edited copy of own.
+func unmask(e, own *capture.Exchange) {
+	var pairs []string
+	masked := maskRequest(own)
+	for s := range masked.numbers {
+		pairs = append(pairs, masked.assignPlaceholder(s), s.value)
+	}
+	replace := strings.NewReplacer(pairs...).Replace
+	e.Target, e.Request.Body = replace(e.Target), []byte(replace(string(e.Request.Body)))
+	for _, fields := range []capture.Fields{e.Request.Header, e.Request.Trailer} {
+		for i := range fields {
+			fields[i].Value = replace(fields[i].Value)
+		}
+	}
+}
+
+// checkUnmasked returns an error that lists the masked values of a request, and how to supply them.
+func checkUnmasked(e *capture.Exchange, maskedBinary bool) error {
+	var places, flags, hints []string
+	for _, f := range e.Request.Header {
+		if place := "the header " + f.Name; Placeholder.MatchString(f.Name+":"+f.Value) && !slices.Contains(places, place) {
+			places, flags = append(places, place), append(flags, "-H "+errs.ShellQuote(f.Name+": "+schemePattern.FindString(f.Value)+"VALUE"))
+		}
+	}
+	if flags != nil {
+		hints = append(hints, "add "+strings.Join(flags, " "))
+	}
+	for _, part := range []capture.Field{{Name: "the URL", Value: e.Method + " " + e.Target}, {Name: "the body", Value: string(e.Request.Body)}, {Name: "the trailers", Value: fmt.Sprint(e.Request.Trailer)}} {
+		if found := slices.Compact(Placeholder.FindAllString(part.Value, 10)); found != nil {
+			places, hints = append(places, part.Name), append(hints, fmt.Sprintf("in the file, replace %s in %s", strings.Join(found, ", "), part.Name))
+		}
+	}
+	if maskedBinary {
+		places, hints = append(places, "the binary body"), append(hints, "catch the request on this machine, because a binary body cannot be edited")
+	}
+	if places == nil {
+		return nil
+	}
+	return errs.Errorf(codes.FailedPrecondition, "credentials are masked in %s, and the original request is not on this machine", strings.Join(places, " and ")).
+		WithHint("%s", strings.Join(hints, "; "))
+}
