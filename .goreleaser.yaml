@@ -68,3 +68,4 @@ checksum:
   name_template: checksums.txt
   extra_files:
     - glob: build/*gz
+    - glob: build/*.vsix

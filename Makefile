@@ -36,7 +36,7 @@ image: ## Build the trivet:dev image for the current cluster or Docker; TRIVET_A
 	GOOS=linux GOARCH=$$arch go build -ldflags '$(LDFLAGS)' -o bin/linux-$$arch/ ./cmd/trivet; \
 	docker build --file Dockerfile --target prebuilt --platform linux/$$arch --tag "$${TRIVET_IMAGE:-trivet:dev}" bin/linux-$$arch
 
-release: ## Build the archives, packages, images and chart for HEAD in dist/
+release: ## Build the archives, packages, images, chart and VS Code extension for HEAD in dist/
 	rm -rf dist
 	bash .ci/release dist
 

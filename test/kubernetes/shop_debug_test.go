@@ -11,6 +11,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -50,20 +51,19 @@ func (s *shopTest) startSession(t *testing.T, service string) {
 	t.Cleanup(func() { s.run(t, service, "trivet stop") })
 }
 
-// A debugSession is what VS Code knows after F5, once the configuration's task is ready.
+// A debugSession is what VS Code knows after F5.
 type debugSession struct {
 	*shopTest
 	service string
-	// config is the entry of launch.json, with its variables replaced.
+	// config is the launch configuration, as editors/vscode has rewritten it.
 	config map[string]any
 	// file and line locate the breakpoint.
 	file string
 	line int
 }
 
-// startDebugging starts a session and the task of the guide's configuration for a debugger
-// type. source is the file with the breakpoint, relative to the service's project.
-func (s *shopTest) startDebugging(t *testing.T, debugger, service, source string) *debugSession {
+// startDebugging starts a session. source is the file with the breakpoint, relative to the service's project.
+func (s *shopTest) startDebugging(t *testing.T, service, source string) *debugSession {
 	t.Helper()
 	s.startSession(t, service)
 	folder := filepath.Join(s.alice.home, service)
@@ -72,30 +72,25 @@ func (s *shopTest) startDebugging(t *testing.T, debugger, service, source string
 	must(t, err)
 	before, _, _ := strings.Cut(string(text), " breakpoint\n")
 	d.line = 1 + strings.Count(before, "\n")
-
-	var launch struct{ Configurations []map[string]any }
-	must(t, json.Unmarshal([]byte(strings.ReplaceAll(loadRecipe(t, "ide.md", `"configurations"`), "${workspaceFolder}", folder)), &launch))
-	d.config = launch.Configurations[slices.IndexFunc(launch.Configurations, func(c map[string]any) bool { return c["type"] == debugger })]
-
-	var file struct {
-		Tasks []struct {
-			Label, Command string
-			ProblemMatcher struct{ Background struct{ EndsPattern string } }
-		}
-	}
-	must(t, json.Unmarshal([]byte(loadRecipe(t, "ide.md", `"tasks"`)), &file))
-	for _, task := range file.Tasks {
-		if task.Label == d.config["preLaunchTask"] {
-			// GOFLAGS could remove the paths that a breakpoint needs.
-			s.start(t, service, "DEVELOPER=alice GOFLAGS= "+task.Command).await(t, task.ProblemMatcher.Background.EndsPattern)
-		}
-	}
 	return d
 }
 
-// address returns the configuration's HOST:PORT. Each debugger has its own key for the host.
-func (d *debugSession) address(hostKey string) string {
-	return fmt.Sprint(d.config[hostKey], ":", d.config["port"])
+// configure passes a launch configuration through the extension's code.
+func (d *debugSession) configure(t *testing.T, config map[string]any) {
+	t.Helper()
+	config["request"], config["cwd"] = "launch", filepath.Dir(d.file)
+	text, err := json.Marshal(config)
+	must(t, err)
+	const script = `const [, config, trivet, workload] = process.argv;
+		console.log(JSON.stringify(require("../../editors/vscode/launch.js").wrap(JSON.parse(config), trivet, [workload])))`
+	text, err = exec.CommandContext(t.Context(), "node", "-e", script, string(text), "trivet", d.service).Output()
+	must(t, err)
+	must(t, json.Unmarshal(text, &d.config))
+}
+
+// joinArgs returns a list of arguments in the configuration, which must not need quotes.
+func (d *debugSession) joinArgs(key string) string {
+	return strings.Trim(fmt.Sprint(d.config[key]), "[]")
 }
 
 // breakpointPath is the path of the request at which a debugger must stop.
@@ -221,8 +216,13 @@ func (d *debugSession) launch(t *testing.T, in *bufio.Reader, out io.Writer) {
 }
 
 func (s *shopTest) testDelve(t *testing.T) {
-	d := s.startDebugging(t, "go", "checkout", "main.go")
-	conn, err := cluster.Dialer(kubetest.Laptop)(t.Context(), "tcp", d.address("host"))
+	d := s.startDebugging(t, "checkout", "main.go")
+	d.configure(t, map[string]any{"type": "go", "debugAdapter": "dlv-dap", "mode": "debug", "program": "."})
+	// This is the Go extension's command. GOFLAGS could remove the paths that a breakpoint needs.
+	const address = "127.0.0.1:2345"
+	command := fmt.Sprint("DEVELOPER=alice GOFLAGS= ", d.config["dlvToolPath"], " dap ", d.joinArgs("dlvFlags"), " --listen=", address, " --log-dest=3")
+	s.start(t, d.service, command).await(t, "DAP server listening")
+	conn, err := cluster.Dialer(kubetest.Laptop)(t.Context(), "tcp", address)
 	must(t, err)
 	defer conn.Close()
 	must(t, conn.SetDeadline(time.Now().Add(buildTimeout)))
@@ -230,26 +230,19 @@ func (s *shopTest) testDelve(t *testing.T) {
 }
 
 func (s *shopTest) testDebugpy(t *testing.T) {
-	d := s.startDebugging(t, "debugpy", "catalog", "app.py")
-	interpreter := fmt.Sprint(d.config["python"])
-	must(t, os.MkdirAll(filepath.Dir(interpreter), 0o755))
-	must(t, os.WriteFile(interpreter, []byte(loadRecipe(t, "ide.md", "#!/bin/sh")), 0o755))
-	// The extension runs its adapter with the configuration's interpreter, and sets cwd.
-	d.config["cwd"] = filepath.Dir(d.file)
-	out, in := d.startPiped(t, "DEVELOPER=alice "+interpreter+" -m debugpy.adapter")
+	d := s.startDebugging(t, "catalog", "app.py")
+	d.configure(t, map[string]any{"type": "debugpy", "python": "python3", "program": d.file, "console": "internalConsole"})
+	out, in := d.startPiped(t, "DEVELOPER=alice python3 -m debugpy.adapter")
 	d.launch(t, in, out)
 }
 
 // testInspector speaks the protocol at https://chromedevtools.github.io/devtools-protocol/v8/.
 func (s *shopTest) testInspector(t *testing.T) {
-	d := s.startDebugging(t, "node", "cart", "server.js")
+	d := s.startDebugging(t, "cart", "server.js")
+	d.configure(t, map[string]any{"type": "pwa-node"})
 	// Like VS Code, reach the program through NODE_OPTIONS, which trivet must pass on.
 	const address = "127.0.0.1:9229"
-	command := fmt.Sprint("DEVELOPER=alice NODE_OPTIONS=--inspect-brk=", address, " ", d.config["runtimeExecutable"])
-	args, _ := d.config["runtimeArgs"].([]any)
-	for _, arg := range append(args, d.config["program"]) {
-		command += fmt.Sprint(" ", arg)
-	}
+	command := fmt.Sprint("DEVELOPER=alice NODE_OPTIONS=--inspect-brk=", address, " ", d.config["runtimeExecutable"], " ", d.joinArgs("runtimeArgs"), " ", d.file)
 	s.start(t, d.service, command).await(t, "Debugger listening")
 	dial := cluster.Dialer(kubetest.Laptop)
 	list, err := get(t.Context(), &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}, "http://"+address+"/json/list")
@@ -305,8 +298,9 @@ func (s *shopTest) testInspector(t *testing.T) {
 
 func (s *shopTest) testJDWP(t *testing.T) {
 	s.startGradleDaemon(t)
-	d := s.startDebugging(t, "java", "orders", "src/main/java/Orders.java")
-	in, out := d.startPiped(t, "jdb -attach "+d.address("hostName"))
+	d := s.startDebugging(t, "orders", "src/main/java/Orders.java")
+	s.start(t, d.service, "DEVELOPER=alice trivet exec -- gradle run --debug-jvm").await(t, "Listening for transport")
+	in, out := d.startPiped(t, "jdb -attach 127.0.0.1:5005")
 	send := func(command string) {
 		_, err := fmt.Fprintln(in, command)
 		must(t, err)

@@ -45,6 +45,13 @@ func TestRelease(t *testing.T) {
 		t.Run("image_"+arch, func(t *testing.T) { r.checkImage(t, arch) })
 	}
 	t.Run("chart", r.checkChart)
+	t.Run("extension", func(t *testing.T) {
+		// test/editor installs such a file.
+		dir := t.TempDir()
+		unzip(t, filepath.Join(r.dir, "trivet-"+r.version+".vsix"), dir)
+		expect(t, "the extension", run(t, dir, "ls extension/{extension,launch}.js; cat extension.vsixmanifest extension/package.json"),
+			`Version="`+r.version+`"`, `"version": "`+r.version+`"`)
+	})
 	t.Run("packages", func(t *testing.T) {
 		t.Log(run(t, "testdata", `bash boot.sh "$@"`, t.TempDir(), r.dir, r.version))
 	})

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"os/exec"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -17,6 +18,10 @@ import (
 	"trivet/local/network/sidecar"
 	"trivet/local/session"
 )
+
+// delveAlias is the name under which editors/vscode runs exec. VS Code's Go extension can
+// start another program in place of Delve, but always passes this argument first.
+const delveAlias = "dap"
 
 // NewExecCommand returns the "trivet exec" command.
 func NewExecCommand(a *cli.App) *cobra.Command {
@@ -34,12 +39,18 @@ chosen. In a session with --docker, the command is "docker run" or "docker compo
 		Example: `  trivet run checkout --detach
   trivet exec -- go run .
   trivet exec checkout -- psql -h postgres`,
+		Aliases:           []string{delveAlias},
 		Args:              cobra.ArbitraryArgs, // splitExecArgs checks them
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteWorkloads()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			workload, args, err := splitExecArgs(cmd, args)
 			if err != nil {
 				return err
+			}
+			if cmd.CalledAs() == delveAlias {
+				// A command inherits only the standard streams. Without this flag, Delve announces
+				// its port on standard output, where the Go extension also looks.
+				args = slices.DeleteFunc(args, func(arg string) bool { return arg == "--log-dest=3" })
 			}
 			command.Args = args
 			if docker.enabled {

@@ -1,0 +1,5 @@
+class Wait {
+    public static void main(String[] args) throws InterruptedException {
+        Thread.currentThread().join();
+    }
+}
