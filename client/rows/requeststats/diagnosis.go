@@ -250,19 +250,19 @@ func (d *diagnosis) isNoise(c *Cause) bool {
 // date sets Ended, Older and impact.
 func (d *diagnosis) date(c *Cause) {
 	var intervals []time.Duration
-	var isNew, hasRecovered bool
+	var isNew, hasMovedOn bool
 	for _, s := range filter(c.symptoms(), isMajor) {
 		c.impact += s.impact() / (1 + float64(max(d.end.Sub(s.end), 0))/float64(d.quiet))
 		isNew = isNew || s.isNew
 		intervals = append(intervals, s.length()/time.Duration(len(s.bad)))
 		routes := s.routes()
-		hasRecovered = hasRecovered || slices.ContainsFunc(d.requests[s.link].during(period{c.last, d.end}), func(r sample) bool {
+		hasMovedOn = hasMovedOn || slices.ContainsFunc(d.requests[s.link].during(period{c.last, d.end}), func(r sample) bool {
 			return !r.isWaiting() && (routes[r.route] || s.bad[0].isSetup())
 		})
 	}
-	// Without a good request, only a longer silence suggests that the trouble is over.
+	// Without a later request, only a longer silence suggests that the trouble is over.
 	patience := time.Minute
-	if hasRecovered {
+	if hasMovedOn {
 		patience = d.quiet
 	}
 	if len(intervals) > 0 {

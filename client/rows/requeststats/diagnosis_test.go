@@ -297,6 +297,13 @@ func TestDiagnosis(t *testing.T) {
 				}
 			})
 		}, []string{"slow: api has become slow in GET /items/{id}"}},
+		"a stall in some requests that then succeed": {func(s *shop) {
+			s.fault = when("api", func(h *hop) {
+				if h.verb == "GET" && h.n%3 == 1 {
+					h.work += 12 * time.Second
+				}
+			})
+		}, []string{"slow: api has become slow in GET /items/{id}"}},
 		"a slow statement": {func(s *shop) {
 			s.fault = when("db", func(h *hop) {
 				if h.verb == "SELECT" {

@@ -226,7 +226,7 @@ func (d *diagnosis) findDelays(all, onLink samples) *symptom {
 		persists := p.length() >= lasting && d.end.Sub(p.end) < d.quiet
 		// A cache that misses somewhat more often is no incident. The average request must take twice as long.
 		isNoticed := delay >= noticeable && e.during.share()*delay.Seconds() >= max(2*minDelay, e.bad.median(usualOf)).Seconds() && persists
-		isPoll := e.bad.median(latencyOf) >= lasting && d.areAdditional(e.bad, onLink)
+		isPoll := e.bad.median(latencyOf) >= lasting && d.mayHavePolls(onLink, p.start) && d.areAdditional(e.bad, onLink)
 		return newSymptom(slow, e, isFew || isPoll || (delay < severe && !isNoticed))
 	})
 	stuck := d.findStuck(all)
@@ -239,11 +239,15 @@ func (d *diagnosis) findDelays(all, onLink samples) *symptom {
 		stuck = slices.Concat(worst.bad.where(isAlike), stuck).sorted()
 	}
 	p := stuck.period()
-	// The polls that were waiting when the recording began have no rows, so their successors look new.
-	isYoung := d.recorded(period{all[0].start, p.start}) < longestPoll
-	mayBePolls := isYoung || hasPolls(onLink) || stuck.count() < minSamples
+	mayBePolls := d.mayHavePolls(onLink, p.start) || stuck.count() < minSamples
 	isPoll := mayBePolls && !stuck[0].isSetup() && d.areAdditional(stuck, onLink)
 	return &symptom{period: p, class: slow, bad: stuck, isNew: true, isMinor: isPoll, share: stuck.count() / all.during(p).count()}
+}
+
+// mayHavePolls reports whether a link had long polls before t, or was not recorded for long enough to tell.
+// The polls that were waiting when the recording began have no rows, so their successors look new.
+func (d *diagnosis) mayHavePolls(all samples, t time.Time) bool {
+	return hasPolls(all.before(t)) || d.recorded(period{all[0].start, t}) < longestPoll
 }
 
 // hasPolls reports whether some requests have succeeded after a long wait.
@@ -294,14 +298,18 @@ func (d *diagnosis) areAdditional(slow, all samples) bool {
 	// A request without a name can belong to any route.
 	isSimilar := func(s sample) bool { return routes[s.route] || slow[0].route.Name == "" }
 	quick := all.where(func(s sample) bool { return isSimilar(s) && s.latency < limit && !s.isWaiting() })
-	before := quick.before(p.start)
-	if len(before) < minSamples {
-		return true
+	goOn := func(quick samples) bool {
+		before := quick.before(p.start)
+		if len(before) < minSamples {
+			return true
+		}
+		expected := before.count() * p.length().Seconds() / d.recorded(period{before[0].start, p.start}).Seconds()
+		// The root is the deviation that chance causes.
+		return quick.during(p).count() >= expected/2-math.Sqrt(expected)
 	}
-	past := d.recorded(period{before[0].start, p.start})
-	expected := before.count() * p.length().Seconds() / past.Seconds()
-	// The root is the deviation that chance causes.
-	return quick.during(p).count() >= expected/2-math.Sqrt(expected)
+	// Good replicas would hide a bad one.
+	pod := slow.byPod()[0][0].pod
+	return goOn(quick) && goOn(quick.where(func(s sample) bool { return s.pod == pod }))
 }
 
 // findStuck returns the requests that are still waiting, if they normally do not.
