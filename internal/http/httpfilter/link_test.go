@@ -39,8 +39,14 @@ func TestLinkResponse(t *testing.T) {
 		{"GET /?trivet-off=K", "", cleared + "SameSite=Lax", "?"},
 		{"GET /?trivet=other&trivet-off=K", "", cleared + "SameSite=Lax", "?"},
 		// These belong to the application.
-		{line: "GET /?trivet=K2"}, {line: "GET /?xtrivet=K"}, {line: "GET /?a=trivet=K"}, {line: "GET /trivet=K"}, {line: "GET /?trivet"},
-		{line: "GET /?trivet=%"}, {line: "POST /?trivet=K"}, {line: "GET /?trivet-off=L", fields: "Cookie: trivet=K\r\n"},
+		{line: "GET /?trivet=K2"},
+		{line: "GET /?xtrivet=K"},
+		{line: "GET /?a=trivet=K"},
+		{line: "GET /trivet=K"},
+		{line: "GET /?trivet"},
+		{line: "GET /?trivet=%"},
+		{line: "POST /?trivet=K"},
+		{line: "GET /?trivet-off=L", fields: "Cookie: trivet=K\r\n"},
 	} {
 		resp := openLink("K", formatHead(tt.line, tt.fields))
 		if (resp == nil) != (tt.cookie == "") {
