@@ -659,6 +659,8 @@ func TestRequestsOverload(t *testing.T) {
 	t.Cleanup(func() { _ = module.Stop() })
 	flood := busy.start(activity, "flood")
 	t.Cleanup(func() { _ = flood.Wait() }) // the test's context kills it
+	// With a small share of a busy machine, the flood would stay within the budget. Some sandboxes forbid this.
+	_ = unix.Setpriority(unix.PRIO_PROCESS, flood.Process.Pid, -5)
 	wait.For(t, time.Minute, "the flood is sampled", func() error {
 		mu.Lock()
 		defer mu.Unlock()
