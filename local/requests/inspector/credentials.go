@@ -24,6 +24,8 @@ var (
 
 	schemePattern = regexp.MustCompile(`^(?i:basic|bearer|digest|negotiate|token) +`)
 	formPattern   = regexp.MustCompile(`^[\w.%\[\]/?-]{1,256}=`)
+	// namingPattern matches an attribute that names the value in another attribute.
+	namingPattern = regexp.MustCompile(`\s(?i:name|id|key|property)=\\?["']?([\w.:\[\]-]+)`)
 )
 
 // isSecretName reports whether a field with this name usually holds a credential.
@@ -274,16 +276,37 @@ func findParameter(s string, equals int, isForm bool) span {
 	switch before, value := s[:equals], s[equals+1:]; {
 	case strings.HasSuffix(before, "name") && strings.Contains(lastBytes(before), "form-data;") && !strings.HasSuffix(before, "filename"):
 		return findPart(s, equals+1)
-	case value == "" || !isSecretParameter(before):
+	case value == "" || (!isSecretParameter(before) && !isSecretAttribute(s, equals)):
 		return span{}
 	case isForm:
 		return spanUntil(s, equals+1, "&")
 	case strings.HasPrefix(value, `",`), strings.HasPrefix(value, `"}`): // the end of a JSON string
 		return span{}
+	case strings.HasPrefix(value, `\"`): // markup within a string
+		return span{start: equals + 3, end: findNestedStringEnd(s, equals+3)}
 	case value[0] == '"', value[0] == '\'':
 		return spanUntil(s, equals+2, value[:1])
 	}
 	return spanUntilAny(s, equals+1, valueEnds)
+}
+
+// isSecretAttribute reports whether another attribute of the same tag names the one whose equals
+// sign is at s[equals] as a credential, as in <meta name="csrf-token" content="...">.
+func isSecretAttribute(s string, equals int) bool {
+	const reach = 4 * maxName // keeps the search linear
+	before := s[max(0, equals-reach):equals]
+	if !strings.HasSuffix(before, "value") && !strings.HasSuffix(before, "content") {
+		return false
+	}
+	open := strings.LastIndexAny(before, "<>")
+	if open < 0 || before[open] != '<' {
+		return false
+	}
+	after, _, _ := strings.Cut(s[equals:min(len(s), equals+reach)], ">")
+	return slices.ContainsFunc(namingPattern.FindAllStringSubmatch(before[open:]+after, -1), func(match []string) bool {
+		// Rails and Spring also publish the names under which they expect the token.
+		return isSecretName(match[1]) && !strings.HasSuffix(match[1], "-param") && !strings.HasSuffix(match[1], "_header")
+	})
 }
 
 // findEscapedValue examines a URL or JSON document within a parameter, at s[percent].

@@ -95,6 +95,13 @@ func (m *masker) replace(s string, spans []span, with func(secret) string) strin
 
 func (m *masker) maskText(s string) string { return m.replace(s, findInText(s), m.assignPlaceholder) }
 
+// maskTarget also masks the credentials of header where target repeats them.
+func (m *masker) maskTarget(target string, header capture.Fields) string {
+	m.maskText(target) // its credentials get the first numbers
+	m.maskFields(header)
+	return m.maskText(target)
+}
+
 // maskBinary keeps the length of s, on which binary formats depend.
 func (m *masker) maskBinary(s string) string {
 	return m.replace(s, findCredentials(s, true), func(s secret) string { return strings.Repeat("*", len(s.value)) })
@@ -149,7 +156,7 @@ func maskRequest(e *capture.Exchange) *maskedRequest { return prepareRequest(e, 
 
 func prepareRequest(e *capture.Exchange, reveal bool) *maskedRequest {
 	r := &maskedRequest{masker: masker{reveal: reveal}}
-	r.target = r.maskText(e.Target)
+	r.target = r.maskTarget(e.Target, e.Request.Header)
 	r.maskedMessage = r.maskMessage(&e.Request)
 	return r
 }

@@ -29,6 +29,8 @@ type Request struct {
 	// Err says why the request cannot be sent. NeedsSecrets is set if the reason is a masked value.
 	Err          error
 	NeedsSecrets bool
+	// NeedsAddress is set if only a file vouches for the port. A stranger must not choose among the user's local services.
+	NeedsAddress bool
 
 	replay replayRequest
 }
@@ -65,6 +67,9 @@ func (h *History) loadEntry(entry harEntry, name string, header capture.Fields, 
 	e := r.replay.Exchange
 	e.Cluster, r.replay.Header = h.findCluster(e.Destination, cluster), header
 	own, saved := h.findCapture(entry)
+	r.NeedsAddress = (own == nil || own.Port != e.Port) && !slices.ContainsFunc(h.Processes, func(p Process) bool {
+		return slices.ContainsFunc(p.Origins, func(o capture.Origin) bool { return o.Namespace == e.Namespace && o.Workload == e.Workload })
+	})
 	switch {
 	case own == nil:
 	case reflect.DeepEqual(saved.Request, entry.Request):
@@ -142,7 +147,8 @@ func checkUnmasked(e *capture.Exchange, maskedBinary bool) error {
 		hints = append(hints, "add "+strings.Join(flags, " "))
 	}
 	for _, part := range []capture.Field{{Name: "the URL", Value: e.Method + " " + e.Target}, {Name: "the body", Value: string(e.Request.Body)}, {Name: "the trailers", Value: fmt.Sprint(e.Request.Trailer)}} {
-		if found := slices.Compact(Placeholder.FindAllString(part.Value, 10)); found != nil {
+		unescaped := strings.NewReplacer("%2A", "*", "%2a", "*").Replace(part.Value) // as in a form
+		if found := slices.Compact(Placeholder.FindAllString(unescaped, 10)); found != nil {
 			places, hints = append(places, part.Name), append(hints, fmt.Sprintf("in the file, replace %s in %s", strings.Join(found, ", "), part.Name))
 		}
 	}

@@ -47,7 +47,7 @@ func (s Summary) Failed() bool {
 func summarize(id string, e *capture.Exchange) Summary {
 	s := Summary{
 		ID: id, ReplayOf: e.ReplayOf, Destination: e.Destination, Intercept: e.Intercept, Status: e.Status, Start: e.Start, Duration: e.Total,
-		Method: fmt.Sprintf("%.20s", e.Method), Target: fmt.Sprintf("%.200s", new(masker).maskText(e.Target[:min(len(e.Target), maxListedTarget)])),
+		Method: fmt.Sprintf("%.20s", e.Method), Target: fmt.Sprintf("%.200s", new(masker).maskTarget(e.Target[:min(len(e.Target), maxListedTarget)], e.Request.Header)),
 		Pending: !e.Done, Aborted: e.Done && !e.Response.Complete, Pod: e.Pod, Ending: e.Ending,
 	}
 	if code, err := strconv.ParseUint(cmp.Or(e.Response.Trailer.Get("grpc-status"), e.Response.Header.Get("grpc-status")), 10, 32); err == nil {

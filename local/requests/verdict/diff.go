@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"maps"
 	"math/big"
+	"net/netip"
 	"reflect"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 
@@ -32,10 +34,14 @@ type Difference struct {
 }
 
 var (
-	// volatileName matches the paths of fields that usually have a time or an ID.
-	volatileName = regexp.MustCompile(`([a-z](Id|ID|At|Time|Ms)|(?i:[._-](id|at|ts|ms|now|time|date|took|created|updated)|uuid|guid|timestamp|duration|elapsed|latency|uptime|nonce|etag))(\[\])?$`)
-	// volatileValue matches JSON for a time of day, a UUID, a hexadecimal ID, a ULID, and a Unix time from 2017 to 2033.
-	volatileValue = regexp.MustCompile(`^"(.{0,20}\d\d:\d\d:\d\d.{0,30}|(\w+[_-])?([[:xdigit:]-]{16,}|[0-9A-Z]{26}))"$|^1[5-9]\d{8}(\d{3}){0,3}(\.\d+)?$`)
+	// idName and durationName match the paths of fields that usually have an ID or a duration.
+	idName       = regexp.MustCompile(`([a-z](Id|ID)|(?i:[._-]id|uuid|guid|nonce|etag))(\[\])?$`)
+	durationName = regexp.MustCompile(`([a-z](Time|Ms)|(?i:[._-](ms|time|took)|duration|elapsed|latency|uptime))$`)
+	// volatileValue matches a date with a time, a UUID, a hexadecimal ID, a ULID, and a Unix time from 2017 to 2033.
+	volatileValue = regexp.MustCompile(`^(.{0,12}\d{4}.{1,12}\d\d:\d\d:\d\d.{0,30}|(\w+[_=-])?([[:xdigit:]-]{16,}|[0-9A-Z]{26})|1[5-9]\d{8}(\d{3}){0,3}(\.\d+)?)$`)
+	// token matches text that may be a random ID, and jumble the pairs of characters that are rare in words.
+	token  = regexp.MustCompile(`^[\w+=-][\w+/=-]{11,}$`)
+	jumble = regexp.MustCompile(`[a-z][A-Z\d]|[A-Z]\d|\d[A-Za-z]`)
 	// fieldEscaper keeps a path usable in a comma-separated list.
 	fieldEscaper = strings.NewReplacer(",", "%2C", `"`, "%22", "\n", "%0A")
 )
@@ -132,11 +138,35 @@ func (r *reporter) Report(result cmp.Result) {
 	if field == "" {
 		field = "body"
 	}
-	a, b := formatValue(was), formatValue(now)
 	// A value that disappears or changes its type is a change in the program.
-	sameType := bothExist && reflect.TypeOf(was.Interface()) == reflect.TypeOf(now.Interface()) && b != `""`
-	volatile := volatileName.MatchString(field) || (volatileValue.MatchString(a) && volatileValue.MatchString(b))
-	r.found = append(r.found, Difference{Field: field, Was: shorten(a), Now: shorten(b), volatile: sameType && volatile && field != "body"})
+	sameType := bothExist && reflect.TypeOf(was.Interface()) == reflect.TypeOf(now.Interface())
+	volatile := sameType && field != "body" && isVolatile(field, fmt.Sprint(was), fmt.Sprint(now))
+	r.found = append(r.found, Difference{Field: field, Was: shorten(formatValue(was)), Now: shorten(formatValue(now)), volatile: volatile})
+}
+
+// isVolatile reports whether two values of a field look as if they change without a change in the
+// program. A name alone never decides, because a wrong ID or time is also a common bug.
+func isVolatile(field, was, now string) bool {
+	const largeID, randomID = 1e4, 1e9
+	isID := idName.MatchString(field)
+	isGenerated := func(s string) bool {
+		first, _, _ := strings.Cut(s, ",") // proxies make lists of addresses
+		_, notIP := netip.ParseAddr(first)
+		jumbles := len(jumble.FindAllString(s, 4))
+		isRandom := token.MatchString(s) && (jumbles == 4 || (isID && jumbles > 1))
+		return notIP == nil || isRandom || volatileValue.MatchString(s)
+	}
+	a, errA := strconv.ParseFloat(was, 64)
+	b, errB := strconv.ParseFloat(now, 64)
+	switch {
+	case isGenerated(was) && isGenerated(now):
+		return true
+	case errA != nil || errB != nil:
+		return false
+	case isID:
+		return (a >= largeID && b > a) || min(a, b) >= randomID
+	}
+	return durationName.MatchString(field) && strings.Contains(was+now, ".") // a measurement
 }
 
 // isEquivalent reports whether two values differ only in masking or in the spelling of a number.
@@ -144,8 +174,10 @@ func isEquivalent(was, now any) bool {
 	switch was := was.(type) {
 	case string:
 		text, isText := now.(string)
-		// A whole value of any type is masked as a string.
-		return (was != "" && inspector.Placeholder.FindString(was) == was) || (isText && matchMasked(was, text))
+		if was != "" && inspector.Placeholder.FindString(was) == was {
+			return now != nil && now != "" // a value of any type is masked as a string, unless it is empty
+		}
+		return isText && matchMasked(was, text)
 	case json.Number:
 		number, _ := now.(json.Number)
 		a, okA := new(big.Rat).SetString(string(was))

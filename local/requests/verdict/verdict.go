@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"trivet/client/capture"
 	"trivet/internal/errs"
 	"trivet/internal/http/httpcatch"
 	"trivet/internal/http/httppath"
@@ -40,6 +41,10 @@ type Report struct {
 	Compared int `json:"compared"`
 	// Skipped counts the other requests by reason.
 	Skipped map[string]int `json:"skipped"`
+	// Unchecked describes the skipped requests that failed in the recording. If there are any, Expect is not met.
+	Unchecked []string `json:"unchecked,omitempty"`
+	// Uncompared counts by reason the requests whose body Diff could not compare.
+	Uncompared map[string]int `json:"uncompared,omitempty"`
 	// Ignore lists the fields that differ and look like times or IDs.
 	Ignore  []string `json:"suggestedIgnore"`
 	Results []Result `json:"results"`
@@ -63,15 +68,20 @@ type Result struct {
 }
 
 // Plan returns the requests to send and an empty report. It fails if a request lacks a credential, so
-// that a batch does not stop halfway. A single request is never skipped.
+// that a batch does not stop halfway. A single request is skipped only for rules.Host.
 func Plan(all []*inspector.Request, rules Rules) (send []*inspector.Request, _ *Report, _ error) {
-	report := &Report{Skipped: map[string]int{}, Ignore: []string{}, Results: []Result{}, rules: rules, volatile: map[string]bool{}}
-	if rules.Host == "" {
+	report := &Report{Skipped: map[string]int{}, Uncompared: map[string]int{}, Ignore: []string{}, Results: []Result{}, rules: rules, volatile: map[string]bool{}}
+	choseHost := rules.Host != ""
+	if !choseHost {
 		rules.Host = findBusiestHost(all)
 	}
 	for _, r := range all {
-		if reason := rules.explainSkip(r); reason != "" && len(all) > 1 {
+		if reason := rules.explainSkip(r); reason != "" && (len(all) > 1 || (choseHost && rules.isForOtherHost(r))) {
 			report.Skipped[reason]++
+			upgraded := r.Status == http.StatusSwitchingProtocols
+			if rules.Expect != nil && !upgraded && (r.Failed() || !rules.Expect.MatchStatus(toOutcome(r.Detail))) {
+				report.Unchecked = append(report.Unchecked, fmt.Sprintf("%s (%s, was %s): %s", r.ID, formatRoute(r), formatStatus(r.Detail), reason))
+			}
 		} else if r.Err != nil {
 			return nil, nil, fmt.Errorf("cannot replay %s (%s): %w", r.ID, formatRoute(r), r.Err)
 		} else {
@@ -94,18 +104,31 @@ func findBusiestHost(all []*inspector.Request) (host string) {
 	return host
 }
 
+func (rules Rules) isForOtherHost(r *inspector.Request) bool {
+	return r.Host != "" && !strings.EqualFold(r.Host, rules.Host)
+}
+
+func isEventStream(r *inspector.Request) bool {
+	return strings.HasPrefix(r.Response.Header.Get("content-type"), "text/event-stream")
+}
+
+// IsWrite reports whether a batch sends requests with this method only if [Rules.Writes] is set.
+func IsWrite(method string) bool {
+	return !slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, method)
+}
+
 // explainSkip returns the reason to leave r out of a batch, or "".
 func (rules Rules) explainSkip(r *inspector.Request) string {
 	switch {
 	case r.Asset:
 		return "static files"
-	case r.Status == http.StatusSwitchingProtocols || strings.HasPrefix(r.Response.Header.Get("content-type"), "text/event-stream"):
+	case r.Status == http.StatusSwitchingProtocols || isEventStream(r):
 		return "WebSockets and event streams"
-	case r.Host != "" && !strings.EqualFold(r.Host, rules.Host):
+	case rules.isForOtherHost(r):
 		return fmt.Sprintf("for another host than %s; to send these instead, add --site %s", rules.Host, errs.ShellQuote(r.Host))
 	case r.Err != nil && !r.NeedsSecrets:
 		return errs.From(r.Err).Message
-	case !rules.Writes && !slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, r.Method):
+	case !rules.Writes && IsWrite(r.Method):
 		return "possible writes (all but GET, HEAD and OPTIONS, so also gRPC and most GraphQL); to send them, add --writes"
 	}
 	return ""
@@ -126,18 +149,28 @@ func formatStatus(d inspector.Detail) string {
 func (p *Report) Add(r *inspector.Request, now inspector.Detail) *Result {
 	result := Result{Request: r.ID, Replay: now.ID, Route: formatRoute(r), Was: formatStatus(r.Detail), Now: formatStatus(now)}
 	var found []Difference
+	tooLarge := now.Response.Partial && max(int(now.Response.Size), len(now.Response.Content)) > capture.MaxBody
 	switch expect := p.rules.Expect; {
 	case now.Aborted:
 		found = []Difference{{Field: "status", Expected: "a complete response", Now: "a closed connection"}}
 	case expect != nil && !expect.MatchStatus(toOutcome(now)):
 		found = []Difference{{Field: "status", Expected: strings.TrimPrefix(expect.String(), "status "), Now: result.Now}}
-	case !p.rules.Diff || r.Status == 0:
-		// There is nothing to compare.
+	case expect == nil && !p.rules.Diff:
+		// The user has asked for no verdict.
+	case now.Pending && !(r.Response.Partial && isEventStream(r)):
+		found = []Difference{{Field: "body", Expected: "a complete response", Now: "one that has not ended"}}
+	case now.Response.Partial && !tooLarge && !r.Response.Partial:
+		found = []Difference{{Field: "body", Expected: "a complete response", Now: "one that cannot be decoded"}}
+	case !p.rules.Diff:
+	case r.Status == 0 && !now.Failed():
+		p.Uncompared["no response was recorded"]++
 	case result.Was != result.Now:
 		// The body of another status is bound to differ.
 		found = []Difference{{Field: "status", Was: result.Was, Now: result.Now}}
-	case r.Response.Partial, now.Response.Partial && len(now.Response.Content) < len(r.Response.Content):
-		// Only the status can be compared.
+	case tooLarge && (r.Response.Partial || len(now.Response.Content) < len(r.Response.Content)):
+		p.Uncompared[fmt.Sprintf("the body exceeds %d MiB", capture.MaxBody>>20)]++
+	case r.Response.Partial:
+		p.Uncompared["the body was not recorded in full"]++
 	default:
 		p.Compared++
 		found = compareBodies(r.Response.Content, now.Response.Content, p.rules.Ignore)

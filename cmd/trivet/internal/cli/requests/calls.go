@@ -41,7 +41,7 @@ type caughtView struct {
 }
 
 // printWithCalls prints a caught request, and the calls that its pod made meanwhile.
-func printWithCalls(ctx context.Context, a *cli.App, pool *client.Pool, d inspector.Detail) error {
+func printWithCalls(ctx context.Context, a *cli.App, pool *client.Pool, d inspector.Detail, nextSteps []string) error {
 	// A person can read the request while its calls are still on their way to the store.
 	if !a.Printer().Format.Structured() {
 		if err := writeLines(a.Printer().Out, append(formatCaught(d), formatMessages(d)...)); err != nil {
@@ -51,7 +51,7 @@ func printWithCalls(ctx context.Context, a *cli.App, pool *client.Pool, d inspec
 	v := caughtView{detailView: newDetailView(d)}
 	v.Calls, v.CallsNote = readCalls(ctx, pool, d)
 	return render.Object(a.Printer(), v, func(w io.Writer) error {
-		return writeLines(w, slices.Concat([]string{""}, formatCalls(v), []string{""}, formatNextSteps(a, d, true)))
+		return writeLines(w, slices.Concat([]string{""}, formatCalls(v), []string{""}, nextSteps))
 	})
 }
 

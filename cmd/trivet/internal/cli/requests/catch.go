@@ -77,7 +77,7 @@ the permission "copy".`,
 			if err := o.save.open(a); err != nil {
 				return err
 			}
-			defer o.save.report(a)
+			defer o.save.report(a, o.spec.Catch)
 			err := o.run(ctx, a)
 			if err != nil && ctx.Err() != nil {
 				return cli.ExitStatus(render.ExitCode(cli.ErrInterrupted))
@@ -179,10 +179,10 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 				return err
 			}
 			if o.spec.Limit == 1 {
-				return printWithCalls(callsCtx, a, pool, d)
+				return printWithCalls(callsCtx, a, pool, d, o.formatNextSteps(a, d))
 			}
 			return render.Object(a.Printer(), newDetailView(d), func(w io.Writer) error {
-				return writeLines(w, append(formatCaught(d), formatNextSteps(a, d, false)...))
+				return writeLines(w, append(formatCaught(d), o.formatNextSteps(a, d)...))
 			})
 		},
 	})
@@ -242,13 +242,15 @@ func formatCaught(d inspector.Detail) []string {
 	return []string{fmt.Sprintf("Caught %s in pod %s: %s %s: %s after %s", d.ID, d.Pod, d.Method, d.Target, v.formatStatus(), v.formatDuration())}
 }
 
-// formatNextSteps says how to replay a match: in full, or else in one line.
-func formatNextSteps(a *cli.App, d inspector.Detail, full bool) (lines []string) {
+// formatNextSteps says how to replay a match: in full, or in one line if there are several.
+func (o *catchOptions) formatNextSteps(a *cli.App, d inspector.Detail) (lines []string) {
 	replay := a.Scope("  trivet replay " + d.ID)
 	switch {
 	case d.Unreplayable != "":
 		return append(lines, "  It cannot be replayed: "+d.Unreplayable)
-	case !full:
+	case o.save.path != "":
+		return nil // the saver names one step for the whole file
+	case o.spec.Limit != 1:
 		return append(lines, replay)
 	}
 	run := a.Scope("  trivet run " + errs.ShellQuote(d.Workload) + " -- COMMAND")

@@ -6,7 +6,27 @@ import (
 	"time"
 
 	"trivet/client"
+	"trivet/local/requests/inspector"
 )
+
+func TestSuggestFlags(t *testing.T) {
+	one, two := &inspector.HARFile{Count: 1}, &inspector.HARFile{Count: 2}
+	for _, c := range []struct {
+		saver saver
+		catch client.Catch
+		want  string
+	}{
+		{saver{file: two}, client.Catch{}, " --diff"},
+		{saver{file: one, failed: true, writes: true}, client.Catch{}, " --expect 2xx"},
+		{saver{file: two, failed: true, writes: true}, client.Catch{}, " --expect 2xx --writes"},
+		{saver{file: two, writes: true}, client.Catch{ResponseText: "errors"}, " --writes"},
+		{saver{file: one}, client.Catch{SlowerThan: time.Second}, ""},
+	} {
+		if got := c.saver.suggestFlags(c.catch); got != c.want {
+			t.Errorf("the flags for %+v are %q, want %q", c.catch, got, c.want)
+		}
+	}
+}
 
 func TestExplainNoMatch(t *testing.T) {
 	for _, c := range []struct {

@@ -203,6 +203,8 @@ func TestDiffBodies(t *testing.T) {
 		{`{"pin":1,"next":"/a?token=abc&b=1"}`, `{"pin":22,"next":"/a?token=de&b=1"}`, ""},
 		{`{"next":"/a?token=abc&b=1"}`, `{"next":"/a?token=de&b=2"}`, ".next: was"},
 		{`{"token":"a"}`, `{}`, "now absent"},
+		{`{"session":{"a":1}}`, `{"session":null}`, "now null"},
+		{`<meta name="csrf-token" content="a+/=">`, `<meta name="csrf-token" content="b">`, ""},
 		{`1`, `2`, "body: was 1, now 2"},
 		{"a\nb\n", "a\nc\n", `body: was "b\n" in line 2, now "c\n"`},
 		{"a\n", "a\nb", `now "b"`},
@@ -213,7 +215,10 @@ func TestDiffBodies(t *testing.T) {
 	}
 	large := strings.Repeat("a", capture.MaxBody+1)
 	p := startProgram(t, respond(large))
-	m.want(1, p.replay(m.save(get("/", large)))+" --diff", "no response body was compared")
+	m.want(1, p.replay(m.save(get("/", large)))+" --diff", "no response body was compared", "exceeds 1 MiB")
+	if out := m.want(0, p.replay(m.save(get("/", "a")))+" --expect 2xx", "--show"); len(out) > 2000 {
+		t.Errorf("the verdict follows %d bytes", len(out))
+	}
 	m.want(1, p.replay(m.save(get("/", "a")))+" --diff", "body: was")
 }
 
@@ -239,6 +244,68 @@ func TestExpectAndWrites(t *testing.T) {
 	m.want(1, p.replay(m.save(get("/crash", "")))+" --expect 5xx", "a closed connection")
 	m.want(2, p.replay(m.save(post))+" --expect 2x", "invalid status")
 	elsewhere.wantSeen(t)
+}
+
+func TestPassIsTrue(t *testing.T) {
+	m := newMachine(t)
+	p := startProgram(t, func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case "/500":
+			w.WriteHeader(http.StatusInternalServerError)
+		case "/gzip":
+			w.Header().Set("Content-Encoding", "gzip")
+			fmt.Fprint(w, "this is not compressed")
+		case "/stall":
+			w.(http.Flusher).Flush()
+			<-r.Context().Done()
+		}
+	})
+	const ok = `{"request":{"method":"GET","url":"http://a.test/"},"response":{"status":200}}`
+	file := func(entries ...string) string {
+		return write(t, `{"log":{"entries":[`+strings.Join(entries, ",")+"]}}")
+	}
+	failedWrite := m.save(get("/", ""), exchange{line: "POST /a HTTP/1.1", header: "Host: a\n", status: "HTTP/1.1 500 "})
+	for line, want := range map[string]string{
+		p.replay(failedWrite) + " --expect 2xx":                                                  "Not checked: a.har#2 (POST /a, was 500)",
+		p.replay(m.save(get("/", ""), get("/gzip", "a"))) + " --expect 2xx":                      "cannot be decoded",
+		p.replay(m.save(get("/", ""), get("/stall", "a"))) + " --diff":                           "has not ended",
+		p.replay(file(ok, `{"request":{"method":"GET","url":"http://a.test/500"}}`)) + " --diff": "was no response, now 500",
+		p.replay(file(ok)) + " --site b.test":                                                    "--site a.test",
+	} {
+		if out := m.want(1, line, want); strings.Contains(out, "Passed") {
+			t.Errorf("%s printed:\n%s", line, out)
+		}
+	}
+	m.want(0, p.replay(failedWrite)+" --expect 2xx --writes", "Passed")
+	m.want(5, p.replay(file(`{"request":{"method":"POST","url":"http://a.test/","postData":{"params":[{"name":"pin","value":"*masked-1*"}]}}}`)), "*masked-1* in the body")
+
+	var last *httptest.Server
+	last = httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { last.Listener.Close() }))
+	defer last.Close()
+	line := "replay --expect 2xx " + m.save(get("/", ""), get("/", "")) + " --to " + last.URL
+	if out := m.want(5, line, "stopped after 1 of 2"); strings.Contains(out, "Passed") {
+		t.Errorf("a batch that stopped printed:\n%s", out)
+	}
+}
+
+func TestIgnoreGoesByValues(t *testing.T) {
+	const was = `{"id":1,"ownerId":7,"startTime":"10:00","dueDate":"2026-01-01","planId":"premium-monthly","userId":50001,"total":50000,
+		"orderId":50000,"origin":"10.0.0.1","ref":"V1StGXR8Z5jdHi6BmyT","trace":"Root=1-67891233-abcdef012345678912345678","when":"2026-01-01T10:00:00Z"}`
+	const now = `{"id":2,"ownerId":8,"startTime":"09:00","dueDate":"1970-01-01","planId":"standard-monthly","userId":50000,"total":50001,
+		"orderId":50007,"origin":"::1","ref":"x9Kq2LmP0aZr7TbW4cY","trace":"Root=1-67891234-bbcdef012345678912345678","when":"2026-01-01T10:00:07Z"}`
+	m := newMachine(t)
+	m.want(1, startProgram(t, respond(now)).replay(m.save(get("/", was)))+" --diff", ".orderId,.origin,.ref,.trace,.when")
+	if out := m.want(1, startProgram(t, respond(now)).replay(m.save(get("/", was)))+" --diff --ignore orderId,origin,ref,trace,when"); strings.Contains(out, "--ignore") {
+		t.Errorf("the output suggests more:\n%s", out)
+	}
+}
+
+func TestHeaderIsMaskedInURL(t *testing.T) {
+	m, e := newMachine(t), get("/hooks/hunter-12345", "")
+	e.header += "X-Api-Key: hunter-12345\n"
+	if text := read(t, m.save(e)) + m.want(0, "replay --list"); strings.Contains(text, "hunter") {
+		t.Errorf("the credential is in %s", text)
+	}
 }
 
 func TestMaskedValuesAreNeverSent(t *testing.T) {
@@ -307,8 +374,10 @@ func TestGRPC(t *testing.T) {
 
 func TestFileFindsSessionOfColleague(t *testing.T) {
 	colleague, p := newMachine(t), startProgram(t, respond("ok"))
-	file := newMachine(t).save(get("/a", "ok"), get("/b", "ok"))
-	colleague.want(5, "replay "+file, "nothing is listening on localhost:1", "trivet run api -n shop")
+	owner := newMachine(t)
+	file := owner.save(get("/a", "ok"), get("/b", "ok"))
+	owner.want(5, "replay "+file, "nothing is listening on localhost:1")
+	colleague.want(2, "replay "+file, "port 1 of shop/api", "--to PORT", "trivet run api -n shop")
 	stop, err := inspector.ServeSession(colleague.dir, []capture.Destination{{Cluster: "context theirs", Namespace: "shop", Workload: "api"}},
 		func(_ context.Context, network, _ string) (net.Conn, error) { return net.Dial(network, p.address) }, func(err error) { t.Error(err) })
 	check(t, err)

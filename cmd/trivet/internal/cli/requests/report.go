@@ -26,6 +26,8 @@ const (
 	progressInterval = 5 * time.Second
 	// A summary lists at most maxRoutes routes, and maxFields fields of each.
 	maxRoutes, maxFields = 20, 8
+	// A response before a verdict has at most maxLines lines of maxLineLength characters.
+	maxLines, maxLineLength = 30, 300
 	// The parameters of ANSI's sequence for a color.
 	red, green, yellow = "31", "32", "33"
 )
@@ -45,7 +47,12 @@ func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.Histo
 	if o.address == "" && slices.ContainsFunc(requests, func(r *inspector.Request) bool { return r.Port == 0 }) {
 		return render.Usagef("the file does not say which workload its requests are for").WithHint("add --to PORT, with the port of your program")
 	}
-	view, single := reportView{Report: report}, len(all) == 1
+	if i := slices.IndexFunc(requests, func(r *inspector.Request) bool { return r.NeedsAddress }); i >= 0 && o.address == "" {
+		r := requests[i]
+		return render.Usagef("the file is for port %d of %s/%s, for which you have no session or intercept", r.Port, r.Namespace, r.Workload).
+			WithHint("add --to PORT, with the port of your program, or start it with: trivet run %s -n %s -- COMMAND", errs.ShellQuote(r.Workload), errs.ShellQuote(r.Namespace))
+	}
+	view, single := reportView{Report: report}, len(all) == 1 && len(requests) == 1
 	var lines []string
 	showProgress, endProgress := startProgress(a, len(requests))
 	for _, r := range requests {
@@ -59,6 +66,9 @@ func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.Histo
 		switch result := report.Add(r, d); {
 		case single:
 			view.replayView, lines = &replayView{newDetailView(d), newSummaryView(r.Summary)}, formatReplay(r.Summary, d)
+			if o.judges() {
+				lines = abbreviate(lines, d.ID)
+			}
 		case result.Differences == nil && !d.Pending && h.Remove(d.ID) == nil:
 			// Batches would soon evict the captures that have their credentials.
 			result.Replay = ""
@@ -68,6 +78,7 @@ func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.Histo
 	if err != nil && report.Sent == 0 {
 		return err
 	}
+	complete := err == nil && report.Unchecked == nil
 	printErr := render.Object(a.Printer(), view, func(w io.Writer) error {
 		if single {
 			if err := writeLines(w, lines); err != nil || !o.judges() {
@@ -75,7 +86,7 @@ func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.Histo
 			}
 			fmt.Fprintln(w)
 		}
-		_, err := io.WriteString(w, o.formatReport(report, a.Printer().Width > 0 && a.Getenv("NO_COLOR") == ""))
+		_, err := io.WriteString(w, o.formatReport(report, complete, a.Printer().Width > 0 && a.Getenv("NO_COLOR") == ""))
 		return err
 	})
 	switch {
@@ -87,10 +98,22 @@ func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.Histo
 		return errs.Errorf(codes.Unavailable, "%s ended without a complete response", countOf(report.Failed, "replay")).WithHint("see whether your program has crashed")
 	case report.Failed > 0:
 		return render.PartialFailuref("%d of %s failed the check", report.Failed, countOf(report.Sent, "request")).WithHint("%s", suggestNext(report))
+	case report.Unchecked != nil:
+		return render.PartialFailuref("skipped %s whose recording has failed or does not meet --expect", countOf(len(report.Unchecked), "request")).
+			WithHint("send each with the flag shown or in a file of its own, or remove it from the file")
 	case o.rules.Diff && report.Compared == 0:
-		return render.PartialFailuref("no response body was compared, because none was recorded in full").WithHint("check only the status with --expect 2xx")
+		return render.PartialFailuref("no response body was compared").WithHint("check only the status with --expect 2xx")
 	}
 	return printErr
+}
+
+// abbreviate shortens the lines of a response, so that they do not bury the verdict.
+func abbreviate(lines []string, id string) []string {
+	short := render.Map(lines[:min(len(lines), maxLines)], func(s string) string { return fmt.Sprintf("%.*s", maxLineLength, s) })
+	if slices.Equal(short, lines) {
+		return lines
+	}
+	return append(short, "(To see all of it, run 'trivet replay --show "+id+"'.)")
 }
 
 func (o *replayOptions) judges() bool { return o.rules.Diff || o.rules.Expect != nil }
@@ -142,7 +165,7 @@ func groupByRoute(results []verdict.Result) []*routeSummary {
 	return slices.SortedFunc(maps.Values(routes), func(a, b *routeSummary) int { return cmp.Or(b.failed-a.failed, strings.Compare(a.name, b.name)) })
 }
 
-func (o *replayOptions) formatReport(report *verdict.Report, colored bool) string {
+func (o *replayOptions) formatReport(report *verdict.Report, complete, colored bool) string {
 	var out strings.Builder
 	line := func(color, format string, args ...any) {
 		text := render.Clean(fmt.Sprintf(format, args...))
@@ -184,12 +207,18 @@ func (o *replayOptions) formatReport(report *verdict.Report, colored bool) strin
 	for _, reason := range slices.Sorted(maps.Keys(report.Skipped)) {
 		line(yellow, "Skipped %s: %s", countOf(report.Skipped[reason], "request"), reason)
 	}
-	if o.judges() && report.Failed == 0 && report.Sent > 0 {
+	for _, request := range report.Unchecked[:min(len(report.Unchecked), maxRoutes)] {
+		line(red, "Not checked: %s", request)
+	}
+	for _, reason := range slices.Sorted(maps.Keys(report.Uncompared)) {
+		line(yellow, "Did not compare %s: %s", countOf(report.Uncompared[reason], "response"), reason)
+	}
+	if o.judges() && complete && report.Failed == 0 && report.Sent > 0 {
 		switch rest := report.Sent - report.Compared; {
 		case !o.rules.Diff:
 			line(green, "Passed: %s with the expected status.", countOf(report.Sent, "request"))
 		case report.Compared > 0 && rest > 0:
-			line(yellow, "No difference in %s. The bodies of %d more are not recorded in full, and were not compared.", countOf(report.Compared, "request"), rest)
+			line(yellow, "No difference in %s. The bodies of %d more were not compared.", countOf(report.Compared, "request"), rest)
 		case report.Compared > 0:
 			line(green, "Passed: no difference in %s.", countOf(report.Sent, "request"))
 		}
