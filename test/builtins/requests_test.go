@@ -629,7 +629,7 @@ func TestRequestsQueued(t *testing.T) {
 func TestRequestsOverload(t *testing.T) {
 	skipInVM(t)
 	busy, quiet := newSandbox(t), newSandbox(t)
-	loader.Limits.MaxCPUPercent = 4
+	loader.Limits.MaxCPUPercent = 2
 	defer func() { loader.Limits.MaxCPUPercent = 0 }()
 	var mu sync.Mutex
 	var heaviest uint64
