@@ -231,7 +231,7 @@ func (s *story) interrupt(p *backgroundCLI) {
 	s.awaitOthers()
 }
 
-// copyFromConsole returns the command of the Copy button on a page.
+// copyFromConsole returns the intercept that a page offers to copy.
 func (s *story) copyFromConsole(line string) string {
 	s.t.Helper()
 	link := s.start(line).await(s.t, `(http://[^/]+)(/\S+)\n`)
@@ -249,7 +249,7 @@ func (s *story) copyFromConsole(line string) string {
 		}
 		return html.UnescapeString(string(match[1]))
 	}
-	return find(find(link[2], `id="next" href="([^"]*)"`), `data-copy="(trivet [^"]*)"`)
+	return find(find(link[2], `id="next" href="([^"]*)"`), `data-copy="(trivet intercept [^"]*)"`)
 }
 
 // TestStory goes from a failing route to a breakpoint by running the commands that trivet prints,
