@@ -67,8 +67,8 @@ func TestParse(t *testing.T) {
 		`invalid status "5x"`:                               {Statuses: []string{"5x"}},
 		`invalid status "17"`:                               {Statuses: []string{"17"}},
 		"invalid duration -1s: must be between 0 and 1h":    {SlowerThan: -1e9},
-		"a catch needs a status, a duration or a text":              {},
-		"":                                                  nil,
+		"a catch needs a status, a duration or a text":      {},
+		"": nil,
 	} {
 		condition, err := Parse(c)
 		got := condition.String()
