@@ -85,8 +85,9 @@ func servePooledApp() {
 	})
 	http.HandleFunc("/socket", func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusSwitchingProtocols)
-		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
-			_, _ = io.Copy(conn, conn)
+		// Hijack sends the response first, so a quick caller's first byte can be in the buffer.
+		if conn, buffered, err := http.NewResponseController(w).Hijack(); err == nil {
+			_, _ = io.Copy(conn, buffered)
 		}
 	})
 	ln, err := net.Listen("tcp", fmt.Sprint(":", pooledGRPCPort))

@@ -72,13 +72,16 @@ func NewDownstream(from *netnstest.Namespace, to netip.AddrPort) *Downstream {
 // Addr returns the address that d connects to.
 func (d *Downstream) Addr() netip.AddrPort { return d.to }
 
-// Dial opens a connection.
+// connLifetime is longer than any test uses a connection.
+const connLifetime = 5 * time.Minute
+
+// Dial opens a connection. It has a deadline, so that a lost byte fails a test and does not hang it.
 func (d *Downstream) Dial(ctx context.Context) (*Conn, error) {
 	conn, err := launch.Dial(ctx, d.ns.NS, d.to.String())
 	if err != nil {
 		return nil, err
 	}
-	return &Conn{Conn: conn, br: bufio.NewReader(conn)}, nil
+	return &Conn{Conn: conn, br: bufio.NewReader(conn)}, conn.SetDeadline(time.Now().Add(connLifetime))
 }
 
 // Get sends one request on a new connection.

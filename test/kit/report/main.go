@@ -37,6 +37,7 @@ type key struct{ pkg, test string }
 type report struct {
 	packages, tests []event // those that passed or failed, without subtests
 	output          map[key][]string
+	timedOut        map[string]bool // by package
 	passed, failed  int
 	failures        []key
 	skipped         []key
@@ -66,7 +67,7 @@ func run(out io.Writer, command []string, allowFile string, slowest int) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	r := &report{output: make(map[key][]string)}
+	r := &report{output: make(map[key][]string), timedOut: make(map[string]bool)}
 	err = errors.Join(r.read(events, out), cmd.Wait())
 	if slowest > 0 {
 		printSlowest(out, "packages", r.packages, slowest)
@@ -100,6 +101,13 @@ func (r *report) handleEvent(e event, out io.Writer) {
 	k := key{e.Package, e.Test}
 	switch e.Action {
 	case "output":
+		// go test attributes the stacks of a timeout to the last test that printed, even if that then passes.
+		if strings.HasPrefix(e.Output, "panic: test timed out") {
+			r.timedOut[e.Package] = true
+		}
+		if r.timedOut[e.Package] {
+			k.test = ""
+		}
 		r.output[k] = append(r.output[k], e.Output)
 	case "build-output":
 		fmt.Fprint(out, e.Output)
