@@ -31,6 +31,8 @@ type KubernetesOptions struct {
 	// Runs is the number of commands at each delay from which round trips are derived, and
 	// the number of filters behind a busy pool.
 	Runs int
+	// Jobs is the number of "trivet run" commands that start at once. It is 0, or at least 4.
+	Jobs int
 	// Nodes and Pods are the simulated objects of the large cluster, and Changes the
 	// writes to its pods per second. Without nodes, that part is skipped.
 	Nodes, Pods, Changes int
@@ -77,8 +79,9 @@ items:
 
 type kubernetesBench struct {
 	KubernetesOptions
-	cluster *kubetest.Cluster
-	res     *Result
+	helmArgs []string
+	cluster  *kubetest.Cluster
+	res      *Result
 	// home and localPort belong to the developer. url is that of the workload's Service.
 	home, localPort, url string
 	// idleMillis is the median time of an intercept with a cached login on the idle cluster.
@@ -90,6 +93,9 @@ type kubernetesBench struct {
 func Kubernetes(ctx context.Context, o KubernetesOptions) (_ *Result, err error) {
 	if o.Nodes > 0 && (min(o.Rounds, o.Pods, o.Changes, o.Intercepts) <= 0 || o.Time <= 0) {
 		return nil, errors.New("for the large cluster, rounds, pods, changes, intercepts and time must be positive")
+	}
+	if o.Jobs != 0 && o.Jobs < 4 {
+		return nil, errors.New("jobs must be 0, or at least 4")
 	}
 	b, err := startKubernetes(ctx, o)
 	if err != nil {
@@ -105,7 +111,7 @@ func Kubernetes(ctx context.Context, o KubernetesOptions) (_ *Result, err error)
 	defer local.Close()
 	_, b.localPort, _ = net.SplitHostPort(ln.Addr().String())
 
-	for _, step := range []func(context.Context) error{b.measureLogins, b.measureRoundTrips, b.measurePool, b.measureScale} {
+	for _, step := range []func(context.Context) error{b.measureLogins, b.measureRoundTrips, b.measurePool, b.measureJobs, b.measureScale} {
 		if err := step(ctx); err != nil {
 			return nil, err
 		}
@@ -114,8 +120,8 @@ func Kubernetes(ctx context.Context, o KubernetesOptions) (_ *Result, err error)
 }
 
 // startKubernetes starts a cluster, which the caller must close, and installs trivet and benchWorkload.
-func startKubernetes(ctx context.Context, o KubernetesOptions) (_ *kubernetesBench, err error) {
-	b := &kubernetesBench{KubernetesOptions: o, res: NewResult("kubernetes")}
+func startKubernetes(ctx context.Context, o KubernetesOptions, helmArgs ...string) (_ *kubernetesBench, err error) {
+	b := &kubernetesBench{KubernetesOptions: o, helmArgs: helmArgs, res: NewResult("kubernetes")}
 	fmt.Fprintln(o.Progress, "starting Kubernetes and installing trivet")
 	b.cluster, err = kubetest.Start(ctx)
 	if err != nil {
@@ -145,7 +151,7 @@ func (b *kubernetesBench) install(ctx context.Context) error {
 	if _, err := b.cluster.Kubectl(ctx, strings.NewReader(benchWorkload), "-n", "bench", "apply", "--validate=false", "-f", "-"); err != nil {
 		return err
 	}
-	if err := b.cluster.Install(ctx, b.Exe); err != nil {
+	if err := b.cluster.Install(ctx, b.Exe, b.helmArgs...); err != nil {
 		return err
 	}
 	if _, err := b.cluster.Kubectl(ctx, nil, "-n", "bench", "rollout", "status", "deployment/web", "--timeout=2m"); err != nil {

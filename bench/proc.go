@@ -3,11 +3,15 @@
 package bench
 
 import (
+	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
 
 	"trivet/dev/launch"
 )
@@ -78,6 +82,72 @@ func selectTree(all []procfs.ProcStat, roots []int) []procfs.ProcStat {
 		tree = append(tree, children[tree[i].PID]...)
 	}
 	return tree
+}
+
+// processUsage is what one process has used until a time.
+type processUsage struct {
+	name string
+	at   time.Time
+	cpu  time.Duration
+	// wakeUps counts how often its present threads have gone to sleep.
+	wakeUps int64
+	// Both are in bytes. resident includes the executable, which processes share.
+	anonymous, resident uint64
+}
+
+// readTreeUsage returns the usage of the given processes and all their descendants, by PID.
+func readTreeUsage(roots []int) (map[int]processUsage, error) {
+	tree, err := processTree(roots...)
+	if err != nil {
+		return nil, err
+	}
+	pids := slices.Clone(roots) // one that has exited is an error
+	for _, s := range tree {
+		pids = append(pids, s.PID)
+	}
+	usage := map[int]processUsage{}
+	for _, pid := range pids {
+		usage[pid], err = readUsage(pid)
+		if err != nil {
+			return nil, fmt.Errorf("process %d: %w", pid, err)
+		}
+	}
+	return usage, nil
+}
+
+func readUsage(pid int) (processUsage, error) {
+	// The ticks of /proc are too coarse for an idle process. This is the ID from clock_getcpuclockid(3).
+	var cpu unix.Timespec
+	clockErr := unix.ClockGettime(int32(^pid<<3|2), &cpu)
+	threads, err := procfs.AllThreads(pid)
+	if err := errors.Join(clockErr, err); err != nil {
+		return processUsage{}, err
+	}
+	u := processUsage{at: time.Now(), cpu: time.Duration(cpu.Nano())}
+	for _, thread := range threads {
+		status, _ := thread.NewStatus() // zero if it has just exited
+		u.wakeUps += int64(status.VoluntaryCtxtSwitches)
+		if thread.PID == pid {
+			args, _ := thread.CmdLine()
+			u.name, u.anonymous, u.resident = nameCommand(args), status.RssAnon, status.VmRSS
+		}
+	}
+	return u, nil
+}
+
+// nameCommand returns trivet's subcommand and role, or the name of another program.
+func nameCommand(args []string) string {
+	if len(args) == 0 {
+		return "exited"
+	}
+	program := filepath.Base(args[0])
+	if len(args) == 1 || (!strings.HasPrefix(program, "trivet") && program != "exe") {
+		return strings.TrimPrefix(program, "trivet-")
+	}
+	if i := slices.Index(args[:len(args)-1], "--role"); i >= 0 {
+		return args[1] + " " + args[i+1]
+	}
+	return args[1]
 }
 
 // loadAverage returns the one-minute load average, or 0 if it is unavailable.

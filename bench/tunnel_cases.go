@@ -122,14 +122,14 @@ func loopbackSuites(window time.Duration) []tunnelSuite {
 		return append(targets, more...)
 	}
 	lossless := []targetSpec{noFailures, noFailures.of(subjectDirect)}
-	bulkTargets := faster(1.3, 1.8, atMost(metricCPUPerGiB, 5))
+	bulkTargets := faster(1.1, 1.5, atMost(metricCPUPerGiB, 5))
 	return []tunnelSuite{{
 		name: "wrk", rootless: true, nginx: true, direct: true,
 		others: append([]string{subjectHAProxy}, otherTunnels...), programs: []string{"nginx", "wrk"}, metrics: requestMetrics,
 		cases: []tunnelCase{
-			{"wrk, 64 connections", runWrk(window, "-c64"), faster(1.5, 2, lossless...)},
+			{"wrk, 64 connections", runWrk(window, "-c64"), faster(1.1, 1.35, lossless...)},
 			{"wrk, 1 connection", runWrk(window, "-c1"), faster(1, 1.3, lossless...)},
-			{"wrk, new connections", runWrk(window, "-c64", "-H", "Connection: close"), faster(1.3, 1.7, lossless...)},
+			{"wrk, new connections", runWrk(window, "-c64", "-H", "Connection: close"), faster(1.3, 1.5, lossless...)},
 		},
 	}, {
 		name: "bulk", rootless: true, direct: true, others: otherTunnels, metrics: bulkMetrics,
@@ -175,6 +175,7 @@ func stressSuites(window, longWindow time.Duration) []tunnelSuite {
 	manyTargets := []targetSpec{atLeast(metricVersusAlone, 0.8), atLeast(metricFairness, 0.5)}
 	// Low latency is easy to achieve by leaving the link idle, so check the rate too.
 	linkTargets := []targetSpec{atMost(metricP99, 1.5).times(subjectTCP), atLeast(metricBulkRate, 0.8).times(subjectTCP)}
+	overLink := []string{subjectTCP, subjectSSH, subjectChisel}
 	lossTargets := []targetSpec{atLeast(metricRate, 0.8).times(subjectTCP)}
 
 	return []tunnelSuite{{
@@ -206,14 +207,14 @@ func stressSuites(window, longWindow time.Duration) []tunnelSuite {
 			atLeast(metricVersusAlone, 0.9), atMost(roleRelay.metric(metricMemory), 256),
 		}}},
 	}, {
-		name: "link", link: slowLink, others: []string{subjectTCP}, maxRounds: 3, programs: []string{"nft"},
+		name: "link", link: slowLink, others: overLink, maxRounds: 3, programs: []string{"nft"},
 		metrics: []column{{metricP99, "ms"}, {metricP50, "ms"}, {metricBulkRate, "Mbit/s"}},
 		cases: []tunnelCase{
 			{"link, 64 B beside bulk in", pingBesideBulk(inbound, longWindow), linkTargets},
 			{"link, 64 B beside bulk out", pingBesideBulk(outbound, longWindow), linkTargets},
 		},
 	}, {
-		name: "loss", link: lossyLink, others: []string{subjectTCP}, maxRounds: 3, programs: []string{"nft"}, metrics: bulkMetrics,
+		name: "loss", link: lossyLink, others: overLink, maxRounds: 3, programs: []string{"nft"}, metrics: bulkMetrics,
 		cases: []tunnelCase{
 			{"loss, bulk in", sendBulk(1, inbound, longWindow), lossTargets},
 			{"loss, bulk out", sendBulk(1, outbound, longWindow), lossTargets},

@@ -65,6 +65,11 @@ func (p netHost) startServer(ctx context.Context, server *launch.Process, addres
 	if err := server.Start(); err != nil {
 		return err
 	}
+	return p.awaitListener(ctx, server, address)
+}
+
+// awaitListener waits until the host can connect to address. It fails if server exits.
+func (p netHost) awaitListener(ctx context.Context, server *launch.Process, address string) error {
 	return server.WaitUntil(ctx, func() error {
 		conn, err := p.dial(address)
 		if err != nil {

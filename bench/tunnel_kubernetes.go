@@ -31,7 +31,7 @@ func (t *testbed) startOnKubernetes(ctx context.Context, s tunnelSuite) error {
 		return err
 	}
 	podName, podIP, _ := strings.Cut(pod, " ")
-	t.pids[roleKubernetes], err = t.findOnKubernetes(func(args []string) bool {
+	t.pids[roleKubernetes], err = t.kube.findProcesses(func(args []string) bool {
 		return slices.Contains([]string{"kube-apiserver", "kubelet", "containerd"}, filepath.Base(args[0]))
 	})
 	if err != nil {
@@ -48,9 +48,7 @@ func (t *testbed) startOnKubernetes(ctx context.Context, s tunnelSuite) error {
 	}
 	t.laptop, t.entry = netHost{ns: c.Net(kubetest.Laptop)}, net.JoinHostPort(podIP, "8080")
 	for r, command := range map[role]string{roleNode: "node", roleRelay: "server"} {
-		t.pids[r], err = t.findOnKubernetes(func(args []string) bool {
-			return slices.Equal(args[:min(len(args), 3)], []string{"/trivet", command, "--config"})
-		})
+		t.pids[r], err = t.kube.findDaemons(command)
 		if err != nil {
 			return err
 		}
@@ -109,10 +107,17 @@ func (t *testbed) openPod(node string) (netHost, error) {
 	return netHost{ns: ns}, nil
 }
 
-// findOnKubernetes returns the matching processes of all hosts. It fails if there is none.
-func (t *testbed) findOnKubernetes(match func(args []string) bool) (all []int, _ error) {
+// findDaemons returns the main processes of the pods that run a command of trivet.
+func (b *kubernetesBench) findDaemons(command string) ([]int, error) {
+	return b.findProcesses(func(args []string) bool {
+		return slices.Equal(args[:min(len(args), 3)], []string{"/trivet", command, "--config"})
+	})
+}
+
+// findProcesses returns the matching processes of all hosts. It fails if there is none.
+func (b *kubernetesBench) findProcesses(match func(args []string) bool) (all []int, _ error) {
 	for _, host := range append([]string{kubetest.Control}, kubetest.Nodes...) {
-		pids, err := t.kube.cluster.FindProcesses(host, match)
+		pids, err := b.cluster.FindProcesses(host, match)
 		if err != nil {
 			return nil, err
 		}

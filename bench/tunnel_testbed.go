@@ -111,10 +111,16 @@ func (t *testbed) start(ctx context.Context, dir string, s tunnelSuite) (err err
 	if err := t.startLocal(ctx, s); err != nil {
 		return err
 	}
-	switch t.subject {
-	case subjectTCP:
+	if t.subject == subjectTCP {
 		t.entry = t.local
 		return nil
+	}
+	if t.laptop != t.cluster {
+		if err := t.forwardLoopback(ctx); err != nil {
+			return err
+		}
+	}
+	switch t.subject {
 	case subjectSSH:
 		return t.startSSH(ctx)
 	case subjectChisel:
@@ -125,11 +131,6 @@ func (t *testbed) start(ctx context.Context, dir string, s tunnelSuite) (err err
 		return t.startHAProxy(ctx)
 	case subjectNginx, subjectReverseProxy:
 		return t.startProxiedSample(ctx)
-	}
-	if t.laptop != t.cluster {
-		if err := t.forwardLoopback(ctx); err != nil {
-			return err
-		}
 	}
 	if err := t.startCluster(ctx); err != nil {
 		return err
@@ -233,17 +234,23 @@ func (t *testbed) addProcess(host netHost, name, path string, args ...string) *l
 	return p
 }
 
-// startDaemon starts a program on the cluster host that plays the role r, and waits until
-// it listens on address.
+// startDaemon starts a program that plays the role r, and waits until the cluster host has
+// a listener on address.
 func (t *testbed) startDaemon(ctx context.Context, r role, address, program string, args ...string) error {
 	exe, err := lookPath(program)
 	if err != nil {
 		return err
 	}
-	p := t.addProcess(t.cluster, string(r), exe, args...)
-	err = t.cluster.startServer(ctx, p, address)
-	t.pids[r] = []int{p.PID()}
-	return err
+	host := t.cluster
+	if r == roleClient {
+		host = t.laptop
+	}
+	p := t.addProcess(host, string(r), exe, args...)
+	if err := p.Start(); err != nil {
+		return err
+	}
+	t.pids[r] = listPIDs(p)
+	return t.cluster.awaitListener(ctx, p, address)
 }
 
 // startConfigured is like startDaemon. It writes config to a file and adds its path to args.

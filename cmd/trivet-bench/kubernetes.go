@@ -19,9 +19,9 @@ func newKubernetesCommand(output, exe *string) *cobra.Command {
 		Long: `Install the Helm chart on a real Kubernetes cluster and measure the time from the
 start of "trivet intercept" to the first intercepted request. Derive the round
 trips of "trivet run" from its duration at two delays to the API server, and time
-"trivet exec" and a filter behind a busy keep-alive pool. Then add simulated nodes
-and pods, keep replacing pods, and measure the first time again, along with the
-leader's CPU and memory.
+"trivet exec", a filter behind a busy keep-alive pool, and many jobs at once on one
+machine. Then add simulated nodes and pods, keep replacing pods, and measure the first
+time again, along with the leader's CPU and memory.
 
 Requires root and the programs of "make deps". Run it in the source tree.`,
 		Args: cobra.NoArgs,
@@ -30,6 +30,7 @@ Requires root and the programs of "make deps". Run it in the source tree.`,
 	f := cmd.Flags()
 	f.IntVar(&o.Rounds, "rounds", 15, "Number of intercepts for each kind of login; 0 skips them")
 	f.IntVar(&o.Runs, "runs", 5, "Number of samples for the round trips and the busy pool; 0 skips them")
+	f.IntVar(&o.Jobs, "jobs", 40, "Number of sessions that start at once; 0 skips them")
 	f.IntVar(&o.Nodes, "nodes", 1000, "Number of simulated nodes; 0 skips the large cluster")
 	f.IntVar(&o.Pods, "pods", 30_000, "Number of pods on the simulated nodes")
 	f.IntVar(&o.Changes, "changes", 50, "Pod creations, status updates and deletions per second")

@@ -44,6 +44,8 @@ The third compares with kubectl port-forward, and must run in the source tree.
   run         start of "trivet run", and a download against an inbound one
   modes       a download with --docker and --hosts against one in namespaces
 
+link and loss compare with plain TCP, ssh -R and chisel. ssh uses AES-GCM, as trivet does.
+
 Cases and baselines whose programs are not installed are skipped: nginx, wrk, curl,
 nft, sshd, chisel, frps, frpc, haproxy and dockerd. With five rounds or more, ratios
 have a 90% confidence interval.`,
