@@ -26,8 +26,8 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/retry"
 	"trivet/internal/settings"
+	"trivet/internal/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -62,7 +62,7 @@ func (p *podEgressSetter) Run(ctx context.Context, feeds *feed.Client, namespace
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { p.newFeed(namespace).Run(ctx, feeds) })
-	for retry.Sleep(ctx, compareInterval) == nil {
+	for tick.Wait(ctx, compareInterval) == nil {
 		if p.isLeader() {
 			p.store(ctx)
 		}

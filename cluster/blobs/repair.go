@@ -16,7 +16,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/fault"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/retry"
+	"trivet/internal/tick"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -69,7 +69,7 @@ func (r *Repairer) Run(ctx context.Context) {
 		root := r.Root()
 		missing, err := r.repair(ctx, root)
 		r.check.Store(new(describeMissing(root, missing, err)))
-		if retry.Sleep(ctx, repairInterval) != nil {
+		if tick.Wait(ctx, repairInterval) != nil {
 			return
 		}
 	}

@@ -9,13 +9,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/tick"
 )
 
 const (
 	// fitnessInterval is shorter than an election, so a server that lost
 	// leadership to a failing disk does not win it back.
-	fitnessInterval = 100 * time.Millisecond
+	fitnessInterval = 250 * time.Millisecond
 	// transferCooldown limits transfers, since every server may be unfit.
 	transferCooldown = 10 * time.Second
 )
@@ -50,7 +50,7 @@ func (f *Fitness) MayLead() bool { return !f.unfit.Load() }
 // candidacy and transfers its leadership.
 func (f *Fitness) Run(ctx context.Context) {
 	var lastTransfer time.Time
-	for retry.Sleep(ctx, fitnessInterval) == nil {
+	for tick.Wait(ctx, fitnessInterval) == nil {
 		offsets, members := f.Clocks.ClockOffsets()
 		reason := f.unfitReason(offsets, members)
 		unfit, leading := reason != "", f.Raft.LeaderTerm() != 0

@@ -7,7 +7,7 @@ import (
 	"log/slog"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/tick"
 )
 
 const (
@@ -50,7 +50,7 @@ func CheckCatchUp(caughtUp bool) Check {
 // WatchIsolation returns when ctx is done.
 func WatchIsolation(ctx context.Context, l *Link, disconnect func(), log *slog.Logger) {
 	lastContact, isolated := time.Now(), false
-	for retry.Sleep(ctx, isolationPoll) == nil {
+	for tick.Wait(ctx, isolationPoll) == nil {
 		switch {
 		case l.CheckLeader().Level == OK:
 			lastContact, isolated = time.Now(), false

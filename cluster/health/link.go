@@ -9,12 +9,12 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
+	"trivet/internal/tick"
 )
 
 const (
-	probeInterval = 500 * time.Millisecond
+	probeInterval = time.Second
 	probeTimeout  = 2 * time.Second
 	// blockedAfter spans two probes, because a pause of this process can fail one.
 	blockedAfter = 3 * time.Second
@@ -49,7 +49,7 @@ type Link struct {
 
 // Run probes the leader until ctx is done.
 func (l *Link) Run(ctx context.Context) {
-	for retry.Sleep(ctx, probeInterval) == nil {
+	for tick.Wait(ctx, probeInterval) == nil {
 		id, address := l.Raft.Leader()
 		if id != "" {
 			l.recordTerm(l.Raft.Term())

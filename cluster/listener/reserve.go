@@ -13,8 +13,8 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/limit"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
+	"trivet/internal/tick"
 )
 
 const (
@@ -26,7 +26,7 @@ const (
 
 // reserveForServers keeps room on the main port for the members until ctx is done.
 func (p *Ports) reserveForServers(ctx context.Context) {
-	for retry.Sleep(ctx, reserveInterval) == nil {
+	for tick.Wait(ctx, reserveInterval) == nil {
 		if p.Mux.Stats().Pending < reserveThreshold {
 			continue
 		}

@@ -17,6 +17,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/retry"
+	"trivet/internal/tick"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -118,7 +119,7 @@ func (c *Configured) Run(ctx context.Context) {
 		c.failure.Store(&err)
 		if err == nil {
 			backoff.Reset()
-			delay = compareInterval
+			delay = tick.Until(compareInterval)
 		} else {
 			delay = backoff.Next()
 		}

@@ -13,7 +13,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
-	"trivet/internal/retry"
+	"trivet/internal/tick"
 )
 
 // sweepInterval is the time between checks of all connections. A revoked one is closed at
@@ -74,7 +74,7 @@ func (e Evictor) Run(ctx context.Context) {
 func (e Evictor) sweepConns(ctx context.Context) {
 	var revoked []io.Closer
 	defer e.storeList()
-	for retry.Sleep(ctx, sweepInterval) == nil {
+	for tick.Wait(ctx, sweepInterval) == nil {
 		for _, conn := range revoked {
 			_ = conn.Close()
 		}

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"trivet/internal/tick"
 )
 
 // A Problem is a disk condition for which a server should yield leadership.
@@ -110,11 +112,9 @@ func watchSpace(query func() sample) *spaceMonitor {
 	s.refresh()
 	go func() {
 		defer close(s.done)
-		tick := time.NewTicker(sampleInterval)
-		defer tick.Stop()
 		for {
 			select {
-			case <-tick.C:
+			case <-tick.After(sampleInterval):
 				s.refresh()
 			case <-s.stop:
 				return

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/tick"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
@@ -26,7 +26,7 @@ func (d *Discovery) listClaimedAddresses() (addresses []string) {
 // awaitNextRound waits for interval, or less if a member claims a new address.
 func (d *Discovery) awaitNextRound(ctx context.Context, interval time.Duration) error {
 	for ; interval > 0; interval -= joinInterval {
-		if err := retry.Sleep(ctx, min(interval, joinInterval)); err != nil || len(d.listClaimedAddresses()) > 0 {
+		if err := tick.Wait(ctx, min(interval, joinInterval)); err != nil || len(d.listClaimedAddresses()) > 0 {
 			return err
 		}
 	}

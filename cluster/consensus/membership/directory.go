@@ -19,6 +19,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/retry"
+	"trivet/internal/tick"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
 )
@@ -70,7 +71,7 @@ func (d *Directory) Run(ctx context.Context, reconcile func(context.Context, []r
 			interval = emptyRefreshInterval
 		}
 		select {
-		case <-time.After(interval):
+		case <-tick.After(interval):
 		case <-d.changed:
 		case <-ctx.Done():
 			return

@@ -16,6 +16,7 @@ import (
 
 	"trivet/cluster/consensus/replica"
 	"trivet/internal/errs"
+	"trivet/internal/tick"
 )
 
 const (
@@ -377,11 +378,9 @@ func (m *Manager) checkQuorum(ctx context.Context, members []replica.Member, exc
 // Run stores changed addresses and promotes members whose join was interrupted,
 // whenever this server is the leader. It returns when ctx is done.
 func (m *Manager) Run(ctx context.Context) {
-	tick := time.NewTicker(promoteInterval)
-	defer tick.Stop()
 	for {
 		select {
-		case <-tick.C:
+		case <-tick.After(promoteInterval):
 		case <-ctx.Done():
 			m.wg.Wait()
 			return

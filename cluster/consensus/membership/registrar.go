@@ -11,6 +11,7 @@ import (
 	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
 	"trivet/internal/retry"
+	"trivet/internal/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -34,7 +35,7 @@ type Registrar struct {
 func (r *Registrar) Run(ctx context.Context) {
 	var backoff retry.Backoff
 	for {
-		delay := registerInterval
+		delay := tick.Until(registerInterval)
 		err := r.raiseEpoch(ctx)
 		if err == nil {
 			err = r.register(ctx)

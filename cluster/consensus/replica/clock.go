@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"trivet/internal/fault"
+	"trivet/internal/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -81,11 +82,9 @@ func (r *Replica) Now() time.Time {
 // keepTime runs the steady clock until the replica closes. On the leader it also commits
 // the steps of the wall clock, which would otherwise wait for the next write.
 func (r *Replica) keepTime() {
-	ticker := time.NewTicker(clockInterval)
-	defer ticker.Stop()
 	for {
 		select {
-		case <-ticker.C:
+		case <-tick.After(clockInterval):
 		case <-r.stop:
 			return
 		}

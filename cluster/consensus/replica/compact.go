@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"trivet/cluster/consensus/logstore"
+	"trivet/internal/tick"
 )
 
 // compactRetry is the pause after a compaction that failed. It is also how
@@ -19,13 +20,11 @@ const compactRetry = time.Second
 // compactLoop keeps the log within its size until the replica stops. Raft itself counts
 // only entries, and one entry can be as large as thousands.
 func (r *Replica) compactLoop() {
-	tick := time.NewTicker(compactRetry)
-	defer tick.Stop()
 	wake := r.oversized
 	for {
 		select {
 		case <-wake:
-		case <-tick.C:
+		case <-tick.After(compactRetry):
 		case <-r.stop:
 			return
 		}

@@ -21,8 +21,7 @@ const (
 	baseHeartbeat = 500 * time.Millisecond
 	baseLease     = 250 * time.Millisecond
 	// commitTimeout is how soon followers learn of a commit when no entry follows.
-	// Their watches wait for it, but their writes and reads do not. When idle, it costs
-	// each server about 3% of a core.
+	// Their watches wait for it, but their writes and reads do not. See also idleGate.
 	commitTimeout = 5 * time.Millisecond
 )
 

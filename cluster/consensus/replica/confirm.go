@@ -6,8 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
-	"sync/atomic"
 	"time"
 )
 
@@ -26,14 +24,14 @@ type QueryTerm func(ctx context.Context, v Voter) (term uint64, err error)
 //
 // Raft's VerifyLeader may count the response to a heartbeat sent before the call.
 // Here each query is sent after the round begins, so a quorum at the leader's term
-// proves that no later leader had acknowledged a write by then.
+// proves that no later leader had acknowledged a write by then. It is not safe for concurrent use.
 type confirmer struct {
 	self    string
 	voters  func() ([]Voter, error)
 	term    func() uint64
 	query   QueryTerm
 	timeout time.Duration
-	pauses  *pauseDetector
+	pauses  pauseDetector
 }
 
 var errDeposed = errors.New("a voter has a higher term")
@@ -46,12 +44,13 @@ var errPaused = errors.New("process paused repeatedly")
 // confirm repeats rounds until one completes without a process pause.
 func (c *confirmer) confirm(ctx context.Context, term uint64) error {
 	for range maxRounds {
-		before := c.pauses.total()
+		c.pauses.reset()
 		err := c.round(ctx, term)
 		if err != nil {
 			return err
 		}
-		if c.pauses.total() == before {
+		c.pauses.observe()
+		if !c.pauses.paused {
 			return nil
 		}
 	}
@@ -89,7 +88,7 @@ func (c *confirmer) round(ctx context.Context, term uint64) error {
 		}
 	}()
 	for votes < need && pending > 0 {
-		a := <-responses
+		a := c.pauses.receive(responses)
 		pending--
 		switch {
 		case a.err != nil:
@@ -124,55 +123,30 @@ func orNotVoter(err error) error {
 	return err
 }
 
-// A pauseDetector counts the times the process did not run for longer than limit,
+// A pauseDetector notices that the process did not run for longer than limit,
 // whether due to a signal, the hypervisor or CPU starvation.
 type pauseDetector struct {
 	limit time.Duration
-	// last is the latest observation, in monotonic nanoseconds since began.
-	began time.Time
-	last  atomic.Int64
-	count atomic.Uint64
-
-	stop chan struct{}
-	wg   sync.WaitGroup
+	// last is when the process was last seen to run.
+	last   time.Time
+	paused bool
 }
 
-func newPauseDetector(limit time.Duration) *pauseDetector {
-	p := &pauseDetector{limit: limit, began: time.Now(), stop: make(chan struct{})}
-	p.wg.Go(p.run)
-	return p
+func (p *pauseDetector) reset() { p.last, p.paused = time.Now(), false }
+
+func (p *pauseDetector) observe() {
+	p.paused = p.paused || time.Since(p.last) > p.limit
+	p.last = time.Now()
 }
 
-func (p *pauseDetector) run() {
-	tick := time.NewTicker(p.limit / 4)
-	defer tick.Stop()
+// receive waits for a response. It keeps observing, so that a slow voter is not taken for a pause.
+func (p *pauseDetector) receive(responses <-chan termResponse) termResponse {
 	for {
+		p.observe()
 		select {
-		case <-tick.C:
-			p.observe()
-		case <-p.stop:
-			return
+		case r := <-responses:
+			return r
+		case <-time.After(p.limit / 4):
 		}
 	}
-}
-
-// observe records that the process is running and counts any preceding pause.
-func (p *pauseDetector) observe() {
-	now := int64(time.Since(p.began))
-	if last := p.last.Swap(now); now-last > int64(p.limit) {
-		p.count.Add(1)
-	}
-}
-
-// total returns the number of pauses, including one that just ended.
-func (p *pauseDetector) total() uint64 {
-	if int64(time.Since(p.began))-p.last.Load() > int64(p.limit) {
-		p.observe()
-	}
-	return p.count.Load()
-}
-
-func (p *pauseDetector) close() {
-	close(p.stop)
-	p.wg.Wait()
 }

@@ -18,10 +18,10 @@ type confirmFixture struct {
 	onQuery func()
 }
 
-func newConfirmFixture(t *testing.T, voters ...string) *confirmFixture {
+func newConfirmFixture(voters ...string) *confirmFixture {
 	c := &confirmFixture{terms: make(map[string]uint64), own: 5}
 	c.confirmer = &confirmer{
-		self: "a", term: func() uint64 { return c.own }, timeout: time.Second, pauses: newPauseDetector(time.Second),
+		self: "a", term: func() uint64 { return c.own }, timeout: time.Second, pauses: pauseDetector{limit: 100 * time.Millisecond},
 		voters: func() ([]Voter, error) {
 			var out []Voter
 			for _, v := range voters {
@@ -41,7 +41,6 @@ func newConfirmFixture(t *testing.T, voters ...string) *confirmFixture {
 			return term, nil
 		},
 	}
-	t.Cleanup(c.pauses.close)
 	return c
 }
 
@@ -65,7 +64,7 @@ func TestConfirmNeedsAQuorumOfTheVoters(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newConfirmFixture(t, tc.voters...)
+				c := newConfirmFixture(tc.voters...)
 				c.terms = tc.terms
 				if tc.own != 0 {
 					c.own = tc.own
@@ -82,15 +81,17 @@ func TestConfirmNeedsAQuorumOfTheVoters(t *testing.T) {
 // Responses received across a pause may be arbitrarily old.
 func TestConfirmRetriesAfterPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newConfirmFixture(t, "a", "b")
+		c := newConfirmFixture("a", "b")
 		c.terms["b"] = 5
 		pauses, rounds := 2, 0
-		c.onQuery = func() {
+		c.onQuery = func() { <-time.After(2 * c.pauses.limit) } // a slow voter is no pause
+		c.term = func() uint64 {
 			rounds++
 			if pauses > 0 {
 				pauses--
-				c.pauses.count.Add(1)
+				<-time.After(2 * c.pauses.limit)
 			}
+			return 5
 		}
 		if err := c.confirm(t.Context(), 5); err != nil {
 			t.Fatal(err)
@@ -103,14 +104,4 @@ func TestConfirmRetriesAfterPause(t *testing.T) {
 			t.Errorf("confirm() = %v, want errPaused", err)
 		}
 	})
-}
-
-func TestPauseIsCountedOnce(t *testing.T) {
-	p := &pauseDetector{limit: time.Minute, began: time.Now().Add(-time.Hour), stop: make(chan struct{})}
-	if n := p.total(); n != 1 {
-		t.Errorf("after an hour: %d, want 1", n)
-	}
-	if n := p.total(); n != 1 {
-		t.Errorf("second call: %d, want 1", n)
-	}
 }

@@ -45,7 +45,6 @@ type Replica struct {
 	commits       *commitNotice
 	proposer      *proposer
 	clock         *steadyClock
-	pauses        *pauseDetector
 	confirmer     *confirmer
 	confirmations *Rounds[uint64] // of the leader's term
 	book          *addressBook
@@ -157,7 +156,8 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		fatal:      make(chan error, 1),
 		stop:       make(chan struct{}),
 	}
-	r.tracked = &trackedLog{Store: store, stored: r.noteStored}
+	idle := newIdleGate(r.stop)
+	r.tracked = &trackedLog{Store: store, storing: idle.noteStoring, stored: r.noteStored}
 	r.adapter = &adapter{machine: cfg.Machine, applied: new(waitList), fatal: r.fail, tracked: r.tracked, restored: r.dropSuperseded}
 	stable := &markingStore{StableStore: store, mark: func() error {
 		if !self.pristine {
@@ -176,7 +176,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		MsgpackUseNewTimeFormat: true, Logger: newHCLog(cfg.Logger.With("component", "raft-transport")),
 	})}
 	r.rollbacks = &rollbackDetector{logger: cfg.Logger}
-	sender := &resendingTransport{transport: r.transport, book: book, rollbacks: r.rollbacks, stalled: func() bool {
+	sender := &resendingTransport{transport: r.transport, book: book, rollbacks: r.rollbacks, idle: idle, stalled: func() bool {
 		return store.Stalled() > baseHeartbeat*time.Duration(cfg.Multiplier)
 	}}
 	err = store.Serve(r.reportFatal, func() (err error) {
@@ -188,10 +188,10 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	}
 	book.raft.Store(r.raft)
 	r.proposer = newProposer(r.raft, r.clock)
-	r.pauses = newPauseDetector(baseHeartbeat * time.Duration(cfg.Multiplier) / 2)
 	r.confirmer = &confirmer{
 		self: self.id, voters: r.voters, term: r.raft.CurrentTerm, query: cfg.QueryTerm,
-		timeout: confirmTimeout * time.Duration(cfg.Multiplier), pauses: r.pauses,
+		timeout: confirmTimeout * time.Duration(cfg.Multiplier),
+		pauses:  pauseDetector{limit: baseHeartbeat * time.Duration(cfg.Multiplier) / 2},
 	}
 	r.confirmations = NewRounds(r.confirmLeadership)
 	r.wg.Add(1)
@@ -217,7 +217,6 @@ func (r *Replica) Close() error {
 		r.confirmations.Close()
 	}()
 	waitClosed(idle, closeGrace)
-	r.pauses.close()
 	err := r.shutdownRaft()
 	if !waitClosed(idle, closeGrace) {
 		err = errors.Join(err, errors.New("close replica: timed out waiting for pending Raft operations"))

@@ -84,6 +84,7 @@ type resendingTransport struct {
 	// installed maps a server's ID to the last installation that it confirmed.
 	installed sync.Map
 	rollbacks *rollbackDetector
+	idle      *idleGate
 }
 
 // An installation is a snapshot at index that a follower stored in a leader's term.
@@ -123,13 +124,19 @@ func (t *resendingTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	heartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0
-	args = t.waiveCheck(id, args)
+	if t.idle.wait(id, args) && !t.isReplicating(id, args.Term) {
+		// A former leader's request could put off the election. Raft gets the follower's last answer to it.
+		*resp = raft.AppendEntriesResponse{Term: args.Term, LastLog: args.PrevLogEntry, Success: true}
+		return nil
+	}
+	sent := t.waiveCheck(id, args)
 	for t.stalled() && t.isReplicating(id, args.Term) {
 		time.Sleep(resendInterval)
 	}
 	for attempt := 0; ; attempt++ {
 		acknowledged := t.rollbacks.acknowledged(id, args.Term)
-		err := t.transport.AppendEntries(id, target, args, resp)
+		err := t.transport.AppendEntries(id, target, sent, resp)
+		t.idle.observe(id, args, err == nil && resp.Success)
 		if err == nil {
 			t.rollbacks.observe(id, target, acknowledged, args, resp)
 		}

@@ -21,6 +21,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/retry"
+	"trivet/internal/tick"
 )
 
 const (
@@ -54,7 +55,7 @@ func explain(err error, verb string, r kube.Resource) error {
 
 func (v *Inventory) pingLoop(ctx context.Context) {
 	services := v.cfg.Feeds.ListWatch(kube.Services, metav1.NamespaceAll)
-	for retry.Sleep(ctx, pingInterval) == nil {
+	for tick.Wait(ctx, pingInterval) == nil {
 		pingCtx, cancel := context.WithTimeout(ctx, pingTimeout)
 		_, err := services.ListWithContext(pingCtx, metav1.ListOptions{Limit: 1})
 		cancel()

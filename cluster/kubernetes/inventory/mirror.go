@@ -18,6 +18,7 @@ import (
 	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/settings"
+	"trivet/internal/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -67,15 +68,13 @@ func (m *Mirror) Run(ctx context.Context) {
 	changes := m.inventory.Watch(catalog.Topic{})
 	defer changes.Close()
 	cursor := m.core.WatchFrom(m.core.Root())
-	tick := time.NewTicker(sweepInterval)
-	defer tick.Stop()
 	for {
 		select {
 		case <-cursor.Wait():
 			m.publishRows(cursor.Next())
 		case <-changes.Changed():
 			m.syncRows(ctx, time.Now(), m.listStored(changes.Take()))
-		case <-tick.C:
+		case <-tick.After(sweepInterval):
 			m.sweep(ctx, time.Now())
 		case <-ctx.Done():
 			return
