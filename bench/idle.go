@@ -183,13 +183,14 @@ func listPIDs(procs ...*launch.Process) (pids []int) {
 	return pids
 }
 
-// measure reads all groups in the same windows, after one in which they finish starting.
+// measure reads all groups in the same windows, once they have finished starting.
 func (b *idleBench) measure(ctx context.Context) error {
+	const warmUp = 20 * time.Second
+	fmt.Fprintf(b.Progress, "measuring for %s\n", warmUp+time.Duration(b.Rounds)*b.Window)
 	// readings has, for each group, the processes at the end of each window.
 	readings := make([][]map[int]processUsage, len(b.groups))
-	for window := range b.Rounds + 1 {
-		fmt.Fprintf(b.Progress, "%s left\n", time.Duration(b.Rounds+1-window)*b.Window)
-		if err := retry.Sleep(ctx, b.Window); err != nil {
+	for pause := warmUp; len(readings[0]) <= b.Rounds; pause = b.Window {
+		if err := retry.Sleep(ctx, pause); err != nil {
 			return err
 		}
 		for i, g := range b.groups {

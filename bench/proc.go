@@ -144,8 +144,8 @@ func nameCommand(args []string) string {
 	if len(args) == 1 || (!strings.HasPrefix(program, "trivet") && program != "exe") {
 		return strings.TrimPrefix(program, "trivet-")
 	}
-	if i := slices.Index(args[:len(args)-1], "--role"); i >= 0 {
-		return args[1] + " " + args[i+1]
+	if program == "exe" { // a child of the node
+		return strings.Join(args[1:min(len(args), 3)], " ")
 	}
 	return args[1]
 }

@@ -59,6 +59,8 @@ type Pod struct {
 	wg    sync.WaitGroup
 	// podsChanged wakes the podSelector.
 	podsChanged chan struct{}
+	// streamFailed is set if the node has refused a stream since the podSelector's last probe.
+	streamFailed atomic.Bool
 	// firstTickets came with the first grants. The first carrier takes them.
 	firstTickets atomic.Pointer[carrierv1.GetRelayTicketsResponse]
 	// dialed is set by the first connection. Until then, no data needs to be flushed.
@@ -189,6 +191,7 @@ func (p *Pod) openStream(ctx context.Context, req *carrierv1.PodStream) (*carrie
 		return nil, err
 	}
 	if err := st.WaitAccepted(ctx); err != nil {
+		p.streamFailed.Store(true)
 		st.Reset(nil)
 		return nil, err
 	}

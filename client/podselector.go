@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/flow"
@@ -18,6 +19,8 @@ import (
 const (
 	// podProbeInterval is the delay between checks of the selected pod.
 	podProbeInterval = time.Second
+	// idleProbeInterval replaces it while nothing suggests a failure.
+	idleProbeInterval = 10 * time.Second
 	// podProbeTimeout leaves time for a carrier to move to another relay.
 	podProbeTimeout = 5 * time.Second
 	// maxAlternatives is the number of other pods to try in each round.
@@ -61,14 +64,12 @@ func newPodSelector(p *Pod) *podSelector {
 func (s *podSelector) run() {
 	p := s.owner
 	defer s.closeCarriers(func(string) bool { return true })
-	var tick <-chan time.Time // nil until the pods are known
-	for ; ; tick = time.After(podProbeInterval) {
-		select {
-		case <-p.podsChanged:
-		case <-tick:
-		case <-p.Done():
-			return
-		}
+	select {
+	case <-p.podsChanged:
+	case <-p.Done():
+	}
+	for p.Err() == nil {
+		p.streamFailed.Store(false)
 		r := s.selectPod()
 		// Errors in the request are final only at the start. Later, a rollout may fix them.
 		if s.selected == "" && (errs.Reason(r.err) == ReasonWorkloadNotFound || errs.Code(r.err) == codes.InvalidArgument || errs.Reason(r.err) == ReasonPortNotForwardable) {
@@ -82,6 +83,30 @@ func (s *podSelector) run() {
 		s.report(r)
 		if r.listening() {
 			s.closeCarriers(func(node string) bool { return node != r.pod.GetNode() && s.carriers[node].Stats().Streams == 0 })
+		}
+		s.awaitNextProbe(r)
+	}
+}
+
+// awaitNextProbe returns when last may be out of date, or the Pod has ended.
+func (s *podSelector) awaitNextProbe(last probeResult) {
+	p, routine := s.owner, tick.After(idleProbeInterval)
+	for {
+		select {
+		case <-tick.After(podProbeInterval):
+		case <-routine:
+			return
+		case <-p.podsChanged:
+			return
+		case <-p.Done():
+			return
+		}
+		// Only a probe shows whether a port listens.
+		if len(p.verbs) == 0 || last.err != nil || p.streamFailed.Load() {
+			return
+		}
+		if connected, _ := last.carrier.Ready(); !connected {
+			return
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/tick"
 	nodev1 "trivet/proto/trivet/node/v1"
 	sessionv1 "trivet/proto/trivet/session/v1"
 )
@@ -22,8 +23,9 @@ const (
 	// for about as long.
 	connectGrace = 3 * time.Second
 	connectTrips = 8
-	// readinessInterval is the resolution of connectGrace and of leases.
-	readinessInterval = 250 * time.Millisecond
+	// readinessInterval is the resolution of connectGrace and of leases, and outageInterval
+	// that while a node has no carrier.
+	readinessInterval, outageInterval = time.Second, 250 * time.Millisecond
 )
 
 var errStillConnecting = errors.New("no response yet")
@@ -60,8 +62,6 @@ func signal(c chan<- struct{}) {
 // monitorReadiness combines the manager's view of the intercepts with their leases and the
 // carriers, until ctx is done. It keeps working without a manager.
 func (s *Session) monitorReadiness(ctx context.Context) {
-	ticker := time.NewTicker(readinessInterval)
-	defer ticker.Stop()
 	var nodes nodeStatus
 	for {
 		nodes = s.checkNodes(nodes.outages)
@@ -69,8 +69,12 @@ func (s *Session) monitorReadiness(ctx context.Context) {
 		if s.away.Swap(away) != away {
 			signal(s.awayChanged)
 		}
+		interval := readinessInterval
+		if len(nodes.outages) > 0 {
+			interval = outageInterval
+		}
 		select {
-		case <-ticker.C:
+		case <-tick.After(interval):
 		case <-s.recheck:
 		case <-nodes.connecting:
 		case <-ctx.Done():

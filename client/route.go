@@ -19,6 +19,7 @@ import (
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
 	"trivet/internal/retry"
+	"trivet/internal/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/carrier"
 )
@@ -235,9 +236,10 @@ func (rt *route) dialRelay(ctx context.Context, n int) (net.Conn, string, error)
 func (rt *route) watchDirect(ctx context.Context, reconnect func()) {
 	backoff := retry.Backoff{Min: directProbeMin, Max: directProbeMax}
 	for backoff.Wait(ctx) == nil {
-		if !rt.isRelayed() {
+		for !rt.isRelayed() && tick.Wait(ctx, directProbeMin) == nil {
 			backoff.Reset()
-		} else if rt.probeDirect(ctx) {
+		}
+		if ctx.Err() == nil && rt.probeDirect(ctx) {
 			rt.recordPath(directLabel)
 			reconnect()
 		}

@@ -20,6 +20,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/log/loglevel"
+	"trivet/internal/tick"
 	"trivet/node/actortree"
 	"trivet/node/ipc"
 )
@@ -134,11 +135,9 @@ func runChild(ctx context.Context, socket *os.File, name string, run func(contex
 
 // sendHeartbeats runs until ctx is done or the supervisor exits.
 func sendHeartbeats(ctx context.Context, client *ipc.Client) {
-	tick := time.NewTicker(heartbeatInterval)
-	defer tick.Stop()
 	for client.Heartbeat() == nil {
 		select {
-		case <-tick.C:
+		case <-tick.After(heartbeatInterval):
 		case <-ctx.Done():
 			return
 		}

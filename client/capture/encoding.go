@@ -29,6 +29,16 @@ type messageEnvelope struct {
 // encodedOrder puts the bodies last, so that a list need not read them.
 var encodedOrder = []part{head, trailer, body}
 
+// NextChange returns a channel that is closed when an exchange next changes or is removed.
+func (s *Store) NextChange() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.nextChange == nil {
+		s.nextChange = make(chan struct{})
+	}
+	return s.nextChange
+}
+
 // Changed returns the IDs of the exchanges that have changed since [Store.Encode] returned
 // them, newest first. Exchanges up to the ID removed are no longer present.
 func (s *Store) Changed() (ids []uint64, removed uint64) {

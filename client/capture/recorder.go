@@ -65,7 +65,8 @@ func (r *Recorder) EndRequest(id uint64) {
 	r.store.mu.Lock()
 	defer r.store.mu.Unlock()
 	if e := r.store.find(id); e != nil {
-		e.request.complete, e.changed = true, true
+		e.request.complete = true
+		r.store.markChanged(e)
 		if e.request.seen[body] > 0 {
 			e.timing.Sent = time.Since(e.timing.Start)
 		}
@@ -77,7 +78,8 @@ func (r *Recorder) End(id uint64, total time.Duration, complete bool) {
 	r.store.mu.Lock()
 	defer r.store.mu.Unlock()
 	if e := r.store.find(id); e != nil {
-		e.done, e.response.complete, e.timing.Total, e.changed = true, complete, total, true
+		e.done, e.response.complete, e.timing.Total = true, complete, total
+		r.store.markChanged(e)
 	}
 }
 

@@ -79,6 +79,7 @@ type Store struct {
 	free           *block
 	blocks         int // in use
 	skipped        map[string]uint64
+	nextChange     chan struct{} // nil unless someone waits
 }
 
 // Stats describes a [Store].
@@ -118,6 +119,7 @@ func (s *Store) Clear() {
 	defer s.mu.Unlock()
 	clear(s.slots[:])
 	s.removed, s.cleared, s.free, s.blocks, s.skipped = s.total, s.total, nil, 0, nil
+	s.announceChange()
 }
 
 // List returns copies of the exchanges without Body, oldest first.
@@ -200,6 +202,18 @@ func (s *Store) find(id uint64) *slot {
 	return &s.slots[id%MaxExchanges]
 }
 
+func (s *Store) markChanged(e *slot) {
+	e.changed = true
+	s.announceChange()
+}
+
+func (s *Store) announceChange() {
+	if s.nextChange != nil {
+		close(s.nextChange)
+		s.nextChange = nil
+	}
+}
+
 // begin returns the slot of a new exchange.
 func (s *Store) begin(o *Origin, http2 bool, start time.Time) *slot {
 	if s.total-s.removed == MaxExchanges {
@@ -231,7 +245,8 @@ func (s *Store) write(e *slot, m *rawMessage, p part, data []byte) {
 	if e.id == 0 || p < m.part || m.complete {
 		return
 	}
-	m.part, e.changed = p, true
+	m.part = p
+	s.markChanged(e)
 	m.seen[p] += int64(len(data))
 	data = data[:min(len(data), partLimits[p]-m.kept[p])]
 	m.kept[p] += len(data)

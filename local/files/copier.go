@@ -15,12 +15,14 @@ import (
 	"trivet/client"
 	"trivet/internal/errs"
 	"trivet/internal/retry"
+	"trivet/internal/tick"
 )
 
 const (
-	// refreshInterval is the minimum pause between two passes over a volume. After a slow
-	// pass, the pause is restFactor times its duration, up to maxPause.
+	// refreshInterval is the pause between two passes over a volume. It grows to idleInterval while
+	// no file changes. After a slow pass, the pause is restFactor times its duration, up to maxPause.
 	refreshInterval = 2 * time.Second
+	idleInterval    = 10 * time.Second
 	restFactor      = 4
 	maxPause        = time.Minute
 	// firstCopyTimeout bounds the time for which volumes delay the command.
@@ -136,6 +138,7 @@ func (o *outage) isNews(err error) bool {
 // run follows the list of volumes, which changes when a pod is replaced.
 func (c *copier) run(ctx context.Context) {
 	var failing outage
+	backoff := tick.Backoff{Min: refreshInterval, Max: idleInterval}
 	current := new(plan)
 	defer func() { current.stopWorkers() }()
 	waiting := c.first // for the next plan
@@ -168,7 +171,7 @@ func (c *copier) run(ctx context.Context) {
 		}
 		select {
 		case waiting = <-c.renew:
-		case <-time.After(refreshInterval):
+		case <-time.After(backoff.Next(changed || err != nil)):
 		case <-ctx.Done():
 		}
 	}
@@ -226,7 +229,9 @@ func (c *copier) switchPlan(ctx context.Context, old, next *plan) *plan {
 func (c *copier) refresh(ctx context.Context, v volume, seed bool) {
 	attempted := sync.OnceFunc(func() { close(v.attempted) })
 	var failing outage
+	backoff := tick.Backoff{Min: refreshInterval, Max: idleInterval}
 	for ; ctx.Err() == nil; seed = false {
+		downloads := c.dir.downloads.Load()
 		omitted, took, err := c.copyVolume(ctx, v.remoteVolume, seed)
 		if failing.isNews(err) && ctx.Err() == nil {
 			c.cfg.Warn(explain(reasonVolume, "the copy of volume "+v.Path+" is not up to date", err))
@@ -240,7 +245,8 @@ func (c *copier) refresh(ctx context.Context, v volume, seed bool) {
 		if v.declared {
 			return // until there is a pod, and with it another plan
 		}
-		_ = retry.Sleep(ctx, min(max(restFactor*took, refreshInterval), maxPause)) // the loop checks ctx
+		pause := backoff.Next(err != nil || c.dir.downloads.Load() != downloads)
+		_ = retry.Sleep(ctx, min(max(restFactor*took, pause), maxPause)) // the loop checks ctx
 	}
 }
 

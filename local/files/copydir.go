@@ -22,6 +22,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"trivet/internal/sys/fsutil"
 )
@@ -46,6 +47,8 @@ type copyDir struct {
 	state              fs.FileInfo // of stateDir
 	names              nameRules
 	created, temporary bool
+	// downloads counts the files that passes have found new or changed.
+	downloads atomic.Uint64
 
 	mu       sync.Mutex
 	owned    map[string]record // guarded by mu; by local name

@@ -268,6 +268,7 @@ func (p *pass) copyFile(e entry) error {
 		return err
 	}
 	r.digest = mode.String() + string(digest.Sum(nil))
+	p.dir.downloads.Add(1)
 	return p.dir.install(staged, r, e.depth == 0)
 }
 

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 )
@@ -30,7 +30,7 @@ func (t *Table) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { t.pool.RunStream(ctx, "access", t.serve) })
-	for retry.Sleep(ctx, sweepInterval) == nil {
+	for tick.Wait(ctx, sweepInterval) == nil {
 		t.sweep(t.pool.AccessLease())
 	}
 }

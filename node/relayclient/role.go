@@ -8,7 +8,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/tick"
 	"trivet/node/lease"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/carrier"
@@ -83,7 +83,7 @@ func (l *Listener) Monitor(ctx context.Context, peer func() carrier.Peer) error 
 // waitLogin returns the user's next login with other groups, or old when ctx is done. The
 // manager must confirm it, or changing certificates would prolong a lease during an outage.
 func (l *Listener) waitLogin(ctx context.Context, old carrier.Peer, peer func() carrier.Peer, end func(error)) carrier.Peer {
-	for retry.Sleep(ctx, loginInterval) == nil {
+	for tick.Wait(ctx, loginInterval) == nil {
 		next := peer()
 		if roleOf(next) == roleOf(old) {
 			continue

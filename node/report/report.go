@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"trivet/internal/auth/pki"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/tick"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 )
@@ -51,7 +51,7 @@ func run(ctx context.Context, process string, pool *serverpool.Pool, certs *pki.
 				sent, sentAt, sentTo = problems, time.Now(), conn
 			}
 		}
-		if retry.Sleep(ctx, checkInterval) != nil {
+		if tick.Wait(ctx, checkInterval) != nil {
 			return
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/tick"
 )
 
 // pollInterval is how often the file is checked for changes.
@@ -89,15 +90,13 @@ func (f *File) IsInvalid() bool { return f.invalid.Load() }
 
 // Run watches the file until ctx is done.
 func (f *File) Run(ctx context.Context) {
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-f.reload:
 			f.update(true)
-		case <-tick.C:
+		case <-tick.After(pollInterval):
 			f.update(false)
 		}
 	}

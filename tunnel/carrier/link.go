@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// A silent peer is pinged after busyPingAfter if streams are open, and otherwise
+	// A silent peer is pinged after busyPingAfter if streams are in use, and otherwise
 	// after idlePingAfter.
 	busyPingAfter = 300 * time.Millisecond
 	idlePingAfter = time.Second
@@ -72,28 +72,33 @@ func (l *link) paused() bool {
 
 // checkPeerLocked pings a silent peer and fails the link if the silence continues.
 // Any received byte counts, so a slow path is not mistaken for a dead one.
-func (s *session) checkPeerLocked(l *link) {
+func (s *session) checkPeerLocked(l *link, elapsed time.Duration) {
 	if s.client && l.paused() {
 		l.fail(errPaused)
 	}
 	l.lastTick = time.Now()
 	if l.conn.received.Swap(false) {
 		l.silent, l.sincePing, l.pinged = 0, 0, false
-		if s.flow.Received() == l.lastReceived {
+		switch {
+		case s.sleeping:
+			// Those bytes may be as old as the last tick.
+			l.pinged = true
+			s.flow.Ping()
+		case s.flow.Received() == l.lastReceived:
 			// A frame is arriving slowly, and the peer's pings are stuck behind it.
 			s.flow.Ping()
 		}
 		l.lastReceived = s.flow.Received()
 		return
 	}
-	l.silent += tickInterval
+	l.silent += elapsed
 	switch {
 	case l.pinged:
-		l.sincePing += tickInterval
+		l.sincePing += elapsed
 		if l.sincePing > min(minPingTimeout+4*s.flow.RTT(), maxPingTimeout) {
 			l.fail(errs.Errorf(codes.Unavailable, "no response from peer for %s", l.silent))
 		}
-	case l.silent >= idlePingAfter, l.silent >= busyPingAfter && s.flow.NumStreams() > 0:
+	case s.sleeping, l.silent >= idlePingAfter, l.silent >= busyPingAfter && !s.flow.Idle():
 		l.pinged = true
 		s.flow.Ping()
 	}

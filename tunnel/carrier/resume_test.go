@@ -161,6 +161,33 @@ func TestClientLeavesFailedRelay(t *testing.T) {
 	}
 }
 
+func TestIdleClientSleeps(t *testing.T) {
+	simulate(t, func(t *testing.T, f *fixture) {
+		a, b := f.start().outbound()
+		wantSleeping := func(want bool) {
+			t.Helper()
+			synctest.Wait()
+			a.session.mu.Lock()
+			defer a.session.mu.Unlock()
+			if a.session.sleeping != want {
+				t.Errorf("sleeping = %t, want %t", !want, want)
+			}
+		}
+		for _, sender := range []*Stream{a, b} {
+			<-time.After(time.Minute) // on the fake clock
+			wantSleeping(true)
+			send(t, sender, "data")
+			wantSleeping(false)
+		}
+		<-time.After(time.Minute)
+		f.relays[0].hang()
+		<-time.After(absentAfter)
+		if n := a.Stats().Resumes; n != 1 {
+			t.Errorf("Resumes = %d, want one for the relay that hangs", n)
+		}
+	})
+}
+
 func TestSlowPathIsNotMistakenForDead(t *testing.T) {
 	simulate(t, func(t *testing.T, f *fixture) {
 		f.relays[1].kill()

@@ -16,13 +16,14 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/gostack"
+	"trivet/internal/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
 	"trivet/tunnel/flow"
 )
 
 const (
-	// tickInterval is the resolution of a session's timers.
+	// tickInterval is the resolution of a session's timers, unless it sleeps.
 	tickInterval = 100 * time.Millisecond
 	// absentAfter, plus the round trips of a reconnect, is how long a node waits for
 	// a new carrier before it considers the client absent.
@@ -64,6 +65,8 @@ type session struct {
 	created  time.Time
 	// goingAway is closed when the node retires; done when the session has ended.
 	goingAway, done chan struct{}
+	// wake ends the sleep of run. It has a capacity of 1.
+	wake chan struct{}
 
 	// state is written under both mu and endpoint.mu; either suffices to read it.
 	state sessionState
@@ -74,6 +77,7 @@ type session struct {
 	flow          *flow.Session
 	link          *link // nil while suspended
 	lastSender    *Stream
+	sleeping      bool // the next tick is that of idlePingAfter
 	generation    uint64
 	suspendedAt   time.Time
 	local, remote net.Addr
@@ -88,7 +92,7 @@ func (e *endpoint) addSessionLocked(id sessionID, l *link, owner string, client 
 	s := &session{
 		endpoint: e, id: id, client: client, created: now, suspendedAt: now,
 		local: l.conn.LocalAddr(), remote: l.conn.RemoteAddr(),
-		goingAway: make(chan struct{}), done: make(chan struct{}),
+		goingAway: make(chan struct{}), done: make(chan struct{}), wake: make(chan struct{}, 1),
 	}
 	s.peer.Store(&Peer{ID: l.peer, TLS: l.tls.ConnectionState(), Owner: owner})
 	s.output.L = &s.mu
@@ -108,9 +112,17 @@ func (s *session) unlock() {
 	s.mu.Unlock()
 }
 
+// wakeWriterLocked wakes the writer if there is output, and the timers if a stream is in use again.
 func (s *session) wakeWriterLocked() {
 	if s.flow.HasOutput() {
 		s.output.Signal()
+	}
+	if s.sleeping && !s.flow.Idle() {
+		s.sleeping = false
+		select {
+		case s.wake <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -159,13 +171,14 @@ func (s *session) setStateLocked(state sessionState) {
 
 // run drives the session's timers until it ends.
 func (s *session) run() {
-	ticker := time.NewTicker(tickInterval)
-	defer ticker.Stop()
+	pause := tick.Until(tickInterval)
 	for {
 		select {
-		case <-ticker.C:
-			s.tick()
+		case <-time.After(pause):
+			pause = tick.Until(s.advance(pause.Round(tickInterval)))
 			s.recheckPeer()
+		case <-s.wake:
+			pause = tick.Until(tickInterval)
 		case <-s.endpoint.ctx.Done():
 			s.shutdown()
 			return
@@ -175,20 +188,27 @@ func (s *session) run() {
 	}
 }
 
-func (s *session) tick() {
+// advance runs the timers after a pause, and returns the interval that they need from now on.
+func (s *session) advance(elapsed time.Duration) time.Duration {
 	s.mu.Lock()
 	defer s.unlock()
 	timeout := s.endpoint.cfg.ResumeTimeout
 	switch suspended := time.Since(s.suspendedAt); {
 	case s.link != nil:
 		s.flow.Tick()
-		s.checkPeerLocked(s.link)
+		s.checkPeerLocked(s.link, elapsed)
 	case suspended >= timeout:
 		s.endLocked(errs.New(codes.Unavailable, ReasonLost, "the tunnel was interrupted for more than %s", timeout))
 	case !s.client && s.state == stateSuspended && suspended >= absentAfter+reconnectTrips*s.flow.RTT():
 		s.setStateLocked(stateAbsent)
 		s.withdrawLocked()
 	}
+	// A node stays awake to recheck its peers. It shares these ticks with its heartbeat.
+	s.sleeping = s.client && s.link != nil && s.link.sincePing == 0 && s.flow.Idle()
+	if s.sleeping {
+		return idlePingAfter
+	}
+	return tickInterval
 }
 
 // recheckPeer applies Config.Recheck.

@@ -64,6 +64,11 @@ type Session struct {
 	advertised             uint64 // remote.closed as of the last ack
 	sharedUntil, nextSweep time.Duration
 	closeSent              bool
+
+	// used is set if a stream's frame was sent or received since the last Tick, and recentlyUsed
+	// if one was in the idleAfter before that.
+	used, recentlyUsed bool
+	lastUsed           time.Duration
 }
 
 // streamCounts enforces a stream limit. A stream counts as closed once the side that
@@ -159,10 +164,14 @@ func (s *Session) Release() {
 }
 
 // Tick sends delayed acknowledgments and shrinks idle windows. Call it a few times
-// a second.
+// a second, or once a second while the session is idle.
 func (s *Session) Tick() {
 	s.ackUrgent = s.ackPending
 	now := s.cfg.Now()
+	if s.used {
+		s.used, s.lastUsed = false, now
+	}
+	s.recentlyUsed = now-s.lastUsed < idleAfter
 	if now < s.nextSweep {
 		return
 	}
@@ -175,6 +184,12 @@ func (s *Session) Tick() {
 	if !active {
 		s.pacer.setLimit(min(s.pacer.limit, initialInFlight))
 	}
+}
+
+// Idle reports whether the peer has everything, and the streams are closed or have been silent for a while.
+func (s *Session) Idle() bool {
+	mayContinue := s.recentlyUsed && len(s.streams) > 0
+	return !s.used && !mayContinue && s.Flushed()
 }
 
 // CanOpen reports whether the peer's stream limit allows another stream.
@@ -235,7 +250,7 @@ func (s *Session) appendFrame(k kind, id uint64, body []byte) {
 	if id == 0 {
 		return
 	}
-	s.needed = s.log.end
+	s.needed, s.used = s.log.end, true
 	// Keep acknowledgments coming before the limit is reached.
 	if int(s.log.end-max(s.lastPing, s.acked)) >= s.pacer.limit/8 {
 		s.Ping()
@@ -282,7 +297,7 @@ func (s *Session) Receive(h Header, body []byte) error {
 	if h.kind == kindAck {
 		return s.receiveAck(body)
 	}
-	s.ackPending = true
+	s.ackPending, s.used = true, s.used || h.id != 0
 	switch h.kind {
 	case kindPing:
 		s.pingArrived, s.ackUrgent = s.cfg.Now(), true

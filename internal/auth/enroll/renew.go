@@ -11,6 +11,7 @@ import (
 	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/tick"
 )
 
 const (
@@ -50,7 +51,7 @@ func AutoRenew(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slo
 			failedAt, delay = src.Now(), backoff.Next()
 			wait = delay
 		}
-		if retry.Sleep(ctx, min(wait, checkInterval)) != nil {
+		if retry.Sleep(ctx, min(wait, tick.Until(checkInterval))) != nil {
 			return
 		}
 		_ = src.SavePending(ctx) // the first failure was logged

@@ -11,6 +11,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/retry"
+	"trivet/internal/tick"
 )
 
 // stableAfter is how long a connection or stream must last to reset its backoff.
@@ -130,8 +131,6 @@ func (p *Pool) useAsCurrent(conn *Conn) {
 	logger := p.cfg.Logger.With("server", conn.Server, "address", conn.Address)
 	logger.Info("connected to server")
 	p.update(func() { p.current, p.outage = conn, nil })
-	ticker := time.NewTicker(p.cfg.PingAfter)
-	defer ticker.Stop()
 	for {
 		select {
 		case <-conn.Retired():
@@ -140,7 +139,7 @@ func (p *Pool) useAsCurrent(conn *Conn) {
 				logger.Warn("server connection lost; failing over", "err", conn.Cause())
 			}
 			return
-		case <-ticker.C:
+		case <-tick.After(p.cfg.PingAfter):
 		}
 		if conn.serving.Load() {
 			continue

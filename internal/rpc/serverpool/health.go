@@ -15,6 +15,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/tick"
 )
 
 // drainTimeout bounds how long a retired connection stays open for its
@@ -69,14 +70,14 @@ func (c *Conn) waitDisconnect() error {
 // true if the server stops responding, and false once c is retired.
 func (c *Conn) detectHang() bool {
 	cfg := &c.pool.cfg
-	ticker := time.NewTicker(cfg.PingAfter)
-	defer ticker.Stop()
+	due := tick.After(cfg.PingAfter)
 	missedHeartbeat := false
 	for {
 		select {
 		case <-c.Retired():
 			return false
-		case <-ticker.C:
+		case <-due:
+			due = tick.After(cfg.PingAfter)
 		}
 		timeout := cfg.PingTimeout + min(4*c.rtt+c.uploadDelay(), maxNetworkDelay)
 		if missedHeartbeat {

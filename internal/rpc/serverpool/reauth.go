@@ -11,6 +11,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/retry"
+	"trivet/internal/tick"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -29,11 +30,12 @@ func (p *Pool) keepAuthenticated(ctx context.Context, cc *grpc.ClientConn, curre
 		return
 	}
 	backoff := retry.Backoff{Min: p.cfg.PingAfter, Max: max(p.cfg.PingAfter, time.Minute)}
-	for retry.Sleep(ctx, backoff.Next()) == nil && cc.GetState() != connectivity.Shutdown {
+	for tick.Wait(ctx, p.cfg.PingAfter) == nil && cc.GetState() != connectivity.Shutdown {
 		h, creds := current(), src.Credentials()
 		if h != nil && cc.GetState() == connectivity.Ready && !creds.Leaf().Equal(h.leaf) {
 			if err := h.present(ctx, cc, creds); err != nil {
 				p.cfg.Logger.Info("failed to present the renewed certificate; retrying", "until", h.leaf.NotAfter, "err", err)
+				_ = backoff.Wait(ctx) // the loop checks ctx
 				continue
 			}
 		}

@@ -207,7 +207,8 @@ func (n *Stack) startResolvers() error {
 		return err
 	}
 	n.sockets = []io.Closer{packets, listener}
-	for _, server := range []*dns.Server{{PacketConn: packets, Handler: n}, {Listener: listener, Handler: n}} {
+	// The read timeout only wakes a server of datagrams.
+	for _, server := range []*dns.Server{{PacketConn: packets, Handler: n, ReadTimeout: time.Hour}, {Listener: listener, Handler: n}} {
 		n.resolvers.Go(func() { _ = server.ActivateAndServe() }) // fails when its socket is closed
 	}
 	return nil

@@ -15,5 +15,5 @@
 //
 // The namespace has its own loopback interface. The parent mirrors the listening ports of
 // each side on the opposite side, so that local databases and debuggers keep working. A seccomp
-// filter holds the commands' calls of listen and connect until the mirror is current.
+// filter holds the commands' calls of bind, listen and connect until the mirror is current.
 package sandbox

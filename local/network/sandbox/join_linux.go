@@ -48,6 +48,7 @@ func (s *Sandbox) serveCommand(ctx context.Context, c *control) error {
 	defer context.AfterFunc(ctx, func() { _ = c.conn.Close() })()
 	// A launcher may have opened a port only to see that it is free for the command.
 	_ = s.mirror.update()
+	defer s.mirror.expectChange() // the command's ports end with it
 	for _, name := range namespaces {
 		fd, err := unix.Open(fmt.Sprintf("/proc/%d/ns/%s", s.holder.cmd.Process.Pid, name), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
@@ -60,6 +61,7 @@ func (s *Sandbox) serveCommand(ctx context.Context, c *control) error {
 	var cause syscall.Errno
 	notifications, _ := c.receive(&cause) // fails if the command has not started, or is nested
 	if cause != 0 {
+		s.mirror.unfiltered.Store(true)
 		return fmt.Errorf("a new port of localhost takes up to %v to work between the command and other programs: seccomp notification: %w", scanInterval, cause)
 	}
 	if notifications == noFD {

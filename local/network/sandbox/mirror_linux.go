@@ -10,19 +10,21 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/retry"
+	"trivet/internal/tick"
 	"trivet/tunnel"
 )
 
 const (
 	// scanInterval is the time between updates that find the changes that no system call has announced:
-	// UDP sockets, and listeners that have closed.
-	scanInterval = 100 * time.Millisecond
+	// UDP sockets, and listeners that have closed. It grows to idleScanInterval while the commands open no port.
+	scanInterval, idleScanInterval = 100 * time.Millisecond, 5 * time.Second
 	// firstEphemeralPort is the default start of net.ipv4.ip_local_port_range.
 	firstEphemeralPort = 32768
 )
@@ -60,6 +62,10 @@ func (s *side) listLoopback() map[endpoint]bool {
 type mirror struct {
 	cfg Config
 	wg  sync.WaitGroup
+	// activity returns run to scanInterval. It has a capacity of 1.
+	activity chan struct{}
+	// unfiltered is set once a command runs without the seccomp filter, and so announces nothing.
+	unfiltered atomic.Bool
 
 	mu           sync.Mutex
 	host, inside *side // guarded by mu
@@ -70,19 +76,35 @@ type mirror struct {
 
 func newMirror(cfg Config, inside socketFunc) *mirror {
 	return &mirror{
-		cfg:    cfg,
-		host:   &side{socket: unix.Socket, proxies: map[endpoint]io.Closer{}},
-		inside: &side{socket: inside, proxies: map[endpoint]io.Closer{}},
+		cfg:      cfg,
+		activity: make(chan struct{}, 1),
+		host:     &side{socket: unix.Socket, proxies: map[endpoint]io.Closer{}},
+		inside:   &side{socket: inside, proxies: map[endpoint]io.Closer{}},
 	}
 }
 
 func (m *mirror) run(ctx context.Context) error {
-	for retry.Sleep(ctx, scanInterval) == nil {
+	backoff := tick.Backoff{Min: scanInterval, Max: idleScanInterval}
+	for {
+		select {
+		case <-time.After(backoff.Next(m.unfiltered.Load())):
+		case <-m.activity:
+			_ = retry.Sleep(ctx, backoff.Next(true)) // the next round checks ctx
+		case <-ctx.Done():
+			return nil
+		}
 		if err := m.update(); err != nil {
 			return err
 		}
 	}
-	return nil
+}
+
+// expectChange has the mirror updated after scanInterval, and a few times more soon after.
+func (m *mirror) expectChange() {
+	select {
+	case m.activity <- struct{}{}:
+	default:
+	}
 }
 
 func (m *mirror) update() error {
@@ -192,6 +214,7 @@ func (m *mirror) startProxy(from, to *side, e endpoint) (io.Closer, error) {
 		conns.Serve(ln, func(ctx context.Context, accepted net.Conn) {
 			switch dialed, err := dial(ctx); {
 			case err != nil:
+				m.expectChange() // the listener has probably closed
 				tunnel.Reset(accepted)
 			case from == m.inside:
 				conns.Splice(accepted, dialed)

@@ -298,6 +298,32 @@ threading.Thread(target=serve).start()`
 	}
 }
 
+func TestFreedPortCanBeBoundAtOnce(t *testing.T) {
+	needs.Programs(t, "python3")
+	needsNotifications(t)
+	f := start(t, Config{})
+	const binder = `import socket
+print("ready", flush=True)
+while port := int(input()):
+    try:
+        socket.socket().bind(("127.0.0.1", port))
+        print("bound", flush=True)
+    except OSError as e:
+        print(e, flush=True)`
+	must(fmt.Fprintf(f.input, "python3 -c '%s'\n", binder))
+	must(f.output.ReadString('\n'))
+	for range 10 {
+		ln, port := serve(t, syscall.Socket, "127.0.0.1:0", echo)
+		must(0, f.mirror.update())
+		must(0, ln.Close())
+		must(fmt.Fprintln(f.input, port))
+		if got := must(f.output.ReadString('\n')); got != "bound\n" {
+			t.Errorf("bind after the host's listener has closed: %s", got)
+		}
+	}
+	must(fmt.Fprintln(f.input, 0))
+}
+
 // Gradle's daemons ask each other through such sockets to release the locks on their caches.
 func TestEphemeralUDPPortIsShared(t *testing.T) {
 	f := start(t, Config{})
@@ -327,7 +353,6 @@ func TestPodAddress(t *testing.T) {
 	say := func(text string) func(net.Conn) { return func(conn net.Conn) { _, _ = io.WriteString(conn, text) } }
 	for _, ip := range addresses {
 		_, port := serve(t, syscall.Socket, "127.0.0.2:0", say("outside"))
-		must(0, f.mirror.update())
 		if !f.ListensOutside(port) {
 			t.Errorf("ListensOutside(%d) = false", port)
 		}

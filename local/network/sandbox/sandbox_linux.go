@@ -218,6 +218,7 @@ func (s *Sandbox) Dial(ctx context.Context, network string, to netip.AddrPort) (
 
 // ListensOutside reports whether a program outside the sandbox listens on a TCP port.
 func (s *Sandbox) ListensOutside(port uint16) bool {
+	_ = s.mirror.update() // nothing announces the host's listeners
 	_, found := s.mirror.findListener(s.mirror.host, endpoint{"tcp", netip.AddrPortFrom(netstack.LoopbackIPv4, port)})
 	return found
 }

@@ -36,7 +36,7 @@ type (
 	}
 )
 
-// buildFilter returns a seccomp filter that reports listen and connect, or the reason why
+// buildFilter returns a seccomp filter that reports bind, listen and connect, or the reason why
 // they could not be served.
 func buildFilter() (*unix.SockFprog, syscall.Errno) {
 	arch, ok := map[string]uint32{"amd64": unix.AUDIT_ARCH_X86_64, "arm64": unix.AUDIT_ARCH_AARCH64}[runtime.GOARCH]
@@ -53,8 +53,9 @@ func buildFilter() (*unix.SockFprog, syscall.Errno) {
 	)
 	program := []unix.SockFilter{
 		{Code: load, K: archOffset},
-		{Code: jumpIfEqual, K: arch, Jf: 3},
+		{Code: jumpIfEqual, K: arch, Jf: 4},
 		{Code: load, K: numberOffset},
+		{Code: jumpIfEqual, K: unix.SYS_BIND, Jt: 3},
 		{Code: jumpIfEqual, K: unix.SYS_LISTEN, Jt: 2},
 		{Code: jumpIfEqual, K: unix.SYS_CONNECT, Jt: 1},
 		{Code: result, K: unix.SECCOMP_RET_ALLOW},
@@ -107,12 +108,23 @@ func ioctl(fd int, request uintptr, arg unsafe.Pointer) syscall.Errno {
 // serveCall updates the mirror if the call depends on it. Even if that fails, the kernel
 // then runs the call as usual, and the periodic update follows.
 func (s *Sandbox) serveCall(c call) response {
-	if c.number == unix.SYS_LISTEN && listenFor(c) {
-		_ = s.mirror.update()
-		return response{id: c.id}
-	}
-	if c.number == unix.SYS_CONNECT {
-		to := readDestination(c)
+	switch c.number {
+	case unix.SYS_BIND:
+		addr := readAddress(c)
+		if addr.Port() != 0 {
+			_ = s.mirror.update() // a proxy may still have the port, for a listener that has closed
+		}
+		if addr.IsValid() {
+			s.mirror.expectChange() // a UDP socket needs no further call
+		}
+	case unix.SYS_LISTEN:
+		s.mirror.expectChange()
+		if listenFor(c) {
+			_ = s.mirror.update()
+			return response{id: c.id}
+		}
+	case unix.SYS_CONNECT:
+		to := readAddress(c)
 		isLocal := to.Addr().IsLoopback() || to.Addr().IsUnspecified()
 		if isLocal && !s.mirror.accepts(endpoint{"tcp", to}) {
 			_ = s.mirror.update()
@@ -145,9 +157,9 @@ func listenFor(c call) bool {
 	return (domain == unix.AF_INET || domain == unix.AF_INET6) && unix.Listen(fd, int(int32(c.args[1]))) == nil
 }
 
-// readDestination returns the address in a call of connect. It is invalid unless that is
+// readAddress returns the address in a call of bind or connect. It is invalid unless that is
 // an IP address.
-func readDestination(c call) netip.AddrPort {
+func readAddress(c call) netip.AddrPort {
 	var raw [unix.SizeofSockaddrInet6]byte
 	local := []unix.Iovec{{Base: &raw[0]}}
 	local[0].SetLen(len(raw))

@@ -17,13 +17,15 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/retry"
 	"trivet/internal/sys/sockutil"
+	"trivet/internal/tick"
 	"trivet/local/network/netstack"
 	"trivet/tunnel"
 )
 
 const (
-	// scanInterval is the time between searches for the containers' listeners.
-	scanInterval = 100 * time.Millisecond
+	// scanInterval is the time between searches for the containers' listeners. It grows to
+	// idleScanInterval while they stay the same. A container's output causes a search at once.
+	scanInterval, idleScanInterval = 100 * time.Millisecond, time.Second
 	// shadowInterval is the time between searches for a local server that had a port. On macOS,
 	// each runs a program.
 	shadowInterval = time.Second
@@ -98,10 +100,13 @@ func (s *Sidecar) Update(ctx context.Context, c Change) error {
 }
 
 func (s *Sidecar) followListeners(ctx context.Context) {
-	for retry.Sleep(ctx, scanInterval) == nil {
+	backoff := tick.Backoff{Min: scanInterval, Max: idleScanInterval}
+	for count, changed := 0, false; retry.Sleep(ctx, backoff.Next(changed)) == nil; {
 		if err := s.Update(ctx, Change{}); err != nil && ctx.Err() == nil && !errors.Is(err, errEnded) {
 			s.cfg.Network.Warn(fmt.Errorf("the container's new ports are not on localhost: %w", err))
 		}
+		now := len(*s.listeners.Load())
+		count, changed = now, now != count
 	}
 }
 

@@ -42,7 +42,7 @@ func (s *saver) loop(ctx context.Context) {
 	pause, pruned := saveInterval, time.Now()
 	for running := true; running; {
 		running = retry.Sleep(ctx, pause) == nil
-		start := time.Now()
+		start, changed := time.Now(), s.store.NextChange()
 		size, err := s.save()
 		pause = min(maxSaveInterval, max(saveInterval, saveShare*time.Since(start), time.Duration(size)*time.Second/saveRate))
 		if !running || time.Since(pruned) > pruneInterval {
@@ -51,6 +51,12 @@ func (s *saver) loop(ctx context.Context) {
 		}
 		if err != nil {
 			s.warned.Do(func() { s.warn(err) })
+			continue // the next pass tries again
+		}
+		select {
+		case <-changed:
+		case <-time.After(pruneInterval):
+		case <-ctx.Done():
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"trivet/internal/retry"
+	"trivet/internal/tick"
 	"trivet/node/observe/pods/tasks"
 	"trivet/node/workload"
 	"trivet/node/workload/containerd"
@@ -125,7 +126,7 @@ func (w *watcher) close() {
 }
 
 func (w *watcher) watchTasks(ctx context.Context) {
-	for retry.Sleep(ctx, drainInterval) == nil {
+	for tick.Wait(ctx, drainInterval) == nil {
 		w.mu.Lock()
 		w.drainLocked()
 		if w.index.cgroups.needsSweep() {

@@ -15,6 +15,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/retry"
+	"trivet/internal/tick"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"
@@ -27,7 +28,7 @@ const (
 	// retryInterval is the delay before any other step is tried again.
 	retryInterval = 2 * time.Second
 	// countInterval is the time between readings of the backend's counters.
-	countInterval = 250 * time.Millisecond
+	countInterval = 200 * time.Millisecond
 )
 
 // An ownership says whose work the pod's armed ports are.
@@ -143,7 +144,7 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 		}
 		var overload, unreadable <-chan struct{}
 		if len(d.ports) > 0 && d.ownership == owned {
-			count, unreadable = time.After(countInterval), d.pod.UnreadableChanged()
+			count, unreadable = tick.After(countInterval), d.pod.UnreadableChanged()
 			if !d.overloaded {
 				overload = d.pod.OverloadSeen()
 			}

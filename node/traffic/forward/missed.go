@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
@@ -89,13 +90,11 @@ func (m *missedCounts) subtract(key missedKey, count uint64) {
 // not reach them, until ctx is done. Reports are kept until the client confirms them
 // or the intercept is removed.
 func (f *Forwarder) Report(ctx context.Context, pod *Pod) {
-	ticker := time.NewTicker(reportInterval)
-	defer ticker.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-ticker.C:
+		case <-tick.After(reportInterval):
 		}
 		for _, e := range pod.warnings.collect(pod.Routes) {
 			warning := &carrierv1.Warning{Intercept: e.intercept, Message: e.Message, Hint: e.Hint}

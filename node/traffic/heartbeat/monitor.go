@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"trivet/internal/tick"
 )
 
 const (
@@ -15,13 +17,9 @@ const (
 	StallTimeout = 300 * time.Millisecond
 )
 
-var processStart = time.Now()
-
 // NextPoll returns the time until which a loop may block before it calls Alive again. All loops
 // and the heartbeat share these times, so that an idle process wakes once in each Interval.
-func NextPoll() time.Time {
-	return processStart.Add(time.Since(processStart).Truncate(Interval) + Interval)
-}
+func NextPoll() time.Time { return time.Now().Add(tick.Until(Interval)) }
 
 // A Monitor watches loops and sends heartbeats. It is safe for concurrent use.
 type Monitor struct {
@@ -55,7 +53,7 @@ func (m *Monitor) Run(ctx context.Context, beat func() error) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(time.Until(NextPoll())):
+		case <-tick.After(Interval):
 		}
 	}
 }

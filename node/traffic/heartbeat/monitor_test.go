@@ -19,8 +19,6 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // startMonitor runs a Monitor and counts its heartbeats.
 func startMonitor(t *testing.T) (*heartbeat.Monitor, *atomic.Int64) {
 	t.Helper()
-	// The fake clock starts before the process did, which makes the first interval longer.
-	time.Sleep(time.Until(heartbeat.NextPoll()))
 	h := heartbeat.New(slog.New(slog.DiscardHandler))
 	var beats atomic.Int64
 	ctx, cancel := context.WithCancel(t.Context())

@@ -15,7 +15,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/tick"
 	"trivet/local/files"
 	"trivet/local/network"
 	"trivet/local/session"
@@ -58,7 +58,7 @@ func (f *follower) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		// The session reports an outage, and so does a command that joins.
-		for retry.Sleep(ctx, followInterval) == nil {
+		for tick.Wait(ctx, followInterval) == nil {
 			if f.followPod(ctx) != nil {
 				continue
 			}
