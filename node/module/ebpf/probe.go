@@ -57,11 +57,13 @@ type Output struct {
 
 // Wait blocks until some output has a batch of events or the timeout expires.
 func (p *Probe) Wait(timeout time.Duration) error {
-	if len(p.Outputs) == 1 {
-		return p.Outputs[0].Events.Wait(timeout)
+	// A single buffer can wait for a whole batch. Tables that have none must not prevent that.
+	buffered := slices.DeleteFunc(slices.Clone(p.Outputs), func(o *Output) bool { return len(o.Events.descriptors()) == 0 })
+	if len(buffered) == 1 {
+		return buffered[0].Events.Wait(timeout)
 	}
 	var fds []unix.PollFd
-	for _, o := range p.Outputs {
+	for _, o := range buffered {
 		if used, _ := o.Events.Backlog(); used > 0 {
 			timeout = 0
 		}
