@@ -185,7 +185,7 @@ func listPIDs(procs ...*launch.Process) (pids []int) {
 
 // measure reads all groups in the same windows, once they have finished starting.
 func (b *idleBench) measure(ctx context.Context) error {
-	const warmUp = 20 * time.Second
+	const warmUp = 30 * time.Second
 	fmt.Fprintf(b.Progress, "measuring for %s\n", warmUp+time.Duration(b.Rounds)*b.Window)
 	// readings has, for each group, the processes at the end of each window.
 	readings := make([][]map[int]processUsage, len(b.groups))

@@ -26,7 +26,7 @@ const (
 )
 
 const (
-	// forwardStagger is the delay that a hung server adds to a command on Kubernetes,
+	// forwardStagger is the least delay that a hung server adds to a command on Kubernetes,
 	// where users cannot reorder the servers. It is that of RFC 8305.
 	forwardStagger = 250 * time.Millisecond
 	// preparedCarriers is the number of connections that a new session opens for its
@@ -147,7 +147,9 @@ func (p *Pool) useKubernetes(ctx context.Context, c Context) (cfg serverpool.Con
 		}
 		return err
 	}
-	return serverpool.Config{Servers: c.withLogin(p.kubernetes.Login).Servers, Credentials: creds, DialStagger: forwardStagger}, nil
+	return serverpool.Config{
+		Servers: c.withLogin(p.kubernetes.Login).Servers, Credentials: creds, DialStagger: forwardStagger, Patience: p.kubernetes.Patience,
+	}, nil
 }
 
 // prepareRelays starts to open n connections to the relay that carriers try first.

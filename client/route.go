@@ -70,13 +70,13 @@ type nodeCarrier struct {
 }
 
 // connect starts a carrier to peer, which comes from one of the router's responses.
-// It sets the TLS, Recheck, Dial, Grant and Logger fields of cfg. The caller must close the
+// It sets the TLS, Recheck, Dial, HeadStart, Grant and Logger fields of cfg. The caller must close the
 // carrier.
 func (r *router) connect(peer *carrierv1.Peer, cfg carrier.ClientConfig) *nodeCarrier {
 	rt := r.addRoute(peer)
 	onConnect, onError := cfg.OnConnect, cfg.OnError
 	cfg.TLS, cfg.Dial, cfg.Logger = rt.tlsConfig(), rt.dial, r.pool.opts.Log
-	cfg.Recheck = r.pool.source.Recheck
+	cfg.Recheck, cfg.HeadStart = r.pool.source.Recheck, rt.headStart
 	cfg.Grant = func() []byte { return rt.peer.Load().GetGrant() }
 	cfg.OnConnect = func(path string, stalled time.Duration) {
 		rt.recordPath(path)
@@ -148,6 +148,17 @@ func (rt *route) isRelayed() bool {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	return rt.relay != ""
+}
+
+// headStart implements [carrier.ClientConfig.HeadStart]. Only the first carrier is patient: its
+// relay has just answered, and no stream is waiting to resume.
+func (rt *route) headStart() time.Duration {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	if kubernetes := rt.router.pool.kubernetes; kubernetes != nil && rt.relay == anyRelay {
+		return kubernetes.Patience()
+	}
+	return 0
 }
 
 // dial implements [carrier.ClientConfig.Dial]. The direct path comes first until a

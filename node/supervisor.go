@@ -16,6 +16,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/sys/timerslack"
 	"trivet/node/supervisor"
 	"trivet/node/workload"
 	"trivet/node/workload/containerd"
@@ -45,6 +46,7 @@ func Run(ctx context.Context, cfg *Config) error {
 			return err
 		}
 	}
+	timerslack.Raise()
 	if cfg.Instance != "" {
 		// Enrollment can take as long as the servers are down.
 		supervisor.RunIfUnowned(cfg.StateDir, func() { resumeContainers(cfg, logger) })

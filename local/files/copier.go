@@ -246,6 +246,9 @@ func (c *copier) refresh(ctx context.Context, v volume, seed bool) {
 			return // until there is a pod, and with it another plan
 		}
 		pause := backoff.Next(err != nil || c.dir.downloads.Load() != downloads)
+		if seed && err == nil && c.snapshot().Has(v.Path) {
+			pause = idleInterval // the next pass downloads everything again, which a short job can do without
+		}
 		_ = retry.Sleep(ctx, min(max(restFactor*took, pause), maxPause)) // the loop checks ctx
 	}
 }

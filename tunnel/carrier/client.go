@@ -29,6 +29,9 @@ type ClientConfig struct {
 	// to MaxPaths-1, and each value should select a different path, best first. Attempts
 	// overlap when one is slow. Dial returns ErrNoPath to skip an attempt.
 	Dial func(ctx context.Context, attempt int) (conn net.Conn, path string, err error)
+	// HeadStart, if not nil, can lengthen the time after which an attempt counts as slow. It is
+	// called before each round of attempts.
+	HeadStart func() time.Duration
 	// Grant, if not nil, returns the current session grant.
 	Grant func() []byte
 	// OnConnect, if not nil, is called for each new carrier. stalled is how long open

@@ -14,7 +14,7 @@ import (
 // MaxPaths is the number of attempts in one round of dialing.
 const MaxPaths = 6
 
-// dialStagger is the head start of each attempt, as in RFC 8305.
+// dialStagger is the least head start of each attempt, as in RFC 8305.
 const dialStagger = 250 * time.Millisecond
 
 // ErrNoPath is returned by [ClientConfig.Dial] if it has no path for an attempt.
@@ -82,13 +82,17 @@ func (c *Client) dialFastest(process string) (*link, error) {
 			}
 		})
 	}
-	stagger := time.NewTicker(dialStagger)
+	headStart := dialStagger
+	if c.config.HeadStart != nil {
+		headStart = max(headStart, c.config.HeadStart())
+	}
+	stagger := time.NewTicker(headStart)
 	defer stagger.Stop()
 	for untried < MaxPaths || running > 0 {
 		if untried < MaxPaths {
 			start(untried)
 			untried++
-			stagger.Reset(dialStagger)
+			stagger.Reset(headStart)
 		}
 		select {
 		case r := <-results:

@@ -115,3 +115,7 @@ func (d *Dialer) forward(ctx context.Context, target forwardTarget) (net.Conn, e
 
 // Client returns a client that has the user's own rights at the API server.
 func (d *Dialer) Client() *kube.Client { return d.cluster.client.Load() }
+
+// Patience returns how long a dial may take before it counts as slow, judging by the latest
+// connection to the API server.
+func (d *Dialer) Patience() time.Duration { return d.forwarder.patience() }

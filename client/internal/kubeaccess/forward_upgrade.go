@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"strings"
+	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -37,10 +38,12 @@ type upgradeFunc func(ctx context.Context, config *rest.Config, url string) (io.
 
 // openTunnel calls upgrade and interrupts it when ctx is done, which the WebSocket
 // library does not do by itself.
-func openTunnel(ctx context.Context, config *rest.Config, url string, upgrade upgradeFunc) (*tunnel, error) {
+func (f *forwarder) openTunnel(ctx context.Context, config *rest.Config, url string, upgrade upgradeFunc) (*tunnel, error) {
 	t, stop := new(tunnel), func() bool { return true }
+	start := time.Now()
 	trace := &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
 		t.socket = info.Conn
+		f.connectTime.Store(new(time.Since(start)))
 		stop = context.AfterFunc(ctx, func() { _ = info.Conn.Close() })
 	}}
 	var err error

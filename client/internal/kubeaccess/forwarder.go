@@ -54,6 +54,10 @@ type forwarder struct {
 	proxyFailedAt atomic.Pointer[time.Time]
 	// proxyAnswerTimeout is how long such a connection may wait for that byte.
 	proxyAnswerTimeout time.Duration
+	// proxyWon is set if the latest tunnel uses the pod proxy.
+	proxyWon atomic.Bool
+	// connectTime is how long the latest connection to the API server took, or nil before the first.
+	connectTime atomic.Pointer[time.Duration]
 
 	ctx    context.Context // lifetime of the spares
 	cancel context.CancelFunc
@@ -149,16 +153,32 @@ func (f *forwarder) Dial(ctx context.Context, target forwardTarget) (net.Conn, e
 	return connect(t, target)
 }
 
+// patience returns how long a dial may take before another way is worth trying. With a fixed time,
+// a busy or distant machine would try all ways for each connection, and be slower still.
+func (f *forwarder) patience() time.Duration {
+	// Connecting to the API server is about a quarter of the round trips and the work of a dial.
+	const factor, most = 5, dialTimeout / 2
+	if took := f.connectTime.Load(); took != nil {
+		return min(*took*factor, most)
+	}
+	return most // all ways lead through the API server
+}
+
 // open prefers the pod proxy, and races it with a port-forward if it does not answer at once. Many
 // clusters block the proxy, so the error is always that of the port-forward.
 func (f *forwarder) open(ctx context.Context, target forwardTarget) (*tunnel, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	headStart := proxyHeadStart
+	if f.proxyWon.Load() {
+		headStart = max(headStart, f.patience())
+	}
 	var proxied *tunnel
 	proxyDone := make(chan struct{})
 	go func() {
 		defer close(proxyDone)
 		proxied = f.openProxy(ctx, target)
+		f.proxyWon.Store(proxied != nil)
 		if proxied != nil {
 			cancel()
 		}
@@ -168,7 +188,7 @@ func (f *forwarder) open(ctx context.Context, target forwardTarget) (*tunnel, er
 		if proxied != nil {
 			return proxied, nil
 		}
-	case <-time.After(proxyHeadStart):
+	case <-time.After(headStart):
 	}
 	forwarded, err := f.openPortForward(ctx, target)
 	cancel()
@@ -188,7 +208,7 @@ func (f *forwarder) openPortForward(ctx context.Context, target forwardTarget) (
 	var refusal error
 	// client-go's WebSocket transport ignores a custom dialer.
 	if !f.useSPDY.Load() && client.Config().Dial == nil {
-		t, err := openTunnel(ctx, client.Config(), url, upgradeWebSocket)
+		t, err := f.openTunnel(ctx, client.Config(), url, upgradeWebSocket)
 		if refusal = refusalCause(err); refusal == nil {
 			return t, err
 		}
@@ -198,7 +218,7 @@ func (f *forwarder) openPortForward(ctx context.Context, target forwardTarget) (
 	}
 	// This also retries a rejected token: only a plain HTTP response makes client-go
 	// run a credential plug-in again.
-	t, err := openTunnel(ctx, client.Config(), url, upgradeSPDY)
+	t, err := f.openTunnel(ctx, client.Config(), url, upgradeSPDY)
 	if err == nil {
 		f.useSPDY.Store(true)
 	} else if (apierrors.IsForbidden(refusal) || apierrors.IsUnauthorized(refusal)) && !apierrors.IsNotFound(err) {

@@ -108,6 +108,25 @@ func acceptUpgrade(w http.ResponseWriter) net.Conn {
 	return conn
 }
 
+func TestSlowProxyIsNotRacedOnceItHasWorked(t *testing.T) {
+	var forwards atomic.Int64
+	f := newForwarderWithProxy(t, func(w http.ResponseWriter, r *http.Request) {
+		forwards.Add(1)
+		hang(w, r)
+	}, func(w http.ResponseWriter, _ *http.Request) {
+		<-time.After(3 * proxyHeadStart) // a slow machine
+		acceptUpgrade(w).Close()
+	})
+	dial(t, f, echo)
+	if f.connectTime.Swap(new(time.Minute)) == nil {
+		t.Error("the connection to the API server was not timed")
+	}
+	dial(t, f, echo)
+	if n := forwards.Load(); n > 1 {
+		t.Errorf("%d port-forwards, want only that of the first dial", n)
+	}
+}
+
 func TestUselessProxyIsSkipped(t *testing.T) {
 	read := func(conn net.Conn) { _, _ = io.ReadAll(conn) }
 	write := func(conn net.Conn) { _, _ = io.Copy(conn, rand.Reader) }

@@ -65,6 +65,9 @@ type Config struct {
 	// DialStagger is the head start of the dial to each server over the next. The
 	// default is one second.
 	DialStagger time.Duration
+	// Patience, if not nil, can lengthen that head start for the pool's first dial. It is called
+	// again after each DialStagger.
+	Patience func() time.Duration
 	// PingAfter is the interval between health checks.
 	PingAfter time.Duration
 	// PingTimeout bounds a health check, in addition to the network's delay.

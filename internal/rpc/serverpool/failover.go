@@ -77,11 +77,13 @@ func (p *Pool) connectAny(last *server) (*Conn, []error) {
 			results <- result{s, a}
 		})
 	}
-	stagger := time.NewTicker(p.cfg.DialStagger)
+	began, stagger := time.Now(), time.NewTicker(p.cfg.DialStagger)
 	defer stagger.Stop()
 	// Redials do not extend the round beyond the first dial of every server.
 	for answered := make(map[*server]bool); len(answered) < len(p.servers); {
-		if len(untried) > 0 {
+		awaitsFirstDial := last == nil && len(answered) == 0 && len(untried) < len(p.servers)
+		patient := awaitsFirstDial && p.cfg.Patience != nil && time.Since(began) < p.cfg.Patience()
+		if len(untried) > 0 && !patient {
 			start(untried[0])
 			untried = untried[1:]
 			stagger.Reset(p.cfg.DialStagger)

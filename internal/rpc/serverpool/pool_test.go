@@ -7,6 +7,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -310,5 +311,23 @@ func TestTimeoutNamesTheServer(t *testing.T) {
 	_, err := healthpb.NewHealthClient(pool).Check(&lateContext{t.Context(), time.Now()}, new(healthpb.HealthCheckRequest))
 	if e := errs.From(err); errs.Code(err) != codes.DeadlineExceeded || !strings.Contains(e.Message, conn.Server) || e.Hint == "" {
 		t.Errorf("Check() = %v, want a timeout that names %s and has a hint", err, conn.Server)
+	}
+}
+
+func TestPatienceDelaysTheSecondDial(t *testing.T) {
+	m := fakemanager.New(t, 3)
+	m.Servers[0].Hang()
+	var calls atomic.Int64
+	const patientCalls = 20
+	pool, err := serverpool.New(serverpool.Config{
+		Servers: m.Addresses(), Credentials: serverpool.MutualTLS(m.Credentials(pki.RoleClient, "alice")), DialStagger: time.Millisecond,
+		Patience: func() time.Duration { return time.Duration(patientCalls-calls.Add(1)) * time.Hour },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer pool.Close()
+	if _, err := pool.Current(t.Context()); err != nil || calls.Load() < patientCalls {
+		t.Errorf("Current() = %v after %d calls of Patience, want a connection after %d", err, calls.Load(), patientCalls)
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/sys/timerslack"
 )
 
 // adoptsOrphans is set by prepareParent.
@@ -22,6 +24,7 @@ func prepareParent() *syscall.SysProcAttr {
 	// qemu-user, which runs the containers of another architecture, has no subreapers. The
 	// supervisor then finds descendants as it does on macOS.
 	adoptsOrphans = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == nil
+	timerslack.ResetThread()
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 }
 

@@ -23,6 +23,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/retry"
+	"trivet/internal/sys/timerslack"
 	"trivet/local/files"
 	"trivet/local/network/sidecar"
 	"trivet/local/requests/inspector"
@@ -147,6 +148,7 @@ func (rt *Runtime) close(result error) error {
 // Run creates the intercepts and prints their events until they end, a signal arrives, or
 // the job's command exits. It then removes them.
 func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) (err error) {
+	timerslack.Raise()
 	o.command.Args, o.command.Container = job.Command, job.Container
 	targets, notice, err := o.loadTargets(a, cmd, job)
 	if err != nil {
