@@ -36,7 +36,7 @@ func newRootCommand() *cobra.Command {
 	var output, exe string
 	cmd.PersistentFlags().StringVarP(&output, "output", "o", "table", "Output format: table or json")
 	cmd.PersistentFlags().StringVar(&exe, "trivet", "", "Path to the trivet binary (default: next to trivet-bench, then in PATH)")
-	cmd.AddCommand(newFailoverCommand(&output, &exe), newIdleCommand(&output, &exe), newRaftCommand(&output, &exe), newSessionsCommand(&output, &exe), newWatchCommand(&output, &exe), newTunnelCommand(&output, &exe), newThroughputCommand(&output, &exe), newCheckCommand(&output, &exe), newModulesCommand(&output, &exe), newRequestsCommand(&output, &exe), newProfilerCommand(&output, &exe), newKubernetesCommand(&output, &exe), newReverseProxyCommand(), newChaosCommand(&output, &exe))
+	cmd.AddCommand(newFailoverCommand(&output, &exe), newIdleCommand(&output, &exe), newRaftCommand(&output, &exe), newSessionsCommand(&output, &exe), newWatchCommand(&output, &exe), newTunnelCommand(&output, &exe), newThroughputCommand(&output, &exe), newCheckCommand(&output, &exe), newModulesCommand(&output, &exe), newRequestsCommand(&output, &exe), newProfilerCommand(&output, &exe), newKubernetesCommand(&output, &exe), newPlotCommand(), newReverseProxyCommand(), newChaosCommand(&output, &exe))
 	return cmd
 }
 
