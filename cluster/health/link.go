@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	probeInterval = time.Second
+	probeInterval = 500 * time.Millisecond
 	probeTimeout  = 2 * time.Second
 	// blockedAfter spans two probes, because a pause of this process can fail one.
 	blockedAfter = 3 * time.Second
