@@ -246,5 +246,6 @@ func compareUsage(before, after map[int]processUsage) (total measurement, each m
 			total[metric] += value
 		}
 	}
+	delete(total, metricResident) // it would count the executable once for each process
 	return total, each, nil
 }

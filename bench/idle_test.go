@@ -15,7 +15,7 @@ func TestCompareUsage(t *testing.T) {
 	then := processUsage{at: start, cpu: time.Second, wakeUps: 100}
 	now := processUsage{name: "server", at: start.Add(10 * time.Second), cpu: 1500 * time.Millisecond, wakeUps: 130, anonymous: 1 << 20, resident: 4 << 20}
 	total, each, err := compareUsage(map[int]processUsage{1: then, 2: then}, map[int]processUsage{1: now, 2: now})
-	want := measurement{metricIdleCPU: 100, metricWakeUps: 6, metricMemory: 2, metricResident: 8}
+	want := measurement{metricIdleCPU: 100, metricWakeUps: 6, metricMemory: 2}
 	if diff := cmp.Diff(want, total); err != nil || diff != "" || each["server (2)"][metricIdleCPU] != 50 {
 		t.Errorf("compareUsage() = %v, %v; total (-want +got):\n%s", each, err, diff)
 	}
