@@ -79,18 +79,19 @@ func (c *Conn) detectHang() bool {
 		case <-due:
 			due = tick.After(cfg.PingAfter)
 		}
-		timeout := cfg.PingTimeout + min(4*c.rtt+c.uploadDelay(), maxNetworkDelay)
+		timeout := cfg.PingTimeout
 		if missedHeartbeat {
 			timeout -= cfg.PingTimeout / 2 // that much has passed since it was due
 			missedHeartbeat = false
 		}
-		ctx, cancel := context.WithTimeout(c.active, timeout)
+		ctx, cancel := context.WithTimeout(c.active, timeout+c.networkDelay())
 		err := c.ping(ctx)
 		cancel()
 		switch {
 		case errs.Code(err) == codes.DeadlineExceeded:
-			// If other data is arriving, the response is only queued behind it.
-			if c.socket.idleTime() >= timeout {
+			// If other data is arriving, the response is only queued behind it. And the
+			// network's delay has grown if an upload got ahead of the ping.
+			if c.socket.idleTime() >= timeout+c.networkDelay() {
 				return true
 			}
 		case errs.Reason(err) == pki.ReasonRevoked, errs.Reason(err) == pki.ReasonExpired:
@@ -105,10 +106,11 @@ func (c *Conn) detectHang() bool {
 	}
 }
 
-// uploadDelay returns how long a slow link may take to deliver the data that precedes
-// the next ping. A server sends nothing while it receives an upload.
-func (c *Conn) uploadDelay() time.Duration {
-	return time.Duration(c.socket.written.Load()-c.delivered) * (time.Second / minUploadRate)
+// networkDelay returns how long a slow link may take to deliver a ping and the data that
+// precedes it. A server sends nothing while it receives an upload.
+func (c *Conn) networkDelay() time.Duration {
+	upload := time.Duration(c.socket.written.Load()-c.delivered) * (time.Second / minUploadRate)
+	return min(4*c.rtt+upload, maxNetworkDelay)
 }
 
 // RTT returns the recent round-trip time to a server, or 0 before the first connection.
