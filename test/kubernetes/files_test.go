@@ -116,6 +116,14 @@ func (c *tunnelConn) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
+// Write leaves the end of the stream to Read, which has its cause.
+func (c *tunnelConn) Write(p []byte) (int, error) {
+	if _, err := c.Tunnel.Write(p); err != nil && !errors.Is(err, io.EOF) {
+		return 0, err
+	}
+	return len(p), nil
+}
+
 func (c *tunnelConn) Close() error {
 	c.Tunnel.Close()
 	return nil
