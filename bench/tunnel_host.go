@@ -24,16 +24,27 @@ type netHost struct {
 	ns *netns.Handle
 }
 
-// listen listens on an unused port.
-func (p netHost) listen() (net.Listener, error) {
-	return launch.Listen(p.ns, p.ip)
+// listen listens on an unused port. Like dial, it avoids the sockets of package netns, whose fixed
+// receive buffer would slow a plain connection on a long path.
+func (p netHost) listen() (ln net.Listener, err error) {
+	err = p.do(func() (err error) {
+		ln, err = launch.Listen(nil, p.ip)
+		return err
+	})
+	return ln, err
 }
 
-// dial connects from the host to address.
+// dial connects from the host to address, which must be numeric.
 func (p netHost) dial(address string) (*net.TCPConn, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), connTimeout)
-	defer cancel()
-	return p.dialContext(ctx, address)
+	var conn net.Conn
+	err := p.do(func() (err error) {
+		conn, err = net.DialTimeout("tcp", address, connTimeout)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return conn.(*net.TCPConn), nil
 }
 
 // socketSlots limits how many goroutines create a socket in another namespace. Each
