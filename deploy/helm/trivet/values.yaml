@@ -59,7 +59,7 @@ server:
     className: ""
   # The resources of each server. A CPU limit would delay heartbeats.
   resources:
-    requests: {cpu: 25m, memory: 80Mi}
+    requests: {cpu: 35m, memory: 80Mi}
     limits: {memory: 2Gi}
   # Keeps the servers on different nodes.
   # "required" needs three nodes. "preferred" also fits smaller clusters.
@@ -98,7 +98,7 @@ node:
   # is all that intercepted connections get. A CPU limit would stall them. On nodes where
   # Helm sees less room, the pod requests nothing.
   resources:
-    requests: {cpu: 30m, memory: 192Mi}
+    requests: {cpu: 35m, memory: 192Mi}
     limits: {memory: 2Gi}
   # The labels of the nodes that run trivet. Only their pods can be intercepted.
   nodeSelector: {kubernetes.io/os: linux}
