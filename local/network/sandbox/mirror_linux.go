@@ -68,8 +68,9 @@ type mirror struct {
 	unfiltered atomic.Bool
 
 	mu           sync.Mutex
-	host, inside *side // guarded by mu
-	closed       bool  // guarded by mu
+	host, inside *side     // guarded by mu
+	closed       bool      // guarded by mu
+	updated      time.Time // guarded by mu
 	// diverted holds the endpoints in the sandbox that lead to the pod. It is guarded by mu.
 	diverted []endpoint
 }
@@ -116,6 +117,7 @@ func (m *mirror) update() error {
 	if err := errors.Join(m.host.scan(), m.inside.scan()); err != nil {
 		return err
 	}
+	m.updated = time.Now()
 	onHost, inside := m.host.listLoopback(), m.inside.listLoopback()
 	for _, e := range m.diverted {
 		onHost[e] = true
@@ -124,6 +126,13 @@ func (m *mirror) update() error {
 	m.reconcile(m.inside, m.host, onHost)
 	m.reconcile(m.host, m.inside, inside)
 	return nil
+}
+
+// isStale reports whether the last update is more than scanInterval old.
+func (m *mirror) isStale() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return time.Since(m.updated) > scanInterval
 }
 
 // divert leads e to the pod from the next update on.

@@ -324,6 +324,18 @@ while port := int(input()):
 	must(fmt.Fprintln(f.input, 0))
 }
 
+func TestStoppedServiceRefusesAtOnce(t *testing.T) {
+	needsNotifications(t)
+	f := start(t, Config{})
+	ln, port := serve(t, syscall.Socket, "127.0.0.1:0", echo)
+	must(0, f.mirror.update())
+	f.mirror.mu.Lock()
+	must(0, ln.Close())
+	f.mirror.updated = time.Time{} // as in an idle session
+	f.mirror.mu.Unlock()
+	f.expect(fmt.Sprintf("(: </dev/tcp/127.0.0.1/%d) 2>/dev/null || echo refused", port), "refused")
+}
+
 // Gradle's daemons ask each other through such sockets to release the locks on their caches.
 func TestEphemeralUDPPortIsShared(t *testing.T) {
 	f := start(t, Config{})

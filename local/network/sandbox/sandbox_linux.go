@@ -37,6 +37,8 @@ type Sandbox struct {
 	wg     sync.WaitGroup
 	// addresses has a key for each address of a pod that the sandbox has.
 	addresses sync.Map
+	// servers has a key for the ID of each running process that has called listen.
+	servers sync.Map
 }
 
 // A holder is the process that has built the namespaces.

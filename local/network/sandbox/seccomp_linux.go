@@ -91,7 +91,7 @@ func (s *Sandbox) serveCalls(ctx context.Context, notifications int) error {
 			continue // a signal has interrupted the call or this thread
 		}
 		wg.Go(func() {
-			v := s.serveCall(c)
+			v := s.serveCall(ctx, c)
 			// This fails if the thread has been killed.
 			for interrupted := true; interrupted; {
 				interrupted = ioctl(notifications, unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&v)) == unix.EINTR
@@ -107,7 +107,7 @@ func ioctl(fd int, request uintptr, arg unsafe.Pointer) syscall.Errno {
 
 // serveCall updates the mirror if the call depends on it. Even if that fails, the kernel
 // then runs the call as usual, and the periodic update follows.
-func (s *Sandbox) serveCall(c call) response {
+func (s *Sandbox) serveCall(ctx context.Context, c call) response {
 	switch c.number {
 	case unix.SYS_BIND:
 		addr := readAddress(c)
@@ -119,29 +119,57 @@ func (s *Sandbox) serveCall(c call) response {
 		}
 	case unix.SYS_LISTEN:
 		s.mirror.expectChange()
-		if listenFor(c) {
+		pid := findProcess(c.thread)
+		if _, watched := s.servers.LoadOrStore(pid, nil); !watched {
+			s.wg.Go(func() {
+				awaitExit(ctx, pid)
+				s.servers.Delete(pid)
+				_ = s.mirror.update() // frees its ports on the host
+			})
+		}
+		if listenFor(pid, c) {
 			_ = s.mirror.update()
 			return response{id: c.id}
 		}
 	case unix.SYS_CONNECT:
 		to := readAddress(c)
 		isLocal := to.Addr().IsLoopback() || to.Addr().IsUnspecified()
-		if isLocal && !s.mirror.accepts(endpoint{"tcp", to}) {
+		if isLocal && (s.mirror.isStale() || !s.mirror.accepts(endpoint{"tcp", to})) {
 			_ = s.mirror.update()
 		}
 	}
 	return response{id: c.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
 }
 
+// findProcess returns the ID of a thread's process, or 0 if the thread is gone.
+func findProcess(thread uint32) (pid int) {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", thread))
+	_, rest, _ := strings.Cut(string(status), "\nTgid:")
+	_, _ = fmt.Sscan(rest, &pid)
+	return pid
+}
+
+// awaitExit returns when a process has exited or cannot be watched, or ctx is done.
+func awaitExit(ctx context.Context, pid int) {
+	fd, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return
+	}
+	_ = unix.SetNonblock(fd, true) // if this fails, so does Read
+	process := os.NewFile(uintptr(fd), "pidfd")
+	defer process.Close()
+	defer context.AfterFunc(ctx, func() { _ = process.Close() })()
+	if raw, err := process.SyscallConn(); err == nil {
+		_ = raw.Read(func(fd uintptr) bool {
+			ready, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+			return ready > 0
+		})
+	}
+}
+
 // listenFor makes a call of listen on behalf of its thread, because a notification comes
 // before the call and the port is known only after it. It reports whether that succeeded.
-func listenFor(c call) bool {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.thread)) // empty if the thread is gone
-	_, rest, _ := strings.Cut(string(status), "\nTgid:")
-	var pid int
-	if _, err := fmt.Sscan(rest, &pid); err != nil {
-		return false
-	}
+func listenFor(pid int, c call) bool {
 	process, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return false
