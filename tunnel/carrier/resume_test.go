@@ -179,13 +179,23 @@ func TestIdleClientSleeps(t *testing.T) {
 			send(t, sender, "data")
 			wantSleeping(false)
 		}
-		<-time.After(time.Minute)
-		f.relays[0].hang()
-		<-time.After(absentAfter)
-		if n := a.Stats().Resumes; n != 1 {
-			t.Errorf("Resumes = %d, want one for the relay that hangs", n)
-		}
 	})
+}
+
+func TestSleepDoesNotDelayFailover(t *testing.T) {
+	for usedAfter := time.Duration(0); usedAfter <= absentAfter; usedAfter += absentAfter / 10 {
+		simulate(t, func(t *testing.T, f *fixture) {
+			a, _ := f.start().outbound()
+			<-time.After(time.Minute + 2*tickInterval) // on the fake clock; just after a ping
+			f.relays[0].hang()
+			<-time.After(usedAfter)
+			send(t, a, "data")
+			<-time.After(absentAfter - usedAfter)
+			if n := a.Stats().Resumes; n != 1 {
+				t.Errorf("with a write after %s, Resumes = %d, want 1", usedAfter, n)
+			}
+		})
+	}
 }
 
 func TestSlowPathIsNotMistakenForDead(t *testing.T) {

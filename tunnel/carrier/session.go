@@ -173,18 +173,20 @@ func (s *session) setStateLocked(state sessionState) {
 func (s *session) run() {
 	pause := tick.Until(tickInterval)
 	for {
+		start := time.Now()
 		select {
 		case <-time.After(pause):
-			pause = tick.Until(s.advance(pause.Round(tickInterval)))
-			s.recheckPeer()
 		case <-s.wake:
-			pause = tick.Until(tickInterval)
 		case <-s.endpoint.ctx.Done():
 			s.shutdown()
 			return
 		case <-s.done:
 			return
 		}
+		// Any time beyond the pause is this process's delay, and not the peer's.
+		elapsed := min(time.Since(start), pause).Round(tickInterval)
+		pause = tick.Until(s.advance(elapsed))
+		s.recheckPeer()
 	}
 }
 

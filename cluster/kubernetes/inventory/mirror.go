@@ -68,13 +68,15 @@ func (m *Mirror) Run(ctx context.Context) {
 	changes := m.inventory.Watch(catalog.Topic{})
 	defer changes.Close()
 	cursor := m.core.WatchFrom(m.core.Root())
+	due := tick.After(sweepInterval)
 	for {
 		select {
 		case <-cursor.Wait():
 			m.publishRows(cursor.Next())
 		case <-changes.Changed():
 			m.syncRows(ctx, time.Now(), m.listStored(changes.Take()))
-		case <-tick.After(sweepInterval):
+		case <-due:
+			due = tick.After(sweepInterval)
 			m.sweep(ctx, time.Now())
 		case <-ctx.Done():
 			return
