@@ -146,7 +146,7 @@ func (b *idleBench) startChart(ctx context.Context) error {
 func (b *idleBench) startSession(ctx context.Context, t *testbed, workload, port string, env ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, testbedStartTimeout)
 	defer cancel()
-	p := t.addProcess(t.laptop, "run", t.exe, "run", workload, "-p", "8080:"+port, "--header", "x-build="+t.subject, "--", "sleep", "86400")
+	p := t.addProcess(t.laptop, "run", t.exe, "run", workload, "--network", "namespace", "-p", "8080:"+port, "--header", "x-build="+t.subject, "--", "sleep", "86400")
 	p.Env, p.ClearEnv = append(env, "PATH="+os.Getenv("PATH")), true
 	if err := t.startClient(ctx, p); err != nil {
 		return err

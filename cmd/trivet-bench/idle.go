@@ -17,7 +17,8 @@ func newIdleCommand(output, exe *string) *cobra.Command {
 		Use:   "idle",
 		Short: "Measure the CPU, wake-ups and memory of idle processes, beside etcd",
 		Long: `Start three servers, a node and a "trivet run" with an intercept, and three members of
-etcd if it is installed. Measure each process while nothing happens.
+etcd if it is installed. Let them settle for 30 s, and measure each process while nothing
+happens. The session needs root, or user namespaces and access to /dev/net/tun.
 
 CPU is in thousandths of a core, as in a pod's requests. A wake-up is a thread's return
 from sleep. Memory is what a process owns; with files, it includes the shared executable.`,
