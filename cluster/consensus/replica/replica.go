@@ -49,6 +49,7 @@ type Replica struct {
 	confirmations *Rounds[uint64] // of the leader's term
 	book          *addressBook
 	rollbacks     *rollbackDetector
+	idle          *idleGate
 	hasState      bool
 	fresh         bool
 	// recoveryEpoch is the content of epochFile, or 0.
@@ -156,8 +157,8 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		fatal:      make(chan error, 1),
 		stop:       make(chan struct{}),
 	}
-	idle := newIdleGate(r.stop)
-	r.tracked = &trackedLog{Store: store, storing: idle.noteStoring, stored: r.noteStored}
+	r.idle = newIdleGate(r.stop)
+	r.tracked = &trackedLog{Store: store, storing: r.idle.noteStoring, stored: r.noteStored}
 	r.adapter = &adapter{machine: cfg.Machine, applied: new(waitList), fatal: r.fail, tracked: r.tracked, restored: r.dropSuperseded}
 	stable := &markingStore{StableStore: store, mark: func() error {
 		if !self.pristine {
@@ -176,7 +177,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		MsgpackUseNewTimeFormat: true, Logger: newHCLog(cfg.Logger.With("component", "raft-transport")),
 	})}
 	r.rollbacks = &rollbackDetector{logger: cfg.Logger}
-	sender := &resendingTransport{transport: r.transport, book: book, rollbacks: r.rollbacks, idle: idle, stalled: func() bool {
+	sender := &resendingTransport{transport: r.transport, book: book, rollbacks: r.rollbacks, idle: r.idle, stalled: func() bool {
 		return store.Stalled() > baseHeartbeat*time.Duration(cfg.Multiplier)
 	}}
 	err = store.Serve(r.reportFatal, func() (err error) {

@@ -29,6 +29,7 @@ import (
 	"trivet/local/session/proctree"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/nonroot"
+	"trivet/test/kit/wait"
 	"trivet/tunnel"
 )
 
@@ -322,6 +323,35 @@ while port := int(input()):
 		}
 	}
 	must(fmt.Fprintln(f.input, 0))
+}
+
+func TestExitFreesPortOnHost(t *testing.T) {
+	needs.Programs(t, "python3")
+	needsNotifications(t)
+	f := start(t, Config{})
+	const server = `import socket
+s = socket.create_server(("127.0.0.1", 0))
+print(s.getsockname()[1], flush=True)
+input()`
+	must(fmt.Fprintf(f.input, "python3 -c '%s'\n", server))
+	var port uint16
+	must(fmt.Fscanln(f.output, &port))
+	countServers := func() (n int) {
+		for range f.servers.Range {
+			n++
+		}
+		return n
+	}
+	if n := countServers(); n != 1 {
+		t.Fatalf("the sandbox watches %d servers, want 1", n)
+	}
+	must(fmt.Fprintln(f.input))
+	wait.Until(t, "the sandbox has seen the exit", func() bool { return countServers() == 0 })
+	ln, err := net.Listen("tcp", at("127.0.0.1", port).String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	must(0, ln.Close())
 }
 
 func TestStoppedServiceRefusesAtOnce(t *testing.T) {

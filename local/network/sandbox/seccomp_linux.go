@@ -123,8 +123,8 @@ func (s *Sandbox) serveCall(ctx context.Context, c call) response {
 		if _, watched := s.servers.LoadOrStore(pid, nil); !watched {
 			s.wg.Go(func() {
 				awaitExit(ctx, pid)
-				s.servers.Delete(pid)
 				_ = s.mirror.update() // frees its ports on the host
+				s.servers.Delete(pid)
 			})
 		}
 		if listenFor(pid, c) {
