@@ -55,7 +55,9 @@ func (r *run) pauseClient(ctx context.Context) error {
 func (r *run) suspendClient(ctx context.Context) error {
 	u := pick(r, slices.DeleteFunc(slices.Clone(r.users), func(u *user) bool { return u.port == 0 })...)
 	r.allow(damagesAnything&^omitsReport, u.carries)
-	return sequence(ctx, apply(r.sleep, u), r.diagnosesAs(u, "owner", u.name), r.awaitModel, apply(r.wake, u))
+	// The finding is critical only for the owner, who needs another machine to ask.
+	elsewhere := &user{name: u.name, host: r.operator.host, credentials: u.credentials, flags: u.flags}
+	return sequence(ctx, apply(r.sleep, u), r.diagnosesAs(elsewhere, "owner", u.name), r.awaitModel, apply(r.wake, u))
 }
 
 // denyClient denies a client that has direct connections. The client cannot reach the
