@@ -35,14 +35,18 @@ func (f doctorFixture) run(t *testing.T, args ...string) harness.Result {
 // await waits until doctor and status both exit with code and print text.
 func (f doctorFixture) await(t *testing.T, code int, text string) {
 	t.Helper()
-	for _, command := range []string{"doctor", "status"} {
-		wait.For(t, waitTimeout, fmt.Sprintf("%s exits %d with %s", command, code, text), func() error {
-			if r := f.run(t, command, "-o", "jsonl"); r.Code != code || !strings.Contains(r.Out, text) {
-				return fmt.Errorf("exit %d:\n%s%s", r.Code, r.Out, r.Err)
-			}
-			return nil
-		})
-	}
+	f.awaitCommand(t, "doctor", code, text)
+	f.awaitCommand(t, "status", code, text)
+}
+
+func (f doctorFixture) awaitCommand(t *testing.T, command string, code int, text string) {
+	t.Helper()
+	wait.For(t, waitTimeout, fmt.Sprintf("%s exits %d with %s", command, code, text), func() error {
+		if r := f.run(t, command, "-o", "jsonl"); r.Code != code || !strings.Contains(r.Out, text) {
+			return fmt.Errorf("exit %d:\n%s%s", r.Code, r.Out, r.Err)
+		}
+		return nil
+	})
 }
 
 func formatFinding(target, check, level string) string {
@@ -96,7 +100,8 @@ func (f doctorFixture) checkFullDisk(t *testing.T, state string) {
 
 func (f doctorFixture) checkAbsentClient(t *testing.T, i *harness.Intercept) {
 	requireNoError(t, i.Kill())
-	f.await(t, 0, formatFinding("main", "owner", "note"))
+	// A note is no problem, so status leaves it out.
+	f.awaitCommand(t, "doctor", 0, formatFinding("main", "owner", "note"))
 	f.MustRun(t, "status")
 	for user, want := range map[string]bool{harness.ClientContext: true, harness.OtherClientContext: false} {
 		if r := f.Trivet(t, user, "doctor", "--all"); strings.Contains(r.Out, i.ID) != want || (want && r.Code != 1) || !strings.Contains(r.Out, "viewer role") {

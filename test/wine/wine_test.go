@@ -170,7 +170,7 @@ func (l laptop) testFilteredIntercept(t *testing.T) {
 	if got, err := l.call(t, "other"); got != harness.App {
 		t.Errorf("another developer got %q, %v", got, err)
 	}
-	wantText(t, "the list", l.MustRun(t, "trivet", "list"), " root@")
+	wantText(t, "the list", l.MustRun(t, "trivet", "list"), " wendy (port 8080: x-dev=wendy)")
 	wantText(t, "the requests", l.MustRun(t, "trivet", "replay", "--list"), "GET", "200")
 	wantText(t, "the replay", l.MustRun(t, "trivet", "replay"), "windows")
 	pressCtrlC()
