@@ -73,7 +73,7 @@ func (r release) checkArchive(t *testing.T, system, arch string) {
 	} else {
 		run(t, dir, `tar -xf "$1"; test -x trivet`, name+".tar.gz")
 	}
-	run(t, dir, `ls LICENSE completions/{_trivet,trivet.{bash,fish,ps1}} man/man1/trivet{,-intercept-create}.1.gz`)
+	run(t, dir, `ls LICENSE completions/{_trivet,trivet.{bash,fish,ps1}} man/man1/trivet{,-module-deploy}.1.gz`)
 	info, err := buildinfo.ReadFile(filepath.Join(dir, binary))
 	if err != nil {
 		t.Fatal(err)

@@ -171,6 +171,8 @@ func (l laptop) testFilteredIntercept(t *testing.T) {
 		t.Errorf("another developer got %q, %v", got, err)
 	}
 	wantText(t, "the list", l.MustRun(t, "trivet", "list"), " wendy (port 8080: x-dev=wendy)")
+	// The name of a Windows user begins with a domain.
+	wantText(t, "the sessions", fmt.Sprint(l.cluster.Sessions(t, l.cluster.Leader(t))), " root@")
 	wantText(t, "the requests", l.MustRun(t, "trivet", "replay", "--list"), "GET", "200")
 	wantText(t, "the replay", l.MustRun(t, "trivet", "replay"), "windows")
 	pressCtrlC()

@@ -85,10 +85,11 @@ observe() {
 # upgrade_with COMMAND... checks that a reinstallation restarts nothing, keeps the
 # configuration and moves the node to the new binary.
 upgrade_with() {
-  local node server
-  node=$(property MainPID trivet-node) server=$(property MainPID trivet-server)
+  local invocation server
+  invocation=$(property InvocationID trivet-node) server=$(property MainPID trivet-server)
   "$@"
-  test "/proc/$node/exe" -ef /usr/bin/trivet
+  prints "$invocation" property InvocationID trivet-node
+  test "/proc/$(property MainPID trivet-node)/exe" -ef /usr/bin/trivet
   prints deleted readlink "/proc/$server/exe"
   grep -q '^name: node-1' /etc/trivet/node.yaml
   systemctl is-enabled trivet-node
