@@ -337,13 +337,11 @@ func (p *process) listAgents(ctx context.Context) ([]*agent.Agent, error) {
 	return actor.Ask(ctx, p.reconciler, func(r actor.Reply[[]*agent.Agent]) reconcilerMsg { return listAgents{r} })
 }
 
-// reportProcesses serves process list requests until the process retires.
+// reportProcesses serves process list requests. A server accepts one such stream for each
+// node, so a successor waits until its predecessor has retired.
 func (p *process) reportProcesses(ctx context.Context) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(p.activeCtx, cancel)()
 	reporter := processReporter{Node: p.cfg.Hello.GetName(), Pool: p.cfg.Pool, Source: p.cfg.Source, Logger: p.cfg.Logger}
-	reporter.Run(ctx)
+	p.cfg.Handover.whileActive(ctx, reporter.Run)
 }
 
 // applyLogLevel applies the manager's log level override to v, which may be nil, or clears it

@@ -147,6 +147,9 @@ func TestConnectionsResumeAfterRollouts(t *testing.T) {
 		if code, err := old.Wait(harness.Deadline(t, waitTimeout)); code != 0 || err != nil {
 			t.Errorf("drained daemon: exit %d, %v", code, err)
 		}
+		if log := old.Stderr(); strings.Contains(log, "has opened another stream") {
+			t.Errorf("two daemons competed for the node's stream:\n%s", log)
+		}
 	}
 }
 
