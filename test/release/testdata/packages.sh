@@ -85,11 +85,11 @@ observe() {
 # upgrade_with COMMAND... checks that a reinstallation restarts nothing, keeps the
 # configuration and moves the node to the new binary.
 upgrade_with() {
-  local invocation server
-  invocation=$(property InvocationID trivet-node) server=$(property MainPID trivet-server)
+  local node server
+  node=$(property MainPID trivet-node) server=$(property MainPID trivet-server)
   "$@"
-  prints "$invocation" property InvocationID trivet-node
-  test "/proc/$(property MainPID trivet-node)/exe" -ef /usr/bin/trivet
+  test "$(property MainPID trivet-node)" = "$node"
+  test "/proc/$(</var/lib/trivet-node/state/modules.pid)/exe" -ef /usr/bin/trivet
   prints deleted readlink "/proc/$server/exe"
   grep -q '^name: node-1' /etc/trivet/node.yaml
   systemctl is-enabled trivet-node
