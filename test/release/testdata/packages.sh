@@ -27,6 +27,10 @@ install_deb() {
   not systemctl is-enabled trivet-server trivet-node
   systemd-analyze verify --man=no trivet-{server,node}.service 2>&1 | not grep .
   ls /usr/share/man/man1/trivet.1.gz /usr/share/bash-completion/completions/trivet
+  for unit in trivet-server trivet-node; do
+    prints "man:$unit(1)" property Documentation $unit
+    ls /usr/share/man/man1/$unit.1.gz
+  done
   # Neither is configured.
   not systemctl start trivet-server
   not systemctl start trivet-node
@@ -82,6 +86,8 @@ observe() {
   trivet debug trace --node node-1 --event sched:sched_switch --count 1
 }
 
+node_is_current() { test "/proc/$(</var/lib/trivet-node/state/modules.pid)/exe" -ef /usr/bin/trivet; }
+
 # upgrade_with COMMAND... checks that a reinstallation restarts nothing, keeps the
 # configuration and moves the node to the new binary.
 upgrade_with() {
@@ -89,7 +95,7 @@ upgrade_with() {
   node=$(property MainPID trivet-node) server=$(property MainPID trivet-server)
   "$@"
   test "$(property MainPID trivet-node)" = "$node"
-  test "/proc/$(</var/lib/trivet-node/state/modules.pid)/exe" -ef /usr/bin/trivet
+  await node_is_current
   prints deleted readlink "/proc/$server/exe"
   grep -q '^name: node-1' /etc/trivet/node.yaml
   systemctl is-enabled trivet-node
