@@ -147,8 +147,9 @@ func loadModule(t *testing.T, name string, params ...string) *modbundle.Bundle {
 	t.Helper()
 	b, err := modules.Bundle(name)
 	must(t, err)
-	if b.Manifest.Decoder != "" && os.Getenv("TRIVET_VM") != "" {
-		b.Manifest.Budget.CPU = 100_000 // or else the slowness of an emulated CPU causes sampling
+	testsOverload := loader.Limits.MaxCPUPercent != 0
+	if b.Manifest.Decoder != "" && !testsOverload {
+		b.Manifest.Budget.CPU = 100_000 // or else a slow machine or the race detector causes sampling
 	}
 	b.Manifest.Params = make(map[string]modbundle.Literal)
 	for _, p := range params {

@@ -692,7 +692,6 @@ func TestRequestsConnectionLimit(t *testing.T) {
 	quiet, busy := newSandbox(t), newSandbox(t)
 	b := loadRequests(t)
 	b.Manifest.Maps = map[string]modbundle.MapSize{"connections": {Entries: capacity}}
-	b.Manifest.Budget.CPU = 100_000 // no sampling
 	module := startModule(t, b, "weight", 1)
 	hoard := func() *exec.Cmd { return busy.runUntilStopped("hoard", fmt.Sprint(perContainer)) }
 	end := func(cmd *exec.Cmd) {

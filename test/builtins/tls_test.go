@@ -272,7 +272,6 @@ func TestTLSOutlastsFakeLibrary(t *testing.T) {
 	client.run("before")
 	b := loadRequests(t, "tls=true")
 	b.Manifest.Maps = map[string]modbundle.MapSize{"sessions": {Entries: 4096}, "ssl_calls": {Entries: 1024}}
-	b.Manifest.Budget.CPU = 100_000 // no sampling
 	module := startModule(t, b, "cgroup", s.cgroupID)
 	module.attachUprobes()
 
