@@ -42,6 +42,8 @@ type (
 		// Addresses holds the addresses of the setup that were assigned.
 		Addresses []netip.Addr
 	}
+	// released follows the reply to a request, once the holder no longer has the socket open.
+	released struct{}
 )
 
 // A control connects the parent to the holder, or to a supervisor.
@@ -114,6 +116,9 @@ func (c *control) call(req request) (fd int, err error) {
 	var r reply
 	if err = c.send(req, noFD); err == nil {
 		fd, err = c.receive(&r)
+		// Until the holder has closed its copy, closing the socket would not free its port.
+		// If this fails, the holder is gone, and so is the copy.
+		_, _ = c.receive(&released{})
 	}
 	switch {
 	case err != nil && !errors.Is(err, unix.EMFILE):
@@ -140,6 +145,9 @@ func (c *control) serveSockets(device *netstack.Device) error {
 			errno = unix.EADDRNOTAVAIL
 		}
 		if err := c.send(reply{Errno: errno}, fd); err != nil {
+			return err
+		}
+		if err := c.send(released{}, noFD); err != nil {
 			return err
 		}
 	}

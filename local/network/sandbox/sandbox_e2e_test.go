@@ -325,6 +325,21 @@ while port := int(input()):
 	must(fmt.Fprintln(f.input, 0))
 }
 
+// The holder creates each socket, and a copy that it kept for a moment would keep the port.
+func TestClosedSocketFreesItsPort(t *testing.T) {
+	f := start(t, Config{})
+	open := func() int { return must(f.holder.socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)) }
+	address := &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 9}, Port: 1}
+	for range 1000 {
+		earlier, latest := open(), open()
+		for _, fd := range []int{latest, earlier} {
+			if err := errors.Join(syscall.Bind(fd, address), syscall.Close(fd)); err != nil {
+				t.Fatalf("bind the port of a closed socket: %v", err)
+			}
+		}
+	}
+}
+
 func TestExitFreesPortOnHost(t *testing.T) {
 	needs.Programs(t, "python3")
 	needsNotifications(t)
