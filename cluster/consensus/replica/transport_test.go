@@ -134,12 +134,17 @@ func TestRollbackOfAFollowerIsDetected(t *testing.T) {
 	follower := c.follower(t)
 	c.checkConverged(t)
 	follower.stop(t)
-	old := filepath.Join(t.TempDir(), "old")
+	old, copied := filepath.Join(t.TempDir(), "old"), follower.raft.LastIndex()
 	if err := os.CopyFS(old, os.DirFS(follower.cfg.DataDir)); err != nil {
 		t.Fatal(err)
 	}
 	follower.restart(t)
-	c.leader(t).write(t, "later", 3)
+	// The follower can apply an entry before the leader has its acknowledgment.
+	wait.Until(t, "the follower has acknowledged an entry that the copy lacks", func() bool {
+		leader := c.leader(t)
+		leader.write(t, "later", 1)
+		return leader.rollbacks.acknowledged(raft.ServerID(follower.ID()), leader.Term()) > copied
+	})
 	c.checkConverged(t)
 	for _, m := range c {
 		if r := m.LastRollback(); r != nil {
