@@ -29,8 +29,10 @@ const (
 	// passPercent of the incidents must be right.
 	passPercent = 90
 
-	faultPollInterval   = 5 * time.Second
-	healthyPollInterval = 15 * time.Second
+	// A new top reads the workloads' whole past, on CPUs that the laptop and the nodes share here.
+	// More frequent polls of all applications starve them, which top then rightly reports.
+	faultPollInterval   = 15 * time.Second
+	healthyPollInterval = time.Minute
 	// settleLimit bounds the wait for top to notice a repair.
 	settleLimit = time.Minute
 )
@@ -41,9 +43,11 @@ func TestIncidents(t *testing.T) {
 
 	// This phase also gives the workloads a past.
 	t.Run("healthy", func(t *testing.T) {
-		for _, app := range applications {
+		for i, app := range applications {
 			t.Run(app.name, func(t *testing.T) {
 				t.Parallel()
+				// The applications are polled in turn.
+				time.Sleep(healthyPollInterval * time.Duration(i) / time.Duration(len(applications)))
 				checkSilence(t, namespace(app.name))
 			})
 		}
@@ -222,7 +226,7 @@ func (in incident) run(t *testing.T) verdict {
 // settle waits until top reports nothing that is still going on. If it does not, the next
 // incident has to be named in spite of that.
 func (ns namespace) settle(t *testing.T) {
-	err := retry(settleLimit, func() error {
+	err := retry(faultPollInterval, settleLimit, func() error {
 		for _, c := range ns.top().causes {
 			if c.Ended == nil {
 				return fmt.Errorf("%s after the repair, top still reports %s", settleLimit, c)

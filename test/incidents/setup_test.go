@@ -187,14 +187,14 @@ func (ns namespace) awaitAnswers(t *testing.T) {
 // await is like wait.For, but checks rarely, so that it leaves the CPUs to the applications.
 func await(t *testing.T, desc string, check func() error) {
 	t.Helper()
-	if err := retry(timeout, check); err != nil {
+	if err := retry(3*time.Second, timeout, check); err != nil {
 		t.Fatalf("%s: timed out after %s: %v", desc, timeout, err)
 	}
 }
 
-func retry(limit time.Duration, check func() error) error {
+func retry(interval, limit time.Duration, check func() error) error {
 	end := time.Now().Add(limit)
-	for tick := time.Tick(3 * time.Second); ; <-tick {
+	for tick := time.Tick(interval); ; <-tick {
 		if err := check(); err == nil || time.Now().After(end) {
 			return err
 		}
