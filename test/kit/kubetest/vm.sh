@@ -212,12 +212,13 @@ boot() {
 	log "booting"
 	# Westmere has AES instructions but no AVX, which is slow to emulate. With more than one CPU, QEMU 7.2 can crash a guest
 	# that patches its code for a tracer. As a process of the control host, QEMU ends with the cluster.
+	# With high-resolution timers, the microsecond sleeps of each Go runtime would cause context switches, which are slow to emulate.
 	TMPDIR=$vm on control qemu-system-x86_64 -M q35 -accel tcg -cpu Westmere -smp 1 -m 3072 \
 		-nodefaults -display none -serial "file:$vm/console.log" -daemonize -pidfile "$vm/pid" -device virtio-rng-pci \
 		-drive "file=$image/root.img,format=raw,if=virtio,snapshot=on" -drive "file=$vm/files.img,format=raw,if=virtio,readonly=on" \
 		-drive "file=$vm/store.img,format=raw,if=virtio,cache=unsafe" \
 		-netdev tap,id=lan,ifname=vm,script=no,downscript=no -device virtio-net-pci,netdev=lan,romfile= \
-		-kernel "$image/vmlinuz" -initrd "$image/initrd" -append 'console=ttyS0 quiet net.ifnames=0 mitigations=off init_on_alloc=0 audit=0 nowatchdog systemd.mask=systemd-udevd-varlink.socket no_timer_check tsc=reliable panic=5'
+		-kernel "$image/vmlinuz" -initrd "$image/initrd" -append 'console=ttyS0 quiet net.ifnames=0 mitigations=off init_on_alloc=0 audit=0 highres=off nowatchdog systemd.mask=systemd-udevd-varlink.socket no_timer_check tsc=reliable panic=5'
 	await 900 guest true
 	log "the machine answers"
 }
