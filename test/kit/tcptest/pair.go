@@ -28,14 +28,15 @@ func dialPair(t testing.TB, d *net.Dialer) (app, proxy *net.TCPConn) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if err := a.SetDeadline(time.Now().Add(wait.Timeout)); err != nil {
+		t.Error(err)
+	}
+	// This runs at once for a client that reconnects while the test is ending.
 	t.Cleanup(func() { a.Close() })
 	b, err := ln.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { b.Close() })
-	if err := a.SetDeadline(time.Now().Add(wait.Timeout)); err != nil {
-		t.Fatal(err)
-	}
 	return a.(*net.TCPConn), b.(*net.TCPConn)
 }
