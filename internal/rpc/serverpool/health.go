@@ -40,7 +40,7 @@ func (c *Conn) supervise(ctx context.Context) {
 	if c.detectHang() {
 		c.pool.hangs.Add(1)
 		c.server.markDown()
-		c.retire(errs.Errorf(codes.Unavailable, "server %s has not responded for %s", c, c.socket.idleTime().Round(time.Second)))
+		c.retire(errs.Errorf(codes.Unavailable, "server %s has not responded for %s", c, c.socket.idleTime().Round(100*time.Millisecond)))
 		c.server.closeData()
 		return
 	}
