@@ -249,9 +249,29 @@ func (v *virtualNode) uninstall(t *testing.T) {
 	}
 }
 
-// runAsService runs the node under the unit of the packages, with the binary and the
-// credentials that the chart has left. It needs no server to divide its cgroup.
+// startServer starts a server outside Kubernetes, gives the machine a node's credentials
+// for it, and returns its address.
+func (v *virtualNode) startServer(t *testing.T) string {
+	const address = "10.200.0.1:7400" // on the control host
+	dir := harness.Dir(t)
+	run(t, kubetest.Control, cluster.Binary(), "admin", "ca", "init", "test", "server/only", "node/"+v.name, "--dir", dir+"/pki")
+	config := fmt.Sprintf(`{name: only, advertise: %[1]q, peers: [{name: only, address: %[1]q}],
+  dataDir: %[2]s/data, credentials: %[2]s/pki/servers/only}`, address, dir)
+	must(t, os.WriteFile(dir+"/server.yaml", []byte(config), 0o600))
+	cmd := cluster.Command(t.Context(), kubetest.Control, cluster.Binary(), "server", "--config", dir+"/server.yaml")
+	harness.Launch(t, harness.Command{Name: "server", Path: cmd.Path, Args: cmd.Args[1:]})
+
+	for _, name := range []string{"ca.crt", "tls.crt", "tls.key"} {
+		pem, err := os.ReadFile(filepath.Join(dir, "pki/nodes", v.name, name))
+		must(t, err)
+		v.run(t, fmt.Sprintf("install -D -m 600 /dev/stdin /var/lib/trivet-node/credentials/%s <<'END'\n%sEND", name, pem))
+	}
+	return address
+}
+
+// runAsService runs the node under the unit of the packages, with the binary that the chart has left.
 func (v *virtualNode) runAsService(t *testing.T) {
+	server := v.startServer(t) // a reload is refused without one
 	unit, err := os.ReadFile(filepath.Join(cluster.Source(), "deploy/packages/trivet-node.service"))
 	must(t, err)
 	reload, err := os.ReadFile(filepath.Join(cluster.Source(), "deploy/packages/reload-node"))
@@ -271,12 +291,12 @@ cat >/etc/systemd/system/trivet-node.service <<'END'
 %sTimeoutStartSec=0
 END
 mkdir -p /etc/trivet
-echo '{name: %s, servers: ["127.0.0.1:7400"], stateDir: /var/lib/trivet-node, credentials: /var/lib/trivet-node/credentials,
+echo '{name: %s, servers: [%q], stateDir: /var/lib/trivet-node, credentials: /var/lib/trivet-node/credentials,
   containerd: {}, modules: {enabled: true, allowUnsigned: true}}' >/etc/trivet/node.yaml
 ln -sf "$(find /var/lib/containerd -type f -name trivet | head -n 1)" /usr/bin/trivet
-mv /var/lib/trivet /var/lib/trivet-node
+rm -rf /var/lib/trivet
 ln -s trivet-node /var/lib/trivet
-systemctl daemon-reload`, reload, strings.Split(string(unit), "[Install]")[0], v.name))
+systemctl daemon-reload`, reload, strings.Split(string(unit), "[Install]")[0], v.name, server))
 	for _, verb := range []string{"start", "reload", "restart"} {
 		v.run(t, "systemctl "+verb+" trivet-node")
 		wait.For(t, timeout, "the modules process is in its cgroup after "+verb, func() error {
