@@ -21,8 +21,6 @@ type incident struct {
 	// The first cause must name workload, and have one of the kinds, which are separated by "|".
 	// The kind "replica" must also name the workload's first pod.
 	kinds, workload string
-	// alone is set if the fault disturbs other applications.
-	alone bool
 }
 
 var incidents = []incident{
@@ -115,12 +113,12 @@ var incidents = []incident{
 	},
 	{
 		// The nodes share this machine's CPUs, so the two pods are put on one, as on a small node.
-		app: "redmine", name: "noisy-neighbour", kinds: "contention", workload: "reports", alone: true,
+		app: "redmine", name: "noisy-neighbour", kinds: "contention", workload: "reports",
 		fault:  steps(inPods("redmine", "taskset -a -p 1 1"), scale("reports", 1)),
 		repair: steps(scale("reports", 0), inPods("redmine", "taskset -a -p ffffffff 1")),
 	},
 	{
-		app: "wiki", name: "dns-outage", kinds: "dns", workload: "cluster DNS", alone: true,
+		app: "wiki", name: "dns-outage", kinds: "dns", workload: "cluster DNS",
 		fault:  in("kube-system", scale("coredns", 0)),
 		repair: in("kube-system", scale("coredns", 1)),
 	},

@@ -54,29 +54,15 @@ func TestIncidents(t *testing.T) {
 	})
 
 	verdicts := make([]*verdict, len(incidents)) // nil for those that -run leaves out
-	runFaults := func(t *testing.T, alone bool) {
-		for _, app := range applications {
-			selected := func(in incident) bool { return in.app == app.name && in.alone == alone }
-			if !slices.ContainsFunc(incidents, selected) {
-				continue
-			}
-			t.Run(app.name, func(t *testing.T) {
-				if !alone {
-					t.Parallel()
-				}
-				for i, in := range incidents {
-					if selected(in) {
-						t.Run(in.name, func(t *testing.T) {
-							verdicts[i] = &verdict{first: "the fault was not planted"}
-							*verdicts[i] = in.run(t)
-						})
-					}
-				}
+	// The applications share this machine's CPUs, so a fault in one would be a second fault in the others.
+	t.Run("faults", func(t *testing.T) {
+		for i, in := range incidents {
+			t.Run(in.app+"/"+in.name, func(t *testing.T) {
+				verdicts[i] = &verdict{first: "the fault was not planted"}
+				*verdicts[i] = in.run(t)
 			})
 		}
-	}
-	t.Run("faults", func(t *testing.T) { runFaults(t, false) })
-	t.Run("cluster-faults", func(t *testing.T) { runFaults(t, true) })
+	})
 	score(t, verdicts)
 }
 
