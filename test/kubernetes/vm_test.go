@@ -84,6 +84,9 @@ func startVirtualNode(t *testing.T) *virtualNode {
 	// Emulated, containerd and the kubelet need a minute of the only CPU to start a pod. With
 	// their usual weight, the node pod would get too little to hold its connections meanwhile.
 	v.run(t, "systemctl set-property system.slice CPUWeight=20")
+	// Cache the binary outside the container, as pulling an image does. Otherwise the kernel evicts and
+	// rereads it at the container's limit, which under emulation outlasts the open connections.
+	v.run(t, "find /var/lib/containerd -type f -name trivet -exec cat {} + >/dev/null")
 	about := v.run(t, `echo Linux $(uname -r), $(stat -fc %T /sys/fs/cgroup), $(systemctl --version | head -n 1), $(containerd --version | cut -d' ' -f1,3)`)
 	t.Log(about)
 	if !strings.Contains(about, "cgroup2fs") || !strings.Contains(about, "containerd 2.") {
