@@ -156,7 +156,7 @@ func (c *child) watch(served <-chan error) (reason string, err error) {
 			return restartHang, c.killAndWait(errors.New("heartbeat timeout"))
 		default:
 			if !warned {
-				c.slot.logger.Warn("child process is short of CPU and has missed its heartbeat; waiting for it", "pid", c.proc.Pid)
+				c.slot.logger.Warn("child process has missed its heartbeat while it waits for a CPU or a disk; keeping it", "pid", c.proc.Pid)
 			}
 			warned = true
 			thawed = c.thawContainers() || thawed

@@ -10,8 +10,8 @@
 //   - Connections in a pod's accept queue survive a traffic process crash, because
 //     the next process gets the same listener.
 //   - A traffic process whose heartbeat is a second old is killed, unless it is only
-//     busy or waiting for a CPU. New connections reach the application, which is resumed
-//     if it was paused, until the process has recovered or its replacement is up.
+//     busy or waiting for a CPU or a disk. New connections reach the application, which is
+//     resumed if it was paused, until the process has recovered or its replacement is up.
 //   - In an upgrade, the old traffic process stays active until the new one is ready,
 //     and then keeps its established connections.
 //   - A failing auxiliary process (modules, debug) affects no other process.

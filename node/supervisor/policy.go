@@ -23,7 +23,7 @@ type Policy struct {
 	// StartTimeout is the time allowed until the first heartbeat.
 	StartTimeout time.Duration
 	// HeartbeatTimeout is the heartbeat age at which the child counts as hung, unless it
-	// is waiting for a CPU.
+	// is waiting for a CPU or a disk.
 	HeartbeatTimeout time.Duration
 	// StopTimeout is the time between SIGTERM and SIGKILL.
 	StopTimeout time.Duration
