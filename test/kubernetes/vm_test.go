@@ -207,6 +207,9 @@ func openConnection(t *testing.T, url, server string) (finish func()) {
 
 func (v *virtualNode) upgrade(t *testing.T) {
 	next := v.tag + "-next"
+	// If the connection breaks, the old pod ends and takes its log with it.
+	logs := cluster.Command(t.Context(), kubetest.Control, "kubectl", "-n", kubetest.Namespace, "logs", "--follow", "daemonset/trivet-node")
+	harness.Launch(t, harness.Command{Name: "old-node", Path: logs.Path, Args: logs.Args[1:]})
 	checkConnection := openConnection(t, v.url, "laptop")
 	run(t, kubetest.Laptop, "helm", "upgrade", "trivet", cluster.Chart(), "-n", kubetest.Namespace, "--reuse-values", "--set", "image.tag="+next)
 	awaitUpgrade(t, next)
