@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"trivet/internal/actor/blockcheck"
+	"trivet/internal/strict"
 )
 
 // plantEnv selects the blocker that a child process runs.
@@ -38,7 +38,7 @@ func TestBlockingActorFailsItsTest(t *testing.T) {
 	}
 	for name := range blockers {
 		cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
-		cmd.Env = append(os.Environ(), plantEnv+"="+name, blockcheck.ReportEnv+"=")
+		cmd.Env = append(os.Environ(), plantEnv+"="+name, strict.ReportEnv+"=")
 		out, err := cmd.CombinedOutput()
 		if err == nil || !strings.Contains(string(out), "an actor blocks") || !strings.Contains(string(out), name) {
 			t.Errorf("test with a blocker in %s: %v, want a finding:\n%s", name, err, out)

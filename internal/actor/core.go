@@ -11,6 +11,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"trivet/internal/actor/blockcheck"
+	"trivet/internal/panics"
 )
 
 // Reason indicates why Behavior.Stop is called.
@@ -193,7 +194,7 @@ func (c *core) call(f func() error) (err error) {
 	defer func() {
 		c.inCall.Store(false)
 		if v := recover(); v != nil {
-			err = newPanicError(v)
+			err = panics.NewError(v)
 		}
 	}()
 	c.runNonblocking(func() { err = f() })
@@ -226,7 +227,7 @@ func (c *core) fail(err error) {
 	}
 	c.mb.mu.Unlock()
 	if decided {
-		c.logger().Warn("actor failed while stopping or restarting", failureAttrs(err)...)
+		c.logger().Warn("actor failed while stopping or restarting", panics.Attrs(err)...)
 		return
 	}
 	c.halt() // now, so that the workers wind down during the backoff
@@ -268,8 +269,8 @@ func (c *core) callStop(r Reason) {
 // requires a separate goroutine.
 func (c *core) contain(r Reason, step func()) {
 	c.system.exec.Isolate(func() {
-		if err := Catch(step); err != nil {
-			c.logger().Error("actor panicked in its stop hook", append(failureAttrs(err), "reason", r.String())...)
+		if err := panics.Catch(step); err != nil {
+			c.logger().Error("actor panicked in its stop hook", append(panics.Attrs(err), "reason", r.String())...)
 		}
 	})
 }
@@ -305,8 +306,8 @@ func (c *core) lost(msg any) {
 		a.fail(ErrStopped)
 		msg = a.msg
 	}
-	if err := Catch(func() { c.hooks.lost(msg) }); err != nil {
-		c.logger().Error("actor panicked in its lost hook", failureAttrs(err)...)
+	if err := panics.Catch(func() { c.hooks.lost(msg) }); err != nil {
+		c.logger().Error("actor panicked in its lost hook", panics.Attrs(err)...)
 	}
 }
 
@@ -319,7 +320,7 @@ func (c *core) discard(items []item) {
 		}
 		c.kind.stale.Add(1)
 		if it.err != nil {
-			c.logger().Warn("worker failed after its actor stopped or restarted", failureAttrs(it.err)...)
+			c.logger().Warn("worker failed after its actor stopped or restarted", panics.Attrs(it.err)...)
 		}
 	}
 }
@@ -327,7 +328,7 @@ func (c *core) discard(items []item) {
 // crashed handles a panic or Goexit that reached the mailbox loop.
 func (c *core) crashed(err error) {
 	if c.group != nil {
-		c.logger().Error("supervisor failed", failureAttrs(err)...)
+		c.logger().Error("supervisor failed", panics.Attrs(err)...)
 		return
 	}
 	c.fail(err)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"trivet/internal/panics"
 )
 
 // incarnation is one run of an actor, from Start until it fails or stops. It owns
@@ -84,7 +86,7 @@ func (inc *incarnation) runWorker(ctx context.Context, name string, f func(conte
 	it := item{inc: inc, err: errGoexit} // the error remains only if f neither returns nor panics
 	defer func() {
 		if v := recover(); v != nil {
-			it.err = newPanicError(v)
+			it.err = panics.NewError(v)
 		}
 		if it.err != nil {
 			it.err = fmt.Errorf("worker %s: %w", name, it.err)

@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/asynkron/protoactor-go/actor"
+
+	"trivet/internal/panics"
 )
 
 // loop handles messages until the mailbox is idle. On a Stepper it handles one
@@ -28,7 +30,7 @@ func (m *mailbox) runBatch() (idle bool) {
 			return
 		}
 		if v := recover(); v != nil {
-			m.owner.crashed(newPanicError(v))
+			m.owner.crashed(panics.NewError(v))
 			return
 		}
 		// Goexit cannot be stopped, so continue on another goroutine.

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
+
+	"trivet/internal/panics"
 )
 
 // failure is the report that the library delivers from a child to its supervisor.
@@ -57,12 +59,12 @@ func (s *supervision) restart() {
 	delay, ok := s.child.failures.nextRestart(s.child.policy, exec.Now(), exec.Jitter())
 	if ok {
 		s.child.logger().Warn("actor failed; restarting",
-			append(failureAttrs(s.err), "delay", delay, "failures", len(s.child.failures))...)
+			append(panics.Attrs(s.err), "delay", delay, "failures", len(s.child.failures))...)
 		s.child.restartAfter(delay, func() { s.RestartChildren(s.pid) })
 		return
 	}
 	if s.child.policy.OnExceed == Escalate {
-		s.child.logger().Error("actor exceeded its restart limit; escalating", failureAttrs(s.err)...)
+		s.child.logger().Error("actor exceeded its restart limit; escalating", panics.Attrs(s.err)...)
 		s.escalate()
 		return
 	}
@@ -71,7 +73,7 @@ func (s *supervision) restart() {
 
 // quarantine stops the child permanently and escalates if its group has lost too many.
 func (s *supervision) quarantine() {
-	s.child.logger().Error("actor quarantined", failureAttrs(s.err)...)
+	s.child.logger().Error("actor quarantined", panics.Attrs(s.err)...)
 	s.child.kind.quarantined.Add(1)
 	s.stop()
 	g := s.parent.group

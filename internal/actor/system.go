@@ -14,7 +14,8 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"trivet/internal/actor/blockcheck"
+	"trivet/internal/panics"
+	"trivet/internal/strict"
 )
 
 // Options configure a System.
@@ -93,7 +94,7 @@ var checksBlocking = func() bool {
 		bench := flag.Lookup("test.bench")
 		return bench == nil || bench.Value.String() == ""
 	}
-	return os.Getenv(blockcheck.ReportEnv) != ""
+	return os.Getenv(strict.ReportEnv) != ""
 }
 
 // zero allocates a T, which lets callers avoid importing T's package.
@@ -151,7 +152,7 @@ func (s *System) adopt(child *core) error { return s.root.core.adopt(child) }
 
 // reportEscalation handles a failure that reached the root.
 func (s *System) reportEscalation(child string, reason error) {
-	s.logger.Error("actor failure escalated to the root", append(failureAttrs(reason), "child", child)...)
+	s.logger.Error("actor failure escalated to the root", append(panics.Attrs(reason), "child", child)...)
 	if s.onEscalate == nil {
 		return
 	}

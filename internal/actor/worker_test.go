@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"trivet/internal/panics"
 )
 
 func TestWorkerResultBypassesFullMailbox(t *testing.T) {
@@ -199,7 +201,7 @@ func TestStopWhileARestartWaitsForWorkers(t *testing.T) {
 func TestWorkerPanicFailsActor(t *testing.T) {
 	for name, end := range map[string]func(){
 		"panic":  func() { panic(errBoom) },
-		"caught": func() { panic(Catch(func() { panic(errBoom) })) },
+		"caught": func() { panic(panics.Catch(func() { panic(errBoom) })) },
 		"goexit": runtime.Goexit,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -227,7 +229,7 @@ func TestWorkerPanicFailsActor(t *testing.T) {
 				wantErr(t, "Err", cause, ErrFailed)
 				if name != "goexit" {
 					wantErr(t, "Err", cause, errBoom)
-					p, ok := errors.AsType[*PanicError](cause)
+					p, ok := errors.AsType[*panics.Error](cause)
 					if !ok || len(p.Stack) == 0 {
 						t.Errorf("no stack in %v", cause)
 					}

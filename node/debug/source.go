@@ -7,7 +7,7 @@ import (
 	"log/slog"
 	"time"
 
-	"trivet/internal/actor"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/node/debug/logtree"
 )
@@ -28,7 +28,7 @@ func Follow(ctx context.Context, name string, source Source, tree *logtree.Tree,
 	for {
 		start := time.Now()
 		var err error
-		if panicked := actor.Catch(func() { err = source(ctx, tree) }); panicked != nil {
+		if panicked := panics.Catch(func() { err = source(ctx, tree) }); panicked != nil {
 			err = panicked
 		}
 		if ctx.Err() != nil {

@@ -13,6 +13,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/node/debug/ftrace"
 	"trivet/proto/metropolis/debugapi"
 )
@@ -111,7 +112,7 @@ func (t *traceActor) restore(c *actor.Ctx[stepDone]) {
 	t.recording = nil
 	var err error
 	// A restart would trace again on top of the unrestored kernel state, so a panic is an error.
-	if panicked := actor.Catch(func() { err = recording.Close() }); panicked != nil {
+	if panicked := panics.Catch(func() { err = recording.Close() }); panicked != nil {
 		err = panicked
 	}
 	if err != nil {

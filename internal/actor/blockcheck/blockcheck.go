@@ -11,24 +11,20 @@
 //
 // Waiting for a mutex, logging and spawning an actor do not count as blocking.
 //
-// A finding is printed with its stack and ends the process, unless [ReportEnv] is set.
+// A finding fails the test run, as package strict describes.
 package blockcheck
 
 import (
 	"fmt"
-	"os"
 	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-)
 
-// ReportEnv names the environment variable that holds the path of a file to append
-// findings to. The process then continues. Tests set it for the daemons that they
-// start, whose exit a supervisor or a failover would hide.
-const ReportEnv = "TRIVET_BLOCKING_REPORT"
+	"trivet/internal/strict"
+)
 
 const (
 	// firstSample is the age of a call at its first sample. The interval then doubles.
@@ -54,7 +50,6 @@ var exempt = []string{
 var (
 	running  atomic.Int64 // calls to Run in progress
 	sampling sync.Mutex   // held while a sample is taken
-	reported sync.Map     // findings, so that each is reported once
 )
 
 // Run calls f, which must not block.
@@ -148,23 +143,5 @@ func report(frames []runtime.Frame) {
 	for _, f := range frames {
 		fmt.Fprintf(&b, "%s\n\t%s:%d\n", f.Function, f.File, f.Line)
 	}
-	finding := b.String()
-	if _, seen := reported.LoadOrStore(finding, true); seen {
-		return
-	}
-	if appendFile(os.Getenv(ReportEnv), finding+"\n") != nil {
-		// Not a panic, which the actor's supervisor would recover.
-		fmt.Fprint(os.Stderr, "fatal error: ", finding)
-		os.Exit(2)
-	}
-}
-
-func appendFile(path, text string) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	_, err = f.WriteString(text)
-	return err
+	strict.Fail(b.String())
 }

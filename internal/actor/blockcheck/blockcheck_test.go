@@ -15,13 +15,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"trivet/internal/strict"
 	"trivet/test/kit/wait"
 )
 
 // collect redirects the findings and returns a function that reads them.
 func collect(t *testing.T) (findings func() string) {
 	path := filepath.Join(t.TempDir(), "report")
-	t.Setenv(ReportEnv, path)
+	t.Setenv(strict.ReportEnv, path)
 	reported.Clear()
 	return func() string {
 		text, _ := os.ReadFile(path) // created by the first finding

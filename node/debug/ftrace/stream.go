@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/actor"
+	"trivet/internal/panics"
 )
 
 // readSize is the read buffer size. The kernel returns a page or two per read.
@@ -43,7 +43,7 @@ func (r *Recording) Stream(ctx context.Context, emit func(line string) error) er
 	// Stop the kernel on time even if emit is blocked.
 	stopped := make(chan error, 1)
 	stop := context.AfterFunc(ctx, func() {
-		panicked := actor.Catch(r.pause)
+		panicked := panics.Catch(r.pause)
 		_ = pipe.SetReadDeadline(time.Unix(1, 0))
 		stopped <- panicked
 	})

@@ -14,8 +14,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc/codes"
 
-	"trivet/internal/actor"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/test/kit/errtest"
 )
 
@@ -140,7 +140,7 @@ func TestPanicReleasesTracer(t *testing.T) {
 		if _, err := kernel.WriteString("line\n"); err != nil {
 			t.Fatal(err)
 		}
-		panicked := actor.Catch(func() {
+		panicked := panics.Catch(func() {
 			err = trace(t.Context(), tr, Request{Tracer: "function_graph"}, func(string) error { panic("boom") })
 		})
 		if panicked == nil {

@@ -16,8 +16,8 @@ import (
 	"github.com/containerd/platforms"
 	"google.golang.org/grpc/codes"
 
-	"trivet/internal/actor"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 )
 
 // copyToDocker loads verified images into Docker, which keeps its own image store.
@@ -35,7 +35,7 @@ func (l Loader) copyToDocker(ctx context.Context, s *store, all []verifiedImage)
 	var exporting sync.WaitGroup
 	exporting.Go(func() {
 		var err error
-		panicked := actor.Catch(func() { err = archive.Export(ctx, s, w, opts...) })
+		panicked := panics.Catch(func() { err = archive.Export(ctx, s, w, opts...) })
 		w.CloseWithError(cmp.Or(panicked, err)) // which fails the request
 	})
 	defer exporting.Wait()

@@ -18,8 +18,8 @@ import (
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zstd"
 
-	"trivet/internal/actor"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/node/workload/containerd"
 	"trivet/test/kit/containerdtest"
 	"trivet/test/kit/errtest"
@@ -210,7 +210,7 @@ func TestFailedLoadLeavesNoContent(t *testing.T) {
 		}
 	}
 	panicking := &triggerReader{r: bytes.NewReader(archive), at: int64(len(archive) / 2), do: func() { panic(broken) }}
-	if err := actor.Catch(func() { _ = load(panicking, options{}) }); !errors.Is(err, broken) {
+	if err := panics.Catch(func() { _ = load(panicking, options{}) }); !errors.Is(err, broken) {
 		t.Errorf("Load(panicking reader) panicked with %v, want %v", err, broken)
 	}
 	ctx, cancel := context.WithCancel(t.Context())

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/internal/actor"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/internal/tick"
 	"trivet/node/traffic/forward"
@@ -127,7 +128,7 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 	ctx, cancel := context.WithCancel(ctx)
 	loops, ctx := errgroup.WithContext(ctx)
 	d.start = func(loop func(context.Context)) {
-		loops.Go(func() error { return actor.Catch(func() { loop(ctx) }) })
+		loops.Go(func() error { return panics.Catch(func() { loop(ctx) }) })
 	}
 	defer func() {
 		cancel()

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"testing"
 
-	"trivet/internal/actor/blockcheck"
+	"trivet/internal/strict"
 	"trivet/test/kit/fault"
 	"trivet/test/kit/overlay"
 )
@@ -62,7 +62,7 @@ func run(m *testing.M) (code int, err error) {
 	built.dir, built.paths = dir, make(map[Program]string)
 
 	report := filepath.Join(dir, "blocking")
-	if err := os.Setenv(blockcheck.ReportEnv, report); err != nil {
+	if err := os.Setenv(strict.ReportEnv, report); err != nil {
 		return 0, err
 	}
 	code = m.Run()

@@ -114,6 +114,6 @@ func Store() error {
 // Trace is called for each line of a kernel trace. See [Faults.TracePanic].
 func Trace() {
 	if current().TracePanic {
-		panic("injected fault")
+		panic("planted fault")
 	}
 }
