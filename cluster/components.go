@@ -170,7 +170,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	s.tasks = append(s.tasks,
 		s.discovery.Run, s.monitor.Run, registrar.Run, s.membership.Run, s.leader.Run, s.fitness.Run, s.link.Run, s.watchMembers,
 		func(context.Context) { deathwatch.Accept(watchers, s.ID(), s.local.BootID) },
-		func(ctx context.Context) { s.registry.Mirror(ctx, s.view, s.ID(), s.local.BootID) },
+		rerunning(func(ctx context.Context) { s.registry.Mirror(ctx, s.view, s.ID(), s.local.BootID) }),
 		func(ctx context.Context) { health.WatchIsolation(ctx, s.link, s.ports.DisconnectAll, s.log) },
 	)
 	if in := cfg.installation(); in != nil {
@@ -180,7 +180,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		})
 	}
 	if cfg.Level != nil {
-		s.tasks = append(s.tasks, func(ctx context.Context) { doctor.SyncLogLevel(ctx, s.machine, cfg.Level, s.log) })
+		s.tasks = append(s.tasks, rerunning(func(ctx context.Context) { doctor.SyncLogLevel(ctx, s.machine, cfg.Level, s.log) }))
 	}
 }
 

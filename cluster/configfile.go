@@ -25,6 +25,7 @@ import (
 	"trivet/internal/kube"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/panics"
 	"trivet/internal/rows/pgdb"
 )
 
@@ -140,6 +141,7 @@ func (f *ConfigFile) Open(ctx context.Context, path string, w io.Writer) (Config
 	if err != nil {
 		return Config{}, err
 	}
+	panics.SetLogger(logger)
 	creds, err := f.openCredentials(ctx, logger)
 	if err != nil {
 		return Config{}, err

@@ -8,6 +8,8 @@ package cluster
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
+
+	"trivet/internal/panics"
 )
 
 // A collector is a prometheus.Collector that emits current values when called.
@@ -17,7 +19,10 @@ type collector func(emitter)
 // only after their first event.
 func (collector) Describe(chan<- *prometheus.Desc) {}
 
-func (c collector) Collect(ch chan<- prometheus.Metric) { c(ch) }
+func (c collector) Collect(ch chan<- prometheus.Metric) {
+	defer panics.Recover(nil) // the other metrics, which count the panic, are still served
+	c(ch)
+}
 
 // An emitter sends samples. It adds the trivet_ prefix to their names.
 type emitter chan<- prometheus.Metric

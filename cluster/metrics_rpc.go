@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
 )
@@ -43,9 +44,13 @@ func newRPCMetrics(reg prometheus.Registerer) *rpcMetrics {
 func (m *rpcMetrics) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	service, method := splitMethod(info.FullMethod)
 	start := time.Now()
+	code := codes.Internal // if next panics
+	defer func() {
+		m.seconds.WithLabelValues(service, method).Observe(time.Since(start).Seconds())
+		m.handled.WithLabelValues(service, method, code.String()).Inc()
+	}()
 	resp, err := next(ctx, req)
-	m.seconds.WithLabelValues(service, method).Observe(time.Since(start).Seconds())
-	m.handled.WithLabelValues(service, method, errs.Code(err).String()).Inc()
+	code = errs.Code(err)
 	return resp, err
 }
 
@@ -55,8 +60,10 @@ func (m *rpcMetrics) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServ
 	open := m.open.WithLabelValues(service, method)
 	open.Inc()
 	defer open.Dec()
+	code := codes.Internal // if next panics
+	defer func() { m.handled.WithLabelValues(service, method, code.String()).Inc() }()
 	err := next(srv, ss)
-	m.handled.WithLabelValues(service, method, errs.Code(err).String()).Inc()
+	code = errs.Code(err)
 	return err
 }
 

@@ -26,6 +26,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/panics"
 	"trivet/internal/settings"
 	"trivet/internal/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -86,6 +87,7 @@ func (p *podEgressSetter) newFeed(namespace string) feed.Feed[string] {
 
 // store proposes the value if it is valid and the state has a different value.
 func (p *podEgressSetter) store(ctx context.Context) {
+	defer panics.Recover(nil) // the next round tries again
 	value := p.value.Load()
 	row, _ := p.core.Root().Config(settings.KeyChartPodEgress)
 	if value == nil || *value == string(row.GetValue()) || p.parse() != nil {

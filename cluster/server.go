@@ -30,6 +30,7 @@ import (
 	"trivet/cluster/relay"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
+	"trivet/internal/panics"
 )
 
 // abortTimeout bounds shutdown after a fatal replica error. Raft may be stuck in a
@@ -113,6 +114,12 @@ func Start(cfg Config) (*Server, error) {
 	}
 	s.log.Info("server started", "name", cfg.Name, "id", s.ID(), "address", cfg.Advertise, "boot", s.local.BootID)
 	return s, nil
+}
+
+// rerunning returns a task that starts again after a panic. It suits a task that rebuilds its state when it starts.
+// All servers run it on the same data, so a bug in it would otherwise end them all.
+func rerunning(task func(context.Context)) func(context.Context) {
+	return func(ctx context.Context) { panics.Rerun(ctx, task) }
 }
 
 // ID returns the server's Raft ID.

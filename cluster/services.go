@@ -31,6 +31,7 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/cluster/upstream/telepresence"
 	"trivet/cluster/upstream/telepresence/rendezvous"
+	"trivet/internal/panics/panicmetric"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	"trivet/proto/trivet/module/v1/modulesvc"
@@ -132,12 +133,14 @@ func (s *Server) wireServices() (err error) {
 			collectFindings(e, svc)
 		}),
 	)
+	svc.metrics.MustRegister(panicmetric.New("trivet"))
 	s.wireBackups(svc)
 	evictor := identity.Evictor{
 		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.Disconnect, SelectConns: s.ports.Mux.Select,
 		Verifier: s.verifier, CaughtUp: s.engine.CaughtUp, Logger: s.log,
 	}
-	s.tasks = append(s.tasks, s.authority.Run, evictor.Run, s.sweepBundles, svc.diagnosis.Run, svc.manager.Run)
+	s.tasks = append(s.tasks, s.authority.Run, evictor.Run,
+		rerunning(s.sweepBundles), rerunning(svc.diagnosis.Run), rerunning(svc.manager.Run))
 	return nil
 }
 
@@ -147,7 +150,7 @@ func (s *Server) wireBackups(svc *services) {
 	svc.metrics.MustRegister(backupMetrics(scheduler))
 	if s.cfg.Backups.Interval > 0 {
 		s.health.Add(scheduler.Check)
-		s.tasks = append(s.tasks, func(ctx context.Context) { scheduler.Run(ctx, s.Ready) })
+		s.tasks = append(s.tasks, rerunning(func(ctx context.Context) { scheduler.Run(ctx, s.Ready) }))
 	}
 }
 

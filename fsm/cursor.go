@@ -118,13 +118,7 @@ func (c *Cursor) isBehind() bool {
 
 // Next returns the events since the previous call, if any. It never blocks.
 func (c *Cursor) Next() Batch {
-	r := c.ring
-	r.mu.RLock()
-	root := c.m.root.Load()
-	spans, complete := r.since(c.epoch, c.seq)
-	c.epoch, c.seq = r.epoch, r.next()
-	r.mu.RUnlock()
-
+	root, spans, complete := c.advance()
 	b := Batch{Events: c.pending, Root: root}
 	c.pending = nil
 	switch {
@@ -150,4 +144,15 @@ func (c *Cursor) Next() Batch {
 	}
 	c.root = root
 	return b
+}
+
+// advance moves the cursor to the end of the ring, and returns the events that it has passed.
+func (c *Cursor) advance() (root *Root, spans [][]Event, complete bool) {
+	r := c.ring
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	root = c.m.root.Load()
+	spans, complete = r.since(c.epoch, c.seq)
+	c.epoch, c.seq = r.epoch, r.next()
+	return root, spans, complete
 }

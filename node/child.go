@@ -3,6 +3,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"log"
 	"log/slog"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -20,6 +22,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/log/loglevel"
+	"trivet/internal/panics/panicmetric"
 	"trivet/internal/tick"
 	"trivet/node/actortree"
 	"trivet/node/ipc"
@@ -63,6 +66,7 @@ func newRegistry(prefix string) *prometheus.Registry {
 	registry := prometheus.NewRegistry()
 	prometheus.WrapRegistererWithPrefix(prefix, registry).MustRegister(
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	registry.MustRegister(panicmetric.New(cmp.Or(strings.TrimSuffix(prefix, "_"), "trivet_node_supervisor")))
 	return registry
 }
 

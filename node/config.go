@@ -19,6 +19,7 @@ import (
 	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/log/loglevel"
+	"trivet/internal/panics"
 	"trivet/node/debug"
 	"trivet/node/supervisor"
 	"trivet/node/traffic/steal"
@@ -244,7 +245,7 @@ func checkAddress(s string) error {
 	return nil
 }
 
-// newLogger returns the logger for the named process and its adjustable level.
+// newLogger returns the logger for the named process and its adjustable level. It also receives the process's panics.
 func (c *Config) newLogger(process string) (*slog.Logger, *loglevel.Var, error) {
 	_, level, err := loglevel.Parse(c.Log.Level)
 	if err != nil {
@@ -256,5 +257,7 @@ func (c *Config) newLogger(process string) (*slog.Logger, *loglevel.Var, error) 
 	if c.Log.Format == "json" {
 		h = slog.NewJSONHandler(os.Stderr, opts)
 	}
-	return slog.New(h).With("node", c.Name, "process", process), v, nil
+	logger := slog.New(h).With("node", c.Name, "process", process)
+	panics.SetLogger(logger)
+	return logger, v, nil
 }

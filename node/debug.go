@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/mem"
 
+	"trivet/internal/panics"
 	"trivet/node/control"
 	nodedebug "trivet/node/debug"
 	"trivet/node/debug/image"
@@ -39,7 +40,9 @@ func (c *Config) forwardLogs(logger *slog.Logger, level slog.Leveler, process st
 	if !c.Debug.Enabled {
 		return logger, func() {}
 	}
-	return nodedebug.ForwardLogs(logger, level, c.StateDir, process)
+	logger, stop := nodedebug.ForwardLogs(logger, level, c.StateDir, process)
+	panics.SetLogger(logger)
+	return logger, stop
 }
 
 // RunDebug runs the debug process until ctx is done or the supervisor exits. It
@@ -52,6 +55,7 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 	return runChild(ctx, socket, debugProcess, func(ctx context.Context, in childEnv) error {
 		logs := logtree.New(logtree.Config{})
 		logger := nodedebug.CaptureLogs(in.logger, in.level, logs, debugProcess)
+		panics.SetLogger(logger)
 		if err := yieldMemory(debugMemory); err != nil {
 			logger.Warn("failed to raise the OOM score", "err", err)
 		}

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"trivet/internal/panics"
 )
 
 // Bounds of a copy buffer, which grows while reads fill it.
@@ -39,9 +41,11 @@ func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 		Reset(b)
 	}
 	defer context.AfterFunc(ctx, reset)()
+	fail := func(error) { reset() }
 
 	var wg sync.WaitGroup
 	forward := func(dst, src *spliceEnd) {
+		defer panics.Recover(fail)
 		readErr, writeErr := src.copyTo(dst)
 		switch {
 		case readErr != nil:
@@ -59,6 +63,7 @@ func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 	}
 	x, y := &spliceEnd{conn: a, copied: make(chan struct{})}, &spliceEnd{conn: b, copied: make(chan struct{})}
 	wg.Go(func() {
+		defer panics.Recover(fail)
 		forward(x, y)
 		if limits.HalfClosed > 0 && !x.awaitEnd(limits.HalfClosed) {
 			reset()

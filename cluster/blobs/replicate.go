@@ -14,6 +14,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/panics"
 )
 
 // ReasonMissing means that no reachable server has a bundle's content.
@@ -77,11 +78,15 @@ func (r *Replicator) Replicate(ctx context.Context, raw []byte) (stored int, err
 			return stored, nil
 		}
 	}
+	if errs.Reason(cause) == errs.ReasonBug {
+		return stored, cause // another server would fare no better
+	}
 	return stored, errs.Errorf(codes.Unavailable, "bundle was stored on only %d of %d servers, not on a majority: %s", stored, len(voters), cause.Error()).
 		WithHint("run `trivet doctor`, repair the servers and try again")
 }
 
-func (r *Replicator) storeOn(ctx context.Context, id string, raw []byte) error {
+func (r *Replicator) storeOn(ctx context.Context, id string, raw []byte) (err error) {
+	defer panics.RecoverTo(&err)
 	if id == r.Self {
 		return r.Store.Put(modbundle.DigestOf(raw), raw)
 	}

@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/miekg/dns"
@@ -16,6 +15,7 @@ import (
 
 	"trivet/internal/dnsutil"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/proto/telepresence/manager"
 )
 
@@ -134,7 +134,7 @@ func (r *Resolver) lookup(ctx context.Context, name string, qtype uint16) ([]dns
 // lookup does, rather than return a partial result.
 func (r *Resolver) lookupAddrs(ctx context.Context, name string) ([]netip.Addr, error) {
 	var (
-		wg   sync.WaitGroup
+		wg   panics.Group
 		v6   []dns.RR
 		err6 error
 	)

@@ -15,6 +15,7 @@ import (
 	"trivet/cluster/health"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -93,8 +94,9 @@ func (s *Service) Run(ctx context.Context) {
 		s.forgetDeletedNodes()
 		if f, err := s.gather(ctx, new(peerv1.HealthRequest)); err == nil {
 			counts := f.evaluate(nil).count()
+			highest := f.highestRevision()
 			s.mu.Lock()
-			s.counts, s.settled, previous = counts, previous, f.highestRevision()
+			s.counts, s.settled, previous = counts, previous, highest
 			s.mu.Unlock()
 		}
 		if retry.Sleep(ctx, interval) != nil {
@@ -179,7 +181,8 @@ func (s *Service) gather(ctx context.Context, req *peerv1.HealthRequest) (*facts
 	return f, nil
 }
 
-func (s *Service) queryPeer(ctx context.Context, address string, req *peerv1.HealthRequest) (*peerv1.HealthResponse, error) {
+func (s *Service) queryPeer(ctx context.Context, address string, req *peerv1.HealthRequest) (_ *peerv1.HealthResponse, err error) {
+	defer panics.RecoverTo(&err)
 	client, err := s.cfg.Dial(address)
 	if err != nil {
 		return nil, err

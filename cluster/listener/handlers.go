@@ -27,6 +27,7 @@ import (
 	"trivet/internal/limit"
 	"trivet/internal/rpc/encoded"
 	"trivet/internal/rpc/portmux"
+	"trivet/internal/rpc/recovery"
 	"trivet/tunnel/upstream"
 )
 
@@ -116,7 +117,7 @@ const (
 )
 
 func (h Handlers) newMainServer() *grpc.Server {
-	g := h.newAPIServer(portmux.Credentials(), h.Guard, grpc.InTapHandle(h.admission.newTap(h.Guard)))
+	g := h.newAPIServer(portmux.Credentials(), h.Guard, recovery.InTapHandle(h.admission.newTap(h.Guard)))
 	h.Main(g)
 	healthpb.RegisterHealthServer(g, &memberHealth{services: g.GetServiceInfo(), members: h.Members, access: h.AccessHeaders})
 	// Only this endpoint offers reflection, as the other endpoints accept anonymous callers.
@@ -146,11 +147,11 @@ func (s streamsThrough) Stream(srv any, stream grpc.ServerStream, info *grpc.Str
 func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Interceptor, extra ...grpc.ServerOption) *grpc.Server {
 	gate, admit := precondition(h.checkGate), precondition(h.admission.admitCall)
 	options := append(limit.ServerOptions(maxMessageBytes, maxStreams),
-		grpc.Creds(creds),
+		recovery.Creds(creds),
 		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.setRevisionHeader, guard.Unary, gate.Unary, admit.Unary, h.Access.Unary),
 		grpc.ChainStreamInterceptor(h.Metrics.Stream, guard.Stream, gate.Stream, admit.Stream, h.Access.Stream),
 		// Tunnel frames and shared watch snapshots bypass protobuf encoding.
-		grpc.ForceServerCodecV2(encoded.Codec{CodecV2: upstream.Codec{}}),
+		recovery.ForceServerCodecV2(encoded.Codec{CodecV2: upstream.Codec{}}),
 		// Dynamic windows cost a ping and its response for almost every small request.
 		grpc.StaticStreamWindowSize(streamWindowBytes), grpc.StaticConnWindowSize(connWindowBytes),
 		grpc.NumStreamWorkers(streamWorkers),
@@ -158,7 +159,7 @@ func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Int
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
 	)
-	return grpc.NewServer(append(options, extra...)...)
+	return recovery.NewServer(append(options, extra...)...)
 }
 
 // setRevisionHeader reports the revision that a response reflects, so the caller
@@ -171,8 +172,8 @@ func (h Handlers) setRevisionHeader(ctx context.Context, req any, _ *grpc.UnaryS
 }
 
 func (h Handlers) newEnrollServer() *grpc.Server {
-	g := grpc.NewServer(append(limit.ServerOptions(enrollMaxMessageBytes, enrollMaxStreams),
-		grpc.Creds(portmux.CredentialsFor(pki.ALPNEnroll)),
+	g := recovery.NewServer(append(limit.ServerOptions(enrollMaxMessageBytes, enrollMaxStreams),
+		recovery.Creds(portmux.CredentialsFor(pki.ALPNEnroll)),
 		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.Guard.Unary),
 		grpc.ChainStreamInterceptor(h.Metrics.Stream, h.Guard.Stream),
 		grpc.KeepaliveParams(keepalive.ServerParameters{

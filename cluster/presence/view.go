@@ -153,9 +153,8 @@ func (v *View) Servers(session string) []string {
 // it.
 func (v *View) WaitDialTarget(ctx context.Context, session string, tried map[DialTarget]bool) (DialTarget, error) {
 	for {
-		v.mu.Lock()
-		targets, changed := v.targetsLocked(session), v.broadcast
-		v.mu.Unlock()
+		var targets []DialTarget
+		changed := v.observe(func() { targets = v.targetsLocked(session) })
 		for _, target := range targets {
 			if !tried[target] {
 				return target, nil
@@ -186,12 +185,12 @@ func (v *View) WaitStream(ctx context.Context, session string) error {
 // waitFor waits until the report of any server satisfies match.
 func (v *View) waitFor(ctx context.Context, match func(*serverView) bool) error {
 	for {
-		v.mu.Lock()
-		found, changed := false, v.broadcast
-		for _, s := range v.servers {
-			found = found || match(s)
-		}
-		v.mu.Unlock()
+		found := false
+		changed := v.observe(func() {
+			for _, s := range v.servers {
+				found = found || match(s)
+			}
+		})
 		if found {
 			return nil
 		}
@@ -201,4 +200,12 @@ func (v *View) waitFor(ctx context.Context, match func(*serverView) bool) error 
 			return ctx.Err()
 		}
 	}
+}
+
+// observe calls read with the view locked, and returns a channel that the next change closes.
+func (v *View) observe(read func()) <-chan struct{} {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	read()
+	return v.broadcast
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"trivet/internal/auth/ticket"
+	"trivet/internal/panics"
 )
 
 // maxIdleConns is the limit of idle connections per node.
@@ -38,6 +39,12 @@ func (r *Relay) serveNode(e *endpoint, claims ticket.RelayTicket) {
 		r.reject(e, status, reason)
 		return
 	}
+	defer close(c.released)
+	defer panics.Recover(func(error) {
+		c.closed = true
+		e.close()
+		r.removeIdle(claims.Node, c)
+	})
 	c.closed = e.waitClosed()
 	if r.removeIdle(claims.Node, c) {
 		// No client claimed it: the node disconnected or the relay is stopping.
@@ -47,7 +54,6 @@ func (r *Relay) serveNode(e *endpoint, claims ticket.RelayTicket) {
 			e.linger()
 		}
 	}
-	close(c.released)
 }
 
 // pushIdle appends c to the node's queue. A full queue rejects c.
@@ -73,15 +79,10 @@ func (r *Relay) pushIdle(node string, c *idleConn) (ticket.Status, refusal) {
 // there is none.
 func (r *Relay) popIdle(node string) *idleConn {
 	for {
-		r.mu.Lock()
-		w := r.nodes[node]
-		if w == nil {
-			r.mu.Unlock()
+		c := r.claimOldest(node)
+		if c == nil {
 			return nil
 		}
-		c := w.conns[0]
-		r.removeIdleLocked(node, 0)
-		r.mu.Unlock()
 		c.endpoint.wake()
 		<-c.released
 		if !c.closed && c.endpoint.conn.SetReadDeadline(time.Time{}) == nil {
@@ -89,6 +90,19 @@ func (r *Relay) popIdle(node string) *idleConn {
 		}
 		c.endpoint.close()
 	}
+}
+
+// claimOldest removes and returns the oldest idle connection of node, or nil.
+func (r *Relay) claimOldest(node string) *idleConn {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	w := r.nodes[node]
+	if w == nil {
+		return nil
+	}
+	c := w.conns[0]
+	r.removeIdleLocked(node, 0)
+	return c
 }
 
 // removeIdle removes c and reports whether it was still queued.

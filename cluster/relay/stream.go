@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"trivet/internal/auth/ticket"
+	"trivet/internal/panics"
 )
 
 // A stream is a pair of joined connections.
@@ -21,6 +22,7 @@ type stream struct {
 // join notifies the client, copies data until both directions end, and closes both
 // connections.
 func (r *Relay) join(s *stream) {
+	defer panics.Recover(func(error) { s.reset() })
 	client, node := s.client, s.node
 	if !r.addStream(s) {
 		node.reset()
@@ -43,6 +45,7 @@ func (r *Relay) join(s *stream) {
 // copyDirection copies one direction of s. It propagates EOF and resets both sides
 // on error.
 func (r *Relay) copyDirection(s *stream, to, from *endpoint, written *atomic.Uint64) {
+	defer panics.Recover(func(error) { s.reset() })
 	err := r.chunks.copy(to.raw, from.raw, written)
 	if err == nil {
 		err = to.tcp.CloseWrite()

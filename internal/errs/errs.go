@@ -24,6 +24,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/protoadapt"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	"trivet/internal/panics"
 )
 
 // Domain is the google.rpc.ErrorInfo domain of trivet's errors.
@@ -63,6 +65,16 @@ func New(code codes.Code, reason, format string, args ...any) *Error {
 	}
 	err := fmt.Errorf(format, args...)
 	return &Error{Code: code, Reason: reason, Message: err.Error(), cause: errors.Unwrap(err)}
+}
+
+// ReasonBug is the reason of the errors from [Bug].
+const ReasonBug = "BUG"
+
+// Bug returns the error for work that ended in a recovered panic. Its code is Internal, which
+// clients do not retry, because every server runs the same code.
+func Bug(panicked error) *Error {
+	return New(codes.Internal, ReasonBug, "internal error: %w", panicked).
+		WithHint("this is a bug in trivet; please report it with the stack from the log of the server or node")
 }
 
 // shorten returns s as valid UTF-8, without its middle if it is longer than maxStatusBytes.
@@ -140,6 +152,9 @@ func Status(err error) error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e.GRPCStatus().Err()
 	}
+	if panics.Is(err) {
+		return Bug(err).GRPCStatus().Err()
+	}
 	s, ok := status.FromError(err)
 	switch {
 	case ok:
@@ -175,6 +190,9 @@ func From(err error) *Error {
 	}
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e
+	}
+	if panics.Is(err) {
+		return Bug(err)
 	}
 	s, ok := status.FromError(err)
 	if !ok {

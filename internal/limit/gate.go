@@ -43,22 +43,7 @@ func NewGate(limit int) *Gate {
 // Admit counts a connection from remote until release is called, which is
 // idempotent. Until then a later Admit may call evict, once, to close the connection.
 func (g *Gate) Admit(remote net.Addr, evict func()) (release func()) {
-	g.mu.Lock()
-	addr, free := Source(remote), 0
-	if host := hostAddr(remote); g.reserved[host] {
-		addr, free = host, reservedConns
-	}
-	if g.sources[addr] == nil {
-		g.sources[addr] = &source{addr: addr}
-	}
-	g.sources[addr].count++
-	g.sources[addr].free = free
-	added := g.entries.PushBack(&entry{source: g.sources[addr], evict: evict})
-	var victim *entry
-	if g.entries.Len() > g.limit {
-		victim = g.remove(g.chooseVictim())
-	}
-	g.mu.Unlock()
+	added, victim := g.add(remote, evict)
 	if victim != nil {
 		g.evictions.Add(1)
 		victim.evict()
@@ -68,6 +53,26 @@ func (g *Gate) Admit(remote net.Addr, evict func()) (release func()) {
 		defer g.mu.Unlock()
 		g.remove(added)
 	}
+}
+
+// add appends an entry. If that exceeds the limit, it removes and returns a victim.
+func (g *Gate) add(remote net.Addr, evict func()) (added *list.Element, victim *entry) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	addr, free := Source(remote), 0
+	if host := hostAddr(remote); g.reserved[host] {
+		addr, free = host, reservedConns
+	}
+	if g.sources[addr] == nil {
+		g.sources[addr] = &source{addr: addr}
+	}
+	g.sources[addr].count++
+	g.sources[addr].free = free
+	added = g.entries.PushBack(&entry{source: g.sources[addr], evict: evict})
+	if g.entries.Len() > g.limit {
+		victim = g.remove(g.chooseVictim())
+	}
+	return added, victim
 }
 
 // Reserve replaces the addresses for which room is kept. Their first few connections

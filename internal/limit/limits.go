@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"net/netip"
 	"time"
+
+	"trivet/internal/panics"
 )
 
 // MaxAdminConns is the limit for an admin port, which serves a few probes and scrapers.
@@ -40,7 +42,7 @@ func NewAdminServer(handler http.Handler) *http.Server {
 		handler.ServeHTTP(w, r)
 	}
 	return &http.Server{
-		Handler: http.HandlerFunc(paced), ReadTimeout: 5 * time.Second, WriteTimeout: 10 * time.Second,
+		Handler: panics.Handler(http.HandlerFunc(paced)), ReadTimeout: 5 * time.Second, WriteTimeout: 10 * time.Second,
 		IdleTimeout: time.Minute, MaxHeaderBytes: adminHeaderBytes,
 	}
 }

@@ -1,6 +1,9 @@
 // Package panics turns a panic into the failure of one unit of work: a call, a connection,
 // an actor or a log entry. Recover only at those boundaries, and always log the result.
 //
+// [Recover], [RecoverTo], [Try], [Group], [Rerun] and [Handler] log the panic with its stack. [Catch] and
+// [NewError] leave that to the caller. Code inside a boundary must release its locks with defer.
+//
 // In tests, a recovered panic fails the run unless its value contains [Planted].
 package panics
 
@@ -9,6 +12,7 @@ import (
 	"fmt"
 	"runtime/debug"
 	"strings"
+	"sync/atomic"
 
 	"trivet/internal/strict"
 )
@@ -22,6 +26,8 @@ type Error struct {
 	Value any
 	// Stack is the stack of the goroutine at the point of the panic.
 	Stack []byte
+
+	logged atomic.Bool // by report
 }
 
 // Error returns the value of the panic, without the stack.
@@ -40,6 +46,7 @@ func NewError(v any) *Error {
 		return e // passed on from another goroutine
 	}
 	e := &Error{Value: v, Stack: debug.Stack()}
+	count.Add(1)
 	if strict.Enabled() && !strings.Contains(e.Error(), Planted) {
 		strict.Fail(fmt.Sprintf("recovered from %v\n%s", e, e.Stack))
 	}

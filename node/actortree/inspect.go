@@ -22,6 +22,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/auth/pki"
+	"trivet/internal/rpc/recovery"
 	"trivet/node/ipc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
@@ -40,7 +41,7 @@ func Publish(supervisor *ipc.Client, system *actor.System) {
 // present a certificate with the operator or debug role.
 func Serve(ctx context.Context, ln net.Listener, certs *pki.Source, supervisor *ipc.Client, logger *slog.Logger) error {
 	ln = streamrpc.NewListener(ln, certs, []pki.Role{pki.RoleOperator, pki.RoleDebug}, logger)
-	server := grpc.NewServer(append(streamrpc.Limits(maxStreams, maxRequestBytes), grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))...)
+	server := recovery.NewServer(append(streamrpc.Limits(maxStreams, maxRequestBytes), recovery.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))...)
 	operatorsvc.RegisterNodeInspectorServer(server, &service{supervisor: supervisor})
 	reflection.Register(server)
 	defer server.Stop()

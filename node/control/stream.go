@@ -5,13 +5,13 @@ package control
 import (
 	"context"
 	"log/slog"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/workload"
@@ -51,9 +51,9 @@ type Stream struct {
 func (s *Stream) Run(ctx context.Context) { s.Pool.RunStream(ctx, "control", s.sync) }
 
 func (s *Stream) sync(ctx context.Context, conn *serverpool.Conn) error {
-	var sender sync.WaitGroup
-	defer sender.Wait()
 	ctx, cancel := context.WithCancel(ctx)
+	sender := panics.Group{Cancel: cancel}
+	defer sender.Wait()
 	defer cancel()
 	stream, err := nodesvc.NewNodeControlClient(conn).Sync(ctx, grpc.MaxCallRecvMsgSize(maxDesiredState))
 	if err != nil {

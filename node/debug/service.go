@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/reflection"
 
 	"trivet/internal/actor"
+	"trivet/internal/rpc/recovery"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/debugsvc"
 	"trivet/tunnel/streamrpc"
@@ -94,12 +95,12 @@ func (s *Service) ServeLocal(ctx context.Context, ln net.Listener) error {
 }
 
 func (s *Service) serve(ctx context.Context, ln net.Listener, creds credentials.TransportCredentials) error {
-	server := grpc.NewServer(append(streamrpc.Limits(maxCalls, maxMessage),
-		grpc.Creds(creds),
+	server := recovery.NewServer(append(streamrpc.Limits(maxCalls, maxMessage),
+		recovery.Creds(creds),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
-		grpc.StreamInterceptor(authorizeReflection),
+		grpc.ChainStreamInterceptor(authorizeReflection),
 	)...)
 	debugsvc.RegisterNodeDebugServiceServer(server, s)
 	reflection.Register(server)

@@ -27,10 +27,7 @@ func Follow(ctx context.Context, name string, source Source, tree *logtree.Tree,
 	backoff := retry.Backoff{Min: sourceRetryMin, Max: sourceRetryMax}
 	for {
 		start := time.Now()
-		var err error
-		if panicked := panics.Catch(func() { err = source(ctx, tree) }); panicked != nil {
-			err = panicked
-		}
+		err := panics.Try(func() error { return source(ctx, tree) })
 		if ctx.Err() != nil {
 			return
 		}

@@ -110,12 +110,8 @@ func (t *traceActor) restore(c *actor.Ctx[stepDone]) {
 		return
 	}
 	t.recording = nil
-	var err error
 	// A restart would trace again on top of the unrestored kernel state, so a panic is an error.
-	if panicked := panics.Catch(func() { err = recording.Close() }); panicked != nil {
-		err = panicked
-	}
-	if err != nil {
+	if err := panics.Try(recording.Close); err != nil {
 		// Log it too, because the caller may be gone.
 		c.Logger().Error("failed to restore the kernel's tracing state", "err", err)
 		t.restoreErr = fmt.Errorf("restore the kernel's tracing state: %w", err)

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
 
+	"trivet/internal/panics"
 	"trivet/internal/sys/sockutil"
 )
 
@@ -112,6 +113,7 @@ func (c *conn) readPipe(ctx context.Context, k kind) ([]byte, error) {
 // requester gets a truncated response.
 func writePipe(files []*os.File, write func(io.Writer) error) {
 	defer sockutil.CloseFiles(files)
+	defer panics.Recover(nil)
 	var buf bytes.Buffer
 	if len(files) != 1 || write(&buf) != nil {
 		return

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/panics"
 	"trivet/internal/sys/sockutil"
 )
 
@@ -71,7 +72,8 @@ func (s *Server) Serve(ctx context.Context, h Handler) error {
 	}
 }
 
-func (s *Server) handleNext(ctx context.Context, h Handler) error {
+func (s *Server) handleNext(ctx context.Context, h Handler) (err error) {
+	defer panics.RecoverTo(&err)
 	m, files, err := s.conn.read()
 	if err != nil {
 		return err

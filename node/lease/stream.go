@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -35,7 +36,8 @@ func (t *Table) Run(ctx context.Context) {
 	}
 }
 
-func (t *Table) serve(ctx context.Context, conn *serverpool.Conn) error {
+func (t *Table) serve(ctx context.Context, conn *serverpool.Conn) (err error) {
+	defer panics.RecoverTo(&err)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -46,6 +48,7 @@ func (t *Table) serve(ctx context.Context, conn *serverpool.Conn) error {
 	}
 	t.restart()
 	wg.Go(func() {
+		defer panics.Recover(func(error) { cancel() })
 		for {
 			select {
 			case <-t.wake:

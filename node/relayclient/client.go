@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"trivet/internal/auth/ticket"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
@@ -207,7 +208,8 @@ func (c *client) reserve(server string) ([]byte, error) {
 }
 
 // addConn opens a connection that waits for a client in the background.
-func (c *client) addConn(ctx context.Context, address string) error {
+func (c *client) addConn(ctx context.Context, address string) (err error) {
+	defer panics.RecoverTo(&err)
 	dialCtx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	conn, err := c.Dial(dialCtx, address)
@@ -226,6 +228,10 @@ func (c *client) addConn(ctx context.Context, address string) error {
 	c.wg.Go(func() {
 		defer c.update(func() { c.idle[challenge.Server]-- })
 		start := time.Now()
+		defer panics.Recover(func(error) {
+			_ = conn.Close()
+			_ = retry.Sleep(ctx, minConnLifetime)
+		})
 		if err := challenge.Join(ctx, conn, relayTicket); err != nil {
 			c.Logger.Debug("idle relay connection closed", "relay", address, "err", err)
 			_ = retry.Sleep(ctx, minConnLifetime-time.Since(start))

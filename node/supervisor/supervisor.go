@@ -14,6 +14,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"trivet/internal/panics"
 	"trivet/node/ipc"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/steal/sklookup"
@@ -149,7 +150,7 @@ func (sl *slot) describe(ctx context.Context) []ipc.Process {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	list := make([]ipc.Process, len(children))
-	var wg sync.WaitGroup
+	var wg panics.Group
 	for i, c := range children {
 		wg.Go(func() {
 			p := base

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"trivet/internal/limit"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
 	"trivet/tunnel"
@@ -81,6 +82,7 @@ func (n *Carriers) acceptLoop(ctx context.Context, d *directPort) {
 // ServeConn serves a direct client connection in the background. It refuses conn if handshakes
 // start too fast, and evicts another if too many are pending.
 func (n *Carriers) ServeConn(conn net.Conn) {
+	defer panics.Recover(func(error) { tunnel.Reset(conn) })
 	reject := func() {
 		n.rejected.Add(1)
 		tunnel.Reset(conn) // the kernel keeps nothing for the peer

@@ -103,14 +103,17 @@ func (e *endpoint) listMuxes() []*mux {
 // muxes have ended. Call it before Close so that finished streams lose no data.
 func (e *endpoint) Flush(ctx context.Context) error {
 	for _, m := range e.listMuxes() {
-		m.mu.Lock()
-		err := m.waitLocked(ctx, func() bool { return m.err != nil || m.flow.Flushed() })
-		m.mu.Unlock()
-		if err != nil {
+		if err := m.flush(ctx); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (m *mux) flush(ctx context.Context) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.waitLocked(ctx, func() bool { return m.err != nil || m.flow.Flushed() })
 }
 
 // Stats returns the current counters.

@@ -13,6 +13,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/tunnel/flow"
 )
 
@@ -123,6 +124,9 @@ func (m *mux) serve(l *link) error {
 	defer m.mu.Unlock()
 	m.link, m.suspendedAt = nil, time.Now()
 	switch {
+	case panics.Is(err), panics.Is(l.err):
+		// The state may be inconsistent, and a new carrier would repeat the same frames.
+		m.endLocked(errs.Bug(l.err))
 	case errors.Is(err, flow.ErrProtocol):
 		m.endOnViolationLocked(err)
 	case errors.Is(err, flow.ErrClosed):
@@ -136,12 +140,14 @@ func (m *mux) serve(l *link) error {
 // confirmCloseLocked answers the peer's close, unless the link is busy. The end of the
 // connection confirms it too, but containerd's port forwarding delays that by a second.
 func (m *mux) confirmCloseLocked(l *link) {
+	defer panics.Recover(l.fail)
 	if l.err == nil && !l.writing && m.flow.SendClose() && l.conn.SetWriteDeadline(time.Now().Add(closeTimeout)) == nil {
 		m.transmitLocked(l)
 	}
 }
 
-func (m *mux) readLoop(l *link) error {
+func (m *mux) readLoop(l *link) (err error) {
+	defer panics.RecoverTo(&err)
 	var header [flow.HeaderSize]byte
 	var body []byte
 	for {
@@ -186,6 +192,7 @@ func (m *mux) receive(l *link, h flow.Header, body []byte) error {
 func (m *mux) writeLoop(l *link) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	defer panics.Recover(l.fail)
 	for l.err == nil || l.writing {
 		if !l.writing && m.flow.HasOutput() {
 			m.transmitLocked(l)
@@ -233,7 +240,8 @@ func (m *mux) sendLocked(st *Stream) {
 }
 
 // write encrypts blocks and sends them with one system call.
-func (l *link) write(blocks ...[]byte) error {
+func (l *link) write(blocks ...[]byte) (err error) {
+	defer panics.RecoverTo(&err)
 	for _, b := range blocks {
 		if _, err := l.tls.Write(b); err != nil {
 			return err

@@ -16,6 +16,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/gostack"
+	"trivet/internal/panics"
 	"trivet/internal/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
@@ -108,8 +109,16 @@ func (e *endpoint) addMuxLocked(id muxID, l *link, owner string, client bool, pe
 
 // unlock releases m.mu and wakes the writer if there is output.
 func (m *mux) unlock() {
+	defer m.mu.Unlock()
+	m.wakeWriterLocked()
+}
+
+// runUnlocked releases m.mu while it calls f. It holds m.mu again afterwards, even if f panics.
+func (m *mux) runUnlocked(f func()) {
 	m.wakeWriterLocked()
 	m.mu.Unlock()
+	defer m.mu.Lock()
+	f()
 }
 
 // wakeWriterLocked wakes the writer if there is output, and the timers if a stream is in use again.
@@ -133,12 +142,12 @@ func (m *mux) waitLocked(ctx context.Context, cond func() bool) error {
 			return context.Cause(ctx)
 		}
 		progress := m.progress.wait()
-		m.unlock()
-		select {
-		case <-progress:
-		case <-ctx.Done():
-		}
-		m.mu.Lock()
+		m.runUnlocked(func() {
+			select {
+			case <-progress:
+			case <-ctx.Done():
+			}
+		})
 	}
 	return nil
 }
@@ -155,6 +164,7 @@ func (m *mux) streams(yield func(*Stream) bool) {
 func (m *mux) setStateLocked(state muxState) {
 	e := m.endpoint
 	e.mu.Lock()
+	defer e.mu.Unlock()
 	m.state = state
 	if m.err != nil {
 		delete(e.muxes, m.id)
@@ -165,12 +175,17 @@ func (m *mux) setStateLocked(state muxState) {
 		}
 	}
 	e.changed.notify()
-	e.mu.Unlock()
 	m.progress.notify()
 }
 
 // run drives the mux's timers until it ends.
 func (m *mux) run() {
+	defer panics.Recover(func(err error) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.detachLocked(err)
+		m.endLocked(err)
+	})
 	pause := tick.Until(tickInterval)
 	for {
 		start := time.Now()
@@ -390,6 +405,7 @@ func (m *mux) handleOpen(fs *flow.Stream, metadata []byte) {
 	default:
 		e.wg.Go(func() {
 			gostack.Grow8K()
+			defer panics.Recover(st.Reset)
 			e.cfg.Handle(e.ctx, st)
 		})
 		return

@@ -13,6 +13,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
@@ -75,7 +76,8 @@ func (n *Node) Serve(conn net.Conn, handshakeDone func()) error {
 }
 
 // handshake authenticates the client and attaches conn to its mux.
-func (n *Node) handshake(conn net.Conn) (*mux, *link, error) {
+func (n *Node) handshake(conn net.Conn) (_ *mux, _ *link, err error) {
+	defer panics.RecoverTo(&err)
 	l, err := n.acceptTLS(conn)
 	if err != nil {
 		return nil, nil, err
@@ -158,6 +160,12 @@ func (n *Node) muxOfLocked(owner string) *mux {
 	return newest
 }
 
+func (n *Node) muxOf(owner string) *mux {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.muxOfLocked(owner)
+}
+
 // Present reports whether owner has a carrier or lost it only moments ago. The
 // channel is closed when the result may have changed.
 func (n *Node) Present(owner string) (bool, <-chan struct{}) {
@@ -170,9 +178,7 @@ func (n *Node) Present(owner string) (bool, <-chan struct{}) {
 // only while that client's stream limit is reached. If the client is not present, the
 // error has [ReasonNoCarrier].
 func (n *Node) Open(ctx context.Context, owner string, req *carrierv1.Open) (*Stream, error) {
-	n.mu.Lock()
-	m := n.muxOfLocked(owner)
-	n.mu.Unlock()
+	m := n.muxOf(owner)
 	if m == nil {
 		return nil, errAbsent
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/internal/gostack"
+	"trivet/internal/panics"
 	"trivet/tunnel"
 	"trivet/tunnel/flow"
 )
@@ -32,19 +33,11 @@ func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) 
 	// If this process dies, the local peer must not mistake the truncation for EOF.
 	tunnel.ResetOnClose(conn, true)
 	tunnel.LimitUnsent(conn)
-	m := st.mux
 	sp := &splicer{stream: st, socket: newSocket(conn), observer: o}
 	defer context.AfterFunc(ctx, func() { st.Reset(errCanceled) })()
 
 	var uploader sync.WaitGroup
-	m.mu.Lock()
-	st.flow.Accept()
-	st.splice = sp
-	uploader.Go(sp.upload)
-	err := sp.downloadLocked()
-	st.splice = nil
-	withdrawn, aborted := st.withdrawn, st.aborted
-	m.unlock()
+	withdrawn, aborted, err := sp.run(&uploader)
 
 	if errors.Is(err, ErrDetached) {
 		tunnel.ResetOnClose(conn, false)
@@ -84,10 +77,23 @@ type splicer struct {
 	observed int
 }
 
+// run starts the upload, and returns the state of the stream when the download has ended.
+func (sp *splicer) run(uploader *sync.WaitGroup) (withdrawn, aborted bool, err error) {
+	st := sp.stream
+	st.mux.mu.Lock()
+	defer st.mux.unlock()
+	st.splice = sp
+	uploader.Go(sp.upload)
+	err = sp.downloadLocked()
+	st.splice = nil
+	return st.withdrawn, st.aborted, err
+}
+
 // upload copies from the socket to the stream.
 func (sp *splicer) upload() {
 	gostack.Grow4K()
 	st := sp.stream
+	defer panics.Recover(st.Reset)
 	eof := errors.Is(sp.socket.guard.ReadError(sp.socket.Conn, sp.copyToStream()), io.EOF)
 
 	st.mux.mu.Lock()
@@ -175,10 +181,15 @@ func (sp *splicer) retainEarly(p []byte) bool {
 	return true
 }
 
-// downloadLocked copies from the stream to the socket until both directions have
+// downloadLocked accepts the stream and copies it to the socket until both directions have
 // ended or the stream has failed.
-func (sp *splicer) downloadLocked() error {
+func (sp *splicer) downloadLocked() (err error) {
 	st, m := sp.stream, sp.stream.mux
+	defer panics.Recover(func(panicked error) {
+		err = panicked
+		st.resetLocked(err)
+	})
+	st.flow.Accept()
 	var writeErr error
 	for {
 		switch {
@@ -197,18 +208,14 @@ func (sp *splicer) downloadLocked() error {
 			blocks := st.flow.Peek(make([][]byte, 0, 16))
 			sp.observeLocked(blocks...)
 			sp.limitWriteLocked()
-			m.unlock()
 			var n int
-			n, writeErr = sp.socket.write(blocks)
-			m.mu.Lock()
+			m.runUnlocked(func() { n, writeErr = sp.socket.write(blocks) })
 			st.stats.In += uint64(n)
 			sp.consumeLocked(n)
 		case st.flow.FinReceived() && !sp.finDelivered && writeErr == nil:
 			sp.finDelivered = true
 			if w, ok := sp.socket.Conn.(interface{ CloseWrite() error }); ok {
-				m.unlock()
-				_ = w.CloseWrite() // upload detects a broken connection
-				m.mu.Lock()
+				m.runUnlocked(func() { _ = w.CloseWrite() }) // upload detects a broken connection
 			}
 		case st.writeClosed && sp.finDelivered:
 			return nil

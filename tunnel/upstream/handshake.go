@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/proto/telepresence/manager"
 	"trivet/tunnel"
 )
@@ -186,6 +187,7 @@ func recvContext(ctx context.Context, s Stream) (*manager.TunnelMessage, error) 
 	}
 	got := make(chan result, 1)
 	go func() {
+		defer panics.Recover(func(err error) { got <- result{err: err} })
 		m, err := s.Recv()
 		got <- result{m, err}
 	}()

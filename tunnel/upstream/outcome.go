@@ -25,6 +25,9 @@ var (
 
 var clean = outcome{end: EndClean}
 
+// panicked returns the outcome of a direction that has panicked. It aborts both sides.
+func panicked(err error) outcome { return outcome{EndCanceled, errs.Bug(err)} }
+
 // asError converts o to an *errs.Error, or nil for a clean close.
 func (o outcome) asError() error {
 	switch o.end {

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"trivet/internal/panics"
 	"trivet/proto/telepresence/manager"
 )
 
@@ -166,6 +167,7 @@ func (p *port) disconnect(timeout time.Duration) bool {
 	sent := make(chan error, 1)
 	go func() {
 		defer p.mu.Unlock()
+		defer panics.Recover(func(err error) { sent <- err })
 		sent <- p.stream.Send(NewDisconnect())
 	}()
 	select {

@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"io"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/tunnel"
 )
 
@@ -70,6 +70,7 @@ func (r *relay) run(ctx context.Context) RelayStats {
 		r.done[from] = make(chan struct{})
 		go func() {
 			defer close(r.done[from])
+			defer panics.Recover(func(err error) { r.ended <- directionEnd{panicked(err), noSide} })
 			r.ended <- r.forward(relaySide(from))
 		}()
 	}
@@ -127,7 +128,7 @@ func (r *relay) handleClientDone(s relaySide) directionEnd {
 func (r *relay) abort(e directionEnd) RelayStats {
 	var (
 		notified [2]bool
-		wg       sync.WaitGroup
+		wg       panics.Group
 	)
 	grace := abortGrace
 	if e.end == EndDisconnected {
@@ -162,7 +163,7 @@ func (r *relay) abort(e directionEnd) RelayStats {
 // abortClients cancels the client streams. Streams that were sent a final frame get a
 // grace period, because cancellation could overtake it.
 func (r *relay) abortClients(notified [2]bool, timeout time.Duration) {
-	var wg sync.WaitGroup
+	var wg panics.Group
 	clients := 0
 	for s, p := range r.ports {
 		if p.aborter == nil {

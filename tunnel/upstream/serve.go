@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"sync"
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/panics"
 	"trivet/tunnel"
 )
 
@@ -84,15 +84,22 @@ func (e *endpoint) checkHalfClose() error {
 	return nil
 }
 
-func (e *endpoint) run(ctx context.Context) outcome {
+func (e *endpoint) run(ctx context.Context) (result outcome) {
+	defer panics.Recover(func(err error) { result = e.abort(panicked(err), 0) })
 	if err := e.checkHalfClose(); err != nil {
 		return e.abort(outcome{EndLocal, err}, 0)
 	}
 	// Until both directions close cleanly, any close must be a reset, even if this
 	// process crashes.
 	tunnel.ResetOnClose(e.conn, true)
-	go func() { e.ended <- endpointEnd{outcome: e.streamToConn(), in: true} }()
-	go func() { e.ended <- endpointEnd{outcome: e.connToStream()} }()
+	go func() {
+		defer panics.Recover(func(err error) { e.ended <- endpointEnd{outcome: panicked(err), in: true} })
+		e.ended <- endpointEnd{outcome: e.streamToConn(), in: true}
+	}()
+	go func() {
+		defer panics.Recover(func(err error) { e.ended <- endpointEnd{outcome: panicked(err)} })
+		e.ended <- endpointEnd{outcome: e.connToStream()}
+	}()
 
 	gone := e.port.clientDone
 	var inEnded, outEnded, truncated bool
@@ -165,7 +172,7 @@ func (e *endpoint) linger() {
 // resetAfterData resets the connection once the application has the data written so
 // far. It discards input meanwhile, in case the application writes before it reads.
 func (e *endpoint) resetAfterData(ctx context.Context) {
-	var wg sync.WaitGroup
+	var wg panics.Group
 	wg.Go(func() { _, _ = io.Copy(io.Discard, e.conn) })
 	tunnel.Drain(ctx, e.conn)
 	tunnel.Reset(e.conn)

@@ -18,6 +18,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/panics"
 	"trivet/internal/settings"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
@@ -96,7 +97,10 @@ func (s *Service) HoldAccess(stream carriersvc.Carriers_HoldAccessServer) error 
 	ctx, fail := context.WithCancelCause(stream.Context())
 	defer fail(nil)
 	held := newHeldAccesses()
-	go func() { fail(held.receive(stream)) }() // ends with the stream
+	go func() {
+		defer panics.Recover(fail)
+		fail(held.receive(stream))
+	}() // ends with the stream
 	var cursor *fsm.Cursor
 	var nextRound time.Time
 	for {

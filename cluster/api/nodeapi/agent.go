@@ -15,6 +15,7 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/tunnel/upstream"
@@ -52,7 +53,10 @@ func (s *Service) ServeAgent(stream grpc.BidiStreamingServer[nodev1.AgentReport,
 		return err
 	}
 	// The handler's return ends both Recv and ctx.
-	go func() { cancel(s.receiveAgentReports(ctx, id, first, stream.Recv)) }()
+	go func() {
+		defer panics.Recover(cancel)
+		cancel(s.receiveAgentReports(ctx, id, first, stream.Recv))
+	}()
 	for {
 		if _, ok := root.Session(id); !ok {
 			return sessions.NotFound(id)

@@ -32,6 +32,7 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/settings"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -169,7 +170,8 @@ func (s *Service) catchUp(ctx context.Context, highest *nodev1.Fence) error {
 	return err
 }
 
-func (s *Service) recvLoop(ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState]) error {
+func (s *Service) recvLoop(ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState]) (err error) {
+	defer panics.RecoverTo(&err)
 	for {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {

@@ -21,6 +21,7 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
 	sessionv1 "trivet/proto/trivet/session/v1"
@@ -60,7 +61,10 @@ func (s *Service) WatchSession(stream watchStream) error {
 		return err
 	}
 	// The handler's return ends both Recv and ctx.
-	go func() { cancel(s.receive(ctx, stream, sess.GetId(), first)) }()
+	go func() {
+		defer panics.Recover(cancel)
+		cancel(s.receive(ctx, stream, sess.GetId(), first))
+	}()
 
 	w := &watch{s: s, stream: stream, session: sess, known: make(map[string]*commandv1.InterceptRow)}
 	for _, name := range first.GetIntercepts() {

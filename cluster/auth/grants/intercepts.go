@@ -13,6 +13,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -76,6 +77,7 @@ func (a *Authorizer) checkSpec(ctx context.Context, sub Subject, row *commandv1.
 // recheckIntercepts revokes the intercepts that are no longer allowed. round bounds the
 // checks, and ctx the writes.
 func (a *Authorizer) recheckIntercepts(ctx, round context.Context) {
+	defer panics.Recover(nil) // the next round tries again
 	immediate := withoutWaiting(round)
 	var writes errgroup.Group
 	writes.SetLimit(concurrency)
@@ -104,9 +106,10 @@ func (a *Authorizer) recheckIntercepts(ctx, round context.Context) {
 	}
 }
 
-func (a *Authorizer) revoke(ctx context.Context, row *commandv1.InterceptRow, cause error) error {
+func (a *Authorizer) revoke(ctx context.Context, row *commandv1.InterceptRow, cause error) (err error) {
+	defer panics.RecoverTo(&err)
 	denial := errs.From(cause)
-	err := a.update(ctx, row, &commandv1.SetIntercept{Revoke: true, Message: "access was revoked: " + denial.Message, Hint: denial.Hint})
+	err = a.update(ctx, row, &commandv1.SetIntercept{Revoke: true, Message: "access was revoked: " + denial.Message, Hint: denial.Hint})
 	if err == nil {
 		a.cfg.Logger.Info("revoked intercept", "intercept", row.GetSpec().GetName(), "identity", row.GetIdentity(), "cause", cause)
 	} else if ctx.Err() == nil {

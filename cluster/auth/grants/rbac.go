@@ -15,6 +15,7 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/fsm"
 	"trivet/internal/kube"
+	"trivet/internal/panics"
 )
 
 // concurrency bounds the simultaneous checks of one listing or one round.
@@ -143,7 +144,7 @@ func (a *Authorizer) confirm(ctx context.Context, user kube.User, rules []kube.R
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	results := make([]confirmation, len(rules))
-	workqueue.ParallelizeUntil(context.Background(), concurrency, len(rules), func(i int) {
+	forEachIndex(len(rules), func(i int) {
 		switch ok, err := a.review(ctx, user, rules[i]); {
 		case ok:
 			results[i] = confirmed
@@ -156,7 +157,7 @@ func (a *Authorizer) confirm(ctx context.Context, user kube.User, rules []kube.R
 
 // CheckEach calls check concurrently for all items, and waits for them.
 func CheckEach[T any](items []T, check func(T)) {
-	workqueue.ParallelizeUntil(context.Background(), concurrency, len(items), func(i int) { check(items[i]) })
+	forEachIndex(len(items), func(i int) { check(items[i]) })
 }
 
 // hasAny reports whether user has one of rules. If not, the error comes from the first failed review.
@@ -165,7 +166,8 @@ func (a *Authorizer) hasAny(ctx context.Context, user kube.User, rules []kube.Ru
 	var group errgroup.Group
 	group.SetLimit(concurrency)
 	for _, rule := range rules {
-		group.Go(func() error {
+		group.Go(func() (err error) {
+			defer panics.RecoverTo(&err)
 			if allowed.Load() {
 				return nil // the answer is known
 			}
@@ -192,4 +194,11 @@ func verbNames(verbs []Verb) []string {
 		names[i] = string(v)
 	}
 	return names
+}
+
+// forEachIndex calls f concurrently for 0 to n-1. A panic in f continues in the caller.
+func forEachIndex(n int, f func(int)) {
+	var group panics.Group
+	workqueue.ParallelizeUntil(context.Background(), concurrency, n, func(i int) { group.Do(func() { f(i) }) })
+	group.Wait()
 }

@@ -11,6 +11,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/settings"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -104,6 +105,8 @@ func (a *Authorizer) rounds(ctx context.Context) iter.Seq[context.Context] {
 func (a *Authorizer) Hold(ctx context.Context, check func(context.Context) error) {
 	stream := ctx.Value(streamKey{}).(*heldStream)
 	go func() {
+		// A stream whose access is no longer checked must end.
+		defer panics.Recover(func(err error) { stream.cancel(revocation{err}) })
 		for round := range a.rounds(ctx) {
 			err := check(withoutWaiting(round))
 			if !IsDenied(err) && a.cfg.RBAC != nil {

@@ -13,6 +13,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
+	"trivet/internal/panics"
 	"trivet/internal/tick"
 )
 
@@ -63,8 +64,9 @@ type Evictor struct {
 func (e Evictor) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { e.sweepConns(ctx) })
+	wg.Go(func() { panics.Rerun(ctx, e.sweepConns) })
 	watchDenials(ctx, e.Core, func(uri, reason string) {
+		defer panics.Recover(nil) // later denials must still take effect
 		streams, relayed := e.CloseStreams(uri, reason), e.CloseRelayed(uri)
 		e.Logger.Info("identity denied; closed its streams", "identity", uri, "streams", streams, "relayed", relayed)
 	})

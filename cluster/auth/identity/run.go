@@ -14,6 +14,7 @@ import (
 	"trivet/internal/auth/provision"
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -78,6 +79,7 @@ func isKeyChange(e fsm.Event) bool {
 
 // reconcileKeys imports or reseals keys as needed. It runs on the leader.
 func (a *Authority) reconcileKeys(ctx context.Context, root *fsm.Root) {
+	defer panics.Recover(nil) // the next round tries again
 	if root.Meta().GetClusterId() == "" {
 		return // not initialized yet
 	}

@@ -174,11 +174,7 @@ func (w *Watch) HandleEvidence(ctx context.Context, e Evidence) Evidence {
 	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
 	defer cancel()
 	for {
-		w.mu.Lock()
-		q := w.tallyLocked(key)
-		_, seen := q.seen[w.cfg.Self]
-		changed := q.changed
-		w.mu.Unlock()
+		seen, changed := w.hasSeen(key)
 		if seen {
 			return w.localEvidence(key, true)
 		}
@@ -188,4 +184,13 @@ func (w *Watch) HandleEvidence(ctx context.Context, e Evidence) Evidence {
 			return w.localEvidence(key, false)
 		}
 	}
+}
+
+// hasSeen reports whether this server has its own evidence for key. changed is closed when that may have changed.
+func (w *Watch) hasSeen(key leaderTerm) (seen bool, changed <-chan struct{}) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	q := w.tallyLocked(key)
+	_, seen = q.seen[w.cfg.Self]
+	return seen, q.changed
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/consensus/replica"
+	"trivet/internal/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
@@ -163,7 +164,8 @@ func (f *forwarder) dequeue() (context.Context, *forwardBatch) {
 }
 
 // send makes one RPC to the current leader.
-func (f *forwarder) send(ctx context.Context, writes []*forwardedWrite) ([]*commandv1.Result, error) {
+func (f *forwarder) send(ctx context.Context, writes []*forwardedWrite) (_ []*commandv1.Result, err error) {
+	defer panics.RecoverTo(&err)
 	req := &peerv1.ProposeRequest{Commands: make([]*commandv1.Command, len(writes))}
 	for i, w := range writes {
 		req.Commands[i] = w.cmd

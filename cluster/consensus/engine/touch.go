@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"trivet/cluster/consensus/replica"
+	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
@@ -134,7 +136,7 @@ func (b *touchBatcher) flush(ctx context.Context) {
 	var err error
 	// Retry until there is a leader: the callers must not see an election as an error.
 	for {
-		if unknown, err = b.send(ctx, batch); err == nil {
+		if unknown, err = b.send(ctx, batch); err == nil || !retriableTouch(err) {
 			break
 		}
 		if ctx.Err() != nil {
@@ -164,6 +166,7 @@ func (b *touchBatcher) flush(ctx context.Context) {
 
 // send delivers batch to the leader and returns the unknown sessions.
 func (b *touchBatcher) send(ctx context.Context, batch map[string]*touchWait) (unknown []string, err error) {
+	defer panics.RecoverTo(&err)
 	ctx, cancel := context.WithTimeout(ctx, touchTimeout)
 	defer cancel()
 	req := &peerv1.TouchRequest{Touches: make([]*peerv1.Touch, 0, len(batch))}
@@ -176,8 +179,11 @@ func (b *touchBatcher) send(ctx context.Context, batch map[string]*touchWait) (u
 			resp, err := c.Touch(ctx, req)
 			return resp.GetUnknown(), err
 		},
-		func(error) bool { return true })
+		retriableTouch)
 }
+
+// retriableTouch is false only for a bug. Retrying that batch would hold up all later ones.
+func retriableTouch(err error) bool { return errs.Reason(err) != errs.ReasonBug }
 
 func activityTime(unixNano int64) time.Time {
 	if unixNano == 0 {

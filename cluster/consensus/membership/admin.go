@@ -6,13 +6,13 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/consensus/replica"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -49,7 +49,7 @@ func (a *Admin) Servers(ctx context.Context) ([]*operatorv1.Server, error) {
 	leader, _ := a.dir.raft.Leader()
 	root := a.dir.root()
 	servers := make([]*operatorv1.Server, len(members))
-	var wg sync.WaitGroup
+	var wg panics.Group
 	for i, m := range members {
 		row, _ := root.Server(m.ID)
 		s := &operatorv1.Server{Id: m.ID, Name: a.Name(m.ID), Address: m.Address, Leader: m.ID == leader, Voter: m.Voter, Version: row.GetVersion()}

@@ -19,6 +19,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
@@ -242,6 +243,7 @@ func (d *Discovery) probeAll(ctx context.Context) {
 
 // probe sends one Hello and records the response.
 func (d *Discovery) probe(ctx context.Context, address, wantName string) {
+	defer panics.Recover(nil) // the next round probes again
 	start := time.Now()
 	resp, err := d.sendHello(ctx, address, helloTimeout)
 	d.dir.recordProbe(address, start, err == nil)

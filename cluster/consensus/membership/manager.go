@@ -8,13 +8,13 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/consensus/replica"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/internal/tick"
 )
@@ -385,7 +385,7 @@ func (m *Manager) listUnreachable(ctx context.Context, members []replica.Member)
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
 	names := make([]string, len(members))
-	var wg sync.WaitGroup
+	var wg panics.Group
 	for i, member := range members {
 		wg.Go(func() {
 			if member.Voter && member.ID != m.raft.ID() && m.servers.Ping(ctx, member.ID, member.Address) != nil {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"trivet/cluster/presence"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
@@ -102,7 +103,8 @@ func (f *Follower) run(ctx context.Context, t Target, prevDone <-chan struct{}, 
 }
 
 // stream follows one server until the stream ends, which is always an error.
-func (f *Follower) stream(ctx context.Context, t Target) error {
+func (f *Follower) stream(ctx context.Context, t Target) (err error) {
+	defer panics.RecoverTo(&err)
 	client, err := f.pool.Client(t.Address)
 	if err != nil {
 		return err

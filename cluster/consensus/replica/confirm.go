@@ -8,6 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"trivet/internal/panics"
 )
 
 // Voter is a server that takes part in elections.
@@ -71,6 +73,7 @@ func (c *confirmer) round(ctx context.Context, term uint64) error {
 		}
 		pending++
 		go func() {
+			defer panics.Recover(func(err error) { responses <- termResponse{err: err} })
 			t, err := c.query(ctx, v)
 			responses <- termResponse{t, err}
 		}()

@@ -5,6 +5,8 @@ package replica
 import (
 	"context"
 	"sync"
+
+	"trivet/internal/panics"
 )
 
 // Rounds shares the calls of a query among concurrent callers. One call runs at a time, and
@@ -80,7 +82,10 @@ func (r *Rounds[T]) run() {
 			return
 		}
 		// The round is shared, so it must not use one caller's context.
-		current.result, current.err = r.query(r.ctx)
+		current.err = panics.Try(func() (err error) {
+			current.result, err = r.query(r.ctx)
+			return err
+		})
 		close(current.done)
 	}
 }

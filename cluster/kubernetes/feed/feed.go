@@ -18,6 +18,7 @@ import (
 	"k8s.io/klog/v2"
 
 	"trivet/internal/kube"
+	"trivet/internal/panics"
 )
 
 const (
@@ -54,10 +55,12 @@ func (f Feed[T]) Run(ctx context.Context, c *Client) {
 		s.selector = "metadata.name=" + f.Name
 	}
 	lw := cache.ToListWatcherWithWatchListSemantics(&cache.ListWatch{ListWithContextFunc: s.listPage, WatchFuncWithContext: s.openWatch}, s)
-	cache.NewReflectorWithOptions(lw, nil, s, cache.ReflectorOptions{
+	reflector := cache.NewReflectorWithOptions(lw, nil, s, cache.ReflectorOptions{
 		Name:    f.Resource.Resource,
 		Backoff: &wait.Backoff{Duration: time.Second / 2, Factor: 2, Jitter: 0.2, Steps: 8, Cap: maxRetryDelay},
-	}).RunWithContext(ctx)
+	})
+	// Every server gets the object that causes a panic. A new run lists all objects again.
+	panics.Rerun(ctx, reflector.RunWithContext)
 }
 
 // A store connects a reflector to a Feed.

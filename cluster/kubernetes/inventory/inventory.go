@@ -176,14 +176,21 @@ func (v *Inventory) Select(includes func(namespace string) bool) (keys []catalog
 		if !includes(ns) {
 			continue
 		}
-		v.mu.RLock()
-		for _, w := range defined(v.graph.byNamespace[ns]) {
-			keys = append(keys, catalog.Key{Namespace: ns, Name: v.nameLocked(w)})
-		}
-		v.mu.RUnlock()
+		v.read(func() {
+			for _, w := range defined(v.graph.byNamespace[ns]) {
+				keys = append(keys, catalog.Key{Namespace: ns, Name: v.nameLocked(w)})
+			}
+		})
 	}
 	catalog.SortKeys(keys)
 	return keys
+}
+
+// read calls f with the read lock held.
+func (v *Inventory) read(f func()) {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	f()
 }
 
 // PodsOn implements [catalog.Catalog].

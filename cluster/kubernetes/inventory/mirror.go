@@ -17,6 +17,7 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
+	"trivet/internal/panics"
 	"trivet/internal/settings"
 	"trivet/internal/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -98,9 +99,7 @@ func (m *Mirror) publishRows(batch fsm.Batch) {
 			changed = e.Old
 		}
 		if row, ok := changed.(*commandv1.WorkloadRow); ok {
-			v.mu.RLock()
-			v.publishLocked(id{row.GetKind(), row.GetNamespace(), fsm.ObjectName(row)})
-			v.mu.RUnlock()
+			v.read(func() { v.publishLocked(id{row.GetKind(), row.GetNamespace(), fsm.ObjectName(row)}) })
 		}
 	}
 }
@@ -260,6 +259,7 @@ func (m *Mirror) propose(ctx context.Context, cmds []*commandv1.Command) {
 	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
 	defer cancel()
 	workqueue.ParallelizeUntil(ctx, maxProposals, len(cmds), func(i int) {
+		defer panics.Recover(nil) // the next sweep tries again
 		if _, err := m.core.Propose(ctx, "", nil, cmds[i]); err != nil && !errors.Is(err, context.Canceled) {
 			m.inventory.cfg.Logger.Warn("failed to store a change from Kubernetes", "err", err)
 		}

@@ -22,6 +22,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/panics"
 )
 
 const (
@@ -102,7 +103,8 @@ func (s *Signer) Run(ctx context.Context) {
 
 // trimRequest bounds the memory that a request occupies, since its creator may be exempt
 // from the chart's admission policy. The API server ignores the spec in updates.
-func trimRequest(obj any) (any, error) {
+func trimRequest(obj any) (_ any, err error) {
+	defer panics.RecoverTo(&err)
 	if req, ok := obj.(*request); ok {
 		const maxRoles, maxCSR = 100, 4 << 10
 		roles, csr := req.Annotations[kube.RolesAnnotation], req.Spec.Request
@@ -131,7 +133,8 @@ func (s *Signer) work(ctx context.Context, queue workqueue.TypedDelayingInterfac
 	}
 }
 
-func (s *Signer) runTask(ctx context.Context, t task, store cache.Store) error {
+func (s *Signer) runTask(ctx context.Context, t task, store cache.Store) (err error) {
+	defer panics.RecoverTo(&err)
 	obj, _, err := store.GetByKey(t.name)
 	req, ok := obj.(*request)
 	if !ok || string(req.UID) != t.uid {

@@ -17,6 +17,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/limit"
+	"trivet/internal/panics"
 )
 
 const (
@@ -102,7 +103,8 @@ func (r *Reviewer) decide(ctx context.Context, q question) (bool, error) {
 		return false, err
 	}
 	// Lanes and nodes share no flights, or a lane or node at its limit would fail the others.
-	result := r.flights.DoChan(fmt.Sprintf("%s %t %s", key, q.recheck, q.node), func() (any, error) {
+	result := r.flights.DoChan(fmt.Sprintf("%s %t %s", key, q.recheck, q.node), func() (allowed any, err error) {
+		defer panics.Recover(func(panicked error) { allowed, err = false, panicked })
 		ctx := context.WithoutCancel(ctx) // other callers may be waiting for this review
 		d, err := r.review(ctx, q)
 		if err != nil && q.recheck && rule.Namespace != "" && !r.bindings.mayGrant(q.user, rule) {

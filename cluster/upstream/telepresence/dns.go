@@ -21,6 +21,7 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -215,7 +216,7 @@ func (s *Service) queryAgents(ctx context.Context, root *fsm.Root, sess *command
 	var (
 		mu   sync.Mutex
 		best *manager.DNSResponse
-		wg   sync.WaitGroup
+		wg   panics.Group
 	)
 	for _, agent := range agents {
 		wg.Go(func() {

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
+	"trivet/internal/panics"
 	"trivet/internal/rows/pgdb"
 	"trivet/proto/tricorder/moduletype"
 )
@@ -57,7 +58,8 @@ func (p *Postgres) CreateTable(ctx context.Context, schema *moduletype.Schema) (
 	}
 }
 
-func (p *Postgres) create(ctx context.Context, table string, field *moduletype.DataField) (*moduletype.Schema, error) {
+func (p *Postgres) create(ctx context.Context, table string, field *moduletype.DataField) (_ *moduletype.Schema, err error) {
+	defer panics.RecoverTo(&err)
 	conn, err := p.Settings.Connect(ctx)
 	if err != nil {
 		return nil, err

@@ -33,6 +33,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/panics"
 	"trivet/proto/tricorder/deployer"
 	"trivet/proto/tricorder/deployersvc"
 	"trivet/proto/tricorder/module"
@@ -313,7 +314,8 @@ func bundleRequest(root *fsm.Root, id, name, digest string, assignment modbundle
 }
 
 // recvResults commits the agent's responses until the stream ends.
-func (a *agent) recvResults(ctx context.Context) error {
+func (a *agent) recvResults(ctx context.Context) (err error) {
+	defer panics.RecoverTo(&err)
 	for {
 		r, err := a.stream.Recv()
 		if errors.Is(err, io.EOF) {

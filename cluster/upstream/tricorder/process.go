@@ -25,6 +25,7 @@ import (
 	"trivet/cluster/presence"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/proto/tricorder/deployer"
 	"trivet/proto/tricorder/deployersvc"
 	"trivet/proto/trivet/process/v1/processsvc"
@@ -161,7 +162,8 @@ func (s *ProcessService) sendQueries(ctx context.Context, stream grpc.BidiStream
 	}
 }
 
-func recvResponses(stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.ContainerInfo], n *node) error {
+func recvResponses(stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.ContainerInfo], n *node) (err error) {
+	defer panics.RecoverTo(&err)
 	for {
 		m, err := stream.Recv()
 		if errors.Is(err, io.EOF) {

@@ -13,6 +13,7 @@ import (
 
 	"trivet/cluster/catalog"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 )
 
@@ -44,6 +45,7 @@ func AdmitUpstreamAgent(ctx context.Context, c catalog.Catalog, node string) (co
 	}
 	admitted, end := context.WithCancelCause(ctx)
 	go func() {
+		defer panics.Recover(end)
 		for retry.Sleep(admitted, agentPoll) == nil {
 			// The address may turn out to belong to a pod that had just started.
 			if !authority.IsPrivileged(node, from) {

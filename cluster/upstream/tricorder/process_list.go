@@ -17,6 +17,7 @@ import (
 
 	"trivet/cluster/consensus/engine"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/rpc/listing"
 	"trivet/proto/tricorder/deployer"
 	processv1 "trivet/proto/trivet/process/v1"
@@ -57,7 +58,7 @@ func (s *ProcessService) List(req *processv1.ListRequest, out grpc.ServerStreami
 	if err != nil {
 		return err
 	}
-	var wg sync.WaitGroup
+	wg := panics.Group{Cancel: cancel}
 	var mu sync.Mutex
 	// An upstream agent can have a stream to several servers. The first to respond is its source.
 	sources := make(map[string]int) // guarded by mu, as is sending; by node
@@ -111,7 +112,9 @@ func (s *ProcessService) listLocal(ctx context.Context, node string, send func(*
 	}
 	results, root := make(map[string]chan result), s.cfg.Core.Root()
 	s.mu.Lock()
-	for key, n := range s.nodes {
+	nodes := maps.Clone(s.nodes)
+	s.mu.Unlock()
+	for key, n := range nodes {
 		name := key.node
 		row, _ := root.Node(name)
 		// Several upstream agents may claim a node. The one that registered it has precedence.
@@ -123,11 +126,11 @@ func (s *ProcessService) listLocal(ctx context.Context, node string, send func(*
 		r := make(chan result, 1)
 		results[name] = r
 		go func() {
+			defer panics.Recover(func(err error) { r <- result{problem: "could not be listed: " + err.Error()} })
 			reported, problem := n.list(ctx)
 			r <- result{reported, problem}
 		}()
 	}
-	s.mu.Unlock()
 	var err error
 	for _, name := range slices.Sorted(maps.Keys(results)) {
 		r := <-results[name] // wait for every goroutine, even after an error

@@ -17,6 +17,7 @@ import (
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/proto/tricorder/deployer"
 	"trivet/proto/tricorder/module"
@@ -72,9 +73,12 @@ func (a *agent) serveUpstream(ctx context.Context, info *deployer.Agent) error {
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	go a.watchCollector(ctx, cancel)
+	go func() {
+		defer panics.Recover(cancel)
+		a.watchCollector(ctx, cancel)
+	}()
 	closeWatch := a.cfg.Registry.OpenWatch(actors.ControlStreamID(a.node))
-	err = a.serve(ctx)
+	err = panics.Try(func() error { return a.serve(ctx) })
 	closeWatch(false)
 	if errors.Is(err, errReplaced) {
 		return a.standBy(a.stream.Context())

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 )
 
@@ -49,7 +50,7 @@ func Serve(ctx context.Context, lookup func(*Message) Info, listeners ...net.Lis
 	s := &server{lookup: lookup, limiter: rate.NewLimiter(maxRate, maxConns), closed: make(chan struct{}, len(listeners))}
 	group, serving := errgroup.WithContext(ctx)
 	srv := &http.Server{
-		Handler: http.MaxBytesHandler(s, maxRequestBytes), MaxHeaderBytes: maxRequestBytes,
+		Handler: http.MaxBytesHandler(panics.Handler(s), maxRequestBytes), MaxHeaderBytes: maxRequestBytes,
 		ConnState:   func(_ net.Conn, state http.ConnState) { s.trackConn(serving, state) },
 		ReadTimeout: requestTimeout, WriteTimeout: requestTimeout, IdleTimeout: idleTimeout, DisableGeneralOptionsHandler: true,
 		ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelError),

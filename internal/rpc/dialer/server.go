@@ -9,6 +9,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"trivet/internal/panics"
 )
 
 // nextAddressDelay is the head start of each address of a name over the next (RFC 8305).
@@ -70,7 +72,11 @@ func (r *resolver) dial(ctx context.Context, address string, connect Func) (net.
 		firstErr        error
 	)
 	attempt := func(ip netip.Addr) {
-		conn, err := connect(ctx, net.JoinHostPort(ip.String(), port))
+		var conn net.Conn
+		err := panics.Try(func() (err error) {
+			conn, err = connect(ctx, net.JoinHostPort(ip.String(), port))
+			return err
+		})
 		if err != nil {
 			select {
 			case failures <- err:

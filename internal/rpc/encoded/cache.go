@@ -60,13 +60,28 @@ func NewCache(limit int) *Cache {
 // Get returns the message for key at a state, calling build on a miss. Concurrent
 // callers share one build.
 func (c *Cache) Get(key string, at State, build func() proto.Message) (*Message, error) {
+	e, hit := c.findOrAdd(key, at, build)
+	m, err := e.encode()
+	if hit {
+		return m, err
+	}
+	size := overhead + len(key)
+	if err == nil {
+		size += len(m.data)
+	}
+	c.account(key, e, size)
+	return m, err
+}
+
+// findOrAdd returns the entry for key at a state, and whether it existed.
+func (c *Cache) findOrAdd(key string, at State, build func() proto.Message) (_ *entry, hit bool) {
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	s := c.bucketLocked(key)
 	for _, e := range s.entries {
 		if e.at == at {
 			c.stats.Hits++
-			c.mu.Unlock()
-			return e.encode()
+			return e, true
 		}
 	}
 	e := &entry{at: at, encode: sync.OnceValues(func() (*Message, error) { return New(build()) })}
@@ -76,15 +91,7 @@ func (c *Cache) Get(key string, at State, build func() proto.Message) (*Message,
 		s.entries = slices.Delete(s.entries, 0, 1)
 	}
 	c.stats.Misses++
-	c.mu.Unlock()
-
-	m, err := e.encode()
-	size := overhead + len(key)
-	if err == nil {
-		size += len(m.data)
-	}
-	c.account(key, e, size)
-	return m, err
+	return e, false
 }
 
 // bucketLocked finds or creates a bucket and marks it as recently used.

@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 )
 
@@ -221,6 +222,7 @@ func (m *Mux) admit(nc net.Conn) {
 	c := &conn{Conn: nc, open: &m.open}
 	c.routing, c.stopRouting = context.WithTimeout(context.Background(), m.opts.HandshakeTimeout)
 	m.open.Add(1)
+	defer panics.Recover(func(err error) { m.reject(c, err) })
 	m.pending.enter(c, stageAccepted)
 	if !m.own(c) {
 		m.reject(c, net.ErrClosed)

@@ -13,6 +13,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/limit"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 )
 
@@ -75,6 +76,7 @@ func (m *Mux) withHelloHook(conf *tls.Config) *tls.Config {
 func (m *Mux) handle(c *conn) {
 	defer m.wg.Done()
 	defer m.disown(c)
+	defer panics.Recover(func(err error) { m.reject(c, err) })
 	handler := m.route(c)
 	c.stopRouting()
 	if handler != nil {

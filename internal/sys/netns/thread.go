@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/actor/blockcheck"
+	"trivet/internal/panics"
 )
 
 // threadPath is the namespace of the calling thread.
@@ -54,7 +55,7 @@ func onThread(fn func() error) error {
 			runtime.UnlockOSThread()
 			return
 		}
-		err = fn()
+		err = panics.Try(fn)
 	}()
 	return <-done
 }

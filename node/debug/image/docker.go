@@ -1,7 +1,6 @@
 package image
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -34,9 +33,7 @@ func (l Loader) copyToDocker(ctx context.Context, s *store, all []verifiedImage)
 	r, w := io.Pipe()
 	var exporting sync.WaitGroup
 	exporting.Go(func() {
-		var err error
-		panicked := panics.Catch(func() { err = archive.Export(ctx, s, w, opts...) })
-		w.CloseWithError(cmp.Or(panicked, err)) // which fails the request
+		w.CloseWithError(panics.Try(func() error { return archive.Export(ctx, s, w, opts...) })) // which fails the request
 	})
 	defer exporting.Wait()
 	defer r.Close()

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
 	"trivet/rowset"
@@ -186,11 +187,17 @@ func (w *Worker) kill(cause error) {
 // serve sends the request, handles the worker's messages and reaps the process.
 func (w *Worker) serve(ctx context.Context, request []byte) {
 	var broker sync.WaitGroup
-	broker.Go(func() { w.broker.serve(ctx, w.control) })
+	broker.Go(func() {
+		defer panics.Recover(w.kill)
+		w.broker.serve(ctx, w.control)
+	})
 	r := reader{src: w.conn, limit: maxRowBytes}
 	_, err := w.conn.Write(request)
 	for err == nil {
 		err = w.readMessage(&r)
+	}
+	if panics.Is(err) {
+		w.kill(err)
 	}
 	cleanExit := errors.Is(err, errExit)
 	if !cleanExit {
@@ -236,7 +243,8 @@ func (w *Worker) finish(cleanExit bool, waitErr error) {
 var errExit = errors.New("worker exited")
 
 // readMessage reads and handles one message. It kills a worker that breaks the protocol.
-func (w *Worker) readMessage(r *reader) error {
+func (w *Worker) readMessage(r *reader) (err error) {
+	defer panics.RecoverTo(&err)
 	h, body, err := r.next()
 	if err != nil {
 		return err

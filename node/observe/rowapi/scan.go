@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
 	"trivet/node/observe/store"
@@ -46,7 +47,7 @@ func (s *Service) Scan(req *rowv1.ScanRequest, out grpc.ServerStreamingServer[ro
 	// goroutine, a client that stops reading would hold its slot forever.
 	done := make(chan error, 1)
 	s.activeScans.Go(func() {
-		err := (&scan{call: c, req: req, send: out.Send, sentAt: time.Now()}).run(ctx)
+		err := panics.Try(func() error { return (&scan{call: c, req: req, send: out.Send, sentAt: time.Now()}).run(ctx) })
 		c.release()
 		done <- err
 	})

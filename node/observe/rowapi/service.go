@@ -20,6 +20,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
+	"trivet/internal/rpc/recovery"
 	"trivet/node/observe/counts"
 	"trivet/node/observe/sink"
 	"trivet/node/observe/store"
@@ -84,8 +85,8 @@ func New(cfg Config) *Service {
 // active calls.
 func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source) error {
 	ln = loggingListener{streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger), s.cfg.Logger}
-	server := grpc.NewServer(append(streamrpc.Limits(maxCalls, maxRequestBytes),
-		grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))...)
+	server := recovery.NewServer(append(streamrpc.Limits(maxCalls, maxRequestBytes),
+		recovery.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))...)
 	rowsvc.RegisterRowsServer(server, s)
 	profilesvc.RegisterProfilerServer(server, profileService{Service: s})
 	reflection.Register(server)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"trivet/internal/module/modbundle"
+	"trivet/internal/panics"
 	"trivet/rowset"
 )
 
@@ -41,6 +42,7 @@ func (s *Store) Purge(module string) (rows, unexported uint64, err error) {
 
 // purge discards all rows. t.io must be held.
 func (t *table) purge() (rows, unexported uint64, err error) {
+	defer panics.RecoverTo(&err)
 	unexported = t.countUnexported()
 	if rows, err = t.discard(CausePurged); err == nil && unexported > 0 {
 		t.logger.Warn("discarded rows that were not exported", "rows", unexported)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"trivet/internal/panics"
 	"trivet/node/observe/sink"
 	"trivet/rowset"
 )
@@ -281,12 +282,8 @@ func (t *table) accessLocked(use func() error) error {
 }
 
 func (t *table) attempt(use func() error) (err error) {
-	defer func() {
-		// The SQLite library panics when it runs out of memory.
-		if v := recover(); v != nil {
-			err = errors.Join(fmt.Errorf("panic: %v", v), t.closeDatabase())
-		}
-	}()
+	// The SQLite library panics when it runs out of memory.
+	defer panics.Recover(func(panicked error) { err = errors.Join(panicked, t.closeDatabase()) })
 	if t.db == nil {
 		t.db, err = openDatabase(t.path, t.isExported())
 		if err != nil {

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/panics"
 )
 
 const (
@@ -147,6 +149,7 @@ func (o *Opener) runBounded(dir string, open func() (*os.File, error)) (*os.File
 	c := &call{dir: dir, done: make(chan struct{})}
 	go func() {
 		defer close(c.done)
+		defer panics.RecoverTo(&c.err)
 		c.file, c.err = open()
 	}()
 	select {

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/takeover"
@@ -118,10 +119,12 @@ func (f *Forwarder) Adopt(pod *Pod, dst netip.AddrPort, move func(net.Listener) 
 		return errAgentStopped
 	}
 	in := inbound{protocol: steal.TCP, dst: dst, pod: pod, accepted: time.Now()}
-	var err error
-	pod.moving.Lock()
-	in.conn, err = move(pod.Backend.Listener())
-	pod.moving.Unlock()
+	err := panics.Try(func() (err error) {
+		pod.moving.Lock()
+		defer pod.moving.Unlock()
+		in.conn, err = move(pod.Backend.Listener())
+		return err
+	})
 	if err != nil {
 		pod.Release()
 		return err

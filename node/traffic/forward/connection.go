@@ -199,3 +199,9 @@ func (c *connection) source() netip.AddrPort {
 	}
 	return steal.SourceAddr(c.conn)
 }
+
+// resetAfterPanic ends a connection or flow whose goroutine has panicked.
+func (f *Forwarder) resetAfterPanic(conn net.Conn) {
+	tunnel.Reset(conn)
+	f.metrics.recordOutcome(outcomeReset, reasonInternal)
+}

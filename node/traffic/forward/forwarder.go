@@ -7,7 +7,6 @@ import (
 	"context"
 	"log/slog"
 	"math"
-	"runtime/debug"
 	"sync/atomic"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 	"trivet/internal/actor"
 	"trivet/internal/gostack"
 	"trivet/internal/limit"
+	"trivet/internal/panics"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/upstream"
@@ -295,14 +295,8 @@ func (a *forwarderActor) Stop(*actor.Ctx[message], actor.Reason) {
 // serveConn serves one connection. A panic affects only that connection.
 func (f *Forwarder) serveConn(ctx context.Context, s inbound) {
 	defer f.metrics.open.Dec()
-	defer func() {
-		s.releaseSlot()
-		if v := recover(); v != nil {
-			f.cfg.Logger.Error("connection handler panicked", "pod", s.pod.name, "panic", v, "stack", string(debug.Stack()))
-			tunnel.Reset(s.conn)
-			f.metrics.recordOutcome(outcomeReset, reasonInternal)
-		}
-	}()
+	defer panics.Recover(func(error) { f.resetAfterPanic(s.conn) })
+	defer s.releaseSlot()
 	c := connection{forwarder: f, inbound: s}
 	f.metrics.recordOutcome(c.run(ctx))
 }

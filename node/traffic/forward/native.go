@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/node/traffic/steal"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
@@ -50,6 +51,10 @@ func (c *connection) serveCarrier(ctx context.Context, id tunnel.ConnID, routesC
 		return outcomeApp, reasonOwnerAway
 	}
 
+	defer panics.Recover(func(err error) {
+		st.Reset(err)
+		panic(err) // the connection is reset further up
+	})
 	c.releasePod()
 	defer f.cfg.Meter.trackTunnel(to.Intercept, func() (uint64, uint64) {
 		stats := st.Stats()

@@ -16,6 +16,7 @@ import (
 
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpfilter"
+	"trivet/internal/panics"
 	"trivet/node/traffic/httproute"
 	"trivet/node/traffic/probes"
 	"trivet/tunnel"
@@ -254,6 +255,7 @@ func (r *requestRouter) startLeg(l *leg) net.Conn {
 	}
 	r.legs.Go(func() {
 		defer cancel()
+		defer panics.Recover(func(error) { r.forwarder.resetAfterPanic(c.conn) })
 		defer c.releasePod()
 		r.forwarder.metrics.recordOutcome(c.deliver(ctx))
 	})

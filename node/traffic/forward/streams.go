@@ -4,11 +4,11 @@ package forward
 
 import (
 	"context"
-	"runtime/debug"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/tunnel/carrier"
 )
 
@@ -37,11 +37,6 @@ func (f *Forwarder) dropStream(st *carrier.Stream, cause error) {
 
 // runStream serves one stream. A panic affects only that stream.
 func (f *Forwarder) runStream(ctx context.Context, m newStream) {
-	defer func() {
-		if v := recover(); v != nil {
-			f.cfg.Logger.Error("stream handler panicked", "panic", v, "stack", string(debug.Stack()))
-			m.stream.Reset(nil)
-		}
-	}()
+	defer panics.Recover(m.stream.Reset)
 	m.serve(ctx, m.stream)
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/udp"
@@ -172,7 +173,8 @@ func (c *connection) forwardFlowToApp(ctx context.Context, cause reason) (outcom
 }
 
 // copyDatagrams copies datagrams from src to dst until an error occurs.
-func copyDatagrams(dst, src net.Conn, onActivity func()) error {
+func copyDatagrams(dst, src net.Conn, onActivity func()) (err error) {
+	defer panics.RecoverTo(&err)
 	b := make([]byte, udp.MaxSize)
 	for {
 		n, err := src.Read(b)

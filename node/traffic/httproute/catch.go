@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"trivet/internal/http/httpcatch"
+	"trivet/internal/panics"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
@@ -137,14 +138,32 @@ func (c *Catch) hasText(caught *Caught) bool {
 // update calls f for each undecided recording, and decides the recordings that f completes.
 func (all recordings) update(f func(*recording)) {
 	for _, r := range all {
-		r.mu.Lock()
-		if r.timer != nil {
-			f(r)
-		}
-		if r.timer != nil && !r.uploading && !r.isPending() {
-			r.decideLocked(r.tap.Catch.Condition.Match(r.outcome))
-		}
-		r.mu.Unlock()
+		r.update(f)
+	}
+}
+
+func (r *recording) update(f func(*recording)) {
+	defer panics.Recover(r.abandon)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.timer != nil {
+		f(r)
+	}
+	if r.timer != nil && !r.uploading && !r.isPending() {
+		r.decideLocked(r.tap.Catch.Condition.Match(r.outcome))
+	}
+}
+
+// abandon drops the recording after a panic. The exchange itself goes on.
+func (r *recording) abandon(error) {
+	r.tap.OnDrop()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.loseLocked()
+	if r.timer != nil {
+		r.timer.Stop()
+		r.timer = nil
+		r.workers.Done()
 	}
 }
 
@@ -240,6 +259,7 @@ func (all recordings) discard() { all.update(func(r *recording) { r.decideLocked
 
 // checkUnfinished sends an exchange that matches although it has not ended.
 func (r *recording) checkUnfinished() {
+	defer panics.Recover(r.abandon)
 	// The search must not hold the lock, which the traffic needs. Parts only grow.
 	r.mu.Lock()
 	parts := r.parts
@@ -290,6 +310,7 @@ func (r *recording) decideLocked(matched bool) {
 	r.workers.Go(func() {
 		defer tap.copies.Add(-1)
 		defer tap.release(held)
+		defer panics.Recover(func(error) { tap.OnDrop() })
 		if tap.Catch.hasText(caught) {
 			r.deliver(caught)
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/panics"
 	"trivet/tunnel"
 )
 
@@ -92,6 +93,7 @@ func (s *serveState) detect(ctx context.Context) (protocol, *earlyConn) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+		defer panics.Recover(s.fail)
 		_ = s.caller.SetReadDeadline(time.Now().Add(e.awaitReply()))
 	}()
 	p, interrupted := s.readUntilKnown(e)

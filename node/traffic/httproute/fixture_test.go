@@ -37,6 +37,8 @@ type fixture struct {
 	beforeRoute     atomic.Pointer[func()]
 	closeIdle, stop context.CancelFunc
 	idleTimeout     IdleTimeout
+	// afterDial, if set, can replace a connection to a destination.
+	afterDial atomic.Pointer[func(net.Conn) net.Conn]
 }
 
 func newFixture(t testing.TB) *fixture { return newStallFixture(t, 0) }
@@ -102,7 +104,11 @@ func (f *fixture) Dial(ctx context.Context, to Destination) (net.Conn, error) {
 	if err := ln.SetDeadline(time.Now().Add(2 * testTimeout)); err != nil {
 		return nil, err // closed, and another test may have its port
 	}
-	return new(net.Dialer).DialContext(ctx, "tcp", ln.Addr().String())
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", ln.Addr().String())
+	if replace := f.afterDial.Load(); replace != nil && err == nil {
+		conn = (*replace)(conn)
+	}
+	return conn, err
 }
 
 func (f *fixture) SendCaught(ctx context.Context, _ Destination, c *Caught) error {

@@ -7,6 +7,9 @@ import (
 	"net"
 	"runtime"
 	"sync"
+
+	"trivet/internal/panics"
+	"trivet/tunnel"
 )
 
 // Wire constants from RFC 9113.
@@ -111,7 +114,14 @@ func newBatchConn(conn net.Conn) *batchConn {
 	return c
 }
 
-func (c *batchConn) Write(p []byte) (int, error) {
+// Read, like Write, runs on a goroutine of net/http that does not recover.
+func (c *batchConn) Read(p []byte) (_ int, err error) {
+	defer panics.RecoverTo(&err)
+	return c.Conn.Read(p)
+}
+
+func (c *batchConn) Write(p []byte) (_ int, err error) {
+	defer panics.RecoverTo(&err)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for c.isFullLocked() {
@@ -149,6 +159,10 @@ func (c *batchConn) awaitProgress() {
 
 // flushLoop returns when writes are stopped and the remaining data is sent.
 func (c *batchConn) flushLoop() {
+	defer panics.Recover(func(err error) {
+		c.stopWrites(err)
+		tunnel.Reset(c.Conn)
+	})
 	for batch := c.nextBatch(); batch != nil; batch = c.nextBatch() {
 		if _, err := batch.WriteTo(c.Conn); err != nil {
 			c.stopWrites(err)
@@ -198,9 +212,14 @@ type serverConn struct {
 	wantNotice bool         // guarded by writeMu
 }
 
-func (c *serverConn) Read(p []byte) (int, error) { return c.in.Read(p) }
+// Read, like Write, runs on a goroutine of net/http that does not recover.
+func (c *serverConn) Read(p []byte) (_ int, err error) {
+	defer panics.RecoverTo(&err)
+	return c.in.Read(p)
+}
 
-func (c *serverConn) Write(p []byte) (int, error) {
+func (c *serverConn) Write(p []byte) (_ int, err error) {
+	defer panics.RecoverTo(&err)
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
 	defer c.insertNoticeLocked()

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/panics"
 	"trivet/tunnel"
 )
 
@@ -93,6 +94,13 @@ func (s *serveState) serveHTTP1(ctx context.Context, early *earlyConn) {
 		defer context.AfterFunc(s.opts.CloseIdle, c.closeWhenIdle)()
 	}
 	stopWatching := s.watchStalls(c.endIfStalled)
+	defer panics.Recover(func(err error) {
+		s.fail(err)
+		stopWatching()
+		early.close()
+		c.abort()
+		c.closeBackends()
+	})
 	c.awaitEnd(c.forwardRequests(ctx, early))
 	stopWatching()
 
@@ -141,7 +149,6 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 		recorded := c.startRecordings(ctx, d, false, false)
 		b := c.admit(ctx, d, recorded, early)
 		if b == nil {
-			recorded.discard()
 			return nil
 		}
 		if unparsed {
@@ -225,8 +232,13 @@ func (c *http1Conn) endIfStalled() {
 }
 
 // admit waits until the request may be sent, adds it to the pending requests and returns
-// its backend. It returns nil if the connection is ending.
-func (c *http1Conn) admit(ctx context.Context, d Decision, recorded recordings, early *earlyConn) *backend {
+// its backend. If the connection is ending, it discards recorded and returns nil.
+func (c *http1Conn) admit(ctx context.Context, d Decision, recorded recordings, early *earlyConn) (b *backend) {
+	defer func() {
+		if b == nil {
+			recorded.discard()
+		}
+	}()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.admitting = true
@@ -291,10 +303,11 @@ func (c *http1Conn) switchBackendLocked(ctx context.Context, d Decision, early *
 	if c.current != nil {
 		return
 	}
-	c.mu.Unlock()
-	b := &backend{to: d.To, private: d.Private, conn: c.dial(ctx, d.To, early)}
-	b.rw, b.in = newSocketIO(b.conn, new(inputFlag)), http1.NewReader(b)
-	c.mu.Lock()
+	b := &backend{to: d.To, private: d.Private}
+	runUnlocked(&c.mu, func() {
+		b.conn = c.dial(ctx, d.To, early)
+		b.rw, b.in = newSocketIO(b.conn, new(inputFlag)), http1.NewReader(b)
+	})
 	c.current, c.backends[d.To] = b, b
 	c.workers.Go(func() { c.forwardResponses(b) })
 }
@@ -456,6 +469,7 @@ func (c *http1Conn) endLocked(e ending) {
 }
 
 func (c *http1Conn) closeWhenIdle() {
+	defer panics.Recover(c.fail)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.idleCloses = true
@@ -483,6 +497,7 @@ func (c *http1Conn) hasNextRequestLocked() bool {
 
 // abort closes the connection at once, with a reset unless it is idle.
 func (c *http1Conn) abort() {
+	defer panics.Recover(c.fail)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closeIfIdleLocked()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/panics"
 	"trivet/tunnel"
 )
 
@@ -77,42 +78,46 @@ func (b *backend) checkResponse(ex exchange) error {
 
 // forwardResponses copies the responses of a backend until it is dropped or the connection ends.
 func (c *http1Conn) forwardResponses(b *backend) {
+	defer panics.Recover(c.fail)
 	for more := true; more; {
 		err := b.in.ReadResponse(&b.resp)
 		b.resp.DropFields()
-		c.mu.Lock()
-		expected := b == c.current && len(c.pending) > 0
-		if err == nil && expected {
-			err = b.checkResponse(c.pending[0])
-		}
-		closedWhileIdle := !expected && !b.dropped && !b.diverted && !b.idleSince.IsZero() && c.ending == endNotYet
-		if closedWhileIdle {
-			c.opts.IdleTimeout.observe(time.Since(b.idleSince))
-		}
-		switch {
-		case b.dropped || c.ending != endNotYet:
-			// Another goroutine has already dealt with this backend.
-		case err == nil && expected:
-			c.copyResponseLocked(b)
-		case b == c.current && !b.diverted && (expected || !c.hasNextRequestLocked()):
-			// The caller sees the same end as it would without the proxy. If an idle backend ends after a
-			// request has reached the proxy, that request gets a new backend instead.
-			c.mirrorEndLocked(b, err)
-		default:
-			// Other backends must not be able to end the caller's connection.
-			c.dropLocked(b)
-		}
-		more = !b.dropped && c.ending == endNotYet
-		c.mu.Unlock()
+		more = c.handleResponse(b, err)
 	}
+}
+
+// handleResponse acts on b.resp, or on the error of reading it, and reports whether b stays in use.
+func (c *http1Conn) handleResponse(b *backend, err error) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	expected := b == c.current && len(c.pending) > 0
+	if err == nil && expected {
+		err = b.checkResponse(c.pending[0])
+	}
+	closedWhileIdle := !expected && !b.dropped && !b.diverted && !b.idleSince.IsZero() && c.ending == endNotYet
+	if closedWhileIdle {
+		c.opts.IdleTimeout.observe(time.Since(b.idleSince))
+	}
+	switch {
+	case b.dropped || c.ending != endNotYet:
+		// Another goroutine has already dealt with this backend.
+	case err == nil && expected:
+		c.copyResponseLocked(b)
+	case b == c.current && !b.diverted && (expected || !c.hasNextRequestLocked()):
+		// The caller sees the same end as it would without the proxy. If an idle backend ends after a
+		// request has reached the proxy, that request gets a new backend instead.
+		c.mirrorEndLocked(b, err)
+	default:
+		// Other backends must not be able to end the caller's connection.
+		c.dropLocked(b)
+	}
+	return !b.dropped && c.ending == endNotYet
 }
 
 // respondLocked calls write without the mutex.
 func (c *http1Conn) respondLocked(write func()) {
 	c.responding = true
-	c.mu.Unlock()
-	write()
-	c.mu.Lock()
+	runUnlocked(&c.mu, write)
 	c.responding = false
 }
 

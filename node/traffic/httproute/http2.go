@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/panics"
 	"trivet/tunnel"
 )
 
@@ -89,8 +90,8 @@ func (s *serveState) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *up
 		sc.flushLoop()
 	})
 	server := &http.Server{
-		Handler: c, Protocols: onlyH2C(), ErrorLog: discardLog, ConnState: c.trackState, DisableGeneralOptionsHandler: true,
-		MaxHeaderBytes: maxHeaderBytes, IdleTimeout: s.opts.StallTimeout,
+		Handler: panics.Handler(c), Protocols: onlyH2C(), ErrorLog: discardLog, ConnState: c.trackState,
+		DisableGeneralOptionsHandler: true, MaxHeaderBytes: maxHeaderBytes, IdleTimeout: s.opts.StallTimeout,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: maxStreams, MaxReadFrameSize: maxFrameSize,
 			MaxReceiveBufferPerStream: uploadWindow, MaxReceiveBufferPerConnection: maxStreams * uploadWindow,
@@ -111,6 +112,7 @@ func (s *serveState) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *up
 
 // awaitEnd returns when the connection is closed or drained.
 func (c *http2Conn) awaitEnd(closed, reconnect <-chan struct{}) {
+	defer panics.Recover(c.fail)
 	for silent := time.After(HeadTimeout); ; {
 		select {
 		case <-silent:
@@ -144,6 +146,7 @@ func (c *http2Conn) connectIfUnused() {
 }
 
 func (c *http2Conn) trackState(_ net.Conn, state http.ConnState) {
+	defer panics.Recover(c.fail)
 	c.wasBusy.Store(true)
 	c.stalled.Store(false)
 	c.busy.Store(state != http.StateIdle)
@@ -347,7 +350,7 @@ func (c *http2Conn) closePools() {
 // the connection is closed.
 func DialHandler(h http.Handler) net.Conn {
 	near, far := tunnel.Pipe()
-	server := &http.Server{Handler: h, Protocols: onlyH2C(), ErrorLog: discardLog}
+	server := &http.Server{Handler: panics.Handler(h), Protocols: onlyH2C(), ErrorLog: discardLog}
 	server.Protocols.SetHTTP1(true)
 	_ = server.Serve(&singleListener{far}) // returns at once and leaves the connection running
 	return near

@@ -17,6 +17,7 @@ import (
 	"syscall"
 	"time"
 
+	"trivet/internal/panics"
 	"trivet/tunnel"
 )
 
@@ -167,6 +168,7 @@ func (p *pool) dial() (*member, error) {
 	stop := context.AfterFunc(p.ctx, func() { _ = conn.Close() })
 	m := &member{raw: raw}
 	p.conn.workers.Go(func() {
+		defer panics.Recover(p.conn.fail)
 		conn.flushLoop()
 		p.mirrorClose()
 		p.mu.Lock()

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+
+	"trivet/internal/panics"
 )
 
 // maxReplay is the number of bytes of a request body that are kept for another attempt.
@@ -44,7 +46,13 @@ func startUpload(r *http.Request, taps copies) *upload {
 	}
 	u := &upload{req: r, declared: r.Trailer.Clone()}
 	u.changed.L = &u.mu
-	u.pumping.Go(func() { taps.finish(u.pump(taps)) })
+	u.pumping.Go(func() {
+		defer panics.Recover(func(err error) {
+			u.update(func() { u.err = err })
+			taps.finish(err)
+		})
+		taps.finish(u.pump(taps))
+	})
 	return u
 }
 
@@ -66,10 +74,12 @@ func (u *upload) pump(taps copies) error {
 			u.data, size = slices.Grow(u.data, size), min(4*size, maxFrameSize)
 		}
 		free := u.data[len(u.data):cap(u.data)]
-		u.mu.Unlock()
-		n, err := u.req.Body.Read(free)
-		_, _ = taps.Write(free[:n])
-		u.mu.Lock()
+		var n int
+		var err error
+		runUnlocked(&u.mu, func() {
+			n, err = u.req.Body.Read(free)
+			_, _ = taps.Write(free[:n])
+		})
 		u.data, u.err = u.data[:len(u.data)+n], err
 		u.changed.Broadcast()
 	}
@@ -122,7 +132,8 @@ type attempt struct {
 	trailer http.Header
 }
 
-func (a *attempt) Read(p []byte) (int, error) {
+func (a *attempt) Read(p []byte) (_ int, err error) {
+	defer panics.RecoverTo(&err)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for a.reader == a && a.offset == len(a.data) && a.err == nil {

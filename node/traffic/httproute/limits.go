@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/panics"
 	"trivet/tunnel"
 )
 
@@ -65,7 +66,7 @@ func (in *callerInput) Read(p []byte) (int, error) {
 	return in.Reader.Read(p)
 }
 
-// watchStalls calls check once per Options.StallTimeout until stop is called.
+// watchStalls calls check once per Options.StallTimeout until stop is first called.
 func (s *serveState) watchStalls(check func()) (stop func()) {
 	if s.opts.StallTimeout == 0 {
 		return func() {}
@@ -77,6 +78,7 @@ func (s *serveState) watchStalls(check func()) (stop func()) {
 	timer = time.AfterFunc(s.opts.StallTimeout, func() {
 		mu.Lock()
 		defer mu.Unlock()
+		defer panics.Recover(s.fail)
 		if timer != nil {
 			check()
 			timer.Reset(s.opts.StallTimeout)
@@ -85,8 +87,10 @@ func (s *serveState) watchStalls(check func()) (stop func()) {
 	return func() {
 		mu.Lock()
 		defer mu.Unlock()
-		timer.Stop()
-		timer = nil
+		if timer != nil {
+			timer.Stop()
+			timer = nil
+		}
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/panics"
 	"trivet/tunnel"
 )
 
@@ -97,6 +98,8 @@ type serveState struct {
 	out    io.Writer     // to caller, for HTTP/1 responses
 	router Router
 	opts   Options
+	// cancel ends the context of the Serve call.
+	cancel context.CancelFunc
 	// workers tracks all goroutines.
 	workers sync.WaitGroup
 }
@@ -104,7 +107,10 @@ type serveState struct {
 // Serve takes ownership of caller and routes its traffic until it ends and all copies
 // for taps are finished. When ctx is done, exchanges in progress are reset.
 func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
-	s := &serveState{caller: caller, router: router, opts: opts}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	s := &serveState{caller: caller, router: router, opts: opts, cancel: cancel}
+	defer panics.Recover(s.fail)
 	rw := newSocketIO(caller, &s.input.arrived)
 	s.input.Reader, s.out = rw, rw
 	s.in = http1.NewReader(&s.input)
@@ -122,6 +128,12 @@ func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
 		tunnel.Reset(caller)
 	}
 	s.workers.Wait()
+}
+
+// fail resets the connection after a panic, and makes its other goroutines stop.
+func (s *serveState) fail(error) {
+	tunnel.Reset(s.caller)
+	s.cancel()
 }
 
 // closeCaller ends the connection after the data written so far. It reads the
@@ -154,4 +166,11 @@ func isClosed(c <-chan struct{}) bool {
 	default:
 		return false
 	}
+}
+
+// runUnlocked releases mu while it calls f. It holds mu again afterwards, even if f panics.
+func runUnlocked(mu *sync.Mutex, f func()) {
+	mu.Unlock()
+	defer mu.Lock()
+	f()
 }

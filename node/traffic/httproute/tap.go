@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/panics"
 	"trivet/tunnel"
 )
 
@@ -75,7 +76,7 @@ type sendFunc func(ctx context.Context, conn net.Conn, data io.ReadCloser) error
 // sendWhile copies data to conn while it runs receive.
 func sendWhile(conn net.Conn, data io.Reader, halfClose bool, receive func() error) error {
 	received := make(chan error, 1)
-	go func() { received <- receive() }()
+	go func() { received <- panics.Try(receive) }()
 	buf := copyBuffers.Get().(*[maxFrameSize]byte)
 	defer copyBuffers.Put(buf)
 	_, err := io.CopyBuffer(conn, data, buf[:])
@@ -160,6 +161,7 @@ func startCopies(ctx context.Context, workers *sync.WaitGroup, taps []*Tap, dial
 		workers.Go(func() {
 			defer tap.copies.Add(-1)
 			defer q.release()
+			defer panics.Recover(func(error) { tap.OnDrop() })
 			if q.deliver(ctx, dial, send) != nil {
 				tap.OnDrop()
 			}

@@ -23,6 +23,7 @@ import (
 
 	"trivet/internal/http/appapi"
 	"trivet/internal/http/httpfilter"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/node/ipc"
 	"trivet/node/workload"
@@ -208,7 +209,7 @@ func (s *Server) reconcile(ctx context.Context, served, wanted map[string]*endpo
 		e.stop, e.done, served[key] = stop, make(chan struct{}), e
 		go func() {
 			defer close(e.done)
-			s.serve(serving, key, e)
+			panics.Rerun(serving, func(ctx context.Context) { s.serve(ctx, key, e) })
 		}()
 	}
 }

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/panics"
 	"trivet/internal/sys/fsutil"
 	"trivet/node/workload"
 )
@@ -120,7 +121,8 @@ func (p location) read(ctx context.Context) ([]byte, error) {
 	}
 }
 
-func (p location) readBlocking() ([]byte, error) {
+func (p location) readBlocking() (_ []byte, err error) {
+	defer panics.RecoverTo(&err)
 	f, err := p.open()
 	if err != nil {
 		return nil, err

@@ -25,6 +25,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/rpc/unknownfield"
 	"trivet/node/lease"
 	"trivet/node/traffic/volumes"
@@ -156,6 +157,7 @@ func (s *Server) splice(ctx context.Context, pod *workload.Pod, st *carrier.Stre
 	defer cancel()
 	// The socket keeps the network of a deleted pod alive, but no packet arrives there.
 	wg.Go(func() {
+		defer panics.Recover(st.Reset)
 		if s.awaitRemoval(ctx, pod) {
 			st.Reset(s.newPodGoneError())
 		}

@@ -22,6 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/panics"
 	"trivet/tunnel"
 )
 
@@ -85,6 +86,7 @@ func adoptSocket(fd int) (net.Conn, error) {
 const responderHelloBytes = 16 << 10
 
 func serveProbes(conn net.Conn) {
+	defer panics.Recover(func(error) { _ = conn.Close() })
 	buffered := bufio.NewReader(conn)
 	conn = peekedConn{conn, buffered}
 	if first, err := buffered.Peek(1); err == nil && first[0] == tlsHandshake {
@@ -98,7 +100,9 @@ func serveProbes(conn net.Conn) {
 			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return selfSigned() },
 		})
 	}
-	server := http.Server{Handler: http.HandlerFunc(answerProbe), Protocols: new(http.Protocols), ErrorLog: log.New(io.Discard, "", 0)}
+	server := http.Server{
+		Handler: panics.Handler(http.HandlerFunc(answerProbe)), Protocols: new(http.Protocols), ErrorLog: log.New(io.Discard, "", 0),
+	}
 	// Callers that only look like probes arrive here too.
 	server.ReadTimeout, server.WriteTimeout, server.MaxHeaderBytes = responderTimeout, responderTimeout, responderHeaderBytes
 	server.HTTP2 = &http.HTTP2Config{

@@ -84,17 +84,21 @@ func (f *Flow) ready() (bool, error) {
 // Write sends a reply. Packet loss is not an error, but an oversized datagram fails
 // with EMSGSIZE.
 func (f *Flow) Write(b []byte) (int, error) {
-	f.table.mu.Lock()
-	closed := f.closed
-	f.table.touchLocked(f, time.Now())
-	f.table.mu.Unlock()
-	if closed {
+	if !f.touch() {
 		return 0, net.ErrClosed
 	}
 	if err := f.table.reply(f, b); err != nil {
 		return 0, err
 	}
 	return len(b), nil
+}
+
+// touch records activity and reports whether the flow is open.
+func (f *Flow) touch() bool {
+	f.table.mu.Lock()
+	defer f.table.mu.Unlock()
+	f.table.touchLocked(f, time.Now())
+	return !f.closed
 }
 
 // Close closes the flow and drops unread datagrams. It is idempotent.

@@ -35,6 +35,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/limit"
+	"trivet/internal/rpc/recovery"
 	"trivet/node/traffic/podnet"
 	"trivet/proto/telepresence/agentsvc"
 	"trivet/proto/telepresence/manager"
@@ -99,20 +100,20 @@ func newAPIService(cfg apiConfig) *apiService {
 		cfg.Dial = cfg.Network.DialContext
 	}
 	s := &apiService{cfg: cfg, conns: limit.NewPort(maxConnections, cfg.OnEvict), stopping: make(chan struct{})}
-	s.grpc = grpc.NewServer(append(limit.ServerOptions(maxMessage, maxCalls),
-		grpc.ForceServerCodecV2(upstream.Codec{}),
+	s.grpc = recovery.NewServer(append(limit.ServerOptions(maxMessage, maxCalls),
+		recovery.ForceServerCodecV2(upstream.Codec{}),
 		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
-		grpc.InTapHandle(func(ctx context.Context, _ *tap.Info) (context.Context, error) {
+		recovery.InTapHandle(func(ctx context.Context, _ *tap.Info) (context.Context, error) {
 			return ctx, errs.PlainStatus(checkRoom(s.cfg.Monitor))
 		}),
-		grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+		grpc.ChainUnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 			resp, err := next(ctx, req)
 			return resp, errs.PlainStatus(err)
 		}),
-		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+		grpc.ChainStreamInterceptor(func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 			return errs.PlainStatus(next(srv, ss))
 		}),
 	)...)

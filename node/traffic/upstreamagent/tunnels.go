@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/traffic/forward"
 	"trivet/proto/telepresence/manager"
@@ -104,7 +105,8 @@ func (p *Pod) WatchDials(ctx context.Context, server *serverpool.Conn, session s
 
 // serveDial opens the requested tunnel, dials from the pod and copies data until the
 // connection closes.
-func (p *Pod) serveDial(ctx context.Context, server *serverpool.Conn, session string, req *manager.DialRequest) error {
+func (p *Pod) serveDial(ctx context.Context, server *serverpool.Conn, session string, req *manager.DialRequest) (err error) {
+	defer panics.RecoverTo(&err)
 	if err := ctx.Err(); err != nil {
 		return err
 	}

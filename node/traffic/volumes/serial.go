@@ -8,6 +8,8 @@ import (
 	"errors"
 	"io"
 	"net"
+
+	"trivet/internal/panics"
 )
 
 const (
@@ -39,6 +41,7 @@ func newSerialConn(ctx context.Context, conn io.ReadWriteCloser) *serialConn {
 }
 
 func (c *serialConn) Read(p []byte) (n int, err error) {
+	defer panics.RecoverTo(&err)
 	if len(c.unread) == 0 {
 		c.unread, err = c.awaitRequest()
 		if err != nil {
@@ -71,7 +74,8 @@ func (c *serialConn) awaitRequest() ([]byte, error) {
 }
 
 // Write sends part of a response. The first part includes the length.
-func (c *serialConn) Write(p []byte) (int, error) {
+func (c *serialConn) Write(p []byte) (_ int, err error) {
+	defer panics.Recover(func(panicked error) { err = errors.Join(panicked, c.Close()) })
 	if c.unsent == 0 {
 		c.unsent = lengthSize + int(binary.BigEndian.Uint32(p))
 	}

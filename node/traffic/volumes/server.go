@@ -12,6 +12,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/limit"
+	"trivet/internal/panics"
 	"trivet/node/traffic/drops"
 	"trivet/node/workload"
 )
@@ -69,6 +70,7 @@ func (s *Server) Start(ctx context.Context, conn io.ReadWriteCloser, e Export) (
 	go func() {
 		defer cancel()
 		defer s.sessions.release(e.Pod)
+		defer panics.Recover(nil)
 		handlers := sftp.Handlers{FileGet: h, FilePut: h, FileCmd: h, FileList: h}
 		_ = sftp.NewRequestServer(newSerialConn(ctx, conn), handlers, sftp.WithRSMaxTxPacket(maxRead)).Serve() // fails only because of the peer
 	}()

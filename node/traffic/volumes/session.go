@@ -18,6 +18,7 @@ import (
 	"github.com/pkg/sftp"
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/panics"
 	"trivet/node/workload"
 )
 
@@ -29,6 +30,7 @@ const requestTimeout = 20 * time.Second
 const maxAnnotated = 16384
 
 // A sftpSession implements the handlers of an sftp.RequestServer, which cleans all paths.
+// The library calls them on its own goroutines, so each recovers from its panics.
 type sftpSession struct {
 	Export
 	handles *quota
@@ -63,11 +65,13 @@ func (*sftpSession) StatVFS(*sftp.Request) (*sftp.StatVFS, error) {
 	return &sftp.StatVFS{Bsize: 4096, Frsize: 4096, Flag: unix.ST_RDONLY | unix.ST_NOSUID, Namemax: unix.NAME_MAX}, nil
 }
 
-func (s *sftpSession) Fileread(req *sftp.Request) (io.ReaderAt, error) {
+func (s *sftpSession) Fileread(req *sftp.Request) (_ io.ReaderAt, err error) {
+	defer panics.RecoverTo(&err)
 	return s.open(req.Filepath)
 }
 
-func (s *sftpSession) Filelist(req *sftp.Request) (sftp.ListerAt, error) {
+func (s *sftpSession) Filelist(req *sftp.Request) (_ sftp.ListerAt, err error) {
+	defer panics.RecoverTo(&err)
 	if req.Method == "List" {
 		return s.open(req.Filepath)
 	}
@@ -170,7 +174,8 @@ type handle struct {
 	virtual   listing
 }
 
-func (h *handle) open(name string) error {
+func (h *handle) open(name string) (err error) {
+	defer panics.RecoverTo(&err)
 	var ok bool
 	h.container, h.name, ok = h.session.findContainer(name)
 	if !ok {
@@ -197,7 +202,8 @@ func (h *handle) open(name string) error {
 	return err
 }
 
-func (h *handle) Close() error {
+func (h *handle) Close() (err error) {
+	defer panics.RecoverTo(&err)
 	defer h.session.handles.release(h.session.Pod)
 	if h.file == nil {
 		return nil
@@ -205,7 +211,8 @@ func (h *handle) Close() error {
 	return h.file.Close()
 }
 
-func (h *handle) ReadAt(p []byte, offset int64) (int, error) {
+func (h *handle) ReadAt(p []byte, offset int64) (_ int, err error) {
+	defer panics.RecoverTo(&err)
 	if h.file == nil {
 		return 0, unix.EISDIR
 	}
@@ -219,6 +226,7 @@ func (h *handle) ReadAt(p []byte, offset int64) (int, error) {
 
 // ListAt returns the next entries. SFTP cannot seek in a directory.
 func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
+	defer panics.RecoverTo(&err)
 	if h.file == nil {
 		return h.virtual.ListAt(out, offset)
 	}

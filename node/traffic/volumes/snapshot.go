@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"trivet/internal/panics"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
@@ -41,6 +42,7 @@ func (s *Server) Snapshot(ctx context.Context, pod string, c workload.Container,
 	go func() {
 		defer close(complete)
 		defer s.sessions.release(pod)
+		defer panics.Recover(nil) // as after a timeout, the remaining volumes are left out
 		w.readVolumes(ctx, c, skip, complete)
 	}()
 	for {

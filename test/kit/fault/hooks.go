@@ -9,6 +9,7 @@ const importFault = `OLD "trivet/test/kit/fault";`
 
 // Hooks make trivet call this package. They need the build tag [Tag].
 var Hooks = []overlay.Patch{
+	callHook,
 	{File: "cluster/consensus/logstore/store.go", Old: "import (", New: importFault},
 	{File: "cluster/consensus/logstore/store.go", Old: "return s.backend.StoreLogs(stored)", New: "if err := fault.Store(); err != nil { return err }; OLD"},
 	{File: "node/debug/traceactor.go", Old: "import (", New: importFault},

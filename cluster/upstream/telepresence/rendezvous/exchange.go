@@ -15,6 +15,7 @@ import (
 
 	"trivet/cluster/presence"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/proto/telepresence/manager"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/tunnel"
@@ -192,7 +193,7 @@ func (x *Exchange) dial(ctx context.Context, k key, w *waiter, info upstream.Str
 		tried[to] = true
 		offers <- x.offer(ctx, to.Server, k.session, req)
 	}
-	var wg sync.WaitGroup
+	wg := panics.Group{Cancel: cancel}
 	defer wg.Wait()
 	defer cancel()
 	wg.Go(next)

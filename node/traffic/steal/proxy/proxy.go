@@ -21,6 +21,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/panics"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
@@ -305,6 +306,7 @@ func (p *Backend) acceptLoop(r Route) {
 
 // dispatch steals conn or passes it through.
 func (p *Backend) dispatch(conn *net.TCPConn, r Route) {
+	defer panics.Recover(func(error) { tunnel.Reset(conn) })
 	dst := r.original(conn.LocalAddr())
 	key := p.matchKey(dst)
 	if key != nil && !key.bypassed.Load() && p.isBeating() {
@@ -359,6 +361,7 @@ func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
 			default:
 			}
 		}()
+		defer panics.Recover(func(error) { tunnel.Reset(conn) })
 		ctx, cancel := context.WithTimeout(p.ctx, appDialTimeout)
 		app, err := p.dial(ctx, r)
 		cancel()

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/rpc/recovery"
 	"trivet/local/runsession/localapi"
 	"trivet/local/runsession/proctree"
 )
@@ -58,7 +59,7 @@ func runProxy(ctx context.Context, a *cli.App, conn *grpc.ClientConn, socket str
 	if err := localapi.SecureSocket(socket); err != nil {
 		return err
 	}
-	server := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, in grpc.ServerStream) error { return forwardRPC(in, conn) }))
+	server := recovery.NewServer(grpc.UnknownServiceHandler(func(_ any, in grpc.ServerStream) error { return forwardRPC(in, conn) }))
 	defer server.Stop()
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(ln) }()

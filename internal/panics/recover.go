@@ -1,0 +1,130 @@
+package panics
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// rerunDelay limits a loop that keeps panicking to one stack in the log per second.
+const rerunDelay = time.Second
+
+// Like an unrecovered panic, a recovered one is reported for the process as a whole.
+var (
+	logger atomic.Pointer[slog.Logger]
+	count  atomic.Uint64
+)
+
+// SetLogger sets the logger for this process's panics. The default is [slog.Default].
+func SetLogger(l *slog.Logger) { logger.Store(l) }
+
+// Count returns the number of panics that this process has recovered from.
+func Count() uint64 { return count.Load() }
+
+// Is reports whether err wraps an [*Error].
+func Is(err error) bool {
+	_, ok := errors.AsType[*Error](err)
+	return ok
+}
+
+// report logs the panic with the value v, unless another goroutine has done so and passed it on.
+func report(v any) *Error {
+	e := NewError(v)
+	if !e.logged.Swap(true) {
+		cmp.Or(logger.Load(), slog.Default()).Error("recovered from a panic; this is a bug in trivet", Attrs(e)...)
+	}
+	return e
+}
+
+// Recover stops a panic, logs it, and calls fail with an [*Error]. It must be deferred directly.
+//
+// fail ends the unit of work, so that nobody waits for it. It may be nil if other deferred calls do that.
+// A panic in fail continues to the next boundary.
+func Recover(fail func(error)) {
+	if v := recover(); v != nil {
+		err := report(v)
+		if fail != nil {
+			fail(err)
+		}
+	}
+}
+
+// RecoverTo is like [Recover], but stores the error in *err, which is a result of the deferring function.
+func RecoverTo(err *error) {
+	if v := recover(); v != nil {
+		*err = report(v)
+	}
+}
+
+// Try returns the result of f. If f panics, Try logs the panic and returns an [*Error].
+func Try(f func() error) (err error) {
+	defer RecoverTo(&err)
+	return f()
+}
+
+// Rerun calls loop, and calls it again after each panic until ctx is done. loop must rebuild its
+// state when it starts.
+func Rerun(ctx context.Context, loop func(context.Context)) {
+	for Try(func() error { loop(ctx); return nil }) != nil {
+		select {
+		case <-time.After(rerunDelay):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// A Group is like a [sync.WaitGroup], but passes a panic of its goroutines to the one that waits.
+// The zero value is ready to use.
+type Group struct {
+	// Cancel, if not nil, is called after a panic, so that the owner and the other goroutines stop.
+	Cancel func()
+
+	wg    sync.WaitGroup
+	first atomic.Pointer[error]
+}
+
+// Go calls f in a new goroutine.
+func (g *Group) Go(f func()) { g.wg.Go(func() { g.Do(f) }) }
+
+// Do is like Go for a goroutine that a library has started. It must return before Wait is called.
+func (g *Group) Do(f func()) {
+	defer Recover(func(err error) {
+		g.first.CompareAndSwap(nil, &err)
+		if g.Cancel != nil {
+			g.Cancel()
+		}
+	})
+	f()
+}
+
+// Wait waits for all goroutines. If any has panicked, Wait panics with the first [*Error].
+func (g *Group) Wait() {
+	g.wg.Wait()
+	if err := g.first.Load(); err != nil {
+		panic(*err)
+	}
+}
+
+// Handler returns a handler that logs a panic of h and aborts the response. Package net/http
+// recovers too, but reports only to the server's ErrorLog.
+func Handler(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer func() {
+			v := recover()
+			if v == nil {
+				return
+			}
+			if err, _ := v.(error); !errors.Is(err, http.ErrAbortHandler) {
+				_ = report(v)
+			}
+			panic(http.ErrAbortHandler)
+		}()
+		h.ServeHTTP(w, r)
+	})
+}
