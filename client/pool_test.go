@@ -245,6 +245,7 @@ func TestEveryUnaryRPCIsClassified(t *testing.T) {
 	for _, m := range []string{
 		"Status", "ListSessions", "ListIntercepts", "GetIntercept", "ListNodes", "ListWorkloads", "GetConfig", "ListConfig", "Digest",
 		"TransferLeadership", "GetActors", "Diagnose", "ListTokens", "ListIdentities", "GetAuthority", "GetRevocations", "GetLimits", "ListPolicies",
+		"ProfileProcess",
 		// These writes are safe to repeat. A duplicate token is harmless because its
 		// secret is never delivered.
 		"AddPeer", "RemovePeer", "CreateToken", "RotateAuthority",

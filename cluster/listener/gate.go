@@ -26,6 +26,7 @@ var ungated = []string{
 	"/trivet.peer.v1.Peer/",
 	operatorsvc.Operator_Status_FullMethodName,
 	operatorsvc.Operator_Diagnose_FullMethodName,
+	operatorsvc.Operator_ProfileProcess_FullMethodName,
 	operatorsvc.Operator_Digest_FullMethodName,
 	operatorsvc.Operator_TransferLeadership_FullMethodName,
 }

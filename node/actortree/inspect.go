@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package actortree serves the supervision trees of a node's processes for
-// `trivet admin actors --node`.
+// `trivet admin actors --node`, and their Go profiles.
 //
 // Each process publishes its tree to the supervisor with [Publish]. The traffic
 // process, which is the only one that is always enabled, runs [Serve].
@@ -17,11 +17,14 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/status"
 
 	"trivet/internal/actor"
 	"trivet/internal/auth/pki"
+	"trivet/internal/errs"
 	"trivet/internal/rpc/recovery"
 	"trivet/node/ipc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -90,4 +93,24 @@ func decodeTree(p ipc.Process) (*operatorv1.Actor, error) {
 		return nil, errors.New("process has not started its actors yet")
 	}
 	return actor.EncodeSnapshot(*root), nil
+}
+
+func (s *service) ProfileProcess(
+	ctx context.Context, req *operatorv1.ProfileProcessRequest,
+) (*operatorv1.ProfileProcessResponse, error) {
+	if !isOperator(ctx) {
+		return nil, errs.Errorf(codes.PermissionDenied, "profiling a node's processes requires the operator role")
+	}
+	resp, err := s.supervisor.ProfileProcess(ctx, req)
+	return resp, errs.Status(err)
+}
+
+func isOperator(ctx context.Context) bool {
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return false
+	}
+	info, _ := p.AuthInfo.(credentials.TLSInfo) // the zero value has no identity
+	id, err := pki.PeerID(info.State)
+	return err == nil && id.Role == pki.RoleOperator
 }

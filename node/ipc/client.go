@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/selfprofile"
 	"trivet/internal/sys/sockutil"
 )
 
@@ -106,6 +107,10 @@ func handshake(c *conn) (Welcome, *os.File, error) {
 // Run handles messages from the supervisor and returns nil when the connection
 // closes. Calls that expect a response need it to be running.
 func (c *Client) Run() error {
+	var profiles sync.WaitGroup
+	defer profiles.Wait()
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
 	defer c.failCalls()
 	for {
 		m, files, err := c.conn.read()
@@ -123,6 +128,8 @@ func (c *Client) Run() error {
 			sockutil.CloseFiles(files)
 		case kindMetrics:
 			writePipe(files, c.metrics)
+		case kindProfile:
+			profiles.Go(func() { serveProfile(ctx, m, files, selfprofile.Take) })
 		case kindInspect:
 			writePipe(files, c.writeSnapshot)
 		default:

@@ -12,6 +12,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/selfprofile"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 // nopHandler is a TrafficHandler without side effects.
@@ -123,4 +126,10 @@ func unread(c *conn) (n int, err error) {
 	var ioctlErr error
 	err = raw.Control(func(fd uintptr) { n, ioctlErr = unix.IoctlGetInt(int(fd), unix.TIOCINQ) })
 	return n, errors.Join(err, ioctlErr)
+}
+
+func (nopHandler) ProfileProcess(
+	ctx context.Context, req *operatorv1.ProfileProcessRequest,
+) (*operatorv1.ProfileProcessResponse, error) {
+	return selfprofile.Take(ctx, req)
 }

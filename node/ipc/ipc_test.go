@@ -19,8 +19,10 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/selfprofile"
 	"trivet/node/ipc"
 	"trivet/node/workload"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/wait"
 )
 
@@ -388,4 +390,10 @@ func TestTrafficMessageNeedsTrafficHandler(t *testing.T) {
 	if err := <-served; err == nil {
 		t.Error("Serve() = nil, want a protocol error")
 	}
+}
+
+func (*fakeSupervisor) ProfileProcess(
+	ctx context.Context, req *operatorv1.ProfileProcessRequest,
+) (*operatorv1.ProfileProcessResponse, error) {
+	return selfprofile.Take(ctx, req)
 }

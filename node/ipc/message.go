@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"trivet/node/workload"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 // kind identifies the type of a message.
@@ -27,6 +28,7 @@ const (
 	kindMetrics   kind = "metrics"
 	kindInspect   kind = "inspect"
 	kindProcesses kind = "processes"
+	kindProfile   kind = "profile" // in both directions
 	// Handover between traffic processes.
 	kindReady      kind = "ready"
 	kindActivate   kind = "activate"
@@ -51,6 +53,8 @@ type message struct {
 	Attached *Attached      `json:"attached,omitempty"`
 	Detach   string         `json:"detach,omitempty"`
 	Status   *Status        `json:"status,omitempty"`
+	// Profile is set for kindProfile.
+	Profile *operatorv1.ProfileProcessRequest `json:"profile,omitempty"`
 	// Body is the value of Peer.Send. Packets without it carry leading descriptors.
 	Body json.RawMessage `json:"body,omitempty"`
 	// Error is set in the response to a failed request.

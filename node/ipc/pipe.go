@@ -29,7 +29,7 @@ const (
 
 // Metrics returns the child's metrics in the Prometheus text format.
 func (s *Server) Metrics(ctx context.Context) ([]byte, error) {
-	data, err := s.query(ctx, kindMetrics)
+	data, err := s.query(ctx, &message{Kind: kindMetrics})
 	// Half a line would invalidate the metrics of the other processes too.
 	if err == nil && len(data) > 0 && data[len(data)-1] != '\n' {
 		return nil, errors.New("metrics request: truncated response")
@@ -39,7 +39,7 @@ func (s *Server) Metrics(ctx context.Context) ([]byte, error) {
 
 // Inspect returns the result of the child's inspector; see Client.SetInspector.
 func (s *Server) Inspect(ctx context.Context) (json.RawMessage, error) {
-	data, err := s.query(ctx, kindInspect)
+	data, err := s.query(ctx, &message{Kind: kindInspect})
 	if err != nil {
 		return nil, err
 	}
@@ -49,14 +49,14 @@ func (s *Server) Inspect(ctx context.Context) (json.RawMessage, error) {
 	return data, nil
 }
 
-func (s *Server) query(ctx context.Context, k kind) ([]byte, error) {
+func (s *Server) query(ctx context.Context, m *message) ([]byte, error) {
 	s.mu.Lock()
 	welcomed := s.welcomed
 	s.mu.Unlock()
 	if !welcomed {
-		return nil, fmt.Errorf("%s request: process is still starting", k)
+		return nil, fmt.Errorf("%s request: process is still starting", m.Kind)
 	}
-	return s.conn.readPipe(ctx, k)
+	return s.conn.readPipe(ctx, m)
 }
 
 // SetInspector registers a function whose JSON-encoded result is reported as this
@@ -75,7 +75,7 @@ func (c *Client) writeSnapshot(w io.Writer) error {
 func (c *Client) Processes(ctx context.Context) ([]Process, error) {
 	c.listing.Lock()
 	defer c.listing.Unlock()
-	data, err := c.conn.readPipe(ctx, kindProcesses)
+	data, err := c.conn.readPipe(ctx, &message{Kind: kindProcesses})
 	if err != nil {
 		return nil, err
 	}
@@ -88,13 +88,13 @@ func (c *Client) Processes(ctx context.Context) ([]Process, error) {
 
 // readPipe sends a request with the write end of a pipe and returns the data that
 // the peer writes to it.
-func (c *conn) readPipe(ctx context.Context, k kind) ([]byte, error) {
+func (c *conn) readPipe(ctx context.Context, m *message) ([]byte, error) {
 	r, w, err := os.Pipe()
 	if err != nil {
-		return nil, fmt.Errorf("%s request: %w", k, err)
+		return nil, fmt.Errorf("%s request: %w", m.Kind, err)
 	}
 	defer r.Close()
-	err = c.write(&message{Kind: k}, []*os.File{w})
+	err = c.write(m, []*os.File{w})
 	w.Close()
 	if err != nil {
 		return nil, err
@@ -104,7 +104,7 @@ func (c *conn) readPipe(ctx context.Context, k kind) ([]byte, error) {
 	defer stop()
 	data, err := io.ReadAll(io.LimitReader(r, maxPipeBytes))
 	if err != nil {
-		return nil, fmt.Errorf("%s request: %w", k, cmp.Or(ctx.Err(), err))
+		return nil, fmt.Errorf("%s request: %w", m.Kind, cmp.Or(ctx.Err(), err))
 	}
 	return data, nil
 }

@@ -15,9 +15,10 @@ import (
 
 	"trivet/internal/panics"
 	"trivet/internal/sys/sockutil"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// A Handler serves the messages that any child can send. Except for Processes,
+// A Handler serves the messages that any child can send. Except for Processes and ProfileProcess,
 // methods are called one at a time and delay the next message.
 type Handler interface {
 	// Welcome returns the handshake response and, optionally, the heartbeat map,
@@ -27,6 +28,8 @@ type Handler interface {
 	Heartbeat()
 	// Processes describes all children of the supervisor.
 	Processes(context.Context) []Process
+	// ProfileProcess profiles the supervisor or one of its children.
+	ProfileProcess(context.Context, *operatorv1.ProfileProcessRequest) (*operatorv1.ProfileProcessResponse, error)
 }
 
 // A TrafficHandler also serves the descriptor and handover messages of the traffic
@@ -47,7 +50,7 @@ type Server struct {
 	conn *conn
 	// handling is held while a message is handled.
 	handling sync.Mutex
-	// collectors tracks the running calls of Handler.Processes.
+	// collectors tracks the running calls of Handler.Processes and Handler.ProfileProcess.
 	collectors sync.WaitGroup
 
 	mu       sync.Mutex
@@ -58,6 +61,8 @@ type Server struct {
 // returns nil. Traffic messages are a protocol error unless h is a TrafficHandler.
 func (s *Server) Serve(ctx context.Context, h Handler) error {
 	defer s.collectors.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	stop := context.AfterFunc(ctx, func() { _ = s.conn.c.SetReadDeadline(time.Now()) })
 	defer stop()
 	for {
@@ -84,6 +89,10 @@ func (s *Server) handleNext(ctx context.Context, h Handler) (err error) {
 		s.collectors.Go(func() {
 			writePipe(files, func(w io.Writer) error { return json.NewEncoder(w).Encode(h.Processes(ctx)) })
 		})
+		return nil
+	}
+	if m.Kind == kindProfile && len(files) == 1 {
+		s.collectors.Go(func() { serveProfile(ctx, m, files, h.ProfileProcess) })
 		return nil
 	}
 	defer sockutil.CloseFiles(files)

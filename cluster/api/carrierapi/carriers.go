@@ -79,7 +79,11 @@ func New(cfg Config) *Service {
 
 // GetRelayTickets issues tickets with which a node offers a service or a user reaches it.
 func (s *Service) GetRelayTickets(ctx context.Context, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
-	relays, err := s.listRelays()
+	list := s.listRelays
+	if worksWithoutLeader(req.GetService()) {
+		list = s.listKnownRelays
+	}
+	relays, err := list()
 	if err != nil {
 		return nil, err
 	}
@@ -144,6 +148,10 @@ func (s *Service) listRelays() ([]Relay, error) {
 	if err := s.checkLeader(); err != nil {
 		return nil, err
 	}
+	return s.listKnownRelays()
+}
+
+func (s *Service) listKnownRelays() ([]Relay, error) {
 	relays, err := s.cfg.Relays()
 	return relays[:min(len(relays), maxRelays)], err
 }

@@ -37,6 +37,12 @@ var auditedServices = map[carrierv1.Service]auditedService{
 	carrierv1.Service_SERVICE_INSPECT: {ticket.InspectEndpoint, "node.inspect", 1},
 }
 
+// worksWithoutLeader reports whether tickets for a service may rest on stale state. Like Diagnose, the
+// inspector is needed most during an outage, changes nothing, and shows only trivet's own processes.
+func worksWithoutLeader(service carrierv1.Service) bool {
+	return service == carrierv1.Service_SERVICE_INSPECT
+}
+
 // auditedTickets issues tickets for an audited service.
 func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
 	service, ok := auditedServices[req.GetService()]
@@ -54,7 +60,11 @@ func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.G
 	if n := len(nodes); n == 0 || n > service.maxNodes {
 		return nil, errs.Errorf(codes.InvalidArgument, "tickets requested for %d nodes; must be 1 to %d", n, service.maxNodes)
 	}
-	root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
+	level := engine.Linearizable
+	if worksWithoutLeader(req.GetService()) && !s.cfg.HasLeader() {
+		level = engine.Stale
+	}
+	root, err := s.cfg.Core.Read(ctx, level, 0)
 	if err != nil {
 		return nil, err
 	}

@@ -7,9 +7,14 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/cluster/doctor"
+	"trivet/internal/errs"
+	"trivet/internal/selfprofile"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -32,4 +37,29 @@ func (s *Service) Diagnose(ctx context.Context, _ *operatorv1.DiagnoseRequest) (
 // GetActors returns the leader's supervision tree.
 func (s *Service) GetActors(ctx context.Context, _ *operatorv1.GetActorsRequest) (*operatorv1.GetActorsResponse, error) {
 	return s.cfg.Actors(ctx)
+}
+
+// ProfileProcess profiles the server that req names.
+func (s *Service) ProfileProcess(
+	ctx context.Context, req *operatorv1.ProfileProcessRequest,
+) (*operatorv1.ProfileProcessResponse, error) {
+	if err := selfprofile.Validate(req); err != nil {
+		return nil, err
+	}
+	name := req.GetProcess()
+	s.cfg.Audit.Write(audit.Event{Identity: roles.Caller(ctx).String(), Action: "server.pprof", Subject: name, Detail: req.GetType()})
+	if name == s.cfg.Name || name == s.cfg.Raft.ID() {
+		return selfprofile.Take(ctx, req)
+	}
+	peer, err := s.cfg.Members.Dial(name)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := peer.ProfileProcess(ctx, req)
+	if errs.Code(err) == codes.Unavailable {
+		// Not Unavailable, which the client would retry until its timeout.
+		return nil, errs.Errorf(codes.FailedPrecondition, "server %s cannot reach %s: %s", s.cfg.Name, name, errs.From(err)).
+			WithHint("if it is running, give its address with --server")
+	}
+	return resp, err
 }

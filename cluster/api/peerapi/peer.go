@@ -20,6 +20,7 @@ import (
 	"trivet/cluster/presence"
 	"trivet/cluster/upstream/telepresence/rendezvous"
 	"trivet/internal/errs"
+	"trivet/internal/selfprofile"
 	"trivet/proto/telepresence/manager"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -194,6 +195,13 @@ func (s *Service) Relay(stream grpc.BidiStreamingServer[manager.TunnelMessage, m
 // GetActors returns the supervision tree if this server is the leader.
 func (s *Service) GetActors(_ context.Context, _ *operatorv1.GetActorsRequest) (*operatorv1.GetActorsResponse, error) {
 	return s.cfg.Actors()
+}
+
+// ProfileProcess profiles this server.
+func (*Service) ProfileProcess(
+	ctx context.Context, req *operatorv1.ProfileProcessRequest,
+) (*operatorv1.ProfileProcessResponse, error) {
+	return selfprofile.Take(ctx, req)
 }
 
 // StageSealKey stores the seal key that a retirement is about to activate.

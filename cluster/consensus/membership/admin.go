@@ -195,6 +195,15 @@ func (a *Admin) resolve(nameOrID string) (replica.Member, error) {
 	return members[0], nil
 }
 
+// Dial returns a client for the member with the given name or ID.
+func (a *Admin) Dial(nameOrID string) (peersvc.PeerClient, error) {
+	member, err := a.resolve(nameOrID)
+	if err != nil {
+		return nil, err
+	}
+	return a.dir.ClientOf(member.ID)
+}
+
 // Join adds a server and returns the new configuration. It fails on a follower.
 func (a *Admin) Join(ctx context.Context, info *peerv1.ServerInfo, replaces string) ([]*peerv1.ServerInfo, error) {
 	s := Server{ID: info.GetId(), Name: info.GetName(), Address: info.GetAddress(), CommandVersion: info.GetCommandVersion()}

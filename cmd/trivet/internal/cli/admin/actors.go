@@ -66,11 +66,8 @@ func showNodeActors(ctx context.Context, a *cli.App, pool *client.Pool, node str
 	}
 	defer conns[0].Close()
 	resp, err := operatorsvc.NewNodeInspectorClient(conns[0]).GetNodeActors(ctx, new(operatorv1.GetNodeActorsRequest))
-	if errs.Code(err) == codes.Unavailable {
-		return errs.From(err).WithHint("the node or its traffic process may be down; run 'trivet admin node list' to check")
-	}
 	if err != nil {
-		return err
+		return explainInspectorError(err)
 	}
 
 	tree := actorView{Name: node, Kind: "node", State: "running", Children: render.Map(resp.GetProcesses(), viewProcess)}
@@ -88,6 +85,13 @@ func showNodeActors(ctx context.Context, a *cli.App, pool *client.Pool, node str
 			WithHint("the node restarts failed and hung processes; try again shortly")
 	}
 	return nil
+}
+
+func explainInspectorError(err error) error {
+	if errs.Code(err) == codes.Unavailable {
+		return errs.From(err).WithHint("the node or its traffic process may be down; run 'trivet admin node list' to check")
+	}
+	return err
 }
 
 // actorView is an entry in the printed tree: a server, node, process or actor.

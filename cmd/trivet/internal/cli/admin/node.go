@@ -41,6 +41,6 @@ Requires the operator role.`,
 			return err
 		}),
 	})
-	node.AddCommand(newDrainCommand(a), newUndrainCommand(a))
+	node.AddCommand(newDrainCommand(a), newUndrainCommand(a), newNodePprofCmd(a))
 	return node
 }

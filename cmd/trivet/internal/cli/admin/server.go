@@ -36,7 +36,7 @@ func newServerCmd(a *cli.App) *cobra.Command {
 		}
 		return nil
 	}
-	cmd.AddCommand(newAddPeerCmd(a), newRemovePeerCmd(a), newTransferCmd(a))
+	cmd.AddCommand(newAddPeerCmd(a), newRemovePeerCmd(a), newTransferCmd(a), newServerPprofCmd(a))
 	return cmd
 }
 

@@ -25,7 +25,7 @@ var File_trivet_operator_v1_operatorsvc_operator_service_proto protoreflect.File
 
 const file_trivet_operator_v1_operatorsvc_operator_service_proto_rawDesc = "" +
 	"\n" +
-	"5trivet/operator/v1/operatorsvc/operator_service.proto\x12\x12trivet.operator.v1\x1a\x1ftrivet/operator/v1/actors.proto\x1a\x1ftrivet/operator/v1/config.proto\x1a!trivet/operator/v1/diagnose.proto\x1a!trivet/operator/v1/identity.proto\x1a!trivet/operator/v1/operator.proto\x1a\x1ftrivet/operator/v1/policy.proto\x1a\x1dtrivet/operator/v1/raft.proto\x1a\x1etrivet/operator/v1/watch.proto2\x83\x1a\n" +
+	"5trivet/operator/v1/operatorsvc/operator_service.proto\x12\x12trivet.operator.v1\x1a\x1ftrivet/operator/v1/actors.proto\x1a\x1ftrivet/operator/v1/config.proto\x1a!trivet/operator/v1/diagnose.proto\x1a!trivet/operator/v1/identity.proto\x1a!trivet/operator/v1/operator.proto\x1a\x1ftrivet/operator/v1/policy.proto\x1a\x1etrivet/operator/v1/pprof.proto\x1a\x1dtrivet/operator/v1/raft.proto\x1a\x1etrivet/operator/v1/watch.proto2\xec\x1a\n" +
 	"\bOperator\x12O\n" +
 	"\x06Status\x12!.trivet.operator.v1.StatusRequest\x1a\".trivet.operator.v1.StatusResponse\x12a\n" +
 	"\fListSessions\x12'.trivet.operator.v1.ListSessionsRequest\x1a(.trivet.operator.v1.ListSessionsResponse\x12g\n" +
@@ -60,7 +60,8 @@ const file_trivet_operator_v1_operatorsvc_operator_service_proto_rawDesc = "" +
 	"\x0eGetRevocations\x12).trivet.operator.v1.GetRevocationsRequest\x1a*.trivet.operator.v1.GetRevocationsResponse\x12j\n" +
 	"\x0fRotateAuthority\x12*.trivet.operator.v1.RotateAuthorityRequest\x1a+.trivet.operator.v1.RotateAuthorityResponse\x12X\n" +
 	"\tGetActors\x12$.trivet.operator.v1.GetActorsRequest\x1a%.trivet.operator.v1.GetActorsResponse\x12U\n" +
-	"\bDiagnose\x12#.trivet.operator.v1.DiagnoseRequest\x1a$.trivet.operator.v1.DiagnoseResponse\x12X\n" +
+	"\bDiagnose\x12#.trivet.operator.v1.DiagnoseRequest\x1a$.trivet.operator.v1.DiagnoseResponse\x12g\n" +
+	"\x0eProfileProcess\x12).trivet.operator.v1.ProfileProcessRequest\x1a*.trivet.operator.v1.ProfileProcessResponse\x12X\n" +
 	"\tGetLimits\x12$.trivet.operator.v1.GetLimitsRequest\x1a%.trivet.operator.v1.GetLimitsResponse\x12X\n" +
 	"\tSetLimits\x12$.trivet.operator.v1.SetLimitsRequest\x1a%.trivet.operator.v1.SetLimitsResponse\x12a\n" +
 	"\fListPolicies\x12'.trivet.operator.v1.ListPoliciesRequest\x1a(.trivet.operator.v1.ListPoliciesResponse\x12X\n" +
@@ -70,9 +71,10 @@ const file_trivet_operator_v1_operatorsvc_operator_service_proto_rawDesc = "" +
 	"Enrollment\x12O\n" +
 	"\x06Enroll\x12!.trivet.operator.v1.EnrollRequest\x1a\".trivet.operator.v1.EnrollResponse\x12M\n" +
 	"\x05Renew\x12 .trivet.operator.v1.RenewRequest\x1a\".trivet.operator.v1.EnrollResponse\x12g\n" +
-	"\x0eReauthenticate\x12).trivet.operator.v1.ReauthenticateRequest\x1a*.trivet.operator.v1.ReauthenticateResponse2u\n" +
+	"\x0eReauthenticate\x12).trivet.operator.v1.ReauthenticateRequest\x1a*.trivet.operator.v1.ReauthenticateResponse2\xde\x01\n" +
 	"\rNodeInspector\x12d\n" +
-	"\rGetNodeActors\x12(.trivet.operator.v1.GetNodeActorsRequest\x1a).trivet.operator.v1.GetNodeActorsResponseB9Z7trivet/proto/trivet/operator/v1/operatorsvc;operatorsvcb\x06proto3"
+	"\rGetNodeActors\x12(.trivet.operator.v1.GetNodeActorsRequest\x1a).trivet.operator.v1.GetNodeActorsResponse\x12g\n" +
+	"\x0eProfileProcess\x12).trivet.operator.v1.ProfileProcessRequest\x1a*.trivet.operator.v1.ProfileProcessResponseB9Z7trivet/proto/trivet/operator/v1/operatorsvc;operatorsvcb\x06proto3"
 
 var file_trivet_operator_v1_operatorsvc_operator_service_proto_goTypes = []any{
 	(*v1.StatusRequest)(nil),              // 0: trivet.operator.v1.StatusRequest
@@ -105,52 +107,54 @@ var file_trivet_operator_v1_operatorsvc_operator_service_proto_goTypes = []any{
 	(*v1.RotateAuthorityRequest)(nil),     // 27: trivet.operator.v1.RotateAuthorityRequest
 	(*v1.GetActorsRequest)(nil),           // 28: trivet.operator.v1.GetActorsRequest
 	(*v1.DiagnoseRequest)(nil),            // 29: trivet.operator.v1.DiagnoseRequest
-	(*v1.GetLimitsRequest)(nil),           // 30: trivet.operator.v1.GetLimitsRequest
-	(*v1.SetLimitsRequest)(nil),           // 31: trivet.operator.v1.SetLimitsRequest
-	(*v1.ListPoliciesRequest)(nil),        // 32: trivet.operator.v1.ListPoliciesRequest
-	(*v1.PutPolicyRequest)(nil),           // 33: trivet.operator.v1.PutPolicyRequest
-	(*v1.DeletePolicyRequest)(nil),        // 34: trivet.operator.v1.DeletePolicyRequest
-	(*v1.EnrollRequest)(nil),              // 35: trivet.operator.v1.EnrollRequest
-	(*v1.RenewRequest)(nil),               // 36: trivet.operator.v1.RenewRequest
-	(*v1.ReauthenticateRequest)(nil),      // 37: trivet.operator.v1.ReauthenticateRequest
-	(*v1.GetNodeActorsRequest)(nil),       // 38: trivet.operator.v1.GetNodeActorsRequest
-	(*v1.StatusResponse)(nil),             // 39: trivet.operator.v1.StatusResponse
-	(*v1.ListSessionsResponse)(nil),       // 40: trivet.operator.v1.ListSessionsResponse
-	(*v1.ListInterceptsResponse)(nil),     // 41: trivet.operator.v1.ListInterceptsResponse
-	(*v1.Intercept)(nil),                  // 42: trivet.operator.v1.Intercept
-	(*v1.DeleteInterceptResponse)(nil),    // 43: trivet.operator.v1.DeleteInterceptResponse
-	(*v1.ListNodesResponse)(nil),          // 44: trivet.operator.v1.ListNodesResponse
-	(*v1.DrainNodeResponse)(nil),          // 45: trivet.operator.v1.DrainNodeResponse
-	(*v1.RemoveNodeResponse)(nil),         // 46: trivet.operator.v1.RemoveNodeResponse
-	(*v1.ListWorkloadsResponse)(nil),      // 47: trivet.operator.v1.ListWorkloadsResponse
-	(*v1.PutConfigResponse)(nil),          // 48: trivet.operator.v1.PutConfigResponse
-	(*v1.GetConfigResponse)(nil),          // 49: trivet.operator.v1.GetConfigResponse
-	(*v1.ListConfigResponse)(nil),         // 50: trivet.operator.v1.ListConfigResponse
-	(*v1.DeleteConfigResponse)(nil),       // 51: trivet.operator.v1.DeleteConfigResponse
-	(*v1.DigestResponse)(nil),             // 52: trivet.operator.v1.DigestResponse
-	(*v1.TransferLeadershipResponse)(nil), // 53: trivet.operator.v1.TransferLeadershipResponse
-	(*v1.WatchResponse)(nil),              // 54: trivet.operator.v1.WatchResponse
-	(*v1.AddPeerResponse)(nil),            // 55: trivet.operator.v1.AddPeerResponse
-	(*v1.RemovePeerResponse)(nil),         // 56: trivet.operator.v1.RemovePeerResponse
-	(*v1.RestoreSnapshotResponse)(nil),    // 57: trivet.operator.v1.RestoreSnapshotResponse
-	(*v1.CreateTokenResponse)(nil),        // 58: trivet.operator.v1.CreateTokenResponse
-	(*v1.ListTokensResponse)(nil),         // 59: trivet.operator.v1.ListTokensResponse
-	(*v1.RevokeTokenResponse)(nil),        // 60: trivet.operator.v1.RevokeTokenResponse
-	(*v1.ListIdentitiesResponse)(nil),     // 61: trivet.operator.v1.ListIdentitiesResponse
-	(*v1.SetIdentityResponse)(nil),        // 62: trivet.operator.v1.SetIdentityResponse
-	(*v1.GetAuthorityResponse)(nil),       // 63: trivet.operator.v1.GetAuthorityResponse
-	(*v1.GetRevocationsResponse)(nil),     // 64: trivet.operator.v1.GetRevocationsResponse
-	(*v1.RotateAuthorityResponse)(nil),    // 65: trivet.operator.v1.RotateAuthorityResponse
-	(*v1.GetActorsResponse)(nil),          // 66: trivet.operator.v1.GetActorsResponse
-	(*v1.DiagnoseResponse)(nil),           // 67: trivet.operator.v1.DiagnoseResponse
-	(*v1.GetLimitsResponse)(nil),          // 68: trivet.operator.v1.GetLimitsResponse
-	(*v1.SetLimitsResponse)(nil),          // 69: trivet.operator.v1.SetLimitsResponse
-	(*v1.ListPoliciesResponse)(nil),       // 70: trivet.operator.v1.ListPoliciesResponse
-	(*v1.PutPolicyResponse)(nil),          // 71: trivet.operator.v1.PutPolicyResponse
-	(*v1.DeletePolicyResponse)(nil),       // 72: trivet.operator.v1.DeletePolicyResponse
-	(*v1.EnrollResponse)(nil),             // 73: trivet.operator.v1.EnrollResponse
-	(*v1.ReauthenticateResponse)(nil),     // 74: trivet.operator.v1.ReauthenticateResponse
-	(*v1.GetNodeActorsResponse)(nil),      // 75: trivet.operator.v1.GetNodeActorsResponse
+	(*v1.ProfileProcessRequest)(nil),      // 30: trivet.operator.v1.ProfileProcessRequest
+	(*v1.GetLimitsRequest)(nil),           // 31: trivet.operator.v1.GetLimitsRequest
+	(*v1.SetLimitsRequest)(nil),           // 32: trivet.operator.v1.SetLimitsRequest
+	(*v1.ListPoliciesRequest)(nil),        // 33: trivet.operator.v1.ListPoliciesRequest
+	(*v1.PutPolicyRequest)(nil),           // 34: trivet.operator.v1.PutPolicyRequest
+	(*v1.DeletePolicyRequest)(nil),        // 35: trivet.operator.v1.DeletePolicyRequest
+	(*v1.EnrollRequest)(nil),              // 36: trivet.operator.v1.EnrollRequest
+	(*v1.RenewRequest)(nil),               // 37: trivet.operator.v1.RenewRequest
+	(*v1.ReauthenticateRequest)(nil),      // 38: trivet.operator.v1.ReauthenticateRequest
+	(*v1.GetNodeActorsRequest)(nil),       // 39: trivet.operator.v1.GetNodeActorsRequest
+	(*v1.StatusResponse)(nil),             // 40: trivet.operator.v1.StatusResponse
+	(*v1.ListSessionsResponse)(nil),       // 41: trivet.operator.v1.ListSessionsResponse
+	(*v1.ListInterceptsResponse)(nil),     // 42: trivet.operator.v1.ListInterceptsResponse
+	(*v1.Intercept)(nil),                  // 43: trivet.operator.v1.Intercept
+	(*v1.DeleteInterceptResponse)(nil),    // 44: trivet.operator.v1.DeleteInterceptResponse
+	(*v1.ListNodesResponse)(nil),          // 45: trivet.operator.v1.ListNodesResponse
+	(*v1.DrainNodeResponse)(nil),          // 46: trivet.operator.v1.DrainNodeResponse
+	(*v1.RemoveNodeResponse)(nil),         // 47: trivet.operator.v1.RemoveNodeResponse
+	(*v1.ListWorkloadsResponse)(nil),      // 48: trivet.operator.v1.ListWorkloadsResponse
+	(*v1.PutConfigResponse)(nil),          // 49: trivet.operator.v1.PutConfigResponse
+	(*v1.GetConfigResponse)(nil),          // 50: trivet.operator.v1.GetConfigResponse
+	(*v1.ListConfigResponse)(nil),         // 51: trivet.operator.v1.ListConfigResponse
+	(*v1.DeleteConfigResponse)(nil),       // 52: trivet.operator.v1.DeleteConfigResponse
+	(*v1.DigestResponse)(nil),             // 53: trivet.operator.v1.DigestResponse
+	(*v1.TransferLeadershipResponse)(nil), // 54: trivet.operator.v1.TransferLeadershipResponse
+	(*v1.WatchResponse)(nil),              // 55: trivet.operator.v1.WatchResponse
+	(*v1.AddPeerResponse)(nil),            // 56: trivet.operator.v1.AddPeerResponse
+	(*v1.RemovePeerResponse)(nil),         // 57: trivet.operator.v1.RemovePeerResponse
+	(*v1.RestoreSnapshotResponse)(nil),    // 58: trivet.operator.v1.RestoreSnapshotResponse
+	(*v1.CreateTokenResponse)(nil),        // 59: trivet.operator.v1.CreateTokenResponse
+	(*v1.ListTokensResponse)(nil),         // 60: trivet.operator.v1.ListTokensResponse
+	(*v1.RevokeTokenResponse)(nil),        // 61: trivet.operator.v1.RevokeTokenResponse
+	(*v1.ListIdentitiesResponse)(nil),     // 62: trivet.operator.v1.ListIdentitiesResponse
+	(*v1.SetIdentityResponse)(nil),        // 63: trivet.operator.v1.SetIdentityResponse
+	(*v1.GetAuthorityResponse)(nil),       // 64: trivet.operator.v1.GetAuthorityResponse
+	(*v1.GetRevocationsResponse)(nil),     // 65: trivet.operator.v1.GetRevocationsResponse
+	(*v1.RotateAuthorityResponse)(nil),    // 66: trivet.operator.v1.RotateAuthorityResponse
+	(*v1.GetActorsResponse)(nil),          // 67: trivet.operator.v1.GetActorsResponse
+	(*v1.DiagnoseResponse)(nil),           // 68: trivet.operator.v1.DiagnoseResponse
+	(*v1.ProfileProcessResponse)(nil),     // 69: trivet.operator.v1.ProfileProcessResponse
+	(*v1.GetLimitsResponse)(nil),          // 70: trivet.operator.v1.GetLimitsResponse
+	(*v1.SetLimitsResponse)(nil),          // 71: trivet.operator.v1.SetLimitsResponse
+	(*v1.ListPoliciesResponse)(nil),       // 72: trivet.operator.v1.ListPoliciesResponse
+	(*v1.PutPolicyResponse)(nil),          // 73: trivet.operator.v1.PutPolicyResponse
+	(*v1.DeletePolicyResponse)(nil),       // 74: trivet.operator.v1.DeletePolicyResponse
+	(*v1.EnrollResponse)(nil),             // 75: trivet.operator.v1.EnrollResponse
+	(*v1.ReauthenticateResponse)(nil),     // 76: trivet.operator.v1.ReauthenticateResponse
+	(*v1.GetNodeActorsResponse)(nil),      // 77: trivet.operator.v1.GetNodeActorsResponse
 }
 var file_trivet_operator_v1_operatorsvc_operator_service_proto_depIdxs = []int32{
 	0,  // 0: trivet.operator.v1.Operator.Status:input_type -> trivet.operator.v1.StatusRequest
@@ -183,56 +187,60 @@ var file_trivet_operator_v1_operatorsvc_operator_service_proto_depIdxs = []int32
 	27, // 27: trivet.operator.v1.Operator.RotateAuthority:input_type -> trivet.operator.v1.RotateAuthorityRequest
 	28, // 28: trivet.operator.v1.Operator.GetActors:input_type -> trivet.operator.v1.GetActorsRequest
 	29, // 29: trivet.operator.v1.Operator.Diagnose:input_type -> trivet.operator.v1.DiagnoseRequest
-	30, // 30: trivet.operator.v1.Operator.GetLimits:input_type -> trivet.operator.v1.GetLimitsRequest
-	31, // 31: trivet.operator.v1.Operator.SetLimits:input_type -> trivet.operator.v1.SetLimitsRequest
-	32, // 32: trivet.operator.v1.Operator.ListPolicies:input_type -> trivet.operator.v1.ListPoliciesRequest
-	33, // 33: trivet.operator.v1.Operator.PutPolicy:input_type -> trivet.operator.v1.PutPolicyRequest
-	34, // 34: trivet.operator.v1.Operator.DeletePolicy:input_type -> trivet.operator.v1.DeletePolicyRequest
-	35, // 35: trivet.operator.v1.Enrollment.Enroll:input_type -> trivet.operator.v1.EnrollRequest
-	36, // 36: trivet.operator.v1.Enrollment.Renew:input_type -> trivet.operator.v1.RenewRequest
-	37, // 37: trivet.operator.v1.Enrollment.Reauthenticate:input_type -> trivet.operator.v1.ReauthenticateRequest
-	38, // 38: trivet.operator.v1.NodeInspector.GetNodeActors:input_type -> trivet.operator.v1.GetNodeActorsRequest
-	39, // 39: trivet.operator.v1.Operator.Status:output_type -> trivet.operator.v1.StatusResponse
-	40, // 40: trivet.operator.v1.Operator.ListSessions:output_type -> trivet.operator.v1.ListSessionsResponse
-	41, // 41: trivet.operator.v1.Operator.ListIntercepts:output_type -> trivet.operator.v1.ListInterceptsResponse
-	42, // 42: trivet.operator.v1.Operator.GetIntercept:output_type -> trivet.operator.v1.Intercept
-	43, // 43: trivet.operator.v1.Operator.DeleteIntercept:output_type -> trivet.operator.v1.DeleteInterceptResponse
-	44, // 44: trivet.operator.v1.Operator.ListNodes:output_type -> trivet.operator.v1.ListNodesResponse
-	45, // 45: trivet.operator.v1.Operator.DrainNode:output_type -> trivet.operator.v1.DrainNodeResponse
-	46, // 46: trivet.operator.v1.Operator.RemoveNode:output_type -> trivet.operator.v1.RemoveNodeResponse
-	47, // 47: trivet.operator.v1.Operator.ListWorkloads:output_type -> trivet.operator.v1.ListWorkloadsResponse
-	48, // 48: trivet.operator.v1.Operator.PutConfig:output_type -> trivet.operator.v1.PutConfigResponse
-	49, // 49: trivet.operator.v1.Operator.GetConfig:output_type -> trivet.operator.v1.GetConfigResponse
-	50, // 50: trivet.operator.v1.Operator.ListConfig:output_type -> trivet.operator.v1.ListConfigResponse
-	51, // 51: trivet.operator.v1.Operator.DeleteConfig:output_type -> trivet.operator.v1.DeleteConfigResponse
-	52, // 52: trivet.operator.v1.Operator.Digest:output_type -> trivet.operator.v1.DigestResponse
-	53, // 53: trivet.operator.v1.Operator.TransferLeadership:output_type -> trivet.operator.v1.TransferLeadershipResponse
-	54, // 54: trivet.operator.v1.Operator.Watch:output_type -> trivet.operator.v1.WatchResponse
-	55, // 55: trivet.operator.v1.Operator.AddPeer:output_type -> trivet.operator.v1.AddPeerResponse
-	56, // 56: trivet.operator.v1.Operator.RemovePeer:output_type -> trivet.operator.v1.RemovePeerResponse
-	19, // 57: trivet.operator.v1.Operator.SaveSnapshot:output_type -> trivet.operator.v1.SnapshotChunk
-	57, // 58: trivet.operator.v1.Operator.RestoreSnapshot:output_type -> trivet.operator.v1.RestoreSnapshotResponse
-	58, // 59: trivet.operator.v1.Operator.CreateToken:output_type -> trivet.operator.v1.CreateTokenResponse
-	59, // 60: trivet.operator.v1.Operator.ListTokens:output_type -> trivet.operator.v1.ListTokensResponse
-	60, // 61: trivet.operator.v1.Operator.RevokeToken:output_type -> trivet.operator.v1.RevokeTokenResponse
-	61, // 62: trivet.operator.v1.Operator.ListIdentities:output_type -> trivet.operator.v1.ListIdentitiesResponse
-	62, // 63: trivet.operator.v1.Operator.SetIdentity:output_type -> trivet.operator.v1.SetIdentityResponse
-	63, // 64: trivet.operator.v1.Operator.GetAuthority:output_type -> trivet.operator.v1.GetAuthorityResponse
-	64, // 65: trivet.operator.v1.Operator.GetRevocations:output_type -> trivet.operator.v1.GetRevocationsResponse
-	65, // 66: trivet.operator.v1.Operator.RotateAuthority:output_type -> trivet.operator.v1.RotateAuthorityResponse
-	66, // 67: trivet.operator.v1.Operator.GetActors:output_type -> trivet.operator.v1.GetActorsResponse
-	67, // 68: trivet.operator.v1.Operator.Diagnose:output_type -> trivet.operator.v1.DiagnoseResponse
-	68, // 69: trivet.operator.v1.Operator.GetLimits:output_type -> trivet.operator.v1.GetLimitsResponse
-	69, // 70: trivet.operator.v1.Operator.SetLimits:output_type -> trivet.operator.v1.SetLimitsResponse
-	70, // 71: trivet.operator.v1.Operator.ListPolicies:output_type -> trivet.operator.v1.ListPoliciesResponse
-	71, // 72: trivet.operator.v1.Operator.PutPolicy:output_type -> trivet.operator.v1.PutPolicyResponse
-	72, // 73: trivet.operator.v1.Operator.DeletePolicy:output_type -> trivet.operator.v1.DeletePolicyResponse
-	73, // 74: trivet.operator.v1.Enrollment.Enroll:output_type -> trivet.operator.v1.EnrollResponse
-	73, // 75: trivet.operator.v1.Enrollment.Renew:output_type -> trivet.operator.v1.EnrollResponse
-	74, // 76: trivet.operator.v1.Enrollment.Reauthenticate:output_type -> trivet.operator.v1.ReauthenticateResponse
-	75, // 77: trivet.operator.v1.NodeInspector.GetNodeActors:output_type -> trivet.operator.v1.GetNodeActorsResponse
-	39, // [39:78] is the sub-list for method output_type
-	0,  // [0:39] is the sub-list for method input_type
+	30, // 30: trivet.operator.v1.Operator.ProfileProcess:input_type -> trivet.operator.v1.ProfileProcessRequest
+	31, // 31: trivet.operator.v1.Operator.GetLimits:input_type -> trivet.operator.v1.GetLimitsRequest
+	32, // 32: trivet.operator.v1.Operator.SetLimits:input_type -> trivet.operator.v1.SetLimitsRequest
+	33, // 33: trivet.operator.v1.Operator.ListPolicies:input_type -> trivet.operator.v1.ListPoliciesRequest
+	34, // 34: trivet.operator.v1.Operator.PutPolicy:input_type -> trivet.operator.v1.PutPolicyRequest
+	35, // 35: trivet.operator.v1.Operator.DeletePolicy:input_type -> trivet.operator.v1.DeletePolicyRequest
+	36, // 36: trivet.operator.v1.Enrollment.Enroll:input_type -> trivet.operator.v1.EnrollRequest
+	37, // 37: trivet.operator.v1.Enrollment.Renew:input_type -> trivet.operator.v1.RenewRequest
+	38, // 38: trivet.operator.v1.Enrollment.Reauthenticate:input_type -> trivet.operator.v1.ReauthenticateRequest
+	39, // 39: trivet.operator.v1.NodeInspector.GetNodeActors:input_type -> trivet.operator.v1.GetNodeActorsRequest
+	30, // 40: trivet.operator.v1.NodeInspector.ProfileProcess:input_type -> trivet.operator.v1.ProfileProcessRequest
+	40, // 41: trivet.operator.v1.Operator.Status:output_type -> trivet.operator.v1.StatusResponse
+	41, // 42: trivet.operator.v1.Operator.ListSessions:output_type -> trivet.operator.v1.ListSessionsResponse
+	42, // 43: trivet.operator.v1.Operator.ListIntercepts:output_type -> trivet.operator.v1.ListInterceptsResponse
+	43, // 44: trivet.operator.v1.Operator.GetIntercept:output_type -> trivet.operator.v1.Intercept
+	44, // 45: trivet.operator.v1.Operator.DeleteIntercept:output_type -> trivet.operator.v1.DeleteInterceptResponse
+	45, // 46: trivet.operator.v1.Operator.ListNodes:output_type -> trivet.operator.v1.ListNodesResponse
+	46, // 47: trivet.operator.v1.Operator.DrainNode:output_type -> trivet.operator.v1.DrainNodeResponse
+	47, // 48: trivet.operator.v1.Operator.RemoveNode:output_type -> trivet.operator.v1.RemoveNodeResponse
+	48, // 49: trivet.operator.v1.Operator.ListWorkloads:output_type -> trivet.operator.v1.ListWorkloadsResponse
+	49, // 50: trivet.operator.v1.Operator.PutConfig:output_type -> trivet.operator.v1.PutConfigResponse
+	50, // 51: trivet.operator.v1.Operator.GetConfig:output_type -> trivet.operator.v1.GetConfigResponse
+	51, // 52: trivet.operator.v1.Operator.ListConfig:output_type -> trivet.operator.v1.ListConfigResponse
+	52, // 53: trivet.operator.v1.Operator.DeleteConfig:output_type -> trivet.operator.v1.DeleteConfigResponse
+	53, // 54: trivet.operator.v1.Operator.Digest:output_type -> trivet.operator.v1.DigestResponse
+	54, // 55: trivet.operator.v1.Operator.TransferLeadership:output_type -> trivet.operator.v1.TransferLeadershipResponse
+	55, // 56: trivet.operator.v1.Operator.Watch:output_type -> trivet.operator.v1.WatchResponse
+	56, // 57: trivet.operator.v1.Operator.AddPeer:output_type -> trivet.operator.v1.AddPeerResponse
+	57, // 58: trivet.operator.v1.Operator.RemovePeer:output_type -> trivet.operator.v1.RemovePeerResponse
+	19, // 59: trivet.operator.v1.Operator.SaveSnapshot:output_type -> trivet.operator.v1.SnapshotChunk
+	58, // 60: trivet.operator.v1.Operator.RestoreSnapshot:output_type -> trivet.operator.v1.RestoreSnapshotResponse
+	59, // 61: trivet.operator.v1.Operator.CreateToken:output_type -> trivet.operator.v1.CreateTokenResponse
+	60, // 62: trivet.operator.v1.Operator.ListTokens:output_type -> trivet.operator.v1.ListTokensResponse
+	61, // 63: trivet.operator.v1.Operator.RevokeToken:output_type -> trivet.operator.v1.RevokeTokenResponse
+	62, // 64: trivet.operator.v1.Operator.ListIdentities:output_type -> trivet.operator.v1.ListIdentitiesResponse
+	63, // 65: trivet.operator.v1.Operator.SetIdentity:output_type -> trivet.operator.v1.SetIdentityResponse
+	64, // 66: trivet.operator.v1.Operator.GetAuthority:output_type -> trivet.operator.v1.GetAuthorityResponse
+	65, // 67: trivet.operator.v1.Operator.GetRevocations:output_type -> trivet.operator.v1.GetRevocationsResponse
+	66, // 68: trivet.operator.v1.Operator.RotateAuthority:output_type -> trivet.operator.v1.RotateAuthorityResponse
+	67, // 69: trivet.operator.v1.Operator.GetActors:output_type -> trivet.operator.v1.GetActorsResponse
+	68, // 70: trivet.operator.v1.Operator.Diagnose:output_type -> trivet.operator.v1.DiagnoseResponse
+	69, // 71: trivet.operator.v1.Operator.ProfileProcess:output_type -> trivet.operator.v1.ProfileProcessResponse
+	70, // 72: trivet.operator.v1.Operator.GetLimits:output_type -> trivet.operator.v1.GetLimitsResponse
+	71, // 73: trivet.operator.v1.Operator.SetLimits:output_type -> trivet.operator.v1.SetLimitsResponse
+	72, // 74: trivet.operator.v1.Operator.ListPolicies:output_type -> trivet.operator.v1.ListPoliciesResponse
+	73, // 75: trivet.operator.v1.Operator.PutPolicy:output_type -> trivet.operator.v1.PutPolicyResponse
+	74, // 76: trivet.operator.v1.Operator.DeletePolicy:output_type -> trivet.operator.v1.DeletePolicyResponse
+	75, // 77: trivet.operator.v1.Enrollment.Enroll:output_type -> trivet.operator.v1.EnrollResponse
+	75, // 78: trivet.operator.v1.Enrollment.Renew:output_type -> trivet.operator.v1.EnrollResponse
+	76, // 79: trivet.operator.v1.Enrollment.Reauthenticate:output_type -> trivet.operator.v1.ReauthenticateResponse
+	77, // 80: trivet.operator.v1.NodeInspector.GetNodeActors:output_type -> trivet.operator.v1.GetNodeActorsResponse
+	69, // 81: trivet.operator.v1.NodeInspector.ProfileProcess:output_type -> trivet.operator.v1.ProfileProcessResponse
+	41, // [41:82] is the sub-list for method output_type
+	0,  // [0:41] is the sub-list for method input_type
 	0,  // [0:0] is the sub-list for extension type_name
 	0,  // [0:0] is the sub-list for extension extendee
 	0,  // [0:0] is the sub-list for field type_name

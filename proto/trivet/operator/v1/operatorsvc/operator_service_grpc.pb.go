@@ -50,6 +50,7 @@ const (
 	Operator_RotateAuthority_FullMethodName    = "/trivet.operator.v1.Operator/RotateAuthority"
 	Operator_GetActors_FullMethodName          = "/trivet.operator.v1.Operator/GetActors"
 	Operator_Diagnose_FullMethodName           = "/trivet.operator.v1.Operator/Diagnose"
+	Operator_ProfileProcess_FullMethodName     = "/trivet.operator.v1.Operator/ProfileProcess"
 	Operator_GetLimits_FullMethodName          = "/trivet.operator.v1.Operator/GetLimits"
 	Operator_SetLimits_FullMethodName          = "/trivet.operator.v1.Operator/SetLimits"
 	Operator_ListPolicies_FullMethodName       = "/trivet.operator.v1.Operator/ListPolicies"
@@ -136,6 +137,8 @@ type OperatorClient interface {
 	// Diagnose checks the whole cluster. It needs no leader. A client gets only the
 	// availability of the servers, of its namespaces' nodes and of its own intercepts.
 	Diagnose(ctx context.Context, in *v1.DiagnoseRequest, opts ...grpc.CallOption) (*v1.DiagnoseResponse, error)
+	// ProfileProcess returns a Go profile of a server. It needs no leader.
+	ProfileProcess(ctx context.Context, in *v1.ProfileProcessRequest, opts ...grpc.CallOption) (*v1.ProfileProcessResponse, error)
 	// GetLimits returns the effective cluster limits.
 	GetLimits(ctx context.Context, in *v1.GetLimitsRequest, opts ...grpc.CallOption) (*v1.GetLimitsResponse, error)
 	// SetLimits replaces all cluster limits.
@@ -478,6 +481,16 @@ func (c *operatorClient) Diagnose(ctx context.Context, in *v1.DiagnoseRequest, o
 	return out, nil
 }
 
+func (c *operatorClient) ProfileProcess(ctx context.Context, in *v1.ProfileProcessRequest, opts ...grpc.CallOption) (*v1.ProfileProcessResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v1.ProfileProcessResponse)
+	err := c.cc.Invoke(ctx, Operator_ProfileProcess_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *operatorClient) GetLimits(ctx context.Context, in *v1.GetLimitsRequest, opts ...grpc.CallOption) (*v1.GetLimitsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(v1.GetLimitsResponse)
@@ -607,6 +620,8 @@ type OperatorServer interface {
 	// Diagnose checks the whole cluster. It needs no leader. A client gets only the
 	// availability of the servers, of its namespaces' nodes and of its own intercepts.
 	Diagnose(context.Context, *v1.DiagnoseRequest) (*v1.DiagnoseResponse, error)
+	// ProfileProcess returns a Go profile of a server. It needs no leader.
+	ProfileProcess(context.Context, *v1.ProfileProcessRequest) (*v1.ProfileProcessResponse, error)
 	// GetLimits returns the effective cluster limits.
 	GetLimits(context.Context, *v1.GetLimitsRequest) (*v1.GetLimitsResponse, error)
 	// SetLimits replaces all cluster limits.
@@ -717,6 +732,9 @@ func (UnimplementedOperatorServer) GetActors(context.Context, *v1.GetActorsReque
 }
 func (UnimplementedOperatorServer) Diagnose(context.Context, *v1.DiagnoseRequest) (*v1.DiagnoseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Diagnose not implemented")
+}
+func (UnimplementedOperatorServer) ProfileProcess(context.Context, *v1.ProfileProcessRequest) (*v1.ProfileProcessResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ProfileProcess not implemented")
 }
 func (UnimplementedOperatorServer) GetLimits(context.Context, *v1.GetLimitsRequest) (*v1.GetLimitsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetLimits not implemented")
@@ -1269,6 +1287,24 @@ func _Operator_Diagnose_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Operator_ProfileProcess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.ProfileProcessRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).ProfileProcess(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_ProfileProcess_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).ProfileProcess(ctx, req.(*v1.ProfileProcessRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Operator_GetLimits_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(v1.GetLimitsRequest)
 	if err := dec(in); err != nil {
@@ -1473,6 +1509,10 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Diagnose",
 			Handler:    _Operator_Diagnose_Handler,
+		},
+		{
+			MethodName: "ProfileProcess",
+			Handler:    _Operator_ProfileProcess_Handler,
 		},
 		{
 			MethodName: "GetLimits",
@@ -1710,7 +1750,8 @@ var Enrollment_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	NodeInspector_GetNodeActors_FullMethodName = "/trivet.operator.v1.NodeInspector/GetNodeActors"
+	NodeInspector_GetNodeActors_FullMethodName  = "/trivet.operator.v1.NodeInspector/GetNodeActors"
+	NodeInspector_ProfileProcess_FullMethodName = "/trivet.operator.v1.NodeInspector/ProfileProcess"
 )
 
 // NodeInspectorClient is the client API for NodeInspector service.
@@ -1723,6 +1764,8 @@ type NodeInspectorClient interface {
 	// GetNodeActors returns the actor supervision tree of each of the node's
 	// processes. A process that does not respond is listed with an error.
 	GetNodeActors(ctx context.Context, in *v1.GetNodeActorsRequest, opts ...grpc.CallOption) (*v1.GetNodeActorsResponse, error)
+	// ProfileProcess returns a Go profile of one of the node's processes. It requires the operator role.
+	ProfileProcess(ctx context.Context, in *v1.ProfileProcessRequest, opts ...grpc.CallOption) (*v1.ProfileProcessResponse, error)
 }
 
 type nodeInspectorClient struct {
@@ -1743,6 +1786,16 @@ func (c *nodeInspectorClient) GetNodeActors(ctx context.Context, in *v1.GetNodeA
 	return out, nil
 }
 
+func (c *nodeInspectorClient) ProfileProcess(ctx context.Context, in *v1.ProfileProcessRequest, opts ...grpc.CallOption) (*v1.ProfileProcessResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v1.ProfileProcessResponse)
+	err := c.cc.Invoke(ctx, NodeInspector_ProfileProcess_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // NodeInspectorServer is the server API for NodeInspector service.
 // All implementations must embed UnimplementedNodeInspectorServer
 // for forward compatibility.
@@ -1753,6 +1806,8 @@ type NodeInspectorServer interface {
 	// GetNodeActors returns the actor supervision tree of each of the node's
 	// processes. A process that does not respond is listed with an error.
 	GetNodeActors(context.Context, *v1.GetNodeActorsRequest) (*v1.GetNodeActorsResponse, error)
+	// ProfileProcess returns a Go profile of one of the node's processes. It requires the operator role.
+	ProfileProcess(context.Context, *v1.ProfileProcessRequest) (*v1.ProfileProcessResponse, error)
 	mustEmbedUnimplementedNodeInspectorServer()
 }
 
@@ -1765,6 +1820,9 @@ type UnimplementedNodeInspectorServer struct{}
 
 func (UnimplementedNodeInspectorServer) GetNodeActors(context.Context, *v1.GetNodeActorsRequest) (*v1.GetNodeActorsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetNodeActors not implemented")
+}
+func (UnimplementedNodeInspectorServer) ProfileProcess(context.Context, *v1.ProfileProcessRequest) (*v1.ProfileProcessResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ProfileProcess not implemented")
 }
 func (UnimplementedNodeInspectorServer) mustEmbedUnimplementedNodeInspectorServer() {}
 func (UnimplementedNodeInspectorServer) testEmbeddedByValue()                       {}
@@ -1805,6 +1863,24 @@ func _NodeInspector_GetNodeActors_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _NodeInspector_ProfileProcess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.ProfileProcessRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeInspectorServer).ProfileProcess(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeInspector_ProfileProcess_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeInspectorServer).ProfileProcess(ctx, req.(*v1.ProfileProcessRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // NodeInspector_ServiceDesc is the grpc.ServiceDesc for NodeInspector service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1815,6 +1891,10 @@ var NodeInspector_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetNodeActors",
 			Handler:    _NodeInspector_GetNodeActors_Handler,
+		},
+		{
+			MethodName: "ProfileProcess",
+			Handler:    _NodeInspector_ProfileProcess_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -35,6 +35,7 @@ const (
 	Peer_Join_FullMethodName             = "/trivet.peer.v1.Peer/Join"
 	Peer_Remove_FullMethodName           = "/trivet.peer.v1.Peer/Remove"
 	Peer_GetActors_FullMethodName        = "/trivet.peer.v1.Peer/GetActors"
+	Peer_ProfileProcess_FullMethodName   = "/trivet.peer.v1.Peer/ProfileProcess"
 	Peer_Digests_FullMethodName          = "/trivet.peer.v1.Peer/Digests"
 	Peer_Health_FullMethodName           = "/trivet.peer.v1.Peer/Health"
 	Peer_ListBundles_FullMethodName      = "/trivet.peer.v1.Peer/ListBundles"
@@ -81,6 +82,8 @@ type PeerClient interface {
 	Remove(ctx context.Context, in *v1.RemoveRequest, opts ...grpc.CallOption) (*v1.RemoveResponse, error)
 	// GetActors returns the actor supervision tree. Leader only.
 	GetActors(ctx context.Context, in *v11.GetActorsRequest, opts ...grpc.CallOption) (*v11.GetActorsResponse, error)
+	// ProfileProcess returns a Go profile of this server.
+	ProfileProcess(ctx context.Context, in *v11.ProfileProcessRequest, opts ...grpc.CallOption) (*v11.ProfileProcessResponse, error)
 	// Digests returns recent state digests, for detecting divergence.
 	Digests(ctx context.Context, in *v1.DigestsRequest, opts ...grpc.CallOption) (*v1.DigestsResponse, error)
 	// Health returns the receiver's health checks and the node reports that it holds.
@@ -246,6 +249,16 @@ func (c *peerClient) GetActors(ctx context.Context, in *v11.GetActorsRequest, op
 	return out, nil
 }
 
+func (c *peerClient) ProfileProcess(ctx context.Context, in *v11.ProfileProcessRequest, opts ...grpc.CallOption) (*v11.ProfileProcessResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v11.ProfileProcessResponse)
+	err := c.cc.Invoke(ctx, Peer_ProfileProcess_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *peerClient) Digests(ctx context.Context, in *v1.DigestsRequest, opts ...grpc.CallOption) (*v1.DigestsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(v1.DigestsResponse)
@@ -368,6 +381,8 @@ type PeerServer interface {
 	Remove(context.Context, *v1.RemoveRequest) (*v1.RemoveResponse, error)
 	// GetActors returns the actor supervision tree. Leader only.
 	GetActors(context.Context, *v11.GetActorsRequest) (*v11.GetActorsResponse, error)
+	// ProfileProcess returns a Go profile of this server.
+	ProfileProcess(context.Context, *v11.ProfileProcessRequest) (*v11.ProfileProcessResponse, error)
 	// Digests returns recent state digests, for detecting divergence.
 	Digests(context.Context, *v1.DigestsRequest) (*v1.DigestsResponse, error)
 	// Health returns the receiver's health checks and the node reports that it holds.
@@ -432,6 +447,9 @@ func (UnimplementedPeerServer) Remove(context.Context, *v1.RemoveRequest) (*v1.R
 }
 func (UnimplementedPeerServer) GetActors(context.Context, *v11.GetActorsRequest) (*v11.GetActorsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetActors not implemented")
+}
+func (UnimplementedPeerServer) ProfileProcess(context.Context, *v11.ProfileProcessRequest) (*v11.ProfileProcessResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ProfileProcess not implemented")
 }
 func (UnimplementedPeerServer) Digests(context.Context, *v1.DigestsRequest) (*v1.DigestsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Digests not implemented")
@@ -702,6 +720,24 @@ func _Peer_GetActors_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Peer_ProfileProcess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v11.ProfileProcessRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServer).ProfileProcess(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Peer_ProfileProcess_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServer).ProfileProcess(ctx, req.(*v11.ProfileProcessRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Peer_Digests_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(v1.DigestsRequest)
 	if err := dec(in); err != nil {
@@ -853,6 +889,10 @@ var Peer_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetActors",
 			Handler:    _Peer_GetActors_Handler,
+		},
+		{
+			MethodName: "ProfileProcess",
+			Handler:    _Peer_ProfileProcess_Handler,
 		},
 		{
 			MethodName: "Digests",
