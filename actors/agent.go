@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"trivet/fsm"
 	"trivet/internal/actor"
 )
 
@@ -15,7 +14,7 @@ func (l *Leader) spawnAgent(id string) (actor.Ref[rowMsg], error) {
 	lim := &l.cfg.Limits
 	return l.spawnRow(l.agents, id, "agent", func() rowSpec {
 		return rowSpec{
-			key: rowKey{fsm.TableSessions, id}, alive: &l.counters.agents,
+			alive: &l.counters.agents,
 			decide: func(ctx *actor.Ctx[rowMsg], _ outcome) decision {
 				s, ok := l.sessions.load(id)
 				if !ok {

@@ -6,7 +6,7 @@
 //
 //	leader@T
 //	├─ projector          watches the state; starts and hints the row actors
-//	├─ janitor            ticks, batches expiries, ends quarantines
+//	├─ janitor            ticks and batches expiries
 //	├─ agents/<session>   one per agent session, trivet's or upstream; expires it
 //	├─ nodes/<name>       one per node; marks it absent or present, and expires it
 //	├─ intercepts/<id>    one per intercept
@@ -52,8 +52,8 @@
 // # Concurrency and failure
 //
 // The methods of [Leader] are safe for concurrent use, and only Stop blocks. A
-// failed actor restarts with backoff. If it keeps failing, its row is quarantined
-// for a minute. Too many quarantines in a group, or repeated failures of the
+// failed actor restarts with backoff. If it keeps failing, it is quarantined
+// and tried again. Too many quarantines in a group, or repeated failures of the
 // projector or janitor, stop the tree and call Config.OnEscalate so that the server
 // can transfer leadership.
 package actors

@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"trivet/fsm"
 	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -16,7 +15,7 @@ func (l *Leader) spawnIntercept(row *commandv1.InterceptRow) (actor.Ref[rowMsg],
 	return l.spawnRow(l.intercepts, id, "intercept", func() rowSpec {
 		state := interceptState{FirstSeen: seen}
 		return rowSpec{
-			key: rowKey{fsm.TableIntercepts, id}, alive: &l.counters.intercepts,
+			alive: &l.counters.intercepts,
 			decide: func(ctx *actor.Ctx[rowMsg], result outcome) (d decision) {
 				root := l.cfg.Replicator.Root()
 				row, _ := root.Intercept(id)

@@ -22,7 +22,7 @@ const (
 	presenceDone                   // the worker that records presence has returned
 )
 
-// The janitor drives the clock, ends quarantines, and proposes in batches the
+// The janitor drives the clock, and proposes in batches the
 // expiries of overdue clients and the expiries that the agents' actors have requested. It
 // also records which clients are absent.
 type janitor struct {
@@ -61,12 +61,6 @@ func (j *janitor) tick(ctx *actor.Ctx[janitorMsg]) {
 		ctx.Logger().Warn("process was paused; extending all deadlines", "gap", gap)
 	}
 	now := l.clock.now()
-	if keys := l.quarantine.release(now); len(keys) > 0 {
-		for _, key := range keys {
-			l.dirty.add(key)
-		}
-		l.kickProjector()
-	}
 	j.startExpiries(ctx, now)
 	j.startRecording(ctx, now)
 }

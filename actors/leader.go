@@ -47,10 +47,9 @@ type Leader struct {
 
 	// Work for the projector: owners holds the IDs whose dial streams changed, and
 	// dirty the rows to reconcile.
-	owners     set[string]
-	dirty      set[rowKey]
-	quarantine quarantine
-	directory  directory // owned by the projector
+	owners    set[string]
+	dirty     set[rowKey]
+	directory directory // owned by the projector
 
 	// expiries holds the requests of the agents' actors for the janitor.
 	expiries set[expiry]
@@ -124,9 +123,9 @@ func StartLeader(ctx context.Context, sys *actor.System, cfg Config) (*Leader, e
 	})
 	var err error
 	l.root, err = actor.Spawn(sys, actor.Spec[rootMsg]{
-		Name:    fmt.Sprintf("leader@%d", cfg.Term),
+		Name:    TreeName(cfg.Term),
 		Kind:    "leader",
-		Restart: actor.RestartPolicy{Intensity: actor.NoRestart, OnExceed: actor.Quarantine},
+		Restart: actor.RestartPolicy{Intensity: actor.NoRestart, OnExceed: actor.FailOwner},
 		New:     func() actor.Behavior[rootMsg] { return &root{l} },
 	})
 	if err != nil {
@@ -135,6 +134,9 @@ func StartLeader(ctx context.Context, sys *actor.System, cfg Config) (*Leader, e
 	sys.Go(l.watchEnd)
 	return l, nil
 }
+
+// TreeName returns the name of the root actor of a term, with which the dotted names of all others begin.
+func TreeName(term uint64) string { return fmt.Sprintf("leader@%d", term) }
 
 // watchEnd stops the tree when the term ends, closes l.ended and escalates a
 // failure. It is the leader's last goroutine.

@@ -142,7 +142,7 @@ func TestPoisonedRowIsQuarantinedAlone(t *testing.T) {
 			s.onPropose = func(c *commandv1.Command) fault {
 				if poisoned && c.GetSetIntercept().GetId() == bad {
 					defer s.mu.Unlock() // the panic leaves Propose's lock held
-					panic("poisoned row")
+					panic("planted poisoned row")
 				}
 				return none
 			}
@@ -152,18 +152,14 @@ func TestPoisonedRowIsQuarantinedAlone(t *testing.T) {
 		s.wantIntercept(icept, dispActive, ownerAway, "the healthy row")
 		s.advance(20 * time.Second)
 		s.wantIntercept(bad, dispActive, ownerPresent, "the poisoned row")
-		if got := s.leader.Stats(); got.Quarantined != 1 || got.Intercepts != 1 {
-			t.Fatalf("quarantined %d, live %d; want 1, 1", got.Quarantined, got.Intercepts)
+		if got := s.leader.Stats().Intercepts; got != 1 || !s.sys.Problems()[0].Ongoing {
+			t.Fatalf("%d running actors and the problems %v; want one of each", got, s.sys.Problems())
 		}
 		s.withLock(func() { poisoned = false })
-		s.attach("a", client, 1, 0) // hints do not end a quarantine
-		s.attach("a", client, 0, 0)
-		s.advance(10 * time.Second)
-		s.wantIntercept(bad, dispActive, ownerPresent, "in quarantine")
-		s.advance(60 * time.Second)
+		s.advance(actor.QuarantineTime)
 		s.wantIntercept(bad, dispActive, ownerAway, "after the quarantine")
-		if got := s.leader.Stats(); got.Quarantined != 0 || got.Intercepts != 2 {
-			t.Errorf("quarantined %d, live %d; want 0, 2", got.Quarantined, got.Intercepts)
+		if got := s.leader.Stats().Intercepts; got != 2 {
+			t.Errorf("%d running actors, want 2", got)
 		}
 	})
 }
@@ -179,7 +175,7 @@ func TestTooManyPoisonedRowsEscalate(t *testing.T) {
 		s.withLock(func() {
 			s.onPropose = func(*commandv1.Command) fault {
 				defer s.mu.Unlock()
-				panic("poisoned row")
+				panic("planted poisoned row")
 			}
 		})
 		s.advance(time.Minute)
@@ -203,7 +199,7 @@ func TestJanitorThatKeepsFailingEscalates(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
 		s.withLock(func() {
-			s.onConfirm = func() error { panic("injected failure") }
+			s.onConfirm = func() error { panic("planted injected failure") }
 		})
 		for i := range 10 {
 			s.addAgent(sessionName(i), legacy)
@@ -231,7 +227,7 @@ func TestJanitorRestart(t *testing.T) {
 			s.onConfirm = func() error {
 				if first {
 					first = false
-					panic("once")
+					panic("planted once")
 				}
 				return nil
 			}
@@ -252,7 +248,7 @@ func TestProjectorRestart(t *testing.T) {
 			s.onRoot = func(stack string) {
 				if strings.Contains(stack, "(*projector).processQueues") {
 					s.onRoot = nil
-					panic("once")
+					panic("planted once")
 				}
 			}
 		})
@@ -315,18 +311,18 @@ func TestSessionQuarantine(t *testing.T) {
 		s.withLock(func() {
 			s.onRoot = func(stack string) {
 				if strings.Contains(stack, "(*rowActor).reconcile") {
-					panic("poisoned row")
+					panic("planted poisoned row")
 				}
 			}
 		})
 		id := s.addAgent("p", legacy)
 		s.advance(40 * time.Second)
-		if got := s.sys.Stats().Kinds["agent"]; got.Quarantined != 1 || got.Live != 0 {
-			t.Fatalf("quarantined %d, live %d; want 1, 0", got.Quarantined, got.Live)
+		if got := s.sys.Stats().Kinds["agent"]; got.Quarantined == 0 {
+			t.Fatalf("stats = %+v, want a quarantine", got)
 		}
 		s.withLock(func() { s.onRoot = nil })
 		s.wantSession(id, true, "in quarantine")
-		s.advance(65 * time.Second)
+		s.advance(actor.Probation)
 		s.wantSession(id, false, "after the quarantine")
 	})
 }

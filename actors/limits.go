@@ -35,9 +35,6 @@ type Limits struct {
 	// PauseGap is the interval between ticks above which the process is assumed to
 	// have been paused. All deadlines then move by that interval.
 	PauseGap time.Duration
-	// QuarantineRetry is how long a row stays quarantined after its actor exhausts
-	// its restarts.
-	QuarantineRetry time.Duration
 
 	// RetryMin and RetryMax bound the exponential backoff of a proposal that
 	// did not take effect.
@@ -73,7 +70,6 @@ func DefaultLimits() Limits {
 		ClientFailoverGrace: 30 * time.Second,
 		Tick:                time.Second,
 		PauseGap:            5 * time.Second,
-		QuarantineRetry:     60 * time.Second,
 		RetryMin:            100 * time.Millisecond,
 		RetryMax:            5 * time.Second,
 		AssignmentTimeout:   2 * time.Minute,

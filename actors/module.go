@@ -3,7 +3,6 @@ package actors
 import (
 	"time"
 
-	"trivet/fsm"
 	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -17,7 +16,7 @@ func (l *Leader) spawnModule(name string) (actor.Ref[rowMsg], error) {
 	return l.spawnRow(l.modules, name, "module", func() rowSpec {
 		var state proposalState
 		return rowSpec{
-			key: rowKey{fsm.TableModules, name}, alive: &l.counters.modules, debounce: moduleDebounce,
+			alive: &l.counters.modules, debounce: moduleDebounce,
 			decide: func(ctx *actor.Ctx[rowMsg], result outcome) (d decision) {
 				d = decideModule(l.cfg.Replicator.Root(), name, l.cfg.Now(), &l.cfg.Limits)
 				state, d = state.throttle(d, name, l.clock.now(), result, &l.cfg.Limits)

@@ -47,7 +47,6 @@ func (l *Leader) spawnNode(name string) (actor.Ref[rowMsg], error) {
 	return l.spawnRow(l.nodes, name, "node", func() rowSpec {
 		var state proposalState
 		return rowSpec{
-			key: rowKey{fsm.TableNodes, name},
 			decide: func(ctx *actor.Ctx[rowMsg], result outcome) (d decision) {
 				streams := nodeStreams{l.attachments.owner(ControlStreamID(name)), l.attachments.owner(ModuleStreamID(name))}
 				if streams.connected() {

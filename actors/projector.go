@@ -298,15 +298,16 @@ func (p *projector) syncActor(root *fsm.Root, key rowKey) {
 	}
 	if !ok {
 		delete(p.deferred, key)
-		p.l.quarantine.remove(key)
 		return
 	}
 	if known {
 		switch err := entry.ref.Offer(rowHint{}); {
 		case err == nil:
 			return
+		case errors.Is(err, actor.ErrQuarantined):
+			return // it reads the row when it starts again
 		case !errors.Is(err, actor.ErrStopped) || !isDone(entry.ref.Done()):
-			// The mailbox is full, or the actor is stopping and may yet be quarantined.
+			// The mailbox is full, or the actor has yet to stop.
 			p.deferred[key] = struct{}{}
 			return
 		}
@@ -315,11 +316,8 @@ func (p *projector) syncActor(root *fsm.Root, key rowKey) {
 	p.spawn(root, key, revision)
 }
 
-// spawn starts a row's actor unless the row is quarantined.
+// spawn starts a row's actor.
 func (p *projector) spawn(root *fsm.Root, key rowKey, created uint64) {
-	if p.l.quarantine.has(key) {
-		return
-	}
 	var ref actor.Ref[rowMsg]
 	var err error
 	switch key.table {

@@ -30,7 +30,6 @@ func (proposalDone) isRowMsg() {}
 
 // rowSpec describes the actor of a row.
 type rowSpec struct {
-	key rowKey
 	// debounce is how long hints accumulate before the next decision.
 	debounce time.Duration
 	// alive, if not nil, counts the running actors of this kind.
@@ -51,9 +50,9 @@ type rowActor struct {
 
 // spawnRow starts a row actor. newSpec is called on every start and restart, and
 // must return a spec with fresh state.
-func (l *Leader) spawnRow(group *actor.Group, name, kind string, newSpec func() rowSpec) (actor.Ref[rowMsg], error) {
+func (l *Leader) spawnRow(group *actor.Group, name string, kind actor.Kind, newSpec func() rowSpec) (actor.Ref[rowMsg], error) {
 	return actor.Spawn(group, actor.Spec[rowMsg]{
-		Name: name, Kind: kind, Capacity: rowCapacity,
+		Name: name, Kind: kind, Capacity: rowCapacity, Restart: actor.RestartPolicy{OnExceed: actor.Quarantine},
 		New: func() actor.Behavior[rowMsg] { return &rowActor{l: l, rowSpec: newSpec()} },
 	})
 }
@@ -87,13 +86,10 @@ func (a *rowActor) Handle(ctx *actor.Ctx[rowMsg], m rowMsg) error {
 	return nil
 }
 
-// Stop quarantines the row if its actor has exhausted its restarts.
-func (a *rowActor) Stop(_ *actor.Ctx[rowMsg], reason actor.Reason) {
+// Stop implements actor.Behavior.
+func (a *rowActor) Stop(*actor.Ctx[rowMsg], actor.Reason) {
 	if a.alive != nil {
 		a.alive.Add(-1)
-	}
-	if reason == actor.ReasonFailed {
-		a.l.quarantine.add(a.key, a.l.clock.now().add(a.l.cfg.Limits.QuarantineRetry))
 	}
 }
 

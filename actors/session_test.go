@@ -447,7 +447,7 @@ func TestRestartOfAnAgentsActorKeepsItsDeadline(t *testing.T) {
 		s.withLock(func() {
 			s.onRoot = func(string) {
 				s.onRoot = nil
-				panic("once")
+				panic("planted once")
 			}
 		})
 		s.advance(70 * time.Second)

@@ -9,8 +9,6 @@ type Stats struct {
 	Agents, Clients, AttachedSessions int
 	// AgentActors, Intercepts and Modules count running actors.
 	AgentActors, Intercepts, Modules int
-	// Quarantined counts the rows whose actors exhausted their restarts.
-	Quarantined int
 	// Resyncs counts the event batches that were computed as a diff.
 	Resyncs uint64
 	// ExpiriesDropped counts the sessions saved by a late heartbeat.
@@ -33,7 +31,6 @@ func (l *Leader) Stats() Stats {
 		AgentActors:      int(c.agents.Load()),
 		Intercepts:       int(c.intercepts.Load()),
 		Modules:          int(c.modules.Load()),
-		Quarantined:      l.quarantine.size(),
 		Resyncs:          c.resyncs.Load(),
 		ExpiriesDropped:  c.expiriesDropped.Load(),
 		Rejected:         c.rejected.Load(),

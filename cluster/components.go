@@ -154,6 +154,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		func() health.Check { return health.CheckCatchUp(s.engine.CaughtUp()) },
 		s.checkDisk,
 		s.checkRollback,
+		s.checkSupervision,
 		func() health.Check {
 			creds := cfg.Source.Credentials()
 			return health.CheckCertificate(creds.NotBefore, creds.NotAfter)

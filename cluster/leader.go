@@ -8,8 +8,10 @@ package cluster
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"time"
 
 	"trivet/actors"
@@ -60,15 +62,16 @@ type leaderRunner struct {
 
 // A failure is an error that the supervisors of a term could not handle.
 type failure struct {
-	term uint64
+	tree string // as actors.TreeName
 	err  error
 }
 
 // newLeaderRunner returns a leaderRunner with its own actor system. The caller must call Close.
 func newLeaderRunner(cfg leaderConfig) *leaderRunner {
 	r := &leaderRunner{cfg: cfg, log: cfg.Logger, failures: make(chan failure, 1), restart: make(chan struct{}, 1)}
-	r.system = actor.NewSystem(actor.Options{Name: cfg.Server.Name, Logger: cfg.Logger, OnEscalate: func(child string, reason error) {
-		r.Escalate(cfg.Raft.LeaderTerm(), fmt.Errorf("actor %s: %w", child, reason))
+	r.system = actor.NewSystem(actor.Options{Name: cfg.Server.Name, Logger: cfg.Logger, OnBlocked: func(blocked *actor.BlockedError) {
+		tree, _, _ := strings.Cut(blocked.Actor, ".")
+		r.report(failure{tree, blocked})
 	}})
 	return r
 }
@@ -77,14 +80,21 @@ func newLeaderRunner(cfg leaderConfig) *leaderRunner {
 func (r *leaderRunner) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
-	return r.system.Shutdown(ctx)
+	if err := r.system.Shutdown(ctx); !errors.Is(err, actor.ErrBlocked) {
+		return err
+	}
+	return nil // the watchdog has reported that actor
 }
 
 // Escalate reports that the actors of term have failed. It does not block;
 // concurrent reports are coalesced.
 func (r *leaderRunner) Escalate(term uint64, err error) {
+	r.report(failure{actors.TreeName(term), err})
+}
+
+func (r *leaderRunner) report(f failure) {
 	select {
-	case r.failures <- failure{term, err}:
+	case r.failures <- f:
 	default:
 	}
 }
@@ -129,7 +139,7 @@ func (r *leaderRunner) Run(ctx context.Context) {
 			}
 		case f := <-r.failures:
 			// A report may outlive the actors that it is about.
-			if r.active != nil && f.term == r.term {
+			if r.active != nil && f.tree == actors.TreeName(r.term) {
 				r.handleFailure(ctx, f.err)
 			}
 		case <-r.restart:
@@ -166,13 +176,16 @@ func (r *leaderRunner) start(ctx context.Context) {
 	r.cfg.Engine.SetToucher(active)
 }
 
-func (r *leaderRunner) stop(ctx context.Context) {
+func (r *leaderRunner) stop(ctx context.Context) { r.stopWithin(ctx, stopTimeout) }
+
+// stopWithin stops the actors. Those that outlast timeout can start no more workers, and so propose nothing.
+func (r *leaderRunner) stopWithin(ctx context.Context, timeout time.Duration) {
 	if r.active == nil {
 		return
 	}
 	r.cfg.Engine.SetToucher(nil)
 	r.cfg.View.SetListener(nil)
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
 	if err := r.active.Stop(ctx); err != nil {
 		r.log.Error("failed to stop leader actors", "err", err)
@@ -184,8 +197,9 @@ func (r *leaderRunner) stop(ctx context.Context) {
 // case no server takes over.
 func (r *leaderRunner) handleFailure(ctx context.Context, err error) {
 	r.log.Error("leader actors failed", "term", r.term, "err", err)
-	r.stop(ctx)
+	// A blocked actor never stops, and may hold a lock that stopping the others needs.
 	r.StepDown()
+	r.stopWithin(ctx, restartDelay)
 	r.retry = time.After(restartDelay)
 }
 

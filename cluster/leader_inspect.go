@@ -4,9 +4,11 @@ package cluster
 
 import (
 	"context"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/health"
 	"trivet/internal/actor"
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -32,4 +34,25 @@ func (s *Server) describeActors() (*operatorv1.GetActorsResponse, error) {
 		return nil, errs.New(codes.Unavailable, "NOT_LEADER", "server %s is not the leader", s.cfg.Name)
 	}
 	return &operatorv1.GetActorsResponse{Server: s.cfg.Name, Root: actor.EncodeSnapshot(s.leader.system.Snapshot(actor.MaxChildren))}, nil
+}
+
+// checkSupervision reports the actors that keep failing or have recently hit a bug, also in earlier
+// terms. The server stays ready, because the others run the same code.
+func (s *Server) checkSupervision() health.Check {
+	c := health.Check{Name: health.Supervision, Level: health.OK, Message: "no recent internal error", StaysReady: true}
+	problems := s.leader.system.Problems()
+	if len(problems) == 0 {
+		return c
+	}
+	c.Level = health.Warning
+	if problems[0].Ongoing {
+		c.Level = health.Critical
+	}
+	var messages []string
+	for _, p := range problems {
+		messages = append(messages, p.Message)
+	}
+	c.Message = strings.Join(messages, "; ")
+	c.Hint = "this is a bug in trivet, which recovers by itself; the stack is in the log of server " + s.cfg.Name
+	return c
 }

@@ -85,10 +85,9 @@ type childEnv struct {
 // startActors creates the actor system of an auxiliary process and exports its
 // metrics and supervision tree. The stop function waits for all actors.
 func (env childEnv) startActors(process string, logger *slog.Logger) (system *actor.System, stop func()) {
-	system = actor.NewSystem(actor.Options{Logger: logger})
+	system = actortree.NewSystem(env.supervisor, logger)
 	env.registry.MustRegister(system.Collector("trivet_node_" + process))
-	actortree.Publish(env.supervisor, system)
-	return system, func() { _ = system.Shutdown(context.Background()) } // fails only on cancellation
+	return system, func() { _ = system.Shutdown(context.Background()) } // fails only if the process is being replaced
 }
 
 // connectChild takes ownership of socket and performs the handshake. On success the

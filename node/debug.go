@@ -81,7 +81,7 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 		}
 		defer pool.Close()
 		in.wg.Go(func() {
-			report.Run(ctx, debugProcess, pool, certs, report.CheckCrashes(debugProcess, in.welcome.Crashes))
+			report.Run(ctx, debugProcess, pool, certs, report.CheckCrashes(debugProcess, in.welcome.Crashes), report.CheckActors(actors))
 		})
 		return p.Run(ctx, relayclient.Listen(ctx, in.wg, pool, logger, carrierv1.Service_SERVICE_DEBUG), certs)
 	})

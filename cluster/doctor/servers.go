@@ -29,9 +29,12 @@ type server struct {
 
 func (s *server) responded() bool { return s.health.GetServer().GetId() == s.ID }
 
-func (s *server) hasClockProblem() bool {
+func (s *server) hasClockProblem() bool { return s.fails("clock") }
+func (s *server) hasHitBug() bool       { return s.fails(health.Supervision) }
+
+func (s *server) fails(check string) bool {
 	return slices.ContainsFunc(s.health.GetChecks(), func(c *operatorv1.Finding) bool {
-		return c.GetCheck() == "clock" && c.GetLevel() != healthy && c.GetLevel() != skipped
+		return c.GetCheck() == check && c.GetLevel() != healthy && c.GetLevel() != skipped
 	})
 }
 
@@ -125,7 +128,7 @@ func (f *facts) checkServers(out *findings, client *Client) {
 		default:
 			sub.add("reachable", healthy, "", "responding at %s", s.Address)
 			f.compareServer(sub, s)
-			addLocalChecks(sub, s.health, client)
+			f.addLocalChecks(sub, s.health, client)
 		}
 	}
 }
@@ -147,7 +150,7 @@ func (f *facts) compareServer(sub subject, s *server) {
 	}
 }
 
-func addLocalChecks(sub subject, h *peerv1.HealthResponse, client *Client) {
+func (f *facts) addLocalChecks(sub subject, h *peerv1.HealthResponse, client *Client) {
 	explained := false
 	if client == nil {
 		for _, c := range h.GetChecks() {
@@ -156,7 +159,11 @@ func addLocalChecks(sub subject, h *peerv1.HealthResponse, client *Client) {
 			if level == warning && slices.Contains(escalated, c.GetCheck()) {
 				level = critical
 			}
-			sub.add(c.GetCheck(), level, c.GetHint(), "%s", c.GetMessage())
+			hint := c.GetHint()
+			if c.GetCheck() == "elections" && level != healthy && slices.ContainsFunc(f.servers, (*server).hasHitBug) {
+				hint = "see the supervision check first: a leader whose actors fail hands over its leadership"
+			}
+			sub.add(c.GetCheck(), level, hint, "%s", c.GetMessage())
 		}
 	}
 	if h.GetProblem() != "" && !explained {

@@ -20,6 +20,9 @@ const (
 	Critical = "critical" // makes the server unready
 )
 
+// Supervision names the check for trivet's own bugs: panics, and actors that fail or block.
+const Supervision = "supervision"
+
 // A Check is the result of one health check.
 type Check struct {
 	Name    string

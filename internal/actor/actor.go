@@ -24,7 +24,7 @@ type Behavior[M any] interface {
 	// Start is called once, before any message. Returning an error fails the actor.
 	Start(*Ctx[M]) error
 	// Handle is called for each message. Returning an error fails the actor, so it
-	// should not be used to reject a request. The message is not redelivered.
+	// should not be used to reject a request. The message is not redelivered; see Spec.Lost.
 	Handle(*Ctx[M], M) error
 	// Stop releases the resources acquired by Start and Handle. It is called once,
 	// after all workers and children have exited, even if Start failed. By then the
@@ -33,22 +33,32 @@ type Behavior[M any] interface {
 	Stop(*Ctx[M], Reason)
 }
 
+// A Kind groups the actors that share an implementation. It labels metrics, so its values
+// must be constants. The chaos tests require an entry for each in package fault.
+type Kind string
+
 // A Spec describes an actor to spawn.
 type Spec[M any] struct {
 	// Name is the last element of the actor's dotted name. It is required but need
 	// not be unique.
 	Name string
-	// Kind groups actors in Stats and metrics, so it must have low cardinality. The
-	// default is "actor".
-	Kind string
+	// Kind defaults to "actor".
+	Kind Kind
 	// Capacity is the mailbox size in messages. The default is DefaultCapacity. Slots
 	// are allocated on demand and take 16 bytes each.
 	Capacity int
-	// Lost, if set, is called on the actor's goroutine for each message still queued
-	// when the actor stops.
+	// Lost, if set, releases what a message owns. It is called on the actor's goroutine for each
+	// message that is still queued when the actor stops or is quarantined. It is also called for the
+	// message on which the actor fails, unless Handle had started a worker, which then owns it.
 	Lost func(M)
 	// Restart controls how failures are handled.
 	Restart RestartPolicy
+	// Fallback, if set, runs in place of the actor during each quarantine, and never at the same time
+	// as an incarnation. It may block until its context is canceled.
+	Fallback func(context.Context)
+	// WorkerPanicked, if set, keeps a worker's panic from failing the actor and its other workers.
+	// The panic is reported, and Handle receives the message that this returns for the worker's name.
+	WorkerPanicked func(worker string) M
 	// New returns the behavior for each incarnation. It is required.
 	New func() Behavior[M]
 }
@@ -71,6 +81,8 @@ func Spawn[M any](parent Parent, spec Spec[M]) (Ref[M], error) {
 		return Ref[M]{}, errors.New("spawn actor: Spec.Name is empty")
 	case spec.New == nil:
 		return Ref[M]{}, fmt.Errorf("spawn %s: Spec.New is nil", spec.Name)
+	case spec.Restart.OnExceed == 0:
+		return Ref[M]{}, fmt.Errorf("spawn %s: Spec.Restart.OnExceed is not set", spec.Name)
 	}
 	spec.Kind = cmp.Or(spec.Kind, "actor")
 	if spec.Capacity <= 0 {
@@ -78,12 +90,16 @@ func Spawn[M any](parent Parent, spec Spec[M]) (Ref[M], error) {
 	}
 	p := parent.node()
 	c := &cell[M]{
-		core:     newCore(p.system, p, spec.Name, spec.Kind, spec.Capacity),
+		core:     newCore(p.system, p, spec.Name, string(spec.Kind), spec.Capacity),
 		newFunc:  spec.New,
 		lostFunc: spec.Lost,
 	}
 	c.core.hooks = c
 	c.core.policy = spec.Restart.withDefaults()
+	c.core.fallback = spec.Fallback
+	if replace := spec.WorkerPanicked; replace != nil {
+		c.core.workerPanicked = func(worker string) any { return replace(worker) }
+	}
 	if err := spawnChild(parent, c.core); err != nil {
 		return Ref[M]{}, err
 	}
@@ -135,7 +151,7 @@ func (c *cell[M]) handle(msg any) error {
 func (c *cell[M]) stop(r Reason) {
 	if r != ReasonRestarting {
 		// The library's list of children keeps a stale pointer to the actor until it is overwritten.
-		c.newFunc = nil
+		c.newFunc, c.fallback = nil, nil
 	}
 	if c.behavior != nil {
 		b := c.behavior
@@ -186,10 +202,11 @@ func (c *Ctx[M]) Logger() *slog.Logger {
 // Go runs f in a worker goroutine and delivers its result to Handle, even if the
 // mailbox is full. If the incarnation ends first, ctx is canceled, the restart or
 // stop waits for f, and the result is dropped and counted. A panic in f fails the
-// actor. The name appears in logs.
+// actor, unless Spec.WorkerPanicked is set. The name appears in logs.
 //
 // The runtime does not limit the number of workers; the actor must.
 func (c *Ctx[M]) Go(name string, f func(ctx context.Context) M) {
+	c.cell.startedWorker = true
 	c.inc.startWorker(name, func(ctx context.Context) any { return f(ctx) })
 }
 

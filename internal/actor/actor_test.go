@@ -110,7 +110,7 @@ func TestStartAndNewFailuresRestart(t *testing.T) {
 			n++
 			switch n {
 			case 1:
-				panic("in New")
+				panic("planted in New")
 			case 2:
 				return nil
 			}
@@ -120,7 +120,7 @@ func TestStartAndNewFailuresRestart(t *testing.T) {
 					log.add("start")
 					switch k {
 					case 3:
-						panic("in Start")
+						panic("planted in Start")
 					case 4:
 						return errBoom
 					}
@@ -144,14 +144,14 @@ func TestStartAndNewFailuresRestart(t *testing.T) {
 func TestStopHookPanicIsSwallowed(t *testing.T) {
 	var out logBuffer
 	bubble(t, Options{Logger: out.logger(slog.LevelInfo)}, func(t *testing.T, s *System) {
-		panics := script[int]{stop: func(*Ctx[int], Reason) { panic("in the stop hook") }}
+		panics := script[int]{stop: func(*Ctx[int], Reason) { panic("planted in the stop hook") }}
 		parentStopped := false
 		parent := mustSpawn(t, s, script[int]{
 			start: func(c *Ctx[int]) error {
 				_, err := Spawn(c, panics.spec("child"))
 				return err
 			},
-			stop: func(*Ctx[int], Reason) { parentStopped = true; panic("here too") },
+			stop: func(*Ctx[int], Reason) { parentStopped = true; panic("planted here too") },
 		}.spec("parent"))
 		synctest.Wait()
 		if err := parent.Stop(testContext(t)); err != nil {
@@ -171,7 +171,7 @@ func TestLostHookPanicIsSwallowed(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		gate := make(chan struct{})
 		spec := script[int]{handle: func(*Ctx[int], int) error { <-gate; return nil }}.spec("a")
-		spec.Lost = func(int) { panic("in the lost hook") }
+		spec.Lost = func(int) { panic("planted in the lost hook") }
 		ref := mustSpawn(t, s, spec)
 		mustOffer(t, ref, 1, 2, 3)
 		synctest.Wait()
@@ -332,6 +332,9 @@ func TestSpawnErrors(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		if _, err := Spawn(s, Spec[int]{New: script[int]{}.spec("x").New}); err == nil {
 			t.Error("spawn without a name succeeded")
+		}
+		if _, err := Spawn(s, Spec[int]{Name: "x", New: script[int]{}.spec("x").New}); err == nil {
+			t.Error("spawned an actor that has no answer to repeated failure")
 		}
 		if _, err := Spawn(s, Spec[int]{Name: "x"}); err == nil {
 			t.Error("spawn without New succeeded")

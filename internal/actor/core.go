@@ -22,7 +22,7 @@ const (
 	ReasonStopped Reason = iota
 	// ReasonRestarting means that this incarnation failed and is being replaced.
 	ReasonRestarting
-	// ReasonFailed means that the actor exceeded its restart limit.
+	// ReasonFailed means that the actor exceeded its restart limit, and will not start again.
 	ReasonFailed
 )
 
@@ -51,12 +51,13 @@ type hooks interface {
 // core is the untyped part of an actor or group. It implements the library's Actor
 // interface and owns the mailbox.
 //
-// An actor is in one of four states:
+// An actor is in one of five states:
 //
 //   - Running: messages are delivered. A failure makes it restarting.
-//   - Restarting (mb.suspended): messages are queued. It runs again once the backoff is over and
-//     the failed incarnation has ended.
-//   - Stopping (mb.stopping): messages are rejected. A Stop leads here from either state above. It
+//   - Restarting (mb.failed): messages are queued. It runs again once the failed incarnation has
+//     ended and the backoff is over.
+//   - Quarantined (mb.failed and mb.quarantined): like restarting, but messages are rejected.
+//   - Stopping (mb.stopping): messages are rejected. A Stop leads here from any state above. It
 //     comes from a Ref, from a parent that stops or restarts, or from the supervisor if no restart
 //     is left.
 //   - Ended (ended): the last incarnation has ended. This state is final.
@@ -78,12 +79,15 @@ type core struct {
 	kind   *counters
 	policy RestartPolicy // unused for a group
 	group  *groupState   // nil for an actor
+	// These are as in Spec, and may be nil.
+	workerPanicked func(worker string) any
+	fallback       func(context.Context)
 
 	// inCall is set while Start or Handle runs.
 	inCall atomic.Bool
-	// started is set once hooks.start has been called, so hooks.stop must be too. It implies
-	// inc != nil, and is accessed only on the mailbox goroutine.
-	started bool
+	// startedWorker is set if the current call of Handle has started a worker. It is accessed only
+	// on the mailbox goroutine.
+	startedWorker bool
 
 	// failures holds at most policy.Intensity times. Only the parent accesses it, in HandleFailure.
 	failures history
@@ -92,6 +96,9 @@ type core struct {
 
 	inc           *incarnation  // the latest; nil before the first Start
 	backoff       stopper       // the timer of the latest restart; never armed once mb.stopping is set
+	restart       restartPlan   // the supervisor's answer to the latest failure
+	cleaning      bool          // deferred functions are running
+	blocked       bool          // set and cleared by the watchdog
 	cause         error         // the failure that stopped the actor; constant once mb.stopping is set
 	stopRequested bool          // requestStop was called; mb.stopping may lag behind
 	ended         bool          // implies mb.stopping and mb.workers == 0
@@ -104,6 +111,9 @@ var _ actor.Actor = (*core)(nil)
 func newCore(system *System, parent *core, name, kind string, capacity int) *core {
 	c := &core{system: system, parent: parent, name: name, kind: system.counters(kind)}
 	c.mb = mailbox{owner: c, kind: c.kind, capacity: capacity}
+	if system.watchdog != nil {
+		c.mb.watch = newWatch(c)
+	}
 	return c
 }
 
@@ -145,36 +155,84 @@ func (c *core) Receive(ctx actor.Context) {
 	case deliverySignal:
 		c.deliver()
 	case *actor.Started:
+		if c.inc == nil {
+			c.startIncarnation()
+		} else {
+			c.awaitRestart()
+		}
+	case wakeSignal:
+		c.recordRestart()
 		c.startIncarnation()
 	case *actor.Stopped:
 		c.terminate()
 	}
 }
 
-// startIncarnation stops the previous behavior, if any, and starts a new one.
+// startIncarnation starts a new behavior, unless the actor is stopping.
 func (c *core) startIncarnation() {
-	if c.isStopping() {
-		return // terminate stops the previous behavior
-	}
-	if c.started {
-		// This is the first call after the children of the failed incarnation have stopped.
-		c.recordRestart()
-		c.callStop(ReasonRestarting)
-	}
-	inc := &incarnation{core: c, state: StateRunning}
 	c.mb.mu.Lock()
-	inc.ended = c.mb.stopping // a Stop may have been posted since the check above
-	c.inc = inc
+	c.mb.failed, c.mb.quarantined = false, false
 	c.mb.mu.Unlock()
-	c.started = true // before the call, because a Start that fails may have acquired resources
+	inc := c.newIncarnation()
+	if inc.hasEnded() {
+		return
+	}
 	if err := c.call(func() error { return c.hooks.start(inc) }); err != nil {
 		c.fail(fmt.Errorf("start: %w", err))
 	}
 }
 
+// newIncarnation replaces c.inc. The result has already ended if the actor is stopping.
+func (c *core) newIncarnation() *incarnation {
+	c.mb.mu.Lock()
+	defer c.mb.mu.Unlock()
+	c.inc = &incarnation{core: c, state: StateRunning, ended: c.mb.stopping}
+	return c.inc
+}
+
+// awaitRestart stops the failed behavior, whose workers and children have exited, and schedules
+// the next. Stopping comes first, so that the behavior holds no resource or reply during the backoff.
+func (c *core) awaitRestart() {
+	if c.isStopping() {
+		return // terminate stops the behavior
+	}
+	c.callStop(ReasonRestarting)
+	c.mb.mu.Lock()
+	plan := c.restart
+	c.mb.mu.Unlock()
+	if plan.quarantine {
+		c.enterQuarantine()
+	}
+
+	c.mb.mu.Lock()
+	defer c.mb.mu.Unlock()
+	if c.mb.stopping {
+		return
+	}
+	c.backoff = c.system.exec.AfterFunc(max(plan.at-c.system.exec.Elapsed(), 0), func() {
+		c.halt() // cancels the fallback
+		c.mb.PostSystemMessage(wakeSignal{})
+	})
+}
+
+// enterQuarantine rejects all messages, and runs the fallback as the only worker of an
+// incarnation without a behavior.
+func (c *core) enterQuarantine() {
+	c.mb.reject(&c.mb.quarantined)
+	c.mb.drain()
+	if c.fallback == nil {
+		return
+	}
+	c.newIncarnation().startWorker("fallback", func(ctx context.Context) any {
+		c.fallback(ctx)
+		return nil
+	})
+}
+
 // deliver handles mb.current.
 func (c *core) deliver() {
 	it := c.mb.current
+	c.startedWorker = false
 	if it.err != nil { // a worker panicked or called Goexit
 		c.fail(it.err)
 		return
@@ -214,16 +272,13 @@ func (c *core) runNonblocking(method func()) {
 // mailbox goroutine.
 func (c *core) fail(err error) {
 	c.recordFailure(err)
-	// The message is not redelivered, so its sender would wait in vain.
-	if a, ok := c.mb.current.msg.(*askEnvelope); ok {
-		a.fail(fmt.Errorf("%w: %w", ErrFailed, err))
-	}
+	c.disposeCurrent(err)
 	c.mb.mu.Lock()
 	// The supervisor has already chosen to stop or restart c, and must not be asked again.
 	decided := c.mb.stopping || (c.inc != nil && c.inc.ended)
 	if !decided {
 		// The behavior's state may be corrupt, so the queued messages wait for its successor.
-		c.mb.suspended = true
+		c.mb.failed = true
 	}
 	c.mb.mu.Unlock()
 	if decided {
@@ -234,6 +289,18 @@ func (c *core) fail(err error) {
 	c.mb.invoker.EscalateFailure(&failure{child: c, err: err}, nil)
 }
 
+// disposeCurrent disposes of the message on which the actor has failed, if there is one. It is not
+// redelivered, because it may be the cause.
+func (c *core) disposeCurrent(err error) {
+	it := c.mb.current
+	if a, ok := it.msg.(*askEnvelope); ok {
+		a.fail(fmt.Errorf("%w: %w", ErrFailed, err))
+	}
+	if it.external && !c.startedWorker {
+		c.lost(it.msg, ErrFailed)
+	}
+}
+
 // terminate runs the Stop hook and marks the actor as done.
 func (c *core) terminate() {
 	c.mb.mu.Lock()
@@ -242,7 +309,7 @@ func (c *core) terminate() {
 		reason = ReasonFailed
 	}
 	c.mb.mu.Unlock()
-	if c.started {
+	if c.inc != nil {
 		c.callStop(reason)
 	}
 	// done closes last, so that whoever waits for it finds the resources released and the actor
@@ -256,12 +323,21 @@ func (c *core) terminate() {
 	c.mb.mu.Unlock()
 }
 
-// callStop runs the incarnation's deferred functions and then the Stop hook.
+// callStop runs the incarnation's deferred functions and then the Stop hook. A second call runs neither.
 func (c *core) callStop(r Reason) {
+	c.setCleaning(true)
 	for _, f := range slices.Backward(c.inc.deferred) {
 		c.contain(r, f)
 	}
+	c.inc.deferred = nil
+	c.setCleaning(false)
 	c.contain(r, func() { c.runNonblocking(func() { c.hooks.stop(r) }) })
+}
+
+func (c *core) setCleaning(cleaning bool) {
+	c.mb.mu.Lock()
+	defer c.mb.mu.Unlock()
+	c.cleaning = cleaning
 }
 
 // contain runs a step of callStop. If a panic or Goexit reached the library, it would
@@ -299,11 +375,11 @@ func (c *core) halt() {
 	c.discard(inner)
 }
 
-// lost disposes of a queued message that will not be handled.
-func (c *core) lost(msg any) {
+// lost disposes of a message that will not be handled. A waiting sender gets cause.
+func (c *core) lost(msg any, cause error) {
 	c.kind.lost.Add(1)
 	if a, ok := msg.(*askEnvelope); ok {
-		a.fail(ErrStopped)
+		a.fail(cause)
 		msg = a.msg
 	}
 	if err := panics.Catch(func() { c.hooks.lost(msg) }); err != nil {

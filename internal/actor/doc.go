@@ -8,8 +8,8 @@
 //
 // # Messages
 //
-// [Ref.Offer] never blocks: it returns nil, [ErrFull] or [ErrStopped]. Every
-// accepted message is either passed to Handle once, or counted and passed to
+// [Ref.Offer] never blocks: it accepts the message or returns an error. Every
+// accepted message is either handled once, or counted and passed to
 // Spec.Lost. Worker results and timer ticks use a separate internal queue, bounded
 // by the work that the actor has started. They arrive even if the mailbox is full,
 // and alternate with external messages.
@@ -21,10 +21,13 @@
 // are dropped. Once the backoff has elapsed and all workers have returned, a new
 // [Behavior] takes over the same mailbox and Ref.
 //
-// An actor that exceeds its [RestartPolicy] is stopped permanently ([Quarantine])
-// or fails its parent ([Escalate]). A [Group] escalates when too many of its
-// children are quarantined. Failures that reach the root are passed to
-// Options.OnEscalate.
+// Every [RestartPolicy] says what happens when the restarts are used up: the actor is set aside
+// and tried again later ([Quarantine]), fails its parent ([Escalate]), or fails the call that it
+// serves ([FailOwner]). A [Group] escalates when too many of its children are quarantined.
+// Failures that reach the root are passed to Options.OnEscalate.
+//
+// A watchdog finds an actor that stays in one call, or that waits for a worker which ignores its
+// context. It logs their stacks and calls Options.OnBlocked.
 //
 // # Concurrency
 //
@@ -39,8 +42,8 @@
 //
 // # Observability and testing
 //
-// [System.Snapshot] returns the live supervision tree, and [System.Collector]
-// exports metrics.
+// [System.Snapshot] returns the live supervision tree, [System.Problems] the recent failures,
+// and [System.Collector] metrics. In profiles, the label "actor" marks actors and their workers.
 //
 // In every test binary, an actor that blocks in Start, Handle or Stop fails the run
 // and its stack is printed; see package blockcheck. So does one in a daemon that the

@@ -15,6 +15,13 @@ var (
 	// and by Ref.Err if the actor exceeded its restart limit.
 	ErrFailed = errors.New("actor failed")
 
+	// ErrQuarantined indicates that a message was rejected because the actor keeps failing and
+	// has been set aside.
+	ErrQuarantined = errors.New("actor is quarantined")
+
+	// ErrBlocked is returned by Shutdown if an actor is blocked, and so may never stop.
+	ErrBlocked = errors.New("an actor is blocked")
+
 	// ErrInsideActor indicates a blocking call from Start or Handle. Use a worker
 	// instead.
 	ErrInsideActor = errors.New("blocking call inside an actor")

@@ -59,9 +59,10 @@ func Example() {
 		return
 	}
 	session, err := actor.Spawn(sessions, actor.Spec[SessionMsg]{
-		Name: "session:7f",
-		Kind: "session",
-		New:  func() actor.Behavior[SessionMsg] { return &Session{} },
+		Name:    "session:7f",
+		Kind:    "session",
+		Restart: actor.RestartPolicy{OnExceed: actor.Quarantine},
+		New:     func() actor.Behavior[SessionMsg] { return &Session{} },
 	})
 	if err != nil {
 		fmt.Println(err)

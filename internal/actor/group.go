@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -22,17 +23,14 @@ const (
 // groupState is the group-specific part of a core. It is accessed only on the
 // mailbox goroutine.
 type groupState struct {
-	times history // when children were quarantined
+	quarantined map[string]time.Time // the latest quarantine of each child, by its library ID
 }
 
-// recordQuarantine returns the number of children quarantined within the window,
-// including this one, and the total number of children. The total is approximate
-// because running includes children that are still stopping.
-func (g *groupState) recordQuarantine(now time.Time, running int) (n, total int) {
-	g.times.prune(now, quarantineWindow)
-	total = running + len(g.times)
-	g.times = append(g.times, now)
-	return len(g.times), total
+// recordQuarantine returns the number of children quarantined within the window, including this one.
+func (g *groupState) recordQuarantine(id string, now time.Time) int {
+	maps.DeleteFunc(g.quarantined, func(_ string, at time.Time) bool { return now.Sub(at) >= quarantineWindow })
+	g.quarantined[id] = now
+	return len(g.quarantined)
 }
 
 // A Group is a supervisor that handles no messages. Its children restart
@@ -55,7 +53,7 @@ func SpawnGroup(parent Parent, name string) (*Group, error) {
 
 func newGroup(system *System, parent *core, name string) *Group {
 	c := newCore(system, parent, name, groupKind, 0)
-	c.group = new(groupState)
+	c.group = &groupState{quarantined: make(map[string]time.Time)}
 	c.hooks = groupHooks{c}
 	c.mb.supervisor = true
 	return &Group{c}

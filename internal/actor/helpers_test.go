@@ -2,6 +2,7 @@ package actor
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -22,7 +23,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-var errBoom = errors.New("boom")
+var errBoom = errors.New("planted")
 
 // script implements Behavior with optional functions.
 type script[M any] struct {
@@ -53,7 +54,7 @@ func (s script[M]) Stop(c *Ctx[M], r Reason) {
 
 // spec returns a Spec that reuses s for every incarnation.
 func (s script[M]) spec(name string) Spec[M] {
-	return Spec[M]{Name: name, Kind: name, New: func() Behavior[M] { return s }}
+	return Spec[M]{Name: name, Kind: Kind(name), Restart: RestartPolicy{OnExceed: FailOwner}, New: func() Behavior[M] { return s }}
 }
 
 // journal is a list that is safe for concurrent use.
@@ -123,6 +124,7 @@ func testContext(t *testing.T) context.Context {
 
 func mustSpawn[M any](t *testing.T, p Parent, spec Spec[M]) Ref[M] {
 	t.Helper()
+	spec.Restart.OnExceed = cmp.Or(spec.Restart.OnExceed, FailOwner)
 	ref, err := Spawn(p, spec)
 	if err != nil {
 		t.Fatalf("spawn %s: %v", spec.Name, err)

@@ -91,6 +91,12 @@ func (inc *incarnation) runWorker(ctx context.Context, name string, f func(conte
 		if it.err != nil {
 			it.err = fmt.Errorf("worker %s: %w", name, it.err)
 		}
+		if c := inc.core; it.err != nil && c.workerPanicked != nil {
+			c.logger().Error("worker failed", panics.Attrs(it.err)...)
+			c.recordFailure(it.err)
+			c.recordProblem(lostWorker, it.err)
+			it = item{inc: inc, msg: c.workerPanicked(name)}
+		}
 		if !inc.core.mb.postResult(it) {
 			inc.core.discard([]item{it})
 		}

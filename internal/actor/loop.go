@@ -12,7 +12,9 @@ import (
 // loop handles messages until the mailbox is idle. On a Stepper it handles one
 // message.
 func (m *mailbox) loop() {
+	m.watch.labelGoroutine()
 	for !m.runBatch() {
+		m.step.Store(0)
 		if m.stepwise {
 			m.dispatcher.Schedule(m.loopFunc)
 			return
@@ -49,6 +51,8 @@ func (m *mailbox) runBatch() (idle bool) {
 			continue
 		case stepSystem:
 			m.invoker.InvokeSystemMessage(msg)
+		case stepWake:
+			m.invoker.InvokeUserMessage(msg)
 		case stepStop:
 			// Draining first fails the queued Asks, which a worker may be waiting for.
 			m.drain()
@@ -66,6 +70,7 @@ type step int
 const (
 	stepIdle step = iota
 	stepSystem
+	stepWake
 	stepStop
 	stepDeliver // the item is in m.current
 )
@@ -74,13 +79,15 @@ const (
 func (m *mailbox) next() (step, any) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.steps++
+	m.step.Store(m.steps)
 	for m.system.len() > 0 {
 		switch msg := m.system.pop().(type) {
 		case *actor.SuspendMailbox:
 			m.suspended = !m.supervisor
 		case *actor.ResumeMailbox:
 			m.suspended = false
-		case *actor.Restart:
+		case *actor.Restart, wakeSignal:
 			// The library would bring a stopping or stopped actor back to life.
 			if m.stopping {
 				continue
@@ -89,6 +96,9 @@ func (m *mailbox) next() (step, any) {
 			if m.workers > 0 {
 				m.held = msg
 				continue
+			}
+			if msg == (wakeSignal{}) {
+				return stepWake, msg
 			}
 			return stepSystem, msg
 		case *actor.Stop:
@@ -102,6 +112,7 @@ func (m *mailbox) next() (step, any) {
 	}
 	// The lock is held since the queues were found empty, so the next sender starts a new loop.
 	m.running = false
+	m.step.Store(0)
 	m.user.shrink()
 	m.internal.shrink()
 	m.system.shrink()
@@ -132,7 +143,7 @@ func (m *mailbox) takeUser() bool {
 	if m.user.len() == 0 {
 		return false
 	}
-	m.current = item{msg: m.user.pop()}
+	m.current = item{msg: m.user.pop(), external: true}
 	m.internalNext = true
 	if len(m.waiters) > 0 {
 		w := m.waiters[0]
@@ -143,13 +154,14 @@ func (m *mailbox) takeUser() bool {
 	return true
 }
 
-// drain disposes of all queued messages. The mailbox must be stopping, so that no more arrive.
+// drain disposes of all queued messages. The mailbox must already refuse new ones.
 func (m *mailbox) drain() {
 	m.mu.Lock()
 	user, inner := m.user.take(), m.clearInternal()
+	cause := m.refusal()
 	m.mu.Unlock()
 	for _, msg := range user {
-		m.owner.lost(msg)
+		m.owner.lost(msg, cause)
 	}
 	m.owner.discard(inner)
 }

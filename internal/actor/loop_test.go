@@ -18,10 +18,10 @@ type fakeActor struct {
 	halted int
 }
 
-func (f *fakeActor) halt()             { f.halted++ }
-func (f *fakeActor) lost(msg any)      { f.log = append(f.log, "lost "+msg.(string)) }
-func (f *fakeActor) discard([]item)    {}
-func (f *fakeActor) crashed(err error) { f.log = append(f.log, "crashed: "+err.Error()) }
+func (f *fakeActor) halt()                 { f.halted++ }
+func (f *fakeActor) lost(msg any, _ error) { f.log = append(f.log, "lost "+msg.(string)) }
+func (f *fakeActor) discard([]item)        {}
+func (f *fakeActor) crashed(err error)     { f.log = append(f.log, "crashed: "+err.Error()) }
 
 func (f *fakeActor) EscalateFailure(any, any) {}
 
@@ -34,7 +34,7 @@ func (f *fakeActor) InvokeSystemMessage(m any) {
 	case *actor.Started:
 		f.log = append(f.log, "started")
 	default:
-		panic("no such system message")
+		panic("planted no such system message")
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/asynkron/protoactor-go/actor"
 
@@ -17,7 +18,7 @@ type owner interface {
 	halt()
 	// lost disposes of a queued message that will not be handled. It runs on the
 	// actor's goroutine.
-	lost(msg any)
+	lost(msg any, cause error)
 	// discard disposes of items from the internal queue.
 	discard(items []item)
 	// crashed reports a panic or Goexit that reached the loop.
@@ -26,16 +27,20 @@ type owner interface {
 
 // item is a message with its origin.
 type item struct {
-	msg   any
-	inc   *incarnation // owner of the worker or timer; nil for external messages
-	timer *Timer       // set for a tick
-	err   error        // set when the worker failed
+	msg      any
+	inc      *incarnation // owner of the worker or timer; nil for external messages
+	timer    *Timer       // set for a tick
+	err      error        // set when the worker failed
+	external bool         // it was sent through a Ref
 }
 
 // deliverySignal is passed through the library in place of the real message, which
 // stays in mailbox.current. This keeps user messages distinct from the library's
 // without wrapping them.
 type deliverySignal struct{}
+
+// wakeSignal is the system message that ends a backoff.
+type wakeSignal struct{}
 
 // mailbox holds an actor's three queues: the library's system messages (unbounded),
 // internal worker results and timer ticks (bounded by the work that the actor
@@ -54,6 +59,12 @@ type mailbox struct {
 
 	// current is the item being handled. Only the loop touches it.
 	current item
+	// steps counts the messages of all three queues. Only the loop touches it.
+	steps uint64
+	// step is the number of the message that is being handled, or zero between messages.
+	step atomic.Uint64
+	// watch is nil if the system has no watchdog.
+	watch *watch
 
 	mu sync.Mutex // guards the fields below
 	// user holds at most capacity messages. It belongs to the actor, so it survives a restart.
@@ -68,13 +79,16 @@ type mailbox struct {
 	waiters []*waiter
 	// workers counts the workers that have not returned. All belong to the latest incarnation.
 	workers int
-	// held is the Restart or Stop that waits for them, and is nil if workers == 0. A Stop replaces
-	// a Restart, but not the reverse.
+	// held is the Restart, wakeSignal or Stop that waits for them, and is nil if workers == 0. A Stop
+	// replaces the others, but not the reverse.
 	held any
 	// stopping is set for good when a Stop is posted. No message is accepted or delivered after that.
 	stopping bool
-	// suspended is set from a failure until the restart. Messages are accepted but not delivered.
-	suspended bool
+	// suspended is set while the library deals with a failure, and failed from the failure until the
+	// next Start. Messages are accepted but not delivered.
+	suspended, failed bool
+	// quarantined is set for a part of that time, in which no message is accepted.
+	quarantined bool
 	// running is set while the loop runs or is scheduled. There is at most one loop, which is what
 	// serializes the calls of a Behavior.
 	running bool
@@ -96,12 +110,34 @@ type waiter struct {
 	done chan error // capacity 1
 }
 
-// offer queues msg without blocking, or returns ErrFull or ErrStopped.
+// refusal returns why the mailbox accepts no message, or nil. The caller must hold mu.
+func (m *mailbox) refusal() error {
+	switch {
+	case m.stopping:
+		return ErrStopped
+	case m.quarantined:
+		return ErrQuarantined
+	}
+	return nil
+}
+
+// reject sets state, which is m.stopping or m.quarantined, and fails the blocked senders.
+func (m *mailbox) reject(state *bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	*state = true
+	for _, w := range m.waiters {
+		w.done <- m.refusal()
+	}
+	m.waiters = nil
+}
+
+// offer queues msg without blocking, or returns ErrFull, ErrStopped or ErrQuarantined.
 func (m *mailbox) offer(msg any) error {
 	m.mu.Lock()
-	if m.stopping {
+	if err := m.refusal(); err != nil {
 		m.mu.Unlock()
-		return ErrStopped
+		return err
 	}
 	if m.user.len() >= m.capacity {
 		m.mu.Unlock()
@@ -113,16 +149,16 @@ func (m *mailbox) offer(msg any) error {
 	return nil
 }
 
-// push waits until msg is accepted, a Stop is posted, or ctx ends.
+// push waits until msg is accepted or refused, or ctx ends.
 func (m *mailbox) push(ctx context.Context, msg any) error {
 	blockcheck.Assert()
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	m.mu.Lock()
-	if m.stopping {
+	if err := m.refusal(); err != nil {
 		m.mu.Unlock()
-		return ErrStopped
+		return err
 	}
 	if m.user.len() < m.capacity {
 		m.user.push(msg)
@@ -167,7 +203,7 @@ func (m *mailbox) post(it item) error {
 // PostUserMessage implements actor.Mailbox. Refs bypass it and call offer.
 func (m *mailbox) PostUserMessage(msg any) {
 	if err := m.offer(msg); err != nil {
-		m.owner.lost(msg)
+		m.owner.lost(msg, err)
 	}
 }
 
@@ -175,14 +211,7 @@ func (m *mailbox) PostUserMessage(msg any) {
 // contexts immediately, before it is dequeued.
 func (m *mailbox) PostSystemMessage(msg any) {
 	if _, ok := msg.(*actor.Stop); ok {
-		m.mu.Lock()
-		m.stopping = true
-		refused := m.waiters
-		m.waiters = nil
-		m.mu.Unlock()
-		for _, w := range refused {
-			w.done <- ErrStopped
-		}
+		m.reject(&m.stopping)
 		// The Stop waits for the running call and the workers, which may be waiting for this cancellation.
 		m.owner.halt()
 	}
@@ -215,7 +244,7 @@ func (m *mailbox) UserMessageCount() int {
 
 // canDeliver reports whether messages may be passed to the actor. The caller must
 // hold mu.
-func (m *mailbox) canDeliver() bool { return !m.suspended && !m.stopping }
+func (m *mailbox) canDeliver() bool { return !m.suspended && !m.failed && !m.stopping }
 
 // scheduleAndUnlock starts the loop if it is idle and has work. It releases mu
 // first, because a dispatcher may run the loop synchronously.
@@ -224,6 +253,7 @@ func (m *mailbox) scheduleAndUnlock() {
 	start := !m.running && m.invoker != nil && (m.system.len() > 0 || deliverable)
 	if start {
 		m.running = true
+		m.watch.enlist()
 	}
 	m.mu.Unlock()
 	if start {

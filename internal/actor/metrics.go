@@ -34,7 +34,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		emit("failures_total", "Errors and panics in actors and their workers.", counter, float64(s.Failures), nil)
 		emit("restarts_total", "Restarts after a failure.", counter, float64(s.Restarts), nil)
 		emit("mailbox_depth", "Messages in the fullest mailbox.", gauge, float64(deepest[kind]), nil)
-		emit("quarantined_total", "Actors stopped after exceeding their restart limit.", counter, float64(s.Quarantined), nil)
+		emit("quarantined_total", "Times that an actor was set aside because it kept failing.", counter, float64(s.Quarantined), nil)
 		for reason, n := range map[string]uint64{"full": s.Full, "stopped": s.Lost, "stale": s.Stale} {
 			emit("messages_dropped_total", "Messages that were not handled.", counter, float64(n), prometheus.Labels{"reason": reason})
 		}

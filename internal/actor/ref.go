@@ -12,8 +12,8 @@ import (
 // same actor compare equal. The zero value behaves like a stopped actor.
 type Ref[M any] struct{ cell *cell[M] }
 
-// Offer queues m without blocking, or returns ErrFull or ErrStopped. Messages from
-// one sender are handled in order.
+// Offer queues m without blocking, or returns ErrFull, ErrStopped or ErrQuarantined.
+// Messages from one sender are handled in order.
 func (r Ref[M]) Offer(m M) error {
 	if r.cell == nil {
 		return ErrStopped
@@ -22,7 +22,7 @@ func (r Ref[M]) Offer(m M) error {
 }
 
 // Push queues m, blocking while the mailbox is full. Blocked senders are served in
-// order. If Push returns ErrStopped, ErrInsideActor or ctx.Err(), m was not queued.
+// order. If Push returns an error, m was not queued.
 func (r Ref[M]) Push(ctx context.Context, m M) error {
 	if r.cell == nil {
 		return ErrStopped
@@ -118,8 +118,8 @@ func (r Reply[R]) put(res result[R]) {
 }
 
 // Ask offers the message returned by build and waits for its Reply. Besides the
-// error passed to Reply.Fail, it may return ErrFull or ErrInsideActor, if the
-// message was not queued, or ErrStopped, ErrFailed or ctx.Err(), in which case the
+// error passed to Reply.Fail, it may return ErrFull, ErrQuarantined or ErrInsideActor, if the
+// message was not handled, or ErrStopped, ErrFailed or ctx.Err(), in which case the
 // message may or may not have taken effect.
 func Ask[M, R any](ctx context.Context, ref Ref[M], build func(Reply[R]) M) (R, error) {
 	var zero R

@@ -4,17 +4,24 @@ import (
 	"time"
 )
 
-// OnExceed is the action taken when a failure limit is exceeded.
+// OnExceed is what happens to an actor that has used up its restarts. It has no default.
 type OnExceed uint8
 
 const (
-	// Quarantine stops the actor permanently. Siblings are unaffected, but a group
-	// escalates if too many of its children are quarantined.
-	Quarantine OnExceed = iota
-	// Escalate stops the actor and passes the failure to its parent. A parent actor
-	// fails. A group passes it on and keeps running, because its other children are healthy.
+	// Quarantine sets the actor aside, and starts it again after QuarantineTime. Meanwhile it rejects
+	// messages with ErrQuarantined, so its Start must find its work in a desired state. It suits the
+	// actor of one object. A group escalates if too many of its children are quarantined.
+	Quarantine OnExceed = iota + 1
+	// Escalate stops the actor and passes the failure to its parent. A parent actor fails. A group
+	// passes it on and keeps running. It suits an actor that its process cannot work without.
 	Escalate
+	// FailOwner stops the actor, and leaves the failure to the code that waits for [Ref.Done] and
+	// reads [Ref.Err]. It suits the actor of one call.
+	FailOwner
 )
+
+// QuarantineTime is how long an actor stays quarantined. It bounds the recovery once a fault has ended.
+const QuarantineTime = 10 * time.Second
 
 // Defaults for [RestartPolicy].
 const (
@@ -31,8 +38,8 @@ const NoRestart = -1
 // restarting together.
 const backoffSpread = 0.2
 
-// A RestartPolicy controls how an actor restarts after a failure. Zero fields use
-// the defaults.
+// A RestartPolicy controls how an actor restarts after a failure. OnExceed is required.
+// Other zero fields use the defaults.
 type RestartPolicy struct {
 	// Min is the delay before the first restart. The delay doubles with each failure
 	// within Window, up to Max, with 20% jitter.
@@ -83,6 +90,8 @@ func (h *history) prune(now time.Time, window time.Duration) {
 func (h *history) nextRestart(p RestartPolicy, now time.Time, jitter float64) (time.Duration, bool) {
 	h.prune(now, p.Window)
 	if len(*h) >= p.Intensity {
+		// This failure counts too, so an actor that fails after its quarantine returns to it.
+		*h = append(*h, now)[1:]
 		return 0, false
 	}
 	d := p.Min

@@ -16,9 +16,11 @@ type State string
 
 // The states that the runtime reports. An actor may name other states with [Ctx.SetState].
 const (
-	StateRunning    State = "running"
-	StateRestarting State = "restarting" // failed; waiting for the backoff or for its workers
-	StateStopping   State = "stopping"
+	StateRunning     State = "running"
+	StateRestarting  State = "restarting"  // failed; waiting for the backoff or for its workers
+	StateQuarantined State = "quarantined" // kept failing; waiting for the next attempt
+	StateBlocked     State = "blocked"     // found by the watchdog
+	StateStopping    State = "stopping"
 )
 
 // A Failure describes an error or panic in an actor.
@@ -111,9 +113,13 @@ func (c *core) describe() (Snapshot, []*core) {
 		MailboxDepth: c.mb.user.len(), MailboxCapacity: c.mb.capacity,
 	}
 	switch {
+	case c.blocked:
+		s.State = StateBlocked
 	case c.mb.stopping:
 		s.State = StateStopping
-	case c.mb.suspended:
+	case c.mb.quarantined:
+		s.State = StateQuarantined
+	case c.mb.failed:
 		s.State = StateRestarting
 	case c.inc != nil:
 		s.State = c.inc.state
@@ -160,11 +166,7 @@ func (c *core) recordRestart() {
 // recordFailure records err on c and on its parent, where it outlives c.
 func (c *core) recordFailure(err error) {
 	c.kind.failures.Add(1)
-	msg := err.Error()
-	if len(msg) > maxFailureBytes {
-		msg = msg[:maxFailureBytes] + "..."
-	}
-	f := &Failure{Actor: c.name, Message: strings.ToValidUTF8(msg, "?"), Time: c.system.exec.Now()}
+	f := &Failure{Actor: c.name, Message: shorten(err.Error(), maxFailureBytes), Time: c.system.exec.Now()}
 
 	c.mb.mu.Lock()
 	c.tree.lastFailure = f
@@ -176,4 +178,12 @@ func (c *core) recordFailure(err error) {
 		p.tree.childFailures++
 		p.tree.lastChildFailure = f
 	}
+}
+
+// shorten returns s as valid UTF-8, truncated after limit bytes.
+func shorten(s string, limit int) string {
+	if len(s) > limit {
+		s = s[:limit] + "..."
+	}
+	return strings.ToValidUTF8(s, "?")
 }

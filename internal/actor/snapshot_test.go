@@ -12,7 +12,7 @@ import (
 func TestSnapshotTracksLifecycle(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		ref := mustSpawn(t, s, recorderSpec(new(journal[string])))
-		failure := Failure{Actor: "recorder", Message: "handle: boom", Time: time.Now()}
+		failure := Failure{Actor: "recorder", Message: "handle: planted", Time: time.Now()}
 		check := func(when string, children ...Snapshot) {
 			t.Helper()
 			synctest.Wait()

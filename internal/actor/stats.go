@@ -15,7 +15,7 @@ type KindStats struct {
 	// Full counts messages refused with ErrFull.
 	Full uint64
 	// Lost counts messages that were accepted and never handled, because the
-	// actor stopped.
+	// actor stopped or failed.
 	Lost uint64
 	// Stale counts worker results and timer ticks discarded because their incarnation
 	// had ended.
@@ -24,7 +24,7 @@ type KindStats struct {
 	Failures uint64
 	// Restarts counts restarts after a failure.
 	Restarts uint64
-	// Quarantined counts actors stopped after exceeding their restart limit.
+	// Quarantined counts the times that an actor was set aside.
 	Quarantined uint64
 }
 

@@ -134,7 +134,7 @@ func TestStepperWorkers(t *testing.T) {
 	wantLines(t, got, "opened", "allowed")
 }
 
-func TestStepperRestartsAndQuarantines(t *testing.T) {
+func TestStepperRestartsAndGivesUp(t *testing.T) {
 	s, sys := newSteppedSystem(t)
 	group, err := SpawnGroup(sys, "g")
 	if err != nil {
@@ -145,7 +145,7 @@ func TestStepperRestartsAndQuarantines(t *testing.T) {
 		start:  func(*Ctx[string]) error { starts++; return nil },
 		handle: func(*Ctx[string], string) error { panic(errBoom) },
 	}.spec("a")
-	spec.Restart = RestartPolicy{Min: time.Second, Max: time.Second, Intensity: 1}
+	spec.Restart = RestartPolicy{Min: time.Second, Max: time.Second, Intensity: 1, OnExceed: FailOwner}
 	ref, err := Spawn(group, spec)
 	if err != nil {
 		t.Fatal(err)

@@ -53,39 +53,64 @@ type supervision struct {
 	err           error
 }
 
-// restart schedules a restart, or applies OnExceed if the child has none left.
-func (s *supervision) restart() {
-	exec := s.child.system.exec
-	delay, ok := s.child.failures.nextRestart(s.child.policy, exec.Now(), exec.Jitter())
-	if ok {
-		s.child.logger().Warn("actor failed; restarting",
-			append(panics.Attrs(s.err), "delay", delay, "failures", len(s.child.failures))...)
-		s.child.restartAfter(delay, func() { s.RestartChildren(s.pid) })
-		return
-	}
-	if s.child.policy.OnExceed == Escalate {
-		s.child.logger().Error("actor exceeded its restart limit; escalating", panics.Attrs(s.err)...)
-		s.escalate()
-		return
-	}
-	s.quarantine()
+// A restartPlan says when a failed actor starts again.
+type restartPlan struct {
+	at         time.Duration // as Executor.Elapsed
+	quarantine bool
 }
 
-// quarantine stops the child permanently and escalates if its group has lost too many.
+// restart schedules a restart, or applies OnExceed if the child has none left.
+func (s *supervision) restart() {
+	child, exec := s.child, s.child.system.exec
+	delay, ok := child.failures.nextRestart(child.policy, exec.Now(), exec.Jitter())
+	attrs := panics.Attrs(s.err)
+	switch {
+	case ok:
+		child.logger().Warn("actor failed; restarting", append(attrs, "delay", delay, "failures", len(child.failures))...)
+		if len(child.failures) < repeatedFailures {
+			child.recordProblem(wasRestarted, s.err)
+		} else {
+			child.recordProblem(keepsFailing, s.err)
+		}
+		s.schedule(restartPlan{at: exec.Elapsed() + delay})
+	case child.policy.OnExceed == Quarantine:
+		child.logger().Error("actor quarantined", append(attrs, "retry", QuarantineTime)...)
+		child.recordProblem(wasQuarantined, s.err)
+		s.quarantine()
+	case child.policy.OnExceed == Escalate:
+		child.logger().Error("actor exceeded its restart limit; escalating", attrs...)
+		child.recordProblem(wasStopped, s.err)
+		s.escalate()
+	default:
+		child.logger().Error("actor exceeded its restart limit; stopping it", attrs...)
+		child.recordProblem(wasStopped, s.err)
+		s.stop()
+	}
+}
+
+// schedule has the child clean up now, and start again as planned.
+func (s *supervision) schedule(plan restartPlan) {
+	s.child.mb.mu.Lock()
+	s.child.restart = plan
+	s.child.mb.mu.Unlock()
+	s.RestartChildren(s.pid)
+}
+
+// quarantine sets the child aside, and escalates if its group has lost too many.
 func (s *supervision) quarantine() {
-	s.child.logger().Error("actor quarantined", panics.Attrs(s.err)...)
+	exec := s.child.system.exec
 	s.child.kind.quarantined.Add(1)
-	s.stop()
+	s.schedule(restartPlan{at: exec.Elapsed() + QuarantineTime, quarantine: true})
 	g := s.parent.group
 	if g == nil {
 		return // only groups limit their quarantined children
 	}
-	n, total := g.recordQuarantine(s.parent.system.exec.Now(), len(s.Children()))
+	n, total := g.recordQuarantine(s.pid.Id, exec.Now()), len(s.Children())
 	// A few failures point to bad inputs, and many to a fault that all children share.
 	if n < minQuarantined || n*quarantineShare < total {
 		return
 	}
-	g.times = nil // count from zero for the next escalation
+	clear(g.quarantined) // count from zero for the next escalation
 	err := fmt.Errorf("%s: %d of %d children quarantined within %s, the last one: %w",
 		s.parent.path(), n, total, quarantineWindow, s.reason())
 	s.propagate(err)
@@ -125,15 +150,6 @@ func (s *supervision) propagate(err error) {
 func (s *supervision) stop() {
 	s.child.setCause(s.err) // first, because it has no effect once the Stop is posted
 	s.StopChildren(s.pid)
-}
-
-// restartAfter schedules restart unless c is stopping.
-func (c *core) restartAfter(d time.Duration, restart func()) {
-	c.mb.mu.Lock()
-	defer c.mb.mu.Unlock()
-	if !c.mb.stopping {
-		c.backoff = c.system.exec.AfterFunc(d, restart)
-	}
 }
 
 // setCause records err for Ref.Err and the Stop hook, unless c is already stopping.

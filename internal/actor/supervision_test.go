@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -68,7 +69,6 @@ func TestBackoffForgetsOldFailures(t *testing.T) {
 func TestPolicyDefaults(t *testing.T) {
 	want := RestartPolicy{
 		Min: 100 * time.Millisecond, Max: 10 * time.Second, Intensity: 5, Window: time.Minute,
-		OnExceed: Quarantine,
 	}
 	if diff := cmp.Diff(want, RestartPolicy{}.withDefaults()); diff != "" {
 		t.Errorf("restart policy (-want +got):\n%s", diff)
@@ -77,7 +77,7 @@ func TestPolicyDefaults(t *testing.T) {
 	wantEqual(t, "Max below Min", RestartPolicy{Min: time.Hour}.withDefaults().Max, time.Hour)
 }
 
-func TestQuarantineLeavesSiblingsAlone(t *testing.T) {
+func TestFailedActorLeavesSiblingsAlone(t *testing.T) {
 	var out logBuffer
 	bubble(t, Options{Logger: out.logger(slog.LevelWarn), OnEscalate: func(child string, err error) {
 		t.Errorf("escalated: %s: %v", child, err)
@@ -118,12 +118,12 @@ func TestQuarantineLeavesSiblingsAlone(t *testing.T) {
 			t.Errorf("sibling (-want +got):\n%s", diff)
 		}
 		stats := s.Stats().Kinds["bad"]
-		if diff := cmp.Diff(KindStats{Lost: 2, Failures: 6, Restarts: 5, Quarantined: 1}, stats); diff != "" {
+		if diff := cmp.Diff(KindStats{Lost: 2, Failures: 6, Restarts: 5}, stats); diff != "" {
 			t.Errorf("stats (-want +got):\n%s", diff)
 		}
 	})
-	if got := strings.Count(out.String(), "quarantined"); got != 1 {
-		t.Errorf("quarantine logged %d times:\n%s", got, out.String())
+	if got := strings.Count(out.String(), "restart limit"); got != 1 {
+		t.Errorf("the end was logged %d times:\n%s", got, out.String())
 	}
 }
 
@@ -144,12 +144,11 @@ func TestGroupEscalatesWhenTooManyAreQuarantined(t *testing.T) {
 			if i > 0 && len(esc.all()) > 0 {
 				t.Errorf("escalated after %d: %v", i, esc.all())
 			}
-			spec, _ := failingSpec(fmt.Sprintf("bad:%d", i), RestartPolicy{Intensity: NoRestart})
-			<-mustSpawn(t, agents, spec).Done()
+			spawnQuarantined(t, agents, fmt.Sprintf("bad:%d", i))
 			synctest.Wait()
 		}
 		want := []string{"leader@3: leader@3.agents: 20 of 21 children quarantined within 1m0s, " +
-			"the last one: leader@3.agents.bad:19: start: boom"}
+			"the last one: leader@3.agents.bad:19: start: planted"}
 		if diff := cmp.Diff(want, esc.all()); diff != "" {
 			t.Errorf("escalations (-want +got):\n%s", diff)
 		}
@@ -157,8 +156,7 @@ func TestGroupEscalatesWhenTooManyAreQuarantined(t *testing.T) {
 		wantEqual(t, "good", good.Err(), nil)
 		mustSpawn(t, agents, script[int]{}.spec("another"))
 		// The count was reset, so one more quarantine does not escalate.
-		spec, _ := failingSpec("bad:20", RestartPolicy{Intensity: NoRestart})
-		<-mustSpawn(t, agents, spec).Done()
+		spawnQuarantined(t, agents, "bad:20")
 		synctest.Wait()
 		wantEqual(t, "escalations", len(esc.all()), 1)
 	})
@@ -169,9 +167,10 @@ func TestQuarantinesAreForgottenAfterTheWindow(t *testing.T) {
 	bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
 		g := mustGroup(t, s, "g")
 		for range 2 * minQuarantined {
-			spec, _ := failingSpec("bad", RestartPolicy{Intensity: NoRestart})
-			<-mustSpawn(t, g, spec).Done()
+			// Its repeated quarantines count once.
+			ref := spawnQuarantined(t, g, "bad")
 			time.Sleep(quarantineWindow)
+			ref.RequestStop()
 		}
 		wantEqual(t, "escalations", len(esc.all()), 0)
 	})
@@ -187,8 +186,7 @@ func TestQuarantineShare(t *testing.T) {
 		// The 25th quarantine reaches 10% of all children.
 		for i := range 25 {
 			wantEqual(t, fmt.Sprintf("escalations after %d", i), len(esc.all()), 0)
-			spec, _ := failingSpec("bad", RestartPolicy{Intensity: NoRestart})
-			<-mustSpawn(t, g, spec).Done()
+			spawnQuarantined(t, g, "bad")
 			synctest.Wait()
 		}
 		wantEqual(t, "escalations", len(esc.all()), 1)
@@ -206,7 +204,7 @@ func TestActorEscalation(t *testing.T) {
 			<-ref.Done()
 			synctest.Wait()
 			wantErr(t, "Err", ref.Err(), ErrFailed)
-			if diff := cmp.Diff([]string{"raftbridge: raftbridge: start: boom"}, esc.all()); diff != "" {
+			if diff := cmp.Diff([]string{"raftbridge: raftbridge: start: planted"}, esc.all()); diff != "" {
 				t.Errorf("escalations (-want +got):\n%s", diff)
 			}
 		})
@@ -220,7 +218,7 @@ func TestActorEscalation(t *testing.T) {
 			spec, _ := failingSpec("projector", escalating)
 			<-mustSpawn(t, inner, spec).Done()
 			synctest.Wait()
-			want := []string{"leader@3: leader@3.inner.projector: start: boom"}
+			want := []string{"leader@3: leader@3.inner.projector: start: planted"}
 			if diff := cmp.Diff(want, esc.all()); diff != "" {
 				t.Errorf("escalations (-want +got):\n%s", diff)
 			}
@@ -396,4 +394,83 @@ func TestConcurrentSpawnAndStopOfAGroup(t *testing.T) {
 	}
 	wantEqual(t, "Live", s.Stats().Kinds["a"].Live, 0)
 	shutdown(t, s)
+}
+
+func spawnQuarantined(t *testing.T, p Parent, name string) Ref[int] {
+	t.Helper()
+	spec, _ := failingSpec(name, RestartPolicy{Intensity: NoRestart, OnExceed: Quarantine})
+	return mustSpawn(t, p, spec)
+}
+
+func TestQuarantinedActorIsReportedAndTriedAgain(t *testing.T) {
+	bubble(t, Options{}, func(t *testing.T, s *System) {
+		var events journal[string]
+		var healed atomic.Bool
+		spec := script[int]{
+			start: func(*Ctx[int]) error {
+				events.add("start")
+				if !healed.Load() {
+					panic(errBoom)
+				}
+				return nil
+			},
+			stop: func(*Ctx[int], Reason) { events.add("stop") },
+		}.spec("a")
+		spec.Restart = RestartPolicy{Intensity: 1, OnExceed: Quarantine}
+		spec.Fallback = func(ctx context.Context) {
+			<-ctx.Done()
+			time.Sleep(time.Millisecond)
+			events.add("fallback")
+		}
+		ref := mustSpawn(t, s, spec)
+		_, err := Ask(t.Context(), ref, func(Reply[int]) int { return 0 })
+		wantErr(t, "queued ask", err, ErrQuarantined)
+		wantErr(t, "offer", ref.Offer(1), ErrQuarantined)
+		wantEqual(t, "state", s.Snapshot(1).Children[0].State, StateQuarantined)
+
+		time.Sleep(QuarantineTime + time.Second)
+		wantEqual(t, "problem", s.Problems()[0], Problem{"the actor a " + string(wasQuarantined) + ": start: panic: planted", true})
+		healed.Store(true)
+		time.Sleep(Probation)
+		mustOffer(t, ref, 1)
+		wantEqual(t, "events", strings.Join(events.all(), " "), "start stop start stop fallback start stop fallback start")
+		wantEqual(t, "ongoing", s.Problems()[0].Ongoing, false)
+		time.Sleep(NoticeTime)
+		wantEqual(t, "old problems", len(s.Problems()), 0)
+	})
+}
+
+func TestFailedMessageHasOneOwner(t *testing.T) {
+	bubble(t, Options{}, func(t *testing.T, s *System) {
+		var lost journal[string]
+		spec := script[string]{handle: func(c *Ctx[string], m string) error {
+			if m == "passed on" {
+				c.Go("owner", func(context.Context) string { return "result" })
+			}
+			panic(errBoom)
+		}}.spec("a")
+		spec.Lost = lost.add
+		mustOffer(t, mustSpawn(t, s, spec), "passed on", "in hand")
+		time.Sleep(time.Minute)
+		wantEqual(t, "lost", strings.Join(lost.all(), ", "), "in hand")
+	})
+}
+
+func TestWorkerPanickedSparesTheOtherWorkers(t *testing.T) {
+	bubble(t, Options{}, func(t *testing.T, s *System) {
+		var got journal[string]
+		spec := script[string]{
+			start: func(c *Ctx[string]) error {
+				c.Go("good", func(context.Context) string { time.Sleep(time.Second); return "done" })
+				c.Go("bad", func(context.Context) string { panic(errBoom) })
+				return nil
+			},
+			handle: func(_ *Ctx[string], m string) error { got.add(m); return nil },
+		}.spec("a")
+		spec.WorkerPanicked = func(worker string) string { return worker }
+		mustSpawn(t, s, spec)
+		time.Sleep(time.Minute)
+		wantEqual(t, "messages", strings.Join(got.all(), " "), "bad done")
+		wantEqual(t, "problems", len(s.Problems()), 1)
+	})
 }

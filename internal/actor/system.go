@@ -29,6 +29,10 @@ type Options struct {
 	// goroutine, so the function may block and may call Shutdown, which does not wait
 	// for it. Pending escalations from the same child are coalesced.
 	OnEscalate func(child string, reason error)
+	// OnBlocked, if set, enables the watchdog, which calls it when it finds a blocked actor. Go cannot
+	// end a goroutine, so the function must replace the process or stop relying on the actor's tree.
+	// It must not block, and cannot be combined with Stepper.
+	OnBlocked func(*BlockedError)
 	// Stepper, if set, drives the system deterministically.
 	Stepper Stepper
 }
@@ -40,6 +44,9 @@ type System struct {
 	exec    Executor
 	root    *Group
 	checked bool // behaviors run under package blockcheck
+
+	watchdog *watchdog // nil without Options.OnBlocked
+	problems problemLog
 
 	mu    sync.Mutex
 	kinds map[string]*counters // guarded by mu
@@ -68,6 +75,9 @@ func NewSystem(o Options) *System {
 	s.checked = checksBlocking()
 	if o.Stepper != nil {
 		s.exec = o.Stepper
+	}
+	if o.OnBlocked != nil {
+		s.watchdog = startWatchdog(o.OnBlocked)
 	}
 	s.library = actor.NewActorSystem(
 		actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger {
@@ -103,13 +113,17 @@ func zero[T any](*T) *T { return new(T) }
 // Shutdown stops all actors, children first, and waits for them and their workers.
 // Afterward, Spawn returns ErrStopped and OnEscalate is no longer called. If ctx is
 // done first, Shutdown returns its error and the shutdown continues in the
-// background. Shutdown is idempotent.
+// background. If an actor is known to be blocked, it returns ErrBlocked without waiting.
+// Shutdown is idempotent.
 func (s *System) Shutdown(ctx context.Context) error {
 	s.escMu.Lock()
 	s.closing = true
 	s.pending = nil
 	s.escMu.Unlock()
 	s.root.core.requestStop()
+	if s.watchdog != nil && s.watchdog.stop() {
+		return ErrBlocked
+	}
 	if err := s.root.core.wait(ctx); err != nil {
 		return fmt.Errorf("shut down actors, %d still running: %w", s.liveCount(), ctx.Err())
 	}

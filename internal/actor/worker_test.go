@@ -254,7 +254,7 @@ func TestLateWorkerPanicIsLogged(t *testing.T) {
 		wantErr(t, "Err", ref.Err(), ErrStopped)
 		wantEqual(t, "Failures", s.Stats().Kinds["a"].Failures, 0)
 	})
-	if got := out.String(); !strings.Contains(got, "worker dial: panic: boom") {
+	if got := out.String(); !strings.Contains(got, "worker dial: panic: planted") {
 		t.Errorf("the panic is not in the log:\n%s", got)
 	}
 }

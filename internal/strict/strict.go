@@ -13,7 +13,7 @@ import (
 // findings to. Tests set it for the daemons that they start, and read the file at their end.
 const ReportEnv = "TRIVET_STRICT_REPORT"
 
-// reported holds the findings, so that each is reported once.
+// reported holds the findings, so that each is written once to each file.
 var reported sync.Map
 
 // Enabled reports whether this process is a test, or was started by one.
@@ -22,10 +22,11 @@ func Enabled() bool { return testing.Testing() || os.Getenv(ReportEnv) != "" }
 // Fail appends finding to the file that [ReportEnv] names. If there is none, it prints the finding
 // and ends the process. Call it only if [Enabled] is true.
 func Fail(finding string) {
-	if _, seen := reported.LoadOrStore(finding, true); seen {
+	path := os.Getenv(ReportEnv)
+	if _, seen := reported.LoadOrStore(path+finding, true); seen {
 		return
 	}
-	if appendFile(os.Getenv(ReportEnv), finding+"\n") != nil {
+	if appendFile(path, finding+"\n") != nil {
 		// Not a panic, which a supervisor would recover.
 		fmt.Fprint(os.Stderr, "fatal error: ", finding)
 		os.Exit(2)

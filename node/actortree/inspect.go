@@ -3,7 +3,7 @@
 // Package actortree serves the supervision trees of a node's processes for
 // `trivet admin actors --node`, and their Go profiles.
 //
-// Each process publishes its tree to the supervisor with [Publish]. The traffic
+// Each process attaches its tree to the supervisor with [NewSystem]. The traffic
 // process, which is the only one that is always enabled, runs [Serve].
 package actortree
 
@@ -34,11 +34,6 @@ import (
 
 // Limits on the concurrent calls of a connection, and on each request.
 const maxStreams, maxRequestBytes = 4, 64 << 10
-
-// Publish makes system's supervision tree available through the supervisor.
-func Publish(supervisor *ipc.Client, system *actor.System) {
-	supervisor.SetInspector(func() any { return system.Snapshot(actor.MaxChildren) })
-}
 
 // Serve serves the NodeInspector API on ln until ctx is done. Callers must
 // present a certificate with the operator or debug role.

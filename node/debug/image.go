@@ -64,7 +64,7 @@ func (s *Service) LoadImage(in grpc.ClientStreamingServer[debugapi.ImagePart, de
 
 // imageLoadRestart is the restart policy of an image load. The archive is a stream
 // that cannot be replayed, so a failure goes straight to the caller.
-var imageLoadRestart = actor.RestartPolicy{Intensity: actor.NoRestart}
+var imageLoadRestart = actor.RestartPolicy{Intensity: actor.NoRestart, OnExceed: actor.FailOwner}
 
 // importArchive imports archive in an actor and maps errors to the contract's codes.
 func (s *Service) importArchive(ctx context.Context, archive io.Reader) (names []string, err error) {

@@ -132,10 +132,10 @@ func TestLoadImageCancel(t *testing.T) {
 func TestLoadImagePanicIsNotRetried(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, func(c *debug.Config) {
-		c.Images = loaderFunc(func(context.Context, io.Reader, string) ([]string, error) { panic("boom") })
+		c.Images = loaderFunc(func(context.Context, io.Reader, string) ([]string, error) { panic("planted") })
 	})
 	err := uploadImage(t.Context(), f.client(), []byte("archive"))
-	if status.Code(err) != codes.Unknown || !strings.Contains(err.Error(), "boom") {
+	if status.Code(err) != codes.Unknown || !strings.Contains(err.Error(), "planted") {
 		t.Errorf("LoadImage() = %v, want Unknown with the panic value", err)
 	}
 	if got := f.actors.Stats().Kinds["image-load"]; got.Failures != 1 || got.Restarts != 0 || got.Live != 0 {

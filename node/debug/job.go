@@ -32,15 +32,15 @@ type stepDone struct{ err error }
 
 // A jobRunner runs jobs of one kind, under a common supervisor.
 type jobRunner struct {
-	kind    string
+	kind    actor.Kind
 	restart actor.RestartPolicy
 	group   *actor.Group
 	slots   chan struct{} // semaphore for running jobs
 	lastID  atomic.Uint64
 }
 
-func newJobRunner(parent actor.Parent, kind string, restart actor.RestartPolicy) (*jobRunner, error) {
-	group, err := actor.SpawnGroup(parent, kind+"s")
+func newJobRunner(parent actor.Parent, kind actor.Kind, restart actor.RestartPolicy) (*jobRunner, error) {
+	group, err := actor.SpawnGroup(parent, string(kind)+"s")
 	return &jobRunner{kind: kind, restart: restart, group: group, slots: make(chan struct{}, maxJobs)}, err
 }
 

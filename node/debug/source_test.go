@@ -23,7 +23,7 @@ func TestFollowRestartsSource(t *testing.T) {
 			case 1:
 				return errors.New("no runtime")
 			case 2:
-				panic("a fault")
+				panic("planted")
 			case 3:
 				tree.Append(logtree.Raw("containers.a", "x", 0))
 				cancel()

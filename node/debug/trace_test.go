@@ -154,7 +154,7 @@ func TestTracePanic(t *testing.T) {
 		wantErr   string
 	}{
 		"resumes":  {"2", []string{"x", gap, "x"}, "trace is incomplete"},
-		"gives up": {"9", []string{"x", gap, "x", gap, "x", gap, "x"}, "panic: boom"},
+		"gives up": {"9", []string{"x", gap, "x", gap, "x", gap, "x"}, "panic: planted"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -165,7 +165,7 @@ func TestTracePanic(t *testing.T) {
 						return err
 					}
 					if r.Tracer == "faulty" {
-						panic("boom")
+						panic("planted")
 					}
 					return actor.Await(ctx, release, nil)
 				})

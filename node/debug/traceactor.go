@@ -31,7 +31,7 @@ const traceGapLine = "# trace restarted after an internal error; events were los
 
 // traceRestart is the restart policy of a trace. It gives up quickly because the
 // caller is waiting.
-var traceRestart = actor.RestartPolicy{Intensity: 3}
+var traceRestart = actor.RestartPolicy{Intensity: 3, OnExceed: actor.FailOwner}
 
 // errLimitReached stops a trace at its line or time limit.
 var errLimitReached = errors.New("trace limit reached")

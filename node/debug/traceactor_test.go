@@ -90,7 +90,7 @@ func TestTraceShowsItsState(t *testing.T) {
 
 func TestTraceAlwaysRestoresTheKernel(t *testing.T) {
 	const configuring, streaming, restoring = 500 * time.Millisecond, 1500 * time.Millisecond, 2500 * time.Millisecond
-	boom := errors.New("boom")
+	boom := errors.New("planted")
 	fails := func() error { return boom }
 	panics := func() error { panic(boom) }
 	for name, tt := range map[string]struct {
@@ -101,9 +101,9 @@ func TestTraceAlwaysRestoresTheKernel(t *testing.T) {
 		wantErr                 string
 	}{
 		"ends":                         {wantOpened: 1},
-		"refused":                      {kernel: slowKernel{openErr: boom}, wantErr: "boom"},
-		"fails":                        {kernel: slowKernel{stream: fails}, wantOpened: 1, wantErr: "boom"},
-		"panics":                       {kernel: slowKernel{stream: panics}, wantOpened: 4, wantErr: "panic: boom"},
+		"refused":                      {kernel: slowKernel{openErr: boom}, wantErr: "planted"},
+		"fails":                        {kernel: slowKernel{stream: fails}, wantOpened: 1, wantErr: "planted"},
+		"panics":                       {kernel: slowKernel{stream: panics}, wantOpened: 4, wantErr: "panic: planted"},
 		"canceled while configuring":   {cancel: configuring, wantOpened: 1, wantErr: "stopped"},
 		"canceled while streaming":     {cancel: streaming, wantOpened: 1, wantErr: "stopped"},
 		"canceled while restoring":     {cancel: restoring, wantOpened: 1},

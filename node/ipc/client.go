@@ -241,6 +241,9 @@ func (c *Client) Detach(ctx context.Context, uid string) error {
 // Heartbeat sends a heartbeat.
 func (c *Client) Heartbeat() error { return c.conn.write(&message{Kind: kindHeartbeat}, nil) }
 
+// ReportBug sends b to the supervisor. It does nothing if that is gone, which also ends the child.
+func (c *Client) ReportBug(b Bug) { _ = c.conn.write(&message{Kind: kindBug, Bug: b}, nil) }
+
 // Ping returns how long the supervisor has left the last ping unanswered. If it has
 // answered, Ping sends another and returns zero.
 func (c *Client) Ping() time.Duration {

@@ -31,6 +31,7 @@ func (nopHandler) Attach(_ context.Context, r AttachRequest) (Attached, []*os.Fi
 	return Attached{Backend: "proxy"}, nil, nil
 }
 func (nopHandler) Detach(string) error                 { return nil }
+func (nopHandler) ReportBug(Bug)                       {}
 func (nopHandler) Heartbeat()                          {}
 func (nopHandler) Status(Status)                       {}
 func (nopHandler) Ready()                              {}

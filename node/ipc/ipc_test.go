@@ -65,6 +65,8 @@ func (h *fakeSupervisor) Detach(uid string) error {
 	return nil
 }
 
+func (*fakeSupervisor) ReportBug(ipc.Bug) {}
+
 func (h *fakeSupervisor) Heartbeat() {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -26,6 +26,8 @@ type Handler interface {
 	Welcome() (Welcome, *os.File, error)
 	// Heartbeat records a heartbeat message.
 	Heartbeat()
+	// ReportBug receives the argument of Client.ReportBug.
+	ReportBug(Bug)
 	// Processes describes all children of the supervisor.
 	Processes(context.Context) []Process
 	// ProfileProcess profiles the supervisor or one of its children.
@@ -116,6 +118,9 @@ func (s *Server) handle(ctx context.Context, h Handler, m *message) error {
 		return nil
 	case kindHeartbeat:
 		h.Heartbeat()
+		return nil
+	case kindBug:
+		h.ReportBug(m.Bug)
 		return nil
 	}
 	if th, ok := h.(TrafficHandler); ok {

@@ -146,7 +146,7 @@ func Run(ctx context.Context, cfg Config) error {
 		}
 	})
 	wg.Go(func() {
-		report.Run(ctx, "modules", cfg.Pool, cfg.Certs, append(cfg.Checks, router.Check, report.CheckPrivileges)...)
+		report.Run(ctx, "modules", cfg.Pool, cfg.Certs, append(cfg.Checks, router.Check, report.CheckPrivileges, report.CheckActors(cfg.Actors))...)
 	})
 	cfg.Pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
 		return agent.Serve(ctx, func(ctx context.Context) (deploy.Stream, error) {

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/actor"
 	"trivet/internal/auth/pki"
 	"trivet/node/ipc"
 	"trivet/node/privilege"
@@ -39,11 +40,35 @@ func CheckCrashes(process string, crashes ipc.Crashes) Check {
 	started := time.Now()
 	return func() []*nodev1.HealthProblem {
 		uptime := time.Since(started)
+		if crashes.Bug && uptime < actor.NoticeTime {
+			return describe("supervision", uptime < actor.Probation, "%s", describeBug(process, crashes, uptime))
+		}
 		if crashes.Count == 0 || uptime > crashNotice {
 			return nil
 		}
 		return describe("process", crashes.Count >= crashLoop && uptime < crashProbation,
 			"the %s process was restarted (failures in a row: %d): %s", process, crashes.Count, crashes.LastExit)
+	}
+}
+
+func describeBug(process string, crashes ipc.Crashes, uptime time.Duration) string {
+	event := fmt.Sprintf("the %s process was replaced %s ago", process, uptime.Round(time.Second))
+	if crashes.Count > 1 {
+		event += fmt.Sprintf(" (%d times in a row)", crashes.Count)
+	}
+	if uptime < crashes.Pause {
+		event += ", and callers reach the applications until it tries again"
+	}
+	return event + ": " + crashes.LastExit
+}
+
+// CheckActors reports the actors of system that keep failing or have recently hit a bug.
+func CheckActors(system *actor.System) Check {
+	return func() (problems []*nodev1.HealthProblem) {
+		for _, p := range system.Problems() {
+			problems = append(problems, describe("supervision", p.Ongoing, "%s", p.Message)...)
+		}
+		return problems
 	}
 }
 

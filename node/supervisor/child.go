@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -43,11 +44,26 @@ type childState struct {
 	exited bool
 	reason string // restartExit or restartHang
 	err    error
+	bug    ipc.Bug // the latest report
 
 	// Only traffic processes set these fields.
 	status  ipc.Status
 	ready   bool // able to replace the active process
 	retired bool // no longer accepting
+}
+
+// panicStatus is the exit status of a Go program that panics.
+const panicStatus = 2
+
+// findBug returns the bug that has ended the process, or the zero value if something else has.
+func (s childState) findBug() ipc.Bug {
+	if s.bug.Fatal || s.reason == restartHang {
+		return s.bug
+	}
+	if exit, ok := errors.AsType[*exec.ExitError](s.err); ok && exit.ExitCode() == panicStatus && s.welcomed {
+		return ipc.Bug{Cause: "it panicked"}
+	}
+	return ipc.Bug{}
 }
 
 // startChild starts a process. The caller must run its monitor.
@@ -211,6 +227,18 @@ func (c *child) Welcome() (ipc.Welcome, *os.File, error) {
 func (c *child) Heartbeat() {
 	now := time.Now()
 	c.lastBeat.Store(&now)
+}
+
+func (c *child) ReportBug(b ipc.Bug) {
+	c.update(func(s *childState) {
+		if !s.bug.Fatal { // the first cause is the real one
+			s.bug = b
+		}
+	})
+	if b.Fatal {
+		// A graceful stop would wait for the very actor that has failed.
+		c.kill()
+	}
 }
 
 func (c *child) Processes(ctx context.Context) []ipc.Process { return c.slot.sup.Processes(ctx) }

@@ -12,6 +12,8 @@
 //   - A traffic process whose heartbeat is a second old is killed, unless it is only
 //     busy or waiting for a CPU or a disk. New connections reach the application, which is
 //     resumed if it was paused, until the process has recovered or its replacement is up.
+//   - A child that reports a blocked or failed actor is replaced at once. If that repeats, each
+//     new traffic process first leaves the pods to their applications for a while.
 //   - In an upgrade, the old traffic process stays active until the new one is ready,
 //     and then keeps its established connections.
 //   - A failing auxiliary process (modules, debug) affects no other process.

@@ -32,6 +32,9 @@ type Policy struct {
 	// RestartMin and RestartMax bound the restart backoff, which resets once a
 	// process has run for StableAfter.
 	RestartMin, RestartMax, StableAfter time.Duration
+	// BugRestartMax replaces RestartMax after a bug. From the second bug in a row, the new
+	// process gets BugPause as [ipc.Crashes.Pause].
+	BugRestartMax, BugPause time.Duration
 	// DeathSignal, if nonzero, is sent by the kernel when the supervisor dies. Other
 	// children stop when their socket closes.
 	DeathSignal syscall.Signal
@@ -48,6 +51,8 @@ func TrafficPolicy() Policy {
 		RestartMin:       100 * time.Millisecond,
 		RestartMax:       5 * time.Second,
 		StableAfter:      10 * time.Second,
+		BugRestartMax:    250 * time.Millisecond,
+		BugPause:         10 * time.Second,
 	}
 }
 
@@ -61,6 +66,7 @@ func AuxiliaryPolicy() Policy {
 		RestartMin:       200 * time.Millisecond,
 		RestartMax:       30 * time.Second,
 		StableAfter:      time.Minute,
+		BugRestartMax:    3 * time.Second,
 		DeathSignal:      syscall.SIGTERM,
 	}
 }

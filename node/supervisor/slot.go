@@ -3,6 +3,7 @@
 package supervisor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -182,7 +183,7 @@ func (sl *slot) removeChild(c *child) {
 func (sl *slot) launch() {
 	c, err := sl.startChild()
 	if err != nil {
-		sl.scheduleRestart(restartStart, err)
+		sl.scheduleRestart(restartStart, err, ipc.Bug{})
 		return
 	}
 	sl.crashes = ipc.Crashes{}
@@ -226,7 +227,7 @@ func (sl *slot) handleExit(c *child, state childState) {
 		return
 	}
 	// Only a process that exits soon after its start continues a crash loop.
-	if uptime >= sl.spec.Policy.StableAfter {
+	if uptime-c.crashes.Pause >= sl.spec.Policy.StableAfter {
 		sl.backoff.Reset()
 	} else {
 		sl.crashes = c.crashes
@@ -244,19 +245,31 @@ func (sl *slot) handleExit(c *child, state childState) {
 	if wasActive && !state.retired && sl == sl.sup.traffic {
 		sl.sup.failOpen()
 	}
-	sl.scheduleRestart(state.reason, state.err)
+	sl.scheduleRestart(state.reason, state.err, state.findBug())
 }
 
-func (sl *slot) scheduleRestart(reason string, err error) {
-	delay := sl.backoff.Next()
-	sl.logger.Error("child process failed; restarting", "reason", reason, "err", err, "delay", delay)
+// scheduleRestart records a failure. bug is the zero value unless it was the cause.
+func (sl *slot) scheduleRestart(reason string, err error, bug ipc.Bug) {
+	policy, logger, delay := sl.spec.Policy, sl.logger, sl.backoff.Next()
+	crashes := ipc.Crashes{Count: sl.crashes.Count + 1, LastExit: cmp.Or(bug.Cause, err.Error()), Bug: bug.Cause != ""}
+	if crashes.Bug {
+		// Only a running process can tell the manager about the bug.
+		delay = min(delay, policy.BugRestartMax)
+	}
+	if crashes.Bug && sl.crashes.Bug {
+		crashes.Pause = policy.BugPause
+	}
+	if bug.Stack != "" {
+		logger = logger.With("stack", bug.Stack)
+	}
+	logger.Error("child process failed; restarting", "reason", reason, "err", crashes.LastExit, "delay", delay)
 	sl.restartTimer = time.After(delay)
 	sl.restarts.WithLabelValues(reason).Inc()
-	sl.crashes = ipc.Crashes{Count: sl.crashes.Count + 1, LastExit: err.Error()}
+	sl.crashes = crashes
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
 	sl.failures++
-	sl.lastExit = err.Error()
+	sl.lastExit = crashes.LastExit
 }
 
 // stopAll terminates the slot's processes and waits for them.

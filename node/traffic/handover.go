@@ -4,7 +4,6 @@ package traffic
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"trivet/internal/actor"
@@ -101,7 +100,7 @@ func (p *process) spawnReadiness() error {
 	if p.cfg.Handover.Activated == nil {
 		return nil
 	}
-	return spawnLoops(p.system, "handover", func(ctx context.Context) {
+	return spawnLoops(p.system, "handover", restartLoops, func(ctx context.Context) {
 		if p.waitSynced(ctx) {
 			p.cfg.Handover.Ready()
 		}
@@ -141,7 +140,7 @@ func (p *process) waitSynced(ctx context.Context) bool {
 
 // withdraw stops stealing and drains connections. If a successor appears meanwhile, the
 // process retires as usual.
-func (p *process) withdraw(ctx context.Context, failed <-chan error) error {
+func (p *process) withdraw(ctx context.Context) error {
 	p.cfg.ShutdownGrace = drainedGrace
 	err := p.releasePods(ctx, (*agent.Agent).Withdraw)
 	if err != nil {
@@ -149,7 +148,7 @@ func (p *process) withdraw(ctx context.Context, failed <-chan error) error {
 	}
 	// With a successor, the remaining connections get the whole DrainTimeout.
 	if runUntil(ctx, p.cfg.Handover.Retire, func(ctx context.Context) { err = p.drain(ctx, shutdownFlushTimeout) }) {
-		return p.retire(ctx, failed)
+		return p.retire(ctx)
 	}
 	return err
 }
@@ -163,8 +162,8 @@ func (p *process) releasePods(ctx context.Context, release func(*agent.Agent, co
 }
 
 // retire yields all pods to the successor and drains connections, until the drain
-// timeout, ctx is done, or an actor failure escalates.
-func (p *process) retire(ctx context.Context, failed <-chan error) error {
+// timeout or until ctx is done.
+func (p *process) retire(ctx context.Context) error {
 	p.cfg.Logger.Info("handing over to new traffic process")
 	// This comes first, so that an agent that stops from now on resumes no container.
 	if release := p.cfg.Handover.Release; release != nil {
@@ -184,15 +183,7 @@ func (p *process) retire(ctx context.Context, failed <-chan error) error {
 
 	drainCtx, cancel := context.WithTimeout(ctx, p.cfg.Handover.DrainTimeout)
 	defer cancel()
-	drained := make(chan error, 1)
-	go func() { drained <- p.drain(drainCtx, p.cfg.Handover.DrainTimeout) }()
-	select {
-	case err := <-failed:
-		cancel()
-		return errors.Join(err, <-drained)
-	case err := <-drained:
-		return err
-	}
+	return p.drain(drainCtx, p.cfg.Handover.DrainTimeout)
 }
 
 // drain waits until all connections have closed, and then up to flushTimeout for

@@ -14,7 +14,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/actor"
 	"trivet/internal/auth/enroll"
 	"trivet/internal/auth/pki"
 	"trivet/internal/log/loglevel"
@@ -153,10 +152,11 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		})
 	})
 	meter := forward.NewMeter()
+	actors := actortree.NewSystem(cfg.Supervisor, logger)
 	wg.Go(func() {
 		checks := []report.Check{
 			report.CheckCrashes("traffic", welcome.Crashes), report.CheckDisk(cfg.StateDir), report.CheckRenewal(certs), status.checkSources,
-			sources.checkFile, report.CheckSupervisor(cfg.Supervisor), checkOverload(monitor),
+			sources.checkFile, report.CheckSupervisor(cfg.Supervisor), checkOverload(monitor), report.CheckActors(actors),
 		}
 		handover.whileActive(background, func(ctx context.Context) { report.RunTraffic(ctx, pool, certs, meter.Sample, checks...) })
 	})
@@ -177,8 +177,8 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		},
 		Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
 		Native: clients, Handover: handover, Meter: meter, Monitor: monitor,
-		PublishActors: func(system *actor.System) { actortree.Publish(cfg.Supervisor, system) },
-		Logger:        logger, Level: cfg.Level, Registry: registry,
+		Actors: actors, ReportBug: cfg.Supervisor.ReportBug, Pause: welcome.Crashes.Pause,
+		Logger: logger, Level: cfg.Level, Registry: registry,
 	})
 }
 

@@ -16,13 +16,8 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-const (
-	// detachTimeout bounds a detach request.
-	detachTimeout = 5 * time.Second
-	// respawnDelay is the pause before replacing an agent that exceeded its restart
-	// limit.
-	respawnDelay = 30 * time.Second
-)
+// detachTimeout bounds a detach request.
+const detachTimeout = 5 * time.Second
 
 // reconcilerMsg is a message to the reconciler.
 type reconcilerMsg interface{ isReconcilerMsg() }
@@ -36,12 +31,6 @@ type desiredChanged struct {
 
 // workloadsChanged carries a new set of local workloads.
 type workloadsChanged struct{ set *workload.Set }
-
-// agentEnded reports that an agent's actor has stopped.
-type agentEnded struct {
-	uid   string
-	agent *agent.Agent
-}
 
 // agentGone reports that an agent is cleaned up, so that its pod can get a new one.
 type agentGone struct {
@@ -70,7 +59,6 @@ type workerDone struct{}
 
 func (desiredChanged) isReconcilerMsg()   {}
 func (workloadsChanged) isReconcilerMsg() {}
-func (agentEnded) isReconcilerMsg()       {}
 func (agentGone) isReconcilerMsg()        {}
 func (shutdown) isReconcilerMsg()         {}
 func (yield) isReconcilerMsg()            {}
@@ -137,8 +125,6 @@ func (r *reconciler) Handle(ctx *actor.Ctx[reconcilerMsg], m reconcilerMsg) erro
 		r.desired, r.intercepts = m.desired, groupIntercepts(m)
 	case workloadsChanged:
 		r.set = m.set
-	case agentEnded:
-		r.onEnded(ctx, m)
 	case agentGone:
 		if entry := r.agents[m.uid]; entry != nil && entry.agent == m.agent {
 			delete(r.agents, m.uid)
@@ -146,7 +132,6 @@ func (r *reconciler) Handle(ctx *actor.Ctx[reconcilerMsg], m reconcilerMsg) erro
 	case shutdown:
 		r.closed = true
 		r.closing = append(r.closing, m.reply)
-		r.dropFailed()
 	case yield:
 		r.yielded = true
 		r.yieldAll(ctx, m)
@@ -183,26 +168,30 @@ func groupIntercepts(m desiredChanged) map[workloadKey][]*nodev1.Intercept {
 	return groups
 }
 
-// desiredPods returns the pods that need an agent, by UID.
 func (r *reconciler) desiredPods() map[string]*workload.Pod {
-	out := map[string]*workload.Pod{}
 	if r.closed {
-		return out
+		return nil
 	}
-	for _, w := range r.desired.GetAgents() {
-		if p := r.set.Assigned(w); p != nil {
+	return selectPods(r.desired, r.set, r.cfg.isProxied)
+}
+
+// selectPods returns the pods of set that need an agent, by UID. set may be nil.
+func selectPods(desired *nodev1.DesiredState, set *workload.Set, isProxied func(*workload.Pod) bool) map[string]*workload.Pod {
+	out := map[string]*workload.Pod{}
+	for _, w := range desired.GetAgents() {
+		if p := set.Assigned(w); p != nil {
 			out[p.UID] = p
 		}
 	}
 	// All traffic to a proxied pod passes through its agent, so it always needs one. So
 	// does a pod with routed ports, unless the node is drained.
-	if r.set == nil {
+	if set == nil {
 		return out
 	}
-	for _, w := range r.set.Workloads {
+	for _, w := range set.Workloads {
 		for _, p := range w.Pods {
-			routed := len(p.RoutedPorts) > 0 && r.desired.GetDrain() == nil
-			if routed || r.cfg.isProxied(p) {
+			routed := len(p.RoutedPorts) > 0 && desired.GetDrain() == nil
+			if routed || isProxied(p) {
 				out[p.UID] = p
 			}
 		}
@@ -222,7 +211,7 @@ func (r *reconciler) reconcile(ctx *actor.Ctx[reconcilerMsg]) {
 	}
 	for uid, pod := range want {
 		if r.agents[uid] == nil {
-			r.spawn(ctx, uid, pod)
+			r.spawn(uid, pod)
 		}
 	}
 	for _, a := range r.desired.GetAgents() {
@@ -251,33 +240,13 @@ func (r *reconciler) interceptsOf(pod *workload.Pod) []*nodev1.Intercept {
 	})
 }
 
-// dropFailed removes agents that are waiting out respawnDelay.
-func (r *reconciler) dropFailed() {
-	for uid, m := range r.agents {
-		select {
-		case <-m.agent.Done():
-			delete(r.agents, uid)
-		default:
-		}
-	}
-}
-
-// spawn starts an agent and a worker that reports its exit.
-func (r *reconciler) spawn(ctx *actor.Ctx[reconcilerMsg], uid string, pod *workload.Pod) {
+func (r *reconciler) spawn(uid string, pod *workload.Pod) {
 	a, err := agent.Spawn(r.cfg.parent, r.cfg.agent(pod))
 	if err != nil {
 		r.cfg.logger.Error("failed to start agent", "pod", pod.Name, "err", err)
 		return // the group of agents is stopping
 	}
 	r.agents[uid] = &agentEntry{agent: a}
-	ctx.Go("await "+uid, func(ctx context.Context) reconcilerMsg {
-		select {
-		case <-a.Done():
-			return agentEnded{uid, a}
-		case <-ctx.Done():
-			return workerDone{}
-		}
-	})
 }
 
 // retire stops an agent and optionally detaches its pod.
@@ -308,18 +277,6 @@ func (r *reconciler) detachNow(ctx context.Context, uid string) {
 	if err := r.cfg.detach(ctx, uid); err != nil {
 		r.cfg.logger.Warn("failed to detach pod", "uid", uid, "err", err)
 	}
-}
-
-func (r *reconciler) onEnded(ctx *actor.Ctx[reconcilerMsg], m agentEnded) {
-	entry := r.agents[m.uid]
-	if entry == nil || entry.agent != m.agent || entry.retiring {
-		return
-	}
-	// The agent exceeded its restart limit; an immediate retry would fail too.
-	entry.retiring = true
-	r.cfg.logger.Error("agent exceeded its restart limit; respawning later",
-		"pod", m.agent.Pod().Name, "after", respawnDelay)
-	ctx.After(respawnDelay, agentGone(m))
 }
 
 func (r *reconciler) isIdle() bool {

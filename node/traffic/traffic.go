@@ -85,8 +85,12 @@ type Config struct {
 	ShutdownGrace time.Duration
 	// Handover links the process to its predecessor and successor.
 	Handover Handover
-	// PublishActors, if set, receives the actor system for inspection.
-	PublishActors func(*actor.System)
+	// Actors supervises the process's actors. Run shuts it down.
+	Actors *actor.System
+	// ReportBug tells the supervisor why the heartbeat is withheld.
+	ReportBug func(ipc.Bug)
+	// Pause is as in [ipc.Crashes].
+	Pause time.Duration
 
 	Logger *slog.Logger
 	// Level, if set, lets the manager change Logger's level.
@@ -114,19 +118,9 @@ type process struct {
 // its goroutines have exited when it returns.
 func Run(ctx context.Context, cfg Config) error {
 	cfg.ShutdownGrace = cmp.Or(cfg.ShutdownGrace, DefaultShutdownGrace)
-	p := &process{cfg: cfg}
+	p := &process{cfg: cfg, system: cfg.Actors}
 	p.activeCtx, p.cancelActive = context.WithCancel(context.Background())
 	defer p.cancelActive()
-	failed := make(chan error, 1)
-	p.system = actor.NewSystem(actor.Options{
-		Logger: cfg.Logger,
-		OnEscalate: func(_ string, reason error) {
-			select {
-			case failed <- reason:
-			default:
-			}
-		},
-	})
 	cfg.Registry.MustRegister(p.system.Collector("trivet_node"))
 	promauto.With(cfg.Registry).NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "trivet_node_manager_connected",
@@ -137,9 +131,6 @@ func Run(ctx context.Context, cfg Config) error {
 		}
 		return 0
 	})
-	if cfg.PublishActors != nil {
-		cfg.PublishActors(p.system)
-	}
 
 	monitor := heartbeat.New(cfg.Logger)
 	// The heartbeat outlives ctx, so that the supervisor does not take a shutdown for a hang.
@@ -149,16 +140,15 @@ func Run(ctx context.Context, cfg Config) error {
 	defer wg.Wait()
 	defer stopHeartbeat()
 
+	p.pause(ctx)
 	err := p.spawn(monitor)
 	if err == nil {
 		select {
 		case <-ctx.Done():
-		case err = <-failed:
-			cfg.Logger.Error("actor failure escalated; exiting", "err", err)
 		case <-cfg.Handover.Retire:
-			err = p.retire(ctx, failed)
+			err = p.retire(ctx)
 		case <-cfg.Handover.Withdraw:
-			err = p.withdraw(ctx, failed)
+			err = p.withdraw(ctx)
 		}
 	}
 	return errors.Join(err, p.stop(context.WithoutCancel(ctx)))
@@ -177,6 +167,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	if err != nil {
 		return err
 	}
+	monitor.Require((&forwarderWatch{forwarder: p.forwarder, report: p.cfg.ReportBug}).check)
 	adapter := upstreamagent.New(upstreamagent.Config{
 		APIPort: p.cfg.AgentPort, APINamespaces: p.cfg.AgentNamespaces,
 		Pool: p.cfg.Pool, Leases: p.leases, Forwarder: p.forwarder, Volumes: p.volumes, Monitor: p.cfg.Monitor,
@@ -195,7 +186,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	p.reconciler, err = actor.Spawn(p.system, actor.Spec[reconcilerMsg]{
 		Name: "reconciler", Kind: "reconciler",
 		// A restart would lose track of the running agents.
-		Restart: actor.RestartPolicy{Intensity: actor.NoRestart, OnExceed: actor.Escalate},
+		Restart: restartProcess,
 		New: func() actor.Behavior[reconcilerMsg] {
 			return &reconciler{desired: p.cfg.Fences.Last(), set: set, cfg: reconcilerConfig{
 				parent: agents,
@@ -217,10 +208,10 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 		return err
 	}
 	return errors.Join(
-		spawnLoops(p.system, "workloads", p.cfg.Source.Run, func(ctx context.Context) { p.watchWorkloads(ctx, changed) }),
-		spawnLoops(p.system, "control", p.watchDesiredState, p.watchDrains, p.reportProcesses),
-		spawnLoops(p.system, "leases", p.leases.Run), // also while the process only drains
-		spawnLoops(p.system, "podapi", p.servePodAPI),
+		spawnLoops(p.system, "workloads", restartProcess, p.cfg.Source.Run, func(ctx context.Context) { p.watchWorkloads(ctx, changed) }),
+		spawnLoops(p.system, "control", restartLoops, p.watchDesiredState, p.watchDrains, p.reportProcesses),
+		spawnLoops(p.system, "leases", restartLoops, p.leases.Run), // also while the process only drains
+		spawnLoops(p.system, "podapi", restartLoops, p.servePodAPI),
 		p.spawnNative(),
 		p.spawnReadiness(),
 	)
@@ -250,7 +241,7 @@ func (p *process) spawnNative() error {
 		}
 		p.forwarder.ServeStream(ctx, st, ports.Serve)
 	})
-	return spawnLoops(p.system, "native", func(ctx context.Context) {
+	return spawnLoops(p.system, "native", restartProcess, func(ctx context.Context) {
 		p.cfg.Native.Run(ctx, p.waitServing)
 	})
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 
+	"trivet/internal/actor"
 	"trivet/node/control"
 	"trivet/node/ipc"
 	"trivet/node/traffic"
@@ -97,6 +98,7 @@ func startWithBackend(t *testing.T, backend string, drain time.Duration, attache
 	ended := make(chan error, 1)
 	go func() {
 		ended <- traffic.Run(ctx, traffic.Config{
+			Actors: actor.NewSystem(actor.Options{}), ReportBug: func(ipc.Bug) {},
 			Hello:  &nodev1.NodeHello{Name: "node-a", Version: "1.0.0", StealBackend: backend},
 			Source: source, Pool: pool, Fences: fences,
 			Attach: r.attach, Detach: r.detach, AttachedPods: attached, Beat: r.beat,

@@ -88,9 +88,9 @@ func (w *world) checkConverged() {
 		w.checkIntercept(row, owner != nil && !owner.asleep, agents[row.GetSpec().GetWorkload()] > 0)
 	}
 	st := leader.leadership.tree.Stats()
-	if st.Agents != rows[0] || st.Clients != rows[1] || st.Intercepts != intercepts || st.AgentActors != rows[0] || st.Quarantined != 0 {
-		w.failf("not converged: leader has %d agents, %d clients, %d intercepts, %d agent actors, %d quarantined; state has %d, %d, %d",
-			st.Agents, st.Clients, st.Intercepts, st.AgentActors, st.Quarantined, rows[0], rows[1], intercepts)
+	if st.Agents != rows[0] || st.Clients != rows[1] || st.Intercepts != intercepts || st.AgentActors != rows[0] {
+		w.failf("not converged: leader has %d agents, %d clients, %d intercepts, %d agent actors; state has %d, %d, %d",
+			st.Agents, st.Clients, st.Intercepts, st.AgentActors, rows[0], rows[1], intercepts)
 	}
 }
 

@@ -23,7 +23,6 @@ import (
 func collect(t *testing.T) (findings func() string) {
 	path := filepath.Join(t.TempDir(), "report")
 	t.Setenv(strict.ReportEnv, path)
-	reported.Clear()
 	return func() string {
 		text, _ := os.ReadFile(path) // created by the first finding
 		return string(text)

@@ -141,7 +141,7 @@ func TestPanicReleasesTracer(t *testing.T) {
 			t.Fatal(err)
 		}
 		panicked := panics.Catch(func() {
-			err = trace(t.Context(), tr, Request{Tracer: "function_graph"}, func(string) error { panic("boom") })
+			err = trace(t.Context(), tr, Request{Tracer: "function_graph"}, func(string) error { panic("planted") })
 		})
 		if panicked == nil {
 			t.Fatalf("Trace() = %v, want a panic", err)

@@ -186,7 +186,7 @@ func TestFailedLoadLeavesNoContent(t *testing.T) {
 	}
 
 	archive := containerdtest.Tar(t, good.OCI(t)...)
-	broken := errors.New("connection lost")
+	broken := errors.New("planted: connection lost")
 	if err := load(failingReader{bytes.NewReader(archive[:len(archive)/2]), broken}, options{}); !errors.Is(err, broken) {
 		t.Errorf("Load(failing reader) = %v, want the read error", err)
 	}

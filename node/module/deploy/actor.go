@@ -4,6 +4,7 @@ package deploy
 
 import (
 	"context"
+	"sync"
 
 	"google.golang.org/grpc/codes"
 
@@ -62,6 +63,9 @@ type moduleState struct {
 	id          string
 	ref         actor.Ref[message] // guarded by Agent.mu
 	lastOffered *request           // guarded by Agent.mu
+	// pending holds the requests that the actor has yet to apply, oldest first. Their copies in the
+	// mailbox only wake the actor and bound this list, so a failure loses none.
+	pending []*request // guarded by Agent.mu
 	// tally is that of the version that has started last, and previousTally that of the one before.
 	tally, previousTally *tally // guarded by Agent.mu
 
@@ -71,6 +75,8 @@ type moduleState struct {
 	next    *version             // is being prepared or started
 	// budgetErr is set if the bundle in applied exceeded its budget.
 	budgetErr error
+	// crashed is set if the latest incarnation has failed because its worker process did.
+	crashed bool
 }
 
 // moduleActor drives one module toward its latest assignment. All blocking work
@@ -81,11 +87,12 @@ type moduleActor struct {
 
 	worker        *worker
 	cancelPrepare context.CancelFunc // non-nil once preparation of next has begun
-	crashed       bool               // the actor is failing because its worker did
 }
 
 // Start resumes the module after a restart.
 func (m *moduleActor) Start(c *actor.Ctx[message]) error {
+	m.crashed = false
+	m.applyPending()
 	if m.req != nil {
 		m.reconcile(c)
 	}
@@ -96,7 +103,7 @@ func (m *moduleActor) Start(c *actor.Ctx[message]) error {
 func (m *moduleActor) Handle(c *actor.Ctx[message], msg message) error {
 	switch msg := msg.(type) {
 	case *request:
-		m.handleRequest(msg)
+		m.applyPending()
 	case prepared:
 		m.handlePrepared(c, msg)
 	case started:
@@ -111,28 +118,19 @@ func (m *moduleActor) Handle(c *actor.Ctx[message], msg message) error {
 	return nil
 }
 
-// Stop reports the consequences of a panic or of quarantine. The runtime has
-// already canceled and awaited the background steps, including the worker.
-func (m *moduleActor) Stop(_ *actor.Ctx[message], reason actor.Reason) {
-	if reason == actor.ReasonFailed {
-		m.agent.mu.Lock()
-		m.agent.unregisterLocked(m.moduleState)
-		m.agent.mu.Unlock()
-		m.req.reportIfPending(errActorFailed)
+// Stop has nothing to release. The runtime has already canceled and awaited the background
+// steps, including the worker.
+func (*moduleActor) Stop(*actor.Ctx[message], actor.Reason) {}
+
+func (m *moduleActor) applyPending() {
+	for req := m.agent.nextPending(m.moduleState, nil); req != nil; req = m.agent.nextPending(m.moduleState, req) {
+		m.handleRequest(req)
 	}
-	if reason == actor.ReasonStopped || m.crashed {
-		return
-	}
-	if m.active != nil {
-		m.active.req.report(errActorFailed)
-	}
-	// Drop the pending request, which may have caused the panic.
-	m.req.reportIfPending(errActorFailed)
-	m.clearNext()
 }
 
+// handleRequest makes req the desired state. It is called again if the actor fails in it.
 func (m *moduleActor) handleRequest(req *request) {
-	if m.req != nil {
+	if m.req != nil && m.req != req {
 		m.req.reportIfPending(errSuperseded)
 	}
 	m.req = req
@@ -186,14 +184,18 @@ func (m *moduleActor) handleStarted(c *actor.Ctx[message], msg started) {
 		m.clearNext()
 	}
 	m.active, m.applied, m.budgetErr = w.version, w.version.req.assignment, nil
-	m.agent.mu.Lock()
-	if m.tally != w.version.tally {
-		w.version.tally.inherit(m.previousTally)
-		m.tally, m.previousTally = w.version.tally, m.tally
-	}
-	m.agent.mu.Unlock()
+	m.setTally(w.version.tally)
 	c.Logger().Info("module started", "bundle", m.applied.Digest, "generation", m.applied.Generation)
 	w.version.req.report(nil)
+}
+
+func (m *moduleActor) setTally(t *tally) {
+	m.agent.mu.Lock()
+	defer m.agent.mu.Unlock()
+	if m.tally != t {
+		t.inherit(m.previousTally)
+		m.tally, m.previousTally = t, m.tally
+	}
 }
 
 // handleExited returns an error if the supervisor should restart the module.
@@ -291,6 +293,9 @@ func (m *moduleActor) startWorker(c *actor.Ctx[message], v *version) {
 		if err != nil {
 			return exited{err: err}
 		}
+		// A panic must not leave the module running beside its successor.
+		stop := sync.OnceValue(running.Stop)
+		defer func() { _ = stop() }()
 		v.tally.begin(running)
 		close(ready)
 		for {
@@ -302,7 +307,7 @@ func (m *moduleActor) startWorker(c *actor.Ctx[message], v *version) {
 				return exited{ran: true, err: running.Err()}
 			case <-ctx.Done():
 				v.tally.end(nil)
-				return exited{ran: true, err: running.Stop()}
+				return exited{ran: true, err: stop()}
 			}
 		}
 	})

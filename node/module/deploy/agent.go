@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -32,11 +33,11 @@ const (
 )
 
 // restartPolicy has a short maximum delay, because an undeploy waits for it.
-var restartPolicy = actor.RestartPolicy{Min: 250 * time.Millisecond, Max: 2 * time.Second, Intensity: 5, Window: time.Minute}
+var restartPolicy = actor.RestartPolicy{Min: 250 * time.Millisecond, Max: 2 * time.Second, OnExceed: actor.Quarantine}
 
 var (
 	errSuperseded  = errs.Errorf(codes.Aborted, "superseded by a newer assignment")
-	errActorFailed = errs.Errorf(codes.Internal, "module actor failed").WithHint("see the node's log")
+	errActorFailed = errs.Errorf(codes.Internal, "the node failed with an internal error").WithHint("run `trivet doctor`")
 )
 
 // Running is a started module.
@@ -149,30 +150,28 @@ func (a *Agent) dispatch(req *request) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if state := a.modules[req.id]; state != nil {
-		if err := state.offerLocked(req); !errors.Is(err, actor.ErrStopped) {
+		if err := state.offerLocked(req); !errors.Is(err, actor.ErrQuarantined) {
 			return err
 		}
-		delete(a.modules, req.id) // quarantined; the manager's retry gets a new actor
+		// The request may be the repair, so it gets a new actor and does not wait for the quarantine.
+		a.discardLocked(state)
+		req.supersedeEarlier()
 	}
 	if len(a.modules) >= maxActors {
 		return errs.New(codes.ResourceExhausted, ReasonBusy, "node has reached its limit of %d module actors", maxActors)
 	}
-	kind := "module"
+	kind := actor.Kind("module")
 	if req.assignment.Check {
 		kind = "preflight"
 	}
 	state := &moduleState{id: req.id}
 	ref, err := actor.Spawn(a.group, actor.Spec[message]{
-		Name:     kind + ":" + req.id,
+		Name:     string(kind) + ":" + req.id,
 		Kind:     kind,
 		Capacity: mailboxSize,
 		Restart:  restartPolicy,
 		New:      func() actor.Behavior[message] { return &moduleActor{agent: a, moduleState: state} },
-		Lost: func(msg message) {
-			if lost, ok := msg.(*request); ok {
-				lost.report(errActorFailed)
-			}
-		},
+		Fallback: func(context.Context) { a.reportQuarantine(state) },
 	})
 	if err != nil {
 		return errs.Errorf(codes.Unavailable, "node is shutting down: %w", err)
@@ -181,7 +180,7 @@ func (a *Agent) dispatch(req *request) error {
 	return state.offerLocked(req)
 }
 
-// offerLocked puts req in the actor's mailbox. The caller holds Agent.mu.
+// offerLocked adds req to the pending requests, and wakes the actor. The caller holds Agent.mu.
 func (s *moduleState) offerLocked(req *request) error {
 	err := s.ref.Offer(req)
 	if errors.Is(err, actor.ErrFull) {
@@ -189,16 +188,58 @@ func (s *moduleState) offerLocked(req *request) error {
 	}
 	if err == nil {
 		s.lastOffered = req
+		s.pending = append(s.pending, req)
 	}
 	return err
 }
 
-// retire unregisters an idle actor. It reports false if another request is already
-// in the actor's mailbox.
+// nextPending returns the oldest request that the actor has yet to apply, or nil. It first removes
+// applied, which is nil or its previous result.
+func (a *Agent) nextPending(s *moduleState, applied *request) *request {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if applied != nil {
+		s.pending = slices.Delete(s.pending, 0, 1)
+	}
+	if len(s.pending) == 0 {
+		return nil
+	}
+	return s.pending[0]
+}
+
+// reportQuarantine answers the requests of an actor that keeps failing, and chooses what it tries next.
+func (a *Agent) reportQuarantine(s *moduleState) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	last := s.lastOffered
+	last.supersedeEarlier()
+	switch {
+	case last.undeploy:
+		last.reportIfPending(nil) // the module has stopped with its actor
+		a.discardLocked(s)
+	case last.assignment.Check, s.crashed:
+		// A check has no later use, and the manager retries a crashing module with a growing delay.
+		last.reportIfPending(errActorFailed)
+		a.discardLocked(s)
+	default:
+		last.report(errActorFailed)
+		if s.active != nil {
+			s.next = nil // it may be the cause, so return to the version that has run
+		}
+	}
+}
+
+// discardLocked ends a quarantined actor. The caller holds a.mu.
+func (a *Agent) discardLocked(s *moduleState) {
+	a.unregisterLocked(s)
+	s.ref.RequestStop()
+}
+
+// retire unregisters an idle actor. It reports false if another request is pending.
 func (a *Agent) retire(s *moduleState) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if s.lastOffered != s.req {
+	if len(s.pending) > 0 {
 		return false
 	}
 	a.unregisterLocked(s)

@@ -81,7 +81,10 @@ func (f *fixture) injectFault(ctx context.Context, step string, manifest []byte)
 	case bytes.Contains(manifest, []byte(step+"-fails")):
 		return errors.New(step + " failed " + strings.Repeat("x", 8<<10))
 	case bytes.Contains(manifest, []byte(step+"-panics")):
-		panic(step)
+		panic("planted in " + step)
+	case bytes.Contains(manifest, []byte(step+"-stumbles")):
+		f.heal()
+		panic("planted once in " + step)
 	}
 	return nil
 }
@@ -212,9 +215,7 @@ func TestFailuresAreReported(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.send("m", f.assign("start-fails"))
 		f.wantFailure(<-f.Responses, "m", "start failed")
-		f.mu.Lock()
-		f.noFaults = true
-		f.mu.Unlock()
+		f.heal()
 		f.mustDeploy("m", "start-fails")
 
 		f.modules()[0].exit(errors.New("guest trapped"))
@@ -237,7 +238,7 @@ func TestFailuresAreReported(t *testing.T) {
 }
 
 func TestBrokenVersionLeavesWorkingVersionRunning(t *testing.T) {
-	for version, starts := range map[string]int{"fetch-fails": 1, "check-fails": 1, "start-fails": 2, "check-panics": 2, "start-panics": 2} {
+	for version, starts := range map[string]int{"fetch-fails": 1, "check-fails": 1, "start-fails": 2, "check-panics": 7, "start-panics": 2} {
 		t.Run(version, func(t *testing.T) {
 			withFixture(t, func(f *fixture) {
 				f.mustDeploy("m", "v1")
@@ -354,4 +355,35 @@ func TestUnsignedModuleIsRejected(t *testing.T) {
 		f.wantFailure(<-f.Responses, "m", "not signed")
 		f.wantStarts(0)
 	}, key)
+}
+
+func (f *fixture) heal() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.noFaults = true
+}
+
+func TestOnePanicLosesNoRequest(t *testing.T) {
+	for _, version := range []string{"fetch-stumbles", "check-stumbles", "start-stumbles"} {
+		t.Run(version, func(t *testing.T) {
+			withFixture(t, func(f *fixture) {
+				f.mustDeploy("m", "v1")
+				f.mustDeploy("m", version)
+				f.wantRunning(version)
+			})
+		})
+	}
+}
+
+func TestQuarantinedModuleIsTriedAgain(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		for _, id := range []string{"kept", "deleted"} {
+			f.send(id, f.assign("start-panics"))
+			f.wantFailure(<-f.Responses, id, "internal error")
+		}
+		f.wantSuccess(f.Undeploy("deleted"), "deleted")
+		f.heal()
+		f.wantSuccess(<-f.Responses, "kept")
+		f.wantRunning("start-panics")
+	})
 }

@@ -22,6 +22,9 @@
 // exceeded its budget is not started again until it is undeployed or replaced, or the
 // process restarts.
 //
+// After a panic, the actor resumes from its requests. Only if it keeps failing does the manager
+// receive FAILED, until the actor succeeds after its quarantine.
+//
 // A new version is fetched and checked while the old one runs. If it then fails to
 // start, the old version is started again.
 //

@@ -36,7 +36,9 @@ func (a *Agent) handleInventory(responses *responseQueue, msg *deployer.DeployMo
 		a.cfg.Logger.Warn("stopping a module that is no longer assigned to this node", "module", id)
 		// The manager expects no response, so the request counts as answered.
 		err := state.offerLocked(&request{queue: responses, id: id, undeploy: true, sent: true})
-		if err != nil && !errors.Is(err, actor.ErrStopped) {
+		if errors.Is(err, actor.ErrQuarantined) {
+			a.discardLocked(state)
+		} else if err != nil && !errors.Is(err, actor.ErrStopped) {
 			return err
 		}
 	}

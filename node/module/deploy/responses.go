@@ -130,6 +130,20 @@ func (r *request) reportIfPending(err error) {
 	}
 }
 
+// supersedeEarlier answers the module's earlier requests that have no result, which would hold back that of r.
+func (r *request) supersedeEarlier() {
+	r.queue.mu.Lock()
+	defer r.queue.mu.Unlock()
+	for _, earlier := range r.queue.unanswered[r.id] {
+		if earlier == r {
+			return
+		}
+		if earlier.resp == nil {
+			earlier.reportLocked(errSuperseded)
+		}
+	}
+}
+
 func (r *request) reportLocked(err error) {
 	q := r.queue
 	r.resp = newResponse(r.id, err)

@@ -5,6 +5,7 @@ package profiler
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -42,6 +43,8 @@ const (
 	stateWarm     actor.State = "warm"
 )
 
+var errKeepsFailing = errors.New("it keeps hitting an internal error, which `trivet doctor` describes")
+
 // Config configures a [Profiler].
 type Config struct {
 	// Command returns an unstarted command that calls [sampler.Run] with file descriptor 3.
@@ -69,6 +72,8 @@ func New(name string, cfg Config) (*Profiler, error) {
 	var err error
 	p.actor, err = actor.Spawn(cfg.Actors, actor.Spec[message]{
 		Name: name, Kind: "profiler", New: func() actor.Behavior[message] { return &owner{Profiler: p} },
+		Restart:  actor.RestartPolicy{OnExceed: actor.Quarantine},
+		Fallback: func(context.Context) { p.failAll(errKeepsFailing) },
 	})
 	if err != nil {
 		p.spawner.Close()
@@ -122,7 +127,10 @@ func (p *Profiler) Record(ctx context.Context, req *profilev1.RecordRequest) (*p
 	p.recordings[r] = true
 	p.mu.Unlock()
 	defer p.finish(r, nil)
-	_ = p.actor.Offer(message{kind: recordingAdded}) // a full mailbox has such a message already
+	// A full mailbox has such a message already.
+	if err := p.actor.Offer(message{kind: recordingAdded}); errors.Is(err, actor.ErrQuarantined) {
+		p.finish(r, errKeepsFailing)
+	}
 	select {
 	case <-r.done:
 	case <-ctx.Done():
@@ -171,6 +179,12 @@ func (p *Profiler) finishLocked(r *recording, err error) {
 		delete(p.recordings, r)
 		r.err = err
 		close(r.done)
+	}
+}
+
+func (p *Profiler) failAll(err error) {
+	for _, r := range p.list() {
+		p.finish(r, err)
 	}
 }
 
@@ -289,9 +303,7 @@ func (o *owner) sample(ctx context.Context) {
 	if ctx.Err() == nil {
 		o.cfg.Logger.Error("profiler failed", "err", err)
 	}
-	for _, r := range o.list() {
-		o.finish(r, err)
-	}
+	o.failAll(err)
 	o.stopWorker()
 }
 

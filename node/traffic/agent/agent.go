@@ -12,7 +12,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"trivet/internal/actor"
 	"trivet/internal/log/loglevel"
@@ -78,7 +77,7 @@ type Agent struct {
 	ref   actor.Ref[message]
 	level *loglevel.Var
 
-	phase      atomic.Int32                        // written only by the actor
+	phase      atomic.Int32                        // written only by the actor, or after its end
 	intercepts atomic.Pointer[[]*nodev1.Intercept] // nil until they are known
 	// session is separate from the Agent, because connections keep it after the agent has stopped.
 	session *sessionID
@@ -89,6 +88,9 @@ type Agent struct {
 	synced     chan struct{}
 	markSynced func()
 }
+
+// restartPolicy gives up within a second, because the intercepts count as active during the restarts.
+var restartPolicy = actor.RestartPolicy{Intensity: 3, OnExceed: actor.Quarantine}
 
 // Spawn starts an agent. It changes no routes until the first call of SetIntercepts.
 func Spawn(parent actor.Parent, cfg Config) (*Agent, error) {
@@ -101,8 +103,14 @@ func Spawn(parent actor.Parent, cfg Config) (*Agent, error) {
 	}
 	ref, err := actor.Spawn(parent, actor.Spec[message]{
 		Name: cfg.Pod.Name, Kind: "agent",
-		Restart: actor.RestartPolicy{Max: 5 * time.Second, Intensity: 20},
-		New:     func() actor.Behavior[message] { return &agentActor{Agent: a} },
+		Restart: restartPolicy,
+		Fallback: func(ctx context.Context) {
+			// In the other phases, the pod belongs to another process or has been released.
+			if a.currentPhase() <= phaseActive && (cfg.Activated == nil || isClosed(cfg.Activated)) {
+				FailOpen(ctx, &a.cfg)
+			}
+		},
+		New: func() actor.Behavior[message] { return &agentActor{Agent: a} },
 	})
 	if err != nil {
 		return nil, fmt.Errorf("start agent: %w", err)
@@ -122,8 +130,7 @@ func (a *Agent) LogLevel() *loglevel.Var { return a.level }
 // acted on its intercepts, and has a session if it needs one.
 func (a *Agent) Synced() <-chan struct{} { return a.synced }
 
-// Done returns a channel that is closed when the agent has stopped, on request or
-// after too many failures.
+// Done returns a channel that is closed when the agent has stopped.
 func (a *Agent) Done() <-chan struct{} { return a.ref.Done() }
 
 // SetIntercepts replaces the intercepts of the pod's workload, which must not be
@@ -147,14 +154,22 @@ func (a *Agent) markStale(self actor.Ref[message]) {
 }
 
 // Flush waits until the agent has acted on its current intercepts and drain, or has
-// stopped.
-func (a *Agent) Flush(ctx context.Context) error { return a.advance(ctx, a.currentPhase()) }
+// stopped or been quarantined.
+func (a *Agent) Flush(ctx context.Context) error {
+	if err := a.advance(ctx, a.currentPhase()); !errors.Is(err, actor.ErrQuarantined) {
+		return err
+	}
+	return nil
+}
 
 // Bypass returns a function that connects to the application, whatever intercepts its port. It
-// returns nil if the agent has stopped, and so steals nothing.
+// returns nil if the agent has stopped or is quarantined, and so steals nothing.
 func (a *Agent) Bypass(ctx context.Context) (func(context.Context, netip.AddrPort) (net.Conn, error), error) {
 	// A new agent attaches to the pod as its first step.
-	if err := a.Flush(ctx); err != nil || isClosed(a.Done()) {
+	switch err := a.advance(ctx, a.currentPhase()); {
+	case errors.Is(err, actor.ErrQuarantined), isClosed(a.Done()):
+		return nil, nil
+	case err != nil:
 		return nil, err
 	}
 	if pod := a.attached.Load(); pod != nil {
@@ -173,11 +188,22 @@ func (a *Agent) Withdraw(ctx context.Context) error { return a.advance(ctx, phas
 func (a *Agent) Yield(ctx context.Context) error { return a.advance(ctx, phaseYielded) }
 
 func (a *Agent) advance(ctx context.Context, to phase) error {
-	_, err := actor.Ask(ctx, a.ref, func(r actor.Reply[struct{}]) message { return advance{to, r} })
-	if errors.Is(err, actor.ErrStopped) {
-		return actor.Await(ctx, a.Done(), nil) // a stopped agent steals nothing
+	for {
+		_, err := actor.Ask(ctx, a.ref, func(r actor.Reply[struct{}]) message { return advance{to, r} })
+		switch {
+		case errors.Is(err, actor.ErrFailed):
+			// Ask its successor. The restart policy bounds the attempts.
+		case errors.Is(err, actor.ErrQuarantined) && to > phaseActive:
+			// Its next attempt would take a pod that this process has given up.
+			err := a.ref.Stop(ctx)
+			a.phase.Store(int32(to))
+			return err
+		case errors.Is(err, actor.ErrStopped):
+			return actor.Await(ctx, a.Done(), nil) // a stopped agent steals nothing
+		default:
+			return err
+		}
 	}
-	return err
 }
 
 // RequestStop begins to stop the agent without blocking. Flush then waits until it has.

@@ -31,6 +31,8 @@ func (d *driver) describe(p plan) map[string]*nodev1.ReviewInterceptRequest {
 			// The pod neither serves nor refuses it, so there is nothing to report.
 		case r.err != nil:
 			reviews[id] = describeFailure(asRefusal(r.err))
+		case d.overload == forward.KeepsPanicking:
+			reviews[id] = describeFailure(refusal{d.overload.Message, d.overload.Hint})
 		case r.Replace && d.pause.result != nil:
 			// A replacement is in effect only once the container is paused.
 		case !d.deferApproval(r):

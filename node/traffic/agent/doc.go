@@ -24,6 +24,8 @@
 // after [Agent.Yield], with the ports still armed, so neither traffic nor the manager is
 // affected. The old agent keeps its established connections.
 //
+// An agent that keeps failing is quarantined, and [FailOpen] takes its place until the next attempt.
+//
 // # Without a manager
 //
 // The last intercepts stay in effect while the manager confirms them (package lease).

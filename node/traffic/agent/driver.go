@@ -418,11 +418,17 @@ func (d *driver) yield() {
 	}
 }
 
-// close releases the pod. Unless it was yielded, the accept loop has disarmed it.
+// close releases the pod, and disarms it unless it was yielded.
 func (d *driver) close() {
 	d.endStandby()
 	if d.pod == nil {
 		return
+	}
+	// The accept loop has done this too, unless it panicked or a port was armed after its end.
+	if d.ownership != handedOver {
+		if err := steal.DisarmAll(d.pod.Backend); err != nil {
+			d.cfg.Logger.Error("failed to disarm pod", "err", err)
+		}
 	}
 	for _, state := range d.ports {
 		if state.isArmed() {

@@ -142,9 +142,14 @@ func (a *Agent) endSession(ctx context.Context) {
 	if id == "" {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, endTimeout)
-	defer cancel()
-	if _, err := nodesvc.NewNodeControlClient(a.cfg.Pool).EndAgent(ctx, &nodev1.EndAgentRequest{SessionId: id}); err != nil {
+	if err := requestEnd(ctx, &a.cfg, id); err != nil {
 		a.cfg.Logger.Debug("failed to end agent session", "session", id, "err", err)
 	}
+}
+
+func requestEnd(ctx context.Context, cfg *Config, session string) error {
+	ctx, cancel := context.WithTimeout(ctx, endTimeout)
+	defer cancel()
+	_, err := nodesvc.NewNodeControlClient(cfg.Pool).EndAgent(ctx, &nodev1.EndAgentRequest{SessionId: session})
+	return err
 }

@@ -96,6 +96,9 @@ type drainBackend struct{ pod *Pod }
 // probeClient starts probing an upstream client that is away.
 type probeClient struct{ dialer *upstreamDialer }
 
+// probeWorker names the workers that end with probeEnded.
+const probeWorker = "probe"
+
 // probeEnded reports that a probe has finished.
 type probeEnded struct{}
 
@@ -117,6 +120,9 @@ func (probeEnded) isMessage()   {}
 func (workEnded) isMessage()    {}
 func (drainRequest) isMessage() {}
 
+// restartPolicy is impatient, because callers wait during each restart and lose their connections to it.
+var restartPolicy = actor.RestartPolicy{Min: 10 * time.Millisecond, Intensity: 2, OnExceed: actor.Escalate}
+
 // Spawn starts a Forwarder and registers its metrics.
 func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, DefaultStallTimeout)
@@ -131,7 +137,7 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 		abandoned: limit.NewQuota[string](cmp.Or(cfg.MaxAbandoned, DefaultMaxAbandoned), math.MaxInt),
 	}
 	ref, err := actor.Spawn(parent, actor.Spec[message]{
-		Name: "forwarder", Kind: "forwarder", Capacity: mailboxSize,
+		Name: "forwarder", Kind: "forwarder", Capacity: mailboxSize, Restart: restartPolicy,
 		Lost: func(m message) {
 			// These messages own resources that no worker will release.
 			switch m := m.(type) {
@@ -143,12 +149,29 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 				f.dropTask(m.run)
 			case drainBackend:
 				m.pod.Release()
+			case probeClient:
+				m.dialer.pod.Routes.SetAway(m.dialer.to, false)
 			}
+		},
+		// The workers serve different people, so the failure of one must not end the others.
+		WorkerPanicked: func(worker string) message {
+			if worker == probeWorker {
+				return probeEnded{}
+			}
+			return workEnded{}
 		},
 		New: func() actor.Behavior[message] { return &forwarderActor{forwarder: f} },
 	})
 	f.ref = ref
 	return f, err
+}
+
+// Position is [actor.Ref.Position] for the forwarder's actor.
+func (f *Forwarder) Position() actor.Position { return f.ref.Position() }
+
+// DescribeBlocked is [actor.Ref.DescribeBlocked] for the forwarder's actor.
+func (f *Forwarder) DescribeBlocked(at actor.Position) *actor.BlockedError {
+	return f.ref.DescribeBlocked(at)
 }
 
 // Dialer returns the dialer shared by all outbound connections from pods.
@@ -254,13 +277,13 @@ func (a *forwarderActor) Handle(ctx *actor.Ctx[message], m message) error {
 	case drainBackend:
 		a.working++
 		ctx.Go("drain backend", func(ctx context.Context) message {
+			defer m.pod.Release()
 			m.pod.Backend.Drain(ctx)
 			m.pod.Probes.Linger(ctx)
-			m.pod.Release()
 			return workEnded{}
 		})
 	case probeClient:
-		ctx.Go("probe", func(ctx context.Context) message {
+		ctx.Go(probeWorker, func(ctx context.Context) message {
 			m.dialer.probe(ctx)
 			return probeEnded{}
 		})

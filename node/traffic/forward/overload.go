@@ -34,6 +34,9 @@ var (
 	tooManyFlows = Warning{"a pod has too much UDP traffic" + bypassNote, "look for a flood of the pod, or add replicas"}
 )
 
+// KeepsPanicking is the warning for a pod whose connections keep hitting a bug.
+var KeepsPanicking = Warning{"connections keep failing with an internal error of trivet" + bypassNote, "ask an operator to run `trivet doctor`"}
+
 // A podOverload says why and until when a pod is at a limit of its own.
 type podOverload struct {
 	warning Warning

@@ -23,7 +23,8 @@ func NextPoll() time.Time { return time.Now().Add(tick.Until(Interval)) }
 
 // A Monitor watches loops and sends heartbeats. It is safe for concurrent use.
 type Monitor struct {
-	logger *slog.Logger
+	logger   *slog.Logger
+	required atomic.Pointer[func() bool]
 
 	mu    sync.Mutex
 	loops map[*Loop]struct{} // guarded by mu
@@ -34,22 +35,25 @@ func New(logger *slog.Logger) *Monitor {
 	return &Monitor{logger: logger, loops: map[*Loop]struct{}{}}
 }
 
+// Require makes each heartbeat depend on healthy, which Run calls once per Interval.
+func (m *Monitor) Require(healthy func() bool) { m.required.Store(&healthy) }
+
 // Run calls beat every Interval while no loop is stalled, until ctx is done. Errors
 // are logged.
 func (m *Monitor) Run(ctx context.Context, beat func() error) {
-	for stalled := ""; ; {
-		name := m.stalledLoop()
-		if name == "" {
+	for previous := ""; ; {
+		healthy, stalled := m.required.Load(), m.stalledLoop()
+		switch {
+		case healthy != nil && !(*healthy)():
+			// The function reports its own cause.
+		case stalled == "":
 			if err := beat(); err != nil {
 				m.logger.Error("failed to send heartbeat", "err", err)
 			}
-			stalled = ""
-		} else {
-			if stalled == "" {
-				m.logger.Error("accept loop stalled; withholding heartbeat", "loop", name)
-			}
-			stalled = name
+		case previous == "":
+			m.logger.Error("accept loop stalled; withholding heartbeat", "loop", stalled)
 		}
+		previous = stalled
 		select {
 		case <-ctx.Done():
 			return

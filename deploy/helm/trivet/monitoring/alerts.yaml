@@ -38,7 +38,7 @@ groups:
           runbook_url: docs/guides/runbook.md#a-server-is-down-or-gone
 
       - alert: TrivetServerUnhealthy
-        expr: job:trivet_findings:max{kind="server", check!~"reachable|ready|membership|certificate", level=~"critical|unknown"}
+        expr: job:trivet_findings:max{kind="server", check!~"reachable|ready|membership|certificate|supervision", level=~"critical|unknown"}
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -86,12 +86,20 @@ groups:
           runbook_url: docs/guides/runbook.md#a-node-is-dead-or-partitioned
 
       - alert: TrivetNodeUnhealthy
-        expr: job:trivet_findings:max{kind="node", check!~"connected|sink|certificate", level="critical"}
+        expr: job:trivet_findings:max{kind="node", check!~"connected|sink|certificate|supervision", level="critical"}
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} node process(es) fail the {{ $labels.check }} check."
           runbook_url: docs/guides/runbook.md#a-node-is-unhealthy
+
+      - alert: TrivetActorFailing
+        expr: job:trivet_findings:max{check="supervision", level="critical"}
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "An actor of a {{ $labels.kind }} keeps failing, is blocked or has been set aside. `trivet doctor` names it."
+          runbook_url: docs/guides/runbook.md#an-actor-fails-or-blocks
 
       - alert: TrivetModuleFailing
         expr: job:trivet_findings:max{kind="module", level="critical"}

@@ -1,0 +1,108 @@
+package actor
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"trivet/internal/panics"
+)
+
+const (
+	// repeatedFailures is the number of failures within RestartPolicy.Window from which an actor
+	// counts as failing repeatedly.
+	repeatedFailures = 3
+	// Probation is how long after its last failure an actor counts as recovered. It outlasts a
+	// quarantine, so that an actor that fails at every attempt never does.
+	Probation = QuarantineTime + 5*time.Second
+	// NoticeTime is how long a bug is still reported after that, so that an operator who follows up
+	// on a complaint finds it.
+	NoticeTime = 10 * time.Minute
+	// maxProblems bounds the actors that are reported. More of them usually share a cause.
+	maxProblems = 4
+)
+
+// An outcome says what has become of a failed actor. It follows the actor's name in a message.
+type outcome string
+
+const (
+	lostWorker     outcome = "lost a worker"
+	wasRestarted   outcome = "failed and was restarted"
+	keepsFailing   outcome = "failed repeatedly"
+	wasQuarantined outcome = "failed repeatedly and was set aside for a later attempt"
+	wasStopped     outcome = "failed and was stopped"
+	wasBlocked     outcome = "was blocked"
+)
+
+// A Problem is a failure of an actor that an operator should know of.
+type Problem struct {
+	// Message names the actor and says what happened, in one line.
+	Message string
+	// Ongoing is set if the actor's work may still be affected.
+	Ongoing bool
+}
+
+// A problemLog holds the latest failures of a few actors, including actors that no longer exist.
+type problemLog struct {
+	mu      sync.Mutex
+	records []problemRecord // guarded by mu; newest first
+}
+
+type problemRecord struct {
+	actor   string
+	outcome outcome
+	cause   string
+	bug     bool          // a panic or a hang, as opposed to an error that the actor returned
+	at      time.Duration // as Executor.Elapsed
+}
+
+func (r problemRecord) isOngoing(now time.Duration) bool {
+	isolated := r.outcome == wasRestarted || r.outcome == lostWorker
+	return !isolated && now-r.at < Probation
+}
+
+// recordProblem replaces the record of c in its system's log.
+func (c *core) recordProblem(o outcome, cause error) {
+	_, panicked := errors.AsType[*panics.Error](cause)
+	latest := problemRecord{
+		actor: c.path(), outcome: o, cause: shorten(cause.Error(), maxFailureBytes),
+		bug: panicked || o == wasBlocked, at: c.system.exec.Elapsed(),
+	}
+	log := &c.system.problems
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	log.records = slices.DeleteFunc(log.records, func(r problemRecord) bool { return r.actor == latest.actor })
+	log.records = slices.Insert(log.records, 0, latest)
+	if len(log.records) <= maxProblems {
+		return
+	}
+	// Drop the oldest record, but do not let a single restart hide an ongoing problem.
+	drop := maxProblems
+	for i, r := range log.records {
+		if !r.isOngoing(latest.at) {
+			drop = i
+		}
+	}
+	log.records = slices.Delete(log.records, drop, drop+1)
+}
+
+// Problems describes a few of the actors that are failing or have recently hit a bug. Ongoing
+// problems come first, and then the newest. Its cost does not depend on the number of actors.
+func (s *System) Problems() []Problem {
+	s.problems.mu.Lock()
+	defer s.problems.mu.Unlock()
+	var ongoing, past []Problem
+	now := s.exec.Elapsed()
+	for _, r := range s.problems.records {
+		message := fmt.Sprintf("the actor %s %s: %s", r.actor, r.outcome, r.cause)
+		switch age := now - r.at; {
+		case r.isOngoing(now):
+			ongoing = append(ongoing, Problem{Message: message, Ongoing: true})
+		case r.bug && age < NoticeTime:
+			past = append(past, Problem{Message: fmt.Sprintf("%s ago, %s", age.Round(time.Second), message)})
+		}
+	}
+	return append(ongoing, past...)
+}

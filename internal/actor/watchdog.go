@@ -1,0 +1,242 @@
+package actor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"runtime/pprof"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"trivet/internal/tick"
+)
+
+// The watchdog counts its checks and not the time, so a pause of the process counts as one check.
+const (
+	// checkInterval falls on ticks at which every trivet process wakes anyway.
+	checkInterval = time.Second
+	// A check that runs more than maxLateness after its time shows that the process is short of CPU,
+	// which may be all that keeps an actor from finishing. It counts as only lateWeight of a check.
+	maxLateness = 50 * time.Millisecond
+	lateWeight  = 0.1
+)
+
+// maxStackBytes bounds [BlockedError.Stack], so that it fits into one log record.
+const maxStackBytes = 6 << 10
+
+// labelKey is the pprof label that names the actor of a goroutine.
+const labelKey = "actor"
+
+// A delay is something that keeps an actor from its next message.
+type delay struct {
+	checks  float64 // how many may find no progress before the actor counts as blocked
+	failure string
+}
+
+var (
+	// Start, Handle and Stop take milliseconds.
+	inCall = delay{checks: 5, failure: "it did not finish handling a message"}
+	// Canceled workers may have to end a process or detach from the kernel.
+	inRestart = delay{checks: 10, failure: "its restart waits for a worker that does not return"}
+	// Many actors may be doing that at once, and no failure suggests a bug.
+	inStop = delay{checks: 20, failure: "its stop waits for a worker that does not return"}
+)
+
+// A BlockedError describes an actor that makes no progress.
+type BlockedError struct {
+	// Actor is the dotted name.
+	Actor string
+	// Stack holds the stacks of the actor and then those of its workers, possibly truncated.
+	Stack string
+
+	delay delay
+}
+
+// Error names the actor, without the stack.
+func (e *BlockedError) Error() string {
+	return fmt.Sprintf("the actor %s %s: %s", e.Actor, wasBlocked, e.delay.failure)
+}
+
+// A Position identifies what an actor is busy with. It changes whenever the actor makes progress,
+// and is the zero value while the actor is free to take a message or waits out a backoff.
+type Position struct {
+	delay   delay
+	step    uint64
+	workers int
+}
+
+// Position returns the actor's position, for callers that must notice a hang sooner than the watchdog.
+func (r Ref[M]) Position() Position {
+	r.cell.mb.mu.Lock()
+	defer r.cell.mb.mu.Unlock()
+	return r.cell.position()
+}
+
+// DescribeBlocked describes the actor, which its caller has found to stay at a position.
+func (r Ref[M]) DescribeBlocked(at Position) *BlockedError { return r.cell.describeBlocked(at) }
+
+// position implements Ref.Position. The caller must hold mb.mu.
+func (c *core) position() Position {
+	step := c.mb.step.Load()
+	windingDown := c.cleaning || (step == 0 && c.mb.held != nil)
+	switch {
+	case windingDown && c.mb.failed:
+		return Position{delay: inRestart, step: c.tree.restarts, workers: c.mb.workers}
+	case windingDown && c.policy.OnExceed == FailOwner:
+		return Position{} // the workers of a call may wait for the caller, and delay nobody else
+	case windingDown:
+		return Position{delay: inStop, workers: c.mb.workers}
+	case step != 0:
+		return Position{delay: inCall, step: step}
+	}
+	return Position{}
+}
+
+func (c *core) describeBlocked(at Position) *BlockedError {
+	var profile strings.Builder
+	_ = pprof.Lookup("goroutine").WriteTo(&profile, 1) // a Builder does not fail
+	label := fmt.Sprintf("%q:%q", labelKey, c.path())
+	var own, workers []string
+	// Each paragraph has the addresses, labels and frames that some goroutines share.
+	for paragraph := range strings.SplitSeq(profile.String(), "\n\n") {
+		_, frames, found := strings.Cut(paragraph, label+"}\n")
+		switch {
+		case found && strings.Contains(frames, "(*mailbox).loop"):
+			own = append(own, frames)
+		case found:
+			workers = append(workers, frames)
+		}
+	}
+	stack := strings.Join(append(own, workers...), "\n\n")
+	return &BlockedError{Actor: c.path(), Stack: shorten(stack, maxStackBytes), delay: at.delay}
+}
+
+// A watch is the watchdog's record of one actor.
+type watch struct {
+	core   *core
+	labels context.Context
+	listed bool // guarded by core.mb.mu; the watchdog has it in a list
+
+	// Only the watchdog's goroutine uses these fields.
+	position Position
+	stalled  float64 // the checks that have found the same position again
+}
+
+func newWatch(c *core) *watch {
+	return &watch{core: c, labels: pprof.WithLabels(context.Background(), pprof.Labels(labelKey, c.path()))}
+}
+
+// labelGoroutine names the actor in the profiles of the calling goroutine and of those that it
+// starts. w may be nil.
+func (w *watch) labelGoroutine() {
+	if w != nil {
+		pprof.SetGoroutineLabels(w.labels)
+	}
+}
+
+// enlist has the actor checked until it is found idle. w may be nil. The caller must hold core.mb.mu.
+func (w *watch) enlist() {
+	if w == nil || w.listed {
+		return
+	}
+	w.listed = true
+	dog := w.core.system.watchdog
+	dog.mu.Lock()
+	defer dog.mu.Unlock()
+	dog.added = append(dog.added, w)
+}
+
+// observe records a check of the given weight.
+func (w *watch) observe(weight float64) (idle, newlyBlocked bool) {
+	c := w.core
+	c.mb.mu.Lock()
+	defer c.mb.mu.Unlock()
+	position := c.position()
+	if position == w.position && position != (Position{}) {
+		w.stalled += weight
+	} else {
+		w.position, w.stalled = position, 0
+	}
+	known := c.blocked
+	c.blocked = w.isBlocked()
+	w.listed = c.mb.running || c.mb.held != nil
+	return !w.listed, c.blocked && !known
+}
+
+func (w *watch) isBlocked() bool { return w.stalled > 0 && w.stalled >= w.position.delay.checks }
+
+// A watchdog finds blocked actors. It looks only at those that have run since its last check, so
+// idle actors cost nothing.
+type watchdog struct {
+	onBlocked func(*BlockedError)
+	cancel    context.CancelFunc
+	done      chan struct{}
+	watches   []*watch // belongs to run until done is closed
+
+	mu    sync.Mutex
+	added []*watch // guarded by mu; at most one for each actor
+}
+
+func startWatchdog(onBlocked func(*BlockedError)) *watchdog {
+	ctx, cancel := context.WithCancel(context.Background())
+	d := &watchdog{onBlocked: onBlocked, cancel: cancel, done: make(chan struct{})}
+	go d.run(ctx)
+	return d
+}
+
+// stop ends the checks, and reports whether the last one found a blocked actor.
+func (d *watchdog) stop() (blocked bool) {
+	d.cancel()
+	<-d.done
+	return slices.ContainsFunc(d.watches, (*watch).isBlocked)
+}
+
+func (d *watchdog) run(ctx context.Context) {
+	defer close(d.done)
+	for {
+		due := time.Now().Add(tick.Until(checkInterval))
+		if tick.Wait(ctx, checkInterval) != nil {
+			return
+		}
+		if len(d.watches) > 0 {
+			// A timer's goroutine runs ahead of the others. Wait in line, as an actor must.
+			runtime.Gosched()
+		}
+		d.check(time.Since(due))
+	}
+}
+
+func (d *watchdog) check(lateness time.Duration) {
+	weight := 1.0
+	if lateness > maxLateness {
+		weight = lateWeight
+	}
+	d.mu.Lock()
+	d.watches = append(d.watches, d.added...)
+	d.added = nil
+	d.mu.Unlock()
+
+	var first *watch
+	d.watches = slices.DeleteFunc(d.watches, func(w *watch) bool {
+		idle, newlyBlocked := w.observe(weight)
+		if newlyBlocked && first == nil {
+			first = w
+		}
+		return idle
+	})
+	// Thousands of actors can wait for one lock, and each report reads the stacks of all goroutines.
+	if first != nil {
+		d.report(first)
+	}
+}
+
+func (d *watchdog) report(w *watch) {
+	blocked, cause := w.core.describeBlocked(w.position), errors.New(w.position.delay.failure)
+	w.core.recordFailure(cause)
+	w.core.recordProblem(wasBlocked, cause)
+	w.core.logger().Error("actor is blocked", "err", cause, "stack", blocked.Stack)
+	d.onBlocked(blocked)
+}

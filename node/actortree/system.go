@@ -1,0 +1,38 @@
+//go:build linux
+
+package actortree
+
+import (
+	"errors"
+	"log/slog"
+
+	"trivet/internal/actor"
+	"trivet/internal/panics"
+	"trivet/node/ipc"
+)
+
+// maxTextBytes keeps the cause and the stack of a bug within one IPC message.
+const maxTextBytes = 8 << 10
+
+// NewSystem returns the actor system of a child process, which the caller must shut down. The
+// supervisor can read its tree, and replaces the process when an actor blocks or a failure escalates.
+func NewSystem(supervisor *ipc.Client, logger *slog.Logger) *actor.System {
+	replace := func(cause, stack string) {
+		supervisor.ReportBug(ipc.Bug{Cause: truncate(cause), Stack: truncate(stack), Fatal: true})
+	}
+	system := actor.NewSystem(actor.Options{
+		Logger:    logger,
+		OnBlocked: func(blocked *actor.BlockedError) { replace(blocked.Error(), blocked.Stack) },
+		OnEscalate: func(_ string, reason error) {
+			var stack []byte
+			if panicked, ok := errors.AsType[*panics.Error](reason); ok {
+				stack = panicked.Stack
+			}
+			replace("a failure of the actor "+reason.Error(), string(stack))
+		},
+	})
+	supervisor.SetInspector(func() any { return system.Snapshot(actor.MaxChildren) })
+	return system
+}
+
+func truncate(s string) string { return s[:min(len(s), maxTextBytes)] }
