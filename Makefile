@@ -80,13 +80,13 @@ fuzz: ## Run every fuzz target for FUZZTIME (default 5m)
 option = $(if $($(2)),--$(1) '$($(2))')
 RUN_OPTIONS = $(strip $(call option,seed,SEED) $(call option,duration,DURATION) $(call option,plant,PLANT))
 
-chaos: build ## Kill, freeze and (with root) cut off servers under load, and write bin/chaos.html; takes SEED, FAULTS, DURATION, PLANT
-	@bin/trivet-bench chaos raft --report bin/chaos.html $(RUN_OPTIONS) $(call option,faults,FAULTS)
+chaos: build trivet-chaos ## Crash actors and kill, pause and (with root) partition servers under load, and write bin/chaos.html; takes SEED, FAULTS, DURATION, PLANT
+	@bin/trivet-bench chaos raft --trivet bin/trivet-chaos --report bin/chaos.html $(RUN_OPTIONS) $(call option,faults,FAULTS)
 
 sim: build ## Simulate the manager under faults for a minute; SEED replays one run; takes DURATION, PLANT
 	@bin/trivet-bench sim $(RUN_OPTIONS)
 
-trivet-chaos: ## Build bin/trivet-chaos, in which chaos tests can also break the disk and the clock
+trivet-chaos: ## Build bin/trivet-chaos, in which chaos tests can also break actors, the disk and the clock
 	mkdir -p bin
 	go build -tags chaos -overlay "$$(go run ./test/kit/fault/hooks bin)" -ldflags '$(LDFLAGS)' -o bin/trivet-chaos ./cmd/trivet
 

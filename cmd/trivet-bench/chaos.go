@@ -25,8 +25,9 @@ func newChaosCommand(output, exe *string) *cobra.Command {
 		Use: "raft", Short: "Inject brief faults into servers under writes, an intercept and rollouts",
 		Long: "Run three servers and a node under load, inject faults from a seed, and check what\n" +
 			"the clients observed. Every run kills, freezes and cuts off the leader and a follower,\n" +
-			"and spends the remaining time on other faults. Network faults and rollouts require\n" +
-			"root, and most disk and clock faults a trivet from \"make trivet-chaos\".",
+			"crashes an actor of the leader and one of the node, and spends the remaining time on other\n" +
+			"faults. Network faults and rollouts require root. Actor, clock and most disk faults require\n" +
+			"a trivet from \"make trivet-chaos\".",
 	}), newSuiteCommand(output, exe, chaos.Soak, 30*time.Minute, &cobra.Command{
 		Use: "soak", Short: "Check that no process grows under churn",
 	}), newSuiteCommand(output, exe, chaos.Siege, 10*time.Minute, &cobra.Command{

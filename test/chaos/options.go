@@ -69,6 +69,8 @@ type faultKind struct {
 	aim   aim
 	// main is set if every run injects the fault first, into the leader and into a follower.
 	main bool
+	// hitsActor narrows the aim to an actor. A follower has none, so the node takes its place.
+	hitsActor bool
 	// run injects the fault, checks its effects and repairs it.
 	run method
 	// overlaps is set if the same promises hold while a server is dead too.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"trivet/cluster"
+	"trivet/dev/launch"
 	"trivet/internal/config"
 	"trivet/internal/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -18,6 +19,7 @@ import (
 	"trivet/test/chaos/load"
 	"trivet/test/chaos/planted"
 	"trivet/test/kit/devtest"
+	"trivet/test/kit/fault"
 )
 
 // Raft tests the consistency and availability of the servers, and an intercept through them,
@@ -27,6 +29,8 @@ var Raft = &Suite{
 		{name: "kill", about: "kill %s", run: (*run).killOne, main: true, rootless: true},
 		{name: "freeze", about: "freeze %s", run: (*run).freezeOne, main: true, rootless: true},
 		{name: "partition", about: "cut off %s", run: (*run).partition, main: true},
+		{name: "actor-crash", about: "crash %s", run: (*run).crashActor, main: true, hitsActor: true, needsHooks: true, rootless: true},
+		{name: "actor-block", about: "block %s", aim: atLeader, run: (*run).blockActor, hitsActor: true, needsHooks: true, rootless: true},
 		{name: "kill-two", about: "kill all servers but %s", aim: atOthers, run: (*run).killTwo, rootless: true},
 		{name: "kill-all", about: "kill all servers, led by %s", aim: atAll, run: (*run).killAll, rootless: true},
 		{name: "freeze-all", about: "freeze all servers, led by %s", aim: atAll, run: (*run).freezeAll, rootless: true},
@@ -94,6 +98,9 @@ type raftClients struct {
 	leader *server
 	// target is the server at which the current fault aims.
 	target *server
+	// actor is the target of a fault that hits an actor, and actorHost the server or node that runs it.
+	actor     fault.Actor
+	actorHost *launch.Process
 	// midnight is the origin of the history's times.
 	midnight time.Time
 }
@@ -145,6 +152,10 @@ func (r *run) takeAim(ctx context.Context, k faultKind, step *Step) error {
 	r.target = map[aim]*server{atLeader: r.leader, atAll: r.leader, atFollower: follower}[k.aim]
 	if r.target == nil {
 		r.target = pick(r, r.leader, follower)
+	}
+	if k.hitsActor {
+		r.aimAtActor(k, step)
+		return nil
 	}
 	victims, role := []*server{r.target}, "follower"
 	switch k.aim {

@@ -26,6 +26,7 @@ type promise struct {
 // a wrong history can keep a cluster from recovering.
 var promises = []promise{
 	{CheckProcesses, "no process exits by itself", "A process exited by itself"},
+	{CheckSupervision, "every crashed or blocked actor is reported, and no other fails", "An actor failed without a cause, or without a report"},
 	{CheckBytes, "every byte through the intercept arrives unchanged", "A tunnel lost or changed bytes"},
 	{check.NoLostWrite, "no acknowledged write is lost", "An acknowledged write was lost"},
 	{"exactly once", "a retried write applies once", "A retried write was applied twice"},

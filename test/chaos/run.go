@@ -141,6 +141,9 @@ func (r *run) perform(ctx context.Context, kinds []faultKind) error {
 	if err == nil && faultsBegan && r.Suite.finish != nil {
 		err = r.result.record(r.Suite.finish(r, ctx))
 	}
+	if err == nil {
+		err = r.result.record(r.checkUnplanted())
+	}
 	if err == nil && r.result.Passed() {
 		err = r.result.record(r.result.checkCoverage(r.Suite.required))
 	}

@@ -102,7 +102,7 @@ func (r *Result) draw() [][]figure.Panel {
 		}
 	}
 	servers, writes, requests := base, base, base
-	servers.Title, servers.Bands = "Servers", nil
+	servers.Title, servers.Bands = "Leaders and faults", nil
 	servers.Legend = []figure.Series{{Name: "leader", Color: figure.Blue}, {Name: "fault", Color: figure.Red}}
 	for _, name := range slices.Sorted(maps.Keys(lanes)) {
 		servers.Lanes = append(servers.Lanes, figure.Lane{Name: name, Upper: lanes[name].Upper, Lower: lanes[name].Lower})

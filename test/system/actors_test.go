@@ -115,12 +115,12 @@ func TestActorsShowFailures(t *testing.T) {
 			t.Fatal(err)
 		}
 		r := harness.Trivet(t, env, trace...)
-		if r.Code == 0 || !strings.Contains(r.Out, "# trace restarted") || !strings.Contains(r.Err, "injected fault") {
+		if r.Code == 0 || !strings.Contains(r.Out, "# trace restarted") || !strings.Contains(r.Err, "planted fault") {
 			t.Fatalf("trace: exit %d: %s%s; want gap markers and the panic", r.Code, r.Out, r.Err)
 		}
 		awaitActors(t, c, nodeFlag, "failures recorded in the same process", func(tree actorTree) bool {
 			s := tree.find("traces")
-			return s.ChildFailures == 4 && strings.Contains(s.LastChildFailure.Message, "injected fault") && tree.find("debug").PID == debugPID
+			return s.ChildFailures == 4 && strings.Contains(s.LastChildFailure.Message, "planted fault") && tree.find("debug").PID == debugPID
 		})
 
 		// Had the four attempts leaked their tracefs instances, none would be left.

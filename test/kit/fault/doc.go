@@ -13,6 +13,8 @@ import "time"
 
 // Faults is the content of the fault file. The zero value injects nothing.
 type Faults struct {
+	// Actor crashes or blocks one kind of actor.
+	Actor ActorFault `json:"actor,omitzero"`
 	// StoreDelay delays every Raft log write.
 	StoreDelay time.Duration `json:"storeDelay,omitempty"`
 	// StoreHang blocks Raft log writes until it is cleared.

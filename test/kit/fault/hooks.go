@@ -10,6 +10,11 @@ const importFault = `OLD "trivet/test/kit/fault";`
 // Hooks make trivet call this package. They need the build tag [Tag].
 var Hooks = []overlay.Patch{
 	callHook,
+	{File: "internal/actor/faults.go", New: actorHooks},
+	{File: "internal/actor/system.go", Old: "s.root.core.register()", New: "OLD; go fault.WatchActors(s.root.core.interrupt)"},
+	{File: "internal/actor/system.go", Old: "import (", New: importFault},
+	{File: "internal/actor/core.go", Old: "return c.hooks.start(inc)", New: "c.injectFault(interruption{}); OLD"},
+	{File: "internal/actor/core.go", Old: "return c.hooks.handle(msg)", New: "if c.injectFault(msg) { return nil }; OLD"},
 	{File: "cluster/consensus/logstore/store.go", Old: "import (", New: importFault},
 	{File: "cluster/consensus/logstore/store.go", Old: "return s.backend.StoreLogs(stored)", New: "if err := fault.Store(); err != nil { return err }; OLD"},
 	{File: "node/debug/traceactor.go", Old: "import (", New: importFault},

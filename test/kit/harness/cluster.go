@@ -99,8 +99,8 @@ type Cluster struct {
 	Nginx *Nginx
 	// V4 and V6 connect to the application's main port, and Admin to its second port.
 	V4, V6, Admin *Downstream
-	// Containerd, if set, is the socket from which the node discovers workloads
-	// instead of reading the workloads file.
+	// Containerd, if set, is the socket from which the node discovers workloads.
+	// The workloads file then applies only if the cluster has its own application.
 	Containerd string
 
 	nodeStarts int
@@ -305,7 +305,9 @@ func (c *Cluster) NodeConfig(t testing.TB, first int) map[string]any {
 		conf["debug"] = settings
 	}
 	if c.Containerd != "" {
-		delete(conf, "workloadsFile")
+		if c.Nginx == nil {
+			delete(conf, "workloadsFile")
+		}
 		conf["containerd"] = map[string]any{"address": c.Containerd, "namespaces": []string{image.DefaultNamespace}}
 	}
 	if c.agentPort != 0 {
