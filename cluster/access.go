@@ -25,7 +25,7 @@ func (s *Server) wireAccess(svc *services) {
 	}
 	svc.access = grants.New(cfg)
 	s.access = svc.access
-	s.tasks = append(s.tasks, svc.access.Run)
+	s.tasks = append(s.tasks, rerunning(svc.access.Run))
 }
 
 // requireGrant returns an error if the caller of an RPC has no grant at all.

@@ -39,11 +39,11 @@ func (s *Server) wireCatalog(svc *services) error {
 	s.catalog, s.tasks = inv, append(s.tasks, inv.Run, rerunning(mirror.Run))
 	s.health.Add(inv.Check)
 	egress := &podEgressSetter{core: s.engine, isLeader: s.replica.IsLeader}
-	s.tasks = append(s.tasks, func(ctx context.Context) { egress.Run(ctx, svc.feeds, s.cfg.Kubernetes.Namespace) })
+	s.tasks = append(s.tasks, rerunning(func(ctx context.Context) { egress.Run(ctx, svc.feeds, s.cfg.Kubernetes.Namespace) }))
 	s.health.Add(egress.Check)
-	s.tasks = append(s.tasks, func(ctx context.Context) {
+	s.tasks = append(s.tasks, rerunning(func(ctx context.Context) {
 		rollout.Run(ctx, s.cfg.Kubernetes.Client, svc.feeds, s.cfg.Kubernetes.Namespace, s.replica.IsLeader, s.log.With("component", "rollout"))
-	})
+	}))
 	svc.placement = &doctor.Kubernetes{Namespace: s.cfg.Kubernetes.Namespace, ListNodes: inv.ListNodes}
 	return nil
 }

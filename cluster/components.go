@@ -190,6 +190,8 @@ func (s *Server) watchMembers(ctx context.Context) {
 	follower := peers.NewFollower(s.pool, s.view, s.log)
 	defer follower.Wait()
 	defer s.watch.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // or a panic would wait forever
 	s.dir.Run(ctx, func(ctx context.Context, members []replica.Member) {
 		var others []peers.Target
 		var voters []deathwatch.Server

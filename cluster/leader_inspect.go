@@ -40,17 +40,17 @@ func (s *Server) describeActors() (*operatorv1.GetActorsResponse, error) {
 // terms. The server stays ready, because the others run the same code.
 func (s *Server) checkSupervision() health.Check {
 	c := health.Check{Name: health.Supervision, Level: health.OK, Message: "no recent internal error", StaysReady: true}
-	problems := s.leader.system.Problems()
+	problems := append(s.leader.system.Problems(), actor.PanicProblems()...)
 	if len(problems) == 0 {
 		return c
 	}
 	c.Level = health.Warning
-	if problems[0].Ongoing {
-		c.Level = health.Critical
-	}
 	var messages []string
 	for _, p := range problems {
 		messages = append(messages, p.Message)
+		if p.Ongoing {
+			c.Level = health.Critical
+		}
 	}
 	c.Message = strings.Join(messages, "; ")
 	c.Hint = "this is a bug in trivet, which recovers by itself; the stack is in the log of server " + s.cfg.Name

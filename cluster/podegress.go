@@ -11,7 +11,6 @@ package cluster
 import (
 	"cmp"
 	"context"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -55,8 +54,8 @@ type podEgressSetter struct {
 
 // Run follows the ConfigMap in trivet's namespace until ctx is done. Without the ConfigMap, the value is empty.
 func (p *podEgressSetter) Run(ctx context.Context, feeds *feed.Client, namespace string) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
+	wg, ctx := panics.WithContext(ctx)
+	defer wg.Stop()
 	wg.Go(func() { p.newFeed(namespace).Run(ctx, feeds) })
 	for tick.Wait(ctx, compareInterval) == nil {
 		if p.isLeader() {

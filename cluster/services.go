@@ -139,7 +139,7 @@ func (s *Server) wireServices() (err error) {
 		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.Disconnect, SelectConns: s.ports.Mux.Select,
 		Verifier: s.verifier, CaughtUp: s.engine.CaughtUp, Logger: s.log,
 	}
-	s.tasks = append(s.tasks, s.authority.Run, evictor.Run,
+	s.tasks = append(s.tasks, rerunning(s.authority.Run), rerunning(evictor.Run),
 		rerunning(s.sweepBundles), rerunning(svc.diagnosis.Run), rerunning(svc.manager.Run))
 	return nil
 }

@@ -49,7 +49,7 @@ func TestFailureRestartsOnceAndKeepsTheQueue(t *testing.T) {
 				ref := mustSpawn(t, s, recorderSpec(&log))
 				mustOffer(t, ref, "a", how, "b", "c")
 				synctest.Wait()
-				if diff := cmp.Diff([]string{"start", "a", how}, log.all()); diff != "" {
+				if diff := cmp.Diff([]string{"start", "a", how, "restarting"}, log.all()); diff != "" {
 					t.Errorf("before the backoff (-want +got):\n%s", diff)
 				}
 				time.Sleep(DefaultRestartMax)
@@ -62,7 +62,7 @@ func TestFailureRestartsOnceAndKeepsTheQueue(t *testing.T) {
 				wantEqual(t, "Failures", stats.Failures, 1)
 				wantEqual(t, "Restarts", stats.Restarts, 1)
 				wantEqual(t, "Live", stats.Live, 1)
-				wantEqual(t, "Lost", stats.Lost, 0)
+				wantEqual(t, "Lost", stats.Lost, 1)
 			})
 			if got := strings.Count(out.String(), "actor failed; restarting"); got != 1 {
 				t.Errorf("failure logged %d times, want once:\n%s", got, out.String())
@@ -216,7 +216,7 @@ func TestStopDuringBackoff(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if diff := cmp.Diff([]string{"start", "error", "stopped"}, log.all()); diff != "" {
+		if diff := cmp.Diff([]string{"start", "error", "restarting"}, log.all()); diff != "" {
 			t.Errorf("log (-want +got):\n%s", diff)
 		}
 		wantErr(t, "Err", ref.Err(), ErrStopped)
@@ -316,6 +316,7 @@ func TestRestartStopsChildren(t *testing.T) {
 			handle: func(*Ctx[int], int) error { return errBoom },
 			stop:   func(_ *Ctx[int], r Reason) { log.add("parent " + r.String()) },
 		}.spec("parent"))
+		synctest.Wait()
 		mustOffer(t, ref, 1)
 		time.Sleep(time.Second)
 		synctest.Wait()

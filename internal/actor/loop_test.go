@@ -2,6 +2,7 @@ package actor
 
 import (
 	"log/slog"
+	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -9,6 +10,8 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 	"github.com/google/go-cmp/cmp"
+
+	"trivet/internal/strict"
 )
 
 // fakeActor is both the owner and the invoker of a mailbox.
@@ -119,11 +122,12 @@ func TestMailboxSurvivesLibraryPanic(t *testing.T) {
 	f.mb.PostSystemMessage("unknown")
 	f.mb.PostUserMessage("a")
 	connect()
-	f.want(t, "crashed: panic: no such system message", "a")
+	f.want(t, "crashed: panic: planted no such system message", "a")
 }
 
 // A panic in the library fails an actor, but is only logged for a group.
 func TestLibraryPanic(t *testing.T) {
+	t.Setenv(strict.ReportEnv, os.DevNull) // the library chooses the value of its panic
 	var out logBuffer
 	bubble(t, Options{Logger: out.logger(slog.LevelInfo)}, func(t *testing.T, s *System) {
 		g := mustGroup(t, s, "g")

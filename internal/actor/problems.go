@@ -44,6 +44,20 @@ type Problem struct {
 	Ongoing bool
 }
 
+// PanicProblems is like [System.Problems] for the latest panic that this process has recovered from
+// outside its actors, as in a call or a connection.
+func PanicProblems() []Problem {
+	latest := panics.Latest()
+	if latest == nil || time.Since(latest.Time) >= NoticeTime {
+		return nil
+	}
+	age, cause := time.Since(latest.Time), shorten(latest.Err.Error(), maxFailureBytes)
+	if latest.Series >= repeatedFailures && age < Probation {
+		return []Problem{{Message: "calls, connections or background tasks keep failing: " + cause, Ongoing: true}}
+	}
+	return []Problem{{Message: fmt.Sprintf("%s ago, a call, connection or background task failed: %s", age.Round(time.Second), cause)}}
+}
+
 // A problemLog holds the latest failures of a few actors, including actors that no longer exist.
 type problemLog struct {
 	mu      sync.Mutex

@@ -18,7 +18,22 @@ const rerunDelay = time.Second
 var (
 	logger atomic.Pointer[slog.Logger]
 	count  atomic.Uint64
+	latest atomic.Pointer[Record]
 )
+
+// seriesGap is the longest time between two panics of one series.
+const seriesGap = time.Minute
+
+// A Record describes a panic that this package has logged.
+type Record struct {
+	Err  *Error
+	Time time.Time
+	// Series counts it and the panics that shortly preceded it. Concurrent ones may count as one.
+	Series int
+}
+
+// Latest returns the record of the latest panic that this package has logged, or nil.
+func Latest() *Record { return latest.Load() }
 
 // SetLogger sets the logger for this process's panics. The default is [slog.Default].
 func SetLogger(l *slog.Logger) { logger.Store(l) }
@@ -36,6 +51,11 @@ func Is(err error) bool {
 func report(v any) *Error {
 	e := NewError(v)
 	if !e.logged.Swap(true) {
+		record := &Record{Err: e, Time: time.Now(), Series: 1}
+		if previous := Latest(); previous != nil && record.Time.Sub(previous.Time) < seriesGap {
+			record.Series += previous.Series
+		}
+		latest.Store(record)
 		cmp.Or(logger.Load(), slog.Default()).Error("recovered from a panic; this is a bug in trivet", Attrs(e)...)
 	}
 	return e
@@ -87,6 +107,19 @@ type Group struct {
 
 	wg    sync.WaitGroup
 	first atomic.Pointer[error]
+}
+
+// WithContext returns a Group whose Cancel ends the returned context. Defer its Stop method.
+func WithContext(ctx context.Context) (*Group, context.Context) {
+	ctx, cancel := context.WithCancel(ctx)
+	return &Group{Cancel: cancel}, ctx
+}
+
+// Stop calls Cancel and Wait. A deferred Wait alone would turn a panic of the owner into a silent
+// hang, because nothing would end the goroutines.
+func (g *Group) Stop() {
+	g.Cancel()
+	g.Wait()
 }
 
 // Go calls f in a new goroutine.

@@ -28,8 +28,8 @@ func (t *Table) Run(ctx context.Context) {
 	case <-ctx.Done():
 		return
 	}
-	var wg sync.WaitGroup
-	defer wg.Wait()
+	wg, ctx := panics.WithContext(ctx)
+	defer wg.Stop()
 	wg.Go(func() { t.pool.RunStream(ctx, "access", t.serve) })
 	for tick.Wait(ctx, sweepInterval) == nil {
 		t.sweep(t.pool.AccessLease())

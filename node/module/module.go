@@ -27,6 +27,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modpolicy"
+	"trivet/internal/panics"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/sys/netns"
 	"trivet/node/module/deploy"
@@ -134,8 +135,8 @@ func Run(ctx context.Context, cfg Config) error {
 	profiles := profiler.NewPool(profiler.Config{Command: cfg.ProfilerCommand, Pods: resolver, Actors: cfg.Actors, Logger: cfg.Logger})
 	defer profiles.Close()
 
-	var wg sync.WaitGroup
-	defer wg.Wait()
+	wg, ctx := panics.WithContext(ctx)
+	defer wg.Stop()
 	wg.Go(func() {
 		// Modules keep recording even if their rows cannot be served.
 		service := rowapi.New(rowapi.Config{

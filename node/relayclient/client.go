@@ -72,6 +72,8 @@ func Run(ctx context.Context, cfg Config) {
 	}
 	c := &client{Config: cfg, dialers: make(map[string]context.CancelFunc), idle: make(map[string]int), changed: make(chan struct{})}
 	defer c.wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // or a panic would wait forever
 	c.run(ctx)
 }
 

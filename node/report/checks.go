@@ -62,10 +62,11 @@ func describeBug(process string, crashes ipc.Crashes, uptime time.Duration) stri
 	return event + ": " + crashes.LastExit
 }
 
-// CheckActors reports the actors of system that keep failing or have recently hit a bug.
+// CheckActors reports the actors of system that keep failing or have recently hit a bug, and
+// the panics of the process.
 func CheckActors(system *actor.System) Check {
 	return func() (problems []*nodev1.HealthProblem) {
-		for _, p := range system.Problems() {
+		for _, p := range append(system.Problems(), actor.PanicProblems()...) {
 			problems = append(problems, describe("supervision", p.Ongoing, "%s", p.Message)...)
 		}
 		return problems

@@ -100,6 +100,8 @@ func (s *Supervisor) slots() []*slot { return append([]*slot{s.traffic}, s.auxil
 func (s *Supervisor) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // or a panic would wait forever
 	for _, sl := range s.auxiliary {
 		wg.Go(func() { sl.run(ctx) })
 	}

@@ -32,12 +32,11 @@ const (
 	CheckCommands     Check = "commands"     // commands and repairs succeed
 	CheckRevocation   Check = "revocation"   // a client loses its traffic with its access
 	CheckProcesses    Check = "processes"    // no process exits unexpectedly
-	// CheckSupervision: planted bugs in actors are reported, and there are no others.
-	CheckSupervision Check = "supervision"
-	CheckResources   Check = "resources" // a siege fills no volume
-	CheckClock       Check = "clock"     // a corrected clock leaves nothing behind
-	CheckGrowth      Check = "growth"    // no process grows during a soak
-	CheckCoverage    Check = "coverage"  // the run verified enough to pass
+	CheckSupervision  Check = "supervision"  // planted bugs are reported, and there are no others
+	CheckResources    Check = "resources"    // a siege fills no volume
+	CheckClock        Check = "clock"        // a corrected clock leaves nothing behind
+	CheckGrowth       Check = "growth"       // no process grows during a soak
+	CheckCoverage     Check = "coverage"     // the run verified enough to pass
 )
 
 // Keys of Result.Counts, besides the checks.

@@ -121,6 +121,24 @@ func TestActorMatrix(t *testing.T) {
 	}
 }
 
+func TestBugInEveryConnectionFailsOpen(t *testing.T) {
+	t.Parallel()
+	c := newActorCell(t, actorRow{}, fault.ActorFault{})
+	filtered := c.Intercept(t, harness.InterceptOptions{
+		Name: "filtered", Port: harness.AdminPortName, LocalPort: c.localPort, Args: []string{"--route", "/index.html"},
+	})
+	reaches := func(backend string) func() error {
+		return func() error { return harness.CheckBackend(harness.GetConcurrently(t.Context(), 10, c.Admin), backend) }
+	}
+	mark := filtered.Mark()
+	requireNoError(t, c.faults.Set(fault.Faults{RoutePanic: true}))
+	c.await("callers reach the application", reaches(harness.App))
+	awaitDoctor(t, c.Cluster, 1, "planted in routing")
+	requireNoError(t, c.faults.Set(fault.Faults{}))
+	filtered.Await(t, waitTimeout, "active", mark) // again, so it was not meanwhile
+	c.await("the intercept works", reaches(harness.Local))
+}
+
 // An actorCell is a cluster with one fault.
 type actorCell struct {
 	*harness.Cluster
@@ -405,7 +423,7 @@ func (c *actorCell) profile() error {
 }
 
 func (c *actorCell) trace() error {
-	return c.try("debug", "trace", nodeFlag, "--event", "sched:sched_switch", "--count", "1")
+	return c.try("debug", "trace", nodeFlag, "--event", "syscalls:sys_enter_reboot", "--for", "1s")
 }
 
 func (c *actorCell) loadImage() error { return c.try("debug", "load-image", nodeFlag, c.image) }

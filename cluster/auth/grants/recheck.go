@@ -6,7 +6,6 @@ import (
 	"context"
 	"iter"
 	"slices"
-	"sync"
 	"time"
 
 	"trivet/fsm"
@@ -27,8 +26,8 @@ const (
 
 // Run rechecks streams and, on the leader, intercepts until ctx is done.
 func (a *Authorizer) Run(ctx context.Context) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
+	wg, ctx := panics.WithContext(ctx)
+	defer wg.Stop()
 	defer a.startRound() // interrupts checks in progress
 	wg.Go(func() {
 		for round := range a.rounds(ctx) {

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"sync"
 	"time"
 
 	"trivet/fsm"
@@ -62,8 +61,8 @@ type Evictor struct {
 // Run watches the deny-list until ctx is done. An evicted identity can reconnect;
 // its RPCs then fail with the reason for the denial.
 func (e Evictor) Run(ctx context.Context) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
+	wg, ctx := panics.WithContext(ctx)
+	defer wg.Stop()
 	wg.Go(func() { panics.Rerun(ctx, e.sweepConns) })
 	watchDenials(ctx, e.Core, func(uri, reason string) {
 		defer panics.Recover(nil) // later denials must still take effect

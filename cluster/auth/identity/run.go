@@ -5,7 +5,6 @@ package identity
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"trivet/cluster/consensus/engine"
@@ -32,8 +31,8 @@ const (
 // until ctx is done. On the leader, it also imports the issuing CA into a new
 // cluster and reseals keys after a rotation.
 func (a *Authority) Run(ctx context.Context) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
+	wg, ctx := panics.WithContext(ctx)
+	defer wg.Stop()
 	wg.Go(func() { enroll.AutoRenew(ctx, a.cfg.Source, a.renewSelf, a.cfg.Logger) })
 
 	root := a.cfg.Core.Root()

@@ -4,7 +4,6 @@ package inventory
 
 import (
 	"context"
-	"sync"
 
 	appsv1 "k8s.io/api/apps/v1"
 	batchv1 "k8s.io/api/batch/v1"
@@ -17,6 +16,7 @@ import (
 	"trivet/cluster/catalog"
 	"trivet/cluster/kubernetes/feed"
 	"trivet/internal/kube"
+	"trivet/internal/panics"
 )
 
 // A source is a watched resource.
@@ -45,8 +45,8 @@ var sources = []source{
 
 // Run follows the API server until ctx is done.
 func (v *Inventory) Run(ctx context.Context) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
+	wg, ctx := panics.WithContext(ctx)
+	defer wg.Stop()
 	for _, s := range sources {
 		wg.Go(func() { v.newFeed(s).Run(ctx, v.cfg.Feeds) })
 	}

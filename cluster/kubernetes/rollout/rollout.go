@@ -17,6 +17,7 @@ import (
 
 	"trivet/cluster/kubernetes/feed"
 	"trivet/internal/kube"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 )
 
@@ -34,9 +35,9 @@ func Run(ctx context.Context, client *kube.Client, feeds *feed.Client, namespace
 	var (
 		mu   sync.Mutex
 		pods = map[string]*pod{}
-		wg   sync.WaitGroup
 	)
-	defer wg.Wait()
+	wg, ctx := panics.WithContext(ctx)
+	defer wg.Stop()
 	watch := feed.Feed[pod]{
 		Resource: kube.Pods, Namespace: namespace, Trim: trim,
 		Update: func(name types.NamespacedName, p *pod) {

@@ -118,7 +118,10 @@ func (a *acceptor) dispatch(ctx context.Context, conn net.Conn, loop *heartbeat.
 		return
 	}
 	s := inbound{conn: steal.Unwrap(conn), protocol: steal.TCP, dst: steal.OriginalDst(conn), pod: a.pod}
-	defer panics.Recover(func(error) { a.forwarder.drop(s, reasonInternal) })
+	defer panics.Recover(func(error) {
+		a.pod.recordPanic()
+		a.forwarder.drop(s, reasonInternal)
+	})
 	sockutil.Unguard(s.conn) // a mover may need the socket's one filter
 	limitUnsent(s.conn)
 	if !a.awaitRoom(ctx, loop, &s) {

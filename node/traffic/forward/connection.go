@@ -201,7 +201,8 @@ func (c *connection) source() netip.AddrPort {
 }
 
 // resetAfterPanic ends a connection or flow whose goroutine has panicked.
-func (f *Forwarder) resetAfterPanic(conn net.Conn) {
-	tunnel.Reset(conn)
+func (f *Forwarder) resetAfterPanic(s inbound) {
+	tunnel.Reset(s.conn)
+	s.pod.recordPanic()
 	f.metrics.recordOutcome(outcomeReset, reasonInternal)
 }

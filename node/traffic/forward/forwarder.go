@@ -318,7 +318,7 @@ func (a *forwarderActor) Stop(*actor.Ctx[message], actor.Reason) {
 // serveConn serves one connection. A panic affects only that connection.
 func (f *Forwarder) serveConn(ctx context.Context, s inbound) {
 	defer f.metrics.open.Dec()
-	defer panics.Recover(func(error) { f.resetAfterPanic(s.conn) })
+	defer panics.Recover(func(error) { f.resetAfterPanic(s) })
 	defer s.releaseSlot()
 	c := connection{forwarder: f, inbound: s}
 	f.metrics.recordOutcome(c.run(ctx))

@@ -21,6 +21,9 @@ const (
 	exhaustedMark = 0.9
 	// overloadHold is how long a pod stays overloaded after it was last at a limit of its own.
 	overloadHold = 5 * time.Second
+	// A pod may lose panicBurst connections to panics, and then one per panicInterval. More suggest
+	// a bug that every caller meets.
+	panicBurst, panicInterval = 4, time.Minute
 	// maxUnsent bounds the data that a socket queues beyond the data in flight, in bytes. A smaller send
 	// buffer would also limit the throughput of long paths.
 	maxUnsent = 256 << 10
@@ -105,6 +108,13 @@ func (p *Pod) signalOverload() {
 func (p *Pod) markOverloaded(w Warning) {
 	p.overload.Store(&podOverload{w, time.Now().Add(overloadHold)})
 	p.signalOverload()
+}
+
+// recordPanic leaves the pod to its application for a while if its connections keep panicking.
+func (p *Pod) recordPanic() {
+	if !p.panicBudget.Allow() {
+		p.markOverloaded(KeepsPanicking)
+	}
 }
 
 // limitUnsent keeps a peer that does not read from filling megabytes of the kernel's memory.

@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
@@ -53,6 +55,7 @@ type Pod struct {
 	probeSlots   chan struct{}
 	overload     atomic.Pointer[podOverload]
 	overloadSeen chan struct{}
+	panicBudget  *rate.Limiter
 	// spliced has a *connection key for each TCP connection that goes to the application whole.
 	// Its value is true if the connection is known not to be HTTP.
 	spliced sync.Map
@@ -78,7 +81,7 @@ func (f *Forwarder) NewPod(pod *workload.Pod, backend steal.Backend, tunnels Tun
 		name: pod.Namespace + "/" + pod.Name, Backend: backend, Probes: probes.NewGuard(pod, backend), Routes: newRoutes(),
 		Logger: f.cfg.Logger.With("pod", pod.Namespace+"/"+pod.Name), metrics: f.metrics, tunnels: tunnels, refs: 1,
 		forwarder: f, probeSlots: make(chan struct{}, maxProbeSlots), overloadSeen: make(chan struct{}, 1),
-		unreadableChanged: make(chan struct{}, 1),
+		unreadableChanged: make(chan struct{}, 1), panicBudget: rate.NewLimiter(rate.Every(panicInterval), panicBurst),
 	}
 }
 

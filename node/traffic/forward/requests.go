@@ -77,7 +77,7 @@ func (c *connection) routeRequests(ctx context.Context, rules *portRules) (outco
 	c.limitUnread()
 	idleTimeout, _ := c.pod.idleTimeouts.LoadOrStore(r.port(), new(httproute.IdleTimeout))
 	httproute.Serve(ctx, c.conn, r, httproute.Options{
-		Memory: c.forwarder.memoryLevel, StallTimeout: c.forwarder.cfg.StallTimeout,
+		Memory: c.forwarder.memoryLevel, StallTimeout: c.forwarder.cfg.StallTimeout, OnPanic: c.pod.recordPanic,
 		Drain: rules.drain, CloseIdle: stale, IdleTimeout: idleTimeout.(*httproute.IdleTimeout),
 	})
 	return outcomeRouted, reasonClean
@@ -255,7 +255,7 @@ func (r *requestRouter) startLeg(l *leg) net.Conn {
 	}
 	r.legs.Go(func() {
 		defer cancel()
-		defer panics.Recover(func(error) { r.forwarder.resetAfterPanic(c.conn) })
+		defer panics.Recover(func(error) { r.forwarder.resetAfterPanic(c.inbound) })
 		defer c.releasePod()
 		r.forwarder.metrics.recordOutcome(c.deliver(ctx))
 	})

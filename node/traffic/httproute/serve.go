@@ -72,6 +72,8 @@ const (
 // Options tell [Serve] when to end a connection. The zero value sets
 // no limits.
 type Options struct {
+	// OnPanic, if set, is called when a panic has ended the connection.
+	OnPanic func()
 	// Memory, if set, is called for most HTTP/2 frames. It must be safe for concurrent use.
 	Memory func() MemoryLevel
 	// StallTimeout is how long a caller may be idle, or stall in a message, where the default
@@ -134,6 +136,9 @@ func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
 func (s *serveState) fail(error) {
 	tunnel.Reset(s.caller)
 	s.cancel()
+	if s.opts.OnPanic != nil {
+		s.opts.OnPanic()
+	}
 }
 
 // closeCaller ends the connection after the data written so far. It reads the

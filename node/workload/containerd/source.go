@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/containerd/containerd/api/events"
@@ -17,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/internal/sys/netns"
 	"trivet/node/workload"
@@ -134,9 +134,9 @@ func signal(c chan<- struct{}) {
 // Run implements workload.Watcher. Unless the Source was released, it resumes paused
 // containers before returning.
 func (s *Source) Run(ctx context.Context) {
-	var wg sync.WaitGroup
+	wg, ctx := panics.WithContext(ctx)
 	defer s.store.close()
-	defer wg.Wait()
+	defer wg.Stop()
 	wg.Go(func() { s.pauser.run(ctx) })
 	wg.Go(func() { s.watchTasks(ctx) })
 	for {

@@ -95,3 +95,10 @@ func deadlock() {
 		mu.Lock()
 	}
 }
+
+// Route is called for each routed request. See [Faults.RoutePanic].
+func Route() {
+	if current().RoutePanic {
+		panic("planted in routing")
+	}
+}

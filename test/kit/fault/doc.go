@@ -15,6 +15,8 @@ import "time"
 type Faults struct {
 	// Actor crashes or blocks one kind of actor.
 	Actor ActorFault `json:"actor,omitzero"`
+	// RoutePanic makes a node panic whenever it chooses the destination of an HTTP request.
+	RoutePanic bool `json:"routePanic,omitempty"`
 	// StoreDelay delays every Raft log write.
 	StoreDelay time.Duration `json:"storeDelay,omitempty"`
 	// StoreHang blocks Raft log writes until it is cleared.

@@ -17,6 +17,8 @@ var Hooks = []overlay.Patch{
 	{File: "internal/actor/core.go", Old: "return c.hooks.handle(msg)", New: "if c.injectFault(msg) { return nil }; OLD"},
 	{File: "cluster/consensus/logstore/store.go", Old: "import (", New: importFault},
 	{File: "cluster/consensus/logstore/store.go", Old: "return s.backend.StoreLogs(stored)", New: "if err := fault.Store(); err != nil { return err }; OLD"},
+	{File: "node/traffic/forward/requests.go", Old: "import (", New: importFault},
+	{File: "node/traffic/forward/requests.go", Old: "r.isHTTP.Do(", New: "fault.Route(); OLD"},
 	{File: "node/debug/traceactor.go", Old: "import (", New: importFault},
 	{File: "node/debug/traceactor.go", Old: "func (t *traceActor) emit(line string) error {", New: "OLD fault.Trace();"},
 }
