@@ -127,7 +127,8 @@ func (p Program) statSources() error {
 		return err
 	}
 	for line := range strings.Lines(sources) {
-		if _, err := os.Stat(strings.TrimSuffix(line, "\n")); err != nil {
+		// A file that an overlay adds is not on the disk.
+		if _, err := os.Stat(strings.TrimSuffix(line, "\n")); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
 	}
