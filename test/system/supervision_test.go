@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"trivet/dev/launch"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/test/kit/containerdtest"
 	"trivet/test/kit/devtest"
@@ -175,10 +176,10 @@ func newActorCell(t *testing.T, row actorRow, bug fault.ActorFault) *actorCell {
 
 func (c *actorCell) run() {
 	t := c.t
-	established, err := c.V4.Dial(t.Context())
-	requireNoError(t, err)
-	defer established.Close()
 	longestOutage := c.startCallers()
+	if c.sparesConnections() {
+		defer c.holdConnection()()
+	}
 	requireNoError(t, c.faults.Set(fault.Faults{Actor: c.bug}))
 	finishWork := c.startWork()
 
@@ -198,9 +199,6 @@ func (c *actorCell) run() {
 	t.Logf("named after %.1f s; longest outage %.1f s; everything checked %.1f s after the fault",
 		named.Seconds(), longestOutage().Seconds(), time.Since(ended).Seconds())
 
-	if _, err := established.Get(t.Context()); err != nil && c.sparesConnections() {
-		t.Errorf("an established connection broke: %v", err)
-	}
 	if n := len(c.RunningServers()); n != len(c.Dev.Servers) {
 		t.Errorf("only %d servers are left", n)
 	}
@@ -285,6 +283,25 @@ func (c *actorCell) startCallers() (stop func() time.Duration) {
 		callers.Wait()
 		return longest
 	}
+}
+
+// holdConnection uses one connection every second until its result is called.
+func (c *actorCell) holdConnection() (stop func()) {
+	conn, err := c.V4.Dial(c.t.Context())
+	requireNoError(c.t, err)
+	_, err = conn.Get(c.t.Context())
+	requireNoError(c.t, err)
+	caller, ctx := panics.WithContext(c.t.Context())
+	caller.Go(func() {
+		defer conn.Close()
+		for retry.Sleep(ctx, time.Second) == nil {
+			if _, err := conn.Get(c.t.Context()); err != nil {
+				c.t.Errorf("an established connection broke: %v", err)
+				return
+			}
+		}
+	})
+	return caller.Stop
 }
 
 // startWork repeats a rollout and the row's action until the fault has hit. Its result waits for them.

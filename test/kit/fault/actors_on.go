@@ -12,8 +12,8 @@ import (
 	"trivet/internal/tick"
 )
 
-// actorPollInterval is how soon a running process notices a new [ActorFault].
-const actorPollInterval = 100 * time.Millisecond
+// watchInterval is how soon a running process notices a new [ActorFault] or clock offset.
+const watchInterval = 100 * time.Millisecond
 
 // An armedFault is an ActorFault of this process, with the number of messages since it was set.
 type armedFault struct {
@@ -43,7 +43,7 @@ func rearm() *armedFault {
 // WatchActors follows the fault file, and calls interrupt when a fault is to hit a kind of actor at once.
 func WatchActors(interrupt func(kind string)) {
 	for os.Getenv("TRIVET_FAULTS") != "" {
-		<-tick.After(actorPollInterval)
+		<-tick.After(watchInterval)
 		if f := rearm(); f != nil && f.Message == 0 {
 			interrupt(f.Kind)
 		}

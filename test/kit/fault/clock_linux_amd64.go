@@ -5,7 +5,8 @@ package fault
 import (
 	"os"
 	"sync/atomic"
-	"time"
+
+	"trivet/internal/tick"
 )
 
 // Variables of skewedGettime, in clock_linux_amd64.s.
@@ -26,7 +27,8 @@ func init() {
 	}
 	stepClock()
 	go func() {
-		for range time.Tick(4 * pollInterval) {
+		for {
+			<-tick.After(watchInterval)
 			stepClock()
 		}
 	}()
