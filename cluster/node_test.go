@@ -238,3 +238,17 @@ func TestUninstallAgents(t *testing.T) {
 		t.Errorf("UninstallAgents(unknown session) = %v, want NotFound", err)
 	}
 }
+
+// Two daemons can pass the check for copies at the same moment. The loser must learn of it.
+func TestSupersededControlStreamEnds(t *testing.T) {
+	f := newFixture(t, 1)
+	first, _, err := f.sync(f.Servers[0], "node-2", hello("node-2", nil))
+	must(t, err)
+	report := hello("node-2", nil)
+	report.Hello.BootId = "another"
+	_, _, err = f.sync(f.Servers[0], "node-2", report)
+	must(t, err)
+	if _, err := first.Recv(); !errtest.Is(err, "FAILED_PRECONDITION: another daemon") {
+		t.Errorf("the first stream got %v, want it to end", err)
+	}
+}

@@ -172,6 +172,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Sessions: svc.sessions, EndedByPeer: s.endedByPeer,
 		Core: s.engine, Registry: s.registry, Admit: svc.manager.AdmitClient, Stopping: s.stopping, Logger: s.log,
 		Access: svc.access, Catalog: s.catalog, IgnoreWorkloads: s.cfg.Kubernetes != nil, RecordHealth: svc.diagnosis.RecordNode,
+		RecordCopy: svc.diagnosis.RecordCopy, NodeConnected: s.isNodeConnected,
 	})
 	carriers := carrierapi.New(carrierapi.Config{
 		Audit:   s.audit,
@@ -215,6 +216,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Gatherer: svc.metrics,
 
 		AccessHeaders: s.describeAccess,
+		RefuseCopy:    nodes.RefuseCopy,
 	}
 	if c := s.cfg.Upstream.confinement(); c != nil {
 		h.UpstreamGuard = s.newUpstreamGuard(svc)

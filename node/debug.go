@@ -75,7 +75,7 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 				p.Containerd.Docker, p.Containerd.DockerOnly = c.Docker, !slices.Contains(c.Namespaces, image.DefaultNamespace)
 			}
 		}
-		pool, certs, err := control.Connect(ctx, in.wg, in.cfg.Servers, in.cfg.StateDir, in.cfg.Credentials, logger)
+		pool, certs, err := control.Connect(ctx, in.wg, in.cfg.Servers, in.welcome.BootID, in.cfg.StateDir, in.cfg.Credentials, logger)
 		if err != nil {
 			return err
 		}

@@ -90,7 +90,7 @@ func RunModules(ctx context.Context, socket *os.File) error {
 			}
 			defer network.Close()
 		}
-		pool, certs, err := control.Connect(ctx, in.wg, in.cfg.Servers, in.cfg.StateDir, in.cfg.Credentials, in.logger)
+		pool, certs, err := control.Connect(ctx, in.wg, in.cfg.Servers, in.welcome.BootID, in.cfg.StateDir, in.cfg.Credentials, in.logger)
 		if err != nil {
 			return err
 		}

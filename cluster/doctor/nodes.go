@@ -104,6 +104,9 @@ func (f *facts) checkNode(n node, client *Client) (connected bool) {
 		n.add("version", warning, "finish the upgrade", "runs %s, but %s runs %s", n.row.GetVersion(), f.local.GetServer().GetName(), version)
 	}
 	f.checkNodeClock(n)
+	if client == nil {
+		f.checkCopies(n)
+	}
 	connected = f.checkConnection(n, client)
 	for _, process := range n.listProcesses() {
 		switch {

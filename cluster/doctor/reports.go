@@ -40,13 +40,14 @@ type processKey struct{ node, process string }
 type storedReport struct {
 	report   *nodev1.ReportHealthRequest // immutable
 	received time.Time
+	address  string
 	// clockOffset is how far the node's clock was ahead, less the report's time in transit.
 	clockOffset time.Duration
 }
 
-// RecordNode stores a bounded copy of a report. It fails if the node is not registered or
+// RecordNode stores a bounded copy of a report from address. It fails if the node is not registered or
 // the process is unknown.
-func (s *Service) RecordNode(node string, req *nodev1.ReportHealthRequest) error {
+func (s *Service) RecordNode(node, address string, req *nodev1.ReportHealthRequest) error {
 	if _, found := s.cfg.Root().Node(node); !found {
 		return errs.Errorf(codes.NotFound, "node %q is not registered", node)
 	}
@@ -65,7 +66,7 @@ func (s *Service) RecordNode(node string, req *nodev1.ReportHealthRequest) error
 		}
 		report.Problems = append(report.Problems, &nodev1.HealthProblem{Check: check, Critical: p.GetCritical(), Message: text})
 	}
-	stored := storedReport{report: report, received: time.Now()}
+	stored := storedReport{report: report, received: time.Now(), address: address}
 	if req.GetTime() != 0 {
 		stored.clockOffset = time.Unix(0, req.GetTime()).Sub(stored.received)
 	}
@@ -83,7 +84,9 @@ func (s *Service) listReports(withTraffic bool) []*peerv1.NodeHealth {
 		if !withTraffic {
 			r.report = &nodev1.ReportHealthRequest{Process: r.report.GetProcess(), CertificateExpiry: r.report.GetCertificateExpiry(), Problems: r.report.GetProblems()}
 		}
-		list = append(list, &peerv1.NodeHealth{Node: key.node, Age: int64(time.Since(r.received)), Report: r.report, ClockOffset: int64(r.clockOffset)})
+		list = append(list, &peerv1.NodeHealth{
+			Node: key.node, Age: int64(time.Since(r.received)), Report: r.report, ClockOffset: int64(r.clockOffset), Address: r.address,
+		})
 	}
 	return list
 }

@@ -78,13 +78,14 @@ type Service struct {
 
 	mu      sync.Mutex
 	reports map[processKey]storedReport // guarded by mu; at most three per registered node
+	copies  map[string]storedCopy       // guarded by mu; by node
 	counts  map[Class]int               // guarded by mu; replaced, never modified
 	settled uint64                      // guarded by mu; the highest revision one or two intervals ago
 }
 
 // New returns a Service. The caller must call [Service.Run].
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, started: time.Now(), reports: make(map[processKey]storedReport)}
+	return &Service{cfg: cfg, started: time.Now(), reports: make(map[processKey]storedReport), copies: make(map[string]storedCopy)}
 }
 
 // Run updates [Service.Counts] and forgets deleted nodes until ctx is done.
@@ -128,6 +129,7 @@ func (s *Service) Diagnose(ctx context.Context, client *Client) ([]*operatorv1.F
 func (s *Service) DescribeLocal(req *peerv1.HealthRequest) *peerv1.HealthResponse {
 	out := &peerv1.HealthResponse{
 		Server: s.cfg.Info(), Revision: s.cfg.Root().Revision(), Uptime: int64(time.Since(s.started)), Nodes: s.listReports(req.GetTraffic()),
+		NodeCopies: s.listCopies(),
 	}
 	if health.HasLeader(s.cfg.Raft) {
 		out.Leader, _ = s.cfg.Raft.Leader()

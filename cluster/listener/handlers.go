@@ -91,6 +91,8 @@ type Handlers struct {
 	// Access applies namespace grants and RBAC on both ports.
 	Access Interceptor
 	Gate   Gate
+	// RefuseCopy returns an error for the calls of a node whose name is in use. It applies to the main port.
+	RefuseCopy func(ctx context.Context, method string) error
 	// Revision returns the revision of the local state.
 	Revision func() uint64
 	// Members returns the servers as ID@HOST:PORT, and whether callers should avoid this one.
@@ -117,7 +119,9 @@ const (
 )
 
 func (h Handlers) newMainServer() *grpc.Server {
-	g := h.newAPIServer(portmux.Credentials(), h.Guard, recovery.InTapHandle(h.admission.newTap(h.Guard)))
+	unique := precondition(h.RefuseCopy)
+	g := h.newAPIServer(portmux.Credentials(), h.Guard, recovery.InTapHandle(h.admission.newTap(h.Guard)),
+		grpc.ChainUnaryInterceptor(unique.Unary), grpc.ChainStreamInterceptor(unique.Stream))
 	h.Main(g)
 	healthpb.RegisterHealthServer(g, &memberHealth{services: g.GetServiceInfo(), members: h.Members, access: h.AccessHeaders})
 	// Only this endpoint offers reflection, as the other endpoints accept anonymous callers.

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc/metadata"
+
 	"trivet/internal/auth/pki"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
@@ -18,7 +20,9 @@ import (
 const reloadInterval = time.Minute
 
 // NewPool returns a server pool for a node process. The caller must close it.
-func NewPool(servers []string, learned *serverpool.AddressBook, certs *pki.Source, logger *slog.Logger) (*serverpool.Pool, error) {
+func NewPool(
+	servers []string, bootID string, learned *serverpool.AddressBook, certs *pki.Source, logger *slog.Logger,
+) (*serverpool.Pool, error) {
 	return serverpool.New(serverpool.Config{
 		Servers:     servers,
 		Learned:     learned,
@@ -27,19 +31,24 @@ func NewPool(servers []string, learned *serverpool.AddressBook, certs *pki.Sourc
 		OutageTimeout: -1,
 		Heartbeats:    true,
 		Logger:        logger,
+		AddMetadata: func(ctx context.Context) context.Context {
+			return metadata.AppendToOutgoingContext(ctx, serverpool.MetaNodeBoot, bootID)
+		},
 	})
 }
 
 // Connect is like [NewPool], for the processes that do not renew the node's
 // certificate. It loads the credentials from credentialsDir and starts a
 // goroutine in wg that picks up renewals until ctx is done.
-func Connect(ctx context.Context, wg *sync.WaitGroup, servers []string, stateDir, credentialsDir string, logger *slog.Logger) (*serverpool.Pool, *pki.Source, error) {
+func Connect(
+	ctx context.Context, wg *sync.WaitGroup, servers []string, bootID, stateDir, credentialsDir string, logger *slog.Logger,
+) (*serverpool.Pool, *pki.Source, error) {
 	certs, err := pki.OpenSource(credentialsDir)
 	if err != nil {
 		return nil, nil, err
 	}
 	dialer.KeepAddresses(stateDir)
-	pool, err := NewPool(servers, serverpool.OpenAddressBook(stateDir), certs, logger)
+	pool, err := NewPool(servers, bootID, serverpool.OpenAddressBook(stateDir), certs, logger)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -64,7 +64,7 @@ type message struct {
 	Error string `json:"error,omitempty"`
 }
 
-// Welcome is the supervisor's handshake response. Only Crashes and Settings are set
+// Welcome is the supervisor's handshake response. Only BootID, Crashes and Settings are set
 // for children other than the traffic process.
 type Welcome struct {
 	// BootID changes when the node restarts, but not when another daemon takes it over.

@@ -221,7 +221,7 @@ func (c *child) killAndWait(cause error) error {
 
 func (c *child) Welcome() (ipc.Welcome, *os.File, error) {
 	c.update(func(s *childState) { s.welcomed = true })
-	return ipc.Welcome{Settings: c.slot.sup.cfg.Settings, Crashes: c.crashes}, nil, nil
+	return ipc.Welcome{BootID: c.slot.sup.bootID, Settings: c.slot.sup.cfg.Settings, Crashes: c.crashes}, nil, nil
 }
 
 func (c *child) Heartbeat() {

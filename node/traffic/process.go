@@ -110,7 +110,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	}
 	dialer.KeepAddresses(cfg.StateDir)
 	learned := serverpool.OpenAddressBook(cfg.StateDir)
-	pool, err := control.NewPool(cfg.Servers, learned, certs, logger)
+	pool, err := control.NewPool(cfg.Servers, welcome.BootID, learned, certs, logger)
 	if err != nil {
 		return err
 	}

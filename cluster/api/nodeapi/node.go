@@ -60,7 +60,11 @@ type Config struct {
 	// Admit returns an error unless the client may use the pod's agent.
 	Admit func(context.Context, *nodev1.AdmitClientRequest) (*nodev1.AdmitClientResponse, error)
 	// RecordHealth stores the health report of a node.
-	RecordHealth func(node string, report *nodev1.ReportHealthRequest) error
+	RecordHealth func(node, address string, report *nodev1.ReportHealthRequest) error
+	// RecordCopy notes a daemon that [Service.RefuseCopy] has refused.
+	RecordCopy func(node, bootID, address string)
+	// NodeConnected reports whether any server holds a node's control stream.
+	NodeConnected func(node string) bool
 	// EndedByPeer reports whether a stream that just ended was closed by the node.
 	EndedByPeer func() bool
 	// Stopping is closed when the server begins to shut down.
@@ -116,7 +120,7 @@ func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1
 
 	recvErr := make(chan error, 1)
 	go func() { recvErr <- s.recvLoop(ctx, stream) }()
-	err = s.sendLoop(ctx, stream, caller.Name, recvErr)
+	err = s.sendLoop(ctx, stream, caller.Name, hello.GetBootId(), recvErr)
 	cancel()
 	return err
 }
@@ -137,7 +141,7 @@ func (s *Service) ListPodOwners(ctx context.Context, _ *nodev1.ListPodOwnersRequ
 
 // ReportHealth records the health of a process of the calling node.
 func (s *Service) ReportHealth(ctx context.Context, req *nodev1.ReportHealthRequest) (*nodev1.ReportHealthResponse, error) {
-	return new(nodev1.ReportHealthResponse), s.cfg.RecordHealth(roles.Caller(ctx).Name, req)
+	return new(nodev1.ReportHealthResponse), s.cfg.RecordHealth(roles.Caller(ctx).Name, remoteAddress(ctx), req)
 }
 
 // AdmitClient checks whether a client may use the agent of a pod.
@@ -222,7 +226,8 @@ func (s *Service) proposeWorkloads(ctx context.Context, r *nodev1.NodeReport) er
 
 // sendLoop sends the desired state on every change until the stream ends.
 func (s *Service) sendLoop(
-	ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState], node string, recvErr <-chan error,
+	ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState],
+	node, bootID string, recvErr <-chan error,
 ) error {
 	root := s.cfg.Core.Root()
 	cursor := s.cfg.Core.WatchFrom(root)
@@ -237,8 +242,12 @@ func (s *Service) sendLoop(
 	// needsAck is set if even an equal state must be sent, for the node to acknowledge.
 	needsAck := true
 	for {
-		if _, ok := root.Node(node); !ok {
+		switch row, ok := root.Node(node); {
+		case !ok:
 			return errs.Errorf(codes.Unavailable, "node %q is no longer registered", node).WithHint("reconnect")
+		case row.GetBootId() != bootID:
+			// The row and the workloads are another daemon's now. This one must register again to restore its own.
+			return newNameTakenError(node)
 		}
 		state := describeNode(root, node, s.cfg.Sessions.APIPort())
 		state.Fence = sent.GetFence() // a new fence alone is no change

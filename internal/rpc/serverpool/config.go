@@ -28,6 +28,10 @@ const (
 	DefaultPingTimeout = 2 * time.Second
 )
 
+// MetaNodeBoot is the metadata key under which the processes of a node send its boot ID.
+// It tells apart two daemons that have the same credentials.
+const MetaNodeBoot = "trivet-node-boot"
+
 // Credentials secure the connections of a pool.
 type Credentials struct {
 	TLS *tls.Config

@@ -2207,7 +2207,9 @@ type HealthResponse struct {
 	// Time since it started, in nanoseconds.
 	Uptime int64 `protobuf:"varint,6,opt,name=uptime,proto3" json:"uptime,omitempty"`
 	// The latest report that it received from each node process.
-	Nodes         []*NodeHealth `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Nodes []*NodeHealth `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The daemons that it has just refused, at most one for each node.
+	NodeCopies    []*NodeCopy `protobuf:"bytes,10,rep,name=node_copies,json=nodeCopies,proto3" json:"node_copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2291,6 +2293,13 @@ func (x *HealthResponse) GetNodes() []*NodeHealth {
 	return nil
 }
 
+func (x *HealthResponse) GetNodeCopies() []*NodeCopy {
+	if x != nil {
+		return x.NodeCopies
+	}
+	return nil
+}
+
 // NodeHealth is a stored report of a node process.
 type NodeHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2301,7 +2310,9 @@ type NodeHealth struct {
 	// The report.
 	Report *v12.ReportHealthRequest `protobuf:"bytes,3,opt,name=report,proto3" json:"report,omitempty"`
 	// How far the node's clock was ahead of the receiver's, in nanoseconds.
-	ClockOffset   int64 `protobuf:"varint,4,opt,name=clock_offset,json=clockOffset,proto3" json:"clock_offset,omitempty"`
+	ClockOffset int64 `protobuf:"varint,4,opt,name=clock_offset,json=clockOffset,proto3" json:"clock_offset,omitempty"`
+	// The IP address and port that the report came from.
+	Address       string `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2364,6 +2375,77 @@ func (x *NodeHealth) GetClockOffset() int64 {
 	return 0
 }
 
+func (x *NodeHealth) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+// NodeCopy is a daemon that was refused, because another one was connected under its name.
+type NodeCopy struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Node name.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The daemon's boot ID.
+	BootId string `protobuf:"bytes,2,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
+	// The IP address and port that it connected from.
+	Address       string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeCopy) Reset() {
+	*x = NodeCopy{}
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeCopy) ProtoMessage() {}
+
+func (x *NodeCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeCopy.ProtoReflect.Descriptor instead.
+func (*NodeCopy) Descriptor() ([]byte, []int) {
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *NodeCopy) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *NodeCopy) GetBootId() string {
+	if x != nil {
+		return x.BootId
+	}
+	return ""
+}
+
+func (x *NodeCopy) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
 // StageSealKeyRequest is the request of StageSealKey.
 type StageSealKeyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2375,7 +2457,7 @@ type StageSealKeyRequest struct {
 
 func (x *StageSealKeyRequest) Reset() {
 	*x = StageSealKeyRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[40]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2387,7 +2469,7 @@ func (x *StageSealKeyRequest) String() string {
 func (*StageSealKeyRequest) ProtoMessage() {}
 
 func (x *StageSealKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[40]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2400,7 +2482,7 @@ func (x *StageSealKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StageSealKeyRequest.ProtoReflect.Descriptor instead.
 func (*StageSealKeyRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{40}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *StageSealKeyRequest) GetSecret() []byte {
@@ -2419,7 +2501,7 @@ type StageSealKeyResponse struct {
 
 func (x *StageSealKeyResponse) Reset() {
 	*x = StageSealKeyResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[41]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2431,7 +2513,7 @@ func (x *StageSealKeyResponse) String() string {
 func (*StageSealKeyResponse) ProtoMessage() {}
 
 func (x *StageSealKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[41]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2444,7 +2526,7 @@ func (x *StageSealKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StageSealKeyResponse.ProtoReflect.Descriptor instead.
 func (*StageSealKeyResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{41}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{42}
 }
 
 var File_trivet_peer_v1_peer_proto protoreflect.FileDescriptor
@@ -2583,7 +2665,7 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12#\n" +
 	"\rrestore_epoch\x18\x02 \x01(\x04R\frestoreEpoch\")\n" +
 	"\rHealthRequest\x12\x18\n" +
-	"\atraffic\x18\x01 \x01(\bR\atraffic\"\x91\x02\n" +
+	"\atraffic\x18\x01 \x01(\bR\atraffic\"\xcc\x02\n" +
 	"\x0eHealthResponse\x122\n" +
 	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\x123\n" +
 	"\x06checks\x18\x02 \x03(\v2\x1b.trivet.operator.v1.FindingR\x06checks\x12\x18\n" +
@@ -2591,13 +2673,21 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06leader\x18\x05 \x01(\tR\x06leader\x12\x16\n" +
 	"\x06uptime\x18\x06 \x01(\x03R\x06uptime\x120\n" +
-	"\x05nodes\x18\a \x03(\v2\x1a.trivet.peer.v1.NodeHealthR\x05nodes\"\x92\x01\n" +
+	"\x05nodes\x18\a \x03(\v2\x1a.trivet.peer.v1.NodeHealthR\x05nodes\x129\n" +
+	"\vnode_copies\x18\n" +
+	" \x03(\v2\x18.trivet.peer.v1.NodeCopyR\n" +
+	"nodeCopies\"\xac\x01\n" +
 	"\n" +
 	"NodeHealth\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x10\n" +
 	"\x03age\x18\x02 \x01(\x03R\x03age\x12;\n" +
 	"\x06report\x18\x03 \x01(\v2#.trivet.node.v1.ReportHealthRequestR\x06report\x12!\n" +
-	"\fclock_offset\x18\x04 \x01(\x03R\vclockOffset\"-\n" +
+	"\fclock_offset\x18\x04 \x01(\x03R\vclockOffset\x12\x18\n" +
+	"\aaddress\x18\x05 \x01(\tR\aaddress\"Q\n" +
+	"\bNodeCopy\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x17\n" +
+	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x18\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\"-\n" +
 	"\x13StageSealKeyRequest\x12\x16\n" +
 	"\x06secret\x18\x01 \x01(\fR\x06secret\"\x16\n" +
 	"\x14StageSealKeyResponseB$Z\"trivet/proto/trivet/peer/v1;peerv1b\x06proto3"
@@ -2614,7 +2704,7 @@ func file_trivet_peer_v1_peer_proto_rawDescGZIP() []byte {
 	return file_trivet_peer_v1_peer_proto_rawDescData
 }
 
-var file_trivet_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_trivet_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_trivet_peer_v1_peer_proto_goTypes = []any{
 	(*ServerInfo)(nil),              // 0: trivet.peer.v1.ServerInfo
 	(*HelloRequest)(nil),            // 1: trivet.peer.v1.HelloRequest
@@ -2656,43 +2746,45 @@ var file_trivet_peer_v1_peer_proto_goTypes = []any{
 	(*HealthRequest)(nil),           // 37: trivet.peer.v1.HealthRequest
 	(*HealthResponse)(nil),          // 38: trivet.peer.v1.HealthResponse
 	(*NodeHealth)(nil),              // 39: trivet.peer.v1.NodeHealth
-	(*StageSealKeyRequest)(nil),     // 40: trivet.peer.v1.StageSealKeyRequest
-	(*StageSealKeyResponse)(nil),    // 41: trivet.peer.v1.StageSealKeyResponse
-	(*v1.LogIndexes)(nil),           // 42: trivet.operator.v1.LogIndexes
-	(*v11.Command)(nil),             // 43: trivet.command.v1.Command
-	(*v11.Result)(nil),              // 44: trivet.command.v1.Result
-	(*manager.DialRequest)(nil),     // 45: telepresence.manager.DialRequest
-	(*manager.DNSRequest)(nil),      // 46: telepresence.manager.DNSRequest
-	(*manager.DNSResponse)(nil),     // 47: telepresence.manager.DNSResponse
-	(*v1.Finding)(nil),              // 48: trivet.operator.v1.Finding
-	(*v12.ReportHealthRequest)(nil), // 49: trivet.node.v1.ReportHealthRequest
+	(*NodeCopy)(nil),                // 40: trivet.peer.v1.NodeCopy
+	(*StageSealKeyRequest)(nil),     // 41: trivet.peer.v1.StageSealKeyRequest
+	(*StageSealKeyResponse)(nil),    // 42: trivet.peer.v1.StageSealKeyResponse
+	(*v1.LogIndexes)(nil),           // 43: trivet.operator.v1.LogIndexes
+	(*v11.Command)(nil),             // 44: trivet.command.v1.Command
+	(*v11.Result)(nil),              // 45: trivet.command.v1.Result
+	(*manager.DialRequest)(nil),     // 46: telepresence.manager.DialRequest
+	(*manager.DNSRequest)(nil),      // 47: telepresence.manager.DNSRequest
+	(*manager.DNSResponse)(nil),     // 48: telepresence.manager.DNSResponse
+	(*v1.Finding)(nil),              // 49: trivet.operator.v1.Finding
+	(*v12.ReportHealthRequest)(nil), // 50: trivet.node.v1.ReportHealthRequest
 }
 var file_trivet_peer_v1_peer_proto_depIdxs = []int32{
 	0,  // 0: trivet.peer.v1.HelloRequest.server:type_name -> trivet.peer.v1.ServerInfo
 	0,  // 1: trivet.peer.v1.HelloResponse.server:type_name -> trivet.peer.v1.ServerInfo
 	0,  // 2: trivet.peer.v1.HelloResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
-	42, // 3: trivet.peer.v1.HelloResponse.indexes:type_name -> trivet.operator.v1.LogIndexes
-	43, // 4: trivet.peer.v1.ProposeRequest.commands:type_name -> trivet.command.v1.Command
-	44, // 5: trivet.peer.v1.ProposeResponse.results:type_name -> trivet.command.v1.Result
+	43, // 3: trivet.peer.v1.HelloResponse.indexes:type_name -> trivet.operator.v1.LogIndexes
+	44, // 4: trivet.peer.v1.ProposeRequest.commands:type_name -> trivet.command.v1.Command
+	45, // 5: trivet.peer.v1.ProposeResponse.results:type_name -> trivet.command.v1.Result
 	7,  // 6: trivet.peer.v1.ProposeResponse.committed:type_name -> trivet.peer.v1.LogPosition
 	7,  // 7: trivet.peer.v1.ReadRevisionResponse.committed:type_name -> trivet.peer.v1.LogPosition
 	11, // 8: trivet.peer.v1.TouchRequest.touches:type_name -> trivet.peer.v1.Touch
 	15, // 9: trivet.peer.v1.AttachmentUpdate.attachments:type_name -> trivet.peer.v1.Attachment
-	45, // 10: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
-	46, // 11: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
-	47, // 12: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
+	46, // 10: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
+	47, // 11: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
+	48, // 12: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
 	0,  // 13: trivet.peer.v1.JoinRequest.server:type_name -> trivet.peer.v1.ServerInfo
 	0,  // 14: trivet.peer.v1.JoinResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
 	32, // 15: trivet.peer.v1.DigestsResponse.digests:type_name -> trivet.peer.v1.DigestAt
 	0,  // 16: trivet.peer.v1.HealthResponse.server:type_name -> trivet.peer.v1.ServerInfo
-	48, // 17: trivet.peer.v1.HealthResponse.checks:type_name -> trivet.operator.v1.Finding
+	49, // 17: trivet.peer.v1.HealthResponse.checks:type_name -> trivet.operator.v1.Finding
 	39, // 18: trivet.peer.v1.HealthResponse.nodes:type_name -> trivet.peer.v1.NodeHealth
-	49, // 19: trivet.peer.v1.NodeHealth.report:type_name -> trivet.node.v1.ReportHealthRequest
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	40, // 19: trivet.peer.v1.HealthResponse.node_copies:type_name -> trivet.peer.v1.NodeCopy
+	50, // 20: trivet.peer.v1.NodeHealth.report:type_name -> trivet.node.v1.ReportHealthRequest
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_trivet_peer_v1_peer_proto_init() }
@@ -2706,7 +2798,7 @@ func file_trivet_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_peer_v1_peer_proto_rawDesc), len(file_trivet_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   42,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
