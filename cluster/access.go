@@ -44,9 +44,10 @@ func (s *Server) wireLogin(svc *services, reviewer *rbac.Reviewer) {
 		Client: s.cfg.Kubernetes.Client, Cluster: s.local.Identity.Cluster, Check: reviewer.Check, Issue: s.authority.IssueLogin,
 		IsLeader: s.replica.IsLeader, Audit: s.audit, Logger: s.log.With("component", "login"),
 	})
-	s.tasks = append(s.tasks, func(ctx context.Context) { reviewer.Run(ctx, svc.feeds) }, signer.Run, func(ctx context.Context) {
-		reviewer.BindLogins(ctx, rbac.LoginConfig{
-			Namespace: s.cfg.Kubernetes.Namespace, Verbs: grants.VerbNames(), IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "login"),
-		})
-	})
+	s.tasks = append(s.tasks, func(ctx context.Context) { reviewer.Run(ctx, svc.feeds) }, signer.Run,
+		rerunning(func(ctx context.Context) {
+			reviewer.BindLogins(ctx, rbac.LoginConfig{
+				Namespace: s.cfg.Kubernetes.Namespace, Verbs: grants.VerbNames(), IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "login"),
+			})
+		}))
 }

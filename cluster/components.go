@@ -169,7 +169,8 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 
 	watchers := s.ports.Mux.ALPN(peers.ALPNWatch)
 	s.tasks = append(s.tasks,
-		s.discovery.Run, s.monitor.Run, registrar.Run, s.membership.Run, s.leader.Run, s.fitness.Run, s.link.Run, s.watchMembers,
+		rerunning(s.discovery.Run), rerunning(s.monitor.Run), rerunning(registrar.Run), rerunning(s.membership.Run),
+		s.leader.Run, rerunning(s.fitness.Run), rerunning(s.link.Run), s.watchMembers,
 		func(context.Context) { deathwatch.Accept(watchers, s.ID(), s.local.BootID) },
 		rerunning(func(ctx context.Context) { s.registry.Mirror(ctx, s.view, s.ID(), s.local.BootID) }),
 		func(ctx context.Context) { health.WatchIsolation(ctx, s.link, s.ports.DisconnectAll, s.log) },

@@ -55,6 +55,8 @@ func TestPanicInReaderCostsOneMux(t *testing.T) {
 		}
 		f.start()
 		onNode, onClient := f.inbound()
+		onClient.Accept() // or the node would give the connection to the application
+		check(t, onNode.WaitAccepted(t.Context()))
 		f.own(f.client.Open(t.Context(), onNode.Request()))
 		_, err := io.ReadAll(onNode)
 		wantReason(t, err, errs.ReasonBug)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"trivet/fsm"
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 )
 
@@ -154,7 +155,7 @@ func (m *Monitor) collectVotes(ctx context.Context, local fsm.DigestAt) votes {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	var mu sync.Mutex
-	var wg sync.WaitGroup
+	var wg panics.Group
 	for _, id := range ids {
 		if id == m.cfg.Self {
 			continue

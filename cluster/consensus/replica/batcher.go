@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -141,7 +142,8 @@ func (b *Batcher) dequeue() *Batch {
 }
 
 // encode stamps the commands of a batch, all with the same time.
-func (b *Batcher) encode(batch *Batch) error {
+func (b *Batcher) encode(batch *Batch) (err error) {
+	defer panics.RecoverTo(&err)
 	entry := &commandv1.Entry{Commands: make([]*commandv1.Command, 0, batch.Commands)}
 	now, offset := b.now()
 	for _, pr := range batch.proposals {
@@ -153,7 +155,6 @@ func (b *Batcher) encode(batch *Batch) error {
 			entry.Commands = append(entry.Commands, c)
 		}
 	}
-	var err error
 	batch.Data, err = proto.Marshal(entry)
 	return err
 }
