@@ -51,6 +51,9 @@ func TestCopyOfNode(t *testing.T) {
 	c.awaitAnswer("during", laptopAnswer)
 
 	// Whichever daemon is left serves the node.
+	must(t, second.Stop())
+	c.awaitAnswer("before", laptopAnswer)
+	must(t, second.Start())
 	must(t, c.Node.Stop())
 	must(t, second.WaitReady(c.ctx))
 	awaitFinding(false)
