@@ -72,6 +72,7 @@ func (s *Server) open(peerTLS *tls.Config) (gate *membership.RaftGate, err error
 		QueryTerm: func(ctx context.Context, v replica.Voter) (uint64, error) {
 			return s.pool.ConfirmTerm(ctx, v.ID, v.Address)
 		},
+		ProbeSuccessor: func(ctx context.Context, v replica.Voter) error { return s.pool.ProbeSuccessor(ctx, v.ID, v.Address) },
 	})
 	return gate, err
 }
@@ -120,7 +121,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	})
 	s.engine = engine.New(engine.Config{
 		Replica: integrity.Gate{Replica: s.replica, Monitor: s.monitor}, Machine: s.machine, Peers: s.pool,
-		BootID: s.local.BootID, Secrets: s.sealer, Members: s.dir.CommandVersions, Audit: s.audit,
+		BootID: s.local.BootID, Secrets: s.sealer, Members: s.dir.CommandVersions, Audit: s.audit, Halted: s.replica.Halted,
 		CutOff: s.link.IsCutOff, RequireGrant: s.requireGrant, DiskFull: func() bool { return s.dir.NeedsFullDisk(s.replica.DiskFull()) },
 	})
 	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}
@@ -133,7 +134,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	})
 	s.fitness = &health.Fitness{
 		Raft: s.replica, DiskProblem: s.describeDiskProblem, Clocks: s.dir, Diverged: s.monitor.Diverged,
-		Reachable: s.dir.IsReachable, Logger: s.log,
+		Halted: func() bool { return s.replica.Halted() != nil }, Reachable: s.dir.IsReachable, Logger: s.log,
 	}
 	s.watch = deathwatch.New(deathwatch.Config{
 		Self: s.ID(), Raft: s.replica, Exchange: s.pool.ExchangeEvidence, MayLead: s.fitness.MayLead, Logger: s.log,
@@ -148,10 +149,11 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	}
 	s.health = health.NewChecker(s.stopping,
 		s.discovery.Check,
-		s.link.CheckLeader,
+		s.checkLog,
+		s.skipIfHalted(s.link.CheckLeader),
 		s.link.CheckElections,
 		s.checkDNS,
-		func() health.Check { return health.CheckCatchUp(s.engine.CaughtUp()) },
+		s.skipIfHalted(func() health.Check { return health.CheckCatchUp(s.engine.CaughtUp()) }),
 		s.checkDisk,
 		s.checkRollback,
 		s.checkSupervision,
@@ -208,6 +210,33 @@ func (s *Server) watchMembers(ctx context.Context) {
 		s.watch.Reconcile(ctx, voters)
 		s.discovery.DetectRemoval(members)
 	})
+}
+
+// checkLog is critical if a bug keeps this server from applying or compacting the log.
+func (s *Server) checkLog() health.Check {
+	c := health.Check{Name: health.LogCheck, Level: health.Critical}
+	switch halt, bug := s.replica.Halted(), s.replica.SnapshotPanic(); {
+	case halt != nil:
+		c.Message, c.Hint = halt.Error(), fmt.Sprintf("%.200s; %s", halt.Cause, health.RepairLog)
+	case bug != nil:
+		c.Name, c.StaysReady = "compaction", true
+		c.Message = fmt.Sprintf("cannot write a snapshot, so the log keeps growing: %.200s", bug)
+		c.Hint = "this is a bug in trivet; report it with the stack in the server's log"
+	default:
+		c.Level, c.Message = health.OK, "applies the committed entries"
+	}
+	return c
+}
+
+// skipIfHalted wraps a check that a halt would fail with misleading advice.
+func (s *Server) skipIfHalted(check func() health.Check) func() health.Check {
+	return func() health.Check {
+		c := check()
+		if s.replica.Halted() != nil {
+			return health.Check{Name: c.Name, Level: health.OK, Skipped: true, Message: "not checked while the log is not applied"}
+		}
+		return c
+	}
 }
 
 // checkDisk is critical for a full or hung disk and warns about other problems. It reads the log

@@ -95,7 +95,7 @@ func (s *Server) processClients() ([]processsvc.ProcessesClient, error) {
 // sweepBundles periodically deletes unreferenced bundles until ctx is done.
 func (s *Server) sweepBundles(ctx context.Context) {
 	for retry.Sleep(ctx, bundleSweepInterval) == nil {
-		if !s.engine.CaughtUp() {
+		if !s.engine.CaughtUp() || s.replica.Halted() != nil {
 			continue // the state may lack bundles that are still in the log
 		}
 		root := s.machine.Root()

@@ -43,7 +43,7 @@ func (s *Server) describeAccess() metadata.MD {
 // describeMembers returns the members, and whether nodes and clients should prefer other servers.
 func (s *Server) describeMembers() (servers []string, avoid bool) {
 	servers, removed := s.discovery.ListMembers()
-	unfit := cmp.Or(s.discovery.Err(), s.monitor.Err(), health.VerifyClock(s.dir)) != nil
+	unfit := cmp.Or(s.discovery.Err(), s.monitor.Err(), health.VerifyClock(s.dir)) != nil || s.replica.Halted() != nil
 	return servers, removed || unfit || !s.link.CanForward() || s.replica.DiskStalled()
 }
 

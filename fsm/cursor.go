@@ -29,6 +29,8 @@ type Cursor struct {
 	epoch, seq uint64
 	// Events at or below the revision after are skipped.
 	after uint64
+	// repeatPanic is set if the argument of WaitFor has panicked. Guarded by ring.mu.
+	repeatPanic func()
 }
 
 // Watch returns a cursor over the events after a revision, which may be in the
@@ -93,6 +95,7 @@ func (c *Cursor) Wait() <-chan struct{} {
 // WaitFor is like Wait, but may sleep through the events that do not match. It is for readers
 // of which there are thousands. The writer calls match with the state after the event, so it must
 // be quick and use nothing else that changes. Only the channel of the latest call is valid.
+// If match panics, so does Next.
 func (c *Cursor) WaitFor(match func(*Root, Event) bool) <-chan struct{} {
 	r := c.ring
 	r.mu.Lock()
@@ -151,6 +154,9 @@ func (c *Cursor) advance() (root *Root, spans [][]Event, complete bool) {
 	r := c.ring
 	r.mu.RLock()
 	defer r.mu.RUnlock()
+	if c.repeatPanic != nil {
+		c.repeatPanic()
+	}
 	root = c.m.root.Load()
 	spans, complete = r.since(c.epoch, c.seq)
 	c.epoch, c.seq = r.epoch, r.next()

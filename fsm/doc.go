@@ -24,7 +24,8 @@
 //
 // An invalid command is rejected with a Result, identically on every replica. Apply
 // returns an error only if this replica cannot continue, because of an unknown
-// command or a violated invariant. The caller must then stop serving.
+// command or a violated invariant. The caller must then stop applying, as it must
+// after a panic. The published state never holds a part of an entry.
 //
 // # Example
 //

@@ -5,6 +5,7 @@ import (
 	"reflect"
 
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -142,10 +143,23 @@ func applierOf(pos Position, i int, c *commandv1.Command, maxVersion uint32) (*a
 	return op, nil
 }
 
+// opField returns the field of a command's operation, or nil.
+func opField(c *commandv1.Command) protoreflect.FieldDescriptor {
+	m := c.ProtoReflect()
+	return m.WhichOneof(m.Descriptor().Oneofs().ByName("op"))
+}
+
+// OperationName returns the name of a command's operation, such as "PutConfig", or "" if it has none.
+func OperationName(c *commandv1.Command) string {
+	if fd := opField(c); fd != nil {
+		return string(fd.Message().Name())
+	}
+	return ""
+}
+
 // opNumber returns the field number of a command's operation.
 func opNumber(c *commandv1.Command) uint32 {
-	m := c.ProtoReflect()
-	fd := m.WhichOneof(m.Descriptor().Oneofs().ByName("op"))
+	fd := opField(c)
 	if fd == nil {
 		return 0
 	}

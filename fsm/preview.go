@@ -41,9 +41,8 @@ func (r *Root) Preview(cmd *commandv1.Command, now int64) (Preview, error) {
 	work.revision++
 	work.meta.Time = max(work.meta.GetTime(), now)
 	t := &tx{work: &work, enc: previewEncoders.Get().(*encoder), cmd: cmd}
-	defer previewEncoders.Put(t.enc)
-
 	res := t.checkAndApply(op)
+	previewEncoders.Put(t.enc) // not deferred, because a panic can leave it in any state
 	if !res.GetRepeated() {
 		res.Revision = r.revision
 	}

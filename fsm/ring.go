@@ -83,6 +83,21 @@ type filter struct {
 	wake  chan struct{}
 }
 
+// matches calls f.match for the writer. A bug in one reader must not stop the log, so a
+// panic wakes c's reader and is passed on to it.
+func (f filter) matches(c *Cursor, root *Root, e Event) (wake bool) {
+	defer func() {
+		if v := recover(); v != nil {
+			wake = true
+			c.repeatPanic = func() {
+				f.match(root, e) // normally panics again, with a stack that shows where
+				panic(v)
+			}
+		}
+	}()
+	return f.match(root, e)
+}
+
 // Every filter matches an entry with more than maxFiltered events, which bounds the writer's work,
 // and one entry in flushSpans or in half of maxRingBytes, so that no cursor falls out of the ring.
 const maxFiltered, flushSpans = 8, 64
@@ -143,7 +158,7 @@ func (r *ring) signal(root *Root, events []Event) {
 		r.unflushed = 0
 	}
 	for c, f := range r.filters {
-		if all || slices.ContainsFunc(events, func(e Event) bool { return f.match(root, e) }) {
+		if all || slices.ContainsFunc(events, func(e Event) bool { return f.matches(c, root, e) }) {
 			close(f.wake)
 			delete(r.filters, c)
 		}

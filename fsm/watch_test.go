@@ -31,6 +31,22 @@ func isReady(c *Cursor) bool {
 	}
 }
 
+func TestFilterThatPanicsFailsOnlyItsReader(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, Options{})
+	c := r.m.WatchFrom(r.m.Root())
+	wake := c.WaitFor(func(*Root, Event) bool { panic("planted") })
+	r.mustApply(cmdPutConfig("k", "1"))
+	r.mustApply(cmdPutConfig("k", "2"))
+	<-wake
+	defer func() {
+		if v := recover(); v != "planted" {
+			t.Errorf("Next() panicked with %v, want the filter's value", v)
+		}
+	}()
+	c.Next()
+}
+
 func TestWaitFor(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, Options{})

@@ -38,6 +38,13 @@ func (s *server) fails(check string) bool {
 	})
 }
 
+// isHalted reports whether s has stopped applying the log.
+func (s *server) isHalted() bool {
+	return slices.ContainsFunc(s.health.GetChecks(), func(c *operatorv1.Finding) bool {
+		return c.GetCheck() == health.LogCheck && c.GetLevel() == critical
+	})
+}
+
 // cannotLookUp reports whether the check "dns" in a server's response lists target.
 func cannotLookUp(h *peerv1.HealthResponse, target *server) bool {
 	return slices.ContainsFunc(h.GetChecks(), func(c *operatorv1.Finding) bool {
@@ -63,13 +70,15 @@ func (f *facts) highestRevision() (revision uint64) {
 }
 
 func (f *facts) checkQuorum(out *findings) {
-	voters, ready, followers := 0, 0, make(map[string]int)
+	voters, ready, halted, followers := 0, 0, 0, make(map[string]int)
 	for _, s := range f.servers {
 		if !s.Voter {
 			continue
 		}
 		voters++
-		if s.responded() {
+		if s.isHalted() {
+			halted++
+		} else if s.responded() {
 			followers[s.health.GetLeader()]++
 			if s.health.GetProblem() == "" && !f.isDenied(s) {
 				ready++
@@ -77,7 +86,14 @@ func (f *facts) checkQuorum(out *findings) {
 		}
 	}
 	cluster, quorum := out.aboutCluster(), voters/2+1
-	i := slices.IndexFunc(f.servers, func(s *server) bool { return followers[s.ID] >= quorum })
+	if halted > 0 && halted == voters {
+		cluster.add("leader", critical, health.RepairLog, "no server can apply the log, so nothing can change until an operator acts")
+		return
+	}
+	// A halted server names no leader, but still counts toward the quorum of one that is not halted.
+	i := slices.IndexFunc(f.servers, func(s *server) bool {
+		return followers[s.ID] > 0 && followers[s.ID]+halted >= quorum && !s.isHalted()
+	})
 	isUnresolved := func(s *server) bool { return s.err != nil && cannotLookUp(f.local, s) }
 	if i < 0 && slices.ContainsFunc(f.servers, isUnresolved) {
 		cluster.add("dns", critical, health.RepairDNS, "%s cannot look up the servers that it does not reach", f.local.GetServer().GetName())
@@ -141,7 +157,7 @@ func (f *facts) compareServer(sub subject, s *server) {
 			"advertises %s, but the membership has %s", info.GetAddress(), s.Address)
 	}
 	// A restore can lower the highest revision.
-	if highest := f.highestRevision(); s.health.GetRevision() < min(f.settled, highest) {
+	if highest := f.highestRevision(); s.health.GetRevision() < min(f.settled, highest) && !s.isHalted() {
 		sub.add("behind", critical, "check the server's disk and its connection to the leader",
 			"at revision %d of %d, more than %s behind", s.health.GetRevision(), highest, interval)
 	}

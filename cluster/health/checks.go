@@ -40,6 +40,12 @@ func CheckCertificate(notBefore, notAfter time.Time) Check {
 	return c
 }
 
+const (
+	// LogCheck names the check that fails if a server has stopped applying the log, and RepairLog is its hint.
+	LogCheck  = "log"
+	RepairLog = `see "A log entry cannot be applied" in docs/guides/runbook.md`
+)
+
 // RepairDNS is the hint for a server that cannot look up another.
 const RepairDNS = "check that DNS answers the servers and knows their names; on Kubernetes, see `kubectl -n kube-system get pods -l k8s-app=kube-dns`"
 

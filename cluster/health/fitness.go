@@ -28,12 +28,14 @@ type Candidate interface {
 	TransferLeadership(id, address string) error
 }
 
-// Fitness keeps a server with diverged state, a skewed clock, a failing disk or a
+// Fitness keeps a server with diverged or halted state, a skewed clock, a failing disk or a
 // blocked port from leading while another server can. All exported fields are required.
 type Fitness struct {
 	Raft     Candidate
 	Clocks   Clocks
 	Diverged func() bool
+	// Halted reports that the server has stopped applying the log.
+	Halted func() bool
 	// DiskProblem describes the disk's problem, or returns "". It must do no I/O.
 	DiskProblem func() string
 	// Reachable reports whether a majority can connect to this server.
@@ -74,6 +76,9 @@ func (f *Fitness) Run(ctx context.Context) {
 
 // unfitReason returns why the server should not lead, or "" if it may.
 func (f *Fitness) unfitReason(offsets map[string]time.Duration, members int) string {
+	if f.Halted() {
+		return "it has stopped applying the log"
+	}
 	if f.Diverged() {
 		return "state diverged from the majority"
 	}

@@ -173,10 +173,19 @@ func (a *Authority) reseal(ctx context.Context, root *fsm.Root) {
 	}
 }
 
-// watchDenials calls denied for each newly denied identity until ctx is done. After
-// a restore or resync, it reports all denied identities.
+// watchDenials calls denied for each newly denied identity until ctx is done. At the
+// start, and after a restore or resync, it reports all denied identities.
 func watchDenials(ctx context.Context, core Core, denied func(uri, reason string)) {
-	cur := core.WatchFrom(core.Root())
+	reportAll := func(root *fsm.Root) {
+		for row := range root.Identities {
+			if row.GetDenied() {
+				denied(row.GetUri(), row.GetReason())
+			}
+		}
+	}
+	root := core.Root()
+	cur := core.WatchFrom(root)
+	reportAll(root) // an earlier call may have panicked
 	for {
 		select {
 		case <-cur.Wait():
@@ -185,12 +194,7 @@ func watchDenials(ctx context.Context, core Core, denied func(uri, reason string
 		}
 		b := cur.Next()
 		if b.Resync || b.Full {
-			// The batch does not list every change that was missed.
-			for row := range b.Root.Identities {
-				if row.GetDenied() {
-					denied(row.GetUri(), row.GetReason())
-				}
-			}
+			reportAll(b.Root) // the batch does not list every change that was missed
 			continue
 		}
 		for _, e := range b.Events {

@@ -14,6 +14,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -49,7 +50,7 @@ func (e *Engine) admit(ctx context.Context, cmd *commandv1.Command) (*commandv1.
 // verdict that keeps cmd out of the log.
 func (e *Engine) preview(ctx context.Context, cmd *commandv1.Command) (fsm.Preview, error) {
 	tried := e.Root()
-	p, err := tried.Preview(cmd, time.Now().UnixNano())
+	p, err := dryRun(tried, cmd)
 	if err != nil || p.Writes {
 		return p, err
 	}
@@ -60,7 +61,17 @@ func (e *Engine) preview(ctx context.Context, cmd *commandv1.Command) (fsm.Previ
 	case latest == tried:
 		return p, nil
 	}
-	return latest.Preview(cmd, time.Now().UnixNano())
+	return dryRun(latest, cmd)
+}
+
+// dryRun is [fsm.Root.Preview], except that a panic fails only this command. Its caller may be a
+// stream or a background task that serves many others.
+func dryRun(root *fsm.Root, cmd *commandv1.Command) (_ fsm.Preview, err error) {
+	defer panics.Recover(func(error) {
+		err = errs.Errorf(codes.Internal, "the request failed because of a bug in trivet, and changed nothing").
+			WithHint("report it with the server's log")
+	})
+	return root.Preview(cmd, time.Now().UnixNano())
 }
 
 // needsPreview reports whether a user, an agent or a node causes cmd. Operators and servers are trusted.

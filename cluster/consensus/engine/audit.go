@@ -3,9 +3,8 @@
 package engine
 
 import (
-	"time"
-
 	"trivet/cluster/audit"
+	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -33,10 +32,13 @@ func (e *Engine) auditUnstored(cmd *commandv1.Command, res *commandv1.Result) {
 // auditUnknown logs a command that was sent but not answered. Otherwise a caller could hide a
 // change by canceling its call.
 func (e *Engine) auditUnknown(cmd *commandv1.Command) {
-	preview, err := e.Root().Preview(cmd, time.Now().UnixNano())
+	preview, err := dryRun(e.Root(), cmd)
 	res := preview.Result
 	switch {
-	case err != nil || res.GetAudit() == nil:
+	case err != nil:
+		// The command cannot be described, but a corrected build may still apply it.
+		e.cfg.Audit.Write(audit.Event{Identity: cmd.GetIdentity(), Action: fsm.OperationName(cmd), Outcome: audit.Unknown})
+	case res.GetAudit() == nil:
 		// The command is not one that is audited.
 	case res.GetRepeated():
 		e.auditCommitted(cmd, res) // the local state already has its result

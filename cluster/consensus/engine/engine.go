@@ -72,6 +72,8 @@ type Config struct {
 	DiskFull func() bool
 	// CutOff, if set, reports that no leader can be reached, so that calls need not wait for one.
 	CutOff func() bool
+	// Halted, if set, returns the reason why the replica has stopped applying the log, or nil.
+	Halted func() *replica.Halt
 }
 
 // Secrets protects the sensitive fields of commands.
@@ -105,6 +107,9 @@ type Engine struct {
 
 // New starts an Engine. The caller must close it.
 func New(cfg Config) *Engine {
+	if cfg.Halted == nil {
+		cfg.Halted = func() *replica.Halt { return nil }
+	}
 	e := &Engine{cfg: cfg}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	e.epoch, e.endEpoch = context.WithCancel(context.Background())
@@ -190,13 +195,17 @@ func (e *Engine) noLeader(cause error) error {
 }
 
 // callLeader calls local if this server leads and remote otherwise, retrying until
-// success, a permanent error, leaderTimeout or Config.CutOff. retriable sees every error.
+// success, a permanent error, leaderTimeout, Config.CutOff or Config.Halted. retriable sees every error.
 func callLeader[T any](ctx context.Context, e *Engine, local func(context.Context) (T, error),
 	remote func(context.Context, peersvc.PeerClient) (T, error), retriable func(error) bool,
 ) (T, error) {
 	var zero T
 	waitStart := time.Now()
 	for {
+		if h := e.cfg.Halted(); h != nil {
+			return zero, errs.New(codes.Unavailable, reasonNoLeader, "the server %w", h).
+				WithHint("an operator must repair it; see `trivet doctor`").WithRetry(time.Second)
+		}
 		epoch := e.leaderEpoch()
 		began := time.Now()
 		out, err := attempt(ctx, e, epoch, local, remote)

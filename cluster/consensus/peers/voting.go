@@ -13,18 +13,32 @@ import (
 // ConfirmTerm returns the current term of the server with the given ID. It fails
 // if a different server responds at address.
 func (p *Pool) ConfirmTerm(ctx context.Context, id, address string) (uint64, error) {
+	resp, err := p.queryTerm(ctx, id, address)
+	return resp.GetTerm(), err
+}
+
+// ProbeSuccessor returns an error unless the server with the given ID responds and is able to lead.
+func (p *Pool) ProbeSuccessor(ctx context.Context, id, address string) error {
+	resp, err := p.queryTerm(ctx, id, address)
+	if resp.GetHalted() {
+		return fmt.Errorf("server at %s has stopped applying the log", address)
+	}
+	return err
+}
+
+func (p *Pool) queryTerm(ctx context.Context, id, address string) (*peerv1.ConfirmTermResponse, error) {
 	client, err := p.Client(address)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	resp, err := client.ConfirmTerm(ctx, &peerv1.ConfirmTermRequest{})
 	if err != nil {
-		return 0, fmt.Errorf("get term of server %s: %w", id, err)
+		return nil, fmt.Errorf("get term of server %s: %w", id, err)
 	}
 	if resp.GetId() != id {
-		return 0, fmt.Errorf("server at %s has ID %s, not %s", address, resp.GetId(), id)
+		return nil, fmt.Errorf("server at %s has ID %s, not %s", address, resp.GetId(), id)
 	}
-	return resp.GetTerm(), nil
+	return resp, nil
 }
 
 // ExchangeEvidence sends evidence of the leader's death to another voter and

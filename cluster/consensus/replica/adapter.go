@@ -3,6 +3,8 @@
 package replica
 
 import (
+	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/fsm"
+	"trivet/internal/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -20,9 +23,8 @@ import (
 type adapter struct {
 	machine *fsm.Machine
 	applied *waitList
-	// fatal terminates the server. A replica that cannot apply a committed entry must
-	// stop serving.
-	fatal func(error)
+	// haltChanged is called with each new value of halt, while mu is held.
+	haltChanged func(*Halt)
 	// tracked identifies the commands that a restored snapshot supersedes. It is nil
 	// in offline tools.
 	tracked *trackedLog
@@ -34,41 +36,49 @@ type adapter struct {
 	storing sync.Mutex
 	// restores counts the restores. Writers hold storing and mu.
 	restores uint64
+	// snapshotPanic is set if the latest attempt to write a snapshot panicked.
+	snapshotPanic atomic.Pointer[panics.Error]
 
 	// mu serializes Raft's calls with swap and applyThrough.
 	mu sync.Mutex
-	// failed blocks further entries and snapshots, because the state is missing an
-	// entry. Guarded by mu.
-	failed bool
+	// halt blocks further entries and snapshots, because the state is missing an
+	// entry. Writers hold mu.
+	halt atomic.Pointer[Halt]
+	// delivered is the last index that Raft has passed to Apply since a restore. Guarded by mu.
+	delivered uint64
 	// last is the entry that produced the state, or nil if a snapshot did. Writers
 	// hold mu.
 	last atomic.Pointer[Position]
 }
 
-var (
-	errFailed     = errors.New("this replica could not apply an earlier entry")
-	errSuperseded = errors.New("a newer snapshot was restored meanwhile")
-)
+var errSuperseded = errors.New("a newer snapshot was restored meanwhile")
 
 // Apply implements raft.FSM. It skips entries that the state already contains,
 // because of a swap or a commit notice.
 func (a *adapter) Apply(l *raft.Log) any {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	a.delivered = l.Index
 	return a.applyLocked(l)
 }
 
 func (a *adapter) applyLocked(l *raft.Log) any {
-	if a.failed || l.Index <= a.machine.Root().Position().Index {
+	if a.halt.Load() != nil || l.Index <= a.machine.Root().Position().Index {
 		return nil
 	}
-	entry := new(commandv1.Entry)
-	if err := proto.Unmarshal(l.Data, entry); err != nil {
-		return a.fail(fmt.Errorf("decode log entry %d of term %d: %w", l.Index, l.Term, err))
-	}
-	results, err := a.machine.Apply(fsm.Position{Index: l.Index, Term: l.Term}, entry)
-	if err != nil {
-		return a.fail(fmt.Errorf("apply log entry %d of term %d: %w", l.Index, l.Term, err))
+	var (
+		entry   commandv1.Entry
+		results []*commandv1.Result
+		err     error
+	)
+	bug := panics.Catch(func() {
+		if err = proto.Unmarshal(l.Data, &entry); err == nil {
+			results, err = a.machine.Apply(fsm.Position{Index: l.Index, Term: l.Term}, &entry)
+		}
+	})
+	if cause := cmp.Or(bug, err); cause != nil {
+		a.setHalt(newHalt(l.Index, &entry, cause))
+		return nil
 	}
 	a.last.Store(&Position{Index: l.Index, Term: l.Term})
 	a.publish(l.Index)
@@ -80,18 +90,20 @@ func (a *adapter) publish(index uint64) {
 	a.applied.advance(a.machine.Root().Revision(), index)
 }
 
-func (a *adapter) fail(err error) any {
-	a.failed = true
-	a.fatal(err)
-	return nil
+// setHalt stops applying, or resumes if h is nil. a.mu must be held.
+func (a *adapter) setHalt(h *Halt) {
+	if a.halt.Swap(h) != h {
+		a.haltChanged(h)
+	}
 }
 
 // Snapshot captures the immutable root in constant time.
 func (a *adapter) Snapshot() (raft.FSMSnapshot, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.failed {
-		return nil, errFailed
+	// Raft would label the snapshot with the last entry that it delivered, and delete the log up to it.
+	if h := a.halt.Load(); h != nil {
+		return nil, h
 	}
 	return &snapshot{adapter: a, state: a.machine.Snapshot(), restores: a.restores}, nil
 }
@@ -104,11 +116,18 @@ func (a *adapter) Restore(r io.ReadCloser) error {
 	defer a.storing.Unlock()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if err := a.machine.Restore(r); err != nil {
+	var err error
+	if bug := panics.Catch(func() { err = a.machine.Restore(r) }); bug != nil {
+		// Unlike a damaged copy, this will fail again, so the state will only get older.
+		a.setHalt(&Halt{Cause: bug})
+		err = bug
+	}
+	if err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}
 	a.restores++
-	a.failed = false
+	a.delivered = 0
+	a.setHalt(nil)
 	a.last.Store(nil)
 	a.publish(a.machine.Root().Position().Index)
 	if a.tracked != nil {
@@ -139,28 +158,26 @@ func (a *adapter) swap(fetch func(have *fsm.Root) (io.ReadCloser, error)) error 
 	if err := fresh.Restore(r); err != nil {
 		return fmt.Errorf("decode remote state: %w", err)
 	}
-	if got := fresh.Root().Position(); got.Index < have.Position().Index {
-		return fmt.Errorf("remote state at index %d is behind local index %d", got.Index, have.Position().Index)
+	// Raft does not repeat the entries that it delivered during a halt, so the state must have them.
+	if got, want := fresh.Root().Position().Index, max(have.Position().Index, a.delivered); got < want {
+		return fmt.Errorf("remote state at index %d is behind local index %d", got, want)
 	}
-	pr, pw := io.Pipe()
-	written := make(chan error, 1)
-	go func() {
-		_, err := fresh.Snapshot().WriteTo(pw)
-		written <- err
-		pw.CloseWithError(err)
-	}()
-	err = a.machine.Restore(pr)
-	pr.CloseWithError(err)
-	if werr := <-written; err == nil && werr != nil {
-		err = werr
-	}
-	if err != nil {
+	if err := loadState(a.machine, fresh.Snapshot()); err != nil {
 		return fmt.Errorf("install remote state: %w", err)
 	}
-	a.failed = false
+	a.setHalt(nil)
 	a.last.Store(nil)
 	a.publish(a.machine.Root().Position().Index)
 	return nil
+}
+
+// loadState replaces the state of m.
+func loadState(m *fsm.Machine, state *fsm.Snapshot) error {
+	var encoded bytes.Buffer
+	if _, err := state.WriteTo(&encoded); err != nil {
+		return err
+	}
+	return m.Restore(&encoded)
 }
 
 // A snapshot is a captured state that Raft is about to store.
@@ -185,7 +202,13 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	if s.restores != s.adapter.restores {
 		return errSuperseded
 	}
-	if _, err := s.state.WriteTo(sink); err != nil {
+	err := panics.Try(func() error {
+		_, err := s.state.WriteTo(sink)
+		return err
+	})
+	bug, _ := errors.AsType[*panics.Error](err)
+	s.adapter.snapshotPanic.Store(bug)
+	if err != nil {
 		// The write error is the one worth reporting.
 		_ = sink.Cancel()
 		return fmt.Errorf("write snapshot %s: %w", sink.ID(), err)

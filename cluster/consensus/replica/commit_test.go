@@ -28,7 +28,7 @@ func TestCommitNoticeAppliesOnlyCommittedEntries(t *testing.T) {
 		{"entry abandoned by a restore", []uint64{2, 2, 0, 2}, Position{Index: 4, Term: 2}, 1},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			a := &adapter{machine: fsm.New(fsm.Options{}), applied: new(waitList), fatal: func(err error) { t.Error(err) }}
+			a := &adapter{machine: fsm.New(fsm.Options{}), applied: new(waitList), haltChanged: func(h *Halt) { t.Error(h) }}
 			log := raft.NewInmemStore()
 			var entries []*raft.Log
 			for i, term := range tc.terms {

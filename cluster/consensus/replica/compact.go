@@ -29,6 +29,9 @@ func (r *Replica) compactLoop() {
 			return
 		}
 		wake = r.oversized
+		if r.Halted() != nil {
+			continue // the repair needs every entry that the state lacks
+		}
 		// Only a successful snapshot clears the problem of a failed one.
 		problems := r.snapshots.Problems()
 		if !r.log.Oversized() && len(problems) == 0 {

@@ -52,6 +52,9 @@ type Config struct {
 	Stream raft.StreamLayer
 	// QueryTerm is required for linearizable reads with more than one voter.
 	QueryTerm QueryTerm
+	// ProbeSuccessor returns an error if a voter does not respond, or is halted. The default
+	// checks only that QueryTerm succeeds.
+	ProbeSuccessor func(context.Context, Voter) error
 	// Cluster, if set, is recorded in the data directory. Another cluster's directory
 	// is rejected.
 	Cluster string
@@ -80,6 +83,12 @@ func (c Config) withDefaults() Config {
 	c.TrailingLogs = cmp.Or(c.TrailingLogs, 10240)
 	if c.QueryTerm == nil {
 		c.QueryTerm = func(context.Context, Voter) (uint64, error) { return 0, errors.New("term queries are not configured") }
+	}
+	if c.ProbeSuccessor == nil {
+		c.ProbeSuccessor = func(ctx context.Context, v Voter) error {
+			_, err := c.QueryTerm(ctx, v)
+			return err
+		}
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

@@ -21,8 +21,23 @@ func (r *Replica) monitor() {
 	var (
 		barrier    chan uint64
 		leaderTerm uint64
+		leads      bool         // according to Raft
 		queue      []Leadership // at most one loss followed by one gain
 	)
+	// reset ends the previous leadership, invalidates its barrier, and begins to establish the next.
+	reset := func() {
+		barrier = nil
+		if leaderTerm != 0 {
+			queue = queueLoss(queue, leaderTerm)
+			leaderTerm = 0
+			r.term.Store(0)
+		}
+		if leads {
+			barrier = make(chan uint64, 1)
+			r.barriers.Add(1)
+			go r.establish(r.raft.CurrentTerm(), barrier)
+		}
+	}
 	for {
 		var out chan<- Leadership
 		var head Leadership
@@ -34,20 +49,10 @@ func (r *Replica) monitor() {
 			return
 		case out <- head:
 			queue = queue[1:]
-		case leads := <-r.notify:
-			// Any notification ends the previous leadership and invalidates its barrier.
-			barrier = nil
-			if leaderTerm != 0 {
-				queue = queueLoss(queue, leaderTerm)
-				leaderTerm = 0
-				r.term.Store(0)
-			}
-			if !leads {
-				continue
-			}
-			barrier = make(chan uint64, 1)
-			r.barriers.Add(1)
-			go r.establish(r.raft.CurrentTerm(), barrier)
+		case leads = <-r.notify:
+			reset()
+		case <-r.haltChanged:
+			reset()
 		case term := <-barrier:
 			barrier = nil
 			if term != 0 {
@@ -68,7 +73,7 @@ func queueLoss(queue []Leadership, term uint64) []Leadership {
 	return append(queue, Leadership{Term: term})
 }
 
-// establish waits for a barrier and sends term, or 0 if leadership was lost.
+// establish waits for a barrier and sends term, or 0 if leadership was lost or the replica is halted.
 func (r *Replica) establish(term uint64, result chan<- uint64) {
 	defer r.barriers.Done()
 	err := r.raft.Barrier(barrierTimeout).Error()
@@ -78,6 +83,9 @@ func (r *Replica) establish(term uint64, result chan<- uint64) {
 		result <- 0
 	case r.raft.CurrentTerm() != term || r.raft.State() != raft.Leader:
 		result <- 0
+	case r.Halted() != nil:
+		result <- 0
+		r.yield(term)
 	default:
 		result <- term
 	}

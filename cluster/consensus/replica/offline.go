@@ -3,16 +3,22 @@
 package replica
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
 	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/consensus/logstore"
 	"trivet/fsm"
+	"trivet/internal/errs"
 )
 
 // ErrNoState means that the data directory contains no server state.
@@ -69,13 +75,20 @@ func (o *offline) close() error { return errors.Join(o.snaps.Close(), o.store.Cl
 //
 // A crash leaves either the old or the new configuration.
 //
-// The member ID "self" stands for the server that owns dataDir.
-func Recover(dataDir string, members []Member) (err error) {
+// The member ID "self" stands for the server that owns dataDir. Without members, the
+// configuration stays as it is.
+//
+// skip must list exactly the indexes of the entries that cannot be applied, which are left out.
+func Recover(dataDir string, members []Member, skip ...uint64) (err error) {
 	o, err := openOffline(dataDir)
 	if err != nil {
 		return fmt.Errorf("recover: %w", err)
 	}
 	defer func() { err = errors.Join(err, o.close()) }()
+	known, latest, err := o.listKnownServers()
+	if err != nil {
+		return fmt.Errorf("recover: %w", err)
+	}
 	var conf raft.Configuration
 	self := false
 	for _, m := range members {
@@ -89,26 +102,23 @@ func Recover(dataDir string, members []Member) (err error) {
 		}
 		conf.Servers = append(conf.Servers, raft.Server{Suffrage: suffrage, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address)})
 	}
-	if !self {
+	if len(members) == 0 {
+		conf.Servers = latest
+	} else if !self {
 		return fmt.Errorf("recover: the server of %s, %s, is not among the voters", dataDir, o.id.id)
 	}
 	if o.store.Full() {
 		makeRoom(o.store, o.snaps)
 	}
-	known, err := o.listKnownServers()
-	if err == nil {
-		err = fenceDropped(dataDir, known, conf)
-	}
-	if err != nil {
+	if err := fenceDropped(dataDir, known, conf); err != nil {
 		return fmt.Errorf("recover: %w", err)
 	}
 	machine := fsm.New(fsm.Options{RingSize: 1})
-	var failure error
-	a := &adapter{machine: machine, applied: new(waitList), fatal: func(err error) { failure = err }}
+	a := &recovery{adapter: &adapter{machine: machine, applied: new(waitList), haltChanged: func(*Halt) {}}, skip: skip}
 	_, trans := raft.NewInmemTransport("")
 	cfg := Config{Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	if err := raft.RecoverCluster(cfg.raftConfig(raft.ServerID(o.id.id), nil), a, o.store, o.store, o.snaps, trans, conf); err != nil {
-		return fmt.Errorf("recover: %w", errors.Join(failure, err))
+		return fmt.Errorf("recover: %w", cmp.Or(a.refusal, err))
 	}
 	// The lost servers may have reached epochs that this one missed. The Unix time exceeds them.
 	if err := beginEpoch(dataDir, max(machine.Root().Meta().GetRestoreEpoch()+1, uint64(time.Now().Unix()))); err != nil {
@@ -117,28 +127,91 @@ func Recover(dataDir string, members []Member) (err error) {
 	return nil
 }
 
+// A recovery is the state machine of [Recover]. It goes on after an entry that fails, in order to
+// find all of them, but yields a snapshot only if those are the entries that the operator has named.
+type recovery struct {
+	*adapter
+	skip []uint64
+
+	failed []*Halt
+	// refusal is the error of Snapshot, which Raft does not wrap.
+	refusal error
+}
+
+// Apply implements raft.FSM.
+func (r *recovery) Apply(l *raft.Log) any {
+	before := r.machine.Snapshot()
+	r.adapter.Apply(l)
+	h := r.halt.Load()
+	if h == nil || h.Index != l.Index || h.needsUpgrade() {
+		return nil
+	}
+	// The entry may have made some of its changes to the machine's working copy.
+	if err := loadState(r.machine, before); err != nil {
+		h.Cause = errors.Join(h.Cause, err)
+		return nil
+	}
+	r.failed = append(r.failed, h)
+	r.halt.Store(nil)
+	return nil
+}
+
+// Snapshot implements raft.FSM.
+func (r *recovery) Snapshot() (raft.FSMSnapshot, error) {
+	r.refusal = r.checkSkipped()
+	if r.refusal != nil {
+		return nil, r.refusal
+	}
+	return r.adapter.Snapshot()
+}
+
+func (r *recovery) checkSkipped() error {
+	if h := r.halt.Load(); h != nil {
+		return fmt.Errorf("%w: %w", h, h.Cause)
+	}
+	for _, index := range r.skip {
+		if !slices.ContainsFunc(r.failed, func(h *Halt) bool { return h.Index == index }) {
+			return errs.Errorf(codes.FailedPrecondition, "the log has no entry %d that fails", index).
+				WithHint("nothing was changed; check the number, and use the binary that the servers run")
+		}
+	}
+	var indexes []string
+	for _, h := range r.failed {
+		indexes = append(indexes, strconv.FormatUint(h.Index, 10))
+	}
+	for _, h := range r.failed {
+		if !slices.Contains(r.skip, h.Index) {
+			return errs.Errorf(codes.FailedPrecondition, "%w: %w", h, h.Cause).
+				WithHint("nothing was changed; if no server could apply it, pass --skip-entries %s", strings.Join(indexes, ","))
+		}
+	}
+	return nil
+}
+
 // listKnownServers returns the members of all configurations since the latest
-// snapshot, with repetitions.
-func (o *offline) listKnownServers() (servers []raft.Server, err error) {
+// snapshot, with repetitions, and those of the last one.
+func (o *offline) listKnownServers() (servers, latest []raft.Server, err error) {
 	snaps, listErr := o.snaps.List()
 	last, indexErr := o.store.LastIndex()
 	if err := errors.Join(listErr, indexErr); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	next := uint64(1)
 	if len(snaps) > 0 {
 		servers, next = snaps[0].Configuration.Clone().Servers, snaps[0].Index+1
+		latest = snaps[0].Configuration.Servers
 	}
 	for ; next <= last; next++ {
 		var l raft.Log
 		if err := o.store.GetLog(next, &l); err != nil {
-			return nil, fmt.Errorf("read entry %d: %w", next, err)
+			return nil, nil, fmt.Errorf("read entry %d: %w", next, err)
 		}
 		if l.Type == raft.LogConfiguration {
-			servers = append(servers, raft.DecodeConfiguration(l.Data).Servers...)
+			latest = raft.DecodeConfiguration(l.Data).Servers
+			servers = append(servers, latest...)
 		}
 	}
-	return servers, nil
+	return servers, latest, nil
 }
 
 // LastEntry returns the position of the last entry in a stopped server's log.

@@ -55,16 +55,17 @@ type Replica struct {
 	// recoveryEpoch is the content of epochFile, or 0.
 	recoveryEpoch uint64
 
-	oversized  chan struct{} // signaled when the log is due for compaction
-	notify     chan bool
-	leadership chan Leadership
-	fatal      chan error
-	fatalOnce  sync.Once
-	term       atomic.Uint64
-	stop       chan struct{}
-	wg         sync.WaitGroup
-	barriers   sync.WaitGroup
-	reloading  sync.Mutex // held while Raft's configuration is read, changed and reloaded
+	oversized   chan struct{} // signaled when the log is due for compaction
+	notify      chan bool
+	haltChanged chan struct{} // signaled when a halt begins or ends
+	leadership  chan Leadership
+	fatal       chan error
+	fatalOnce   sync.Once
+	term        atomic.Uint64
+	stop        chan struct{}
+	wg          sync.WaitGroup
+	barriers    sync.WaitGroup
+	reloading   sync.Mutex // held while Raft's configuration is read, changed and reloaded
 }
 
 // Leadership reports a gain or loss of leadership. A gain is Established only after
@@ -150,17 +151,20 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	}
 	r := &Replica{
 		cfg: cfg, id: id, log: store, snapshots: snaps, hasState: hasState, fresh: self.generated, recoveryEpoch: epoch,
-		clock:      new(steadyClock),
-		commits:    &commitNotice{wake: make(chan struct{}, 1)},
-		oversized:  make(chan struct{}, 1),
-		notify:     make(chan bool, leaderSlots),
-		leadership: make(chan Leadership),
-		fatal:      make(chan error, 1),
-		stop:       make(chan struct{}),
+		clock:       new(steadyClock),
+		commits:     &commitNotice{wake: make(chan struct{}, 1)},
+		oversized:   make(chan struct{}, 1),
+		notify:      make(chan bool, leaderSlots),
+		haltChanged: make(chan struct{}, 1),
+		leadership:  make(chan Leadership),
+		fatal:       make(chan error, 1),
+		stop:        make(chan struct{}),
 	}
 	r.idle = newIdleGate(r.stop)
 	r.tracked = &trackedLog{Store: store, storing: r.idle.noteStoring, stored: r.noteStored}
-	r.adapter = &adapter{machine: cfg.Machine, applied: new(waitList), fatal: r.fail, tracked: r.tracked, restored: r.dropSuperseded}
+	r.adapter = &adapter{
+		machine: cfg.Machine, applied: new(waitList), haltChanged: r.reportHalt, tracked: r.tracked, restored: r.dropSuperseded,
+	}
 	stable := &markingStore{StableStore: store, mark: func() error {
 		if !self.pristine {
 			return nil
@@ -244,12 +248,6 @@ func (r *Replica) reportFatal(err error) {
 	})
 }
 
-func (r *Replica) fail(err error) {
-	r.reportFatal(err)
-	// Raft must not apply anything after this entry.
-	<-r.stop
-}
-
 // Fatal returns a channel that receives at most one error, after which the process
 // must exit.
 func (r *Replica) Fatal() <-chan error { return r.fatal }
@@ -284,7 +282,7 @@ func (r *Replica) Bootstrap(members []Member) error {
 // Propose commits cmds and waits until they are applied locally. It fails unless
 // this replica leads. The commands' operations must not be modified afterward.
 func (r *Replica) Propose(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
-	if r.raft.State() != raft.Leader {
+	if !r.IsLeader() {
 		return nil, ErrNotLeader
 	}
 	return r.proposer.propose(ctx, cmds)
@@ -295,14 +293,17 @@ func (r *Replica) WaitRevision(ctx context.Context, revision uint64) error {
 	return r.adapter.applied.waitRevision(ctx, revision)
 }
 
-// Leader returns the leader's ID and address, or empty strings if unknown.
+// Leader returns the leader's ID and address, or empty strings if it is unknown or this replica is halted.
 func (r *Replica) Leader() (id, address string) {
+	if r.Halted() != nil {
+		return "", ""
+	}
 	a, i := r.raft.LeaderWithID()
 	return string(i), string(a)
 }
 
 // IsLeader reports whether this replica leads, even if its barrier is pending.
-func (r *Replica) IsLeader() bool { return r.raft.State() == raft.Leader }
+func (r *Replica) IsLeader() bool { return r.raft.State() == raft.Leader && r.Halted() == nil }
 
 // LeaderTerm returns the term of this replica's established leadership, or 0.
 func (r *Replica) LeaderTerm() uint64 { return r.term.Load() }
@@ -316,7 +317,11 @@ func (r *Replica) Term() uint64 { return r.raft.CurrentTerm() }
 func (r *Replica) Indexes() (last, commit, applied uint64) {
 	// In this order, none can overtake the one before it.
 	applied, commit = r.raft.AppliedIndex(), r.raft.CommitIndex()
-	return r.raft.LastIndex(), max(commit, applied), applied
+	commit = max(commit, applied)
+	if r.Halted() != nil {
+		applied = min(applied, r.cfg.Machine.Root().Position().Index) // the later ones were passed in vain
+	}
+	return r.raft.LastIndex(), commit, applied
 }
 
 // LastContact returns the time of the last contact with the leader, or now on the

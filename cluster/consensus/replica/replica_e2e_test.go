@@ -354,14 +354,33 @@ func TestCloseUnblocksCalls(t *testing.T) {
 	c.checkConverged(t)
 }
 
-func TestUndecodableEntryIsFatal(t *testing.T) {
+func TestUndecodableEntryHalts(t *testing.T) {
 	m := startSingle(t, nil)
 	m.write(t, "k", 1)
 	m.raft.Apply([]byte{0xff, 0xff}, time.Second)
+	for range 2 {
+		wait.Until(t, "the replica halts and stops leading", func() bool { return m.Halted() != nil && m.LeaderTerm() == 0 })
+		if _, err := m.Propose(testContext(t), []*commandv1.Command{put("after", nil)}); !errors.Is(err, ErrNotLeader) {
+			t.Errorf("Propose() = %v, want ErrNotLeader", err)
+		}
+		if rev := m.machine.Root().Revision(); rev != 1 || m.Snapshot() == nil || len(m.Fatal()) > 0 {
+			t.Errorf("revision = %d, want 1, no snapshot and no fatal error", rev)
+		}
+		m.stop(t)
+		m.restart(t)
+	}
+}
+
+func TestEntryOfANewerVersionIsFatal(t *testing.T) {
+	m := startSingle(t, nil)
+	m.write(t, "k", 1)
+	newer := put("k", nil)
+	newer.Version = fsm.CommandVersion + 1
+	m.raft.Apply(entry(t, newer), time.Second)
 	select {
 	case err := <-m.Fatal():
-		if !strings.Contains(err.Error(), "decode log entry") {
-			t.Errorf("Fatal() = %v, want a decode error", err)
+		if !strings.Contains(err.Error(), "upgrade this server") {
+			t.Errorf("Fatal() = %v, want the advice to upgrade", err)
 		}
 	case <-testContext(t).Done():
 		t.Fatal("no fatal error was reported")

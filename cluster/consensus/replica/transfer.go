@@ -20,7 +20,7 @@ var ErrNoSuccessor = errors.New("no other voter is reachable")
 // The target is probed first, because Raft rejects writes during a transfer and an
 // unresponsive target would prolong that until the transport times out.
 func (r *Replica) TransferLeadership(id, address string) error {
-	if r.LeaderTerm() != 0 {
+	if r.raft.State() == raft.Leader {
 		v, err := r.probeSuccessor(id)
 		if err != nil {
 			return fmt.Errorf("transfer leadership: %w", err)
@@ -84,10 +84,7 @@ func (r *Replica) probeSuccessor(only string) (Voter, error) {
 			continue
 		}
 		pending++
-		go func() {
-			_, err := r.cfg.QueryTerm(ctx, v)
-			responses <- response{v, err}
-		}()
+		go func() { responses <- response{v, r.cfg.ProbeSuccessor(ctx, v)} }()
 	}
 	// Cancel and wait for the remaining queries.
 	defer func() {

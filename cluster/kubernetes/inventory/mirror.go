@@ -69,6 +69,7 @@ func (m *Mirror) Run(ctx context.Context) {
 	changes := m.inventory.Watch(catalog.Topic{})
 	defer changes.Close()
 	cursor := m.core.WatchFrom(m.core.Root())
+	m.inventory.InvalidateAll() // an earlier call may have panicked before it announced a change
 	due := tick.After(sweepInterval)
 	for {
 		select {

@@ -19,6 +19,8 @@ var Hooks = []overlay.Patch{
 	{File: "cluster/consensus/logstore/store.go", Old: "return s.backend.StoreLogs(stored)", New: "if err := fault.Store(); err != nil { return err }; OLD"},
 	{File: "node/traffic/forward/requests.go", Old: "import (", New: importFault},
 	{File: "node/traffic/forward/requests.go", Old: "r.isHTTP.Do(", New: "fault.Route(); OLD"},
+	{File: "fsm/config.go", Old: "import (", New: importFault},
+	{File: "fsm/config.go", Old: "return withConfig(row)", New: "fault.PutConfig(op.GetKey()); OLD"},
 	{File: "node/debug/traceactor.go", Old: "import (", New: importFault},
 	{File: "node/debug/traceactor.go", Old: "func (t *traceActor) emit(line string) error {", New: "OLD fault.Trace();"},
 }

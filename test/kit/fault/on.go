@@ -111,6 +111,13 @@ func Store() error {
 	return nil
 }
 
+// PutConfig is called when the state machine has stored a key. See [Faults.PanicKey].
+func PutConfig(key string) {
+	if key == current().PanicKey {
+		panic("planted fault")
+	}
+}
+
 // Trace is called for each line of a kernel trace. See [Faults.TracePanic].
 func Trace() {
 	if current().TracePanic {

@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"strings"
 	"time"
 
@@ -23,7 +24,8 @@ const offlineTimeout = 5 * time.Minute
 type recoveredView struct {
 	DataDir string       `json:"dataDir"`
 	Backup  string       `json:"backup"`
-	Servers []memberView `json:"servers"`
+	Servers []memberView `json:"servers,omitempty"`
+	Skipped []uint64     `json:"skippedEntries,omitempty"`
 }
 
 type memberView struct {
@@ -34,9 +36,10 @@ type memberView struct {
 func newRecoverCmd(a *cli.App) *cobra.Command {
 	var dir string
 	var force bool
+	var skip []uint
 	cmd := &cobra.Command{
-		Use:   "recover ID=ADDRESS... --dir DIR",
-		Short: "Recover from a permanent loss of quorum (offline)",
+		Use:   "recover [ID=ADDRESS...] --dir DIR",
+		Short: "Recover from a lost quorum or a failing log entry (offline)",
 		Long: `Makes the listed servers the only members in a stopped server's data directory,
 after making a backup. Run it with the same list on every surviving server, then
 start them. Each ID is in the server's file server-id. A sole survivor can use
@@ -44,11 +47,18 @@ start them. Each ID is in the server's file server-id. A sole survivor can use
 
 This is a last resort: writes stored only on the lost servers are lost, and
 uncommitted log entries become committed. Without --force, the command shows
-where the log ends, so that you can choose the most recent survivor.`,
-		Example: `  trivet admin server recover self=192.0.2.1:7400 --dir /var/lib/trivet-server/data`,
-		Args:    cobra.MinimumNArgs(1),
+where the log ends, so that you can choose the most recent survivor.
+
+If "trivet doctor" says that no server can apply a log entry, stop all servers and
+run this on each with --skip-entries and no list. That keeps the members.`,
+		Example: `  trivet admin server recover self=192.0.2.1:7400 --dir /var/lib/trivet-server/data
+  trivet admin server recover --skip-entries 57 --dir /var/lib/trivet-server/data`,
+		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, servers []string) error {
-			v := recoveredView{DataDir: dir}
+			if len(servers)+len(skip) == 0 {
+				return render.Usagef("name the surviving servers as ID=ADDRESS, or pass --skip-entries")
+			}
+			v := recoveredView{DataDir: dir, Skipped: render.Map(skip, func(index uint) uint64 { return uint64(index) })}
 			var members []replica.Member
 			for _, s := range servers {
 				id, address, ok := strings.Cut(s, "=")
@@ -68,21 +78,29 @@ where the log ends, so that you can choose the most recent survivor.`,
 				if err != nil {
 					return errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint(hint)
 				}
+				premise := "a majority of the servers is permanently lost"
+				if len(servers) == 0 {
+					premise = "all servers are stopped, and that none could apply the entries"
+				}
 				return render.Usagef("recovery can lose acknowledged writes; this server's log ends in term %d at entry %d", last.Term, last.Index).
-					WithHint("pass --force to confirm that a majority of the servers is permanently lost")
+					WithHint("pass --force to confirm that %s", premise)
 			}
 			ctx, cancel := a.LocalTimeout(cmd.Context(), offlineTimeout)
 			defer cancel()
 			var err error
-			v.Backup, err = backup.Recover(ctx, dir, members, a.Now())
+			v.Backup, err = backup.Recover(ctx, dir, members, a.Now(), v.Skipped...)
 			if err != nil {
-				return errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint(hint)
+				return errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("%s", cmp.Or(errs.From(err).Hint, hint))
+			}
+			if len(servers) == 0 {
+				return a.Printer().Resultf(v, "recovered %s without the log entries %v; backup saved in %s", v.DataDir, skip, v.Backup)
 			}
 			return a.Printer().Resultf(v, "recovered %s with %d servers; backup saved in %s", v.DataDir, len(v.Servers), v.Backup)
 		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&dir, "dir", "", "Data `directory` of a stopped server")
+	f.UintSliceVar(&skip, "skip-entries", nil, "Leave out the log entries with these `numbers`, which no server can apply")
 	f.BoolVar(&force, "force", false, "Confirm that acknowledged writes may be lost")
 	_ = cmd.MarkFlagRequired("dir")
 	return cmd

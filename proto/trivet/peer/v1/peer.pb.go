@@ -1362,7 +1362,9 @@ type ConfirmTermResponse struct {
 	// Highest term that the receiver has seen or voted in.
 	Term uint64 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
 	// ID of the receiver.
-	Id            string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	// Whether the receiver has stopped applying the log, and so cannot lead.
+	Halted        bool `protobuf:"varint,3,opt,name=halted,proto3" json:"halted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1409,6 +1411,13 @@ func (x *ConfirmTermResponse) GetId() string {
 		return x.Id
 	}
 	return ""
+}
+
+func (x *ConfirmTermResponse) GetHalted() bool {
+	if x != nil {
+		return x.Halted
+	}
+	return false
 }
 
 // EvidenceRequest reports that the caller observed the leader process exit.
@@ -2616,10 +2625,11 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\x0fTransferRequest\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\tR\x02to\"\x12\n" +
 	"\x10TransferResponse\"\x14\n" +
-	"\x12ConfirmTermRequest\"9\n" +
+	"\x12ConfirmTermRequest\"Q\n" +
 	"\x13ConfirmTermResponse\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\tR\x02id\"\x89\x01\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
+	"\x06halted\x18\x03 \x01(\bR\x06halted\"\x89\x01\n" +
 	"\x0fEvidenceRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x16\n" +

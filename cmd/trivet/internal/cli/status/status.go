@@ -133,7 +133,7 @@ func runStatus(ctx context.Context, a *cli.App) error {
 		return doctor.CheckFindings(v.Problems)
 	}
 	return errs.New(codes.Unavailable, "NO_LEADER", "the cluster has no leader").
-		WithHint("a majority of the servers must be running; run 'trivet doctor' for details")
+		WithHint("a majority of the servers must be running and healthy; run 'trivet doctor' for details")
 }
 
 func listSessions(ctx context.Context, a *cli.App) []runsession.Info {
