@@ -3,6 +3,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -169,13 +170,23 @@ func (a *Admin) TransferLeadership(ctx context.Context, nameOrID string) (from, 
 	defer cancel()
 	for {
 		if id, _ := a.dir.raft.Leader(); id != "" && id != old {
-			return from, a.Name(id), nil
+			return from, a.Name(id), checkWinner(id, target.ID, a.Name)
 		}
 		if err := retry.Sleep(ctx, transferPoll); err != nil {
 			return "", "", errs.Errorf(codes.Aborted, "%s stepped down, but no other leader was elected: %w", from, err).
 				WithHint("run `trivet status` to see the current leader")
 		}
 	}
+}
+
+// checkWinner returns an error if a transfer to the server with the ID target, if any, has ended
+// with another leader. A transfer only starts an election.
+func checkWinner(winner, target string, name func(id string) string) error {
+	if target == "" || winner == target {
+		return nil
+	}
+	return errs.Errorf(codes.Aborted, "the leadership went to %s instead of %s", name(winner), name(target)).
+		WithHint("check %s with `trivet doctor`, and try again", name(target))
 }
 
 // resolve finds a member by ID or by unique name.
@@ -231,7 +242,11 @@ func (a *Admin) Transfer(id string) error {
 			return err
 		}
 	}
-	if err := a.manager.raft.TransferLeadership(target.ID, target.Address); err != nil {
+	switch err := a.manager.raft.TransferLeadership(target.ID, target.Address); {
+	case errors.Is(err, replica.ErrNoSuccessor):
+		return errs.Errorf(codes.FailedPrecondition, "cannot transfer the leadership to %s: %w", cmp.Or(a.Name(id), "another server"), err).
+			WithHint("the leader is unchanged; `trivet status` shows which servers are ready")
+	case err != nil:
 		return errs.Errorf(codes.Aborted, "%w", err).WithHint("try again; the target server may be catching up")
 	}
 	return nil

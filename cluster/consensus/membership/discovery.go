@@ -97,13 +97,15 @@ type Discovery struct {
 	// pending is set while the latest answer from a server with a configuration omits this one,
 	// and so does the local configuration. It rules out a bootstrap.
 	pending atomic.Bool
-	// removed stays set until the process restarts. With it, the replica is silenced, so that
+	// removed stays set until the server is added again. With it, the replica is silenced, so that
 	// it starts no elections among servers that have moved on.
 	removed atomic.Bool
 	// obstacle is the latest failure to form or join a cluster.
 	obstacle atomic.Pointer[errs.Error]
 
 	mu sync.Mutex // guards the remaining fields
+	// dropped is set if a recovery has left this server out. Unlike a removal, that is final.
+	dropped bool
 	// wasMember is set once the local configuration has included this server, and is never
 	// cleared. It tells a removal from a join that has not happened yet.
 	wasMember bool

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -227,4 +228,12 @@ func TestChangesWaitForBundles(t *testing.T) {
 			t.Errorf("after copying the bundles: %v", err)
 		}
 	})
+}
+
+func TestTransferThatAThirdServerWinsFails(t *testing.T) {
+	for target, want := range map[string]string{"": "", "b": "", "c": "ABORTED: went to B instead of C"} {
+		if err := checkWinner("b", target, strings.ToUpper); (err == nil) != (want == "") || !errtest.Is(err, want) {
+			t.Errorf("transfer to %q: got %v, want %q", target, err, want)
+		}
+	}
 }

@@ -105,6 +105,9 @@ func (d *Discovery) fail(err error) {
 // If both were recovered, the later recovery stands.
 func (d *Discovery) stopIfDropped(peer *peerv1.ServerInfo) {
 	if slices.Contains(peer.GetDropped(), d.cfg.Raft.ID()) && peer.GetEpoch() > d.cfg.Raft.Epoch() {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.dropped = true
 		d.removed.Store(true)
 		d.fail(d.cfg.Raft.MarkDropped(peer.GetName()))
 	}
@@ -112,18 +115,27 @@ func (d *Discovery) stopIfDropped(peer *peerv1.ServerInfo) {
 
 // DetectRemoval takes this server out of elections and out of service if its own
 // configuration, or the configuration of a majority of members, no longer includes it.
+// It undoes that if the server is added again, which is safe because it has kept its log and votes.
 func (d *Discovery) DetectRemoval(members []replica.Member) {
-	if len(members) == 0 || d.removed.Load() || !d.isRemoved(members) {
-		return
-	}
-	d.removed.Store(true)
-	d.cfg.Raft.Silence()
-	d.log.Error("this server was removed from the cluster; stop it and do not reuse its data directory", "id", d.cfg.Raft.ID())
-}
-
-func (d *Discovery) isRemoved(members []replica.Member) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if len(members) == 0 || d.dropped {
+		return
+	}
+	removed := d.isRemoved(members)
+	if d.removed.Swap(removed) == removed {
+		return
+	}
+	d.cfg.Raft.SetSilent(removed)
+	if removed {
+		d.log.Error("this server was removed from the cluster; stop it, or add it again", "id", d.cfg.Raft.ID())
+	} else {
+		d.log.Info("this server was added to the cluster again", "id", d.cfg.Raft.ID())
+	}
+}
+
+// isRemoved requires that d.mu is held.
+func (d *Discovery) isRemoved(members []replica.Member) bool {
 	self := d.cfg.Raft.ID()
 	isMember := findMember(members, self) != nil
 	switch {
@@ -191,7 +203,7 @@ func (d *Discovery) Check() health.Check {
 	switch obstacle := d.obstacle.Load(); {
 	case d.removed.Load():
 		c.Message = "this server was removed from the cluster"
-		c.Hint = "stop it; to add it again, empty its data directory and start it with `join` in its configuration"
+		c.Hint = fmt.Sprintf("stop it, or add it again with `trivet admin server add %s`", d.cfg.Local.Address)
 	case obstacle != nil && !d.cfg.Raft.IsMember():
 		c.Message, c.Hint = fmt.Sprintf("this server (ID %s) is not a cluster member: %s", d.cfg.Raft.ID(), obstacle.Message), obstacle.Hint
 	case d.pending.Load() && d.cfg.ReplaceLost:

@@ -68,7 +68,7 @@ func (r *Replica) ListDropped() []string {
 // MarkDropped records that the named server was recovered without this one, so that [Open]
 // fails from now on. It returns the error with which the process must exit.
 func (r *Replica) MarkDropped(by string) error {
-	r.Silence()
+	r.SetSilent(true)
 	if err := fsutil.WriteFile(filepath.Join(r.cfg.DataDir, droppedFile), fmt.Appendln(nil, by), 0o600); err != nil {
 		r.cfg.Logger.Error("failed to record the removal; do not start this server again", "err", err)
 	}

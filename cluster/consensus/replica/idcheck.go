@@ -122,9 +122,9 @@ type addressBook struct {
 	fenced []string
 }
 
-// Silence stops outgoing Raft RPCs so that a removed server cannot disrupt the
+// SetSilent stops or resumes outgoing Raft RPCs, so that a removed server cannot disrupt the
 // cluster with elections.
-func (r *Replica) Silence() { r.book.silent.Store(true) }
+func (r *Replica) SetSilent(on bool) { r.book.silent.Store(on) }
 
 // ServerAddr implements raft.ServerAddressProvider.
 func (b *addressBook) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {

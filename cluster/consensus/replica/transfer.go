@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ErrNoSuccessor means that no leadership transfer target responded.
-var ErrNoSuccessor = errors.New("no other voter is reachable")
+// ErrNoSuccessor means that the target of a leadership transfer, or each if none was named, is unable to lead.
+var ErrNoSuccessor = errors.New("the successor must be a voter that is up")
 
 // TransferLeadership transfers leadership to the given server or, if id is empty,
 // to the first voter that responds.
@@ -23,7 +23,7 @@ func (r *Replica) TransferLeadership(id, address string) error {
 	if r.raft.State() == raft.Leader {
 		v, err := r.probeSuccessor(id)
 		if err != nil {
-			return fmt.Errorf("transfer leadership: %w", err)
+			return err
 		}
 		if id == "" {
 			id, address = v.ID, v.Address
@@ -102,5 +102,8 @@ func (r *Replica) probeSuccessor(only string) (Voter, error) {
 		}
 		last = a.err
 	}
-	return Voter{}, errors.Join(ErrNoSuccessor, last)
+	if last == nil {
+		return Voter{}, ErrNoSuccessor
+	}
+	return Voter{}, fmt.Errorf("%w: %w", ErrNoSuccessor, last)
 }

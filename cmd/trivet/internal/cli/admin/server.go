@@ -126,7 +126,7 @@ func newRemovePeerCmd(a *cli.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return printPeer(a, r.GetPeer(), "removed; stop it and do not reuse its data directory")
+			return printPeer(a, r.GetPeer(), "removed; stop it")
 		}),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "Remove the server even if the remaining ones currently lack a quorum")
