@@ -69,12 +69,17 @@ func (r *Root) WaveCounts(row *commandv1.RolloutRow) []*modulev1.Counts {
 	if !unfinished(row) {
 		return row.GetWaveCounts()
 	}
-	var latest []*modulev1.Counts
+	var latest, previous []*modulev1.Counts
 	for i := range r.InstancesOf(row.GetModule()) {
 		// A node that had the bundle before the rollout may still hold an answer to an earlier one.
 		if report := i.GetReport(); reachedBy(row, i) && report.GetRound() > row.GetCreateRevision() {
 			latest = append(latest, report.GetCounts())
+			previous = append(previous, report.GetPrevious())
 		}
 	}
-	return append(slices.Clone(row.GetWaveCounts()), SumCounts(latest...))
+	sum := SumCounts(latest...)
+	if before := SumCounts(previous...); before.GetEvents() > 0 {
+		sum.Previous = before
+	}
+	return append(slices.Clone(row.GetWaveCounts()), sum)
 }

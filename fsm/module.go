@@ -61,15 +61,26 @@ func (t *tx) undeployModule(op *commandv1.UndeployModule) *commandv1.Result {
 		return moduleNotFound(op.GetName())
 	}
 	// An undeploy takes priority over a rollout in progress.
-	rollout, ok := t.work.UnfinishedRollout(op.GetName())
-	if !ok {
+	if rollout, ok := t.work.UnfinishedRollout(op.GetName()); ok {
+		t.closeRollout(rollout, rolloutAborted, "the module was undeployed")
+	} else if !t.work.lastChangeWasRolledBack(row) {
 		return withModule(t.setDesiredState(row, row.GetDigest(), undeployed, row.GetSelector()))
 	}
-	t.closeRollout(rollout, rolloutAborted, "the module was undeployed")
+	// Even if the module never ran, this records that it is no longer wanted.
 	row = edit(row)
 	row.State = undeployed
 	t.bumpGeneration(row)
 	return withModule(row)
+}
+
+// lastChangeWasRolledBack reports whether nobody has changed a module since a rollout of it failed.
+func (r *Root) lastChangeWasRolledBack(m *commandv1.ModuleRow) bool {
+	for rollout := range r.RolloutsOf(m.GetName()) {
+		if rollout.GetState() == rolloutRolledBack && rollout.GetModifyRevision() == m.GetGeneration() {
+			return true
+		}
+	}
+	return false
 }
 
 func (t *tx) deleteModule(op *commandv1.DeleteModule) *commandv1.Result {

@@ -179,7 +179,7 @@ func TestCanary(t *testing.T) {
 	c.run(t, true, "deploy --bake 0 "+good.path, "3 running", "untested")
 	var stop func()
 	c.wantStopped(t, bad, func(*harness.Process) { stop = c.emit(t, 5*time.Second) },
-		`wave 1 of 2: 1 node, \d events?, 0 rows, \d failed: `+canaryTrap, canaryRollback, "running on 3 of 3 nodes")
+		`wave 1 of 2: 1 node, \d events?, 0 rows( \(previous version: .*\))?, \d failed: `+canaryTrap, canaryRollback, "running on 3 of 3 nodes")
 	stop()
 	c.run(t, true, "status canary", `Last error on node-\d:\s+2\.0\.0: `+canaryTrap, `Recent log on node-\d:\s+2\.0\.0: about to trap`,
 		`2\.0\.0 .* rolled back .*events failed`, `1\.0\.0 .* deployed`)

@@ -149,6 +149,9 @@ func describeCounts(c *modulev1.Counts) string {
 		return fmt.Sprint(n, " ", noun)
 	}
 	parts := []string{count(uint64(c.GetNodes()), "node"), count(c.GetEvents(), "event"), count(c.GetRows(), "row")}
+	if before := c.GetPrevious(); before != nil {
+		parts[2] += fmt.Sprintf(" (previous version: %s, %s)", count(before.GetEvents(), "event"), count(before.GetRows(), "row"))
+	}
 	if c.GetDropped() > 0 {
 		parts = append(parts, fmt.Sprint(c.GetDropped(), " dropped"))
 	}

@@ -687,7 +687,10 @@ type Counts struct {
 	// The longest time without a new event, or without a new row, on any node.
 	LongestSilence *durationpb.Duration `protobuf:"bytes,9,opt,name=longest_silence,json=longestSilence,proto3" json:"longest_silence,omitempty"`
 	// The cause of a node's latest failed event or restart.
-	LastError     string `protobuf:"bytes,10,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
+	LastError string `protobuf:"bytes,10,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
+	// In a wave, the counts of the last minutes of the version that it replaces,
+	// on the same nodes. Unset if there are none.
+	Previous      *Counts `protobuf:"bytes,11,opt,name=previous,proto3" json:"previous,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -790,6 +793,13 @@ func (x *Counts) GetLastError() string {
 		return x.LastError
 	}
 	return ""
+}
+
+func (x *Counts) GetPrevious() *Counts {
+	if x != nil {
+		return x.Previous
+	}
+	return nil
 }
 
 // Wave is one step of a rollout.
@@ -2005,7 +2015,7 @@ const file_trivet_module_v1_module_proto_rawDesc = "" +
 	"\x06silent\x18\x0e \x01(\bR\x06silent\x1aB\n" +
 	"\x14PreflightErrorsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xee\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa4\x03\n" +
 	"\x06Counts\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\rR\x05nodes\x12\x16\n" +
 	"\x06events\x18\x02 \x01(\x04R\x06events\x12\x16\n" +
@@ -2019,7 +2029,8 @@ const file_trivet_module_v1_module_proto_rawDesc = "" +
 	"\x0flongest_silence\x18\t \x01(\v2\x19.google.protobuf.DurationR\x0elongestSilence\x12\x1d\n" +
 	"\n" +
 	"last_error\x18\n" +
-	" \x01(\tR\tlastError\"h\n" +
+	" \x01(\tR\tlastError\x124\n" +
+	"\bprevious\x18\v \x01(\v2\x18.trivet.module.v1.CountsR\bprevious\"h\n" +
 	"\x04Wave\x12\x18\n" +
 	"\apercent\x18\x01 \x01(\rR\apercent\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x120\n" +
@@ -2173,23 +2184,24 @@ var file_trivet_module_v1_module_proto_depIdxs = []int32{
 	33, // 15: trivet.module.v1.Counts.duration:type_name -> google.protobuf.Duration
 	33, // 16: trivet.module.v1.Counts.over_budget:type_name -> google.protobuf.Duration
 	33, // 17: trivet.module.v1.Counts.longest_silence:type_name -> google.protobuf.Duration
-	6,  // 18: trivet.module.v1.Wave.counts:type_name -> trivet.module.v1.Counts
-	33, // 19: trivet.module.v1.Strategy.bake_time:type_name -> google.protobuf.Duration
-	2,  // 20: trivet.module.v1.PushResponse.bundle:type_name -> trivet.module.v1.Bundle
-	31, // 21: trivet.module.v1.DeployRequest.selector:type_name -> trivet.module.v1.DeployRequest.SelectorEntry
-	9,  // 22: trivet.module.v1.DeployRequest.strategy:type_name -> trivet.module.v1.Strategy
-	3,  // 23: trivet.module.v1.DeployResponse.module:type_name -> trivet.module.v1.Module
-	3,  // 24: trivet.module.v1.UndeployResponse.module:type_name -> trivet.module.v1.Module
-	1,  // 25: trivet.module.v1.ControlRequest.state:type_name -> trivet.module.v1.RolloutState
-	3,  // 26: trivet.module.v1.ControlResponse.module:type_name -> trivet.module.v1.Module
-	3,  // 27: trivet.module.v1.GetResponse.module:type_name -> trivet.module.v1.Module
-	3,  // 28: trivet.module.v1.ListResponse.modules:type_name -> trivet.module.v1.Module
-	2,  // 29: trivet.module.v1.ListResponse.bundles:type_name -> trivet.module.v1.Bundle
-	30, // [30:30] is the sub-list for method output_type
-	30, // [30:30] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	6,  // 18: trivet.module.v1.Counts.previous:type_name -> trivet.module.v1.Counts
+	6,  // 19: trivet.module.v1.Wave.counts:type_name -> trivet.module.v1.Counts
+	33, // 20: trivet.module.v1.Strategy.bake_time:type_name -> google.protobuf.Duration
+	2,  // 21: trivet.module.v1.PushResponse.bundle:type_name -> trivet.module.v1.Bundle
+	31, // 22: trivet.module.v1.DeployRequest.selector:type_name -> trivet.module.v1.DeployRequest.SelectorEntry
+	9,  // 23: trivet.module.v1.DeployRequest.strategy:type_name -> trivet.module.v1.Strategy
+	3,  // 24: trivet.module.v1.DeployResponse.module:type_name -> trivet.module.v1.Module
+	3,  // 25: trivet.module.v1.UndeployResponse.module:type_name -> trivet.module.v1.Module
+	1,  // 26: trivet.module.v1.ControlRequest.state:type_name -> trivet.module.v1.RolloutState
+	3,  // 27: trivet.module.v1.ControlResponse.module:type_name -> trivet.module.v1.Module
+	3,  // 28: trivet.module.v1.GetResponse.module:type_name -> trivet.module.v1.Module
+	3,  // 29: trivet.module.v1.ListResponse.modules:type_name -> trivet.module.v1.Module
+	2,  // 30: trivet.module.v1.ListResponse.bundles:type_name -> trivet.module.v1.Bundle
+	31, // [31:31] is the sub-list for method output_type
+	31, // [31:31] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_trivet_module_v1_module_proto_init() }

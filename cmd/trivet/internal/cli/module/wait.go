@@ -92,12 +92,37 @@ func (w *waiter) warnAboutCounts() {
 	if r.GetState() != modulev1.RolloutState_ROLLOUT_STATE_DONE || r.GetRollback() || len(r.GetWaves()) == 0 {
 		return
 	}
-	switch c := r.GetWaves()[len(r.GetWaves())-1].GetCounts(); {
+	c := r.GetWaves()[len(r.GetWaves())-1].GetCounts()
+	// A new filter is a good reason for such a change, so only the user can judge it.
+	if before := c.GetPrevious(); yieldsFarLess(c, before) || yieldsFarLess(before, c) {
+		w.notef("warning: this version gave %d rows for %d events, where the previous one gave %d for %d; "+
+			"if you did not intend that, run 'trivet module rollback %s'",
+			c.GetRows(), c.GetEvents(), before.GetRows(), before.GetEvents(), w.module.GetName())
+	}
+	switch {
 	case c.GetFailed() > 0:
 		w.notef("warning: %d of %d events failed, which is too few to roll back; see 'trivet module status %s'", c.GetFailed(), c.GetEvents(), w.module.GetName())
 	case c.GetEvents() > 0 && c.GetRows() == 0:
 		w.notef("warning: %d events gave no row; if you expected some, see 'trivet module status %s'", c.GetEvents(), w.module.GetName())
 	}
+}
+
+const (
+	// yieldFactor is how many times the rows per event must differ between versions for a warning.
+	// Smaller differences come with the mix of events.
+	yieldFactor = 4
+	// minExpectedRows is the number of rows from which chance does not explain such a difference.
+	minExpectedRows = 20
+)
+
+// yieldsFarLess reports whether a has far fewer rows for each handled event than b. Either may be nil.
+func yieldsFarLess(a, b *modulev1.Counts) bool {
+	handled := func(c *modulev1.Counts) float64 { return float64(c.GetEvents()) - float64(c.GetDropped()) }
+	if b.GetRows() < minExpectedRows || handled(b) <= 0 {
+		return false
+	}
+	expected := float64(b.GetRows()) * handled(a) / handled(b)
+	return expected >= minExpectedRows && yieldFactor*float64(a.GetRows()) < expected
 }
 
 func (w *waiter) isPausedBySilence() bool {

@@ -79,3 +79,30 @@ func TestWaiterOutcome(t *testing.T) {
 		})
 	}
 }
+
+func TestChangeOfRowsPerEventIsShown(t *testing.T) {
+	for _, tc := range []struct {
+		events, dropped, rows uint64
+		wantWarning           bool
+	}{
+		{2023, 0, 8, true},
+		{2023, 0, 8000, true},
+		{2023, 0, 500, false},
+		{2023, 1900, 35, false}, // sampled
+		{20, 0, 1, false},       // too few to tell
+	} {
+		counts := &modulev1.Counts{Events: tc.events, Dropped: tc.dropped, Rows: tc.rows, Previous: &modulev1.Counts{Events: 916, Rows: 273}}
+		var out strings.Builder
+		w := &waiter{notef: func(format string, args ...any) { fmt.Fprintf(&out, format+"\n", args...) }, module: &modulev1.Module{
+			Instances: []*modulev1.Instance{{State: modulev1.InstanceState_INSTANCE_STATE_RUNNING}},
+			Rollout: &modulev1.Rollout{
+				State: modulev1.RolloutState_ROLLOUT_STATE_DONE, EndTime: timestamppb.Now(), Waves: []*modulev1.Wave{{Counts: counts}},
+			},
+		}}
+		err := w.waitForRollout(t.Context())
+		showsBoth := strings.Contains(out.String(), "(previous version: 916 events, 273 rows)")
+		if err != nil || !showsBoth || strings.Contains(out.String(), "warning") != tc.wantWarning {
+			t.Errorf("%+v: got %v and:\n%s", tc, err, &out)
+		}
+	}
+}
