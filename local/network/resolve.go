@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/miekg/dns"
@@ -16,6 +17,7 @@ import (
 
 	"trivet/internal/dnsutil"
 	"trivet/internal/errs"
+	"trivet/internal/retry"
 	"trivet/local/network/hostsfile"
 )
 
@@ -24,6 +26,13 @@ const (
 	clusterTimeout  = 5 * time.Second
 	localTimeout    = 3 * time.Second
 	fallbackTimeout = time.Second
+)
+
+const (
+	// podHeadStart is how long a name that this machine may know waits for the pod alone.
+	podHeadStart = time.Second
+	// silenceMemory is how long such names do not wait at all, after the pod has missed its head start.
+	silenceMemory = 5 * time.Second
 )
 
 // Resolve answers a question about a name with a trailing dot. Only the Rcode and the
@@ -59,7 +68,12 @@ func (r *Router) resolve(ctx context.Context, name string, qtype uint16) (answer
 	)
 	podOnly := r.rules.Also.hasName(name)
 	if podOnly || isService(name) || isShort(name) || !r.isOutside(name) {
-		msg, podErr = r.lookupInPod(ctx, clusterTimeout, name, qtype, podOnly)
+		var local *dns.Msg
+		msg, local, podErr = r.lookupInPodFirst(ctx, name, qtype, podOnly)
+		if local != nil {
+			r.warn(errs.Errorf(codes.Unavailable, "the pod does not answer, so names that this machine knows are resolved here"))
+			return answer{msg: local, provisional: true}, nil
+		}
 		if exists(msg) {
 			return answer{msg: msg, fromPod: true}, nil
 		}
@@ -68,14 +82,13 @@ func (r *Router) resolve(ctx context.Context, name string, qtype uint16) (answer
 	if podErr != nil && ctx.Err() == nil {
 		r.warn(Explain(podErr, "cannot resolve %s in the cluster", strings.TrimSuffix(name, ".")))
 	}
-	// While the cluster is down, "db" must not come to mean a host in the office.
-	if !podOnly && !isService(name) && (podErr == nil || !isShort(name)) {
+	if !podOnly && !isService(name) && (podErr == nil || r.mayBeLocal(name, qtype)) {
 		if msg, err = r.lookupLocal(ctx, name, qtype); exists(msg) {
 			return answer{msg: msg, provisional: podErr != nil}, nil
 		}
 		if podErr == nil {
 			// Neither the cluster nor this machine knows the name, but the pod's name servers may.
-			if msg, fallbackErr = r.lookupInPod(ctx, fallbackTimeout, name, qtype, true); exists(msg) {
+			if msg, fallbackErr = r.lookupBeyondPod(ctx, name, qtype); exists(msg) {
 				return answer{msg: msg, fromPod: true}, nil
 			}
 		}
@@ -87,6 +100,44 @@ func (r *Router) resolve(ctx context.Context, name string, qtype uint16) (answer
 		err = nil // many name servers fail single labels
 	}
 	return answer{msg: dnsutil.NameError(), provisional: fallbackErr != nil}, cmp.Or(podErr, err)
+}
+
+// mayBeLocal reports whether this machine may answer for name while the pod does not. "db" must not come to
+// mean a host in the office while the cluster is down, unless that is what it meant before.
+func (r *Router) mayBeLocal(name string, qtype uint16) bool {
+	if last, _ := r.findAnswer(question{name, qtype}); exists(last.msg) {
+		return !last.fromPod
+	}
+	return !isService(name) && !isShort(name)
+}
+
+// lookupInPodFirst returns the pod's answer or, if the pod is silent and this machine knows the name,
+// that of this machine. A hung node thus does not take the user's own network with it.
+func (r *Router) lookupInPodFirst(ctx context.Context, name string, qtype uint16, podOnly bool) (fromPod, local *dns.Msg, err error) {
+	ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
+	var wg sync.WaitGroup
+	if !podOnly && r.mayBeLocal(name, qtype) {
+		wg.Go(func() {
+			if since := r.podSilentAt.Load(); since == nil || time.Since(*since) > silenceMemory {
+				if retry.Sleep(ctx, podHeadStart) != nil {
+					return
+				}
+				r.podSilentAt.Store(new(time.Now()))
+			}
+			if msg, _ := r.lookupLocal(ctx, name, qtype); exists(msg) {
+				local = msg
+				cancel()
+			}
+		})
+	}
+	fromPod, err = r.pod().Lookup(ctx, name, qtype, podOnly)
+	cancel()
+	wg.Wait()
+	if err != nil {
+		return nil, local, err
+	}
+	r.podSilentAt.Store(nil)
+	return fromPod, nil, nil
 }
 
 // serviceName matches SERVICE.NAMESPACE, the same for a pod of a StatefulSet, and any name
@@ -118,10 +169,11 @@ func isService(name string) bool {
 	return dns.IsSubDomain("svc.", name) || dns.IsSubDomain("cluster.local.", name)
 }
 
-func (r *Router) lookupInPod(ctx context.Context, timeout time.Duration, name string, qtype uint16, external bool) (*dns.Msg, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+// lookupBeyondPod asks the pod's name servers for a name outside the cluster.
+func (r *Router) lookupBeyondPod(ctx context.Context, name string, qtype uint16) (*dns.Msg, error) {
+	ctx, cancel := context.WithTimeout(ctx, fallbackTimeout)
 	defer cancel()
-	return r.pod().Lookup(ctx, name, qtype, external)
+	return r.pod().Lookup(ctx, name, qtype, true)
 }
 
 // lookupLocal resolves name with this machine's current configuration.

@@ -22,6 +22,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/miekg/dns"
@@ -73,6 +74,8 @@ type Router struct {
 	findings    *lru.Cache // by netip.Addr
 	answers     *lru.Cache // by question
 	outside     *lru.Cache // by top-level domain, the time until which it has no names in the cluster
+	// podSilentAt is when a lookup last missed podHeadStart, or nil if one has succeeded since.
+	podSilentAt atomic.Pointer[time.Time]
 }
 
 // An origin is the DNS answer or the variable that contained an address.

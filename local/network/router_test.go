@@ -102,6 +102,44 @@ func TestRouting(t *testing.T) {
 	}
 }
 
+// A frozenPod answers no lookup.
+type frozenPod struct{ fakePod }
+
+func (frozenPod) Lookup(ctx context.Context, _ string, _ uint16, _ bool) (*dns.Msg, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func TestOwnNamesResolveWhileTheNodeIsFrozen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var pod Pod = fakePod{}
+		var warning error
+		r := NewRouter(func() Pod { return pod }, Rules{}, func(err error) { warning = err })
+		r.lookupLocal = zone{"db.": "192.0.2.1", "nas.": "192.0.2.2", "git.corp.example.": "192.0.2.3"}.lookup
+		r.Resolve(t.Context(), "nas.", dns.TypeA)
+		<-time.After(maxTTL)
+		pod = frozenPod{}
+		for _, tc := range []struct {
+			name  string
+			found bool
+			wait  time.Duration // on the fake clock
+		}{
+			{"git.corp.example.", true, podHeadStart},
+			{"git.corp.example.", true, 0},
+			{"nas.", true, 0},
+			{"db.", false, clusterTimeout},
+			{"api.shop.", false, clusterTimeout},
+		} {
+			warning = nil
+			start := time.Now()
+			found := exists(r.Resolve(t.Context(), tc.name, dns.TypeA))
+			if waited := time.Since(start); found != tc.found || waited != tc.wait || warning == nil {
+				t.Errorf("found = %t after %s, with the warning %v; want %+v and a warning", found, waited, warning, tc)
+			}
+		}
+	})
+}
+
 // A sideConn names the side that has connected.
 type sideConn struct {
 	net.Conn
