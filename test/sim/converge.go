@@ -51,6 +51,7 @@ func (w *world) checkConverged() {
 		return
 	}
 	root := leader.machine.Root()
+	w.checkModuleConverged(root)
 	bySession := make(map[string]*peer)
 	agents := make(map[string]int)
 	for _, p := range w.peers {

@@ -9,7 +9,8 @@
 // The simulation runs the production state machine (package fsm), proposal batching
 // (replica.Batcher), the leader's actor tree (package actors) and stream presence
 // (presence.View). It models Raft, the forwarding of writes and keepalives,
-// connections, agents, clients and configuration writers.
+// connections, agents, clients, configuration writers, and nodes to which an operator
+// rolls out good and bad versions of a module.
 //
 // Each server has its own stepper.Stepper, and therefore its own run queue and wall
 // clock. A step handles one actor message, fires one timer, resumes one worker or
@@ -21,7 +22,8 @@
 // snapshots, and lose leadership through partitions (including asymmetric ones),
 // pauses or spontaneous elections. Messages are delayed, reordered, lost and
 // duplicated. Wall clocks are skewed. Peers crash, depart, switch servers, close
-// their streams and reconnect.
+// their streams and reconnect. The leader's actors and workers panic, once or until
+// their supervisors give up.
 //
 // # Invariants
 //

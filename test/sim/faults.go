@@ -2,7 +2,11 @@
 
 package sim
 
-import "time"
+import (
+	"time"
+
+	"trivet/internal/panics"
+)
 
 // injectFault injects one temporary fault and schedules the next.
 func (w *world) injectFault() {
@@ -26,7 +30,7 @@ func (w *world) injectFault() {
 	if w.faults.oneIn(2) {
 		s = w.leaderOr(s)
 	}
-	switch w.faults.intN(10) {
+	switch w.faults.intN(12) {
 	case 0, 1:
 		w.crash(s, w.maybeShorten(w.faults.between(50*time.Millisecond, 20*time.Second)))
 	case 2, 3:
@@ -39,6 +43,8 @@ func (w *world) injectFault() {
 		w.transfer(s)
 	case 8, 9:
 		w.flap(s)
+	case 10, 11:
+		w.crashActors(w.leaderOr(s), w.maybeShorten(w.faults.between(time.Second, long)))
 	}
 }
 
@@ -161,6 +167,22 @@ func (w *world) partition(s *server, d time.Duration) {
 func (w *world) slowApply(s *server, d time.Duration) {
 	s.lag = w.faults.between(50*time.Millisecond, time.Second)
 	w.after(d, func() { s.lag = time.Millisecond })
+}
+
+// crashActors makes the actors and workers of s panic for d: now and then, or so often that they
+// exhaust their restarts.
+func (w *world) crashActors(s *server, d time.Duration) {
+	s.buggyUntil, s.buggyOneIn = w.now+d, 1<<w.faults.intN(4)
+	w.notef("the actors of %s panic in one of %d calls for %s", s.name, s.buggyOneIn, d.Round(time.Millisecond))
+}
+
+// maybePanic crashes the calling actor or worker, as crashActors has arranged.
+func (s *server) maybePanic() {
+	if w := s.w; s.inActor && !w.stopped && w.now < s.buggyUntil && w.faults.oneIn(s.buggyOneIn) {
+		w.counts.ActorCrashes++
+		w.tracef("an actor of %s panics", s.name)
+		panic(panics.Planted)
+	}
 }
 
 // transfer makes s start an election even if the leader is healthy.

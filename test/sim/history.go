@@ -4,7 +4,6 @@ package sim
 
 import (
 	"bytes"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -184,7 +183,7 @@ func (h *history) checkNewCommand(
 	if want := cmd.GetExpectedTerm(); want != 0 && want != term {
 		w.counts.Fenced++
 		if len(events) > 0 {
-			w.failf("a %s of term %d took effect in term %d", nameOp(cmd), want, term)
+			w.failf("a %s of term %d took effect in term %d", fsm.OperationName(cmd), want, term)
 		}
 	}
 	ran := h.recordExecution(n, cmd, r)
@@ -200,6 +199,10 @@ func (h *history) checkNewCommand(
 			h.sessionChanged(cmd, e)
 		case fsm.TableIntercepts:
 			h.interceptChanged(cmd, e, root)
+		case fsm.TableRollouts:
+			h.rolloutChanged(e)
+		case fsm.TableInstances:
+			h.instanceChanged(e)
 		}
 	}
 }
@@ -217,7 +220,7 @@ func (h *history) recordExecution(n uint64, cmd *commandv1.Command, r *commandv1
 	}
 	if key := requestKey(cmd); key != "" {
 		if prev, ok := h.executed[key]; ok {
-			h.w.failf("%s, a %s, was applied as revision %d and again as %d", key, nameOp(cmd), prev, n)
+			h.w.failf("%s, a %s, was applied as revision %d and again as %d", key, fsm.OperationName(cmd), prev, n)
 		}
 		h.executed[key] = n
 	}
@@ -288,6 +291,10 @@ func (w *world) injectBug(e *commandv1.Entry) {
 			cmd.RequestId = nil
 		case NoFence:
 			cmd.ExpectedTerm = 0
+		case LoseCounts:
+			if op := cmd.GetReportCounts(); op != nil {
+				op.Counts = nil
+			}
 		}
 	}
 }
@@ -325,9 +332,4 @@ func (s *server) ackEarly(b *replica.Batch) {
 		results[i] = &commandv1.Result{Revision: n + uint64(i) + 1}
 	}
 	s.finish(b, results, nil)
-}
-
-// nameOp returns the kind of a command, such as PutConfig.
-func nameOp(cmd *commandv1.Command) string {
-	return strings.TrimPrefix(fmt.Sprintf("%T", cmd.GetOp()), "*commandv1.Command_")
 }

@@ -37,7 +37,7 @@ type expiryKey struct {
 func (h *history) checkProposal(r *replicator, cmds []*commandv1.Command) {
 	for _, cmd := range cmds {
 		for _, item := range cmd.GetExpireSessions().GetItems() {
-			row, ok := r.Root().Session(item.GetSessionId())
+			row, ok := r.s.machine.Root().Session(item.GetSessionId())
 			if !ok || row.GetModifyRevision() != item.GetSeenModifyRevision() {
 				continue
 			}

@@ -6,12 +6,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"trivet/actors"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/presence"
 	"trivet/fsm"
+	"trivet/internal/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -42,10 +44,10 @@ func (s *server) notifyLeadership(term uint64) {
 	})
 }
 
-// reconcile stops the tree of a stale term and then starts one for the wanted term.
+// reconcile stops the tree of a stale term, or one that has failed, and then starts one for the wanted term.
 func (l *leadership) reconcile() {
 	switch {
-	case l.tree != nil && l.rep.term != l.want:
+	case l.tree != nil && (l.rep.term != l.want || l.rep.failed):
 		l.listening = false
 		l.s.view.SetListener(nil)
 		l.stopping, l.tree = l.tree, nil
@@ -85,10 +87,11 @@ func (l *leadership) startTree() {
 		return
 	}
 	term := l.want
-	l.rep = &replicator{s: s, term: term, startTime: s.w.now, startRevision: s.machine.Root().Revision()}
+	rep := &replicator{s: s, term: term, startTime: s.w.now, startRevision: s.machine.Root().Revision()}
+	l.rep = rep
 	tree, err := actors.StartLeader(context.Background(), s.system, actors.Config{
 		Term: term, Replicator: l.rep, Limits: limits(s.w.Inject),
-		OnEscalate: func(err error) { s.w.failf("%s: leader of term %d failed: %v", s.name, term, err) },
+		OnEscalate: func(err error) { s.afterRandom(time.Millisecond, func() { l.handleFailure(rep, err) }) },
 	})
 	if err != nil {
 		s.w.failf("%s: %v", s.name, err)
@@ -97,6 +100,19 @@ func (l *leadership) startTree() {
 	s.w.tracef("%s starts its actors for term %d at revision %d", s.name, term, s.machine.Root().Revision())
 	l.tree, l.listening = tree, true
 	s.view.SetListener(listener{s.w, tree})
+}
+
+// handleFailure replaces the tree of rep, which has escalated, and perhaps the leader.
+func (l *leadership) handleFailure(rep *replicator, err error) {
+	s, w := l.s, l.s.w
+	if !strings.Contains(err.Error(), panics.Planted) {
+		w.failf("%s: leader of term %d failed: %v", s.name, rep.term, err)
+	}
+	w.counts.Escalations++
+	w.notef("the actors of %s give up in term %d", s.name, rep.term)
+	rep.failed = true
+	l.reconcile()
+	w.transfer(w.servers[w.faults.intN(servers)])
 }
 
 // abandon stops the trees of a crashed server without waiting.
@@ -137,6 +153,8 @@ type replicator struct {
 	// startTime and startRevision record when the tree started.
 	startTime     time.Duration
 	startRevision uint64
+	// failed is set once the tree has escalated.
+	failed bool
 }
 
 var errServerDown = errors.New("server is down")
@@ -150,7 +168,7 @@ func (r *replicator) Propose(ctx context.Context, cmds ...*commandv1.Command) ([
 	for _, c := range cmds {
 		c.Version = fsm.CommandVersion
 		if c.GetExpectedTerm() != r.term {
-			s.w.failf("%s proposed %s without its term", s.name, nameOp(c))
+			s.w.failf("%s proposed %s without its term", s.name, fsm.OperationName(c))
 		}
 	}
 	s.w.history.checkProposal(r, cmds)
@@ -158,7 +176,13 @@ func (r *replicator) Propose(ctx context.Context, cmds ...*commandv1.Command) ([
 	if err != nil {
 		return nil, err
 	}
-	s.w.maybeDisrupt(s, 2)
+	// A rollout takes many steps, and would otherwise leave little time with a stable leader.
+	if cmds[0].GetAdvanceRollout() != nil || cmds[0].GetAssignInstances() != nil {
+		s.w.maybeDisrupt(s, 6)
+	} else {
+		s.w.maybeDisrupt(s, 2)
+	}
+	s.maybePanic() // the commands may commit, and nobody learns of it
 	end := s.w.now + limits(NoBug).ProposeTimeout
 	s.after(end-s.w.now, func() {})
 	s.stepper.Park(func() bool { return isClosed(p.Done()) || ctx.Err() != nil || !s.alive || s.w.now >= end })
@@ -171,6 +195,7 @@ func (r *replicator) Propose(ctx context.Context, cmds ...*commandv1.Command) ([
 // ConfirmLeader waits for a quorum to confirm the term after the call began.
 func (r *replicator) ConfirmLeader(ctx context.Context) error {
 	s, w := r.s, r.s.w
+	s.maybePanic()
 	for range 20 {
 		if !s.alive {
 			return errServerDown
@@ -200,7 +225,10 @@ func (s *server) hasQuorum() bool {
 }
 
 // Root returns the current state.
-func (r *replicator) Root() *fsm.Root { return r.s.machine.Root() }
+func (r *replicator) Root() *fsm.Root {
+	r.s.maybePanic()
+	return r.s.machine.Root()
+}
 
 // Watch returns a cursor over the changes after a revision.
 func (r *replicator) Watch(after uint64) *fsm.Cursor {

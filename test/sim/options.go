@@ -62,12 +62,14 @@ const (
 	StickyOwner
 	// SkipLeaderCheck acknowledges keepalives without confirming leadership.
 	SkipLeaderCheck
+	// LoseCounts drops the counts from the nodes' reports, so that a wave is judged without them.
+	LoseCounts
 	numBugs
 )
 
 var bugNames = [numBugs]string{
 	"none", "ack-early", "no-dedupe", "lose-hints", "expire-early", "no-fence", "skip-event",
-	"lose-entry", "vote-for-old", "sticky-owner", "skip-leader-check",
+	"lose-entry", "vote-for-old", "sticky-owner", "skip-leader-check", "lose-counts",
 }
 
 // String returns the name of the bug.
@@ -111,6 +113,7 @@ type Counts struct {
 	Elections, StaleLeaders, Truncated, Installs, Snapshots, Restarts, Pauses, Partitions int
 	Commands, Repeated, Fenced, Unknown, Acked, NotAcked                                  int
 	Touches, Expired, Intercepts, Away, Conflicts, Active, Batches, Resyncs, Moves        int
+	ActorCrashes, Escalations, RolledOut, RolledBack                                      int
 }
 
 // Add adds o to c.
@@ -152,6 +155,10 @@ func (c *Counts) fields() []count {
 		{"watch batches", &c.Batches},
 		{"watch resyncs", &c.Resyncs},
 		{"watches moved", &c.Moves},
+		{"actor crashes", &c.ActorCrashes},
+		{"escalations", &c.Escalations},
+		{"rollouts completed", &c.RolledOut},
+		{"rollouts rolled back", &c.RolledBack},
 	}
 }
 

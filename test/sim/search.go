@@ -17,7 +17,8 @@ var Invariants = []string{
 	"no two intercepts conflict",
 	"no session expires early, even across a failover",
 	"watches deliver events in order and exactly once, across servers and snapshots",
-	"after the faults end, every intercept and session converges",
+	"a version that failed its wave reaches no other, and no node after its rollback",
+	"after the faults end, every intercept, session and rollout converges",
 	"after all peers are killed, every session expires",
 }
 

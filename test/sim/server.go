@@ -31,6 +31,11 @@ type server struct {
 	skew    time.Duration
 	// lag bounds the time it takes to apply an entry.
 	lag time.Duration
+	// inActor is set during a step of an actor or a worker. Before buggyUntil, one in buggyOneIn of
+	// their calls to the replicator panics.
+	inActor    bool
+	buggyUntil time.Duration
+	buggyOneIn int
 
 	alive, paused bool
 	boot          int

@@ -45,17 +45,19 @@ type world struct {
 	// Random streams for scheduling, the network, faults and peer behavior.
 	sched, net, faults, behavior rng
 
-	now     time.Duration
-	events  eventQueue
-	servers [servers]*server
-	links   [servers][servers]*link
-	peers   []*peer
-	writers []*configWriter
-	watches []*watcher
-	history history
-	trace   trace
-	counts  Counts
-	failure string
+	now      time.Duration
+	events   eventQueue
+	servers  [servers]*server
+	links    [servers][servers]*link
+	peers    []*peer
+	writers  []*configWriter
+	watches  []*watcher
+	nodes    []*node
+	versions map[string]*version // by digest
+	history  history
+	trace    trace
+	counts   Counts
+	failure  string
 	// stopped disables faults. quiet disables message loss and long delays.
 	stopped, quiet bool
 	cut            cut
@@ -83,6 +85,7 @@ func (sim *Simulator) Run(o Options) Result {
 		s.start()
 	}
 	w.populate()
+	w.populateModules()
 	w.runPhases()
 	w.shutdown()
 	return Result{
@@ -153,7 +156,9 @@ func (w *world) step(end time.Duration) {
 	k -= len(w.events.due)
 	for i, s := range w.servers {
 		if k < runnable[i] {
+			s.inActor = true
 			s.stepper.Run(k)
+			s.inActor = false
 			return
 		}
 		k -= runnable[i]
