@@ -42,6 +42,9 @@ const (
 	// briefTimeout applies to a node without a control stream, which can still
 	// respond if only its traffic process is down.
 	briefTimeout = 3 * time.Second
+	// managerTimeout bounds the questions to the manager. The caller's deadline allows for a long
+	// scan, and is no reason to wait as long for a quorum.
+	managerTimeout = client.DefaultCallTimeout
 )
 
 // ReasonIncomplete means that a node that may hold matching rows failed.
@@ -83,6 +86,8 @@ func toSelection(conditions []Condition) *operatorv1.RowSelection {
 // listNodes returns the nodes to read from, sorted by name. An observer gets only the nodes that
 // may have rows that satisfy conditions.
 func (r *Reader) listNodes(ctx context.Context, conditions []Condition) ([]*operatorv1.Node, error) {
+	ctx, cancel := context.WithTimeout(ctx, managerTimeout)
+	defer cancel()
 	api := operatorsvc.NewOperatorClient(r.Pool)
 	missing := slices.Clone(r.Nodes)
 	var out []*operatorv1.Node
@@ -117,6 +122,8 @@ func (r *Reader) listNodes(ctx context.Context, conditions []Condition) ([]*oper
 // listModules returns the manager's modules by name, or nil if the caller may not
 // list them.
 func (r *Reader) listModules(ctx context.Context) (map[string]*modulev1.Module, error) {
+	ctx, cancel := context.WithTimeout(ctx, managerTimeout)
+	defer cancel()
 	resp, err := modulesvc.NewModulesClient(r.Pool).List(ctx, new(modulev1.ListRequest))
 	if errs.Code(err) == codes.PermissionDenied {
 		return nil, nil

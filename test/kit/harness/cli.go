@@ -76,14 +76,18 @@ func (c *Cluster) Env(context string) []string {
 }
 
 // WantFailure checks that the command exited with code and printed exactly one
-// error line containing cause and one hint line containing hint. Log lines are
-// ignored.
+// error line containing cause and one hint line containing hint. Log lines, and the notes
+// about servers that are slow or not ready, are ignored.
 func (r Result) WantFailure(t testing.TB, code int, cause, hint string) {
 	t.Helper()
 	if r.Code != code {
 		t.Errorf("exit code %d, want %d", r.Code, code)
 	}
 	lines := slices.DeleteFunc(strings.Split(strings.TrimRight(r.Err, "\n"), "\n"), isLogLine)
+	// Whether these appear depends on timing.
+	lines = slices.DeleteFunc(lines, func(line string) bool {
+		return strings.HasPrefix(line, "Waiting for the servers") || strings.HasPrefix(line, "Warning: no server is ready")
+	})
 	ok := len(lines) == 2 && strings.HasPrefix(lines[0], "Error: ") && strings.Contains(lines[0], cause) &&
 		strings.HasPrefix(lines[1], "Hint:  ") && strings.Contains(lines[1], hint)
 	if !ok {

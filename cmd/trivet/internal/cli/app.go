@@ -147,8 +147,15 @@ func (a *App) ContextFileOrNew() (*client.File, error) {
 	return client.NewFile(path), nil
 }
 
-// Dial connects to the servers of the selected context. The caller must close the
-// pool.
+const (
+	// slowDial is when the user is told what a command waits for. It allows for one hung server.
+	slowDial = 1500 * time.Millisecond
+	// slowKubernetesDial replaces it where a connection takes several calls to the API server.
+	slowKubernetesDial = 5 * time.Second
+)
+
+// Dial connects to the servers of the selected context. It tells the user if that is slow, or
+// if no server is ready. The caller must close the pool.
 func (a *App) Dial(ctx context.Context) (*client.Pool, error) {
 	c, err := a.Context()
 	if err != nil {
@@ -157,7 +164,23 @@ func (a *App) Dial(ctx context.Context) (*client.Pool, error) {
 	if src, err := Credentials(c); err == nil && src.Credentials().Warning() != "" {
 		a.Warn(src.Credentials().Warning())
 	}
-	return client.Dial(ctx, c, client.Options{})
+	patience := slowDial
+	if c.Kubernetes != nil {
+		patience = slowKubernetesDial
+	}
+	noted := make(chan struct{})
+	timer := time.AfterFunc(patience, func() {
+		defer close(noted)
+		a.Printer().Notef("Waiting for the servers to answer...")
+	})
+	pool, err := client.Dial(ctx, c, client.Options{})
+	if !timer.Stop() {
+		<-noted
+	}
+	if err == nil && !pool.IsServing() {
+		a.Warn("no server is ready; run 'trivet doctor' for details")
+	}
+	return pool, err
 }
 
 // StateDir returns the directory that holds the context file and other CLI state.

@@ -115,10 +115,21 @@ details.`,
 	return cmd
 }
 
+// describeProblem returns a clause that says why the pool's server is not ready, or "" if it does not say.
+func describeProblem(ctx context.Context, pool *client.Pool) string {
+	status, _ := operatorsvc.NewOperatorClient(pool).Status(ctx, new(operatorv1.StatusRequest))
+	for _, s := range status.GetServers() {
+		if s.GetName() == status.GetServer() && s.GetProblem() != "" {
+			return "; " + s.GetName() + " fails the check " + s.GetProblem()
+		}
+	}
+	return ""
+}
+
 func runList(ctx context.Context, a *cli.App, pool *client.Pool, ref string, all bool) error {
 	c, _ := a.Context() // the pool comes from it
 	if !pool.IsServing() {
-		a.Warn("no server is ready, so this list may be out of date; run 'trivet status' to see why")
+		a.Warn("this list may be out of date" + describeProblem(ctx, pool))
 		ctx = metadata.AppendToOutgoingContext(ctx, client.ConsistencyKey, string(client.Stale))
 	}
 	namespace := c.Namespace
