@@ -15,7 +15,7 @@ import (
 
 func TestJobLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		runner, err := newJobRunner(actor.NewSystem(actor.Options{}), "test", actor.RestartPolicy{})
+		runner, err := newJobRunner(actor.NewSystem(actor.Options{}), "test", actor.RestartPolicy{OnExceed: actor.FailOwner})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -3,17 +3,18 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
+	"trivet/internal/panics"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/traffic/upstreamagent"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -77,29 +78,32 @@ func (a *Agent) serveSession(ctx context.Context, server *serverpool.Conn, upstr
 	a.cfg.Logger.Info("agent session established", "server", server.Server, "session", id)
 	onRegistered()
 
-	group, ctx := errgroup.WithContext(ctx)
+	ctx, fail := context.WithCancelCause(ctx)
 	context.AfterFunc(ctx, cancel)
-	group.Go(func() error { return upstream.WatchDials(ctx, server, id) })
-	group.Go(func() error {
+	helpers := panics.Group{Cancel: func() { fail(nil) }}
+	defer helpers.Stop()
+	helpers.Go(func() {
+		if err := upstream.WatchDials(ctx, server, id); err != nil {
+			fail(err)
+		}
+	})
+	helpers.Go(func() {
 		for {
 			select {
 			case <-time.After(heartbeatInterval):
 			case <-changed:
 			case <-ctx.Done():
-				return nil
+				return
 			}
 			clients, changed = upstream.DialClients()
 			_ = stream.Send(&nodev1.AgentReport{DialClients: clients}) // Recv returns the cause of a failure
 		}
 	})
-	group.Go(func() error {
-		for {
-			if _, err := stream.Recv(); err != nil {
-				return err
-			}
+	for {
+		if _, err := stream.Recv(); err != nil {
+			return cmp.Or(context.Cause(ctx), err)
 		}
-	})
-	return group.Wait()
+	}
 }
 
 // register opens a session stream and returns it with the session's ID.
