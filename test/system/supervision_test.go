@@ -36,6 +36,8 @@ type actorRow struct {
 	provoke func(*actorCell) error
 	// deaf is set if it never receives one.
 	deaf bool
+	// vital is set if its first failure replaces the process.
+	vital bool
 }
 
 // actorRows is keyed by process and kind. Every cell has traffic, an intercept and a rollout, which
@@ -49,13 +51,13 @@ var actorRows = map[string]actorRow{
 	"server/intercept":   {provoke: (*actorCell).interceptBriefly},
 	"server/module":      {},
 	"traffic/forwarder":  {},
-	"traffic/reconciler": {provoke: (*actorCell).interceptBriefly},
+	"traffic/reconciler": {vital: true, provoke: (*actorCell).interceptBriefly},
 	"traffic/agent":      {provoke: (*actorCell).interceptBriefly},
-	"traffic/workloads":  {deaf: true},
+	"traffic/workloads":  {vital: true, deaf: true},
 	"traffic/control":    {deaf: true},
 	"traffic/leases":     {deaf: true},
 	"traffic/podapi":     {deaf: true},
-	"traffic/native":     {deaf: true},
+	"traffic/native":     {vital: true, deaf: true},
 	"traffic/handover":   {provoke: (*actorCell).reloadNode},
 	"modules/module":     {},
 	"modules/preflight":  {},
@@ -217,7 +219,7 @@ func (c *actorCell) hitTime() (time.Time, error) {
 }
 
 func (c *actorCell) hangs() bool {
-	return c.bug.Effect == fault.Block || c.bug.Effect == fault.StickWorker
+	return c.bug.Effect == fault.Block || (c.bug.Effect == fault.StickWorker && !c.row.vital)
 }
 
 // sparesConnections reports whether neither the fault nor the test may replace the traffic process.
@@ -225,7 +227,7 @@ func (c *actorCell) sparesConnections() bool {
 	if c.bug.Process != "traffic" {
 		return c.bug.Message == 0 || c.row.provoke == nil
 	}
-	return c.bug.Effect == fault.CrashWorker && !slices.Contains([]string{"reconciler", "workloads", "native"}, c.bug.Kind)
+	return c.bug.Effect == fault.CrashWorker && !c.row.vital
 }
 
 // await polls slowly, because most checks start a process and many cells run at once.
@@ -360,7 +362,7 @@ func (c *actorCell) checkStack() error {
 			log, _ := s.LogSince(0)
 			logs += log
 		}
-	} else {
+	} else if c.bug.Kind != "handover" { // an upgrade empties the debug process's log
 		logs, _ = c.output("debug", "logs", nodeFlag, "--tail", "1000")
 	}
 	if !strings.Contains(logs, "fault/actors_on.go") {
