@@ -90,20 +90,28 @@ func (f haltFixture) wantRepaired(t *testing.T, keys ...string) {
 }
 
 // followRunbook runs the runbook's recovery on a stopped server, with the binary that has the bug.
-func (f haltFixture) followRunbook(t *testing.T, server int, entry string) {
+func (f haltFixture) followRunbook(t *testing.T, server int, entries string) {
 	t.Helper()
 	page, err := os.ReadFile("../../docs/guides/runbook.md")
 	requireNoError(t, err)
-	text := strings.NewReplacer("57", entry, "/var/lib/trivet-server/data", f.Dev.Path(f.Dev.Servers[server].Name)).Replace(string(page))
-	step := regexp.MustCompile(`\$ sudo -u trivet trivet (admin server recover .*)\n *(.*)`).FindStringSubmatch(text)
+	step := regexp.MustCompile(`\$ sudo -u trivet trivet (admin server recover .*)\n *(.*) \[57\]`).FindStringSubmatch(string(page))
 	if step == nil {
 		t.Fatal("the runbook has no recovery")
 	}
-	cmd := exec.CommandContext(t.Context(), f.exe, strings.Fields(step[1])...)
-	cmd.Env = append(os.Environ(), f.faults(server).Variable())
-	if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), step[2]) {
-		t.Fatalf("%s: %v, want %q\n%s", step[1], err, step[2], out)
-	}
+	wait.For(t, waitTimeout, "the recovery succeeds", func() error {
+		adapt := strings.NewReplacer("57", entries, "/var/lib/trivet-server/data", f.Dev.Path(f.Dev.Servers[server].Name)).Replace
+		cmd := exec.CommandContext(t.Context(), f.exe, strings.Fields(adapt(step[1]))...)
+		cmd.Env = append(os.Environ(), f.faults(server).Variable())
+		out, err := cmd.CombinedOutput()
+		// A retry of the write can reach the log through a server that has yet to halt.
+		if more := regexp.MustCompile(`pass --skip-entries (` + entries + `,\S+)`).FindSubmatch(out); more != nil {
+			entries = string(more[1])
+		}
+		if err != nil || !strings.Contains(string(out), adapt(step[2])) {
+			return fmt.Errorf("%s: %s\n%s", cmd, cmd.ProcessState, out)
+		}
+		return nil
+	})
 }
 
 func TestEntryThatPanics(t *testing.T) {
