@@ -207,7 +207,9 @@ func (r *Reader) dial(ctx context.Context, listed []*operatorv1.Node) ([]*node, 
 		for i, n := range part {
 			names[i] = n.GetName()
 		}
-		conns, err := r.Pool.DialRows(ctx, names, r.Purpose)
+		ticketCtx, cancel := context.WithTimeout(ctx, managerTimeout)
+		conns, err := r.Pool.DialRows(ticketCtx, names, r.Purpose)
+		cancel()
 		if err != nil {
 			closeAll(nodes)
 			return nil, err

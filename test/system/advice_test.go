@@ -39,8 +39,10 @@ func TestRemovedServerIsAddedAgain(t *testing.T) {
 
 func TestCommandsExplainALostQuorum(t *testing.T) {
 	t.Parallel()
-	harness.Require(t)
+	harness.Require(t, harness.NGINX)
 	c := harness.StartServers(t)
+	c.Modules = true
+	c.StartAppAndNode(t)
 	for _, s := range c.Dev.Servers[:2] {
 		requireNoError(t, s.Signal(syscall.SIGSTOP))
 		t.Cleanup(func() { requireNoError(t, s.Kill()) })
@@ -51,7 +53,7 @@ func TestCommandsExplainALostQuorum(t *testing.T) {
 	})
 	// The harness ends a command long before the timeout of a scan.
 	r := c.Trivet(t, harness.OperatorContext, "top")
-	if r.Code == 0 || !strings.Contains(r.Err, "no server is ready") || !strings.Contains(r.Err, "no leader could be reached") {
+	if r.Code != 6 || !strings.Contains(r.Err, "no server is ready") || !strings.Contains(r.Err, "leader") {
 		t.Errorf("top: exit %d, want a warning and the cause\n%s", r.Code, r.Err)
 	}
 }

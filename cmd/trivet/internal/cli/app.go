@@ -178,7 +178,7 @@ func (a *App) Dial(ctx context.Context) (*client.Pool, error) {
 		<-noted
 	}
 	if err == nil && !pool.IsServing() {
-		a.Warn("no server is ready; run 'trivet doctor' for details")
+		a.Warn("no server is ready, so changes will fail and answers may be out of date; run 'trivet doctor' for details")
 	}
 	return pool, err
 }

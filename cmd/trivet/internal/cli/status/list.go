@@ -115,21 +115,20 @@ details.`,
 	return cmd
 }
 
-// describeProblem returns a clause that says why the pool's server is not ready, or "" if it does not say.
-func describeProblem(ctx context.Context, pool *client.Pool) string {
+// noteProblem says why the pool's server is not ready, if it tells. Other commands get that in their error.
+func noteProblem(ctx context.Context, a *cli.App, pool *client.Pool) {
 	status, _ := operatorsvc.NewOperatorClient(pool).Status(ctx, new(operatorv1.StatusRequest))
 	for _, s := range status.GetServers() {
 		if s.GetName() == status.GetServer() && s.GetProblem() != "" {
-			return "; " + s.GetName() + " fails the check " + s.GetProblem()
+			a.Printer().Notef("This list is from %s, which fails the check %s", s.GetName(), s.GetProblem())
 		}
 	}
-	return ""
 }
 
 func runList(ctx context.Context, a *cli.App, pool *client.Pool, ref string, all bool) error {
 	c, _ := a.Context() // the pool comes from it
 	if !pool.IsServing() {
-		a.Warn("this list may be out of date" + describeProblem(ctx, pool))
+		noteProblem(ctx, a, pool)
 		ctx = metadata.AppendToOutgoingContext(ctx, client.ConsistencyKey, string(client.Stale))
 	}
 	namespace := c.Namespace
