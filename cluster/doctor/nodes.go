@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"trivet/cluster/auth/roles"
+	"trivet/cluster/health"
 	"trivet/internal/auth/ticket"
 	commandv1 "trivet/proto/trivet/command/v1"
+	nodev1 "trivet/proto/trivet/node/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
@@ -33,6 +35,12 @@ func (n node) formatHint(template string) string {
 func (n node) isReporting(process string) bool {
 	r := n.reports[process]
 	return r != nil && time.Duration(r.GetAge()) <= maxSilence
+}
+
+// isRecovering reports whether r, which may be nil, is a current report of a failing actor.
+func isRecovering(r *peerv1.NodeHealth) bool {
+	isBug := func(p *nodev1.HealthProblem) bool { return p.GetCheck() == health.Supervision && p.GetCritical() }
+	return time.Duration(r.GetAge()) <= maxSilence && slices.ContainsFunc(r.GetReport().GetProblems(), isBug)
 }
 
 func (n node) listProcesses() []string {
@@ -164,6 +172,8 @@ func (f *facts) checkConnection(n node, client *Client) (connected bool) {
 	switch id, _ := f.root.Identity(n.row.GetIdentity()); {
 	case n.row.GetDrain() != nil:
 		level = warning
+	case isRecovering(n.reports["traffic"]):
+		message, hint = "not connected: its traffic process is recovering from an internal error", nodeHints[health.Supervision]
 	case id.GetDenied() && client == nil:
 		message, hint = "not connected: its identity is denied", "run `trivet admin node delete NODE`, or allow and enroll it again"
 	case f.local.GetLeader() == "":

@@ -25,6 +25,13 @@ const (
 )
 
 func (f *facts) checkIntercepts(out *findings, client *Client) {
+	advice := "wake or reconnect the client"
+	for _, reports := range f.mergeReports() {
+		// A client also counts as away while the node that it needs takes no tunnels.
+		if isRecovering(reports["traffic"]) {
+			advice = "if the client is running, wait for a node to recover from an internal error; otherwise wake it"
+		}
+	}
 	for row := range f.root.Intercepts {
 		away := row.GetOwnerState() == commandv1.OwnerState_OWNER_STATE_AWAY
 		visible := client == nil || row.GetIdentity() == client.Identity
@@ -37,7 +44,7 @@ func (f *facts) checkIntercepts(out *findings, client *Client) {
 			level = critical
 		}
 		out.about("intercept", spec.GetName()).add("owner", level,
-			"wake or reconnect the client, or remove the intercept with `trivet stop "+errs.ShellQuote(row.GetId())+"`",
+			advice+", or remove the intercept with `trivet stop "+errs.ShellQuote(row.GetId())+"`",
 			"%s was found to be away %s ago, so the requests of intercept %s go to %s/%s",
 			row.GetIdentity(), f.since(row.GetAwaySince()), row.GetId(), spec.GetNamespace(), spec.GetWorkload())
 	}

@@ -26,7 +26,7 @@
 // serves ([FailOwner]). A [Group] escalates when too many of its children are quarantined.
 // Failures that reach the root are passed to Options.OnEscalate.
 //
-// A watchdog finds an actor that stays in one call, or that waits for a worker which ignores its
+// A watchdog finds an actor that stays in one call or one [Step], or that waits for a worker which ignores its
 // context. It logs their stacks and calls Options.OnBlocked.
 //
 // # Concurrency

@@ -37,7 +37,7 @@ func (inc *incarnation) contexts() (worker, inside context.Context) {
 	mb.mu.Lock()
 	defer mb.mu.Unlock()
 	if inc.ctx == nil {
-		inc.ctx, inc.cancel = context.WithCancel(inc.core.system.background())
+		inc.ctx, inc.cancel = context.WithCancel(context.WithValue(inc.core.system.background(), watchKey{}, inc.core.mb.watch))
 		inc.inside = context.WithValue(inc.ctx, insideKey{}, true)
 		if inc.ended {
 			inc.cancel()

@@ -3,6 +3,7 @@ package actor
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"sync"
 	"time"
@@ -44,6 +45,9 @@ type Problem struct {
 	Ongoing bool
 }
 
+// findPanicking matches the innermost function of trivet in the stack of a panic.
+var findPanicking = regexp.MustCompile(`(?s)\npanic\(.*?\ntrivet/(\S+)\(`)
+
 // PanicProblems is like [System.Problems] for the latest panic that this process has recovered from
 // outside its actors, as in a call or a connection.
 func PanicProblems() []Problem {
@@ -52,6 +56,9 @@ func PanicProblems() []Problem {
 		return nil
 	}
 	age, cause := time.Since(latest.Time), shorten(latest.Err.Error(), maxFailureBytes)
+	if function := findPanicking.FindSubmatch(latest.Err.Stack); function != nil {
+		cause += fmt.Sprintf(" (in %s)", function[1])
+	}
 	if latest.Series >= repeatedFailures && age < Probation {
 		return []Problem{{Message: "calls, connections or background tasks keep failing: " + cause, Ongoing: true}}
 	}

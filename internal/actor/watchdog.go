@@ -43,6 +43,8 @@ var (
 	inRestart = delay{checks: 10, failure: "its restart waits for a worker that does not return"}
 	// Many actors may be doing that at once, and no failure suggests a bug.
 	inStop = delay{checks: 20, failure: "its stop waits for a worker that does not return"}
+	// A step may have to wait for a slow disk.
+	inStep = delay{checks: 20, failure: "one of its workers is stuck"}
 )
 
 // A BlockedError describes an actor that makes no progress.
@@ -104,7 +106,7 @@ func (c *core) describeBlocked(at Position) *BlockedError {
 	for paragraph := range strings.SplitSeq(profile.String(), "\n\n") {
 		_, frames, found := strings.Cut(paragraph, label+"}\n")
 		switch {
-		case found && strings.Contains(frames, "(*mailbox).loop"):
+		case strings.Contains(frames, "(*mailbox).loop"), strings.Contains(frames, "actor.Step"):
 			own = append(own, frames)
 		case found:
 			workers = append(workers, frames)
@@ -120,9 +122,58 @@ type watch struct {
 	labels context.Context
 	listed bool // guarded by core.mb.mu; the watchdog has it in a list
 
+	// steps numbers the calls of Step that are in progress, oldest first. Guarded by core.mb.mu.
+	steps    []uint64
+	lastStep uint64
+
 	// Only the watchdog's goroutine uses these fields.
+	own, worker stall
+}
+
+// A stall counts the checks that have found the same position again.
+type stall struct {
 	position Position
-	stalled  float64 // the checks that have found the same position again
+	checks   float64
+}
+
+func (s *stall) observe(position Position, weight float64) {
+	if position == s.position && position != (Position{}) {
+		s.checks += weight
+	} else {
+		*s = stall{position: position}
+	}
+}
+
+func (s *stall) isBlocked() bool { return s.checks > 0 && s.checks >= s.position.delay.checks }
+
+// watchKey holds the *watch in the context of a worker.
+type watchKey struct{}
+
+// Step calls f, and has the watchdog count the actor as blocked if f does not return. ctx must derive
+// from that of a worker, or f is not watched.
+//
+// A long-lived worker may wait for its next event forever, so the runtime cannot tell that it hangs. It
+// should handle each event in a Step, which must not wait for another process.
+func Step(ctx context.Context, f func()) {
+	if w, _ := ctx.Value(watchKey{}).(*watch); w != nil {
+		defer w.endStep(w.beginStep())
+	}
+	f()
+}
+
+func (w *watch) beginStep() uint64 {
+	w.core.mb.mu.Lock()
+	defer w.core.mb.mu.Unlock()
+	w.lastStep++
+	w.steps = append(w.steps, w.lastStep)
+	w.enlist()
+	return w.lastStep
+}
+
+func (w *watch) endStep(step uint64) {
+	w.core.mb.mu.Lock()
+	defer w.core.mb.mu.Unlock()
+	w.steps = slices.DeleteFunc(w.steps, func(s uint64) bool { return s == step })
 }
 
 func newWatch(c *core) *watch {
@@ -154,19 +205,19 @@ func (w *watch) observe(weight float64) (idle, newlyBlocked bool) {
 	c := w.core
 	c.mb.mu.Lock()
 	defer c.mb.mu.Unlock()
-	position := c.position()
-	if position == w.position && position != (Position{}) {
-		w.stalled += weight
-	} else {
-		w.position, w.stalled = position, 0
+	var oldest Position
+	if len(w.steps) > 0 {
+		oldest = Position{delay: inStep, step: w.steps[0]}
 	}
+	w.worker.observe(oldest, weight)
+	w.own.observe(c.position(), weight)
 	known := c.blocked
 	c.blocked = w.isBlocked()
-	w.listed = c.mb.running || c.mb.held != nil
+	w.listed = c.mb.running || c.mb.held != nil || len(w.steps) > 0
 	return !w.listed, c.blocked && !known
 }
 
-func (w *watch) isBlocked() bool { return w.stalled > 0 && w.stalled >= w.position.delay.checks }
+func (w *watch) isBlocked() bool { return w.own.isBlocked() || w.worker.isBlocked() }
 
 // A watchdog finds blocked actors. It looks only at those that have run since its last check, so
 // idle actors cost nothing.
@@ -219,22 +270,28 @@ func (d *watchdog) check(lateness time.Duration) {
 	d.added = nil
 	d.mu.Unlock()
 
-	var first *watch
+	// Thousands of actors can wait for one lock, and each report reads the stacks of all goroutines.
+	// So report only one actor for each child of the root.
+	var reported []string
 	d.watches = slices.DeleteFunc(d.watches, func(w *watch) bool {
 		idle, newlyBlocked := w.observe(weight)
-		if newlyBlocked && first == nil {
-			first = w
+		if !newlyBlocked {
+			return idle
 		}
-		return idle
+		if tree, _, _ := strings.Cut(w.core.path(), "."); !slices.Contains(reported, tree) {
+			reported = append(reported, tree)
+			d.report(w)
+		}
+		return false
 	})
-	// Thousands of actors can wait for one lock, and each report reads the stacks of all goroutines.
-	if first != nil {
-		d.report(first)
-	}
 }
 
 func (d *watchdog) report(w *watch) {
-	blocked, cause := w.core.describeBlocked(w.position), errors.New(w.position.delay.failure)
+	position := w.own.position
+	if !w.own.isBlocked() {
+		position = w.worker.position
+	}
+	blocked, cause := w.core.describeBlocked(position), errors.New(position.delay.failure)
 	w.core.recordFailure(cause)
 	w.core.recordProblem(wasBlocked, cause)
 	w.core.logger().Error("actor is blocked", "err", cause, "stack", blocked.Stack)

@@ -15,6 +15,11 @@ func hang() { time.Sleep(hangTime) }
 
 func startHangingWorker(c *Ctx[int]) { c.Go("w", func(context.Context) int { hang(); return 0 }) }
 
+func startHangingStep(c *Ctx[int]) error {
+	c.Go("w", func(ctx context.Context) int { Step(ctx, hang); return 0 })
+	return nil
+}
+
 func TestWatchdog(t *testing.T) {
 	for name, test := range map[string]struct {
 		handle func(*Ctx[int]) error
@@ -25,6 +30,7 @@ func TestWatchdog(t *testing.T) {
 		"restart":         {func(c *Ctx[int]) error { startHangingWorker(c); return errBoom }, Quarantine, inRestart},
 		"deferred":        {func(c *Ctx[int]) error { c.Defer(hang); return errBoom }, FailOwner, inRestart},
 		"stop":            {func(c *Ctx[int]) error { startHangingWorker(c); c.StopSelf(); return nil }, Quarantine, inStop},
+		"step":            {startHangingStep, Quarantine, inStep},
 		"slow caller":     {func(c *Ctx[int]) error { startHangingWorker(c); c.StopSelf(); return nil }, FailOwner, delay{}},
 		"long worker":     {func(c *Ctx[int]) error { startHangingWorker(c); return nil }, Quarantine, delay{}},
 		"slow and steady": {func(c *Ctx[int]) error { time.Sleep(3 * time.Second); return c.Self().Offer(1) }, Quarantine, delay{}},

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/panics"
 	"trivet/internal/retry"
@@ -135,7 +136,8 @@ func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server
 		if err != nil {
 			return err
 		}
-		switch err := s.Fences.Accept(desired); errs.Reason(err) {
+		actor.Step(stream.Context(), func() { err = s.Fences.Accept(desired) })
+		switch errs.Reason(err) {
 		case "":
 		case ReasonForeignCluster:
 			return err
@@ -150,7 +152,7 @@ func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server
 			s.OnConnected(true)
 			s.Logger.Info("control stream connected", "server", server, "agents", len(desired.GetAgents()))
 		}
-		s.OnDesiredState(desired)
+		actor.Step(stream.Context(), func() { s.OnDesiredState(desired) })
 		select {
 		case <-accepted: // superseded
 		default:

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/panics"
 	"trivet/internal/rpc/serverpool"
@@ -32,7 +33,7 @@ func (t *Table) Run(ctx context.Context) {
 	defer wg.Stop()
 	wg.Go(func() { t.pool.RunStream(ctx, "access", t.serve) })
 	for tick.Wait(ctx, sweepInterval) == nil {
-		t.sweep(t.pool.AccessLease())
+		actor.Step(ctx, func() { t.sweep(t.pool.AccessLease()) })
 	}
 }
 
@@ -67,7 +68,7 @@ func (t *Table) serve(ctx context.Context, conn *serverpool.Conn) (err error) {
 		if err != nil {
 			return err
 		}
-		t.apply(resp)
+		actor.Step(ctx, func() { t.apply(resp) })
 	}
 }
 

@@ -41,7 +41,7 @@ func CheckCrashes(process string, crashes ipc.Crashes) Check {
 	return func() []*nodev1.HealthProblem {
 		uptime := time.Since(started)
 		if crashes.Bug && uptime < actor.NoticeTime {
-			return describe("supervision", uptime < actor.Probation, "%s", describeBug(process, crashes, uptime))
+			return describe("supervision", uptime < crashes.Pause+actor.Probation, "%s", describeBug(process, crashes, uptime))
 		}
 		if crashes.Count == 0 || uptime > crashNotice {
 			return nil

@@ -21,6 +21,10 @@ import (
 	"trivet/node/ipc"
 )
 
+// bugStableAfter replaces Policy.StableAfter for a process that a bug has ended. It outlasts the
+// pause and the time that the watchdog needs to find a hang.
+const bugStableAfter = time.Minute
+
 // A slot keeps one process of a ChildSpec active. The traffic slot has a successor
 // instead while it prepares to take over, and a retired process after it has handed over.
 type slot struct {
@@ -227,7 +231,11 @@ func (sl *slot) handleExit(c *child, state childState) {
 		return
 	}
 	// Only a process that exits soon after its start continues a crash loop.
-	if uptime-c.crashes.Pause >= sl.spec.Policy.StableAfter {
+	bug, stableAfter := state.findBug(), sl.spec.Policy.StableAfter
+	if bug.Cause != "" {
+		stableAfter = bugStableAfter
+	}
+	if uptime >= stableAfter {
 		sl.backoff.Reset()
 	} else {
 		sl.crashes = c.crashes
@@ -245,7 +253,7 @@ func (sl *slot) handleExit(c *child, state childState) {
 	if wasActive && !state.retired && sl == sl.sup.traffic {
 		sl.sup.failOpen()
 	}
-	sl.scheduleRestart(state.reason, state.err, state.findBug())
+	sl.scheduleRestart(state.reason, state.err, bug)
 }
 
 // scheduleRestart records a failure. bug is the zero value unless it was the cause.

@@ -26,8 +26,10 @@ const (
 	droppedFile = "dropped-by"
 )
 
-func loadEpoch(dir string) (uint64, error) {
-	path := filepath.Join(dir, epochFile)
+func loadEpoch(dir string) (uint64, error) { return loadNumber(filepath.Join(dir, epochFile)) }
+
+// loadNumber returns the number in a file, or 0 if the file is missing.
+func loadNumber(path string) (uint64, error) {
 	raw, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return 0, nil
@@ -35,11 +37,11 @@ func loadEpoch(dir string) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	epoch, err := strconv.ParseUint(strings.TrimSpace(string(raw)), 10, 64)
+	n, err := strconv.ParseUint(strings.TrimSpace(string(raw)), 10, 64)
 	if err != nil {
 		return 0, fmt.Errorf("parse %s: %w", path, err)
 	}
-	return epoch, nil
+	return n, nil
 }
 
 // beginEpoch makes the server in dir start with at least the given epoch, even if another

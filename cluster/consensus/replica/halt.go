@@ -5,6 +5,7 @@ package replica
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +14,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/panics"
+	"trivet/internal/sys/fsutil"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -100,4 +102,17 @@ func (r *Replica) yield(term uint64) {
 			return
 		}
 	}
+}
+
+// appliedFile holds the highest index that this server had applied at a shutdown. After an upgrade, the
+// new build can halt at an entry that the old one has acknowledged, and [Recover] must not skip that.
+const appliedFile = "last-applied"
+
+func (r *Replica) recordApplied() error {
+	path, last := filepath.Join(r.cfg.DataDir, appliedFile), r.adapter.last.Load()
+	recorded, err := loadNumber(path)
+	if err != nil || last == nil || last.Index <= recorded {
+		return err
+	}
+	return fsutil.WriteFile(path, fmt.Appendln(nil, last.Index), 0o600)
 }

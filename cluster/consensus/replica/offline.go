@@ -115,6 +115,10 @@ func Recover(dataDir string, members []Member, skip ...uint64) (err error) {
 	}
 	machine := fsm.New(fsm.Options{RingSize: 1})
 	a := &recovery{adapter: &adapter{machine: machine, applied: new(waitList), haltChanged: func(*Halt) {}}, skip: skip}
+	a.lastApplied, err = loadNumber(filepath.Join(dataDir, appliedFile))
+	if err != nil {
+		return fmt.Errorf("recover: %w", err)
+	}
 	_, trans := raft.NewInmemTransport("")
 	cfg := Config{Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	if err := raft.RecoverCluster(cfg.raftConfig(raft.ServerID(o.id.id), nil), a, o.store, o.store, o.snaps, trans, conf); err != nil {
@@ -132,6 +136,8 @@ func Recover(dataDir string, members []Member, skip ...uint64) (err error) {
 type recovery struct {
 	*adapter
 	skip []uint64
+	// lastApplied is the content of appliedFile.
+	lastApplied uint64
 
 	failed []*Halt
 	// refusal is the error of Snapshot, which Raft does not wrap.
@@ -177,6 +183,10 @@ func (r *recovery) checkSkipped() error {
 	}
 	var indexes []string
 	for _, h := range r.failed {
+		if h.Index <= r.lastApplied {
+			return errs.Errorf(codes.FailedPrecondition, "this build %w, but the server has applied it before: %w", h, h.Cause).
+				WithHint("nothing was changed, because an acknowledged write would be lost; start the previous build or a corrected one")
+		}
 		indexes = append(indexes, strconv.FormatUint(h.Index, 10))
 	}
 	for _, h := range r.failed {

@@ -225,6 +225,9 @@ func (r *Replica) Close() error {
 	if !waitClosed(idle, closeGrace) {
 		err = errors.Join(err, errors.New("close replica: timed out waiting for pending Raft operations"))
 	}
+	if err := r.recordApplied(); err != nil {
+		r.cfg.Logger.Warn("failed to record the last applied entry", "err", err)
+	}
 	// Closing the transport leaves its idle connections open.
 	r.transport.CloseStreams()
 	return errors.Join(err, r.transport.Close(), r.snapshots.Close(), r.log.Close())

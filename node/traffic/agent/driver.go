@@ -218,7 +218,7 @@ func (d *driver) apply(ctx context.Context, p plan) map[string]*nodev1.ReviewInt
 		defer d.startAccepting()
 	}
 	if p.known {
-		d.steer(p)
+		actor.Step(ctx, func() { d.steer(p) })
 	}
 	return d.describe(p)
 }

@@ -4,8 +4,10 @@ package agent
 
 import (
 	"context"
+	"sync"
 	"time"
 
+	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/node/traffic/steal"
 )
@@ -20,23 +22,38 @@ const (
 // FailOpen stands in for an agent that cannot run, until ctx is done. The pod's traffic goes to the
 // application, and its intercepts stop being active. It uses only Pod, Attach, Pool and Logger of cfg.
 func FailOpen(ctx context.Context, cfg *Config) {
-	// A proxied pod gets no traffic at all without a backend.
-	if backend, err := cfg.Attach(ctx, cfg.Pod); err != nil {
-		cfg.Logger.Error("failed to attach to pod", "err", err)
-	} else {
-		defer closeGracefully(context.WithoutCancel(ctx), backend)
-		if err := steal.DisarmAll(backend); err != nil {
-			cfg.Logger.Error("failed to disarm pod", "err", err)
-		}
-		backend.Listener() // a proxy may not accept before this call
+	// The bug may be in one of the two steps, which must not prevent the other.
+	var steps sync.WaitGroup
+	for _, step := range []func(context.Context, *Config) error{passThrough, endLastSession} {
+		steps.Go(func() {
+			defer panics.Recover(nil)
+			backoff := retry.Backoff{Min: attachMin, Max: attachMax}
+			for err := step(ctx, cfg); err != nil && backoff.Wait(ctx) == nil; err = step(ctx, cfg) {
+				cfg.Logger.Warn("failed to leave a pod to its application; retrying", "err", err)
+			}
+		})
 	}
-	// The session may be that of an earlier process, which has taken its ID with it.
-	for backoff := (retry.Backoff{Max: endTimeout}); requestEnd(ctx, cfg, sessionPrefix+cfg.Pod.UID) != nil; {
-		if backoff.Wait(ctx) != nil {
-			return
-		}
+	steps.Wait()
+}
+
+// endLastSession also ends the session of an earlier process, which has taken the ID with it.
+func endLastSession(ctx context.Context, cfg *Config) error {
+	return requestEnd(ctx, cfg, sessionPrefix+cfg.Pod.UID)
+}
+
+// passThrough holds a disarmed backend until ctx is done, because a proxied pod gets no traffic without one.
+func passThrough(ctx context.Context, cfg *Config) error {
+	backend, err := cfg.Attach(ctx, cfg.Pod)
+	if err != nil {
+		return err
 	}
+	defer closeGracefully(context.WithoutCancel(ctx), backend)
+	if err := steal.DisarmAll(backend); err != nil {
+		return err
+	}
+	backend.Listener() // a proxy may not accept before this call
 	<-ctx.Done()
+	return nil
 }
 
 func closeGracefully(ctx context.Context, backend steal.Backend) {

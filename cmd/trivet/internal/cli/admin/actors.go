@@ -56,7 +56,17 @@ func showLeaderActors(a *cli.App, q cli.Request) error {
 	}
 	tree := viewActor(resp.GetRoot())
 	tree.Name, tree.Kind = resp.GetServer(), "server"
-	return printActors(a, tree)
+	if err := printActors(a, tree); err != nil {
+		return err
+	}
+	// A blocked or failing actor costs its server the leadership, so it is not in this tree.
+	diagnosis, err := q.API.Diagnose(q.Ctx, new(operatorv1.DiagnoseRequest))
+	for _, f := range diagnosis.GetFindings() {
+		if f.GetKind() == "server" && f.GetCheck() == "supervision" && f.GetLevel() != "ok" {
+			a.Printer().Notef("%s: %s", f.GetTarget(), f.GetMessage())
+		}
+	}
+	return err
 }
 
 func showNodeActors(ctx context.Context, a *cli.App, pool *client.Pool, node string) error {
