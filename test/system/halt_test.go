@@ -155,6 +155,21 @@ func TestEntryThatPanics(t *testing.T) {
 		f.wantRepaired(t, "custom/later", "custom/all")
 	})
 
+	t.Run("an entry that the previous build applied is not left out", func(t *testing.T) {
+		s := f.Dev.Servers[0]
+		requireNoError(t, s.Stop())
+		f.plant(t, "custom/all", 0)
+		dir := t.TempDir()
+		requireNoError(t, os.CopyFS(dir, os.DirFS(f.Dev.Path(s.Name))))
+		cmd := exec.Command(f.exe, "admin", "server", "recover", "self="+f.Dev.Addresses[0], "--dir", dir, "--force")
+		cmd.Env = append(os.Environ(), f.faults(0).Variable())
+		if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "has applied it before") {
+			t.Errorf("recover: %v, want a refusal:\n%s", err, out)
+		}
+		f.plant(t, "", 0)
+		f.Restart(t, 0)
+	})
+
 	t.Run("the runbook leaves it out", func(t *testing.T) {
 		f.MustRun(t, "admin", "set", "custom/last", "v")
 		entry := f.haltAll(t, "custom/poison")
