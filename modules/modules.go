@@ -17,7 +17,7 @@ import (
 	"trivet/internal/module/modinfer"
 )
 
-//go:embed */module.yaml */*.o
+//go:embed */module.yaml */*.o */*.wasm
 var files embed.FS
 
 // Names returns the sorted names of the built-in modules.

@@ -47,6 +47,26 @@ func TestObjectsMatchSources(t *testing.T) {
 	}
 }
 
+func TestGuestsMatchSources(t *testing.T) {
+	if !*rebuild {
+		needs.Programs(t, committedClang, "wasm-ld-14")
+	}
+	t.Setenv("CLANG", committedClang)
+	for _, dir := range []string{"log-patterns", "../dev/demo/broken"} {
+		guest, err := modbuild.Guest(t.Context(), dir, modbuild.Options{Warn: func(text string) { t.Error(text) }})
+		if err != nil {
+			t.Fatal(err)
+		}
+		path := filepath.Join(dir, modbundle.WasmFile)
+		if *rebuild {
+			replaceObject(t, path, guest)
+		}
+		if committed, err := os.ReadFile(path); !bytes.Equal(committed, guest) {
+			t.Errorf("%s does not match its sources; run make gen (read error: %v)", path, err)
+		}
+	}
+}
+
 // replaceObject writes object to path, or removes the file if object is nil.
 func replaceObject(t *testing.T, path string, object []byte) {
 	t.Helper()

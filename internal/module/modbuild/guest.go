@@ -34,6 +34,12 @@ type guest struct {
 	row, event *btf.Struct
 }
 
+// Guest returns the compiled guest of a module directory, or nil if it has none.
+func Guest(ctx context.Context, dir string, o Options) ([]byte, error) {
+	g, err := withBuilder(dir, o, func(b *builder) (guest, error) { return b.compileGuest(ctx) })
+	return g.wasm, err
+}
+
 // compileGuest returns the directory's guest, or the zero value if it has none.
 func (b *builder) compileGuest(ctx context.Context) (guest, error) {
 	path := filepath.Join(b.dir, modbundle.WasmFile)

@@ -17,6 +17,7 @@
 #include <sys/prctl.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
+#include <sys/uio.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
@@ -394,6 +395,18 @@ static void do_disk(char *device)
 		MUST(read(fd, block, 4096));
 }
 
+static void do_write_logs(char *unused)
+{
+	struct iovec parts[] = {{"error ", 6}, {NULL, 0}, {"in part 2\n", 10}};
+	char text[16000], *end = text;
+
+	for (int i = 0; i < 1000; i++)
+		end += sprintf(end, "order %d\n", i);
+	MUST(write(1, text, end - text));
+	MUST(writev(2, parts, 3));
+	write_file("other", "not a log\n");
+}
+
 int main(int argc, char **argv)
 {
 	/* The tests expect particular descriptors, so close those that a wrapper such as perf has leaked. */
@@ -422,5 +435,6 @@ int main(int argc, char **argv)
 	SCENARIO(nap);
 	SCENARIO(bad_disk);
 	SCENARIO(disk);
+	SCENARIO(write_logs);
 	errx(2, "unknown scenario");
 }

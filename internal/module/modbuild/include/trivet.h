@@ -170,4 +170,8 @@ static __always_inline void trivet_lost(void)
 	__trivet_count(dropped);
 }
 
+/* TRIVET_GUEST_EVENT names the struct that the module's guest receives. Saved events then
+ * stay valid until that struct changes, and not only until the program does. */
+#define TRIVET_GUEST_EVENT(type) type *trivet_guest_event
+
 #endif

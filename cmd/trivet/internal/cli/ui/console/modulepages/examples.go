@@ -17,6 +17,8 @@ FROM requests WHERE latency IS NOT NULL ORDER BY latency DESC LIMIT 50`},
 FROM dns_snoop WHERE rcode IS NOT NULL GROUP BY 1, 2, 3 ORDER BY answers DESC LIMIT 50`}},
 	"exec-snoop": {{"Programs started most often", `SELECT workload, path, count(*) AS runs
 FROM exec_snoop WHERE error IS NULL GROUP BY 1, 2 ORDER BY runs DESC LIMIT 50`}},
+	"log-patterns": {{"Log lines by level", `SELECT workload, level, sum(lines) AS lines
+FROM log_patterns GROUP BY 1, 2 ORDER BY lines DESC LIMIT 50`}},
 	"open-snoop": {{"Files opened most often", `SELECT workload, path, error, count(*) AS opens
 FROM open_snoop GROUP BY 1, 2, 3 ORDER BY opens DESC LIMIT 50`}},
 	"tcp-connect": {{"Connections by destination", `SELECT workload, remote_ip, remote_port, error, count(*) AS connections
