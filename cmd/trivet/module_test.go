@@ -4,10 +4,12 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"trivet/cmd/trivet/internal/cli/clitest"
@@ -92,4 +94,49 @@ SEC("raw_tp/sched_process_exec") int notify(void *ctx) { calls++; return bpf_sen
 	if err := json.Unmarshal([]byte(lines[0]), &row); err != nil || row.PID == 0 || row.Path != "/bin/true" || strings.Count(lines[0], ":") != 2 {
 		t.Errorf("Unmarshal(%s) = %+v, %v; want a PID and a path", lines[0], row, err)
 	}
+}
+
+func TestSavedEventsGiveTheSameRows(t *testing.T) {
+	needs.Root(t)
+	needs.Programs(t, "clang-14", "wasm-ld-14")
+	fx := clitest.New(t, 1, commands...)
+	dir, file := filepath.Join(t.TempDir(), "exits"), filepath.Join(t.TempDir(), "saved")
+	run := func(wantFailure string, args ...string) string {
+		t.Helper()
+		out, stderr, code := fx.Run(append([]string{"module"}, args...)...)
+		if (code == 0) != (wantFailure == "") || !strings.Contains(stderr, wantFailure) {
+			t.Fatalf("module %q: exit %d, want the failure %q:\n%s", args, code, wantFailure, stderr)
+		}
+		return out
+	}
+	edit := func(name, from, to string) {
+		t.Helper()
+		text, err := os.ReadFile(filepath.Join(dir, name))
+		if err != nil || !strings.Contains(string(text), from) {
+			t.Fatalf("%s lacks %q (error: %v)", name, from, err)
+		}
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(strings.Replace(string(text), from, to, 1)), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	run("", "init", dir, "--wasm")
+	const uid = 4_000_000 // above those of other processes
+	exits := exec.CommandContext(t.Context(), "sh", "-c", "while sleep 0.1; do :; done")
+	exits.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid}}
+	if err := exits.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = exits.Wait() })
+
+	args := []string{"run", dir, "--param", fmt.Sprint("min_uid=", uid), "--count", "3", "--columns", "cgroup,command,exits", "-o", "jsonl"}
+	live := run("", append(args, "--save-events", file)...)
+	run("no WebAssembly guest", "run", "exec-snoop", "--save-events", file) // must keep the file
+	edit("program.bpf.c", "uid < min_uid", "uid <= min_uid")
+	if replayed := run("", append(args, "--events", file)...); replayed != live || !strings.Contains(live, "sleep") {
+		t.Errorf("rows of the saved events:\n%swant:\n%s", replayed, live)
+	}
+	edit("logic.c", "used = 0;", "__builtin_trap();")
+	run("unreachable in", "run", dir, "--events", file)
+	edit("event.h", "u32 uid", "u64 uid")
+	run("the field uid (4 bytes", "run", dir, "--events", file)
 }

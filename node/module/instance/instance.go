@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -51,6 +52,8 @@ type Config struct {
 	Warn func(message string)
 	// Symbols resolves stacks on the same goroutine as Sink. Without it, they are NULL.
 	Symbols row.Symbols
+	// Events, if set, receives the encoded calls of the guest for [Replay], on the same goroutine as Sink.
+	Events io.Writer
 	// Confine, if set, is called after the last privileged operation and before the
 	// guest runs.
 	Confine func() error
@@ -77,6 +80,8 @@ type Instance struct {
 	drained   bool // the next tick is the last
 	// otherTypes counts the events that mixed framing has filtered out.
 	otherTypes uint64
+	// callTime is the result of readCallTime.
+	callTime time.Duration
 
 	mu       sync.Mutex
 	counters Counters // guarded by mu
@@ -129,7 +134,6 @@ func Start(ctx context.Context, cfg Config) (*Instance, error) {
 // prepare loads the programs and compiles the guest.
 func prepare(ctx context.Context, cfg Config) (_ *Instance, err error) {
 	i := &Instance{cfg: cfg, done: make(chan struct{})}
-	m := cfg.Bundle.Manifest
 	i.probe, err = cfg.Loader.Load(cfg.Bundle)
 	if err != nil {
 		return nil, err
@@ -138,14 +142,28 @@ func prepare(ctx context.Context, cfg Config) (_ *Instance, err error) {
 	for _, source := range i.probe.Outputs {
 		i.addOutput(source)
 	}
-	if code := cfg.Bundle.Guest(); code != nil {
-		pages := cmp.Or(m.WasmPages, modbundle.DefaultWasmPages)
-		i.program, err = wasm.Compile(ctx, code, wasm.Options{Pages: pages, Log: cfg.Log})
-		if err != nil {
-			return nil, errors.Join(errs.Errorf(codes.FailedPrecondition, "compile %s: %w", modbundle.WasmFile, err), i.release())
-		}
+	var clock func() time.Duration
+	if cfg.Events != nil {
+		clock = i.readCallTime
+	}
+	if err := i.compileGuest(ctx, clock); err != nil {
+		return nil, errors.Join(err, i.release())
 	}
 	return i, nil
+}
+
+// compileGuest sets i.program if the module has a guest. clock is as [wasm.Options.Now].
+func (i *Instance) compileGuest(ctx context.Context, clock func() time.Duration) (err error) {
+	code := i.cfg.Bundle.Guest()
+	if code == nil {
+		return nil
+	}
+	pages := cmp.Or(i.cfg.Bundle.Manifest.WasmPages, modbundle.DefaultWasmPages)
+	i.program, err = wasm.Compile(ctx, code, wasm.Options{Pages: pages, Log: i.cfg.Log, Now: clock})
+	if err != nil {
+		return errs.Errorf(codes.FailedPrecondition, "compile %s: %w", modbundle.WasmFile, err)
+	}
+	return nil
 }
 
 // An output turns the events or entries of one source into the rows of its table.
@@ -208,6 +226,9 @@ func (i *Instance) startConverter(ctx context.Context) error {
 	guest, err := i.startGuest(ctx, &o.rows)
 	if err != nil {
 		return errs.Errorf(codes.FailedPrecondition, "start %s: %w", modbundle.WasmFile, err)
+	}
+	if i.cfg.Events != nil {
+		i.saveCalls(guest)
 	}
 	o.converter = guest
 	return nil

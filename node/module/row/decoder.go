@@ -91,6 +91,10 @@ func updateOrigin(origin *uint64, clock int32) {
 	}
 }
 
+// SetOrigins sets the times at which the kernel's clocks were 0, in Unix nanoseconds, for
+// records from another boot. ReadClocks undoes it.
+func (d *Decoder) SetOrigins(monotonic, boot uint64) { d.monotonic, d.boot = monotonic, boot }
+
 // SetTime sets the time of subsequent rows that record none, in nanoseconds of the
 // monotonic clock.
 func (d *Decoder) SetTime(monotonic uint64) { d.now = d.UnixTime(monotonic) }

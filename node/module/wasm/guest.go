@@ -84,7 +84,7 @@ func (g *Guest) Tick(ctx context.Context) ([]byte, error) {
 	if err := g.restartAfterFault(ctx); err != nil {
 		return nil, err
 	}
-	return g.collectRows(g.tick, uint64(sinceBoot()))
+	return g.collectRows(g.tick, uint64(g.program.now()))
 }
 
 func (g *Guest) collectRows(f api.Function, arg uint64) ([]byte, error) {

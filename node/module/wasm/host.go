@@ -44,7 +44,7 @@ func (p *Program) linkImports(ctx context.Context) error {
 	trivet := p.runtime.NewHostModuleBuilder("trivet")
 	span := []api.ValueType{api.ValueTypeI32, api.ValueTypeI32}
 	export(trivet, "emit", span, nil, func(i *instance, stack []uint64) { i.emit(i.read(stack[0], stack[1])) })
-	export(trivet, "now", nil, oneI64, func(_ *instance, stack []uint64) { stack[0] = uint64(sinceBoot()) })
+	export(trivet, "now", nil, oneI64, func(_ *instance, stack []uint64) { stack[0] = uint64(p.now()) })
 	export(trivet, "log", span, nil, func(i *instance, stack []uint64) {
 		i.print(i.read(stack[0], stack[1]))
 		i.print([]byte{'\n'})

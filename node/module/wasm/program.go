@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/tetratelabs/wazero"
 	"github.com/tetratelabs/wazero/api"
@@ -20,6 +21,8 @@ type Options struct {
 	Pages int
 	// Log receives the guest's log lines. Instances may call it concurrently.
 	Log func(line string)
+	// Now, if set, replaces the monotonic clock in trivet_now and trivet_tick.
+	Now func() time.Duration
 }
 
 // A Program is a compiled guest that can be instantiated repeatedly. It is safe for
@@ -30,6 +33,7 @@ type Program struct {
 	source   *fuel.SourceMap
 	pages    uint32
 	log      func(string)
+	now      func() time.Duration
 }
 
 // Compile meters and compiles a guest. A malicious program can make this very
@@ -41,7 +45,10 @@ func Compile(ctx context.Context, wasm []byte, o Options) (_ *Program, err error
 		return nil, err
 	}
 	config := wazero.NewRuntimeConfig().WithMemoryLimitPages(uint32(o.Pages))
-	p := &Program{runtime: wazero.NewRuntimeWithConfig(ctx, config), source: source, pages: uint32(o.Pages), log: o.Log}
+	p := &Program{runtime: wazero.NewRuntimeWithConfig(ctx, config), source: source, pages: uint32(o.Pages), log: o.Log, now: o.Now}
+	if p.now == nil {
+		p.now = sinceBoot
+	}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, p.Close())

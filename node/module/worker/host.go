@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -49,6 +50,9 @@ type Config struct {
 	// Output, if set, receives the log lines of workers in place of Logger.
 	Output func(line string)
 	Logger *slog.Logger
+	// Events, if set, receives the encoded calls of the guest, for package eventfile. The Host must
+	// then run only one module, which fails if a write does.
+	Events io.Writer
 }
 
 // Memory describes the memory that the modules of a node share.
@@ -102,6 +106,9 @@ func (h *Host) Verify(ctx context.Context, b *modbundle.Bundle) (warnings []stri
 // must not retain their data. ctx applies only to startup. If Start fails, the worker has
 // exited.
 func (h *Host) Start(ctx context.Context, b *modbundle.Bundle, sinks ...func(rowset.Block)) (*Worker, error) {
+	if h.cfg.Events != nil {
+		return h.startModule(ctx, b, msgRecord, sinks)
+	}
 	return h.startModule(ctx, b, msgRun, sinks)
 }
 
@@ -159,6 +166,7 @@ func (h *Host) newWorker(m *modbundle.Manifest, kind messageKind, sinks []func(r
 		w.broker.schemas = append(w.broker.schemas, table.Schema())
 	}
 	w.memory, w.oomKills = h.cfg.Memory, h.cfg.Memory().OOMKills
+	w.events = h.cfg.Events
 	w.stderr.output = h.cfg.Output
 	if h.cfg.Output == nil {
 		w.stderr.output = func(line string) {

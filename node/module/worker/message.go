@@ -36,6 +36,10 @@ const (
 	// msgExit is the worker's last message. The body is a google.rpc.Status, or empty
 	// on success.
 	msgExit
+	// msgRecord is like msgRun, and also asks for msgEvents.
+	msgRecord
+	// msgEvents carries the next bytes for [Config.Events].
+	msgEvents
 )
 
 // A header precedes every message.
@@ -66,6 +70,17 @@ func (h header) write(to io.Writer, b []byte) error {
 // newMessage returns body prefixed with space for a header.
 func newMessage(body ...byte) []byte {
 	return append(make([]byte, headerSize, headerSize+len(body)), body...)
+}
+
+// An eventWriter sends each write as a msgEvents.
+type eventWriter struct{ host io.Writer }
+
+// Write implements io.Writer.
+func (w eventWriter) Write(b []byte) (int, error) {
+	if err := (header{Kind: msgEvents}).write(w.host, newMessage(b...)); err != nil {
+		return 0, err
+	}
+	return len(b), nil
 }
 
 // reader reads messages.

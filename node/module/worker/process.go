@@ -3,6 +3,7 @@
 package worker
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -107,6 +108,11 @@ func (p *process) handleRequest(ctx context.Context, reading *sync.WaitGroup) er
 	}
 	if req.Kind == msgCheck {
 		return instance.Check(ctx, cfg)
+	}
+	if req.Kind == msgRecord {
+		events := bufio.NewWriterSize(eventWriter{p.host}, sendThreshold)
+		defer func() { _ = events.Flush() }() // as in send
+		cfg.Events = events
 	}
 	i, err := instance.Start(ctx, cfg)
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"os/exec"
@@ -38,6 +39,7 @@ const (
 // A Worker is a module running in a child process. It is safe for concurrent use.
 type Worker struct {
 	sinks         []func(rowset.Block) // by table
+	events        io.Writer            // may be nil
 	broker        broker
 	conn, control *net.UnixConn
 	cmd           *exec.Cmd
@@ -259,6 +261,11 @@ func (w *Worker) readMessage(r *reader) (err error) {
 		w.started = true
 		w.raiseCounters(h.Counters, 0)
 		close(w.ready)
+	case h.Kind == msgEvents && running && w.events != nil:
+		if _, err := w.events.Write(body); err != nil {
+			w.kill(fmt.Errorf("save events: %w", err))
+			return err
+		}
 	case h.Kind == msgWarning:
 		w.addWarning(string(body))
 	case h.Kind == msgFailure:

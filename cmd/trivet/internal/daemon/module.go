@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"math"
 	"os"
@@ -44,7 +45,10 @@ type moduleRun struct {
 	app     *cli.App
 	filters module.FilterFlags
 	output  module.OutputFlags
+	// events and saveEvents name the files of a guest's events to read and to write.
+	events, saveEvents string
 
+	started     bool
 	warnings    []string // as last reported
 	probedFiles int
 	matched     uint64 // rows that passed the filter
@@ -64,28 +68,46 @@ of that PID namespace.
 The rows of a module with several tables have the column "table". Tables that lack
 the columns that the flags name are not printed.
 
+To test a WebAssembly guest, save its events once with --save-events. --events then
+feeds them to any version of the guest, without root. Those rows name no pods.
+
 MODULE is an eBPF object or source, a bundle, a directory, an OCI reference or
 layout, or a built-in module:
 ` + strings.Join(modules.Names(), ", ") + ".",
 		Example: `  trivet module run exec-snoop --filter 'command~^curl' --columns pid,arguments
   trivet module run ./my-module --for 10s -o jsonl
-  trivet module run off-cpu --for 10s --save waits.html`,
+  trivet module run off-cpu --for 10s --save waits.html
+  trivet module run log-patterns --for 10s --save-events logs.events
+  trivet module run log-patterns --events logs.events`,
 		Args: cli.OneArg("a MODULE"),
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
-			return cmp.Or(a.RequireStreamingFormat(cmd), requireRoot())
+			if r.events == "" {
+				return cmp.Or(a.RequireStreamingFormat(cmd), requireRoot())
+			}
+			if r.saveEvents != "" || r.output.Duration > 0 {
+				return render.Usagef("--events cannot be combined with --save-events or --for")
+			}
+			return a.RequireStreamingFormat(cmd)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			b, _, err := loader.Load(cmd.Context(), args[0])
-			if err != nil {
+			switch {
+			case err != nil:
 				return err
+			case r.events != "":
+				return r.replay(cmd.Context(), b)
+			case r.saveEvents != "":
+				return r.runAndSave(cmd.Context(), b)
 			}
-			return r.run(cmd.Context(), b)
+			return r.run(cmd.Context(), b, nil)
 		},
 	}
 	loader = module.NewLoader(a, cmd)
 	loader.CompileLocalOnly()
 	r.filters.Add(cmd)
 	r.output.Add(cmd)
+	cmd.Flags().StringVar(&r.saveEvents, "save-events", "", "Also save the raw events that the guest receives to this `file`")
+	cmd.Flags().StringVar(&r.events, "events", "", "Run only the guest, on the events in this `file`; needs no root")
 	return cmd
 }
 
@@ -114,8 +136,8 @@ func wrapLoadError(b *modbundle.Bundle, err error) error {
 	return &e
 }
 
-// run prints the module's rows until ctx is done or a limit is reached.
-func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle) error {
+// run prints the module's rows until ctx is done or a limit is reached. events is as [worker.Config.Events].
+func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle, events io.Writer) error {
 	printer, err := r.output.NewPrinter(r.app.Printer(), true)
 	if err != nil {
 		return err
@@ -134,6 +156,7 @@ func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle) error {
 	}
 	cfg := localWorkers(r.app)
 	cfg.LocalPID = resolver.LocalPID
+	cfg.Events = events
 	host := worker.New(cfg)
 	defer host.Close()
 
@@ -154,6 +177,7 @@ func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle) error {
 	if err != nil {
 		return wrapLoadError(b, err)
 	}
+	r.started = true
 	r.app.Printer().Notef("Running %s. Press Ctrl-C to stop.", b.Manifest.Name)
 	r.monitor(printing, w, tables)
 	err = cmp.Or(w.Drain(), printer.Close())
@@ -278,6 +302,9 @@ func (r *moduleRun) summarize(c instance.Counters) error {
 	r.app.Printer().Notef("%d events: %d processed, %d filtered, %s, %d failed; %s", c.Produced, c.Processed, c.Filtered, dropped, c.Failed, rows)
 	if c.Failed > 0 {
 		return render.PartialFailuref("%d events could not be converted to rows", c.Failed)
+	}
+	if c.FailedTicks > 0 {
+		return render.PartialFailuref("the guest failed in %d of its ticks", c.FailedTicks)
 	}
 	return nil
 }

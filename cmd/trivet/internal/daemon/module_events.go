@@ -1,0 +1,99 @@
+//go:build linux
+
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+
+	"trivet/internal/module/modbundle"
+	"trivet/internal/render"
+	"trivet/node/module/eventfile"
+	"trivet/node/module/instance"
+	"trivet/rowset"
+)
+
+// runAndSave is like run, and also saves the guest's events. It replaces an older file only if
+// the module has started.
+func (r *moduleRun) runAndSave(ctx context.Context, b *modbundle.Bundle) error {
+	if info, err := os.Lstat(r.saveEvents); err == nil && !info.Mode().IsRegular() {
+		return render.Usagef("--save-events %s: not a regular file", r.saveEvents)
+	}
+	file, err := os.CreateTemp(filepath.Dir(r.saveEvents), filepath.Base(r.saveEvents)+".*")
+	if err != nil {
+		return fmt.Errorf("save events: %w", err)
+	}
+	defer os.Remove(file.Name())
+	defer file.Close()
+	// Events can hold secrets, so the file is private, but it is meant to be read without sudo.
+	if uid, err := strconv.Atoi(os.Getenv("SUDO_UID")); err == nil {
+		_ = file.Chown(uid, -1) // some file systems have no owners
+	}
+	events, err := eventfile.NewWriter(file, b)
+	if err != nil {
+		return err
+	}
+	// The events on which a guest has failed are the most useful ones, so they are kept too.
+	runErr := r.run(ctx, b, events)
+	if !r.started {
+		return runErr
+	}
+	err = cmp.Or(events.Close(), file.Close())
+	if err == nil {
+		err = os.Rename(file.Name(), r.saveEvents)
+	}
+	if err != nil {
+		return errors.Join(runErr, fmt.Errorf("save events: %w", err))
+	}
+	r.app.Printer().Notef("Saved all events to %s, also those whose rows were not shown. Feed them to a guest with --events.", r.saveEvents)
+	return runErr
+}
+
+// replay prints the rows that b's guest makes of saved events.
+func (r *moduleRun) replay(ctx context.Context, b *modbundle.Bundle) error {
+	file, err := os.Open(r.events)
+	if err != nil {
+		return fmt.Errorf("read events: %w", err)
+	}
+	defer file.Close()
+	calls, err := eventfile.NewReader(file, b)
+	if err != nil {
+		return fmt.Errorf("read %s: %w", r.events, err)
+	}
+	printer, err := r.output.NewPrinter(r.app.Printer(), false)
+	if err != nil {
+		return err
+	}
+	conditions, err := r.filters.Conditions(r.app)
+	if err != nil {
+		return err
+	}
+	// The saved process IDs mean nothing on this machine, so the rows get no names of pods.
+	filter, err := r.newFilter(conditions, b.Manifest.Split()[0].Schema())
+	if err != nil {
+		return err
+	}
+	printing, stop := context.WithCancel(ctx)
+	defer stop()
+	counters, err := instance.Replay(printing, instance.Config{
+		Bundle: b,
+		Log:    func(line string) { r.app.Printer().Notef("%s", line) },
+		Warn:   func(message string) { r.app.Warn(message) },
+		Sink: func(_ int, rows rowset.Block) {
+			rows, _ = filter.Apply(rows) // newFilter has tried these columns
+			r.matched += uint64(rows.Len)
+			if printer.Write("", rows) != nil {
+				stop() // Close returns the error
+			}
+		},
+	}, calls)
+	if err := cmp.Or(err, printer.Close(), ctx.Err()); err != nil {
+		return err
+	}
+	return r.summarize(counters)
+}
