@@ -66,6 +66,7 @@ func (f *facts) evaluate(client *Client) findings {
 	f.checkLeaders(&out)
 	f.checkConnections(&out)
 	f.checkServers(&out, client)
+	f.addKubernetesHints(out)
 	f.checkNodes(&out, client)
 	f.checkIntercepts(&out, client)
 	if client != nil {
@@ -77,6 +78,15 @@ func (f *facts) evaluate(client *Client) findings {
 	f.checkModules(&out)
 	f.checkAuthority(&out)
 	return out
+}
+
+// addKubernetesHints adds the commands that work only if the servers run on Kubernetes.
+func (f *facts) addKubernetesHints(out findings) {
+	for _, finding := range out {
+		if f.namespace != "" && finding.GetHint() == health.RepairDNS {
+			finding.Hint += "; see `kubectl -n kube-system get pods -l k8s-app=kube-dns`"
+		}
+	}
 }
 
 type findings []*operatorv1.Finding

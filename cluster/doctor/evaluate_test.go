@@ -289,3 +289,24 @@ func TestFailedLookupIsNamed(t *testing.T) {
 		})
 	}
 }
+
+// Under Compose, the name of a stopped server no longer resolves.
+func TestLostServerIsExplained(t *testing.T) {
+	for _, namespace := range []string{"", "trivet"} {
+		f := newFixture(t)
+		f.namespace = namespace
+		f.servers[2].health = nil
+		f.servers[2].err = errors.New(`connection error: desc = "transport: Error while dialing: dial tcp: lookup s2: no such host"`)
+		f.local.Checks = []*operatorv1.Finding{{Check: "dns", Level: warning, Hint: health.RepairDNS}}
+		text := ""
+		for _, x := range f.evaluate(nil) {
+			text += x.Message + ": " + x.Hint + "\n"
+		}
+		if !strings.Contains(text, "its name does not resolve") || strings.Contains(text, "desc =") {
+			t.Errorf("want the cause in plain words:\n%s", text)
+		}
+		if strings.Contains(text, "kubectl") != (namespace != "") {
+			t.Errorf("in the namespace %q, want kubectl only on Kubernetes:\n%s", namespace, text)
+		}
+	}
+}

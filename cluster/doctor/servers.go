@@ -137,7 +137,7 @@ func (f *facts) checkServers(out *findings, client *Client) {
 			sub.add("reachable", unknown, "repair the connection between the servers", "not checked: it runs, but %s cannot connect to it", self.GetName())
 		case s.err != nil:
 			sub.add("reachable", critical, fmt.Sprintf("start or reconnect the server, or replace it with `trivet admin server add ADDRESS --replaces %s`", s.name),
-				"%s gets no response at %s: %s", self.GetName(), s.Address, errs.From(s.err).Message)
+				"%s gets no response at %s: %s", self.GetName(), s.Address, describeSilence(s.err))
 		case !s.responded():
 			sub.add("membership", critical, fmt.Sprintf("run `trivet admin server add %s --replaces %s`", s.Address, s.ID),
 				"lost its data or its address: %s responds at %s with another ID", info.GetName(), s.Address)
@@ -147,6 +147,29 @@ func (f *facts) checkServers(out *findings, client *Client) {
 			f.addLocalChecks(sub, s.health, client)
 		}
 	}
+}
+
+// silenceCauses translates the usual errors of a call to a lost server. gRPC keeps only their text.
+var silenceCauses = []struct{ text, cause string }{
+	{"connection refused", "nothing listens there"},
+	{"lookup ", "its name does not resolve"},
+	{"no route to host", "its machine cannot be reached"},
+	{"network is unreachable", "its machine cannot be reached"},
+	{"deadline exceeded", "it does not answer in time"},
+	{"i/o timeout", "it does not answer in time"},
+	{"connection reset", "it closed the connection"},
+	{"EOF", "it closed the connection"},
+}
+
+// describeSilence says why a server did not respond. An unusual error keeps its details.
+func describeSilence(err error) string {
+	message := errs.From(err).Message
+	for _, c := range silenceCauses {
+		if strings.Contains(message, c.text) {
+			return c.cause
+		}
+	}
+	return message
 }
 
 // compareServer checks a server against the membership and the other servers.

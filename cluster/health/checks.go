@@ -47,7 +47,7 @@ const (
 )
 
 // RepairDNS is the hint for a server that cannot look up another.
-const RepairDNS = "check that DNS answers the servers and knows their names; on Kubernetes, see `kubectl -n kube-system get pods -l k8s-app=kube-dns`"
+const RepairDNS = "start any server that is stopped, and check that DNS answers the servers and knows their names"
 
 // CheckDNS warns if lookupError fails for any of the other servers' addresses, and lists those.
 func CheckDNS(addresses []string, lookupError func(address string) error) Check {

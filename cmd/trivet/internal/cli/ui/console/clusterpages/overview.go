@@ -20,6 +20,8 @@ type overviewView struct {
 	Problems    console.List[*operatorv1.Finding]
 	ProblemsErr error
 	Elections   []*operatorv1.Election // newest first
+	// Lost names the unreachable servers, if the others still have a leader with a quorum.
+	Lost []string
 	// Commit is the highest commit index of any server.
 	Commit uint64
 	// The trees are nil unless the user is an operator and, for NodeTree, has chosen one of Nodes.
@@ -58,6 +60,7 @@ func (n *nodeInspector) loadOverview(r *console.Request) (_ any, err error) {
 	v.Elections = v.Elections[:min(len(v.Elections), maxElections)]
 	problems := console.Select(findings, isProblem)
 	v.Problems = console.Paginate(r, problems, nil)
+	v.Lost = v.listSurvivedLosses(findings)
 	v.Health = v.summarizeHealth(problems)
 	return v, nil
 }
@@ -67,12 +70,33 @@ func (v overviewView) Lag(s *operatorv1.Server) uint64 {
 	return v.Commit - min(v.Commit, s.GetIndexes().GetApplied())
 }
 
+func (v overviewView) listSurvivedLosses(findings []*operatorv1.Finding) (names []string) {
+	hasQuorum := slices.ContainsFunc(findings, func(f *operatorv1.Finding) bool {
+		return f.GetKind() == "cluster" && f.GetCheck() == "leader" && f.GetLevel() == "ok"
+	})
+	if !hasQuorum || v.Leader == "" {
+		return nil
+	}
+	for _, f := range console.Select(findings, isLostServer) {
+		names = append(names, f.GetTarget())
+	}
+	return names
+}
+
+func isLostServer(f *operatorv1.Finding) bool {
+	return f.GetKind() == "server" && f.GetCheck() == "reachable" && isProblem(f)
+}
+
 func (v overviewView) summarizeHealth(problems []*operatorv1.Finding) badge {
+	isOtherFailure := func(f *operatorv1.Finding) bool { return f.GetLevel() != "warning" && !isLostServer(f) }
 	switch {
 	case v.Leader == "":
 		return badge{"no leader", "bad"}
 	case v.ProblemsErr != nil:
 		return badge{"not checked", "warn"}
+	case len(v.Lost) > 0 && !slices.ContainsFunc(problems, isOtherFailure):
+		// The loss is critical for that server, but the cluster is built to survive it.
+		return badge{"degraded", "warn"}
 	case len(problems) > 0:
 		return describeLevel(problems[0].GetLevel())
 	}
