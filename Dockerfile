@@ -32,7 +32,7 @@ WORKDIR /src
 COPY . .
 # The flags are those of the Makefile.
 RUN CGO_ENABLED=0 GOARCH=$TARGETARCH GOTOOLCHAIN=auto \
-    go build -trimpath -gcflags=all=-dwarf=false -ldflags '-s -w' -o /trivet ./cmd/trivet
+    go build -v -trimpath -gcflags=all=-dwarf=false -ldflags '-s -w' -o /trivet ./cmd/trivet
 
 FROM base
 COPY --from=compile /trivet /trivet

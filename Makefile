@@ -16,15 +16,15 @@ LDFLAGS := -s -w -X trivet/internal/build.Version=$(VERSION) -X trivet/internal/
 .NOTPARALLEL:
 
 build: trivet ## Build bin/trivet and, for Linux, bin/trivet-bench
-	[ "$$(go env GOOS)" != linux ] || go build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/trivet-bench
+	@[ "$$(go env GOOS)" != linux ] || sh .ci/build ./cmd/trivet-bench -ldflags '$(LDFLAGS)' -o bin/
 
 trivet: ## Build only bin/trivet
-	go build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/trivet
+	@sh .ci/build ./cmd/trivet -ldflags '$(LDFLAGS)' -o bin/
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-16s %s\n", $$1, $$2}' Makefile
 
-demo: trivet ## Find, catch and replay a failing request while servers fail
+demo: trivet ## Take a tour: a bug, an intercept, a failover, a rollout and a trace
 	bin/trivet demo
 
 demo-kubernetes: trivet ## Install, use, upgrade and uninstall trivet on a temporary Kubernetes (needs root and deps)
@@ -33,17 +33,17 @@ demo-kubernetes: trivet ## Install, use, upgrade and uninstall trivet on a tempo
 # Compiling outside Docker uses the build cache, and needs no base image.
 image: ## Build the trivet:dev image for the current cluster or Docker; TRIVET_ARCH=arm64 overrides
 	set -e; arch=$$(bash deploy/image-arch.sh); umask 022; \
-	GOOS=linux GOARCH=$$arch go build -ldflags '$(LDFLAGS)' -o bin/linux-$$arch/ ./cmd/trivet; \
+	GOOS=linux GOARCH=$$arch go build -v -ldflags '$(LDFLAGS)' -o bin/linux-$$arch/ ./cmd/trivet; \
 	docker build --file Dockerfile --target prebuilt --platform linux/$$arch --tag "$${TRIVET_IMAGE:-trivet:dev}" bin/linux-$$arch
 
 release: ## Build the archives, packages, images, chart and VS Code extension for HEAD in dist/
 	rm -rf dist
 	bash .ci/release dist
 
-gen: ## Regenerate protobuf code, eBPF objects, the sidecar's helper and docs/reference
+gen: ## Regenerate protobuf code, eBPF objects, guests, the sidecar's helper and docs/reference
 	bash proto/gen.sh
 	for s in $$(find node -path '*/bpf/build.sh') local/network/sidecar/helper/build.sh; do bash "$$s" || exit; done
-	go test -tags e2e ./modules -run TestObjectsMatchSources -rebuild
+	go test -tags e2e ./modules -run MatchSources -rebuild
 	$(MAKE) reference
 
 reference: ## Regenerate only docs/reference
