@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package demo implements "trivet demo". It tracks down the bug of the sample shop with the
-// commands that a user would type, shows their output, and fails if that is not as told.
+// Package demo implements "trivet demo", a tour of the whole system. It runs the commands
+// that a user would type, shows their output, and fails if a result is wrong.
 package demo
 
 import (
@@ -15,12 +15,16 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"trivet/client"
 	"trivet/dev/devenv"
 	"trivet/dev/launch"
 	"trivet/dev/sample"
 	"trivet/internal/auth/provision"
+	"trivet/internal/module/tracefs"
 	"trivet/internal/retry"
+	"trivet/node/privilege"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -33,6 +37,8 @@ type demo struct {
 	// interceptJob sends the requests that carry key to that copy.
 	interceptJob *job
 	key          string
+	// omitted names what this machine did not allow.
+	omitted []string
 }
 
 // Run runs the demo with its files in dir, and leaves no process behind. program is how the
@@ -47,60 +53,84 @@ func Run(ctx context.Context, dir, program string, out io.Writer) error {
 	if err := errors.Join(err, t.close()); err != nil {
 		return err
 	}
-	switch {
-	case d.env.ModulesReason == "":
-		t.printf("\nDemo passed.\n")
-	case os.Geteuid() == 0:
-		t.printf("\nDemo passed, without top and profile: %s\n", d.env.ModulesReason)
-	default:
-		t.printf("\nDemo passed, without top and profile. To see them: sudo %s demo, or docker compose up\n", program)
+	t.printf("\nDemo passed.\n")
+	if len(d.omitted) > 0 {
+		t.printf("Left out: %s. %s\n", strings.Join(d.omitted, ", "), d.explainOmissions(program))
 	}
 	t.printf("To explore this cluster and its web console yourself: %s dev\n", program)
 	return nil
 }
 
+func (d *demo) explainOmissions(program string) string {
+	switch {
+	case os.Geteuid() != 0:
+		return "Run sudo " + program + " demo to see everything."
+	case privilege.Check() != nil:
+		return "Root may not load eBPF here; a container needs --privileged."
+	case d.hasEBPF():
+		return "They need a writable tracefs."
+	}
+	reason, _, _ := strings.Cut(d.env.ModulesReason, "\n")
+	return "eBPF does not work here: " + reason
+}
+
 func (d *demo) tell(ctx context.Context, dir string) (err error) {
-	d.say("Start three servers, a node, and a shop with customers: frontend -> checkout -> inventory.")
+	d.printf("Starting three servers, a node, and a shop with customers: frontend -> checkout -> inventory.\n")
+	d.printf("Every command below really runs, and its result is checked. Long output is shortened.\n")
 	d.env, err = devenv.Start(ctx, devenv.Options{
 		Dir: dir, Servers: 3, Nodes: 1, Shop: true, Modules: true, WorkloadsOnly: true, Operator: true,
-		Progress: func(format string, args ...any) { d.printf(format+"\n", args...) },
 	})
 	if err != nil {
 		return err
 	}
-	d.dir = dir
-	for _, step := range []func(context.Context) error{d.find, d.catch, d.replay, d.intercept, d.killLeader, d.leave, d.verify} {
-		if err := step(ctx); err != nil {
+	chapters := []struct {
+		title string
+		run   func(context.Context) error
+	}{
+		{"Find and catch a bug", d.findBug},
+		{"Intercept your own requests", d.intercept},
+		{"Kill the leader", d.killLeader},
+		{"Run an eBPF and WebAssembly module", d.runModule},
+		{"Debug a node", d.debugNode},
+		{"Verify the fix", d.verify},
+	}
+	for i, chapter := range chapters {
+		d.printf("\n== %d. %s ==\n", i+1, chapter.title)
+		if err := chapter.run(ctx); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (d *demo) find(ctx context.Context) error {
-	if d.env.ModulesReason != "" {
-		d.say("Some orders fail. trivet top would trace them to inventory, but is skipped: %s.", d.env.ModulesReason)
-		return d.runUntil(ctx, "list", `inventory .* 1/1`)
+func (d *demo) hasEBPF() bool { return d.env.ModulesReason == "" }
+
+func (d *demo) findBug(ctx context.Context) error {
+	find := []step{{
+		comment: "Some orders fail. Record the requests with eBPF, without restarting anything, and find the cause.",
+		command: "module deploy " + devenv.SampleModule, want: `is deployed`, show: `is deployed`,
+	}, {
+		command: "top", poll: true,
+		want: `inventory fails POST /reserve .*in checkout, `, show: `inventory fails|failed with|Next: .*5xx`,
+	}}
+	if !d.hasEBPF() {
+		d.omitted = append(d.omitted, "top")
+		find = []step{{comment: "Some orders fail in inventory.", command: "list", want: `inventory +\w+ +1/1`, poll: true}}
 	}
-	d.say("Some orders fail. Record requests with eBPF, without restarting anything, and find the cause.")
-	if err := d.run(ctx, "module deploy "+devenv.SampleModule, ""); err != nil {
+	err := d.run(ctx, append(find, step{
+		comment: "Catch the next request that fails, as a file that you could attach to a ticket.",
+		command: "catch inventory --status 5xx --save bug.har",
+		want:    `quantity: +12.*Saved 1 request`, show: `HTTP/1|item:|quantity:|Saved`,
+	})...)
+	if err != nil {
 		return err
 	}
-	if err := d.runUntil(ctx, "top", `(?s)inventory fails POST /reserve .*in checkout, `); err != nil {
-		return err
-	}
-	d.say("The errors start in inventory. And where does checkout spend its time?")
-	return d.runUntil(ctx, "profile checkout --for 5s", `bestDiscount`)
+	return d.reproduce(ctx)
 }
 
-func (d *demo) catch(ctx context.Context) error {
-	d.say("Catch the next request that fails in inventory, as a file that you could attach to a ticket.")
-	return d.run(ctx, "catch inventory --status 5xx --save bug.har", `(?s)quantity: +12.*Saved 1 request`)
-}
-
-// replay starts the user's copy without "trivet run", which would ask for an administrator's
+// reproduce starts the user's copy without "trivet run", which would ask for an administrator's
 // password on a machine that forbids user namespaces.
-func (d *demo) replay(ctx context.Context) error {
+func (d *demo) reproduce(ctx context.Context) error {
 	d.say("Start your own copy of inventory, where a debugger could be waiting, and replay the request to it.")
 	addrs, err := launch.FreeAddrs(1)
 	if err != nil {
@@ -110,10 +140,13 @@ func (d *demo) replay(ctx context.Context) error {
 	if err := d.startProgram(ctx, sample.Inventory); err != nil {
 		return err
 	}
-	if err := d.runFailing(ctx, "replay bug.har --expect 2xx --to "+d.localAddr, `expected 2xx, now 500`); err != nil {
+	err = d.run(ctx, step{
+		command: "replay bug.har --expect 2xx --to " + d.localAddr, fails: true, want: `expected 2xx, now 500`, show: `^Status|^FAIL`,
+	})
+	if err != nil {
 		return err
 	}
-	d.say("Your copy's output has the line with the bug: there is no box for a dozen.")
+	d.say("Your copy prints the line with the bug: there is no box for a dozen.")
 	return d.follow(d.program, `panic at inventory\.go:\d+: .*index out of range`)
 }
 
@@ -126,20 +159,23 @@ func (d *demo) startProgram(ctx context.Context, name string) (err error) {
 }
 
 func (d *demo) verify(ctx context.Context) error {
+	if err := d.leave(ctx); err != nil {
+		return err
+	}
 	d.say("Fix the line, restart your copy, and replay the same file.")
 	d.printf("$ kill -INT %d\n", d.program.pid)
 	d.program.stop()
 	if err := d.startProgram(ctx, sample.FixedInventory); err != nil {
 		return err
 	}
-	if err := d.run(ctx, "replay bug.har --expect 2xx --to "+d.localAddr, `now 200`); err != nil {
-		return err
-	}
-	d.say("Did the fix change another answer? Compare your copy with the cluster.")
-	if err := d.run(ctx, "catch inventory --route /stock --status 2xx --count 5 --save good.har", `Saved 5 requests`); err != nil {
-		return err
-	}
-	return d.run(ctx, "replay good.har --diff --to "+d.localAddr, `no difference in 5 requests`)
+	return d.run(ctx, step{
+		command: "replay bug.har --expect 2xx --to " + d.localAddr, want: `now 200`, show: `^Status|^Passed`,
+	}, step{
+		comment: "Did the fix change another answer? Compare your copy with the cluster.",
+		command: "catch inventory --route /stock --status 2xx --count 5 --save good.har", want: `Saved 5 requests`, show: `Saved`,
+	}, step{
+		command: "replay good.har --diff --to " + d.localAddr, want: `no difference in 5 requests`,
+	})
 }
 
 func (d *demo) intercept(ctx context.Context) (err error) {
@@ -163,19 +199,58 @@ func (d *demo) killLeader(ctx context.Context) error {
 		return err
 	}
 	leader := d.env.Servers[i]
-	d.say("Kill trivet's leader, %s, and leave it dead. The intercept goes on.", leader.Name)
+	d.say("The servers replicate their state with Raft. Kill their leader, %s, and leave it dead.", leader.Name)
 	d.printf("$ kill -9 %d\n", leader.PID())
 	if err := leader.Kill(); err != nil {
 		return err
 	}
-	if err := d.compareOrders(ctx); err != nil {
+	err = d.run(ctx, step{
+		comment: "A new write succeeds only if the other two elect a leader, and both store it.",
+		command: "admin set custom/greeting hello",
+	}, step{
+		command: "admin get custom/greeting", want: `hello`,
+	})
+	if err != nil {
 		return err
 	}
 	i, err = d.findLeader(ctx)
-	if err == nil {
-		d.say("%s is the leader now.", d.env.Servers[i].Name)
+	if err != nil {
+		return err
 	}
-	return err
+	err = d.run(ctx, step{
+		comment: d.env.Servers[i].Name + " leads now, and has rebuilt the supervised actors from the replicated state.",
+		command: "admin actors", want: `inventory\S* +intercept +running`, poll: true,
+	})
+	if err != nil {
+		return err
+	}
+	d.say("Your intercept has survived.")
+	return d.compareOrders(ctx)
+}
+
+func (d *demo) debugNode(ctx context.Context) error {
+	node := " --node " + d.env.Node.Name
+	err := d.run(ctx, step{
+		comment: "Read the node's log, without SSH.",
+		command: "debug logs root.supervisor --tail 3" + node, want: `root\.supervisor`, poll: true,
+	})
+	if err != nil {
+		return err
+	}
+	if !d.hasEBPF() || !canTrace() {
+		d.omitted = append(d.omitted, "kernel traces")
+		return nil
+	}
+	// The step polls because a machine allows only a few traces at a time.
+	return d.run(ctx, step{
+		comment: "Trace its kernel.",
+		command: "debug trace --event sched:sched_wakeup --count 3" + node, want: `sched_wakeup: comm=`, poll: true,
+	})
+}
+
+// canTrace reports whether this process may use ftrace.
+func canTrace() bool {
+	return tracefs.Mount() == nil && unix.Access("/sys/kernel/tracing/tracing_on", unix.W_OK) == nil
 }
 
 // findLeader returns the index of the leader in d.env.Servers.

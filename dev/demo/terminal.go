@@ -10,7 +10,6 @@ import (
 	"io"
 	"os/exec"
 	"regexp"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -24,8 +23,8 @@ const (
 	stallTimeout = 5 * time.Minute
 	// A command that waits for the cluster is repeated a number of times, so that a slow
 	// machine gets longer.
-	maxAttempts     = 60
-	attemptInterval = time.Second
+	maxAttempts     = 180
+	attemptInterval = 500 * time.Millisecond
 )
 
 // A terminal runs CLI commands and prints a transcript.
@@ -34,7 +33,6 @@ type terminal struct {
 	submatch string
 	out      io.Writer
 	env      *devenv.Env // nil until the cluster has started
-	dir      string      // in which commands run
 	jobs     []*job
 	watchdog *time.Timer
 }
@@ -63,63 +61,92 @@ func (t *terminal) printf(format string, args ...any) {
 	fmt.Fprintf(t.out, format, args...)
 }
 
-// say starts a paragraph of the story.
-func (t *terminal) say(format string, args ...any) { t.printf("\n# "+format+"\n", args...) }
+// say explains the next step.
+func (t *terminal) say(format string, args ...any) { t.printf("# "+format+"\n", args...) }
 
-// command returns the trivet command with the space-separated arguments in line.
+// argument matches a word, or a text in single quotes.
+var argument = regexp.MustCompile(`'[^']*'|\S+`)
+
+// command returns the trivet command with the arguments in line.
 func (t *terminal) command(ctx context.Context, line string) *exec.Cmd {
-	args := strings.Fields(line)
-	if i := slices.Index(args, "trivet"); i >= 0 {
-		args[i] = t.env.Exe // it may not be on PATH
+	args := argument.FindAllString(line, -1)
+	for i := range args {
+		args[i] = strings.Trim(args[i], "'")
 	}
 	cmd := t.env.Command(ctx, args...)
-	cmd.Dir = t.dir
+	cmd.Dir = t.env.Dir
 	return cmd
 }
 
-// run shows a command and its output. The command must succeed, and its output must match
-// the regular expression want.
-func (t *terminal) run(ctx context.Context, line, want string) error {
-	return t.repeat(ctx, line, want, 1)
+// A step is a trivet command and its expected result.
+type step struct {
+	// comment, if set, is printed first.
+	comment string
+	command string
+	// want is a regular expression that the output must match, in which a dot also matches a newline.
+	want string
+	// show is a regular expression that selects the lines to print. A wrong result is printed whole.
+	show string
+	// fails means that the command must exit with an error.
+	fails bool
+	// poll repeats the command until its result appears. Only the last attempt is printed.
+	poll bool
 }
 
-// runFailing is like run for a command that must exit with 1.
-func (t *terminal) runFailing(ctx context.Context, line, want string) error {
-	t.printf("$ trivet %s\n", line)
-	cmd := t.command(ctx, line)
-	out, _ := cmd.CombinedOutput() // the exit code tells
-	t.printf("%s", out)
-	if code := cmd.ProcessState.ExitCode(); code != 1 || !regexp.MustCompile(want).Match(out) {
-		return fmt.Errorf("trivet %s: exit code %d, want 1 and output that matches %#q", line, code, want)
+// check returns an error unless the command had the expected result.
+func (s step) check(output string, exit error) error {
+	switch {
+	case exit != nil && !s.fails:
+		return exit
+	case exit == nil && s.fails:
+		return errors.New("the command should have failed")
+	case !regexp.MustCompile("(?s)" + s.want).MatchString(output):
+		return fmt.Errorf("the output does not match %#q", s.want)
 	}
 	return nil
 }
 
-// runUntil is like run for a result that takes a moment to appear. It shows the last attempt.
-func (t *terminal) runUntil(ctx context.Context, line, want string) error {
-	return t.repeat(ctx, line, want, maxAttempts)
+// excerpt returns the lines of output that s shows.
+func (s step) excerpt(output string) string {
+	show := regexp.MustCompile(s.show)
+	var lines []string
+	for line := range strings.Lines(output) {
+		if strings.TrimSpace(line) != "" && show.MatchString(line) {
+			lines = append(lines, line)
+		}
+	}
+	return strings.Join(lines, "")
 }
 
-func (t *terminal) repeat(ctx context.Context, line, want string, attempts int) error {
-	t.printf("$ trivet %s\n", line)
-	pattern := regexp.MustCompile(want)
+// run shows and checks one step after another.
+func (t *terminal) run(ctx context.Context, steps ...step) error {
+	for _, s := range steps {
+		if s.comment != "" {
+			t.say("%s", s.comment)
+		}
+		t.printf("$ trivet %s\n", s.command)
+		output, err := t.execute(ctx, s)
+		if err != nil {
+			t.printf("%s", output)
+			return fmt.Errorf("trivet %s: %w", s.command, err)
+		}
+		t.printf("%s", s.excerpt(output))
+	}
+	return nil
+}
+
+func (t *terminal) execute(ctx context.Context, s step) (output string, err error) {
 	for attempt := 1; ; attempt++ {
-		out, err := t.command(ctx, line).CombinedOutput()
+		out, exit := t.command(ctx, s.command).CombinedOutput()
 		if ctx.Err() != nil {
-			return context.Cause(ctx) // the command's output would only say the same
+			return "", context.Cause(ctx) // the command's output would only say the same
 		}
 		t.watchdog.Reset(stallTimeout)
-		if err == nil && !pattern.Match(out) {
-			err = fmt.Errorf("the output does not match %#q", want)
+		err := s.check(string(out), exit)
+		if err == nil || !s.poll || attempt == maxAttempts {
+			return string(out), err
 		}
-		if err != nil && attempt < attempts && retry.Sleep(ctx, attemptInterval) == nil {
-			continue
-		}
-		t.printf("%s", out)
-		if err != nil {
-			return fmt.Errorf("trivet %s: %w", line, err)
-		}
-		return nil
+		_ = retry.Sleep(ctx, attemptInterval) // the next attempt checks ctx
 	}
 }
 

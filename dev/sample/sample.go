@@ -129,6 +129,7 @@ func call(w http.ResponseWriter, r *http.Request, target string) (body string, o
 		status, body = http.StatusBadGateway, err.Error()
 	}
 	if status != http.StatusOK {
+		log.Printf("warning: %s %s failed with status %d", r.Method, target, status)
 		http.Error(w, strings.TrimSpace(body), status)
 		return "", false
 	}

@@ -38,6 +38,8 @@ func TestComposeUp(t *testing.T) {
 	leader := c.awaitLeader("")
 	c.runCompose("kill", leader)
 	c.awaitLeader(leader)
+	c.trivet("admin set custom/greeting hello")
+	c.awaitCLI("inventory", "admin actors")
 	check("with " + leader + " dead")
 	c.awaitCLI("quantity: 12", "catch inventory --status 5xx --context developer")
 	c.awaitCLI("now 500", "replay --context developer")

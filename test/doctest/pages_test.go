@@ -23,22 +23,31 @@ func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 // TestREADME is not parallel, because the demo needs the CPUs.
 func TestREADME(t *testing.T) { runPage(t, newReader(t), doctest.Load(t, root+"README.md")) }
 
-func TestDemoWithoutRoot(t *testing.T) {
+func TestDemoWithoutPrivileges(t *testing.T) {
 	t.Parallel()
-	newReader(t).Run(t, doctest.Block{Steps: []doctest.Step{{
-		// The demo must need no other program, and ignore the user's cluster.
-		Command: "setpriv --reuid 4242 --regid 4242 --clear-groups env PATH= TRIVET_CONTEXT=production bin/trivet demo",
-		Output: []string{
-			"# Some orders fail. trivet top ... is skipped: loading eBPF programs requires root.",
-			"quantity: 12",
-			"... panic at inventory.go:...",
-			"$ kill -9 ...",
-			"your key -> order accepted: ... (your copy)",
-			"Passed: no difference in 5 requests.",
-			"Demo passed, without top and profile. To see them: sudo bin/trivet demo, or docker compose up",
-			"To explore ...: bin/trivet dev",
-		},
-	}}})
+	for name, tc := range map[string]struct{ flags, advice string }{
+		"user":                      {"--reuid 4242 --regid 4242 --clear-groups", "Run sudo bin/trivet demo ..."},
+		"root without capabilities": {"--bounding-set=-all --inh-caps=-all", "... --privileged."},
+	} {
+		t.Run(name, func(t *testing.T) {
+			newReader(t).Run(t, doctest.Block{Steps: []doctest.Step{{
+				// The demo must need no other program, and ignore the user's cluster.
+				Command: "setpriv " + tc.flags + " env PATH= TRIVET_CONTEXT=production bin/trivet demo",
+				Output: []string{
+					"quantity: 12",
+					"$ kill -9 ...",
+					"$ trivet admin set ...",
+					"your key -> order accepted: ... (your copy)",
+					"... index out of range [*] with length *",
+					"event 1 failed: integer divide by zero ...",
+					"Passed: no difference in 5 requests.",
+					"Demo passed.",
+					"Left out: top, rollouts, kernel traces. " + tc.advice,
+					"To explore ...: bin/trivet dev",
+				},
+			}}})
+		})
+	}
 }
 
 func TestTutorials(t *testing.T) {

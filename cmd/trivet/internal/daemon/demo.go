@@ -18,12 +18,13 @@ import (
 func newDemoCmd(app *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "demo",
-		Short: "Find, catch and replay a failing request while servers fail",
-		Long: `Starts the cluster of "trivet dev", finds the service that makes orders fail, and
-catches one of its requests. It then intercepts that service, kills the leader,
-and replays the request on a local process. Each command is shown with its output.
+		Short: "Take a tour of trivet on a temporary cluster",
+		Long: `Starts the cluster of "trivet dev", and in six chapters catches a bug, intercepts a
+service, kills the leader, rolls out a module, debugs a node and verifies the fix.
+Each command is shown with the main lines of its output.
 
-Exits with code 1 if a result is wrong. Without root, top and profile are skipped.`,
+Exits with code 1 if a result is wrong. Without the privileges for eBPF, the module's
+guest runs on saved events, and a line at the end says what was left out.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return runDemo(cmd.Context(), app) },
 	}
