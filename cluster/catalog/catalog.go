@@ -204,5 +204,5 @@ func Replicas(w *commandv1.WorkloadRow) (ready, desired int32) {
 	if k := w.GetKubernetes(); k != nil {
 		return ready, k.GetDesiredReplicas()
 	}
-	return ready, ready
+	return ready, int32(len(w.GetPods()))
 }

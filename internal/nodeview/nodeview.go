@@ -72,3 +72,7 @@ func describeDrain(d *operatorv1.NodeDrain) string {
 	}
 	return "draining"
 }
+
+// StoppedProcess is the container ID that a node reports for a program of its workloads file that
+// does not run. An empty ID only means that the file names no process.
+const StoppedProcess = "process://stopped"

@@ -3,6 +3,7 @@
 package workload
 
 import (
+	"errors"
 	"maps"
 	"os"
 	"path"
@@ -10,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"syscall"
 
 	"google.golang.org/protobuf/proto"
 
@@ -58,6 +60,10 @@ func IsInContainer(pid int, id string) bool {
 	}
 	cgroups, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup") // empty if the process has ended
 	return strings.Contains(string(cgroups), id)
+}
+
+func (c Container) hasEnded() bool {
+	return c.PID() > 0 && errors.Is(syscall.Kill(c.PID(), 0), syscall.ESRCH)
 }
 
 // IsBare reports whether c is a process that no container runtime manages.

@@ -67,7 +67,7 @@ func Open(path, node string, logger *slog.Logger) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	f.latest, f.stamp = NewLatest(set.resolveNamespaces()), st
+	f.latest, f.stamp = NewLatest(set.refresh()), st
 	return f, nil
 }
 
@@ -102,16 +102,16 @@ func (f *File) Run(ctx context.Context) {
 	}
 }
 
-// update rereads the file if it changed or force is set, and re-resolves the pods'
-// network namespaces.
+// update rereads the file if it changed or force is set, and checks the pods'
+// processes and network namespaces.
 func (f *File) update(force bool) {
 	st, err := os.Stat(f.path)
 	if isSameVersion(st, f.stamp) && !force {
 		// The file is unchanged, or still missing and already reported.
 		current, _ := f.latest.Get()
-		if next := current.resolveNamespaces(); next != current {
+		if next := current.refresh(); next != current {
 			f.latest.Put(next)
-			f.logger.Info("pod network namespace changed", "file", f.path)
+			f.logger.Info("a pod has stopped or changed its network namespace", "file", f.path)
 		}
 		return
 	}
@@ -128,7 +128,7 @@ func (f *File) update(force bool) {
 		f.logger.Error("invalid workload file; keeping the last valid version", "file", f.path, "err", err)
 		return
 	}
-	f.latest.Put(set.resolveNamespaces())
+	f.latest.Put(set.refresh())
 	f.logger.Info("workload file loaded", "file", f.path, "workloads", len(set.Workloads))
 }
 

@@ -4,6 +4,7 @@ package workload
 
 import (
 	"fmt"
+	"slices"
 
 	"trivet/internal/sys/netns"
 )
@@ -52,30 +53,30 @@ func (n Net) Open() (*netns.Handle, error) {
 	return h, nil
 }
 
-// resolveNamespaces returns a set with up-to-date namespace IDs, or s itself if
-// none changed. A pod whose path does not resolve keeps its last ID.
-func (s *Set) resolveNamespaces() *Set {
-	moved := false
+// refresh returns a set with up-to-date namespace IDs and [Pod.Stopped], or s itself if
+// nothing changed. A pod whose path does not resolve keeps its last ID.
+func (s *Set) refresh() *Set {
+	changed := false
 	out := make([]*Workload, len(s.Workloads))
 	for i, w := range s.Workloads {
 		next := *w
-		next.Pods = make([]*Pod, len(w.Pods))
+		next.Pods = slices.Clone(w.Pods)
 		for j, p := range w.Pods {
-			next.Pods[j] = p
-			if p.Net.Path == "" {
-				continue
-			}
-			id, err := netns.Identify(p.Net.Path)
-			if err != nil || id == p.Net.ID {
-				continue
-			}
 			pod := *p
-			pod.Net.ID = id
-			next.Pods[j], moved = &pod, true
+			// A pod stays stopped if another process gets the same ID.
+			pod.Stopped = p.Stopped || slices.ContainsFunc(p.Containers, Container.hasEnded)
+			if p.Net.Path != "" {
+				if id, err := netns.Identify(p.Net.Path); err == nil {
+					pod.Net.ID = id
+				}
+			}
+			if pod.Net != p.Net || pod.Stopped != p.Stopped {
+				next.Pods[j], changed = &pod, true
+			}
 		}
 		out[i] = &next
 	}
-	if !moved {
+	if !changed {
 		return s
 	}
 	return NewSet(out)

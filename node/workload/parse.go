@@ -69,6 +69,7 @@ type filePod struct {
 	Netns       string          `json:"netns" doc:"Path of the pod's network namespace. Set at most one of netns, pid and hostNetwork."`
 	PID         int             `json:"pid" doc:"Process whose network namespace the pod uses."`
 	HostNetwork bool            `json:"hostNetwork" doc:"The pod uses the node's network namespace."`
+	Stopped     bool            `json:"stopped" doc:"The pod's program does not run, so the pod is not ready. The node notices by itself if a container's pid has ended."`
 	Containers  []fileContainer `json:"containers" doc:"Containers or processes of the pod. At least one is required."`
 }
 
@@ -84,6 +85,7 @@ type filePort struct {
 	Name     string `json:"name" doc:"Name by which an intercept can select the port."`
 	Port     int    `json:"port" doc:"Port number. Required."`
 	Protocol string `json:"protocol" doc:"TCP (the default) or UDP."`
+	Address  string `json:"address" doc:"With hostNetwork, the IP address on which the program listens, or 0.0.0.0 for all. Defaults to the pod's."`
 	Listen   string `json:"listen" doc:"For the proxy backend, the public address on which the node listens."`
 	App      string `json:"app" doc:"For the proxy backend, the address of the application."`
 }
@@ -177,7 +179,7 @@ func (p *parser) parseWorkload(path string, fw fileWorkload) *Workload {
 }
 
 func (p *parser) parsePod(path string, w *Workload, fp filePod) *Pod {
-	pod := &Pod{Namespace: w.Namespace, Workload: w.Name, Kind: w.Kind, Name: fp.Name, UID: fp.UID}
+	pod := &Pod{Namespace: w.Namespace, Workload: w.Name, Kind: w.Kind, Name: fp.Name, UID: fp.UID, Stopped: fp.Stopped}
 	p.checkFormat(path+".name", podNamePattern, fp.Name, "a valid pod name (lowercase letters, digits, dashes and dots)")
 	if pod.UID == "" {
 		pod.UID = PodUID(p.node, w.Namespace, fp.Name)
@@ -192,7 +194,7 @@ func (p *parser) parsePod(path string, w *Workload, fp filePod) *Pod {
 	ports := map[string]string{}
 	for i, fc := range fp.Containers {
 		at := fmt.Sprintf("%s.containers[%d]", path, i)
-		c := p.parseContainer(at, fc, pod.Net.Known())
+		c := p.parseContainer(at, fc, pod)
 		p.checkUnique(names, at+".name", c.Name, "container")
 		for j, port := range c.Ports {
 			p.checkUnique(ports, fmt.Sprintf("%s.ports[%d].port", at, j),
@@ -242,7 +244,7 @@ func (p *parser) parseNet(path string, fp filePod) Net {
 	return n
 }
 
-func (p *parser) parseContainer(path string, fc fileContainer, hasNetns bool) Container {
+func (p *parser) parseContainer(path string, fc fileContainer, pod *Pod) Container {
 	c := NewContainer(fc.Name, nil, fc.Env, NewProcess(fc.PID))
 	p.checkFormat(path+".name", namePattern, fc.Name, "a valid name (lowercase letters, digits and dashes)")
 	if fc.PID < 0 {
@@ -264,12 +266,12 @@ func (p *parser) parseContainer(path string, fc fileContainer, hasNetns bool) Co
 		}
 	}
 	for i, fp := range fc.Ports {
-		c.Ports = append(c.Ports, p.parsePort(fmt.Sprintf("%s.ports[%d]", path, i), fp, hasNetns))
+		c.Ports = append(c.Ports, p.parsePort(fmt.Sprintf("%s.ports[%d]", path, i), fp, pod))
 	}
 	return c
 }
 
-func (p *parser) parsePort(path string, fp filePort, hasNetns bool) Port {
+func (p *parser) parsePort(path string, fp filePort, pod *Pod) Port {
 	port := Port{Name: fp.Name, Number: uint16(fp.Port), Protocol: cmp.Or(strings.ToUpper(fp.Protocol), TCP)}
 	if fp.Name != "" {
 		p.checkFormat(path+".name", namePattern, fp.Name, "a valid name (lowercase letters, digits and dashes)")
@@ -280,6 +282,14 @@ func (p *parser) parsePort(path string, fp filePort, hasNetns bool) Port {
 	if port.Protocol != TCP && port.Protocol != UDP {
 		p.errorf(path+".protocol", "%q is neither TCP nor UDP", fp.Protocol)
 	}
+	switch {
+	case fp.Address != "" && !pod.Net.Host:
+		p.errorf(path+".address", "the pod needs hostNetwork")
+	case fp.Address != "":
+		port.Host = p.parseIP(path+".address", fp.Address)
+	case pod.Net.Host:
+		port.Host = pod.IP
+	}
 	port.Listen = p.parseAddrPort(path+".listen", fp.Listen)
 	port.App = p.parseAddrPort(path+".app", fp.App)
 	switch {
@@ -289,7 +299,7 @@ func (p *parser) parsePort(path string, fp filePort, hasNetns bool) Port {
 		p.errorf(path, "listen and app are the same address; the proxy would connect to itself")
 	case fp.Listen != "" && port.Protocol != TCP:
 		p.errorf(path, "listen works for TCP only")
-	case fp.Listen == "" && !hasNetns && port.Protocol == TCP:
+	case fp.Listen == "" && !pod.Net.Known() && port.Protocol == TCP:
 		// Without a network namespace, only the proxy backend can serve the port.
 		p.errorf(path, "the pod has no netns, pid or hostNetwork, so the port needs listen and app")
 	}

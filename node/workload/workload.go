@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"trivet/internal/nodeview"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
@@ -38,6 +39,8 @@ type Pod struct {
 	Containers []Container
 	// RoutedPorts are the TCP ports that stay on the routing path without an intercept.
 	RoutedPorts []uint16
+	// Stopped is set if the program of a pod in the workloads file is known not to run.
+	Stopped bool
 	// Sandbox is set for a Kubernetes pod.
 	Sandbox Sandbox
 	// Refusal, if not empty, explains to users why the pod cannot be intercepted.
@@ -65,6 +68,22 @@ type Port struct {
 	// Listen and App configure the proxy backend: the node accepts connections on
 	// Listen and forwards them to the application at App.
 	Listen, App netip.AddrPort
+	// Host is the address, possibly unspecified, at which a pod on the host network serves the port.
+	// It comes from the node's operator or from the kernel, never from the pod's own declaration.
+	Host netip.Addr
+}
+
+// HostAddrs returns the addresses that Host stands for. Callers try both IP versions for
+// "localhost", so either one stands for both.
+func (p Port) HostAddrs() []netip.Addr {
+	localhost := []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback()}
+	switch {
+	case p.Host.IsUnspecified():
+		return []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()}
+	case slices.Contains(localhost, p.Host):
+		return localhost
+	}
+	return []netip.Addr{p.Host}
 }
 
 // A Set is a snapshot of the node's workloads.
@@ -158,6 +177,9 @@ func (p *Pod) report() *nodev1.Pod {
 	r := &nodev1.Pod{Name: p.Name, Uid: p.UID, Ip: p.IP.String(), HostNetwork: p.Net.Host}
 	for _, c := range p.Containers {
 		rc := &nodev1.Container{Name: c.Name, Id: c.ID()}
+		if p.Stopped {
+			rc.Id = nodeview.StoppedProcess
+		}
 		for _, port := range c.Ports {
 			rc.Ports = append(rc.Ports, &nodev1.ContainerPort{
 				Name: port.Name, Port: int32(port.Number), Protocol: port.Protocol,

@@ -4,6 +4,7 @@ package nodeapi
 
 import (
 	"trivet/cluster/catalog"
+	"trivet/internal/nodeview"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -26,6 +27,9 @@ func toStoredPod(pod *nodev1.Pod) *commandv1.Pod {
 		container := &commandv1.Container{Name: c.GetName(), Id: c.GetId()}
 		for _, p := range c.GetPorts() {
 			container.Ports = append(container.Ports, &commandv1.ContainerPort{Name: p.GetName(), Port: p.GetPort(), Protocol: p.GetProtocol()})
+		}
+		if c.GetId() == nodeview.StoppedProcess {
+			stored.Phase = commandv1.PodPhase_POD_PHASE_UNREADY
 		}
 		stored.Containers = append(stored.Containers, container)
 		stored.Sidecar = stored.GetSidecar() || c.GetName() == catalog.SidecarContainer

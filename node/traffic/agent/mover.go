@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"trivet/internal/retry"
@@ -39,6 +40,8 @@ var passedHTTP2 = forward.Warning{
 	Message: "requests on older HTTP/2 connections are missed until their callers reconnect, which they are asked to do",
 	Hint:    "the pod answers them; if you need one, send it again",
 }
+
+var errMoveNeedsRoot = errors.New("the node needs root to take over an open connection, unless the port is in the workload's routedPorts")
 
 // A mover brings the connections that bypass the routes of a port onto the routing path, in
 // the ways that package takeover describes. It runs beside the driver.
@@ -179,10 +182,11 @@ func (m *mover) scan() error {
 	if err != nil {
 		return err
 	}
-	open := map[uint64]bool{}
+	open, keys := map[uint64]bool{}, keysOf(m.cfg.Pod, m.pod.Backend, m.rules[0].Port)
 	for _, existing := range listed {
-		// On the host network, the port is intercepted only at the pod's address.
-		foreign := m.cfg.Pod.Net.Host && existing.To.Addr() != m.cfg.Pod.IP
+		// On the host network, the port is intercepted only at the pod's addresses.
+		to := steal.TCPKey(existing.To)
+		foreign := m.cfg.Pod.Net.Host && !slices.Contains(keys, to) && !slices.Contains(keys, to.Wildcard())
 		if foreign || existing.Queued || m.moved[existing.From] {
 			continue
 		}
@@ -222,6 +226,9 @@ func (m *mover) scan() error {
 func (m *mover) watch(c *oldConn, s takeover.Socket) (err error) {
 	if m.watcher == nil {
 		m.watcher, err = takeover.NewWatcher()
+		if errors.Is(err, syscall.EPERM) {
+			return errMoveNeedsRoot // the library's message blames the limit on locked memory
+		}
 		if err != nil {
 			return err
 		}

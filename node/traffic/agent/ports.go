@@ -248,8 +248,15 @@ func (d *driver) countPassed(port forward.Port) (total uint32, err error) {
 }
 
 // keysOf returns the steal keys for port: wildcards if the pod has its own network
-// namespace, and the pod's IP on the host network or behind a proxy.
+// namespace, the program's addresses on the host network, and the pod's IP behind a proxy.
 func keysOf(pod *workload.Pod, b steal.Backend, port forward.Port) []steal.Key {
+	if declared, _ := findTCPPort(pod, port.Number); declared.Host.IsValid() && b.Name() != steal.NameProxy {
+		var keys []steal.Key
+		for _, addr := range declared.HostAddrs() {
+			keys = append(keys, steal.Key{Addr: addr, Port: port.Number, Protocol: port.Protocol})
+		}
+		return keys
+	}
 	if pod.Net.Host || b.Name() == steal.NameProxy {
 		return []steal.Key{{Addr: pod.IP, Port: port.Number, Protocol: port.Protocol}}
 	}

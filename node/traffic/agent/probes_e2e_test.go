@@ -14,8 +14,8 @@ import (
 
 	"trivet/internal/limit"
 	"trivet/internal/sys/netns"
+	"trivet/internal/sys/sockdiag"
 	"trivet/node/traffic/forward"
-	"trivet/node/traffic/sockdiag"
 	"trivet/node/traffic/steal"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/fakemanager"

@@ -8,9 +8,9 @@ import (
 	"maps"
 	"slices"
 
+	"trivet/internal/sys/sockdiag"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/probes"
-	"trivet/node/traffic/sockdiag"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 )

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -16,7 +17,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/sys/netns"
-	"trivet/node/traffic/sockdiag"
+	"trivet/internal/sys/sockdiag"
 	"trivet/node/workload"
 	"trivet/tunnel"
 )
@@ -50,16 +51,27 @@ func resolveTarget(pod *workload.Pod, name string) (*target, error) {
 		}
 		t.ns = ns
 	}
+	ips := []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback(), pod.IP}
 	switch {
 	case t.ns != nil:
-		for _, ip := range []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback(), pod.IP} {
-			t.addrs = append(t.addrs, netip.AddrPortFrom(ip, port.Number))
-		}
 	case port.App.IsValid():
 		// Only the node's operator can set this address, whereas a pod can declare any port.
 		t.addrs = []netip.AddrPort{port.App}
+		return t, nil
+	case port.Host.IsValid() && pod.Refusal == "":
+		ns, err := netns.Current()
+		if err != nil {
+			return nil, err
+		}
+		t.ns = ns
+		if !port.Host.IsUnspecified() {
+			ips = port.HostAddrs()
+		}
 	default:
 		return nil, errs.New(codes.FailedPrecondition, reasonBadPort, "pod %s uses the host network, where port %s may belong to the node", pod.Name, name)
+	}
+	for _, ip := range ips {
+		t.addrs = append(t.addrs, netip.AddrPortFrom(ip, port.Number))
 	}
 	return t, nil
 }
@@ -108,7 +120,9 @@ func (t *target) dial(ctx context.Context) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	var firstErr error
-	for _, addr := range t.addrs {
+	// While the port is intercepted, the node accepts at all addresses, including those at which
+	// the application would refuse. Without any listener, an intercept may still answer.
+	for _, addr := range t.addrs[max(slices.IndexFunc(t.addrs, t.mayListen), 0):] {
 		conn, err := t.dialAddr(ctx, addr)
 		if err == nil {
 			return conn, nil
@@ -134,13 +148,17 @@ func (t *target) dialAddr(ctx context.Context, addr netip.AddrPort) (net.Conn, e
 // checkListener returns an error if the kernel reports that the port is closed. It
 // does not connect, because some servers, such as debuggers, accept only once.
 func (t *target) checkListener() error {
-	if t.ns == nil {
-		return nil // the application may be on another machine
-	}
-	for _, addr := range t.addrs {
-		if _, err := sockdiag.Listener(t.ns, addr); !errors.Is(err, sockdiag.ErrNoListener) {
-			return nil
-		}
+	if slices.ContainsFunc(t.addrs, t.mayListen) {
+		return nil
 	}
 	return errs.New(codes.Unavailable, reasonUnreachable, "nothing is listening on port %d of pod %s", t.port, t.pod)
+}
+
+// mayListen is false if the kernel reports that the application does not listen at addr.
+func (t *target) mayListen(addr netip.AddrPort) bool {
+	if t.ns == nil {
+		return true // the application may be on another machine
+	}
+	_, err := sockdiag.Listener(t.ns, addr)
+	return !errors.Is(err, sockdiag.ErrNoListener)
 }

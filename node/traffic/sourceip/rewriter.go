@@ -15,7 +15,7 @@ import (
 
 	"trivet/internal/sys/cgroup"
 	"trivet/internal/sys/netns"
-	"trivet/node/traffic/sockdiag"
+	"trivet/internal/sys/sockdiag"
 )
 
 // maxCgroups limits the attached cgroups per pod. Each container restart adds one,

@@ -300,7 +300,7 @@ func TestParseCRIPorts(t *testing.T) {
 	got := parseCRIPorts([]byte(`{"Version":"v1","Metadata":{"ID":"c1","Config":{"annotations":{` +
 		`"io.kubernetes.container.ports":"[{\"name\":\"http\",\"containerPort\":8080,\"protocol\":\"TCP\"},{\"containerPort\":53,\"protocol\":\"UDP\"},{\"containerPort\":9,\"protocol\":\"SCTP\"}]"}}}}`))
 	want := []workload.Port{httpPort(8080), {Number: 53, Protocol: workload.UDP}}
-	if diff := cmp.Diff(want, got, cmp.Comparer(func(a, b netip.AddrPort) bool { return a == b })); diff != "" {
+	if diff := cmp.Diff(want, got, cmp.Comparer(func(a, b workload.Port) bool { return a == b })); diff != "" {
 		t.Errorf("ports (-want +got):\n%s", diff)
 	}
 	for _, other := range []string{"", "{}", "[]", `{"Metadata":{"Config":{"annotations":{"io.kubernetes.container.ports":"x"}}}}`} {

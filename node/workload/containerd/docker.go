@@ -3,6 +3,7 @@
 package containerd
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -99,7 +100,7 @@ func (d *docker) addMetadata(ctx context.Context, r *record) {
 	for _, port := range slices.Sorted(maps.Keys(known.Config.ExposedPorts)) {
 		number, protocol, _ := strings.Cut(port, "/")
 		n, err := strconv.ParseUint(number, 10, 16)
-		protocol = strings.ToUpper(protocol)
+		protocol = cmp.Or(strings.ToUpper(protocol), workload.TCP) // Compose may omit it
 		if err == nil && n != 0 && (protocol == workload.TCP || protocol == workload.UDP) {
 			r.Ports = append(r.Ports, workload.Port{Number: uint16(n), Protocol: protocol})
 		}

@@ -34,7 +34,7 @@ func TestDockerMetadata(t *testing.T) {
 			nethttp.NotFound(w, r)
 			return
 		}
-		fmt.Fprint(w, `{"Id":"0123","Name":"/web","Config":{"Labels":{"trivet/kind":"Job"},"ExposedPorts":{"80/tcp":{},"53/udp":{},"9/sctp":{}}}}`)
+		fmt.Fprint(w, `{"Id":"0123","Name":"/web","Config":{"Labels":{"trivet/kind":"Job"},"ExposedPorts":{"80/tcp":{},"53/udp":{},"6379":{},"9/sctp":{}}}}`)
 	})}
 	ended := make(chan struct{})
 	go func() {
@@ -51,7 +51,7 @@ func TestDockerMetadata(t *testing.T) {
 		if r.Name != "web" || r.Labels["trivet/kind"] != "Job" || r.Labels["a"] != "b" {
 			t.Errorf("record is %+v", r)
 		}
-		want := []workload.Port{{Number: 53, Protocol: workload.UDP}, {Number: 80, Protocol: workload.TCP}}
+		want := []workload.Port{{Number: 53, Protocol: workload.UDP}, {Number: 6379, Protocol: workload.TCP}, {Number: 80, Protocol: workload.TCP}}
 		if diff := cmp.Diff(want, r.Ports, cmp.Comparer(func(a, b workload.Port) bool { return a == b })); diff != "" {
 			t.Errorf("ports (-want +got):\n%s", diff)
 		}

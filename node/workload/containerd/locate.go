@@ -26,13 +26,15 @@ const kubernetesNamespace = "k8s.io"
 var errForeign error = errs.Errorf(codes.FailedPrecondition, "wrong containerd: it does not run the node's own pod").
 	WithHint("remove or correct the chart's value node.containerdSocket")
 
-// usualSockets lists the sockets of k3s and RKE2, of k0s, of MicroK8s, of a Docker daemon
-// that starts its own containerd, and the default.
+// dockerOwnSocket is that of a containerd that the Docker daemon has started.
+const dockerOwnSocket = "/run/docker/containerd/containerd.sock"
+
+// usualSockets lists the sockets of k3s and RKE2, of k0s, of MicroK8s, of Docker, and the default.
 var usualSockets = []string{
 	"/run/k3s/containerd/containerd.sock",
 	"/run/k0s/containerd.sock",
 	"/var/snap/microk8s/common/run/containerd.sock",
-	"/run/docker/containerd/containerd.sock",
+	dockerOwnSocket,
 	DefaultAddress,
 }
 
@@ -45,6 +47,31 @@ func FindSocket(root string) string {
 		}
 	}
 	return ""
+}
+
+// FindDocker returns the settings that select the containers of this machine's Docker daemon,
+// which must be running. It honors DOCKER_HOST and CONTAINERD_ADDRESS.
+func FindDocker(ctx context.Context) (*Settings, error) {
+	const hint = "trivet needs Docker Engine on this machine; it cannot see into Docker Desktop, or a remote or rootless engine"
+	socket := strings.TrimPrefix(cmp.Or(os.Getenv("DOCKER_HOST"), DefaultDocker), "unix://")
+	var info struct{ Containerd struct{ Address string } } // since Docker 27
+	d := newDocker(socket, nil)
+	d.client.Timeout = DefaultTimeout
+	if err := d.get(ctx, "/info", &info); err != nil {
+		return nil, errs.Errorf(codes.FailedPrecondition, "cannot reach Docker at %s: %w", socket, err).WithHint(hint)
+	}
+	candidates := []string{dockerOwnSocket, DefaultAddress}
+	if known := cmp.Or(os.Getenv("CONTAINERD_ADDRESS"), info.Containerd.Address); known != "" {
+		candidates = []string{known}
+	}
+	var err error
+	for _, address := range candidates {
+		if _, err = daemonNetns(ctx, address); err == nil {
+			return &Settings{Address: address, Docker: socket, Namespaces: []string{dockerNamespace}}, nil
+		}
+	}
+	return nil, errs.Errorf(codes.FailedPrecondition, "cannot reach Docker's containerd: %w", err).
+		WithHint("if it has another socket, set CONTAINERD_ADDRESS; " + hint)
 }
 
 // LocateFromContainer returns the path at which process pid, which runs in a container with

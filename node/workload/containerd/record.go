@@ -37,7 +37,7 @@ type record struct {
 	PID int `json:"pid,omitempty"`
 	// Net is the network namespace of the process.
 	Net netns.ID `json:"net,omitzero"`
-	// Name comes from Docker; Ports from Docker or the CRI.
+	// Name comes from Docker; Ports from the CRI, or from Docker and the kernel.
 	Name  string          `json:"name,omitempty"`
 	Ports []workload.Port `json:"ports,omitempty"`
 	// Mounts lists the container paths of volumes.
@@ -107,6 +107,10 @@ func (s *Source) listContainers(ctx context.Context) ([]*record, error) {
 			s.docker.addMetadata(ctx, &r)
 		}
 		records[i] = &r
+	}
+	s.scanListeners(records)
+	for _, r := range records {
+		r.Ports = s.listeners[r.key].merge(r.Ports)
 	}
 	return records, nil
 }

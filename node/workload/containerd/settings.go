@@ -22,7 +22,7 @@ const (
 
 // Settings is the containerd section of the node configuration.
 type Settings struct {
-	Address     string   `json:"address" doc:"Socket of containerd. Defaults to that of the containerd that runs the node's own pod or Docker container, or else /run/containerd/containerd.sock. In a Kubernetes pod, it is a path on the host."`
+	Address     string   `json:"address" doc:"Socket of containerd. Defaults to that of the containerd that runs the node's own pod or Docker container, or else the first that exists of those of k3s, k0s, MicroK8s and Docker, and /run/containerd/containerd.sock. In a Kubernetes pod, it is a path on the host."`
 	Namespaces  []string `json:"namespaces" doc:"Namespaces of containerd (not of workloads) to watch. Defaults to k8s.io, moby and default."`
 	HostNetwork bool     `json:"hostNetwork" doc:"Allow intercepting pods on the host network."`
 	Docker      string   `json:"docker" doc:"Socket of the Docker daemon that owns the moby namespace. Defaults to /run/docker.sock."`
@@ -30,7 +30,7 @@ type Settings struct {
 
 // SetDefaults fills in unset fields.
 func (s *Settings) SetDefaults() {
-	s.Address = cmp.Or(s.Address, DefaultAddress)
+	s.Address = cmp.Or(s.Address, FindSocket(""), DefaultAddress)
 	s.Docker = cmp.Or(s.Docker, DefaultDocker)
 	if s.Namespaces == nil {
 		s.Namespaces = []string{kubernetesNamespace, dockerNamespace, defaultNamespace}

@@ -19,6 +19,7 @@ import (
 	"trivet/internal/panics"
 	"trivet/internal/retry"
 	"trivet/internal/sys/netns"
+	"trivet/internal/tick"
 	"trivet/node/workload"
 )
 
@@ -75,6 +76,8 @@ type Source struct {
 	// Run owns the remaining fields.
 	docker  *docker
 	records []*record
+	// listeners has an entry for each running container of Docker.
+	listeners map[key]*listeners
 	// shimsBusy is set if records may lack the processes of some containers.
 	shimsBusy bool
 	processes map[processKey]*workload.Process
@@ -139,18 +142,34 @@ func (s *Source) Run(ctx context.Context) {
 	defer wg.Stop()
 	wg.Go(func() { s.pauser.run(ctx) })
 	wg.Go(func() { s.watchTasks(ctx) })
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-s.changed:
-		case <-time.After(s.wait):
-		}
+	for s.awaitChange(ctx) {
 		start := time.Now()
 		s.relist(ctx, s.cfg.Timeout)
 		if retry.Sleep(ctx, min(max(time.Since(start), minRelistPause), maxRelistPause)) != nil {
 			return
 		}
+	}
+}
+
+// awaitChange waits until a relist is due. It returns false if ctx is done.
+func (s *Source) awaitChange(ctx context.Context) bool {
+	due := time.After(s.wait)
+	for {
+		var scan <-chan time.Time
+		if len(s.listeners) > 0 {
+			scan = tick.After(listenInterval)
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-s.changed:
+		case <-due:
+		case <-scan:
+			if !s.scanListeners(s.records) {
+				continue
+			}
+		}
+		return true
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"trivet/node/traffic/sockdiag"
+	"trivet/internal/sys/sockdiag"
 	"trivet/node/traffic/steal"
 )
 

@@ -41,6 +41,9 @@ func FindOwners(ns *netns.Handle, sockets []Socket) Owners {
 	return owners
 }
 
+// PID returns a process that has s open, or 0 if none was found.
+func (o Owners) PID(s Socket) int { return o[s.Inode].pid }
+
 // AddInodes adds the sockets that a process has open to a set of inodes.
 func AddInodes(inodes map[uint32]bool, pid int) error {
 	return visitSockets(pid, func(inode uint32, _ int) { inodes[inode] = true })

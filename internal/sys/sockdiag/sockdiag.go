@@ -95,7 +95,7 @@ func Connected(ns *netns.Handle) ([]Socket, error) {
 	return out, nil
 }
 
-// Listeners returns all listening sockets.
+// Listeners returns all listening sockets. A nil ns is the caller's namespace, which needs no privileges.
 func Listeners(ns *netns.Handle) ([]Socket, error) {
 	out, err := dump(ns, listening, 0, 0)
 	if err != nil {
@@ -107,7 +107,7 @@ func Listeners(ns *netns.Handle) ([]Socket, error) {
 // dump returns the sockets with the given states and ports. Port 0 matches any.
 func dump(ns *netns.Handle, states uint32, local, remote uint16) (out []Socket, err error) {
 	id := idOf(netip.AddrPortFrom(netip.IPv6Unspecified(), local), netip.AddrPortFrom(netip.IPv6Unspecified(), remote))
-	err = ns.Do(func() error {
+	list := func() error {
 		for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
 			replies, err := request{family: family, states: states, id: id}.send(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP)
 			if err != nil {
@@ -122,7 +122,12 @@ func dump(ns *netns.Handle, states uint32, local, remote uint16) (out []Socket, 
 			}
 		}
 		return nil
-	})
+	}
+	if ns == nil {
+		err = list()
+	} else {
+		err = ns.Do(list)
+	}
 	return out, err
 }
 
