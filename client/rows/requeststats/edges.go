@@ -21,12 +21,15 @@ type pair struct{ from, to Endpoint }
 type bothEnds struct {
 	sides
 	protocols []string
+	// onLoopback is set if the client has called a loopback address.
+	onLoopback bool
 }
 
 // addFlow adds the requests of a series to the pair of its ends.
 func addFlow(links map[pair]*bothEnds, s series, c *requestcount.Cell) {
 	l := ensure(links, pair{cmp.Or(s.Caller, s.Route.Workload), cmp.Or(s.Route.Dependency, s.Route.Workload)})
 	l.add(&s.Key, c)
+	l.onLoopback = l.onLoopback || (!s.Served && s.Peer.Addr().IsLoopback())
 	if !slices.Contains(l.protocols, s.Protocol) {
 		l.protocols = append(l.protocols, s.Protocol)
 	}
@@ -61,16 +64,21 @@ func (l *bothEnds) best() *sum {
 	return &l.calls
 }
 
-// joinLoopback removes the servers' side of the requests that a pod sends to itself.
+// joinLoopback removes the servers' side of the requests that a pod sends to itself, or that
+// other workloads on the host network have recorded.
 func joinLoopback(links map[pair]*bothEnds, pairs []pair) {
-	callsItself := make(map[Endpoint]bool)
+	callsItself, unmatched := make(map[Endpoint]bool), make(map[Endpoint]float64)
 	for _, p := range pairs {
+		if l := links[p]; l.onLoopback {
+			unmatched[p.to] += float64(l.calls.requests()) - float64(l.served.requests())
+		}
 		if to, err := netip.ParseAddrPort(p.to.Address); err == nil && to.Addr().IsLoopback() {
 			callsItself[p.from] = true
 		}
 	}
 	for _, p := range pairs {
-		if from, err := netip.ParseAddr(p.from.Address); err == nil && from.IsLoopback() && callsItself[p.to] {
+		isDuplicate := callsItself[p.to] || unmatched[p.to] >= agreement*float64(max(links[p].served.requests(), 1))
+		if from, err := netip.ParseAddr(p.from.Address); err == nil && from.IsLoopback() && isDuplicate {
 			delete(links, p)
 		}
 	}

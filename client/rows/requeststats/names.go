@@ -20,13 +20,30 @@ type catalog struct {
 	// backends lists the workloads of each Service, and orphans has the Services that select nothing.
 	backends map[Endpoint][]Endpoint
 	orphans  map[Endpoint]*operatorv1.Service
+	// places locates each pod. listeners lists the workloads that declare a TCP port at a place.
+	places    map[podName]place
+	listeners map[placePort][]Endpoint
+}
+
+type podName struct{ namespace, name string }
+
+// A place is a node and an address. Pods share one only on the host network.
+type place struct{ node, ip string }
+
+type placePort struct {
+	place
+	port uint16
 }
 
 func newCatalog(workloads []*operatorv1.Workload, orphans []*operatorv1.Service) catalog {
-	c := catalog{make(map[Endpoint]*operatorv1.Workload), make(map[Endpoint][]Endpoint), make(map[Endpoint]*operatorv1.Service)}
+	c := catalog{
+		workloads: make(map[Endpoint]*operatorv1.Workload), backends: make(map[Endpoint][]Endpoint),
+		orphans: make(map[Endpoint]*operatorv1.Service), places: make(map[podName]place), listeners: make(map[placePort][]Endpoint),
+	}
 	for _, w := range workloads {
 		e := Endpoint{Namespace: w.GetNamespace(), Workload: w.GetName()}
 		c.workloads[e] = w
+		c.addPods(e, w)
 		for _, port := range w.GetServicePorts() {
 			service := Endpoint{Namespace: e.Namespace, Service: port.GetService()}
 			if !slices.Contains(c.backends[service], e) {
@@ -38,6 +55,30 @@ func newCatalog(workloads []*operatorv1.Workload, orphans []*operatorv1.Service)
 		c.orphans[Endpoint{Namespace: s.GetNamespace(), Service: s.GetName()}] = s
 	}
 	return c
+}
+
+func (c catalog) addPods(e Endpoint, w *operatorv1.Workload) {
+	for _, pod := range w.GetPodDetails() {
+		at := place{pod.GetNode(), pod.GetIp()}
+		c.places[podName{e.Namespace, pod.GetName()}] = at
+		for _, port := range w.GetPorts() {
+			key := placePort{at, uint16(port.GetPort())}
+			if port.GetProtocol() == "TCP" && !slices.Contains(c.listeners[key], e) {
+				c.listeners[key] = append(c.listeners[key], e)
+			}
+		}
+	}
+}
+
+// findNeighbor returns the workload that k calls on the host network of its own machine, where
+// only the port tells programs apart. It returns zero unless exactly one declares that port.
+func (c catalog) findNeighbor(k *requestcount.Key) Endpoint {
+	at, addr := c.places[podName{k.Namespace, k.Pod}], k.Peer.Addr()
+	isLocal := addr.IsLoopback() || addr.IsUnspecified() || addr.String() == at.ip
+	if found := c.listeners[placePort{at, k.Peer.Port()}]; isLocal && len(found) == 1 {
+		return found[0]
+	}
+	return Endpoint{}
 }
 
 // isSidecar reports whether a container is a service mesh's proxy beside an application. In a
@@ -72,7 +113,7 @@ func (c catalog) peerOf(k *requestcount.Key) Endpoint {
 	case k.Served:
 		return Endpoint{Address: k.Peer.Addr().String()}
 	}
-	return Endpoint{Address: k.Peer.String(), Host: k.PeerHost}
+	return cmp.Or(c.findNeighbor(k), Endpoint{Address: k.Peer.String(), Host: k.PeerHost})
 }
 
 // A peerAddress is an address in the rows of a namespace. That of a caller has the port 0.
@@ -146,6 +187,7 @@ func (c catalog) nameSeries(all []series) {
 	for _, s := range all {
 		s.Route.Name = cmp.Or(patterns[pathOf(s.Route)], s.Route.Name)
 	}
+	nameLoopbackCallers(all)
 	slices.SortFunc(all, func(a, b series) int {
 		if order := a.Route.Compare(b.Route); order != 0 {
 			return order
@@ -153,4 +195,41 @@ func (c catalog) nameSeries(all []series) {
 		return cmp.Or(cmp.Compare(a.Pod, b.Pod), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Status, b.Status), cmp.Compare(a.Outcome, b.Outcome),
 			a.Caller.Compare(b.Caller), a.Peer.Compare(b.Peer))
 	})
+}
+
+// nameLoopbackCallers names the callers of which a server knows only that they are on its machine.
+// A route gets the workload whose own calls account for its requests, if there is one.
+func nameLoopbackCallers(all []series) {
+	type nodeRoute struct {
+		node string
+		diagnosis.Route
+	}
+	keyOf := func(s series) nodeRoute {
+		r := s.Route
+		r.Workload, r.Dependency = cmp.Or(r.Dependency, r.Workload), Endpoint{}
+		return nodeRoute{s.node, r}
+	}
+	local := filter(all, func(s series) bool { return s.Peer.Addr().IsLoopback() && s.PeerWorkload == "" })
+	served, calls := make(map[nodeRoute]uint64), make(map[nodeRoute]map[Endpoint]uint64)
+	for _, s := range local {
+		key := keyOf(s)
+		if calls[key] == nil {
+			calls[key] = make(map[Endpoint]uint64)
+		}
+		for _, cell := range s.Cells {
+			if s.Served {
+				served[key] += cell.Requests
+			} else {
+				calls[key][s.Route.Workload] += cell.Requests
+			}
+		}
+	}
+	for _, s := range local {
+		key := keyOf(s)
+		for caller, n := range calls[key] {
+			if s.Served && len(calls[key]) == 1 && float64(n) >= agreement*float64(served[key]) {
+				s.Caller = caller
+			}
+		}
+	}
 }

@@ -583,3 +583,27 @@ func TestFloodOfPathsBecomesOneRoute(t *testing.T) {
 		t.Errorf("warnings = %v, want none", r.Warnings)
 	}
 }
+
+func TestProgramsOnOneMachineAreNamedByPort(t *testing.T) {
+	f := newFleet(t)
+	declare := func(name, node string, port int32) *operatorv1.Workload {
+		return &operatorv1.Workload{
+			Namespace: "shop", Name: name, Ports: []*operatorv1.Port{{Port: port, Protocol: "TCP"}},
+			PodDetails: []*operatorv1.Pod{{Name: name + "-0", Node: node, Ip: "127.0.0.1"}},
+		}
+	}
+	f.manager.Workloads = []*operatorv1.Workload{
+		declare("web", "a", 3000), declare("worker", "a", 4000), declare("api", "a", 5000), declare("remote", "b", 6379),
+	}
+	a := f.addNode("a")
+	a.AddRequests(5, row{Workload: "shop/web", Pod: "web-0", Client: true, PeerAddress: "[::1]:5000", PeerHost: "localhost"})
+	a.AddRequests(5, row{Workload: "shop/api", Pod: "api-0", PeerAddress: "[::1]:40000"})
+	a.AddRequests(2, row{Workload: "shop/web", Pod: "web-0", Client: true, PeerAddress: "127.0.0.1:6379"})
+	wantLines(t, f.read(Query{}).Edges, formatEdge, "web > 127.0.0.1:6379 2, 0 unanswered", "web > api 5, 0 unanswered")
+
+	// With two callers, the server's side cannot be divided, but it must not be counted again.
+	a.AddRequests(3, row{Workload: "shop/worker", Pod: "worker-0", Client: true, PeerAddress: "[::1]:5000"})
+	a.AddRequests(3, row{Workload: "shop/api", Pod: "api-0", PeerAddress: "[::1]:40001"})
+	wantLines(t, f.read(Query{}).Edges, formatEdge,
+		"web > 127.0.0.1:6379 2, 0 unanswered", "web > api 5, 0 unanswered", "worker > api 3, 0 unanswered")
+}
