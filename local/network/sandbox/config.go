@@ -21,6 +21,8 @@ type Config struct {
 	Binds []Bind
 	// OwnPorts stay free for the command even if the host listens on them.
 	OwnPorts []uint16
+	// PrivatePorts are not mirrored in either direction.
+	PrivatePorts []uint16
 }
 
 // A Bind makes the file or directory Source appear at Target, which need not exist. Both

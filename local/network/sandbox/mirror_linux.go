@@ -51,9 +51,11 @@ func (s *side) scan() error {
 }
 
 // listLoopback returns the listeners that the other side should have.
-func (s *side) listLoopback() map[endpoint]bool {
+func (s *side) listLoopback(privatePorts []uint16) map[endpoint]bool {
 	found := maps.Clone(s.listeners)
-	maps.DeleteFunc(found, func(e endpoint, _ bool) bool { return !e.addr.Addr().IsLoopback() })
+	maps.DeleteFunc(found, func(e endpoint, _ bool) bool {
+		return !e.addr.Addr().IsLoopback() || slices.Contains(privatePorts, e.addr.Port())
+	})
 	return found
 }
 
@@ -118,7 +120,7 @@ func (m *mirror) update() error {
 		return err
 	}
 	m.updated = time.Now()
-	onHost, inside := m.host.listLoopback(), m.inside.listLoopback()
+	onHost, inside := m.host.listLoopback(m.cfg.PrivatePorts), m.inside.listLoopback(m.cfg.PrivatePorts)
 	for _, e := range m.diverted {
 		onHost[e] = true
 	}

@@ -191,6 +191,15 @@ func (h *History) replay(ctx context.Context, req replayRequest) (string, error)
 	return replayMethod.Call(ctx, h.stateDir, p.name, req)
 }
 
+// HasReceiver reports whether [History.Replay] sends r to an intercept or a
+// session, instead of to its port on localhost.
+func (h *History) HasReceiver(r *Request) bool {
+	d := r.Destination
+	d.Cluster = r.Cluster // a file does not name it
+	p, _ := h.findReceiver("", &capture.Exchange{Origin: capture.Origin{Destination: d}})
+	return p != nil
+}
+
 // findPortOwner returns the intercept that leads to a port of localhost, or a session in which a
 // program listens on it, or nil.
 func (h *History) findPortOwner(ctx context.Context, port int) *capture.Origin {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"path"
 	"slices"
@@ -114,7 +115,7 @@ func CutWorkload(cmd *cobra.Command, args []string) (workload string, command []
 	case 0:
 		return "", command, nil
 	case 1:
-		return args[0], command, nil
+		return args[0], command, checkNotProcess(args[0])
 	}
 	usage := render.Usagef("%s accepts one workload, got extra argument %q", cmd.CommandPath(), args[1])
 	isPort := strings.Trim(args[1], "0123456789:") == ""
@@ -130,6 +131,15 @@ func OptionalWorkload(workload *string) cobra.PositionalArgs {
 		if len(args) > 0 {
 			*workload = args[0]
 		}
-		return OptionalArg(cmd, args)
+		return cmp.Or(OptionalArg(cmd, args), checkNotProcess(*workload))
 	}
+}
+
+// checkNotProcess rejects a name in brackets, which "trivet top" gives to a process outside all workloads.
+func checkNotProcess(name string) error {
+	if !strings.HasPrefix(name, "[") {
+		return nil
+	}
+	return render.Usagef("%s is a process that belongs to no workload", name).
+		WithHint("to make it one, start trivet dev with NAME=PORT or --docker, or add it to the node's workloads file")
 }

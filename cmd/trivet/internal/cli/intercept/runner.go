@@ -10,11 +10,13 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strconv"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 
 	"trivet/client"
 	"trivet/client/capture"
@@ -56,6 +58,8 @@ type Job struct {
 	// intercepted. If background is not nil, that process will run the job instead, without a
 	// terminal. release is called when the job has ended or background is ready.
 	Elevate func(ctx context.Context, namespace string, background *exec.Cmd) (release func(), err error)
+	// HasOwnLocalhost, if not nil, reports whether Dial leads elsewhere than to this machine's localhost.
+	HasOwnLocalhost func() bool
 	// Dial is [client.InterceptSpec.Dial] for loopback addresses.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Launch, if set, makes the job a session that other commands can join, and prepares
@@ -268,6 +272,9 @@ func (rt *Runtime) start(ctx context.Context, job Job, targets []*target, specs 
 		return err
 	}
 	for _, spec := range specs {
+		if err := rt.checkLoop(startCtx, job, spec); err != nil {
+			return err
+		}
 		if err := rt.createIntercept(startCtx, spec); err != nil {
 			return err
 		}
@@ -334,6 +341,21 @@ func (rt *Runtime) serveLocalAPI(store *capture.Store, specs []client.InterceptS
 	}
 	rt.Defer(stopInspector) // while the socket exists, readers expect further requests
 	return err
+}
+
+// checkLoop refuses to send a workload's requests to itself, where they would be intercepted again.
+func (rt *Runtime) checkLoop(ctx context.Context, job Job, spec client.InterceptSpec) error {
+	if !isLoopback(spec.LocalHost) || (job.HasOwnLocalhost != nil && job.HasOwnLocalhost()) {
+		return nil
+	}
+	taken := rt.app.ListLocalPorts(ctx, rt.Pool, spec.Namespace, spec.Workload)
+	for _, p := range append([]client.PortMapping{{Local: spec.LocalPort, Remote: spec.Port}}, spec.ExtraPorts...) {
+		if slices.Contains(taken, uint16(p.Local)) {
+			return errs.Errorf(codes.InvalidArgument, "localhost:%d is %s itself, not your build", p.Local, spec.Workload).
+				WithHint("start your build on another port, and use -p THAT_PORT:%s", cmp.Or(p.Remote, strconv.Itoa(p.Local)))
+		}
+	}
+	return nil
 }
 
 func (rt *Runtime) createIntercept(ctx context.Context, spec client.InterceptSpec) error {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpfilter"
@@ -72,6 +73,12 @@ func (rt *Runtime) printSummary() {
 		lines = append(lines, describeOrigin(rt.Origin, client.InterceptStatus{}))
 	} else {
 		spec, status := rt.Intercepts[0].Spec(), rt.Intercepts[0].Status()
+		status.Ports = slices.Clone(status.Ports)
+		for i, p := range status.Ports {
+			if proxy := rt.app.Getenv(cli.ProxyVariable(p.Number)); proxy != "" && cli.IsLocalhost(p.Address) {
+				status.Ports[i].Address = strings.TrimPrefix(proxy, "http://")
+			}
+		}
 		lines = append(lines, describeOrigin(rt.Origin, status), rt.app.Scope(suggestRequest(rt.Origin, spec, status, rt.options.project)))
 	}
 	links := findLinks(rt.Intercepts)
@@ -170,6 +177,8 @@ func suggestRequest(origin Origin, spec client.InterceptSpec, status client.Inte
 	address := "http://" + strings.TrimSuffix(port.Address, ":80") + string(req.Target)
 	if outside := routeThroughIngress(port.IngressURL, f, req); outside != "" {
 		words, address = []string{"try:", "curl"}, outside
+	} else if cli.IsLocalhost(port.Address) { // a local program under "trivet dev"
+		words = []string{"try:", "curl"}
 	}
 	switch method := string(req.Method); method {
 	case "GET":

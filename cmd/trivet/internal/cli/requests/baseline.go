@@ -1,11 +1,14 @@
 package requests
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -51,6 +54,11 @@ func (o *replayOptions) openBaseline(ctx context.Context, a *cli.App, h *inspect
 		return b, nil
 	}
 	pool, pod, err := openPod(ctx, a, reads)
+	if err == nil && o.sendsToWorkload(ctx, a, h, pool, reads[0]) { // which would agree with itself
+		pod.Close()
+		pool.Close()
+		err = fmt.Errorf("the program that gets the replay is %s itself", reads[0].Workload)
+	}
 	switch {
 	case err != nil && (o.baseline == baselineCluster || ctx.Err() != nil):
 		return b, fmt.Errorf("cannot compare with the cluster: %w", err)
@@ -71,6 +79,18 @@ func (o *replayOptions) openBaseline(ctx context.Context, a *cli.App, h *inspect
 	b.summary = fmt.Sprintf("Comparing your build with pod %s, which gets each request twice.", pod.Name())
 	b.close = func() { pod.Close(); pool.Close() }
 	return b, nil
+}
+
+// sendsToWorkload reports whether the user's build is the very program that r was caught from,
+// as after a fix and a restart under "trivet dev".
+func (o *replayOptions) sendsToWorkload(ctx context.Context, a *cli.App, h *inspector.History, pool *client.Pool, r *inspector.Request) bool {
+	if o.address == "" && h.HasReceiver(r) {
+		return false
+	}
+	to, _ := inspector.ParseAddress(cmp.Or(o.address, strconv.Itoa(r.Port))) // sending reports the error
+	return cli.IsLocalhost(to.Address) && slices.ContainsFunc(a.ListLocalPorts(ctx, pool, r.Namespace, r.Workload), func(port uint16) bool {
+		return strings.HasSuffix(to.Address, fmt.Sprint(":", port))
+	})
 }
 
 // openPod returns a pod of the workload that requests are for. The caller must close it, and then the pool.

@@ -14,7 +14,12 @@ import (
 
 // serveReplays lets "trivet replay" reach the session's programs, whose ports may not be on this
 // machine's localhost: they may be privileged, in a container, or in use by another session.
-func (r *runner) serveReplays(rt *intercept.Runtime, f *follower, listWorkloads func() ([]string, error), roundTrips func() map[string]int) error {
+func (r *runner) serveReplays(
+	ctx context.Context, rt *intercept.Runtime, f *follower, listWorkloads func() ([]string, error), roundTrips func() map[string]int,
+) error {
+	if !r.hasOwnLocalhost() && len(r.app.ListLocalPorts(ctx, rt.Pool, rt.Pod.Namespace, rt.Pod.Workload)) > 0 {
+		return nil // a replay must not take the workload on localhost for this session's program
+	}
 	c, err := r.app.Context()
 	if err != nil {
 		return err

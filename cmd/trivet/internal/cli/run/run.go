@@ -82,6 +82,7 @@ workload and flags that you omit.`,
 			defer r.background.Wait()
 			job.PortOptional, job.Validate = true, r.validate
 			job.Elevate, job.Dial, job.Launch = r.elevate, r.dialCommand, r.launch
+			job.HasOwnLocalhost = r.hasOwnLocalhost
 			return r.runJob(cmd, job)
 		},
 	}
@@ -113,9 +114,11 @@ func (r *runner) usesSandbox() bool {
 	return (r.network == networkAuto || r.network == networkNamespace) && r.checkSandbox() == nil
 }
 
+func (r *runner) hasOwnLocalhost() bool { return r.docker.enabled || r.usesSandbox() }
+
 // dialCommand makes an intercepted connection to the command.
 func (r *runner) dialCommand(ctx context.Context, network, address string) (net.Conn, error) {
-	if !r.docker.enabled && !r.usesSandbox() {
+	if !r.hasOwnLocalhost() {
 		return new(net.Dialer).DialContext(ctx, network, address)
 	}
 	to, err := netip.ParseAddrPort(strings.Replace(address, "localhost", "127.0.0.1", 1))
@@ -203,7 +206,9 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup runse
 	case r.usesSandbox():
 		err = r.attachSandbox(rt, &setup, f, sandbox.Config{
 			Network: stack, DialPod: forwarder.Dial, OwnPorts: listLocalPorts(rt.Intercepts), Addresses: f.addresses,
-			Binds: render.Map(local.Binds(), func(b files.Bind) sandbox.Bind { return sandbox.Bind{Source: b.Local, Target: b.Real} }),
+			// A workload on this machine's localhost runs beside the command, and needs its ports again after a restart.
+			PrivatePorts: r.app.ListLocalPorts(ctx, rt.Pool, cfg.Namespace, cfg.Workload),
+			Binds:        render.Map(local.Binds(), func(b files.Bind) sandbox.Bind { return sandbox.Bind{Source: b.Local, Target: b.Real} }),
 		})
 	case r.network == networkProxy:
 		err = r.attachProxy(rt, conns, router)
@@ -224,12 +229,12 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup runse
 	if err != nil {
 		rt.Warn(network.Explain(err, "localhost does not lead to the pod's other containers yet"))
 	}
-	if !r.docker.enabled && !r.usesSandbox() {
+	if !r.hasOwnLocalhost() {
 		f.stateDir, _ = r.app.StateDir() // without one, there is nothing to replay
 	}
 	rt.Summary = append(rt.Summary, f.addPorts(ctx, ports))
 	roundTrips := func() map[string]int { return conns.RoundTrips(router.Describe) }
-	if err := r.serveReplays(rt, f, listWorkloads, roundTrips); err != nil && ctx.Err() == nil {
+	if err := r.serveReplays(ctx, rt, f, listWorkloads, roundTrips); err != nil && ctx.Err() == nil {
 		rt.Warn(fmt.Errorf("a replay will not find this session, and needs --to: %w", err))
 	}
 	f.run(ctx)
