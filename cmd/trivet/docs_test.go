@@ -138,6 +138,10 @@ func findUnknown(root *cobra.Command, words []string) string {
 				return "unknown command " + word
 			}
 			cmd = next
+		case cmd.HasSubCommands(): // one that also runs by itself, such as dev
+			if next, _, err := cmd.Find([]string{word}); err == nil {
+				cmd = next
+			}
 		}
 	}
 	return ""

@@ -19,6 +19,7 @@ var sharedFlags = map[string]string{
 	"all":        "everything that the command could select",
 	"count":      "how many items to print before the command ends",
 	"dir":        "the directory in which the command keeps its files",
+	"docker":     "the user's programs are Docker containers",
 	"file":       "the file to write",
 	"for":        "how long the command's effect lasts",
 	"force":      "override the command's safety check",

@@ -29,6 +29,7 @@ import (
 	"trivet/node/debug"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/steal/sklookup"
+	"trivet/node/workload/containerd"
 )
 
 // Names and settings of the development environment.
@@ -52,6 +53,9 @@ type Options struct {
 	Servers, Nodes int
 	// Shop runs the services of package sample under load, instead of the idle sample.
 	Shop bool
+	// Programs and Containers, if either is set, select the user's own workloads instead.
+	Programs   []Program
+	Containers *containerd.Settings
 	// Modules lets the node run modules, including unsigned ones.
 	Modules bool
 	// WorkloadsOnly keeps the node from recording the other programs on this machine.
@@ -67,7 +71,8 @@ type Options struct {
 	APIPort uint16
 	// Exe is the trivet binary. The default is the running executable.
 	Exe string
-	// Progress, if not nil, is called after each startup step.
+	// Progress, if not nil, is called after each startup step, and with later news about
+	// programs and files. Calls may be concurrent.
 	Progress func(format string, args ...any)
 }
 
@@ -88,7 +93,7 @@ type Env struct {
 	Addresses []string
 	// UpstreamAddresses are the addresses of the servers' plaintext listeners.
 	UpstreamAddresses []string
-	// Node and Sample are nil without a node. Sample is also nil with Options.Shop.
+	// Node and Sample are nil without a node. Sample is also nil with other workloads.
 	Node, Sample *launch.Process
 	// ContextFile is the CLI configuration file, with the contexts "dev" and
 	// "dev-operator".
@@ -99,11 +104,14 @@ type Env struct {
 	// ModulesReason, if not empty, explains why modules cannot run although
 	// Options.Modules is set.
 	ModulesReason string
-	// URLs holds the sample's URLs, IPv4 first, or the URL of the shop's frontend.
+	// URLs holds the sample's URLs, IPv4 first, or the URL of the shop's frontend. With
+	// Options.Programs, it holds that of each one's proxy port, if the node needs those.
 	URLs []string
 
-	net  *network
-	shop shop
+	net      *network
+	shop     shop
+	programs []*program
+	progress func(format string, args ...any)
 }
 
 // Start starts an environment and waits until it is ready. On error, no process is
@@ -113,11 +121,11 @@ func Start(ctx context.Context, o Options) (*Env, error) {
 	if err != nil {
 		return nil, err
 	}
-	progress := o.Progress
-	if progress == nil {
-		progress = func(string, ...any) {}
+	e.progress = o.Progress
+	if e.progress == nil {
+		e.progress = func(string, ...any) {}
 	}
-	if err := e.start(ctx, o, progress); err != nil {
+	if err := e.start(ctx, o); err != nil {
 		return nil, errors.Join(err, e.Close())
 	}
 	return e, nil
@@ -141,8 +149,12 @@ func newEnv(o Options) (*Env, error) {
 	return &Env{Cluster: launch.Cluster{Exe: exe, Dir: dir, Defaults: defaults}, ContextFile: filepath.Join(dir, "context.yaml")}, nil
 }
 
-func (e *Env) start(ctx context.Context, o Options, progress func(string, ...any)) error {
-	if err := e.configureServers(o); err != nil {
+func (e *Env) start(ctx context.Context, o Options) error {
+	var configs []string
+	for i := range o.Servers {
+		configs = append(configs, e.ConfigPath(launch.ServerName(i)))
+	}
+	if err := e.Generate(func() error { return e.configureServers(o) }, configs...); err != nil {
 		return err
 	}
 	if err := e.writeContext(o.Operator); err != nil {
@@ -156,7 +168,7 @@ func (e *Env) start(ctx context.Context, o Options, progress func(string, ...any
 	if err := e.WaitAllReady(ctx); err != nil {
 		return err
 	}
-	progress("leader elected (servers: %d)", len(e.Servers))
+	e.progress("leader elected (servers: %d)", len(e.Servers))
 	if o.Nodes == 0 {
 		return nil
 	}
@@ -164,18 +176,30 @@ func (e *Env) start(ctx context.Context, o Options, progress func(string, ...any
 	if err := o.probeSteal(); err != nil {
 		e.StealBackend, e.StealReason = steal.NameProxy, err.Error()
 	}
-	startWorkloads := e.startSample
-	if o.Shop {
-		startWorkloads = e.startShop
-	}
-	if err := startWorkloads(ctx); err != nil {
+	if err := e.startWorkloads(ctx, o); err != nil {
 		return err
 	}
-	progress("sample application listening on %s", strings.Join(e.URLs, " and "))
 	if err := e.startNode(ctx, o); err != nil {
 		return err
 	}
-	progress("node connected (intercepts use %s)", e.StealBackend)
+	e.progress("node connected (intercepts use %s)", e.StealBackend)
+	return nil
+}
+
+func (e *Env) startWorkloads(ctx context.Context, o Options) error {
+	start := e.startSample
+	switch {
+	case o.Containers != nil && e.StealReason != "":
+		return fmt.Errorf("this machine does not let trivet intercept containers: %s", e.StealReason)
+	case o.Containers != nil || len(o.Programs) > 0:
+		return e.findPrograms(o.Programs)
+	case o.Shop:
+		start = e.startShop
+	}
+	if err := start(ctx); err != nil {
+		return err
+	}
+	e.progress("sample application listening on %s", strings.Join(e.URLs, " and "))
 	return nil
 }
 
@@ -233,7 +257,21 @@ func (e *Env) writeContext(operator bool) error {
 	file := client.NewFile(e.ContextFile)
 	file.Put(e.newContext("dev", userDir))
 	file.Put(e.newContext("dev-operator", operatorDir))
-	return file.Save()
+	return e.Generate(file.Save, e.ContextFile)
+}
+
+// SetNamespace changes the namespace that commands use by default.
+func (e *Env) SetNamespace(namespace string) error {
+	file, err := client.LoadFile(e.ContextFile)
+	if err != nil {
+		return err
+	}
+	for i, c := range file.Contexts {
+		if slices.Equal(c.Servers, e.Addresses) { // the user may have logged in to other clusters
+			file.Contexts[i].Namespace = namespace
+		}
+	}
+	return e.Generate(file.Save, e.ContextFile)
 }
 
 func (e *Env) newContext(name, credentials string) client.Context {
@@ -295,7 +333,7 @@ func (e *Env) startSample(ctx context.Context) error {
 	file := map[string]any{"workloads": []any{map[string]any{
 		"namespace": SampleNamespace, "name": SampleName, "kind": "Deployment", "pods": []any{pod},
 	}}}
-	if err := e.SaveConfig("workloads", file); err != nil {
+	if err := e.generateConfig("workloads", file); err != nil {
 		return err
 	}
 	if e.net == nil {
@@ -325,12 +363,15 @@ func (e *Env) startNode(ctx context.Context, o Options) error {
 	}
 	conf := e.NodeConfig(nodeName, e.Addresses, e.Path("workloads.yaml"))
 	conf["listen"], conf["admin"], conf["steal"] = "127.0.0.1:0", addrs[0], e.StealBackend
+	if o.Containers != nil {
+		conf["containerd"] = o.Containers
+	}
 	conf["debug"] = debug.Settings{Enabled: true, AllowOperators: true}
 	conf["modules"] = node.ModulesConfig{
 		Enabled: o.Modules, AllowUnsigned: o.Modules, WorkloadsOnly: o.WorkloadsOnly, Limits: modpolicy.Limits{AllowPrivileged: o.Modules},
 	}
 	_, err = e.Issue(provision.NodesDir, nodeName)
-	if err := errors.Join(err, e.SaveConfig(nodeName, conf)); err != nil {
+	if err := errors.Join(err, e.generateConfig(nodeName, conf)); err != nil {
 		return err
 	}
 	e.Node = e.NewProcess(nodeName, "node", "--config", e.ConfigPath(nodeName))

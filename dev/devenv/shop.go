@@ -97,7 +97,7 @@ func (e *Env) saveShop() error {
 	for _, p := range e.shop.pods {
 		workloads = append(workloads, map[string]any{"namespace": SampleNamespace, "name": p.Name, "pods": []any{p.describe()}})
 	}
-	return e.SaveConfig("workloads", map[string]any{"workloads": workloads})
+	return e.generateConfig("workloads", map[string]any{"workloads": workloads})
 }
 
 // describe returns the pod's entry in the workloads file.

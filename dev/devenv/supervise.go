@@ -11,41 +11,61 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"trivet/dev/launch"
 	"trivet/internal/retry"
 )
 
 // restartDelay gives the user time to observe the cluster with a process down.
 const restartDelay = 2 * time.Second
 
-// Supervise keeps a PID file for each process and restarts the processes that exit, until ctx is
-// done or a restart fails. It may call progress concurrently.
+// DownFile returns the path of the file that keeps [Env.Supervise] from restarting a process of
+// the environment in dir, for as long as it exists.
+func DownFile(dir, process string) string { return filepath.Join(dir, process+".down") }
+
+// Supervise keeps a PID file for each running process, restarts the processes that exit, and follows
+// the user's programs, until ctx is done or one of these fails. It may call progress concurrently.
 func (e *Env) Supervise(ctx context.Context, progress func(format string, args ...any)) error {
 	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return e.followPrograms(ctx) })
 	for _, p := range e.Procs() {
-		g.Go(func() error {
-			pidFile := filepath.Join(e.Dir, p.Name+".pid")
-			defer os.Remove(pidFile)
-			for {
-				if err := os.WriteFile(pidFile, fmt.Appendln(nil, p.PID()), 0o600); err != nil {
-					return err
-				}
-				select {
-				case <-p.Done():
-				case <-ctx.Done():
-					return nil
-				}
-				progress("%s exited; restarting in %s (log: %s)", p.Name, restartDelay, p.LogFile)
-				if retry.Sleep(ctx, restartDelay) != nil {
-					return nil
-				}
-				if err := p.Start(); err != nil {
-					return fmt.Errorf("restart %s: %w", p.Name, err)
-				}
-				if err := e.saveShop(); err != nil {
-					return err
-				}
-			}
-		})
+		g.Go(func() error { return e.supervise(ctx, p, progress) })
 	}
 	return g.Wait()
+}
+
+func (e *Env) supervise(ctx context.Context, p *launch.Process, progress func(string, ...any)) error {
+	pidFile, downFile := e.Path(p.Name+".pid"), DownFile(e.Dir, p.Name)
+	defer os.Remove(pidFile)
+	_ = os.Remove(downFile) // an earlier run may have left one
+	staysDown := func() bool {
+		_, err := os.Stat(downFile)
+		return err == nil
+	}
+	for {
+		if err := os.WriteFile(pidFile, fmt.Appendln(nil, p.PID()), 0o600); err != nil {
+			return err
+		}
+		select {
+		case <-p.Done():
+		case <-ctx.Done():
+			return nil
+		}
+		_ = os.Remove(pidFile) // another process may get the ID
+		if staysDown() {
+			progress("%s exited, and stays down until you delete %s", p.Name, downFile)
+		} else {
+			progress("%s exited; restarting in %s (log: %s)", p.Name, restartDelay, p.LogFile)
+		}
+		for down := true; down; down = staysDown() {
+			if retry.Sleep(ctx, restartDelay) != nil {
+				return nil
+			}
+		}
+		if err := p.Start(); err != nil {
+			return fmt.Errorf("restart %s: %w", p.Name, err)
+		}
+		if err := e.saveShop(); err != nil {
+			return err
+		}
+	}
 }

@@ -20,6 +20,9 @@ import (
 // devTimeout bounds one step. Only a failing test reaches it.
 const devTimeout = 3 * time.Minute
 
+// sudo is the prefix for a command that the ordinary user runs as root.
+var sudo = []string{"env", "SUDO_UID=" + nonroot.ID, "SUDO_GID=" + nonroot.ID}
+
 // TestDev follows what "trivet dev" prints as an ordinary user, who starts it with sudo, and
 // then without sudo in the same directory.
 func TestDev(t *testing.T) {
@@ -27,7 +30,7 @@ func TestDev(t *testing.T) {
 	t.Parallel()
 	u := &devUser{t: t, dir: nonroot.Dir(t, harness.Binary(t)), net: netnstest.New(t)}
 
-	dev := u.launch([]string{"env", "SUDO_UID=4242", "SUDO_GID=4242"}, "exec ./trivet dev --servers 1")
+	dev := u.launch(sudo, "exec ./trivet dev --servers 1")
 	u.followSuggestions(dev, "inventory fails POST /reserve", "quantity: 12", "bestDiscount")
 	u.run("! trivet dev kill checkout", "run: sudo ")
 	// The node must learn the new process of a pod.
@@ -55,6 +58,8 @@ type devUser struct {
 	t   *testing.T
 	dir string
 	net *netnstest.Namespace
+	// enter, if set, is a prefix for commands that enters further namespaces.
+	enter []string
 	// source is the command that selects the cluster.
 	source string
 }
@@ -62,7 +67,7 @@ type devUser struct {
 // launch starts a shell. prefix chooses its user.
 func (u *devUser) launch(prefix []string, script string) *harness.Process {
 	shell := []string{"env", "-C", u.dir, "HOME=" + u.dir, "TMPDIR=" + u.dir, "bash", "-c", "exec >&2\n" + u.source + "\n" + script}
-	args := slices.Concat(prefix, shell)
+	args := slices.Concat(u.enter, prefix, shell)
 	return harness.Launch(u.t, harness.Command{Name: "terminal", Path: args[0], Args: args[1:], Net: u.net})
 }
 

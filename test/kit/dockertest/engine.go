@@ -112,6 +112,12 @@ func (e *Engine) Admit(uid int) error {
 // NetPath returns the path of the network namespace in which the engine publishes ports.
 func (e *Engine) NetPath() string { return fmt.Sprintf("/proc/%d/ns/net", e.daemon.PID()) }
 
+// Enter returns a prefix for a command line that runs on the engine's machine, until the engine stops.
+func (e *Engine) Enter() []string {
+	ns := fmt.Sprintf("/proc/%d/ns/", e.daemon.PID())
+	return []string{"nsenter", "--net=" + ns + "net", "--mount=" + ns + "mnt", "--pid=" + ns + "pid_for_children"}
+}
+
 // Stop ends the engine and its containers.
 func (e *Engine) Stop() error {
 	var err error

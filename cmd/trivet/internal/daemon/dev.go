@@ -28,12 +28,8 @@ import (
 	"trivet/internal/sys/fsutil"
 )
 
-// Files in the working directory of a development cluster.
-const (
-	contextFile = "context.yaml"
-	// lockFile is locked while the cluster runs.
-	lockFile = cli.DevLockFile
-)
+// lockFile is locked in the working directory while the cluster runs.
+const lockFile = cli.DevLockFile
 
 // idleVariable, if set, replaces the shop with the idle sample, deploys no module and implies
 // --host. It is not a flag, because benchmarks also pass it to earlier builds.
@@ -45,29 +41,50 @@ type devOptions struct {
 	Dir     string
 	Servers int
 	Host    bool
+	// Docker and Programs select the user's own workloads instead of the shop.
+	Docker   bool
+	Programs []devenv.Program
 }
 
 func newDevCmd(app *cli.App) *cobra.Command {
 	var o devOptions
 	cmd := &cobra.Command{
-		Use:   "dev",
+		Use:   "dev [NAME=PORT...]",
 		Short: "Run a local development cluster",
-		Long: `Starts servers, a node, the web console and a sample shop under light load:
-frontend calls checkout, which calls inventory. The shop has a bug and a hot
-function to find. Processes that exit are restarted until you press Ctrl-C.
+		Long: `Starts servers, a node and the web console, until you press Ctrl-C.
 
-This machine is the node, so top, profiles, modules and kernel traces need sudo.
-The module requests is then deployed. Modules record only the shop, unless you
-add --host. In other terminals, only "dev kill" needs sudo too.
+Each NAME=PORT makes a workload of the program that listens on that port, also
+after it restarts. --docker does so for the containers, with a Compose project as
+their namespace. They go on running when the cluster stops. With neither, you get
+a sample shop under light load, with a bug and a hot function to find.
+
+This machine is the node, so --docker, top, profiles, modules and kernel traces
+need sudo. Only the workloads are recorded, unless you add --host. In other
+terminals, only "dev kill" needs sudo too. Without sudo, each program gets a proxy
+port, whose requests you can catch and intercept.
 
 The working directory has a log for each process, and the shell script "env",
-which sets TRIVET_CONFIG, PATH and SAMPLE_URL.`,
-		Args: cli.NoArgs,
+which sets TRIVET_CONFIG, PATH and, for the shop, SAMPLE_URL.`,
+		Example: `  trivet dev
+  trivet dev web=3000 api=5000
+  trivet dev --docker`,
+		ValidArgsFunction: cobra.NoFileCompletions,
+		Args: func(_ *cobra.Command, args []string) (err error) {
+			if len(args) > 0 && !strings.Contains(args[0], "=") {
+				return render.Usagef("unknown command %q for trivet dev", args[0]).WithHint("a program must be NAME=PORT, such as web=3000")
+			}
+			o.Programs, err = devenv.ParsePrograms(args)
+			if err != nil {
+				return render.Usagef("%v", err)
+			}
+			return nil
+		},
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return runDev(cmd.Context(), app, o) }
+	cmd.Flags().BoolVar(&o.Docker, "docker", false, "Use Docker's containers as the workloads")
 	cmd.PersistentFlags().StringVar(&o.Dir, "dir", cli.DevDir, "Working `directory` for state, credentials and logs")
 	cmd.Flags().IntVar(&o.Servers, "servers", 3, "Number of servers: 1, 3 or 5")
-	cmd.Flags().BoolVar(&o.Host, "host", false, "Record all programs on this machine, not only the shop")
+	cmd.Flags().BoolVar(&o.Host, "host", false, "Record all programs on this machine, not only the workloads")
 	cmd.AddCommand(newDevKillCmd(app, &o.Dir))
 	return cmd
 }
@@ -101,6 +118,10 @@ func runDev(ctx context.Context, app *cli.App, o devOptions) (err error) {
 	}
 	ctx, stop := cancelOnHangup(ctx)
 	defer stop()
+	containers, err := o.findDocker(ctx, app)
+	if err != nil {
+		return err
+	}
 	lock, err := claimDir(o.Dir)
 	if err != nil {
 		return err
@@ -112,19 +133,39 @@ func runDev(ctx context.Context, app *cli.App, o devOptions) (err error) {
 	defer func() { err = errors.Join(err, returnFiles(o.Dir)) }()
 	progress := func(format string, args ...any) { fmt.Fprintf(app.Err, format+"\n", args...) }
 	options := devenv.Options{Dir: o.Dir, Servers: o.Servers, Nodes: 1, Modules: true, Operator: true, Progress: progress}
-	options.Shop = app.Getenv(idleVariable) == ""
-	options.WorkloadsOnly = options.Shop && !o.Host
+	options.Programs, options.Containers = o.Programs, containers
+	idle := app.Getenv(idleVariable) != ""
+	options.Shop = !idle && !o.Docker && len(o.Programs) == 0
+	options.WorkloadsOnly = !idle && !o.Host
 	env, err := devenv.Start(ctx, options)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, env.Close()) }()
-	if options.Shop {
+	// The directory has private keys, and is often inside the user's repository.
+	ignore := env.Path(".gitignore")
+	if err := env.Generate(func() error { return os.WriteFile(ignore, []byte("*\n"), 0o600) }, ignore); err != nil {
+		return err
+	}
+	if !idle {
 		if err := recordRequests(ctx, env, progress); err != nil {
 			return err
 		}
 	}
-	if err := printNextSteps(app, options, env); err != nil {
+	example := "WORKLOAD"
+	if o.Docker {
+		w := &containerWatcher{env: env, progress: progress, keepsNamespace: len(o.Programs) > 0}
+		stop, err := w.start(ctx, newDevApp(app, env.ContextFile))
+		if err != nil {
+			return err
+		}
+		defer stop()
+		example = cmp.Or(w.example, example)
+	}
+	if len(o.Programs) > 0 {
+		example = o.Programs[0].Name
+	}
+	if err := printNextSteps(app, options, env, example); err != nil {
 		return err
 	}
 	defer startConsole(ctx, app, env.ContextFile)()
@@ -177,19 +218,19 @@ func claimDir(dir string) (io.Closer, error) {
 	return lock, err
 }
 
-// writeShellScript saves a script that selects the cluster in dir, puts this program on
+// writeShellScript saves a script that selects the cluster, puts this program on
 // PATH and exports the NAME=VALUE pairs in variables. It returns the command that loads it.
-func writeShellScript(dir string, variables ...string) (string, error) {
+func writeShellScript(env *devenv.Env, variables ...string) (string, error) {
 	executable, err := os.Executable()
 	if err != nil {
 		return "", err
 	}
 	sh := shell.POSIX
-	variables = append(variables, "TRIVET_CONFIG="+filepath.Join(dir, contextFile))
+	variables = append(variables, "TRIVET_CONFIG="+env.ContextFile)
 	script := fmt.Sprintf("%s\n[ \"$(command -v trivet)\" = %s ] || export PATH=%s:\"$PATH\"\n",
 		sh.Export(variables...), sh.Quote(executable), sh.Quote(filepath.Dir(executable)))
-	path := filepath.Join(dir, "env")
-	return "source " + sh.Quote(path), os.WriteFile(path, []byte(script), 0o600)
+	path := env.Path("env")
+	return "source " + sh.Quote(path), env.Generate(func() error { return os.WriteFile(path, []byte(script), 0o600) }, path)
 }
 
 // Commands to try on the shop. They have no comments, which zsh would take for arguments.
@@ -210,29 +251,45 @@ List the services, catch an order that fails, and call one service from another:
 `
 )
 
-func printNextSteps(app *cli.App, o devenv.Options, env *devenv.Env) error {
-	sampleURL := strings.TrimSuffix(env.URLs[0], "/")
-	source, err := writeShellScript(o.Dir, "SAMPLE_URL="+sampleURL)
+// printNextSteps suggests commands. example names one of the user's own workloads.
+func printNextSteps(app *cli.App, o devenv.Options, env *devenv.Env, example string) error {
+	isOwn := o.Containers != nil || len(o.Programs) > 0
+	var variables []string
+	if isOwn {
+		for i, url := range env.URLs {
+			variables = append(variables, cli.ProxyVariable(int(o.Programs[i].Port))+"="+url)
+		}
+	} else {
+		variables = []string{"SAMPLE_URL=" + strings.TrimSuffix(env.URLs[0], "/")}
+	}
+	source, err := writeShellScript(env, variables...)
 	if err != nil {
 		return err
 	}
 	fmt.Fprintf(app.Out, "\nThe cluster is up. In another terminal:\n\n  %s\n", source)
 	switch {
+	case isOwn:
+		printOwnSteps(app.Out, o.Programs, env, example)
 	case !o.Shop:
-		fmt.Fprintf(app.Out, "  curl %s/\n", sampleURL)
+		fmt.Fprintf(app.Out, "  curl %s\n", env.URLs[0])
 	case env.ModulesReason == "":
 		fmt.Fprint(app.Out, tryWithModules)
 	default:
 		fmt.Fprint(app.Out, tryWithoutModules)
 	}
-	printLimits(app.Err, env)
+	remedy := formatWithSudo(app)
+	if !isOwn {
+		remedy += ", or docker compose up"
+	}
+	printLimits(app.Err, env, remedy)
 	return nil
 }
 
-// printLimits lists the features that the user's privileges or the kernel rule out.
-func printLimits(w io.Writer, env *devenv.Env) {
+// printLimits lists the features that the user's privileges or the kernel rule out. remedy says
+// how to get the privileges.
+func printLimits(w io.Writer, env *devenv.Env, remedy string) {
 	if os.Geteuid() != 0 {
-		fmt.Fprintf(w, "\nThe service map, top, profiles, modules and kernel traces need root.\nTo get them: sudo %s dev, or docker compose up\n", programName())
+		fmt.Fprintf(w, "\nThe service map, top, profiles, modules and kernel traces need root.\nTo get them: %s\n", remedy)
 		return
 	}
 	if env.ModulesReason != "" {
@@ -243,10 +300,8 @@ func printLimits(w io.Writer, env *devenv.Env) {
 	}
 }
 
-// startConsole serves the web console until stop is called. It returns after printing the
-// link or a warning.
-func startConsole(ctx context.Context, app *cli.App, contextFile string) (stop func()) {
-	// The user's flags and environment may select another cluster.
+// newDevApp returns an App for the development cluster. The user's flags and environment may select another.
+func newDevApp(app *cli.App, contextFile string) *cli.App {
 	dev := cli.NewApp(app.In, app.Out, app.Err, func(name string) (string, bool) {
 		if name == "TRIVET_CONFIG" {
 			return contextFile, true
@@ -254,6 +309,13 @@ func startConsole(ctx context.Context, app *cli.App, contextFile string) (stop f
 		return app.LookupEnv(name)
 	})
 	dev.Flags.Context = "dev"
+	return dev
+}
+
+// startConsole serves the web console until stop is called. It returns after printing the
+// link or a warning.
+func startConsole(ctx context.Context, app *cli.App, contextFile string) (stop func()) {
+	dev := newDevApp(app, contextFile)
 	ctx, cancel := context.WithCancel(ctx)
 	ready, done := make(chan struct{}), make(chan struct{})
 	go func() {

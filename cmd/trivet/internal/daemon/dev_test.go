@@ -54,3 +54,27 @@ func TestCommandNextToDevSuggestsItsScript(t *testing.T) {
 		lock.Close()
 	}
 }
+
+func TestInvalidNamesOfPrograms(t *testing.T) {
+	f := &clitest.Fixture{T: t, Commands: append(Commands(), status.NewCommand)}
+	for command, want := range map[string]string{
+		"dev 3000":              "must be NAME=PORT",
+		"dev web=70000":         "must be NAME=PORT",
+		"dev My_App=3000":       "invalid name",
+		"dev web=3000 api=3000": "repeats",
+		"status [python3]":      "start trivet dev with NAME=PORT",
+	} {
+		if _, stderr, code := f.Run(strings.Fields(command)...); code != render.ExitUsage || !strings.Contains(stderr, want) {
+			t.Errorf("%s: exit %d, %s; want a usage error with %q", command, code, stderr, want)
+		}
+	}
+}
+
+func TestChooseNamespace(t *testing.T) {
+	projects := map[string][]string{"my-app": {"web"}, "other": {"a", "b"}}
+	for dir, want := range map[string]string{"My_App": "my-app", "home": "other"} {
+		if got := chooseNamespace(projects, dir); got != want {
+			t.Errorf("in %s, the namespace is %s, want %s", dir, got, want)
+		}
+	}
+}

@@ -5,6 +5,7 @@ package daemon
 import (
 	"errors"
 	"io/fs"
+	"os"
 	"path/filepath"
 
 	"github.com/spf13/cobra"
@@ -12,19 +13,23 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/dev/devenv"
 	"trivet/dev/launch"
 	"trivet/internal/errs"
 )
 
 func newDevKillCmd(app *cli.App, dir *string) *cobra.Command {
-	return &cobra.Command{
+	var noRestart bool
+	cmd := &cobra.Command{
 		Use:   "kill PROCESS",
 		Short: "Kill a process of the development cluster",
-		Long: `The cluster restarts the process after two seconds.
+		Long: `The cluster restarts the process after two seconds. With --no-restart, it stays
+down until you delete PROCESS.down in --dir, or start the cluster again.
 
-PROCESS is a server such as server-1, node-1, or a workload such as inventory or
-load. To send another signal, find its process ID in PROCESS.pid in --dir.`,
-		Example:           `  trivet dev kill server-1`,
+PROCESS is a server such as server-1, node-1, or a part of the shop such as
+inventory. To send another signal, find its process ID in PROCESS.pid in --dir.`,
+		Example: `  trivet dev kill server-1
+  trivet dev kill server-2 --no-restart`,
 		Args:              cli.OneArg("the name of a process"),
 		ValidArgsFunction: cli.CompleteValues("server-1", "server-2", "server-3", "node-1", "frontend", "checkout", "inventory", "load"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -33,29 +38,42 @@ load. To send another signal, find its process ID in PROCESS.pid in --dir.`,
 			if !cmd.Flags().Changed("dir") && cli.CheckDevRunning(selected) == nil {
 				*dir = selected
 			}
-			return killProcess(app, *dir, args[0])
+			return killProcess(app, *dir, filepath.Base(args[0]), noRestart)
 		},
 	}
+	cmd.Flags().BoolVar(&noRestart, "no-restart", false, "Leave the process dead")
+	return cmd
 }
 
-func killProcess(app *cli.App, dir, name string) error {
+func killProcess(app *cli.App, dir, name string, noRestart bool) error {
 	// The PID files of a cluster that has crashed may name any process.
 	if err := cli.CheckDevRunning(dir); err != nil {
 		return err
 	}
-	pid, err := launch.ReadPIDFile(filepath.Join(dir, filepath.Base(name)+".pid"))
+	pid, err := launch.ReadPIDFile(filepath.Join(dir, name+".pid"))
 	if errors.Is(err, fs.ErrNotExist) {
-		return errs.Errorf(codes.NotFound, "the cluster has no process %q", name).WithHint("name a server such as server-1, node-1, or a workload")
+		return errs.Errorf(codes.NotFound, "the cluster has no running process %q", name).
+			WithHint("name a server such as server-1, node-1, or a part of the shop")
+	}
+	if err == nil {
+		err = unix.Kill(pid, 0) // a refused command must leave no file behind
+	}
+	flag, outcome, downFile := "", "it restarts in two seconds", devenv.DownFile(dir, name)
+	if noRestart {
+		flag, outcome = " --no-restart", "to start it again, run: rm -f "+errs.ShellQuote(downFile)
+	}
+	if err == nil && noRestart {
+		err = os.WriteFile(downFile, nil, 0o600)
 	}
 	if err == nil {
 		err = unix.Kill(pid, unix.SIGKILL)
 	}
 	if errors.Is(err, fs.ErrPermission) {
 		return errs.Errorf(codes.PermissionDenied, "%s belongs to another user", name).
-			WithHint("run: sudo %s dev kill %s --dir %s", programName(), errs.ShellQuote(name), errs.ShellQuote(dir))
+			WithHint("run: sudo %s dev kill %s%s --dir %s", programName(), errs.ShellQuote(name), flag, errs.ShellQuote(dir))
 	}
 	if err == nil {
-		app.Printer().Notef("killed %s (pid %d); it restarts in two seconds", name, pid)
+		app.Printer().Notef("killed %s (pid %d); %s", name, pid, outcome)
 	}
 	return err
 }
