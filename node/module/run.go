@@ -232,11 +232,14 @@ func followMarks(marks []ebpf.Mark, find func(cgroup uint64, pid uint32) pods.Or
 	for _, mark := range marks {
 		p := find(mark.Cgroup, mark.PID)
 		setForeign(mark.PID, p.Foreign && p.Running && !p.Unknown)
-		// A MarkForeign on one of the node's own processes means that the programs went on skipping
-		// it after it had become a workload, which is a loss too.
 		gap := store.Gap{Cause: store.CauseKernel, Scoped: !p.Unknown, Namespace: p.Namespace, Workload: p.Workload}
-		if mark.Kind == ebpf.MarkSampled {
+		switch mark.Kind {
+		case ebpf.MarkSampled:
 			gap.Cause = store.CauseSampled
+		case ebpf.MarkForeign:
+			// A MarkForeign on one of the node's own processes means that the programs went on skipping
+			// it after it had become a workload, which is a loss too.
+			gap.Cause = store.CauseJoined
 		}
 		if !p.Foreign && mark.Kind != ebpf.MarkBusy && !slices.Contains(gaps, gap) {
 			gaps = append(gaps, gap)

@@ -34,7 +34,7 @@ func TestFollowMarks(t *testing.T) {
 		"a stranger goes on":          {ebpf.MarkForeign, foreign, nil, true},
 		"a stranger has ended":        {ebpf.MarkForeign, pods.Origin{Foreign: true}, nil, false},
 		"it may not be a stranger":    {ebpf.MarkBusy, pods.Origin{Foreign: true, Running: true, Unknown: true}, nil, false},
-		"a stranger joins a workload": {ebpf.MarkForeign, web, ofWeb(store.CauseKernel), false},
+		"a stranger joins a workload": {ebpf.MarkForeign, web, ofWeb(store.CauseJoined), false},
 	} {
 		skipped := tc.kind == ebpf.MarkForeign
 		marks := []ebpf.Mark{{PID: 1, Kind: tc.kind}, {PID: 2, Kind: tc.kind}}

@@ -22,7 +22,7 @@ import (
 const statusInterval = time.Second
 
 // liveCauses are the causes of gaps that affect a watch too, because the rows never reached a sink.
-var liveCauses = []store.Cause{store.CauseKernel, store.CauseSampled, store.CauseConvert, store.CauseUnnamed}
+var liveCauses = []store.Cause{store.CauseKernel, store.CauseSampled, store.CauseConvert, store.CauseUnnamed, store.CauseJoined}
 
 // Watch streams a module's rows as they are produced.
 func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[rowv1.WatchResponse]) error {

@@ -16,6 +16,7 @@ const (
 	CauseSampled Cause = "the node recorded only a sample, in which sum(weight) estimates a count"
 	CauseConvert Cause = "the module failed to process some events"
 	CauseUnnamed Cause = "the node could not find out their pods"
+	CauseJoined  Cause = "a program had just started, and the node had not found it yet"
 )
 
 // Causes of rows that the store has lost.
