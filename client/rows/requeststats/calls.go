@@ -91,6 +91,11 @@ func (l *callList) read(ctx context.Context, v *View) (err error) {
 			complete = l.End.Add(turnDelay)
 			return nil
 		})
+	if err == nil && len(v.snapshot.Warnings()) > 0 {
+		// That scan looked far back. Its gaps say nothing about this request, so start without them.
+		v.Close()
+		err = v.advanceSnapshot(ctx)
+	}
 	for err == nil {
 		ended, waits := rows.Scope{Since: l.Start.Add(-turnDelay), Until: l.End, Conditions: pod}, rows.Scope{Since: latest(l.Start, l.End.Add(-waitInterval)), Conditions: pod}
 		err = cmp.Or(

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"trivet/node/observe/store"
 	"trivet/test/kit/rowtest"
 )
 
@@ -48,6 +49,8 @@ func TestReadCalls(t *testing.T) {
 	add(waits, 1, 3500, row{Protocol: "postgres", Statement: "UPDATE stuck", Latency: 3400 * time.Millisecond})
 	add(waits, 1, 1500, row{Operation: "GET", Route: "/long-poll", Latency: time.Minute})
 
+	// A gap before the request does not concern it.
+	node.Store.RecordGap(Module, store.Gap{Cause: store.CauseCrash, From: start.Add(-time.Minute), To: start.Add(-2 * turnDelay)})
 	served := Served{Namespace: "shop", Pod: "api-1", Start: start, End: start.Add(3 * time.Second), Trace: "00-" + trace + "-01-01"}
 	calls, err := ReadCalls(t.Context(), f.reader, served)
 	if err != nil {
@@ -60,11 +63,17 @@ func TestReadCalls(t *testing.T) {
 		"stock GET /own: HTTP 404, 1 in 1ms", "dns A typo: no such name, 1 in 1ms",
 		"db UPDATE slow: ok, 1 in 2s", "db SELECT ?: ok, 40 in 40ms", "mongo unnamed requests: ok, 3 in 3ms")
 
+	later := Served{Namespace: "shop", Pod: "api-1", Start: start.Add(30 * time.Second), End: start.Add(31 * time.Second)}
+	node.Store.RecordGap(Module, store.Gap{Cause: store.CauseKernel, From: later.Start, To: later.End})
+	if _, err := ReadCalls(t.Context(), f.reader, later); err == nil {
+		t.Error("ReadCalls did not report a gap during the request")
+	}
+
 	// A node that has not caught up with the request must not make the list look complete.
 	ended.FallBehind(time.Hour)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	if _, err := ReadCalls(ctx, f.reader, served); err == nil {
+	if _, err := ReadCalls(ctx, f.reader, served); ctx.Err() == nil || err == nil {
 		t.Error("ReadCalls did not wait for the node")
 	}
 }
