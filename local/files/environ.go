@@ -68,7 +68,9 @@ func (l *Local) applyEnv(workload map[string]string) error {
 		case productionMode:
 			modes = append(modes, name)
 		case withheld:
-			withheldNames = append(withheldNames, name)
+			if !l.inherits(name, workload[name]) {
+				withheldNames = append(withheldNames, name)
+			}
 		}
 	}
 	if len(ignoredNames) > 0 {
@@ -162,4 +164,11 @@ func (l *Local) warnEnv(names []string, cause, hint string) {
 		l.warned[cause] = names
 		l.cfg.Warn(warningf(reasonEnv, "workload environment variables %s: %s", cause, joinNames(names, maxNames)).WithHint("%s", hint))
 	}
+}
+
+// inherits reports whether the command gets the same value from this process anyway. That is usual
+// for a workload that the user has started on this machine, with DISPLAY or SSH_AUTH_SOCK.
+func (l *Local) inherits(name, value string) bool {
+	own, isSet := os.LookupEnv(name)
+	return isSet && own == value && !l.cfg.InContainer && l.opts.envFile == ""
 }
