@@ -53,6 +53,8 @@ func (u *devUser) checkFix() {
 	u.run("trivet catch api --for 1m --save bug.har", "/price/0")
 	u.run("trivet catch api --for 1m --status 2xx --count 4 --save good.har", "--diff")
 	u.run("trivet replay good.har --diff", "the program that gets the replay is api itself")
+	u.run("! trivet replay bug.har --expect 2xx", "The replay went to api itself")
+	u.run("trivet run api --network proxy -- true", "shares localhost with api")
 	u.run("! trivet intercept api -p 5000", "localhost:5000 is api itself")
 	u.serve("trivet run api -- env FIXED=1 " + service + "127.0.0.1 5000")
 	u.run("trivet replay bug.har --expect 2xx", "fixed")
@@ -100,14 +102,17 @@ func TestOwnPrograms(t *testing.T) {
 func TestOwnProgramsWithoutRoot(t *testing.T) {
 	u := newProgrammer(t)
 	u.run("! ./trivet dev --docker", "run: sudo ./trivet dev --docker")
-	u.serve(service + "127.0.0.1 5000")
+	u.serve("env EDITOR=ed " + service + "127.0.0.1 5000")
 	dev := u.startDev(nonroot.Args(), "api=5000 --servers 1")
 	u.await(dev, "sudo ./trivet dev 'api=5000'")
 	u.run("curl -sS localhost:15000/", "price")
 	u.load("localhost:15000") // this connection is older than the catches
 	u.checkFix()
 	u.intercept()
+	u.run("EDITOR=vi trivet run api -- true", "withheld: EDITOR")
+	u.run("EDITOR=ed trivet run api -- printenv EDITOR >out 2>&1 && grep -x ed out && ! grep EDITOR out", "")
 	u.stop(dev, syscall.SIGINT)
+	u.run("! trivet list", "'trivet dev' is no longer running")
 }
 
 func TestOwnContainers(t *testing.T) {

@@ -41,16 +41,30 @@ func CheckDevRunning(dir string) error {
 	return err
 }
 
-// suggestDev adds a hint to err if the command has found no cluster, and one runs in this directory.
+// hasDevStopped reports whether a development cluster has run in dir, and no longer does.
+func hasDevStopped(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, DevLockFile))
+	return err == nil && errs.Code(CheckDevRunning(dir)) == codes.NotFound
+}
+
+// suggestDev adds a hint to err if the command has found no cluster, and either the selected
+// development cluster has stopped or one runs in this directory.
 func (a *App) suggestDev(err error) error {
 	noCluster := slices.Contains([]string{
 		client.ReasonNoContext, client.ReasonNoKubeconfig, client.ReasonNotInstalled, client.ReasonKubernetesUnavailable, client.ReasonNoServer,
 	}, errs.Reason(err))
-	chosen := a.Getenv("TRIVET_CONFIG") != "" || len(a.ClusterArgs()) > 0
-	if !noCluster || chosen || CheckDevRunning(DevDir) != nil {
+	if !noCluster || len(a.ClusterArgs()) > 0 {
 		return err
 	}
-	e := errs.From(err).WithHint("to use the development cluster in this directory, first run: source %s/env", DevDir)
+	e := errs.From(err)
+	switch config := a.Getenv("TRIVET_CONFIG"); {
+	case config == "" && CheckDevRunning(DevDir) == nil:
+		e = e.WithHint("to use the development cluster in this directory, first run: source %s/env", DevDir)
+	case config != "" && hasDevStopped(filepath.Dir(config)):
+		e = e.WithHint("'trivet dev' is no longer running; start it again, or unset TRIVET_CONFIG to use another cluster")
+	default:
+		return err
+	}
 	e.Message = err.Error()
 	return e
 }

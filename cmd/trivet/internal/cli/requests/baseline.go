@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -91,6 +92,20 @@ func (o *replayOptions) sendsToWorkload(ctx context.Context, a *cli.App, h *insp
 	return cli.IsLocalhost(to.Address) && slices.ContainsFunc(a.ListLocalPorts(ctx, pool, r.Namespace, r.Workload), func(port uint16) bool {
 		return strings.HasSuffix(to.Address, fmt.Sprint(":", port))
 	})
+}
+
+// reachedOriginal reports whether r went to its workload by default, as when "trivet run" has failed.
+// It asks only a running "trivet dev", because a replay must not otherwise wait for a cluster.
+func (o *replayOptions) reachedOriginal(ctx context.Context, a *cli.App, h *inspector.History, r *inspector.Request) bool {
+	if o.address != "" || cli.CheckDevRunning(filepath.Dir(a.Getenv("TRIVET_CONFIG"))) != nil {
+		return false
+	}
+	pool, err := a.Dial(ctx)
+	if err != nil {
+		return false
+	}
+	defer pool.Close()
+	return o.sendsToWorkload(ctx, a, h, pool, r)
 }
 
 // openPod returns a pod of the workload that requests are for. The caller must close it, and then the pool.

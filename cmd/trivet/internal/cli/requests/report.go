@@ -109,6 +109,10 @@ func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.Histo
 		_, err := io.WriteString(w, out.String())
 		return err
 	})
+	if report.Failed > 0 && o.judges() && o.reachedOriginal(ctx, a, h, requests[0]) {
+		a.Printer().Notef("The replay went to %s itself. If that does not have your fix, start your build with 'trivet run', "+
+			"or name its port with --to.", requests[0].Workload)
+	}
 	for _, value := range report.UnmatchedIgnores() {
 		a.Warn("--ignore " + errs.ShellQuote(value) + " matches no field, header or text in the responses")
 	}

@@ -18,6 +18,8 @@ func (r *runner) serveReplays(
 	ctx context.Context, rt *intercept.Runtime, f *follower, listWorkloads func() ([]string, error), roundTrips func() map[string]int,
 ) error {
 	if !r.hasOwnLocalhost() && len(r.app.ListLocalPorts(ctx, rt.Pool, rt.Pod.Namespace, rt.Pod.Workload)) > 0 {
+		rt.Summary = append(rt.Summary, "the command shares localhost with "+rt.Pod.Workload+
+			": make it listen on another port, and add --to PORT to 'trivet replay'")
 		return nil // a replay must not take the workload on localhost for this session's program
 	}
 	c, err := r.app.Context()
