@@ -43,6 +43,7 @@ func CheckCertificate(notBefore, notAfter time.Time) Check {
 const (
 	// LogCheck names the check that fails if a server has stopped applying the log, and RepairLog is its hint.
 	LogCheck  = "log"
+	// RepairLog is the hint for a server that has stopped applying the log.
 	RepairLog = `see "A log entry cannot be applied" in docs/guides/runbook.md`
 )
 
