@@ -41,9 +41,9 @@ func CheckCertificate(notBefore, notAfter time.Time) Check {
 }
 
 const (
-	// LogCheck names the check that fails if a server has stopped applying the log, and RepairLog is its hint.
-	LogCheck  = "log"
-	// RepairLog is the hint for a server that has stopped applying the log.
+	// LogCheck names the check that fails if a server has stopped applying the log.
+	LogCheck = "log"
+	// RepairLog is the hint of that check.
 	RepairLog = `see "A log entry cannot be applied" in docs/guides/runbook.md`
 )
 

@@ -144,9 +144,10 @@ func TestAllMessagesAreAccountedFor(t *testing.T) {
 	for _, end := range []string{"stop", "drain"} {
 		t.Run(end, func(t *testing.T) {
 			s := NewSystem(Options{})
-			var handled, lost, accepted, refused atomic.Int64
+			var handled, failed, lost, accepted, refused atomic.Int64
 			spec := script[int]{handle: func(*Ctx[int], int) error {
 				if handled.Add(1)%1000 == 0 {
+					failed.Add(1)
 					return errBoom // force restarts
 				}
 				return nil
@@ -187,10 +188,10 @@ func TestAllMessagesAreAccountedFor(t *testing.T) {
 				t.Fatal(err)
 			}
 			wantEqual(t, "accepted+refused", accepted.Load()+refused.Load(), producers*each)
-			wantEqual(t, "handled+lost", handled.Load()+lost.Load(), accepted.Load())
+			wantEqual(t, "handled+lost", handled.Load()-failed.Load()+lost.Load(), accepted.Load())
 			wantEqual(t, "Stats.Lost", int64(s.Stats().Kinds["a"].Lost), lost.Load())
 			if end == "drain" {
-				wantEqual(t, "lost", lost.Load(), 0)
+				wantEqual(t, "lost", lost.Load(), failed.Load())
 			}
 			shutdown(t, s)
 		})

@@ -222,6 +222,22 @@ tests:
               summary: The node certificate is invalid or about to expire.
               runbook_url: docs/guides/runbook.md#a-certificate-expires
 
+  - interval: 1m
+    input_series:
+      - {series: 'trivet_raft_has_leader{job="t",instance="s1"}', values: 1x60}
+      - {series: 'trivet_findings{job="t",instance="s1",kind="node",check="supervision",level="critical"}', values: _x20 1x40}
+      - {series: 'trivet_findings{job="t",instance="s1",kind="server",check="supervision",level="warning"}', values: 1x60}
+    alert_rule_test:
+      - {alertname: TrivetActorFailing, eval_time: 20m}
+      - {alertname: TrivetNodeUnhealthy, eval_time: 30m}
+      - alertname: TrivetActorFailing
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: t, kind: node, check: supervision, level: critical}
+            exp_annotations:
+              summary: An actor of a node keeps failing, is blocked or has been set aside. `trivet doctor` names it.
+              runbook_url: docs/guides/runbook.md#an-actor-fails-or-blocks
+
   - name: a partitioned server is ignored
     interval: 1m
     input_series:
