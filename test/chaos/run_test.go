@@ -105,7 +105,7 @@ func TestMainFaultsComeFirstAndHitBothRoles(t *testing.T) {
 		hit[k.name] = slices.Sorted(slices.Values(append(hit[k.name], k.aim)))
 	}
 	both := []aim{atLeader, atFollower}
-	if d := cmp.Diff(map[string][]aim{"kill": both, "freeze": both, "partition": both}, hit); d != "" {
+	if d := cmp.Diff(map[string][]aim{"kill": both, "freeze": both, "partition": both, "actor-crash": both}, hit); d != "" {
 		t.Errorf("the shortest run (-want +got):\n%s", d)
 	}
 }

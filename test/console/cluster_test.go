@@ -122,7 +122,7 @@ func (f *fixture) testOperatorActions(t *testing.T) {
 	b.screenshot("narrow")
 }
 
-// testFailover kills the leader, to which the console is connected, and leaves it dead.
+// testFailover kills the leader, to which the console is connected, and leaves it dead until the end.
 func (f *fixture) testFailover(t *testing.T) {
 	kill := func(server int) {
 		if err := f.Dev.Servers[server].Kill(); err != nil {
@@ -170,4 +170,5 @@ func (f *fixture) testFailover(t *testing.T) {
 	}
 	f.Restart(t, rest[1])
 	b.await(hasNewLeader + ` && window.sameDocument`)
+	f.Restart(t, first)
 }

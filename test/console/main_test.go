@@ -53,8 +53,8 @@ func TestConsole(t *testing.T) {
 
 	// These come last because they change the cluster for good.
 	t.Run("OperatorActions", f.testOperatorActions)
-	t.Run("ManyNodes", f.testManyNodes)
 	t.Run("Failover", f.testFailover)
+	t.Run("ManyNodes", f.testManyNodes) // its nodes stay behind as dead ones
 }
 
 // addUser adds a CLI context for a new user and makes it the current one.
