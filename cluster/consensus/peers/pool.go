@@ -17,6 +17,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/portmux"
+	"trivet/internal/rpc/tlsbatch"
 	"trivet/proto/trivet/peer/v1/peersvc"
 	"trivet/tunnel/upstream"
 )
@@ -73,6 +74,7 @@ func (p *Pool) Conn(address string) (*grpc.ClientConn, error) {
 		grpc.WithTransportCredentials(portmux.ClientCredentials(p.tls, asUnavailable)),
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(upstream.Codec{})),
 		grpc.WithStaticStreamWindowSize(streamWindowBytes), grpc.WithStaticConnWindowSize(connWindowBytes),
+		grpc.WithWriteBufferSize(tlsbatch.WriteBufferBytes),
 		grpc.WithConnectParams(connectParams),
 		grpc.WithKeepaliveParams(keepaliveParams))
 	if err != nil {

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 
 	"google.golang.org/grpc/credentials"
+
+	"trivet/internal/rpc/tlsbatch"
 )
 
 // alpnH2 is the ALPN name of HTTP/2.
@@ -35,7 +37,7 @@ func (s serverCreds) ServerHandshake(nc net.Conn) (net.Conn, credentials.AuthInf
 	if !state.HandshakeComplete || state.NegotiatedProtocol != s.alpn {
 		return nil, nil, fmt.Errorf("accept connection from %s: no completed handshake for %s", nc.RemoteAddr(), s.alpn)
 	}
-	return tc, tlsInfo(state), nil
+	return tlsbatch.Wrap(tc), tlsInfo(state), nil
 }
 
 func (serverCreds) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
@@ -75,7 +77,7 @@ type clientCreds struct {
 func (c *clientCreds) ClientHandshake(
 	ctx context.Context, _ string, nc net.Conn,
 ) (net.Conn, credentials.AuthInfo, error) {
-	tc := tls.Client(nc, c.conf)
+	tc := tls.Client(&tlsbatch.Socket{Conn: nc}, c.conf)
 	if err := tc.HandshakeContext(ctx); err != nil {
 		_ = nc.Close()
 		return nil, nil, c.explain(err)
@@ -85,7 +87,7 @@ func (c *clientCreds) ClientHandshake(
 		_ = nc.Close()
 		return nil, nil, fmt.Errorf("dial %s: peer does not support %s", nc.RemoteAddr(), c.alpn)
 	}
-	return &explainedConn{Conn: tc, explain: c.explain}, tlsInfo(state), nil
+	return &explainedConn{Conn: tlsbatch.Wrap(tc), explain: c.explain}, tlsInfo(state), nil
 }
 
 func (c *clientCreds) ServerHandshake(net.Conn) (net.Conn, credentials.AuthInfo, error) {
@@ -98,7 +100,7 @@ func (c *clientCreds) OverrideServerName(string) error         { return nil }
 
 // explainedConn translates read errors until the first byte is received.
 type explainedConn struct {
-	*tls.Conn
+	net.Conn
 	explain  func(error) error
 	received atomic.Bool
 }

@@ -15,6 +15,7 @@ import (
 	"trivet/internal/limit"
 	"trivet/internal/panics"
 	"trivet/internal/retry"
+	"trivet/internal/rpc/tlsbatch"
 )
 
 // RelayPreamble is the prefix of the relay protocol.
@@ -61,11 +62,10 @@ func (m *Mux) withHelloHook(conf *tls.Config) *tls.Config {
 				return nil, err
 			}
 		}
-		if c, ok := hello.Conn.(*conn); ok {
-			m.pending.enter(c, stageHello)
-			if err := m.startSigning(c); err != nil {
-				return nil, err
-			}
+		c := hello.Conn.(*tlsbatch.Socket).Conn.(*conn) // see handshake
+		m.pending.enter(c, stageHello)
+		if err := m.startSigning(c); err != nil {
+			return nil, err
 		}
 		return chosen, nil
 	}
@@ -144,7 +144,7 @@ func (m *Mux) relayHandler(c *conn) func(net.Conn) {
 
 // handshake does the TLS handshake and hands the connection to its listener.
 func (m *Mux) handshake(c *conn) {
-	tc := tls.Server(c, m.conf)
+	tc := tls.Server(&tlsbatch.Socket{Conn: c}, m.conf)
 	c.handshake = new(limit.Handshake)
 	err := tc.Handshake()
 	c.handshake = nil

@@ -20,6 +20,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
+	"trivet/internal/rpc/tlsbatch"
 )
 
 // maxMessageSize is the largest response in bytes. An intercept snapshot holds
@@ -184,7 +185,7 @@ func (s *server) dialTLS(ctx context.Context) (*handshake, error) {
 	if err != nil {
 		return nil, err
 	}
-	conn := &handshake{Conn: tls.Client(raw, cfg.Credentials.TLS)}
+	conn := &handshake{Conn: tls.Client(&tlsbatch.Socket{Conn: raw}, cfg.Credentials.TLS)}
 	if src := cfg.Credentials.Source; src != nil {
 		conn.leaf = src.Credentials().Leaf()
 	}
@@ -227,9 +228,10 @@ func (s *server) dataClient() (grpc.ClientConnInterface, error) {
 				return nil, err
 			}
 			current.Store(h)
-			return h.Conn, nil
+			return tlsbatch.Wrap(h.Conn), nil
 		},
 		grpc.WithStaticStreamWindowSize(dataStreamWindow), grpc.WithStaticConnWindowSize(connWindow),
+		grpc.WithWriteBufferSize(tlsbatch.WriteBufferBytes),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{
 			BaseDelay: retry.DefaultMin, MaxDelay: retry.DefaultMax, Multiplier: 2, Jitter: 0.25,
 		}, MinConnectTimeout: p.cfg.DialTimeout}),
