@@ -31,6 +31,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/h2test"
 	"trivet/test/kit/wait"
+	"trivet/tunnel"
 	"trivet/tunnel/upstream"
 )
 
@@ -73,6 +74,24 @@ func TestCallRateOfAnIdentity(t *testing.T) {
 	upstream := func() managersvc.ManagerClient { return managersvc.NewManagerClient(f.upstreamConn(0)) }
 	must(t, burst(upstream))
 	wantCode(t, "a burst of one upstream client", burst(sync.OnceValue(upstream)), codes.ResourceExhausted, "calls a second")
+}
+
+// The callers of an intercepted workload cause its user's tunnels, at their own rate.
+func TestTunnelsAreNotPaced(t *testing.T) {
+	f := newFixture(t, 1, func(c *cluster.Config) { c.CallLimits.CallsPerSecond = 1 })
+	alice := f.manager(0, pki.RoleClient, "alice")
+	id, err := tunnel.NewConnID(tunnel.TCP, addrPort("10.0.0.9:40000"), addrPort("127.0.0.1:9090"))
+	must(t, err)
+	info := upstream.StreamInfo{ConnID: id, SessionID: f.arriveClient(alice, "alice").GetSessionId()}
+	var streams []managersvc.Manager_TunnelClient
+	for range 30 {
+		stream, err := alice.Tunnel(f.ctx)
+		must(t, err)
+		streams = append(streams, stream)
+	}
+	for _, stream := range streams {
+		must(t, errOf(upstream.Open(f.ctx, stream, info, "")))
+	}
 }
 
 func TestConnectionsOfAnIdentity(t *testing.T) {

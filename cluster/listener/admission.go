@@ -34,7 +34,7 @@ import (
 // Limits are the limits on the callers of one server. In each field, zero means the default and a
 // negative value means no limit.
 type Limits struct {
-	CallsPerSecond         int `json:"callsPerSecond" doc:"Calls of one user, or of one connection to the upstream port. More are delayed. The burst is twice the rate."`
+	CallsPerSecond         int `json:"callsPerSecond" doc:"Calls of one user, or of one connection to the upstream port, not counting tunnels. More are delayed. The burst is twice the rate."`
 	ConnectionsPerIdentity int `json:"connectionsPerIdentity" doc:"Open connections of one user, including relayed ones."`
 	MaxConnections         int `json:"connections" doc:"Open connections of the server. Other servers may exceed it."`
 	// Unauthenticated cannot be disabled.
@@ -208,6 +208,10 @@ func (a *admission) admitCall(ctx context.Context, method string) error {
 	}
 	if err := a.checkLoad(); err != nil {
 		return err
+	}
+	if method == managersvc.Manager_Tunnel_FullMethodName {
+		// A tunnel is one connection of an application. Its callers set the rate, and not the user.
+		return nil
 	}
 	err := a.calls.Wait(ctx, who)
 	if !errors.Is(err, limit.ErrRate) {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
@@ -24,10 +25,12 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/internal/auth/pki"
+	"trivet/internal/gostack"
 	"trivet/internal/limit"
 	"trivet/internal/rpc/encoded"
 	"trivet/internal/rpc/portmux"
 	"trivet/internal/rpc/recovery"
+	"trivet/proto/telepresence/managersvc"
 	"trivet/tunnel/upstream"
 )
 
@@ -107,16 +110,9 @@ type Handlers struct {
 	admission *admission // set by Register
 }
 
-const (
-	// streamWindowBytes is the most that the server buffers for a tunnel whose other end does not read. It
-	// allows 50 Mbit/s toward the server for each stream at a round trip of 40 ms.
-	streamWindowBytes = 256 << 10
-	// connWindowBytes bounds only the data in flight, because gRPC returns this credit on receipt.
-	connWindowBytes = 8 << 20
-	// streamWorkers goroutines are reused for handlers, which saves growing a stack for
-	// each RPC. When all are busy, gRPC starts a new goroutine.
-	streamWorkers = 64
-)
+// streamWorkers goroutines are reused for handlers, which saves growing a stack for
+// each RPC. When all are busy, gRPC starts a new goroutine.
+const streamWorkers = 64
 
 func (h Handlers) newMainServer() *grpc.Server {
 	unique := precondition(h.RefuseCopy)
@@ -153,17 +149,23 @@ func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Int
 	options := append(limit.ServerOptions(maxMessageBytes, maxStreams),
 		recovery.Creds(creds),
 		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.setRevisionHeader, guard.Unary, gate.Unary, admit.Unary, h.Access.Unary),
-		grpc.ChainStreamInterceptor(h.Metrics.Stream, guard.Stream, gate.Stream, admit.Stream, h.Access.Stream),
+		grpc.ChainStreamInterceptor(growTunnelStack, h.Metrics.Stream, guard.Stream, gate.Stream, admit.Stream, h.Access.Stream),
 		// Tunnel frames and shared watch snapshots bypass protobuf encoding.
 		recovery.ForceServerCodecV2(encoded.Codec{CodecV2: upstream.Codec{}}),
-		// Dynamic windows cost a ping and its response for almost every small request.
-		grpc.StaticStreamWindowSize(streamWindowBytes), grpc.StaticConnWindowSize(connWindowBytes),
 		grpc.NumStreamWorkers(streamWorkers),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPingInterval, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
 	)
-	return recovery.NewServer(append(options, extra...)...)
+	return recovery.NewServer(slices.Concat(options, upstream.ServerOptions(), extra)...)
+}
+
+// growTunnelStack saves a tenth of the CPU time of a short tunnel, whose handler usually starts on a new goroutine.
+func growTunnelStack(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	if info.FullMethod == managersvc.Manager_Tunnel_FullMethodName {
+		gostack.Grow16K()
+	}
+	return next(srv, stream)
 }
 
 // setRevisionHeader reports the revision that a response reflects, so the caller

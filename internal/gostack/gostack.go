@@ -21,6 +21,14 @@ func Grow8K() {
 	keep(frame[:])
 }
 
+// Grow16K is like [Grow4K] for 16 KiB.
+//
+//go:noinline
+func Grow16K() {
+	var frame [8 << 10]byte
+	keep(frame[:])
+}
+
 // keep stops the compiler from removing a frame.
 //
 //go:noinline

@@ -4,8 +4,11 @@ package heavy
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"regexp"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -198,6 +201,31 @@ func TestIdleTunnels(t *testing.T) {
 			})
 			s.await(t, s.Mark(), peersim.Remained)
 			each(t, "idle connections", len(conns), callers, use)
+
+			// The main and the plaintext port are on different servers, so the node has had to follow one of
+			// the clients. Tunnels may take a hop while it connects there, and while the servers exchange the news.
+			if hops := c.countHops(t); hops >= inbound {
+				t.Errorf("%d of %d tunnels pass through two servers", hops, len(conns))
+			}
 		})
 	}
+}
+
+var openHops = regexp.MustCompile(`(?m)^trivet_grpc_server_streams\{method="Relay",.*\} (\d+)$`)
+
+// countHops returns the number of open tunnels whose ends are on different servers.
+func (c *cluster) countHops(t *testing.T) (hops int) {
+	t.Helper()
+	for _, server := range c.Dev.Servers {
+		body, err := server.Get(t.Context(), "http://"+server.AdminAddr+"/metrics")
+		must(t, err)
+		metrics, err := io.ReadAll(body)
+		must(t, errors.Join(err, body.Close()))
+		if match := openHops.FindSubmatch(metrics); match != nil {
+			n, err := strconv.Atoi(string(match[1]))
+			must(t, err)
+			hops += n
+		}
+	}
+	return hops
 }

@@ -10,9 +10,14 @@ import (
 // keeps gRPC's queue of 64 KiB and up to two reads, so only datagrams use the large one.
 const (
 	smallRead = 4 << 10
-	bulkRead  = 32<<10 - 1 // with the frame code, a size that the allocator does not round up
+	// A message of this size fills exactly two HTTP/2 frames. A larger one would also cost a client with
+	// grpc-go's defaults the clearing of a 1 MiB buffer, which is the next size in its pool.
+	bulkRead  = 32<<10 - messageOverhead
 	largeRead = 64 << 10
 )
+
+// messageOverhead is the size of gRPC's prefix, of the protobuf tag and length, and of the frame code.
+const messageOverhead = 5 + 4 + 1
 
 // bufferPool pools fixed-size buffers with a leading byte for the frame code.
 type bufferPool struct {

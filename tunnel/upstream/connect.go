@@ -3,6 +3,7 @@ package upstream
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"google.golang.org/grpc"
@@ -12,7 +13,7 @@ import (
 
 // Connect starts a Manager.Tunnel stream and performs the [Open] handshake, bounded
 // by handshakeCtx. The stream lasts until it is aborted or ctx is done. On error
-// the stream is already released.
+// the stream is already released. With [AllowRedirect], the error may be a [*RedirectError].
 func Connect(ctx, handshakeCtx context.Context, server grpc.ClientConnInterface, si StreamInfo, clientSession string) (*ClientStream, error) {
 	ctx, abort := context.WithCancel(ctx)
 	stop := context.AfterFunc(handshakeCtx, abort)
@@ -25,6 +26,9 @@ func Connect(ctx, handshakeCtx context.Context, server grpc.ClientConnInterface,
 	_, err = Open(handshakeCtx, s, si, clientSession)
 	if !stop() && err == nil {
 		err = context.Cause(handshakeCtx) // canceled just after the handshake
+	}
+	if errors.Is(err, errEndedEarly) {
+		err = cmp.Or(readRedirect(stream), err)
 	}
 	if err != nil {
 		abort()

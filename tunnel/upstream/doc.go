@@ -8,6 +8,7 @@
 // Data arrives complete and in order, or the application sees a reset. Half-closes
 // propagate in both directions. At most one message per direction is buffered
 // beyond gRPC's flow-control windows, so a slow reader stalls only its own sender.
+// [ServerOptions] bounds those windows.
 //
 // Peers are untrusted. Malformed input ends the offending stream, and the other
 // side receives Disconnect.

@@ -19,6 +19,8 @@ import (
 // handshakeTimeout bounds the wait for each handshake message from the opener.
 const handshakeTimeout = 10 * time.Second
 
+var errEndedEarly = errs.Errorf(codes.FailedPrecondition, "open tunnel: server ended the stream before StreamOK")
+
 // connectError returns a FailedPrecondition error. Its text is prescribed by
 // Telepresence and must not change.
 func connectError(format string, args ...any) *errs.Error {
@@ -27,8 +29,8 @@ func connectError(format string, args ...any) *errs.Error {
 }
 
 // Open performs the opener's handshake and returns the server's protocol version.
-// It sends StreamInfo, waits for StreamOK and, if clientSession is set, sends
-// Session. On error the caller must cancel the stream.
+// It sends StreamInfo and, if clientSession is set, Session, and then waits for
+// StreamOK. On error the caller must cancel the stream.
 func Open(ctx context.Context, s Stream, si StreamInfo, clientSession string) (uint64, error) {
 	info, err := NewStreamInfo(si)
 	if err != nil {
@@ -37,15 +39,19 @@ func Open(ctx context.Context, s Stream, si StreamInfo, clientSession string) (u
 	if err := validateSession(clientSession); err != nil {
 		return 0, fmt.Errorf("open tunnel: client: %w", err)
 	}
+	err = s.Send(info)
+	if err == nil && clientSession != "" {
+		// Telepresence sends this after StreamOK, which costs a round trip. The server reads them in order.
+		err = s.Send(NewSession(clientSession))
+	}
 	// Send returns io.EOF if the server ended the stream; Recv returns the status.
-	if err := s.Send(info); err != nil && !errors.Is(err, io.EOF) {
-		return 0, fmt.Errorf("open tunnel: send StreamInfo: %w", err)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return 0, fmt.Errorf("open tunnel: send the handshake: %w", err)
 	}
 	m, err := recvContext(ctx, s)
 	switch {
 	case errors.Is(err, io.EOF):
-		return 0, errs.Errorf(codes.FailedPrecondition,
-			"open tunnel: server ended the stream before StreamOK")
+		return 0, errEndedEarly
 	case err != nil:
 		return 0, fmt.Errorf("open tunnel: wait for StreamOK: %w", err)
 	}
@@ -61,19 +67,22 @@ func Open(ctx context.Context, s Stream, si StreamInfo, clientSession string) (u
 	if err != nil {
 		return 0, errs.Errorf(codes.FailedPrecondition, "open tunnel: StreamOK: %w", err)
 	}
-	if clientSession == "" {
-		return version, nil
-	}
-	if err := s.Send(NewSession(clientSession)); err != nil {
-		return 0, fmt.Errorf("open tunnel: send Session: %w", err)
-	}
 	return version, nil
 }
 
 // Accept performs the server's handshake: it reads StreamInfo and sends StreamOK.
 // The stream handler should return any error unchanged.
 func Accept(s Stream) (StreamInfo, error) {
-	m, err := recvWithin(s, handshakeTimeout)
+	si, err := ReadStreamInfo(s)
+	if err != nil {
+		return StreamInfo{}, err
+	}
+	return si, SendStreamOK(s)
+}
+
+// ReadStreamInfo is the first half of [Accept].
+func ReadStreamInfo(s Stream) (StreamInfo, error) {
+	m, err := recvHandshake(s)
 	switch {
 	case errors.Is(err, io.EOF):
 		return StreamInfo{}, connectError("initial message was not StreamInfo")
@@ -88,10 +97,15 @@ func Accept(s Stream) (StreamInfo, error) {
 	if err != nil {
 		return StreamInfo{}, connectError("malformed Connect message").WithMeta("cause", err.Error())
 	}
-	if err := s.Send(NewStreamOK()); err != nil {
-		return StreamInfo{}, fmt.Errorf("accept tunnel: send StreamOK: %w", err)
-	}
 	return si, nil
+}
+
+// SendStreamOK is the second half of [Accept].
+func SendStreamOK(s Stream) error {
+	if err := s.Send(NewStreamOK()); err != nil {
+		return fmt.Errorf("accept tunnel: send StreamOK: %w", err)
+	}
+	return nil
 }
 
 // ReadSession reads the Session message that follows an agent's StreamInfo and
@@ -99,7 +113,7 @@ func Accept(s Stream) (StreamInfo, error) {
 // unchanged. If the stream answers a dial request instead, its DialOK or DialReject
 // is returned along with the error.
 func ReadSession(s Stream) (session string, dialResult *manager.TunnelMessage, err error) {
-	m, err := recvWithin(s, handshakeTimeout)
+	m, err := recvHandshake(s)
 	switch {
 	case errors.Is(err, io.EOF):
 		return "", nil, connectError("second message was not Session")
@@ -170,10 +184,11 @@ func WaitDialOK(ctx context.Context, s Stream) error {
 	}
 }
 
-// recvWithin calls Recv with a timeout.
-func recvWithin(s Stream, timeout time.Duration) (*manager.TunnelMessage, error) {
-	ctx, cancel := context.WithTimeoutCause(context.Background(), timeout,
-		errs.Errorf(codes.DeadlineExceeded, "no message within %s", timeout))
+var errHandshakeTimeout = errs.Errorf(codes.DeadlineExceeded, "no message within %s", handshakeTimeout)
+
+// recvHandshake calls Recv with handshakeTimeout.
+func recvHandshake(s Stream) (*manager.TunnelMessage, error) {
+	ctx, cancel := context.WithTimeoutCause(context.Background(), handshakeTimeout, errHandshakeTimeout)
 	defer cancel()
 	return recvContext(ctx, s)
 }
@@ -181,6 +196,15 @@ func recvWithin(s Stream, timeout time.Duration) (*manager.TunnelMessage, error)
 // recvContext calls Recv but returns early if ctx is done. The caller must then end
 // the stream to release the goroutine blocked in Recv.
 func recvContext(ctx context.Context, s Stream) (*manager.TunnelMessage, error) {
+	if aborter, ok := s.(Aborter); ok {
+		// Such a stream can be interrupted, which saves a goroutine and two wake-ups.
+		stop := context.AfterFunc(ctx, aborter.Abort)
+		m, err := s.Recv()
+		if !stop() {
+			return nil, context.Cause(ctx)
+		}
+		return m, err
+	}
 	type result struct {
 		m   *manager.TunnelMessage
 		err error

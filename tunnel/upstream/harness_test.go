@@ -30,8 +30,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // Fixed HTTP/2 windows, as in production. The connection window exceeds the sum of
 // the stream windows that any test stalls.
 const (
-	streamWindow = 256 << 10
-	connWindow   = 16 << 20
+	streamWindow   = 256 << 10
+	testConnWindow = 16 << 20
 )
 
 // tunnelService implements only Manager.Tunnel.
@@ -59,17 +59,17 @@ func eachCodec(t *testing.T, f func(t *testing.T, c codecs)) {
 type codecs struct{ server, client bool }
 
 // serve starts a server and returns a connection to it.
-func (c codecs) serve(t testing.TB, handle func(managersvc.Manager_TunnelServer) error) *grpc.ClientConn {
+func (c codecs) serve(t testing.TB, handle func(managersvc.Manager_TunnelServer) error, extra ...grpc.ServerOption) *grpc.ClientConn {
 	t.Helper()
 	lis := bufconn.Listen(1 << 20)
 	opts := []grpc.ServerOption{
 		grpc.StaticStreamWindowSize(streamWindow),
-		grpc.StaticConnWindowSize(connWindow),
+		grpc.StaticConnWindowSize(testConnWindow),
 	}
 	if c.server {
 		opts = append(opts, grpc.ForceServerCodecV2(Codec{}))
 	}
-	srv := grpc.NewServer(opts...)
+	srv := grpc.NewServer(append(opts, extra...)...)
 	managersvc.RegisterManagerServer(srv, tunnelService{handle: handle})
 	stopped := make(chan error, 1)
 	go func() { stopped <- srv.Serve(lis) }()
@@ -86,7 +86,7 @@ func (c codecs) serve(t testing.TB, handle func(managersvc.Manager_TunnelServer)
 	cc, err := grpc.NewClient("passthrough:///tunnel",
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return lis.DialContext(ctx) }),
 		grpc.WithStaticStreamWindowSize(streamWindow),
-		grpc.WithStaticConnWindowSize(connWindow),
+		grpc.WithStaticConnWindowSize(testConnWindow),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(call...))
 	if err != nil {

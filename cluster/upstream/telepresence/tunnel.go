@@ -81,8 +81,17 @@ func (s *Service) WatchDial(info *manager.SessionInfo, stream grpc.ServerStreami
 // cluster address.
 func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, manager.TunnelMessage]) error {
 	ctx := stream.Context()
-	info, err := upstream.Accept(stream)
+	info, err := upstream.ReadStreamInfo(stream)
 	if err != nil {
+		return err
+	}
+	if client, ok := upstream.RedirectAllowed(ctx); ok {
+		if server, elsewhere := s.cfg.Core.Root().Server(s.cfg.Exchange.FindClient(info, client)); elsewhere {
+			upstream.Redirect(stream, server.GetName())
+			return nil
+		}
+	}
+	if err := upstream.SendStreamOK(stream); err != nil {
 		return err
 	}
 	row, err := s.session(ctx, &manager.SessionInfo{SessionId: info.SessionID}, 0)

@@ -169,6 +169,37 @@ func (p *Pool) Next(ctx context.Context, prev *Conn) (*Conn, error) {
 	return p.Current(ctx)
 }
 
+// namedDialWait is how long Named waits for new connections. It allows for a handshake inside a cluster.
+const namedDialWait = 200 * time.Millisecond
+
+// Named returns a connection to the healthy server with the given name, or nil if there is none
+// within a short time. It does not change the current server.
+func (p *Pool) Named(ctx context.Context, name string) *Conn {
+	if conn := p.findConnected(name); conn != nil {
+		return conn
+	}
+	// Only a connection tells which server is behind an address. Dials that outlast ctx serve a later call.
+	ctx, cancel := context.WithTimeout(ctx, namedDialWait)
+	defer cancel()
+	for _, s := range slices.Concat(p.servers, p.learnedServers()) {
+		if conn := s.tryConnect(ctx); conn != nil && conn.Server == name {
+			break
+		}
+	}
+	return p.findConnected(name)
+}
+
+func (p *Pool) findConnected(name string) *Conn {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range slices.Concat(p.servers, p.learned) {
+		if s.connectedToLocked(name) && s.attempt.healthy() {
+			return s.attempt.conn
+		}
+	}
+	return nil
+}
+
 // rotation returns all servers, starting with the one after last, or with the
 // first if last is nil.
 func (p *Pool) rotation(last *server) []*server {

@@ -331,3 +331,22 @@ func TestPatienceDelaysTheSecondDial(t *testing.T) {
 		t.Errorf("Current() = %v after %d calls of Patience, want a connection after %d", err, calls.Load(), patientCalls)
 	}
 }
+
+func TestNamed(t *testing.T) {
+	forEachFault(t, func(t *testing.T, m *fakemanager.Manager, fail func(*fakemanager.Server)) {
+		pool, first := connect(t, m)
+		other := m.Servers[(slices.Index(m.Addresses(), first.Address)+2)%3]
+		wait.Until(t, "the pool connects to the named server", func() bool {
+			conn := pool.Named(t.Context(), other.Name)
+			return conn != nil && conn.Server == other.Name
+		})
+		if current, err := pool.Current(t.Context()); current != first {
+			t.Errorf("Current() = %v, %v after Named, want %v", current, err, first)
+		}
+		if conn := pool.Named(t.Context(), "unknown"); conn != nil {
+			t.Errorf("Named() of an unknown server = %v, want nil", conn)
+		}
+		fail(other)
+		wait.Until(t, "the pool avoids the failed server", func() bool { return pool.Named(t.Context(), other.Name) == nil })
+	})
+}

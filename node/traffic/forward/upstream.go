@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/gostack"
 	"trivet/internal/retry"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
@@ -43,6 +44,7 @@ type TunnelOpener func(info upstream.StreamInfo) func(ctx, attempt context.Conte
 
 // serveUpstream tunnels the connection to an upstream Telepresence client.
 func (c *connection) serveUpstream(ctx context.Context, id tunnel.ConnID) (outcome, reason) {
+	gostack.Grow16K() // for gRPC
 	t, out, cause := c.openUpstream(ctx, id)
 	if t == nil {
 		return out, cause

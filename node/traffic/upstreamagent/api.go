@@ -53,9 +53,6 @@ const (
 	// maxMessage is the receive limit in bytes. Upstream clients send payloads of up to
 	// 1 MiB.
 	maxMessage = 4 << 20
-	// The flow control windows are static, because gRPC would grow the windows of all streams to 16 MiB.
-	// A tunnel to a slow reader buffers streamWindow besides the message that it is writing.
-	streamWindow, connWindow = 256 << 10, 8 << 20
 	// gRPC keepalive parameters. On a slow link, a ping waits behind the data in the network.
 	pingIdle, pingTimeout = 30 * time.Second, 30 * time.Second
 	// minPing is lenient because upstream clients choose their own ping interval.
@@ -100,9 +97,9 @@ func newAPIService(cfg apiConfig) *apiService {
 		cfg.Dial = cfg.Network.DialContext
 	}
 	s := &apiService{cfg: cfg, conns: limit.NewPort(maxConnections, cfg.OnEvict), stopping: make(chan struct{})}
-	s.grpc = recovery.NewServer(append(limit.ServerOptions(maxMessage, maxCalls),
+	options := append(limit.ServerOptions(maxMessage, maxCalls), upstream.ServerOptions()...)
+	s.grpc = recovery.NewServer(append(options,
 		recovery.ForceServerCodecV2(upstream.Codec{}),
-		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),

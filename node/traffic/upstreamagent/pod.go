@@ -12,6 +12,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -72,6 +73,8 @@ type Pod struct {
 	session func() string
 	logger  *slog.Logger
 	api     *apiService // nil if disabled
+	// lastServer is the name of the server that carried the latest inbound connection, or nil.
+	lastServer atomic.Pointer[string]
 }
 
 // NewPod returns a Pod. session returns the session ID of the pod's agent, or "" while

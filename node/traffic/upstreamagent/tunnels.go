@@ -3,6 +3,7 @@
 package upstreamagent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -63,23 +64,60 @@ func (d *inboundDialer) dialThroughServer(ctx, attempt context.Context) (_ *forw
 	}
 	openCtx, cancelOpen := context.WithTimeout(attempt, openTimeout)
 	defer cancelOpen()
-	d.server, err = d.cfg.Pool.Next(openCtx, d.server)
+	// A retry goes to the next server and stays there, in case the client's own is the one that fails.
+	isFirstAttempt := d.server == nil
+	d.server, err = d.chooseServer(openCtx)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := d.server.Data()
+	var stream *upstream.ClientStream
+	if isFirstAttempt {
+		stream, d.server, err = d.connectNearClient(ctx, openCtx, d.server, info, d.info.SessionID)
+	} else {
+		stream, err = connect(ctx, openCtx, d.server, info, d.info.SessionID)
+	}
 	if err != nil {
 		return nil, err
 	}
-	stream, err := upstream.Connect(ctx, openCtx, conn, info, d.info.SessionID)
-	if err != nil {
-		return nil, err
-	}
+	d.lastServer.Store(&d.server.Server)
 	if err := upstream.WaitDialOK(attempt, stream); err != nil {
 		stream.Abort()
 		return nil, err
 	}
 	return &forward.Tunnel{Stream: stream, Side: upstream.Opener, Close: func(error) { stream.Abort() }}, nil
+}
+
+// chooseServer returns the server for the next attempt. The first goes where the pod's last
+// connection went, which usually saves a redirect.
+func (d *inboundDialer) chooseServer(ctx context.Context) (*serverpool.Conn, error) {
+	if last := d.lastServer.Load(); last != nil && d.server == nil {
+		if server := d.cfg.Pool.Named(ctx, *last); server != nil {
+			return server, nil
+		}
+	}
+	return d.cfg.Pool.Next(ctx, d.server)
+}
+
+// connectNearClient is like connect, but follows a redirect to the client's server if this node can
+// reach it. It returns the server that it tried last, even with an error.
+func (p *Pod) connectNearClient(
+	ctx, handshake context.Context, server *serverpool.Conn, info upstream.StreamInfo, client string,
+) (*upstream.ClientStream, *serverpool.Conn, error) {
+	stream, err := connect(upstream.AllowRedirect(ctx, client), handshake, server, info, client)
+	if redirect, ok := errors.AsType[*upstream.RedirectError](err); ok {
+		server = cmp.Or(p.cfg.Pool.Named(handshake, redirect.Server), server)
+		stream, err = connect(ctx, handshake, server, info, client)
+	}
+	return stream, server, err
+}
+
+// connect is [upstream.Connect] on the connection that server has for bulk data.
+func connect(ctx, handshake context.Context, server *serverpool.Conn, info upstream.StreamInfo, client string) (*upstream.ClientStream, error) {
+	conn, err := server.Data()
+	if err != nil {
+		return nil, err
+	}
+	return upstream.Connect(ctx, handshake, conn, info, client)
 }
 
 // WatchDials makes the outbound connections that server requests of the agent's session,
@@ -114,17 +152,13 @@ func (p *Pod) serveDial(ctx context.Context, server *serverpool.Conn, session st
 	if err != nil {
 		return err
 	}
-	conn, err := server.Data()
-	if err != nil {
-		return err
-	}
 	info := upstream.StreamInfo{
 		ConnID: id, SessionID: session,
 		RoundtripLatency: time.Duration(max(req.GetRoundtripLatency(), 0)), DialTimeout: time.Duration(max(req.GetDialTimeout(), 0)),
 	}
 	openCtx, cancelOpen := context.WithTimeout(ctx, max(openTimeout, min(info.RoundtripLatency+info.DialTimeout, maxOpenTimeout)))
 	defer cancelOpen()
-	stream, err := upstream.Connect(ctx, openCtx, conn, info, "")
+	stream, _, err := p.connectNearClient(ctx, openCtx, server, info, "")
 	if err != nil {
 		return err
 	}

@@ -8,5 +8,8 @@
 // second end then finds the first, locally or on another server, and [upstream.Relay]
 // copies frames between them, one at a time per direction.
 //
+// That hop between servers is the exception. trivet's own node first asks where the client
+// is (see [Exchange.FindClient]), and opens its end there.
+//
 // Nothing is replicated: a tunnel ends with its streams or their servers.
 package rendezvous

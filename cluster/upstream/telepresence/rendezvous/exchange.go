@@ -196,7 +196,12 @@ func (x *Exchange) dial(ctx context.Context, k key, w *waiter, info upstream.Str
 	wg := panics.Group{Cancel: cancel}
 	defer wg.Wait()
 	defer cancel()
-	wg.Go(next)
+	if slices.Equal(x.cfg.View.DialServers(k.session), []string{x.cfg.Self}) && x.offer(ctx, x.cfg.Self, k.session, req) {
+		// This is the usual case, and it cannot block, so it needs no goroutine.
+		delivered = true
+	} else {
+		wg.Go(next)
+	}
 	for {
 		select {
 		case a := <-w.arrivals:
@@ -305,6 +310,26 @@ func (x *Exchange) Answer(ctx context.Context, second upstream.Stream, info upst
 		return true, st.ErrA
 	}
 	return false, nil
+}
+
+// FindClient returns the ID of another server that has, or will probably get, the client's end of an
+// agent's tunnel. It returns "" if this server is as good as any. client is the session that gets an
+// inbound connection, and is empty if the tunnel answers a dial request.
+func (x *Exchange) FindClient(agent upstream.StreamInfo, client string) (server string) {
+	if client == "" {
+		x.mu.Lock()
+		defer x.mu.Unlock()
+		if origin := x.origins[key{agent.SessionID, agent.ConnID}]; origin != x.cfg.Self {
+			return origin
+		}
+		return ""
+	}
+	// Most clients open their tunnels on the connection that brings the dial requests.
+	servers := x.cfg.View.DialServers(client)
+	if len(servers) == 0 || slices.Contains(servers, x.cfg.Self) {
+		return ""
+	}
+	return servers[0]
 }
 
 // DialRequested reports whether a dial request for the connection passed through
