@@ -76,8 +76,13 @@ func (r *Result) describeLoad() (lines []string) {
 	}
 	isMissed := func(s sample) bool { return s.missed }
 	served := func(samples []sample) int { return len(slices.DeleteFunc(slices.Clone(samples), isMissed)) }
-	lines = append(lines, fmt.Sprintf("Three servers answered %d writes. A relayed intercept answered %d requests, and the application %d more that missed the intercept. One connection echoed %d checked messages.",
-		served(r.writes), served(r.requests), len(r.requests)-served(r.requests), r.Counts[countExchanges]))
+	requests := fmt.Sprintf("All %s requests reached the intercept.", figure.Count(len(r.requests)))
+	if missed := len(r.requests) - served(r.requests); missed > 0 {
+		requests = fmt.Sprintf("Of %s requests, %s reached the intercept, and the application answered the other %s.",
+			figure.Count(len(r.requests)), figure.Count(served(r.requests)), figure.Count(missed))
+	}
+	lines = append(lines, fmt.Sprintf("The servers acknowledged %s writes. %s One long-lived connection echoed %s messages, and each was checked.",
+		figure.Count(served(r.writes)), requests, figure.Count(r.Counts[countExchanges])))
 	if n := r.Counts[countRollouts]; n > 0 {
 		lines[0] += fmt.Sprintf(" A module was rolled out %d times.", n)
 	} else {
@@ -120,7 +125,7 @@ func (r *Result) tabulateChecks() [][]figure.Cell {
 	slices.SortStableFunc(keys, func(a, b string) int { return rank(Check(a)) - rank(Check(b)) })
 	var broken, kept [][]figure.Cell
 	for _, key := range slices.Compact(keys) {
-		name, count := key, fmt.Sprint(r.Counts[key])
+		name, count := key, figure.Count(r.Counts[key])
 		if i := rank(Check(key)); i < len(promises) {
 			name = promises[i].kept
 		} else if len(r.writes) > 0 && found[key] == nil {

@@ -34,6 +34,8 @@ type server struct {
 	// mayExit is set from the start of a fault that the server may answer by exiting,
 	// until the cluster has recovered.
 	mayExit bool
+	// kills has the times at which the server was killed.
+	kills []time.Time
 }
 
 // startCluster creates the network and starts the servers.
@@ -149,6 +151,7 @@ func (r *run) killServer(s *server) error {
 	r.logf("  kill %s", s.Name)
 	err := r.checkProcesses()
 	s.down = true
+	s.kills = append(s.kills, time.Now())
 	return errors.Join(err, s.Kill())
 }
 

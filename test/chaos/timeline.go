@@ -40,34 +40,51 @@ type term struct {
 	from, to time.Time
 }
 
-// readTerms returns the terms in order. Each ends when its leader steps down or another is elected.
+// readTerms returns the terms of all servers in order.
 func (r *run) readTerms() (terms []term) {
 	end := time.Now()
 	for _, s := range r.servers {
 		log, _ := s.LogSince(0) // without it, the picture only lacks a lane
-		for line := range strings.Lines(log) {
-			var entry struct {
-				Time time.Time
-				Msg  string
-			}
-			if !strings.Contains(line, `"msg":"entering `) || json.Unmarshal([]byte(line), &entry) != nil {
-				continue
-			}
-			if last := len(terms) - 1; last >= 0 && terms[last].server == s.Name && terms[last].to == end {
-				terms[last].to = entry.Time
-			}
-			if entry.Msg == "entering leader state" {
-				terms = append(terms, term{s.Name, entry.Time, end})
-			}
-		}
+		terms = append(terms, parseTerms(s.Name, log, s.kills, end)...)
 	}
 	slices.SortFunc(terms, func(a, b term) int { return a.from.Compare(b.from) })
+	// A leader that is paused or partitioned learns late that it has a successor.
 	for i := 1; i < len(terms); i++ {
-		if terms[i].from.Before(terms[i-1].to) {
-			terms[i-1].to = terms[i].from
+		terms[i-1].endBy(terms[i].from)
+	}
+	return terms
+}
+
+// parseTerms returns the terms in a server's log. Each lasts until the server steps down or is
+// killed, and otherwise until end.
+func parseTerms(server, log string, kills []time.Time, end time.Time) (terms []term) {
+	changes := slices.Clone(kills)
+	for line := range strings.Lines(log) {
+		var entry struct {
+			Time time.Time
+			Msg  string
+		}
+		if !strings.Contains(line, `"msg":"entering `) || json.Unmarshal([]byte(line), &entry) != nil {
+			continue
+		}
+		changes = append(changes, entry.Time)
+		if entry.Msg == "entering leader state" {
+			terms = append(terms, term{server, entry.Time, end})
+		}
+	}
+	for i := range terms {
+		for _, at := range changes {
+			terms[i].endBy(at)
 		}
 	}
 	return terms
+}
+
+// endBy shortens t if at lies within it.
+func (t *term) endBy(at time.Time) {
+	if at.After(t.from) && at.Before(t.to) {
+		t.to = at
+	}
 }
 
 // end returns when the load stopped.
@@ -93,22 +110,24 @@ func (r *Result) draw() [][]figure.Panel {
 		lane.Upper = append(lane.Upper, r.span(t.from, t.to, ""))
 		lanes[t.server] = lane
 	}
+	var faults []figure.Span
 	for _, s := range r.Steps {
-		base.Bands = append(base.Bands, r.span(s.Start, s.Repaired, s.label()))
+		faults = append(faults, r.span(s.Start, s.Repaired, s.label()+" "+s.Kind))
+		base.Bands = append(base.Bands, r.span(s.Start, s.Repaired, ""))
 		for _, name := range s.Victims {
 			lane := lanes[name]
-			lane.Lower = append(lane.Lower, r.span(s.Start, s.Repaired, s.Kind))
+			lane.Lower = append(lane.Lower, r.span(s.Start, s.Repaired, ""))
 			lanes[name] = lane
 		}
 	}
 	servers, writes, requests := base, base, base
-	servers.Title, servers.Bands = "Leaders and faults", nil
+	servers.Title, servers.Marks = "Leaders and faults", faults
 	servers.Legend = []figure.Series{{Name: "leader", Color: figure.Blue}, {Name: "fault", Color: figure.Red}}
 	for _, name := range slices.Sorted(maps.Keys(lanes)) {
 		servers.Lanes = append(servers.Lanes, figure.Lane{Name: name, Upper: lanes[name].Upper, Lower: lanes[name].Lower})
 	}
 	writes.Title, writes.Latency, writes.Series = "Latency of writes", true, r.summarize(r.writes, "not answered")
-	requests.Title, requests.Latency, requests.Series = "Latency of intercepted requests", true, r.summarize(r.requests, "answered by the pod")
+	requests.Title, requests.Latency, requests.Series = "Latency of intercepted requests", true, r.summarize(r.requests, "answered by the application")
 	return [][]figure.Panel{{servers}, {writes}, {requests}}
 }
 

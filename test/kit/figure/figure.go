@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"time"
 
+	"golang.org/x/text/language"
+	"golang.org/x/text/message"
 	"gonum.org/v1/plot"
 	"gonum.org/v1/plot/font"
 	"gonum.org/v1/plot/text"
@@ -95,10 +97,13 @@ func drawTitle(c draw.Canvas, title string) (draw.Canvas, vg.Point) {
 	return draw.Crop(c, 0, 0, 0, -titleSpace), at
 }
 
-// Number formats v with three significant digits, or as a whole number if it has more.
+// Count formats n with commas between the thousands.
+func Count[N int | int64](n N) string { return message.NewPrinter(language.English).Sprint(n) }
+
+// Number formats v with three significant digits, or as a [Count] if it has more.
 func Number(v float64) string {
 	if math.Abs(v) >= 100 {
-		return strconv.FormatFloat(v, 'f', 0, 64)
+		return Count(int64(math.Round(v)))
 	}
 	rounded, _ := strconv.ParseFloat(strconv.FormatFloat(v, 'g', 3, 64), 64)
 	return strconv.FormatFloat(rounded, 'f', -1, 64)

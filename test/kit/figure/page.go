@@ -38,10 +38,10 @@ type Section struct {
 	Frame string
 }
 
-// A Cell is text with a Tone.
+// A Cell is text with a Tone. If it has a Remark, that stands below the text and gets the tone instead.
 type Cell struct {
-	Text string
-	Tone Tone
+	Text, Remark string
+	Tone         Tone
 }
 
 // A Tone colors a cell. The zero value is neutral.

@@ -2,6 +2,7 @@ package figure
 
 import (
 	"image/color"
+	"slices"
 	"time"
 
 	"gonum.org/v1/plot"
@@ -16,7 +17,11 @@ const (
 	axisHeight = 16
 	laneHeight = 20
 	plotHeight = 110
+	markHeight = 11
 )
+
+// headroom keeps the highest line of a plot below the labels of its bands.
+const headroom = 1.15
 
 // A Timeline is a panel with time on its horizontal axis, in seconds. It shows either Lanes or
 // Series. Timelines with the same From and To line up.
@@ -27,6 +32,9 @@ type Timeline struct {
 	Clock time.Time
 	// Bands are drawn in the background.
 	Bands []Span
+	// Marks are labels above the plot, each with a line down to its start. They take as many rows
+	// as they need, and must be in order. A Timeline with Marks must have the figure's whole width.
+	Marks []Span
 	// Legend explains the colors that are not those of a series.
 	Legend []Series
 
@@ -60,15 +68,56 @@ type Series struct {
 type Point = plotter.XY
 
 func (t Timeline) height() vg.Length {
+	_, marks := t.placeMarks()
 	if len(t.Lanes) > 0 {
-		return titleSpace + laneHeight*vg.Length(len(t.Lanes)) + axisHeight
+		return titleSpace + marks + laneHeight*vg.Length(len(t.Lanes)) + axisHeight
 	}
-	return titleSpace + plotHeight + axisHeight
+	return titleSpace + marks + plotHeight + axisHeight
+}
+
+// A placedMark is the position of a mark, from the panel's left edge.
+type placedMark struct {
+	line, text vg.Length
+	row        int // from the top
+}
+
+// placeMarks puts each mark into the first row that has room, and returns the height of all rows.
+func (t Timeline) placeMarks() (placed []placedMark, height vg.Length) {
+	const panelWidth = width - 2*gap
+	var rowEnds []vg.Length
+	for _, mark := range t.Marks {
+		line := margin + (panelWidth-margin)*vg.Length((mark.From-t.From)/(t.To-t.From))
+		size := widthOf(style(Red, fontSize-1), mark.Label)
+		text := min(line+2, panelWidth-size)
+		row := slices.IndexFunc(rowEnds, func(end vg.Length) bool { return end < min(line, text) })
+		if row < 0 {
+			row, rowEnds = len(rowEnds), append(rowEnds, 0)
+		}
+		rowEnds[row] = text + size
+		placed = append(placed, placedMark{line, text, row})
+	}
+	return placed, markHeight * vg.Length(len(rowEnds))
+}
+
+// drawMarks returns the part of c below the marks.
+func (t Timeline) drawMarks(c draw.Canvas) draw.Canvas {
+	placed, height := t.placeMarks()
+	// The lines come first, because some pass behind the labels of lower rows.
+	for _, p := range placed {
+		x, top := c.Min.X+p.line, c.Max.Y-markHeight*vg.Length(p.row)
+		c.StrokeLine2(draw.LineStyle{Color: Gray, Width: 0.5}, x, top-1, x, c.Max.Y-height)
+	}
+	for i, p := range placed {
+		at := vg.Point{X: c.Min.X + p.text, Y: c.Max.Y - markHeight*(vg.Length(p.row)+0.5)}
+		c.FillText(style(Red, fontSize-1), at, t.Marks[i].Label)
+	}
+	return draw.Crop(c, 0, 0, 0, -height)
 }
 
 func (t Timeline) draw(c draw.Canvas) {
 	c, end := drawTitle(c, t.Title)
 	t.drawLegend(c, end)
+	c = t.drawMarks(c)
 	p := t.newPlot()
 	// Only the horizontal extent of the data must not depend on the labels.
 	data := p.DataCanvas(c)
@@ -103,7 +152,7 @@ func (t Timeline) newPlot() *plot.Plot {
 	for _, series := range t.Series {
 		for _, point := range series.Points {
 			if !t.Latency {
-				p.Y.Max = max(p.Y.Max, point.Y)
+				p.Y.Max = max(p.Y.Max, point.Y*headroom)
 			}
 		}
 	}
@@ -147,23 +196,18 @@ func (t timelinePlotter) Plot(c draw.Canvas, p *plot.Plot) {
 	at := func(x, y float64) vg.Point {
 		return vg.Point{X: toX(min(max(x, p.X.Min), p.X.Max)), Y: toY(min(max(y, p.Y.Min), p.Y.Max))}
 	}
-	spans := func(spans []Span, paint, ink color.Color, bottom, top float64) {
+	spans := func(spans []Span, paint color.Color, bottom, top float64) {
 		for _, s := range spans {
 			from, to := at(s.From, bottom), at(s.To, top)
 			fill(c, paint, from, to.Add(vg.Point{X: 1})) // even an instant is visible
-			small, label := style(ink, fontSize-1), s.Label
-			// White letters would be lost beside their bar, so a label that does not fit is left out.
-			if ink == color.White && small.Width(label) > to.X-from.X {
-				label = ""
-			}
-			c.FillText(small, vg.Point{X: from.X + 1, Y: to.Y - fontSize/2}, label)
+			c.FillText(style(Red, fontSize-1), vg.Point{X: from.X + 1, Y: to.Y - fontSize/2}, s.Label)
 		}
 	}
-	spans(t.Bands, Shade, Red, p.Y.Min, p.Y.Max)
+	spans(t.Bands, Shade, p.Y.Min, p.Y.Max)
 	for i, lane := range t.Lanes {
 		top := p.Y.Max - float64(i)
-		spans(lane.Upper, Blue, color.White, top-0.4, top-0.1)
-		spans(lane.Lower, Red, color.White, top-0.9, top-0.4)
+		spans(lane.Upper, Blue, top-0.4, top-0.1)
+		spans(lane.Lower, Red, top-0.9, top-0.4)
 	}
 	for _, series := range t.Series {
 		var points []vg.Point
