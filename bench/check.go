@@ -38,7 +38,11 @@ func checkSuites() []tunnelSuite {
 		s := &suites[i]
 		s.others = nil
 		for j := range s.cases {
-			s.cases[j].targets = slices.Concat(checkPath(*s, subjectTrivet, subjectCompare), checkPath(*s, subjectDirect, subjectCompareDirect))
+			s.cases[j].targets = slices.Concat(
+				checkPath(*s, subjectTrivet, subjectCompare),
+				checkPath(*s, subjectDirect, subjectCompareDirect),
+				checkPath(*s, subjectManager, subjectCompareManager),
+			)
 		}
 	}
 	return suites

@@ -20,7 +20,7 @@ func simulateCheck(rng *rand.Rand, deviation float64, change func(run int, name,
 			for _, c := range s.cases {
 				results := map[string][]measurement{}
 				for range checkRounds {
-					for _, subject := range []string{subjectTrivet, subjectDirect, subjectCompare, subjectCompareDirect} {
+					for _, subject := range []string{subjectTrivet, subjectDirect, subjectManager, subjectCompare, subjectCompareDirect, subjectCompareManager} {
 						m := measurement{metricFailed: 0}
 						for _, metric := range []string{metricRate, metricCPUPerRequest, metricCPUPerGiB} {
 							m[metric] = math.Exp(rng.NormFloat64() * deviation)
@@ -65,6 +65,7 @@ func TestCheckFindsLosses(t *testing.T) {
 		{name: "bulk out, 1 stream", subject: subjectDirect, metric: metricRate, factor: 0.8, want: "bulk out, 1 stream: trivet direct: rate"},
 		{name: "bulk in, 1 stream", subject: subjectTrivet, metric: metricCPUPerGiB, factor: 1.25, want: "bulk in, 1 stream: trivet: CPU"},
 		{name: "wrk, new connections", subject: subjectDirect, metric: metricCPUPerRequest, factor: 1.25, want: "CPU per request"},
+		{name: "bulk out, 1 stream", subject: subjectManager, metric: metricRate, factor: 0.8, want: "Manager.Tunnel: rate"},
 		{name: "wrk, 64 connections", subject: subjectTrivet, metric: metricFailed, extra: 1, want: "failed"},
 		// A gain, a loss within the tolerance, and one that does not repeat.
 		{name: "wrk, 1 connection", subject: subjectTrivet, metric: metricRate, factor: 2},

@@ -106,7 +106,7 @@ func (b *idleBench) startDevClusters(ctx context.Context) error {
 		if err := errors.Join(os.Mkdir(t.dir, 0o755), t.createNetwork(netsim.Rule{})); err != nil {
 			return err
 		}
-		if err := t.startCluster(ctx); err != nil {
+		if err := t.startCluster(ctx, nil); err != nil {
 			return err
 		}
 		b.groups = append(b.groups, idleGroup{partServers, t.subject, t.pids[roleRelay]}, idleGroup{partNodes, t.subject, t.pids[roleNode]})

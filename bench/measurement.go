@@ -37,7 +37,7 @@ func samples(rounds []measurement, metric string) []float64 {
 }
 
 // addSubjectRows summarizes results, which holds the rounds of each subject, and
-// compares those of trivet with the later ones.
+// compares each of trivet's paths with its native relay and with the baselines that follow it.
 func addSubjectRows(res *Result, name string, subjects []string, metrics []column, results map[string][]measurement) {
 	for _, m := range metrics {
 		for i, subject := range subjects {
@@ -46,11 +46,16 @@ func addSubjectRows(res *Result, name string, subjects []string, metrics []colum
 				continue
 			}
 			res.Add(name+": "+subject, m.name, m.unit, values)
-			if !strings.HasPrefix(subject, subjectTrivet) {
+			if !isOwn(subject) {
 				continue
 			}
+			if subject != subjectTrivet {
+				res.Compare(subjectTrivet, values, samples(results[subjectTrivet], m.name))
+			}
 			for _, other := range subjects[i+1:] {
-				res.Compare(other, values, samples(results[other], m.name))
+				if !isOwn(other) {
+					res.Compare(other, values, samples(results[other], m.name))
+				}
 			}
 		}
 	}
@@ -64,7 +69,8 @@ type targetSpec struct {
 	metric, baseline string
 	limit            float64
 	upper            bool
-	isRatio          bool // see asRatio
+	isRatio          bool   // see asRatio
+	bound            string // see limitedBy
 }
 
 func atLeast(metric string, limit float64) targetSpec {
@@ -93,6 +99,16 @@ func (t targetSpec) of(subject string) targetSpec {
 	return t
 }
 
+// shareOfBound is the part of a bound's value that meets a target which the bound itself misses.
+const shareOfBound = 0.85
+
+// limitedBy names a subject that shows the most that the protocol allows. If that subject misses
+// the target too, shareOfBound of its value becomes the target.
+func (t targetSpec) limitedBy(bound string) targetSpec {
+	t.bound = bound
+	return t
+}
+
 func (t targetSpec) allows(value float64) bool {
 	if t.upper {
 		return value <= t.limit
@@ -112,6 +128,9 @@ func checkTargets(res *Result, caseName string, targets []targetSpec, results ma
 }
 
 func (t targetSpec) check(caseName string, results map[string][]measurement) (v Target, measured bool) {
+	if best, ok := ratioOf(samples(results[t.bound], t.metric), samples(results[t.baseline], t.metric)); ok && !t.allows(best) {
+		t.baseline, t.limit = t.bound, shareOfBound
+	}
 	if t.subject != "" {
 		caseName += ": " + t.subject
 	}

@@ -29,9 +29,18 @@ const (
 	// metricWithServers also counts the servers, which are mostly idle.
 	metricWithServers = "the same with servers"
 	metricDelivered   = "delivered"
+	metricDropped     = "counted as dropped"
+	// metricUnaccounted is the number of events by which rows and counted drops miss the total.
+	metricUnaccounted = "unaccounted events"
+	// metricFullMemory is the memory once the buffers have filled, and metricMemoryGrowth how much more there was later.
+	metricFullMemory   = "memory with full buffers"
+	metricMemoryGrowth = "memory growth after that"
 )
 
-var moduleMetrics = []column{{metricEventsPerCPU, "k"}, {metricWithServers, "k"}, {metricRate, "k/s"}, {metricDelivered, "%"}}
+var moduleMetrics = []column{
+	{metricEventsPerCPU, "k"}, {metricWithServers, "k"}, {metricRate, "k/s"}, {metricDelivered, "%"},
+	{metricDropped, "%"}, {metricUnaccounted, ""}, {metricFullMemory, "MiB"}, {metricMemoryGrowth, "MiB"},
+}
 
 // Baselines of the module cases, in addition to subjectCompare.
 const (
@@ -70,6 +79,9 @@ func (o ModulesOptions) cases() []moduleCase {
 			moduleSubject{subjectBpftraceBuffered, "bpftrace", measureBpftrace("full")},
 		), []targetSpec{atLeast(metricEventsPerCPU, 2).times(subjectBpftrace), lossless}},
 		{"module run with a guest", 1_000_000, own((*floodRun).measureGuest), []targetSpec{atLeast(metricEventsPerCPU, 5000)}},
+		{"module run to a slow reader", 200_000, own((*floodRun).measureSlowReader), []targetSpec{
+			atMost(metricUnaccounted, 0), atMost(metricMemoryGrowth, maxMemoryGrowthMiB),
+		}},
 		{"store", 50_000, both((*floodRun).measureStore), []targetSpec{lossless}},
 		{"store and watch", 25_000, both((*floodRun).measureWatch), []targetSpec{lossless}},
 		{"store, 500,000 a second", 500_000, both((*floodRun).measureStore), nil},

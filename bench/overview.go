@@ -36,7 +36,7 @@ func Overview(ctx context.Context, exe string, progress io.Writer) (*Result, err
 	const window = 600 * time.Millisecond
 	others := append(slices.Clone(otherTunnels), subjectTCP)
 	loopback := tunnelSuite{
-		name: "the transfers on this machine", rootless: true, direct: true, others: others,
+		name: "the transfers on this machine", rootless: true, direct: true, manager: true, others: others,
 		cases: []tunnelCase{
 			{name: "One stream to the laptop", load: sendBulk(1, inbound, window)},
 			{name: "Requests on 64 connections", load: sendRequests(window)},
@@ -45,10 +45,15 @@ func Overview(ctx context.Context, exe string, progress io.Writer) (*Result, err
 			{{metricRate, "Gbit/s"}, {metricCPUPerGiB, "s/GiB"}},
 			{{metricRate, "/s"}, {metricCPUPerRequest, "µs"}, {metricP50, "ms"}, {metricP99, "ms"}},
 		},
-		finish: killServers,
+		finish: func(ctx context.Context, res *Result, beds []*testbed) error {
+			if err := plotBackpressure(ctx, res, beds); err != nil {
+				return err
+			}
+			return killServers(ctx, res, beds)
+		},
 	}
 	link := tunnelSuite{
-		name: "the slow link", link: slowLink, others: others, programs: []string{"nft"},
+		name: "the slow link", link: slowLink, manager: true, others: others, programs: []string{"nft"},
 		metrics: []column{{metricP99, "ms"}, {metricBulkRate, "Mbit/s"}},
 		cases:   []tunnelCase{{name: "A request beside a download, 20 Mbit/s link", load: pingBesideBulk(inbound, 3*time.Second)}},
 	}
@@ -60,7 +65,8 @@ func Overview(ctx context.Context, exe string, progress io.Writer) (*Result, err
 	if err != nil {
 		return nil, err
 	}
-	res.Note("Each case ran %d times. A request is an echo of %d bytes. The slow link has a round trip of %s. CPU time is that of the tunnel's own processes; plain TCP has none.", overviewRounds, requestSize, 2*slowLink.Delay)
+	res.Note("Each case ran %d times. A request is an echo of %d bytes. The slow link has a round trip of %s. "+
+		"CPU time is that of the tunnel's own processes; plain TCP has none.", overviewRounds, requestSize, 2*slowLink.Delay)
 	share, err := foreignCPU()
 	if share > maxForeignCPU {
 		res.Warning = fmt.Sprintf("Other programs used %.0f%% of the CPUs meanwhile, so these figures are void. Repeat the run on an idle machine.", 100*share)
@@ -69,23 +75,26 @@ func Overview(ctx context.Context, exe string, progress io.Writer) (*Result, err
 	return res, err
 }
 
-// summarize counts the comparisons of the relayed path with the other tunnels.
+// summarize puts the comparisons of the relayed path with the other tunnels before the summary.
 func (r *Result) summarize() {
+	var sentences []string
+	charts := r.charts()
 	counts := make(map[figure.Tone]int)
-	for _, c := range r.charts() {
+	for _, c := range charts {
 		for _, subject := range otherTunnels {
-			if verdict := c.rows[0].judge(subject); verdict.Text != "" {
-				counts[verdict.Tone]++
+			if other, ok := c.find(subject); ok {
+				counts[c.rows[0].judge(other).Tone]++
 			}
 		}
 	}
-	if x := r.Rows[0]; x.Ratio[subjectTCP] > 0 {
-		r.Summary = fmt.Sprintf("One stream has %.0f%% of the rate that it has without a tunnel. ", 100*x.Ratio[subjectTCP]) + r.Summary
-	}
 	if len(counts) > 0 {
-		r.Summary = fmt.Sprintf("Against the other tunnels, not counting plain TCP, trivet's relay is ahead in %d comparisons, behind in %d, and within the noise in %d. ",
-			counts[figure.Good], counts[figure.Bad], counts[""]) + r.Summary
+		sentences = append(sentences, fmt.Sprintf("Compared with the other tunnels, trivet's relay is better in %d measurements and worse in %d, "+
+			"and %d show no clear difference.", counts[figure.Good], counts[figure.Bad], counts[""]))
 	}
+	if plain, ok := charts[0].find(subjectTCP); ok {
+		sentences = append(sentences, fmt.Sprintf("One stream has %.0f%% of the throughput of plain TCP.", 100*charts[0].rows[0].Median/plain.Median))
+	}
+	r.Summary = strings.Join(append(sentences, strings.TrimSpace(r.Summary)), " ")
 }
 
 // watchForeignCPU returns a function that tells which share of the CPUs other programs and the
@@ -145,7 +154,7 @@ func killServers(ctx context.Context, res *Result, beds []*testbed) error {
 	var broken []string
 	for _, t := range beds {
 		if colors[t.subject] == nil {
-			continue // it has no server on its path
+			continue // it has no server on its path, or a client that does not fail over
 		}
 		points, stall, err := t.killServerUnderLoad(ctx)
 		if err != nil {
@@ -162,7 +171,7 @@ func killServers(ctx context.Context, res *Result, beds []*testbed) error {
 		res.Summary += fmt.Sprintf("With %s, the stream ended there.", strings.Join(broken, " and "))
 	}
 	res.Note("%s", strings.TrimSpace(res.Summary))
-	res.timeline = timeline
+	res.timelines = append(res.timelines, []figure.Panel{timeline})
 	return nil
 }
 

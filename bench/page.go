@@ -9,6 +9,7 @@ import (
 	"io"
 	"math"
 	"slices"
+	"strconv"
 	"strings"
 
 	"trivet/test/kit/figure"
@@ -42,45 +43,68 @@ func (x Row) text() string { return strings.TrimSpace(figure.Number(x.Median) + 
 
 func isRate(metric string) bool { return metric == metricRate || metric == metricBulkRate }
 
-// judge says how x stands against another subject. A difference is within the noise unless its
-// whole confidence interval is on one side.
-func (x Row) judge(subject string) figure.Cell {
-	ratio, measured := x.Ratio[subject]
-	text := fmt.Sprintf("%s×, ", figure.Number(ratio))
-	switch interval := x.Interval[subject]; {
-	case !measured:
-		return figure.Cell{}
-	case interval == nil || (interval.Low <= 1 && interval.High >= 1):
-		return figure.Cell{Text: text + "within noise"}
-	case (ratio > 1) == isRate(x.Metric):
-		return figure.Cell{Text: text + "ahead", Tone: figure.Good}
+// find returns the row of a subject.
+func (c chart) find(subject string) (Row, bool) {
+	i := slices.IndexFunc(c.rows, func(x Row) bool { return x.Case == subject })
+	if i < 0 {
+		return Row{}, false
 	}
-	return figure.Cell{Text: text + "behind", Tone: figure.Bad}
+	return c.rows[i], true
+}
+
+// judge returns the value of other, with a remark on how x stands against it. The ratio is that of
+// the two medians, which the reader sees. The difference counts only if the rounds, compared one by
+// one, agree with it.
+func (x Row) judge(other Row) figure.Cell {
+	cell := figure.Cell{Text: other.text()}
+	if _, compared := x.Ratio[other.Case]; !compared || other.Median == 0 {
+		return cell
+	}
+	ratio, interval := x.Median/other.Median, x.Interval[other.Case]
+	higher := interval != nil && interval.Low > 1 && ratio > 1
+	lower := interval != nil && interval.High < 1 && ratio < 1
+	verdict := "no clear difference"
+	switch {
+	case !higher && !lower:
+	case higher == isRate(x.Metric):
+		verdict, cell.Tone = "trivet is better", figure.Good
+	default:
+		verdict, cell.Tone = "trivet is worse", figure.Bad
+	}
+	cell.Remark = fmt.Sprintf("%s (%s×)", verdict, strconv.FormatFloat(ratio, 'f', 2, 64))
+	return cell
 }
 
 // tabulate compares one of trivet's paths with the other subjects, chart by chart.
 func (r *Result) tabulate(ours string) [][]figure.Cell {
-	others := slices.DeleteFunc(append(slices.Clone(otherTunnels), subjectTCP), func(subject string) bool {
-		return !slices.ContainsFunc(r.Rows, func(x Row) bool { return strings.HasSuffix(x.Case, ": "+subject) })
+	others := slices.DeleteFunc(slices.Concat([]string{subjectBare}, otherTunnels, []string{subjectTCP}), func(subject string) bool {
+		measured := slices.ContainsFunc(r.Rows, func(x Row) bool { return strings.HasSuffix(x.Case, ": "+subject) })
+		return !measured || (subject == subjectBare && ours != subjectManager)
 	})
 	table := [][]figure.Cell{figure.Row(append([]string{"", ours}, others...)...)}
 	for _, c := range r.charts() {
-		if i := slices.IndexFunc(c.rows, func(x Row) bool { return x.Case == ours }); i >= 0 {
-			row := figure.Row(c.title, c.rows[i].text())
-			for _, subject := range others {
-				row = append(row, c.rows[i].judge(subject))
-			}
-			table = append(table, row)
+		x, ok := c.find(ours)
+		if !ok {
+			continue
 		}
+		row := figure.Row(c.title, x.text())
+		for _, subject := range others {
+			cell := figure.Cell{}
+			if other, ok := c.find(subject); ok {
+				cell = x.judge(other)
+			}
+			row = append(row, cell)
+		}
+		table = append(table, row)
 	}
 	return table
 }
 
 func colorOf(subject string) color.Color {
-	switch subject {
-	case subjectTrivet:
+	switch {
+	case subject == subjectTrivet:
 		return figure.Blue
-	case subjectDirect:
+	case isOwn(subject):
 		return figure.Sky
 	}
 	return figure.Gray
@@ -97,10 +121,7 @@ func (r *Result) Bars(w io.Writer) {
 		}
 		for _, x := range c.rows {
 			line := fmt.Sprintf("  %-14s %-*s %-16s", x.Case, columns, strings.Repeat("█", int(math.Round(x.Median/longest*columns))), x.text())
-			if verdict := c.rows[0].judge(x.Case).Text; verdict != "" && x.Case != subjectDirect {
-				line += c.rows[0].Case + ": " + verdict
-			}
-			fmt.Fprintln(w, strings.TrimRight(line, " "))
+			fmt.Fprintln(w, strings.TrimRight(line+c.rows[0].judge(x).Remark, " "))
 		}
 	}
 	fmt.Fprintf(w, "\nBars show medians. All processes shared %d CPUs.\n", r.Machine.CPUs)
@@ -120,9 +141,10 @@ func (r *Result) Page() figure.Page {
 		Summary: []figure.Section{{Heading: "Through a server's relay, which is one hop more than the other tunnels have", Table: r.tabulate(subjectTrivet)}},
 		Details: []figure.Section{
 			{Heading: "Directly from the node to the laptop, like the other tunnels", Table: r.tabulate(subjectDirect)},
+			{Heading: "Through a server with Manager.Tunnel, as Telepresence and other gRPC clients connect", Table: r.tabulate(subjectManager)},
 			{Heading: "Notes", Paragraphs: append([]string{
-				"Bars show medians, and their lines the range of all rounds. A ratio is trivet's value divided by the other's in the same round. " +
-					"It is within the noise if its 90% confidence interval includes 1, or if there were too few rounds.",
+				"Figures and bars show medians, and the lines show the range of all rounds. A ratio is trivet's median divided by the other's. " +
+					"A difference is clear if the rounds confirm it with 90% confidence.",
 			}, r.Notes...)},
 		},
 	}
@@ -141,9 +163,7 @@ func (r *Result) Page() figure.Page {
 		panels = append(panels, bars)
 	}
 	p.Figure = slices.Collect(slices.Chunk(panels, 2))
-	if r.timeline != nil {
-		p.Figure = append(p.Figure, []figure.Panel{r.timeline})
-	}
+	p.Figure = append(p.Figure, r.timelines...)
 	if ratios, err := drawTargets(r.Targets); err == nil {
 		p.Figure = slices.Insert(p.Figure, 0, []figure.Panel{ratios})
 	}
@@ -152,7 +172,7 @@ func (r *Result) Page() figure.Page {
 
 // drawTargets returns the targets that are ratios, each with its limit. It fails if there is none.
 func drawTargets(targets []Target) (figure.Bars, error) {
-	bars := figure.Bars{Title: "Ratios to the peer, with our targets in red"}
+	bars := figure.Bars{Title: "Ratios to the peer in the same round, with our targets in red"}
 	for _, t := range targets {
 		if !strings.Contains(t.Name, " vs. ") {
 			continue

@@ -33,7 +33,8 @@ type Result struct {
 	Summary string `json:"summary,omitempty"`
 	Warning string `json:"warning,omitempty"`
 
-	timeline figure.Panel // may be nil
+	// timelines are rows of plots that follow the bars of the page.
+	timelines [][]figure.Panel
 }
 
 // Machine describes the host that ran the benchmark.
@@ -211,7 +212,7 @@ func (r *Result) Table(w io.Writer) {
 	for _, x := range r.Rows {
 		width = max(width, len(x.Case))
 	}
-	fmt.Fprintf(w, "%-*s  %-24s %4s %10s %10s %10s  %-6s %s\n", width, "CASE", "METRIC", "N", "MIN", "MEDIAN", "MAX", "UNIT", "RATIO")
+	fmt.Fprintf(w, "%-*s  %-24s %4s %10s %10s %10s  %-6s %s\n", width, "CASE", "METRIC", "N", "MIN", "MEDIAN", "MAX", "UNIT", "RATIO, ROUND BY ROUND")
 	for _, x := range r.Rows {
 		line := fmt.Sprintf("%-*s  %-24s %4d %10.2f %10.2f %10.2f  %-6s %s", width, x.Case, x.Metric, x.N, x.Min, x.Median, x.Max, x.Unit, x.ratios())
 		fmt.Fprintln(w, strings.TrimRight(line, " "))

@@ -124,19 +124,24 @@ func (r *tunnelRun) newTestbeds(s tunnelSuite) (beds []*testbed) {
 	add := func(subject, exe string) {
 		beds = append(beds, &testbed{subject: subject, exe: exe, rootless: r.rootless, kube: r.kube, logf: r.logf})
 	}
-	addBuild := func(relayed, direct, exe string) {
+	addBuild := func(relayed, direct, manager, exe string) {
 		add(relayed, exe)
 		if s.direct {
 			add(direct, exe)
 		}
+		if s.manager {
+			add(manager, exe)
+		}
 	}
-	addBuild(subjectTrivet, subjectDirect, r.Exe)
+	addBuild(subjectTrivet, subjectDirect, subjectManager, r.Exe)
 	if r.Compare != "" && !s.kubernetes { // a cluster has one installation
-		addBuild(subjectCompare, subjectCompareDirect, r.Compare)
+		addBuild(subjectCompare, subjectCompareDirect, subjectCompareManager, r.Compare)
 	}
 	for _, subject := range s.others {
 		if programs := subjectPrograms[subject]; missingProgram(programs...) != "" {
 			r.res.Note("skipped %s: %s", subject, installAdvice(programs))
+		} else if subject == subjectAgent && r.rootless {
+			r.res.Note("skipped %s: it needs root", subject)
 		} else {
 			add(subject, r.Exe)
 		}

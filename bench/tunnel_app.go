@@ -33,6 +33,8 @@ type application struct {
 	ln net.Listener
 	// received counts the bytes that have arrived at the far end of each stream.
 	received [maxStreams]atomic.Uint64
+	// sent counts the bytes that the application has written to each stream.
+	sent [maxStreams]atomic.Uint64
 }
 
 func newApp(host netHost) (*application, error) {
@@ -81,7 +83,7 @@ func (a *application) serve(conn *net.TCPConn) {
 			defer close(gone)
 			_, _ = io.Copy(io.Discard, conn)
 		}()
-		flood(conn, gone)
+		flood(conn, &a.sent[header[1]%maxStreams], gone)
 	}
 }
 
@@ -112,8 +114,8 @@ func drain(conn net.Conn, n *atomic.Uint64) {
 	}
 }
 
-// flood writes until stop is closed or a write fails.
-func flood(conn net.Conn, stop <-chan struct{}) {
+// flood writes until stop is closed or a write fails, adding the bytes written to n.
+func flood(conn net.Conn, n *atomic.Uint64, stop <-chan struct{}) {
 	buf := make([]byte, writeSize)
 	for {
 		select {
@@ -121,7 +123,9 @@ func flood(conn net.Conn, stop <-chan struct{}) {
 			return
 		default:
 		}
-		if _, err := conn.Write(buf); err != nil {
+		k, err := conn.Write(buf)
+		n.Add(uint64(k))
+		if err != nil {
 			return
 		}
 	}

@@ -18,6 +18,14 @@ const (
 	subjectCompareDirect = "compare direct" // TunnelOptions.Compare, without a relay
 	subjectTCP           = "plain TCP"      // no hop
 
+	// These carry the connections of a plain grpc-go client over the Tunnel RPC of the Telepresence contract.
+	subjectManager        = "Manager.Tunnel"
+	subjectManagerTwo     = "Manager.Tunnel, 2 servers" // the client's tunnels go to another server than the node's
+	subjectAgent          = "Agent.Tunnel"              // without a server, and without TLS
+	subjectCompareManager = "compare Manager.Tunnel"    // TunnelOptions.Compare
+	subjectBare           = "bare gRPC"                 // package plaingrpc in place of the server and the node
+	subjectBareTwo        = "bare gRPC, 2 servers"
+
 	// These have as many hops as the direct path.
 	subjectSSH    = "ssh -R"
 	subjectChisel = "chisel"
@@ -27,6 +35,11 @@ const (
 	// subjectKubectl is "kubectl port-forward", whose callers are on the laptop.
 	subjectKubectl = "kubectl"
 )
+
+// isOwn reports whether subject is a path through the trivet binary under test.
+func isOwn(subject string) bool {
+	return slices.Contains([]string{subjectTrivet, subjectDirect, subjectManager, subjectManagerTwo, subjectAgent}, subject)
+}
 
 // Metric names. Rates are in Gbit/s for bulk transfers and operations per second
 // otherwise.
@@ -64,6 +77,8 @@ type tunnelSuite struct {
 	firewall bool
 	// direct adds the direct path of each build.
 	direct bool
+	// manager adds Manager.Tunnel of each build.
+	manager bool
 	// others are the subjects to measure beside trivet.
 	others []string
 	// maxRounds, if not zero, limits TunnelOptions.Rounds.
@@ -90,6 +105,8 @@ type tunnelLoad func(context.Context, *testbed) (measurement, error)
 var (
 	// slowLink has 20 Mbit/s and a 40 ms RTT.
 	slowLink = netsim.Rule{Rate: 20e6 / 8, Delay: 20 * time.Millisecond}
+	// longLink has a 50 ms RTT.
+	longLink = netsim.Rule{Delay: 25 * time.Millisecond}
 	// lossyLink has a 50 ms RTT and 0.1% loss.
 	lossyLink = netsim.Rule{Delay: 25 * time.Millisecond, Loss: 0.001}
 )
@@ -101,7 +118,15 @@ var (
 
 	noFailures   = atMost(metricFailed, 0)
 	otherTunnels = []string{subjectSSH, subjectChisel, subjectFrp}
+	// otherContractPaths are what the full benchmark measures beside subjectManager.
+	otherContractPaths = []string{subjectManagerTwo, subjectAgent, subjectBare, subjectBareTwo}
 )
+
+// contractTargets asks Manager.Tunnel for a share of the native relay's rate, on one server and on two.
+func contractTargets(share float64) []targetSpec {
+	target := atLeast(metricRate, share).times(subjectTrivet)
+	return []targetSpec{target.of(subjectManager).limitedBy(subjectBare), target.of(subjectManagerTwo).limitedBy(subjectBareTwo)}
+}
 
 // tunnelSuites returns the comparisons with other tunnels, and with all, also the other suites.
 func tunnelSuites(short, all bool) []tunnelSuite {
@@ -109,7 +134,7 @@ func tunnelSuites(short, all bool) []tunnelSuite {
 	if short {
 		window, longWindow = window/2, longWindow/3
 	}
-	suites := loopbackSuites(window)
+	suites := append(loopbackSuites(window), distanceSuite(longWindow))
 	if all {
 		suites = slices.Concat(suites, stressSuites(window, longWindow), filterSuites(2*window), runSuites(int(1024*window.Seconds())))
 	}
@@ -125,23 +150,38 @@ func loopbackSuites(window time.Duration) []tunnelSuite {
 		}
 		return append(targets, more...)
 	}
-	lossless := []targetSpec{noFailures, noFailures.of(subjectDirect)}
-	bulkTargets := faster(1.1, 1.5, atMost(metricCPUPerGiB, 5))
+	requestTargets := append(contractTargets(0.7), noFailures, noFailures.of(subjectDirect), noFailures.of(subjectManager))
+	bulkTargets := faster(1.1, 1.5, append(contractTargets(0.6), atMost(metricCPUPerGiB, 5))...)
 	return []tunnelSuite{{
-		name: "wrk", rootless: true, nginx: true, direct: true,
-		others: append([]string{subjectHAProxy}, otherTunnels...), programs: []string{"nginx", "wrk"}, metrics: requestMetrics,
+		name: "wrk", rootless: true, nginx: true, direct: true, manager: true,
+		others:   slices.Concat(otherContractPaths, []string{subjectHAProxy}, otherTunnels),
+		programs: []string{"nginx", "wrk"}, metrics: requestMetrics,
 		cases: []tunnelCase{
-			{"wrk, 64 connections", runWrk(window, "-c64"), faster(1.1, 1.35, lossless...)},
-			{"wrk, 1 connection", runWrk(window, "-c1"), faster(1, 1.3, lossless...)},
-			{"wrk, new connections", runWrk(window, "-c64", "-H", "Connection: close"), faster(1.3, 1.5, lossless...)},
+			{"wrk, 64 connections", runWrk(window, "-c64"), faster(1.1, 1.35, requestTargets...)},
+			{"wrk, 1 connection", runWrk(window, "-c1"), faster(1, 1.3, requestTargets...)},
+			{"wrk, new connections", runWrk(window, "-c64", "-H", "Connection: close"), faster(1.3, 1.5, requestTargets...)},
 		},
 	}, {
-		name: "bulk", rootless: true, direct: true, others: otherTunnels, metrics: bulkMetrics,
+		name: "bulk", rootless: true, direct: true, manager: true,
+		others: slices.Concat(otherContractPaths, otherTunnels), metrics: bulkMetrics,
 		cases: []tunnelCase{
 			{"bulk in, 1 stream", sendBulk(1, inbound, window), bulkTargets},
 			{"bulk out, 1 stream", sendBulk(1, outbound, window), bulkTargets},
 		},
 	}}
+}
+
+// distanceSuite measures one stream to a laptop that is far away, where windows are the limit.
+func distanceSuite(window time.Duration) tunnelSuite {
+	targets := []targetSpec{atLeast(metricRate, 1).times(subjectSSH).of(subjectManager)}
+	return tunnelSuite{
+		name: "50 ms", link: longLink, manager: true, others: []string{subjectBare, subjectSSH},
+		maxRounds: 5, programs: []string{"nft"}, metrics: bulkMetrics,
+		cases: []tunnelCase{
+			{"50 ms, bulk in", sendBulk(1, inbound, window), targets},
+			{"50 ms, bulk out", sendBulk(1, outbound, window), targets},
+		},
+	}
 }
 
 // apiServerSuites compares the path through the API server with "kubectl port-forward".
@@ -180,7 +220,7 @@ func stressSuites(window, longWindow time.Duration) []tunnelSuite {
 	// Low latency is easy to achieve by leaving the link idle, so check the rate too.
 	linkTargets := []targetSpec{atMost(metricP99, 1.5).times(subjectTCP), atLeast(metricBulkRate, 0.8).times(subjectTCP)}
 	overLink := []string{subjectTCP, subjectSSH, subjectChisel}
-	lossTargets := []targetSpec{atLeast(metricRate, 0.8).times(subjectTCP)}
+	lossTargets := []targetSpec{atLeast(metricRate, 0.8).times(subjectTCP), atLeast(metricRate, 1).times(subjectSSH).of(subjectManager)}
 
 	return []tunnelSuite{{
 		// A second round would reuse the memory of the first.
@@ -211,14 +251,19 @@ func stressSuites(window, longWindow time.Duration) []tunnelSuite {
 			atLeast(metricVersusAlone, 0.9), atMost(roleRelay.metric(metricMemory), 256),
 		}}},
 	}, {
-		name: "link", link: slowLink, others: overLink, maxRounds: 3, programs: []string{"nft"},
+		name: "many stalled", manager: true, maxRounds: 1, metrics: append(perRole(metricMemory, "KiB"), bulkMetrics...),
+		cases: []tunnelCase{{"stalled, 500 readers", stallReaders(500, longWindow/2), []targetSpec{
+			atLeast(metricVersusAlone, 0.9).of(subjectManager), atMost(roleRelay.metric(metricMemory), 1024).of(subjectManager),
+		}}},
+	}, {
+		name: "link", link: slowLink, manager: true, others: overLink, maxRounds: 3, programs: []string{"nft"},
 		metrics: []column{{metricP99, "ms"}, {metricP50, "ms"}, {metricBulkRate, "Mbit/s"}},
 		cases: []tunnelCase{
 			{"link, 64 B beside bulk in", pingBesideBulk(inbound, longWindow), linkTargets},
 			{"link, 64 B beside bulk out", pingBesideBulk(outbound, longWindow), linkTargets},
 		},
 	}, {
-		name: "loss", link: lossyLink, others: overLink, maxRounds: 3, programs: []string{"nft"}, metrics: bulkMetrics,
+		name: "loss", link: lossyLink, manager: true, others: overLink, maxRounds: 3, programs: []string{"nft"}, metrics: bulkMetrics,
 		cases: []tunnelCase{
 			{"loss, bulk in", sendBulk(1, inbound, longWindow), lossTargets},
 			{"loss, bulk out", sendBulk(1, outbound, longWindow), lossTargets},

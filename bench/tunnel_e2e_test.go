@@ -4,7 +4,7 @@ package bench
 
 import (
 	"io"
-	"strings"
+	"slices"
 	"testing"
 	"time"
 
@@ -18,7 +18,7 @@ func startTestbed(t *testing.T, subject string, s tunnelSuite) *testbed {
 	t.Helper()
 	netnstest.Require(t)
 	bed := &testbed{subject: subject, logf: t.Logf}
-	if strings.HasPrefix(subject, subjectTrivet) {
+	if isOwn(subject) {
 		bed.exe = harness.Binary(t)
 	}
 	dir := t.TempDir()
@@ -36,7 +36,8 @@ func startTestbed(t *testing.T, subject string, s tunnelSuite) *testbed {
 // The testbed drives command lines, so a change to one of them can break it.
 func TestSubjectsCarryData(t *testing.T) {
 	needs.Machine(t)
-	for _, subject := range []string{subjectTrivet, subjectDirect, subjectSSH, subjectChisel, subjectFrp, subjectHAProxy} {
+	subjects := slices.Concat([]string{subjectTrivet, subjectDirect, subjectManager, subjectHAProxy}, otherContractPaths, otherTunnels)
+	for _, subject := range subjects {
 		if missing := missingProgram(subjectPrograms[subject]...); missing != "" {
 			t.Logf("%s is not tested: %s is not installed", subject, missing)
 			continue

@@ -66,7 +66,7 @@ func sendBulk(streams int, direction byte, window time.Duration) tunnelLoad {
 		for i, c := range conns {
 			wg.Go(func() {
 				if direction == inbound {
-					flood(c, stop)
+					flood(c, new(atomic.Uint64), stop)
 					_ = c.CloseWrite() // a failure shows in the measurement
 				}
 				drain(c, &counts[i]) // until the application has finished

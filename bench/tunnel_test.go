@@ -3,22 +3,37 @@
 package bench
 
 import (
+	"context"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/signal"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"trivet/bench/plaingrpc"
 	"trivet/dev/devenv"
+	"trivet/test/kit/figure"
 	"trivet/test/kit/harness"
 )
 
-func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
+func TestMain(m *testing.M) {
+	if len(os.Args) > 2 && os.Args[1] == PlainGRPCCommand {
+		ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+		defer stop()
+		if err := plaingrpc.Run(ctx, os.Args[2]); err != nil {
+			panic(err)
+		}
+		return
+	}
+	os.Exit(harness.Main(m))
+}
 
 func TestBulkMeasurement(t *testing.T) {
 	const gib = 1 << 30
@@ -113,6 +128,20 @@ func TestTargetsAndPage(t *testing.T) {
 	}
 }
 
+func TestTargetYieldsToItsBound(t *testing.T) {
+	for bare, want := range map[float64]Target{
+		70: {Name: "case: Manager.Tunnel: rate vs. trivet", Want: ">= 0.6", Got: 0.45},
+		50: {Name: "case: Manager.Tunnel: rate vs. bare gRPC", Want: ">= 0.85", Got: 0.9, Met: true},
+	} {
+		got, _ := contractTargets(0.6)[0].check("case", map[string][]measurement{
+			subjectTrivet: {{metricRate: 100}}, subjectManager: {{metricRate: 45}}, subjectBare: {{metricRate: bare}},
+		})
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("with a bare relay at %v (-want +got):\n%s", bare, diff)
+		}
+	}
+}
+
 func TestBarsSayWhereTrivetStands(t *testing.T) {
 	rounds := func(values ...float64) (out []measurement) {
 		for _, v := range values {
@@ -128,9 +157,26 @@ func TestBarsSayWhereTrivetStands(t *testing.T) {
 	var out strings.Builder
 	res.Bars(&out)
 	got := strings.Join(strings.Fields(out.String()), " ")
-	for _, want := range []string{"ssh -R ████████ 10 /s trivet: 4×, ahead", "10 ms trivet: 4×, behind", "20 /s trivet: 2×, within noise", "skipped frp"} {
+	for _, want := range []string{
+		"ssh -R ████████ 10 /s trivet is better (4.00×)", "10 ms trivet is worse (4.00×)", "20 /s no clear difference (2.00×)", "skipped frp",
+	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("Bars() lacks %q:\n%s", want, &out)
 		}
+	}
+}
+
+// The median of these rounds' ratios is 1, which a reader would take for an error.
+func TestPageShowsTheRatioOfItsFigures(t *testing.T) {
+	res := NewResult("tunnel")
+	addSubjectRows(res, "HTTP", []string{subjectTrivet, subjectSSH}, []column{{metricRate, "/s"}}, map[string][]measurement{
+		subjectTrivet: {{metricRate: 3}, {metricRate: 2}, {metricRate: 5}}, subjectSSH: {{metricRate: 4}, {metricRate: 2}, {metricRate: 5}},
+	})
+	want := [][]figure.Cell{
+		figure.Row("", subjectTrivet, subjectSSH),
+		append(figure.Row("HTTP: rate", "3 /s"), figure.Cell{Text: "4 /s", Remark: "no clear difference (0.75×)"}),
+	}
+	if diff := cmp.Diff(want, res.tabulate(subjectTrivet)); diff != "" {
+		t.Errorf("tabulate() (-want +got):\n%s", diff)
 	}
 }

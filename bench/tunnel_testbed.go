@@ -65,7 +65,7 @@ type testbed struct {
 	rootless bool
 
 	dir string
-	// addrs are unused loopback addresses: one for nginx, and two for a baseline.
+	// addrs are unused loopback addresses: one for nginx, and three for a baseline.
 	addrs []string
 	// Callers run on cluster, and the client and the local process on laptop. They are
 	// the same host unless the suite has a link or Kubernetes. subjectKubectl swaps them.
@@ -98,7 +98,7 @@ func (t *testbed) start(ctx context.Context, dir string, s tunnelSuite) (err err
 	if err := os.MkdirAll(t.dir, 0o755); err != nil {
 		return err
 	}
-	t.addrs, err = launch.FreeAddrs(3)
+	t.addrs, err = launch.FreeAddrs(4)
 	if err != nil {
 		return err
 	}
@@ -131,8 +131,14 @@ func (t *testbed) start(ctx context.Context, dir string, s tunnelSuite) (err err
 		return t.startHAProxy(ctx)
 	case subjectNginx, subjectReverseProxy:
 		return t.startProxiedSample(ctx)
+	case subjectManager, subjectManagerTwo, subjectCompareManager:
+		return t.startManagerTunnel(ctx)
+	case subjectAgent:
+		return t.startAgentTunnel(ctx)
+	case subjectBare, subjectBareTwo:
+		return t.startBareRelay(ctx)
 	}
-	if err := t.startCluster(ctx); err != nil {
+	if err := t.startCluster(ctx, nil); err != nil {
 		return err
 	}
 	if s.filtered {
@@ -323,14 +329,16 @@ func startDev(ctx context.Context, dev *launch.Process) ([]string, error) {
 // devDir returns the working directory of "trivet dev" for a benchmark that runs in dir.
 func devDir(dir string) string { return filepath.Join(dir, "dev") }
 
-// formatDevConfig returns the environment entry that selects the cluster in devDir(dir).
-func formatDevConfig(dir string) string {
-	return "TRIVET_CONFIG=" + filepath.Join(devDir(dir), "context.yaml")
-}
+// devConfigFile returns the context file of the cluster in devDir(dir).
+func devConfigFile(dir string) string { return filepath.Join(devDir(dir), "context.yaml") }
 
-// startCluster runs "trivet dev".
-func (t *testbed) startCluster(ctx context.Context) error {
-	dev := t.addProcess(t.cluster, "dev", t.exe, "dev", "--dir", devDir(t.dir))
+// formatDevConfig returns the environment entry that selects the cluster in devDir(dir).
+func formatDevConfig(dir string) string { return "TRIVET_CONFIG=" + devConfigFile(dir) }
+
+// startCluster runs "trivet dev", with more environment entries.
+func (t *testbed) startCluster(ctx context.Context, env []string, flags ...string) error {
+	dev := t.addProcess(t.cluster, "dev", t.exe, append([]string{"dev", "--dir", devDir(t.dir)}, flags...)...)
+	dev.Env = env
 	match, err := startDev(ctx, dev)
 	if err != nil {
 		return err
@@ -419,31 +427,39 @@ type roleUsage struct {
 func (t *testbed) usage() (map[role]roleUsage, error) {
 	out := make(map[role]roleUsage)
 	for r, pids := range t.pids {
-		tree, err := processTree(pids...)
+		u, err := readRoleUsage(pids...)
 		if err != nil {
-			return nil, err
-		}
-		if len(tree) < len(pids) {
-			return nil, fmt.Errorf("a %s process has exited", r)
-		}
-		var u roleUsage
-		for _, s := range tree {
-			p, err := procfs.NewProc(s.PID)
-			if err != nil {
-				return nil, err
-			}
-			status, statusErr := p.NewStatus()
-			fds, fdsErr := p.FileDescriptorsLen()
-			if err := errors.Join(statusErr, fdsErr); err != nil {
-				return nil, err
-			}
-			u.cpu += cpuTime(s)
-			u.memory += int64(status.RssAnon)
-			u.fds += fds
+			return nil, fmt.Errorf("%s: %w", r, err)
 		}
 		out[r] = u
 	}
 	return out, nil
+}
+
+// readRoleUsage returns the usage of some processes and their descendants.
+func readRoleUsage(pids ...int) (u roleUsage, err error) {
+	tree, err := processTree(pids...)
+	if err != nil {
+		return u, err
+	}
+	if len(tree) < len(pids) {
+		return u, errors.New("a process has exited")
+	}
+	for _, s := range tree {
+		p, err := procfs.NewProc(s.PID)
+		if err != nil {
+			return u, err
+		}
+		status, statusErr := p.NewStatus()
+		fds, fdsErr := p.FileDescriptorsLen()
+		if err := errors.Join(statusErr, fdsErr); err != nil {
+			return u, err
+		}
+		u.cpu += cpuTime(s)
+		u.memory += int64(status.RssAnon)
+		u.fds += fds
+	}
+	return u, nil
 }
 
 // addGrowth adds each role's growth between two readings, divided among n streams.

@@ -40,7 +40,26 @@ func newRootCommand() *cobra.Command {
 	cmd.PersistentFlags().StringVar(&exe, "trivet", "", "Path to the trivet binary (default: next to trivet-bench, then in PATH)")
 	// A wrong format must not cost the results of a long run.
 	cmd.PersistentPreRunE = func(*cobra.Command, []string) error { return printResult(new(bench.Result), output, io.Discard) }
-	cmd.AddCommand(newFailoverCommand(&output, &exe), newIdleCommand(&output, &exe), newRaftCommand(&output, &exe), newSessionsCommand(&output, &exe), newWatchCommand(&output, &exe), newTunnelCommand(&output, &exe), newOverviewCommand(&output, &exe), newCheckCommand(&output, &exe), newModulesCommand(&output, &exe), newRequestsCommand(&output, &exe), newTopCommand(&output, &exe), newProfilerCommand(&output, &exe), newKubernetesCommand(&output, &exe), newPlotCommand(), newReverseProxyCommand(), newChaosCommand(&output, &exe), newSimCommand())
+	cmd.AddCommand(
+		newFailoverCommand(&output, &exe),
+		newIdleCommand(&output, &exe),
+		newRaftCommand(&output, &exe),
+		newSessionsCommand(&output, &exe),
+		newWatchCommand(&output, &exe),
+		newTunnelCommand(&output, &exe),
+		newOverviewCommand(&output, &exe),
+		newCheckCommand(&output, &exe),
+		newModulesCommand(&output, &exe),
+		newRequestsCommand(&output, &exe),
+		newTopCommand(&output, &exe),
+		newProfilerCommand(&output, &exe),
+		newKubernetesCommand(&output, &exe),
+		newPlotCommand(),
+		newPlainGRPCCommand(),
+		newReverseProxyCommand(),
+		newChaosCommand(&output, &exe),
+		newSimCommand(),
+	)
 	return cmd
 }
 

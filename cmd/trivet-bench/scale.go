@@ -55,6 +55,10 @@ func newModulesCommand(output, exe *string) *cobra.Command {
 remote watch and PostgreSQL. The baselines are bpftrace, a plain COPY and the
 build given with --compare.
 
+The case "slow reader" checks backpressure: memory must stay flat while the events
+come much faster than the rows are read, and each event must become a row or a
+counted drop.
+
 Requires root, clang and PostgreSQL.`,
 		Args: cobra.NoArgs,
 		RunE: measure(bench.Modules, &o, &o.Exe, output, exe),

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/bench"
+	"trivet/bench/plaingrpc"
 )
 
 func newTunnelCommand(output, exe *string) *cobra.Command {
@@ -22,21 +23,26 @@ func newTunnelCommand(output, exe *string) *cobra.Command {
 
 Each case runs trivet with its default flags and output in network namespaces of its
 own. Without root, only wrk and bulk run, on the loopback interface. The default
-cases take about ten minutes:
+cases take about 20 minutes:
 
   wrk         HTTP requests per second on 64 connections, on one, and on new ones
   bulk        one stream in each direction
+  50 ms       one stream in each direction, at an RTT of 50 ms
   API server  requests, a download and an upload on a temporary Kubernetes, also
               behind a firewall that keeps it from pods
 
-The first two compare the relayed and the direct path with ssh -R, chisel and frp.
-The third compares with kubectl port-forward, and must run in the source tree.
+wrk and bulk compare the relayed and the direct path with ssh -R, chisel and frp.
+They also measure the Telepresence contract with a plain grpc-go client: Manager.Tunnel
+with both ends on one server and on two, and Agent.Tunnel. Their baseline is a bare
+grpc-go relay with the same TLS and hops. API server compares with kubectl
+port-forward, and must run in the source tree.
+
 --all adds these cases:
 
   idle        memory and descriptors per idle stream
   burst       3000 and 10000 simultaneous connections
   64 streams  throughput and fairness of many bulk streams
-  stalled     one stream beside 32 that are not read
+  stalled     one stream beside 32 or 500 that are not read
   link        latency beside a bulk stream at 20 Mbit/s and 40 ms RTT
   loss        one stream at 50 ms RTT and 0.1% packet loss
   filter      node CPU for requests that match none of 50 filters, against proxies
@@ -89,8 +95,9 @@ func newOverviewCommand(output, exe *string) *cobra.Command {
 		Use:   "overview FILE.html",
 		Short: "Measure an intercept beside other tunnels, in about two minutes",
 		Long: `Measure throughput, latency and CPU time, a request beside a download on a slow link,
-and a stream whose server is killed. Plot them in the terminal and in a file, which has
-only the picture if its name ends in .svg. "make bench" runs this command.`,
+the effect of readers that stall, and a stream whose server is killed. Plot them in the
+terminal and in a file, which has only the picture if its name ends in .svg.
+"make bench" runs this command.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			trivet, err := findTrivet(*exe)
@@ -116,8 +123,8 @@ func newCheckCommand(output, exe *string) *cobra.Command {
 	return &cobra.Command{
 		Use:   "check BASE",
 		Short: "Fail if tunnels are clearly slower than with another trivet binary",
-		Long: `Run the wrk and bulk cases of "trivet-bench tunnel" on the relayed and the direct path,
-alternating between trivet and the binary BASE.
+		Long: `Run the wrk and bulk cases of "trivet-bench tunnel" on the relayed path, the direct path
+and Manager.Tunnel, alternating between trivet and the binary BASE.
 
 A rate or a CPU time is a loss if its whole confidence interval is more than 5% worse
 than BASE, and is so again with new processes. Requires nginx and wrk.
@@ -135,6 +142,14 @@ than BASE, and is so again with new processes. Requires nginx and wrk.
 			}
 			return errors.Join(err, printResult(res, *output, os.Stdout))
 		},
+	}
+}
+
+// newPlainGRPCCommand returns the hidden command that runs the client and the baseline of the contract's tunnel.
+func newPlainGRPCCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: bench.PlainGRPCCommand + " PROGRAM", Hidden: true, Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error { return plaingrpc.Run(cmd.Context(), args[0]) },
 	}
 }
 
