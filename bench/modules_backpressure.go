@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// slowRowTime is what a slow reader needs for each row: it takes 5,000 a second.
+	// slowRowTime is what a slow reader needs for each row: it takes 5,000 a second, of 200,000 events.
 	slowRowTime = 200 * time.Microsecond
 	// slowFloods is the number of floods in a row. The first one fills the buffers.
 	slowFloods = 3

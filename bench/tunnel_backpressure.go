@@ -24,7 +24,7 @@ const (
 	stallSample                  = 250 * time.Millisecond
 	// The reader of each of those streams takes stallingRate, and that of one other stream steadyRate,
 	// in bytes per second. Together they leave the CPUs some room, so only the tunnel can disturb a stream.
-	stallingRate, steadyRate = 50e6 / 8, 150e6 / 8
+	stallingRate, steadyRate = 30e6 / 8, 100e6 / 8
 )
 
 var roleColors = map[role]color.Color{roleNode: figure.Orange, roleRelay: figure.Blue, roleClient: figure.Gray}
@@ -53,6 +53,12 @@ func (t *testbed) stallSomeReaders(ctx context.Context) ([]figure.Panel, error) 
 	var readers sync.WaitGroup
 	defer readers.Wait()
 	defer resetAll(conns)
+	for _, conn := range conns {
+		// The kernel would otherwise grow this buffer until it hides seconds of the stall.
+		if err := conn.SetReadBuffer(readSize); err != nil {
+			return nil, err
+		}
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
@@ -66,8 +72,8 @@ func (t *testbed) stallSomeReaders(ctx context.Context) ([]figure.Panel, error) 
 		return nil, err
 	}
 
-	stalling := figure.Series{Name: fmt.Sprint(stallingStreams, " senders"), Color: figure.Red}
-	steady := figure.Series{Name: "another", Color: figure.Blue}
+	stalling := figure.Series{Name: fmt.Sprint(stallingStreams, " streams"), Color: figure.Red}
+	steady := figure.Series{Name: "one other", Color: figure.Blue}
 	memory := make(map[role][]figure.Point)
 	t.takeSent()
 	for last := time.Now(); last.Sub(start) < stallEnd; {
@@ -88,7 +94,7 @@ func (t *testbed) stallSomeReaders(ctx context.Context) ([]figure.Panel, error) 
 	}
 
 	rates := figure.Timeline{
-		Title: t.subject + ": Mbit/s", To: stallEnd.Seconds(), Series: []figure.Series{stalling, steady},
+		Title: t.subject + ", Mbit/s sent", To: stallEnd.Seconds(), Series: []figure.Series{stalling, steady},
 		Bands: []figure.Span{{From: stallFrom.Seconds(), To: stallTo.Seconds(), Label: fmt.Sprint(stallingStreams, " readers stall")}},
 	}
 	sizes := rates

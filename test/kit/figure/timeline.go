@@ -144,6 +144,7 @@ func (t Timeline) newPlot() *plot.Plot {
 	p.Y.Tick.Length, p.Y.Tick.Color = gap, color.Transparent // room for a wider font
 	p.X.Tick.Marker = plot.TickerFunc(t.timeTicks)
 	p.X.Min, p.X.Max, p.Y.Min, p.Y.Max = t.From, t.To, 0, float64(len(t.Lanes))
+	p.Y.Tick.Marker = plot.TickerFunc(numberTicks)
 	if t.Latency {
 		// Other values are drawn at these limits.
 		p.Y.Min, p.Y.Max, p.Y.Scale = 0.0005, 20, plot.LogScale{}
@@ -165,6 +166,17 @@ func (t Timeline) newPlot() *plot.Plot {
 	}
 	p.Add(timelinePlotter{t})
 	return p
+}
+
+// numberTicks returns the default ticks without their trailing zeros.
+func numberTicks(from, to float64) []plot.Tick {
+	ticks := plot.DefaultTicks{}.Ticks(from, to)
+	for i, tick := range ticks {
+		if !tick.IsMinor() {
+			ticks[i].Label = Number(tick.Value)
+		}
+	}
+	return ticks
 }
 
 // timeTicks returns at most about ten ticks at round times, away from the right edge.
