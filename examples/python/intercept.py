@@ -20,27 +20,31 @@ context = load_context()
 manager = services.ManagerStub(connect(context))
 
 # The first byte of a tunnel message is its type.
-DATA, STREAM_INFO, CLOSE_SEND, DIAL_OK, DISCONNECT = 0, 1, 3, 4, 6
+DATA, STREAM_INFO, CLOSE_SEND, DIAL_OK, DIAL_REJECT, DISCONNECT = 0, 1, 3, 4, 5, 6
 
 
 def forward(conn_id):
     """Connects one intercepted connection to the local port."""
 
-    def send(local):
+    def send():
         # Version 2, two unused timeouts, and the two IDs with their lengths. The numbers are
         # varints, which take one byte below 128.
         session_id = session.session_id.encode()
         yield bytes([STREAM_INFO, 2, 0, 0, len(conn_id), *conn_id, len(session_id), *session_id])
-        yield bytes([DIAL_OK])
-        while data := local.recv(32 << 10):
+        yield bytes([DIAL_OK if connected else DIAL_REJECT])
+        while connected and (data := local.recv(32 << 10)):
             yield bytes([DATA]) + data
 
-    with socket.create_connection(("127.0.0.1", port)) as local, suppress(grpc.RpcError, OSError):
-        for message in manager.Tunnel(pb.TunnelMessage(payload=payload) for payload in send(local)):
-            if message.payload[0] == DATA:
-                local.sendall(message.payload[1:])
-            elif message.payload[0] in (CLOSE_SEND, DISCONNECT):
-                local.shutdown(socket.SHUT_WR)
+    with socket.socket() as local:
+        connected = local.connect_ex(("127.0.0.1", port)) == 0
+        with suppress(grpc.RpcError, OSError):
+            for message in manager.Tunnel(pb.TunnelMessage(payload=payload) for payload in send()):
+                if message.payload[0] == DATA:
+                    local.sendall(message.payload[1:])
+                elif message.payload[0] in (CLOSE_SEND, DISCONNECT):
+                    local.shutdown(socket.SHUT_WR)
+        with suppress(OSError):
+            local.shutdown(socket.SHUT_RDWR)  # wakes send, which closing would not
 
 
 def accept():

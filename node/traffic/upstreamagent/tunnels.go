@@ -3,7 +3,6 @@
 package upstreamagent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -23,6 +22,8 @@ import (
 const (
 	// openTimeout bounds the handshake with a server, so that a hung server is skipped.
 	openTimeout = time.Second
+	// redirectTimeout leaves half of that for the first server, if the one that it names is silent.
+	redirectTimeout = openTimeout / 2
 	// maxOpenTimeout caps the timeouts in a dial request.
 	maxOpenTimeout = 30 * time.Second
 )
@@ -104,10 +105,19 @@ func (p *Pod) connectNearClient(
 	ctx, handshake context.Context, server *serverpool.Conn, info upstream.StreamInfo, client string,
 ) (*upstream.ClientStream, *serverpool.Conn, error) {
 	stream, err := connect(upstream.AllowRedirect(ctx, client), handshake, server, info, client)
-	if redirect, ok := errors.AsType[*upstream.RedirectError](err); ok {
-		server = cmp.Or(p.cfg.Pool.Named(handshake, redirect.Server), server)
-		stream, err = connect(ctx, handshake, server, info, client)
+	redirect, ok := errors.AsType[*upstream.RedirectError](err)
+	if !ok {
+		return stream, server, err
 	}
+	attempt, cancel := context.WithTimeout(handshake, redirectTimeout)
+	defer cancel()
+	if near := p.cfg.Pool.Named(attempt, redirect.Server); near != nil {
+		if stream, err := connect(ctx, attempt, near, info, client); err == nil {
+			return stream, near, nil
+		}
+	}
+	// The first server may still reach the client's.
+	stream, err = connect(ctx, handshake, server, info, client)
 	return stream, server, err
 }
 

@@ -48,6 +48,8 @@ type Manager struct {
 	Modules []*modulev1.Module
 	// Revision, if set, is sent in every response header.
 	Revision string
+	// ClientServer, if set, names the server to which the others redirect the tunnels of nodes.
+	ClientServer string
 	// OnCall, if set, is called at the start of every RPC.
 	OnCall func(method string)
 

@@ -1,6 +1,7 @@
 package fakemanager
 
 import (
+	"cmp"
 	"errors"
 	"net"
 	"sync"
@@ -72,6 +73,12 @@ func (s *managerService) WatchDial(session *manager.SessionInfo, stream managers
 }
 
 func (s *managerService) Tunnel(stream managersvc.Manager_TunnelServer) error {
+	var clientServer string
+	s.m.read(func() { clientServer = cmp.Or(s.m.ClientServer, s.server.Name) })
+	if _, allowed := upstream.RedirectAllowed(stream.Context()); allowed && clientServer != s.server.Name {
+		upstream.Redirect(stream, clientServer)
+		return nil
+	}
 	info, err := upstream.Accept(stream)
 	if err != nil {
 		return err
