@@ -2,6 +2,7 @@ package inspector
 
 import (
 	"cmp"
+	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"path/filepath"
@@ -47,6 +48,19 @@ func (r *Request) MakeUnconditional() { r.replay.Unconditional = true }
 func (h *History) Load(id string, header capture.Fields) (*Request, error) {
 	d, err := h.Get(id, false)
 	return &Request{Detail: d, replay: replayRequest{ID: id, Header: header}}, err
+}
+
+// NewCall returns a request that sends one message to another gRPC method, with the destination and the headers of r.
+func (h *History) NewCall(r *Request, method string, message []byte) (*Request, error) {
+	e, err := r.replay.load(h.archive)
+	if err != nil {
+		return nil, err
+	}
+	body := append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))), message...)
+	header := e.Request.Header.Without("content-length", "grpc-encoding", "grpc-timeout")
+	e.Target = method
+	e.Request = capture.Message{Header: header, Body: body, Size: int64(len(body)), Complete: true}
+	return &Request{Detail: describe(r.ID, e, false), replay: replayRequest{ID: r.ID, Exchange: e}}, nil
 }
 
 // LoadFile returns the requests of a HAR file, or an error if any part is damaged. Masked values come from

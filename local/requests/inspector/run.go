@@ -15,6 +15,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/retry"
 	"trivet/internal/sys/sockutil"
+	"trivet/local/runsession/localapi"
 )
 
 const (
@@ -96,6 +97,9 @@ func (h *History) Send(ctx context.Context, r *Request, address string) (Detail,
 	}
 	return Detail{}, err
 }
+
+// IsForward reports whether one of the user's commands forwards a port of localhost to a pod.
+func (h *History) IsForward(port uint16) bool { return localapi.IsForward(h.stateDir, port) }
 
 // SendOver replays r on a connection from dial, and returns the new request once that is settled.
 // The history does not keep it.
