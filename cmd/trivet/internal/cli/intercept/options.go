@@ -37,8 +37,8 @@ type Options struct {
 	route          client.Route
 	noCapture      bool
 	quiet, verbose bool
-	project        string
-	trust, detach  bool
+	detach         bool
+	ProjectOptions
 }
 
 // A target holds the flags that can differ between the intercepts of one command.
@@ -65,9 +65,8 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 	cmd.MarkFlagsMutuallyExclusive("quiet", "verbose")
 	f.BoolVar(&o.detach, "detach", false, "Continue in the background once everything is ready")
 	cli.AddRouteFlag(cmd, &o.route)
-	f.StringVar(&o.project, "project", "", "Read flags from this `file` instead of the nearest trivet.yaml; none reads no file")
-	f.BoolVar(&o.trust, "trust", false, "Accept the sensitive settings of trivet.yaml, until they change, without a question")
-	project.MarkCommandLineOnly(f, "detach", "project", "trust")
+	o.ProjectOptions.addFlags(f)
+	project.MarkCommandLineOnly(f, "detach")
 	project.MarkPath(f, "env-file", "mount")
 	cli.CompleteNoFiles(cmd, "port", "header", "route", "method", "key")
 	cmd.Args = cobra.ArbitraryArgs // ParseJob checks them

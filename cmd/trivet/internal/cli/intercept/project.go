@@ -42,15 +42,7 @@ func (o *Options) loadTargets(a *cli.App, cmd *cobra.Command, job Job) (targets 
 		o.target.name, o.target.workload = o.name, job.Workload
 		return []*target{&o.target}, "", nil
 	}
-	if err := checkKeys(file, cmd.Root()); err != nil {
-		return nil, "", err
-	}
-	if o.trust {
-		if err := grantTrust(a, file, listSensitive(file, cmd.Root())); err != nil {
-			return nil, "", err
-		}
-	}
-	if err := checkTrust(a, file, cmd.Root()); err != nil {
+	if err := o.checkFile(a, file, cmd.Root()); err != nil {
 		return nil, "", err
 	}
 	l := &projectLoader{file: file, flags: cmd.Flags()}
@@ -112,8 +104,66 @@ func commonNamespace(targets []*target) string {
 	return targets[0].namespace
 }
 
+// ProjectOptions holds the flags that select a project file and accept its sensitive settings.
+type ProjectOptions struct {
+	project string
+	trust   bool
+}
+
+// annotationOnlyKey on a command names the only one of its flags that a project file sets. The others
+// may mean something else than the keys of the same names.
+const annotationOnlyKey = "trivet-project-only-key"
+
+func (o *ProjectOptions) addFlags(f *pflag.FlagSet) {
+	f.StringVar(&o.project, "project", "", "Read flags from this `file` instead of the nearest trivet.yaml; none reads no file")
+	f.BoolVar(&o.trust, "trust", false, "Accept the sensitive settings of trivet.yaml, until they change, without a question")
+	project.MarkCommandLineOnly(f, "project", "trust")
+}
+
+// AddFlagsForKey adds the flags to a command of which a project file can set only the flag key.
+func (o *ProjectOptions) AddFlagsForKey(cmd *cobra.Command, key string) {
+	o.addFlags(cmd.Flags())
+	if cmd.Annotations == nil {
+		cmd.Annotations = map[string]string{}
+	}
+	cmd.Annotations[annotationOnlyKey] = key
+}
+
+// ApplyKey sets that flag from the project file, unless the command line has set it. It returns a notice
+// that describes the setting, or "" if there is none.
+func (o *ProjectOptions) ApplyKey(a *cli.App, cmd *cobra.Command) (notice string, _ error) {
+	key := cmd.Annotations[annotationOnlyKey]
+	file, err := o.openProject(a)
+	if err != nil || file == nil || cmd.Flags().Changed(key) {
+		return "", err
+	}
+	i := slices.IndexFunc(file.Settings, func(s project.Setting) bool { return s.Name == key })
+	if i < 0 { // the other settings need not be trusted, but the key may be misspelled
+		return "", checkKeys(file, cmd.Root())
+	}
+	if err := o.checkFile(a, file, cmd.Root()); err != nil {
+		return "", err
+	}
+	l := &projectLoader{file: file, flags: cmd.Flags()}
+	err = l.apply(l.flags, file.Settings[i:i+1])
+	return l.formatNotice(), err
+}
+
+// checkFile returns an error unless the keys of file are valid, and the user trusts its sensitive settings.
+func (o *ProjectOptions) checkFile(a *cli.App, file *project.File, root *cobra.Command) error {
+	if err := checkKeys(file, root); err != nil {
+		return err
+	}
+	if o.trust {
+		if err := grantTrust(a, file, listSensitive(file, root)); err != nil {
+			return err
+		}
+	}
+	return checkTrust(a, file, root)
+}
+
 // openProject returns nil if no file applies.
-func (o *Options) openProject(a *cli.App) (*project.File, error) {
+func (o *ProjectOptions) openProject(a *cli.App) (*project.File, error) {
 	path := o.project
 	if dir, err := os.Getwd(); err == nil && path == "" {
 		path = project.Find(dir)
@@ -195,7 +245,9 @@ func checkKeys(file *project.File, root *cobra.Command) error {
 }
 
 func collectFlags(cmd *cobra.Command, flags map[string]*pflag.Flag) {
-	if cmd.Flags().Lookup("trust") != nil {
+	if key := cmd.Annotations[annotationOnlyKey]; key != "" {
+		flags[key] = cmd.Flags().Lookup(key)
+	} else if cmd.Flags().Lookup("trust") != nil {
 		cmd.Flags().VisitAll(func(f *pflag.Flag) { flags[f.Name] = f })
 	}
 	for _, sub := range cmd.Commands() {
