@@ -4,30 +4,24 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
 
 	"trivet/client/capture"
-	"trivet/internal/render"
 	"trivet/internal/retry"
 	"trivet/local/requests/inspector"
 )
 
 const (
-	// Before a difference counts, the baseline is asked extraAnswers more times, extraInterval apart.
-	// Two answers can agree by chance on a value that varies, and these span a tick of any clock with seconds.
-	extraAnswers, extraInterval = 4, 300 * time.Millisecond
-	// maxRounds bounds the comparisons of one request. Changing data can spoil one by causing a difference,
-	// and another by excusing it.
-	maxRounds = 3
-	// A build works harder if it makes more than roundTripFactor times the baseline's round trips plus
-	// roundTripSlack. The slack is about what it takes to open an encrypted connection to a database.
-	roundTripFactor, roundTripSlack = 1.25, 8
-	// warmUps is the number of times that a request is repeated before the build is said to work
-	// harder. A build that has just started has yet to fill its caches, in each of its workers.
-	warmUps = 3
+	// roundPause separates the first rounds that repeat a difference, so that they are not all caught in one
+	// moment. Together, the pauses span a tick of a clock with seconds.
+	roundPause = 350 * time.Millisecond
+	maxPauses  = recurrencesIfStill - 1
+	// controlsPerRound is the number of the baseline's own answers that are judged like the build's, in a round with a difference.
+	controlsPerRound = 2
+	// maxDifferences is the number of differences that are kept of one request.
+	maxDifferences = 100
 )
 
 // Recording is the [Result.Baseline] of a request that was compared with its recording.
@@ -43,23 +37,37 @@ type Build struct {
 	// HOST:PORT. The baseline's hosts do not matter, and its counts may be too high. A peer that is
 	// missing is not known.
 	CountRoundTrips func(ctx context.Context, r *inspector.Request, during func()) map[string]int
+	// TakesWrites is set for a baseline that is the user's own program. No other baseline receives a write.
+	TakesWrites bool
 }
 
-// Check sends r to the user's build and adds the result to the report. The result is valid until the
-// next call. baseline is nil for the recording, and never receives a write.
+// Check sends r to the user's build and adds the result to the report. It also returns the build's last answer.
+// The result is valid until the next call. baseline is nil for the recording. No build receives a write more than once.
 func (p *Report) Check(ctx context.Context, r *inspector.Request, build Build, baseline *Build) (*Result, inspector.Detail, error) {
-	t := &trial{Report: p, request: r, build: build, baseline: baseline}
+	t := &trial{rules: p.rules, request: r, build: build, baseline: baseline, was: r.Detail}
+	route := formatRoute(r.Detail)
+	isRead := p.rules.IsRead(r.Detail)
 	var err error
-	if baseline == nil || IsWrite(r.Method) {
-		t.baseline, t.answers = nil, []inspector.Detail{r.Detail}
+	switch {
+	case baseline != nil && isRead:
+		if p.routes[route] == nil {
+			p.routes[route] = newRouteMemory()
+		}
+		err = t.runRounds(ctx, p.routes[route])
+	case baseline != nil && baseline.TakesWrites:
+		err = t.runOnce(ctx)
+	default:
+		t.baseline = nil
 		t.now, err = build.Send(ctx, r)
-	} else {
-		err = t.run(ctx)
 	}
 	if err != nil {
 		return nil, t.now, err
 	}
-	result, compared := t.judge()
+
+	result, canCompare := t.judgeStatus()
+	if canCompare {
+		t.judgeContent(&result)
+	}
 	switch {
 	case result.Differences != nil:
 		p.Failed++
@@ -68,103 +76,138 @@ func (p *Report) Check(ctx context.Context, r *inspector.Request, build Build, b
 	default:
 		result.Notes, err = t.findExtraWork(ctx)
 	}
-	if compared {
+	if canCompare && result.NotChecked == "" {
 		p.Compared++
+		if result.Differences == nil && (result.Loose != nil || result.Masked != nil) {
+			p.Loose++
+		}
 	}
-	p.Sent, p.Results = p.Sent+1, append(p.Results, result)
+	p.Sent++
+	p.Results = append(p.Results, result)
 	return &p.Results[len(p.Results)-1], t.now, err
 }
 
 // A trial holds the answers to one request.
 type trial struct {
-	*Report
+	rules    Rules
 	request  *inspector.Request
 	build    Build
 	baseline *Build
 
-	// answers are the baseline's, or else the recording. If stale is set, it explains the last of them.
-	answers []inspector.Detail
-	stale   string
-	now     inspector.Detail
+	// was is the baseline's latest answer, or else the recording. stale is the sign, if any, that it no
+	// longer answers what was recorded. now is the build's latest answer.
+	was, now inspector.Detail
+	stale    string
+	// rounds has the answers that evidence has compared. Both are nil unless the request is a read with a live baseline.
+	rounds   []triple[inspector.Detail]
+	evidence *evidence
 	// work and baselineWork are the results of Build.CountRoundTrips.
 	work, baselineWork map[string]int
 }
 
-// run collects the answers of the build and of a live baseline.
-func (t *trial) run(ctx context.Context) error {
-	// "Not modified" has no body to compare, and often depends on the time of a file.
-	t.request.MakeUnconditional()
-	// If the extra answers excuse a difference, a colleague may just have changed that very value. The
-	// next round then shows the difference again.
-	for round := range maxRounds {
-		if err := t.askBoth(ctx); err != nil || !t.isInDoubt() {
-			return err
-		}
-		for range extraAnswers {
-			if err := retry.Sleep(ctx, extraInterval); err != nil {
-				return err
-			}
-			if err := t.askBaseline(ctx); err != nil || t.stale != "" {
-				return err
-			}
-		}
-		// While the data changes, the build may see a state that no answer of the baseline has, as when
-		// a GET updates a list of recent pages. Such a difference must show in another round.
-		if t.isInDoubt() && (round > 0 || !t.hasDataChanged()) {
-			break
-		}
-	}
-	return nil
-}
-
-// hasDataChanged reports whether the baseline's first answer differs from the next two by more than their noise.
-func (t *trial) hasDataChanged() bool {
-	control := *t
-	control.now, control.answers = t.answers[0], t.answers[1:3]
-	return control.compareAnswers().found != nil
-}
-
-// askBoth asks the build between two answers of the baseline.
-func (t *trial) askBoth(ctx context.Context) (err error) {
-	t.answers = nil
+// runOnce sends a write to the baseline and to the build.
+func (t *trial) runOnce(ctx context.Context) (err error) {
 	if err := t.askBaseline(ctx); err != nil {
 		return err
 	}
+	t.now, err = t.build.Send(ctx, t.request)
+	return err
+}
+
+// runRounds repeats a read until its differences are confirmed or dismissed, or until a status decides.
+func (t *trial) runRounds(ctx context.Context, route *routeMemory) error {
+	// "Not modified" has no body to compare, and often depends on the time of a file.
+	t.request.MakeUnconditional()
+	t.evidence = newEvidence(route)
+	for pauses := 0; ; {
+		answers, err := t.askBoth(ctx)
+		if _, canCompare := t.judgeStatus(); err != nil || !canCompare {
+			return err
+		}
+		docs := mapTriple(answers, t.newRevealedDocument)
+		t.rounds = append(t.rounds, answers)
+		t.evidence.addRound(compareDocuments(docs))
+		if t.evidence.hasNewSuspect() {
+			if err := t.runControls(ctx, docs); err != nil || t.stale != "" {
+				return err
+			}
+		}
+		if !t.evidence.needsRound() {
+			return nil
+		}
+		if t.evidence.hasNewSuspect() && pauses < maxPauses {
+			pauses++
+			if err := retry.Sleep(ctx, roundPause); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// askBoth asks the build between two answers of the baseline. It leaves out the second if the first is stale.
+func (t *trial) askBoth(ctx context.Context) (answers triple[inspector.Detail], err error) {
+	if err := t.askBaseline(ctx); err != nil {
+		return answers, err
+	}
+	answers.before = t.was
 	t.work = t.build.CountRoundTrips(ctx, t.request, func() { t.now, err = t.build.Send(ctx, t.request) })
 	switch {
 	case err != nil || t.stale != "":
-	case slices.ContainsFunc(slices.Collect(maps.Values(t.work)), func(n int) bool { return n > roundTripSlack }):
+	case t.hasWorkedEnough():
 		t.baselineWork = t.baseline.CountRoundTrips(ctx, t.request, func() { err = t.askBaseline(ctx) })
-	default: // the build has done too little to be worth the counting
+	default:
 		err = t.askBaseline(ctx)
 	}
-	return err
+	answers.now = t.now
+	answers.after = t.was
+	return answers, err
+}
+
+// runControls goes on asking the baseline after a round, and judges each of its answers by the two around it.
+func (t *trial) runControls(ctx context.Context, round triple[document]) error {
+	docs := []document{round.before, round.after}
+	var controls []*comparison
+	for i := range controlsPerRound {
+		if err := t.askBaseline(ctx); err != nil {
+			return err
+		}
+		docs = append(docs, t.newRevealedDocument(t.was))
+		controls = append(controls, compareDocuments(triple[document]{before: docs[i], now: docs[i+1], after: docs[i+2]}))
+		if t.stale != "" {
+			break
+		}
+	}
+	t.evidence.addControls(controls)
+	return nil
 }
 
 func (t *trial) askBaseline(ctx context.Context) error {
 	answer, err := t.baseline.Send(ctx, t.request)
-	if err == nil {
-		t.answers, t.stale = append(t.answers, answer), explainStale(t.request.Detail, answer)
+	if err != nil {
+		return err
 	}
-	return err
+	t.was = answer
+	t.stale = t.rules.explainStale(t.request.Detail, answer)
+	return nil
 }
 
-// isInDoubt reports whether the build's answer differs in a place that has not yet failed for its route.
-func (t *trial) isInDoubt() bool {
-	result, compared := t.judge()
-	return compared && slices.ContainsFunc(result.Differences, func(d Difference) bool {
-		return !slices.ContainsFunc(t.Results, func(earlier Result) bool {
-			return earlier.Route == result.Route && slices.ContainsFunc(earlier.Differences, func(e Difference) bool { return e.Place() == d.Place() })
-		})
-	})
+// newRevealedDocument undoes the masking, which goes by names and so also hides values such as "?code=US".
+// They can be wrong like any other.
+func (t *trial) newRevealedDocument(d inspector.Detail) document {
+	if d.Masked {
+		d = d.Reveal()
+	}
+	return t.rules.newDocument(d, true)
 }
 
-// judge returns the result for the answers so far, and whether it rests on a comparison of bodies.
-// The first rule that applies decides, so a broken expectation fails even if the baseline is stale.
-func (t *trial) judge() (result Result, compared bool) {
-	r, was, now := t.request, t.answers[len(t.answers)-1], t.now
-	result = Result{Request: r.ID, Replay: now.ID, Route: formatRoute(r), Was: formatOutcome(r.Detail), Now: formatOutcome(now)}
-	result.LostLogin = hasLostLogin(r.Detail, now)
+// judgeStatus returns the result as far as the latest answers decide it without their content, and whether that is
+// still to be compared. The first rule that applies decides, so a broken expectation fails even if the baseline is stale.
+func (t *trial) judgeStatus() (result Result, canCompare bool) {
+	r, was, now := t.request, t.was, t.now
+	result = Result{
+		Request: r.ID, Replay: now.ID, Route: formatRoute(r.Detail), Was: formatOutcome(r.Detail), Now: formatOutcome(now),
+		LostLogin: hasLostLogin(r.Detail, now),
+	}
 	if t.baseline != nil {
 		result.Baseline = t.baseline.Name
 	} else if t.rules.Diff {
@@ -178,93 +221,108 @@ func (t *trial) judge() (result Result, compared bool) {
 	case now.Aborted && t.stale == "":
 		result.Differences = expected("status", "a complete response", "a closed connection")
 	case expect != nil && !expect.MatchStatus(toOutcome(now)):
-		result.Differences = expected("status", strings.TrimPrefix(expect.String(), "status "), result.Now)
+		result.Differences = expected("status", strings.TrimPrefix(expect.String(), "status "), explainOutcome(now))
 	case expect == nil && !t.rules.Diff:
 		// The user has asked for no verdict.
 	case t.stale != "":
-		result.NotChecked, result.stale = t.baseline.Name+" now answers with "+t.stale, true
-		result.gone = was.Status == http.StatusNotFound || was.Status == http.StatusGone
+		result.NotChecked = t.baseline.Name + " now answers with " + t.stale
+		result.Stale = true
 	case expect != nil && strings.Contains(expect.String(), "3xx") && findRedirect(now) != "" && result.LostLogin:
 		// The request has not reached the code in question. An exact status accepts such a redirect.
-		result.NotChecked, result.stale = "your build answers with "+result.Now+", so the login has probably expired", true
+		result.NotChecked = "your build answers with " + result.Now + ", so the login has probably expired"
+		result.Stale = true
 	case now.Pending && !(was.Response.Partial && isEventStream(r)):
 		result.Differences = expected(wholeBody, "a complete response", "one that has not ended")
 	case now.Response.Partial && !tooLarge && !was.Response.Partial:
 		result.Differences = expected(wholeBody, "a complete response", "one that cannot be decoded")
 	case !t.rules.Diff:
 		// The status is as expected, and nothing else was asked for.
-	case was.Status == 0 && !now.Failed():
+	case was.Status == 0 && !HasFailed(now):
 		result.NotChecked = "no response was recorded"
 	case formatStatus(was) != formatStatus(now):
 		// The body of another status is bound to differ.
-		result.Differences = []Difference{{Field: "status", Was: formatOutcome(was), Now: result.Now}}
+		result.Differences = []Difference{{Field: "status", Was: explainOutcome(was), Now: explainOutcome(now)}}
 	case tooLarge && (was.Response.Partial || len(now.Response.Content) < len(was.Response.Content)):
 		result.NotChecked = fmt.Sprintf("the body exceeds %d MiB", capture.MaxBody>>20)
-	case was.Response.Partial:
+	case was.Response.Partial && findRedirect(was) == "": // browsers leave out the body of a redirect, which nobody reads
 		result.NotChecked = result.Baseline + " has only a part of the body"
 	default:
-		c := t.compareAnswers()
-		result.Differences, result.Noisy = c.found, slices.Sorted(maps.Keys(c.noisy))
-		if c.blind && c.found == nil {
-			result.NotChecked = result.Baseline + " answers with another body each time"
-		}
-		return result, result.NotChecked == ""
+		return result, true
 	}
 	return result, false
 }
 
-func (t *trial) compareAnswers() *comparison {
-	compareAs := func(view func(inspector.Detail) inspector.Detail) *comparison {
-		toDocument := func(d inspector.Detail) document { return t.rules.newDocument(view(d), t.baseline != nil) }
-		answers, now := render.Map(t.answers, toDocument), toDocument(t.now)
-		// A browser sees what gateways have added, and programs leave headers out of their exports.
-		if t.baseline == nil && (t.request.Host != "" || len(t.request.Response.Header) == 0) {
-			maps.DeleteFunc(now.header, func(name string, _ any) bool { return answers[0].header[name] == nil })
-			maps.DeleteFunc(answers[0].header, func(name string, _ any) bool { return now.header[name] == nil })
-		}
-		return compare(answers, now)
+// judgeContent completes the result with the comparison of headers and bodies.
+func (t *trial) judgeContent(result *Result) {
+	if t.evidence == nil {
+		t.judgeByOneAnswer(result)
+		return
 	}
-	masked := compareAs(func(d inspector.Detail) inspector.Detail { return d })
-	if masked.found != nil || t.baseline == nil {
-		return masked
+	for round, answers := range t.rounds {
+		result.Differences = append(result.Differences, t.maskFindings(t.evidence.listConfirmed(round), answers)...)
 	}
-	// Masking goes by names, so it also hides values such as "?code=US", which can be wrong like any other.
-	revealed := compareAs(inspector.Detail.Reveal)
-	for i := range revealed.found {
-		d := &revealed.found[i]
-		d.Was, d.Now, d.context = maskedValue, "another masked value", ""
+	result.Differences = removeRepeats(result.Differences)
+	result.Loose = t.evidence.listLoose()
+	if result.Differences == nil && t.evidence.isBlind() {
+		result.NotChecked = result.Baseline + " answers with another body each time"
 	}
-	masked.found = revealed.found
-	return masked
+	t.evidence.remember()
 }
 
-// findExtraWork describes the peers to which the build makes clearly more round trips than the baseline.
-// Other requests can add to either count. That hides a difference in the baseline, and in the build it
-// is ruled out by taking the least of several counts.
-func (t *trial) findExtraWork(ctx context.Context) (notes []string, err error) {
-	findPort := func(peer string) string { return peer[strings.LastIndexByte(peer, ':')+1:] }
-	limits := map[string]int{}
-	for peer, n := range t.baselineWork {
-		limits[findPort(peer)] += n
+// judgeByOneAnswer compares with the recording, or with the baseline's answer to a write. Nothing shows
+// what changes by itself, so everything must be equal but the masked values, which are mostly fresh tokens.
+func (t *trial) judgeByOneAnswer(result *Result) {
+	was, now := t.rules.newDocument(t.was, false), t.rules.newDocument(t.now, false)
+	// A browser sees what gateways have added, and programs leave headers out of their exports.
+	if t.baseline == nil && (t.request.Host != "" || len(t.request.Response.Header) == 0) {
+		maps.DeleteFunc(now.header, func(name string, _ any) bool { return was.header[name] == nil })
+		maps.DeleteFunc(was.header, func(name string, _ any) bool { return now.header[name] == nil })
 	}
-	for repeated := 0; err == nil; repeated++ {
-		maps.DeleteFunc(t.work, func(peer string, n int) bool {
-			limit := limits[findPort(peer)] // without any, the baseline may reach the peer through a proxy
-			return limit == 0 || float64(n) <= roundTripFactor*float64(limit)+roundTripSlack
-		})
-		if len(t.work) == 0 || repeated == warmUps {
-			break
+	if t.was.Response.Partial { // a redirect, whose body and its type are not known
+		was.body = now.body
+		delete(was.header, "content-type")
+		delete(now.header, "content-type")
+	}
+	for _, f := range compareDocuments(triple[document]{before: was, now: now, after: was}).findings {
+		result.Differences = append(result.Differences, f.Difference)
+	}
+	result.Differences = removeRepeats(result.Differences)
+	result.Masked = was.listMasked()
+	if result.Differences == nil && was.body == maskedValue {
+		result.NotChecked = "the whole body is masked in " + result.Baseline
+	}
+}
+
+// maskFindings returns the findings in the revealed answers as they may be shown.
+func (t *trial) maskFindings(findings []finding, answers triple[inspector.Detail]) (differences []Difference) {
+	if len(findings) == 0 {
+		return nil
+	}
+	masked := compareDocuments(mapTriple(answers, func(d inspector.Detail) document { return t.rules.newDocument(d, true) })).findings
+	for _, f := range findings[:min(len(findings), maxDifferences)] {
+		i := slices.IndexFunc(masked, func(m finding) bool { return m.claim == f.claim && m.Line == f.Line })
+		if i < 0 { // the anchor may have a masked word
+			i = slices.IndexFunc(masked, func(m finding) bool { return m.Field == f.Field && m.Line == f.Line })
 		}
-		again := t.build.CountRoundTrips(ctx, t.request, func() { _, err = t.build.Send(ctx, t.request) })
-		for peer, n := range t.work {
-			t.work[peer] = min(n, again[peer])
+		if i < 0 {
+			differences = append(differences, Difference{Field: f.Field, Line: f.Line, Was: maskedValue, Now: "another masked value"})
+			continue
+		}
+		differences = append(differences, masked[i].Difference)
+		if masked[i].Line > 0 { // the next finding in this line is another one
+			masked = slices.Delete(masked, i, i+1)
 		}
 	}
-	if err != nil {
-		return nil, err
+	return differences
+}
+
+// removeRepeats keeps one difference for each place and line, up to maxDifferences. One value can break several claims.
+func removeRepeats(all []Difference) (kept []Difference) {
+	for _, d := range all {
+		isRepeat := func(k Difference) bool { return k.Place() == d.Place() && k.Line == d.Line }
+		if len(kept) < maxDifferences && !slices.ContainsFunc(kept, isRepeat) {
+			kept = append(kept, d)
+		}
 	}
-	for _, peer := range slices.Sorted(maps.Keys(t.work)) {
-		notes = append(notes, fmt.Sprintf("%d round trips to %s instead of %d", t.work[peer], peer, limits[findPort(peer)]))
-	}
-	return notes, nil
+	return kept
 }

@@ -1,7 +1,6 @@
 package verdict
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"hash/crc32"
@@ -11,24 +10,23 @@ import (
 	"slices"
 	"strings"
 	"unicode/utf8"
-
-	"trivet/internal/render"
 )
 
 const (
 	// maxValue is the number of characters shown of a value.
 	maxValue = 100
-	// maxDifferences is the number of differences that are kept of one response.
-	maxDifferences = 100
 	// maskedValue is shown in place of a credential.
 	maskedValue = "*masked*"
 	// wholeBody is the Field of a body that has no fields, or that differs as a whole.
 	wholeBody = "body"
+	// headerPrefix begins the Field of a header.
+	headerPrefix = "header "
 )
 
 // A Difference is a part of a response that is not as in the baseline, or not as expected.
 type Difference struct {
-	// Field is "status", "header NAME", "body", or a path in a JSON or protobuf body such as ".items[].price".
+	// Field is "status", "header NAME", "body", a path in a JSON or protobuf body such as ".items[].price",
+	// "the order of" or "the length of" and the path of a list, or "the number of lines".
 	Field string `json:"field"`
 	// Line is the number of the line in a body of text, from 1.
 	Line int `json:"line,omitempty"`
@@ -36,230 +34,186 @@ type Difference struct {
 	Was      string `json:"was,omitempty"`
 	Expected string `json:"expected,omitempty"`
 	Now      string `json:"now"`
+	// Missing is the number of a list's items that the build lacks, and Was is then the first of them.
+	// Extra is the number that only the build has, and Now is then the first.
+	Missing int `json:"missing,omitempty"`
+	Extra   int `json:"extra,omitempty"`
 
 	// context is the text before the difference, without its digits.
 	context string
 }
 
 // Place is the same for the differences at the same place in the responses of one route.
-func (d Difference) Place() string { return d.Field + d.context }
+func (d Difference) Place() string {
+	if d.Extra > 0 { // a list can both lack items and have others
+		return d.Field + " (extra)"
+	}
+	return d.Field + d.context
+}
 
-// absent stands for a field or an element that a response lacks.
+// A property is something that two answers of the baseline can have in common, and that the build must then keep.
+type property int
+
+const (
+	sameValue     property = iota
+	sameWords              // the words that stay in a string that changes
+	sameFormat             // the type of a value that changes, and its form, such as that of a UUID
+	inRange                // a number or a time lies between the two
+	sameMagnitude          // a number is not far from the two
+	noItemMissing
+	noItemExtra
+)
+
+// A place is a part of a response that can be found again in the next one.
+type place struct {
+	field string
+	// anchor tells the parts of a body of text apart. It has the words before the part.
+	anchor string
+}
+
+// A claim says that the answers to a request have a property at a place. Two answers can suggest a claim by
+// chance, so each is tested separately: a random number breaks inRange, and still keeps sameMagnitude.
+type claim struct {
+	place
+	property property
+}
+
+// A finding is a claim that one answer breaks.
+type finding struct {
+	Difference
+	claim claim
+	// maybeClock is set if the values are times, and no further apart than the clocks of two machines can be.
+	maybeClock bool
+}
+
+// A triple holds the same part of three successive answers. The baseline has given before and after.
+type triple[T any] struct{ before, now, after T }
+
+func mapTriple[T, U any](t triple[T], f func(T) U) triple[U] {
+	return triple[U]{before: f(t.before), now: f(t.now), after: f(t.after)}
+}
+
+// as asserts the type of three values.
+func as[T any](t triple[any]) triple[T] { return mapTriple(t, func(v any) T { return v.(T) }) }
+
+// absent stands for a field or an item that a response lacks.
 type absent struct{}
 
-// A comparison finds the differences between one answer of the baseline and that of the user's build.
-// The baseline's other answers are the control: what they disagree on is noise, and not a difference.
+// A comparison judges one answer by the two between which it was given.
 type comparison struct {
-	found []Difference
-	// noisy holds the fields in which a difference was put down to noise.
-	noisy map[string]bool
-	// blind is set if the noise may hide any difference in the body.
+	// findings has the first one of each claim, and each one of a body of text.
+	findings []finding
+	// changed holds the places at which the baseline's two answers disagree.
+	changed map[place]bool
+	// loose holds the fields in which the answer equals neither of the two, so that only some properties were compared.
+	loose map[string]bool
+	// blind is set if the two bodies have nothing in common that could be compared.
 	blind bool
+
+	// indexes has the position in findings of each claim.
+	indexes map[claim]int
 }
 
-// compare compares now with each of the baseline's answers, and returns the closest. If the data
-// has changed between the answers, that is the one which saw the same data as now.
-func compare(answers []document, now document) (closest *comparison) {
-	for i, was := range answers {
-		c, others := &comparison{noisy: map[string]bool{}}, slices.Delete(slices.Clone(answers), i, i+1)
-		for _, name := range listKeys(was.header, now.header) {
-			get := func(d document) any { return getMember(d.header, name) }
-			c.compare("header "+name, get(was), render.Map(others, get), get(now))
-			if !stableHeader.MatchString(name) { // nobody needs to hear that a request's ID varies
-				delete(c.noisy, "header "+name)
-			}
-		}
-		c.compare(wholeBody, was.body, render.Map(others, func(d document) any { return d.body }), now.body)
-		if closest == nil || cmp.Or(len(c.found)-len(closest.found), len(c.noisy)-len(closest.noisy)) < 0 {
-			closest = c
-		}
-		if c.blind || len(c.found)+len(c.noisy) == 0 {
-			break
-		}
-	}
-	return closest
+func newComparison() *comparison {
+	return &comparison{changed: map[place]bool{}, loose: map[string]bool{}, indexes: map[claim]int{}}
 }
 
-func (c *comparison) compare(field string, was any, others []any, now any) {
-	isOtherType := func(v any) bool { return reflect.TypeOf(v) != reflect.TypeOf(was) }
-	switch {
-	case isEqual(was, now):
-		return
-	case slices.ContainsFunc(others, isOtherType):
-		c.dismiss(field)
-		return
-	case isOtherType(now): // even a value that changes each time must not vanish
-		c.add(Difference{Field: field, Was: formatValue(was), Now: formatValue(now)})
+func compareDocuments(docs triple[document]) *comparison {
+	c := newComparison()
+	for _, name := range listKeys(docs.before.header, docs.now.header, docs.after.header) {
+		c.compare(headerPrefix+name, mapTriple(docs, func(d document) any { return getMember(d.header, name) }))
+	}
+	c.compare(wholeBody, mapTriple(docs, func(d document) any { return d.body }))
+	return c
+}
+
+func (c *comparison) compare(field string, v triple[any]) {
+	if isEqual(v.before, v.now) && isEqual(v.before, v.after) {
 		return
 	}
-	switch was := was.(type) {
+	at := place{field: field}
+	switch types := mapTriple(v, reflect.TypeOf); {
+	case types.before != types.after:
+		c.noteChangeWithoutClaim(at, v)
+		return
+	case types.now != types.before:
+		c.addValues(claim{at, sameFormat}, v)
+		return
+	}
+	switch v.before.(type) {
 	case map[string]any:
-		c.compareObjects(field, was, assertAll[map[string]any](others), now.(map[string]any))
+		c.compareObjects(field, as[map[string]any](v))
 	case []any:
-		c.compareLists(field, was, assertAll[[]any](others), now.([]any))
+		c.compareLists(field, as[[]any](v))
 	case string:
-		c.compareText(field, was, assertAll[string](others), now.(string))
+		c.compareText(field, as[string](v))
+	case json.Number:
+		c.compareNumbers(at, as[json.Number](v))
 	default:
-		if slices.ContainsFunc(others, func(v any) bool { return !isEqual(was, v) }) {
-			c.dismiss(field)
+		if isEqual(v.before, v.after) {
+			c.addValues(claim{at, sameValue}, v)
 		} else {
-			c.add(Difference{Field: field, Was: formatValue(was), Now: formatValue(now)})
+			c.noteChangeWithoutClaim(at, v)
 		}
 	}
 }
 
-// dismiss records that all of a field is noise.
-func (c *comparison) dismiss(field string) {
-	c.noisy[field], c.blind = true, c.blind || field == wholeBody
-}
-
-// add keeps the first difference of each field, and each one of a text.
-func (c *comparison) add(d Difference) {
-	isRepeated := d.Line == 0 && slices.ContainsFunc(c.found, func(o Difference) bool { return o.Field == d.Field })
-	if !isRepeated && len(c.found) < maxDifferences {
-		c.found = append(c.found, d)
+// noteChange records that the baseline's answers disagree at a place. matches says that the build has one of the two values.
+func (c *comparison) noteChange(at place, matches bool) {
+	c.changed[at] = true
+	if !matches {
+		c.loose[at.field] = true
 	}
 }
 
-func (c *comparison) compareObjects(field string, was map[string]any, others []map[string]any, now map[string]any) {
+// noteChangeWithoutClaim is like noteChange, for two values that have nothing in common.
+func (c *comparison) noteChangeWithoutClaim(at place, v triple[any]) {
+	matches := isEqual(v.now, v.before) || isEqual(v.now, v.after)
+	c.noteChange(at, matches)
+	if at.field == wholeBody && !matches {
+		c.blind = true
+	}
+}
+
+func (c *comparison) add(f finding) {
+	i, isRepeated := c.indexes[f.claim]
+	switch {
+	case !isRepeated || f.Line > 0:
+		c.indexes[f.claim] = len(c.findings)
+		c.findings = append(c.findings, f)
+	case c.findings[i].maybeClock && !f.maybeClock: // the item that no clock explains is the better example
+		c.findings[i] = f
+	}
+}
+
+func (c *comparison) addValues(broken claim, v triple[any]) {
+	c.add(finding{claim: broken, Difference: Difference{Field: broken.field, Was: formatValue(v.before), Now: formatValue(v.now)}})
+}
+
+func (c *comparison) compareObjects(field string, objects triple[map[string]any]) {
 	path := strings.TrimPrefix(field, wholeBody)
-	keysVary := slices.ContainsFunc(others, func(o map[string]any) bool { return !maps.EqualFunc(was, o, func(any, any) bool { return true }) })
-	for _, key := range listKeys(was, now) {
-		get := func(object map[string]any) any { return getMember(object, key) }
-		if _, known := was[key]; !known && keysVary { // the keys are data, such as fresh IDs
-			c.dismiss(joinField(path, "*"))
+	keysChange := !slices.Equal(listKeys(objects.before), listKeys(objects.after))
+	if keysChange {
+		c.compareSizes("the length of "+joinField(path, "*"), mapTriple(objects, func(o map[string]any) int { return len(o) }))
+	}
+	for _, key := range listKeys(objects.before, objects.now, objects.after) {
+		members := mapTriple(objects, func(o map[string]any) any { return getMember(o, key) })
+		isInBoth := members.before != absent{} && members.after != absent{}
+		if keysChange && !isInBoth { // the keys may be data, such as fresh IDs
+			c.noteChangeWithoutClaim(place{field: joinField(path, "*")}, members)
 		} else {
-			c.compare(joinField(path, key), get(was), render.Map(others, get), get(now))
+			c.compare(joinField(path, key), members)
 		}
 	}
 }
 
-func (c *comparison) compareLists(field string, was []any, others [][]any, now []any) {
-	element := cmp.Or(strings.TrimPrefix(field, wholeBody), ".") + "[]"
-	var controls [][]any
-	var orderVaries, lengthVaries bool
-	for _, other := range others {
-		a := align(was, other)
-		controls = append(controls, a.partners)
-		// Elements that have only their place in common say nothing of the order.
-		orderVaries, lengthVaries = orderVaries || a.moved >= 0 || a.guessed, lengthVaries || len(other) != len(was)
+// listKeys returns the keys that any of the objects has, sorted.
+func listKeys(objects ...map[string]any) (keys []string) {
+	for _, object := range objects {
+		keys = slices.AppendSeq(keys, maps.Keys(object))
 	}
-	a, before := align(was, now), len(c.found)
-	for i := range was {
-		if lengthVaries && a.partners[i] == (absent{}) {
-			c.dismiss(element)
-		} else {
-			c.compare(element, was[i], render.Map(controls, func(partners []any) any { return partners[i] }), a.partners[i])
-		}
-	}
-	switch {
-	case a.extra != nil && lengthVaries:
-		c.dismiss(element)
-	case a.extra != nil:
-		c.add(Difference{Field: element, Was: formatValue(absent{}), Now: formatValue(a.extra[0])})
-	}
-	order := "the order of " + element
-	switch {
-	case a.moved < 0 || len(c.found) > before: // a wrong value can make an element look moved
-	case orderVaries:
-		c.dismiss(order)
-	default:
-		at := fmt.Sprintf(" at index %d", a.moved)
-		c.add(Difference{Field: order, Was: formatValue(was[a.moved]) + at, Now: formatValue(now[a.moved]) + at})
-	}
-}
-
-// An alignment pairs the elements of a list with those of another, whatever their order.
-type alignment struct {
-	// partners has the other list's element for each of the first, or absent. extra has the rest.
-	partners, extra []any
-	// moved is the first index of both lists from which partners are out of order, or -1.
-	moved int
-	// guessed is set if some partners have nothing in common.
-	guessed bool
-}
-
-// align pairs the elements that have the most in common. Each value that two elements share is a vote
-// for the pair, and counts for less the more elements have it. So an ID decides, without a need to know
-// which field that is, and an element is still found if one of its values is wrong.
-func align(was, other []any) alignment {
-	votes, theirs := map[[2]int]float64{}, indexValues(other)
-	for value, ours := range indexValues(was) {
-		for k := range min(len(ours), len(theirs[value])) {
-			votes[[2]int{ours[k], theirs[value][k]}] += value.weight / float64(len(ours))
-		}
-	}
-	pairs := slices.SortedFunc(maps.Keys(votes), func(a, b [2]int) int { return cmp.Or(cmp.Compare(votes[b], votes[a]), a[0]-b[0], a[1]-b[1]) })
-	indexes, taken := slices.Repeat([]int{-1}, len(was)), make([]bool, len(other))
-	for _, p := range pairs {
-		if indexes[p[0]] < 0 && !taken[p[1]] {
-			indexes[p[0]], taken[p[1]] = p[1], true
-		}
-	}
-	var rest []int
-	for j := range other {
-		if !taken[j] {
-			rest = append(rest, j)
-		}
-	}
-	a := alignment{moved: -1, partners: slices.Repeat([]any{absent{}}, len(was))}
-	for i := range was {
-		if indexes[i] < 0 && len(rest) > 0 { // the remaining elements are paired in order
-			indexes[i], rest, a.guessed = rest[0], rest[1:], true
-		}
-		if indexes[i] >= 0 {
-			a.partners[i] = other[indexes[i]]
-		}
-	}
-	for _, j := range rest {
-		a.extra = append(a.extra, other[j])
-	}
-	if paired := slices.DeleteFunc(indexes, func(j int) bool { return j < 0 }); !slices.IsSorted(paired) {
-		for a.moved = 0; paired[a.moved] == a.moved; {
-			a.moved++
-		}
-	}
-	return a
-}
-
-// A feature is a value at a path within an element of a list, or the whole element.
-type feature struct {
-	path, value string
-	weight      float64
-}
-
-// equalWeight makes two equal elements a pair, whatever values they share with others.
-const equalWeight = 1e9
-
-// indexValues returns the indexes of the elements that have each feature.
-func indexValues(list []any) map[feature][]int {
-	index := map[feature][]int{}
-	var visit func(i int, path string, v any)
-	visit = func(i int, path string, v any) {
-		switch v := v.(type) {
-		case map[string]any:
-			for key, member := range v {
-				visit(i, path+"."+key, member)
-			}
-		case []any:
-			for _, element := range v {
-				visit(i, path, element)
-			}
-		default:
-			f := feature{path, fmt.Sprint(v), 1}
-			index[f] = append(index[f], i)
-		}
-	}
-	for i, element := range list {
-		visit(i, "", element)
-		whole := feature{"", fmt.Sprint(element), equalWeight}
-		index[whole] = append(index[whole], i)
-	}
-	return index
-}
-
-func listKeys(a, b map[string]any) []string {
-	return slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(slices.Collect(maps.Keys(a)), maps.Keys(b)))))
+	slices.Sort(keys)
+	return slices.Compact(keys)
 }
 
 func getMember(object map[string]any, key string) any {
@@ -268,8 +222,6 @@ func getMember(object map[string]any, key string) any {
 	}
 	return absent{}
 }
-
-func assertAll[T any](values []any) []T { return render.Map(values, func(v any) T { return v.(T) }) }
 
 // isEqual also accepts two spellings of a number.
 func isEqual(a, b any) bool {

@@ -1,136 +1,218 @@
 package verdict
 
 import (
-	"regexp"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 	"unicode"
-	"unicode/utf8"
-
-	"github.com/sergi/go-diff/diffmatchpatch"
 )
 
 const (
+	whiteSpace = " \t\r\n"
 	// separators end a word. The characters of times, URLs and Base64 do not, so that a random value is one word.
-	separators = " \t\r\n<>\"'&,;()[]{}"
+	separators = whiteSpace + "<>\"'&,;()[]{}"
 	// contextSize is the number of characters that are shown on each side of a difference.
 	contextSize = 40
-	// diffTimeout limits the search for the differences of two texts, whose time is quadratic if they have little in common.
-	diffTimeout = 2 * time.Second
-	// firstWord is the first of the characters that stand for words. All from it to unicode.MaxRune are valid.
-	firstWord = 0x10000
+	// anchorWords is the number of words in [place.anchor]. So few are mostly markup or a label, which stay while the data changes.
+	anchorWords = 3
 )
-
-// tokenPattern splits a text into words, runs of white space and single separators.
-var tokenPattern = regexp.MustCompile(`[^` + regexp.QuoteMeta(separators) + `]+|\s+|.`)
 
 func isWord(token string) bool { return !strings.ContainsAny(token, separators) }
 
-// An edit replaces the tokens was[start:end] with now[nowStart:nowEnd].
-type edit struct{ start, end, nowStart, nowEnd int }
-
-// findEdits returns the edits that turn was into now. exact is false if they may cover more than they need to.
-func findEdits(was, now []string) (edits []edit, exact bool) {
-	characters := map[string]rune{}
-	encode := func(tokens []string) (text []rune) {
-		for _, token := range tokens {
-			if characters[token] == 0 {
-				characters[token] = firstWord + rune(len(characters))
-			}
-			text = append(text, characters[token])
+// splitText returns the words, runs of white space and single separators of a text.
+func splitText(text string) (tokens []string) {
+	if parseTimestamp(text).format != "" { // it is one value, even with spaces
+		return []string{text}
+	}
+	for text != "" {
+		size := strings.IndexAny(text, separators)
+		switch {
+		case size < 0:
+			size = len(text)
+		case size == 0:
+			size = max(1, len(text)-len(strings.TrimLeft(text, whiteSpace)))
 		}
-		return text
+		tokens = append(tokens, text[:size])
+		text = text[size:]
 	}
-	a, b, began := encode(was), encode(now), time.Now()
-	if firstWord+len(characters) > unicode.MaxRune {
-		return []edit{{0, len(was), 0, len(now)}}, false
-	}
-	var e edit
-	for _, d := range append((&diffmatchpatch.DiffMatchPatch{DiffTimeout: diffTimeout}).DiffMainRunes(a, b, false), diffmatchpatch.Diff{}) {
-		n := utf8.RuneCountInString(d.Text)
-		switch d.Type {
-		case diffmatchpatch.DiffDelete:
-			e.end += n
-		case diffmatchpatch.DiffInsert:
-			e.nowEnd += n
-		case diffmatchpatch.DiffEqual: // also the one that was appended to end the last edit
-			if e.end > e.start || e.nowEnd > e.nowStart {
-				edits = append(edits, e)
-			}
-			e = edit{e.end + n, e.end + n, e.nowEnd + n, e.nowEnd + n}
-		}
-	}
-	return edits, time.Since(began) < diffTimeout
+	return tokens
 }
 
 // compareText compares word by word, so that a page's random token does not hide the rest of it.
-func (c *comparison) compareText(field, wasText string, others []string, nowText string) {
-	was, now := tokenPattern.FindAllString(wasText, -1), tokenPattern.FindAllString(nowText, -1)
-	// stable marks the words that all of the baseline's answers have. touched marks the offsets before
-	// and after the tokens that some lack, and those at which some have more.
-	stable, touched := make([]bool, len(was)), make([]bool, len(was)+1)
-	for i, token := range was {
-		stable[i] = isWord(token)
+func (c *comparison) compareText(field string, texts triple[string]) {
+	// Where rows are shuffled or replaced, their words prove little, but there must still be as many.
+	if field == wholeBody && texts.before != texts.after {
+		c.compareSizes("the number of lines", mapTriple(texts, func(text string) int { return strings.Count(text, "\n") }))
 	}
-	for _, other := range others {
-		noise, exact := findEdits(was, tokenPattern.FindAllString(other, -1))
-		if !exact { // the other answers would each take as long, and prove as little
-			c.dismiss(field)
-			return
-		}
-		for _, e := range noise {
-			clear(stable[e.start:e.end])
-			copy(touched[e.start:], slices.Repeat([]bool{true}, e.end-e.start+1))
+	tokens := mapTriple(texts, splitText)
+	closest := compareTokens(field, tokens)
+	// In repetitive markup, the edits for one change can be found in several ways. They are found alike
+	// when seen from the answer that is closer to the build's.
+	if closest.findings != nil && texts.before != texts.after {
+		reverse := compareTokens(field, triple[[]string]{before: tokens.after, now: tokens.now, after: tokens.before})
+		if len(reverse.findings) < len(closest.findings) {
+			closest = reverse
 		}
 	}
-	if slices.Contains(touched, true) && !slices.Contains(stable, true) {
-		c.dismiss(field)
-		return
+	for _, f := range closest.findings {
+		c.add(f)
 	}
-	var shown []edit
-	edits, _ := findEdits(was, now)
-	for _, e := range edits {
-		switch last := len(shown) - 1; {
-		case !slices.Contains(stable[e.start:e.end], true) && slices.Contains(touched[e.start:e.end+1], true):
-			c.noisy[field] = true
-		case last >= 0 && !slices.ContainsFunc(was[shown[last].end:e.start], isWord): // a phrase is one difference
-			shown[last].end, shown[last].nowEnd = e.end, e.nowEnd
-		default:
-			shown = append(shown, e)
-		}
-	}
-	for _, e := range shown[:min(len(shown), maxDifferences)] {
-		c.add(describeEdit(field, was, now, e))
+	maps.Copy(c.changed, closest.changed)
+	if texts.now != texts.before && texts.now != texts.after {
+		maps.Copy(c.loose, closest.loose)
+		c.blind = c.blind || (closest.blind && field == wholeBody)
 	}
 }
 
-func describeEdit(field string, was, now []string, e edit) Difference {
-	// A long word may differ only at its end.
-	a, b, same := strings.Join(was[e.start:e.end], ""), strings.Join(now[e.nowStart:e.nowEnd], ""), 0
-	for same < min(len(a), len(b)) && a[same] == b[same] {
-		same++
+// A textComparison compares three texts. Its positions are those of the tokens in the first.
+type textComparison struct {
+	*comparison
+	field  string
+	tokens triple[[]string]
+	// changes has the edits that lead to the baseline's second text, by their start.
+	changes map[int]edit
+	// stable marks the words that both of the baseline's texts have.
+	stable []bool
+	// touched marks the positions within and at both ends of the changes.
+	touched []bool
+	// lines has the line of each position, from 1.
+	lines []int
+}
+
+func compareTokens(field string, tokens triple[[]string]) *comparison {
+	t := &textComparison{comparison: newComparison(), field: field, tokens: tokens}
+	changes, exact := findEdits(tokens.before, tokens.after)
+	t.markChanges(changes)
+	if changes != nil && !slices.Contains(t.stable, true) {
+		t.compareAsOneValue()
+		return t.comparison
 	}
-	same = len(strings.ToValidUTF8(a[:same], "")) // in case that has split a character
-	excerpt := func(tokens []string, start, end int) (before, all string) {
-		changed := strings.Join(tokens[start:end], "")
-		lead := []rune(joinContext(tokens[max(0, start-contextSize):start]) + changed[:same])
-		if len(lead) > contextSize {
-			lead = append([]rune{'…'}, lead[len(lead)-contextSize:]...)
+	t.blind = !exact
+
+	var wrong []edit
+	edits, _ := findEdits(tokens.before, tokens.now) // a rough edit still shows where the texts part
+	for _, e := range edits {
+		switch last := len(wrong) - 1; {
+		case t.isWithinChange(e):
+			t.compareChangedWords(e)
+		case last >= 0 && !slices.ContainsFunc(tokens.before[wrong[last].end:e.start], isWord): // a phrase is one difference
+			wrong[last].end = e.end
+			wrong[last].toEnd = e.toEnd
+		default:
+			wrong = append(wrong, e)
 		}
-		after := joinContext(tokens[end:min(len(tokens), end+contextSize)])
-		return string(lead), string(lead) + shorten(changed[same:], maxValue) + shorten(after, contextSize)
 	}
-	before, wasText := excerpt(was, e.start, e.end)
-	_, nowText := excerpt(now, e.nowStart, e.nowEnd)
-	if field != wholeBody {
-		return Difference{Field: field, Was: strconv.Quote(wasText), Now: strconv.Quote(nowText)}
+	broken := sameValue
+	if changes != nil && field != wholeBody { // two titles can share a word by chance, which says nothing about a title that stays
+		broken = sameWords
 	}
-	return Difference{
-		Field: field, Line: 1 + strings.Count(strings.Join(was[:e.start], ""), "\n"), Was: wasText, Now: nowText,
-		context: strings.Join(strings.FieldsFunc(before, unicode.IsDigit), ""),
+	for _, e := range wrong {
+		t.addEdit(broken, e)
 	}
+	return t.comparison
+}
+
+func (t *textComparison) markChanges(changes []edit) {
+	t.lines = []int{1}
+	for i, token := range t.tokens.before {
+		t.stable = append(t.stable, isWord(token) || len(t.tokens.before) == 1)
+		t.lines = append(t.lines, t.lines[i]+strings.Count(token, "\n"))
+	}
+	t.changes = map[int]edit{}
+	t.touched = make([]bool, len(t.tokens.before)+1)
+	for _, e := range changes {
+		t.changes[e.start] = e
+		clear(t.stable[e.start:e.end])
+		for i := e.start; i <= e.end; i++ {
+			t.touched[i] = true
+		}
+		t.changed[t.findPlace(e.start)] = true
+	}
+}
+
+func (t *textComparison) isWithinChange(e edit) bool {
+	return !slices.Contains(t.stable[e.start:e.end], true) && slices.Contains(t.touched[e.start:e.end+1], true)
+}
+
+// compareAsOneValue compares texts of which no word stays, such as tokens.
+func (t *textComparison) compareAsOneValue() {
+	t.loose[t.field] = true
+	values := mapTriple(t.tokens, func(tokens []string) string { return strings.TrimSpace(strings.Join(tokens, "")) })
+	t.blind = !haveCommonFormat(values.before, values.after)
+	for _, broken := range listBroken(values) {
+		t.addEdit(broken, edit{end: len(t.tokens.before), toEnd: len(t.tokens.now)})
+	}
+}
+
+// compareChangedWords compares the build's edit e with the baseline's own change at that position.
+func (t *textComparison) compareChangedWords(e edit) {
+	change, ok := t.changes[e.start]
+	if !ok || change.end != e.end {
+		t.loose[t.field] = true
+		return
+	}
+	words := triple[string]{
+		before: strings.Join(t.tokens.before[e.start:e.end], ""),
+		now:    strings.Join(t.tokens.now[e.toStart:e.toEnd], ""),
+		after:  strings.Join(t.tokens.after[change.toStart:change.toEnd], ""),
+	}
+	if words.now != words.after {
+		t.loose[t.field] = true
+	}
+	for _, broken := range listBroken(words) {
+		t.addEdit(broken, e)
+	}
+}
+
+// findPlace returns the place of a position. A string in a field is one place.
+func (t *textComparison) findPlace(position int) place {
+	if t.field != wholeBody {
+		return place{field: t.field}
+	}
+	var words []string
+	for i := position - 1; i >= max(0, position-contextSize) && len(words) < anchorWords; i-- {
+		if word := t.tokens.before[i]; t.stable[i] && !strings.ContainsFunc(word, unicode.IsDigit) { // numbers are data
+			words = append(words, word)
+		}
+	}
+	return place{field: t.field, anchor: strings.Join(words, " ")}
+}
+
+func (t *textComparison) addEdit(broken property, e edit) {
+	was := strings.Join(t.tokens.before[e.start:e.end], "")
+	now := strings.Join(t.tokens.now[e.toStart:e.toEnd], "")
+	same := measureCommonPrefix(was, now) // a long word may differ only at its end
+	lead, wasExcerpt := excerpt(t.tokens.before, e.start, e.end, same)
+	_, nowExcerpt := excerpt(t.tokens.now, e.toStart, e.toEnd, same)
+
+	d := Difference{Field: t.field, Was: strconv.Quote(wasExcerpt), Now: strconv.Quote(nowExcerpt)}
+	if t.field == wholeBody {
+		context := strings.Join(strings.FieldsFunc(lead, unicode.IsDigit), "")
+		d = Difference{Field: t.field, Line: t.lines[e.start], Was: wasExcerpt, Now: nowExcerpt, context: context}
+	}
+	t.add(finding{Difference: d, claim: claim{t.findPlace(e.start), broken}, maybeClock: mayBeClocks(was, now)})
+}
+
+// measureCommonPrefix returns a number of bytes that splits no character.
+func measureCommonPrefix(a, b string) int {
+	n := 0
+	for n < min(len(a), len(b)) && a[n] == b[n] {
+		n++
+	}
+	return len(strings.ToValidUTF8(a[:n], ""))
+}
+
+// excerpt returns tokens[start:end] with their context, and the part of that before the difference, which
+// begins after the first same bytes.
+func excerpt(tokens []string, start, end, same int) (lead, all string) {
+	changed := strings.Join(tokens[start:end], "")
+	before := []rune(joinContext(tokens[max(0, start-contextSize):start]) + changed[:same])
+	if len(before) > contextSize {
+		before = append([]rune{'…'}, before[len(before)-contextSize:]...)
+	}
+	after := joinContext(tokens[end:min(len(tokens), end+contextSize)])
+	return string(before), string(before) + shorten(changed[same:], maxValue) + shorten(after, contextSize)
 }
 
 // joinContext puts the tokens of several lines on one.

@@ -1,31 +1,38 @@
 // Package verdict selects the requests of a file to replay, and judges the responses.
 //
-// A recording is a poor baseline, because the data has changed since. So a request that cannot write
-// goes to a live baseline before and after the user's build. Both builds then see the same data, and
-// whatever the baseline's two answers disagree on is noise.
+// A recording is a poor baseline, because the data has changed since. So a read goes to a live baseline
+// before and after the user's build. That is a round, and it has one rule: the build must keep what the
+// baseline's two answers have in common. That can be a value, the items of a list and their order, the
+// type and format of a value that changes, or the range of a number that moves (diff.go, list.go, text.go
+// and scalar.go).
+//
+// Two answers can agree by chance, and a colleague's write can hide a wrong value. So a difference counts
+// only if it recurs in fresh rounds, and if the baseline passes the same test when it is judged by its own
+// answers. A place that changes gets more rounds, in which it may stand still (check.go and evidence.go).
 package verdict
 
 import (
-	"cmp"
 	"fmt"
 	"net/http"
-	"net/url"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"trivet/internal/errs"
 	"trivet/internal/http/httpcatch"
-	"trivet/internal/http/httppath"
 	"trivet/local/requests/inspector"
-	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
+
+// PossibleWrites is the reason for which a batch leaves out the requests that are not known to be reads.
+const PossibleWrites = "possible writes"
 
 // Rules say which requests are sent, and which responses pass.
 type Rules struct {
-	// Writes includes the methods other than GET, HEAD and OPTIONS in a batch.
+	// Writes includes in a batch the requests that are not known to be reads.
 	Writes bool
+	// Reads has the routes that the user has declared to be reads.
+	Reads []ReadRoute
+	// Schema has what is known of the gRPC methods. It may be nil.
+	Schema Schema
 	// Host selects among a browser's requests. The default is the host with the most.
 	Host string
 	// Expect holds the statuses that pass, or is nil.
@@ -38,15 +45,19 @@ type Rules struct {
 // A Report collects the outcome of a run.
 type Report struct {
 	// Sent counts the requests that got an outcome, Failed those that broke a rule, and Compared
-	// those whose body was compared.
+	// those whose body was compared. Loose counts those of the last that have passed with Loose or Masked fields.
 	Sent     int `json:"sent"`
 	Failed   int `json:"failed"`
 	Compared int `json:"compared"`
+	Loose    int `json:"loose"`
 	// NotChecked counts by reason the requests that were not sent, or that could be neither passed nor failed.
 	NotChecked map[string]int `json:"notChecked"`
-	Results    []Result       `json:"results"`
+	// SkippedWrites lists the routes of the possible writes among them.
+	SkippedWrites []string `json:"skippedWrites,omitempty"`
+	Results       []Result `json:"results"`
 
-	rules Rules
+	rules  Rules
+	routes map[string]*routeMemory
 	// skippedFailures describes the skipped requests whose recording does not meet Expect.
 	skippedFailures []string
 }
@@ -56,10 +67,10 @@ type Result struct {
 	// Request names the recording. Replay is the ID of the new request, if it is kept.
 	Request string `json:"request"`
 	Replay  string `json:"replay,omitempty"`
-	// Route is the method and the path, with {id} for identifiers.
+	// Route is the method and the path, with {id} for identifiers, or a GraphQL operation such as "query Cart".
 	Route string `json:"route"`
 	// Was is the recording's status and Now the build's: an HTTP status with the target of a redirect, a
-	// gRPC code, or "no response".
+	// gRPC code, "200 with errors" for GraphQL, or "no response".
 	Was string `json:"was"`
 	Now string `json:"now"`
 	// Baseline names what the response was compared with, as in [Build.Name].
@@ -70,38 +81,71 @@ type Result struct {
 	NotChecked string `json:"notChecked,omitempty"`
 	// LostLogin is set if the build asks for a login, which the recording did not.
 	LostLogin bool `json:"-"`
-	// Noisy lists the fields that differ, but also do between the baseline's own answers.
-	Noisy []string `json:"noisy,omitempty"`
+	// Stale is set if the request was not checked because it no longer does what it did when it was recorded.
+	Stale bool `json:"-"`
+	// Loose lists the fields that change by themselves, so that only their type, format or range was compared.
+	Loose []string `json:"loose,omitempty"`
+	// Masked lists the fields with values that were not compared, because the baseline has them masked.
+	Masked []string `json:"masked,omitempty"`
 	// Notes do not change the verdict.
 	Notes []string `json:"notes,omitempty"`
-
-	// stale is set if the request no longer does what it did when it was recorded, and gone if the
-	// reason is that it finds nothing.
-	stale, gone bool
 }
 
 // Plan returns the requests to send and an empty report. It fails if a request lacks a credential, so
 // that a batch does not stop halfway. A single request is skipped only for rules.Host.
 func Plan(all []*inspector.Request, rules Rules) (send []*inspector.Request, _ *Report, _ error) {
-	report := &Report{NotChecked: map[string]int{}, Results: []Result{}, rules: rules}
-	choseHost := rules.Host != ""
-	if !choseHost {
-		rules.Host = findBusiestHost(all)
-	}
-	for _, r := range all {
-		if reason := rules.explainSkip(r); reason != "" && (len(all) > 1 || (choseHost && rules.isForOtherHost(r))) {
-			report.NotChecked[reason]++
-			upgraded := r.Status == http.StatusSwitchingProtocols
-			if rules.Expect != nil && !upgraded && (r.Failed() || !rules.Expect.MatchStatus(toOutcome(r.Detail))) {
-				report.skippedFailures = append(report.skippedFailures, fmt.Sprintf("%s (%s, was %s) was not sent", r.ID, formatRoute(r), formatOutcome(r.Detail)))
-			}
-		} else if r.Err != nil {
-			return nil, nil, fmt.Errorf("cannot replay %s (%s): %w", r.ID, formatRoute(r), r.Err)
-		} else {
+	report := &Report{NotChecked: map[string]int{}, Results: []Result{}, rules: rules, routes: map[string]*routeMemory{}}
+	reasons := rules.explainSkips(all)
+	for i, r := range all {
+		switch {
+		case reasons[i] != "":
+			report.addSkipped(r, reasons[i])
+		case r.Err != nil:
+			return nil, nil, fmt.Errorf("cannot replay %s (%s): %w", r.ID, formatRoute(r.Detail), r.Err)
+		default:
 			send = append(send, r)
 		}
 	}
 	return send, report, nil
+}
+
+// ListCandidates returns the requests that [Plan] may send once rules.Schema is known.
+func ListCandidates(all []*inspector.Request, rules Rules) (candidates []*inspector.Request) {
+	for i, reason := range rules.explainSkips(all) {
+		if r := all[i]; r.Err == nil && (reason == "" || (reason == PossibleWrites && MayHaveSchema(r))) {
+			candidates = append(candidates, r)
+		}
+	}
+	return candidates
+}
+
+// explainSkips returns for each request the reason to leave it out, or "".
+func (rules Rules) explainSkips(all []*inspector.Request) []string {
+	choseHost := rules.Host != ""
+	if !choseHost {
+		rules.Host = findBusiestHost(all)
+	}
+	reasons := make([]string, len(all))
+	for i, r := range all {
+		if len(all) > 1 || (choseHost && rules.isForOtherHost(r)) {
+			reasons[i] = rules.explainSkip(r)
+		}
+	}
+	return reasons
+}
+
+func (p *Report) addSkipped(r *inspector.Request, reason string) {
+	p.NotChecked[reason]++
+	route := formatRoute(r.Detail)
+	if reason == PossibleWrites && !slices.Contains(p.SkippedWrites, route) {
+		p.SkippedWrites = append(p.SkippedWrites, route)
+	}
+	if p.rules.Expect == nil || r.Status == http.StatusSwitchingProtocols {
+		return
+	}
+	if r.Failed() || !p.rules.Expect.MatchStatus(toOutcome(r.Detail)) {
+		p.skippedFailures = append(p.skippedFailures, fmt.Sprintf("%s (%s, was %s) was not sent", r.ID, route, formatOutcome(r.Detail)))
+	}
 }
 
 func findBusiestHost(all []*inspector.Request) (host string) {
@@ -125,11 +169,6 @@ func isEventStream(r *inspector.Request) bool {
 	return strings.HasPrefix(r.Response.Header.Get("content-type"), "text/event-stream")
 }
 
-// IsWrite reports whether a batch sends requests with this method only if [Rules.Writes] is set.
-func IsWrite(method string) bool {
-	return !slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, method)
-}
-
 // explainSkip returns the reason to leave r out of a batch, or "".
 func (rules Rules) explainSkip(r *inspector.Request) string {
 	switch {
@@ -141,118 +180,30 @@ func (rules Rules) explainSkip(r *inspector.Request) string {
 		return fmt.Sprintf("for another host than %s; to send these instead, add --site %s", rules.Host, errs.ShellQuote(r.Host))
 	case r.Err != nil && !r.NeedsSecrets:
 		return errs.From(r.Err).Message
-	case !rules.Writes && IsWrite(r.Method):
-		return "possible writes: all but GET, HEAD and OPTIONS, so also gRPC and most GraphQL"
+	case !rules.Writes && !rules.IsRead(r.Detail):
+		return PossibleWrites
 	}
 	return ""
 }
 
-func formatRoute(r *inspector.Request) string {
-	return string(httppath.AppendRoute([]byte(r.Method+" "), []byte(r.FullTarget), false))
-}
-
-func formatStatus(d inspector.Detail) string {
-	if d.Status == 0 {
-		return "no response"
-	}
-	return cmp.Or(d.GRPCStatus, strconv.Itoa(d.Status))
-}
-
-// findRedirect returns the route to which d redirects, with the host if that is another one, or "".
-func findRedirect(d inspector.Detail) string {
-	location := d.Response.Header.Get("location")
-	if d.Status/100 != 3 || location == "" {
-		return ""
-	}
-	path, _, _ := strings.Cut(d.FullTarget, "?")
-	to, err := (&url.URL{Path: path}).Parse(location)
-	if err != nil {
-		return shorten(location, maxValue)
-	}
-	if to.Host == d.Request.Header.Get("host") {
-		to.Host = ""
-	}
-	return string(httppath.AppendRoute([]byte(to.Host), []byte(cmp.Or(to.Path, "/")), false))
-}
-
-// formatOutcome returns the status of d, and where a redirect leads.
-func formatOutcome(d inspector.Detail) string {
-	return strings.TrimSuffix(formatStatus(d)+" to "+findRedirect(d), " to ")
-}
-
-var (
-	loginRoute    = regexp.MustCompile(`(?i)\b((log|sign)[-_]?(in|on)|auth|authorize|oauth2?|sso|sessions?/new)\b`)
-	passwordInput = regexp.MustCompile(`(?i)<input[^>]+type=["']?password`)
-)
-
-// hasLostLogin reports whether now denies the request or leads to a form for a password, and recorded did not.
-func hasLostLogin(recorded, now inspector.Detail) bool {
-	asksForLogin := func(d inspector.Detail) bool {
-		return slices.Contains([]string{"401", "403", "Unauthenticated"}, formatStatus(d)) ||
-			loginRoute.MatchString(findRedirect(d)) || passwordInput.MatchString(d.Response.Content)
-	}
-	return asksForLogin(now) && !asksForLogin(recorded)
-}
-
-var (
-	logoutLink   = regexp.MustCompile(`(?i)(href|action)=["'][^"']*(log|sign)[-_]?(out|off)`)
-	privateCache = regexp.MustCompile(`(?i)private|no-store|no-cache`)
-)
-
-// hasLostPrivacy reports whether a response for a user who is logged in has become one for
-// everybody. Many sites answer both with the same status.
-func hasLostPrivacy(recorded, now inspector.Detail) bool {
-	lost := func(mark *regexp.Regexp, was, is string) bool { return mark.MatchString(was) && !mark.MatchString(is) }
-	was, is := recorded.Response, now.Response
-	return recorded.Request.Header.Get("cookie") != "" && !is.Partial &&
-		(lost(logoutLink, strings.Join(was.Parts(), ""), strings.Join(is.Parts(), "")) || lost(privateCache, was.Header.Get("cache-control"), is.Header.Get("cache-control")))
-}
-
-// explainStale returns the sign that now is not an answer to what recorded has asked for, or "".
-// The values in the body cannot be a sign, because the data may have changed.
-func explainStale(recorded, now inspector.Detail) string {
-	was := formatOutcome(recorded)
-	if recorded.Status == http.StatusNotModified { // the replay is unconditional
-		was = "200"
-	}
-	before, _ := decodeBody(recorded.Response).(map[string]any)
-	after, _ := decodeBody(now.Response).(map[string]any)
-	lost := slices.DeleteFunc(listKeys(before, nil), func(key string) bool { return before[key] == nil || after[key] != nil })
-	switch lostLogin := hasLostLogin(recorded, now); {
-	case now.Aborted:
-		return "no complete response"
-	case recorded.Status == 0: // there is nothing to go by
-	case lostLogin && formatOutcome(now) == was:
-		return "a form for a password, so the login has probably expired"
-	case lostLogin:
-		return fmt.Sprintf("%s instead of %s, so the login has probably expired", formatOutcome(now), was)
-	case !strings.HasPrefix(was, formatStatus(now)):
-		return fmt.Sprintf("%s instead of %s", formatOutcome(now), was)
-	case hasLostPrivacy(recorded, now):
-		return "the page for anonymous visitors, so the login has probably expired"
-	case len(lost) > 0 && 2*len(lost) >= len(before) && !now.Response.Partial: // some APIs report errors with the status 200
-		return "a body without " + joinField("", lost[0])
-	}
-	return ""
-}
-
-// Gaps describes what has gone unchecked although it may well hide a failure. A run with gaps has not
-// passed. A request for something that has been deleted since is none, unless most requests are.
+// Gaps describes what has gone unchecked although it may well hide a failure. A run with gaps has not passed.
 func (p *Report) Gaps() []string {
-	gaps, checked, stale := slices.Clone(p.skippedFailures), map[string]bool{}, 0
+	gaps := slices.Clone(p.skippedFailures)
+	checked := map[string]bool{}
+	var unchecked []string
 	for _, r := range p.Results {
-		checked[r.Route] = checked[r.Route] || !r.stale
-	}
-	// Each route without a single checked request is reported once.
-	for _, r := range p.Results {
-		if r.stale {
-			stale++
-		}
-		if r.stale && !r.gone && !checked[r.Route] {
-			gaps, checked[r.Route] = append(gaps, "no request for "+r.Route+" could be checked"), true
+		if r.NotChecked == "" {
+			checked[r.Route] = true
+		} else {
+			unchecked = append(unchecked, r.Route)
 		}
 	}
-	if gaps == nil && 2*stale > p.Sent {
+	for _, route := range slices.Compact(slices.Sorted(slices.Values(unchecked))) {
+		if !checked[route] {
+			gaps = append(gaps, "no request for "+route+" could be checked")
+		}
+	}
+	if gaps == nil && 2*len(unchecked) > p.Sent {
 		return []string{"most requests could not be checked"}
 	}
 	return gaps
@@ -266,15 +217,4 @@ func (p *Report) UnmatchedIgnores() (values []string) {
 		}
 	}
 	return values
-}
-
-func toOutcome(d inspector.Detail) httpcatch.Outcome {
-	o := httpcatch.Outcome{
-		Status: d.Status, Ending: carrierv1.Caught_ENDING_COMPLETE, GRPC: strings.HasPrefix(d.Request.Header.Get("content-type"), "application/grpc"),
-		GRPCStatus: cmp.Or(d.Response.Trailer.Get("grpc-status"), d.Response.Header.Get("grpc-status")),
-	}
-	if d.Pending {
-		o.Ending = carrierv1.Caught_ENDING_PENDING
-	}
-	return o
 }

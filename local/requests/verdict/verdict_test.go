@@ -18,7 +18,6 @@ import (
 // exchange returns a browser's recording of a request such as "GET http://shop/items".
 func exchange(t *testing.T, request string, status int, body string) *inspector.Request {
 	t.Helper()
-	type object = map[string]any
 	method, url, _ := strings.Cut(request, " ")
 	data, _ := json.Marshal(object{"log": object{"entries": []object{{
 		"request":  object{"method": method, "url": url},
@@ -44,10 +43,7 @@ func answering(t *testing.T, name string, status int, body string) *Build {
 			calls++
 			return exchange(t, "GET http://shop/items", status, strings.ReplaceAll(body, "NEW", fmt.Sprint(name, calls))).Detail, nil
 		},
-		CountRoundTrips: func(_ context.Context, _ *inspector.Request, during func()) map[string]int {
-			during()
-			return nil
-		},
+		CountRoundTrips: countNothing,
 	}
 }
 
@@ -71,7 +67,7 @@ func check(t *testing.T, r *inspector.Request, build, baseline *Build, ignore ..
 
 func TestCheckBodies(t *testing.T) {
 	type outcome struct {
-		Different, Noisy []string
+		Different, Loose []string
 		NotChecked       string
 	}
 	different := func(fields ...string) outcome { return outcome{Different: fields} }
@@ -84,16 +80,16 @@ func TestCheckBodies(t *testing.T) {
 		{name: "spelling of JSON", was: `{"a":1,"b":2}`, now: `{"b": 2.0, "a": 1}`},
 		{name: "missing field", was: `{"a":1,"b":2}`, now: `{"a":1}`, want: different(".b")},
 		{name: "order", was: `[1,2,3]`, now: `[3,2,1]`, want: different("the order of .[]")},
-		{name: "element found by its ID", was: `[{"id":1,"n":5},{"id":2,"n":6}]`, now: `[{"id":2,"n":7},{"id":1,"n":5}]`, want: different(".[].n")},
+		{name: "element found by its ID", was: `[{"id":1,"n":5},{"id":2,"n":6}]`, now: `[{"id":2,"n":7},{"id":1,"n":5}]`, want: different(".[].n", "the order of .[]")},
 		{name: "time in a recording", was: `{"at":"2026-01-01T10:00:00Z"}`, now: `{"at":"2026-01-02T11:00:00Z"}`, want: different(".at")},
 		{name: "ignored field", was: `{"a":{"id":1},"n":1}`, now: `{"a":{"id":2},"n":2}`, ignore: []string{"id"}, want: different(".n")},
 		{name: "version of a static file", was: `<script src="a.js?v=1">`, now: `<script src="a.js?v=2">`, live: true},
-		{name: "noise", was: `{"id":"NEW","n":1}`, now: `{"id":"NEW","n":1}`, live: true, want: outcome{Noisy: []string{".id"}}},
-		{name: "field beside noise", was: `{"id":"NEW","n":1}`, now: `{"id":"NEW","n":2}`, live: true, want: outcome{Different: []string{".n"}, Noisy: []string{".id"}}},
-		{name: "word beside noise", was: "NEW costs 5", now: "NEW costs 6", live: true, want: outcome{Different: []string{"body"}, Noisy: []string{"body"}}},
+		{name: "noise", was: `{"id":"NEW","n":1}`, now: `{"id":"NEW","n":1}`, live: true, want: outcome{Loose: []string{".id"}}},
+		{name: "field beside noise", was: `{"id":"NEW","n":1}`, now: `{"id":"NEW","n":2}`, live: true, want: outcome{Different: []string{".n"}, Loose: []string{".id"}}},
+		{name: "word beside noise", was: "NEW costs 5", now: "NEW costs 6", live: true, want: outcome{Different: []string{"body"}, Loose: []string{"body"}}},
 		{name: "noisy field vanishes", was: `{"id":"NEW","n":1}`, now: `{"n":1}`, live: true, want: different(".id")},
 		{name: "masked value", was: `{"token":"a"}`, now: `{"token":"b"}`, live: true, want: different(".token")},
-		{name: "only noise", was: "NEW", now: "NEW", live: true, want: outcome{Noisy: []string{"body"}, NotChecked: "cluster answers with another body each time"}},
+		{name: "only noise", was: "NEW", now: "NEW", live: true, want: outcome{Loose: []string{"body"}, NotChecked: "cluster answers with another body each time"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			// The pauses between the baseline's answers take no time in a bubble.
@@ -103,7 +99,7 @@ func TestCheckBodies(t *testing.T) {
 					baseline = answering(t, "cluster", 200, tt.was)
 				}
 				_, result := check(t, exchange(t, "GET http://shop/items", 200, tt.was), answering(t, "build", 200, tt.now), baseline, tt.ignore...)
-				got := outcome{Noisy: result.Noisy, NotChecked: result.NotChecked}
+				got := outcome{Loose: result.Loose, NotChecked: result.NotChecked}
 				for _, d := range result.Differences {
 					got.Different = append(got.Different, d.Field)
 				}
@@ -117,10 +113,8 @@ func TestCheckBodies(t *testing.T) {
 
 // Two builds that refuse a request alike have not shown that they agree.
 func TestStaleRequestIsNoPass(t *testing.T) {
-	for status, want := range map[int]string{
-		401: "no request for GET /items could be checked",
-		404: "most requests could not be checked", // a deletion is no gap by itself
-	} {
+	const want = "no request for GET /items could be checked"
+	for _, status := range []int{401, 404} {
 		report, result := check(t, exchange(t, "GET http://shop/items", 200, "ok"), answering(t, "build", status, "no"), answering(t, "cluster", status, "no"))
 		if result.NotChecked == "" || report.Compared != 0 {
 			t.Errorf("status %d: result = %+v, want one that is not checked", status, result)
@@ -189,10 +183,17 @@ func TestPlan(t *testing.T) {
 		send, _, err := Plan(tt.all, tt.rules)
 		var got []string
 		for _, r := range send {
-			got = append(got, formatRoute(r))
+			got = append(got, formatRoute(r.Detail))
 		}
 		if diff := cmp.Diff(tt.want, got); diff != "" || err != nil {
 			t.Errorf("%s: error %v, requests (-want +got):\n%s", tt.name, err, diff)
 		}
 	}
+}
+
+type object = map[string]any
+
+func countNothing(_ context.Context, _ *inspector.Request, during func()) map[string]int {
+	during()
+	return nil
 }

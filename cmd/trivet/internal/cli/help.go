@@ -33,6 +33,7 @@ var flagSections = []section{
 	{"Intercept Flags:", "route method key wiretap replace to no-capture"},
 	{"Environment and Volume Flags:", "container env env-file mount volume"},
 	{"Network Flags:", "network also-proxy never-proxy via"},
+	{"Comparison Flags:", "diff baseline ignore reads"},
 	{"Rollout Flags:", "on waves bake max-failed skip-preflight wait"},
 	{"Build Flags:", "define include source-only"},
 	{"Manifest Flags:", "manifest program target map interval param map-size privileged"},

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/client"
+	"trivet/client/capture"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/local/requests/inspector"
@@ -27,31 +28,51 @@ const baselineCluster, baselineRecording = "cluster", "recording"
 // baselineTimeout is how much longer than in the recording the baseline may take to answer.
 const baselineTimeout = 30 * time.Second
 
+// reflectionTimeout bounds one call for the schema of a gRPC service.
+const reflectionTimeout = 30 * time.Second
+
 // A baseline is what --diff compares the user's build with.
 type baseline struct {
 	// build is nil for the recording.
 	build *verdict.Build
-	// summary is the first line of the output.
-	summary string
-	close   func()
+	// name completes the sentence "Comparing your build with …".
+	name  string
+	close func()
 }
 
-// openBaseline returns the baseline that --baseline names. The default is the cluster's build if
-// that can be reached, and otherwise the recording.
-func (o *replayOptions) openBaseline(ctx context.Context, a *cli.App, h *inspector.History, requests []*inspector.Request) (baseline, error) {
-	b := baseline{summary: "Comparing your build with the recording.", close: func() {}}
-	reads := slices.DeleteFunc(slices.Clone(requests), func(r *inspector.Request) bool { return verdict.IsWrite(r.Method) })
+// describe returns the first line of the output, for a run that sends these numbers of requests.
+func (b baseline) describe(reads, writes int) string {
 	switch {
-	case !o.rules.Diff || o.baseline == baselineRecording:
-		return b, nil
-	case len(reads) == 0:
-		b.summary = "Comparing your build with the recording, because a write is sent to no other build."
+	case b.build == nil:
+		return "Comparing your build with " + b.name + "."
+	case b.build.TakesWrites && writes > 0:
+		return "Comparing your build with " + b.name + ", which gets each write once, and each read at least twice."
+	case reads == 0:
+		return "Comparing your build with the recording, because " + b.name + " must not get a possible write."
+	}
+	return "Comparing your build with " + b.name + ", which gets each read at least twice."
+}
+
+// openBaseline returns the baseline that --baseline names, for the requests that may be sent. The default
+// is the cluster's build if that can be reached, and otherwise the recording.
+func (o *replayOptions) openBaseline(ctx context.Context, a *cli.App, h *inspector.History, requests []*inspector.Request) (baseline, error) {
+	b := baseline{name: verdict.Recording, close: func() {}}
+	// Only the pod or the build can tell whether a gRPC method is a read.
+	reads := slices.DeleteFunc(slices.Clone(requests), func(r *inspector.Request) bool {
+		return !o.rules.IsRead(r.Detail) && !verdict.MayHaveSchema(r)
+	})
+	switch {
+	case !o.rules.Diff || o.baseline == baselineRecording || len(requests) == 0:
 		return b, nil
 	case o.baseline != "" && o.baseline != baselineCluster:
 		to, _ := inspector.ParseAddress(o.baseline) // completeRules has checked it
 		b.build = newLiveBuild(h, "the baseline", func(ctx context.Context, _ *inspector.Request) (net.Conn, error) { return to.Dial(ctx) })
 		b.build.CountRoundTrips = countInSessions(h)
-		b.summary = fmt.Sprintf("Comparing your build with the one on %s, which gets each request twice.", to.Address)
+		b.build.TakesWrites = isOwnProgram(ctx, a, h, to, requests[0])
+		b.name = "the one on " + to.Address
+		return b, nil
+	case len(reads) == 0:
+		b.name += ", because the pod must not get a possible write"
 		return b, nil
 	}
 	pool, pod, err := openPod(ctx, a, reads)
@@ -64,7 +85,7 @@ func (o *replayOptions) openBaseline(ctx context.Context, a *cli.App, h *inspect
 	case err != nil && (o.baseline == baselineCluster || ctx.Err() != nil):
 		return b, fmt.Errorf("cannot compare with the cluster: %w", err)
 	case err != nil:
-		b.summary = fmt.Sprintf("Comparing your build with the recording, in which the data may be out of date. The cluster is not used: %s.", errs.From(err).Message)
+		b.name += ", in which the data may be out of date. The cluster is not used: " + errs.From(err).Message
 		return b, nil
 	}
 	b.build = newLiveBuild(h, "the cluster", func(ctx context.Context, r *inspector.Request) (net.Conn, error) {
@@ -77,7 +98,7 @@ func (o *replayOptions) openBaseline(ctx context.Context, a *cli.App, h *inspect
 		}
 		return counts
 	}
-	b.summary = fmt.Sprintf("Comparing your build with pod %s, which gets each request twice.", pod.Name())
+	b.name = "pod " + pod.Name()
 	b.close = func() { pod.Close(); pool.Close() }
 	return b, nil
 }
@@ -89,23 +110,86 @@ func (o *replayOptions) sendsToWorkload(ctx context.Context, a *cli.App, h *insp
 		return false
 	}
 	to, _ := inspector.ParseAddress(cmp.Or(o.address, strconv.Itoa(r.Port))) // sending reports the error
-	return cli.IsLocalhost(to.Address) && slices.ContainsFunc(a.ListLocalPorts(ctx, pool, r.Namespace, r.Workload), func(port uint16) bool {
-		return strings.HasSuffix(to.Address, fmt.Sprint(":", port))
+	return isWorkload(ctx, a, pool, to.Address, r)
+}
+
+// isWorkload reports whether the workload of r listens on an address of this machine.
+func isWorkload(ctx context.Context, a *cli.App, pool *client.Pool, address string, r *inspector.Request) bool {
+	return cli.IsLocalhost(address) && slices.ContainsFunc(a.ListLocalPorts(ctx, pool, r.Namespace, r.Workload), func(port uint16) bool {
+		return strings.HasSuffix(address, fmt.Sprint(":", port))
 	})
 }
 
-// reachedOriginal reports whether r went to its workload by default, as when "trivet run" has failed.
-// It asks only a running "trivet dev", because a replay must not otherwise wait for a cluster.
-func (o *replayOptions) reachedOriginal(ctx context.Context, a *cli.App, h *inspector.History, r *inspector.Request) bool {
-	if o.address != "" || cli.CheckDevRunning(filepath.Dir(a.Getenv("TRIVET_CONFIG"))) != nil {
-		return false
+// dialDev returns nil unless "trivet dev" runs. A replay must not wait for any other cluster that it does not need.
+func dialDev(ctx context.Context, a *cli.App) *client.Pool {
+	if cli.CheckDevRunning(filepath.Dir(a.Getenv("TRIVET_CONFIG"))) != nil {
+		return nil
 	}
 	pool, err := a.Dial(ctx)
 	if err != nil {
+		return nil
+	}
+	return pool
+}
+
+// reachedOriginal reports whether r went to its workload by default, as when "trivet run" has failed.
+func (o *replayOptions) reachedOriginal(ctx context.Context, a *cli.App, h *inspector.History, r *inspector.Request) bool {
+	if o.address != "" {
+		return false
+	}
+	pool := dialDev(ctx, a)
+	if pool == nil {
 		return false
 	}
 	defer pool.Close()
 	return o.sendsToWorkload(ctx, a, h, pool, r)
+}
+
+// isOwnProgram reports whether an address is on this machine, and not known to lead to a pod.
+func isOwnProgram(ctx context.Context, a *cli.App, h *inspector.History, to capture.Origin, r *inspector.Request) bool {
+	if to.Network == "unix" {
+		return true
+	}
+	_, portText, _ := net.SplitHostPort(to.Address) // an invalid address is not localhost
+	port, err := strconv.ParseUint(portText, 10, 16)
+	if err != nil || !cli.IsLocalhost(to.Address) || h.IsForward(uint16(port)) {
+		return false
+	}
+	pool := dialDev(ctx, a)
+	if pool == nil {
+		return true
+	}
+	defer pool.Close()
+	return !isWorkload(ctx, a, pool, to.Address, r)
+}
+
+// loadSchema asks for the gRPC services of requests by reflection. The baseline's word comes first, because it is the
+// one that a method without side effects is sent to.
+func (o *replayOptions) loadSchema(ctx context.Context, h *inspector.History, requests []*inspector.Request, base baseline) verdict.Schema {
+	callerFor := func(send func(context.Context, *inspector.Request) (inspector.Detail, error)) verdict.Caller {
+		return func(ctx context.Context, r *inspector.Request, method string, message []byte) []string {
+			ctx, cancel := context.WithTimeout(ctx, reflectionTimeout)
+			defer cancel()
+			call, err := h.NewCall(r, method, message)
+			if err != nil {
+				return nil
+			}
+			d, err := send(ctx, call)
+			if err != nil { // the replay itself reports a program that does not answer
+				return nil
+			}
+			_ = h.Remove(d.ID) // it would only be in the way in the list of requests
+			return d.Reveal().Response.Parts()
+		}
+	}
+	var callers []verdict.Caller
+	if base.build != nil {
+		callers = append(callers, callerFor(base.build.Send))
+	}
+	callers = append(callers, callerFor(func(ctx context.Context, r *inspector.Request) (inspector.Detail, error) {
+		return h.Send(ctx, r, o.address)
+	}))
+	return verdict.LoadSchema(ctx, requests, callers...)
 }
 
 // openPod returns a pod of the workload that requests are for. The caller must close it, and then the pool.

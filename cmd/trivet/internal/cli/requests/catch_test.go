@@ -16,6 +16,11 @@ func TestSuggestCheck(t *testing.T) {
 		return inspector.Detail{Summary: inspector.Summary{Method: method, Status: status}, Request: inspector.Message{Header: header}}
 	}
 	form := capture.Field{Name: "Content-Type", Value: "application/x-www-form-urlencoded"}
+	call := request("POST", 200)
+	call.GRPCStatus = "OK"
+	failedQuery := request("POST", 200)
+	failedQuery.Request.Content = `{"query":"{cart}"}`
+	failedQuery.Response.Content = `{"errors":[{"message":"no cart"}]}`
 	const plain, cautious = "To check your build: trivet replay ", "To check your build (this repeats a possible write, with its caller's credentials): trivet replay "
 	for _, c := range []struct {
 		caught []inspector.Detail
@@ -28,6 +33,8 @@ func TestSuggestCheck(t *testing.T) {
 		{[]inspector.Detail{request("GET", 500), request("PUT", 500), request("PUT", 500)}, client.Catch{}, plain + errs.ShellQuote("a.har#2") + " --expect 2xx"},
 		{[]inspector.Detail{request("POST", 200)}, client.Catch{}, cautious + "a.har --diff"},
 		{[]inspector.Detail{request("POST", 200), request("POST", 200)}, client.Catch{ResponseText: "errors"}, cautious + errs.ShellQuote("a.har#1")},
+		{[]inspector.Detail{call, call}, client.Catch{}, plain + "a.har --diff"},
+		{[]inspector.Detail{failedQuery, failedQuery}, client.Catch{ResponseText: "errors"}, plain + "a.har --expect 2xx"},
 		{[]inspector.Detail{request("GET", 200)}, client.Catch{SlowerThan: time.Second}, plain + "a.har"},
 	} {
 		s := saver{path: "a.har", file: new(inspector.HARFile)}

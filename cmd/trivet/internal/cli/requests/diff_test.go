@@ -98,18 +98,18 @@ func TestDiffWhileDataChanges(t *testing.T) {
 	file, baseline := m.save(caught...), startProgram(t, s.build(0))
 	same, wrong := startProgram(t, s.build(0)), startProgram(t, s.build(1000))
 
-	out := m.want(0, same.diff(file, baseline), "no difference in 60 requests; 1 not checked", "ignored noise in body\n")
-	if first, _, _ := strings.Cut(out, "\n"); !strings.Contains(first, baseline.address+", which gets each request twice") {
+	out := m.want(0, same.diff(file, baseline), "no difference in 60 requests; 60 compared only loosely; 1 not checked", "compared loosely: body\n")
+	if first, _, _ := strings.Cut(out, "\n"); !strings.Contains(first, baseline.address+", which gets each read at least twice") {
 		t.Errorf("the first line is %q", first)
 	}
-	if len(baseline.seen) != 2*60 || strings.Contains(out, "--writes") {
-		t.Errorf("the baseline got %d requests, want 120; the output, which must not suggest --writes, is:\n%s", len(baseline.seen), out)
+	// Only the first requests of a route need many rounds.
+	if len(baseline.seen) > 6*60 || strings.Contains(out, "--writes") {
+		t.Errorf("the baseline got %d requests for 60; the output, which must not suggest --writes, is:\n%s", len(baseline.seen), out)
 	}
 	out = m.want(1, wrong.diff(file, baseline), "GET /list/{id}: 20 of 20", "GET /page/{id}: 20 of 20", "GET /shuffled/{id}: 20 of 20", `<td class="price">110`)
 	if n := strings.Count(out, ".items[].price is 10"); n != 2 || strings.Count(out, "in your build") != n {
 		t.Errorf("want only the price of each list:\n%s", out)
 	}
-	m.want(1, same.diff(file, baseline)+" --writes", "Repeating 1 write", "POST /list: 1 of 1")
 	if slices.ContainsFunc(baseline.seen, func(request string) bool { return !strings.HasPrefix(request, "GET") }) {
 		t.Error("the baseline got a write")
 	}
@@ -117,11 +117,12 @@ func TestDiffWhileDataChanges(t *testing.T) {
 }
 
 // sequence returns a handler that answers with each of bodies in turn, and then with the last. A body
-// may begin with a header, or with "Status: CODE", on a line that ends in "|".
+// may begin with a header, or with "Status: CODE", on a line that ends in "|". NEW stands for a word that never repeats.
 func sequence(bodies ...string) http.HandlerFunc {
 	var next atomic.Int64
 	return func(w http.ResponseWriter, r *http.Request) {
 		body, status := bodies[min(int(next.Add(1)), len(bodies))-1], http.StatusOK
+		body = strings.ReplaceAll(body, "NEW", fmt.Sprint("x", mathrand.Uint32()))
 		for head, rest, ok := strings.Cut(body, "|"); ok; head, rest, ok = strings.Cut(body, "|") {
 			name, value, _ := strings.Cut(head, ": ")
 			if _, err := fmt.Sscanf(head, "Status: %d", &status); err != nil {
@@ -145,22 +146,23 @@ func TestDiffWithLiveBaseline(t *testing.T) {
 		want            string
 	}{
 		"heading below a random name": {
-			baseline: []string{"<a id=x1>\n<h1>Orders</h1>\n<p>3 items</p>", "<a id=x2>\n<h1>Orders</h1>\n<p>3 items</p>", "<a id=x4>\n<h1>Orders</h1>\n<p>3 items</p>"}, build: []string{"<a id=x3>\n<h1>Odrers</h1>\n<p>4 items</p>"},
-			code: 1, want: "line 2 (1 request)\n        the baseline: <a id=x1> <h1>Orders</h1> <p>3 items</p>\n          your build: <a id=x3> <h1>Odrers</h1> <p>4 items</p>\n      line 3",
+			baseline: []string{"<a id=NEW>\n<h1>Orders</h1>\n<p>3 items</p>"}, build: []string{"<a id=x3>\n<h1>Odrers</h1>\n<p>4 items</p>"},
+			code: 1, want: "your build: <a id=x3> <h1>Odrers</h1> <p>4 items</p>\n      line 3",
 		},
 		"wrong word beside noise":   {baseline: []string{`["at 1 paid"]`, `["at 2 paid"]`}, build: []string{`["at 3 due"]`}, code: 1, want: `"at 3 due"`},
 		"missing part with noise":   {baseline: []string{"a <b>1 c</b>", "a <b>2 c</b>"}, build: []string{"a "}, code: 1, want: "line 1"},
 		"noise that vanishes":       {baseline: []string{`{"at":1}`, `{"at":2}`}, build: []string{`{"at":null}`}, code: 1, want: "and null in your build"},
-		"random keys":               {baseline: []string{`{"m":{"a":1}}`, `{"m":{"b":1}}`}, build: []string{`{"m":{"c":1}}`}, want: "Passed"},
-		"two answers agree by luck": {baseline: []string{`[1]`, `[1]`, `[2]`, `[1]`, `[3]`, `[1]`, `[1]`, `[4]`}, build: []string{`[5]`}, want: "Passed"},
+		"random keys":               {baseline: []string{`{"m":{"NEW":1}}`}, build: []string{`{"m":{"c":1}}`}, want: "Passed"},
+		"two answers agree by luck": {baseline: []string{`[1]`, `[1]`, `[2]`, `[1]`, `[3]`}, build: []string{`[5]`, `[3]`}, want: "Passed"},
 		"wrong value that changes":  {baseline: []string{`[1]`, `[1]`, `[2]`}, build: []string{`[101]`, `[102]`}, code: 1, want: "is 2 in the baseline and 102 in"},
-		"wrong only at first":       {baseline: []string{`[1]`}, build: []string{`[2]`, `[1]`}, code: 1, want: "and 2 in your build"},
+		"wrong only at first":       {baseline: []string{`[1]`}, build: []string{`[2]`, `[1]`}, want: "compared loosely: .[]"},
+		"wrong now and then":        {baseline: []string{`[1]`}, build: []string{`[2]`, `[1]`, `[2]`, `[1]`, `[2]`}, code: 1, want: "and 2 in your build"},
 		"data that changes back":    {baseline: []string{`{"a":1,"b":1}`, `{"a":2,"b":1}`}, build: []string{`{"a":2,"b":2}`, `{"a":2,"b":1}`}, want: "Passed"},
-		"wrong at first with noise": {baseline: []string{"a x1", "a x2", "a x3"}, build: []string{"b x4", "a x5"}, code: 1, want: "your build: b"},
+		"empty token":               {baseline: []string{"NEW"}, build: []string{""}, code: 1, want: "line 1"},
 		"stable order":              {baseline: []string{`[1,2,3]`}, build: []string{`[1,3,2]`}, code: 1, want: "the order of .[] is 2 at index 1"},
-		"all noise":                 {baseline: []string{"a1", "a2"}, build: []string{"a3"}, code: 1, want: "answers with another body each time"},
+		"all noise":                 {baseline: []string{"NEW"}, build: []string{"a3"}, code: 1, want: "answers with another body each time"},
 		"masked and wrong":          {baseline: []string{`{"session":"hunter-1"}`}, build: []string{`{"session":"hunter-2"}`}, code: 1, want: ".session is *masked*"},
-		"masked and random":         {baseline: []string{`{"token":"hunter-1"}`, `{"token":"hunter-2"}`}, build: []string{`{"token":"hunter-3"}`}, want: "Passed"},
+		"masked and random":         {baseline: []string{`{"token":"hunter-NEW"}`}, build: []string{`{"token":"hunter-3"}`}, want: "Passed"},
 		"redirect":                  {baseline: []string{"Status: 302|Location: /a/1|"}, build: []string{"Status: 302|Location: /b/1|"}, code: 1, want: `header location is "/a/1" in the baseline and "/b/1" in`},
 		"same redirect":             {baseline: []string{"Status: 302|Location: /a/1|"}, build: []string{"Status: 302|Location: /a/1|"}, want: "status 302 to /a/{id}"},
 		"redirect to TLS":           {baseline: []string{"Status: 302|Location: http://HOST/a|"}, build: []string{"Status: 302|Location: https://HOST/a|"}, code: 1, want: "header location"},
@@ -173,6 +175,7 @@ func TestDiffWithLiveBaseline(t *testing.T) {
 		"ignored words":             {baseline: []string{"on web-0"}, build: []string{"on laptop"}, flags: "--ignore web-0,laptop", want: "Passed"},
 		"pattern in a field":        {baseline: []string{`{"a":"v1 x"}`}, build: []string{`{"a":"v2 x"}`}, flags: `--ignore v\d`, want: "Passed"},
 		"path in a list":            {baseline: []string{`[{"a":1}]`}, build: []string{`[{"a":2}]`}, flags: "--ignore .[].a", want: "Passed"},
+		"path only in a list":       {baseline: []string{`{"a":1}`}, build: []string{`{"a":2}`}, flags: "--ignore .[].a", code: 1, want: ".a is 1"},
 		"useless ignore":            {baseline: []string{`{"a":1}`}, build: []string{`{"a":1}`}, flags: "--ignore a,b", want: "--ignore b matches no field"},
 		"invalid ignore":            {baseline: []string{""}, build: []string{""}, flags: "--ignore (", code: 2, want: "missing closing )"},
 		"denied":                    {recorded: "a", baseline: []string{"Status: 401|"}, build: []string{"Status: 401|"}, code: 1, want: "401 instead of 200, so " + expired},
@@ -210,7 +213,7 @@ func TestUncheckedRouteIsNoPass(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t)
 	handle := func(w http.ResponseWriter, r *http.Request) {
-		w.WriteHeader(map[string]int{"/public": 200, "/orders/1": 200, "/orders/2": 401, "/private": 401, "/deleted": 404}[r.URL.Path])
+		w.WriteHeader(map[string]int{"/public": 200, "/orders/1": 200, "/orders/2": 401, "/orders/3": 404, "/private": 401, "/deleted": 404}[r.URL.Path])
 	}
 	build, baseline := startProgram(t, handle), startProgram(t, handle)
 	diff := func(paths ...string) string {
@@ -220,9 +223,10 @@ func TestUncheckedRouteIsNoPass(t *testing.T) {
 		}
 		return build.diff(m.save(caught...), baseline)
 	}
-	m.want(0, diff("/public", "/orders/1", "/orders/2", "/deleted"), "no difference in 2 requests; 2 not checked", "Not checked: 1 request (the baseline now answers with 404 instead of 200)")
+	m.want(0, diff("/public", "/orders/1", "/orders/2", "/orders/3"), "no difference in 2 requests; 2 not checked", "Not checked: 1 request (the baseline now answers with 404 instead of 200)")
 	m.want(1, diff("/public", "/orders/1", "/private"), "no request for GET /private could be checked", "-H 'Cookie: VALUE'")
-	m.want(1, diff("/public", "/deleted", "/deleted"), "most requests could not be checked")
+	m.want(1, diff("/public", "/deleted"), "no request for GET /deleted could be checked")
+	m.want(1, diff("/orders/1", "/orders/3", "/orders/3"), "most requests could not be checked")
 	m.want(6, build.replay(m.save(get("/", "")))+" --diff --baseline 1", "the baseline does not answer", "--baseline recording")
 	m.want(2, build.diff(m.save(get("/", "")), build), "the same program")
 }
@@ -262,7 +266,7 @@ func TestDiffOfProtobuf(t *testing.T) {
 	serve := func(message string) string {
 		return startProgram(t, sequence("Content-Type: application/grpc|"+http.TrailerPrefix+"Grpc-Status: 0|"+frame(0, message))).replay(file) + " --diff"
 	}
-	m.want(0, serve(second+first+"\x12\x02\x08\x01\x18\x05"), "a write is sent to no other build", "What was written is not checked")
+	m.want(0, serve(second+first+"\x12\x02\x08\x01\x18\x05"), "What was written is not checked")
 	m.want(1, serve(second+first+"\x12\x02\x08\x02\x18\x06"), ".2.1 is 1 in the recording and 2 in", ".3 is 5 in the recording and 6 in")
 	m.want(0, serve(second+first+"\x12\x02\x08\x02\x18\x05")+" --ignore .2.1")
 }

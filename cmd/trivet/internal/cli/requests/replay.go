@@ -26,14 +26,16 @@ import (
 	"trivet/internal/render"
 	"trivet/local/requests/inspector"
 	"trivet/local/requests/verdict"
+	"trivet/local/runsession/project"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 type replayOptions struct {
-	address, baseline       string
-	headers, expect, ignore []string
-	list, show, curl        bool
-	rules                   verdict.Rules
+	address, baseline              string
+	headers, expect, ignore, reads []string
+	list, show, curl               bool
+	rules                          verdict.Rules
+	project                        intercept.ProjectOptions
 }
 
 // NewReplayCommand returns the "trivet replay" command.
@@ -52,9 +54,13 @@ It goes to the local port of your intercept, or else to the pod's port in your
 for 10 minutes, which leaves time for a breakpoint. It never contacts the host
 that a file names, and follows no redirect.
 
---diff also sends each GET or HEAD to the workload's pod, before and after your
-program, and ignores whatever those two answers disagree on. Without a cluster, it
-compares with the recording.
+--diff also sends each read to the workload's pod, before and after your program,
+which must keep whatever those two answers have in common. A difference counts if
+it recurs. Without a cluster, --diff compares with the recording.
+
+A read is a GET, HEAD or OPTIONS, a GraphQL query, a gRPC method that declares no
+side effects, or a route in --reads. Anything else may write. It never goes to the
+pod, and is left out of a batch unless you add --writes.
 
 The exit code is 1 if --expect or --diff is not met, or if too little could be checked.`,
 		Example: `  # Send the last request to your program
@@ -65,6 +71,9 @@ The exit code is 1 if --expect or --diff is not met, or if too little could be c
 
   # Check that no other response has changed
   trivet replay good.har --diff
+
+  # Also compare the calls of a gRPC method that only reads
+  trivet replay good.har --diff --reads /shop.Stock/Get
 
   # Compare with another local build, apart from a field and a line of the pages
   trivet replay good.har --diff --to 3000 --baseline 3001 --ignore version --ignore 'Built on .*'
@@ -90,7 +99,7 @@ The exit code is 1 if --expect or --diff is not met, or if too little could be c
 				ctx, cancel = context.WithTimeout(ctx, a.Flags.Timeout)
 				defer cancel()
 			}
-			return o.run(ctx, a, args)
+			return o.run(ctx, a, cmd, args)
 		},
 	}
 	f := cmd.Flags()
@@ -100,16 +109,20 @@ The exit code is 1 if --expect or --diff is not met, or if too little could be c
 	f.BoolVar(&o.rules.Diff, "diff", false, "Fail unless each response has the status, headers and body of the baseline's")
 	f.StringVar(&o.baseline, "baseline", "", "Compare with this `build`: cluster, recording, or an address as for --to (default: cluster if it can be reached)")
 	f.StringArrayVar(&o.ignore, "ignore", nil, "Leave this `part` out of --diff: a header, a field at any depth, a path such as .items[].id, or a regular expression for text (repeatable)")
-	f.BoolVar(&o.rules.Writes, "writes", false, "Of several requests, also send those other than GET, HEAD and OPTIONS, with their callers' credentials")
+	f.StringArrayVar(&o.reads, "reads", nil,
+		"Let a replay repeat this `route` and send it to the pod, because it only reads: 'POST /search' or /shop.Stock/Get (repeatable)")
+	f.BoolVar(&o.rules.Writes, "writes", false, "Of several requests, also send those that may write, with their callers' credentials")
 	f.StringVar(&o.rules.Host, "site", "", "Of a browser's requests, send those for this `host` (default: the one with the most)")
 	f.BoolVar(&o.list, "list", false, "List the requests on this machine, and send nothing")
 	f.BoolVar(&o.show, "show", false, "Print the request and its response, and send nothing")
 	f.BoolVar(&o.curl, "curl", false, "Print the request as a curl command with masked credentials, and send nothing")
-	for _, sending := range []string{"to", "expect", "diff", "writes", "site"} {
+	o.project.AddFlagsForKey(cmd, "reads")
+	project.MarkSensitive(f, "reads") // a wrong route repeats writes in the pod
+	for _, sending := range []string{"to", "expect", "diff", "reads", "writes", "site"} {
 		cmd.MarkFlagsMutuallyExclusive(sending, "list", "show", "curl")
 	}
 	cmd.MarkFlagsMutuallyExclusive("header", "list", "show")
-	cli.CompleteNoFiles(cmd, "to", "header", "ignore", "site")
+	cli.CompleteNoFiles(cmd, "to", "header", "ignore", "reads", "site")
 	cli.CompleteFlag(cmd, "baseline", cli.CompleteValues(baselineCluster, baselineRecording))
 	cli.CompleteFlag(cmd, "expect", cli.CompleteValues("2xx", "OK"))
 	return cmd
@@ -134,7 +147,7 @@ func completeIDs(a *cli.App) cobra.CompletionFunc {
 	}
 }
 
-func (o *replayOptions) run(ctx context.Context, a *cli.App, args []string) error {
+func (o *replayOptions) run(ctx context.Context, a *cli.App, cmd *cobra.Command, args []string) error {
 	if err := o.completeRules(); err != nil {
 		return err
 	}
@@ -169,7 +182,32 @@ func (o *replayOptions) run(ctx context.Context, a *cli.App, args []string) erro
 		}
 		return err
 	}
+	if err := o.loadReads(a, cmd, requests); err != nil {
+		return err
+	}
 	return o.send(ctx, a, h, requests)
+}
+
+// loadReads fills in o.rules.Reads from the flag, or else from the project file if that can make a difference.
+func (o *replayOptions) loadReads(a *cli.App, cmd *cobra.Command, requests []*inspector.Request) error {
+	mayWrite := func(r *inspector.Request) bool { return !o.rules.IsRead(r.Detail) }
+	if (o.rules.Diff || len(requests) > 1) && slices.ContainsFunc(requests, mayWrite) {
+		notice, err := o.project.ApplyKey(a, cmd)
+		if err != nil {
+			return err
+		}
+		if notice != "" {
+			a.Printer().Notef("%s", notice)
+		}
+	}
+	for _, value := range o.reads {
+		route, err := verdict.ParseReadRoute(value)
+		if err != nil {
+			return render.Usagef("--reads: %v", err)
+		}
+		o.rules.Reads = append(o.rules.Reads, route)
+	}
+	return nil
 }
 
 // completeRules validates the flags and fills in o.rules.

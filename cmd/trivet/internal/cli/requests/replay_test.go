@@ -14,6 +14,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -196,9 +197,10 @@ func TestDiffBodies(t *testing.T) {
 		{`{"a":1}`, `{"a":"1"}`, `.a is 1 in the recording and "1" in`},
 		{`{"a":null}`, `{}`, ".a is null in the recording and absent in"},
 		{`{"a":[]}`, `{"a":null}`, ".a is [] in the recording and null in"},
-		{`[1,2]`, `[1,2,3]`, ".[] is absent in the recording and 3 in"},
-		{`[{"a":1},{"a":2}]`, `[{"a":2},{"a":1}]`, `the order of .[] is {"a":1} at index 0 in the recording and {"a":2} at index 0 in`},
-		{`[{"a":1,"b":1},{"a":2,"b":2},{"a":3,"b":3}]`, `[{"a":2,"b":2},{"a":3,"b":3}]`, `.[] is {"a":1,"b":1} in the recording and absent in`},
+		{`[1,2]`, `[1,2,3]`, ".[]: your build has 1 item that the recording lacks, such as 3"},
+		{`[{"a":1},{"a":2}]`, `[{"a":2},{"a":1}]`, `the order of .[] is {"a":1} at index 0 in the recording and {"a":1} at index 1 in`},
+		{`[{"a":1,"b":1},{"a":2,"b":2},{"a":3,"b":3}]`, `[{"a":2,"b":2},{"a":3,"b":3}]`, `your build lacks 1 item that the recording has, such as {"a":1,"b":1}`},
+		{`[{"id":1,"n":0},{"id":2,"n":0}]`, `[{"id":3,"n":0},{"id":4,"n":0}]`, `lacks 2 items that the recording has, such as {"id":1,"n":0}`},
 		{`[true,false,false]`, `[false,false,false]`, `.[] is true in the recording and false in`},
 		{`{"pin":1,"next":"/a?token=abc&b=1"}`, `{"pin":22,"next":"/a?token=de&b=1"}`, ""},
 		{`{"next":"/a?token=abc&b=1"}`, `{"next":"/a?token=de&b=2"}`, `.next is "/a?token=*masked*&b=1"`},
@@ -218,11 +220,28 @@ func TestDiffBodies(t *testing.T) {
 	}
 	large := strings.Repeat("a", capture.MaxBody+1)
 	p := startProgram(t, respond(large))
-	m.want(1, p.replay(m.save(get("/", large)))+" --diff", "no response body was compared", "exceeds 1 MiB")
+	m.want(1, p.replay(m.save(get("/", large)))+" --diff", "no request for GET / could be checked", "exceeds 1 MiB")
 	if out := m.want(0, p.replay(m.save(get("/", "a")))+" --expect 2xx", "--show"); len(out) > 2000 {
 		t.Errorf("the verdict follows %d bytes", len(out))
 	}
 	m.want(1, p.replay(m.save(get("/", "a")))+" --diff", "the recording: a\n")
+}
+
+func TestMaskedValuesAreNamed(t *testing.T) {
+	m, p := newMachine(t), startProgram(t, respond(`{"session":{"user":2},"pass_rate":0.1,"n":1}`))
+	file := m.save(get("/", `{"session":{"user":1},"pass_rate":0.9,"n":1}`))
+	m.want(0, p.replay(file)+" --diff", "masked, so not compared: .pass_rate, .session", "1 request; 1 compared only loosely.")
+	const token = "eyJhbGciOiJub25lIn0.eyJzdWIiOiIxIn0.c2ln"
+	m.want(1, startProgram(t, respond(token)).replay(m.save(get("/", token)))+" --diff", "the whole body is masked")
+}
+
+func TestVerdictIsNotBuriedInHeaders(t *testing.T) {
+	m, p := newMachine(t), startProgram(t, respond("ok"))
+	for flags, want := range map[string]bool{"": true, "--diff": false, "--expect 2xx": false} {
+		if out := m.want(0, p.replay(m.save(get("/", "ok")))+" "+flags); strings.Contains(out, "Content-Length") != want {
+			t.Errorf("with the flags %q, want headers to be %t:\n%s", flags, want, out)
+		}
+	}
 }
 
 func TestExpectAndWrites(t *testing.T) {
@@ -381,7 +400,8 @@ func TestGRPC(t *testing.T) {
 	}
 	owner, colleague, good := newMachine(t), newMachine(t), serve("0")
 	file := owner.save(call)
-	colleague.want(0, good.replay(file)+" --diff --expect OK", "HTTP/2 200")
+	colleague.want(0, good.replay(file)+" --diff --expect OK", "now OK")
+	good.seen = slices.DeleteFunc(good.seen, func(request string) bool { return strings.Contains(request, "ServerReflection") })
 	good.wantSeen(t, "POST /shop.Stock/Get|"+call.body)
 	colleague.want(1, serve("13").replay(file)+" --expect 2xx", "now Internal")
 	colleague.want(1, serve("5").replay(file)+" --diff", "is OK in the recording and NotFound in")
@@ -441,7 +461,7 @@ func TestChromium(t *testing.T) {
 	})
 	const file = "testdata/chromium.har"
 	m.want(2, "replay "+file, "--to PORT")
-	m.want(0, p.replay(file)+" --diff --writes", "no difference in 7 requests", "static files", "WebSockets", "--site stats.test", "whole request body")
+	m.want(0, p.replay(file)+" --diff --writes", "no difference in 8 requests", "static files", "WebSockets", "--site stats.test", "whole request body")
 	p.wantSeen(t, "GET /|", "GET /api/items/12?q=a|b sid=abc|", "GET /old sid=abc|", "GET /api/items/7 sid=abc|", "GET /cached sid=abc|", "GET /cached sid=abc|",
 		`POST /api/order sid=abc|{"item":"thé"}`, "POST /api/form sid=abc|a=b+c%26d")
 	m.want(0, p.replay(file)+" --diff --site stats.test")
@@ -457,8 +477,8 @@ func TestOtherExports(t *testing.T) {
 		{"name":"cookie","value":"a=1"},{"name":"cookie","value":"b=2"}]},"response":{"status":304,"content":{"size":2,"text":"b2s=","encoding":"base64"}}}`
 	const form = `{"request":{"method":"POST","url":"http://a.test/","postData":{"mimeType":"application/x-www-form-urlencoded","params":[{"name":"a","value":"b&c"}]}},
 		"response":{"status":200,"content":{"size":2}}}`
-	m.want(0, p.replay(file(cached, form, `{"request":{"method":"GET","url":"data:,a"}}`))+" --diff --writes", "not for HTTP", "2 not checked")
-	m.want(1, p.replay(file(form))+" --diff", "no response body was compared")
+	m.want(1, p.replay(file(cached, form, `{"request":{"method":"GET","url":"data:,a"}}`))+" --diff --writes", "not for HTTP", "2 not checked")
+	m.want(1, p.replay(file(form))+" --diff", "no request for POST / could be checked", "--expect 2xx")
 	p.wantSeen(t, "GET /?b a=1; b=2|", "POST /|a=b%26c", "POST /|a=b%26c")
 	for path, want := range map[string]string{
 		write(t, `{"log":{"entries":[`+cached): "not a valid HAR file: line 2",

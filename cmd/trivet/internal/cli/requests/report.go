@@ -35,6 +35,8 @@ const (
 
 	loginHint     = "add -H 'Cookie: VALUE' or -H 'Authorization: VALUE'"
 	sendAloneHint = "a request that you name alone, as in FILE#2, is sent even if it writes"
+	// declareReadsHint names no route, because trivet cannot know which of them is safe.
+	declareReadsHint = `If a possible write only reads, add --reads 'ROUTE' with its route, or list that under "reads:" in trivet.yaml.`
 )
 
 // A reportView also has the response, if there was only one request.
@@ -47,23 +49,31 @@ type reportView struct {
 
 // send replays requests in order, and prints the outcome, also if it has to stop early.
 func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.History, all []*inspector.Request) error {
-	requests, report, err := verdict.Plan(all, o.rules)
-	if err := cmp.Or(err, o.checkDestinations(requests)); err != nil {
+	candidates := verdict.ListCandidates(all, o.rules)
+	if err := o.checkDestinations(candidates); err != nil {
 		return err
 	}
-	view, single := reportView{Report: report}, len(all) == 1 && len(requests) == 1
-	base, err := o.openBaseline(ctx, a, h, requests)
+	base, err := o.openBaseline(ctx, a, h, candidates)
 	if err != nil {
 		return err
 	}
 	defer base.close()
+	if o.rules.Diff || len(all) > 1 { // one request is sent anyway, and its status needs no schema
+		o.rules.Schema = o.loadSchema(ctx, h, candidates, base)
+	}
+	requests, report, err := verdict.Plan(all, o.rules)
+	if err != nil {
+		return err
+	}
+	view := reportView{Report: report}
+	single := len(all) == 1 && len(requests) == 1
+	writes := len(slices.DeleteFunc(slices.Clone(requests), func(r *inspector.Request) bool { return o.rules.IsRead(r.Detail) }))
 	if o.rules.Diff && len(requests) > 0 {
-		view.Baseline = base.summary
+		view.Baseline = base.describe(len(requests)-writes, writes)
 		if !a.Printer().Format.Structured() {
-			fmt.Fprintln(a.Printer().Out, render.Clean(base.summary))
+			fmt.Fprintln(a.Printer().Out, render.Clean(view.Baseline))
 		}
 	}
-	writes := len(slices.DeleteFunc(slices.Clone(requests), func(r *inspector.Request) bool { return !verdict.IsWrite(r.Method) }))
 	if writes > 0 && len(all) > 1 {
 		a.Printer().Notef("Repeating %s with the credentials of the original callers, who may be other people.", countOf(writes, "write"))
 	}
@@ -78,10 +88,8 @@ func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.Histo
 			break
 		}
 		if single {
-			view.replayView, lines = &replayView{newDetailView(d), newSummaryView(r.Summary)}, formatReplay(r.Summary, d)
-			if o.judges() {
-				lines = abbreviate(lines, d.ID)
-			}
+			view.replayView = &replayView{newDetailView(d), newSummaryView(r.Summary)}
+			lines = o.formatResponse(r.Summary, d)
 		}
 	}
 	endProgress()
@@ -103,8 +111,14 @@ func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.Histo
 		}
 		out := reportWriter{colored: a.Printer().Width > 0 && a.Getenv("NO_COLOR") == ""}
 		out.writeReport(report, o.judges())
+		if o.rules.Diff && writes > 0 {
+			out.line(yellow, "Of %s, only the response was compared. What was written is not checked.", countOf(writes, "possible write"))
+		}
+		if o.mayGainFromReads(all, report) {
+			out.line("", "%s", declareReadsHint)
+		}
 		if err == nil && o.judges() {
-			out.writePass(report, o.rules.Diff, writes)
+			out.writePass(report, o.rules.Diff)
 		}
 		_, err := io.WriteString(w, out.String())
 		return err
@@ -117,6 +131,12 @@ func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.Histo
 		a.Warn("--ignore " + errs.ShellQuote(value) + " matches no field, header or text in the responses")
 	}
 	return cmp.Or(err, printErr)
+}
+
+// mayGainFromReads reports whether a possible write was skipped or has had no live baseline, although it may be a read.
+func (o *replayOptions) mayGainFromReads(all []*inspector.Request, report *verdict.Report) bool {
+	isUndeclared := func(r *inspector.Request) bool { return !o.rules.IsRead(r.Detail) && verdict.MayBeRead(r.Detail) }
+	return (o.rules.Diff || report.SkippedWrites != nil) && slices.ContainsFunc(all, isUndeclared)
 }
 
 // checkDestinations returns an error unless the user's program for each request is known.
@@ -166,15 +186,49 @@ func (o *replayOptions) findFailure(report *verdict.Report) error {
 	case report.Failed > 0 && !o.judges():
 		return errs.Errorf(codes.Unavailable, "%s ended without a complete response", countOf(report.Failed, "replay")).WithHint("see whether your program has crashed")
 	case report.Failed > 0:
-		return render.PartialFailuref("%d of %s failed the check", report.Failed, countOf(report.Sent, "request")).WithHint("%s", suggestNext(report))
-	case report.Gaps() != nil && slices.ContainsFunc(report.Results, func(r verdict.Result) bool { return r.NotChecked != "" }):
-		return render.PartialFailuref("the check is incomplete").WithHint("catch new requests; or, if the login has expired, " + loginHint)
-	case report.Gaps() != nil:
-		return render.PartialFailuref("the check is incomplete").WithHint(sendAloneHint)
-	case o.rules.Diff && report.Compared == 0:
-		return render.PartialFailuref("no response body was compared").WithHint("check only the status with --expect 2xx")
+		return render.PartialFailuref("%d of %s failed the check%s", report.Failed, countOf(report.Sent, "request"), describeLimits(report)).
+			WithHint("%s", suggestNext(report))
+	case report.Gaps() == nil:
+		return nil
 	}
-	return nil
+	incomplete := render.PartialFailuref("the check is incomplete%s", describeLimits(report))
+	switch {
+	case slices.ContainsFunc(report.Results, func(r verdict.Result) bool { return r.Stale }):
+		return incomplete.WithHint("catch new requests; or, if the login has expired, " + loginHint)
+	case slices.ContainsFunc(report.Results, func(r verdict.Result) bool { return r.NotChecked != "" }):
+		return incomplete.WithHint("check only the status with --expect 2xx")
+	}
+	return incomplete.WithHint(sendAloneHint)
+}
+
+// describeLimits returns the end of the last line, which says how much was compared only loosely or not at all.
+func describeLimits(report *verdict.Report) (text string) {
+	if report.Loose > 0 {
+		text += fmt.Sprintf("; %d compared only loosely", report.Loose)
+	}
+	if unchecked := countUnchecked(report); unchecked > 0 {
+		text += fmt.Sprintf("; %d not checked", unchecked)
+	}
+	return text
+}
+
+func countUnchecked(report *verdict.Report) (total int) {
+	for _, n := range report.NotChecked {
+		total += n
+	}
+	return total
+}
+
+// formatResponse returns the lines about a single replay. They leave out what would bury a verdict.
+func (o *replayOptions) formatResponse(original inspector.Summary, d inspector.Detail) []string {
+	lines := formatReplay(original, d)
+	switch {
+	case o.rules.Diff: // the differences show what matters
+		return lines
+	case o.judges():
+		return abbreviate(appendMessage(lines, inspector.Message{Body: d.Response.Body, Notes: d.Response.Notes}), d.ID)
+	}
+	return appendResponse(lines, d)
 }
 
 // abbreviate shortens the lines of a response, so that they do not bury the verdict.
@@ -213,7 +267,7 @@ type routeSummary struct {
 	name           string
 	failed, passed int
 	statuses       map[string]int
-	noisy          map[string]bool
+	loose, masked  map[string]bool
 	// examples has a difference for each place, and places the number of requests that differ there.
 	examples []example
 	places   map[string]int
@@ -235,8 +289,14 @@ func groupByRoute(results []verdict.Result) []*routeSummary {
 		if result.NotChecked != "" {
 			continue
 		}
-		r := cmp.Or(routes[result.Route], &routeSummary{name: result.Route, statuses: map[string]int{}, noisy: map[string]bool{}, places: map[string]int{}})
-		routes[r.name] = r
+		r := routes[result.Route]
+		if r == nil {
+			r = &routeSummary{
+				name: result.Route, statuses: map[string]int{}, places: map[string]int{},
+				loose: map[string]bool{}, masked: map[string]bool{},
+			}
+			routes[r.name] = r
+		}
 		r.statuses[result.Now]++
 		if result.Differences == nil {
 			r.passed++
@@ -247,8 +307,11 @@ func groupByRoute(results []verdict.Result) []*routeSummary {
 			r.notes = result.Notes
 		}
 		r.noted += min(1, len(result.Notes))
-		for _, field := range result.Noisy {
-			r.noisy[field] = true
+		for _, field := range result.Loose {
+			r.loose[field] = true
+		}
+		for _, field := range result.Masked {
+			r.masked[field] = true
 		}
 		places := map[string]bool{}
 		for _, d := range result.Differences {
@@ -285,18 +348,14 @@ func (w *reportWriter) writeReport(report *verdict.Report, judges bool) {
 	routes := groupByRoute(report.Results)
 	for _, r := range routes[:min(len(routes), maxRoutes)] {
 		passed := fmt.Sprintf("%s: %s, status %s", r.name, countOf(r.passed, "request"), strings.Join(slices.Sorted(maps.Keys(r.statuses)), ", "))
-		switch noisy := slices.Sorted(maps.Keys(r.noisy)); {
+		switch {
 		case r.failed > 0:
 			w.line(red, "FAIL  %s: %d of %s", r.name, r.failed, countOf(r.failed+r.passed, "request"))
 		case !judges:
 			w.line("", "sent  %s", passed)
-		case len(noisy) > 0:
-			if len(noisy) > maxFields {
-				noisy = append(noisy[:maxFields], "…")
-			}
-			w.line(green, "ok    %s; ignored noise in %s", passed, strings.Join(noisy, ", "))
 		default:
-			w.line(green, "ok    %s", passed)
+			limits := listFields("; compared loosely: ", r.loose) + listFields("; masked, so not compared: ", r.masked)
+			w.line(green, "ok    %s%s", passed, limits)
 		}
 		for _, e := range r.examples[:min(len(r.examples), maxFields)] {
 			w.writeExample(e, countOf(r.places[e.Place()], "request"))
@@ -312,7 +371,11 @@ func (w *reportWriter) writeReport(report *verdict.Report, judges bool) {
 		w.line("", "and %s; -o json lists all", countOf(more, "more route"))
 	}
 	for _, reason := range slices.Sorted(maps.Keys(report.NotChecked)) {
-		w.line(yellow, "Not checked: %s (%s)", countOf(report.NotChecked[reason], "request"), reason)
+		requests := countOf(report.NotChecked[reason], "request")
+		if reason == verdict.PossibleWrites {
+			reason += ": " + joinFirst(report.SkippedWrites)
+		}
+		w.line(yellow, "Not checked: %s (%s)", requests, reason)
 	}
 	gaps := report.Gaps()
 	for _, gap := range gaps[:min(len(gaps), maxRoutes)] {
@@ -320,8 +383,29 @@ func (w *reportWriter) writeReport(report *verdict.Report, judges bool) {
 	}
 }
 
+// listFields returns the label and the fields, or "" if there are none.
+func listFields(label string, fields map[string]bool) string {
+	if len(fields) == 0 {
+		return ""
+	}
+	return label + joinFirst(slices.Sorted(maps.Keys(fields)))
+}
+
+func joinFirst(names []string) string {
+	if len(names) > maxFields {
+		return strings.Join(names[:maxFields], ", ") + ", …"
+	}
+	return strings.Join(names, ", ")
+}
+
 func (w *reportWriter) writeExample(e example, requests string) {
 	switch {
+	case e.Missing > 0:
+		w.line("", "      %s: your build lacks %s that %s has, such as %s (%s)",
+			e.Field, countOf(e.Missing, "item"), e.baseline, e.Was, requests)
+	case e.Extra > 0:
+		w.line("", "      %s: your build has %s that %s lacks, such as %s (%s)",
+			e.Field, countOf(e.Extra, "item"), e.baseline, e.Now, requests)
 	case e.Expected != "":
 		w.line("", "      %s: expected %s, now %s (%s)", e.Field, e.Expected, e.Now, requests)
 	case e.Line == 0 && len(e.Was+e.Now) <= maxInline:
@@ -336,23 +420,14 @@ func (w *reportWriter) writeExample(e example, requests string) {
 	}
 }
 
-// writePass writes the last line of a run that has passed and has repeated a number of writes.
-func (w *reportWriter) writePass(report *verdict.Report, diff bool, writes int) {
-	unchecked := 0
-	for _, n := range report.NotChecked {
-		unchecked += n
+// writePass writes the last line of a run that has passed.
+func (w *reportWriter) writePass(report *verdict.Report, diff bool) {
+	if diff {
+		w.line(green, "Passed: no difference in %s%s.", countOf(report.Compared, "request"), describeLimits(report))
+		return
 	}
-	switch {
-	case !diff:
-		w.line(green, "Passed: %s with the expected status.", countOf(report.Sent, "request"))
-	case unchecked > 0:
-		w.line(green, "Passed: no difference in %s; %d not checked.", countOf(report.Compared, "request"), unchecked)
-	default:
-		w.line(green, "Passed: no difference in %s.", countOf(report.Compared, "request"))
-	}
-	if diff && writes > 0 {
-		w.line(yellow, "Of %s, only the response was compared, and with the recording. What was written is not checked.", countOf(writes, "write"))
-	}
+	checked := slices.DeleteFunc(slices.Clone(report.Results), func(r verdict.Result) bool { return r.NotChecked != "" })
+	w.line(green, "Passed: %s with the expected status%s.", countOf(len(checked), "request"), describeLimits(report))
 }
 
 // suggestNext returns the hint for a report with failures.

@@ -19,12 +19,16 @@ type saver struct {
 	file *inspector.HARFile
 	// reads counts the requests that a replay of the whole file sends.
 	reads int
+	// hasGRPC is set if any request is a gRPC call. Only the replay can find out which of those are reads.
+	hasGRPC bool
 	// succeeded is set if any request has not failed. failedWrite is the position of the first possible write
 	// that has, from 1.
 	succeeded   bool
 	failedWrite int
 	// mayRedirect is set if a redirect can be a request's success, as for a form or a page.
 	mayRedirect bool
+	// hasGraphQLErrors is set if any response has them. --expect then notices the text that the catch has looked for.
+	hasGraphQLErrors bool
 }
 
 func (s *saver) open(a *cli.App) error {
@@ -56,10 +60,12 @@ func (s *saver) add(d inspector.Detail) error {
 func (s *saver) note(d inspector.Detail) {
 	h := d.Request.Header
 	s.mayRedirect = s.mayRedirect || d.Status/100 == 3 || strings.Contains(h.Get("accept"), "text/html") || strings.Contains(h.Get("content-type"), "form")
-	s.succeeded = s.succeeded || !d.Failed()
-	if !verdict.IsWrite(d.Method) {
+	s.succeeded = s.succeeded || !verdict.HasFailed(d)
+	s.hasGraphQLErrors = s.hasGraphQLErrors || verdict.HasGraphQLErrors(d)
+	s.hasGRPC = s.hasGRPC || d.GRPCStatus != ""
+	if new(verdict.Rules).IsRead(d) {
 		s.reads++
-	} else if d.Failed() {
+	} else if verdict.HasFailed(d) {
 		s.failedWrite = cmp.Or(s.failedWrite, s.file.Count)
 	}
 }
@@ -80,17 +86,18 @@ func (s *saver) suggestCheck(c client.Catch) string {
 	// In a mixed file, some failures are the right answers, such as a 404.
 	onlyFailures := !s.succeeded || s.failedWrite > 0
 	switch {
-	case c.ResponseText != "" || c.SlowerThan > 0:
+	case (c.ResponseText != "" && !s.hasGraphQLErrors) || c.SlowerThan > 0:
 		flags = "" // either check would pass while the bug is there
 	case onlyFailures && s.mayRedirect:
 		flags = " --expect 2xx,3xx"
 	case onlyFailures:
 		flags = " --expect 2xx"
 	}
-	if s.failedWrite == 0 && s.reads == 0 {
+	onlyWrites := s.reads == 0 && (!s.hasGRPC || s.file.Count == 1)
+	if s.failedWrite == 0 && onlyWrites {
 		caution = " (this repeats a possible write, with its caller's credentials)"
 	}
-	if s.file.Count > 1 && (s.failedWrite > 0 || s.reads == 0) {
+	if s.file.Count > 1 && (s.failedWrite > 0 || onlyWrites) {
 		name += fmt.Sprint("#", max(s.failedWrite, 1))
 	}
 	return fmt.Sprintf("To check your build%s: trivet replay %s%s", caution, errs.ShellQuote(name), flags)

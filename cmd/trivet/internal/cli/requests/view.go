@@ -149,10 +149,10 @@ func formatReplay(original inspector.Summary, d inspector.Detail) []string {
 	if original.Workload != "" {
 		name += fmt.Sprintf(" for %s/%s", original.Namespace, original.Workload)
 	}
-	return appendResponse([]string{
+	return []string{
 		fmt.Sprintf("Replayed %s to %s as %s: %s %s", name, d.To, d.ID, d.Method, d.Target),
 		fmt.Sprintf("Status: was %s after %s, now %s after %s", before.formatStatus(), before.formatDuration(), after.formatStatus(), after.formatDuration()),
-	}, d)
+	}
 }
 
 func appendResponse(lines []string, d inspector.Detail) []string {

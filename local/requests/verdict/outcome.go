@@ -1,0 +1,134 @@
+package verdict
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"trivet/internal/http/httpcatch"
+	"trivet/internal/http/httppath"
+	"trivet/local/requests/inspector"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+)
+
+// HasFailed reports whether d has ended early, with an error status, or with GraphQL's errors.
+func HasFailed(d inspector.Detail) bool { return d.Failed() || HasGraphQLErrors(d) }
+
+func formatStatus(d inspector.Detail) string {
+	if d.Status == 0 {
+		return "no response"
+	}
+	if HasGraphQLErrors(d) {
+		return strconv.Itoa(d.Status) + " with errors"
+	}
+	return cmp.Or(d.GRPCStatus, strconv.Itoa(d.Status))
+}
+
+// findRedirect returns the route to which d redirects, with the host if that is another one, or "".
+func findRedirect(d inspector.Detail) string {
+	location := d.Response.Header.Get("location")
+	if d.Status/100 != 3 || location == "" {
+		return ""
+	}
+	path, _, _ := strings.Cut(d.FullTarget, "?")
+	to, err := (&url.URL{Path: path}).Parse(location)
+	if err != nil {
+		return shorten(location, maxValue)
+	}
+	if to.Host == d.Request.Header.Get("host") {
+		to.Host = ""
+	}
+	return string(httppath.AppendRoute([]byte(to.Host), []byte(cmp.Or(to.Path, "/")), false))
+}
+
+// formatOutcome returns the status of d, and where a redirect leads.
+func formatOutcome(d inspector.Detail) string {
+	return strings.TrimSuffix(formatStatus(d)+" to "+findRedirect(d), " to ")
+}
+
+// explainOutcome is like formatOutcome, and adds the message of a GraphQL error.
+func explainOutcome(d inspector.Detail) string {
+	if message, ok := findGraphQLError(d); ok {
+		return fmt.Sprintf("%s (%s)", formatOutcome(d), shorten(message, maxValue))
+	}
+	return formatOutcome(d)
+}
+
+var (
+	loginRoute    = regexp.MustCompile(`(?i)\b((log|sign)[-_]?(in|on)|auth|authorize|oauth2?|sso|sessions?/new)\b`)
+	passwordInput = regexp.MustCompile(`(?i)<input[^>]+type=["']?password`)
+)
+
+// hasLostLogin reports whether now denies the request or leads to a form for a password, and recorded did not.
+func hasLostLogin(recorded, now inspector.Detail) bool {
+	asksForLogin := func(d inspector.Detail) bool {
+		return slices.Contains([]string{"401", "403", "Unauthenticated"}, formatStatus(d)) ||
+			loginRoute.MatchString(findRedirect(d)) || passwordInput.MatchString(d.Response.Content)
+	}
+	return asksForLogin(now) && !asksForLogin(recorded)
+}
+
+var (
+	logoutLink   = regexp.MustCompile(`(?i)(href|action)=["'][^"']*(log|sign)[-_]?(out|off)`)
+	privateCache = regexp.MustCompile(`(?i)private|no-store|no-cache`)
+)
+
+// hasLostPrivacy reports whether a response for a user who is logged in has become one for
+// everybody. Many sites answer both with the same status.
+func hasLostPrivacy(recorded, now inspector.Detail) bool {
+	lost := func(mark *regexp.Regexp, was, is string) bool { return mark.MatchString(was) && !mark.MatchString(is) }
+	was, is := recorded.Response, now.Response
+	if recorded.Request.Header.Get("cookie") == "" || is.Partial {
+		return false
+	}
+	return lost(logoutLink, was.Content, is.Content) || lost(privateCache, was.Header.Get("cache-control"), is.Header.Get("cache-control"))
+}
+
+// explainStale returns the sign that now is not an answer to what recorded has asked for, or "".
+// The values in the body cannot be a sign, because the data may have changed.
+func (rules Rules) explainStale(recorded, now inspector.Detail) string {
+	was := formatOutcome(recorded)
+	if recorded.Status == http.StatusNotModified { // the replay is unconditional
+		was = "200"
+	}
+	before, _ := rules.decodeBody(recorded).(map[string]any)
+	after, _ := rules.decodeBody(now).(map[string]any)
+	lost := slices.DeleteFunc(listKeys(before), func(key string) bool { return before[key] == nil || after[key] != nil })
+	// Some APIs report errors with the status 200. gRPC does not, and it leaves out each field that is empty.
+	lostMostFields := len(lost) > 0 && 2*len(lost) >= len(before) && !now.Response.Partial && !isGRPC(recorded)
+	switch lostLogin := hasLostLogin(recorded, now); {
+	case now.Aborted:
+		return "no complete response"
+	case recorded.Status == 0: // there is nothing to go by
+	case lostLogin && formatOutcome(now) == was:
+		return "a form for a password, so the login has probably expired"
+	case lostLogin:
+		return fmt.Sprintf("%s instead of %s, so the login has probably expired", formatOutcome(now), was)
+	case !strings.HasPrefix(was, formatStatus(now)):
+		return fmt.Sprintf("%s instead of %s", formatOutcome(now), was)
+	case hasLostPrivacy(recorded, now):
+		return "the page for anonymous visitors, so the login has probably expired"
+	case lostMostFields:
+		return "a body without " + joinField("", lost[0])
+	}
+	return ""
+}
+
+func toOutcome(d inspector.Detail) httpcatch.Outcome {
+	o := httpcatch.Outcome{
+		Status: d.Status, Ending: carrierv1.Caught_ENDING_COMPLETE, GRPC: isGRPC(d),
+		GRPCStatus: cmp.Or(d.Response.Trailer.Get("grpc-status"), d.Response.Header.Get("grpc-status")),
+	}
+	if HasGraphQLErrors(d) { // as for gRPC, the class of a status says whether the call has worked
+		o.Status = http.StatusInternalServerError
+	}
+	if d.Pending {
+		o.Ending = carrierv1.Caught_ENDING_PENDING
+	}
+	return o
+}

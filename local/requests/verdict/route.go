@@ -1,0 +1,66 @@
+package verdict
+
+import (
+	"fmt"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+
+	"trivet/internal/http/httppath"
+	"trivet/local/requests/inspector"
+)
+
+// formatRoute returns the name under which requests are grouped.
+func formatRoute(d inspector.Detail) string {
+	if operations := parseGraphQL(d); operations != nil {
+		return formatOperations(operations)
+	}
+	return string(httppath.AppendRoute([]byte(d.Method+" "), []byte(d.FullTarget), false))
+}
+
+// IsRead reports whether the protocol, the service or the user declares that a request changes nothing. Only
+// such a request may be repeated, or reach the pod. A name such as "GetCart" declares nothing.
+func (rules Rules) IsRead(d inspector.Detail) bool {
+	isDeclared := func(route string) bool {
+		return slices.ContainsFunc(rules.Reads, func(r ReadRoute) bool { return r.pattern.MatchString(route) })
+	}
+	isSafeMethod := slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, d.Method)
+	if operations := parseGraphQL(d); operations != nil {
+		// One path serves all operations, so a declaration of that path says nothing.
+		return !slices.ContainsFunc(operations, func(o operation) bool {
+			isPersistedRead := o.kind == persistedOperation && (isSafeMethod || isDeclared(o.String()))
+			return o.kind != queryOperation && !isPersistedRead
+		})
+	}
+	path, _, _ := strings.Cut(d.FullTarget, "?")
+	return isSafeMethod || rules.Schema.hasNoSideEffects(d) || isDeclared(formatRoute(d)) || isDeclared(d.Method+" "+path)
+}
+
+// MayBeRead reports whether a request that [Rules.IsRead] does not accept can be declared a read. A GraphQL mutation cannot.
+func MayBeRead(d inspector.Detail) bool {
+	return !slices.ContainsFunc(parseGraphQL(d), func(o operation) bool { return o.kind != queryOperation && o.kind != persistedOperation })
+}
+
+// A ReadRoute is a route that the user has declared to be a read.
+type ReadRoute struct{ pattern *regexp.Regexp }
+
+var (
+	routeSyntax = regexp.MustCompile(`^([A-Z]+ /\S*|` + persistedOperation + ` \S+)$`)
+	// pathParameter matches a parameter such as {id}, after regexp.QuoteMeta.
+	pathParameter = regexp.MustCompile(`\\\{\w*\\\}`)
+)
+
+// ParseReadRoute parses "METHOD /PATH", "/PATH" for a POST, or "operation NAME" for a persisted GraphQL query.
+// A parameter such as {id} stands for one segment of the path, and * for any text.
+func ParseReadRoute(route string) (ReadRoute, error) {
+	if strings.HasPrefix(route, "/") {
+		route = http.MethodPost + " " + route
+	}
+	if !routeSyntax.MatchString(route) {
+		return ReadRoute{}, fmt.Errorf("%q is not a route such as 'POST /search' or /shop.Stock/Get", route)
+	}
+	pattern := strings.ReplaceAll(regexp.QuoteMeta(route), `\*`, ".*")
+	compiled, err := regexp.Compile("^" + pathParameter.ReplaceAllString(pattern, "[^/]+") + "$")
+	return ReadRoute{pattern: compiled}, err
+}
