@@ -131,10 +131,12 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	s.leader = newLeaderRunner(leaderConfig{
 		Supersede: cfg.installation() != nil, // AllowBootstrap rules out an accidental new cluster
 		Server:    s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
+		OnLoopBlocked: s.noteBlocked,
 	})
+	s.watchLoops()
 	s.fitness = &health.Fitness{
 		Raft: s.replica, DiskProblem: s.describeDiskProblem, Clocks: s.dir, Diverged: s.monitor.Diverged,
-		Halted: func() bool { return s.replica.Halted() != nil }, Reachable: s.dir.IsReachable, Logger: s.log,
+		Halted: func() bool { return s.replica.Halted() != nil || s.isBlocked() }, Reachable: s.dir.IsReachable, Logger: s.log,
 	}
 	s.watch = deathwatch.New(deathwatch.Config{
 		Self: s.ID(), Raft: s.replica, Exchange: s.pool.ExchangeEvidence, MayLead: s.fitness.MayLead, Logger: s.log,

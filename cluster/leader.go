@@ -41,6 +41,8 @@ type leaderConfig struct {
 	View    *presence.View
 	Limits  actors.Limits
 	Logger  *slog.Logger
+	// OnLoopBlocked receives the blocked loops that the actor system watches. It must not block.
+	OnLoopBlocked func(error)
 	// Supersede starts the restore epoch of a new cluster at the Unix time, not at zero.
 	// Nodes that have state from an earlier cluster then follow the new cluster.
 	Supersede bool
@@ -70,6 +72,10 @@ type failure struct {
 func newLeaderRunner(cfg leaderConfig) *leaderRunner {
 	r := &leaderRunner{cfg: cfg, log: cfg.Logger, failures: make(chan failure, 1), restart: make(chan struct{}, 1)}
 	r.system = actor.NewSystem(actor.Options{Name: cfg.Server.Name, Logger: cfg.Logger, OnBlocked: func(blocked *actor.BlockedError) {
+		if blocked.Loop != "" {
+			cfg.OnLoopBlocked(blocked)
+			return
+		}
 		tree, _, _ := strings.Cut(blocked.Actor, ".")
 		r.report(failure{tree, blocked})
 	}})

@@ -4,6 +4,7 @@ package cluster
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -11,6 +12,7 @@ import (
 	"trivet/cluster/health"
 	"trivet/internal/actor"
 	"trivet/internal/errs"
+	"trivet/internal/rpc/recovery"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
 )
@@ -37,11 +39,21 @@ func (s *Server) describeActors() (*operatorv1.GetActorsResponse, error) {
 }
 
 // checkSupervision reports the actors that keep failing or have recently hit a bug, also in earlier
-// terms. The server stays ready, because the others run the same code.
+// terms. The server stays ready, because the others run the same code, unless a loop that it needs is blocked.
 func (s *Server) checkSupervision() health.Check {
+	if names := s.leader.system.BlockedLoops(); len(names) > 0 {
+		return health.Check{
+			Name: health.Supervision, Level: health.Critical, Message: "the loop that " + names[0] + " is blocked",
+			Hint: "this is a bug in trivet, and the stack is in the log of server " + s.cfg.Name + "; restart it, or else use another build",
+		}
+	}
 	c := health.Check{Name: health.Supervision, Level: health.OK, Message: "no recent internal error", StaysReady: true}
-	problems := append(s.leader.system.Problems(), actor.PanicProblems()...)
+	problems := slices.Concat(s.leader.system.Problems(), actor.PanicProblems(), s.describeHang())
 	if len(problems) == 0 {
+		if stuck := recovery.DescribeStuck(); stuck != "" {
+			c.Level, c.Message = health.Warning, stuck
+			c.Hint = "this is a bug in trivet; save the stacks with `trivet admin server pprof " + s.cfg.Name + " stacks.pprof`, and restart the server"
+		}
 		return c
 	}
 	c.Level = health.Warning

@@ -33,7 +33,7 @@ import (
 	"trivet/internal/panics"
 )
 
-// abortTimeout bounds shutdown after a fatal replica error. Raft may be stuck in a
+// abortTimeout bounds shutdown after a fatal replica error or a hang. Raft may be stuck in a
 // write to a hung disk, and the process must exit regardless.
 const abortTimeout = time.Second
 
@@ -43,6 +43,9 @@ type Server struct {
 	log   *slog.Logger
 	audit *audit.Log
 	local membership.Local
+
+	lastHang hang       // of the previous process
+	blocked  chan error // receives the loops that the watchdog finds
 
 	// Set by open.
 	machine  *fsm.Machine
@@ -94,6 +97,7 @@ func Start(cfg Config) (*Server, error) {
 		Identity: cfg.Source.Credentials().ID, Address: cfg.Advertise, BootID: uuid.NewString(), Version: cfg.Version, Started: time.Now(),
 		Machine: membership.MachineID(),
 	}}
+	s.lastHang, s.blocked = loadHang(cfg.DataDir), make(chan error, 1)
 	s.audit = audit.New(cfg.AuditLog, cfg.Name)
 	peerTLS := pki.ClientConfig(cfg.Source, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
 	gate, err := s.open(peerTLS)
@@ -140,18 +144,28 @@ func (s *Server) Ports() *listener.Ports { return s.ports }
 
 // Run blocks until ctx is done or a fatal error occurs, then shuts the server down.
 func (s *Server) Run(ctx context.Context) error {
-	var err error
-	select {
-	case <-ctx.Done():
-	case err = <-s.replica.Fatal():
-		return errors.Join(err, s.abort())
-	case err = <-s.discovery.Fatal():
-	case err = <-s.ports.Done():
-		if err != nil {
-			err = fmt.Errorf("main port: %w", err)
+	for {
+		var err error
+		select {
+		case <-ctx.Done():
+		case err = <-s.replica.Fatal():
+			return errors.Join(err, s.abort())
+		case err = <-s.blocked:
+			if !s.prepareRestart(err) {
+				continue
+			}
+			return errors.Join(err, s.abort())
+		case err = <-s.discovery.Fatal():
+		case err = <-s.ports.Done():
+			if err != nil {
+				err = fmt.Errorf("main port: %w", err)
+			}
 		}
+		if s.isBlocked() {
+			return errors.Join(err, s.abort()) // Close would wait for the loop
+		}
+		return errors.Join(err, s.Close())
 	}
-	return errors.Join(err, s.Close())
 }
 
 // Close transfers leadership, drains streams, stops Raft and releases the data

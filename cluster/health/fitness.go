@@ -24,6 +24,7 @@ const (
 type Candidate interface {
 	Leader() (id, address string)
 	LeaderTerm() uint64
+	IsLeader() bool
 	DeferElections(on bool) error
 	TransferLeadership(id, address string) error
 }
@@ -34,7 +35,7 @@ type Fitness struct {
 	Raft     Candidate
 	Clocks   Clocks
 	Diverged func() bool
-	// Halted reports that the server has stopped applying the log.
+	// Halted reports that the server has stopped applying the log, or that a loop which it needs is blocked.
 	Halted func() bool
 	// DiskProblem describes the disk's problem, or returns "". It must do no I/O.
 	DiskProblem func() string
@@ -55,7 +56,9 @@ func (f *Fitness) Run(ctx context.Context) {
 	for tick.Wait(ctx, fitnessInterval) == nil {
 		offsets, members := f.Clocks.ClockOffsets()
 		reason := f.unfitReason(offsets, members)
-		unfit, leading := reason != "", f.Raft.LeaderTerm() != 0
+		unfit := reason != ""
+		// A server that cannot apply the log can win an election, but never establishes its term.
+		leading := f.Raft.LeaderTerm() != 0 || (f.Halted() && f.Raft.IsLeader())
 		leader, _ := f.Raft.Leader()
 		// An unfit server lets the other servers campaign first while there is no leader.
 		if err := f.Raft.DeferElections(unfit && !leading && leader == ""); err != nil {
@@ -77,7 +80,7 @@ func (f *Fitness) Run(ctx context.Context) {
 // unfitReason returns why the server should not lead, or "" if it may.
 func (f *Fitness) unfitReason(offsets map[string]time.Duration, members int) string {
 	if f.Halted() {
-		return "it has stopped applying the log"
+		return "it has stopped applying the log, or is blocked"
 	}
 	if f.Diverged() {
 		return "state diverged from the majority"

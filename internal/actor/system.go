@@ -29,7 +29,7 @@ type Options struct {
 	// goroutine, so the function may block and may call Shutdown, which does not wait
 	// for it. Pending escalations from the same child are coalesced.
 	OnEscalate func(child string, reason error)
-	// OnBlocked, if set, enables the watchdog, which calls it when it finds a blocked actor. Go cannot
+	// OnBlocked, if set, enables the watchdog, which calls it when it finds a blocked actor or [Loop]. Go cannot
 	// end a goroutine, so the function must replace the process or stop relying on the actor's tree.
 	// It must not block, and cannot be combined with Stepper.
 	OnBlocked func(*BlockedError)
@@ -77,7 +77,7 @@ func NewSystem(o Options) *System {
 		s.exec = o.Stepper
 	}
 	if o.OnBlocked != nil {
-		s.watchdog = startWatchdog(o.OnBlocked)
+		s.watchdog = startWatchdog(o.OnBlocked, logger)
 	}
 	s.library = actor.NewActorSystem(
 		actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger {

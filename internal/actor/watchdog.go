@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"runtime"
 	"runtime/pprof"
 	"slices"
@@ -47,18 +48,21 @@ var (
 	inStep = delay{checks: 20, failure: "one of its workers is stuck"}
 )
 
-// A BlockedError describes an actor that makes no progress.
+// A BlockedError describes an actor or a [Loop] that makes no progress.
 type BlockedError struct {
-	// Actor is the dotted name.
-	Actor string
+	// Either Actor is the dotted name of an actor, or Loop is the name that was passed to [System.Watch].
+	Actor, Loop string
 	// Stack holds the stacks of the actor and then those of its workers, possibly truncated.
 	Stack string
 
 	delay delay
 }
 
-// Error names the actor, without the stack.
+// Error names the actor or the loop, without the stack.
 func (e *BlockedError) Error() string {
+	if e.Loop != "" {
+		return fmt.Sprintf("the loop that %s %s", e.Loop, wasBlocked)
+	}
 	return fmt.Sprintf("the actor %s %s: %s", e.Actor, wasBlocked, e.delay.failure)
 }
 
@@ -97,13 +101,17 @@ func (c *core) position() Position {
 	return Position{}
 }
 
-func (c *core) describeBlocked(at Position) *BlockedError {
+// readStacks returns a paragraph for each set of goroutines that share their addresses, labels and frames.
+func readStacks() []string {
 	var profile strings.Builder
 	_ = pprof.Lookup("goroutine").WriteTo(&profile, 1) // a Builder does not fail
+	return strings.Split(profile.String(), "\n\n")
+}
+
+func (c *core) describeBlocked(at Position) *BlockedError {
 	label := fmt.Sprintf("%q:%q", labelKey, c.path())
 	var own, workers []string
-	// Each paragraph has the addresses, labels and frames that some goroutines share.
-	for paragraph := range strings.SplitSeq(profile.String(), "\n\n") {
+	for _, paragraph := range readStacks() {
 		_, frames, found := strings.Cut(paragraph, label+"}\n")
 		switch {
 		case strings.Contains(frames, "(*mailbox).loop"), strings.Contains(frames, "actor.Step"):
@@ -122,12 +130,33 @@ type watch struct {
 	labels context.Context
 	listed bool // guarded by core.mb.mu; the watchdog has it in a list
 
-	// steps numbers the calls of Step that are in progress, oldest first. Guarded by core.mb.mu.
-	steps    []uint64
-	lastStep uint64
+	steps stepList // guarded by core.mb.mu
 
 	// Only the watchdog's goroutine uses these fields.
 	own, worker stall
+}
+
+// A stepList numbers the steps that are in progress.
+type stepList struct {
+	active []uint64 // oldest first
+	last   uint64
+}
+
+func (l *stepList) begin() uint64 {
+	l.last++
+	l.active = append(l.active, l.last)
+	return l.last
+}
+
+func (l *stepList) end(step uint64) {
+	l.active = slices.DeleteFunc(l.active, func(s uint64) bool { return s == step })
+}
+
+func (l *stepList) oldest() Position {
+	if len(l.active) == 0 {
+		return Position{}
+	}
+	return Position{delay: inStep, step: l.active[0]}
 }
 
 // A stall counts the checks that have found the same position again.
@@ -164,16 +193,14 @@ func Step(ctx context.Context, f func()) {
 func (w *watch) beginStep() uint64 {
 	w.core.mb.mu.Lock()
 	defer w.core.mb.mu.Unlock()
-	w.lastStep++
-	w.steps = append(w.steps, w.lastStep)
 	w.enlist()
-	return w.lastStep
+	return w.steps.begin()
 }
 
 func (w *watch) endStep(step uint64) {
 	w.core.mb.mu.Lock()
 	defer w.core.mb.mu.Unlock()
-	w.steps = slices.DeleteFunc(w.steps, func(s uint64) bool { return s == step })
+	w.steps.end(step)
 }
 
 func newWatch(c *core) *watch {
@@ -205,35 +232,33 @@ func (w *watch) observe(weight float64) (idle, newlyBlocked bool) {
 	c := w.core
 	c.mb.mu.Lock()
 	defer c.mb.mu.Unlock()
-	var oldest Position
-	if len(w.steps) > 0 {
-		oldest = Position{delay: inStep, step: w.steps[0]}
-	}
-	w.worker.observe(oldest, weight)
+	w.worker.observe(w.steps.oldest(), weight)
 	w.own.observe(c.position(), weight)
 	known := c.blocked
 	c.blocked = w.isBlocked()
-	w.listed = c.mb.running || c.mb.held != nil || len(w.steps) > 0
+	w.listed = c.mb.running || c.mb.held != nil || len(w.steps.active) > 0
 	return !w.listed, c.blocked && !known
 }
 
 func (w *watch) isBlocked() bool { return w.own.isBlocked() || w.worker.isBlocked() }
 
-// A watchdog finds blocked actors. It looks only at those that have run since its last check, so
+// A watchdog finds blocked actors and loops. It looks only at the actors that have run since its last check, so
 // idle actors cost nothing.
 type watchdog struct {
 	onBlocked func(*BlockedError)
+	logger    *slog.Logger
 	cancel    context.CancelFunc
 	done      chan struct{}
 	watches   []*watch // belongs to run until done is closed
 
 	mu    sync.Mutex
-	added []*watch // guarded by mu; at most one for each actor
+	added []*watch     // guarded by mu; at most one for each actor
+	loops []*loopWatch // guarded by mu
 }
 
-func startWatchdog(onBlocked func(*BlockedError)) *watchdog {
+func startWatchdog(onBlocked func(*BlockedError), logger *slog.Logger) *watchdog {
 	ctx, cancel := context.WithCancel(context.Background())
-	d := &watchdog{onBlocked: onBlocked, cancel: cancel, done: make(chan struct{})}
+	d := &watchdog{onBlocked: onBlocked, logger: logger, cancel: cancel, done: make(chan struct{})}
 	go d.run(ctx)
 	return d
 }
@@ -264,6 +289,9 @@ func (d *watchdog) check(lateness time.Duration) {
 	weight := 1.0
 	if lateness > maxLateness {
 		weight = lateWeight
+	}
+	for _, name := range d.observeLoops(weight) {
+		d.reportLoop(name)
 	}
 	d.mu.Lock()
 	d.watches = append(d.watches, d.added...)

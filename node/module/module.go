@@ -104,6 +104,7 @@ func Run(ctx context.Context, cfg Config) error {
 		return err
 	}
 	defer closeSinks()
+	cfg.Actors.Watch("stores rows", store.WriteLoop())
 	runs := new(rowapi.Runs)
 	cfg.Registry.MustRegister(runs, router)
 

@@ -10,6 +10,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/auth/pki"
+	"trivet/internal/rpc/recovery"
 	"trivet/node/ipc"
 	"trivet/node/privilege"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -68,6 +69,9 @@ func CheckActors(system *actor.System) Check {
 	return func() (problems []*nodev1.HealthProblem) {
 		for _, p := range append(system.Problems(), actor.PanicProblems()...) {
 			problems = append(problems, describe("supervision", p.Ongoing, "%s", p.Message)...)
+		}
+		if stuck := recovery.DescribeStuck(); stuck != "" {
+			problems = append(problems, describe("supervision", false, "%s", stuck)...)
 		}
 		return problems
 	}

@@ -3,12 +3,14 @@
 package system
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"trivet/test/kit/devtest"
 	"trivet/test/kit/fault"
@@ -192,4 +194,42 @@ func TestEntryThatPanics(t *testing.T) {
 		}
 		awaitIntercepted(t)
 	})
+}
+
+func TestEntryThatHangs(t *testing.T) {
+	exe := harness.Binary(t, fault.Tag)
+	t.Parallel()
+	f := haltFixture{harness.StartServersWithBinary(t, exe), exe}
+	s := f.Dev.Servers[0]
+	requireNoError(t, s.Stop())
+	requireNoError(t, f.faults(0).Set(fault.Faults{HangKey: "custom/hang"}))
+	s.Env = append(s.Env, f.faults(0).Variable())
+	f.Restart(t, 0)
+	f.MakeLeader(t, 0)
+	f.Trivet(t, harness.OperatorContext, "admin", "set", "custom/hang", "v", "--timeout", "3s")
+
+	// The watchdog waits ten times as long on a busy machine.
+	const watchdogTimeout = 5 * time.Minute
+	code, err := s.Wait(harness.Deadline(t, watchdogTimeout))
+	requireNoError(t, err)
+	if log, _ := s.LogSince(0); code == 0 || !strings.Contains(log, "fault.PutConfig") {
+		t.Fatalf("the leader exited with %d, want a failure and the stack:\n%s", code, log)
+	}
+	f.MustRun(t, "admin", "set", "custom/later", "v")
+
+	// The next process hangs at the same entry, and stays up.
+	requireNoError(t, s.Start())
+	wait.For(t, watchdogTimeout, "it stays up", func() error {
+		if log, _ := s.LogSince(0); !strings.Contains(log, "staying up") {
+			return errors.New("its log does not say so")
+		}
+		return nil
+	})
+	awaitDoctor(t, f.Cluster, 1, "the loop that applies the log is blocked")
+
+	requireNoError(t, s.Stop())
+	f.plant(t, "", 0)
+	f.Restart(t, 0)
+	f.wantRepaired(t, "custom/hang", "custom/later")
+	awaitDoctor(t, f.Cluster, 0, "the server restarted because")
 }

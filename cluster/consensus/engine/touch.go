@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/cluster/consensus/replica"
+	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/panics"
 	"trivet/internal/retry"
@@ -31,6 +32,7 @@ type touchBatcher struct {
 	e      *Engine
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
+	loop   actor.Loop
 
 	mu      sync.Mutex
 	pending map[string]*touchWait
@@ -113,12 +115,21 @@ func (b *touchBatcher) run(ctx context.Context) {
 		if retry.Sleep(ctx, touchInterval) != nil {
 			return
 		}
-		b.flush(ctx)
+		var batch map[string]*touchWait
+		b.loop.Step(func() { batch = b.dequeue() })
+		// Retry until there is a leader: the callers must not see an election as an error.
+		for done := len(batch) == 0; !done; {
+			b.loop.Step(func() { done = b.flush(ctx, batch) })
+		}
 	}
 }
 
-func (b *touchBatcher) flush(ctx context.Context) {
+// TouchLoop returns the loop that forwards keepalives, for a watchdog.
+func (e *Engine) TouchLoop() *actor.Loop { return &e.touch.loop }
+
+func (b *touchBatcher) dequeue() map[string]*touchWait {
 	b.mu.Lock()
+	defer b.mu.Unlock()
 	batch := make(map[string]*touchWait, min(len(b.pending), touchBatch))
 	for id, w := range b.pending {
 		if len(batch) == touchBatch {
@@ -127,22 +138,24 @@ func (b *touchBatcher) flush(ctx context.Context) {
 		batch[id] = w
 		delete(b.pending, id)
 	}
-	more := len(b.pending) > 0
-	b.mu.Unlock()
-	if len(batch) == 0 {
-		return
+	if len(b.pending) > 0 {
+		// Some sessions did not fit into this batch.
+		select {
+		case b.wake <- struct{}{}:
+		default:
+		}
 	}
-	var unknown []string
-	var err error
-	// Retry until there is a leader: the callers must not see an election as an error.
-	for {
-		if unknown, err = b.send(ctx, batch); err == nil || !retriableTouch(err) {
-			break
+	return batch
+}
+
+// flush makes one attempt to deliver batch, and reports whether its callers have been answered.
+func (b *touchBatcher) flush(ctx context.Context, batch map[string]*touchWait) (done bool) {
+	unknown, err := b.send(ctx, batch)
+	if err != nil && retriableTouch(err) {
+		if ctx.Err() == nil {
+			return false
 		}
-		if ctx.Err() != nil {
-			err = errStopping()
-			break
-		}
+		err = errStopping()
 	}
 	for _, id := range unknown {
 		if w := batch[id]; w != nil {
@@ -155,13 +168,7 @@ func (b *touchBatcher) flush(ctx context.Context) {
 		}
 		close(w.done)
 	}
-	if more {
-		// Some sessions did not fit into this batch.
-		select {
-		case b.wake <- struct{}{}:
-		default:
-		}
-	}
+	return true
 }
 
 // send delivers batch to the leader and returns the unknown sessions.

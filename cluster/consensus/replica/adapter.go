@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/fsm"
+	"trivet/internal/actor"
 	"trivet/internal/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -30,6 +31,8 @@ type adapter struct {
 	tracked *trackedLog
 	// restored is called after Raft has restored a snapshot. It may be nil.
 	restored func()
+	// loop has a step for each entry.
+	loop actor.Loop
 
 	// storing is held from a snapshot's Persist to its Release, and during a restore. It is
 	// taken before mu.
@@ -62,7 +65,12 @@ func (a *adapter) Apply(l *raft.Log) any {
 	return a.applyLocked(l)
 }
 
-func (a *adapter) applyLocked(l *raft.Log) any {
+func (a *adapter) applyLocked(l *raft.Log) (results any) {
+	a.loop.Step(func() { results = a.applyEntry(l) })
+	return results
+}
+
+func (a *adapter) applyEntry(l *raft.Log) any {
 	if a.halt.Load() != nil || l.Index <= a.machine.Root().Position().Index {
 		return nil
 	}

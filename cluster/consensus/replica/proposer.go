@@ -13,6 +13,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
+	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -20,6 +21,7 @@ import (
 type proposer struct {
 	raft    applier
 	batcher *Batcher
+	loop    actor.Loop
 
 	// wake is signaled when a proposal is added or a batch finishes.
 	wake chan struct{}
@@ -96,15 +98,19 @@ func (p *proposer) run() {
 		case <-p.stop:
 			return
 		}
-		for batch := p.batcher.Next(); batch != nil; batch = p.batcher.Next() {
-			p.submit(batch)
+		for more := true; more; {
+			p.loop.Step(func() { more = p.submitNext() })
 		}
 	}
 }
 
-// submit passes a batch to Raft synchronously, to preserve order, and awaits it in
-// the background.
-func (p *proposer) submit(batch *Batch) {
+// submitNext passes a batch to Raft synchronously, to preserve order, and awaits it in
+// the background. It reports whether there was one.
+func (p *proposer) submitNext() bool {
+	batch := p.batcher.Next()
+	if batch == nil {
+		return false
+	}
 	p.entries.Add(1)
 	p.commands.Add(uint64(batch.Commands))
 	future := p.raft.Apply(batch.Data, time.Second)
@@ -117,6 +123,7 @@ func (p *proposer) submit(batch *Batch) {
 		results, _ := future.Response().([]*commandv1.Result)
 		p.finish(batch, results, nil)
 	})
+	return true
 }
 
 func (p *proposer) finish(batch *Batch, results []*commandv1.Result, err error) {

@@ -17,6 +17,7 @@ import (
 
 	"trivet/cluster/consensus/logstore"
 	"trivet/fsm"
+	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -254,6 +255,12 @@ func (r *Replica) reportFatal(err error) {
 // Fatal returns a channel that receives at most one error, after which the process
 // must exit.
 func (r *Replica) Fatal() <-chan error { return r.fatal }
+
+// ApplyLoop returns the loop that applies entries to the state machine, for a watchdog.
+func (r *Replica) ApplyLoop() *actor.Loop { return &r.adapter.loop }
+
+// ProposeLoop returns the loop that passes proposals to Raft, for a watchdog.
+func (r *Replica) ProposeLoop() *actor.Loop { return &r.proposer.loop }
 
 // ID returns the server's persistent UUID.
 func (r *Replica) ID() string { return string(r.id) }

@@ -1,4 +1,5 @@
 // Package recovery builds gRPC servers on which a panic fails one call, with the code Internal.
+// [DescribeStuck] reports a call that hangs.
 //
 // gRPC calls codecs, taps and credentials outside of any interceptor, so they have options of their own.
 package recovery
@@ -26,7 +27,8 @@ func NewServer(options ...grpc.ServerOption) *grpc.Server {
 	return grpc.NewServer(append(outermost, options...)...)
 }
 
-func interceptUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (_ any, err error) {
+func interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (_ any, err error) {
+	defer trackCall(ctx, info.FullMethod)()
 	defer convertPanic(&err)
 	defer panics.RecoverTo(&err)
 	return next(ctx, req)

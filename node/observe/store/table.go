@@ -180,7 +180,8 @@ func (t *table) flush() {
 		return
 	}
 	defer sink.Recycle(blocks)
-	err := t.accessLocked(func() error { return t.insert(blocks) })
+	var err error
+	t.store.writes.Step(func() { err = t.accessLocked(func() error { return t.insert(blocks) }) })
 
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -25,6 +25,8 @@ type Faults struct {
 	StoreError string `json:"storeError,omitempty"`
 	// PanicKey makes the state machine panic after it has stored this configuration key.
 	PanicKey string `json:"panicKey,omitempty"`
+	// HangKey makes it hang there forever.
+	HangKey string `json:"hangKey,omitempty"`
 	// ClockOffset is added to the wall clock of the whole process, as time.Now returns it.
 	// As with a real step, timers and the monotonic clock are unaffected. It requires
 	// linux/amd64, and TRIVET_FAULTS must be set when the process starts.

@@ -111,10 +111,13 @@ func Store() error {
 	return nil
 }
 
-// PutConfig is called when the state machine has stored a key. See [Faults.PanicKey].
+// PutConfig is called when the state machine has stored a key. See [Faults.PanicKey] and [Faults.HangKey].
 func PutConfig(key string) {
-	if key == current().PanicKey {
+	switch faults := current(); key {
+	case faults.PanicKey:
 		panic("planted fault")
+	case faults.HangKey:
+		select {}
 	}
 }
 

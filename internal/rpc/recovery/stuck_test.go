@@ -1,0 +1,37 @@
+package recovery
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+)
+
+func TestStuckCallIsDescribed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout = time.Hour
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
+		defer cancel()
+		release := make(chan struct{})
+		go func() {
+			hang := func(context.Context, any) (any, error) { <-release; return new(int), nil }
+			_, _ = interceptUnary(ctx, nil, &grpc.UnaryServerInfo{FullMethod: "/a/Hang"}, hang)
+		}()
+		time.Sleep(timeout + stuckAfter/2)
+		if got := DescribeStuck(); got != "" {
+			t.Errorf("just after a long call: %q, want nothing", got)
+		}
+		time.Sleep(stuckAfter)
+		if got := DescribeStuck(); !strings.Contains(got, "/a/Hang") {
+			t.Errorf("long after it: %q, want its method", got)
+		}
+		close(release)
+		synctest.Wait()
+		if got := DescribeStuck(); got != "" {
+			t.Errorf("after its handler returned: %q, want nothing", got)
+		}
+	})
+}
