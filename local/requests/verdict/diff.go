@@ -103,7 +103,7 @@ type absent struct{}
 type comparison struct {
 	// findings has the first one of each claim, and each one of a body of text.
 	findings []finding
-	// changed holds the places at which the baseline's two answers disagree.
+	// changed holds the places at which the baseline's two answers disagree, other than by a random token.
 	changed map[place]bool
 	// loose holds the fields in which the answer equals neither of the two, so that only some properties were compared.
 	loose map[string]bool

@@ -12,6 +12,7 @@ import (
 
 func TestBuildKeepsWhatIsCommon(t *testing.T) {
 	const id1, id2 = `"0b6f3a52-1c1e-4b7e-9d55-3f1a2b4c5d6e"`, `"7c9e6679-7425-40de-944b-e07fc1f90ae7"`
+	const page1 = `[{"id":1,"n":5,"t":7},{"id":2,"n":6,"t":8}]`
 	for _, tt := range []struct {
 		name, before, now, after string
 		want                     []string
@@ -22,8 +23,7 @@ func TestBuildKeepsWhatIsCommon(t *testing.T) {
 		{"item moves up", `[1,2,3]`, `[3,1,2]`, `[2,3,1]`, []string{"the order of .[]"}},
 		{"item comes and goes", `[{"id":1},{"id":2}]`, `[{"id":3},{"id":1}]`, `[{"id":4},{"id":1}]`, nil},
 		{"filter is lost", `[1,2]`, `[1,2,7,8,9]`, `[1,2,3]`, []string{"the length of .[]"}},
-		{"another page", `[{"id":1,"n":5,"t":7},{"id":2,"n":6,"t":8}]`, `[{"id":3,"n":6,"t":1},{"id":4,"n":9,"t":2}]`,
-			`[{"id":1,"n":5,"t":7},{"id":2,"n":6,"t":8}]`, []string{".[]"}},
+		{"another page", page1, `[{"id":3,"n":6,"t":1},{"id":4,"n":9,"t":2}]`, page1, []string{".[]"}},
 		{"map is empty", `{"m":{"a":1}}`, `{"m":{}}`, `{"m":{"b":1}}`, []string{"the length of .m.*"}},
 		{"counter rises", `{"n":10}`, `{"n":11}`, `{"n":12}`, nil},
 		{"counter is 0", `{"n":10}`, `{"n":0}`, `{"n":12}`, []string{".n"}},

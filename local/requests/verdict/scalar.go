@@ -92,10 +92,9 @@ func parseNumber(s string) (float64, bool) {
 	return number, err == nil
 }
 
-func areTokensOfOneLength(a, b string) bool {
-	isToken := func(s string) bool { return randomToken.MatchString(s) && !madeOfWords.MatchString(s) }
-	return len(a) == len(b) && isToken(a) && isToken(b)
-}
+func isToken(s string) bool { return randomToken.MatchString(s) && !madeOfWords.MatchString(s) }
+
+func areTokensOfOneLength(a, b string) bool { return len(a) == len(b) && isToken(a) && isToken(b) }
 
 // haveCommonFormat reports whether [listBroken] demands more of a word between a and b than that it is not empty.
 func haveCommonFormat(a, b string) bool {

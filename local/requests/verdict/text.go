@@ -127,8 +127,16 @@ func (t *textComparison) markChanges(changes []edit) {
 		for i := e.start; i <= e.end; i++ {
 			t.touched[i] = true
 		}
-		t.changed[t.findPlace(e.start)] = true
+		// Most responses have a request ID or a token against forgery. It is no use to wait until one stands still.
+		if !isEscapedToken(t.tokens.before[e.start:e.end]) || !isEscapedToken(t.tokens.after[e.toStart:e.toEnd]) {
+			t.changed[t.findPlace(e.start)] = true
+		}
 	}
+}
+
+// isEscapedToken reports whether the words are one random token, which may be escaped as in a cookie.
+func isEscapedToken(words []string) bool {
+	return len(words) == 1 && isToken(strings.ReplaceAll(words[0], "%", ""))
 }
 
 func (t *textComparison) isWithinChange(e edit) bool {

@@ -125,6 +125,20 @@ func TestStaleRequestIsNoPass(t *testing.T) {
 	}
 }
 
+func TestTokensCostNoRounds(t *testing.T) {
+	const body = `{"request":"0123456789abcdefNEW"}`
+	baseline := answering(t, "pod", 200, body)
+	send, calls := baseline.Send, 0
+	baseline.Send = func(ctx context.Context, r *inspector.Request) (inspector.Detail, error) {
+		calls++
+		return send(ctx, r)
+	}
+	report, _ := check(t, exchange(t, "GET http://shop/items", 200, body), answering(t, "own", 200, body), baseline)
+	if calls != 2 || report.Loose != 1 {
+		t.Errorf("%d requests to the baseline, and the report %+v; want 2, and a loose pass", calls, report)
+	}
+}
+
 func TestBaselineGetsNoWrite(t *testing.T) {
 	baseline := &Build{Send: func(context.Context, *inspector.Request) (inspector.Detail, error) {
 		t.Fatal("the baseline has received a write")
