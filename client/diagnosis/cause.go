@@ -5,37 +5,8 @@ import (
 	"time"
 )
 
-// A Kind classifies a cause.
+// A Kind classifies a cause. Each has a constant that says which workload it names.
 type Kind string
-
-// Kinds of causes, and the workload that each names.
-const (
-	KindOOM         Kind = "oom"         // was killed for lack of memory
-	KindDisk        Kind = "disk"        // has a full or read-only file system
-	KindThrottled   Kind = "throttled"   // is held back by its CPU limit
-	KindRollout     Kind = "rollout"     // has a new revision that is worse than the old
-	KindCrash       Kind = "crash"       // has exited
-	KindContention  Kind = "contention"  // takes the node's CPUs or, if the reader cannot see who does, waits for them
-	KindFrozen      Kind = "frozen"      // runs, but reads no requests
-	KindSaturated   Kind = "saturated"   // has no free worker
-	KindReplica     Kind = "replica"     // has bad pods among good ones
-	KindBlocked     Kind = "blocked"     // keeps some requests waiting, as behind a lock
-	KindDown        Kind = "down"        // has no ready pod, or refuses connections
-	KindTLS         Kind = "tls"         // is a server with which TLS handshakes fail
-	KindDNS         Kind = "dns"         // is a resolver that fails, or looks up a name that does not exist
-	KindUnreachable Kind = "unreachable" // is cut off from a caller, or the way to it is slow
-	KindStatement   Kind = "statement"   // is a database that refuses statements or commands
-	KindErrors      Kind = "errors"      // fails requests for a reason of its own
-	KindRejected    Kind = "rejected"    // refuses requests that it used to accept, as with 401 or 429
-	KindSlow        Kind = "slow"        // is slower than in its past, for a reason of its own
-	KindStopped     Kind = "stopped"     // runs, but no longer makes its steady calls
-)
-
-// kinds puts those first that say more, if several describe one fault.
-var kinds = []Kind{
-	KindOOM, KindDisk, KindThrottled, KindRollout, KindCrash, KindContention, KindFrozen, KindSaturated, KindReplica, KindBlocked,
-	KindDown, KindTLS, KindDNS, KindUnreachable, KindStatement, KindErrors, KindRejected, KindSlow, KindStopped,
-}
 
 // A Cause is one thing that is wrong, together with all that follows from it.
 type Cause struct {

@@ -6,18 +6,38 @@ import (
 	"time"
 )
 
+// Thresholds of the statistical test.
+const (
+	// significant is the log-likelihood ratio from which a change is reported. Twice the ratio has the
+	// chi-squared distribution, so chance reaches it once in a million comparisons.
+	significant = 12
+	// suggestive is the ratio that settles one question about trouble that is already known. Chance
+	// reaches it once in 600 comparisons.
+	suggestive = 5
+	// minOdds is the factor by which the odds of a bad request must differ. With enough requests, far
+	// smaller differences are significant, but they come and go with the load.
+	minOdds = 4
+	// tolerated is the share of bad requests that any past is granted, as by an objective of 99.9%.
+	tolerated = 0.001
+	// few is the number of requests below which they show nothing by themselves.
+	few = 5
+	// longPause is a gap between requests, as a multiple of their mean gap. Chance makes one gap in 150 that long.
+	longPause = 5
+)
+
 // A tally counts requests, of which some are bad.
 type tally struct{ bad, all float64 }
 
 // tallyOf counts points. A row that a node has sampled stands for many requests, but is the evidence of one.
-func tallyOf(ps points, isBad func(point) bool) (t tally) {
-	var rows float64
+func tallyOf(ps points, isBad func(point) bool) tally {
+	var t tally
 	for _, p := range ps {
-		rows, t.all = rows+float64(p.Rows), t.all+p.count()
+		t.all += p.count()
 		if isBad(p) {
 			t.bad += p.count()
 		}
 	}
+	rows := ps.rows()
 	return tally{t.share() * rows, rows}
 }
 
@@ -54,6 +74,9 @@ type segment struct {
 	tally
 }
 
+// join returns the segment that includes s and the one that follows it.
+func (s segment) join(next segment) segment { return segment{s.from, next.to, s.plus(next.tally)} }
+
 // An episode is a time in which more requests were bad than before.
 type episode struct {
 	bad points
@@ -67,23 +90,24 @@ func findEpisodes(all points, isBad func(point) bool) (episodes []episode) {
 	if !all.any(isBad) {
 		return nil
 	}
+	// At a high rate, one fault has many segments.
+	continues := func(run, next segment, control tally) bool {
+		if min(run.worseThan(control), next.worseThan(control)) < suggestive {
+			return false
+		}
+		return all[run.from:run.to].where(isBad).period().gap(all[next.from:next.to].where(isBad).period()) < lasting
+	}
 	var control tally
 	for segments := divide(all, isBad); len(segments) > 0; {
-		// At a high rate, one fault has many segments.
-		run, n := segments[0], 1
-		continues := func(next segment) bool {
-			return min(run.worseThan(control), next.worseThan(control)) >= suggestive &&
-				all[next.from:next.to].where(isBad)[0].First.Sub(all[run.from:run.to].where(isBad).period().end) < lasting
+		run := segments[0]
+		for segments = segments[1:]; len(segments) > 0 && continues(run, segments[0], control); segments = segments[1:] {
+			run = run.join(segments[0])
 		}
-		for ; n < len(segments) && continues(segments[n]); n++ {
-			run.to, run.tally = segments[n].to, run.plus(segments[n].tally)
-		}
-		segments = segments[n:]
 		ps := all[run.from:run.to]
 		switch evidence := run.worseThan(control); {
 		case evidence >= suggestive:
 			// The intervals in which a fault begins and ends can have mostly good requests.
-			edges := period{ps[0].First.Truncate(step).Add(-step), ps[len(ps)-1].Last.Truncate(step).Add(2 * step)}
+			edges := period{ps[0].First.Truncate(step), ps[len(ps)-1].Last.Truncate(step).Add(step)}.widen(step)
 			ps = ps.union(all.where(func(p point) bool { return p.First.After(edges.start) && p.Last.Before(edges.end) }))
 			for _, bad := range cutAtPauses(ps, isBad) {
 				episodes = append(episodes, episode{bad, evidence})
@@ -101,11 +125,14 @@ func findEpisodes(all points, isBad func(point) bool) (episodes []episode) {
 // far longer than usual. On a rare route, that says more than the number of those requests.
 func cutAtPauses(all points, isBad func(point) bool) (runs []points) {
 	bad := all.where(isBad)
-	usual := bad.period().length() / time.Duration(tallyOf(bad, isBad).all)
-	from, end := 0, bad[0].end()
+	longest := max(lastingDelay, longPause*bad.period().length()/time.Duration(bad.rows()))
+	from := 0
+	end := bad[0].end()
 	for i, p := range bad {
-		if pause := (period{end, p.First}); pause.length() > max(lastingDelay, longPause*usual) && len(all.during(pause.widen(-slack))) > 0 {
-			runs, from = append(runs, bad[from:i:i]), i
+		pause := period{end, p.First}
+		if pause.length() > longest && len(all.during(pause.widen(-slack))) > 0 {
+			runs = append(runs, bad[from:i:i])
+			from = i
 		}
 		end = latest(end, p.end())
 	}
@@ -114,48 +141,67 @@ func cutAtPauses(all points, isBad func(point) bool) (runs []points) {
 
 // lasts reports whether requests are spread over at least the time d. One that takes long is still only one.
 func (ps points) lasts(d time.Duration) bool {
-	moments := make(map[time.Time]bool)
+	needed := int(d/step) + 1
+	intervals := make(map[time.Time]bool)
 	for _, p := range ps {
-		at, end := p.First.Truncate(step), p.end()
-		for n := p.Requests; n > 0 && !at.After(end) && len(moments) <= int(d/step); n, at = n-1, at.Add(step) {
-			moments[at] = true
+		at := p.First.Truncate(step)
+		for range p.Requests {
+			if at.After(p.end()) || len(intervals) == needed {
+				break
+			}
+			intervals[at] = true
+			at = at.Add(step)
 		}
 	}
-	return len(moments) > int(d/step) && ps.period().length() >= d
+	return len(intervals) == needed && ps.period().length() >= d
 }
 
-// divide returns the most likely segments, if each further one must be suggestive. This is the optimal
-// partitioning of Jackson et al., 2005.
-func divide(all points, isBad func(point) bool) []segment {
-	// The cells of one interval stay together, and so do intervals without a bad request.
-	var intervals []segment
-	for from, to := 0, 0; from < len(all); from = to {
+// findIntervals returns the shortest segments between which a change can lie. The cells of one interval
+// stay together, and so do intervals without a bad request.
+func findIntervals(all points, isBad func(point) bool) (intervals []segment) {
+	for from := 0; from < len(all); {
+		to := from
 		for end := all[from].First; to < len(all) && !all[to].First.Truncate(step).After(end); to++ {
-			if !all[to].isWaiting() {
+			if all[to].hasEnded() {
 				end = latest(end, all[to].Last)
 			}
 		}
 		next := segment{from, to, tallyOf(all[from:to], isBad)}
 		if last := len(intervals) - 1; last >= 0 && intervals[last].bad+next.bad == 0 {
-			next, intervals = segment{intervals[last].from, to, intervals[last].plus(next.tally)}, intervals[:last]
+			intervals[last] = intervals[last].join(next)
+		} else {
+			intervals = append(intervals, next)
 		}
-		intervals = append(intervals, next)
+		from = to
 	}
-	// best[j] is the score of the first j intervals, whose last segment is last[j] and follows cut[j] intervals.
-	best, last, cut := make([]float64, len(intervals)+1), make([]segment, len(intervals)+1), make([]int, len(intervals)+1)
+	return intervals
+}
+
+// divide returns the most likely segments, if each further one must be suggestive. This is the optimal
+// partitioning of Jackson et al., 2005.
+func divide(all points, isBad func(point) bool) []segment {
+	intervals := findIntervals(all, isBad)
+	// best[j] is the best partition of the first j intervals.
+	type partition struct {
+		score float64
+		last  segment
+		// before is the number of intervals before the last segment.
+		before int
+	}
+	best := make([]partition, len(intervals)+1)
 	for j := 1; j <= len(intervals); j++ {
-		s := segment{to: intervals[j-1].to}
-		best[j] = math.Inf(-1)
+		best[j].score = math.Inf(-1)
+		last := segment{to: intervals[j-1].to}
 		for i := j - 1; i >= 0; i-- {
-			s.from, s.tally = intervals[i].from, s.plus(intervals[i].tally)
-			if score := best[i] + s.logLikelihood() - suggestive; score > best[j] {
-				best[j], last[j], cut[j] = score, s, i
+			last = intervals[i].join(last)
+			if score := best[i].score + last.logLikelihood() - suggestive; score > best[j].score {
+				best[j] = partition{score: score, last: last, before: i}
 			}
 		}
 	}
 	var segments []segment
-	for j := len(intervals); j > 0; j = cut[j] {
-		segments = append(segments, last[j])
+	for j := len(intervals); j > 0; j = best[j].before {
+		segments = append(segments, best[j].last)
 	}
 	slices.Reverse(segments)
 	return segments

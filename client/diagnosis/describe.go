@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"trivet/rowset/requestcount"
 )
@@ -20,104 +19,65 @@ const (
 // name omits the selected namespace.
 func (d *diagnosis) name(e Endpoint) string { return e.NameIn(d.Namespace) }
 
-func (d *diagnosis) newFinding(kind Kind, w Endpoint, format string, args ...any) *finding {
-	return &finding{Cause: Cause{Kind: kind, Workload: w, Summary: fmt.Sprintf(format, args...)}}
-}
-
-func (f *finding) addEvidence(format string, args ...any) {
-	f.Evidence = append(f.Evidence, fmt.Sprintf(format, args...))
-}
-
-func suggestProfile(f *finding) {
-	if w := f.Workload; w.Workload != "" {
-		f.Next = append(f.Next, Command{[]string{"trivet", "profile", w.Workload}, w.Namespace})
-	}
-}
-
-// suggestKubectl adds a command if the workload runs on Kubernetes.
-func (d *diagnosis) suggestKubectl(f *finding, args ...string) {
-	if pods := d.pods(f.Workload); len(pods) > 0 && pods[0].GetCreated() != nil {
-		f.Next = append(f.Next, Command{append([]string{"kubectl"}, args...), f.Workload.Namespace})
-	}
-}
-
-func (d *diagnosis) suggestUndo(f *finding) {
-	d.suggestKubectl(f, "rollout", "undo", strings.ToLower(d.Workloads[f.Workload].GetKind())+"/"+f.Workload.Workload)
-}
-
-// describe fills in the text that comes from the trouble.
+// describe fills in the text that comes from the requests.
 func (d *diagnosis) describe(f *finding) {
+	f.Summary = d.summarize(f)
 	f.Routes = make(map[Route]bool)
 	for _, t := range f.chain {
 		for r := range setOf(t.bad, routeOf) {
 			f.Routes[r.Route] = true
 		}
 	}
-	if f.Summary == "" {
-		f.Summary = d.summarize(f)
-	}
-	// Of a server that records nothing, the callers' view is all the evidence.
-	own := d.selectTroubles(f, f.Workload)
-	if len(own) == 0 && len(f.chain) > 0 && f.Kind != KindContention {
-		nearest := filter(f.chain, func(t *trouble) bool { return t.link == f.chain[0].link })
-		own = []*trouble{slices.MinFunc(nearest, func(a, b *trouble) int { return cmp.Compare(a.class, b.class) })}
-	}
-	var lines []string
-	for _, t := range own {
-		groups := groupBy(t.bad, routeAndStatusOf)
-		if t.class == slow {
-			groups = groupBy(t.bad, routeOf)
-		}
-		if t.route().Protocol == "dns" {
-			groups = []points{t.bad} // one lookup makes many queries
-		}
-		for _, bad := range groups {
-			lines = append(lines, d.describeRequests(t, bad, true))
-		}
-	}
-	if len(lines) > maxEvidence {
-		lines = append(lines[:maxEvidence-1], fmt.Sprintf("and %d more like these", len(lines)-maxEvidence+1))
-	}
-	f.Evidence = append(f.Evidence, lines...)
+	own := f.selectEvidence()
+	lines := d.listRequests(own)
 	for _, t := range f.chain {
 		if f.Involves(t.self) {
 			continue
 		}
-		worst := d.selectTroubles(f, t.self)[0]
-		f.Effects = append(f.Effects, Effect{t.self, d.describeRequests(worst, worst.bad, false)})
-		if slices.Contains(own, worst) && len(lines) == 1 {
-			f.Evidence = f.Evidence[:len(f.Evidence)-1]
-			f.Effects[len(f.Effects)-1].Summary = lines[0]
+		worst := f.selectTroubles(t.self)[0]
+		effect := Effect{t.self, d.describeRequests(worst, worst.bad, false)}
+		if len(lines) == 1 && slices.Contains(own, worst) {
+			// The evidence would only repeat the effect.
+			effect.Summary = lines[0]
+			lines = nil
 		}
+		f.Effects = append(f.Effects, effect)
 	}
-	// It refers to the calls that the sentence is about, which the state of a pod is not.
-	if f.contrast != "" && (f.isPlain || f.Kind == KindBlocked) {
+	f.Evidence = append(f.Evidence, lines...)
+	// It refers to the calls that the summary is about, which the state of a pod is not.
+	if f.contrast != "" && f.restsOnRequests() {
 		f.Evidence = append(f.Evidence, f.contrast)
-	}
-	switch {
-	case !f.Ended.IsZero():
-		// These would wait in vain, or undo what has been repaired.
-		f.Next = filter(f.Next, func(next Command) bool { return next.Args[0] != "trivet" && next.Args[1] != "rollout" })
-	case f.state.end.IsZero() && (f.isPlain || f.Kind == KindBlocked || f.Kind == KindReplica || f.Kind == KindRollout):
-		f.suggestCatch()
-	}
-	if i := slices.IndexFunc(f.chain, func(t *trouble) bool { return t.self.Workload != "" }); i >= 0 && len(f.Next) == 0 {
-		f.Next = []Command{{[]string{"trivet", "top", f.chain[i].self.Workload}, f.chain[i].self.Namespace}}
 	}
 }
 
-// selectTroubles returns those of a finding that best describe a workload, failures first. What it
-// does to its own callers matters more than what happens to its calls.
-func (d *diagnosis) selectTroubles(f *finding, w Endpoint) []*trouble {
-	all := filter(f.chain, func(t *trouble) bool { return t.self == w })
-	for _, prefer := range []func(*trouble) bool{(*trouble).isServed, func(t *trouble) bool { return t.isSymptom }} {
-		if slices.ContainsFunc(all, prefer) {
-			all = filter(all, prefer)
-		}
+func (d *diagnosis) summarize(f *finding) string {
+	if f.Summary != "" {
+		return f.Summary
 	}
-	slices.SortStableFunc(all, func(a, b *trouble) int { return cmp.Compare(a.class, b.class) })
+	return f.rule().summarize(d, f)
+}
+
+// selectEvidence returns the troubles that show the cause itself.
+func (f *finding) selectEvidence() []*trouble {
+	own := f.selectTroubles(f.Workload)
+	if len(own) > 0 || len(f.chain) == 0 || f.node != "" {
+		return own
+	}
+	// Of a server that records nothing, the callers' view is all the evidence.
+	nearest := filter(f.chain, func(t *trouble) bool { return t.link == f.chain[0].link })
+	return []*trouble{slices.MinFunc(nearest, compareClasses)}
+}
+
+// compareClasses puts failures first.
+func compareClasses(a, b *trouble) int { return cmp.Compare(a.class, b.class) }
+
+// selectTroubles returns those that best describe a workload, failures first. What it
+// does to its own callers matters more than what happens to its calls.
+func (f *finding) selectTroubles(w Endpoint) (distinct []*trouble) {
+	all := filter(f.chain, func(t *trouble) bool { return t.self == w })
+	all = prefer(prefer(all, (*trouble).isServed), isSymptom)
+	slices.SortStableFunc(all, compareClasses)
 	// A request that fails after a timeout is also slow, and several findings can have the same view of a link.
-	var distinct []*trouble
 	for _, t := range all {
 		if !slices.ContainsFunc(distinct, func(o *trouble) bool { return t.bad.mostly(o.isBad()) }) {
 			distinct = append(distinct, t)
@@ -126,42 +86,53 @@ func (d *diagnosis) selectTroubles(f *finding, w Endpoint) []*trouble {
 	return distinct
 }
 
-// summarize returns the sentence for a cause that only its requests describe.
-func (d *diagnosis) summarize(f *finding) string {
-	root := f.chain[0]
-	name, what, route := d.name(f.Workload), describeRoutes(root.bad), root.route()
-	// A proxy only passes a request on, so the sender is the last workload with a call of that name.
-	var sender Endpoint
+// listRequests returns a line for each route and status of some troubles, up to maxEvidence.
+func (d *diagnosis) listRequests(troubles []*trouble) (lines []string) {
+	for _, t := range troubles {
+		var groups []points
+		switch {
+		case t.bad.mostly(point.isLookup):
+			groups = []points{t.bad} // one lookup makes many queries
+		case t.class == slow:
+			groups = groupBy(t.bad, routeOf)
+		default:
+			groups = groupBy(t.bad, routeAndStatusOf)
+		}
+		for _, bad := range groups {
+			lines = append(lines, d.describeRequests(t, bad, true))
+		}
+	}
+	if len(lines) > maxEvidence {
+		return append(lines[:maxEvidence-1], fmt.Sprintf("and %d more like these", len(lines)-maxEvidence+1))
+	}
+	return lines
+}
+
+// findSender returns the workload that has sent the requests at the root of a finding, or zero.
+func (f *finding) findSender() (sender Endpoint) {
+	route := f.chain[0].route()
 	for _, t := range f.chain {
-		if !t.isServed() && t.route().Title() == route.Title() && (sender == Endpoint{} || t.peer == sender) && (sender == Endpoint{} || !route.HTTP()) {
+		if t.isServed() || t.route().Title() != route.Title() {
+			continue
+		}
+		// A database's proxy only passes a statement on. In HTTP, the same path can be another request.
+		if sender == (Endpoint{}) || (t.peer == sender && !route.HTTP()) {
 			sender = t.self
 		}
 	}
-	switch {
+	return sender
+}
+
+// describeSubject names the requests at the root of a finding, as in "GET /items" or "api's INSERT".
+func (d *diagnosis) describeSubject(f *finding) string {
+	route := f.chain[0].route()
+	switch sender := f.findSender(); {
 	case route.Operation == "connect":
-		what = "new connections"
+		return "new connections"
 	case sender != Endpoint{} && !route.HTTP() && route.Operation != "":
-		what = possessive(d.name(sender)) + " " + route.Operation // the evidence has the whole statement
-	case sender != Endpoint{} && f.Kind == KindRejected:
-		what = possessive(d.name(sender)) + " " + what
+		return possessive(d.name(sender)) + " " + route.Operation // the evidence has the whole statement
 	}
-	switch {
-	case f.Kind == KindBlocked && route.isSQL() && slices.ContainsFunc(d.callsOf(f.Workload), func(l link) bool { return l.peer != l.self && d.points[l][0].route.isSQL() }):
-		return fmt.Sprintf("%s does not pass on %s, as if it had no free connection", name, what)
-	case f.Kind == KindBlocked && route.isSQL() && route.Operation != "connect":
-		return fmt.Sprintf("%s blocks %s, probably for a lock", name, what)
-	case f.Kind == KindBlocked:
-		return fmt.Sprintf("%s hangs on %s", name, what)
-	case root.bad.mostly(func(p point) bool { return p.outcome == Unanswered }):
-		return fmt.Sprintf("%s leaves %s unanswered", name, what)
-	case f.Kind == KindStatement:
-		return fmt.Sprintf("%s refuses %s (%s)", name, what, describeFailure(root.bad))
-	case f.Kind == KindRejected:
-		return fmt.Sprintf("%s refuses %s with %s", name, what, describeFailure(root.bad))
-	case f.Kind == KindErrors:
-		return fmt.Sprintf("%s fails %s with %s", name, what, describeFailure(root.bad))
-	}
-	return fmt.Sprintf("%s has become slow in %s", name, what)
+	return describeRoutes(f.chain[0].bad)
 }
 
 // describeHarm says what the workload of t does wrong.
@@ -176,45 +147,59 @@ func (d *diagnosis) describeHarm(t *trouble) string {
 }
 
 // describeRequests says what happened to some bad requests of t, as in "POST /order: 20 of 500 failed with
-// HTTP 500", and optionally to the same routes before.
+// HTTP 500". It compares delays with the past of the same routes, and with withPast also failures.
 func (d *diagnosis) describeRequests(t *trouble, bad points, withPast bool) string {
 	subject := describeRoutes(bad)
 	if !t.isServed() {
 		subject += " to " + d.name(t.peer)
 	}
 	all := d.points[t.link].like(bad)
-	past, during := d.past(t.link, all, t.start), all.during(t.period).where(func(p point) bool { return t.class != failing || !p.isWaiting() })
-	count := fmt.Sprintf("%.0f of %.0f", bad.count(), during.count())
-	switch {
-	case bad[0].route.isSetup():
-		count = fmt.Sprintf("%.0f", bad.count()) // those that succeed are not counted
-	case bad.count() < during.count() && during.any(func(p point) bool { return p.Requests > p.Rows && !p.isWaiting() && !p.route.Opaque() }):
-		count = "about " + FormatShare(bad.count()/during.count())
+	during := all.during(t.period)
+	var past points
+	if !bad[0].isSetup() {
+		past = d.past(t.link, all, t.start)
 	}
-	took := FormatLatency(bad.percentile(0.5))
-	if t.class == failing {
-		text := fmt.Sprintf("%s: %s failed with %s", subject, count, describeFailure(bad))
-		if bad.mostly(point.lacksAnswer) {
-			text = fmt.Sprintf("%s: %s got no answer", subject, count)
-		}
-		if t.isDelayed() {
-			text += " after " + took
-		}
-		if withPast && t.isNew && len(past) > 0 && !bad[0].route.isSetup() {
-			statuses := setOf(bad, statusOf)
-			text += fmt.Sprintf(", and %.0f of %.0f before", past.where(func(p point) bool { return !p.isGood() && statuses[statusOf(p)] }).count(), past.count())
-		}
-		return text
+	if t.class != failing {
+		return subject + ": " + describeDelay(bad, during, past)
 	}
-	text := fmt.Sprintf("%s: %s took about %s", subject, count, took)
+	outcome := "failed with " + describeFailure(bad)
+	if bad.mostly(point.lacksAnswer) {
+		outcome = "got no answer"
+	}
+	text := fmt.Sprintf("%s: %s %s", subject, describeCount(bad, during.where(point.hasEnded)), outcome)
+	if t.isDelayed() {
+		text += " after " + FormatLatency(bad.percentile(0.5))
+	}
+	if withPast && t.isNew && len(past) > 0 {
+		statuses := setOf(bad, statusOf)
+		alike := past.where(func(p point) bool { return !p.isGood() && statuses[statusOf(p)] })
+		text += fmt.Sprintf(", and %.0f of %.0f before", alike.count(), past.count())
+	}
+	return text
+}
+
+func describeDelay(bad, during, past points) string {
+	text := fmt.Sprintf("%s took about %s", describeCount(bad, during), FormatLatency(bad.percentile(0.5)))
 	if bad.mostly(point.isWaiting) {
 		waits := bad.where(point.isWaiting)
-		text = fmt.Sprintf("%s: %.0f still waiting, for up to %s", subject, waits.count(), FormatLatency(waits[0].Max))
+		text = fmt.Sprintf("%.0f still waiting, for up to %s", waits.count(), FormatLatency(waits[0].Max))
 	}
-	if len(past) > 0 && !bad[0].route.isSetup() {
+	if len(past) > 0 {
 		text += " instead of " + FormatLatency(past.percentile(0.5))
 	}
 	return text
+}
+
+// describeCount says how many of all requests were bad.
+func describeCount(bad, all points) string {
+	isSampled := func(p point) bool { return p.Requests > p.Rows && p.hasEnded() && !p.route.Opaque() }
+	switch {
+	case bad[0].isSetup():
+		return fmt.Sprintf("%.0f", bad.count()) // those that succeed are not counted
+	case bad.count() < all.count() && all.any(isSampled):
+		return "about " + FormatShare(bad.count()/all.count())
+	}
+	return fmt.Sprintf("%.0f of %.0f", bad.count(), all.count())
 }
 
 // describeRoutes names the route of some requests, or counts their routes.
@@ -256,34 +241,6 @@ func describeFailure(bad points) string {
 		text += " or another error"
 	}
 	return text
-}
-
-// suggestCatch selects the nearest trouble whose requests can be caught.
-func (f *finding) suggestCatch() {
-	i := slices.IndexFunc(f.chain, func(t *trouble) bool { return t.isServed() && t.self.Workload != "" && t.route().Catchable() })
-	if i < 0 {
-		return
-	}
-	t := f.chain[i]
-	bad := groupBy(t.bad, routeOf)[0]
-	f.Catch = &Catch{Route: nameRoute(bad)}
-	args := []string{"trivet", "catch", t.self.Workload}
-	if failure := groupBy(bad, statusOf)[0][0]; t.class != failing || failure.lacksAnswer() {
-		// A round limit is easy to read, and steady in a live view.
-		f.Catch.SlowerThan = min(max(bad.percentile(0.5)/2, minMeanDelay).Truncate(minMeanDelay), time.Second)
-		args = append(args, "--slower-than", f.Catch.SlowerThan.String())
-	} else {
-		f.Catch.Status = statusOf(failure)
-		if f.Catch.Status == "" || f.Catch.Status[0] == '5' {
-			f.Catch.Status = "5xx"
-		}
-		args = append(args, "--status", f.Catch.Status)
-	}
-	// Routes that were combined have no path.
-	if strings.HasPrefix(f.Catch.Route.Name, "/") {
-		args = append(args, "--route", f.Catch.Route.Title())
-	}
-	f.Next = slices.Insert(f.Next, 0, Command{args, t.self.Namespace})
 }
 
 func describeContainer(pod, container string) string {

@@ -531,7 +531,7 @@ func TestGeneratedIncidents(t *testing.T) {
 	if 100*verdicts[right] < 95*total || 100*verdicts[wrong] >= max(total, 1) || 10*float64(alarms) >= max(healthy.Hours(), 1) {
 		t.Error("want at least 95% right, under 1% wrong, and under one false alarm in ten hours")
 	}
-	if *seedCount >= 4*len(faultKinds) && len(kinds) != len(diagnosis.Kinds) {
-		t.Errorf("%d of the %d kinds of causes were generated", len(kinds), len(diagnosis.Kinds))
+	if *seedCount >= 4*len(faultKinds) && len(kinds) != len(diagnosis.Kinds()) {
+		t.Errorf("%d of the %d kinds of causes were generated", len(kinds), len(diagnosis.Kinds()))
 	}
 }

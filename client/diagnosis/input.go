@@ -116,6 +116,9 @@ func (r Route) isSQL() bool { return r.Protocol == "postgres" || r.Protocol == "
 // isSetup reports whether the route opens connections. Those are recorded only if they fail or are slow.
 func (r Route) isSetup() bool { return r.Operation == "connect" || r.Operation == "handshake" }
 
+// isLogin reports whether the route opens sessions with a database.
+func (r Route) isLogin() bool { return r.isSetup() && r.isSQL() }
+
 // Title returns the operation and the name, as in "GET /orders/{id}" or "SELECT ?".
 func (r Route) Title() string {
 	sql := r.isSQL()
@@ -152,7 +155,10 @@ const (
 
 // callerCodes are the gRPC codes that google.rpc.Code maps to HTTP's 4xx, apart from
 // RESOURCE_EXHAUSTED, which servers send when they are overloaded.
-var callerCodes = strings.Fields("CANCELLED INVALID_ARGUMENT NOT_FOUND ALREADY_EXISTS PERMISSION_DENIED FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNAUTHENTICATED")
+var callerCodes = []string{
+	"CANCELLED", "INVALID_ARGUMENT", "NOT_FOUND", "ALREADY_EXISTS", "PERMISSION_DENIED",
+	"FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE", "UNAUTHENTICATED",
+}
 
 // Classify returns the outcome of a series' requests.
 func Classify(k *requestcount.Key) Outcome {
@@ -196,7 +202,10 @@ type Usage struct {
 // Add extends u by the period that follows it.
 func (u *Usage) Add(next Usage) {
 	next.Start = cmp.Or(u.Start, next.Start)
-	next.CPU, next.CPUWait = u.CPU+next.CPU, u.CPUWait+next.CPUWait
-	next.Periods, next.Throttled, next.OOMKills = u.Periods+next.Periods, u.Throttled+next.Throttled, u.OOMKills+next.OOMKills
+	next.CPU += u.CPU
+	next.CPUWait += u.CPUWait
+	next.Periods += u.Periods
+	next.Throttled += u.Throttled
+	next.OOMKills += u.OOMKills
 	*u = next
 }

@@ -3,6 +3,7 @@ package diagnosis
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
 	"sort"
 	"time"
@@ -30,9 +31,29 @@ type point struct {
 	outcome Outcome
 }
 
+func pointsOf(s *Series, r *route) points {
+	outcome := Classify(&s.Key)
+	ps := make(points, len(s.Cells))
+	for i, c := range s.Cells {
+		ps[i] = point{Cell: c, series: s, route: r, outcome: outcome}
+		if ps[i].isRefused() {
+			ps[i].outcome = Failed
+		}
+	}
+	return ps
+}
+
 func (p point) count() float64 { return float64(p.Requests) }
 
 func (p point) isGood() bool { return p.outcome == Succeeded }
+
+func (p point) isRejected() bool { return p.outcome == Rejected }
+
+// isAnswered reports whether the server has done its part, even if it has rejected the requests.
+func (p point) isAnswered() bool { return p.isGood() || p.isRejected() }
+
+// endedBadly includes the rejected requests, unlike isFailure.
+func (p point) endedBadly() bool { return !p.isGood() && !p.isWaiting() }
 
 func (p point) isFailure() bool { return p.outcome == Failed || p.outcome == Unanswered }
 
@@ -40,6 +61,8 @@ func (p point) isFailure() bool { return p.outcome == Failed || p.outcome == Una
 func (p point) isServerError() bool { return p.outcome == Failed && p.route.HTTP() }
 
 func (p point) isWaiting() bool { return p.outcome == Waiting }
+
+func (p point) hasEnded() bool { return !p.isWaiting() }
 
 func (p point) lacksAnswer() bool { return p.outcome == Unanswered || p.outcome == Waiting }
 
@@ -52,6 +75,10 @@ func (p point) isSlow() bool {
 func (p point) isQueued() bool { return p.Max >= noticeable && 2*p.Queued > p.Latency }
 
 func (p point) isConnect() bool { return p.route.Protocol == "tcp" }
+
+func (p point) isSetup() bool { return p.route.isSetup() }
+
+func (p point) isLookup() bool { return p.route.Protocol == "dns" }
 
 func (p point) isRefused() bool { return statusOf(p) == "ECONNREFUSED" }
 
@@ -92,17 +119,20 @@ func (ps points) union(other points) points {
 }
 
 // where returns the points that have a property. They often lie side by side, and then share the memory of ps.
-func (ps points) where(keep func(point) bool) (kept points) {
-	isShared := true
-	for from, i := 0, 0; i < len(ps); i++ {
-		switch {
-		case !keep(ps[i]):
-		case len(kept) == 0:
-			from, kept = i, ps[i:i+1:i+1]
-		case isShared && from+len(kept) == i:
-			kept = ps[from : i+1 : i+1]
-		default:
-			isShared, kept = false, append(kept, ps[i])
+func (ps points) where(keep func(point) bool) points {
+	from := slices.IndexFunc(ps, keep)
+	if from < 0 {
+		return nil
+	}
+	to := from + 1
+	for to < len(ps) && keep(ps[to]) {
+		to++
+	}
+	// The first run has no spare capacity, so appending to it makes a copy.
+	kept := ps[from:to:to]
+	for _, p := range ps[to:] {
+		if keep(p) {
+			kept = append(kept, p)
 		}
 	}
 	return kept
@@ -126,7 +156,7 @@ func (ps points) until(t time.Time) points {
 // like returns the points that can be compared with some others: those of the same routes. A
 // connection that is opened well is known only by its requests, so for a setup that is all.
 func (ps points) like(others points) points {
-	if others.any(func(p point) bool { return p.route.isSetup() }) {
+	if others.any(point.isSetup) {
 		return ps
 	}
 	routes := slices.Collect(maps.Keys(setOf(others, routeOf)))
@@ -137,6 +167,14 @@ func (ps points) like(others points) points {
 func (ps points) count() (n float64) {
 	for _, p := range ps {
 		n += p.count()
+	}
+	return n
+}
+
+// rows returns the number of requests that the nodes have seen, which is lower where they have sampled.
+func (ps points) rows() (n float64) {
+	for _, p := range ps {
+		n += float64(p.Rows)
 	}
 	return n
 }
@@ -175,6 +213,12 @@ func (ps points) period() period {
 
 func routeOf(p point) *route { return p.route }
 func podOf(p point) string   { return p.series.Pod }
+func nameOf(p point) string  { return p.route.Name }
+
+func addressOf(p point) netip.AddrPort { return p.series.Peer }
+
+// callerOf returns the sender of the requests, whichever end has recorded them.
+func callerOf(p point) Endpoint { return cmp.Or(p.series.Caller, p.route.Workload) }
 
 func statusOf(p point) string {
 	// A process can take the error of an ICMP rejection from its socket before the kernel ends the connect.
@@ -192,7 +236,8 @@ func groupBy[K comparable](ps points, keyOf func(point) K) (groups []points) {
 	for _, p := range ps {
 		i, known := index[keyOf(p)]
 		if !known {
-			i, groups = len(groups), append(groups, nil)
+			i = len(groups)
+			groups = append(groups, nil)
 			index[keyOf(p)] = i
 		}
 		groups[i] = append(groups[i], p)
@@ -205,6 +250,11 @@ func groupBy[K comparable](ps points, keyOf func(point) K) (groups []points) {
 	return groups
 }
 
+// commonest returns the key that the most requests have. There must be a point.
+func commonest[K comparable](ps points, keyOf func(point) K) K {
+	return keyOf(groupBy(ps, keyOf)[0][0])
+}
+
 func setOf[K comparable](ps points, keyOf func(point) K) map[K]bool {
 	set := make(map[K]bool)
 	for _, p := range ps {
@@ -213,26 +263,16 @@ func setOf[K comparable](ps points, keyOf func(point) K) map[K]bool {
 	return set
 }
 
-// A period includes both of its ends.
-type period struct{ start, end time.Time }
-
-func (p period) length() time.Duration { return p.end.Sub(p.start) }
-
-// widen moves both ends outwards.
-func (p period) widen(d time.Duration) period { return period{p.start.Add(-d), p.end.Add(d)} }
-
-// overlap is negative if there is a gap between the periods.
-func (p period) overlap(other period) time.Duration {
-	return earliest(p.end, other.end).Sub(latest(p.start, other.start))
+// appendNew appends the elements that to lacks. It does not write to the array of to.
+func appendNew[T comparable](to, from []T) []T {
+	to = slices.Clip(to)
+	for _, v := range from {
+		if !slices.Contains(to, v) {
+			to = append(to, v)
+		}
+	}
+	return to
 }
-
-// share returns d as a part of the period. For a sum of latencies, that is the mean number of requests in
-// progress, and for CPU time a number of cores.
-func (p period) share(d time.Duration) float64 { return float64(d) / float64(max(p.length(), 1)) }
-
-func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
-
-func earliest(times ...time.Time) time.Time { return slices.MinFunc(times, time.Time.Compare) }
 
 func filter[S ~[]T, T any](all S, keep func(T) bool) (kept S) {
 	for _, v := range all {
@@ -253,3 +293,6 @@ func compareBools(a, b bool) int {
 	}
 	return -1
 }
+
+// median returns the middle one of some numbers. There must be one.
+func median(numbers []float64) float64 { return slices.Sorted(slices.Values(numbers))[len(numbers)/2] }

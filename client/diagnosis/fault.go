@@ -1,0 +1,193 @@
+package diagnosis
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+)
+
+// A fault is one thing that is wrong with one culprit, for one stretch of time. It gives many findings: one for
+// each link that suffers, and one for each state that shows it. This file joins them into one entry.
+
+const (
+	// maxStartGap is how far apart the signs of one fault can begin, such as slow requests and then their timeouts.
+	maxStartGap = time.Minute
+	// maxRelapseGap is the time within which the same failure is a fault that comes and goes, and not a new one.
+	maxRelapseGap = time.Minute
+)
+
+// merge returns one finding for each fault: the one that says the most, with the requests of the others.
+func (d *diagnosis) merge(findings []*finding) (faults []*finding) {
+	slices.SortStableFunc(findings, func(a, b *finding) int {
+		return cmp.Or(compareFindings(a, b), compareBools(a.state.isZero(), b.state.isZero()), len(b.chain)-len(a.chain))
+	})
+	for _, f := range findings {
+		i := slices.IndexFunc(faults, func(fault *finding) bool { return isSameFault(fault, f) })
+		if i < 0 {
+			faults = append(faults, f)
+			continue
+		}
+		faults[i].absorb(f)
+		d.date(faults[i])
+	}
+	return faults
+}
+
+// isSameFault reports whether f is a part of a fault, whose finding says at least as much. They are one if they
+// are about the same requests, or if they have the same culprit and something ties them together in time.
+func isSameFault(fault, f *finding) bool {
+	switch {
+	case outlasts(f, fault):
+		return false
+	case hasSameRequests(fault, f):
+		return true
+	case !hasSameCulprit(fault, f):
+		return false
+	}
+	return beginTogether(fault, f) || arisesFromState(fault, f) || isSameFailure(fault, f)
+}
+
+// outlasts reports whether f is something else than the fault, and has gone on after it. What has ended explains nothing.
+func outlasts(f, fault *finding) bool {
+	return f.Kind != fault.Kind && f.span.end.Sub(fault.span.end) > maxPause
+}
+
+// hasSameRequests reports whether the fault already explains the requests that f only restates.
+func hasSameRequests(fault, f *finding) bool {
+	if !f.isPlain {
+		return false
+	}
+	root := f.chain[0]
+	return slices.ContainsFunc(fault.chain, func(t *trouble) bool {
+		// Requests that time out are in two troubles, since they are slow and they fail.
+		bothWaited := root.isDelayed() && (t.class == slow || t.bad.mostly(point.lacksAnswer))
+		return t == root || (t.link == root.link && bothWaited && root.bad.mostly(t.isBad()))
+	})
+}
+
+func hasSameCulprit(a, b *finding) bool { return a.Workload == b.Workload || hasSameNode(a, b) }
+
+func hasSameNode(a, b *finding) bool { return a.node != "" && a.node == b.node }
+
+// beginTogether reports whether two findings have begun at about the same time, and the first was not over before the second.
+func beginTogether(a, b *finding) bool {
+	if a.isNew() != b.isNew() || a.span.start.Sub(b.span.start).Abs() > maxStartGap || a.span.gap(b.span) >= step {
+		return false
+	}
+	// A database has many users, whose different troubles can coincide.
+	return !a.isPlain || a.Kind == b.Kind || shareRouteOrCaller(a.chain[0], b.chain[0])
+}
+
+func shareRouteOrCaller(a, b *trouble) bool {
+	callers := setOf(a.bad, callerOf)
+	return b.bad.any(a.hasName()) || b.bad.any(func(p point) bool { return callers[callerOf(p)] })
+}
+
+// arisesFromState reports whether f has begun while the culprit's state, such as an exit or a full disk, was bad.
+func arisesFromState(fault, f *finding) bool {
+	if fault.state.isZero() || fault.isPartial || fault.state.gap(f.span) > maxPause {
+		return false
+	}
+	return f.span.start.After(fault.span.start) || (fault.rule().isGradual && f.isNew())
+}
+
+// isSameFailure reports whether the same thing has failed in the same way, with at most a short break.
+// After a repair, another error or another route is another fault.
+func isSameFailure(a, b *finding) bool {
+	switch {
+	case a.span.gap(b.span) > maxRelapseGap:
+		return false
+	case hasSameNode(a, b):
+		return true
+	case a.Kind != b.Kind:
+		return false
+	case !a.restsOnRequests():
+		return true // the kind names what has failed, such as the disk
+	}
+	return a.isNew() == b.isNew() && b.chain[0].bad.mostly(a.chain[0].failsLike())
+}
+
+// failsLike returns a test for requests with the name and the status of a bad one. Either end may have recorded them.
+func (t *trouble) failsLike() func(point) bool {
+	hasName := t.hasName()
+	statuses := setOf(t.bad, statusOf)
+	return func(p point) bool { return hasName(p) && (t.class == slow || statuses[statusOf(p)]) }
+}
+
+// absorb adds the requests and the times of another finding of the same fault.
+func (f *finding) absorb(other *finding) {
+	f.chain = appendNew(f.chain, other.chain)
+	f.state = f.state.cover(other.state)
+	if f.Kind != other.Kind {
+		return
+	}
+	if f.Pod != other.Pod {
+		f.Pod = ""
+	}
+	if f.Workload == other.Workload {
+		f.contrast = cmp.Or(f.contrast, other.contrast)
+		f.notBefore = earliest(f.notBefore, other.notBefore)
+	}
+}
+
+// foldEffects removes the faults that follow from that of another workload, and lists them among its effects.
+// Most effects never get here, because their bad calls have led to the cause.
+func (d *diagnosis) foldEffects(faults []*finding) []*finding {
+	for _, f := range slices.Clone(faults) {
+		i := slices.IndexFunc(faults, func(cause *finding) bool { return d.isEffect(f, cause) })
+		if i < 0 {
+			continue
+		}
+		cause := faults[i]
+		summary := strings.Replace(d.summarize(f), d.name(f.Workload)+" ", "it ", 1)
+		cause.Effects = slices.Concat(cause.Effects, []Effect{{f.Workload, summary}}, f.Effects)
+		cause.chain = appendNew(cause.chain, f.chain)
+		d.date(cause)
+		faults = slices.DeleteFunc(faults, func(other *finding) bool { return other == f })
+	}
+	return faults
+}
+
+func (d *diagnosis) isEffect(f, cause *finding) bool {
+	if cause.Workload == f.Workload || f.span.end.Sub(cause.span.end) >= maxPause {
+		return false
+	}
+	return d.isOverloadedBy(f, cause) || d.suffersOutageOf(f, cause) || d.reactsToStateOf(f, cause)
+}
+
+// isOverloadedBy reports whether a server lacks the capacity for a caller's new calls.
+func (d *diagnosis) isOverloadedBy(f, cause *finding) bool {
+	getsCalls := cause.overloads == f.Workload || d.dependsOn(cause.overloads, f.Workload)
+	return f.rule().followsLoad && getsCalls && f.span.start.Sub(cause.span.start).Abs() < maxPause
+}
+
+// suffersOutageOf reports whether a pod has exited, failed its probe or run out of workers after a dependency was gone or hung.
+func (d *diagnosis) suffersOutageOf(f, cause *finding) bool {
+	if !f.rule().followsOutage || cause.node != "" || d.dependsOn(cause.Workload, f.Workload) {
+		return false
+	}
+	return slices.ContainsFunc(cause.chain, func(t *trouble) bool {
+		isOwnCall := t.self == f.Workload && !t.isServed()
+		// Connections that fail at once add no load.
+		isOutage := t.isDelayed() || (t.route().isSetup() && !f.rule().followsLoad)
+		cameFirst := t.start.Before(f.span.start.Add(step)) && t.gap(f.span) < maxPause
+		return isOwnCall && isOutage && cameFirst
+	})
+}
+
+// reactsToStateOf reports whether a workload began to fail for no reason of its own when the state of a neighbor turned bad.
+// It can learn of that without a call that fails, as by a heartbeat or a list of endpoints.
+func (d *diagnosis) reactsToStateOf(f, cause *finding) bool {
+	isUnexplained := f.isPlain && f.isNew() && f.chain[0].isServed() && f.chain[0].class == failing
+	if !isUnexplained || cause.state.isZero() || cause.isPartial || cause.rule().followsLoad {
+		return false
+	}
+	lag := f.span.start.Sub(cause.span.start)
+	if lag <= -onset || lag >= maxPause {
+		return false
+	}
+	// A workload that serves nothing can only be known to the servers that it reports to.
+	reportsToIt := len(d.served(cause.Workload)) == 0 && len(d.points[link{cause.Workload, f.Workload}]) > 0
+	return reportsToIt || slices.ContainsFunc(d.callsTo(cause.Workload), func(l link) bool { return l.self == f.Workload })
+}

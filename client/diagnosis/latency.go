@@ -1,0 +1,117 @@
+package diagnosis
+
+import (
+	"cmp"
+	"time"
+
+	"trivet/rowset/requestcount"
+)
+
+const (
+	// noticeable is the delay that a slow request must have.
+	noticeable = requestcount.Noticeable
+	// minMeanDelay is the delay that slow requests must add to the average one. A cache that misses somewhat
+	// more often adds less.
+	minMeanDelay = noticeable / 2
+	// usualQuantile gives a route's usual latency. The lowest of any stretch of its requests counts, so that
+	// neither a warm-up nor a fault sets it.
+	usualQuantile = 0.9
+	// slowFactor times the usual latency, rounded up to the next bound of a cell, is slow. That is 1.5 to 3 times.
+	slowFactor = 1.5
+	// slowdownFactor is the growth of a mean latency that counts as a change. Less comes and goes with the load.
+	slowdownFactor = 2
+	// slowSetup is the limit for opening a connection, and for a new name's lookup. A lost SYN costs a second.
+	slowSetup = 8 * noticeable
+	// A request that takes stuck waits for something, such as a lock.
+	stuck = 5 * time.Second
+)
+
+// findLimit returns the latency from which the requests of one route are slow, or zero if it has no past.
+func findLimit(all points) (limit time.Duration) {
+	if all[0].isSetup() {
+		return slowSetup
+	}
+	answered := all.where(point.isAnswered)
+	from := 0
+	for i, last := range answered {
+		stretch := answered[from : i+1]
+		// Cells are divided by latency, so a stretch must not end inside an interval.
+		endsInterval := i+1 == len(answered) || answered[i+1].First.Truncate(step).After(last.Last)
+		if endsInterval && last.Last.Sub(stretch[0].First) >= lasting && stretch.count() >= few {
+			ceiling := requestcount.Ceiling(scale(stretch.percentile(usualQuantile), slowFactor))
+			limit = min(cmp.Or(limit, ceiling), ceiling)
+			from = i + 1
+		}
+	}
+	if limit == 0 && all[0].isLookup() {
+		return slowSetup // a lookup never waits on purpose
+	}
+	return limit
+}
+
+const (
+	// minPollingShare is the part of the past in which a long poll must have been waiting.
+	minPollingShare = 0.25
+	// maxPollerGrowth is the factor by which the number of waiting polls may vary.
+	maxPollerGrowth = 2
+)
+
+// isPolling reports whether about as many requests were always waiting as during t. That is so with long
+// polls, whose share and latency only tell how much work there is.
+func isPolling(past points, t *trouble) bool {
+	if len(past) == 0 {
+		return false
+	}
+	long := scale(t.bad.mean(point.took), 1/slowFactor)
+	waits := past.where(func(p point) bool { return p.Max >= long })
+	before := period{past[0].First, t.start}
+	// In a pause of the server, many requests wait too, but only for a moment.
+	covered := waits.sum(func(p point) time.Duration { return min(p.took(), p.end().Sub(p.First)) })
+	waitingBefore := before.share(waits.sum(point.took))
+	waitingNow := t.share(t.bad.sum(point.took))
+	return before.share(covered) >= minPollingShare && waitingNow < maxPollerGrowth*waitingBefore
+}
+
+// areFirstPolls reports whether t consists of the first long polls of the recording. Those that were waiting when
+// it began have no rows, so their successors look new. Unlike a fault, they leave the quick requests as they were.
+func (d *diagnosis) areFirstPolls(t *trouble) bool {
+	if t.start.Sub(d.First) >= recentPast || t.bad.mean(point.took) < lasting {
+		return false
+	}
+	// The routes are compared by name, because their protocol may only now be known as gRPC.
+	names := setOf(t.bad, nameOf)
+	quick := d.points[t.link].where(func(p point) bool { return names[nameOf(p)] && !p.isSlow() })
+	return !d.hasFallenTo(fallenShare, quick, t.period)
+}
+
+// minLatencyShare separates the requests in which the time is spent from far quicker ones, which have only varied by chance.
+const minLatencyShare = 1.0 / 16
+
+// findDelay returns the requests of a link in p on the routes that have slowed down, or nil. Fifty calls
+// can delay a request although none is slow, and a route can hang that has no past of its own.
+func (d *diagnosis) findDelay(l link, p period) *trouble {
+	var bad points
+	past := d.past(l, d.points[l], p.start)
+	for _, during := range groupBy(d.points[l].during(p), routeOf) {
+		before := past.like(during)
+		if len(before) == 0 {
+			before = past
+		}
+		limit := slowdownFactor * before.mean(point.took)
+		late := during.where(func(at point) bool { return at.took() > limit*time.Duration(at.Requests) })
+		if during.mean(point.took) > limit && !isPolling(before, newTrouble(l, slow, late)) {
+			bad = append(bad, late...)
+		}
+	}
+	// This mean gives each request the weight of its latency.
+	var typical float64
+	total := bad.sum(point.took)
+	for _, at := range bad {
+		typical += ratio(at.took(), total) * float64(at.took()) / at.count()
+	}
+	bad = bad.where(func(at point) bool { return float64(at.took())/at.count() >= minLatencyShare*typical })
+	if len(bad) == 0 {
+		return nil
+	}
+	return newTrouble(l, slow, bad.sorted())
+}

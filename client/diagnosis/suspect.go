@@ -1,0 +1,198 @@
+package diagnosis
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"trivet/rowset/requestcount"
+)
+
+// grounds say why some calls explain the requests of their workload.
+type grounds uint8
+
+// The grounds, from the weakest.
+const (
+	unrelated    grounds = iota
+	uncontrolled         // the bad requests made such calls, and there are no good requests
+	coincident           // the calls turned bad when the requests did
+	accounting           // the calls' delay adds up to that of the requests
+	matching             // about as many calls began to fail when the requests did
+	contrasting          // the bad requests made such calls, and the good ones did not
+)
+
+// minCallShare is the number of bad calls that each bad request must have, on average. It is well below one,
+// because a node may sample, and a proxy may fail some requests without a call.
+const minCallShare = 0.25
+
+// A suspect is the trouble of some calls, as an explanation of that of their workload.
+type suspect struct {
+	*trouble
+	grounds grounds
+	// strength decides between suspects with the same grounds.
+	strength float64
+	// contrast is the evidence of the examples, if they show a difference.
+	contrast string
+}
+
+// findSuspect returns the calls that best explain the trouble of their workload.
+func (d *diagnosis) findSuspect(t *trouble, visited []*trouble) suspect {
+	best := d.findBestCalls(t, visited)
+	// Where one fault has taken over from another, the rest of the trouble began when the first calls ended.
+	for _, c := range d.badCalls(t) {
+		if rest := t.from(c.end); rest != nil && best.grounds == unrelated {
+			best = d.findBestCalls(rest, visited)
+		}
+	}
+	return best
+}
+
+func (d *diagnosis) findBestCalls(t *trouble, visited []*trouble) (best suspect) {
+	for _, l := range d.callsOf(t.self) {
+		if hasVisited(visited, l) {
+			continue
+		}
+		for _, c := range d.listCandidates(t, l) {
+			endedEarly := t.end.Sub(c.end) > maxPause && d.hasEnded(c)
+			if c.gap(t.period) > onset || endedEarly {
+				continue
+			}
+			if s := d.judge(t, c); cmp.Or(cmp.Compare(s.grounds, best.grounds), cmp.Compare(s.strength, best.strength)) > 0 {
+				best = s
+			}
+		}
+	}
+	return best
+}
+
+// listCandidates returns the bad calls on a link that may explain t. Calls can be bad without a
+// change: in a way that was always there, or on a route that never was.
+func (d *diagnosis) listCandidates(t *trouble, l link) []*trouble {
+	candidates := slices.Clone(d.troubles[l])
+	for _, bad := range groupBy(d.points[l].where(point.endedBadly), routeAndStatusOf) {
+		c := newTrouble(l, failing, bad)
+		c.isNew = t.isNew && c.start.Sub(d.First) > onset
+		candidates = append(candidates, c)
+	}
+	if delayed := d.findDelay(l, t.period); delayed != nil {
+		candidates = append(candidates, delayed)
+	}
+	return candidates
+}
+
+// A comparison holds what is known of how some bad calls relate to the bad requests of their workload.
+type comparison struct {
+	requests, calls *trouble
+	// meanwhile has the bad calls from the time of the requests.
+	meanwhile points
+	// together is set if both are new, and began at the same time.
+	together bool
+	// inBad and inGood count the examples of bad and of good requests, and those of them that made such a call.
+	inBad, inGood tally
+}
+
+// judge tests whether the calls of c explain t.
+func (d *diagnosis) judge(t, c *trouble) suspect {
+	m := comparison{requests: t, calls: c, meanwhile: c.bad.during(t.widen(slack))}
+	m.together = t.isNew && c.isNew && d.beganTogether(t, c)
+	m.inBad, m.inGood = d.compareExamples(t, c)
+
+	callShare := min(m.meanwhile.count()/max(t.bad.count(), 1), 1)
+	bothFail := c.class == failing && t.class == failing && callShare >= minCallShare
+	// What was always so cannot have changed anything.
+	mayBeCause := !t.isNew || m.together || slices.Contains(d.troubles[c.link], c)
+	differs := m.inBad.worseThan(m.inGood) >= suggestive
+	mostMadeCall := m.inBad.share() > 0.5
+	delayShare := d.delayShare(m)
+
+	var s suspect
+	switch {
+	case bothFail && mayBeCause && mostMadeCall && differs:
+		s = suspect{grounds: contrasting, strength: m.inBad.share() - m.inGood.share()}
+	case bothFail && m.together:
+		s = suspect{grounds: matching, strength: callShare}
+	case delayShare >= minDelayShare:
+		s = suspect{grounds: accounting, strength: delayShare}
+	case m.isCoincident():
+		s = suspect{grounds: coincident, strength: callShare}
+	case bothFail && !t.isNew && m.inGood.all < few && (m.inBad.all == 0 || mostMadeCall):
+		s = suspect{grounds: uncontrolled}
+	}
+	s.trouble = c
+	if s.grounds > uncontrolled && differs {
+		adjectives := []string{failing: "failed", slow: "slow"}
+		s.contrast = fmt.Sprintf("in a sample, %.0f of %.0f %s requests of %s had a %s call to %s, and %.0f of %.0f good ones",
+			m.inBad.bad, m.inBad.all, adjectives[t.class], d.name(t.self), adjectives[c.class], d.name(c.peer), m.inGood.bad, m.inGood.all)
+	}
+	return s
+}
+
+// minDelayShare is the part of the requests' delay that calls must account for.
+const minDelayShare = 0.5
+
+// delayShare returns the part of the requests' delay that the calls account for. It is zero if they cannot be its cause.
+func (d *diagnosis) delayShare(m comparison) float64 {
+	t, c := m.requests, m.calls
+	delay := d.delay(t, t.bad)
+	if !t.isDelayed() || !c.isDelayed() || delay < scale(minMeanDelay, t.bad.count()) {
+		return 0
+	}
+	isRefuted := !m.together && m.inBad.all >= few && m.inBad.share() < minCallShare
+	if isRefuted || isPolling(d.past(c.link, d.comparable(c), c.start), c) {
+		return 0
+	}
+	// Requests that wait for a worker are delayed by the calls of those that hold one. For
+	// them, it is enough that calls were in progress.
+	needed := d.stall(t, t.bad)
+	bothHang := min(t.bad.percentile(0.5), m.meanwhile.percentile(0.5)) >= stuck
+	mayHoldWorkers := bothHang || (m.together && c.bad.mean(point.took) >= noticeable)
+	if !mayHoldWorkers {
+		needed = max(needed, delay-t.bad.sum(point.queued))
+	}
+	return ratio(d.delay(c, m.meanwhile), needed)
+}
+
+// isCoincident reports whether the calls can explain more requests than they were made for. A circuit
+// breaker fails requests without a call, and so does a pool whose calls hang.
+func (m comparison) isCoincident() bool {
+	t, c := m.requests, m.calls
+	canHarm := t.isDelayed() || c.class == failing || c.bad.percentile(0.5) >= stuck
+	return m.together && c.isSymptom && c.end.After(t.start.Add(step)) && canHarm
+}
+
+// compareExamples counts the examples of t, and those of the good requests of its routes, that made a call of c.
+func (d *diagnosis) compareExamples(t, c *trouble) (bad, good tally) {
+	// Calls that are only timed are recorded together, and not at their own time.
+	if c.route().Opaque() {
+		return bad, good
+	}
+	ids := make(map[uint32]bool)
+	for s := range setOf(c.bad, func(p point) *Series { return p.series }) {
+		ids[s.CallID()] = true
+	}
+	var least time.Duration
+	if c.class == slow {
+		least = c.bad.mean(point.took) / 2
+	}
+	isSuchCall := func(call requestcount.Call) bool { return ids[call.ID] && call.Time >= least }
+	count := func(ps points) (n tally) {
+		for _, p := range ps {
+			for _, e := range p.Examples {
+				n.all++
+				if slices.ContainsFunc(e.Calls, isSuchCall) {
+					n.bad++
+				}
+			}
+		}
+		return n
+	}
+	isBad := t.isBad()
+	others := d.comparable(t).where(func(p point) bool { return p.isAnswered() && !p.isSlow() && !isBad(p) })
+	// Good requests from before the calls turned bad prove nothing, if there are later ones.
+	good = count(others.where(func(p point) bool { return p.First.After(c.start) && p.Last.Before(latest(c.end, t.end)) }))
+	if good.all < few && t.isNew && d.beganTogether(t, c) {
+		good = count(others.before(t.end))
+	}
+	return count(t.bad), good
+}

@@ -1,0 +1,65 @@
+package diagnosis
+
+import "time"
+
+// The rate of requests comes and goes with the load, so only a large change means something.
+const (
+	// surgeFactor is the rise of a rate that can overload a server.
+	surgeFactor = 2
+	// fallenShare is what is left of requests that have been replaced by bad ones.
+	fallenShare = 0.5
+	// stoppedShare is what is left of requests that have stopped. Some were on their way, or come from a probe.
+	stoppedShare = 0.25
+)
+
+// A rateChange has the requests in a second shortly before some trouble, and during it. Both are zero without a past.
+type rateChange struct{ before, now float64 }
+
+func (r rateChange) isSurge() bool { return r.before > 0 && r.now >= surgeFactor*r.before }
+
+// rates compares the requests of a link in p with those before began.
+func (d *diagnosis) rates(l link, began time.Time, p period) rateChange {
+	earlier := period{latest(d.First, began.Add(-recentPast)), began.Add(-step)}
+	if earlier.length() < lasting {
+		return rateChange{}
+	}
+	rate := func(p period) float64 { return d.points[l].during(p).count() / max(p.length(), step).Seconds() }
+	return rateChange{before: rate(earlier), now: rate(p)}
+}
+
+// load compares the requests that a workload has served during t with those before.
+func (d *diagnosis) load(w Endpoint, t *trouble) rateChange {
+	return d.rates(link{self: w}, t.began, t.period)
+}
+
+// hasStopped reports whether p has next to none of the requests that the time before it leads to expect.
+func (d *diagnosis) hasStopped(all points, p period) bool { return d.hasFallenTo(stoppedShare, all, p) }
+
+// hasFallenTo reports whether p has at most a share of the requests that the time before it leads to expect.
+func (d *diagnosis) hasFallenTo(share float64, all points, p period) bool {
+	before := period{latest(p.start.Add(-recentPast), d.First), p.start}
+	expected := all.during(before).count() * before.share(p.length())
+	// No request at all, where n are expected, has the log-likelihood ratio n.
+	return expected >= suggestive && all.during(p.widen(-slack)).count() <= share*expected
+}
+
+// arrivedShare returns the requests that a server has read in p, as a share of those that were sent to it.
+func (d *diagnosis) arrivedShare(server Endpoint, p period) float64 {
+	var sent float64
+	for _, l := range d.callsTo(server) {
+		sent += d.points[l].during(p).count()
+	}
+	var read float64
+	for _, ps := range groupBy(d.served(server).during(p), callerOf) {
+		if isRecorded := len(d.callsOf(ps[0].series.Caller)) > 0; isRecorded {
+			read += ps.count()
+		}
+	}
+	return read / max(sent, 1)
+}
+
+// connectsFail reports whether new connections failed or were slow during t. The kernel accepts them
+// for a frozen process, until its queue is full.
+func (d *diagnosis) connectsFail(t *trouble) bool {
+	return d.points[t.link].during(t.period).any(point.isConnect)
+}

@@ -1,0 +1,120 @@
+package diagnosis
+
+import (
+	"fmt"
+	"time"
+)
+
+// KindFrozen names a workload that runs, but reads no requests.
+const KindFrozen Kind = "frozen"
+
+var _ = register(rule{
+	kind: KindFrozen, rank: 70,
+	onLink:   (*diagnosis).findFrozenEnd,
+	inServer: (*diagnosis).findFrozenServer,
+})
+
+// findFrozenEnd checks whether calls wait because the process at one of their ends does not run.
+func (d *diagnosis) findFrozenEnd(t *trouble) *finding {
+	if t.bad.mostly(point.isRefused) || d.hasNoPodToCall(t) {
+		return nil // there is no process
+	}
+	server := d.server(t)
+	// The answer may lie unread in the socket of a caller that is itself frozen.
+	caller := podOf(t.bad[0])
+	serverRuns := d.usage(server, t.widen(-step)).CPU > 0 && !d.connectsFail(t)
+	if t.bad.mostly(point.isWaiting) && serverRuns && d.isStopped(t.self, caller, t.period) {
+		return d.newFrozen(t.self, caller, t)
+	}
+	if f := d.findSilentPods(server, t); f != nil {
+		return f
+	}
+	if !t.hangs() {
+		return nil
+	}
+	f := newFinding(KindFrozen, t.peer, "%s does not answer %s", d.name(t.peer), d.name(t.self))
+	f.Unknown = "the requests may be lost on the way, or lie unread in its sockets"
+	f.isPlain = true
+	return f
+}
+
+// findFrozenServer checks whether w reads no requests, or reads them late although it has nothing else to do.
+func (d *diagnosis) findFrozenServer(w Endpoint, t *trouble) *finding {
+	if t.hasStatus() {
+		return nil
+	}
+	if f := d.findSilentPods(w, t); f != nil {
+		return f
+	}
+	q, ok := d.findQueue(w, t)
+	if !ok || !q.isIdle() {
+		return nil
+	}
+	f := newFinding(KindFrozen, w, "%s stalls before it reads requests", d.name(w))
+	f.addEvidence("they lay unread for about %s, while it served next to nothing", FormatLatency(q.queued.mean(point.queued)))
+	return f
+}
+
+// findSilentPods checks whether pods of a workload run, but have read no request during t.
+func (d *diagnosis) findSilentPods(w Endpoint, t *trouble) *finding {
+	// At its edges, requests are on their way or not counted yet.
+	inner := period{t.start.Add(step), earliest(t.end, d.Complete).Add(-2 * slack)}
+	if !t.isDelayed() || inner.length() < slack {
+		return nil
+	}
+	isRead := func(p point) bool {
+		queued := p.Queued / time.Duration(p.Requests)
+		return inner.overlap(period{p.First.Add(queued), p.Last.Add(queued)}) >= 0
+	}
+	served := d.served(w)
+	othersRead := served.any(isRead)
+	if othersRead && d.hasStopped(served, inner) {
+		return nil // all pods get next to nothing, so the silence of some is chance
+	}
+	var silent []string
+	for _, ps := range groupBy(served, podOf) {
+		pod := podOf(ps[0])
+		if ps.any(isRead) || !d.wasRunning(w, pod, inner.end) {
+			continue
+		}
+		// Beside pods that do get requests, a silence must be longer than chance makes it.
+		if othersRead && !d.hasStopped(ps, inner) {
+			continue
+		}
+		// A pod that gets no requests because of the network is silent too, but its process still runs.
+		isStuck := d.isStopped(w, pod, t.period) && !t.bad.mostly(point.isConnect)
+		if isStuck || (othersRead && !d.connectsFail(t)) {
+			silent = append(silent, pod)
+		}
+	}
+	if len(silent) == 0 {
+		return nil
+	}
+	f := d.newFrozen(w, silent[0], t)
+	switch {
+	case len(silent) > 1:
+		f.Pod = ""
+	case othersRead:
+		f.Kind = KindReplica
+		f.Summary = fmt.Sprintf("one pod of %s has stopped answering: %s", d.name(w), f.Pod)
+		f.addEvidence("the other pods go on answering")
+	}
+	return f
+}
+
+func (d *diagnosis) newFrozen(w Endpoint, pod string, t *trouble) *finding {
+	f := newFinding(KindFrozen, w, "%s has stopped answering", d.name(w))
+	f.Pod = pod
+	f.notBefore = t.began
+	for _, p := range d.served(w).before(t.start.Add(step)) {
+		if podOf(p) == pod {
+			f.notBefore = latest(f.notBefore, p.Last)
+		}
+	}
+	f.addEvidence("it is running, but has read no request for %s", FormatLatency(t.end.Sub(f.notBefore)))
+	if d.isStopped(w, pod, t.period) {
+		f.addEvidence("it has used no CPU time, as if its process were stopped")
+	}
+	d.suggestKubectl(f, "describe", "pod", pod)
+	return f
+}
