@@ -37,6 +37,7 @@ func UsageColumns(observable bool) rowset.Columns {
 		{Name: "disk_free", Type: rowset.Uint, Unit: "bytes"},
 		{Name: "disk_size", Type: rowset.Uint, Unit: "bytes"},
 		{Name: "disk_read_only", Type: rowset.Bool},
+		{Name: "tcp_sockets", Type: rowset.Uint},
 	}
 	for i := range columns {
 		columns[i].Observable = observable
@@ -200,7 +201,10 @@ func (c *container) update(last *container, rows *rowset.Block) (ok bool) {
 		last.usage.Quotas[1] = c.usage.Quotas[1] // the pod's totals include its earlier containers
 	}
 	if isFirst || (last.meter == c.meter && !wasReset(last.usage, c.usage)) {
-		rows.Data = append(appendDisk(appendUsage(rows.Data, c.read-last.read, last.usage, c.usage), c.disk), c.values...)
+		rows.Data = appendUsage(rows.Data, c.read-last.read, last.usage, c.usage)
+		rows.Data = appendDisk(rows.Data, c.disk)
+		rows.Data = appendSockets(rows.Data, countOwnSockets(c.pids[0]))
+		rows.Data = append(rows.Data, c.values...)
 		rows.Len++
 	}
 	return true
