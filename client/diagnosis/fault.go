@@ -50,7 +50,11 @@ func isSameFault(fault, f *finding) bool {
 
 // outlasts reports whether f is something else than the fault, and has gone on after it. What has ended explains nothing.
 func outlasts(f, fault *finding) bool {
-	return f.Kind != fault.Kind && f.span.end.Sub(fault.span.end) > maxPause
+	aftermath := maxPause // requests go on failing for a while after an exit or a repair
+	if fault.isPlain {
+		aftermath = lasting // its own requests would have shown that too
+	}
+	return f.Kind != fault.Kind && f.span.end.Sub(fault.span.end) > aftermath
 }
 
 // hasSameRequests reports whether the fault already explains the requests that f only restates.

@@ -6,13 +6,11 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"trivet/client/diagnosis"
-	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 var (
@@ -30,7 +28,7 @@ const (
 	maxError = 15 * time.Second
 )
 
-// An incident is a generated world with none, one or two faults.
+// An incident is a generated world with none, one or two faults. Two can be at the same time, or in sequence on one workload.
 type incident struct {
 	*world
 	rate float64
@@ -38,7 +36,10 @@ type incident struct {
 	apps                      []*service
 	db, cache, vendor, dns    *service
 	worker, broker, neighbour *service
-	planted                   []*planted
+	// rare is a route of an app that gets a request every few seconds, until rareUntil.
+	rare      *route
+	rareUntil time.Time
+	planted   []*planted
 }
 
 // A planted is a fault and its right diagnosis.
@@ -72,8 +73,11 @@ func generate(seed uint64) *incident {
 	in := &incident{world: newWorld(seed, 0)}
 	faults := pick(in, 0, 1, 1, 1, 2)
 	in.start = in.ago(in.duration(5*time.Minute, 7*time.Minute))
+	isSequence := faults == 1 && in.chance(0.3)
 	if faults == 0 {
 		in.start = in.ago(13 * time.Minute)
+	} else if isSequence {
+		in.start = in.start.Add(-time.Minute)
 	}
 	in.rate, in.timeout = in.between(1, 10_000), in.duration(3*time.Second, time.Minute)
 	in.buildGraph()
@@ -99,8 +103,29 @@ func generate(seed uint64) *incident {
 			break // any other fault could be the reason why a worker has no work
 		}
 	}
+	if isSequence {
+		in.plantBefore(in.planted[0])
+	}
 	in.sendTraffic()
 	return in
+}
+
+// plantBefore adds another fault of the same workload, which was repaired shortly before.
+func (in *incident) plantBefore(next *planted) {
+	s, repair := next.host, next.from.Add(-in.duration(25*time.Second, time.Minute))
+	p := &planted{kind: diagnosis.KindErrors, window: window{repair.Add(-in.duration(30*time.Second, time.Minute)), repair}}
+	switch {
+	case next.workload != s.name || repair.Before(in.ago(4*time.Minute)):
+		return
+	case s == in.db:
+		p.kind = diagnosis.KindStatement
+		in.harmAll(p, s, refuseLogin(&route{server: s, verb: "connect", work: ms}, "28P01"))
+	case slices.Contains(in.apps, s):
+		in.harmAll(p, s, status(map[string]string{"http": "503", "grpc": "UNAVAILABLE"}[s.protocol]))
+	default:
+		return
+	}
+	in.planted = append(in.planted, p)
 }
 
 func (in *incident) buildGraph() {
@@ -125,6 +150,8 @@ func (in *incident) buildGraph() {
 			r.work, r.spread = in.duration(ms, 80*ms), in.between(0.2, 0.9)
 		}
 	}
+	in.rare = &route{server: in.anyApp(), verb: "GET", name: "/rare", work: 5 * ms, spread: 0.5, calls: []call{{route: in.cache.routes[0]}}}
+	in.rareUntil = in.now
 	// Every route has a caller.
 	use := func(r *route, callers []*service) {
 		from := pick(in, pick(in, callers...).routes...)
@@ -152,6 +179,9 @@ func (in *incident) addNoise() {
 	for i, r := range []*route{claim, search, flaky} {
 		from, share := pick(in, pick(in, in.apps...).routes...), in.between(0.02, 0.5)
 		from.calls = append(from.calls, call{r, true})
+		if r == search {
+			from.calls = append(from.calls, call{route: in.dns.routes[0]})
+		}
 		in.change(always, r.server.name, func(h *hop) {
 			if h.route == r && (r == search || in.chance(share)) {
 				h.status = []string{"23505", "NXDOMAIN", "503"}[i]
@@ -221,212 +251,16 @@ func (in *incident) sendTraffic() {
 		took, _ := in.send(job, at, in.worker.pods[0].GetName(), 1)
 		at = at.Add(took)
 	}
+	pause := in.duration(3*time.Second, 8*time.Second)
+	for at := in.start; at.Before(in.rareUntil); at = at.Add(time.Duration(in.random.ExpFloat64() * float64(pause))) {
+		in.send(in.rare, at, "", 1)
+	}
 	probe := in.apps[0].addRoute("GET", "/healthz")
 	in.every(10*time.Second, func(at time.Time, _ int) { in.send(probe, at, "", 1) })
 	phase := in.duration(time.Minute, 5*time.Minute)
 	in.poll(in.addService("queue", "grpc", 1).addRoute("", "/Queue/Poll"), in.neighbour.pods[0].GetName(), 1+in.random.IntN(8), func(at time.Time) float64 {
 		return []float64{0.3, 0.9, 0}[at.Sub(in.start)/phase%3]
 	})
-}
-
-// harm plants a fault in the hops to a service. do reports whether it has changed a hop.
-func (in *incident) harm(p *planted, s *service, do func(*hop) bool) bool {
-	p.workload, p.host = s.name, s
-	in.change(p.window, s.name, func(h *hop) {
-		if !do(h) {
-			return
-		}
-		if p.first.IsZero() || h.at.Before(p.first) {
-			p.first = h.at
-		}
-		if h.at.After(p.last) {
-			p.last = h.at
-		}
-		// Nothing can show this fault in a request that a deeper one would have failed anyway, or holds for longer.
-		hides := func(o *planted) bool {
-			return o != p && (o.hangs || (o.fails && h.status != "")) && o.has(h.at) && h.reaches(o.host)
-		}
-		if !slices.ContainsFunc(in.planted, hides) {
-			p.hits++
-		}
-		p.fails = p.fails || h.status != "" || h.connect != ""
-		p.hangs = p.hangs || h.unread || h.connect == "ECANCELED" || h.work+h.lag > in.timeout/2
-	})
-	return in.isFree(s)
-}
-
-// harmAll is harm for a fault that changes every hop.
-func (in *incident) harmAll(p *planted, s *service, do func(*hop)) bool {
-	return in.harm(p, s, func(h *hop) bool { do(h); return true })
-}
-
-// harmRoute is harm for some of the requests of one route. The fault may end before the report.
-func (in *incident) harmRoute(p *planted, s *service, do func(*hop)) bool {
-	r, share := pick(in, s.routes[:min(len(s.routes), 4)]...), pick(in, 1, in.between(max(0.1, min(1, 2/in.rate)), 1))
-	if in.chance(0.2) {
-		p.window = window{p.from.Add(-time.Minute), in.ago(time.Minute)}
-	}
-	return in.harm(p, s, func(h *hop) bool {
-		hit := h.route == r && in.chance(share)
-		if hit {
-			do(h)
-		}
-		return hit
-	})
-}
-
-func (in *incident) anyApp() *service { return pick(in, in.apps...) }
-
-// inner returns a service whose callers are recorded.
-func (in *incident) inner() *service {
-	return pick(in, append([]*service{in.db, in.cache}, in.apps[1:]...)...)
-}
-
-// isFree reports whether a service has no fault yet. A fault that changes pods must ask first.
-func (in *incident) isFree(s *service) bool {
-	return !slices.ContainsFunc(in.planted, func(p *planted) bool { return p.host == s })
-}
-
-func (in *incident) delay() time.Duration { return in.duration(600*ms, 2500*ms) }
-
-func (in *incident) exit(p *planted, reason string) bool {
-	s := in.inner()
-	for _, pod := range s.podsAt(p.from) {
-		if in.isFree(s) {
-			pod.crash(p.from, reason)
-		}
-	}
-	return in.harmAll(p, s, func(*hop) {})
-}
-
-// faultKinds has a function for each kind, which plants a fault and reports whether that was possible.
-var faultKinds = map[diagnosis.Kind]func(*incident, *planted) bool{
-	diagnosis.KindErrors: func(in *incident, p *planted) bool {
-		return in.harmRoute(p, in.anyApp(), func(h *hop) { h.status = failureOf(h.server.protocol) })
-	},
-	diagnosis.KindRejected: func(in *incident, p *planted) bool {
-		return in.harmRoute(p, pick(in, in.apps[1:]...), func(h *hop) {
-			h.status = map[string]string{"http": "429", "grpc": "UNAUTHENTICATED"}[h.server.protocol]
-		})
-	},
-	diagnosis.KindStatement: func(in *incident, p *planted) bool {
-		return in.harmRoute(p, in.db, func(h *hop) { h.status = "42P01" })
-	},
-	diagnosis.KindSlow: func(in *incident, p *planted) bool {
-		delay := in.delay()
-		return in.harmRoute(p, pick(in, in.db, in.anyApp()), func(h *hop) { h.work += delay })
-	},
-	diagnosis.KindBlocked: func(in *incident, p *planted) bool {
-		r := pick(in, in.db.routes[:4]...)
-		return in.harm(p, in.db, func(h *hop) bool {
-			if h.route == r {
-				h.work = forever
-			}
-			return h.route == r
-		})
-	},
-	diagnosis.KindSaturated: func(in *incident, p *planted) bool {
-		delay := in.delay()
-		return in.harmAll(p, in.anyApp(), func(h *hop) { h.queued, h.work = delay, h.work+delay/10 })
-	},
-	diagnosis.KindFrozen: func(in *incident, p *planted) bool {
-		s := in.inner()
-		in.setUsage(p.window, s.name, diagnosis.Usage{})
-		return in.harmAll(p, s, func(h *hop) { h.unread = true })
-	},
-	diagnosis.KindDown: func(in *incident, p *planted) bool {
-		s := in.inner()
-		switch way := in.random.IntN(3); {
-		case !in.isFree(s):
-		case way == 0:
-			in.orphans = append(in.orphans, &operatorv1.Service{Namespace: "shop", Name: s.name, Selector: "app=typo"})
-		case way == 1:
-			s.target = "8081"
-		default:
-			for _, pod := range s.podsAt(p.from) {
-				pod.gone = p.from
-			}
-		}
-		return in.harmAll(p, s, func(h *hop) { h.connect = "ECONNREFUSED" })
-	},
-	diagnosis.KindUnreachable: func(in *incident, p *planted) bool {
-		lag, drops := in.delay(), in.chance(0.5)
-		return in.harmAll(p, in.inner(), func(h *hop) {
-			h.lag = lag
-			if drops {
-				h.connect = "ECANCELED"
-			}
-		})
-	},
-	diagnosis.KindTLS: func(in *incident, p *planted) bool {
-		defer func() { p.workload = addressOf("vendor").String() }()
-		return in.harmAll(p, in.vendor, func(h *hop) { h.connect = "certificate expired" })
-	},
-	diagnosis.KindDNS: func(in *incident, p *planted) bool {
-		defer func() { p.workload = diagnosis.ClusterDNS.Name() }()
-		isSilent := in.chance(0.5)
-		return in.harmAll(p, in.dns, func(h *hop) { h.status, h.unread = "SERVFAIL", isSilent })
-	},
-	diagnosis.KindThrottled: func(in *incident, p *planted) bool {
-		s, delay := in.anyApp(), in.delay()
-		in.setUsage(p.window, s.name, diagnosis.Usage{CPU: 50 * ms, Periods: 49, Throttled: 40})
-		return in.harmAll(p, s, func(h *hop) { h.work += delay })
-	},
-	diagnosis.KindContention: func(in *incident, p *planted) bool {
-		defer func() { p.workload = in.neighbour.name }()
-		s, delay := in.anyApp(), in.delay()
-		in.setUsage(p.window, s.name, diagnosis.Usage{CPU: 50 * ms, CPUWait: 4 * time.Second})
-		in.setUsage(p.window, in.neighbour.name, diagnosis.Usage{CPU: 9 * time.Second})
-		return in.harmAll(p, s, func(h *hop) { h.work += delay })
-	},
-	diagnosis.KindOOM:   func(in *incident, p *planted) bool { return in.exit(p, "OOMKilled") },
-	diagnosis.KindCrash: func(in *incident, p *planted) bool { return in.exit(p, "Error") },
-	diagnosis.KindDisk: func(in *incident, p *planted) bool {
-		s := pick(in, in.db, in.anyApp())
-		in.setUsage(p.window, s.name, diagnosis.Usage{CPU: 30 * ms, DiskFree: 1})
-		return in.harmAll(p, s, func(h *hop) { h.status = failureOf(s.protocol) })
-	},
-	diagnosis.KindReplica: func(in *incident, p *planted) bool {
-		s, delay, isSlow := in.anyApp(), in.delay(), in.chance(0.5)
-		if !in.isFree(s) {
-			return false
-		}
-		last := s.pods[len(s.pods)-1]
-		bad := s.addPod(last.GetRevision(), last.ready).GetName()
-		return in.harm(p, s, func(h *hop) bool {
-			if h.pod == bad && isSlow {
-				h.work += delay
-			} else if h.pod == bad {
-				h.status = failureOf(s.protocol)
-			}
-			return h.pod == bad
-		})
-	},
-	diagnosis.KindRollout: func(in *incident, p *planted) bool {
-		s, delay, isSlow := in.anyApp(), in.delay(), in.chance(0.5)
-		if !in.isFree(s) {
-			return false
-		}
-		s.rollOut("v3", p.from, in.duration(time.Second, 20*time.Second))
-		r := pick(in, s.routes...)
-		return in.harm(p, s, func(h *hop) bool {
-			hit := h.route == r && strings.Contains(h.pod, "-v3-")
-			if hit && isSlow {
-				h.work += delay
-			} else if hit {
-				h.status = failureOf(s.protocol)
-			}
-			return hit
-		})
-	},
-	diagnosis.KindStopped: func(in *incident, p *planted) bool {
-		defer func() { p.workload = in.worker.name }()
-		// The entry needs all other traffic to go on.
-		return len(in.planted) == 0 && in.harm(p, in.db, func(h *hop) bool {
-			h.skipped = h.from == in.worker.name
-			return h.skipped
-		})
-	},
 }
 
 // Verdicts on a report.
@@ -448,13 +282,14 @@ func (in *incident) judge(causes []diagnosis.Cause) string {
 	}
 	for _, p := range in.planted {
 		found := slices.DeleteFunc(slices.Clone(causes), func(c diagnosis.Cause) bool { return c.Workload.Name() != p.workload })
+		sameWorkload := len(slices.DeleteFunc(slices.Clone(in.planted), func(o *planted) bool { return o.workload != p.workload }))
 		isRight := func(c diagnosis.Cause) bool {
 			isDated := c.Since.After(p.from.Add(-maxError)) && c.Since.Before(p.first.Add(maxError))
 			// Another fault can keep all requests from this one.
-			isHidden := len(in.planted) > 1 && in.now.Sub(p.last) > maxError
+			isHidden := len(in.planted) > sameWorkload && in.now.Sub(p.last) > maxError
 			return c.Kind == p.kind && isDated && (c.Ended.IsZero() == p.to.After(in.now) || isHidden)
 		}
-		if p.hits >= minHits && (len(found) != 1 || !isRight(found[0])) {
+		if p.hits >= minHits && (len(found) > sameWorkload || !slices.ContainsFunc(found, isRight)) {
 			verdict = unhelpful
 		}
 	}

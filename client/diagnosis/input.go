@@ -18,9 +18,12 @@ type Input struct {
 	// First, for comparison, and every node's are complete up to Complete.
 	First, Start, Complete, End time.Time
 	Series                      []*Series
-	Containers                  []*Container
+	// ProxyRefusals has the connections of a service mesh's sidecars that their own applications have refused.
+	// Series has nothing of sidecars, because they repeat the requests of their applications.
+	ProxyRefusals []*Series
+	Containers    []*Container
 	// Workloads has the details of pods, and Orphans the Services that select none. Both are
-	// empty for a reader who may not list them.
+	// empty if they could not be listed.
 	Workloads map[Endpoint]*operatorv1.Workload
 	Orphans   map[Endpoint]*operatorv1.Service
 }
@@ -35,7 +38,7 @@ type Series struct {
 }
 
 // An Endpoint is one end of a request. Exactly one of Workload, Service, Host,
-// Address and Command is set.
+// Address, Command and Node is set.
 type Endpoint struct {
 	// Namespace is empty for a Host or an Address, for the cluster's DNS, and for a Command outside all pods.
 	Namespace string `json:"namespace,omitempty"`
@@ -49,13 +52,17 @@ type Endpoint struct {
 	Address string `json:"address,omitempty"`
 	// Command names processes outside all workloads.
 	Command string `json:"command,omitempty"`
+	// Node is set only in a cause, if the machine is at fault and none of its workloads.
+	Node string `json:"node,omitempty"`
 }
 
 // ClusterDNS stands for the resolver of a Kubernetes cluster, whose Service most readers may not see.
 var ClusterDNS = Endpoint{Service: "cluster DNS"}
 
 // Name returns the endpoint's name without its namespace.
-func (e Endpoint) Name() string { return cmp.Or(e.Workload, e.Service, e.Host, e.Address, e.Command) }
+func (e Endpoint) Name() string {
+	return cmp.Or(e.Workload, e.Service, e.Host, e.Address, e.Command, e.Node)
+}
 
 // NameIn returns the name for a reader who looks at a namespace. It puts a process that is not a workload in
 // brackets, as ps does.
@@ -193,6 +200,8 @@ type Usage struct {
 	Periods, Throttled, OOMKills uint64
 	// The remaining fields are the latest values, in millicores and bytes. A limit is zero if there is none.
 	CPULimit, Memory, MemoryLimit uint64
+	// Sockets is the number of open TCP connections of the whole pod, or zero if that is not known.
+	Sockets uint64
 	// Disk is the mount point of the container's worst file system, or empty if that is not known.
 	Disk               string
 	DiskFree, DiskSize uint64

@@ -23,19 +23,34 @@ func (d *diagnosis) suggestUndo(f *finding) {
 	d.suggestKubectl(f, "rollout", "undo", strings.ToLower(d.Workloads[f.Workload].GetKind())+"/"+f.Workload.Workload)
 }
 
-// chooseNext completes the commands that the rule has suggested.
+// chooseNext completes the commands that the rule has suggested. Each must tell something about the culprit that
+// the entry does not, so there may be none.
 func (d *diagnosis) chooseNext(f *finding) {
-	switch {
-	case !f.Ended.IsZero():
+	if !f.Ended.IsZero() {
 		// These would wait in vain, or undo what has been repaired.
 		f.Next = filter(f.Next, func(next Command) bool { return next.Args[0] != "trivet" && next.Args[1] != "rollout" })
-	case f.isCatchable:
-		if i := slices.IndexFunc(f.chain, isCatchable); i >= 0 {
-			f.suggestCatch(f.chain[i])
-		}
+		return
 	}
-	if i := slices.IndexFunc(f.chain, func(t *trouble) bool { return t.self.Workload != "" }); i >= 0 && len(f.Next) == 0 {
-		f.Next = []Command{{[]string{"trivet", "top", f.chain[i].self.Workload}, f.chain[i].self.Namespace}}
+	// A victim's request would only show the failure again. The sender of a statement is the exception,
+	// because its request has the values that the statement lacks.
+	target := f.Workload
+	if f.catchesSender {
+		target = f.findSender()
+	}
+	candidates := filter(f.chain, func(t *trouble) bool { return t.self == target && isCatchable(t) && !d.hasEnded(t) })
+	if f.isCatchable && len(candidates) > 0 {
+		f.suggestCatch(candidates[0])
+	}
+	if f.isPlain && len(f.Next) == 0 {
+		d.suggestLog(f)
+	}
+}
+
+// suggestLog suggests the log of the culprit's pod that has failed the most requests, if there is one.
+func (d *diagnosis) suggestLog(f *finding) {
+	root := f.chain[0]
+	if pod := commonest(root.bad, podOf); root.self == f.Workload && root.class == failing && d.pod(f.Workload, pod) != nil {
+		d.suggestKubectl(f, "logs", pod)
 	}
 }
 

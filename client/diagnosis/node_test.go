@@ -87,13 +87,13 @@ func summarize(t testing.TB, nodes []*node, namespace string, list *operatorv1.L
 type row struct {
 	start                                 time.Time
 	latency, queued                       time.Duration
-	pod, side, peer, service              string
+	pod, container, side, peer, service   string
 	address                               netip.AddrPort
 	protocol, verb, name, status, outcome string
 	weight                                int
 }
 
-const rowSchema = "time:time namespace:text workload:text pod:text side:text protocol:text operation:text route:text status:text outcome:text " +
+const rowSchema = "time:time namespace:text workload:text pod:text container:text side:text protocol:text operation:text route:text status:text outcome:text " +
 	"peer_namespace:text peer_workload:text peer_service:text peer_address:ip peer_port:uint weight:uint queued:duration "
 
 var requestColumns, waitingColumns = rowtest.ParseColumns(rowSchema + "latency:duration"), rowtest.ParseColumns(rowSchema + "waited:duration")
@@ -109,7 +109,10 @@ func (r *row) appendTo(b *rowset.Block, at time.Time) {
 	if r.peer+r.service != "" {
 		peerNamespace = "shop"
 	}
-	for _, text := range []string{"shop", workloadOf(r.pod), r.pod, r.side, r.protocol, r.verb, r.name, r.status, r.outcome, peerNamespace, r.peer, r.service} {
+	for _, text := range []string{
+		"shop", workloadOf(r.pod), r.pod, r.container, r.side, r.protocol, r.verb, r.name, r.status, r.outcome,
+		peerNamespace, r.peer, r.service,
+	} {
 		b.Data = rowset.AppendBytes(b.Data, text)
 	}
 	b.Data = rowset.AppendBytes(b.Data, r.address.Addr().AsSlice())

@@ -19,9 +19,7 @@ func (d *diagnosis) report(faults []*finding) []Cause {
 		if f.span.end.Before(d.End) {
 			f.Ended = f.span.end
 		}
-		if !f.Ended.IsZero() && len(f.chain) > 0 && len(d.after(f.chain[0])) == 0 {
-			f.addEvidence("there has been no such request since, so the fault may still be there")
-		}
+		d.describeSilence(f)
 		d.describe(f)
 		d.chooseNext(f)
 		harm[f] = f.harm()
@@ -41,6 +39,23 @@ func (d *diagnosis) report(faults []*finding) []Cause {
 		faults = slices.Delete(faults, i, i+1)
 	}
 	return causes
+}
+
+// describeSilence says so if no request has shown for a while whether a fault is still there.
+func (d *diagnosis) describeSilence(f *finding) {
+	if len(f.chain) == 0 || !f.state.isZero() {
+		return
+	}
+	var last time.Time
+	for _, t := range f.datingTroubles() {
+		if !d.isSilent(t) {
+			return
+		}
+		last = latest(last, t.end)
+	}
+	if d.End.Sub(last) > maxPause {
+		f.addEvidence("there has been no such request since %s, so it is not known whether the fault is still there", formatTime(last))
+	}
 }
 
 func compareAges(a, b *finding) int {

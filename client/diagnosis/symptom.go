@@ -121,6 +121,8 @@ func (d *diagnosis) matters(t *trouble, same points) bool {
 		return true
 	case !usedToWork(t, past):
 		return false // programs probe for commands, names and addresses that need not exist
+	case t.route().isLogin() && t.hasStatus():
+		return t.bad.mostly(point.isOutOfConnections) || d.loginsAreNeeded(t)
 	case t.bad.mostly(func(p point) bool { return p.outcome == Failed }):
 		return true
 	case t.hangs():
@@ -129,6 +131,19 @@ func (d *diagnosis) matters(t *trouble, same points) bool {
 	// Some callers always make mistakes, or hang up. That matters once it replaces the good requests of a known route.
 	isKnownRoute := t.route().Name != "" || !t.route().HTTP()
 	return isKnownRoute && during.mostly(t.isBad()) && d.hasFallenTo(fallenShare, past.union(during).where(point.isGood), t.period)
+}
+
+// loginsAreNeeded reports whether the sender of some refused logins has lost its statements, or fails its own
+// requests. A probe such as pg_isready does neither, since it only wants to see the server answer.
+func (d *diagnosis) loginsAreNeeded(t *trouble) bool {
+	for sender := range setOf(t.bad, callerOf) {
+		statements := d.points[t.link].where(func(p point) bool { return callerOf(p) == sender && p.isGood() && !p.isSetup() })
+		failsToo := d.served(sender).during(t.period).where(point.isServerError).lasts(lasting)
+		if failsToo || d.hasFallenTo(fallenShare, statements, t.period) {
+			return true
+		}
+	}
+	return false
 }
 
 // isNoticeable reports whether a person would notice the slow requests of t, and whether they are enough to raise the mean.

@@ -5,25 +5,67 @@ import (
 	"time"
 )
 
-// patience is the time without any request after which trouble is taken to be over.
-const patience = time.Minute
+// maxSilence is the time without any request of its routes after which trouble is no longer reported as going on.
+// It is the default period of a report, so that a longer one does not revive what nobody asks for any more.
+const maxSilence = 5 * time.Minute
 
-// after returns the requests of t's routes that have begun and ended since it.
-func (d *diagnosis) after(t *trouble) points {
-	return d.comparable(t).where(func(p point) bool { return p.Last.After(t.end) && p.hasEnded() })
+// after returns the requests that have begun and ended since t, among some of its link.
+func (t *trouble) after(all points) points {
+	return all.where(func(p point) bool { return p.Last.After(t.end) && p.hasEnded() })
 }
 
-// hasEnded reports whether the requests since the last bad one show that t is over.
+// isSilent reports whether the main route of t has had no request since.
+func (d *diagnosis) isSilent(t *trouble) bool {
+	return len(t.after(d.points[t.link].like(groupBy(t.bad, routeOf)[0]))) == 0
+}
+
+// hasRecovered reports whether the requests of t's own routes are good again. Other routes prove nothing, nor does silence.
+func (d *diagnosis) hasRecovered(t *trouble) bool {
+	quiet := d.End.Sub(t.end)
+	if quiet <= lasting {
+		return false
+	}
+	var evidence float64
+	isBad := t.isBad()
+	for _, bad := range groupBy(t.bad, routeOf) {
+		all := d.points[t.link].like(bad)
+		evidence += tallyOf(all.during(t.period), isBad).worseThan(tallyOf(t.after(all), isBad))
+	}
+	// A rare route takes too long to give that much evidence. There, some good requests do, after an unusually long pause.
+	usualPause := t.bad[len(t.bad)-1].Last.Sub(t.start) / time.Duration(t.bad.rows())
+	return evidence >= suggestive || (!d.isSilent(t) && quiet > max(maxPause, longPause*usualPause))
+}
+
+// hasEnded reports whether t is over: its requests are good again, or there will be no more of them.
 func (d *diagnosis) hasEnded(t *trouble) bool {
 	quiet := d.End.Sub(t.end)
-	needed := patience
-	if d.points[t.link].any(func(p point) bool { return p.First.After(t.end) && p.isGood() }) {
-		needed = maxPause // the link works, although few may have asked for these routes
+	if quiet > maxSilence || d.hasRecovered(t) {
+		return true
 	}
-	// On a rare route, the usual pause between two failures is long.
-	usualPause := t.bad[len(t.bad)-1].Last.Sub(t.start) / time.Duration(t.bad.rows())
-	isBetter := d.tally(t).worseThan(tallyOf(d.after(t), t.isBad())) >= suggestive
-	return quiet > lasting && (isBetter || quiet > max(needed, longPause*usualPause))
+	// The sender may have been a job, or a pod of a revision that was undone.
+	if t.isServed() || quiet <= maxPause {
+		return false
+	}
+	for pod := range setOf(t.bad, podOf) {
+		if d.wasRunning(t.self, pod, d.End) {
+			return false
+		}
+	}
+	return true
+}
+
+// isOver reports whether all of a fault's troubles have ended. The repair can remove a route, such as a
+// wrong statement. That is over once other requests that suffered to the same end are good again.
+func (d *diagnosis) isOver(troubles []*trouble) bool {
+	ended := filter(troubles, d.hasEnded)
+	for _, t := range troubles {
+		endedWithIt := func(o *trouble) bool { return t.end.Sub(o.end) < lasting }
+		isRemoved := d.End.Sub(t.end) > lasting && d.isSilent(t) && slices.ContainsFunc(ended, endedWithIt)
+		if !slices.Contains(ended, t) && !isRemoved {
+			return false
+		}
+	}
+	return true
 }
 
 // date sets the span of a finding. It ends at the end of the input unless the trouble is over.
@@ -37,11 +79,9 @@ func (d *diagnosis) date(f *finding) {
 	}
 	for _, t := range troubles {
 		span.end = latest(span.end, t.end)
-		// A caller that has left shows nothing, while the others show that the trouble is over.
-		hasLeft := d.End.Sub(t.end) > lasting && len(d.after(t)) == 0 && slices.ContainsFunc(troubles, d.hasEnded)
-		if !d.hasEnded(t) && !hasLeft {
-			span.end = d.End
-		}
+	}
+	if !d.isOver(troubles) {
+		span.end = d.End
 	}
 	span.start = latest(span.start, f.notBefore)
 	// An exit takes a moment, and its consequences longer.

@@ -36,8 +36,12 @@ func (d *diagnosis) explainRequests(t *trouble, visited []*trouble) *finding {
 	if f := d.examineBeforeCalls(t.present()); f != nil {
 		return f
 	}
-	s := d.findSuspect(t, visited)
 	own := d.examineServer(t.self, t.present())
+	// The errors of a database speak of its own state, even while its replication fails too. Only a proxy passes errors on.
+	if t.gotPromptAnswers() && !t.route().HTTP() && !d.isProxyFor(t.self, t.route().Protocol) {
+		return own
+	}
+	s := d.findSuspect(t, visited)
 	// The workload's own state says more than a coincidence with calls that take no time.
 	if s.grounds >= accounting || (s.grounds > unrelated && (own.isPlain || s.isDelayed())) {
 		f := d.explain(s.trouble, visited)
@@ -66,16 +70,19 @@ func (d *diagnosis) badCalls(t *trouble) (calls []*trouble) {
 
 // findDoubt says why a workload may not be at fault, although no call explains its trouble, or returns "".
 func (d *diagnosis) findDoubt(t *trouble) string {
-	if calls := d.badCalls(t); len(calls) > 0 {
-		return fmt.Sprintf("its calls to %s are in trouble too, but nothing connects the two", d.name(calls[0].peer))
+	for _, c := range d.badCalls(t) {
+		// A call that is too short to explain a delay is no suspect.
+		if t.class != slow || ratio(c.bad.during(t.period).sum(point.took), d.stall(t, t.bad)) >= minSeenShare {
+			return fmt.Sprintf("its calls to %s are in trouble too, but nothing connects the two", d.name(c.peer))
+		}
 	}
 	for _, l := range sortLinks(d.opaque) {
 		calls := d.opaque[l].during(t.widen(step))
 		if l.self != t.self || len(calls) == 0 {
 			continue
 		}
-		// The time of such calls is known, unless they get no reply at all.
-		if t.class == slow && !calls.any(func(p point) bool { return p.outcome == Undecoded }) {
+		// Such calls are timed if the server replies at all, so they would have been found if they explained a delay.
+		if t.class == slow && calls.any(func(p point) bool { return p.outcome != Undecoded }) {
 			continue
 		}
 		if calls[0].route.Protocol == "tls" {

@@ -68,6 +68,8 @@ type finding struct {
 	contrast string
 	// isCatchable is set if one of the bad requests would tell more about the cause.
 	isCatchable bool
+	// catchesSender is set if that is a request to the workload that sends the culprit a statement.
+	catchesSender bool
 
 	// state is the time in which the state of a pod or a Service showed the cause, if it did. It ends at
 	// the end of the input while it lasts.

@@ -1,6 +1,6 @@
 package diagnosis
 
-// KindContention names a workload that takes the CPUs of a node or, if the reader cannot see who does, one that waits for them.
+// KindContention names a workload that takes the CPUs of a node or, if the reader cannot see who does, the node.
 const KindContention Kind = "contention"
 
 var _ = register(rule{
@@ -40,10 +40,12 @@ func (d *diagnosis) findContention(w Endpoint, t *trouble) *finding {
 		f = newFinding(KindSaturated, w, "%s gets more requests than it has CPU time for", d.name(w))
 		d.describeLoad(f, t)
 	default:
-		f = newFinding(KindContention, w, "%s waits for a CPU, because node %s is busy", d.name(w), victim.Node)
+		f = newFinding(KindContention, Endpoint{Node: victim.Node}, "node %s is so busy that its pods wait for a CPU", victim.Node)
 		f.node = victim.Node
 		f.Unknown = "no workload in this report has begun to use much CPU time there"
-		f.Next = []Command{{Args: []string{"trivet", "top", "--all-namespaces"}}}
+		if d.Namespace != "" {
+			f.Next = []Command{{Args: []string{"trivet", "top", "--all-namespaces"}}}
+		}
 	}
 	waited := min(victim.during(t.period).share(Usage.waitedTime), 1)
 	f.addEvidence("%s waited for a CPU %s of the time", describeContainer(victim.Pod, victim.Name), FormatShare(waited))

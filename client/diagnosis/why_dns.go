@@ -3,6 +3,7 @@ package diagnosis
 import (
 	"slices"
 	"strings"
+	"time"
 )
 
 // KindDNS names a resolver that fails, or a workload that looks up a name that does not exist.
@@ -36,22 +37,36 @@ func (d *diagnosis) findBadLookups(t *trouble) *finding {
 }
 
 // ignoreSearches marks the lookups as good that only try a search domain on the way to a name that exists.
+// That name is looked up next, so one that was last found earlier is no excuse.
 func ignoreSearches(all points) {
-	exists := setOf(all.where(func(p point) bool { return p.route.Protocol == "dns" && p.isGood() }), func(p point) string { return p.route.Name })
-	isSearchFor := func(tried, found string) bool {
-		// A name outside the cluster is tried last by itself, and one inside ends in the cluster's domain.
-		t, f := strings.Split(tried, "."), strings.Split(found, ".")
-		return strings.HasPrefix(tried, found+".") || (t[0] == f[0] && slices.Equal(t[max(len(t)-2, 0):], f[max(len(f)-2, 0):]))
+	lastFound := make(map[string]time.Time)
+	for _, p := range all.where(func(p point) bool { return p.isLookup() && p.isGood() }) {
+		lastFound[nameOf(p)] = latest(lastFound[nameOf(p)], p.Last)
 	}
-	searches := make(map[*route]bool)
-	for r := range setOf(all.where(func(p point) bool { return p.series.Status == "NXDOMAIN" }), routeOf) {
-		for found := range exists {
-			searches[r] = searches[r] || (!exists[r.Name] && isSearchFor(r.Name, found))
+	excusedUntil := make(map[string]time.Time)
+	for tried := range setOf(all.where(func(p point) bool { return p.isLookup() && p.isRejected() }), nameOf) {
+		for found, at := range lastFound {
+			if IsSearchFor(tried, found) {
+				// A node that samples may have left out the last lookups of one name, and not of the other.
+				excusedUntil[tried] = latest(excusedUntil[tried], at.Add(step))
+			}
 		}
 	}
 	for i, p := range all {
-		if p.outcome == Rejected && searches[p.route] {
+		if p.isRejected() && p.First.Before(excusedUntil[nameOf(p)]) {
 			all[i].outcome = Succeeded
 		}
 	}
+}
+
+// IsSearchFor reports whether a resolver tries one name on the way to another. It appends its search domains from the
+// longest to the shortest, and then none. So the name that it tries is the one that it finds, with labels inserted.
+func IsSearchFor(tried, found string) bool {
+	long, short := strings.Split(tried, "."), strings.Split(found, ".")
+	inserted := len(long) - len(short)
+	same := 0
+	for inserted > 0 && same < len(short) && long[same] == short[same] {
+		same++
+	}
+	return same > 0 && slices.Equal(long[same+inserted:], short[same:])
 }

@@ -13,18 +13,53 @@ const KindDown Kind = "down"
 
 var _ = register(rule{
 	kind: KindDown, rank: 110,
-	inPods:        (*diagnosis).findUnreadyWorkload,
+	inPods:        (*diagnosis).findDeadPods,
 	onLink:        (*diagnosis).findMissingServer,
 	inSilence:     (*diagnosis).findLostDependency,
 	followsOutage: true, // a readiness probe may check the dependencies
 })
 
-func (d *diagnosis) findUnreadyWorkload(w Endpoint) []*finding {
-	pod, since := d.findStuckPod(w)
-	if pod == nil || d.hasReadyPod(w) {
+func (d *diagnosis) findDeadPods(w Endpoint) []*finding {
+	if pod, since := d.findStuckPod(w); pod != nil && !d.hasReadyPod(w) {
+		return []*finding{d.newUnready(w, since)}
+	}
+	if f := d.findDeadBehindProxy(w); f != nil {
+		return []*finding{f}
+	}
+	return nil
+}
+
+// findDeadBehindProxy checks whether an application refuses the connections of its own sidecar. Its callers only get the sidecar's 503.
+func (d *diagnosis) findDeadBehindProxy(w Endpoint) *finding {
+	var refused points
+	for _, s := range d.ProxyRefusals {
+		// While a pod starts, its sidecar repeats probes that are meant to fail.
+		hasServed := func(p point) bool { return podOf(p) == s.Pod && p.First.Before(s.Cells[0].First) }
+		if s.Route.Workload == w && (isReady(d.pod(w, s.Pod)) || d.served(w).any(hasServed)) {
+			refused = append(refused, pointsOf(s, &route{Route: s.Route})...)
+		}
+	}
+	if len(refused) == 0 {
 		return nil
 	}
-	return []*finding{d.newUnready(w, since)}
+	// Only the latest run counts, because each restart of the application has left a few.
+	from := len(refused.sorted()) - 1
+	for from > 0 && refused[from].First.Sub(refused[from-1].Last) < maxPause {
+		from--
+	}
+	refused = refused[from:]
+	if !refused.lasts(lasting) || refused.period().end.Before(d.Start) {
+		return nil
+	}
+	pod := commonest(refused, podOf)
+	f := newFinding(KindDown, w, "%s refuses the connections of its sidecar", d.name(w))
+	f.state = refused.period()
+	if len(setOf(refused, podOf)) == 1 {
+		f.Pod = pod
+	}
+	f.addEvidence("in pod %s, nothing listens on port %d", pod, commonest(refused, addressOf).Port())
+	d.suggestKubectl(f, "logs", pod)
+	return f
 }
 
 // findMissingServer checks whether the calls of t have no pod or no port to go to.
@@ -42,6 +77,9 @@ func (d *diagnosis) findMissingServer(t *trouble) *finding {
 	f.isPlain = true
 	if !d.hasEnded(t) {
 		d.checkTargetPort(f, t)
+	}
+	if pods := d.pods(t.peer); len(f.Next) == 0 && len(pods) > 0 {
+		d.suggestKubectl(f, "logs", pods[0].GetName()) // it tells on which address the program listens, or why it does not
 	}
 	return f
 }

@@ -29,7 +29,7 @@ func (d *diagnosis) findOOMKills(w Endpoint) []*finding {
 			f.addEvidence("its memory limit is %s", render.Bytes(limit))
 		}
 	}
-	d.suggestKubectl(f, "describe", "pod", last.pod)
+	d.suggestLastLog(f, last) // it tells what the process was doing
 	d.describeExits(f, kills)
 	d.noteRevision(f, d.pod(w, last.pod), f.state.start)
 	return []*finding{f}

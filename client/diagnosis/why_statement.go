@@ -17,7 +17,9 @@ func (d *diagnosis) findRefusedStatements(w Endpoint, t *trouble) *finding {
 	if !t.hasStatus() || t.route().HTTP() {
 		return nil
 	}
-	return newPlainFinding(KindStatement, w)
+	f := newPlainFinding(KindStatement, w)
+	f.catchesSender = !t.route().isLogin()
+	return f
 }
 
 func (d *diagnosis) summarizeStatement(f *finding) string {

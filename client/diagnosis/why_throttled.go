@@ -71,6 +71,7 @@ func (d *diagnosis) newThrottled(c *Container, began time.Time, p period) *findi
 	if u.CPULimit > 0 {
 		f.addEvidence("its limit is %dm", u.CPULimit)
 	}
+	f.describeSurge(d.rates(link{self: c.Workload}, began, p))
 	suggestProfile(f)
 	d.noteRevision(f, d.pod(c.Workload, c.Pod), began)
 	return f

@@ -249,7 +249,7 @@ func (w *world) poll(r *route, fromPod string, pollers int, busy func(time.Time)
 }
 
 var usageColumns = rowtest.ParseColumns("time:time namespace:text workload:text pod:text duration:duration cpu:duration cpu_wait:duration " +
-	"periods:uint throttled_periods:uint oom_kills:uint disk:text disk_free:uint disk_size:uint")
+	"periods:uint throttled_periods:uint oom_kills:uint disk:text disk_free:uint disk_size:uint tcp_sockets:uint")
 
 // watch returns a function that reports on the world. Its times must not decrease.
 func (w *world) watch(t testing.TB) func(now time.Time) (*requeststats.Report, int) {
@@ -264,7 +264,7 @@ func (w *world) watch(t testing.TB) func(now time.Time) (*requeststats.Report, i
 				}
 				usage.Len++
 				usage.Data = append(usage.Data, rowtest.NewBlock(usageColumns, at, "shop", s.name, p.GetName(), int(5*time.Second), int(u.CPU), int(u.CPUWait),
-					u.Periods, u.Throttled, u.OOMKills, "/data", u.DiskFree, 1<<30).Data...)
+					u.Periods, u.Throttled, u.OOMKills, "/data", u.DiskFree, 1<<30, u.Sockets).Data...)
 			}
 		}
 	}
@@ -316,11 +316,18 @@ func (w *world) change(p window, name string, do func(*hop)) {
 // setUsage alters the usage of the pods whose names begin with prefix during p.
 func (w *world) setUsage(p window, prefix string, to diagnosis.Usage) {
 	w.states = append(w.states, func(pod string, at time.Time, u *diagnosis.Usage) {
-		if strings.HasPrefix(pod+"-", prefix+"-") && p.has(at.Add(-time.Second)) {
+		isSelected := prefix == "" || strings.HasPrefix(pod+"-", prefix+"-")
+		if isSelected && p.has(at.Add(-time.Second)) {
 			to.DiskFree = cmp.Or(to.DiskFree, u.DiskFree)
 			*u = to
 		}
 	})
+}
+
+// restart gives a pod an exit, after which it runs again at once.
+func (p *pod) restart(at time.Time, reason string) {
+	p.Restarts++
+	p.LastExit = &operatorv1.ContainerExit{Reason: reason, Code: 137, Time: timestamppb.New(at)}
 }
 
 // crash ends a pod for good, although the kubelet keeps restarting it.

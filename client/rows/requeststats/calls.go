@@ -66,7 +66,7 @@ type callList struct {
 	Served
 	catalog      catalog
 	ended, waits map[Call]*Call
-	// resolved holds the first labels of the DNS names that exist.
+	// resolved holds the DNS names that exist.
 	resolved map[string]bool
 	// gap says why calls may be missing.
 	gap error
@@ -138,7 +138,7 @@ func (l *callList) add(b rows.Batch) error {
 		case isTurn && outcome == diagnosis.Undecoded: // bytes in one direction, such as logs
 		case k.Protocol == "dns" && outcome == diagnosis.Succeeded && r.Latency() < requestcount.Noticeable:
 			if len(l.resolved) < maxCalls {
-				l.resolved[firstLabel(k.Name)] = true
+				l.resolved[k.Name] = true
 			}
 		case k.Status == "NXDOMAIN" && k.Operation == "AAAA": // it repeats the lookup of A
 		default:
@@ -193,7 +193,15 @@ func describeResult(route diagnosis.Route, status string, outcome diagnosis.Outc
 	return diagnosis.DescribeStatus(route.Protocol, status)
 }
 
-func firstLabel(name string) string { return strings.SplitN(name, ".", 2)[0] }
+// hasFoundInstead reports whether a name was only tried on the way to one that exists.
+func (l *callList) hasFoundInstead(tried string) bool {
+	for found := range l.resolved {
+		if found == tried || diagnosis.IsSearchFor(tried, found) {
+			return true
+		}
+	}
+	return false
+}
 
 func (l *callList) sorted() []Call {
 	calls, all := []Call{}, slices.AppendSeq(slices.Collect(maps.Values(l.ended)), maps.Values(l.waits))
@@ -204,7 +212,7 @@ func (l *callList) sorted() []Call {
 			hasEnded := c.outcome == diagnosis.Waiting && o.outcome != diagnosis.Waiting && o.Title == c.Title && !o.end.Before(c.end)
 			return (o.Dependency == c.Dependency && hasEnded) || (isSearch && strings.HasPrefix(c.Title, o.Title+"."))
 		})
-		if _, name, _ := strings.Cut(c.Title, " "); !isReplaced && (!isSearch || !l.resolved[firstLabel(name)]) {
+		if _, name, _ := strings.Cut(c.Title, " "); !isReplaced && (!isSearch || !l.hasFoundInstead(name)) {
 			calls = append(calls, *c)
 		}
 	}

@@ -82,10 +82,19 @@ func (c catalog) findNeighbor(k *requestcount.Key) Endpoint {
 }
 
 // isSidecar reports whether a container is a service mesh's proxy beside an application. In a
-// gateway, it is the application.
+// gateway, it is the application. Istio's ambient mode has one such proxy for all pods of a node.
 func (c catalog) isSidecar(workload Endpoint, name string) bool {
+	if workload.Workload == "ztunnel" {
+		return true
+	}
 	isAlone := func(p *operatorv1.Pod) bool { return len(p.GetContainers()) == 1 }
 	return kube.IsMeshProxy(name) && !slices.ContainsFunc(c.workloads[workload].GetPodDetails(), isAlone)
+}
+
+// callsOwnPod reports whether the calls of k stay inside their pod.
+func (c catalog) callsOwnPod(k *requestcount.Key) bool {
+	addr := k.Peer.Addr()
+	return addr.IsLoopback() || addr.String() == c.places[podName{k.Namespace, k.Pod}].ip
 }
 
 // selfOf returns the end that has recorded a series.

@@ -126,7 +126,7 @@ func (w *Window) addWaits(b rows.Batch) {
 
 var usageColumns = []string{
 	"time", "namespace", "workload", "pod", "container", "duration", "cpu", "cpu_wait", "periods", "throttled_periods",
-	"cpu_limit", "memory", "memory_limit", "oom_kills", "disk", "disk_free", "disk_size", "disk_read_only",
+	"cpu_limit", "memory", "memory_limit", "oom_kills", "disk", "disk_free", "disk_size", "disk_read_only", "tcp_sockets",
 }
 
 // addUsage records rows of the table requests_pods.
@@ -151,7 +151,7 @@ func (w *Window) addUsage(b rows.Batch) {
 			Start: end.Add(-time.Duration(number("duration"))), End: end,
 			CPU: time.Duration(number("cpu")), CPUWait: time.Duration(number("cpu_wait")),
 			Periods: number("periods"), Throttled: number("throttled_periods"), OOMKills: number("oom_kills"),
-			CPULimit: number("cpu_limit"), Memory: number("memory"), MemoryLimit: number("memory_limit"),
+			CPULimit: number("cpu_limit"), Memory: number("memory"), MemoryLimit: number("memory_limit"), Sockets: number("tcp_sockets"),
 			Disk: text("disk"), DiskFree: number("disk_free"), DiskSize: number("disk_size"), DiskReadOnly: number("disk_read_only") != 0,
 		}
 		id := containerID{Endpoint{Namespace: text("namespace"), Workload: text("workload")}, text("pod"), text("container")}
@@ -166,14 +166,20 @@ func (w *Window) addUsage(b rows.Batch) {
 }
 
 // listSeries returns all series by name. A sidecar repeats the requests of its application in both
-// directions, so it is left out, and so is its address as a caller.
-func (w *Window) listSeries() (all []series, meshed map[Endpoint]bool) {
+// directions, so it is left out, and so is its address as a caller. Only the connections that
+// its application has refused are kept, because nobody else sees them.
+func (w *Window) listSeries() (all []series, meshed map[Endpoint]bool, refusals []*diagnosis.Series) {
 	meshed = make(map[Endpoint]bool)
 	add := func(node string, s *requestcount.Series) {
-		if w.catalog.isSidecar(selfOf(&s.Key), s.Container) {
-			meshed[selfOf(&s.Key)] = true
-		} else {
+		self := selfOf(&s.Key)
+		if !w.catalog.isSidecar(self, s.Container) {
 			all = append(all, series{&diagnosis.Series{Series: s}, node})
+			return
+		}
+		meshed[self] = true
+		if s.Status == "ECONNREFUSED" && w.catalog.callsOwnPod(&s.Key) {
+			route := diagnosis.Route{Workload: self, Dependency: self, Protocol: s.Protocol, Operation: s.Operation}
+			refusals = append(refusals, &diagnosis.Series{Series: s, Route: route})
 		}
 	}
 	for node, table := range w.counts {
@@ -190,16 +196,16 @@ func (w *Window) listSeries() (all []series, meshed map[Endpoint]bool) {
 		}
 	}
 	w.catalog.nameSeries(all)
-	return all, meshed
+	return all, meshed, refusals
 }
 
 // Report summarizes the window. No node has rows from before moduleStart.
 func (w *Window) Report(moduleStart time.Time) *Report {
-	all, meshed := w.listSeries()
+	all, meshed, refusals := w.listSeries()
 	start := align(w.end.Add(-w.query.period()), w.step())
 	in := diagnosis.Input{
 		Namespace: w.query.Namespace, First: latest(w.first, moduleStart), Start: earliest(latest(start, moduleStart), w.end), Complete: w.end, End: w.end,
-		Workloads: w.catalog.workloads, Orphans: w.catalog.orphans,
+		Workloads: w.catalog.workloads, Orphans: w.catalog.orphans, ProxyRefusals: refusals,
 	}
 	for _, s := range all {
 		in.Series, in.Complete = append(in.Series, s.Series), earliest(in.Complete, cmp.Or(w.nodeEnds[s.node], w.end))

@@ -69,10 +69,7 @@ func (p *page) writeDetails(w *writer, c diagnosis.Cause, maxEffects int) {
 		effects = append(effects, fmt.Sprintf("and in %d more", len(more)))
 	}
 	list("Effects:", effects, sentence)
-	isThisPage := func(next diagnosis.Command) bool {
-		return slices.Equal(next.Args, []string{"trivet", "top", p.query.Workload})
-	}
-	commands := render.Map(slices.DeleteFunc(slices.Clone(c.Next), isThisPage), p.format)
+	commands := render.Map(c.Next, p.format)
 	// A command stays on one line, so that it can be copied.
 	list("Next:", commands, func(label, line string) { w.printf(cyan, "%s%s", label, line) })
 }

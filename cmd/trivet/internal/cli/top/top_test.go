@@ -168,10 +168,10 @@ func TestEndedAndHealthy(t *testing.T) {
 		}
 	})
 	wantMatches(t, fx, "top web", `^No problems`)
-	if out := wantMatches(t, fx, "top api", `ended`); strings.Contains(out, "trivet top") {
-		t.Error("top suggests the command that the user has just run")
+	if out := wantMatches(t, fx, "top api", `ended`); strings.Contains(out, "Next:") {
+		t.Errorf("top suggests a command that has nothing to add:\n%s", out)
 	}
-	wantMatches(t, fx, "top --since 1h", `^From \S+ to \S+, api .*HTTP 503.* ended`, `Next: +trivet top api --since 1h$`)
+	wantMatches(t, fx, "top --since 1h", `^From \S+ to \S+, api .*HTTP 503.* ended`)
 }
 
 func TestWaitsForStartingModule(t *testing.T) {

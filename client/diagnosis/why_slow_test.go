@@ -1,0 +1,76 @@
+package diagnosis_test
+
+import (
+	"slices"
+	"time"
+
+	"trivet/client/diagnosis"
+)
+
+var _ = addCases(diagnosis.KindSlow, map[string]testCase{
+	"a slow route": {
+		plant: func(s *shop) { s.when("api", "GET", delay(400*ms)) },
+		want:  []string{"slow: api has become slow in GET /items"}, has: `took about 4\d\dms instead of 1?\d(\.\d)?ms`,
+	},
+	"a stall in some requests that then succeed": {
+		plant: func(s *shop) { s.when("api", "GET", s.sometimes(0.5, delay(12*time.Second))) },
+		want:  []string{"slow: api has become slow in GET /items"},
+	},
+	"a slow statement": {
+		plant: func(s *shop) { s.when("db", "SELECT", delay(900*ms)) },
+		want:  []string{"slow: db has become slow in api's SELECT"},
+	},
+	"a slow statement that was repaired": {
+		plant: func(s *shop) {
+			s.recent = window{s.ago(135 * time.Second), s.ago(40 * time.Second)}
+			s.when("db", "SELECT", delay(400*ms))
+		},
+		want: []string{"slow: db has become slow in api's SELECT (ended)"},
+	},
+	"fifty statements that are each a little slower": {
+		plant: func(s *shop) {
+			items := s.api.routes[0]
+			items.calls[1].work = ms / 5
+			items.calls = append(items.calls, slices.Repeat(items.calls[1:], 49)...)
+			s.when("db", "SELECT", delay(10*ms))
+		},
+		want: []string{"slow: db has become slow in api's SELECT"},
+	},
+	"a cache that misses, and overloads the database": {
+		plant: func(s *shop) {
+			s.change(window{s.start, s.recent.from}, "db", s.sometimes(0.9, func(h *hop) { h.skipped = h.verb == "SELECT" }))
+			s.api.routes[0].calls[1].handled = true
+			s.when("db", "SELECT", delay(500*ms))
+		},
+		want: []string{"slow: api has become slow, because it makes more calls to db"},
+		has:  "db.*it has become slow",
+	},
+	"a burst that comes with a revision": {
+		plant: func(s *shop) {
+			s.cache.protocol = "redis"
+			s.api.rollOut("v2", s.recent.from, time.Second)
+			s.when("api", "", delay(400*ms))
+			for at := s.recent.from; at.Before(s.now); at = at.Add(50 * ms) {
+				s.send(s.items, at, "load-v1-0", 1)
+			}
+		},
+		want: []string{"slow: api has become slow in 2 routes"}, has: "its requests rose", lacks: "undo",
+	},
+	"a rare route that has had no request for a while": {
+		plant: func(s *shop) {
+			s.recent.from = s.ago(2 * time.Minute)
+			search := s.api.addRoute("GET", "/search", s.cache.routes[0])
+			s.when("api", "", func(h *hop) { h.work += map[*route]time.Duration{search: 1300 * ms}[h.route] })
+			s.every(3*time.Second, func(at time.Time, n int) {
+				if at.Before(s.ago(70 * time.Second)) {
+					s.send(search, at, "load-v1-0", 1)
+				}
+				// The driver of the cache also sends what cannot be timed.
+				s.rows = append(s.rows, &row{
+					start: at, pod: "api-v1-0", side: "client", address: addressOf("cache"), service: "cache", protocol: "unknown", outcome: "undecoded",
+				})
+			})
+		},
+		want: []string{"slow: api has become slow in GET /search"}, has: "no such request since",
+	},
+})

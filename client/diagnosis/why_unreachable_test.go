@@ -1,0 +1,45 @@
+package diagnosis_test
+
+import (
+	"time"
+
+	"trivet/client/diagnosis"
+)
+
+var _ = addCases(diagnosis.KindUnreachable, map[string]testCase{
+	"packet loss": {
+		plant: func(s *shop) {
+			s.when("db", "", s.sometimes(0.5, func(h *hop) { h.lag = 400 * ms }))
+			for at := s.recent.from; at.Before(s.now); at = at.Add(time.Second) {
+				s.rows = append(s.rows, &row{
+					start: at, latency: time.Second, pod: "api-v1-0", side: "client", address: addressOf("db"), service: "db",
+					weight: 1, protocol: "tcp", verb: "connect", outcome: "ok",
+				})
+			}
+		},
+		want: []string{"unreachable: packets between api and db are lost"},
+	},
+	"packets that are dropped": {
+		plant: func(s *shop) {
+			s.timeout = 5 * time.Second
+			s.when("cache", "", func(h *hop) { h.unread = true })
+			s.when("cache", "", s.sometimes(0.5, func(h *hop) { h.connect = "ECANCELED" }))
+		},
+		want: []string{"unreachable: api cannot connect to cache"},
+	},
+	"a delay of all packets of one pod": {
+		plant: func(s *shop) {
+			s.api.pods = s.api.pods[:1]
+			s.faults = append(s.faults, func(h *hop) {
+				if s.recent.has(h.at) && (h.from == "api" || h.to("api")) {
+					h.lag += 200 * ms
+				}
+			})
+		},
+		want: []string{"unreachable: the network of pod api-v1-0 is slow"}, has: "all 3 of its links",
+	},
+	"a delay on one link": {
+		plant: func(s *shop) { s.when("db", "", func(h *hop) { h.lag += 300 * ms }) },
+		want:  []string{"unreachable: the network between api and db is slow"}, lacks: "trivet",
+	},
+})
