@@ -22,8 +22,7 @@ type Input struct {
 	// Series has nothing of sidecars, because they repeat the requests of their applications.
 	ProxyRefusals []*Series
 	Containers    []*Container
-	// Workloads has the details of pods, and Orphans the Services that select none. Both are
-	// empty if they could not be listed.
+	// Workloads has the details of pods, and Orphans the Services that select none.
 	Workloads map[Endpoint]*operatorv1.Workload
 	Orphans   map[Endpoint]*operatorv1.Service
 }

@@ -89,16 +89,13 @@ func (r *Reader) Profile(ctx context.Context, req *profilev1.RecordRequest) (*Pr
 	return p, nil
 }
 
-// listPods returns the running pods that req selects, by node. The result is nil if there is no
-// workload, or if the caller may not list it.
+// listPods returns the running pods that req selects, by node. The result is nil if it names no workload.
 func (r *Reader) listPods(ctx context.Context, req *profilev1.RecordRequest) (map[string][]string, error) {
 	if req.GetWorkload() == "" {
 		return nil, nil
 	}
 	resp, err := operatorsvc.NewOperatorClient(r.Pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: req.GetNamespace(), Name: req.GetWorkload()})
 	switch {
-	case errs.Code(err) == codes.PermissionDenied:
-		return nil, nil // as for the debug role
 	case err != nil:
 		return nil, err
 	case len(resp.GetWorkloads()) == 0:

@@ -14,7 +14,7 @@ import (
 
 var clusterDNSService = Endpoint{Namespace: "kube-system", Service: "kube-dns"}
 
-// A catalog holds what the servers know of workloads. It is empty for a reader who may not list them.
+// A catalog holds what the servers know of workloads.
 type catalog struct {
 	workloads map[Endpoint]*operatorv1.Workload
 	// backends lists the workloads of each Service, and orphans has the Services that select nothing.

@@ -139,6 +139,12 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 		return v.update(ctx)
 	}
 	v.window.end, v.window.nodeEnds = latest(v.window.end, end), ends
+	// Without the state of the pods, a report would name other causes.
+	var err error
+	v.window.catalog, err = v.readCatalog(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("list the workloads: %w", err)
+	}
 	warnings, err := v.readCounts(ctx, isFirst)
 	if err != nil {
 		return nil, err
@@ -198,21 +204,13 @@ func (v *View) readCatalog(ctx context.Context) (catalog, error) {
 		orphans = append(orphans, resp.GetOrphanServices()...)
 		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
 	})
-	// The debug role may read rows but not list workloads.
-	if err != nil && errs.Code(err) != codes.PermissionDenied {
-		return catalog{}, err
-	}
-	return newCatalog(workloads, orphans), nil
+	return newCatalog(workloads, orphans), err
 }
 
 // readCounts reads the whole namespace even for one workload, because its trouble can begin in another.
 // The warnings concern the query's period.
 func (v *View) readCounts(ctx context.Context, isFirst bool) (warnings []rows.Warning, err error) {
 	w := v.window
-	w.catalog, err = v.readCatalog(ctx)
-	if err != nil {
-		return nil, err
-	}
 	read := func(table string, columns []string, since, until time.Time, step time.Duration) {
 		// A period that has ended is read only once.
 		if err == nil && (until.IsZero() || (isFirst && since.Before(until))) {

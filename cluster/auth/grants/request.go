@@ -103,10 +103,11 @@ func (s Subject) role() pki.Role {
 	return id.Role
 }
 
-// isReader reports whether the subject's certificate lets it list all namespaces.
+// isReader reports whether the subject's certificate lets it list all namespaces. The debug role
+// reads the rows and logs of all pods, which name them anyway.
 func (s Subject) isReader() bool {
 	role := s.role()
-	return role == pki.RoleOperator || role == pki.RoleViewer
+	return role == pki.RoleOperator || role == pki.RoleViewer || role == pki.RoleDebug
 }
 
 // username returns the name of a Kubernetes user.

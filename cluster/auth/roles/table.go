@@ -119,7 +119,7 @@ var table = map[string]rule{
 	opSvc + "DrainNode":          {roles(pki.RoleOperator), ScopeRole},
 	opSvc + "RemoveNode":         {roles(pki.RoleOperator), ScopeRole},
 	opSvc + "ListNodes":          {roles(pki.RoleClient, pki.RoleOperator, pki.RoleViewer, pki.RoleDebug), ScopeRole},
-	opSvc + "ListWorkloads":      {readers, ScopeNamespace},
+	opSvc + "ListWorkloads":      {roles(pki.RoleClient, pki.RoleOperator, pki.RoleViewer, pki.RoleDebug), ScopeNamespace},
 	opSvc + "PutConfig":          {roles(pki.RoleOperator), ScopeRole},
 	opSvc + "ListConfig":         {roles(pki.RoleOperator, pki.RoleViewer), ScopeRole},
 	opSvc + "DeleteConfig":       {roles(pki.RoleOperator), ScopeRole},

@@ -26,8 +26,7 @@ var (
 	developerRoles = []client.Role{client.RoleOperator, client.RoleClient}
 	// By default, nodes do not let operators read logs or trace.
 	debugRoles = []client.Role{client.RoleDebug, client.RoleOperator}
-	// A client reads the rows that it observes.
-	rowRoles = []client.Role{client.RoleDebug, client.RoleOperator, client.RoleClient}
+	rowRoles   = client.RowRoles()
 
 	// commandRoles also applies to subcommands. The default is readerRoles.
 	commandRoles = map[string][]client.Role{
@@ -38,6 +37,7 @@ var (
 		"module watch": rowRoles,
 		"connect":      developerRoles,
 		"catch":        developerRoles,
+		"replay":       developerRoles, // a viewer may not connect to the pod that --diff asks
 		"run":          developerRoles,
 		"profile":      rowRoles,
 		"top":          rowRoles,

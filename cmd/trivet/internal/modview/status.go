@@ -142,7 +142,7 @@ func fetchCounters(ctx context.Context, r *rows.Reader, module string, instances
 // unreachable node is no failure, because it may never have run the module.
 func fetchBacklogs(ctx context.Context, r *rows.Reader, module string, note Notef) []Status {
 	statuses, failed, err := r.Status(ctx, module)
-	if err != nil && errs.Reason(err) != ReasonNoModules && errs.Code(err) != codes.PermissionDenied {
+	if err != nil && errs.Reason(err) != ReasonNoModules {
 		note("Export backlogs omitted: %s", render.Cause(err))
 	}
 	for _, f := range failed {

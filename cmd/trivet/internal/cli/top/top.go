@@ -180,7 +180,6 @@ func (c *command) explainEmpty(ctx context.Context) (string, error) {
 	names := render.Map(workloads, (*operatorv1.Workload).GetName)
 	switch {
 	case err != nil:
-		// The debug role may read rows but not list workloads.
 		return "Its workloads could not be listed either: " + render.Cause(err), nil
 	case len(names) == 0 && q.Namespace != "":
 		return "", errs.Errorf(codes.NotFound, "namespace %q has no workloads and no recent requests", q.Namespace).

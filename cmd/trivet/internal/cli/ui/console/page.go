@@ -130,12 +130,10 @@ func (r *Request) PoolWith(roles ...client.Role) (*client.Pool, error) {
 // namespaces in which it has the verb observe.
 func (r *Request) RowPool() (*client.Pool, error) {
 	if r.Kubernetes == nil && r.Can(client.RoleViewer) {
-		return nil, r.requireRole(rowRoles)
+		return nil, r.requireRole(client.RowRoles())
 	}
-	return r.PoolWith(rowRoles...)
+	return r.PoolWith(client.RowRoles()...)
 }
-
-var rowRoles = []client.Role{client.RoleOperator, client.RoleDebug, client.RoleClient}
 
 // CanObserve reports whether the user may read any rows or profiles, or that is unknown. It asks
 // the cluster only once, because a denial is audited.

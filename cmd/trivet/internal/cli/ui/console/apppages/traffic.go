@@ -9,7 +9,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/client"
 	"trivet/client/diagnosis"
 	"trivet/client/rows/requeststats"
 	"trivet/cmd/trivet/internal/cli/ui/console"
@@ -29,7 +28,7 @@ const (
 type trafficView struct {
 	reading
 	Self requeststats.Endpoint
-	// Workload is nil if it was deleted, or the user's role cannot list workloads.
+	// Workload is nil if it was deleted.
 	Workload *console.Workload
 	Total    requeststats.Traffic
 	Charts   []console.Chart
@@ -44,9 +43,7 @@ func (s *section) loadTraffic(r *console.Request) (_ any, err error) {
 	r.Title = r.PathValue("name")
 	v := &trafficView{Self: requeststats.Endpoint{Namespace: r.PathValue("namespace"), Workload: console.ObjectName(r.PathValue("name"))}}
 	var missing error
-	if !r.Can(client.RoleDebug) {
-		v.Workload, missing = console.FindWorkload(r)
-	}
+	v.Workload, missing = console.FindWorkload(r)
 	if missing != nil && errs.Code(missing) != codes.NotFound {
 		return nil, missing
 	}

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"trivet/client"
 	"trivet/client/diagnosis"
 	"trivet/client/rows/requeststats"
 	"trivet/cmd/trivet/internal/cli/ui/console"
@@ -27,7 +26,7 @@ type workloadsView struct {
 // A workloadRow has a workload's requests, which may be none.
 type workloadRow struct {
 	requeststats.Workload
-	// Entry is nil if the workload was deleted, or the user's role cannot list workloads.
+	// Entry is nil if the workload was deleted.
 	Entry *console.Workload
 }
 
@@ -76,13 +75,10 @@ func takeFirst[T any](items []T, n int) excerpt[T] {
 	return excerpt[T]{items[:n], len(items) - n}
 }
 
-func (s *section) loadWorkloads(r *console.Request) (_ any, err error) {
-	var catalog []*console.Workload
-	if !r.Can(client.RoleDebug) {
-		catalog, err = console.ListWorkloads(r, s.namespace)
-		if err != nil {
-			return nil, err
-		}
+func (s *section) loadWorkloads(r *console.Request) (any, error) {
+	catalog, err := console.ListWorkloads(r, s.namespace)
+	if err != nil {
+		return nil, err
 	}
 	v := new(workloadsView)
 	v.reading, err = s.read(r, requeststats.Query{Namespace: s.namespace})
