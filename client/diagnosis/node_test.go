@@ -1,6 +1,8 @@
 package diagnosis_test
 
 import (
+	"cmp"
+	"flag"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -16,6 +18,8 @@ import (
 	"trivet/rowset/requestcount"
 	"trivet/test/kit/rowtest"
 )
+
+var large = flag.Bool("large", false, "add 600 idle pods, so that the counts are read in the longer intervals of a large namespace")
 
 // A node counts rows and answers for them like a real one, but has no store and no clock.
 type node struct {
@@ -57,14 +61,21 @@ func summarize(t testing.TB, nodes []*node, namespace string, list *operatorv1.L
 		}
 	}
 	w := requeststats.NewWindow(requeststats.Query{Namespace: namespace}, now)
-	w.SetCatalog(list.GetWorkloads(), list.GetOrphanServices())
-	detailed, after := now.Add(-requeststats.DefaultPeriod).Truncate(time.Minute), now.Add(time.Second)
+	workloads := list.GetWorkloads()
+	if *large {
+		idle := &operatorv1.Workload{Namespace: namespace, Name: "idle"}
+		for i := range 600 {
+			idle.PodDetails = append(idle.PodDetails, &operatorv1.Pod{Name: fmt.Sprint("idle-", i), State: "ready"})
+		}
+		workloads = append(workloads, idle)
+	}
+	w.SetCatalog(workloads, list.GetOrphanServices())
 	for _, n := range nodes {
 		n.flush(now)
-		read := func(table string, since, until time.Time, step time.Duration) {
-			blocks := n.scan(table, since, until)
-			if step > 0 {
-				merged := requestcount.NewTable(step)
+		for _, req := range slices.Concat(w.Scans()) {
+			blocks := n.scan(req.Module, req.Since, cmp.Or(req.Until, now.Add(time.Second)))
+			if req.Step > 0 {
+				merged := requestcount.NewTable(req.Step)
 				for _, b := range blocks {
 					must(merged.Merge(b))
 				}
@@ -72,13 +83,9 @@ func summarize(t testing.TB, nodes []*node, namespace string, list *operatorv1.L
 			}
 			for _, b := range blocks {
 				size += len(b.Data)
-				must(w.Add(table, rows.Batch{Node: n.name, Block: b}))
+				must(w.Add(req.Module, rows.Batch{Node: n.name, Block: b}))
 			}
 		}
-		read(requestcount.CoarseTable, detailed.Add(-time.Hour), detailed, requestcount.CoarseStep)
-		read(requestcount.FineTable, detailed, after, requestcount.FineStep)
-		read("requests_waiting", now.Add(-4*time.Second), after, 0)
-		read("requests_pods", now.Add(-7*time.Minute), after, 0)
 	}
 	return w.Report(start), size
 }

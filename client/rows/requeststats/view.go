@@ -18,7 +18,6 @@ import (
 	"trivet/internal/rpc/listing"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
-	"trivet/rowset/requestcount"
 )
 
 const (
@@ -140,11 +139,11 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 	}
 	v.window.end, v.window.nodeEnds = latest(v.window.end, end), ends
 	// Without the state of the pods, a report would name other causes.
-	var err error
-	v.window.catalog, err = v.readCatalog(ctx)
+	c, err := v.readCatalog(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list the workloads: %w", err)
 	}
+	v.window.setCatalog(c)
 	warnings, err := v.readCounts(ctx, isFirst)
 	if err != nil {
 		return nil, err
@@ -208,27 +207,27 @@ func (v *View) readCatalog(ctx context.Context) (catalog, error) {
 }
 
 // readCounts reads the whole namespace even for one workload, because its trouble can begin in another.
-// The warnings concern the query's period.
-func (v *View) readCounts(ctx context.Context, isFirst bool) (warnings []rows.Warning, err error) {
-	w := v.window
-	read := func(table string, columns []string, since, until time.Time, step time.Duration) {
-		// A period that has ended is read only once.
-		if err == nil && (until.IsZero() || (isFirst && since.Before(until))) {
-			err = v.scan(ctx, rows.ScanRequest{Module: table, Columns: columns, Scope: rows.Scope{Since: since, Until: until}, Step: step},
-				func(b rows.Batch) error { return w.Add(table, b) })
+// The warnings concern the query's period, since a gap in the past leaves the report's numbers as they are.
+func (v *View) readCounts(ctx context.Context, isFirst bool) ([]rows.Warning, error) {
+	present, past := v.window.Scans()
+	if err := v.fill(ctx, present, isFirst); err != nil {
+		return nil, err
+	}
+	warnings := v.snapshot.Warnings()
+	return warnings, v.fill(ctx, past, isFirst)
+}
+
+// fill adds the rows of some scans to the window. A period that has ended is read only once.
+func (v *View) fill(ctx context.Context, scans []rows.ScanRequest, isFirst bool) error {
+	for _, req := range scans {
+		if !isFirst && !req.Until.IsZero() {
+			continue
+		}
+		if err := v.scan(ctx, req, func(b rows.Batch) error { return v.window.Add(req.Module, b) }); err != nil {
+			return err
 		}
 	}
-	columns, start, open := requestcount.ColumnNames(), align(w.end.Add(-v.query.period()), w.step()), time.Time{}
-	oldestEnd := earliest(append(slices.Collect(maps.Values(w.nodeEnds)), w.end)...)
-	read(requestcount.CoarseTable, columns, start, w.detailed, w.coarseStep())
-	read(requestcount.FineTable, columns, latest(start, w.detailed), open, requestcount.FineStep)
-	read(waitingTable, columns, oldestEnd.Add(-2*waitInterval), open, 0)
-	read(podsTable, usageColumns, start.Add(-pastUsage), open, 0)
-	// A gap in the past leaves the report's numbers as they are.
-	warnings = v.snapshot.Warnings()
-	read(requestcount.FineTable, columns, w.detailed, start, requestcount.FineStep)
-	read(requestcount.CoarseTable, columns, w.first, earliest(start, w.detailed), w.coarseStep())
-	return warnings, err
+	return nil
 }
 
 // equal returns the condition that a column has a value, or none if the value is empty.

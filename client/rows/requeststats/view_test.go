@@ -607,3 +607,30 @@ func TestProgramsOnOneMachineAreNamedByPort(t *testing.T) {
 	wantLines(t, f.read(Query{}).Edges, formatEdge,
 		"web > 127.0.0.1:6379 2, 0 unanswered", "web > api 5, 0 unanswered", "worker > api 3, 0 unanswered")
 }
+
+// A large namespace is read in longer intervals, but its requests are counted and its trouble is dated as exactly.
+func TestLargeNamespace(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t)
+	idle := &operatorv1.Workload{Namespace: "shop", Name: "idle"}
+	for i := range maxDetailedPods + 1 {
+		idle.PodDetails = append(idle.PodDetails, &operatorv1.Pod{Name: fmt.Sprint("idle-", i), State: "ready"})
+	}
+	f.manager.Change(func() { f.manager.Workloads = []*operatorv1.Workload{idle} })
+	const seconds, failing = 230, 150
+	m, now := f.addNode("node-1"), time.Now()
+	for age := seconds; age > 0; age-- {
+		r := row{Time: now.Add(-time.Duration(age) * time.Second), Workload: "shop/api", Route: "/"}
+		if age <= failing {
+			r.Outcome, r.Status = "error", "500"
+		}
+		m.AddRequests(1, r)
+	}
+	r := f.read(Query{Namespace: "shop", Period: DefaultPeriod})
+	if served := r.Workloads[0].Served; served.Requests != seconds || served.Errors != failing {
+		t.Errorf("%d of %d requests failed, want %d of %d", served.Errors, served.Requests, failing, seconds)
+	}
+	if since := now.Add(-failing * time.Second); len(r.Causes) != 1 || r.Causes[0].Since.Sub(since).Abs() > time.Millisecond {
+		t.Errorf("the causes are %+v, want one since %s", r.Causes, since)
+	}
+}

@@ -19,6 +19,11 @@ const (
 	pastTime, pastUsage = time.Hour, 2 * time.Minute
 	// maxDetail is the longest time that is read in fine intervals.
 	maxDetail = 15 * time.Minute
+	// Beyond maxDetailedPods, details would take seconds to read. Only the last largeDetail or somewhat more
+	// then has intervals shorter than a minute, of largeStep. Cells keep the times of their first and last
+	// requests, and slow or failed ones have cells of their own, so trouble is still dated exactly.
+	maxDetailedPods        = 200
+	largeDetail, largeStep = time.Minute, 4 * requestcount.FineStep
 	// maxIntervals is about the number of coarse intervals in a long period.
 	maxIntervals = 60
 	// minLag is how far a node must be behind the others to get a shorter period for its rates.
@@ -38,8 +43,9 @@ type Window struct {
 	// end is the latest of nodeEnds, which has the time up to which each recording node's rows are complete.
 	end      time.Time
 	nodeEnds map[string]time.Time
-	// The counts begin at first. They have fine intervals from detailed on.
+	// The counts begin at first. They have intervals of fineStep from detailed on.
 	first, detailed time.Time
+	fineStep        time.Duration
 
 	catalog catalog
 	counts  map[string]*requestcount.Table // by node
@@ -57,7 +63,8 @@ type containerID struct {
 // NewWindow returns an empty window for a query's period up to end.
 func NewWindow(q Query, end time.Time) *Window {
 	w := &Window{
-		query: q, end: end, counts: make(map[string]*requestcount.Table), containers: make(map[containerID]*diagnosis.Container),
+		query: q, end: end, fineStep: requestcount.FineStep,
+		counts: make(map[string]*requestcount.Table), containers: make(map[containerID]*diagnosis.Container),
 		waits: make(map[string][]*requestcount.Series), waitsAt: make(map[string]time.Time),
 	}
 	w.first = align(end.Add(-q.period()-pastTime), w.coarseStep())
@@ -78,15 +85,62 @@ func (w *Window) coarseStep() time.Duration {
 
 // step returns the length of the intervals at the start of the period.
 func (w *Window) step() time.Duration {
-	if w.query.period() > maxDetail {
+	detail := maxDetail
+	if w.isLarge() {
+		detail = largeDetail
+	}
+	if w.query.period() > detail {
 		return w.coarseStep()
 	}
-	return requestcount.FineStep
+	return w.fineStep
+}
+
+func (w *Window) isLarge() bool { return w.fineStep == largeStep }
+
+// stepAt returns the length of the intervals at a time in the period.
+func (w *Window) stepAt(t time.Time) time.Duration {
+	if t.Before(w.detailed) {
+		return w.coarseStep()
+	}
+	return w.fineStep
+}
+
+// Scans returns the scans that fill the window: those for the query's period, and those for its past.
+// A scan without an end also has to be repeated for each later report.
+func (w *Window) Scans() (present, past []rows.ScanRequest) {
+	var open time.Time
+	counts := func(table string, since, until time.Time, step time.Duration) rows.ScanRequest {
+		scope := rows.Scope{Since: since, Until: until}
+		return rows.ScanRequest{Module: table, Columns: requestcount.ColumnNames(), Scope: scope, Step: step}
+	}
+	start := align(w.end.Add(-w.query.period()), w.step())
+	oldestEnd := earliest(append(slices.Collect(maps.Values(w.nodeEnds)), w.end)...)
+	present = []rows.ScanRequest{
+		counts(requestcount.CoarseTable, start, w.detailed, w.coarseStep()),
+		counts(requestcount.FineTable, latest(start, w.detailed), open, w.fineStep),
+		counts(waitingTable, oldestEnd.Add(-2*waitInterval), open, 0),
+		{Module: podsTable, Columns: usageColumns, Scope: rows.Scope{Since: start.Add(-pastUsage)}},
+	}
+	past = []rows.ScanRequest{
+		counts(requestcount.FineTable, w.detailed, start, w.fineStep),
+		counts(requestcount.CoarseTable, w.first, earliest(start, w.detailed), w.coarseStep()),
+	}
+	hasPeriod := func(req rows.ScanRequest) bool { return req.Until.IsZero() || req.Since.Before(req.Until) }
+	return filter(present, hasPeriod), filter(past, hasPeriod)
 }
 
 // SetCatalog sets what the servers know. Both lists come from ListWorkloads with pod details.
+// The number of pods in the first call decides the intervals, so it must come before [Window.Scans].
 func (w *Window) SetCatalog(workloads []*operatorv1.Workload, orphans []*operatorv1.Service) {
-	w.catalog = newCatalog(workloads, orphans)
+	w.setCatalog(newCatalog(workloads, orphans))
+}
+
+func (w *Window) setCatalog(c catalog) {
+	if isFirst := w.catalog.workloads == nil; isFirst && len(c.places) > maxDetailedPods {
+		w.detailed = align(w.end.Add(-largeDetail), requestcount.CoarseStep)
+		w.fineStep = largeStep
+	}
+	w.catalog = c
 }
 
 // Add records rows of a table of counts, of requests_waiting or of requests_pods. The rows of one node
@@ -124,6 +178,11 @@ func (w *Window) addWaits(b rows.Batch) {
 	}
 }
 
+// detailedUsage returns the time for which the rows of containers are kept apart.
+func (w *Window) detailedUsage() time.Duration {
+	return min(max(w.query.period(), DefaultPeriod), maxDetail) + requestcount.CoarseStep + pastUsage
+}
+
 var usageColumns = []string{
 	"time", "namespace", "workload", "pod", "container", "duration", "cpu", "cpu_wait", "periods", "throttled_periods",
 	"cpu_limit", "memory", "memory_limit", "oom_kills", "disk", "disk_free", "disk_size", "disk_read_only", "tcp_sockets",
@@ -157,7 +216,7 @@ func (w *Window) addUsage(b rows.Batch) {
 		id := containerID{Endpoint{Namespace: text("namespace"), Workload: text("workload")}, text("pod"), text("container")}
 		c := ensure(w.containers, id)
 		c.Workload, c.Pod, c.Name, c.Node = id.workload, id.pod, id.name, b.Node
-		if last := len(c.Usage) - 1; last >= 0 && end.Before(w.detailed.Add(-pastUsage)) && end.Sub(c.Usage[last].Start) <= w.coarseStep() {
+		if last := len(c.Usage) - 1; last >= 0 && end.Before(w.end.Add(-w.detailedUsage())) && end.Sub(c.Usage[last].Start) <= w.coarseStep() {
 			c.Usage[last].Add(u)
 		} else {
 			c.Usage = append(c.Usage, u)
@@ -227,7 +286,8 @@ func (w *Window) Report(moduleStart time.Time) *Report {
 	}
 	if len(r.Causes) > 0 && r.Causes[0].Ended.IsZero() && !r.Causes[0].Older && w.query.Period == 0 {
 		// The first interval of the trouble is partly from before it.
-		if onset := align(r.Causes[0].Since, w.step()).Add(w.step()); onset.After(r.Start) && w.end.Sub(onset) >= w.step() {
+		step := w.stepAt(r.Causes[0].Since)
+		if onset := align(r.Causes[0].Since, step).Add(step); onset.After(r.Start) && w.end.Sub(onset) >= w.fineStep {
 			r.Start, r.SinceTrouble, start = onset, true, onset
 		}
 	}

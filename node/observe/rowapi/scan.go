@@ -40,6 +40,7 @@ func (s *Service) Scan(req *rowv1.ScanRequest, out grpc.ServerStreamingServer[ro
 	if err != nil {
 		return errs.Status(err)
 	}
+	compressSummaries(out.Context(), req.GetModule())
 	ctx, cancel := context.WithTimeoutCause(ctx, scanTimeout,
 		errs.Errorf(codes.DeadlineExceeded, "scan timed out after %s", scanTimeout))
 	defer cancel()
