@@ -309,7 +309,7 @@ func findHTTPPort(w *commandv1.WorkloadRow, service string) string {
 func isHTTPName(name string) bool {
 	protocol, suffix, _ := strings.Cut(name, "-")
 	return slices.Contains([]string{"http", "http2", "h2c", "grpc", "web"}, protocol) &&
-		!slices.Contains([]string{"metrics", "monitoring", "health", "admin", "debug"}, suffix)
+		!slices.Contains([]string{"metrics", "monitoring", "health", "admin", "debug", "envoy-prom"}, suffix) // the last is Istio's
 }
 
 // otherProtocols are the names of ports that certainly do not serve plain HTTP. "tcp" is not

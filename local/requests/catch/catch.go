@@ -19,6 +19,7 @@ import (
 	"trivet/client/capture"
 	"trivet/internal/build"
 	"trivet/internal/errs"
+	"trivet/internal/kube"
 	"trivet/local/requests/inspector"
 	"trivet/local/runsession/sessionlock"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -124,7 +125,7 @@ func runSession(ctx context.Context, cfg Config, spec Spec, h Handler) error {
 	// Unlike an intercept, a catch takes no traffic away, so the user need not choose a port.
 	if len(spec.Ports) == 0 && errs.Code(err) == codes.InvalidArgument {
 		spec.Ports = listTCPPorts(startCtx, cfg.Pool, cmp.Or(spec.Namespace, cfg.Context.Namespace, client.DefaultNamespace), path.Base(spec.Workload))
-		if len(spec.Ports) > 1 {
+		if len(spec.Ports) > 0 {
 			err = w.start(startCtx, spec)
 		}
 	}
@@ -140,8 +141,12 @@ func listTCPPorts(ctx context.Context, pool *client.Pool, namespace, name string
 	if err != nil || len(resp.GetWorkloads()) != 1 {
 		return nil
 	}
+	hasSeveral := func(p *operatorv1.Pod) bool { return len(p.GetContainers()) > 1 }
+	hasApplication := slices.ContainsFunc(resp.GetWorkloads()[0].GetPodDetails(), hasSeveral)
 	for _, p := range resp.GetWorkloads()[0].GetPorts() {
-		if p.GetProtocol() == "TCP" {
+		// A mesh's sidecar declares a port for its metrics. In a gateway, the proxy is the application.
+		isOfSidecar := hasApplication && kube.IsMeshProxy(p.GetContainer())
+		if p.GetProtocol() == "TCP" && !isOfSidecar {
 			ports = append(ports, fmt.Sprint(p.GetPort(), "/TCP"))
 		}
 	}
