@@ -108,6 +108,31 @@ func isDrawn(e requeststats.Edge, isTroubled bool) bool {
 	return !isHealthyDNS && !to.Addr().IsLoopback() && !from.IsLoopback()
 }
 
+const (
+	// maxProbeRate is the requests in a second of a liveness and a readiness probe with the shortest period.
+	maxProbeRate = 2
+	// minProbed is the number of workloads from which an address is taken for a kubelet. Users enter through one or two.
+	minProbed = 3
+)
+
+// findProbes returns a test for the edges of kubelets, which have only an address and call many workloads at a low rate.
+func findProbes(report *requeststats.Report) func(requeststats.Edge) bool {
+	pods := make(map[requeststats.Endpoint]int)
+	for _, p := range report.Pods {
+		pods[p.Workload]++
+	}
+	isRare := func(e requeststats.Edge) bool {
+		return e.From.Address != "" && e.Rate <= float64(maxProbeRate*max(pods[e.To], 1))
+	}
+	probed := make(map[requeststats.Endpoint]int)
+	for _, e := range report.Edges {
+		if isRare(e) {
+			probed[e.From]++
+		}
+	}
+	return func(e requeststats.Edge) bool { return isRare(e) && probed[e.From] >= minProbed }
+}
+
 func (g *graph) build(report *requeststats.Report, selected []requeststats.Workload) {
 	nodes, isSelected := make(map[nodeKey]*node), make(map[requeststats.Endpoint]bool)
 	get := func(k nodeKey, e requeststats.Endpoint) *node {
@@ -125,10 +150,14 @@ func (g *graph) build(report *requeststats.Report, selected []requeststats.Workl
 		}
 	}
 	edges := make(map[[2]nodeKey]*edge)
+	isProbe := findProbes(report)
 	for _, e := range report.Edges {
 		ends := [2]nodeKey{g.keyOf(e.From, true), g.keyOf(e.To, false)}
 		// The diagnosis says nothing of callers that record no requests.
 		isTroubled := report.Troubled(e.From, e.To) || (!isSelected[e.From] && measure(e.Stats).Failed > 0 && report.Troubled(e.To))
+		if isProbe(e) && !isTroubled {
+			continue
+		}
 		if ends[0] == ends[1] || !isDrawn(e, isTroubled) || (!isSelected[e.From] && !isSelected[e.To]) {
 			continue
 		}

@@ -82,3 +82,15 @@ func TestLargeGraphKeepsFailures(t *testing.T) {
 		t.Errorf("%d of %d nodes and %d edges, %d failing; want the limits and all 5 failing edges", len(g.Nodes), g.AllNodes, len(g.Edges), failing)
 	}
 }
+
+func TestGraphLeavesOutProbes(t *testing.T) {
+	kubelet := requeststats.Endpoint{Address: "10.244.0.1"}
+	report := new(requeststats.Report)
+	for name, rate := range map[string]float64{"a/web": 30, "a/api": 0.2, "a/cart": 0.2, "a/stock": 0.1} {
+		report.Workloads = append(report.Workloads, requeststats.Workload{Endpoint: workload(name)})
+		report.Edges = append(report.Edges, call(kubelet, workload(name), "http", requeststats.Stats{Requests: 30, Rate: rate}))
+	}
+	if g := newGraph(report, report.Workloads, true); len(g.Edges) != 1 || g.Edges[0].To.Name != "web" {
+		t.Errorf("the graph has %d edges, want only that to web", len(g.Edges))
+	}
+}

@@ -18,9 +18,11 @@ const maxCauses = 6
 type workloadsView struct {
 	reading
 	Namespaces []string
-	Graph      *graph // nil without requests
-	Urgent     excerpt[diagnosis.Cause]
-	List       console.List[workloadRow]
+	// IsRestricted is set if the console was started for one namespace.
+	IsRestricted bool
+	Graph        *graph // nil without requests
+	Urgent       excerpt[diagnosis.Cause]
+	List         console.List[workloadRow]
 }
 
 // A workloadRow has a workload's requests, which may be none.
@@ -80,14 +82,14 @@ func (s *section) loadWorkloads(r *console.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	v := new(workloadsView)
+	v := &workloadsView{IsRestricted: s.namespace != ""}
 	v.reading, err = s.read(r, requeststats.Query{Namespace: s.namespace})
 	if err != nil {
 		return nil, err
 	}
 	rows := joinWorkloads(catalog, v.Report)
 	v.Namespaces = render.Map(rows, func(w workloadRow) string { return w.Namespace })
-	if namespace := r.Param("namespace"); namespace != "" {
+	if namespace := cmp.Or(r.Param("namespace"), s.namespace); namespace != "" {
 		v.Namespaces = append(v.Namespaces, namespace)
 		rows = console.Select(rows, func(w workloadRow) bool { return w.Namespace == namespace })
 	}
