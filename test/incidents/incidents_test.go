@@ -21,6 +21,7 @@ import (
 var (
 	healthyFor = flag.Duration("healthy", 10*time.Minute, "the length of the healthy phase")
 	saveDir    = flag.String("save", "", "save the answers of top, and the rows behind them, in this `directory`")
+	saveAll    = flag.Bool("save-all", true, "with -save, also save the phases in which top was right")
 )
 
 const (
@@ -81,12 +82,12 @@ type warning struct{ Message string }
 
 type cause struct {
 	Kind, Pod, Summary string
-	Workload           struct{ Namespace, Workload, Service, Host, Address string }
+	Workload           struct{ Namespace, Workload, Service, Host, Address, Node string }
 	Ended              *time.Time
 }
 
 func (c cause) name() string {
-	return cmp.Or(c.Workload.Workload, c.Workload.Service, c.Workload.Host, c.Workload.Address)
+	return cmp.Or(c.Workload.Workload, c.Workload.Service, c.Workload.Host, c.Workload.Address, c.Workload.Node)
 }
 
 func (c cause) String() string { return fmt.Sprintf("%s %s: %s", c.Kind, c.name(), c.Summary) }
@@ -127,7 +128,7 @@ func (ns namespace) watch(start time.Time, interval, length time.Duration) []pol
 func checkSilence(t *testing.T, ns namespace) {
 	start := time.Now()
 	polls := ns.watch(start, healthyPollInterval, *healthyFor)
-	ns.save(t, "healthy", start, polls)
+	defer func() { ns.save(t, "healthy", start, polls, t.Failed()) }()
 	if a := ns.answers(t, *healthyFor); a.total == 0 || a.failed > 0 {
 		t.Errorf("the application was not healthy: %s %s", a, a.lastFailure)
 	}
@@ -191,8 +192,6 @@ func (in incident) run(t *testing.T) verdict {
 	start := time.Now()
 	polls := ns.watch(start, faultPollInterval, deadline)
 	v := verdict{users: ns.answers(t, time.Since(start).Round(time.Second))}
-	ns.save(t, in.name, start, polls)
-
 	for _, p := range polls {
 		v.right, v.first = false, cmp.Or(p.Error, "no cause")
 		if len(p.causes) > 0 {
@@ -205,6 +204,7 @@ func (in incident) run(t *testing.T) verdict {
 			v.after = p.Start.Sub(start)
 		}
 	}
+	ns.save(t, in.name, start, polls, !v.right)
 	t.Logf("right: %t; %s; %s", v.right, v.first, v.users)
 	return v
 }
@@ -258,8 +258,8 @@ func score(t *testing.T, verdicts []*verdict) {
 
 // save writes, if -save is set, what is needed to try other rules on an incident or a healthy
 // phase. It must be called right after the last poll, while the pods are in the same state.
-func (ns namespace) save(t *testing.T, name string, start time.Time, polls []poll) {
-	if *saveDir == "" {
+func (ns namespace) save(t *testing.T, name string, start time.Time, polls []poll, failed bool) {
+	if *saveDir == "" || (!failed && !*saveAll) {
 		return
 	}
 	dir := filepath.Join(*saveDir, string(ns), name)
