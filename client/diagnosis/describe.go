@@ -256,3 +256,11 @@ func possessive(name string) string {
 	}
 	return name + "'s"
 }
+
+// prefer returns the troubles that have a property, or all if none has it.
+func prefer(all []*trouble, has func(*trouble) bool) []*trouble {
+	if some := filter(all, has); len(some) > 0 {
+		return some
+	}
+	return all
+}

@@ -93,7 +93,8 @@ func arisesFromState(fault, f *finding) bool {
 	if fault.state.isZero() || fault.isPartial || fault.state.gap(f.span) > maxPause {
 		return false
 	}
-	return f.span.start.After(fault.span.start) || (fault.rule().isGradual && f.isNew())
+	isWarning := fault.rule().isGradual && f.isNew() && slices.ContainsFunc(f.chain, (*trouble).isDelayed)
+	return isWarning || f.span.start.After(fault.span.start)
 }
 
 // isSameFailure reports whether the same thing has failed in the same way, with at most a short break.

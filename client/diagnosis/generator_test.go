@@ -15,7 +15,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 1, "the first seed of TestGeneratedIncidents")
-	seedCount = flag.Int("seeds", 80, "the number of its seeds; with 1, it prints the incident")
+	seedCount = flag.Int("seeds", 84, "the number of its seeds; with 1, it prints the incident")
 )
 
 const (

@@ -74,6 +74,8 @@ func (p point) isSlow() bool {
 // isQueued reports whether the requests spent most of a noticeable time before they were read.
 func (p point) isQueued() bool { return p.Max >= noticeable && 2*p.Queued > p.Latency }
 
+func (p point) isOutside(of period) bool { return p.Last.Before(of.start) || p.First.After(of.end) }
+
 func (p point) isConnect() bool { return p.route.Protocol == "tcp" }
 
 func (p point) isSetup() bool { return p.route.isSetup() }

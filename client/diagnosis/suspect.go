@@ -95,6 +95,9 @@ type comparison struct {
 // judge tests whether the calls of c explain t.
 func (d *diagnosis) judge(t, c *trouble) suspect {
 	m := comparison{requests: t, calls: c, meanwhile: c.bad.during(t.widen(slack))}
+	if m.areInOtherPods() {
+		return suspect{}
+	}
 	m.together = t.isNew && c.isNew && d.beganTogether(t, c)
 	m.inBad, m.inGood = d.compareExamples(t, c)
 
@@ -126,6 +129,13 @@ func (d *diagnosis) judge(t, c *trouble) suspect {
 			m.inBad.bad, m.inBad.all, adjectives[t.class], d.name(t.self), adjectives[c.class], d.name(c.peer), m.inGood.bad, m.inGood.all)
 	}
 	return s
+}
+
+// areInOtherPods reports whether the bad requests gather in one pod, while the bad calls do not.
+func (m comparison) areInOtherPods() bool {
+	worst := commonest(m.requests.bad, podOf)
+	isInWorst := func(p point) bool { return podOf(p) == worst }
+	return tallyOf(m.requests.bad, isInWorst).worseThan(tallyOf(m.meanwhile, isInWorst)) >= significant
 }
 
 // minDelayShare is the part of the requests' delay that calls must account for.

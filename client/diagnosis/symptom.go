@@ -3,22 +3,23 @@ package diagnosis
 import "slices"
 
 // findTroubles examines a link. Each route is judged by itself, so that other traffic, such as health
-// probes, cannot hide it. The whole link and each pod then show what is spread over rare routes.
+// probes, cannot hide it. Each pod and the whole link then show what is spread over rare routes.
 func (d *diagnosis) findTroubles(l link) {
 	all := d.points[l]
 	groups := groupBy(all, routeOf)
-	if len(groups) > 1 {
-		groups = append(groups, all)
-	}
 	for _, group := range groups {
 		d.addChanges(l, group)
 	}
 	if pods := groupBy(all, podOf); len(pods) > 1 {
-		// The pods' part in a known symptom is compared when that is explained.
+		// The pods' part in the symptom of a route is compared when that is explained.
 		known := filter(d.troubles[l], isSymptom)
 		for _, group := range pods {
-			d.addChanges(l, outside(group, known))
+			d.addChanges(l, apartFrom(group, known))
 		}
+	}
+	if len(groups) > 1 {
+		d.addChanges(l, all)
+		groups = append(groups, all)
 	}
 	d.addHang(l)
 
@@ -33,6 +34,15 @@ func (d *diagnosis) findTroubles(l link) {
 	case !d.achievesAnything(l.self):
 		d.addStanding(l, failing, all, point.isFailure)
 	}
+}
+
+// apartFrom returns the points that are not of the routes and the time of any of the troubles.
+func apartFrom(all points, troubles []*trouble) points {
+	for _, t := range troubles {
+		routes := setOf(t.bad, routeOf)
+		all = all.where(func(p point) bool { return !routes[p.route] || p.isOutside(t.period) })
+	}
+	return all
 }
 
 // achievesAnything reports whether a workload has had a good request or call in the period, apart from
@@ -66,6 +76,12 @@ func answerOf(p point) answer { return answer{p.outcome, statusOf(p)} }
 
 func (d *diagnosis) addEpisodes(l link, c class, group points, isBad func(point) bool) {
 	for _, e := range findEpisodes(group, isBad) {
+		if c == failing {
+			e.bad = withoutSteadyFailures(e.bad, group)
+		}
+		if len(e.bad) == 0 {
+			continue
+		}
 		t := newTrouble(l, c, e.bad)
 		same := group.like(t.bad)
 		during := tallyOf(same.during(t.period), isBad)
@@ -84,6 +100,25 @@ func (d *diagnosis) addEpisodes(l link, c class, group points, isBad func(point)
 			d.add(t)
 		}
 	}
+}
+
+// withoutSteadyFailures removes the failures that their route has always had about as often. An episode of
+// several routes or statuses includes them, although they have nothing to do with it.
+func withoutSteadyFailures(bad, all points) (changed points) {
+	kinds := groupBy(bad, routeAndStatusOf)
+	if len(kinds) == 1 {
+		return bad
+	}
+	p := bad.period()
+	for _, kind := range kinds {
+		isSuch := func(at point) bool { return at.endedBadly() && routeAndStatusOf(at) == routeAndStatusOf(kind[0]) }
+		same := all.like(kind)
+		before := tallyOf(same.before(p.start), isSuch)
+		if before.bad < few || tallyOf(same.during(p), isSuch).worseThan(before) > 0 {
+			changed = append(changed, kind...)
+		}
+	}
+	return changed.sorted()
 }
 
 // isFatal reports whether a failure is no error that a caller expects: a server has said that it is

@@ -121,13 +121,11 @@ func (d *diagnosis) tally(t *trouble) tally {
 
 // past returns the points of a link from before a time, without those of its earlier symptoms.
 func (d *diagnosis) past(l link, all points, before time.Time) points {
-	return outside(all.before(before), filter(d.troubles[l], func(t *trouble) bool { return t.isSymptom && t.start.Before(before) }))
-}
-
-// outside returns the points from the time of none of the troubles.
-func outside(all points, troubles []*trouble) points {
-	for _, t := range troubles {
-		all = all.where(func(p point) bool { return p.Last.Before(t.start) || p.First.After(t.end) })
+	all = all.before(before)
+	for _, t := range d.troubles[l] {
+		if t.isSymptom && t.start.Before(before) {
+			all = all.where(func(p point) bool { return p.isOutside(t.period) })
+		}
 	}
 	return all
 }
@@ -161,7 +159,11 @@ func (d *diagnosis) beganTogether(a, b *trouble) bool {
 	if b.start.Sub(a.start) <= onset {
 		return true
 	}
-	// A rare route may have had no good request between the two starts.
+	// A rare route may have had no request between the two starts that was not bad in the same way.
 	between := d.comparable(b).during(period{a.start.Add(step), b.start}).before(b.start)
-	return d.tally(b).worseThan(tallyOf(between, func(p point) bool { return !p.isGood() || p.isSlow() })) < suggestive
+	isBad := func(p point) bool { return !p.isGood() || p.isSlow() }
+	if a.link == b.link && a.gotPromptAnswers() {
+		isBad = b.isLike() // another error can follow the first without a good request in between
+	}
+	return d.tally(b).worseThan(tallyOf(between, isBad)) < suggestive
 }

@@ -73,8 +73,13 @@ func (d *diagnosis) date(f *finding) {
 	troubles := f.datingTroubles()
 	span := f.state
 	// The trouble of a caller's caller can have begun with something else.
-	isNear := func(t *trouble) bool { return t.self == f.Workload || t.peer == f.Workload }
-	for _, t := range prefer(troubles, isNear) {
+	near := filter(troubles, func(t *trouble) bool { return t.self == f.Workload || t.peer == f.Workload })
+	if len(near) == 0 && len(troubles) > 0 {
+		// A node or a neighbor has only victims, of which the first may have had other trouble before.
+		byStart := slices.SortedFunc(slices.Values(troubles), func(a, b *trouble) int { return a.start.Compare(b.start) })
+		near = byStart[(len(byStart)-1)/2:]
+	}
+	for _, t := range near {
 		span = span.cover(t.period)
 	}
 	for _, t := range troubles {
@@ -100,12 +105,4 @@ func (f *finding) datingTroubles() []*trouble {
 		return f.chain
 	}
 	return filter(f.chain, isSymptom)
-}
-
-// prefer returns the troubles that have a property, or all if none has it.
-func prefer(all []*trouble, has func(*trouble) bool) []*trouble {
-	if some := filter(all, has); len(some) > 0 {
-		return some
-	}
-	return all
 }

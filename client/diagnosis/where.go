@@ -42,8 +42,7 @@ func (d *diagnosis) explainRequests(t *trouble, visited []*trouble) *finding {
 		return own
 	}
 	s := d.findSuspect(t, visited)
-	// The workload's own state says more than a coincidence with calls that take no time.
-	if s.grounds >= accounting || (s.grounds > unrelated && (own.isPlain || s.isDelayed())) {
+	if d.outweighs(s, own, t) {
 		f := d.explain(s.trouble, visited)
 		// Without a control, calls are believed only if their server admits to a fault.
 		if s.grounds > uncontrolled || !f.isPlain || f.Kind == KindErrors {
@@ -56,6 +55,20 @@ func (d *diagnosis) explainRequests(t *trouble, visited []*trouble) *finding {
 		own.Unknown = cmp.Or(own.Unknown, d.findDoubt(t))
 	}
 	return own
+}
+
+// outweighs reports whether some calls explain t better than the workload's own finding does.
+func (d *diagnosis) outweighs(s suspect, own *finding, t *trouble) bool {
+	switch {
+	case s.grounds == unrelated:
+		return false
+	case own.restsOnRequests():
+		return true
+	case s.isNew && t.start.Before(s.start) && !d.beganTogether(t, s.trouble):
+		return false // the workload's state was bad before the calls were, and still is
+	}
+	// Its state says more than a coincidence with calls that take no time.
+	return s.grounds >= accounting || s.isDelayed()
 }
 
 // badCalls returns the symptoms of the calls that a workload made to others during t.

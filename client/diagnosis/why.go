@@ -33,7 +33,7 @@ type rule struct {
 	// summarize words a finding without a summary, once all its requests are known.
 	summarize func(d *diagnosis, f *finding) string
 
-	// isGradual is set if the workload suffers for a while before its state shows the cause.
+	// isGradual is set if the workload is slow for a while before its state shows the cause.
 	isGradual bool
 	// followsLoad is set if too many calls from another workload can be the real cause.
 	followsLoad bool

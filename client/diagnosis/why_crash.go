@@ -80,7 +80,10 @@ func (d *diagnosis) describeExits(f *finding, exits []exit) {
 
 // suggestLastLog suggests the log that a container has written before an exit.
 func (d *diagnosis) suggestLastLog(f *finding, e exit) {
-	args := []string{"logs", e.pod, "-c", e.container}
+	args := []string{"logs", e.pod}
+	if e.container != "" {
+		args = append(args, "-c", e.container)
+	}
 	if d.pod(f.Workload, e.pod).GetRestarts() > 0 {
 		args = append(args, "--previous")
 	}
