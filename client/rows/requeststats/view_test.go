@@ -431,6 +431,8 @@ func TestSidecarsLeaveTablesAsTheyAre(t *testing.T) {
 					leg.Container, leg.Route = "istio-proxy", route
 					m.AddRequests(10, leg)
 				}
+				// In Istio's ambient mode, one proxy does that for the whole node.
+				m.AddRequests(10, row{Workload: "shop/ztunnel", Container: "proxy", Client: true, PeerWorkload: to, Route: route})
 				in.PeerWorkload, in.PeerAddress = to, "127.0.0.6:40000"
 			}
 			m.AddRequests(10, out)

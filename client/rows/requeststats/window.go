@@ -24,6 +24,8 @@ const (
 	// requests, and slow or failed ones have cells of their own, so trouble is still dated exactly.
 	maxDetailedPods        = 200
 	largeDetail, largeStep = time.Minute, 4 * requestcount.FineStep
+	// largePastStep is the interval of their past before the period, which only serves for comparison.
+	largePastStep = 10 * requestcount.CoarseStep
 	// maxIntervals is about the number of coarse intervals in a long period.
 	maxIntervals = 60
 	// minLag is how far a node must be behind the others to get a shorter period for its rates.
@@ -121,9 +123,13 @@ func (w *Window) Scans() (present, past []rows.ScanRequest) {
 		counts(waitingTable, oldestEnd.Add(-2*waitInterval), open, 0),
 		{Module: podsTable, Columns: usageColumns, Scope: rows.Scope{Since: start.Add(-pastUsage)}},
 	}
+	pastStep := w.coarseStep()
+	if w.isLarge() {
+		pastStep = max(pastStep, largePastStep)
+	}
 	past = []rows.ScanRequest{
 		counts(requestcount.FineTable, w.detailed, start, w.fineStep),
-		counts(requestcount.CoarseTable, w.first, earliest(start, w.detailed), w.coarseStep()),
+		counts(requestcount.CoarseTable, w.first, earliest(start, w.detailed), pastStep),
 	}
 	hasPeriod := func(req rows.ScanRequest) bool { return req.Until.IsZero() || req.Since.Before(req.Until) }
 	return filter(present, hasPeriod), filter(past, hasPeriod)

@@ -22,7 +22,11 @@ func init() {
 // with the traffic, so that costs a node little, and "trivet top" reads them from all nodes at once.
 func compressSummaries(ctx context.Context, table string) {
 	if table != requestcount.Module && rowset.ModuleOf(table) == requestcount.Module {
-		// This fails only for a client that does not accept gzip, which then gets plain responses.
-		_ = grpc.SetSendCompressor(ctx, grpcgzip.Name)
+		compressResponses(ctx)
 	}
+}
+
+func compressResponses(ctx context.Context) {
+	// This fails only for a client that does not accept gzip, which then gets plain responses.
+	_ = grpc.SetSendCompressor(ctx, grpcgzip.Name)
 }
