@@ -59,18 +59,14 @@ func outlasts(f, fault *finding) bool {
 
 // hasSameRequests reports whether the fault already explains the requests that f only restates.
 func hasSameRequests(fault, f *finding) bool {
-	if !f.isPlain {
-		return false
-	}
-	root := f.chain[0]
-	return slices.ContainsFunc(fault.chain, func(t *trouble) bool {
-		// Requests that time out are in two troubles, since they are slow and they fail.
-		bothWaited := root.isDelayed() && (t.class == slow || t.bad.mostly(point.lacksAnswer))
-		return t == root || (t.link == root.link && bothWaited && root.bad.mostly(t.isBad()))
-	})
+	return f.isPlain && slices.Contains(fault.chain, f.chain[0])
 }
 
-func hasSameCulprit(a, b *finding) bool { return a.Workload == b.Workload || hasSameNode(a, b) }
+// hasSameCulprit compares names, because callers may know a workload only by its Service.
+func hasSameCulprit(a, b *finding) bool {
+	hasSameName := a.Workload.Namespace == b.Workload.Namespace && a.Workload.Name() == b.Workload.Name()
+	return hasSameName || hasSameNode(a, b)
+}
 
 func hasSameNode(a, b *finding) bool { return a.node != "" && a.node == b.node }
 
@@ -130,10 +126,8 @@ func (f *finding) absorb(other *finding) {
 	if f.Pod != other.Pod {
 		f.Pod = ""
 	}
-	if f.Workload == other.Workload {
-		f.contrast = cmp.Or(f.contrast, other.contrast)
-		f.notBefore = earliest(f.notBefore, other.notBefore)
-	}
+	f.contrast = cmp.Or(f.contrast, other.contrast)
+	f.notBefore = earliest(f.notBefore, other.notBefore)
 }
 
 // foldEffects removes the faults that follow from that of another workload, and lists them among its effects.
@@ -169,13 +163,12 @@ func (d *diagnosis) isOverloadedBy(f, cause *finding) bool {
 
 // suffersOutageOf reports whether a pod has exited, failed its probe or run out of workers after a dependency was gone or hung.
 func (d *diagnosis) suffersOutageOf(f, cause *finding) bool {
-	if !f.rule().followsOutage || cause.node != "" || d.dependsOn(cause.Workload, f.Workload) {
+	if !f.rule().followsOutage {
 		return false
 	}
 	return slices.ContainsFunc(cause.chain, func(t *trouble) bool {
 		isOwnCall := t.self == f.Workload && !t.isServed()
-		// Connections that fail at once add no load.
-		isOutage := t.isDelayed() || (t.route().isSetup() && !f.rule().followsLoad)
+		isOutage := t.isDelayed() || t.route().isSetup()
 		cameFirst := t.start.Before(f.span.start.Add(step)) && t.gap(f.span) < maxPause
 		return isOwnCall && isOutage && cameFirst
 	})

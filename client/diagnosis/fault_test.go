@@ -59,6 +59,14 @@ var _ = addCases("fault", map[string]testCase{
 		},
 		want: []string{"slow: api has become slow in GET /items", "slow: api has become slow in POST /order (ended)"},
 	},
+	"a restart, after which a cache is read-only": {
+		plant: func(s *shop) {
+			s.addDependency("redis", "redis", 1, "SET", "")
+			s.when("redis", "SET", status("READONLY"))
+			s.change(window{s.ago(faultAge + 20*time.Second), s.recent.from}, "redis", refuse)
+		},
+		want: []string{"statement: redis refuses api's SET (READONLY)", "down: redis refuses connections (ended)"},
+	},
 	"the same error again": {
 		plant: func(s *shop) {
 			s.recent.from = s.ago(135 * time.Second)

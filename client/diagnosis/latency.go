@@ -94,9 +94,6 @@ func (d *diagnosis) findDelay(l link, p period) *trouble {
 	past := d.past(l, d.points[l], p.start)
 	for _, during := range groupBy(d.points[l].during(p), routeOf) {
 		before := past.like(during)
-		if len(before) == 0 {
-			before = past
-		}
 		limit := slowdownFactor * before.mean(point.took)
 		late := during.where(func(at point) bool { return at.took() > limit*time.Duration(at.Requests) })
 		if during.mean(point.took) > limit && !isPolling(before, newTrouble(l, slow, late)) {

@@ -41,7 +41,8 @@ func (d *diagnosis) findSuspect(t *trouble, visited []*trouble) suspect {
 	best := d.findBestCalls(t, visited)
 	// Where one fault has taken over from another, the rest of the trouble began when the first calls ended.
 	for _, c := range d.badCalls(t) {
-		if rest := t.from(c.end); rest != nil && best.grounds == unrelated {
+		wasFirst := c.start.Before(t.start.Add(onset))
+		if rest := t.from(c.end); rest != nil && wasFirst && best.grounds == unrelated {
 			best = d.findBestCalls(rest, visited)
 		}
 	}
@@ -103,15 +104,13 @@ func (d *diagnosis) judge(t, c *trouble) suspect {
 
 	callShare := min(m.meanwhile.count()/max(t.bad.count(), 1), 1)
 	bothFail := c.class == failing && t.class == failing && callShare >= minCallShare
-	// What was always so cannot have changed anything.
-	mayBeCause := !t.isNew || m.together || slices.Contains(d.troubles[c.link], c)
 	differs := m.inBad.worseThan(m.inGood) >= suggestive
 	mostMadeCall := m.inBad.share() > 0.5
 	delayShare := d.delayShare(m)
 
 	var s suspect
 	switch {
-	case bothFail && mayBeCause && mostMadeCall && differs:
+	case bothFail && mostMadeCall && differs:
 		s = suspect{grounds: contrasting, strength: m.inBad.share() - m.inGood.share()}
 	case bothFail && m.together:
 		s = suspect{grounds: matching, strength: callShare}
@@ -145,11 +144,10 @@ const minDelayShare = 0.5
 func (d *diagnosis) delayShare(m comparison) float64 {
 	t, c := m.requests, m.calls
 	delay := d.delay(t, t.bad)
-	if !t.isDelayed() || !c.isDelayed() || delay < scale(minMeanDelay, t.bad.count()) {
+	if !t.isDelayed() || !c.isDelayed() || delay == 0 {
 		return 0
 	}
-	isRefuted := !m.together && m.inBad.all >= few && m.inBad.share() < minCallShare
-	if isRefuted || isPolling(d.past(c.link, d.comparable(c), c.start), c) {
+	if isPolling(d.past(c.link, d.comparable(c), c.start), c) {
 		return 0
 	}
 	// Requests that wait for a worker are delayed by the calls of those that hold one. For
@@ -167,16 +165,12 @@ func (d *diagnosis) delayShare(m comparison) float64 {
 // breaker fails requests without a call, and so does a pool whose calls hang.
 func (m comparison) isCoincident() bool {
 	t, c := m.requests, m.calls
-	canHarm := t.isDelayed() || c.class == failing || c.bad.percentile(0.5) >= stuck
+	canHarm := c.class == failing || c.bad.percentile(0.5) >= stuck
 	return m.together && c.isSymptom && c.end.After(t.start.Add(step)) && canHarm
 }
 
 // compareExamples counts the examples of t, and those of the good requests of its routes, that made a call of c.
 func (d *diagnosis) compareExamples(t, c *trouble) (bad, good tally) {
-	// Calls that are only timed are recorded together, and not at their own time.
-	if c.route().Opaque() {
-		return bad, good
-	}
 	ids := make(map[uint32]bool)
 	for s := range setOf(c.bad, func(p point) *Series { return p.series }) {
 		ids[s.CallID()] = true
@@ -201,7 +195,7 @@ func (d *diagnosis) compareExamples(t, c *trouble) (bad, good tally) {
 	others := d.comparable(t).where(func(p point) bool { return p.isAnswered() && !p.isSlow() && !isBad(p) })
 	// Good requests from before the calls turned bad prove nothing, if there are later ones.
 	good = count(others.where(func(p point) bool { return p.First.After(c.start) && p.Last.Before(latest(c.end, t.end)) }))
-	if good.all < few && t.isNew && d.beganTogether(t, c) {
+	if good.all < few {
 		good = count(others.before(t.end))
 	}
 	return count(t.bad), good

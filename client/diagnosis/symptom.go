@@ -76,9 +76,7 @@ func answerOf(p point) answer { return answer{p.outcome, statusOf(p)} }
 
 func (d *diagnosis) addEpisodes(l link, c class, group points, isBad func(point) bool) {
 	for _, e := range findEpisodes(group, isBad) {
-		if c == failing {
-			e.bad = withoutSteadyFailures(e.bad, group)
-		}
+		e.bad = withoutSteady(e.bad, group, isBad)
 		if len(e.bad) == 0 {
 			continue
 		}
@@ -86,11 +84,11 @@ func (d *diagnosis) addEpisodes(l link, c class, group points, isBad func(point)
 		same := group.like(t.bad)
 		during := tallyOf(same.during(t.period), isBad)
 		past := d.past(l, same, t.start)
-		switch wasBad := past.any(isBad); {
-		case wasBad && len(same) < len(group):
+		switch {
+		case past.any(isBad):
 			// When other routes lose their traffic, the share of one that was always so bad grows too.
 			e.evidence = min(e.evidence, during.worseThan(tallyOf(past, isBad)))
-		case !wasBad && during.bad == during.all && t.bad.mostly(d.isFatal):
+		case during.bad == during.all && c == failing:
 			// A rare route has a short past, but failures need none.
 			e.evidence = max(e.evidence, during.worseThan(faultless))
 		}
@@ -102,16 +100,16 @@ func (d *diagnosis) addEpisodes(l link, c class, group points, isBad func(point)
 	}
 }
 
-// withoutSteadyFailures removes the failures that their route has always had about as often. An episode of
+// withoutSteady removes the bad requests that their route has always had about as often. An episode of
 // several routes or statuses includes them, although they have nothing to do with it.
-func withoutSteadyFailures(bad, all points) (changed points) {
+func withoutSteady(bad, all points, isBad func(point) bool) (changed points) {
 	kinds := groupBy(bad, routeAndStatusOf)
 	if len(kinds) == 1 {
 		return bad
 	}
 	p := bad.period()
 	for _, kind := range kinds {
-		isSuch := func(at point) bool { return at.endedBadly() && routeAndStatusOf(at) == routeAndStatusOf(kind[0]) }
+		isSuch := func(at point) bool { return isBad(at) && routeAndStatusOf(at) == routeAndStatusOf(kind[0]) }
 		same := all.like(kind)
 		before := tallyOf(same.before(p.start), isSuch)
 		if before.bad < few || tallyOf(same.during(p), isSuch).worseThan(before) > 0 {

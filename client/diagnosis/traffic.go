@@ -1,6 +1,9 @@
 package diagnosis
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // The rate of requests comes and goes with the load, so only a large change means something.
 const (
@@ -17,14 +20,25 @@ type rateChange struct{ before, now float64 }
 
 func (r rateChange) isSurge() bool { return r.before > 0 && r.now >= surgeFactor*r.before }
 
-// rates compares the requests of a link in p with those before began.
+// rates compares the requests of a link in p with those before began. The time of earlier symptoms of
+// the workload is left out, because requests that fail make fewer calls.
 func (d *diagnosis) rates(l link, began time.Time, p period) rateChange {
+	served := link{self: l.self}
 	earlier := period{latest(d.First, began.Add(-recentPast)), began.Add(-step)}
-	if earlier.length() < lasting {
+	var healthy time.Duration
+	for at := earlier.start; at.Before(earlier.end); at = at.Add(time.Second) {
+		if !slices.ContainsFunc(d.troubles[served], func(t *trouble) bool { return isNewSymptom(t) && t.overlap(period{at, at}) >= 0 }) {
+			healthy += time.Second
+		}
+	}
+	if healthy < lasting {
 		return rateChange{}
 	}
-	rate := func(p period) float64 { return d.points[l].during(p).count() / max(p.length(), step).Seconds() }
-	return rateChange{before: rate(earlier), now: rate(p)}
+	before := d.points[l].during(earlier)
+	for _, t := range filter(d.troubles[served], isNewSymptom) {
+		before = before.where(func(at point) bool { return at.isOutside(t.period) })
+	}
+	return rateChange{before: before.count() / healthy.Seconds(), now: d.points[l].during(p).count() / max(p.length(), step).Seconds()}
 }
 
 // load compares the requests that a workload has served during t with those before.

@@ -86,13 +86,7 @@ func (t *trouble) isLike() func(point) bool {
 
 // isDelayed reports whether the requests were slow, even if they then failed.
 func (t *trouble) isDelayed() bool {
-	if t.class != failing {
-		return true
-	}
-	isLate := func(p point) bool { return p.Max >= cmp.Or(p.route.limit, slowSetup) }
-	// Requests that failed before they were slow fail for another reason.
-	first := t.bad.during(period{t.start, t.start.Add(onset)})
-	return t.bad.mostly(isLate) && first.mostly(isLate)
+	return t.class != failing || t.bad.mostly(func(p point) bool { return p.Max >= cmp.Or(p.route.limit, slowSetup) })
 }
 
 // hasStatus reports whether the requests have failed with an answer.
@@ -162,8 +156,10 @@ func (d *diagnosis) beganTogether(a, b *trouble) bool {
 	// A rare route may have had no request between the two starts that was not bad in the same way.
 	between := d.comparable(b).during(period{a.start.Add(step), b.start}).before(b.start)
 	isBad := func(p point) bool { return !p.isGood() || p.isSlow() }
-	if a.link == b.link && a.gotPromptAnswers() {
-		isBad = b.isLike() // another error can follow the first without a good request in between
+	// Another error can follow the first without a good request in between. Only a hang changes its looks by itself.
+	if isHang := a.isDelayed() && b.isDelayed(); a.link == b.link && !isHang {
+		isBad = b.isLike()
+		between = between.union(a.bad.before(b.start).where(point.isSetup)) // connections are meant for any route
 	}
 	return d.tally(b).worseThan(tallyOf(between, isBad)) < suggestive
 }

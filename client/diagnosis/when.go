@@ -90,7 +90,7 @@ func (d *diagnosis) date(f *finding) {
 	}
 	span.start = latest(span.start, f.notBefore)
 	// An exit takes a moment, and its consequences longer.
-	if span.end.Equal(f.state.end) && d.End.Sub(span.end) < lasting {
+	if d.End.Sub(span.end) < lasting {
 		span.end = d.End
 	}
 	f.span = span

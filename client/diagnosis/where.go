@@ -108,8 +108,8 @@ func (d *diagnosis) findDoubt(t *trouble) string {
 
 // explainCalls explains the trouble of some calls by that of their server, or else by what kept them from it.
 func (d *diagnosis) explainCalls(t *trouble, visited []*trouble) *finding {
-	// A server never sees a refused connection, and a resolver only passes on what it is told.
-	if !t.bad.mostly(point.isRefused) && !t.bad.mostly(point.isLookup) {
+	// A resolver only passes on what it is told.
+	if !t.bad.mostly(point.isLookup) {
 		for _, server := range d.servers(t.peer) {
 			if hasVisited(visited, link{self: server}) {
 				continue

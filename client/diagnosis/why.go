@@ -25,8 +25,8 @@ type rule struct {
 	onLink func(d *diagnosis, t *trouble) *finding
 	// inServer examines bad requests to w that none of its calls explains. Either end may have recorded them.
 	inServer func(d *diagnosis, w Endpoint, t *trouble) *finding
-	// inSomePods checks whether t is confined to some pods of its workload. plain is its explanation so far.
-	inSomePods func(d *diagnosis, t *trouble, plain *finding) *finding
+	// inSomePods checks whether t is confined to some pods of its workload.
+	inSomePods func(d *diagnosis, t *trouble) *finding
 	// inSilence examines a link for calls that are missing. It is asked last, and gets the findings so far.
 	inSilence func(d *diagnosis, l link, known []*finding) *finding
 
@@ -172,7 +172,7 @@ func (d *diagnosis) narrow(t *trouble, plain *finding) *finding {
 		if r.inSomePods == nil {
 			return nil
 		}
-		return r.inSomePods(d, t, plain)
+		return r.inSomePods(d, t)
 	})
 	if f == nil {
 		return plain

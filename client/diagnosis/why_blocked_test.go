@@ -11,6 +11,8 @@ var _ = addCases(diagnosis.KindBlocked, map[string]testCase{
 		plant: func(s *shop) {
 			s.send(s.db.addRoute("LOCK", "LOCK TABLE user"), s.ago(faultAge+2*time.Second), "load-v1-0", 1)
 			s.send(s.db.addRoute("INSERT", "INSERT INTO user_log VALUES (?)"), s.ago(faultAge+time.Second), "load-v1-0", 1)
+			usual := s.db.addRoute("UPDATE", "UPDATE user SET seen = ?")
+			s.every(time.Second, func(at time.Time, _ int) { s.send(usual, at, "load-v1-0", 1) })
 			s.when("db", "INSERT", delay(forever))
 		},
 		want: []string{"blocked: db blocks api's INSERT, probably for a lock"},

@@ -16,7 +16,7 @@ var _ = register(rule{
 
 // findFrozenEnd checks whether calls wait because the process at one of their ends does not run.
 func (d *diagnosis) findFrozenEnd(t *trouble) *finding {
-	if t.bad.mostly(point.isRefused) || d.hasNoPodToCall(t) {
+	if d.hasNoPodToCall(t) {
 		return nil // there is no process
 	}
 	server := d.server(t)

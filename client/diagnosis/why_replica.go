@@ -78,11 +78,7 @@ func (d *diagnosis) tallyPods(t *trouble) (pods []podTally, all tally) {
 }
 
 // comparePods checks whether the bad requests are those of up to half of the pods, while the same routes work on the others.
-func (d *diagnosis) comparePods(t *trouble, plain *finding) *finding {
-	needed := float64(suggestive)
-	if plain.Workload != t.self {
-		needed = significant // it would overrule what points to another workload
-	}
+func (d *diagnosis) comparePods(t *trouble) *finding {
 	pods, all := d.tallyPods(t)
 	var bad tally
 	for n := 1; n <= (len(pods)+1)/2 && n < len(pods); n++ {
@@ -90,7 +86,7 @@ func (d *diagnosis) comparePods(t *trouble, plain *finding) *finding {
 		others := tally{max(all.bad-bad.bad, 0), all.all - bad.all}
 		// The worst of many pods stand out by chance more often than one pod does.
 		choices := float64(n) * math.Log(float64(len(pods)))
-		if others.bad > maxOthersShare*bad.bad || bad.worseThan(others) < max(needed, suggestive+choices) {
+		if others.bad > maxOthersShare*bad.bad || bad.worseThan(others) < suggestive+choices {
 			continue
 		}
 		name, harm, worst := d.name(t.self), d.describeHarm(t), pods[0].name

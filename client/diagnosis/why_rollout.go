@@ -18,7 +18,7 @@ var _ = register(rule{kind: KindRollout, rank: 40, inSomePods: (*diagnosis).comp
 const maxOldShare = 0.25
 
 // compareRevisions checks whether the bad requests came with a revision, and the same routes work on an older one.
-func (d *diagnosis) compareRevisions(t *trouble, _ *finding) *finding {
+func (d *diagnosis) compareRevisions(t *trouble) *finding {
 	revisions := make(map[string]string)
 	for pod := range setOf(d.points[t.link], podOf) {
 		revisions[pod] = d.revision(t.self, pod)

@@ -8,6 +8,13 @@ import (
 )
 
 var _ = addCases(diagnosis.KindSlow, map[string]testCase{
+	"ten calls that each wait a little longer for a statement": {
+		plant: func(s *shop) {
+			s.items.calls = append(s.items.calls, slices.Repeat(s.items.calls[1:], 9)...)
+			s.when("db", "SELECT", delay(40*ms))
+		},
+		want: []string{"slow: db has become slow in api's SELECT"},
+	},
 	"a slow route": {
 		plant: func(s *shop) { s.when("api", "GET", delay(400*ms)) },
 		want:  []string{"slow: api has become slow in GET /items"}, has: `took about 4\d\dms instead of 1?\d(\.\d)?ms`,

@@ -101,7 +101,7 @@ func (d *diagnosis) findStop(l link) *trouble {
 	for _, e := range slices.Backward(findEpisodes(intervals, point.isFailure)) {
 		p := period{e.bad[0].First, e.bad[len(e.bad)-1].Last.Add(step)}
 		hasPast := p.start.Sub(first) >= recentPast
-		if e.evidence >= significant && p.length() >= lastingDelay && hasPast && d.hasFallenTo(maxRemainingShare, all, p) {
+		if p.length() >= lastingDelay && hasPast && d.hasFallenTo(maxRemainingShare, all, p) {
 			return &trouble{link: l, period: p, began: p.start, class: stopped, isNew: true}
 		}
 	}

@@ -55,11 +55,11 @@ func (d *diagnosis) findNetworkFault(t *trouble) *finding {
 
 // findSharedEnd checks whether all links of one end of t have become slow on the way. The other end is then innocent.
 func (d *diagnosis) findSharedEnd(t *trouble) *finding {
-	lag, ok := d.measureLag(t.link, t)
-	if t.class != slow || t.hangs() || !ok || lag.added <= 0 {
+	lag, _ := d.measureLag(t.link, t) // these calls are known to be slow, however few they are
+	if t.class != slow || t.hangs() || lag.added <= 0 {
 		return nil
 	}
-	meanDelay := scale(d.delay(t, t.bad), 1/d.points[t.link].during(t.period).count())
+	meanDelay := scale(d.delay(t, t.bad.during(t.period)), 1/d.points[t.link].during(t.period).count())
 	if ratio(lag.added, meanDelay) < minDelayShare {
 		return nil
 	}
@@ -117,7 +117,7 @@ func (d *diagnosis) measureLag(l link, t *trouble) (_ lag, ok bool) {
 	outside := func(p period) time.Duration {
 		return calls.during(p).mean(point.took) - seen.during(p).mean(point.took)
 	}
-	before := period{t.began.Add(-recentPast), t.began.Add(-onset)}
+	before := period{d.First, t.began.Add(-onset)}
 	ok = min(calls.during(t.period).count(), calls.during(before).count()) >= few
 	return lag{added: outside(t.period) - outside(before), hasBothEnds: len(seen.during(t.period)) > 0}, ok
 }
