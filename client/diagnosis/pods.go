@@ -83,7 +83,8 @@ func (d *diagnosis) wasRunning(w Endpoint, pod string, t time.Time) bool {
 // isRecorded reports whether all requests of a server are known, so that the lack of one means something.
 func (d *diagnosis) isRecorded(w Endpoint) bool {
 	recorded := setOf(d.served(w), podOf)
-	return len(recorded) > 0 && !slices.ContainsFunc(d.pods(w), func(p *operatorv1.Pod) bool { return isReady(p) && !recorded[p.GetName()] })
+	isMissing := func(p *operatorv1.Pod) bool { return isReady(p) && !recorded[p.GetName()] }
+	return len(recorded) > 0 && !slices.ContainsFunc(d.pods(w), isMissing)
 }
 
 // servers returns the workloads behind a Service, or else e itself.

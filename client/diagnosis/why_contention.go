@@ -30,7 +30,8 @@ func (d *diagnosis) findContention(w Endpoint, t *trouble) *finding {
 	var f *finding
 	switch neighbor, cores := d.findNoisyNeighbor(victim.Container, t); {
 	case neighbor != nil:
-		f = newFinding(KindContention, neighbor.Workload, "%s takes the CPUs of node %s from other pods", d.name(neighbor.Workload), victim.Node)
+		f = newFinding(KindContention, neighbor.Workload, "%s takes the CPUs of node %s from other pods",
+			d.name(neighbor.Workload), victim.Node)
 		f.Pod = neighbor.Pod
 		f.node = victim.Node
 		f.addEvidence("pod %s uses %s cores more than before", f.Pod, FormatNumber(cores))

@@ -34,7 +34,8 @@ func (d *diagnosis) findBadDisk(c *Container) *finding {
 	f := newFinding(KindDisk, c.Workload, "the disk of %s %s", d.name(c.Workload), state)
 	f.Pod = c.Pod
 	f.state = p
-	f.addEvidence("%s in %s has %s free of %s", u.Disk, describeContainer(c.Pod, c.Name), render.Bytes(u.DiskFree), render.Bytes(u.DiskSize))
+	f.addEvidence("%s in %s has %s free of %s", u.Disk, describeContainer(c.Pod, c.Name),
+		render.Bytes(u.DiskFree), render.Bytes(u.DiskSize))
 	d.suggestKubectl(f, "describe", "pod", c.Pod) // it names the volume
 	return f
 }

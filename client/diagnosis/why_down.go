@@ -163,7 +163,8 @@ func (d *diagnosis) checkTargetPort(f *finding, t *trouble) {
 		f.addEvidence("its pods are ready, and the Service %s sends connections to their port %s", call.PeerService, target)
 		return
 	}
-	f.Summary = fmt.Sprintf("the Service %s sends connections to port %s, on which %s refuses them", call.PeerService, target, d.name(t.peer))
+	f.Summary = fmt.Sprintf("the Service %s sends connections to port %s, on which %s refuses them",
+		call.PeerService, target, d.name(t.peer))
 	f.addEvidence("its pods are ready, and declare port %d", w.GetPorts()[0].GetPort())
 	d.suggestKubectl(f, "describe", "service", call.PeerService)
 }

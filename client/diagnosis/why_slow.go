@@ -90,7 +90,8 @@ func (d *diagnosis) describeLoad(f *finding, t *trouble) {
 	f.describeSurge(d.load(f.Workload, t))
 	u := d.usage(f.Workload, t.period)
 	if cores := u.share(Usage.usedTime); cores >= busyCores {
-		f.addEvidence("it uses %s cores, and waits for a CPU %s of the time", FormatNumber(cores), FormatShare(min(u.share(Usage.waitedTime), 1)))
+		f.addEvidence("it uses %s cores, and waits for a CPU %s of the time",
+			FormatNumber(cores), FormatShare(min(u.share(Usage.waitedTime), 1)))
 	}
 	if u.MemoryLimit > 0 && float64(u.Memory) > nearlyFull*float64(u.MemoryLimit) {
 		f.addEvidence("its memory is at its limit of %s", render.Bytes(u.MemoryLimit))

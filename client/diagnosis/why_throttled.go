@@ -64,7 +64,8 @@ func (d *diagnosis) newThrottled(c *Container, began time.Time, p period) *findi
 	f := newFinding(KindThrottled, c.Workload, "%s is throttled by its CPU limit", d.name(c.Workload))
 	f.Pod = c.Pod
 	u := c.during(p)
-	f.addEvidence("%s was throttled in %s of the periods in which it ran", describeContainer(c.Pod, c.Name), FormatShare(u.throttledShare()))
+	f.addEvidence("%s was throttled in %s of the periods in which it ran",
+		describeContainer(c.Pod, c.Name), FormatShare(u.throttledShare()))
 	if before := c.before(began); !before.End.IsZero() {
 		f.Evidence[0] += ", and in " + FormatShare(before.throttledShare()) + " before"
 	}

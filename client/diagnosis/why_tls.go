@@ -10,7 +10,8 @@ func (d *diagnosis) findFailedHandshakes(t *trouble) *finding {
 	if !t.failsToConnect() || t.route().Protocol != "tls" || t.isDelayed() {
 		return nil
 	}
-	f := newFinding(KindTLS, t.peer, "%s TLS connections to %s fail (%s)", possessive(d.name(t.self)), d.name(t.peer), describeFailure(t.bad))
+	f := newFinding(KindTLS, t.peer, "%s TLS connections to %s fail (%s)",
+		possessive(d.name(t.self)), d.name(t.peer), describeFailure(t.bad))
 	f.isPlain = true
 	return f
 }
