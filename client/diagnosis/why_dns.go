@@ -18,7 +18,8 @@ func (d *diagnosis) findBadLookups(t *trouble) *finding {
 	// The others are the same name with search domains.
 	name := nameOf(slices.MinFunc(t.bad, func(a, b point) int { return len(nameOf(a)) - len(nameOf(b)) }))
 	var f *finding
-	switch resolver := d.name(t.peer); {
+	resolver := d.name(t.peer)
+	switch {
 	case t.bad.mostly(point.isRejected):
 		f = newFinding(KindDNS, t.self, "%s looks up %s, which does not exist", d.name(t.self), name)
 		f.isPlain = true
