@@ -81,6 +81,9 @@ func (p *Report) Check(ctx context.Context, r *inspector.Request, build Build, b
 		if result.Differences == nil && (result.Loose != nil || result.Masked != nil) {
 			p.Loose++
 		}
+		if result.Differences == nil && result.Sporadic != nil {
+			p.Sporadic++
+		}
 	}
 	p.Sent++
 	p.Results = append(p.Results, result)
@@ -263,6 +266,7 @@ func (t *trial) judgeContent(result *Result) {
 	}
 	result.Differences = removeRepeats(result.Differences)
 	result.Loose = t.evidence.listLoose()
+	result.Sporadic = t.evidence.listSporadic()
 	if result.Differences == nil && t.evidence.isBlind() {
 		result.NotChecked = result.Baseline + " answers with another body each time"
 	}

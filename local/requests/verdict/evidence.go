@@ -214,7 +214,7 @@ func (e *evidence) listConfirmed(round int) []finding {
 	})
 }
 
-// listLoose returns the fields that no round could compare exactly, and those with a difference that does not count.
+// listLoose returns the fields that no round could compare exactly, and those in which the baseline differs like the build.
 func (e *evidence) listLoose() []string {
 	loose := maps.Clone(e.rounds[0].loose)
 	for _, c := range e.rounds[1:] {
@@ -225,11 +225,29 @@ func (e *evidence) listLoose() []string {
 		return isHeader && !stableHeader.MatchString(name)
 	})
 	for c := range e.tallies {
-		if !e.isConfirmed(c) {
+		if !e.isConfirmed(c) && !e.isSporadic(c) {
 			loose[c.field] = true
 		}
 	}
 	return slices.Sorted(maps.Keys(loose))
+}
+
+// isSporadic reports whether the build has broken the claim too rarely to fail, although the baseline never has.
+// That can be chance, or a bug that shows only now and then.
+func (e *evidence) isSporadic(c claim) bool {
+	mayBeClock := e.tallies[c].clockReadings != nil
+	return !e.isConfirmed(c) && !e.isRefuted(c) && e.refutations[c] == 0 && !mayBeClock
+}
+
+// listSporadic returns the fields of the sporadic claims.
+func (e *evidence) listSporadic() (fields []string) {
+	for c := range e.tallies {
+		if e.isSporadic(c) {
+			fields = append(fields, c.field)
+		}
+	}
+	slices.Sort(fields)
+	return slices.Compact(fields)
 }
 
 // isBlind reports whether no round could compare the body.

@@ -50,6 +50,8 @@ type Report struct {
 	Failed   int `json:"failed"`
 	Compared int `json:"compared"`
 	Loose    int `json:"loose"`
+	// Sporadic counts the requests that have passed with Sporadic fields.
+	Sporadic int `json:"sporadic"`
 	// NotChecked counts by reason the requests that were not sent, or that could be neither passed nor failed.
 	NotChecked map[string]int `json:"notChecked"`
 	// SkippedWrites lists the routes of the possible writes among them.
@@ -85,6 +87,8 @@ type Result struct {
 	Stale bool `json:"-"`
 	// Loose lists the fields that change by themselves, so that only their type, format or range was compared.
 	Loose []string `json:"loose,omitempty"`
+	// Sporadic lists the fields in which only the build has differed, but too rarely for that to count.
+	Sporadic []string `json:"sporadic,omitempty"`
 	// Masked lists the fields with values that were not compared, because the baseline has them masked.
 	Masked []string `json:"masked,omitempty"`
 	// Notes do not change the verdict.

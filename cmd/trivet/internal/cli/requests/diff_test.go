@@ -155,7 +155,7 @@ func TestDiffWithLiveBaseline(t *testing.T) {
 		"random keys":               {baseline: []string{`{"m":{"NEW":1}}`}, build: []string{`{"m":{"c":1}}`}, want: "Passed"},
 		"two answers agree by luck": {baseline: []string{`[1]`, `[1]`, `[2]`, `[1]`, `[3]`}, build: []string{`[5]`, `[3]`}, want: "Passed"},
 		"wrong value that changes":  {baseline: []string{`[1]`, `[1]`, `[2]`}, build: []string{`[101]`, `[102]`}, code: 1, want: "is 2 in the baseline and 102 in"},
-		"wrong only at first":       {baseline: []string{`[1]`}, build: []string{`[2]`, `[1]`}, want: "compared loosely: .[]"},
+		"wrong only at first":       {baseline: []string{`[1]`}, build: []string{`[2]`, `[1]`}, want: "differed only now and then, in .[]"},
 		"wrong now and then":        {baseline: []string{`[1]`}, build: []string{`[2]`, `[1]`, `[2]`, `[1]`, `[2]`}, code: 1, want: "and 2 in your build"},
 		"data that changes back":    {baseline: []string{`{"a":1,"b":1}`, `{"a":2,"b":1}`}, build: []string{`{"a":2,"b":2}`, `{"a":2,"b":1}`}, want: "Passed"},
 		"empty token":               {baseline: []string{"NEW"}, build: []string{""}, code: 1, want: "line 1"},

@@ -203,6 +203,9 @@ func (o *replayOptions) findFailure(report *verdict.Report) error {
 
 // describeLimits returns the end of the last line, which says how much was compared only loosely or not at all.
 func describeLimits(report *verdict.Report) (text string) {
+	if report.Sporadic > 0 {
+		text += fmt.Sprintf("; %d had a difference that did not recur often enough to count", report.Sporadic)
+	}
 	if report.Loose > 0 {
 		text += fmt.Sprintf("; %d compared only loosely", report.Loose)
 	}
@@ -268,6 +271,7 @@ type routeSummary struct {
 	failed, passed int
 	statuses       map[string]int
 	loose, masked  map[string]bool
+	sporadic       map[string]bool
 	// examples has a difference for each place, and places the number of requests that differ there.
 	examples []example
 	places   map[string]int
@@ -293,7 +297,7 @@ func groupByRoute(results []verdict.Result) []*routeSummary {
 		if r == nil {
 			r = &routeSummary{
 				name: result.Route, statuses: map[string]int{}, places: map[string]int{},
-				loose: map[string]bool{}, masked: map[string]bool{},
+				loose: map[string]bool{}, masked: map[string]bool{}, sporadic: map[string]bool{},
 			}
 			routes[r.name] = r
 		}
@@ -309,6 +313,9 @@ func groupByRoute(results []verdict.Result) []*routeSummary {
 		r.noted += min(1, len(result.Notes))
 		for _, field := range result.Loose {
 			r.loose[field] = true
+		}
+		for _, field := range result.Sporadic {
+			r.sporadic[field] = true
 		}
 		for _, field := range result.Masked {
 			r.masked[field] = true
@@ -362,6 +369,9 @@ func (w *reportWriter) writeReport(report *verdict.Report, judges bool) {
 		}
 		if more := len(r.examples) - maxFields; more > 0 {
 			w.line("", "      and %s; -o json lists all", countOf(more, "more difference"))
+		}
+		if r.failed == 0 && len(r.sporadic) > 0 {
+			w.line(yellow, "note  %s: %s", r.name, listFields("your build differed only now and then, in ", r.sporadic))
 		}
 		for _, note := range r.notes {
 			w.line(yellow, "note  %s: %s (%s)", r.name, note, countOf(r.noted, "request"))
