@@ -38,8 +38,14 @@ const (
 )
 
 var moduleMetrics = []column{
-	{metricEventsPerCPU, "k"}, {metricWithServers, "k"}, {metricRate, "k/s"}, {metricDelivered, "%"},
-	{metricDropped, "%"}, {metricUnaccounted, ""}, {metricFullMemory, "MiB"}, {metricMemoryGrowth, "MiB"},
+	{metricEventsPerCPU, "k"},
+	{metricWithServers, "k"},
+	{metricRate, "k/s"},
+	{metricDelivered, "%"},
+	{metricDropped, "%"},
+	{metricUnaccounted, ""},
+	{metricFullMemory, "MiB"},
+	{metricMemoryGrowth, "MiB"},
 }
 
 // Baselines of the module cases, in addition to subjectCompare.

@@ -68,7 +68,7 @@ var _ = addCases(diagnosis.KindSlow, map[string]testCase{
 			s.recent.from = s.ago(2 * time.Minute)
 			search := s.api.addRoute("GET", "/search", s.cache.routes[0])
 			s.when("api", "", func(h *hop) { h.work += map[*route]time.Duration{search: 1300 * ms}[h.route] })
-			s.every(3*time.Second, func(at time.Time, n int) {
+			s.every(3*time.Second, func(at time.Time, _ int) {
 				if at.Before(s.ago(70 * time.Second)) {
 					s.send(search, at, "load-v1-0", 1)
 				}
