@@ -153,7 +153,7 @@ func (f *fixture) testRoles(t *testing.T) {
 	for context, denied := range map[string]string{
 		viewerContext:         "sql",
 		harness.ClientContext: "modules",
-		debugContext:          "cluster intercepts modules workloads/default/web/intercepts",
+		debugContext:          "cluster intercepts modules workloads/default/web/pods workloads/default/web/intercepts",
 	} {
 		t.Run(context, func(t *testing.T) {
 			b := f.open(t, context, "")

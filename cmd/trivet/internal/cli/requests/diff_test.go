@@ -60,6 +60,7 @@ func (s *shop) build(surcharge int) http.HandlerFunc {
 		page[10].Price += surcharge
 		w.Header().Set("X-Request-Id", rand.Text())
 		if strings.HasPrefix(r.URL.Path, "/page") {
+			w.Header().Set("Content-Type", "text/html") // net/http would take some random tokens for the signature of a font
 			fmt.Fprintf(w, "<form>\n<input name=\"form-%s\" value=\"%s\">\n<p>Served at %s</p>\n", rand.Text(), rand.Text(), time.Now().Format(time.RFC3339Nano))
 			for _, p := range page {
 				fmt.Fprintf(w, "<tr><td><a href=\"/p/%d\">%s</a></td>\n<td class=\"price\">%d</td>\n<td>%d left</td></tr>\n", p.ID, p.Name, p.Price, p.Stock)
@@ -98,7 +99,7 @@ func TestDiffWhileDataChanges(t *testing.T) {
 	file, baseline := m.save(caught...), startProgram(t, s.build(0))
 	same, wrong := startProgram(t, s.build(0)), startProgram(t, s.build(1000))
 
-	out := m.want(0, same.diff(file, baseline), "no difference in 60 requests; 60 compared only loosely; 1 not checked", "compared loosely: body\n")
+	out := m.want(0, same.diff(file, baseline), "no difference in 60 requests;", "60 compared only loosely; 1 not checked", "compared loosely: body\n")
 	if first, _, _ := strings.Cut(out, "\n"); !strings.Contains(first, baseline.address+", which gets each read at least twice") {
 		t.Errorf("the first line is %q", first)
 	}
