@@ -123,11 +123,12 @@ func TestReadSessionErrors(t *testing.T) {
 func TestAcceptTimeout(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		f := newFakeStream()
-		if _, err := Accept(f); errs.Code(err) != codes.DeadlineExceeded {
+		if _, err := Accept(newFakeStream()); errs.Code(err) != codes.DeadlineExceeded {
 			t.Errorf("unexpected error value: %v", err)
 		}
-		if _, _, err := ReadSession(f); errs.Code(err) != codes.DeadlineExceeded {
+		// A server's stream cannot be aborted.
+		f := newFakeStream()
+		if _, _, err := ReadSession(struct{ Stream }{f}); errs.Code(err) != codes.DeadlineExceeded {
 			t.Errorf("unexpected error value: %v", err)
 		}
 		f.Abort()
