@@ -43,7 +43,11 @@ func TestTopIsTheSameForAllUsers(t *testing.T) {
 
 	ns.kubectl(t, "scale", "deployment/search", "--replicas=0")
 	ns.kubectl(t, "patch", "deployment/orders", "-p", `{"spec": {"template": {"spec": {"containers": [{"name": "app", "command": ["false"]}]}}}}`)
-	want := []string{"search has no ready pod", "the new revision of orders does not start"}
+	// If the new pod is ready for an instant before it exits, Kubernetes removes the old one.
+	wants := [][]string{
+		{"search has no ready pod", "the new revision of orders does not start"},
+		{"orders has no ready pod, because its new revision does not start", "search has no ready pod"},
+	}
 	for _, u := range users {
 		wait.For(t, timeout, u.name+" gets both causes", func() error {
 			page, err := u.top(t, ns)
@@ -55,8 +59,8 @@ func TestTopIsTheSameForAllUsers(t *testing.T) {
 				}
 			}
 			slices.Sort(got)
-			if err == nil && !slices.Equal(got, want) {
-				return fmt.Errorf("the causes are %q, want %q", got, want)
+			if err == nil && !slices.ContainsFunc(wants, func(want []string) bool { return slices.Equal(got, want) }) {
+				return fmt.Errorf("the causes are %q, want one of %q", got, wants)
 			}
 			return err
 		})

@@ -236,11 +236,14 @@ func TestRunRoundTrips(t *testing.T) {
 	}
 	link := netsim.NewLink(ln, func() (net.Conn, error) { return net.Dial("tcp", c.Dev.Addresses[0]) })
 	defer link.Close()
+	// A server on localhost is also asked whether the workload has ports there, which a distant one is not.
+	// This address leads to the same listener.
+	distant := fmt.Sprint("0.0.0.0:", ln.Addr().(*net.TCPAddr).Port)
 	// A busy machine can only add to the count, and adds less to that of a slower link.
 	var counts []int
 	for _, ms := range []time.Duration{100, 100, 200, 200, 400, 400, 600, 600} {
 		link.Reset(ms * time.Millisecond)
-		r := c.MustRun(t, "run", "files", "--server", ln.Addr().String(), "--via", "relay", "--mount", mount,
+		r := c.MustRun(t, "run", "files", "--server", distant, "--via", "relay", "--mount", mount,
 			"--", "sh", "-c", `cat "$0"/*/sub/key`, mount+dir)
 		if r.Out != "configsecrettoken" {
 			t.Fatalf("got %+v, want the content of the volumes", r)
