@@ -160,7 +160,7 @@ func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Int
 	return recovery.NewServer(slices.Concat(options, upstream.ServerOptions(), extra)...)
 }
 
-// growTunnelStack saves a tenth of the CPU time of a short tunnel, whose handler usually starts on a new goroutine.
+// growTunnelStack saves copying a deep stack for each tunnel, whose handler usually starts on a new goroutine.
 func growTunnelStack(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if info.FullMethod == managersvc.Manager_Tunnel_FullMethodName {
 		gostack.Grow16K()
