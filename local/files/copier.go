@@ -147,23 +147,14 @@ func (c *copier) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		revoked := errs.Code(err) == codes.PermissionDenied && len(current.listed) > 0
-		if revoked { // unlike a restart, it is reported at once
-			failing = outage{}
-		}
-		news := failing.isNews(err)
-		if first {
-			current.unlisted = err // the start may fail for the same cause, and say so
-		} else if news {
-			c.warnUnlisted(err)
-		}
+		c.noteListing(&failing, current, err, first)
 		// A caller that waits for a plan gets new passes, even if the list is the same.
 		changed := err == nil && (waiting != nil || !slices.Equal(listed, current.listed))
 		if !first && slices.ContainsFunc(listed, func(v client.Volume) bool { return v.Declared }) {
 			// The copies from the last pod are better than copies made from its specification.
 			current.stopWorkers()
 			current.listed = listed
-		} else if revoked || changed {
+		} else if current.isRevoked(err) || changed {
 			current = c.switchPlan(ctx, current, c.makePlan(listed, first))
 		}
 		if waiting != nil {
@@ -176,6 +167,24 @@ func (c *copier) run(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}
+}
+
+// noteListing records the result of listing the volumes, and warns once about each outage.
+func (c *copier) noteListing(failing *outage, current *plan, err error, first bool) {
+	if current.isRevoked(err) { // unlike a restart, it is reported at once
+		*failing = outage{}
+	}
+	news := failing.isNews(err)
+	if first {
+		current.unlisted = err // the start may fail for the same cause, and say so
+	} else if news {
+		c.warnUnlisted(err)
+	}
+}
+
+// isRevoked reports whether an error from listing the volumes means that the user has lost access to those of p.
+func (p *plan) isRevoked(err error) bool {
+	return errs.Code(err) == codes.PermissionDenied && len(p.listed) > 0
 }
 
 // copyAgain starts a pass over each volume, and waits a bounded time for them.

@@ -277,5 +277,6 @@ func (d *copyDir) overwrite(name, staged string, info fs.FileInfo) error {
 		return err
 	}
 	_, err = io.Copy(dst, src)
-	return errors.Join(err, dst.Truncate(info.Size()), dst.Chmod(info.Mode()), dst.Close(), d.root.Chtimes(name, info.ModTime(), info.ModTime()))
+	modified := info.ModTime()
+	return errors.Join(err, dst.Truncate(info.Size()), dst.Chmod(info.Mode()), dst.Close(), d.root.Chtimes(name, modified, modified))
 }

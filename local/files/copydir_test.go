@@ -251,7 +251,8 @@ func TestHostileNode(t *testing.T) {
 func TestNamesOnOtherSystems(t *testing.T) {
 	d := openDir(t, t.TempDir())
 	d.names = nameRules{ignoresCase: true}
-	newNode("v/Key=1 v/key=2 v/Dir/a=3 v/dir/b=4").check(t, d, remoteVolume{}, "only in case, which this file system ignores:[/v/dir /v/key]", "v/Key=1 v/Dir/a=3")
+	newNode("v/Key=1 v/key=2 v/Dir/a=3 v/dir/b=4").
+		check(t, d, remoteVolume{}, "only in case, which this file system ignores:[/v/dir /v/key]", "v/Key=1 v/Dir/a=3")
 	newNode("v/key=2").check(t, d, remoteVolume{}, "", "v/key=2")
 
 	d.names.windows = true

@@ -47,39 +47,9 @@ func (l *Local) applyEnv(workload map[string]string) error {
 		name, value, _ := strings.Cut(pair, "=")
 		own[name] = value
 	}
-	overridden := map[string]bool{}
-	for name := range own {
-		overridden[localName(name)] = true
-	}
-	var env, ignoredNames, modes, withheldNames []string
-	for _, name := range slices.Sorted(maps.Keys(workload)) {
-		if overridden[localName(name)] || !l.opts.selects(name) {
-			continue
-		}
-		switch chooseTreatment(name, workload[name], l.opts.allow) {
-		case passed:
-			value := workload[name]
-			if l.cfg.Rewrite != nil {
-				value = l.cfg.Rewrite(value)
-			}
-			env = append(env, name+"="+value)
-		case ignored:
-			ignoredNames = append(ignoredNames, name)
-		case productionMode:
-			modes = append(modes, name)
-		case withheld:
-			if !l.inherits(name, workload[name]) {
-				withheldNames = append(withheldNames, name)
-			}
-		}
-	}
-	if len(ignoredNames) > 0 {
-		l.cfg.notef("ignored variables that describe the image: %s", joinNames(ignoredNames, maxNames))
-	}
-	if len(modes) > 0 {
-		l.notice = fmt.Sprintf("tools run in development mode; for the pod's production mode, add --env %s", strings.Join(modes, ","))
-	}
-	l.warnEnv(withheldNames, "withheld", "they can affect local programs; if you trust the workload, "+suggestFlags(withheldNames))
+	classified := l.classifyEnv(workload, own)
+	l.reportOmitted(classified)
+	env := classified.passed
 	var fixed []string
 	for _, name := range slices.Sorted(maps.Keys(own)) {
 		fixed = append(fixed, name+"="+own[name])
@@ -99,6 +69,54 @@ func (l *Local) applyEnv(workload map[string]string) error {
 		l.warnLocallySet(l.env.Defaults)
 	}
 	return nil
+}
+
+// A classifiedEnv holds the workload's variables by their treatment, in the order of their names.
+type classifiedEnv struct {
+	// passed has NAME=VALUE pairs, and the other fields have names.
+	passed                   []string
+	ignored, modes, withheld []string
+}
+
+// classifyEnv decides the treatment of each workload variable that the user wants and that own does not override.
+func (l *Local) classifyEnv(workload, own map[string]string) (env classifiedEnv) {
+	overridden := map[string]bool{}
+	for name := range own {
+		overridden[localName(name)] = true
+	}
+	for _, name := range slices.Sorted(maps.Keys(workload)) {
+		if overridden[localName(name)] || !l.opts.selects(name) {
+			continue
+		}
+		switch chooseTreatment(name, workload[name], l.opts.allow) {
+		case passed:
+			value := workload[name]
+			if l.cfg.Rewrite != nil {
+				value = l.cfg.Rewrite(value)
+			}
+			env.passed = append(env.passed, name+"="+value)
+		case ignored:
+			env.ignored = append(env.ignored, name)
+		case productionMode:
+			env.modes = append(env.modes, name)
+		case withheld:
+			if !l.inherits(name, workload[name]) {
+				env.withheld = append(env.withheld, name)
+			}
+		}
+	}
+	return env
+}
+
+// reportOmitted tells the user which variables the command does not get.
+func (l *Local) reportOmitted(env classifiedEnv) {
+	if len(env.ignored) > 0 {
+		l.cfg.notef("ignored variables that describe the image: %s", joinNames(env.ignored, maxNames))
+	}
+	if len(env.modes) > 0 {
+		l.notice = fmt.Sprintf("tools run in development mode; for the pod's production mode, add --env %s", strings.Join(env.modes, ","))
+	}
+	l.warnEnv(env.withheld, "withheld", "they can affect local programs; if you trust the workload, "+suggestFlags(env.withheld))
 }
 
 // splitEnv makes overrides of fixed and of the workload's variables that --env names.

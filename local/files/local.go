@@ -151,7 +151,8 @@ func (l *Local) CheckBinds() error {
 		return nil
 	}
 	if late := l.copier.late.Load(); late != nil && len(*late) > 0 {
-		return warningf(reasonVolume, "the pod has new volumes, which are only below %s: %s", l.copier.dir.Path(), joinNames(*late, maxNames)).
+		names := joinNames(*late, maxNames)
+		return warningf(reasonVolume, "the pod has new volumes, which are only below %s: %s", l.copier.dir.Path(), names).
 			WithHint("restart the session to get them at their real paths")
 	}
 	return nil

@@ -25,16 +25,20 @@ type Options struct {
 
 // AddFlags registers the flags.
 func (o *Options) AddFlags(f *pflag.FlagSet) {
-	f.StringVarP(&o.container, "container", "c", "", "Use the container with this `name` (default: the one that has the port, else as kubectl chooses)")
-	f.StringArrayVarP(&o.envFlags, "env", "e", nil, "Set a variable with `NAME=VALUE`; NAME insists on the pod's value, and NAME- leaves it out (repeatable)")
+	f.StringVarP(&o.container, "container", "c", "",
+		"Use the container with this `name` (default: the one that has the port, else as kubectl chooses)")
+	f.StringArrayVarP(&o.envFlags, "env", "e", nil,
+		"Set a variable with `NAME=VALUE`; NAME insists on the pod's value, and NAME- leaves it out (repeatable)")
 	f.StringVar(&o.envFile, "env-file", "", "Write the pod's environment to this `file`: .json, .sh, or else dotenv")
 	f.StringVar(&o.mount, "mount", "", "Keep a copy of the container's volumes in this empty `directory`")
-	f.StringArrayVar(&o.volumeFlags, "volume", nil, "Use the volume at `PATH` even if it is skipped by default; PATH- leaves out what is at or below it (repeatable)")
+	f.StringArrayVar(&o.volumeFlags, "volume", nil,
+		"Use the volume at `PATH` even if it is skipped by default; PATH- leaves out what is at or below it (repeatable)")
 }
 
 // OnlyExcludes reports whether a value of --env or --volume only leaves things out.
 func OnlyExcludes(value string) bool {
-	return !strings.Contains(value, "=") && !slices.ContainsFunc(splitList(value), func(item string) bool { return !strings.HasSuffix(item, "-") })
+	includes := func(item string) bool { return !strings.HasSuffix(item, "-") }
+	return !strings.Contains(value, "=") && !slices.ContainsFunc(splitList(value), includes)
 }
 
 func splitList(value string) []string { return strings.Split(value, ",") }
@@ -66,7 +70,8 @@ func (o *Options) parseEnv() error {
 			_, err := path.Match(pattern, "") // it reports a malformed pattern whatever the name is
 			switch {
 			case err != nil || pattern == "" || strings.Contains(pattern, "="):
-				return render.Usagef("invalid --env %q: must be NAME=VALUE, NAME or NAME-", value).WithHint("the last two may have a *, as in 'AWS_*-'")
+				return render.Usagef("invalid --env %q: must be NAME=VALUE, NAME or NAME-", value).
+					WithHint("the last two may have a *, as in 'AWS_*-'")
 			case excluded:
 				o.exclude = append(o.exclude, pattern)
 			default:

@@ -170,7 +170,8 @@ func (c *copier) listBinds(p *plan) (binds []Bind) {
 }
 
 func (c *copier) warnNotBound(name string) {
-	c.warnOnce(name, warningf(reasonVolume, "volume %s is not at its real path for this run", name).WithHint("any copy is below %s", c.dir.Path()))
+	c.warnOnce(name, warningf(reasonVolume, "volume %s is not at its real path for this run", name).
+		WithHint("any copy is below %s", c.dir.Path()))
 }
 
 // isWithin reports whether the clean path name is dir or below it.

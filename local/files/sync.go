@@ -128,16 +128,10 @@ func (p *pass) list() error {
 		if !dir.IsDir() {
 			continue
 		}
-		children, err := p.source.ReadDir(dir.remote)
-		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
-			_, err = p.source.Stat(p.Path) // tell a deletion from the container's exit
-		}
-		children = hideKubeletFiles(children)
-		if err != nil && len(children) <= p.MaxEntries {
+		children, err := p.readDir(dir.remote)
+		if err != nil {
 			return err
 		}
-		// The same file must win a name in every pass.
-		slices.SortFunc(children, func(a, b fs.FileInfo) int { return strings.Compare(a.Name(), b.Name()) })
 		for _, child := range children {
 			seen++
 			if seen > p.MaxEntries {
@@ -148,6 +142,22 @@ func (p *pass) list() error {
 		}
 	}
 	return nil
+}
+
+// readDir returns the children of a remote directory, sorted by name. It ignores an error that comes after
+// more entries than the volume may have, because the rest would be omitted anyway.
+func (p *pass) readDir(remote string) ([]fs.FileInfo, error) {
+	children, err := p.source.ReadDir(remote)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
+		_, err = p.source.Stat(p.Path) // tell a deletion from the container's exit
+	}
+	children = hideKubeletFiles(children)
+	if err != nil && len(children) <= p.MaxEntries {
+		return nil, err
+	}
+	// The same file must win a name in every pass.
+	slices.SortFunc(children, func(a, b fs.FileInfo) int { return strings.Compare(a.Name(), b.Name()) })
+	return children, nil
 }
 
 // hideKubeletFiles drops "..data" and its siblings, through which the kubelet swaps the
@@ -201,15 +211,7 @@ func (p *pass) limitSize() {
 
 // apply makes the copy match the entries.
 func (p *pass) apply() error {
-	isDir := make(map[string]bool, len(p.entries))
-	for _, e := range p.entries {
-		isDir[e.local] = e.IsDir()
-	}
-	err := p.dir.prune(func(r record) bool {
-		dir, listed := isDir[r.name]
-		// An entry that has changed between file and directory must make room too.
-		return r.volume == p.Path && (!listed || dir != r.dir)
-	})
+	err := p.pruneCopy()
 	if len(p.entries) == 0 {
 		return err
 	}
@@ -239,6 +241,19 @@ func (p *pass) apply() error {
 		}
 	}
 	return cmp.Or(transfers.Wait(), err)
+}
+
+// pruneCopy removes from the copy what the entries no longer have.
+func (p *pass) pruneCopy() error {
+	isDir := make(map[string]bool, len(p.entries))
+	for _, e := range p.entries {
+		isDir[e.local] = e.IsDir()
+	}
+	return p.dir.prune(func(r record) bool {
+		dir, listed := isDir[r.name]
+		// An entry that has changed between file and directory must make room too.
+		return r.volume == p.Path && (!listed || dir != r.dir)
+	})
 }
 
 func (p *pass) copyFile(e entry) error {

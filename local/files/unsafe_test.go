@@ -37,7 +37,10 @@ func TestUnsafeVariables(t *testing.T) {
 		check(name, "x", true, name)
 		check(name, "x", true, "*")
 	}
-	for _, value := range []string{"() { id; }", "a[$(id)]", "a[`id`]", "$(shell id)", "${shell id}", "$(id)", "x$(shell\tid)", "x$(shell\vid)", "a[b[0]+$(id)]", "a[${B@P}]", "a[$B$C]"} {
+	for _, value := range []string{
+		"() { id; }", "a[$(id)]", "a[`id`]", "$(shell id)", "${shell id}", "$(id)",
+		"x$(shell\tid)", "x$(shell\vid)", "a[b[0]+$(id)]", "a[${B@P}]", "a[$B$C]",
+	} {
 		check("PORT", value, false)
 	}
 	for _, name := range []string{"", "BASH_ENV=x", "A\x00B"} {
@@ -62,9 +65,11 @@ func TestVerdicts(t *testing.T) {
 			WP_HOME=https://shop.example | GPG_KEY=-----BEGIN | LC_API_URL=a | PIP_CACHE_SERVICE_HOST=10.0.0.1 | JAVA_OPTS=-Dshop.region=eu`,
 		productionMode: `NODE_ENV=production | RAILS_ENV=production | RACK_ENV=production | FLASK_ENV=production | MIX_ENV=prod
 			ASPNETCORE_ENVIRONMENT=Production | GIN_MODE=release | YARN_PRODUCTION=true`,
-		ignored: `NPM_CONFIG_PRODUCTION=true | PATH=/bin | JAVA_HOME=/opt/java | JAVA_VERSION=jdk-21 | LANG=C.UTF-8 | LANGUAGE=en | LC_ALL=C | NODE_VERSION=22 | YARN_VERSION=1
+		ignored: `NPM_CONFIG_PRODUCTION=true | PATH=/bin | JAVA_HOME=/opt/java | JAVA_VERSION=jdk-21 | LANG=C.UTF-8 | LANGUAGE=en | LC_ALL=C
+			NODE_VERSION=22 | YARN_VERSION=1
 			PYTHON_VERSION=3 | PYTHON_SHA256=1 | PYTHONPATH=/app | PIP_NO_CACHE_DIR=1 | GOPATH=/go | GOTOOLCHAIN=local | GEM_HOME=/g
-			PERL5LIB=/app/lib | RUBYLIB=/app/lib | BUNDLE_APP_CONFIG=/g | BUNDLE_GEMFILE=/v/Gemfile | LD_PRELOAD=/v/a.so | LD_PRELOAD=true | DOTNET_RUNNING_IN_CONTAINER=true | PHP_CFLAGS=-O2
+			PERL5LIB=/app/lib | RUBYLIB=/app/lib | BUNDLE_APP_CONFIG=/g | BUNDLE_GEMFILE=/v/Gemfile
+			LD_PRELOAD=/v/a.so | LD_PRELOAD=true | DOTNET_RUNNING_IN_CONTAINER=true | PHP_CFLAGS=-O2
 			PYENV_VERSION=../../v | UV_INDEX_URL=http://a | SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt`,
 		withheld: `LD_AUDIT=a.so | LD_DEBUG_OUTPUT=/a | GIT_SSH_COMMAND=id | GIT_CONFIG_KEY_0=core.pager | GIT_EXEC_PATH=/v | GIT_DIR=/v
 			SSH_ASKPASS=/v | DOCKER_HOST=ssh://a | DOTNET_STARTUP_HOOKS=/v | KUBECONFIG=/v | AWS_CONFIG_FILE=/v | GIT_EDITOR=id

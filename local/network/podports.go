@@ -51,7 +51,8 @@ func (f *PortForwarder) Dial(ctx context.Context, network string, port uint16) (
 // Divert serves a port of the pod on this machine's 127.0.0.1 and, if possible, ::1.
 func (f *PortForwarder) Divert(_ context.Context, network string, port uint16) error {
 	// macOS and Windows would let a socket on localhost take the connections of a server on all addresses.
-	if addrs, _ := sockutil.Listeners(network, port); slices.ContainsFunc(addrs, netip.Addr.IsUnspecified) || slices.Contains(addrs, netip.IPv6Loopback()) {
+	addrs, _ := sockutil.Listeners(network, port)
+	if slices.ContainsFunc(addrs, netip.Addr.IsUnspecified) || slices.Contains(addrs, netip.IPv6Loopback()) {
 		return errors.New("a local program listens on it")
 	}
 	if err := f.listen(network, netip.AddrPortFrom(loopbackIPv4, port)); err != nil {

@@ -43,7 +43,13 @@ func serveProxy(ln net.Listener, conns *Group, dial DialNameFunc) {
 	}
 	defer transport.CloseIdleConnections()
 	quiet := log.New(io.Discard, "", 0) // clients see the errors
-	s := &proxyServer{conns, dial, &httputil.ReverseProxy{Rewrite: restoreRequest, Transport: transport, ErrorHandler: writeError, ErrorLog: quiet, FlushInterval: -1}}
+	s := &proxyServer{conns: conns, dial: dial, plain: &httputil.ReverseProxy{
+		Rewrite:       restoreRequest,
+		Transport:     transport,
+		ErrorHandler:  writeError,
+		ErrorLog:      quiet,
+		FlushInterval: -1,
+	}}
 	web := &http.Server{Handler: s, ReadHeaderTimeout: handshakeTimeout, IdleTimeout: idleTimeout, ErrorLog: quiet}
 	queue := &connQueue{Listener: ln, conns: make(chan net.Conn), closed: make(chan struct{})}
 	var wg sync.WaitGroup

@@ -58,32 +58,21 @@ func (r *Router) Resolve(ctx context.Context, name string, qtype uint16) *dns.Ms
 }
 
 func (r *Router) resolve(ctx context.Context, name string, qtype uint16) (answer, error) {
-	if r.rules.Never.hasName(name) || dns.IsSubDomain("localhost.", name) || name == "." {
+	if r.isAlwaysLocal(name) {
 		msg, err := r.lookupLocal(ctx, name, qtype)
 		return answer{msg: msg}, err
 	}
-	var (
-		msg                      *dns.Msg
-		podErr, fallbackErr, err error
-	)
 	podOnly := r.rules.Also.hasName(name)
-	if podOnly || isService(name) || isShort(name) || !r.isOutside(name) {
-		var local *dns.Msg
-		msg, local, podErr = r.lookupInPodFirst(ctx, name, qtype, podOnly)
-		if local != nil {
-			r.warn(errs.Errorf(codes.Unavailable, "the pod does not answer, so names that this machine knows are resolved here"))
-			return answer{msg: local, provisional: true}, nil
-		}
-		if exists(msg) {
-			return answer{msg: msg, fromPod: true}, nil
-		}
-		r.noteOutside(msg)
+	found, podErr := r.resolveInCluster(ctx, name, qtype, podOnly)
+	if found.msg != nil {
+		return found, nil
 	}
-	if podErr != nil && ctx.Err() == nil {
-		r.warn(Explain(podErr, "cannot resolve %s in the cluster", strings.TrimSuffix(name, ".")))
-	}
+	var (
+		msg                   *dns.Msg
+		localErr, fallbackErr error
+	)
 	if !podOnly && !isService(name) && (podErr == nil || r.mayBeLocal(name, qtype)) {
-		if msg, err = r.lookupLocal(ctx, name, qtype); exists(msg) {
+		if msg, localErr = r.lookupLocal(ctx, name, qtype); exists(msg) {
 			return answer{msg: msg, provisional: podErr != nil}, nil
 		}
 		if podErr == nil {
@@ -97,9 +86,36 @@ func (r *Router) resolve(ctx context.Context, name string, qtype uint16) (answer
 		r.reportUnknown(name)
 	}
 	if isShort(name) {
-		err = nil // many name servers fail single labels
+		localErr = nil // many name servers fail single labels
 	}
-	return answer{msg: dnsutil.NameError(), provisional: fallbackErr != nil}, cmp.Or(podErr, err)
+	return answer{msg: dnsutil.NameError(), provisional: fallbackErr != nil}, cmp.Or(podErr, localErr)
+}
+
+// isAlwaysLocal reports whether only this machine is asked about name.
+func (r *Router) isAlwaysLocal(name string) bool {
+	return r.rules.Never.hasName(name) || dns.IsSubDomain("localhost.", name) || name == "."
+}
+
+// resolveInCluster asks the pod about a name that may be the cluster's, and warns if the pod does not answer.
+// The answer has no message unless the name was found.
+func (r *Router) resolveInCluster(ctx context.Context, name string, qtype uint16, podOnly bool) (answer, error) {
+	mayBeInCluster := podOnly || isService(name) || isShort(name) || !r.isOutside(name)
+	if !mayBeInCluster {
+		return answer{}, nil
+	}
+	msg, local, err := r.lookupInPodFirst(ctx, name, qtype, podOnly)
+	if local != nil {
+		r.warn(errs.Errorf(codes.Unavailable, "the pod does not answer, so names that this machine knows are resolved here"))
+		return answer{msg: local, provisional: true}, nil
+	}
+	if exists(msg) {
+		return answer{msg: msg, fromPod: true}, nil
+	}
+	r.noteOutside(msg)
+	if err != nil && ctx.Err() == nil {
+		r.warn(Explain(err, "cannot resolve %s in the cluster", strings.TrimSuffix(name, ".")))
+	}
+	return answer{}, err
 }
 
 // mayBeLocal reports whether this machine may answer for name while the pod does not. "db" must not come to

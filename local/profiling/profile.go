@@ -137,7 +137,8 @@ func countOf(n int, noun string) string {
 func (r *Recording) Advice() (lines []string) {
 	// With fewer samples, the error of a share exceeds ten percentage points.
 	const fewSamples = 100
-	const idle = "A profile does not show time spent waiting. Record under load or for longer, or look for slow dependencies with 'trivet top'."
+	const idle = "A profile does not show time spent waiting. " +
+		"Record under load or for longer, or look for slow dependencies with 'trivet top'."
 	switch {
 	case r.Samples == 0 && len(r.Warnings) > 0:
 		return []string{"No sample found it on a CPU; the warnings may say why."}

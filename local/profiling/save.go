@@ -17,7 +17,8 @@ import (
 )
 
 // SaveUsage describes the flag that names the files for [Save].
-const SaveUsage = "Save the profile as this `file` (repeatable): .html for a flame graph, .pb.gz or .pprof for pprof, .folded or .txt for folded stacks; - prints those"
+const SaveUsage = "Save the profile as this `file` (repeatable): " +
+	".html for a flame graph, .pb.gz or .pprof for pprof, .folded or .txt for folded stacks; - prints those"
 
 // formatOf returns the writer of the format that a file's name selects, or nil.
 func formatOf(path string) func(*stackprof.Profile, io.Writer) error {
@@ -97,7 +98,8 @@ func saveFile(out *render.Printer, path string, p *stackprof.Profile) error {
 // An empty profile is an error.
 func SaveStacks(out *render.Printer, paths []string, p *stackprof.Profile) error {
 	if len(p.Samples()) == 0 {
-		return errs.Errorf(codes.NotFound, "no samples were recorded, so no profile was written").WithHint("select a longer time or fewer filters")
+		return errs.Errorf(codes.NotFound, "no samples were recorded, so no profile was written").
+			WithHint("select a longer time or fewer filters")
 	}
 	for _, comment := range p.Comments {
 		out.Notef("Warning: %s", comment)

@@ -23,20 +23,20 @@ type omission struct{ message, hint string }
 
 var (
 	omittedReserved = omission{
-		"these names could belong to the Internet or to this machine, and are left alone",
-		"use NAME.NAMESPACE.svc, or insist on one with --also-proxy NAME:PORT",
+		message: "these names could belong to the Internet or to this machine, and are left alone",
+		hint:    "use NAME.NAMESPACE.svc, or insist on one with --also-proxy NAME:PORT",
 	}
 	omittedPortless = omission{
-		"these Services declare no port, and have no name on this machine",
-		"declare their ports, or pass --also-proxy NAME:PORT",
+		message: "these Services declare no port, and have no name on this machine",
+		hint:    "declare their ports, or pass --also-proxy NAME:PORT",
 	}
 	omittedExcess = omission{
-		"there are too many Services, so some of these namespaces' are missing",
-		"name those that you need with --also-proxy NAME.NAMESPACE:PORT",
+		message: "there are too many Services, so some of these namespaces' are missing",
+		hint:    "name those that you need with --also-proxy NAME.NAMESPACE:PORT",
 	}
 	omittedTaken = omission{
-		"another session has these names, so they lead to its namespace or cluster",
-		"use NAME.NAMESPACE within one cluster, or end the other session",
+		message: "another session has these names, so they lead to its namespace or cluster",
+		hint:    "use NAME.NAMESPACE within one cluster, or end the other session",
 	}
 )
 
@@ -59,7 +59,10 @@ func (p *Publisher) report(refused map[string]hostsfile.Cause) {
 		case hostsfile.CauseTaken:
 			add(omittedTaken, name)
 		case hostsfile.CauseDefined:
-			add(omission{"this machine already has these names, so they do not lead to the cluster", "use NAME.NAMESPACE.svc, or remove them from " + hostsfile.Path()}, name)
+			add(omission{
+				message: "this machine already has these names, so they do not lead to the cluster",
+				hint:    "use NAME.NAMESPACE.svc, or remove them from " + hostsfile.Path(),
+			}, name)
 		default:
 			add(omittedReserved, name)
 		}
@@ -70,9 +73,10 @@ func (p *Publisher) report(refused map[string]hostsfile.Cause) {
 		case holderSocket:
 			// The other session serves the port.
 		case holderUnknown:
-			add(omission{fmt.Sprintf("cannot listen for these %s ports (%v)", strings.ToUpper(port.Network), rootCause(b.err)), ""}, address)
+			message := fmt.Sprintf("cannot listen for these %s ports (%v)", strings.ToUpper(port.Network), rootCause(b.err))
+			add(omission{message: message}, address)
 		case holderServer:
-			add(omission{"a local server has the same port, and gets the connections for", p.suggestSharing()}, address)
+			add(omission{message: "a local server has the same port, and gets the connections for", hint: p.suggestSharing()}, address)
 		}
 	}
 	for o, names := range found {

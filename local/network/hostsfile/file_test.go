@@ -138,7 +138,10 @@ func TestUTF16IsRefused(t *testing.T) {
 func TestPolicy(t *testing.T) {
 	policy := Policy{Namespace: "dev", Names: []string{"db.example.com", "a\nb"}}
 	for want, names := range map[error][]string{
-		nil: {"web", "web.shop", "web.db", "db.data", "api.dev", "kv-0.kv", "github.com.svc", "a.b.svc.prod.local", "localhost.shop.svc.cluster.local", "db.example.com"},
+		nil: {
+			"web", "web.shop", "web.db", "db.data", "api.dev", "kv-0.kv",
+			"github.com.svc", "a.b.svc.prod.local", "localhost.shop.svc.cluster.local", "db.example.com",
+		},
 		ErrReserved: {
 			"localhost", "ip6-localhost", "wpad", "a.localhost", "github.com", "api.github.com", "docker.io", "bbc.co.uk", "a.b.ck", "a.app",
 			"printer.local", "host.docker.internal", "a.b.svc.github.com", "x.db.example.com",

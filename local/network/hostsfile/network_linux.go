@@ -89,14 +89,26 @@ func (n *systemNetwork) create() error {
 	if err := c.AddSet(ports, nil); err != nil {
 		return err
 	}
-	chain := c.AddChain(&nftables.Chain{Table: n.table, Name: "output", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookOutput, Priority: &priority})
+	chain := c.AddChain(&nftables.Chain{
+		Table:    n.table,
+		Name:     "output",
+		Type:     nftables.ChainTypeNAT,
+		Hooknum:  nftables.ChainHookOutput,
+		Priority: &priority,
+	})
 	// The key takes the first three words of register 1.
 	const addressOffset, portOffset = 16, 2
 	c.AddRule(&nftables.Rule{Table: n.table, Chain: chain, Exprs: []expr.Any{
 		&expr.Payload{DestRegister: unix.NFT_REG_1, Base: expr.PayloadBaseNetworkHeader, Offset: addressOffset, Len: 4},
 		&expr.Meta{Register: unix.NFT_REG32_01, Key: expr.MetaKeyL4PROTO},
 		&expr.Payload{DestRegister: unix.NFT_REG32_02, Base: expr.PayloadBaseTransportHeader, Offset: portOffset, Len: 2},
-		&expr.Lookup{SourceRegister: unix.NFT_REG_1, DestRegister: unix.NFT_REG_2, IsDestRegSet: true, SetID: ports.ID, SetName: ports.Name},
+		&expr.Lookup{
+			SourceRegister: unix.NFT_REG_1,
+			DestRegister:   unix.NFT_REG_2,
+			IsDestRegSet:   true,
+			SetID:          ports.ID,
+			SetName:        ports.Name,
+		},
 		&expr.Payload{DestRegister: unix.NFT_REG_1, Base: expr.PayloadBaseNetworkHeader, Offset: addressOffset, Len: 4},
 		&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: unix.NFT_REG_1, RegProtoMin: unix.NFT_REG_2},
 	}})

@@ -214,7 +214,11 @@ func (req request) validate() error {
 
 func (s *server) isIntact() bool {
 	now, err := os.Stat(s.path)
-	return err == nil && s.written != nil && now.Size() == s.written.Size() && now.ModTime().Equal(s.written.ModTime()) && s.network.isIntact()
+	if err != nil || s.written == nil {
+		return false
+	}
+	unchanged := now.Size() == s.written.Size() && now.ModTime().Equal(s.written.ModTime())
+	return unchanged && s.network.isIntact()
 }
 
 // sync makes the machine agree with s.state.

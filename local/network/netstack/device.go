@@ -62,7 +62,12 @@ func (d *Device) Configure(addresses []netip.Addr, warnf func(string, ...any)) (
 	_ = d.send(setLink(d.Index, attribute(iflaTxQLen, u32(tunQueue)))) // only an optimization
 	// This makes the address usable without showing it to programs that look for their own.
 	hidden := route{table: tableLocal, index: loopbackIndex, local: OwnIPv4}
-	err = d.send(setLink(loopbackIndex, nil), setLink(d.Index, attribute(iflaMTU, u32(MTU))), hidden.add(OwnIPv4), route{table: tableMain, index: d.Index}.add(OwnIPv4))
+	err = d.send(
+		setLink(loopbackIndex, nil),
+		setLink(d.Index, attribute(iflaMTU, u32(MTU))),
+		hidden.add(OwnIPv4),
+		route{table: tableMain, index: d.Index}.add(OwnIPv4),
+	)
 	if err != nil {
 		return nil, err
 	}

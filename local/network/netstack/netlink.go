@@ -141,7 +141,8 @@ func (r route) add(ip netip.Addr) []byte {
 	if r.local.IsValid() {
 		scope, kind = scopeHost, rtnLocal
 	}
-	return message(rtmNewRoute, flagAck|flagCreate, []byte{familyOf(ip), byte(r.local.BitLen()), 0, 0, r.table, protocolBoot, scope, kind}, u32(0),
+	header := []byte{familyOf(ip), byte(r.local.BitLen()), 0, 0, r.table, protocolBoot, scope, kind}
+	return message(rtmNewRoute, flagAck|flagCreate, header, u32(0),
 		attribute(rtaOutput, u32(r.index)), attribute(rtaDst, r.local.AsSlice()), attribute(rtaSource, r.source.AsSlice()))
 }
 

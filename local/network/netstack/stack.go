@@ -138,7 +138,8 @@ func (n *Stack) acceptUDP(req *udp.ForwarderRequest) bool {
 	}
 	ep.SocketOptions().SetReceiveBufferSize(udpBuffer, true)
 	started := n.cfg.Conns.Go(func(context.Context) {
-		n.cfg.Conns.ForwardDatagrams(gonet.NewUDPConn(&queue, ep), func(ctx context.Context) (net.Conn, error) { return n.cfg.Dial(ctx, "udp", to) })
+		dial := func(ctx context.Context) (net.Conn, error) { return n.cfg.Dial(ctx, "udp", to) }
+		n.cfg.Conns.ForwardDatagrams(gonet.NewUDPConn(&queue, ep), dial)
 	})
 	if !started {
 		ep.Close()
@@ -195,7 +196,8 @@ func (n *Stack) Dial(ctx context.Context, network string, to netip.AddrPort) (ne
 
 func (n *Stack) startResolvers() error {
 	addr := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(Gateway.As4()), Port: dnsPort}
-	if err := n.stack.AddProtocolAddress(nicID, tcpip.ProtocolAddress{Protocol: ipv4.ProtocolNumber, AddressWithPrefix: addr.Addr.WithPrefix()}, stack.AddressProperties{}); err != nil {
+	gateway := tcpip.ProtocolAddress{Protocol: ipv4.ProtocolNumber, AddressWithPrefix: addr.Addr.WithPrefix()}
+	if err := n.stack.AddProtocolAddress(nicID, gateway, stack.AddressProperties{}); err != nil {
 		return errors.New(err.String())
 	}
 	packets, err := gonet.DialUDP(n.stack, &addr, nil, ipv4.ProtocolNumber)

@@ -62,7 +62,8 @@ func (s *Sandbox) serveCommand(ctx context.Context, c *control) error {
 	notifications, _ := c.receive(&cause) // fails if the command has not started, or is nested
 	if cause != 0 {
 		s.mirror.unfiltered.Store(true)
-		return fmt.Errorf("a new port of localhost takes up to %v to work between the command and other programs: seccomp notification: %w", scanInterval, cause)
+		return fmt.Errorf("a new port of localhost takes up to %v to work between the command and other programs: "+
+			"seccomp notification: %w", scanInterval, cause)
 	}
 	if notifications == noFD {
 		return nil
@@ -94,7 +95,11 @@ func launch(dir, path string, args, env []string) (pid int, err error) {
 		}
 	}
 	if len(setns) == 0 {
-		return syscall.ForkExec(path, args, &syscall.ProcAttr{Env: env, Files: []uintptr{0, 1, 2}, Sys: &syscall.SysProcAttr{Pdeathsig: unix.SIGKILL}})
+		return syscall.ForkExec(path, args, &syscall.ProcAttr{
+			Env:   env,
+			Files: []uintptr{0, 1, 2},
+			Sys:   &syscall.SysProcAttr{Pdeathsig: unix.SIGKILL},
+		})
 	}
 	pid, report, err := startChild(setns, path, args, env)
 	if err != nil {
@@ -213,13 +218,16 @@ func (c *child) exec() {
 	if c.filter != nil {
 		// Without SPEC_ALLOW, some kernels would slow the command down with mitigations.
 		const flags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_SPEC_ALLOW
-		fd, _, errno := syscall.RawSyscall6(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags|unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV, uintptr(unsafe.Pointer(c.filter)), 0, 0, 0)
+		fd, _, errno := syscall.RawSyscall6(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
+			flags|unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV, uintptr(unsafe.Pointer(c.filter)), 0, 0, 0)
 		if errno == unix.EINVAL { // before Linux 5.19, a signal can interrupt a call that is being held
-			fd, _, errno = syscall.RawSyscall6(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags, uintptr(unsafe.Pointer(c.filter)), 0, 0, 0)
+			fd, _, errno = syscall.RawSyscall6(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
+				flags, uintptr(unsafe.Pointer(c.filter)), 0, 0, 0)
 		}
 		r.notifications, r.filterErr = int(fd), errno // noFD after an error
 	}
 	_, _, _ = syscall.RawSyscall6(unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0, 0)
 	afterForkInChild()
-	_, _, r.execErr = syscall.RawSyscall6(unix.SYS_EXECVE, uintptr(unsafe.Pointer(c.path)), uintptr(unsafe.Pointer(&c.args[0])), uintptr(unsafe.Pointer(&c.env[0])), 0, 0, 0)
+	_, _, r.execErr = syscall.RawSyscall6(unix.SYS_EXECVE,
+		uintptr(unsafe.Pointer(c.path)), uintptr(unsafe.Pointer(&c.args[0])), uintptr(unsafe.Pointer(&c.env[0])), 0, 0, 0)
 }

@@ -155,9 +155,10 @@ func (m *mirror) accepts(e endpoint) bool {
 	if e.addr.Addr().Is6() {
 		wildcard = netip.IPv6Unspecified()
 	}
+	anyAddress := endpoint{e.network, netip.AddrPortFrom(wildcard, e.addr.Port())}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.inside.listeners[e] || m.inside.proxies[e] != nil || m.inside.listeners[endpoint{e.network, netip.AddrPortFrom(wildcard, e.addr.Port())}]
+	return m.inside.listeners[e] || m.inside.proxies[e] != nil || m.inside.listeners[anyAddress]
 }
 
 // findListener returns e if it is a listener of s, and otherwise any other with its port.
@@ -199,13 +200,19 @@ func (m *mirror) reconcile(from, to *side, listeners map[endpoint]bool) {
 		}
 		// Without IPv6, the host has no ::1.
 		if errno, ok := errors.AsType[syscall.Errno](err); ok && !tried && from == m.host && errno != unix.EADDRNOTAVAIL {
-			m.cfg.Network.Warn(fmt.Errorf("other local programs cannot reach the command's port %d/%s on localhost: %w", e.addr.Port(), e.network, errno))
+			m.cfg.Network.Warn(fmt.Errorf("other local programs cannot reach the command's port %d/%s on localhost: %w",
+				e.addr.Port(), e.network, errno))
 		}
 	}
 }
 
 func (m *mirror) startProxy(from, to *side, e endpoint) (io.Closer, error) {
-	f := network.Forward{Config: net.ListenConfig{Control: from.socket.replace}, Network: e.network, Address: e.addr.String(), ToCommand: to == m.inside}
+	f := network.Forward{
+		Config:    net.ListenConfig{Control: from.socket.replace},
+		Network:   e.network,
+		Address:   e.addr.String(),
+		ToCommand: to == m.inside,
+	}
 	f.Config.SetMultipathTCP(false)
 	dial := func(ctx context.Context) (net.Conn, error) { return to.socket.dial(ctx, e) }
 	if from == m.inside && slices.Contains(m.diverted, e) {

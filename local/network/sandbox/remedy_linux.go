@@ -21,7 +21,8 @@ func suggestRemedy(root fs.FS, err error) string {
 		// The device exists, so a container has it already.
 		return "an administrator can run 'chmod 0666 " + tunPath + "'"
 	case begins("proc/self/attr/current", "docker-default"):
-		return "for namespaces, start this container with " + containerFlags + " --security-opt apparmor=unconfined (runArgs in devcontainer.json)"
+		return "for namespaces, start this container with " + containerFlags +
+			" --security-opt apparmor=unconfined (runArgs in devcontainer.json)"
 	case inContainer:
 		return "for namespaces, start this container with " + containerFlags + " (runArgs in devcontainer.json)"
 	case begins("proc/sys/kernel/apparmor_restrict_unprivileged_userns", "1"):
@@ -29,5 +30,6 @@ func suggestRemedy(root fs.FS, err error) string {
 	case strings.Contains(err.Error(), tunPath):
 		return tunPath + " must exist with mode 0666; a container needs " + containerFlags
 	}
-	return "allow unprivileged user namespaces (sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone); a container needs " + containerFlags
+	return "allow unprivileged user namespaces (sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone); " +
+		"a container needs " + containerFlags
 }

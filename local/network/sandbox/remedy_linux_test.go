@@ -20,7 +20,11 @@ func TestSuggestRemedy(t *testing.T) {
 		{"unknown engine", nil, both},
 		{"Ubuntu", fstest.MapFS{apparmor: {Data: []byte("1\n")}}, "deploy/apparmor/trivet"},
 		{"Podman on Ubuntu", fstest.MapFS{apparmor: {Data: []byte("1\n")}, "run/.containerenv": {}}, both},
-		{"Docker with AppArmor", fstest.MapFS{".dockerenv": {}, "proc/self/attr/current": {Data: []byte("docker-default (enforce)\n")}}, both + " --security-opt apparmor=unconfined"},
+		{
+			"Docker with AppArmor",
+			fstest.MapFS{".dockerenv": {}, "proc/self/attr/current": {Data: []byte("docker-default (enforce)\n")}},
+			both + " --security-opt apparmor=unconfined",
+		},
 	} {
 		for _, cause := range []string{"create namespaces: operation not permitted", "open /dev/net/tun: no such file or directory"} {
 			if got := suggestRemedy(tc.root, errors.New(cause)); !strings.Contains(got, tc.want) {

@@ -83,7 +83,21 @@ func planRoot(binds []Bind, warnf func(string, ...any)) (*rootPlan, error) {
 // unless root or the user owns them, and a user namespace shows root's files as nobody's.
 func listSSHIncludes(config string, found []string) []string {
 	text, _ := os.ReadFile(config) // optional
-	for line := range strings.Lines(string(text)) {
+	for _, pattern := range parseSSHIncludes(string(text)) {
+		names, _ := filepath.Glob(pattern) // a malformed pattern matches nothing
+		for _, name := range names {
+			path, err := filepath.EvalSymlinks(name)
+			if err == nil && unix.Access(path, unix.R_OK) == nil && !isDir(path) && !slices.Contains(found, path) {
+				found = listSSHIncludes(path, append(found, path))
+			}
+		}
+	}
+	return found
+}
+
+// parseSSHIncludes returns the patterns of the Include directives in an ssh_config(5), as absolute paths.
+func parseSSHIncludes(text string) (patterns []string) {
+	for line := range strings.Lines(text) {
 		words := strings.FieldsFunc(line, func(r rune) bool { return unicode.IsSpace(r) || r == '=' || r == '"' })
 		if len(words) == 0 || !strings.EqualFold(words[0], "Include") {
 			continue
@@ -92,16 +106,10 @@ func listSSHIncludes(config string, found []string) []string {
 			if !filepath.IsAbs(pattern) {
 				pattern = filepath.Join("/etc/ssh", pattern)
 			}
-			names, _ := filepath.Glob(pattern) // a malformed pattern matches nothing
-			for _, name := range names {
-				path, err := filepath.EvalSymlinks(name)
-				if err == nil && unix.Access(path, unix.R_OK) == nil && !isDir(path) && !slices.Contains(found, path) {
-					found = listSSHIncludes(path, append(found, path))
-				}
-			}
+			patterns = append(patterns, pattern)
 		}
 	}
-	return found
+	return patterns
 }
 
 // rewriteNSSwitch removes the sources of host names that bypass resolv.conf.
@@ -212,6 +220,17 @@ func (p *rootPlan) populate() error {
 			p.warnf("ssh may refuse %s: %v", path, err)
 		}
 	}
+	p.mountBinds()
+	for _, dir := range dirs {
+		if err := copyAccess(dir); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// mountBinds mounts the binds of the plan, and warns about each one that fails.
+func (p *rootPlan) mountBinds() {
 	for target, source := range p.binds {
 		err := os.MkdirAll(newRoot+filepath.Dir(target), 0o755)
 		if err == nil {
@@ -221,12 +240,6 @@ func (p *rootPlan) populate() error {
 			p.warnf("%s is not mounted: %v", target, err)
 		}
 	}
-	for _, dir := range dirs {
-		if err := copyAccess(dir); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // bindCopy covers a file with a read-only copy, which it writes to the path scratch.

@@ -524,7 +524,8 @@ func TestWithoutRoot(t *testing.T) {
 	// ssh needs an account, and checks the owner of each file that its configuration includes.
 	const prepare = `mount -t tmpfs -o mode=755 tmpfs /etc/ssh && cd /etc/ssh && mkdir ssh_config.d &&
 		echo 'Include ssh_config.d/*.conf' >ssh_config && echo 'Include /etc/ssh/policy' >link-target && echo 'User deploy' >policy &&
-		ln -s ../link-target ssh_config.d/site.conf && echo test:x:4242:4242::/:/bin/sh | cat /etc/passwd - >passwd && mount --bind passwd /etc/passwd && exec "$@"`
+		ln -s ../link-target ssh_config.d/site.conf && echo test:x:4242:4242::/:/bin/sh | cat /etc/passwd - >passwd &&
+		mount --bind passwd /etc/passwd && exec "$@"`
 	args = append([]string{"unshare", "--mount", "sh", "-c", prepare, "sh"}, args...)
 	if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil || strings.Contains(string(out), "SKIP") {
 		t.Errorf("%v\n%s", err, out)

@@ -95,7 +95,12 @@ func New(cfg Config) (_ *Sandbox, err error) {
 		s.addresses.Store(ip, nil)
 	}
 	s.mirror = newMirror(cfg, s.holder.socket)
-	link, err := fdbased.New(&fdbased.Options{FDs: []int{s.holder.tun}, MTU: netstack.MTU, RXChecksumOffload: true, ProcessorsPerChannel: 1})
+	link, err := fdbased.New(&fdbased.Options{
+		FDs:                  []int{s.holder.tun},
+		MTU:                  netstack.MTU,
+		RXChecksumOffload:    true,
+		ProcessorsPerChannel: 1,
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -48,8 +48,11 @@ func buildFilter() (*unix.SockFprog, syscall.Errno) {
 		return nil, unix.ENOSYS
 	}
 	const (
-		load, jumpIfEqual, result = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, unix.BPF_RET | unix.BPF_K
-		numberOffset, archOffset  = 0, 4 // in struct seccomp_data
+		load        = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
+		jumpIfEqual = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
+		result      = unix.BPF_RET | unix.BPF_K
+
+		numberOffset, archOffset = 0, 4 // in struct seccomp_data
 	)
 	program := []unix.SockFilter{
 		{Code: load, K: archOffset},

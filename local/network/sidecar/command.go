@@ -54,7 +54,8 @@ func ParseCommand(args []string, first bool) (*Command, error) {
 			WithHint("after --, use: %s; select the engine with DOCKER_HOST or DOCKER_CONTEXT", l.suggest())
 	}
 	c := &Command{line: l}
-	detach := l.verb == "up" && slices.ContainsFunc(l.rest, func(arg string) bool { return arg == "-d" || arg == "--detach" || arg == "--wait" })
+	detaches := func(arg string) bool { return arg == "-d" || arg == "--detach" || arg == "--wait" }
+	detach := l.verb == "up" && slices.ContainsFunc(l.rest, detaches)
 	if !l.isCompose() {
 		var err error
 		c.run, err = parseRun(l.rest)
@@ -145,7 +146,8 @@ func (j *Joined) prepareRun(c *Command, env files.Environment, file io.Writer) (
 		}
 	}
 	if len(omitted) > 0 {
-		j.warn(errs.Errorf(codes.FailedPrecondition, "the container does not get these variables, which docker cannot pass safely: %s", strings.Join(omitted, ", ")).
+		j.warn(errs.Errorf(codes.FailedPrecondition,
+			"the container does not get these variables, which docker cannot pass safely: %s", strings.Join(omitted, ", ")).
 			WithHint("Compose can pass any variable"))
 	}
 	if !c.run.detach {

@@ -47,7 +47,8 @@ func (j *Joined) prepareCompose(ctx context.Context, c *Command, env files.Envir
 	config.Stderr = &stderr
 	text, err := config.Output()
 	if err != nil {
-		return change, errs.Errorf(codes.FailedPrecondition, "%s config: %s", strings.Join(l.program, " "), cmp.Or(strings.Join(strings.Fields(stderr.String()), " "), err.Error()))
+		cause := cmp.Or(strings.Join(strings.Fields(stderr.String()), " "), err.Error())
+		return change, errs.Errorf(codes.FailedPrecondition, "%s config: %s", strings.Join(l.program, " "), cause)
 	}
 	var m model
 	if err := yaml.Unmarshal(text, &m); err != nil {
@@ -64,7 +65,8 @@ func (j *Joined) prepareCompose(ctx context.Context, c *Command, env files.Envir
 		}
 		s.join(j.session.Info, env, func(format, hint string, names []string) {
 			if len(names) > 0 {
-				j.warn(errs.Errorf(codes.FailedPrecondition, "service %s %s: %s", name, format, render.Clean(strings.Join(names, ", "))).WithHint("%s", hint))
+				j.warn(errs.Errorf(codes.FailedPrecondition, "service %s %s: %s", name, format, render.Clean(strings.Join(names, ", "))).
+					WithHint("%s", hint))
 			}
 		})
 		m.Services[name] = s
@@ -118,7 +120,8 @@ func (s *service) takeChange(c *Change) (err error) {
 func (s *service) join(info Info, env files.Environment, report func(problem, hint string, names []string)) {
 	escape := strings.NewReplacer("$", "$$").Replace
 	// Compose lists the default network for every service.
-	if networks, _ := s.Rest["networks"].(map[string]any); len(networks) == 1 && slices.Contains(slices.Collect(maps.Keys(networks)), "default") {
+	networks, _ := s.Rest["networks"].(map[string]any)
+	if _, hasDefault := networks["default"]; hasDefault && len(networks) == 1 {
 		delete(s.Rest, "networks")
 	}
 	replaced := slices.DeleteFunc(slices.Clone(replacedKeys), func(key string) bool { return s.Rest[key] == nil })

@@ -65,7 +65,8 @@ func TestExpand(t *testing.T) {
 
 func TestParseRun(t *testing.T) {
 	for args, want := range map[string]string{
-		"-itp8080:80 -eA=-p --rm --name -d app -p 1":     "[--interactive=true --tty=true --env=A=-p --rm=true --name=-d app -p 1] [{{tcp 127.0.0.1:8080} 80}] map[]",
+		"-itp8080:80 -eA=-p --rm --name -d app -p 1": "[--interactive=true --tty=true --env=A=-p --rm=true --name=-d app -p 1] " +
+			"[{{tcp 127.0.0.1:8080} 80}] map[]",
 		"-P --expose 1 -p=[::]:7-8:1-2/udp -- app":       "[-- app] [{{udp [::]:7} 1} {{udp [::]:8} 2}] map[]",
 		"--publish 0.0.0.0::80 -p 81 app":                "[app] [{{tcp 0.0.0.0:80} 80} {{tcp 127.0.0.1:81} 81}] map[]",
 		"--add-host a:::1 --add-host=b=host-gateway app": "[app] [] map[a:::1 b:192.0.0.6]",

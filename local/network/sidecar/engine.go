@@ -50,7 +50,8 @@ func FindEngine(ctx context.Context) (*Engine, error) {
 	if errors.Is(err, exec.ErrNotFound) {
 		return nil, errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("install Docker, or put its docker command in PATH")
 	} else if err != nil {
-		return nil, errs.Errorf(codes.Unavailable, "%w", err).WithHint("start Docker, or select an engine with DOCKER_HOST or DOCKER_CONTEXT")
+		return nil, errs.Errorf(codes.Unavailable, "%w", err).
+			WithHint("start Docker, or select an engine with DOCKER_HOST or DOCKER_CONTEXT")
 	}
 	e := &Engine{Platform: out}
 	e.helper, err = helpers.ReadFile("helper/helper-" + strings.TrimPrefix(e.Platform, "linux/") + ".bin")

@@ -93,7 +93,8 @@ func (s *Sidecar) Update(ctx context.Context, c Change) error {
 		if err := s.proxies[p.Endpoint].err; err != nil {
 			s.published = before
 			s.reconcileLocked(planProxies(before, listeners))
-			return errs.Errorf(codes.FailedPrecondition, "publish port %d: %w", p.Container, err).WithHint("publish it on another local port")
+			return errs.Errorf(codes.FailedPrecondition, "publish port %d: %w", p.Container, err).
+				WithHint("publish it on another local port")
 		}
 	}
 	return nil
@@ -160,27 +161,33 @@ func (s *Sidecar) reconcileLocked(plan map[Endpoint]uint16) {
 		}
 	}
 	for e, target := range plan {
-		old := s.proxies[e]
-		// A published port has a twin on ::1.
-		ipv4 := Endpoint{e.Network, netip.AddrPortFrom(netstack.LoopbackIPv4, e.Addr.Port())}
-		automatic := s.published[e] == 0 && s.published[ipv4] == 0
-		settled := old != nil && (old.err == nil || (automatic && time.Now().Before(old.retryAt)))
-		if settled {
-			continue
-		}
-		p := &proxy{target: target}
-		if automatic && wouldShadow(e) {
-			p.err, p.retryAt = errWouldShadow, time.Now().Add(shadowInterval)
-		} else {
-			p.socket, p.err = s.startProxy(e, target)
-		}
-		s.proxies[e] = p
-		// Update reports a published port, and this machine may have no ::1.
-		matters := e.Addr.Addr().Is4() || (errors.Is(p.err, errWouldShadow) && plan[ipv4] == 0)
-		if err := p.err; err != nil && old == nil && automatic && matters {
-			s.cfg.Network.Warn(errs.Errorf(codes.FailedPrecondition, "local programs cannot reach the container's port %d/%s on localhost: %w", target, e.Network, err).
-				WithHint("if they need to, add -p LOCAL:%d to the container's flags", target))
-		}
+		s.ensureProxyLocked(e, target, plan)
+	}
+}
+
+// ensureProxyLocked starts the proxy at e, unless it runs already or must wait for its next attempt.
+func (s *Sidecar) ensureProxyLocked(e Endpoint, target uint16, plan map[Endpoint]uint16) {
+	old := s.proxies[e]
+	// A published port has a twin on ::1.
+	ipv4 := Endpoint{e.Network, netip.AddrPortFrom(netstack.LoopbackIPv4, e.Addr.Port())}
+	automatic := s.published[e] == 0 && s.published[ipv4] == 0
+	settled := old != nil && (old.err == nil || (automatic && time.Now().Before(old.retryAt)))
+	if settled {
+		return
+	}
+	p := &proxy{target: target}
+	if automatic && wouldShadow(e) {
+		p.err, p.retryAt = errWouldShadow, time.Now().Add(shadowInterval)
+	} else {
+		p.socket, p.err = s.startProxy(e, target)
+	}
+	s.proxies[e] = p
+	// Update reports a published port, and this machine may have no ::1.
+	matters := e.Addr.Addr().Is4() || (errors.Is(p.err, errWouldShadow) && plan[ipv4] == 0)
+	if err := p.err; err != nil && old == nil && automatic && matters {
+		s.cfg.Network.Warn(errs.Errorf(codes.FailedPrecondition,
+			"local programs cannot reach the container's port %d/%s on localhost: %w", target, e.Network, err).
+			WithHint("if they need to, add -p LOCAL:%d to the container's flags", target))
 	}
 }
 

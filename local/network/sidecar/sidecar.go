@@ -314,14 +314,16 @@ func (s *Sidecar) writeHosts(ctx context.Context) error {
 	for name, ip := range s.hosts {
 		fmt.Fprintln(&text, ip, name)
 	}
-	fmt.Fprintf(&text, "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n%s %s\n%s %s\n", own, s.cfg.Hostname, netstack.Gateway, HostName)
+	text.WriteString("127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n")
+	fmt.Fprintf(&text, "%s %s\n%s %s\n", own, s.cfg.Hostname, netstack.Gateway, HostName)
 	return s.link.writeFile(ctx, "/etc/hosts", fileMode, strings.NewReader(text.String()))
 }
 
 // Wait returns when the sidecar has ended, with the reason. That is an error even after Close.
 func (s *Sidecar) Wait() error {
 	<-s.exited
-	return errs.Errorf(codes.Unavailable, "the sidecar container %s has ended: %w", s.Name, cmp.Or(s.failure, errors.New("its input was closed"))).
+	cause := cmp.Or(s.failure, errors.New("its input was closed"))
+	return errs.Errorf(codes.Unavailable, "the sidecar container %s has ended: %w", s.Name, cause).
 		WithHint("check that Docker is running, and start the session again")
 }
 

@@ -90,7 +90,8 @@ func locateFiles(ctx context.Context, name string, volumes []*volume) (files []F
 	if !slices.ContainsFunc(volumes, (*volume).isFile) {
 		return nil, nil
 	}
-	dir, err := docker(ctx, nil, "inspect", "--format", `{{range .Mounts}}{{if eq .Destination "`+filesDir+`"}}{{.Source}}{{end}}{{end}}`, name)
+	const sourceFormat = `{{range .Mounts}}{{if eq .Destination "` + filesDir + `"}}{{.Source}}{{end}}{{end}}`
+	dir, err := docker(ctx, nil, "inspect", "--format", sourceFormat, name)
 	for _, v := range volumes {
 		if v.isFile() {
 			files = append(files, File{path.Join(dir, path.Base(v.remote)), v.Real})
@@ -199,7 +200,8 @@ func (l *link) writeFile(ctx context.Context, name string, mode uint32, r io.Rea
 		if readErr != nil {
 			return readErr
 		}
-		_, err := l.call(ctx, frameWrite, slices.Concat(le.AppendUint32(le.AppendUint32(nil, mode), uint32(offset)), encodePaths(name), chunk))
+		header := le.AppendUint32(le.AppendUint32(nil, mode), uint32(offset))
+		_, err := l.call(ctx, frameWrite, slices.Concat(header, encodePaths(name), chunk))
 		if err != nil || len(chunk) < chunkSize {
 			return err
 		}

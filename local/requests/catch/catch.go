@@ -77,7 +77,14 @@ func (s Spec) intercepts() (specs []client.InterceptSpec) {
 	}
 	name := strings.TrimRight(fmt.Sprintf("catch-%.50s", path.Base(s.Workload)), "-._")
 	for i, port := range ports {
-		spec := client.InterceptSpec{Name: name, Namespace: s.Namespace, Workload: s.Workload, Port: port, Filter: s.Filter, Catch: &s.Catch}
+		spec := client.InterceptSpec{
+			Name:      name,
+			Namespace: s.Namespace,
+			Workload:  s.Workload,
+			Port:      port,
+			Filter:    s.Filter,
+			Catch:     &s.Catch,
+		}
 		if i > 0 {
 			spec.Name += fmt.Sprint("-", i+1)
 		}
@@ -124,7 +131,8 @@ func runSession(ctx context.Context, cfg Config, spec Spec, h Handler) error {
 	err = w.start(startCtx, spec)
 	// Unlike an intercept, a catch takes no traffic away, so the user need not choose a port.
 	if len(spec.Ports) == 0 && errs.Code(err) == codes.InvalidArgument {
-		spec.Ports = listTCPPorts(startCtx, cfg.Pool, cmp.Or(spec.Namespace, cfg.Context.Namespace, client.DefaultNamespace), path.Base(spec.Workload))
+		namespace := cmp.Or(spec.Namespace, cfg.Context.Namespace, client.DefaultNamespace)
+		spec.Ports = listTCPPorts(startCtx, cfg.Pool, namespace, path.Base(spec.Workload))
 		if len(spec.Ports) > 0 {
 			err = w.start(startCtx, spec)
 		}

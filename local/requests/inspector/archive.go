@@ -66,12 +66,14 @@ func (a archive) write(id string, data []byte) error {
 
 func (a archive) read(id string, withBody bool) (*capture.Exchange, error) {
 	if !idPattern.MatchString(id) {
-		return nil, errs.Errorf(codes.NotFound, "%.40q is not the ID of a request", id).WithHint("leave it out for the last request; 'trivet replay --list' shows the IDs")
+		return nil, errs.Errorf(codes.NotFound, "%.40q is not the ID of a request", id).
+			WithHint("leave it out for the last request; 'trivet replay --list' shows the IDs")
 	}
 	f, err := os.Open(a.path(id))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, errs.Errorf(codes.NotFound, "request %s was evicted or cleared", id).
-			WithHint("the latest %d requests of each run are kept, up to %d MiB and for %.0f hours", capture.MaxExchanges, capture.MaxBytes>>20, maxAge.Hours())
+			WithHint("the latest %d requests of each run are kept, up to %d MiB and for %.0f hours",
+				capture.MaxExchanges, capture.MaxBytes>>20, maxAge.Hours())
 	} else if err != nil {
 		return nil, err
 	}

@@ -17,7 +17,8 @@ const maxName = 128
 var (
 	// secretStems mark a credential anywhere in a name, and secretWords only as whole words.
 	secretStems = strings.Fields(`password passwd passphrase passcode secret token credential authorization authentication cookie signature
-		assertion apikey privatekey accesskey accountkey signingkey encryptionkey sessionid sessid csrf xsrf wpnonce codeverifier samlresponse cardnumber`)
+		assertion apikey privatekey accesskey accountkey signingkey encryptionkey sessionid sessid
+		csrf xsrf wpnonce codeverifier samlresponse cardnumber`)
 	secretWords = strings.Fields("auth bearer cvc cvv hmac jwt otp pass pin pw pwd session sid sig totp")
 	// plainEndings are the last words of names that only describe a credential.
 	plainEndings = strings.Fields("at count endpoint length method type")
@@ -68,7 +69,9 @@ func findInField(f capture.Field) []span {
 	case f.Is("set-cookie"):
 		pair, _, _ := strings.Cut(f.Value, ";")
 		return findCookies(pair)
-	case isSecretName(f.Name), strings.HasSuffix(strings.ToLower(f.Name), "-key"), strings.HasPrefix(f.Value, "Bearer ") && !f.Is("www-authenticate"):
+	case isSecretName(f.Name),
+		strings.HasSuffix(strings.ToLower(f.Name), "-key"),
+		strings.HasPrefix(f.Value, "Bearer ") && !f.Is("www-authenticate"):
 		return []span{{start: len(schemePattern.FindString(f.Value)), end: len(f.Value)}}
 	}
 	return findInText(f.Value)
@@ -109,11 +112,7 @@ func findCredentials(s string, binary bool) (spans []span) {
 		rest := s[i:]
 		switch s[i] {
 		case ':':
-			if strings.HasPrefix(rest, "://") {
-				found = findURLPassword(s, i+len("://"))
-			} else if found = findJSONValue(s, i); found == (span{}) {
-				found = findLiteralValue(s, i)
-			}
+			found = findAfterColon(s, i)
 		case 'B', 'b':
 			found = findBearerToken(s, i)
 		case '=':
@@ -136,6 +135,17 @@ func findCredentials(s string, binary bool) (spans []span) {
 		}
 	}
 	return spans
+}
+
+// findAfterColon examines the URL, the JSON member or the literal whose colon is at s[colon].
+func findAfterColon(s string, colon int) span {
+	if strings.HasPrefix(s[colon:], "://") {
+		return findURLPassword(s, colon+len("://"))
+	}
+	if found := findJSONValue(s, colon); found != (span{}) {
+		return found
+	}
+	return findLiteralValue(s, colon)
 }
 
 const (
@@ -331,7 +341,8 @@ func findPart(s string, start int) span {
 		}
 	}
 	head := spanUntil(s, start, newline+newline)
-	if content := spanUntil(s, min(len(s), head.end+2*len(newline)), newline+delimiter); content.end > content.start || head.end-start < maxName {
+	content := spanUntil(s, min(len(s), head.end+2*len(newline)), newline+delimiter)
+	if content.end > content.start || head.end-start < maxName {
 		return content
 	}
 	return head // malformed; skipping it keeps the search linear

@@ -32,22 +32,7 @@ func formatCurl(e *capture.Exchange, reveal bool) (string, error) {
 	if r.undecoded != nil {
 		return "", notReplayablef("the body cannot be decoded: %w", r.undecoded)
 	}
-	lines := []string{formatCurlTarget(e, r)}
-	for _, f := range r.header.Without("content-length", "content-encoding", "transfer-encoding", "trailer") {
-		if f.Value == "" {
-			lines = append(lines, "-H "+quoteWord(f.Name+";")) // curl's syntax for an empty value
-		} else {
-			lines = append(lines, "-H "+quoteWord(f.Name+": "+f.Value))
-		}
-	}
-	for _, name := range []string{"Accept", "User-Agent", "Content-Type"} {
-		if r.header.Get(name) == "" && (name != "Content-Type" || r.body != "") {
-			lines = append(lines, "-H "+name+":") // removes curl's default
-		}
-	}
-	if r.header.Get("accept-encoding") != "" {
-		lines = append(lines, "--compressed")
-	}
+	lines := append([]string{formatCurlTarget(e, r)}, formatCurlHeader(r)...)
 	switch {
 	case r.body == "" && r.header.Get("content-length") != "":
 		lines = append(lines, "-H 'Content-Length: 0'")
@@ -65,6 +50,26 @@ func formatCurl(e *capture.Exchange, reveal bool) (string, error) {
 		command += "\n# The request also had trailers, which curl cannot send."
 	}
 	return command, nil
+}
+
+// formatCurlHeader returns the options that make curl send the request's header fields, and none of its own.
+func formatCurlHeader(r *maskedRequest) (lines []string) {
+	for _, f := range r.header.Without("content-length", "content-encoding", "transfer-encoding", "trailer") {
+		if f.Value == "" {
+			lines = append(lines, "-H "+quoteWord(f.Name+";")) // curl's syntax for an empty value
+		} else {
+			lines = append(lines, "-H "+quoteWord(f.Name+": "+f.Value))
+		}
+	}
+	for _, name := range []string{"Accept", "User-Agent", "Content-Type"} {
+		if r.header.Get(name) == "" && (name != "Content-Type" || r.body != "") {
+			lines = append(lines, "-H "+name+":") // removes curl's default
+		}
+	}
+	if r.header.Get("accept-encoding") != "" {
+		lines = append(lines, "--compressed")
+	}
+	return lines
 }
 
 func formatCurlTarget(e *capture.Exchange, r *maskedRequest) string {

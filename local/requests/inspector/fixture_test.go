@@ -43,7 +43,13 @@ type fixture struct {
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{T: t, dir: t.TempDir(), received: make(chan received, 2*maxReplays)}
 	socket := filepath.Join(f.dir, "s")
-	f.origin = capture.Origin{Destination: capture.Destination{Workload: "web", Port: 1}, Intercept: "api", Network: "unix", Address: socket, Dial: func(context.Context) (net.Conn, error) { return net.Dial("unix", socket) }}
+	f.origin = capture.Origin{
+		Destination: capture.Destination{Workload: "web", Port: 1},
+		Intercept:   "api",
+		Network:     "unix",
+		Address:     socket,
+		Dial:        func(context.Context) (net.Conn, error) { return net.Dial("unix", socket) },
+	}
 	ln, err := net.Listen("unix", socket)
 	if err != nil {
 		t.Fatal(err)

@@ -76,6 +76,11 @@ func formatBody(msg maskedMessage) []Section {
 	return sections
 }
 
+// isSmallForm reports whether data is a URL-encoded form that can be shown in full.
+func isSmallForm(data string) bool {
+	return len(data) <= maxShown && strings.Count(data, "&") < maxPairs && formPattern.MatchString(data)
+}
+
 func formatData(data, contentType string) Section {
 	// The content type is often wrong, so each format must also parse.
 	kind, _, _ := mime.ParseMediaType(contentType)
@@ -92,7 +97,7 @@ func formatData(data, contentType string) Section {
 			s.Note = omittedNote
 		}
 		return s
-	case kind == "application/x-www-form-urlencoded" && len(data) <= maxShown && strings.Count(data, "&") < maxPairs && formPattern.MatchString(data):
+	case kind == "application/x-www-form-urlencoded" && isSmallForm(data):
 		return Section{Format: "form", Pairs: parsePairs(data)}
 	case strings.HasSuffix(kind, "xml") && indentXML(&out, data):
 		return Section{Format: "XML", Text: out.String()}

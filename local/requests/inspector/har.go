@@ -39,7 +39,8 @@ func EncodeHAR(results iter.Seq2[json.RawMessage, error]) ([]byte, error) {
 		case err != nil:
 			return nil, err
 		case size > maxHAR:
-			return nil, errs.Errorf(codes.OutOfRange, "the export exceeds %d MiB", maxHAR>>20).WithHint("use the filter to select fewer requests")
+			return nil, errs.Errorf(codes.OutOfRange, "the export exceeds %d MiB", maxHAR>>20).
+				WithHint("use the filter to select fewer requests")
 		default:
 			entries = append(entries, entry)
 		}
@@ -51,7 +52,8 @@ func EncodeHAR(results iter.Seq2[json.RawMessage, error]) ([]byte, error) {
 		comment += fmt.Sprintf(" Requests evicted during the export: %d.", len(missing))
 	}
 	creator := object{"name": "trivet", "version": build.Version}
-	return json.Marshal(object{"log": object{"version": "1.2", "creator": creator, "pages": []object{}, "entries": entries, "comment": comment}})
+	log := object{"version": "1.2", "creator": creator, "pages": []object{}, "entries": entries, "comment": comment}
+	return json.Marshal(object{"log": log})
 }
 
 // A harSource is the member "_trivet" of an entry. It has what HAR cannot say.

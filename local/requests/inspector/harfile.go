@@ -36,7 +36,8 @@ func NewHARFile(stateDir, path string) (*HARFile, error) {
 			_, err = readHAR(path)
 		}
 		if !replaceable || err != nil {
-			return nil, errs.Errorf(codes.AlreadyExists, "%s exists and is not a HAR file", path).WithHint("remove it, or choose another name")
+			return nil, errs.Errorf(codes.AlreadyExists, "%s exists and is not a HAR file", path).
+				WithHint("remove it, or choose another name")
 		}
 	}
 	probe, err := os.CreateTemp(filepath.Dir(path), ".trivet-")
@@ -59,7 +60,8 @@ func (f *HARFile) Add(id string) error {
 	case f.end+int64(len(entry)) > maxHAR:
 		err = fmt.Errorf("the file would exceed %d MiB", maxHAR>>20)
 	case f.Count == 0:
-		const start = `{"log": {"version": "1.2", "creator": {"name": "trivet", "version": %q}, "comment": "Credentials are masked.", "pages": [], "entries": [`
+		const start = `{"log": {"version": "1.2", "creator": {"name": "trivet", "version": %q}, ` +
+			`"comment": "Credentials are masked.", "pages": [], "entries": [`
 		text = fmt.Appendf(nil, start+"\n%s"+harEnd, build.Version, entry)
 		err = atomicwriter.WriteFile(f.path, text, 0o600)
 	default:

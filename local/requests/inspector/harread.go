@@ -81,7 +81,8 @@ func parseHAR(data []byte) ([]harEntry, error) {
 	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 		return nil, fmt.Errorf("it is not a valid HAR file: line %d: %w", 1+bytes.Count(data[:syntax.Offset], []byte("\n")), err)
 	} else if mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		return nil, fmt.Errorf("it is not a valid HAR file: unexpected %s in %s", mismatch.Value, cmp.Or(mismatch.Field, "place of an object"))
+		place := cmp.Or(mismatch.Field, "place of an object")
+		return nil, fmt.Errorf("it is not a valid HAR file: unexpected %s in %s", mismatch.Value, place)
 	} else if err == nil && file.Log.Entries == nil {
 		return nil, errors.New("it is not a HAR file: log.entries is missing")
 	}
@@ -112,7 +113,12 @@ func (h harEntry) toRequest(name string) (*Request, error) {
 		Proto: "HTTP/1.1", Method: in.Method, Target: in.URL, Status: max(out.Status, 0), Done: true,
 		Request: capture.Message{Header: in.Headers, Trailer: in.Trailers, Body: body, Complete: true},
 		// HAR has the bodies without their codings.
-		Response: capture.Message{Header: out.Headers.Without("content-encoding", "transfer-encoding"), Trailer: out.Trailers, Body: content, Complete: out.Status > 0},
+		Response: capture.Message{
+			Header:   out.Headers.Without("content-encoding", "transfer-encoding"),
+			Trailer:  out.Trailers,
+			Body:     content,
+			Complete: out.Status > 0,
+		},
 	}
 	e.Start, _ = time.Parse(time.RFC3339, h.StartedDateTime) // it is only displayed
 	e.Total = time.Duration(h.Time * float64(time.Millisecond))
@@ -130,10 +136,7 @@ func (h harEntry) toRequest(name string) (*Request, error) {
 		partial, r.Host = h.Source.PartialResponse, ""
 		err = h.adaptOwn(e)
 	} else {
-		// Browsers leave out the bodies of redirects, and those that they have discarded.
-		partial = len(content) == 0 && e.Method != http.MethodHead && (out.Content.Size != 0 || e.Status/100 == 3) && e.Status != http.StatusNoContent
-		isAPI := h.ResourceType == "xhr" || h.ResourceType == "fetch"
-		r.Asset = !isAPI && (assetPattern.MatchString(h.ResourceType) || assetPattern.MatchString(out.Content.MimeType))
+		partial, r.Asset = h.lacksResponseBody(len(content)), h.isAsset()
 		err = h.adaptForeign(e)
 	}
 	e.Request.Size, e.Response.Size = int64(len(e.Request.Body)), int64(len(content))
@@ -143,6 +146,23 @@ func (h harEntry) toRequest(name string) (*Request, error) {
 		r.Response.Partial, r.Response.Notes = true, append(r.Response.Notes, "The file lacks some or all of the body.")
 	}
 	return r, nil
+}
+
+// lacksResponseBody reports whether a browser has left out the body of the response, of which the file has
+// size bytes. Browsers leave out the bodies of redirects, and those that they have discarded.
+func (h harEntry) lacksResponseBody(size int) bool {
+	out := h.Response
+	mayHaveBody := h.Request.Method != http.MethodHead && out.Status != http.StatusNoContent
+	isRedirect := out.Status/100 == 3
+	return size == 0 && mayHaveBody && (out.Content.Size != 0 || isRedirect)
+}
+
+// isAsset reports whether a browser's request is for a static file.
+func (h harEntry) isAsset() bool {
+	if h.ResourceType == "xhr" || h.ResourceType == "fetch" {
+		return false // a call of an API, whatever it returns
+	}
+	return assetPattern.MatchString(h.ResourceType) || assetPattern.MatchString(h.Response.Content.MimeType)
 }
 
 // adaptOwn completes a request that trivet wrote. An error says why it cannot be sent.
@@ -168,18 +188,9 @@ func (h harEntry) adaptOwn(e *capture.Exchange) error {
 // the browser's cache. An error says why it cannot be sent.
 func (h harEntry) adaptForeign(e *capture.Exchange) error {
 	header, post := e.Request.Header, h.Request.PostData
-	var cookies []string
-	for _, f := range header {
-		if f.Is("cookie") { // HTTP/2 may have one field for each
-			cookies = append(cookies, f.Value)
-		}
-	}
-	if cookies == nil {
-		for _, c := range h.Request.Cookies {
-			cookies = append(cookies, c.Name+"="+c.Value)
-		}
-	}
-	header = slices.DeleteFunc(header.Without("cookie", "transfer-encoding"), func(f capture.Field) bool { return strings.HasPrefix(f.Name, ":") })
+	cookies := h.listCookies(header)
+	isPseudo := func(f capture.Field) bool { return strings.HasPrefix(f.Name, ":") }
+	header = slices.DeleteFunc(header.Without("cookie", "transfer-encoding"), isPseudo)
 	if cookies != nil {
 		header = append(header, capture.Field{Name: "Cookie", Value: strings.Join(cookies, "; ")})
 	}
@@ -208,6 +219,21 @@ func (h harEntry) adaptForeign(e *capture.Exchange) error {
 	return nil
 }
 
+// listCookies returns the values of the Cookie fields in header, or else the cookies that the entry lists.
+func (h harEntry) listCookies(header capture.Fields) (cookies []string) {
+	for _, f := range header {
+		if f.Is("cookie") { // HTTP/2 may have one field for each
+			cookies = append(cookies, f.Value)
+		}
+	}
+	if cookies == nil {
+		for _, c := range h.Request.Cookies {
+			cookies = append(cookies, c.Name+"="+c.Value)
+		}
+	}
+	return cookies
+}
+
 // encodeParams sets the body of m to a form that the file has only as fields.
 func (c harContent) encodeParams(m *capture.Message) error {
 	kind, params, _ := mime.ParseMediaType(m.Header.Get("content-type"))
@@ -225,7 +251,8 @@ func (c harContent) encodeParams(m *capture.Message) error {
 	m.Body = []byte(strings.Join(pairs, "&"))
 	if kind == "multipart/form-data" {
 		_ = w.Close()
-		m.Body, m.Header = parts.Bytes(), append(m.Header.Without("content-type"), capture.Field{Name: "Content-Type", Value: w.FormDataContentType()})
+		m.Body = parts.Bytes()
+		m.Header = append(m.Header.Without("content-type"), capture.Field{Name: "Content-Type", Value: w.FormDataContentType()})
 	}
 	return nil
 }

@@ -8,10 +8,12 @@ import (
 // FuzzHAR checks that no file crashes the reader, or yields a request with a placeholder or a forged line.
 func FuzzHAR(f *testing.F) {
 	for _, entry := range []string{
-		`{"request":{"method":"GET","url":"https://a/b?c","headers":[{"name":":path","value":"/"},{"name":"cookie","value":"a=*masked-1*"}]},"response":{"status":304}}`,
+		`{"request":{"method":"GET","url":"https://a/b?c","headers":[{"name":":path","value":"/"},{"name":"cookie","value":"a=*masked-1*"}]},` +
+			`"response":{"status":304}}`,
 		`{"request":{"method":"POST","url":"http://a","postData":{"mimeType":"multipart/form-data; boundary=b","params":[{"name":"a","value":"b"}]}}}`,
 		`{"request":{"method":"PUT","url":"http://a/","headers":[{"name":"content-type","value":"application/grpc"},{"name":"grpc-encoding","value":"gzip"}],
-			"postData":{"text":"AQAAAAEA","_encoding":"base64"}},"response":{"status":200,"content":{"text":"{}"}},"_trivet":{"id":"abcd-1","port":80,"encodedBody":"AA=="}}`,
+			"postData":{"text":"AQAAAAEA","_encoding":"base64"}},"response":{"status":200,"content":{"text":"{}"}},` +
+			`"_trivet":{"id":"abcd-1","port":80,"encodedBody":"AA=="}}`,
 	} {
 		f.Add([]byte(`{"log":{"entries":[` + entry + `]}}`))
 	}

@@ -179,13 +179,17 @@ func (h *History) replay(ctx context.Context, req replayRequest) (string, error)
 	case p == nil:
 		const advice = "start your program first: trivet run %s -n %s -- COMMAND"
 		if o := h.findPortOwner(ctx, e.Port); o != nil {
-			return "", errs.Errorf(codes.FailedPrecondition, "the request is for %s/%s, but the program on localhost:%d runs for %s/%s", e.Namespace, e.Workload, e.Port, o.Namespace, o.Workload).
-				WithHint(advice+"; to choose a port yourself, add --to PORT to the replay", errs.ShellQuote(e.Workload), errs.ShellQuote(e.Namespace))
+			return "", errs.Errorf(codes.FailedPrecondition,
+				"the request is for %s/%s, but the program on localhost:%d runs for %s/%s",
+				e.Namespace, e.Workload, e.Port, o.Namespace, o.Workload).
+				WithHint(advice+"; to choose a port yourself, add --to PORT to the replay",
+					errs.ShellQuote(e.Workload), errs.ShellQuote(e.Namespace))
 		}
 		d, err := h.replayFromHere(ctx, req, podPortOrigin(e.Destination, new(net.Dialer).DialContext, advice))
 		return d.ID, err
 	case p.Run == "":
-		return "", errs.Errorf(codes.FailedPrecondition, "the intercept of %s/%s keeps no requests, so it cannot show a replay", e.Namespace, e.Workload).
+		return "", errs.Errorf(codes.FailedPrecondition,
+			"the intercept of %s/%s keeps no requests, so it cannot show a replay", e.Namespace, e.Workload).
 			WithHint("restart it without --no-capture")
 	}
 	return replayMethod.Call(ctx, h.stateDir, p.name, req)

@@ -142,7 +142,8 @@ func encodeHTTP1(e *capture.Exchange) []byte {
 	}
 	fmt.Fprintf(&out, "%s %s %s\r\n", e.Method, e.Target, e.Proto)
 	header, body := e.Request.Header, e.Request.Body
-	if codings := strings.Split(strings.ToLower(header.Get("transfer-encoding")), ","); strings.TrimSpace(codings[len(codings)-1]) == "chunked" {
+	codings := strings.Split(strings.ToLower(header.Get("transfer-encoding")), ",")
+	if strings.TrimSpace(codings[len(codings)-1]) == "chunked" {
 		writeFields(header.Without("content-length"))
 		chunks := httputil.NewChunkedWriter(&out)
 		_, _ = chunks.Write(body)
@@ -151,7 +152,8 @@ func encodeHTTP1(e *capture.Exchange) []byte {
 		return out.Bytes()
 	}
 	length, declared := strconv.Itoa(len(body)), header.Get("content-length")
-	needsLength := len(body) > 0 || declared != "" || e.Method == http.MethodPost || e.Method == http.MethodPut || e.Method == http.MethodPatch
+	expectsBody := e.Method == http.MethodPost || e.Method == http.MethodPut || e.Method == http.MethodPatch
+	needsLength := len(body) > 0 || declared != "" || expectsBody
 	if needsLength && declared != length {
 		header = append(header.Without("content-length"), capture.Field{Name: "Content-Length", Value: length})
 	}

@@ -52,7 +52,8 @@ func TestReplayHTTP2(t *testing.T) {
 	id := formatID(f.run, number)
 	for range 2 { // the second time from the capture of real frames
 		r, d := f.replay(id)
-		if got := fmt.Sprintln(r.Proto, r.Host, r.RequestURI, r.Header["Te"], r.Trailer); got != "HTTP/2.0 api /{a}?b [trailers] map[Sum:[1]]\n" || r.body != body {
+		if got := fmt.Sprintln(r.Proto, r.Host, r.RequestURI, r.Header["Te"], r.Trailer); got != "HTTP/2.0 api /{a}?b [trailers] map[Sum:[1]]\n" ||
+			r.body != body {
 			t.Errorf("received %s with %d bytes", got, len(r.body))
 		}
 		id = d.ID

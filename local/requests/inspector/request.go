@@ -187,20 +187,27 @@ func checkUnmasked(e *capture.Exchange, maskedBinary bool, why string) error {
 	var places, flags, hints []string
 	for _, f := range e.Request.Header {
 		if place := "the header " + f.Name; Placeholder.MatchString(f.Name+":"+f.Value) && !slices.Contains(places, place) {
-			places, flags = append(places, place), append(flags, "-H "+errs.ShellQuote(f.Name+": "+schemePattern.FindString(f.Value)+"VALUE"))
+			places = append(places, place)
+			flags = append(flags, "-H "+errs.ShellQuote(f.Name+": "+schemePattern.FindString(f.Value)+"VALUE"))
 		}
 	}
 	if flags != nil {
 		hints = append(hints, "add "+strings.Join(flags, " "))
 	}
-	for _, part := range []capture.Field{{Name: "the URL", Value: e.Method + " " + e.Target}, {Name: "the body", Value: string(e.Request.Body)}, {Name: "the trailers", Value: fmt.Sprint(e.Request.Trailer)}} {
+	for _, part := range []capture.Field{
+		{Name: "the URL", Value: e.Method + " " + e.Target},
+		{Name: "the body", Value: string(e.Request.Body)},
+		{Name: "the trailers", Value: fmt.Sprint(e.Request.Trailer)},
+	} {
 		unescaped := strings.NewReplacer("%2A", "*", "%2a", "*").Replace(part.Value) // as in a form
 		if found := slices.Compact(Placeholder.FindAllString(unescaped, 10)); found != nil {
-			places, hints = append(places, part.Name), append(hints, fmt.Sprintf("in the file, replace %s in %s", strings.Join(found, ", "), part.Name))
+			places = append(places, part.Name)
+			hints = append(hints, fmt.Sprintf("in the file, replace %s in %s", strings.Join(found, ", "), part.Name))
 		}
 	}
 	if maskedBinary {
-		places, hints = append(places, "the binary body"), append(hints, "catch the request on this machine, because a binary body cannot be edited")
+		places = append(places, "the binary body")
+		hints = append(hints, "catch the request on this machine, because a binary body cannot be edited")
 	}
 	if places == nil {
 		return nil

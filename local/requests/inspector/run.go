@@ -143,7 +143,8 @@ func podPortOrigin(d capture.Destination, dial dialFunc, advice string) capture.
 		conn, err := dial(ctx, "tcp", address)
 		if errors.Is(err, sockutil.ErrConnRefused) {
 			return nil, errs.Errorf(codes.FailedPrecondition, "nothing is listening on %s", address).
-				WithHint(advice+"; if it listens on another port, add --to PORT to the replay", errs.ShellQuote(d.Workload), errs.ShellQuote(d.Namespace))
+				WithHint(advice+"; if it listens on another port, add --to PORT to the replay",
+					errs.ShellQuote(d.Workload), errs.ShellQuote(d.Namespace))
 		}
 		return conn, err
 	}}
@@ -157,7 +158,8 @@ func ParseAddress(address string) (o capture.Origin, _ error) {
 	} else if _, err := strconv.ParseUint(strings.TrimPrefix(address, ":"), 10, 16); err == nil {
 		o.Address = "localhost:" + strings.TrimPrefix(address, ":")
 	} else if _, _, err := net.SplitHostPort(o.Address); err != nil || strings.Contains(o.Address, "/") {
-		return o, errs.Errorf(codes.InvalidArgument, "invalid address %q", address).WithHint("use PORT, HOST:PORT or unix:PATH of a server without TLS")
+		return o, errs.Errorf(codes.InvalidArgument, "invalid address %q", address).
+			WithHint("use PORT, HOST:PORT or unix:PATH of a server without TLS")
 	}
 	network, address := o.Network, o.Address
 	o.Dial = func(ctx context.Context) (net.Conn, error) {

@@ -48,7 +48,10 @@ func TestReplayCaught(t *testing.T) {
 	if caught := f.list("is:caught"); len(caught) != 1 || caught[0].ID != d.ID {
 		t.Errorf("is:caught lists %+v, want only %s", caught, d.ID)
 	}
-	for address, want := range map[string]string{"https://a:1": "INVALID_ARGUMENT: invalid address", "unix:" + f.dir + "/none": "FAILED_PRECONDITION: no such file"} {
+	for address, want := range map[string]string{
+		"https://a:1":             "INVALID_ARGUMENT: invalid address",
+		"unix:" + f.dir + "/none": "FAILED_PRECONDITION: no such file",
+	} {
 		if _, err := f.open().ReplayTo(t.Context(), d.ID, address); !errtest.Is(err, want) {
 			t.Errorf("ReplayTo(%s) = %v, want %s", address, err, want)
 		}

@@ -90,7 +90,13 @@ type dialFunc = func(ctx context.Context, network, address string) (net.Conn, er
 // ServeSession takes the replays of a session, which stands in for the workloads that
 // destinations name without a port. dial reaches the session's localhost, and roundTrips returns
 // [Process.RoundTrips].
-func ServeSession(stateDir string, destinations []capture.Destination, dial dialFunc, roundTrips func() map[string]int, warn func(error)) (stop func(), err error) {
+func ServeSession(
+	stateDir string,
+	destinations []capture.Destination,
+	dial dialFunc,
+	roundTrips func() map[string]int,
+	warn func(error),
+) (stop func(), err error) {
 	mux := http.NewServeMux()
 	stopSaving := Register(mux, Config{
 		StateDir: stateDir, Store: &capture.Store{Cluster: destinations[0].Cluster}, Warn: warn, dialSession: dial, roundTrips: roundTrips,
@@ -198,7 +204,8 @@ func (s *server) replay(ctx context.Context, req replayRequest) (string, error) 
 	origins := s.listOrigins()
 	i, rank := chooseOrigin(e, origins)
 	if rank == 0 {
-		return "", errs.Errorf(codes.FailedPrecondition, "the intercept of %s/%s has just ended", e.Namespace, e.Workload).WithHint("try again")
+		return "", errs.Errorf(codes.FailedPrecondition, "the intercept of %s/%s has just ended", e.Namespace, e.Workload).
+			WithHint("try again")
 	}
 	if rank == sessionRank {
 		e.Origin = podPortOrigin(e.Destination, s.cfg.dialSession, "start your program in the session: trivet exec %s -n %s -- COMMAND")
@@ -224,7 +231,8 @@ func chooseOrigin(e *capture.Exchange, origins []capture.Origin) (index, rank in
 		func(o capture.Origin) bool { return o.Intercept == e.Intercept },
 	}
 	for i, prefers := range slices.Backward(preferences) {
-		if index := slices.IndexFunc(origins, func(o capture.Origin) bool { return o.Destination == e.Destination && prefers(o) }); index >= 0 {
+		matches := func(o capture.Origin) bool { return o.Destination == e.Destination && prefers(o) }
+		if index := slices.IndexFunc(origins, matches); index >= 0 {
 			return index, sessionRank + 1 + i
 		}
 	}

@@ -45,12 +45,24 @@ func (s Summary) Failed() bool {
 }
 
 func summarize(id string, e *capture.Exchange) Summary {
+	target := new(masker).maskTarget(e.Target[:min(len(e.Target), maxListedTarget)], e.Request.Header)
 	s := Summary{
-		ID: id, ReplayOf: e.ReplayOf, Destination: e.Destination, Intercept: e.Intercept, Status: e.Status, Start: e.Start, Duration: e.Total,
-		Method: fmt.Sprintf("%.20s", e.Method), Target: fmt.Sprintf("%.200s", new(masker).maskTarget(e.Target[:min(len(e.Target), maxListedTarget)], e.Request.Header)),
-		Pending: !e.Done, Aborted: e.Done && !e.Response.Complete, Pod: e.Pod, Ending: e.Ending,
+		ID:          id,
+		ReplayOf:    e.ReplayOf,
+		Destination: e.Destination,
+		Intercept:   e.Intercept,
+		Status:      e.Status,
+		Start:       e.Start,
+		Duration:    e.Total,
+		Method:      fmt.Sprintf("%.20s", e.Method),
+		Target:      fmt.Sprintf("%.200s", target),
+		Pending:     !e.Done,
+		Aborted:     e.Done && !e.Response.Complete,
+		Pod:         e.Pod,
+		Ending:      e.Ending,
 	}
-	if code, err := strconv.ParseUint(cmp.Or(e.Response.Trailer.Get("grpc-status"), e.Response.Header.Get("grpc-status")), 10, 32); err == nil {
+	grpcStatus := cmp.Or(e.Response.Trailer.Get("grpc-status"), e.Response.Header.Get("grpc-status"))
+	if code, err := strconv.ParseUint(grpcStatus, 10, 32); err == nil {
 		s.GRPCStatus = codes.Code(code).String()
 	}
 	return s
@@ -94,7 +106,8 @@ func matchTerm(r *maskedRequest, s Summary, term string) bool {
 		// Any other qualifier names a header.
 		return strings.Contains(strings.ToLower(r.header.Get(name)), value)
 	}
-	return strings.Contains(strings.ToLower(fmt.Sprintf("%s %s %d %dxx %s", s.Method, r.target, s.Status, s.Status/100, s.GRPCStatus)), term)
+	line := fmt.Sprintf("%s %s %d %dxx %s", s.Method, r.target, s.Status, s.Status/100, s.GRPCStatus)
+	return strings.Contains(strings.ToLower(line), term)
 }
 
 // Phases divides the duration of an exchange, as in HAR.
@@ -151,10 +164,17 @@ func describe(id string, e *capture.Exchange, reveal bool) Detail {
 	response := r.maskMessage(&e.Response)
 	_, query, _ := strings.Cut(r.target, "?")
 	d := Detail{
-		Summary: summarize(id, e), Phases: splitPhases(e.Timing), FullTarget: r.target, Proto: e.Proto, To: e.Address, Wiretap: e.Wiretap, Query: parsePairs(query),
-		Cluster: e.Cluster, exchange: e,
-		Request:  describeMessage(e, &e.Request, r.maskedMessage),
-		Response: describeMessage(e, &e.Response, response),
+		Summary:    summarize(id, e),
+		Phases:     splitPhases(e.Timing),
+		FullTarget: r.target,
+		Proto:      e.Proto,
+		To:         e.Address,
+		Wiretap:    e.Wiretap,
+		Query:      parsePairs(query),
+		Cluster:    e.Cluster,
+		exchange:   e,
+		Request:    describeMessage(e, &e.Request, r.maskedMessage),
+		Response:   describeMessage(e, &e.Response, response),
 	}
 	d.Masked = r.replaced
 	if e.From.IsValid() {
@@ -208,7 +228,8 @@ func listOmissions(e *capture.Exchange, raw *capture.Message, masked maskedMessa
 		notes = append(notes, "The headers were too large to capture in full.")
 	}
 	if kept := uint64(len(raw.Body)); uint64(raw.Size) > kept {
-		notes = append(notes, fmt.Sprintf("The body is truncated at %s and lacks its last %s.", render.Bytes(kept), render.Bytes(uint64(raw.Size)-kept)))
+		lost := uint64(raw.Size) - kept
+		notes = append(notes, fmt.Sprintf("The body is truncated at %s and lacks its last %s.", render.Bytes(kept), render.Bytes(lost)))
 	}
 	if masked.undecoded != nil {
 		notes = append(notes, fmt.Sprintf("Some or all of the body is omitted: %v.", masked.undecoded))

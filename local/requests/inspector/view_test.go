@@ -25,8 +25,16 @@ func TestBodies(t *testing.T) {
 		{"A: b", strings.Repeat("€", 1<<19), "€ [] " + omittedNote + "}] [The body is truncated"},
 		{"Content-Type: application/x-www-form-urlencoded", "b=1+%32&a=%zz", "[{b 1 2} {a %zz}]"},
 		{"Content-Type: text/xml", `<s:a x="1"><b>&lt;</b><c/></s:a>`, "<s:a x=\"1\">\n  <b>&lt;</b>\n  <c/>\n</s:a>"},
-		{"Content-Type: multipart/form-data; boundary=b", "--b\r\nContent-Disposition: form-data; name=f; filename=a.png\r\n\r\n\x89\r\n--b--", "f (a.png, 1 B) hex"},
-		{"Content-Type: application/grpc", "\x00\x00\x00\x00\x08\x0a\x02hi\x12\x02\x08\x01\x00\xff\xff\xff\xff", "1: \"hi\"\n2: {\n  1: 1\n}\n [] } {Message 2"},
+		{
+			"Content-Type: multipart/form-data; boundary=b",
+			"--b\r\nContent-Disposition: form-data; name=f; filename=a.png\r\n\r\n\x89\r\n--b--",
+			"f (a.png, 1 B) hex",
+		},
+		{
+			"Content-Type: application/grpc",
+			"\x00\x00\x00\x00\x08\x0a\x02hi\x12\x02\x08\x01\x00\xff\xff\xff\xff",
+			"1: \"hi\"\n2: {\n  1: 1\n}\n [] } {Message 2",
+		},
 		{"Content-Type: application/grpc\r\nGrpc-Encoding: gzip", fmt.Sprintf("\x01\x00\x00\x00%c%s", len(message), message), "1: 7"},
 		{"Content-Encoding: deflate, GZIP", gzipped(compress(zlib.NewWriter, "token=x")), "token=*masked-1*"},
 		{"Content-Encoding: br", compress(brotli.NewWriter, "hello"), "text hello"},

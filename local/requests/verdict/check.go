@@ -77,17 +77,25 @@ func (p *Report) Check(ctx context.Context, r *inspector.Request, build Build, b
 		result.Notes, err = t.findExtraWork(ctx)
 	}
 	if canCompare && result.NotChecked == "" {
-		p.Compared++
-		if result.Differences == nil && (result.Loose != nil || result.Masked != nil) {
-			p.Loose++
-		}
-		if result.Differences == nil && result.Sporadic != nil {
-			p.Sporadic++
-		}
+		p.countCompared(&result)
 	}
 	p.Sent++
 	p.Results = append(p.Results, result)
 	return &p.Results[len(p.Results)-1], t.now, err
+}
+
+// countCompared counts a request whose content was compared, and the reservations with which it has passed.
+func (p *Report) countCompared(result *Result) {
+	p.Compared++
+	if result.Differences != nil {
+		return
+	}
+	if result.Loose != nil || result.Masked != nil {
+		p.Loose++
+	}
+	if result.Sporadic != nil {
+		p.Sporadic++
+	}
 }
 
 // A trial holds the answers to one request.
@@ -123,20 +131,8 @@ func (t *trial) runRounds(ctx context.Context, route *routeMemory) error {
 	t.request.MakeUnconditional()
 	t.evidence = newEvidence(route)
 	for pauses := 0; ; {
-		answers, err := t.askBoth(ctx)
-		if _, canCompare := t.judgeStatus(); err != nil || !canCompare {
+		if again, err := t.runRound(ctx); !again {
 			return err
-		}
-		docs := mapTriple(answers, t.newRevealedDocument)
-		t.rounds = append(t.rounds, answers)
-		t.evidence.addRound(compareDocuments(docs))
-		if t.evidence.hasNewSuspect() {
-			if err := t.runControls(ctx, docs); err != nil || t.stale != "" {
-				return err
-			}
-		}
-		if !t.evidence.needsRound() {
-			return nil
 		}
 		if t.evidence.hasNewSuspect() && pauses < maxPauses {
 			pauses++
@@ -145,6 +141,23 @@ func (t *trial) runRounds(ctx context.Context, route *routeMemory) error {
 			}
 		}
 	}
+}
+
+// runRound compares one more set of answers, and reports whether another round is needed. After an error, none is.
+func (t *trial) runRound(ctx context.Context) (again bool, err error) {
+	answers, err := t.askBoth(ctx)
+	if _, canCompare := t.judgeStatus(); err != nil || !canCompare {
+		return false, err
+	}
+	docs := mapTriple(answers, t.newRevealedDocument)
+	t.rounds = append(t.rounds, answers)
+	t.evidence.addRound(compareDocuments(docs))
+	if t.evidence.hasNewSuspect() {
+		if err := t.runControls(ctx, docs); err != nil || t.stale != "" {
+			return false, err
+		}
+	}
+	return t.evidence.needsRound(), nil
 }
 
 // askBoth asks the build between two answers of the baseline. It leaves out the second if the first is stale.

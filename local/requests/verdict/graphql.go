@@ -76,6 +76,11 @@ func listGraphQLRequests(d inspector.Detail) []map[string]any {
 	case d.Method != http.MethodPost || inURL["query"] != nil: // servers disagree on whether the URL or the body wins
 		return nil
 	}
+	return listPostedRequests(d, inURL)
+}
+
+// listPostedRequests returns the parameters of each request in the body of d. inURL has those of its URL.
+func listPostedRequests(d inspector.Detail, inURL map[string]any) []map[string]any {
 	requests := decodeObjects(d.Request.Content)
 	if kind, _, _ := strings.Cut(d.Request.Header.Get("content-type"), ";"); kind == "application/graphql" {
 		requests = []map[string]any{{"query": d.Request.Content, "operationName": inURL["operationName"]}}

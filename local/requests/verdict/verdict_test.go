@@ -80,16 +80,25 @@ func TestCheckBodies(t *testing.T) {
 		{name: "spelling of JSON", was: `{"a":1,"b":2}`, now: `{"b": 2.0, "a": 1}`},
 		{name: "missing field", was: `{"a":1,"b":2}`, now: `{"a":1}`, want: different(".b")},
 		{name: "order", was: `[1,2,3]`, now: `[3,2,1]`, want: different("the order of .[]")},
-		{name: "element found by its ID", was: `[{"id":1,"n":5},{"id":2,"n":6}]`, now: `[{"id":2,"n":7},{"id":1,"n":5}]`, want: different(".[].n", "the order of .[]")},
+		{
+			name: "element found by its ID", was: `[{"id":1,"n":5},{"id":2,"n":6}]`, now: `[{"id":2,"n":7},{"id":1,"n":5}]`,
+			want: different(".[].n", "the order of .[]"),
+		},
 		{name: "time in a recording", was: `{"at":"2026-01-01T10:00:00Z"}`, now: `{"at":"2026-01-02T11:00:00Z"}`, want: different(".at")},
 		{name: "ignored field", was: `{"a":{"id":1},"n":1}`, now: `{"a":{"id":2},"n":2}`, ignore: []string{"id"}, want: different(".n")},
 		{name: "version of a static file", was: `<script src="a.js?v=1">`, now: `<script src="a.js?v=2">`, live: true},
 		{name: "noise", was: `{"id":"NEW","n":1}`, now: `{"id":"NEW","n":1}`, live: true, want: outcome{Loose: []string{".id"}}},
-		{name: "field beside noise", was: `{"id":"NEW","n":1}`, now: `{"id":"NEW","n":2}`, live: true, want: outcome{Different: []string{".n"}, Loose: []string{".id"}}},
+		{
+			name: "field beside noise", was: `{"id":"NEW","n":1}`, now: `{"id":"NEW","n":2}`, live: true,
+			want: outcome{Different: []string{".n"}, Loose: []string{".id"}},
+		},
 		{name: "word beside noise", was: "NEW costs 5", now: "NEW costs 6", live: true, want: outcome{Different: []string{"body"}, Loose: []string{"body"}}},
 		{name: "noisy field vanishes", was: `{"id":"NEW","n":1}`, now: `{"n":1}`, live: true, want: different(".id")},
 		{name: "masked value", was: `{"token":"a"}`, now: `{"token":"b"}`, live: true, want: different(".token")},
-		{name: "only noise", was: "NEW", now: "NEW", live: true, want: outcome{Loose: []string{"body"}, NotChecked: "cluster answers with another body each time"}},
+		{
+			name: "only noise", was: "NEW", now: "NEW", live: true,
+			want: outcome{Loose: []string{"body"}, NotChecked: "cluster answers with another body each time"},
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			// The pauses between the baseline's answers take no time in a bubble.

@@ -60,7 +60,8 @@ func (m Method[In, Out]) Call(ctx context.Context, stateDir, process string, in 
 			return out.Value, gone
 		}
 		pid, _, _ := strings.Cut(process, "-")
-		return out.Value, errs.Errorf(codes.Unavailable, "query intercept process %s: %w", pid, err).WithHint("resume the process if it is suspended")
+		return out.Value, errs.Errorf(codes.Unavailable, "query intercept process %s: %w", pid, err).
+			WithHint("resume the process if it is suspended")
 	}
 	if out.Error != nil {
 		return out.Value, out.Error

@@ -88,7 +88,8 @@ func listProcesses(dir string) (names []string, err error) {
 	}
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
-		if name, ok := strings.CutSuffix(e.Name(), socketSuffix); ok && namePattern.MatchString(name) && !removeIfStale(filepath.Join(dir, name)) {
+		name, ok := strings.CutSuffix(e.Name(), socketSuffix)
+		if ok && namePattern.MatchString(name) && !removeIfStale(filepath.Join(dir, name)) {
 			names = append(names, name)
 		}
 	}

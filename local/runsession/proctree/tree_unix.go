@@ -78,7 +78,13 @@ func startSupervisor(cmd *exec.Cmd) (*Tree, error) {
 	if err := supervisor.Start(); err != nil {
 		return nil, errors.Join(err, requests.Close(), replies.Close())
 	}
-	return &Tree{supervisor: supervisor, pipe: requests, requests: gob.NewEncoder(requests), replyPipe: replies, replies: gob.NewDecoder(replies)}, nil
+	return &Tree{
+		supervisor: supervisor,
+		pipe:       requests,
+		requests:   gob.NewEncoder(requests),
+		replyPipe:  replies,
+		replies:    gob.NewDecoder(replies),
+	}, nil
 }
 
 // Signal sends sig to the command alone.
