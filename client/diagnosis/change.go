@@ -84,6 +84,13 @@ type episode struct {
 	evidence float64
 }
 
+const (
+	// maxSegmentGap is the longest time between the bad requests of two segments that belong to one episode.
+	maxSegmentGap = 10 * time.Second
+	// minControlLength is how long better requests must go on before they replace the control.
+	minControlLength = 30 * time.Second
+)
+
 // findEpisodes returns the episodes among some points, in order. The control of each is all before it that
 // was no trouble.
 func findEpisodes(all points, isBad func(point) bool) (episodes []episode) {
@@ -95,7 +102,7 @@ func findEpisodes(all points, isBad func(point) bool) (episodes []episode) {
 		if min(run.worseThan(control), next.worseThan(control)) < suggestive {
 			return false
 		}
-		return all[run.from:run.to].where(isBad).period().gap(all[next.from:next.to].where(isBad).period()) < lasting
+		return all[run.from:run.to].where(isBad).period().gap(all[next.from:next.to].where(isBad).period()) < maxSegmentGap
 	}
 	var control tally
 	for segments := divide(all, isBad); len(segments) > 0; {
@@ -112,7 +119,7 @@ func findEpisodes(all points, isBad func(point) bool) (episodes []episode) {
 			for _, bad := range cutAtPauses(ps, isBad) {
 				episodes = append(episodes, episode{bad, evidence})
 			}
-		case control.worseThan(run.tally) >= significant && ps.lasts(maxPause):
+		case control.worseThan(run.tally) >= significant && ps.lasts(minControlLength):
 			control = run.tally // the recording began in trouble, or in a warm-up
 		default:
 			control = control.plus(run.tally)

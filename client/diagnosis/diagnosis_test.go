@@ -31,7 +31,8 @@ func newShop() *shop {
 	s.web, s.api = s.addService("web", "http", 1), s.addService("api", "http", 2)
 	s.db, s.cache = s.addService("db", "postgres", 1), s.addService("cache", "unknown", 1)
 	s.insert, s.lookup = s.db.addRoute("INSERT", "INSERT INTO user VALUES (?)"), s.addService("resolver", "dns", 0).addRoute("A", "api.shop.svc.cluster.local")
-	s.items = s.web.addRoute("GET", "/items", s.lookup, s.api.addRoute("GET", "/items", s.cache.addRoute("", ""), s.db.addRoute("SELECT", "SELECT * FROM items")))
+	s.items = s.web.addRoute("GET", "/items", s.lookup,
+		s.api.addRoute("GET", "/items", s.cache.addRoute("", ""), s.db.addRoute("SELECT", "SELECT * FROM items")))
 	s.order = s.web.addRoute("POST", "/order", s.lookup, s.api.addRoute("POST", "/order", s.insert))
 	return s
 }

@@ -50,11 +50,11 @@ func isSameFault(fault, f *finding) bool {
 
 // outlasts reports whether f is something else than the fault, and has gone on after it. What has ended explains nothing.
 func outlasts(f, fault *finding) bool {
-	aftermath := maxPause // requests go on failing for a while after an exit or a repair
+	allowed := aftermath
 	if fault.isPlain {
-		aftermath = lasting // its own requests would have shown that too
+		allowed = settleTime // its own requests would have shown an aftermath too
 	}
-	return f.Kind != fault.Kind && f.span.end.Sub(fault.span.end) > aftermath
+	return f.Kind != fault.Kind && f.span.end.Sub(fault.span.end) > allowed
 }
 
 // hasSameRequests reports whether the fault already explains the requests that f only restates.
@@ -86,7 +86,7 @@ func shareRouteOrCaller(a, b *trouble) bool {
 
 // arisesFromState reports whether f has begun while the culprit's state, such as an exit or a full disk, was bad.
 func arisesFromState(fault, f *finding) bool {
-	if fault.state.isZero() || fault.isPartial || fault.state.gap(f.span) > maxPause {
+	if fault.state.isZero() || fault.isPartial || fault.state.gap(f.span) > aftermath {
 		return false
 	}
 	isWarning := fault.rule().isGradual && f.isNew() && slices.ContainsFunc(f.chain, (*trouble).isDelayed)
@@ -149,7 +149,7 @@ func (d *diagnosis) foldEffects(faults []*finding) []*finding {
 }
 
 func (d *diagnosis) isEffect(f, cause *finding) bool {
-	if cause.Workload == f.Workload || f.span.end.Sub(cause.span.end) >= maxPause {
+	if cause.Workload == f.Workload || f.span.end.Sub(cause.span.end) >= aftermath {
 		return false
 	}
 	return d.isOverloadedBy(f, cause) || d.suffersOutageOf(f, cause) || d.reactsToStateOf(f, cause)
@@ -158,7 +158,7 @@ func (d *diagnosis) isEffect(f, cause *finding) bool {
 // isOverloadedBy reports whether a server lacks the capacity for a caller's new calls.
 func (d *diagnosis) isOverloadedBy(f, cause *finding) bool {
 	getsCalls := cause.overloads == f.Workload || d.dependsOn(cause.overloads, f.Workload)
-	return f.rule().followsLoad && getsCalls && f.span.start.Sub(cause.span.start).Abs() < maxPause
+	return f.rule().followsLoad && getsCalls && f.span.start.Sub(cause.span.start).Abs() < maxReaction
 }
 
 // suffersOutageOf reports whether a pod has exited, failed its probe or run out of workers after a dependency was gone or hung.
@@ -169,7 +169,7 @@ func (d *diagnosis) suffersOutageOf(f, cause *finding) bool {
 	return slices.ContainsFunc(cause.chain, func(t *trouble) bool {
 		isOwnCall := t.self == f.Workload && !t.isServed()
 		isOutage := t.isDelayed() || t.route().isSetup()
-		cameFirst := t.start.Before(f.span.start.Add(step)) && t.gap(f.span) < maxPause
+		cameFirst := t.start.Before(f.span.start.Add(step)) && t.gap(f.span) < maxReaction
 		return isOwnCall && isOutage && cameFirst
 	})
 }
@@ -182,7 +182,7 @@ func (d *diagnosis) reactsToStateOf(f, cause *finding) bool {
 		return false
 	}
 	lag := f.span.start.Sub(cause.span.start)
-	if lag <= -onset || lag >= maxPause {
+	if lag <= -onset || lag >= maxReaction {
 		return false
 	}
 	// A workload that serves nothing can only be known to the servers that it reports to.

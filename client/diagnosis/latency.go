@@ -16,6 +16,8 @@ const (
 	// usualQuantile gives a route's usual latency. The lowest of any stretch of its requests counts, so that
 	// neither a warm-up nor a fault sets it.
 	usualQuantile = 0.9
+	// minStretch is the least length of such a stretch.
+	minStretch = 10 * time.Second
 	// slowFactor times the usual latency, rounded up to the next bound of a cell, is slow. That is 1.5 to 3 times.
 	slowFactor = 1.5
 	// slowdownFactor is the growth of a mean latency that counts as a change. Less comes and goes with the load.
@@ -37,7 +39,7 @@ func findLimit(all points) (limit time.Duration) {
 		stretch := answered[from : i+1]
 		// Cells are divided by latency, so a stretch must not end inside an interval.
 		endsInterval := i+1 == len(answered) || answered[i+1].First.Truncate(step).After(last.Last)
-		if endsInterval && last.Last.Sub(stretch[0].First) >= lasting && stretch.count() >= few {
+		if endsInterval && last.Last.Sub(stretch[0].First) >= minStretch && stretch.count() >= few {
 			ceiling := requestcount.Ceiling(scale(stretch.percentile(usualQuantile), slowFactor))
 			limit = min(cmp.Or(limit, ceiling), ceiling)
 			from = i + 1
@@ -54,6 +56,8 @@ const (
 	minPollingShare = 0.25
 	// maxPollerGrowth is the factor by which the number of waiting polls may vary.
 	maxPollerGrowth = 2
+	// minPollTime is the mean latency from which requests without a past may be long polls.
+	minPollTime = 10 * time.Second
 )
 
 // isPolling reports whether about as many requests were always waiting as during t. That is so with long
@@ -75,7 +79,7 @@ func isPolling(past points, t *trouble) bool {
 // areFirstPolls reports whether t consists of the first long polls of the recording. Those that were waiting when
 // it began have no rows, so their successors look new. Unlike a fault, they leave the quick requests as they were.
 func (d *diagnosis) areFirstPolls(t *trouble) bool {
-	if t.start.Sub(d.First) >= recentPast || t.bad.mean(point.took) < lasting {
+	if t.start.Sub(d.First) >= recentPast || t.bad.mean(point.took) < minPollTime {
 		return false
 	}
 	// The routes are compared by name, because their protocol may only now be known as gRPC.

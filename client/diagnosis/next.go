@@ -58,14 +58,16 @@ func isCatchable(t *trouble) bool {
 	return t.isServed() && t.self.Workload != "" && t.route().Catchable()
 }
 
+// slowerThanUnit rounds the limit of a suggested catch. A round limit is easy to read, and steady in a live view.
+const slowerThanUnit = noticeable / 2
+
 // suggestCatch puts the command first that catches a request of t.
 func (f *finding) suggestCatch(t *trouble) {
 	bad := groupBy(t.bad, routeOf)[0]
 	f.Catch = &Catch{Route: nameRoute(bad)}
 	args := []string{"trivet", "catch", t.self.Workload}
 	if failure := groupBy(bad, statusOf)[0][0]; t.class != failing || failure.lacksAnswer() {
-		// A round limit is easy to read, and steady in a live view.
-		f.Catch.SlowerThan = min(max(bad.percentile(0.5)/2, minMeanDelay).Truncate(minMeanDelay), time.Second)
+		f.Catch.SlowerThan = min(max(bad.percentile(0.5)/2, slowerThanUnit).Truncate(slowerThanUnit), time.Second)
 		args = append(args, "--slower-than", f.Catch.SlowerThan.String())
 	} else {
 		f.Catch.Status = statusOf(failure)

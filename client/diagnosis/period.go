@@ -19,8 +19,16 @@ const (
 	lastingDelay = 20 * time.Second
 	// onset is the time within which trouble on two links begins together: an interval each, and a timeout.
 	onset = 3 * step
-	// maxPause is the longest time without bad requests inside one trouble, and the length of its present.
+	// maxPause is the longest time without bad requests inside one trouble.
 	maxPause = 30 * time.Second
+	// maxReaction is the longest time between a cause and the beginning of its effect on another workload.
+	maxReaction = 30 * time.Second
+	// aftermath is how long requests can go on failing after their cause has ended, as by an exit or a repair.
+	aftermath = 30 * time.Second
+	// settleTime is how long trouble must have been gone before it can count as over.
+	settleTime = 10 * time.Second
+	// minActivity is how long other requests must go on during some trouble to show that it has spared them.
+	minActivity = 10 * time.Second
 	// recentPast is the time before trouble whose rates are its control. It is longer than a burst or a long poll.
 	recentPast = 2 * time.Minute
 )

@@ -150,6 +150,9 @@ func (d *diagnosis) newestRevision(w Endpoint) (pods []*operatorv1.Pod, created 
 	return pods, pods[0].GetCreated().AsTime().Local()
 }
 
+// usageLag is the time at the end of the input for which a container's usage may have no row yet.
+const usageLag = 10 * time.Second
+
 // findLatest returns the latest time in which a container's usage had a property, if that is in the report.
 func (d *diagnosis) findLatest(c *Container, has func(Usage) bool) (p period, ok bool) {
 	for _, u := range slices.Backward(c.Usage) {
@@ -159,8 +162,7 @@ func (d *diagnosis) findLatest(c *Container, has func(Usage) bool) (p period, ok
 			break
 		}
 	}
-	// The latest seconds have no row yet.
-	if d.End.Sub(p.end) < lasting && has(c.Usage[len(c.Usage)-1]) {
+	if d.End.Sub(p.end) < usageLag && has(c.Usage[len(c.Usage)-1]) {
 		p.end = d.End
 	}
 	return p, p.end.After(d.Start)

@@ -62,6 +62,9 @@ func compareAges(a, b *finding) int {
 	return cmp.Or(compareBools(!a.Ended.IsZero(), !b.Ended.IsZero()), b.Ended.Compare(a.Ended), compareBools(!a.isNew(), !b.isNew()))
 }
 
+// minHarmPeriod is the least time over which harm is averaged, so that a short burst does not outrank a lasting fault.
+const minHarmPeriod = 10 * time.Second
+
 // harm returns the bad requests in a second on the worst link. A failure counts as much as a delay of a second or more.
 func (f *finding) harm() (most float64) {
 	for _, t := range filter(f.chain, isSymptom) {
@@ -69,7 +72,7 @@ func (f *finding) harm() (most float64) {
 		if t.class == slow {
 			each = min(t.bad.mean(point.took).Seconds(), 1)
 		}
-		length := max(latest(t.end, f.span.end).Sub(t.start), lasting)
+		length := max(latest(t.end, f.span.end).Sub(t.start), minHarmPeriod)
 		most = max(most, each*t.bad.count()/length.Seconds())
 	}
 	return most

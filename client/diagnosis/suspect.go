@@ -55,7 +55,7 @@ func (d *diagnosis) findBestCalls(t *trouble, visited []*trouble) (best suspect)
 			continue
 		}
 		for _, c := range d.listCandidates(t, l) {
-			endedEarly := t.end.Sub(c.end) > maxPause && d.hasEnded(c)
+			endedEarly := t.end.Sub(c.end) > aftermath && d.hasEnded(c)
 			if c.gap(t.period) > onset || endedEarly {
 				continue
 			}
@@ -105,12 +105,11 @@ func (d *diagnosis) judge(t, c *trouble) suspect {
 	callShare := min(m.meanwhile.count()/max(t.bad.count(), 1), 1)
 	bothFail := c.class == failing && t.class == failing && callShare >= minCallShare
 	differs := m.inBad.worseThan(m.inGood) >= suggestive
-	mostMadeCall := m.inBad.share() > 0.5
 	delayShare := d.delayShare(m)
 
 	var s suspect
 	switch {
-	case bothFail && mostMadeCall && differs:
+	case bothFail && m.mostMadeCall() && differs:
 		s = suspect{grounds: contrasting, strength: m.inBad.share() - m.inGood.share()}
 	case bothFail && m.together:
 		s = suspect{grounds: matching, strength: callShare}
@@ -118,7 +117,7 @@ func (d *diagnosis) judge(t, c *trouble) suspect {
 		s = suspect{grounds: accounting, strength: delayShare}
 	case m.isCoincident():
 		s = suspect{grounds: coincident, strength: callShare}
-	case bothFail && !t.isNew && m.inGood.all < few && (m.inBad.all == 0 || mostMadeCall):
+	case bothFail && m.isUncontrolled():
 		s = suspect{grounds: uncontrolled}
 	}
 	s.trouble = c
@@ -128,6 +127,17 @@ func (d *diagnosis) judge(t, c *trouble) suspect {
 			m.inBad.bad, m.inBad.all, adjectives[t.class], d.name(t.self), adjectives[c.class], d.name(c.peer), m.inGood.bad, m.inGood.all)
 	}
 	return s
+}
+
+// mostMadeCall reports whether most examples of the bad requests made one of the bad calls.
+func (m comparison) mostMadeCall() bool { return m.inBad.share() > 0.5 }
+
+// isUncontrolled reports whether there is nothing to compare the bad requests with, neither a healthy past nor
+// enough good requests, and their examples do not speak against the calls.
+func (m comparison) isUncontrolled() bool {
+	lacksControl := !m.requests.isNew && m.inGood.all < few
+	examplesAgree := m.inBad.all == 0 || m.mostMadeCall()
+	return lacksControl && examplesAgree
 }
 
 // areInOtherPods reports whether the bad requests gather in one pod, while the bad calls do not.

@@ -244,9 +244,7 @@ func (d *diagnosis) addStanding(l link, c class, group points, isBad func(point)
 
 // add records a trouble. The views of one change, by route, status and pod, become one symptom.
 func (d *diagnosis) add(t *trouble) {
-	overlapping := filter(d.troubles[t.link], func(o *trouble) bool {
-		return t.isSymptom && o.isSymptom && o.class == t.class && o.isNew == t.isNew && o.gap(t.period) < slack
-	})
+	overlapping := filter(d.troubles[t.link], t.overlapsSymptom)
 	beganApart := func(o *trouble) bool { return t.isNew && !d.beganTogether(o, t) }
 	sharesRequests := func(o *trouble) bool { return t.bad.any(o.isBad()) }
 	switch {
@@ -264,6 +262,13 @@ func (d *diagnosis) add(t *trouble) {
 	default:
 		d.troubles[t.link] = append(d.troubles[t.link], t)
 	}
+}
+
+// overlapsSymptom reports whether t and o are symptoms of the same kind at the same time.
+func (t *trouble) overlapsSymptom(o *trouble) bool {
+	areSymptoms := t.isSymptom && o.isSymptom
+	areAlike := o.class == t.class && o.isNew == t.isNew
+	return areSymptoms && areAlike && o.gap(t.period) < slack
 }
 
 // isHandled reports whether t consists of steady failures, in spite of which all callers answer their own requests.

@@ -20,7 +20,9 @@ var _ = addCases("healthy", map[string]testCase{
 		claim, search := s.db.addRoute("INSERT", "INSERT INTO claims"), s.lookup.server.addRoute("A", "metadata.shop.svc.cluster.local")
 		users := s.addService("users", "grpc", 1).addRoute("", "/Users/Get")
 		s.api.routes[0].calls = append(s.api.routes[0].calls, call{claim, true}, call{search, true}, call{users, true})
-		s.faults = append(s.faults, s.sometimes(0.25, func(h *hop) { h.status = map[*route]string{claim: "23505", users: "UNAVAILABLE"}[h.route] }), func(h *hop) {
+		s.faults = append(s.faults, s.sometimes(0.25, func(h *hop) {
+			h.status = map[*route]string{claim: "23505", users: "UNAVAILABLE"}[h.route]
+		}), func(h *hop) {
 			if h.route == search {
 				h.status = "NXDOMAIN"
 			}

@@ -20,6 +20,9 @@ type rateChange struct{ before, now float64 }
 
 func (r rateChange) isSurge() bool { return r.before > 0 && r.now >= surgeFactor*r.before }
 
+// minHealthyPast is the least time without symptoms from which a usual rate is taken.
+const minHealthyPast = 10 * time.Second
+
 // rates compares the requests of a link in p with those before began. The time of earlier symptoms of
 // the workload is left out, because requests that fail make fewer calls.
 func (d *diagnosis) rates(l link, began time.Time, p period) rateChange {
@@ -31,7 +34,7 @@ func (d *diagnosis) rates(l link, began time.Time, p period) rateChange {
 			healthy += time.Second
 		}
 	}
-	if healthy < lasting {
+	if healthy < minHealthyPast {
 		return rateChange{}
 	}
 	before := d.points[l].during(earlier)

@@ -41,15 +41,18 @@ func isSymptom(t *trouble) bool { return t.isSymptom }
 
 func isNewSymptom(t *trouble) bool { return t.isSymptom && t.isNew }
 
+// presentLength is the time at the end of some trouble that shows how it is now.
+const presentLength = 30 * time.Second
+
 // present returns the latest part of t, because one fault can follow another without a good request in between.
 func (t *trouble) present() *trouble {
 	recent := *t
-	recent.bad = t.bad.where(func(p point) bool { return t.end.Sub(p.Last) < maxPause || (p.isWaiting() && !p.isConnect()) })
+	recent.bad = t.bad.where(func(p point) bool { return t.end.Sub(p.Last) < presentLength || (p.isWaiting() && !p.isConnect()) })
 	if recent.bad.count() < few {
 		recent.bad = t.bad
 	}
 	lastStart := recent.bad[len(recent.bad)-1].First
-	recent.start = latest(recent.bad[0].First, earliest(t.end.Add(-maxPause), lastStart))
+	recent.start = latest(recent.bad[0].First, earliest(t.end.Add(-presentLength), lastStart))
 	return &recent
 }
 

@@ -22,7 +22,7 @@ func (d *diagnosis) isSilent(t *trouble) bool {
 // hasRecovered reports whether the requests of t's own routes are good again. Other routes prove nothing, nor does silence.
 func (d *diagnosis) hasRecovered(t *trouble) bool {
 	quiet := d.End.Sub(t.end)
-	if quiet <= lasting {
+	if quiet <= settleTime {
 		return false
 	}
 	var evidence float64
@@ -59,8 +59,8 @@ func (d *diagnosis) hasEnded(t *trouble) bool {
 func (d *diagnosis) isOver(troubles []*trouble) bool {
 	ended := filter(troubles, d.hasEnded)
 	for _, t := range troubles {
-		endedWithIt := func(o *trouble) bool { return t.end.Sub(o.end) < lasting }
-		isRemoved := d.End.Sub(t.end) > lasting && d.isSilent(t) && slices.ContainsFunc(ended, endedWithIt)
+		endedWithIt := func(o *trouble) bool { return t.end.Sub(o.end) < settleTime }
+		isRemoved := d.End.Sub(t.end) > settleTime && d.isSilent(t) && slices.ContainsFunc(ended, endedWithIt)
 		if !slices.Contains(ended, t) && !isRemoved {
 			return false
 		}
@@ -90,7 +90,7 @@ func (d *diagnosis) date(f *finding) {
 	}
 	span.start = latest(span.start, f.notBefore)
 	// An exit takes a moment, and its consequences longer.
-	if d.End.Sub(span.end) < lasting {
+	if d.End.Sub(span.end) < settleTime {
 		span.end = d.End
 	}
 	f.span = span

@@ -152,7 +152,7 @@ func (d *diagnosis) findServerView(t *trouble, server Endpoint) (best *trouble) 
 	}
 	var most float64
 	for _, c := range candidates {
-		if c.overlap(t.period) < 0 || t.end.Sub(c.end) > maxPause {
+		if c.overlap(t.period) < 0 || t.end.Sub(c.end) > aftermath {
 			continue
 		}
 		share := d.seenShare(t, c)

@@ -113,7 +113,7 @@ func (d *diagnosis) findLostDependency(l link, known []*finding) *finding {
 	lastCall := d.points[l].period().end
 	i := slices.IndexFunc(known, func(f *finding) bool {
 		isUnexplained := f.Workload == l.self && f.isPlain && f.isNew()
-		return isUnexplained && f.span.end.Equal(d.End) && lastCall.Sub(f.span.start).Abs() <= maxPause
+		return isUnexplained && f.span.end.Equal(d.End) && lastCall.Sub(f.span.start).Abs() <= maxReaction
 	})
 	if i < 0 || d.End.Sub(lastCall) < lasting {
 		return nil

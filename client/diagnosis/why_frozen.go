@@ -62,31 +62,12 @@ func (d *diagnosis) findSilentPods(w Endpoint, t *trouble) *finding {
 	if !t.isDelayed() || inner.length() < slack {
 		return nil
 	}
-	isRead := func(p point) bool {
-		queued := p.Queued / time.Duration(p.Requests)
-		return inner.overlap(period{p.First.Add(queued), p.Last.Add(queued)}) >= 0
-	}
 	served := d.served(w)
-	othersRead := served.any(isRead)
+	othersRead := served.any(isReadDuring(inner))
 	if othersRead && d.hasStopped(served, inner) {
 		return nil // all pods get next to nothing, so the silence of some is chance
 	}
-	var silent []string
-	for _, ps := range groupBy(served, podOf) {
-		pod := podOf(ps[0])
-		if ps.any(isRead) || !d.wasRunning(w, pod, inner.end) {
-			continue
-		}
-		// Beside pods that do get requests, a silence must be longer than chance makes it.
-		if othersRead && !d.hasStopped(ps, inner) {
-			continue
-		}
-		// A pod that gets no requests because of the network is silent too, but its process still runs.
-		isStuck := d.isStopped(w, pod, t.period) && !t.bad.mostly(point.isConnect)
-		if isStuck || (othersRead && !d.connectsFail(t)) {
-			silent = append(silent, pod)
-		}
-	}
+	silent := d.listSilentPods(w, t, inner, othersRead)
 	if len(silent) == 0 {
 		return nil
 	}
@@ -100,6 +81,36 @@ func (d *diagnosis) findSilentPods(w Endpoint, t *trouble) *finding {
 		f.addEvidence("the other pods go on answering")
 	}
 	return f
+}
+
+// listSilentPods returns the running pods of w that have read no request in inner, a part of t, and for which
+// neither chance nor the network explains that. othersRead says whether any pod of w has read a request then.
+func (d *diagnosis) listSilentPods(w Endpoint, t *trouble, inner period, othersRead bool) []string {
+	var silent []string
+	for _, ps := range groupBy(d.served(w), podOf) {
+		pod := podOf(ps[0])
+		if ps.any(isReadDuring(inner)) || !d.wasRunning(w, pod, inner.end) {
+			continue
+		}
+		// Beside pods that do get requests, a silence must be longer than chance makes it.
+		if othersRead && !d.hasStopped(ps, inner) {
+			continue
+		}
+		// A pod that gets no requests because of the network is silent too, but its process still runs.
+		isStuck := d.isStopped(w, pod, t.period) && !t.bad.mostly(point.isConnect)
+		if isStuck || (othersRead && !d.connectsFail(t)) {
+			silent = append(silent, pod)
+		}
+	}
+	return silent
+}
+
+// isReadDuring returns a test of whether the server has read a point's requests from its socket during when.
+func isReadDuring(when period) func(point) bool {
+	return func(p point) bool {
+		queued := p.Queued / time.Duration(p.Requests)
+		return when.overlap(period{p.First.Add(queued), p.Last.Add(queued)}) >= 0
+	}
 }
 
 func (d *diagnosis) newFrozen(w Endpoint, pod string, t *trouble) *finding {

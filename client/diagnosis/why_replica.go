@@ -48,7 +48,7 @@ func (d *diagnosis) findLostPod(t *trouble) *finding {
 		return d.hasStopped(ps, inner) && d.wasRunning(w, podOf(ps[0]), inner.end)
 	})
 	answered := served.during(inner).where(point.isGood)
-	if len(silent) != 1 || !answered.lasts(lasting) {
+	if len(silent) != 1 || !answered.lasts(minActivity) {
 		return nil
 	}
 	pod := podOf(silent[0][0])

@@ -17,6 +17,9 @@ var _ = register(rule{kind: KindStopped, rank: 190, inSilence: (*diagnosis).find
 // quiet intervals too, but not as empty ones.
 const maxRemainingShare = stoppedShare / 2
 
+// lastCallsWindow is the time before a stop whose calls show which pods have stopped calling.
+const lastCallsWindow = 30 * time.Second
+
 // findStoppedCalls checks whether a workload has stopped using a link although its work goes on.
 func (d *diagnosis) findStoppedCalls(l link, known []*finding) *finding {
 	if l.self.Workload == "" || d.points[l][0].isLookup() {
@@ -30,7 +33,7 @@ func (d *diagnosis) findStoppedCalls(l link, known []*finding) *finding {
 		return nil
 	}
 	// A pod that is gone, such as that of a job, has stopped on purpose.
-	earlier := d.points[l].during(period{t.start.Add(-maxPause), t.start})
+	earlier := d.points[l].during(period{t.start.Add(-lastCallsWindow), t.start})
 	if len(earlier) == 0 || earlier.any(func(p point) bool { return !d.wasRunning(l.self, podOf(p), t.end) }) {
 		return nil
 	}
@@ -44,7 +47,7 @@ func (d *diagnosis) findStoppedCalls(l link, known []*finding) *finding {
 	f.addEvidence("its calls to %s fell from %s to %s a second, while the traffic around it goes on",
 		d.name(l.peer), FormatNumber(sent.before), FormatNumber(sent.now))
 	f.state = t.period
-	if d.Complete.Sub(t.end) < lasting {
+	if d.Complete.Sub(t.end) < settleTime {
 		f.state.end = d.End
 	}
 	return f
@@ -74,7 +77,7 @@ func (d *diagnosis) trafficGoesOnAround(stop *trouble) (isActive bool) {
 		if slices.ContainsFunc(groupBy(d.points[l], routeOf), hasStopped) {
 			return false
 		}
-		isActive = isActive || d.points[l].during(stop.period).lasts(lasting)
+		isActive = isActive || d.points[l].during(stop.period).lasts(minActivity)
 	}
 	return isActive
 }

@@ -24,6 +24,8 @@ const (
 	heavyThrottling = 0.5
 	// minThrottledTime is the part of its time that such a container must lose. One that hardly runs has few periods.
 	minThrottledTime = 0.25
+	// warmUp is how long such throttling must last, because many programs use all that they may while they start.
+	warmUp = 30 * time.Second
 )
 
 func (u Usage) throttledShare() float64 { return float64(u.Throttled) / float64(max(u.Periods, 1)) }
@@ -47,8 +49,7 @@ func (d *diagnosis) findHeavyThrottling(c *Container) *finding {
 	p, _ := d.findLatest(c, func(u Usage) bool {
 		return u.throttledShare() >= heavyThrottling && u.share(Usage.throttledTime) >= minThrottledTime
 	})
-	// Many programs use all that they may while they start.
-	if !p.end.Equal(d.End) || p.length() < maxPause {
+	if !p.end.Equal(d.End) || p.length() < warmUp {
 		return nil
 	}
 	f := d.newThrottled(c, p.start, p.widen(-time.Nanosecond)) // without the row that ends at its start

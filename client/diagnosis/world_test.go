@@ -221,7 +221,15 @@ func (w *world) serve(h *hop) (latency time.Duration) {
 }
 
 func failureOf(protocol string) string {
-	return map[string]string{"http": "500", "grpc": "INTERNAL", "postgres": "53100", "redis": "OOM", "dns": "SERVFAIL", "tls": "500", "unknown": "500"}[protocol]
+	return map[string]string{
+		"http":     "500",
+		"grpc":     "INTERNAL",
+		"postgres": "53100",
+		"redis":    "OOM",
+		"dns":      "SERVFAIL",
+		"tls":      "500",
+		"unknown":  "500",
+	}[protocol]
 }
 
 // every calls do at a steady rate, from the start of the recording on.
