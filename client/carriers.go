@@ -147,7 +147,8 @@ func (c *carrierSet) reportResume(pause time.Duration) {
 		c.mu.Unlock()
 		c.s.emit(Event{
 			Kind: EventResumed, Duration: longest,
-			Message: fmt.Sprintf("connections resumed on another path without data loss (longest pause %s)", longest.Round(time.Millisecond)),
+			Message: fmt.Sprintf("connections resumed on another path without data loss (longest pause %s)",
+				longest.Round(time.Millisecond)),
 		})
 	})
 }

@@ -87,7 +87,11 @@ func (f *forwarder) receiveCaught(ctx context.Context, st *carrier.Stream) {
 	// The destination is named as an intercept of the same workload would, so that one can get the
 	// replay. A copy may overtake the manager's description.
 	status := it.Status()
-	to := capture.Destination{Namespace: it.spec.Namespace, Workload: cmp.Or(status.Workload, path.Base(it.spec.Workload)), Port: int(header.GetPort())}
+	to := capture.Destination{
+		Namespace: it.spec.Namespace,
+		Workload:  cmp.Or(status.Workload, path.Base(it.spec.Workload)),
+		Port:      int(header.GetPort()),
+	}
 	if len(status.Ports) > 0 {
 		to.Port = status.Ports[0].Number
 	}

@@ -34,7 +34,8 @@ func (p *Pod) findDeclared(container string) (*carrierv1.DeclaredContainer, erro
 		names = append(names, c.GetName())
 	}
 	if grants.GetSubstituteWorkload() != "" {
-		return nil, errs.Errorf(codes.NotFound, "workload %s has no container %.64q, only %s", p.opts.Workload, name, strings.Join(names, ", "))
+		return nil, errs.Errorf(codes.NotFound, "workload %s has no container %.64q, only %s",
+			p.opts.Workload, name, strings.Join(names, ", "))
 	}
 	return nil, nil
 }
@@ -101,15 +102,7 @@ func (r *resolver) resolve(entries []*carrierv1.DeclaredVariable) (values map[st
 			missing = append(missing, fmt.Sprintf("%s (%s)", cmp.Or(v.GetName(), "the content"), v.GetField()))
 			continue
 		}
-		ref := strings.TrimSuffix(resource.Resource, "s") + "/" + name
-		o, known := r.objects[ref]
-		if !known {
-			o.data, o.err = r.read(resource, name)
-			r.objects[ref] = o
-			if errs.Reason(o.err) == kube.ReasonForbidden {
-				r.forbidden = append(r.forbidden, ref)
-			}
-		}
+		ref, o := r.readOnce(resource, name)
 		value, found := o.data[v.GetKey()]
 		absent := apierrors.IsNotFound(o.err) || (o.err == nil && !found)
 		switch {
@@ -128,6 +121,21 @@ func (r *resolver) resolve(entries []*carrierv1.DeclaredVariable) (values map[st
 		}
 	}
 	return values, missing
+}
+
+// readOnce returns a ConfigMap or a Secret, and its name as KIND/NAME. It remembers errors too.
+func (r *resolver) readOnce(resource kube.Resource, name string) (ref string, o dataObject) {
+	ref = strings.TrimSuffix(resource.Resource, "s") + "/" + name
+	o, known := r.objects[ref]
+	if known {
+		return ref, o
+	}
+	o.data, o.err = r.read(resource, name)
+	r.objects[ref] = o
+	if errs.Reason(o.err) == kube.ReasonForbidden {
+		r.forbidden = append(r.forbidden, ref)
+	}
+	return ref, o
 }
 
 func explainUnread(err error) string {
@@ -243,8 +251,10 @@ func suggestReadGrant(namespace, user string, refs []string) string {
 		names := errs.ShellQuote(strings.Join(byKind[kind], ","))
 		role := fmt.Sprintf("get-%s-%.4x", kind, sha256.Sum256([]byte(user+names)))
 		commands = append(commands,
-			fmt.Sprintf("kubectl create role %s --verb get --resource %s --resource-name %s -n %s", role, kind, names, errs.ShellQuote(namespace)),
-			fmt.Sprintf("kubectl create rolebinding %s --role %[1]s --user %s -n %s", role, errs.ShellQuote(user), errs.ShellQuote(namespace)))
+			fmt.Sprintf("kubectl create role %s --verb get --resource %s --resource-name %s -n %s",
+				role, kind, names, errs.ShellQuote(namespace)),
+			fmt.Sprintf("kubectl create rolebinding %s --role %[1]s --user %s -n %s",
+				role, errs.ShellQuote(user), errs.ShellQuote(namespace)))
 	}
 	return strings.Join(commands, " && ")
 }

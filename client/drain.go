@@ -24,20 +24,7 @@ func (s *Session) Drain(ctx context.Context) {
 	f := s.forwarder
 	newest, sent, movedAt := f.opened.Load(), uint64(0), time.Now()
 	for {
-		f.mu.Lock()
-		conns := maps.Clone(f.conns)
-		f.mu.Unlock()
-		total, idleTimeout := uint64(0), time.Duration(0)
-		for id, c := range conns {
-			out := c.stream.Stats().Out
-			// Connections that were opened after Drain began must not prolong the wait.
-			if id <= newest && c.id.Protocol() == tunnel.TCP {
-				total, idleTimeout = total+out, max(idleTimeout, quietTime)
-				if out >= bulkBytes {
-					idleTimeout = bulkQuietTime
-				}
-			}
-		}
+		total, idleTimeout := f.measureDrain(newest)
 		if total != sent {
 			sent, movedAt = total, time.Now()
 		}
@@ -45,4 +32,24 @@ func (s *Session) Drain(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// measureDrain returns the bytes that the open TCP connections have sent, and how long to wait for more. It leaves
+// out connections with an ID above newest, because those that were opened after Drain began must not prolong the wait.
+func (f *forwarder) measureDrain(newest uint64) (sent uint64, idleTimeout time.Duration) {
+	f.mu.Lock()
+	conns := maps.Clone(f.conns)
+	f.mu.Unlock()
+	for id, c := range conns {
+		out := c.stream.Stats().Out
+		if id > newest || c.id.Protocol() != tunnel.TCP {
+			continue
+		}
+		sent += out
+		idleTimeout = max(idleTimeout, quietTime)
+		if out >= bulkBytes {
+			idleTimeout = bulkQuietTime
+		}
+	}
+	return sent, idleTimeout
 }

@@ -59,7 +59,13 @@ func (p *Pool) WatchHosts(ctx context.Context, namespace string, update func(Hos
 func toHosts(resp *carrierv1.WatchHostsResponse) Hosts {
 	hosts := Hosts{Domain: resp.GetDomain(), Incomplete: resp.GetIncompleteNamespaces()}
 	for _, h := range resp.GetHosts() {
-		host := Host{Namespace: h.GetNamespace(), Service: h.GetService(), Hostname: h.GetHostname(), TCP: toPorts(h.GetTcpPorts()), UDP: toPorts(h.GetUdpPorts())}
+		host := Host{
+			Namespace: h.GetNamespace(),
+			Service:   h.GetService(),
+			Hostname:  h.GetHostname(),
+			TCP:       toPorts(h.GetTcpPorts()),
+			UDP:       toPorts(h.GetUdpPorts()),
+		}
 		host.Addresses = parseValid(h.GetIps(), netip.ParseAddr)
 		hosts.List = append(hosts.List, host)
 	}

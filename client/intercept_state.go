@@ -73,10 +73,12 @@ func (it *Intercept) updateLocked(info *sessionv1.Intercept) {
 	}
 	switch state := info.GetState(); {
 	case state == sessionv1.Intercept_STATE_FAILED:
-		it.endLocked(stageFailed, errs.New(cause.Code, cause.Reason, "intercept %q: %s", it.spec.Name, cause.Message).WithHint("%s", cause.Hint))
+		it.endLocked(stageFailed, errs.New(cause.Code, cause.Reason, "intercept %q: %s", it.spec.Name, cause.Message).
+			WithHint("%s", cause.Hint))
 	case redirects(info) && !it.spec.hasPorts() && !it.spec.Replace && it.share == nil:
 		it.endLocked(stageFailed, errs.Errorf(codes.InvalidArgument,
-			"intercept %q would receive nothing: it has no port, and workload %s does not ask /consume-here", it.spec.Name, info.GetWorkload()).
+			"intercept %q would receive nothing: it has no port, and workload %s does not ask /consume-here",
+			it.spec.Name, info.GetWorkload()).
 			WithHint("add the port that your process listens on, for example --port 8080"))
 	case redirects(info):
 		// Only monitorReadiness activates an intercept, since that needs a carrier too.

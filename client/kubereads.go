@@ -15,6 +15,7 @@ const MaxEvents = 5000
 // ListEvents returns up to [MaxEvents] events of a namespace. The API server authorizes the user.
 func (k *Kubernetes) ListEvents(ctx context.Context, namespace string) ([]corev1.Event, error) {
 	var list corev1.EventList
-	err := k.cluster.Client().REST(kube.Pods).Get().Namespace(namespace).Resource("events").Param("limit", strconv.Itoa(MaxEvents)).Do(ctx).Into(&list)
+	err := k.cluster.Client().REST(kube.Pods).Get().Namespace(namespace).
+		Resource("events").Param("limit", strconv.Itoa(MaxEvents)).Do(ctx).Into(&list)
 	return list.Items, kube.Explain(err, kube.Rule{Verb: "list", Resource: "events", Namespace: namespace})
 }

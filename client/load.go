@@ -54,7 +54,8 @@ func LoadContext(opts LoadOptions) (Context, error) {
 
 func selectContext(opts LoadOptions) (Context, error) {
 	if opts.Context != "" && opts.Context != KubernetesContext && opts.KubeContext != "" {
-		return Context{}, errs.Errorf(codes.InvalidArgument, "both context %q and Kubernetes context %q are selected", opts.Context, opts.KubeContext).
+		return Context{}, errs.Errorf(codes.InvalidArgument,
+			"both context %q and Kubernetes context %q are selected", opts.Context, opts.KubeContext).
 			WithHint("use either --context or --kube-context")
 	}
 	if opts.Kubeconfig != "" || opts.KubeContext != "" {

@@ -43,7 +43,8 @@ func (f *forwarder) reportMissed(node string, m *carrierv1.Missed) {
 	if it.spec.Catch != nil && m.GetCount() > 0 {
 		w := Event{Message: "a node did not check some requests while " + cause}
 		if m.GetReason() == "copy_dropped" {
-			w.Message = "some matching requests were not caught, because the node had no memory to spare or this client was unreachable or too slow"
+			w.Message = "some matching requests were not caught, " +
+				"because the node had no memory to spare or this client was unreachable or too slow"
 		}
 		f.s.mu.Lock()
 		defer f.s.mu.Unlock()

@@ -254,7 +254,8 @@ func (p *Pod) workload() *carrierv1.Workload {
 
 // watchPods receives pods and their grants from one server.
 func (p *Pod) watchPods(ctx context.Context, conn grpc.ClientConnInterface) error {
-	stream, err := carriersvc.NewCarriersClient(conn).WatchPodGrants(ctx, &carrierv1.WatchPodGrantsRequest{Workload: p.workload(), Ports: p.opts.Ports, Verbs: p.verbs})
+	request := &carrierv1.WatchPodGrantsRequest{Workload: p.workload(), Ports: p.opts.Ports, Verbs: p.verbs}
+	stream, err := carriersvc.NewCarriersClient(conn).WatchPodGrants(ctx, request)
 	if err != nil {
 		return err
 	}

@@ -57,7 +57,18 @@ type probeResult struct {
 func (r probeResult) listening() bool { return slices.Contains(r.portErrs, nil) }
 
 func newPodSelector(p *Pod) *podSelector {
-	return &podSelector{owner: p, budget: flow.Budget{Bytes: windowMemory}, carriers: map[string]*nodeCarrier{}, reported: map[string]PortStatus{}}
+	return &podSelector{
+		owner:    p,
+		budget:   flow.Budget{Bytes: windowMemory},
+		carriers: map[string]*nodeCarrier{},
+		reported: map[string]PortStatus{},
+	}
+}
+
+// isBadRequest reports whether err blames the request, such as the workload or the port that it names.
+func isBadRequest(err error) bool {
+	reason := errs.Reason(err)
+	return reason == ReasonWorkloadNotFound || reason == ReasonPortNotForwardable || errs.Code(err) == codes.InvalidArgument
 }
 
 // run updates the route until the Pod ends.
@@ -72,7 +83,7 @@ func (s *podSelector) run() {
 		p.streamFailed.Store(false)
 		r := s.selectPod()
 		// Errors in the request are final only at the start. Later, a rollout may fix them.
-		if s.selected == "" && (errs.Reason(r.err) == ReasonWorkloadNotFound || errs.Code(r.err) == codes.InvalidArgument || errs.Reason(r.err) == ReasonPortNotForwardable) {
+		if s.selected == "" && isBadRequest(r.err) {
 			p.stop(r.err)
 		}
 		if p.Err() != nil {
@@ -215,7 +226,8 @@ func (s *podSelector) report(r probeResult) {
 		}
 		last := s.reported[port]
 		s.reported[port] = status
-		if opts.OnStatus != nil && (status.Pod != last.Pod || status.Node != last.Node || errs.Reason(status.Err) != errs.Reason(last.Err)) {
+		changed := status.Pod != last.Pod || status.Node != last.Node || errs.Reason(status.Err) != errs.Reason(last.Err)
+		if opts.OnStatus != nil && changed {
 			opts.OnStatus(status)
 		}
 	}

@@ -64,5 +64,9 @@ func (p *Pod) openPort(ctx context.Context, port string) (*carrier.Stream, error
 }
 
 func podPortRequest(pod *carrierv1.GrantedPod, port string, dryRun bool) *carrierv1.Open {
-	return &carrierv1.Open{Target: &carrierv1.Open_PodPort{PodPort: &carrierv1.PodPort{Grant: pod.GetGrant(), Port: cmp.Or(pod.GetPorts()[port], port), DryRun: dryRun}}}
+	return &carrierv1.Open{Target: &carrierv1.Open_PodPort{PodPort: &carrierv1.PodPort{
+		Grant:  pod.GetGrant(),
+		Port:   cmp.Or(pod.GetPorts()[port], port),
+		DryRun: dryRun,
+	}}}
 }

@@ -97,7 +97,8 @@ func (s *Session) checkNodes(previous map[string]outage) nodeStatus {
 			}
 			continue
 		}
-		status.err = errs.New(codes.Unavailable, ReasonNodeUnreachable, "no tunnel to node %s: %v", name, cmp.Or(nodes[name].Err(), errStillConnecting)).
+		cause := cmp.Or(nodes[name].Err(), errStillConnecting)
+		status.err = errs.New(codes.Unavailable, ReasonNodeUnreachable, "no tunnel to node %s: %v", name, cause).
 			WithHint("traffic on that node goes to the application; check the node with 'trivet admin node list', or change --via")
 		if time.Since(o.since) < status.grace {
 			status.connecting = changed
@@ -198,9 +199,15 @@ func (it *Intercept) checkPodsLocked(nodes nodeStatus) (settled bool) {
 		kind := problemKind{pod.GetState(), pod.GetProblem().GetReason()}
 		overdue[kind] = append(overdue[kind], pod)
 	}
+	it.reportOverdueLocked(overdue, before.reported)
+	return settled
+}
+
+// reportOverdueLocked warns about each kind of problem in overdue that the user does not know of yet.
+func (it *Intercept) reportOverdueLocked(overdue map[problemKind][]*sessionv1.Pod, known map[problemKind]bool) {
 	for kind, pods := range overdue {
 		it.pods.reported[kind] = true
-		if before.reported[kind] {
+		if known[kind] {
 			continue
 		}
 		err := problemError(pods[0].GetProblem())
@@ -209,5 +216,4 @@ func (it *Intercept) checkPodsLocked(nodes nodeStatus) (settled bool) {
 		}
 		it.emit(Event{Kind: EventWarning, Message: err.Message, Hint: err.Hint, Err: err})
 	}
-	return settled
 }

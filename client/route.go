@@ -121,7 +121,11 @@ type route struct {
 }
 
 func (rt *route) tlsConfig() *tls.Config {
-	return pki.ClientConfig(rt.router.pool.source, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleNode}, Names: rt.verifyNode})
+	return pki.ClientConfig(rt.router.pool.source, pki.Policy{
+		ALPN:  []string{carrier.ALPN},
+		Roles: []pki.Role{pki.RoleNode},
+		Names: rt.verifyNode,
+	})
 }
 
 // verifyNode guards against an address or a relay that leads to the wrong node.

@@ -117,7 +117,8 @@ func (s InterceptSpec) Validate() error {
 		}
 	}
 	if _, err := netip.ParseAddr(s.LocalHost); err != nil && !hostPattern.MatchString(s.LocalHost) {
-		return bad("intercept %q: invalid local address %q", s.Name, s.LocalHost).WithHint("use an IP address or host name without a port, or unix:PATH")
+		return bad("intercept %q: invalid local address %q", s.Name, s.LocalHost).
+			WithHint("use an IP address or host name without a port, or unix:PATH")
 	}
 	if strings.HasPrefix(s.LocalHost, unixPrefix) && (len(s.ExtraPorts) > 0 || strings.HasSuffix(strings.ToUpper(s.Port), "/UDP")) {
 		return bad("intercept %q: a Unix socket can serve only one TCP port", s.Name)

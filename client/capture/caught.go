@@ -68,7 +68,9 @@ func (s *Store) Add(o Origin, c *Caught) uint64 {
 		s.write(e, m, p, data)
 		m.seen[p] = h.GetParts()[i].GetSize()
 	}
-	e.timing.Sent, e.timing.FirstByte, e.timing.Total = time.Duration(h.GetSent()), time.Duration(h.GetFirstByte()), time.Duration(h.GetTotal())
+	e.timing.Sent = time.Duration(h.GetSent())
+	e.timing.FirstByte = time.Duration(h.GetFirstByte())
+	e.timing.Total = time.Duration(h.GetTotal())
 	e.request.complete, e.response.complete = h.GetRequestComplete(), h.GetEnding() == carrierv1.Caught_ENDING_COMPLETE
 	e.done, e.ending = true, endings[h.GetEnding()]
 	return e.id

@@ -58,9 +58,18 @@ func (s *Store) Encode(id uint64) []byte {
 	if !ok {
 		return nil
 	}
-	data, _ := json.Marshal(envelope{c.id, *c.origin, c.timing, c.http2, c.done, c.ending, [2]messageEnvelope{ // cannot fail for these types
-		{c.request.kept, c.request.seen, c.request.complete}, {c.response.kept, c.response.seen, c.response.complete},
-	}})
+	data, _ := json.Marshal(envelope{ // cannot fail for these types
+		ID:     c.id,
+		Origin: *c.origin,
+		Timing: c.timing,
+		HTTP2:  c.http2,
+		Done:   c.done,
+		Ending: c.ending,
+		Messages: [2]messageEnvelope{
+			{Kept: c.request.kept, Seen: c.request.seen, Complete: c.request.complete},
+			{Kept: c.response.kept, Seen: c.response.seen, Complete: c.response.complete},
+		},
+	})
 	data = append(data, '\n')
 	for _, p := range encodedOrder {
 		data = append(append(data, c.requestParts[p]...), c.responseParts[p]...)

@@ -96,7 +96,12 @@ type Stats struct {
 func (s *Store) Stats() Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return Stats{Count: int(s.total - s.removed), Bytes: s.blocks * blockSize, Evicted: s.removed - s.cleared, Skipped: maps.Clone(s.skipped)}
+	return Stats{
+		Count:   int(s.total - s.removed),
+		Bytes:   s.blocks * blockSize,
+		Evicted: s.removed - s.cleared,
+		Skipped: maps.Clone(s.skipped),
+	}
 }
 
 // Skip counts a connection that is not captured. The reason must be a constant. On a nil

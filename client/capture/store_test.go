@@ -165,7 +165,8 @@ func TestFullStoreDoesNotAllocate(t *testing.T) {
 func BenchmarkExchange(b *testing.B) {
 	for _, size := range []int{2, MaxBody} {
 		request := []byte(get[1:])
-		response := fmt.Appendf(nil, "HTTP/1.1 200 OK\r\nServer: nginx\r\nDate: Mon, 30 Nov 2026 12:00:00 GMT\r\nContent-Length: %d\r\n\r\n%s", size, make([]byte, size))
+		response := fmt.Appendf(nil, "HTTP/1.1 200 OK\r\nServer: nginx\r\nDate: Mon, 30 Nov 2026 12:00:00 GMT\r\nContent-Length: %d\r\n\r\n%s",
+			size, make([]byte, size))
 		for i, c := range []*httpwatch.Conn{httpwatch.New(ignore{}), watch(new(Store))} {
 			b.Run(fmt.Sprintf("body=%d/capture=%t", size, i == 1), func(b *testing.B) {
 				b.ReportAllocs()

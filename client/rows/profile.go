@@ -94,7 +94,8 @@ func (r *Reader) listPods(ctx context.Context, req *profilev1.RecordRequest) (ma
 	if req.GetWorkload() == "" {
 		return nil, nil
 	}
-	resp, err := operatorsvc.NewOperatorClient(r.Pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: req.GetNamespace(), Name: req.GetWorkload()})
+	list := &operatorv1.ListWorkloadsRequest{Namespace: req.GetNamespace(), Name: req.GetWorkload()}
+	resp, err := operatorsvc.NewOperatorClient(r.Pool).ListWorkloads(ctx, list)
 	switch {
 	case err != nil:
 		return nil, err

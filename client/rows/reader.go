@@ -152,7 +152,8 @@ func describeTricorders(m *modulev1.Module) string {
 	if agents == nil {
 		return ""
 	}
-	return fmt.Sprintf("the rows of %s from upstream Tricorder agents (%s) are left out; they are in the PostgreSQL table %s", m.GetName(), listSome(agents), listSome(tables))
+	return fmt.Sprintf("the rows of %s from upstream Tricorder agents (%s) are left out; they are in the PostgreSQL table %s",
+		m.GetName(), listSome(agents), listSome(tables))
 }
 
 // moduleNotFound returns the error for a module that no node has. modules is the result of
@@ -161,9 +162,11 @@ func moduleNotFound(module string, modules map[string]*modulev1.Module) *errs.Er
 	err := errs.New(codes.NotFound, "MODULE_NOT_FOUND", "module %q not found", module)
 	switch {
 	case module == "requests":
-		return err.WithHint("an administrator can turn on request tracing with the chart value requests.enabled=true, or with: trivet module deploy requests")
+		return err.WithHint("an administrator can turn on request tracing with the chart value requests.enabled=true, " +
+			"or with: trivet module deploy requests")
 	case modules == nil:
-		return err.WithHint("an operator can deploy it with: trivet module deploy %s; the permission observe covers it only if its manifest has observable: true",
+		return err.WithHint("an operator can deploy it with: trivet module deploy %s; "+
+			"the permission observe covers it only if its manifest has observable: true",
 			errs.ShellQuote(module))
 	}
 	return err.WithHint("run 'trivet module list' to see the available modules")

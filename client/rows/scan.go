@@ -219,13 +219,22 @@ func (s *Snapshot) scanNode(ctx context.Context, n *node, req ScanRequest, out c
 		if err != nil {
 			return malformed(err)
 		}
-		if block.Len > 0 {
-			select {
-			case out <- Batch{n.name, n.index, block}:
-			case <-ctx.Done():
-				return context.Cause(ctx)
-			}
+		if err := sendBatch(ctx, out, Batch{Node: n.name, NodeIndex: n.index, Block: block}); err != nil {
+			return err
 		}
+	}
+}
+
+// sendBatch waits until the reader has taken b, or ctx is done. It skips a batch without rows.
+func sendBatch(ctx context.Context, out chan<- Batch, b Batch) error {
+	if b.Len == 0 {
+		return nil
+	}
+	select {
+	case out <- b:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
 }
 

@@ -149,7 +149,8 @@ func (s *Snapshot) connect(ctx context.Context, listed []*operatorv1.Node) error
 	for _, n := range s.nodes {
 		open[n.name] = n
 	}
-	added, err := s.reader.dial(ctx, slices.DeleteFunc(slices.Clone(listed), func(n *operatorv1.Node) bool { return open[n.GetName()] != nil }))
+	isOpen := func(n *operatorv1.Node) bool { return open[n.GetName()] != nil }
+	added, err := s.reader.dial(ctx, slices.DeleteFunc(slices.Clone(listed), isOpen))
 	if err != nil {
 		return err
 	}
@@ -214,7 +215,8 @@ func (s *Snapshot) Starting(module string) bool {
 	return m.GetRollout().GetState() == modulev1.RolloutState_ROLLOUT_STATE_PREFLIGHT ||
 		slices.ContainsFunc(m.GetInstances(), func(i *modulev1.Instance) bool {
 			state := i.GetState()
-			return !i.GetAbsent() && (state == modulev1.InstanceState_INSTANCE_STATE_PENDING || state == modulev1.InstanceState_INSTANCE_STATE_STARTING)
+			starting := state == modulev1.InstanceState_INSTANCE_STATE_PENDING || state == modulev1.InstanceState_INSTANCE_STATE_STARTING
+			return !i.GetAbsent() && starting
 		})
 }
 
@@ -234,7 +236,8 @@ func (s *Snapshot) Columns(module string) (Columns, error) {
 	others := listTables(slices.Values(s.tables), rowset.ModuleOf(module))
 	switch {
 	case len(failures) > 0:
-		return nil, errs.New(codes.Unavailable, ReasonIncomplete, "module %q not found on the nodes that answered; %s", module, describeFailures(failures)).
+		return nil, errs.New(codes.Unavailable, ReasonIncomplete,
+			"module %q not found on the nodes that answered; %s", module, describeFailures(failures)).
 			WithHint("try again; an operator can check the name with 'trivet module list'")
 	case len(others) > 0:
 		return nil, tableNotFound(module, others)
@@ -272,7 +275,13 @@ func (s *Snapshot) Sources(module string) []Source {
 		}
 		t := s.tables[n.index][module]
 		state := t.GetState()
-		source := Source{Node: n.name, Running: state.GetRunning(), IgnoresTLS: state.GetIgnoresTls(), ClockOffset: t.clockOffset, End: t.end}
+		source := Source{
+			Node:        n.name,
+			Running:     state.GetRunning(),
+			IgnoresTLS:  state.GetIgnoresTls(),
+			ClockOffset: t.clockOffset,
+			End:         t.end,
+		}
 		if start := t.GetStartTime(); start != nil {
 			source.Start = start.AsTime()
 		}
@@ -304,7 +313,12 @@ func (s *Snapshot) selectNodes(candidates []*node, module string) (nodes []*node
 		case !stored && s.tables[n.index] != nil:
 			// The node has answered, and has no rows of this module.
 		case !stored && excludes(s.modules[rowset.ModuleOf(module)], n.name):
-			s.log.add(Warning{WarningNode, n.name, rowset.ModuleOf(module), "skipped: the node is unreachable, but the module is not deployed to it"})
+			s.log.add(Warning{
+				Kind:    WarningNode,
+				Node:    n.name,
+				Module:  rowset.ModuleOf(module),
+				Message: "skipped: the node is unreachable, but the module is not deployed to it",
+			})
 		case err != nil:
 			failures = append(failures, Failure{n.name, err})
 		case t.GetError() != "":
@@ -322,7 +336,8 @@ func (s *Snapshot) tolerate(module string, failures ...Failure) error {
 	if len(failures) > 0 && !s.scope.Partial {
 		err := errs.New(codes.Unavailable, ReasonIncomplete, "cannot read all rows of %s: %s", module, describeFailures(failures))
 		if i := slices.IndexFunc(failures, func(f Failure) bool { return errors.Is(f.Err, errDisconnected) }); i >= 0 {
-			return err.WithHint("add --partial to use the other nodes; if the node is gone for good, an operator can run 'trivet admin node delete %s'", errs.ShellQuote(failures[i].Node))
+			return err.WithHint("add --partial to use the other nodes; "+
+				"if the node is gone for good, an operator can run 'trivet admin node delete %s'", errs.ShellQuote(failures[i].Node))
 		}
 		if errors.Is(failures[0].Err, errStalled) {
 			return err.WithHint(slowHint + ", or add --partial to use the other nodes")
@@ -330,7 +345,12 @@ func (s *Snapshot) tolerate(module string, failures ...Failure) error {
 		return err.WithHint("add --partial to use the other nodes")
 	}
 	for _, f := range failures {
-		s.log.add(Warning{WarningNode, f.Node, rowset.ModuleOf(module), "rows are missing from the result: " + errs.From(f.Err).Message})
+		s.log.add(Warning{
+			Kind:    WarningNode,
+			Node:    f.Node,
+			Module:  rowset.ModuleOf(module),
+			Message: "rows are missing from the result: " + errs.From(f.Err).Message,
+		})
 	}
 	return nil
 }

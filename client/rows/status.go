@@ -19,7 +19,12 @@ func (r *Reader) Status(ctx context.Context, module string) (map[string]*rowv1.S
 }
 
 // collect calls the nodes that listNodes returns. The failures are sorted by node name.
-func collect[T any](ctx context.Context, r *Reader, conditions []Condition, call func(context.Context, *node) (T, error)) (map[string]T, []Failure, error) {
+func collect[T any](
+	ctx context.Context,
+	r *Reader,
+	conditions []Condition,
+	call func(context.Context, *node) (T, error),
+) (map[string]T, []Failure, error) {
 	listed, err := r.listNodes(ctx, conditions)
 	if err != nil {
 		return nil, nil, err

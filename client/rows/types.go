@@ -45,7 +45,8 @@ func (s Scope) allConditions() []Condition {
 	all := slices.Clone(s.Conditions)
 	add := func(operator string, bound time.Time) {
 		if !bound.IsZero() {
-			all = append(all, Condition{Column: rowset.ColumnTime, Operator: operator, Values: []string{bound.UTC().Format(time.RFC3339Nano)}})
+			value := bound.UTC().Format(time.RFC3339Nano)
+			all = append(all, Condition{Column: rowset.ColumnTime, Operator: operator, Values: []string{value}})
 		}
 	}
 	add(rowfilter.GreaterEqual, s.Since)

@@ -57,10 +57,10 @@ func (l *warningLog) list() []Warning {
 func (l *warningLog) addState(node, module string, state *rowv1.ModuleState) {
 	if state.GetError() != "" {
 		line, _, _ := strings.Cut(state.GetError(), "\n")
-		l.add(Warning{WarningDegraded, node, module, "the module has failed: " + line})
+		l.add(Warning{Kind: WarningDegraded, Node: node, Module: module, Message: "the module has failed: " + line})
 	}
 	for _, text := range state.GetWarnings() {
-		l.add(Warning{WarningDegraded, node, module, text})
+		l.add(Warning{Kind: WarningDegraded, Node: node, Module: module, Message: text})
 	}
 }
 
@@ -75,7 +75,8 @@ func (l *warningLog) addLag(node, module string, t table, conditions []Condition
 		return err == nil && !accept(Value{Number: uint64(t.end.UnixNano()), Valid: true})
 	}
 	if lag >= slowAfter && !slices.ContainsFunc(conditions, endsEarlier) {
-		l.add(Warning{WarningLate, node, module, fmt.Sprintf("data up to %s, node %s is %s behind", t.end.Local().Format(time.TimeOnly), node, lag.Round(time.Second))})
+		text := fmt.Sprintf("data up to %s, node %s is %s behind", t.end.Local().Format(time.TimeOnly), node, lag.Round(time.Second))
+		l.add(Warning{Kind: WarningLate, Node: node, Module: module, Message: text})
 	}
 }
 

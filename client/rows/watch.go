@@ -78,7 +78,14 @@ func (r *Reader) Watch(ctx context.Context, req WatchRequest, handle func(Event)
 		return cmp.Or(context.Cause(ctx), err)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	w := &watch{Reader: r, req: req, module: modules[rowset.ModuleOf(req.Module)], events: make(chan Event), cancel: cancel, nodes: make(map[string]*nodeState)}
+	w := &watch{
+		Reader: r,
+		req:    req,
+		module: modules[rowset.ModuleOf(req.Module)],
+		events: make(chan Event),
+		cancel: cancel,
+		nodes:  make(map[string]*nodeState),
+	}
 	defer w.wg.Wait()
 	defer cancel(nil)
 	w.wg.Go(func() { w.discoverNodes(ctx) })

@@ -89,7 +89,8 @@ func (c *Cluster) explainForbidden(req Request, user string, err error) error {
 	if user == "" || c.opts.ManagerNamespace != "" { // the namespace may be wrong
 		return err
 	}
-	rule, role, namespace := kube.WorkloadRule("steal, copy, replace, connect, env, files, observe", req.Namespace, ""), "developer", req.Namespace
+	rule := kube.WorkloadRule("steal, copy, replace, connect, env, files, observe", req.Namespace, "")
+	role, namespace := "developer", req.Namespace
 	if len(req.Roles) > 0 && !slices.Contains(req.Roles, pki.RoleClient) {
 		// Suggest the least privilege that suffices.
 		least := max(0, slices.IndexFunc(req.Roles, func(r pki.Role) bool { return r != pki.RoleOperator }))
@@ -100,7 +101,8 @@ func (c *Cluster) explainForbidden(req Request, user string, err error) error {
 	if namespace == metav1.NamespaceDefault { // which the user has probably not chosen
 		hint = "if you meant another namespace, pass -n NAMESPACE; otherwise, " + hint
 	}
-	return errs.New(codes.PermissionDenied, kube.ReasonForbidden, "trivet is not installed in %s, or user %q has no grant: missing RBAC rule %s", c, user, rule).
+	return errs.New(codes.PermissionDenied, kube.ReasonForbidden,
+		"trivet is not installed in %s, or user %q has no grant: missing RBAC rule %s", c, user, rule).
 		WithHint("%s", hint)
 }
 
@@ -169,7 +171,12 @@ func (c *Cluster) reviewRoles(ctx context.Context, roles []pki.Role) pki.Role {
 			reviews[i].Status.Allowed = true
 			break
 		}
-		reviews[i].Spec.ResourceAttributes = &authorizationv1.ResourceAttributes{Group: kube.Group, Resource: "roles", Verb: "use", Name: string(role)}
+		reviews[i].Spec.ResourceAttributes = &authorizationv1.ResourceAttributes{
+			Group:    kube.Group,
+			Resource: "roles",
+			Verb:     "use",
+			Name:     string(role),
+		}
 		wg.Go(func() { failures[i] = c.client.Load().Create(ctx, selfAccessReviews, "", &reviews[i]) })
 	}
 	wg.Wait()
@@ -208,7 +215,8 @@ func (c *Cluster) createRequest(ctx context.Context, user string, csr *certifica
 			continue
 		}
 		if apierrors.IsAlreadyExists(err) || (taken && ctx.Err() != nil) {
-			return errs.New(codes.ResourceExhausted, "ENROLL_RATE", "too many logins of %q are in progress", user).WithHint("try again shortly")
+			return errs.New(codes.ResourceExhausted, "ENROLL_RATE", "too many logins of %q are in progress", user).
+				WithHint("try again shortly")
 		}
 		return err
 	}

@@ -112,7 +112,8 @@ func (c *Cluster) readConfig() (*rest.Config, error) {
 	case c.opts.Kubeconfig == "" && getenv("KUBERNETES_SERVICE_HOST") != "":
 		return c.readPodConfig()
 	default:
-		return nil, errs.New(codes.NotFound, ReasonNoKubeconfig, "no kubeconfig at %s", cmp.Or(strings.Join(rules.GetLoadingPrecedence(), ", "), "~/.kube/config")).
+		paths := cmp.Or(strings.Join(rules.GetLoadingPrecedence(), ", "), "~/.kube/config")
+		return nil, errs.New(codes.NotFound, ReasonNoKubeconfig, "no kubeconfig at %s", paths).
 			WithHint("set KUBECONFIG or pass --kubeconfig")
 	}
 	c.User, c.Namespace = entry.AuthInfo, cmp.Or(entry.Namespace, "default")
@@ -167,10 +168,12 @@ func (c *Cluster) Authenticate(ctx context.Context) error {
 		if result.Err == nil {
 			return nil
 		}
-		return errs.New(codes.Unauthenticated, kube.ReasonUnauthorized, "the credential plug-in of Kubernetes user %q failed: %w", c.User, result.Err).
+		return errs.New(codes.Unauthenticated, kube.ReasonUnauthorized,
+			"the credential plug-in of Kubernetes user %q failed: %w", c.User, result.Err).
 			WithHint("sign in to your provider again, and check with `kubectl auth whoami`")
 	case <-ctx.Done():
-		return errs.New(codes.DeadlineExceeded, kube.ReasonUnauthorized, "the credential plug-in %s has not finished: %w", config.ExecProvider.Command, context.Cause(ctx)).
+		return errs.New(codes.DeadlineExceeded, kube.ReasonUnauthorized,
+			"the credential plug-in %s has not finished: %w", config.ExecProvider.Command, context.Cause(ctx)).
 			WithHint("complete the sign-in, or check with `kubectl auth whoami`")
 	}
 }

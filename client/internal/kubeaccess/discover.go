@@ -106,7 +106,8 @@ func (c *Cluster) explainUnpublished(ctx context.Context, namespace string) erro
 	for _, condition := range pod.Status.Conditions {
 		if condition.Reason == corev1.PodReasonUnschedulable {
 			return errs.Errorf(codes.Unavailable, "no trivet server is ready: pod %s is Pending: %s", pod.Name, condition.Message).
-				WithHint("the servers need room and storage; check with `kubectl -n %s get pods,pvc,storageclass`, and see docs/guides/install.md", namespace)
+				WithHint("the servers need room and storage; "+
+					"check with `kubectl -n %s get pods,pvc,storageclass`, and see docs/guides/install.md", namespace)
 		}
 	}
 	return notReady(namespace, "the servers have not published the ConfigMap "+kube.ClusterConfigMap)

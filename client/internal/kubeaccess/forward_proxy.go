@@ -36,7 +36,8 @@ func (f *forwarder) openProxy(ctx context.Context, target forwardTarget) *tunnel
 		return nil
 	}
 	client := f.client()
-	request := client.REST(kube.Pods).Get().Namespace(target.Namespace).Resource("pods").Name(target.Pod + ":" + target.Port).SubResource("proxy")
+	request := client.REST(kube.Pods).Get().Namespace(target.Namespace).
+		Resource("pods").Name(target.Pod + ":" + target.Port).SubResource("proxy")
 	t, err := f.openTunnel(ctx, client.Config(), request.URL().JoinPath("/").String(), upgradeProxy)
 	if err != nil {
 		return nil

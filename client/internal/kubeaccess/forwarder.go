@@ -204,7 +204,8 @@ func (f *forwarder) open(ctx context.Context, target forwardTarget) (*tunnel, er
 
 func (f *forwarder) openPortForward(ctx context.Context, target forwardTarget) (*tunnel, error) {
 	client := f.client()
-	url := client.REST(kube.Pods).Get().Namespace(target.Namespace).Resource("pods").Name(target.Pod).SubResource("portforward").URL().String()
+	url := client.REST(kube.Pods).Get().Namespace(target.Namespace).
+		Resource("pods").Name(target.Pod).SubResource("portforward").URL().String()
 	var refusal error
 	// client-go's WebSocket transport ignores a custom dialer.
 	if !f.useSPDY.Load() && client.Config().Dial == nil {

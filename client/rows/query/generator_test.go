@@ -50,7 +50,8 @@ var (
 		"ip": {"({ip} + <1|256>)", "network(set_masklen({ip}, <8|16|24>))::inet", "set_masklen({ip}, 24)", "host({ip})::inet"},
 		"num": {
 			"({num} <+|-|*> <{num}|{int}>)", "({num} </|%> <2|3|4096|1000.0|nullif({num}, 0)>)", "<abs|floor|ceil|round|trunc|sign>({num})", "(- {num})",
-			"round({num}, <2|1|-3>)", "extract(epoch FROM <{time}|{dur}>)", "extract(<hour|minute|second|dow|year|milliseconds> FROM <{time}|{time}|{time}|{dur}>)",
+			"round({num}, <2|1|-3>)", "extract(epoch FROM <{time}|{dur}>)",
+			"extract(<hour|minute|second|dow|year|milliseconds> FROM <{time}|{time}|{time}|{dur}>)",
 			"{int}::numeric", "({int} * 1.0 / nullif({int}, 0))", "<div|mod>({num}, 7)", "<sqrt(abs({num}))|{num}::numeric(40, 2)|({num} ^ 2)>",
 		},
 		"int": {
@@ -60,7 +61,8 @@ var (
 		"float": {"({float} <+|-|*> {float})", "({float} / <2|8>)", "({int} % 1000)::float8", "<abs|floor|round>({float})", "({float} * <2|0.5>)"},
 		"text": {
 			"({text} || <{text}|{int}|{num}|{ip}|{time}|{bool}>)", "<lower|upper|trim|reverse>({text})", "substr({text}, <0|1|2>, <1|3>)", "host({ip})",
-			"<left|right>({text}, <2|-1>)", "<{int}|{num}|{ip}|{time}|{float}|{dur}>::text", "concat({text}, '-', <{int}|{ip}|{bool}>)", "split_part({text}, '/', 2)",
+			"<left|right>({text}, <2|-1>)", "<{int}|{num}|{ip}|{time}|{float}|{dur}>::text", "concat({text}, '-', <{int}|{ip}|{bool}>)",
+			"split_part({text}, '/', 2)",
 			"to_char({time}, '<HH24:MI|YYYY-MM-DD HH24:MI:SS.MS>')", "replace({text}, 'u', '')", "to_hex({int})", "lpad({text}, 5, 'xy')",
 			"<regexp_replace({text}, '[0-9]+', 'N', 'g')|substring({text} FROM '[a-z]+')|initcap({text})>",
 		},
@@ -68,7 +70,8 @@ var (
 			"({U} {op} {U})", "({U} {op} {U})", "({U} {op} {U!})", "({U} {op} {U!})", "({dur} {op} {dur!})", "({time} {op} {time!})",
 			"(<{num}|{int}|{float}> {op} <{num}|{int}>)", "({U} <|NOT >BETWEEN <|SYMMETRIC >{U!} AND {U})", "({U} <|NOT >IN ({U!}, {U}<|, {U!}|, NULL>))",
 			"({U} IS <|NOT |NOT >NULL)", "({U} IS <|NOT >DISTINCT FROM {U})", "({bool} <AND|OR|OR> {bool})", "(NOT {bool})", "({bool} IS <|NOT ><TRUE|FALSE>)",
-			"({text} <|NOT ><LIKE|ILIKE> '<cu%|%U%|_|/a/%|%\\_%|%>')", "({text} <~|~*|!~> '<^c|[0-9]$|a.b>')", "({ip} {in} '<10.0.0.0/8|10.0.0.0/16|::/0|0.0.0.0/1>')",
+			"({text} <|NOT ><LIKE|ILIKE> '<cu%|%U%|_|/a/%|%\\_%|%>')", "({text} <~|~*|!~> '<^c|[0-9]$|a.b>')",
+			"({ip} {in} '<10.0.0.0/8|10.0.0.0/16|::/0|0.0.0.0/1>')",
 			"(({U}, {int}) {op} ({U}, {int}))", "({U} = ANY (ARRAY[{U}, {U}]))",
 		},
 	}

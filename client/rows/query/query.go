@@ -211,7 +211,8 @@ func (e *execution) selectRows(db *sqlite3.Conn, program *sqlcompile.Program) (*
 	result := buffer.finish()
 	result.Scanned, result.Warnings = e.scanned, e.snapshot.Warnings()
 	if !slices.ContainsFunc(e.plans, (*plan).readsPeerNames) {
-		result.Warnings = slices.DeleteFunc(result.Warnings, func(w rows.Warning) bool { return strings.HasPrefix(w.Message, rowproto.PeerWarning) })
+		isAboutPeers := func(w rows.Warning) bool { return strings.HasPrefix(w.Message, rowproto.PeerWarning) }
+		result.Warnings = slices.DeleteFunc(result.Warnings, isAboutPeers)
 	}
 	return result, nil
 }

@@ -133,7 +133,10 @@ func TestLargeIntegers(t *testing.T) {
 		{"SELECT to_hex(seq) FROM m WHERE +seq IN (5, 0x8000000000000000)", "5; 8000000000000000"},
 		{"SELECT count(*) FROM m a JOIN m b USING (seq)", "5"},
 		{"SELECT max(seq) - 0xffff888000000000, to_hex(max(seq) & ~0xfff), max(seq) >> 60 FROM m", "2 ffff888000000000 15"},
-		{"SELECT 'it''s 18446612682070032385' /* ' */, 0.18446612682070032385 < 1, 18446612682070032385", "it's 18446612682070032385 true 18446612682070032385"},
+		{
+			"SELECT 'it''s 18446612682070032385' /* ' */, 0.18446612682070032385 < 1, 18446612682070032385",
+			"it's 18446612682070032385 true 18446612682070032385",
+		},
 		{"SELECT -1 UNION SELECT max(seq) FROM m", "-1; 18446612682070032386"},
 		{"SELECT seq + 1 FROM m WHERE seq < 10", "6"},
 		{"SELECT avg(seq), bool_and(seq < 1e20) FROM m", "11067993887569923278 true"},
@@ -162,16 +165,26 @@ func TestTimesAndTypes(t *testing.T) {
 		{"SELECT max(time) > '2026-01-02T03:04:05Z', max(time) - min(time), date(min(time)) FROM m", "true 3ns 2026-01-02"},
 		{"SELECT median(took), percentile(took, 25), percentile_disc(took, 0.5), median(NULL::int) FROM m", "1.5µs 750ns 1µs <nil>"},
 		{"SELECT median(took) OVER (ORDER BY time DESC ROWS 1 PRECEDING) FROM m", "3µs; 2.5µs; 1.5µs; 500ns"},
-		{"SELECT avg(took) / 7, stddev(took), max(took) / interval '1us', max(took)::bigint, extract(epoch FROM max(time)) FROM m", "214ns 1.291µs 3 3000 1767323045.000000002"},
+		{
+			"SELECT avg(took) / 7, stddev(took), max(took) / interval '1us', max(took)::bigint, extract(epoch FROM max(time)) FROM m",
+			"214ns 1.291µs 3 3000 1767323045.000000002",
+		},
 		{"SELECT count(*) AS n, group_concat(ifnull(iif(ok, 'y', NULL), 'n')) FROM m WHERE took > 0 AND took < '2500ns' HAVING n > 1", "2 y,n"},
-		{`SELECT ('{"n": ' || took::bigint || '}') ->> 'n', round(2.675::float8, 2), log2(8), x'00ff' = '\x00ff' FROM m ORDER BY took DESC LIMIT 1`, "3000 2.68 3 true"},
+		{
+			`SELECT ('{"n": ' || took::bigint || '}') ->> 'n', round(2.675::float8, 2), log2(8), x'00ff' = '\x00ff' FROM m ORDER BY took DESC LIMIT 1`,
+			"3000 2.68 3 true",
+		},
 		{"SELECT length(s), s = E'a\\xff\\x00b', s || s LIKE '%b' FROM m ORDER BY random() LIMIT 1", "4 true true"},
-		{"SELECT table_name FROM information_schema.tables UNION ALL SELECT column_name FROM information_schema.columns WHERE table_name = 'recent'", "m; recent; node; time"},
+		{
+			"SELECT table_name FROM information_schema.tables UNION ALL SELECT column_name FROM information_schema.columns WHERE table_name = 'recent'",
+			"m; recent; node; time",
+		},
 	} {
 		f.want(Request{SQL: tt[0]}, tt[1])
 	}
 	f.want(Request{SQL: "SELECT took FROM m", Scope: rows.Scope{Since: epoch, Until: epoch.Add(2)}}, "1µs; 2µs")
-	r := f.want(Request{SQL: "SELECT max(time), took, ok, ip, s, 0xffffffffffffffff FROM m GROUP BY 2, 3, 4, 5 ORDER BY 1 DESC LIMIT 1"}, "2026-01-02 03:04:05.000000002 3µs true ::1 a\xff\x00b 18446744073709551615")
+	r := f.want(Request{SQL: "SELECT max(time), took, ok, ip, s, 0xffffffffffffffff FROM m GROUP BY 2, 3, 4, 5 ORDER BY 1 DESC LIMIT 1"},
+		"2026-01-02 03:04:05.000000002 3µs true ::1 a\xff\x00b 18446744073709551615")
 	if want := rowtest.ParseColumns("max(time):time took:duration ok:bool ip:ip s:text 0xffffffffffffffff:uint"); !slices.Equal(r.Columns, want) {
 		t.Errorf("columns = %v, want %v", r.Columns, want)
 	}
@@ -450,7 +463,11 @@ func TestMalformedNode(t *testing.T) {
 	}()
 	defer server.Stop()
 	for schema, values := range map[string][]any{
-		"trivet_row:uint": {1, 2}, "trivet_row:uint time:time": {1}, "time:time": {1}, "trivet_row:uint time:text": {1, "x"}, "trivet_row:uint node:text": {1, "a"},
+		"trivet_row:uint":           {1, 2},
+		"trivet_row:uint time:time": {1},
+		"time:time":                 {1},
+		"trivet_row:uint time:text": {1, "x"},
+		"trivet_row:uint node:text": {1, "a"},
 	} {
 		block := rowtest.NewBlock(rowtest.ParseColumns(schema), values...)
 		node.block.Store(&block)
@@ -486,7 +503,8 @@ func TestDeadNode(t *testing.T) {
 	wg.Go(func() { f.want(Request{SQL: "SELECT node FROM selected"}, "a") })
 	wg.Go(func() { f.want(Request{SQL: "SELECT node FROM everywhere WHERE node != 'dead'"}, "a") })
 	wg.Go(func() {
-		f.wantError(Request{SQL: "SELECT 1 FROM everywhere WHERE node = 'dead'", Scope: rows.Scope{Partial: true}}, "UNAVAILABLE: no node answered", "node dead")
+		f.wantError(Request{SQL: "SELECT 1 FROM everywhere WHERE node = 'dead'", Scope: rows.Scope{Partial: true}},
+			"UNAVAILABLE: no node answered", "node dead")
 	})
 }
 

@@ -77,36 +77,14 @@ func (l *callList) read(ctx context.Context, v *View) (err error) {
 	if err != nil {
 		return err
 	}
-	pod, complete := equal("pod", l.Pod), l.End
-	turns := append(equal("side", "client"), pod[0], rows.Condition{Column: "protocol", Operator: rowfilter.Equal, Values: []string{"tls", "unknown"}})
-	if err := v.advanceSnapshot(ctx); err != nil {
+	complete, err := l.findCompletion(ctx, v)
+	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(v.snapshot.Sources(Module), func(s rows.Source) bool { return s.Running }) {
-		return errors.New("the module " + Module + " is not running on the pod's node")
-	}
-	// Only a pod that is known to have turns is worth the wait for them.
-	err = v.scan(ctx, rows.ScanRequest{Module: Module, Columns: []string{"time"}, Scope: rows.Scope{Since: l.Start.Add(-DefaultPeriod), Conditions: turns}},
-		func(rows.Batch) error {
-			complete = l.End.Add(turnDelay)
-			return nil
-		})
-	if err == nil && len(v.snapshot.Warnings()) > 0 {
-		// That scan looked far back. Its gaps say nothing about this request, so start without them.
-		v.Close()
-		err = v.advanceSnapshot(ctx)
-	}
-	for err == nil {
-		ended, waits := rows.Scope{Since: l.Start.Add(-turnDelay), Until: l.End, Conditions: pod}, rows.Scope{Since: latest(l.Start, l.End.Add(-waitInterval)), Conditions: pod}
-		err = cmp.Or(
-			v.scan(ctx, rows.ScanRequest{Module: Module, Columns: requestcount.ColumnNames(), Scope: ended}, l.add),
-			v.scan(ctx, rows.ScanRequest{Module: waitingTable, Columns: requestcount.ColumnNames(), Scope: waits}, l.add),
-		)
-		if warnings := v.snapshot.Warnings(); len(warnings) > 0 {
-			l.gap = errors.New(warnings[0].Message)
-		}
-		if err != nil || !slices.ContainsFunc(v.snapshot.Sources(Module), func(s rows.Source) bool { return s.Running && s.End.Before(complete) }) {
-			break
+	isBehind := func(s rows.Source) bool { return s.Running && s.End.Before(complete) }
+	for {
+		if err := l.scanSnapshot(ctx, v); err != nil || !slices.ContainsFunc(v.snapshot.Sources(Module), isBehind) {
+			return err
 		}
 		select {
 		case <-time.After(200 * time.Millisecond):
@@ -116,6 +94,47 @@ func (l *callList) read(ctx context.Context, v *View) (err error) {
 		if continued, err := v.snapshot.Advance(ctx); err != nil || !continued {
 			return cmp.Or(err, errors.New("the node's rows were interrupted"))
 		}
+	}
+}
+
+// findCompletion opens the snapshot of v, and returns the time by which the node will have stored all of the calls.
+func (l *callList) findCompletion(ctx context.Context, v *View) (complete time.Time, err error) {
+	if err := v.advanceSnapshot(ctx); err != nil {
+		return time.Time{}, err
+	}
+	if !slices.ContainsFunc(v.snapshot.Sources(Module), func(s rows.Source) bool { return s.Running }) {
+		return time.Time{}, errors.New("the module " + Module + " is not running on the pod's node")
+	}
+	// Only a pod that is known to have turns is worth the wait for them.
+	opaque := rows.Condition{Column: "protocol", Operator: rowfilter.Equal, Values: []string{"tls", "unknown"}}
+	turns := rows.Scope{
+		Since:      l.Start.Add(-DefaultPeriod),
+		Conditions: append(equal("side", "client"), equal("pod", l.Pod)[0], opaque),
+	}
+	complete = l.End
+	err = v.scan(ctx, rows.ScanRequest{Module: Module, Columns: []string{"time"}, Scope: turns}, func(rows.Batch) error {
+		complete = l.End.Add(turnDelay)
+		return nil
+	})
+	if err == nil && len(v.snapshot.Warnings()) > 0 {
+		// That scan looked far back. Its gaps say nothing about this request, so start without them.
+		v.Close()
+		err = v.advanceSnapshot(ctx)
+	}
+	return complete, err
+}
+
+// scanSnapshot adds the calls in the snapshot of v, both those that have ended and those that still wait.
+func (l *callList) scanSnapshot(ctx context.Context, v *View) error {
+	pod := equal("pod", l.Pod)
+	ended := rows.Scope{Since: l.Start.Add(-turnDelay), Until: l.End, Conditions: pod}
+	waits := rows.Scope{Since: latest(l.Start, l.End.Add(-waitInterval)), Conditions: pod}
+	err := cmp.Or(
+		v.scan(ctx, rows.ScanRequest{Module: Module, Columns: requestcount.ColumnNames(), Scope: ended}, l.add),
+		v.scan(ctx, rows.ScanRequest{Module: waitingTable, Columns: requestcount.ColumnNames(), Scope: waits}, l.add),
+	)
+	if warnings := v.snapshot.Warnings(); len(warnings) > 0 {
+		l.gap = errors.New(warnings[0].Message)
 	}
 	return err
 }
@@ -129,12 +148,10 @@ func (l *callList) add(b rows.Batch) error {
 		if r.Weight() > 1 && !isTurn && !isWaiting && outcome != diagnosis.Undecoded {
 			l.gap = errors.New("the node is busy, and records only a sample of them")
 		}
-		// A 64-bit ID may have been padded on the way.
-		isForeign := l.Trace != "" && !strings.Contains(l.Trace, strings.TrimLeft(r.TraceID(), "0"))
 		// A row of several waiting calls has the start of the oldest.
 		isEarlier := r.Start().Before(l.Start) && !isTurn && (!isWaiting || r.Weight() == 1)
 		switch {
-		case k.Served, isForeign, isEarlier, r.Start().After(l.End), l.catalog.isSidecar(selfOf(&k), k.Container):
+		case k.Served, l.isForeign(r), isEarlier, r.Start().After(l.End), l.catalog.isSidecar(selfOf(&k), k.Container):
 		case isTurn && outcome == diagnosis.Undecoded: // bytes in one direction, such as logs
 		case k.Protocol == "dns" && outcome == diagnosis.Succeeded && r.Latency() < requestcount.Noticeable:
 			if len(l.resolved) < maxCalls {
@@ -146,6 +163,12 @@ func (l *callList) add(b rows.Batch) error {
 		}
 	}
 	return nil
+}
+
+// isForeign reports whether a call belongs to another trace than the request.
+func (l *callList) isForeign(r *requestcount.Row) bool {
+	// A 64-bit ID may have been padded on the way.
+	return l.Trace != "" && !strings.Contains(l.Trace, strings.TrimLeft(r.TraceID(), "0"))
 }
 
 func (l *callList) count(r *requestcount.Row, k *requestcount.Key, isTurn bool) {

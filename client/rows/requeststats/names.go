@@ -201,8 +201,14 @@ func (c catalog) nameSeries(all []series) {
 		if order := a.Route.Compare(b.Route); order != 0 {
 			return order
 		}
-		return cmp.Or(cmp.Compare(a.Pod, b.Pod), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Status, b.Status), cmp.Compare(a.Outcome, b.Outcome),
-			a.Caller.Compare(b.Caller), a.Peer.Compare(b.Peer))
+		return cmp.Or(
+			cmp.Compare(a.Pod, b.Pod),
+			cmp.Compare(a.Name, b.Name),
+			cmp.Compare(a.Status, b.Status),
+			cmp.Compare(a.Outcome, b.Outcome),
+			a.Caller.Compare(b.Caller),
+			a.Peer.Compare(b.Peer),
+		)
 	})
 }
 
@@ -235,10 +241,18 @@ func nameLoopbackCallers(all []series) {
 	}
 	for _, s := range local {
 		key := keyOf(s)
-		for caller, n := range calls[key] {
-			if s.Served && len(calls[key]) == 1 && float64(n) >= agreement*float64(served[key]) {
-				s.Caller = caller
-			}
+		if caller, ok := findSoleCaller(calls[key], served[key]); ok && s.Served {
+			s.Caller = caller
 		}
 	}
+}
+
+// findSoleCaller returns the only workload in calls, if its calls account for the served requests.
+func findSoleCaller(calls map[Endpoint]uint64, served uint64) (Endpoint, bool) {
+	for caller, n := range calls {
+		if len(calls) == 1 && float64(n) >= agreement*float64(served) {
+			return caller, true
+		}
+	}
+	return Endpoint{}, false
 }

@@ -346,7 +346,8 @@ func TestReportEndsWhereTheNodeHasGot(t *testing.T) {
 	m.AddRequests(40, row{Workload: "shop/api", Time: time.Now().Add(-30 * time.Second)})
 	m.FallBehind(25 * time.Second)
 	r := f.read(Query{Period: 20 * time.Second})
-	if period, rate := r.End.Sub(r.Start), r.Workloads[0].Served.Rate; period < 20*time.Second || period >= 25*time.Second || !isSameRate(rate, 40/period.Seconds()) {
+	if period, rate := r.End.Sub(r.Start), r.Workloads[0].Served.Rate; period < 20*time.Second || period >= 25*time.Second ||
+		!isSameRate(rate, 40/period.Seconds()) {
 		t.Errorf("the rate is %f in %s, want 40 requests in 20s and the rest of an interval", rate, period)
 	}
 	wantWarning(t, r, "data up to "+r.End.Format(time.TimeOnly)+", node a is ")

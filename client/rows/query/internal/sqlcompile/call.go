@@ -180,7 +180,8 @@ func (c *compiler) orderedSet(n *sqlsyntax.Call, t sqlvalue.Type, parameters []e
 			panic(invalid("the fraction of %s must be between 0 and %v", n.Name, whole))
 		}
 	case takesFraction || len(parameters) > 0:
-		panic(invalid("%s has the wrong number of arguments", n.Name).WithHint("write it as in percentile_cont(0.99) WITHIN GROUP (ORDER BY x)"))
+		panic(invalid("%s has the wrong number of arguments", n.Name).
+			WithHint("write it as in percentile_cont(0.99) WITHIN GROUP (ORDER BY x)"))
 	}
 	descending := n.WithinGroup != nil && n.WithinGroup[0].Descending
 	a, ok := c.library.OrderedSet(name, t, fraction, descending)

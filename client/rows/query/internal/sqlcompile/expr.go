@@ -92,7 +92,8 @@ func (c *compiler) column(s *scope, ref *sqlsyntax.Column) expr {
 	}
 	// Unlike in PostgreSQL, the other clauses can use an alias of the select list.
 	items := s.items
-	if i := slices.IndexFunc(items, func(item sqlsyntax.Item) bool { return strings.EqualFold(item.Alias, ref.Name) }); i >= 0 && ref.Table == "" {
+	hasAlias := func(item sqlsyntax.Item) bool { return strings.EqualFold(item.Alias, ref.Name) }
+	if i := slices.IndexFunc(items, hasAlias); i >= 0 && ref.Table == "" {
 		s.items = nil
 		defer func() { s.items = items }()
 		return c.expr(s, items[i].Expr)

@@ -218,13 +218,7 @@ func (c *compiler) join(outer *scope, j *sqlsyntax.Join) *source {
 	if j.On != nil {
 		conditions = append(conditions, c.condition(newScope(outer, s, "ON"), j.On, "ON"))
 	}
-	using := j.Using
-	for _, l := range left.columns {
-		if j.Natural && !l.hidden && slices.ContainsFunc(right.columns, func(r column) bool { return strings.EqualFold(l.name, r.name) }) {
-			using = append(using, l.name)
-		}
-	}
-	for i, name := range using {
+	for i, name := range listUsing(j, left, right) {
 		l, inLeft := findColumn(left.columns, name)
 		r, inRight := findColumn(right.columns, name)
 		if !inLeft || !inRight {
@@ -251,4 +245,15 @@ func (c *compiler) join(outer *scope, j *sqlsyntax.Join) *source {
 	s.sql = fmt.Sprintf("%s %s JOIN %s%s", left.sql, j.Kind, operand, prefixed("ON", strings.Join(conditions, " AND ")))
 	c.charge(s.sql)
 	return s
+}
+
+// listUsing returns the names of the columns that j compares because of USING or NATURAL.
+func listUsing(j *sqlsyntax.Join, left, right *source) []string {
+	using := j.Using
+	for _, l := range left.columns {
+		if j.Natural && !l.hidden && slices.ContainsFunc(right.columns, func(r column) bool { return strings.EqualFold(l.name, r.name) }) {
+			using = append(using, l.name)
+		}
+	}
+	return using
 }

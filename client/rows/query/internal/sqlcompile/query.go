@@ -123,7 +123,8 @@ func (c *compiler) commonTable(s *scope, t sqlsyntax.CommonTable, recursive bool
 		r = c.combine(union, first, c.body(s, union.Right))
 		for i, column := range table.columns {
 			if have, want := column.variable("").typ, r.columns[i].typ; table.used && have != want {
-				panic(invalid("column %s of %s starts as %s, but becomes %s", column.name, t.Name, have, want).WithHint("cast its first value with ::%s", want))
+				panic(invalid("column %s of %s starts as %s, but becomes %s", column.name, t.Name, have, want).
+					WithHint("cast its first value with ::%s", want))
 			}
 		}
 	} else {

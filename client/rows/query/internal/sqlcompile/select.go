@@ -122,7 +122,8 @@ func (c *compiler) selectQuery(outer *scope, n *sqlsyntax.Select, q *sqlsyntax.Q
 	grouped := n.GroupBy != nil || n.Having != nil || s.aggregates > 0
 	if grouped && len(s.ungrouped) > 0 {
 		panic(invalid("column %s must appear in GROUP BY or be used in an aggregate", s.ungrouped[0]).
-			WithHint("add it to GROUP BY, or use an aggregate such as min(%s); to pick a whole row, use ORDER BY with LIMIT or DISTINCT ON", s.ungrouped[0]))
+			WithHint("add it to GROUP BY, or use an aggregate such as min(%s); "+
+				"to pick a whole row, use ORDER BY with LIMIT or DISTINCT ON", s.ungrouped[0]))
 	}
 	r.single = grouped && n.GroupBy == nil
 	if r.single {

@@ -245,11 +245,12 @@ func (c *compiler) adaptConstant(operator string, e, other expr) expr {
 		if t, ok := sqlvalue.ParseTime(text); ok {
 			return c.constant(sqlvalue.Time, sqlvalue.Encode(int64(t.Sub(time.Unix(0, 0)))))
 		}
-	case other.status && len(text) == 3 && strings.Trim(text, "0123456789") == "" && slices.Contains([]string{"<", "<=", ">", ">="}, operator):
+	case other.status && isStatusCode(text) && slices.Contains([]string{"<", "<=", ">", ">="}, operator):
 		panic(invalid("status is text, in which 'OK' sorts after '%s'", text).WithHint("%s", statusHint))
 	case e.typ == sqlvalue.Unknown && other.typ == sqlvalue.Inet && other.stored:
 		if p, err := netip.ParsePrefix(text); err == nil && !p.IsSingleIP() && slices.Contains([]string{"=", "<>", "IN"}, operator) {
-			panic(invalid("an address is never equal to the network %s", p).WithHint("test whether it is in the network with x <<= '%s'", p))
+			panic(invalid("an address is never equal to the network %s", p).
+				WithHint("test whether it is in the network with x <<= '%s'", p))
 		}
 	}
 	return e
@@ -269,12 +270,24 @@ func (c *compiler) compare(operator string, a, b expr) expr {
 	return e
 }
 
+// isStatusCode reports whether text has three digits, like an HTTP status.
+func isStatusCode(text string) bool { return len(text) == 3 && strings.Trim(text, "0123456789") == "" }
+
 var typesByName = func() map[string]sqlvalue.Type {
 	types := make(map[string]sqlvalue.Type)
 	for t, names := range map[sqlvalue.Type]string{
-		sqlvalue.Bool: "boolean,bool", sqlvalue.Integer: "integer,int,int4", sqlvalue.Bigint: "bigint,int8", sqlvalue.Numeric: "numeric,decimal",
-		sqlvalue.Float: "double precision,float8,float", sqlvalue.Date: "date", sqlvalue.Time: "timestamptz,timestamp", sqlvalue.Interval: "interval",
-		sqlvalue.Text: "text,varchar,character varying", sqlvalue.Bytes: "bytea", sqlvalue.Inet: "inet,cidr", sqlvalue.JSON: "jsonb,json",
+		sqlvalue.Bool:     "boolean,bool",
+		sqlvalue.Integer:  "integer,int,int4",
+		sqlvalue.Bigint:   "bigint,int8",
+		sqlvalue.Numeric:  "numeric,decimal",
+		sqlvalue.Float:    "double precision,float8,float",
+		sqlvalue.Date:     "date",
+		sqlvalue.Time:     "timestamptz,timestamp",
+		sqlvalue.Interval: "interval",
+		sqlvalue.Text:     "text,varchar,character varying",
+		sqlvalue.Bytes:    "bytea",
+		sqlvalue.Inet:     "inet,cidr",
+		sqlvalue.JSON:     "jsonb,json",
 	} {
 		for name := range strings.SplitSeq(names, ",") {
 			types[name] = t

@@ -228,7 +228,8 @@ func (l *Library) OrderedSet(name string, t Type, fraction float64, descending b
 			class = ClassText
 		}
 		a.New = func() Accumulator {
-			return &samples[string]{orderedSet: o, toKey: Decode[string], fromKey: func(s string) Value { return Value{Class: class, Bytes: []byte(s)} }}
+			fromKey := func(s string) Value { return Value{Class: class, Bytes: []byte(s)} }
+			return &samples[string]{orderedSet: o, toKey: Decode[string], fromKey: fromKey}
 		}
 	case Float:
 		// Go sorts NaN first. Among the negated values, that is where it belongs.
@@ -348,7 +349,8 @@ type single struct {
 
 func (s *single) Add(v Value) {
 	if s.seen {
-		panic(Invalid("a subquery that is used as a value returned more than one row").WithHint("use IN, an aggregate, or ORDER BY with LIMIT 1"))
+		panic(Invalid("a subquery that is used as a value returned more than one row").
+			WithHint("use IN, an aggregate, or ORDER BY with LIMIT 1"))
 	}
 	v.Bytes = bytes.Clone(v.Bytes)
 	s.value, s.seen = v, true

@@ -67,7 +67,8 @@ func (l *Library) defineCasts() {
 			return Day{time.Date(t.Year(), t.Month(), t.Day(), 0, 0, 0, 0, time.UTC)}, ok
 		}, "write a date such as '2026-01-02'"),
 		parser(ParseTime, "write a time such as '2026-01-02T15:04:05Z' or now() - interval '5 minutes', or use --since"),
-		parser(l.parseInterval, "write a number and a unit from ns to weeks, such as '100ms' or '5 minutes'; months can only be added to a time"),
+		parser(l.parseInterval,
+			"write a number and a unit from ns to weeks, such as '100ms' or '5 minutes'; months can only be added to a time"),
 		parser(func(s string) ([]byte, bool) {
 			// PostgreSQL would take other text for its own bytes, but bytes are printed in hexadecimal.
 			digits, ok := strings.CutPrefix(s, `\x`)

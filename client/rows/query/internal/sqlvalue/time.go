@@ -181,7 +181,8 @@ func (l *Library) defineTimes() {
 	l.define("to_char", fn2(formatTime))
 	l.define("timezone", fn2(func(zone string, t time.Time) time.Time {
 		if !strings.EqualFold(zone, "UTC") {
-			panic(Invalid("the time zone %.40q is not supported", zone).WithHint("times are in UTC; add an offset, as in time + interval '2 hours'"))
+			panic(Invalid("the time zone %.40q is not supported", zone).
+				WithHint("times are in UTC; add an offset, as in time + interval '2 hours'"))
 		}
 		return t
 	}))
