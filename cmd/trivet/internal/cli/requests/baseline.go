@@ -55,7 +55,9 @@ func (b baseline) describe(reads, writes int) string {
 
 // openBaseline returns the baseline that --baseline names, for the requests that may be sent. The default
 // is the cluster's build if that can be reached, and otherwise the recording.
-func (o *replayOptions) openBaseline(ctx context.Context, a *cli.App, h *inspector.History, requests []*inspector.Request) (baseline, error) {
+func (o *replayOptions) openBaseline(
+	ctx context.Context, a *cli.App, h *inspector.History, requests []*inspector.Request,
+) (baseline, error) {
 	b := baseline{name: verdict.Recording, close: func() {}}
 	// Only the pod or the build can tell whether a gRPC method is a read.
 	reads := slices.DeleteFunc(slices.Clone(requests), func(r *inspector.Request) bool {
@@ -105,7 +107,9 @@ func (o *replayOptions) openBaseline(ctx context.Context, a *cli.App, h *inspect
 
 // sendsToWorkload reports whether the user's build is the very program that r was caught from,
 // as after a fix and a restart under "trivet dev".
-func (o *replayOptions) sendsToWorkload(ctx context.Context, a *cli.App, h *inspector.History, pool *client.Pool, r *inspector.Request) bool {
+func (o *replayOptions) sendsToWorkload(
+	ctx context.Context, a *cli.App, h *inspector.History, pool *client.Pool, r *inspector.Request,
+) bool {
 	if o.address == "" && h.HasReceiver(r) {
 		return false
 	}

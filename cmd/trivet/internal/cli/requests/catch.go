@@ -86,18 +86,25 @@ the permission "copy".`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringArrayVarP(&o.spec.Ports, "port", "p", nil, "The workload's port, by name or number; of `LOCAL[:REMOTE]`, the last part counts (repeatable; default: its HTTP port, or else all TCP ports)")
-	f.StringSliceVar(&o.spec.Statuses, "status", nil, "Catch requests with one of these `statuses`, such as 5xx, 502,503 or UNAVAILABLE (default failed)")
-	f.DurationVar(&o.spec.SlowerThan, "slower-than", 0, "Catch only requests that take longer than this; without --status, any status matches")
-	f.StringVar(&o.spec.ResponseText, "response-text", "", "Catch only requests whose response body contains this `text`; without --status, any status matches")
+	f.StringArrayVarP(&o.spec.Ports, "port", "p", nil,
+		"The workload's port, by name or number; of `LOCAL[:REMOTE]`, the last part counts "+
+			"(repeatable; default: its HTTP port, or else all TCP ports)")
+	f.StringSliceVar(&o.spec.Statuses, "status", nil,
+		"Catch requests with one of these `statuses`, such as 5xx, 502,503 or UNAVAILABLE (default failed)")
+	f.DurationVar(&o.spec.SlowerThan, "slower-than", 0,
+		"Catch only requests that take longer than this; without --status, any status matches")
+	f.StringVar(&o.spec.ResponseText, "response-text", "",
+		"Catch only requests whose response body contains this `text`; without --status, any status matches")
 	f.IntVar(&o.spec.Limit, "count", 1, "Exit after `n` requests, or never if 0")
 	f.DurationVar(&o.duration, "for", 0, "Stop waiting after this time")
 	f.StringVar(&o.save.path, "save", "", "Also write the requests to this HAR `file`, with credentials masked; it replaces an older one")
 	o.filter.AddFlags(f)
-	f.Lookup("header").Usage = "Catch only requests with the header `'NAME: VALUE'`; a value such as '^a.*' is a regular expression (repeatable)"
+	f.Lookup("header").Usage = "Catch only requests with the header `'NAME: VALUE'`; " +
+		"a value such as '^a.*' is a regular expression (repeatable)"
 	f.Lookup("route").Usage = "Catch only requests for this `path`, such as '/api/*' or 'GET /order/{id}' (repeatable)"
 	f.Lookup("method").Usage = "Catch only requests with this `method` (repeatable)"
-	f.Lookup("key").Usage = "Catch only requests with this `KEY`, as in the header 'trivet: KEY'; '" + intercept.OwnKey + "' stands for your own"
+	f.Lookup("key").Usage = "Catch only requests with this `KEY`, as in the header 'trivet: KEY'; " +
+		"'" + intercept.OwnKey + "' stands for your own"
 	cli.AddRouteFlag(cmd, &o.route)
 	cli.CompleteNoFiles(cmd, "port", "header", "route", "method", "key", "response-text")
 	cli.CompleteFlag(cmd, "status", cli.CompleteValues("failed", "4xx", "5xx"))
@@ -164,12 +171,7 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 			a.Printer().Notef("%s", describeCatch(o.spec, ports))
 			for _, status := range ports {
 				workload = status.Workload
-				for _, port := range status.Ports {
-					if other := intercept.GuessOtherProtocol(port); other != "" {
-						intercept.PrintWarning(a, errs.Errorf(codes.InvalidArgument, "port %d is usually %s, but a catch sees only HTTP and gRPC without TLS", port.Number, other).
-							WithHint("catch the request that causes the call, at the workload that makes it"))
-					}
-				}
+				warnAboutProtocols(a, status.Ports)
 			}
 		},
 		Warn: network.Throttle(func(err error) { intercept.PrintWarning(a, err) }),
@@ -178,12 +180,7 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 			if err := o.save.add(d); err != nil {
 				return err
 			}
-			if o.spec.Limit == 1 {
-				return printWithCalls(callsCtx, a, pool, d, o.formatNextSteps(a, d))
-			}
-			return render.Object(a.Printer(), newDetailView(d), func(w io.Writer) error {
-				return writeLines(w, append(formatCaught(d), o.formatNextSteps(a, d)...))
-			})
+			return o.printMatch(callsCtx, a, pool, d)
 		},
 	})
 	switch {
@@ -194,12 +191,34 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 	case !ready && count == 0:
 		return errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v, because the pods had not begun to watch", limit)
 	case count == 0:
-		return errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v", limit).WithHint("%s", explainNoMatch(o.spec.Catch, limit, workload))
+		return errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v", limit).
+			WithHint("%s", explainNoMatch(o.spec.Catch, limit, workload))
 	case o.spec.Limit > 0:
 		// Only a catch with a count can fall short. Any other catch runs until the time expires.
 		return render.PartialFailuref("caught %d of %d requests in %v", count, o.spec.Limit, limit)
 	}
 	return nil
+}
+
+// warnAboutProtocols warns of the ports that probably do not carry plain HTTP.
+func warnAboutProtocols(a *cli.App, ports []client.InterceptPort) {
+	for _, port := range ports {
+		if other := intercept.GuessOtherProtocol(port); other != "" {
+			intercept.PrintWarning(a, errs.Errorf(codes.InvalidArgument,
+				"port %d is usually %s, but a catch sees only HTTP and gRPC without TLS", port.Number, other).
+				WithHint("catch the request that causes the call, at the workload that makes it"))
+		}
+	}
+}
+
+// printMatch prints a caught request: with its pod's calls if it is the only one, and otherwise in brief.
+func (o *catchOptions) printMatch(ctx context.Context, a *cli.App, pool *client.Pool, d inspector.Detail) error {
+	if o.spec.Limit == 1 {
+		return printWithCalls(ctx, a, pool, d, o.formatNextSteps(a, d))
+	}
+	return render.Object(a.Printer(), newDetailView(d), func(w io.Writer) error {
+		return writeLines(w, append(formatCaught(d), o.formatNextSteps(a, d)...))
+	})
 }
 
 // explainNoMatch returns the hint for a catch that has waited in vain. The nodes report only
@@ -212,7 +231,8 @@ func explainNoMatch(c client.Catch, waited time.Duration, workload string) strin
 		delay := c.SlowerThan + httpcatch.SlowGrace
 		advice = fmt.Sprintf("a request that hangs is caught only %v after it began, so try --for %v", delay, 2*max(waited, delay))
 	}
-	return fmt.Sprintf("%s; 'trivet top %s' shows which requests fail or are slow, also those that a catch cannot see (TLS, databases)", advice, errs.ShellQuote(workload))
+	return fmt.Sprintf("%s; 'trivet top %s' shows which requests fail or are slow, also those that a catch cannot see (TLS, databases)",
+		advice, errs.ShellQuote(workload))
 }
 
 // describeCatch returns the line that describes the requests that the command waits for.
@@ -234,12 +254,14 @@ func describeCatch(spec catch.Spec, ports []client.InterceptStatus) string {
 		pods = "1 pod"
 	}
 	conditions := strings.TrimSuffix(spec.Catch.String()+", "+spec.Filter.String(), ", ")
-	return fmt.Sprintf("Waiting for requests to %s/%s:%s (%s): %s", first.Namespace, first.Workload, strings.Join(numbers, ","), pods, conditions)
+	return fmt.Sprintf("Waiting for requests to %s/%s:%s (%s): %s",
+		first.Namespace, first.Workload, strings.Join(numbers, ","), pods, conditions)
 }
 
 func formatCaught(d inspector.Detail) []string {
 	v := newSummaryView(d.Summary)
-	return []string{fmt.Sprintf("Caught %s in pod %s: %s %s: %s after %s", d.ID, d.Pod, d.Method, d.Target, v.formatStatus(), v.formatDuration())}
+	line := fmt.Sprintf("Caught %s in pod %s: %s %s: %s after %s", d.ID, d.Pod, d.Method, d.Target, v.formatStatus(), v.formatDuration())
+	return []string{line}
 }
 
 // formatNextSteps says how to replay a match: in full, or in one line if there are several.

@@ -21,7 +21,10 @@ func TestSuggestCheck(t *testing.T) {
 	failedQuery := request("POST", 200)
 	failedQuery.Request.Content = `{"query":"{cart}"}`
 	failedQuery.Response.Content = `{"errors":[{"message":"no cart"}]}`
-	const plain, cautious = "To check your build: trivet replay ", "To check your build (this repeats a possible write, with its caller's credentials): trivet replay "
+	const (
+		plain    = "To check your build: trivet replay "
+		cautious = "To check your build (this repeats a possible write, with its caller's credentials): trivet replay "
+	)
 	for _, c := range []struct {
 		caught []inspector.Detail
 		catch  client.Catch
@@ -30,7 +33,11 @@ func TestSuggestCheck(t *testing.T) {
 		{[]inspector.Detail{request("GET", 200), request("POST", 302)}, client.Catch{}, plain + "a.har --diff"},
 		{[]inspector.Detail{request("POST", 500)}, client.Catch{}, plain + "a.har --expect 2xx"},
 		{[]inspector.Detail{request("POST", 500, form)}, client.Catch{}, plain + "a.har --expect 2xx,3xx"},
-		{[]inspector.Detail{request("GET", 500), request("PUT", 500), request("PUT", 500)}, client.Catch{}, plain + errs.ShellQuote("a.har#2") + " --expect 2xx"},
+		{
+			[]inspector.Detail{request("GET", 500), request("PUT", 500), request("PUT", 500)},
+			client.Catch{},
+			plain + errs.ShellQuote("a.har#2") + " --expect 2xx",
+		},
 		{[]inspector.Detail{request("POST", 200)}, client.Catch{}, cautious + "a.har --diff"},
 		{[]inspector.Detail{request("POST", 200), request("POST", 200)}, client.Catch{ResponseText: "errors"}, cautious + errs.ShellQuote("a.har#1")},
 		{[]inspector.Detail{call, call}, client.Catch{}, plain + "a.har --diff"},

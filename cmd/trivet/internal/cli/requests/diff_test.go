@@ -61,7 +61,8 @@ func (s *shop) build(surcharge int) http.HandlerFunc {
 		w.Header().Set("X-Request-Id", rand.Text())
 		if strings.HasPrefix(r.URL.Path, "/page") {
 			w.Header().Set("Content-Type", "text/html") // net/http would take some random tokens for the signature of a font
-			fmt.Fprintf(w, "<form>\n<input name=\"form-%s\" value=\"%s\">\n<p>Served at %s</p>\n", rand.Text(), rand.Text(), time.Now().Format(time.RFC3339Nano))
+			fmt.Fprintf(w, "<form>\n<input name=\"form-%s\" value=\"%s\">\n<p>Served at %s</p>\n",
+				rand.Text(), rand.Text(), time.Now().Format(time.RFC3339Nano))
 			for _, p := range page {
 				fmt.Fprintf(w, "<tr><td><a href=\"/p/%d\">%s</a></td>\n<td class=\"price\">%d</td>\n<td>%d left</td></tr>\n", p.ID, p.Name, p.Price, p.Stock)
 			}
@@ -155,35 +156,62 @@ func TestDiffWithLiveBaseline(t *testing.T) {
 		"noise that vanishes":       {baseline: []string{`{"at":1}`, `{"at":2}`}, build: []string{`{"at":null}`}, code: 1, want: "and null in your build"},
 		"random keys":               {baseline: []string{`{"m":{"NEW":1}}`}, build: []string{`{"m":{"c":1}}`}, want: "Passed"},
 		"two answers agree by luck": {baseline: []string{`[1]`, `[1]`, `[2]`, `[1]`, `[3]`}, build: []string{`[5]`, `[3]`}, want: "Passed"},
-		"wrong value that changes":  {baseline: []string{`[1]`, `[1]`, `[2]`}, build: []string{`[101]`, `[102]`}, code: 1, want: "is 2 in the baseline and 102 in"},
-		"wrong only at first":       {baseline: []string{`[1]`}, build: []string{`[2]`, `[1]`}, want: "differed only now and then, in .[]"},
-		"wrong now and then":        {baseline: []string{`[1]`}, build: []string{`[2]`, `[1]`, `[2]`, `[1]`, `[2]`}, code: 1, want: "and 2 in your build"},
-		"data that changes back":    {baseline: []string{`{"a":1,"b":1}`, `{"a":2,"b":1}`}, build: []string{`{"a":2,"b":2}`, `{"a":2,"b":1}`}, want: "Passed"},
-		"empty token":               {baseline: []string{"NEW"}, build: []string{""}, code: 1, want: "line 1"},
-		"stable order":              {baseline: []string{`[1,2,3]`}, build: []string{`[1,3,2]`}, code: 1, want: "the order of .[] is 2 at index 1"},
-		"all noise":                 {baseline: []string{"NEW"}, build: []string{"a3"}, code: 1, want: "answers with another body each time"},
-		"masked and wrong":          {baseline: []string{`{"session":"hunter-1"}`}, build: []string{`{"session":"hunter-2"}`}, code: 1, want: ".session is *masked*"},
-		"masked and random":         {baseline: []string{`{"token":"hunter-NEW"}`}, build: []string{`{"token":"hunter-3"}`}, want: "Passed"},
-		"redirect":                  {baseline: []string{"Status: 302|Location: /a/1|"}, build: []string{"Status: 302|Location: /b/1|"}, code: 1, want: `header location is "/a/1" in the baseline and "/b/1" in`},
-		"same redirect":             {baseline: []string{"Status: 302|Location: /a/1|"}, build: []string{"Status: 302|Location: /a/1|"}, want: "status 302 to /a/{id}"},
-		"redirect to TLS":           {baseline: []string{"Status: 302|Location: http://HOST/a|"}, build: []string{"Status: 302|Location: https://HOST/a|"}, code: 1, want: "header location"},
-		"random references":         {baseline: []string{"<p>&#097;n&#x6e;</p>"}, build: []string{"<p>a&#110;n</p>"}, want: "Passed"},
-		"missing escape":            {baseline: []string{"<p>&#60;b</p>"}, build: []string{"<p><b</p>"}, code: 1, want: "line 1"},
-		"custom header":             {baseline: []string{"X-Total: 5|a"}, build: []string{"X-Total: 6|a"}, code: 1, want: "header x-total"},
-		"other server":              {baseline: []string{"Server: a|Etag: 1|a"}, build: []string{"Server: b|Etag: 2|a"}, want: "Passed"},
-		"ignored header":            {baseline: []string{"X-Total: 5|a"}, build: []string{"a"}, flags: "--ignore X-Total", want: "Passed"},
-		"ignored pattern":           {baseline: []string{"a build-12"}, build: []string{"a build-7"}, flags: `--ignore build-\d{1,3}`, want: "Passed"},
-		"ignored words":             {baseline: []string{"on web-0"}, build: []string{"on laptop"}, flags: "--ignore web-0,laptop", want: "Passed"},
-		"pattern in a field":        {baseline: []string{`{"a":"v1 x"}`}, build: []string{`{"a":"v2 x"}`}, flags: `--ignore v\d`, want: "Passed"},
-		"path in a list":            {baseline: []string{`[{"a":1}]`}, build: []string{`[{"a":2}]`}, flags: "--ignore .[].a", want: "Passed"},
-		"path only in a list":       {baseline: []string{`{"a":1}`}, build: []string{`{"a":2}`}, flags: "--ignore .[].a", code: 1, want: ".a is 1"},
-		"useless ignore":            {baseline: []string{`{"a":1}`}, build: []string{`{"a":1}`}, flags: "--ignore a,b", want: "--ignore b matches no field"},
-		"invalid ignore":            {baseline: []string{""}, build: []string{""}, flags: "--ignore (", code: 2, want: "missing closing )"},
-		"denied":                    {recorded: "a", baseline: []string{"Status: 401|"}, build: []string{"Status: 401|"}, code: 1, want: "401 instead of 200, so " + expired},
-		"sent to a login":           {recorded: "Status: 302|Location: /a|", baseline: []string{"Status: 302|Location: /login?a|"}, build: []string{"Status: 302|Location: /login?a|"}, code: 1, want: "302 to /login instead of 302 to /a"},
-		"form for a password":       {recorded: "a", baseline: []string{`<input type="password">`}, build: []string{`<input type="password">`}, code: 1, want: expired},
-		"error with status 200":     {recorded: `{"data":{"a":1}}`, baseline: []string{`{"data":null,"errors":[]}`}, build: []string{`{"data":null,"errors":[]}`}, code: 1, want: "a body without .data"},
-		"only the build denies":     {baseline: []string{"a"}, build: []string{"Status: 403|"}, code: 1, want: "status is 200 in the baseline and 403"},
+		"wrong value that changes": {
+			baseline: []string{`[1]`, `[1]`, `[2]`}, build: []string{`[101]`, `[102]`},
+			code: 1, want: "is 2 in the baseline and 102 in",
+		},
+		"wrong only at first":    {baseline: []string{`[1]`}, build: []string{`[2]`, `[1]`}, want: "differed only now and then, in .[]"},
+		"wrong now and then":     {baseline: []string{`[1]`}, build: []string{`[2]`, `[1]`, `[2]`, `[1]`, `[2]`}, code: 1, want: "and 2 in your build"},
+		"data that changes back": {baseline: []string{`{"a":1,"b":1}`, `{"a":2,"b":1}`}, build: []string{`{"a":2,"b":2}`, `{"a":2,"b":1}`}, want: "Passed"},
+		"empty token":            {baseline: []string{"NEW"}, build: []string{""}, code: 1, want: "line 1"},
+		"stable order":           {baseline: []string{`[1,2,3]`}, build: []string{`[1,3,2]`}, code: 1, want: "the order of .[] is 2 at index 1"},
+		"all noise":              {baseline: []string{"NEW"}, build: []string{"a3"}, code: 1, want: "answers with another body each time"},
+		"masked and wrong": {
+			baseline: []string{`{"session":"hunter-1"}`}, build: []string{`{"session":"hunter-2"}`},
+			code: 1, want: ".session is *masked*",
+		},
+		"masked and random": {baseline: []string{`{"token":"hunter-NEW"}`}, build: []string{`{"token":"hunter-3"}`}, want: "Passed"},
+		"redirect": {
+			baseline: []string{"Status: 302|Location: /a/1|"}, build: []string{"Status: 302|Location: /b/1|"},
+			code: 1, want: `header location is "/a/1" in the baseline and "/b/1" in`,
+		},
+		"same redirect": {
+			baseline: []string{"Status: 302|Location: /a/1|"}, build: []string{"Status: 302|Location: /a/1|"},
+			want: "status 302 to /a/{id}",
+		},
+		"redirect to TLS": {
+			baseline: []string{"Status: 302|Location: http://HOST/a|"}, build: []string{"Status: 302|Location: https://HOST/a|"},
+			code: 1, want: "header location",
+		},
+		"random references":   {baseline: []string{"<p>&#097;n&#x6e;</p>"}, build: []string{"<p>a&#110;n</p>"}, want: "Passed"},
+		"missing escape":      {baseline: []string{"<p>&#60;b</p>"}, build: []string{"<p><b</p>"}, code: 1, want: "line 1"},
+		"custom header":       {baseline: []string{"X-Total: 5|a"}, build: []string{"X-Total: 6|a"}, code: 1, want: "header x-total"},
+		"other server":        {baseline: []string{"Server: a|Etag: 1|a"}, build: []string{"Server: b|Etag: 2|a"}, want: "Passed"},
+		"ignored header":      {baseline: []string{"X-Total: 5|a"}, build: []string{"a"}, flags: "--ignore X-Total", want: "Passed"},
+		"ignored pattern":     {baseline: []string{"a build-12"}, build: []string{"a build-7"}, flags: `--ignore build-\d{1,3}`, want: "Passed"},
+		"ignored words":       {baseline: []string{"on web-0"}, build: []string{"on laptop"}, flags: "--ignore web-0,laptop", want: "Passed"},
+		"pattern in a field":  {baseline: []string{`{"a":"v1 x"}`}, build: []string{`{"a":"v2 x"}`}, flags: `--ignore v\d`, want: "Passed"},
+		"path in a list":      {baseline: []string{`[{"a":1}]`}, build: []string{`[{"a":2}]`}, flags: "--ignore .[].a", want: "Passed"},
+		"path only in a list": {baseline: []string{`{"a":1}`}, build: []string{`{"a":2}`}, flags: "--ignore .[].a", code: 1, want: ".a is 1"},
+		"useless ignore":      {baseline: []string{`{"a":1}`}, build: []string{`{"a":1}`}, flags: "--ignore a,b", want: "--ignore b matches no field"},
+		"invalid ignore":      {baseline: []string{""}, build: []string{""}, flags: "--ignore (", code: 2, want: "missing closing )"},
+		"denied": {
+			recorded: "a", baseline: []string{"Status: 401|"}, build: []string{"Status: 401|"},
+			code: 1, want: "401 instead of 200, so " + expired,
+		},
+		"sent to a login": {
+			recorded: "Status: 302|Location: /a|", baseline: []string{"Status: 302|Location: /login?a|"}, build: []string{"Status: 302|Location: /login?a|"},
+			code: 1, want: "302 to /login instead of 302 to /a",
+		},
+		"form for a password": {
+			recorded: "a", baseline: []string{`<input type="password">`}, build: []string{`<input type="password">`},
+			code: 1, want: expired,
+		},
+		"error with status 200": {
+			recorded: `{"data":{"a":1}}`, baseline: []string{`{"data":null,"errors":[]}`}, build: []string{`{"data":null,"errors":[]}`},
+			code: 1, want: "a body without .data",
+		},
+		"only the build denies": {baseline: []string{"a"}, build: []string{"Status: 403|"}, code: 1, want: "status is 200 in the baseline and 403"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -224,7 +252,8 @@ func TestUncheckedRouteIsNoPass(t *testing.T) {
 		}
 		return build.diff(m.save(caught...), baseline)
 	}
-	m.want(0, diff("/public", "/orders/1", "/orders/2", "/orders/3"), "no difference in 2 requests; 2 not checked", "Not checked: 1 request (the baseline now answers with 404 instead of 200)")
+	m.want(0, diff("/public", "/orders/1", "/orders/2", "/orders/3"),
+		"no difference in 2 requests; 2 not checked", "Not checked: 1 request (the baseline now answers with 404 instead of 200)")
 	m.want(1, diff("/public", "/orders/1", "/private"), "no request for GET /private could be checked", "-H 'Cookie: VALUE'")
 	m.want(1, diff("/public", "/deleted"), "no request for GET /deleted could be checked")
 	m.want(1, diff("/orders/1", "/orders/3", "/orders/3"), "most requests could not be checked")
@@ -262,7 +291,8 @@ func TestDiffOfProtobuf(t *testing.T) {
 	const first, second = "\x0a\x05\x0a\x01a\x10\x01", "\x0a\x05\x0a\x01b\x10\x02"
 	file := m.save(exchange{
 		header: ":method: POST\n:path: /shop.Stock/Get\n:authority: a\ncontent-type: application/grpc\nte: trailers\n", body: frame(0, ""),
-		responseHeader: ":status: 200\ncontent-type: application/grpc\n", response: frame(0, first+second+"\x12\x02\x08\x01\x18\x05"), trailer: "grpc-status: 0\n",
+		responseHeader: ":status: 200\ncontent-type: application/grpc\n",
+		response:       frame(0, first+second+"\x12\x02\x08\x01\x18\x05"), trailer: "grpc-status: 0\n",
 	})
 	serve := func(message string) string {
 		return startProgram(t, sequence("Content-Type: application/grpc|"+http.TrailerPrefix+"Grpc-Status: 0|"+frame(0, message))).replay(file) + " --diff"

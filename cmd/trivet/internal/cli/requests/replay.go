@@ -107,8 +107,11 @@ The exit code is 1 if --expect or --diff is not met, or if too little could be c
 	f.StringArrayVarP(&o.headers, "header", "H", nil, "Set or replace the header `'NAME: VALUE'` of the request (repeatable)")
 	f.StringSliceVar(&o.expect, "expect", nil, "Fail unless each response has one of these `statuses`, such as 2xx, 200,404 or OK")
 	f.BoolVar(&o.rules.Diff, "diff", false, "Fail unless each response has the status, headers and body of the baseline's")
-	f.StringVar(&o.baseline, "baseline", "", "Compare with this `build`: cluster, recording, or an address as for --to (default: cluster if it can be reached)")
-	f.StringArrayVar(&o.ignore, "ignore", nil, "Leave this `part` out of --diff: a header, a field at any depth, a path such as .items[].id, or a regular expression for text (repeatable)")
+	f.StringVar(&o.baseline, "baseline", "",
+		"Compare with this `build`: cluster, recording, or an address as for --to (default: cluster if it can be reached)")
+	f.StringArrayVar(&o.ignore, "ignore", nil,
+		"Leave this `part` out of --diff: a header, a field at any depth, a path such as .items[].id, "+
+			"or a regular expression for text (repeatable)")
 	f.StringArrayVar(&o.reads, "reads", nil,
 		"Let a replay repeat this `route` and send it to the pod, because it only reads: 'POST /search' or /shop.Stock/Get (repeatable)")
 	f.BoolVar(&o.rules.Writes, "writes", false, "Of several requests, also send those that may write, with their callers' credentials")
@@ -262,7 +265,8 @@ func (o *replayOptions) load(a *cli.App, h *inspector.History, name string, head
 		r, err := h.Load(name, header)
 		return []*inspector.Request{r}, err
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, errs.Errorf(codes.NotFound, "%q is not the ID of a request, nor a file", name).WithHint("leave it out for the last request; 'trivet replay --list' shows the IDs")
+		return nil, errs.Errorf(codes.NotFound, "%q is not the ID of a request, nor a file", name).
+			WithHint("leave it out for the last request; 'trivet replay --list' shows the IDs")
 	case o.curl:
 		return nil, render.Usagef("--curl requires the ID of a request, not a file")
 	}
@@ -310,7 +314,8 @@ func selectRequest(ctx context.Context, a *cli.App, h *inspector.History, args [
 		return "", err
 	}
 	if len(all) == 0 {
-		return "", errs.Errorf(codes.NotFound, "no request has been caught or intercepted").WithHint("catch one with 'trivet catch WORKLOAD'")
+		return "", errs.Errorf(codes.NotFound, "no request has been caught or intercepted").
+			WithHint("catch one with 'trivet catch WORKLOAD'")
 	}
 	return all[len(all)-1].ID, nil
 }

@@ -123,7 +123,8 @@ func startProgram(t *testing.T, handle http.HandlerFunc) *program {
 		body, _ := io.ReadAll(r.Body)
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		p.mu.Lock()
-		p.seen = append(p.seen, strings.Join(strings.Fields(fmt.Sprintln(r.Method, r.RequestURI, r.Header.Get("Authorization"), r.Header.Get("Cookie"), r.Header.Get("Content-Encoding"))), " ")+"|"+string(body))
+		head := fmt.Sprintln(r.Method, r.RequestURI, r.Header.Get("Authorization"), r.Header.Get("Cookie"), r.Header.Get("Content-Encoding"))
+		p.seen = append(p.seen, strings.Join(strings.Fields(head), " ")+"|"+string(body))
 		p.mu.Unlock()
 		handle(w, r)
 	}))
@@ -199,7 +200,10 @@ func TestDiffBodies(t *testing.T) {
 		{`{"a":[]}`, `{"a":null}`, ".a is [] in the recording and null in"},
 		{`[1,2]`, `[1,2,3]`, ".[]: your build has 1 item that the recording lacks, such as 3"},
 		{`[{"a":1},{"a":2}]`, `[{"a":2},{"a":1}]`, `the order of .[] is {"a":1} at index 0 in the recording and {"a":1} at index 1 in`},
-		{`[{"a":1,"b":1},{"a":2,"b":2},{"a":3,"b":3}]`, `[{"a":2,"b":2},{"a":3,"b":3}]`, `your build lacks 1 item that the recording has, such as {"a":1,"b":1}`},
+		{
+			`[{"a":1,"b":1},{"a":2,"b":2},{"a":3,"b":3}]`, `[{"a":2,"b":2},{"a":3,"b":3}]`,
+			`your build lacks 1 item that the recording has, such as {"a":1,"b":1}`,
+		},
 		{`[{"id":1,"n":0},{"id":2,"n":0}]`, `[{"id":3,"n":0},{"id":4,"n":0}]`, `lacks 2 items that the recording has, such as {"id":1,"n":0}`},
 		{`[true,false,false]`, `[false,false,false]`, `.[] is true in the recording and false in`},
 		{`{"pin":1,"next":"/a?token=abc&b=1"}`, `{"pin":22,"next":"/a?token=de&b=1"}`, ""},
@@ -301,7 +305,8 @@ func TestPassIsTrue(t *testing.T) {
 	m.want(0, p.replay(failedWrite)+" --expect 2xx --writes", "Passed")
 	m.want(0, p.replay(failedWrite+"#2")+" --expect 2xx", "POST /a", "Passed: 1 request")
 	m.want(3, p.replay(failedWrite+"#3"), "has only 2 requests")
-	m.want(5, p.replay(file(`{"request":{"method":"POST","url":"http://a.test/","postData":{"params":[{"name":"pin","value":"*masked-1*"}]}}}`)), "*masked-1* in the body")
+	m.want(5, p.replay(file(`{"request":{"method":"POST","url":"http://a.test/","postData":{"params":[{"name":"pin","value":"*masked-1*"}]}}}`)),
+		"*masked-1* in the body")
 
 	var last *httptest.Server
 	last = httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { last.Listener.Close() }))
@@ -324,7 +329,10 @@ func TestMaskedValuesAreNeverSent(t *testing.T) {
 	owner, colleague, p := newMachine(t), newMachine(t), startProgram(t, respond("ok"))
 	inHeader := get("/h", "ok")
 	inHeader.header += "Authorization: Bearer hunter-1\nCookie: s=hunter-2\n"
-	inBody := exchange{line: "POST /b?token=hunter-3 HTTP/1.1", header: "Host: a\nContent-Encoding: gzip\n", body: gzipped(`{"n":"old","pin":4711}`), status: "HTTP/1.1 200 "}
+	inBody := exchange{
+		line: "POST /b?token=hunter-3 HTTP/1.1", header: "Host: a\nContent-Encoding: gzip\n",
+		body: gzipped(`{"n":"old","pin":4711}`), status: "HTTP/1.1 200 ",
+	}
 	file := owner.save(get("/", "ok"), inHeader, inBody)
 	if text := read(t, file); strings.Contains(text, "hunter") || strings.Contains(text, "encodedBody") {
 		t.Errorf("the file has a credential: %s", text)
@@ -388,8 +396,11 @@ func frame(flag byte, s string) string { return string([]byte{flag, 0, 0, 0, byt
 
 func TestGRPC(t *testing.T) {
 	call := exchange{
-		header: ":method: POST\n:path: /shop.Stock/Get\n:authority: a\ncontent-type: application/grpc\ngrpc-encoding: gzip\nte: trailers\n", body: frame(1, gzipped("\x08\x01")),
-		responseHeader: ":status: 200\ncontent-type: application/grpc\ngrpc-encoding: gzip\n", response: frame(1, gzipped("\x08\x02")), trailer: "grpc-status: 0\n",
+		header:         ":method: POST\n:path: /shop.Stock/Get\n:authority: a\ncontent-type: application/grpc\ngrpc-encoding: gzip\nte: trailers\n",
+		body:           frame(1, gzipped("\x08\x01")),
+		responseHeader: ":status: 200\ncontent-type: application/grpc\ngrpc-encoding: gzip\n",
+		response:       frame(1, gzipped("\x08\x02")),
+		trailer:        "grpc-status: 0\n",
 	}
 	serve := func(code string) *program {
 		return startProgram(t, func(w http.ResponseWriter, _ *http.Request) {
@@ -462,8 +473,8 @@ func TestChromium(t *testing.T) {
 	const file = "testdata/chromium.har"
 	m.want(2, "replay "+file, "--to PORT")
 	m.want(0, p.replay(file)+" --diff --writes", "no difference in 8 requests", "static files", "WebSockets", "--site stats.test", "whole request body")
-	p.wantSeen(t, "GET /|", "GET /api/items/12?q=a|b sid=abc|", "GET /old sid=abc|", "GET /api/items/7 sid=abc|", "GET /cached sid=abc|", "GET /cached sid=abc|",
-		`POST /api/order sid=abc|{"item":"thé"}`, "POST /api/form sid=abc|a=b+c%26d")
+	p.wantSeen(t, "GET /|", "GET /api/items/12?q=a|b sid=abc|", "GET /old sid=abc|", "GET /api/items/7 sid=abc|",
+		"GET /cached sid=abc|", "GET /cached sid=abc|", `POST /api/order sid=abc|{"item":"thé"}`, "POST /api/form sid=abc|a=b+c%26d")
 	m.want(0, p.replay(file)+" --diff --site stats.test")
 	p.wantSeen(t, "GET /hit|")
 }
@@ -475,7 +486,8 @@ func TestOtherExports(t *testing.T) {
 	}
 	const cached = `{"request":{"method":"GET","url":"https://u:p@a.test?b#c","httpVersion":"h3","headers":[{"name":":path","value":"/?b"},
 		{"name":"cookie","value":"a=1"},{"name":"cookie","value":"b=2"}]},"response":{"status":304,"content":{"size":2,"text":"b2s=","encoding":"base64"}}}`
-	const form = `{"request":{"method":"POST","url":"http://a.test/","postData":{"mimeType":"application/x-www-form-urlencoded","params":[{"name":"a","value":"b&c"}]}},
+	const form = `{"request":{"method":"POST","url":"http://a.test/",` +
+		`"postData":{"mimeType":"application/x-www-form-urlencoded","params":[{"name":"a","value":"b&c"}]}},
 		"response":{"status":200,"content":{"size":2}}}`
 	m.want(1, p.replay(file(cached, form, `{"request":{"method":"GET","url":"data:,a"}}`))+" --diff --writes", "not for HTTP", "2 not checked")
 	m.want(1, p.replay(file(form))+" --diff", "no request for POST / could be checked", "--expect 2xx")

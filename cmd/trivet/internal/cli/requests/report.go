@@ -65,64 +65,20 @@ func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.Histo
 	if err != nil {
 		return err
 	}
-	view := reportView{Report: report}
-	single := len(all) == 1 && len(requests) == 1
-	writes := len(slices.DeleteFunc(slices.Clone(requests), func(r *inspector.Request) bool { return o.rules.IsRead(r.Detail) }))
-	if o.rules.Diff && len(requests) > 0 {
-		view.Baseline = base.describe(len(requests)-writes, writes)
-		if !a.Printer().Format.Structured() {
-			fmt.Fprintln(a.Printer().Out, render.Clean(view.Baseline))
-		}
-	}
-	if writes > 0 && len(all) > 1 {
-		a.Printer().Notef("Repeating %s with the credentials of the original callers, who may be other people.", countOf(writes, "write"))
-	}
-	var lines []string
-	showProgress, endProgress := startProgress(a, len(requests))
-	for _, r := range requests {
-		showProgress(report)
-		d, checkErr := o.check(ctx, h, report, r, base.build, single)
-		if checkErr != nil {
-			a.SuggestCluster(r.Cluster)
-			err = fmt.Errorf("replay %s: %w", r.ID, checkErr)
-			break
-		}
-		if single {
-			view.replayView = &replayView{newDetailView(d), newSummaryView(r.Summary)}
-			lines = o.formatResponse(r.Summary, d)
-		}
-	}
-	endProgress()
-	if err != nil && report.Sent == 0 {
-		return err
-	}
-	if err != nil {
-		err = fmt.Errorf("stopped after %d of %d requests: %w", report.Sent, len(requests), err)
-	} else {
+	run := &replayRun{options: o, app: a, history: h, all: all, planned: requests, report: report, view: reportView{Report: report}}
+	run.writes = len(slices.DeleteFunc(slices.Clone(requests), func(r *inspector.Request) bool { return o.rules.IsRead(r.Detail) }))
+	run.announce(base)
+	err = run.sendAll(ctx, base.build)
+	switch {
+	case err == nil:
 		err = o.findFailure(report)
+	case report.Sent == 0:
+		return err // there is nothing to report
+	default:
+		err = fmt.Errorf("stopped after %d of %d requests: %w", report.Sent, len(requests), err)
 	}
-	view.Gaps = report.Gaps()
-	printErr := render.Object(a.Printer(), view, func(w io.Writer) error {
-		if single {
-			if err := writeLines(w, lines); err != nil || !o.judges() {
-				return err
-			}
-			fmt.Fprintln(w)
-		}
-		out := reportWriter{colored: a.Printer().Width > 0 && a.Getenv("NO_COLOR") == ""}
-		out.writeReport(report, o.judges())
-		if o.rules.Diff && writes > 0 {
-			out.line(yellow, "Of %s, only the response was compared. What was written is not checked.", countOf(writes, "possible write"))
-		}
-		if o.mayGainFromReads(all, report) {
-			out.line("", "%s", declareReadsHint)
-		}
-		if err == nil && o.judges() {
-			out.writePass(report, o.rules.Diff)
-		}
-		_, err := io.WriteString(w, out.String())
-		return err
-	})
+	run.view.Gaps = report.Gaps()
+	printErr := render.Object(a.Printer(), run.view, func(w io.Writer) error { return run.writeText(w, err == nil) })
 	if report.Failed > 0 && o.judges() && o.reachedOriginal(ctx, a, h, requests[0]) {
 		a.Printer().Notef("The replay went to %s itself. If that does not have your fix, start your build with 'trivet run', "+
 			"or name its port with --to.", requests[0].Workload)
@@ -131,6 +87,111 @@ func (o *replayOptions) send(ctx context.Context, a *cli.App, h *inspector.Histo
 		a.Warn("--ignore " + errs.ShellQuote(value) + " matches no field, header or text in the responses")
 	}
 	return cmp.Or(err, printErr)
+}
+
+// A replayRun holds the requests and the results of one "trivet replay".
+type replayRun struct {
+	options *replayOptions
+	app     *cli.App
+	history *inspector.History
+	// all has the requests that the user has named, and planned the ones to send.
+	all, planned []*inspector.Request
+	// writes counts the planned requests that may write.
+	writes int
+
+	report *verdict.Report
+	view   reportView
+	// response has the lines about the replay of a single request.
+	response []string
+}
+
+// isSingle reports whether the user has named one request, and it is sent.
+func (run *replayRun) isSingle() bool { return len(run.all) == 1 && len(run.planned) == 1 }
+
+// announce names the baseline, and warns of the writes in a batch.
+func (run *replayRun) announce(base baseline) {
+	p := run.app.Printer()
+	if run.options.rules.Diff && len(run.planned) > 0 {
+		run.view.Baseline = base.describe(len(run.planned)-run.writes, run.writes)
+		if !p.Format.Structured() {
+			fmt.Fprintln(p.Out, render.Clean(run.view.Baseline))
+		}
+	}
+	if run.writes > 0 && len(run.all) > 1 {
+		p.Notef("Repeating %s with the credentials of the original callers, who may be other people.", countOf(run.writes, "write"))
+	}
+}
+
+// sendAll replays the planned requests in order. It stops at the first error.
+func (run *replayRun) sendAll(ctx context.Context, baseline *verdict.Build) error {
+	showProgress, endProgress := startProgress(run.app, len(run.planned))
+	defer endProgress()
+	for _, r := range run.planned {
+		showProgress(run.report)
+		d, err := run.check(ctx, r, baseline)
+		if err != nil {
+			run.app.SuggestCluster(r.Cluster)
+			return fmt.Errorf("replay %s: %w", r.ID, err)
+		}
+		if run.isSingle() {
+			run.view.replayView = &replayView{newDetailView(d), newSummaryView(r.Summary)}
+			run.response = run.options.formatResponse(r.Summary, d)
+		}
+	}
+	return nil
+}
+
+// check adds r to the report. Its replay stays in the history only if it has failed or is the only one,
+// because a batch would soon evict the captures that have its credentials.
+func (run *replayRun) check(ctx context.Context, r *inspector.Request, baseline *verdict.Build) (inspector.Detail, error) {
+	h := run.history
+	var replays []inspector.Detail
+	build := verdict.Build{
+		CountRoundTrips: countInSessions(h),
+		Send: func(ctx context.Context, r *inspector.Request) (inspector.Detail, error) {
+			d, err := h.Send(ctx, r, run.options.address)
+			replays = append(replays, d)
+			return d, err
+		},
+	}
+	result, judged, err := run.report.Check(ctx, r, build, baseline)
+	if err != nil {
+		return judged, err
+	}
+	for _, d := range replays {
+		if d.Pending || (d.ID == judged.ID && (run.isSingle() || result.Differences != nil)) {
+			continue
+		}
+		if h.Remove(d.ID) == nil && d.ID == judged.ID {
+			result.Replay = ""
+		}
+	}
+	return judged, nil
+}
+
+// writeText writes the response to a single request, and then the report.
+func (run *replayRun) writeText(w io.Writer, passed bool) error {
+	o := run.options
+	if run.isSingle() {
+		// Without a check, the response says it all.
+		if err := writeLines(w, run.response); err != nil || !o.judges() {
+			return err
+		}
+		fmt.Fprintln(w)
+	}
+	out := reportWriter{colored: run.app.Printer().Width > 0 && run.app.Getenv("NO_COLOR") == ""}
+	out.writeReport(run.report, o.judges())
+	if o.rules.Diff && run.writes > 0 {
+		out.line(yellow, "Of %s, only the response was compared. What was written is not checked.", countOf(run.writes, "possible write"))
+	}
+	if o.mayGainFromReads(run.all, run.report) {
+		out.line("", "%s", declareReadsHint)
+	}
+	if passed && o.judges() {
+		out.writePass(run.report, o.rules.Diff)
+	}
+	_, err := io.WriteString(w, out.String())
+	return err
 }
 
 // mayGainFromReads reports whether a possible write was skipped or has had no live baseline, although it may be a read.
@@ -145,37 +206,16 @@ func (o *replayOptions) checkDestinations(requests []*inspector.Request) error {
 		switch {
 		case o.address != "":
 		case r.Port == 0:
-			return render.Usagef("the file does not say which workload its requests are for").WithHint("add --to PORT, with the port of your program")
+			return render.Usagef("the file does not say which workload its requests are for").
+				WithHint("add --to PORT, with the port of your program")
 		case r.NeedsAddress:
-			return render.Usagef("the file is for port %d of %s/%s, for which you have no session or intercept", r.Port, r.Namespace, r.Workload).
-				WithHint("add --to PORT, with the port of your program, or start it with: trivet run %s -n %s -- COMMAND", errs.ShellQuote(r.Workload), errs.ShellQuote(r.Namespace))
+			return render.Usagef("the file is for port %d of %s/%s, for which you have no session or intercept",
+				r.Port, r.Namespace, r.Workload).
+				WithHint("add --to PORT, with the port of your program, or start it with: trivet run %s -n %s -- COMMAND",
+					errs.ShellQuote(r.Workload), errs.ShellQuote(r.Namespace))
 		}
 	}
 	return nil
-}
-
-// check adds r to the report. Its replay stays in the history only if it has failed or keep is set,
-// because a batch would soon evict the captures that have its credentials.
-func (o *replayOptions) check(ctx context.Context, h *inspector.History, report *verdict.Report, r *inspector.Request, baseline *verdict.Build, keep bool) (inspector.Detail, error) {
-	var replays []inspector.Detail
-	build := verdict.Build{CountRoundTrips: countInSessions(h), Send: func(ctx context.Context, r *inspector.Request) (inspector.Detail, error) {
-		d, err := h.Send(ctx, r, o.address)
-		replays = append(replays, d)
-		return d, err
-	}}
-	result, judged, err := report.Check(ctx, r, build, baseline)
-	if err != nil {
-		return judged, err
-	}
-	for _, d := range replays {
-		if d.Pending || (d.ID == judged.ID && (keep || result.Differences != nil)) {
-			continue
-		}
-		if h.Remove(d.ID) == nil && d.ID == judged.ID {
-			result.Replay = ""
-		}
-	}
-	return judged, nil
 }
 
 // findFailure returns the error for a finished run that has not passed.
@@ -184,9 +224,11 @@ func (o *replayOptions) findFailure(report *verdict.Report) error {
 	case report.Sent == 0:
 		return render.PartialFailuref("no request was sent").WithHint(sendAloneHint)
 	case report.Failed > 0 && !o.judges():
-		return errs.Errorf(codes.Unavailable, "%s ended without a complete response", countOf(report.Failed, "replay")).WithHint("see whether your program has crashed")
+		return errs.Errorf(codes.Unavailable, "%s ended without a complete response", countOf(report.Failed, "replay")).
+			WithHint("see whether your program has crashed")
 	case report.Failed > 0:
-		return render.PartialFailuref("%d of %s failed the check%s", report.Failed, countOf(report.Sent, "request"), describeLimits(report)).
+		sent := countOf(report.Sent, "request")
+		return render.PartialFailuref("%d of %s failed the check%s", report.Failed, sent, describeLimits(report)).
 			WithHint("%s", suggestNext(report))
 	case report.Gaps() == nil:
 		return nil
@@ -285,6 +327,40 @@ type example struct {
 	baseline string
 }
 
+// add counts the result of one request.
+func (r *routeSummary) add(result verdict.Result) {
+	r.statuses[result.Now]++
+	if result.Differences == nil {
+		r.passed++
+	} else {
+		r.failed++
+	}
+	if r.noted == 0 {
+		r.notes = result.Notes
+	}
+	r.noted += min(1, len(result.Notes))
+	for _, field := range result.Loose {
+		r.loose[field] = true
+	}
+	for _, field := range result.Sporadic {
+		r.sporadic[field] = true
+	}
+	for _, field := range result.Masked {
+		r.masked[field] = true
+	}
+	places := map[string]bool{}
+	for _, d := range result.Differences {
+		// Several parts of one text can have the same place.
+		if r.places[d.Place()] == 0 {
+			r.examples = append(r.examples, example{Difference: d, baseline: result.Baseline})
+		}
+		places[d.Place()] = true
+	}
+	for place := range places {
+		r.places[place]++
+	}
+}
+
 // groupByRoute puts the routes with the most failures first, and then those with notes. It leaves
 // out the requests that were not checked.
 func groupByRoute(results []verdict.Result) []*routeSummary {
@@ -301,36 +377,7 @@ func groupByRoute(results []verdict.Result) []*routeSummary {
 			}
 			routes[r.name] = r
 		}
-		r.statuses[result.Now]++
-		if result.Differences == nil {
-			r.passed++
-		} else {
-			r.failed++
-		}
-		if r.noted == 0 {
-			r.notes = result.Notes
-		}
-		r.noted += min(1, len(result.Notes))
-		for _, field := range result.Loose {
-			r.loose[field] = true
-		}
-		for _, field := range result.Sporadic {
-			r.sporadic[field] = true
-		}
-		for _, field := range result.Masked {
-			r.masked[field] = true
-		}
-		places := map[string]bool{}
-		for _, d := range result.Differences {
-			// Several parts of one text can have the same place.
-			if r.places[d.Place()] == 0 {
-				r.examples = append(r.examples, example{d, result.Baseline})
-			}
-			places[d.Place()] = true
-		}
-		for place := range places {
-			r.places[place]++
-		}
+		r.add(result)
 	}
 	return slices.SortedFunc(maps.Values(routes), func(a, b *routeSummary) int {
 		return cmp.Or(b.failed-a.failed, b.noted-a.noted, strings.Compare(a.name, b.name))
@@ -354,28 +401,7 @@ func (w *reportWriter) line(color, format string, args ...any) {
 func (w *reportWriter) writeReport(report *verdict.Report, judges bool) {
 	routes := groupByRoute(report.Results)
 	for _, r := range routes[:min(len(routes), maxRoutes)] {
-		passed := fmt.Sprintf("%s: %s, status %s", r.name, countOf(r.passed, "request"), strings.Join(slices.Sorted(maps.Keys(r.statuses)), ", "))
-		switch {
-		case r.failed > 0:
-			w.line(red, "FAIL  %s: %d of %s", r.name, r.failed, countOf(r.failed+r.passed, "request"))
-		case !judges:
-			w.line("", "sent  %s", passed)
-		default:
-			limits := listFields("; compared loosely: ", r.loose) + listFields("; masked, so not compared: ", r.masked)
-			w.line(green, "ok    %s%s", passed, limits)
-		}
-		for _, e := range r.examples[:min(len(r.examples), maxFields)] {
-			w.writeExample(e, countOf(r.places[e.Place()], "request"))
-		}
-		if more := len(r.examples) - maxFields; more > 0 {
-			w.line("", "      and %s; -o json lists all", countOf(more, "more difference"))
-		}
-		if r.failed == 0 && len(r.sporadic) > 0 {
-			w.line(yellow, "note  %s: %s", r.name, listFields("your build differed only now and then, in ", r.sporadic))
-		}
-		for _, note := range r.notes {
-			w.line(yellow, "note  %s: %s (%s)", r.name, note, countOf(r.noted, "request"))
-		}
+		w.writeRoute(r, judges)
 	}
 	if more := len(routes) - maxRoutes; more > 0 {
 		w.line("", "and %s; -o json lists all", countOf(more, "more route"))
@@ -390,6 +416,33 @@ func (w *reportWriter) writeReport(report *verdict.Report, judges bool) {
 	gaps := report.Gaps()
 	for _, gap := range gaps[:min(len(gaps), maxRoutes)] {
 		w.line(red, "Incomplete: %s", gap)
+	}
+}
+
+// writeRoute writes a route's verdict, its differences and its notes.
+func (w *reportWriter) writeRoute(r *routeSummary, judges bool) {
+	statuses := strings.Join(slices.Sorted(maps.Keys(r.statuses)), ", ")
+	passed := fmt.Sprintf("%s: %s, status %s", r.name, countOf(r.passed, "request"), statuses)
+	switch {
+	case r.failed > 0:
+		w.line(red, "FAIL  %s: %d of %s", r.name, r.failed, countOf(r.failed+r.passed, "request"))
+	case !judges:
+		w.line("", "sent  %s", passed)
+	default:
+		limits := listFields("; compared loosely: ", r.loose) + listFields("; masked, so not compared: ", r.masked)
+		w.line(green, "ok    %s%s", passed, limits)
+	}
+	for _, e := range r.examples[:min(len(r.examples), maxFields)] {
+		w.writeExample(e, countOf(r.places[e.Place()], "request"))
+	}
+	if more := len(r.examples) - maxFields; more > 0 {
+		w.line("", "      and %s; -o json lists all", countOf(more, "more difference"))
+	}
+	if r.failed == 0 && len(r.sporadic) > 0 {
+		w.line(yellow, "note  %s: %s", r.name, listFields("your build differed only now and then, in ", r.sporadic))
+	}
+	for _, note := range r.notes {
+		w.line(yellow, "note  %s: %s (%s)", r.name, note, countOf(r.noted, "request"))
 	}
 }
 

@@ -59,7 +59,8 @@ func (s *saver) add(d inspector.Detail) error {
 // note takes account of the last request of the file.
 func (s *saver) note(d inspector.Detail) {
 	h := d.Request.Header
-	s.mayRedirect = s.mayRedirect || d.Status/100 == 3 || strings.Contains(h.Get("accept"), "text/html") || strings.Contains(h.Get("content-type"), "form")
+	fromBrowser := strings.Contains(h.Get("accept"), "text/html") || strings.Contains(h.Get("content-type"), "form")
+	s.mayRedirect = s.mayRedirect || d.Status/100 == 3 || fromBrowser
 	s.succeeded = s.succeeded || !verdict.HasFailed(d)
 	s.hasGraphQLErrors = s.hasGraphQLErrors || verdict.HasGraphQLErrors(d)
 	s.hasGRPC = s.hasGRPC || d.GRPCStatus != ""

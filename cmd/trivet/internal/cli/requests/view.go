@@ -38,8 +38,20 @@ type summaryView struct {
 
 func newSummaryView(s inspector.Summary) summaryView {
 	v := summaryView{
-		ID: s.ID, ReplayOf: s.ReplayOf, Time: s.Start, Namespace: s.Namespace, Workload: s.Workload, Port: s.Port, Intercept: s.Intercept, Pod: s.Pod,
-		Method: s.Method, Path: s.Target, State: "complete", Status: s.Status, GRPCStatus: s.GRPCStatus, DurationMs: s.Duration.Seconds() * 1e3,
+		ID:         s.ID,
+		ReplayOf:   s.ReplayOf,
+		Time:       s.Start,
+		Namespace:  s.Namespace,
+		Workload:   s.Workload,
+		Port:       s.Port,
+		Intercept:  s.Intercept,
+		Pod:        s.Pod,
+		Method:     s.Method,
+		Path:       s.Target,
+		State:      "complete",
+		Status:     s.Status,
+		GRPCStatus: s.GRPCStatus,
+		DurationMs: s.Duration.Seconds() * 1e3,
 	}
 	if s.Pending {
 		v.State = "pending"
@@ -111,7 +123,16 @@ type fieldView struct {
 }
 
 func newDetailView(d inspector.Detail) detailView {
-	v := detailView{newSummaryView(d.Summary), d.Proto, d.From, d.To, d.Masked, d.Unreplayable, newMessageView(d.Request), newMessageView(d.Response)}
+	v := detailView{
+		summaryView:  newSummaryView(d.Summary),
+		Protocol:     d.Proto,
+		From:         d.From,
+		To:           d.To,
+		Masked:       d.Masked,
+		Unreplayable: d.Unreplayable,
+		Request:      newMessageView(d.Request),
+		Response:     newMessageView(d.Response),
+	}
 	v.Path = d.FullTarget
 	return v
 }
@@ -135,7 +156,8 @@ func formatExchange(d inspector.Detail) []string {
 	if d.Pod != "" {
 		source += ", caught in pod " + d.Pod
 	}
-	title := fmt.Sprintf("Request %s to %s/%s:%d at %s, %s", d.ID, d.Namespace, d.Workload, d.Port, d.Start.Local().Format(time.DateTime), source)
+	start := d.Start.Local().Format(time.DateTime)
+	title := fmt.Sprintf("Request %s to %s/%s:%d at %s, %s", d.ID, d.Namespace, d.Workload, d.Port, start, source)
 	return append([]string{title}, formatMessages(d)...)
 }
 
@@ -151,13 +173,15 @@ func formatReplay(original inspector.Summary, d inspector.Detail) []string {
 	}
 	return []string{
 		fmt.Sprintf("Replayed %s to %s as %s: %s %s", name, d.To, d.ID, d.Method, d.Target),
-		fmt.Sprintf("Status: was %s after %s, now %s after %s", before.formatStatus(), before.formatDuration(), after.formatStatus(), after.formatDuration()),
+		fmt.Sprintf("Status: was %s after %s, now %s after %s",
+			before.formatStatus(), before.formatDuration(), after.formatStatus(), after.formatDuration()),
 	}
 }
 
 func appendResponse(lines []string, d inspector.Detail) []string {
 	if d.Status != 0 {
-		lines = append(lines, "", fmt.Sprintf("%s %d %s (%s)", d.Proto, d.Status, http.StatusText(d.Status), newSummaryView(d.Summary).formatDuration()))
+		duration := newSummaryView(d.Summary).formatDuration()
+		lines = append(lines, "", fmt.Sprintf("%s %d %s (%s)", d.Proto, d.Status, http.StatusText(d.Status), duration))
 	}
 	return appendMessage(lines, d.Response)
 }
