@@ -102,15 +102,7 @@ func runDetached(ctx context.Context, a *cli.App, job Job, specs []client.Interc
 		for _, warning := range p.Warnings {
 			PrintWarning(a, &errs.Error{Message: warning.Message, Hint: warning.Hint})
 		}
-		var stop []string
-		for _, spec := range specs {
-			name := spec.Name
-			if found, _, _ := listSessions(ctx, a, name); len(found) > 0 {
-				name = strings.TrimSuffix(p.ID, specs[0].Name) + name // the name alone would stop that session
-			}
-			stop = append(stop, a.Scope("trivet stop "+errs.ShellQuote(name)))
-		}
-		usage := "to stop: " + strings.Join(stop, "; ")
+		usage := describeStop(ctx, a, p, specs)
 		if settings != "" {
 			usage = describeUsage(ctx, a, p.Pid)
 		}
@@ -119,6 +111,19 @@ func runDetached(ctx context.Context, a *cli.App, job Job, specs []client.Interc
 		}
 		return nil
 	})
+}
+
+// describeStop names the commands that stop the intercepts of p.
+func describeStop(ctx context.Context, a *cli.App, p *runsession.Detached, specs []client.InterceptSpec) string {
+	var stop []string
+	for _, spec := range specs {
+		name := spec.Name
+		if found, _, _ := listSessions(ctx, a, name); len(found) > 0 {
+			name = strings.TrimSuffix(p.ID, specs[0].Name) + name // the name alone would stop that session
+		}
+		stop = append(stop, a.Scope("trivet stop "+errs.ShellQuote(name)))
+	}
+	return "to stop: " + strings.Join(stop, "; ")
 }
 
 // findSession returns a running session with the given settings, or nil.

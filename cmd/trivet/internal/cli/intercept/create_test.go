@@ -87,7 +87,8 @@ func TestCreateFollowsAndCleansUp(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 2, NewCommand)
 	port := localServer(t)
-	run := fx.Start("intercept", "web", "--name", "api", "--all", "--port", port+":http", "--server", fx.Manager.Servers[1].Address, "--server", fx.Manager.Servers[0].Address, "-o", "jsonl")
+	run := fx.Start("intercept", "web", "--name", "api", "--all", "--port", port+":http",
+		"--server", fx.Manager.Servers[1].Address, "--server", fx.Manager.Servers[0].Address, "-o", "jsonl")
 	if e := run.AwaitEvent("created"); e["id"] != "session-1:api" || e["session"] != "session-1" {
 		t.Errorf("created = %v", e)
 	}

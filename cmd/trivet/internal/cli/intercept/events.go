@@ -144,18 +144,8 @@ func (r *reporter) printEvents(ctx context.Context, s *client.Session) {
 		if e.From.IsValid() {
 			time.Sleep(batchInterval) // let further events of connections join the batch
 		}
-		for n := 1; err == nil; n++ {
-			if e.Kind == client.EventRenewed {
-				r.onRenewed()
-			}
-			// A stream can still connect while the session is closing.
-			if e.Kind != client.EventConnected || !r.closing.Load() {
-				batch.event(e)
-			}
-			if n == maxBatch {
-				break
-			}
-			e, err = s.Next(noWait)
+		if err == nil {
+			err = r.fillBatch(noWait, s, batch, e)
 		}
 		if started && err != nil { // the queue is empty
 			batch.event(client.Event{Kind: eventReady})
@@ -164,6 +154,25 @@ func (r *reporter) printEvents(ctx context.Context, s *client.Session) {
 		r.write(buf.Bytes())
 		buf.Reset()
 	}
+}
+
+// fillBatch passes e and the events that are queued behind it to batch. noWait must be done. It returns nil if
+// the batch is full, and otherwise the error with which s has reported that its queue is empty.
+func (r *reporter) fillBatch(noWait context.Context, s *client.Session, batch *reporter, e client.Event) (err error) {
+	for n := 1; err == nil; n++ {
+		if e.Kind == client.EventRenewed {
+			r.onRenewed()
+		}
+		// A stream can still connect while the session is closing.
+		if e.Kind != client.EventConnected || !r.closing.Load() {
+			batch.event(e)
+		}
+		if n == maxBatch {
+			break
+		}
+		e, err = s.Next(noWait)
+	}
+	return err
 }
 
 // closeSession closes s, prints its remaining events and reports whether it has ended. A

@@ -19,26 +19,21 @@ type FilterOptions struct{ headers, routes, methods, keys []string }
 
 // AddFlags defines the flags.
 func (o *FilterOptions) AddFlags(f *pflag.FlagSet) {
-	f.StringArrayVarP(&o.headers, "header", "H", nil, "Take only requests with the header `'NAME: VALUE'`; a value such as '^a.*' is a regular expression (repeatable)")
-	f.StringArrayVar(&o.routes, "route", nil, "Take every caller's requests for this `path`, such as '/api/*' or 'GET /order/{id}'; -H or --key narrows them (repeatable)")
-	f.StringArrayVarP(&o.methods, "method", "X", nil, "Take every caller's requests with this `method`; -H or --key narrows them (repeatable)")
-	f.StringArrayVar(&o.keys, "key", nil, "Take only requests with this `KEY`, as in the header 'trivet: KEY': one that a team shares, or '"+OwnKey+"' for your own")
+	f.StringArrayVarP(&o.headers, "header", "H", nil,
+		"Take only requests with the header `'NAME: VALUE'`; a value such as '^a.*' is a regular expression (repeatable)")
+	f.StringArrayVar(&o.routes, "route", nil,
+		"Take every caller's requests for this `path`, such as '/api/*' or 'GET /order/{id}'; -H or --key narrows them (repeatable)")
+	f.StringArrayVarP(&o.methods, "method", "X", nil,
+		"Take every caller's requests with this `method`; -H or --key narrows them (repeatable)")
+	f.StringArrayVar(&o.keys, "key", nil,
+		"Take only requests with this `KEY`, as in the header 'trivet: KEY': one that a team shares, or '"+OwnKey+"' for your own")
 }
 
 // Parse returns the filter that the flags describe, or a usage error.
 func (o *FilterOptions) Parse() (client.HTTPFilter, error) {
 	filter := client.HTTPFilter{Methods: o.methods}
-	var routeMethod string
-	for n, route := range o.routes {
-		method, path := splitRoute(route)
-		// A filter pairs each of its methods with each of its paths.
-		if (n > 0 && method != routeMethod) || (method != "" && len(o.methods) > 0) {
-			return filter, render.Usagef("all routes must have the same methods").WithHint("give --route only paths, and name the methods with -X")
-		}
-		routeMethod, filter.Paths = method, append(filter.Paths, pathPattern(path))
-	}
-	if routeMethod != "" {
-		filter.Methods = []string{routeMethod}
+	if err := o.addRoutes(&filter); err != nil {
+		return filter, err
 	}
 	for _, key := range o.keys {
 		// An unset shell variable must not turn the intercept into one of the whole port.
@@ -63,6 +58,25 @@ func (o *FilterOptions) Parse() (client.HTTPFilter, error) {
 		filter.Headers[name] = value
 	}
 	return filter, nil
+}
+
+// addRoutes adds the paths of --route to filter, and their method if they name one.
+func (o *FilterOptions) addRoutes(filter *client.HTTPFilter) error {
+	var routeMethod string
+	for n, route := range o.routes {
+		method, path := splitRoute(route)
+		// A filter pairs each of its methods with each of its paths.
+		if (n > 0 && method != routeMethod) || (method != "" && len(o.methods) > 0) {
+			return render.Usagef("all routes must have the same methods").
+				WithHint("give --route only paths, and name the methods with -X")
+		}
+		routeMethod = method
+		filter.Paths = append(filter.Paths, pathPattern(path))
+	}
+	if routeMethod != "" {
+		filter.Methods = []string{routeMethod}
+	}
+	return nil
 }
 
 // conditionFlags are the flags of [FilterOptions].
@@ -90,12 +104,14 @@ func (o *filterOptions) apply(spec *client.InterceptSpec) (err error) {
 	case err != nil:
 		return err
 	case o.all && spec.Filter.String() != "":
-		return render.Usagef("--all cannot be used with -H, --route, -X or --key").WithHint("omit --all to take only the requests that match")
+		return render.Usagef("--all cannot be used with -H, --route, -X or --key").
+			WithHint("omit --all to take only the requests that match")
 	case spec.Replace && !o.all:
 		return render.Usagef("--replace pauses the container for every caller, so it needs --all").
 			WithHint("omit --replace to leave the others alone, or add --all if nobody else depends on this workload")
 	case hasUDP && o.takesOwn(*spec):
-		return render.Usagef("UDP has no header to tell your traffic from that of others").WithHint("add --all to take every caller's traffic")
+		return render.Usagef("UDP has no header to tell your traffic from that of others").
+			WithHint("add --all to take every caller's traffic")
 	}
 	return nil
 }

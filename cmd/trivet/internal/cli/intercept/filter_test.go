@@ -57,7 +57,8 @@ func TestStartLineSaysWhoseRequests(t *testing.T) {
 		"--wiretap":         "(copies of all requests)",
 		"--wiretap -X GET":  "(copies of requests with method=GET)",
 	} {
-		if _, stderr, code := fx.Run(strings.Fields("intercept web -p 9 " + flags + " -- " + os.Args[0] + " -test.run=^$")...); code != 0 || !strings.Contains(stderr, want) {
+		args := strings.Fields("intercept web -p 9 " + flags + " -- " + os.Args[0] + " -test.run=^$")
+		if _, stderr, code := fx.Run(args...); code != 0 || !strings.Contains(stderr, want) {
 			t.Errorf("%q: exit %d, want %q in:\n%s", flags, code, want, stderr)
 		}
 	}

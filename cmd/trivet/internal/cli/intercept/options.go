@@ -86,7 +86,8 @@ func (t *target) addFlags(f *pflag.FlagSet) {
 // validate checks the flags that apply to the whole command.
 func (o *Options) validate(job Job) error {
 	if o.detach && len(job.Command) > 0 {
-		return render.Usagef("--detach cannot be used with a command").WithHint("omit one of them; after trivet run --detach, trivet exec starts the command")
+		return render.Usagef("--detach cannot be used with a command").
+			WithHint("omit one of them; after trivet run --detach, trivet exec starts the command")
 	}
 	if err := o.command.Validate(); err != nil {
 		return err

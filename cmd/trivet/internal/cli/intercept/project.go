@@ -270,7 +270,8 @@ func selectEntries(file *project.File, name, workload string) ([]project.Interce
 		return selected, nil
 	case workload == "" && len(file.Intercepts) > 0:
 		names := render.Map(file.Intercepts, func(e project.Intercept) string { return e.Name })
-		return nil, render.Usagef("%s has no intercept %q", file.Path, name).WithHint("use one of %s, or name a workload", strings.Join(names, ", "))
+		return nil, render.Usagef("%s has no intercept %q", file.Path, name).
+			WithHint("use one of %s, or name a workload", strings.Join(names, ", "))
 	}
 	return []project.Intercept{{Name: name}}, nil
 }
@@ -288,18 +289,7 @@ func workloadOf(file *project.File, entry project.Intercept) string {
 func (l *projectLoader) buildTarget(entry project.Intercept, workload string) (t *target, err error) {
 	t = &target{name: entry.Name}
 	flags := t.newFlagSet()
-	flags.VisitAll(func(to *pflag.Flag) {
-		from := l.flags.Lookup(to.Name)
-		if from == nil || !from.Changed {
-			return
-		}
-		to.Changed = true
-		if list, ok := from.Value.(pflag.SliceValue); ok {
-			err = errors.Join(err, to.Value.(pflag.SliceValue).Replace(list.GetSlice()))
-		} else {
-			err = errors.Join(err, to.Value.Set(from.Value.String()))
-		}
-	})
+	err = l.copyCommandLine(flags)
 	if workload != "" {
 		err = errors.Join(err, flags.Set("workload", workload))
 	}
@@ -319,6 +309,23 @@ func (l *projectLoader) buildTarget(entry project.Intercept, workload string) (t
 		t.workload = cmp.Or(t.workload, entry.Name)
 	}
 	return t, err
+}
+
+// copyCommandLine sets the flags of a target to the values that the user has given.
+func (l *projectLoader) copyCommandLine(flags *pflag.FlagSet) (err error) {
+	flags.VisitAll(func(to *pflag.Flag) {
+		from := l.flags.Lookup(to.Name)
+		if from == nil || !from.Changed {
+			return
+		}
+		to.Changed = true
+		if list, ok := from.Value.(pflag.SliceValue); ok {
+			err = errors.Join(err, to.Value.(pflag.SliceValue).Replace(list.GetSlice()))
+		} else {
+			err = errors.Join(err, to.Value.Set(from.Value.String()))
+		}
+	})
+	return err
 }
 
 // apply sets the flags that are not set yet.

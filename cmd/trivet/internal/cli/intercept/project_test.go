@@ -81,7 +81,8 @@ func TestArgumentOverridesProjectWorkload(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
 	file := filepath.Join(writeProject(t, "workload: web\nport: 8080"), project.FileName)
-	if _, stderr, code := fx.Run("intercept", "cart", "--project", file, "--", "true"); code != 0 || !strings.Contains(stderr, "intercept cart is active: shop/cart ") {
+	if _, stderr, code := fx.Run("intercept", "cart", "--project", file, "--", "true"); code != 0 ||
+		!strings.Contains(stderr, "intercept cart is active: shop/cart ") {
 		t.Errorf("exit %d, want an intercept of cart:\n%s", code, stderr)
 	}
 }
@@ -163,7 +164,8 @@ func TestProjectTrust(t *testing.T) {
 	file := filepath.Join(writeProject(t, text+"port: 1"), project.FileName)
 	want := func(file string, wantCode int, want string, flags ...string) {
 		t.Helper()
-		out, stderr, code := fx.Run(slices.Concat([]string{"intercept", "--project", file}, flags, []string{"--", "sh", "-c", "echo $PERL5OPT $ENV $RUBYOPT"})...)
+		command := []string{"--", "sh", "-c", "echo $PERL5OPT $ENV $RUBYOPT"}
+		out, stderr, code := fx.Run(slices.Concat([]string{"intercept", "--project", file}, flags, command)...)
 		if code != wantCode || !strings.Contains(out+stderr, want) || strings.Contains(stderr, "hunter2") {
 			t.Fatalf("exit %d, %s%s; want %d, %q", code, out, stderr, wantCode, want)
 		}

@@ -240,15 +240,8 @@ func (rt *Runtime) start(ctx context.Context, job Job, targets []*target, specs 
 		return err
 	}
 	rt.Defer(rt.Pool.Close)
-	for i, t := range targets {
-		if !t.filter.takesOwn(specs[i]) && specs[i].Filter.Key != OwnKey {
-			continue
-		}
-		rt.ownKey, err = c.Key(startCtx)
-		if err != nil {
-			return err
-		}
-		specs[i].Filter.Key = rt.ownKey
+	if err := rt.fillOwnKey(startCtx, c, targets, specs); err != nil {
+		return err
 	}
 	first := specs[0]
 	rt.Pod = files.Config{
@@ -271,23 +264,12 @@ func (rt *Runtime) start(ctx context.Context, job Job, targets []*target, specs 
 	if err := rt.openSession(startCtx, c, specs); err != nil {
 		return err
 	}
-	for _, spec := range specs {
-		if err := rt.checkLoop(startCtx, job, spec); err != nil {
-			return err
-		}
-		if err := rt.createIntercept(startCtx, spec); err != nil {
-			return err
-		}
+	if err := rt.createIntercepts(startCtx, job, specs); err != nil {
+		return err
 	}
 	rt.report.start(rt.Session)
-	for _, i := range rt.Intercepts {
-		// A session can run while its workload has no replicas.
-		if job.Launch != nil && i.Status().NoReplicas {
-			continue // the user has been told, and it becomes active with the first replica
-		}
-		if err := waitActive(ctx, startCtx, a, i); err != nil {
-			return err
-		}
+	if err := rt.awaitIntercepts(ctx, startCtx, job); err != nil {
+		return err
 	}
 	if needsIntercept(first) {
 		status := rt.Intercepts[0].Status()
@@ -295,6 +277,47 @@ func (rt *Runtime) start(ctx context.Context, job Job, targets []*target, specs 
 	}
 	rt.watchIntercepts()
 	return rt.serveApplicationAPI()
+}
+
+// fillOwnKey puts the user's key into the filters that need it. specs has one element for each target.
+func (rt *Runtime) fillOwnKey(ctx context.Context, c client.Context, targets []*target, specs []client.InterceptSpec) (err error) {
+	for i, t := range targets {
+		if !t.filter.takesOwn(specs[i]) && specs[i].Filter.Key != OwnKey {
+			continue
+		}
+		rt.ownKey, err = c.Key(ctx)
+		if err != nil {
+			return err
+		}
+		specs[i].Filter.Key = rt.ownKey
+	}
+	return nil
+}
+
+func (rt *Runtime) createIntercepts(ctx context.Context, job Job, specs []client.InterceptSpec) error {
+	for _, spec := range specs {
+		if err := rt.checkLoop(ctx, job, spec); err != nil {
+			return err
+		}
+		if err := rt.createIntercept(ctx, spec); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitIntercepts waits until the intercepts are active. startCtx is ctx with the deadline of the start.
+func (rt *Runtime) awaitIntercepts(ctx, startCtx context.Context, job Job) error {
+	for _, i := range rt.Intercepts {
+		// A session can run while its workload has no replicas.
+		if job.Launch != nil && i.Status().NoReplicas {
+			continue // the user has been told, and it becomes active with the first replica
+		}
+		if err := waitActive(ctx, startCtx, rt.app, i); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (rt *Runtime) openSession(ctx context.Context, c client.Context, specs []client.InterceptSpec) error {

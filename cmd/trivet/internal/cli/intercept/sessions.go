@@ -167,7 +167,8 @@ func Join(ctx context.Context, a *cli.App, s *runsession.Session, warn func(erro
 func newNoSessionError(workload string, others []*runsession.Session) *errs.Error {
 	err := errs.Errorf(codes.NotFound, "no session is running")
 	if len(others) > 0 {
-		err = errs.Errorf(codes.NotFound, "no session matches; these are running: %s", strings.Join(render.Map(others, describeSession), ", "))
+		running := strings.Join(render.Map(others, describeSession), ", ")
+		err = errs.Errorf(codes.NotFound, "no session matches; these are running: %s", running)
 	}
 	return err.WithHint("start one with: trivet run %s --detach", errs.ShellQuote(cmp.Or(workload, "WORKLOAD")))
 }

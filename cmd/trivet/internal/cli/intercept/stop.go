@@ -159,7 +159,8 @@ func (s *stopper) findForeign(q cli.Request) ([]*operatorv1.Intercept, error) {
 		return nil, nil
 	case s.name == i.GetWorkload() && i.GetOwnerState() != "AWAY":
 		// An operator whose own session has ended must not end a colleague's by repeating the command.
-		return nil, errs.Errorf(codes.FailedPrecondition, "you have no session of %s, and %s is using the intercept of that name", s.name, i.GetClient()).
+		return nil, errs.Errorf(codes.FailedPrecondition,
+			"you have no session of %s, and %s is using the intercept of that name", s.name, i.GetClient()).
 			WithHint("to remove it anyway: %s", suggestStop(i))
 	}
 	return []*operatorv1.Intercept{i}, nil

@@ -50,7 +50,8 @@ func checkProtocol(spec client.InterceptSpec, port client.InterceptPort) error {
 	if other == "" || spec.Filter.String() == "" {
 		return nil
 	}
-	err := errs.Errorf(codes.InvalidArgument, "port %d is usually %s, which cannot carry a key or match a condition, so probably nothing will arrive", port.Number, other)
+	err := errs.Errorf(codes.InvalidArgument,
+		"port %d is usually %s, which cannot carry a key or match a condition, so probably nothing will arrive", port.Number, other)
 	if spec.Wiretap {
 		return err.WithHint("start again without conditions to receive copies of all traffic")
 	}
@@ -73,12 +74,7 @@ func (rt *Runtime) printSummary() {
 		lines = append(lines, describeOrigin(rt.Origin, client.InterceptStatus{}))
 	} else {
 		spec, status := rt.Intercepts[0].Spec(), rt.Intercepts[0].Status()
-		status.Ports = slices.Clone(status.Ports)
-		for i, p := range status.Ports {
-			if proxy := rt.app.Getenv(cli.ProxyVariable(p.Number)); proxy != "" && cli.IsLocalhost(p.Address) {
-				status.Ports[i].Address = strings.TrimPrefix(proxy, "http://")
-			}
-		}
+		status.Ports = rt.applyDevProxies(status.Ports)
 		lines = append(lines, describeOrigin(rt.Origin, status), rt.app.Scope(suggestRequest(rt.Origin, spec, status, rt.options.project)))
 	}
 	links := findLinks(rt.Intercepts)
@@ -90,6 +86,17 @@ func (rt *Runtime) printSummary() {
 			rt.report.event(client.Event{Kind: eventSummary, Message: adaptToMachine(line)})
 		}
 	}
+}
+
+// applyDevProxies returns a copy of ports, in which a local program has the address of its proxy under "trivet dev".
+func (rt *Runtime) applyDevProxies(ports []client.InterceptPort) []client.InterceptPort {
+	ports = slices.Clone(ports)
+	for i, p := range ports {
+		if proxy := rt.app.Getenv(cli.ProxyVariable(p.Number)); proxy != "" && cli.IsLocalhost(p.Address) {
+			ports[i].Address = strings.TrimPrefix(proxy, "http://")
+		}
+	}
+	return ports
 }
 
 func describeIntercept(spec client.InterceptSpec, status client.InterceptStatus) string {

@@ -21,7 +21,8 @@ func TestSuggestRequest(t *testing.T) {
 		"http://web.shop/a%20b":                       {Methods: []string{"PUT", "GET"}, Paths: []string{":path-equal:/a b"}},
 		"http://web.shop/v1/a":                        {Paths: []string{":path-regex:/v[0-9]/[^/]+"}},
 	} {
-		if got := suggestRequest(Origin{HasNetwork: true}, client.InterceptSpec{Workload: "web", Filter: filter}, status, ""); got != "try: trivet exec web -n shop -- curl "+want {
+		got := suggestRequest(Origin{HasNetwork: true}, client.InterceptSpec{Workload: "web", Filter: filter}, status, "")
+		if got != "try: trivet exec web -n shop -- curl "+want {
 			t.Errorf("suggestRequest(%s) = %s, want curl %s", filter, got, want)
 		}
 	}

@@ -105,7 +105,8 @@ func (c *connector) validate(flags *pflag.FlagSet) error {
 		}
 	}
 	if flags.Changed("address") && len(c.mappings) == 0 {
-		return render.Usagef("--address requires ports to forward").WithHint("the proxy listens only on 127.0.0.1, because it has no password")
+		return render.Usagef("--address requires ports to forward").
+			WithHint("the proxy listens only on 127.0.0.1, because it has no password")
 	}
 	if format := c.app.Printer().Format; format.Structured() && format != render.JSONL {
 		return render.Usagef("connect does not support -o %s", format).WithHint("use -o jsonl")
@@ -224,7 +225,11 @@ func (c *connector) choosePod(ctx context.Context) (*client.Pod, error) {
 	names, firstErr := c.listCandidates(ctx)
 	for _, name := range names {
 		pod, err := openPod(ctx, c.app, c.pool, client.PodOptions{
-			Namespace: c.namespace, Workload: name, Route: c.route, Verbs: []client.Verb{client.VerbConnect}, OnStatus: reportMoves(c.warn, c.printNote, c.printNote),
+			Namespace: c.namespace,
+			Workload:  name,
+			Route:     c.route,
+			Verbs:     []client.Verb{client.VerbConnect},
+			OnStatus:  reportMoves(c.warn, c.printNote, c.printNote),
 		})
 		if err == nil || ctx.Err() != nil {
 			return pod, err

@@ -120,7 +120,8 @@ func (d *dockerRunner) dial(ctx context.Context, network string, to netip.AddrPo
 	}
 	conn, err := s.Dial(ctx, network, to)
 	if errors.Is(err, sockutil.ErrConnRefused) {
-		return nil, errs.New(codes.FailedPrecondition, client.ReasonNoListener, "no container of the session is listening on port %d: %w", to.Port(), err).
+		return nil, errs.New(codes.FailedPrecondition, client.ReasonNoListener,
+			"no container of the session is listening on port %d: %w", to.Port(), err).
 			WithHint("--port names the port inside the container, whether or not it is published")
 	}
 	return conn, err

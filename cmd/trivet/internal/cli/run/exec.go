@@ -73,7 +73,8 @@ chosen. In a session with --docker, the command is "docker run" or "docker compo
 func splitExecArgs(cmd *cobra.Command, args []string) (workload string, command []string, err error) {
 	if len(args) > 0 && cmd.ArgsLenAtDash() < 0 {
 		if _, err := exec.LookPath(args[0]); err == nil { // so it is hardly a workload
-			return "", nil, render.Usagef("the command must follow --").WithHint("trivet exec -- %s", strings.Join(render.Map(args, errs.ShellQuote), " "))
+			return "", nil, render.Usagef("the command must follow --").
+				WithHint("trivet exec -- %s", strings.Join(render.Map(args, errs.ShellQuote), " "))
 		}
 	}
 	workload, command, err = cli.CutWorkload(cmd, args)

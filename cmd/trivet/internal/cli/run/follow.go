@@ -162,7 +162,8 @@ func (f *follower) addPorts(ctx context.Context, ports []client.SidecarPort) str
 		}
 	}
 	if cause != nil {
-		f.rt.Warn(errs.Errorf(codes.FailedPrecondition, "localhost does not lead to the pod for port %s: %w", strings.Join(failed, ", "), cause).
+		f.rt.Warn(errs.Errorf(codes.FailedPrecondition,
+			"localhost does not lead to the pod for port %s: %w", strings.Join(failed, ", "), cause).
 			WithHint("free the port and restart the session; if you want this machine's servers, add --never-proxy localhost"))
 	}
 	if len(added) == 0 {

@@ -72,7 +72,9 @@ func (m *hostsMode) elevate(ctx context.Context, a *cli.App, namespace string, b
 }
 
 // publish makes the cluster's names work. cfg needs only Router, Conns, Warn and OwnPorts.
-func (m *hostsMode) publish(ctx context.Context, a *cli.App, pool *client.Pool, rules network.Rules, cfg hosts.Config) (*hosts.Publisher, error) {
+func (m *hostsMode) publish(
+	ctx context.Context, a *cli.App, pool *client.Pool, rules network.Rules, cfg hosts.Config,
+) (*hosts.Publisher, error) {
 	ctx, cancel := a.Timeout(ctx)
 	defer cancel()
 	c, err := a.Login(ctx) // repeats that of pool, to learn where the servers are
@@ -94,11 +96,13 @@ func (m *hostsMode) publish(ctx context.Context, a *cli.App, pool *client.Pool, 
 		return pool.WatchHosts(ctx, m.policy.Namespace, update)
 	}
 	if len(m.portless) > 0 {
-		cfg.Warn(errs.Errorf(codes.FailedPrecondition, "--also-proxy %s applies only where a Service leads there", strings.Join(m.portless, ",")).
+		cfg.Warn(errs.Errorf(codes.FailedPrecondition,
+			"--also-proxy %s applies only where a Service leads there", strings.Join(m.portless, ",")).
 			WithHint("the hosts file needs the form NAME:PORT, and cannot redirect an address"))
 	}
 	if err := m.helper.CheckSharing(); err != nil {
-		cfg.Warn(errs.Errorf(codes.FailedPrecondition, "a local server on all addresses cannot have the port of a Service, because %w", err).
+		cfg.Warn(errs.Errorf(codes.FailedPrecondition,
+			"a local server on all addresses cannot have the port of a Service, because %w", err).
 			WithHint("make it listen on 127.0.0.1, or give this container --cap-add NET_ADMIN"))
 	}
 	return hosts.Start(ctx, cfg)
@@ -177,7 +181,8 @@ func (c *connector) serveHosts(ctx context.Context, cfg hosts.Config) (*hosts.Pu
 	// Only the user can change the environment of other programs.
 	entries := network.BypassProxy(os.Environ(), func() []string { return c.proxied.listClusterNames(ctx, c.app, c.pool, c.pod.Load()) })
 	if len(entries) > 0 {
-		c.warn(errs.Errorf(codes.FailedPrecondition, "programs will send requests for Services to the proxy in your environment, unless you run this in their shell").
+		c.warn(errs.Errorf(codes.FailedPrecondition,
+			"programs will send requests for Services to the proxy in your environment, unless you run this in their shell").
 			WithHint("%s", shell.Current().Export(entries[0])))
 	}
 	return p, nil

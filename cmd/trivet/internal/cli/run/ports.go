@@ -155,7 +155,8 @@ func (c *connector) printStatus(s client.PortStatus, listeners []listener) {
 	}
 	for _, ln := range listeners {
 		if ln.remote == s.Port {
-			e.Address, e.Message = ln.Addr().String(), fmt.Sprintf("Forwarding from %s -> %s (pod %s on %s)", ln.Addr(), s.Port, s.Pod, s.Node)
+			e.Address = ln.Addr().String()
+			e.Message = fmt.Sprintf("Forwarding from %s -> %s (pod %s on %s)", ln.Addr(), s.Port, s.Pod, s.Node)
 			c.print(e)
 		}
 	}

@@ -56,6 +56,7 @@ func (r *runner) serveReplays(
 func (r *runner) listWorkloads(ctx context.Context, rt *intercept.Runtime) ([]string, error) {
 	ctx, cancel := r.app.Timeout(ctx)
 	defer cancel()
-	found, err := operatorsvc.NewOperatorClient(rt.Pool).ListIntercepts(ctx, &operatorv1.ListInterceptsRequest{Namespace: rt.Pod.Namespace, Workload: rt.Pod.Workload})
+	req := &operatorv1.ListInterceptsRequest{Namespace: rt.Pod.Namespace, Workload: rt.Pod.Workload}
+	found, err := operatorsvc.NewOperatorClient(rt.Pool).ListIntercepts(ctx, req)
 	return found.GetWorkloads(), err
 }

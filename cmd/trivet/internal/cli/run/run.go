@@ -89,7 +89,8 @@ workload and flags that you omit.`,
 	r.options.AddFlags(a, cmd)
 	r.proxied.addFlags(cmd.Flags())
 	addDockerFlag(cmd.Flags(), &r.docker.enabled)
-	cmd.Flags().StringVar(&r.network, "network", networkAuto, "Network `mode`: namespace (Linux), hosts (needs an administrator), proxy, or auto for the first two in turn")
+	cmd.Flags().StringVar(&r.network, "network", networkAuto,
+		"Network `mode`: namespace (Linux), hosts (needs an administrator), proxy, or auto for the first two in turn")
 	cli.CompleteFlag(cmd, "network", cli.CompleteValues(networks...))
 	return cmd
 }
@@ -137,10 +138,12 @@ func (r *runner) dialCommand(ctx context.Context, network, address string) (net.
 		return conn, err
 	}
 	if s.ListensOutside(to.Port()) {
-		return nil, errs.New(codes.FailedPrecondition, client.ReasonNoListener, "the command is not listening on port %d, but a program outside the session is: %w", to.Port(), sockutil.ErrConnRefused).
+		return nil, errs.New(codes.FailedPrecondition, client.ReasonNoListener,
+			"the command is not listening on port %d, but a program outside the session is: %w", to.Port(), sockutil.ErrConnRefused).
 			WithHint("start that program with trivet exec; if a daemon such as Docker's starts it, use trivet intercept")
 	}
-	return nil, errs.New(codes.FailedPrecondition, client.ReasonNoListener, "the command is not listening on port %d: %w", to.Port(), sockutil.ErrConnRefused)
+	return nil, errs.New(codes.FailedPrecondition, client.ReasonNoListener,
+		"the command is not listening on port %d: %w", to.Port(), sockutil.ErrConnRefused)
 }
 
 func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup runsession.Setup, err error) {
@@ -153,15 +156,9 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup runse
 		return setup, err
 	}
 	rt.Defer(pod.Close)
-	// A job without intercepts learns of a revocation only from its pod. An outage, or the
-	// denial of a destination, of env or of files, does not end the pod.
-	r.background.Go(func() {
-		<-pod.Done()
-		if render.ExitCode(pod.Err()) == render.ExitDenied {
-			rt.End(pod.Err())
-		}
-	})
-	cfg.Source, cfg.FetchEnv, cfg.RealPaths = pod, true, r.docker.enabled || r.usesSandbox()
+	r.background.Go(func() { endOnRevocation(rt, pod) })
+	cfg.Source, cfg.FetchEnv = pod, true
+	cfg.RealPaths = r.docker.enabled || r.usesSandbox()
 	cfg.InContainer = r.docker.enabled
 	conns, router := network.NewGroup(warn), network.NewRouter(func() network.Pod { return pod }, r.proxied.rules, warn)
 	forwarder := network.NewPortForwarder(pod, conns, warn)
@@ -208,7 +205,7 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup runse
 			Network: stack, DialPod: forwarder.Dial, OwnPorts: listLocalPorts(rt.Intercepts), Addresses: f.addresses,
 			// A workload on this machine's localhost runs beside the command, and needs its ports again after a restart.
 			PrivatePorts: r.app.ListLocalPorts(ctx, rt.Pool, cfg.Namespace, cfg.Workload),
-			Binds:        render.Map(local.Binds(), func(b files.Bind) sandbox.Bind { return sandbox.Bind{Source: b.Local, Target: b.Real} }),
+			Binds:        render.Map(local.Binds(), toSandboxBind),
 		})
 	case r.network == networkProxy:
 		err = r.attachProxy(rt, conns, router)
@@ -225,6 +222,27 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup runse
 	if s := r.sandbox.Load(); s != nil {
 		rt.Defer(s.EndProcesses) // the open connections of a build daemon would never drain
 	}
+	r.addSidecarPorts(ctx, rt, f, listPorts)
+	roundTrips := func() map[string]int { return conns.RoundTrips(router.Describe) }
+	if err := r.serveReplays(ctx, rt, f, listWorkloads, roundTrips); err != nil && ctx.Err() == nil {
+		rt.Warn(fmt.Errorf("a replay will not find this session, and needs --to: %w", err))
+	}
+	f.run(ctx)
+	return setup, nil
+}
+
+// endOnRevocation waits for pod to end, and ends the job if the user has lost access.
+// A job without intercepts learns of a revocation only from its pod. An outage, or the
+// denial of a destination, of env or of files, does not end the pod.
+func endOnRevocation(rt *intercept.Runtime, pod *client.Pod) {
+	<-pod.Done()
+	if render.ExitCode(pod.Err()) == render.ExitDenied {
+		rt.End(pod.Err())
+	}
+}
+
+// addSidecarPorts makes the command's localhost lead to the pod's other containers.
+func (r *runner) addSidecarPorts(ctx context.Context, rt *intercept.Runtime, f *follower, listPorts func() ([]client.SidecarPort, error)) {
 	ports, err := listPorts()
 	if err != nil {
 		rt.Warn(network.Explain(err, "localhost does not lead to the pod's other containers yet"))
@@ -233,13 +251,9 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup runse
 		f.stateDir, _ = r.app.StateDir() // without one, there is nothing to replay
 	}
 	rt.Summary = append(rt.Summary, f.addPorts(ctx, ports))
-	roundTrips := func() map[string]int { return conns.RoundTrips(router.Describe) }
-	if err := r.serveReplays(ctx, rt, f, listWorkloads, roundTrips); err != nil && ctx.Err() == nil {
-		rt.Warn(fmt.Errorf("a replay will not find this session, and needs --to: %w", err))
-	}
-	f.run(ctx)
-	return setup, nil
 }
+
+func toSandboxBind(b files.Bind) sandbox.Bind { return sandbox.Bind{Source: b.Local, Target: b.Real} }
 
 func listLocalPorts(intercepts []*client.Intercept) (ports []uint16) {
 	for _, i := range intercepts {
@@ -276,6 +290,7 @@ func (r *runner) attachProxy(rt *intercept.Runtime, conns *network.Group, router
 		name, value, _ := strings.Cut(entry, "=")
 		rt.Overrides = append(rt.Overrides, entry, strings.ToUpper(name)+"="+value)
 	}
-	rt.Summary = append(rt.Summary, "only programs that honor http_proxy or all_proxy reach the cluster, which excludes Java, Node and psql")
+	rt.Summary = append(rt.Summary,
+		"only programs that honor http_proxy or all_proxy reach the cluster, which excludes Java, Node and psql")
 	return nil
 }
