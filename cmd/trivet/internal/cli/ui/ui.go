@@ -42,7 +42,8 @@ has a button that prints a new link.`,
 			}
 			return serve(cmd.Context(), a, console.Config{Port: int(port)}, func(s *console.Server) {
 				printLink(a, s.NewLink(page))
-				a.Printer().Notef("The link works once, within %.0f minutes. Press Ctrl-C to stop the console.", console.LinkLifetime.Minutes())
+				a.Printer().Notef("The link works once, within %.0f minutes. Press Ctrl-C to stop the console.",
+					console.LinkLifetime.Minutes())
 				if !noOpen {
 					// Not awaited: the command may be the browser itself, which outlives the console.
 					go openBrowser(a, s, page)

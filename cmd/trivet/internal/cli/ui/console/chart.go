@@ -55,7 +55,8 @@ func (c Chart) Summary() string {
 			}
 		}
 		if low <= high {
-			parts = append(parts, fmt.Sprintf("%s: between %s and %s, most recently %s", s.Name, c.format(low), c.format(high), c.format(last)))
+			parts = append(parts, fmt.Sprintf("%s: between %s and %s, most recently %s",
+				s.Name, c.format(low), c.format(high), c.format(last)))
 		}
 	}
 	return strings.Join(append([]string{c.Title}, parts...), ". ")

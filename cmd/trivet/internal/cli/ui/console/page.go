@@ -171,7 +171,8 @@ func (r *Request) requireRole(roles []client.Role) error {
 		return nil
 	}
 	names := render.Map(roles, func(role client.Role) string { return string(role) })
-	return errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "this requires the %s role, and you have the %s role", strings.Join(names, " or "), r.Identity.Role).
+	return errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED",
+		"this requires the %s role, and you have the %s role", strings.Join(names, " or "), r.Identity.Role).
 		WithHint("ask an administrator for the role or select another context, then start trivet ui again")
 }
 

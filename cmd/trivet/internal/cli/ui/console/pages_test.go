@@ -48,7 +48,8 @@ func serveKubernetes(w http.ResponseWriter, r *http.Request) {
 		fail(http.StatusForbidden, "Forbidden", "not for ann")
 	case path == "events":
 		fmt.Fprint(w, `{"apiVersion": "v1", "kind": "EventList", "items": [
-			{"involvedObject": {"kind": "Pod", "name": "web-1"}, "type": "Warning", "reason": "BackOff", "message": "<b>restarting", "count": 3, "lastTimestamp": "2026-01-02T15:04:05Z"},
+			{"involvedObject": {"kind": "Pod", "name": "web-1"}, "type": "Warning", "reason": "BackOff",
+				"message": "<b>restarting", "count": 3, "lastTimestamp": "2026-01-02T15:04:05Z"},
 			{"involvedObject": {"kind": "ReplicaSet", "name": "web-5d4f"}, "reason": "FailedCreate", "lastTimestamp": "2026-01-02T15:05:05Z"},
 			{"involvedObject": {"kind": "ReplicaSet", "name": "web-admin-5d4f"}, "reason": "Unrelated"}]}`)
 	}
@@ -61,7 +62,8 @@ func startConsole(t *testing.T, role pki.Role, onKubernetes bool, loginErr error
 	t.Cleanup(api.Close)
 	path := filepath.Join(t.TempDir(), "kubeconfig")
 	writeErr := os.WriteFile(path, fmt.Appendf(nil, kubeconfig, api.URL), 0o600)
-	c, loadErr := client.LoadContext(client.LoadOptions{Kubeconfig: path, Getenv: func(name string) string { return map[string]string{"HOME": filepath.Dir(path)}[name] }})
+	getenv := func(name string) string { return map[string]string{"HOME": filepath.Dir(path)}[name] }
+	c, loadErr := client.LoadContext(client.LoadOptions{Kubeconfig: path, Getenv: getenv})
 	manager := fakemanager.New(t, 1)
 	for _, namespace := range []string{"shop", "bank"} {
 		w := &operatorv1.Workload{Namespace: namespace, Name: "web", Kind: "Deployment", Ready: 2, Desired: 3}
@@ -72,7 +74,8 @@ func startConsole(t *testing.T, role pki.Role, onKubernetes bool, loginErr error
 		manager.Change(func() { manager.Workloads = append(manager.Workloads, w) })
 	}
 	manager.Change(func() {
-		manager.Workloads = append(manager.Workloads, &operatorv1.Workload{Namespace: "shop", Name: "db", Ports: []*operatorv1.Port{{Port: 5432, Protocol: "TCP"}}})
+		db := &operatorv1.Workload{Namespace: "shop", Name: "db", Ports: []*operatorv1.Port{{Port: 5432, Protocol: "TCP"}}}
+		manager.Workloads = append(manager.Workloads, db)
 	})
 	if !onKubernetes {
 		c.Kubernetes = nil

@@ -136,7 +136,8 @@ func (s *Server) buildNavigation(r *Request) (items []navItem) {
 			listed := page.Nav.Key != "" && r.Can(page.Roles...)
 			if listed && (page.Nav.For == nil || page.Nav.For(r)) {
 				link := s.prefix + page.Path
-				items = append(items, navItem{Title: page.Title, URL: link, Key: page.Nav.Key, Current: strings.HasPrefix(r.URL.Path+"/", link+"/")})
+				isCurrent := strings.HasPrefix(r.URL.Path+"/", link+"/")
+				items = append(items, navItem{Title: page.Title, URL: link, Key: page.Nav.Key, Current: isCurrent})
 			}
 		}
 	}

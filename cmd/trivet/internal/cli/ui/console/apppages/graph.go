@@ -133,54 +133,94 @@ func findProbes(report *requeststats.Report) func(requeststats.Edge) bool {
 	return func(e requeststats.Edge) bool { return isRare(e) && probed[e.From] >= minProbed }
 }
 
+// A graphBuilder collects the nodes and edges of a graph.
+type graphBuilder struct {
+	graph      *graph
+	report     *requeststats.Report
+	nodes      map[nodeKey]*node
+	edges      map[[2]nodeKey]*edge
+	isSelected map[requeststats.Endpoint]bool
+	isProbe    func(requeststats.Edge) bool
+}
+
 func (g *graph) build(report *requeststats.Report, selected []requeststats.Workload) {
-	nodes, isSelected := make(map[nodeKey]*node), make(map[requeststats.Endpoint]bool)
-	get := func(k nodeKey, e requeststats.Endpoint) *node {
-		nodes[k] = cmp.Or(nodes[k], &node{nodeKey: k})
-		nodes[k].Troubled = nodes[k].Troubled || report.Troubled(e)
-		nodes[k].Culprit = nodes[k].Culprit || report.Culprit(e)
-		return nodes[k]
+	b := graphBuilder{
+		graph:      g,
+		report:     report,
+		nodes:      make(map[nodeKey]*node),
+		edges:      make(map[[2]nodeKey]*edge),
+		isSelected: make(map[requeststats.Endpoint]bool),
+		isProbe:    findProbes(report),
 	}
 	for _, w := range selected {
-		n := get(g.keyOf(w.Endpoint, false), w.Endpoint)
-		isSelected[w.Endpoint] = true
-		n.Workloads++
-		if report.Troubled(w.Endpoint) {
-			n.Failing++
-		}
+		b.addSelected(w.Endpoint)
 	}
-	edges := make(map[[2]nodeKey]*edge)
-	isProbe := findProbes(report)
 	for _, e := range report.Edges {
-		ends := [2]nodeKey{g.keyOf(e.From, true), g.keyOf(e.To, false)}
-		// The diagnosis says nothing of callers that record no requests.
-		isTroubled := report.Troubled(e.From, e.To) || (!isSelected[e.From] && measure(e.Stats).Failed > 0 && report.Troubled(e.To))
-		if isProbe(e) && !isTroubled {
-			continue
-		}
-		if ends[0] == ends[1] || !isDrawn(e, isTroubled) || (!isSelected[e.From] && !isSelected[e.To]) {
-			continue
-		}
-		sum := cmp.Or(edges[ends], &edge{From: get(ends[0], e.From), To: get(ends[1], e.To)})
-		sum.Troubled = sum.Troubled || isTroubled
-		sum.add(measure(e.Stats))
-		sum.Protocols = slices.Compact(slices.Sorted(slices.Values(append(sum.Protocols, e.Protocols...))))
-		sum.To.called.add(measure(e.Stats))
-		edges[ends] = sum
+		b.addEdge(e)
 	}
-	for _, w := range report.Workloads {
-		if n := nodes[g.keyOf(w.Endpoint, false)]; n != nil && w.Workload != "" {
+	b.measureNodes()
+	g.Nodes, g.Edges = slices.Collect(maps.Values(b.nodes)), slices.Collect(maps.Values(b.edges))
+}
+
+// addNode returns the node k, which it creates if necessary, and adds the diagnosis of e to it.
+func (b *graphBuilder) addNode(k nodeKey, e requeststats.Endpoint) *node {
+	n := cmp.Or(b.nodes[k], &node{nodeKey: k})
+	n.Troubled = n.Troubled || b.report.Troubled(e)
+	n.Culprit = n.Culprit || b.report.Culprit(e)
+	b.nodes[k] = n
+	return n
+}
+
+func (b *graphBuilder) addSelected(workload requeststats.Endpoint) {
+	n := b.addNode(b.graph.keyOf(workload, false), workload)
+	b.isSelected[workload] = true
+	n.Workloads++
+	if b.report.Troubled(workload) {
+		n.Failing++
+	}
+}
+
+func (b *graphBuilder) isTroubled(e requeststats.Edge) bool {
+	if b.report.Troubled(e.From, e.To) {
+		return true
+	}
+	// The diagnosis says nothing of callers that record no requests.
+	return !b.isSelected[e.From] && measure(e.Stats).Failed > 0 && b.report.Troubled(e.To)
+}
+
+// addEdge adds e to the edge between its nodes, unless it is not worth drawing.
+func (b *graphBuilder) addEdge(e requeststats.Edge) {
+	ends := [2]nodeKey{b.graph.keyOf(e.From, true), b.graph.keyOf(e.To, false)}
+	isTroubled := b.isTroubled(e)
+	if b.isProbe(e) && !isTroubled {
+		return
+	}
+	hasSelectedEnd := b.isSelected[e.From] || b.isSelected[e.To]
+	if ends[0] == ends[1] || !isDrawn(e, isTroubled) || !hasSelectedEnd {
+		return
+	}
+	sum := cmp.Or(b.edges[ends], &edge{From: b.addNode(ends[0], e.From), To: b.addNode(ends[1], e.To)})
+	sum.Troubled = sum.Troubled || isTroubled
+	sum.add(measure(e.Stats))
+	sum.Protocols = slices.Compact(slices.Sorted(slices.Values(append(sum.Protocols, e.Protocols...))))
+	sum.To.called.add(measure(e.Stats))
+	b.edges[ends] = sum
+}
+
+// measureNodes sets Served and Calls. All edges must have been added.
+func (b *graphBuilder) measureNodes() {
+	for _, w := range b.report.Workloads {
+		if n := b.nodes[b.graph.keyOf(w.Endpoint, false)]; n != nil && w.Workload != "" {
 			n.Served.add(measure(w.Served))
 			n.Calls.add(measure(w.Calls))
 		}
 	}
-	for _, n := range nodes {
+	for _, n := range b.nodes {
 		// A node that records no requests itself, such as an external host, is measured by its callers.
 		if n.Served.Requests == 0 && n.called.Requests+n.called.Undecoded > 0 {
 			n.Served = n.called
 		}
 	}
-	g.Nodes, g.Edges = slices.Collect(maps.Values(nodes)), slices.Collect(maps.Values(edges))
 }
 
 // trim keeps the failing nodes and connections, and then the busiest connections.

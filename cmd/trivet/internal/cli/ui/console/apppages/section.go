@@ -46,7 +46,10 @@ func New(namespace string) console.Section {
 			"periods": func() []string { return periods },
 		},
 		Pages: []console.Page{
-			{Path: "/workloads", Title: "Workloads", Template: "workloads.html", Nav: console.Nav{Key: "w"}, Refresh: refresh, Load: s.loadWorkloads},
+			{
+				Path: "/workloads", Title: "Workloads", Template: "workloads.html",
+				Nav: console.Nav{Key: "w"}, Refresh: refresh, Load: s.loadWorkloads,
+			},
 			{Path: "/workloads/{namespace}/{name}", Title: "Workload", Template: "traffic.html", Refresh: refresh, Load: s.loadTraffic},
 		},
 		Close: s.views.close,

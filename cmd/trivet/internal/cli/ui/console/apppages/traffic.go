@@ -159,16 +159,22 @@ func drawCharts(buckets []requeststats.Bucket, total requeststats.Traffic) (char
 				return nil
 			})}
 		}
-		charts = append(charts, console.Chart{ID: "chart-" + side.id, Title: side.rateTitle, Unit: console.PerSecond, Times: times, Series: []console.Series{
-			rate("all", "accent", func(m measurement) uint64 { return m.Requests }),
-			rate("failed", "bad", func(m measurement) uint64 { return m.Failed }),
-		}})
+		charts = append(charts, console.Chart{
+			ID: "chart-" + side.id, Title: side.rateTitle, Unit: console.PerSecond, Times: times,
+			Series: []console.Series{
+				rate("all", "accent", func(m measurement) uint64 { return m.Requests }),
+				rate("failed", "bad", func(m measurement) uint64 { return m.Failed }),
+			},
+		})
 		if len(charts) == 1 {
-			charts = append(charts, console.Chart{ID: "chart-latency", Title: side.latencyTitle, Unit: console.Seconds, Times: times, Series: []console.Series{
-				latency("p50", "accent", func(s requeststats.Stats) time.Duration { return s.P50 }),
-				latency("p90", "info", func(s requeststats.Stats) time.Duration { return s.P90 }),
-				latency("p99", "warn", func(s requeststats.Stats) time.Duration { return s.P99 }),
-			}})
+			charts = append(charts, console.Chart{
+				ID: "chart-latency", Title: side.latencyTitle, Unit: console.Seconds, Times: times,
+				Series: []console.Series{
+					latency("p50", "accent", func(s requeststats.Stats) time.Duration { return s.P50 }),
+					latency("p90", "info", func(s requeststats.Stats) time.Duration { return s.P90 }),
+					latency("p99", "warn", func(s requeststats.Stats) time.Duration { return s.P99 }),
+				},
+			})
 		}
 	}
 	return charts

@@ -28,7 +28,8 @@ func loadWorkload(r *console.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	resp, err := newAPI(r).ListIntercepts(r.Context(), &operatorv1.ListInterceptsRequest{Namespace: w.GetNamespace(), Workload: w.Ref, Traffic: true})
+	req := &operatorv1.ListInterceptsRequest{Namespace: w.GetNamespace(), Workload: w.Ref, Traffic: true}
+	resp, err := newAPI(r).ListIntercepts(r.Context(), req)
 	sortIntercepts(resp.GetIntercepts())
 	return workloadView{w, resp.GetIntercepts()}, err
 }
@@ -45,20 +46,26 @@ func (s scope) loadIntercepts(r *console.Request) (any, error) {
 	})
 	sortIntercepts(intercepts)
 	return interceptsView{s, console.Paginate(r, intercepts, func(i *operatorv1.Intercept) string {
-		return render.JoinFields(i.GetName(), i.GetNamespace(), i.GetWorkload(), i.GetClient(), describeOwner(i), describeFilter(i), describeIntercept(i).Text)
+		return render.JoinFields(i.GetName(), i.GetNamespace(), i.GetWorkload(), i.GetClient(),
+			describeOwner(i), describeFilter(i), describeIntercept(i).Text)
 	})}, err
 }
 
 func sortIntercepts(intercepts []*operatorv1.Intercept) {
 	slices.SortStableFunc(intercepts, func(a, b *operatorv1.Intercept) int {
-		return cmp.Or(cmp.Compare(a.GetNamespace(), b.GetNamespace()), cmp.Compare(a.GetWorkload(), b.GetWorkload()), cmp.Compare(a.GetName(), b.GetName()))
+		return cmp.Or(
+			cmp.Compare(a.GetNamespace(), b.GetNamespace()),
+			cmp.Compare(a.GetWorkload(), b.GetWorkload()),
+			cmp.Compare(a.GetName(), b.GetName()),
+		)
 	})
 }
 
 func deleteIntercept(r *console.Request) (console.Result, error) {
 	resp, err := newAPI(r).DeleteIntercept(r.Context(), &operatorv1.DeleteInterceptRequest{Id: r.FormValue("intercept")})
 	if nodes := resp.GetDisconnectedNodes(); len(nodes) > 0 {
-		err = render.PartialFailuref("deleted the intercept, but these nodes did not confirm and may still apply it: %s", strings.Join(nodes, ", "))
+		err = render.PartialFailuref("deleted the intercept, but these nodes did not confirm and may still apply it: %s",
+			strings.Join(nodes, ", "))
 	}
 	return console.Result{Message: "Deleted the intercept"}, err
 }

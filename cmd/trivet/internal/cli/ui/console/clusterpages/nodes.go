@@ -81,7 +81,8 @@ func loadNode(r *console.Request) (any, error) {
 }
 
 func drainNode(r *console.Request) (console.Result, error) {
-	_, err := newAPI(r).DrainNode(r.Context(), &operatorv1.DrainNodeRequest{Name: r.PathValue("name"), Grace: durationpb.New(nodeview.DefaultGrace)})
+	req := &operatorv1.DrainNodeRequest{Name: r.PathValue("name"), Grace: durationpb.New(nodeview.DefaultGrace)}
+	_, err := newAPI(r).DrainNode(r.Context(), req)
 	return console.Result{Message: "Requested a drain of " + r.PathValue("name")}, err
 }
 

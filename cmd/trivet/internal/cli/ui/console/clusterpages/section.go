@@ -35,11 +35,26 @@ func New(namespace string) console.Section {
 			"filter": describeFilter, "owner": describeOwner, "rate": formatRate, "splitCode": splitCode,
 		},
 		Pages: []console.Page{
-			{Path: "/intercepts", Title: "Intercepts", Template: "intercepts.html", Nav: console.Nav{Key: "i"}, Roles: readers, Load: scope(namespace).loadIntercepts},
-			{Path: "/workloads/{namespace}/{name}/pods", Title: "Pods", Template: "pods.html", Roles: readers, Refresh: 5 * time.Second, Load: loadPods},
-			{Path: "/workloads/{namespace}/{name}/intercepts", Title: "Intercepts", Template: "workload.html", Roles: readers, Load: loadWorkload},
-			{Path: "/cluster", Title: "Cluster", Template: "overview.html", Nav: console.Nav{Key: "c", For: runsCluster}, Roles: readers, Load: inspector.loadOverview},
-			{Path: "/nodes", Title: "Nodes", Template: "nodes.html", Nav: console.Nav{Key: "n", For: runsCluster}, Refresh: listRefresh, Load: loadNodes},
+			{
+				Path: "/intercepts", Title: "Intercepts", Template: "intercepts.html",
+				Nav: console.Nav{Key: "i"}, Roles: readers, Load: scope(namespace).loadIntercepts,
+			},
+			{
+				Path: "/workloads/{namespace}/{name}/pods", Title: "Pods", Template: "pods.html",
+				Roles: readers, Refresh: 5 * time.Second, Load: loadPods,
+			},
+			{
+				Path: "/workloads/{namespace}/{name}/intercepts", Title: "Intercepts", Template: "workload.html",
+				Roles: readers, Load: loadWorkload,
+			},
+			{
+				Path: "/cluster", Title: "Cluster", Template: "overview.html",
+				Nav: console.Nav{Key: "c", For: runsCluster}, Roles: readers, Load: inspector.loadOverview,
+			},
+			{
+				Path: "/nodes", Title: "Nodes", Template: "nodes.html",
+				Nav: console.Nav{Key: "n", For: runsCluster}, Refresh: listRefresh, Load: loadNodes,
+			},
 			{Path: "/nodes/{name}", Template: "node.html", Refresh: listRefresh, Load: loadNode},
 		},
 		Actions: []console.Action{

@@ -72,7 +72,8 @@ func deployBuiltin(r *console.Request) (console.Result, error) {
 	if err := modview.Push(r.Context(), r.Pool, raw, nil); err != nil {
 		return console.Result{}, err
 	}
-	_, err = modulesvc.NewModulesClient(r.Pool).Deploy(r.Context(), &modulev1.DeployRequest{Name: name, Digest: modbundle.DigestOf(raw).String()})
+	req := &modulev1.DeployRequest{Name: name, Digest: modbundle.DigestOf(raw).String()}
+	_, err = modulesvc.NewModulesClient(r.Pool).Deploy(r.Context(), req)
 	// The rollout's page shows whether it succeeds.
 	return console.Result{Message: "Started the rollout of " + name, Location: r.Link("modules", name)}, err
 }

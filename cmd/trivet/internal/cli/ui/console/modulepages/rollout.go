@@ -19,7 +19,10 @@ import (
 const updated, waiting = "updated", "waiting"
 
 // stateOrder sorts the nodes that need attention first.
-var stateOrder = []string{modview.Failed, modview.Absent, modview.Starting, modview.Stopping, modview.Pending, updated, modview.Running, waiting, modview.Skipped}
+var stateOrder = []string{
+	modview.Failed, modview.Absent, modview.Starting, modview.Stopping, modview.Pending,
+	updated, modview.Running, waiting, modview.Skipped,
+}
 
 // getModule returns the module that the path names.
 func getModule(r *console.Request) (*modulev1.Module, error) {
@@ -107,8 +110,13 @@ func newRolloutView(m *modulev1.Module) *rolloutView {
 	summary, rollout := modview.NewModule(m), m.GetRollout()
 	_, rollbackErr := modview.NewRollback(m, "")
 	v := &rolloutView{
-		Module: m, State: summary.State, RolloutState: modview.RolloutState(rollout), InProgress: modview.InProgress(rollout),
-		CanRollBack: rollbackErr == nil, CanRetry: len(summary.NodesIn(modview.Failed)) > 0 && summary.State != "undeployed", Counts: make(map[string]int),
+		Module:       m,
+		State:        summary.State,
+		RolloutState: modview.RolloutState(rollout),
+		InProgress:   modview.InProgress(rollout),
+		CanRollBack:  rollbackErr == nil,
+		CanRetry:     len(summary.NodesIn(modview.Failed)) > 0 && summary.State != "undeployed",
+		Counts:       make(map[string]int),
 	}
 	nodes := make(map[string]*nodeView)
 	for i, instance := range m.GetInstances() {

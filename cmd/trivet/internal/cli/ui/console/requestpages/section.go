@@ -28,7 +28,11 @@ func New(stateDir func() (string, error), configure func() (catch.Config, error)
 	return console.Section{
 		Files: files,
 		Funcs: template.FuncMap{
-			"highlight": highlightJSON, "status": describeStatus, "phases": layOutPhases, "hasIntercept": hasIntercept, "suggestPort": suggestPort,
+			"highlight":    highlightJSON,
+			"status":       describeStatus,
+			"phases":       layOutPhases,
+			"hasIntercept": hasIntercept,
+			"suggestPort":  suggestPort,
 		},
 		Pages: []console.Page{{
 			Path: "/requests", Title: "Requests", Template: "requests.html", Load: bind(stateDir, c.loadPage),
@@ -49,7 +53,9 @@ func New(stateDir func() (string, error), configure func() (catch.Config, error)
 }
 
 // bind passes the user's history to f.
-func bind[T any](stateDir func() (string, error), f func(*console.Request, *inspector.History) (T, error)) func(*console.Request) (T, error) {
+func bind[T any](
+	stateDir func() (string, error), f func(*console.Request, *inspector.History) (T, error),
+) func(*console.Request) (T, error) {
 	return func(r *console.Request) (result T, err error) {
 		dir, err := stateDir()
 		if err != nil {
