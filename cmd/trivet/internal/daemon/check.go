@@ -32,12 +32,14 @@ type daemonFlags struct{ path, token, check string }
 func (d *daemonFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&d.path, "config", "", "Configuration `file`")
 	cmd.Flags().StringVar(&d.token, "token", "", "Enrollment `token` for the first start, @FILE to read a file, or - for standard input")
-	cmd.Flags().StringVar(&d.check, "check", "", "Only check this `condition`: config (the file is valid) or ready (the running daemon is ready)")
+	cmd.Flags().StringVar(&d.check, "check", "",
+		"Only check this `condition`: config (the file is valid) or ready (the running daemon is ready)")
 	cli.CompleteFlag(cmd, "check", cli.CompleteValues(checkConfig, checkReady))
 	redirectVerbs(cmd)
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		if d.path == "" {
-			return render.Usagef("--config is required").WithHint("this command runs a daemon; to manage %[1]ss, see `trivet admin %[1]s --help`", cmd.Name())
+			return render.Usagef("--config is required").
+				WithHint("this command runs a daemon; to manage %[1]ss, see `trivet admin %[1]s --help`", cmd.Name())
 		}
 		if d.check != "" && d.check != checkConfig && d.check != checkReady {
 			return render.Usagef("unknown --check %q", d.check).WithHint("use config or ready")

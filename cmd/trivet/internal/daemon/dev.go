@@ -37,7 +37,7 @@ const idleVariable = "TRIVET_DEV_IDLE"
 
 // devOptions describes a development cluster.
 type devOptions struct {
-	// runDev makes Dir absolute.
+	// complete makes Dir absolute.
 	Dir     string
 	Servers int
 	Host    bool
@@ -89,6 +89,29 @@ which sets TRIVET_CONFIG, PATH and, for the shop, SAMPLE_URL.`,
 	return cmd
 }
 
+// complete validates the flags and makes o.Dir absolute.
+func (o *devOptions) complete() (err error) {
+	if o.Servers != 1 && o.Servers != 3 && o.Servers != 5 {
+		return render.Usagef("--servers must be 1, 3 or 5")
+	}
+	o.Dir, err = filepath.Abs(o.Dir)
+	return err
+}
+
+// envOptions returns the settings that follow from the flags. idle is set by idleVariable.
+func (o *devOptions) envOptions(idle bool) devenv.Options {
+	return devenv.Options{
+		Dir:           o.Dir,
+		Servers:       o.Servers,
+		Nodes:         1,
+		Modules:       true,
+		Operator:      true,
+		Programs:      o.Programs,
+		Shop:          !idle && !o.Docker && len(o.Programs) == 0,
+		WorkloadsOnly: !idle && !o.Host,
+	}
+}
+
 // checkStoredSize refuses to restart a cluster with another number of servers, which its Raft
 // configuration would not match.
 func (o *devOptions) checkStoredSize() error {
@@ -109,11 +132,7 @@ func cancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 }
 
 func runDev(ctx context.Context, app *cli.App, o devOptions) (err error) {
-	if o.Servers != 1 && o.Servers != 3 && o.Servers != 5 {
-		return render.Usagef("--servers must be 1, 3 or 5")
-	}
-	o.Dir, err = filepath.Abs(o.Dir)
-	if err != nil {
+	if err := o.complete(); err != nil {
 		return err
 	}
 	ctx, stop := cancelOnHangup(ctx)
@@ -132,19 +151,16 @@ func runDev(ctx context.Context, app *cli.App, o devOptions) (err error) {
 	}
 	defer func() { err = errors.Join(err, returnFiles(o.Dir)) }()
 	progress := func(format string, args ...any) { fmt.Fprintf(app.Err, format+"\n", args...) }
-	options := devenv.Options{Dir: o.Dir, Servers: o.Servers, Nodes: 1, Modules: true, Operator: true, Progress: progress}
-	options.Programs, options.Containers = o.Programs, containers
 	idle := app.Getenv(idleVariable) != ""
-	options.Shop = !idle && !o.Docker && len(o.Programs) == 0
-	options.WorkloadsOnly = !idle && !o.Host
+	options := o.envOptions(idle)
+	options.Containers = containers
+	options.Progress = progress
 	env, err := devenv.Start(ctx, options)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, env.Close()) }()
-	// The directory has private keys, and is often inside the user's repository.
-	ignore := env.Path(".gitignore")
-	if err := env.Generate(func() error { return os.WriteFile(ignore, []byte("*\n"), 0o600) }, ignore); err != nil {
+	if err := hideFromGit(env); err != nil {
 		return err
 	}
 	if !idle {
@@ -175,6 +191,12 @@ func runDev(ctx context.Context, app *cli.App, o devOptions) (err error) {
 	fmt.Fprintln(app.Err, "\nPress Ctrl-C to stop.")
 	defer fmt.Fprintln(app.Err, "stopping")
 	return env.Supervise(ctx, progress)
+}
+
+// hideFromGit makes Git ignore the working directory, which has private keys and is often inside the user's repository.
+func hideFromGit(env *devenv.Env) error {
+	ignore := env.Path(".gitignore")
+	return env.Generate(func() error { return os.WriteFile(ignore, []byte("*\n"), 0o600) }, ignore)
 }
 
 // recordRequests deploys the module that records requests if the node can run it. Otherwise it

@@ -273,8 +273,9 @@ func (r *moduleRun) reportWarnings(w *worker.Worker, tables []*localTable) {
 	default:
 	}
 	current := w.Warnings()
+	isListed := func(text string) bool { return slices.Contains(current, text) }
 	for _, t := range tables {
-		current = append(current, slices.DeleteFunc(t.lookup.Warnings(), func(text string) bool { return slices.Contains(current, text) })...)
+		current = append(current, slices.DeleteFunc(t.lookup.Warnings(), isListed)...)
 	}
 	for n, message := range current {
 		if i := slices.IndexFunc(r.warnings, func(old string) bool {
@@ -299,7 +300,8 @@ func (r *moduleRun) summarize(c instance.Counters) error {
 	if shown := min(r.matched, cmp.Or(r.output.MaxRows, r.matched)); shown < c.Rows {
 		rows += fmt.Sprintf(", %d shown", shown)
 	}
-	r.app.Printer().Notef("%d events: %d processed, %d filtered, %s, %d failed; %s", c.Produced, c.Processed, c.Filtered, dropped, c.Failed, rows)
+	r.app.Printer().Notef("%d events: %d processed, %d filtered, %s, %d failed; %s",
+		c.Produced, c.Processed, c.Filtered, dropped, c.Failed, rows)
 	if c.Failed > 0 {
 		return render.PartialFailuref("%d events could not be converted to rows", c.Failed)
 	}

@@ -53,7 +53,11 @@ TRIVET_NODE_LOG_LEVEL override it. The daemon handles these signals:
 			cfg.Version, cfg.Token = build.Version, cmp.Or(flags.token, cfg.Token)
 			dialer.KeepAddresses(cfg.StateDir)
 			if err := enrollIfNeeded(cmd.Context(), app, cfg.Credentials, enroll.Request{
-				Token: cfg.Token, Role: pki.RoleNode, Name: cfg.Name, Servers: cfg.Servers, Learned: serverpool.OpenAddressBook(cfg.StateDir),
+				Token:   cfg.Token,
+				Role:    pki.RoleNode,
+				Name:    cfg.Name,
+				Servers: cfg.Servers,
+				Learned: serverpool.OpenAddressBook(cfg.StateDir),
 			}); err != nil {
 				return err
 			}

@@ -39,7 +39,8 @@ out of a container that has no shell.`,
 			path := args[0]
 			if files, err := backup.List(path); err == nil {
 				if len(files) == 0 {
-					return render.Usagef("%s contains no scheduled snapshots", path).WithHint("check backups.interval and backups.dir in the server's configuration")
+					return render.Usagef("%s contains no scheduled snapshots", path).
+						WithHint("check backups.interval and backups.dir in the server's configuration")
 				}
 				for _, f := range files[:len(files)-1] {
 					a.Printer().Notef("older: %s", f.Path)
