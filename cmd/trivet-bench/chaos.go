@@ -92,6 +92,7 @@ func suggestSkipped(res *chaos.Result) {
 		suggestSudo("To add the faults that need root")
 	}
 	if len(res.Skipped[chaos.NeedHooks]) > 0 {
-		fmt.Fprintf(os.Stderr, "\nTo add the faults that need another build:\n  make trivet-chaos && %s --trivet bin/trivet-chaos\n", commandLine())
+		fmt.Fprintf(os.Stderr, "\nTo add the faults that need another build:\n  make trivet-chaos && %s --trivet bin/trivet-chaos\n",
+			commandLine())
 	}
 }

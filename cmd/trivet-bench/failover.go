@@ -17,7 +17,8 @@ func newFailoverCommand(output, exe *string) *cobra.Command {
 		Use:   "failover",
 		Short: "Measure the write outage after a leader failure",
 		Long: "Fail the leader of a three-server cluster and measure the time to the first\n" +
-			"acknowledged write. If etcd is installed, it is measured for comparison.\n\nModes: " + strings.Join(bench.Modes(), ", ") + ".\n" +
+			"acknowledged write. If etcd is installed, it is measured for comparison.\n\n" +
+			"Modes: " + strings.Join(bench.Modes(), ", ") + ".\n" +
 			"The disk mode requires a binary from \"make trivet-chaos\"; partition requires root.\n" +
 			"The starve mode fails nothing. It overloads the CPUs for 15 s per round, and\ncounts the changes of leader.\n\n" +
 			"With --sessions, the cluster is populated first and checked for lost sessions\nand intercepts after each round.",

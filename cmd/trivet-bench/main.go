@@ -65,7 +65,9 @@ func newRootCommand() *cobra.Command {
 
 // measure returns a RunE that stores the path of the binary in exeField, a field of options,
 // runs the benchmark and prints its result.
-func measure[O any](run func(context.Context, O) (*bench.Result, error), options *O, exeField, output, exe *string) func(*cobra.Command, []string) error {
+func measure[O any](
+	run func(context.Context, O) (*bench.Result, error), options *O, exeField, output, exe *string,
+) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, _ []string) (err error) {
 		*exeField, err = findTrivet(*exe)
 		if err != nil {

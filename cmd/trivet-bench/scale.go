@@ -16,9 +16,10 @@ func newSessionsCommand(output, exe *string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sessions",
 		Short: "Measure the cost of keeping many sessions alive",
-		Long:  "Create many client sessions and measure the leader's CPU and memory. Half send\na heartbeat every 5 seconds, like Telepresence 2.20, and half every minute.",
-		Args:  cobra.NoArgs,
-		RunE:  measure(bench.Sessions, &o, &o.Exe, output, exe),
+		Long: "Create many client sessions and measure the leader's CPU and memory. Half send\n" +
+			"a heartbeat every 5 seconds, like Telepresence 2.20, and half every minute.",
+		Args: cobra.NoArgs,
+		RunE: measure(bench.Sessions, &o, &o.Exe, output, exe),
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.Dir, "dir", "", "Directory to keep data and logs in (default: temporary)")
@@ -34,9 +35,10 @@ func newWatchCommand(output, exe *string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "watch",
 		Short: "Measure how fast a change reaches many watchers",
-		Long:  "Start many watches on the agents of a namespace and measure how long an update\ntakes to reach all of them, for both delta and snapshot watches.",
-		Args:  cobra.NoArgs,
-		RunE:  measure(bench.Watch, &o, &o.Exe, output, exe),
+		Long: "Start many watches on the agents of a namespace and measure how long an update\n" +
+			"takes to reach all of them, for both delta and snapshot watches.",
+		Args: cobra.NoArgs,
+		RunE: measure(bench.Watch, &o, &o.Exe, output, exe),
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.Dir, "dir", "", "Directory to keep data and logs in (default: temporary)")

@@ -30,8 +30,14 @@ func TestMain(m *testing.M) {
 func TestListsInEveryFormat(t *testing.T) {
 	t.Parallel()
 	for name, lines := range map[string][]string{
-		"node":      {"admin node list", "admin node list -o wide", "admin node list -o json", "admin node list -o yaml", "admin node list -o jsonl", "admin node delete n2", "admin node list"},
-		"workload":  {"list", "ls -A", "list -o wide", "list -o json", "list process/web -o yaml", "list wbe", "list db -n shpo", "list -n nowhere", "list -n nowhere -o json", "list -A -n shop", "list web -A"},
+		"node": {
+			"admin node list", "admin node list -o wide", "admin node list -o json", "admin node list -o yaml", "admin node list -o jsonl",
+			"admin node delete n2", "admin node list",
+		},
+		"workload": {
+			"list", "ls -A", "list -o wide", "list -o json", "list process/web -o yaml",
+			"list wbe", "list db -n shpo", "list -n nowhere", "list -n nowhere -o json", "list -A -n shop", "list web -A",
+		},
 		"intercept": {"stop api", "stop api -o json"},
 		"operator":  {"admin server transfer s2", "admin server transfer s2 -o json"},
 		"context":   {"context list", "context list -o json", "context use shop-operator", "context list", "context use shp"},

@@ -112,7 +112,8 @@ func TestLogin(t *testing.T) {
 	if out := fx.mustRun("admin", "token", "list", "--context", "op"); !strings.Contains(out, "used") || strings.Contains(out, secret) {
 		t.Errorf("token list = %s, want a used token without its secret", out)
 	}
-	if out, stderr, code := fx.run("", "login", "--token", token, "--server", fx.Servers[0].Address); code != 4 || !strings.Contains(stderr, "was used by another key") {
+	reuse := []string{"login", "--token", token, "--server", fx.Servers[0].Address}
+	if out, stderr, code := fx.run("", reuse...); code != 4 || !strings.Contains(stderr, "was used by another key") {
 		t.Errorf("reused token: exit %d, %s%s", code, out, stderr)
 	}
 	// A second login replaces the context and deletes the old credentials.

@@ -76,7 +76,9 @@ func (a *App) ClusterArgs() (args []string) {
 	for _, flag := range [][2]string{
 		{"context", f.Context}, {"kubeconfig", f.kubeconfig}, {"kube-context", f.kubeContext}, {"manager-namespace", f.managerNamespace},
 	} {
-		if name, value := flag[0], flag[1]; value != "" && (slices.Contains(a.Args, "--"+name) || slices.Contains(a.Args, "--"+name+"="+value)) {
+		name, value := flag[0], flag[1]
+		onCommandLine := slices.Contains(a.Args, "--"+name) || slices.Contains(a.Args, "--"+name+"="+value)
+		if value != "" && onCommandLine {
 			args = append(args, "--"+name, value)
 		}
 	}

@@ -36,7 +36,8 @@ func CheckDevRunning(dir string) error {
 	case errors.Is(err, fsutil.ErrLocked):
 		return nil
 	case err == nil || errors.Is(err, fs.ErrNotExist):
-		return errs.Errorf(codes.NotFound, "no cluster is running in %s", dir).WithHint("run this command where you started trivet dev, or set --dir")
+		return errs.Errorf(codes.NotFound, "no cluster is running in %s", dir).
+			WithHint("run this command where you started trivet dev, or set --dir")
 	}
 	return err
 }
@@ -51,7 +52,8 @@ func hasDevStopped(dir string) bool {
 // development cluster has stopped or one runs in this directory.
 func (a *App) suggestDev(err error) error {
 	noCluster := slices.Contains([]string{
-		client.ReasonNoContext, client.ReasonNoKubeconfig, client.ReasonNotInstalled, client.ReasonKubernetesUnavailable, client.ReasonNoServer,
+		client.ReasonNoContext, client.ReasonNoKubeconfig, client.ReasonNotInstalled,
+		client.ReasonKubernetesUnavailable, client.ReasonNoServer,
 	}, errs.Reason(err))
 	if !noCluster || len(a.ClusterArgs()) > 0 {
 		return err

@@ -91,7 +91,8 @@ func listSections(cmd *cobra.Command) []string {
 
 	// The flags of a group, such as --node of "trivet debug", are not global.
 	inherited := cmd.InheritedFlags()
-	blocks = append(blocks, formatFlags("Shared Flags:", inherited, func(name string) bool { return inherited.Lookup(name) != global.Lookup(name) }))
+	isShared := func(name string) bool { return inherited.Lookup(name) != global.Lookup(name) }
+	blocks = append(blocks, formatFlags("Shared Flags:", inherited, isShared))
 	if cmd.HasParent() {
 		blocks = append(blocks, `"trivet --help" lists the global flags, such as -n NAMESPACE, -o json and --context.`)
 	} else {

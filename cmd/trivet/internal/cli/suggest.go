@@ -40,8 +40,8 @@ var kubectlAdvice = map[string]string{
 	"-v --verbose --debug --details":    "leave it out; -o wide and -o json print more",
 	"--last --latest":                   `leave it out: "trivet replay" sends the last request unless you name one`,
 	"-w --watch -f --follow --interval": "leave it out: in a terminal, top refreshes by itself; repeat other commands with watch(1)",
-	"--sort-by --sort --field-selector --status --errors --route --path --method --filter --limit": `use SQL to select or sort requests, as in: ` +
-		`trivet sql "SELECT * FROM requests WHERE outcome = 'error' ORDER BY latency DESC NULLS LAST LIMIT 10"`,
+	"--sort-by --sort --field-selector --status --errors --route --path --method --filter --limit": `use SQL to select or sort ` +
+		`requests, as in: trivet sql "SELECT * FROM requests WHERE outcome = 'error' ORDER BY latency DESC NULLS LAST LIMIT 10"`,
 	"-A --all-namespaces":                    "this command works in one namespace, which -n selects",
 	"-l --selector --pod --deployment --app": "name the workload as the first argument, as in api or pod/db-0; labels are not supported",
 }
@@ -173,15 +173,8 @@ func flagHint(cmd *cobra.Command, flag string) string {
 		return fmt.Sprintf("did you mean --%s (%s)?", name, usage)
 	}
 	// The command's own flags are likelier than the global ones.
-	findCounterpart := func(flag string) string {
-		for _, name := range slices.Concat(own, names) {
-			if flag == "--"+name || slices.Contains(strings.Fields(foreignFlags[name]), flag) {
-				return name
-			}
-		}
-		return ""
-	}
-	if name := findCounterpart(flag); name != "" {
+	candidates := slices.Concat(own, names)
+	if name := findCounterpart(candidates, flag); name != "" {
 		return suggest(name)
 	}
 	if advice := lookUp(kubectlAdvice, flag); advice != "" {
@@ -192,7 +185,7 @@ func flagHint(cmd *cobra.Command, flag string) string {
 	}
 	// One word of the flag may be enough, as "path" is in --path-prefix.
 	for word := range strings.SplitSeq(flag, "-") {
-		if name := findCounterpart("--" + word); name != "" {
+		if name := findCounterpart(candidates, "--"+word); name != "" {
 			return suggest(name)
 		}
 	}
@@ -204,6 +197,16 @@ func flagHint(cmd *cobra.Command, flag string) string {
 		hint += fmt.Sprintf("; %s belongs to %s", flag, strings.Join(others, " and "))
 	}
 	return hint
+}
+
+// findCounterpart returns the first of the flag names that is flag or stands for it, or "".
+func findCounterpart(names []string, flag string) string {
+	for _, name := range names {
+		if flag == "--"+name || slices.Contains(strings.Fields(foreignFlags[name]), flag) {
+			return name
+		}
+	}
+	return ""
 }
 
 // commandsWithFlag returns the quoted top-level commands that have flag.

@@ -50,9 +50,10 @@ func FindWorkload(ctx context.Context, pool *client.Pool, namespace, ref string)
 	}
 	kind, name, _ := strings.Cut(ref, "/")
 	var found []string
+	isOfService := func(p *operatorv1.ServicePort) bool { return p.GetService() == name }
 	// A Service selects the workloads behind it.
 	for _, w := range workloads {
-		isBackend := isKind(kind, "Service") && slices.ContainsFunc(w.GetServicePorts(), func(p *operatorv1.ServicePort) bool { return p.GetService() == name })
+		isBackend := isKind(kind, "Service") && slices.ContainsFunc(w.GetServicePorts(), isOfService)
 		if isBackend || (w.GetName() == name && isKind(kind, w.GetKind())) {
 			found = append(found, w.GetName())
 		}
@@ -122,7 +123,8 @@ func CutWorkload(cmd *cobra.Command, args []string) (workload string, command []
 	if isPort && cmd.Flags().Lookup("port") != nil {
 		return "", nil, usage.WithHint("a port follows -p, as in: -p %s", args[1])
 	}
-	return "", nil, usage.WithHint("put -- before your command: %s %s -- %s", cmd.CommandPath(), args[0], strings.Join(render.Map(args[1:], errs.ShellQuote), " "))
+	quoted := strings.Join(render.Map(args[1:], errs.ShellQuote), " ")
+	return "", nil, usage.WithHint("put -- before your command: %s %s -- %s", cmd.CommandPath(), args[0], quoted)
 }
 
 // OptionalWorkload accepts the arguments of a command with the usage "[WORKLOAD]", and stores the workload.

@@ -125,7 +125,8 @@ func valueRows(prefix string, mapping *yaml.Node) (rows [][]string) {
 
 // isSection reports whether n has comments inside. Otherwise it is shown as one value.
 func isSection(n *yaml.Node) bool {
-	return n.Kind == yaml.MappingNode && slices.ContainsFunc(n.Content, func(c *yaml.Node) bool { return c.HeadComment != "" || isSection(c) })
+	isDocumented := func(c *yaml.Node) bool { return c.HeadComment != "" || isSection(c) }
+	return n.Kind == yaml.MappingNode && slices.ContainsFunc(n.Content, isDocumented)
 }
 
 // projectTable lists the flags that trivet.yaml may set.

@@ -62,7 +62,13 @@ const (
 
 // NewModule returns the view of m.
 func NewModule(m *modulev1.Module) Module {
-	v := Module{Name: m.GetName(), Digest: m.GetDigest(), State: "undeployed", Rollout: DescribeRollout(m.GetRollout()), Nodes: []Instance{}}
+	v := Module{
+		Name:    m.GetName(),
+		Digest:  m.GetDigest(),
+		State:   "undeployed",
+		Rollout: DescribeRollout(m.GetRollout()),
+		Nodes:   []Instance{},
+	}
 	v.Version, v.History = m.GetVersions()[v.Digest], listReleases(m)
 	switch {
 	case InProgress(m.GetRollout()):
@@ -92,7 +98,13 @@ func listReleases(m *modulev1.Module) []Release {
 	releases := []Release{}
 	var successor *modulev1.Rollout // the next one that has completed
 	for _, r := range ListRollouts(m) {
-		release := Release{Version: m.GetVersions()[r.GetDigest()], Digest: r.GetDigest(), By: Author(r), Time: r.GetCreateTime().AsTime(), Outcome: RolloutState(r)}
+		release := Release{
+			Version: m.GetVersions()[r.GetDigest()],
+			Digest:  r.GetDigest(),
+			By:      Author(r),
+			Time:    r.GetCreateTime().AsTime(),
+			Outcome: RolloutState(r),
+		}
 		release.Detail, _, _ = strings.Cut(r.GetMessage(), "\n")
 		if r.GetState() == modulev1.RolloutState_ROLLOUT_STATE_DONE {
 			release.Detail = DescribeWave(r, len(r.GetWaves())-1)
@@ -237,7 +249,8 @@ func NewRollback(m *modulev1.Module, to string) (*modulev1.DeployRequest, error)
 			return isNamed && r.GetDigest() != m.GetDigest()
 		})
 		if i < 0 {
-			return nil, errs.Errorf(codes.NotFound, "module %s has no earlier version %q", m.GetName(), to).WithHint("see its versions with: trivet module status %s", m.GetName())
+			return nil, errs.Errorf(codes.NotFound, "module %s has no earlier version %q", m.GetName(), to).
+				WithHint("see its versions with: trivet module status %s", m.GetName())
 		}
 		digest = rollouts[i].GetDigest()
 	}

@@ -73,7 +73,8 @@ func ParseConditions(namespace, workload string, filters []string) ([]rows.Condi
 	case isPod:
 		filters = append(filters, rowset.ColumnPod+"="+pod)
 	case hasKind && slices.Contains([]string{"svc", "service", "services"}, strings.ToLower(kind)):
-		return nil, errs.Errorf(codes.InvalidArgument, "rows record workloads, not Services").WithHint("name the workload behind %s", workload)
+		return nil, errs.Errorf(codes.InvalidArgument, "rows record workloads, not Services").
+			WithHint("name the workload behind %s", workload)
 	case hasKind:
 		filters = append(filters, rowset.ColumnWorkload+"="+name)
 	case workload != "":

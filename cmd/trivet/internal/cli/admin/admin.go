@@ -15,7 +15,11 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Long:       `Changes require the operator role. Most lists also accept the viewer role.`,
 		SuggestFor: []string{"operator"},
 	})
-	snapshot := cli.Group(&cobra.Command{Use: "snapshot", Short: "Back up and restore the cluster state", SuggestFor: []string{"backup", "restore"}})
+	snapshot := cli.Group(&cobra.Command{
+		Use:        "snapshot",
+		Short:      "Back up and restore the cluster state",
+		SuggestFor: []string{"backup", "restore"},
+	})
 	snapshot.AddCommand(newSnapshotSaveCmd(a), newSnapshotRestoreCmd(a))
 	admin.AddCommand(newCACmd(a), newIdentityCmd(a), newPolicyCmd(a), newTokenCmd(a), newNodeCmd(a), newServerCmd(a), snapshot,
 		newGetCmd(a), newSetCmd(a), newUnsetCmd(a), newActorsCmd(a))

@@ -27,7 +27,12 @@ func newCACmd(a *cli.App) *cobra.Command {
 
 func newInitCmd(a *cli.App) *cobra.Command {
 	var o provision.Options
-	names := map[pki.Role]*[]string{pki.RoleServer: &o.Servers, pki.RoleNode: &o.Nodes, pki.RoleClient: &o.Clients, pki.RoleOperator: &o.Operators}
+	names := map[pki.Role]*[]string{
+		pki.RoleServer:   &o.Servers,
+		pki.RoleNode:     &o.Nodes,
+		pki.RoleClient:   &o.Clients,
+		pki.RoleOperator: &o.Operators,
+	}
 	cmd := &cobra.Command{
 		Use:   "init CLUSTER [ROLE/NAME...] --dir DIR",
 		Short: "Create a CA and initial credentials",
@@ -55,9 +60,11 @@ identities; it keeps the credentials that exist. No server is needed.`,
 				return err
 			}
 			if kept := len(args[1:]) - len(issued); kept > 0 {
-				a.Printer().Notef("Kept the existing credentials of %d of these identities. To replace credentials, delete their directory first.", kept)
+				a.Printer().Notef("Kept the existing credentials of %d of these identities. "+
+					"To replace credentials, delete their directory first.", kept)
 			}
-			a.Printer().Notef("Move %s to secure offline storage. The running cluster does not need it.", filepath.Join(o.Dir, provision.CADir, "root.key"))
+			rootKey := filepath.Join(o.Dir, provision.CADir, "root.key")
+			a.Printer().Notef("Move %s to secure offline storage. The running cluster does not need it.", rootKey)
 			return nil
 		},
 	}

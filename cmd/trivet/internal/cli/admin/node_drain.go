@@ -71,13 +71,15 @@ func awaitDrain(q cli.Request, name string) (*operatorv1.NodeDrain, error) {
 		}
 		switch i := slices.IndexFunc(nodes, func(n *operatorv1.Node) bool { return n.GetName() == name }); {
 		case i < 0 || nodes[i].GetDrain() == nil:
-			return nil, errs.Errorf(codes.Aborted, "node %s was undrained or deleted meanwhile", name).WithHint("the servers' audit log names the user")
+			return nil, errs.Errorf(codes.Aborted, "node %s was undrained or deleted meanwhile", name).
+				WithHint("the servers' audit log names the user")
 		case nodes[i].GetDrain().GetComplete():
 			return nodes[i].GetDrain(), nil
 		case nodes[i].GetConnected():
 			lastSeen = time.Now()
 		case time.Since(lastSeen) > reconnectTimeout:
-			return nil, errs.Errorf(codes.FailedPrecondition, "node %s is disconnected and has not confirmed the drain", name).WithHint(hint)
+			return nil, errs.Errorf(codes.FailedPrecondition, "node %s is disconnected and has not confirmed the drain", name).
+				WithHint(hint)
 		}
 		_ = retry.Sleep(q.Ctx, drainPoll) // the next call reports the error
 	}

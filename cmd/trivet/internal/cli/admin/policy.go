@@ -50,8 +50,15 @@ func allowVerbs(p *operatorv1.Policy, names []string) error {
 
 func viewPolicy(p *operatorv1.Policy) policyView {
 	v := policyView{
-		Name: p.GetName(), Order: p.GetOrder(), Identities: p.GetIdentities(), Namespaces: p.GetNamespaces(), Workloads: p.GetWorkloads(),
-		Allow: []string{}, RequireFilter: p.GetRequireFilter(), WithheldEnvironment: p.GetWithheldEnvironment(), ModifyRevision: p.GetModifyRevision(),
+		Name:                p.GetName(),
+		Order:               p.GetOrder(),
+		Identities:          p.GetIdentities(),
+		Namespaces:          p.GetNamespaces(),
+		Workloads:           p.GetWorkloads(),
+		Allow:               []string{},
+		RequireFilter:       p.GetRequireFilter(),
+		WithheldEnvironment: p.GetWithheldEnvironment(),
+		ModifyRevision:      p.GetModifyRevision(),
 	}
 	for i, allowed := range verbFields(p) {
 		if *allowed {
@@ -155,13 +162,15 @@ func newPolicySetCmd(a *cli.App) *cobra.Command {
 	}
 	flags := cmd.Flags()
 	flags.Uint32Var(&p.Order, "order", 0, "Evaluation `rank`, lowest first")
-	flags.StringSliceVar(&p.Identities, "identities", nil, "SPIFFE URI `patterns` to match; * matches within the cluster, role or name (default: all)")
+	flags.StringSliceVar(&p.Identities, "identities", nil,
+		"SPIFFE URI `patterns` to match; * matches within the cluster, role or name (default: all)")
 	flags.StringSliceVar(&p.Namespaces, "namespaces", nil, "Namespace `patterns` to match (default: all)")
 	flags.StringSliceVar(&p.Workloads, "workloads", nil, "Workload `patterns` to match (default: all)")
 	flags.StringSliceVar(&allow, "allow", nil, "Allow these `permissions`: "+strings.Join(verbs, ", "))
 	flags.BoolVar(&p.RequireFilter, "require-filter", false, "Require intercepts to filter by header or path")
 	flags.DurationVar(&maxDuration, "max-duration", 0, "Maximum intercept duration (default: unlimited)")
-	flags.StringSliceVar(&p.WithheldEnvironment, "withhold-env", nil, "Hide environment variables that match these `patterns` from the client")
+	flags.StringSliceVar(&p.WithheldEnvironment, "withhold-env", nil,
+		"Hide environment variables that match these `patterns` from the client")
 	cli.CompleteFlag(cmd, "allow", cli.CompleteValues(verbs...))
 	return cmd
 }
@@ -175,7 +184,8 @@ func noteFirstPolicy(a *cli.App, q cli.Request) error {
 	args := []string{"--identities", "spiffe://" + self.Cluster + "/operator/*", "--allow", strings.Join(verbs, ",")}
 	out := a.Printer()
 	out.Notef("This is the first policy: users whom no policy matches, even operators, cannot intercept or observe workloads.")
-	out.Notef("To allow operators everything: trivet admin policy set operators %s", strings.Join(render.Map(append(args, a.ClusterArgs()...), errs.ShellQuote), " "))
+	quoted := render.Map(append(args, a.ClusterArgs()...), errs.ShellQuote)
+	out.Notef("To allow operators everything: trivet admin policy set operators %s", strings.Join(quoted, " "))
 	return nil
 }
 
@@ -186,7 +196,8 @@ func newAllowCmd(a *cli.App) *cobra.Command {
 		Example: "  trivet admin policy allow payments connect,env",
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 2 {
-				return render.Usagef("expected a policy NAME and permissions").WithHint("for example: trivet admin policy allow payments connect,env")
+				return render.Usagef("expected a policy NAME and permissions").
+					WithHint("for example: trivet admin policy allow payments connect,env")
 			}
 			return nil
 		},
@@ -197,7 +208,8 @@ func newAllowCmd(a *cli.App) *cobra.Command {
 			}
 			i := slices.IndexFunc(policies, func(p *operatorv1.Policy) bool { return p.GetName() == q.Args[0] })
 			if i < 0 {
-				return errs.Errorf(codes.NotFound, "policy %q not found", q.Args[0]).WithHint("run `trivet admin policy list` to see the policies")
+				return errs.Errorf(codes.NotFound, "policy %q not found", q.Args[0]).
+					WithHint("run `trivet admin policy list` to see the policies")
 			}
 			p := policies[i]
 			if err := allowVerbs(p, strings.Split(q.Args[1], ",")); err != nil {

@@ -88,7 +88,8 @@ up with the log.`,
 			}
 			before, _ := q.API.Status(q.Ctx, &operatorv1.StatusRequest{}) // AddPeer reports the same errors
 			members := before.GetServers()
-			removes := slices.ContainsFunc(members, func(s *operatorv1.Server) bool { return s.GetName() == replaces || s.GetId() == replaces })
+			isReplaced := func(s *operatorv1.Server) bool { return s.GetName() == replaces || s.GetId() == replaces }
+			removes := slices.ContainsFunc(members, isReplaced)
 			// An unknown server is not an error, because the command may be a repetition.
 			if replaces != "" && len(members) > 0 && !removes {
 				a.Warn(fmt.Sprintf("server %q is not a member, so no server is removed; see `trivet status`", replaces))

@@ -228,7 +228,8 @@ func setLimit(q cli.Request, key, value string) error {
 	case value == "":
 		limits.ProtoReflect().Clear(field)
 	case err != nil || n == 0:
-		return render.Usagef("%s: %q is not a positive integer", key, value).WithHint("to restore the default, run: trivet admin unset %s", key)
+		return render.Usagef("%s: %q is not a positive integer", key, value).
+			WithHint("to restore the default, run: trivet admin unset %s", key)
 	case field.Kind() == protoreflect.Uint64Kind:
 		limits.ProtoReflect().Set(field, protoreflect.ValueOfUint64(n))
 	case n>>32 == 0:

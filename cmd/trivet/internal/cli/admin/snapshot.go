@@ -57,7 +57,8 @@ func reportMissing(action string, bundles []string) error {
 	if len(bundles) == 0 {
 		return nil
 	}
-	return render.PartialFailuref("the snapshot was %s without these module bundles, which must be pushed again: %s", action, strings.Join(bundles, ", "))
+	return render.PartialFailuref("the snapshot was %s without these module bundles, which must be pushed again: %s",
+		action, strings.Join(bundles, ", "))
 }
 
 // restoredView is the output of "snapshot restore".
@@ -126,6 +127,7 @@ func printRestored(a *cli.App, r *operatorv1.RestoreSnapshotResponse) error {
 	for _, text := range v.Warnings {
 		a.Warn(text)
 	}
-	err := a.Printer().Resultf(v, "restored: revision %d (sessions: %d, intercepts: %d, module bundles: %d)", v.Revision, v.Sessions, v.Intercepts, v.Bundles)
+	err := a.Printer().Resultf(v, "restored: revision %d (sessions: %d, intercepts: %d, module bundles: %d)",
+		v.Revision, v.Sessions, v.Intercepts, v.Bundles)
 	return cmp.Or(err, reportMissing("restored", v.MissingBundles))
 }

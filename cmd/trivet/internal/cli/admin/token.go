@@ -30,8 +30,15 @@ type tokenView struct {
 
 func viewToken(t *operatorv1.Token) tokenView {
 	return tokenView{
-		ID: t.GetId(), Role: t.GetRole(), Name: t.GetNameGlob(), UsesLeft: t.GetUsesLeft(), Used: t.GetUsed(),
-		ExpiresAt: render.OptionalTime(t.GetExpiresAt()), Revoked: t.GetRevoked(), CreatedBy: t.GetCreatedBy(), CreatedAt: render.OptionalTime(t.GetCreatedAt()),
+		ID:        t.GetId(),
+		Role:      t.GetRole(),
+		Name:      t.GetNameGlob(),
+		UsesLeft:  t.GetUsesLeft(),
+		Used:      t.GetUsed(),
+		ExpiresAt: render.OptionalTime(t.GetExpiresAt()),
+		Revoked:   t.GetRevoked(),
+		CreatedBy: t.GetCreatedBy(),
+		CreatedAt: render.OptionalTime(t.GetCreatedAt()),
 	}
 }
 
@@ -84,7 +91,8 @@ func newCreateCmd(a *cli.App) *cobra.Command {
 			v := viewToken(resp.GetToken())
 			v.Token = resp.GetSecret()
 			p := a.Printer()
-			p.Notef("token %s created: role %s, names %q, uses %d, expires %s", v.ID, v.Role, v.Name, v.UsesLeft, v.ExpiresAt.Format(time.RFC3339))
+			p.Notef("token %s created: role %s, names %q, uses %d, expires %s",
+				v.ID, v.Role, v.Name, v.UsesLeft, v.ExpiresAt.Format(time.RFC3339))
 			return p.Resultf(v, "%s", v.Token)
 		}),
 	}

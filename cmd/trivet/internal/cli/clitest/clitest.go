@@ -57,7 +57,13 @@ type Fixture struct {
 // contexts "shop" (a client, current) and "shop-operator".
 func New(t *testing.T, servers int, commands ...cli.Factory) *Fixture {
 	t.Helper()
-	fx := &Fixture{T: t, Commands: commands, Manager: fakemanager.New(t, servers), Config: filepath.Join(t.TempDir(), "context.yaml"), Now: Epoch}
+	fx := &Fixture{
+		T:        t,
+		Commands: commands,
+		Manager:  fakemanager.New(t, servers),
+		Config:   filepath.Join(t.TempDir(), "context.yaml"),
+		Now:      Epoch,
+	}
 	file := client.NewFile(fx.Config)
 	file.Put(client.Context{Name: "shop", Servers: fx.Manager.Addresses(), Credentials: fx.Manager.ClientDir, Namespace: "shop"})
 	file.Put(client.Context{Name: "shop-operator", Servers: fx.Manager.Addresses(), Credentials: fx.Manager.OperatorDir, Namespace: "shop"})

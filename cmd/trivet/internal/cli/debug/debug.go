@@ -113,7 +113,9 @@ func (t *debugTarget) limitTime(ctx context.Context) (context.Context, context.C
 
 // withService returns a cobra RunE function that connects to the debug service and
 // calls fn. An interrupt is the normal way to stop a stream, so it prints no error.
-func (t *debugTarget) withService(fn func(ctx context.Context, api debugsvc.NodeDebugServiceClient, args []string) error) func(*cobra.Command, []string) error {
+func (t *debugTarget) withService(
+	fn func(ctx context.Context, api debugsvc.NodeDebugServiceClient, args []string) error,
+) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		ctx, cancel := t.limitTime(cmd.Context())
 		defer cancel()

@@ -84,7 +84,8 @@ func newLocalNode(t *testing.T) (*clitest.Fixture, *fakeNode, string) {
 	}
 	d := &fakeNode{}
 	startService(t, d, d, func(ctx context.Context, s *debug.Service) error { return s.ServeLocal(ctx, ln) })
-	return &clitest.Fixture{T: t, Commands: []cli.Factory{NewCommand}, Env: map[string]string{"HOME": t.TempDir(), "USER": "alice"}, Now: clitest.Epoch}, d, ln.Addr().String()
+	env := map[string]string{"HOME": t.TempDir(), "USER": "alice"}
+	return &clitest.Fixture{T: t, Commands: []cli.Factory{NewCommand}, Env: env, Now: clitest.Epoch}, d, ln.Addr().String()
 }
 
 // startService runs a debug service with serve until the test ends.

@@ -105,7 +105,8 @@ func (u *imageUpload) load(cmd *cobra.Command, archive io.Reader, all bool) erro
 		if err != nil {
 			return err
 		}
-		return u.a.Printer().Resultf(loadView{Node: u.node, Images: images}, "loaded %s (%s)", render.Clean(strings.Join(images, ", ")), render.Bytes(u.sent.Load()))
+		names := render.Clean(strings.Join(images, ", "))
+		return u.a.Printer().Resultf(loadView{Node: u.node, Images: images}, "loaded %s (%s)", names, render.Bytes(u.sent.Load()))
 	})(cmd, nil)
 }
 

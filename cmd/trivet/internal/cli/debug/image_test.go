@@ -47,7 +47,8 @@ func TestDebugLoadImage(t *testing.T) {
 	if code != 0 || out != "loaded docker.io/library/web:1 (3 MiB)\n" || stderr != "" || len(d.image) != 3<<20 {
 		t.Errorf("exit %d, %s%s; node received %d bytes", code, out, stderr, len(d.image))
 	}
-	if _, stderr, code := fx.Run("debug", "load-image", imageFile(t, "rubbish"), "--node", address); code != render.ExitFailure || !strings.Contains(stderr, "not an archive") {
+	if _, stderr, code := fx.Run("debug", "load-image", imageFile(t, "rubbish"), "--node", address); code != render.ExitFailure ||
+		!strings.Contains(stderr, "not an archive") {
 		t.Errorf("exit %d, %s", code, stderr)
 	}
 }

@@ -73,7 +73,11 @@ type logQuery struct {
 }
 
 func (q logQuery) read(ctx context.Context, api debugsvc.NodeDebugServiceClient, visit func(*logentry.LogEntry) error) error {
-	req := &debugapi.GetLogsRequest{Dn: q.source, BacklogMode: debugapi.GetLogsRequest_BACKLOG_ALL, StreamMode: debugapi.GetLogsRequest_STREAM_DISABLE}
+	req := &debugapi.GetLogsRequest{
+		Dn:          q.source,
+		BacklogMode: debugapi.GetLogsRequest_BACKLOG_ALL,
+		StreamMode:  debugapi.GetLogsRequest_STREAM_DISABLE,
+	}
 	req.Filters = []*logentry.LogFilter{{Filter: &logentry.LogFilter_WithChildren_{WithChildren: &logentry.LogFilter_WithChildren{}}}}
 	switch {
 	case q.tail == 0:

@@ -41,7 +41,8 @@ reached.`,
 			case limit < 0:
 				return render.Usagef("--count must not be negative")
 			case req.Tracer == "" && len(req.FunctionFilter)+len(events) == 0:
-				return render.Usagef("no function or event specified").WithHint("use --event or --function; see %q", cmd.CommandPath()+" --help")
+				return render.Usagef("no function or event specified").
+					WithHint("use --event or --function; see %q", cmd.CommandPath()+" --help")
 			}
 			return t.a.RequireStreamingFormat(cmd)
 		},

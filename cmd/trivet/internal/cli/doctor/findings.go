@@ -42,7 +42,8 @@ func (f Finding) String() string {
 func CheckFindings(findings []Finding) error {
 	for _, f := range findings {
 		if f.IsProblem() && f.Level != "warning" {
-			return errs.Errorf(codes.Unknown, "the %s check of %s failed", f.Check, f.Target).WithHint("%s", cmp.Or(f.Hint, "see the findings above"))
+			return errs.Errorf(codes.Unknown, "the %s check of %s failed", f.Check, f.Target).
+				WithHint("%s", cmp.Or(f.Hint, "see the findings above"))
 		}
 	}
 	return nil
@@ -92,7 +93,11 @@ func pointToPods(findings []Finding, namespace string) {
 }
 
 func fetchFindings(ctx context.Context, s cli.Server) (findings []Finding) {
-	failed := Finding{"cluster", "cluster", "diagnosis", "unknown", "not checked: no server responded", "fix the other findings"}
+	failed := Finding{
+		Kind: "cluster", Target: "cluster", Check: "diagnosis", Level: "unknown",
+		Message: "not checked: no server responded",
+		Hint:    "fix the other findings",
+	}
 	if s.Err != nil {
 		return []Finding{failed}
 	}
@@ -103,7 +108,11 @@ func fetchFindings(ctx context.Context, s cli.Server) (findings []Finding) {
 		return []Finding{failed}
 	}
 	for _, f := range resp.GetFindings() {
-		findings = append(findings, Finding{f.GetKind(), f.GetTarget(), f.GetCheck(), f.GetLevel(), f.GetMessage(), f.GetHint()})
+		findings = append(findings, Finding{
+			Kind: f.GetKind(), Target: f.GetTarget(), Check: f.GetCheck(), Level: f.GetLevel(),
+			Message: f.GetMessage(),
+			Hint:    f.GetHint(),
+		})
 	}
 	if resp.GetTime() != 0 {
 		findings = append(findings, checkClock(s.Name, time.Until(time.Unix(0, resp.GetTime())))...)
@@ -121,8 +130,9 @@ func checkClock(server string, ahead time.Duration) []Finding {
 		return nil
 	}
 	f := Finding{
-		"context", server, "clock", "warning", fmt.Sprintf("the server's clock differs from this machine's by %s", ahead.Round(time.Second)),
-		"synchronize the clocks of this machine and the servers with NTP",
+		Kind: "context", Target: server, Check: "clock", Level: "warning",
+		Message: fmt.Sprintf("the server's clock differs from this machine's by %s", ahead.Round(time.Second)),
+		Hint:    "synchronize the clocks of this machine and the servers with NTP",
 	}
 	if ahead.Abs() > pki.Skew {
 		f.Level = "critical" // one side refuses the other's new certificates
@@ -131,12 +141,19 @@ func checkClock(server string, ahead time.Duration) []Finding {
 }
 
 func describeError(target, check string, err error) Finding {
-	return Finding{"context", target, check, "critical", render.Cause(err), cmp.Or(errs.From(err).Hint, "see `trivet context list -o wide`")}
+	return Finding{
+		Kind: "context", Target: target, Check: check, Level: "critical",
+		Message: render.Cause(err),
+		Hint:    cmp.Or(errs.From(err).Hint, "see `trivet context list -o wide`"),
+	}
 }
 
 func checkCredentials(c client.Context) Finding {
 	if k := c.Kubernetes; k != nil {
-		return Finding{"context", c.Name, "login", "ok", fmt.Sprintf("Kubernetes user %s with role %s at %s", k.User, k.Role, k.Server), ""}
+		return Finding{
+			Kind: "context", Target: c.Name, Check: "login", Level: "ok",
+			Message: fmt.Sprintf("Kubernetes user %s with role %s at %s", k.User, k.Role, k.Server),
+		}
 	}
 	src, err := cli.Credentials(c)
 	if err != nil {
@@ -149,7 +166,10 @@ func checkCertificate(target string, creds *pki.Credentials, now time.Time) Find
 	if err := creds.ValidAt(now); err != nil {
 		return describeError(target, "certificate", err)
 	}
-	f := Finding{"context", target, "certificate", "ok", fmt.Sprintf("%s, valid until %s", creds.ID, creds.NotAfter.UTC().Format(time.RFC3339)), ""}
+	f := Finding{
+		Kind: "context", Target: target, Check: "certificate", Level: "ok",
+		Message: fmt.Sprintf("%s, valid until %s", creds.ID, creds.NotAfter.UTC().Format(time.RFC3339)),
+	}
 	if now.After(creds.RenewAt()) {
 		f.Level, f.Hint = "warning", "the certificate is due for renewal; run `trivet login` with a new token"
 	}

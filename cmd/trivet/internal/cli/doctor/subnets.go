@@ -44,7 +44,9 @@ func checkOverlaps(local, services []netip.Prefix) (findings []Finding) {
 				hint = "a session uses the cluster's; to reach a local address there, start it with --never-proxy ADDRESS"
 			}
 			findings = append(findings, Finding{
-				"context", "local", "subnets", "warning", fmt.Sprintf("this machine's network %s overlaps the Service subnet %s", own, remote), hint,
+				Kind: "context", Target: "local", Check: "subnets", Level: "warning",
+				Message: fmt.Sprintf("this machine's network %s overlaps the Service subnet %s", own, remote),
+				Hint:    hint,
 			})
 		}
 	}

@@ -45,7 +45,8 @@ On Kubernetes this is not needed: every command logs in with the kubeconfig.`,
 		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if text == "" {
-				return render.Usagef("--token is required").WithHint("ask an operator to run: trivet admin token create --role client --name %s", a.UserName())
+				return render.Usagef("--token is required").
+					WithHint("ask an operator to run: trivet admin token create --role client --name %s", a.UserName())
 			}
 			token, err := a.ReadToken(text)
 			if err != nil {
@@ -96,7 +97,8 @@ func login(ctx context.Context, a *cli.App, token, name string) error {
 		return err
 	}
 	removeUnusedCredentials(file, old.Credentials)
-	a.Printer().Notef("logged in as %s until %s; switched to context %s", id, resp.Credentials.NotAfter.Local().Format("2006-01-02 15:04"), c.Name)
+	expiry := resp.Credentials.NotAfter.Local().Format("2006-01-02 15:04")
+	a.Printer().Notef("logged in as %s until %s; switched to context %s", id, expiry, c.Name)
 	return nil
 }
 

@@ -54,7 +54,8 @@ Requires the operator role.`,
 	loader, flags := NewLoader(a, cmd), cmd.Flags()
 	req := &modulev1.DeployRequest{Strategy: new(modulev1.Strategy)}
 	waves := flags.UintSlice("waves", nil, "Cumulative `percentages` of nodes per wave; a final 100 is implied")
-	bake := flags.Duration("bake", 0, "How long each wave runs before it is judged (default "+defaultBake.String()+", or 0 for a built-in module)")
+	bake := flags.Duration("bake", 0,
+		"How long each wave runs before it is judged (default "+defaultBake.String()+", or 0 for a built-in module)")
 	flags.Uint32Var(&req.Strategy.FailureThreshold, "max-failed", 0, "Maximum `percentage` of a wave's nodes that may fail")
 	flags.BoolVar(&req.Strategy.SkipPreflight, "skip-preflight", false, "Do not check the module on all nodes before the first wave")
 	flags.StringToStringVar(&req.Selector, "on", nil, "Deploy only to nodes with these `labels` (KEY=VALUE,...)")
@@ -91,11 +92,7 @@ func deploy(ctx context.Context, api modulesAPI, loader *Loader, req *modulev1.D
 		}
 		req.Name, req.Digest = b.Manifest.Name, digest.String()
 		if req.GetStrategy().GetBakeTime() == nil && !builtin {
-			// A rollout that is in progress has its own bake time, and the current version needs none.
-			res, _ := api.Get(ctx, &modulev1.GetRequest{Name: req.GetName()}) // a new module is not found
-			if m := res.GetModule(); !modview.InProgress(m.GetRollout()) && m.GetDigest() != req.GetDigest() {
-				req.Strategy.BakeTime = durationpb.New(defaultBake)
-			}
+			setDefaultBake(ctx, api, req)
 		}
 	}
 	res, err := api.Deploy(ctx, req)
@@ -103,6 +100,15 @@ func deploy(ctx context.Context, api modulesAPI, loader *Loader, req *modulev1.D
 		return res.GetModule(), (*waiter).waitForRetry, err
 	}
 	return res.GetModule(), (*waiter).waitForRollout, err
+}
+
+// setDefaultBake gives req the default bake time if it starts the rollout of a new version.
+func setDefaultBake(ctx context.Context, api modulesAPI, req *modulev1.DeployRequest) {
+	res, _ := api.Get(ctx, &modulev1.GetRequest{Name: req.GetName()}) // a new module is not found
+	// A rollout that is in progress has its own bake time, and the current version needs none.
+	if m := res.GetModule(); !modview.InProgress(m.GetRollout()) && m.GetDigest() != req.GetDigest() {
+		req.Strategy.BakeTime = durationpb.New(defaultBake)
+	}
 }
 
 func newRollbackCmd(a *cli.App) *cobra.Command {

@@ -37,7 +37,8 @@ Compiling it requires clang and libbpf's headers, plus lld for WebAssembly.`,
 			if filepath.IsLocal(dir) && dir != "." {
 				dir = "./" + dir
 			}
-			return a.Printer().Resultf(initView{dir, files}, "Created %s with %s.\nRun it with: sudo trivet module run %[1]s", dir, strings.Join(files, ", "))
+			return a.Printer().Resultf(initView{dir, files},
+				"Created %s with %s.\nRun it with: sudo trivet module run %[1]s", dir, strings.Join(files, ", "))
 		},
 	}
 	cmd.Flags().BoolVar(&wasm, "wasm", false, "Add a WebAssembly program that processes the events")

@@ -20,15 +20,19 @@ import (
 func showModule(a *cli.App, m *modulev1.Module) error {
 	v := modview.NewModule(m)
 	var counts []string
-	for _, state := range []string{modview.Running, modview.Pending, modview.Starting, modview.Stopping, modview.Failed, modview.Absent, modview.Skipped} {
+	for _, state := range []string{
+		modview.Running, modview.Pending, modview.Starting, modview.Stopping, modview.Failed, modview.Absent, modview.Skipped,
+	} {
 		if n := len(v.NodesIn(state)); n > 0 {
 			counts = append(counts, fmt.Sprintf("%d %s", n, state))
 		}
 	}
 	text, r := v.State, m.GetRollout()
+	aborted := r.GetState() == modulev1.RolloutState_ROLLOUT_STATE_ABORTED
+	rolledBack := r.GetRollback() && r.GetState() == modulev1.RolloutState_ROLLOUT_STATE_DONE
 	if text == "undeployed" {
 		text = "deleted from the nodes"
-	} else if r.GetState() == modulev1.RolloutState_ROLLOUT_STATE_ABORTED || (r.GetRollback() && r.GetState() == modulev1.RolloutState_ROLLOUT_STATE_DONE) {
+	} else if aborted || rolledBack {
 		text = "back at version " + modview.NameVersion(m, m.GetDigest())
 	}
 	if modview.InProgress(r) {
@@ -40,7 +44,8 @@ func showModule(a *cli.App, m *modulev1.Module) error {
 }
 
 func nodeCountColumn(name string, states ...string) render.Column[modview.Module] {
-	return render.Column[modview.Module]{Name: name, Value: func(v modview.Module) string { return strconv.Itoa(len(v.NodesIn(states...))) }}
+	count := func(v modview.Module) string { return strconv.Itoa(len(v.NodesIn(states...))) }
+	return render.Column[modview.Module]{Name: name, Value: count}
 }
 
 var listColumns = []render.Column[modview.Module]{

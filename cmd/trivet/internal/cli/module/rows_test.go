@@ -149,7 +149,8 @@ func TestOnlyAffectedAnswersWarn(t *testing.T) {
 	wantOutput(fx, count("-n shop -w web"), 0, "N 2")
 	wantOutput(fx, count("-n shop --since 5m"), 0, "N 4")
 	_, got, _ := fx.Run(count("-n shop")...)
-	if strings.Count(got, "\n") != 1 || !strings.HasPrefix(got, "Warning: rows of shop/db may be missing from ") || !strings.Contains(got, "on node a, node b: ") {
+	if strings.Count(got, "\n") != 1 || !strings.HasPrefix(got, "Warning: rows of shop/db may be missing from ") ||
+		!strings.Contains(got, "on node a, node b: ") {
 		t.Errorf("got %q, want one line about shop/db", got)
 	}
 }
@@ -195,7 +196,8 @@ func TestModuleStatus(t *testing.T) {
 	}
 	const start = "NODE STATE LAG EVENTS PROCESSED FILTERED DROPPED FAILED ROWS ROWS WRITTEN ROWS DROPPED SINKS MESSAGE a running 0s 5 3 2 "
 	wantOutput(fx, []string{"status", "opens"}, 0, start+"unknown 0 0 0 0 sqlite ok -", "opens on node a: program skipped")
-	wantOutput(fx, []string{"status", "exits"}, render.ExitFailure, start+"0 0 0 0 0 sqlite ok, postgres failing (3 pending for 60s) -", "postgres sink: connection refused")
+	wantOutput(fx, []string{"status", "exits"}, render.ExitFailure,
+		start+"0 0 0 0 0 sqlite ok, postgres failing (3 pending for 60s) -", "postgres sink: connection refused")
 
 	m := node.Start("opens", "")
 	m.FallBehind(time.Minute)

@@ -37,7 +37,8 @@ type FilterFlags struct {
 
 // Add defines --filter and --workload. The namespace is a global flag.
 func (f *FilterFlags) Add(cmd *cobra.Command) {
-	cmd.Flags().StringArrayVar(&f.filters, "filter", nil, "Use only rows that match this `filter`, such as pid=12 (repeatable; all must match)")
+	cmd.Flags().StringArrayVar(&f.filters, "filter", nil,
+		"Use only rows that match this `filter`, such as pid=12 (repeatable; all must match)")
 	cmd.Flags().StringVarP(&f.workload, "workload", "w", "", "Use only rows from the workload with this `name`, such as api or pod/db-0")
 }
 

@@ -86,7 +86,8 @@ Requires the operator role. Viewers see the states without counters.`,
 			}
 			i := slices.IndexFunc(res.GetModules(), func(m *modulev1.Module) bool { return m.GetName() == args[0] })
 			if i < 0 {
-				return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "module %q not found", args[0]).WithHint("run 'trivet module list' to see the available modules")
+				return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "module %q not found", args[0]).
+					WithHint("run 'trivet module list' to see the available modules")
 			}
 			module := modview.NewModule(res.GetModules()[i])
 			all, failed, err := modview.FetchStatus(ctx, *r, module, a.Printer().Notef)
@@ -114,7 +115,8 @@ func printOutput(w io.Writer, all []modview.Status) {
 	for _, v := range all[:min(len(all), maxNodes)] {
 		for _, part := range [][2]string{{"Last error", v.LastError}, {"Recent log", strings.Join(v.Log, "\n")}} {
 			if part[1] != "" {
-				fmt.Fprintf(w, "\n%s on %s:\n  %s\n", part[0], v.Node, strings.Join(render.Map(strings.Split(part[1], "\n"), render.Clean), "\n  "))
+				lines := render.Map(strings.Split(part[1], "\n"), render.Clean)
+				fmt.Fprintf(w, "\n%s on %s:\n  %s\n", part[0], v.Node, strings.Join(lines, "\n  "))
 			}
 		}
 	}

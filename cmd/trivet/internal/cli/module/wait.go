@@ -74,14 +74,17 @@ func (w *waiter) waitForRollout(ctx context.Context) error {
 		return err
 	}
 	if w.isPausedBySilence() {
-		return errs.Errorf(codes.FailedPrecondition, "rollout of module %s is paused: %s", w.module.GetName(), w.module.GetRollout().GetMessage()).
-			WithHint("if that is expected, continue with 'trivet module deploy %s'; otherwise cancel with 'trivet module rollback %[1]s'", w.module.GetName())
+		name := w.module.GetName()
+		return errs.Errorf(codes.FailedPrecondition, "rollout of module %s is paused: %s", name, w.module.GetRollout().GetMessage()).
+			WithHint("if that is expected, continue with 'trivet module deploy %s'; "+
+				"otherwise cancel with 'trivet module rollback %[1]s'", name)
 	}
 	w.warnAboutNodes()
 	w.warnAboutCounts()
 	running := w.view().NodesIn(modview.Running)
 	if i := slices.IndexFunc(running, func(n modview.Instance) bool { return n.Table != "" }); i >= 0 {
-		w.notef("upstream Tricorder agents write to the PostgreSQL table %s, which trivet's queries do not read; they report no counts, so the version is untested there", running[i].Table)
+		w.notef("upstream Tricorder agents write to the PostgreSQL table %s, which trivet's queries do not read; "+
+			"they report no counts, so the version is untested there", running[i].Table)
 	}
 	return w.rolloutResult()
 }
@@ -101,7 +104,8 @@ func (w *waiter) warnAboutCounts() {
 	}
 	switch {
 	case c.GetFailed() > 0:
-		w.notef("warning: %d of %d events failed, which is too few to roll back; see 'trivet module status %s'", c.GetFailed(), c.GetEvents(), w.module.GetName())
+		w.notef("warning: %d of %d events failed, which is too few to roll back; see 'trivet module status %s'",
+			c.GetFailed(), c.GetEvents(), w.module.GetName())
 	case c.GetEvents() > 0 && c.GetRows() == 0:
 		w.notef("warning: %d events gave no row; if you expected some, see 'trivet module status %s'", c.GetEvents(), w.module.GetName())
 	}
@@ -136,7 +140,9 @@ func (w *waiter) printCounts() {
 	for i, wave := range r.GetWaves() {
 		// While a wave runs, its line waits for all nodes, and for something to show.
 		c, p := wave.GetCounts(), r.GetProgress()
-		isPartial := modview.InProgress(r) && i+1 == int(r.GetWave()) && (c.GetNodes()+p.GetFailed() < p.GetWaveSize() || c.GetEvents() == 0)
+		isRunning := modview.InProgress(r) && i+1 == int(r.GetWave())
+		awaitsNodes := c.GetNodes()+p.GetFailed() < p.GetWaveSize()
+		isPartial := isRunning && (awaitsNodes || c.GetEvents() == 0)
 		if line := modview.DescribeWave(r, i); line != w.lastCounts[i] && !isPartial {
 			w.notef("wave %d of %d: %s", i+1, len(r.GetWaves()), render.Clean(line))
 			w.lastCounts[i] = line

@@ -109,7 +109,8 @@ func (w *rowWatch) run(cmd *cobra.Command, args []string) (err error) {
 // scan prints the stored rows.
 func (w *rowWatch) scan(ctx context.Context, r *rows.Reader, module string) error {
 	found := false
-	warnings, err := r.Scan(ctx, rows.ScanRequest{Module: module, Columns: w.output.Columns, Scope: w.flags.scope}, func(node string, b rows.Block) error {
+	req := rows.ScanRequest{Module: module, Columns: w.output.Columns, Scope: w.flags.scope}
+	warnings, err := r.Scan(ctx, req, func(node string, b rows.Block) error {
 		found = true
 		return w.printer.Write(node, b)
 	})

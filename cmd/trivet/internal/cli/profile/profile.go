@@ -71,7 +71,8 @@ a pod could not be sampled.`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringArrayVar(&c.nodes, "node", nil, "Sample only on this `node` (repeatable); without a workload, all its processes, as an operator")
+	f.StringArrayVar(&c.nodes, "node", nil,
+		"Sample only on this `node` (repeatable); without a workload, all its processes, as an operator")
 	f.Uint32Var(&c.req.Pid, "pid", 0, "Sample only the node's process with this `ID`")
 	f.DurationVar(&c.duration, "for", profiling.ProfileDuration, "Sample for this `duration`, up to 5m")
 	f.StringArrayVar(&c.files, "save", nil, profiling.SaveUsage)
@@ -84,7 +85,8 @@ func (c *command) validate(out *render.Printer) error {
 	case req.Pid != 0 && (len(c.nodes) != 1 || req.Workload != ""):
 		return render.Usagef("--pid requires one --node and no workload")
 	case req.Workload == "" && len(c.nodes) == 0:
-		return render.Usagef("no workload is selected").WithHint("name one, as in: trivet profile WORKLOAD; an operator can also profile a whole node with --node")
+		return render.Usagef("no workload is selected").
+			WithHint("name one, as in: trivet profile WORKLOAD; an operator can also profile a whole node with --node")
 	case c.duration < time.Second || c.duration > maxDuration:
 		return render.Usagef("--for must be between 1s and 5m")
 	}
@@ -173,7 +175,8 @@ func (c *command) resolveWorkload(ctx context.Context, pool *client.Pool) (err e
 // findOwner returns the name of the workload that has a pod.
 func findOwner(ctx context.Context, pool *client.Pool, namespace, pod string) (string, error) {
 	workloads, _, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
-		resp, err := operatorsvc.NewOperatorClient(pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: namespace, Page: p, PodDetails: true})
+		req := &operatorv1.ListWorkloadsRequest{Namespace: namespace, Page: p, PodDetails: true}
+		resp, err := operatorsvc.NewOperatorClient(pool).ListWorkloads(ctx, req)
 		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
 	})
 	if err != nil {
@@ -184,7 +187,8 @@ func findOwner(ctx context.Context, pool *client.Pool, namespace, pod string) (s
 			return w.GetName(), nil
 		}
 	}
-	return "", errs.Errorf(codes.NotFound, "pod %q not found in namespace %q", pod, namespace).WithHint("to sample all pods of a workload, name the workload")
+	return "", errs.Errorf(codes.NotFound, "pod %q not found in namespace %q", pod, namespace).
+		WithHint("to sample all pods of a workload, name the workload")
 }
 
 func writeFunctions(out *render.Printer, r *profiling.Recording) error {

@@ -64,13 +64,7 @@ type namedRequest struct {
 func explain(list *operatorv1.ListInterceptsResponse, requests []namedRequest) explanation {
 	view, groups := explanation{Ports: []routeView{}}, groupPods(list)
 	for _, group := range groups {
-		byPort := map[int32][]*operatorv1.Intercept{}
-		for _, i := range group.intercepts {
-			port := i.GetContainerPort()
-			if !strings.EqualFold(i.GetProtocol(), "UDP") {
-				byPort[port] = append(byPort[port], i)
-			}
-		}
+		byPort := groupByTCPPort(group.intercepts)
 		for _, port := range slices.Sorted(maps.Keys(byPort)) {
 			for _, req := range requests {
 				route := explainRoute(port, byPort[port], req)
@@ -85,6 +79,17 @@ func explain(list *operatorv1.ListInterceptsResponse, requests []namedRequest) e
 		}
 	}
 	return view
+}
+
+func groupByTCPPort(intercepts []*operatorv1.Intercept) map[int32][]*operatorv1.Intercept {
+	byPort := map[int32][]*operatorv1.Intercept{}
+	for _, i := range intercepts {
+		port := i.GetContainerPort()
+		if !strings.EqualFold(i.GetProtocol(), "UDP") {
+			byPort[port] = append(byPort[port], i)
+		}
+	}
+	return byPort
 }
 
 // A podGroup is a set of pods to which the same intercepts apply.
@@ -206,7 +211,8 @@ func (v explanation) print(a *cli.App, w io.Writer) error {
 		}
 	}
 	for _, pods := range v.NotIntercepted {
-		if _, err := fmt.Fprintf(w, "%s: every request goes to the application, because no TCP port is intercepted\n", render.Clean(pods)); err != nil {
+		_, err := fmt.Fprintf(w, "%s: every request goes to the application, because no TCP port is intercepted\n", render.Clean(pods))
+		if err != nil {
 			return err
 		}
 	}

@@ -106,7 +106,8 @@ details.`,
 				return err
 			}
 			if all && ref != "" {
-				return render.Usagef("a workload cannot be used with --all-namespaces").WithHint("leave out %q to list all workloads, or name its namespace with -n", ref)
+				return render.Usagef("a workload cannot be used with --all-namespaces").
+					WithHint("leave out %q to list all workloads, or name its namespace with -n", ref)
 			}
 			return a.WithAPI(func(q cli.Request) error { return runList(q.Ctx, a, q.Pool, ref, all) })(cmd, nil)
 		},
@@ -184,13 +185,7 @@ func collectWorkloads(ctx context.Context, a *cli.App, pool *client.Pool, namesp
 	}
 	views := render.Map(workloads, viewWorkload)
 	for _, i := range intercepts {
-		for _, name := range append([]string{i.Workload}, i.OtherWorkloads...) {
-			n := slices.IndexFunc(views, func(w workloadView) bool { return w.Namespace == i.Namespace && w.isNamed(name) })
-			if n < 0 { // an intercept outlasts its workload
-				n, views = len(views), append(views, viewWorkload(&operatorv1.Workload{Namespace: i.Namespace, Name: name}))
-			}
-			views[n].Intercepts = append(views[n].Intercepts, i)
-		}
+		views = addIntercept(views, i)
 	}
 	for n, w := range workloads {
 		if len(w.GetInterceptedBy()) > 0 && !isOperator(user) {
@@ -202,6 +197,19 @@ func collectWorkloads(ctx context.Context, a *cli.App, pool *client.Pool, namesp
 	return views, nil
 }
 
+// addIntercept adds i to the view of each of its workloads, and returns the updated views.
+func addIntercept(views []workloadView, i interceptView) []workloadView {
+	for _, name := range append([]string{i.Workload}, i.OtherWorkloads...) {
+		n := slices.IndexFunc(views, func(w workloadView) bool { return w.Namespace == i.Namespace && w.isNamed(name) })
+		if n < 0 { // an intercept outlasts its workload
+			n = len(views)
+			views = append(views, viewWorkload(&operatorv1.Workload{Namespace: i.Namespace, Name: name}))
+		}
+		views[n].Intercepts = append(views[n].Intercepts, i)
+	}
+	return views
+}
+
 // isOperator reports whether the user may read the state of the whole cluster.
 func isOperator(user pki.ID) bool {
 	return user.Role == pki.RoleOperator || user.Role == pki.RoleViewer
@@ -210,7 +218,8 @@ func isOperator(user pki.ID) bool {
 // addColleagues adds the intercepts that a developer does not own.
 func (w *workloadView) addColleagues(ctx context.Context, pool *client.Pool) error {
 	ref := strings.TrimPrefix(w.Kind+"/"+w.Name, "/")
-	routes, err := operatorsvc.NewOperatorClient(pool).ListIntercepts(ctx, &operatorv1.ListInterceptsRequest{Namespace: w.Namespace, Workload: ref})
+	req := &operatorv1.ListInterceptsRequest{Namespace: w.Namespace, Workload: ref}
+	routes, err := operatorsvc.NewOperatorClient(pool).ListIntercepts(ctx, req)
 	if errs.Code(err) == codes.NotFound {
 		return nil // it has just been deleted
 	}
@@ -230,7 +239,8 @@ func (w workloadView) isNamed(name string) bool {
 
 // listRoutes returns the workloads for which ref stands, and the intercepts of all their users.
 func listRoutes(ctx context.Context, pool *client.Pool, namespace, ref string) (*operatorv1.ListInterceptsResponse, error) {
-	routes, err := operatorsvc.NewOperatorClient(pool).ListIntercepts(ctx, &operatorv1.ListInterceptsRequest{Namespace: namespace, Workload: ref})
+	req := &operatorv1.ListInterceptsRequest{Namespace: namespace, Workload: ref}
+	routes, err := operatorsvc.NewOperatorClient(pool).ListIntercepts(ctx, req)
 	if errs.Reason(err) == client.ReasonWorkloadNotFound {
 		return nil, cli.SuggestWorkload(ctx, pool, namespace, ref, err)
 	}

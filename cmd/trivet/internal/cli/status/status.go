@@ -187,7 +187,8 @@ func collectStatus(ctx context.Context, a *cli.App) (statusView, error) {
 	// Without a leader, that is the error to report.
 	if err = cmp.Or(nodesErr, err); err != nil && v.Leader != "" {
 		v.Problems = append(v.Problems, doctor.Finding{
-			Kind: "cluster", Target: "cluster", Check: "lists", Level: "warning", Message: "nodes and intercepts may be missing: " + render.Cause(err),
+			Kind: "cluster", Target: "cluster", Check: "lists", Level: "warning",
+			Message: "nodes and intercepts may be missing: " + render.Cause(err),
 		})
 	}
 	// On Kubernetes, a user's commands may have different roles.
@@ -228,7 +229,8 @@ func joinServers(probes []cli.Server, st *operatorv1.StatusResponse) []serverVie
 		v := serverView{Address: p.Address, Reachable: p.Err == nil}
 		var known *operatorv1.Server
 		if p.Err == nil {
-			v.Name, v.Version, v.Revision, v.Ready = p.Status.GetServer(), p.Status.GetVersion(), p.Status.GetRevision(), p.Status.GetReady()
+			v.Name, v.Version = p.Status.GetServer(), p.Status.GetVersion()
+			v.Revision, v.Ready = p.Status.GetRevision(), p.Status.GetReady()
 			known = findServer(st.GetServers(), func(s *operatorv1.Server) bool { return s.GetName() == v.Name })
 		} else {
 			v.Error = render.Cause(p.Err)
@@ -312,7 +314,8 @@ func (v statusView) headline() string {
 		state = "answers, but has problems"
 	}
 	if k := v.Kubernetes; k != nil {
-		return fmt.Sprintf("The cluster %s (Kubernetes context %s at %s, user %s, role %s).", state, cmp.Or(k.Context, "in-cluster"), k.Server, k.User, k.Role)
+		return fmt.Sprintf("The cluster %s (Kubernetes context %s at %s, user %s, role %s).",
+			state, cmp.Or(k.Context, "in-cluster"), k.Server, k.User, k.Role)
 	}
 	return fmt.Sprintf("The cluster %s (context %s, user %s, role %s).", state, v.Context, v.user.Name, v.user.Role)
 }

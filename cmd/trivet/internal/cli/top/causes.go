@@ -37,20 +37,24 @@ func (p *page) writeCauses(w *writer) {
 			w.printf(plain, "")
 		}
 		wasDetailed = isDetailed
-		sentence := c.When(p.End) + ", " + c.Summary + "."
-		if c.Ended.IsZero() {
-			w.paragraph(red, "", sentence)
-		} else {
-			w.paragraph(plain, "", sentence+" That has ended.")
-		}
-		if c.Unknown != "" {
-			w.paragraph(yellow, "  ", "The cause is not known: "+c.Unknown+".")
-		}
+		p.writeSummary(w, c)
 		if isDetailed {
 			p.writeDetails(w, c, effects)
 		}
 	}
 	w.omitted(len(p.Causes) - causes)
+}
+
+func (p *page) writeSummary(w *writer, c diagnosis.Cause) {
+	sentence := c.When(p.End) + ", " + c.Summary + "."
+	if c.Ended.IsZero() {
+		w.paragraph(red, "", sentence)
+	} else {
+		w.paragraph(plain, "", sentence+" That has ended.")
+	}
+	if c.Unknown != "" {
+		w.paragraph(yellow, "  ", "The cause is not known: "+c.Unknown+".")
+	}
 }
 
 func (p *page) writeDetails(w *writer, c diagnosis.Cause, maxEffects int) {

@@ -40,7 +40,8 @@ func TestTerminal(t *testing.T) {
 			before, err := unix.IoctlGetTermios(int(tty.Fd()), unix.TCGETS)
 			cmd := fx.Process("top", "--context", "shop-operator")
 			cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = append(cmd.Env, "TERM=xterm", "NO_COLOR="+c.noColor), tty, tty, tty
-			if err := cmp.Or(err, unix.IoctlSetWinsize(int(tty.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: 30, Col: 100}), cmd.Start(), tty.Close()); err != nil {
+			size := &unix.Winsize{Row: 30, Col: 100}
+			if err := cmp.Or(err, unix.IoctlSetWinsize(int(tty.Fd()), unix.TIOCSWINSZ, size), cmd.Start(), tty.Close()); err != nil {
 				t.Fatal(err)
 			}
 			defer stop(cmd)

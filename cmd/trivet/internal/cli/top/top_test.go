@@ -282,7 +282,10 @@ func TestHostileText(t *testing.T) {
 	m := n.StartRequests()
 	for _, workload := range []string{"shop/web", "shop/" + evil, evil + "/"} {
 		for _, outcome := range []string{"error", "undecoded"} {
-			r := row{Workload: workload, Pod: evil, Command: evil, Protocol: "grpc", Route: evil, Status: evil, Outcome: outcome, PeerService: evil + "/" + evil}
+			r := row{
+				Workload: workload, Pod: evil, Command: evil, Protocol: "grpc", Route: evil, Status: evil,
+				Outcome: outcome, PeerService: evil + "/" + evil,
+			}
 			m.AddRequests(5, r)
 			r.Client, r.Protocol, r.Operation = true, evil, evil
 			m.AddRequests(1, r)
