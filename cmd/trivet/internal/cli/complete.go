@@ -94,7 +94,7 @@ func (a *App) completeNamespaces() cobra.CompletionFunc {
 func newCompletionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:       "completion bash|zsh|fish|powershell",
-		Short:     "Print a script that completes commands, namespaces and workloads",
+		Short:     "Print a shell completion script",
 		Example:   "  source <(trivet completion bash)\n  trivet completion fish | source",
 		Args:      cobra.MatchAll(OneArg("a shell"), cobra.OnlyValidArgs),
 		ValidArgs: []string{"bash", "zsh", "fish", "powershell"},

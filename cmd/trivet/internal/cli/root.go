@@ -26,9 +26,9 @@ func NewRoot(a *App, commands []Factory) *cobra.Command {
   trivet run checkout -- dlv debug .        # your build, with the pod's network and environment
   trivet replay bug.har --expect 2xx        # send it that request; exits with 0 once it is fixed
   trivet run checkout -p 8080 -- go run .   # also receive live requests, but only your own`,
-		Long: `A workload is the first argument, in kubectl's forms: api, deploy/api or pod/db-0.
-On Kubernetes, a kubeconfig is all you need. Elsewhere, run "trivet login".
-Each global flag can also be set in the environment, as in TRIVET_NAMESPACE.
+		Long: `Name a workload as the first argument, such as api, deploy/api or pod/db-0.
+On Kubernetes, a kubeconfig is all you need. Elsewhere, first run "trivet login".
+Each global flag also has an environment variable, such as TRIVET_NAMESPACE.
 
 Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 permission
 denied, 5 conflict, 6 unavailable, 7 timeout, 130 interrupted.`,
@@ -123,9 +123,9 @@ func mergeCommand(parent, cmd *cobra.Command) {
 
 func (a *App) addGlobalFlags(f *pflag.FlagSet) {
 	f.StringVar(&a.Flags.Context, "context", "", "Use this `context` instead of the current one")
-	f.StringVar(&a.Flags.kubeconfig, "kubeconfig", "", "Use the Kubernetes cluster of this `file`")
-	f.StringVar(&a.Flags.kubeContext, "kube-context", "", "Use this `context` of the kubeconfig")
-	f.StringVar(&a.Flags.managerNamespace, "manager-namespace", "", "Look for trivet in this `namespace`")
+	f.StringVar(&a.Flags.kubeconfig, "kubeconfig", "", "Use the Kubernetes cluster in this kubeconfig `file`")
+	f.StringVar(&a.Flags.kubeContext, "kube-context", "", "Use this `context` from the kubeconfig")
+	f.StringVar(&a.Flags.managerNamespace, "manager-namespace", "", "Look for trivet's servers in this `namespace`")
 	f.StringArrayVar(&a.Flags.Servers, "server", nil,
 		"Server `address`, overriding the context (repeatable)")
 	f.StringVarP(&a.Flags.Namespace, "namespace", "n", "", "Use this `namespace`")

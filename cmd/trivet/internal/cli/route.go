@@ -14,7 +14,7 @@ import (
 // AddRouteFlag defines --via on cmd and sets route to its default.
 func AddRouteFlag(cmd *cobra.Command, route *client.Route) {
 	*route = client.RouteAuto
-	cmd.Flags().Var((*routeValue)(route), "via", "Reach nodes by this `path`: auto, direct, or relay (through a server)")
+	cmd.Flags().Var((*routeValue)(route), "via", "Network `path` to the nodes: auto, direct, or relay (through a server)")
 	CompleteFlag(cmd, "via", CompleteValues(routeNames...))
 }
 

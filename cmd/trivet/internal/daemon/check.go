@@ -31,9 +31,10 @@ type daemonFlags struct{ path, token, check string }
 
 func (d *daemonFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&d.path, "config", "", "Configuration `file`")
-	cmd.Flags().StringVar(&d.token, "token", "", "Enrollment `token` for the first start, @FILE to read a file, or - for standard input")
+	cmd.Flags().StringVar(&d.token, "token", "",
+		"Enrollment `token` for the first start; use @FILE to read a file, or - for standard input")
 	cmd.Flags().StringVar(&d.check, "check", "",
-		"Only check this `condition`: config (the file is valid) or ready (the running daemon is ready)")
+		"Check this `condition` and exit: config (the file is valid) or ready (the running daemon is ready)")
 	cli.CompleteFlag(cmd, "check", cli.CompleteValues(checkConfig, checkReady))
 	redirectVerbs(cmd)
 	cmd.PreRunE = func(*cobra.Command, []string) error {

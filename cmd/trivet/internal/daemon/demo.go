@@ -19,12 +19,15 @@ func newDemoCmd(app *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "demo",
 		Short: "Take a tour of trivet on a temporary cluster",
-		Long: `Starts the cluster of "trivet dev", and in six chapters catches a bug, intercepts a
-service, kills the leader, rolls out a module, debugs a node and verifies the fix.
-Each command is shown with the main lines of its output.
+		Long: `Start the same cluster as "trivet dev", and run a tour in six chapters. The tour
+catches a bug, intercepts a service, kills the leader, rolls out a module,
+debugs a node and verifies the fix. It shows each command with the main lines of
+its output.
 
-Exits with code 1 if a result is wrong. Without the privileges for eBPF, the module's
-guest runs on saved events, and a line at the end says what was left out.`,
+Without the privileges for eBPF, the module's WebAssembly program runs on saved
+events, and a line at the end says what was skipped.
+
+The exit code is 1 if a step gives the wrong result.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return runDemo(cmd.Context(), app) },
 	}

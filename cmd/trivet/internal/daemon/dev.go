@@ -51,20 +51,24 @@ func newDevCmd(app *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "dev [NAME=PORT...]",
 		Short: "Run a local development cluster",
-		Long: `Starts servers, a node and the web console, until you press Ctrl-C.
+		Long: `Run servers, a node and the web console on this machine until you press Ctrl-C.
 
-Each NAME=PORT makes a workload of the program that listens on that port, also
-after it restarts. --docker does so for the containers, with a Compose project as
-their namespace. They go on running when the cluster stops. With neither, you get
-a sample shop under light load, with a bug and a hot function to find.
+By default, the workloads are a sample shop under light load, with a bug and a
+hot function for you to find. To use your own programs instead, name each as
+NAME=PORT. The program that listens on PORT becomes the workload NAME, even
+after it restarts. With --docker, Docker's containers become workloads, and each
+Compose project becomes a namespace. Your programs and containers keep running
+when the cluster stops.
 
-This machine is the node, so --docker, top, profiles, modules and kernel traces
-need sudo. Only the workloads are recorded, unless you add --host. In other
-terminals, only "dev kill" needs sudo too. Without sudo, each program gets a proxy
-port, whose requests you can catch and intercept.
+This machine is the node, so start the cluster with sudo to use --docker, top,
+profiles, modules or kernel traces. Commands in other terminals then need no
+sudo, except "dev kill". Only the workloads are recorded, unless you add --host.
 
-The working directory has a log for each process, and the shell script "env",
-which sets TRIVET_CONFIG, PATH and, for the shop, SAMPLE_URL.`,
+Without sudo, each program gets a proxy port. You can catch and intercept the
+requests that are sent to that port.
+
+The working directory holds a log for each process, and a shell script named
+"env". The script sets TRIVET_CONFIG, PATH and, for the shop, SAMPLE_URL.`,
 		Example: `  trivet dev
   trivet dev web=3000 api=5000
   trivet dev --docker`,

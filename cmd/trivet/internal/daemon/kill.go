@@ -23,11 +23,14 @@ func newDevKillCmd(app *cli.App, dir *string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "kill PROCESS",
 		Short: "Kill a process of the development cluster",
-		Long: `The cluster restarts the process after two seconds. With --no-restart, it stays
-down until you delete PROCESS.down in --dir, or start the cluster again.
+		Long: `PROCESS is a server such as server-1, the node node-1, or a service of the shop
+such as inventory.
 
-PROCESS is a server such as server-1, node-1, or a part of the shop such as
-inventory. To send another signal, find its process ID in PROCESS.pid in --dir.`,
+The cluster restarts the process after two seconds. With --no-restart, the
+process stays down until you delete the file PROCESS.down in --dir, or start the
+cluster again.
+
+To send another signal, use the process ID in the file PROCESS.pid in --dir.`,
 		Example: `  trivet dev kill server-1
   trivet dev kill server-2 --no-restart`,
 		Args:              cli.OneArg("the name of a process"),
@@ -41,7 +44,7 @@ inventory. To send another signal, find its process ID in PROCESS.pid in --dir.`
 			return killProcess(app, *dir, filepath.Base(args[0]), noRestart)
 		},
 	}
-	cmd.Flags().BoolVar(&noRestart, "no-restart", false, "Leave the process dead")
+	cmd.Flags().BoolVar(&noRestart, "no-restart", false, "Do not restart the process")
 	return cmd
 }
 

@@ -60,19 +60,22 @@ func newModuleRunCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run MODULE",
 		Short: "Run a module on this machine",
-		Long: `Prints the module's rows until interrupted, then a summary of processed and lost
-events. Exits non-zero if the module fails or an event cannot be converted to
-rows. Requires root but no cluster. In a container, it shows only the processes
-of that PID namespace.
+		Long: `Print the module's rows until you interrupt the command, and then a summary of
+the processed and lost events. The command exits non-zero if the module fails or
+an event cannot be converted to rows.
 
-The rows of a module with several tables have the column "table". Tables that lack
-the columns that the flags name are not printed.
+The command requires root, but no cluster. In a container, it shows only the
+processes of the container's PID namespace.
 
-To test a WebAssembly guest, save its events once with --save-events. --events then
-feeds them to any version of the guest, without root. Those rows name no pods.
+If the module has several tables, each row has a "table" column. A table is not
+printed if it lacks the columns that your flags name.
+
+To test a module's WebAssembly program, first save its events with
+--save-events. Then use --events to feed them to any version of the program,
+without root. The resulting rows do not name pods.
 
 MODULE is an eBPF object or source, a bundle, a directory, an OCI reference or
-layout, or a built-in module:
+layout, or one of these built-in modules:
 ` + strings.Join(modules.Names(), ", ") + ".",
 		Example: `  trivet module run exec-snoop --filter 'command~^curl' --columns pid,arguments
   trivet module run ./my-module --for 10s -o jsonl
@@ -106,8 +109,8 @@ layout, or a built-in module:
 	loader.CompileLocalOnly()
 	r.filters.Add(cmd)
 	r.output.Add(cmd)
-	cmd.Flags().StringVar(&r.saveEvents, "save-events", "", "Also save the raw events that the guest receives to this `file`")
-	cmd.Flags().StringVar(&r.events, "events", "", "Run only the guest, on the events in this `file`; needs no root")
+	cmd.Flags().StringVar(&r.saveEvents, "save-events", "", "Also save the WebAssembly program's input events to this `file`")
+	cmd.Flags().StringVar(&r.events, "events", "", "Run only the WebAssembly program, on the events in this `file`; does not require root")
 	return cmd
 }
 

@@ -23,11 +23,13 @@ func newNodeCmd(app *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "node --config FILE",
 		Short: "Run the node daemon",
-		Long: `The daemon serves intercepts, modules and debugging on this
-machine. It requires root. To list or drain nodes, see "trivet admin node".
+		Long: `The daemon serves intercepts, modules and debugging on this machine, and
+requires root. To list or drain nodes, see "trivet admin node".
 
-docs/reference/configuration.md describes the file. Variables such as
-TRIVET_NODE_LOG_LEVEL override it. The daemon handles these signals:
+For the configuration file, see docs/reference/configuration.md. Environment
+variables such as TRIVET_NODE_LOG_LEVEL override the file.
+
+The daemon handles these signals:
 
   SIGHUP   Reload the workloads file and the credentials
   SIGUSR2  Reload the binary and the configuration, keeping TCP connections

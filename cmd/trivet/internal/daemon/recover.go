@@ -48,17 +48,19 @@ func newRecoverCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "recover [ID=ADDRESS...] --dir DIR",
 		Short: "Recover from a lost quorum or a failing log entry (offline)",
-		Long: `Makes the listed servers the only members in a stopped server's data directory,
-after making a backup. Run it with the same list on every surviving server, then
-start them. Each ID is in the server's file server-id. A sole survivor can use
-"self" as its ID.
+		Long: `Back up the data directory of a stopped server, and then make the listed servers
+the only members of the cluster. Run the command with the same list on every
+surviving server, and then start them. A server's ID is in its server-id file.
+If only one server survives, you can use "self" as its ID.
 
-This is a last resort: writes stored only on the lost servers are lost, and
-uncommitted log entries become committed. Without --force, the command shows
-where the log ends, so that you can choose the most recent survivor.
+This is a last resort. Writes that only the lost servers stored are lost, and
+uncommitted log entries become committed. Without --force, the command only
+shows where the server's log ends, so that you can choose the survivor with the
+most recent log.
 
-If "trivet doctor" says that no server can apply a log entry, stop all servers and
-run this on each with --skip-entries and no list. That keeps the members.`,
+If "trivet doctor" reports a log entry that no server can apply, stop all
+servers. Then run this command on each of them with --skip-entries and without a
+list of servers. The membership does not change.`,
 		Example: `  trivet admin server recover self=192.0.2.1:7400 --dir /var/lib/trivet-server/data
   trivet admin server recover --skip-entries 57 --dir /var/lib/trivet-server/data`,
 		Args: cobra.ArbitraryArgs,
@@ -66,7 +68,7 @@ run this on each with --skip-entries and no list. That keeps the members.`,
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.dir, "dir", "", "Data `directory` of a stopped server")
-	f.UintSliceVar(&o.skip, "skip-entries", nil, "Leave out the log entries with these `numbers`, which no server can apply")
+	f.UintSliceVar(&o.skip, "skip-entries", nil, "Skip the log entries with these `numbers`; use it if no server can apply them")
 	f.BoolVar(&o.force, "force", false, "Confirm that acknowledged writes may be lost")
 	_ = cmd.MarkFlagRequired("dir")
 	return cmd

@@ -28,8 +28,8 @@ func newServerCmd(app *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "server --config FILE",
 		Short: "Run a server",
-		Long: `docs/reference/configuration.md describes the file. Variables such as
-TRIVET_SERVER_LOG_LEVEL override it.
+		Long: `For the configuration file, see docs/reference/configuration.md. Environment
+variables such as TRIVET_SERVER_LOG_LEVEL override the file.
 
 On SIGTERM, the server transfers leadership, redirects its clients to the other
 servers and exits. To add or remove servers, see "trivet admin server".`,

@@ -29,8 +29,9 @@ func newSnapshotInspectCmd(a *cli.App) *cobra.Command {
 		Use:   "inspect PATH",
 		Short: "Verify and summarize a snapshot, or copy it (offline)",
 		Long: `PATH is a file, or a directory of scheduled snapshots. For a directory, the
-command lists the snapshots and uses the newest. "--save -" copies a snapshot
-out of a container that has no shell.`,
+command lists the snapshots and uses the newest.
+
+To copy a snapshot out of a container that has no shell, use "--save -".`,
 		Example: `  trivet admin snapshot inspect backup.snap
   kubectl -n trivet exec traffic-manager-0 -- /trivet admin snapshot inspect /data/backups --save - >backup.snap`,
 		SuggestFor: []string{"list", "cat", "verify"},

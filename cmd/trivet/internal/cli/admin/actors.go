@@ -26,10 +26,12 @@ func newActorsCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "actors",
 		Short: "Show the actor supervision tree of the leader or a node",
-		Long: `Each actor is listed with its restarts, mailbox depth and capacity, and last
-failure. A supervisor also reports the failures of children that have exited.
-At most 50 children are listed per supervisor; those with failures, a state other
-than running or queued messages take precedence.
+		Long: `List each actor with its restarts, its last failure, and the depth and capacity
+of its mailbox. A supervisor also reports the failures of children that have
+exited.
+
+At most 50 children are listed for each supervisor. Children that have failed,
+are not running or have queued messages take precedence.
 
 With --node, the tree has one branch for each enabled process of the node. If a
 process does not respond, the command shows the others and exits non-zero.

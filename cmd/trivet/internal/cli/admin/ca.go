@@ -36,9 +36,10 @@ func newInitCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "init CLUSTER [ROLE/NAME...] --dir DIR",
 		Short: "Create a CA and initial credentials",
-		Long: `Writes one credentials directory (ca.crt, tls.crt, tls.key) for each identity.
-ROLE is server, node, operator or client. Run the command again to add
-identities; it keeps the credentials that exist. No server is needed.`,
+		Long: `Write a credentials directory (ca.crt, tls.crt, tls.key) for each identity. ROLE
+is server, node, operator or client. No running server is needed.
+
+To add identities later, run the command again. Existing credentials are kept.`,
 		Example: `  trivet admin ca init prod server/server-1 operator/alice --dir pki`,
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {

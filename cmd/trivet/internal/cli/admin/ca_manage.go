@@ -107,19 +107,20 @@ func newRotateCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rotate {--dir DIR [--retire [CERTIFICATE...]] | --seal-key}",
 		Short: "Rotate the issuing CA or the seal key",
-		Long: `With --dir, signs a new issuing CA with the root key in DIR and uploads it to
-the servers. Existing certificates remain valid until they expire. If the
-rotation is interrupted, run the command again.
+		Long: `With --dir, sign a new issuing CA with the root key in DIR, and upload it to the
+servers. Existing certificates remain valid until they expire. If the rotation
+is interrupted, run the command again.
 
-Add --retire if an issuing key was stolen. It revokes all tokens and all earlier
-certificates, except yours, those of the servers and the CERTIFICATE files.
-It also activates a seal key that the old ones do not reveal, and adds it to the
-keyring in DIR. It requires --server with the address of a server that you still
-trust. On Kubernetes, see "trivet admin snapshot restore --help".
+If an issuing key was stolen, add --retire, and pass --server with the address
+of a server that you still trust. This revokes all tokens and all earlier
+certificates, except yours, the servers' and those in the CERTIFICATE files. It
+also activates a new seal key, which cannot be recovered from the old ones, and
+adds it to the keyring in DIR. On Kubernetes, see
+"trivet admin snapshot restore --help" instead.
 
-With --seal-key, the servers generate a new key for encrypting secrets at rest.
-Stored keys are re-encrypted immediately, and workload environments on their
-next update. Old seal keys are kept for decryption.
+The seal key encrypts secrets at rest. With --seal-key, the servers generate a
+new one. They re-encrypt stored keys immediately, and each workload's
+environment when it is next updated. Old seal keys are kept for decryption.
 
 Requires the operator role.`,
 		Args: cobra.ArbitraryArgs,
@@ -149,7 +150,7 @@ Requires the operator role.`,
 	cmd.Flags().StringVar(&dir, "dir", "", "CA `directory` that contains the root key")
 	cmd.Flags().BoolVar(&sealKey, "seal-key", false, "Rotate the seal key")
 	cmd.Flags().BoolVar(&req.Retire, "retire", false, "Revoke the earlier issuing CAs and their certificates")
-	cmd.Flags().BoolVar(&req.Force, "force", false, "Retire even if nodes or connected users lose access")
+	cmd.Flags().BoolVar(&req.Force, "force", false, "With --retire, proceed even if nodes or connected users lose access")
 	return cmd
 }
 

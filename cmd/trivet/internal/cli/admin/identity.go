@@ -37,11 +37,13 @@ func newIdentityCmd(a *cli.App) *cobra.Command {
 		Use:   "identity",
 		Short: "Deny or restore access for identities",
 		Long: `Servers reject all requests and certificate renewals from a denied identity, and
-end its intercepts and connections within two seconds. Specify an identity as
-ROLE/NAME or as a SPIFFE URI. A Kubernetes user is k8s:USER, in all roles.
+end its intercepts and connections within two seconds.
 
-A denial revokes the identity's certificates and the tokens that it created for
-good. After "allow", the identity needs a new token or Kubernetes login.`,
+Specify an identity as ROLE/NAME or as a SPIFFE URI. For a Kubernetes user,
+specify k8s:USER, which covers all of the user's roles.
+
+Denying an identity permanently revokes its certificates and the tokens that it
+created. After you allow it again, it needs a new token or Kubernetes login.`,
 		Example: `  trivet admin identity deny client/alice --reason 'laptop stolen'
   trivet admin identity allow client/alice
   trivet admin identity deny k8s:alice@example.com`,
@@ -90,10 +92,12 @@ func newIdentityAllowCmd(a *cli.App) *cobra.Command {
 	scope := new(operatorv1.NodeScope)
 	cmd := &cobra.Command{
 		Use:   "allow IDENTITY",
-		Short: "Restore access for an identity, or limit a node to some pods",
-		Long: `With either flag, both limits of a node are replaced, and servers ignore all
-other pods that it reports. You can set them before the node enrolls.
---namespaces '*' alone lifts them.`,
+		Short: "Restore access for an identity, or limit which pods a node may report",
+		Long: `--namespaces and --subnets limit the pods that a node may report. Servers ignore
+all other pods of that node. Passing either flag replaces both limits. You can
+set the limits before the node enrolls.
+
+To remove the limits, pass only --namespaces '*'.`,
 		Example: `  trivet admin identity allow client/alice
   trivet admin identity allow node/web-1 --namespaces shop --subnets 10.1.7.0/24`,
 		SuggestFor: []string{"restrict"},
@@ -108,8 +112,9 @@ other pods that it reports. You can set them before the node enrolls.
 			return setIdentity(a, q, new(operatorv1.SetIdentityRequest), "allowed")
 		}),
 	}
-	cmd.Flags().StringSliceVar(&scope.Namespaces, "namespaces", nil, "Namespace `patterns` of a node's pods")
-	cmd.Flags().StringSliceVar(&scope.Subnets, "subnets", nil, "`CIDRs` of a node's pods")
+	cmd.Flags().StringSliceVar(&scope.Namespaces, "namespaces", nil,
+		"Accept the node's pods only in namespaces that match these `patterns`")
+	cmd.Flags().StringSliceVar(&scope.Subnets, "subnets", nil, "Accept the node's pods only with addresses in these `CIDRs`")
 	return cmd
 }
 

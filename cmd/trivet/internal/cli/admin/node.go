@@ -28,8 +28,9 @@ func newNodeCmd(a *cli.App) *cobra.Command {
 		Use:     "delete NAME",
 		Aliases: []string{"remove"},
 		Short:   "Delete a decommissioned node",
-		Long: `Also removes the node's pods and module assignments from the cluster state. The node
-registers again if it returns. By default, a node is deleted after an hour without contact.
+		Long: `Remove the node, its pods and its module assignments from the cluster state. If
+the node returns, it registers again. By default, the servers delete a node
+after an hour without contact.
 
 Requires the operator role.`,
 		Args: cli.OneArg("a node NAME"),

@@ -45,11 +45,12 @@ func newDrainCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "drain NAME",
 		Short: "Take a node out of service",
-		Long: `The node stays out of service until "trivet admin node undrain".
+		Long: `New connections to the node's pods go to the application instead of to
+intercepts, and the node accepts no new port-forwards or module versions. The
+node stays out of service until you run "trivet admin node undrain".
 
-New connections to its pods go to the application. The node takes no new port-forwards or
-module versions. The command succeeds when the node confirms that its intercepted and
-forwarded connections have ended. Interrupting it does not undo the drain.
+The command waits until the node confirms that its intercepted and forwarded
+connections have ended. Interrupting the command does not undo the drain.
 
 Requires the operator role.`,
 		Args: cli.OneArg("a node NAME"),
@@ -89,7 +90,7 @@ func newUndrainCommand(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "undrain NAME",
 		Short: "Return a drained node to service",
-		Long: `Its intercepts resume, and its modules catch up in the background.
+		Long: `The node's intercepts resume, and its modules are updated in the background.
 
 Requires the operator role.`,
 		Args: cli.OneArg("a node NAME"),

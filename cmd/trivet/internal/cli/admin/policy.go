@@ -75,9 +75,11 @@ func newPolicyCmd(a *cli.App) *cobra.Command {
 	policy := cli.Group(&cobra.Command{
 		Use:   "policy",
 		Short: "Manage access policies",
-		Long: `Policies are evaluated by order, then by name, and the first match decides. If
-none matches, only Kubernetes RBAC can allow a request. Changes also apply to
-running intercepts and connections. The permissions are:
+		Long: `Policies are evaluated in the order of their --order value, and then by name.
+The first policy that matches decides. If none matches, only Kubernetes RBAC can
+allow a request. Changes also apply to running intercepts and connections.
+
+The permissions are:
 
   steal    Redirect traffic
   copy     Receive a copy of traffic
@@ -87,7 +89,7 @@ running intercepts and connections. The permissions are:
   files    Access files
   observe  Read the requests, profiles and other rows of modules
 
-Any permission in a namespace allows listing its workloads.
+A user with any permission in a namespace can list its workloads.
 
 Changing policies requires the operator role.`,
 	})
@@ -163,7 +165,7 @@ func newPolicySetCmd(a *cli.App) *cobra.Command {
 	flags := cmd.Flags()
 	flags.Uint32Var(&p.Order, "order", 0, "Evaluation `rank`, lowest first")
 	flags.StringSliceVar(&p.Identities, "identities", nil,
-		"SPIFFE URI `patterns` to match; * matches within the cluster, role or name (default: all)")
+		"SPIFFE URI `patterns` to match; * matches any text within one segment: the cluster, role or name (default: all)")
 	flags.StringSliceVar(&p.Namespaces, "namespaces", nil, "Namespace `patterns` to match (default: all)")
 	flags.StringSliceVar(&p.Workloads, "workloads", nil, "Workload `patterns` to match (default: all)")
 	flags.StringSliceVar(&allow, "allow", nil, "Allow these `permissions`: "+strings.Join(verbs, ", "))
@@ -243,7 +245,7 @@ func newDeleteCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete NAME",
 		Short: "Delete a policy",
-		Long:  `Intercepts and connections that depend on it end within two seconds.`,
+		Long:  `Intercepts and connections that depend on the policy end within two seconds.`,
 		Args:  cli.OneArg("a policy NAME"),
 		RunE: a.WithAPI(func(q cli.Request) error {
 			r, err := q.API.DeletePolicy(q.Ctx, &operatorv1.DeletePolicyRequest{Name: q.Args[0]})

@@ -69,10 +69,10 @@ func newPprofCmd(a *cli.App, fetch fetchProfile) *cobra.Command {
 	}
 	cmd := &cobra.Command{
 		Use: "pprof NAME FILE",
-		Long: `The profile is of trivet itself, and 'go tool pprof' reads it. For a workload,
-use 'trivet profile'. FILE must not exist.
+		Long: `This command profiles trivet itself. To profile a workload, use
+"trivet profile". FILE must not exist yet. Read the result with "go tool pprof".
 
-Requires the operator role, and works without a leader.`,
+Requires the operator role. The command works even if the cluster has no leader.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 2 {
 				return render.Usagef("%s requires a NAME and an output FILE", cmd.CommandPath()).WithHint("usage: %s", cmd.UseLine())

@@ -25,8 +25,8 @@ type peerView struct {
 func newServerCmd(a *cli.App) *cobra.Command {
 	cmd := cli.Group(&cobra.Command{
 		Use:        "server",
-		Short:      "Add, remove and recover servers, and move the leadership",
-		Long:       `"trivet status" lists the servers.`,
+		Short:      "Add, remove and recover servers, and transfer leadership",
+		Long:       `To list the servers, run "trivet status".`,
 		Aliases:    []string{"servers"},
 		SuggestFor: []string{"raft"},
 	})
@@ -108,7 +108,7 @@ up with the log.`,
 			return printPeer(a, r.GetPeer(), outcome)
 		}),
 	}
-	cmd.Flags().StringVar(&replaces, "replaces", "", "Name or ID of a `server` that has stopped, and whose place the new one takes")
+	cmd.Flags().StringVar(&replaces, "replaces", "", "Name or ID of the stopped `server` that the new one replaces")
 	cli.CompleteFlag(cmd, "replaces", a.CompleteServers())
 	return cmd
 }

@@ -69,8 +69,8 @@ type setting struct {
 func newGetCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:               "get [KEY]",
-		Short:             "Show the cluster's settings, or the value of one",
-		Long:              `The list has all limits, and the other settings that have been set.`,
+		Short:             "Show one or all of the cluster's settings",
+		Long:              `Without KEY, list all limits and every other setting that has been set.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: completeKeys,
 		RunE: a.WithAPI(func(q cli.Request) error {
@@ -154,19 +154,19 @@ func newSetCmd(a *cli.App) *cobra.Command {
 	var duration time.Duration
 	cmd := &cobra.Command{
 		Use:   "set KEY VALUE",
-		Short: "Change a setting: a log level, a limit or another",
+		Short: "Change a cluster setting, such as a log level or a limit",
 		Long: `VALUE may be @FILE to read a file, or - to read standard input. The keys are:
 
   log-level                             ` + strings.Join(loglevel.Names(), ", ") + `
-  log-level/node/NODE                   The level of one node
-  log-level/workload/NAMESPACE[/NAME]   The level for intercepted pods
+  log-level/node/NODE                   The log level of one node
+  log-level/workload/NAMESPACE[/NAME]   The log level for intercepted pods
   limits/NAME                           A limit; "trivet admin get" lists them
   network/pod-egress                    Subnets outside the cluster that users may reach
-  nodes/access-lease                    How long a cut-off node serves users
+  nodes/access-lease                    How long a disconnected node keeps serving users
   nodes/expire-after                    When a disconnected node is deleted (0: never)
   telepresence/client.yaml              The configuration of Telepresence clients
   telepresence/cluster.yaml             The cluster's subnets and DNS domain
-  telepresence/excluded-environment     Variables that never leave a pod, one on each line
+  telepresence/excluded-environment     Variables that never leave a pod, one per line
   custom/NAME                           Any text, which trivet only stores`,
 		Example: `  trivet admin set log-level debug --for 30m
   trivet admin set limits/sessionsPerIdentity 128
@@ -244,7 +244,7 @@ func setLimit(q cli.Request, key, value string) error {
 func newUnsetCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:               "unset KEY",
-		Short:             "Restore the default of a setting",
+		Short:             "Reset a setting to its default",
 		Args:              cli.OneArg("a KEY"),
 		ValidArgsFunction: completeKeys,
 		RunE: a.WithAPI(func(q cli.Request) (err error) {

@@ -24,10 +24,12 @@ func newSnapshotSaveCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "save FILE",
 		Short: "Save a snapshot of the cluster state",
-		Long: `The snapshot includes every acknowledged write and the module bundles. If a
-bundle is lost, FILE is saved without it and the exit code is 1. Secrets are
-encrypted with the servers' keyring, which is not included; back up the keyring
-separately. FILE must not exist.`,
+		Long: `The snapshot includes every acknowledged write and the module bundles. FILE must
+not exist yet. If a bundle is lost, the snapshot is saved without it, and the
+exit code is 1.
+
+Secrets in the snapshot are encrypted with the servers' keyring. The keyring is
+not included, so back it up separately.`,
 		Example: `  trivet admin snapshot save backup.snap`,
 		Args:    cli.OneArg("an output FILE"),
 		RunE: a.WithAPITimeout(snapshotTimeout, func(q cli.Request) error {
@@ -81,11 +83,13 @@ func newSnapshotRestoreCmd(a *cli.App) *cobra.Command {
 		Long: `The snapshot is verified before anything changes. Writes in progress fail, nodes
 reject assignments issued before the restore, and session expiry timers restart.
 
-Denials, restrictions, tokens and key rotations are not rolled back. Fresh servers
-cannot know those made after the snapshot, and the command warns of that.
+A restore does not roll back denials, restrictions, tokens or key rotations. On
+new servers, however, any that were made after the snapshot are lost, and the
+command prints a warning.
 
-With --new-keys, servers that have a new CA keep it, and discard the snapshot's
-keys, tokens and sessions. Use it if the old CA was stolen or lost.`,
+If the old CA was stolen or lost, restore on servers that have a new CA, and add
+--new-keys. The servers keep their CA, and discard the snapshot's keys, tokens
+and sessions.`,
 		Example: `  trivet admin snapshot restore backup.snap --force`,
 		Args:    cli.OneArg("a snapshot FILE"),
 		RunE: a.WithAPITimeout(snapshotTimeout, func(q cli.Request) error {
@@ -115,7 +119,7 @@ keys, tokens and sessions. Use it if the old CA was stolen or lost.`,
 		}),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "Confirm that all cluster state is replaced")
-	cmd.Flags().BoolVar(&newKeys, "new-keys", false, "Restore on servers that have a new CA")
+	cmd.Flags().BoolVar(&newKeys, "new-keys", false, "Keep the servers' new CA, and discard the snapshot's keys, tokens and sessions")
 	return cmd
 }
 

@@ -59,9 +59,10 @@ func newTokenCmd(a *cli.App) *cobra.Command {
 	token := cli.Group(&cobra.Command{
 		Use:   "token",
 		Short: "Manage enrollment tokens",
-		Long: `A token can be exchanged for a certificate with a given role and a name that
-matches a pattern. Users pass it to "trivet login"; servers and nodes read it
-from --token or their configuration.
+		Long: `The holder of a token can exchange it for a certificate. The token determines
+the certificate's role and the names that it may have. Users pass the token to
+"trivet login". Servers and nodes read it from --token or from their
+configuration.
 
 Requires the operator role.`,
 	})
@@ -98,7 +99,7 @@ func newCreateCmd(a *cli.App) *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVar(&req.Role, "role", "", "Certificate `role`: "+strings.Join(roleNames(), ", "))
-	f.StringVar(&req.NameGlob, "name", "*", "Allow only identities with this `name`, in which * matches any text")
+	f.StringVar(&req.NameGlob, "name", "*", "Allow only identities with this `name`; * matches any text")
 	f.Uint32Var(&req.Uses, "uses", 1, "Maximum `number` of enrollments")
 	f.DurationVar(&ttl, "ttl", time.Hour, "Token lifetime")
 	cli.CompleteFlag(cmd, "role", cli.CompleteValues(roleNames()...))
@@ -146,8 +147,8 @@ func newRevokeCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "revoke ID",
 		Short: "Revoke an enrollment token",
-		Long: `Certificates already issued remain valid. Use "trivet admin identity deny" to block
-them.`,
+		Long: `Certificates that were already issued remain valid. To block them, use
+"trivet admin identity deny".`,
 		Args: cli.OneArg("a token ID"),
 		RunE: a.WithAPI(func(q cli.Request) error {
 			if _, err := q.API.RevokeToken(q.Ctx, &operatorv1.RevokeTokenRequest{Id: q.Args[0]}); err != nil {

@@ -41,7 +41,7 @@ in debug-audit.jsonl in its state directory.
 Requires the debug role.`,
 	})
 	cmd.PersistentFlags().StringVar(&t.node, "node", "",
-		"Connect to this `node` (default: the only one); on the node itself, an address such as 127.0.0.1:7837 needs no server")
+		"Connect to this `node` (default: the only one); on the node itself, pass an address such as 127.0.0.1:7837 to bypass the servers")
 	cmd.AddCommand(newLogsCmd(t), newTraceCmd(t), newKubeconfigCmd(t), newLoadImageCmd(t), newProxyCmd(t))
 	return cmd
 }

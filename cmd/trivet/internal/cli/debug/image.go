@@ -74,7 +74,7 @@ Requires the debug or operator role.`,
 		Args: cli.OneArg("an image archive FILE"),
 	}
 	all := cmd.Flags().Bool("all", false, "Load the image on every node")
-	cmd.Flags().StringVar(&u.tag, "tag", "", "Load the archive's only image as this `name:tag`")
+	cmd.Flags().StringVar(&u.tag, "tag", "", "Give the image this `name:tag`; the archive must contain only one image")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *all && t.node != "" {
 			return render.Usagef("--all cannot be used with --node").WithHint("omit --node to load the image on every node")

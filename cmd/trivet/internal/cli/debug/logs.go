@@ -140,12 +140,13 @@ func newLogsCmd(t *debugTarget) *cobra.Command {
 	var q logQuery
 	cmd := &cobra.Command{
 		Use:   "logs [SOURCE]",
-		Short: "Print the log of trivet itself on a node",
-		Long: `SOURCE is a dot-separated name, and includes the names below it. trivet's
-processes log under "root". A node that collects the logs of its containers has them
-under "containers.NAMESPACE.POD.CONTAINER". Without SOURCE, all logs are printed.
+		Short: "Print trivet's own log on a node",
+		Long: `SOURCE is a dot-separated name, which also selects all names below it. Without
+SOURCE, all logs are printed. The logs of trivet's processes are under "root".
+If the node collects the logs of its containers, they are under
+"containers.NAMESPACE.POD.CONTAINER".
 
-For a pod's own log, use "kubectl logs".`,
+To read a pod's log, use "kubectl logs".`,
 		Example: `  trivet debug logs --tail 100 -f
   trivet debug logs root.traffic --node node-1
   trivet debug logs containers.shop --node node-1`,

@@ -22,11 +22,12 @@ func newProxyCmd(t *debugTarget) *cobra.Command {
 	return &cobra.Command{
 		Use:   "proxy SOCKET [-- COMMAND [ARG...]]",
 		Short: "Expose a node's gRPC debug API on a local Unix socket",
-		Long: `Nodes are reached through the servers' relays, which generic gRPC clients such
-as grpcurl cannot use. The proxy forwards their calls with your credentials. Only
-your user can connect to the socket.
+		Long: `Generic gRPC clients such as grpcurl cannot reach a node, because connections to
+it are relayed through the servers. This proxy forwards their calls with your
+credentials. Only your user can connect to the socket.
 
-The proxy runs until it is interrupted or, if COMMAND is given, until it exits.`,
+The proxy runs until you interrupt it. If you give a COMMAND, the proxy runs
+until that command exits.`,
 		Example: `  trivet debug proxy --node node-1 node.sock
   trivet debug proxy --node node-1 node.sock -- grpcurl -plaintext unix:node.sock list`,
 		Args: func(cmd *cobra.Command, args []string) error {

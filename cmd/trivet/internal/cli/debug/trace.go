@@ -30,8 +30,8 @@ func newTraceCmd(t *debugTarget) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "trace",
 		Short: "Trace kernel functions and events on a node",
-		Long: `Streams ftrace output until interrupted, or until --for or --count is
-reached.`,
+		Long: `Stream ftrace output until you interrupt the command, or until the limit of
+--for or --count is reached.`,
 		Example: `  trivet debug trace --event sched:sched_process_exec --for 10s
   trivet debug trace --function 'vfs_*' --count 100
   trivet debug trace --tracer function_graph --function vfs_read --for 5s`,

@@ -19,12 +19,13 @@ func NewCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "Diagnose client and cluster problems",
-		Long: `Checks your credentials and the cluster's servers, nodes, module bundles,
-modules, sinks, certificates and intercepts. One reachable server is enough,
-even without a leader. Most checks need the operator or viewer role.
+		Long: `Check your credentials, and the cluster's servers, nodes, module bundles,
+modules, sinks, certificates and intercepts. The command needs only one
+reachable server, and works without a leader. Most checks require the operator
+or viewer role.
 
 The exit code is 1 if a finding is critical or unknown. Warnings do not affect
-it. docs/guides/runbook.md describes each check and its repair.`,
+the exit code. For each check and its fix, see docs/guides/runbook.md.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.TimeoutOr(cmd.Context(), cli.AllServersTimeout)

@@ -27,14 +27,19 @@ func NewCommand(a *cli.App) *cobra.Command {
 	var o Options
 	cmd := &cobra.Command{
 		Use:   "intercept [WORKLOAD] -p LOCAL[:REMOTE] [flags] [-- COMMAND...]",
-		Short: "Send your requests for a workload to a program that you start",
-		Long: `Send requests for a workload to a port of this machine, until you interrupt it.
-Only requests that carry your key arrive; the pods answer everyone else. The
-start prints the key in a curl command, and in a link for a browser. -H, --route
-and -X replace the key, unless you add --key mine.
+		Short: "Send your requests for a workload to a local program",
+		Long: `Send a workload's requests to a port on this machine until you interrupt the
+command.
 
-Unlike "trivet run", it gives your program no access to the pod's network.
-The nearest trivet.yaml supplies the workload and flags that you omit.`,
+By default, you receive only the requests that carry your key, a value that
+marks a request as yours. The pods answer all others. At startup, the command
+prints a curl command and a browser link that carry the key. With -H, --route or
+-X, requests are selected by those flags instead. To require your key as well,
+add --key mine.
+
+Unlike "trivet run", this command does not give your program access to the pod's
+network. If you omit the workload or a flag, it is read from the nearest
+trivet.yaml.`,
 		Example: `  trivet intercept checkout -p 8080
   trivet intercept checkout -p 3000:http --env-file .env --detach
   trivet intercept checkout -p 8080 -H 'x-dev: me'

@@ -20,13 +20,15 @@ type FilterOptions struct{ headers, routes, methods, keys []string }
 // AddFlags defines the flags.
 func (o *FilterOptions) AddFlags(f *pflag.FlagSet) {
 	f.StringArrayVarP(&o.headers, "header", "H", nil,
-		"Take only requests with the header `'NAME: VALUE'`; a value such as '^a.*' is a regular expression (repeatable)")
+		"Intercept only requests with the header `'NAME: VALUE'`; a value such as '^a.*' is a regular expression (repeatable)")
 	f.StringArrayVar(&o.routes, "route", nil,
-		"Take every caller's requests for this `path`, such as '/api/*' or 'GET /order/{id}'; -H or --key narrows them (repeatable)")
+		"Intercept requests for this `path`, such as '/api/*' or 'GET /order/{id}', "+
+			"from all callers unless you add -H or --key (repeatable)")
 	f.StringArrayVarP(&o.methods, "method", "X", nil,
-		"Take every caller's requests with this `method`; -H or --key narrows them (repeatable)")
+		"Intercept requests with this `method`, from all callers unless you add -H or --key (repeatable)")
 	f.StringArrayVar(&o.keys, "key", nil,
-		"Take only requests with this `KEY`, as in the header 'trivet: KEY': one that a team shares, or '"+OwnKey+"' for your own")
+		"Intercept only requests that carry this `KEY`, as in the header 'trivet: KEY'; "+
+			"use a team's shared key, or '"+OwnKey+"' for your own")
 }
 
 // Parse returns the filter that the flags describe, or a usage error.
@@ -89,7 +91,7 @@ type filterOptions struct {
 }
 
 func (o *filterOptions) addFlags(f *pflag.FlagSet) {
-	f.BoolVar(&o.all, "all", false, "Take the traffic of every caller, as a port that is not HTTP needs")
+	f.BoolVar(&o.all, "all", false, "Intercept the traffic of all callers; required if the port is not HTTP")
 	o.AddFlags(f)
 	f.BoolVar(&o.wiretap, "wiretap", false, "Receive copies of everyone's requests, and let the pod respond")
 }

@@ -58,7 +58,7 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 	f.SortFlags = false
 	o.target.addFlags(f)
 	o.Pod.AddFlags(f)
-	f.StringVar(&o.name, "name", "", "The `name` of the intercept, or of an entry in trivet.yaml (default: the workload's)")
+	f.StringVar(&o.name, "name", "", "The `name` of the intercept, or of an entry in trivet.yaml (default: the workload's name)")
 	f.BoolVar(&o.noCapture, "no-capture", false, "Do not keep recent requests for replay and the console")
 	f.BoolVarP(&o.quiet, "quiet", "q", false, "Print only warnings and errors")
 	f.BoolVarP(&o.verbose, "verbose", "v", false, "Also print details, such as servers, nodes and withheld variables")
@@ -74,7 +74,8 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 }
 
 func (t *target) addFlags(f *pflag.FlagSet) {
-	f.StringArrayVarP(&t.ports, "port", "p", nil, "Receive your requests to the workload at the port `LOCAL[:REMOTE]` (repeatable)")
+	f.StringArrayVarP(&t.ports, "port", "p", nil,
+		"Receive your requests on a local port, as `LOCAL[:REMOTE]`; REMOTE is the workload's port (repeatable)")
 	f.StringVar(&t.address, "to", "", "Send requests to this `address` instead of localhost: a host, or unix:PATH")
 	t.filter.addFlags(f)
 	f.DurationVar(&t.lease, "for", 0, "Remove the intercept after this duration")

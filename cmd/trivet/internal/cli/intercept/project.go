@@ -115,8 +115,8 @@ type ProjectOptions struct {
 const annotationOnlyKey = "trivet-project-only-key"
 
 func (o *ProjectOptions) addFlags(f *pflag.FlagSet) {
-	f.StringVar(&o.project, "project", "", "Read flags from this `file` instead of the nearest trivet.yaml; none reads no file")
-	f.BoolVar(&o.trust, "trust", false, "Accept the sensitive settings of trivet.yaml, until they change, without a question")
+	f.StringVar(&o.project, "project", "", "Read flags from this `file` instead of the nearest trivet.yaml, or from no file if 'none'")
+	f.BoolVar(&o.trust, "trust", false, "Accept the sensitive settings in trivet.yaml without a prompt, until they change")
 	project.MarkCommandLineOnly(f, "project", "trust")
 }
 

@@ -43,12 +43,13 @@ func NewStopCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "stop [WORKLOAD|NAME]",
 		Short: "End a session, or remove an intercept",
-		Long: `End a session of "trivet run" with its commands and intercepts. Among several
-sessions, the one that was started in this directory or above it is chosen.
+		Long: `End a "trivet run" session, along with its commands and intercepts. If several
+sessions match, the one that was started in this directory or a parent directory
+is ended.
 
-If no session matches, remove your intercepts of the workload, or the intercept
-with that name or ID, wherever it was started. Only an operator can remove
-another user's intercept.`,
+If no session matches, remove your intercepts of WORKLOAD, or the intercept
+whose name or ID is NAME. This also works for intercepts that were started on
+another machine. Only an operator can remove another user's intercept.`,
 		Example: `  trivet stop
   trivet stop checkout
   trivet stop --all`,

@@ -79,12 +79,13 @@ func NewContextCommand(a *cli.App) *cobra.Command {
 		Use:        "context",
 		Short:      "Manage cluster contexts",
 		SuggestFor: []string{"config", "ctx"},
-		Long: `A context names a cluster's servers, your credentials and a default namespace.
-Contexts are stored in $TRIVET_CONFIG, or by default in trivet/config.yaml under
-$XDG_CONFIG_HOME or ~/.config.
+		Long: `A context holds a cluster's servers, your credentials and a default namespace.
+Contexts are stored in the file $TRIVET_CONFIG. The default is
+trivet/config.yaml under $XDG_CONFIG_HOME or ~/.config.
 
-The built-in context "kubernetes" follows the current context of your kubeconfig.
-It applies if you have no other context, or pass --kubeconfig or --kube-context.`,
+The built-in context "kubernetes" follows the current context of your
+kubeconfig. It is used if you have no other context, or if you pass --kubeconfig
+or --kube-context.`,
 	})
 	context.AddCommand(newListCmd(a), newUseCmd(a))
 	return context

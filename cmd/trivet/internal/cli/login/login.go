@@ -35,12 +35,13 @@ func NewCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "login --token TOKEN [--server ADDRESS]",
 		Short: "Log in to a cluster with an enrollment token",
-		Long: `Exchanges the token for a certificate, saves a context and makes it current. The
-context is named after the cluster unless --context is set, and replaces any
-context with the same name. An interrupted login can be retried with the same
-token.
+		Long: `Exchange the token for a certificate, save a context and make it the current
+one. The context is named after the cluster unless you set --context. It
+replaces any context with the same name. If a login is interrupted, you can
+retry it with the same token.
 
-On Kubernetes this is not needed: every command logs in with the kubeconfig.`,
+On Kubernetes, you do not need this command. Every command logs in with your
+kubeconfig.`,
 		Example: `  trivet login --server trivet.example.com:7400 --token @token.txt`,
 		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -57,7 +58,7 @@ On Kubernetes this is not needed: every command logs in with the kubeconfig.`,
 			return login(ctx, a, token, name)
 		},
 	}
-	cmd.Flags().StringVar(&text, "token", "", "Enrollment `token`, @FILE to read a file, or - for standard input")
+	cmd.Flags().StringVar(&text, "token", "", "Enrollment `token`; use @FILE to read a file, or - for standard input")
 	cmd.Flags().StringVar(&name, "name", "", "Identity `name`, if the token allows several (default: your login name)")
 	return cmd
 }

@@ -20,17 +20,20 @@ func newDeleteCmd(a *cli.App) *cobra.Command {
 		Use:        "delete NAME",
 		Short:      "Remove a module from all nodes",
 		SuggestFor: []string{"undeploy", "stop", "remove", "rm", "uninstall"},
-		Long: `Stop a module on all nodes and cancel its rollout, if any. Disconnected nodes
-stop it when they return.
+		Long: `Stop a module on all nodes, and cancel its rollout if it has one. Disconnected
+nodes stop the module when they reconnect.
 
-Its rows can be queried until they expire, their export to PostgreSQL continues,
-and "trivet module deploy NAME" starts it again. With --force, the rows and all
-versions of the module are deleted too; rows that PostgreSQL already has remain there.
+You can query the module's rows until they expire, and their export to
+PostgreSQL continues. To start the module again, run
+"trivet module deploy NAME".
+
+With --force, the module's rows and all of its versions are deleted too. Rows
+that were already exported remain in PostgreSQL.
 
 Requires the operator role.`,
 		Args: cli.OneArg("a module name"),
 	}
-	force := cmd.Flags().Bool("force", false, "Also delete the module's versions and stored rows, even those that await export")
+	force := cmd.Flags().Bool("force", false, "Also delete the module's versions and stored rows, including rows not yet exported")
 	withWait(a, cmd, func(ctx context.Context, api modulesAPI, name string) (*modulev1.Module, confirmFunc, error) {
 		res, err := api.Undeploy(ctx, &modulev1.UndeployRequest{Name: name})
 		return res.GetModule(), (*waiter).waitForNodes, err

@@ -26,22 +26,26 @@ func newDeployCmd(a *cli.App) *cobra.Command {
 		Use:        "deploy MODULE",
 		Short:      "Deploy a module to the nodes, or continue a paused or failed rollout",
 		SuggestFor: []string{"resume", "retry", "apply", "install", "start"},
-		Long: `Upload a module and roll it out to the nodes that have modules enabled,
-replacing any version with the same name. MODULE is a bundle, an eBPF object or
+		Long: `Upload a module and roll it out to the nodes that have modules enabled. It
+replaces any version with the same name. MODULE is a bundle, an eBPF object or
 source, a directory, a built-in module, a Tricorder module.json, or an OCI
 reference or layout.
 
-MODULE can also be the name of a module in the cluster. This resumes its paused
-rollout, retries it where it failed, or starts it again after "module delete".
+MODULE can also be the name of a module in the cluster. The command then resumes
+a paused rollout, retries the nodes on which the module failed, or restarts a
+module that "module delete" has stopped.
 
-Every node first loads the module without running it (the pre-flight check).
-The nodes are then updated, in waves if --waves is set. After its bake time, each
-wave's events, failures, drops and restarts are compared with those of the previous
-version. If it is clearly worse, all nodes return to that version. If it has gone
-silent, the rollout pauses. Disconnected nodes catch up when they reconnect.
+First, every node loads the module without running it (the pre-flight check).
+Then the nodes are updated, in waves if you set --waves. Disconnected nodes are
+updated when they reconnect.
 
-The command waits for the rollout, and fails if it is rolled back, pauses by itself,
-or the module runs on no node. Interrupting the command does not stop the rollout.
+Each wave runs for the bake time. Its events, failures, drops and restarts are
+then compared with those of the previous version. If the new version is clearly
+worse, all nodes roll back. If it has gone silent, the rollout pauses.
+
+The command waits for the rollout. It fails if the rollout is rolled back or
+pauses by itself, or if the module runs on no node. Interrupting the command
+does not stop the rollout.
 
 Requires the operator role.`,
 		Example: `  # Deploy a built-in module to all nodes
@@ -53,9 +57,9 @@ Requires the operator role.`,
 	}
 	loader, flags := NewLoader(a, cmd), cmd.Flags()
 	req := &modulev1.DeployRequest{Strategy: new(modulev1.Strategy)}
-	waves := flags.UintSlice("waves", nil, "Cumulative `percentages` of nodes per wave; a final 100 is implied")
+	waves := flags.UintSlice("waves", nil, "Cumulative `percentages` of nodes to update in each wave; a last wave of 100 is implied")
 	bake := flags.Duration("bake", 0,
-		"How long each wave runs before it is judged (default "+defaultBake.String()+", or 0 for a built-in module)")
+		"How long each wave runs before it is evaluated (default "+defaultBake.String()+", or 0 for a built-in module)")
 	flags.Uint32Var(&req.Strategy.FailureThreshold, "max-failed", 0, "Maximum `percentage` of a wave's nodes that may fail")
 	flags.BoolVar(&req.Strategy.SkipPreflight, "skip-preflight", false, "Do not check the module on all nodes before the first wave")
 	flags.StringToStringVar(&req.Selector, "on", nil, "Deploy only to nodes with these `labels` (KEY=VALUE,...)")
@@ -116,17 +120,19 @@ func newRollbackCmd(a *cli.App) *cobra.Command {
 		Use:        "rollback NAME",
 		Short:      "Cancel a rollout, or return a module to its previous version",
 		SuggestFor: []string{"abort", "cancel", "undo"},
-		Long: `Cancel a rollout that is running or paused, and wait for the nodes to return to
+		Long: `If a rollout is running or paused, cancel it and wait for the nodes to return to
 their previous state.
 
-If there is none, roll out the version that was deployed before the current one,
-to the same nodes. Each rollback goes one version further back, and skips those that
-were rolled back, unless --to-version names one. A failed rollout rolls back by itself.
+Otherwise, roll out the previous version to the same nodes. Each rollback goes
+back one more version, skipping versions that were themselves rolled back. To
+choose a version, use --to-version.
+
+A failed rollout rolls back automatically, without this command.
 
 Requires the operator role.`,
 		Args: cli.OneArg("a module name"),
 	}
-	to := cmd.Flags().String("to-version", "", "Return to this `version`, or digest, from 'trivet module status'")
+	to := cmd.Flags().String("to-version", "", "Roll back to this `version` or digest, as listed by 'trivet module status'")
 	cli.CompleteNoFiles(cmd, "to-version")
 	return withWait(a, cmd, func(ctx context.Context, api modulesAPI, name string) (*modulev1.Module, confirmFunc, error) {
 		current, err := api.Get(ctx, &modulev1.GetRequest{Name: name})
@@ -150,8 +156,8 @@ func newPauseCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "pause NAME",
 		Short: "Pause a rollout",
-		Long: `Nodes that already have the new version keep it.
-"trivet module deploy NAME" continues it, and "trivet module rollback NAME" cancels it.
+		Long: `Nodes that already have the new version keep it. To resume the rollout, run
+"trivet module deploy NAME". To cancel it, run "trivet module rollback NAME".
 
 Requires the operator role.`,
 		Args: cli.OneArg("a module name"),

@@ -20,11 +20,13 @@ func newInitCmd(a *cli.App) *cobra.Command {
 	var wasm bool
 	cmd := &cobra.Command{
 		Use:   "init NAME",
-		Short: "Create a module to start from",
-		Long: `Writes a working, commented module and trivet's headers to the directory NAME.
-With --wasm, it includes a WebAssembly program in C that aggregates the events.
+		Short: "Create a new module from a template",
+		Long: `Write a working, commented module and trivet's headers to the directory NAME.
+With --wasm, the module includes a WebAssembly program, written in C, that
+aggregates the events.
 
-Compiling it requires clang and libbpf's headers, plus lld for WebAssembly.`,
+To compile the module, you need clang and libbpf's headers. For WebAssembly, you
+also need lld.`,
 		Example: `  trivet module init exits
   sudo trivet module run ./exits`,
 		Args: cli.OneArg("a NAME"),

@@ -24,19 +24,19 @@ func newInspectCmd(a *cli.App) *cobra.Command {
 		Use:        "inspect MODULE",
 		Short:      "Show a module's columns and parameters, and verify its signature",
 		SuggestFor: []string{"verify", "describe", "show"},
-		Long: `Show a module's complete manifest, including the parts inferred from its eBPF
-object, and its parameters.
+		Long: `Show a module's parameters and its complete manifest, including the parts that
+are inferred from its eBPF object. If a part cannot be inferred, the command
+prints a draft and exits non-zero.
 
-Edit the output and pass it with --manifest, or save it as module.yaml in the
-module's directory. If the object leaves something open, the command prints a
-draft and exits non-zero.`,
+To change the manifest, edit the output. Then pass it with --manifest, or save
+it as module.yaml in the module's directory.`,
 		Example: `  trivet module inspect exec-snoop
   trivet module inspect ./runqlat.bpf.o > module.yaml
   trivet module inspect exits.trivet --key-file release.pub`,
 		Args: cli.OneArg("a MODULE"),
 	}
 	loader := NewLoader(a, cmd)
-	keyFile := cmd.Flags().String("key-file", "", "Fail unless the module is signed with the key whose public part is in this `file`")
+	keyFile := cmd.Flags().String("key-file", "", "Verify the module's signature with the public key in this `file`")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		b, raw, err := loader.Load(cmd.Context(), args[0])
 		if draft, ok := errors.AsType[*modinfer.DraftError](err); ok {

@@ -87,9 +87,12 @@ func newListCmd(a *cli.App) *cobra.Command {
 		Short:      "List the cluster's modules and the built-in ones",
 		Aliases:    []string{"ls"},
 		SuggestFor: []string{"builtins", "get"},
-		Long: `Each of the cluster's modules has its latest rollout and the number of nodes in each
-state. Absent nodes are disconnected; they catch up when they reconnect. Long messages
-are shortened; -o yaml shows them in full, and has only the cluster's modules.
+		Long: `For each module in the cluster, show its latest rollout and the number of nodes
+in each state. An absent node is disconnected, and is updated when it
+reconnects.
+
+Long messages are shortened. To see them in full, use -o yaml, which lists only
+the modules in the cluster.
 
 Requires the operator or viewer role.`,
 		Args: cli.NoArgs,

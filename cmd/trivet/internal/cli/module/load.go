@@ -51,14 +51,14 @@ func NewLoader(a *cli.App, cmd *cobra.Command) *Loader {
 	flags.StringSliceVar(&o.Programs, "program", nil, "Attach only the eBPF programs with these `names`")
 	flags.StringArrayVar(&o.Targets, "target", nil,
 		"Attach to an interface, a function or BINARY:FUNCTION, as `[PROGRAM=]TARGET` (repeatable)")
-	flags.StringVar(&o.Output, "map", "", "Read only the table, the map, or the comma-separated variables with this `name`")
+	flags.StringVar(&o.Output, "map", "", "Read only the table or map with this `name`, or a comma-separated list of variables")
 	flags.DurationVar(&o.Interval, "interval", 0, "Time between reads of a polled map or an iterator")
-	flags.StringArrayVar(&l.mapSizes, "map-size", nil, "Set the entries of a map or the bytes of a buffer, as `MAP=N` (repeatable)")
+	flags.StringArrayVar(&l.mapSizes, "map-size", nil, "Set the size of a map in entries, or of a buffer in bytes, as `MAP=N` (repeatable)")
 	flags.BoolVar(&o.Privileged, "privileged", false, "Allow programs that can change system behavior")
 	flags.StringArrayVarP(&l.options.Include, "include", "I", nil, "Search this `directory` for headers (repeatable)")
 	flags.StringArrayVarP(&l.options.Define, "define", "D", nil, "Define a C macro, as `NAME[=VALUE]` (repeatable)")
 	flags.BoolVar(&l.options.SourceOnly, "source-only", false,
-		"Do not compile a Tricorder module; only upstream Tricorder agents can run it")
+		"Leave a Tricorder module uncompiled, so that only upstream Tricorder agents can run it")
 	return l
 }
 

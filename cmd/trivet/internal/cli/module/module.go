@@ -38,11 +38,13 @@ func newBuildCmd(a *cli.App) *cobra.Command {
 		Short:      "Compile a module into a bundle, and sign it",
 		SuggestFor: []string{"sign", "key", "compile"},
 		Long: `MODULE is an eBPF source (*.bpf.c) or object, a Tricorder module, or a directory
-like those that "trivet module init" creates. Sources can include libbpf's headers,
-vmlinux.h and trivet.h. Builds are reproducible with the same compilers and headers.
+like those that "trivet module init" creates. Sources can include libbpf's
+headers, vmlinux.h and trivet.h. Builds are reproducible with the same compilers
+and headers.
 
-With --key-file, the signature is written beside the bundle, as BUNDLE.sig. If the
-key does not exist, it is created, with its public key in FILE.pub.`,
+With --key-file FILE, the signature is written next to the bundle as BUNDLE.sig.
+If FILE does not exist, the command creates a key there, and writes the public
+key to FILE.pub.`,
 		Example: `  trivet module build ./exits
   trivet module build exec-snoop --key-file release`,
 		Args: cli.OneArg("a MODULE"),

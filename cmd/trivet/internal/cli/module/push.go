@@ -42,18 +42,17 @@ func newPushCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "push MODULE [REFERENCE]",
 		Short: "Upload a module to the servers, or publish it in a registry",
-		Long: `The module is not deployed.
+		Long: `MODULE is a bundle, an eBPF object or source, a directory, a built-in module, a
+Tricorder module.json, or an OCI reference or layout. Its signature is read from
+MODULE` + signatureSuffix + ` if that file exists.
 
-MODULE is a bundle, an eBPF object or source, a directory, a built-in module, a
-Tricorder module.json, or an OCI reference or layout. The signature is read from
-MODULE` + signatureSuffix + ` if it exists.
+Without REFERENCE, store the module on a majority of the servers, but do not
+deploy it. This requires the operator role.
 
-With a REFERENCE, the module and its signature become an OCI artifact in that
-registry, with the credentials of "docker login", or in the image layout
-./DIRECTORY[:TAG]. This needs no cluster.
-
-Otherwise the module is stored on a majority of the servers, which requires the
-operator role.`,
+With REFERENCE, publish the module and its signature as an OCI artifact. This
+needs no cluster. REFERENCE names a repository in a registry, or a local image
+layout as ./DIRECTORY[:TAG]. For a registry, the command uses the credentials
+from "docker login".`,
 		Example: `  trivet module push exits.trivet
   trivet module push exits.trivet oci.example.com/team/exits:1.0`,
 		Args: func(cmd *cobra.Command, args []string) error {

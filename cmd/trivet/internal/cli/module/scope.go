@@ -96,7 +96,7 @@ func (s *scopeFlags) add(a *cli.App, cmd *cobra.Command) {
 	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
 	f := cmd.Flags()
 	f.StringArrayVar(&s.nodes, "node", nil, "Read only from this `node` (repeatable)")
-	f.Var(timeFlag{&s.scope.Since}, "since", "Use the stored rows from this time on: an age such as 10m, or RFC 3339")
+	f.Var(timeFlag{&s.scope.Since}, "since", "Use the rows stored since this time: a duration such as 10m, or an RFC 3339 timestamp")
 	f.BoolVar(&s.scope.Partial, "partial", false, "Warn instead of failing if some nodes cannot be read")
 }
 

@@ -21,13 +21,15 @@ func NewSQLCommand(a *cli.App) *cobra.Command {
 		Short:       "Query recorded requests and other events with SQL",
 		SuggestFor:  []string{"query", "select"},
 		Annotations: map[string]string{"common": "since workload filter"},
-		Long: `Run one SELECT statement, in PostgreSQL's dialect, over the rows of all nodes. Each
-deployed module has a table; requests holds the workloads' requests. -n, -w, --since
-and --filter apply to every table.
+		Long: `Run one SELECT statement, in PostgreSQL's dialect, over the rows of all nodes.
+Each deployed module has a table. The table "requests" holds the requests of the
+workloads. The flags -n, -w, --since and --filter apply to every table.
 
-You see the rows of the workloads that you may observe. Missing periods are reported
-on standard error. The query fails if a node cannot be read. It waits for slow nodes
-within --timeout, which defaults to two minutes.`,
+You see the rows of the workloads for which you have the "observe" permission.
+Periods with missing rows are reported on standard error.
+
+The query fails if a node cannot be read. It waits for slow nodes until
+--timeout, which defaults to two minutes.`,
 		Example: `  trivet sql 'SELECT * FROM requests ORDER BY time DESC LIMIT 10'
   trivet sql 'SELECT workload, status, count(*) FROM requests GROUP BY 1, 2' --since 10m
   trivet sql 'SELECT table_name, column_name, data_type FROM information_schema.columns'`,

@@ -56,21 +56,27 @@ var moduleStatusColumns = []render.Column[modview.Status]{
 func newStatusCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:        "status NAME",
-		Short:      "Show a module's state and counters on each node, its log and its recent versions",
+		Short:      "Show a module's state, counters, log and recent versions",
 		SuggestFor: []string{"logs", "history"},
-		Long: `LAG is how far the node is behind its events; about a second is normal.
-Counters are totals since the node started. An event is FILTERED if the program
-discarded it, DROPPED if the node could not keep up, and FAILED if the module
-could not process it. DROPPED is unknown for a program that does not count its
-losses. Each resulting row is either written to the node's disk or dropped.
-A node that no longer runs the module is listed until it has exported its rows.
-Below the table are the latest error and trivet_log lines of some nodes, also from
-a version that was rolled back, and the recent versions.
+		Long: `Counters are totals since the node started. The main columns are:
 
-The exit code is 1 if a node is unreachable, or if the module or one of its sinks
-has failed on a node.
+  LAG        How far the node is behind its events; about a second is normal
+  FILTERED   Events that the program discarded
+  DROPPED    Events that were lost because the node could not keep up
+  FAILED     Events that the module could not process
 
-Requires the operator role. Viewers see the states without counters.`,
+DROPPED is unknown if the program does not count its losses. Each row that the
+module produces is either written to the node's disk or dropped. A node that no
+longer runs the module stays in the list until it has exported its rows.
+
+Below the table, the command shows the latest error and trivet_log lines of a
+few nodes, followed by the recent versions. The error and the lines may come
+from a version that was rolled back.
+
+The exit code is 1 if a node is unreachable, or if the module or one of its
+sinks has failed on a node.
+
+Requires the operator role. With the viewer role, you see only the states.`,
 		Args: cli.OneArg("a module NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := a.Timeout(cmd.Context())

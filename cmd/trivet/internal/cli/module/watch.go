@@ -27,16 +27,20 @@ func newWatchCmd(a *cli.App) *cobra.Command {
 		Use:        "watch NAME",
 		Short:      "Print a module's rows, histograms or stacks from all nodes",
 		SuggestFor: []string{"histogram", "profile", "tail"},
-		Long: `Print a module's output from all nodes as it arrives, or with --since what they
-have stored. Histograms are drawn, summed over time and nodes; -o jsonl prints their
-rows. --save turns stacks into a profile. For a module with several tables, NAME can
-be MODULE_TABLE. To aggregate other rows, use "trivet sql".
+		Long: `Print a module's output from all nodes as it arrives. With --since, print the
+stored output instead. If the module has several tables, select one by giving
+NAME as MODULE_TABLE.
+
+Histograms are summed over time and nodes, and then drawn. To print their rows
+instead, use -o jsonl. To save stacks as a profile, use --save. To aggregate
+other rows, use "trivet sql".
 
 A filter has the form COLUMN OP VALUE, where OP is =, !=, <, <=, >, >= or ~
-(regular expression). Disconnected nodes and lost rows are reported on standard error.
+(regular expression). Disconnected nodes and lost rows are reported on standard
+error.
 
-You see the rows of the workloads that you may observe, and with the operator or
-debug role all rows.`,
+You see the rows of the workloads for which you have the "observe" permission.
+With the operator or debug role, you see all rows.`,
 		Example: `  trivet module watch exec-snoop -n shop -w checkout
   trivet module watch exec-snoop --filter 'command~^curl' --columns pid,arguments
   trivet module watch runq-latency --since 10m --by workload
@@ -63,7 +67,8 @@ func (o *OutputFlags) Add(cmd *cobra.Command) {
 	f.StringSliceVar(&o.Columns, "columns", nil, "Print only these `columns`")
 	f.DurationVar(&o.Duration, "for", 0, "Stop after this duration")
 	f.Uint64Var(&o.MaxRows, "count", 0, "Stop after `n` rows")
-	f.StringSliceVar(&o.By, "by", nil, "Draw a histogram for each value of these `columns`; '' merges all (default: the module's key)")
+	f.StringSliceVar(&o.By, "by", nil,
+		"Draw one histogram for each value of these `columns`, or a single one if '' (default: the module's key)")
 	f.StringArrayVar(&o.files, "save", nil, profiling.SaveUsage)
 }
 

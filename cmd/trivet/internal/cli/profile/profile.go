@@ -51,13 +51,17 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Short:       "Show where a workload spends CPU time",
 		SuggestFor:  []string{"flamegraph", "pprof", "cpu"},
 		Annotations: map[string]string{"common": "for save node"},
-		Long: `Sample all pods of a workload, print the hottest functions and open a flame graph.
-It reads native code, Go, Python, Node.js, Java, .NET, Ruby, PHP and Perl, with no
-change to the pods.
+		Long: `Sample all pods of a workload, print the hottest functions and open a flame
+graph. Profiling works for native code, Go, Python, Node.js, Java, .NET, Ruby,
+PHP and Perl, and needs no change to the pods.
 
-SELF is the share of samples in which a function was running, and TOTAL includes its
-callees. CALLED FROM is the nearest function of the application. The exit code is 1 if
-a pod could not be sampled.`,
+The columns are:
+
+  SELF          The share of samples in which the function itself was running
+  TOTAL         The same share, including the functions that it called
+  CALLED FROM   The nearest caller, preferring the application's own code
+
+The exit code is 1 if a pod could not be sampled.`,
 		Example: `  trivet profile checkout
   trivet profile deploy/checkout --for 1m --save cpu.html
   trivet profile pod/db-0 --save cpu.pb.gz`,
@@ -72,8 +76,8 @@ a pod could not be sampled.`,
 	}
 	f := cmd.Flags()
 	f.StringArrayVar(&c.nodes, "node", nil,
-		"Sample only on this `node` (repeatable); without a workload, all its processes, as an operator")
-	f.Uint32Var(&c.req.Pid, "pid", 0, "Sample only the node's process with this `ID`")
+		"Sample only on this `node` (repeatable); operators can omit the workload to sample the whole node")
+	f.Uint32Var(&c.req.Pid, "pid", 0, "Sample only the process with this `ID` on the node")
 	f.DurationVar(&c.duration, "for", profiling.ProfileDuration, "Sample for this `duration`, up to 5m")
 	f.StringArrayVar(&c.files, "save", nil, profiling.SaveUsage)
 	return cmd

@@ -43,13 +43,15 @@ func NewCatchCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "catch WORKLOAD",
 		Short: "Wait for a request that fails in the cluster, and keep it for replay",
-		Long: `Print the next request to a workload that fails or is slow, with its response
-and the calls that its pod made meanwhile, and keep it for a day for "trivet
-replay". The application answers as usual.
+		Long: `Print the next request to a workload that fails or is slow. The output includes
+the response, and the calls that the pod made in the meantime. The request is
+kept for a day, so that you can send it again with "trivet replay". The
+application keeps answering as usual.
 
-By default, a request has failed if it gets a 5xx status, a gRPC error or no
-complete response. The port must carry HTTP or gRPC without TLS, and you need
-the permission "copy".`,
+By default, a request counts as failed if it gets a 5xx status, a gRPC error or
+no complete response.
+
+The port must carry HTTP or gRPC without TLS. Requires the "copy" permission.`,
 		Example: `  # Catch the next server error, as a file for a ticket
   trivet catch checkout --status 5xx --save bug.har
 
@@ -87,24 +89,24 @@ the permission "copy".`,
 	}
 	f := cmd.Flags()
 	f.StringArrayVarP(&o.spec.Ports, "port", "p", nil,
-		"The workload's port, by name or number; of `LOCAL[:REMOTE]`, the last part counts "+
-			"(repeatable; default: its HTTP port, or else all TCP ports)")
+		"Watch this port of the workload, by name or number; in `LOCAL[:REMOTE]`, only the last part is used "+
+			"(repeatable; default: the HTTP port, or else all TCP ports)")
 	f.StringSliceVar(&o.spec.Statuses, "status", nil,
 		"Catch requests with one of these `statuses`, such as 5xx, 502,503 or UNAVAILABLE (default failed)")
 	f.DurationVar(&o.spec.SlowerThan, "slower-than", 0,
 		"Catch only requests that take longer than this; without --status, any status matches")
 	f.StringVar(&o.spec.ResponseText, "response-text", "",
 		"Catch only requests whose response body contains this `text`; without --status, any status matches")
-	f.IntVar(&o.spec.Limit, "count", 1, "Exit after `n` requests, or never if 0")
+	f.IntVar(&o.spec.Limit, "count", 1, "Exit after catching `n` requests; 0 means no limit")
 	f.DurationVar(&o.duration, "for", 0, "Stop waiting after this time")
-	f.StringVar(&o.save.path, "save", "", "Also write the requests to this HAR `file`, with credentials masked; it replaces an older one")
+	f.StringVar(&o.save.path, "save", "", "Also write the requests to this HAR `file`, with credentials masked; overwrites the file")
 	o.filter.AddFlags(f)
 	f.Lookup("header").Usage = "Catch only requests with the header `'NAME: VALUE'`; " +
 		"a value such as '^a.*' is a regular expression (repeatable)"
 	f.Lookup("route").Usage = "Catch only requests for this `path`, such as '/api/*' or 'GET /order/{id}' (repeatable)"
 	f.Lookup("method").Usage = "Catch only requests with this `method` (repeatable)"
-	f.Lookup("key").Usage = "Catch only requests with this `KEY`, as in the header 'trivet: KEY'; " +
-		"'" + intercept.OwnKey + "' stands for your own"
+	f.Lookup("key").Usage = "Catch only requests that carry this `KEY`, as in the header 'trivet: KEY'; " +
+		"use '" + intercept.OwnKey + "' for your own"
 	cli.AddRouteFlag(cmd, &o.route)
 	cli.CompleteNoFiles(cmd, "port", "header", "route", "method", "key", "response-text")
 	cli.CompleteFlag(cmd, "status", cli.CompleteValues("failed", "4xx", "5xx"))

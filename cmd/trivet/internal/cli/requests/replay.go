@@ -44,25 +44,33 @@ func NewReplayCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "replay [ID|FILE]",
 		Short: "Send caught requests to your own program, and check its responses",
-		Long: `Send a request again, with its real credentials, and print the old status and the
-new response. The default is the last request that was caught or intercepted. FILE
-is a HAR file from "trivet catch --save" or from a browser, and FILE#2 is its second
-request.
+		Long: `Send a request again with its real credentials, and print the old status and the
+new response. By default, the last request that was caught or intercepted is
+sent. FILE is a HAR file from "trivet catch --save" or from a browser. To select
+one of its requests, add the number, as in FILE#2.
 
-It goes to the local port of your intercept, or else to the pod's port in your
-"trivet run" of the workload, or else to that port on localhost. The command waits
-for 10 minutes, which leaves time for a breakpoint. It never contacts the host
-that a file names, and follows no redirect.
+Unless you set --to, the request goes to the first of these that applies:
 
---diff also sends each read to the workload's pod, before and after your program,
-which must keep whatever those two answers have in common. A difference counts if
-it recurs. Without a cluster, --diff compares with the recording.
+  1. The local port of your intercept
+  2. The pod's port number, in your "trivet run" session for the workload
+  3. The pod's port number, on localhost
 
-A read is a GET, HEAD or OPTIONS, a GraphQL query, a gRPC method that declares no
-side effects, or a route in --reads. Anything else may write. It never goes to the
-pod, and is left out of a batch unless you add --writes.
+The command waits up to 10 minutes for a response, so you have time to stop at a
+breakpoint. It never contacts the host that a file names, and does not follow
+redirects.
 
-The exit code is 1 if --expect or --diff is not met, or if too little could be checked.`,
+A read is a GET, HEAD or OPTIONS request, a GraphQL query, a gRPC method that
+declares no side effects, or a route in --reads. Any other request is a possible
+write, and is never sent to the pod. When you replay several requests, possible
+writes are skipped unless you add --writes.
+
+With --diff, each read is also sent to the workload's pod, once before and once
+after your program. Your program's response must match whatever the pod's two
+responses have in common. A difference counts only if it recurs. Without a
+cluster, --diff compares with the recorded response.
+
+The exit code is 1 if the check of --expect or --diff fails, or if too little
+could be checked.`,
 		Example: `  # Send the last request to your program
   trivet replay
 
@@ -103,20 +111,23 @@ The exit code is 1 if --expect or --diff is not met, or if too little could be c
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.address, "to", "", "Send it to this `address`: PORT, HOST:PORT or unix:PATH")
+	f.StringVar(&o.address, "to", "", "Send the request to this `address`: PORT, HOST:PORT or unix:PATH")
 	f.StringArrayVarP(&o.headers, "header", "H", nil, "Set or replace the header `'NAME: VALUE'` of the request (repeatable)")
 	f.StringSliceVar(&o.expect, "expect", nil, "Fail unless each response has one of these `statuses`, such as 2xx, 200,404 or OK")
-	f.BoolVar(&o.rules.Diff, "diff", false, "Fail unless each response has the status, headers and body of the baseline's")
+	f.BoolVar(&o.rules.Diff, "diff", false, "Fail unless each response matches the baseline in status, headers and body")
 	f.StringVar(&o.baseline, "baseline", "",
-		"Compare with this `build`: cluster, recording, or an address as for --to (default: cluster if it can be reached)")
+		"Compare with this `build`: cluster, recording, or an address like that of --to (default: cluster, if reachable)")
 	f.StringArrayVar(&o.ignore, "ignore", nil,
-		"Leave this `part` out of --diff: a header, a field at any depth, a path such as .items[].id, "+
+		"Ignore this `part` of the response in --diff: a header, a field at any depth, a path such as .items[].id, "+
 			"or a regular expression for text (repeatable)")
 	f.StringArrayVar(&o.reads, "reads", nil,
-		"Let a replay repeat this `route` and send it to the pod, because it only reads: 'POST /search' or /shop.Stock/Get (repeatable)")
-	f.BoolVar(&o.rules.Writes, "writes", false, "Of several requests, also send those that may write, with their callers' credentials")
-	f.StringVar(&o.rules.Host, "site", "", "Of a browser's requests, send those for this `host` (default: the one with the most)")
-	f.BoolVar(&o.list, "list", false, "List the requests on this machine, and send nothing")
+		"Treat this `route` as a read, which is safe to repeat and to send to the pod, "+
+			"such as 'POST /search' or /shop.Stock/Get (repeatable)")
+	f.BoolVar(&o.rules.Writes, "writes", false,
+		"When replaying several requests, also send possible writes, with their original credentials")
+	f.StringVar(&o.rules.Host, "site", "",
+		"From a browser's HAR file, send only the requests for this `host` (default: the most requested host)")
+	f.BoolVar(&o.list, "list", false, "List the requests stored on this machine, and send nothing")
 	f.BoolVar(&o.show, "show", false, "Print the request and its response, and send nothing")
 	f.BoolVar(&o.curl, "curl", false, "Print the request as a curl command with masked credentials, and send nothing")
 	o.project.AddFlagsForKey(cmd, "reads")

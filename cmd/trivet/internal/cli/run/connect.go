@@ -56,12 +56,14 @@ func NewConnectCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:        "connect [WORKLOAD [[LOCAL:]PORT...]]",
 		SuggestFor: []string{"port-forward", "forward", "proxy", "tunnel"},
-		Short:      "Forward ports to a workload, or reach every Service",
-		Long: `With ports, forward them to a pod of the workload, as kubectl port-forward does,
-but across rollouts. PORT is a number or a name; :PORT picks a free local port.
+		Short:      "Forward ports to a workload, or connect to all Services",
+		Long: `If you name ports, forward them to a pod of the workload. This works like
+kubectl port-forward, but continues across rollouts. PORT is a number or a name.
+Write :PORT to pick a free local port.
 
-Without ports, serve a SOCKS5 and HTTP proxy into the cluster. With --hosts, every
-program reaches Services by name instead, which needs an administrator.
+If you name no ports, serve a SOCKS5 and HTTP proxy into the cluster. With
+--hosts, every program can instead reach Services by name, without a proxy. This
+requires administrator privileges.
 
 All users of this machine can connect with your permissions.`,
 		Example: `  trivet connect postgres 5432
@@ -89,7 +91,7 @@ All users of this machine can connect with your permissions.`,
 	f := cmd.Flags()
 	f.Uint16VarP(&c.port, "port", "p", defaultPort, "Serve the proxy on port `LOCAL`; 0 picks a free one")
 	f.StringSliceVar(&c.addresses, "address", []string{localhost}, "Listen for forwarded ports on these IP `addresses`")
-	f.BoolVar(&c.hosts, "hosts", false, "Add the names of Services to the hosts file, for every program")
+	f.BoolVar(&c.hosts, "hosts", false, "Add the names of Services to the hosts file, so that every program can reach them")
 	cli.AddRouteFlag(cmd, &c.route)
 	c.proxied.addFlags(f)
 	return cmd

@@ -39,7 +39,7 @@ const (
 
 // addDockerFlag defines the flag for containers that "run" and "exec" share.
 func addDockerFlag(f *pflag.FlagSet, enabled *bool) {
-	f.BoolVar(enabled, "docker", false, "Run a container: the arguments after -- are those of docker run, or a docker compose command")
+	f.BoolVar(enabled, "docker", false, "Run a container; after --, give the arguments for docker run, or a docker compose command")
 	project.MarkCommandLineOnly(f, "docker") // a file must not turn a program's name into an image's
 }
 

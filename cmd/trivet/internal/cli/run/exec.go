@@ -29,13 +29,14 @@ func NewExecCommand(a *cli.App) *cobra.Command {
 	var docker bool
 	cmd := &cobra.Command{
 		Use:   "exec [WORKLOAD] -- COMMAND [ARG...]",
-		Short: "Run a local command in the session of a trivet run",
-		Long: `Run a local command in a running session, with the variables, network and volumes
-of the workload's current pod. It receives the session's intercepted requests if
-it listens on their port, and ends with the session.
+		Short: "Run a local command in a running session",
+		Long: `The command gets the environment, network and volumes of the workload's current
+pod. If it listens on the session's intercepted port, it receives the
+intercepted requests. It ends when the session ends.
 
-Among several sessions, the one that was started in this directory or above it is
-chosen. In a session with --docker, the command is "docker run" or "docker compose up".`,
+If several sessions match, the one that was started in this directory or a
+parent directory is used. In a session that was started with --docker, the
+command must be "docker run" or "docker compose up".`,
 		Example: `  trivet run checkout --detach
   trivet exec -- go run .
   trivet exec checkout -- psql -h postgres`,

@@ -24,7 +24,7 @@ type proxyOptions struct {
 func (o *proxyOptions) addFlags(f *pflag.FlagSet) {
 	f.StringSliceVar(&o.also, "also-proxy", nil,
 		"Also reach these `destinations` through the pod: addresses, subnets, domains or HOST:PORT")
-	f.StringSliceVar(&o.never, "never-proxy", nil, "Always reach these `destinations` from this machine")
+	f.StringSliceVar(&o.never, "never-proxy", nil, "Reach these `destinations` directly from this machine, never through the pod")
 }
 
 func (o *proxyOptions) validate() (err error) {

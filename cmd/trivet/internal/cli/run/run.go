@@ -62,12 +62,16 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Use:   "run [WORKLOAD] [flags] [-- COMMAND [ARG...]]",
 		Short: "Run a local command as if it were in a pod",
 		Long: `Run a local command with the network, environment and files of a workload's pod.
-With -p, it also receives the requests that carry your key; the pods answer
-everyone else. The start prints the key in a curl command and a browser link.
 
-The session ends with the command. Without one, it lasts until "trivet stop",
-and "trivet exec" starts commands in it. The nearest trivet.yaml supplies the
-workload and flags that you omit.`,
+With -p, the command also receives the requests that carry your key, a value
+that marks a request as yours. The pods answer all others. At startup, trivet
+prints a curl command and a browser link that carry the key.
+
+The session ends when the command exits. If you give no command, the session
+lasts until you run "trivet stop", and you can start commands in it with
+"trivet exec".
+
+If you omit the workload or a flag, it is read from the nearest trivet.yaml.`,
 		Example: `  trivet run checkout -- psql -h postgres
   trivet run checkout -p 8080 -- go run .
   trivet run checkout -p 8080 -H 'x-dev: me' --detach
@@ -90,7 +94,7 @@ workload and flags that you omit.`,
 	r.proxied.addFlags(cmd.Flags())
 	addDockerFlag(cmd.Flags(), &r.docker.enabled)
 	cmd.Flags().StringVar(&r.network, "network", networkAuto,
-		"Network `mode`: namespace (Linux), hosts (needs an administrator), proxy, or auto for the first two in turn")
+		"Network `mode`: namespace (Linux only), hosts (needs an administrator), proxy, or auto (tries namespace, then hosts)")
 	cli.CompleteFlag(cmd, "network", cli.CompleteValues(networks...))
 	return cmd
 }

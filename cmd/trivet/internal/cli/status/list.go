@@ -86,10 +86,10 @@ func NewListCommand(a *cli.App) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use:   "list [WORKLOAD]",
-		Short: "List workloads, their ports, and who intercepts what",
-		Long: `List the workloads of a namespace with their ports and Services, and the users who
-intercept them. "-o wide" adds the names of the intercepts, and "-o json" their
-details.`,
+		Short: "List workloads, their ports and their intercepts",
+		Long: `List the workloads of a namespace with their ports, their Services and the users
+who intercept them. Use "-o wide" to add the names of the intercepts, or
+"-o json" to see their details.`,
 		Example: `  # List the workloads of your namespace, or of all that you may use
   trivet list
   trivet list -A
@@ -112,7 +112,7 @@ details.`,
 			return a.WithAPI(func(q cli.Request) error { return runList(q.Ctx, a, q.Pool, ref, all) })(cmd, nil)
 		},
 	}
-	cmd.Flags().BoolVarP(&all, "all-namespaces", "A", false, "Show all namespaces that you may see")
+	cmd.Flags().BoolVarP(&all, "all-namespaces", "A", false, "Show all namespaces that you have access to")
 	return cmd
 }
 

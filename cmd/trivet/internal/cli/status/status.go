@@ -78,14 +78,14 @@ func NewCommand(a *cli.App) *cobra.Command {
 	var o explainOptions
 	cmd := &cobra.Command{
 		Use:   "status [WORKLOAD]",
-		Short: "Show your sessions and intercepts, or where a request would go",
-		Long: `Show whether the cluster is usable, the sessions on this machine, and your
-intercepts. Operators also see the servers and nodes. The command fails if
-"trivet doctor" would.
+		Short: "Show your sessions and intercepts, or explain where a request would go",
+		Long: `Show whether the cluster is usable, and list your intercepts and the sessions on
+this machine. Operators also see the servers and nodes. The command fails in the
+same cases as "trivet doctor".
 
-With a workload, explain where a request would go, and why an intercept would not
-get it. Nothing is sent. Without -H, it explains a request with your key and one
-without.`,
+With WORKLOAD, explain where a request would go, and why an intercept would not
+receive it. No request is sent. Without -H, the command explains two requests:
+one with your key and one without.`,
 		Example: `  # Show what you have running
   trivet status
 

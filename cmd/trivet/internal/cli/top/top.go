@@ -29,16 +29,17 @@ func NewCommand(a *cli.App) *cobra.Command {
 	c := &command{app: a, query: requeststats.Query{Period: requeststats.DefaultPeriod}}
 	cmd := &cobra.Command{
 		Use:   "top [WORKLOAD]",
-		Short: "Show what is wrong, and why",
-		Long: `Show each workload's request rate, errors and latency, and then one entry for each
-cause of trouble, with its evidence, its effects and the next command. With a workload,
-show its routes and dependencies; -o wide adds pods and callers. "trivet sql" answers
-other questions.
+		Short: "Show failing or slow workloads, and the causes",
+		Long: `Show each workload's request rate, errors and latency. Then list the cause of
+each problem, with its evidence, its effects and the command to run next. While
+a problem lasts, the tables cover the time since it began, unless you set
+--since.
 
-While trouble lasts, the tables cover the time since it began, unless --since is given.
+With WORKLOAD, show that workload's routes and dependencies. Use -o wide to add
+its pods and callers. For other questions, use "trivet sql".
 
-A terminal is updated until you press q. Otherwise, top prints once, and exits
-with 1 if a node did not answer.`,
+In a terminal, the output refreshes until you press q. Otherwise, it is printed
+once, and the exit code is 1 if a node did not answer.`,
 		Example: `  trivet top
   trivet top checkout --since 30s
   trivet top deploy/checkout -n shop
@@ -51,8 +52,8 @@ with 1 if a node did not answer.`,
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVarP(&c.all, "all-namespaces", "A", false, "Show all namespaces that you may see")
-	f.Var((*periodFlag)(&c.query.Period), "since", "Count requests from this time on: an age such as 1h, or RFC 3339")
+	f.BoolVarP(&c.all, "all-namespaces", "A", false, "Show all namespaces that you have access to")
+	f.Var((*periodFlag)(&c.query.Period), "since", "Count requests since this time: a duration such as 1h, or an RFC 3339 timestamp")
 	return cmd
 }
 

@@ -21,14 +21,15 @@ func NewCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ui [PAGE]",
 		Short: "Open the web console",
-		Long: `Serve the web console on 127.0.0.1 until interrupted, and open it in a browser.
+		Long: `Serve the web console on 127.0.0.1 and open it in a browser. The console runs
+until you interrupt the command.
 
-The console shows your workloads with their rates, errors and profiles, and the
-requests that you have caught. It uses your credentials, and lists only the
-pages that you can use.
+The console shows your workloads with their request rates, errors and profiles,
+and the requests that you have caught. It uses your credentials, and lists only
+the pages that you can use.
 
-The printed link logs in one browser within 10 minutes. After that, its page
-has a button that prints a new link.`,
+The printed link logs in one browser, and expires after 10 minutes. A used or
+expired link opens a page with a button that prints a new link in your terminal.`,
 		Example: `  trivet ui
   trivet ui workloads/shop/checkout
   trivet ui --no-open --port 7500   # for ssh -L 7500:127.0.0.1:7500`,
