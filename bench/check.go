@@ -75,15 +75,23 @@ func findLoss(suites []tunnelSuite, run func(...tunnelSuite) (*Result, error)) (
 			if err != nil {
 				return nil, err
 			}
-			for _, t := range clearMisses(again, c) {
-				if slices.ContainsFunc(suspects, func(first Target) bool { return first.Name == t.Name }) {
-					return res, fmt.Errorf("clear loss in two runs: %s is %.2f, want %s", t.Name, t.Got, t.Want)
-				}
+			if t, ok := findRepeatedMiss(suspects, clearMisses(again, c)); ok {
+				return res, fmt.Errorf("clear loss in two runs: %s is %.2f, want %s", t.Name, t.Got, t.Want)
 			}
 			res.Note("%s: a second run did not confirm the loss", c.name)
 		}
 	}
 	return res, nil
+}
+
+// findRepeatedMiss returns a target of second that is also in first.
+func findRepeatedMiss(first, second []Target) (Target, bool) {
+	for _, t := range second {
+		if slices.ContainsFunc(first, func(earlier Target) bool { return earlier.Name == t.Name }) {
+			return t, true
+		}
+	}
+	return Target{}, false
 }
 
 // clearMisses returns the targets of c that res misses by more than the noise.

@@ -20,7 +20,9 @@ func simulateCheck(rng *rand.Rand, deviation float64, change func(run int, name,
 			for _, c := range s.cases {
 				results := map[string][]measurement{}
 				for range checkRounds {
-					for _, subject := range []string{subjectTrivet, subjectDirect, subjectManager, subjectCompare, subjectCompareDirect, subjectCompareManager} {
+					for _, subject := range []string{
+						subjectTrivet, subjectDirect, subjectManager, subjectCompare, subjectCompareDirect, subjectCompareManager,
+					} {
 						m := measurement{metricFailed: 0}
 						for _, metric := range []string{metricRate, metricCPUPerRequest, metricCPUPerGiB} {
 							m[metric] = math.Exp(rng.NormFloat64() * deviation)

@@ -82,7 +82,10 @@ func newEtcd(o etcdOptions) (*store, error) {
 	if err != nil {
 		return nil, err
 	}
-	st := &store{dialect: etcdDialect{}, name: etcdPlain, desc: "plaintext everywhere, log synced to disk", topo: topo, creds: insecure.NewCredentials()}
+	st := &store{
+		dialect: etcdDialect{}, name: etcdPlain, desc: "plaintext everywhere, log synced to disk",
+		topo: topo, creds: insecure.NewCredentials(),
+	}
 	if o.tls {
 		st.name, st.desc = etcdTLS, "mutual TLS everywhere, log synced to disk"
 	}
@@ -113,8 +116,10 @@ func configureEtcd(st *store, o etcdOptions) error {
 	}
 	for i, a := range addrs {
 		f := etcdConfig{
-			Name: launch.ServerName(i), DataDir: filepath.Join(o.dir, launch.ServerName(i)), Client: scheme + a[0], Advertise: scheme + a[0],
-			Peer: scheme + a[1], PeerAdv: scheme + a[1], Cluster: strings.Join(list, ","), State: "new", Logger: "zap", Outputs: []string{"stderr"},
+			Name: launch.ServerName(i), DataDir: filepath.Join(o.dir, launch.ServerName(i)),
+			Client: scheme + a[0], Advertise: scheme + a[0],
+			Peer: scheme + a[1], PeerAdv: scheme + a[1],
+			Cluster: strings.Join(list, ","), State: "new", Logger: "zap", Outputs: []string{"stderr"},
 		}
 		if o.tls {
 			section := etcdTLSConfig{Cert: certs.cert[i], Key: certs.key[i], CA: certs.ca, Auth: true}

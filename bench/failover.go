@@ -195,7 +195,8 @@ func (o FailoverOptions) runMode(ctx context.Context, m failureMode, stores []*s
 				return fmt.Errorf("round %d on %s: %w", n+1, st.name, err)
 			}
 			rounds[st] = append(rounds[st], r)
-			fmt.Fprintf(o.Progress, "%s, round %d of %d, %s: first acknowledged write after %.1f ms\n", m.name, n+1, o.Rounds, st.name, r.firstWrite)
+			fmt.Fprintf(o.Progress, "%s, round %d of %d, %s: first acknowledged write after %.1f ms\n",
+				m.name, n+1, o.Rounds, st.name, r.firstWrite)
 		}
 	}
 	addFailoverRows(m, stores, t, pop, rounds, res)
@@ -203,13 +204,7 @@ func (o FailoverOptions) runMode(ctx context.Context, m failureMode, stores []*s
 }
 
 func addFailoverRows(m failureMode, stores []*store, t *trivetStore, pop *population, rounds map[*store][]failoverSample, res *Result) {
-	values := func(st *store, value func(failoverSample) float64) []float64 {
-		var out []float64
-		for _, r := range rounds[st] {
-			out = append(out, value(r))
-		}
-		return out
-	}
+	values := func(st *store, value func(failoverSample) float64) []float64 { return selectValues(rounds[st], value) }
 	for _, st := range stores {
 		if len(rounds[st]) == 0 {
 			continue
@@ -233,17 +228,25 @@ func addFailoverRows(m failureMode, stores []*store, t *trivetStore, pop *popula
 		if st != &t.store {
 			continue
 		}
-		if m.target > 0 && pop == nil {
+		switch {
+		case pop != nil:
+			lost := res.Add(name, "sessions and intercepts lost", "", values(st, func(r failoverSample) float64 { return r.lost }))
+			res.Targets = append(res.Targets, Target{
+				Name: name + ", election to first write, p50", Want: fmt.Sprintf("< %d ms", writableTargetMillis),
+				Got: open.Median, Met: open.Median < writableTargetMillis,
+			}, Target{Name: name + ", sessions and intercepts lost", Want: "0", Got: lost.Max, Met: lost.Max == 0})
+		case m.target > 0:
 			res.Targets = append(res.Targets, Target{
 				Name: name + ", p50", Want: fmt.Sprintf("< %.0f ms", m.target), Got: row.Median, Met: row.Median < m.target,
 			})
 		}
-		if pop == nil {
-			continue
-		}
-		lost := res.Add(name, "sessions and intercepts lost", "", values(st, func(r failoverSample) float64 { return r.lost }))
-		res.Targets = append(res.Targets,
-			Target{Name: name + ", election to first write, p50", Want: fmt.Sprintf("< %d ms", writableTargetMillis), Got: open.Median, Met: open.Median < writableTargetMillis},
-			Target{Name: name + ", sessions and intercepts lost", Want: "0", Got: lost.Max, Met: lost.Max == 0})
 	}
+}
+
+// selectValues returns one value of each round.
+func selectValues(rounds []failoverSample, value func(failoverSample) float64) (values []float64) {
+	for _, r := range rounds {
+		values = append(values, value(r))
+	}
+	return values
 }

@@ -102,7 +102,8 @@ func injectTransfer(ctx context.Context, _ *store, t *trivetStore, leader int) e
 		return err
 	}
 	defer closeAll()
-	if _, err := ops[leader].TransferLeadership(ctx, &operatorv1.TransferLeadershipRequest{To: launch.ServerName((leader + 1) % numServers)}); err != nil {
+	req := &operatorv1.TransferLeadershipRequest{To: launch.ServerName((leader + 1) % numServers)}
+	if _, err := ops[leader].TransferLeadership(ctx, req); err != nil {
 		return fmt.Errorf("transfer leadership: %w", err)
 	}
 	return nil

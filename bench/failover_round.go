@@ -75,39 +75,51 @@ func failoverRound(ctx context.Context, m failureMode, st *store, t *trivetStore
 // It ignores writes acknowledged before the election, which the old leader may have
 // committed.
 func watchFailover(ctx context.Context, st *store, p *probes, old int, at time.Time, logOffsets []int64) (failoverSample, error) {
-	next := -1
-	var elected time.Time
+	latest := election{winner: -1}
 	err := pollUntil(ctx, func() (bool, error) {
-		for i, proc := range st.procs {
-			if i == old {
-				continue
-			}
-			text, err := proc.LogSince(logOffsets[i])
-			if err != nil {
-				return false, err
-			}
-			if when, ok := st.electionTime(text); ok && when.After(elected) && when.After(at.Add(-time.Millisecond)) {
-				next, elected = i, when
-			}
+		if err := latest.update(st, old, at, logOffsets); err != nil || latest.winner < 0 {
+			return false, err
 		}
-		if next < 0 {
-			return false, nil
-		}
-		_, ok := p.firstAfter(elected, next)
+		_, ok := p.firstAfter(latest.at, latest.winner)
 		return ok, nil
 	})
 	writes := p.stop()
 	if err != nil {
 		return failoverSample{}, fmt.Errorf("wait for a new leader and a write through it: %w", err)
 	}
-	first, _ := p.firstAfter(elected, -1)
-	viaLeader, _ := p.firstAfter(elected, next)
+	first, _ := p.firstAfter(latest.at, -1)
+	viaLeader, _ := p.firstAfter(latest.at, latest.winner)
 	r := failoverSample{
-		firstWrite: millis(first.acked.Sub(at)), leaderWrite: millis(viaLeader.acked.Sub(at)), electionToWrite: millis(viaLeader.acked.Sub(elected)),
-		elected: millis(elected.Sub(at)),
+		firstWrite:      millis(first.acked.Sub(at)),
+		leaderWrite:     millis(viaLeader.acked.Sub(at)),
+		electionToWrite: millis(viaLeader.acked.Sub(latest.at)),
+		elected:         millis(latest.at.Sub(at)),
 	}
 	for _, w := range writes {
 		r.slowestWrite = max(r.slowestWrite, millis(w.acked.Sub(w.start)))
 	}
 	return r, nil
+}
+
+// An election is a server's win of the leadership.
+type election struct {
+	winner int // -1 if there has been none
+	at     time.Time
+}
+
+// update sets e to the latest election since the fault that a server other than old has logged.
+func (e *election) update(st *store, old int, fault time.Time, logOffsets []int64) error {
+	for i, proc := range st.procs {
+		if i == old {
+			continue
+		}
+		text, err := proc.LogSince(logOffsets[i])
+		if err != nil {
+			return err
+		}
+		if when, ok := st.electionTime(text); ok && when.After(e.at) && when.After(fault.Add(-time.Millisecond)) {
+			e.winner, e.at = i, when
+		}
+	}
+	return nil
 }

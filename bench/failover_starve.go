@@ -44,25 +44,36 @@ func (o FailoverOptions) runStarved(ctx context.Context, stores []*store, res *R
 	}
 	changes := make([]float64, len(stores))
 	for i, st := range stores {
-		for _, proc := range st.procs {
-			text, err := proc.LogSince(offsets[proc])
-			if err != nil {
-				return err
-			}
-			for line := range strings.Lines(text) {
-				if _, won := st.electionTime(line); won {
-					changes[i]++
-				}
-			}
+		n, err := countElections(st, offsets)
+		if err != nil {
+			return err
 		}
+		changes[i] = float64(n)
 		res.Add(starveDesc+": "+st.name, "changes of leader", "", changes[i:i+1])
 	}
 	if len(stores) > 1 {
 		res.Targets = append(res.Targets, Target{
-			Name: starveDesc + ", changes of leader", Want: fmt.Sprintf("<= etcd's %.0f", changes[1]), Got: changes[0], Met: changes[0] <= changes[1],
+			Name: starveDesc + ", changes of leader", Want: fmt.Sprintf("<= etcd's %.0f", changes[1]),
+			Got: changes[0], Met: changes[0] <= changes[1],
 		})
 	}
 	return nil
+}
+
+// countElections returns the number of elections that the servers of st have logged since offsets.
+func countElections(st *store, offsets map[*launch.Process]int64) (n int, _ error) {
+	for _, proc := range st.procs {
+		text, err := proc.LogSince(offsets[proc])
+		if err != nil {
+			return 0, err
+		}
+		for line := range strings.Lines(text) {
+			if _, won := st.electionTime(line); won {
+				n++
+			}
+		}
+	}
+	return n, nil
 }
 
 // occupyCPUs runs busy loops for duration.

@@ -146,7 +146,8 @@ func (b *idleBench) startChart(ctx context.Context) error {
 func (b *idleBench) startSession(ctx context.Context, t *testbed, workload, port string, env ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, testbedStartTimeout)
 	defer cancel()
-	p := t.addProcess(t.laptop, "run", t.exe, "run", workload, "--network", "namespace", "-p", "8080:"+port, "--header", "x-build="+t.subject, "--", "sleep", "86400")
+	p := t.addProcess(t.laptop, "run", t.exe, "run", workload,
+		"--network", "namespace", "-p", "8080:"+port, "--header", "x-build="+t.subject, "--", "sleep", "86400")
 	p.Env, p.ClearEnv = append(env, "PATH="+os.Getenv("PATH")), true
 	if err := t.startClient(ctx, p); err != nil {
 		return err
@@ -185,23 +186,10 @@ func listPIDs(procs ...*launch.Process) (pids []int) {
 
 // measure reads all groups in the same windows, once they have finished starting.
 func (b *idleBench) measure(ctx context.Context) error {
-	const warmUp = 30 * time.Second
-	fmt.Fprintf(b.Progress, "measuring for %s\n", warmUp+time.Duration(b.Rounds)*b.Window)
-	// readings has, for each group, the processes at the end of each window.
-	readings := make([][]map[int]processUsage, len(b.groups))
-	for pause := warmUp; len(readings[0]) <= b.Rounds; pause = b.Window {
-		if err := retry.Sleep(ctx, pause); err != nil {
-			return err
-		}
-		for i, g := range b.groups {
-			usage, err := readTreeUsage(g.roots)
-			if err != nil {
-				return fmt.Errorf("%s of %s: %w", g.part, g.subject, err)
-			}
-			readings[i] = append(readings[i], usage)
-		}
+	readings, err := b.readWindows(ctx)
+	if err != nil {
+		return err
 	}
-
 	totals := map[string]map[string][]measurement{partServers: {}, partNodes: {}, partSession: {}}
 	processes := map[string][]measurement{}
 	for i, g := range b.groups {
@@ -224,6 +212,26 @@ func (b *idleBench) measure(ctx context.Context) error {
 	}
 	checkTargets(b.res, partServers, []targetSpec{atMost(metricIdleCPU, 1.5).times(etcdTLS)}, totals[partServers])
 	return nil
+}
+
+// readWindows returns, for each group, the usage of its processes after the warm-up and at the end of each window.
+func (b *idleBench) readWindows(ctx context.Context) ([][]map[int]processUsage, error) {
+	const warmUp = 30 * time.Second
+	fmt.Fprintf(b.Progress, "measuring for %s\n", warmUp+time.Duration(b.Rounds)*b.Window)
+	readings := make([][]map[int]processUsage, len(b.groups))
+	for pause := warmUp; len(readings[0]) <= b.Rounds; pause = b.Window {
+		if err := retry.Sleep(ctx, pause); err != nil {
+			return nil, err
+		}
+		for i, g := range b.groups {
+			usage, err := readTreeUsage(g.roots)
+			if err != nil {
+				return nil, fmt.Errorf("%s of %s: %w", g.part, g.subject, err)
+			}
+			readings[i] = append(readings[i], usage)
+		}
+	}
+	return readings, nil
 }
 
 // compareUsage returns the idleMetrics between two readings, in total and by the name of the process.

@@ -148,7 +148,8 @@ func (b *kubernetesBench) createDeveloper(ctx context.Context) error {
 }
 
 func (b *kubernetesBench) install(ctx context.Context) error {
-	if _, err := b.cluster.Kubectl(ctx, strings.NewReader(benchWorkload), "-n", "bench", "apply", "--validate=false", "-f", "-"); err != nil {
+	manifest := strings.NewReader(benchWorkload)
+	if _, err := b.cluster.Kubectl(ctx, manifest, "-n", "bench", "apply", "--validate=false", "-f", "-"); err != nil {
 		return err
 	}
 	if err := b.cluster.Install(ctx, b.Exe, b.helmArgs...); err != nil {
@@ -260,8 +261,10 @@ func (b *kubernetesBench) query(ctx context.Context, v any, args ...string) erro
 	var out bytes.Buffer
 	cmd := b.command(ctx, append(args, "--kubeconfig", b.cluster.AdminConfig(), "-o", "json", "--timeout", "1m")...)
 	cmd.Stdout = &out
+	err := b.cluster.Net(kubetest.Laptop).Do(cmd.Run)
 	// Simulated nodes do not report their health, for which status exits 1.
-	if err := b.cluster.Net(kubetest.Laptop).Do(cmd.Run); err != nil && (args[0] != "status" || cmd.ProcessState.ExitCode() != 1 || out.Len() == 0) {
+	onlyUnhealthy := args[0] == "status" && cmd.ProcessState.ExitCode() == 1 && out.Len() > 0
+	if err != nil && !onlyUnhealthy {
 		return fmt.Errorf("trivet %s: %w", strings.Join(args, " "), err)
 	}
 	return json.Unmarshal(out.Bytes(), v)

@@ -39,7 +39,8 @@ func (b *kubernetesBench) measureJobs(ctx context.Context) error {
 		}
 	}
 	addSubjectRows(b.res, "jobs", []string{few, many}, []column{{metricDuration, "s"}, {metricFailed, ""}}, results)
-	checkTargets(b.res, "jobs", []targetSpec{noFailures.of(few), noFailures.of(many), atMost(metricDuration, 5).times(few).of(many)}, results)
+	targets := []targetSpec{noFailures.of(few), noFailures.of(many), atMost(metricDuration, 5).times(few).of(many)}
+	checkTargets(b.res, "jobs", targets, results)
 	return ctx.Err()
 }
 
@@ -52,7 +53,8 @@ func (b *kubernetesBench) runJobs(ctx context.Context, n int) measurement {
 	var wg sync.WaitGroup
 	for job := range n {
 		wg.Go(func() {
-			cmd := b.command(ctx, "run", "web", "-p", "8080", "--header", fmt.Sprint("x-job=", job), "--", "curl", "-fsS", "-w", " answered\n", "http://web/")
+			cmd := b.command(ctx, "run", "web", "-p", "8080", "--header", fmt.Sprint("x-job=", job),
+				"--", "curl", "-fsS", "-w", " answered\n", "http://web/")
 			var out strings.Builder
 			cmd.Env, cmd.Stdout, cmd.Stderr = append(cmd.Env, "PATH="+os.Getenv("PATH")), &out, &out
 			if err := b.cluster.Net(kubetest.Laptop).Do(cmd.Run); err != nil || !strings.Contains(out.String(), "app answered") {

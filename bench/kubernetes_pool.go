@@ -49,7 +49,8 @@ func (b *kubernetesBench) measurePool(ctx context.Context) error {
 			return fmt.Errorf("busy pool: %w", err)
 		}
 		first, restarted, failed = append(first, seconds[0]), append(restarted, seconds[1]), failed+pool.failed.Load()
-		fmt.Fprintf(b.Progress, "busy pool: %.2f s, %.2f s after a restart; %d of %d other requests failed\n", seconds[0], seconds[1], pool.failed.Load(), pool.app.Load())
+		fmt.Fprintf(b.Progress, "busy pool: %.2f s, %.2f s after a restart; %d of %d other requests failed\n",
+			seconds[0], seconds[1], pool.failed.Load(), pool.app.Load())
 		// The ports of the old pods stay on the routing path for minutes.
 		for _, args := range [][]string{{"delete", "pods", "-l", "app=web"}, {"rollout", "status", "deployment/web", "--timeout=2m"}} {
 			if _, err := b.cluster.Kubectl(ctx, nil, append([]string{"-n", "bench"}, args...)...); err != nil {

@@ -50,7 +50,8 @@ func (b *kubernetesBench) measureScale(ctx context.Context) (err error) {
 		return err
 	}
 	defer nodes.Close()
-	b.res.Note("%d simulated nodes with control, module and relay connections, %d pods; the intercepted workload runs on two real nodes", b.Nodes, b.Pods)
+	b.res.Note("%d simulated nodes with control, module and relay connections, %d pods; "+
+		"the intercepted workload runs on two real nodes", b.Nodes, b.Pods)
 	if err := b.measureLeader(ctx, objects); err != nil {
 		return err
 	}
@@ -116,7 +117,9 @@ func (b *kubernetesBench) measureLeader(ctx context.Context, objects *kubesim.Ob
 		return err
 	}
 	got, want := b.res.Add("large cluster", "pod changes", "1/s", []float64{rate}).Median, 0.98*float64(b.Changes)
-	b.res.Targets = append(b.res.Targets, Target{Name: "large cluster: pod changes per second", Want: fmt.Sprint(">= ", round(want)), Got: got, Met: got >= want})
+	b.res.Targets = append(b.res.Targets, Target{
+		Name: "large cluster: pod changes per second", Want: fmt.Sprint(">= ", round(want)), Got: got, Met: got >= want,
+	})
 	b.addLimit("large cluster: elections", float64(after.Term-before.Term), 1)
 	return nil
 }

@@ -94,7 +94,8 @@ func (b *kubernetesBench) measureExec(ctx context.Context, kubeconfig string) (e
 		}
 		samples = append(samples, time.Since(start).Seconds()*1000)
 	}
-	b.addLimit("trivet exec: median ms, against one round trip", b.res.Add("session", "trivet exec", "ms", samples).Median, farRTT.Seconds()*1000)
+	row := b.res.Add("session", "trivet exec", "ms", samples)
+	b.addLimit("trivet exec: median ms, against one round trip", row.Median, farRTT.Seconds()*1000)
 	return nil
 }
 

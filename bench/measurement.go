@@ -46,17 +46,22 @@ func addSubjectRows(res *Result, name string, subjects []string, metrics []colum
 				continue
 			}
 			res.Add(name+": "+subject, m.name, m.unit, values)
-			if !isOwn(subject) {
-				continue
+			if isOwn(subject) {
+				addRatios(res, subject, subjects[i+1:], m.name, results)
 			}
-			if subject != subjectTrivet {
-				res.Compare(subjectTrivet, values, samples(results[subjectTrivet], m.name))
-			}
-			for _, other := range subjects[i+1:] {
-				if !isOwn(other) {
-					res.Compare(other, values, samples(results[other], m.name))
-				}
-			}
+		}
+	}
+}
+
+// addRatios compares the last row of res, which is that of subject, with the native relay and with the baselines among others.
+func addRatios(res *Result, subject string, others []string, metric string, results map[string][]measurement) {
+	values := samples(results[subject], metric)
+	if subject != subjectTrivet {
+		res.Compare(subjectTrivet, values, samples(results[subjectTrivet], metric))
+	}
+	for _, other := range others {
+		if !isOwn(other) {
+			res.Compare(other, values, samples(results[other], metric))
 		}
 	}
 }

@@ -28,8 +28,17 @@ const (
 func modesSuite(mebibytes int) tunnelSuite {
 	return tunnelSuite{
 		name: "modes", programs: append([]string{"curl"}, dockertest.Programs...),
-		metrics: []column{{metricRate, "Gbit/s"}, {metricDockerRate, "Gbit/s"}, {metricHostsRate, "Gbit/s"}, {metricDockerRatio, ""}, {metricHostsRatio, ""}},
-		cases:   []tunnelCase{{"run, modes", compareModes(mebibytes), []targetSpec{atLeast(metricDockerRatio, 0.5).asRatio(), atLeast(metricHostsRatio, 0.5).asRatio()}}},
+		metrics: []column{
+			{metricRate, "Gbit/s"},
+			{metricDockerRate, "Gbit/s"},
+			{metricHostsRate, "Gbit/s"},
+			{metricDockerRatio, ""},
+			{metricHostsRatio, ""},
+		},
+		cases: []tunnelCase{{
+			name: "run, modes", load: compareModes(mebibytes),
+			targets: []targetSpec{atLeast(metricDockerRatio, 0.5).asRatio(), atLeast(metricHostsRatio, 0.5).asRatio()},
+		}},
 	}
 }
 
@@ -57,7 +66,8 @@ func compareModes(mebibytes int) tunnelLoad {
 		for metric, args := range map[string][]string{
 			metricRate:       append([]string{"--network", "namespace", "--"}, curl...),
 			metricDockerRate: append([]string{"--docker", "--"}, dockertest.RunArgs(curl...)...),
-			metricHostsRate:  append([]string{"--network", "hosts", "--also-proxy", address, "--"}, curl...), // the pod does not declare the port
+			// The pod does not declare the port.
+			metricHostsRate: append([]string{"--network", "hosts", "--also-proxy", address, "--"}, curl...),
 		} {
 			out, err := t.laptop.run(ctx, "unshare", slices.Concat(
 				[]string{"--mount", "sh", "-ec", `mount --bind "$0" /etc/hosts; exec env "$@"`, hostsFile, t.config}, engine.Env,

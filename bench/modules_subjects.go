@@ -179,7 +179,11 @@ func (f *floodRun) measureCopy(ctx context.Context) (measurement, error) {
 		_, err := f.run(ctx, "-X", f.postgres.URL, "-c", command)
 		return err
 	}
-	err := errors.Join(psql(`\copy flood TO '`+file+`' (FORMAT binary)`), psql("CREATE TABLE plain (LIKE flood INCLUDING ALL)"), psql("CHECKPOINT"))
+	err := errors.Join(
+		psql(`\copy flood TO '`+file+`' (FORMAT binary)`),
+		psql("CREATE TABLE plain (LIKE flood INCLUDING ALL)"),
+		psql("CHECKPOINT"),
+	)
 	if err != nil {
 		return nil, err
 	}

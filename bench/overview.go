@@ -69,7 +69,8 @@ func Overview(ctx context.Context, exe string, progress io.Writer) (*Result, err
 		"CPU time is that of the tunnel's own processes; plain TCP has none.", overviewRounds, requestSize, 2*slowLink.Delay)
 	share, err := foreignCPU()
 	if share > maxForeignCPU {
-		res.Warning = fmt.Sprintf("Other programs used %.0f%% of the CPUs meanwhile, so these figures are void. Repeat the run on an idle machine.", 100*share)
+		res.Warning = fmt.Sprintf("Other programs used %.0f%% of the CPUs meanwhile, so these figures are void. "+
+			"Repeat the run on an idle machine.", 100*share)
 	}
 	res.summarize()
 	return res, err
@@ -88,11 +89,13 @@ func (r *Result) summarize() {
 		}
 	}
 	if len(counts) > 0 {
-		sentences = append(sentences, fmt.Sprintf("Compared with the other tunnels, trivet's relay is better in %d measurements and worse in %d, "+
-			"and %d show no clear difference.", counts[figure.Good], counts[figure.Bad], counts[""]))
+		sentences = append(sentences, fmt.Sprintf(
+			"Compared with the other tunnels, trivet's relay is better in %d measurements and worse in %d, "+
+				"and %d show no clear difference.", counts[figure.Good], counts[figure.Bad], counts[""]))
 	}
 	if plain, ok := charts[0].find(subjectTCP); ok {
-		sentences = append(sentences, fmt.Sprintf("One stream has %.0f%% of the throughput of plain TCP.", 100*charts[0].rows[0].Median/plain.Median))
+		percent := 100 * charts[0].rows[0].Median / plain.Median
+		sentences = append(sentences, fmt.Sprintf("One stream has %.0f%% of the throughput of plain TCP.", percent))
 	}
 	r.Summary = strings.Join(append(sentences, strings.TrimSpace(r.Summary)), " ")
 }
@@ -146,7 +149,9 @@ const killAt, killEnd, killSample = time.Second, 3 * time.Second, 50 * time.Mill
 
 // killServers follows one stream of each tunnel while the server that carries it is killed.
 func killServers(ctx context.Context, res *Result, beds []*testbed) error {
-	colors := map[string]color.Color{subjectTrivet: figure.Blue, subjectSSH: figure.Orange, subjectChisel: figure.Red, subjectFrp: figure.Gray}
+	colors := map[string]color.Color{
+		subjectTrivet: figure.Blue, subjectSSH: figure.Orange, subjectChisel: figure.Red, subjectFrp: figure.Gray,
+	}
 	timeline := figure.Timeline{
 		Title: "Gbit/s in one stream while its server is killed", To: killEnd.Seconds(),
 		Bands: []figure.Span{{From: killAt.Seconds(), To: killEnd.Seconds(), Label: "the server is dead"}},
@@ -182,26 +187,15 @@ func (t *testbed) killServerUnderLoad(ctx context.Context) (points []figure.Poin
 		return nil, 0, err
 	}
 	defer resetAll(conns)
-	var received, longest atomic.Int64
+	meter := new(streamMeter)
 	start := time.Now()
-	go func() { // ends with the connection
-		buf := make([]byte, readSize)
-		for last := time.Now(); ; last = time.Now() {
-			n, err := conns[0].Read(buf)
-			if err != nil {
-				return
-			}
-			received.Add(int64(n))
-			if time.Since(start) > killAt {
-				longest.Store(max(longest.Load(), int64(time.Since(last))))
-			}
-		}
-	}()
+	go meter.drain(conns[0], start) // ends with the connection
 	findVictims, err := t.watchServers()
 	for killed, last := false, start; err == nil && time.Since(start) < killEnd; {
 		err = retry.Sleep(ctx, killSample)
 		now := time.Now()
-		points = append(points, figure.Point{X: now.Sub(start).Seconds(), Y: float64(received.Swap(0)) * 8 / 1e9 / now.Sub(last).Seconds()})
+		gbps := float64(meter.received.Swap(0)) * 8 / 1e9 / now.Sub(last).Seconds()
+		points = append(points, figure.Point{X: now.Sub(start).Seconds(), Y: gbps})
 		last = now
 		if !killed && now.Sub(start) >= killAt {
 			killed = true
@@ -210,7 +204,28 @@ func (t *testbed) killServerUnderLoad(ctx context.Context) (points []figure.Poin
 			}
 		}
 	}
-	return points, time.Duration(longest.Load()), err
+	return points, time.Duration(meter.longestStall.Load()), err
+}
+
+// A streamMeter measures a stream while its server is killed.
+type streamMeter struct {
+	received     atomic.Int64 // bytes
+	longestStall atomic.Int64 // nanoseconds, among the reads that end after killAt
+}
+
+// drain reads stream until it fails. killAt counts from start.
+func (m *streamMeter) drain(stream io.Reader, start time.Time) {
+	buf := make([]byte, readSize)
+	for last := time.Now(); ; last = time.Now() {
+		n, err := stream.Read(buf)
+		if err != nil {
+			return
+		}
+		m.received.Add(int64(n))
+		if time.Since(start) > killAt {
+			m.longestStall.Store(max(m.longestStall.Load(), int64(time.Since(last))))
+		}
+	}
 }
 
 // watchServers returns a function that lists the processes of the server that has been the busiest since.

@@ -120,7 +120,8 @@ func (r *Result) Bars(w io.Writer) {
 			longest = max(longest, x.Median)
 		}
 		for _, x := range c.rows {
-			line := fmt.Sprintf("  %-14s %-*s %-16s", x.Case, columns, strings.Repeat("█", int(math.Round(x.Median/longest*columns))), x.text())
+			bar := strings.Repeat("█", int(math.Round(x.Median/longest*columns)))
+			line := fmt.Sprintf("  %-14s %-*s %-16s", x.Case, columns, bar, x.text())
 			fmt.Fprintln(w, strings.TrimRight(line+c.rows[0].judge(x).Remark, " "))
 		}
 	}
@@ -136,14 +137,22 @@ func (r *Result) Bars(w io.Writer) {
 // Page returns the result as a report.
 func (r *Result) Page() figure.Page {
 	p := figure.Page{
-		Title:   fmt.Sprintf("trivet's %s benchmark at commit %s, on %d CPUs with Linux %s", r.Bench, r.Commit, r.Machine.CPUs, r.Machine.Kernel),
+		Title: fmt.Sprintf("trivet's %s benchmark at commit %s, on %d CPUs with Linux %s",
+			r.Bench, r.Commit, r.Machine.CPUs, r.Machine.Kernel),
 		Verdict: r.Warning, Bad: true,
-		Summary: []figure.Section{{Heading: "Through a server's relay, which is one hop more than the other tunnels have", Table: r.tabulate(subjectTrivet)}},
+		Summary: []figure.Section{{
+			Heading: "Through a server's relay, which is one hop more than the other tunnels have",
+			Table:   r.tabulate(subjectTrivet),
+		}},
 		Details: []figure.Section{
 			{Heading: "Directly from the node to the laptop, like the other tunnels", Table: r.tabulate(subjectDirect)},
-			{Heading: "Through a server with Manager.Tunnel, as Telepresence and other gRPC clients connect", Table: r.tabulate(subjectManager)},
+			{
+				Heading: "Through a server with Manager.Tunnel, as Telepresence and other gRPC clients connect",
+				Table:   r.tabulate(subjectManager),
+			},
 			{Heading: "Notes", Paragraphs: append([]string{
-				"Figures and bars show medians, and the lines show the range of all rounds. A ratio is trivet's median divided by the other's. " +
+				"Figures and bars show medians, and the lines show the range of all rounds. " +
+					"A ratio is trivet's median divided by the other's. " +
 					"A difference is clear if the rounds confirm it with 90% confidence.",
 			}, r.Notes...)},
 		},
@@ -158,7 +167,9 @@ func (r *Result) Page() figure.Page {
 			bars.Title = c.title
 		}
 		for _, x := range c.rows {
-			bars.Bars = append(bars.Bars, figure.Bar{Label: x.Case, Text: x.text(), Value: x.Median, Low: x.Min, High: x.Max, Color: colorOf(x.Case)})
+			bars.Bars = append(bars.Bars, figure.Bar{
+				Label: x.Case, Text: x.text(), Value: x.Median, Low: x.Min, High: x.Max, Color: colorOf(x.Case),
+			})
 		}
 		panels = append(panels, bars)
 	}

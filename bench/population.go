@@ -92,10 +92,7 @@ func (p *population) fill(ctx, runCtx context.Context) error {
 	}
 	p.agents = make([]*manager.SessionInfo, workloads)
 	err := forEach(ctx, workloads, func(ctx context.Context, i int) error {
-		s, err := p.nextManager(p.nodes).ArriveAsAgent(ctx, &manager.AgentInfo{
-			Name: workloadName(i), Namespace: namespace, Kind: "Deployment", PodName: workloadName(i) + "-0", PodUid: podUID(i), PodIp: "10.0.0.5",
-			Product: product, Version: version, Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: product, Version: version}},
-		})
+		s, err := p.nextManager(p.nodes).ArriveAsAgent(ctx, newAgentInfo(i))
 		p.agents[i] = s
 		return err
 	})
@@ -105,9 +102,7 @@ func (p *population) fill(ctx, runCtx context.Context) error {
 	p.wg.Go(func() { p.sendHeartbeats(runCtx) })
 	owners := make([]*manager.SessionInfo, p.sessions-workloads)
 	err = forEach(ctx, len(owners), func(ctx context.Context, i int) (err error) {
-		owners[i], err = p.nextManager(p.clients).ArriveAsClient(ctx, &manager.ClientInfo{
-			Name: fmt.Sprintf("client-%d", i), InstallId: fmt.Sprintf("install-%d", i), Product: product, Version: version, Namespace: namespace,
-		})
+		owners[i], err = p.nextManager(p.clients).ArriveAsClient(ctx, newClientInfo("client", i, version))
 		return err
 	})
 	if err != nil {
@@ -120,6 +115,23 @@ func (p *population) fill(ctx, runCtx context.Context) error {
 		return fmt.Errorf("intercepts: %w", err)
 	}
 	return nil
+}
+
+// newAgentInfo describes the agent of workload i.
+func newAgentInfo(i int) *manager.AgentInfo {
+	return &manager.AgentInfo{
+		Name: workloadName(i), Namespace: namespace, Kind: "Deployment",
+		PodName: workloadName(i) + "-0", PodUid: podUID(i), PodIp: "10.0.0.5",
+		Product: product, Version: version, Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: product, Version: version}},
+	}
+}
+
+// newClientInfo describes client i, whose name starts with prefix.
+func newClientInfo(prefix string, i int, clientVersion string) *manager.ClientInfo {
+	return &manager.ClientInfo{
+		Name: fmt.Sprintf("%s-%d", prefix, i), InstallId: fmt.Sprintf("install-%d", i),
+		Product: product, Version: clientVersion, Namespace: namespace,
+	}
 }
 
 func workloadName(i int) string { return fmt.Sprintf("app-%d", i) }
@@ -137,7 +149,8 @@ func (p *population) startFakeNode(ctx, runCtx context.Context, workloads int) e
 			}},
 		})
 	}
-	first := &nodev1.NodeReport{Hello: &nodev1.NodeHello{Name: benchName, BootId: "bench", Version: "bench", StealBackend: "none"}, Workloads: list}
+	hello := &nodev1.NodeHello{Name: benchName, BootId: "bench", Version: "bench", StealBackend: "none"}
+	first := &nodev1.NodeReport{Hello: hello, Workloads: list}
 	synced := make(chan struct{})
 	p.wg.Go(func() {
 		for n := 0; runCtx.Err() == nil; n++ {
@@ -181,10 +194,11 @@ func (p *population) runNodeStream(ctx context.Context, cc *grpc.ClientConn, fir
 // createIntercept creates an intercept and activates it as its agent.
 func (p *population) createIntercept(ctx context.Context, i int, owner *manager.SessionInfo) error {
 	at := i / interceptsPerWorkload
-	created, err := p.nextManager(p.clients).CreateIntercept(ctx, &manager.CreateInterceptRequest{Session: owner, InterceptSpec: &manager.InterceptSpec{
+	spec := &manager.InterceptSpec{
 		Name: fmt.Sprintf("intercept-%d", i), Client: benchName, Agent: workloadName(at), Namespace: namespace, Mechanism: "http",
 		TargetHost: "127.0.0.1", TargetPort: 8080, PortIdentifier: "http", HeaderFilters: map[string]string{"x-bench": fmt.Sprint(i)},
-	}})
+	}
+	created, err := p.nextManager(p.clients).CreateIntercept(ctx, &manager.CreateInterceptRequest{Session: owner, InterceptSpec: spec})
 	if err != nil {
 		return err
 	}

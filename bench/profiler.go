@@ -113,7 +113,8 @@ func measureProfiler(ctx context.Context, r *floodRun, modules []int) (measureme
 	var profile struct{ Cores float64 }
 	recorded := make(chan error, 1)
 	go func() {
-		out, err := r.run(ctx, "profile", "--node", devNode, "--for", (profilerWarmup + profilerWindow + 2*floodSettleTime).String(), "-o", "json")
+		duration := profilerWarmup + profilerWindow + 2*floodSettleTime
+		out, err := r.run(ctx, "profile", "--node", devNode, "--for", duration.String(), "-o", "json")
 		if err == nil {
 			err = json.Unmarshal(out, &profile)
 		}

@@ -23,14 +23,26 @@ func raftCases(duration time.Duration) []raftCase {
 	var out []raftCase
 	for _, n := range concurrencies {
 		out = append(out,
-			raftCase{name: fmt.Sprintf("put, %s, to the leader", pluralize(n, "writer")), load: load{op: opPut, workers: n, duration: duration}},
-			raftCase{name: fmt.Sprintf("put, %s, over all servers", pluralize(n, "writer")), load: load{op: opPut, workers: n, spread: true, duration: duration}},
+			raftCase{
+				name: fmt.Sprintf("put, %s, to the leader", pluralize(n, "writer")),
+				load: load{op: opPut, workers: n, duration: duration},
+			},
+			raftCase{
+				name: fmt.Sprintf("put, %s, over all servers", pluralize(n, "writer")),
+				load: load{op: opPut, workers: n, spread: true, duration: duration},
+			},
 		)
 	}
 	for _, n := range concurrencies {
 		out = append(out,
-			raftCase{name: fmt.Sprintf("get linearizable, %s", pluralize(n, "reader")), load: load{op: opGetLinearizable, workers: n, spread: true, duration: duration}},
-			raftCase{name: fmt.Sprintf("get stale, %s", pluralize(n, "reader")), load: load{op: opGetStale, workers: n, spread: true, duration: duration}},
+			raftCase{
+				name: fmt.Sprintf("get linearizable, %s", pluralize(n, "reader")),
+				load: load{op: opGetLinearizable, workers: n, spread: true, duration: duration},
+			},
+			raftCase{
+				name: fmt.Sprintf("get stale, %s", pluralize(n, "reader")),
+				load: load{op: opGetStale, workers: n, spread: true, duration: duration},
+			},
 		)
 	}
 	return out

@@ -47,30 +47,35 @@ func addRaftRows(res *Result, c raftCase, stores []*store, t *tally) {
 }
 
 func addRaftTargets(res *Result, stores []*store, t *tally) {
+	var ours []string
 	for _, st := range stores {
+		if _, ok := st.dialect.(trivetDialect); ok {
+			ours = append(ours, st.name)
+		}
+	}
+	for _, name := range ours {
 		const spread, direct, want = "put, 1 writer, over all servers", "put, 1 writer, to the leader", 0.75
-		_, isTrivet := st.dialect.(trivetDialect)
-		if ratio, ok := ratioOf(t.values(spread, st.name, perSecond), t.values(direct, st.name, perSecond)); ok && isTrivet {
+		if ratio, ok := ratioOf(t.values(spread, name, perSecond), t.values(direct, name, perSecond)); ok {
 			res.Targets = append(res.Targets, Target{
-				Name: fmt.Sprintf("%s: %s vs. its leader", spread, st.name), Want: fmt.Sprint(">= ", want), Got: ratio, Met: ratio >= want,
+				Name: fmt.Sprintf("%s: %s vs. its leader", spread, name), Want: fmt.Sprint(">= ", want), Got: ratio, Met: ratio >= want,
 			})
 		}
 	}
 	for _, want := range raftTargetList() {
-		for _, st := range stores {
-			if _, ok := st.dialect.(trivetDialect); !ok {
-				continue
-			}
-			for _, base := range []string{etcdTLS, etcdPlain} {
-				ratio, ok := ratioOf(t.values(want.name, st.name, perSecond), t.values(want.name, base, perSecond))
-				if !ok {
-					continue
-				}
-				res.Targets = append(res.Targets, Target{
-					Name: fmt.Sprintf("%s: %s vs. %s", want.name, st.name, base),
-					Want: fmt.Sprintf(">= %.1f", want.want), Got: ratio, Met: ratio >= want.want,
-				})
-			}
+		for _, name := range ours {
+			addEtcdTargets(res, t, want.name, name, want.want)
+		}
+	}
+}
+
+// addEtcdTargets requires the rate of a store in a case to be at least want times that of each etcd that was measured.
+func addEtcdTargets(res *Result, t *tally, caseName, storeName string, want float64) {
+	for _, base := range []string{etcdTLS, etcdPlain} {
+		if ratio, ok := ratioOf(t.values(caseName, storeName, perSecond), t.values(caseName, base, perSecond)); ok {
+			res.Targets = append(res.Targets, Target{
+				Name: fmt.Sprintf("%s: %s vs. %s", caseName, storeName, base),
+				Want: fmt.Sprintf(">= %.1f", want), Got: ratio, Met: ratio >= want,
+			})
 		}
 	}
 }

@@ -93,11 +93,15 @@ func (r *requestsRun) start(ctx context.Context) error {
 		return fmt.Errorf("find Go's sources: %w", err)
 	}
 	r.tree = filepath.Join(strings.TrimSpace(string(root)), "src")
-	r.origin, r.originPID, err = r.startNginx(ctx, "origin", func(address string) string { return fmt.Sprintf(nginxConfig, address, nginxAnswer) })
+	r.origin, r.originPID, err = r.startNginx(ctx, "origin", func(address string) string {
+		return fmt.Sprintf(nginxConfig, address, nginxAnswer)
+	})
 	if err != nil {
 		return err
 	}
-	r.proxy, r.proxyPID, err = r.startNginx(ctx, "proxy", func(address string) string { return fmt.Sprintf(nginxProxyConfig, r.origin, address) })
+	r.proxy, r.proxyPID, err = r.startNginx(ctx, "proxy", func(address string) string {
+		return fmt.Sprintf(nginxProxyConfig, r.origin, address)
+	})
 	if err != nil {
 		return err
 	}
@@ -114,7 +118,9 @@ func (r *requestsRun) startCluster(ctx context.Context) (err error) {
 	return err
 }
 
-func (r *requestsRun) startNginx(ctx context.Context, name string, config func(address string) string) (address string, pid int, err error) {
+func (r *requestsRun) startNginx(
+	ctx context.Context, name string, config func(address string) string,
+) (address string, pid int, err error) {
 	host := netHost{ip: "127.0.0.1"}
 	l, err := host.listen()
 	if err != nil {

@@ -212,9 +212,11 @@ func (r *Result) Table(w io.Writer) {
 	for _, x := range r.Rows {
 		width = max(width, len(x.Case))
 	}
-	fmt.Fprintf(w, "%-*s  %-24s %4s %10s %10s %10s  %-6s %s\n", width, "CASE", "METRIC", "N", "MIN", "MEDIAN", "MAX", "UNIT", "RATIO, ROUND BY ROUND")
+	fmt.Fprintf(w, "%-*s  %-24s %4s %10s %10s %10s  %-6s %s\n",
+		width, "CASE", "METRIC", "N", "MIN", "MEDIAN", "MAX", "UNIT", "RATIO, ROUND BY ROUND")
 	for _, x := range r.Rows {
-		line := fmt.Sprintf("%-*s  %-24s %4d %10.2f %10.2f %10.2f  %-6s %s", width, x.Case, x.Metric, x.N, x.Min, x.Median, x.Max, x.Unit, x.ratios())
+		line := fmt.Sprintf("%-*s  %-24s %4d %10.2f %10.2f %10.2f  %-6s %s",
+			width, x.Case, x.Metric, x.N, x.Min, x.Median, x.Max, x.Unit, x.ratios())
 		fmt.Fprintln(w, strings.TrimRight(line, " "))
 	}
 	if len(r.Targets) == 0 {

@@ -76,32 +76,13 @@ func Sessions(ctx context.Context, o SessionsOptions) (res *Result, err error) {
 	}
 	var cores, all, rates, p50, p99 []float64
 	for round := range o.Rounds {
-		c0, err := processCPU(t.procs[leader])
+		r, err := measureHeartbeats(ctx, t, leader, h, o.Time)
 		if err != nil {
 			return nil, err
 		}
-		a0, err := t.cpu()
-		if err != nil {
-			return nil, err
-		}
-		h.startRecording()
-		start := time.Now()
-		if err := sleep(ctx, o.Time); err != nil {
-			return nil, err
-		}
-		elapsed := time.Since(start).Seconds()
-		c1, err := processCPU(t.procs[leader])
-		if err != nil {
-			return nil, err
-		}
-		a1, err := t.cpu()
-		if err != nil {
-			return nil, err
-		}
-		lat := h.stopRecording()
-		cores, all = append(cores, (c1-c0).Seconds()/elapsed), append(all, (a1-a0).Seconds()/elapsed)
-		p50, p99 = append(p50, percentile(lat, 50)), append(p99, percentile(lat, 99))
-		rates = append(rates, float64(len(lat))/elapsed)
+		cores, all = append(cores, r.leaderCores), append(all, r.totalCores)
+		p50, p99 = append(p50, percentile(r.latencies, 50)), append(p99, percentile(r.latencies, 99))
+		rates = append(rates, r.rate)
 		fmt.Fprintf(o.Progress, "round %d: leader used %.2f cores, %.0f heartbeats per second\n", round+1, cores[round], rates[round])
 	}
 	if now, err := t.leader(ctx); err != nil || now != leader {
@@ -131,6 +112,46 @@ func Sessions(ctx context.Context, o SessionsOptions) (res *Result, err error) {
 		Target{Name: "sessions lost", Want: "0", Got: gone.Median, Met: gone.Median == 0 && failed.Median == 0},
 	)
 	return res, nil
+}
+
+// A heartbeatRound is one measurement of the sessions' load.
+type heartbeatRound struct {
+	leaderCores, totalCores float64
+	rate                    float64   // heartbeats per second
+	latencies               []float64 // milliseconds
+}
+
+// measureHeartbeats records the heartbeats of h and the servers' CPU time for the duration of window.
+func measureHeartbeats(ctx context.Context, t *trivetStore, leader int, h *sessionLoad, window time.Duration) (heartbeatRound, error) {
+	c0, err := processCPU(t.procs[leader])
+	if err != nil {
+		return heartbeatRound{}, err
+	}
+	a0, err := t.cpu()
+	if err != nil {
+		return heartbeatRound{}, err
+	}
+	h.startRecording()
+	start := time.Now()
+	if err := sleep(ctx, window); err != nil {
+		return heartbeatRound{}, err
+	}
+	elapsed := time.Since(start).Seconds()
+	c1, err := processCPU(t.procs[leader])
+	if err != nil {
+		return heartbeatRound{}, err
+	}
+	a1, err := t.cpu()
+	if err != nil {
+		return heartbeatRound{}, err
+	}
+	lat := h.stopRecording()
+	return heartbeatRound{
+		leaderCores: (c1 - c0).Seconds() / elapsed,
+		totalCores:  (a1 - a0).Seconds() / elapsed,
+		rate:        float64(len(lat)) / elapsed,
+		latencies:   lat,
+	}, nil
 }
 
 // startTrivet starts a trivet store without limits. The caller must call cleanup.
@@ -194,9 +215,7 @@ func startSessionLoad(ctx context.Context, t *trivetStore, o SessionsOptions) (*
 		if i%2 == 1 {
 			version = "2.30.0"
 		}
-		ids[i], err = h.client(i).ArriveAsClient(ctx, &manager.ClientInfo{
-			Name: fmt.Sprintf("client-%d", i), InstallId: fmt.Sprintf("install-%d", i), Product: product, Version: version, Namespace: namespace,
-		}, grpc.WaitForReady(true))
+		ids[i], err = h.client(i).ArriveAsClient(ctx, newClientInfo("client", i, version), grpc.WaitForReady(true))
 		return err
 	})
 	if err != nil {

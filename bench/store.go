@@ -179,7 +179,9 @@ func (st *store) dial(i int) (*grpc.ClientConn, error) {
 		grpc.WithTransportCredentials(st.creds),
 		grpc.WithContextDialer(st.topo.dial),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 200 * time.Millisecond},
+			Backoff: backoff.Config{
+				BaseDelay: 20 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 200 * time.Millisecond,
+			},
 			MinConnectTimeout: time.Second,
 		}),
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(passthrough{})),

@@ -62,7 +62,12 @@ const (
 )
 
 var topColumns = []column{
-	{metricTopTime, "ms"}, {metricTopDownload, "kB"}, {metricTopFound, "%"}, {metricSinceError, "s"}, {metricSinceDrift, "s"}, {metricLoadRate, "/s"},
+	{metricTopTime, "ms"},
+	{metricTopDownload, "kB"},
+	{metricTopFound, "%"},
+	{metricSinceError, "s"},
+	{metricSinceDrift, "s"},
+	{metricLoadRate, "/s"},
 }
 
 // Top measures "trivet top" on a quiet and on a busy node, which requires root and nginx, and across many
@@ -81,10 +86,12 @@ func Top(ctx context.Context, o TopOptions) (*Result, error) {
 		if err != nil {
 			return nil, err
 		}
-		name, results := fmt.Sprint(o.Rate, " a second"), map[string][]measurement{subjectTrivet: busy, subjectQuietSpace: beside, subjectQuietNode: quiet}
+		name := fmt.Sprint(o.Rate, " a second")
+		results := map[string][]measurement{subjectTrivet: busy, subjectQuietSpace: beside, subjectQuietNode: quiet}
 		addSubjectRows(res, name, []string{subjectTrivet, subjectQuietSpace, subjectQuietNode}, topColumns, results)
 		checkTargets(res, name, []targetSpec{
-			atMost(metricTopTime, 2).times(subjectQuietNode), atMost(metricTopDownload, 2).times(subjectQuietNode), atMost(metricTopDownload, 1000),
+			atMost(metricTopTime, 2).times(subjectQuietNode), atMost(metricTopDownload, 2).times(subjectQuietNode),
+			atMost(metricTopDownload, 1000),
 			atMost(metricTopTime, 2).times(subjectQuietNode).of(subjectQuietSpace),
 			atLeast(metricTopFound, 100), atMost(metricSinceError, 5), atMost(metricSinceDrift, 0), atLeast(metricLoadRate, 10000),
 		}, results)
@@ -94,7 +101,8 @@ func Top(ctx context.Context, o TopOptions) (*Result, error) {
 		if err != nil {
 			return nil, err
 		}
-		addSubjectRows(res, fmt.Sprint(o.Nodes, " nodes"), []string{subjectTrivet}, topColumns, map[string][]measurement{subjectTrivet: rounds})
+		results := map[string][]measurement{subjectTrivet: rounds}
+		addSubjectRows(res, fmt.Sprint(o.Nodes, " nodes"), []string{subjectTrivet}, topColumns, results)
 	}
 	return res, nil
 }
@@ -159,12 +167,14 @@ func (r *requestsRun) startWorkloads(ctx context.Context, namespaces ...string) 
 			return nil, err
 		}
 		addresses = append(addresses, address)
-		workloads += fmt.Sprintf("- {namespace: %s, name: nginx, pods: [{name: nginx-0, ip: 127.0.0.1, hostNetwork: true, containers: [{name: app, pid: %d}]}]}\n", namespace, pid)
+		workloads += fmt.Sprintf("- {namespace: %s, name: nginx, "+
+			"pods: [{name: nginx-0, ip: 127.0.0.1, hostNetwork: true, containers: [{name: app, pid: %d}]}]}\n", namespace, pid)
 	}
 	if err := r.startCluster(ctx); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(os.WriteFile(filepath.Join(devDir(r.dir), "workloads.yaml"), []byte(workloads), 0o600), unix.Kill(r.node[0], unix.SIGHUP)); err != nil {
+	file := filepath.Join(devDir(r.dir), "workloads.yaml")
+	if err := errors.Join(os.WriteFile(file, []byte(workloads), 0o600), unix.Kill(r.node[0], unix.SIGHUP)); err != nil {
 		return nil, err
 	}
 	_, err := r.run(ctx, "module", "deploy", "requests", "--wait")
@@ -245,16 +255,7 @@ func awaitDownload(pid int) (received uint64, err error) {
 	sockets, dir := make(map[string]int), fmt.Sprintf("/proc/%d/fd/", pid)
 	// top keeps its connections until it has all counts, so the search can slow down as it runs.
 	for start, exited := time.Now(), 0; exited <= 0; {
-		files, _ := os.ReadDir(dir) // fails once the process has exited
-		for _, file := range files {
-			name, _ := os.Readlink(dir + file.Name())
-			if _, known := sockets[name]; !known && strings.HasPrefix(name, "socket:") {
-				number, _ := strconv.Atoi(file.Name())
-				if fd, err := unix.PidfdGetfd(pidfd, number, 0); err == nil {
-					sockets[name] = fd
-				}
-			}
-		}
+		copySockets(pidfd, dir, sockets)
 		exited, _ = unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, 1+int(time.Since(start).Milliseconds()/50))
 	}
 	for _, fd := range sockets {
@@ -268,6 +269,20 @@ func awaitDownload(pid int) (received uint64, err error) {
 		return 0, fmt.Errorf("found only %d sockets of top", len(sockets))
 	}
 	return received, nil
+}
+
+// copySockets adds a descriptor for each new socket in dir, the fd directory of the process, to sockets.
+func copySockets(pidfd int, dir string, sockets map[string]int) {
+	files, _ := os.ReadDir(dir) // fails once the process has exited
+	for _, file := range files {
+		name, _ := os.Readlink(dir + file.Name())
+		if _, known := sockets[name]; !known && strings.HasPrefix(name, "socket:") {
+			number, _ := strconv.Atoi(file.Name())
+			if fd, err := unix.PidfdGetfd(pidfd, number, 0); err == nil {
+				sockets[name] = fd
+			}
+		}
+	}
 }
 
 // A plantedFault is what top should report first.
@@ -287,5 +302,7 @@ func (f *plantedFault) score(m measurement, r *requeststats.Report) {
 	if f.reported.IsZero() {
 		f.reported = since
 	}
-	m[metricTopFound], m[metricSinceError], m[metricSinceDrift] = 100, since.Sub(f.start).Abs().Seconds(), since.Sub(f.reported).Abs().Seconds()
+	m[metricTopFound] = 100
+	m[metricSinceError] = since.Sub(f.start).Abs().Seconds()
+	m[metricSinceDrift] = since.Sub(f.reported).Abs().Seconds()
 }

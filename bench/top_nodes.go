@@ -72,26 +72,21 @@ func startFleet(t testing.TB, manager *fakemanager.Manager, nodes int) plantedFa
 	fault := plantedFault{workload: fleetWorkloads[len(fleetWorkloads)-1], start: end.Add(-fleetFault)}
 	var workloads []*operatorv1.Workload
 	for _, name := range fleetWorkloads {
-		workloads = append(workloads, &operatorv1.Workload{Namespace: "shop", Name: name, ServicePorts: []*operatorv1.ServicePort{{Service: name}}})
+		ports := []*operatorv1.ServicePort{{Service: name}}
+		workloads = append(workloads, &operatorv1.Workload{Namespace: "shop", Name: name, ServicePorts: ports})
 	}
 	for i := 0; i < nodes && t.Context().Err() == nil; i++ {
 		name := fmt.Sprint("node-", i)
 		node := rowtest.AddNode(t, manager, name)
 		requests, usage := node.StartRequests(), node.Start("requests_pods", usageSchema)
 		for _, w := range workloads {
-			w.PodDetails = append(w.PodDetails, &operatorv1.Pod{Name: w.GetName() + "-" + name, Node: name, State: "ready", Containers: []string{"app"}})
+			pod := &operatorv1.Pod{Name: w.GetName() + "-" + name, Node: name, State: "ready", Containers: []string{"app"}}
+			w.PodDetails = append(w.PodDetails, pod)
 		}
 		// Each route gets one request in each interval, which is the most counts for a number of requests.
 		for at := end.Add(-fleetPast); at.Before(end); at = at.Add(fleetStep) {
 			for route := range fleetRoutes {
-				r := rowtest.Request{
-					Time: at.Add(time.Duration(random.Int64N(int64(fleetStep)))), Latency: time.Duration(10e6 + random.Int64N(20e6)),
-					Container: "app", Operation: "GET", Route: fmt.Sprint("/route", route), Status: "200",
-				}
-				if route == 0 && r.Time.After(fault.start) && random.IntN(fleetFailEvery) == 0 {
-					r.Status, r.Outcome = "500", "error"
-				}
-				addChain(requests, name, r, fleetWorkloads, "")
+				addChain(requests, name, newFleetRequest(random, at, route, fault.start), fleetWorkloads, "")
 			}
 			for _, w := range fleetWorkloads {
 				usage.Add(at.Add(fleetStep), "shop", w, w+"-"+name, "app", int(fleetStep), random.IntN(1e8), 1<<26)
@@ -105,6 +100,19 @@ func startFleet(t testing.TB, manager *fakemanager.Manager, nodes int) plantedFa
 	return fault
 }
 
+// newFleetRequest returns a request for a route in the interval that begins at the given time. After faultStart,
+// some requests for the first route fail.
+func newFleetRequest(random *rand.Rand, at time.Time, route int, faultStart time.Time) rowtest.Request {
+	r := rowtest.Request{
+		Time: at.Add(time.Duration(random.Int64N(int64(fleetStep)))), Latency: time.Duration(10e6 + random.Int64N(20e6)),
+		Container: "app", Operation: "GET", Route: fmt.Sprint("/route", route), Status: "200",
+	}
+	if route == 0 && r.Time.After(faultStart) && random.IntN(fleetFailEvery) == 0 {
+		r.Status, r.Outcome = "500", "error"
+	}
+	return r
+}
+
 // addChain adds the rows of a request that passes through the pods of some workloads on one node.
 func addChain(m *rowtest.Module, node string, r rowtest.Request, chain []string, caller string) {
 	r.Workload, r.Pod, r.PeerWorkload = "shop/"+chain[0], chain[0]+"-"+node, caller
@@ -112,7 +120,8 @@ func addChain(m *rowtest.Module, node string, r rowtest.Request, chain []string,
 		inner := r
 		inner.Time, inner.Latency = r.Time.Add(time.Millisecond), r.Latency-2*time.Millisecond
 		addChain(m, node, inner, chain[1:], r.Workload)
-		inner.Client, inner.PeerWorkload, inner.PeerService, inner.PeerAddress = true, "", "shop/"+chain[1], fmt.Sprintf("10.96.0.%d:80", len(chain))
+		inner.Client, inner.PeerWorkload = true, ""
+		inner.PeerService, inner.PeerAddress = "shop/"+chain[1], fmt.Sprintf("10.96.0.%d:80", len(chain))
 		m.AddRequests(1, inner)
 	}
 	m.AddRequests(1, r)

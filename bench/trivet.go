@@ -56,9 +56,15 @@ func newTrivet(o trivetOptions) (*trivetStore, error) {
 		return nil, err
 	}
 	// One identity simulates many clients, so disable the limits for each identity.
-	defaults := cluster.ConfigFile{RaftMultiplier: o.multiplier, AllowWithoutPolicies: true, Limits: listener.Limits{CallsPerSecond: -1, ConnectionsPerIdentity: -1}}
+	defaults := cluster.ConfigFile{
+		RaftMultiplier:       o.multiplier,
+		AllowWithoutPolicies: true,
+		Limits:               listener.Limits{CallsPerSecond: -1, ConnectionsPerIdentity: -1},
+	}
 	t := &trivetStore{
-		store:   store{dialect: trivetDialect{}, name: cmp.Or(o.name, "trivet"), desc: "mutual TLS everywhere, log synced to disk", topo: topo},
+		store: store{
+			dialect: trivetDialect{}, name: cmp.Or(o.name, "trivet"), desc: "mutual TLS everywhere, log synced to disk", topo: topo,
+		},
 		cluster: &launch.Cluster{Exe: o.exe, Dir: o.dir, Defaults: defaults},
 	}
 	t.servers, err = t.cluster.NewServers(numServers, func(i int, s *launch.Server) error {
@@ -133,7 +139,8 @@ func (t *trivetStore) raiseLimits(ctx context.Context) error {
 	}
 	defer closeAll()
 	_, err = ops[0].SetLimits(ctx, &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{
-		SessionsPerIdentity: noLimit, InterceptsPerIdentity: noLimit, InterceptsPerNamespace: noLimit, WorkloadsPerNode: noLimit, AgentsPerNode: noLimit,
+		SessionsPerIdentity: noLimit, InterceptsPerIdentity: noLimit, InterceptsPerNamespace: noLimit,
+		WorkloadsPerNode: noLimit, AgentsPerNode: noLimit,
 	}}, grpc.WaitForReady(true))
 	if err != nil {
 		return fmt.Errorf("raise limits: %w", err)

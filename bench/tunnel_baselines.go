@@ -57,7 +57,8 @@ func (t *testbed) startSSH(ctx context.Context) error {
 func (t *testbed) startChisel(ctx context.Context) error {
 	server := t.addrs[1]
 	t.entry = t.addrs[2]
-	if err := t.startDaemon(ctx, roleNode, server, "chisel", "server", "--reverse", "--host", "127.0.0.1", "--port", formatPort(server)); err != nil {
+	err := t.startDaemon(ctx, roleNode, server, "chisel", "server", "--reverse", "--host", "127.0.0.1", "--port", formatPort(server))
+	if err != nil {
 		return err
 	}
 	return t.startDaemon(ctx, roleClient, t.entry, "chisel", "client", server, "R:"+t.entry+":"+t.local)
@@ -67,7 +68,9 @@ func (t *testbed) startChisel(ctx context.Context) error {
 func (t *testbed) startFrp(ctx context.Context) error {
 	server := t.addrs[1]
 	t.entry = t.addrs[2]
-	if err := t.startDaemon(ctx, roleNode, server, "frps", "--bind_addr", "127.0.0.1", "--proxy_bind_addr", "127.0.0.1", "--bind_port", formatPort(server)); err != nil {
+	err := t.startDaemon(ctx, roleNode, server, "frps",
+		"--bind_addr", "127.0.0.1", "--proxy_bind_addr", "127.0.0.1", "--bind_port", formatPort(server))
+	if err != nil {
 		return err
 	}
 	return t.startDaemon(ctx, roleClient, t.entry, "frpc", "tcp", "--proxy_name", benchName,
@@ -112,7 +115,8 @@ func (t *testbed) startProxiedSample(ctx context.Context) error {
 		return err
 	}
 	if t.subject == subjectNginx {
-		return t.startConfigured(ctx, roleNode, t.entry, fmt.Sprintf(nginxProxyConfig, sample, t.entry), "nginx", "-p", t.dir, "-e", "stderr", "-c")
+		config := fmt.Sprintf(nginxProxyConfig, sample, t.entry)
+		return t.startConfigured(ctx, roleNode, t.entry, config, "nginx", "-p", t.dir, "-e", "stderr", "-c")
 	}
 	self, err := os.Executable()
 	if err != nil {

@@ -112,8 +112,9 @@ var (
 )
 
 var (
-	requestMetrics = slices.Concat([]column{{metricRate, "/s"}, {metricFailed, ""}, {metricCPUPerRequest, "us"}}, perRole(metricCPUPerRequest, "us"))
-	bulkMetrics    = slices.Concat([]column{{metricRate, "Gbit/s"}, {metricCPUPerGiB, "s/GiB"}}, perRole(metricCPUPerGiB, "s/GiB"),
+	requestMetrics = slices.Concat([]column{{metricRate, "/s"}, {metricFailed, ""}, {metricCPUPerRequest, "us"}},
+		perRole(metricCPUPerRequest, "us"))
+	bulkMetrics = slices.Concat([]column{{metricRate, "Gbit/s"}, {metricCPUPerGiB, "s/GiB"}}, perRole(metricCPUPerGiB, "s/GiB"),
 		[]column{{metricVersusAlone, ""}, {metricFairness, ""}})
 
 	noFailures   = atMost(metricFailed, 0)

@@ -151,7 +151,10 @@ func (t *testbed) measureUnmatched(ctx context.Context, callers []sendFunc, wind
 		}
 	}
 	cpu := after[roleNode].cpu - before[roleNode].cpu
-	return measurement{metricRate: requests / window.Seconds(), roleNode.metric(metricCPUPerRequest): float64(cpu.Microseconds()) / requests}, nil
+	return measurement{
+		metricRate:                           requests / window.Seconds(),
+		roleNode.metric(metricCPUPerRequest): float64(cpu.Microseconds()) / requests,
+	}, nil
 }
 
 // sendUnmatched runs all callers for d and returns the number of requests.

@@ -76,11 +76,13 @@ func compareDownloads(mebibytes int) tunnelLoad {
 		}
 		defer serveZeros(local, mebibytes)()
 		download := func(subcommand, address string) (float64, error) {
-			speed, err := t.runForNumber(ctx, subcommand, "curl", "-fsS", "--noproxy", "*", "-o", "/dev/null", "-w", `result=%{speed_download}\n`, address)
+			speed, err := t.runForNumber(ctx, subcommand,
+				"curl", "-fsS", "--noproxy", "*", "-o", "/dev/null", "-w", `result=%{speed_download}\n`, address)
 			return speed * 8 / 1e9, err
 		}
 		out, outErr := download("run --network namespace", inPod.Addr().String())
-		in, inErr := download(fmt.Sprintf("intercept --name download --all --port %d:%d", local.Addr().(*net.TCPAddr).Port, downloadPort), fmt.Sprint(podIP, ":", downloadPort))
+		intercept := fmt.Sprintf("intercept --name download --all --port %d:%d", local.Addr().(*net.TCPAddr).Port, downloadPort)
+		in, inErr := download(intercept, fmt.Sprint(podIP, ":", downloadPort))
 		return measurement{metricRate: out, metricInboundRate: in, metricRunRatio: out / in}, errors.Join(outErr, inErr)
 	}
 }

@@ -174,25 +174,36 @@ func timeRoundTrips(conns []*net.TCPConn, size int, window time.Duration) (measu
 	micros := make([][]float64, len(conns))
 	var g errgroup.Group
 	for i, c := range conns {
-		g.Go(func() error {
-			buf := make([]byte, size)
-			for start := time.Now(); start.Before(end); start = time.Now() {
-				if _, err := c.Write(buf); err != nil {
-					return err
-				}
-				if _, err := io.ReadFull(c, buf); err != nil {
-					return err
-				}
-				if now := time.Now(); now.After(warm) {
-					micros[i] = append(micros[i], now.Sub(start).Seconds()*1e6)
-				}
-			}
-			return nil
+		g.Go(func() (err error) {
+			micros[i], err = repeatRoundTrips(c, size, warm, end)
+			return err
 		})
 	}
 	err := g.Wait()
 	all := slices.Concat(micros...)
-	return measurement{metricRate: float64(len(all)) / window.Seconds(), metricP50: percentile(all, 50), metricP99: percentile(all, 99)}, err
+	return measurement{
+		metricRate: float64(len(all)) / window.Seconds(),
+		metricP50:  percentile(all, 50),
+		metricP99:  percentile(all, 99),
+	}, err
+}
+
+// repeatRoundTrips sends echo requests until end. It returns the microseconds of each that ended after warm,
+// even if a later one fails.
+func repeatRoundTrips(c *net.TCPConn, size int, warm, end time.Time) (micros []float64, _ error) {
+	buf := make([]byte, size)
+	for start := time.Now(); start.Before(end); start = time.Now() {
+		if _, err := c.Write(buf); err != nil {
+			return micros, err
+		}
+		if _, err := io.ReadFull(c, buf); err != nil {
+			return micros, err
+		}
+		if now := time.Now(); now.After(warm) {
+			micros = append(micros, now.Sub(start).Seconds()*1e6)
+		}
+	}
+	return micros, nil
 }
 
 // pingBesideBulk measures 64 B round trips while another stream saturates the link.
@@ -218,7 +229,11 @@ func pingBesideBulk(direction byte, window time.Duration) tunnelLoad {
 		if err := errors.Join(err, g.Wait()); err != nil {
 			return nil, err
 		}
-		return measurement{metricP99: trips[metricP99] / 1000, metricP50: trips[metricP50] / 1000, metricBulkRate: bulk[metricRate] * 1000}, nil
+		return measurement{
+			metricP99:      trips[metricP99] / 1000,
+			metricP50:      trips[metricP50] / 1000,
+			metricBulkRate: bulk[metricRate] * 1000,
+		}, nil
 	}
 }
 

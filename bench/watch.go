@@ -62,14 +62,20 @@ type watchKind struct {
 }
 
 var (
-	deltaWatch = watchKind{"deltas (Telepresence 2.30)", func(ctx context.Context, c managersvc.ManagerClient, s *manager.SessionInfo) (func() error, error) {
-		w, err := c.WatchAgentsDelta(ctx, s)
-		return func() error { _, err := w.Recv(); return err }, err
-	}}
-	snapshotWatch = watchKind{"snapshots (Telepresence 2.20)", func(ctx context.Context, c managersvc.ManagerClient, s *manager.SessionInfo) (func() error, error) {
-		w, err := c.WatchAgents(ctx, s)
-		return func() error { _, err := w.Recv(); return err }, err
-	}}
+	deltaWatch = watchKind{
+		name: "deltas (Telepresence 2.30)",
+		open: func(ctx context.Context, c managersvc.ManagerClient, s *manager.SessionInfo) (func() error, error) {
+			w, err := c.WatchAgentsDelta(ctx, s)
+			return func() error { _, err := w.Recv(); return err }, err
+		},
+	}
+	snapshotWatch = watchKind{
+		name: "snapshots (Telepresence 2.20)",
+		open: func(ctx context.Context, c managersvc.ManagerClient, s *manager.SessionInfo) (func() error, error) {
+			w, err := c.WatchAgents(ctx, s)
+			return func() error { _, err := w.Recv(); return err }, err
+		},
+	}
 )
 
 func (o WatchOptions) measure(ctx context.Context, kind watchKind, res *Result) (err error) {
@@ -119,7 +125,9 @@ func (o WatchOptions) measure(ctx context.Context, kind watchKind, res *Result) 
 	row := res.Add(name, "delivery, p99", "ms", p99)
 	res.Add(name, "delivery, max", "ms", last)
 	res.Add(name, "server CPU per change", "s", []float64{(cpu1 - cpu0).Seconds() / float64(o.Changes)})
-	res.Targets = append(res.Targets, Target{Name: "p99, " + kind.name, Want: "< 500 ms", Got: row.Median, Met: row.Median < deliveryTargetMillis})
+	res.Targets = append(res.Targets, Target{
+		Name: "p99, " + kind.name, Want: "< 500 ms", Got: row.Median, Met: row.Median < deliveryTargetMillis,
+	})
 	return nil
 }
 
@@ -145,10 +153,9 @@ func (a *watcherGroup) createAgents(ctx context.Context) (change func(context.Co
 	}
 	m := managersvc.NewManagerClient(cc)
 	arrive := func(ctx context.Context, i, port int) error {
-		_, err := m.ArriveAsAgent(ctx, &manager.AgentInfo{
-			Name: workloadName(i), Namespace: namespace, Kind: "Deployment", PodName: workloadName(i) + "-0", PodUid: podUID(i), PodIp: "10.0.0.5", ApiPort: int32(port),
-			Product: product, Version: version, Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: product, Version: version}},
-		})
+		info := newAgentInfo(i)
+		info.ApiPort = int32(port)
+		_, err := m.ArriveAsAgent(ctx, info)
 		return err
 	}
 	for i := range watchedAgents {
@@ -179,9 +186,7 @@ func (a *watcherGroup) startWatches(ctx context.Context, o WatchOptions, kind wa
 	defer done()
 	return forEach(fill, o.Watchers, func(_ context.Context, i int) error {
 		m := managersvc.NewManagerClient(conns[i%len(conns)])
-		s, err := m.ArriveAsClient(ctx, &manager.ClientInfo{
-			Name: fmt.Sprintf("watcher-%d", i), InstallId: fmt.Sprintf("install-%d", i), Product: product, Version: version, Namespace: namespace,
-		}, grpc.WaitForReady(true))
+		s, err := m.ArriveAsClient(ctx, newClientInfo("watcher", i, version), grpc.WaitForReady(true))
 		if err != nil {
 			return err
 		}
@@ -192,17 +197,20 @@ func (a *watcherGroup) startWatches(ctx context.Context, o WatchOptions, kind wa
 		if err := recv(); err != nil {
 			return err
 		}
-		a.wg.Go(func() {
-			for recv() == nil {
-				select {
-				case a.delivered <- time.Now():
-				case <-ctx.Done():
-					return
-				}
-			}
-		})
+		a.wg.Go(func() { a.recordDeliveries(ctx, recv) })
 		return nil
 	})
+}
+
+// recordDeliveries reports the arrival time of each message until the watch ends.
+func (a *watcherGroup) recordDeliveries(ctx context.Context, recv func() error) {
+	for recv() == nil {
+		select {
+		case a.delivered <- time.Now():
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // collectLatencies waits for n deliveries and returns their latencies in

@@ -104,8 +104,10 @@ func (n *Nodes) connect(ctx context.Context, i int) error {
 		return err
 	}
 	pool, err := serverpool.New(serverpool.Config{
-		Servers: slices.Concat(n.servers[first:], n.servers[:first]), Credentials: serverpool.MutualTLS(pki.NewSource(creds)), Dialer: n.dialer,
-		Heartbeats: true,
+		Servers:     slices.Concat(n.servers[first:], n.servers[:first]),
+		Credentials: serverpool.MutualTLS(pki.NewSource(creds)),
+		Dialer:      n.dialer,
+		Heartbeats:  true,
 	})
 	if err != nil {
 		return err

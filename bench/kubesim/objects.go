@@ -106,13 +106,18 @@ func (o *Objects) createNamespace(ctx context.Context, i int) error {
 func (o *Objects) createDeployment(ctx context.Context, i int) error {
 	namespace, name := simName(i/deploymentsPerNamespace), fmt.Sprint("app-", i)
 	labels := map[string]string{"app": name}
+	probe := corev1.ProbeHandler{HTTPGet: &corev1.HTTPGetAction{Path: "/healthz", Port: intstr.FromString("http")}}
+	app := corev1.Container{
+		Name: "app", Image: "example.com/app:1", Ports: []corev1.ContainerPort{{Name: "http", ContainerPort: 8080}},
+		Env:            []corev1.EnvVar{{Name: "DATABASE_URL", Value: "postgres://db/" + name}},
+		ReadinessProbe: &corev1.Probe{ProbeHandler: probe},
+	}
 	d := &appsv1.Deployment{ObjectMeta: metav1.ObjectMeta{Name: name}, Spec: appsv1.DeploymentSpec{
 		Replicas: new(int32(replicas)), Selector: &metav1.LabelSelector{MatchLabels: labels},
-		Template: corev1.PodTemplateSpec{ObjectMeta: metav1.ObjectMeta{Labels: labels}, Spec: corev1.PodSpec{Containers: []corev1.Container{{
-			Name: "app", Image: "example.com/app:1", Ports: []corev1.ContainerPort{{Name: "http", ContainerPort: 8080}},
-			Env:            []corev1.EnvVar{{Name: "DATABASE_URL", Value: "postgres://db/" + name}},
-			ReadinessProbe: &corev1.Probe{ProbeHandler: corev1.ProbeHandler{HTTPGet: &corev1.HTTPGetAction{Path: "/healthz", Port: intstr.FromString("http")}}},
-		}}}},
+		Template: corev1.PodTemplateSpec{
+			ObjectMeta: metav1.ObjectMeta{Labels: labels},
+			Spec:       corev1.PodSpec{Containers: []corev1.Container{app}},
+		},
 	}}
 	if err := o.Client.Create(ctx, deployments, namespace, d); err != nil {
 		return err
@@ -196,7 +201,10 @@ func (o *Objects) Delete(ctx context.Context) error {
 			return o.deletion(kube.Nodes).Name(simName(i)).Do(ctx).Error()
 		}),
 		forEach(ctx, o.namespaceCount(), func(ctx context.Context, i int) error {
-			return errors.Join(o.deletion(namespaces).Name(simName(i)).Do(ctx).Error(), o.deletion(kube.Pods).Namespace(simName(i)).Do(ctx).Error())
+			return errors.Join(
+				o.deletion(namespaces).Name(simName(i)).Do(ctx).Error(),
+				o.deletion(kube.Pods).Namespace(simName(i)).Do(ctx).Error(),
+			)
 		}))
 }
 
