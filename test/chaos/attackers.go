@@ -45,7 +45,8 @@ func (r *run) expose(hosts ...*netsim.Host) (err error) {
 		}
 		r.onClose(a.ns.Close)
 		if err := a.ns.Do(func() error {
-			return addRoute("lo", netlink.Route{Dst: attackerSubnet, Type: unix.RTN_LOCAL, Table: unix.RT_TABLE_LOCAL, Scope: netlink.SCOPE_HOST})
+			local := netlink.Route{Dst: attackerSubnet, Type: unix.RTN_LOCAL, Table: unix.RT_TABLE_LOCAL, Scope: netlink.SCOPE_HOST}
+			return addRoute("lo", local)
 		}); err != nil {
 			return err
 		}

@@ -36,8 +36,14 @@ var Raft = &Suite{
 		{name: "freeze-all", about: "freeze all servers, led by %s", aim: atAll, run: (*run).freezeAll, rootless: true},
 		{name: "restart", about: "restart %s", run: (*run).restartOne, rootless: true},
 		{name: "rolling-restart", about: "restart all servers in turn, led by %s", aim: atAll, run: (*run).restartInTurn, rootless: true},
-		{name: "transfer-storm", about: "move the leadership again and again, starting at %s", aim: atAll, run: (*run).transferRepeatedly, rootless: true},
-		{name: "clock-jump", about: "set the clock of %s wrong, and ask it to lead", run: (*run).jumpClock, needsHooks: true, rootless: true},
+		{
+			name: "transfer-storm", about: "move the leadership again and again, starting at %s",
+			aim: atAll, run: (*run).transferRepeatedly, rootless: true,
+		},
+		{
+			name: "clock-jump", about: "set the clock of %s wrong, and ask it to lead",
+			run: (*run).jumpClock, needsHooks: true, rootless: true,
+		},
 		{name: "asymmetric", about: "cut off %s in one direction", run: (*run).partitionOneWay},
 		{name: "bridge", about: "cut one link of %s", run: (*run).partitionPair},
 		{name: "loss", about: "drop packets between all servers, led by %s", aim: atAll, run: (*run).losePackets},
@@ -55,9 +61,12 @@ var Raft = &Suite{
 		{name: "remove-and-add", about: "remove %s, and add it again", run: (*run).removeAndAdd, rootless: true},
 		{name: "replace", about: "wipe and replace %s", aim: atFollower, run: (*run).replaceFollower, rootless: true},
 	},
-	bugs: []planted.Bug{planted.LostWrite, planted.StaleRead, planted.DroppedByte, planted.EarlyExpiry, planted.SkippedEvent, planted.DoubleApply},
+	bugs: []planted.Bug{
+		planted.LostWrite, planted.StaleRead, planted.DroppedByte, planted.EarlyExpiry, planted.SkippedEvent, planted.DoubleApply,
+	},
 	required: []string{
-		"linearizable", "revisions", "one winner", "exactly once", check.NoLostWrite, check.NoStaleRead, "watch", "snapshots", "expiry", "digests",
+		"linearizable", "revisions", "one winner", "exactly once", check.NoLostWrite, check.NoStaleRead,
+		"watch", "snapshots", "expiry", "digests",
 		countRequests, countExchanges,
 	},
 	server: cluster.ConfigFile{
@@ -186,7 +195,8 @@ func (r *run) hold(ctx context.Context) error {
 // extending the fault if necessary.
 func (r *run) holdAvailable(ctx context.Context) error {
 	if !r.writes.await(ctx, r.now(), minWrites, availableTimeout) {
-		return &Violation{CheckAvailability, fmt.Sprintf("fewer than %d writes acknowledged within %s despite a healthy majority", minWrites, availableTimeout)}
+		message := fmt.Sprintf("fewer than %d writes acknowledged within %s despite a healthy majority", minWrites, availableTimeout)
+		return &Violation{CheckAvailability, message}
 	}
 	r.count(string(CheckAvailability), 1)
 	return r.hold(ctx)

@@ -86,7 +86,9 @@ func (d *dialer) dial(server int, source *pki.Source) *grpc.ClientConn {
 			return launch.Dial(ctx, d.from, address)
 		}),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 200 * time.Millisecond},
+			Backoff: backoff.Config{
+				BaseDelay: 20 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 200 * time.Millisecond,
+			},
 			MinConnectTimeout: time.Second,
 		}),
 		// The keepalive timeout also sets TCP_USER_TIMEOUT, which detects partitions.

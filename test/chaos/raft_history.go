@@ -127,7 +127,8 @@ func (r *run) readDigests(ctx context.Context) (states []check.State, err error)
 			return nil, fmt.Errorf("get state digest of %s: %w", s.Name, err)
 		}
 		states = append(states, check.State{
-			Server: i, Revision: d.GetRevision(), Schema: d.GetSchema(), Digest: hex.EncodeToString(d.GetDigest()), Rows: map[string]check.Row{},
+			Server: i, Revision: d.GetRevision(), Schema: d.GetSchema(), Digest: hex.EncodeToString(d.GetDigest()),
+			Rows: map[string]check.Row{},
 		})
 		if d.GetRevision() != states[0].Revision {
 			return nil, fmt.Errorf("servers are at revisions %d and %d", states[0].Revision, d.GetRevision())

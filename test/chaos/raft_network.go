@@ -160,7 +160,8 @@ func (r *run) snapshotInPartition(ctx context.Context) error {
 		}
 		return nil
 	}
-	if err := r.withRule(ctx, r.peerLinks(s), cut, steps(r.holdAvailable, flood, r.within(snapshotTimeout, CheckFault, compacted))); err != nil {
+	during := steps(r.holdAvailable, flood, r.within(snapshotTimeout, CheckFault, compacted))
+	if err := r.withRule(ctx, r.peerLinks(s), cut, during); err != nil {
 		return err
 	}
 	return r.within(healTimeout, CheckRecovery, logged)(ctx)

@@ -26,7 +26,11 @@ type promise struct {
 // a wrong history can keep a cluster from recovering.
 var promises = []promise{
 	{CheckProcesses, "no process exits by itself", "A process exited by itself"},
-	{CheckSupervision, "every crashed or blocked actor is reported, and no other fails", "An actor failed without a cause, or without a report"},
+	{
+		CheckSupervision,
+		"every crashed or blocked actor is reported, and no other fails",
+		"An actor failed without a cause, or without a report",
+	},
 	{CheckBytes, "every byte through the intercept arrives unchanged", "A tunnel lost or changed bytes"},
 	{check.NoLostWrite, "no acknowledged write is lost", "An acknowledged write was lost"},
 	{"exactly once", "a retried write applies once", "A retried write was applied twice"},
@@ -43,7 +47,11 @@ var promises = []promise{
 	{CheckAvailability, "a majority keeps accepting writes", "A majority of the servers accepted no writes"},
 	{CheckRecovery, "all servers catch up after a fault", "The cluster did not recover"},
 	{CheckCommands, "an operator's commands succeed", "A command failed"},
-	{CheckFault, "faults whose effect is not certain, such as a freeze, are seen to take effect", "A fault could not be injected or repaired"},
+	{
+		CheckFault,
+		"faults whose effect is not certain, such as a freeze, are seen to take effect",
+		"A fault could not be injected or repaired",
+	},
 }
 
 // rank returns the index of c in promises, or their number.
@@ -81,7 +89,8 @@ func (r *Result) describeLoad() (lines []string) {
 		requests = fmt.Sprintf("Of %s requests, %s reached the intercept, and the application answered the other %s.",
 			figure.Count(len(r.requests)), figure.Count(served(r.requests)), figure.Count(missed))
 	}
-	lines = append(lines, fmt.Sprintf("The servers acknowledged %s writes. %s One long-lived connection echoed %s messages, and each was checked.",
+	lines = append(lines, fmt.Sprintf("The servers acknowledged %s writes. %s "+
+		"One long-lived connection echoed %s messages, and each was checked.",
 		figure.Count(served(r.writes)), requests, figure.Count(r.Counts[countExchanges])))
 	if n := r.Counts[countRollouts]; n > 0 {
 		lines[0] += fmt.Sprintf(" A module was rolled out %d times.", n)
@@ -100,7 +109,8 @@ func (r *Result) describeLoad() (lines []string) {
 			}
 		}
 		if longest > 0 {
-			lines = append(lines, fmt.Sprintf("The longest time without %s was %s, in %s: %s.", kind.name, figure.Duration(longest), worst.label(), worst.About))
+			lines = append(lines, fmt.Sprintf("The longest time without %s was %s, in %s: %s.",
+				kind.name, figure.Duration(longest), worst.label(), worst.About))
 		}
 	}
 	return lines
@@ -132,7 +142,8 @@ func (r *Result) tabulateChecks() [][]figure.Cell {
 			continue // describeLoad has it
 		}
 		if messages := found[key]; messages != nil {
-			broken = append(broken, []figure.Cell{{Text: "BROKEN", Tone: figure.Bad}, {Text: count}, {Text: name + ": " + strings.Join(strings.Fields(messages[0]), " ")}})
+			text := name + ": " + strings.Join(strings.Fields(messages[0]), " ")
+			broken = append(broken, []figure.Cell{{Text: "BROKEN", Tone: figure.Bad}, {Text: count}, {Text: text}})
 		} else if r.Counts[key] > 0 {
 			kept = append(kept, []figure.Cell{{Text: "ok", Tone: figure.Good}, {Text: count}, {Text: name}})
 		}
@@ -158,7 +169,8 @@ func (r *Result) tabulateSteps() [][]figure.Cell {
 // listNotes says how fast denials were, and where the run's files are.
 func (r *Result) listNotes() (notes []string) {
 	if len(r.Denials) > 0 {
-		notes = append(notes, fmt.Sprintf("Denials took effect in %s to %s (promised: %s).", slices.Min(r.Denials), slices.Max(r.Denials), revocationBound))
+		notes = append(notes, fmt.Sprintf("Denials took effect in %s to %s (promised: %s).",
+			slices.Min(r.Denials), slices.Max(r.Denials), revocationBound))
 	}
 	if !r.Passed() {
 		notes = append(notes, fmt.Sprintf("The run ended in %s. The logs and the history are in %s.", r.Step, r.Dir))
@@ -195,12 +207,16 @@ func (r *Result) Page(command string) figure.Page {
 		Verdict: r.verdict(), Bad: !r.Passed(), Command: command, Figure: r.draw(),
 		Summary: []figure.Section{{Paragraphs: append(r.describeLoad(), r.describeSkipped()...)}, {Table: r.tabulateChecks()}},
 		Details: []figure.Section{{Heading: "Faults", Table: r.tabulateSteps(), Paragraphs: []string{
-			"The writers are plain gRPC clients that pick any server and wait a second for it, so even a silent follower can hold them all up for that long.",
-			"The waits are the longest gaps between two successes. A recovery lasts from the repair until all servers have caught up and the intercept works.",
+			"The writers are plain gRPC clients that pick any server and wait a second for it, " +
+				"so even a silent follower can hold them all up for that long.",
+			"The waits are the longest gaps between two successes. " +
+				"A recovery lasts from the repair until all servers have caught up and the intercept works.",
 		}}, {Paragraphs: r.listNotes()}},
 	}
 	if r.illegalHistory != "" {
-		p.Details = slices.Insert(p.Details, 0, figure.Section{Heading: "The first history that is not linearizable", Frame: r.illegalHistory})
+		p.Details = slices.Insert(p.Details, 0, figure.Section{
+			Heading: "The first history that is not linearizable", Frame: r.illegalHistory,
+		})
 	}
 	return p
 }

@@ -155,16 +155,7 @@ func (r *run) perform(ctx context.Context, kinds []faultKind) error {
 // random order, and then endless random permutations of kinds, which begin with the others.
 func schedule(seed uint64, kinds []faultKind) iter.Seq2[int, faultKind] {
 	return func(yield func(int, faultKind) bool) {
-		var mains, others []faultKind
-		for _, k := range kinds {
-			if !k.main {
-				others = append(others, k)
-				continue
-			}
-			for _, k.aim = range []aim{atLeader, atFollower} {
-				mains = append(mains, k)
-			}
-		}
+		mains, others := splitFaults(kinds)
 		rnd, rounds := rand.New(rand.NewPCG(seed, 0)), [][]faultKind{mains, others, kinds}
 		for n, round := 1, 0; ; round = min(round+1, len(rounds)-1) {
 			for _, i := range rnd.Perm(len(rounds[round])) {
@@ -175,6 +166,20 @@ func schedule(seed uint64, kinds []faultKind) iter.Seq2[int, faultKind] {
 			}
 		}
 	}
+}
+
+// splitFaults returns each main fault twice, aimed at the leader and at a follower, and the other faults.
+func splitFaults(kinds []faultKind) (mains, others []faultKind) {
+	for _, k := range kinds {
+		if !k.main {
+			others = append(others, k)
+			continue
+		}
+		for _, k.aim = range []aim{atLeader, atFollower} {
+			mains = append(mains, k)
+		}
+	}
+	return mains, others
 }
 
 // countRequired returns the number of steps before which a run does not end.
@@ -290,26 +295,28 @@ func (r *run) repeat(pause time.Duration, f func(context.Context)) {
 // within returns an action that polls until probe succeeds, and violates check if that
 // takes longer than limit. A probe ends the wait by returning a Violation.
 func (r *run) within(limit time.Duration, check Check, probe action) action {
-	return func(ctx context.Context) error {
-		backoff := r.Suite.poll
-		for start := time.Now(); ; {
-			err := probe(ctx)
-			if err == nil {
-				r.count(string(check), 1)
-				if waited := time.Since(start); waited > 5*time.Second {
-					r.logf("  waited %s for %s", waited.Round(time.Second), check)
-				}
-				return nil
+	return func(ctx context.Context) error { return r.pollWithin(ctx, limit, check, probe) }
+}
+
+func (r *run) pollWithin(ctx context.Context, limit time.Duration, check Check, probe action) error {
+	backoff := r.Suite.poll
+	for start := time.Now(); ; {
+		err := probe(ctx)
+		if err == nil {
+			r.count(string(check), 1)
+			if waited := time.Since(start); waited > 5*time.Second {
+				r.logf("  waited %s for %s", waited.Round(time.Second), check)
 			}
-			if errors.As(err, new(*Violation)) {
-				return err
-			}
-			if time.Since(start) > limit {
-				return &Violation{check, fmt.Sprintf("after %s: %v", limit, err)}
-			}
-			if err := errors.Join(r.checkProcesses(), backoff.Wait(ctx)); err != nil {
-				return err
-			}
+			return nil
+		}
+		if errors.As(err, new(*Violation)) {
+			return err
+		}
+		if time.Since(start) > limit {
+			return &Violation{check, fmt.Sprintf("after %s: %v", limit, err)}
+		}
+		if err := errors.Join(r.checkProcesses(), backoff.Wait(ctx)); err != nil {
+			return err
 		}
 	}
 }

@@ -81,7 +81,8 @@ func (r *run) addHost(name string) (*netsim.Host, error) {
 func (r *run) adopt(p *launch.Process) {
 	p.DeathSignal, p.ClearEnv = syscall.SIGKILL, true
 	p.Env = []string{
-		"PATH=" + os.Getenv("PATH"), "TZ=" + cmp.Or(os.Getenv("TZ"), "/etc/localtime"), "USER=" + p.Name, "HOME=" + r.cluster.Path("home", p.Name),
+		"PATH=" + os.Getenv("PATH"), "TZ=" + cmp.Or(os.Getenv("TZ"), "/etc/localtime"),
+		"USER=" + p.Name, "HOME=" + r.cluster.Path("home", p.Name),
 		"TRIVET_CONFIG=" + r.contextFile(p.Name), planted.Variable + "=" + string(r.Plant), r.faultFile(p.Name).Variable(),
 	}
 }

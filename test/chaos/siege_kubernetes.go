@@ -87,7 +87,8 @@ func (r *run) startControlPlane(ctx context.Context) (err error) {
 		return err
 	}
 	etcd := r.newContainer(r.newTool("etcd", "--data-dir", r.cluster.Path("etcd", "data", "db")), 0, etcdQuota)
-	api := r.newContainer(r.newTool("kube-apiserver", "--etcd-servers", "http://127.0.0.1:2379", "--advertise-address", k.host.Addr.String(),
+	api := r.newContainer(r.newTool("kube-apiserver",
+		"--etcd-servers", "http://127.0.0.1:2379", "--advertise-address", k.host.Addr.String(),
 		"--cert-dir", r.cluster.Path("kube-apiserver"), "--token-auth-file", "/run/users.csv", "--authorization-mode", "RBAC",
 		"--service-cluster-ip-range", "10.96.0.0/16", "--allow-privileged", "--feature-gates", "WatchList=false", // see cluster.sh
 		"--service-account-issuer", "https://kubernetes.default.svc.cluster.local",
@@ -133,7 +134,8 @@ func (k *controlPlane) url() string { return "https://" + addressOf(k.host, apiS
 
 func (k *controlPlane) newClient(token string, dial func(context.Context, string) (net.Conn, error)) (*kube.Client, error) {
 	return kube.NewClient(&rest.Config{
-		Host: k.url(), BearerToken: token, TLSClientConfig: rest.TLSClientConfig{CAData: k.ca}, Proxy: http.ProxyURL(nil), WarningHandler: rest.NoWarnings{},
+		Host: k.url(), BearerToken: token, TLSClientConfig: rest.TLSClientConfig{CAData: k.ca},
+		Proxy: http.ProxyURL(nil), WarningHandler: rest.NoWarnings{},
 		Dial: func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) },
 	})
 }
@@ -165,8 +167,8 @@ func (r *run) addKubernetesUser(name string) (*user, error) {
 // from its default lets callers without a grant log in, so that they can do more harm.
 func (r *run) applyChart(ctx context.Context) error {
 	k := &r.kubernetes
-	chart, err := r.runTool(ctx, "helm", "template", kubetest.Namespace, k.tools.Chart(), "-n", kubetest.Namespace, "--kube-version", "1.34.0",
-		"--set", "login.groups={system:authenticated}")
+	chart, err := r.runTool(ctx, "helm", "template", kubetest.Namespace, k.tools.Chart(), "-n", kubetest.Namespace,
+		"--kube-version", "1.34.0", "--set", "login.groups={system:authenticated}")
 	if err != nil {
 		return err
 	}
@@ -209,7 +211,8 @@ func (k *controlPlane) createToken(ctx context.Context, namespace, account strin
 }
 
 func (k *controlPlane) createNamespace(ctx context.Context, name string) error {
-	return k.admin.Create(ctx, corev1.SchemeGroupVersion.WithResource("namespaces"), "", &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name}})
+	ns := &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name}}
+	return k.admin.Create(ctx, corev1.SchemeGroupVersion.WithResource("namespaces"), "", ns)
 }
 
 func (k *controlPlane) createAccount(ctx context.Context, namespace, name string) error {
@@ -230,7 +233,9 @@ func (k *controlPlane) createPod(ctx context.Context, pod *corev1.Pod, host *net
 }
 
 // newChartContainer prepares the container of one of the chart's pods, with its limit and its variables.
-func (r *run) newChartContainer(ctx context.Context, meta metav1.ObjectMeta, spec corev1.PodSpec, host *netsim.Host, volume int64) (*container, *corev1.Pod, error) {
+func (r *run) newChartContainer(
+	ctx context.Context, meta metav1.ObjectMeta, spec corev1.PodSpec, host *netsim.Host, volume int64,
+) (*container, *corev1.Pod, error) {
 	pod := &corev1.Pod{ObjectMeta: meta, Spec: *spec.DeepCopy()}
 	pod.Namespace = kubetest.Namespace
 	if err := r.kubernetes.createPod(ctx, pod, host); err != nil {
@@ -240,7 +245,12 @@ func (r *run) newChartContainer(ctx context.Context, meta metav1.ObjectMeta, spe
 	args := described.Command[1:]
 	args[len(args)-1] = r.cluster.ConfigPath(pod.Name)
 	c := r.newContainer(r.newProcess(pod.Name, host, args...), described.Resources.Limits.Memory().Value(), volume)
-	fields := map[string]string{"metadata.name": pod.Name, "metadata.uid": string(pod.UID), "status.podIP": pod.Status.PodIP, "spec.nodeName": pod.Spec.NodeName}
+	fields := map[string]string{
+		"metadata.name": pod.Name,
+		"metadata.uid":  string(pod.UID),
+		"status.podIP":  pod.Status.PodIP,
+		"spec.nodeName": pod.Spec.NodeName,
+	}
 	var references []string
 	for _, v := range described.Env {
 		value := strings.NewReplacer(references...).Replace(v.Value)
@@ -260,7 +270,11 @@ func (r *run) newChartContainer(ctx context.Context, meta metav1.ObjectMeta, spe
 
 // chartConfig returns the configuration file of a pod of the chart, with the paths of c.
 func chartConfig(c *container, template corev1.PodTemplateSpec) (file object, err error) {
-	paths := strings.NewReplacer(" /data/", " "+c.volume+"/", " /var/lib/trivet", " "+c.volume+"/node", " /etc/trivet-identity/", " /run/identity/")
+	paths := strings.NewReplacer(
+		" /data/", " "+c.volume+"/",
+		" /var/lib/trivet", " "+c.volume+"/node",
+		" /etc/trivet-identity/", " /run/identity/",
+	)
 	err = yaml.Unmarshal([]byte(paths.Replace(template.Annotations[kube.Group+"/config"])), &file)
 	return file, err
 }
@@ -281,7 +295,8 @@ func (r *run) startChartServers(ctx context.Context) error {
 		}
 		spec, claim := *set.Template.Spec.DeepCopy(), set.VolumeClaimTemplates[0]
 		spec.Volumes = append(spec.Volumes, corev1.Volume{Name: claim.Name})
-		c, _, err := r.newChartContainer(ctx, metav1.ObjectMeta{Name: name, Labels: set.Template.Labels}, spec, host, claim.Spec.Resources.Requests.Storage().Value())
+		meta := metav1.ObjectMeta{Name: name, Labels: set.Template.Labels}
+		c, _, err := r.newChartContainer(ctx, meta, spec, host, claim.Spec.Resources.Requests.Storage().Value())
 		if err != nil {
 			return err
 		}
@@ -335,7 +350,8 @@ func (r *run) startChartNode(ctx context.Context) error {
 		return err
 	}
 	token, tokenErr := k.createToken(ctx, pod.Namespace, pod.Spec.ServiceAccountName, authenticationv1.TokenRequestSpec{
-		Audiences: []string{kube.TokenAudience}, BoundObjectRef: &authenticationv1.BoundObjectReference{APIVersion: "v1", Kind: "Pod", Name: pod.Name},
+		Audiences:      []string{kube.TokenAudience},
+		BoundObjectRef: &authenticationv1.BoundObjectReference{APIVersion: "v1", Kind: "Pod", Name: pod.Name},
 	})
 	file, err := chartConfig(c, template)
 	if err := errors.Join(tokenErr, err); err != nil {
@@ -350,7 +366,11 @@ func (r *run) startChartNode(ctx context.Context) error {
 	// The node shares its cgroups, except for memory, and its PID 1 with this machine. No module runs.
 	delete(file, "ownCgroup")
 	delete(file["modules"].(object), "network")
-	if err := errors.Join(config.Save(workloads, object{"workloads": []object{web}}, 0o600), r.cluster.SaveConfig(name, file), r.startContainer(c)); err != nil {
+	if err := errors.Join(
+		config.Save(workloads, object{"workloads": []object{web}}, 0o600),
+		r.cluster.SaveConfig(name, file),
+		r.startContainer(c),
+	); err != nil {
 		return err
 	}
 	n.Process, n.stateDir = c.Process, filepath.Join(c.mountedVolume(), "node")
@@ -362,7 +382,8 @@ func (r *run) startChartNode(ctx context.Context) error {
 // createWorkload creates a pod without a controller, and returns its entry for a node's file.
 func (k *controlPlane) createWorkload(ctx context.Context, namespace, name, node string, host *netsim.Host) (object, error) {
 	pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: corev1.PodSpec{
-		NodeName: node, Containers: []corev1.Container{{Name: "app", Image: "app", Ports: []corev1.ContainerPort{{ContainerPort: filterPort}}}},
+		NodeName:   node,
+		Containers: []corev1.Container{{Name: "app", Image: "app", Ports: []corev1.ContainerPort{{ContainerPort: filterPort}}}},
 	}}
 	err := errors.Join(k.createAccount(ctx, namespace, "default"), k.createPod(ctx, pod, host))
 	entry := describeWorkload(namespace, name, host)

@@ -36,7 +36,7 @@ var (
 
 // serveEcho echoes request bodies and upgraded connections until ctx is done.
 func serveEcho(ctx context.Context, ln net.Listener, name string) {
-	server := &http.Server{ReadHeaderTimeout: time.Hour, Protocols: new(http.Protocols), ErrorLog: log.New(io.Discard, "", 0), Handler: http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+	echo := func(w http.ResponseWriter, req *http.Request) {
 		source, _, _ := net.SplitHostPort(req.RemoteAddr)
 		w.Header().Set(backendHeader, name)
 		w.Header().Set(sourceHeader, source)
@@ -50,7 +50,13 @@ func serveEcho(ctx context.Context, ln net.Listener, name string) {
 		}
 		w.Header().Set(checksumHeader, checksum(body))
 		_, _ = w.Write(body) // the caller reports failures
-	})}
+	}
+	server := &http.Server{
+		Handler:           http.HandlerFunc(echo),
+		ReadHeaderTimeout: time.Hour,
+		Protocols:         new(http.Protocols),
+		ErrorLog:          log.New(io.Discard, "", 0),
+	}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()

@@ -156,8 +156,9 @@ func (r *run) recoversFrom(s *server) action {
 		}
 		r.allow(diverts, isTunneled) // no relay runs during the recovery
 		r.servers = []*server{s}
+		member := strings.TrimSpace(string(id)) + "=" + s.Config.Advertise
 		return sequence(ctx, apply(r.killServer, s),
-			r.command("admin", "server", "recover", "--dir", s.Config.DataDir, strings.TrimSpace(string(id))+"="+s.Config.Advertise, "--force"),
+			r.command("admin", "server", "recover", "--dir", s.Config.DataDir, member, "--force"),
 			apply(r.startServer, s), r.awaitServers)
 	}
 }
@@ -175,12 +176,14 @@ func (r *run) restoreOnFreshServers(ctx context.Context) error {
 		n.mayLoseEvents = true // an empty cluster has no modules
 	}
 	startFresh := func(s *server) error { return errors.Join(os.RemoveAll(s.Config.Credentials), r.startWithPeers(s)) }
-	return sequence(ctx, apply(r.destroyServer, r.servers...), r.diagnoses("address", "be reached"), apply(startFresh, r.servers...), r.awaitServers,
+	return sequence(ctx, apply(r.destroyServer, r.servers...), r.diagnoses("address", "be reached"),
+		apply(startFresh, r.servers...), r.awaitServers,
 		pause(restoreDelay), r.command("admin", "snapshot", "restore", file, "--force"), r.awaitModel, r.useFeatures)
 }
 
 // expireServer restarts a server with an expired certificate, which it must renew itself.
 func (r *run) expireServer(ctx context.Context) error {
 	s := r.pickBusyServer(ctx)
-	return sequence(ctx, apply(r.killServer, s), r.expireCertificate(s.Config.Credentials, pick(r, withinGrace, beyondGrace)), apply(r.startServer, s))
+	expire := r.expireCertificate(s.Config.Credentials, pick(r, withinGrace, beyondGrace))
+	return sequence(ctx, apply(r.killServer, s), expire, apply(r.startServer, s))
 }

@@ -88,7 +88,8 @@ func (r *run) leadWithWrongClock(ctx context.Context) error {
 	datesWrongly := steps(r.makesLeader(wrong), func(ctx context.Context) error { return r.checkTime(ctx, offset) })
 	// The restart makes the server forget the clock of the stopped one.
 	during := steps(apply(r.startServer, wrong), r.awaitServers, r.eventually(CheckFault, datesWrongly))
-	return sequence(ctx, apply(r.killServer, stopped, wrong), r.withClock(offset, during, wrong.Name), apply(r.startServer, stopped), r.recoversTime)
+	return sequence(ctx, apply(r.killServer, stopped, wrong), r.withClock(offset, during, wrong.Name),
+		apply(r.startServer, stopped), r.recoversTime)
 }
 
 func (r *run) makesLeader(s *server) action {
@@ -198,7 +199,8 @@ func (r *run) hangLeaderDisk(ctx context.Context) error {
 		return err
 	}
 	s.mayExit = true
-	return sequence(ctx, r.setsFaults(fault.Faults{StoreHang: true}, s.Name), r.writeKey, r.notices(s.Name), r.serveUsers, r.setsFaults(fault.Faults{}, s.Name))
+	return sequence(ctx, r.setsFaults(fault.Faults{StoreHang: true}, s.Name),
+		r.writeKey, r.notices(s.Name), r.serveUsers, r.setsFaults(fault.Faults{}, s.Name))
 }
 
 // returnAfterRecovery starts the two servers that a recovery has removed, as systemd would.

@@ -101,7 +101,8 @@ func (r *run) installPostgres(ctx context.Context) (err error) {
 			r.wg.Go(func() { r.forwardToPostgres(ctx, conn) })
 		}
 	})
-	return os.WriteFile(r.cluster.Path("postgres.url"), []byte(strings.Replace(r.postgres.URL, r.postgres.Addr, ln.Addr().String(), 1)), 0o600)
+	forwarded := strings.Replace(r.postgres.URL, r.postgres.Addr, ln.Addr().String(), 1)
+	return os.WriteFile(r.cluster.Path("postgres.url"), []byte(forwarded), 0o600)
 }
 
 func (r *run) forwardToPostgres(ctx context.Context, conn net.Conn) {
@@ -160,13 +161,18 @@ func (r *run) installIntercepts(ctx context.Context) error {
 	for _, n := range r.nodes {
 		pod := n.web.Name
 		r.startTraffic(&route{name: "unmatched requests to " + pod, dial: r.dialHost(n.web, filterPort), backend: pod, node: n})
-		r.startTraffic(&route{name: "unintercepted port of " + pod, dial: r.dialHost(n.web, plainPort), backend: pod, source: r.callers.Addr.String()})
+		r.startTraffic(&route{
+			name: "unintercepted port of " + pod, dial: r.dialHost(n.web, plainPort), backend: pod, source: r.callers.Addr.String(),
+		})
 	}
 	return nil
 }
 
 func (r *run) newInterceptRoute(u *user, n *node) *route {
-	return &route{name: "intercept " + u.name + " of " + n.web.Name, dial: r.dialHost(n.web, u.port), backend: u.name, fallback: n.web.Name, node: n, user: u}
+	return &route{
+		name: "intercept " + u.name + " of " + n.web.Name, dial: r.dialHost(n.web, u.port),
+		backend: u.name, fallback: n.web.Name, node: n, user: u,
+	}
 }
 
 func (r *run) dialHost(host *netsim.Host, port int) func(context.Context) (net.Conn, error) {

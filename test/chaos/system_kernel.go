@@ -106,7 +106,8 @@ func (r *run) checkSteering(context.Context) error {
 			}
 		}
 		if !maps.Equal(got, want) {
-			return fmt.Errorf("the kernel steals the ports %v of %s, want %v", slices.Sorted(maps.Keys(got)), n.web.Name, slices.Sorted(maps.Keys(want)))
+			return fmt.Errorf("the kernel steals the ports %v of %s, want %v",
+				slices.Sorted(maps.Keys(got)), n.web.Name, slices.Sorted(maps.Keys(want)))
 		}
 	}
 	return nil

@@ -60,7 +60,8 @@ func (r *run) installModules(ctx context.Context) error {
 // share a kernel, so each of them records every event.
 func (r *run) emitEvent() {
 	info := unix.Siginfo{Signo: int32(eventSignal), Code: -int32(r.modules.lastEvent.Add(1))}
-	if _, _, errno := unix.Syscall(unix.SYS_RT_SIGQUEUEINFO, uintptr(os.Getpid()), uintptr(eventSignal), uintptr(unsafe.Pointer(&info))); errno != 0 {
+	_, _, errno := unix.Syscall(unix.SYS_RT_SIGQUEUEINFO, uintptr(os.Getpid()), uintptr(eventSignal), uintptr(unsafe.Pointer(&info)))
+	if errno != 0 {
 		r.abort(fmt.Errorf("emit an event: %w", errno))
 	}
 }
@@ -192,7 +193,8 @@ func (r *run) checkSink(ctx context.Context, n *node, atLeast int64) error {
 			return err
 		}
 		if stored.N != total {
-			return &Violation{CheckSink, fmt.Sprintf("%s stores %d rows up to event %d, but PostgreSQL has %d", n.Name, stored.N, last, total)}
+			message := fmt.Sprintf("%s stores %d rows up to event %d, but PostgreSQL has %d", n.Name, stored.N, last, total)
+			return &Violation{CheckSink, message}
 		}
 	}
 	r.count(countRows, int(fresh))

@@ -136,9 +136,10 @@ func (r *run) addProxiedPod(ctx context.Context, n *node) (workloads []object, e
 	r.proxyAddress, n.AdminAddr = addresses[1], addresses[2]
 	n.web = &netsim.Host{Name: "web-1", Addr: n.host.Addr}
 	n.config["steal"], n.config["listen"], n.config["admin"] = steal.NameProxy, "127.0.0.1:0", n.AdminAddr
+	ports := []object{{"name": "http", "port": plainPort, "listen": r.proxyAddress, "app": app}}
 	return []object{{"namespace": namespace, "name": "web", "kind": "Deployment", "pods": []object{{
 		"name": n.web.Name, "hostNetwork": true, "ip": n.web.Addr.String(),
-		"containers": []object{{"name": "app", "ports": []object{{"name": "http", "port": plainPort, "listen": r.proxyAddress, "app": app}}}},
+		"containers": []object{{"name": "app", "ports": ports}},
 	}}}}, r.startEcho(ctx, n.web, portOf(app), n.web.Name)
 }
 

@@ -19,9 +19,14 @@ import (
 func (r *run) awaitModel(ctx context.Context) error {
 	checks := []action{r.eventually(CheckStatus, r.checkStatus)}
 	if r.hasQuorum() {
-		checks = append(checks, r.eventually(CheckStatus, r.checkIntercepts), r.eventually(CheckStatus, r.checkModules), r.eventually(CheckWrites, r.checkKeys))
+		checks = append(checks,
+			r.eventually(CheckStatus, r.checkIntercepts),
+			r.eventually(CheckStatus, r.checkModules),
+			r.eventually(CheckWrites, r.checkKeys),
+		)
 	}
-	return sequence(ctx, append(checks, r.eventually(CheckPrograms, r.checkPrograms), r.eventually(CheckSteering, r.checkSteering), r.awaitTraffic)...)
+	checks = append(checks, r.eventually(CheckPrograms, r.checkPrograms), r.eventually(CheckSteering, r.checkSteering), r.awaitTraffic)
+	return sequence(ctx, checks...)
 }
 
 // awaitRepaired waits until nothing is wrong, and then stops permitting damage.
@@ -66,12 +71,14 @@ func (r *run) diagnoses(check, subject string) action {
 
 func (r *run) diagnosesAs(u *user, check, subject string) action {
 	want := fmt.Sprintf("exit 1 and a critical %q finding for %q", check, subject)
-	return r.awaitFinding(u, want, subject, func(f finding, code int) bool { return code == 1 && f.Level == "critical" && f.Check == check })
+	isCritical := func(f finding, code int) bool { return code == 1 && f.Level == "critical" && f.Check == check }
+	return r.awaitFinding(u, want, subject, isCritical)
 }
 
 // notices returns an action that waits until doctor has any complaint that names the subject.
 func (r *run) notices(subject string) action {
-	return r.awaitFinding(r.operator, fmt.Sprintf("a finding for %q", subject), subject, func(f finding, _ int) bool { return f.Level != "ok" })
+	isComplaint := func(f finding, _ int) bool { return f.Level != "ok" }
+	return r.awaitFinding(r.operator, fmt.Sprintf("a finding for %q", subject), subject, isComplaint)
 }
 
 type finding struct{ Target, Check, Level, Message, Hint string }

@@ -192,7 +192,8 @@ func (r *run) checkFallbackReports(context.Context) error {
 		}
 		rt.mu.Unlock()
 		if !diverted.IsZero() && rt.user.events.latest("fallback").Before(diverted) {
-			return fmt.Errorf("%s: the client did not report that a request went to the application at %s", rt.name, diverted.Format(time.StampMilli))
+			return fmt.Errorf("%s: the client did not report that a request went to the application at %s",
+				rt.name, diverted.Format(time.StampMilli))
 		}
 	}
 	return nil

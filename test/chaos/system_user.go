@@ -198,7 +198,8 @@ type output struct {
 }
 
 func (o output) String() string {
-	return fmt.Sprintf("trivet %s: exit %d: %.2000s", strings.Join(o.args, " "), o.code, strings.Join(strings.Fields(o.stderr+o.stdout), " "))
+	text := strings.Join(strings.Fields(o.stderr+o.stdout), " ")
+	return fmt.Sprintf("trivet %s: exit %d: %.2000s", strings.Join(o.args, " "), o.code, text)
 }
 
 // decode parses the JSON output of a command, which must have succeeded.

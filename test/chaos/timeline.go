@@ -126,8 +126,10 @@ func (r *Result) draw() [][]figure.Panel {
 	for _, name := range slices.Sorted(maps.Keys(lanes)) {
 		servers.Lanes = append(servers.Lanes, figure.Lane{Name: name, Upper: lanes[name].Upper, Lower: lanes[name].Lower})
 	}
-	writes.Title, writes.Latency, writes.Series = "Latency of writes", true, r.summarize(r.writes, "not answered")
-	requests.Title, requests.Latency, requests.Series = "Latency of intercepted requests", true, r.summarize(r.requests, "answered by the application")
+	writes.Title, writes.Latency = "Latency of writes", true
+	writes.Series = r.summarize(r.writes, "not answered")
+	requests.Title, requests.Latency = "Latency of intercepted requests", true
+	requests.Series = r.summarize(r.requests, "answered by the application")
 	return [][]figure.Panel{{servers}, {writes}, {requests}}
 }
 

@@ -47,18 +47,36 @@ func TestLinearizable(t *testing.T) {
 			op(check.Get, "", 0, 1), op(check.Put, "a", 2, 5), op(check.Get, "a", 3, 4),
 			cas("a", "b", check.OK, 6, 8), cas("a", "c", check.Conflict, 7, 9), op(check.Get, "b", 10, 11),
 		}},
-		"stale read":                       {ops: []check.Op{op(check.Put, "a", 0, 1), op(check.Put, "b", 2, 3), op(check.Get, "a", 4, 5)}, want: "not linearizable"},
-		"lost write":                       {ops: []check.Op{op(check.Put, "a", 0, 1), op(check.Get, "", 2, 3)}, want: "not linearizable"},
-		"write applied twice":              {ops: []check.Op{op(check.Put, "a", 0, 1), op(check.Put, "b", 2, 3), op(check.Get, "b", 4, 5), op(check.Get, "a", 6, 7)}, want: "not linearizable"},
-		"two winners":                      {ops: []check.Op{op(check.Put, "a", 0, 1), cas("a", "b", check.OK, 2, 3), cas("a", "c", check.OK, 4, 5)}, want: "not linearizable"},
-		"applied CAS reported as conflict": {ops: []check.Op{op(check.Put, "a", 0, 1), cas("a", "b", check.Conflict, 2, 3), op(check.Get, "b", 4, 5)}, want: "not linearizable"},
-		"unknown write applied":            {ops: []check.Op{unknown(op(check.Put, "a", 0, 0)), op(check.Get, "", 1, 2), op(check.Get, "a", 100, 101)}},
-		"unknown write not applied":        {ops: []check.Op{unknown(op(check.Put, "a", 0, 0)), op(check.Get, "", 100, 101)}},
-		"unknown write seen, then lost":    {ops: []check.Op{unknown(op(check.Put, "a", 0, 0)), op(check.Get, "a", 1, 2), op(check.Get, "", 3, 4)}, want: "not linearizable"},
-		"unknown CAS":                      {ops: []check.Op{op(check.Put, "a", 0, 1), unknown(cas("x", "b", check.Unknown, 2, 0)), op(check.Get, "a", 3, 4)}},
-		"failed write applied":             {ops: []check.Op{{Kind: check.Put, Key: "k", Value: "a", Result: check.Failed}, op(check.Get, "a", 1, 2)}, want: "not linearizable"},
-		"unknown reads are ignored":        {ops: []check.Op{op(check.Put, "a", 0, 1), unknown(op(check.Get, "x", 2, 0))}},
-		"stale reads are ignored":          {ops: []check.Op{op(check.Put, "a", 0, 1), op(check.Stale, "", 2, 3)}},
+		"stale read": {
+			ops:  []check.Op{op(check.Put, "a", 0, 1), op(check.Put, "b", 2, 3), op(check.Get, "a", 4, 5)},
+			want: "not linearizable",
+		},
+		"lost write": {ops: []check.Op{op(check.Put, "a", 0, 1), op(check.Get, "", 2, 3)}, want: "not linearizable"},
+		"write applied twice": {
+			ops:  []check.Op{op(check.Put, "a", 0, 1), op(check.Put, "b", 2, 3), op(check.Get, "b", 4, 5), op(check.Get, "a", 6, 7)},
+			want: "not linearizable",
+		},
+		"two winners": {
+			ops:  []check.Op{op(check.Put, "a", 0, 1), cas("a", "b", check.OK, 2, 3), cas("a", "c", check.OK, 4, 5)},
+			want: "not linearizable",
+		},
+		"applied CAS reported as conflict": {
+			ops:  []check.Op{op(check.Put, "a", 0, 1), cas("a", "b", check.Conflict, 2, 3), op(check.Get, "b", 4, 5)},
+			want: "not linearizable",
+		},
+		"unknown write applied":     {ops: []check.Op{unknown(op(check.Put, "a", 0, 0)), op(check.Get, "", 1, 2), op(check.Get, "a", 100, 101)}},
+		"unknown write not applied": {ops: []check.Op{unknown(op(check.Put, "a", 0, 0)), op(check.Get, "", 100, 101)}},
+		"unknown write seen, then lost": {
+			ops:  []check.Op{unknown(op(check.Put, "a", 0, 0)), op(check.Get, "a", 1, 2), op(check.Get, "", 3, 4)},
+			want: "not linearizable",
+		},
+		"unknown CAS": {ops: []check.Op{op(check.Put, "a", 0, 1), unknown(cas("x", "b", check.Unknown, 2, 0)), op(check.Get, "a", 3, 4)}},
+		"failed write applied": {
+			ops:  []check.Op{{Kind: check.Put, Key: "k", Value: "a", Result: check.Failed}, op(check.Get, "a", 1, 2)},
+			want: "not linearizable",
+		},
+		"unknown reads are ignored": {ops: []check.Op{op(check.Put, "a", 0, 1), unknown(op(check.Get, "x", 2, 0))}},
+		"stale reads are ignored":   {ops: []check.Op{op(check.Put, "a", 0, 1), op(check.Stale, "", 2, 3)}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := check.Linearizable(tc.ops, time.Minute)

@@ -14,14 +14,7 @@ const (
 // The write is lost if it never took effect: no watch delivered it, and no read returned it.
 // Otherwise the read is stale.
 func Freshness(ops []Op, streams []Stream) (lost, stale []Violation) {
-	delivered, returned := make(map[changeID]bool), make(map[string]bool)
-	for _, s := range streams {
-		for _, b := range s.Batches {
-			for _, x := range b.Changes {
-				delivered[changeID{x.Revision, x.Key}] = true
-			}
-		}
-	}
+	delivered, returned := collectDelivered(streams), make(map[string]bool)
 	byKey := make(map[string][]Op)
 	for _, o := range ops {
 		if o.Result == OK {
@@ -33,14 +26,10 @@ func Freshness(ops []Op, streams []Stream) (lost, stale []Violation) {
 	for _, key := range sortedKeys(byKey) {
 		history := byKey[key]
 		for _, write := range history {
-			// A write that was acknowledged too early has no revision, so go by time.
-			misses := func(read Op) bool {
-				return read.Kind == Get && read.Call > write.Return && predates(history, read, write)
-			}
-			if !write.isWrite() || write.Value == "" || !slices.ContainsFunc(history, misses) {
+			read, ok := findMissingRead(history, write)
+			if !ok {
 				continue
 			}
-			read := history[slices.IndexFunc(history, misses)]
 			if delivered[changeID{write.Rev, key}] || returned[write.Value] {
 				staleReads.add("key %s: %s, after %s", key, describe(read), describe(write))
 			} else {
@@ -49,6 +38,34 @@ func Freshness(ops []Op, streams []Stream) (lost, stale []Violation) {
 		}
 	}
 	return lostWrites.violations(), staleReads.violations()
+}
+
+// collectDelivered returns the changes that any stream delivered. Their rows are keys without a table.
+func collectDelivered(streams []Stream) map[changeID]bool {
+	delivered := make(map[changeID]bool)
+	for _, s := range streams {
+		for _, b := range s.Batches {
+			for _, x := range b.Changes {
+				delivered[changeID{x.Revision, x.Key}] = true
+			}
+		}
+	}
+	return delivered
+}
+
+// findMissingRead returns the first linearizable read that began after write returned, and yet saw an earlier
+// value. There is none if write is a read or a deletion.
+func findMissingRead(history []Op, write Op) (Op, bool) {
+	if !write.isWrite() || write.Value == "" {
+		return Op{}, false
+	}
+	for _, read := range history {
+		// A write that was acknowledged too early has no revision, so go by time.
+		if read.Kind == Get && read.Call > write.Return && predates(history, read, write) {
+			return read, true
+		}
+	}
+	return Op{}, false
 }
 
 // predates reports whether the value that read returned was certainly there before write began.

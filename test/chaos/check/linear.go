@@ -86,7 +86,8 @@ var registerModel = porcupine.Model{
 
 func describe(o Op) string {
 	action := map[Kind]string{Put: "wrote", CAS: "swapped in", Get: "read", Stale: "read locally"}[o.Kind]
-	s := fmt.Sprintf("client %d %s %s through %s from %s to %s", o.Client, action, quote(o.Value), ServerName(o.Server), clock(o.Call), clock(o.Return))
+	s := fmt.Sprintf("client %d %s %s through %s from %s to %s",
+		o.Client, action, quote(o.Value), ServerName(o.Server), clock(o.Call), clock(o.Return))
 	if o.Kind == CAS {
 		s += fmt.Sprintf(", for %s at revision %d", quote(o.Expect), o.IfRev)
 	}

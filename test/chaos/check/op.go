@@ -52,6 +52,8 @@ type Op struct {
 
 func (o Op) isWrite() bool { return o.Kind == Put || o.Kind == CAS }
 
+func (o Op) isRead() bool { return o.Kind == Get || o.Kind == Stale }
+
 // A Repeat is an acknowledged write that was resent with the same request number.
 type Repeat struct {
 	Key string `json:"key"`

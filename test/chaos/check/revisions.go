@@ -10,16 +10,23 @@ import (
 // state revision.
 func Revisions(ops []Op) []Violation {
 	r := report{checker: "revisions"}
-	byKey := make(map[string][]write)
+	byKey := collectWrites(&r, ops)
+	for _, o := range ops {
+		if o.Result == OK && o.State != 0 && o.isRead() {
+			checkRead(&r, o, byKey[o.Key])
+		}
+	}
+	return r.violations()
+}
+
+// collectWrites returns the writes to each key that ops made or read, in order of revision. It reports a
+// revision with two values.
+func collectWrites(r *report, ops []Op) map[string][]write {
 	seen := make(map[string]map[uint64]string)
 	for _, o := range ops {
-		if o.Result != OK || o.Rev == 0 {
+		readNothing := o.isRead() && o.Value == ""
+		if o.Result != OK || o.Rev == 0 || readNothing {
 			continue
-		}
-		if o.Kind == Get || o.Kind == Stale {
-			if o.Value == "" {
-				continue
-			}
 		}
 		values := seen[o.Key]
 		if values == nil {
@@ -31,30 +38,29 @@ func Revisions(ops []Op) []Violation {
 		}
 		values[o.Rev] = o.Value
 	}
+	byKey := make(map[string][]write)
 	for key, values := range seen {
 		for rev, value := range values {
 			byKey[key] = append(byKey[key], write{rev, value})
 		}
 		slices.SortFunc(byKey[key], func(a, b write) int { return cmp.Compare(a.rev, b.rev) })
 	}
-	for _, o := range ops {
-		if o.Result != OK || o.State == 0 || (o.Kind != Get && o.Kind != Stale) {
-			continue
-		}
-		writes := byKey[o.Key]
-		// Find the latest known write at or below the state revision.
-		i, found := slices.BinarySearchFunc(writes, o.State, func(w write, rev uint64) int { return cmp.Compare(w.rev, rev) })
-		if !found {
-			i--
-		}
-		if o.Rev > o.State {
-			r.add("%s: the row is newer than the state at revision %d", describeRead(o), o.State)
-		}
-		if i >= 0 && writes[i].rev > o.Rev {
-			r.add("%s: revision %d wrote %s, at or below the state's revision %d", describeRead(o), writes[i].rev, quote(writes[i].value), o.State)
-		}
+	return byKey
+}
+
+// checkRead checks that the read o returned the latest of its key's writes at or below the state revision.
+func checkRead(r *report, o Op, writes []write) {
+	i, found := slices.BinarySearchFunc(writes, o.State, func(w write, rev uint64) int { return cmp.Compare(w.rev, rev) })
+	if !found {
+		i--
 	}
-	return r.violations()
+	if o.Rev > o.State {
+		r.add("%s: the row is newer than the state at revision %d", describeRead(o), o.State)
+	}
+	if i >= 0 && writes[i].rev > o.Rev {
+		r.add("%s: revision %d wrote %s, at or below the state's revision %d",
+			describeRead(o), writes[i].rev, quote(writes[i].value), o.State)
+	}
 }
 
 type write struct {
@@ -120,36 +126,46 @@ type State struct {
 func Durability(ops []Op, states []State) []Violation {
 	r := report{checker: NoLostWrite}
 	last := make(map[string]Op)
-	wrote := make(map[string]Op)
+	written := make(map[keyValue]bool)
 	for _, o := range ops {
 		if !o.isWrite() || (o.Result != OK && o.Result != Unknown) {
 			continue
 		}
-		wrote[o.Key+"\x00"+o.Value] = o
+		written[keyValue{key: o.Key, value: o.Value}] = true
 		if o.Result == OK && o.Rev > last[o.Key].Rev {
 			last[o.Key] = o
 		}
 	}
 	for _, s := range states {
-		for _, key := range sortedKeys(last) {
-			want, have := last[key], s.Rows[key]
-			switch {
-			case have.Rev < want.Rev:
-				r.add("%s at revision %d has %s@%d for key %s; last acknowledged write: %s", ServerName(s.Server), s.Revision,
-					quote(have.Value), have.Rev, key, describe(want))
-			case have.Rev == want.Rev && have.Value != want.Value:
-				r.add("%s has %s for key %s; last acknowledged write: %s", ServerName(s.Server), quote(have.Value), key, describe(want))
-			}
-		}
-		for _, key := range sortedKeys(s.Rows) {
-			if row := s.Rows[key]; row.Value != "" {
-				if _, ok := wrote[key+"\x00"+row.Value]; !ok {
-					r.add("%s has %s@%d for key %s, which was never written", ServerName(s.Server), row.Value, row.Rev, key)
-				}
-			}
-		}
+		s.checkAcknowledged(&r, last)
+		s.checkWritten(&r, written)
 	}
 	return r.violations()
+}
+
+type keyValue struct{ key, value string }
+
+// checkAcknowledged checks that s has the last acknowledged write to each key, or a later one.
+func (s State) checkAcknowledged(r *report, last map[string]Op) {
+	for _, key := range sortedKeys(last) {
+		want, have := last[key], s.Rows[key]
+		switch {
+		case have.Rev < want.Rev:
+			r.add("%s at revision %d has %s@%d for key %s; last acknowledged write: %s", ServerName(s.Server), s.Revision,
+				quote(have.Value), have.Rev, key, describe(want))
+		case have.Rev == want.Rev && have.Value != want.Value:
+			r.add("%s has %s for key %s; last acknowledged write: %s", ServerName(s.Server), quote(have.Value), key, describe(want))
+		}
+	}
+}
+
+// checkWritten checks that each value in s is one that a client may have written.
+func (s State) checkWritten(r *report, written map[keyValue]bool) {
+	for _, key := range sortedKeys(s.Rows) {
+		if row := s.Rows[key]; row.Value != "" && !written[keyValue{key: key, value: row.Value}] {
+			r.add("%s has %s@%d for key %s, which was never written", ServerName(s.Server), row.Value, row.Rev, key)
+		}
+	}
 }
 
 // Digests checks that all servers have the same revision, schema and state digest.

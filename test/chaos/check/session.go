@@ -34,25 +34,35 @@ func Expiry(sessions []Session) []Violation {
 	r := report{checker: "expiry"}
 	for _, sess := range sessions {
 		for _, gone := range sess.Gone {
-			if sess.DepartCall != 0 && sess.DepartCall <= gone {
-				continue
-			}
-			for _, s := range sess.Heartbeats {
-				// No tolerance is needed: the leader's timer started no earlier than the
-				// call, and the session expired no later than the observation.
-				if left := s.Call + int64(sess.TTL) - gone; s.Call <= gone && left > 0 {
-					r.add("session %s was gone at %s, %s before the end of its TTL of %s; last heartbeat acknowledged at %s",
-						sess.ID, clock(gone), time.Duration(left), sess.TTL, clock(s.Return))
-					break
-				}
-			}
+			sess.checkGone(&r, gone)
 		}
-		for _, s := range sess.Heartbeats {
-			if sess.Departed != 0 && s.Call > sess.Departed+int64(MaxDepartLag) {
-				r.add("session %s departed at %s and was alive at %s", sess.ID, clock(sess.Departed), clock(s.Return))
-				break
-			}
-		}
+		sess.checkDeparted(&r)
 	}
 	return r.violations()
+}
+
+// checkGone checks that the session had departed or outlived its TTL when it was found missing.
+func (s Session) checkGone(r *report, gone int64) {
+	if s.DepartCall != 0 && s.DepartCall <= gone {
+		return
+	}
+	for _, beat := range s.Heartbeats {
+		// No tolerance is needed: the leader's timer started no earlier than the
+		// call, and the session expired no later than the observation.
+		if left := beat.Call + int64(s.TTL) - gone; beat.Call <= gone && left > 0 {
+			r.add("session %s was gone at %s, %s before the end of its TTL of %s; last heartbeat acknowledged at %s",
+				s.ID, clock(gone), time.Duration(left), s.TTL, clock(beat.Return))
+			return
+		}
+	}
+}
+
+// checkDeparted checks that no heartbeat succeeded later than [MaxDepartLag] after the departure.
+func (s Session) checkDeparted(r *report) {
+	for _, beat := range s.Heartbeats {
+		if s.Departed != 0 && beat.Call > s.Departed+int64(MaxDepartLag) {
+			r.add("session %s departed at %s and was alive at %s", s.ID, clock(s.Departed), clock(beat.Return))
+			return
+		}
+	}
 }

@@ -34,6 +34,8 @@ type Batch struct {
 	At      int64    `json:"at"`
 }
 
+func (b Batch) isIncremental() bool { return !b.Full && !b.Diff }
+
 // A Stream is one watch by one reader on one server. A disconnected reader resumes
 // from its last revision with a new Stream.
 type Stream struct {
@@ -58,33 +60,38 @@ type changeID struct {
 func Streams(streams []Stream, table string, ops []Op) []Violation {
 	r := report{checker: "watch"}
 	streams = dropSuperseded(streams)
-	known, first := mergeStreams(&r, streams)
-	acknowledged := make(map[changeID]Op)
-	for _, o := range ops {
-		if o.isWrite() && o.Result == OK && o.Rev > 0 {
-			acknowledged[changeID{o.Rev, table + "/" + o.Key}] = o
-		}
-	}
-	ordered := sortChanges(known)
+	known := mergeStreams(&r, streams)
+	acknowledged := collectAcknowledged(table, ops)
+	ordered := sortChanges(known.changes)
 	for _, s := range streams {
 		if s.Refused != "" {
 			r.add("%s could not resume after revision %d: %s", s.name(), s.After, s.Refused)
 		}
 		c := coverage{stream: s, from: s.After, delivered: make(map[changeID]bool)}
 		c.checkBatches(&r, ordered)
-		for _, o := range acknowledged {
-			id := changeID{o.Rev, table + "/" + o.Key}
-			if c.covers(o.Rev) && !c.delivered[id] {
+		for id, o := range acknowledged {
+			if c.lacks(id) {
 				r.add("%s covers revisions %d to %d but not the acknowledged %s", s.name(), c.from, c.to, describe(o))
 			}
 		}
 		for _, x := range ordered {
-			if id := (changeID{x.Revision, x.row()}); c.covers(x.Revision) && !c.delivered[id] {
-				r.add("%s covers revisions %d to %d but not %s, which %s received", s.name(), c.from, c.to, x, first[id])
+			if id := (changeID{x.Revision, x.row()}); c.lacks(id) {
+				r.add("%s covers revisions %d to %d but not %s, which %s received", s.name(), c.from, c.to, x, known.first[id])
 			}
 		}
 	}
 	return r.violations()
+}
+
+// collectAcknowledged returns the acknowledged writes to table, by the change that each made.
+func collectAcknowledged(table string, ops []Op) map[changeID]Op {
+	acknowledged := make(map[changeID]Op)
+	for _, o := range ops {
+		if o.isWrite() && o.Result == OK && o.Rev > 0 {
+			acknowledged[changeID{o.Rev, table + "/" + o.Key}] = o
+		}
+	}
+	return acknowledged
 }
 
 // dropSuperseded returns a copy of streams with only the last change that each command
@@ -107,33 +114,59 @@ func dropSuperseded(streams []Stream) []Stream {
 	return streams
 }
 
-// mergeStreams returns all incremental changes and the first stream to deliver
-// each. It reports streams that disagree about a change.
-func mergeStreams(r *report, streams []Stream) (map[changeID]Change, map[changeID]string) {
-	known, first := make(map[changeID]Change), make(map[changeID]string)
-	for _, full := range []bool{false, true} {
-		for _, s := range streams {
-			for _, b := range s.Batches {
-				if (b.Full || b.Diff) != full {
-					continue
-				}
-				for _, x := range b.Changes {
-					if full && x.Op == "delete" {
-						continue
-					}
-					id := changeID{x.Revision, x.row()}
-					old, ok := known[id]
-					switch {
-					case !ok && !full:
-						known[id], first[id] = x, s.name()
-					case ok && old != x:
-						r.add("%s shows %s as %s, %s as %s", first[id], old, old.Content, s.name(), x.Op+" "+x.Content)
-					}
-				}
+// knownChanges holds the incremental changes of all streams.
+type knownChanges struct {
+	changes map[changeID]Change
+	first   map[changeID]string // the name of the first stream to deliver each
+}
+
+// mergeStreams returns all incremental changes. It reports streams that disagree about a change.
+func mergeStreams(r *report, streams []Stream) knownChanges {
+	known := knownChanges{changes: make(map[changeID]Change), first: make(map[changeID]string)}
+	for _, s := range streams {
+		for _, b := range s.Batches {
+			if b.isIncremental() {
+				known.add(r, s, b.Changes)
 			}
 		}
 	}
-	return known, first
+	for _, s := range streams {
+		for _, b := range s.Batches {
+			if !b.isIncremental() {
+				known.compareRows(r, s, b.Changes)
+			}
+		}
+	}
+	return known
+}
+
+// add records the changes of an incremental batch of s.
+func (k knownChanges) add(r *report, s Stream, changes []Change) {
+	for _, x := range changes {
+		id := changeID{x.Revision, x.row()}
+		if _, ok := k.changes[id]; !ok {
+			k.changes[id], k.first[id] = x, s.name()
+		}
+		k.compare(r, s, x)
+	}
+}
+
+// compareRows checks the rows of a full or diff batch of s.
+func (k knownChanges) compareRows(r *report, s Stream, changes []Change) {
+	for _, x := range changes {
+		// A deletion carries the batch's revision, not its own.
+		if x.Op != "delete" {
+			k.compare(r, s, x)
+		}
+	}
+}
+
+// compare reports x, which s delivered, if another stream delivered something else for that row and revision.
+func (k knownChanges) compare(r *report, s Stream, x Change) {
+	id := changeID{x.Revision, x.row()}
+	if old, ok := k.changes[id]; ok && old != x {
+		r.add("%s shows %s as %s, %s as %s", k.first[id], old, old.Content, s.name(), x.Op+" "+x.Content)
+	}
 }
 
 func sortChanges(known map[changeID]Change) []Change {
@@ -177,6 +210,9 @@ func (c *coverage) covers(rev uint64) bool {
 	return true
 }
 
+// lacks reports whether the stream should have delivered a change, but did not.
+func (c *coverage) lacks(id changeID) bool { return c.covers(id.revision) && !c.delivered[id] }
+
 // checkBatches checks the stream's batches in order and computes its coverage.
 func (c *coverage) checkBatches(r *report, ordered []Change) {
 	name := c.stream.name()
@@ -203,24 +239,31 @@ func (c *coverage) checkBatches(r *report, ordered []Change) {
 			started, current, c.to = true, b.Revision, max(c.to, b.Revision)
 			continue
 		}
-		last := current
-		for _, x := range b.Changes {
-			p := changeID{x.Revision, x.row()}
-			switch {
-			case c.delivered[p]:
-				r.add("%s received %s twice", name, x)
-			case x.Revision <= current:
-				r.add("%s received %s but was already at revision %d", name, x, current)
-			case x.Revision > b.Revision:
-				r.add("%s received %s in a batch up to revision %d", name, x, b.Revision)
-			case x.Revision < last:
-				r.add("%s received %s after a change of revision %d", name, x, last)
-			}
-			last = max(last, x.Revision)
-			c.delivered[p] = true
-		}
+		c.checkIncremental(r, b, current)
 		started, current = true, max(current, b.Revision)
 		c.to = max(c.to, current)
+	}
+}
+
+// checkIncremental checks that the changes of b are new and in order, and records them as delivered. The stream
+// was at revision current before b.
+func (c *coverage) checkIncremental(r *report, b Batch, current uint64) {
+	name := c.stream.name()
+	last := current
+	for _, x := range b.Changes {
+		p := changeID{x.Revision, x.row()}
+		switch {
+		case c.delivered[p]:
+			r.add("%s received %s twice", name, x)
+		case x.Revision <= current:
+			r.add("%s received %s but was already at revision %d", name, x, current)
+		case x.Revision > b.Revision:
+			r.add("%s received %s in a batch up to revision %d", name, x, b.Revision)
+		case x.Revision < last:
+			r.add("%s received %s after a change of revision %d", name, x, last)
+		}
+		last = max(last, x.Revision)
+		c.delivered[p] = true
 	}
 }
 
@@ -287,22 +330,27 @@ type SetStream struct {
 func Sets(streams []SetStream) []Violation {
 	r := report{checker: "snapshots"}
 	for _, s := range streams {
-		gone, last := make(map[string]int), make(map[string]bool)
-		for n, ids := range s.Sets {
-			now := make(map[string]bool, len(ids))
-			for _, id := range ids {
-				if at, ok := gone[id]; ok {
-					r.add("%s: %s reappeared in message %d after its removal in message %d", s.Name, id, n, at)
-				}
-				now[id] = true
-			}
-			for id := range last {
-				if !now[id] {
-					gone[id] = n
-				}
-			}
-			last = now
-		}
+		s.checkRemovals(&r)
 	}
 	return r.violations()
+}
+
+// checkRemovals reports each ID that reappears in s.
+func (s SetStream) checkRemovals(r *report) {
+	gone, last := make(map[string]int), make(map[string]bool)
+	for n, ids := range s.Sets {
+		now := make(map[string]bool, len(ids))
+		for _, id := range ids {
+			if at, ok := gone[id]; ok {
+				r.add("%s: %s reappeared in message %d after its removal in message %d", s.Name, id, n, at)
+			}
+			now[id] = true
+		}
+		for id := range last {
+			if !now[id] {
+				gone[id] = n
+			}
+		}
+		last = now
+	}
 }

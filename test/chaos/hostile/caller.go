@@ -47,7 +47,11 @@ const framesPerRequest = 100
 // NewPace returns a Pace with the given limits per second.
 func NewPace(connections, requests, bytes int) *Pace {
 	const maxWrite = 4 << 20
-	return &Pace{rate.NewLimiter(rate.Limit(connections), 1), rate.NewLimiter(rate.Limit(requests), 10), rate.NewLimiter(rate.Limit(bytes), maxWrite)}
+	return &Pace{
+		connections: rate.NewLimiter(rate.Limit(connections), 1),
+		requests:    rate.NewLimiter(rate.Limit(requests), 10),
+		bytes:       rate.NewLimiter(rate.Limit(bytes), maxWrite),
+	}
 }
 
 var unlimited = &Pace{rate.NewLimiter(rate.Inf, 0), rate.NewLimiter(rate.Inf, 0), rate.NewLimiter(rate.Inf, 0)}

@@ -87,7 +87,8 @@ func (c channel) call(ctx context.Context, timeout time.Duration, method string,
 	defer resp.Body.Close()
 	var prefix [5]byte
 	if _, err := io.ReadFull(resp.Body, prefix[:]); err != nil {
-		return fmt.Errorf("%s %w: %s", method, errRefused, cmp.Or(resp.Header.Get("Grpc-Message"), resp.Trailer.Get("Grpc-Message"), err.Error()))
+		reason := cmp.Or(resp.Header.Get("Grpc-Message"), resp.Trailer.Get("Grpc-Message"), err.Error())
+		return fmt.Errorf("%s %w: %s", method, errRefused, reason)
 	}
 	data = make([]byte, binary.BigEndian.Uint32(prefix[1:]))
 	if _, err := io.ReadFull(resp.Body, data); err != nil || out == nil {
@@ -110,7 +111,8 @@ func (r *raid) sendOversizedNames(ctx context.Context) error {
 	return r.repeat(ctx, func(i int) error {
 		name := paddings[i/2%len(paddings)]
 		if i%2 == 0 {
-			return c.abuse(ctx, patience, sessionsvc.Sessions_OpenSession_FullMethodName, &sessionv1.OpenSessionRequest{Name: name, Namespace: r.Namespace}, nil)
+			req := &sessionv1.OpenSessionRequest{Name: name, Namespace: r.Namespace}
+			return c.abuse(ctx, patience, sessionsvc.Sessions_OpenSession_FullMethodName, req, nil)
 		}
 		info := &manager.ClientInfo{Name: name, Namespace: r.Namespace, InstallId: "x", Product: "x", Version: "2.22.0"}
 		return c.abuse(ctx, patience, managersvc.Manager_ArriveAsClient_FullMethodName, info, nil)
@@ -120,7 +122,8 @@ func (r *raid) sendOversizedNames(ctx context.Context) error {
 // openSession returns "" if the server refuses.
 func (c channel) openSession(ctx context.Context) (id string) {
 	var session sessionv1.Session
-	_ = c.abuse(ctx, patience, sessionsvc.Sessions_OpenSession_FullMethodName, &sessionv1.OpenSessionRequest{Namespace: c.Namespace}, &session)
+	req := &sessionv1.OpenSessionRequest{Namespace: c.Namespace}
+	_ = c.abuse(ctx, patience, sessionsvc.Sessions_OpenSession_FullMethodName, req, &session)
 	return session.GetId()
 }
 
@@ -150,7 +153,9 @@ func (r *raid) callEverything(ctx context.Context) error {
 	// Some streams never respond.
 	const timeout = 300 * time.Millisecond
 	c := r.newChannel(ctx, (*raid).openAPI)
-	known := map[protoreflect.Name]string{"session_id": c.openSession(ctx), "namespace": r.Namespace, "workload": r.Workload, "agent": r.Workload}
+	known := map[protoreflect.Name]string{
+		"session_id": c.openSession(ctx), "namespace": r.Namespace, "workload": r.Workload, "agent": r.Workload,
+	}
 	methods, types := requestTypes()
 	return r.repeat(ctx, func(int) error {
 		method := methods[rand.IntN(len(methods))]

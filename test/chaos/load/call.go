@@ -68,19 +68,22 @@ func (w *worker) pickServer(conns []*grpc.ClientConn, last int) int {
 	return best
 }
 
+// An rpc makes one call to the server of a connection.
+type rpc func(context.Context, *grpc.ClientConn) error
+
 // write sends a write with a new request number, retrying until its outcome is
 // known or writeTimeout expires.
-func (w *worker) write(ctx context.Context, conns []*grpc.ClientConn, call func(context.Context, *grpc.ClientConn) error) callResult {
+func (w *worker) write(ctx context.Context, conns []*grpc.ClientConn, call rpc) callResult {
 	w.writes++
 	return w.send(ctx, conns, w.writes, -1, call)
 }
 
 // resend repeats the previous write, preferably on a server other than last.
-func (w *worker) resend(ctx context.Context, conns []*grpc.ClientConn, last int, call func(context.Context, *grpc.ClientConn) error) callResult {
+func (w *worker) resend(ctx context.Context, conns []*grpc.ClientConn, last int, call rpc) callResult {
 	return w.send(ctx, conns, w.writes, last, call)
 }
 
-func (w *worker) send(ctx context.Context, conns []*grpc.ClientConn, number uint64, last int, call func(context.Context, *grpc.ClientConn) error) callResult {
+func (w *worker) send(ctx context.Context, conns []*grpc.ClientConn, number uint64, last int, call rpc) callResult {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	ctx = metadata.AppendToOutgoingContext(ctx, engine.MetaRequest, fmt.Sprintf("%s/%d/%d", w.name, number, number))
@@ -151,7 +154,7 @@ func isTransient(err error) bool {
 }
 
 // read makes a single read attempt. It returns false if no server is connected.
-func (w *worker) read(ctx context.Context, conns []*grpc.ClientConn, level string, call func(context.Context, *grpc.ClientConn) error) (callResult, bool) {
+func (w *worker) read(ctx context.Context, conns []*grpc.ClientConn, level string, call rpc) (callResult, bool) {
 	i := w.pickServer(conns, -1)
 	if i < 0 {
 		return callResult{}, false

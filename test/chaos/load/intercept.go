@@ -77,9 +77,7 @@ func (w *worker) cycleIntercept(ctx context.Context, conns []*grpc.ClientConn, s
 }
 
 // writeIntercept creates or removes an intercept and records the operation.
-func (w *worker) writeIntercept(ctx context.Context, conns []*grpc.ClientConn, key, value, kind string,
-	call func(context.Context, *grpc.ClientConn) error,
-) check.Outcome {
+func (w *worker) writeIntercept(ctx context.Context, conns []*grpc.ClientConn, key, value, kind string, call rpc) check.Outcome {
 	o := check.Op{Client: w.number, Kind: check.Put, Key: key, Value: value, Call: w.load.now()}
 	res := w.write(ctx, conns, call)
 	w.load.count(kind, res.result)

@@ -127,7 +127,7 @@ func (w *worker) put(ctx context.Context, conns []*grpc.ClientConn, o *check.Op)
 
 // repeatWrite resends an acknowledged write and records the response.
 func (w *worker) repeatWrite(ctx context.Context, conns []*grpc.ClientConn, last int, o *check.Op,
-	call func(context.Context, *grpc.ClientConn) error, resp **operatorv1.PutConfigResponse,
+	call rpc, resp **operatorv1.PutConfigResponse,
 ) {
 	res := w.resend(ctx, conns, last, call)
 	r := check.Repeat{Key: o.Key, First: o.Rev}

@@ -73,7 +73,8 @@ var patches = []patch{
 	{DoubleApply, "cluster/consensus/engine/propose.go", "if req == nil", "OLD || BUG"},
 
 	{
-		NoModuleFailover, "node/module/module.go", `cfg.Pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {`,
+		NoModuleFailover, "node/module/module.go",
+		`cfg.Pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {`,
 		"var first *serverpool.Conn; OLD if first == nil { first = conn } else if BUG { conn = first };",
 	},
 	{NoBundleRepair, "cluster/blobs/repair.go", "stored, lastErr := r.Store.List()", "if BUG { return nil, nil }; OLD"},
@@ -123,7 +124,8 @@ func Build(ctx context.Context, dir string) (string, error) {
 		return "", fmt.Errorf("plant a bug: %w", err)
 	}
 	exe := filepath.Join(dir, "trivet-planted")
-	if out, err := exec.CommandContext(ctx, "go", "build", "-overlay", index, "-tags", fault.Tag, "-ldflags=-s -w", "-o", exe, "trivet/cmd/trivet").CombinedOutput(); err != nil {
+	cmd := exec.CommandContext(ctx, "go", "build", "-overlay", index, "-tags", fault.Tag, "-ldflags=-s -w", "-o", exe, "trivet/cmd/trivet")
+	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build trivet with planted bugs: %w\n%s", err, out)
 	}
 	return exe, nil
