@@ -5,6 +5,7 @@ package sim
 import (
 	"time"
 
+	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -70,18 +71,7 @@ func (w *world) checkConverged() {
 			agents[p.workload]++
 		}
 	}
-	rows := [2]int{}
-	for row := range root.Sessions {
-		client := row.GetKind() == commandv1.SessionKind_SESSION_KIND_CLIENT
-		if client {
-			rows[1]++
-			continue
-		}
-		rows[0]++
-		if bySession[row.GetId()] == nil {
-			w.failf("not converged: session %s of a dead agent still exists", row.GetId())
-		}
-	}
+	agentRows, clientRows := w.checkSessionRows(root, bySession)
 	intercepts := 0
 	for row := range root.Intercepts {
 		intercepts++
@@ -89,10 +79,25 @@ func (w *world) checkConverged() {
 		w.checkIntercept(row, owner != nil && !owner.asleep, agents[row.GetSpec().GetWorkload()] > 0)
 	}
 	st := leader.leadership.tree.Stats()
-	if st.Agents != rows[0] || st.Clients != rows[1] || st.Intercepts != intercepts || st.AgentActors != rows[0] {
+	if st.Agents != agentRows || st.Clients != clientRows || st.Intercepts != intercepts || st.AgentActors != agentRows {
 		w.failf("not converged: leader has %d agents, %d clients, %d intercepts, %d agent actors; state has %d, %d, %d",
-			st.Agents, st.Clients, st.Intercepts, st.AgentActors, rows[0], rows[1], intercepts)
+			st.Agents, st.Clients, st.Intercepts, st.AgentActors, agentRows, clientRows, intercepts)
 	}
+}
+
+// checkSessionRows verifies that each agent's session belongs to a live peer, and counts the sessions of each kind.
+func (w *world) checkSessionRows(root *fsm.Root, bySession map[string]*peer) (agents, clients int) {
+	for row := range root.Sessions {
+		if row.GetKind() == commandv1.SessionKind_SESSION_KIND_CLIENT {
+			clients++
+			continue
+		}
+		agents++
+		if bySession[row.GetId()] == nil {
+			w.failf("not converged: session %s of a dead agent still exists", row.GetId())
+		}
+	}
+	return agents, clients
 }
 
 func (w *world) checkIntercept(row *commandv1.InterceptRow, present, agents bool) {

@@ -143,7 +143,8 @@ func (w *world) pause(s *server, d time.Duration) {
 func (w *world) partition(s *server, d time.Duration) {
 	w.counts.Partitions++
 	kind, other := w.faults.intN(4), w.faults.intN(servers)
-	w.notef("%s %s", s.name, []string{"is cut off", "hears no other server", "reaches no other server", "is cut off from " + w.servers[other].name}[kind])
+	kinds := []string{"is cut off", "hears no other server", "reaches no other server", "is cut off from " + w.servers[other].name}
+	w.notef("%s %s", s.name, kinds[kind])
 	for o := range servers {
 		if o == s.i || (kind == 3 && o != other) {
 			continue

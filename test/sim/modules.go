@@ -223,7 +223,8 @@ func (h *history) instanceChanged(e fsm.Event) {
 // checkModuleConverged verifies that the last rollout has ended, and that all nodes run the deployed version.
 func (w *world) checkModuleConverged(root *fsm.Root) {
 	if row, ok := root.UnfinishedRollout(moduleName); ok {
-		w.failf("not converged: the rollout of version %d is %s in wave %d", w.versions[row.GetToDigest()].number, row.GetState(), row.GetWave()+1)
+		w.failf("not converged: the rollout of version %d is %s in wave %d",
+			w.versions[row.GetToDigest()].number, row.GetState(), row.GetWave()+1)
 	}
 	m, _ := root.Module(moduleName)
 	for _, n := range w.nodes {

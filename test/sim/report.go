@@ -30,7 +30,8 @@ func SearchFor(ctx context.Context, o Options, duration time.Duration) error {
 	if s.Failed != nil {
 		return reportFailure(*s.Failed, o.Inject)
 	}
-	fmt.Printf("\nPASS: %s.\n\nThe runs had %s.\n\nThese invariants held throughout:\n  %s\n", describeSearch(s), &s.Counts, strings.Join(Invariants, "\n  "))
+	fmt.Printf("\nPASS: %s.\n\nThe runs had %s.\n\nThese invariants held throughout:\n  %s\n",
+		describeSearch(s), &s.Counts, strings.Join(Invariants, "\n  "))
 	return ctx.Err()
 }
 

@@ -132,7 +132,8 @@ func (x *watcher) checkRows(b fsm.Batch) {
 	}
 	for name, modify := range want {
 		if x.rows[name] != modify {
-			x.w.failf("%s on %s has row %v modified at %d as of revision %d, want %d", x.name, x.server.name, name, x.rows[name], b.Root.Revision(), modify)
+			x.w.failf("%s on %s has row %v modified at %d as of revision %d, want %d",
+				x.name, x.server.name, name, x.rows[name], b.Root.Revision(), modify)
 			return
 		}
 	}

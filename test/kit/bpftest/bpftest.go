@@ -30,34 +30,8 @@ type Objects map[string]string
 func List(t testing.TB) Objects {
 	t.Helper()
 	all := make(Objects)
-	for id := ebpf.ProgramID(0); ; {
-		next, err := ebpf.ProgramGetNextID(id)
-		if !hasNext(t, err) {
-			break
-		}
-		id = next
-		if p, err := ebpf.NewProgramFromID(id); err == nil {
-			info, err := p.Info()
-			if err == nil {
-				all[fmt.Sprint("program ", id)] = info.Name
-			}
-			p.Close()
-		}
-	}
-	for id := ebpf.MapID(0); ; {
-		next, err := ebpf.MapGetNextID(id)
-		if !hasNext(t, err) {
-			break
-		}
-		id = next
-		if m, err := ebpf.NewMapFromID(id); err == nil {
-			info, err := m.Info()
-			if err == nil {
-				all[fmt.Sprint("map ", id)] = info.Name
-			}
-			m.Close()
-		}
-	}
+	addPrograms(t, all)
+	addMaps(t, all)
 	// Iteration fails with EAGAIN while another process is creating a link.
 	wait.For(t, wait.Timeout, "list BPF links", func() error {
 		links := new(link.Iterator)
@@ -76,6 +50,42 @@ func List(t testing.TB) Objects {
 		return nil
 	})
 	return all
+}
+
+func addPrograms(t testing.TB, all Objects) {
+	t.Helper()
+	for id := ebpf.ProgramID(0); ; {
+		next, err := ebpf.ProgramGetNextID(id)
+		if !hasNext(t, err) {
+			break
+		}
+		id = next
+		if p, err := ebpf.NewProgramFromID(id); err == nil {
+			info, err := p.Info()
+			if err == nil {
+				all[fmt.Sprint("program ", id)] = info.Name
+			}
+			p.Close()
+		}
+	}
+}
+
+func addMaps(t testing.TB, all Objects) {
+	t.Helper()
+	for id := ebpf.MapID(0); ; {
+		next, err := ebpf.MapGetNextID(id)
+		if !hasNext(t, err) {
+			break
+		}
+		id = next
+		if m, err := ebpf.NewMapFromID(id); err == nil {
+			info, err := m.Info()
+			if err == nil {
+				all[fmt.Sprint("map ", id)] = info.Name
+			}
+			m.Close()
+		}
+	}
 }
 
 // hasNext reports whether an iteration step found an object. It fails the test on

@@ -309,12 +309,8 @@ func (c *Cluster) CheckDigests() {
 			}
 			digests = append(digests, d)
 		}
-		for _, a := range digests {
-			if a.GetRevision() != digests[0].GetRevision() {
-				return false
-			}
-		}
-		return len(digests) > 0
+		differs := func(d *operatorv1.DigestResponse) bool { return d.GetRevision() != digests[0].GetRevision() }
+		return len(digests) > 0 && !slices.ContainsFunc(digests, differs)
 	})
 	for _, a := range digests {
 		if string(a.GetDigest()) != string(digests[0].GetDigest()) {

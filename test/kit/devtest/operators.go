@@ -66,22 +66,12 @@ func (o *Operators) Close() {
 // index.
 func (o *Operators) Leader(ctx context.Context) (int, error) {
 	for {
-		for i, p := range o.env.Servers {
-			if !p.Running() {
-				continue
-			}
-			st, err := o.Clients[i].Status(ctx, &operatorv1.StatusRequest{})
-			if errs.Code(err) == codes.Unavailable {
-				continue // not yet reconnected after a restart
-			}
-			if err != nil {
-				return 0, fmt.Errorf("get status of %s: %w", p.Name, err)
-			}
-			for j, q := range o.env.Servers {
-				if q.Name == st.GetLeader() && q.Running() {
-					return j, nil
-				}
-			}
+		leader, err := o.findLeader(ctx)
+		if err != nil {
+			return 0, err
+		}
+		if leader >= 0 {
+			return leader, nil
 		}
 		select {
 		case <-time.After(pollInterval):
@@ -89,6 +79,28 @@ func (o *Operators) Leader(ctx context.Context) (int, error) {
 			return 0, fmt.Errorf("wait for a leader: %w", ctx.Err())
 		}
 	}
+}
+
+// findLeader asks each running server once. It returns -1 if none names a running leader.
+func (o *Operators) findLeader(ctx context.Context) (int, error) {
+	for i, p := range o.env.Servers {
+		if !p.Running() {
+			continue
+		}
+		st, err := o.Clients[i].Status(ctx, &operatorv1.StatusRequest{})
+		if errs.Code(err) == codes.Unavailable {
+			continue // not yet reconnected after a restart
+		}
+		if err != nil {
+			return 0, fmt.Errorf("get status of %s: %w", p.Name, err)
+		}
+		for j, q := range o.env.Servers {
+			if q.Name == st.GetLeader() && q.Running() {
+				return j, nil
+			}
+		}
+	}
+	return -1, nil
 }
 
 // FirstWrite retries a write on every running server except dead and returns the

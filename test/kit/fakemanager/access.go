@@ -41,16 +41,20 @@ func (s *carrierService) HoldAccess(stream carriersvc.Carriers_HoldAccessServer)
 		s.m.read(func() { accesses, decide = maps.Clone(held), s.m.onHold })
 		decisions := map[uint64]*carrierv1.AccessDecision{}
 		for id, a := range accesses {
-			decisions[id] = &carrierv1.AccessDecision{Allowed: true}
-			if decide == nil {
-				continue
-			}
-			if e := errs.From(decide(a)); e != nil {
-				decisions[id] = &carrierv1.AccessDecision{Denial: &carrierv1.Problem{Code: uint32(e.Code), Reason: e.Reason, Message: e.Message}}
-			}
+			decisions[id] = decideAccess(decide, a)
 		}
 		if err := stream.Send(&carrierv1.HoldAccessResponse{Decisions: decisions, Confirmed: true}); err != nil {
 			return err
 		}
 	}
+}
+
+// decideAccess allows a, unless decide is set and returns an error.
+func decideAccess(decide func(*carrierv1.Access) error, a *carrierv1.Access) *carrierv1.AccessDecision {
+	if decide != nil {
+		if e := errs.From(decide(a)); e != nil {
+			return &carrierv1.AccessDecision{Denial: &carrierv1.Problem{Code: uint32(e.Code), Reason: e.Reason, Message: e.Message}}
+		}
+	}
+	return &carrierv1.AccessDecision{Allowed: true}
 }

@@ -120,7 +120,9 @@ func (s *nodeService) EndAgent(_ context.Context, req *nodev1.EndAgentRequest) (
 }
 
 // ReviewIntercept records the pod's state. The first review decides a waiting intercept.
-func (s *nodeService) ReviewIntercept(_ context.Context, req *nodev1.ReviewInterceptRequest) (_ *nodev1.ReviewInterceptResponse, err error) {
+func (s *nodeService) ReviewIntercept(
+	_ context.Context, req *nodev1.ReviewInterceptRequest,
+) (_ *nodev1.ReviewInterceptResponse, err error) {
 	id, state := req.GetIntercept(), &s.m.observed
 	s.m.Change(func() {
 		state.Reviews = append(state.Reviews, req)

@@ -33,11 +33,14 @@ func (m *Manager) AddTunnelNode(name string, unreachable bool) *TunnelNode {
 		m.t.Fatal(err)
 	}
 	policy := pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleClient, pki.RoleOperator}}
+	id := pki.ID{Cluster: Cluster, Role: pki.RoleNode, Name: name}
 	n := &TunnelNode{
 		m:    m,
-		peer: &carrierv1.Peer{Node: name, Identity: pki.ID{Cluster: Cluster, Role: pki.RoleNode, Name: name}.String(), Address: ln.Addr().String()},
+		peer: &carrierv1.Peer{Node: name, Identity: id.String(), Address: ln.Addr().String()},
 		Node: carrier.NewNode(carrier.NodeConfig{Config: carrier.Config{
-			TLS: pki.ServerConfig(m.Credentials(pki.RoleNode, name), policy), Budget: &flow.Budget{Bytes: 64 << 20}, Logger: slog.New(slog.DiscardHandler),
+			TLS:    pki.ServerConfig(m.Credentials(pki.RoleNode, name), policy),
+			Budget: &flow.Budget{Bytes: 64 << 20},
+			Logger: slog.New(slog.DiscardHandler),
 		}}),
 	}
 	n.Unreachable.Store(unreachable)

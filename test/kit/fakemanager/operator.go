@@ -89,7 +89,9 @@ func (o *operatorService) intercepts(namespace string) []*operatorv1.Intercept {
 	out := slices.Clone(o.m.Listed)
 	for id, sess := range o.m.ClientSessions {
 		for _, i := range sess.Intercepts {
-			out = append(out, &operatorv1.Intercept{Id: i.GetId(), Name: i.GetName(), Workload: i.GetWorkload(), Namespace: i.GetNamespace(), ClientSessionId: id})
+			out = append(out, &operatorv1.Intercept{
+				Id: i.GetId(), Name: i.GetName(), Workload: i.GetWorkload(), Namespace: i.GetNamespace(), ClientSessionId: id,
+			})
 		}
 	}
 	out = slices.DeleteFunc(out, func(i *operatorv1.Intercept) bool { return namespace != "" && namespace != i.GetNamespace() })

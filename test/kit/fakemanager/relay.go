@@ -110,7 +110,9 @@ type carrierService struct {
 	m *Manager
 }
 
-func (c *carrierService) GetRelayTickets(_ context.Context, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
+func (c *carrierService) GetRelayTickets(
+	_ context.Context, req *carrierv1.GetRelayTicketsRequest,
+) (*carrierv1.GetRelayTicketsResponse, error) {
 	c.m.mu.Lock()
 	defer c.m.mu.Unlock()
 	out := c.m.newTicketsLocked()

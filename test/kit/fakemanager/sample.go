@@ -24,12 +24,16 @@ func (f *Manager) Populate(now time.Time) {
 			})
 		}
 		f.Nodes = []*operatorv1.Node{
-			{Name: "n1", Version: "0.1.0", StealBackend: "sk_lookup", Kernel: "6.12", BootId: "b-1", Workloads: 2, Pods: 3, Connected: true, ReportedAt: ago(time.Minute)},
+			{
+				Name: "n1", Version: "0.1.0", StealBackend: "sk_lookup", Kernel: "6.12", BootId: "b-1",
+				Workloads: 2, Pods: 3, Connected: true, ReportedAt: ago(time.Minute),
+			},
 			{Name: "n2", StealBackend: "proxy", StealReason: "not root"},
 		}
 		f.Workloads = []*operatorv1.Workload{
 			{
-				Namespace: "shop", Name: "web", Kind: "process", Pods: 2, Ready: 2, Desired: 3, Agents: 1, Nodes: []string{"n1"}, InterceptedBy: []string{"alice@laptop"},
+				Namespace: "shop", Name: "web", Kind: "process", Pods: 2, Ready: 2, Desired: 3, Agents: 1,
+				Nodes: []string{"n1"}, InterceptedBy: []string{"alice@laptop"},
 				Ports:        []*operatorv1.Port{{Name: "http", Port: 80, Protocol: "TCP", Container: "web"}, {Port: 53, Protocol: "UDP"}},
 				ServicePorts: []*operatorv1.ServicePort{{Service: "front", Name: "web", Port: 8080, Protocol: "TCP", Target: "http"}},
 			},

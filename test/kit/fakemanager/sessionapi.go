@@ -51,7 +51,9 @@ type Session struct {
 func newSessionData() SessionData {
 	return SessionData{
 		ClientSessions: map[string]*Session{},
-		Template:       &sessionv1.Intercept{State: sessionv1.Intercept_STATE_ACTIVE, Container: "web", Environment: map[string]string{"APP": "web"}},
+		Template: &sessionv1.Intercept{
+			State: sessionv1.Intercept_STATE_ACTIVE, Container: "web", Environment: map[string]string{"APP": "web"},
+		},
 	}
 }
 
@@ -163,8 +165,11 @@ func resolvePort(intercept string, p *sessionv1.PortMapping) *sessionv1.Port {
 	return port
 }
 
-func (s *sessionService) DeleteIntercept(_ context.Context, req *sessionv1.DeleteInterceptRequest) (*sessionv1.DeleteInterceptResponse, error) {
-	return new(sessionv1.DeleteInterceptResponse), s.m.changeSession(req.GetSessionId(), func(sess *Session) { delete(sess.Intercepts, req.GetName()) })
+func (s *sessionService) DeleteIntercept(
+	_ context.Context, req *sessionv1.DeleteInterceptRequest,
+) (*sessionv1.DeleteInterceptResponse, error) {
+	err := s.m.changeSession(req.GetSessionId(), func(sess *Session) { delete(sess.Intercepts, req.GetName()) })
+	return new(sessionv1.DeleteInterceptResponse), err
 }
 
 func (s *sessionService) WatchSession(stream sessionsvc.Sessions_WatchSessionServer) error {
@@ -210,9 +215,12 @@ func (s *sessionService) describeLocked(sess *Session, known []string) *sessionv
 	state := &sessionv1.SessionState{Revision: s.m.SessionRevision, Intercepts: slices.Collect(maps.Values(sess.Intercepts))}
 	for _, name := range known {
 		if sess.Intercepts[name] == nil {
-			state.Intercepts = append(state.Intercepts, &sessionv1.Intercept{Name: name, State: sessionv1.Intercept_STATE_ENDED, Error: &carrierv1.Problem{
-				Code: uint32(codes.NotFound), Reason: "INTERCEPT_REMOVED", Message: "the intercept was removed by another user", Hint: "ask an operator",
-			}})
+			removed := &carrierv1.Problem{
+				Code: uint32(codes.NotFound), Reason: "INTERCEPT_REMOVED",
+				Message: "the intercept was removed by another user", Hint: "ask an operator",
+			}
+			ended := &sessionv1.Intercept{Name: name, State: sessionv1.Intercept_STATE_ENDED, Error: removed}
+			state.Intercepts = append(state.Intercepts, ended)
 		}
 	}
 	slices.SortFunc(state.Intercepts, func(a, b *sessionv1.Intercept) int { return strings.Compare(a.GetName(), b.GetName()) })

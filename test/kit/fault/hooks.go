@@ -16,7 +16,10 @@ var Hooks = []overlay.Patch{
 	{File: "internal/actor/core.go", Old: "return c.hooks.start(inc)", New: "c.injectFault(interruption{}); OLD"},
 	{File: "internal/actor/core.go", Old: "return c.hooks.handle(msg)", New: "if c.injectFault(msg) { return nil }; OLD"},
 	{File: "cluster/consensus/logstore/store.go", Old: "import (", New: importFault},
-	{File: "cluster/consensus/logstore/store.go", Old: "return s.backend.StoreLogs(stored)", New: "if err := fault.Store(); err != nil { return err }; OLD"},
+	{
+		File: "cluster/consensus/logstore/store.go", Old: "return s.backend.StoreLogs(stored)",
+		New: "if err := fault.Store(); err != nil { return err }; OLD",
+	},
 	{File: "node/traffic/forward/requests.go", Old: "import (", New: importFault},
 	{File: "node/traffic/forward/requests.go", Old: "r.isHTTP.Do(", New: "fault.Route(); OLD"},
 	{File: "fsm/config.go", Old: "import (", New: importFault},

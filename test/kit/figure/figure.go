@@ -66,14 +66,17 @@ func SVG(rows ...[]Panel) []byte {
 		step := (width - gap) / vg.Length(len(row))
 		for j, p := range row {
 			left := gap + vg.Length(j)*step
-			p.draw(draw.Canvas{Canvas: svg, Rectangle: vg.Rectangle{Min: vg.Point{X: left, Y: top - p.height()}, Max: vg.Point{X: left + step - gap, Y: top}}})
+			area := vg.Rectangle{Min: vg.Point{X: left, Y: top - p.height()}, Max: vg.Point{X: left + step - gap, Y: top}}
+			p.draw(draw.Canvas{Canvas: svg, Rectangle: area})
 		}
 		top -= heights[i] + gap
 	}
 	var out bytes.Buffer
 	_, _ = svg.WriteTo(&out) // a Buffer does not fail
-	// Without a fixed size, the image fits its page. Arial has the same metrics, and is more common.
-	return bytes.ReplaceAll(prolog.ReplaceAll(out.Bytes(), []byte("<svg")), []byte("Liberation Sans"), []byte("Liberation Sans,Arial,sans-serif"))
+	// Without a fixed size, the image fits its page.
+	scalable := prolog.ReplaceAll(out.Bytes(), []byte("<svg"))
+	// Arial has the same metrics, and is more common.
+	return bytes.ReplaceAll(scalable, []byte("Liberation Sans"), []byte("Liberation Sans,Arial,sans-serif"))
 }
 
 // style aligns text on the left, which works even if the reader's font has other widths.

@@ -66,7 +66,8 @@ func (p Page) Save(path string) error {
 	data := SVG(p.Figure...)
 	if filepath.Ext(path) != ".svg" {
 		var out bytes.Buffer
-		if err := pageTemplate.Execute(&out, map[string]any{"Page": p, "SVG": template.HTML(data)}); err != nil { //nolint:gosec // the SVG's text is escaped
+		fields := map[string]any{"Page": p, "SVG": template.HTML(data)} //nolint:gosec // the SVG's text is escaped
+		if err := pageTemplate.Execute(&out, fields); err != nil {
 			return err
 		}
 		data = out.Bytes()

@@ -148,7 +148,13 @@ func (t Timeline) newPlot() *plot.Plot {
 	if t.Latency {
 		// Other values are drawn at these limits.
 		p.Y.Min, p.Y.Max, p.Y.Scale = 0.0005, 20, plot.LogScale{}
-		p.Y.Tick.Marker = plot.ConstantTicks{{Value: 0.001, Label: "1 ms"}, {Value: 0.01, Label: "10 ms"}, {Value: 0.1, Label: "100 ms"}, {Value: 1, Label: "1 s"}, {Value: 10, Label: "10 s"}}
+		p.Y.Tick.Marker = plot.ConstantTicks{
+			{Value: 0.001, Label: "1 ms"},
+			{Value: 0.01, Label: "10 ms"},
+			{Value: 0.1, Label: "100 ms"},
+			{Value: 1, Label: "1 s"},
+			{Value: 10, Label: "10 s"},
+		}
 	}
 	for _, series := range t.Series {
 		for _, point := range series.Points {

@@ -49,15 +49,20 @@ func (p *Peer) read(conn net.Conn) {
 		}
 		switch f := frame.(type) {
 		case *http2.MetaHeadersFrame:
-			for _, field := range f.Fields {
-				if field.Name == "grpc-message" {
-					p.ended.Store(f.StreamID, field.Value)
-				}
-			}
+			p.recordMessage(f)
 		case *http2.PingFrame:
 			if f.IsAck() && len(p.pongs) == 0 {
 				p.pongs <- struct{}{}
 			}
+		}
+	}
+}
+
+// recordMessage stores the gRPC status message of a stream, if f has one.
+func (p *Peer) recordMessage(f *http2.MetaHeadersFrame) {
+	for _, field := range f.Fields {
+		if field.Name == "grpc-message" {
+			p.ended.Store(f.StreamID, field.Value)
 		}
 	}
 }
@@ -69,7 +74,8 @@ func (p *Peer) Call(method string) uint32 { return p.CallAs(method, "application
 func (p *Peer) CallAs(method, contentType string) uint32 {
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)
-	for _, f := range [][2]string{{":method", "POST"}, {":scheme", "http"}, {":authority", "x"}, {":path", method}, {"content-type", contentType}} {
+	fields := [][2]string{{":method", "POST"}, {":scheme", "http"}, {":authority", "x"}, {":path", method}, {"content-type", contentType}}
+	for _, f := range fields {
 		_ = encoder.WriteField(hpack.HeaderField{Name: f[0], Value: f[1], Sensitive: true})
 	}
 	p.lastID = (p.lastID + 1) | 1

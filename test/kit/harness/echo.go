@@ -61,13 +61,7 @@ func (ec *echoConn) run(conn *Conn, seed uint64, stop <-chan struct{}) error {
 	for {
 		select {
 		case <-stop:
-			if err := conn.Conn.(*net.TCPConn).CloseWrite(); err != nil {
-				return err
-			}
-			if n, err := io.Copy(io.Discard, conn); n > 0 || err != nil {
-				return fmt.Errorf("after half-close: read %d bytes, error %v; want a clean EOF", n, err) //nolint:errorlint // err may be nil
-			}
-			return nil
+			return closeCleanly(conn)
 		default:
 		}
 		_, _ = random.Read(sent) // never fails
@@ -83,6 +77,17 @@ func (ec *echoConn) run(conn *Conn, seed uint64, stop <-chan struct{}) error {
 		ec.rounds.Add(1)
 		time.Sleep(echoInterval)
 	}
+}
+
+// closeCleanly half-closes conn, and expects the other end to close without sending more.
+func closeCleanly(conn *Conn) error {
+	if err := conn.Conn.(*net.TCPConn).CloseWrite(); err != nil {
+		return err
+	}
+	if n, err := io.Copy(io.Discard, conn); n > 0 || err != nil {
+		return fmt.Errorf("after half-close: read %d bytes, error %v; want a clean EOF", n, err) //nolint:errorlint // err may be nil
+	}
+	return nil
 }
 
 // AwaitProgress waits until every connection completes a round trip that started

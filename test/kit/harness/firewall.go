@@ -14,7 +14,8 @@ import (
 func BlockPort(t testing.TB, address string) {
 	t.Helper()
 	port, table := nftTable(address)
-	runNft(t, fmt.Sprintf("table inet %s { chain out { type filter hook output priority 0; tcp dport %s drop; tcp sport %s drop; }; }", table, port, port))
+	const rules = "table inet %s { chain out { type filter hook output priority 0; tcp dport %s drop; tcp sport %s drop; }; }"
+	runNft(t, fmt.Sprintf(rules, table, port, port))
 	t.Cleanup(func() { UnblockPort(t, address) })
 }
 

@@ -58,7 +58,8 @@ func (c *Cluster) Intercepts(t testing.TB, server int) []InterceptInfo {
 // Sessions returns the sessions listed by one server, sorted by ID.
 func (c *Cluster) Sessions(t testing.TB, server int) []Session {
 	t.Helper()
-	r, err := operatorsvc.NewOperatorClient(c.dialOperator(t, server)).ListSessions(Deadline(t, sameStateTimeout), new(operatorv1.ListSessionsRequest))
+	operator := operatorsvc.NewOperatorClient(c.dialOperator(t, server))
+	r, err := operator.ListSessions(Deadline(t, sameStateTimeout), new(operatorv1.ListSessionsRequest))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,7 +164,8 @@ func (c *Cluster) MakeLeader(t testing.TB, server int) {
 func (c *Cluster) AwaitCarriers(t testing.TB, server int) {
 	t.Helper()
 	c.awaitAnyNodeCarrier(t)
-	c.awaitRelayedCarriers(t, "carriers through "+c.Dev.Servers[server].Name, func(perServer []float64) bool { return perServer[server] > 0 })
+	hasCarrier := func(perServer []float64) bool { return perServer[server] > 0 }
+	c.awaitRelayedCarriers(t, "carriers through "+c.Dev.Servers[server].Name, hasCarrier)
 }
 
 // AwaitDirect waits until the node has a carrier and no server relays any.

@@ -139,21 +139,7 @@ func (x *Transfers) transfer(ctx context.Context, d *Downstream, size int, seed 
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	sent, got := sha256.New(), sha256.New()
 	writeErr := make(chan error, 1)
-	go func() {
-		src := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), 1})
-		dst := io.MultiWriter(conn, sent)
-		n, err := io.CopyN(dst, src, int64(size/2))
-		if x.hold != nil {
-			select {
-			case <-x.hold:
-			case <-ctx.Done():
-			}
-		}
-		if err == nil {
-			_, err = io.CopyN(dst, src, int64(size)-n)
-		}
-		writeErr <- errors.Join(err, conn.Conn.(*net.TCPConn).CloseWrite())
-	}()
+	go func() { writeErr <- x.send(ctx, conn, sent, size, seed) }()
 	buf, total, last := make([]byte, 64<<10), 0, time.Now()
 	for {
 		n, err := conn.Read(buf)
@@ -182,4 +168,21 @@ func (x *Transfers) transfer(ctx context.Context, d *Downstream, size int, seed 
 		return stall, fmt.Errorf("transfer %d: the %d bytes received differ from the %d sent", seed, total, size)
 	}
 	return stall, nil
+}
+
+// send writes size random bytes to conn and to digest, and then half-closes conn. It stops halfway while x is held.
+func (x *Transfers) send(ctx context.Context, conn *Conn, digest io.Writer, size int, seed uint64) error {
+	src := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), 1})
+	dst := io.MultiWriter(conn, digest)
+	n, err := io.CopyN(dst, src, int64(size/2))
+	if x.hold != nil {
+		select {
+		case <-x.hold:
+		case <-ctx.Done():
+		}
+	}
+	if err == nil {
+		_, err = io.CopyN(dst, src, int64(size)-n)
+	}
+	return errors.Join(err, conn.Conn.(*net.TCPConn).CloseWrite())
 }

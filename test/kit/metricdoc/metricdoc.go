@@ -83,18 +83,14 @@ func Exposed(bodies ...io.Reader) (map[string]Metric, error) {
 			return nil, fmt.Errorf("read metrics: %w", err)
 		}
 		for name, f := range families {
-			if !strings.HasPrefix(name, prefix) || slices.ContainsFunc(runtimes, func(r string) bool { return strings.HasPrefix(name, r) }) {
+			if !needsDocumentation(name) {
 				continue
 			}
 			types[name] = strings.ToLower(dto.MetricType_name[int32(f.GetType())])
 			if labels[name] == nil {
 				labels[name] = make(map[string]bool)
 			}
-			for _, m := range f.GetMetric() {
-				for _, l := range m.GetLabel() {
-					labels[name][l.GetName()] = true
-				}
-			}
+			addLabelNames(labels[name], f)
 		}
 	}
 	out := make(map[string]Metric, len(types))
@@ -102,6 +98,19 @@ func Exposed(bodies ...io.Reader) (map[string]Metric, error) {
 		out[name] = Metric{Type: kind, Labels: slices.Sorted(maps.Keys(labels[name]))}
 	}
 	return out, nil
+}
+
+func needsDocumentation(name string) bool {
+	isRuntime := slices.ContainsFunc(runtimes, func(r string) bool { return strings.HasPrefix(name, r) })
+	return strings.HasPrefix(name, prefix) && !isRuntime
+}
+
+func addLabelNames(names map[string]bool, f *dto.MetricFamily) {
+	for _, m := range f.GetMetric() {
+		for _, l := range m.GetLabel() {
+			names[l.GetName()] = true
+		}
+	}
 }
 
 // Compare returns a sorted description of each difference.

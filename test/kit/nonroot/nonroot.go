@@ -18,12 +18,14 @@ func WithTUN(usable bool) []string {
 	if usable {
 		mode = "666"
 	}
-	return []string{"unshare", "--mount", "sh", "-c", `mount -t tmpfs -o mode=755 tmpfs /dev/net && mknod -m "$0" /dev/net/tun c 10 200 && exec "$@"`, mode}
+	const script = `mount -t tmpfs -o mode=755 tmpfs /dev/net && mknod -m "$0" /dev/net/tun c 10 200 && exec "$@"`
+	return []string{"unshare", "--mount", "sh", "-c", script, mode}
 }
 
 // Args returns the command line that runs args in / without privileges.
 func Args(args ...string) []string {
-	return slices.Concat(WithTUN(true), []string{"setpriv", "--reuid", ID, "--regid", ID, "--clear-groups", "--pdeathsig", "keep", "env", "-C", "/", "TMPDIR=/tmp"}, args)
+	dropRoot := []string{"setpriv", "--reuid", ID, "--regid", ID, "--clear-groups", "--pdeathsig", "keep", "env", "-C", "/", "TMPDIR=/tmp"}
+	return slices.Concat(WithTUN(true), dropRoot, args)
 }
 
 // Dir returns a temporary directory that all users can write, with a copy of each file.

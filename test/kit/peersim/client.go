@@ -87,7 +87,8 @@ func applyPrepared(spec *manager.InterceptSpec, p *manager.PreparedIntercept) {
 	}
 	spec.TargetPort = cmp.Or(spec.GetTargetPort(), p.GetContainerPort())
 	spec.Namespace, spec.WorkloadKind = p.GetNamespace(), p.GetWorkloadKind()
-	spec.ServiceName, spec.ServiceUid, spec.ServicePortName, spec.ServicePort = p.GetServiceName(), p.GetServiceUid(), p.GetServicePortName(), p.GetServicePort()
+	spec.ServiceName, spec.ServiceUid = p.GetServiceName(), p.GetServiceUid()
+	spec.ServicePortName, spec.ServicePort = p.GetServicePortName(), p.GetServicePort()
 	spec.Protocol, spec.ContainerName, spec.ContainerPort = p.GetProtocol(), p.GetContainerName(), p.GetContainerPort()
 	spec.PodPorts, spec.ServiceIps = p.GetPodPorts(), p.GetServiceIps()
 }
@@ -176,7 +177,9 @@ func checkClusterInfo(info *manager.ClusterInfo) error {
 }
 
 // openSession resumes s if it is valid, and otherwise starts a new session.
-func (c *baseClient) openSession(ctx context.Context, m managersvc.ManagerClient, info *manager.ClientInfo, s *manager.SessionInfo) (*manager.SessionInfo, error) {
+func (c *baseClient) openSession(
+	ctx context.Context, m managersvc.ManagerClient, info *manager.ClientInfo, s *manager.SessionInfo,
+) (*manager.SessionInfo, error) {
 	if err := checkVersion(ctx, m); err != nil {
 		return nil, err
 	}
@@ -214,5 +217,6 @@ func (c *baseClient) DialOut(ctx context.Context, conn Conn) (*Tunnel, error) {
 	if err != nil {
 		return nil, err
 	}
-	return OpenTunnel(ctx, m, Info{Latency: 2 * time.Second, DialTimeout: 3 * time.Second, ConnID: conn.ID(), Session: s.GetSessionId()}, "")
+	info := Info{Latency: 2 * time.Second, DialTimeout: 3 * time.Second, ConnID: conn.ID(), Session: s.GetSessionId()}
+	return OpenTunnel(ctx, m, info, "")
 }

@@ -93,7 +93,9 @@ func (c *Client22) run() error {
 }
 
 // follow starts a watch and waits until it has handled a message or the client exits.
-func follow[R, M any](c *Client22, open func(context.Context, R, ...grpc.CallOption) (grpc.ServerStreamingClient[M], error), req R, handle func(*M) error) {
+func follow[R, M any](
+	c *Client22, open func(context.Context, R, ...grpc.CallOption) (grpc.ServerStreamingClient[M], error), req R, handle func(*M) error,
+) {
 	waiting, handled := context.WithCancel(c.running)
 	defer handled()
 	c.tasks.Go(func() error {

@@ -211,8 +211,8 @@ func newReviewer(containers []string) *reviewer {
 }
 
 // sendReviews sends reviews, ignoring intercepts that no longer exist.
-func sendReviews(ctx context.Context, p *peer, m managersvc.ManagerClient, s *manager.SessionInfo, reviews []*manager.ReviewInterceptRequest,
-	fill func(*manager.ReviewInterceptRequest),
+func sendReviews(ctx context.Context, p *peer, m managersvc.ManagerClient, s *manager.SessionInfo,
+	reviews []*manager.ReviewInterceptRequest, fill func(*manager.ReviewInterceptRequest),
 ) error {
 	for _, v := range reviews {
 		v.Session = s

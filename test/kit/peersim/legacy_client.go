@@ -118,26 +118,8 @@ func (c *LegacyClient) runSession(s *manager.SessionInfo, m managersvc.ManagerCl
 
 // startWatches starts the session's watches.
 func (c *LegacyClient) startWatches(ctx context.Context, wg *sync.WaitGroup, s *manager.SessionInfo, m managersvc.ManagerClient) {
-	// watch reopens a stream with backoff while retryable returns true.
 	watch := func(rpc string, maxDelay time.Duration, retryable func(error) bool, run func(resetBackoff func()) error) {
-		wg.Go(func() {
-			wait := c.timing.Backoff
-			for {
-				err := run(func() { wait = c.timing.Backoff })
-				if ctx.Err() != nil {
-					return
-				}
-				c.add(Event{Kind: Broken, Session: s.GetSessionId(), Subject: rpc, Err: err})
-				if !retryable(err) {
-					c.add(Event{Kind: WatchStopped, Session: s.GetSessionId(), Subject: rpc})
-					return
-				}
-				if !sleep(ctx, wait) {
-					return
-				}
-				wait = min(2*wait, maxDelay)
-			}
-		})
+		c.startWatch(ctx, wg, s, clientWatch{rpc: fixedRPC(rpc), maxDelay: maxDelay, retryable: retryable, run: run})
 	}
 	always := func(error) bool { return true }
 	ready := false
@@ -177,14 +159,6 @@ func (c *LegacyClient) startWatches(ctx context.Context, wg *sync.WaitGroup, s *
 		})
 	})
 	watch("WatchClusterInfo", longBackoff, func(err error) bool { return code(err) != codes.Canceled }, func(resetBackoff func()) error {
-		stream, err := m.WatchClusterInfo(ctx, s)
-		return receive(stream, err, func(info *manager.ClusterInfo) error {
-			if err := checkClusterInfo(info); err != nil {
-				return err
-			}
-			resetBackoff()
-			c.add(Event{Kind: Network, Session: s.GetSessionId()})
-			return nil
-		})
+		return c.receiveClusterInfo(ctx, m, s, resetBackoff)
 	})
 }

@@ -116,20 +116,25 @@ func (a *ModernAgent) watch(m managersvc.ManagerClient, s *manager.SessionInfo) 
 			return
 		}
 		a.add(Event{Kind: Broken, Session: s.GetSessionId(), Subject: w.rpc(), Err: err})
-		for {
-			if !a.sleep(a.timing.Retry) {
-				return
-			}
-			_, err := m.ReconnectAgent(a.ctx, &manager.ReconnectAgentRequest{Session: s, Agent: a.cfg.Info})
-			if a.ctx.Err() != nil {
-				return
-			}
-			a.add(Event{Kind: Reconnected, Session: s.GetSessionId(), Err: err})
-			if err == nil {
-				break
-			}
+		if !a.reconnect(m, s) {
+			return
 		}
 	}
+}
+
+// reconnect calls ReconnectAgent until it succeeds. It returns false if the agent stops first.
+func (a *ModernAgent) reconnect(m managersvc.ManagerClient, s *manager.SessionInfo) bool {
+	for a.sleep(a.timing.Retry) {
+		_, err := m.ReconnectAgent(a.ctx, &manager.ReconnectAgentRequest{Session: s, Agent: a.cfg.Info})
+		if a.ctx.Err() != nil {
+			return false
+		}
+		a.add(Event{Kind: Reconnected, Session: s.GetSessionId(), Err: err})
+		if err == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // Session returns the agent's session, or nil before it has arrived.

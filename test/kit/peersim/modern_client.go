@@ -153,25 +153,9 @@ func (c *ModernClient) runSession(s *manager.SessionInfo, m managersvc.ManagerCl
 
 // startWatches starts the session's watches, which reopen with backoff.
 func (c *ModernClient) startWatches(ctx context.Context, wg *sync.WaitGroup, s *manager.SessionInfo, m managersvc.ManagerClient) {
+	retryable := func(err error) bool { return code(err) != codes.Unimplemented }
 	watch := func(rpc func() string, run func(resetBackoff func()) error) {
-		wg.Go(func() {
-			wait := c.timing.Backoff
-			for {
-				err := run(func() { wait = c.timing.Backoff })
-				if ctx.Err() != nil {
-					return
-				}
-				c.add(Event{Kind: Broken, Session: s.GetSessionId(), Subject: rpc(), Err: err})
-				if code(err) == codes.Unimplemented {
-					c.add(Event{Kind: WatchStopped, Session: s.GetSessionId(), Subject: rpc()})
-					return
-				}
-				if !sleep(ctx, wait) {
-					return
-				}
-				wait = min(2*wait, longBackoff)
-			}
-		})
+		c.startWatch(ctx, wg, s, clientWatch{rpc: rpc, maxDelay: longBackoff, retryable: retryable, run: run})
 	}
 	conns := &agentConns{ctx: ctx, wg: wg, client: &c.baseClient, session: s, target: c.cfg.Target}
 	if c.cfg.Agents != nil {
@@ -203,17 +187,7 @@ func (c *ModernClient) startWatches(ctx context.Context, wg *sync.WaitGroup, s *
 			return nil
 		})
 	})
-	watch(func() string { return "WatchClusterInfo" }, func(resetBackoff func()) error {
-		stream, err := m.WatchClusterInfo(ctx, s)
-		return receive(stream, err, func(info *manager.ClusterInfo) error {
-			if err := checkClusterInfo(info); err != nil {
-				return err
-			}
-			resetBackoff()
-			c.add(Event{Kind: Network, Session: s.GetSessionId()})
-			return nil
-		})
-	})
+	watch(fixedRPC("WatchClusterInfo"), func(resetBackoff func()) error { return c.receiveClusterInfo(ctx, m, s, resetBackoff) })
 }
 
 // podSummary returns the sorted pod names, with "*" after intercepted pods.
@@ -263,7 +237,8 @@ func (w *podWatch) run(ctx context.Context, handle func(map[string]*manager.Agen
 	for ; w.variant < 2; w.variant++ {
 		var err error
 		if w.variant == 0 {
-			stream, serr := w.manager.WatchAgentPodsInNamespacesDelta(ctx, &manager.AgentsRequest{Session: w.session, Namespaces: w.namespaces})
+			req := &manager.AgentsRequest{Session: w.session, Namespaces: w.namespaces}
+			stream, serr := w.manager.WatchAgentPodsInNamespacesDelta(ctx, req)
 			err = receive(stream, serr, change)
 		} else {
 			stream, serr := w.manager.WatchAgentPodsDelta(ctx, w.session)
@@ -294,7 +269,8 @@ func (c *ModernClient) Intercept(ctx context.Context, spec *manager.InterceptSpe
 	if err != nil {
 		return nil, err
 	}
-	if _, err := m.ReconnectClient(ctx, &manager.ReconnectClientRequest{Session: s, Client: c.cfg.Info, Intercepts: c.Intercepts()}); err != nil {
+	req := &manager.ReconnectClientRequest{Session: s, Client: c.cfg.Info, Intercepts: c.Intercepts()}
+	if _, err := m.ReconnectClient(ctx, req); err != nil {
 		return nil, err
 	}
 	return c.baseClient.Intercept(ctx, spec)

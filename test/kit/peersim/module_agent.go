@@ -199,29 +199,37 @@ func (a *ModuleAgent) serve(ctx context.Context, conn grpc.ClientConnInterface, 
 		if err != nil {
 			return err
 		}
-		deploys := req.GetDeploy() == deployer.DeployModuleReq_DEPLOY
-		if m := req.GetModule(); deploys && !a.Replaces && (m.GetEbpf() == nil || m.GetWasm().GetOutputSchema() == nil) {
-			return fmt.Errorf("%w: module %s lacks a program or an output schema", ErrCrashed, req.GetModuleId())
-		}
-		var answer Answer
-		if a.Behavior != nil {
-			answer = a.Behavior(req)
-		}
-		if !sleep(ctx, answer.After) {
-			return ctx.Err()
-		}
-		if answer.Dies {
-			return ErrDied
-		}
-		resp := a.apply(req, answer.Failure)
-		if answer.Silent {
-			continue
-		}
-		_ = stream.Send(resp)
-		if answer.Twice {
-			_ = stream.Send(resp)
+		if err := a.handleRequest(ctx, req, stream.Send); err != nil {
+			return err
 		}
 	}
+}
+
+// handleRequest answers req as the agent's Behavior directs. An error ends the stream.
+func (a *ModuleAgent) handleRequest(ctx context.Context, req *deployer.DeployModuleReq, send func(*deployer.DeployModuleResp) error) error {
+	deploys := req.GetDeploy() == deployer.DeployModuleReq_DEPLOY
+	if m := req.GetModule(); deploys && !a.Replaces && (m.GetEbpf() == nil || m.GetWasm().GetOutputSchema() == nil) {
+		return fmt.Errorf("%w: module %s lacks a program or an output schema", ErrCrashed, req.GetModuleId())
+	}
+	var answer Answer
+	if a.Behavior != nil {
+		answer = a.Behavior(req)
+	}
+	if !sleep(ctx, answer.After) {
+		return ctx.Err()
+	}
+	if answer.Dies {
+		return ErrDied
+	}
+	resp := a.apply(req, answer.Failure)
+	if answer.Silent {
+		return nil
+	}
+	_ = send(resp) // the next Recv reports a failure
+	if answer.Twice {
+		_ = send(resp)
+	}
+	return nil
 }
 
 // apply executes req, or fails it with failure, and returns the response.

@@ -104,7 +104,11 @@ func TestReviewer(t *testing.T) {
 		want  string
 	}{
 		{"none", [][]*manager.InterceptInfo{{}}, ""},
-		{"no ports and no client", [][]*manager.InterceptInfo{{one(manager.InterceptDispositionType_NO_PORTS), two(manager.InterceptDispositionType_NO_CLIENT)}}, ""},
+		{
+			"no ports and no client",
+			[][]*manager.InterceptInfo{{one(manager.InterceptDispositionType_NO_PORTS), two(manager.InterceptDispositionType_NO_CLIENT)}},
+			"",
+		},
 		{
 			"two waiting",
 			[][]*manager.InterceptInfo{{one(waiting), two(waiting)}},
@@ -368,7 +372,9 @@ func TestLegacyClientWorkloadKindsErrors(t *testing.T) {
 func TestModernClientReconnects(t *testing.T) {
 	t.Parallel()
 	f := newFakeManager()
-	p := StartModernClient(t.Context(), ModernClientConfig{Dial: f.serve(t), Info: &manager.ClientInfo{Name: "alice", Namespace: "default"}, Timing: fastTiming, Root: true})
+	p := StartModernClient(t.Context(), ModernClientConfig{
+		Dial: f.serve(t), Info: &manager.ClientInfo{Name: "alice", Namespace: "default"}, Timing: fastTiming, Root: true,
+	})
 	defer p.Close()
 	await(t, p.EventLog, 0, func(e Event) bool { return e.Kind == Pods })
 	if f.callCount("WatchAgentPods") != 1 {

@@ -27,28 +27,17 @@ func portKey(spec *manager.InterceptSpec) string {
 func (r *reviewer) handle(list []*manager.InterceptInfo) []*manager.ReviewInterceptRequest {
 	const active, waiting = manager.InterceptDispositionType_ACTIVE, manager.InterceptDispositionType_WAITING
 	byID := make(map[string]*manager.InterceptInfo, len(list))
-	chosen := make(map[string]string)
 	for _, i := range list {
 		byID[i.GetId()] = i
-		if p := portKey(i.GetSpec()); r.chosen[p] == i.GetId() && (i.GetDisposition() == active || i.GetDisposition() == waiting) {
-			chosen[p] = i.GetId()
-		}
 	}
-	for _, want := range []manager.InterceptDispositionType{active, waiting} {
-		for _, i := range list {
-			if p := portKey(i.GetSpec()); i.GetDisposition() == want && chosen[p] == "" && r.hasContainer(i) {
-				chosen[p] = i.GetId()
-			}
-		}
-	}
-	r.chosen = chosen
+	r.chosen = r.choose(list)
 	var out []*manager.ReviewInterceptRequest
 	for _, i := range list {
 		if i.GetDisposition() != waiting {
 			continue
 		}
 		v := &manager.ReviewInterceptRequest{Id: i.GetId(), Disposition: manager.InterceptDispositionType_AGENT_ERROR}
-		switch c := chosen[portKey(i.GetSpec())]; {
+		switch c := r.chosen[portKey(i.GetSpec())]; {
 		case !r.hasContainer(i):
 			v.Message = fmt.Sprintf("No match for container %q", i.GetSpec().GetContainerName())
 		case c == i.GetId():
@@ -61,6 +50,26 @@ func (r *reviewer) handle(list []*manager.InterceptInfo) []*manager.ReviewInterc
 		out = append(out, v)
 	}
 	return out
+}
+
+// choose returns the ID of the intercept to serve on each port. It prefers the earlier choice, then the first
+// active intercept, and then the first waiting one.
+func (r *reviewer) choose(list []*manager.InterceptInfo) map[string]string {
+	const active, waiting = manager.InterceptDispositionType_ACTIVE, manager.InterceptDispositionType_WAITING
+	chosen := make(map[string]string)
+	for _, i := range list {
+		if p := portKey(i.GetSpec()); r.chosen[p] == i.GetId() && (i.GetDisposition() == active || i.GetDisposition() == waiting) {
+			chosen[p] = i.GetId()
+		}
+	}
+	for _, want := range []manager.InterceptDispositionType{active, waiting} {
+		for _, i := range list {
+			if p := portKey(i.GetSpec()); i.GetDisposition() == want && chosen[p] == "" && r.hasContainer(i) {
+				chosen[p] = i.GetId()
+			}
+		}
+	}
+	return chosen
 }
 
 func (r *reviewer) hasContainer(i *manager.InterceptInfo) bool {

@@ -117,25 +117,8 @@ func (t *Tunnel) Close() { t.cancel() }
 // and sent. Like an upstream endpoint, it closes local fully when the other end
 // half-closes.
 func (t *Tunnel) serve(local io.ReadWriteCloser) (in, out uint64, err error) {
-	done := make(chan error, 1)
-	var up uint64
-	go func() {
-		buf := make([]byte, 64<<10)
-		for {
-			n, err := local.Read(buf)
-			if n > 0 {
-				if _, werr := t.Write(buf[:n]); werr != nil {
-					done <- werr
-					return
-				}
-				up += uint64(n)
-			}
-			if err != nil {
-				done <- t.CloseSend()
-				return
-			}
-		}
-	}()
+	sent := make(chan uint64, 1)
+	go func() { sent <- t.sendFrom(local) }()
 	for {
 		data, rerr := t.RecvData()
 		if rerr != nil {
@@ -153,6 +136,24 @@ func (t *Tunnel) serve(local io.ReadWriteCloser) (in, out uint64, err error) {
 	if err != nil {
 		t.Close() // unblock a pending write
 	}
-	<-done
-	return in, up, err
+	return in, <-sent, err
+}
+
+// sendFrom copies local into the tunnel until either fails, and returns the bytes sent. It half-closes the tunnel
+// when local ends.
+func (t *Tunnel) sendFrom(local io.Reader) (sent uint64) {
+	buf := make([]byte, 64<<10)
+	for {
+		n, err := local.Read(buf)
+		if n > 0 {
+			if _, werr := t.Write(buf[:n]); werr != nil {
+				return sent
+			}
+			sent += uint64(n)
+		}
+		if err != nil {
+			_ = t.CloseSend() // like a failed write, this is not reported
+			return sent
+		}
+	}
 }

@@ -85,7 +85,8 @@ func AddNode(t testing.TB, m *fakemanager.Manager, name string, sinks ...sink.Si
 		t.Fatal(err)
 	}
 	counter := counts.New(store)
-	n := &Node{Store: store, Counts: counter, t: t, router: sink.NewRouter(append([]sink.Sink{store, counter}, sinks...)...), tables: make(map[string]sink.Table)}
+	router := sink.NewRouter(append([]sink.Sink{store, counter}, sinks...)...)
+	n := &Node{Store: store, Counts: counter, t: t, router: router, tables: make(map[string]sink.Table)}
 	ln, certs := Listen(t, m, name)
 	n.Addr = ln.Addr().String()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -93,7 +94,10 @@ func AddNode(t testing.TB, m *fakemanager.Manager, name string, sinks ...sink.Si
 	record := func(ctx context.Context, req *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
 		return n.Record(ctx, req)
 	}
-	n.Service = rowapi.New(rowapi.Config{Router: n.router, Store: store, Counts: counter, Runs: &n.Runs, HoldView: n.holdView, Record: record, Logger: slog.New(slog.NewTextHandler(&n.Logged, nil))})
+	n.Service = rowapi.New(rowapi.Config{
+		Router: n.router, Store: store, Counts: counter, Runs: &n.Runs, HoldView: n.holdView, Record: record,
+		Logger: slog.New(slog.NewTextHandler(&n.Logged, nil)),
+	})
 	go func() {
 		ended <- n.Service.Serve(ctx, ln, certs)
 	}()
@@ -161,7 +165,8 @@ func (n *Node) start(name string, columns rowset.Columns) *Module {
 	m.table = n.router.Open(sink.Schema{Module: name, Columns: m.columns})
 	n.tables[name] = m.table
 	start := n.Runs.Track(func(context.Context, *modbundle.Bundle) (deploy.Running, error) { return m, nil })
-	if _, err := start(context.Background(), &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: name, Observable: columns[0].Observable}}); err != nil {
+	bundle := &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: name, Observable: columns[0].Observable}}
+	if _, err := start(context.Background(), bundle); err != nil {
 		n.t.Fatal(err)
 	}
 	return m

@@ -79,15 +79,18 @@ var anyCertificate = &tls.Config{InsecureSkipVerify: true}
 func StartMixed(t testing.TB, c *kubetest.Cluster, namespace string) *Mixed {
 	t.Helper()
 	m := &Mixed{
-		Shop:   &Shop{cluster: c, namespace: namespace},
-		client: &http.Client{Transport: &http.Transport{DialContext: c.Dialer(kubetest.Node1), TLSClientConfig: anyCertificate, MaxIdleConnsPerHost: 32}},
+		Shop: &Shop{cluster: c, namespace: namespace},
+		client: &http.Client{Transport: &http.Transport{
+			DialContext: c.Dialer(kubetest.Node1), TLSClientConfig: anyCertificate, MaxIdleConnsPerHost: 32,
+		}},
 	}
 	t.Cleanup(m.client.CloseIdleConnections)
 	m.loadImage(t)
 	postgres := m.startPostgres(t)
 	for _, name := range []string{"mixed stores", "mixed services"} {
 		m.apply(t, name, postgres)
-		m.run(t, kubetest.Laptop, "kubectl", "-n", namespace, "wait", "--for=condition=Available", "deployment", "--all", "--timeout", timeout.String())
+		m.run(t, kubetest.Laptop, "kubectl", "-n", namespace,
+			"wait", "--for=condition=Available", "deployment", "--all", "--timeout", timeout.String())
 	}
 	var ingress corev1.Service
 	must(t, c.Admin.Get(t.Context(), kube.Services, namespace, "ingress", &ingress))

@@ -81,7 +81,8 @@ func Start(t testing.TB, c *kubetest.Cluster, namespace string) *Shop {
 		must(t, c.Admin.Get(t.Context(), kube.Services, namespace, name, &service))
 		s.addresses[name] = net.JoinHostPort(service.Spec.ClusterIP, "80")
 	}
-	s.run(t, kubetest.Laptop, "kubectl", "-n", namespace, "wait", "--for=condition=Available", "deployment", "--selector", "app!=crashing", "--timeout", timeout.String())
+	s.run(t, kubetest.Laptop, "kubectl", "-n", namespace,
+		"wait", "--for=condition=Available", "deployment", "--selector", "app!=crashing", "--timeout", timeout.String())
 	s.run(t, kubetest.Laptop, "kubectl", "-n", namespace, "rollout", "status", "statefulset/kv", "--timeout", timeout.String())
 	for _, call := range s.Customers(t) {
 		wait.For(t, timeout, "the shop serves", func() error {

@@ -78,7 +78,11 @@ func Start(t *testing.T, enter ...string) *Machine {
 	if code, err := boot.Wait(harness.Deadline(t, timeout)); code != 0 || err != nil {
 		t.Fatalf("wineboot: exit %d, %v: %s", code, err, boot.Stderr())
 	}
-	must(t, errors.Join(os.Rename(bin, m.Path(`C:\bin`)), os.Mkdir(m.Path("."), 0o755), os.Remove(filepath.Join(m.prefix(), "dosdevices", "z:"))))
+	must(t, errors.Join(
+		os.Rename(bin, m.Path(`C:\bin`)),
+		os.Mkdir(m.Path("."), 0o755),
+		os.Remove(filepath.Join(m.prefix(), "dosdevices", "z:")),
+	))
 	m.WriteFile(t, HostsFile, "127.0.0.1 localhost\r\n")
 	m.addProcessPrng(t)
 	return m
