@@ -40,7 +40,10 @@ func TestRequestsOfPHP(t *testing.T) {
 	module := startModule(t, loadRequests(t), "cgroup", s.cgroupID)
 	s.run("sh", "run")
 	var want []string
-	for _, result := range []string{"/kept/{id} 200 ok", "/kept/fail 500 error", "/kept/{id} 200 ok", "/once/{id} 200 ok", "/once/fail 500 error", "/once/a 200 ok"} {
+	for _, result := range []string{
+		"/kept/{id} 200 ok", "/kept/fail 500 error", "/kept/{id} 200 ok",
+		"/once/{id} 200 ok", "/once/fail 500 error", "/once/a 200 ok",
+	} {
 		want = append(want, "client GET "+result, "server GET "+result, "client POST "+result, "server POST "+result)
 	}
 	rows := func(protocol string) []row {

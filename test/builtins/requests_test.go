@@ -803,7 +803,8 @@ func TestRequestsWaiting(t *testing.T) {
 	server.pass(client, "HTTP/1.1 504 Late\r\nContent-Length: 0\r\n\r\n")
 	hanging.close()
 	wantRows(t, module.stop(), "side operation route status", "client GET /silent 504", "server GET /silent 504", "client connect - ECANCELED")
-	wantDistinct(t, module.table("waited"), "side operation route peer_port weight", "client GET /silent 90 1", "server GET /silent 0 1", "client connect - 99 1")
+	wantDistinct(t, module.table("waited"), "side operation route peer_port weight",
+		"client GET /silent 90 1", "server GET /silent 0 1", "client connect - 99 1")
 }
 
 // A raw socket names TCP as its protocol, but has no TCP state, and no hook sees it close.

@@ -154,7 +154,8 @@ func (b *tab) await(expression string) {
 // awaitText waits until an element contains text.
 func (b *tab) awaitText(selector, text string) {
 	b.t.Helper()
-	b.await(fmt.Sprintf(`[...document.querySelectorAll(%s)].some(e => (e.innerText ?? e.textContent).includes(%s) || e.textContent.includes(%[2]s))`, quote(selector), quote(text)))
+	b.await(fmt.Sprintf(`[...document.querySelectorAll(%s)].some(e => (e.innerText ?? e.textContent).includes(%s) || e.textContent.includes(%[2]s))`,
+		quote(selector), quote(text)))
 }
 
 // text returns the text of the matching elements, one per line.

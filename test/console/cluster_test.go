@@ -134,7 +134,8 @@ func (f *fixture) testFailover(t *testing.T) {
 	b := f.open(t, harness.OperatorContext, "cluster")
 	b.awaitText("#leader", "server-")
 	b.awaitText("#leader-actors", "projector")
-	b.await(`(document.querySelector("#node-actors select").value = "node-1", document.querySelector("#node-actors select").dispatchEvent(new Event("input", {bubbles: true})))`)
+	b.await(`(document.querySelector("#node-actors select").value = "node-1", ` +
+		`document.querySelector("#node-actors select").dispatchEvent(new Event("input", {bubbles: true})))`)
 	b.awaitText("#node-actors", "forwarder")
 	b.do(chromedp.EmulateViewport(1280, 800))
 	b.screenshot("cluster")

@@ -94,7 +94,8 @@ func (s *simulation) addShop() {
 	const web, checkout, postgres = "shop/web", "shop/checkout", "shop/postgres"
 	s.manager.Change(func() {
 		s.manager.Workloads = []*operatorv1.Workload{{
-			Namespace: "shop", Name: "checkout", Kind: "Deployment", Ready: 2, Desired: 2, Ports: []*operatorv1.Port{{Name: "http", Port: 8080, Protocol: "TCP"}},
+			Namespace: "shop", Name: "checkout", Kind: "Deployment", Ready: 2, Desired: 2,
+			Ports:      []*operatorv1.Port{{Name: "http", Port: 8080, Protocol: "TCP"}},
 			PodDetails: []*operatorv1.Pod{{Name: "checkout-0", Node: "node-1", State: "ready"}},
 		}}
 	})
@@ -105,18 +106,23 @@ func (s *simulation) addShop() {
 	s.call(web, checkout, 7000, request{Operation: "GET", Route: "/cart/{id}", Status: "200"})
 	s.call(web, checkout, 2600, request{Operation: "POST", Route: "/order", Status: "201", Latency: 21 * time.Millisecond})
 	s.call(web, checkout, 400, request{Operation: "POST", Route: "/order", Status: "500", Outcome: "error", Latency: 9 * time.Millisecond})
-	s.call(checkout, postgres, 7000, request{Protocol: "postgres", Operation: "SELECT", Statement: "SELECT * FROM carts WHERE id = ?", Latency: 700 * time.Microsecond})
+	s.call(checkout, postgres, 7000, request{
+		Protocol: "postgres", Operation: "SELECT", Statement: "SELECT * FROM carts WHERE id = ?", Latency: 700 * time.Microsecond,
+	})
 	s.call(checkout, postgres, 2600, request{Protocol: "postgres", Operation: "INSERT", Statement: insert})
 	s.call(checkout, postgres, 400, request{Protocol: "postgres", Operation: "INSERT", Statement: insert, Status: "23505", Outcome: "error"})
 	s.call(checkout, "", 30, request{Protocol: "tls", Status: "TLS of an unknown library", Outcome: "undecoded", PeerAddress: "203.0.113.7:443"})
 	s.call(checkout, "", 2000, request{Protocol: "grpc", Route: "/pay.Cards/Get", PeerHost: "pay.example", PeerAddress: "203.0.113.8:443"})
-	s.call(checkout, "", 600, request{Protocol: "dns", Operation: "A", Route: "postgres.shop.svc", PeerService: "kube-system/kube-dns", Latency: 300 * time.Microsecond})
+	s.call(checkout, "", 600, request{
+		Protocol: "dns", Operation: "A", Route: "postgres.shop.svc", PeerService: "kube-system/kube-dns", Latency: 300 * time.Microsecond,
+	})
 }
 
 // wantReadableMap checks that no box is hidden or covers another, and that every arrow is drawn.
 func (b *tab) wantReadableMap() {
 	b.t.Helper()
-	b.await(`(boxes => boxes.every(a => a.width >= 120 && boxes.every(b => a === b || a.right <= b.left || b.right <= a.left || a.bottom <= b.top || b.bottom <= a.top)))(
+	b.await(`(boxes => boxes.every(a => a.width >= 120 && ` +
+		`boxes.every(b => a === b || a.right <= b.left || b.right <= a.left || a.bottom <= b.top || b.bottom <= a.top)))(
 		[...document.querySelectorAll(".map-node")].map(node => node.getBoundingClientRect()))`)
 	b.await(`(frame => frame.scrollWidth <= frame.clientWidth)(document.querySelector("#map-frame"))`)
 	b.await(`[...document.querySelectorAll(".edge path")].every(path => path.getTotalLength() > 20)`)
@@ -136,7 +142,8 @@ func (s *simulation) checkSmallMap() {
 	s.await(`/2\/2.*\/s\s+4%/s.test(document.getElementById("workload-shop/checkout").innerText)`)
 	s.wantReadableMap()
 	s.screenshot("map")
-	if text := s.text("#map"); strings.Contains(text, "DNS") || s.count(".edge.bad") != 0 || s.count(".edge.warn") == 0 || s.count("#map-text tbody tr") != s.count(".edge") {
+	if text := s.text("#map"); strings.Contains(text, "DNS") || s.count(".edge.bad") != 0 || s.count(".edge.warn") == 0 ||
+		s.count("#map-text tbody tr") != s.count(".edge") {
 		s.t.Errorf("want no arrow to an unknown cause, some to victims, a table row for each arrow and no DNS:\n%s", text)
 	}
 
@@ -158,7 +165,8 @@ func (s *simulation) checkSmallMap() {
 func (s *simulation) checkWorkload() {
 	for selector, text := range map[string]string{
 		"#urgent": "postgres", "#served": " requests", "#served .warn": "4%", "#served-routes tr:first-child": "POST /order", "#callers": "web",
-		"#dependencies": "30 not decoded", "#calls": "INSERT INTO orders", "#pod-traffic": "checkout-1", "#intercept": "trivet intercept checkout -n shop -p 8080:http",
+		"#dependencies": "30 not decoded", "#calls": "INSERT INTO orders", "#pod-traffic": "checkout-1",
+		"#intercept": "trivet intercept checkout -n shop -p 8080:http",
 	} {
 		s.awaitText(selector, text)
 	}
@@ -185,7 +193,9 @@ func (s *simulation) checkWorkload() {
 func (s *simulation) checkHostileRows() {
 	const name = `"><img src=x onerror=alert(1)>`
 	long := strings.Repeat("W", 900)
-	s.call("shop/"+name, "shop/checkout", 20, rowtest.Request{Protocol: name, Operation: "\u202eGET", Route: rowScript + long, Status: name + long, Outcome: "error"})
+	s.call("shop/"+name, "shop/checkout", 20, rowtest.Request{
+		Protocol: name, Operation: "\u202eGET", Route: rowScript + long, Status: name + long, Outcome: "error",
+	})
 	for page, selector := range map[string]string{"workloads": "#map", "workloads/shop/checkout": "#callers"} {
 		s.follow(page)
 		s.awaitText(selector, name)
@@ -224,7 +234,8 @@ func (s *simulation) checkHostileProfile() {
 // checkLargeMap spreads 200 workloads over namespaces. Each group of 20 is a tree of calls.
 func (s *simulation) checkLargeMap(namespaces int) {
 	teams := strings.Fields("accounts billing catalog delivery identity media orders payments search support")
-	parts := strings.Fields("gateway api web admin auth cart pricing inventory ledger mailer scheduler importer exporter ranker indexer cache postgres redis queue archive")
+	parts := strings.Fields("gateway api web admin auth cart pricing inventory ledger mailer " +
+		"scheduler importer exporter ranker indexer cache postgres redis queue archive")
 	name := func(i int) string { return fmt.Sprintf("%s/%s-%s", teams[i/20%namespaces], teams[i/20], parts[i%20]) }
 	for i := range 200 {
 		from := name(i/20*20 + (i%20-1)/3)
@@ -241,7 +252,9 @@ func (s *simulation) checkLargeMap(namespaces int) {
 		if i == 148 || i == 36 {
 			// Failures that are far apart do not count as ended while the test runs.
 			for age := range time.Duration(5) {
-				s.record(from, name(i), rowtest.Request{Time: s.now.Add(-age * time.Minute), Operation: "POST", Route: "/v1/entries", Status: "503", Outcome: "error", Weight: i})
+				s.record(from, name(i), rowtest.Request{
+					Time: s.now.Add(-age * time.Minute), Operation: "POST", Route: "/v1/entries", Status: "503", Outcome: "error", Weight: i,
+				})
 			}
 		}
 	}

@@ -85,7 +85,9 @@ func (f *fixture) testDev(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = empty.Close() })
-	ui := harness.Launch(t, harness.Command{Name: "ui", Path: harness.Binary(t), Args: []string{"ui", "--no-open"}, Env: []string{"TRIVET_CONFIG=" + empty.ContextFile}})
+	ui := harness.Launch(t, harness.Command{
+		Name: "ui", Path: harness.Binary(t), Args: []string{"ui", "--no-open"}, Env: []string{"TRIVET_CONFIG=" + empty.ContextFile},
+	})
 	b = openTab(t, f.browser, awaitLink(t, ui, 0))
 	b.awaitText("#no-report", "no node runs modules")
 	b.press("gn")
@@ -149,7 +151,8 @@ func (b *tab) follow(page string) {
 }
 
 func (f *fixture) testRoles(t *testing.T) {
-	pages := strings.Fields("cluster nodes nodes/node-1 workloads workloads/default/web workloads/default/web/pods workloads/default/web/intercepts intercepts modules sql")
+	pages := strings.Fields("cluster nodes nodes/node-1 workloads workloads/default/web " +
+		"workloads/default/web/pods workloads/default/web/intercepts intercepts modules sql")
 	for context, denied := range map[string]string{
 		viewerContext:         "sql",
 		harness.ClientContext: "modules",

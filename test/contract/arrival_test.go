@@ -40,7 +40,10 @@ func agentRejected(text string, mutate func(*manager.AgentInfo)) func(*fixture) 
 
 var arrivalCases = []testCase{
 	{"client requires a name", clientRejected("name must not be empty", func(c *manager.ClientInfo) { *c = manager.ClientInfo{} })},
-	{"client requires an install ID", clientRejected("install ID must not be empty", func(c *manager.ClientInfo) { c.InstallId, c.Product, c.Version = "", "", "" })},
+	{
+		"client requires an install ID",
+		clientRejected("install ID must not be empty", func(c *manager.ClientInfo) { c.InstallId, c.Product, c.Version = "", "", "" }),
+	},
 	{"client requires a product", clientRejected("product must not be empty", func(c *manager.ClientInfo) { c.Product, c.Version = "", "" })},
 	{"client requires a version", clientRejected("version must not be empty", func(c *manager.ClientInfo) { c.Version = "" })},
 	{"client version too old", clientRejected("client version must be at least 2.6.0", func(c *manager.ClientInfo) { c.Version = "v2.5.9" })},
@@ -94,7 +97,10 @@ var arrivalCases = []testCase{
 	{"agent's mechanism requires a product", agentRejected("mechanism 1: product must not be empty", func(a *manager.AgentInfo) {
 		a.Mechanisms[0].Product, a.Mechanisms[0].Version = "", ""
 	})},
-	{"agent's mechanism requires a version", agentRejected("mechanism 1: version must not be empty", func(a *manager.AgentInfo) { a.Mechanisms[0].Version = "" })},
+	{
+		"agent's mechanism requires a version",
+		agentRejected("mechanism 1: version must not be empty", func(a *manager.AgentInfo) { a.Mechanisms[0].Version = "" }),
+	},
 	{"agent requires neither address nor port", func(f *fixture) {
 		info := f.legacyAgent("web", 0)
 		info.PodIp, info.ApiPort = "", 0

@@ -138,7 +138,8 @@ var dnsCases = []testCase{
 		}
 	}},
 	{"agent of an intercepted workload is preferred", func(f *fixture) {
-		web, db := f.startLegacyAgent("web", 0, withDNSAnswer(&manager.DNSResponse{RCode: 3})), f.startLegacyAgent("db", 0, withDNSAnswer(&manager.DNSResponse{Rrs: localhostA}))
+		web := f.startLegacyAgent("web", 0, withDNSAnswer(&manager.DNSResponse{RCode: 3}))
+		db := f.startLegacyAgent("db", 0, withDNSAnswer(&manager.DNSResponse{Rrs: localhostA}))
 		f.waitDNSReady(web)
 		f.waitDNSReady(db)
 		sess := f.arrive()
@@ -150,7 +151,8 @@ var dnsCases = []testCase{
 		}
 	}},
 	{"lowest rcode wins", func(f *fixture) {
-		a, b := f.startLegacyAgent("web", 0, withDNSAnswer(&manager.DNSResponse{RCode: 3})), f.startLegacyAgent("web", 1, withDNSAnswer(&manager.DNSResponse{Rrs: localhostA}))
+		a := f.startLegacyAgent("web", 0, withDNSAnswer(&manager.DNSResponse{RCode: 3}))
+		b := f.startLegacyAgent("web", 1, withDNSAnswer(&manager.DNSResponse{Rrs: localhostA}))
 		f.waitDNSReady(a)
 		f.waitDNSReady(b)
 		sess := f.arrive()
@@ -334,7 +336,8 @@ var uninstallCases = []testCase{
 	}},
 	{"sidecar agents cannot be uninstalled", func(f *fixture) {
 		info := f.modernAgent(sidecarWorkload, 0)
-		m := managersvc.NewManagerClient(f.suite.conn(f, f.server, pki.RoleAgent, strings.Join([]string{f.ns, "deployment", sidecarWorkload, info.GetPodUid()}, "/")))
+		m := managersvc.NewManagerClient(f.suite.conn(f, f.server, pki.RoleAgent,
+			strings.Join([]string{f.ns, "deployment", sidecarWorkload, info.GetPodUid()}, "/")))
 		agent, err := m.ArriveAsAgent(f.ctx, info)
 		f.must(err)
 		_, err = f.client.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: f.arrive(), Agents: []string{sidecarWorkload}})

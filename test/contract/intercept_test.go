@@ -51,7 +51,8 @@ var dispositionCases = []testCase{
 	{"new intercept is WAITING", withPair(func(f *pair) {
 		created := f.create(f.sess, f.spec("one", f.info.GetName()))
 		if created.GetDisposition() != manager.InterceptDispositionType_WAITING || created.GetMessage() != "Waiting for Agent approval" ||
-			created.GetId() != f.sess.GetSessionId()+":one" || created.GetClientSession().GetSessionId() != f.sess.GetSessionId() || !created.GetModifiedAt().IsValid() {
+			created.GetId() != f.sess.GetSessionId()+":one" || created.GetClientSession().GetSessionId() != f.sess.GetSessionId() ||
+			!created.GetModifiedAt().IsValid() {
 			f.Errorf("unexpected new intercept: %v", created)
 		}
 	})},

@@ -44,7 +44,9 @@ var policyCases = []testCase{
 		f.arriveAgent(f.modernAgent("web", 0))
 		sess := f.arrive()
 		f.setPolicy(&operatorv1.Policy{AllowCopy: true})
-		_, err := f.clientAt(f.otherServer(), f.user("alice")).CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: f.spec("one", "web")})
+		_, err := f.clientAt(f.otherServer(), f.user("alice")).CreateIntercept(f.ctx, &manager.CreateInterceptRequest{
+			Session: sess, InterceptSpec: f.spec("one", "web"),
+		})
 		f.wantCode(err, codes.PermissionDenied)
 		f.setPolicy(&operatorv1.Policy{AllowSteal: true})
 		f.create(sess, f.spec("one", "web"))

@@ -65,8 +65,12 @@ var restoreCases = []testCase{
 		sess := f.departedSession(f.client, f.user("alice"))
 		_, err := f.client.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{
 			Session: sess, Client: f.clientInfo(f.user("alice")),
-			Intercepts: []*manager.InterceptInfo{forgedIntercept(bobSession.GetSessionId()+":one", f.spec("one", "db")), forgedIntercept("", f.spec("two", "db")), {}},
-			Agents:     []*manager.AgentInfo{f.modernAgent("web", 0)},
+			Intercepts: []*manager.InterceptInfo{
+				forgedIntercept(bobSession.GetSessionId()+":one", f.spec("one", "db")),
+				forgedIntercept("", f.spec("two", "db")),
+				{},
+			},
+			Agents: []*manager.AgentInfo{f.modernAgent("web", 0)},
 		})
 		f.must(err)
 		for m, sess := range map[managersvc.ManagerClient]*manager.SessionInfo{f.client: sess, bob: bobSession} {

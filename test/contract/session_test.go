@@ -96,8 +96,10 @@ var reconnectCases = []testCase{
 		sess := f.arrive()
 		_, err := f.client.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{
 			Session: sess, Client: f.clientInfo(f.user("alice")),
-			Intercepts: []*manager.InterceptInfo{{Id: sess.GetSessionId() + ":fake", Spec: f.spec("fake", "web"), Disposition: manager.InterceptDispositionType_ACTIVE}},
-			Agents:     []*manager.AgentInfo{f.modernAgent("web", 1)},
+			Intercepts: []*manager.InterceptInfo{
+				{Id: sess.GetSessionId() + ":fake", Spec: f.spec("fake", "web"), Disposition: manager.InterceptDispositionType_ACTIVE},
+			},
+			Agents: []*manager.AgentInfo{f.modernAgent("web", 1)},
 		})
 		f.must(err)
 		watch, err := f.client.WatchIntercepts(f.ctx, sess)

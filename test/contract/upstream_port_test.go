@@ -69,7 +69,9 @@ var plaintextCases = []testCase{
 		f.must(c.Remove(f.ctx, "one"))
 	}},
 	{"modern agent and client create an intercept", func(f *fixture) {
-		a := peersim.StartModernAgent(f.ctx, peersim.ModernAgentConfig{Dial: peersim.Shared(f.plaintextConn(f.server)), Info: f.modernAgent(sidecarWorkload, 0)})
+		a := peersim.StartModernAgent(f.ctx, peersim.ModernAgentConfig{
+			Dial: peersim.Shared(f.plaintextConn(f.server)), Info: f.modernAgent(sidecarWorkload, 0),
+		})
 		f.Cleanup(a.Close)
 		c := peersim.StartModernClient(f.ctx, peersim.ModernClientConfig{
 			Dial: peersim.Shared(f.plaintextConn(f.otherServer())), Info: f.clientInfo(f.user("alice")), Root: true,
@@ -81,7 +83,9 @@ var plaintextCases = []testCase{
 		f.must(err)
 	}},
 	{"conflict error does not leak the session ID", func(f *fixture) {
-		a := peersim.StartModernAgent(f.ctx, peersim.ModernAgentConfig{Dial: peersim.Shared(f.plaintextConn(f.server)), Info: f.modernAgent(sidecarWorkload, 0)})
+		a := peersim.StartModernAgent(f.ctx, peersim.ModernAgentConfig{
+			Dial: peersim.Shared(f.plaintextConn(f.server)), Info: f.modernAgent(sidecarWorkload, 0),
+		})
 		f.Cleanup(a.Close)
 		f.await(a.EventLog, 0, peersim.Is(peersim.Ready))
 		m := f.upstreamClient()

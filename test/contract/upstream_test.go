@@ -89,7 +89,8 @@ func testLifecycle(f *fixture) {
 
 	spec := f.spec("first", "db")
 	created := f.create(alice, spec)
-	if created.GetSpec().GetName() != spec.GetName() || created.GetSpec().GetAgent() != spec.GetAgent() || created.GetSpec().GetTargetPort() != spec.GetTargetPort() {
+	if created.GetSpec().GetName() != spec.GetName() || created.GetSpec().GetAgent() != spec.GetAgent() ||
+		created.GetSpec().GetTargetPort() != spec.GetTargetPort() {
 		f.Errorf("created spec = %v, want %v", created.GetSpec(), spec)
 	}
 	recvUntil(f, own, "client sees WAITING", hasStates("first=WAITING"))

@@ -124,7 +124,10 @@ func (f *fixture) registerNode(server int, name, boot string, w *nodev1.Workload
 	f.t.Cleanup(cancel)
 	stream, err := nodesvc.NewNodeControlClient(f.Conn(f.Servers[server], pki.RoleNode, name)).Sync(ctx)
 	must(f.t, err)
-	must(f.t, stream.Send(&nodev1.NodeReport{Hello: &nodev1.NodeHello{Name: name, BootId: boot, Version: "v1", StealBackend: "proxy", Modules: true}, Workloads: w}))
+	must(f.t, stream.Send(&nodev1.NodeReport{
+		Hello:     &nodev1.NodeHello{Name: name, BootId: boot, Version: "v1", StealBackend: "proxy", Modules: true},
+		Workloads: w,
+	}))
 	_, err = stream.Recv()
 	must(f.t, err)
 	return cancel

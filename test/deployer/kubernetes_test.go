@@ -66,7 +66,8 @@ func (events podEvents) send(kind, namespace, daemonSet, name, ip string) {
 		"metadata": {"namespace": %q, "name": %[4]q, "uid": %[4]q, "resourceVersion": "2",
 			"ownerReferences": [{"controller": true, "apiVersion": "apps/v1", "kind": "DaemonSet", "name": %[3]q, "uid": %[3]q}]},
 		"spec": {"nodeName": "n", "hostPID": %[6]t, "containers": [{"name": "app"}]},
-		"status": {"podIPs": [{"ip": %[5]q}], "qosClass": "Burstable", "containerStatuses": [{"name": "app", "containerID": "containerd://%[4]s", "state": {"running": {}}}]}}}`,
+		"status": {"podIPs": [{"ip": %[5]q}], "qosClass": "Burstable", `+
+		`"containerStatuses": [{"name": "app", "containerID": "containerd://%[4]s", "state": {"running": {}}}]}}}`,
 		kind, namespace, daemonSet, name, ip, strings.HasPrefix(namespace, "tricorder"))
 }
 

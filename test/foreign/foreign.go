@@ -52,7 +52,8 @@ func Object(t testing.TB, name string) []byte {
 
 // Resolve infers the bundle for an object.
 func Resolve(object []byte, o modinfer.Overrides) (*modbundle.Bundle, error) {
-	return modinfer.Resolve(&modbundle.Bundle{Objects: map[string][]byte{modbundle.AnyArchitecture: object}}, modinfer.Options{Overrides: o})
+	bundle := &modbundle.Bundle{Objects: map[string][]byte{modbundle.AnyArchitecture: object}}
+	return modinfer.Resolve(bundle, modinfer.Options{Overrides: o})
 }
 
 // A Row holds values by column name.
@@ -115,6 +116,7 @@ func (r *Rows) Check(t testing.TB, column string, want Row, low, high uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if got < low || got > high {
-		t.Errorf("Sum(%q, %v) = %d, want %d to %d; the last of %d rows are %v", column, want, got, low, high, len(r.rows), r.rows[max(0, len(r.rows)-5):])
+		t.Errorf("Sum(%q, %v) = %d, want %d to %d; the last of %d rows are %v",
+			column, want, got, low, high, len(r.rows), r.rows[max(0, len(r.rows)-5):])
 	}
 }

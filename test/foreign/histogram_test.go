@@ -39,7 +39,12 @@ func TestInferredScaleIsCheckedOrMarked(t *testing.T) {
 		{"odd", "columns: [{name: slots, histogram: linear}]", "offset: 0, histogram: linear}", ""},
 		{"weighted", "", "aggregate: counter, histogram: none}", "not shown as a histogram"},
 		{"weighted", "columns: [{name: slots, histogram: log2}]", "histogram: log2}", "not numbers of events"},
-		{"exported", "poll: {map: wait_seconds}", "key: true, histogram: none}\n  - {name: value, type: u64, offset: 0, role: count, aggregate", "not shown as a histogram"},
+		{
+			"exported",
+			"poll: {map: wait_seconds}",
+			"key: true, histogram: none}\n  - {name: value, type: u64, offset: 0, role: count, aggregate",
+			"not shown as a histogram",
+		},
 	} {
 		b, err := resolveLatency(t, c.program, c.manifest)
 		must(t, err)

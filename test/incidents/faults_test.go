@@ -164,7 +164,8 @@ func exited(workload, reason string) step {
 // resizeCPU changes the pods in place, so that there is no rollout.
 func resizeCPU(workload, request, limit string) step {
 	return func(t *testing.T, ns namespace) {
-		patch := fmt.Sprintf(`{"spec": {"containers": [{"name": %q, "resources": {"requests": {"cpu": %q}, "limits": {"cpu": %q}}}]}}`, workload, request, limit)
+		patch := fmt.Sprintf(`{"spec": {"containers": [{"name": %q, "resources": {"requests": {"cpu": %q}, "limits": {"cpu": %q}}}]}}`,
+			workload, request, limit)
 		for _, pod := range ns.pods(t, workload) {
 			ns.kubectl(t, "patch", "pod", pod, "--subresource", "resize", "--patch", patch)
 			ns.kubectl(t, "wait", "pod", pod, "--for", "jsonpath={.status.containerStatuses[0].resources.limits.cpu}="+limit, waitFlag)

@@ -151,7 +151,9 @@ func (u *user) testHosts(t *testing.T, ns, foreign namespace) {
 		}
 		return nil
 	})
-	ns.kubectl(t, "patch", "service", "api", "--type=json", "-p", `[{"op": "add", "path": "/spec/ports/-", "value": {"name": "new", "port": 81, "targetPort": 8080}}]`)
-	ns.apply(t, fmt.Sprintf("---\n{apiVersion: v1, kind: Service, metadata: {name: alias}, spec: {type: ExternalName, externalName: api.%s.svc.cluster.local, ports: [{port: 80}]}}", ns.name))
+	ns.kubectl(t, "patch", "service", "api", "--type=json", "-p",
+		`[{"op": "add", "path": "/spec/ports/-", "value": {"name": "new", "port": 81, "targetPort": 8080}}]`)
+	ns.apply(t, fmt.Sprintf("---\n{apiVersion: v1, kind: Service, metadata: {name: alias}, "+
+		"spec: {type: ExternalName, externalName: api.%s.svc.cluster.local, ports: [{port: 80}]}}", ns.name))
 	finish("app\nkv-0\nkv-1\nkv-\n1\n4\n0\napp\napp", "using the hosts file", "/dev/net/tun", "volumes need --mount")
 }

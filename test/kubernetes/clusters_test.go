@@ -34,11 +34,13 @@ func TestAwkwardCluster(t *testing.T) {
 		t.Cleanup(func() { run(t, kubetest.Laptop, "sh", "-ec", undo) })
 		run(t, kubetest.Laptop, "sh", "-ec", script)
 	}
-	const label, annotate = "kubectl label --overwrite namespace trivet pod-security.kubernetes.io/enforce=", "kubectl annotate --overwrite storageclass local storageclass.kubernetes.io/is-default-class="
+	const label = "kubectl label --overwrite namespace trivet pod-security.kubernetes.io/enforce="
+	const annotate = "kubectl annotate --overwrite storageclass local storageclass.kubernetes.io/is-default-class="
 	change("kubectl get namespace trivet || kubectl create namespace trivet; "+label+"baseline", label+"privileged")
 	change(annotate+"false", annotate+"true")
 	change("kubectl taint node node-2 node-role.kubernetes.io/control-plane:NoSchedule", "kubectl taint node node-2 node-role.kubernetes.io/control-plane-")
-	change(`echo '{"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "broken"}, "provisioner": "example.com/none"}' | kubectl create -f -`,
+	change(`echo '{"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "broken"}, "provisioner": "example.com/none"}' `+
+		`| kubectl create -f -`,
 		"kubectl delete storageclass broken")
 	addFakeNodes(t)
 	fillNode(t, kubetest.Node2)
@@ -52,7 +54,10 @@ func TestAwkwardCluster(t *testing.T) {
 	helm := func(args string) (string, error) {
 		verb, flags, _ := strings.Cut(args, " ")
 		return cluster.Run(t.Context(), kubetest.Laptop, slices.Concat(
-			[]string{"helm", verb, "trivet", cluster.Chart(), "-n", "trivet", "--timeout", (2 * timeout).String(), "--set", "image.repository=localhost/trivet,image.tag=first"},
+			[]string{
+				"helm", verb, "trivet", cluster.Chart(), "-n", "trivet", "--timeout", (2 * timeout).String(),
+				"--set", "image.repository=localhost/trivet,image.tag=first",
+			},
 			strings.Fields(flags))...)
 	}
 	_, err = helm("install --wait --set node.nodeSelector.pool=crio")

@@ -144,7 +144,8 @@ func testUpstreamMounts(ctx context.Context, t *testing.T, ns namespace, upstrea
 	for _, got := range []*manager.AgentInfo_ContainerInfo{
 		agent.GetContainers()["app"], {MountPoint: info.GetMountPoint(), Mounts: info.GetMounts(), Environment: info.GetEnvironment()},
 	} {
-		if got.GetMountPoint() != point || got.GetMounts()[secrets] != 1 || got.GetEnvironment()["TELEPRESENCE_MOUNTS"] != secrets || info.GetSftpPort() != agent.GetSftpPort() {
+		if got.GetMountPoint() != point || got.GetMounts()[secrets] != 1 ||
+			got.GetEnvironment()["TELEPRESENCE_MOUNTS"] != secrets || info.GetSftpPort() != agent.GetSftpPort() {
 			t.Errorf("mounts = %v at port %d", got, info.GetSftpPort())
 		}
 	}

@@ -179,7 +179,8 @@ func testReinstall(t *testing.T) {
 func testClientCA(t *testing.T) {
 	ca := filepath.Join(cluster.Dir, "pki", "ca")
 	installation.kubectl(t, "create", "secret", "tls", "client-ca", "--cert", ca+".crt", "--key", ca+".key")
-	helmRelease(t, "upgrade", cluster.Chart(), "--reuse-values", "--set", "debug.kubeconfig.caSecret=client-ca,debug.kubeconfig.server="+cluster.Admin.Config().Host)
+	helmRelease(t, "upgrade", cluster.Chart(), "--reuse-values",
+		"--set", "debug.kubeconfig.caSecret=client-ca,debug.kubeconfig.server="+cluster.Admin.Config().Host)
 	awaitTrivet(t)
 	admin := newAdmin(t)
 	admin.mustTrivet(t, "debug", "kubeconfig", "--node", kubetest.Node1, "--user", "carol", "--file", "issued")

@@ -40,7 +40,8 @@ spec:
   containers:
   - name: postgres
     image: $IMAGE
-    command: [/bin/sh, -c, 'cd %s && ./initdb -N -A trust -U shop /data/db && echo host all all all trust >>/data/db/pg_hba.conf && exec ./postgres -D /data/db -h "*" -k /data']
+    command: [/bin/sh, -c, 'cd %s && ./initdb -N -A trust -U shop /data/db && ` +
+	`echo host all all all trust >>/data/db/pg_hba.conf && exec ./postgres -D /data/db -h "*" -k /data']
     readinessProbe: {tcpSocket: {port: 5432}, periodSeconds: 1}
     volumeMounts:
     - {name: usr, mountPath: /usr, readOnly: true}
@@ -72,7 +73,8 @@ func (u *user) startScript(t *testing.T, tun bool, script string, prefix ...stri
 		t.Helper()
 		code, err := p.Wait(harness.Deadline(t, timeout))
 		must(t, err)
-		if code != 0 || strings.TrimSpace(out.String()) != stdout || slices.ContainsFunc(stderr, func(s string) bool { return !strings.Contains(p.Stderr(), s) }) {
+		if code != 0 || strings.TrimSpace(out.String()) != stdout ||
+			slices.ContainsFunc(stderr, func(s string) bool { return !strings.Contains(p.Stderr(), s) }) {
 			t.Errorf("%s: exit %d, output %q; want 0, %q and the warnings %q\n%s", script, code, &out, stdout, stderr, p.Stderr())
 		}
 	}
@@ -97,7 +99,8 @@ func TestRun(t *testing.T) {
 		{"static Go", cluster.Sample() + " -get http://api", "app", ""},
 		{"Python", `python3 -c 'import urllib.request as r; print(r.urlopen("http://api").read().decode())'`, "app", ""},
 		{"Secret", "cat /etc/shop/key", "s3cret", ""},
-		{"API server", `curl -ksS https://kubernetes.default.svc/livez/ping -H "Authorization: Bearer $(cat /var/run/secrets/kubernetes.io/serviceaccount/token)" -o /dev/null`, "", ""},
+		{"API server", `curl -ksS https://kubernetes.default.svc/livez/ping ` +
+			`-H "Authorization: Bearer $(cat /var/run/secrets/kubernetes.io/serviceaccount/token)" -o /dev/null`, "", ""},
 		{"foreign name", "curl -s api." + foreign.name + " || echo $?", "6", "--clusterrole trivet-connect"},
 		{"foreign address", "curl -s " + foreignURL + " || echo $?", "7", "are not allowed"},
 		{"foreign reverse name", "getent hosts " + strings.TrimSuffix(strings.TrimPrefix(foreignURL, "http://"), ":80") + " || echo $?", "2", ""},

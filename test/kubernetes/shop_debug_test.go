@@ -188,7 +188,9 @@ func awaitDAP[M dap.Message](c *dapClient) M {
 func (d *debugSession) launch(t *testing.T, in *bufio.Reader, out io.Writer) {
 	t.Helper()
 	c := &dapClient{t: t, in: in, out: out}
-	c.send("initialize", dap.InitializeRequestArguments{AdapterID: fmt.Sprint(d.config["type"]), PathFormat: "path", LinesStartAt1: true, ColumnsStartAt1: true})
+	c.send("initialize", dap.InitializeRequestArguments{
+		AdapterID: fmt.Sprint(d.config["type"]), PathFormat: "path", LinesStartAt1: true, ColumnsStartAt1: true,
+	})
 	awaitDAP[*dap.InitializeResponse](c)
 	c.send("launch", d.config)
 	awaitDAP[*dap.InitializedEvent](c)
@@ -242,7 +244,8 @@ func (s *shopTest) testInspector(t *testing.T) {
 	d.configure(t, map[string]any{"type": "pwa-node"})
 	// Like VS Code, reach the program through NODE_OPTIONS, which trivet must pass on.
 	const address = "127.0.0.1:9229"
-	command := fmt.Sprint("DEVELOPER=alice NODE_OPTIONS=--inspect-brk=", address, " ", d.config["runtimeExecutable"], " ", d.joinArgs("runtimeArgs"), " ", d.file)
+	command := fmt.Sprint("DEVELOPER=alice NODE_OPTIONS=--inspect-brk=", address, " ",
+		d.config["runtimeExecutable"], " ", d.joinArgs("runtimeArgs"), " ", d.file)
 	s.start(t, d.service, command).await(t, "Debugger listening")
 	dial := cluster.Dialer(kubetest.Laptop)
 	list, err := get(t.Context(), &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}, "http://"+address+"/json/list")

@@ -58,7 +58,8 @@ func TestRequestsMatchLogs(t *testing.T) {
 
 	// The programs and their connections are older than the module.
 	discardInstallation()
-	run(t, kubetest.Laptop, "helm", "upgrade", kubetest.Namespace, cluster.Chart(), "-n", kubetest.Namespace, "--reuse-values", "--set", "requests.enabled=true,requests.tls=true")
+	run(t, kubetest.Laptop, "helm", "upgrade", kubetest.Namespace, cluster.Chart(), "-n", kubetest.Namespace,
+		"--reuse-values", "--set", "requests.enabled=true,requests.tls=true")
 	awaitTrivet(t)
 	wait.For(t, 2*timeout, "every program is traced", func() error {
 		_, _, err := compareRequests(t, admin, s, ns, 200, false, 5*time.Second)
@@ -149,7 +150,8 @@ func readLogs(t *testing.T, s *shop.Mixed, orders []shop.Order) (ledger, error) 
 func readRows(t *testing.T, u *user, ns namespace, start time.Time) ledger {
 	t.Helper()
 	const query = `SELECT workload, side, protocol, tls, operation, route, status, trace_id AS traceID, weight,
-		coalesce(peer_workload, peer_service) AS peer, outcome FROM requests WHERE protocol != 'dns' AND (protocol NOT IN ('tls', 'unknown') OR outcome = 'undecoded')`
+		coalesce(peer_workload, peer_service) AS peer, outcome FROM requests ` +
+		`WHERE protocol != 'dns' AND (protocol NOT IN ('tls', 'unknown') OR outcome = 'undecoded')`
 	got := make(ledger)
 	r := u.trivet(t, "sql", "-o", "jsonl", "--since", start.Format(time.RFC3339Nano), "-n", ns.name, query)
 	if r.Err != "" {

@@ -146,7 +146,9 @@ func startExternalHost(t *testing.T, ns namespace, serverIP string) {
 	run(t, kubetest.Control, "ip", "address", "replace", externalHost+"/24", "dev", "lan")
 	cmd := cluster.Command(t.Context(), kubetest.Control, cluster.Sample(), "-name", "external", "-listen", externalHost+":80")
 	harness.Launch(t, harness.Command{Name: "external", Path: cmd.Path, Args: cmd.Args[1:]})
-	ns.apply(t, serviceFor("managed", externalHost, 80)+serviceFor("primary", ns.pods(t, "app=shop")[0].Status.PodIP, 8080)+serviceFor("foreign", serverIP, 7401))
+	ns.apply(t, serviceFor("managed", externalHost, 80)+
+		serviceFor("primary", ns.pods(t, "app=shop")[0].Status.PodIP, 8080)+
+		serviceFor("foreign", serverIP, 7401))
 	awaitBody(t, "http://"+ns.serviceAddress(t, "managed", 80), "external")
 	awaitBody(t, "http://"+ns.serviceAddress(t, "primary", 80), "app")
 }
@@ -207,7 +209,8 @@ func TestUpstreamClient(t *testing.T) {
 	must(t, err)
 
 	t.Run("network", func(t *testing.T) {
-		if n := c.Network(); net.IP(n.GetManagerPodIp()).String() != upstream.manager.Status.PodIP || n.GetManagerPodPort() != 8081 || n.GetServiceSubnet() == nil {
+		if n := c.Network(); net.IP(n.GetManagerPodIp()).String() != upstream.manager.Status.PodIP ||
+			n.GetManagerPodPort() != 8081 || n.GetServiceSubnet() == nil {
 			t.Errorf("cluster info = %v, want %s:8081 and a Service subnet", n, upstream.manager.Status.PodIP)
 		}
 		for _, name := range []string{"front.", "front.upstream.", "front.upstream.svc.", "front.upstream.svc.cluster.local."} {
@@ -247,7 +250,8 @@ func TestUpstreamClient(t *testing.T) {
 		for _, port := range []string{"web", "80", ""} {
 			got, err := c.Intercept(ctx, spec("shop", port))
 			must(t, err)
-			if s := got.GetSpec(); s.GetServiceName() != "front" || s.GetServicePort() != 80 || s.GetContainerPort() != 8080 || got.GetEnvironment()["COLOR"] != "blue" {
+			if s := got.GetSpec(); s.GetServiceName() != "front" || s.GetServicePort() != 80 || s.GetContainerPort() != 8080 ||
+				got.GetEnvironment()["COLOR"] != "blue" {
 				t.Errorf("intercept of port %q = %v", port, got)
 			}
 			awaitBody(t, "http://"+front, "local")

@@ -43,7 +43,8 @@ func TestWindows(t *testing.T) {
 	// The plug-ins of gcloud and az are batch files on PATH.
 	const version = "client.authentication.k8s.io/v1"
 	ns.kubectl(t, "create", "rolebinding", "plugin", "--clusterrole=trivet-developer", "--serviceaccount", ns.name+":default")
-	m.WriteFile(t, "credential", fmt.Sprintf(`{"apiVersion": %q, "kind": "ExecCredential", "status": {"token": %q}}`, version, ns.kubectl(t, "create", "token", "default")))
+	m.WriteFile(t, "credential", fmt.Sprintf(`{"apiVersion": %q, "kind": "ExecCredential", "status": {"token": %q}}`,
+		version, ns.kubectl(t, "create", "token", "default")))
 	m.WriteFile(t, `C:\bin\plugin.cmd`, "@type %1\r\n")
 	u.setAuthInfo(t, clientcmdapi.AuthInfo{Exec: &clientcmdapi.ExecConfig{
 		APIVersion: version, InteractiveMode: clientcmdapi.IfAvailableExecInteractiveMode, Command: "plugin", Args: []string{`C:\work\credential`},

@@ -141,7 +141,8 @@ func TestWorkloadComesAndGoes(t *testing.T) {
 	ns.kubectl(t, "delete", "deployment/web", "--cascade=foreground")
 	ns.awaitWorkloads(t, dev, "/web 0/0") // a row without a kind remains for the intercept
 	// The intercept resumes, and follows the port's name to its new number.
-	ns.apply(t, deployment("web", 1, `containers: [{name: app, image: $IMAGE, command: [sample, -listen, ":8081"], ports: [{name: http, containerPort: 8081}]}]`))
+	ns.apply(t, deployment("web", 1,
+		`containers: [{name: app, image: $IMAGE, command: [sample, -listen, ":8081"], ports: [{name: http, containerPort: 8081}]}]`))
 	awaitBody(t, url, "laptop")
 }
 

@@ -177,7 +177,8 @@ func (f *rolloutFixture) deploy(t *testing.T, version, failingWave int) {
 	if r := f.c.Trivet(t, harness.OperatorContext, "module", "push", path); r.Code != 0 {
 		t.Fatalf("push: exit %d, %s", r.Code, r.Err)
 	}
-	r := f.c.Trivet(t, harness.OperatorContext, "module", "deploy", path, "--waves", "10,50", "--bake", "0", "--max-failed", "5", "--skip-preflight", "--wait", "--timeout", "30s")
+	r := f.c.Trivet(t, harness.OperatorContext, "module", "deploy", path,
+		"--waves", "10,50", "--bake", "0", "--max-failed", "5", "--skip-preflight", "--wait", "--timeout", "30s")
 	if failingWave == 0 {
 		if r.Code != 0 {
 			t.Fatalf("version %d: exit %d, %s", version, r.Code, r.Err)
@@ -215,7 +216,8 @@ func (f *rolloutFixture) awaitConverged(t *testing.T) {
 			i := reported[a.Node]
 			runs := assignedDigest(&deployer.DeployModuleReq{Module: a.Running()[snoop]})
 			if i.GetState() != modulev1.InstanceState_INSTANCE_STATE_RUNNING || i.GetDigest() != runs || runs != f.desired {
-				return errors.Join(fmt.Errorf("node %s runs %.20s and is reported as %v with %.20s, want %.20s", a.Node, runs, i.GetState(), i.GetDigest(), f.desired), a.Broken())
+				return errors.Join(fmt.Errorf("node %s runs %.20s and is reported as %v with %.20s, want %.20s",
+					a.Node, runs, i.GetState(), i.GetDigest(), f.desired), a.Broken())
 			}
 		}
 		return nil

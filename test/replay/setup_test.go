@@ -68,14 +68,16 @@ func setUp(t *testing.T) (sites []*site) {
 	startPod := func(name string, port int, ns *netnstest.Namespace, ip netip.Addr, env []string, script string) *process {
 		p := launch(t, name, ns, slices.Concat([]string{"env", "-i", "-C", w.home + "/" + name}, w.env, env,
 			[]string{"unshare", "--mount", "catatonit", "--", "bash", "-ec", "mount --bind ../hosts /etc/hosts\n" + script})...)
-		workloads += fmt.Sprintf("- {namespace: %s, name: %s, pods: [{name: %[2]s-0, netns: %s, ip: %s, containers: [{name: app, pid: %d, ports: [{port: %d}]}]}]}\n",
+		workloads += fmt.Sprintf("- {namespace: %s, name: %s, "+
+			"pods: [{name: %[2]s-0, netns: %s, ip: %s, containers: [{name: app, pid: %d, ports: [{port: %d}]}]}]}\n",
 			harness.Namespace, name, ns.Path, ip, p.PID(), port)
 		return p
 	}
 	var ip netip.Addr
 	w.postgres, ip = w.addNetwork(t)
 	w.shell(t, nil, fmt.Sprintf(`cp -a $APPS/postgres ~; echo '%s postgres' >~/hosts`, ip))
-	startPod("postgres", 5432, w.postgres, ip, nil, `exec setpriv --reuid nobody --regid nogroup --clear-groups --pdeathsig keep "$(readlink $APPS/postgres-bin)/postgres" -D .`)
+	startPod("postgres", 5432, w.postgres, ip, nil,
+		`exec setpriv --reuid nobody --regid nogroup --clear-groups --pdeathsig keep "$(readlink $APPS/postgres-bin)/postgres" -D .`)
 	w.shell(t, w.postgres, "until pg_isready -h 127.0.0.1; do sleep 0.3; done")
 	for _, app := range applications {
 		ns, ip := w.addNetwork(t)

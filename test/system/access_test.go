@@ -30,7 +30,9 @@ func TestRevocationClosesConnections(t *testing.T) {
 		{"admin policy set dev --allow copy", `policy "dev" does not allow "steal"`},
 		{"admin identity deny client/" + devenv.UserName() + " --reason stolen", "stolen"},
 	} {
-		i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Listener.Addr().(*net.TCPAddr).Port, Args: []string{"--via", "direct"}})
+		i := c.StartIntercept(t, harness.InterceptOptions{
+			Name: "main", LocalPort: local.Listener.Addr().(*net.TCPAddr).Port, Args: []string{"--via", "direct"},
+		})
 		i.Await(t, waitTimeout, "active", 0)
 		conn := openConn(t, c.V4)
 		_, err := io.WriteString(conn, "HEAD / HTTP/1.1\r\nHost: a\r\n\r\n")

@@ -103,7 +103,11 @@ func checkInterceptCalls(t *testing.T, sh *docShell) {
 	const sessions = " $SERVER trivet.session.v1.Sessions/"
 	sh.check(t, `rpc -d '{"name": "me"}'`+sessions+"OpenSession | tee session.json", `"id"`)
 	for _, step := range []struct{ flags, method, fields, want string }{
-		{"", "CreateIntercept", `, "name": "mine", "workload": "frontend", "ports": [{"local": 9000}], "filter": {"headers": {"x-dev": "me"}}, "lease": "600s"`, `"name": "mine"`},
+		{
+			"", "CreateIntercept",
+			`, "name": "mine", "workload": "frontend", "ports": [{"local": 9000}], "filter": {"headers": {"x-dev": "me"}}, "lease": "600s"`,
+			`"name": "mine"`,
+		},
 		{"-max-time 3", "WatchSession", "", `STATE_WAITING ... "tickets" ... ERROR: Code: DeadlineExceeded`},
 		{"", "DeleteIntercept", `, "name": "mine"`, "{}"},
 		{"-max-time 3", "WatchSession", `, "intercepts": ["mine"]`, "STATE_ENDED ... INTERCEPT_DELETED ... ERROR: Code: DeadlineExceeded"},

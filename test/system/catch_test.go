@@ -75,7 +75,8 @@ func TestCatchAndReplay(t *testing.T) {
 	first, second := catch(port+" --status 5xx --via relay --route /order"), catch(port+" --count 2 --method post -o jsonl")
 	want("list", true, "catch: status failed, method=POST")
 	// A colleague sees who takes what.
-	if r := c.Trivet(t, harness.OtherClientContext, "list", "deploy/"+harness.Workload); !strings.Contains(r.Out, fmt.Sprintf("(port %d: x-dev=ann)", pooledHTTPPort)) {
+	if r := c.Trivet(t, harness.OtherClientContext, "list", "deploy/"+harness.Workload); !strings.Contains(r.Out,
+		fmt.Sprintf("(port %d: x-dev=ann)", pooledHTTPPort)) {
 		t.Errorf("list = %+v, want the intercept of ann", r)
 	}
 	wait.For(t, waitTimeout, "the colleague gets a request", func() error {
@@ -140,7 +141,8 @@ func TestCatchOnEveryPod(t *testing.T) {
 	t.Cleanup(app.Close)
 	ports := []int{harness.FreePort(t), harness.FreePort(t)}
 	for i, port := range ports {
-		c.AddNode(t, fmt.Sprint("node-", i+2), fmt.Appendf(nil, `workloads: [{namespace: %s, name: stock, pods: [{name: stock-%d, ip: 127.0.0.1, containers: [{name: app, ports: [
+		c.AddNode(t, fmt.Sprint("node-", i+2), fmt.Appendf(nil,
+			`workloads: [{namespace: %s, name: stock, pods: [{name: stock-%d, ip: 127.0.0.1, containers: [{name: app, ports: [
   {name: metrics, port: 90, listen: "127.0.0.1:%d", app: "127.0.0.1:9"}, {name: http, port: 80, listen: "127.0.0.1:%d", app: %q}]}]}]},
   {namespace: %[1]s, name: store, pods: [{name: store-%[2]d, ip: 127.0.0.1, containers: [{name: app, ports: [
   {port: 81, listen: "127.0.0.1:%[6]d", app: "127.0.0.1:9"}, {port: 82, listen: "127.0.0.1:%[7]d", app: "127.0.0.1:9"}]}]}]}]`,

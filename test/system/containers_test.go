@@ -157,7 +157,8 @@ func TestContainers(t *testing.T) {
 	for _, r := range rs {
 		r.Remove(t)
 	}
-	if err := d.Client.ImageService().Delete(containerdtest.In(t, image.DefaultNamespace), containerdtest.Greeter(t).Name, images.SynchronousDelete()); err != nil {
+	if err := d.Client.ImageService().Delete(containerdtest.In(t, image.DefaultNamespace), containerdtest.Greeter(t).Name,
+		images.SynchronousDelete()); err != nil {
 		t.Error(err)
 	}
 	if diff := cmp.Diff(empty, d.Inventory(t, image.DefaultNamespace)); diff != "" {

@@ -65,9 +65,12 @@ func TestDiffWithPod(t *testing.T) {
 		return []string{"/usr/bin/python3", "-c", queryingServer, port, ln.Addr().String(), queries, price}
 	}
 	harness.Launch(t, harness.Command{Name: "app", Path: "/usr/bin/env", Args: server("3", "8"), Net: c.Pod})
-	caller := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-		return netns.Dial(ctx, c.DownstreamNS.NS, network, address, nil)
-	}}}
+	caller := &http.Client{Transport: &http.Transport{
+		DisableKeepAlives: true,
+		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+			return netns.Dial(ctx, c.DownstreamNS.NS, network, address, nil)
+		},
+	}}
 	call := func() error {
 		resp, err := caller.Get("http://" + net.JoinHostPort(c.V4.Addr().Addr().String(), port) + "/orders")
 		if err == nil {
@@ -94,7 +97,8 @@ func TestDiffWithPod(t *testing.T) {
 		// The intercept would take the requests for the pod too.
 		{"--all -p " + port + ":" + port, "3", "9", 1, ".price is 8 in the cluster and 9 in your build"},
 	} {
-		args := append(strings.Fields("run "+harness.Workload+" --network namespace --also-proxy "+database+" "+build.flags+" --"), server(build.queries, build.price)...)
+		args := append(strings.Fields("run "+harness.Workload+" --network namespace --also-proxy "+database+" "+build.flags+" --"),
+			server(build.queries, build.price)...)
 		run := startCLI(t, "run", c.Env(harness.ClientContext), args...)
 		run.await(t, "SERVING")
 		r := c.Trivet(t, harness.ClientContext, "replay", file, "--diff")

@@ -237,7 +237,8 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 			_ = p.Signal(syscall.SIGTERM)
 			p.wantExit(t, 128+int(syscall.SIGTERM), "")
 		}
-		const echo = `exec python3 -c 'import socket; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(("127.0.0.1", 53)); print("bound", flush=True); s.sendto(*s.recvfrom(9))'`
+		const echo = `exec python3 -c 'import socket; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(("127.0.0.1", 53)); ` +
+			`print("bound", flush=True); s.sendto(*s.recvfrom(9))'`
 		p := l.start(t, l.args("exec -- docker run", echo)...)
 		p.await(t, "bound")
 		conn, err := l.DialUDP(t.Context(), l.V4)
@@ -251,7 +252,8 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 			t.Errorf("intercepted UDP: %v\n%s", err, p.Stderr())
 		}
 		local := harness.FreePort(t)
-		if r := l.Trivet(t, harness.ClientContext, l.args(fmt.Sprintf("exec --docker -- -dp %d:81", local), greeter(`("127.0.0.1", 81)`, `"published"`))...); r.Code != 0 {
+		if r := l.Trivet(t, harness.ClientContext,
+			l.args(fmt.Sprintf("exec --docker -- -dp %d:81", local), greeter(`("127.0.0.1", 81)`, `"published"`))...); r.Code != 0 {
 			t.Fatalf("start a container in the background: %+v", r)
 		}
 		wait.Until(t, "the published port answers", func() bool {
@@ -266,7 +268,8 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 			t.Fatal(err)
 		}
 		defer stderr.Close()
-		cmd := exec.CommandContext(harness.Deadline(t, waitTimeout), harness.Binary(t), l.args("run "+intercept+" --docker --", "exec node --inspect-brk=0 -e 0")...)
+		cmd := exec.CommandContext(harness.Deadline(t, waitTimeout), harness.Binary(t),
+			l.args("run "+intercept+" --docker --", "exec node --inspect-brk=0 -e 0")...)
 		cmd.Env, cmd.Stderr = append(os.Environ(), l.Env(harness.ClientContext)...), w
 		err = cmd.Start()
 		_ = w.Close()
@@ -333,7 +336,8 @@ func testCompose(t *testing.T, l *dockerLaptop, intercept string) {
 		compose = []string{"docker-compose"}
 	}
 	local, file := harness.FreePort(t), filepath.Join(t.TempDir(), "compose.yaml")
-	expression := fmt.Sprintf(`[os.environ.get(name) for name in ("X_SECRET", "X_KEY", "X_COLOR")] + [open(%q).read() if os.path.exists(%[1]q) else "no file"]`, l.file)
+	expression := fmt.Sprintf(`[os.environ.get(name) for name in ("X_SECRET", "X_KEY", "X_COLOR")] + `+
+		`[open(%q).read() if os.path.exists(%[1]q) else "no file"]`, l.file)
 	service := map[string]any{
 		"image": dockertest.Image, "volumes": dockertest.Mounts, "command": []string{"bash", "-c", greeter(`("127.0.0.1", 80)`, expression)},
 		"ports": []string{fmt.Sprint(local, ":80")}, "environment": []string{"X_COLOR=$$own"}, "restart": "always",

@@ -104,7 +104,8 @@ func (f doctorFixture) checkAbsentClient(t *testing.T, i *harness.Intercept) {
 	f.awaitCommand(t, "doctor", 0, formatFinding("main", "owner", "note"))
 	f.MustRun(t, "status")
 	for user, want := range map[string]bool{harness.ClientContext: true, harness.OtherClientContext: false} {
-		if r := f.Trivet(t, user, "doctor", "--all"); strings.Contains(r.Out, i.ID) != want || (want && r.Code != 1) || !strings.Contains(r.Out, "viewer role") {
+		if r := f.Trivet(t, user, "doctor", "--all"); strings.Contains(r.Out, i.ID) != want ||
+			(want && r.Code != 1) || !strings.Contains(r.Out, "viewer role") {
 			t.Errorf("doctor as %s, want the intercept: %t:\n%s%s", user, want, r.Out, r.Err)
 		}
 	}

@@ -70,7 +70,10 @@ func newLaptop(t *testing.T, c *harness.Cluster) *laptop {
 	holder.await(t, "ready")
 	c.CLINet = nil
 	l.enter = []string{"nsenter", "--target", strconv.Itoa(holder.PID()), "--mount", "--net"}
-	l.env = []string{"env", "-i", "-C", dir, "HOME=" + dir, "TRIVET_CONFIG=" + dir + "/config.yaml", "TRIVET_CONTEXT=dev", "PATH=" + dir + ":/usr/bin:/bin:/usr/sbin"}
+	l.env = []string{
+		"env", "-i", "-C", dir,
+		"HOME=" + dir, "TRIVET_CONFIG=" + dir + "/config.yaml", "TRIVET_CONTEXT=dev", "PATH=" + dir + ":/usr/bin:/bin:/usr/sbin",
+	}
 	return l
 }
 

@@ -28,7 +28,8 @@ func TestLinks(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t)
 	port := harness.FreePort(t)
-	r := c.Trivet(t, harness.ClientContext, "intercept", harness.Workload, "-p", fmt.Sprint(port, ":", harness.PortName), "--key", `tëam "a"; b&c`, "--detach", "-o", "json")
+	r := c.Trivet(t, harness.ClientContext, "intercept", harness.Workload, "-p", fmt.Sprint(port, ":", harness.PortName),
+		"--key", `tëam "a"; b&c`, "--detach", "-o", "json")
 	defer c.Trivet(t, harness.ClientContext, "stop", "--all")
 	var links struct{ Link, ClearLink string }
 	if err := json.Unmarshal([]byte(r.Out), &links); err != nil || links.Link == "" {
@@ -37,7 +38,8 @@ func TestLinks(t *testing.T) {
 	if r := c.Trivet(t, harness.ClientContext, "status"); !strings.Contains(r.Out, links.Link) {
 		t.Errorf("the status lacks %s: %+v", links.Link, r)
 	}
-	if r := c.Trivet(t, harness.OtherClientContext, "status", harness.Workload, "-H", `trivet: tëam "a"; b&c`); r.Code != 0 || strings.Contains(r.Out, "browser") {
+	if r := c.Trivet(t, harness.OtherClientContext, "status", harness.Workload, "-H", `trivet: tëam "a"; b&c`); r.Code != 0 ||
+		strings.Contains(r.Out, "browser") {
 		t.Errorf("a colleague's status: %+v", r)
 	}
 
@@ -49,7 +51,10 @@ func TestLinks(t *testing.T) {
 		transport.Protocols.SetUnencryptedHTTP2(http2)
 		t.Cleanup(transport.CloseIdleConnections)
 		jar, _ := cookiejar.New(nil)
-		return &http.Client{Transport: transport, Jar: jar, Timeout: waitTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+		return &http.Client{
+			Transport: transport, Jar: jar, Timeout: waitTimeout,
+			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		}
 	}
 	open := func(browser *http.Client, query string, status int, body string) {
 		t.Helper()
@@ -69,7 +74,10 @@ func TestLinks(t *testing.T) {
 
 	ln, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
 	requireNoError(t, err)
-	local := &http.Server{Protocols: new(http.Protocols), Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "mine") })}
+	local := &http.Server{
+		Protocols: new(http.Protocols),
+		Handler:   http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "mine") }),
+	}
 	local.Protocols.SetHTTP1(true)
 	local.Protocols.SetUnencryptedHTTP2(true)
 	go func() { _ = local.Serve(ln) }()

@@ -104,7 +104,8 @@ func testTables(t *testing.T, c *harness.Cluster) {
 		return strings.Join(strings.Fields(c.MustRun(t, "sql", both, "-o", "jsonl").Out), "")
 	}
 	wait.Until(t, "both tables have rows", func() bool { return stored() == `{"calls":true,"counts":true}` })
-	if r := c.Trivet(t, harness.OperatorContext, "module", "watch", m.name, "--for", "1s"); r.Code == 0 || !strings.Contains(r.Err, "two-tables_calls, two-tables_counts") {
+	if r := c.Trivet(t, harness.OperatorContext, "module", "watch", m.name, "--for", "1s"); r.Code == 0 ||
+		!strings.Contains(r.Err, "two-tables_calls, two-tables_counts") {
 		t.Errorf("watch of the module: exit %d, stderr %q; want a list of its tables", r.Code, r.Err)
 	}
 	m.undeploy(t, c)

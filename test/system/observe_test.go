@@ -127,7 +127,8 @@ func TestObserve(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conns[0].Close()
-	watch, err := rowsvc.NewRowsClient(conns[0]).Watch(harness.Deadline(t, waitTimeout), &rowv1.WatchRequest{Module: "tcp-connect", Columns: []string{"namespace"}})
+	watch, err := rowsvc.NewRowsClient(conns[0]).Watch(harness.Deadline(t, waitTimeout),
+		&rowv1.WatchRequest{Module: "tcp-connect", Columns: []string{"namespace"}})
 	if err != nil {
 		t.Fatal(err)
 	}

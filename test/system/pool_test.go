@@ -208,7 +208,9 @@ func launchIngress(t *testing.T, c *harness.Cluster, app netip.AddrPort, directi
 	if err := os.WriteFile(conf, fmt.Appendf(nil, ingressConf, dir, app, directives), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	ingress := harness.Launch(t, harness.Command{Name: "ingress", Path: harness.NGINX.Path(t), Args: []string{"-c", conf, "-p", dir, "-e", "stderr"}, Net: c.DownstreamNS})
+	ingress := harness.Launch(t, harness.Command{
+		Name: "ingress", Path: harness.NGINX.Path(t), Args: []string{"-c", conf, "-p", dir, "-e", "stderr"}, Net: c.DownstreamNS,
+	})
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("the log of the ingress:\n%s", ingress.LogTail())

@@ -153,7 +153,10 @@ func TestPortForwardFollowsPods(t *testing.T) {
 	}
 	p.await(t, "failed: connect to port 8080 of pod web-0: connection refused")
 
-	if err := errors.Join(os.WriteFile(filepath.Join(c.Dir, "workloads.yaml"), newPod("web-1", harness.Local), 0o600), c.Node.Signal(syscall.SIGHUP)); err != nil {
+	if err := errors.Join(
+		os.WriteFile(filepath.Join(c.Dir, "workloads.yaml"), newPod("web-1", harness.Local), 0o600),
+		c.Node.Signal(syscall.SIGHUP),
+	); err != nil {
 		t.Fatal(err)
 	}
 	wantPod("web-1", harness.Local)

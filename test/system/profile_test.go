@@ -121,7 +121,9 @@ func testWorkloadProfile(t *testing.T, c *harness.Cluster, web, ledger *shellPod
 	if strings.Contains(r.Out, "_[k]") || strings.Contains(r.Out, "sha256sum") {
 		t.Errorf("a developer sees the kernel or another namespace:\n%s", r.Out)
 	}
-	await(`(?ms)^sha256sum;.*^spin;[^\n]*;main;hot;[^\n]*_\[k\]`, func() harness.Result { return profile(harness.OperatorContext, "--node", "near", "--save", "-") })
+	await(`(?ms)^sha256sum;.*^spin;[^\n]*;main;hot;[^\n]*_\[k\]`, func() harness.Result {
+		return profile(harness.OperatorContext, "--node", "near", "--save", "-")
+	})
 	await(`^(spin;.*\n)+$`, func() harness.Result {
 		return profile(harness.OperatorContext, "--node", "near", "--pid", fmt.Sprint(web.pid), "--save", "-")
 	})

@@ -109,14 +109,16 @@ func TestRestoreOnFreshServers(t *testing.T) {
 	i.Await(t, waitTimeout, "renewed", lost)
 	beforeRestore := i.Mark()
 	checkCorruptSnapshot(t, c, file)
-	if r := runSnapshot("restore", file, "--force", "-o", "jsonl"); r.Code != 0 || !strings.Contains(r.Err, "are lost") || !strings.Contains(r.Out, `"revocationsLost":true`) {
+	if r := runSnapshot("restore", file, "--force", "-o", "jsonl"); r.Code != 0 ||
+		!strings.Contains(r.Err, "are lost") || !strings.Contains(r.Out, `"revocationsLost":true`) {
 		t.Fatalf("restore: exit %d, want 0 and a warning: %s%s", r.Code, r.Out, r.Err)
 	}
 	restored := time.Now()
 	c.WantSameState(t) // the first server need not be the one that served the restore
 	after := firstStatus(t, c)
 	if after.GetRestoreEpoch() <= before.GetRestoreEpoch() || after.GetClusterId() != before.GetClusterId() {
-		t.Errorf("restore epoch %d of %s before, %d of %s after", before.GetRestoreEpoch(), before.GetClusterId(), after.GetRestoreEpoch(), after.GetClusterId())
+		t.Errorf("restore epoch %d of %s before, %d of %s after",
+			before.GetRestoreEpoch(), before.GetClusterId(), after.GetRestoreEpoch(), after.GetClusterId())
 	}
 	lctx := metadata.AppendToOutgoingContext(ctx, engine.MetaConsistency, "linearizable")
 	for n, op := range c.Ops.Clients {

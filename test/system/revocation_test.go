@@ -55,7 +55,8 @@ func openSource(t *testing.T, dir string) *pki.Source {
 // startEchoPaths returns an intercept and a port-forward to echo servers, on direct carriers.
 func startEchoPaths(t *testing.T, c *harness.Cluster) []*harness.Downstream {
 	t.Helper()
-	c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t), Args: []string{"--via", "direct"}}).Await(t, waitTimeout, "active", 0)
+	c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t), Args: []string{"--via", "direct"}}).
+		Await(t, waitTimeout, "active", 0)
 	port := startPodEcho(t, c)
 	p := startCLI(t, "connect", c.Env(harness.ClientContext), "connect", "--via", "direct", harness.Workload, ":"+port)
 	return []*harness.Downstream{c.V4, p.awaitForwarding(t, port, "web-0")}

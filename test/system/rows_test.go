@@ -63,7 +63,8 @@ func TestModuleWatchAndQuery(t *testing.T) {
 
 	query := []string{"sql", `SELECT DISTINCT arguments, node FROM "exec-snoop" WHERE arguments LIKE '%rows-witness seen'`, "-o", "jsonl"}
 	wait.For(t, waitTimeout, "the query returns the row", func() error {
-		if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != 0 || strings.TrimSpace(r.Out) != fmt.Sprintf(`{"arguments":%q,"node":%q}`, witness+" seen", harness.NodeName) {
+		if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != 0 ||
+			strings.TrimSpace(r.Out) != fmt.Sprintf(`{"arguments":%q,"node":%q}`, witness+" seen", harness.NodeName) {
 			return fmt.Errorf("exit %d, %s%s", r.Code, r.Out, r.Err)
 		}
 		return nil
@@ -75,7 +76,8 @@ func TestModuleWatchAndQuery(t *testing.T) {
 	if text := watch.Stderr(); strings.Contains(text, "disconnected") {
 		t.Errorf("watch was interrupted: %s", text)
 	}
-	if r := c.Trivet(t, harness.OperatorContext, "module", "status", "exec-snoop"); r.Code != 0 || !strings.Contains(r.Out, harness.NodeName+"  running  ") || r.Err != "" {
+	if r := c.Trivet(t, harness.OperatorContext, "module", "status", "exec-snoop"); r.Code != 0 ||
+		!strings.Contains(r.Out, harness.NodeName+"  running  ") || r.Err != "" {
 		t.Errorf("status: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 	if audit := c.AuditLog(t); !strings.Contains(audit, "node.rows") {
@@ -98,7 +100,8 @@ func TestModuleWatchAndQuery(t *testing.T) {
 		}
 		return nil
 	})
-	if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != render.ExitUnavailable || !strings.Contains(r.Err, "node "+harness.NodeName) || !strings.Contains(r.Err, "--partial") {
+	if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != render.ExitUnavailable ||
+		!strings.Contains(r.Err, "node "+harness.NodeName) || !strings.Contains(r.Err, "--partial") {
 		t.Errorf("query with the node down: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 	if r := c.MustRun(t, append(count, "--partial")...); r.Out != `{"n":5,"nodes":1}`+"\n" || !strings.Contains(r.Err, harness.NodeName) {

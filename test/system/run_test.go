@@ -39,7 +39,8 @@ func TestRun(t *testing.T) {
 	db := netnstest.New(t)
 	_, end := netnstest.Connect(t, c.Pod, db)
 	harness.StartNginx(t, db, t.TempDir(), harness.App, netip.AddrPortFrom(end.V4, 80)).WriteFile(t, "name", []byte("db"))
-	c.AddNode(t, "node-2", fmt.Appendf(nil, "workloads: [{namespace: data, name: db, kind: Deployment, pods: [{name: db-0, netns: %s, ip: %s, containers: [{name: db}]}]}]", db.Path, end.V4))
+	c.AddNode(t, "node-2", fmt.Appendf(nil, "workloads: [{namespace: data, name: db, kind: Deployment, "+
+		"pods: [{name: db-0, netns: %s, ip: %s, containers: [{name: db}]}]}]", db.Path, end.V4))
 	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "list", "-A").Out, "data") })
 	c.Nginx.WriteFile(t, "name", []byte("web"))
 	ln, err := launch.Listen(openNetwork(t, db), end.V4.String())

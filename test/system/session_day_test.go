@@ -119,7 +119,8 @@ func TestSessionLastsADay(t *testing.T) {
 		other := harness.FreePort(t)
 		serveText(t, api.port, "laptop's database")
 		serveText(t, other, "laptop's cache")
-		out := expect(t, "", fmt.Sprintf("trivet run api -- bash -c '%s 127.0.0.1:%d; exec 3<>/dev/udp/127.0.0.1/8125; printf ! >&3; head -c1 <&3'", fetch, other),
+		out := expect(t, "",
+			fmt.Sprintf("trivet run api -- bash -c '%s 127.0.0.1:%d; exec 3<>/dev/udp/127.0.0.1/8125; printf ! >&3; head -c1 <&3'", fetch, other),
 			"sidecar of r1laptop's cache!", "8125/UDP (db)", fmt.Sprint(api.port, " (db)"))
 		if strings.Contains(out, "does not lead") {
 			t.Errorf("want no warning about ports:\n%s", out)

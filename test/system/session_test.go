@@ -54,7 +54,8 @@ func TestSession(t *testing.T) {
 		if again := detach(t, flags...); again != session {
 			t.Errorf("the same command started %v beside %v", again, session)
 		}
-		r := harness.Trivet(t, append(c.Env(""), "OWN=caller", "FIXED=caller"), "exec", "--", "sh", "-c", "echo $OWN $FIXED ${TRIVET_INTERCEPT_ID:+id}; exit 42")
+		r := harness.Trivet(t, append(c.Env(""), "OWN=caller", "FIXED=caller"),
+			"exec", "--", "sh", "-c", "echo $OWN $FIXED ${TRIVET_INTERCEPT_ID:+id}; exit 42")
 		if r.Code != 42 || r.Out != "caller session id\n" {
 			t.Errorf("exec: %+v", r)
 		}
@@ -105,7 +106,8 @@ func TestSession(t *testing.T) {
 
 		expect(t, harness.Result{Out: "web\n"}, "exec", "deploy/"+harness.Workload, "--", "sh", "-c", script)
 		// Only this command has a proxy, not its session.
-		startCLI(t, "exec", append(offline, "http_proxy=http://127.0.0.1:1", "no_proxy=", "NO_PROXY="), "exec", "--", "sh", "-c", script).wantExit(t, 0, "webby proxy")
+		startCLI(t, "exec", append(offline, "http_proxy=http://127.0.0.1:1", "no_proxy=", "NO_PROXY="), "exec", "--", "sh", "-c", script).
+			wantExit(t, 0, "webby proxy")
 		local(t, "stop")
 		foreground.wantExit(t, 0, "")
 	})

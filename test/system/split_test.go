@@ -26,7 +26,8 @@ func TestServersThatReturnAfterRecovery(t *testing.T) {
 	for _, s := range c.Dev.Servers {
 		requireNoError(t, s.Kill())
 	}
-	c.Trivet(t, "", "admin", "server", "recover", "--dir", c.Dev.Path(survivor.Name), "self="+c.Dev.Addresses[2]).WantFailure(t, 2, "log ends in term", "--force")
+	c.Trivet(t, "", "admin", "server", "recover", "--dir", c.Dev.Path(survivor.Name), "self="+c.Dev.Addresses[2]).
+		WantFailure(t, 2, "log ends in term", "--force")
 	c.MustRun(t, "admin", "server", "recover", "--dir", c.Dev.Path(survivor.Name), "self="+c.Dev.Addresses[2], "--force")
 	c.Restart(t, 2)
 	c.MustRun(t, "admin", "set", "custom/access", "withdrawn")

@@ -80,7 +80,9 @@ func startStory(t *testing.T) *story {
 	// Without a session, a replay goes to the pod's port on this machine.
 	port, group := harness.FreePort(t), fmt.Sprint("trivet-story-", os.Getpid())
 	t.Cleanup(func() { _ = cgroup.Remove(group) }) // an empty one is harmless
-	app := harness.Launch(t, harness.Command{Name: "app", Path: os.Args[0], Args: []string{"pod", fmt.Sprint(port), group}, Env: []string{storyEnv + "=1"}, Net: pod})
+	app := harness.Launch(t, harness.Command{
+		Name: "app", Path: os.Args[0], Args: []string{"pod", fmt.Sprint(port), group}, Env: []string{storyEnv + "=1"}, Net: pod,
+	})
 	c.Modules = true
 	c.AddNode(t, harness.NodeName, fmt.Appendf(nil, `workloads: [{namespace: shop, name: checkout, kind: Deployment, pods: [
   {name: checkout-0, netns: %s, ip: %s, containers: [{name: app, pid: %d, ports: [{name: http, port: %d}]}]}]}]`, pod.Path, end.V4, app.PID(), port))

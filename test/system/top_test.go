@@ -159,7 +159,9 @@ func startFaultyShop(t *testing.T, c *harness.Cluster, isFaulty *atomic.Bool) (s
 		urls = append(urls, "http://"+listen+route)
 		group := fmt.Sprintf("trivet-top-%d-%s", os.Getpid(), name)
 		t.Cleanup(func() { _ = cgroup.Remove(group) }) // an empty one is harmless
-		p := harness.Launch(t, harness.Command{Name: name, Path: os.Args[0], Args: []string{db.URL, listen, nameServer, stock.URL}, Env: []string{faultyShopEnv + "=" + group}})
+		p := harness.Launch(t, harness.Command{
+			Name: name, Path: os.Args[0], Args: []string{db.URL, listen, nameServer, stock.URL}, Env: []string{faultyShopEnv + "=" + group},
+		})
 		workloads += fmt.Sprintf("- {namespace: %s, name: %s, pods: [{name: %[2]s-0, ip: 127.0.0.1, hostNetwork: true, containers: [{name: app, pid: %d}]}]}\n",
 			namespace, name, p.PID())
 	}

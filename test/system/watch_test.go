@@ -49,7 +49,8 @@ func TestLogLevelCommand(t *testing.T) {
 		}
 		return r
 	}
-	c.Trivet(t, harness.OperatorContext, "admin", "set", "log-level", "loud").WantFailure(t, 2, `unknown log level "loud"`, "use error, warn, info, debug, trace")
+	c.Trivet(t, harness.OperatorContext, "admin", "set", "log-level", "loud").
+		WantFailure(t, 2, `unknown log level "loud"`, "use error, warn, info, debug, trace")
 	op("admin", "set", "log-level", "debug", "--for", "1h")
 	if r := op("admin", "get"); !strings.Contains(r.Out, "log-level") || !strings.Contains(r.Out, "debug (for ") {
 		t.Errorf("list: %s", r.Out)

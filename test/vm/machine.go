@@ -36,7 +36,8 @@ func boot(ctx context.Context, kernel, files, results string, args ...string) (c
 		"-M", "q35", "-accel", "tcg", "-cpu", "max", "-smp", "1", "-m", "1024",
 		"-nographic", "-nodefaults", "-no-reboot",
 		"-serial", "stdio", "-serial", "file:"+results,
-		"-kernel", kernel, "-initrd", files, "-append", "console=ttyS0 quiet no_timer_check softlockup_panic=1 panic=-1 -- "+strings.Join(args, " "))
+		"-kernel", kernel, "-initrd", files,
+		"-append", "console=ttyS0 quiet no_timer_check softlockup_panic=1 panic=-1 -- "+strings.Join(args, " "))
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	// Kill the emulator if this process dies.

@@ -339,7 +339,8 @@ func (l laptop) testLeaderDeath(t *testing.T) {
 	c.Nginx.WriteFile(t, "large", content)
 	leader := c.Leader(t)
 	download := harness.LaunchIntercept(t, "download", l.Command("trivet", "run", harness.Workload, "--network", "proxy",
-		"--via", "relay", "--server", c.Dev.Addresses[leader], "--server", c.Dev.Addresses[(leader+1)%len(c.Dev.Addresses)], "--", "app", "download", "http://web:8080/large"))
+		"--via", "relay", "--server", c.Dev.Addresses[leader], "--server", c.Dev.Addresses[(leader+1)%len(c.Dev.Addresses)],
+		"--", "app", "download", "http://web:8080/large"))
 	download.Await(t, timeout, "started", 0)
 	c.AwaitCarriers(t, leader)
 	must(t, c.Dev.Servers[leader].Kill())

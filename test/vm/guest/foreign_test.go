@@ -51,7 +51,9 @@ func TestForeignKprobes(t *testing.T) {
 				t.Fatal(err)
 			}
 			var rows foreign.Rows
-			i, err := instance.Start(t.Context(), instance.Config{Bundle: b, Loader: loader, Log: func(string) {}, Sink: func(_ int, b rowset.Block) { rows.Append(b) }})
+			i, err := instance.Start(t.Context(), instance.Config{
+				Bundle: b, Loader: loader, Log: func(string) {}, Sink: func(_ int, b rowset.Block) { rows.Append(b) },
+			})
 			if err != nil {
 				t.Fatal(err)
 			}

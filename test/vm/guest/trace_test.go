@@ -135,7 +135,8 @@ func TestExcludedFunctions(t *testing.T) {
 	if !errors.Is(err, errStop) {
 		t.Error(err)
 	}
-	err = trace(t.Context(), tr, ftrace.Request{Tracer: "function", Functions: []string{"vfs_read", "!vfs_*"}}, func(line string) error { return errors.New("traced " + line) })
+	err = trace(t.Context(), tr, ftrace.Request{Tracer: "function", Functions: []string{"vfs_read", "!vfs_*"}},
+		func(line string) error { return errors.New("traced " + line) })
 	if errs.Reason(err) != "INVALID_ARGUMENT" {
 		t.Errorf("Trace(all excluded) = %v, want INVALID_ARGUMENT", err)
 	}
