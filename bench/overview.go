@@ -55,7 +55,7 @@ func Overview(ctx context.Context, exe string, progress io.Writer) (*Result, err
 	link := tunnelSuite{
 		name: "the slow link", link: slowLink, manager: true, others: others, programs: []string{"nft"},
 		metrics: []column{{metricP99, "ms"}, {metricBulkRate, "Mbit/s"}},
-		cases:   []tunnelCase{{name: "A request beside a download, 20 Mbit/s link", load: pingBesideBulk(inbound, 3*time.Second)}},
+		cases:   []tunnelCase{{name: "Request during a 20 Mbit/s download", load: pingBesideBulk(inbound, 3*time.Second)}},
 	}
 	foreignCPU, err := watchForeignCPU()
 	if err != nil {
@@ -65,11 +65,12 @@ func Overview(ctx context.Context, exe string, progress io.Writer) (*Result, err
 	if err != nil {
 		return nil, err
 	}
-	res.Note("Each case ran %d times. A request is an echo of %d bytes. The slow link has a round trip of %s. "+
-		"CPU time is that of the tunnel's own processes; plain TCP has none.", overviewRounds, requestSize, 2*slowLink.Delay)
+	res.Note("Each case ran %d times. Each request and each response has %d bytes. "+
+		"The 20 Mbit/s download fills a slow link with a round-trip time of %s. "+
+		"CPU time counts only the tunnel's own processes, so plain TCP has none.", overviewRounds, requestSize, 2*slowLink.Delay)
 	share, err := foreignCPU()
 	if share > maxForeignCPU {
-		res.Warning = fmt.Sprintf("Other programs used %.0f%% of the CPUs meanwhile, so these figures are void. "+
+		res.Warning = fmt.Sprintf("Other programs used %.0f%% of the CPU time during the run, so these results are not reliable. "+
 			"Repeat the run on an idle machine.", 100*share)
 	}
 	res.summarize()
@@ -90,12 +91,12 @@ func (r *Result) summarize() {
 	}
 	if len(counts) > 0 {
 		sentences = append(sentences, fmt.Sprintf(
-			"Compared with the other tunnels, trivet's relay is better in %d measurements and worse in %d, "+
-				"and %d show no clear difference.", counts[figure.Good], counts[figure.Bad], counts[""]))
+			"Compared with the other tunnels, trivet's relay is better in %d measurements and worse in %d. "+
+				"The other %d show no clear difference.", counts[figure.Good], counts[figure.Bad], counts[""]))
 	}
 	if plain, ok := charts[0].find(subjectTCP); ok {
 		percent := 100 * charts[0].rows[0].Median / plain.Median
-		sentences = append(sentences, fmt.Sprintf("One stream has %.0f%% of the throughput of plain TCP.", percent))
+		sentences = append(sentences, fmt.Sprintf("One relayed stream reaches %.0f%% of the throughput of plain TCP.", percent))
 	}
 	r.Summary = strings.Join(append(sentences, strings.TrimSpace(r.Summary)), " ")
 }
@@ -153,8 +154,8 @@ func killServers(ctx context.Context, res *Result, beds []*testbed) error {
 		subjectTrivet: figure.Blue, subjectSSH: figure.Orange, subjectChisel: figure.Red, subjectFrp: figure.Gray,
 	}
 	timeline := figure.Timeline{
-		Title: "Gbit/s in one stream while its server is killed", To: killEnd.Seconds(),
-		Bands: []figure.Span{{From: killAt.Seconds(), To: killEnd.Seconds(), Label: "the server is dead"}},
+		Title: "Throughput of one stream when its server is killed, Gbit/s", To: killEnd.Seconds(),
+		Bands: []figure.Span{{From: killAt.Seconds(), To: killEnd.Seconds(), Label: "the server is down"}},
 	}
 	var broken []string
 	for _, t := range beds {
@@ -169,11 +170,11 @@ func killServers(ctx context.Context, res *Result, beds []*testbed) error {
 		if points[len(points)-1].Y == 0 {
 			broken = append(broken, t.subject)
 		} else {
-			res.Summary += fmt.Sprintf("When its server was killed, the stream of %s went on after %s. ", t.subject, figure.Duration(stall))
+			res.Summary += fmt.Sprintf("When the server was killed, the %s stream resumed after %s. ", t.subject, figure.Duration(stall))
 		}
 	}
 	if len(broken) > 0 {
-		res.Summary += fmt.Sprintf("With %s, the stream ended there.", strings.Join(broken, " and "))
+		res.Summary += fmt.Sprintf("With %s, the stream did not survive the loss of the server.", strings.Join(broken, " and "))
 	}
 	res.Note("%s", strings.TrimSpace(res.Summary))
 	res.timelines = append(res.timelines, []figure.Panel{timeline})

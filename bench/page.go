@@ -28,7 +28,7 @@ func (r *Result) charts() (charts []chart) {
 		if at < 0 {
 			continue
 		}
-		title := x.Case[:at] + ": " + x.Metric
+		title := x.Case[:at] + ": " + describeMetric(x.Metric)
 		i := slices.IndexFunc(charts, func(c chart) bool { return c.title == title })
 		if i < 0 {
 			i, charts = len(charts), append(charts, chart{title: title})
@@ -37,6 +37,19 @@ func (r *Result) charts() (charts []chart) {
 		charts[i].rows = append(charts[i].rows, x)
 	}
 	return charts
+}
+
+// describeMetric returns the words for a metric in the title of a chart.
+func describeMetric(metric string) string {
+	switch metric {
+	case metricRate:
+		return "throughput"
+	case metricBulkRate:
+		return "bulk throughput"
+	case metricP50, metricP99:
+		return metric + " latency"
+	}
+	return metric
 }
 
 func (x Row) text() string { return strings.TrimSpace(figure.Number(x.Median) + " " + x.Unit) }
@@ -141,19 +154,19 @@ func (r *Result) Page() figure.Page {
 			r.Bench, r.Commit, r.Machine.CPUs, r.Machine.Kernel),
 		Verdict: r.Warning, Bad: true,
 		Summary: []figure.Section{{
-			Heading: "Through a server's relay, which is one hop more than the other tunnels have",
+			Heading: "Relayed through a server (one more hop than the other tunnels)",
 			Table:   r.tabulate(subjectTrivet),
 		}},
 		Details: []figure.Section{
-			{Heading: "Directly from the node to the laptop, like the other tunnels", Table: r.tabulate(subjectDirect)},
+			{Heading: "Direct from the node to the laptop (the same hops as the other tunnels)", Table: r.tabulate(subjectDirect)},
 			{
-				Heading: "Through a server with Manager.Tunnel, as Telepresence and other gRPC clients connect",
+				Heading: "Through Manager.Tunnel, the API that Telepresence and other gRPC clients use",
 				Table:   r.tabulate(subjectManager),
 			},
 			{Heading: "Notes", Paragraphs: append([]string{
-				"Figures and bars show medians, and the lines show the range of all rounds. " +
-					"A ratio is trivet's median divided by the other's. " +
-					"A difference is clear if the rounds confirm it with 90% confidence.",
+				"Numbers and bars show the median of all rounds. The line on each bar shows the range of the rounds. " +
+					"A ratio is trivet's median divided by the baseline's median. " +
+					"A difference counts as clear if a round-by-round comparison confirms it with 90% confidence.",
 			}, r.Notes...)},
 		},
 	}
@@ -183,7 +196,7 @@ func (r *Result) Page() figure.Page {
 
 // drawTargets returns the targets that are ratios, each with its limit. It fails if there is none.
 func drawTargets(targets []Target) (figure.Bars, error) {
-	bars := figure.Bars{Title: "Ratios to the peer in the same round, with our targets in red"}
+	bars := figure.Bars{Title: "Ratios to the baseline in the same round, with the targets in red"}
 	for _, t := range targets {
 		if !strings.Contains(t.Name, " vs. ") {
 			continue
@@ -201,7 +214,7 @@ func drawTargets(targets []Target) (figure.Bars, error) {
 		bars.Bars = append(bars.Bars, bar)
 	}
 	if len(bars.Bars) == 0 {
-		return bars, errors.New("no result has a target against a peer")
+		return bars, errors.New("no result has a target relative to a baseline")
 	}
 	return bars, nil
 }

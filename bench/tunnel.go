@@ -95,7 +95,7 @@ func (o TunnelOptions) run(ctx context.Context, suites []tunnelSuite) (_ *Result
 	}
 	r := &tunnelRun{TunnelOptions: o, res: NewResult("tunnel"), rootless: netsim.Probe() != nil}
 	if r.rootless {
-		r.res.Note("without root or network namespaces, callers reach the node on a loopback port and not through eBPF")
+		r.res.Note("this run lacked root or network namespaces, so callers reached the node on a loopback port instead of through eBPF")
 	}
 	defer func() {
 		if r.kube != nil {

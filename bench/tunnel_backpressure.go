@@ -73,7 +73,7 @@ func (t *testbed) stallSomeReaders(ctx context.Context) ([]figure.Panel, error) 
 	}
 
 	stalling := figure.Series{Name: fmt.Sprint(stallingStreams, " streams"), Color: figure.Red}
-	steady := figure.Series{Name: "one other", Color: figure.Blue}
+	steady := figure.Series{Name: "another stream", Color: figure.Blue}
 	memory := make(map[role][]figure.Point)
 	t.takeSent()
 	for last := time.Now(); last.Sub(start) < stallEnd; {

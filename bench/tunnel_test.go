@@ -174,7 +174,7 @@ func TestPageShowsTheRatioOfItsFigures(t *testing.T) {
 	})
 	want := [][]figure.Cell{
 		figure.Row("", subjectTrivet, subjectSSH),
-		append(figure.Row("HTTP: rate", "3 /s"), figure.Cell{Text: "4 /s", Remark: "no clear difference (0.75×)"}),
+		append(figure.Row("HTTP: throughput", "3 /s"), figure.Cell{Text: "4 /s", Remark: "no clear difference (0.75×)"}),
 	}
 	if diff := cmp.Diff(want, res.tabulate(subjectTrivet)); diff != "" {
 		t.Errorf("tabulate() (-want +got):\n%s", diff)

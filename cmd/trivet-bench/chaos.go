@@ -17,21 +17,23 @@ import (
 // newChaosCommand returns the chaos commands, which exit 0 only if the run passes.
 func newChaosCommand(output, exe *string) *cobra.Command {
 	cmd := newSuiteCommand(output, exe, chaos.System, 15*time.Minute, &cobra.Command{
-		Use: "chaos", Short: "Inject lasting faults into servers, nodes and clients",
-		Long: "Run servers, nodes, clients and PostgreSQL under load, inject faults from a seed,\n" +
-			"and check the kernel, the traffic, the rows and the reported status. Requires root.",
+		Use: "chaos", Short: "Inject long-lasting faults into servers, nodes and clients",
+		Long: "Run servers, nodes, clients and PostgreSQL under load, and inject faults that a seed\n" +
+			"selects. Check the kernel's state, the traffic, the modules' rows and the reported status.\n" +
+			"Requires root.",
 	})
 	cmd.AddCommand(newSuiteCommand(output, exe, chaos.Raft, 100*time.Second, &cobra.Command{
-		Use: "raft", Short: "Inject brief faults into servers under writes, an intercept and rollouts",
-		Long: "Run three servers and a node under load, inject faults from a seed, and check what\n" +
-			"the clients observed. Every run kills, freezes and cuts off the leader and a follower,\n" +
-			"crashes an actor of the leader and one of the node, and spends the remaining time on other\n" +
-			"faults. Network faults and rollouts require root. Actor, clock and most disk faults require\n" +
-			"a trivet from \"make trivet-chaos\".",
+		Use: "raft", Short: "Inject brief faults into servers during writes, an intercept and rollouts",
+		Long: "Run three servers and a node under load, inject faults that a seed selects, and check\n" +
+			"what the clients observed.\n\n" +
+			"Every run kills, freezes and partitions the leader and a follower. It also crashes one\n" +
+			"actor on the leader and one on the node. The remaining time goes to other faults.\n\n" +
+			"Network faults and rollouts require root. Actor faults, clock faults and most disk faults\n" +
+			"require the binary that \"make trivet-chaos\" builds.",
 	}), newSuiteCommand(output, exe, chaos.Soak, 30*time.Minute, &cobra.Command{
-		Use: "soak", Short: "Check that no process grows under churn",
+		Use: "soak", Short: "Check that no process leaks resources under churn",
 	}), newSuiteCommand(output, exe, chaos.Siege, 10*time.Minute, &cobra.Command{
-		Use: "siege", Short: "Attack every listener without a grant, and check that nothing breaks",
+		Use: "siege", Short: "Attack every listener as an unauthorized caller, and check that nothing breaks",
 		Long: "Run the chart's servers and a node against a Kubernetes API server, and let 50\n" +
 			"ServiceAccounts, a denied user and pods attack them. Requires root, the programs\n" +
 			"that \"make deps\" installs, and trivet's source tree as the working directory.",
@@ -43,17 +45,18 @@ func newChaosCommand(output, exe *string) *cobra.Command {
 func newSuiteCommand(output, exe *string, suite *chaos.Suite, duration time.Duration, cmd *cobra.Command) *cobra.Command {
 	o := chaos.Options{Suite: suite, Progress: os.Stderr, Brief: suite == chaos.Raft}
 	f := cmd.Flags()
-	f.DurationVar(&o.Duration, "duration", duration, "How long to run at least")
-	f.Uint64Var(&o.Seed, "seed", 0, "Seed of the schedule; repeats an earlier run (default: random)")
+	f.DurationVar(&o.Duration, "duration", duration, "Minimum duration of the run")
+	f.Uint64Var(&o.Seed, "seed", 0, "Seed that selects the faults; set it to repeat an earlier run (default: random)")
 	f.StringVar(&o.Dir, "dir", "", "Directory to keep artifacts in (default: temporary, kept on failure)")
 	if len(suite.Faults()) > 1 {
-		cmd.Long += "\n\nEach fault that --faults names is injected at least once: " + strings.Join(suite.Faults(), ", ") + "."
+		cmd.Long += "\n\nEach fault that you name with --faults is injected at least once. The faults are:\n" +
+			strings.Join(suite.Faults(), ", ") + "."
 		f.StringSliceVar(&o.Faults, "faults", nil, "Kinds of fault to inject (default: all)")
 		f.StringVar((*string)(&o.Plant), "plant", "", "Build trivet with a deliberate `bug`, to see the checks fail")
 	}
 	var report string
 	if suite == chaos.Raft {
-		f.StringVar(&report, "report", "", "Write a page to this `file`, or only its picture if the name ends in .svg")
+		f.StringVar(&report, "report", "", "Write an HTML report to this `file`, or only the chart if the name ends in .svg")
 	}
 	cmd.Args = cobra.NoArgs
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {

@@ -30,8 +30,8 @@ func newFailoverCommand(output, exe *string) *cobra.Command {
 	f.IntVar(&o.Rounds, "rounds", o.Rounds, "Number of failovers per mode")
 	f.StringSliceVar(&o.Modes, "mode", nil, "Modes to run (default: all supported)")
 	f.IntVar(&o.Sessions, "sessions", 0, "Number of sessions to create first; implies --no-etcd")
-	f.IntVar(&o.Intercepts, "intercepts", 0, "Number of intercepts to create first; every 10 use one of --sessions for their agent")
+	f.IntVar(&o.Intercepts, "intercepts", 0, "Number of intercepts to create first; one agent per 10 intercepts counts toward --sessions")
 	f.BoolVar(&o.NoEtcd, "no-etcd", false, "Skip the etcd comparison")
-	f.IntVar(&o.Multiplier, "raft-multiplier", 0, "Set raftMultiplier on the servers, as for distant servers")
+	f.IntVar(&o.Multiplier, "raft-multiplier", 0, "Value of the servers' raftMultiplier, which is meant for distant servers")
 	return cmd
 }

@@ -15,15 +15,20 @@ func newKubernetesCommand(output, exe *string) *cobra.Command {
 	o := bench.KubernetesOptions{Progress: os.Stderr}
 	cmd := &cobra.Command{
 		Use:   "kubernetes",
-		Short: "Measure the first intercepted request, and a large cluster",
-		Long: `Install the Helm chart on a real Kubernetes cluster and measure the time from the
-start of "trivet intercept" to the first intercepted request. Derive the round
-trips of "trivet run" from its duration at two delays to the API server, and time
-"trivet exec", a filter behind a busy keep-alive pool, and many jobs at once on one
-machine. Then add simulated nodes and pods, keep replacing pods, and measure the first
-time again, along with the leader's CPU and memory.
+		Short: "Measure intercept startup on Kubernetes, also in a large cluster",
+		Long: `Install the Helm chart on a real Kubernetes cluster, and measure:
 
-Requires root and the programs of "make deps". Run it in the source tree.`,
+  * the time from the start of "trivet intercept" to the first intercepted request
+  * the round trips that "trivet run" makes, derived from its duration at two
+    different latencies to the API server
+  * the duration of "trivet exec"
+  * the time until a filter takes effect on a busy pool of keep-alive connections
+  * the duration of many jobs that start at once on one machine
+
+Then add simulated nodes and pods, and keep replacing pods. In this large cluster,
+measure the time to the first intercepted request, and the leader's CPU and memory.
+
+Requires root and the programs that "make deps" installs. Run it in the source tree.`,
 		Args: cobra.NoArgs,
 		RunE: measure(bench.Kubernetes, &o, &o.Exe, output, exe),
 	}
@@ -35,6 +40,6 @@ Requires root and the programs of "make deps". Run it in the source tree.`,
 	f.IntVar(&o.Pods, "pods", 30_000, "Number of pods on the simulated nodes")
 	f.IntVar(&o.Changes, "changes", 50, "Pod creations, status updates and deletions per second")
 	f.IntVar(&o.Intercepts, "intercepts", 100, "Number of intercepts in the large cluster")
-	f.DurationVar(&o.Time, "time", time.Minute, "Duration over which these intercepts are spread")
+	f.DurationVar(&o.Time, "time", time.Minute, "Duration over which to spread the large cluster's intercepts")
 	return cmd
 }

@@ -15,7 +15,7 @@ import (
 func newPlotCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "plot RESULT.json...",
-		Short: "Draw saved results beside their peers and limits, as SVG",
+		Short: "Draw saved results against their baselines and targets, as SVG",
 		Example: `  trivet-bench idle -o json > idle.json
   trivet-bench plot idle.json > idle.svg`,
 		Args: cobra.MinimumNArgs(1),

@@ -15,8 +15,8 @@ func newProfilerCommand(output, exe *string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "profiler",
 		Short: "Measure the cost of trivet profile",
-		Long: `Measure the CPU time that profiling a busy node takes after warm-up, as a share of
-the CPU time that it profiles, at 19 and 99 samples per second.
+		Long: `Measure the overhead of profiling a busy node at 19 and 99 samples per second. The
+overhead is the profiler's CPU time after warm-up, as a share of the profiled CPU time.
 
 Requires root, Python, Node.js and sqlite3.`,
 		Args: cobra.NoArgs,

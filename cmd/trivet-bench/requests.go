@@ -15,9 +15,9 @@ func newRequestsCommand(output, exe *string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "requests",
 		Short: "Measure the cost of request tracing",
-		Long: `Measure the CPU time that the module requests adds to each request, from the kernel
-to the node's store, against that of nginx as a proxy. Also measure how much it slows
-tar, which uses no sockets.
+		Long: `Measure the CPU time that the "requests" module adds to each request, from the kernel
+to the node's store. The baseline is the CPU time of nginx as a proxy. Also measure how
+much the module slows down tar, which uses no sockets.
 
 Requires root, nginx, wrk and Go.`,
 		Args: cobra.NoArgs,

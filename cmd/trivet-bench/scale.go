@@ -57,9 +57,9 @@ func newModulesCommand(output, exe *string) *cobra.Command {
 remote watch and PostgreSQL. The baselines are bpftrace, a plain COPY and the
 build given with --compare.
 
-The case "slow reader" checks backpressure: memory must stay flat while the events
-come much faster than the rows are read, and each event must become a row or a
-counted drop.
+The case "slow reader" checks backpressure: memory must stay flat while events
+arrive much faster than rows are read. Each event must either become a row or be
+counted as dropped.
 
 Requires root, clang and PostgreSQL.`,
 		Args: cobra.NoArgs,

@@ -22,7 +22,7 @@ func newSimCommand() *cobra.Command {
 		Short: "Simulate the manager under faults, deterministically",
 		Long: `Run the real state machine and actors of three servers on a simulated network and clock.
 A seed decides every fault and the order of every step, so --seed repeats a run exactly.
-A failure is shrunk to the fewest faults that still cause it.`,
+When a run fails, the simulator finds the shortest prefix of its faults that still fails.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			o.Inject, err = sim.ParseBug(bug)
@@ -43,7 +43,7 @@ A failure is shrunk to the fewest faults that still cause it.`,
 	}
 	f := cmd.Flags()
 	f.Uint64Var(&o.Seed, "seed", 0, "Replay this seed, and print its trace")
-	f.DurationVar(&duration, "duration", time.Minute, "How long to try fresh seeds")
+	f.DurationVar(&duration, "duration", time.Minute, "How long to try new seeds")
 	f.StringVar(&bug, "plant", sim.NoBug.String(), "Add a deliberate `bug`, such as ack-early, to see an invariant fail")
 	return cmd
 }

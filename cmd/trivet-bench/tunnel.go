@@ -18,38 +18,41 @@ func newTunnelCommand(output, exe *string) *cobra.Command {
 	var page string
 	cmd := &cobra.Command{
 		Use:   "tunnel",
-		Short: "Measure intercepts end to end, beside other tunnels",
+		Short: "Measure intercepts end to end against other tunnels",
 		Long: `Measure the throughput, latency and resource usage of tunnels.
 
-Each case runs trivet with its default flags and output in network namespaces of its
-own. Without root, only wrk and bulk run, on the loopback interface. The default
+Each case runs trivet in separate network namespaces, with its default flags and
+output. Without root, only wrk and bulk run, on the loopback interface. The default
 cases take about 20 minutes:
 
-  wrk         HTTP requests per second on 64 connections, on one, and on new ones
+  wrk         HTTP requests per second on 64 connections, on one connection, and
+              with a new connection for each request
   bulk        one stream in each direction
   50 ms       one stream in each direction, at an RTT of 50 ms
-  API server  requests, a download and an upload on a temporary Kubernetes, also
-              behind a firewall that keeps it from pods
+  API server  requests, a download and an upload on a temporary Kubernetes cluster,
+              also with a firewall between the API server and the pods
 
-wrk and bulk compare the relayed and the direct path with ssh -R, chisel and frp.
-They also measure the Telepresence contract with a plain grpc-go client: Manager.Tunnel
-with both ends on one server and on two, and Agent.Tunnel. Their baseline is a bare
-grpc-go relay with the same TLS and hops. API server compares with kubectl
-port-forward, and must run in the source tree.
+The wrk and bulk cases compare the relayed and direct paths with ssh -R, chisel and frp.
+They also measure Telepresence's API with a plain grpc-go client: Manager.Tunnel through
+one server, Manager.Tunnel through two servers, and Agent.Tunnel. The baseline for that
+API is a bare grpc-go relay with the same TLS settings and the same number of hops.
+
+The API server case compares trivet with kubectl port-forward. Run it in the source tree.
 
 --all adds these cases:
 
   idle        memory and descriptors per idle stream
   burst       3000 and 10000 simultaneous connections
   64 streams  throughput and fairness of many bulk streams
-  stalled     one stream beside 32 or 500 that are not read
-  link        latency beside a bulk stream at 20 Mbit/s and 40 ms RTT
+  stalled     one stream while 32 or 500 other streams are not read
+  link        latency during a bulk transfer at 20 Mbit/s and 40 ms RTT
   loss        one stream at 50 ms RTT and 0.1% packet loss
   filter      node CPU for requests that match none of 50 filters, against proxies
-  run         start of "trivet run", and a download against an inbound one
-  modes       a download with --docker and --hosts against one in namespaces
+  run         startup time of "trivet run", and outbound against inbound throughput
+  modes       throughput with --docker and --hosts, against network namespaces
 
-link and loss compare with plain TCP, ssh -R and chisel. ssh uses AES-GCM, as trivet does.
+The link and loss cases compare trivet with plain TCP, ssh -R and chisel. Both ssh and
+trivet use AES-GCM.
 
 Cases and baselines whose programs are not installed are skipped: nginx, wrk, curl,
 nft, sshd, chisel, frps, frpc, haproxy and dockerd. With five rounds or more, ratios
@@ -86,18 +89,23 @@ have a 90% confidence interval.`,
 	f.StringArrayVar(&o.Cases, "cases", nil, "Run only cases whose name contains this string (repeatable)")
 	f.BoolVar(&o.All, "all", false, "Run all cases, not only the comparisons with other tunnels")
 	f.BoolVar(&o.Short, "short", false, "Run one shorter round")
-	f.StringVar(&page, "report", "", "Write a page with charts to this `file`")
+	f.StringVar(&page, "report", "", "Write an HTML report with charts to this `file`")
 	return cmd
 }
 
 func newOverviewCommand(output, exe *string) *cobra.Command {
 	return &cobra.Command{
 		Use:   "overview FILE.html",
-		Short: "Measure an intercept beside other tunnels, in about two minutes",
-		Long: `Measure throughput, latency and CPU time, a request beside a download on a slow link,
-the effect of readers that stall, and a stream whose server is killed. Plot them in the
-terminal and in a file, which has only the picture if its name ends in .svg.
-"make bench" runs this command.`,
+		Short: "Measure an intercept against other tunnels, in about two minutes",
+		Long: `Measure an intercept and compare it with plain TCP and other tunnels:
+
+  * throughput, latency and CPU time
+  * the latency of a request during a download on a slow link
+  * backpressure when readers stall
+  * what happens to a stream when its server is killed
+
+Plot the results in the terminal, and write an HTML report to FILE. If the name ends
+in .svg, write only the charts. "make bench" runs this command.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			trivet, err := findTrivet(*exe)
@@ -126,8 +134,10 @@ func newCheckCommand(output, exe *string) *cobra.Command {
 		Long: `Run the wrk and bulk cases of "trivet-bench tunnel" on the relayed path, the direct path
 and Manager.Tunnel, alternating between trivet and the binary BASE.
 
-A rate or a CPU time is a loss if its whole confidence interval is more than 5% worse
-than BASE, and is so again with new processes. Requires nginx and wrk.
+The check fails if the whole confidence interval of a throughput or a CPU time is more
+than 5% worse than BASE, and a second run with new processes confirms the result.
+
+Requires nginx and wrk.
 "make bench-check BASE=COMMIT" builds both binaries and runs this command.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

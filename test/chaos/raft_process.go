@@ -75,7 +75,7 @@ func (r *run) freezeOne(ctx context.Context) error {
 	if pick(r, true, false) && !r.rootless {
 		// Responses to the server are then in flight, and it could mistake them for fresh ones.
 		defer r.net.Heal()
-		r.currentStep().About += ", a second after slowing the links"
+		r.currentStep().About += ", one second after adding latency between the servers"
 		if err := sequence(ctx, r.setRule(r.serverLinks(), netsim.Rule{Delay: 25 * time.Millisecond}), pause(time.Second)); err != nil {
 			return err
 		}

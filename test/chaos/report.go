@@ -25,31 +25,35 @@ type promise struct {
 // promises are in the order of cause and effect: a lost write also breaks linearizability, and
 // a wrong history can keep a cluster from recovering.
 var promises = []promise{
-	{CheckProcesses, "no process exits by itself", "A process exited by itself"},
+	{CheckProcesses, "no process exits unexpectedly", "A process exited unexpectedly"},
 	{
 		CheckSupervision,
-		"every crashed or blocked actor is reported, and no other fails",
-		"An actor failed without a cause, or without a report",
+		"every crashed or blocked actor is reported, and no other actor fails",
+		"An actor failed unexpectedly, or its failure was not reported",
 	},
 	{CheckBytes, "every byte through the intercept arrives unchanged", "A tunnel lost or changed bytes"},
 	{check.NoLostWrite, "no acknowledged write is lost", "An acknowledged write was lost"},
-	{"exactly once", "a retried write applies once", "A retried write was applied twice"},
-	{check.NoStaleRead, "a read sees every write that was acknowledged before it", "A read returned a stale value"},
-	{"one winner", "only one of competing updates succeeds", "Two competing updates both succeeded"},
-	{"linearizable", "reads and writes fit one order in time (Porcupine)", "The history is not linearizable"},
-	{"revisions", "a read matches its server's revision", "A read did not match its server's revision"},
+	{"exactly once", "a retried write is applied only once", "A retried write was applied twice"},
+	{check.NoStaleRead, "a read sees every write that was acknowledged before the read began", "A read returned a stale value"},
+	{"one winner", "when updates compete, only one succeeds", "Two competing updates both succeeded"},
+	{"linearizable", "reads and writes are linearizable (checked with Porcupine)", "The history is not linearizable"},
+	{"revisions", "a read returns the value at the revision that its server reports", "A read did not match its server's revision"},
 	{"watch", "a watch delivers each change once, in order", "A watch skipped or repeated a change"},
-	{"snapshots", "nothing removed reappears in a watch", "A removed intercept reappeared"},
+	{"snapshots", "a removed intercept never reappears in a watch", "A removed intercept reappeared"},
 	{"expiry", "no session expires early", "A session expired early"},
 	{"digests", "all servers end in the same state", "The servers ended in different states"},
 	{CheckTraffic, "no connection breaks, and the intercept works after each fault", "An intercepted connection failed"},
 	{CheckPrograms, "the kernel runs exactly the deployed modules", "The kernel has the wrong modules"},
-	{CheckAvailability, "a majority keeps accepting writes", "A majority of the servers accepted no writes"},
+	{
+		CheckAvailability,
+		"the cluster accepts writes while a majority of the servers is healthy",
+		"The cluster stopped accepting writes despite a healthy majority",
+	},
 	{CheckRecovery, "all servers catch up after a fault", "The cluster did not recover"},
 	{CheckCommands, "an operator's commands succeed", "A command failed"},
 	{
 		CheckFault,
-		"faults whose effect is not certain, such as a freeze, are seen to take effect",
+		"injected faults take effect (checked where that is uncertain, as for a freeze)",
 		"A fault could not be injected or repaired",
 	},
 }
@@ -67,7 +71,7 @@ func (s Step) label() string { return fmt.Sprint("#", s.Number) }
 // verdict returns the first sentence of a report.
 func (r *Result) verdict() string {
 	if r.Passed() {
-		return fmt.Sprintf("PASS: every check held through %d faults in %s.", len(r.Steps), r.Elapsed.Round(time.Second))
+		return fmt.Sprintf("PASS: all checks passed during %d faults in %s.", len(r.Steps), r.Elapsed.Round(time.Second))
 	}
 	first := r.Violations[0]
 	broken := fmt.Sprintf("The check %q failed", first.Check)
@@ -90,17 +94,17 @@ func (r *Result) describeLoad() (lines []string) {
 			figure.Count(len(r.requests)), figure.Count(served(r.requests)), figure.Count(missed))
 	}
 	lines = append(lines, fmt.Sprintf("The servers acknowledged %s writes. %s "+
-		"One long-lived connection echoed %s messages, and each was checked.",
+		"One long-lived connection echoed %s messages, and the test checked every reply.",
 		figure.Count(served(r.writes)), requests, figure.Count(r.Counts[countExchanges])))
 	if n := r.Counts[countRollouts]; n > 0 {
 		lines[0] += fmt.Sprintf(" A module was rolled out %d times.", n)
 	} else {
-		lines[0] += " No module was rolled out, which needs root and eBPF."
+		lines[0] += " No module was rolled out; rollouts need root and eBPF."
 	}
 	for _, kind := range []struct {
 		samples []sample
 		name    string
-	}{{r.writes, "an answer to a write"}, {r.requests, "an answer from the intercept"}} {
+	}{{r.writes, "a response to a write"}, {r.requests, "a response from the intercept"}} {
 		var worst Step
 		var longest time.Duration
 		for _, s := range r.Steps {
@@ -109,7 +113,7 @@ func (r *Result) describeLoad() (lines []string) {
 			}
 		}
 		if longest > 0 {
-			lines = append(lines, fmt.Sprintf("The longest time without %s was %s, in %s: %s.",
+			lines = append(lines, fmt.Sprintf("The longest time without %s was %s, during fault %s: %s.",
 				kind.name, figure.Duration(longest), worst.label(), worst.About))
 		}
 	}
@@ -119,7 +123,7 @@ func (r *Result) describeLoad() (lines []string) {
 // describeSkipped says which faults the run left out.
 func (r *Result) describeSkipped() (lines []string) {
 	for _, need := range slices.Sorted(maps.Keys(r.Skipped)) {
-		lines = append(lines, fmt.Sprintf("Not tested, because they need %s: %s.", need, strings.Join(r.Skipped[need], ", ")))
+		lines = append(lines, fmt.Sprintf("These faults were skipped because they need %s: %s.", need, strings.Join(r.Skipped[need], ", ")))
 	}
 	return lines
 }
@@ -148,7 +152,7 @@ func (r *Result) tabulateChecks() [][]figure.Cell {
 			kept = append(kept, []figure.Cell{{Text: "ok", Tone: figure.Good}, {Text: count}, {Text: name}})
 		}
 	}
-	return slices.Concat([][]figure.Cell{figure.Row("Result", "Checked", "Check")}, broken, kept)
+	return slices.Concat([][]figure.Cell{figure.Row("Result", "Count", "Check")}, broken, kept)
 }
 
 func (r *Result) tabulateSteps() [][]figure.Cell {
@@ -158,7 +162,7 @@ func (r *Result) tabulateSteps() [][]figure.Cell {
 		}
 		return figure.Duration(d)
 	}
-	table := [][]figure.Cell{figure.Row("", "Time", "No write for", "No intercept for", "Recovery", "Fault")}
+	table := [][]figure.Cell{figure.Row("", "Time", "Write gap", "Intercept gap", "Recovery", "Fault")}
 	for _, s := range r.Steps {
 		table = append(table, figure.Row(s.label(), s.Start.Format(time.TimeOnly),
 			format(r.longestWait(r.writes, s)), format(r.longestWait(r.requests, s)), format(s.Recovery), s.About))
@@ -207,10 +211,11 @@ func (r *Result) Page(command string) figure.Page {
 		Verdict: r.verdict(), Bad: !r.Passed(), Command: command, Figure: r.draw(),
 		Summary: []figure.Section{{Paragraphs: append(r.describeLoad(), r.describeSkipped()...)}, {Table: r.tabulateChecks()}},
 		Details: []figure.Section{{Heading: "Faults", Table: r.tabulateSteps(), Paragraphs: []string{
-			"The writers are plain gRPC clients that pick any server and wait a second for it, " +
-				"so even a silent follower can hold them all up for that long.",
-			"The waits are the longest gaps between two successes. " +
-				"A recovery lasts from the repair until all servers have caught up and the intercept works.",
+			"The write gap is the longest time between two successful writes during a fault. " +
+				"The intercept gap is the longest time between two responses from the intercept. " +
+				"Recovery is the time from the end of the fault until all servers have caught up and the intercept works.",
+			"The writers are plain gRPC clients that pick any server and time out after one second. " +
+				"Even an unresponsive follower can therefore stall all writers for that second.",
 		}}, {Paragraphs: r.listNotes()}},
 	}
 	if r.illegalHistory != "" {

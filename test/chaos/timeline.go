@@ -127,7 +127,7 @@ func (r *Result) draw() [][]figure.Panel {
 		servers.Lanes = append(servers.Lanes, figure.Lane{Name: name, Upper: lanes[name].Upper, Lower: lanes[name].Lower})
 	}
 	writes.Title, writes.Latency = "Latency of writes", true
-	writes.Series = r.summarize(r.writes, "not answered")
+	writes.Series = r.summarize(r.writes, "no response")
 	requests.Title, requests.Latency = "Latency of intercepted requests", true
 	requests.Series = r.summarize(r.requests, "answered by the application")
 	return [][]figure.Panel{{servers}, {writes}, {requests}}
