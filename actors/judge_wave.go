@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"strings"
@@ -25,6 +26,9 @@ const (
 	fewEvents = 3
 	// minOverBudget is the least time over the CPU budget that counts. It exceeds a guest's start.
 	minOverBudget = 2 * time.Second
+	// maxOverBudgetShare is the share of its time that a version may spend over its CPU budget, whatever
+	// its predecessor did.
+	maxOverBudgetShare = 0.5
 	// A version was steady if it had steadyRows rows. Its successor is silent if it has none for
 	// silenceFactor times its longest silence. Of random events, that happens once in 300 times.
 	steadyRows, silenceFactor = 10, 3
@@ -73,54 +77,120 @@ func judgeWave(reports []*commandv1.ReportCounts) (v waveVerdict) {
 
 // findProblem describes the way in which a version is bad, or returns "". before is nil without a predecessor.
 func findProblem(now, before *modulev1.Counts) string {
-	cause, _, _ := strings.Cut(now.GetLastError(), "\n")
-	handled, handledBefore := float64(now.GetEvents()-now.GetDropped()), float64(before.GetEvents()-before.GetDropped())
-	failed, failedBefore := float64(now.GetFailed()), float64(before.GetFailed())
-	allFailed := failed > 0 && failed == handled && (failedBefore == 0 || failed >= fewEvents)
-	// Any restart is bad news, unless the predecessor had some too.
-	restarts, restartsBefore := float64(now.GetRestarts()), float64(before.GetRestarts())
-	restartsMore := restarts > 0 && (restartsBefore == 0 || isWorse(restarts, seconds(now), restartsBefore, seconds(before)))
-	// Drops come in bursts and follow the load. They are the version's fault only if it also gets less done.
-	dropShare, dropShareBefore := float64(now.GetDropped())/float64(max(now.GetEvents(), 1)), float64(before.GetDropped())/float64(max(before.GetEvents(), 1))
-	dropsMore := dropShare > max(maxLossShare, worseFactor*dropShareBefore) && worseFactor*handled/seconds(now) < handledBefore/seconds(before)
-	overBudget, overBudgetBefore := now.GetOverBudget().AsDuration(), before.GetOverBudget().AsDuration()
+	return cmp.Or(checkFailures(now, before), checkRestarts(now, before), checkDrops(now, before), checkCPU(now, before))
+}
 
-	compared := func(n, of float64) string {
-		if before.GetDuration().AsDuration() == 0 {
-			return ""
-		}
-		return fmt.Sprintf(" (previous version: %.0f of %.0f)", n, of)
-	}
-	switch {
-	case allFailed || isWorse(failed, handled, failedBefore, handledBefore):
-		return fmt.Sprintf("%.0f of %.0f events failed%s: %s", failed, handled, compared(failedBefore, handledBefore), cause)
-	case restartsMore:
-		return fmt.Sprintf("%.0f restarts in %.0fs: %s", restarts, seconds(now), cause)
-	case dropsMore:
-		return fmt.Sprintf("%d of %d events were dropped%s", now.GetDropped(), now.GetEvents(), compared(float64(before.GetDropped()), float64(before.GetEvents())))
-	case overBudget >= minOverBudget && overBudget.Seconds()/seconds(now) > max(0.5, worseFactor*overBudgetBefore.Seconds()/seconds(before)):
-		return fmt.Sprintf("it was over its CPU budget for %.0fs of %.0fs", overBudget.Seconds(), seconds(now))
+// checkFailures describes a version that fails on too many of the events that it handles, or returns "".
+func checkFailures(now, before *modulev1.Counts) string {
+	failed, previous := failureRate(now), failureRate(before)
+	allFailed := failed.count > 0 && failed.count == failed.per
+	// Even a few failures count, unless the predecessor had some too.
+	isConclusive := previous.count == 0 || failed.count >= fewEvents
+	if (allFailed && isConclusive) || failed.isWorseThan(previous) {
+		return fmt.Sprintf("%v events failed%s: %s", failed, describePrevious(before, previous), lastCause(now))
 	}
 	return ""
 }
+
+// checkRestarts describes a version that restarts too often, or returns "".
+func checkRestarts(now, before *modulev1.Counts) string {
+	restarts, previous := restartRate(now), restartRate(before)
+	// Any restart is bad news, unless the predecessor had some too.
+	if restarts.count > 0 && (previous.count == 0 || restarts.isWorseThan(previous)) {
+		return fmt.Sprintf("%.0f restarts in %.0fs: %s", restarts.count, restarts.per, lastCause(now))
+	}
+	return ""
+}
+
+// checkDrops describes a version that cannot keep up with its events, or returns "".
+func checkDrops(now, before *modulev1.Counts) string {
+	dropped, previous := dropRate(now), dropRate(before)
+	dropsMore := dropped.share() > max(maxLossShare, worseFactor*previous.share())
+	// Drops come in bursts and follow the load. They are the version's fault only if it also gets less done.
+	isSlower := throughput(now).times(worseFactor).perSecond() < throughput(before).perSecond()
+	if dropsMore && isSlower {
+		return fmt.Sprintf("%v events were dropped%s", dropped, describePrevious(before, previous))
+	}
+	return ""
+}
+
+// checkCPU describes a version that spends too much of its time over its CPU budget, or returns "".
+func checkCPU(now, before *modulev1.Counts) string {
+	over := overBudgetRate(now)
+	allowed := max(maxOverBudgetShare, overBudgetRate(before).times(worseFactor).perSecond())
+	if now.GetOverBudget().AsDuration() >= minOverBudget && over.perSecond() > allowed {
+		return fmt.Sprintf("it was over its CPU budget for %.0fs of %.0fs", over.count, over.per)
+	}
+	return ""
+}
+
+// describePrevious quotes r, a rate of the predecessor, if that has run.
+func describePrevious(before *modulev1.Counts, r rate) string {
+	if before.GetDuration().AsDuration() == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" (previous version: %v)", r)
+}
+
+// lastCause returns the first line of the latest error.
+func lastCause(c *modulev1.Counts) string {
+	cause, _, _ := strings.Cut(c.GetLastError(), "\n")
+	return cause
+}
+
+// A rate is a count per a number of events or seconds. It keeps both, because their size decides whether a
+// difference between two rates is more than chance.
+type rate struct{ count, per float64 }
+
+func failureRate(c *modulev1.Counts) rate {
+	return rate{count: float64(c.GetFailed()), per: handledEvents(c)}
+}
+
+func dropRate(c *modulev1.Counts) rate {
+	return rate{count: float64(c.GetDropped()), per: float64(c.GetEvents())}
+}
+
+func restartRate(c *modulev1.Counts) rate {
+	return rate{count: float64(c.GetRestarts()), per: seconds(c)}
+}
+
+func overBudgetRate(c *modulev1.Counts) rate {
+	return rate{count: c.GetOverBudget().AsDuration().Seconds(), per: seconds(c)}
+}
+
+func throughput(c *modulev1.Counts) rate { return rate{count: handledEvents(c), per: seconds(c)} }
+
+func handledEvents(c *modulev1.Counts) float64 { return float64(c.GetEvents() - c.GetDropped()) }
 
 // seconds returns the duration of c, which may be nil, as a divisor.
 func seconds(c *modulev1.Counts) float64 {
 	return max(c.GetDuration().AsDuration(), time.Millisecond).Seconds()
 }
 
-// isWorse reports whether k losses in n trials are clearly more than the predecessor's k0 in n0.
-func isWorse(k, n, k0, n0 float64) bool {
-	if isAbove(k, n, max(maxLossShare, worseFactor*k0/max(n0, 1))) {
+func (r rate) String() string { return fmt.Sprintf("%.0f of %.0f", r.count, r.per) }
+
+func (r rate) times(factor float64) rate { return rate{count: factor * r.count, per: r.per} }
+
+// share returns the value of a rate per events, of which there may be none.
+func (r rate) share() float64 { return r.count / max(r.per, 1) }
+
+// perSecond returns the value of a rate per seconds.
+func (r rate) perSecond() float64 { return r.count / r.per }
+
+// isWorseThan reports whether r, a rate of losses, is clearly above that of the predecessor.
+func (r rate) isWorseThan(previous rate) bool {
+	if r.isAbove(max(maxLossShare, previous.times(worseFactor).share())) {
 		return true
 	}
 	// If the version is no worse, each of the losses of both falls to it in proportion to its trials.
 	// This test allows for a predecessor that has had few.
-	return isAbove(k, k+max(k0, minLossShare*n0), worseFactor*n/(worseFactor*n+n0))
+	ofAllLosses := rate{count: r.count, per: r.count + max(previous.count, minLossShare*previous.per)}
+	return ofAllLosses.isAbove(worseFactor * r.per / (worseFactor*r.per + previous.per))
 }
 
-// isAbove reports whether k of n is more than chance would give if each had the probability p.
-func isAbove(k, n, p float64) bool {
+// isAbove reports whether r is more than chance would give if each trial had the probability p.
+func (r rate) isAbove(p float64) bool {
+	k, n := r.count, r.per
 	if k == 0 || k <= p*n || p >= 1 {
 		return false
 	}
