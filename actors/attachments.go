@@ -154,12 +154,7 @@ func (t *attachments) apply(r *serverReport, a Attachment, fresh bool) {
 	has := p.dial > 0
 	if had != has {
 		// A stream that was lost with its server says nothing about the peer.
-		p.since, p.closed = t.clock.now(), had && fresh
-		t.events.Owner(id)
-		if client, ok := parseDialStream(id); ok && t.sessions[client] != nil {
-			t.sessions[client].dialChanged = p.since
-			t.events.Owner(client)
-		}
+		t.noteDialChange(id, p, had && fresh)
 	}
 	switch {
 	case p.dial+p.watch > 0:
@@ -174,6 +169,17 @@ func (t *attachments) apply(r *serverReport, a Attachment, fresh bool) {
 		t.events.Detached(id, fresh)
 	}
 	t.sweep(id, p)
+}
+
+// noteDialChange records that id has got its first dial stream or lost its last. closed reports whether the
+// peer closed it.
+func (t *attachments) noteDialChange(id string, p *presence, closed bool) {
+	p.since, p.closed = t.clock.now(), closed
+	t.events.Owner(id)
+	if client, ok := parseDialStream(id); ok && t.sessions[client] != nil {
+		t.sessions[client].dialChanged = p.since
+		t.events.Owner(client)
+	}
 }
 
 // repeatAttached calls Attached if the session has a stream.

@@ -51,7 +51,9 @@ type interceptEvent struct {
 
 // decideIntercept tracks an intercept's owner and lease. row is nil if it was
 // deleted.
-func decideIntercept(row *commandv1.InterceptRow, m interceptState, now instant, ev interceptEvent, lim *Limits) (interceptState, decision) {
+func decideIntercept(
+	row *commandv1.InterceptRow, m interceptState, now instant, ev interceptEvent, lim *Limits,
+) (interceptState, decision) {
 	if row == nil {
 		return m, decision{Done: true}
 	}
@@ -102,7 +104,9 @@ func (m interceptState) observe(row *commandv1.InterceptRow, now instant, ev int
 
 // desiredChange returns the command that the row needs and its effect, or nil and
 // the delay until it may need one.
-func desiredChange(row *commandv1.InterceptRow, m interceptState, now instant, ev interceptEvent, lim *Limits) (*commandv1.SetIntercept, effect, time.Duration) {
+func desiredChange(
+	row *commandv1.InterceptRow, m interceptState, now instant, ev interceptEvent, lim *Limits,
+) (*commandv1.SetIntercept, effect, time.Duration) {
 	cmd := &commandv1.SetIntercept{
 		Id:                 row.Id,
 		SeenModifyRevision: row.ModifyRevision,

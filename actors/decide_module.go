@@ -177,15 +177,21 @@ func (m *modulePlan) planBake(p fsm.Progress, size int) {
 			return
 		}
 	}
+	if m.elapsed(start, nextCountsDelay(bake, askedAfter)) {
+		m.transition(commandv1.AdvanceRollout_STEP_COUNT, "")
+	}
+}
+
+// nextCountsDelay returns how long after the start of a bake its next counts are due, if the latest were
+// requested askedAfter its start. The delays double until they reach the bake time.
+func nextCountsDelay(bake, askedAfter time.Duration) time.Duration {
 	next := bake
 	for range earlyCounts {
 		if half := next / 2; half > askedAfter && half >= minCountsDelay {
 			next = half
 		}
 	}
-	if m.elapsed(start, next) {
-		m.transition(commandv1.AdvanceRollout_STEP_COUNT, "")
-	}
+	return next
 }
 
 // collectReports returns the answers to the latest request for counts, and the running nodes that owe one.

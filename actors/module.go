@@ -22,7 +22,8 @@ func (l *Leader) spawnModule(name string) (actor.Ref[rowMsg], error) {
 				state, d = state.throttle(d, name, l.clock.now(), result, &l.cfg.Limits)
 				for _, c := range d.Commands {
 					if a := c.GetAdvanceRollout(); a != nil && a.GetStep() != commandv1.AdvanceRollout_STEP_COUNT {
-						ctx.Logger().Info("advancing rollout", "id", a.GetId(), "rollback", a.GetStep() == commandv1.AdvanceRollout_STEP_ROLL_BACK, "reason", a.GetMessage())
+						rollback := a.GetStep() == commandv1.AdvanceRollout_STEP_ROLL_BACK
+						ctx.Logger().Info("advancing rollout", "id", a.GetId(), "rollback", rollback, "reason", a.GetMessage())
 					}
 				}
 				return d

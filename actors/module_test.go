@@ -53,7 +53,9 @@ func newFleet(s *fixture, nodes int) *fleet {
 	for _, d := range []string{"a", "b"} {
 		f.must(&commandv1.Command{Op: &commandv1.Command_PutBundle{PutBundle: &commandv1.PutBundle{Digest: digest(d), Size: 1, Module: "snoop"}}})
 	}
-	f.must(&commandv1.Command{StampedId: "r0", Op: &commandv1.Command_StartRollout{StartRollout: &commandv1.StartRollout{Module: "snoop", Digest: digest("a")}}})
+	f.must(&commandv1.Command{StampedId: "r0", Op: &commandv1.Command_StartRollout{
+		StartRollout: &commandv1.StartRollout{Module: "snoop", Digest: digest("a")},
+	}})
 	s.start()
 	f.runFor(time.Second)
 	return f

@@ -166,37 +166,42 @@ func (p *projector) enqueueEvents() {
 		p.l.counters.resyncs.Add(1)
 	}
 	for _, e := range batch.Events {
-		switch e.Table {
-		case fsm.TableSessions, fsm.TableIntercepts, fsm.TableModules:
-			p.changed = append(p.changed, rowKey{e.Table, e.Key})
-		case fsm.TableInstances, fsm.TablePreflights:
-			module, _, _ := strings.Cut(e.Key, "/")
-			p.changed = append(p.changed, rowKey{fsm.TableModules, module})
-		case fsm.TableRollouts:
-			if row, ok := batch.Root.Rollout(e.Key); ok {
-				p.changed = append(p.changed, rowKey{fsm.TableModules, row.GetModule()})
-			}
-		case fsm.TableConfig:
-			if e.Key == settings.KeyNodeExpiry {
-				p.changed = append(p.changed, nodeKeys(batch.Root)...)
-			}
-		case fsm.TableNodes:
-			if e.Op == fsm.Delete {
-				p.l.attachments.forget(ControlStreamID(e.Key))
-				p.l.attachments.forget(ModuleStreamID(e.Key))
-			}
-			p.changed = append(p.changed, rowKey{fsm.TableNodes, e.Key})
-			// A rollout's progress depends on the set of nodes.
-			for row := range batch.Root.Modules {
-				if _, ok := batch.Root.UnfinishedRollout(row.GetName()); ok {
-					p.changed = append(p.changed, rowKey{fsm.TableModules, row.GetName()})
-				}
-			}
-		}
+		p.enqueueEvent(batch.Root, e)
 	}
 	// A full batch lists the existing rows, and so has no events for deleted rows.
 	if batch.Full {
 		p.enqueueDeleted(batch.Root)
+	}
+}
+
+// enqueueEvent queues the rows that e affects. root is the state after its batch.
+func (p *projector) enqueueEvent(root *fsm.Root, e fsm.Event) {
+	switch e.Table {
+	case fsm.TableSessions, fsm.TableIntercepts, fsm.TableModules:
+		p.changed = append(p.changed, rowKey{e.Table, e.Key})
+	case fsm.TableInstances, fsm.TablePreflights:
+		module, _, _ := strings.Cut(e.Key, "/")
+		p.changed = append(p.changed, rowKey{fsm.TableModules, module})
+	case fsm.TableRollouts:
+		if row, ok := root.Rollout(e.Key); ok {
+			p.changed = append(p.changed, rowKey{fsm.TableModules, row.GetModule()})
+		}
+	case fsm.TableConfig:
+		if e.Key == settings.KeyNodeExpiry {
+			p.changed = append(p.changed, nodeKeys(root)...)
+		}
+	case fsm.TableNodes:
+		if e.Op == fsm.Delete {
+			p.l.attachments.forget(ControlStreamID(e.Key))
+			p.l.attachments.forget(ModuleStreamID(e.Key))
+		}
+		p.changed = append(p.changed, rowKey{fsm.TableNodes, e.Key})
+		// A rollout's progress depends on the set of nodes.
+		for row := range root.Modules {
+			if _, ok := root.UnfinishedRollout(row.GetName()); ok {
+				p.changed = append(p.changed, rowKey{fsm.TableModules, row.GetName()})
+			}
+		}
 	}
 }
 
