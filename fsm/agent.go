@@ -72,7 +72,8 @@ func (t *tx) checkAgentLimits(id string, info *commandv1.AgentInfo, sealed []byt
 		checkEnvironmentSize(info, sealed),
 		t.checkSize("agent information", info, maxAgentBytes),
 		checkLengths("name", info.GetName(), "namespace", info.GetNamespace(), "product", info.GetProduct(), "version", info.GetVersion(),
-			"pod name", info.GetPodName(), "pod UID", info.GetPodUid(), "pod IP", info.GetPodIp(), "session id", strings.TrimPrefix(id, agentPrefix)),
+			"pod name", info.GetPodName(), "pod UID", info.GetPodUid(), "pod IP", info.GetPodIp(),
+			"session id", strings.TrimPrefix(id, agentPrefix)),
 	); res != nil || live {
 		return res
 	}

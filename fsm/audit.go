@@ -55,30 +55,40 @@ type auditText struct{ action, subject, detail string }
 func (t *tx) describeCommand(res *commandv1.Result) auditText {
 	switch op := t.cmd.GetOp().(type) {
 	case *commandv1.Command_PutServer:
-		return auditText{"server.start", cmp.Or(op.PutServer.GetServer().GetName(), op.PutServer.GetServer().GetId()), op.PutServer.GetServer().GetVersion()}
+		server := op.PutServer.GetServer()
+		return auditText{action: "server.start", subject: cmp.Or(server.GetName(), server.GetId()), detail: server.GetVersion()}
 	case *commandv1.Command_RaiseEpoch:
-		return auditText{"cluster.recover", fmt.Sprint("epoch ", op.RaiseEpoch.GetEpoch()), ""}
+		return auditText{action: "cluster.recover", subject: fmt.Sprint("epoch ", op.RaiseEpoch.GetEpoch())}
 	case *commandv1.Command_RemoveServer:
-		return auditText{"server.remove", op.RemoveServer.GetId(), res.GetServer().GetName()}
+		return auditText{action: "server.remove", subject: op.RemoveServer.GetId(), detail: res.GetServer().GetName()}
 	case *commandv1.Command_SetLimits:
-		return auditText{"limits.set", "", describeLimits(op.SetLimits.GetLimits())}
+		return auditText{action: "limits.set", detail: describeLimits(op.SetLimits.GetLimits())}
 
 	case *commandv1.Command_PutIdentity:
 		if s := op.PutIdentity.GetScope(); s != nil {
-			return auditText{"identity.restrict", op.PutIdentity.GetUri(), fmt.Sprintf("namespaces %v, subnets %v", s.GetNamespaces(), s.GetSubnets())}
+			scope := fmt.Sprintf("namespaces %v, subnets %v", s.GetNamespaces(), s.GetSubnets())
+			return auditText{action: "identity.restrict", subject: op.PutIdentity.GetUri(), detail: scope}
 		}
 		verb := "identity.allow"
 		if op.PutIdentity.GetDenied() {
 			verb = "identity.deny"
 		}
-		return auditText{verb, op.PutIdentity.GetUri(), op.PutIdentity.GetReason()}
+		return auditText{action: verb, subject: op.PutIdentity.GetUri(), detail: op.PutIdentity.GetReason()}
 	case *commandv1.Command_CreateToken:
 		x := op.CreateToken
-		return auditText{"token.create", x.GetId(), fmt.Sprintf("role %s, names %q, uses %d", x.GetRole(), x.GetNameGlob(), x.GetUses())}
+		return auditText{
+			action:  "token.create",
+			subject: x.GetId(),
+			detail:  fmt.Sprintf("role %s, names %q, uses %d", x.GetRole(), x.GetNameGlob(), x.GetUses()),
+		}
 	case *commandv1.Command_ConsumeToken:
-		return auditText{"token.use", op.ConsumeToken.GetId(), op.ConsumeToken.GetRole() + "/" + op.ConsumeToken.GetName()}
+		return auditText{
+			action:  "token.use",
+			subject: op.ConsumeToken.GetId(),
+			detail:  op.ConsumeToken.GetRole() + "/" + op.ConsumeToken.GetName(),
+		}
 	case *commandv1.Command_RevokeToken:
-		return auditText{"token.revoke", op.RevokeToken.GetId(), ""}
+		return auditText{action: "token.revoke", subject: op.RevokeToken.GetId()}
 	case *commandv1.Command_PutKey:
 		detail := op.PutKey.GetKey().GetKind()
 		if op.PutKey.GetKey().GetActive() {
@@ -87,11 +97,11 @@ func (t *tx) describeCommand(res *commandv1.Result) auditText {
 		if op.PutKey.GetRetirement() != nil {
 			detail += ", others retired"
 		}
-		return auditText{"key.put", op.PutKey.GetKey().GetId(), detail}
+		return auditText{action: "key.put", subject: op.PutKey.GetKey().GetId(), detail: detail}
 	case *commandv1.Command_PutPolicy:
-		return auditText{"policy.put", op.PutPolicy.GetPolicy().GetName(), ""}
+		return auditText{action: "policy.put", subject: op.PutPolicy.GetPolicy().GetName()}
 	case *commandv1.Command_DeletePolicy:
-		return auditText{"policy.delete", op.DeletePolicy.GetName(), ""}
+		return auditText{action: "policy.delete", subject: op.DeletePolicy.GetName()}
 	}
 	if r := t.describeModuleCommand(res); r.action != "" {
 		return r
@@ -104,13 +114,17 @@ func (t *tx) describeModuleCommand(res *commandv1.Result) auditText {
 	switch op := t.cmd.GetOp().(type) {
 	case *commandv1.Command_PutBundle:
 		x := op.PutBundle
-		return auditText{"bundle.push", x.GetDigest(), strings.TrimSpace(x.GetModule() + " " + x.GetVersion())}
+		return auditText{
+			action:  "bundle.push",
+			subject: x.GetDigest(),
+			detail:  strings.TrimSpace(x.GetModule() + " " + x.GetVersion()),
+		}
 	case *commandv1.Command_UndeployModule:
-		return auditText{"module.undeploy", op.UndeployModule.GetName(), ""}
+		return auditText{action: "module.undeploy", subject: op.UndeployModule.GetName()}
 	case *commandv1.Command_DeleteModule:
-		return auditText{"module.delete", op.DeleteModule.GetName(), ""}
+		return auditText{action: "module.delete", subject: op.DeleteModule.GetName()}
 	case *commandv1.Command_StartRollout:
-		return auditText{"rollout.start", op.StartRollout.GetModule(), op.StartRollout.GetDigest()}
+		return auditText{action: "rollout.start", subject: op.StartRollout.GetModule(), detail: op.StartRollout.GetDigest()}
 	case *commandv1.Command_ControlRollout:
 		return describeRollout(res.GetRollout(), op.ControlRollout.GetId())
 	case *commandv1.Command_AdvanceRollout:
@@ -125,48 +139,81 @@ func (t *tx) describeModuleCommand(res *commandv1.Result) auditText {
 // rejected.
 func describeRollout(row *commandv1.RolloutRow, id string) auditText {
 	if row == nil {
-		return auditText{"rollout.change", id, ""}
+		return auditText{action: "rollout.change", subject: id}
 	}
 	state := strings.TrimPrefix(row.GetState().String(), "ROLLOUT_STATE_")
 	detail := fmt.Sprintf("%s %s, wave %d of %d", row.GetToDigest(), state, row.GetWave()+1, len(row.GetWaves()))
 	if row.GetMessage() != "" {
 		detail += ": " + row.GetMessage()
 	}
-	return auditText{"rollout.change", row.GetModule(), detail}
+	return auditText{action: "rollout.change", subject: row.GetModule(), detail: detail}
 }
 
-// describeResourceCommand handles configuration, sessions, intercepts and nodes.
+// describeResourceCommand handles configuration, sessions and nodes.
 func (t *tx) describeResourceCommand(res *commandv1.Result) auditText {
 	switch op := t.cmd.GetOp().(type) {
 	case *commandv1.Command_PutConfig:
 		// User keys are too frequently written to audit.
 		if strings.HasPrefix(op.PutConfig.GetKey(), systemConfig) {
-			return auditText{"config.put", op.PutConfig.GetKey(), ""}
+			return auditText{action: "config.put", subject: op.PutConfig.GetKey()}
 		}
 	case *commandv1.Command_DeleteConfig:
 		if strings.HasPrefix(op.DeleteConfig.GetKey(), systemConfig) {
-			return auditText{"config.delete", op.DeleteConfig.GetKey(), ""}
+			return auditText{action: "config.delete", subject: op.DeleteConfig.GetKey()}
 		}
 
 	case *commandv1.Command_ArriveClient:
-		text := auditText{"client.arrive", t.cmd.GetStampedId(), op.ArriveClient.GetInfo().GetName()}
+		text := auditText{action: "client.arrive", subject: t.cmd.GetStampedId(), detail: op.ArriveClient.GetInfo().GetName()}
 		if msg := res.GetMessage(); msg != "" {
 			text.detail += ": " + msg
 		}
 		return text
 	case *commandv1.Command_ArriveAgent:
 		info := op.ArriveAgent.GetInfo()
-		return auditText{"agent.arrive", info.GetNamespace() + "/" + info.GetName(), cmp.Or(res.GetMessage(), info.GetPodName())}
+		return auditText{
+			action:  "agent.arrive",
+			subject: info.GetNamespace() + "/" + info.GetName(),
+			detail:  cmp.Or(res.GetMessage(), info.GetPodName()),
+		}
 	case *commandv1.Command_Depart:
-		return auditText{"session.depart", op.Depart.GetSessionId(), ""}
+		return auditText{action: "session.depart", subject: op.Depart.GetSessionId()}
 	case *commandv1.Command_ExpireSessions:
-		return auditText{"session.expire", "", t.describeDeletedSessions()}
+		return auditText{action: "session.expire", detail: t.describeDeletedSessions()}
 
+	case *commandv1.Command_PutNode:
+		return auditText{
+			action:  "node.start",
+			subject: op.PutNode.GetNode().GetName(),
+			detail:  op.PutNode.GetNode().GetVersion(),
+		}
+	case *commandv1.Command_DrainNode:
+		if op.DrainNode.GetUndo() {
+			return auditText{action: "node.undrain", subject: op.DrainNode.GetName()}
+		}
+		return auditText{action: "node.drain", subject: op.DrainNode.GetName()}
+	case *commandv1.Command_RemoveNode:
+		return auditText{action: "node.remove", subject: op.RemoveNode.GetName()}
+	case *commandv1.Command_UninstallAgents:
+		return auditText{
+			action:  "agent.uninstall",
+			subject: op.UninstallAgents.GetNamespace(),
+			detail:  strings.Join(op.UninstallAgents.GetNames(), " "),
+		}
+	case *commandv1.Command_EnsureAgent:
+		return auditText{action: "agent.ensure", subject: op.EnsureAgent.GetNamespace() + "/" + op.EnsureAgent.GetName()}
+	}
+	return t.describeInterceptCommand(res)
+}
+
+// describeInterceptCommand handles intercepts. It returns the zero value for any other command.
+func (t *tx) describeInterceptCommand(res *commandv1.Result) auditText {
+	switch op := t.cmd.GetOp().(type) {
 	case *commandv1.Command_CreateIntercept:
 		spec := op.CreateIntercept.GetSpec()
 		text := auditText{
-			"intercept.create", InterceptID(op.CreateIntercept.GetSessionId(), spec.GetName()),
-			spec.GetNamespace() + "/" + spec.GetWorkload(),
+			action:  "intercept.create",
+			subject: InterceptID(op.CreateIntercept.GetSessionId(), spec.GetName()),
+			detail:  spec.GetNamespace() + "/" + spec.GetWorkload(),
 		}
 		if op.CreateIntercept.GetForce() {
 			text.action = "intercept.create.force"
@@ -180,28 +227,14 @@ func (t *tx) describeResourceCommand(res *commandv1.Result) auditText {
 		if id == "" {
 			id = InterceptID(op.RemoveIntercept.GetSessionId(), op.RemoveIntercept.GetName())
 		}
-		return auditText{"intercept.remove", id, ""}
+		return auditText{action: "intercept.remove", subject: id}
 	case *commandv1.Command_SetIntercept:
 		if op.SetIntercept.GetRevoke() {
-			return auditText{"intercept.revoke", op.SetIntercept.GetId(), op.SetIntercept.GetMessage()}
+			return auditText{action: "intercept.revoke", subject: op.SetIntercept.GetId(), detail: op.SetIntercept.GetMessage()}
 		}
 		if op.SetIntercept.GetRemove() {
-			return auditText{"intercept.end", op.SetIntercept.GetId(), ""}
+			return auditText{action: "intercept.end", subject: op.SetIntercept.GetId()}
 		}
-
-	case *commandv1.Command_PutNode:
-		return auditText{"node.start", op.PutNode.GetNode().GetName(), op.PutNode.GetNode().GetVersion()}
-	case *commandv1.Command_DrainNode:
-		if op.DrainNode.GetUndo() {
-			return auditText{"node.undrain", op.DrainNode.GetName(), ""}
-		}
-		return auditText{"node.drain", op.DrainNode.GetName(), ""}
-	case *commandv1.Command_RemoveNode:
-		return auditText{"node.remove", op.RemoveNode.GetName(), ""}
-	case *commandv1.Command_UninstallAgents:
-		return auditText{"agent.uninstall", op.UninstallAgents.GetNamespace(), strings.Join(op.UninstallAgents.GetNames(), " ")}
-	case *commandv1.Command_EnsureAgent:
-		return auditText{"agent.ensure", op.EnsureAgent.GetNamespace() + "/" + op.EnsureAgent.GetName(), ""}
 	}
 	return auditText{}
 }

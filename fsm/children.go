@@ -69,7 +69,8 @@ func (t *tx) planChildren(
 	for _, child := range out {
 		if _, taken := t.work.intercepts.get(InterceptID(session.GetId(), child.GetName())); taken {
 			return nil, withHint(reject(commandv1.Code_CODE_ALREADY_EXISTS, ReasonInterceptExists,
-				"Intercept named %q already exists", child.GetName()), "an additional port of this intercept needs that name; choose another intercept name")
+				"Intercept named %q already exists", child.GetName()),
+				"an additional port of this intercept needs that name; choose another intercept name")
 		}
 	}
 	return out, nil

@@ -63,7 +63,8 @@ func (t *tx) putConfig(op *commandv1.PutConfig) *commandv1.Result {
 			return overLimit("configKeys", uint64(l.GetConfigKeys()), "limit of %d configuration keys reached", l.GetConfigKeys())
 		}
 		if uint64(t.work.configBytes+growth) > l.GetConfigBytes() {
-			return overLimit("configBytes", l.GetConfigBytes(), "configuration storage is full: %d of %d bytes used", t.work.configBytes, l.GetConfigBytes())
+			return overLimit("configBytes", l.GetConfigBytes(),
+				"configuration storage is full: %d of %d bytes used", t.work.configBytes, l.GetConfigBytes())
 		}
 	}
 	t.work.configBytes += growth

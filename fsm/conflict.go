@@ -51,10 +51,14 @@ const carrierAwaySeconds = 30
 
 // lapsed reports whether the existing intercept yields to one of session at the time now.
 func (c *Conflict) lapsed(session *commandv1.SessionRow, now int64) bool {
-	if c.With.GetUpstream() {
-		return c.Displaceable() && now-c.With.GetAwaySince() >= upstreamAwayMinutes*60*1e9
+	if !c.Displaceable() {
+		return false
 	}
-	return c.Displaceable() && c.With.GetSpec().GetCarriers() && !session.GetUpstream() && now-c.With.GetAwaySince() >= carrierAwaySeconds*1e9
+	away := now - c.With.GetAwaySince()
+	if c.With.GetUpstream() {
+		return away >= upstreamAwayMinutes*60*1e9
+	}
+	return c.With.GetSpec().GetCarriers() && !session.GetUpstream() && away >= carrierAwaySeconds*1e9
 }
 
 // Message describes the conflict in one line.
@@ -106,7 +110,8 @@ func (c *Conflict) HintFor(session *commandv1.SessionRow, spec *commandv1.Interc
 	case spec.GetCarriers() && !hasFilter(spec) && hasFilter(c.With.GetSpec()):
 		return fmt.Sprintf("leave out --all to take only your own requests, or ask %q to remove it", owner)
 	case !hasFilter(c.With.GetSpec()):
-		return fmt.Sprintf("ask %q to remove it; to share the port, both intercepts must take only some requests, as trivet does without --all", owner)
+		return fmt.Sprintf("ask %q to remove it; to share the port, "+
+			"both intercepts must take only some requests, as trivet does without --all", owner)
 	default:
 		return fmt.Sprintf("use a filter that distinguishes the two, such as a header of your own, or ask %q to remove it", owner)
 	}
@@ -225,19 +230,23 @@ func claimedPorts(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) []por
 		out = append(out, id)
 	}
 	for _, text := range spec.GetPodPorts() {
-		p, err := parsePodPort(text)
-		if err != nil {
-			continue
+		if p, err := parsePodPort(text); err == nil {
+			out = append(out, numberIfDeclared(w, spec.GetContainerName(), p.source))
 		}
-		id := p.source
-		if id.number == 0 {
-			if _, port, err := resolvePort(w, spec.GetContainerName(), id.String()); err == nil {
-				id = numberOf(port)
-			}
-		}
-		out = append(out, id)
 	}
 	return out
+}
+
+// numberIfDeclared replaces a port's name by its number, if the workload declares that name.
+func numberIfDeclared(w *commandv1.WorkloadRow, container string, id portID) portID {
+	if id.number != 0 {
+		return id
+	}
+	_, port, err := resolvePort(w, container, id.String())
+	if err != nil {
+		return id
+	}
+	return numberOf(port)
 }
 
 func (id portID) String() string {

@@ -35,7 +35,8 @@ func (t *tx) reportCounts(op *commandv1.ReportCounts) *commandv1.Result {
 		request.Counts = SumCounts(counts)
 	}
 	// Only the version that the rollout replaces is a control. The node may have run another since.
-	if rollout, _ := t.work.UnfinishedRollout(op.GetModule()); op.GetPrevious() != nil && op.GetPreviousDigest() == rollout.GetFromDigest() {
+	rollout, _ := t.work.UnfinishedRollout(op.GetModule())
+	if op.GetPrevious() != nil && op.GetPreviousDigest() == rollout.GetFromDigest() {
 		request.Previous = SumCounts(op.GetPrevious())
 	}
 	row, _ := t.work.Instance(op.GetModule(), op.GetNode())

@@ -27,7 +27,11 @@ func (t *tx) resultToStore(w *writer, res *commandv1.Result) *commandv1.Result {
 		return edit(res)
 	}
 	// Copying with edit would take a sixth of the time to apply the write.
-	kept := withConfig(&commandv1.ConfigRow{Key: row.GetKey(), CreateRevision: row.GetCreateRevision(), ModifyRevision: row.GetModifyRevision()})
+	kept := withConfig(&commandv1.ConfigRow{
+		Key:            row.GetKey(),
+		CreateRevision: row.GetCreateRevision(),
+		ModifyRevision: row.GetModifyRevision(),
+	})
 	kept.Revision = res.GetRevision()
 	return kept
 }
@@ -43,7 +47,10 @@ func stripRow(res *commandv1.Result) *commandv1.Result {
 	case *commandv1.Result_Node:
 		kept.Row = &commandv1.Result_Node{Node: &commandv1.NodeRow{Name: row.Node.GetName()}}
 	case *commandv1.Result_Workload:
-		kept.Row = &commandv1.Result_Workload{Workload: &commandv1.WorkloadRow{Namespace: row.Workload.GetNamespace(), Name: row.Workload.GetName()}}
+		kept.Row = &commandv1.Result_Workload{Workload: &commandv1.WorkloadRow{
+			Namespace: row.Workload.GetNamespace(),
+			Name:      row.Workload.GetName(),
+		}}
 	case *commandv1.Result_Config:
 		// expandRow does not restore this row, so the revisions of the write stay in the result.
 		kept.Row = &commandv1.Result_Config{Config: &commandv1.ConfigRow{

@@ -85,7 +85,8 @@ func seedCommands(r *fixture) []*commandv1.Command {
 		"report": in.report, "ensure-agent": in.ensureAgent, "uninstall": in.uninstall, "key": in.putKey, "policy": in.putPolicy,
 		"delete-policy": in.deletePolicy, "limits": in.setLimits, "remove-server": in.removeServer,
 		"bundle": in.putBundle, "presence": in.setNodePresence, "undeploy": in.undeploy, "delete-module": in.deleteModule,
-		"assign": in.assign, "result": in.reportInstance, "reset": in.reset, "rollout": in.startRollout, "control": in.controlRollout, "advance": in.advanceRollout,
+		"assign": in.assign, "result": in.reportInstance, "reset": in.reset,
+		"rollout": in.startRollout, "control": in.controlRollout, "advance": in.advanceRollout,
 	}
 	var out []*commandv1.Command
 	for _, line := range lines {

@@ -212,7 +212,9 @@ func genUninstall(t *rapid.T, c *commandv1.Command) {
 func genNodeOps(t *rapid.T, c *commandv1.Command) {
 	if rapid.Bool().Draw(t, "put") {
 		c.Op = &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
-			Node: &commandv1.NodeRow{Name: genNode.Draw(t, "node"), CreateRevision: 99, ModifyRevision: 99, Modules: rapid.IntRange(0, 3).Draw(t, "modules") > 0},
+			Node: &commandv1.NodeRow{
+				Name: genNode.Draw(t, "node"), CreateRevision: 99, ModifyRevision: 99, Modules: rapid.IntRange(0, 3).Draw(t, "modules") > 0,
+			},
 		}}
 		return
 	}

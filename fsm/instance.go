@@ -30,7 +30,8 @@ func (t *tx) assignInstances(op *commandv1.AssignInstances) *commandv1.Result {
 		return moduleNotFound(op.GetModule())
 	}
 	if m.GetGeneration() != op.GetGeneration() {
-		return staleGeneration("module %q is at generation %d, but the assignment is for %d", m.GetName(), m.GetGeneration(), op.GetGeneration())
+		return staleGeneration("module %q is at generation %d, but the assignment is for %d",
+			m.GetName(), m.GetGeneration(), op.GetGeneration())
 	}
 	for _, node := range op.GetNodes() {
 		if _, ok := t.work.nodes.get(node); !ok {

@@ -49,29 +49,14 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 	if res != nil {
 		return res
 	}
+	if res := t.checkCreateIntercept(session, op); res != nil {
+		return res
+	}
+	parent, res := t.findParent(session, op.GetParent())
+	if res != nil {
+		return res
+	}
 	spec := op.GetSpec()
-	if res := checkSpec(spec); res != nil {
-		return res
-	}
-	if op.GetLease() < 0 {
-		return invalid("lease must not be negative")
-	}
-	if res := firstRejection(
-		t.checkSize("intercept", spec, maxSpecBytes),
-		checkLengths("name", spec.GetName(), "client", spec.GetClient(), "agent", spec.GetWorkload(), "namespace", spec.GetNamespace(),
-			"mechanism", spec.GetMechanism(), "port identifier", spec.GetPortIdentifier(), "service name", spec.GetServiceName()),
-	); res != nil {
-		return res
-	}
-	if session.GetUpstream() && op.GetForce() {
-		return reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonUpstreamNotAllowed,
-			"a client without a certificate may not displace an intercept")
-	}
-	parent, _ := t.work.intercepts.get(op.GetParent())
-	extensible := parent.GetSessionId() == session.GetId() && parent.GetSpec().GetWholeService() && ClaimsTraffic(parent.GetDisposition())
-	if op.GetParent() != "" && !extensible {
-		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonInterceptNotFound, "intercept %q not found", op.GetParent())
-	}
 	workload, known := t.work.Workload(spec.GetNamespace(), spec.GetWorkload())
 	resolved, resolveErr := resolveSpec(workload, spec)
 	id := InterceptID(session.GetId(), spec.GetName())
@@ -109,10 +94,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 	if res != nil {
 		return res
 	}
-	v := t.work.agentCheck(spec.GetNamespace(), spec.GetWorkload())(spec.GetMechanism())
-	if v.ok() {
-		v = verdict{commandv1.Disposition_DISPOSITION_WAITING, waitingMessage} // until an agent reviews it
-	}
+	v := t.initialVerdict(spec)
 	row := &commandv1.InterceptRow{
 		Id:          id,
 		SessionId:   session.GetId(),
@@ -139,9 +121,51 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 	// Deleting these first could drop the workload as idle.
 	for _, old := range replaced {
 		t.deleteIntercept(old)
-		addNotice(created, "removed intercept %q of client %q, who is away, to stay within a limit", old.GetSpec().GetName(), OwnerName(old))
+		addNotice(created, "removed intercept %q of client %q, who is away, to stay within a limit",
+			old.GetSpec().GetName(), OwnerName(old))
 	}
 	return created
+}
+
+// checkCreateIntercept makes the checks of a request that do not depend on the workload or on other intercepts.
+func (t *tx) checkCreateIntercept(session *commandv1.SessionRow, op *commandv1.CreateIntercept) *commandv1.Result {
+	spec := op.GetSpec()
+	if res := checkSpec(spec); res != nil {
+		return res
+	}
+	if op.GetLease() < 0 {
+		return invalid("lease must not be negative")
+	}
+	if res := firstRejection(
+		t.checkSize("intercept", spec, maxSpecBytes),
+		checkLengths("name", spec.GetName(), "client", spec.GetClient(), "agent", spec.GetWorkload(), "namespace", spec.GetNamespace(),
+			"mechanism", spec.GetMechanism(), "port identifier", spec.GetPortIdentifier(), "service name", spec.GetServiceName()),
+	); res != nil {
+		return res
+	}
+	if session.GetUpstream() && op.GetForce() {
+		return reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonUpstreamNotAllowed,
+			"a client without a certificate may not displace an intercept")
+	}
+	return nil
+}
+
+// findParent returns the intercept with the given ID, if session may add a port to it. It returns nil for an empty ID.
+func (t *tx) findParent(session *commandv1.SessionRow, id string) (*commandv1.InterceptRow, *commandv1.Result) {
+	parent, _ := t.work.intercepts.get(id)
+	extensible := parent.GetSessionId() == session.GetId() && parent.GetSpec().GetWholeService() && ClaimsTraffic(parent.GetDisposition())
+	if id != "" && !extensible {
+		return nil, reject(commandv1.Code_CODE_NOT_FOUND, ReasonInterceptNotFound, "intercept %q not found", id)
+	}
+	return parent, nil
+}
+
+// initialVerdict returns the state of a new intercept. If the agents can serve it, it waits for their review.
+func (t *tx) initialVerdict(spec *commandv1.InterceptSpec) verdict {
+	if v := t.work.agentCheck(spec.GetNamespace(), spec.GetWorkload())(spec.GetMechanism()); !v.ok() {
+		return v
+	}
+	return verdict{commandv1.Disposition_DISPOSITION_WAITING, waitingMessage}
 }
 
 // deadlineAfter returns the time d nanoseconds from now, saturating on overflow, or
@@ -179,6 +203,14 @@ func checkSpec(spec *commandv1.InterceptSpec) *commandv1.Result {
 		len(spec.GetPodPorts()) > maxFilters {
 		return invalid("an intercept can have at most %d headers, paths and pod ports each", maxFilters)
 	}
+	if res := checkFilters(spec); res != nil {
+		return res
+	}
+	return checkPodPorts(spec)
+}
+
+// checkFilters validates the header and path filters of a spec.
+func checkFilters(spec *commandv1.InterceptSpec) *commandv1.Result {
 	headers := make(map[string]string, len(spec.GetHeaderFilters()))
 	for name, value := range spec.GetHeaderFilters() {
 		if len(name) > maxFilterBytes || len(value) > maxFilterBytes {
@@ -198,7 +230,7 @@ func checkSpec(spec *commandv1.InterceptSpec) *commandv1.Result {
 			return invalid("a path filter must not be longer than %d bytes", maxFilterBytes)
 		}
 	}
-	return checkPodPorts(spec)
+	return nil
 }
 
 // handleDuplicateName returns the result of creating an intercept whose name is in
@@ -241,29 +273,36 @@ func (t *tx) displaceConflicts(
 		if now, _ := t.work.intercepts.get(c.With.GetId()); !ClaimsTraffic(now.GetDisposition()) {
 			continue // displaced with its family
 		}
-		for _, row := range t.work.Family(c.With) {
-			if !ClaimsTraffic(row.GetDisposition()) {
-				continue
-			}
-			row = edit(row)
-			row.Disposition = commandv1.Disposition_DISPOSITION_AGENT_ERROR
-			row.Message = fmt.Sprintf("Displaced by intercept %q of client %q while its owner was away",
-				id, spec.GetClient())
-			if row.GetSpec().GetCarriers() && row.GetParent() == "" {
-				// The lease removes the row. Another user gets time to read the message.
-				row.LeaseUntil = t.now()
-				if !c.abandonedBy(session, spec) {
-					row.LeaseUntil += revokedRetention
-				}
-			}
-			clearAgent(row)
-			t.putIntercept(row)
-			if row.GetParent() == "" { // users do not know the children
-				notices = append(notices, fmt.Sprintf("displaced intercept %q of client %q, who is away", row.GetId(), OwnerName(row)))
-			}
-		}
+		notices = append(notices, t.displaceFamily(c, session, spec, id)...)
 	}
 	return strings.Join(notices, "; "), nil
+}
+
+// displaceFamily deactivates the existing intercept of c and its family, in favor of the new intercept with the
+// given spec and ID. It returns the notices for the caller.
+func (t *tx) displaceFamily(c *Conflict, session *commandv1.SessionRow, spec *commandv1.InterceptSpec, id string) (notices []string) {
+	for _, row := range t.work.Family(c.With) {
+		if !ClaimsTraffic(row.GetDisposition()) {
+			continue
+		}
+		row = edit(row)
+		row.Disposition = commandv1.Disposition_DISPOSITION_AGENT_ERROR
+		row.Message = fmt.Sprintf("Displaced by intercept %q of client %q while its owner was away",
+			id, spec.GetClient())
+		if row.GetSpec().GetCarriers() && row.GetParent() == "" {
+			// The lease removes the row. Another user gets time to read the message.
+			row.LeaseUntil = t.now()
+			if !c.abandonedBy(session, spec) {
+				row.LeaseUntil += revokedRetention
+			}
+		}
+		clearAgent(row)
+		t.putIntercept(row)
+		if row.GetParent() == "" { // users do not know the children
+			notices = append(notices, fmt.Sprintf("displaced intercept %q of client %q, who is away", row.GetId(), OwnerName(row)))
+		}
+	}
+	return notices
 }
 
 // removeIntercept deletes an intercept by session and name or, for operators, by

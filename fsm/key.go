@@ -24,15 +24,11 @@ func (t *tx) mayChangeKeys() bool {
 // remain for verification and decryption.
 func (t *tx) putKey(op *commandv1.PutKey) *commandv1.Result {
 	key := op.GetKey()
-	switch {
-	case !t.mayChangeKeys():
+	if !t.mayChangeKeys() {
 		return errorf(commandv1.Code_CODE_PERMISSION_DENIED, "only servers and operators may change keys")
-	case key.GetId() == "" || key.GetKind() == "":
-		return invalid("key id and kind must not be empty")
-	case len(key.GetId()) > maxKeyText || len(key.GetKind()) > maxKeyText || len(key.GetSealKeyId()) > maxKeyText:
-		return invalid("key id, kind and seal key id must not be longer than %d bytes", maxKeyText)
-	case len(key.GetSealed()) > maxKeyBytes || len(key.GetPublic()) > maxKeyBytes:
-		return invalid("a key must not be longer than %d bytes", maxKeyBytes)
+	}
+	if res := checkKeyFields(key); res != nil {
+		return res
 	}
 	old, exists := t.work.keys.get(key.GetId())
 	if res := compareRevision("key", key.GetId(), old.GetModifyRevision(), op.IfModifyRevision); res != nil {
@@ -65,19 +61,36 @@ func (t *tx) putKey(op *commandv1.PutKey) *commandv1.Result {
 		row.CreatedAt = old.GetCreatedAt()
 	}
 	if row.GetActive() {
-		for _, other := range slices.Collect(t.work.Keys) {
-			if other.GetKind() == row.GetKind() && other.GetId() != row.GetId() && other.GetActive() {
-				other = edit(other)
-				other.Active = false
-				put(t, &t.work.keys, other)
-			}
-		}
+		t.deactivateOtherKeys(row)
 	}
 	put(t, &t.work.keys, row)
 	if r := op.GetRetirement(); r != nil {
 		t.retireKeys(row, r.GetKept())
 	}
 	return withKey(row)
+}
+
+func checkKeyFields(key *commandv1.KeyRow) *commandv1.Result {
+	switch {
+	case key.GetId() == "" || key.GetKind() == "":
+		return invalid("key id and kind must not be empty")
+	case len(key.GetId()) > maxKeyText || len(key.GetKind()) > maxKeyText || len(key.GetSealKeyId()) > maxKeyText:
+		return invalid("key id, kind and seal key id must not be longer than %d bytes", maxKeyText)
+	case len(key.GetSealed()) > maxKeyBytes || len(key.GetPublic()) > maxKeyBytes:
+		return invalid("a key must not be longer than %d bytes", maxKeyBytes)
+	}
+	return nil
+}
+
+// deactivateOtherKeys leaves row as the only active key of its kind.
+func (t *tx) deactivateOtherKeys(row *commandv1.KeyRow) {
+	for _, other := range slices.Collect(t.work.Keys) {
+		if other.GetKind() == row.GetKind() && other.GetId() != row.GetId() && other.GetActive() {
+			other = edit(other)
+			other.Active = false
+			put(t, &t.work.keys, other)
+		}
+	}
 }
 
 // compareRevision rejects the command if want is set and differs from the row's

@@ -63,7 +63,8 @@ func TestResolveServicePorts(t *testing.T) {
 		{"d", "80", "", `no Service "d" selects workload shop/web`},
 	} {
 		s, err := ResolveSpec(w, &commandv1.InterceptSpec{ServiceName: c.service, PortIdentifier: c.port, PodPorts: strings.Fields(c.extra)})
-		got := fmt.Sprintf("%s:%d %s:%d %s %v", s.GetServiceName(), s.GetServicePort(), s.GetContainerName(), s.GetContainerPort(), portNameOf(w, s), s.GetPodPorts())
+		got := fmt.Sprintf("%s:%d %s:%d %s %v",
+			s.GetServiceName(), s.GetServicePort(), s.GetContainerName(), s.GetContainerPort(), portNameOf(w, s), s.GetPodPorts())
 		if err != nil {
 			got = err.Error()
 		}

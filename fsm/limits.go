@@ -108,7 +108,8 @@ func (t *tx) findSessionRoom(op *commandv1.ArriveClient) (replaced []*commandv1.
 	if all := collectIfFull(rows, t.work.upstreamClients, limit); all != nil {
 		row := findLongestAbsent(all, itself)
 		if row == nil {
-			return nil, allInUse("sessionsPerIdentity", uint64(limit/upstreamSessionFactor), "the upstream port has reached its limit of %d sessions", limit)
+			return nil, allInUse("sessionsPerIdentity", uint64(limit/upstreamSessionFactor),
+				"the upstream port has reached its limit of %d sessions", limit)
 		}
 		replaced = append(replaced, row)
 	}
@@ -138,13 +139,7 @@ func (t *tx) findInterceptRoom(
 		return nil, nil
 	}
 	ownerOf := func(row *commandv1.InterceptRow) *commandv1.SessionRow {
-		// The caller is evidently not absent. An upstream client may displace only upstream intercepts.
-		if row.GetSessionId() == session.GetId() || (session.GetUpstream() && !row.GetUpstream()) {
-			return nil
-		}
-		// Only this workload was authorized, and the caller's grant may cover no other.
-		sameWorkload := row.GetSpec().GetNamespace() == namespace && row.GetSpec().GetWorkload() == spec.GetWorkload()
-		if row.GetIdentity() != identity && !sameWorkload {
+		if !mayReplace(session, spec, row) {
 			return nil
 		}
 		owner, _ := t.work.sessions.get(row.GetSessionId())
@@ -167,11 +162,25 @@ func (t *tx) findInterceptRoom(
 	if all := collectIfFull(rows, inNamespace, limit); all != nil {
 		row := findLongestAbsent(all, ownerOf)
 		if row == nil {
-			return nil, allInUse("interceptsPerNamespace", uint64(limit), "namespace %q has reached its limit of %d intercepts", namespace, limit)
+			return nil, allInUse("interceptsPerNamespace", uint64(limit),
+				"namespace %q has reached its limit of %d intercepts", namespace, limit)
 		}
 		replaced = append(replaced, row)
 	}
 	return replaced, nil
+}
+
+// mayReplace reports whether a new intercept of session may take the place of row, if the owner of row is absent.
+func mayReplace(session *commandv1.SessionRow, spec *commandv1.InterceptSpec, row *commandv1.InterceptRow) bool {
+	if row.GetSessionId() == session.GetId() {
+		return false // the caller is evidently not absent
+	}
+	if session.GetUpstream() && !row.GetUpstream() {
+		return false // an upstream client may displace only upstream intercepts
+	}
+	// Only this workload was authorized, and the caller's grant may cover no other.
+	sameWorkload := row.GetSpec().GetNamespace() == spec.GetNamespace() && row.GetSpec().GetWorkload() == spec.GetWorkload()
+	return row.GetIdentity() == session.GetIdentity() || sameWorkload
 }
 
 // collectIfFull returns the rows of have if they number at least limit, and otherwise nil. It skips
@@ -204,7 +213,8 @@ func findLongestAbsent[R any](rows []*R, sessionOf func(*R) *commandv1.SessionRo
 // allInUse is overLimit for a limit that only connected clients fill.
 func allInUse(name string, limit uint64, format string, args ...any) *commandv1.Result {
 	return withHint(errorf(commandv1.Code_CODE_RESOURCE_EXHAUSTED, format+", and all are in use", args...),
-		"stop a command that has one and retry in a few seconds, or ask an operator to raise it: trivet admin set limits/%s %d", name, 2*limit)
+		"stop a command that has one and retry in a few seconds, or ask an operator to raise it: trivet admin set limits/%s %d",
+		name, 2*limit)
 }
 
 // overLimit returns a rejection with a hint on how to double the named limit.

@@ -34,7 +34,9 @@ func (t *tx) getOrNewModule(name string) (*commandv1.ModuleRow, *commandv1.Resul
 
 // setDesiredState updates a module. An unchanged module keeps its generation, so
 // assignments in flight stay valid.
-func (t *tx) setDesiredState(row *commandv1.ModuleRow, digest string, state deployer.ModuleState, selector map[string]string) *commandv1.ModuleRow {
+func (t *tx) setDesiredState(
+	row *commandv1.ModuleRow, digest string, state deployer.ModuleState, selector map[string]string,
+) *commandv1.ModuleRow {
 	if row.GetGeneration() != 0 && row.GetDigest() == digest && row.GetState() == state && maps.Equal(row.GetSelector(), selector) {
 		return row
 	}

@@ -86,7 +86,8 @@ func cmdStartRollout(module, digest string, waves ...uint32) *commandv1.Command 
 
 func cmdAdvance(row *commandv1.RolloutRow, back bool) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_AdvanceRollout{AdvanceRollout: &commandv1.AdvanceRollout{
-		Id: row.GetId(), SeenModifyRevision: row.GetModifyRevision(), Step: map[bool]commandv1.AdvanceRollout_Step{true: commandv1.AdvanceRollout_STEP_ROLL_BACK}[back],
+		Id: row.GetId(), SeenModifyRevision: row.GetModifyRevision(),
+		Step: map[bool]commandv1.AdvanceRollout_Step{true: commandv1.AdvanceRollout_STEP_ROLL_BACK}[back],
 	}}}
 }
 

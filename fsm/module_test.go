@@ -278,7 +278,9 @@ func TestModulesAndBundlesAreBounded(t *testing.T) {
 		}
 	}
 	r.mustApply(cmdPutBundle("m", "another"))
-	for name, want := range map[string]bool{"another": true, "bundle 0": true, fmt.Sprint("bundle ", maxModules): false, fmt.Sprint("bundle ", maxModules+1): true} {
+	for name, want := range map[string]bool{
+		"another": true, "bundle 0": true, fmt.Sprint("bundle ", maxModules): false, fmt.Sprint("bundle ", maxModules+1): true,
+	} {
 		if _, ok := r.m.Root().Bundle(digestOf(name)); ok != want {
 			t.Errorf("%s: exists = %v", name, ok)
 		}

@@ -49,7 +49,8 @@ func (t *tx) checkMayHost(namespace, ip string) *commandv1.Result {
 		return nil
 	}
 	return withHint(errorf(commandv1.Code_CODE_PERMISSION_DENIED,
-		"%s may not host a pod at %q in namespace %s", t.cmd.GetIdentity(), ip, namespace), "an operator can change that with the flags of `trivet admin identity allow`")
+		"%s may not host a pod at %q in namespace %s", t.cmd.GetIdentity(), ip, namespace),
+		"an operator can change that with the flags of `trivet admin identity allow`")
 }
 
 // withinScope returns w without the pods that the caller may not host, or nil if that

@@ -81,7 +81,8 @@ func (r *Root) PolicyFor(identity, namespace, workload string) *commandv1.Policy
 // namespace and satisfies accept, or nil.
 func (r *Root) FirstPolicy(identity, namespace string, accept func(*commandv1.PolicyRow) bool) (first *commandv1.PolicyRow) {
 	for p := range r.Policies {
-		if (first == nil || p.GetOrder() < first.GetOrder()) && matchesAny(p.GetNamespaces(), namespace) && CoversIdentity(p, identity) && accept(p) {
+		isEarlier := first == nil || p.GetOrder() < first.GetOrder()
+		if isEarlier && matchesAny(p.GetNamespaces(), namespace) && CoversIdentity(p, identity) && accept(p) {
 			first = p
 		}
 	}
@@ -130,8 +131,8 @@ func (r *Root) CheckPolicy(identity string, spec *commandv1.InterceptSpec) (*com
 		return nil, nil
 	}
 	denied := func(feature string) *commandv1.Result {
-		return withHint(reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonPolicyDenied, "policy %q does not allow %s", p.GetName(), feature),
-			"change the intercept, or ask an operator to change the policy")
+		res := reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonPolicyDenied, "policy %q does not allow %s", p.GetName(), feature)
+		return withHint(res, "change the intercept, or ask an operator to change the policy")
 	}
 	switch {
 	case spec.GetWiretap() && !p.GetAllowCopy():

@@ -49,27 +49,17 @@ func readSnapshot(r io.Reader, maxVersion uint32) (*Root, error) {
 	if err != nil {
 		return nil, err
 	}
-	for {
-		if frame, err = f.next(); err != nil {
-			return nil, err
-		}
-		switch {
-		case frame.GetRecord() != nil:
-			if err := l.loadRecord(frame.GetRecord()); err != nil {
-				return nil, err
-			}
-		case frame.GetTrailer() != nil:
-			if err := l.finish(frame.GetTrailer(), f.hash.Sum(nil)); err != nil {
-				return nil, err
-			}
-			if _, err := f.in.ReadByte(); !errors.Is(err, io.EOF) {
-				return nil, errors.New("bytes after the trailer")
-			}
-			return l.root, nil
-		default:
-			return nil, errors.New("a frame is neither record nor trailer")
-		}
+	trailer, err := l.loadRecords(f)
+	if err != nil {
+		return nil, err
 	}
+	if err := l.finish(trailer, f.hash.Sum(nil)); err != nil {
+		return nil, err
+	}
+	if _, err := f.in.ReadByte(); !errors.Is(err, io.EOF) {
+		return nil, errors.New("bytes after the trailer")
+	}
+	return l.root, nil
 }
 
 // frameReader reads length-delimited frames and hashes all but trailers.
@@ -141,6 +131,25 @@ func newLoader(h *commandv1.SnapshotHeader, maxVersion uint32) (*loader, error) 
 	root.meta = h.GetMeta()
 	root.limits = limitsOf(root.meta)
 	return &loader{root: root, enc: newEncoder(), schema: h.GetSchema()}, nil
+}
+
+// loadRecords loads the records that follow the header, and returns the trailer that ends them.
+func (l *loader) loadRecords(f *frameReader) (*commandv1.SnapshotTrailer, error) {
+	for {
+		frame, err := f.next()
+		switch {
+		case err != nil:
+			return nil, err
+		case frame.GetRecord() != nil:
+			if err := l.loadRecord(frame.GetRecord()); err != nil {
+				return nil, err
+			}
+		case frame.GetTrailer() != nil:
+			return frame.GetTrailer(), nil
+		default:
+			return nil, errors.New("a frame is neither record nor trailer")
+		}
+	}
 }
 
 func (l *loader) loadRecord(rec *commandv1.SnapshotRecord) error {

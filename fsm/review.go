@@ -83,7 +83,10 @@ func (r *Root) decides(review *commandv1.Review, row *commandv1.InterceptRow, ag
 // withPodReport returns the pods of row with the verdict of review, and whether they
 // have changed. It does not modify row.
 func withPodReport(row *commandv1.InterceptRow, agent *commandv1.AgentInfo, review *commandv1.Review) ([]*commandv1.PodReport, bool) {
-	report := &commandv1.PodReport{PodUid: agent.GetPodUid(), Intercepted: review.GetDisposition() == commandv1.Disposition_DISPOSITION_ACTIVE}
+	report := &commandv1.PodReport{
+		PodUid:      agent.GetPodUid(),
+		Intercepted: review.GetDisposition() == commandv1.Disposition_DISPOSITION_ACTIVE,
+	}
 	// Any other review was overtaken by a change of the intercept.
 	d, _ := AgentView(row)
 	current := d == commandv1.Disposition_DISPOSITION_ACTIVE || (d == commandv1.Disposition_DISPOSITION_WAITING && !report.Intercepted)

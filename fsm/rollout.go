@@ -72,17 +72,24 @@ func (t *tx) startRollout(op *commandv1.StartRollout) *commandv1.Result {
 	if m.GetGeneration() == 0 {
 		t.bumpGeneration(m)
 	}
-	history := slices.Collect(t.work.RolloutsOf(m.GetName()))
-	if len(history) >= maxRolloutHistory {
-		// The rollout of the running version stays, however many others have failed since.
-		isRunning := func(r *commandv1.RolloutRow) bool { return r.GetToDigest() == row.GetFromDigest() }
-		if isRunning(history[0]) && !slices.ContainsFunc(history[1:], isRunning) {
-			history = history[1:]
-		}
-		drop(t, &t.work.rollouts, history[0].GetId())
-	}
+	t.trimRolloutHistory(m.GetName(), row.GetFromDigest())
 	put(t, &t.work.rollouts, row)
 	return withRollout(row)
+}
+
+// trimRolloutHistory makes room for one more rollout of a module. running is the digest of the version that
+// it runs, if any.
+func (t *tx) trimRolloutHistory(module, running string) {
+	history := slices.Collect(t.work.RolloutsOf(module))
+	if len(history) < maxRolloutHistory {
+		return
+	}
+	// The rollout of the running version stays, however many others have failed since.
+	isRunning := func(r *commandv1.RolloutRow) bool { return r.GetToDigest() == running }
+	if isRunning(history[0]) && !slices.ContainsFunc(history[1:], isRunning) {
+		history = history[1:]
+	}
+	drop(t, &t.work.rollouts, history[0].GetId())
 }
 
 // samePlan reports whether a and b deploy the same bundle in the same way.
@@ -221,7 +228,8 @@ func (t *tx) checkNoRollout(module string) *commandv1.Result {
 		return nil
 	}
 	return withHint(errorf(commandv1.Code_CODE_FAILED_PRECONDITION,
-		"rollout %q of module %q is still in progress", row.GetId(), module), "wait for it to finish, or cancel it with: trivet module rollback %s", module)
+		"rollout %q of module %q is still in progress", row.GetId(), module),
+		"wait for it to finish, or cancel it with: trivet module rollback %s", module)
 }
 
 func rolloutNotFound(id string) *commandv1.Result {
@@ -297,32 +305,8 @@ type Progress struct {
 func (r *Root) Progress(row *commandv1.RolloutRow) Progress {
 	var p Progress
 	for node := range r.Nodes {
-		if !r.targets(row.GetSelector(), row.GetToDigest(), node) {
-			continue
-		}
-		i, _ := r.Instance(row.GetModule(), node.GetName())
-		if skipsRollouts(node) {
-			p.Absent++
-			if node.GetDrain() == nil && reachedBy(row, i) && i.GetGeneration() > row.GetCreateRevision() {
-				p.Lost++
-			}
-			continue
-		}
-		p.Nodes++
-		if check, _ := r.preflights.get(instanceKey(row.GetModule(), node.GetName())); check.GetRollout() == row.GetId() {
-			p.Checked++
-			if check.GetProblem() != "" {
-				p.CheckFailed++
-			}
-		}
-		if reachedBy(row, i) {
-			p.Assigned++
-			switch i.GetState() {
-			case instanceSucceeded:
-				p.Succeeded++
-			case instanceFailed:
-				p.Failed++
-			}
+		if r.targets(row.GetSelector(), row.GetToDigest(), node) {
+			p.countNode(r, row, node)
 		}
 	}
 	if waves := row.GetWaves(); int(row.GetWave()) < len(waves) {
@@ -330,6 +314,34 @@ func (r *Root) Progress(row *commandv1.RolloutRow) Progress {
 		p.Wave = (p.Nodes*int(waves[row.GetWave()]) + maxPercent - 1) / maxPercent
 	}
 	return p
+}
+
+// countNode adds a node that the rollout targets.
+func (p *Progress) countNode(r *Root, row *commandv1.RolloutRow, node *commandv1.NodeRow) {
+	i, _ := r.Instance(row.GetModule(), node.GetName())
+	if skipsRollouts(node) {
+		p.Absent++
+		if node.GetDrain() == nil && reachedBy(row, i) && i.GetGeneration() > row.GetCreateRevision() {
+			p.Lost++
+		}
+		return
+	}
+	p.Nodes++
+	if check, _ := r.preflights.get(instanceKey(row.GetModule(), node.GetName())); check.GetRollout() == row.GetId() {
+		p.Checked++
+		if check.GetProblem() != "" {
+			p.CheckFailed++
+		}
+	}
+	if reachedBy(row, i) {
+		p.Assigned++
+		switch i.GetState() {
+		case instanceSucceeded:
+			p.Succeeded++
+		case instanceFailed:
+			p.Failed++
+		}
+	}
 }
 
 // Participates reports whether node is selected by the rollout, can run its bundle, and

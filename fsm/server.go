@@ -58,7 +58,10 @@ func (t *tx) putServer(op *commandv1.PutServer) *commandv1.Result {
 	case row.GetBootId() == "":
 		return invalid("server boot id must not be empty")
 	}
-	if res := firstRejection(t.checkSize("server", row, maxServerBytes), checkLengths("id", row.GetId(), "name", row.GetName(), "boot id", row.GetBootId())); res != nil {
+	if res := firstRejection(
+		t.checkSize("server", row, maxServerBytes),
+		checkLengths("id", row.GetId(), "name", row.GetName(), "boot id", row.GetBootId()),
+	); res != nil {
 		return res
 	}
 	old, ok := t.work.servers.get(row.GetId())

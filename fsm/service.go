@@ -19,7 +19,8 @@ type exposedPort struct {
 }
 
 func (p exposedPort) identifier() string {
-	return fmt.Sprintf("%s/%s (svc/%s)", cmp.Or(p.public.GetName(), strconv.Itoa(int(p.public.GetPort()))), p.public.GetProtocol(), p.service.GetName())
+	port := cmp.Or(p.public.GetName(), strconv.Itoa(int(p.public.GetPort())))
+	return fmt.Sprintf("%s/%s (svc/%s)", port, p.public.GetProtocol(), p.service.GetName())
 }
 
 // destination returns the number and protocol of the container port.
@@ -140,7 +141,12 @@ func resolveExposedPort(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec,
 	}
 	switch found := matchServicePorts(exposed, id); {
 	case len(found) > 1:
-		return exposedPort{}, &PortError{Identifier: identifier, Workload: workload, Matches: identifiers(found), Ports: identifiers(exposed)}
+		return exposedPort{}, &PortError{
+			Identifier: identifier,
+			Workload:   workload,
+			Matches:    identifiers(found),
+			Ports:      identifiers(exposed),
+		}
 	case len(found) == 1 && found[0].target.port == nil:
 		return exposedPort{}, fmt.Errorf("port %s targets %q, which no container of workload %s declares",
 			found[0].identifier(), found[0].public.GetTarget(), workload)

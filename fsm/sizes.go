@@ -50,7 +50,8 @@ func environmentSizeError(size, limit int) *commandv1.Result {
 func checkLengths(pairs ...string) *commandv1.Result {
 	for i := 0; i+1 < len(pairs); i += 2 {
 		if len(pairs[i+1]) > maxText {
-			return reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge, "%s of %d bytes is longer than %d", pairs[i], len(pairs[i+1]), maxText)
+			return reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge,
+				"%s of %d bytes is longer than %d", pairs[i], len(pairs[i+1]), maxText)
 		}
 	}
 	return nil

@@ -33,16 +33,20 @@ func TestInputSizeLimits(t *testing.T) {
 		return c
 	}
 	for want, c := range map[string]*commandv1.Command{
-		"name of 513 bytes":       client(func(i *commandv1.ClientInfo) { i.Name = name }),
-		"pod UID of 513 bytes":    agent(func(i *commandv1.AgentInfo) { i.PodUid = name }),
-		"agent information of":    agent(func(i *commandv1.AgentInfo) { i.Kind = huge }),
-		"intercept of":            intercept(func(s *commandv1.InterceptSpec) { s.ServiceUid = huge }),
-		"review of":               review(func(r *commandv1.Review) { r.MountPoint = huge }),
-		"node information of":     {Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: "n", Kernel: huge}}}},
-		"identity of 513 bytes":   {Op: &commandv1.Command_PutIdentity{PutIdentity: &commandv1.PutIdentity{Uri: name}}},
-		"boot id of 513 bytes":    {Op: &commandv1.Command_PutServer{PutServer: &commandv1.PutServer{Server: &commandv1.ServerRow{Id: "s", BootId: name}}}},
-		"policy of":               {Op: &commandv1.Command_PutPolicy{PutPolicy: &commandv1.PutPolicy{Policy: &commandv1.PolicyRow{Name: "p", Identities: []string{huge}}}}},
-		"session id of 513 bytes": {Op: &commandv1.Command_ArriveAgent{ArriveAgent: &commandv1.ArriveAgent{Info: agentInfo("web", ""), SessionId: "agent:" + name}}},
+		"name of 513 bytes":     client(func(i *commandv1.ClientInfo) { i.Name = name }),
+		"pod UID of 513 bytes":  agent(func(i *commandv1.AgentInfo) { i.PodUid = name }),
+		"agent information of":  agent(func(i *commandv1.AgentInfo) { i.Kind = huge }),
+		"intercept of":          intercept(func(s *commandv1.InterceptSpec) { s.ServiceUid = huge }),
+		"review of":             review(func(r *commandv1.Review) { r.MountPoint = huge }),
+		"node information of":   {Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: "n", Kernel: huge}}}},
+		"identity of 513 bytes": {Op: &commandv1.Command_PutIdentity{PutIdentity: &commandv1.PutIdentity{Uri: name}}},
+		"boot id of 513 bytes":  {Op: &commandv1.Command_PutServer{PutServer: &commandv1.PutServer{Server: &commandv1.ServerRow{Id: "s", BootId: name}}}},
+		"policy of": {Op: &commandv1.Command_PutPolicy{PutPolicy: &commandv1.PutPolicy{
+			Policy: &commandv1.PolicyRow{Name: "p", Identities: []string{huge}},
+		}}},
+		"session id of 513 bytes": {Op: &commandv1.Command_ArriveAgent{ArriveAgent: &commandv1.ArriveAgent{
+			Info: agentInfo("web", ""), SessionId: "agent:" + name,
+		}}},
 		"client information of 16": client(func(i *commandv1.ClientInfo) {
 			i.ProtoReflect().SetUnknown([]byte("\x9a\x06\x80\x80\x01" + strings.Repeat("x", 16<<10)))
 		}),

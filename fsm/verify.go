@@ -63,26 +63,31 @@ func (t *table[R]) verify(v *verifier) {
 		}
 		return true
 	})
-	// The indexes must hold exactly the entries that the rows imply.
 	for i := range want {
-		n := 0
-		t.indexes[i].Scan(func(at, key string) bool {
-			n++
-			if k, ok := want[i][at]; !ok || k != key {
-				v.fail("%v: index %d has a dangling entry %q", t.kind.id, i, at)
-			}
-			return true
-		})
-		if n != len(want[i]) {
-			v.fail("%v: index %d has %d entries, not %d", t.kind.id, i, n, len(want[i]))
+		t.verifyIndex(v, i, want[i])
+	}
+}
+
+// verifyIndex checks that index i holds exactly the entries in want, which the rows imply.
+func (t *table[R]) verifyIndex(v *verifier, i int, want map[string]string) {
+	n := 0
+	t.indexes[i].Scan(func(at, key string) bool {
+		n++
+		if k, ok := want[at]; !ok || k != key {
+			v.fail("%v: index %d has a dangling entry %q", t.kind.id, i, at)
 		}
+		return true
+	})
+	if n != len(want) {
+		v.fail("%v: index %d has %d entries, not %d", t.kind.id, i, n, len(want))
 	}
 }
 
 // checkInvariants returns the first violated invariant between rows.
 func (r *Root) checkInvariants() error {
 	for _, problems := range []iter.Seq[string]{
-		r.sessionProblems, r.interceptProblems, r.workloadProblems, r.dedupeProblems, r.keyProblems, r.moduleProblems,
+		r.sessionProblems, r.interceptProblems, r.workloadProblems, r.dedupeProblems, r.keyProblems,
+		r.moduleProblems, r.instanceProblems, r.preflightProblems, r.rolloutProblems,
 	} {
 		for problem := range problems {
 			return &InvariantError{Detail: problem}

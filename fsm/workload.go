@@ -28,7 +28,8 @@ func (t *tx) reportWorkloads(op *commandv1.ReportWorkloads) *commandv1.Result {
 		return res
 	}
 	if limit := t.work.limits.GetWorkloadsPerNode(); uint32(len(reports)) > limit {
-		return overLimit("workloadsPerNode", uint64(len(reports)), "node %q reported %d workloads, more than the limit of %d", node, len(reports), limit)
+		return overLimit("workloadsPerNode", uint64(len(reports)),
+			"node %q reported %d workloads, more than the limit of %d", node, len(reports), limit)
 	}
 	keys := slices.Collect(maps.Keys(reports))
 	for row := range t.work.WorkloadsOn(node) {
