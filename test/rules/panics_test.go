@@ -81,7 +81,7 @@ var servingDirs = []string{
 var withoutBoundary = map[string]string{
 	"peerapi.WatchAttachments": "it only waits for two channels",
 	"carrier.NewClient":        "it runs in the user's own process",
-	"carrier.dialFastest":      "it runs in the user's own process",
+	"carrier.startAttempt":     "it runs in the user's own process",
 }
 
 // The check goes by names, so it finds a forgotten boundary but does not prove that one is right.

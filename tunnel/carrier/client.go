@@ -260,16 +260,8 @@ func (d *redialer) exchangeHello(l *link) (offset uint64, err error) {
 	if err := l.readMessage(&welcome); err != nil {
 		return 0, fmt.Errorf("read welcome: %w", err)
 	}
-	if refusal := welcome.GetError(); refusal != nil {
-		if m != nil && refusal.GetReason() == ReasonLost {
-			if welcome.GetProcess() != d.process {
-				refusal.Message = "trivet has restarted on the node" // which the new process cannot know
-			}
-			m.mu.Lock()
-			m.endLocked(decodeError(refusal))
-			m.mu.Unlock()
-		}
-		return 0, decodeError(refusal)
+	if welcome.GetError() != nil {
+		return 0, d.handleRefusal(&welcome)
 	}
 	if m == nil {
 		c.mu.Lock()
@@ -281,4 +273,18 @@ func (d *redialer) exchangeHello(l *link) (offset uint64, err error) {
 		}
 	}
 	return welcome.GetReceived(), l.conn.SetDeadline(time.Time{})
+}
+
+// handleRefusal returns the error in welcome. If the node has lost the mux, it also ends it.
+func (d *redialer) handleRefusal(welcome *carrierv1.Welcome) error {
+	refusal := welcome.GetError()
+	if m := d.mux; m != nil && refusal.GetReason() == ReasonLost {
+		if welcome.GetProcess() != d.process {
+			refusal.Message = "trivet has restarted on the node" // which the new process cannot know
+		}
+		m.mu.Lock()
+		m.endLocked(decodeError(refusal))
+		m.mu.Unlock()
+	}
+	return decodeError(refusal)
 }

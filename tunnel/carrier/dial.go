@@ -58,68 +58,87 @@ func (c *Client) dialFastest(process string) (*link, error) {
 		cfg = cfg.Clone()
 		cfg.ServerName = process
 	}
-	type result struct {
-		attempt int
-		link    *link
-		err     error
-	}
-	results := make(chan result)
-	var (
-		untried, running int
-		failed           []int // retried in turn for as long as another attempt hangs
-		bestErr          = ErrNoPath
-	)
-	start := func(attempt int) {
-		running++
-		c.wg.Go(func() {
-			l, err := c.dialPath(ctx, attempt, cfg)
-			select {
-			case results <- result{attempt, l, err}:
-			case <-ctx.Done():
-				if err == nil {
-					l.conn.Close() // another attempt has won, or the round is over
-				}
-			}
-		})
-	}
+	race := &pathRace{client: c, tls: cfg, results: make(chan pathResult), bestErr: ErrNoPath}
 	headStart := dialStagger
 	if c.config.HeadStart != nil {
 		headStart = max(headStart, c.config.HeadStart())
 	}
 	stagger := time.NewTicker(headStart)
 	defer stagger.Stop()
-	for untried < MaxPaths || running > 0 {
+	for untried := 0; untried < MaxPaths || race.running > 0; {
 		if untried < MaxPaths {
-			start(untried)
+			race.startAttempt(ctx, untried)
 			untried++
 			stagger.Reset(headStart)
 		}
 		select {
-		case r := <-results:
+		case r := <-race.results:
 			if r.err == nil {
 				return r.link, nil
 			}
-			running--
-			if errorRank(r.err) >= errorRank(bestErr) {
-				bestErr = r.err
-			}
-			if !errors.Is(r.err, ErrNoPath) {
-				// Unlike a missing path, a failed one may recover during the round.
-				failed = append(failed, r.attempt)
-			}
+			race.recordFailure(r)
 		case <-stagger.C:
-			if len(failed) > 0 {
-				start(failed[0])
-				failed = failed[1:]
-			}
-			if process == "" && errorRank(bestErr) > rankOptional {
-				c.noteErr(bestErr)
+			race.retryFailed(ctx)
+			if process == "" && errorRank(race.bestErr) > rankOptional {
+				c.noteErr(race.bestErr)
 			}
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%w (%w)", bestErr, ctx.Err())
+			return nil, fmt.Errorf("%w (%w)", race.bestErr, ctx.Err())
 		}
 	}
-	return nil, bestErr
+	return nil, race.bestErr
+}
+
+// A pathRace is the state of one round of dialing.
+type pathRace struct {
+	client  *Client
+	tls     *tls.Config
+	results chan pathResult
+
+	// Only the goroutine of dialFastest accesses the remaining fields.
+	running int
+	failed  []int // retried in turn for as long as another attempt hangs
+	bestErr error // the latest of the highest rank
+}
+
+type pathResult struct {
+	attempt int
+	link    *link
+	err     error
+}
+
+// startAttempt dials a path in the background. ctx ends with the round.
+func (r *pathRace) startAttempt(ctx context.Context, attempt int) {
+	r.running++
+	r.client.wg.Go(func() {
+		l, err := r.client.dialPath(ctx, attempt, r.tls)
+		select {
+		case r.results <- pathResult{attempt: attempt, link: l, err: err}:
+		case <-ctx.Done():
+			if err == nil {
+				l.conn.Close() // another attempt has won, or the round is over
+			}
+		}
+	})
+}
+
+func (r *pathRace) recordFailure(result pathResult) {
+	r.running--
+	if errorRank(result.err) >= errorRank(r.bestErr) {
+		r.bestErr = result.err
+	}
+	if !errors.Is(result.err, ErrNoPath) {
+		// Unlike a missing path, a failed one may recover during the round.
+		r.failed = append(r.failed, result.attempt)
+	}
+}
+
+// retryFailed starts the attempt that failed longest ago, if there is one.
+func (r *pathRace) retryFailed(ctx context.Context) {
+	if len(r.failed) > 0 {
+		r.startAttempt(ctx, r.failed[0])
+		r.failed = r.failed[1:]
+	}
 }
 
 // noteErr makes err available to Err before the round has ended, which takes long if

@@ -146,7 +146,10 @@ func (n *Node) findMux(l *link, hello *carrierv1.Hello) (*mux, error) {
 
 func (n *Node) isSameClient(m *mux, l *link) bool {
 	peer := m.peer.Load()
-	return peer.ID == l.peer && (n.mayResume == nil || n.mayResume(peer.TLS.PeerCertificates[0], l.tls.ConnectionState().PeerCertificates[0]))
+	if peer.ID != l.peer {
+		return false
+	}
+	return n.mayResume == nil || n.mayResume(peer.TLS.PeerCertificates[0], l.tls.ConnectionState().PeerCertificates[0])
 }
 
 // muxOfLocked returns the newest mux of owner that is not absent, or nil.

@@ -83,7 +83,9 @@ func (d *dialer) restoreCause(err error) error {
 	return err
 }
 
-func (d *dialer) interceptUnary(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func (d *dialer) interceptUnary(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
 	return d.restoreCause(invoke(ctx, method, req, reply, cc, opts...))
 }
 

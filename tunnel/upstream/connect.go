@@ -14,7 +14,9 @@ import (
 // Connect starts a Manager.Tunnel stream and performs the [Open] handshake, bounded
 // by handshakeCtx. The stream lasts until it is aborted or ctx is done. On error
 // the stream is already released. With [AllowRedirect], the error may be a [*RedirectError].
-func Connect(ctx, handshakeCtx context.Context, server grpc.ClientConnInterface, si StreamInfo, clientSession string) (*ClientStream, error) {
+func Connect(
+	ctx, handshakeCtx context.Context, server grpc.ClientConnInterface, si StreamInfo, clientSession string,
+) (*ClientStream, error) {
 	ctx, abort := context.WithCancel(ctx)
 	stop := context.AfterFunc(handshakeCtx, abort)
 	stream, err := managersvc.NewManagerClient(server).Tunnel(ctx, grpc.ForceCodecV2(Codec{}))

@@ -39,7 +39,6 @@ func (e *endpoint) connToStream() outcome {
 		emptyDatagram := n == 0 && e.opts.Datagram && err == nil
 		if n > 0 || emptyDatagram {
 			e.idle.touch()
-			full := n == pool.size-1
 			(*b)[0] = byte(CodeNormal)
 			*b = (*b)[:1+n]
 			m.setNormal(mem.NewBuffer(b, pool))
@@ -47,29 +46,34 @@ func (e *endpoint) connToStream() outcome {
 				return outcome{EndStream, serr}
 			}
 			e.opts.Counters.Out.Add(uint64(n))
-			if !e.opts.Datagram {
-				pool = nextPool(pool, n, full)
-			}
+			pool = e.nextPool(pool, n)
 		} else {
 			pool.Put(b)
 		}
-		switch err = e.guard.ReadError(e.conn, err); {
-		case err == nil:
-		case errors.Is(err, io.EOF), e.lingering.Load() && errors.Is(err, os.ErrDeadlineExceeded):
-			if err := e.port.closeSend(); err != nil {
-				return outcome{EndStream, err}
-			}
-			return clean
-		default:
-			return outcome{EndLocal, err}
+		if err := e.guard.ReadError(e.conn, err); err != nil {
+			return e.handleReadError(err)
 		}
 	}
 }
 
+// handleReadError ends connToStream. It half-closes the stream if the connection has no more to say.
+func (e *endpoint) handleReadError(err error) outcome {
+	isEnd := errors.Is(err, io.EOF) || (e.lingering.Load() && errors.Is(err, os.ErrDeadlineExceeded))
+	if !isEnd {
+		return outcome{EndLocal, err}
+	}
+	if err := e.port.closeSend(); err != nil {
+		return outcome{EndStream, err}
+	}
+	return clean
+}
+
 // nextPool chooses the buffer size to use after a read of n bytes.
-func nextPool(p *bufferPool, n int, full bool) *bufferPool {
+func (e *endpoint) nextPool(p *bufferPool, n int) *bufferPool {
 	switch {
-	case full:
+	case e.opts.Datagram:
+		return p
+	case n == p.size-1: // the read has filled all but the byte for the code
 		return bulkBuffers
 	case n <= smallRead:
 		return smallBuffers
@@ -88,45 +92,48 @@ func (e *endpoint) streamToConn() outcome {
 	defer m.release()
 	for {
 		m.release()
-		err := e.port.recv(&m)
-		switch {
-		case errors.Is(err, io.EOF) && closed:
-			return clean // CodeCloseSend has already closed the write side
-		case errors.Is(err, io.EOF):
-			e.closeWrite()
-			return clean
-		case err != nil:
-			return outcome{EndStream, err}
+		if err := e.port.recv(&m); err != nil {
+			return e.handleRecvError(err, closed)
 		}
 		e.idle.touch()
 		if m.payloadLen() == 0 {
 			return outcome{EndMalformed, ErrEmptyPayload}
 		}
-		switch m.code() {
-		case CodeNormal:
-			if closed {
-				return outcome{EndMalformed, errAfterCloseSend}
-			}
+		switch code := m.code(); {
+		case code == CodeNormal && closed:
+			return outcome{EndMalformed, errAfterCloseSend}
+		case code == CodeNormal:
 			_, err := e.guard.Write(func() (int, error) { return 0, e.write(m.appendBody(parts[:0])) })
 			if err != nil && e.opts.Datagram {
 				return outcome{EndLocal, err}
 			}
 			e.reportWriteError(err)
-		case CodeCloseSend:
+		case code == CodeCloseSend:
 			// An opener keeps reading until the server ends the stream.
 			e.closeWrite()
 			if e.side == Server {
 				return clean
 			}
 			closed = true
-		case CodeDisconnect:
+		case code == CodeDisconnect:
 			return outcome{end: EndDisconnected}
-		case CodeDialReject:
+		case code == CodeDialReject:
 			return outcome{end: EndRejected}
 		default:
 			// KeepAlive has reset the idle timer. Newer peers may send unknown codes.
 		}
 	}
+}
+
+// handleRecvError ends streamToConn. closed reports whether CodeCloseSend has already closed the write side.
+func (e *endpoint) handleRecvError(err error, closed bool) outcome {
+	if !errors.Is(err, io.EOF) {
+		return outcome{EndStream, err}
+	}
+	if !closed {
+		e.closeWrite()
+	}
+	return clean
 }
 
 // write writes one body to the local connection.

@@ -66,15 +66,7 @@ type relay struct {
 }
 
 func (r *relay) run(ctx context.Context) RelayStats {
-	for from := range r.ports {
-		r.done[from] = make(chan struct{})
-		go func() {
-			defer close(r.done[from])
-			defer panics.Recover(func(err error) { r.ended <- directionEnd{panicked(err), noSide} })
-			r.ended <- r.forward(relaySide(from))
-		}()
-	}
-
+	r.startDirections()
 	goneA, goneB := r.ports[sideA].clientDone, r.ports[sideB].clientDone
 	truncated := noSide
 	for running := 2; running > 0; {
@@ -106,6 +98,18 @@ func (r *relay) run(ctx context.Context) RelayStats {
 		}
 	}
 	return RelayStats{End: EndClean}
+}
+
+// startDirections starts a goroutine for each direction, which sends its result to r.ended.
+func (r *relay) startDirections() {
+	for from := range r.ports {
+		r.done[from] = make(chan struct{})
+		go func() {
+			defer close(r.done[from])
+			defer panics.Recover(func(err error) { r.ended <- directionEnd{panicked(err), noSide} })
+			r.ended <- r.forward(relaySide(from))
+		}()
+	}
 }
 
 // endedByServer reports whether a send failed because the remote server ended the
@@ -189,7 +193,7 @@ func (r *relay) abortClients(notified [2]bool, timeout time.Duration) {
 
 // forward copies messages in one direction.
 func (r *relay) forward(from relaySide) directionEnd {
-	src, dst := r.ports[from], r.ports[from.other()]
+	src := r.ports[from]
 	var (
 		m      message
 		closed bool
@@ -200,10 +204,7 @@ func (r *relay) forward(from relaySide) directionEnd {
 		err := src.recv(&m)
 		switch {
 		case errors.Is(err, io.EOF):
-			if err := dst.closeSend(); err != nil {
-				return directionEnd{outcome{EndStream, err}, from.other()}
-			}
-			return directionEnd{clean, noSide}
+			return r.closeSend(from.other())
 		case err != nil:
 			return directionEnd{outcome{EndStream, err}, from}
 		}
@@ -211,40 +212,54 @@ func (r *relay) forward(from relaySide) directionEnd {
 		if m.payloadLen() == 0 {
 			return directionEnd{outcome{EndMalformed, ErrEmptyPayload}, from}
 		}
-		code, n := m.code(), m.payloadLen()-1
-		switch {
+		switch code := m.code(); {
 		case code == CodeDisconnect:
-			// abort forwards the Disconnect if dst can still take it.
+			// abort forwards the Disconnect if the other stream can still take it.
 			return directionEnd{outcome{end: EndDisconnected}, from}
 		case code == CodeCloseSend:
-			if err := dst.closeSend(); err != nil {
-				return directionEnd{outcome{EndStream, err}, from.other()}
-			}
 			// Read a client stream until its server ends it. From an opener, this frame
 			// is equivalent to gRPC's CloseSend.
-			closed = true
-			if src.closer == nil {
-				return directionEnd{clean, noSide}
+			if e := r.closeSend(from.other()); e.end != EndClean || src.closer == nil {
+				return e
 			}
+			closed = true
 			continue
 		case code == CodeNormal && closed:
 			return directionEnd{outcome{EndMalformed, errAfterCloseSend}, from}
 		case closed:
-			continue // dst is half-closed
+			continue // the other stream is half-closed
 		}
-		send := dst.send
-		if code == CodeDialReject {
-			send = dst.sendLast
-		}
-		if err := send(&m); err != nil {
-			return directionEnd{outcome{EndStream, err}, from.other()}
-		}
-		r.idle.touch()
-		switch code {
-		case CodeNormal:
-			r.bytes[from].Add(uint64(n))
-		case CodeDialReject:
-			return directionEnd{outcome{end: EndRejected}, from}
+		if e := r.deliver(from, &m); e.end != EndClean {
+			return e
 		}
 	}
+}
+
+// closeSend half-closes the stream of side s.
+func (r *relay) closeSend(s relaySide) directionEnd {
+	if err := r.ports[s].closeSend(); err != nil {
+		return directionEnd{outcome{EndStream, err}, s}
+	}
+	return directionEnd{clean, noSide}
+}
+
+// deliver sends a message from one stream to the other. The result is clean if the direction may continue.
+func (r *relay) deliver(from relaySide, m *message) directionEnd {
+	dst := r.ports[from.other()]
+	code, n := m.code(), m.payloadLen()-1
+	send := dst.send
+	if code == CodeDialReject {
+		send = dst.sendLast
+	}
+	if err := send(m); err != nil {
+		return directionEnd{outcome{EndStream, err}, from.other()}
+	}
+	r.idle.touch()
+	switch code {
+	case CodeNormal:
+		r.bytes[from].Add(uint64(n))
+	case CodeDialReject:
+		return directionEnd{outcome{end: EndRejected}, from}
+	}
+	return directionEnd{clean, noSide}
 }

@@ -102,32 +102,14 @@ func (e *endpoint) run(ctx context.Context) (result outcome) {
 	}()
 
 	gone := e.port.clientDone
-	var inEnded, outEnded, truncated bool
-	writeFailure := clean
-	var stalled <-chan time.Time
-	for running := 2; running > 0; {
+	state := directions{running: 2, writeFailure: clean}
+	for state.running > 0 {
 		o := clean
 		select {
 		case d := <-e.ended:
-			if d.discarding {
-				// The connection may still hold a response. Let connToStream send it.
-				writeFailure, stalled = d.outcome, time.After(tunnel.DrainTimeout)
-				break
-			}
-			running--
-			inEnded, outEnded = inEnded || d.in, outEnded || !d.in
-			switch o = d.outcome; {
-			case d.in && o.end == EndClean:
-				if e.side == Opener {
-					e.linger()
-				}
-			case !d.in && e.side == Opener && o.end == EndStream && errors.Is(o.err, io.EOF):
-				// The server ended the stream. Let the other direction deliver its
-				// remaining data and status.
-				o, truncated = clean, true
-			}
-		case <-stalled:
-			o = writeFailure
+			o = e.handleEnd(&state, d)
+		case <-state.stalled:
+			o = state.writeFailure
 		case <-gone:
 			// The client may disconnect once both sides have half-closed.
 			gone = nil
@@ -141,25 +123,72 @@ func (e *endpoint) run(ctx context.Context) (result outcome) {
 		case <-ctx.Done():
 			o = outcome{EndCanceled, context.Cause(ctx)}
 		}
-		if o.end == EndClean && inEnded && truncated {
-			o = outcome{EndStream, errTruncated}
-		}
-		if o.end == EndClean && outEnded {
-			// The response has been sent, so a write error need not wait any longer.
-			o = writeFailure
-		}
-		// A reset would discard what the application has not received yet.
-		if inEnded && (o.end == EndDisconnected || o.end == EndStream) && !e.opts.Datagram {
-			e.resetAfterData(ctx)
-		}
-		if o.end != EndClean {
-			return e.abort(o, running)
+		if o = state.firstFailure(o); o.end != EndClean {
+			return e.fail(ctx, &state, o)
 		}
 	}
 	// Both directions closed cleanly, so a Close error cannot mean data loss.
 	tunnel.ResetOnClose(e.conn, false)
 	_ = e.conn.Close()
 	return clean
+}
+
+// directions is what run knows about the two directions of an endpoint.
+type directions struct {
+	running           int
+	inEnded, outEnded bool // streamToConn and connToStream
+
+	// Two failures are postponed, so that the other direction can deliver its data first.
+	truncated    bool             // the server ended the stream while connToStream was sending
+	writeFailure outcome          // clean unless a write to the connection has failed
+	stalled      <-chan time.Time // limits the postponement of writeFailure
+}
+
+// handleEnd records the result of a direction. It returns clean unless the endpoint must fail at once.
+func (e *endpoint) handleEnd(state *directions, d endpointEnd) outcome {
+	if d.discarding {
+		// The connection may still hold a response. Let connToStream send it.
+		state.writeFailure, state.stalled = d.outcome, time.After(tunnel.DrainTimeout)
+		return clean
+	}
+	state.running--
+	if d.in {
+		state.inEnded = true
+		if d.end == EndClean && e.side == Opener {
+			e.linger()
+		}
+		return d.outcome
+	}
+	state.outEnded = true
+	if e.side == Opener && d.end == EndStream && errors.Is(d.err, io.EOF) {
+		// The server ended the stream. Let the other direction deliver its remaining data and status.
+		state.truncated = true
+		return clean
+	}
+	return d.outcome
+}
+
+// firstFailure returns o if it is a failure, and otherwise a postponed failure that is now due, if any.
+func (s *directions) firstFailure(o outcome) outcome {
+	switch {
+	case o.end != EndClean:
+		return o
+	case s.inEnded && s.truncated:
+		return outcome{EndStream, errTruncated}
+	case s.outEnded:
+		// The response has been sent, so a write error need not wait any longer.
+		return s.writeFailure
+	}
+	return o
+}
+
+// fail is like abort, but first lets the application receive the data that preceded a failure of the stream.
+func (e *endpoint) fail(ctx context.Context, state *directions, o outcome) outcome {
+	isRemote := o.end == EndDisconnected || o.end == EndStream
+	if state.inEnded && isRemote && !e.opts.Datagram {
+		e.resetAfterData(ctx) // a plain reset would discard what the application has not received yet
+	}
+	return e.abort(o, state.running)
 }
 
 // linger limits how long the local connection stays half-open.
