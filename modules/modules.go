@@ -47,7 +47,8 @@ func List() (all []*modbundle.Manifest, _ error) {
 // Bundle returns the built-in module with the given name.
 func Bundle(name string) (*modbundle.Bundle, error) {
 	if !slices.Contains(Names(), name) {
-		return nil, errs.New(codes.NotFound, "MODULE_NOT_FOUND", "%q is not a file, a directory or a built-in module (%s)", name, strings.Join(Names(), ", "))
+		return nil, errs.New(codes.NotFound, "MODULE_NOT_FOUND",
+			"%q is not a file, a directory or a built-in module (%s)", name, strings.Join(Names(), ", "))
 	}
 	dir, err := fs.Sub(files, name)
 	if err != nil {

@@ -44,7 +44,8 @@ func TestBundles(t *testing.T) {
 				}
 			}
 			for _, p := range m.Programs {
-				portable := p.Attach == modbundle.BTFTracepoint || p.Attach == modbundle.RawTracepoint || p.Attach == modbundle.Perf || p.Attach == modbundle.Iterator || p.IsUprobe()
+				portable := p.Attach == modbundle.BTFTracepoint || p.Attach == modbundle.RawTracepoint ||
+					p.Attach == modbundle.Perf || p.Attach == modbundle.Iterator || p.IsUprobe()
 				replaceable := slices.ContainsFunc(m.Programs, func(other modbundle.Program) bool { return other.FallbackFor == p.Name })
 				if (!portable && !replaceable) || p.Optional {
 					t.Errorf("got %+v, want a required program that needs neither kprobes nor tracefs", p)

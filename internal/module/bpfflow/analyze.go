@@ -76,7 +76,8 @@ func (a *analyzer) run(programs []string) (*Facts, error) {
 			if a.steps > maxSteps {
 				return nil, ErrTooComplex
 			}
-			for _, site := range slices.SortedFunc(maps.Keys(a.emits), func(x, y emitSite) int { return slices.Compare(x.calls[:], y.calls[:]) }) {
+			byCalls := func(x, y emitSite) int { return slices.Compare(x.calls[:], y.calls[:]) }
+			for _, site := range slices.SortedFunc(maps.Keys(a.emits), byCalls) {
 				a.Emits = append(a.Emits, a.emits[site])
 			}
 		}

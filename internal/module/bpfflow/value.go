@@ -223,13 +223,13 @@ func offsetPointer(p, offset value) value {
 // derive returns the provenance of an arithmetic result.
 func derive(code asm.OpCode, dst, src value) Provenance {
 	op, n, p := code.ALUOp(), src.number(), dst.join(src.Provenance)
-	shift := op == asm.LSh || op == asm.RSh || op == asm.ArSh
+	divides := op == asm.Div || op == asm.SDiv
 	const sticky, clocks = Elapsed | Shifted | Counted | Scaled, Time | BootTime
 	switch {
 	case op == asm.RSh && n == 32 && p.Origin == Thread:
 		return Provenance{Origin: Process}
-	case shift && n == 32, op == asm.And && (n == 0xffff || uint32(n) == 0xffffffff):
-		return p // a change of width
+	case changesWidth(op, n):
+		return p
 	case op == asm.Or && p.Origin == String:
 		return p // a copy in two halves
 	case p.Origin&^Counted == 0:
@@ -244,20 +244,29 @@ func derive(code asm.OpCode, dst, src value) Provenance {
 		p.Origin |= Elapsed
 	case op == asm.RSh && len(src.constants()) != 1:
 		p.Origin |= Shifted
-	case (op == asm.RSh || op == asm.ArSh) && p.Origin&(Elapsed|Shifted) == Elapsed:
-		// Compilers merge such a division with other shifts, so its divisor is unknown.
+	case (op == asm.RSh || op == asm.ArSh || op == asm.Mul) && p.Origin&(Elapsed|Shifted) == Elapsed:
+		// Compilers merge a division by shifting with other shifts, so its divisor is unknown.
 		p.Origin |= Scaled
-	case op == asm.Mul && p.Origin&(Elapsed|Shifted) == Elapsed:
-		p.Origin |= Scaled
-	case (op == asm.Div || op == asm.SDiv) && src.Origin&Elapsed != 0:
+	case divides && src.Origin&Elapsed != 0:
 		p.Origin &^= Elapsed // a rate
-	case (op == asm.Div || op == asm.SDiv) && n > 1:
+	case divides && n > 1:
 		p.Divisor = min(max(p.Divisor, 1)*uint64(n), 1<<32)
 		if p.Origin&clocks != 0 {
 			p.Origin |= Elapsed // some programs divide before they subtract
 		}
 	}
 	return Provenance{Origin: p.Origin&sticky | Other, Divisor: p.Divisor}
+}
+
+// changesWidth reports whether op with the operand n only truncates or extends an integer.
+func changesWidth(op asm.ALUOp, n int) bool {
+	switch op {
+	case asm.LSh, asm.RSh, asm.ArSh:
+		return n == 32
+	case asm.And:
+		return n == 0xffff || uint32(n) == 0xffffffff
+	}
+	return false
 }
 
 // fold evaluates an instruction for all combinations of constant operands.

@@ -200,7 +200,12 @@ func (c *converter) convertMembers(e *entry, depth int) (members []btf.Member) {
 			// DWARF 2 counts from the most significant bit of the storage unit.
 			offset += 8*m.number(dwarf.AttrByteSize) - fromTop - bits
 		}
-		members = append(members, btf.Member{Name: m.name(), Type: c.convert(c.typeOf(m), depth), Offset: btf.Bits(offset), BitfieldSize: btf.Bits(bits)})
+		members = append(members, btf.Member{
+			Name:         m.name(),
+			Type:         c.convert(c.typeOf(m), depth),
+			Offset:       btf.Bits(offset),
+			BitfieldSize: btf.Bits(bits),
+		})
 	}
 	return members
 }

@@ -64,7 +64,8 @@ func (m *machine) merge(other *machine) (changed bool) {
 			merged.kind = unset
 		case a.kind == constantString && b.kind == constantString && len(a.strings) < maxFormats:
 			// Each path may have chosen another string, so all candidates are kept.
-			merged = operand{kind: constantString, strings: slices.Compact(slices.Sorted(slices.Values(slices.Concat(a.strings, b.strings))))}
+			candidates := slices.Sorted(slices.Values(slices.Concat(a.strings, b.strings)))
+			merged = operand{kind: constantString, strings: slices.Compact(candidates)}
 		case a.kind == b.kind && a.n == b.n && slices.Equal(a.strings, b.strings):
 			merged = a
 		}
@@ -169,44 +170,70 @@ func findPrints(spec *ebpf.CollectionSpec, insns asm.Instructions) []printCall {
 	if !slices.ContainsFunc(insns, isPrint) {
 		return nil
 	}
-	calls, labels := make(map[int]printCall), make(map[int]*machine) // by index and by raw offset
-	for pass, again := 0, true; again && pass < maxPasses; pass++ {
-		again = false
-		var m *machine // nil after a jump or a return
-		for it := insns.Iterate(); it.Next(); {
-			ins, offset := *it.Ins, int(it.Offset)
-			switch label := labels[offset]; {
-			case ins.Symbol() != "":
-				m = enterFunction(it.Index == 0)
-			case label != nil && m != nil:
-				m.merge(label)
-			case label != nil:
-				m = new(*label)
-			case m == nil:
-				continue
-			}
-			if isPrint(ins) {
-				calls[it.Index] = m.describeCall(it.Index, CallsHelper(ins, asm.FnTraceVprintk))
-			}
-			m.execute(spec, ins)
-			jump := ins.OpCode.JumpOp()
-			if ins.OpCode.Class().IsJump() && jump != asm.Call && jump != asm.Exit {
-				target := offset + 1 + int(ins.Offset)
-				if jump == asm.Ja && ins.OpCode.Class() == asm.Jump32Class {
-					target = offset + 1 + int(ins.Constant)
-				}
-				changed := labels[target] == nil || labels[target].merge(m)
-				if labels[target] == nil {
-					labels[target] = new(*m)
-				}
-				again = again || (changed && target <= offset)
-			}
-			if jump == asm.Ja || jump == asm.Exit {
-				m = nil
-			}
+	f := printFinder{spec: spec, calls: make(map[int]printCall), labels: make(map[int]*machine)}
+	for range maxPasses {
+		if !f.runPass(insns) {
+			break
 		}
 	}
-	return slices.SortedFunc(maps.Values(calls), func(a, b printCall) int { return a.index - b.index })
+	return slices.SortedFunc(maps.Values(f.calls), func(a, b printCall) int { return a.index - b.index })
+}
+
+// A printFinder holds what the passes over one program have found.
+type printFinder struct {
+	spec   *ebpf.CollectionSpec
+	calls  map[int]printCall // by index
+	labels map[int]*machine  // the state at each target of a jump, by raw offset
+}
+
+// runPass executes the instructions in order, and reports whether a loop needs another pass.
+func (f *printFinder) runPass(insns asm.Instructions) (again bool) {
+	var m *machine // nil after a jump or a return
+	for it := insns.Iterate(); it.Next(); {
+		ins, offset := *it.Ins, int(it.Offset)
+		switch label := f.labels[offset]; {
+		case ins.Symbol() != "":
+			m = enterFunction(it.Index == 0)
+		case label != nil && m != nil:
+			m.merge(label)
+		case label != nil:
+			m = new(*label)
+		case m == nil:
+			continue // no known path leads here
+		}
+		if isPrint(ins) {
+			f.calls[it.Index] = m.describeCall(it.Index, CallsHelper(ins, asm.FnTraceVprintk))
+		}
+		m.execute(f.spec, ins)
+		if target, ok := branchTarget(ins, offset); ok {
+			changed := f.mergeLabel(target, m)
+			again = again || (changed && target <= offset)
+		}
+		if jump := ins.OpCode.JumpOp(); jump == asm.Ja || jump == asm.Exit {
+			m = nil
+		}
+	}
+	return again
+}
+
+// mergeLabel adds m to the state at the raw offset target, and reports whether that has changed.
+func (f *printFinder) mergeLabel(target int, m *machine) bool {
+	if label := f.labels[target]; label != nil {
+		return label.merge(m)
+	}
+	f.labels[target] = new(*m)
+	return true
+}
+
+// branchTarget returns the raw offset to which the instruction at offset may jump. Calls and exits have none.
+func branchTarget(ins asm.Instruction, offset int) (target int, ok bool) {
+	switch jump := ins.OpCode.JumpOp(); {
+	case !ins.OpCode.Class().IsJump(), jump == asm.Call, jump == asm.Exit:
+		return 0, false
+	case jump == asm.Ja && ins.OpCode.Class() == asm.Jump32Class:
+		return offset + 1 + int(ins.Constant), true // a long jump
+	}
+	return offset + 1 + int(ins.Offset), true
 }
 
 func enterFunction(isProgram bool) *machine {

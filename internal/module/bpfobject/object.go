@@ -237,7 +237,8 @@ func Architecture(object []byte) string {
 		return ""
 	}
 	var registers *btf.Struct
-	probes := slices.ContainsFunc(slices.Collect(maps.Values(spec.Programs)), func(p *ebpf.ProgramSpec) bool { return p.Type == ebpf.Kprobe })
+	isProbe := func(p *ebpf.ProgramSpec) bool { return p.Type == ebpf.Kprobe }
+	probes := slices.ContainsFunc(slices.Collect(maps.Values(spec.Programs)), isProbe)
 	switch {
 	case !probes:
 		return ""

@@ -67,7 +67,12 @@ func redirectPrints(spec *ebpf.CollectionSpec) {
 			body := slices.Concat(asm.Instructions{source}, call.collectArguments(count), emitPrint(prog.Type))
 			redirectCall(prog, call.index, function, body)
 			hasProcess = hasProcess || slices.Contains(processTypes, prog.Type)
-			spec.Maps[PrintMap] = &ebpf.MapSpec{Name: PrintMap, Type: ebpf.RingBuf, MaxEntries: printMapSize, Value: describePrint(hasProcess)}
+			spec.Maps[PrintMap] = &ebpf.MapSpec{
+				Name:       PrintMap,
+				Type:       ebpf.RingBuf,
+				MaxEntries: printMapSize,
+				Value:      describePrint(hasProcess),
+			}
 		}
 	}
 	if formats == nil {

@@ -45,27 +45,30 @@ func Build(ctx context.Context, path string, o Options) (*modbundle.Bundle, erro
 	if !info.IsDir() {
 		dir, file = filepath.Dir(path), filepath.Base(path)
 	}
-	return withBuilder(dir, o, func(b *builder) (*modbundle.Bundle, error) {
-		if file == "" {
-			if file, err = b.findSource(); err != nil {
-				return nil, err
-			}
-		}
-		if file == "" && !b.hasFile(modbundle.ObjectFile("*")) {
-			file = b.findTricorder()
-		}
-		if filepath.Ext(file) == ".json" {
-			return b.buildTricorder(ctx, file)
-		}
-		if o.SourceOnly {
-			return nil, errs.Errorf(codes.InvalidArgument, "--source-only applies only to Tricorder modules")
-		}
-		p, err := b.compileParts(ctx, file)
-		if err != nil {
+	return withBuilder(dir, o, func(b *builder) (*modbundle.Bundle, error) { return b.buildBundle(ctx, file, o) })
+}
+
+// buildBundle builds the module whose main file has the given name. If that is empty, it searches the directory.
+func (b *builder) buildBundle(ctx context.Context, file string, o Options) (_ *modbundle.Bundle, err error) {
+	if file == "" {
+		if file, err = b.findSource(); err != nil {
 			return nil, err
 		}
-		return p.assemble(o)
-	})
+	}
+	if file == "" && !b.hasFile(modbundle.ObjectFile("*")) {
+		file = b.findTricorder()
+	}
+	if filepath.Ext(file) == ".json" {
+		return b.buildTricorder(ctx, file)
+	}
+	if o.SourceOnly {
+		return nil, errs.Errorf(codes.InvalidArgument, "--source-only applies only to Tricorder modules")
+	}
+	p, err := b.compileParts(ctx, file)
+	if err != nil {
+		return nil, err
+	}
+	return p.assemble(o)
 }
 
 // Objects compiles an eBPF C source and returns its objects, without DWARF, by

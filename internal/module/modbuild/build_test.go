@@ -117,7 +117,8 @@ func TestLibbpfSource(t *testing.T) {
 	var warnings string
 	b := mustBuild(t, dir+"/first_arg.bpf.c", Options{Include: []string{include}, Define: []string{"FIELD=code"}, Warn: func(text string) { warnings += text }})
 	wantColumns(t, b, "code:int")
-	if b.Manifest.Name != "first-arg" || b.Objects[modbundle.AnyArchitecture] != nil || !strings.Contains(warnings, "harmless") || !strings.Contains(warnings, "will not run on") {
+	if b.Manifest.Name != "first-arg" || b.Objects[modbundle.AnyArchitecture] != nil ||
+		!strings.Contains(warnings, "harmless") || !strings.Contains(warnings, "will not run on") {
 		t.Errorf("module %s has the warnings %q, want first-arg for one architecture and two warnings", b.Manifest.Name, warnings)
 	}
 	_, err := Build(t.Context(), dir, Options{})

@@ -87,7 +87,9 @@ func (b *builder) warn(text string) {
 
 // commonFlags returns clang's options for both eBPF programs and guests.
 func (b *builder) commonFlags() []string {
-	flags := []string{"-O2", "-g", "-fno-crash-diagnostics", "-fdebug-compilation-dir", ".", "-ffile-prefix-map=" + b.temp + "=trivet", "-I."}
+	flags := []string{
+		"-O2", "-g", "-fno-crash-diagnostics", "-fdebug-compilation-dir", ".", "-ffile-prefix-map=" + b.temp + "=trivet", "-I.",
+	}
 	for i, dir := range b.Include {
 		flags = append(flags, "-I", dir, fmt.Sprintf("-ffile-prefix-map=%s=include%d", dir, i))
 	}

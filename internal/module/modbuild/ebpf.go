@@ -105,7 +105,8 @@ var systemHeaders = map[string]string{
 	"asm/swab.h":        "",
 	"asm/types.h":       "#include <asm-generic/types.h>",
 	// Some distributions keep the local system call numbers in /usr/include/asm.
-	"asm/unistd.h": "#ifdef TRIVET_CROSS_COMPILING\n#error system call numbers differ between architectures\n#endif\n#include_next <asm/unistd.h>",
+	"asm/unistd.h": "#ifdef TRIVET_CROSS_COMPILING\n#error system call numbers differ between architectures\n" +
+		"#endif\n#include_next <asm/unistd.h>",
 }
 
 // kernelBTF describes the types of the running kernel.
@@ -120,7 +121,8 @@ func (b *builder) generateVmlinux(ctx context.Context) error {
 		return errs.Errorf(codes.FailedPrecondition, "generate vmlinux.h: %w", err).
 			WithHint("run `bpftool btf dump file %s format c > vmlinux.h` on a node and copy the file next to the source", kernelBTF)
 	}
-	bpftool, err := findTool("BPFTOOL", "to generate vmlinux.h, install bpftool (Debian: apt install bpftool)", "bpftool", "/usr/sbin/bpftool")
+	bpftool, err := findTool("BPFTOOL", "to generate vmlinux.h, install bpftool (Debian: apt install bpftool)",
+		"bpftool", "/usr/sbin/bpftool")
 	if err != nil {
 		return err
 	}

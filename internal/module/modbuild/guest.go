@@ -143,7 +143,8 @@ func (g *guest) checkEvent(object []byte) error {
 			continue
 		}
 		return errs.Errorf(codes.InvalidArgument,
-			"the guest reads the event field %s as %d bytes at offset %d, which does not match struct event in the eBPF program", got.Name, size, got.Offset.Bytes()).
+			"the guest reads the event field %s as %d bytes at offset %d, which does not match struct event in the eBPF program",
+			got.Name, size, got.Offset.Bytes()).
 			WithHint("declare the same fields in the same order, with fixed-size types; start the names of padding with _")
 	}
 	return nil

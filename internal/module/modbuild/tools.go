@@ -98,11 +98,13 @@ func firstError(diagnostics string) string {
 // hintFor returns advice for diagnostics that indicate an incomplete installation.
 func hintFor(diagnostics string) string {
 	for _, h := range []struct{ symptom, hint string }{
-		{"error: 'bpf/", "install libbpf's headers (Debian: apt install libbpf-dev; Fedora: dnf install libbpf-devel), or add their directory with -I"},
+		{"error: 'bpf/", "install libbpf's headers (Debian: apt install libbpf-dev; Fedora: dnf install libbpf-devel), " +
+			"or add their directory with -I"},
 		{"error: 'linux/", uapiHint},
 		{"error: 'asm", uapiHint},
 		{"' file not found", "add the header's directory with -I"},
-		{"undeclared identifier 'bpf_", "the source needs a newer libbpf, or a vmlinux.h that declares kernel functions (bpftool 7.5); add their directories with -I"},
+		{"undeclared identifier 'bpf_", "the source needs a newer libbpf, " +
+			"or a vmlinux.h that declares kernel functions (bpftool 7.5); add their directories with -I"},
 		{"signed division", "eBPF divides only unsigned numbers; cast the operands"},
 		{`"wasm-ld`, "install the WebAssembly linker (Debian: apt install lld)"},
 		{"No available targets", "this clang lacks the target; install LLVM's clang (macOS: brew install llvm) and set CLANG to its path"},

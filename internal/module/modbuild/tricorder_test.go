@@ -24,13 +24,15 @@ func writeTricorder(t *testing.T, probe, code string) string {
 func TestTricorderBundleServesBothAgents(t *testing.T) {
 	t.Parallel()
 	for probe, code := range map[string]string{
-		"UPROBE": "#if 0\nBPF_QUEUE(q);\n#endif\nint f(struct pt_regs *ctx, void (*g)(int, int), char *s) { h.increment((u64)s, PT_REGS_PARM6(ctx)); return 0; }",
-		"XDP":    "int f(struct xdp_md *ctx) { char *p = (char *)(long)ctx->data; return p < (char *)(long)ctx->data_end && *p; }",
+		"UPROBE": "#if 0\nBPF_QUEUE(q);\n#endif\n" +
+			"int f(struct pt_regs *ctx, void (*g)(int, int), char *s) { h.increment((u64)s, PT_REGS_PARM6(ctx)); return 0; }",
+		"XDP": "int f(struct xdp_md *ctx) { char *p = (char *)(long)ctx->data; return p < (char *)(long)ctx->data_end && *p; }",
 	} {
 		dir := writeTricorder(t, probe, code)
 		b, source := mustBuild(t, dir, Options{Overrides: modinfer.Overrides{Privileged: true}}), mustBuild(t, dir+"/module.json", Options{SourceOnly: true})
 		wantColumns(t, b, "event_time:int data:json")
-		if b.Object("amd64") == nil || b.Object("arm64") == nil || string(b.Guest()) != wasmHeader || string(b.Tricorder) != string(source.Tricorder) || len(source.Objects) > 0 {
+		if b.Object("amd64") == nil || b.Object("arm64") == nil || string(b.Guest()) != wasmHeader ||
+			string(b.Tricorder) != string(source.Tricorder) || len(source.Objects) > 0 {
 			t.Errorf("%s: want objects for both architectures, and the unchanged source and guest", probe)
 		}
 	}

@@ -158,33 +158,8 @@ func open(raw []byte) (b *Bundle, err error) {
 		return nil, fmt.Errorf("bundle has %d bytes, at most %d are allowed", len(raw), MaxSize)
 	}
 	b = &Bundle{Objects: make(map[string][]byte)}
-	src := bytes.NewReader(raw)
-	r := tar.NewReader(src)
-	for last := ""; ; {
-		h, err := r.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			return nil, fmt.Errorf("corrupt or truncated archive: %w", err)
-		}
-		if h.Name <= last {
-			return nil, fmt.Errorf("file %q is duplicated or out of order", h.Name)
-		}
-		last = h.Name
-		set, limit, err := b.fileSetter(h.Name)
-		if err != nil {
-			return nil, err
-		}
-		if h.Typeflag != tar.TypeReg || h.Size == 0 || h.Size > limit {
-			return nil, fmt.Errorf("%s has %d bytes; want a file with 1 to %d", h.Name, h.Size, limit)
-		}
-		// The reader is now positioned at the start of the file's content.
-		start := len(raw) - src.Len()
-		if h.Size > int64(src.Len()) {
-			return nil, fmt.Errorf("file %s is truncated", h.Name)
-		}
-		set(raw[start : start+int(h.Size)])
+	if err := b.readFiles(raw); err != nil {
+		return nil, err
 	}
 	if b.Tricorder != nil {
 		if err := b.checkTricorder(); err != nil {
@@ -200,6 +175,38 @@ func open(raw []byte) (b *Bundle, err error) {
 		return nil, errors.New("archive is not in canonical form")
 	}
 	return b, nil
+}
+
+// readFiles sets the files of b from the archive raw. They share its memory.
+func (b *Bundle) readFiles(raw []byte) error {
+	src := bytes.NewReader(raw)
+	r := tar.NewReader(src)
+	for last := ""; ; {
+		h, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("corrupt or truncated archive: %w", err)
+		}
+		if h.Name <= last {
+			return fmt.Errorf("file %q is duplicated or out of order", h.Name)
+		}
+		last = h.Name
+		set, limit, err := b.fileSetter(h.Name)
+		if err != nil {
+			return err
+		}
+		if h.Typeflag != tar.TypeReg || h.Size == 0 || h.Size > limit {
+			return fmt.Errorf("%s has %d bytes; want a file with 1 to %d", h.Name, h.Size, limit)
+		}
+		// The reader is now positioned at the start of the file's content.
+		start := len(raw) - src.Len()
+		if h.Size > int64(src.Len()) {
+			return fmt.Errorf("file %s is truncated", h.Name)
+		}
+		set(raw[start : start+int(h.Size)])
+	}
 }
 
 func (b *Bundle) manifest() (*Manifest, error) {

@@ -143,7 +143,8 @@ wasmPages: 100000
 		t.Fatal("Pack() accepted an invalid manifest")
 	}
 	for _, want := range []string{
-		"Exec Snoop", "target: required for attach type tracepoint", "duplicate", "privileged", "binary", "hertz", "telepathy", "drop table", `"int"`, "text[0]", "PID", "wasmPages",
+		"Exec Snoop", "target: required for attach type tracepoint", "duplicate", "privileged", "binary", "hertz",
+		"telepathy", "drop table", `"int"`, "text[0]", "PID", "wasmPages",
 		"set field: trivet_row", "set field: Trivet_Store", "set field: NODE",
 	} {
 		if !strings.Contains(err.Error(), want) {

@@ -163,22 +163,28 @@ func (m *Manifest) Schema() rowset.Columns {
 			c.Unit = fmt.Sprintf("%dHz", m.Programs[0].Hertz) // gives profiles their period
 		}
 		first := len(schema)
-		switch {
-		case c.Hidden || c.IsEventTime():
-			// The event's time is already the first column.
-		case c.IsHistogram():
-			schema = append(schema,
-				rowset.Column{Name: "low", Type: rowset.Uint, Role: rowset.RoleLow, Unit: c.Unit},
-				rowset.Column{Name: "high", Type: rowset.Uint, Role: rowset.RoleHigh, Unit: c.Unit})
-			if !c.Key {
-				schema = append(schema, rowset.Column{Name: "count", Type: rowset.Uint, Role: rowset.RoleCount})
-			}
-		default:
-			schema = append(schema, c.describe(schema))
-		}
+		schema = c.appendTo(schema)
 		for j := first; j < len(schema); j++ {
 			schema[j].Observable = m.Observable && !c.Private
 		}
+	}
+	return schema
+}
+
+// appendTo appends the columns that c becomes in a row.
+func (c Column) appendTo(schema rowset.Columns) rowset.Columns {
+	switch {
+	case c.Hidden || c.IsEventTime():
+		// The event's time is already the first column.
+	case c.IsHistogram():
+		schema = append(schema,
+			rowset.Column{Name: "low", Type: rowset.Uint, Role: rowset.RoleLow, Unit: c.Unit},
+			rowset.Column{Name: "high", Type: rowset.Uint, Role: rowset.RoleHigh, Unit: c.Unit})
+		if !c.Key {
+			schema = append(schema, rowset.Column{Name: "count", Type: rowset.Uint, Role: rowset.RoleCount})
+		}
+	default:
+		schema = append(schema, c.describe(schema))
 	}
 	return schema
 }
@@ -261,9 +267,11 @@ func (m *Manifest) validateColumns() error {
 	schema := m.Schema()
 	for i, c := range schema {
 		p.require(schema.Index(c.Name) == i || IsReserved(c.Name), "columns: duplicate name %s", c.Name)
-		p.require(c.Role == "" || c.Role == rowset.RoleKey || schema.IndexRole(c.Role) == i, "columns: more than one has the role %s", c.Role)
+		p.require(c.Role == "" || c.Role == rowset.RoleKey || schema.IndexRole(c.Role) == i,
+			"columns: more than one has the role %s", c.Role)
 	}
-	p.require(schema.IndexRole(rowset.RoleLow) < 0 || schema.IndexRole(rowset.RoleCount) >= 0, "columns: a histogram key requires a column with the role count")
+	p.require(schema.IndexRole(rowset.RoleLow) < 0 || schema.IndexRole(rowset.RoleCount) >= 0,
+		"columns: a histogram key requires a column with the role count")
 	if len(p) == 0 && m.Framing != Variable {
 		// Offsets needs valid types, and records of variable length have no size to compare with.
 		offsets, size := m.Offsets()
@@ -286,11 +294,22 @@ func (c Column) validate() (p problems) {
 		fits := c.Bits > 0 && c.Bits <= 8*size && c.Shift >= 0 && c.Shift <= 64-c.Bits
 		p.require(fits && (integer || c.Type == "bool"), "bits and shift: want a part of an integer within 64 bits")
 	}
+	p = append(p, c.validateRole()...)
+	p = append(p, c.validateNames()...)
+	if c.NullIf != "" {
+		_, err := ParseInteger(string(c.NullIf))
+		p.require(err == nil && c.Type.Logical().Numeric(), "nullIf: want an integer, on a numeric column")
+	}
+	p.require((c.Type == KernelStackID || c.Type == UserStackID) == (c.Stacks != ""), "stacks: required for stack IDs, and only for them")
+	return p
+}
+
+func (c Column) validateRole() (p problems) {
 	switch c.Role {
 	case "", RoleNone:
 	case rowset.RolePID, rowset.RoleCgroup, rowset.RoleCount:
 		// An enum would make the column text.
-		p.require(integer && !c.HasNames(), "role %s requires an integer", c.Role)
+		p.require(c.Type.IsInteger() && !c.HasNames(), "role %s requires an integer", c.Role)
 	case rowset.RolePeerAddress:
 		// The names of the peer would tell observers the address.
 		p.require(c.Type.Logical() == rowset.IP && !c.Private, "role %s requires an IP address that is not private", c.Role)
@@ -299,18 +318,18 @@ func (c Column) validate() (p problems) {
 	default:
 		p.require(false, "role %q: want pid, cgroup, count, peerAddress, peerPort or none", c.Role)
 	}
-	p.require(!c.HasNames() || integer, "enum requires an integer")
+	return p
+}
+
+// validateNames checks the settings that give names to numbers.
+func (c Column) validateNames() (p problems) {
+	p.require(!c.HasNames() || c.Type.IsInteger(), "enum requires an integer")
 	p.require(c.Names == "" || c.Names.isValid(), "names %q: want errno, signal, syscall, openFlags or enum:NAME", c.Names)
 	p.require(!c.Flags || c.HasNames(), "flags requires enum or names")
 	for number := range c.Enum {
 		_, err := ParseInteger(number)
 		p.require(err == nil, "enum: %q is not an integer", number)
 	}
-	if c.NullIf != "" {
-		_, err := ParseInteger(string(c.NullIf))
-		p.require(err == nil && c.Type.Logical().Numeric(), "nullIf: want an integer, on a numeric column")
-	}
-	p.require((c.Type == KernelStackID || c.Type == UserStackID) == (c.Stacks != ""), "stacks: required for stack IDs, and only for them")
 	return p
 }
 
@@ -327,7 +346,8 @@ func (m *Manifest) validateReferences(c Column) (p problems) {
 	p.require(c.Type.StackRole() != rowset.RoleUserStack || m.PIDIndex() >= 0, "a user stack requires a %s column", PIDColumn)
 	needsPoll := c.Key || c.Aggregate != "" || c.IsHistogram()
 	p.require(m.Poll != nil || !needsPoll, "key, aggregate and histogram require poll")
-	p.require(slices.Contains([]Aggregate{"", Counter, Gauge, Max, Min}, c.Aggregate), "aggregate %q: want counter, gauge, max or min", c.Aggregate)
+	p.require(slices.Contains([]Aggregate{"", Counter, Gauge, Max, Min}, c.Aggregate),
+		"aggregate %q: want counter, gauge, max or min", c.Aggregate)
 	summable := !c.Key && (c.Type.IsInteger() || c.Type == "duration" || Type(elem).IsInteger())
 	p.require(c.Aggregate == "" || summable, "aggregate requires integers in the value")
 	return p

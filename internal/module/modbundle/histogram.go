@@ -49,7 +49,8 @@ func (c Column) Bucket(n uint64) (low, high uint64) {
 
 func (c Column) validateHistogram() (p problems) {
 	if !c.IsHistogram() {
-		p.require(c.Histogram == "" || c.Histogram == NoScale, "histogram %q: want log2, bitLength, linear, exp2, exp2zero or none", c.Histogram)
+		p.require(c.Histogram == "" || c.Histogram == NoScale,
+			"histogram %q: want log2, bitLength, linear, exp2, exp2zero or none", c.Histogram)
 		p.require(c.Step == 0, "step requires a histogram")
 		return p
 	}

@@ -206,8 +206,10 @@ const maxName = 63
 // Validate returns an error that lists every problem in the manifest.
 func (m *Manifest) Validate() error {
 	var p problems
-	p.require(IsModuleName(m.Name), "name %q: want lowercase letters and digits separated by single dashes, at most %d characters", m.Name, maxName)
-	p.require(m.Version != "" && len(m.Version) <= maxName && isVisibleASCII(m.Version), "version %q: want a short string without spaces, such as 1.0.0", m.Version)
+	p.require(IsModuleName(m.Name),
+		"name %q: want lowercase letters and digits separated by single dashes, at most %d characters", m.Name, maxName)
+	p.require(m.Version != "" && len(m.Version) <= maxName && isVisibleASCII(m.Version),
+		"version %q: want a short string without spaces, such as 1.0.0", m.Version)
 	p.require(len(m.Description) <= maxText, "description: longer than %d bytes", maxText)
 	hasLongCaveat := slices.ContainsFunc(m.Caveats, func(text string) bool { return len(text) > maxText })
 	p.require(len(m.Caveats) <= MaxCaveats && !hasLongCaveat, "caveats: want at most %d of at most %d bytes", MaxCaveats, maxText)
@@ -217,7 +219,8 @@ func (m *Manifest) Validate() error {
 		err := prog.validate(m.Privileged)
 		p.require(err == nil, "programs[%d]: %w", i, err)
 		p.require(!slices.ContainsFunc(m.Programs[:i], prog.duplicates), "programs[%d]: duplicate attachment of %s", i, prog.Name)
-		p.require(prog.FallbackFor == "" || seen[prog.FallbackFor], "programs[%d]: fallbackFor: %s is not an earlier program", i, prog.FallbackFor)
+		p.require(prog.FallbackFor == "" || seen[prog.FallbackFor],
+			"programs[%d]: fallbackFor: %s is not an earlier program", i, prog.FallbackFor)
 		seen[prog.Name] = true
 	}
 	p.require(m.Budget.CPU >= 0, "budget: cpu (%d) must not be negative", m.Budget.CPU)
@@ -254,12 +257,14 @@ func (p *Program) validate(privileged bool) error {
 	}
 	found.require(identifier.MatchString(p.Name), "invalid function name %q", p.Name)
 	check("target", need.target, p.Target != "", p.hasValidTarget())
-	found.require(!p.IsUprobe() || !strings.Contains(p.Target, "::"), "target: give the mangled name of %s, as nm prints it without -C", p.Target)
+	found.require(!p.IsUprobe() || !strings.Contains(p.Target, "::"),
+		"target: give the mangled name of %s, as nm prints it without -C", p.Target)
 	if p.IsNetwork() {
 		_, err := path.Match(p.Target, "")
 		found.require(err == nil, "target: %w", err)
 	}
-	check("binary", need.binary, p.Binary != "", isPathSafe(p.Binary) && (strings.HasPrefix(p.Binary, "/") || !strings.Contains(p.Binary, "/")))
+	isAbsoluteOrName := strings.HasPrefix(p.Binary, "/") || !strings.Contains(p.Binary, "/")
+	check("binary", need.binary, p.Binary != "", isPathSafe(p.Binary) && isAbsoluteOrName)
 	// A perf program has either a frequency or a period.
 	check("hertz", need.hertz && p.Period == 0, p.Hertz != 0, p.Hertz >= 0 && p.Hertz <= MaxHertz)
 	if p.Period != 0 {

@@ -85,7 +85,8 @@ func (m Metric) Validate(columns rowset.Columns) error {
 		p.require(i >= 0 && columns[i].Type.Numeric() && columns[i].Type != rowset.Time, "value %q: want a numeric column", m.Value)
 	} else if m.Type == MetricHistogram {
 		// Without a value, each row must itself be a bucket with bounds.
-		p.require(columns.IndexRole(rowset.RoleLow) >= 0 && columns.IndexRole(rowset.RoleHigh) >= 0, "value: required, because the rows are not histogram buckets")
+		p.require(columns.IndexRole(rowset.RoleLow) >= 0 && columns.IndexRole(rowset.RoleHigh) >= 0,
+			"value: required, because the rows are not histogram buckets")
 	}
 	p.require(len(m.Buckets) == 0 || m.Type == MetricHistogram, "buckets: allowed only for a histogram")
 	p.require(len(m.Buckets) <= MaxBuckets, "buckets: want at most %d", MaxBuckets)

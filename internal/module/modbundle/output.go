@@ -111,10 +111,12 @@ func (m *Manifest) validateOutput() error {
 			"decoder: cannot be combined with poll, wasmFunction, struct, framing or sample")
 	}
 	if m.Poll == nil {
-		p.require(!slices.ContainsFunc(m.EventSources(), func(name string) bool { return !isIdentifier(name) }), "events %q: want the name of a ring buffer, a perf event array or an iterator", m.Events)
+		hasInvalidName := slices.ContainsFunc(m.EventSources(), func(name string) bool { return !isIdentifier(name) })
+		p.require(!hasInvalidName, "events %q: want the name of a ring buffer, a perf event array or an iterator", m.Events)
 		return errors.Join(p...)
 	}
-	p.require(m.Events == "" && m.Struct == "" && m.Framing == "" && !m.Sample, "poll: cannot be combined with events, struct, framing or sample")
+	p.require(m.Events == "" && m.Struct == "" && m.Framing == "" && !m.Sample,
+		"poll: cannot be combined with events, struct, framing or sample")
 	p.require((m.Poll.Map == "") != (len(m.Poll.Variables) == 0), "poll: want either map or variables")
 	p.require(m.Poll.Elements == 0 || (m.Poll.Elements > 0 && m.Poll.Map == ""), "poll.elements: want a positive number, with variables")
 	p.require(m.Poll.Interval() >= minPollInterval, "poll.every: must be at least %s", minPollInterval)

@@ -35,7 +35,8 @@ func Verify(trusted []ed25519.PublicKey, d Digest, signature []byte) (ed25519.Pu
 		problem = "is not signed"
 	}
 	return nil, errs.Errorf(codes.PermissionDenied, "bundle %s %s", d, problem).
-		WithHint("run `trivet module build MODULE --key-file KEY` with a key listed under modules.trust in the server and node configuration; " +
+		WithHint("run `trivet module build MODULE --key-file KEY` " +
+			"with a key listed under modules.trust in the server and node configuration; " +
 			"on Kubernetes, the keys are the chart value modules.trustedKeys")
 }
 

@@ -89,7 +89,8 @@ func (b *Bundle) tricorderManifest() (*Manifest, error) {
 	name := b.TricorderModule().GetName()
 	m := &Manifest{Name: strings.ReplaceAll(strings.ToLower(name), "_", "-"), Version: tricorderVersion}
 	if !IsModuleName(m.Name) {
-		return nil, fmt.Errorf("invalid module name %q: want letters and digits separated by single underscores or dashes, at most %d characters", name, maxName)
+		return nil, fmt.Errorf("invalid module name %q: "+
+			"want letters and digits separated by single underscores or dashes, at most %d characters", name, maxName)
 	}
 	return m, nil
 }

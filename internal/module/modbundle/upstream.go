@@ -27,7 +27,9 @@ var sqlName = regexp.MustCompile(`^[A-Za-z_][\w$]{0,62}$`)
 
 // upstreamExports are the guest's functions that an upstream agent calls for each event, besides
 // the module's own.
-var upstreamExports = []string{"malloc_input_buf", "get_input_buf", "get_input_buf_cap", "set_input_buf_len", "get_output_buf", "get_output_buf_len"}
+var upstreamExports = []string{
+	"malloc_input_buf", "get_input_buf", "get_input_buf_cap", "set_input_buf_len", "get_output_buf", "get_output_buf_len",
+}
 
 // UpstreamModule returns the module that upstream Tricorder agents receive. Its output schema
 // has a table name and exactly one field, both in lowercase.
@@ -70,21 +72,28 @@ func checkUpstreamProgram(p *moduleebpf.Program) error {
 		return errors.New("need at least one of ebpf.probes")
 	}
 	for _, probe := range p.GetProbes() {
-		switch kind := probe.GetType(); kind {
-		case moduleebpf.ProbeSpec_KPROBE, moduleebpf.ProbeSpec_SYSCALL_PROBE, moduleebpf.ProbeSpec_UPROBE:
-			if probe.GetEntry() == "" && probe.GetReturn() == "" {
-				return fmt.Errorf("need an entry or return function for a %s", kind)
-			}
-		case moduleebpf.ProbeSpec_TRACEPOINT, moduleebpf.ProbeSpec_SAMPLE_PROBE:
-			if probe.GetEntry() == "" {
-				return fmt.Errorf("need an entry function for a %s", kind)
-			}
-			if kind == moduleebpf.ProbeSpec_SAMPLE_PROBE && probe.GetSamplePeriodNanos() <= 0 {
-				return fmt.Errorf("need sample_period_nanos for a %s", kind)
-			}
-		default:
-			return fmt.Errorf("cannot attach %s probes", kind)
+		if err := checkUpstreamProbe(probe); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+func checkUpstreamProbe(probe *moduleebpf.ProbeSpec) error {
+	switch kind := probe.GetType(); kind {
+	case moduleebpf.ProbeSpec_KPROBE, moduleebpf.ProbeSpec_SYSCALL_PROBE, moduleebpf.ProbeSpec_UPROBE:
+		if probe.GetEntry() == "" && probe.GetReturn() == "" {
+			return fmt.Errorf("need an entry or return function for a %s", kind)
+		}
+	case moduleebpf.ProbeSpec_TRACEPOINT, moduleebpf.ProbeSpec_SAMPLE_PROBE:
+		if probe.GetEntry() == "" {
+			return fmt.Errorf("need an entry function for a %s", kind)
+		}
+		if kind == moduleebpf.ProbeSpec_SAMPLE_PROBE && probe.GetSamplePeriodNanos() <= 0 {
+			return fmt.Errorf("need sample_period_nanos for a %s", kind)
+		}
+	default:
+		return fmt.Errorf("cannot attach %s probes", kind)
 	}
 	return nil
 }
@@ -122,7 +131,8 @@ func checkUpstreamOutput(m *module.Module) error {
 	}
 	for _, name := range []string{field.GetName(), cmp.Or(schema.GetName(), field.GetName())} {
 		if !sqlName.MatchString(name) {
-			return fmt.Errorf("need names of at most %d letters, digits and underscores in wasm.output_schema, not %.100q", maxSQLName, name)
+			return fmt.Errorf("need names of at most %d letters, digits and underscores in wasm.output_schema, not %.100q",
+				maxSQLName, name)
 		}
 	}
 	return nil

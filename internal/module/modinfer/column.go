@@ -76,7 +76,9 @@ func (r *resolver) countElements(v bpfobject.Variable) int {
 	}
 	_, integers := btf.UnderlyingType(array.Type).(*btf.Int)
 	cell, _ := r.facts.Value(v.Section).Summarize(v.Offset, len(v.Value))
-	declared := slices.ContainsFunc(r.m.Columns, func(c modbundle.Column) bool { return c.IsHistogram() && cmp.Or(c.Field, c.Name) == v.Name })
+	declared := slices.ContainsFunc(r.m.Columns, func(c modbundle.Column) bool {
+		return c.IsHistogram() && cmp.Or(c.Field, c.Name) == v.Name
+	})
 	if integers && (declared || bucketsName.MatchString(v.Name) || isLatencyBucket(cell.Index)) {
 		return 0
 	}
@@ -150,11 +152,7 @@ func (r *resolver) selectAll(leaves []leaf) {
 
 // matchColumn completes a declared column from the field that it names.
 func matchColumn(c modbundle.Column, leaves []leaf) (modbundle.Column, error) {
-	field := cmp.Or(c.Field, c.Name)
-	i := slices.IndexFunc(leaves, func(l leaf) bool { return l.Name == c.Name && (c.Field == "" || l.Field == field) })
-	if i < 0 {
-		i = slices.IndexFunc(leaves, func(l leaf) bool { return l.Field == field || l.Name == field })
-	}
+	i := indexOfField(c, leaves)
 	if i < 0 {
 		if c.Offset != nil && c.Type != "" {
 			return c, nil // the manifest gives the whole layout
@@ -163,7 +161,7 @@ func matchColumn(c modbundle.Column, leaves []leaf) (modbundle.Column, error) {
 		for _, l := range leaves {
 			fields = append(fields, l.Field)
 		}
-		return c, mismatch("column %s: the row has no field %s; it has %s", c.Name, field, listNames(fields))
+		return c, mismatch("column %s: the row has no field %s; it has %s", c.Name, cmp.Or(c.Field, c.Name), listNames(fields))
 	}
 	l := leaves[i].Column
 	size, _, valid := c.Type.Layout()
@@ -177,6 +175,15 @@ func matchColumn(c modbundle.Column, leaves []leaf) (modbundle.Column, error) {
 		return c, mismatch("column %s has type %s of %d bytes, but the field is %s of %d", c.Name, c.Type, size, l.Type, fieldSize)
 	}
 	return inherit(c, l), nil
+}
+
+// indexOfField returns the index of the leaf that c names, or -1. It prefers one that also has the name of c.
+func indexOfField(c modbundle.Column, leaves []leaf) int {
+	field := cmp.Or(c.Field, c.Name)
+	if i := slices.IndexFunc(leaves, func(l leaf) bool { return l.Name == c.Name && (c.Field == "" || l.Field == field) }); i >= 0 {
+		return i
+	}
+	return slices.IndexFunc(leaves, func(l leaf) bool { return l.Field == field || l.Name == field })
 }
 
 // inherit fills the unset parts of c from the inferred column.
@@ -217,7 +224,8 @@ func inherit(c, inferred modbundle.Column) modbundle.Column {
 // addReferenced adds hidden columns for the lengths and families that are not selected.
 func (r *resolver) addReferenced(leaves []leaf) {
 	for _, l := range leaves {
-		if r.m.ColumnIndex(l.Name) < 0 && slices.ContainsFunc(r.m.Columns, func(c modbundle.Column) bool { return c.Length == l.Name || c.Family == l.Name }) {
+		refersToLeaf := func(c modbundle.Column) bool { return c.Length == l.Name || c.Family == l.Name }
+		if r.m.ColumnIndex(l.Name) < 0 && slices.ContainsFunc(r.m.Columns, refersToLeaf) {
 			l.Hidden = true
 			r.m.Columns = append(r.m.Columns, l.Column)
 		}

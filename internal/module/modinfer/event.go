@@ -50,7 +50,8 @@ func (r *resolver) resolveEventColumns() error {
 	s := r.describeStream()
 	if slices.ContainsFunc(s.emits, func(e bpfflow.Emit) bool { return e.Text }) {
 		r.m.Framing = modbundle.Variable
-		return r.mergeColumns([]leaf{{Column: modbundle.Column{Field: "line", Type: modbundle.ArrayOf("text", modbundle.MaxLength), Offset: new(int)}}})
+		line := modbundle.Column{Field: "line", Type: modbundle.ArrayOf("text", modbundle.MaxLength), Offset: new(int)}
+		return r.mergeColumns([]leaf{{Column: line}})
 	}
 	t, siblings, err := r.findRowType(s)
 	if err != nil {
@@ -88,7 +89,8 @@ func (r *resolver) chooseFraming(s stream, siblings []btf.Type, flexible bool) (
 	size := r.m.Size
 	exact := slices.Contains(s.sizes, size)
 	if alike := filter(siblings, func(t btf.Type) bool { return bpfobject.Sizeof(t) == size }); len(alike) > 1 && r.chosenStruct {
-		r.warnf("%s have the same size, so all such events are decoded as %s; --program can separate them", describeTypes(alike), r.m.Struct)
+		r.warnf("%s have the same size, so all such events are decoded as %s; --program can separate them",
+			describeTypes(alike), r.m.Struct)
 	}
 	switch {
 	case flexible || s.variable || r.appendsPackets():
@@ -224,15 +226,10 @@ func (r *resolver) listCandidates(s stream, locals []btf.Type) (candidates []btf
 			types[cmp.Or(btf.UnderlyingType(t).TypeName(), t.TypeName())] = t
 		}
 	}
-	for _, name := range r.mapNames() {
-		for _, t := range []btf.Type{r.spec.Maps[name].Key, r.spec.Maps[name].Value} {
-			if t == nil {
-				continue
-			}
-			inMaps[t.TypeName()] = true
-			if isNamedLikeEvent(t) {
-				add(t)
-			}
+	for _, t := range r.listMapTypes() {
+		inMaps[t.TypeName()] = true
+		if isNamedLikeEvent(t) {
+			add(t)
 		}
 	}
 	for _, v := range r.variables {
@@ -247,6 +244,18 @@ func (r *resolver) listCandidates(s stream, locals []btf.Type) (candidates []btf
 	}
 	all := slices.SortedFunc(maps.Values(types), func(a, b btf.Type) int { return strings.Compare(a.TypeName(), b.TypeName()) })
 	return s.selectTypes(all, inMaps)
+}
+
+// listMapTypes returns the types of the maps' keys and values, where the object has them.
+func (r *resolver) listMapTypes() (types []btf.Type) {
+	for _, name := range r.mapNames() {
+		for _, t := range []btf.Type{r.spec.Maps[name].Key, r.spec.Maps[name].Value} {
+			if t != nil {
+				types = append(types, t)
+			}
+		}
+	}
+	return types
 }
 
 // selectTypes returns the types that fit some event. Keys and values of maps need more
@@ -284,7 +293,8 @@ func isFlexible(t btf.Type) bool {
 }
 
 // kernelName matches the context types of programs.
-var kernelName = regexp.MustCompile(`^(trace_event_raw_|syscall_trace_|bpf_(raw_tracepoint|iter|perf_event|sock|dynptr)|(user_)?pt_regs|__sk_buff|xdp_md|task_struct)|___`)
+var kernelName = regexp.MustCompile(`^(trace_event_raw_|syscall_trace_|bpf_(raw_tracepoint|iter|perf_event|sock|dynptr)|` +
+	`(user_)?pt_regs|__sk_buff|xdp_md|task_struct)|___`)
 
 func isMapDefinition(t btf.Type) bool {
 	return slices.ContainsFunc(bpfobject.Members(t), func(m btf.Member) bool {

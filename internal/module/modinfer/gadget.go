@@ -129,7 +129,8 @@ func (r *resolver) checkGadget() error {
 	for _, name := range r.mapNames() {
 		isRead := r.facts.Value(name) != nil || slices.Contains(r.gadget.IteratedMaps, name)
 		if isRead && r.spec.Maps[name].Pinning == ebpf.PinByName && !r.isWritten(name) {
-			return errs.Errorf(codes.InvalidArgument, "the gadget reads the pinned map %s, which another process must fill, but a module shares no maps", name)
+			return errs.Errorf(codes.InvalidArgument,
+				"the gadget reads the pinned map %s, which another process must fill, but a module shares no maps", name)
 		}
 	}
 	if len(r.gadget.Sources) == 0 && r.Output == "" && r.m.Source() == "" {
@@ -137,18 +138,23 @@ func (r *resolver) checkGadget() error {
 			"its rows come from a WASM program for Inspektor Gadget, which trivet does not run")
 	}
 	if r.Gadget.HasGuest {
-		var lost []string
-		for _, name := range slices.Sorted(maps.Keys(r.metadata.Sources)) {
-			if !slices.ContainsFunc(r.gadget.Sources, func(s gadget.Source) bool { return s.Name == name }) {
-				lost = append(lost, "; its output "+name+" is missing")
-			}
-		}
-		for _, name := range slices.Sorted(maps.Keys(r.metadata.Params.WASM)) {
-			lost = append(lost, "; its parameter "+name+" has no effect")
-		}
-		r.addCaveat("the gadget's WASM program does not run, so rows are as the eBPF programs wrote them%s", strings.Join(lost, ""))
+		r.reportGadgetGuest()
 	}
 	return nil
+}
+
+// reportGadgetGuest records a caveat that lists what the gadget loses without its WASM program.
+func (r *resolver) reportGadgetGuest() {
+	var lost []string
+	for _, name := range slices.Sorted(maps.Keys(r.metadata.Sources)) {
+		if !slices.ContainsFunc(r.gadget.Sources, func(s gadget.Source) bool { return s.Name == name }) {
+			lost = append(lost, "; its output "+name+" is missing")
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.metadata.Params.WASM)) {
+		lost = append(lost, "; its parameter "+name+" has no effect")
+	}
+	r.addCaveat("the gadget's WASM program does not run, so rows are as the eBPF programs wrote them%s", strings.Join(lost, ""))
 }
 
 // isIdleGadgetMap reports whether a map from Inspektor Gadget's headers stays empty. At their

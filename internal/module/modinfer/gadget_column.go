@@ -74,7 +74,11 @@ func (r *resolver) applyGadgetTypes(leaves []leaf) []leaf {
 	}
 	if rest := info.Annotations; rest.Rest != "" && r.m.Framing == modbundle.Variable {
 		leaves = append(leaves, leaf{fixed: true, Column: modbundle.Column{
-			Name: rest.Rest, Field: rest.Rest, Type: modbundle.ArrayOf("bytes", modbundle.MaxLength), Offset: new(r.m.Size), Length: rest.RestLength,
+			Name:   rest.Rest,
+			Field:  rest.Rest,
+			Type:   modbundle.ArrayOf("bytes", modbundle.MaxLength),
+			Offset: new(r.m.Size),
+			Length: rest.RestLength,
 		}})
 	}
 	r.reportMissingFields(leaves, info)

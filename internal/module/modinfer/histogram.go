@@ -102,7 +102,8 @@ func (r *resolver) reportHistograms(leaves []leaf) {
 		i := slices.IndexFunc(leaves, func(l leaf) bool { return l.Key == c.Key && l.Field == cmp.Or(c.Field, c.Name) })
 		switch weighted := i >= 0 && isWeighted(leaves[i], leaves); {
 		case c.IsHistogram() && weighted:
-			r.addCaveat("the programs add numbers other than 1 to the buckets of %s in %s, so its counts are not numbers of events", c.Name, r.m.Source())
+			r.addCaveat("the programs add numbers other than 1 to the buckets of %s in %s, so its counts are not numbers of events",
+				c.Name, r.m.Source())
 		case c.Histogram == modbundle.NoScale && weighted:
 			r.addCaveat("%s in %s is not shown as a histogram, because the programs add numbers other than 1 to its buckets; "+
 				"declare it in a manifest", c.Name, r.m.Source())

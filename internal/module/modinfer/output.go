@@ -27,8 +27,12 @@ func (o outputs) all() []string { return slices.Concat(o.events, o.counters, o.p
 // would store in maps.
 func (r *resolver) reportUnfilledMaps() {
 	for _, name := range r.mapNames() {
-		if values := r.facts.Value(name); values != nil && len(values.Cells) == 0 && !r.facts.Updated[name] &&
-			len(r.spec.Maps[name].Contents) == 0 && r.spec.Maps[name].Type != ebpf.PerCPUArray && !r.usesHeader() && name != gadget.SocketsMap {
+		m, values := r.spec.Maps[name], r.facts.Value(name)
+		isOnlyRead := values != nil && len(values.Cells) == 0 && !r.facts.Updated[name]
+		if !isOnlyRead || len(m.Contents) > 0 {
+			continue
+		}
+		if m.Type != ebpf.PerCPUArray && !r.usesHeader() && name != gadget.SocketsMap {
 			r.warnf("the programs read map %s, which stays empty because none of them writes to it", name)
 		}
 	}
@@ -81,14 +85,7 @@ func (r *resolver) findOutputs() (found outputs) {
 			found.others = append(found.others, name)
 		}
 	}
-	var counters, others []string
-	for _, v := range r.variables {
-		if cell, written := r.facts.Value(v.Section).Summarize(v.Offset, len(v.Value)); cell.Incremented {
-			counters = append(counters, v.Name)
-		} else if written {
-			others = append(others, v.Name)
-		}
-	}
+	counters, others := r.listWrittenVariables()
 	if counters != nil {
 		found.counters = append(found.counters, strings.Join(counters, ","))
 	}
@@ -96,6 +93,19 @@ func (r *resolver) findOutputs() (found outputs) {
 		found.others = append(found.others, strings.Join(others, ","))
 	}
 	return found
+}
+
+// listWrittenVariables returns the names of the variables that the programs increment, and of the others that
+// they write.
+func (r *resolver) listWrittenVariables() (counters, others []string) {
+	for _, v := range r.variables {
+		if cell, written := r.facts.Value(v.Section).Summarize(v.Offset, len(v.Value)); cell.Incremented {
+			counters = append(counters, v.Name)
+		} else if written {
+			others = append(others, v.Name)
+		}
+	}
+	return counters, others
 }
 
 func (r *resolver) iterates() bool {
@@ -120,7 +130,8 @@ func (r *resolver) setOutput(name string, found outputs) error {
 	}
 	for _, variable := range poll.Variables {
 		if _, ok := bpfobject.FindVariable(r.spec, variable); !ok {
-			return mismatch("%q is not an event buffer, hash map, array or variable; the programs write to %s", variable, listNames(found.all()))
+			return mismatch("%q is not an event buffer, hash map, array or variable; the programs write to %s",
+				variable, listNames(found.all()))
 		}
 	}
 	if r.hasGuest {

@@ -29,17 +29,7 @@ func parseSection(name string, prog *ebpf.ProgramSpec) modbundle.Program {
 	p := modbundle.Program{Name: name, Attach: sectionKinds[strings.TrimSuffix(strings.TrimSuffix(prefix, ".s"), ".multi")]}
 	switch {
 	case p.Attach != "":
-		if binary, function, ok := strings.Cut(target, ":"); ok && p.IsUprobe() {
-			p.Binary, target = binary, function
-			if isLoaderRelative(binary) { // the user must name the file
-				p.Binary = ""
-			}
-		}
-		// In the name of a Go method, "(*" is no wildcard.
-		pattern := strings.ContainsAny(strings.ReplaceAll(target, "(*", ""), "*?")
-		if !pattern && !strings.HasPrefix(target, "dummy") { // a loader's placeholder
-			p.Target = target
-		}
+		p = withSectionTarget(p, target)
 	case prog.Type == ebpf.PerfEvent:
 		p.Attach = modbundle.Perf
 	case prog.Type == ebpf.SocketFilter:
@@ -53,6 +43,22 @@ func parseSection(name string, prog *ebpf.ProgramSpec) modbundle.Program {
 		if hook.Program == prog.Type && hook.Attach == prog.AttachType {
 			p.Attach, p.Target = modbundle.Cgroup, hookName
 		}
+	}
+	return p
+}
+
+// withSectionTarget returns p with as much of its target as the end of its section name gives.
+func withSectionTarget(p modbundle.Program, target string) modbundle.Program {
+	if binary, function, ok := strings.Cut(target, ":"); ok && p.IsUprobe() {
+		p.Binary, target = binary, function
+		if isLoaderRelative(binary) { // the user must name the file
+			p.Binary = ""
+		}
+	}
+	// In the name of a Go method, "(*" is no wildcard.
+	pattern := strings.ContainsAny(strings.ReplaceAll(target, "(*", ""), "*?")
+	if !pattern && !strings.HasPrefix(target, "dummy") { // a loader's placeholder
+		p.Target = target
 	}
 	return p
 }
@@ -102,17 +108,9 @@ func (r *resolver) resolvePrograms() error {
 // selectPrograms lists the programs to attach: those of the manifest or else of the object, narrowed by
 // the flags. A program that only a tail call reaches is not attached.
 func (r *resolver) selectPrograms() error {
-	names, callees := slices.Sorted(maps.Keys(r.spec.Programs)), bpfobject.TailCallees(r.spec)
+	names := slices.Sorted(maps.Keys(r.spec.Programs))
 	if len(r.m.Programs) == 0 {
-		for _, name := range names {
-			// Portable objects have programs for the targets of many kernel versions.
-			portable := len(names) > 1 && len(r.Programs) == 0 && !r.usesHeader()
-			// libbpf does not load a section whose name starts with "?" by default.
-			optional := portable || strings.HasPrefix(r.spec.Programs[name].SectionName, "?")
-			if !slices.Contains(callees, name) {
-				r.m.Programs = append(r.m.Programs, modbundle.Program{Name: name, Optional: optional})
-			}
-		}
+		r.declarePrograms(names)
 	}
 	for _, name := range r.programNames() {
 		if r.spec.Programs[name] == nil {
@@ -125,18 +123,37 @@ func (r *resolver) selectPrograms() error {
 		}
 	}
 	if len(r.Programs) > 0 {
-		r.m.Programs = slices.DeleteFunc(r.m.Programs, func(p modbundle.Program) bool { return !slices.Contains(r.Programs, p.Name) })
-		for i, p := range r.m.Programs {
-			if !slices.Contains(r.Programs, p.FallbackFor) {
-				// The program that it would replace is not selected.
-				r.m.Programs[i].FallbackFor = ""
-			}
-		}
+		r.dropUnselectedPrograms()
 	}
 	if n := len(r.m.Programs); n == 0 || n > modbundle.MaxPrograms {
 		return mismatch("the object has %d programs, want 1 to %d", n, modbundle.MaxPrograms)
 	}
 	return nil
+}
+
+// declarePrograms adds the object's programs, which have the given names, to the manifest.
+func (r *resolver) declarePrograms(names []string) {
+	callees := bpfobject.TailCallees(r.spec)
+	for _, name := range names {
+		// Portable objects have programs for the targets of many kernel versions.
+		portable := len(names) > 1 && len(r.Programs) == 0 && !r.usesHeader()
+		// libbpf does not load a section whose name starts with "?" by default.
+		optional := portable || strings.HasPrefix(r.spec.Programs[name].SectionName, "?")
+		if !slices.Contains(callees, name) {
+			r.m.Programs = append(r.m.Programs, modbundle.Program{Name: name, Optional: optional})
+		}
+	}
+}
+
+// dropUnselectedPrograms removes the programs that the flags do not name from the manifest.
+func (r *resolver) dropUnselectedPrograms() {
+	r.m.Programs = slices.DeleteFunc(r.m.Programs, func(p modbundle.Program) bool { return !slices.Contains(r.Programs, p.Name) })
+	for i, p := range r.m.Programs {
+		if !slices.Contains(r.Programs, p.FallbackFor) {
+			// The program that it would replace is not selected.
+			r.m.Programs[i].FallbackFor = ""
+		}
+	}
 }
 
 func (r *resolver) programNames() (names []string) {
@@ -179,16 +196,9 @@ func (r *resolver) convertKprobes() {
 // applyTargets attaches each program to the targets that name it or, if it has none,
 // to the targets that name no program.
 func (r *resolver) applyTargets() error {
-	targets := make(map[string][]string)
-	for _, pair := range r.Targets {
-		name, target, ok := strings.Cut(pair, "=")
-		if !ok {
-			name, target = "", pair
-		}
-		if !slices.ContainsFunc(r.m.Programs, func(p modbundle.Program) bool { return p.Name == name || (name == "" && lacksTarget(p)) }) {
-			return mismatch("target %q applies to no program; use PROGRAM=TARGET with one of %s", pair, listNames(r.programNames()))
-		}
-		targets[name] = append(targets[name], target)
+	targets, err := r.groupTargets()
+	if err != nil {
+		return err
 	}
 	var programs []modbundle.Program
 	for _, p := range r.m.Programs {
@@ -197,16 +207,7 @@ func (r *resolver) applyTargets() error {
 			own = targets[""]
 		}
 		if own == nil {
-			switch {
-			case p.Attach != modbundle.Socket || p.Target != "":
-			case r.gadget != nil:
-				p.Target = modbundle.EveryNamespace
-			default:
-				p.Target = modbundle.AnyInterface
-				r.addCaveat("program %s sees the interfaces of the node but no traffic inside a pod; to run it in every pod too, pass --target %s",
-					p.Name, modbundle.EveryNamespace)
-			}
-			programs = append(programs, p)
+			programs = append(programs, r.withDefaultTarget(p))
 		}
 		// Each target is an attachment of its own.
 		for _, target := range own {
@@ -215,6 +216,36 @@ func (r *resolver) applyTargets() error {
 	}
 	r.m.Programs = programs
 	return nil
+}
+
+// groupTargets returns the targets of the flags by the name of their program, which may be empty.
+func (r *resolver) groupTargets() (map[string][]string, error) {
+	targets := make(map[string][]string)
+	for _, pair := range r.Targets {
+		name, target, ok := strings.Cut(pair, "=")
+		if !ok {
+			name, target = "", pair
+		}
+		if !slices.ContainsFunc(r.m.Programs, func(p modbundle.Program) bool { return p.Name == name || (name == "" && lacksTarget(p)) }) {
+			return nil, mismatch("target %q applies to no program; use PROGRAM=TARGET with one of %s", pair, listNames(r.programNames()))
+		}
+		targets[name] = append(targets[name], target)
+	}
+	return targets, nil
+}
+
+// withDefaultTarget returns p with a target, if it is a socket filter that has none.
+func (r *resolver) withDefaultTarget(p modbundle.Program) modbundle.Program {
+	switch {
+	case p.Attach != modbundle.Socket || p.Target != "":
+	case r.gadget != nil:
+		p.Target = modbundle.EveryNamespace
+	default:
+		p.Target = modbundle.AnyInterface
+		r.addCaveat("program %s sees the interfaces of the node but no traffic inside a pod; to run it in every pod too, pass --target %s",
+			p.Name, modbundle.EveryNamespace)
+	}
+	return p
 }
 
 // directions completes the section "tc", which has none.
@@ -277,7 +308,8 @@ func (r *resolver) pairTwins() {
 	}
 	for i, p := range programs {
 		for _, q := range programs[:i] {
-			if p.Target != "" && event(p) == event(q) && twinRanks[q.Attach].rank < twinRanks[p.Attach].rank && r.shareData(p.Name, q.Name) {
+			isCheaper := twinRanks[q.Attach].rank < twinRanks[p.Attach].rank
+			if p.Target != "" && event(p) == event(q) && isCheaper && r.shareData(p.Name, q.Name) {
 				programs[i].FallbackFor = q.Name
 			}
 		}
@@ -348,10 +380,12 @@ func (r *resolver) checkPrograms() error {
 		switch undefined := findUndefinedFunction(prog); {
 		case slices.Contains([]string{"memcmp", "bcmp", "memcpy", "memmove", "memset"}, undefined):
 			return mismatch("program %s calls %s, which eBPF lacks and the compiler did not inline", p.Name, undefined).
-				WithHint("replace the call, or that of its __builtin_ form, with a loop; a newer clang may inline it if the size is constant")
+				WithHint("replace the call, or that of its __builtin_ form, with a loop; " +
+					"a newer clang may inline it if the size is constant")
 		case undefined != "":
 			return mismatch("program %s calls %s, which the object does not define", p.Name, undefined).
-				WithHint("define it in the source; if it is a macro of libbpf, compile with newer headers and -Werror=implicit-function-declaration")
+				WithHint("define it in the source; " +
+					"if it is a macro of libbpf, compile with newer headers and -Werror=implicit-function-declaration")
 		case p.Attach == "" && prog.Type == ebpf.SchedCLS:
 			return incomplete("program %s (section %q) has no direction", p.Name, prog.SectionName).
 				WithHint("pass --target %s=INTERFACE:ingress, or INTERFACE:egress", p.Name)

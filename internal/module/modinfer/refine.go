@@ -14,7 +14,8 @@ import (
 
 // Conventional field names, in lower case.
 var (
-	addressName   = regexp.MustCompile(`^(([sdlr]|src|dst|dest|source|local|remote|peer|client|server)_?(ip_?addr|addr|address|ip)|ip_?addr|ip)(_?v?[46])?$`)
+	addressName = regexp.MustCompile(`^(([sdlr]|src|dst|dest|source|local|remote|peer|client|server)_?` +
+		`(ip_?addr|addr|address|ip)|ip_?addr|ip)(_?v?[46])?$`)
 	familyName    = regexp.MustCompile(`^(af|(\w+_)?family|(ip_?)?ver(sion)?)$`)
 	textName      = regexp.MustCompile(`(comm|command|name|path)$|^(line|task|str)$`)
 	argsName      = regexp.MustCompile(`^(args|argv|arguments|cmdline)$`)
@@ -84,7 +85,8 @@ func (l *leaf) refineInteger() {
 func findSibling(leaves []leaf, l *leaf, matches func(name string) bool) (found *leaf) {
 	for i := range leaves {
 		s := &leaves[i]
-		if s.Type.IsInteger() && strings.HasPrefix(l.Field, s.parent()) && matches(s.base()) && (found == nil || len(s.parent()) > len(found.parent())) {
+		isCloser := found == nil || len(s.parent()) > len(found.parent())
+		if s.Type.IsInteger() && strings.HasPrefix(l.Field, s.parent()) && matches(s.base()) && isCloser {
 			found = s
 		}
 	}
@@ -121,7 +123,8 @@ func (l *leaf) linkLength(leaves []leaf) {
 	}
 	length := findSibling(leaves, l, func(s string) bool {
 		suffix, own := strings.CutPrefix(s, name)
-		return (own || bufferName.MatchString(name)) && slices.Contains([]string{"len", "length", "size", "sz"}, strings.TrimPrefix(suffix, "_"))
+		isLength := slices.Contains([]string{"len", "length", "size", "sz"}, strings.TrimPrefix(suffix, "_"))
+		return isLength && (own || bufferName.MatchString(name))
 	})
 	if length != nil {
 		l.Length = length.Name
@@ -141,8 +144,7 @@ func (l *leaf) refinePolled(mapName string) {
 	numeric := integers || l.Type.IsInteger() || l.Type == "duration"
 	switch extreme := extremeName.FindStringSubmatch(l.base()); {
 	case l.Key:
-		isBucket := (named && l.cell.IsLogarithm()) || isLatencyBucket(l.cell.Provenance)
-		if l.Type.IsInteger() && !l.HasNames() && isBucket {
+		if l.isBucketNumber(named) {
 			l.setScale(l.cell.Provenance)
 		}
 	case integers && l.cell.Incremented && (named || isLatencyBucket(l.cell.Index)):
@@ -163,6 +165,13 @@ func (l *leaf) refinePolled(mapName string) {
 	if l.Type.IsInteger() && l.Unit == "" && !mixed {
 		l.Unit = timeUnit(l.cell.Provenance)
 	}
+}
+
+// isBucketNumber reports whether a field of a key selects the bucket of a histogram. named reports whether its
+// name suggests that.
+func (l *leaf) isBucketNumber(named bool) bool {
+	isBucket := (named && l.cell.IsLogarithm()) || isLatencyBucket(l.cell.Provenance)
+	return l.Type.IsInteger() && !l.HasNames() && isBucket
 }
 
 func isLatencyBucket(p bpfflow.Provenance) bool {
@@ -191,10 +200,12 @@ func (l *leaf) setScale(index bpfflow.Provenance) {
 // bpf_get_current_pid_tgid, unless the row has its own.
 func splitThreadID(leaves []leaf) []leaf {
 	i := slices.IndexFunc(leaves, func(l leaf) bool { return l.Type == "u64" && l.cell.Origin == bpfflow.Thread && l.Bits == 0 })
-	if i < 0 || !strings.Contains(leaves[i].base(), "pid_tgid") || slices.ContainsFunc(leaves, func(l leaf) bool { return l.base() == "pid" || l.base() == "tgid" }) {
+	hasProcessID := slices.ContainsFunc(leaves, func(l leaf) bool { return l.base() == "pid" || l.base() == "tgid" })
+	if i < 0 || !strings.Contains(leaves[i].base(), "pid_tgid") || hasProcessID {
 		return leaves
 	}
-	return slices.Insert(leaves, i+1, leaf{Column: modbundle.Column{Field: "tgid", Type: "u32", Offset: new(*leaves[i].Offset + 4), Key: leaves[i].Key}})
+	tgid := modbundle.Column{Field: "tgid", Type: "u32", Offset: new(*leaves[i].Offset + 4), Key: leaves[i].Key}
+	return slices.Insert(leaves, i+1, leaf{Column: tgid})
 }
 
 // assignRoles gives each role to the most suitable field.

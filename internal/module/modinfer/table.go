@@ -58,6 +58,11 @@ func (r *resolver) resolveTables() error {
 			return err // the manifest is now a draft
 		}
 	}
+	return r.checkInterval(plans)
+}
+
+// checkInterval refuses an interval that would apply to none of the resolved tables.
+func (r *resolver) checkInterval(plans []plan) error {
 	polls := slices.ContainsFunc(r.m.Split(), func(t *modbundle.Manifest) bool { return t.Poll != nil })
 	if r.Interval != 0 && !polls && !r.iterates() {
 		return mismatch("an interval applies only to polled maps and iterators, but %s delivers events", plans[0].source)

@@ -156,15 +156,20 @@ func (w *walker) walkMembers(path string, t btf.Type, offset, depth int) {
 			w.walk(joinPath(path, m.Name), m.Type, at, depth+1)
 			continue
 		}
-		w.visited++
-		if m.Name != "" && w.visited <= maxVisited {
-			c := describeScalar(m.Type)
-			c.Bits, c.Shift = int(m.BitfieldSize), int(m.Offset%8)
-			if bpfobject.IsChar(m.Type) {
-				c.Type = "i8"
-			}
-			w.add(joinPath(path, m.Name), at, c).fixed = true
+		w.addBitfield(path, m, at)
+	}
+}
+
+// addBitfield adds a member of the struct at path. at is the offset of the byte in which it starts.
+func (w *walker) addBitfield(path string, m btf.Member, at int) {
+	w.visited++
+	if m.Name != "" && w.visited <= maxVisited {
+		c := describeScalar(m.Type)
+		c.Bits, c.Shift = int(m.BitfieldSize), int(m.Offset%8)
+		if bpfobject.IsChar(m.Type) {
+			c.Type = "i8"
 		}
+		w.add(joinPath(path, m.Name), at, c).fixed = true
 	}
 }
 

@@ -108,10 +108,12 @@ func openDestination(ctx context.Context, name string) (oras.Target, string, err
 	}
 	tag = cmp.Or(tag, defaultTag)
 	if !layoutTag.MatchString(tag) {
-		return nil, "", errs.Errorf(codes.InvalidArgument, "invalid tag %q", tag).WithHint("use letters, digits, '.', '_' and '-', as in %s:1.0", path)
+		return nil, "", errs.Errorf(codes.InvalidArgument, "invalid tag %q", tag).
+			WithHint("use letters, digits, '.', '_' and '-', as in %s:1.0", path)
 	}
 	if entries, _ := os.ReadDir(path); len(entries) > 0 && !isLayout(path) {
-		return nil, "", errs.Errorf(codes.InvalidArgument, "the directory is neither empty nor an image layout").WithHint("name a new directory")
+		return nil, "", errs.Errorf(codes.InvalidArgument, "the directory is neither empty nor an image layout").
+			WithHint("name a new directory")
 	}
 	layout, err := oci.NewWithContext(ctx, path)
 	return layout, tag, err

@@ -14,6 +14,8 @@ import (
 )
 
 // Limits holds a node's ceilings, which no manifest can raise. Zero selects a default.
+//
+//nolint:lll // a struct tag cannot be split
 type Limits struct {
 	AllowPrivileged bool   `json:"allowPrivileged,omitempty" doc:"Permit modules that can change the system."`
 	MaxMapMiB       uint32 `json:"maxMapMiB,omitempty" doc:"Kernel memory of each module's maps and buffers. Defaults to 192 plus 2 for each CPU."`
@@ -30,7 +32,8 @@ func (l Limits) Admit(m *modbundle.Manifest) error {
 		return errs.Errorf(codes.PermissionDenied, "module is privileged, but modules.allowPrivileged is off on this node").
 			WithHint("enable it in the node's configuration or the chart's values")
 	case m.Budget.CPU > l.CPUPercent():
-		return errs.Errorf(codes.ResourceExhausted, "budget.cpu is %d, but modules.maxCPUPercent is %d on this node", m.Budget.CPU, l.CPUPercent()).
+		return errs.Errorf(codes.ResourceExhausted, "budget.cpu is %d, but modules.maxCPUPercent is %d on this node",
+			m.Budget.CPU, l.CPUPercent()).
 			WithHint("lower the budget or raise the node's limit")
 	}
 	return nil

@@ -46,18 +46,8 @@ func CheckPrograms(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 		return nil
 	}
 	for _, decl := range m.Programs {
-		// The manifest overrides the type of a declared program.
-		if decl.Attach.NeedsPrivilege() {
-			return privilegeError(decl.Name, "has attach type "+string(decl.Attach))
-		}
-		if _, offset := decl.Function(); decl.IsUprobe() && offset != 0 {
-			return privilegeError(decl.Name, "probes an offset that could be inside an instruction")
-		}
-		if prog := spec.Programs[decl.Name]; prog != nil {
-			poisonUnreachable(spec, decl.Name)
-			if err := checkCode(prog); err != nil {
-				return err
-			}
+		if err := checkDeclaredProgram(spec, decl); err != nil {
+			return err
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(spec.Maps)) {
@@ -72,6 +62,23 @@ func CheckPrograms(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 		}
 	}
 	return nil
+}
+
+// checkDeclaredProgram is CheckPrograms for one program of the manifest.
+func checkDeclaredProgram(spec *ebpf.CollectionSpec, decl modbundle.Program) error {
+	// The manifest overrides the type of a declared program.
+	if decl.Attach.NeedsPrivilege() {
+		return privilegeError(decl.Name, "has attach type "+string(decl.Attach))
+	}
+	if _, offset := decl.Function(); decl.IsUprobe() && offset != 0 {
+		return privilegeError(decl.Name, "probes an offset that could be inside an instruction")
+	}
+	prog := spec.Programs[decl.Name]
+	if prog == nil {
+		return nil
+	}
+	poisonUnreachable(spec, decl.Name)
+	return checkCode(prog)
 }
 
 func checkTailCall(prog *ebpf.ProgramSpec) error {

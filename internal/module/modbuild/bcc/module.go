@@ -32,7 +32,8 @@ var (
 )
 
 var (
-	macroCall     = regexp.MustCompile(`\b(BPF_[A-Z_0-9]+|(?:RAW_TRACEPOINT|KFUNC|KRETFUNC|LSM)_PROBE|bpf_usdt_readarg\w*|TP_DATA_LOC_READ)\s*\(`)
+	macroCall = regexp.MustCompile(`\b(BPF_[A-Z_0-9]+|(?:RAW_TRACEPOINT|KFUNC|KRETFUNC|LSM)_PROBE|` +
+		`bpf_usdt_readarg\w*|TP_DATA_LOC_READ)\s*\(`)
 	methodCall    = regexp.MustCompile(`\b(\w+)\s*\.\s*(\w+)\s*\(`)
 	tableKind     = regexp.MustCompile(`\bBPF_TABLE\s*\(\s*"([^"]*)"`)
 	typeTag       = regexp.MustCompile(`\b(?:struct|union|enum)\s+(\w+)\s*\{`)
@@ -108,7 +109,8 @@ func (m *Module) findTables() error {
 		case len(args) > 0:
 			m.tables[args[0]] = macro
 			if macro == perfOutput && args[0] != m.output {
-				m.Warnings = append(m.Warnings, fmt.Sprintf("%s:%d: events sent to %s are discarded, because perf_buffer_name is %s", m.file, call.line, args[0], m.output))
+				m.Warnings = append(m.Warnings, fmt.Sprintf("%s:%d: events sent to %s are discarded, because perf_buffer_name is %s",
+					m.file, call.line, args[0], m.output))
 			}
 		}
 	}

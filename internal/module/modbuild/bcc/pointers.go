@@ -47,7 +47,8 @@ func (m *Module) explainLoad(code asm.Instructions) error {
 	}
 	if file == m.file {
 		lines := strings.Split(m.source.raw, "\n")
-		return m.unsupported(line, fmt.Sprintf("the implicit pointer dereference in `%s`", strings.TrimSpace(lines[min(line, len(lines))-1])),
+		text := strings.TrimSpace(lines[min(line, len(lines))-1])
+		return m.unsupported(line, fmt.Sprintf("the implicit pointer dereference in `%s`", text),
 			"copy the value with bpf_probe_read_kernel(&x, sizeof(x), &p->field) or bpf_probe_read_user")
 	}
 	construct := "reading registers"
@@ -57,7 +58,8 @@ func (m *Module) explainLoad(code asm.Instructions) error {
 			break
 		}
 	}
-	return m.unsupported(line, construct+" in a SYSCALL_PROBE", "declare the arguments as parameters, as in int syscall__close(struct pt_regs *ctx, int fd)")
+	return m.unsupported(line, construct+" in a SYSCALL_PROBE",
+		"declare the arguments as parameters, as in int syscall__close(struct pt_regs *ctx, int fd)")
 }
 
 // pointers is the set of registers and 8-byte stack slots that may point to memory

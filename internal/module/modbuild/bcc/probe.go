@@ -48,7 +48,8 @@ func (m *Module) addProbes(probes []*moduleebpf.ProbeSpec) error {
 	}
 	for _, f := range m.expanded.find(autoAttached) {
 		if !slices.Contains(used, f.groups[1]) {
-			m.Warnings = append(m.Warnings, fmt.Sprintf("%s:%d: %s is not attached, because no probe names it", m.file, f.line, f.groups[1]))
+			m.Warnings = append(m.Warnings, fmt.Sprintf("%s:%d: %s is not attached, because no probe names it",
+				m.file, f.line, f.groups[1]))
 		}
 	}
 	return nil
@@ -119,7 +120,8 @@ func (m *Module) addProgram(p *moduleebpf.ProbeSpec, function string, onReturn b
 	}
 	program.Name = fmt.Sprintf("bcc%d_%s", len(m.Programs), function)
 	section := strings.Replace(string(program.Attach), string(modbundle.Perf), "perf_event", 1)
-	fmt.Fprintf(&m.entries, "#line %d %q\nSEC(%q) int %s(struct pt_regs *ctx) { %s %s return 0; }\n", line, file, section, program.Name, setup, call)
+	fmt.Fprintf(&m.entries, "#line %d %q\nSEC(%q) int %s(struct pt_regs *ctx) { %s %s return 0; }\n",
+		line, file, section, program.Name, setup, call)
 	m.Programs = append(m.Programs, program)
 	return nil
 }

@@ -16,13 +16,15 @@ const tracepointMacro = "#define TRACEPOINT_PROBE(group, name) " +
 var (
 	tracepointStruct = regexp.MustCompile(`\bstruct\s+(tracepoint__(\w+?)__(\w+))\s*(\{?)`)
 	// knownPointer matches the pointer types that are valid without kernel headers.
-	knownPointer = regexp.MustCompile(`^(?:(?:const|unsigned|void|char|short|int|long|size_t|loff_t|[us](?:8|16|32|64)|struct \w+) *|\* *)+$`)
+	knownPointer = regexp.MustCompile(`^(?:(?:const|unsigned|void|char|short|int|long|size_t|loff_t|` +
+		`[us](?:8|16|32|64)|struct \w+) *|\* *)+$`)
 )
 
 // syscallTypes gives the C types of system call arguments, which tracefs describes
 // as unsigned 64-bit fields whatever their type.
 var syscallTypes = map[string]string{
-	"int": "s32", "pid_t": "s32", "clockid_t": "s32", "key_t": "s32", "mqd_t": "s32", "timer_t": "s32", "__s32": "s32", "key_serial_t": "s32",
+	"int": "s32", "pid_t": "s32", "clockid_t": "s32", "key_t": "s32",
+	"mqd_t": "s32", "timer_t": "s32", "__s32": "s32", "key_serial_t": "s32",
 	"unsigned": "u32", "unsigned int": "u32", "u32": "u32", "__u32": "u32", "uid_t": "u32", "gid_t": "u32",
 	"umode_t": "u16", "long": "s64", "off_t": "s64", "loff_t": "s64",
 }
@@ -63,7 +65,8 @@ func (m *Module) declareStruct(name string, fields []tracefs.Field) {
 // use, because tracepoint formats differ between kernels.
 func (m *Module) requireFields(function, tracepoint string, fields []tracefs.Field) {
 	for _, f := range fields {
-		if !regexp.MustCompile(`(?:->|[.,])\s*(?:data_loc_)?` + strings.TrimPrefix(f.Name, "data_loc_") + `\b`).MatchString(m.expanded.code) {
+		use := regexp.MustCompile(`(?:->|[.,])\s*(?:data_loc_)?` + strings.TrimPrefix(f.Name, "data_loc_") + `\b`)
+		if !use.MatchString(m.expanded.code) {
 			continue
 		}
 		for i, p := range m.Programs {
