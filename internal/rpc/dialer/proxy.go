@@ -71,7 +71,8 @@ func (p *proxyDialer) Dial(ctx context.Context, address string) (net.Conn, error
 	conn, err := dial(ctx, u, address)
 	if err != nil {
 		return nil, errs.New(codes.Unavailable, ReasonProxy, "proxy %s: %w", u.Host, cmp.Or(context.Cause(ctx), err)).
-			WithHint("check the address and credentials in %s and that the proxy allows connections to %s, or bypass it with NO_PROXY", p.variable, address)
+			WithHint("check the address and credentials in %s and that the proxy allows connections to %s, or bypass it with NO_PROXY",
+				p.variable, address)
 	}
 	return conn, nil
 }
@@ -125,7 +126,12 @@ func dialHTTP(ctx context.Context, u *url.URL, address string) (net.Conn, error)
 
 // requestTunnel sends a CONNECT request and reads the response.
 func requestTunnel(conn net.Conn, user *url.Userinfo, address string) error {
-	req := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: address}, Host: address, Header: http.Header{"User-Agent": {"trivet"}}}
+	req := &http.Request{
+		Method: http.MethodConnect,
+		URL:    &url.URL{Opaque: address},
+		Host:   address,
+		Header: http.Header{"User-Agent": {"trivet"}},
+	}
 	if user != nil {
 		password, _ := user.Password()
 		req.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(user.Username()+":"+password)))

@@ -64,42 +64,23 @@ func (r *resolver) dial(ctx context.Context, address string, connect Func) (net.
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	_, port, _ := net.SplitHostPort(address)
+	race := addressRace{connect: connect, port: port, conns: make(chan net.Conn), failures: make(chan error)}
 	var (
-		_, port, _      = net.SplitHostPort(address)
 		addrs, answered = slices.Clone(h.addrs), h.pending
-		conns, failures = make(chan net.Conn), make(chan error)
 		started, failed int
 		firstErr        error
 	)
-	attempt := func(ip netip.Addr) {
-		var conn net.Conn
-		err := panics.Try(func() (err error) {
-			conn, err = connect(ctx, net.JoinHostPort(ip.String(), port))
-			return err
-		})
-		if err != nil {
-			select {
-			case failures <- err:
-			case <-ctx.Done():
-			}
-			return
-		}
-		select {
-		case conns <- conn:
-		case <-ctx.Done():
-			_ = conn.Close()
-		}
-	}
 	// A refusal does not wait for a pending lookup, because it is the signal for a failover.
 	for failed < len(addrs) {
 		if started < len(addrs) {
-			go attempt(addrs[started])
+			go race.attempt(ctx, addrs[started])
 			started++
 		}
 		select {
-		case conn := <-conns:
+		case conn := <-race.conns:
 			return conn, nil
-		case err := <-failures:
+		case err := <-race.failures:
 			firstErr = cmp.Or(firstErr, err)
 			failed++
 		case <-ctx.Done():
@@ -120,4 +101,33 @@ func (r *resolver) dial(ctx context.Context, address string, connect Func) (net.
 		return nil, fmt.Errorf("%w, and at the last known address: %w", err, firstErr)
 	}
 	return nil, firstErr
+}
+
+// An addressRace collects the results of concurrent connections to one port at several addresses.
+type addressRace struct {
+	connect  Func
+	port     string
+	conns    chan net.Conn
+	failures chan error
+}
+
+// attempt connects to ip and sends the result. If ctx ends first, it closes the connection.
+func (a addressRace) attempt(ctx context.Context, ip netip.Addr) {
+	var conn net.Conn
+	err := panics.Try(func() (err error) {
+		conn, err = a.connect(ctx, net.JoinHostPort(ip.String(), a.port))
+		return err
+	})
+	if err != nil {
+		select {
+		case a.failures <- err:
+		case <-ctx.Done():
+		}
+		return
+	}
+	select {
+	case a.conns <- conn:
+	case <-ctx.Done():
+		_ = conn.Close()
+	}
 }

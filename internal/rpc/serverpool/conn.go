@@ -54,7 +54,14 @@ type Conn struct {
 }
 
 func newConn(s *server, tlsConn *handshake) (*Conn, error) {
-	c := &Conn{Address: s.addr, pool: s.pool, server: s, socket: newSocket(tlsConn.Conn), handshake: tlsConn, chain: tlsConn.ConnectionState().PeerCertificates}
+	c := &Conn{
+		Address:   s.addr,
+		pool:      s.pool,
+		server:    s,
+		socket:    newSocket(tlsConn.Conn),
+		handshake: tlsConn,
+		chain:     tlsConn.ConnectionState().PeerCertificates,
+	}
 	c.active, c.retire = context.WithCancelCause(context.Background())
 	if id, err := pki.PeerID(tlsConn.ConnectionState()); err == nil {
 		c.Server = id.Name

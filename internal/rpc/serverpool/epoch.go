@@ -91,6 +91,7 @@ func (c *Conn) checkEpoch(header metadata.MD) error {
 	if tracker.path != "" {
 		hint += "; if the recovery was undone on purpose, delete " + tracker.path
 	}
-	return errs.Errorf(codes.Unavailable, "server %s has missed a recovery of the cluster: its epoch is %d, not %d", c, e.number, highest.number).
+	return errs.Errorf(codes.Unavailable,
+		"server %s has missed a recovery of the cluster: its epoch is %d, not %d", c, e.number, highest.number).
 		WithHint("%s", hint)
 }

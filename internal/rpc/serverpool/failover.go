@@ -55,78 +55,112 @@ func (p *Pool) run() {
 // responds. Learned addresses come last, unless last is a learned address. If it returns nil, it also
 // returns one error per configured address.
 func (p *Pool) connectAny(last *server) (*Conn, []error) {
-	type result struct {
-		server *server
-		*dialAttempt
+	untried := p.rotation(last)
+	r := &dialRound{
+		pool:     p,
+		untried:  untried,
+		results:  make(chan dialResult, len(untried)),
+		answered: make(map[*server]bool),
+		failures: make(map[string]error),
 	}
-	var (
-		untried  = p.rotation(last)
-		results  = make(chan result, len(untried))
-		failures = make(map[string]error)
-		failed   []*server
-		fallback *Conn
-		learned  <-chan *Conn
-	)
 	if last != nil && last.learned {
-		learned = p.dialLearned()
-	}
-	start := func(s *server) {
-		a := s.startDial()
-		p.wg.Go(func() {
-			<-a.done
-			results <- result{s, a}
-		})
+		r.learned = p.dialLearned()
 	}
 	began, stagger := time.Now(), time.NewTicker(p.cfg.DialStagger)
 	defer stagger.Stop()
 	// Redials do not extend the round beyond the first dial of every server.
-	for answered := make(map[*server]bool); len(answered) < len(p.servers); {
-		awaitsFirstDial := last == nil && len(answered) == 0 && len(untried) < len(p.servers)
+	for len(r.answered) < len(p.servers) {
+		awaitsFirstDial := last == nil && len(r.answered) == 0 && len(r.untried) < len(p.servers)
 		patient := awaitsFirstDial && p.cfg.Patience != nil && time.Since(began) < p.cfg.Patience()
-		if len(untried) > 0 && !patient {
-			start(untried[0])
-			untried = untried[1:]
+		if len(r.untried) > 0 && !patient {
+			r.start(r.untried[0])
+			r.untried = r.untried[1:]
 			stagger.Reset(p.cfg.DialStagger)
 		}
-		select {
-		case r := <-results:
-			answered[r.server] = true
-			switch {
-			case r.err != nil:
-				failed = append(failed, r.server)
-				// A rejection explains more than any later error of the same address.
-				if !isHandshakeRejection(failures[r.server.addr]) {
-					failures[r.server.addr] = fmt.Errorf("%s: %w", r.server.addr, r.err)
-				}
-			case r.conn.serving.Load():
-				return r.conn, nil
-			default:
-				fallback = cmp.Or(fallback, r.conn)
-			}
-		case conn := <-learned:
-			if conn != nil && conn.serving.Load() {
-				return conn, nil
-			}
-			learned, fallback = nil, cmp.Or(fallback, conn)
-		case <-stagger.C:
-			if len(untried) == 0 {
-				learned = p.dialLearned()
-				if fallback != nil {
-					return cmp.Or(<-learned, fallback), nil
-				}
-			}
-			// While one dial hangs, another address may recover.
-			for _, s := range failed {
-				start(s)
-			}
-			failed = nil
+		if conn := r.awaitEvent(stagger.C); conn != nil {
+			return conn, nil
 		}
 	}
 	var ordered []error
 	for _, addr := range p.cfg.Servers {
-		ordered = append(ordered, failures[addr])
+		ordered = append(ordered, r.failures[addr])
 	}
-	return cmp.Or(<-p.dialLearned(), fallback), ordered
+	return cmp.Or(<-p.dialLearned(), r.fallback), ordered
+}
+
+// A dialRound is the state of one call to connectAny.
+type dialRound struct {
+	pool    *Pool
+	results chan dialResult
+	learned <-chan *Conn // the result of dialing the learned addresses, or nil
+
+	untried  []*server
+	answered map[*server]bool // a dial has ended, with or without success
+	failed   []*server        // to be dialed again
+	failures map[string]error // by address
+	fallback *Conn            // the first connection to an unhealthy server
+}
+
+type dialResult struct {
+	server *server
+	*dialAttempt
+}
+
+// start dials s in the background.
+func (r *dialRound) start(s *server) {
+	a := s.startDial()
+	r.pool.wg.Go(func() {
+		<-a.done
+		r.results <- dialResult{s, a}
+	})
+}
+
+// awaitEvent handles the next result of a dial or tick of stagger. It returns the connection that ends the
+// round, or nil.
+func (r *dialRound) awaitEvent(stagger <-chan time.Time) *Conn {
+	select {
+	case result := <-r.results:
+		r.answered[result.server] = true
+		if result.err == nil {
+			return r.consider(result.conn)
+		}
+		r.recordFailure(result.server, result.err)
+	case conn := <-r.learned:
+		r.learned = nil
+		if conn != nil {
+			return r.consider(conn)
+		}
+	case <-stagger:
+		if len(r.untried) == 0 {
+			r.learned = r.pool.dialLearned()
+			if r.fallback != nil {
+				return cmp.Or(<-r.learned, r.fallback)
+			}
+		}
+		// While one dial hangs, another address may recover.
+		for _, s := range r.failed {
+			r.start(s)
+		}
+		r.failed = nil
+	}
+	return nil
+}
+
+// consider returns conn if its server is healthy. Otherwise it returns nil, and conn may become the fallback.
+func (r *dialRound) consider(conn *Conn) *Conn {
+	if conn.serving.Load() {
+		return conn
+	}
+	r.fallback = cmp.Or(r.fallback, conn)
+	return nil
+}
+
+func (r *dialRound) recordFailure(s *server, err error) {
+	r.failed = append(r.failed, s)
+	// A rejection explains more than any later error of the same address.
+	if !isHandshakeRejection(r.failures[s.addr]) {
+		r.failures[s.addr] = fmt.Errorf("%s: %w", s.addr, err)
+	}
 }
 
 // useAsCurrent makes conn the current connection and returns when it is retired.

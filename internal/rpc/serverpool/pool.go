@@ -118,24 +118,33 @@ func (p *Pool) Current(ctx context.Context) (*Conn, error) {
 		if conn != nil && !conn.broken() {
 			return conn, nil
 		}
-		var expired <-chan time.Time
-		if outage != nil {
-			remaining := p.cfg.OutageTimeout - time.Since(outage.since)
-			if remaining <= 0 || outage.rejected {
-				return nil, outage.err
-			}
-			expired = time.After(remaining)
-		}
-		select {
-		case <-changed:
-		case <-expired:
-		case <-ctx.Done():
-			if outage != nil {
-				return nil, outage.err // says more than the context's error
-			}
-			return nil, fmt.Errorf("connect to a server at %s: %w", strings.Join(p.Addresses(), ", "), context.Cause(ctx))
+		if err := p.awaitChange(ctx, outage, changed); err != nil {
+			return nil, err
 		}
 	}
+}
+
+// awaitChange waits until changed is closed or the outage, which may be nil, has lasted too long. It returns an
+// error if the caller should give up instead of looking at the pool again.
+func (p *Pool) awaitChange(ctx context.Context, outage *outage, changed <-chan struct{}) error {
+	var expired <-chan time.Time
+	if outage != nil {
+		remaining := p.cfg.OutageTimeout - time.Since(outage.since)
+		if remaining <= 0 || outage.rejected {
+			return outage.err
+		}
+		expired = time.After(remaining)
+	}
+	select {
+	case <-changed:
+	case <-expired:
+	case <-ctx.Done():
+		if outage != nil {
+			return outage.err // says more than the context's error
+		}
+		return fmt.Errorf("connect to a server at %s: %w", strings.Join(p.Addresses(), ", "), context.Cause(ctx))
+	}
+	return nil
 }
 
 // IsServing reports whether the current server says that it can do its work. If it does not,

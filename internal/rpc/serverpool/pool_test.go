@@ -262,7 +262,9 @@ func TestMissedHeartbeat(t *testing.T) {
 	m := fakemanager.New(t, 2)
 	// The standard Watch sends only the first heartbeat.
 	m.Servers[0].Health.SetServingStatus(serverpool.HeartbeatService, healthpb.HealthCheckResponse_SERVING)
-	pool, err := serverpool.New(serverpool.Config{Servers: m.Addresses(), Credentials: serverpool.MutualTLS(m.Credentials(pki.RoleNode, "node-1")), Heartbeats: true})
+	pool, err := serverpool.New(serverpool.Config{
+		Servers: m.Addresses(), Credentials: serverpool.MutualTLS(m.Credentials(pki.RoleNode, "node-1")), Heartbeats: true,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

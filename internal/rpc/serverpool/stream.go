@@ -49,10 +49,7 @@ func (p *Pool) RunStreamNotify(ctx context.Context, name string, fn Func, notify
 		if err == nil {
 			start := time.Now()
 			err = conn.serveStream(ctx, name, fn)
-			// A refusal can take long too, and another server may have room.
-			if time.Since(start) > stableAfter && errs.Code(err) != codes.ResourceExhausted {
-				policy = newStreamPolicy()
-			}
+			policy.resetIfStable(time.Since(start), err)
 		}
 		if ctx.Err() != nil || p.ctx.Err() != nil {
 			return
@@ -115,6 +112,14 @@ func newStreamPolicy() *streamPolicy {
 	return &streamPolicy{
 		rejected: retry.Backoff{Min: rejectedMinDelay, Max: rejectedMaxDelay},
 		logged:   make(map[codes.Code]bool),
+	}
+}
+
+// resetIfStable forgets earlier failures if the stream, which ended with err, had lasted for long enough.
+func (s *streamPolicy) resetIfStable(lasted time.Duration, err error) {
+	// A refusal can take long too, and another server may have room.
+	if lasted > stableAfter && errs.Code(err) != codes.ResourceExhausted {
+		*s = *newStreamPolicy()
 	}
 }
 
