@@ -131,6 +131,8 @@ func listShapes(columns Columns) []shape {
 
 // checkValues returns the data that follows one value of each shape. It costs a fraction of
 // [DecodeRow]. skipped is less than len(shapes) if the next value is malformed.
+//
+//nolint:gocognit // one flat switch over the tags, which runs for every value
 func checkValues(data []byte, shapes []shape) (rest []byte, skipped int) {
 	at := 0
 	for i, want := range shapes {

@@ -108,7 +108,11 @@ func TestParseErrors(t *testing.T) {
 		"not a mapping":    {"- a", `f.yaml: want a mapping (key: value), found a list`, ""},
 		"twice":            {"listen: a\nlisten: b", `f.yaml: line 2: key "listen" already set in map`, ""},
 		"two documents":    {"listen: a\n---\nlisten: b", `f.yaml: line 2: multiple YAML documents are not supported`, ""},
-		"several problems": {"lisen: x\nverbose: maybe", `f.yaml: lisen: unknown key; did you mean "listen"?; verbose: want true or false, found the string "maybe"`, ""},
+		"several problems": {
+			"lisen: x\nverbose: maybe",
+			`f.yaml: lisen: unknown key; did you mean "listen"?; verbose: want true or false, found the string "maybe"`,
+			"",
+		},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {

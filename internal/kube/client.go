@@ -47,8 +47,11 @@ type Client struct {
 // NewClient returns a Client. It does not contact the API server.
 func NewClient(config *rest.Config) (*Client, error) {
 	scheme := runtime.NewScheme()
-	groups := runtime.NewSchemeBuilder(appsv1.AddToScheme, authenticationv1.AddToScheme, authorizationv1.AddToScheme,
-		batchv1.AddToScheme, certificatesv1.AddToScheme, corev1.AddToScheme, discoveryv1.AddToScheme, networkingv1.AddToScheme, rbacv1.AddToScheme)
+	groups := runtime.NewSchemeBuilder(
+		appsv1.AddToScheme, authenticationv1.AddToScheme, authorizationv1.AddToScheme,
+		batchv1.AddToScheme, certificatesv1.AddToScheme, corev1.AddToScheme,
+		discoveryv1.AddToScheme, networkingv1.AddToScheme, rbacv1.AddToScheme,
+	)
 	if err := groups.AddToScheme(scheme); err != nil {
 		return nil, err
 	}

@@ -52,7 +52,8 @@ func RoleRule(role string) Rule {
 
 // RoleDenied returns the error for a user that lacks RoleRule(role).
 func RoleDenied(user, role string) *errs.Error {
-	return errs.New(codes.PermissionDenied, ReasonForbidden, "user %q does not have the %s role: missing RBAC rule %s", user, role, RoleRule(role)).
+	return errs.New(codes.PermissionDenied, ReasonForbidden,
+		"user %q does not have the %s role: missing RBAC rule %s", user, role, RoleRule(role)).
 		WithHint("a cluster administrator can grant it with: %s", BindCommand("trivet-"+role, "", user))
 }
 

@@ -35,16 +35,7 @@ func writeTable[T any](w io.Writer, items []T, columns []Column[T], wide bool, w
 	shown := slices.DeleteFunc(slices.Clone(columns), func(c Column[T]) bool { return c.Wide && !wide })
 	rows := [][]string{Map(shown, func(c Column[T]) string { return c.Name })}
 	for _, item := range items {
-		row := make([]string, len(shown))
-		for i, c := range shown {
-			row[i] = Clean(c.Value(item))
-			if row[i] == "" {
-				row[i] = "-"
-			} else if c.MaxWidth > 0 && !wide {
-				row[i] = elide(row[i], c.MaxWidth)
-			}
-		}
-		rows = append(rows, row)
+		rows = append(rows, Map(shown, func(c Column[T]) string { return c.formatCell(item, wide) }))
 	}
 	widths := columnWidths(rows, width)
 	var b strings.Builder
@@ -64,6 +55,18 @@ func writeTable[T any](w io.Writer, items []T, columns []Column[T], wide bool, w
 		return fmt.Errorf("write output: %w", err)
 	}
 	return nil
+}
+
+// formatCell returns the column's text for item, which is never empty. Wide output ignores MaxWidth.
+func (c Column[T]) formatCell(item T, wide bool) string {
+	text := Clean(c.Value(item))
+	switch {
+	case text == "":
+		return "-"
+	case c.MaxWidth > 0 && !wide:
+		return elide(text, c.MaxWidth)
+	}
+	return text
 }
 
 // columnWidths returns the width of each column, reduced to fit width if possible.

@@ -64,7 +64,8 @@ func Take(ctx context.Context, req *operatorv1.ProfileProcessRequest) (*operator
 
 func sampleCPU(ctx context.Context, out *bytes.Buffer, d time.Duration) error {
 	if pprof.StartCPUProfile(out) != nil {
-		return errs.Errorf(codes.FailedPrecondition, "another CPU profile of this process is running").WithHint("try again when it has ended")
+		return errs.Errorf(codes.FailedPrecondition, "another CPU profile of this process is running").
+			WithHint("try again when it has ended")
 	}
 	defer pprof.StopCPUProfile()
 	return retry.Sleep(ctx, d)

@@ -90,7 +90,8 @@ func ParseNetwork(text []byte) (Network, error) {
 		return Network{}, errs.Errorf(codes.InvalidArgument, "%s: %w", KeyClusterInfo, err).
 			WithHint("the value is YAML; docs/guides/upstream.md lists its keys")
 	}
-	if err := checkSubnets(KeyClusterInfo, slices.Concat(n.ServiceSubnets, n.PodSubnets, n.AlsoProxy, n.NeverProxy, n.AllowConflicting, n.PodEgress)); err != nil {
+	subnets := slices.Concat(n.ServiceSubnets, n.PodSubnets, n.AlsoProxy, n.NeverProxy, n.AllowConflicting, n.PodEgress)
+	if err := checkSubnets(KeyClusterInfo, subnets); err != nil {
 		return Network{}, err
 	}
 	return n, nil
@@ -100,7 +101,8 @@ func ParseNetwork(text []byte) (Network, error) {
 func checkSubnets(setting string, subnets []netip.Prefix) error {
 	for _, p := range subnets {
 		if !p.IsValid() || p != p.Masked() {
-			return errs.Errorf(codes.InvalidArgument, "%s: invalid subnet %s: host bits are set", setting, p).WithHint("did you mean %s?", p.Masked())
+			return errs.Errorf(codes.InvalidArgument, "%s: invalid subnet %s: host bits are set", setting, p).
+				WithHint("did you mean %s?", p.Masked())
 		}
 	}
 	return nil
@@ -119,7 +121,8 @@ func Check(key string, value []byte) (err error) {
 	case key == KeyPodEgress:
 		_, err = ParsePodEgress(value)
 	case key == KeyChartPodEgress:
-		err = errs.Errorf(codes.InvalidArgument, "%s follows the chart's value podEgress", key).WithHint("change that value, or set %s", KeyPodEgress)
+		err = errs.Errorf(codes.InvalidArgument, "%s follows the chart's value podEgress", key).
+			WithHint("change that value, or set %s", KeyPodEgress)
 	case key == KeyAccessLease:
 		_, err = ParseAccessLease(value)
 	case key == KeyNodeExpiry:

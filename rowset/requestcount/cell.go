@@ -142,7 +142,8 @@ func (c *Cell) appendTo(data []byte) []byte {
 		}
 	}
 	first := c.First.UnixMilli()
-	put(first, c.Last.UnixMilli()-first, int64(c.Requests), int64(c.Rows), c.Latency.Microseconds(), c.Queued.Microseconds(), c.Max.Microseconds())
+	put(first, c.Last.UnixMilli()-first, int64(c.Requests), int64(c.Rows))
+	put(c.Latency.Microseconds(), c.Queued.Microseconds(), c.Max.Microseconds())
 	put(int64(c.low), int64(len(c.counts)))
 	for _, n := range c.counts {
 		put(int64(n))

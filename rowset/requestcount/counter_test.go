@@ -111,7 +111,9 @@ func TestCellsDivideByIntervalAndMagnitude(t *testing.T) {
 		}
 		return lines
 	}
-	if got, want := format(fine), []string{"0s-4.999s 11/2 992ms", "1s-1s 1/1 100ms", "0s-0s 1/1 1m0s", "5s-5s 1/1 1ms", "1m0s-1m0s 1/1 1ms"}; !slices.Equal(got, want) {
+	if got, want := format(fine), []string{
+		"0s-4.999s 11/2 992ms", "1s-1s 1/1 100ms", "0s-0s 1/1 1m0s", "5s-5s 1/1 1ms", "1m0s-1m0s 1/1 1ms",
+	}; !slices.Equal(got, want) {
 		t.Errorf("fine cells = %q, want %q", got, want)
 	}
 	if got, want := format(coarse), []string{"0s-5s 12/3 993ms", "1s-1s 1/1 100ms", "0s-0s 1/1 1m0s", "1m0s-1m0s 1/1 1ms"}; !slices.Equal(got, want) {

@@ -191,7 +191,8 @@ func (r *Row) Key() Key {
 		Served: r.isServed(), TLS: r.value(colTLS).Number != 0,
 		Protocol: r.text(colProtocol), Operation: r.text(colOperation), Status: r.text(colStatus), Outcome: r.text(colOutcome),
 		Name:          Truncate(cmp.Or(string(r.value(colRoute).Bytes), string(r.value(colStatement).Bytes)), maxStatement),
-		PeerNamespace: r.text(colPeerNamespace), PeerWorkload: r.text(colPeerWorkload), PeerService: r.text(colPeerService), PeerHost: r.text(colPeerHost),
+		PeerNamespace: r.text(colPeerNamespace), PeerWorkload: r.text(colPeerWorkload),
+		PeerService: r.text(colPeerService), PeerHost: r.text(colPeerHost),
 	}
 	if k.Workload == "" {
 		k.Command = cmp.Or(r.text(colCommand), Other)

@@ -73,9 +73,10 @@ func join(ctx context.Context, dir string, rootHash []byte, r Request) (_ *Resul
 	creds := serverpool.Credentials{TLS: conf, Explain: explainJoin}
 	out := new(Result)
 	out.Credentials, err = pki.Obtain(ctx, dir, func(ctx context.Context, csr []byte) (pki.Signed, error) {
-		resp, err := callServers(ctx, r.Dialer, r.Servers, r.Learned, creds, func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
+		enroll := func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
 			return c.Enroll(ctx, &operatorv1.EnrollRequest{Token: r.Token, Role: string(r.Role), Name: r.Name, Csr: csr})
-		})
+		}
+		resp, err := callServers(ctx, r.Dialer, r.Servers, r.Learned, creds, enroll)
 		if err != nil {
 			return pki.Signed{}, err
 		}
@@ -109,9 +110,10 @@ func RemoteSigner(src *pki.Source, d dialer.Dialer, servers []string, learned *s
 	conf := pki.ClientConfig(src, pki.Policy{ALPN: []string{pki.ALPNEnroll}, Roles: []pki.Role{pki.RoleServer}})
 	creds := serverpool.Credentials{TLS: conf, Explain: func(err error) error { return pki.ExplainHandshake(err, src) }}
 	return func(ctx context.Context, csr []byte) (pki.Signed, error) {
-		resp, err := callServers(ctx, d, servers, learned, creds, func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
+		renew := func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
 			return c.Renew(ctx, &operatorv1.RenewRequest{Csr: csr})
-		})
+		}
+		resp, err := callServers(ctx, d, servers, learned, creds, renew)
 		return pki.Signed{Chain: resp.GetChain(), Roots: resp.GetRoots()}, err
 	}
 }
@@ -122,7 +124,13 @@ func callServers(ctx context.Context, d dialer.Dialer, servers []string, learned
 	call func(context.Context, operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error),
 ) (*operatorv1.EnrollResponse, error) {
 	// Enrollment has its own ALPN protocol, so it cannot share the caller's pool.
-	pool, err := serverpool.New(serverpool.Config{Servers: servers, Learned: learned, Dialer: d, Credentials: creds, OutageTimeout: math.MaxInt64})
+	pool, err := serverpool.New(serverpool.Config{
+		Servers:       servers,
+		Learned:       learned,
+		Dialer:        d,
+		Credentials:   creds,
+		OutageTimeout: math.MaxInt64,
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -85,27 +85,15 @@ func InitCA(dir, cluster string, now time.Time) (*CA, error) {
 
 // LoadCA reads the CA in dir. It does not need the root key or check expiry.
 func LoadCA(dir string) (*CA, error) {
-	read := func(name string) ([]byte, error) { return readFile(dir, name, caMissingHint) }
-	readCert := func(name string) (*x509.Certificate, error) {
-		data, err := read(name)
-		if err != nil {
-			return nil, err
-		}
-		certs, err := parseCerts(data, filepath.Join(dir, name))
-		if err != nil {
-			return nil, withHint(err, caMissingHint)
-		}
-		return certs[0], nil
-	}
-	root, err := readCert(caRootCert)
+	root, err := readCACert(dir, caRootCert)
 	if err != nil {
 		return nil, err
 	}
-	issuing, err := readCert(caIssuingCert)
+	issuing, err := readCACert(dir, caIssuingCert)
 	if err != nil {
 		return nil, err
 	}
-	data, err := read(caIssuingKey)
+	data, err := readFile(dir, caIssuingKey, caMissingHint)
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +103,7 @@ func LoadCA(dir string) (*CA, error) {
 	}
 	if !keyMatches(issuing, key) {
 		// CommitIssuing may have been interrupted after replacing the key.
-		if next, err := readCert(caNextCert); err == nil && keyMatches(next, key) {
+		if next, err := readCACert(dir, caNextCert); err == nil && keyMatches(next, key) {
 			if err := CommitIssuing(dir); err != nil {
 				return nil, err
 			}
@@ -137,6 +125,19 @@ func LoadCA(dir string) (*CA, error) {
 		return nil, err
 	}
 	return &CA{Cluster: cluster, root: root, issuing: issuing, issuingKey: key}, nil
+}
+
+// readCACert returns the first certificate in the named file of a CA's directory.
+func readCACert(dir, name string) (*x509.Certificate, error) {
+	data, err := readFile(dir, name, caMissingHint)
+	if err != nil {
+		return nil, err
+	}
+	certs, err := parseCerts(data, filepath.Join(dir, name))
+	if err != nil {
+		return nil, withHint(err, caMissingHint)
+	}
+	return certs[0], nil
 }
 
 // RootPEM returns the PEM-encoded root certificate.

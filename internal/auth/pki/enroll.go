@@ -173,7 +173,8 @@ func verifyByRootHash(certs []*x509.Certificate, rootHash []byte, now time.Time)
 		return err
 	}
 	if id.Cluster != cluster || id.Role != RoleServer {
-		return errs.New(codes.PermissionDenied, ReasonWrongRole, "%s is not a server certificate for cluster %q", describeCert(certs[0]), cluster).
+		return errs.New(codes.PermissionDenied, ReasonWrongRole,
+			"%s is not a server certificate for cluster %q", describeCert(certs[0]), cluster).
 			WithHint("check that the address belongs to a trivet server")
 	}
 	return nil

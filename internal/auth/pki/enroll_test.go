@@ -83,8 +83,12 @@ func TestRenewalAuthentication(t *testing.T) {
 		{"node, 8 d", leaf(RoleNode, 8*24*time.Hour), ReasonExpired, false},
 		{"server, 6 d", leaf(RoleServer, 6*24*time.Hour), "", false},
 		{"not yet valid", forge(t, ca, ca, forged{uris: []string{uri}, notBefore: now.Add(time.Hour), notAfter: now.Add(2 * time.Hour)}), "", false},
-		{"debug, not yet valid", forge(t, ca, ca, forged{uris: []string{"spiffe://prod/debug/x"}, notBefore: now.Add(time.Hour), notAfter: now.Add(2 * time.Hour)}), ReasonNotYetValid, false},
-		{"foreign CA, not yet valid", forge(t, foreign, ca, forged{uris: []string{uri}, notBefore: now.Add(time.Hour), notAfter: now.Add(2 * time.Hour)}), ReasonForeignCA, false},
+		{"debug, not yet valid", forge(t, ca, ca, forged{
+			uris: []string{"spiffe://prod/debug/x"}, notBefore: now.Add(time.Hour), notAfter: now.Add(2 * time.Hour),
+		}), ReasonNotYetValid, false},
+		{"foreign CA, not yet valid", forge(t, foreign, ca, forged{
+			uris: []string{uri}, notBefore: now.Add(time.Hour), notAfter: now.Add(2 * time.Hour),
+		}), ReasonForeignCA, false},
 		{"foreign CA", forge(t, foreign, ca, forged{uris: []string{uri}, notAfter: now.Add(time.Hour)}), ReasonForeignCA, false},
 		{"foreign CA, expired", forge(t, foreign, ca, forged{uris: []string{uri}, notAfter: now.Add(-time.Hour)}), ReasonForeignCA, false},
 		{"self-signed", forge(t, ca, ca, forged{uris: []string{uri}, notAfter: now.Add(time.Hour), selfSigned: true}), ReasonForeignCA, false},
@@ -93,7 +97,9 @@ func TestRenewalAuthentication(t *testing.T) {
 		{"wrong name", forge(t, ca, ca, forged{uris: []string{"https://prod/client/x"}, notAfter: now.Add(time.Hour)}), ReasonNoIdentity, false},
 		{"unknown role", forge(t, ca, ca, forged{uris: []string{"spiffe://prod/king/x"}, notAfter: now.Add(time.Hour)}), ReasonNoIdentity, false},
 		{"another cluster", forge(t, ca, ca, forged{uris: []string{"spiffe://test/client/x"}, notAfter: now.Add(time.Hour)}), ReasonWrongCluster, false},
-		{"wrong usage", forge(t, ca, ca, forged{uris: []string{uri}, notAfter: now.Add(time.Hour), usage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}), ReasonWrongUsage, false},
+		{"wrong usage", forge(t, ca, ca, forged{
+			uris: []string{uri}, notAfter: now.Add(time.Hour), usage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		}), ReasonWrongUsage, false},
 		{"a CA", forge(t, ca, ca, forged{uris: []string{uri}, notAfter: now.Add(time.Hour), isCA: true}), ReasonInvalid, false},
 	}
 	server := ServerConfig(enrollServer(t, ca, now), Policy{ALPN: []string{"h2", ALPNEnroll}, Roles: Roles()})

@@ -82,7 +82,8 @@ func renewHint(id ID, dir string) string {
 	}
 	switch id.Role {
 	case RoleClient, RoleOperator, RoleViewer, RoleDebug:
-		return "run: trivet login --token TOKEN; an operator can create one with 'trivet admin token create --role " + string(id.Role) + "', " +
+		return "run: trivet login --token TOKEN; " +
+			"an operator can create one with 'trivet admin token create --role " + string(id.Role) + "', " +
 			"or replace the credentials" + where
 	default:
 		return "issue new credentials for " + id.String() + " and replace the old ones" + where

@@ -57,7 +57,8 @@ func (s *Source) VerifyPossession(state tls.ConnectionState, chain, signature []
 		}
 		return nil
 	}}
-	if err := verifyPeer(tls.ConnectionState{PeerCertificates: certs}, s.Credentials(), policy, x509.ExtKeyUsageClientAuth, s.now()); err != nil {
+	presented := tls.ConnectionState{PeerCertificates: certs}
+	if err := verifyPeer(presented, s.Credentials(), policy, x509.ExtKeyUsageClientAuth, s.now()); err != nil {
 		return nil, err
 	}
 	binding, err := exportBinding(state)

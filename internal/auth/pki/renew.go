@@ -79,11 +79,8 @@ func (s *Source) Renew(ctx context.Context, sign SignFunc) error {
 	}
 	defer unlock()
 	// Another process may have renewed the files, perhaps while this one waited for the lock.
-	if creds, err := LoadCredentials(s.dir); err == nil {
-		renewedByOther := !creds.IsDue(s.now()) && (creds.NotAfter.After(s.Credentials().NotAfter) || s.Credentials().ValidAt(s.now()) != nil)
-		if renewedByOther && !s.Revocations().hasRetiredIssuer(creds.chain) && s.Revocations().Check(creds.chain) == nil {
-			return s.Set(creds)
-		}
+	if creds, err := LoadCredentials(s.dir); err == nil && s.isRenewal(creds) {
+		return s.Set(creds)
 	}
 	keyPEM, csrPEM, err := nextKey(s.dir)
 	if err != nil {
@@ -104,6 +101,15 @@ func (s *Source) Renew(ctx context.Context, sign SignFunc) error {
 		return s.noteUnsaved(creds, saveErr)
 	}
 	return nil
+}
+
+// isRenewal reports whether creds can replace the credentials of s, so that s need not request any.
+func (s *Source) isRenewal(creds *Credentials) bool {
+	if creds.IsDue(s.now()) {
+		return false
+	}
+	isBetter := creds.NotAfter.After(s.Credentials().NotAfter) || s.Credentials().ValidAt(s.now()) != nil
+	return isBetter && !s.Revocations().hasRetiredIssuer(creds.chain) && s.Revocations().Check(creds.chain) == nil
 }
 
 // renewInMemory renews without saving the credentials. It reports cause, the reason why they

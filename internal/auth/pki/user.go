@@ -69,7 +69,8 @@ func validateKubernetesID(id ID) error {
 
 func checkAttributes(t Template) error {
 	if t.ID.IsKubernetes() != (t.Attributes != "") {
-		return badIdentity("cannot issue a certificate for %s", t.ID).WithHint("the prefix %s is reserved for Kubernetes logins", KubernetesPrefix)
+		return badIdentity("cannot issue a certificate for %s", t.ID).
+			WithHint("the prefix %s is reserved for Kubernetes logins", KubernetesPrefix)
 	}
 	if len(t.Attributes) > MaxAttributesLen {
 		return badIdentity("the groups and attributes of %s take %d bytes, limit is %d", t.ID, len(t.Attributes), MaxAttributesLen).

@@ -59,7 +59,8 @@ func (i SealedCA) Encode() []byte {
 // DecodeSealedCA parses the result of [SealedCA.Encode].
 func DecodeSealedCA(data []byte) (SealedCA, error) {
 	bad := func() (SealedCA, error) {
-		return SealedCA{}, errs.New(codes.FailedPrecondition, pki.ReasonInvalid, "%s does not contain an issuing CA and its sealed key", IssuingFile).
+		return SealedCA{}, errs.New(codes.FailedPrecondition, pki.ReasonInvalid,
+			"%s does not contain an issuing CA and its sealed key", IssuingFile).
 			WithHint("copy it from another server's credentials or data directory")
 	}
 	cert, rest := pem.Decode(data)

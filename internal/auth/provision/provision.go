@@ -75,18 +75,21 @@ func Init(o Options, now time.Time) ([]Issued, error) {
 			if err != nil {
 				return issued, fmt.Errorf("issue %s: %w", id, err)
 			}
-			if err := b.Write(dir); err != nil {
+			if err := writeCredentials(dir, b, group.role, keys); err != nil {
 				return issued, err
-			}
-			if group.role == pki.RoleServer {
-				if err := keys.write(dir); err != nil {
-					return issued, err
-				}
 			}
 			issued = append(issued, Issued{ID: id, Dir: dir, NotAfter: b.Leaf().NotAfter})
 		}
 	}
 	return issued, nil
+}
+
+// writeCredentials fills the credentials directory of an identity. Only a server receives the keys.
+func writeCredentials(dir string, creds *pki.Credentials, role pki.Role, keys serverKeys) error {
+	if err := creds.Write(dir); err != nil || role != pki.RoleServer {
+		return err
+	}
+	return keys.write(dir)
 }
 
 func openCA(o Options, now time.Time) (*pki.CA, error) {

@@ -31,7 +31,9 @@ type PodGrant struct {
 func MintPodGrant(key []byte, g PodGrant) []byte {
 	e := newEncoder(kindPodGrant)
 	e.time(g.Expires)
-	for _, claim := range []string{g.Node, g.Client, g.Namespace, g.Workload, g.PodUID, strings.Join(g.Ports, " "), strings.Join(g.Verbs, " "), g.Seal} {
+	for _, claim := range []string{
+		g.Node, g.Client, g.Namespace, g.Workload, g.PodUID, strings.Join(g.Ports, " "), strings.Join(g.Verbs, " "), g.Seal,
+	} {
 		e.string(claim)
 	}
 	return e.sign(key)

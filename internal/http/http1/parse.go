@@ -197,16 +197,21 @@ func (f *framing) add(field *Field) error {
 			}
 		}
 	case field.Is("connection"):
-		if string(field.Value) == "keep-alive" { // the usual value is not worth splitting
-			f.keepAlive = true
-			break
-		}
-		for option := range bytes.SplitSeq(field.Value, comma) {
-			f.close = f.close || equalFold(trimSpace(option), "close")
-			f.keepAlive = f.keepAlive || equalFold(trimSpace(option), "keep-alive")
-		}
+		f.addConnectionOptions(field.Value)
 	}
 	return nil
+}
+
+// addConnectionOptions records the value of a Connection header.
+func (f *framing) addConnectionOptions(value []byte) {
+	if string(value) == "keep-alive" { // the usual value is not worth splitting
+		f.keepAlive = true
+		return
+	}
+	for option := range bytes.SplitSeq(value, comma) {
+		f.close = f.close || equalFold(trimSpace(option), "close")
+		f.keepAlive = f.keepAlive || equalFold(trimSpace(option), "keep-alive")
+	}
 }
 
 var comma = []byte(",")

@@ -60,7 +60,8 @@ func (c *Condition) MatchText(head, body, trailer []byte) (found, complete bool)
 // ListCodings returns the codings of a body in the order of application. field returns all values of a header.
 func ListCodings(field func(name string) string) []string {
 	list := strings.ToLower(field("content-encoding") + "," + field("transfer-encoding"))
-	return slices.DeleteFunc(strings.Fields(strings.ReplaceAll(list, ",", " ")), func(c string) bool { return c == "identity" || c == "chunked" })
+	codings := strings.Fields(strings.ReplaceAll(list, ",", " "))
+	return slices.DeleteFunc(codings, func(c string) bool { return c == "identity" || c == "chunked" })
 }
 
 // DecodeBody returns as much as it can decode. It never returns encoded bytes, in which

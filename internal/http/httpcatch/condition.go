@@ -193,7 +193,8 @@ func (o Outcome) findClass() int {
 			return 5
 		}
 		return o.Status / 100
-	case code.Code_UNKNOWN, code.Code_DEADLINE_EXCEEDED, code.Code_UNIMPLEMENTED, code.Code_INTERNAL, code.Code_UNAVAILABLE, code.Code_DATA_LOSS:
+	case code.Code_UNKNOWN, code.Code_DEADLINE_EXCEEDED, code.Code_UNIMPLEMENTED,
+		code.Code_INTERNAL, code.Code_UNAVAILABLE, code.Code_DATA_LOSS:
 		return 5
 	}
 	return 4

@@ -39,7 +39,8 @@ func (f *Filter) Explain(req *http1.Request) string {
 	case h == nil:
 		return fmt.Sprintf("needs %s, but the path is %q", f.describePaths(), req.Path())
 	case h.name == KeyHeader:
-		return fmt.Sprintf("needs %s in the header, baggage member or cookie named %s", describeKey(h.text, "the key %s", "%s's key"), KeyName)
+		return fmt.Sprintf("needs %s in the header, baggage member or cookie named %s",
+			describeKey(h.text, "the key %s", "%s's key"), KeyName)
 	case req.Get(h.name) == nil:
 		return fmt.Sprintf("needs %s, but the header is missing", h.describe(h.name))
 	default:
@@ -94,7 +95,8 @@ func hasKey(req *http1.Request, key string) bool {
 		for member := range bytes.SplitSeq(field.Value, []byte(separator)) {
 			member, _, _ = bytes.Cut(member, []byte(";")) // the properties of baggage
 			name, value, _ := bytes.Cut(member, []byte("="))
-			if string(bytes.TrimSpace(name)) == KeyName && isKey(http1.AppendUnescaped(make([]byte, 0, 64), bytes.Trim(value, " \t\"")), key) {
+			if string(bytes.TrimSpace(name)) == KeyName &&
+				isKey(http1.AppendUnescaped(make([]byte, 0, 64), bytes.Trim(value, " \t\"")), key) {
 				return true
 			}
 		}

@@ -81,8 +81,13 @@ func ServeLink(w http.ResponseWriter, r *http.Request) {
 	key, clears, others := parseLink(r.URL.RawQuery)
 	// A browser withholds a strict cookie after a link from another site, such as a chat.
 	cookie := &http.Cookie{
-		Name: KeyName, Value: url.PathEscape(key), Path: "/", MaxAge: int(cookieLifetime.Seconds()), HttpOnly: true, SameSite: http.SameSiteLaxMode,
-		Secure: strings.HasPrefix(r.Header.Get("X-Forwarded-Proto"), "https"),
+		Name:     KeyName,
+		Value:    url.PathEscape(key),
+		Path:     "/",
+		MaxAge:   int(cookieLifetime.Seconds()),
+		HttpOnly: true,
+		SameSite: http.SameSiteLaxMode,
+		Secure:   strings.HasPrefix(r.Header.Get("X-Forwarded-Proto"), "https"),
 	}
 	if clears {
 		cookie.Value, cookie.MaxAge = "", -1

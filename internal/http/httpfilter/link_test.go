@@ -90,7 +90,9 @@ func FuzzLinkKey(f *testing.F) {
 // FuzzLinkStaysOnPage checks that a link leads to the page that the browser asked for, and not to
 // another link.
 func FuzzLinkStaysOnPage(f *testing.F) {
-	for _, path := range []string{"//evil.test/", `/\evil.test`, "/%2f/evil.test", "/%5Cevil.test", "/.//evil.test", "http://evil.test//a", "/%0d%0aLocation:%20//evil.test"} {
+	for _, path := range []string{
+		"//evil.test/", `/\evil.test`, "/%2f/evil.test", "/%5Cevil.test", "/.//evil.test", "http://evil.test//a", "/%0d%0aLocation:%20//evil.test",
+	} {
 		f.Add(path+"?trivet=K", "X-Forwarded-Host: evil.test\r\nX-Forwarded-Prefix: //evil.test\r\n")
 		f.Add(path+"?//evil.test&trivet=K&next=//evil.test&trivet-off=K&#@evil.test", "Referer: http://evil.test/\r\n")
 	}

@@ -132,8 +132,11 @@ func (p *pattern) describe(subject string) string {
 // conservative, and returns "" for unanchored expressions and alternations.
 func literalPrefix(regex string) string {
 	rest, anchored := strings.CutPrefix(regex, "^")
+	if !anchored || strings.Contains(rest, "|") {
+		return ""
+	}
 	// A repetition after an empty quotation or a flag group applies to the text before it.
-	if !anchored || strings.Contains(rest, "|") || strings.Contains(rest, `\Q`) || strings.Contains(strings.ReplaceAll(rest, "(?:", ""), "(?") {
+	if strings.Contains(rest, `\Q`) || strings.Contains(strings.ReplaceAll(rest, "(?:", ""), "(?") {
 		return ""
 	}
 	var out []byte

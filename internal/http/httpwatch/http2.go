@@ -81,18 +81,24 @@ func (f *frameScanner) scan(p []byte) bool {
 				return false
 			}
 		}
-		n := min(f.remaining, len(p))
-		if f.hasFields() {
-			f.buf = append(f.buf, p[:n]...)
-		} else if f.frame.Type == http2.FrameData && n > 0 {
-			f.recordData(p[:n])
-		}
-		f.remaining, p = f.remaining-n, p[n:]
+		p = f.scanPayload(p)
 		if f.remaining == 0 && !f.endFrame() {
 			return false
 		}
 	}
 	return true
+}
+
+// scanPayload consumes the part of p that belongs to the current frame, and returns the rest.
+func (f *frameScanner) scanPayload(p []byte) []byte {
+	n := min(f.remaining, len(p))
+	if f.hasFields() {
+		f.buf = append(f.buf, p[:n]...)
+	} else if f.frame.Type == http2.FrameData && n > 0 {
+		f.recordData(p[:n])
+	}
+	f.remaining -= n
+	return p[n:]
 }
 
 func (f *frameScanner) hasFields() bool {

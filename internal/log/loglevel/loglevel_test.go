@@ -12,7 +12,8 @@ import (
 
 func TestParse(t *testing.T) {
 	for text, want := range map[string]slog.Level{
-		"trace": loglevel.Trace, "Debug": slog.LevelDebug, "INFO": slog.LevelInfo, "warning": slog.LevelWarn, " warn ": slog.LevelWarn, "error": slog.LevelError,
+		"trace": loglevel.Trace, "Debug": slog.LevelDebug, "INFO": slog.LevelInfo,
+		"warning": slog.LevelWarn, " warn ": slog.LevelWarn, "error": slog.LevelError,
 	} {
 		if _, level, err := loglevel.Parse(text); err != nil || level != want {
 			t.Errorf("Parse(%q) = %v, %v; want %v", text, level, err, want)

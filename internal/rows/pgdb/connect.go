@@ -24,6 +24,8 @@ const (
 
 // Settings names a database. The files are read for every new connection, so
 // credentials can be rotated without a restart.
+//
+//nolint:lll // a struct tag cannot be split
 type Settings struct {
 	URLFile string `json:"urlFile,omitempty" doc:"File with a libpq connection URL or string. Without it, no database is used."`
 	CAFile  string `json:"caFile,omitempty" doc:"File with PEM certificates. If set, TLS is required and the server's certificate and host name are verified, regardless of sslmode."`
@@ -77,7 +79,8 @@ func (s Settings) load() (*pgconn.Config, error) {
 	}
 	// Parse errors quote the URL, and an unescaped password spills into other fields.
 	if err != nil || url == "" || strings.Contains(cfg.Host+cfg.Database, "@") {
-		return nil, fmt.Errorf("%s does not contain a valid connection URL; want postgres://USER:PASSWORD@HOST/DATABASE, with special characters percent-encoded", s.URLFile)
+		return nil, fmt.Errorf("%s does not contain a valid connection URL; "+
+			"want postgres://USER:PASSWORD@HOST/DATABASE, with special characters percent-encoded", s.URLFile)
 	}
 	cfg.RuntimeParams["client_encoding"], cfg.RuntimeParams["application_name"] = "UTF8", "trivet"
 	if cfg.ConnectTimeout == 0 {

@@ -14,7 +14,8 @@ import (
 
 func TestConditions(t *testing.T) {
 	columns := rowtest.ParseColumns("pid:uint code:int load:float ok:bool time:time took:duration from:ip command:text raw:bytes pod:text")
-	block := rowtest.NewBlock(columns, 12, -1, 0.5, 1, time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), 3_000_000, netip.MustParseAddr("10.0.0.7"), "curl=wget", []byte{0xab, 1}, nil)
+	block := rowtest.NewBlock(columns, 12, -1, 0.5, 1, time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), 3_000_000,
+		netip.MustParseAddr("10.0.0.7"), "curl=wget", []byte{0xab, 1}, nil)
 	apply := func(texts string) (rowset.Block, error) {
 		var conditions []rowfilter.Condition
 		for text := range strings.SplitSeq(texts, ",") {
@@ -41,7 +42,9 @@ func TestConditions(t *testing.T) {
 			t.Errorf("%s selects %d rows, %v; want %d", text, got.Len, err, want)
 		}
 	}
-	for _, text := range []string{"", "pid", "=12", "pid!12", "pid=twelve", "pid=-1", "none=1", "command~(", "command~" + strings.Repeat("a", 4097), "took>3", "ok<x"} {
+	for _, text := range []string{
+		"", "pid", "=12", "pid!12", "pid=twelve", "pid=-1", "none=1", "command~(", "command~" + strings.Repeat("a", 4097), "took>3", "ok<x",
+	} {
 		if _, err := apply(text); errs.Reason(err) != "INVALID_ARGUMENT" {
 			t.Errorf("%q: error = %v, want %s", text, err, "INVALID_ARGUMENT")
 		}

@@ -27,7 +27,8 @@ type Options struct {
 func (o *Options) Check(columns rowset.Columns) error {
 	switch {
 	case o.SaveProfile != nil && !stackprof.Supports(columns):
-		return render.Usagef("a profile requires stack traces, but the rows have no stack column").WithHint("for a CPU profile, use 'trivet profile'")
+		return render.Usagef("a profile requires stack traces, but the rows have no stack column").
+			WithHint("for a CPU profile, use 'trivet profile'")
 	case o.By != nil && !histogram.Supports(columns):
 		return render.Usagef("the rows are not histogram buckets").WithHint("to aggregate other rows, use 'trivet sql'")
 	}

@@ -35,8 +35,9 @@ func DecodeColumns(columns []*rowv1.Column) (rowset.Columns, error) {
 	out := make(rowset.Columns, len(columns))
 	for i, c := range columns {
 		name, t := c.GetName(), rowset.Type(c.GetType())
+		malformed := name == "" || len(name) > maxNameBytes || strings.ContainsFunc(name, unicode.IsControl)
 		// A node must not be able to attribute rows to another node.
-		if name == "" || len(name) > maxNameBytes || strings.ContainsFunc(name, unicode.IsControl) || strings.EqualFold(name, rowset.ColumnNode) {
+		if malformed || strings.EqualFold(name, rowset.ColumnNode) {
 			return nil, fmt.Errorf("invalid column name %.40q", name)
 		}
 		if !t.Numeric() && !slices.Contains([]rowset.Type{rowset.Text, rowset.Bytes, rowset.IP, rowset.JSON, rowset.Stack}, t) {

@@ -64,7 +64,8 @@ func (p *Profile) Quality() (q Quality) {
 
 // String lists the counts other than the total.
 func (q Quality) String() string {
-	return fmt.Sprintf("%d with unnamed frames (%d in the running function), %d truncated, %d without a stack", q.Unnamed, q.UnnamedLeaf, q.Truncated, q.NoStack)
+	return fmt.Sprintf("%d with unnamed frames (%d in the running function), %d truncated, %d without a stack",
+		q.Unnamed, q.UnnamedLeaf, q.Truncated, q.NoStack)
 }
 
 // A Function is the cost of one frame, in samples.
@@ -108,5 +109,7 @@ func (p *Profile) Functions() []Function {
 
 // rank returns the keys by descending count.
 func rank(counts map[string]int64) []string {
-	return slices.SortedFunc(maps.Keys(counts), func(a, b string) int { return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b)) })
+	return slices.SortedFunc(maps.Keys(counts), func(a, b string) int {
+		return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b))
+	})
 }

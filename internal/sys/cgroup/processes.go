@@ -113,22 +113,24 @@ func openHierarchy(controllers string) (*os.File, error) {
 	}
 	return mount("cgroup", func(fs int) error {
 		for _, c := range strings.Split(controllers, ",") {
-			name, named := strings.CutPrefix(c, "name=")
-			if !named {
-				if err := unix.FsconfigSetFlag(fs, c); err != nil {
-					return err
-				}
-				continue
-			}
-			if err := unix.FsconfigSetFlag(fs, "none"); err != nil {
-				return err
-			}
-			if err := unix.FsconfigSetString(fs, "name", name); err != nil {
+			if err := selectController(fs, c); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+}
+
+// selectController configures the file system context fs for a controller, or for a named hierarchy ("name=NAME").
+func selectController(fs int, controller string) error {
+	name, named := strings.CutPrefix(controller, "name=")
+	if !named {
+		return unix.FsconfigSetFlag(fs, controller)
+	}
+	if err := unix.FsconfigSetFlag(fs, "none"); err != nil {
+		return err
+	}
+	return unix.FsconfigSetString(fs, "name", name)
 }
 
 // listPIDs returns the sorted PIDs in a cgroup and its descendants, skipping

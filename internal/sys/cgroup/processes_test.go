@@ -15,15 +15,19 @@ import (
 
 func TestContainerPath(t *testing.T) {
 	t.Parallel()
-	const id = "0123456789abcdef"
+	const (
+		id      = "0123456789abcdef"
+		scope   = "kubepods.slice/kubepods-pod1.slice/cri-containerd-" + id + ".scope"
+		service = "system.slice/containerd.service/kubepods-burstable-pod1.slice:cri-containerd:" + id
+	)
 	for cgroupPath, want := range map[string]string{
-		"/kubepods/besteffort/pod1/" + id:                                                     "kubepods/besteffort/pod1/" + id,
-		"/kubepods.slice/kubepods-pod1.slice/cri-containerd-" + id + ".scope/init":            "kubepods.slice/kubepods-pod1.slice/cri-containerd-" + id + ".scope",
-		"/system.slice/containerd.service/kubepods-burstable-pod1.slice:cri-containerd:" + id: "system.slice/containerd.service/kubepods-burstable-pod1.slice:cri-containerd:" + id,
-		"/docker/" + id + "/docker/other":                                                     "docker/" + id,
-		"/../../docker/" + id:                                                                 "",
-		"/user.slice":                                                                         "",
-		"/":                                                                                   "",
+		"/kubepods/besteffort/pod1/" + id: "kubepods/besteffort/pod1/" + id,
+		"/" + scope + "/init":             scope,
+		"/" + service:                     service,
+		"/docker/" + id + "/docker/other": "docker/" + id,
+		"/../../docker/" + id:             "",
+		"/user.slice":                     "",
+		"/":                               "",
 	} {
 		if got := containerPath(cgroupPath, id); got != want {
 			t.Errorf("containerPath(%q) = %q, want %q", cgroupPath, got, want)

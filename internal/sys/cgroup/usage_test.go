@@ -70,7 +70,11 @@ func TestReadUsage(t *testing.T) {
 			root := t.TempDir()
 			for file, text := range tc.files {
 				dir := filepath.Join(root, filepath.Dir(file))
-				err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(dir+"/cgroup.procs", nil, 0o600), os.WriteFile(filepath.Join(root, file), []byte(text), 0o600))
+				err := errors.Join(
+					os.MkdirAll(dir, 0o700),
+					os.WriteFile(dir+"/cgroup.procs", nil, 0o600),
+					os.WriteFile(filepath.Join(root, file), []byte(text), 0o600),
+				)
 				if err != nil {
 					t.Fatal(err)
 				}

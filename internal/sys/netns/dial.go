@@ -69,15 +69,7 @@ func (h *Handle) dial(ctx context.Context, network, address string, control Cont
 		if err := leave(); err != nil {
 			return err
 		}
-		var err error
-		_ = c.Control(func(fd uintptr) { // fails only for a closed socket
-			if strings.HasPrefix(network, "tcp") {
-				LimitSocket(int(fd))
-			} else {
-				err = VerifyOnArrival(int(fd))
-			}
-		})
-		if err != nil {
+		if err := prepareSocket(network, c); err != nil {
 			return err
 		}
 		if control != nil {
@@ -98,4 +90,17 @@ func (h *Handle) dial(ctx context.Context, network, address string, control Cont
 		return nil, errors.Join(err, leaveErr)
 	}
 	return conn, err
+}
+
+// prepareSocket sets the options of a new TCP or UDP socket.
+func prepareSocket(network string, c syscall.RawConn) error {
+	var err error
+	_ = c.Control(func(fd uintptr) { // fails only for a closed socket
+		if strings.HasPrefix(network, "tcp") {
+			LimitSocket(int(fd))
+		} else {
+			err = VerifyOnArrival(int(fd))
+		}
+	})
+	return err
 }

@@ -194,7 +194,8 @@ func parseLiteral(network, address string) (netip.AddrPort, error) {
 // for as long as a peer sends them.
 func VerifyOnArrival(fd int) error {
 	acceptAll := unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: ^uint32(0)}
-	if err := unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: 1, Filter: &acceptAll}); err != nil {
+	program := &unix.SockFprog{Len: 1, Filter: &acceptAll}
+	if err := unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, program); err != nil {
 		return fmt.Errorf("attach filter: %w", err)
 	}
 	return nil

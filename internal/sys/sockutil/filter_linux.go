@@ -39,7 +39,8 @@ func attachFilter(ln syscall.Conn, rules []unix.SockFilter) error {
 	pass := []unix.SockFilter{{Code: unix.BPF_RET | unix.BPF_K, K: math.MaxUint32}}
 	program := slices.Concat(dropIf(unix.BPF_H, sourcePortOffset, 0), rules, pass)
 	return os.NewSyscallError("attach socket filter", WithFD(ln, func(fd int) error {
-		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})
+		filter := &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
+		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, filter)
 	}))
 }
 
