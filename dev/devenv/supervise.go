@@ -37,10 +37,6 @@ func (e *Env) supervise(ctx context.Context, p *launch.Process, progress func(st
 	pidFile, downFile := e.Path(p.Name+".pid"), DownFile(e.Dir, p.Name)
 	defer os.Remove(pidFile)
 	_ = os.Remove(downFile) // an earlier run may have left one
-	staysDown := func() bool {
-		_, err := os.Stat(downFile)
-		return err == nil
-	}
 	for {
 		if err := os.WriteFile(pidFile, fmt.Appendln(nil, p.PID()), 0o600); err != nil {
 			return err
@@ -51,20 +47,32 @@ func (e *Env) supervise(ctx context.Context, p *launch.Process, progress func(st
 			return nil
 		}
 		_ = os.Remove(pidFile) // another process may get the ID
-		if staysDown() {
-			progress("%s exited, and stays down until you delete %s", p.Name, downFile)
-		} else {
-			progress("%s exited; restarting in %s (log: %s)", p.Name, restartDelay, p.LogFile)
-		}
-		for down := true; down; down = staysDown() {
-			if retry.Sleep(ctx, restartDelay) != nil {
-				return nil
-			}
+		if awaitRestart(ctx, p, downFile, progress) != nil {
+			return nil
 		}
 		if err := p.Start(); err != nil {
 			return fmt.Errorf("restart %s: %w", p.Name, err)
 		}
 		if err := e.saveShop(); err != nil {
+			return err
+		}
+	}
+}
+
+// awaitRestart reports that p has exited. It then waits for restartDelay, and for as long as downFile exists.
+// It fails only if ctx is done.
+func awaitRestart(ctx context.Context, p *launch.Process, downFile string, progress func(string, ...any)) error {
+	staysDown := func() bool {
+		_, err := os.Stat(downFile)
+		return err == nil
+	}
+	if staysDown() {
+		progress("%s exited, and stays down until you delete %s", p.Name, downFile)
+	} else {
+		progress("%s exited; restarting in %s (log: %s)", p.Name, restartDelay, p.LogFile)
+	}
+	for {
+		if err := retry.Sleep(ctx, restartDelay); err != nil || !staysDown() {
 			return err
 		}
 	}

@@ -40,7 +40,10 @@ func (c *Cluster) Path(elem ...string) string { return filepath.Join(c.Dir, file
 func (c *Cluster) Issue(roleDir, name string) (string, error) {
 	o := provision.Options{Dir: c.Dir, Cluster: ClusterName, TTL: credentialTTL}
 	names := map[string]*[]string{
-		provision.ServersDir: &o.Servers, provision.NodesDir: &o.Nodes, provision.ClientsDir: &o.Clients, provision.OperatorDir: &o.Operators,
+		provision.ServersDir:  &o.Servers,
+		provision.NodesDir:    &o.Nodes,
+		provision.ClientsDir:  &o.Clients,
+		provision.OperatorDir: &o.Operators,
 	}
 	*names[roleDir] = []string{name}
 	_, err := provision.Init(o, time.Now())
@@ -63,7 +66,11 @@ func (c *Cluster) SaveConfig(name string, v any) error {
 // NodeConfig returns the required part of a node's configuration file.
 func (c *Cluster) NodeConfig(name string, servers []string, workloadsFile string) map[string]any {
 	return map[string]any{
-		"name": name, "servers": servers, "credentials": c.Path(provision.NodesDir, name), "stateDir": c.Path(name), "workloadsFile": workloadsFile,
+		"name":          name,
+		"servers":       servers,
+		"credentials":   c.Path(provision.NodesDir, name),
+		"stateDir":      c.Path(name),
+		"workloadsFile": workloadsFile,
 	}
 }
 
