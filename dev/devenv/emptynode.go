@@ -21,13 +21,10 @@ func (e *Env) StartEmptyNode(ctx context.Context, name string) (*launch.Process,
 	p := e.NewProcess(name, "node", "--config", e.ConfigPath(name))
 	p.AdminAddr = addrs[0]
 	workloads := name + "-workloads"
-	conf := e.NodeConfig(name, e.Addresses, e.ConfigPath(workloads))
-	conf["listen"] = "127.0.0.1:0"
-	conf["admin"] = p.AdminAddr
-	conf["steal"] = e.StealBackend
-	conf["modules"] = node.ModulesConfig{Enabled: true, AllowUnsigned: true, WorkloadsOnly: true}
+	conf := e.newNodeConfig(name, p.AdminAddr, e.ConfigPath(workloads))
+	conf.Modules = node.ModulesConfig{Enabled: true, AllowUnsigned: true, WorkloadsOnly: true}
 	_, err = e.Issue(provision.NodesDir, name)
-	if err := errors.Join(err, e.SaveConfig(name, conf), e.SaveConfig(workloads, map[string][]any{"workloads": {}})); err != nil {
+	if err := errors.Join(err, e.SaveConfig(name, conf), e.SaveConfig(workloads, workloadsFile{Workloads: []workloadEntry{}})); err != nil {
 		return nil, err
 	}
 	if err := p.Start(); err != nil {

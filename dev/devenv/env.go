@@ -303,11 +303,11 @@ func (e *Env) startSample(ctx context.Context) error {
 			return err
 		}
 	}
-	pod := map[string]any{"name": "sample-0"}
-	port := map[string]any{"name": SamplePort, "port": samplePort}
+	pod := podEntry{Name: "sample-0"}
+	port := portEntry{Name: SamplePort, Port: samplePort}
 	args := []string{"sample"}
 	if e.net != nil {
-		pod["netns"], pod["ip"] = e.net.path, e.net.pod4.String()
+		pod.Netns, pod.IP = e.net.path, e.net.pod4.String()
 		args = append(args, "--netns", e.net.path, "--cgroup", e.net.name, "--listen", ":"+strconv.Itoa(samplePort))
 		for _, ip := range []netip.Addr{e.net.pod4, e.net.pod6} {
 			e.URLs = append(e.URLs, "http://"+netip.AddrPortFrom(ip, samplePort).String()+"/")
@@ -317,8 +317,8 @@ func (e *Env) startSample(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		pod["hostNetwork"], pod["ip"] = true, "127.0.0.1"
-		port["listen"], port["app"] = addrs[0], addrs[1]
+		pod.HostNetwork, pod.IP = true, "127.0.0.1"
+		port.Listen, port.App = addrs[0], addrs[1]
 		args = append(args, "--listen", addrs[1])
 		e.URLs = []string{"http://" + addrs[0] + "/"}
 	}
@@ -327,17 +327,18 @@ func (e *Env) startSample(ctx context.Context) error {
 	if err := e.Sample.Start(); err != nil {
 		return err
 	}
-	pod["containers"] = []any{map[string]any{
-		"name": "app", "pid": e.Sample.PID(), "env": map[string]string{"SAMPLE_GREETING": "hello from the sample"}, "ports": []any{port},
+	pod.Containers = []containerEntry{{
+		Name:  "app",
+		PID:   e.Sample.PID(),
+		Env:   map[string]string{"SAMPLE_GREETING": "hello from the sample"},
+		Ports: []portEntry{port},
 	}}
-	file := map[string]any{"workloads": []any{map[string]any{
-		"namespace": SampleNamespace, "name": SampleName, "kind": "Deployment", "pods": []any{pod},
-	}}}
-	if err := e.generateConfig("workloads", file); err != nil {
+	entry := workloadEntry{Namespace: SampleNamespace, Name: SampleName, Kind: "Deployment", Pods: []podEntry{pod}}
+	if err := e.saveWorkloads([]workloadEntry{entry}); err != nil {
 		return err
 	}
 	if e.net == nil {
-		return e.Sample.WaitHTTP(ctx, "http://"+port["app"].(string)+"/")
+		return e.Sample.WaitHTTP(ctx, "http://"+port.App+"/")
 	}
 	if err := e.Sample.WaitHTTP(ctx, e.URLs[0]); err != nil {
 		return err
@@ -361,14 +362,14 @@ func (e *Env) startNode(ctx context.Context, o Options) error {
 			e.ModulesReason = err.Error()
 		}
 	}
-	conf := e.NodeConfig(nodeName, e.Addresses, e.Path("workloads.yaml"))
-	conf["listen"], conf["admin"], conf["steal"] = "127.0.0.1:0", addrs[0], e.StealBackend
-	if o.Containers != nil {
-		conf["containerd"] = o.Containers
-	}
-	conf["debug"] = debug.Settings{Enabled: true, AllowOperators: true}
-	conf["modules"] = node.ModulesConfig{
-		Enabled: o.Modules, AllowUnsigned: o.Modules, WorkloadsOnly: o.WorkloadsOnly, Limits: modpolicy.Limits{AllowPrivileged: o.Modules},
+	conf := e.newNodeConfig(nodeName, addrs[0], e.ConfigPath("workloads"))
+	conf.Containerd = o.Containers
+	conf.Debug = debug.Settings{Enabled: true, AllowOperators: true}
+	conf.Modules = node.ModulesConfig{
+		Enabled:       o.Modules,
+		AllowUnsigned: o.Modules,
+		WorkloadsOnly: o.WorkloadsOnly,
+		Limits:        modpolicy.Limits{AllowPrivileged: o.Modules},
 	}
 	_, err = e.Issue(provision.NodesDir, nodeName)
 	if err := errors.Join(err, e.generateConfig(nodeName, conf)); err != nil {
@@ -380,6 +381,23 @@ func (e *Env) startNode(ctx context.Context, o Options) error {
 		return err
 	}
 	return e.Node.WaitReady(ctx)
+}
+
+// newNodeConfig returns the settings that all nodes of the environment need. admin is the address for the
+// node's health checks.
+func (e *Env) newNodeConfig(name, admin, workloadsPath string) *node.Config {
+	conf := &node.Config{
+		Name:          name,
+		Servers:       e.Addresses,
+		Credentials:   e.Path(provision.NodesDir, name),
+		StateDir:      e.Path(name),
+		WorkloadsFile: workloadsPath,
+	}
+	conf.SetDefaults() // an empty value in the file would override its default
+	conf.Listen = "127.0.0.1:0"
+	conf.Admin = admin
+	conf.Steal = e.StealBackend
+	return conf
 }
 
 // Command returns an unstarted CLI command for the environment, which gets SIGINT when ctx

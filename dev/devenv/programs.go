@@ -227,30 +227,30 @@ func findRoots(inodes []uint32) []procfs.ProcStat {
 }
 
 func (e *Env) savePrograms() error {
-	workloads := []any{}
+	workloads := []workloadEntry{}
 	for _, p := range e.programs {
 		workloads = append(workloads, p.describe())
 	}
-	return e.generateConfig("workloads", map[string]any{"workloads": workloads})
+	return e.saveWorkloads(workloads)
 }
 
 // describe returns the program's entry in the workloads file.
-func (p *program) describe() map[string]any {
-	port := map[string]any{"port": p.Port, "address": p.address.String()}
-	containers := []map[string]any{{"name": p.Name, "ports": []any{port}}}
-	for i, root := range p.roots {
-		if i > 0 {
-			containers = append(containers, map[string]any{"name": fmt.Sprint("process-", i+1)})
-		}
-		containers[i]["pid"] = root.PID
-	}
-	pod := map[string]any{"name": p.Name + "-0", "ip": localhost.String(), "hostNetwork": true, "stopped": p.stopped, "containers": containers}
-	entry := map[string]any{"namespace": SampleNamespace, "name": p.Name, "pods": []any{pod}}
+func (p *program) describe() workloadEntry {
+	entry := workloadEntry{Namespace: SampleNamespace, Name: p.Name}
+	port := portEntry{Port: p.Port, Address: p.address.String()}
 	if p.proxy != "" {
 		// A connection to an unspecified address goes to the loopback interface.
-		port["listen"], port["app"] = p.proxy, netip.AddrPortFrom(p.address, p.Port).String()
+		port.Listen, port.App = p.proxy, netip.AddrPortFrom(p.address, p.Port).String()
 		// Without privileges, the node cannot take over a connection that is older than an intercept.
-		entry["routedPorts"] = []uint16{p.Port}
+		entry.RoutedPorts = []uint16{p.Port}
 	}
+	containers := []containerEntry{{Name: p.Name, Ports: []portEntry{port}}}
+	for i, root := range p.roots {
+		if i > 0 {
+			containers = append(containers, containerEntry{Name: fmt.Sprint("process-", i+1)})
+		}
+		containers[i].PID = root.PID
+	}
+	entry.Pods = []podEntry{{Name: p.Name + "-0", IP: localhost.String(), HostNetwork: true, Stopped: p.stopped, Containers: containers}}
 	return entry
 }

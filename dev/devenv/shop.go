@@ -93,26 +93,27 @@ func (e *Env) saveShop() error {
 	}
 	e.shop.saving.Lock()
 	defer e.shop.saving.Unlock()
-	var workloads []any
+	var workloads []workloadEntry
 	for _, p := range e.shop.pods {
-		workloads = append(workloads, map[string]any{"namespace": SampleNamespace, "name": p.Name, "pods": []any{p.describe()}})
+		workloads = append(workloads, workloadEntry{Namespace: SampleNamespace, Name: p.Name, Pods: []podEntry{p.describe()}})
 	}
-	return e.generateConfig("workloads", map[string]any{"workloads": workloads})
+	return e.saveWorkloads(workloads)
 }
 
 // describe returns the pod's entry in the workloads file.
-func (p *shopPod) describe() map[string]any {
-	port := map[string]any{"name": SamplePort, "port": samplePort}
-	container := map[string]any{"name": "app", "pid": p.PID(), "env": map[string]string{"WAREHOUSE": "Rotterdam"}}
-	pod := map[string]any{"name": p.Name + "-0", "ip": p.ip.String(), "containers": []any{container}}
+func (p *shopPod) describe() podEntry {
+	pod := podEntry{Name: p.Name + "-0", IP: p.ip.String()}
+	port := portEntry{Name: SamplePort, Port: samplePort}
 	if p.NetNS != nil {
-		pod["pid"] = p.PID()
+		pod.PID = p.PID()
 	} else {
-		port["listen"], port["app"] = p.listen, p.app
+		port.Listen, port.App = p.listen, p.app
 	}
+	container := containerEntry{Name: "app", PID: p.PID(), Env: map[string]string{"WAREHOUSE": "Rotterdam"}}
 	if p.Name != sample.Load {
-		container["ports"] = []any{port}
+		container.Ports = []portEntry{port}
 	}
+	pod.Containers = []containerEntry{container}
 	return pod
 }
 
