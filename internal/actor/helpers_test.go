@@ -13,12 +13,14 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"trivet/internal/actor/blockcheck"
 )
 
 func TestMain(m *testing.M) {
 	// Many tests here block an actor to fill its mailbox.
 	if os.Getenv(plantEnv) == "" {
-		checksBlocking = func() bool { return false }
+		blockcheck.Disable()
 	}
 	goleak.VerifyTestMain(m)
 }

@@ -3,19 +3,16 @@ package actor
 import (
 	"cmp"
 	"context"
-	"flag"
 	"fmt"
 	"log/slog"
-	"os"
 	"slices"
 	"sync"
-	"testing"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 
+	"trivet/internal/actor/blockcheck"
 	"trivet/internal/panics"
-	"trivet/internal/strict"
 )
 
 // Options configure a System.
@@ -72,7 +69,7 @@ func NewSystem(o Options) *System {
 		logger = logger.With("system", o.Name)
 	}
 	s := &System{logger: logger, exec: realExecutor{time.Now()}, onEscalate: o.OnEscalate, kinds: map[string]*counters{}}
-	s.checked = checksBlocking()
+	s.checked = blockcheck.Enabled()
 	if o.Stepper != nil {
 		s.exec = o.Stepper
 	}
@@ -94,17 +91,6 @@ func NewSystem(o Options) *System {
 		panic(fmt.Sprintf("actor: spawn root: %v", err))
 	}
 	return s
-}
-
-// checksBlocking reports whether this process is a test, or was started by one. The
-// check would distort a benchmark. This package's own tests replace the function,
-// because they block actors on purpose.
-var checksBlocking = func() bool {
-	if testing.Testing() {
-		bench := flag.Lookup("test.bench")
-		return bench == nil || bench.Value.String() == ""
-	}
-	return os.Getenv(strict.ReportEnv) != ""
 }
 
 // zero allocates a T, which lets callers avoid importing T's package.

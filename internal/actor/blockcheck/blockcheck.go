@@ -50,7 +50,18 @@ var exempt = []string{
 var (
 	running  atomic.Int64 // calls to Run in progress
 	sampling sync.Mutex   // held while a sample is taken
+	disabled atomic.Bool
 )
+
+// Enabled reports whether to use [Run], which is so in a test and in a process that a test has started.
+func Enabled() bool { return strict.Enabled() && !disabled.Load() }
+
+// Disable makes [Enabled] return false until restore is called. It is for benchmarks, which the check would
+// distort, and for tests that block on purpose.
+func Disable() (restore func()) {
+	previous := disabled.Swap(true)
+	return func() { disabled.Store(previous) }
+}
 
 // Run calls f, which must not block.
 func Run(f func()) {
