@@ -3,11 +3,11 @@ package actors
 import (
 	"cmp"
 	"fmt"
-	"math"
 	"strings"
 	"time"
 
 	"trivet/fsm"
+	"trivet/internal/binomial"
 	commandv1 "trivet/proto/trivet/command/v1"
 	modulev1 "trivet/proto/trivet/module/v1"
 )
@@ -194,9 +194,5 @@ func (r rate) isAbove(p float64) bool {
 	if k == 0 || k <= p*n || p >= 1 {
 		return false
 	}
-	evidence := k * math.Log(k/(p*n))
-	if rest := n - k; rest > 0 {
-		evidence += rest * math.Log(rest/((1-p)*n))
-	}
-	return evidence > minEvidence
+	return binomial.LogLikelihoodRatio(k, n, p) > minEvidence
 }

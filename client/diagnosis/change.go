@@ -4,6 +4,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"trivet/internal/binomial"
 )
 
 // Thresholds of the statistical test.
@@ -46,14 +48,7 @@ func (t tally) plus(other tally) tally { return tally{t.bad + other.bad, t.all +
 func (t tally) share() float64 { return t.bad / max(t.all, 1) }
 
 // logLikelihood is that of the tally, if each request is bad with the probability share.
-func (t tally) logLikelihood() (sum float64) {
-	for _, n := range [...]float64{t.bad, t.all - t.bad} {
-		if n > 0 {
-			sum += n * math.Log(n/t.all)
-		}
-	}
-	return sum
-}
+func (t tally) logLikelihood() float64 { return binomial.MaxLogLikelihood(t.bad, t.all) }
 
 // worseThan is the one test of this package. It returns how much better two shares explain t and its
 // control than one does, as a log-likelihood ratio, or zero unless t is clearly the worse.
