@@ -8,6 +8,7 @@ import (
 
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/slicesx"
 	"trivet/rowset"
 )
 
@@ -33,7 +34,7 @@ func (r *resolver) resolveColumns() error {
 	w.region, w.key = r.facts.Value(name), false
 	w.walk("", cmp.Or[btf.Type](m.Value, &btf.Int{Size: m.ValueSize}), 0, 0)
 	// A value has no room for a flexible array member.
-	return r.mergeColumns(filter(w.leaves, func(l leaf) bool { return l.Key || *l.Offset+l.Size() <= int(m.ValueSize) }))
+	return r.mergeColumns(slicesx.Filter(w.leaves, func(l leaf) bool { return l.Key || *l.Offset+l.Size() <= int(m.ValueSize) }))
 }
 
 // walkVariables returns the fields of the polled variables. Arrays of equal length

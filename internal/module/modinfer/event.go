@@ -14,6 +14,7 @@ import (
 	"trivet/internal/module/bpfflow"
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/slicesx"
 )
 
 // A stream summarizes the calls that write to the module's output.
@@ -88,7 +89,7 @@ func (r *resolver) resolveEventColumns() error {
 func (r *resolver) chooseFraming(s stream, siblings []btf.Type, flexible bool) (modbundle.Framing, error) {
 	size := r.m.Size
 	exact := slices.Contains(s.sizes, size)
-	if alike := filter(siblings, func(t btf.Type) bool { return bpfobject.Sizeof(t) == size }); len(alike) > 1 && r.chosenStruct {
+	if alike := slicesx.Filter(siblings, func(t btf.Type) bool { return bpfobject.Sizeof(t) == size }); len(alike) > 1 && r.chosenStruct {
 		r.warnf("%s have the same size, so all such events are decoded as %s; --program can separate them",
 			describeTypes(alike), r.m.Struct)
 	}
@@ -262,22 +263,24 @@ func (r *resolver) listMapTypes() (types []btf.Type) {
 // evidence than their size.
 func (s stream) selectTypes(all []btf.Type, inMaps map[string]bool) (candidates []btf.Type) {
 	if len(s.sizes) == 0 {
-		return prefer(filter(all, func(t btf.Type) bool { return isMentioned(t, s.region(0)) || isNamedLikeEvent(t) }), isNamedLikeEvent)
+		plausible := slicesx.Filter(all, func(t btf.Type) bool { return isMentioned(t, s.region(0)) || isNamedLikeEvent(t) })
+		return prefer(plausible, isNamedLikeEvent)
 	}
 	for _, size := range s.sizes {
 		mentioned := func(t btf.Type) bool { return isMentioned(t, s.region(size)) }
 		local := func(t btf.Type) bool { return !inMaps[t.TypeName()] || isNamedLikeEvent(t) }
-		fitting := filter(all, func(t btf.Type) bool { return bpfobject.Sizeof(t) == size && (local(t) || mentioned(t)) })
+		fitting := slicesx.Filter(all, func(t btf.Type) bool { return bpfobject.Sizeof(t) == size && (local(t) || mentioned(t)) })
 		if len(fitting) == 0 {
-			fitting = filter(all, func(t btf.Type) bool {
+			fitting = slicesx.Filter(all, func(t btf.Type) bool {
 				return isFlexible(t) && bpfobject.Sizeof(t) < size && (mentioned(t) || isNamedLikeEvent(t))
 			})
 		}
 		// Several calls can emit different types of the same size.
-		if len(filter(s.emits, func(e bpfflow.Emit) bool { return slices.Contains(e.Sizes, size) })) == 1 {
+		if len(slicesx.Filter(s.emits, func(e bpfflow.Emit) bool { return slices.Contains(e.Sizes, size) })) == 1 {
 			fitting = prefer(fitting, mentioned)
 		}
-		candidates = append(candidates, filter(prefer(fitting, local), func(t btf.Type) bool { return !slices.Contains(candidates, t) })...)
+		isNew := func(t btf.Type) bool { return !slices.Contains(candidates, t) }
+		candidates = append(candidates, slicesx.Filter(prefer(fitting, local), isNew)...)
 	}
 	return candidates
 }
@@ -322,13 +325,9 @@ func parseFieldName(line string) string {
 	return ""
 }
 
-func filter[T any](all []T, keep func(T) bool) []T {
-	return slices.DeleteFunc(slices.Clone(all), func(t T) bool { return !keep(t) })
-}
-
 // prefer returns the types that satisfy keep, or all if none does.
 func prefer(all []btf.Type, keep func(btf.Type) bool) []btf.Type {
-	if kept := filter(all, keep); len(kept) > 0 {
+	if kept := slicesx.Filter(all, keep); len(kept) > 0 {
 		return kept
 	}
 	return all

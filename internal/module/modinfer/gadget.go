@@ -15,6 +15,7 @@ import (
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/slicesx"
 )
 
 // readGadget applies gadget.yaml if the object is a gadget. The manifest and the flags take
@@ -106,7 +107,7 @@ func (r *resolver) findGadgetOutputs() (found outputs) {
 		switch {
 		case s.Struct != "" && len(r.facts.EmitsTo(s.From)) > 0:
 			// --program may have left out some of the iterators.
-			parts := filter(strings.Split(s.From, ","), func(name string) bool { return len(r.facts.EmitsTo(name)) > 0 })
+			parts := slicesx.Filter(strings.Split(s.From, ","), func(name string) bool { return len(r.facts.EmitsTo(name)) > 0 })
 			found.events = append(found.events, strings.Join(parts, ","))
 		case s.Struct == "" && r.isWritten(s.From):
 			found.counters = append(found.counters, s.From)

@@ -7,6 +7,7 @@ import (
 	"trivet/internal/module/bpfflow"
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/slicesx"
 )
 
 // checkHistograms compares the leaves that look like histograms with the programs. Each gets
@@ -28,7 +29,7 @@ func isWeighted(l leaf, leaves []leaf) bool {
 	if !l.Key {
 		return l.cell.ByOther
 	}
-	counters := filter(leaves, func(l leaf) bool { return !l.Key && l.cell.Incremented })
+	counters := slicesx.Filter(leaves, func(l leaf) bool { return !l.Key && l.cell.Incremented })
 	return len(counters) > 0 && !slices.ContainsFunc(counters, func(l leaf) bool { return !l.cell.ByOther })
 }
 

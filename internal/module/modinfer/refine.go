@@ -9,6 +9,7 @@ import (
 
 	"trivet/internal/module/bpfflow"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/slicesx"
 	"trivet/rowset"
 )
 
@@ -266,8 +267,8 @@ func assignNames(leaves []leaf, polled bool) {
 			names["low"], names["high"], names["count"] = true, true, !l.Key
 		}
 	}
-	times := filter(leaves, func(l leaf) bool { return l.Type.Logical() == rowset.Time && !polled })
-	named := filter(times, func(l leaf) bool { return timeName.MatchString(l.base()) })
+	times := slicesx.Filter(leaves, func(l leaf) bool { return l.Type.Logical() == rowset.Time && !polled })
+	named := slicesx.Filter(times, func(l leaf) bool { return timeName.MatchString(l.base()) })
 	if len(times) != 1 || !times[0].fixed {
 		times = named
 	}
