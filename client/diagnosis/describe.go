@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"trivet/internal/slicesx"
 	"trivet/rowset/requestcount"
 )
 
@@ -64,7 +65,7 @@ func (f *finding) selectEvidence() []*trouble {
 		return own
 	}
 	// Of a server that records nothing, the callers' view is all the evidence.
-	nearest := filter(f.chain, func(t *trouble) bool { return t.link == f.chain[0].link })
+	nearest := slicesx.Filter(f.chain, func(t *trouble) bool { return t.link == f.chain[0].link })
 	return []*trouble{slices.MinFunc(nearest, compareClasses)}
 }
 
@@ -74,7 +75,7 @@ func compareClasses(a, b *trouble) int { return cmp.Compare(a.class, b.class) }
 // selectTroubles returns those that best describe a workload, failures first. What it
 // does to its own callers matters more than what happens to its calls.
 func (f *finding) selectTroubles(w Endpoint) (distinct []*trouble) {
-	all := filter(f.chain, func(t *trouble) bool { return t.self == w })
+	all := slicesx.Filter(f.chain, func(t *trouble) bool { return t.self == w })
 	all = prefer(prefer(all, (*trouble).isServed), isSymptom)
 	slices.SortStableFunc(all, compareClasses)
 	// A request that fails after a timeout is also slow, and several findings can have the same view of a link.
@@ -259,7 +260,7 @@ func possessive(name string) string {
 
 // prefer returns the troubles that have a property, or all if none has it.
 func prefer(all []*trouble, has func(*trouble) bool) []*trouble {
-	if some := filter(all, has); len(some) > 0 {
+	if some := slicesx.Filter(all, has); len(some) > 0 {
 		return some
 	}
 	return all

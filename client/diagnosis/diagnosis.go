@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"trivet/internal/slicesx"
 )
 
 // A diagnosis holds the input of one run, arranged by link, and what has been found in it so far.
@@ -84,12 +86,12 @@ func (d *diagnosis) served(w Endpoint) points { return d.points[link{self: w}] }
 
 // callsOf returns the links on which a workload is the client.
 func (d *diagnosis) callsOf(w Endpoint) []link {
-	return filter(d.links, func(l link) bool { return l.self == w && !l.isServed() })
+	return slicesx.Filter(d.links, func(l link) bool { return l.self == w && !l.isServed() })
 }
 
 // callsTo returns the links on which a workload is the server, as its clients have recorded them.
 func (d *diagnosis) callsTo(w Endpoint) []link {
-	return filter(d.links, func(l link) bool { return !l.isServed() && slices.Contains(d.servers(l.peer), w) })
+	return slicesx.Filter(d.links, func(l link) bool { return !l.isServed() && slices.Contains(d.servers(l.peer), w) })
 }
 
 // hasRecorded reports whether any request or call of a workload has a property.

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"trivet/internal/slicesx"
 )
 
 func suggestProfile(f *finding) {
@@ -28,7 +30,7 @@ func (d *diagnosis) suggestUndo(f *finding) {
 func (d *diagnosis) chooseNext(f *finding) {
 	if !f.Ended.IsZero() {
 		// These would wait in vain, or undo what has been repaired.
-		f.Next = filter(f.Next, func(next Command) bool { return next.Args[0] != "trivet" && next.Args[1] != "rollout" })
+		f.Next = slicesx.Filter(f.Next, func(next Command) bool { return next.Args[0] != "trivet" && next.Args[1] != "rollout" })
 		return
 	}
 	// A victim's request would only show the failure again. The sender of a statement is the exception,
@@ -37,7 +39,7 @@ func (d *diagnosis) chooseNext(f *finding) {
 	if f.catchesSender {
 		target = f.findSender()
 	}
-	candidates := filter(f.chain, func(t *trouble) bool { return t.self == target && isCatchable(t) && !d.hasEnded(t) })
+	candidates := slicesx.Filter(f.chain, func(t *trouble) bool { return t.self == target && isCatchable(t) && !d.hasEnded(t) })
 	if f.isCatchable && len(candidates) > 0 {
 		f.suggestCatch(candidates[0])
 	}

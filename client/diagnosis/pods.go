@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"trivet/internal/slicesx"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -47,7 +48,7 @@ func (c *Container) growth(t *trouble, of func(Usage) time.Duration) float64 {
 
 // containers returns those of a workload, or only those of one pod.
 func (d *diagnosis) containers(w Endpoint, pod string) []*Container {
-	return filter(d.Containers, func(c *Container) bool { return c.Workload == w && (pod == "" || c.Pod == pod) })
+	return slicesx.Filter(d.Containers, func(c *Container) bool { return c.Workload == w && (pod == "" || c.Pod == pod) })
 }
 
 // usage returns the usage of the workload's container that used the most CPU time in p.
@@ -63,7 +64,7 @@ func (d *diagnosis) usage(w Endpoint, p period) (most Usage) {
 // isStopped reports whether a pod is known to have used no CPU time in p, after its first moments.
 func (d *diagnosis) isStopped(w Endpoint, pod string, p period) (isKnown bool) {
 	for _, c := range d.containers(w, pod) {
-		for _, u := range filter(c.Usage, func(u Usage) bool { return u.Start.After(p.start) && u.End.Before(p.end) }) {
+		for _, u := range slicesx.Filter(c.Usage, func(u Usage) bool { return u.Start.After(p.start) && u.End.Before(p.end) }) {
 			if u.CPU > 0 {
 				return false
 			}
@@ -109,7 +110,7 @@ func (d *diagnosis) server(t *trouble) Endpoint { return d.servers(t.peer)[0] }
 
 // pods returns a workload's pods, without those that are being deleted or have finished their work.
 func (d *diagnosis) pods(w Endpoint) []*operatorv1.Pod {
-	return filter(d.Workloads[w].GetPodDetails(), func(p *operatorv1.Pod) bool {
+	return slicesx.Filter(d.Workloads[w].GetPodDetails(), func(p *operatorv1.Pod) bool {
 		completed := p.GetLastExit() != nil && p.GetLastExit().GetCode() == 0 && p.GetRestarts() == 0 && !isReady(p)
 		return p.GetState() != "terminating" && !completed
 	})
@@ -146,7 +147,7 @@ func (d *diagnosis) newestRevision(w Endpoint) (pods []*operatorv1.Pod, created 
 	if len(all) == 0 || all[len(all)-1].GetRevision() == "" {
 		return nil, time.Time{}
 	}
-	pods = filter(all, func(p *operatorv1.Pod) bool { return p.GetRevision() == all[len(all)-1].GetRevision() })
+	pods = slicesx.Filter(all, func(p *operatorv1.Pod) bool { return p.GetRevision() == all[len(all)-1].GetRevision() })
 	return pods, pods[0].GetCreated().AsTime().Local()
 }
 
@@ -182,7 +183,7 @@ func inEachContainer(check func(*diagnosis, *Container) *finding) func(*diagnosi
 
 // findStuckPod returns a pod of w that cannot start, or has been unready for longer than a start takes, or nil.
 func (d *diagnosis) findStuckPod(w Endpoint) (pod *operatorv1.Pod, since time.Time) {
-	for _, p := range filter(d.pods(w), func(p *operatorv1.Pod) bool { return !isReady(p) && p.GetCreated() != nil }) {
+	for _, p := range slicesx.Filter(d.pods(w), func(p *operatorv1.Pod) bool { return !isReady(p) && p.GetCreated() != nil }) {
 		created := p.GetCreated().AsTime()
 		since := latest(created, p.GetStateSince().AsTime()).Local()
 		wasReady := since.Sub(created) > startTime

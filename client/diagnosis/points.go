@@ -276,15 +276,6 @@ func appendNew[T comparable](to, from []T) []T {
 	return to
 }
 
-func filter[S ~[]T, T any](all S, keep func(T) bool) (kept S) {
-	for _, v := range all {
-		if keep(v) {
-			kept = append(kept, v)
-		}
-	}
-	return kept
-}
-
 // compareBools puts false first.
 func compareBools(a, b bool) int {
 	switch {

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"time"
+
+	"trivet/internal/slicesx"
 )
 
 // earlyStart is the time after the start of the recording in which standing trouble may be older than it.
@@ -67,7 +69,7 @@ const minHarmPeriod = 10 * time.Second
 
 // harm returns the bad requests in a second on the worst link. A failure counts as much as a delay of a second or more.
 func (f *finding) harm() (most float64) {
-	for _, t := range filter(f.chain, isSymptom) {
+	for _, t := range slicesx.Filter(f.chain, isSymptom) {
 		each := 1.0
 		if t.class == slow {
 			each = min(t.bad.mean(point.took).Seconds(), 1)

@@ -1,6 +1,10 @@
 package diagnosis
 
-import "slices"
+import (
+	"slices"
+
+	"trivet/internal/slicesx"
+)
 
 // findTroubles examines a link. Each route is judged by itself, so that other traffic, such as health
 // probes, cannot hide it. Each pod and the whole link then show what is spread over rare routes.
@@ -12,7 +16,7 @@ func (d *diagnosis) findTroubles(l link) {
 	}
 	if pods := groupBy(all, podOf); len(pods) > 1 {
 		// The pods' part in the symptom of a route is compared when that is explained.
-		known := filter(d.troubles[l], isSymptom)
+		known := slicesx.Filter(d.troubles[l], isSymptom)
 		for _, group := range pods {
 			d.addChanges(l, apartFrom(group, known))
 		}
@@ -244,7 +248,7 @@ func (d *diagnosis) addStanding(l link, c class, group points, isBad func(point)
 
 // add records a trouble. The views of one change, by route, status and pod, become one symptom.
 func (d *diagnosis) add(t *trouble) {
-	overlapping := filter(d.troubles[t.link], t.overlapsSymptom)
+	overlapping := slicesx.Filter(d.troubles[t.link], t.overlapsSymptom)
 	beganApart := func(o *trouble) bool { return t.isNew && !d.beganTogether(o, t) }
 	sharesRequests := func(o *trouble) bool { return t.bad.any(o.isBad()) }
 	switch {

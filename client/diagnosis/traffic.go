@@ -3,6 +3,8 @@ package diagnosis
 import (
 	"slices"
 	"time"
+
+	"trivet/internal/slicesx"
 )
 
 // The rate of requests comes and goes with the load, so only a large change means something.
@@ -38,7 +40,7 @@ func (d *diagnosis) rates(l link, began time.Time, p period) rateChange {
 		return rateChange{}
 	}
 	before := d.points[l].during(earlier)
-	for _, t := range filter(d.troubles[served], isNewSymptom) {
+	for _, t := range slicesx.Filter(d.troubles[served], isNewSymptom) {
 		before = before.where(func(at point) bool { return at.isOutside(t.period) })
 	}
 	return rateChange{before: before.count() / healthy.Seconds(), now: d.points[l].during(p).count() / max(p.length(), step).Seconds()}

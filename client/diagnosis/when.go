@@ -3,6 +3,8 @@ package diagnosis
 import (
 	"slices"
 	"time"
+
+	"trivet/internal/slicesx"
 )
 
 // maxSilence is the time without any request of its routes after which trouble is no longer reported as going on.
@@ -57,7 +59,7 @@ func (d *diagnosis) hasEnded(t *trouble) bool {
 // isOver reports whether all of a fault's troubles have ended. The repair can remove a route, such as a
 // wrong statement. That is over once other requests that suffered to the same end are good again.
 func (d *diagnosis) isOver(troubles []*trouble) bool {
-	ended := filter(troubles, d.hasEnded)
+	ended := slicesx.Filter(troubles, d.hasEnded)
 	for _, t := range troubles {
 		endedWithIt := func(o *trouble) bool { return t.end.Sub(o.end) < settleTime }
 		isRemoved := d.End.Sub(t.end) > settleTime && d.isSilent(t) && slices.ContainsFunc(ended, endedWithIt)
@@ -73,7 +75,7 @@ func (d *diagnosis) date(f *finding) {
 	troubles := f.datingTroubles()
 	span := f.state
 	// The trouble of a caller's caller can have begun with something else.
-	near := filter(troubles, func(t *trouble) bool { return t.self == f.Workload || t.peer == f.Workload })
+	near := slicesx.Filter(troubles, func(t *trouble) bool { return t.self == f.Workload || t.peer == f.Workload })
 	if len(near) == 0 && len(troubles) > 0 {
 		// A node or a neighbor has only victims, of which the first may have had other trouble before.
 		byStart := slices.SortedFunc(slices.Values(troubles), func(a, b *trouble) int { return a.start.Compare(b.start) })
@@ -98,11 +100,11 @@ func (d *diagnosis) date(f *finding) {
 
 // datingTroubles returns the troubles that tell the time of a finding. Steady trouble and small changes must not date a new fault.
 func (f *finding) datingTroubles() []*trouble {
-	if changes := filter(f.chain, isNewSymptom); len(changes) > 0 {
+	if changes := slicesx.Filter(f.chain, isNewSymptom); len(changes) > 0 {
 		return changes
 	}
 	if f.state.isZero() {
 		return f.chain
 	}
-	return filter(f.chain, isSymptom)
+	return slicesx.Filter(f.chain, isSymptom)
 }

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+
+	"trivet/internal/slicesx"
 )
 
 // explain follows a trouble down the calls to where it begins, and has the rules name its cause there.
@@ -75,7 +77,7 @@ func (d *diagnosis) outweighs(s suspect, own *finding, t *trouble) bool {
 func (d *diagnosis) badCalls(t *trouble) (calls []*trouble) {
 	for _, l := range d.callsOf(t.self) {
 		if l.peer != t.self {
-			calls = append(calls, filter(d.troubles[l], func(c *trouble) bool { return c.isSymptom && c.overlap(t.period) > 0 })...)
+			calls = append(calls, slicesx.Filter(d.troubles[l], func(c *trouble) bool { return c.isSymptom && c.overlap(t.period) > 0 })...)
 		}
 	}
 	return calls

@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"trivet/internal/slicesx"
 )
 
 // A rule recognizes one kind of cause. Each is in the file why_KIND.go, with its evidence and its thresholds.
@@ -190,8 +192,8 @@ func (d *diagnosis) examineSilence(known []*finding) []*finding {
 	for _, f := range known {
 		d.date(f)
 	}
-	for _, r := range filter(rules, func(r *rule) bool { return r.inSilence != nil }) {
-		for _, l := range filter(d.links, func(l link) bool { return !l.isServed() }) {
+	for _, r := range slicesx.Filter(rules, func(r *rule) bool { return r.inSilence != nil }) {
+		for _, l := range slicesx.Filter(d.links, func(l link) bool { return !l.isServed() }) {
 			if f := r.inSilence(d, l, known); f != nil {
 				d.date(f)
 				known = append(known, f)

@@ -1,6 +1,10 @@
 package diagnosis
 
-import "slices"
+import (
+	"slices"
+
+	"trivet/internal/slicesx"
+)
 
 // KindConnections names a workload that holds most connections of a database which has none left.
 const KindConnections Kind = "connections"
@@ -37,7 +41,7 @@ func (d *diagnosis) countSockets(w Endpoint, t *trouble) (sum socketCount) {
 		}
 		counted[c.Pod] = true
 		least := last.Sockets
-		for _, u := range filter(c.Usage, func(u Usage) bool { return u.End.Before(last.End) }) {
+		for _, u := range slicesx.Filter(c.Usage, func(u Usage) bool { return u.End.Before(last.End) }) {
 			least = min(least, u.Sockets)
 		}
 		sum.now += float64(last.Sockets)

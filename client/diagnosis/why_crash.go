@@ -2,6 +2,8 @@ package diagnosis
 
 import (
 	"slices"
+
+	"trivet/internal/slicesx"
 )
 
 // KindCrash names a workload whose container has exited.
@@ -59,12 +61,12 @@ func (d *diagnosis) listExits(w Endpoint) (kills, crashes []exit) {
 		add(e, last.GetReason() == "OOMKilled")
 	}
 	for _, c := range d.containers(w, "") {
-		for _, u := range filter(c.Usage, func(u Usage) bool { return u.OOMKills > 0 }) {
+		for _, u := range slicesx.Filter(c.Usage, func(u Usage) bool { return u.OOMKills > 0 }) {
 			add(exit{period: u.period(), pod: c.Pod, container: c.Name}, true)
 		}
 	}
 	slices.SortStableFunc(all, func(a, b exit) int { return a.end.Compare(b.end) })
-	return filter(all, func(e exit) bool { return killed[e.pod] }), filter(all, func(e exit) bool { return !killed[e.pod] })
+	return slicesx.Filter(all, func(e exit) bool { return killed[e.pod] }), slicesx.Filter(all, func(e exit) bool { return !killed[e.pod] })
 }
 
 // describeExits sets the time of a finding from all its exits, and its pod from the last.

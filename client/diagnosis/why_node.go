@@ -3,6 +3,8 @@ package diagnosis
 import (
 	"slices"
 	"time"
+
+	"trivet/internal/slicesx"
 )
 
 // KindNode names a node on which all workloads have become slower, as when other machines take its CPUs.
@@ -34,12 +36,12 @@ func (d *diagnosis) findSlowNode(t *trouble) *finding {
 		return nil
 	}
 	node := containers[0].Node
-	neighbors := filter(d.Containers, func(c *Container) bool { return c.Node == node })
+	neighbors := slicesx.Filter(d.Containers, func(c *Container) bool { return c.Node == node })
 	if slices.ContainsFunc(neighbors, func(c *Container) bool { return c.growth(t, Usage.usedTime) >= busyCores }) {
 		return nil // that container slows the others, and its own trouble says why
 	}
 	slowdowns := d.listSlowdowns(neighbors, t)
-	slower := filter(slowdowns, func(factor float64) bool { return factor >= nodeSlowdown })
+	slower := slicesx.Filter(slowdowns, func(factor float64) bool { return factor >= nodeSlowdown })
 	if len(slower) < minSlowerWorkloads || float64(len(slower)) < minSlowerShare*float64(len(slowdowns)) {
 		return nil
 	}

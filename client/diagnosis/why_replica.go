@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"math"
 	"slices"
+
+	"trivet/internal/slicesx"
 )
 
 // KindReplica names a workload that has bad pods among good ones.
@@ -44,7 +46,7 @@ func (d *diagnosis) findLostPod(t *trouble) *finding {
 	w := d.server(t)
 	served := d.served(w).where(func(p point) bool { return p.series.Caller == t.self })
 	inner := period{t.began.Add(step), earliest(t.end, d.Complete)}
-	silent := filter(groupBy(served, podOf), func(ps points) bool {
+	silent := slicesx.Filter(groupBy(served, podOf), func(ps points) bool {
 		return d.hasStopped(ps, inner) && d.wasRunning(w, podOf(ps[0]), inner.end)
 	})
 	answered := served.during(inner).where(point.isGood)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"trivet/internal/slicesx"
 	"trivet/rowset/requestcount"
 )
 
@@ -94,7 +95,7 @@ func dropBehindServices(links map[pair]*bothEnds, pairs []pair) {
 	}
 	originOf := func(p pair) origin {
 		// A failed connect has the protocol tcp, regardless of the protocol that the caller meant to speak.
-		protocols := filter(links[p].protocols, func(protocol string) bool { return protocol != "tcp" })
+		protocols := slicesx.Filter(links[p].protocols, func(protocol string) bool { return protocol != "tcp" })
 		slices.Sort(protocols)
 		return origin{p.from, p.to.Namespace, strings.Join(protocols, ",")}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"trivet/client/diagnosis"
 	"trivet/internal/kube"
+	"trivet/internal/slicesx"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/rowset/requestcount"
 )
@@ -224,7 +225,7 @@ func nameLoopbackCallers(all []series) {
 		r.Workload, r.Dependency = cmp.Or(r.Dependency, r.Workload), Endpoint{}
 		return nodeRoute{s.node, r}
 	}
-	local := filter(all, func(s series) bool { return s.Peer.Addr().IsLoopback() && s.PeerWorkload == "" })
+	local := slicesx.Filter(all, func(s series) bool { return s.Peer.Addr().IsLoopback() && s.PeerWorkload == "" })
 	served, calls := make(map[nodeRoute]uint64), make(map[nodeRoute]map[Endpoint]uint64)
 	for _, s := range local {
 		key := keyOf(s)

@@ -6,6 +6,7 @@ import (
 
 	"trivet/client/diagnosis"
 	"trivet/client/rows"
+	"trivet/internal/slicesx"
 	"trivet/rowset/requestcount"
 )
 
@@ -122,7 +123,7 @@ type Edge struct {
 // Troubled reports whether a cause that has not ended involves all the endpoints.
 func (r *Report) Troubled(endpoints ...Endpoint) bool {
 	return slices.ContainsFunc(r.Causes, func(c diagnosis.Cause) bool {
-		return c.Ended.IsZero() && len(filter(endpoints, c.Involves)) == len(endpoints)
+		return c.Ended.IsZero() && len(slicesx.Filter(endpoints, c.Involves)) == len(endpoints)
 	})
 }
 
@@ -133,20 +134,10 @@ func (r *Report) Culprit(e Endpoint) bool {
 
 // Dependencies returns the edges from an endpoint.
 func (r *Report) Dependencies(of Endpoint) []Edge {
-	return filter(r.Edges, func(e Edge) bool { return e.From == of })
+	return slicesx.Filter(r.Edges, func(e Edge) bool { return e.From == of })
 }
 
 // Callers returns the edges to an endpoint.
 func (r *Report) Callers(of Endpoint) []Edge {
-	return filter(r.Edges, func(e Edge) bool { return e.To == of })
-}
-
-func filter[T any](all []T, keep func(T) bool) []T {
-	var kept []T
-	for _, v := range all {
-		if keep(v) {
-			kept = append(kept, v)
-		}
-	}
-	return kept
+	return slicesx.Filter(r.Edges, func(e Edge) bool { return e.To == of })
 }

@@ -16,6 +16,7 @@ import (
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
 	"trivet/internal/rpc/listing"
+	"trivet/internal/slicesx"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -122,7 +123,7 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 	sources := v.snapshot.Sources(Module)
 	offset := clockOffset(sources)
 	ends := make(map[string]time.Time)
-	for _, s := range filter(sources, func(s rows.Source) bool { return s.Running }) {
+	for _, s := range slicesx.Filter(sources, func(s rows.Source) bool { return s.Running }) {
 		ends[s.Node] = s.End.Add(offset - s.ClockOffset).Local()
 	}
 	end := time.Now().Add(offset).Round(0)
@@ -159,7 +160,7 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 	report.warnOfSources(sources, offset, v.snapshot.Starting(Module))
 	// A node warns for all its pods after one slow lookup of a name.
 	if !slices.ContainsFunc(report.Edges, func(e Edge) bool { return e.To.Address != "" }) {
-		warnings = filter(warnings, func(w rows.Warning) bool { return !strings.HasPrefix(w.Message, rowproto.PeerWarning) })
+		warnings = slicesx.Filter(warnings, func(w rows.Warning) bool { return !strings.HasPrefix(w.Message, rowproto.PeerWarning) })
 	}
 	report.Warnings = append(append([]rows.Warning{}, warnings...), report.Warnings...)
 	return report, nil
@@ -244,7 +245,7 @@ func (v *View) scan(ctx context.Context, req rows.ScanRequest, visit func(rows.B
 	if err != nil {
 		return nil //nolint:nilerr // the nodes that did not answer have a warning already
 	}
-	req.Columns = filter(req.Columns, func(name string) bool { return stored.Index(name) >= 0 })
+	req.Columns = slicesx.Filter(req.Columns, func(name string) bool { return stored.Index(name) >= 0 })
 	return v.snapshot.Visit(ctx, req, visit)
 }
 
@@ -287,7 +288,7 @@ func (r *Report) warnOfUndecoded(namespace string) {
 	var names []string
 	for _, w := range r.Workloads {
 		// Traffic in one direction, such as a stream of logs, has no requests that could be missing.
-		reasons := filter(slices.Concat(w.Served.Reasons, w.Calls.Reasons), func(c Count) bool { return c.Status != "encrypted" && c.Status != "unknown protocol" })
+		reasons := slicesx.Filter(slices.Concat(w.Served.Reasons, w.Calls.Reasons), func(c Count) bool { return c.Status != "encrypted" && c.Status != "unknown protocol" })
 		// Each connection that is older than the recording can cost a request or two.
 		if len(reasons) > 0 && reasons[0].Count >= max(10, (w.Served.Requests+w.Calls.Requests)/20) {
 			names = append(names, fmt.Sprintf("%s (%s)", w.NameIn(namespace), reasons[0].Status))
@@ -315,7 +316,7 @@ func (r *Report) warnOfUnknownProcesses(q Query, c catalog) {
 // warnOfSources reports the nodes for which the module has no rows.
 func (r *Report) warnOfSources(sources []rows.Source, offset time.Duration, starting bool) {
 	warn := func(format string, affects func(rows.Source) bool) {
-		if affected := filter(sources, affects); len(affected) > 0 {
+		if affected := slicesx.Filter(sources, affects); len(affected) > 0 {
 			r.warn(rows.WarningDegraded, fmt.Sprintf(format, nameNodes(affected)))
 		}
 	}

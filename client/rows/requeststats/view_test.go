@@ -16,6 +16,7 @@ import (
 	"trivet/client/diagnosis"
 	"trivet/client/rows"
 	"trivet/internal/errs"
+	"trivet/internal/slicesx"
 	"trivet/node/observe/store"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/rowset"
@@ -325,7 +326,7 @@ func TestFloodKeepsTotalsAndFailures(t *testing.T) {
 	if max(len(r.Routes), len(r.Edges)) > requestcount.MaxSeries || routed != flood+failures || r.Workloads[0].Served.Requests != routed {
 		t.Errorf("%d routes hold %d requests, and there are %d edges", len(r.Routes), routed, len(r.Edges))
 	}
-	wantLines(t, filter(r.Routes, func(r Route) bool { return r.Errors > 0 }), formatRoute, "api > : /order 20")
+	wantLines(t, slicesx.Filter(r.Routes, func(r Route) bool { return r.Errors > 0 }), formatRoute, "api > : /order 20")
 	wantLines(t, r.Causes, formatCulprit, "errors api")
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"trivet/client/diagnosis"
 	"trivet/client/rows"
+	"trivet/internal/slicesx"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/rowset/requestcount"
 )
@@ -132,7 +133,7 @@ func (w *Window) Scans() (present, past []rows.ScanRequest) {
 		counts(requestcount.CoarseTable, w.first, earliest(start, w.detailed), pastStep),
 	}
 	hasPeriod := func(req rows.ScanRequest) bool { return req.Until.IsZero() || req.Since.Before(req.Until) }
-	return filter(present, hasPeriod), filter(past, hasPeriod)
+	return slicesx.Filter(present, hasPeriod), slicesx.Filter(past, hasPeriod)
 }
 
 // SetCatalog sets what the servers know. Both lists come from ListWorkloads with pod details.
@@ -278,13 +279,13 @@ func (w *Window) Report(moduleStart time.Time) *Report {
 	in.Containers = slices.SortedFunc(maps.Values(w.containers), func(a, b *diagnosis.Container) int {
 		return cmp.Or(a.Workload.Compare(b.Workload), cmp.Compare(a.Pod, b.Pod), cmp.Compare(a.Name, b.Name))
 	})
-	in.Containers = filter(in.Containers, func(c *diagnosis.Container) bool { return !w.catalog.isSidecar(c.Workload, c.Name) })
+	in.Containers = slicesx.Filter(in.Containers, func(c *diagnosis.Container) bool { return !w.catalog.isSidecar(c.Workload, c.Name) })
 
 	r := &Report{Start: in.Start, End: w.end, Workloads: []Workload{}, Pods: []Pod{}, Routes: []Route{}}
 	selected := Endpoint{Namespace: w.query.Namespace, Workload: w.query.Workload}
 	r.Causes = slices.DeleteFunc(diagnosis.Run(in), func(c diagnosis.Cause) bool { return selected.Workload != "" && !c.Involves(selected) })
 	// What had requests in the period keeps its line, even if it has none since the trouble began.
-	all = filter(all, func(s series) bool {
+	all = slicesx.Filter(all, func(s series) bool {
 		return s.Outcome == "waiting" || slices.ContainsFunc(s.Cells, func(c *requestcount.Cell) bool { return !c.First.Before(start) })
 	})
 	if w.query.Buckets > 0 {
@@ -390,7 +391,7 @@ func (r *rate) period() time.Duration {
 // addBuckets sets the buckets. Every node has counted the requests from before complete.
 func (w *Window) addBuckets(r *Report, all []series, complete time.Time) {
 	width, sums := roundUp(w.query.period()/time.Duration(w.query.Buckets), w.step()), make(map[time.Time]*sides)
-	for _, s := range filter(all, func(s series) bool { return w.query.selects(s.Route.Workload) && s.isCounted() }) {
+	for _, s := range slicesx.Filter(all, func(s series) bool { return w.query.selects(s.Route.Workload) && s.isCounted() }) {
 		for _, c := range s.Cells {
 			ensure(sums, align(c.First, width)).add(&s.Key, c)
 		}
