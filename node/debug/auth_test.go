@@ -176,7 +176,8 @@ func TestServeLocalRejectsRemoteCallers(t *testing.T) {
 		t.Errorf("remote GetLogs() = %v, want UNAUTHENTICATED: presented no certificate", err)
 	}
 	records := f.auditRecords(4)
-	if !strings.HasPrefix(records[0].Caller, "local 127.0.0.1:") || records[3].Caller != "192.0.2.1:99" || !strings.Contains(records[3].Message, "presented no certificate") {
+	if !strings.HasPrefix(records[0].Caller, "local 127.0.0.1:") || records[3].Caller != "192.0.2.1:99" ||
+		!strings.Contains(records[3].Message, "presented no certificate") {
 		t.Errorf("unexpected audit record: %+v", records)
 	}
 }
@@ -209,7 +210,8 @@ func TestDeniedCallIsAudited(t *testing.T) {
 	if begin.Event != debug.CallBegin || begin.Code != "" || end.Event != debug.CallEnd || begin.Call != end.Call || begin.Call == "" {
 		t.Errorf("records = %+v, want a matching begin and end", records)
 	}
-	if end.Method != "GetDebugKubeconfig" || end.Code != "PermissionDenied" || !strings.Contains(end.Message, "built-in privileges") || end.Details["id"] != "dora" || end.Duration == "" {
+	if end.Method != "GetDebugKubeconfig" || end.Code != "PermissionDenied" || !strings.Contains(end.Message, "built-in privileges") ||
+		end.Details["id"] != "dora" || end.Duration == "" {
 		t.Errorf("end record = %+v, want the denial", end)
 	}
 }

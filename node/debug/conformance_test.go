@@ -179,8 +179,14 @@ func TestMetropolisStatusCodes(t *testing.T) {
 		{"loader error with its own code", "LoadImage", field(1, "harmful"), codes.Unknown, "escapes"},
 		{"kubeconfig without a CA", "GetDebugKubeconfig", field(1, "debug-user"), codes.Unavailable, "issue kubeconfig"},
 		{"kubeconfig without a user", "GetDebugKubeconfig", field(2, "viewers"), codes.InvalidArgument, "invalid user or group name"},
-		{"kubeconfig for a privileged group", "GetDebugKubeconfig", message(field(1, "debug-user"), field(2, "system:masters")), codes.PermissionDenied, "system:masters"},
-		{"remedy for dbg kubectl", "GetDebugKubeconfig", message(field(1, "debug-user"), field(2, "system:masters")), codes.PermissionDenied, "; add it to debug.kubeconfig.allow"},
+		{
+			"kubeconfig for a privileged group", "GetDebugKubeconfig", message(field(1, "debug-user"), field(2, "system:masters")),
+			codes.PermissionDenied, "system:masters",
+		},
+		{
+			"remedy for dbg kubectl", "GetDebugKubeconfig", message(field(1, "debug-user"), field(2, "system:masters")),
+			codes.PermissionDenied, "; add it to debug.kubeconfig.allow",
+		},
 		{"remedy for an unknown tracer", "Trace", field(1, "none"), codes.InvalidArgument, "; available tracers: nop"},
 		{"unknown method", "GetSecrets", nil, codes.Unimplemented, "GetSecrets"},
 	}

@@ -32,7 +32,7 @@ type ImageLoader interface {
 // trailer.
 func (s *Service) LoadImage(in grpc.ClientStreamingServer[debugapi.ImagePart, debugapi.LoadImageResponse]) error {
 	details := map[string]any{}
-	err := s.serveCall(in.Context(), call{method: "LoadImage", roles: serviceRoles, details: details, handle: func(ctx context.Context, _ string) error {
+	load := func(ctx context.Context, _ string) error {
 		size := 0
 		defer func() { details["bytes"] = size }()
 		archive := chunks.Reader(func() ([]byte, error) {
@@ -52,7 +52,8 @@ func (s *Service) LoadImage(in grpc.ClientStreamingServer[debugapi.ImagePart, de
 		details["images"] = names
 		in.SetTrailer(metadata.MD{debugmd.Image: names})
 		return in.SendAndClose(&debugapi.LoadImageResponse{})
-	}})
+	}
+	err := s.serveCall(in.Context(), call{method: "LoadImage", roles: serviceRoles, details: details, handle: load})
 	if err != nil && isPlaintext(in.Context()) {
 		// dbg shows the error only if it could send the whole archive. Otherwise it says "EOF".
 		for in.RecvMsg(new(debugapi.ImagePart)) == nil {

@@ -14,7 +14,9 @@ import (
 
 // GetDebugKubeconfig issues short-lived Kubernetes credentials for the requested
 // user and groups.
-func (s *Service) GetDebugKubeconfig(ctx context.Context, req *debugapi.GetDebugKubeconfigRequest) (*debugapi.GetDebugKubeconfigResponse, error) {
+func (s *Service) GetDebugKubeconfig(
+	ctx context.Context, req *debugapi.GetDebugKubeconfigRequest,
+) (*debugapi.GetDebugKubeconfigResponse, error) {
 	out := &debugapi.GetDebugKubeconfigResponse{}
 	details := map[string]any{"id": req.GetId(), "groups": req.GetGroups()}
 	err := s.serveCall(ctx, call{

@@ -133,7 +133,8 @@ func (i *KubeconfigIssuer) issue(user string, groups []string) (IssuedKubeconfig
 	}
 	now := i.now()
 	if !ca.Leaf.IsCA || now.After(ca.Leaf.NotAfter) {
-		return IssuedKubeconfig{}, fmt.Errorf("%s (valid until %s) has expired or is not a CA", i.cfg.CACertificate, ca.Leaf.NotAfter.UTC().Format(time.RFC3339))
+		return IssuedKubeconfig{}, fmt.Errorf("%s (valid until %s) has expired or is not a CA",
+			i.cfg.CACertificate, ca.Leaf.NotAfter.UTC().Format(time.RFC3339))
 	}
 	end := now.Add(i.cfg.Lifetime.Duration())
 	if end.After(ca.Leaf.NotAfter) {

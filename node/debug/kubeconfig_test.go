@@ -149,7 +149,9 @@ func fetchIdentity(t *testing.T, text string) (identity, error) {
 	if f.APIVersion != "v1" || f.Kind != "Config" || len(f.Contexts) != 1 || len(f.Clusters) != 1 || len(f.Users) != 1 {
 		t.Fatalf("want a kubeconfig with one context, got:\n%s", text)
 	}
-	for _, name := range []string{f.CurrentContext, f.Contexts[0].Name, f.Contexts[0].Context.Cluster, f.Contexts[0].Context.User, f.Clusters[0].Name, f.Users[0].Name} {
+	for _, name := range []string{
+		f.CurrentContext, f.Contexts[0].Name, f.Contexts[0].Context.Cluster, f.Contexts[0].Context.User, f.Clusters[0].Name, f.Users[0].Name,
+	} {
 		if name != "default" {
 			t.Errorf("name = %q, want default", name)
 		}
@@ -234,7 +236,8 @@ func TestPrivilegedNames(t *testing.T) {
 	t.Parallel()
 	ca := newCA(t, ecKey(t), time.Now().Add(time.Minute))
 	cfg := debug.KubeconfigSettings{CACertificate: ca.cert, CAKey: ca.key, Allow: []string{"system:masters"}}
-	strict, lenient := debug.NewKubeconfigIssuer(debug.KubeconfigSettings{CACertificate: ca.cert, CAKey: ca.key}, time.Now), debug.NewKubeconfigIssuer(cfg, time.Now)
+	strict := debug.NewKubeconfigIssuer(debug.KubeconfigSettings{CACertificate: ca.cert, CAKey: ca.key}, time.Now)
+	lenient := debug.NewKubeconfigIssuer(cfg, time.Now)
 	for _, tt := range []struct {
 		user   string
 		groups []string
@@ -286,7 +289,9 @@ func TestIssueErrors(t *testing.T) {
 			t.Errorf("%s: unexpected result %v", name, err)
 		}
 	}
-	if key, err := os.ReadFile(ca.key); err != nil || bytes.Contains([]byte(issue(debug.NewKubeconfigIssuer(debug.KubeconfigSettings{CACertificate: ca.key, CAKey: ca.key}, time.Now), "d").Error()), key[40:80]) {
+	keyAsCertificate := debug.KubeconfigSettings{CACertificate: ca.key, CAKey: ca.key}
+	if key, err := os.ReadFile(ca.key); err != nil ||
+		bytes.Contains([]byte(issue(debug.NewKubeconfigIssuer(keyAsCertificate, time.Now), "d").Error()), key[40:80]) {
 		t.Errorf("error message leaks the CA key (read error: %v)", err)
 	}
 }

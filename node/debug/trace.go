@@ -43,7 +43,7 @@ type Recording interface {
 // Trace streams kernel trace lines until the caller cancels or a limit is reached.
 func (s *Service) Trace(req *debugapi.TraceRequest, out grpc.ServerStreamingServer[debugapi.TraceEvent]) error {
 	details := map[string]any{"tracer": req.GetTracer(), "functions": req.GetFunctionFilter(), "graphs": req.GetGraphFunctionFilter()}
-	return s.serveCall(out.Context(), call{method: "Trace", roles: s.inspectRoles(), details: details, handle: func(ctx context.Context, caller string) error {
+	trace := func(ctx context.Context, caller string) error {
 		limits, err := parseTraceLimits(ctx)
 		if err != nil {
 			return err
@@ -63,7 +63,8 @@ func (s *Service) Trace(req *debugapi.TraceRequest, out grpc.ServerStreamingServ
 		err = s.traces.run(ctx, t)
 		details["lines"] = t.lines
 		return withDefaultCode(err, codes.Unavailable, "trace")
-	}})
+	}
+	return s.serveCall(out.Context(), call{method: "Trace", roles: s.inspectRoles(), details: details, handle: trace})
 }
 
 func parseTraceLimits(ctx context.Context) (limits traceLimits, _ error) {

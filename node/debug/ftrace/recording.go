@@ -100,7 +100,11 @@ func sweepInstance(dir string) (bool, error) {
 func removeInstance(dir string) error {
 	if err := unix.Rmdir(dir); err != nil {
 		// Another process has one of its files open. At least disable tracing.
-		return errors.Join(fmt.Errorf("remove tracing instance %s: %w", dir, err), writeSetting(dir, "tracing_on", "0"), writeSetting(dir, "current_tracer", tracerNop))
+		return errors.Join(
+			fmt.Errorf("remove tracing instance %s: %w", dir, err),
+			writeSetting(dir, "tracing_on", "0"),
+			writeSetting(dir, "current_tracer", tracerNop),
+		)
 	}
 	return nil
 }

@@ -117,7 +117,8 @@ func releaseTop(root, record string) error {
 	}
 	optional(muteFunctions(root))
 	failures = append(failures, writeSetting(root, "tracing_on", "0"), writeSetting(root, "current_tracer", tracerNop))
-	for _, list := range append([]string{"set_event", "set_ftrace_filter", "set_graph_function", pidFilterFile, "trace"}, notracePIDFiles...) {
+	lists := []string{"set_event", "set_ftrace_filter", "set_graph_function", pidFilterFile, "trace"}
+	for _, list := range append(lists, notracePIDFiles...) {
 		optional(writeSetting(root, list))
 	}
 	if h := readOwner(record); h != nil {

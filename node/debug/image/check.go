@@ -91,14 +91,19 @@ func imageName(desc ocispec.Descriptor) (string, error) {
 // resolve returns this platform's manifest, given a manifest or
 // an index. It returns a zero descriptor if no platform matches.
 func (c *checker) resolve(ctx context.Context, desc ocispec.Descriptor) (ocispec.Descriptor, error) {
-	none := ocispec.Descriptor{}
-	if !images.IsIndexType(desc.MediaType) {
-		ok, err := c.checkManifest(ctx, desc)
-		if err != nil || !ok {
-			return none, err
-		}
-		return desc, nil
+	if images.IsIndexType(desc.MediaType) {
+		return c.resolveIndex(ctx, desc)
 	}
+	ok, err := c.checkManifest(ctx, desc)
+	if err != nil || !ok {
+		return ocispec.Descriptor{}, err
+	}
+	return desc, nil
+}
+
+// resolveIndex returns the first manifest of an index that matches this platform, or a zero descriptor.
+func (c *checker) resolveIndex(ctx context.Context, desc ocispec.Descriptor) (ocispec.Descriptor, error) {
+	none := ocispec.Descriptor{}
 	var doc ocispec.Index
 	if err := c.store.readJSON(ctx, desc, &doc); err != nil {
 		return none, err
@@ -152,7 +157,8 @@ func (c *checker) checkManifest(ctx context.Context, desc ocispec.Descriptor) (b
 		return false, nil
 	}
 	if len(doc.Layers) != len(config.RootFS.DiffIDs) {
-		return false, invalidError("manifest %s has %d layers, but its config lists %d", desc.Digest, len(doc.Layers), len(config.RootFS.DiffIDs))
+		return false, invalidError("manifest %s has %d layers, but its config lists %d",
+			desc.Digest, len(doc.Layers), len(config.RootFS.DiffIDs))
 	}
 	for i, layer := range doc.Layers {
 		if err := c.checkLayer(ctx, layer, config.RootFS.DiffIDs[i]); err != nil {

@@ -72,7 +72,8 @@ func TestLoadIntoDocker(t *testing.T) {
 	if _, err := d.Client.GetImage(containerdtest.In(t, namespace), "registry.test/web:2"); err != nil {
 		t.Error(err)
 	}
-	if out, err := exec.Command("docker", "-H", "unix://"+loader.Docker, "image", "inspect", "registry.test/web:1", "registry.test/web:2").CombinedOutput(); err != nil {
+	if out, err := exec.Command("docker", "-H", "unix://"+loader.Docker, "image", "inspect",
+		"registry.test/web:1", "registry.test/web:2").CombinedOutput(); err != nil {
 		t.Errorf("docker image inspect: %v: %s", err, out)
 	}
 	loader.Docker = os.DevNull
@@ -86,7 +87,8 @@ func TestLoadNamesImages(t *testing.T) {
 	d := containerdtest.Start(t)
 	for _, tt := range []struct{ tag, name, wantSuffix string }{{"", "", ":untagged"}, {"v1", "", ":v1"}, {"v1", "web:2", "/library/web:2"}} {
 		files := sample("").OCI(t)
-		files[1].Data = bytes.Replace(files[1].Data, []byte(`"io.containerd.image.name":""`), fmt.Appendf(nil, `"org.opencontainers.image.ref.name":%q`, tt.tag), 1)
+		files[1].Data = bytes.Replace(files[1].Data, []byte(`"io.containerd.image.name":""`),
+			fmt.Appendf(nil, `"org.opencontainers.image.ref.name":%q`, tt.tag), 1)
 		got, err := Loader{Address: d.Address}.Load(t.Context(), bytes.NewReader(containerdtest.Tar(t, files...)), tt.name)
 		if err != nil || len(got) != 1 || !strings.HasSuffix(got[0], tt.wantSuffix) {
 			t.Fatalf("%+v: Load() = %+v, %v", tt, got, err)

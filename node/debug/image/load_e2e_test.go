@@ -170,9 +170,13 @@ func TestFailedLoadLeavesNoContent(t *testing.T) {
 		"wrong platform":         {otherArch.OCI(t), options{}, "FAILED_PRECONDITION: has no image for"},
 		"invalid name":           {nameless.OCI(t), options{name: "No Name"}, "INVALID_ARGUMENT"},
 		"Docker, missing config": {slices.Delete(slices.Clone(docker), 1, 2), options{}, "INVALID_ARGUMENT"},
-		"Docker, wrong config":   {append([]containerdtest.File{docker[0], {Name: docker[1].Name, Data: good.Config(t, containerdtest.Digest([]byte("x")))}}, docker[2]), options{}, "INVALID_ARGUMENT"},
-		"no manifest":            {[]containerdtest.File{{Name: "a", Data: layer}}, options{}, "INVALID_ARGUMENT"},
-		"malformed manifest":     {[]containerdtest.File{{Name: "manifest.json", Data: []byte("{")}}, options{}, "INVALID_ARGUMENT"},
+		"Docker, wrong config": {
+			append([]containerdtest.File{docker[0], {Name: docker[1].Name, Data: good.Config(t, containerdtest.Digest([]byte("x")))}}, docker[2]),
+			options{},
+			"INVALID_ARGUMENT",
+		},
+		"no manifest":        {[]containerdtest.File{{Name: "a", Data: layer}}, options{}, "INVALID_ARGUMENT"},
+		"malformed manifest": {[]containerdtest.File{{Name: "manifest.json", Data: []byte("{")}}, options{}, "INVALID_ARGUMENT"},
 	}
 	for _, name := range slices.Sorted(maps.Keys(tests)) {
 		tt := tests[name]

@@ -18,7 +18,8 @@ func normalizeName(name string) (string, error) {
 	}
 	ref, err := reference.ParseDockerRef(name)
 	if _, tagged := ref.(reference.Tagged); err != nil || !tagged {
-		return "", errs.Errorf(codes.InvalidArgument, "invalid image name %.128q", name).WithHint("use a lower-case NAME:TAG, such as web:1")
+		return "", errs.Errorf(codes.InvalidArgument, "invalid image name %.128q", name).
+			WithHint("use a lower-case NAME:TAG, such as web:1")
 	}
 	return ref.String(), nil
 }

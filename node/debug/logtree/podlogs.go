@@ -71,33 +71,44 @@ func (s *PodSource) poll(tree *Tree) error {
 	present := make(map[string]bool, len(paths))
 	for _, path := range paths {
 		present[path] = true
-		if f := s.files[path]; f != nil && f.isRotated(path) {
-			f.read(tree)
-			f.f.Close()
-			delete(s.files, path)
-		}
-		if s.files[path] == nil && len(s.files) < maxFiles {
-			f, err := open(s.dir, path)
-			if errors.Is(err, fs.ErrNotExist) {
-				continue // removed since Glob
-			}
-			if err != nil {
-				return err
-			}
-			s.files[path] = f
-		}
-		if f := s.files[path]; f != nil {
-			f.read(tree)
+		if err := s.pollFile(tree, path); err != nil {
+			return err
 		}
 	}
 	for path, f := range s.files {
 		if !present[path] {
-			f.read(tree)
-			f.f.Close()
-			delete(s.files, path)
+			s.closeFile(tree, path, f)
 		}
 	}
 	return nil
+}
+
+// pollFile reads new data from one log file. It opens a new or rotated file if there is room.
+func (s *PodSource) pollFile(tree *Tree, path string) error {
+	if f := s.files[path]; f != nil && f.isRotated(path) {
+		s.closeFile(tree, path, f)
+	}
+	if s.files[path] == nil && len(s.files) < maxFiles {
+		f, err := open(s.dir, path)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil // removed since Glob
+		}
+		if err != nil {
+			return err
+		}
+		s.files[path] = f
+	}
+	if f := s.files[path]; f != nil {
+		f.read(tree)
+	}
+	return nil
+}
+
+// closeFile reads the rest of f, which was opened at path, and forgets it.
+func (s *PodSource) closeFile(tree *Tree, path string, f *file) {
+	f.read(tree)
+	f.f.Close()
+	delete(s.files, path)
 }
 
 // file is an open log file.
