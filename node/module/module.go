@@ -96,7 +96,12 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	resolver := newResolver(cfg)
 	workers := worker.New(worker.Config{
-		Command: cfg.WorkerCommand, Limits: cfg.Limits, Memory: cfg.Memory, Network: cfg.Network, LocalPID: resolver.LocalPID, Logger: cfg.Logger,
+		Command:  cfg.WorkerCommand,
+		Limits:   cfg.Limits,
+		Memory:   cfg.Memory,
+		Network:  cfg.Network,
+		LocalPID: resolver.LocalPID,
+		Logger:   cfg.Logger,
 	})
 	defer workers.Close()
 	store, counter, router, closeSinks, err := openSinks(ctx, cfg)
@@ -141,14 +146,22 @@ func Run(ctx context.Context, cfg Config) error {
 	wg.Go(func() {
 		// Modules keep recording even if their rows cannot be served.
 		service := rowapi.New(rowapi.Config{
-			Router: router, Store: store, Counts: counter, Runs: runs, HoldView: cfg.HoldView, Record: profiles.Record, Refusal: privilege.Check(), Logger: cfg.Logger,
+			Router:   router,
+			Store:    store,
+			Counts:   counter,
+			Runs:     runs,
+			HoldView: cfg.HoldView,
+			Record:   profiles.Record,
+			Refusal:  privilege.Check(),
+			Logger:   cfg.Logger,
 		})
 		if err := service.Serve(ctx, cfg.Listener, cfg.Certs); err != nil {
 			cfg.Logger.Error("rows service failed", "err", err)
 		}
 	})
 	wg.Go(func() {
-		report.Run(ctx, "modules", cfg.Pool, cfg.Certs, append(cfg.Checks, router.Check, report.CheckPrivileges, report.CheckActors(cfg.Actors))...)
+		checks := append(cfg.Checks, router.Check, report.CheckPrivileges, report.CheckActors(cfg.Actors))
+		report.Run(ctx, "modules", cfg.Pool, cfg.Certs, checks...)
 	})
 	cfg.Pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
 		return agent.Serve(ctx, func(ctx context.Context) (deploy.Stream, error) {

@@ -216,19 +216,26 @@ func (r *runner) recordLosses(w *run, since time.Time) {
 				gaps = append(gaps, store.Gap{Cause: store.CauseUnnamed})
 			}
 		}
-		for _, t := range w.tables {
-			for _, gap := range gaps {
-				gap.From, gap.To = since, now
-				r.store.RecordGap(t.name, gap)
-			}
-		}
+		r.recordGaps(w, gaps, since, now)
 		before, since = after, now
+	}
+}
+
+// recordGaps records gaps for the given period in all tables of w.
+func (r *runner) recordGaps(w *run, gaps []store.Gap, from, to time.Time) {
+	for _, t := range w.tables {
+		for _, gap := range gaps {
+			gap.From, gap.To = from, to
+			r.store.RecordGap(t.name, gap)
+		}
 	}
 }
 
 // followMarks returns the gaps of the node's own processes, without their times. It makes the programs
 // skip the foreign processes that have marks, whose events would only crowd out the others.
-func followMarks(marks []ebpf.Mark, find func(cgroup uint64, pid uint32) pods.Origin, setForeign func(pid uint32, foreign bool)) (gaps []store.Gap) {
+func followMarks(
+	marks []ebpf.Mark, find func(cgroup uint64, pid uint32) pods.Origin, setForeign func(pid uint32, foreign bool),
+) (gaps []store.Gap) {
 	for _, mark := range marks {
 		p := find(mark.Cgroup, mark.PID)
 		setForeign(mark.PID, p.Foreign && p.Running && !p.Unknown)

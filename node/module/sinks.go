@@ -71,7 +71,9 @@ func (s *SinkSettings) Validate(report func(key, format string, args ...any)) {
 
 // openSinks returns the store, the counter of requests and a router to all configured sinks. The caller must
 // call closeSinks after the modules have stopped.
-func openSinks(ctx context.Context, cfg Config) (rows *store.Store, counter *counts.Sink, router *sink.Router, closeSinks func(), err error) {
+func openSinks(
+	ctx context.Context, cfg Config,
+) (rows *store.Store, counter *counts.Sink, router *sink.Router, closeSinks func(), err error) {
 	dir, settings := filepath.Join(cfg.StateDir, rowsDir), cfg.Sinks
 	lock, err := lockStore(ctx, dir)
 	if err != nil {
@@ -88,7 +90,12 @@ func openSinks(ctx context.Context, cfg Config) (rows *store.Store, counter *cou
 	counter = counts.New(rows)
 	sinks, stopExport := []sink.Sink{rows, counter}, func() {}
 	if export {
-		pg := postgres.New(postgres.Config{Settings: settings.Postgres, Node: cfg.Certs.Credentials().ID.Name, Store: rows, Logger: cfg.Logger})
+		pg := postgres.New(postgres.Config{
+			Settings: settings.Postgres,
+			Node:     cfg.Certs.Credentials().ID.Name,
+			Store:    rows,
+			Logger:   cfg.Logger,
+		})
 		sinks, stopExport = append(sinks, pg), pg.Close
 	}
 	if settings.Prometheus.Enabled {

@@ -142,22 +142,29 @@ func (t *tally) countRecent() *modulev1.Counts {
 
 func subtract(to, from totals) *modulev1.Counts {
 	return &modulev1.Counts{
-		Nodes: 1, Events: to.events - from.events, Failed: to.failed - from.failed, Dropped: to.dropped - from.dropped,
-		Rows:     to.rows - min(from.rows, to.rows), // a row is counted before it is known to be another node's
-		Restarts: to.restarts - from.restarts, Duration: durationpb.New(to.at.Sub(from.at)), OverBudget: durationpb.New(to.overBudget - from.overBudget),
+		Nodes:      1,
+		Events:     to.events - from.events,
+		Failed:     to.failed - from.failed,
+		Dropped:    to.dropped - from.dropped,
+		Rows:       to.rows - min(from.rows, to.rows), // a row is counted before it is known to be another node's
+		Restarts:   to.restarts - from.restarts,
+		Duration:   durationpb.New(to.at.Sub(from.at)),
+		OverBudget: durationpb.New(to.overBudget - from.overBudget),
 	}
 }
 
 // handleCounts answers a request for counts. It bypasses the module's actor, which may be waiting to be restarted.
 func (a *Agent) handleCounts(responses *responseQueue, msg *deployer.DeployModuleReq) error {
 	report := new(commandv1.ReportCounts)
-	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal([]byte(msg.GetModule().GetEbpf().GetCode()), report); err != nil {
+	encoded := []byte(msg.GetModule().GetEbpf().GetCode())
+	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(encoded, report); err != nil {
 		return fmt.Errorf("decode request for counts: %w", err)
 	}
 	var current, previous *tally
 	a.mu.Lock()
 	// The assignment has come before the request, but its version may not have started, as after a restart of this process.
-	if state := a.modules[report.GetModule()]; state != nil && state.tally != nil && state.tally.digest == state.lastOffered.assignment.Digest {
+	state := a.modules[report.GetModule()]
+	if state != nil && state.tally != nil && state.tally.digest == state.lastOffered.assignment.Digest {
 		current, previous = state.tally, state.previousTally
 	}
 	a.mu.Unlock()
@@ -168,6 +175,10 @@ func (a *Agent) handleCounts(responses *responseQueue, msg *deployer.DeployModul
 	if previous != nil {
 		report.PreviousDigest, report.Previous = previous.digest.String(), previous.countRecent()
 	}
-	responses.send(&deployer.DeployModuleResp{ModuleId: modbundle.CountsID, State: deployer.ModuleInstanceState_SUCCEEDED, Desc: protojson.Format(report)})
+	responses.send(&deployer.DeployModuleResp{
+		ModuleId: modbundle.CountsID,
+		State:    deployer.ModuleInstanceState_SUCCEEDED,
+		Desc:     protojson.Format(report),
+	})
 	return nil
 }

@@ -67,7 +67,8 @@ func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
 	}
 	object := b.Object(runtime.GOARCH)
 	if object == nil {
-		return nil, newError(ReasonSupport, "", fmt.Errorf("bundle has no object for %s; build it on that architecture, without --source-only", runtime.GOARCH))
+		return nil, newError(ReasonSupport, "",
+			fmt.Errorf("bundle has no object for %s; build it on that architecture, without --source-only", runtime.GOARCH))
 	}
 	spec, err := bpfobject.Parse(object)
 	if err == nil {
@@ -255,12 +256,13 @@ func (p *Probe) lacksIterator(name string) bool {
 
 func (p *Probe) openEvents(o *Output) (err error) {
 	name, events := o.Table.Events, o.Events
+	writesUncounted := func(h hook) bool { return h.writes && !h.counts }
 	switch m := p.collection.Maps[name]; {
 	case m != nil && m.Type() == ebpf.RingBuf:
 		events, err = newRingReader(m, p.manifest.Decoder != "")
 		if losses := p.findLossCounter(name); losses != nil {
 			events = &countedReader{Reader: events, losses: losses}
-		} else if p.collection.Maps[bpfobject.CountsMap] == nil || slices.ContainsFunc(p.hooks, func(h hook) bool { return h.writes && !h.counts }) {
+		} else if p.collection.Maps[bpfobject.CountsMap] == nil || slices.ContainsFunc(p.hooks, writesUncounted) {
 			// A ring buffer does not count its losses, and some program writes to it without counting them.
 			p.LossUnknown = true
 		}

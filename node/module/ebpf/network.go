@@ -232,7 +232,11 @@ func attachSocket(prog *ebpf.Program, index int) (io.Closer, error) {
 	socket := os.NewFile(uintptr(fd), "packet socket")
 	addr := &unix.SockaddrLinklayer{Protocol: bits.ReverseBytes16(unix.ETH_P_ALL), Ifindex: index}
 	// The socket is never read, so accepted packets get the smallest queue.
-	err = errors.Join(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 0), link.AttachSocketFilter(socket, prog), unix.Bind(fd, addr))
+	err = errors.Join(
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 0),
+		link.AttachSocketFilter(socket, prog),
+		unix.Bind(fd, addr),
+	)
 	if err != nil {
 		return nil, errors.Join(err, socket.Close())
 	}

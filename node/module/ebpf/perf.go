@@ -50,7 +50,11 @@ type perfBuffer struct {
 func newPerfReader(m *ebpf.Map, size int) (Reader, error) {
 	cpus := int(m.MaxEntries())
 	size = perfBufferSize(size, cpus)
-	attr := unix.PerfEventAttr{Config: unix.PERF_COUNT_SW_BPF_OUTPUT, Sample_type: unix.PERF_SAMPLE_TIME | unix.PERF_SAMPLE_RAW, Wakeup: uint32(size / 8)}
+	attr := unix.PerfEventAttr{
+		Config:      unix.PERF_COUNT_SW_BPF_OUTPUT,
+		Sample_type: unix.PERF_SAMPLE_TIME | unix.PERF_SAMPLE_RAW,
+		Wakeup:      uint32(size / 8),
+	}
 	r, err := openPerfBuffers(attr, cpus, size, func(cpu, fd int) error { return m.Put(uint32(cpu), uint32(fd)) })
 	if err != nil {
 		return nil, err

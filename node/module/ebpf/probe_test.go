@@ -39,13 +39,22 @@ func TestRefusals(t *testing.T) {
 		wantText string
 	}{
 		{modbundle.Program{Name: "null_deref", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonRejected, "invalid mem access"},
-		{modbundle.Program{Name: "out_of_bounds", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonRejected, "invalid access to map value"},
-		{modbundle.Program{Name: "missing_field", Attach: modbundle.BTFTracepoint, Target: "sched_process_exec"}, "MODULE_REJECTED: this kernel lacks", "task_struct.no_such_field at bad.bpf.c:"},
+		{
+			modbundle.Program{Name: "out_of_bounds", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"},
+			ReasonRejected, "invalid access to map value",
+		},
+		{
+			modbundle.Program{Name: "missing_field", Attach: modbundle.BTFTracepoint, Target: "sched_process_exec"},
+			"MODULE_REJECTED: this kernel lacks", "task_struct.no_such_field at bad.bpf.c:",
+		},
 		{modbundle.Program{Name: "fine", Attach: modbundle.Tracepoint, Target: "sched/sched_process_missing"}, ReasonTarget, "sched_process_missing"},
 		{modbundle.Program{Name: "fine", Attach: modbundle.RawTracepoint, Target: "sched_process_missing"}, ReasonTarget, ""},
 		{modbundle.Program{Name: "fine", Attach: modbundle.BTFTracepoint, Target: "sched_process_missing"}, ReasonTarget, "sched_process_missing"},
 		{modbundle.Program{Name: "fine", Attach: modbundle.XDP, Target: "missing0"}, ReasonTarget, "missing0"},
-		{modbundle.Program{Name: "missing", Attach: modbundle.Tracepoint, Target: "sched/sched_process_exec"}, "FAILED_PRECONDITION: invalid module bundle", "missing"},
+		{
+			modbundle.Program{Name: "missing", Attach: modbundle.Tracepoint, Target: "sched/sched_process_exec"},
+			"FAILED_PRECONDITION: invalid module bundle", "missing",
+		},
 	} {
 		t.Run(c.program.Name+" at "+c.program.Target, func(t *testing.T) {
 			p, err := l.Load(badModule(c.program))
@@ -58,7 +67,8 @@ func TestRefusals(t *testing.T) {
 			if err == nil {
 				t.Fatalf("program was attached, want reason %q", c.want)
 			}
-			if p := errs.From(err).Meta[metaProgram]; !errtest.Is(err, c.want) || !strings.Contains(err.Error(), c.wantText) || (p != "" && p != c.program.Name) {
+			if p := errs.From(err).Meta[metaProgram]; !errtest.Is(err, c.want) || !strings.Contains(err.Error(), c.wantText) ||
+				(p != "" && p != c.program.Name) {
 				t.Errorf("error = %v\nwant reason %q and text %q", err, c.want, c.wantText)
 			}
 			if len(err.Error()) > 4000 {
@@ -79,7 +89,8 @@ func TestLongLoop(t *testing.T) {
 		log := append(make([]string, 10_000), "BPF program is too large. Processed 1000001 insn")
 		err = classify("", fmt.Errorf("program long_loop: %w", &ebpf.VerifierError{Cause: unix.E2BIG, Log: log}))
 	}
-	if e := errs.From(err); !errtest.Is(e, "MODULE_REJECTED: too complex") || e.Meta[metaProgram] != "long_loop" || !strings.Contains(err.Error(), "large") || len(err.Error()) > 4000 {
+	if e := errs.From(err); !errtest.Is(e, "MODULE_REJECTED: too complex") || e.Meta[metaProgram] != "long_loop" ||
+		!strings.Contains(err.Error(), "large") || len(err.Error()) > 4000 {
 		t.Errorf("error = %v, want a short %s error for long_loop", err, "MODULE_REJECTED: too complex")
 	}
 }

@@ -23,7 +23,8 @@ func prepareTracepoint(decl modbundle.Program) error {
 	}
 	for want := range strings.FieldsSeq(decl.Fields) {
 		if !slices.ContainsFunc(fields, func(f tracefs.Field) bool { return f.Position() == want }) {
-			return fmt.Errorf("tracepoint %s has no field %s (name:offset:size); build the module on this kernel version", decl.Target, want)
+			return fmt.Errorf("tracepoint %s has no field %s (name:offset:size); build the module on this kernel version",
+				decl.Target, want)
 		}
 	}
 	return nil

@@ -27,7 +27,8 @@ var (
 	// Lines of the verifier's log.
 	instructionLine = regexp.MustCompile(`^(\d+): \([0-9a-f]{2}\) `)
 	processedLine   = regexp.MustCompile(`^processed (\d+) insns`)
-	noiseLine       = regexp.MustCompile(`^(processed \d+ insns|verification time|stack depth|insns processed|subprog \d+ .* insns_self|arg#0 reference type|func '\w+' arg\d+ has btf_id)`)
+	noiseLine       = regexp.MustCompile(`^(processed \d+ insns|verification time|stack depth|insns processed|` +
+		`subprog \d+ .* insns_self|arg#0 reference type|func '\w+' arg\d+ has btf_id)`)
 	// relocationText matches the String of a btf.CORERelocation, which has no accessors.
 	relocationText = regexp.MustCompile(`\[([\d:]+)\], local_id=(\d+)\)$`)
 )
@@ -72,20 +73,24 @@ func explainLoadError(spec *ebpf.CollectionSpec, types *btf.Cache, err error) *e
 		reason, message, hint := e.Reason, strings.Join(trimLog(brief.Log), "; "), ""
 		switch {
 		case modpolicy.IsPoison(it.Ins):
-			message, hint = "it reaches code that must not run with this kernel or these parameters", "change the parameters that enable this line"
+			message = "it reaches code that must not run with this kernel or these parameters"
+			hint = "change the parameters that enable this line"
 		// The library does not recognize its own marker in the logs of all kernels.
 		case errors.Is(e, errMissingField), btf.CORERelocationMetadata(it.Ins) != nil && strings.Contains(message, "invalid func"):
 			message = fmt.Sprintf("%v: %s", errMissingField, relocationName(spec.Types, it.Ins))
 			hint = "guard the access with bpf_core_field_exists or its equivalent for types and enums"
 			if strings.HasPrefix(prog.SectionName, "u") { // uprobe or uretprobe
-				message = fmt.Sprintf("it uses CO-RE for %s, but only the kernel's types are relocated and none matches", relocationName(spec.Types, it.Ins))
+				message = fmt.Sprintf("it uses CO-RE for %s, but only the kernel's types are relocated and none matches",
+					relocationName(spec.Types, it.Ins))
 				hint = "declare the types of the traced program without preserve_access_index; for a type of the kernel, " + hint
 			}
 		case errors.Is(e, errTooComplex):
 			message = fmt.Sprintf("%v: %s", errTooComplex, message)
 		case it.Ins.IsKfuncCall() && strings.Contains(message, "invalid func"):
 			reason, message, hint = ReasonSupport, "kfunc "+it.Ins.Reference(), "guard the call with bpf_ksym_exists"
-		case strings.Contains(message, "_or_null"), strings.Contains(message, "mem access 'scalar'"), strings.Contains(message, "mem access 'inv'"):
+		case strings.Contains(message, "_or_null"),
+			strings.Contains(message, "mem access 'scalar'"),
+			strings.Contains(message, "mem access 'inv'"):
 			hint = "check the pointer for NULL, or use BPF_CORE_READ if it points to kernel memory"
 		}
 		return newError(reason, prog.Name, errors.New(message+modpolicy.Position(prog.Instructions, it.Index))).

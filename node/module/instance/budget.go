@@ -117,7 +117,8 @@ func checkCPU(budget modbundle.Budget, start, now usage) error {
 	elapsed, cpu := now.time.Sub(start.time), now.cpu-start.cpu
 	limit := cmp.Or(budget.CPU, defaultCPUPercent)
 	if 100*cpu.Seconds() > float64(limit)*max(elapsed, budgetWindow).Seconds() {
-		return errs.New(codes.ResourceExhausted, ReasonBudget, "detached for exceeding its CPU budget: used %s in %s, limit is %d%% of a CPU over %s",
+		return errs.New(codes.ResourceExhausted, ReasonBudget,
+			"detached for exceeding its CPU budget: used %s in %s, limit is %d%% of a CPU over %s",
 			cpu.Round(time.Millisecond), elapsed.Round(time.Millisecond), limit, budgetWindow).
 			WithHint("do less work per event, or raise budget.cpu in module.yaml")
 	}

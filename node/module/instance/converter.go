@@ -102,5 +102,10 @@ func (i *Instance) startTricorderGuest(ctx context.Context, rows *rowBuffer) (*g
 		}
 		return err
 	}
-	return &guestConverter{rows: rows, onEvent: convert, onTick: func() error { return nil }, onClose: func() error { return guest.Close() }}, nil
+	return &guestConverter{
+		rows:    rows,
+		onEvent: convert,
+		onTick:  func() error { return nil },
+		onClose: func() error { return guest.Close() },
+	}, nil
 }

@@ -96,11 +96,7 @@ func (i *Instance) readEvents(deadline time.Time) (err error) {
 	for _, o := range i.outputs {
 		o.rows.decoder.ReadClocks()
 		began, interrupted := readMonotonic(), false
-		// Mark the current end of the buffer. Once that is read, so are all events from before now.
-		if o.unread <= 0 {
-			o.markedAt = began
-			o.unread, _ = o.Events.Backlog()
-		}
+		o.markEnd(began)
 		o.Events.Read(func(event []byte, monotonic uint64) bool {
 			o.unread -= len(event) + minEventHeader
 			if monotonic != 0 {
@@ -127,6 +123,15 @@ func (i *Instance) readEvents(deadline time.Time) (err error) {
 		}
 	}
 	return nil
+}
+
+// markEnd marks the current end of the buffer, unless an earlier mark is still ahead. Once the buffer
+// is read up to the mark, so are all events from before now.
+func (o *output) markEnd(now time.Duration) {
+	if o.unread <= 0 {
+		o.markedAt = now
+		o.unread, _ = o.Events.Backlog()
+	}
 }
 
 func (o *output) put(event []byte) bool {
@@ -303,7 +308,8 @@ func (i *Instance) recordFailure(err error) error {
 	if elapsed := time.Since(i.failures[0]); elapsed <= failureWindow {
 		// This can end a rollout before it has asked for counts.
 		c := i.Counters()
-		return fmt.Errorf("event conversion failed %d times in %s; %d of %d events failed: %w", maxFailures, elapsed.Round(time.Millisecond), c.Failed, c.Failed+c.Processed, err)
+		return fmt.Errorf("event conversion failed %d times in %s; %d of %d events failed: %w",
+			maxFailures, elapsed.Round(time.Millisecond), c.Failed, c.Failed+c.Processed, err)
 	}
 	i.failures = i.failures[1:]
 	return nil

@@ -192,7 +192,12 @@ func (i *Instance) addOutput(source *ebpf.Output) *output {
 		o.entries = row.NewTable(decoder, shape)
 	}
 	_, size := m.Offsets()
-	o.rows = rowBuffer{decoder: decoder, size: size, block: rowset.Block{Columns: m.Schema()}, sink: func(b rowset.Block) { i.sendBlock(index, b) }}
+	o.rows = rowBuffer{
+		decoder: decoder,
+		size:    size,
+		block:   rowset.Block{Columns: m.Schema()},
+		sink:    func(b rowset.Block) { i.sendBlock(index, b) },
+	}
 	o.converter = &passthrough{rows: &o.rows, variable: m.Framing == modbundle.Variable}
 	if m.Framing == modbundle.Mixed {
 		o.onlySize = size

@@ -148,7 +148,9 @@ func TestEveryEventIsCounted(t *testing.T) {
 			if c.name == "overload" && counters.Dropped == 0 {
 				t.Errorf("Counters() = %+v, want dropped events", counters)
 			}
-			if (c.rows == 0 && counters.Failed != c.events) || (c.rows == 1 && counters.Rows != counters.Processed) || (c.events == 1000 && float64(counters.Rows-ticks.Load()) != c.rows*1000) {
+			if (c.rows == 0 && counters.Failed != c.events) ||
+				(c.rows == 1 && counters.Rows != counters.Processed) ||
+				(c.events == 1000 && float64(counters.Rows-ticks.Load()) != c.rows*1000) {
 				t.Errorf("%+v", counters)
 			}
 		})

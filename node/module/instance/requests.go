@@ -26,7 +26,9 @@ type column struct {
 }
 
 func (o *output) hasColumns(want []column) bool {
-	return slices.EqualFunc(o.rows.block.Columns, want, func(c rowset.Column, w column) bool { return c.Name == w.name && c.Type == w.kind })
+	return slices.EqualFunc(o.rows.block.Columns, want, func(c rowset.Column, w column) bool {
+		return c.Name == w.name && c.Type == w.kind
+	})
 }
 
 // requestColumns lists the values that appendRow writes.

@@ -172,18 +172,27 @@ func findReturns(code []byte, decode decoder) (returns []int, err error) {
 		}
 		at += ins.size
 	}
-	for _, target := range targets {
-		if target < 0 || target >= len(code) {
-			return nil, errors.New("it jumps to another function")
-		}
-		if !starts[target] {
-			return nil, fmt.Errorf("it jumps into an instruction at offset %d", target)
-		}
+	if err := checkJumps(targets, starts); err != nil {
+		return nil, err
 	}
 	if len(returns) == 0 {
 		return nil, errors.New("it has none")
 	}
 	return returns, nil
+}
+
+// checkJumps fails unless each target is the start of an instruction. starts has an element for each
+// byte of the function.
+func checkJumps(targets []int, starts []bool) error {
+	for _, target := range targets {
+		if target < 0 || target >= len(starts) {
+			return errors.New("it jumps to another function")
+		}
+		if !starts[target] {
+			return fmt.Errorf("it jumps into an instruction at offset %d", target)
+		}
+	}
+	return nil
 }
 
 // findNativeReturns is like findReturns for code other than that of Go, whose compilers also

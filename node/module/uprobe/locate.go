@@ -23,7 +23,8 @@ const (
 var (
 	errMissing = errors.New("not in the symbol tables")
 	errUnsafe  = errors.New("a uretprobe would crash the program")
-	errRisky   = errors.New("a uretprobe needs a privileged module, because it would crash the program if an exception or a switch of coroutines passed through the function")
+	errRisky   = errors.New("a uretprobe needs a privileged module, because it would crash the program " +
+		"if an exception or a switch of coroutines passed through the function")
 )
 
 // irregularFunctions have no return address or save it for later use.
@@ -50,32 +51,7 @@ type debugOpener func(path string, use func(r io.ReaderAt, size int64))
 // locate returns the sites of each probe in a file, or the reason why it has none. debug
 // may be nil.
 func locate(r io.ReaderAt, debug debugOpener, probes []*Probe) (map[*Probe]sites, map[*Probe]error) {
-	var names []string
-	for _, p := range probes {
-		if _, isAddress := symbols.ParseAddress(p.Binary, p.Symbol); !isAddress && !slices.Contains(names, p.Symbol) {
-			names = append(names, p.Symbol)
-		}
-	}
-	var functions map[string][]symbols.Function
-	b, err := symbols.OpenBinary(r)
-	if err == nil {
-		functions, err = b.Find(names...)
-	}
-	// A stripped file may have the missing symbols in a separate debug file.
-	if err == nil && len(functions) < len(names) && debug != nil {
-		for _, path := range b.DebugPaths() {
-			used := false
-			debug(path, func(r io.ReaderAt, size int64) {
-				used = b.UseDebugFile(r, size)
-				if used {
-					functions, err = b.Find(names...)
-				}
-			})
-			if used {
-				break
-			}
-		}
-	}
+	b, functions, err := findFunctions(r, debug, probes)
 	found, results := make(map[*Probe]sites), make(map[*Probe]error)
 	total := 0
 	for _, p := range probes {
@@ -99,6 +75,38 @@ func locate(r io.ReaderAt, debug debugOpener, probes []*Probe) (map[*Probe]sites
 	return found, results
 }
 
+// findFunctions opens a file and returns, by name, the functions that the probes name. debug may be nil.
+func findFunctions(r io.ReaderAt, debug debugOpener, probes []*Probe) (*symbols.Binary, map[string][]symbols.Function, error) {
+	var names []string
+	for _, p := range probes {
+		if _, isAddress := symbols.ParseAddress(p.Binary, p.Symbol); !isAddress && !slices.Contains(names, p.Symbol) {
+			names = append(names, p.Symbol)
+		}
+	}
+	b, err := symbols.OpenBinary(r)
+	if err != nil {
+		return nil, nil, err
+	}
+	functions, err := b.Find(names...)
+	if err != nil || len(functions) >= len(names) || debug == nil {
+		return b, functions, err
+	}
+	// A stripped file may have the missing symbols in a separate debug file.
+	for _, path := range b.DebugPaths() {
+		used := false
+		debug(path, func(r io.ReaderAt, size int64) {
+			used = b.UseDebugFile(r, size)
+			if used {
+				functions, err = b.Find(names...)
+			}
+		})
+		if used {
+			break
+		}
+	}
+	return b, functions, err
+}
+
 // locateAddress accepts only the start of a function, because a probe inside an instruction
 // would change the program.
 func locateAddress(r io.ReaderAt, b *symbols.Binary, p *Probe, address uint64) (sites, error) {
@@ -114,13 +122,20 @@ func locateAddress(r io.ReaderAt, b *symbols.Binary, p *Probe, address uint64) (
 	}
 }
 
-func locateProbe(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols.Function) (found sites, err error) {
+// locateProbe returns the sites of p in functions, which are those that its symbol refers to.
+func locateProbe(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols.Function) (sites, error) {
 	if len(functions) == 0 {
-		return found, fmt.Errorf("function %s is %w", p.Symbol, errMissing)
+		return sites{}, fmt.Errorf("function %s is %w", p.Symbol, errMissing)
 	}
 	if p.Return && (p.Offset != 0 || slices.Contains(irregularFunctions, p.Symbol) || symbols.IsFragment(p.Symbol)) {
-		return found, fmt.Errorf("%w: %s+%d is not the start of an ordinary function", errUnsafe, p.Symbol, p.Offset)
+		return sites{}, fmt.Errorf("%w: %s+%d is not the start of an ordinary function", errUnsafe, p.Symbol, p.Offset)
 	}
+	return decodeSites(r, b, p, functions)
+}
+
+// decodeSites reads the code of functions to find the sites of p. If their RET instructions cannot be
+// probed, a return probe falls back to replacing the return address.
+func decodeSites(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols.Function) (found sites, err error) {
 	decode := decoders[b.Machine]
 	if decode == nil {
 		return found, fmt.Errorf("cannot decode the instructions of %v", b.Machine)

@@ -218,23 +218,30 @@ func (n *namespace) readProcess(ctx context.Context, pid int) {
 		if _, err := fmt.Sscanf(fields[0], "%x-%x", &r.Start, &r.End); err != nil || len(fields) < 6 || fields[4] == "0" {
 			continue // not a file
 		}
-		link := fmt.Sprintf("/proc/%d/map_files/%x-%x", pid, r.Start, r.End)
-		st, err := statLink(link)
-		for _, binary := range n.set.wildcards {
-			k := key{binary, st}
-			if known := n.running[k]; known != nil {
-				known.link, known.pid, known.idle = link, pid, 0
-				continue
-			}
-			if st == n.set.self.stamp || n.set.ignored.has(k) {
-				continue
-			}
-			u := &use{name: strings.TrimSpace(fields[5]), link: link, pid: pid, err: err}
-			if err == nil {
-				u.file, u.err = n.holdMapped(ctx, u.name, k, r)
-			}
-			n.remember(k, u)
+		n.useMapping(ctx, r, strings.TrimSpace(fields[5]))
+	}
+}
+
+// useMapping records, for each wildcard, that a process runs the file of the mapping r. name is the
+// path that the process sees.
+func (n *namespace) useMapping(ctx context.Context, r symbols.Request, name string) {
+	pid := int(r.PID)
+	link := fmt.Sprintf("/proc/%d/map_files/%x-%x", pid, r.Start, r.End)
+	st, err := statLink(link)
+	for _, binary := range n.set.wildcards {
+		k := key{binary, st}
+		if known := n.running[k]; known != nil {
+			known.link, known.pid, known.idle = link, pid, 0
+			continue
 		}
+		if st == n.set.self.stamp || n.set.ignored.has(k) {
+			continue
+		}
+		u := &use{name: name, link: link, pid: pid, err: err}
+		if err == nil {
+			u.file, u.err = n.holdMapped(ctx, u.name, k, r)
+		}
+		n.remember(k, u)
 	}
 }
 

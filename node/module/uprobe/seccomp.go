@@ -20,7 +20,8 @@ import (
 // filters it, and a process whose profile does not list it crashes.
 const sysUretprobe = 335
 
-var errSeccomp = errors.New("this kernel lets seccomp block the return from a probed function; upgrade to Linux 6.14, or to a release with its commit cf6cb56ef244")
+var errSeccomp = errors.New("this kernel lets seccomp block the return from a probed function; " +
+	"upgrade to Linux 6.14, or to a release with its commit cf6cb56ef244")
 
 // checkReturnProbes returns an error if the kernel's return probes may crash processes that
 // have a seccomp filter. It tests the behavior, because distributions backport both the

@@ -294,11 +294,16 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error)
 		}
 		return nil, nil
 	}
+	return s.attachOrShare(ctx, candidate, probes)
+}
 
-	unlock = s.lockSize(candidate.stamp.size)
+// attachOrShare attaches probes to candidate and returns it, unless there is a file with its inode by
+// now. It returns a reference in either case, and never closes candidate.
+func (s *Set) attachOrShare(ctx context.Context, candidate *file, probes []*Probe) (*file, error) {
+	unlock := s.lockSize(candidate.stamp.size)
 	defer unlock()
 	// Another container may have attached the inode during the search.
-	f, err = s.shareFile(candidate)
+	f, err := s.shareFile(candidate)
 	if f != nil || err != nil {
 		return f, err
 	}
@@ -414,12 +419,15 @@ func (s *Set) checkHost() error {
 			if !n.host || p.probe.Optional || matchesRunning(p.probe.Binary) || s.attachedLocked(p.probe) {
 				continue
 			}
-			reason, hint := kernel.ReasonTarget, "list the file's functions with nm or nm -D, which print the mangled names that C++ and Rust need; if only containers have the function, set optional: true"
+			reason := kernel.ReasonTarget
+			hint := "list the file's functions with nm or nm -D, which print the mangled names that C++ and Rust need; " +
+				"if only containers have the function, set optional: true"
 			switch {
 			case errors.Is(p.err, errUnsafe):
 				reason, hint = kernel.ReasonSupport, "use a uprobe instead"
 			case errors.Is(p.err, errRisky):
-				reason, hint = kernel.ReasonSupport, "if the program does neither there, pass --privileged or set privileged: true in module.yaml"
+				reason = kernel.ReasonSupport
+				hint = "if the program does neither there, pass --privileged or set privileged: true in module.yaml"
 			}
 			return errs.New(codes.FailedPrecondition, reason, "attach %s to %w", p.probe.Name, p.describe()).WithHint("%s", hint)
 		}
@@ -435,19 +443,7 @@ func (s *Set) Warnings() []string {
 
 // summarize names the first file that each program skips, and counts the remaining files.
 func (s *Set) summarize(lists [][]problem) (warnings []string) {
-	first, names := make(map[*Probe]problem), make(map[*Probe]map[string]bool)
-	for _, problems := range lists {
-		for _, p := range problems {
-			old, seen := first[p.probe]
-			if !seen {
-				names[p.probe] = make(map[string]bool)
-			}
-			names[p.probe][p.name] = true
-			if !seen || p.name < old.name || (p.name == old.name && p.err.Error() < old.err.Error()) {
-				first[p.probe] = p
-			}
-		}
-	}
+	first, names := groupProblems(lists)
 	programs := make(map[string][]string) // by the reason that they share
 	for _, p := range s.probes {
 		if names[p] == nil {
@@ -471,6 +467,25 @@ func (s *Set) summarize(lists [][]problem) (warnings []string) {
 	return warnings
 }
 
+// groupProblems returns, for each probe, the problem that sorts first and the names of all files that
+// have one.
+func groupProblems(lists [][]problem) (first map[*Probe]problem, names map[*Probe]map[string]bool) {
+	first, names = make(map[*Probe]problem), make(map[*Probe]map[string]bool)
+	for _, problems := range lists {
+		for _, p := range problems {
+			old, seen := first[p.probe]
+			if !seen {
+				names[p.probe] = make(map[string]bool)
+			}
+			names[p.probe][p.name] = true
+			if !seen || p.name < old.name || (p.name == old.name && p.err.Error() < old.err.Error()) {
+				first[p.probe] = p
+			}
+		}
+	}
+	return first, names
+}
+
 // readWarnings returns the warnings that concern no single file, and the problems of all
 // namespaces. Those lists are never changed, so they can be read without s.mu.
 func (s *Set) readWarnings() (warnings []string, problems [][]problem) {
@@ -485,7 +500,8 @@ func (s *Set) readWarnings() (warnings []string, problems [][]problem) {
 	}
 	for _, p := range s.probes {
 		if !matchesRunning(p.Binary) && !s.attachedLocked(p) {
-			warnings = append(warnings, fmt.Sprintf("program %s is attached to no file: neither the host nor a container has a suitable %s", p.Name, p.Binary))
+			warnings = append(warnings,
+				fmt.Sprintf("program %s is attached to no file: neither the host nor a container has a suitable %s", p.Name, p.Binary))
 		}
 	}
 	if s.watchErr != nil {
@@ -494,7 +510,8 @@ func (s *Set) readWarnings() (warnings []string, problems [][]problem) {
 	if s.scanErr != nil {
 		warnings = append(warnings, fmt.Sprintf("uprobes may miss new containers: %v", s.scanErr))
 	} else if stalled > 0 {
-		warnings = append(warnings, fmt.Sprintf("uprobes may miss %d containers because their files are slow to read or a file system does not respond", stalled))
+		warnings = append(warnings,
+			fmt.Sprintf("uprobes may miss %d containers because their files are slow to read or a file system does not respond", stalled))
 	}
 	return warnings, problems
 }

@@ -82,7 +82,8 @@ func TestContainers(t *testing.T) {
 				total += n
 			}
 			s.mu.Unlock()
-			if got := strings.Join(s.Warnings(), "\n"); s.Files() != files || total != references || !strings.Contains(got, warning) || (warning == "" && got != "") {
+			if got := strings.Join(s.Warnings(), "\n"); s.Files() != files || total != references ||
+				!strings.Contains(got, warning) || (warning == "" && got != "") {
 				return fmt.Errorf("%d files, %d references, warnings %q", s.Files(), total, got)
 			}
 			return nil

@@ -40,7 +40,12 @@ func (p *Program) Start(ctx context.Context, rowSize int) (*Guest, error) {
 	if err != nil {
 		return nil, err
 	}
-	g := &Guest{instance: in, program: p, event: in.module.ExportedFunction("trivet_event"), tick: in.module.ExportedFunction("trivet_tick")}
+	g := &Guest{
+		instance: in,
+		program:  p,
+		event:    in.module.ExportedFunction("trivet_event"),
+		tick:     in.module.ExportedFunction("trivet_tick"),
+	}
 	if err := g.handshake(); err != nil {
 		return nil, errors.Join(err, g.Close())
 	}

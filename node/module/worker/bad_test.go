@@ -102,7 +102,10 @@ func TestBadModules(t *testing.T) {
 		{"infinite guest recursion", guest("recursion"), true, "guest"},
 		{"guest exhausts memory", guest("greedy"), true, "out of bounds memory access"},
 		{"guest declares too much memory", guest("huge"), false, "memory"},
-		{"3 GB global variable", bundle(t, "bad", oversizedObject, "{name: oversized, attach: rawTracepoint, target: sched_process_exec}", nil), false, "sections need more than 128 MiB"},
+		{
+			"3 GB global variable", bundle(t, "bad", oversizedObject, "{name: oversized, attach: rawTracepoint, target: sched_process_exec}", nil),
+			false, "sections need more than 128 MiB",
+		},
 		{"wrong ABI version", guest("version"), false, "unsupported ABI version 1, want 2"},
 		{"truncated", endless[:len(endless)/2], false, "truncated"},
 		{"oversized manifest", archive(t, modbundle.ManifestFile, strings.Repeat("#", 1<<20)), false, "module.yaml has 1048576 bytes"},
@@ -124,7 +127,8 @@ func TestBadModules(t *testing.T) {
 				}
 			}
 			t.Log(r.GetDesc())
-			if r.GetModuleId() != "bad" || r.GetState() != deployer.ModuleInstanceState_FAILED || !strings.Contains(r.GetDesc(), c.want) || len(r.GetDesc()) > 4<<10 {
+			if r.GetModuleId() != "bad" || r.GetState() != deployer.ModuleInstanceState_FAILED ||
+				!strings.Contains(r.GetDesc(), c.want) || len(r.GetDesc()) > 4<<10 {
 				t.Errorf("response = %v\nwant FAILED with %q", r, c.want)
 			}
 			bpftest.WantGone(t, before)

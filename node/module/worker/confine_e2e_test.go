@@ -64,7 +64,10 @@ func TestPolicy(t *testing.T) {
 		{module("subprogram", "privileged: true"), "", ""},
 		{module("record_pid", "maps: {seen: {entries: 60000000}}"), "RESOURCE_EXHAUSTED", "map seen"},
 		{module("record_pid", "budget: {cpu: 1000000}"), "RESOURCE_EXHAUSTED", "maxCPUPercent"},
-		{module("record_pid, attach: uretprobe, target: runtime.morestack_noctxt, binary: "+self, "privileged: true"), "MODULE_NOT_SUPPORTED: attach", "Go runtime"},
+		{
+			module("record_pid, attach: uretprobe, target: runtime.morestack_noctxt, binary: "+self, "privileged: true"),
+			"MODULE_NOT_SUPPORTED: attach", "Go runtime",
+		},
 		{module("unchecked", ""), ebpf.ReasonRejected, "policy.bpf.c:32 (`return *value + 1;`)"},
 		{module("weak_kfunc", "privileged: true"), ebpf.ReasonSupport, "kfunc no_such_kfunc at policy.bpf.c:26"},
 	} {
@@ -120,7 +123,8 @@ func TestConfinedUprobe(t *testing.T) {
 	}
 	status, err1 := os.ReadFile(fmt.Sprintf("/proc/%d/status", w.cmd.Process.Pid))
 	environ, err2 := os.ReadFile(fmt.Sprintf("/proc/%d/environ", w.cmd.Process.Pid))
-	if err := errors.Join(err1, err2); err != nil || !bytes.Contains(status, fmt.Append(nil, "Uid:\t", confine.ID)) || bytes.Contains(environ, []byte("secret")) {
+	if err := errors.Join(err1, err2); err != nil || !bytes.Contains(status, fmt.Append(nil, "Uid:\t", confine.ID)) ||
+		bytes.Contains(environ, []byte("secret")) {
 		t.Errorf("worker is not confined: %v\n%s", err, status)
 	}
 	if n, warnings := w.ProbedFiles(), w.Warnings(); n != 1 || len(warnings) > 0 {
@@ -142,7 +146,10 @@ func TestHostileMessages(t *testing.T) {
 	h := newHost(t, workerArg)
 	manifest := open(t, bundle(t, "burst", burstObject, burstProgram, nil)).Manifest
 	for name, last := range map[string]header{
-		"second ready": {Kind: msgReady}, "unknown kind": {Kind: 99}, "missing rows": {Kind: msgRows, Rows: 1 << 40}, "negative rows": {Kind: msgRows, Rows: 1 << 63},
+		"second ready":  {Kind: msgReady},
+		"unknown kind":  {Kind: 99},
+		"missing rows":  {Kind: msgRows, Rows: 1 << 40},
+		"negative rows": {Kind: msgRows, Rows: 1 << 63},
 		"unknown table": {Kind: msgRows, Table: 1},
 	} {
 		w := h.newWorker(manifest, msgRun, []func(rowset.Block){func(rowset.Block) { t.Errorf("%s: sink was called", name) }})

@@ -131,7 +131,8 @@ func (h *Host) startModule(ctx context.Context, b *modbundle.Bundle, kind messag
 	if err := h.startProcess(w); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, errs.Errorf(codes.DeadlineExceeded, "module did not start within %s", startTimeout))
+	timedOut := errs.Errorf(codes.DeadlineExceeded, "module did not start within %s", startTimeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, timedOut)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { w.kill(context.Cause(ctx)) })()
 	go func() {
@@ -155,7 +156,11 @@ func encodeRequest(kind messageKind, b *modbundle.Bundle, limits modpolicy.Limit
 	}
 	var out bytes.Buffer
 	encoded, err := json.Marshal(limits)
-	err = errors.Join(err, header{Kind: msgLimits}.write(&out, newMessage(encoded...)), header{Kind: kind}.write(&out, newMessage(bundle...)))
+	err = errors.Join(
+		err,
+		header{Kind: msgLimits}.write(&out, newMessage(encoded...)),
+		header{Kind: kind}.write(&out, newMessage(bundle...)),
+	)
 	return out.Bytes(), err
 }
 

@@ -89,7 +89,8 @@ func addPod(t *testing.T, node, pod *netns.Handle) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	runIP(t, node, fmt.Sprintf("link add pod0 index 50 up type veth peer name eth0 netns /proc/%d/fd/%d\naddress add 192.0.2.1/24 dev pod0", os.Getpid(), f.Fd()))
+	runIP(t, node, fmt.Sprintf("link add pod0 index 50 up type veth peer name eth0 netns /proc/%d/fd/%d\naddress add 192.0.2.1/24 dev pod0",
+		os.Getpid(), f.Fd()))
 	runIP(t, pod, "address add 192.0.2.2/24 dev eth0\nlink set eth0 up")
 }
 

@@ -119,7 +119,8 @@ func (p *process) handleRequest(ctx context.Context, reading *sync.WaitGroup) er
 		return err
 	}
 	initial := i.Counters()
-	err = header{Kind: msgReady, Counters: instance.Counters{LossUnknown: initial.LossUnknown, Watermark: initial.Watermark}}.write(p.host, newMessage())
+	ready := header{Kind: msgReady, Counters: instance.Counters{LossUnknown: initial.LossUnknown, Watermark: initial.Watermark}}
+	err = ready.write(p.host, newMessage())
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	reading.Go(func() {

@@ -325,7 +325,8 @@ func (w *Worker) exitErrorLocked(waitErr error) error {
 		return errs.Errorf(codes.Aborted, "module exceeded the memory limit of %d MiB", memoryLimit>>20)
 	case memory.OOMKills > w.oomKills && wasKilled(waitErr):
 		// Likewise, another process may have caused the shortage.
-		return errs.Errorf(codes.Aborted, "module was killed for lack of memory; all modules of this node share %d MiB (modules.maxMemoryMiB)", memory.LimitMiB).
+		return errs.Errorf(codes.Aborted,
+			"module was killed for lack of memory; all modules of this node share %d MiB (modules.maxMemoryMiB)", memory.LimitMiB).
 			WithHint("undeploy a module, or raise modules.maxMemoryMiB and the node's own memory limit")
 	}
 	return errs.Errorf(codes.Aborted, "worker exited unexpectedly: %v", waitErr)

@@ -112,7 +112,8 @@ func TestRowsAndCounters(t *testing.T) {
 	if err := w.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(instance.Counters{Produced: 1000, Processed: 1000, Rows: 1000}, w.Counters(), cmpopts.IgnoreFields(instance.Counters{}, "Watermark")); diff != "" {
+	if diff := cmp.Diff(instance.Counters{Produced: 1000, Processed: 1000, Rows: 1000}, w.Counters(),
+		cmpopts.IgnoreFields(instance.Counters{}, "Watermark")); diff != "" {
 		t.Errorf("Counters() mismatch (-want +got):\n%s", diff)
 	}
 	for i := range uint64(1000) {
@@ -149,7 +150,8 @@ func TestCountersAfterKill(t *testing.T) {
 		t.Errorf("Err() = %v", err)
 	}
 	counters := w.Counters()
-	if counters.Produced != 2000 || counters.Produced != counters.Dropped+counters.Failed+counters.Processed || counters.Processed != arrived || counters.Rows != arrived {
+	if counters.Produced != 2000 || counters.Produced != counters.Dropped+counters.Failed+counters.Processed ||
+		counters.Processed != arrived || counters.Rows != arrived {
 		t.Errorf("counters %+v do not add up; received %d rows", counters, arrived)
 	}
 	bpftest.WantGone(t, before)

@@ -150,7 +150,8 @@ func TestOutOfFuel(t *testing.T) {
 		"endless loop": assemble(opLoop, emptyBlock, opBr, 0, opEnd, opUnreachable),
 		"loop":         sum,
 		"recursion":    tree,
-		"memory":       assemble(opLoop, emptyBlock, opI32Const, 0, opI32Const, 5, opI32Const, 0x80, 0x80, 4, opMisc, miscMemoryFill, 0, opBr, 0, opEnd, opUnreachable),
+		"memory": assemble(opLoop, emptyBlock, opI32Const, 0, opI32Const, 5, opI32Const, 0x80, 0x80, 4, opMisc, miscMemoryFill, 0,
+			opBr, 0, opEnd, opUnreachable),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

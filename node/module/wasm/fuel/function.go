@@ -160,6 +160,9 @@ type scanner struct {
 	codeSize int
 	regions  []region
 	bulkOps  []int
+	// open holds the frames around the current position, innermost last. The first cases of them enclose a br_table.
+	open  []frame
+	cases int
 }
 
 func (s *scanner) offset() int { return s.codeSize - len(s.r.b) }
@@ -167,11 +170,10 @@ func (s *scanner) offset() int { return s.codeSize - len(s.r.b) }
 // run scans the whole function.
 func (s *scanner) run() error {
 	s.regions = []region{{}}
-	open := []frame{{}}
-	cases := 0 // number of open frames that enclose a br_table
-	for len(open) > 0 {
+	s.open, s.cases = []frame{{}}, 0
+	for len(s.open) > 0 {
 		at := s.offset()
-		top := &open[len(open)-1]
+		top := &s.open[len(s.open)-1]
 		op := s.r.byte()
 		if s.r.err != nil {
 			return s.r.err
@@ -180,25 +182,20 @@ func (s *scanner) run() error {
 			s.regions[top.current].cost++
 		}
 		if op == opBrTable {
-			cases = len(open)
+			s.cases = len(s.open)
 		}
 		switch op {
 		case opElse:
 			top.current = top.first
 		case opBlock, opIf:
 			s.skipBlockType()
-			open = append(open, frame{top.current, top.current})
+			s.open = append(s.open, frame{first: top.current, current: top.current})
 		case opLoop:
 			s.skipBlockType()
 			s.regions = append(s.regions, region{offset: s.offset()})
-			open = append(open, frame{len(s.regions) - 1, len(s.regions) - 1})
+			s.open = append(s.open, frame{first: len(s.regions) - 1, current: len(s.regions) - 1})
 		case opEnd:
-			open = open[:len(open)-1]
-			if n := len(open); n > 0 && n < cases {
-				// The rest of the enclosing frame is reachable only through this point.
-				cases, open[n-1].current = n, len(s.regions)
-				s.regions = append(s.regions, region{offset: s.offset(), isCase: true})
-			}
+			s.closeFrame()
 		default:
 			if err := s.scanInstruction(op, at); err != nil {
 				return err
@@ -209,6 +206,17 @@ func (s *scanner) run() error {
 		return s.r.errOr("trailing bytes after end of function")
 	}
 	return s.r.err
+}
+
+// closeFrame ends the innermost frame. If that encloses a br_table, a new region begins.
+func (s *scanner) closeFrame() {
+	s.open = s.open[:len(s.open)-1]
+	if n := len(s.open); n > 0 && n < s.cases {
+		// The rest of the enclosing frame is reachable only through this point.
+		s.cases = n
+		s.open[n-1].current = len(s.regions)
+		s.regions = append(s.regions, region{offset: s.offset(), isCase: true})
+	}
 }
 
 // skipBlockType skips a block type, which is encoded as a signed 33-bit integer.

@@ -55,36 +55,10 @@ func Meter(program []byte, initial int64) ([]byte, *SourceMap, error) {
 		return nil, nil, errors.New("not a WebAssembly version 1 binary")
 	}
 	m := meter{initial: initial, custom: make(map[string][]byte)}
-	out := slices.Clone(header)
-	r := reader{b: rest}
-	last := 0
-	for len(r.b) > 0 {
-		id := r.byte()
-		body := r.bytes(int(r.u32()))
-		if r.err != nil {
-			return nil, nil, r.err
-		}
-		if id != customSection {
-			// Insert the global and export sections in order if the module lacks them.
-			at := sectionRank(id)
-			if at <= last {
-				return nil, nil, fmt.Errorf("section %d is duplicated or out of order", id)
-			}
-			out = m.appendMissing(out, last, at)
-			last = at
-		}
-		section, err := m.rewriteSection(id, body)
-		if err != nil {
-			return nil, nil, err
-		}
-		if id != customSection || len(section) > 0 {
-			out = appendSection(out, id, section)
-		}
+	out, err := m.rewriteSections(rest)
+	if err != nil {
+		return nil, nil, err
 	}
-	if m.bodies != len(m.functions) {
-		return nil, nil, fmt.Errorf("%d functions declared, but %d defined", len(m.functions), m.bodies)
-	}
-	out = m.appendMissing(out, last, sectionRank(codeSection))
 	source := newSourceMap(m.custom, m.pieces)
 	if source.debug != nil {
 		for _, s := range offsetSections {
@@ -92,6 +66,40 @@ func Meter(program []byte, initial int64) ([]byte, *SourceMap, error) {
 		}
 	}
 	return out, source, nil
+}
+
+// rewriteSections returns the instrumented module, given all that follows the header.
+func (m *meter) rewriteSections(sections []byte) ([]byte, error) {
+	out := slices.Clone(header)
+	r := reader{b: sections}
+	last := 0
+	for len(r.b) > 0 {
+		id := r.byte()
+		body := r.bytes(int(r.u32()))
+		if r.err != nil {
+			return nil, r.err
+		}
+		if id != customSection {
+			// Insert the global and export sections in order if the module lacks them.
+			at := sectionRank(id)
+			if at <= last {
+				return nil, fmt.Errorf("section %d is duplicated or out of order", id)
+			}
+			out = m.appendMissing(out, last, at)
+			last = at
+		}
+		section, err := m.rewriteSection(id, body)
+		if err != nil {
+			return nil, err
+		}
+		if id != customSection || len(section) > 0 {
+			out = appendSection(out, id, section)
+		}
+	}
+	if m.bodies != len(m.functions) {
+		return nil, fmt.Errorf("%d functions declared, but %d defined", len(m.functions), m.bodies)
+	}
+	return m.appendMissing(out, last, sectionRank(codeSection)), nil
 }
 
 // sectionRank returns the required relative position of a section. The data count
@@ -155,60 +163,20 @@ func (m *meter) withExport(n uint32, entries []byte) []byte {
 // lengths, because the runtime allocates before checking them.
 func (m *meter) rewriteSection(id byte, body []byte) ([]byte, error) {
 	r := reader{b: body}
+	var err error
 	switch id {
 	case customSection:
 		title := string(r.bytes(r.count()))
 		m.custom[title] = r.b
 		return functionNames(title, &r), nil
 	case typeSection:
-		for range r.count() {
-			if r.byte() != 0x60 {
-				return nil, r.errOr("only function types are supported")
-			}
-			// Parameter types, then result types.
-			n := r.count()
-			r.bytes(n)
-			r.bytes(r.count())
-			m.types = append(m.types, n)
-		}
+		err = m.readTypes(&r)
 	case importSection:
-		for range r.count() {
-			r.bytes(r.count()) // module name
-			r.bytes(r.count()) // field name
-			switch r.byte() {
-			case kindFunction:
-				r.u32()
-			case kindTable:
-				r.byte()
-				if err := r.checkTable(); err != nil {
-					return nil, err
-				}
-			case kindMemory:
-				r.limits()
-			case kindGlobal:
-				r.bytes(2)  // type and mutability
-				m.globals++ // imported globals come first in the index space
-			default:
-				return nil, r.errOr("unknown import kind")
-			}
-		}
+		err = m.readImports(&r)
 	case functionSection:
-		for range r.count() {
-			t := r.u32()
-			if int(t) >= len(m.types) {
-				return nil, r.errOr("function type index out of range")
-			}
-			m.functions = append(m.functions, t)
-		}
+		err = m.readFunctions(&r)
 	case tableSection:
-		for range r.count() {
-			if t := r.byte(); t != typeFuncRef && t != typeExternRef {
-				return nil, r.errOr("unknown table element type")
-			}
-			if err := r.checkTable(); err != nil {
-				return nil, err
-			}
-		}
+		err = checkTables(&r)
 	case globalSection:
 		n := uint32(r.count())
 		m.globals += n
@@ -216,26 +184,98 @@ func (m *meter) rewriteSection(id byte, body []byte) ([]byte, error) {
 	case elementSection:
 		r.skipElements()
 	case exportSection:
-		n := uint32(r.count())
-		entries := r.b
-		for range n {
-			name := r.bytes(r.count())
-			r.byte()
-			r.u32()
-			if r.err != nil {
-				return nil, r.err
-			}
-			if string(name) == Global {
-				return nil, fmt.Errorf("program exports the reserved name %s", Global)
-			}
-		}
-		return m.withExport(n, entries), r.err
+		return m.rewriteExports(&r)
 	case codeSection:
 		return m.rewriteCode(&r)
 	default:
 		r.count() // only validates the length
 	}
+	if err != nil {
+		return nil, err
+	}
 	return body, r.err
+}
+
+// readTypes records the parameter count of each function type.
+func (m *meter) readTypes(r *reader) error {
+	for range r.count() {
+		if r.byte() != 0x60 {
+			return r.errOr("only function types are supported")
+		}
+		// Parameter types, then result types.
+		n := r.count()
+		r.bytes(n)
+		r.bytes(r.count())
+		m.types = append(m.types, n)
+	}
+	return nil
+}
+
+// readImports counts the imported globals and checks the imported tables.
+func (m *meter) readImports(r *reader) error {
+	for range r.count() {
+		r.bytes(r.count()) // module name
+		r.bytes(r.count()) // field name
+		switch r.byte() {
+		case kindFunction:
+			r.u32()
+		case kindTable:
+			r.byte()
+			if err := r.checkTable(); err != nil {
+				return err
+			}
+		case kindMemory:
+			r.limits()
+		case kindGlobal:
+			r.bytes(2)  // type and mutability
+			m.globals++ // imported globals come first in the index space
+		default:
+			return r.errOr("unknown import kind")
+		}
+	}
+	return nil
+}
+
+// readFunctions records the type of each defined function.
+func (m *meter) readFunctions(r *reader) error {
+	for range r.count() {
+		t := r.u32()
+		if int(t) >= len(m.types) {
+			return r.errOr("function type index out of range")
+		}
+		m.functions = append(m.functions, t)
+	}
+	return nil
+}
+
+func checkTables(r *reader) error {
+	for range r.count() {
+		if t := r.byte(); t != typeFuncRef && t != typeExternRef {
+			return r.errOr("unknown table element type")
+		}
+		if err := r.checkTable(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// rewriteExports returns the body of the export section with the fuel global added.
+func (m *meter) rewriteExports(r *reader) ([]byte, error) {
+	n := uint32(r.count())
+	entries := r.b
+	for range n {
+		name := r.bytes(r.count())
+		r.byte()
+		r.u32()
+		if r.err != nil {
+			return nil, r.err
+		}
+		if string(name) == Global {
+			return nil, fmt.Errorf("program exports the reserved name %s", Global)
+		}
+	}
+	return m.withExport(n, entries), r.err
 }
 
 // functionNames reduces a custom section to the function names used in stack

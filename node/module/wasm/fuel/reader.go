@@ -101,9 +101,7 @@ func (r *reader) checkTable() error {
 	return r.err
 }
 
-// skipElements skips an element section. Three flag bits select each segment's
-// encoding: passive or declarative, explicit table index, and expressions instead
-// of function indexes.
+// skipElements skips an element section.
 func (r *reader) skipElements() {
 	for range r.count() {
 		form := r.u32()
@@ -111,22 +109,28 @@ func (r *reader) skipElements() {
 			r.fail(errors.New("unknown element segment encoding"))
 			return
 		}
-		passive, named, expressions := form&1 != 0, form&2 != 0, form&4 != 0
-		if !passive {
-			if named {
-				r.u32()
-			}
+		r.skipSegment(form)
+	}
+}
+
+// skipSegment skips an element segment. The three bits of form select its encoding: passive or
+// declarative, explicit table index, and expressions instead of function indexes.
+func (r *reader) skipSegment(form uint32) {
+	passive, named, expressions := form&1 != 0, form&2 != 0, form&4 != 0
+	if !passive {
+		if named {
+			r.u32()
+		}
+		r.skipConstExpr()
+	}
+	if passive || named {
+		r.byte()
+	}
+	for range r.count() {
+		if expressions {
 			r.skipConstExpr()
-		}
-		if passive || named {
-			r.byte()
-		}
-		for range r.count() {
-			if expressions {
-				r.skipConstExpr()
-			} else {
-				r.u32()
-			}
+		} else {
+			r.u32()
 		}
 	}
 }

@@ -15,7 +15,8 @@ var offsetSections = [][2]string{
 	// The header, and a unit from 1 to 1<<31 - 1.
 	{".debug_info", "\x14\x00\x00\x00\x04\x00\x00\x00\x00\x00\x04" + "\x01\x00\x00\x00\x00\x01\x00\x00\x00\xff\xff\xff\x7f"},
 	// The header, a file named "-", and one row for that range.
-	{".debug_line", "\x1d\x00\x00\x00\x02\x00\x0c\x00\x00\x00\x01\x01\x00\x01\x01" + "\x00-\x00\x00\x00\x00\x00" + "\x01\x00\x05\x02\xff\xff\xff\x7f\x00\x01\x01"},
+	{".debug_line", "\x1d\x00\x00\x00\x02\x00\x0c\x00\x00\x00\x01\x01\x00\x01\x01" + "\x00-\x00\x00\x00\x00\x00" +
+		"\x01\x00\x05\x02\xff\xff\xff\x7f\x00\x01\x01"},
 }
 
 // A SourceMap leads from the code of a metered program to its source. It is safe for concurrent use.
@@ -29,7 +30,8 @@ type piece struct{ metered, original, size int }
 
 // newSourceMap returns the map for a program with the given custom sections, by name.
 func newSourceMap(sections map[string][]byte, pieces []piece) *SourceMap {
-	debug, err := dwarf.New(sections[".debug_abbrev"], nil, nil, sections[".debug_info"], sections[".debug_line"], nil, sections[".debug_ranges"], sections[".debug_str"])
+	debug, err := dwarf.New(sections[".debug_abbrev"], nil, nil, sections[".debug_info"],
+		sections[".debug_line"], nil, sections[".debug_ranges"], sections[".debug_str"])
 	if err != nil {
 		return new(SourceMap)
 	}
