@@ -40,9 +40,13 @@ type Lookup struct {
 // Open returns a Lookup for rows with the given columns, which include the names of pods.
 func (r *Resolver) Open(columns rowset.Columns) *Lookup {
 	return &Lookup{
-		resolver: r, columns: columns.WithPeerNames(),
-		address: columns.IndexRole(rowset.RolePeerAddress), port: columns.IndexRole(rowset.RolePeerPort),
-		namespace: columns.Index(rowset.ColumnNamespace), pod: columns.Index(rowset.ColumnPod), workload: columns.Index(rowset.ColumnWorkload),
+		resolver:  r,
+		columns:   columns.WithPeerNames(),
+		address:   columns.IndexRole(rowset.RolePeerAddress),
+		port:      columns.IndexRole(rowset.RolePeerPort),
+		namespace: columns.Index(rowset.ColumnNamespace),
+		pod:       columns.Index(rowset.ColumnPod),
+		workload:  columns.Index(rowset.ColumnWorkload),
 	}
 }
 

@@ -152,7 +152,8 @@ func (c *cgroups) settle(groups []*group, entries []containerd.Entry) {
 }
 
 func (c *cgroups) findOwner(g *group, entries []containerd.Entry) *owner {
-	entries = slices.DeleteFunc(slices.Clone(entries), func(e containerd.Entry) bool { return !slices.ContainsFunc(e.Cgroups, g.hasSuffix) })
+	isUnrelated := func(e containerd.Entry) bool { return !slices.ContainsFunc(e.Cgroups, g.hasSuffix) }
+	entries = slices.DeleteFunc(slices.Clone(entries), isUnrelated)
 	if len(entries) == 0 {
 		if containerID.MatchString(g.Name) && !g.enclosing {
 			return unknown

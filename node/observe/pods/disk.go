@@ -61,8 +61,7 @@ func (r *diskReader) findWorst(pids []int, sharesMounts bool, before []int) (wor
 		used = findUsedMounts(pids, mounts)
 	}
 	for _, m := range mounts {
-		isWritable := strings.HasPrefix(m.Options, "rw")
-		isCandidate := isWritable && (!sharesMounts || used[m]) && holdsData(m)
+		isCandidate := mayBeWritten(m, used)
 		if len(written) == maxDisks || (!isCandidate && !slices.Contains(before, m.ID)) {
 			continue
 		}
@@ -71,13 +70,25 @@ func (r *diskReader) findWorst(pids []int, sharesMounts bool, before []int) (wor
 		if d == nil {
 			continue
 		}
-		// After an error, ext4 sets emergency_ro since Linux 6.15, and ro before.
-		d.readOnly = !isWritable || strings.HasPrefix(m.VFSOptions, "ro") || strings.Contains(m.VFSOptions, ",emergency_ro")
+		d.readOnly = isReadOnly(m)
 		if worst == nil || d.isWorseThan(worst) {
 			worst = d
 		}
 	}
 	return worst, written
+}
+
+func isMountedWritable(m *mountinfo.Info) bool { return strings.HasPrefix(m.Options, "rw") }
+
+// mayBeWritten reports whether a container may write data to m. Unless used is nil, only the mounts in it count.
+func mayBeWritten(m *mountinfo.Info, used map[*mountinfo.Info]bool) bool {
+	return isMountedWritable(m) && (used == nil || used[m]) && holdsData(m)
+}
+
+// isReadOnly reports whether the mount or its file system is read-only.
+func isReadOnly(m *mountinfo.Info) bool {
+	// After an error, ext4 sets emergency_ro since Linux 6.15, and ro before.
+	return !isMountedWritable(m) || strings.HasPrefix(m.VFSOptions, "ro") || strings.Contains(m.VFSOptions, ",emergency_ro")
 }
 
 func isBelow(path, dir string) bool { return dir == "/" || strings.HasPrefix(path+"/", dir+"/") }
@@ -101,22 +112,9 @@ func findUsedMounts(pids []int, mounts []*mountinfo.Info) map[*mountinfo.Info]bo
 			dir.Close()
 		}
 		for _, link := range links {
-			link = filepath.Join(proc, "fd", link)
-			path, _ := os.Readlink(link) // empty if the file was closed
-			if !filepath.IsAbs(path) {
-				continue
+			if path, ok := readWritablePath(filepath.Join(proc, "fd", link)); ok {
+				used[findMount(path, mounts)] = true
 			}
-			// The mode of the link is that in which the file is open.
-			if info, err := os.Lstat(link); err != nil || info.Mode()&unix.S_IWUSR == 0 {
-				continue
-			}
-			var deepest *mountinfo.Info
-			for _, m := range mounts {
-				if isBelow(path, m.Mountpoint) && (deepest == nil || len(m.Mountpoint) >= len(deepest.Mountpoint)) {
-					deepest = m
-				}
-			}
-			used[deepest] = true
 		}
 		left -= len(links)
 		if left <= 0 {
@@ -124,6 +122,28 @@ func findUsedMounts(pids []int, mounts []*mountinfo.Info) map[*mountinfo.Info]bo
 		}
 	}
 	return used
+}
+
+// readWritablePath returns the target of a link in /proc, if that is a path and is open for writing.
+func readWritablePath(link string) (path string, ok bool) {
+	path, _ = os.Readlink(link) // empty if the file was closed
+	if !filepath.IsAbs(path) {
+		return "", false
+	}
+	// The mode of the link is that in which the file is open.
+	info, err := os.Lstat(link)
+	return path, err == nil && info.Mode()&unix.S_IWUSR != 0
+}
+
+// findMount returns the deepest mount that holds path, or nil.
+func findMount(path string, mounts []*mountinfo.Info) *mountinfo.Info {
+	var deepest *mountinfo.Info
+	for _, m := range mounts {
+		if isBelow(path, m.Mountpoint) && (deepest == nil || len(m.Mountpoint) >= len(deepest.Mountpoint)) {
+			deepest = m
+		}
+	}
+	return deepest
 }
 
 // measure returns nil for a mount that is a single file, has no size or does not answer.

@@ -165,7 +165,13 @@ func (l *Lookup) Find(cgroup uint64, pid uint32) Origin {
 	w.drainLocked()
 	now := tasks.Now()
 	o, t := w.awaitOwnerLocked(cgroup, pid, period{now - l.lag, now}), w.index.tasks[pid]
-	return Origin{o.names.Namespace, o.names.Workload, o.gap == gapContainer, !w.cfg.owns(o), t != nil && t.end == 0}
+	return Origin{
+		Namespace: o.names.Namespace,
+		Workload:  o.names.Workload,
+		Unknown:   o.gap == gapContainer,
+		Foreign:   !w.cfg.owns(o),
+		Running:   t != nil && t.end == 0,
+	}
 }
 
 func (l *Lookup) readIDs(row []rowset.Value) (cgroup uint64, tid uint32) {
@@ -220,9 +226,11 @@ func (l *Lookup) Problems() (warnings []string) {
 func (l *Lookup) Warnings() []string {
 	warnings := l.Problems()
 	if n := l.Foreign(); n > 0 && l.pid < 0 {
-		warnings = append(warnings, fmt.Sprintf("rows discarded because they are not known to be this node's: %d; a column of type trivet_pid would tell", n))
+		warnings = append(warnings,
+			fmt.Sprintf("rows discarded because they are not known to be this node's: %d; a column of type trivet_pid would tell", n))
 	} else if n > 0 {
-		warnings = append(warnings, fmt.Sprintf("rows discarded because this node shares its kernel, and they are of other processes than its own: %d", n))
+		warnings = append(warnings,
+			fmt.Sprintf("rows discarded because this node shares its kernel, and they are of other processes than its own: %d", n))
 	}
 	if n := l.gaps[gapContainer].Load(); n > 0 {
 		warnings = append(warnings, fmt.Sprintf("rows whose container is unknown: %d", n))

@@ -153,17 +153,7 @@ func (r *usageRecorder) read(running map[containerKey]*container, processes map[
 		if key.instance != "" && c.start > r.listed {
 			last = &container{start: c.start, read: c.start} // the runtime makes a cgroup for each start, whose totals begin at zero
 		}
-		var err error
-		switch {
-		case key.instance == "":
-			// Processes can enter and leave such a cgroup at any time. One that is unknown has just been forked.
-			c.meter, err = cgroup.FindExclusive(c.pids[0], func(pid int) bool { other, known := processes[pid]; return known && other != key })
-		case last == nil || last.read-last.start < time.Second: // the runtime joins the hierarchies one by one
-			c.meter, err = cgroup.FindContainer(c.pids, c.cgroup)
-			c.meter.InPod = c.podUID != ""
-		default:
-			c.meter = last.meter
-		}
+		err := c.findMeter(key, last, processes)
 		if err == nil {
 			delete(r.previous, key)
 			if last != nil && last.start == c.start {
@@ -183,6 +173,24 @@ func (r *usageRecorder) read(running map[containerKey]*container, processes map[
 	}
 	r.previous, r.listed = running, listed
 	return rows, failure
+}
+
+// findMeter sets c.meter. last is the previous reading of the container, or nil.
+func (c *container) findMeter(key containerKey, last *container, processes map[int]containerKey) (err error) {
+	switch {
+	case key.instance == "":
+		// Processes can enter and leave such a cgroup at any time. One that is unknown has just been forked.
+		c.meter, err = cgroup.FindExclusive(c.pids[0], func(pid int) bool {
+			other, known := processes[pid]
+			return known && other != key
+		})
+	case last == nil || last.read-last.start < time.Second: // the runtime joins the hierarchies one by one
+		c.meter, err = cgroup.FindContainer(c.pids, c.cgroup)
+		c.meter.InPod = c.podUID != ""
+	default:
+		c.meter = last.meter
+	}
+	return err
 }
 
 // update reads c, and appends its row if last, which may be nil, is an earlier reading of the same cgroups.

@@ -107,12 +107,7 @@ func (p *Profiler) Record(ctx context.Context, req *profilev1.RecordRequest) (*p
 	}
 	r := newRecording(req, func(pids []uint32, age time.Duration) map[uint32]pods.Process {
 		found := processes.Find(pids, age)
-		for pid, p := range found {
-			if p.Running && req.GetPid() != 0 && p.LocalPID == req.GetPid() && isZombie(p.LocalPID) {
-				p.Running = false
-				found[pid] = p
-			}
-		}
+		markZombie(found, req.GetPid())
 		return found
 	}, running)
 	switch {
@@ -146,6 +141,17 @@ func (p *Profiler) Record(ctx context.Context, req *profilev1.RecordRequest) (*p
 			WithHint("the profiler needs a few seconds to start, and then stays ready for %s; try again", p.keepWarm)
 	}
 	return r.result(), nil
+}
+
+// markZombie marks the process with the given local ID as ended if it only waits to be reaped. An ID of 0
+// selects no process.
+func markZombie(found map[uint32]pods.Process, localPID uint32) {
+	for pid, p := range found {
+		if p.Running && localPID != 0 && p.LocalPID == localPID && isZombie(p.LocalPID) {
+			p.Running = false
+			found[pid] = p
+		}
+	}
 }
 
 // isZombie reports whether all threads of a process have exited, but it has not been reaped.

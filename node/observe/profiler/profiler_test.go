@@ -61,7 +61,8 @@ func start(t *testing.T, files string, commands map[string]string) *fixture {
 		check(t, cmd.Start())
 		t.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() })
 		f.pids[name] = cmd.Process.Pid
-		workloads += fmt.Sprintf("\n- {namespace: shop, name: %s, pods: [{name: %[1]s-0, netns: /proc/self/ns/net, ip: 10.0.0.%d, containers: [{name: app, pid: %d}]}]}",
+		workloads += fmt.Sprintf("\n- {namespace: shop, name: %s, pods: [{name: %[1]s-0, netns: /proc/self/ns/net, ip: 10.0.0.%d, "+
+			"containers: [{name: app, pid: %d}]}]}",
 			name, len(f.pids), cmd.Process.Pid)
 	}
 	file := filepath.Join(t.TempDir(), "workloads.yaml")
@@ -70,13 +71,16 @@ func start(t *testing.T, files string, commands map[string]string) *fixture {
 	actors := actor.NewSystem(actor.Options{Logger: logger})
 	t.Cleanup(func() { check(t, actors.Shutdown(context.Background())) })
 	var err error
-	f.Profiler, err = New("profiler", Config{Pods: pods.New(pods.Config{Node: "node", WorkloadsFile: file}), Actors: actors, Logger: logger, Command: func() *exec.Cmd {
+	command := func() *exec.Cmd {
 		cmd := exec.Command("prlimit", "--memlock=65536", "unshare", "--cgroup", "setpriv", "--bounding-set="+chartCapabilities, os.Args[0], workerArg)
 		cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
 		f.latest.Store(cmd)
 		f.started.Add(1)
 		return cmd
-	}})
+	}
+	f.Profiler, err = New("profiler", Config{
+		Pods: pods.New(pods.Config{Node: "node", WorkloadsFile: file}), Actors: actors, Logger: logger, Command: command,
+	})
 	check(t, err)
 	t.Cleanup(f.Close)
 	return f

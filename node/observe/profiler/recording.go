@@ -100,7 +100,9 @@ type site struct {
 	command, stacks string
 }
 
-func newRecording(req *profilev1.RecordRequest, find func([]uint32, time.Duration) map[uint32]pods.Process, running []pods.Process) *recording {
+func newRecording(
+	req *profilev1.RecordRequest, find func([]uint32, time.Duration) map[uint32]pods.Process, running []pods.Process,
+) *recording {
 	r := &recording{
 		req: req, find: find, done: make(chan struct{}), processes: make(map[uint32]uint32),
 		resp: new(profilev1.RecordResponse), frames: make(map[string]uint32), samples: make(map[site]*profilev1.Sample),
@@ -181,6 +183,12 @@ func (r *recording) add(report *sampler.Report) {
 		_, ready := report.Ready[pid]
 		return ready || r.processes[pid] == 0
 	})
+	r.advancePhase(ended)
+}
+
+// advancePhase begins the next phase if the current one is over. ended is how long ago the process ended,
+// if a single one is recorded.
+func (r *recording) advancePhase(ended time.Duration) {
 	switch {
 	case r.req.GetPid() != 0 && len(r.processes) == 0:
 		r.stopEarly(ended)

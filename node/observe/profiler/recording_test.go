@@ -59,7 +59,11 @@ func TestRecordingIsBounded(t *testing.T) {
 	r.phase = sampling
 	const samples = 20_000
 	for i := range samples {
-		r.add(&sampler.Report{Hertz: sampler.MaxHertz, Frames: []string{fmt.Sprintf("%400d", i)}, Samples: []sampler.Sample{{PID: 1, User: []uint32{0}, Count: 1}}})
+		r.add(&sampler.Report{
+			Hertz:   sampler.MaxHertz,
+			Frames:  []string{fmt.Sprintf("%400d", i)},
+			Samples: []sampler.Sample{{PID: 1, User: []uint32{0}, Count: 1}},
+		})
 	}
 	resp := r.result()
 	if size := len(resp.GetFrames()) * 400; size > maxBytes || len(fold(resp)) != samples || len(resp.GetWarnings()) != 1 {

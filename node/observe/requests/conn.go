@@ -193,7 +193,7 @@ func (c *conn) skipTo(sent bool, offset uint64) {
 	default:
 		c.dropEarly()
 	}
-	*at = position{offset, true}
+	*at = position{offset: offset, known: true}
 }
 
 func (c *conn) addRequest(in *input) {

@@ -171,15 +171,8 @@ func (t *Tracker) answerLookup(e *Event, key lookupKey, a queryID, code dnsmessa
 		if !l.Peer.IsValid() {
 			l.Peer = e.Peer
 		}
-		l.ResponseBytes, l.Status = uint64(e.Size), "RCODE"+strconv.Itoa(int(code))
-		if int(code) < len(dnsCodes) {
-			l.Status = dnsCodes[code]
-		}
-		if code != dnsmessage.RCodeSuccess && code != dnsmessage.RCodeNameError {
-			l.Outcome = Error
-		} else if l.attempts[n-1].time-l.Time >= retryDelay {
-			l.fail("retried")
-		}
+		l.ResponseBytes = uint64(e.Size)
+		l.setResult(code, l.attempts[n-1].time)
 		t.report(&l.exchange, e.Time)
 		if len(next.attempts) == 0 {
 			return true
@@ -188,6 +181,19 @@ func (t *Tracker) answerLookup(e *Event, key lookupKey, a queryID, code dnsmessa
 		l.Time = l.attempts[0].time
 		return false
 	})
+}
+
+// setResult sets the status and the outcome from an answer. asked is the time of the latest query with its ID.
+func (l *lookup) setResult(code dnsmessage.RCode, asked time.Duration) {
+	l.Status = "RCODE" + strconv.Itoa(int(code))
+	if int(code) < len(dnsCodes) {
+		l.Status = dnsCodes[code]
+	}
+	if code != dnsmessage.RCodeSuccess && code != dnsmessage.RCodeNameError {
+		l.Outcome = Error
+	} else if asked-l.Time >= retryDelay {
+		l.fail("retried")
+	}
 }
 
 func (t *Tracker) expireLookups(now time.Duration) {

@@ -159,19 +159,9 @@ func (c *fastCGICodec) response(in *input) {
 		return
 	}
 	if c.left == 0 {
-		m, r := c.responses.next(in, &recordHeaders)
-		h := recordHeader(m.header)
-		if r == complete && h.request() != x.count && h.request() != 0 {
-			r = invalid // the requests are multiplexed
-		}
-		if r != complete {
-			if r != exhausted {
-				c.badResponse(r, in, x.step == cgiBody)
-			}
+		if !c.readRecordHeader(x, in) {
 			return
 		}
-		x.ResponseBytes += m.size()
-		c.kind, c.left, c.content = h.kind(), h.length(), h.content()
 	}
 	seen, n := in.take(c.left)
 	content := min(n, c.content)
@@ -189,6 +179,24 @@ func (c *fastCGICodec) response(in *input) {
 		c.lineSize = 0
 		c.finish(in.time)
 	}
+}
+
+// readRecordHeader begins the next record of the response to x. It returns false if it has found no valid header.
+func (c *fastCGICodec) readRecordHeader(x *exchange, in *input) bool {
+	m, r := c.responses.next(in, &recordHeaders)
+	h := recordHeader(m.header)
+	if r == complete && h.request() != x.count && h.request() != 0 {
+		r = invalid // the requests are multiplexed
+	}
+	if r != complete {
+		if r != exhausted {
+			c.badResponse(r, in, x.step == cgiBody)
+		}
+		return false
+	}
+	x.ResponseBytes += m.size()
+	c.kind, c.left, c.content = h.kind(), h.length(), h.content()
+	return true
 }
 
 // scanHeader finds the status in the next bytes of a CGI response (RFC 3875, section 6).

@@ -502,11 +502,17 @@ func (d *http2Decoder) respond(x *exchange, h *headers, last bool) {
 	if x.step == streamMaybeGRPC && (unknownTrailers || h.grpcStatus != "" || isGRPCType(h.contentType)) {
 		x.setGRPC()
 	}
-	grpc := x.Protocol == "grpc"
-	d.hasGRPC = d.hasGRPC || grpc
+	d.hasGRPC = d.hasGRPC || x.Protocol == "grpc"
 	if h.grpcStatus == "" && last && status <= 200 {
 		h.grpcStatus = h.unnamedStatus
 	}
+	setStreamStatus(x, h, status, last)
+}
+
+// setStreamStatus sets the status and the outcome of x from a block of headers, which ends the stream if
+// last is set. status is the block's HTTP status, or 0.
+func setStreamStatus(x *exchange, h *headers, status int, last bool) {
+	grpc := x.Protocol == "grpc"
 	switch {
 	case grpc && h.grpcStatus != "":
 		code, err := strconv.ParseUint(h.grpcStatus, 10, 8)

@@ -256,9 +256,7 @@ func (c *mysqlCodec) response(in *input) {
 	if r == exhausted {
 		return
 	}
-	// The first bytes of a packet tell its kind. A packet that is this long can only be a row.
-	unreadable := len(m.body) < min(m.length, 3) && (x == nil || x.step != myAwaitRows || m.length < 1<<10)
-	if r != complete || unreadable {
+	if r != complete || isUnreadablePacket(x, &m) {
 		known := x != nil && x.ResponseBytes > 0
 		if known {
 			x.ResponseBytes += m.size()
@@ -267,19 +265,7 @@ func (c *mysqlCodec) response(in *input) {
 		return
 	}
 	isEOF := m.length == 5 && m.body[0] == myEOF
-	first := x == nil || x.ResponseBytes == 0
-	sequence, previous := m.header[3], c.sequence
-	c.sequence = sequence
-	switch {
-	case first && isEOF && sequence != 1:
-		return
-	case x == nil:
-		c.badResponse(invalid, in, false)
-		return
-	case x.step == myAwaitLogin || x.step == myAwaitFile || x.RequestBytes > myMaxPacket:
-		// The client's packets have taken numbers.
-	case (first && sequence != 1) || (!first && sequence != previous+1):
-		c.badResponse(invalid, in, false)
+	if !c.followSequence(x, m.header[3], isEOF, in) {
 		return
 	}
 	x.ResponseBytes += m.size()
@@ -290,19 +276,38 @@ func (c *mysqlCodec) response(in *input) {
 	}
 }
 
+// isUnreadablePacket reports whether too little of m was captured to tell its kind. x may be nil.
+func isUnreadablePacket(x *exchange, m *message) bool {
+	// The first bytes of a packet tell its kind. A packet that is this long can only be a row.
+	return len(m.body) < min(m.length, 3) && (x == nil || x.step != myAwaitRows || m.length < 1<<10)
+}
+
+// followSequence records the sequence number of a packet, and reports whether the packet belongs to the
+// response to x, which may be nil. A packet that is out of sequence counts as a bad response.
+func (c *mysqlCodec) followSequence(x *exchange, sequence byte, isEOF bool, in *input) bool {
+	first := x == nil || x.ResponseBytes == 0
+	previous := c.sequence
+	c.sequence = sequence
+	switch {
+	case first && isEOF && sequence != 1:
+		return false // it ends the definitions of an earlier exchange
+	case x == nil:
+		c.badResponse(invalid, in, false)
+		return false
+	case x.step == myAwaitLogin || x.step == myAwaitFile || x.RequestBytes > myMaxPacket:
+		// The client's packets have taken numbers.
+	case (first && sequence != 1) || (!first && sequence != previous+1):
+		c.badResponse(invalid, in, false)
+		return false
+	}
+	return true
+}
+
 // answer applies a packet of the response to x, and reports whether it is the last.
 func (c *mysqlCodec) answer(x *exchange, m *message, isEOF bool) bool {
 	b := m.body
 	if b[0] == myError && len(b) >= 3 {
-		code := binary.LittleEndian.Uint16(b[1:])
-		if code == 0xffff {
-			return false // MariaDB reports progress
-		}
-		x.fail(strconv.Itoa(int(code)))
-		if code == 1064 { // ER_PARSE_ERROR
-			x.Statement = cutAtValue(x.Statement)
-		}
-		return true
+		return applyMySQLError(x, binary.LittleEndian.Uint16(b[1:]))
 	}
 
 	switch x.step {
@@ -339,6 +344,18 @@ func (c *mysqlCodec) answer(x *exchange, m *message, isEOF bool) bool {
 		}
 		x.step = myAwaitResult
 		return myStatus(m)&myMoreResults == 0
+	}
+	return true
+}
+
+// applyMySQLError applies the code of an error packet to x, and reports whether the packet is the last.
+func applyMySQLError(x *exchange, code uint16) bool {
+	if code == 0xffff {
+		return false // MariaDB reports progress
+	}
+	x.fail(strconv.Itoa(int(code)))
+	if code == 1064 { // ER_PARSE_ERROR
+		x.Statement = cutAtValue(x.Statement)
 	}
 	return true
 }

@@ -63,36 +63,13 @@ func (c *conn) detect(e *Event, in *input) bool {
 		side = Client
 	}
 	if c.side != side && c.advice != CaptureNothing && !o.encrypted && startsHTTP1Response(in.data) {
-		c.side, *o = Client+Server-side, opaque{}
-		p := newHTTP1(c).(*pipeline)
-		c.decoder = p
-		// Nothing is lost if the request moved before the programs knew the socket: it is older
-		// than the recording, or has its row. Inside TLS, they also miss a read that began earlier.
-		if older := !e.TLS && e.Reverse == midstream; !older {
-			p.countLost()
-		}
-		p.loseRequests()
+		c.joinAtResponse(e, side)
 		return true
 	}
 	var open func(*conn) decoder
-	match := func(data []byte) bool {
-		if startsTLS(data) {
-			return true
-		}
-		if c.side != UnknownSide && c.side != side {
-			return false
-		}
-		if startsCompressedMySQL(data) {
-			c.advice = CaptureNothing
-			return true
-		}
-		for _, p := range protocols {
-			if p.match(data) {
-				open = p.open
-				return true
-			}
-		}
-		return false
+	match := func(data []byte) (ok bool) {
+		open, ok = c.matchProtocol(data, side)
+		return ok
 	}
 	switch {
 	case c.advice == CaptureNothing || o.encrypted || !o.probe.find(in, match):
@@ -103,14 +80,7 @@ func (c *conn) detect(e *Event, in *input) bool {
 		c.decoder = open(c)
 		return true
 	default:
-		o.encrypted = true
-		// Whoever has accepted a connection is its server, even if it then acts as the client of TLS.
-		if e.Sent && c.side != Server && isClientHello(in.data) {
-			c.side = Client
-			c.connect, o.handshake = c.newHandshake(e.Time), &handshake{start: e.Time}
-		} else if !e.Sent && c.side == Server && !c.joined && in.data[0] == tlsHandshake {
-			o.handshake = &handshake{start: e.Time}
-		}
+		c.beginTLS(e, in)
 	}
 	if o.handshake != nil {
 		c.followHandshake(c.isRequest(e.Sent), in)
@@ -122,6 +92,55 @@ func (c *conn) detect(e *Event, in *input) bool {
 		c.advice = CaptureNothing
 	}
 	return false
+}
+
+// joinAtResponse starts the HTTP/1 decoder at a response whose request was not seen. peer is the side of
+// the other end.
+func (c *conn) joinAtResponse(e *Event, peer Side) {
+	c.side = Client + Server - peer
+	c.opaque = opaque{}
+	p := newHTTP1(c).(*pipeline)
+	c.decoder = p
+	// Nothing is lost if the request moved before the programs knew the socket: it is older
+	// than the recording, or has its row. Inside TLS, they also miss a read that began earlier.
+	if older := !e.TLS && e.Reverse == midstream; !older {
+		p.countLost()
+	}
+	p.loseRequests()
+}
+
+// matchProtocol reports whether data begins with a TLS record, or with a request that would make this end
+// the given side. open is nil for TLS and for a protocol without a decoder, which also ends the capture.
+func (c *conn) matchProtocol(data []byte, side Side) (open func(*conn) decoder, ok bool) {
+	if startsTLS(data) {
+		return nil, true
+	}
+	if c.side != UnknownSide && c.side != side {
+		return nil, false
+	}
+	if startsCompressedMySQL(data) {
+		c.advice = CaptureNothing
+		return nil, true
+	}
+	for _, p := range protocols {
+		if p.match(data) {
+			return p.open, true
+		}
+	}
+	return nil, false
+}
+
+// beginTLS marks the stream as encrypted, and follows the handshake if in begins one.
+func (c *conn) beginTLS(e *Event, in *input) {
+	o := &c.opaque
+	o.encrypted = true
+	// Whoever has accepted a connection is its server, even if it then acts as the client of TLS.
+	if e.Sent && c.side != Server && isClientHello(in.data) {
+		c.side = Client
+		c.connect, o.handshake = c.newHandshake(e.Time), &handshake{start: e.Time}
+	} else if !e.Sent && c.side == Server && !c.joined && in.data[0] == tlsHandshake {
+		o.handshake = &handshake{start: e.Time}
+	}
 }
 
 // startsTLS matches the header of a handshake or application record (RFC 8446, section 5.1).

@@ -190,18 +190,24 @@ func (p *pipeline) begin(start time.Duration) *exchange {
 		p.unpair(1)
 	}
 
-	x := &p.unqueued
-	if p.paired {
-		// Reuse the finished half of a full queue instead of growing it.
-		if p.first > 0 && len(p.queue) == cap(p.queue) && p.first >= p.pending() {
-			p.queue, p.first = slices.Delete(p.queue, 0, p.first), 0
-		}
-		p.queue = slices.Grow(p.queue, 1)[:len(p.queue)+1]
-		x = &p.queue[len(p.queue)-1]
-	}
+	x := p.allocateExchange()
 	*x = exchange{active: p.lastRequest}
 	p.conn.initRequest(&x.Request, p.protocol, start)
 	return x
+}
+
+// allocateExchange returns the place for a new request, which is at the end of the queue while requests
+// are paired. The caller must overwrite it.
+func (p *pipeline) allocateExchange() *exchange {
+	if !p.paired {
+		return &p.unqueued
+	}
+	// Reuse the finished half of a full queue instead of growing it.
+	if p.first > 0 && len(p.queue) == cap(p.queue) && p.first >= p.pending() {
+		p.queue, p.first = slices.Delete(p.queue, 0, p.first), 0
+	}
+	p.queue = slices.Grow(p.queue, 1)[:len(p.queue)+1]
+	return &p.queue[len(p.queue)-1]
 }
 
 // commit counts x as lost if its response cannot be found.

@@ -266,15 +266,7 @@ func (p *postgresCodec) answer(x *exchange, m *message, in *input) {
 			x.auxiliary = false // a statement is bound in order to be executed
 		}
 	case 'C', 'I', 's':
-		x.count++
-		if x.step&pgAssumed != 0 && x.count > 1 {
-			p.countLost() // the hidden bytes were a batch
-		}
-		if x.Operation == unknownStatement.verb && x.Statement == "" && m.header[0] == 'C' {
-			tag, _, _ := bytes.Cut(m.body, []byte(" "))
-			x.Operation = p.conn.tracker.statement(tag, dialectPostgreSQL, false).verb
-		}
-		x.step &^= pgCopying
+		p.completeCommand(x, m)
 		if !synced {
 			p.finish(in.time)
 		}
@@ -293,6 +285,19 @@ func (p *postgresCodec) answer(x *exchange, m *message, in *input) {
 	case 'Z':
 		p.ready(in.time)
 	}
+}
+
+// completeCommand applies a CommandComplete, EmptyQueryResponse or PortalSuspended message to x.
+func (p *postgresCodec) completeCommand(x *exchange, m *message) {
+	x.count++
+	if x.step&pgAssumed != 0 && x.count > 1 {
+		p.countLost() // the hidden bytes were a batch
+	}
+	if x.Operation == unknownStatement.verb && x.Statement == "" && m.header[0] == 'C' {
+		tag, _, _ := bytes.Cut(m.body, []byte(" "))
+		x.Operation = p.conn.tracker.statement(tag, dialectPostgreSQL, false).verb
+	}
+	x.step &^= pgCopying
 }
 
 // ready finishes the exchanges up to the first Sync.

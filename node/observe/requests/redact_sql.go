@@ -34,15 +34,13 @@ const maxSQL = 1024
 // pass on the text of nested comments and of comments that touch a name or an operator.
 func appendSQL(dst, sql []byte, dialect sqlDialect, truncated bool) (out []byte, verb string) {
 	out = dst
-	// With an unbalanced quote, any text after the first string may have been inside one.
-	firstString := -1
-	space := false
+	r := sqlRedactor{start: len(dst), firstString: -1, truncated: truncated}
 	for len(sql) > 0 {
 		kind, n := scanToken(sql, dialect)
 		text := sql[:n]
 		sql = sql[n:]
 		if kind == blank {
-			space = true
+			r.space = true
 			continue
 		}
 		if verb == "" && text[0] != '(' {
@@ -51,31 +49,8 @@ func appendSQL(dst, sql []byte, dialect sqlDialect, truncated bool) (out []byte,
 				return dst, ""
 			}
 		}
-		if space && len(out) > len(dst) {
-			out = append(out, ' ')
-		}
-		space = false
-		if len(out)-len(dst) >= maxSQL {
-			return append(out, ellipsis...), verb
-		}
-		switch kind {
-		case verbatim:
-			if len(out)-len(dst)+n > maxSQL || !utf8.Valid(text) {
-				return append(out, ellipsis...), verb
-			}
-			out = foldRows(append(out, text...), len(dst))
-		case value:
-			out = appendValue(out, len(dst))
-		default:
-			out = appendValue(out, len(dst))
-			if firstString < 0 {
-				firstString = len(out)
-			}
-		}
-		if kind == unterminated && !truncated {
-			out = out[:min(firstString, len(out))]
-		}
-		if kind == unterminated || kind == ambiguous {
+		var more bool
+		if out, more = r.appendToken(out, kind, text); !more {
 			return append(out, ellipsis...), verb
 		}
 	}
@@ -86,6 +61,50 @@ func appendSQL(dst, sql []byte, dialect sqlDialect, truncated bool) (out []byte,
 		return append(out, ellipsis...), verb
 	}
 	return out[:len(dst)+len(bytes.TrimRight(out[len(dst):], "; "))], verb
+}
+
+// A sqlRedactor is the state of [appendSQL] between tokens. It does not hold the output, so that the
+// caller's buffer can stay on the stack.
+type sqlRedactor struct {
+	// start is the offset of the statement in the output.
+	start int
+	// firstString is the length of the output after the first string, or -1.
+	firstString int
+	// space is set if white space or a comment precedes the next token.
+	space bool
+	// truncated is set if the end of the input is missing.
+	truncated bool
+}
+
+// appendToken appends a token that is not blank. more is false if the statement must be cut off here.
+func (r *sqlRedactor) appendToken(out []byte, kind tokenKind, text []byte) (_ []byte, more bool) {
+	if r.space && len(out) > r.start {
+		out = append(out, ' ')
+	}
+	r.space = false
+	size := len(out) - r.start
+	if size >= maxSQL {
+		return out, false
+	}
+	switch kind {
+	case verbatim:
+		if size+len(text) > maxSQL || !utf8.Valid(text) {
+			return out, false
+		}
+		out = foldRows(append(out, text...), r.start)
+	case value:
+		out = appendValue(out, r.start)
+	default:
+		out = appendValue(out, r.start)
+		if r.firstString < 0 {
+			r.firstString = len(out)
+		}
+	}
+	if kind == unterminated && !r.truncated {
+		// With an unbalanced quote, any text after the first string may have been inside one.
+		out = out[:min(r.firstString, len(out))]
+	}
+	return out, kind != unterminated && kind != ambiguous
 }
 
 // cutAtValue shortens a result of [appendSQL] to its first "?". It is for statements that the
@@ -137,6 +156,8 @@ const (
 )
 
 // scanToken returns the kind and the length of the first token of b.
+//
+//nolint:gocognit // a lexer's flat switch, with one case for each kind of token
 func scanToken(b []byte, dialect sqlDialect) (tokenKind, int) {
 	c, next := b[0], byte(0)
 	if len(b) > 1 {

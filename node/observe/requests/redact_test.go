@@ -74,7 +74,10 @@ var statements = []struct {
 	{dialectPostgreSQL, "SELECT 'O'secret secret', 'a'", "SELECT ?…"},
 	{dialectPostgreSQL, `SELECT a "secret`, "SELECT a ?…"},
 	{dialectPostgreSQL, "secret", ""},
-	{dialectMySQL, "SELECT `a` FROM t WHERE b LIKE\"secret\" AND c=_utf8'secret' AND d=x'77777'#secret", "SELECT `a` FROM t WHERE b LIKE? AND c=_utf8? AND d=?"},
+	{
+		dialectMySQL, "SELECT `a` FROM t WHERE b LIKE\"secret\" AND c=_utf8'secret' AND d=x'77777'#secret",
+		"SELECT `a` FROM t WHERE b LIKE? AND c=_utf8? AND d=?",
+	},
 	{dialectMySQL, "SELECT /*! secret /* */ 'secret\\\\', a -- secret", "SELECT ?, a"},
 	{dialectMySQL, "SELECT 1--'\nsecret'", "SELECT ??…"},
 }

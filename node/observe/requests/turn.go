@@ -186,13 +186,18 @@ func (c *conn) addReply(e *Event) {
 		*replies++
 	}
 	if u.opening && prompt && !spokeTwice && c.side == Client {
-		t := c.tracker
-		if len(t.answering) >= maxAnswering {
-			clear(t.answering)
-		}
-		t.answering[c.server()] = true
+		c.markServerAnswering()
 	}
 	u.size, u.lastReply = 0, e.Time
+}
+
+// markServerAnswering remembers that the server of c has answered the first message of a connection.
+func (c *conn) markServerAnswering() {
+	t := c.tracker
+	if len(t.answering) >= maxAnswering {
+		clear(t.answering)
+	}
+	t.answering[c.server()] = true
 }
 
 // addTurn counts the current turn, whose reply lay unread at the client for the given time before end.

@@ -29,14 +29,7 @@ func (t *Tracker) Waiting(now time.Duration, keep func(*Request) bool) []*Reques
 		if (x.auxiliary && x.Operation == "") || !keep(&x.Request) {
 			return
 		}
-		key := Request{
-			PID: x.PID, Cgroup: x.Cgroup, Command: x.Command, Side: x.Side, Protocol: x.Protocol, TLS: x.TLS,
-			Operation: x.Operation, Route: x.Route, Statement: x.Statement, Peer: x.Peer, PeerHost: x.PeerHost,
-			Latency: requestcount.Ceiling(now-x.arrival()) / 2,
-		}
-		if x.Side == Server {
-			key.Peer = netip.AddrPortFrom(x.Peer.Addr(), 0)
-		}
+		key := waitingKey(x, now)
 		if groups[key] == nil && (counts[x.Cgroup] >= maxGroups || len(groups) >= maxAllGroups) {
 			key = Request{Cgroup: x.Cgroup, Side: x.Side, Protocol: x.Protocol}
 		}
@@ -49,7 +42,25 @@ func (t *Tracker) Waiting(now time.Duration, keep func(*Request) bool) []*Reques
 		}
 		g.Latency, g.Weight = max(g.Latency, now-x.arrival()), g.Weight+x.Weight
 	}
-	since := now - minWait
+	t.visitWaiting(now-minWait, visit)
+	return slices.Collect(maps.Values(groups))
+}
+
+// waitingKey returns what x has in common with the other requests of its group in [Tracker.Waiting].
+func waitingKey(x *exchange, now time.Duration) Request {
+	key := Request{
+		PID: x.PID, Cgroup: x.Cgroup, Command: x.Command, Side: x.Side, Protocol: x.Protocol, TLS: x.TLS,
+		Operation: x.Operation, Route: x.Route, Statement: x.Statement, Peer: x.Peer, PeerHost: x.PeerHost,
+		Latency: requestcount.Ceiling(now-x.arrival()) / 2,
+	}
+	if x.Side == Server {
+		key.Peer = netip.AddrPortFrom(x.Peer.Addr(), 0)
+	}
+	return key
+}
+
+// visitWaiting visits the requests and lookups that have been waiting at least from the time since.
+func (t *Tracker) visitWaiting(since time.Duration, visit func(*exchange)) {
 	for e := t.conns.Front(); e != nil; e = e.Next() {
 		e.Value.(*conn).waiting(since, visit)
 	}
@@ -60,7 +71,6 @@ func (t *Tracker) Waiting(now time.Duration, keep func(*Request) bool) []*Reques
 			}
 		}
 	}
-	return slices.Collect(maps.Values(groups))
 }
 
 // waiting is like the method of a decoder.

@@ -29,19 +29,34 @@ func (c *call) findGaps(req selection, period store.Range) (gaps []*rowv1.Gap) {
 		})
 	}
 	for _, g := range c.cfg.Store.Gaps(req.GetModule(), period) {
-		// Rows outside pods are known to have no workload.
-		anyWorkload := g.Workload == "" && g.Namespace != ""
-		selected := selects(rowset.ColumnNamespace, g.Namespace) && (anyWorkload || selects(rowset.ColumnWorkload, g.Workload))
-		if o := c.observer; o != nil && anyWorkload {
-			selected = selected && view.ShowsSome(o.current(), g.Namespace)
-		} else if o != nil {
-			selected = selected && view.Shows(o.current(), g.Namespace, g.Workload)
-		}
+		selected := selects(rowset.ColumnNamespace, g.Namespace) &&
+			(coversNamespace(g) || selects(rowset.ColumnWorkload, g.Workload)) &&
+			c.mayObserveGap(g)
 		if selected || !g.Scoped {
 			gaps = append(gaps, &rowv1.Gap{
-				Cause: string(g.Cause), StartTime: timestamppb.New(g.From), EndTime: timestamppb.New(g.To), Namespace: g.Namespace, Workload: g.Workload,
+				Cause:     string(g.Cause),
+				StartTime: timestamppb.New(g.From),
+				EndTime:   timestamppb.New(g.To),
+				Namespace: g.Namespace,
+				Workload:  g.Workload,
 			})
 		}
 	}
 	return gaps
+}
+
+// coversNamespace reports whether g may have held rows of any workload of its namespace. A gap without a
+// namespace does not, because rows outside pods are known to have no workload.
+func coversNamespace(g store.Gap) bool { return g.Workload == "" && g.Namespace != "" }
+
+// mayObserveGap reports whether the caller could have seen some of the rows in the scope of g.
+func (c *call) mayObserveGap(g store.Gap) bool {
+	switch {
+	case c.observer == nil:
+		return true
+	case coversNamespace(g):
+		return view.ShowsSome(c.observer.current(), g.Namespace)
+	default:
+		return view.Shows(c.observer.current(), g.Namespace, g.Workload)
+	}
 }

@@ -5,8 +5,10 @@ package rowapi
 import "github.com/prometheus/client_golang/prometheus"
 
 var (
-	eventsDesc     = prometheus.NewDesc("trivet_node_modules_events_total", "Module events by outcome.", []string{"module", "outcome"}, nil)
-	goroutinesDesc = prometheus.NewDesc("trivet_node_modules_worker_goroutines", "Goroutines in the worker process.", []string{"module"}, nil)
+	eventsDesc = prometheus.NewDesc("trivet_node_modules_events_total",
+		"Module events by outcome.", []string{"module", "outcome"}, nil)
+	goroutinesDesc = prometheus.NewDesc("trivet_node_modules_worker_goroutines",
+		"Goroutines in the worker process.", []string{"module"}, nil)
 )
 
 // Describe implements [prometheus.Collector].
@@ -22,7 +24,8 @@ func (r *Runs) Collect(out chan<- prometheus.Metric) {
 		if running {
 			out <- prometheus.MustNewConstMetric(goroutinesDesc, prometheus.GaugeValue, float64(c.Goroutines), module)
 		}
-		for outcome, n := range map[string]uint64{"processed": c.Processed, "filtered": c.Filtered, "dropped": c.Dropped, "failed": c.Failed} {
+		outcomes := map[string]uint64{"processed": c.Processed, "filtered": c.Filtered, "dropped": c.Dropped, "failed": c.Failed}
+		for outcome, n := range outcomes {
 			out <- prometheus.MustNewConstMetric(eventsDesc, prometheus.CounterValue, float64(n), module, outcome)
 		}
 	}

@@ -26,7 +26,9 @@ const (
 
 // A HoldViewFunc returns the workloads that a client may observe. current returns the latest view until
 // release is called, and end is called if the client may observe nothing any more.
-type HoldViewFunc func(ctx context.Context, peer carrier.Peer, end func(cause error)) (current func() *carrierv1.View, release func(), err error)
+type HoldViewFunc func(
+	ctx context.Context, peer carrier.Peer, end func(cause error),
+) (current func() *carrierv1.View, release func(), err error)
 
 // An observer is the state of a client's call. It is not safe for concurrent use. A nil
 // observer stands for a caller who may read everything.

@@ -277,7 +277,11 @@ func TestObserverWatchFollowsItsView(t *testing.T) {
 
 	// Only the last of these concerns the watch.
 	m.Report(instance.Counters{Dropped: 5})
-	for _, g := range []store.Gap{{Cause: store.CauseKernel, Namespace: "shop"}, {Cause: store.CauseEvicted, Namespace: "bank"}, {Cause: store.CauseKernel, Namespace: "bank"}} {
+	for _, g := range []store.Gap{
+		{Cause: store.CauseKernel, Namespace: "shop"},
+		{Cause: store.CauseEvicted, Namespace: "bank"},
+		{Cause: store.CauseKernel, Namespace: "bank"},
+	} {
 		g.From, g.To, g.Scoped = time.Now(), time.Now(), true
 		f.Store.RecordGap("m", g)
 	}

@@ -35,7 +35,8 @@ func TestObserverProfilesOnlyItsView(t *testing.T) {
 	if err != nil || strings.Join(resp.GetFrames(), " ") != "[kernel] main" || len(resp.GetSamples()) != 1 || resp.GetSamples()[0].GetCount() != 3 {
 		t.Errorf("Record = %v, %v; want one stack without kernel functions", resp, err)
 	}
-	if _, err := api.Record(t.Context(), &profilev1.RecordRequest{Namespace: "shop", Workload: "web", Pod: "failing"}); err == nil || strings.Contains(err.Error(), "secret") {
+	if _, err := api.Record(t.Context(), &profilev1.RecordRequest{Namespace: "shop", Workload: "web", Pod: "failing"}); err == nil ||
+		strings.Contains(err.Error(), "secret") {
 		t.Errorf("Record = %v, want an error without details", err)
 	}
 	for _, req := range []*profilev1.RecordRequest{

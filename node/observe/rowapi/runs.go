@@ -58,7 +58,14 @@ func (r *Runs) Track(start deploy.StartFunc) deploy.StartFunc {
 		}
 		m := b.Manifest
 		old := r.modules[m.Name]
-		last := run{current: current, err: err, version: m.Version, observable: m.Observable, ignoresTLS: m.IgnoresTLS(), previous: old.counters()}
+		last := run{
+			current:    current,
+			err:        err,
+			version:    m.Version,
+			observable: m.Observable,
+			ignoresTLS: m.IgnoresTLS(),
+			previous:   old.counters(),
+		}
 		last.earlierError, last.earlierLog = old.output()
 		r.modules[m.Name] = last
 		return current, err

@@ -115,12 +115,7 @@ func (s *scan) run(ctx context.Context) error {
 		}
 		filter = rowfilter.New(conditions, columns.Names())
 	}
-	s.bounds.Since, s.bounds.Until = rowfilter.Period(conditions)
-	s.bounds.Namespace = rowfilter.Required(conditions, rowset.ColumnNamespace)
-	s.bounds.FirstRow, s.bounds.EndRow = s.req.GetFirstRow(), math.MaxInt64
-	if s.req.EndRow != nil {
-		s.bounds.EndRow = min(s.bounds.EndRow, s.req.GetEndRow())
-	}
+	s.setBounds(conditions)
 	// Gaps are sent twice: a client may stop early, and rows may expire meanwhile.
 	if err := s.sendGaps(); err != nil {
 		return err
@@ -141,6 +136,16 @@ func (s *scan) run(ctx context.Context) error {
 		return err
 	}
 	return s.sendGaps()
+}
+
+// setBounds limits the blocks to read to those that the request and its conditions can select.
+func (s *scan) setBounds(conditions []rowset.Condition) {
+	s.bounds.Since, s.bounds.Until = rowfilter.Period(conditions)
+	s.bounds.Namespace = rowfilter.Required(conditions, rowset.ColumnNamespace)
+	s.bounds.FirstRow, s.bounds.EndRow = s.req.GetFirstRow(), math.MaxInt64
+	if s.req.EndRow != nil {
+		s.bounds.EndRow = min(s.bounds.EndRow, s.req.GetEndRow())
+	}
 }
 
 // readRows visits the non-empty blocks that the filter selects from the store.

@@ -24,7 +24,8 @@ import (
 // Status returns the state and counters of a module.
 func (s *Service) Status(ctx context.Context, req *rowv1.StatusRequest) (*rowv1.StatusResponse, error) {
 	if findPeer(ctx).ID.Role == pki.RoleClient {
-		return nil, errs.Status(errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "a module's status may name other namespaces, so it requires the operator or debug role"))
+		return nil, errs.Status(errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED",
+			"a module's status may name other namespaces, so it requires the operator or debug role"))
 	}
 	module := rowset.ModuleOf(req.GetModule())
 	counters, running, failure := s.cfg.Runs.Status(module)

@@ -28,7 +28,8 @@ func (r *Router) Check() (problems []*nodev1.HealthProblem) {
 			case s.Lag >= lagWarning:
 				problems = append(problems, &nodev1.HealthProblem{
 					Check: "sink", Critical: s.Lag >= lagCritical,
-					Message: fmt.Sprintf("%s is %s behind for module %s, with %d rows pending", sink.Name(), s.Lag.Round(time.Second), module, s.Pending),
+					Message: fmt.Sprintf("%s is %s behind for module %s, with %d rows pending",
+						sink.Name(), s.Lag.Round(time.Second), module, s.Pending),
 				})
 			}
 		}

@@ -3,9 +3,12 @@ package sink
 import "github.com/prometheus/client_golang/prometheus"
 
 var (
-	rowsDesc    = prometheus.NewDesc("trivet_node_modules_rows_total", "Module rows by sink and outcome.", []string{"module", "sink", "outcome"}, nil)
-	lagDesc     = prometheus.NewDesc("trivet_node_modules_sink_lag_seconds", "Time that the oldest pending row has waited.", []string{"module", "sink"}, nil)
-	failingDesc = prometheus.NewDesc("trivet_node_modules_sink_failing", "Whether a sink reports an error for a module.", []string{"module", "sink"}, nil)
+	rowsDesc = prometheus.NewDesc("trivet_node_modules_rows_total",
+		"Module rows by sink and outcome.", []string{"module", "sink", "outcome"}, nil)
+	lagDesc = prometheus.NewDesc("trivet_node_modules_sink_lag_seconds",
+		"Time that the oldest pending row has waited.", []string{"module", "sink"}, nil)
+	failingDesc = prometheus.NewDesc("trivet_node_modules_sink_failing",
+		"Whether a sink reports an error for a module.", []string{"module", "sink"}, nil)
 )
 
 // Describe implements [prometheus.Collector].

@@ -17,7 +17,11 @@ func blockAt(at time.Time, n uint64, namespace string, small bool) rowset.Block 
 		padding = nil
 	}
 	data := rowset.AppendBytes(rowset.AppendNumber(rowset.AppendNumber(nil, uint64(at.UnixNano())), n), padding)
-	return rowset.Block{Columns: append(slices.Clone(columns), rowset.Column{Name: rowset.ColumnNamespace, Type: rowset.Text}), Len: 1, Data: rowset.AppendBytes(data, namespace)}
+	return rowset.Block{
+		Columns: append(slices.Clone(columns), rowset.Column{Name: rowset.ColumnNamespace, Type: rowset.Text}),
+		Len:     1,
+		Data:    rowset.AppendBytes(data, namespace),
+	}
 }
 
 func TestScanSkipsOtherTimesAndNamespaces(t *testing.T) {

@@ -81,13 +81,13 @@ func (s *Store) Reconcile(inv modbundle.Inventory) error {
 func (s *Store) reconcileTable(t *table, inv modbundle.Inventory) error {
 	t.mu.Lock()
 	was := t.history.Owner
-	unused := t.columns == nil && t.stats.Err == nil && t.index.First == t.index.Next
+	unused := t.isUnusedLocked()
 	t.mu.Unlock()
 	if inv.Lineage == was.Lineage && inv.Before(was.Epoch, was.Created) {
 		return nil // from a lagging server
 	}
 	m, exists := inv.Modules[rowset.ModuleOf(t.module)]
-	deleted := was.Created != 0 && was.Lineage == inv.Lineage && was.Epoch == inv.Epoch && was.Created != m.Created
+	deleted := was.isDeleted(inv, t.module)
 	if !exists {
 		if deleted || unused {
 			return s.remove(t)
@@ -118,6 +118,18 @@ func (s *Store) reconcileTable(t *table, inv modbundle.Inventory) error {
 		}
 	})
 	return nil
+}
+
+// isUnusedLocked reports whether t has no columns, no rows and no error.
+func (t *table) isUnusedLocked() bool {
+	return t.columns == nil && t.stats.Err == nil && t.index.First == t.index.Next
+}
+
+// isDeleted reports whether inv shows that o, the owner of the named table, has been deleted. A new module
+// may have its name by now. An inventory of another lineage or epoch shows nothing.
+func (o owner) isDeleted(inv modbundle.Inventory, name string) bool {
+	sameHistory := o.Lineage == inv.Lineage && o.Epoch == inv.Epoch
+	return o.Created != 0 && sameHistory && o.Created != inv.Modules[rowset.ModuleOf(name)].Created
 }
 
 // remove deletes a table with its file.

@@ -120,17 +120,23 @@ func (t *table) read(ctx context.Context, from, to uint64, r Range, visit func(f
 			if b.first >= to || hasExpired(b.written) {
 				continue
 			}
-			if data, err = t.store.codec.unpack(b, data); err != nil {
-				err = t.deleteDamaged(b, err)
-			} else {
-				err = visit(b.first, rowset.Block{Columns: x.columnsAt(b.first), Len: int(b.count), Data: data})
-			}
+			data, err = t.visitBlock(b, &x, data, visit)
 			if err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+// visitBlock unpacks b and visits it, or deletes it if it is damaged. It returns buf, or its replacement,
+// for the next call.
+func (t *table) visitBlock(b storedBlock, x *index, buf []byte, visit func(first uint64, b rowset.Block) error) ([]byte, error) {
+	data, err := t.store.codec.unpack(b, buf)
+	if err != nil {
+		return data, t.deleteDamaged(b, err)
+	}
+	return data, visit(b.first, rowset.Block{Columns: x.columnsAt(b.first), Len: int(b.count), Data: data})
 }
 
 func (t *table) readPage(from uint64, r Range) (page []storedBlock, x index, err error) {

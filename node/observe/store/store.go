@@ -76,7 +76,15 @@ func Open(dir string, opts Options) (*Store, error) {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &Store{dir: dir, opts: opts, codec: codec, clock: newRetentionClock(), grown: make(chan struct{}, 1), cancel: cancel, tables: make(map[string]*table)}
+	s := &Store{
+		dir:    dir,
+		opts:   opts,
+		codec:  codec,
+		clock:  newRetentionClock(),
+		grown:  make(chan struct{}, 1),
+		cancel: cancel,
+		tables: make(map[string]*table),
+	}
 	for _, file := range files {
 		if module, ok := strings.CutSuffix(file.Name(), fileSuffix); ok {
 			s.tables[module] = newTable(s, module, owner{})

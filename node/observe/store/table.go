@@ -138,7 +138,8 @@ func (t *table) status() sink.Status {
 		s.Lag = time.Since(t.queuedAt)
 	}
 	if s.Err == nil && time.Since(t.damagedAt) < damageNotice {
-		s.Err = fmt.Errorf("%s was found damaged at %s; earlier rows are lost, new rows are stored", t.path, t.damagedAt.UTC().Format(time.RFC3339))
+		s.Err = fmt.Errorf("%s was found damaged at %s; earlier rows are lost, new rows are stored",
+			t.path, t.damagedAt.UTC().Format(time.RFC3339))
 	}
 	return s
 }

@@ -149,7 +149,11 @@ func (f *elfFile) appendFunction(list []Function, d definition) []Function {
 		f.fail("function %s is outside the file's code", d.name)
 		return list
 	}
-	fn := Function{Offset: d.start - f.segments[i].address + f.segments[i].offset, Size: d.size, Indirect: elf.ST_TYPE(d.info) == elf.STT_GNU_IFUNC}
+	fn := Function{
+		Offset:   d.start - f.segments[i].address + f.segments[i].offset,
+		Size:     d.size,
+		Indirect: elf.ST_TYPE(d.info) == elf.STT_GNU_IFUNC,
+	}
 	switch {
 	case slices.ContainsFunc(list, func(other Function) bool { return other.Offset == fn.Offset }):
 		return list

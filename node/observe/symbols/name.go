@@ -24,7 +24,8 @@ func demangleName(symbol string) (name string) {
 
 	const maxLengthLog2 = 9 // above maxName, so that cleanName marks the cut
 	masked, unmask := maskParameters(name)
-	text, err := demangle.ToString(masked, demangle.NoParams, demangle.NoEnclosingParams, demangle.NoTemplateParams, demangle.MaxLength(maxLengthLog2))
+	text, err := demangle.ToString(masked,
+		demangle.NoParams, demangle.NoEnclosingParams, demangle.NoTemplateParams, demangle.MaxLength(maxLengthLog2))
 	if err != nil {
 		return name
 	}

@@ -83,33 +83,47 @@ func resolveOffsets(r, names io.ReaderAt, offsets []uint64, largeScans *rate.Lim
 			continue
 		}
 		s := f.segments[at]
-		*q = query{address: offset - s.offset + s.address, bias: s.address - s.offset, span: span{start: s.address, end: s.address + s.size}}
+		*q = query{
+			address: offset - s.offset + s.address,
+			bias:    s.address - s.offset,
+			span:    span{start: s.address, end: s.address + s.size},
+		}
 		if goFuncs == nil || !goFuncs.resolve(q) {
 			remaining = append(remaining, q)
 		}
 	}
-	if len(remaining) > 0 {
-		symbols, err := openELF(names)
-		if err == nil {
-			err = symbols.scanSymbols(remaining, largeScans)
-		}
-		if err != nil {
-			return nil, err
-		}
-	}
-	for _, q := range remaining {
-		if q.name == "" {
-			f.findEntry(q)
-		}
+	if err := f.resolveNative(remaining, names, largeScans); err != nil {
+		return nil, err
 	}
 	spans := make([]span, len(queries))
 	for i, q := range queries {
-		spans[i] = span{q.start - q.bias, q.end - q.bias, cleanName(q.name), q.entry}
+		spans[i] = span{start: q.start - q.bias, end: q.end - q.bias, name: cleanName(q.name), entry: q.entry}
 		if offsets[i] < spans[i].start || offsets[i] >= spans[i].end {
 			return nil, errMalformed // a range wraps around
 		}
 	}
 	return spans, f.err
+}
+
+// resolveNative answers the queries from the symbol table of names. For a function that has no symbol, it
+// looks for the entry in f.
+func (f *elfFile) resolveNative(queries []*query, names io.ReaderAt, largeScans *rate.Limiter) error {
+	if len(queries) == 0 {
+		return nil
+	}
+	symbols, err := openELF(names)
+	if err != nil {
+		return err
+	}
+	if err := symbols.scanSymbols(queries, largeScans); err != nil {
+		return err
+	}
+	for _, q := range queries {
+		if q.name == "" {
+			f.findEntry(q)
+		}
+	}
+	return nil
 }
 
 // scanSymbols answers the queries in one pass over the symbol table, which is not
@@ -130,13 +144,8 @@ func (f *elfFile) scanSymbols(queries []*query, largeScans *rate.Limiter) error 
 	const batch = 2048
 	buf := make([]byte, min(count, batch)*size)
 	for i := uint64(0); i < count && f.err == nil; i += batch {
-		for b := f.fill(buf[:min(count-i, batch)*size], table.offset+i*size); len(b) > 0; b = b[size:] {
-			if s, defined := f.parseSymbol(b); defined && s.size > 0 && elf.ST_TYPE(s.info) == elf.STT_FUNC {
-				for _, q := range queries {
-					q.consider(s)
-				}
-			}
-		}
+		entries := f.fill(buf[:min(count-i, batch)*size], table.offset+i*size)
+		f.considerSymbols(entries, size, queries)
 	}
 	for _, q := range queries {
 		if q.best.size > 0 {
@@ -144,6 +153,17 @@ func (f *elfFile) scanSymbols(queries []*query, largeScans *rate.Limiter) error 
 		}
 	}
 	return f.err
+}
+
+// considerSymbols offers the functions among entries, which have size bytes each, to all queries.
+func (f *elfFile) considerSymbols(entries []byte, size uint64, queries []*query) {
+	for b := entries; len(b) > 0; b = b[size:] {
+		if s, defined := f.parseSymbol(b); defined && s.size > 0 && elf.ST_TYPE(s.info) == elf.STT_FUNC {
+			for _, q := range queries {
+				q.consider(s)
+			}
+		}
+	}
 }
 
 // parseSymbol parses a symbol and reports whether this file defines it.

@@ -73,7 +73,8 @@ func TestDamagedELF(t *testing.T) {
 		saved := order.Uint32(rest)
 		for _, word := range []uint32{1, 1<<32 - 1} {
 			order.PutUint32(rest, word)
-			if spans, err := resolveOffsets(bytes.NewReader(data), bytes.NewReader(data), []uint64{offset}, unlimited); err == nil && (&file{spans: spans}).find(offset) == nil {
+			if spans, err := resolveOffsets(bytes.NewReader(data), bytes.NewReader(data), []uint64{offset}, unlimited); err == nil &&
+				(&file{spans: spans}).find(offset) == nil {
 				t.Fatalf("%+v does not contain %#x", spans, offset)
 			}
 		}

@@ -33,64 +33,105 @@ func (t *frameTable) add(name string) uint32 {
 	return id
 }
 
+// A frameIndex describes the distinct frames of one process.
+type frameIndex struct {
+	table   *frameTable
+	ids     map[unique.Handle[libpf.Frame]]uint32 // in table
+	origins map[unique.Handle[libpf.Frame]]origin
+}
+
+// addNamed adds a frame whose name needs no symbol table, and reports whether it is such a frame.
+func (x frameIndex) addNamed(handle unique.Handle[libpf.Frame]) bool {
+	f := handle.Value()
+	name := nameFrame(&f)
+	if name == "" {
+		return false
+	}
+	x.ids[handle] = x.table.add(name)
+	if f.Type != libpf.KernelFrame && name[0] != '[' {
+		x.origins[handle] = findRuntimeOrigin(&f, name)
+	}
+	return true
+}
+
+// setStacks sets the stacks and the caller of out. It returns the highest origin of the user frames.
+func (x frameIndex) setStacks(out *Sample, frames libpf.Frames) origin {
+	var best, bestCaller origin
+	for _, handle := range slices.Backward(frames) {
+		id, o := x.ids[handle], x.origins[handle]
+		if handle.Value().Type == libpf.KernelFrame {
+			out.Kernel = append(out.Kernel, id)
+			continue
+		}
+		out.User = append(out.User, id)
+		best = max(best, o)
+		// The running function is not its own caller, even if it is recursive.
+		if o >= max(bestCaller, nativeStandard) && id != x.ids[frames[0]] {
+			bestCaller, out.Caller = o, uint32(len(out.User))
+		}
+	}
+	return best
+}
+
 // convertTraces names the frames of the traces of one process.
 func (s *sampler) convertTraces(pid, localPID uint32, traces []trace, table *frameTable) []Sample {
-	ids, origins := make(map[unique.Handle[libpf.Frame]]uint32), make(map[unique.Handle[libpf.Frame]]origin)
-	var native []unique.Handle[libpf.Frame]
-	var locations []symbols.Location
-	for _, t := range traces {
-		for _, handle := range t.frames {
-			if _, known := ids[handle]; known {
-				continue
-			}
-			f := handle.Value()
-			if name := nameFrame(&f); name != "" {
-				ids[handle] = table.add(name)
-				if f.Type != libpf.KernelFrame && name[0] != '[' {
-					origins[handle] = findRuntimeOrigin(&f, name)
-				}
-				continue
-			}
-			m := f.Mapping.Value()
-			// Native frames are resolved below in one batch. The placeholder keeps duplicates out of it.
-			ids[handle], native = 0, append(native, handle)
-			locations = append(locations, symbols.Location{
-				Inodes: s.unwinder.findFile(m.File.Value().FileID).inodes, Offset: uint64(f.AddressOrLineno) - uint64(m.Start) + m.FileOffset,
-			})
-		}
+	index := frameIndex{
+		table:   table,
+		ids:     make(map[unique.Handle[libpf.Frame]]uint32),
+		origins: make(map[unique.Handle[libpf.Frame]]origin),
 	}
-	if len(native) > 0 {
-		for i, name := range s.symbols.Resolve(localPID, locations) {
-			file := s.unwinder.findFile(native[i].Value().Mapping.Value().File.Value().FileID)
-			ids[native[i]], origins[native[i]] = table.add(name), file.findOrigin(name)
-		}
-	}
+	s.indexFrames(index, localPID, traces)
 	running, _ := s.unwinder.loader.running.Load(libpf.PID(localPID))
 	samples := make([]Sample, len(traces))
 	for i, t := range traces {
 		out := &samples[i]
 		*out = Sample{PID: pid, Command: t.command.String(), Count: 1}
-		var best, bestCaller origin
-		for _, handle := range slices.Backward(t.frames) {
-			if handle.Value().Type == libpf.KernelFrame {
-				out.Kernel = append(out.Kernel, ids[handle])
-				continue
-			}
-			out.User, best = append(out.User, ids[handle]), max(best, origins[handle])
-			// The running function is not its own caller, even if it is recursive.
-			if o := origins[handle]; o >= max(bestCaller, nativeStandard) && ids[handle] != ids[t.frames[0]] {
-				bestCaller, out.Caller = o, uint32(len(out.User))
-			}
-		}
+		best := index.setStacks(out, t.frames)
 		if r, ok := running.(*runtimeFile); ok {
 			// The code of a JIT compiler ends the stack, unless the library can read it.
 			runsProgram := slices.ContainsFunc(out.User, func(id uint32) bool {
 				return table.names[id] == r.symbol || table.names[id] == stackprof.FrameTruncated
 			})
-			out.Runtime, out.Unread = Runtime{r.name, r.reason}, runsProgram && best < runtimeStandard
+			out.Runtime = Runtime{Name: r.name, Reason: r.reason}
+			out.Unread = runsProgram && best < runtimeStandard
 		}
 	}
 	return samples
+}
+
+// indexFrames adds all frames of the traces of one process to x.
+func (s *sampler) indexFrames(x frameIndex, localPID uint32, traces []trace) {
+	var native []unique.Handle[libpf.Frame]
+	var locations []symbols.Location
+	for _, t := range traces {
+		for _, handle := range t.frames {
+			if _, known := x.ids[handle]; known {
+				continue
+			}
+			if x.addNamed(handle) {
+				continue
+			}
+			// Native frames are resolved below in one batch. The placeholder keeps duplicates out of it.
+			x.ids[handle] = 0
+			native = append(native, handle)
+			locations = append(locations, s.locateFrame(handle.Value()))
+		}
+	}
+	if len(native) > 0 {
+		for i, name := range s.symbols.Resolve(localPID, locations) {
+			file := s.unwinder.findFile(native[i].Value().Mapping.Value().File.Value().FileID)
+			x.ids[native[i]], x.origins[native[i]] = x.table.add(name), file.findOrigin(name)
+		}
+	}
+}
+
+// locateFrame returns the file and the offset of a native frame.
+func (s *sampler) locateFrame(f libpf.Frame) symbols.Location {
+	m := f.Mapping.Value()
+	return symbols.Location{
+		Inodes: s.unwinder.findFile(m.File.Value().FileID).inodes,
+		Offset: uint64(f.AddressOrLineno) - uint64(m.Start) + m.FileOffset,
+	}
 }
 
 // nameFrame returns the name of a frame, or "" if that is in the symbols of its file. The

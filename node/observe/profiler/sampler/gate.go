@@ -42,11 +42,15 @@ func newGate(unwinder *ebpf.Program) (*gate, error) {
 	g := &gate{threads: make([]thread, maxSkipped), counts: make([]uint32, maxSkipped)}
 	var failed [3]error
 	g.admitted, failed[0] = ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 1, MaxEntries: maxAdmitted})
-	g.skipped, failed[1] = ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: uint32(unsafe.Sizeof(thread{})), ValueSize: 4, MaxEntries: maxSkipped})
+	g.skipped, failed[1] = ebpf.NewMap(&ebpf.MapSpec{
+		Type: ebpf.Hash, KeySize: uint32(unsafe.Sizeof(thread{})), ValueSize: 4, MaxEntries: maxSkipped,
+	})
 	g.next, failed[2] = ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.ProgramArray, KeySize: 4, ValueSize: 4, MaxEntries: 1})
 	err := errors.Join(failed[:]...)
 	if err == nil {
-		g.program, err = ebpf.NewProgram(&ebpf.ProgramSpec{Name: "trivet_profile", Type: ebpf.PerfEvent, License: "GPL", Instructions: g.assemble()})
+		g.program, err = ebpf.NewProgram(&ebpf.ProgramSpec{
+			Name: "trivet_profile", Type: ebpf.PerfEvent, License: "GPL", Instructions: g.assemble(),
+		})
 	}
 	if err != nil {
 		return nil, fmt.Errorf("load sampling program: %w", err)
@@ -102,7 +106,12 @@ func (g *gate) setRate(hertz int) error {
 	if hertz == 0 || err != nil {
 		return err
 	}
-	attr := &unix.PerfEventAttr{Type: unix.PERF_TYPE_SOFTWARE, Config: unix.PERF_COUNT_SW_CPU_CLOCK, Bits: unix.PerfBitFreq, Sample: uint64(hertz)}
+	attr := &unix.PerfEventAttr{
+		Type:   unix.PERF_TYPE_SOFTWARE,
+		Config: unix.PERF_COUNT_SW_CPU_CLOCK,
+		Bits:   unix.PerfBitFreq,
+		Sample: uint64(hertz),
+	}
 	for cpu := range cpus {
 		fd, err := unix.PerfEventOpen(attr, -1, cpu, -1, unix.PERF_FLAG_FD_CLOEXEC)
 		if errors.Is(err, unix.ENODEV) {

@@ -23,7 +23,8 @@ func reserveLockedMemory(limit uint64) (release func()) {
 	}
 	// After an error here, the library reports its own.
 	var buffer []byte
-	if fd, err := unix.PerfEventOpen(&unix.PerfEventAttr{Type: unix.PERF_TYPE_SOFTWARE, Config: unix.PERF_COUNT_SW_DUMMY}, 0, -1, -1, unix.PERF_FLAG_FD_CLOEXEC); err == nil {
+	dummy := &unix.PerfEventAttr{Type: unix.PERF_TYPE_SOFTWARE, Config: unix.PERF_COUNT_SW_DUMMY}
+	if fd, err := unix.PerfEventOpen(dummy, 0, -1, -1, unix.PERF_FLAG_FD_CLOEXEC); err == nil {
 		buffer, _ = unix.Mmap(fd, 0, (1+1<<bits.Len(needed))*os.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 		unix.Close(fd)
 	}

@@ -27,11 +27,15 @@ const (
 
 var (
 	// A script in bin only starts an application that is installed like a dependency.
-	dependencyFile = regexp.MustCompile(`(^|/)(site-packages|dist-packages|node_modules|gems|vendor|vendor_ruby|site_perl|vendor_perl|perl5|share/(php|nodejs))/|/bin/[^/.]+$`)
-	standardFile   = regexp.MustCompile(`^$|^<|^node:|/lib(64)?/(python\d[\d.]*|ruby)/|^/usr/.*/(perl|perl-base|ruby)/|^(System|Microsoft)\.`)
+	dependencyFile = regexp.MustCompile(`(^|/)(site-packages|dist-packages|node_modules|gems|vendor|vendor_ruby|` +
+		`site_perl|vendor_perl|perl5|share/(php|nodejs))/|/bin/[^/.]+$`)
+	standardFile = regexp.MustCompile(`^$|^<|^node:|/lib(64)?/(python\d[\d.]*|ruby)/|` +
+		`^/usr/.*/(perl|perl-base|ruby)/|^(System|Microsoft)\.`)
 	// A Java method does not tell its archive, so only the common frameworks are known.
-	dependencyClass = regexp.MustCompile(`^(jakarta|reactor|ch\.qos|com\.(fasterxml|google|mysql|zaxxer)|io\.(grpc|micrometer|netty|quarkus|vertx)|org\.(apache|eclipse|hibernate|jboss|postgresql|slf4j|springframework))\.`)
-	standardClass   = regexp.MustCompile(`^(java|javax|jdk|sun|com\.sun|kotlin|kotlinx|scala)\.`)
+	dependencyClass = regexp.MustCompile(`^(jakarta|reactor|ch\.qos|com\.(fasterxml|google|mysql|zaxxer)|` +
+		`io\.(grpc|micrometer|netty|quarkus|vertx)|` +
+		`org\.(apache|eclipse|hibernate|jboss|postgresql|slf4j|springframework))\.`)
+	standardClass = regexp.MustCompile(`^(java|javax|jdk|sun|com\.sun|kotlin|kotlinx|scala)\.`)
 	// standardSymbol matches the standard libraries of C++ and Rust, and a program's entry point.
 	standardSymbol = regexp.MustCompile(`^<?(std|core|alloc|__gnu_cxx)::|^_start$`)
 	systemLibrary  = regexp.MustCompile(`^(/usr)?/lib(64)?/.*\.so`)

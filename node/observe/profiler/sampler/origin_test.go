@@ -41,7 +41,10 @@ func TestNativeOrigin(t *testing.T) {
 	program, library := nativeFile{path: "/app/shop"}, nativeFile{path: "/usr/lib/x86_64-linux-gnu/libc.so.6"}
 	bare, modules := nativeFile{build: new(debug.BuildInfo)}, nativeFile{build: &debug.BuildInfo{
 		Main: debug.Module{Path: "example.com/shop.v2"},
-		Deps: []*debug.Module{{Path: "github.com/jackc/pgx", Version: "v1.0.0"}, {Path: "common", Version: "v0.0.0", Replace: &debug.Module{Version: "(devel)"}}},
+		Deps: []*debug.Module{
+			{Path: "github.com/jackc/pgx", Version: "v1.0.0"},
+			{Path: "common", Version: "v0.0.0", Replace: &debug.Module{Version: "(devel)"}},
+		},
 	}}
 	for _, tt := range []struct {
 		file nativeFile

@@ -74,15 +74,17 @@ func (l *loader) load(maps interpreter.EbpfHandler, info *interpreter.LoaderInfo
 		address, _ := file.LookupSymbolAddress(libpf.SymbolName(k.symbol))
 		return address != 0
 	})
+	isRuby := kind >= 0 && runtimeKinds[kind].name == "Ruby"
 	// The library seeks Ruby's thread-local variable only in the table that distributions strip.
-	if exported := file.Section(".dynsym"); kind >= 0 && runtimeKinds[kind].name == "Ruby" && exported != nil && file.Section(".symtab") == nil {
+	if exported := file.Section(".dynsym"); isRuby && exported != nil && file.Section(".symtab") == nil {
 		exported.Name = ".symtab"
 		defer func() { exported.Name = ".dynsym" }()
 	}
 	// It takes .NET's version from the directory, which says nothing in a self-contained application.
 	if version := findDotnetVersion(info.FileName(), file); version != "" {
 		open := func() (*pfelf.File, error) { return file, nil }
-		info = interpreter.NewLoaderInfo(info.FileID(), pfelf.NewReferenceWithOpenFunc("/"+version+"/libcoreclr.so", nil, open), info.Intervals())
+		renamed := pfelf.NewReferenceWithOpenFunc("/"+version+"/libcoreclr.so", nil, open)
+		info = interpreter.NewLoaderInfo(info.FileID(), renamed, info.Intervals())
 	}
 	var found []interpreter.Data
 	for _, w := range l.wrapped {
@@ -135,7 +137,9 @@ type runtimeFile struct {
 }
 
 // Attach implements [interpreter.Data].
-func (f *runtimeFile) Attach(maps interpreter.EbpfHandler, pid libpf.PID, bias libpf.Address, memory remotememory.RemoteMemory) (interpreter.Instance, error) {
+func (f *runtimeFile) Attach(
+	maps interpreter.EbpfHandler, pid libpf.PID, bias libpf.Address, memory remotememory.RemoteMemory,
+) (interpreter.Instance, error) {
 	instance, err := f.Data.Attach(maps, pid, bias, memory)
 	if err != nil {
 		f = &runtimeFile{f.Data, f.runtimeKind, cleanName(err.Error()), f.loader}
@@ -159,7 +163,9 @@ func (i runtimeInstance) Detach(maps interpreter.EbpfHandler, pid libpf.PID) err
 }
 
 // SynchronizeMappings implements [interpreter.Instance].
-func (i runtimeInstance) SynchronizeMappings(maps interpreter.EbpfHandler, r reporter.ExecutableReporter, p process.Process, mappings []process.RawMapping) error {
+func (i runtimeInstance) SynchronizeMappings(
+	maps interpreter.EbpfHandler, r reporter.ExecutableReporter, p process.Process, mappings []process.RawMapping,
+) error {
 	return i.Instance.SynchronizeMappings(maps, r, paddedProcess{p}, mappings)
 }
 

@@ -195,7 +195,8 @@ func (s *sampler) collect() (*Report, error) {
 	table := &frameTable{ids: make(map[string]uint32)}
 	noStack := []uint32{table.add(stackprof.FrameNoStack)}
 	full, err := s.gate.takeSkipped(func(t thread, count uint32) {
-		report.Samples = append(report.Samples, Sample{PID: t.PID, Command: unix.ByteSliceToString(t.Command[:]), User: noStack, Count: count})
+		command := unix.ByteSliceToString(t.Command[:])
+		report.Samples = append(report.Samples, Sample{PID: t.PID, Command: command, User: noStack, Count: count})
 	})
 	if err != nil {
 		return nil, err

@@ -234,20 +234,6 @@ func (u *unwinder) EnrichMeta(dir string, _ *process.Meta) {
 // The library has no call for either. But it reads the processes that the kernel lists in a
 // map, one at a time, so a marker that is listed after them is looked for when they are done.
 func (u *unwinder) read(ctx context.Context, localPIDs []uint32) error {
-	await := func(done func() bool) error {
-		for begun, since := u.begun.Load(), time.Now(); !done(); {
-			if n := u.begun.Load(); n != begun {
-				begun, since = n, time.Now()
-			}
-			if time.Since(since) > readTimeout {
-				return fmt.Errorf("reading a program took more than %s", readTimeout)
-			}
-			if retry.Sleep(ctx, mapInterval/8) != nil {
-				return context.Cause(ctx)
-			}
-		}
-		return nil
-	}
 	marker := firstMarker + u.markers
 	u.markers++
 	for _, batch := range [][]uint32{localPIDs, {marker}} {
@@ -259,10 +245,26 @@ func (u *unwinder) read(ctx context.Context, localPIDs []uint32) error {
 			}
 		}
 		for _, key := range keys {
-			if err := await(func() bool { return u.events.Lookup(key, new(bool)) != nil }); err != nil {
+			if err := u.await(ctx, func() bool { return u.events.Lookup(key, new(bool)) != nil }); err != nil {
 				return err
 			}
 		}
 	}
-	return await(func() bool { return u.lastSeen.Load() == marker })
+	return u.await(ctx, func() bool { return u.lastSeen.Load() == marker })
+}
+
+// await polls done until it returns true. It fails if the library makes no progress for readTimeout.
+func (u *unwinder) await(ctx context.Context, done func() bool) error {
+	for begun, since := u.begun.Load(), time.Now(); !done(); {
+		if n := u.begun.Load(); n != begun {
+			begun, since = n, time.Now()
+		}
+		if time.Since(since) > readTimeout {
+			return fmt.Errorf("reading a program took more than %s", readTimeout)
+		}
+		if retry.Sleep(ctx, mapInterval/8) != nil {
+			return context.Cause(ctx)
+		}
+	}
+	return nil
 }

@@ -38,7 +38,8 @@ func tableName(module string) string { return strings.ReplaceAll(module, "-", "_
 // the table lacks.
 func matchColumns(t pgdb.Table, columns rowset.Columns) (names, missing []string, err error) {
 	if len(t.Types) > 0 && t.Types["trivet_row"] == "" {
-		return nil, nil, fmt.Errorf("table %q was not created by trivet; rename it, or set another search_path in the connection URL", t.Name)
+		return nil, nil, fmt.Errorf("table %q was not created by trivet; rename it, "+
+			"or set another search_path in the connection URL", t.Name)
 	}
 	var all []pgdb.Column
 	for _, c := range columns {

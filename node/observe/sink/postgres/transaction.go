@@ -78,7 +78,8 @@ func (e *exporter) copyBatch(ctx context.Context, c *conn) error {
 		b, err = e.writeBatch(ctx, w, id, cursor, end)
 		w.CloseWithError(err) // an error aborts the COPY, which then reports it
 	})
-	_, err = c.CopyFrom(ctx, r, fmt.Sprintf("COPY %s (%s) FROM STDIN (FORMAT binary)", pgdb.QuoteName(table.Name), strings.Join(names, ", ")))
+	statement := fmt.Sprintf("COPY %s (%s) FROM STDIN (FORMAT binary)", pgdb.QuoteName(table.Name), strings.Join(names, ", "))
+	_, err = c.CopyFrom(ctx, r, statement)
 	r.Close()
 	encoder.Wait()
 	if err != nil {
@@ -147,5 +148,6 @@ func (e *exporter) writeBatch(ctx context.Context, w io.Writer, id uuid.UUID, fr
 // its connection open indefinitely.
 func (e *exporter) terminateAbandoned(ctx context.Context, c *conn) error {
 	return c.exec(ctx, fmt.Sprintf(`ROLLBACK; SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-		WHERE application_name = 'trivet %s' AND xact_start < now() - interval '%d ms'`, e.log.Position().ID, e.sink.cfg.timeout.Milliseconds()))
+		WHERE application_name = 'trivet %s' AND xact_start < now() - interval '%d ms'`,
+		e.log.Position().ID, e.sink.cfg.timeout.Milliseconds()))
 }

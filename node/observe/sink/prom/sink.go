@@ -184,7 +184,8 @@ func (t *table) status() sink.Status {
 	s := t.stats
 	for _, m := range t.metrics {
 		if s.Err == nil && m.overflow != nil {
-			s.Err = fmt.Errorf("%s has too many series, so some rows count under %s; use fewer labels or raise modules.prometheus.maxSeries", m.name, overflowLabel)
+			s.Err = fmt.Errorf("%s has too many series, so some rows count under %s; "+
+				"use fewer labels or raise modules.prometheus.maxSeries", m.name, overflowLabel)
 		}
 	}
 	return s

@@ -135,7 +135,10 @@ func TestUnusableMetricsAreReported(t *testing.T) {
 		"previous bound":                    {Name: "x", Type: "histogram", Value: "took", Buckets: []float64{1, 1}},
 	} {
 		s := New(Settings{})
-		s.Open(sink.Schema{Module: "a", Columns: events, Metrics: []modbundle.Metric{{Name: "b_c", Type: "counter"}, {Name: "b_h", Type: "histogram", Value: "took"}}})
+		s.Open(sink.Schema{Module: "a", Columns: events, Metrics: []modbundle.Metric{
+			{Name: "b_c", Type: "counter"},
+			{Name: "b_h", Type: "histogram", Value: "took"},
+		}})
 		s.Open(sink.Schema{Module: "a-b", Columns: events, Metrics: []modbundle.Metric{m, {Name: "ok", Type: "counter"}}})
 		scrape(t, s, "a_b_c_total 0", "a_b_ok_total 0")
 		if err := s.Status()["a-b"].Err; err == nil || !strings.Contains(err.Error(), want) {
