@@ -147,7 +147,9 @@ func proxyPorts(pod *workload.Pod) []workload.Port {
 }
 
 // openBackend builds a backend and takes ownership of files.
-func (a *podAttacher) openBackend(attached ipc.Attached, pod *workload.Pod, proxied []workload.Port, files []*os.File) (steal.Backend, error) {
+func (a *podAttacher) openBackend(
+	attached ipc.Attached, pod *workload.Pod, proxied []workload.Port, files []*os.File,
+) (steal.Backend, error) {
 	name := attached.Backend
 	if name == steal.NameSkLookup {
 		set, err := sklookup.FilesFrom(files)

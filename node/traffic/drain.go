@@ -80,7 +80,8 @@ func (p *process) checkInService() error {
 		return nil
 	}
 	name := p.cfg.Hello.GetName()
-	return errs.New(codes.FailedPrecondition, "NODE_DRAINED", "node %s is drained", name).WithHint("ask an operator to run `trivet admin node undrain %s`", name)
+	return errs.New(codes.FailedPrecondition, "NODE_DRAINED", "node %s is drained", name).
+		WithHint("ask an operator to run `trivet admin node undrain %s`", name)
 }
 
 // drainStateOf returns agent.Config.Drain. Other agents lose their assignments instead.

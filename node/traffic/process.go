@@ -155,8 +155,14 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	actors := actortree.NewSystem(cfg.Supervisor, logger)
 	wg.Go(func() {
 		checks := []report.Check{
-			report.CheckCrashes("traffic", welcome.Crashes), report.CheckDisk(cfg.StateDir), report.CheckRenewal(certs), status.checkSources,
-			sources.checkFile, report.CheckSupervisor(cfg.Supervisor), checkOverload(monitor), report.CheckActors(actors),
+			report.CheckCrashes("traffic", welcome.Crashes),
+			report.CheckDisk(cfg.StateDir),
+			report.CheckRenewal(certs),
+			status.checkSources,
+			sources.checkFile,
+			report.CheckSupervisor(cfg.Supervisor),
+			checkOverload(monitor),
+			report.CheckActors(actors),
 		}
 		handover.whileActive(background, func(ctx context.Context) { report.RunTraffic(ctx, pool, certs, meter.Sample, checks...) })
 	})
@@ -165,9 +171,17 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	attacher.registerMetrics(registry)
 	return Run(ctx, Config{
 		Hello: &nodev1.NodeHello{
-			Name: cfg.Name, BootId: welcome.BootID, Version: cfg.Version,
-			StealBackend: welcome.Backend, StealReason: welcome.Reason, Kernel: kernelRelease(),
-			CarrierAddress: address, Modules: cfg.ModulesEnabled, RowRetention: int64(cfg.RowRetention), Debug: cfg.DebugEnabled, Labels: cfg.Labels,
+			Name:           cfg.Name,
+			BootId:         welcome.BootID,
+			Version:        cfg.Version,
+			StealBackend:   welcome.Backend,
+			StealReason:    welcome.Reason,
+			Kernel:         kernelRelease(),
+			CarrierAddress: address,
+			Modules:        cfg.ModulesEnabled,
+			RowRetention:   int64(cfg.RowRetention),
+			Debug:          cfg.DebugEnabled,
+			Labels:         cfg.Labels,
 		},
 		Source: sources, Pool: pool, Fences: fences, AttachedPods: welcome.AttachedPods,
 		Attach: attacher.Attach, Listen: attacher.Listen, Detach: s.client.Detach, Replace: sources.replace,

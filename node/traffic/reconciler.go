@@ -214,11 +214,7 @@ func (r *reconciler) reconcile(ctx *actor.Ctx[reconcilerMsg]) {
 			r.spawn(uid, pod)
 		}
 	}
-	for _, a := range r.desired.GetAgents() {
-		if entry := r.agents[a.GetPodUid()]; entry != nil && entry.agent.Pod().Namespace == a.GetNamespace() {
-			applyLogLevel(entry.agent.LogLevel(), a.GetLogLevel(), r.cfg.logger)
-		}
-	}
+	r.applyLogLevels()
 	// Until the manager has listed the intercepts, an empty list would wrongly end them.
 	if r.intercepts != nil {
 		for _, a := range r.liveAgents() {
@@ -230,6 +226,15 @@ func (r *reconciler) reconcile(ctx *actor.Ctx[reconcilerMsg]) {
 			w.Send(struct{}{})
 		}
 		r.closing = nil
+	}
+}
+
+// applyLogLevels gives each agent the log level that the manager wants for its pod.
+func (r *reconciler) applyLogLevels() {
+	for _, a := range r.desired.GetAgents() {
+		if entry := r.agents[a.GetPodUid()]; entry != nil && entry.agent.Pod().Namespace == a.GetNamespace() {
+			applyLogLevel(entry.agent.LogLevel(), a.GetLogLevel(), r.cfg.logger)
+		}
 	}
 }
 

@@ -24,7 +24,10 @@ func testPod() *workload.Pod {
 		IP: netip.MustParseAddr("10.1.2.3"),
 		Containers: []workload.Container{
 			{Name: "app", Ports: []workload.Port{
-				{Number: 8080, Protocol: workload.TCP}, {Number: 9090, Protocol: workload.TCP}, {Number: 53, Protocol: workload.UDP}, {Number: 514, Protocol: workload.UDP},
+				{Number: 8080, Protocol: workload.TCP},
+				{Number: 9090, Protocol: workload.TCP},
+				{Number: 53, Protocol: workload.UDP},
+				{Number: 514, Protocol: workload.UDP},
 			}},
 			{Name: "sidecar", Ports: []workload.Port{{Number: 7070, Protocol: workload.TCP}}},
 		},

@@ -102,7 +102,13 @@ func (d *driver) describeRoute(r *routeState, exported exports) *nodev1.ReviewIn
 			review.EnvironmentWarning = e.warning
 		}
 	}
+	review.Message = strings.Join(d.listNotes(r, container), "; ")
+	return review
+}
 
+// listNotes returns the parts of the message in the review of a route to container.
+func (d *driver) listNotes(r *routeState, container workload.Container) []string {
+	pod := d.cfg.Pod
 	notes := []string{fmt.Sprintf("confirmed by node %s (%s)", d.cfg.Node, d.pod.Backend.Name())}
 	if r.Port.Protocol == steal.TCP {
 		if err := d.pod.Backend.CheckSourceIP(netip.AddrPortFrom(pod.IP, r.Port.Number)); err != nil {
@@ -121,6 +127,5 @@ func (d *driver) describeRoute(r *routeState, exported exports) *nodev1.ReviewIn
 			notes = append(notes, w.String())
 		}
 	}
-	review.Message = strings.Join(notes, "; ")
-	return review
+	return notes
 }

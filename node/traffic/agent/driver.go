@@ -141,19 +141,11 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 
 	var p plan
 	for {
-		var again, count <-chan time.Time
+		var again <-chan time.Time
 		if !d.retryAt.IsZero() {
 			again = time.After(time.Until(d.retryAt))
 		}
-		// Only the owner of the ports reads their counters. The end of an overload is not signaled,
-		// so count also polls for it.
-		var overload, unreadable <-chan struct{}
-		if len(d.ports) > 0 && d.ownership == owned {
-			count, unreadable = tick.After(countInterval), d.pod.UnreadableChanged()
-			if !d.overloaded {
-				overload = d.pod.OverloadSeen()
-			}
-		}
+		count, overload, unreadable := d.watchPorts()
 		select {
 		case p = <-plans:
 		case <-d.reapply:
@@ -176,9 +168,23 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 			return
 		}
 		reviews := d.apply(ctx, p)
-		d.found = findings{}                            // the pod may change before the next pass
-		_ = self.Push(ctx, applied{p.version, reviews}) // fails only if ctx is done
+		d.found = findings{}                                              // the pod may change before the next pass
+		_ = self.Push(ctx, applied{version: p.version, reviews: reviews}) // fails only if ctx is done
 	}
+}
+
+// watchPorts returns the channels that tell when to read the ports' counters, when an overload begins, and
+// when the ports' readability changes. A channel is nil while its event is of no interest.
+func (d *driver) watchPorts() (count <-chan time.Time, overload, unreadable <-chan struct{}) {
+	// Only the owner of the ports reads their counters. The end of an overload is not signaled,
+	// so count also polls for it.
+	if len(d.ports) > 0 && d.ownership == owned {
+		count, unreadable = tick.After(countInterval), d.pod.UnreadableChanged()
+		if !d.overloaded {
+			overload = d.pod.OverloadSeen()
+		}
+	}
+	return count, overload, unreadable
 }
 
 func (d *driver) hasOverloadChanged() bool {
@@ -236,7 +242,13 @@ func (d *driver) attach(ctx context.Context) error {
 	d.pod = d.cfg.Forwarder.NewPod(d.cfg.Pod, backend, d.tunnels)
 	d.pod.Logger = d.cfg.Logger
 	d.publish(d.pod)
-	d.leases = &routeLeases{table: d.cfg.Leases, namespace: d.cfg.Pod.Namespace, routes: d.pod.Routes, regained: d.reapply, byID: map[string]*routeLease{}}
+	d.leases = &routeLeases{
+		table:     d.cfg.Leases,
+		namespace: d.cfg.Pod.Namespace,
+		routes:    d.pod.Routes,
+		regained:  d.reapply,
+		byID:      map[string]*routeLease{},
+	}
 	return nil
 }
 

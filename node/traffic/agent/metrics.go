@@ -12,7 +12,10 @@ import (
 // The ways in which an existing connection stops bypassing an intercept.
 const endedByMove, endedByGoAway, endedByClose, endedByReset = "move", "goaway", "close", "kill"
 
-var stateLabels = map[nodev1.PodState]string{nodev1.PodState_POD_STATE_INTERCEPTED: "intercepted", nodev1.PodState_POD_STATE_FAILED: "failed"}
+var stateLabels = map[nodev1.PodState]string{
+	nodev1.PodState_POD_STATE_INTERCEPTED: "intercepted",
+	nodev1.PodState_POD_STATE_FAILED:      "failed",
+}
 
 // Metrics holds the metrics shared by all agents of a process.
 type Metrics struct {

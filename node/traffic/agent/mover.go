@@ -165,14 +165,19 @@ func (m *mover) run(ctx context.Context) {
 			}
 			continue
 		}
-		for end := time.Now().Add(interval); time.Now().Before(end) && ctx.Err() == nil; {
-			for _, c := range m.conns {
-				m.step(c)
-			}
-			m.serve(ctx)
-			m.publish()
-		}
+		m.serveFor(ctx, interval)
 		interval = min(2*interval, maxScanInterval)
+	}
+}
+
+// serveFor advances and serves the known connections until interval has passed or ctx is done.
+func (m *mover) serveFor(ctx context.Context, interval time.Duration) {
+	for end := time.Now().Add(interval); time.Now().Before(end) && ctx.Err() == nil; {
+		for _, c := range m.conns {
+			m.step(c)
+		}
+		m.serve(ctx)
+		m.publish()
 	}
 }
 
@@ -191,29 +196,7 @@ func (m *mover) scan() error {
 			continue
 		}
 		open[existing.Cookie] = true
-		c, known := m.conns[existing.Cookie]
-		if !known {
-			c = new(oldConn)
-			m.conns[existing.Cookie] = c
-		}
-		c.ExistingConn = existing
-		readable := false
-		m.withSocket(c, func(s takeover.Socket) error {
-			now, err := s.Progress()
-			if err != nil {
-				return err
-			}
-			readable = true
-			if known {
-				c.recordScan(now)
-				return nil
-			}
-			c.seen, c.scanned = now, now
-			return m.watch(c, s)
-		})
-		if !readable {
-			c.busyScans++ // it may be busy; if it was only closing, the next listing lacks it
-		}
+		m.scanConn(existing)
 	}
 	for cookie, c := range m.conns {
 		if !open[cookie] {
@@ -221,6 +204,33 @@ func (m *mover) scan() error {
 		}
 	}
 	return nil
+}
+
+// scanConn records the progress of a listed connection, and starts to watch it if it is new.
+func (m *mover) scanConn(existing steal.ExistingConn) {
+	c, known := m.conns[existing.Cookie]
+	if !known {
+		c = new(oldConn)
+		m.conns[existing.Cookie] = c
+	}
+	c.ExistingConn = existing
+	readable := false
+	m.withSocket(c, func(s takeover.Socket) error {
+		now, err := s.Progress()
+		if err != nil {
+			return err
+		}
+		readable = true
+		if known {
+			c.recordScan(now)
+			return nil
+		}
+		c.seen, c.scanned = now, now
+		return m.watch(c, s)
+	})
+	if !readable {
+		c.busyScans++ // it may be busy; if it was only closing, the next listing lacks it
+	}
 }
 
 func (m *mover) watch(c *oldConn, s takeover.Socket) (err error) {
@@ -429,13 +439,15 @@ func (m *mover) warn() {
 			case !c.isStuck():
 			case c.err != nil:
 				m.pod.Warn(r.Target, forward.Warning{
-					Message: fmt.Sprintf("requests on some older connections to port %d cannot be checked, and go to the pod", r.Port.Number),
-					Hint:    "new connections are not affected; the cause: " + c.err.Error(),
+					Message: fmt.Sprintf("requests on some older connections to port %d cannot be checked, and go to the pod",
+						r.Port.Number),
+					Hint: "new connections are not affected; the cause: " + c.err.Error(),
 				})
 			case r.Catch == nil: // a stream has no further request to catch
 				m.pod.Warn(r.Target, forward.Warning{
-					Message: fmt.Sprintf("some older connections to port %d are streams, such as WebSockets, and stay with the pod", r.Port.Number),
-					Hint:    "if one of them is yours, reconnect",
+					Message: fmt.Sprintf("some older connections to port %d are streams, such as WebSockets, and stay with the pod",
+						r.Port.Number),
+					Hint: "if one of them is yours, reconnect",
 				})
 			}
 		}

@@ -79,6 +79,8 @@ func (d *driver) warnOwner(r *routeState) {
 		}
 	}
 	if r.notPaused != nil {
-		d.pod.Warn(r.Target, forward.Warning{Message: fmt.Sprintf("container %q is not paused, because %v", r.target().Container, r.notPaused)})
+		d.pod.Warn(r.Target, forward.Warning{
+			Message: fmt.Sprintf("container %q is not paused, because %v", r.target().Container, r.notPaused),
+		})
 	}
 }

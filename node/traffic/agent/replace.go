@@ -186,7 +186,8 @@ func (d *driver) warnConnected(container string, cause error) {
 	for _, r := range d.usableRoutes() {
 		if r.Replace && r.target().Container == container {
 			d.pod.Warn(r.Target, forward.Warning{
-				Message: fmt.Sprintf("container %q is paused but keeps its outbound connections, so it may hold on to jobs and locks: %v", container, cause),
+				Message: fmt.Sprintf("container %q is paused but keeps its outbound connections, so it may hold on to jobs and locks: %v",
+					container, cause),
 			})
 		}
 	}

@@ -120,7 +120,8 @@ func (a *agentActor) sendReview(ctx *actor.Ctx[message], s *interceptState, revi
 	a.reviews.sending++
 	review.SessionId, review.Intercept = a.session.get(), s.GetId()
 	a.cfg.Metrics.reviews.WithLabelValues(stateLabels[review.GetState()]).Inc()
-	a.cfg.Logger.Info("reviewing intercept", "intercept", s.GetId(), "state", stateLabels[review.GetState()], "message", review.GetMessage())
+	a.cfg.Logger.Info("reviewing intercept",
+		"intercept", s.GetId(), "state", stateLabels[review.GetState()], "message", review.GetMessage())
 	ctx.Go("review", func(ctx context.Context) message {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()

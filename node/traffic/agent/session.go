@@ -107,7 +107,9 @@ func (a *Agent) serveSession(ctx context.Context, server *serverpool.Conn, upstr
 }
 
 // register opens a session stream and returns it with the session's ID.
-func register(ctx context.Context, server *serverpool.Conn, first *nodev1.AgentReport) (nodesvc.NodeControl_ServeAgentClient, string, error) {
+func register(
+	ctx context.Context, server *serverpool.Conn, first *nodev1.AgentReport,
+) (nodesvc.NodeControl_ServeAgentClient, string, error) {
 	stream, err := nodesvc.NewNodeControlClient(server).ServeAgent(ctx)
 	if err != nil {
 		return nil, "", err

@@ -17,8 +17,9 @@ import (
 const maxHeldCopies = 16
 
 var unsearched = Warning{
-	Message: "some responses were not searched to their end: they exceed 1 MiB (4 MiB decompressed), have an unreadable encoding, or came too fast",
-	Hint:    "if the request that you want is not caught, select it with --route or -H",
+	Message: "some responses were not searched to their end: " +
+		"they exceed 1 MiB (4 MiB decompressed), have an unreadable encoding, or came too fast",
+	Hint: "if the request that you want is not caught, select it with --route or -H",
 }
 
 // SendCaught implements httproute.Router.
@@ -82,7 +83,8 @@ func (f *Forwarder) awaitOwner(ctx context.Context, rr *ruleRoute) error {
 // warnPortTaken tells the owner of a catch that the application gets no requests.
 func (r *requestRouter) warnPortTaken(rr *ruleRoute) {
 	r.pod.Warn(rr.Target, Warning{
-		Message: fmt.Sprintf("an intercept takes all of port %v, and a catch sees only the requests that the application answers", r.port()),
-		Hint:    "trivet list shows whose it is",
+		Message: fmt.Sprintf("an intercept takes all of port %v, and a catch sees only the requests that the application answers",
+			r.port()),
+		Hint: "trivet list shows whose it is",
 	})
 }

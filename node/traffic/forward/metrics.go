@@ -52,7 +52,9 @@ const (
 var reasonsByOutcome = map[outcome][]reason{
 	outcomeTunnel: {reasonClean, reasonInterrupted},
 	outcomeApp:    {reasonNoIntercept, reasonRoutesUnknown, reasonOwnerAway, reasonRefused, reasonHeldLimit, reasonProbe},
-	outcomeReset:  {reasonRejected, reasonReplaced, reasonAppUnreachable, reasonOverloaded, reasonStopping, reasonInternal, reasonCopyDropped},
+	outcomeReset: {
+		reasonRejected, reasonReplaced, reasonAppUnreachable, reasonOverloaded, reasonStopping, reasonInternal, reasonCopyDropped,
+	},
 	outcomeRouted: {reasonClean},
 }
 
@@ -77,11 +79,18 @@ func newMetrics(reg prometheus.Registerer, tunneled *tunnel.Counters) *metrics {
 		connections: auto.NewCounterVec(prometheus.CounterOpts{
 			Name: "trivet_node_connections_total", Help: "Stolen connections by outcome (tunnel, app, routed, reset) and reason.",
 		}, []string{"outcome", "reason"}),
-		open:    auto.NewGauge(prometheus.GaugeOpts{Name: "trivet_node_connections_open", Help: "Stolen connections currently open."}),
-		held:    auto.NewGauge(prometheus.GaugeOpts{Name: "trivet_node_connections_held", Help: "Stolen connections waiting for a tunnel."}),
-		retries: auto.NewCounter(prometheus.CounterOpts{Name: "trivet_node_tunnel_retries_total", Help: "Retried attempts to open a tunnel."}),
+		open: auto.NewGauge(prometheus.GaugeOpts{
+			Name: "trivet_node_connections_open", Help: "Stolen connections currently open.",
+		}),
+		held: auto.NewGauge(prometheus.GaugeOpts{
+			Name: "trivet_node_connections_held", Help: "Stolen connections waiting for a tunnel.",
+		}),
+		retries: auto.NewCounter(prometheus.CounterOpts{
+			Name: "trivet_node_tunnel_retries_total", Help: "Retried attempts to open a tunnel.",
+		}),
 		sourceLost: auto.NewCounterVec(prometheus.CounterOpts{
-			Name: "trivet_node_source_ip_lost_total", Help: "Connections forwarded to the application without their source address, by reason.",
+			Name: "trivet_node_source_ip_lost_total",
+			Help: "Connections forwarded to the application without their source address, by reason.",
 		}, []string{"reason"}),
 		dialsDropped:    drops.Counter(reg, "dial_request"),
 		warningsDropped: drops.Counter(reg, "warning"),
@@ -128,7 +137,8 @@ func (m *metrics) registerHTTP(auto promauto.Factory) {
 	m.matchedRequests = requests.WithLabelValues("filter")
 	m.unmatchedRequests = requests.WithLabelValues("none")
 	m.httpEvents = auto.NewCounterVec(prometheus.CounterOpts{
-		Name: "trivet_node_http_exceptions_total", Help: "Connections that filters could not see and requests that the node answered itself, by kind.",
+		Name: "trivet_node_http_exceptions_total",
+		Help: "Connections that filters could not see and requests that the node answered itself, by kind.",
 	}, []string{"kind"})
 	for _, e := range []httproute.Event{
 		httproute.PassedTLS, httproute.PassedOther, httproute.PassedLong, httproute.PassedSlow,

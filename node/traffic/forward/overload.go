@@ -38,7 +38,10 @@ var (
 )
 
 // KeepsPanicking is the warning for a pod whose connections keep hitting a bug.
-var KeepsPanicking = Warning{"connections keep failing with an internal error of trivet" + bypassNote, "ask an operator to run `trivet doctor`"}
+var KeepsPanicking = Warning{
+	Message: "connections keep failing with an internal error of trivet" + bypassNote,
+	Hint:    "ask an operator to run `trivet doctor`",
+}
 
 // A podOverload says why and until when a pod is at a limit of its own.
 type podOverload struct {

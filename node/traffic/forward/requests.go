@@ -204,7 +204,9 @@ func (r *requestRouter) observeUnread(traffic string) {
 	rules := r.pod.Routes.rulesOf(r.port())
 	for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
 		r.pod.missed.add(rr.Target, reasonHeadLimit, false, 1)
-		r.pod.Warn(rr.Target, Warning{Message: fmt.Sprintf("port %d receives %s, which cannot be checked and go to the pod", r.dst.Port(), traffic)})
+		r.pod.Warn(rr.Target, Warning{
+			Message: fmt.Sprintf("port %d receives %s, which cannot be checked and go to the pod", r.dst.Port(), traffic),
+		})
 	}
 }
 

@@ -27,13 +27,17 @@ func (p *Pod) RecordUnreadable(r Rule, cause string) {
 	port := r.Port.Number
 	switch {
 	case first == "" && cause == usesTLS:
-		p.Warn(r.Target, Warning{Message: fmt.Sprintf("port %d also receives TLS connections, whose requests cannot be read and go to the pod", port)})
+		p.Warn(r.Target, Warning{
+			Message: fmt.Sprintf("port %d also receives TLS connections, whose requests cannot be read and go to the pod", port),
+		})
 	case first == "":
 		// A stray connection to an HTTP port hides no request.
 	case r.Catch != nil:
 		p.Warn(r.Target, Warning{Message: fmt.Sprintf("port %d %s, so its requests cannot be caught", port, first)})
 	default:
-		w := Warning{Message: fmt.Sprintf("port %d %s, so your requests cannot be told from others, and all of them go to the pod", port, first)}
+		w := Warning{
+			Message: fmt.Sprintf("port %d %s, so your requests cannot be told from others, and all of them go to the pod", port, first),
+		}
 		if r.Transport == Carrier { // Telepresence has no such flag
 			w.Hint = "start again with --all to take the traffic of all callers"
 		}

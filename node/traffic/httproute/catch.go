@@ -323,8 +323,14 @@ func (r *recording) describeLocked() *Caught {
 		return nil
 	}
 	header := &carrierv1.Caught{
-		Http2: r.http2, Ending: r.outcome.Ending, RequestComplete: !r.uploading && r.requestErr == nil,
-		Start: r.start.UnixNano(), Age: int64(time.Since(r.start)), Sent: int64(r.sent), FirstByte: int64(r.firstByte), Total: int64(r.outcome.Duration),
+		Http2:           r.http2,
+		Ending:          r.outcome.Ending,
+		RequestComplete: !r.uploading && r.requestErr == nil,
+		Start:           r.start.UnixNano(),
+		Age:             int64(time.Since(r.start)),
+		Sent:            int64(r.sent),
+		FirstByte:       int64(r.firstByte),
+		Total:           int64(r.outcome.Duration),
 	}
 	parts := r.parts
 	for i, data := range parts {

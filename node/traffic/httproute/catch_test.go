@@ -93,7 +93,8 @@ func TestCatchHTTP1(t *testing.T) {
 		caller.send(string(b))
 	}
 	app.expect(body)
-	c := f.wantCaught(complete, strings.Replace(head, "\r", "", 1), "hello", "Sum: 1\r\n\r\n", "HTTP/1.1 503 No\nTransfer-Encoding: chunked\r\n\r\n", "busy", "\r\n")
+	c := f.wantCaught(complete, strings.Replace(head, "\r", "", 1), "hello", "Sum: 1\r\n\r\n",
+		"HTTP/1.1 503 No\nTransfer-Encoding: chunked\r\n\r\n", "busy", "\r\n")
 	if !c.Header.GetRequestComplete() {
 		t.Error("the request is marked as incomplete")
 	}
@@ -303,7 +304,8 @@ func TestCatchHTTP2(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	f.wantCaught(complete, "\n:method: POST\n:path: /b?c\n:authority: a\ncontent-length: 7\ncontent-type: application/grpc\nx-catch: 1\n", "trailer", "sum: 1\n",
+	f.wantCaught(complete, "\n:method: POST\n:path: /b?c\n:authority: a\ncontent-length: 7\ncontent-type: application/grpc\nx-catch: 1\n",
+		"trailer", "sum: 1\n",
 		"\n:status: 200\n", "trailer", "grpc-status: 13\n")
 
 	ctx, cancel := context.WithCancel(t.Context())

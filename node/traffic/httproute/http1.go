@@ -129,10 +129,7 @@ func (s *serveState) serveHTTP1(ctx context.Context, early *earlyConn) {
 func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error {
 	limitHead := c.limitHead
 	for ; ; early = nil { // admit uses or closes early for the first request
-		c.input.beforeRead = limitHead
-		err := c.in.ReadRequest(&c.req)
-		c.input.beforeRead = nil
-		isSlow := c.clearHeadDeadline() && errors.Is(err, os.ErrDeadlineExceeded)
+		isSlow, err := c.readHead(limitHead)
 		unparsed := isSlow || errors.Is(err, http1.ErrTooLarge)
 		var d Decision
 		switch {
@@ -159,15 +156,28 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 		if err := c.copyRequest(ctx, b, d, recorded); err != nil {
 			return err
 		}
-		c.mu.Lock()
-		c.uploading = false
-		c.input.arrived.Store(false) // from here on, it stands for the next request
-		ended := c.ending != endNotYet
-		c.mu.Unlock()
-		if ended {
+		if c.endUpload() {
 			return nil
 		}
 	}
+}
+
+// readHead reads the head of the next request into c.req, and calls beforeRead whenever it needs more input.
+// isSlow is set if err is due to the deadline for the head.
+func (c *http1Conn) readHead(beforeRead func()) (isSlow bool, err error) {
+	c.input.beforeRead = beforeRead
+	err = c.in.ReadRequest(&c.req)
+	c.input.beforeRead = nil
+	return c.clearHeadDeadline() && errors.Is(err, os.ErrDeadlineExceeded), err
+}
+
+// endUpload records that the whole request has been forwarded, and reports whether the connection is ending.
+func (c *http1Conn) endUpload() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.uploading = false
+	c.input.arrived.Store(false) // from here on, it stands for the next request
+	return c.ending != endNotYet
 }
 
 // limitHead starts the deadline of a head that has begun but is incomplete.
@@ -438,7 +448,8 @@ func (c *http1Conn) writeError(status int, text string, ex exchange) {
 		connection = "close"
 	}
 	// The next read detects a broken connection.
-	_, _ = fmt.Fprintf(c.caller, "HTTP/1.1 %d %s\r\nCache-Control: no-store\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: %s\r\n\r\n%s",
+	_, _ = fmt.Fprintf(c.caller, "HTTP/1.1 %d %s\r\nCache-Control: no-store\r\nContent-Type: text/plain\r\n"+
+		"Content-Length: %d\r\nConnection: %s\r\n\r\n%s",
 		status, http.StatusText(status), length, connection, body)
 }
 

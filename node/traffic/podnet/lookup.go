@@ -75,7 +75,8 @@ func (n Network) LacksDomain(ctx context.Context, domain string, candidates []st
 		if dns.IsSubDomain(domain, candidate) {
 			return false // it contains the cluster's own domain
 		}
-		if resp, err := dnsutil.Exchange(ctx, n.DialContext, servers, candidate, dns.TypeA); err != nil || resp.Rcode != dns.RcodeNameError {
+		resp, err := dnsutil.Exchange(ctx, n.DialContext, servers, candidate, dns.TypeA)
+		if err != nil || resp.Rcode != dns.RcodeNameError {
 			return false
 		}
 	}

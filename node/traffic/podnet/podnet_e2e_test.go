@@ -107,8 +107,11 @@ func TestLookup(t *testing.T) {
 	dir := t.TempDir()
 	const conf = "nameserver 127.0.0.1\nsearch shop.svc.cluster.local svc.cluster.local cluster.local\noptions ndots:2\n"
 	n := Network{
-		pod:       &workload.Pod{Net: workload.Net{Path: ns.Path}},
-		hosts:     []location{{root: dir, path: "missing"}, writeFile(t, dir, "hosts", "10.1.1.1 app App.shop # db.shop\nfe80::1%eth0 app\n::ffff:10.1.1.2\tapp\n")},
+		pod: &workload.Pod{Net: workload.Net{Path: ns.Path}},
+		hosts: []location{
+			{root: dir, path: "missing"},
+			writeFile(t, dir, "hosts", "10.1.1.1 app App.shop # db.shop\nfe80::1%eth0 app\n::ffff:10.1.1.2\tapp\n"),
+		},
 		resolvers: []location{{root: dir, path: "missing"}, writeFile(t, dir, "empty", "search shop\n"), writeFile(t, dir, "resolv.conf", conf)},
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)

@@ -76,13 +76,17 @@ func describeEnvironment(c workload.Container, admission *carrierv1.AdmitPodStre
 		}
 	}
 	if len(omitted) > 0 {
-		info.Warnings = append(info.Warnings, fmt.Sprintf("variables omitted for size or invalid UTF-8: %.400q", strings.Join(omitted, ", ")))
+		info.Warnings = append(info.Warnings,
+			fmt.Sprintf("variables omitted for size or invalid UTF-8: %.400q", strings.Join(omitted, ", ")))
 	}
 	return info
 }
 
 func isWithheld(name string, admission *carrierv1.AdmitPodStreamResponse) bool {
-	return slices.Contains(admission.GetExcludedVariables(), name) || slices.ContainsFunc(admission.GetWithheldVariables(), func(pattern string) bool {
+	if slices.Contains(admission.GetExcludedVariables(), name) {
+		return true
+	}
+	return slices.ContainsFunc(admission.GetWithheldVariables(), func(pattern string) bool {
 		ok, err := path.Match(pattern, strings.ReplaceAll(name, "/", "_")) // as on the servers
 		return ok || err != nil
 	})

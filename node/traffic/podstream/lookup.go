@@ -64,12 +64,7 @@ func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.
 	}
 	// Elsewhere the pod may share the node's files, which do not describe the cluster.
 	usePod := pod.Kubernetes || req.GetLookup().GetExternal()
-	var ips []netip.Addr
-	for _, text := range admission.GetAddresses() {
-		if ip, err := netip.ParseAddr(text); err == nil {
-			ips = append(ips, ip)
-		}
-	}
+	ips := parseAddresses(admission.GetAddresses())
 	if len(ips) == 0 && usePod {
 		ips, err = network.LookupHosts(ctx, name)
 		if err != nil {
@@ -82,27 +77,12 @@ func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.
 	if !usePod {
 		return dnsutil.NameError(), nil
 	}
-	servers := network.ReadResolvConf(ctx).Servers
-	for _, candidate := range admission.GetNames() {
-		resp, err := dnsutil.Exchange(ctx, network.DialContext, servers, candidate, qtype)
-		if _, unanswered := errors.AsType[net.Error](err); unanswered && pod.Kubernetes {
-			return nil, errs.Errorf(codes.Unavailable, "the cluster's DNS does not answer pod %s at %s", pod.Name, strings.Join(servers, ", ")).
-				WithHint("IP addresses still work; an administrator can check the DNS pods with: kubectl -n kube-system get pods -l k8s-app=kube-dns")
-		}
-		if err != nil {
-			return nil, errs.Errorf(codes.Unavailable, "look up %s in pod %s: %w", candidate, pod.Name, err)
-		}
-		// The name of a namespace exists without records, and must not end the search.
-		noAddresses := resp.Rcode == dns.RcodeNameError ||
-			(len(resp.Answer) == 0 && !hasAddresses(ctx, network, servers, candidate, qtype))
-		if noAddresses {
-			continue
-		}
-		for _, rr := range resp.Answer {
-			if strings.EqualFold(rr.Header().Name, candidate) {
-				rr.Header().Name = name
-			}
-		}
+	q := question{pod: pod, network: network, name: name, qtype: qtype}
+	resp, err := q.search(ctx, admission.GetNames())
+	if err != nil {
+		return nil, err
+	}
+	if resp != nil {
 		return s.removeHidden(ctx, st, resp.Answer)
 	}
 	if err := ctx.Err(); err != nil {
@@ -110,9 +90,63 @@ func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.
 	}
 	msg := dnsutil.NameError()
 	if domain := dnsutil.TopLevel(name); !req.GetLookup().GetExternal() && s.isOutside(ctx, st, network, domain) {
-		msg.Ns = []dns.RR{&dns.SOA{Hdr: dns.RR_Header{Name: domain, Rrtype: dns.TypeSOA, Class: dns.ClassINET, Ttl: outsideTTL}, Ns: ".", Mbox: "."}}
+		header := dns.RR_Header{Name: domain, Rrtype: dns.TypeSOA, Class: dns.ClassINET, Ttl: outsideTTL}
+		msg.Ns = []dns.RR{&dns.SOA{Hdr: header, Ns: ".", Mbox: "."}}
 	}
 	return msg, nil
+}
+
+// parseAddresses returns the valid IP addresses among texts.
+func parseAddresses(texts []string) (ips []netip.Addr) {
+	for _, text := range texts {
+		if ip, err := netip.ParseAddr(text); err == nil {
+			ips = append(ips, ip)
+		}
+	}
+	return ips
+}
+
+// A question is a lookup that goes to the name servers of a pod.
+type question struct {
+	pod     *workload.Pod
+	network podnet.Network
+	name    string
+	qtype   uint16
+}
+
+// search returns the response for the first candidate that exists, or nil. Its records have the name that
+// was asked for in place of the candidate.
+func (q question) search(ctx context.Context, candidates []string) (*dns.Msg, error) {
+	servers := q.network.ReadResolvConf(ctx).Servers
+	for _, candidate := range candidates {
+		resp, err := dnsutil.Exchange(ctx, q.network.DialContext, servers, candidate, q.qtype)
+		if _, unanswered := errors.AsType[net.Error](err); unanswered && q.pod.Kubernetes {
+			addresses := strings.Join(servers, ", ")
+			return nil, errs.Errorf(codes.Unavailable, "the cluster's DNS does not answer pod %s at %s", q.pod.Name, addresses).
+				WithHint("IP addresses still work; an administrator can check the DNS pods with: " +
+					"kubectl -n kube-system get pods -l k8s-app=kube-dns")
+		}
+		if err != nil {
+			return nil, errs.Errorf(codes.Unavailable, "look up %s in pod %s: %w", candidate, q.pod.Name, err)
+		}
+		// The name of a namespace exists without records, and must not end the search.
+		noAddresses := resp.Rcode == dns.RcodeNameError ||
+			(len(resp.Answer) == 0 && !hasAddresses(ctx, q.network, servers, candidate, q.qtype))
+		if noAddresses {
+			continue
+		}
+		renameRecords(resp.Answer, candidate, q.name)
+		return resp, nil
+	}
+	return nil, nil
+}
+
+func renameRecords(records []dns.RR, from, to string) {
+	for _, rr := range records {
+		if strings.EqualFold(rr.Header().Name, from) {
+			rr.Header().Name = to
+		}
+	}
 }
 
 // isOutside reports whether the user can resolve no name of a top-level domain in the

@@ -58,21 +58,11 @@ func (s *Server) dialFromPod(ctx context.Context, r podRequest, req *carrierv1.P
 	if req.GetUdp() {
 		network = "udp"
 	} else if to.Addr().IsLoopback() {
-		t, err := resolveTarget(r.pod, strconv.Itoa(int(to.Port())))
-		if err != nil {
-			return nil, err
-		}
-		defer t.close()
-		if req.GetBypassIntercepts() {
-			t.bypass, err = s.cfg.Bypass(ctx, r.pod.UID)
-			if err != nil {
-				return nil, err
-			}
-		}
-		return t.dial(ctx)
+		return s.dialLoopback(ctx, r.pod, to.Port(), req)
 	}
 	if r.admission.GetDestination().GetNamespace() == "" && !hasOwnNetwork(r.pod) {
-		return nil, errs.New(codes.PermissionDenied, reasonBadPort, "pod %s uses the host network, from which only pods and Services may be reached", r.pod.Name)
+		return nil, errs.New(codes.PermissionDenied, reasonBadPort,
+			"pod %s uses the host network, from which only pods and Services may be reached", r.pod.Name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -91,6 +81,22 @@ func (s *Server) dialFromPod(ctx context.Context, r podRequest, req *carrierv1.P
 		err = syscall.ETIMEDOUT
 	}
 	return nil, errs.New(codes.Unavailable, tunnel.ReasonRejected, "connect to %s from pod %s: %w", to, r.pod.Name, err)
+}
+
+// dialLoopback connects to a TCP port of the pod itself.
+func (s *Server) dialLoopback(ctx context.Context, pod *workload.Pod, port uint16, req *carrierv1.PodDial) (net.Conn, error) {
+	t, err := resolveTarget(pod, strconv.Itoa(int(port)))
+	if err != nil {
+		return nil, err
+	}
+	defer t.close()
+	if req.GetBypassIntercepts() {
+		t.bypass, err = s.cfg.Bypass(ctx, pod.UID)
+		if err != nil {
+			return nil, err
+		}
+	}
+	return t.dial(ctx)
 }
 
 // findProxy returns the address on which this node's proxy backend serves a TCP port of a

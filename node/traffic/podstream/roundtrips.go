@@ -35,7 +35,8 @@ func serveRoundTrips(ctx context.Context, r podRequest) error {
 	defer ns.Close()
 	var fd int
 	err = ns.Do(func() (err error) {
-		fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, int(bits.ReverseBytes16(unix.ETH_P_ALL)))
+		const kind = unix.SOCK_DGRAM | unix.SOCK_NONBLOCK | unix.SOCK_CLOEXEC
+		fd, err = unix.Socket(unix.AF_PACKET, kind, int(bits.ReverseBytes16(unix.ETH_P_ALL)))
 		return err
 	})
 	if err != nil {

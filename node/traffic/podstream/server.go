@@ -190,7 +190,8 @@ func (s *Server) newPodGoneError() error {
 
 // authorize returns the pod that req lets client connect to.
 func (s *Server) authorize(req *carrierv1.PodPort, client pki.ID) (*workload.Pod, error) {
-	return s.findPod(req.GetGrant(), client, "port "+req.GetPort(), func(g ticket.PodGrant) bool { return slices.Contains(g.Ports, req.GetPort()) })
+	allowsPort := func(g ticket.PodGrant) bool { return slices.Contains(g.Ports, req.GetPort()) }
+	return s.findPod(req.GetGrant(), client, "port "+req.GetPort(), allowsPort)
 }
 
 // findPod returns the pod of a grant that is valid for client and permits the named use.

@@ -50,7 +50,9 @@ func serveSidecarPorts(ctx context.Context, r podRequest, req *carrierv1.PodCont
 		}
 		for p := range ports {
 			if !taken[p] {
-				info.SidecarPorts = append(info.SidecarPorts, &carrierv1.SidecarPort{Container: c.Name, Network: p.network, Number: uint32(p.number)})
+				info.SidecarPorts = append(info.SidecarPorts, &carrierv1.SidecarPort{
+					Container: c.Name, Network: p.network, Number: uint32(p.number),
+				})
 			}
 		}
 		maps.Copy(taken, ports)

@@ -29,7 +29,8 @@ type podRequest struct {
 func (s *Server) servePod(ctx context.Context, st *carrier.Stream) error {
 	req := st.Request().GetPod()
 	verb := carrier.VerbOf(req)
-	pod, err := s.findPod(req.GetGrant(), st.Peer().ID, "the permission "+verb, func(g ticket.PodGrant) bool { return verb == "" || slices.Contains(g.Verbs, verb) })
+	allowsVerb := func(g ticket.PodGrant) bool { return verb == "" || slices.Contains(g.Verbs, verb) }
+	pod, err := s.findPod(req.GetGrant(), st.Peer().ID, "the permission "+verb, allowsVerb)
 	if err != nil {
 		return err
 	}

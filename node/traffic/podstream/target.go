@@ -68,7 +68,8 @@ func resolveTarget(pod *workload.Pod, name string) (*target, error) {
 			ips = port.HostAddrs()
 		}
 	default:
-		return nil, errs.New(codes.FailedPrecondition, reasonBadPort, "pod %s uses the host network, where port %s may belong to the node", pod.Name, name)
+		return nil, errs.New(codes.FailedPrecondition, reasonBadPort,
+			"pod %s uses the host network, where port %s may belong to the node", pod.Name, name)
 	}
 	for _, ip := range ips {
 		t.addrs = append(t.addrs, netip.AddrPortFrom(ip, port.Number))

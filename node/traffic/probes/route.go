@@ -80,13 +80,14 @@ func (g *Guard) RouteTLS(src, dst netip.AddrPort) *Route {
 		return nil
 	}
 	if s.transparentTLS {
-		return &Route{s.answered, Warning{
-			fmt.Sprintf("TLS connections from inside the pod are not intercepted, because they look like the HTTPS probe of port %d", dst.Port()),
-			"to receive them, give the probe a port of its own",
+		return &Route{Answered: s.answered, Warning: Warning{
+			Message: fmt.Sprintf("TLS connections from inside the pod are not intercepted, "+
+				"because they look like the HTTPS probe of port %d", dst.Port()),
+			Hint: "to receive them, give the probe a port of its own",
 		}}
 	}
 	if (s.forwardedTLS && !g.isFromMesh(src)) || g.isExecWaiting() {
-		return &Route{s.answered, forwardedWarning("TLS connections")}
+		return &Route{Answered: s.answered, Warning: forwardedWarning("TLS connections")}
 	}
 	return nil
 }

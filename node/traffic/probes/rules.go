@@ -106,7 +106,9 @@ func guessRules(p *nodev1.Probe) (guesses []guess) {
 	switch path, port := requestPath(p.GetPath()), uint16(p.GetPort()); {
 	case mayConnect(p):
 		for _, agent := range toolAgents {
-			guesses = append(guesses, guess{rule: rule{agent: agent, duringExec: true, subject: "requests that coincide with an exec probe"}})
+			guesses = append(guesses, guess{
+				rule: rule{agent: agent, duringExec: true, subject: "requests that coincide with an exec probe"},
+			})
 		}
 		return append(append(guesses, commandPaths(p.GetCommand())...), guessPath(grpcHealthCheck, 0))
 	case overridden && agent == "":

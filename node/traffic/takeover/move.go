@@ -164,7 +164,8 @@ func (w *Watcher) moveTo(s, twin Socket, remote unix.Sockaddr, ln net.Listener) 
 	if err := cmp.Or(err,
 		twin.set(unix.TCP_TIMESTAMP, c.timestamp),
 		unix.SetsockoptTCPRepairOpt(int(twin), unix.IPPROTO_TCP, unix.TCP_REPAIR_OPTIONS, c.options),
-		unix.SetsockoptString(int(twin), unix.IPPROTO_TCP, unix.TCP_REPAIR_WINDOW, unsafe.String((*byte)(unsafe.Pointer(&c.window)), unsafe.Sizeof(c.window))),
+		unix.SetsockoptString(int(twin), unix.IPPROTO_TCP, unix.TCP_REPAIR_WINDOW,
+			unsafe.String((*byte)(unsafe.Pointer(&c.window)), unsafe.Sizeof(c.window))),
 		twin.leaveRepair(),
 	); err != nil {
 		return fmt.Errorf("restore connection: %w", err)
@@ -224,7 +225,8 @@ func (s Socket) leaveRepair() error {
 // disconnect dissolves the connection by connecting to AF_UNSPEC.
 func (s Socket) disconnect() error {
 	var unspecified unix.RawSockaddr
-	if _, _, errno := unix.Syscall(unix.SYS_CONNECT, uintptr(s), uintptr(unsafe.Pointer(&unspecified)), unsafe.Sizeof(unspecified)); errno != 0 {
+	_, _, errno := unix.Syscall(unix.SYS_CONNECT, uintptr(s), uintptr(unsafe.Pointer(&unspecified)), unsafe.Sizeof(unspecified))
+	if errno != 0 {
 		return errno
 	}
 	return nil

@@ -119,7 +119,8 @@ func (s Socket) GoAway(last *Progress) error {
 
 // getOption calls getsockopt and returns the resulting length.
 func getOption(s Socket, level, name int, value unsafe.Pointer, size uint32) (uint32, error) {
-	_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(s), uintptr(level), uintptr(name), uintptr(value), uintptr(unsafe.Pointer(&size)), 0)
+	_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT,
+		uintptr(s), uintptr(level), uintptr(name), uintptr(value), uintptr(unsafe.Pointer(&size)), 0)
 	if errno != 0 {
 		return 0, errno
 	}

@@ -59,7 +59,8 @@ func newAdmitter(pool *serverpool.Pool, leases *lease.Table, pod string) *admitt
 func (a *admitter) Admit(ctx context.Context, req *nodev1.AdmitClientRequest) (*nodev1.AdmitClientResponse, error) {
 	session := req.GetSessionId()
 	if session == "" || len(session) > upstream.MaxSessionID {
-		return nil, errs.New(codes.NotFound, "SESSION_NOT_FOUND", "session %.64q not found", session).WithHint("send the session that ArriveAsClient returned")
+		return nil, errs.New(codes.NotFound, "SESSION_NOT_FOUND", "session %.64q not found", session).
+			WithHint("send the session that ArriveAsClient returned")
 	}
 	// Waiting comes first, so that most of a new client's burst finds its session admitted.
 	if err := a.checks.Acquire(ctx, 1); err != nil {

@@ -88,7 +88,8 @@ func (o *dialTable) addStream(client string) (*dialStream, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.count >= maxStreams || len(o.streams[client]) >= maxPerClient {
-		return nil, errs.Errorf(codes.ResourceExhausted, "too many dial streams: %d on this agent, %d for this client", o.count, len(o.streams[client])).
+		return nil, errs.Errorf(codes.ResourceExhausted,
+			"too many dial streams: %d on this agent, %d for this client", o.count, len(o.streams[client])).
 			WithHint("close unused streams").WithRetry(time.Second)
 	}
 	if o.streams == nil {
@@ -148,7 +149,8 @@ func (o *dialTable) addRequest(key dialKey, req *manager.DialRequest) (*dialStre
 		return nil, nil, errs.Errorf(codes.AlreadyExists, "dial for connection %s is already in progress", key.id)
 	}
 	s := list[len(list)-1]
-	a := pendingDial{results: make(chan dialResult, 1), expires: now.Add(clampTimeout(req.GetRoundtripLatency()) + clampTimeout(req.GetDialTimeout()) + lateTunnelGrace)}
+	timeout := clampTimeout(req.GetRoundtripLatency()) + clampTimeout(req.GetDialTimeout()) + lateTunnelGrace
+	a := pendingDial{results: make(chan dialResult, 1), expires: now.Add(timeout)}
 	if o.pending == nil {
 		o.pending = make(map[dialKey]pendingDial)
 	}

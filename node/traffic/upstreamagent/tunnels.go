@@ -122,7 +122,9 @@ func (p *Pod) connectNearClient(
 }
 
 // connect is [upstream.Connect] on the connection that server has for bulk data.
-func connect(ctx, handshake context.Context, server *serverpool.Conn, info upstream.StreamInfo, client string) (*upstream.ClientStream, error) {
+func connect(
+	ctx, handshake context.Context, server *serverpool.Conn, info upstream.StreamInfo, client string,
+) (*upstream.ClientStream, error) {
 	conn, err := server.Data()
 	if err != nil {
 		return nil, err

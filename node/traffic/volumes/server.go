@@ -72,7 +72,8 @@ func (s *Server) Start(ctx context.Context, conn io.ReadWriteCloser, e Export) (
 		defer s.sessions.release(e.Pod)
 		defer panics.Recover(nil)
 		handlers := sftp.Handlers{FileGet: h, FilePut: h, FileCmd: h, FileList: h}
-		_ = sftp.NewRequestServer(newSerialConn(ctx, conn), handlers, sftp.WithRSMaxTxPacket(maxRead)).Serve() // fails only because of the peer
+		server := sftp.NewRequestServer(newSerialConn(ctx, conn), handlers, sftp.WithRSMaxTxPacket(maxRead))
+		_ = server.Serve() // fails only because of the peer
 	}()
 	return closed, nil
 }

@@ -243,6 +243,22 @@ func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 		return 0, err
 	}
 	defer r.close()
+	n, err = h.readEntries(r, out)
+	if err != nil {
+		return 0, err
+	}
+	// An exiting container loses its mounts, which must not look like deleted files.
+	dir, err := resolveIn(h.container, h.name)
+	if err != nil {
+		return 0, err
+	}
+	dir.close()
+	return n, nil
+}
+
+// readEntries fills out with the next entries that are shown. If it finds none within half of requestTimeout,
+// it returns 0.
+func (h *handle) readEntries(r tree, out []fs.FileInfo) (n int, err error) {
 	for start := time.Now(); n == 0 && time.Since(start) < requestTimeout/2; {
 		entries, err := h.file.ReadDir(len(out))
 		if err != nil {
@@ -261,12 +277,6 @@ func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 			}
 		}
 	}
-	// An exiting container loses its mounts, which must not look like deleted files.
-	dir, err := resolveIn(h.container, h.name)
-	if err != nil {
-		return 0, err
-	}
-	dir.close()
 	return n, nil
 }
 
