@@ -28,9 +28,12 @@ func FuzzParse(f *testing.F) {
       ports:
       - {name: http, port: 8080}
 `))
-	f.Add([]byte(`{"workloads":[{"namespace":"a","name":"b","pods":[{"name":"c","ip":"::1","hostNetwork":true,"containers":[{"name":"d","ports":[{"port":1,"protocol":"UDP"}]}]}]}]}`))
-	f.Add([]byte(`workloads: [{namespace: a, name: b, pods: [{name: c, ip: 1.2.3.4, containers: [{name: d, ports: [{port: 80, listen: "127.0.0.1:80", app: "127.0.0.1:81"}]}]}]}]`))
-	f.Add([]byte(`workloads: [{namespace: a, name: b, pods: [{name: c, ip: 1.2.3.4, containers: [{name: d, ports: [{port: 80, listen: "127.0.0.1:80", app: "[::ffff:127.0.0.1]:80"}]}]}]}]`))
+	f.Add([]byte(`{"workloads":[{"namespace":"a","name":"b","pods":[{"name":"c","ip":"::1","hostNetwork":true,` +
+		`"containers":[{"name":"d","ports":[{"port":1,"protocol":"UDP"}]}]}]}]}`))
+	f.Add([]byte(`workloads: [{namespace: a, name: b, pods: [{name: c, ip: 1.2.3.4, ` +
+		`containers: [{name: d, ports: [{port: 80, listen: "127.0.0.1:80", app: "127.0.0.1:81"}]}]}]}]`))
+	f.Add([]byte(`workloads: [{namespace: a, name: b, pods: [{name: c, ip: 1.2.3.4, ` +
+		`containers: [{name: d, ports: [{port: 80, listen: "127.0.0.1:80", app: "[::ffff:127.0.0.1]:80"}]}]}]}]`))
 	f.Add([]byte("workloads: []"))
 	f.Add([]byte("a: &a [*a]"))
 	f.Fuzz(func(t *testing.T, data []byte) {

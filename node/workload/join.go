@@ -92,10 +92,7 @@ func (j *Joined) merge(sets []*Set) *Set {
 			for _, p := range w.Pods {
 				if seen[p.UID] {
 					duplicates[p.UID] = true
-					if !j.duplicates[p.UID] {
-						j.logger.Warn("pod reported by several sources; using the first",
-							"pod", p.Namespace+"/"+p.Name, "uid", p.UID)
-					}
+					j.warnDuplicate(p)
 					continue
 				}
 				seen[p.UID] = true
@@ -104,13 +101,26 @@ func (j *Joined) merge(sets []*Set) *Set {
 		}
 	}
 	j.duplicates = duplicates
+	return NewSet(listWithPods(byName))
+}
+
+// warnDuplicate logs that several sources report p, unless the previous merge found so too.
+func (j *Joined) warnDuplicate(p *Pod) {
+	if !j.duplicates[p.UID] {
+		j.logger.Warn("pod reported by several sources; using the first",
+			"pod", p.Namespace+"/"+p.Name, "uid", p.UID)
+	}
+}
+
+// listWithPods returns the workloads that have pods, in no particular order.
+func listWithPods(byName map[[2]string]*Workload) []*Workload {
 	var out []*Workload
 	for _, w := range byName {
 		if len(w.Pods) > 0 {
 			out = append(out, w)
 		}
 	}
-	return NewSet(out)
+	return out
 }
 
 // sortSet sorts workloads by namespace and name, pods by name.

@@ -62,16 +62,8 @@ func (s *Set) refresh() *Set {
 		next := *w
 		next.Pods = slices.Clone(w.Pods)
 		for j, p := range w.Pods {
-			pod := *p
-			// A pod stays stopped if another process gets the same ID.
-			pod.Stopped = p.Stopped || slices.ContainsFunc(p.Containers, Container.hasEnded)
-			if p.Net.Path != "" {
-				if id, err := netns.Identify(p.Net.Path); err == nil {
-					pod.Net.ID = id
-				}
-			}
-			if pod.Net != p.Net || pod.Stopped != p.Stopped {
-				next.Pods[j], changed = &pod, true
+			if pod := p.refresh(); pod != p {
+				next.Pods[j], changed = pod, true
 			}
 		}
 		out[i] = &next
@@ -80,4 +72,20 @@ func (s *Set) refresh() *Set {
 		return s
 	}
 	return NewSet(out)
+}
+
+// refresh is like [Set.refresh] for one pod. It never modifies p.
+func (p *Pod) refresh() *Pod {
+	pod := *p
+	// A pod stays stopped if another process gets the same ID.
+	pod.Stopped = p.Stopped || slices.ContainsFunc(p.Containers, Container.hasEnded)
+	if p.Net.Path != "" {
+		if id, err := netns.Identify(p.Net.Path); err == nil {
+			pod.Net.ID = id
+		}
+	}
+	if pod.Net == p.Net && pod.Stopped == p.Stopped {
+		return p
+	}
+	return &pod
 }

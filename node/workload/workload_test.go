@@ -165,12 +165,26 @@ func TestParseErrors(t *testing.T) {
 			strings.Replace(port("{port: 1}"), "netns: /x, ", "", 1),
 			"ports[0]: the pod has no netns, pid or hostNetwork, so the port needs listen and app",
 		},
-		"port twice":      {port("{port: 1}, {port: 1, protocol: tcp}"), `ports[1].port: port "1/TCP" is already defined`},
-		"variable":        {"workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c, env: {a=b: c}}]}]}]", `env: "a=b" is not a valid variable name`},
-		"unknown key":     {pod("netnss: y"), `workloads[0].pods[0].netnss: unknown key; did you mean "netns"?`},
-		"workload twice":  {"workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}, {namespace: a, name: w, pods: [{name: q, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}]", `workloads[1]: workload "a/w" is already defined at workloads[0]`},
-		"uid twice":       {"workloads: [{namespace: a, name: w, pods: [{name: p, uid: u, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}, {name: q, uid: u, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}]", `pods[1].uid: uid "u" is already defined`},
-		"container twice": {"workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c}, {name: c}]}]}]", `containers[1].name: container "c" is already defined`},
+		"port twice": {port("{port: 1}, {port: 1, protocol: tcp}"), `ports[1].port: port "1/TCP" is already defined`},
+		"variable": {
+			"workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c, env: {a=b: c}}]}]}]",
+			`env: "a=b" is not a valid variable name`,
+		},
+		"unknown key": {pod("netnss: y"), `workloads[0].pods[0].netnss: unknown key; did you mean "netns"?`},
+		"workload twice": {
+			"workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}, " +
+				"{namespace: a, name: w, pods: [{name: q, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}]",
+			`workloads[1]: workload "a/w" is already defined at workloads[0]`,
+		},
+		"uid twice": {
+			"workloads: [{namespace: a, name: w, pods: [{name: p, uid: u, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}, " +
+				"{name: q, uid: u, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}]",
+			`pods[1].uid: uid "u" is already defined`,
+		},
+		"container twice": {
+			"workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c}, {name: c}]}]}]",
+			`containers[1].name: container "c" is already defined`,
+		},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {

@@ -141,12 +141,7 @@ func networkRank(r *record) int {
 // addPod builds a pod from group and returns the state of its containers.
 func (a *assembler) addPod(group []*record) state {
 	owner := group[0]
-	id, named := identity{}, false
-	for _, r := range group {
-		if id, named = identifyPod(a.node, r); named {
-			break
-		}
-	}
+	id, named := identifyGroup(a.node, group)
 	if !named {
 		return stateUnnamed
 	}
@@ -197,6 +192,16 @@ func (a *assembler) addPod(group []*record) state {
 	return result
 }
 
+// identifyGroup returns the identity from the first record of group that names its pod.
+func identifyGroup(node string, group []*record) (identity, bool) {
+	for _, r := range group {
+		if id, named := identifyPod(node, r); named {
+			return id, true
+		}
+	}
+	return identity{}, false
+}
+
 // findPodDir returns the kubelet's directory for a pod. Until a container has mounted its
 // hosts file from there, it assumes the kubelet's default.
 func findPodDir(uid string, group []*record) string {
@@ -213,25 +218,7 @@ func findPodDir(uid string, group []*record) string {
 
 // addContainers adds the containers of group to pod.
 func (a *assembler) addContainers(pod *workload.Pod, group []*record) error {
-	latest := map[string]*record{}
-	for _, r := range group {
-		if r.Labels[criKind] == criSandbox {
-			continue
-		}
-		own := containerName(r)
-		name := own
-		// Kubernetes keeps a restarted container's predecessor for a while under the
-		// same name. Elsewhere, equal names are distinct containers and get a suffix.
-		before := latest[name]
-		if before != nil && !pod.Kubernetes {
-			for n := 2; latest[name] != nil; n++ {
-				name = own + "-" + strconv.Itoa(n)
-			}
-		} else if before != nil && (before.PID != 0 || compareAge(r, before) < 0) {
-			continue // prefer the one that runs, and else the newest
-		}
-		latest[name] = r
-	}
+	latest := nameContainers(pod, group)
 	taken := map[workload.Port]bool{}
 	for _, name := range slices.Sorted(maps.Keys(latest)) {
 		r := latest[name]
@@ -255,6 +242,30 @@ func (a *assembler) addContainers(pod *workload.Pod, group []*record) error {
 		a.targets[target{pod.UID, name}] = r
 	}
 	return nil
+}
+
+// nameContainers returns the records of group that stand for the containers of pod, by container name.
+func nameContainers(pod *workload.Pod, group []*record) map[string]*record {
+	latest := map[string]*record{}
+	for _, r := range group {
+		if r.Labels[criKind] == criSandbox {
+			continue
+		}
+		own := containerName(r)
+		name := own
+		// Kubernetes keeps a restarted container's predecessor for a while under the
+		// same name. Elsewhere, equal names are distinct containers and get a suffix.
+		before := latest[name]
+		if before != nil && !pod.Kubernetes {
+			for n := 2; latest[name] != nil; n++ {
+				name = own + "-" + strconv.Itoa(n)
+			}
+		} else if before != nil && (before.PID != 0 || compareAge(r, before) < 0) {
+			continue // prefer the one that runs, and else the newest
+		}
+		latest[name] = r
+	}
+	return latest
 }
 
 // claimPorts returns the ports of r that are not yet taken, and adds them to taken.

@@ -113,7 +113,8 @@ func TestAssemble(t *testing.T) {
 			map[state]int{stateServed: 1},
 		},
 		"all trivet labels": {
-			[]*record{testRecord("default", "x", 5, "trivet/workload=web", "trivet/namespace=shop", "trivet/kind=StatefulSet", "trivet/pod=web-0.a", "trivet/container=app")},
+			[]*record{testRecord("default", "x", 5, "trivet/workload=web", "trivet/namespace=shop", "trivet/kind=StatefulSet",
+				"trivet/pod=web-0.a", "trivet/container=app")},
 			[]string{"StatefulSet web.shop: web-0.a at 10.0.0.5, app 1005"},
 			map[state]int{stateServed: 1},
 		},
@@ -182,7 +183,8 @@ func TestAssemble(t *testing.T) {
 		"invalid names": {
 			[]*record{
 				testRecord("default", "a", 5, "trivet/workload=A B"), testRecord("default", "b", 6, "trivet/workload=b", "trivet/port.http=0"),
-				testRecord("default", "c", 7, "trivet/workload=c", "trivet/kind=a-b"), testRecord("default", "d", 8, "trivet/workload=d", "trivet/port.http=80/SCTP"),
+				testRecord("default", "c", 7, "trivet/workload=c", "trivet/kind=a-b"),
+				testRecord("default", "d", 8, "trivet/workload=d", "trivet/port.http=80/SCTP"),
 			},
 			nil,
 			map[state]int{stateUnusable: 4},
@@ -298,7 +300,8 @@ func TestHostNetworkCanBeAllowed(t *testing.T) {
 func TestParseCRIPorts(t *testing.T) {
 	t.Parallel()
 	got := parseCRIPorts([]byte(`{"Version":"v1","Metadata":{"ID":"c1","Config":{"annotations":{` +
-		`"io.kubernetes.container.ports":"[{\"name\":\"http\",\"containerPort\":8080,\"protocol\":\"TCP\"},{\"containerPort\":53,\"protocol\":\"UDP\"},{\"containerPort\":9,\"protocol\":\"SCTP\"}]"}}}}`))
+		`"io.kubernetes.container.ports":"[{\"name\":\"http\",\"containerPort\":8080,\"protocol\":\"TCP\"},` +
+		`{\"containerPort\":53,\"protocol\":\"UDP\"},{\"containerPort\":9,\"protocol\":\"SCTP\"}]"}}}}`))
 	want := []workload.Port{httpPort(8080), {Number: 53, Protocol: workload.UDP}}
 	if diff := cmp.Diff(want, got, cmp.Comparer(func(a, b workload.Port) bool { return a == b })); diff != "" {
 		t.Errorf("ports (-want +got):\n%s", diff)

@@ -124,14 +124,7 @@ func findShim(pid int) (shim, error) {
 		if err != nil {
 			return shim{}, err
 		}
-		if len(args) > 0 && strings.HasPrefix(filepath.Base(args[0]), "conmon") {
-			return shim{pid: 1, otherRuntime: "CRI-O"}, nil
-		}
-		if i := slices.Index(args, "-address"); i > 0 && i+1 < len(args) && slices.Contains(args, "-namespace") {
-			s := shim{pid: pid, socket: args[i+1]}
-			if slices.Contains(args, dockerNamespace) {
-				s.otherRuntime = "Docker"
-			}
+		if s, ok := parseShim(pid, args); ok {
 			return s, nil
 		}
 		pid, err = readParent(pid)
@@ -140,6 +133,21 @@ func findShim(pid int) (shim, error) {
 		}
 	}
 	return shim{pid: 1}, nil
+}
+
+// parseShim reports whether args, the command line of the process pid, is that of a shim.
+func parseShim(pid int, args []string) (shim, bool) {
+	if len(args) > 0 && strings.HasPrefix(filepath.Base(args[0]), "conmon") {
+		return shim{pid: 1, otherRuntime: "CRI-O"}, true
+	}
+	if i := slices.Index(args, "-address"); i > 0 && i+1 < len(args) && slices.Contains(args, "-namespace") {
+		s := shim{pid: pid, socket: args[i+1]}
+		if slices.Contains(args, dockerNamespace) {
+			s.otherRuntime = "Docker"
+		}
+		return s, true
+	}
+	return shim{}, false
 }
 
 // CheckOwnPod returns an error unless the daemon behind c runs the Kubernetes pod with the

@@ -17,6 +17,7 @@ import (
 	_ "github.com/containerd/containerd/api/events" // for typeurl
 	containersapi "github.com/containerd/containerd/api/services/containers/v1"
 	"github.com/containerd/containerd/v2/client"
+	"github.com/containerd/containerd/v2/core/events"
 	"github.com/containerd/containerd/v2/pkg/namespaces"
 	"github.com/containerd/typeurl/v2"
 	"golang.org/x/sync/errgroup"
@@ -120,15 +121,11 @@ func (s *store) watchEvents() {
 		case <-failed:
 			return
 		case e := <-envelopes:
-			if e == nil || e.Event == nil || !slices.Contains(s.Namespaces, e.Namespace) {
+			k, ok := s.parseEvent(e)
+			if !ok {
 				continue
 			}
-			decoded, _ := typeurl.UnmarshalAny(e.Event)
-			event, ok := decoded.(interface{ GetID() string })
-			if !ok {
-				continue // a new kind of event
-			}
-			r, err := s.read(ctx, key{e.Namespace, event.GetID()})
+			r, err := s.read(ctx, k)
 			if err != nil {
 				return // the next list includes this change
 			}
@@ -138,6 +135,19 @@ func (s *store) watchEvents() {
 			}
 		}
 	}
+}
+
+// parseEvent returns the container that e is about, if that is in a watched namespace. e may be nil.
+func (s *store) parseEvent(e *events.Envelope) (key, bool) {
+	if e == nil || e.Event == nil || !slices.Contains(s.Namespaces, e.Namespace) {
+		return key{}, false
+	}
+	decoded, _ := typeurl.UnmarshalAny(e.Event)
+	event, ok := decoded.(interface{ GetID() string })
+	if !ok {
+		return key{}, false // a new kind of event
+	}
+	return key{e.Namespace, event.GetID()}, true
 }
 
 func (s *store) notifyChange() {
