@@ -129,8 +129,7 @@ func (c *child) watch(served <-chan error) (reason string, err error) {
 	policy := c.slot.spec.Policy
 	tick := time.NewTicker(policy.HeartbeatTimeout / checksPerTimeout)
 	defer tick.Stop()
-	wasAlive, warned, thawed, lastCheck := false, false, false, time.Now()
-	var silent silence
+	check := heartbeatCheck{child: c, tick: tick, timeout: policy.HeartbeatTimeout, startTimeout: policy.StartTimeout, last: time.Now()}
 	for {
 		select {
 		case err := <-c.exit:
@@ -148,36 +147,59 @@ func (c *child) watch(served <-chan error) (reason string, err error) {
 			}
 		case <-tick.C:
 		}
-		gap := time.Since(lastCheck)
-		lastCheck = time.Now()
-		// Start to observe before the timeout, so that a hung process is killed on time.
-		if c.hasBeatWithin(policy.HeartbeatTimeout / 4) {
-			silent, warned = silence{}, false
-			tick.Reset(policy.HeartbeatTimeout / 4)
-		} else {
-			tick.Reset(policy.HeartbeatTimeout / checksPerTimeout)
-			silent.observe(readSchedule(c.proc.Pid))
-		}
-		switch {
-		case c.isAlive():
-			if thawed {
-				_ = c.proc.Signal(syscall.SIGHUP) // it inspects its containers and pauses them again
-			}
-			wasAlive, thawed = true, false
-		case gap > policy.HeartbeatTimeout/2:
-			// Skip the check if the supervisor was paused: the heartbeat would look stale.
-		case !wasAlive && time.Since(c.started) < policy.StartTimeout:
-			// Until its first heartbeat, a child has the longer start timeout.
-		case silent.isHung(policy.HeartbeatTimeout):
+		if check.findHang() {
 			return restartHang, c.killAndWait(errors.New("heartbeat timeout"))
-		default:
-			if !warned {
-				c.slot.logger.Warn("child process has missed its heartbeat while it waits for a CPU or a disk; keeping it", "pid", c.proc.Pid)
-			}
-			warned = true
-			thawed = c.thawContainers() || thawed
 		}
 	}
+}
+
+// A heartbeatCheck is the state of the periodic check of a child's heartbeat.
+type heartbeatCheck struct {
+	child                 *child
+	tick                  *time.Ticker
+	timeout, startTimeout time.Duration
+
+	last   time.Time // of the previous check
+	silent silence
+	// wasAlive is set from the first heartbeat, and warned once the current silence has been logged.
+	wasAlive, warned bool
+	// thawed is set if the child's paused containers have been resumed since it was last alive.
+	thawed bool
+}
+
+// findHang runs one check and schedules the next. It reports whether the child must be killed.
+func (h *heartbeatCheck) findHang() bool {
+	c := h.child
+	gap := time.Since(h.last)
+	h.last = time.Now()
+	// Start to observe before the timeout, so that a hung process is killed on time.
+	if c.hasBeatWithin(h.timeout / 4) {
+		h.silent, h.warned = silence{}, false
+		h.tick.Reset(h.timeout / 4)
+	} else {
+		h.tick.Reset(h.timeout / checksPerTimeout)
+		h.silent.observe(readSchedule(c.proc.Pid))
+	}
+	switch {
+	case c.isAlive():
+		if h.thawed {
+			_ = c.proc.Signal(syscall.SIGHUP) // it inspects its containers and pauses them again
+		}
+		h.wasAlive, h.thawed = true, false
+	case gap > h.timeout/2:
+		// Skip the check if the supervisor was paused: the heartbeat would look stale.
+	case !h.wasAlive && time.Since(c.started) < h.startTimeout:
+		// Until its first heartbeat, a child has the longer start timeout.
+	case h.silent.isHung(h.timeout):
+		return true
+	default:
+		if !h.warned {
+			c.slot.logger.Warn("child process has missed its heartbeat while it waits for a CPU or a disk; keeping it", "pid", c.proc.Pid)
+		}
+		h.warned = true
+		h.thawed = c.thawContainers() || h.thawed
+	}
+	return false
 }
 
 // thawContainers lets paused applications serve the connections that the kernel gives them

@@ -3,6 +3,7 @@
 package supervisor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,59 +109,56 @@ func (p *podSet) attachInside(ctx context.Context, r ipc.AttachRequest) ([]*os.F
 
 // attachListeners opens the listeners at addrs and closes the attachment's other listeners. It
 // requires p.mu.
-func (p *podSet) attachListeners(uid string, addrs []string, listen func(string) (*net.TCPListener, error)) (files []*os.File, err error) {
+func (p *podSet) attachListeners(uid string, addrs []string, listen func(string) (*net.TCPListener, error)) ([]*os.File, error) {
 	if len(addrs) > ipc.MaxFiles {
 		return nil, fmt.Errorf("pod has %d listen addresses; the limit is %d", len(addrs), ipc.MaxFiles)
 	}
-	old := p.byUID[uid]
-	if old != nil && old.listeners == nil {
+	var old map[string]*net.TCPListener
+	if attached := p.byUID[uid]; attached != nil && attached.listeners == nil {
 		// The pod is attached with another backend.
 		if err := p.detachLocked(uid); err != nil {
 			return nil, err
 		}
-		old = nil
+	} else if attached != nil {
+		old = attached.listeners
 	}
 	next := map[string]*net.TCPListener{}
-	defer func() {
-		if err == nil {
-			return
-		}
-		// Undo only this call: the pod keeps the listeners that it had.
-		for addr, ln := range next {
-			if old == nil || old.listeners[addr] != ln {
-				ln.Close()
-			}
-		}
+	var files []*os.File
+	// Undo only this call: the pod keeps the listeners that it had.
+	undo := func() {
+		closeListenersExcept(next, old)
 		sockutil.CloseFiles(files)
-		files = nil
-	}()
+	}
 	for _, addr := range addrs {
-		ln := next[addr]
-		if ln == nil && old != nil {
-			// Reusing the listener keeps the connections in its backlog.
-			ln = old.listeners[addr]
-		}
+		// Reusing the listener keeps the connections in its backlog.
+		ln := cmp.Or(next[addr], old[addr])
 		if ln == nil {
+			var err error
 			if ln, err = listen(addr); err != nil {
-				return files, err
+				undo()
+				return nil, err
 			}
 		}
 		next[addr] = ln
 		f, err := ln.File()
 		if err != nil {
-			return files, fmt.Errorf("duplicate listener %s: %w", addr, err)
+			undo()
+			return nil, fmt.Errorf("duplicate listener %s: %w", addr, err)
 		}
 		files = append(files, f)
 	}
-	if old != nil {
-		for addr, ln := range old.listeners {
-			if next[addr] == nil {
-				ln.Close()
-			}
-		}
-	}
+	closeListenersExcept(old, next)
 	p.byUID[uid] = &pod{listeners: next}
 	return files, nil
+}
+
+// closeListenersExcept closes the listeners that are not in keep. Both maps are by address.
+func closeListenersExcept(listeners, keep map[string]*net.TCPListener) {
+	for addr, ln := range listeners {
+		if keep[addr] != ln {
+			ln.Close()
+		}
+	}
 }
 
 func listen(addr string) (*net.TCPListener, error) {
