@@ -40,6 +40,8 @@ const DefaultDrainTimeout = time.Hour
 
 // Config is the node's configuration file. Relative paths are resolved against the
 // file's directory.
+//
+//nolint:lll // a struct tag cannot be split
 type Config struct {
 	Name           string                 `json:"name" doc:"Node name. Required; it must match the certificate."`
 	Labels         map[string]string      `json:"labels,omitempty" doc:"Labels that the node selectors of modules match."`
@@ -76,6 +78,8 @@ type Config struct {
 }
 
 // Upstream enables unauthenticated listeners for upstream Telepresence clients.
+//
+//nolint:lll // a struct tag cannot be split
 type Upstream struct {
 	AgentPort  uint16   `json:"agentPort,omitempty" doc:"Port of the agent service in pods that have an agent and their own network namespace. 0 disables it."`
 	Namespaces []string `json:"namespaces,omitempty" doc:"If not empty, restricts the agent service to pods in these namespaces."`
@@ -110,20 +114,9 @@ func LoadConfig(path string) (*Config, error) {
 		return nil, err
 	}
 	if c.Containerd != nil {
-		if c.ownPod() != "" {
-			if err := containerd.CheckRuntime(os.Getpid()); err != nil {
-				return nil, err
-			}
+		if err := c.locateContainerd(); err != nil {
+			return nil, err
 		}
-		// The socket's path differs between Docker Engine, Docker Desktop and other runtimes.
-		useOwnRuntime := c.Containerd.Address == "" && containerd.HasStarted(os.Getpid())
-		if c.ownPod() != "" || useOwnRuntime {
-			c.Containerd.Address, err = containerd.LocateFromContainer(os.Getpid(), c.Containerd.Address)
-			if err != nil {
-				return nil, err
-			}
-		}
-		c.Containerd.SetDefaults()
 	}
 	dir, err := filepath.Abs(filepath.Dir(path))
 	if err != nil {
@@ -138,6 +131,25 @@ func LoadConfig(path string) (*Config, error) {
 		return nil, errs.Errorf(codes.InvalidArgument, "%s: %w", path, err).WithHint("%s", errs.From(err).Hint)
 	}
 	return c, nil
+}
+
+// locateContainerd completes c.Containerd. A node in a container finds the socket through its own runtime.
+func (c *Config) locateContainerd() (err error) {
+	if c.ownPod() != "" {
+		if err := containerd.CheckRuntime(os.Getpid()); err != nil {
+			return err
+		}
+	}
+	// The socket's path differs between Docker Engine, Docker Desktop and other runtimes.
+	useOwnRuntime := c.Containerd.Address == "" && containerd.HasStarted(os.Getpid())
+	if c.ownPod() != "" || useOwnRuntime {
+		c.Containerd.Address, err = containerd.LocateFromContainer(os.Getpid(), c.Containerd.Address)
+		if err != nil {
+			return err
+		}
+	}
+	c.Containerd.SetDefaults()
+	return nil
 }
 
 // ownPod returns the UID of the Kubernetes pod in which the node runs, or "".
@@ -161,6 +173,34 @@ func (c *Config) Validate() error {
 			report(key, "missing")
 		}
 	}
+	c.validateSources(report)
+	if s := c.ServiceAccount; s != nil && (!filepath.IsAbs(s.TokenFile) || !filepath.IsAbs(s.CAFile)) {
+		report("serviceAccount", "tokenFile and caFile must be absolute paths")
+	}
+	c.validateServers(report)
+	if c.DrainTimeout < 0 {
+		report("drainTimeout", "must not be negative, got %s", c.DrainTimeout)
+	}
+	c.validateListeners(report)
+	c.Debug.Validate(report)
+	c.Modules.validate(report)
+	if c.Modules.MaxMemoryMiB != 0 && !c.OwnCgroup {
+		report("modules.maxMemoryMiB", "requires ownCgroup")
+	}
+	c.validateChoices(report)
+	if len(problems) == 0 {
+		return nil
+	}
+	slices.Sort(problems) // some were found in map order
+	return errs.Errorf(codes.InvalidArgument, "%s", strings.Join(problems, "; ")).
+		WithHint("correct these keys in the node's configuration")
+}
+
+// A reportFunc records a problem with the setting at key.
+type reportFunc func(key, format string, args ...any)
+
+// validateSources checks the sources of workloads.
+func (c *Config) validateSources(report reportFunc) {
 	switch {
 	case c.Containerd != nil:
 		for key, problem := range c.Containerd.Problems() {
@@ -169,9 +209,9 @@ func (c *Config) Validate() error {
 	case c.WorkloadsFile == "":
 		report("workloadsFile", "required unless containerd is set")
 	}
-	if s := c.ServiceAccount; s != nil && (!filepath.IsAbs(s.TokenFile) || !filepath.IsAbs(s.CAFile)) {
-		report("serviceAccount", "tokenFile and caFile must be absolute paths")
-	}
+}
+
+func (c *Config) validateServers(report reportFunc) {
 	if len(c.Servers) == 0 {
 		report("servers", "at least one address is required")
 	}
@@ -183,9 +223,10 @@ func (c *Config) Validate() error {
 			report(fmt.Sprintf("servers[%d]", i), "duplicate address %s", s)
 		}
 	}
-	if c.DrainTimeout < 0 {
-		report("drainTimeout", "must not be negative, got %s", c.DrainTimeout)
-	}
+}
+
+// validateListeners checks the node's own addresses.
+func (c *Config) validateListeners(report reportFunc) {
 	if c.Advertise != "" {
 		if err := checkAddress(c.Advertise); err != nil {
 			report("advertise", "%v", err)
@@ -204,11 +245,10 @@ func (c *Config) Validate() error {
 			report("admin", "%s is not a loopback address; the admin listener has no authentication", a.Addr())
 		}
 	}
-	c.Debug.Validate(report)
-	c.Modules.validate(report)
-	if c.Modules.MaxMemoryMiB != 0 && !c.OwnCgroup {
-		report("modules.maxMemoryMiB", "requires ownCgroup")
-	}
+}
+
+// validateChoices checks the settings that take one of a few values.
+func (c *Config) validateChoices(report reportFunc) {
 	for _, choice := range []struct {
 		key, value string
 		allowed    []string
@@ -226,12 +266,6 @@ func (c *Config) Validate() error {
 		}
 		report(choice.key, "%s", text)
 	}
-	if len(problems) == 0 {
-		return nil
-	}
-	slices.Sort(problems) // some were found in map order
-	return errs.Errorf(codes.InvalidArgument, "%s", strings.Join(problems, "; ")).
-		WithHint("correct these keys in the node's configuration")
 }
 
 func checkAddress(s string) error {

@@ -41,7 +41,8 @@ func TestConfigDefaultsAndRelativePaths(t *testing.T) {
 func TestInvalidConfig(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct{ doc, want string }{
-		"empty":            {"", "credentials: missing; name: missing; servers: at least one address is required; stateDir: missing; workloadsFile: required unless containerd is set"},
+		"empty": {"", "credentials: missing; name: missing; servers: at least one address is required; " +
+			"stateDir: missing; workloadsFile: required unless containerd is set"},
 		"unknown key":      {minimal + "stateDirr: x", `stateDirr: unknown key; did you mean "stateDir"?`},
 		"server":           {strings.Replace(minimal, "h:7400", "h", 1), `servers[0]: "h" is not HOST:PORT`},
 		"server port":      {strings.Replace(minimal, "h:7400", "h:0", 1), `servers[0]: "0" is not a port`},

@@ -39,7 +39,8 @@ const maxStreams, maxRequestBytes = 4, 64 << 10
 // present a certificate with the operator or debug role.
 func Serve(ctx context.Context, ln net.Listener, certs *pki.Source, supervisor *ipc.Client, logger *slog.Logger) error {
 	ln = streamrpc.NewListener(ln, certs, []pki.Role{pki.RoleOperator, pki.RoleDebug}, logger)
-	server := recovery.NewServer(append(streamrpc.Limits(maxStreams, maxRequestBytes), recovery.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))...)
+	options := append(streamrpc.Limits(maxStreams, maxRequestBytes), recovery.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))
+	server := recovery.NewServer(options...)
 	operatorsvc.RegisterNodeInspectorServer(server, &service{supervisor: supervisor})
 	reflection.Register(server)
 	defer server.Stop()

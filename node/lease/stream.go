@@ -50,18 +50,7 @@ func (t *Table) serve(ctx context.Context, conn *serverpool.Conn) (err error) {
 	t.restart()
 	wg.Go(func() {
 		defer panics.Recover(func(error) { cancel() })
-		for {
-			select {
-			case <-t.wake:
-			case <-ctx.Done():
-				return
-			}
-			for req := t.nextRequest(); req != nil; req = t.nextRequest() {
-				if stream.Send(req) != nil {
-					return // Recv reports the cause
-				}
-			}
-		}
+		t.sendRequests(ctx, stream)
 	})
 	for {
 		resp, err := stream.Recv()
@@ -69,6 +58,22 @@ func (t *Table) serve(ctx context.Context, conn *serverpool.Conn) (err error) {
 			return err
 		}
 		actor.Step(ctx, func() { t.apply(resp) })
+	}
+}
+
+// sendRequests sends the table's changes until ctx is done or the stream fails.
+func (t *Table) sendRequests(ctx context.Context, stream carriersvc.Carriers_HoldAccessClient) {
+	for {
+		select {
+		case <-t.wake:
+		case <-ctx.Done():
+			return
+		}
+		for req := t.nextRequest(); req != nil; req = t.nextRequest() {
+			if stream.Send(req) != nil {
+				return // Recv reports the cause
+			}
+		}
 	}
 }
 

@@ -18,19 +18,26 @@ import (
 const loginInterval = time.Second
 
 var (
-	errTooManyConns = errs.Errorf(codes.ResourceExhausted, "too many connections read rows on this node (limit %d for each user)", maxIdentityConns)
-	errNewLogin     = errs.Errorf(codes.Unavailable, "the user has logged in again")
+	errTooManyConns = errs.Errorf(codes.ResourceExhausted,
+		"too many connections read rows on this node (limit %d for each user)", maxIdentityConns)
+	errNewLogin = errs.Errorf(codes.Unavailable, "the user has logged in again")
 )
 
 // roleOf returns the access on which a connection depends. The client role grants nothing by
 // itself, so a client is an observer.
 func roleOf(peer carrier.Peer) lease.Access {
-	return lease.Access{Client: peer.ID.String(), User: pki.Attributes(peer.TLS.PeerCertificates[0]), Observer: peer.ID.Role == pki.RoleClient}
+	return lease.Access{
+		Client:   peer.ID.String(),
+		User:     pki.Attributes(peer.TLS.PeerCertificates[0]),
+		Observer: peer.ID.Role == pki.RoleClient,
+	}
 }
 
 // HoldView waits for the manager to say which workloads a client may observe. current returns the latest
 // answer until release is called. end is as in [lease.Table.Hold].
-func (l *Listener) HoldView(ctx context.Context, peer carrier.Peer, end func(error)) (current func() *carrierv1.View, release func(), err error) {
+func (l *Listener) HoldView(
+	ctx context.Context, peer carrier.Peer, end func(error),
+) (current func() *carrierv1.View, release func(), err error) {
 	access := roleOf(peer)
 	release, err = l.leases.Hold(access, end)
 	if err != nil {

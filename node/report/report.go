@@ -34,7 +34,9 @@ func RunTraffic(ctx context.Context, pool *serverpool.Pool, certs *pki.Source, s
 	run(ctx, "traffic", pool, certs, sample, checks)
 }
 
-func run(ctx context.Context, process string, pool *serverpool.Pool, certs *pki.Source, sample func() *nodev1.TrafficSample, checks []Check) {
+func run(
+	ctx context.Context, process string, pool *serverpool.Pool, certs *pki.Source, sample func() *nodev1.TrafficSample, checks []Check,
+) {
 	var (
 		sent   []*nodev1.HealthProblem
 		sentAt time.Time
@@ -45,7 +47,12 @@ func run(ctx context.Context, process string, pool *serverpool.Pool, certs *pki.
 		// A failure is retried in the next round. The process's streams log outages.
 		conn, err := pool.Current(ctx)
 		if err == nil && (conn != sentTo || time.Since(sentAt) >= repeatInterval || !slices.EqualFunc(problems, sent, isSameProblem)) {
-			req := &nodev1.ReportHealthRequest{Process: process, Problems: problems, CertificateExpiry: certs.Credentials().NotAfter.Unix(), Traffic: sample()}
+			req := &nodev1.ReportHealthRequest{
+				Process:           process,
+				Problems:          problems,
+				CertificateExpiry: certs.Credentials().NotAfter.Unix(),
+				Traffic:           sample(),
+			}
 			req.Time = time.Now().UnixNano()
 			if send(ctx, pool, req) == nil {
 				sent, sentAt, sentTo = problems, time.Now(), conn
