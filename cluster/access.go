@@ -47,7 +47,10 @@ func (s *Server) wireLogin(svc *services, reviewer *rbac.Reviewer) {
 	s.tasks = append(s.tasks, func(ctx context.Context) { reviewer.Run(ctx, svc.feeds) }, signer.Run,
 		rerunning(func(ctx context.Context) {
 			reviewer.BindLogins(ctx, rbac.LoginConfig{
-				Namespace: s.cfg.Kubernetes.Namespace, Verbs: grants.VerbNames(), IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "login"),
+				Namespace: s.cfg.Kubernetes.Namespace,
+				Verbs:     grants.VerbNames(),
+				IsLeader:  s.replica.IsLeader,
+				Logger:    s.log.With("component", "login"),
 			})
 		}))
 }

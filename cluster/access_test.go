@@ -196,13 +196,16 @@ func TestNodeScope(t *testing.T) {
 			t.Errorf("pods = %v, want %v", got, want)
 		}
 	}
-	wantCode(t, "bad subnet", set(&operatorv1.SetIdentityRequest{Scope: &operatorv1.NodeScope{Subnets: []string{"10.2.0.0"}}}), codes.InvalidArgument, `subnet "10.2.0.0" is not in CIDR notation, such as 10.1.0.0/16`)
+	wantCode(t, "bad subnet", set(&operatorv1.SetIdentityRequest{Scope: &operatorv1.NodeScope{Subnets: []string{"10.2.0.0"}}}),
+		codes.InvalidArgument, `subnet "10.2.0.0" is not in CIDR notation, such as 10.1.0.0/16`)
 	must(t, set(&operatorv1.SetIdentityRequest{Scope: &operatorv1.NodeScope{Namespaces: []string{"team-*"}, Subnets: []string{"10.2.0.0/24", "fd02::/64"}}}))
 	report := hello("node-2", nil)
 	report.Workloads = &nodev1.Workloads{Workloads: []*nodev1.Workload{
 		{Namespace: "default", Name: "echo", Pods: []*nodev1.Pod{{Name: "intruder", Uid: "1", Ip: "10.2.0.1"}}},
 		{Namespace: "team-a", Name: "echo", Pods: []*nodev1.Pod{
-			{Name: "spoofed", Uid: "2", Ip: "::ffff:10.0.0.5"}, {Name: "v4", Uid: "3", Ip: "10.2.0.3", HostNetwork: true}, {Name: "v6", Uid: "4", Ip: "fd02::4"},
+			{Name: "spoofed", Uid: "2", Ip: "::ffff:10.0.0.5"},
+			{Name: "v4", Uid: "3", Ip: "10.2.0.3", HostNetwork: true},
+			{Name: "v6", Uid: "4", Ip: "fd02::4"},
 		}},
 	}}
 	stream, _, err := f.sync(f.Servers[0], "node-2", report)

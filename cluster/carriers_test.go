@@ -76,7 +76,9 @@ func TestRelayTickets(t *testing.T) {
 		if grant.Session != sess.GetSessionId() || grant.Client != "spiffe://test/client/alice" || grant.Node != "node-1" || grant.Epoch == 0 {
 			t.Errorf("unexpected session grant: %+v", grant)
 		}
-		if _, err := ticket.VerifyGrant(other.GetGrantKeys(), client.GetNodes()[0].GetGrant(), time.Now()); !errtest.Is(err, "UNAUTHENTICATED: invalid ticket") {
+		if _, err := ticket.VerifyGrant(
+			other.GetGrantKeys(), client.GetNodes()[0].GetGrant(), time.Now(),
+		); !errtest.Is(err, "UNAUTHENTICATED: invalid ticket") {
 			t.Errorf("VerifyGrant() with another node's keys = %v, want ReasonInvalid", err)
 		}
 		if client.GetValidFor() != int64(time.Minute) || len(client.GetGrantKeys()) != 0 {

@@ -34,7 +34,12 @@ func (s *Server) wireCatalog(svc *services) error {
 	if err != nil {
 		return err
 	}
-	inv := inventory.New(inventory.Config{Feeds: svc.feeds, Core: s.engine, ResolvConf: string(resolvConf), Logger: s.log.With("component", "inventory")})
+	inv := inventory.New(inventory.Config{
+		Feeds:      svc.feeds,
+		Core:       s.engine,
+		ResolvConf: string(resolvConf),
+		Logger:     s.log.With("component", "inventory"),
+	})
 	mirror := inventory.NewMirror(inv, s.replica.IsLeader, s.isNodeConnected)
 	s.catalog, s.tasks = inv, append(s.tasks, inv.Run, rerunning(mirror.Run))
 	s.health.Add(inv.Check)
@@ -42,7 +47,8 @@ func (s *Server) wireCatalog(svc *services) error {
 	s.tasks = append(s.tasks, rerunning(func(ctx context.Context) { egress.Run(ctx, svc.feeds, s.cfg.Kubernetes.Namespace) }))
 	s.health.Add(egress.Check)
 	s.tasks = append(s.tasks, rerunning(rerunning(func(ctx context.Context) {
-		rollout.Run(ctx, s.cfg.Kubernetes.Client, svc.feeds, s.cfg.Kubernetes.Namespace, s.replica.IsLeader, s.log.With("component", "rollout"))
+		log := s.log.With("component", "rollout")
+		rollout.Run(ctx, s.cfg.Kubernetes.Client, svc.feeds, s.cfg.Kubernetes.Namespace, s.replica.IsLeader, log)
 	})))
 	svc.placement = &doctor.Kubernetes{Namespace: s.cfg.Kubernetes.Namespace, ListNodes: inv.ListNodes}
 	return nil

@@ -66,9 +66,18 @@ func (s *Server) open(peerTLS *tls.Config) (gate *membership.RaftGate, err error
 		Advertise:   cfg.Advertise,
 	}
 	s.replica, err = replica.Open(replica.Config{
-		BootID: s.local.BootID, DataDir: cfg.DataDir, Advertise: cfg.Advertise, Cluster: s.local.Identity.Cluster, Machine: s.machine, Stream: gate,
-		Multiplier: cfg.Multiplier, SnapshotThreshold: cfg.SnapshotThreshold, SnapshotInterval: cfg.SnapshotInterval,
-		TrailingLogs: cfg.TrailingLogs, NoSync: cfg.NoSync, Logger: s.log,
+		BootID:            s.local.BootID,
+		DataDir:           cfg.DataDir,
+		Advertise:         cfg.Advertise,
+		Cluster:           s.local.Identity.Cluster,
+		Machine:           s.machine,
+		Stream:            gate,
+		Multiplier:        cfg.Multiplier,
+		SnapshotThreshold: cfg.SnapshotThreshold,
+		SnapshotInterval:  cfg.SnapshotInterval,
+		TrailingLogs:      cfg.TrailingLogs,
+		NoSync:            cfg.NoSync,
+		Logger:            s.log,
 		QueryTerm: func(ctx context.Context, v replica.Voter) (uint64, error) {
 			return s.pool.ConfirmTerm(ctx, v.ID, v.Address)
 		},
@@ -245,7 +254,8 @@ func (s *Server) skipIfHalted(check func() health.Check) func() health.Check {
 // store's latest samples and does no I/O, so a hung disk cannot block it.
 func (s *Server) checkDisk() health.Check {
 	stats := s.replica.DiskStats()
-	c := health.Check{Name: "disk", Level: health.OK, Message: fmt.Sprintf("%d MiB of %d MiB free", stats.FreeBytes>>20, stats.TotalBytes>>20)}
+	message := fmt.Sprintf("%d MiB of %d MiB free", stats.FreeBytes>>20, stats.TotalBytes>>20)
+	c := health.Check{Name: "disk", Level: health.OK, Message: message}
 	// Operators need a server that still writes to its reserve for the repair.
 	c.StaysReady = true
 	for i, p := range s.replica.DiskProblems() {
@@ -270,9 +280,11 @@ func (s *Server) checkRollback() health.Check {
 	c := health.Check{Name: "rollback", Level: health.OK, Message: "no follower has lost acknowledged writes"}
 	if r := s.replica.LastRollback(); r != nil && time.Since(r.Time) < rollbackNotice {
 		c.Level = health.Warning
-		c.Message = fmt.Sprintf("the server at %s returned with an old copy of its disk: its log ended at entry %d, but it had acknowledged %d",
+		c.Message = fmt.Sprintf("the server at %s returned with an old copy of its disk: "+
+			"its log ended at entry %d, but it had acknowledged %d",
 			r.Address, r.Last, r.Acknowledged)
-		c.Hint = "the leader resends the entries, but without a leader writes could have been lost; never restore one server's disk, replace the server instead"
+		c.Hint = "the leader resends the entries, but without a leader writes could have been lost; " +
+			"never restore one server's disk, replace the server instead"
 	}
 	return c
 }

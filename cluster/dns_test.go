@@ -53,7 +53,9 @@ func TestLookupDNS(t *testing.T) {
 	if r, err := call(alice, sess, "broken."); err != nil || r.GetRCode() != 2 {
 		t.Errorf("LookupDNS() for 2.30 = %v, %v, want SERVFAIL", r, err)
 	}
-	older, err := alice.ArriveAsClient(f.ctx, &manager.ClientInfo{Name: "old@laptop", InstallId: "i2", Product: "telepresence", Version: "2.20.2", Namespace: "default"})
+	older, err := alice.ArriveAsClient(f.ctx, &manager.ClientInfo{
+		Name: "old@laptop", InstallId: "i2", Product: "telepresence", Version: "2.20.2", Namespace: "default",
+	})
 	must(t, err)
 	if _, err := call(alice, older, "broken."); status.Code(err) != codes.Unavailable {
 		t.Errorf("LookupDNS() for 2.20 = %v, want Unavailable", err)
@@ -68,7 +70,8 @@ func TestLookupDNS(t *testing.T) {
 	if r, err := alice.Lookup(f.ctx, &manager.LookupRequest{Session: sess, Name: "echo.default.svc.cluster.local."}); err != nil || len(r.GetIps()) != 1 {
 		t.Errorf("Lookup of a workload: %v, %v", r, err)
 	}
-	if _, err := alice.Lookup(f.ctx, &manager.LookupRequest{Session: sess, Name: "x"}); status.Code(err) != codes.InvalidArgument || !strings.Contains(status.Convert(err).Message(), "empty name") {
+	if _, err := alice.Lookup(f.ctx, &manager.LookupRequest{Session: sess, Name: "x"}); status.Code(err) != codes.InvalidArgument ||
+		!strings.Contains(status.Convert(err).Message(), "empty name") {
 		t.Errorf("Lookup of a name without a dot: %v", err)
 	}
 

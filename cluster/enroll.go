@@ -33,6 +33,8 @@ func (s *enrollService) Renew(ctx context.Context, req *operatorv1.RenewRequest)
 }
 
 // Reauthenticate replaces the certificate of the caller's connection.
-func (s *enrollService) Reauthenticate(ctx context.Context, req *operatorv1.ReauthenticateRequest) (*operatorv1.ReauthenticateResponse, error) {
+func (s *enrollService) Reauthenticate(
+	ctx context.Context, req *operatorv1.ReauthenticateRequest,
+) (*operatorv1.ReauthenticateResponse, error) {
 	return new(operatorv1.ReauthenticateResponse), s.guard.Reauthenticate(ctx, req.GetChain(), req.GetSignature())
 }

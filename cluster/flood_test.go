@@ -130,7 +130,8 @@ func TestFloodsLockOutNobody(t *testing.T) {
 		flood(t, target.Server.AdminAddress(), 260, 1, sendText("GET /"))
 		awaitEviction(t, target, "admin")
 		code, body := get(t, "http://"+target.Server.AdminAddress()+"/metrics")
-		if series := `trivet_connections_evicted_total{port="admin"} `; code != http.StatusOK || !strings.Contains(body, series) || strings.Contains(body, series+"0") {
+		if series := `trivet_connections_evicted_total{port="admin"} `; code != http.StatusOK ||
+			!strings.Contains(body, series) || strings.Contains(body, series+"0") {
 			t.Errorf("GET /metrics = %d, want 200 and evictions:\n%s", code, body)
 		}
 	})

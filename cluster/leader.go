@@ -261,7 +261,12 @@ type presenceListener struct{ *actors.Leader }
 func (l presenceListener) SetAttachments(server, boot string, full bool, atts []presence.Attachment) {
 	out := make([]actors.Attachment, len(atts))
 	for i, a := range atts {
-		out[i] = actors.Attachment{SessionID: a.SessionID, DialStreams: a.DialStreams, WatchStreams: a.WatchStreams, EndedByPeer: a.EndedByPeer}
+		out[i] = actors.Attachment{
+			SessionID:    a.SessionID,
+			DialStreams:  a.DialStreams,
+			WatchStreams: a.WatchStreams,
+			EndedByPeer:  a.EndedByPeer,
+		}
 	}
 	l.Leader.SetAttachments(server, boot, full, out)
 }

@@ -44,7 +44,8 @@ func (s *Server) checkSupervision() health.Check {
 	if names := s.leader.system.BlockedLoops(); len(names) > 0 {
 		return health.Check{
 			Name: health.Supervision, Level: health.Critical, Message: "the loop that " + names[0] + " is blocked",
-			Hint: "this is a bug in trivet, and the stack is in the log of server " + s.cfg.Name + "; restart it, or else use another build",
+			Hint: "this is a bug in trivet, and the stack is in the log of server " + s.cfg.Name +
+				"; restart it, or else use another build",
 		}
 	}
 	c := health.Check{Name: health.Supervision, Level: health.OK, Message: "no recent internal error", StaysReady: true}
@@ -52,7 +53,8 @@ func (s *Server) checkSupervision() health.Check {
 	if len(problems) == 0 {
 		if stuck := recovery.DescribeStuck(); stuck != "" {
 			c.Level, c.Message = health.Warning, stuck
-			c.Hint = "this is a bug in trivet; save the stacks with `trivet admin server pprof " + s.cfg.Name + " stacks.pprof`, and restart the server"
+			c.Hint = "this is a bug in trivet; save the stacks with " +
+				"`trivet admin server pprof " + s.cfg.Name + " stacks.pprof`, and restart the server"
 		}
 		return c
 	}

@@ -93,7 +93,9 @@ func TestLogLevel(t *testing.T) {
 		t.Errorf("unexpected log level update: %v", m)
 	}
 	waitForLevel(slog.LevelInfo)
-	if _, err := op.PutConfig(f.ctx, &operatorv1.PutConfigRequest{Key: settings.KeyLogLevel, Value: []byte("level: loud")}); status.Code(err) != codes.InvalidArgument {
+	if _, err := op.PutConfig(f.ctx, &operatorv1.PutConfigRequest{
+		Key: settings.KeyLogLevel, Value: []byte("level: loud"),
+	}); status.Code(err) != codes.InvalidArgument {
 		t.Errorf("PutConfig(unknown level) = %v, want InvalidArgument", err)
 	}
 }

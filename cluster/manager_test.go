@@ -209,7 +209,8 @@ func TestInterceptLifecycle(t *testing.T) {
 		Environment: map[string]string{"SECRET": "x"},
 	})
 	must(t, err)
-	if got := next(ownerWatch, manager.InterceptDispositionType_ACTIVE).GetIntercepts()[0]; got.GetEnvironment()["SECRET"] != "x" || got.GetPodName() != "echo-0" {
+	if got := next(ownerWatch, manager.InterceptDispositionType_ACTIVE).GetIntercepts()[0]; got.GetEnvironment()["SECRET"] != "x" ||
+		got.GetPodName() != "echo-0" {
 		t.Errorf("owner's intercept = %v, want environment and pod name", got)
 	}
 	if got := next(agentWatch, manager.InterceptDispositionType_ACTIVE).GetIntercepts()[0]; len(got.GetEnvironment()) != 0 {
@@ -387,9 +388,18 @@ func TestBadInput(t *testing.T) {
 			_, err := node.ArriveAsAgent(f.ctx, i)
 			return err
 		}, want{codes.PermissionDenied, "PERMISSION_DENIED: did not report pod"}},
-		"remain without session":    {func() error { _, err := alice.Remain(f.ctx, &manager.RemainRequest{}); return err }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
-		"remain of unknown session": {func() error { _, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: unknown}); return err }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
-		"remain of foreign session": {func() error { _, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: agent}); return err }, want{codes.PermissionDenied, "PERMISSION_DENIED: belong"}},
+		"remain without session": {func() error {
+			_, err := alice.Remain(f.ctx, &manager.RemainRequest{})
+			return err
+		}, want{codes.NotFound, "SESSION_NOT_FOUND"}},
+		"remain of unknown session": {func() error {
+			_, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: unknown})
+			return err
+		}, want{codes.NotFound, "SESSION_NOT_FOUND"}},
+		"remain of foreign session": {func() error {
+			_, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: agent})
+			return err
+		}, want{codes.PermissionDenied, "PERMISSION_DENIED: belong"}},
 		"reconnect unknown client": {func() error {
 			_, err := alice.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{Session: unknown, Client: clientInfo("alice")})
 			return err
@@ -448,7 +458,10 @@ func TestBadInput(t *testing.T) {
 			_, err := alice.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: sess, Name: "x"})
 			return err
 		}, want{codes.OK, ""}},
-		"get without name": {func() error { _, err := alice.GetIntercept(f.ctx, &manager.GetInterceptRequest{}); return err }, want{codes.NotFound, "INTERCEPT_NOT_FOUND"}},
+		"get without name": {func() error {
+			_, err := alice.GetIntercept(f.ctx, &manager.GetInterceptRequest{})
+			return err
+		}, want{codes.NotFound, "INTERCEPT_NOT_FOUND"}},
 		"get unknown": {func() error {
 			_, err := alice.GetIntercept(f.ctx, &manager.GetInterceptRequest{Session: sess, Name: "x"})
 			return err
@@ -461,23 +474,41 @@ func TestBadInput(t *testing.T) {
 			_, err := node.ReviewIntercept(f.ctx, &manager.ReviewInterceptRequest{Session: agent, Id: "x"})
 			return err
 		}, want{codes.NotFound, ""}},
-		"unimplemented rpc":     {func() error { _, err := alice.GetLicense(f.ctx, &emptypb.Empty{}); return err }, want{codes.Unimplemented, ""}},
-		"watch dial of unknown": {func() error { s, err := alice.WatchDial(f.ctx, unknown); must(t, err); _, err = s.Recv(); return err }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
+		"unimplemented rpc": {func() error { _, err := alice.GetLicense(f.ctx, &emptypb.Empty{}); return err }, want{codes.Unimplemented, ""}},
+		"watch dial of unknown": {func() error {
+			s, err := alice.WatchDial(f.ctx, unknown)
+			must(t, err)
+			_, err = s.Recv()
+			return err
+		}, want{codes.NotFound, "SESSION_NOT_FOUND"}},
 		"watch all as a node": {func() error {
 			s, err := f.manager(0, pki.RoleNode, "node-1").WatchIntercepts(f.ctx, &manager.SessionInfo{})
 			must(t, err)
 			_, err = s.Recv()
 			return err
 		}, want{codes.PermissionDenied, "PERMISSION_DENIED: only users may watch"}},
-		"watch agents of unknown":   {func() error { s, err := alice.WatchAgents(f.ctx, unknown); must(t, err); _, err = s.Recv(); return err }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
-		"tunnel with empty payload": {func() error { return f.badTunnel(alice, &manager.TunnelMessage{}) }, want{codes.FailedPrecondition, "FAILED_PRECONDITION: failed to connect stream"}},
-		"tunnel with garbage":       {func() error { return f.badTunnel(alice, &manager.TunnelMessage{Payload: []byte{1, 2, 3}}) }, want{codes.FailedPrecondition, "FAILED_PRECONDITION: failed to connect stream"}},
+		"watch agents of unknown": {func() error {
+			s, err := alice.WatchAgents(f.ctx, unknown)
+			must(t, err)
+			_, err = s.Recv()
+			return err
+		}, want{codes.NotFound, "SESSION_NOT_FOUND"}},
+		"tunnel with empty payload": {func() error {
+			return f.badTunnel(alice, &manager.TunnelMessage{})
+		}, want{codes.FailedPrecondition, "FAILED_PRECONDITION: failed to connect stream"}},
+		"tunnel with garbage": {func() error {
+			return f.badTunnel(alice, &manager.TunnelMessage{Payload: []byte{1, 2, 3}})
+		}, want{codes.FailedPrecondition, "FAILED_PRECONDITION: failed to connect stream"}},
 		"tunnel with a short id": {func() error {
 			return f.badTunnel(alice, &manager.TunnelMessage{Payload: []byte("\x01\x02\x00\x00\x03abc\x01x")})
 		}, want{codes.FailedPrecondition, "FAILED_PRECONDITION: failed to connect stream"}},
 		"tunnel of unknown session": {func() error { return f.badTunnel(alice, streamInfo(t, "nope")) }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
-		"tunnel without peer":       {func() error { return f.badTunnel(alice, streamInfo(t, sess.GetSessionId())) }, want{codes.FailedPrecondition, "FAILED_PRECONDITION: no pending tunnel"}},
-		"tunnel of another session": {func() error { return f.badTunnel(alice, streamInfo(t, agent.GetSessionId())) }, want{codes.PermissionDenied, "PERMISSION_DENIED: belong"}},
+		"tunnel without peer": {func() error {
+			return f.badTunnel(alice, streamInfo(t, sess.GetSessionId()))
+		}, want{codes.FailedPrecondition, "FAILED_PRECONDITION: no pending tunnel"}},
+		"tunnel of another session": {func() error {
+			return f.badTunnel(alice, streamInfo(t, agent.GetSessionId()))
+		}, want{codes.PermissionDenied, "PERMISSION_DENIED: belong"}},
 		"agent tunnel, not Session": {func() error {
 			return f.badTunnel(node, streamInfo(t, agent.GetSessionId()), upstream.NewNormal([]byte("x")))
 		}, want{codes.FailedPrecondition, "FAILED_PRECONDITION: failed to connect stream"}},

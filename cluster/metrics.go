@@ -68,6 +68,7 @@ func (e emitter) dropped(kind string, n uint64) {
 // denied counts the RPCs that the guard of a port denied.
 func (e emitter) denied(port string, byReason counts) {
 	for reason, n := range byReason {
-		e.emit(prometheus.CounterValue, "authz_denied_total", "RPCs denied by authorization.", float64(n), prometheus.Labels{"port": port, "reason": reason})
+		labels := prometheus.Labels{"port": port, "reason": reason}
+		e.emit(prometheus.CounterValue, "authz_denied_total", "RPCs denied by authorization.", float64(n), labels)
 	}
 }

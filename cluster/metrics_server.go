@@ -45,11 +45,13 @@ func (s *Server) collectState(e emitter) {
 
 // collectServer emits the version, the health checks, the certificate and the sealed secrets.
 func (s *Server) collectServer(e emitter) {
-	e.emit(prometheus.GaugeValue, "build_info", "Build information; always 1.", 1, prometheus.Labels{"version": s.cfg.Version, "go": runtime.Version()})
+	labels := prometheus.Labels{"version": s.cfg.Version, "go": runtime.Version()}
+	e.emit(prometheus.GaugeValue, "build_info", "Build information; always 1.", 1, labels)
 	for name, severity := range health.Severities(s.health.Checks()) {
 		e.labeledGauge("health", "Health check result: 0 ok, 1 warning, 2 critical.", "check", name, float64(severity))
 	}
-	e.labeledGauge("cert_expiry_seconds", "Certificate expiry as Unix time.", "cert", "server", float64(s.cfg.Source.Credentials().NotAfter.Unix()))
+	expiry := s.cfg.Source.Credentials().NotAfter
+	e.labeledGauge("cert_expiry_seconds", "Certificate expiry as Unix time.", "cert", "server", float64(expiry.Unix()))
 	e.dropped("environment", s.sealer.Dropped())
 }
 
@@ -97,7 +99,8 @@ func collectFindings(e emitter, svc *services) {
 func backupMetrics(s *backup.Scheduler) prometheus.Collector {
 	return collector(func(e emitter) {
 		status := s.Status()
-		e.gauge("backup_last_success_timestamp_seconds", "Time of the newest complete scheduled snapshot, or 0.", float64(max(0, status.LastSuccess.Unix())))
+		lastSuccess := max(0, status.LastSuccess.Unix())
+		e.gauge("backup_last_success_timestamp_seconds", "Time of the newest complete scheduled snapshot, or 0.", float64(lastSuccess))
 		e.flag("backup_failing", "1 if the latest scheduled snapshot failed or is incomplete.", status.Err != nil)
 	})
 }

@@ -149,7 +149,9 @@ func TestModuleLifecycle(t *testing.T) {
 	// With two requests outstanding, the first response must not count for the
 	// second.
 	second, _ := f.pushModule(f.Servers[2], "2.0.0")
-	_, err = ops.Deploy(f.ctx, &modulev1.DeployRequest{Name: "exec-snoop", Digest: second.GetBundle().GetDigest(), Strategy: &modulev1.Strategy{SkipPreflight: true}})
+	_, err = ops.Deploy(f.ctx, &modulev1.DeployRequest{
+		Name: "exec-snoop", Digest: second.GetBundle().GetDigest(), Strategy: &modulev1.Strategy{SkipPreflight: true},
+	})
 	must(t, err)
 	_, newer := recvAssignment(t, agent)
 	if !assignment.Before(newer) || newer.Digest == assignment.Digest {

@@ -39,7 +39,9 @@ func (f *fixture) sync(at *clustertest.Member, name string, report *nodev1.NodeR
 }
 
 func hello(name string, highest *nodev1.Fence) *nodev1.NodeReport {
-	return &nodev1.NodeReport{Hello: &nodev1.NodeHello{Name: name, BootId: "boot", Version: "v1", StealBackend: "proxy", Highest: highest, Modules: true, Debug: true}}
+	return &nodev1.NodeReport{Hello: &nodev1.NodeHello{
+		Name: name, BootId: "boot", Version: "v1", StealBackend: "proxy", Highest: highest, Modules: true, Debug: true,
+	}}
 }
 
 func TestNodeDesiredState(t *testing.T) {

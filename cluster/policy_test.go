@@ -31,7 +31,8 @@ func TestInterceptPolicy(t *testing.T) {
 	must(t, err)
 
 	req := &manager.CreateInterceptRequest{Session: bobSession, InterceptSpec: spec("bobs")}
-	if p, err := bob.PrepareIntercept(f.ctx, req); err != nil || !strings.Contains(p.GetError(), `no policy allows spiffe://test/client/bob access to namespace default`) ||
+	if p, err := bob.PrepareIntercept(f.ctx, req); err != nil ||
+		!strings.Contains(p.GetError(), `no policy allows spiffe://test/client/bob access to namespace default`) ||
 		!strings.Contains(p.GetError(), "trivet admin policy set") {
 		t.Errorf("PrepareIntercept() without a matching policy = %v, %v, want a denial", p, err)
 	}
@@ -71,11 +72,19 @@ func TestInterceptPolicy(t *testing.T) {
 		code   codes.Code
 		reason string
 	}{
-		"a policy without a name": {errOf(ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{})), codes.InvalidArgument, "INVALID_ARGUMENT: must not be empty"},
+		"a policy without a name": {
+			errOf(ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{})),
+			codes.InvalidArgument,
+			"INVALID_ARGUMENT: must not be empty",
+		},
 		"a malformed pattern": {errOf(ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{
 			Name: "bad", Workloads: []string{"[a"},
 		}})), codes.InvalidArgument, ""},
-		"deleting without a name":     {errOf(ops[0].DeletePolicy(f.ctx, &operatorv1.DeletePolicyRequest{})), codes.InvalidArgument, "INVALID_ARGUMENT: must not be empty"},
+		"deleting without a name": {
+			errOf(ops[0].DeletePolicy(f.ctx, &operatorv1.DeletePolicyRequest{})),
+			codes.InvalidArgument,
+			"INVALID_ARGUMENT: must not be empty",
+		},
 		"deleting an unknown policy":  {errOf(ops[0].DeletePolicy(f.ctx, &operatorv1.DeletePolicyRequest{Name: "x"})), codes.NotFound, "NOT_FOUND: policy"},
 		"deleting an existing policy": {errOf(ops[0].DeletePolicy(f.ctx, &operatorv1.DeletePolicyRequest{Name: "alice-only"})), codes.OK, ""},
 	} {

@@ -39,7 +39,8 @@ func TestForeignNamespaceIsOpaque(t *testing.T) {
 			t.Errorf("%s reveals the workload:\n%s\n%s", method, used, ghost)
 		}
 		all := f.probe(conn, method, "", "")
-		if leak := regexp.MustCompile(`echo-0|alice|node-1|Deployment|(agents|workloads|intercepts): *1`).FindString(used + all); leak != "" || strings.Contains(all, "echo") {
+		if leak := regexp.MustCompile(`echo-0|alice|node-1|Deployment|(agents|workloads|intercepts): *1`).
+			FindString(used + all); leak != "" || strings.Contains(all, "echo") {
 			t.Errorf("%s reveals %q:\n%s\n%s", method, leak, used, all)
 		}
 	}

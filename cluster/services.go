@@ -98,7 +98,12 @@ func (s *Server) wireServices() (err error) {
 		Stopping: s.stopping, Logger: s.log,
 	})
 	svc.sessions = sessions.New(sessions.Config{
-		Core: s.engine, Catalog: s.catalog, Access: svc.access, Environment: s.sealer.InterceptEnvironment, APIPort: cfg.APIPort, Logger: s.log,
+		Core:        s.engine,
+		Catalog:     s.catalog,
+		Access:      svc.access,
+		Environment: s.sealer.InterceptEnvironment,
+		APIPort:     cfg.APIPort,
+		Logger:      s.log,
 	})
 	svc.manager = telepresence.New(telepresence.Config{
 		Catalog: s.catalog, Access: svc.access, NodeConnected: s.isNodeConnected,
@@ -163,10 +168,22 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Actors: s.fetchActors, Diagnosis: svc.diagnosis, Catalog: s.catalog, Access: svc.access, Audit: s.audit,
 	})
 	peer := peerapi.New(peerapi.Config{
-		Engine: s.engine, Registry: s.registry, Exchange: svc.exchange, Actors: s.describeActors,
-		Info: s.discovery.Info, Hello: s.discovery.HandleHello, Members: admin, Bundles: s.bundles.List, Health: svc.diagnosis.DescribeLocal,
-		Raft: s.replica, DeathWatch: s.watch, Restore: s.backup.RestoreForwarded, QueryAgent: svc.dns.Query, StageSealKey: s.sealer.Stage,
-		States: integrity.Source{Replica: s.replica, Machine: s.machine, Monitor: s.monitor}, Stopping: s.stopping,
+		Engine:       s.engine,
+		Registry:     s.registry,
+		Exchange:     svc.exchange,
+		Actors:       s.describeActors,
+		Info:         s.discovery.Info,
+		Hello:        s.discovery.HandleHello,
+		Members:      admin,
+		Bundles:      s.bundles.List,
+		Health:       svc.diagnosis.DescribeLocal,
+		Raft:         s.replica,
+		DeathWatch:   s.watch,
+		Restore:      s.backup.RestoreForwarded,
+		QueryAgent:   svc.dns.Query,
+		StageSealKey: s.sealer.Stage,
+		States:       integrity.Source{Replica: s.replica, Machine: s.machine, Monitor: s.monitor},
+		Stopping:     s.stopping,
 	})
 	nodes := nodeapi.New(nodeapi.Config{
 		Sessions: svc.sessions, EndedByPeer: s.endedByPeer,

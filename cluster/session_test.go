@@ -202,7 +202,8 @@ func TestSessionStreamFollowsEachPod(t *testing.T) {
 		t.Errorf("after a pod has failed: %v", got)
 	}
 
-	listed, err := operatorsvc.NewOperatorClient(f.Conn(f.Servers[2], pki.RoleClient, "alice")).GetIntercept(f.ctx, &operatorv1.GetInterceptRequest{Name: "web"})
+	listed, err := operatorsvc.NewOperatorClient(f.Conn(f.Servers[2], pki.RoleClient, "alice")).
+		GetIntercept(f.ctx, &operatorv1.GetInterceptRequest{Name: "web"})
 	if listed.GetFailedPods() != 1 || !strings.HasPrefix(listed.GetMessage(), "1 of 2 pods cannot serve it: port is busy") {
 		t.Errorf("GetIntercept() = %v, %v; want one failed pod", listed, err)
 	}

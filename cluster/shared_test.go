@@ -34,7 +34,9 @@ func TestWatchSnapshotSharing(t *testing.T) {
 		}
 		agents[name], pods[name] = a, p
 	}
-	_, err := f.manager(0, pki.RoleClient, "alice").CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sessions["alice"], InterceptSpec: spec("one")})
+	_, err := f.manager(0, pki.RoleClient, "alice").CreateIntercept(f.ctx, &manager.CreateInterceptRequest{
+		Session: sessions["alice"], InterceptSpec: spec("one"),
+	})
 	must(t, err)
 	if got := receive(t, pods["alice"], nil).GetAgents(); len(got) != 1 || !got[0].GetIntercepted() {
 		t.Errorf("owner's pods = %v, want one, intercepted", got)

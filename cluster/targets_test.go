@@ -113,7 +113,8 @@ func (k *kubeFixture) addSet(name string, replicas, port int) {
 		fmt.Sprintf("spec: {replicas: %d, template: {metadata: {labels: {app: web, set: %s}}, spec: {%s}}}", replicas, name, containers))
 	for i := range replicas {
 		k.send("ADDED", "Pod", fmt.Sprint(name, "-", i),
-			fmt.Sprintf("labels: {app: web, set: %s}, ownerReferences: [{controller: true, apiVersion: apps/v1, kind: StatefulSet, name: %[1]s, uid: %[1]s}]", name),
+			fmt.Sprintf("labels: {app: web, set: %s}, "+
+				"ownerReferences: [{controller: true, apiVersion: apps/v1, kind: StatefulSet, name: %[1]s, uid: %[1]s}]", name),
 			"spec: {nodeName: node-1, "+containers+`}, status: {podIP: 10.0.0.5, conditions: [{type: Ready, status: "True"}],
 			containerStatuses: [{name: app, containerID: x, state: {running: {}}}]}`)
 	}

@@ -58,7 +58,13 @@ func (c Upstream) confinement() *roles.Confinement {
 	if c.Listen == "" {
 		return nil
 	}
-	return &roles.Confinement{Clients: c.Clients, Agents: c.Agents, Modules: c.Modules, Namespaces: c.Namespaces, AllowReplace: c.AllowReplace}
+	return &roles.Confinement{
+		Clients:      c.Clients,
+		Agents:       c.Agents,
+		Modules:      c.Modules,
+		Namespaces:   c.Namespaces,
+		AllowReplace: c.AllowReplace,
+	}
 }
 
 // upstreamService is the Service at which upstream Telepresence peers expect the manager.

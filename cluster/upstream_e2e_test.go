@@ -67,7 +67,9 @@ func TestUpstreamClientsAreBoundedTogether(t *testing.T) {
 	var m managersvc.ManagerClient
 	arrive := func(i int) (*manager.SessionInfo, error) {
 		m = managersvc.NewManagerClient(f.upstreamConn(0))
-		return m.ArriveAsClient(f.ctx, &manager.ClientInfo{Name: fmt.Sprint(i), InstallId: "i", Product: "telepresence", Version: "2.22.4", Namespace: "default"})
+		return m.ArriveAsClient(f.ctx, &manager.ClientInfo{
+			Name: fmt.Sprint(i), InstallId: "i", Product: "telepresence", Version: "2.22.4", Namespace: "default",
+		})
 	}
 	for i := range 64 {
 		sess, err := arrive(i)

@@ -119,7 +119,9 @@ func TestUpstreamPeersAreConfined(t *testing.T) {
 	f := newFixture(t, 3, withUpstream)
 	conn := f.upstreamConn(0)
 	upstream := managersvc.NewManagerClient(conn)
-	sess, err := upstream.ArriveAsClient(f.ctx, &manager.ClientInfo{Name: "eve@laptop", InstallId: "i", Product: "telepresence", Version: "2.20.2", Namespace: "default"})
+	sess, err := upstream.ArriveAsClient(f.ctx, &manager.ClientInfo{
+		Name: "eve@laptop", InstallId: "i", Product: "telepresence", Version: "2.20.2", Namespace: "default",
+	})
 	must(t, err)
 	alice := f.manager(1, pki.RoleClient, "alice")
 	aliceSession := f.arriveClient(alice, "alice")
@@ -155,7 +157,8 @@ func TestUpstreamPeersAreConfined(t *testing.T) {
 
 	spec := func() *manager.InterceptSpec {
 		return &manager.InterceptSpec{
-			Name: "e", Client: "eve@laptop", Agent: "echo", Namespace: "default", Mechanism: "tcp", TargetHost: "127.0.0.1", TargetPort: 1, PortIdentifier: "http",
+			Name: "e", Client: "eve@laptop", Agent: "echo", Namespace: "default", Mechanism: "tcp",
+			TargetHost: "127.0.0.1", TargetPort: 1, PortIdentifier: "http",
 		}
 	}
 	elsewhere, replace := spec(), spec()

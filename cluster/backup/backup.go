@@ -155,12 +155,19 @@ func describeRestore(a *archive.Archive, current *fsm.Root) *operatorv1.RestoreS
 		RevocationsLost: !current.Continues(saved),
 	}
 	if resp.GetRevocationsLost() {
-		resp.Warnings = append(resp.Warnings, fmt.Sprintf("denials, restrictions, token uses and revocations, key rotations and policy changes "+
-			"made on the previous servers after %s are lost; repeat them now", a.Meta.CreatedAt.Format(time.RFC3339)))
-	} else if !slices.EqualFunc(slices.Collect(current.Policies), slices.Collect(saved.Policies), func(a, b *commandv1.PolicyRow) bool { return proto.Equal(a, b) }) {
-		resp.Warnings = append(resp.Warnings, "policy changes made after the snapshot were undone, which may grant access again; review `trivet admin policy list`")
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf(
+			"denials, restrictions, token uses and revocations, key rotations and policy changes "+
+				"made on the previous servers after %s are lost; repeat them now", a.Meta.CreatedAt.Format(time.RFC3339)))
+	} else if !haveSamePolicies(current, saved) {
+		resp.Warnings = append(resp.Warnings,
+			"policy changes made after the snapshot were undone, which may grant access again; review `trivet admin policy list`")
 	}
 	return resp
+}
+
+func haveSamePolicies(a, b *fsm.Root) bool {
+	equal := func(x, y *commandv1.PolicyRow) bool { return proto.Equal(x, y) }
+	return slices.EqualFunc(slices.Collect(a.Policies), slices.Collect(b.Policies), equal)
 }
 
 // RestoreForwarded handles an archive sent by another server's Restore. It fails
@@ -227,7 +234,8 @@ func (s *Service) replaceState(ctx context.Context, snap *fsm.Snapshot) (*peerv1
 	}
 	root := snap.Root()
 	pos, epoch := root.Position(), root.Meta().GetRestoreEpoch()
-	if err := s.Raft.RestoreState(ctx, replica.Position{Term: pos.Term, Index: pos.Index}, size, io.NewSectionReader(f, 0, size)); err != nil {
+	at := replica.Position{Term: pos.Term, Index: pos.Index}
+	if err := s.Raft.RestoreState(ctx, at, size, io.NewSectionReader(f, 0, size)); err != nil {
 		return nil, restoreError(err)
 	}
 	s.OnRestore()

@@ -81,7 +81,8 @@ func (r *Replicator) Replicate(ctx context.Context, raw []byte) (stored int, err
 	if errs.Reason(cause) == errs.ReasonBug {
 		return stored, cause // another server would fare no better
 	}
-	return stored, errs.Errorf(codes.Unavailable, "bundle was stored on only %d of %d servers, not on a majority: %s", stored, len(voters), cause.Error()).
+	return stored, errs.Errorf(codes.Unavailable, "bundle was stored on only %d of %d servers, not on a majority: %s",
+		stored, len(voters), cause.Error()).
 		WithHint("run `trivet doctor`, repair the servers and try again")
 }
 

@@ -70,7 +70,8 @@ func TestPutDistrustsExistingFile(t *testing.T) {
 	s, raw := &Store{dir: t.TempDir()}, []byte("bundle")
 	d := modbundle.DigestOf(raw)
 	for _, existing := range []string{"bundle", "rotten"} {
-		if err := errors.Join(os.WriteFile(s.path(d), []byte(existing), 0o600), os.Chtimes(s.path(d), time.Time{}, time.Unix(1, 0)), s.Put(d, raw)); err != nil {
+		if err := errors.Join(os.WriteFile(s.path(d), []byte(existing), 0o600),
+			os.Chtimes(s.path(d), time.Time{}, time.Unix(1, 0)), s.Put(d, raw)); err != nil {
 			t.Fatal(err)
 		}
 		_, sweepErr := s.Sweep(func(modbundle.Digest) bool { return false }, time.Hour)

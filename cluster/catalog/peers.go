@@ -65,7 +65,8 @@ func (r *Reported) index(before, after *commandv1.WorkloadRow) {
 		if _, stays := current[id]; stays {
 			continue
 		}
-		r.byIP[id.addr] = slices.DeleteFunc(r.byIP[id.addr], func(p Placement) bool { return p.Key == pod.Key && idOf(id.addr, p.Pod) == id })
+		isThisPod := func(p Placement) bool { return p.Key == pod.Key && idOf(id.addr, p.Pod) == id }
+		r.byIP[id.addr] = slices.DeleteFunc(r.byIP[id.addr], isThisPod)
 		if len(r.byIP[id.addr]) > 0 {
 			r.history.RecordOverlap(now, id.addr)
 			continue

@@ -43,7 +43,9 @@ var kinds = []struct{ kind, singular, short, group string }{
 func LookupKind(text string) (kind string, ok bool) {
 	name, group, _ := strings.Cut(strings.ToLower(text), ".")
 	for _, k := range kinds {
-		if (name == k.singular || name == k.singular+"s" || name == k.short) && (group == "" || strings.TrimPrefix(group, "v1.") == k.group) {
+		isNamed := name == k.singular || name == k.singular+"s" || name == k.short
+		inGroup := group == "" || strings.TrimPrefix(group, "v1.") == k.group
+		if isNamed && inGroup {
 			return k.kind, true
 		}
 	}

@@ -91,8 +91,9 @@ func (r *Reported) Find(namespace, text string) (Target, error) {
 	case ok && ref.Matches(row.GetKind()):
 		return Target{Workload: row}, nil
 	case ref.Kind == Pod:
+		isNamed := func(p *commandv1.Pod) bool { return p.GetName() == ref.Name }
 		for row := range r.state.Root().Workloads {
-			if row.GetNamespace() == namespace && slices.ContainsFunc(row.GetPods(), func(p *commandv1.Pod) bool { return p.GetName() == ref.Name }) {
+			if row.GetNamespace() == namespace && slices.ContainsFunc(row.GetPods(), isNamed) {
 				return Target{Workload: row, Pod: ref.Name}, nil
 			}
 		}

@@ -92,7 +92,11 @@ func TestBrokerLimitsPendingQueries(t *testing.T) {
 		out <- r
 	}()
 	<-s.Queries()
-	if !b.Answer(&manager.DNSAgentResponse{Session: &manager.SessionInfo{SessionId: "agent:a"}, Request: &manager.DNSRequest{Name: "web.", Type: 1}, Response: &manager.DNSResponse{RCode: 3}}) {
+	if !b.Answer(&manager.DNSAgentResponse{
+		Session:  &manager.SessionInfo{SessionId: "agent:a"},
+		Request:  &manager.DNSRequest{Name: "web.", Type: 1},
+		Response: &manager.DNSResponse{RCode: 3},
+	}) {
 		t.Error("Answer() = false, want true")
 	}
 	if r := <-out; r.GetRCode() != 3 {

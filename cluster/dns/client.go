@@ -68,7 +68,12 @@ func (c *client) Lookup(ctx context.Context, name string, qtype uint16) ([]dns.R
 		case resp.Rcode == dns.RcodeSuccess, resp.Rcode == dns.RcodeNameError:
 			return filterType(resp.Answer, qtype), nil
 		default:
-			lastErr = &net.DNSError{Name: name, Server: server, Err: dns.RcodeToString[resp.Rcode], IsTemporary: resp.Rcode == dns.RcodeServerFailure}
+			lastErr = &net.DNSError{
+				Name:        name,
+				Server:      server,
+				Err:         dns.RcodeToString[resp.Rcode],
+				IsTemporary: resp.Rcode == dns.RcodeServerFailure,
+			}
 		}
 	}
 	return nil, lastErr

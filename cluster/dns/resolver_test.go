@@ -66,12 +66,19 @@ func TestQueryWireFormat(t *testing.T) {
 		// The name exists but has no record of this type.
 		{"six.", mdns.TypeA, ""},
 		{"six.", mdns.TypeCNAME, hexName("six.") + "0005" + "0001" + "00000004" + "0005" + hexName("six.")},
-		{"4.3.2.1.in-addr.arpa.", mdns.TypePTR, "013401330132013107696e2d61646472046172706100" + "000c" + "0001" + "00000004" + "0011" + hexName("host-of-1.2.3.4.")},
+		{
+			"4.3.2.1.in-addr.arpa.", mdns.TypePTR,
+			"013401330132013107696e2d61646472046172706100" + "000c" + "0001" + "00000004" + "0011" + hexName("host-of-1.2.3.4."),
+		},
 		{"localhost.", mdns.TypeCNAME, local + "0005" + "0001" + "00000004" + "0015" + hexName("canonical.localhost.")},
 		{"localhost.", mdns.TypeMX, local + "000f" + "0001" + "00000004" + "0008" + "000a" + hexName("mail.")},
 		{"localhost.", mdns.TypeNS, local + "0002" + "0001" + "00000004" + "0004" + hexName("ns.")},
 		{"localhost.", mdns.TypeSRV, local + "0021" + "0001" + "00000004" + "0009" + "000100020050" + hexName("t.")},
-		{"localhost.", mdns.TypeTXT, local + "0010" + "0001" + "00000004" + "0002" + "0161" + local + "0010" + "0001" + "00000004" + "012e" + "ff" + strings.Repeat("62", 255) + "2d" + strings.Repeat("62", 45)},
+		{
+			"localhost.", mdns.TypeTXT,
+			local + "0010" + "0001" + "00000004" + "0002" + "0161" +
+				local + "0010" + "0001" + "00000004" + "012e" + "ff" + strings.Repeat("62", 255) + "2d" + strings.Repeat("62", 45),
+		},
 	} {
 		got, err := r.Query(t.Context(), dns.Scope{Domain: domain}, c.name, c.t)
 		if err != nil || got.GetRCode() != 0 || hex.EncodeToString(got.GetRrs()) != c.want {
@@ -169,7 +176,9 @@ func TestFailure(t *testing.T) {
 }
 
 func FuzzNames(f *testing.F) {
-	for _, name := range []string{"", ".", "a.", "localhost.", "4.3.2.1.in-addr.arpa.", strings.Repeat("1.", 32) + "ip6.arpa.", "a..b.", strings.Repeat("x", 64) + "."} {
+	for _, name := range []string{
+		"", ".", "a.", "localhost.", "4.3.2.1.in-addr.arpa.", strings.Repeat("1.", 32) + "ip6.arpa.", "a..b.", strings.Repeat("x", 64) + ".",
+	} {
 		f.Add(name, uint16(1))
 		f.Add(name, uint16(12))
 	}

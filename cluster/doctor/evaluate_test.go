@@ -178,13 +178,16 @@ func TestFindings(t *testing.T) {
 		"no node pods": {func(f *fixture) {
 			f.nodes[0].UpstreamAgent, f.selectedNodes = &commandv1.UpstreamAgent{Terminated: true}, []string{"bare"}
 		}, "bare installed warning"},
-		"node left out":       {func(f *fixture) { f.selectedNodes, f.unselectedNodes = []string{"n"}, 1 }, ""},
-		"all nodes left out":  {func(f *fixture) { f.unselectedNodes = 2 }, "* installed warning"},
-		"node dead":           {func(f *fixture) { f.down = true }, "n connected critical"},
-		"node partitioned":    {func(f *fixture) { f.traffic.Age, f.modules.Age = stale, stale }, "n connected critical"},
-		"node maintenance":    {func(f *fixture) { f.down, f.nodes[0].Drain = true, new(commandv1.NodeDrain) }, "n drained warning, n connected warning"},
-		"upstream agent":      {func(f *fixture) { f.nodes[0].Name = roles.UpstreamNode("a") }, ""},
-		"upstream offline":    {func(f *fixture) { f.makeUpstream(new(commandv1.UpstreamAgent)).ModulesAbsent = true }, "upstream:a connected critical, m instances warning"},
+		"node left out":      {func(f *fixture) { f.selectedNodes, f.unselectedNodes = []string{"n"}, 1 }, ""},
+		"all nodes left out": {func(f *fixture) { f.unselectedNodes = 2 }, "* installed warning"},
+		"node dead":          {func(f *fixture) { f.down = true }, "n connected critical"},
+		"node partitioned":   {func(f *fixture) { f.traffic.Age, f.modules.Age = stale, stale }, "n connected critical"},
+		"node maintenance":   {func(f *fixture) { f.down, f.nodes[0].Drain = true, new(commandv1.NodeDrain) }, "n drained warning, n connected warning"},
+		"upstream agent":     {func(f *fixture) { f.nodes[0].Name = roles.UpstreamNode("a") }, ""},
+		"upstream offline": {
+			func(f *fixture) { f.makeUpstream(new(commandv1.UpstreamAgent)).ModulesAbsent = true },
+			"upstream:a connected critical, m instances warning",
+		},
 		"upstream terminated": {func(f *fixture) { f.down = true; f.makeUpstream(&commandv1.UpstreamAgent{Terminated: true}) }, ""},
 		"upstream idle":       {func(f *fixture) { f.makeUpstream(&commandv1.UpstreamAgent{Problem: "no database"}) }, "upstream:a modules warning"},
 		"node version":        {func(f *fixture) { f.nodes[0].Version = "2" }, "n version warning"},
@@ -192,7 +195,10 @@ func TestFindings(t *testing.T) {
 		"node starting":       {func(f *fixture) { f.modules.Age, f.nodes[0].ReportedAt = stale, f.now.UnixNano() }, "n report warning"},
 		"process hung":        {func(f *fixture) { f.modules.Age = stale }, "n process critical"},
 		"process missing":     {func(f *fixture) { f.nodes[0].Debug = true }, "n process critical"},
-		"report lost":         {func(f *fixture) { f.modules.Age = stale; f.stopServer(2) }, "s2 reachable critical, n report unknown, cluster tolerance warning"},
+		"report lost": {
+			func(f *fixture) { f.modules.Age = stale; f.stopServer(2) },
+			"s2 reachable critical, n report unknown, cluster tolerance warning",
+		},
 		"old report": {func(f *fixture) {
 			f.servers[1].health.Nodes = []*peerv1.NodeHealth{{Node: "n", Age: stale, Report: f.modules.Report}}
 		}, ""},

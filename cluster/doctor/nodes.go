@@ -109,7 +109,8 @@ func (f *facts) checkNode(n node, client *Client) (connected bool) {
 		}
 	}
 	if version := f.local.GetServer().GetVersion(); n.row.GetVersion() != version {
-		n.add("version", warning, "finish the upgrade", "runs %s, but %s runs %s", n.row.GetVersion(), f.local.GetServer().GetName(), version)
+		n.add("version", warning, "finish the upgrade",
+			"runs %s, but %s runs %s", n.row.GetVersion(), f.local.GetServer().GetName(), version)
 	}
 	f.checkNodeClock(n)
 	if client == nil {
@@ -127,9 +128,11 @@ func (f *facts) checkNode(n node, client *Client) (connected bool) {
 			n.add("report", warning, "try again in a few seconds", "not checked: the %s process has not reported yet", process)
 		case f.isServerMissing():
 			// The node may be reporting to the server that is missing.
-			n.add("report", unknown, "repair the servers first", "not checked: no reachable server has a report from the %s process", process)
+			n.add("report", unknown, "repair the servers first",
+				"not checked: no reachable server has a report from the %s process", process)
 		default:
-			n.add("process", critical, n.formatHint(nodeHints["process"]), "the %s process has crashed, hangs or is cut off: no report for over %s", process, maxSilence)
+			n.add("process", critical, n.formatHint(nodeHints["process"]),
+				"the %s process has crashed, hangs or is cut off: no report for over %s", process, maxSilence)
 		}
 	}
 	return connected
@@ -145,14 +148,16 @@ func (f *facts) checkNodeClock(n node) {
 	if offset.Abs() > ticket.TTL {
 		level = critical // new grants look expired, or outlast their lifetime
 	}
-	n.add("clock", level, "synchronize the clocks of the node and the servers with NTP", "clock differs from the servers' by %s", offset.Round(time.Second))
+	n.add("clock", level, "synchronize the clocks of the node and the servers with NTP",
+		"clock differs from the servers' by %s", offset.Round(time.Second))
 }
 
 // checkTricorderAgent checks an upstream Tricorder agent, which has no control stream.
 func checkTricorderAgent(n node) (connected bool) {
 	switch agent := n.row.GetUpstreamAgent(); {
 	case n.row.GetModulesAbsent():
-		n.add("connected", critical, n.formatHint("start the agent, or run `trivet admin node delete NODE`"), "the Tricorder agent is not connected")
+		n.add("connected", critical, n.formatHint("start the agent, or run `trivet admin node delete NODE`"),
+			"the Tricorder agent is not connected")
 	case agent.GetProblem() != "":
 		n.add("modules", warning, "see docs/guides/upstream.md", "the Tricorder agent is given no modules: %s", agent.GetProblem())
 	default:

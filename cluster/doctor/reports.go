@@ -24,15 +24,18 @@ const (
 // nodeHints holds the repair for each check that a node may report. Nodes supply neither
 // hints nor new names, since operators run the hints and metrics carry the names.
 var nodeHints = map[string]string{
-	"certificate": "see the node's log for renewal errors; if it cannot renew, enroll it again with `trivet admin token create --role node --name NODE`",
-	"cgroup":      "enable the memory, cpu and pids controllers on the machine and for the node's cgroup, or set modules.enabled to false",
-	"disk":        "free space in the node's state directory, or lower modules.retention.sizeMiB",
-	"overload":    "look for a flood of intercepted pods; if the traffic is real, raise the node's memory limit (node.resources in the chart) or its limit of open files",
+	"certificate": "see the node's log for renewal errors; " +
+		"if it cannot renew, enroll it again with `trivet admin token create --role node --name NODE`",
+	"cgroup": "enable the memory, cpu and pids controllers on the machine and for the node's cgroup, or set modules.enabled to false",
+	"disk":   "free space in the node's state directory, or lower modules.retention.sizeMiB",
+	"overload": "look for a flood of intercepted pods; " +
+		"if the traffic is real, raise the node's memory limit (node.resources in the chart) or its limit of open files",
 	"privileges":  "start trivet dev or the node with sudo, or use `docker compose up`",
 	"process":     "see the node's log and `trivet admin actors --node NODE`; restart the node if this persists",
 	"sink":        "repair the sink's disk, database or settings; `trivet module status NAME` has the details",
 	"supervision": "the node tries again by itself; the details are in its log: `trivet debug logs --node NODE`",
-	"workloads":   "start containerd, or correct its socket (node.containerdSocket in the chart) or the workload file; the node's log has the error",
+	"workloads": "start containerd, or correct its socket (node.containerdSocket in the chart) or the workload file; " +
+		"the node's log has the error",
 }
 
 type processKey struct{ node, process string }
@@ -82,7 +85,11 @@ func (s *Service) listReports(withTraffic bool) []*peerv1.NodeHealth {
 	list := make([]*peerv1.NodeHealth, 0, len(s.reports))
 	for key, r := range s.reports {
 		if !withTraffic {
-			r.report = &nodev1.ReportHealthRequest{Process: r.report.GetProcess(), CertificateExpiry: r.report.GetCertificateExpiry(), Problems: r.report.GetProblems()}
+			r.report = &nodev1.ReportHealthRequest{
+				Process:           r.report.GetProcess(),
+				CertificateExpiry: r.report.GetCertificateExpiry(),
+				Problems:          r.report.GetProblems(),
+			}
 		}
 		list = append(list, &peerv1.NodeHealth{
 			Node: key.node, Age: int64(time.Since(r.received)), Report: r.report, ClockOffset: int64(r.clockOffset), Address: r.address,

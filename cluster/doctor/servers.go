@@ -105,7 +105,8 @@ func (f *facts) checkQuorum(out *findings) {
 		return
 	}
 	if i < 0 {
-		cluster.add("leader", critical, "start or reconnect a majority of the servers; if they are lost for good, see `trivet admin server recover --help`",
+		cluster.add("leader", critical,
+			"start or reconnect a majority of the servers; if they are lost for good, see `trivet admin server recover --help`",
 			"no leader has a quorum, as seen from %s; other findings may be out of date", f.local.GetServer().GetName())
 		return
 	}
@@ -122,21 +123,25 @@ func (f *facts) checkQuorum(out *findings) {
 func (f *facts) checkServers(out *findings, client *Client) {
 	self := f.local.GetServer()
 	if !slices.ContainsFunc(f.servers, func(s *server) bool { return s.ID == self.GetId() }) {
-		out.about("server", self.GetName()).add("membership", critical, "use another server, or run `trivet admin server add "+self.GetAddress()+"`",
+		hint := "use another server, or run `trivet admin server add " + self.GetAddress() + "`"
+		out.about("server", self.GetName()).add("membership", critical, hint,
 			"the responding server is not a member: %s", f.local.GetProblem())
 	}
 	for _, s := range f.servers {
 		sub, info := out.about("server", s.name), s.health.GetServer()
 		switch {
 		case f.isDenied(s):
-			sub.add("membership", critical, fmt.Sprintf("run `trivet admin server remove %s`, or `trivet admin identity allow server/%[1]s`", s.name),
+			sub.add("membership", critical,
+				fmt.Sprintf("run `trivet admin server remove %s`, or `trivet admin identity allow server/%[1]s`", s.name),
 				"still a member, although its identity is denied")
 		case f.isOutOfReach(s) && cannotLookUp(f.local, s):
 			sub.add("reachable", unknown, health.RepairDNS, "not checked: it runs, but %s cannot look up %s", self.GetName(), s.Address)
 		case f.isOutOfReach(s):
-			sub.add("reachable", unknown, "repair the connection between the servers", "not checked: it runs, but %s cannot connect to it", self.GetName())
+			sub.add("reachable", unknown, "repair the connection between the servers",
+				"not checked: it runs, but %s cannot connect to it", self.GetName())
 		case s.err != nil:
-			sub.add("reachable", critical, fmt.Sprintf("start or reconnect the server, or replace it with `trivet admin server add ADDRESS --replaces %s`", s.name),
+			sub.add("reachable", critical,
+				fmt.Sprintf("start or reconnect the server, or replace it with `trivet admin server add ADDRESS --replaces %s`", s.name),
 				"%s gets no response at %s: %s", self.GetName(), s.Address, describeSilence(s.err))
 		case !s.responded():
 			sub.add("membership", critical, fmt.Sprintf("run `trivet admin server add %s --replaces %s`", s.Address, s.ID),

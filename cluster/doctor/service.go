@@ -128,7 +128,10 @@ func (s *Service) Diagnose(ctx context.Context, client *Client) ([]*operatorv1.F
 // DescribeLocal returns this server's checks and the node reports that it holds.
 func (s *Service) DescribeLocal(req *peerv1.HealthRequest) *peerv1.HealthResponse {
 	out := &peerv1.HealthResponse{
-		Server: s.cfg.Info(), Revision: s.cfg.Root().Revision(), Uptime: int64(time.Since(s.started)), Nodes: s.listReports(req.GetTraffic()),
+		Server:     s.cfg.Info(),
+		Revision:   s.cfg.Root().Revision(),
+		Uptime:     int64(time.Since(s.started)),
+		Nodes:      s.listReports(req.GetTraffic()),
 		NodeCopies: s.listCopies(),
 	}
 	if health.HasLeader(s.cfg.Raft) {

@@ -101,7 +101,8 @@ func (f *facts) checkRollout(sub subject, module *commandv1.ModuleRow) {
 	}
 	switch last.GetState() {
 	case commandv1.RolloutState_ROLLOUT_STATE_PAUSED:
-		sub.add("rollout", warning, fmt.Sprintf("run `trivet module deploy %s` to continue, or `trivet module rollback %[1]s`", sub.target), "paused in wave %d", last.GetWave()+1)
+		sub.add("rollout", warning, fmt.Sprintf("run `trivet module deploy %s` to continue, or `trivet module rollback %[1]s`", sub.target),
+			"paused in wave %d", last.GetWave()+1)
 	case commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK:
 		// A later change of the module, or a day, makes the rollback old news.
 		if last.GetEndedAt() >= module.GetChangedAt() && f.since(last.GetEndedAt()) < day {
@@ -134,7 +135,8 @@ func (f *facts) checkAuthority(out *findings) {
 		}
 	}
 	if len(issuers) == 0 {
-		cluster.add("issuer", warning, "if this persists, "+rotate, "the cluster has no issuing CA, so it cannot issue or renew certificates")
+		cluster.add("issuer", warning, "if this persists, "+rotate,
+			"the cluster has no issuing CA, so it cannot issue or renew certificates")
 		return
 	}
 	f.checkExpiry(cluster, "issuer", issuers[0].NotAfter, rotate)

@@ -67,7 +67,8 @@ func (f *facts) checkConnections(out *findings) {
 		switch len(blocked) {
 		case 0:
 		case 1:
-			out.about("server", blocked[0].name).add("connections", critical, "check the firewalls and routes from this server to that address",
+			out.about("server", blocked[0].name).add("connections", critical,
+				"check the firewalls and routes from this server to that address",
 				"cannot connect to %s at %s, although that server connects to it", target.name, target.Address)
 		default:
 			out.about("server", target.name).add("connections", critical, "check its firewall and its advertised address",
@@ -89,7 +90,8 @@ func (f *facts) checkCoverage(out *findings) {
 	})
 	for _, name := range missing {
 		out.about("node", name).add("installed", warning,
-			"unless the node is new, see `kubectl -n "+f.namespace+" describe daemonset "+NodeDaemonSet+"` and the logs of its pods; if it was full, run `helm upgrade` again",
+			"unless the node is new, see `kubectl -n "+f.namespace+" describe daemonset "+NodeDaemonSet+"` and the logs of its pods; "+
+				"if it was full, run `helm upgrade` again",
 			"trivet does not run on this Kubernetes node, so its pods cannot be intercepted")
 	}
 	all := out.about("node", "*")

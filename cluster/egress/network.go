@@ -22,7 +22,8 @@ type Network struct {
 // Blocks reports whether a destination is closed to all clients.
 func (n Network) Blocks(to netip.AddrPort) bool {
 	ip := to.Addr()
-	return n.NoOutbound || to.Port() == 0 || !ip.IsValid() || ip.IsUnspecified() || ip.IsMulticast() || ip.Zone() != "" || contains(n.NeverProxy, ip)
+	isUndialable := to.Port() == 0 || !ip.IsValid() || ip.IsUnspecified() || ip.IsMulticast() || ip.Zone() != ""
+	return n.NoOutbound || isUndialable || contains(n.NeverProxy, ip)
 }
 
 // routes reports whether clients are configured to route ip to the cluster.

@@ -57,7 +57,8 @@ func (p *Pods) findOwners(to netip.AddrPort) (found []pod) {
 	for _, owner := range p.authority.OwnersOf(to) {
 		x := pod{namespace: owner.Namespace, workload: owner.Name}
 		// A pod can claim the UID of a static pod.
-		if a, ok := p.state.Root().AgentOfPod(owner.Pod.GetUid()); ok && !a.GetUpstream() && a.GetAgent().GetNamespace() == owner.Namespace {
+		a, ok := p.state.Root().AgentOfPod(owner.Pod.GetUid())
+		if ok && !a.GetUpstream() && a.GetAgent().GetNamespace() == owner.Namespace {
 			x.session = a.GetId()
 		}
 		found = append(found, x)

@@ -78,7 +78,10 @@ func (fx *fixture) reportPods(pods map[string]string) {
 			Containers: []*commandv1.Container{{Name: "app", Ports: []*commandv1.ContainerPort{{Name: "http", Port: 8080, Protocol: "TCP"}}}},
 		}}})
 	}
-	fx.apply(&commandv1.Command{Identity: "spiffe://c/node/n", Op: &commandv1.Command_ReportWorkloads{ReportWorkloads: &commandv1.ReportWorkloads{Node: "n", Workloads: list}}})
+	fx.apply(&commandv1.Command{
+		Identity: "spiffe://c/node/n",
+		Op:       &commandv1.Command_ReportWorkloads{ReportWorkloads: &commandv1.ReportWorkloads{Node: "n", Workloads: list}},
+	})
 }
 
 func (fx *fixture) intercept(c *commandv1.SessionRow, name string) {

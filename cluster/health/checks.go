@@ -64,7 +64,8 @@ func CheckDNS(addresses []string, lookupError func(address string) error) Check 
 	}
 	return Check{
 		Name: "dns", Level: Warning, Hint: RepairDNS,
-		Message: fmt.Sprintf("cannot look up %s, so it can only dial addresses that it already knows: %v", strings.Join(failed, " and "), firstErr),
+		Message: fmt.Sprintf("cannot look up %s, so it can only dial addresses that it already knows: %v",
+			strings.Join(failed, " and "), firstErr),
 	}
 }
 

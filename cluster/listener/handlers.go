@@ -141,7 +141,9 @@ type streamsThrough struct {
 }
 
 func (s streamsThrough) Stream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	return s.Interceptor.Stream(srv, stream, info, func(srv any, stream grpc.ServerStream) error { return s.inner(srv, stream, info, next) })
+	return s.Interceptor.Stream(srv, stream, info, func(srv any, stream grpc.ServerStream) error {
+		return s.inner(srv, stream, info, next)
+	})
 }
 
 func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Interceptor, extra ...grpc.ServerOption) *grpc.Server {

@@ -146,7 +146,8 @@ func (p *Ports) Register(h Handlers) {
 	h.admission = p.admission
 	p.api = []*restartableServer{newRestartableServer(h.newMainServer)}
 	if p.Upstream != nil {
-		p.api = append(p.api, newRestartableServer(func() *grpc.Server { return h.newUpstreamServer(p.upstreamConns, p.tricorder.newInterceptor()) }))
+		newServer := func() *grpc.Server { return h.newUpstreamServer(p.upstreamConns, p.tricorder.newInterceptor()) }
+		p.api = append(p.api, newRestartableServer(newServer))
 	}
 	p.members = h.Members
 	p.enroll = h.newEnrollServer()

@@ -121,7 +121,8 @@ func (r *Relay) admit(e *endpoint) (ticket.RelayTicket, ticket.Status, refusal) 
 	now := time.Now()
 	claims, err := r.cfg.Keys(now).VerifyTicket(proof, now)
 	if err != nil || r.cfg.Denied(claims.Subject) {
-		r.cfg.Logger.Debug("relay ticket rejected", "remote", e.conn.RemoteAddr(), "subject", claims.Subject, "node", claims.Node, "err", err)
+		r.cfg.Logger.Debug("relay ticket rejected",
+			"remote", e.conn.RemoteAddr(), "subject", claims.Subject, "node", claims.Node, "err", err)
 		return claims, ticket.Refused, refusedTicket
 	}
 	if r.isDraining() {

@@ -60,7 +60,9 @@ func (s *Service) openEnvironment(row *commandv1.InterceptRow) (env map[string]s
 }
 
 // FilterEnvironment returns the variables of a workload that sub may read.
-func (s *Service) FilterEnvironment(ctx context.Context, sub grants.Subject, ns, workload string, env map[string]string) (map[string]string, error) {
+func (s *Service) FilterEnvironment(
+	ctx context.Context, sub grants.Subject, ns, workload string, env map[string]string,
+) (map[string]string, error) {
 	if len(env) == 0 {
 		return env, nil
 	}

@@ -31,7 +31,9 @@ func (s *Service) ResolveWorkload(ctx context.Context, ns, ref string) (catalog.
 
 // Authorize returns the workload of spec if the owner of sess may intercept it. It replaces
 // the reference in spec.Workload with the workload's name, and the pod or Service that it names.
-func (s *Service) Authorize(ctx context.Context, sess *commandv1.SessionRow, spec *commandv1.InterceptSpec) (*commandv1.WorkloadRow, error) {
+func (s *Service) Authorize(
+	ctx context.Context, sess *commandv1.SessionRow, spec *commandv1.InterceptSpec,
+) (*commandv1.WorkloadRow, error) {
 	ns, ref := spec.GetNamespace(), spec.GetWorkload()
 	// Resolution reveals which workloads exist.
 	if err := s.Require(ctx, sess, ns, "", grants.List); err != nil {
@@ -97,7 +99,9 @@ func (s *Service) RequestAgents(ctx context.Context, sess *commandv1.SessionRow,
 
 // CreateIntercept creates an intercept of sess, for which [Service.Authorize] must have
 // succeeded. It fills in the session and the login of op.
-func (s *Service) CreateIntercept(ctx context.Context, sess *commandv1.SessionRow, op *commandv1.CreateIntercept) (*commandv1.InterceptRow, error) {
+func (s *Service) CreateIntercept(
+	ctx context.Context, sess *commandv1.SessionRow, op *commandv1.CreateIntercept,
+) (*commandv1.InterceptRow, error) {
 	op.SessionId, op.User = sess.GetId(), string(roles.User(ctx))
 	res, err := s.Propose(ctx, Identity(ctx, sess), &commandv1.Command{Op: &commandv1.Command_CreateIntercept{CreateIntercept: op}})
 	return res.GetIntercept(), err

@@ -50,10 +50,13 @@ func (s *Service) AdmitPodStream(ctx context.Context, req *carrierv1.AdmitPodStr
 }
 
 // admit decides a stream whose grant is valid.
-func (s *Service) admit(ctx context.Context, g ticket.PodGrant, req *carrierv1.AdmitPodStreamRequest) (*carrierv1.AdmitPodStreamResponse, error) {
+func (s *Service) admit(
+	ctx context.Context, g ticket.PodGrant, req *carrierv1.AdmitPodStreamRequest,
+) (*carrierv1.AdmitPodStreamResponse, error) {
 	stream, sub := req.GetStream(), grants.Subject{Identity: g.Client, User: kube.User(req.GetUser())}
 	verb := carrier.VerbOf(stream)
-	if err := s.cfg.Access.Require(ctx, sub, grants.Request{Namespace: g.Namespace, Workload: g.Workload, Verb: grants.Verb(verb)}); err != nil {
+	needed := grants.Request{Namespace: g.Namespace, Workload: g.Workload, Verb: grants.Verb(verb)}
+	if err := s.cfg.Access.Require(ctx, sub, needed); err != nil {
 		return nil, err
 	}
 	switch {
@@ -65,7 +68,9 @@ func (s *Service) admit(ctx context.Context, g ticket.PodGrant, req *carrierv1.A
 	return s.admitContainer(ctx, sub, g, stream)
 }
 
-func (s *Service) admitDial(ctx context.Context, sub grants.Subject, g ticket.PodGrant, dial *carrierv1.PodDial) (*carrierv1.AdmitPodStreamResponse, error) {
+func (s *Service) admitDial(
+	ctx context.Context, sub grants.Subject, g ticket.PodGrant, dial *carrierv1.PodDial,
+) (*carrierv1.AdmitPodStreamResponse, error) {
 	to, err := netip.ParseAddrPort(dial.GetAddress())
 	if err != nil || to.Addr().Zone() != "" {
 		return nil, errs.Errorf(codes.InvalidArgument, "invalid address %.100q", dial.GetAddress())
@@ -80,7 +85,11 @@ func (s *Service) admitDial(ctx context.Context, sub grants.Subject, g ticket.Po
 	n := s.cfg.Network()
 	anyOf, owned := s.pods.Requirements(n, from, to)
 	// Addresses share a subject by subnet, so that a scan does not flood the log.
-	record := audit.Event{Action: "workload.connect", Subject: catalog.SubnetOf(to.Addr()).String(), Detail: fmt.Sprintf("to %s from %s", to, from)}
+	record := audit.Event{
+		Action:  "workload.connect",
+		Subject: catalog.SubnetOf(to.Addr()).String(),
+		Detail:  fmt.Sprintf("to %s from %s", to, from),
+	}
 	for _, w := range anyOf {
 		if owned || to.Addr().IsLoopback() {
 			record.Subject = w.String()
@@ -117,11 +126,14 @@ func (s *Service) isStillRouted(ctx context.Context, a *carrierv1.Access, n egre
 	sub := grants.Subject{Identity: a.GetClient(), User: kube.User(a.GetUser())}
 	anyOf, _ := s.pods.Requirements(n, egress.Workload{Namespace: a.GetWorkload().GetNamespace(), Name: a.GetWorkload().GetName()}, to)
 	return slices.ContainsFunc(anyOf, func(w egress.Workload) bool {
-		return !grants.IsDenied(s.cfg.Access.Check(ctx, sub, grants.Request{Namespace: w.Namespace, Workload: w.Name, Verb: grants.Connect}))
+		needed := grants.Request{Namespace: w.Namespace, Workload: w.Name, Verb: grants.Connect}
+		return !grants.IsDenied(s.cfg.Access.Check(ctx, sub, needed))
 	})
 }
 
-func (s *Service) admitLookup(ctx context.Context, sub grants.Subject, g ticket.PodGrant, lookup *carrierv1.PodLookup, names []string) (*carrierv1.AdmitPodStreamResponse, error) {
+func (s *Service) admitLookup(
+	ctx context.Context, sub grants.Subject, g ticket.PodGrant, lookup *carrierv1.PodLookup, names []string,
+) (*carrierv1.AdmitPodStreamResponse, error) {
 	visible, err := s.cfg.Access.Visible(ctx, sub)
 	if err != nil {
 		return nil, err
@@ -149,7 +161,9 @@ func (s *Service) admitLookup(ctx context.Context, sub grants.Subject, g ticket.
 }
 
 // admitContainer audits access to the environment or the files of a container.
-func (s *Service) admitContainer(ctx context.Context, sub grants.Subject, g ticket.PodGrant, stream *carrierv1.PodStream) (*carrierv1.AdmitPodStreamResponse, error) {
+func (s *Service) admitContainer(
+	ctx context.Context, sub grants.Subject, g ticket.PodGrant, stream *carrierv1.PodStream,
+) (*carrierv1.AdmitPodStreamResponse, error) {
 	placements := s.cfg.Catalog.PodsOn(g.Node)
 	i := slices.IndexFunc(placements, func(p catalog.Placement) bool { return p.Pod.GetUid() == g.PodUID && p.Namespace == g.Namespace })
 	if i < 0 {
@@ -166,7 +180,11 @@ func (s *Service) admitContainer(ctx context.Context, sub grants.Subject, g tick
 	excluded, _ := root.Config(settings.KeyExcludedEnvironment)
 	resp.ExcludedVariables = settings.Excluded(excluded.GetValue())
 	resp.WithheldVariables = root.PolicyFor(sub.Identity, g.Namespace, g.Workload).GetWithheldEnvironment()
-	s.cfg.Access.Audit(sub, audit.Event{Action: "workload." + carrier.VerbOf(stream), Subject: g.Namespace + "/" + g.Workload, Detail: "pod " + pod.GetName()})
+	s.cfg.Access.Audit(sub, audit.Event{
+		Action:  "workload." + carrier.VerbOf(stream),
+		Subject: g.Namespace + "/" + g.Workload,
+		Detail:  "pod " + pod.GetName(),
+	})
 	return resp, nil
 }
 

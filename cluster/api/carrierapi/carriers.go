@@ -99,7 +99,9 @@ func (s *Service) GetRelayTickets(ctx context.Context, req *carrierv1.GetRelayTi
 
 // tunnelTickets issues the tickets with which a node accepts carriers, or a user reaches a
 // node of a workload.
-func (s *Service) tunnelTickets(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
+func (s *Service) tunnelTickets(
+	ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest,
+) (*carrierv1.GetRelayTicketsResponse, error) {
 	if m.caller.Role == pki.RoleNode {
 		resp := m.newOffer()
 		resp.GrantKeys = m.keys.GrantKeys(m.caller.Name)
@@ -113,7 +115,9 @@ func (s *Service) tunnelTickets(ctx context.Context, m minter, req *carrierv1.Ge
 
 // SessionTickets issues the tickets with which the caller, who must own session, reaches
 // nodes. session may be nil. It fails with Unavailable while the server has no leader.
-func (s *Service) SessionTickets(ctx context.Context, session *commandv1.SessionRow, nodes []string) (*carrierv1.GetRelayTicketsResponse, error) {
+func (s *Service) SessionTickets(
+	ctx context.Context, session *commandv1.SessionRow, nodes []string,
+) (*carrierv1.GetRelayTicketsResponse, error) {
 	relays, err := s.listRelays()
 	if err != nil {
 		return nil, err

@@ -32,7 +32,11 @@ func (s *Service) listDeclared(w *commandv1.WorkloadRow, pod *commandv1.Pod) []*
 
 // fillFields returns containers with the fields of the downward API that depend on the placement of pod.
 func fillFields(containers []*carrierv1.DeclaredContainer, pod *commandv1.Pod) (out []*carrierv1.DeclaredContainer) {
-	values := map[string]string{"spec.nodeName": pod.GetNode(), "status.podIP": pod.GetIp(), "status.podIPs": strings.Join(pod.GetIps(), ",")}
+	values := map[string]string{
+		"spec.nodeName": pod.GetNode(),
+		"status.podIP":  pod.GetIp(),
+		"status.podIPs": strings.Join(pod.GetIps(), ","),
+	}
 	for _, c := range containers {
 		c = proto.CloneOf(c)
 		out = append(out, c)
@@ -55,7 +59,10 @@ func (s *Service) listSubstitutes(namespace string) (substitutes []catalog.Place
 	for _, key := range s.cfg.Catalog.List(namespace) {
 		w, _ := s.cfg.Catalog.Get(key.Namespace, key.Name)
 		if i := slices.IndexFunc(w.GetPods(), usable); i >= 0 {
-			substitutes = append(substitutes, catalog.Placement{Key: catalog.Key{Namespace: namespace, Name: fsm.ObjectName(w)}, Pod: w.GetPods()[i]})
+			substitutes = append(substitutes, catalog.Placement{
+				Key: catalog.Key{Namespace: namespace, Name: fsm.ObjectName(w)},
+				Pod: w.GetPods()[i],
+			})
 		}
 		if len(substitutes) == maxSubstitutes {
 			break
@@ -74,7 +81,8 @@ func (s *Service) substitutePod(ctx context.Context, sub grants.Subject, d desti
 	for _, substitute := range s.listSubstitutes(row.GetNamespace()) {
 		name, pod := substitute.Name, substitute.Pod
 		// An undecided check passes, because AdmitPodStream checks each use.
-		if grants.IsDenied(s.cfg.Access.Check(ctx, sub, grants.Request{Namespace: substitute.Namespace, Workload: name, Verb: grants.Connect})) {
+		needed := grants.Request{Namespace: substitute.Namespace, Workload: name, Verb: grants.Connect}
+		if grants.IsDenied(s.cfg.Access.Check(ctx, sub, needed)) {
 			continue
 		}
 		d.pods = []*carrierv1.GrantedPod{{
@@ -84,8 +92,9 @@ func (s *Service) substitutePod(ctx context.Context, sub grants.Subject, d desti
 		d.substitute, d.declared, d.err = name, fillFields(s.listDeclared(row, nil), pod), nil
 		return d
 	}
-	d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "workload %s/%s has no replicas, and the namespace has no other ready pod that you may connect from",
-		row.GetNamespace(), row.GetName()).WithHint("start a pod of this or any other workload in the namespace")
+	d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound,
+		"workload %s/%s has no replicas, and the namespace has no other ready pod that you may connect from", row.GetNamespace(), row.GetName()).
+		WithHint("start a pod of this or any other workload in the namespace")
 	return d
 }
 
@@ -108,6 +117,10 @@ func (s *Service) revealDeclared(ctx context.Context, sub grants.Subject, d dest
 		})
 		out = append(out, c)
 	}
-	s.cfg.Access.Audit(sub, audit.Event{Action: "workload.env", Subject: w.GetNamespace() + "/" + w.GetName(), Detail: "from the specification"})
+	s.cfg.Access.Audit(sub, audit.Event{
+		Action:  "workload.env",
+		Subject: w.GetNamespace() + "/" + w.GetName(),
+		Detail:  "from the specification",
+	})
 	return out, nil
 }

@@ -36,7 +36,11 @@ func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destina
 	target, err := s.cfg.Catalog.Find(w.GetNamespace(), w.GetName())
 	row := target.Workload
 	ref, _ := catalog.ParseRef(w.GetName()) // Find reports the error
-	d := destination{workload: &carrierv1.Workload{Namespace: w.GetNamespace(), Name: cmp.Or(fsm.ObjectName(row), ref.Name)}, err: err, target: target}
+	d := destination{
+		workload: &carrierv1.Workload{Namespace: w.GetNamespace(), Name: cmp.Or(fsm.ObjectName(row), ref.Name)},
+		err:      err,
+		target:   target,
+	}
 	if err != nil {
 		return d
 	}
@@ -70,7 +74,8 @@ func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destina
 		d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "pod %s/%s is not running", row.GetNamespace(), target.Pod).
 			WithHint("see why with `kubectl describe pod %s`, or name the workload %s", target.Pod, row.GetName())
 	default:
-		d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "workload %s/%s has no pods that are running", row.GetNamespace(), row.GetName()).
+		d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "workload %s/%s has no pods that are running",
+			row.GetNamespace(), row.GetName()).
 			WithHint("run `trivet list` to see the workloads")
 	}
 	return d
@@ -101,7 +106,11 @@ func (d destination) toResponse() *carrierv1.WatchPodGrantsResponse {
 	if d.err != nil {
 		return &carrierv1.WatchPodGrantsResponse{Problem: ToProblem(errs.From(d.err))}
 	}
-	return proto.CloneOf(&carrierv1.WatchPodGrantsResponse{Pods: d.pods, SubstituteWorkload: d.substitute, StartCommand: catalog.StartCommand(d.target.Workload)})
+	return proto.CloneOf(&carrierv1.WatchPodGrantsResponse{
+		Pods:               d.pods,
+		SubstituteWorkload: d.substitute,
+		StartCommand:       catalog.StartCommand(d.target.Workload),
+	})
 }
 
 // listAddresses allows for a pod from a node's file, which has only a primary address.

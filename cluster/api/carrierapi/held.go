@@ -60,7 +60,8 @@ func (set *heldAccesses) apply(req *carrierv1.HoldAccessRequest) error {
 		h := &heldAccess{id: id, access: a}
 		set.bytes += carrier.AccessSize(h.access)
 		if set.bytes > carrier.MaxHeldBytes {
-			return errs.New(codes.ResourceExhausted, "TOO_LARGE", "the accesses of a stream may take at most %d bytes", carrier.MaxHeldBytes)
+			return errs.New(codes.ResourceExhausted, "TOO_LARGE",
+				"the accesses of a stream may take at most %d bytes", carrier.MaxHeldBytes)
 		}
 		set.byID[id], set.added[id] = h, h
 	}

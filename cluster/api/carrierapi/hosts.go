@@ -69,7 +69,9 @@ func (s *Service) WatchHosts(req *carrierv1.WatchHostsRequest, stream grpc.Serve
 
 // listHosts fails rather than return less than the caller may see, so that a client keeps the
 // names that it has.
-func (s *Service) listHosts(ctx context.Context, sub grants.Subject, req *carrierv1.WatchHostsRequest) (*carrierv1.WatchHostsResponse, error) {
+func (s *Service) listHosts(
+	ctx context.Context, sub grants.Subject, req *carrierv1.WatchHostsRequest,
+) (*carrierv1.WatchHostsResponse, error) {
 	if err := s.checkLeader(); err != nil {
 		return nil, err
 	}

@@ -43,7 +43,9 @@ var podVerbs = []string{string(grants.Connect), string(grants.Env), string(grant
 var portPattern = regexp.MustCompile(`^[\w.-]{1,63}$`)
 
 // WatchPodGrants streams pod grants for as long as the caller may use the workload.
-func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream grpc.ServerStreamingServer[carrierv1.WatchPodGrantsResponse]) error {
+func (s *Service) WatchPodGrants(
+	req *carrierv1.WatchPodGrantsRequest, stream grpc.ServerStreamingServer[carrierv1.WatchPodGrantsResponse],
+) error {
 	ctx, w := stream.Context(), req.GetWorkload()
 	caller := roles.Caller(ctx).String()
 	if err := s.admitWatch(ctx, caller, req); err != nil {
@@ -130,7 +132,8 @@ func validateWatch(req *carrierv1.WatchPodGrantsRequest) error {
 		return errs.Errorf(codes.InvalidArgument, "invalid workload %.100q", subject)
 	}
 	if verbs := req.GetVerbs(); len(verbs) > 0 {
-		if len(ports) > 0 || len(verbs) > len(podVerbs) || slices.ContainsFunc(verbs, func(v string) bool { return !slices.Contains(podVerbs, v) }) {
+		isUnknown := func(v string) bool { return !slices.Contains(podVerbs, v) }
+		if len(ports) > 0 || len(verbs) > len(podVerbs) || slices.ContainsFunc(verbs, isUnknown) {
 			return errs.Errorf(codes.InvalidArgument, "request either ports or some of the verbs %v", podVerbs)
 		}
 		return nil
@@ -177,7 +180,9 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 }
 
 // mintPodGrants returns grants for the pods of d, with the subset of verbs that sub has.
-func (s *Service) mintPodGrants(ctx context.Context, sub grants.Subject, d destination, verbs []string) (*carrierv1.WatchPodGrantsResponse, error) {
+func (s *Service) mintPodGrants(
+	ctx context.Context, sub grants.Subject, d destination, verbs []string,
+) (*carrierv1.WatchPodGrantsResponse, error) {
 	if err := s.checkLeader(); err != nil {
 		return nil, err
 	}
@@ -206,7 +211,8 @@ func (s *Service) mintPodGrants(ctx context.Context, sub grants.Subject, d desti
 		}
 		grant := ticket.MintPodGrant(keys.GrantKeys(pod.GetNode())[0], g)
 		if grant == nil {
-			return nil, errs.New(codes.InvalidArgument, "TOO_LARGE", "grant for pod %s is too large", pod.GetName()).WithHint("forward fewer ports")
+			return nil, errs.New(codes.InvalidArgument, "TOO_LARGE", "grant for pod %s is too large", pod.GetName()).
+				WithHint("forward fewer ports")
 		}
 		pod.Grant = grant
 	}
@@ -215,7 +221,9 @@ func (s *Service) mintPodGrants(ctx context.Context, sub grants.Subject, d desti
 
 // describeVerbs adds the denials and the subnets to resp and returns the remaining verbs.
 // An undecided verb remains, because AdmitPodStream checks each use.
-func (s *Service) describeVerbs(ctx context.Context, sub grants.Subject, w *carrierv1.Workload, verbs []string, resp *carrierv1.WatchPodGrantsResponse) (held []string) {
+func (s *Service) describeVerbs(
+	ctx context.Context, sub grants.Subject, w *carrierv1.Workload, verbs []string, resp *carrierv1.WatchPodGrantsResponse,
+) (held []string) {
 	resp.Denied = make(map[string]*carrierv1.Problem)
 	for _, verb := range verbs {
 		if err := s.cfg.Access.Check(ctx, sub, toRequest(w, verb)); grants.IsDenied(err) {
@@ -234,7 +242,9 @@ func (s *Service) describeVerbs(ctx context.Context, sub grants.Subject, w *carr
 
 // workloadTickets issues tickets for a carrier to one node of a workload. Their grant
 // names no session, so the carrier is of no use without a pod grant.
-func (s *Service) workloadTickets(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
+func (s *Service) workloadTickets(
+	ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest,
+) (*carrierv1.GetRelayTicketsResponse, error) {
 	root, w, nodes := s.cfg.Core.Root(), req.GetWorkload(), req.GetNodes()
 	if len(nodes) != 1 {
 		return nil, errs.Errorf(codes.InvalidArgument, "tickets requested for %d nodes; must be 1", len(nodes))
@@ -260,7 +270,9 @@ func (s *Service) checkDestination(ctx context.Context, sub grants.Subject, w *c
 }
 
 // checkAny returns the first result of check that is not a denial, or else the first denial.
-func checkAny(ctx context.Context, check func(context.Context, grants.Subject, grants.Request) error, sub grants.Subject, w *carrierv1.Workload, verbs []string) (denial error) {
+func checkAny(
+	ctx context.Context, check func(context.Context, grants.Subject, grants.Request) error, sub grants.Subject, w *carrierv1.Workload, verbs []string,
+) (denial error) {
 	for _, verb := range verbs {
 		err := check(ctx, sub, toRequest(w, verb))
 		if !grants.IsDenied(err) {

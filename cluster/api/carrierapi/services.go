@@ -44,7 +44,9 @@ func worksWithoutLeader(service carrierv1.Service) bool {
 }
 
 // auditedTickets issues tickets for an audited service.
-func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
+func (s *Service) auditedTickets(
+	ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest,
+) (*carrierv1.GetRelayTicketsResponse, error) {
 	service, ok := auditedServices[req.GetService()]
 	if !ok {
 		return nil, errs.Errorf(codes.InvalidArgument, "unknown node service %s", req.GetService())

@@ -91,7 +91,8 @@ func planModule(root *fsm.Root, name, digest string, now time.Time) plan {
 		return plan{step: stepDeploy}
 	case !ours || m.GetChangedBy() != "":
 		return plan{
-			problem: fmt.Sprintf("module %s does not follow the configuration, because %s has changed it", name, cmp.Or(m.GetChangedBy(), last.GetCreatedBy())),
+			problem: fmt.Sprintf("module %s does not follow the configuration, because %s has changed it",
+				name, cmp.Or(m.GetChangedBy(), last.GetCreatedBy())),
 			hint: fmt.Sprintf("hand it back with `trivet module deploy %s` (and --param tls=true for requests.tls), "+
 				"or remove it from modules.deploy (in the chart, set %[1]s.enabled=false)", name),
 		}

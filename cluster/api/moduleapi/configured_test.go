@@ -28,9 +28,12 @@ func TestPlanRespectsOperators(t *testing.T) {
 	rollOut := func(identity, digest string, fails bool) {
 		t.Helper()
 		apply(identity, &commandv1.Command{Op: &commandv1.Command_PutBundle{PutBundle: &commandv1.PutBundle{Digest: digest, Size: 1, Module: "m"}}})
-		r := apply(identity, &commandv1.Command{Op: &commandv1.Command_StartRollout{StartRollout: &commandv1.StartRollout{Module: "m", Digest: digest}}}).GetRollout()
+		r := apply(identity, &commandv1.Command{Op: &commandv1.Command_StartRollout{
+			StartRollout: &commandv1.StartRollout{Module: "m", Digest: digest},
+		}}).GetRollout()
 		apply(leader, &commandv1.Command{Op: &commandv1.Command_AdvanceRollout{AdvanceRollout: &commandv1.AdvanceRollout{
-			Id: r.GetId(), SeenModifyRevision: r.GetModifyRevision(), Step: map[bool]commandv1.AdvanceRollout_Step{true: commandv1.AdvanceRollout_STEP_ROLL_BACK}[fails],
+			Id: r.GetId(), SeenModifyRevision: r.GetModifyRevision(),
+			Step: map[bool]commandv1.AdvanceRollout_Step{true: commandv1.AdvanceRollout_STEP_ROLL_BACK}[fails],
 		}}})
 	}
 	want := func(digest string, next step, problem string) {

@@ -34,9 +34,14 @@ func (s *Service) Deploy(ctx context.Context, req *modulev1.DeployRequest) (*mod
 func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*commandv1.Command, error) {
 	name, strategy := req.GetName(), req.GetStrategy()
 	start := &commandv1.StartRollout{
-		Module: name, Digest: req.GetDigest(), Selector: req.GetSelector(), Waves: strategy.GetWaves(),
-		BakeTime: int64(strategy.GetBakeTime().AsDuration()), FailureThreshold: strategy.GetFailureThreshold(), Preflight: !strategy.GetSkipPreflight(),
-		Rollback: req.GetRollback(),
+		Module:           name,
+		Digest:           req.GetDigest(),
+		Selector:         req.GetSelector(),
+		Waves:            strategy.GetWaves(),
+		BakeTime:         int64(strategy.GetBakeTime().AsDuration()),
+		FailureThreshold: strategy.GetFailureThreshold(),
+		Preflight:        !strategy.GetSkipPreflight(),
+		Rollback:         req.GetRollback(),
 	}
 	hasPlan := len(start.Selector)+len(start.Waves) > 0 || start.BakeTime != 0 || start.FailureThreshold != 0
 	module, _ := root.Module(name)

@@ -42,7 +42,8 @@ func TestDeployByName(t *testing.T) {
 	finish := func(fails bool) {
 		t.Helper()
 		apply(leader, &commandv1.Command{Op: &commandv1.Command_AdvanceRollout{AdvanceRollout: &commandv1.AdvanceRollout{
-			Id: last().GetId(), SeenModifyRevision: last().GetModifyRevision(), Step: map[bool]commandv1.AdvanceRollout_Step{true: commandv1.AdvanceRollout_STEP_ROLL_BACK}[fails],
+			Id: last().GetId(), SeenModifyRevision: last().GetModifyRevision(),
+			Step: map[bool]commandv1.AdvanceRollout_Step{true: commandv1.AdvanceRollout_STEP_ROLL_BACK}[fails],
 		}}})
 	}
 	want := func(state, digest, zone string) {

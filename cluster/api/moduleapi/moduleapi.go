@@ -95,7 +95,12 @@ func (s *Service) put(ctx context.Context, identity string, raw, signature []byt
 		return err
 	}
 	op := &commandv1.PutBundle{
-		Digest: modbundle.DigestOf(raw).String(), Size: uint64(len(raw)), Module: b.Manifest.Name, Version: b.Manifest.Version, Signature: signature, Signer: signer,
+		Digest:    modbundle.DigestOf(raw).String(),
+		Size:      uint64(len(raw)),
+		Module:    b.Manifest.Name,
+		Version:   b.Manifest.Version,
+		Signature: signature,
+		Signer:    signer,
 	}
 	if m, err := b.UpstreamModule(); err != nil {
 		op.UpstreamProblem = err.Error()

@@ -73,7 +73,9 @@ func (s *Service) ServeAgent(stream grpc.BidiStreamingServer[nodev1.AgentReport,
 }
 
 // receiveAgentReports applies report and all later ones until recv fails.
-func (s *Service) receiveAgentReports(ctx context.Context, id string, report *nodev1.AgentReport, recv func() (*nodev1.AgentReport, error)) (err error) {
+func (s *Service) receiveAgentReports(
+	ctx context.Context, id string, report *nodev1.AgentReport, recv func() (*nodev1.AgentReport, error),
+) (err error) {
 	dials := make(map[string]func(endedByPeer bool)) // by client session
 	retain := func(clients []string) {
 		for client, detach := range dials {
@@ -133,7 +135,13 @@ func (s *Service) ReviewIntercept(ctx context.Context, req *nodev1.ReviewInterce
 	if err != nil {
 		return nil, err
 	}
-	review := &commandv1.Review{Id: req.GetIntercept(), Message: req.GetMessage(), Hint: req.GetHint(), Bypassing: req.GetBypassing(), TracksPod: true}
+	review := &commandv1.Review{
+		Id:        req.GetIntercept(),
+		Message:   req.GetMessage(),
+		Hint:      req.GetHint(),
+		Bypassing: req.GetBypassing(),
+		TracksPod: true,
+	}
 	switch req.GetState() {
 	case nodev1.PodState_POD_STATE_INTERCEPTED:
 		c := toContainerInfo(req.GetContainer())
@@ -169,7 +177,11 @@ func toAgentInfo(a *nodev1.Agent) *commandv1.AgentInfo {
 }
 
 func toContainerInfo(c *nodev1.ContainerExport) *commandv1.AgentInfo_ContainerInfo {
-	info := &commandv1.AgentInfo_ContainerInfo{Environment: c.GetEnvironment(), MountPoint: c.GetMountPoint(), Mounts: make(map[string]int32)}
+	info := &commandv1.AgentInfo_ContainerInfo{
+		Environment: c.GetEnvironment(),
+		MountPoint:  c.GetMountPoint(),
+		Mounts:      make(map[string]int32),
+	}
 	for _, path := range c.GetMounts() {
 		info.Mounts[path] = mountReadOnly
 	}

@@ -104,12 +104,28 @@ func toIntercept(root *fsm.Root, row *commandv1.InterceptRow, pods []*commandv1.
 	spec := row.GetSpec()
 	parent, _ := root.Intercept(cmp.Or(row.GetParent(), row.GetId())) // it has the lease
 	out := &nodev1.Intercept{
-		Id: row.GetId(), CreateRevision: row.GetCreateRevision(), SessionId: row.GetSessionId(), Namespace: spec.GetNamespace(), Workload: spec.GetWorkload(),
-		State: toState(row), PodName: spec.GetPodName(), Pods: make(map[string]nodev1.PodState), Bypassing: make(map[string]string),
-		Container: spec.GetContainerName(), Port: spec.GetContainerPort(), PortName: row.GetPortName(), Protocol: spec.GetProtocol(),
-		HeaderFilters: spec.GetHeaderFilters(), PathFilters: spec.GetPathFilters(), Wiretap: spec.GetWiretap(), Replace: spec.GetReplace(),
-		LeaseUntil: parent.GetLeaseUntil(), Catch: spec.GetCatch(),
-		TargetHost: spec.GetTargetHost(), TargetPort: spec.GetTargetPort(), Metadata: parent.GetSpec().GetTelepresence().GetMetadata(),
+		Id:             row.GetId(),
+		CreateRevision: row.GetCreateRevision(),
+		SessionId:      row.GetSessionId(),
+		Namespace:      spec.GetNamespace(),
+		Workload:       spec.GetWorkload(),
+		State:          toState(row),
+		PodName:        spec.GetPodName(),
+		Pods:           make(map[string]nodev1.PodState),
+		Bypassing:      make(map[string]string),
+		Container:      spec.GetContainerName(),
+		Port:           spec.GetContainerPort(),
+		PortName:       row.GetPortName(),
+		Protocol:       spec.GetProtocol(),
+		HeaderFilters:  spec.GetHeaderFilters(),
+		PathFilters:    spec.GetPathFilters(),
+		Wiretap:        spec.GetWiretap(),
+		Replace:        spec.GetReplace(),
+		LeaseUntil:     parent.GetLeaseUntil(),
+		Catch:          spec.GetCatch(),
+		TargetHost:     spec.GetTargetHost(),
+		TargetPort:     spec.GetTargetPort(),
+		Metadata:       parent.GetSpec().GetTelepresence().GetMetadata(),
 	}
 	if !spec.GetCarriers() {
 		t := spec.GetTelepresence()
@@ -160,6 +176,7 @@ func affectsPods(root *fsm.Root, e fsm.Event, node string) bool {
 func deletesIntercept(events []fsm.Event, node string, roots ...*fsm.Root) bool {
 	return slices.ContainsFunc(events, func(e fsm.Event) bool {
 		_, isIntercept := e.Old.(*commandv1.InterceptRow)
-		return isIntercept && e.Op == fsm.Delete && slices.ContainsFunc(roots, func(root *fsm.Root) bool { return affectsPods(root, e, node) })
+		affectsNodePods := func(root *fsm.Root) bool { return affectsPods(root, e, node) }
+		return isIntercept && e.Op == fsm.Delete && slices.ContainsFunc(roots, affectsNodePods)
 	})
 }

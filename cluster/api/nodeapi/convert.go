@@ -26,7 +26,11 @@ func toStoredPod(pod *nodev1.Pod) *commandv1.Pod {
 	for _, c := range pod.GetContainers() {
 		container := &commandv1.Container{Name: c.GetName(), Id: c.GetId()}
 		for _, p := range c.GetPorts() {
-			container.Ports = append(container.Ports, &commandv1.ContainerPort{Name: p.GetName(), Port: p.GetPort(), Protocol: p.GetProtocol()})
+			container.Ports = append(container.Ports, &commandv1.ContainerPort{
+				Name:     p.GetName(),
+				Port:     p.GetPort(),
+				Protocol: p.GetProtocol(),
+			})
 		}
 		if c.GetId() == nodeview.StoppedProcess {
 			stored.Phase = commandv1.PodPhase_POD_PHASE_UNREADY

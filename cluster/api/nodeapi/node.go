@@ -102,14 +102,16 @@ func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1
 		return err
 	}
 	s.restartOnScopeChange(ctx, caller.String())
-	if _, err := s.cfg.Core.Propose(ctx, caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
+	op := &commandv1.PutNode{
 		Node: &commandv1.NodeRow{
 			Name: hello.GetName(), BootId: hello.GetBootId(), Version: hello.GetVersion(), StealBackend: hello.GetStealBackend(),
 			StealReason: hello.GetStealReason(), Kernel: hello.GetKernel(), Identity: caller.String(),
 			CarrierAddress: hello.GetCarrierAddress(), Modules: hello.GetModules(), Debug: hello.GetDebug(), Labels: hello.GetLabels(),
 			RowRetention: hello.GetRowRetention(),
 		},
-	}}}); err != nil {
+	}
+	cmd := &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: op}}
+	if _, err := s.cfg.Core.Propose(ctx, caller.String(), nil, cmd); err != nil {
 		return err
 	}
 	if err := s.proposeReport(ctx, first); err != nil {
@@ -130,7 +132,12 @@ func (s *Service) ListPodOwners(ctx context.Context, _ *nodev1.ListPodOwnersRequ
 	caller, root, out := roles.Caller(ctx), s.cfg.Core.Root(), new(nodev1.ListPodOwnersResponse)
 	for _, p := range s.cfg.Catalog.PodsOn(caller.Name) {
 		if root.MayHost(caller.String(), p.Namespace, p.Pod.GetIp()) {
-			out.Pods = append(out.Pods, &nodev1.PodOwner{Namespace: p.Namespace, Name: p.Pod.GetName(), Uid: p.Pod.GetUid(), Workload: p.Name})
+			out.Pods = append(out.Pods, &nodev1.PodOwner{
+				Namespace: p.Namespace,
+				Name:      p.Pod.GetName(),
+				Uid:       p.Pod.GetUid(),
+				Workload:  p.Name,
+			})
 		}
 	}
 	if len(out.Pods) == 0 {
@@ -197,7 +204,8 @@ func (s *Service) proposeReport(ctx context.Context, r *nodev1.NodeReport) error
 	if d := r.GetDrained(); d != nil {
 		caller := roles.Caller(ctx)
 		op := &commandv1.CompleteDrain{Name: caller.Name, Id: d.GetId(), Forced: d.GetForced()}
-		if _, err := s.cfg.Core.Propose(ctx, caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_CompleteDrain{CompleteDrain: op}}); err != nil {
+		cmd := &commandv1.Command{Op: &commandv1.Command_CompleteDrain{CompleteDrain: op}}
+		if _, err := s.cfg.Core.Propose(ctx, caller.String(), nil, cmd); err != nil {
 			return err
 		}
 	}
@@ -215,7 +223,8 @@ func (s *Service) proposeWorkloads(ctx context.Context, r *nodev1.NodeReport) er
 		pods += len(w.GetPods())
 	}
 	if len(workloads) > maxWorkloads || pods > maxPods {
-		return errs.New(codes.InvalidArgument, "TOO_LARGE", "report has %d workloads and %d pods; the limits are %d and %d", len(workloads), pods, maxWorkloads, maxPods)
+		return errs.New(codes.InvalidArgument, "TOO_LARGE", "report has %d workloads and %d pods; the limits are %d and %d",
+			len(workloads), pods, maxWorkloads, maxPods)
 	}
 	s.logOutOfScope(caller.String(), workloads)
 	_, err := s.cfg.Core.Propose(ctx, caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_ReportWorkloads{

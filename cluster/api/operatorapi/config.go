@@ -33,7 +33,11 @@ func (s *Service) ListConfig(ctx context.Context, req *operatorv1.ListConfigRequ
 	out := &operatorv1.ListConfigResponse{Revision: root.Revision()}
 	out.Keys, out.NextPageToken, err = paginate(root.Configs, req.GetPage(), (*commandv1.ConfigRow).GetKey,
 		func(row *commandv1.ConfigRow) (*operatorv1.ConfigKey, bool) {
-			return &operatorv1.ConfigKey{Key: row.GetKey(), ModifyRevision: row.GetModifyRevision(), Bytes: uint64(len(row.GetValue()))}, true
+			return &operatorv1.ConfigKey{
+				Key:            row.GetKey(),
+				ModifyRevision: row.GetModifyRevision(),
+				Bytes:          uint64(len(row.GetValue())),
+			}, true
 		})
 	return out, err
 }
@@ -58,5 +62,10 @@ func (s *Service) GetConfig(ctx context.Context, req *operatorv1.GetConfigReques
 		return nil, errs.Errorf(codes.NotFound, "setting %q not found", req.GetKey()).
 			WithHint("run `trivet admin get` to list the settings")
 	}
-	return &operatorv1.GetConfigResponse{Key: row.GetKey(), Value: row.GetValue(), ModifyRevision: row.GetModifyRevision(), Revision: root.Revision()}, nil
+	return &operatorv1.GetConfigResponse{
+		Key:            row.GetKey(),
+		Value:          row.GetValue(),
+		ModifyRevision: row.GetModifyRevision(),
+		Revision:       root.Revision(),
+	}, nil
 }

@@ -27,7 +27,8 @@ func (s *Service) Diagnose(ctx context.Context, _ *operatorv1.DiagnoseRequest) (
 			return nil, err
 		}
 		client = &doctor.Client{Identity: caller.String(), SeesNode: func(node string) bool {
-			return slices.ContainsFunc(s.cfg.Catalog.PodsOn(node), func(p catalog.Placement) bool { return visible(p.Namespace) }) || visible("")
+			isVisible := func(p catalog.Placement) bool { return visible(p.Namespace) }
+			return slices.ContainsFunc(s.cfg.Catalog.PodsOn(node), isVisible) || visible("")
 		}}
 	}
 	findings, err := s.cfg.Diagnosis.Diagnose(ctx, client)

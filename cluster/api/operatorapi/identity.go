@@ -88,7 +88,9 @@ func (s *Service) GetAuthority(ctx context.Context, _ *operatorv1.GetAuthorityRe
 }
 
 // RotateAuthority activates an issuing CA or, for an empty request, a new seal key.
-func (s *Service) RotateAuthority(ctx context.Context, req *operatorv1.RotateAuthorityRequest) (*operatorv1.RotateAuthorityResponse, error) {
+func (s *Service) RotateAuthority(
+	ctx context.Context, req *operatorv1.RotateAuthorityRequest,
+) (*operatorv1.RotateAuthorityResponse, error) {
 	caller := roles.Caller(ctx).String()
 	retire, err := parseRetirement(ctx, req)
 	if err != nil {
@@ -126,7 +128,14 @@ func (s *Service) GetRevocations(ctx context.Context, _ *operatorv1.GetRevocatio
 
 func toToken(row *commandv1.TokenRow) *operatorv1.Token {
 	return &operatorv1.Token{
-		Id: row.GetId(), Role: row.GetRole(), NameGlob: row.GetNameGlob(), UsesLeft: row.GetUsesLeft(), Used: uint32(len(row.GetKeyDigests())),
-		ExpiresAt: toTimestamp(row.GetExpiresAt()), Revoked: row.GetRevoked(), CreatedBy: row.GetCreatedBy(), CreatedAt: toTimestamp(row.GetCreatedAt()),
+		Id:        row.GetId(),
+		Role:      row.GetRole(),
+		NameGlob:  row.GetNameGlob(),
+		UsesLeft:  row.GetUsesLeft(),
+		Used:      uint32(len(row.GetKeyDigests())),
+		ExpiresAt: toTimestamp(row.GetExpiresAt()),
+		Revoked:   row.GetRevoked(),
+		CreatedBy: row.GetCreatedBy(),
+		CreatedAt: toTimestamp(row.GetCreatedAt()),
 	}
 }

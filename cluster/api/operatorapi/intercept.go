@@ -53,7 +53,9 @@ func (s *Service) ListIntercepts(ctx context.Context, req *operatorv1.ListInterc
 }
 
 // listRoutes lists the intercepts that share a workload. It omits the details of their owners' sessions.
-func (s *Service) listRoutes(ctx context.Context, root *fsm.Root, namespace, ref string, convert interceptConverter) (*operatorv1.ListInterceptsResponse, error) {
+func (s *Service) listRoutes(
+	ctx context.Context, root *fsm.Root, namespace, ref string, convert interceptConverter,
+) (*operatorv1.ListInterceptsResponse, error) {
 	if namespace == "" {
 		return nil, errs.Errorf(codes.InvalidArgument, "namespace must not be empty")
 	}
@@ -82,10 +84,22 @@ func describeRoutes(root *fsm.Root, target catalog.Target, convert interceptConv
 			// Users know an additional port only by the intercept that it belongs to.
 			parent, _ := root.Intercept(cmp.Or(row.GetParent(), row.GetId()))
 			out.Intercepts = append(out.Intercepts, &operatorv1.Intercept{
-				Name: parent.GetSpec().GetName(), Client: fsm.OwnerName(parent), Disposition: i.GetDisposition(), OwnerState: i.GetOwnerState(),
-				ContainerPort: i.GetContainerPort(), ServicePortName: i.GetServicePortName(), Protocol: i.GetProtocol(),
-				HeaderFilters: i.GetHeaderFilters(), PathFilters: i.GetPathFilters(), Wiretap: i.GetWiretap(), Traffic: i.GetTraffic(),
-				Bypassing: i.GetBypassing(), Workload: i.GetWorkload(), OnlyPod: i.GetOnlyPod(), Catch: i.GetCatch(), IngressUrl: i.GetIngressUrl(),
+				Name:            parent.GetSpec().GetName(),
+				Client:          fsm.OwnerName(parent),
+				Disposition:     i.GetDisposition(),
+				OwnerState:      i.GetOwnerState(),
+				ContainerPort:   i.GetContainerPort(),
+				ServicePortName: i.GetServicePortName(),
+				Protocol:        i.GetProtocol(),
+				HeaderFilters:   i.GetHeaderFilters(),
+				PathFilters:     i.GetPathFilters(),
+				Wiretap:         i.GetWiretap(),
+				Traffic:         i.GetTraffic(),
+				Bypassing:       i.GetBypassing(),
+				Workload:        i.GetWorkload(),
+				OnlyPod:         i.GetOnlyPod(),
+				Catch:           i.GetCatch(),
+				IngressUrl:      i.GetIngressUrl(),
 			})
 		}
 	}
@@ -166,7 +180,9 @@ func prefer[T any](rows []T, match func(T) bool) []T {
 
 // DeleteIntercept deletes an intercept by ID and waits briefly for its nodes to confirm.
 // Only operators may delete other users' intercepts.
-func (s *Service) DeleteIntercept(ctx context.Context, req *operatorv1.DeleteInterceptRequest) (*operatorv1.DeleteInterceptResponse, error) {
+func (s *Service) DeleteIntercept(
+	ctx context.Context, req *operatorv1.DeleteInterceptRequest,
+) (*operatorv1.DeleteInterceptResponse, error) {
 	if req.GetId() == "" {
 		return nil, errs.Errorf(codes.InvalidArgument, "id must not be empty")
 	}
@@ -182,7 +198,10 @@ func (s *Service) DeleteIntercept(ctx context.Context, req *operatorv1.DeleteInt
 		root, row = s.cfg.Core.Root(), res.GetIntercept()
 	}
 	nodes := listInterceptNodes(root, row)
-	return &operatorv1.DeleteInterceptResponse{Revision: res.GetRevision(), DisconnectedNodes: s.awaitNodes(ctx, nodes, res.GetRevision())}, nil
+	return &operatorv1.DeleteInterceptResponse{
+		Revision:          res.GetRevision(),
+		DisconnectedNodes: s.awaitNodes(ctx, nodes, res.GetRevision()),
+	}, nil
 }
 
 func toIntercept(row *commandv1.InterceptRow) *operatorv1.Intercept {
@@ -203,14 +222,34 @@ func toIntercept(row *commandv1.InterceptRow) *operatorv1.Intercept {
 		host = ""
 	}
 	return &operatorv1.Intercept{
-		Id: row.GetId(), Name: spec.GetName(), Workload: spec.GetWorkload(), Namespace: spec.GetNamespace(), Client: fsm.OwnerName(row),
-		ClientSessionId: row.GetSessionId(), Identity: row.GetIdentity(), Disposition: fsm.DispositionName(row.GetDisposition()),
-		OwnerState: strings.TrimPrefix(row.GetOwnerState().String(), "OWNER_STATE_"), Message: message, FailedPods: uint32(len(failed)),
-		PodName: row.GetPodName(), PodIp: row.GetPodIp(), ContainerPort: spec.GetContainerPort(),
-		TargetHost: host, TargetPort: spec.GetTargetPort(), ServicePortName: spec.GetServicePortName(),
-		CreatedAt: toTimestamp(row.GetCreatedAt()), ModifiedAt: toTimestamp(row.GetModifiedAt()), LeaseUntil: toTimestamp(row.GetLeaseUntil()),
-		ModifyRevision: row.GetModifyRevision(), Parent: row.GetParent(), Bypassing: bypassing, OnlyPod: spec.GetPodName(),
-		Protocol: spec.GetProtocol(), HeaderFilters: spec.GetHeaderFilters(), PathFilters: spec.GetPathFilters(), Wiretap: spec.GetWiretap(),
-		Catch: catch.String(),
+		Id:              row.GetId(),
+		Name:            spec.GetName(),
+		Workload:        spec.GetWorkload(),
+		Namespace:       spec.GetNamespace(),
+		Client:          fsm.OwnerName(row),
+		ClientSessionId: row.GetSessionId(),
+		Identity:        row.GetIdentity(),
+		Disposition:     fsm.DispositionName(row.GetDisposition()),
+		OwnerState:      strings.TrimPrefix(row.GetOwnerState().String(), "OWNER_STATE_"),
+		Message:         message,
+		FailedPods:      uint32(len(failed)),
+		PodName:         row.GetPodName(),
+		PodIp:           row.GetPodIp(),
+		ContainerPort:   spec.GetContainerPort(),
+		TargetHost:      host,
+		TargetPort:      spec.GetTargetPort(),
+		ServicePortName: spec.GetServicePortName(),
+		CreatedAt:       toTimestamp(row.GetCreatedAt()),
+		ModifiedAt:      toTimestamp(row.GetModifiedAt()),
+		LeaseUntil:      toTimestamp(row.GetLeaseUntil()),
+		ModifyRevision:  row.GetModifyRevision(),
+		Parent:          row.GetParent(),
+		Bypassing:       bypassing,
+		OnlyPod:         spec.GetPodName(),
+		Protocol:        spec.GetProtocol(),
+		HeaderFilters:   spec.GetHeaderFilters(),
+		PathFilters:     spec.GetPathFilters(),
+		Wiretap:         spec.GetWiretap(),
+		Catch:           catch.String(),
 	}
 }

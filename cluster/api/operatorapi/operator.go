@@ -106,7 +106,11 @@ func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*ope
 		Ready: s.cfg.Health.Ready() == nil, RestoreEpoch: root.Meta().GetRestoreEpoch(),
 	}
 	for _, e := range s.cfg.Link.Elections() {
-		out.Elections = append(out.Elections, &operatorv1.Election{Term: e.Term, Leader: s.cfg.Members.Name(e.Leader), Time: timestamppb.New(e.Seen)})
+		out.Elections = append(out.Elections, &operatorv1.Election{
+			Term:   e.Term,
+			Leader: s.cfg.Members.Name(e.Leader),
+			Time:   timestamppb.New(e.Seen),
+		})
 	}
 	visible, err := s.cfg.Access.Visible(ctx, grants.Caller(ctx))
 	if err != nil {

@@ -34,7 +34,9 @@ func (s *Service) Digest(ctx context.Context, _ *operatorv1.DigestRequest) (*ope
 }
 
 // TransferLeadership moves leadership to another server.
-func (s *Service) TransferLeadership(ctx context.Context, req *operatorv1.TransferLeadershipRequest) (*operatorv1.TransferLeadershipResponse, error) {
+func (s *Service) TransferLeadership(
+	ctx context.Context, req *operatorv1.TransferLeadershipRequest,
+) (*operatorv1.TransferLeadershipResponse, error) {
 	from, leader, err := s.cfg.Members.TransferLeadership(ctx, req.GetTo())
 	if err != nil {
 		return nil, err

@@ -48,6 +48,7 @@ func (s *Service) RestoreSnapshot(stream grpc.ClientStreamingServer[operatorv1.S
 	if err != nil {
 		return err
 	}
-	s.recordAudit(stream.Context(), "snapshot.restore", s.cfg.Name, fmt.Sprintf("revision %d, restore epoch %d", resp.GetRevision(), resp.GetRestoreEpoch()))
+	detail := fmt.Sprintf("revision %d, restore epoch %d", resp.GetRevision(), resp.GetRestoreEpoch())
+	s.recordAudit(stream.Context(), "snapshot.restore", s.cfg.Name, detail)
 	return stream.SendAndClose(resp)
 }

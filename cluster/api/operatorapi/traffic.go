@@ -17,7 +17,9 @@ import (
 type interceptConverter func(*commandv1.InterceptRow) *operatorv1.Intercept
 
 // newInterceptConverter returns a converter that adds the traffic rates if req asks for them.
-func (s *Service) newInterceptConverter(ctx context.Context, root *fsm.Root, req *operatorv1.ListInterceptsRequest) (interceptConverter, error) {
+func (s *Service) newInterceptConverter(
+	ctx context.Context, root *fsm.Root, req *operatorv1.ListInterceptsRequest,
+) (interceptConverter, error) {
 	caller := grants.Caller(ctx).Identity
 	convert := func(row *commandv1.InterceptRow) *operatorv1.Intercept {
 		i := toIntercept(row)

@@ -68,7 +68,9 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 
 // listRowNodes lists the nodes that may have rows for a client, with only the fields that
 // reading them takes.
-func (s *Service) listRowNodes(ctx context.Context, root *fsm.Root, req *operatorv1.ListNodesRequest) (*operatorv1.ListNodesResponse, error) {
+func (s *Service) listRowNodes(
+	ctx context.Context, root *fsm.Root, req *operatorv1.ListNodesRequest,
+) (*operatorv1.ListNodesResponse, error) {
 	wanted := req.GetRows().GetNamespace()
 	v, err := s.cfg.Access.RequireView(ctx, grants.Caller(ctx), wanted, req.GetRows().GetWorkload())
 	if err != nil {
@@ -143,7 +145,8 @@ func (s *Service) RemoveNode(ctx context.Context, req *operatorv1.RemoveNodeRequ
 // DrainNode takes a node out of service or returns it. It does not wait for the node.
 func (s *Service) DrainNode(ctx context.Context, req *operatorv1.DrainNodeRequest) (*operatorv1.DrainNodeResponse, error) {
 	if strings.HasPrefix(req.GetName(), roles.UpstreamNode("")) {
-		return nil, errs.Errorf(codes.InvalidArgument, "%q is a Tricorder agent, which cannot be drained", req.GetName()).WithHint("stop the agent")
+		return nil, errs.Errorf(codes.InvalidArgument, "%q is a Tricorder agent, which cannot be drained", req.GetName()).
+			WithHint("stop the agent")
 	}
 	op := &commandv1.DrainNode{Name: req.GetName(), Grace: int64(req.GetGrace().AsDuration()), Undo: req.GetUndo()}
 	_, err := s.propose(ctx, &commandv1.Command{Op: &commandv1.Command_DrainNode{DrainNode: op}})

@@ -74,7 +74,8 @@ func (s *Service) Restore(stream grpc.ClientStreamingServer[peerv1.RestoreChunk,
 		c, err := stream.Recv()
 		return c.GetData(), err
 	})
-	resp, err := s.cfg.Restore(stream.Context(), first.GetIdentity(), io.MultiReader(bytes.NewReader(first.GetData()), rest), first.GetNewKeys())
+	content := io.MultiReader(bytes.NewReader(first.GetData()), rest)
+	resp, err := s.cfg.Restore(stream.Context(), first.GetIdentity(), content, first.GetNewKeys())
 	if err != nil {
 		return err
 	}

@@ -164,7 +164,9 @@ func listCounterparts(others map[string][]*commandv1.InterceptRow, spec *command
 }
 
 // addBackends merges the pods and the states of an intercept's other workloads into out.
-func (s *Service) addBackends(root *fsm.Root, out *sessionv1.Intercept, others map[string][]*commandv1.InterceptRow, uncovered []*errs.Error) {
+func (s *Service) addBackends(
+	root *fsm.Root, out *sessionv1.Intercept, others map[string][]*commandv1.InterceptRow, uncovered []*errs.Error,
+) {
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		ports := others[name]
 		w := root.WorkloadOf(ports[0].GetSpec())
@@ -235,6 +237,7 @@ func (s *Service) checkBackends(w *commandv1.WorkloadRow, spec *commandv1.Interc
 		return nil
 	}
 	slices.Sort(names)
-	return errs.Errorf(codes.FailedPrecondition, "svc/%s also sends requests to %.300s, which this intercept does not get", service, strings.Join(names, ", ")).
+	return errs.Errorf(codes.FailedPrecondition, "svc/%s also sends requests to %.300s, which this intercept does not get",
+		service, strings.Join(names, ", ")).
 		WithHint("to intercept all of them, name the workload as svc/%s", service)
 }

@@ -34,7 +34,8 @@ const agentStartTime = 10 * time.Second
 // containerVariable names the container that an agent took an environment from.
 const containerVariable = "TELEPRESENCE_CONTAINER"
 
-var errUnservedAPI = errs.Errorf(codes.FailedPrecondition, "the workload sets %s, but the cluster does not serve /consume-here at that port", appapi.PortVariable).
+var errUnservedAPI = errs.Errorf(codes.FailedPrecondition,
+	"the workload sets %s, but the cluster does not serve /consume-here at that port", appapi.PortVariable).
 	WithHint("ask an operator to set applicationAPI.port to the same value")
 
 // An environment holds the variables that the owner of an intercept may read. Determining them
@@ -54,13 +55,19 @@ func (s *Service) readEnvironment(ctx context.Context, row *commandv1.InterceptR
 
 // describe returns an intercept as its owner sees it. uncovered holds the reasons for which
 // other workloads of its Service could not be intercepted.
-func (s *Service) describe(ctx context.Context, root *fsm.Root, row *commandv1.InterceptRow, env environment, uncovered []*errs.Error) *sessionv1.Intercept {
+func (s *Service) describe(
+	ctx context.Context, root *fsm.Root, row *commandv1.InterceptRow, env environment, uncovered []*errs.Error,
+) *sessionv1.Intercept {
 	spec, w := row.GetSpec(), root.WorkloadOf(row.GetSpec())
 	if row.GetRevoked() {
 		w = nil // the owner may no longer see it
 	}
 	out := &sessionv1.Intercept{
-		Id: row.GetId(), Name: spec.GetName(), Namespace: spec.GetNamespace(), Workload: spec.GetWorkload(), CreateRevision: row.GetCreateRevision(),
+		Id:             row.GetId(),
+		Name:           spec.GetName(),
+		Namespace:      spec.GetNamespace(),
+		Workload:       spec.GetWorkload(),
+		CreateRevision: row.GetCreateRevision(),
 		// Only the pod knows which container listens on an undeclared port.
 		Container: cmp.Or(spec.GetContainerName(), env.variables[containerVariable], fsm.DefaultContainer(w, spec.GetServiceName(), nil)),
 	}
@@ -131,7 +138,8 @@ func canOpenTunnels(ctx context.Context) bool {
 
 // blameMissingTunnel says why a waiting intercept will go on waiting.
 func blameMissingTunnel(out *sessionv1.Intercept) {
-	problem := carrierapi.ToProblem(errs.Errorf(codes.FailedPrecondition, "this client has opened no tunnel to the workload's nodes, so the traffic goes to the application").
+	problem := carrierapi.ToProblem(errs.Errorf(codes.FailedPrecondition,
+		"this client has opened no tunnel to the workload's nodes, so the traffic goes to the application").
 		WithHint("only trivet's Go client opens them; in other languages, receive traffic through telepresence.manager.Manager"))
 	out.Warnings = append(out.Warnings, problem)
 	for _, pod := range out.GetPods() {
@@ -176,7 +184,9 @@ func appendProblem(list []*carrierv1.Problem, e *errs.Error) []*carrierv1.Proble
 }
 
 // summarize returns the state of the intercept that consists of ports, and its cause.
-func (s *Service) summarize(root *fsm.Root, w *commandv1.WorkloadRow, ports []*commandv1.InterceptRow, pods []*sessionv1.Pod) (sessionv1.Intercept_State, *errs.Error) {
+func (s *Service) summarize(
+	root *fsm.Root, w *commandv1.WorkloadRow, ports []*commandv1.InterceptRow, pods []*sessionv1.Pod,
+) (sessionv1.Intercept_State, *errs.Error) {
 	for _, port := range ports {
 		if err := s.failure(port); err != nil {
 			return sessionv1.Intercept_STATE_FAILED, err
@@ -275,7 +285,9 @@ func (s *Service) describePods(root *fsm.Root, w *commandv1.WorkloadRow, ports [
 }
 
 // checkPod returns the state of one pod, and why it does not redirect all ports.
-func checkPod(root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod, ports []*commandv1.InterceptRow) (nodev1.PodState, *errs.Error) {
+func checkPod(
+	root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod, ports []*commandv1.InterceptRow,
+) (nodev1.PodState, *errs.Error) {
 	_, hasAgent := root.AgentOfPod(pod.GetUid())
 	switch {
 	case pod.GetSidecar():
@@ -299,15 +311,17 @@ func checkPod(root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod, port
 				"pod %s cannot serve the intercept: %s", pod.GetName(), report.GetMessage()).WithHint("%s", report.GetHint())
 		case nodev1.PodState_POD_STATE_PENDING:
 			return state, errs.Errorf(codes.Unavailable, "pod %s/%s has not confirmed the intercept; its traffic may go to the application",
-				w.GetNamespace(), pod.GetName()).WithHint("check that this machine can reach node %s, and read that node's log", pod.GetNode())
+				w.GetNamespace(), pod.GetName()).
+				WithHint("check that this machine can reach node %s, and read that node's log", pod.GetNode())
 		}
 	}
 	return nodev1.PodState_POD_STATE_INTERCEPTED, nil
 }
 
 func drainError(w *commandv1.WorkloadRow, pod *commandv1.Pod) *errs.Error {
-	return errs.New(codes.FailedPrecondition, "NODE_DRAINED", "an operator drained %s; new connections to workload %s there go to the application",
-		pod.GetNode(), w.GetName()).WithHint("the intercept resumes there once an operator runs `trivet admin node undrain %s`", pod.GetNode())
+	return errs.New(codes.FailedPrecondition, "NODE_DRAINED",
+		"an operator drained %s; new connections to workload %s there go to the application", pod.GetNode(), w.GetName()).
+		WithHint("the intercept resumes there once an operator runs `trivet admin node undrain %s`", pod.GetNode())
 }
 
 // checkPort reports a port number that may be a typo.
@@ -333,7 +347,8 @@ func checkService(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *errs
 		return nil
 	}
 	return errs.Errorf(codes.FailedPrecondition, "svc/%s does not select every pod of workload %s, but all of them are intercepted",
-		spec.GetServiceName(), w.GetName()).WithHint("see the pods that it selects with `kubectl describe service %s`", spec.GetServiceName())
+		spec.GetServiceName(), w.GetName()).
+		WithHint("see the pods that it selects with `kubectl describe service %s`", spec.GetServiceName())
 }
 
 // checkCrashing reports a Service that sends nothing to w, because the container is down in
@@ -347,9 +362,10 @@ func checkCrashing(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *err
 	if spec.GetServiceUid() == "" || len(w.GetPods()) == 0 || slices.ContainsFunc(w.GetPods(), isUp) {
 		return nil
 	}
-	return errs.Errorf(codes.FailedPrecondition, "container %s is not running, so svc/%s sends no requests to workload %s until a pod is ready",
-		container, spec.GetServiceName(), w.GetName()).
-		WithHint(`connections to the pod's address are intercepted; for the Service's too, run: kubectl patch svc %s -p '{"spec":{"publishNotReadyAddresses":true}}'`, spec.GetServiceName())
+	return errs.Errorf(codes.FailedPrecondition,
+		"container %s is not running, so svc/%s sends no requests to workload %s until a pod is ready", container, spec.GetServiceName(), w.GetName()).
+		WithHint(`connections to the pod's address are intercepted; for the Service's too, run: `+
+			`kubectl patch svc %s -p '{"spec":{"publishNotReadyAddresses":true}}'`, spec.GetServiceName())
 }
 
 // checkRoutedPorts reports a mistake in the annotation that keeps ports on the routing path.
@@ -367,7 +383,8 @@ func checkRoutedPorts(w *commandv1.WorkloadRow) *errs.Error {
 func checkUnanswered(ports []fsm.ListedPort, spec *commandv1.InterceptSpec) *errs.Error {
 	for _, p := range ports {
 		if spec.GetReplace() && p.Service != nil && p.Container == spec.GetContainerName() {
-			return errs.Errorf(codes.FailedPrecondition, "container %s is paused, so nothing answers the callers of svc/%s", p.Container, p.Service.GetName()).
+			return errs.Errorf(codes.FailedPrecondition, "container %s is paused, so nothing answers the callers of svc/%s",
+				p.Container, p.Service.GetName()).
 				WithHint("to answer them yourself, add --port %d", p.Port.GetPort())
 		}
 	}
@@ -384,7 +401,8 @@ func describeEnded(root *fsm.Root, sess *commandv1.SessionRow, name string, last
 	case remover == sess.GetIdentity():
 		cause = errs.New(codes.Canceled, "INTERCEPT_DELETED", "intercept %s was deleted", name)
 	case remover != "":
-		cause = errs.New(codes.NotFound, "INTERCEPT_REMOVED", "intercept %q was removed by another user", name).WithHint("an operator deleted it")
+		cause = errs.New(codes.NotFound, "INTERCEPT_REMOVED", "intercept %q was removed by another user", name).
+			WithHint("an operator deleted it")
 	case leased:
 		cause = errs.New(codes.DeadlineExceeded, "LEASE_EXPIRED", "lease of intercept %q expired", name)
 	default:

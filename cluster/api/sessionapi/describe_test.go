@@ -138,10 +138,19 @@ func TestWarnings(t *testing.T) {
 	}{
 		{name: "none"},
 		{name: "undeclared port", port: 8081, want: []string{"INVALID_ARGUMENT: does not declare port 8081/TCP"}},
-		{name: "denied environment", env: environment{err: errs.Errorf(codes.PermissionDenied, "no grant")}, want: []string{"FAILED_PRECONDITION: not available: no grant"}},
+		{
+			name: "denied environment",
+			env:  environment{err: errs.Errorf(codes.PermissionDenied, "no grant")},
+			want: []string{"FAILED_PRECONDITION: not available: no grant"},
+		},
 		{name: "served API", env: environment{variables: variables, apiPort: 1234}},
 		{name: "unserved API", env: environment{variables: variables}, want: []string{"FAILED_PRECONDITION: does not serve /consume-here"}},
-		{name: "missing variable", env: environment{variables: map[string]string{"A": "1"}}, envWarning: "B is missing", want: []string{"FAILED_PRECONDITION: B is missing"}},
+		{
+			name:       "missing variable",
+			env:        environment{variables: map[string]string{"A": "1"}},
+			envWarning: "B is missing",
+			want:       []string{"FAILED_PRECONDITION: B is missing"},
+		},
 		{name: "missing variable that the owner may not know of", envWarning: "B is missing"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

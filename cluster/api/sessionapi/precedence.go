@@ -36,7 +36,11 @@ func (s *Service) listPreceding(root *fsm.Root, row *commandv1.InterceptRow) (pr
 			if port.GetSpec().GetWorkload() != spec.GetWorkload() {
 				continue
 			}
-			preceding = append(preceding, &sessionv1.PortFilter{Port: uint32(port.GetSpec().GetContainerPort()), HeaderFilters: headers, PathFilters: paths})
+			preceding = append(preceding, &sessionv1.PortFilter{
+				Port:          uint32(port.GetSpec().GetContainerPort()),
+				HeaderFilters: headers,
+				PathFilters:   paths,
+			})
 		}
 	}
 	return preceding

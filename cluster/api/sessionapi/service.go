@@ -139,7 +139,8 @@ func (s *Service) DeleteIntercept(ctx context.Context, req *sessionv1.DeleteInte
 	return new(sessionv1.DeleteInterceptResponse), s.cfg.Sessions.DeleteIntercept(ctx, sess, req.GetName())
 }
 
-var errUpstreamAgent = errs.New(codes.FailedPrecondition, "UPSTREAM_AGENT", "workload has a Telepresence sidecar, which cannot tunnel to this client").
+var errUpstreamAgent = errs.New(codes.FailedPrecondition, "UPSTREAM_AGENT",
+	"workload has a Telepresence sidecar, which cannot tunnel to this client").
 	WithHint("run trivet node on the workload's host, or use the Telepresence client")
 
 // hasUpstreamAgent reports whether a pod of w has an agent that does not accept carriers.
@@ -198,13 +199,21 @@ func validateCatch(req *sessionv1.CreateInterceptRequest) error {
 func toSpec(client *commandv1.ClientInfo, req *sessionv1.CreateInterceptRequest) *commandv1.InterceptSpec {
 	filter := req.GetFilter()
 	spec := &commandv1.InterceptSpec{
-		Name: req.GetName(), Client: client.GetName(), Workload: req.GetWorkload(),
+		Name:          req.GetName(),
+		Client:        client.GetName(),
+		Workload:      req.GetWorkload(),
 		Namespace:     cmp.Or(req.GetNamespace(), client.GetNamespace(), "default"),
 		TargetHost:    cmp.Or(req.GetLocalAddress(), "127.0.0.1"),
-		ContainerName: req.GetContainer(), NoDefaultPort: len(req.GetPorts()) == 0, TryTargetPort: req.GetCatch() == nil,
-		Mechanism: "tcp", HeaderFilters: httpfilter.Headers(filter.GetHeaders(), filter.GetMethods(), filter.GetKey()), PathFilters: filter.GetPaths(),
-		Wiretap: req.GetWiretap(), Replace: req.GetReplace(),
-		Carriers: true, Catch: req.GetCatch(),
+		ContainerName: req.GetContainer(),
+		NoDefaultPort: len(req.GetPorts()) == 0,
+		TryTargetPort: req.GetCatch() == nil,
+		Mechanism:     "tcp",
+		HeaderFilters: httpfilter.Headers(filter.GetHeaders(), filter.GetMethods(), filter.GetKey()),
+		PathFilters:   filter.GetPaths(),
+		Wiretap:       req.GetWiretap(),
+		Replace:       req.GetReplace(),
+		Carriers:      true,
+		Catch:         req.GetCatch(),
 	}
 	if proto.Size(filter) > 0 {
 		spec.Mechanism = "http"

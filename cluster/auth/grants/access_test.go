@@ -150,9 +150,12 @@ func (w *world) intercept(sub Subject) func() *commandv1.InterceptRow {
 		{StampedId: "s", Op: &commandv1.Command_ArriveClient{ArriveClient: &commandv1.ArriveClient{
 			Info: &commandv1.ClientInfo{Name: "n", InstallId: "i", Product: "p", Version: "2.30.0"},
 		}}},
-		{Op: &commandv1.Command_CreateIntercept{CreateIntercept: &commandv1.CreateIntercept{SessionId: "s", User: string(sub.User), Spec: &commandv1.InterceptSpec{
-			Name: "i", Client: "c", Namespace: "a", Workload: "web", Mechanism: "tcp", PortIdentifier: "80",
-		}}}},
+		{Op: &commandv1.Command_CreateIntercept{CreateIntercept: &commandv1.CreateIntercept{
+			SessionId: "s", User: string(sub.User),
+			Spec: &commandv1.InterceptSpec{
+				Name: "i", Client: "c", Namespace: "a", Workload: "web", Mechanism: "tcp", PortIdentifier: "80",
+			},
+		}}},
 	} {
 		w.apply(sub.Identity, cmd)
 	}
@@ -253,7 +256,9 @@ func TestRevocationWhileAPIServerHangs(t *testing.T) {
 		"filter":   func(w *world) { w.putPolicy(&commandv1.PolicyRow{Name: "p", AllowSteal: true, RequireFilter: true}) },
 		"duration": func(w *world) { w.putPolicy(&commandv1.PolicyRow{Name: "p", AllowSteal: true, MaxDuration: 1}) },
 		"denial in another role": func(w *world) {
-			w.apply("", &commandv1.Command{Op: &commandv1.Command_PutIdentity{PutIdentity: &commandv1.PutIdentity{Uri: login("viewer").Identity, Denied: true}}})
+			w.apply("", &commandv1.Command{Op: &commandv1.Command_PutIdentity{
+				PutIdentity: &commandv1.PutIdentity{Uri: login("viewer").Identity, Denied: true},
+			}})
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {

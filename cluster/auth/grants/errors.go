@@ -27,8 +27,10 @@ const (
 	ReasonChanged = "ACCESS_CHANGED"
 )
 
-var errUpstreamReplace = errs.New(codes.PermissionDenied, fsm.ReasonUpstreamNotAllowed, "a client without a certificate or a token may not replace a container").
-	WithHint("use trivet's own client, or ask an operator to set the chart value telepresence.allowReplace (upstream.allowReplace in server.yaml)")
+var errUpstreamReplace = errs.New(codes.PermissionDenied, fsm.ReasonUpstreamNotAllowed,
+	"a client without a certificate or a token may not replace a container").
+	WithHint("use trivet's own client, or ask an operator to set the chart value telepresence.allowReplace " +
+		"(upstream.allowReplace in server.yaml)")
 
 // IsDenied reports whether err is a definite refusal.
 func IsDenied(err error) bool {
@@ -72,7 +74,8 @@ func deniedByRBAC(sub Subject, req Request) error {
 	if req.Namespace == "default" { // which the user has probably not chosen
 		hint = "if you meant another namespace, pass -n NAMESPACE; otherwise, " + hint
 	}
-	return errs.New(codes.PermissionDenied, kube.ReasonForbidden, "user %q is not allowed %s: missing RBAC rule %s", sub.username(), req.describe(), rule).
+	return errs.New(codes.PermissionDenied, kube.ReasonForbidden, "user %q is not allowed %s: missing RBAC rule %s",
+		sub.username(), req.describe(), rule).
 		WithHint("%s", hint)
 }
 

@@ -158,7 +158,9 @@ func (a *Authorizer) Adopt(ctx context.Context, sub Subject, session string) err
 // adoptTimeout keeps a slow API server from stalling an established session.
 const adoptTimeout = time.Second
 
-func (a *Authorizer) adoptIntercept(ctx context.Context, sub Subject, row *commandv1.InterceptRow, children []*commandv1.InterceptRow) error {
+func (a *Authorizer) adoptIntercept(
+	ctx context.Context, sub Subject, row *commandv1.InterceptRow, children []*commandv1.InterceptRow,
+) error {
 	checkCtx, cancel := context.WithTimeout(ctx, adoptTimeout)
 	defer cancel()
 	switch err := a.checkFamily(checkCtx, sub, row, children); {

@@ -90,12 +90,22 @@ func Caller(ctx context.Context) Subject {
 
 // SessionOwner returns the subject that created an upstream session.
 func SessionOwner(row *commandv1.SessionRow) Subject {
-	return Subject{Identity: row.GetIdentity(), User: kube.User(row.GetUser()), Upstream: row.GetUpstream(), Home: row.GetClient().GetNamespace()}
+	return Subject{
+		Identity: row.GetIdentity(),
+		User:     kube.User(row.GetUser()),
+		Upstream: row.GetUpstream(),
+		Home:     row.GetClient().GetNamespace(),
+	}
 }
 
 // Owner returns the subject that an intercept belongs to.
 func Owner(row *commandv1.InterceptRow) Subject {
-	return Subject{Identity: row.GetIdentity(), User: kube.User(row.GetUser()), Upstream: row.GetUpstream(), Home: row.GetSpec().GetNamespace()}
+	return Subject{
+		Identity: row.GetIdentity(),
+		User:     kube.User(row.GetUser()),
+		Upstream: row.GetUpstream(),
+		Home:     row.GetSpec().GetNamespace(),
+	}
 }
 
 func (s Subject) role() pki.Role {

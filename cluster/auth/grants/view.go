@@ -22,7 +22,8 @@ import (
 // maxViewBytes bounds the size of the view that a node holds for one user. It fits thousands of namespaces.
 const maxViewBytes = 256 << 10
 
-var errViewTooLarge = errs.Errorf(codes.PermissionDenied, "the policies and RBAC rules for the permission observe take more than %d bytes", maxViewBytes).
+var errViewTooLarge = errs.Errorf(codes.PermissionDenied,
+	"the policies and RBAC rules for the permission observe take more than %d bytes", maxViewBytes).
 	WithHint("ask an operator to replace lists of names with patterns, or for the debug role")
 
 // View returns the workloads on which sub has the verb Observe. It has no rules if there are
@@ -167,6 +168,7 @@ func (a *Authorizer) RequireView(ctx context.Context, sub Subject, namespace, wo
 		return nil, err
 	}
 	// The verb comes from another authorizer, or a policy hides a namesake of the workload.
+	command := kube.BindCommand("trivet-developer", req.Namespace, cmp.Or(sub.username(), "USER"))
 	return nil, errs.Errorf(codes.PermissionDenied, "no RoleBinding or policy shows you the rows of %s", req.target()).
-		WithHint("an administrator can grant it with: %s", kube.BindCommand("trivet-developer", req.Namespace, cmp.Or(sub.username(), "USER")))
+		WithHint("an administrator can grant it with: %s", command)
 }

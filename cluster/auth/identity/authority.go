@@ -240,7 +240,8 @@ func (a *Authority) serverAddresses(root *fsm.Root) []string {
 // persistKeys saves the keyring and the issuing CA for the next start.
 func (a *Authority) persistKeys(root *fsm.Root) error {
 	ring := a.cfg.Sealer.Ring()
-	if err := writeIfChanged(filepath.Join(a.cfg.DataDir, seal.FileName), ring.Encode(), func() error { return ring.Save(a.cfg.DataDir) }); err != nil {
+	save := func() error { return ring.Save(a.cfg.DataDir) }
+	if err := writeIfChanged(filepath.Join(a.cfg.DataDir, seal.FileName), ring.Encode(), save); err != nil {
 		return err
 	}
 	row := activeKey(root, KindIssuing)

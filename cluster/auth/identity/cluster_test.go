@@ -141,7 +141,8 @@ func TestEnroll(t *testing.T) {
 		t.Fatalf("unexpected result: %v, %v", list, err)
 	}
 	row := list.GetTokens()[slices.IndexFunc(list.GetTokens(), func(x *operatorv1.Token) bool { return x.GetNameGlob() == "al*" })]
-	if row.GetUsed() != 1 || row.GetUsesLeft() != 0 || row.GetRole() != "client" || row.GetNameGlob() != "al*" || row.GetCreatedBy() != "spiffe://test/operator/olga" {
+	if row.GetUsed() != 1 || row.GetUsesLeft() != 0 || row.GetRole() != "client" ||
+		row.GetNameGlob() != "al*" || row.GetCreatedBy() != "spiffe://test/operator/olga" {
 		t.Errorf("unexpected result: %v", row)
 	}
 }
@@ -504,7 +505,9 @@ func TestDenialClosesStreams(t *testing.T) {
 			return err == nil
 		})
 	}
-	if _, err := f.op.SetIdentity(f.ctx, &operatorv1.SetIdentityRequest{Uri: "spiffe://test/operator/olga", Denied: true}); !errtest.Is(err, "FAILED_PRECONDITION: your own identity") {
+	if _, err := f.op.SetIdentity(f.ctx, &operatorv1.SetIdentityRequest{
+		Uri: "spiffe://test/operator/olga", Denied: true,
+	}); !errtest.Is(err, "FAILED_PRECONDITION: your own identity") {
 		t.Errorf("denying own identity = %v, want FAILED_PRECONDITION: your own identity", err)
 	}
 	for _, bad := range []string{"", "alice", "spiffe://prod/client/alice"} {

@@ -106,7 +106,8 @@ func (a *Authority) requestedID(row *commandv1.TokenRow, role pki.Role, name str
 	glob := row.GetNameGlob()
 	if name == "" {
 		if strings.ContainsAny(glob, `*?[\`) {
-			return pki.ID{}, errs.New(codes.InvalidArgument, ReasonNameRequired, "name is required: the token allows any name matching %q", glob).
+			return pki.ID{}, errs.New(codes.InvalidArgument, ReasonNameRequired,
+				"name is required: the token allows any name matching %q", glob).
 				WithHint("specify a name")
 		}
 		name = glob
@@ -133,7 +134,8 @@ func (a *Authority) Renew(ctx context.Context, caller pki.ID, previous *x509.Cer
 	}
 	if !pki.Renewable(caller.Role) {
 		return nil, errs.Errorf(codes.PermissionDenied, "certificates of role %s cannot be renewed", caller.Role).
-			WithHint("ask an operator for a token: trivet admin token create --role %s --name %s", caller.Role, errs.ShellQuote(caller.Name))
+			WithHint("ask an operator for a token: trivet admin token create --role %s --name %s",
+				caller.Role, errs.ShellQuote(caller.Name))
 	}
 	if err := a.cfg.VerifyClock(); err != nil {
 		return nil, err
@@ -158,7 +160,9 @@ func (a *Authority) Renew(ctx context.Context, caller pki.ID, previous *x509.Cer
 }
 
 // issue signs csr and builds the response.
-func (a *Authority) issue(root *fsm.Root, ca *pki.CA, id pki.ID, csr []byte, previous *x509.Certificate) (*operatorv1.EnrollResponse, error) {
+func (a *Authority) issue(
+	root *fsm.Root, ca *pki.CA, id pki.ID, csr []byte, previous *x509.Certificate,
+) (*operatorv1.EnrollResponse, error) {
 	signed, err := a.sign(ca, id, cutoffOf(root, id), csr, previous)
 	if err != nil {
 		return nil, err

@@ -27,7 +27,9 @@ const (
 
 // CreateToken creates a token and returns its row and its secret form, which cannot
 // be retrieved later.
-func (a *Authority) CreateToken(ctx context.Context, caller string, req *operatorv1.CreateTokenRequest) (*commandv1.TokenRow, string, error) {
+func (a *Authority) CreateToken(
+	ctx context.Context, caller string, req *operatorv1.CreateTokenRequest,
+) (*commandv1.TokenRow, string, error) {
 	ttl := cmp.Or(time.Duration(req.GetTtl()), defaultTokenTTL)
 	invalid := func(format string, args ...any) *errs.Error {
 		return errs.Errorf(codes.InvalidArgument, format, args...)
@@ -50,9 +52,10 @@ func (a *Authority) CreateToken(ctx context.Context, caller string, req *operato
 	glob, uses := cmp.Or(req.GetNameGlob(), "*"), max(req.GetUses(), 1)
 	// The request is not deduplicated, because each attempt has a new secret. A token
 	// whose response was lost expires unused.
-	res, err := a.cfg.Core.Propose(ctx, caller, nil, &commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
+	op := &commandv1.CreateToken{
 		Id: token.ID, SecretHash: token.SecretHash(), Role: req.GetRole(), NameGlob: glob, Uses: uses, Ttl: int64(ttl),
-	}}})
+	}
+	res, err := a.cfg.Core.Propose(ctx, caller, nil, &commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: op}})
 	if err != nil {
 		return nil, "", err
 	}
@@ -62,7 +65,9 @@ func (a *Authority) CreateToken(ctx context.Context, caller string, req *operato
 // RotateIssuing verifies that an issuing CA chains to the cluster's root and
 // activates it. Unless retire is set, existing certificates stay valid, as their chains
 // include the previous CA. With retire, a seal key derived from keyPEM becomes active too.
-func (a *Authority) RotateIssuing(ctx context.Context, caller string, certPEM, keyPEM []byte, retire *Retirement) (*commandv1.KeyRow, error) {
+func (a *Authority) RotateIssuing(
+	ctx context.Context, caller string, certPEM, keyPEM []byte, retire *Retirement,
+) (*commandv1.KeyRow, error) {
 	ca, err := pki.ParseCA(a.cfg.Source.Credentials().RootPEM(), certPEM, keyPEM)
 	if err != nil {
 		e := errs.From(err)
@@ -163,7 +168,9 @@ func (a *Authority) Describe(ctx context.Context) (*operatorv1.GetAuthorityRespo
 }
 
 // SetIdentity updates the deny-list or a node's scope, and returns the revision of the change.
-func (a *Authority) SetIdentity(ctx context.Context, caller pki.ID, req *engine.Request, in *operatorv1.SetIdentityRequest) (uint64, error) {
+func (a *Authority) SetIdentity(
+	ctx context.Context, caller pki.ID, req *engine.Request, in *operatorv1.SetIdentityRequest,
+) (uint64, error) {
 	id, err := pki.ParseID(in.GetUri())
 	if err != nil {
 		return 0, errs.Errorf(codes.InvalidArgument, "%w", err).WithHint("use the form spiffe://CLUSTER/ROLE/NAME")

@@ -42,7 +42,8 @@ func (a *Authority) planRetirement(ctx context.Context, root *fsm.Root, r *Retir
 	for _, leaf := range slices.Concat(servers, r.Keep) {
 		id, err := pki.CertID(leaf)
 		if err != nil {
-			return nil, errs.New(codes.InvalidArgument, pki.ReasonNoIdentity, "cannot keep a certificate: %w", err).WithHint("pass the tls.crt of a node or user")
+			return nil, errs.New(codes.InvalidArgument, pki.ReasonNoIdentity, "cannot keep a certificate: %w", err).
+				WithHint("pass the tls.crt of a node or user")
 		}
 		plan.Kept, kept[id.String()] = append(plan.Kept, pki.Fingerprint(leaf.Raw)), true
 	}

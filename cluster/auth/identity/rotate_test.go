@@ -52,7 +52,13 @@ func TestIssuingCARotatesWhenDue(t *testing.T) {
 	issuing, err := provision.SealIssuing(ring, ca)
 	must(err)
 	a, err := New(Config{
-		Core: core, Sealer: NewSealer(ring, t.TempDir(), core.Root, log), Source: pki.NewSource(creds), DataDir: t.TempDir(), Issuing: issuing, Root: root, Logger: log,
+		Core:    core,
+		Sealer:  NewSealer(ring, t.TempDir(), core.Root, log),
+		Source:  pki.NewSource(creds),
+		DataDir: t.TempDir(),
+		Issuing: issuing,
+		Root:    root,
+		Logger:  log,
 	})
 	must(err)
 	must(a.importCA(t.Context()))

@@ -77,7 +77,9 @@ func TestOpenEnvironment(t *testing.T) {
 	if _, err := s.InterceptEnvironment(&commandv1.InterceptRow{Id: "s:two", SealedEnvironment: sealed}); !errtest.Is(err, "DATA_LOSS: open sealed data") {
 		t.Errorf("decrypting in another row = %v, want ReasonDamaged", err)
 	}
-	if _, err := newSealer(t).InterceptEnvironment(&commandv1.InterceptRow{Id: "s:one", SealedEnvironment: sealed}); !errtest.Is(err, "FAILED_PRECONDITION: has no seal key") {
+	if _, err := newSealer(t).InterceptEnvironment(&commandv1.InterceptRow{
+		Id: "s:one", SealedEnvironment: sealed,
+	}); !errtest.Is(err, "FAILED_PRECONDITION: has no seal key") {
 		t.Errorf("decrypting with another keyring = %v, want ReasonUnknownKey", err)
 	}
 	info := &commandv1.AgentInfo{

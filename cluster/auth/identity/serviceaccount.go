@@ -21,7 +21,8 @@ func (a *Authority) enrollNode(ctx context.Context, req *operatorv1.EnrollReques
 		return nil, err
 	}
 	if req.GetName() != name {
-		return nil, errs.New(codes.PermissionDenied, ReasonTokenInvalid, "the ServiceAccount token is for node %q, not %q", name, req.GetName()).
+		return nil, errs.New(codes.PermissionDenied, ReasonTokenInvalid,
+			"the ServiceAccount token is for node %q, not %q", name, req.GetName()).
 			WithHint("name the node like its Kubernetes node")
 	}
 	id := pki.ID{Cluster: a.cfg.Source.Credentials().ID.Cluster, Role: pki.RoleNode, Name: name}

@@ -120,6 +120,7 @@ func (g *Guard) checkExpiry(id pki.ID, state tls.ConnectionState) error {
 	if !time.Now().After(end) || !Expires(state) {
 		return nil
 	}
-	return errs.New(codes.Unavailable, pki.ReasonExpired, "the certificate with which %s connected expired at %s", id, end.UTC().Format(time.RFC3339)).
+	return errs.New(codes.Unavailable, pki.ReasonExpired, "the certificate with which %s connected expired at %s",
+		id, end.UTC().Format(time.RFC3339)).
 		WithHint("reconnect with a renewed certificate")
 }

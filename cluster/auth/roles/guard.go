@@ -237,7 +237,8 @@ func (g *Guard) checkDenyList(id pki.ID) error {
 // DeniedError returns the error for an identity on the deny-list.
 func DeniedError(uri, reason string) *errs.Error {
 	return errs.New(codes.PermissionDenied, ReasonDenied, "%s is on the deny-list: %s", uri, cmp.Or(reason, "no reason given")).
-		WithHint("an operator can lift the denial with `trivet admin identity allow %s`; you then need a new token or Kubernetes login", errs.ShellQuote(uri))
+		WithHint("an operator can lift the denial with `trivet admin identity allow %s`; you then need a new token or Kubernetes login",
+			errs.ShellQuote(uri))
 }
 
 func newLogLimiter() *rate.Limiter { return rate.NewLimiter(rate.Every(time.Second/logRate), logBurst) }

@@ -126,8 +126,10 @@ func TestCaller(t *testing.T) {
 func TestHandlerErrorsKeepCodeAndReason(t *testing.T) {
 	g := new(Guard)
 	handlerErr := errs.New(codes.NotFound, "SESSION_NOT_FOUND", "session %q not found", "x")
-	_, err := g.Unary(callerContext(t, alice), nil, &grpc.UnaryServerInfo{FullMethod: remain}, func(context.Context, any) (any, error) { return nil, handlerErr })
-	serr := g.Stream(nil, fakeStream{ctx: callerContext(t, alice)}, &grpc.StreamServerInfo{FullMethod: remain}, func(any, grpc.ServerStream) error { return handlerErr })
+	_, err := g.Unary(callerContext(t, alice), nil, &grpc.UnaryServerInfo{FullMethod: remain},
+		func(context.Context, any) (any, error) { return nil, handlerErr })
+	serr := g.Stream(nil, fakeStream{ctx: callerContext(t, alice)}, &grpc.StreamServerInfo{FullMethod: remain},
+		func(any, grpc.ServerStream) error { return handlerErr })
 	for _, err := range []error{err, serr} {
 		if errs.Code(err) != codes.NotFound || errs.Reason(err) != "SESSION_NOT_FOUND" {
 			t.Errorf("unexpected result: %v", err)
@@ -203,7 +205,9 @@ func TestDenialEndsOpenStreams(t *testing.T) {
 	started := make(chan struct{})
 	result := make(chan error, 2)
 	open := func(uri string) {
-		err := g.Stream(nil, fakeStream{ctx: callerContext(t, uri)}, &grpc.StreamServerInfo{FullMethod: mgrSvc + "WatchIntercepts"}, func(_ any, s grpc.ServerStream) error {
+		err := g.Stream(nil, fakeStream{ctx: callerContext(t, uri)}, &grpc.StreamServerInfo{
+			FullMethod: mgrSvc + "WatchIntercepts",
+		}, func(_ any, s grpc.ServerStream) error {
 			started <- struct{}{}
 			<-s.Context().Done()
 			return s.Context().Err()
@@ -236,7 +240,9 @@ func TestDenialEndsOpenStreams(t *testing.T) {
 func TestDenialBetweenCheckAndStart(t *testing.T) {
 	lookups := 0
 	g := &Guard{Denied: func(string) (string, bool) { lookups++; return "left", lookups > 1 }}
-	err := g.Stream(nil, fakeStream{ctx: callerContext(t, alice)}, &grpc.StreamServerInfo{FullMethod: mgrSvc + "WatchIntercepts"}, func(any, grpc.ServerStream) error {
+	err := g.Stream(nil, fakeStream{ctx: callerContext(t, alice)}, &grpc.StreamServerInfo{
+		FullMethod: mgrSvc + "WatchIntercepts",
+	}, func(any, grpc.ServerStream) error {
 		t.Error("handler ran for a denied identity")
 		return nil
 	})

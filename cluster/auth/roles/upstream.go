@@ -233,9 +233,11 @@ func RequireClient(ctx context.Context) error {
 
 func (g *UpstreamGuard) tokenRequired() error {
 	if g.RequireToken {
-		return errs.New(codes.Unauthenticated, ReasonNoIdentity, "a Kubernetes bearer token is required; use a client that sends one, or the trivet CLI")
+		return errs.New(codes.Unauthenticated, ReasonNoIdentity,
+			"a Kubernetes bearer token is required; use a client that sends one, or the trivet CLI")
 	}
-	return errs.New(codes.Unauthenticated, ReasonNoIdentity, "a client without a Kubernetes bearer token must connect through a port-forward")
+	return errs.New(codes.Unauthenticated, ReasonNoIdentity,
+		"a client without a Kubernetes bearer token must connect through a port-forward")
 }
 
 type noClientKey struct{}

@@ -60,8 +60,9 @@ type timedEvidence struct {
 func (w *Watch) tallyLocked(key leaderTerm) *tally {
 	q := w.tallies[key]
 	if q == nil {
+		byTerm := func(a, b leaderTerm) int { return cmp.Compare(a.term, b.term) }
 		for len(w.tallies) >= maxTallies {
-			delete(w.tallies, slices.MinFunc(slices.Collect(maps.Keys(w.tallies)), func(a, b leaderTerm) int { return cmp.Compare(a.term, b.term) }))
+			delete(w.tallies, slices.MinFunc(slices.Collect(maps.Keys(w.tallies)), byTerm))
 		}
 		q = &tally{seen: make(map[string]timedEvidence), changed: make(chan struct{})}
 		w.tallies[key] = q

@@ -19,7 +19,8 @@ import (
 )
 
 func errDiskFull() error {
-	return errs.New(codes.ResourceExhausted, logstore.ReasonWriteFailed, "the servers' disks are full, so they accept only removals and changes of access").
+	return errs.New(codes.ResourceExhausted, logstore.ReasonWriteFailed,
+		"the servers' disks are full, so they accept only removals and changes of access").
 		WithHint("an operator must free up space; `trivet doctor` names the servers")
 }
 
@@ -107,7 +108,8 @@ func isRepair(cmd *commandv1.Command) bool {
 	switch cmd.GetOp().(type) {
 	case *commandv1.Command_PutIdentity, *commandv1.Command_RevokeToken, *commandv1.Command_PutPolicy, *commandv1.Command_DeletePolicy,
 		*commandv1.Command_PutKey, *commandv1.Command_SetLimits, *commandv1.Command_SetIntercept,
-		*commandv1.Command_RaiseEpoch, *commandv1.Command_PutServer, *commandv1.Command_RemoveServer, *commandv1.Command_CreateToken, *commandv1.Command_ConsumeToken,
+		*commandv1.Command_RaiseEpoch, *commandv1.Command_PutServer, *commandv1.Command_RemoveServer,
+		*commandv1.Command_CreateToken, *commandv1.Command_ConsumeToken,
 		*commandv1.Command_DeleteConfig, *commandv1.Command_UndeployModule, *commandv1.Command_DeleteModule,
 		*commandv1.Command_DrainNode, *commandv1.Command_CompleteDrain, *commandv1.Command_RemoveNode, *commandv1.Command_DropWorkload,
 		*commandv1.Command_PutNode:

@@ -52,7 +52,8 @@ func TestReadOptions(t *testing.T) {
 	if _, _, err := ReadOptions(withMetadata(MetaRevision, "x")); !errtest.Is(err, "INVALID_ARGUMENT: not a number") {
 		t.Errorf("a bad revision: %v", err)
 	}
-	if _, _, err := ReadOptions(withMetadata(MetaConsistency, "fresh")); !errtest.Is(err, "INVALID_ARGUMENT: unknown consistency") || errs.From(err).Hint == "" {
+	if _, _, err := ReadOptions(withMetadata(MetaConsistency, "fresh")); !errtest.Is(err, "INVALID_ARGUMENT: unknown consistency") ||
+		errs.From(err).Hint == "" {
 		t.Errorf("a bad level: %v", err)
 	}
 	for s, want := range map[string]Level{"": Default, "default": Default, "stale": Stale, "linearizable": Linearizable} {

@@ -130,7 +130,8 @@ func (e *Engine) apply(ctx context.Context, cmd *commandv1.Command) (*commandv1.
 	wctx, cancel := context.WithTimeout(ctx, localApplyTimeout)
 	defer cancel()
 	if err := e.cfg.Replica.WaitRevision(wctx, last); err != nil {
-		return nil, errs.New(codes.Unavailable, "BEHIND", "write committed at revision %d, but this server has not applied it: %w", last, err).
+		return nil, errs.New(codes.Unavailable, "BEHIND",
+			"write committed at revision %d, but this server has not applied it: %w", last, err).
 			WithHint("read from another server")
 	}
 	return result, nil
@@ -198,7 +199,9 @@ func hadNoEffect(err error) bool {
 	if errors.Is(err, replica.ErrUnknownOutcome) {
 		return false
 	}
-	for _, e := range []error{replica.ErrNotLeader, replica.ErrClosed, replica.ErrBusy, replica.ErrTooLarge, errLeaderUnknown, errUnreachable} {
+	for _, e := range []error{
+		replica.ErrNotLeader, replica.ErrClosed, replica.ErrBusy, replica.ErrTooLarge, errLeaderUnknown, errUnreachable,
+	} {
 		if errors.Is(err, e) {
 			return true
 		}

@@ -78,7 +78,8 @@ func (e *Engine) Read(ctx context.Context, level Level, seen uint64) (*fsm.Root,
 	}
 	if seen > rev {
 		// No server can have served a revision beyond the leader's.
-		return nil, errs.New(codes.FailedPrecondition, "REVISION_AHEAD", "the caller has seen revision %d, the manager is at %d", seen, rev).
+		return nil, errs.New(codes.FailedPrecondition, "REVISION_AHEAD",
+			"the caller has seen revision %d, the manager is at %d", seen, rev).
 			WithHint("the revision predates a restore or belongs to another cluster; retry without it")
 	}
 	wctx, cancel := context.WithTimeout(ctx, catchUpTimeout)

@@ -31,7 +31,9 @@ func TestRetiredWriterIsReplaced(t *testing.T) {
 		}
 		// A client's retired writer does not affect the server's.
 		retired["client/x"] = true
-		if _, err := r.Propose(t.Context(), "me", &Request{Writer: "client/x", Number: 1, Lowest: 1}, put("k")); errs.Reason(err) != fsm.ReasonRequestForgotten {
+		if _, err := r.Propose(t.Context(), "me", &Request{
+			Writer: "client/x", Number: 1, Lowest: 1,
+		}, put("k")); errs.Reason(err) != fsm.ReasonRequestForgotten {
 			t.Error(err)
 		}
 		write(fsm.ReasonRequestForgotten)

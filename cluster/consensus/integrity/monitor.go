@@ -165,7 +165,10 @@ func (m *Monitor) collectVotes(ctx context.Context, local fsm.DigestAt) votes {
 			if err == nil && len(report.Digests) == 0 {
 				report, err = m.retryDigests(ctx, id, local.Revision)
 			}
-			if err != nil || report.ID != id || report.Schema != fsm.SchemaVersion || len(report.Digests) == 0 || report.Digests[0].Revision != local.Revision {
+			if err != nil || report.ID != id || report.Schema != fsm.SchemaVersion {
+				return
+			}
+			if len(report.Digests) == 0 || report.Digests[0].Revision != local.Revision {
 				return
 			}
 			mu.Lock()
@@ -203,7 +206,8 @@ func (m *Monitor) updateStatus(v votes) {
 	if len(v.byDigest) > 1 {
 		m.mismatches.Add(1)
 		m.status.Detail = fmt.Sprintf("revision %d has %d different digests among %d voters", v.at.Revision, len(v.byDigest), v.voters)
-		m.cfg.Logger.Error("state digest mismatch", "revision", v.at.Revision, "digests", len(v.byDigest), "majority", hasMajority, "local_matches", hasMajority && correct == v.at.Digest)
+		m.cfg.Logger.Error("state digest mismatch", "revision", v.at.Revision, "digests", len(v.byDigest),
+			"majority", hasMajority, "local_matches", hasMajority && correct == v.at.Digest)
 	}
 	switch {
 	case hasMajority && correct != v.at.Digest:

@@ -66,5 +66,6 @@ func writeFailed(dir, item string, err error) error {
 	if isFull(err) {
 		return e.WithHint("free up space on the file system of %s, then restart this server", dir)
 	}
-	return e.WithHint("check the kernel log for errors of the disk under %s; the server exited because the outcome of the write is unknown", dir)
+	return e.WithHint("check the kernel log for errors of the disk under %s; "+
+		"the server exited because the outcome of the write is unknown", dir)
 }

@@ -67,14 +67,17 @@ func (s *Store) Problems() []Problem {
 	sample, stalled := s.space.sample(), s.Stalled()
 	switch late := now.Sub(sample.at); {
 	case late > sampleTimeout, stalled > s.cfg.Deadline/hungShare:
-		add(Problem{Hint: errorHint, Hung: true}, "the file system of %s has not responded for %s", dir, max(late-sampleInterval, stalled).Round(time.Second))
+		silence := max(late-sampleInterval, stalled).Round(time.Second)
+		add(Problem{Hint: errorHint, Hung: true}, "the file system of %s has not responded for %s", dir, silence)
 	case s.Full():
-		add(Problem{Hint: fullHint, Full: true}, "no space left on device: %d MiB of %d MiB are free on the file system of %s, and the log is using its reserve",
+		add(Problem{Hint: fullHint, Full: true},
+			"no space left on device: %d MiB of %d MiB are free on the file system of %s, and the log is using its reserve",
 			sample.free>>20, sample.total>>20, dir)
 	case sample.err != nil:
 		add(Problem{Hint: fmt.Sprintf("the file system of %s must be mounted and writable", dir)}, "%v", sample.err)
 	case sample.nearlyFull():
-		add(Problem{Hint: fullHint, Full: sample.free == 0}, "%d MiB of %d MiB are free on the file system of %s", sample.free>>20, sample.total>>20, dir)
+		add(Problem{Hint: fullHint, Full: sample.free == 0},
+			"%d MiB of %d MiB are free on the file system of %s", sample.free>>20, sample.total>>20, dir)
 	}
 	slow := Problem{Hint: "check for other load on the disk; the log needs syncs within a few milliseconds", Slow: true, Mean: mean}
 	if stalled > s.cfg.Slow && stalled > mean {

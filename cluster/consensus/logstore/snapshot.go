@@ -167,7 +167,9 @@ func (s *Snapshots) check(id string) error {
 }
 
 // Create implements raft.SnapshotStore.
-func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, t raft.Transport) (raft.SnapshotSink, error) {
+func (s *Snapshots) Create(
+	version raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, t raft.Transport,
+) (raft.SnapshotSink, error) {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
 	sink, err := s.store.Create(version, index, term, c, configIndex, t)
@@ -229,7 +231,10 @@ func (s *Snapshots) Problems() []Problem {
 	case err == nil:
 		return nil
 	case errors.Is(err, ErrCorrupt):
-		return []Problem{{Message: err.Error(), Hint: "check the kernel log for disk errors; the next successful snapshot replaces this one"}}
+		return []Problem{{
+			Message: err.Error(),
+			Hint:    "check the kernel log for disk errors; the next successful snapshot replaces this one",
+		}}
 	case isFull(err):
 		return []Problem{{Message: err.Error(), Hint: "free up space on the file system of " + s.dir, Full: true}}
 	default:

@@ -174,7 +174,8 @@ func TestDamagedNewestSnapshotIsRefused(t *testing.T) {
 				t.Fatal(err)
 			}
 			_, err = OpenSnapshots(dir, 2, nil)
-			if e := errs.From(err); !errors.Is(err, ErrCorrupt) || !errtest.Is(e, "STATE_LOST: newest snapshot") || !strings.Contains(e.Message, ids[0]) || e.Hint == "" {
+			if e := errs.From(err); !errors.Is(err, ErrCorrupt) || !errtest.Is(e, "STATE_LOST: newest snapshot") ||
+				!strings.Contains(e.Message, ids[0]) || e.Hint == "" {
 				t.Errorf("open error = %v, want ErrCorrupt", err)
 			}
 			// A running store reports the corruption as a problem.

@@ -53,10 +53,20 @@ func (a *Admin) Servers(ctx context.Context) ([]*operatorv1.Server, error) {
 	var wg panics.Group
 	for i, m := range members {
 		row, _ := root.Server(m.ID)
-		s := &operatorv1.Server{Id: m.ID, Name: a.Name(m.ID), Address: m.Address, Leader: m.ID == leader, Voter: m.Voter, Version: row.GetVersion()}
+		s := &operatorv1.Server{
+			Id:      m.ID,
+			Name:    a.Name(m.ID),
+			Address: m.Address,
+			Leader:  m.ID == leader,
+			Voter:   m.Voter,
+			Version: row.GetVersion(),
+		}
 		servers[i] = s
 		if m.ID == a.dir.raft.ID() {
-			s.Reachable, s.Revision, s.Problem, s.Indexes = true, root.Revision(), a.discovery.describeProblem(), a.discovery.describeIndexes()
+			s.Reachable = true
+			s.Revision = root.Revision()
+			s.Problem = a.discovery.describeProblem()
+			s.Indexes = a.discovery.describeIndexes()
 			continue
 		}
 		wg.Go(func() {
@@ -197,7 +207,8 @@ func (a *Admin) resolve(nameOrID string) (replica.Member, error) {
 	}
 	members = slices.DeleteFunc(members, func(m replica.Member) bool { return a.Name(m.ID) != nameOrID })
 	if len(members) == 0 {
-		return replica.Member{}, errs.Errorf(codes.NotFound, "server %q is not in the configuration", nameOrID).WithHint("run `trivet status` to list servers")
+		return replica.Member{}, errs.Errorf(codes.NotFound, "server %q is not in the configuration", nameOrID).
+			WithHint("run `trivet status` to list servers")
 	}
 	if len(members) > 1 {
 		return replica.Member{}, errs.Errorf(codes.InvalidArgument, "server name %q is ambiguous", nameOrID).

@@ -196,7 +196,8 @@ func (d *Discovery) advance(ctx context.Context) (time.Duration, error) {
 	case pending:
 		// Only an operator can know that the previous holder of this name is gone for good.
 		return joinInterval, errs.Errorf(codes.FailedPrecondition, "the cluster already exists").
-			WithHint("if this server lost its data, run `trivet admin server add %s --replaces %s`", d.cfg.Local.Address, d.cfg.Local.Identity.Name)
+			WithHint("if this server lost its data, run `trivet admin server add %s --replaces %s`",
+				d.cfg.Local.Address, d.cfg.Local.Identity.Name)
 	}
 	if err := d.bootstrap(ctx); err != nil {
 		return joinInterval, err

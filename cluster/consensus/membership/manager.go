@@ -175,7 +175,8 @@ func findMember(members []replica.Member, id string) *replica.Member {
 func (m *Manager) validateJoin(ctx context.Context, members []replica.Member, s Server, replaces string) error {
 	// The log already has commands of this version, and a server stops at one that it cannot apply.
 	if required := m.servers.CommandVersion(); s.CommandVersion < required {
-		return errs.Errorf(codes.FailedPrecondition, "server %s supports command version %d, but the cluster requires %d", s.Name, s.CommandVersion, required).
+		return errs.Errorf(codes.FailedPrecondition, "server %s supports command version %d, but the cluster requires %d",
+			s.Name, s.CommandVersion, required).
 			WithHint("upgrade it to the version of the other servers")
 	}
 	voters := 0
@@ -190,8 +191,10 @@ func (m *Manager) validateJoin(ctx context.Context, members []replica.Member, s 
 		// A name or address that returns with a new ID is usually a member that lost its data. Its
 		// old ID would count toward the quorum and never answer.
 		if member.Address == s.Address || m.servers.Name(member.ID) == s.Name {
-			return errs.Errorf(codes.AlreadyExists, "server %s at %s already exists with ID %s", m.servers.Name(member.ID), member.Address, member.ID).
-				WithHint("if it lost its data or is permanently down, run `trivet admin server add %s --replaces %s`", s.Address, member.ID).
+			return errs.Errorf(codes.AlreadyExists, "server %s at %s already exists with ID %s",
+				m.servers.Name(member.ID), member.Address, member.ID).
+				WithHint("if it lost its data or is permanently down, run `trivet admin server add %s --replaces %s`",
+					s.Address, member.ID).
 				WithMeta("id", member.ID)
 		}
 	}
@@ -296,8 +299,8 @@ func (m *Manager) promote(ctx context.Context, s Server, replaces string) error 
 	// The voters that answer must be a quorum of the larger cluster without s. A single server
 	// is exempt: it can only grow through a cluster of two, which needs both.
 	if down := m.listUnreachable(ctx, members); voters > 1 && voters-len(down) < quorum(voters+1) {
-		return errs.New(codes.FailedPrecondition, "QUORUM_AT_RISK", "server %s cannot vote while %s is down, because the quorum would depend on it",
-			s.Name, strings.Join(down, " or ")).
+		return errs.New(codes.FailedPrecondition, "QUORUM_AT_RISK",
+			"server %s cannot vote while %s is down, because the quorum would depend on it", s.Name, strings.Join(down, " or ")).
 			WithHint("restart %[1]s, or replace it with `trivet admin server add %[2]s --replaces %[1]s`", down[0], s.Address)
 	}
 	if err := m.raft.AddVoter(ctx, s.ID, s.Address); err != nil {
@@ -431,7 +434,8 @@ func (m *Manager) Run(ctx context.Context) {
 			}
 			// Only the caller of Join knows which member to replace, so none is removed here.
 			attemptCtx, cancel := context.WithTimeout(ctx, promoteTimeout)
-			if err := m.promote(attemptCtx, Server{ID: member.ID, Name: m.servers.Name(member.ID), Address: member.Address}, ""); err != nil {
+			nonvoter := Server{ID: member.ID, Name: m.servers.Name(member.ID), Address: member.Address}
+			if err := m.promote(attemptCtx, nonvoter, ""); err != nil {
 				m.log.Debug("cannot promote server yet", "id", member.ID, "err", err)
 			}
 			cancel()

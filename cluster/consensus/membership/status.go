@@ -210,13 +210,15 @@ func (d *Discovery) Check() health.Check {
 		c.Message, c.Hint = "this server lost its data and is rejoining the cluster", "wait before stopping another server"
 	case d.pending.Load():
 		c.Message = fmt.Sprintf("this server (ID %s) is not a cluster member yet", d.cfg.Raft.ID())
-		c.Hint = fmt.Sprintf("run `trivet admin server add %s`; if the server lost its data, add --replaces with its previous ID", d.cfg.Local.Address)
+		c.Hint = fmt.Sprintf("run `trivet admin server add %s`; if the server lost its data, add --replaces with its previous ID",
+			d.cfg.Local.Address)
 	case !d.cfg.Raft.IsMember():
 		c.Message = "waiting for the other initial servers"
 		c.Hint = "start all servers listed in `peers`"
 	case !slices.Contains(d.dir.Voters(), d.cfg.Raft.ID()):
 		c.Message = "not a voter until it has copied the state and the module bundles, and the voters that are down are back or removed"
-		c.Hint = fmt.Sprintf("wait before stopping another server; to replace one, run `trivet admin server add %s --replaces NAME`", d.cfg.Local.Address)
+		c.Hint = fmt.Sprintf("wait before stopping another server; to replace one, run `trivet admin server add %s --replaces NAME`",
+			d.cfg.Local.Address)
 	default:
 		c.Level, c.Message = health.OK, "member of the cluster"
 	}

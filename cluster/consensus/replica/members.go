@@ -58,12 +58,14 @@ func (r *Replica) voters() []Voter {
 
 // AddNonvoter adds a server that only replicates the log.
 func (r *Replica) AddNonvoter(ctx context.Context, id, address string) error {
-	return r.awaitChange(ctx, "add server "+id, r.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(address), anyConfiguration, changeTimeout))
+	future := r.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(address), anyConfiguration, changeTimeout)
+	return r.awaitChange(ctx, "add server "+id, future)
 }
 
 // AddVoter promotes a server to voter or updates a voter's address.
 func (r *Replica) AddVoter(ctx context.Context, id, address string) error {
-	return r.awaitChange(ctx, "add voter "+id, r.raft.AddVoter(raft.ServerID(id), raft.ServerAddress(address), anyConfiguration, changeTimeout))
+	future := r.raft.AddVoter(raft.ServerID(id), raft.ServerAddress(address), anyConfiguration, changeTimeout)
+	return r.awaitChange(ctx, "add voter "+id, future)
 }
 
 // RemoveMember removes a server. A leader that removes itself steps down.
@@ -81,8 +83,11 @@ func (r *Replica) awaitChange(ctx context.Context, op string, f raft.IndexFuture
 		switch {
 		case err == nil:
 			return nil
-		case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipLost), errors.Is(err, raft.ErrLeadershipTransferInProgress),
-			errors.Is(err, raft.ErrEnqueueTimeout), errors.Is(err, raft.ErrRaftShutdown):
+		case errors.Is(err, raft.ErrNotLeader),
+			errors.Is(err, raft.ErrLeadershipLost),
+			errors.Is(err, raft.ErrLeadershipTransferInProgress),
+			errors.Is(err, raft.ErrEnqueueTimeout),
+			errors.Is(err, raft.ErrRaftShutdown):
 			return fmt.Errorf("%s: %w: %w", op, ErrNotLeader, err)
 		}
 		return fmt.Errorf("%s: %w", op, err)

@@ -100,7 +100,11 @@ func Recover(dataDir string, members []Member, skip ...uint64) (err error) {
 			suffrage = raft.Voter
 			self = self || m.ID == o.id.id
 		}
-		conf.Servers = append(conf.Servers, raft.Server{Suffrage: suffrage, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address)})
+		conf.Servers = append(conf.Servers, raft.Server{
+			Suffrage: suffrage,
+			ID:       raft.ServerID(m.ID),
+			Address:  raft.ServerAddress(m.Address),
+		})
 	}
 	if len(members) == 0 {
 		conf.Servers = latest

@@ -46,7 +46,8 @@ func (d *rollbackDetector) observe(
 	if resp.LastLog < acknowledged && resp.Term <= req.Term {
 		d.acks.Delete(id)
 		d.last.Store(&Rollback{Address: string(address), Acknowledged: acknowledged, Last: resp.LastLog, Time: time.Now()})
-		d.logger.Warn("a server lost log entries that it had acknowledged", "address", address, "acknowledged", acknowledged, "last", resp.LastLog)
+		d.logger.Warn("a server lost log entries that it had acknowledged",
+			"address", address, "acknowledged", acknowledged, "last", resp.LastLog)
 	}
 	if n := len(req.Entries); resp.Success && n > 0 {
 		d.acks.Store(id, Position{Term: req.Term, Index: req.Entries[n-1].Index})

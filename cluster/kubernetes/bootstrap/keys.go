@@ -128,7 +128,8 @@ func (in *Installation) restoreSecret(ctx context.Context) error {
 	if err != nil || bytes.Equal(stored.data[keyRootCert], in.keys.data[keyRootCert]) {
 		return err
 	}
-	return errs.New(codes.FailedPrecondition, pki.ReasonForeignCA, "this server's volume and Secret %s belong to different installations", secretName).
+	return errs.New(codes.FailedPrecondition, pki.ReasonForeignCA,
+		"this server's volume and Secret %s belong to different installations", secretName).
 		WithHint("delete the Secret to keep the volume's data, or delete the volume's claim and the pod")
 }
 

@@ -129,7 +129,8 @@ func (in *Installation) AllowBootstrap(ctx context.Context) error {
 		return err
 	}
 	return errs.New(codes.FailedPrecondition, "STATE_LOST", "all servers of cluster %s lost their volumes", cm.Data[keyClusterID]).
-		WithHint("restore the volumes, or start empty with `kubectl -n %s delete configmap %s`; %s", in.cfg.Namespace, cm.Name, recoveryHint)
+		WithHint("restore the volumes, or start empty with `kubectl -n %s delete configmap %s`; %s",
+			in.cfg.Namespace, cm.Name, recoveryHint)
 }
 
 // Check reports whether the Secret and the ConfigMap are current. A server with a new

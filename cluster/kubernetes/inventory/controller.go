@@ -34,7 +34,9 @@ func (o *object) setController(from runtime.Object) {
 		template, o.desired = &c.Spec.Template, ptr.Deref(c.Spec.Replicas, 1)
 		// Until the controller has observed the latest generation, the status describes an older
 		// spec.
-		settled = c.Status.ObservedGeneration >= c.Generation && c.Status.UpdatedReplicas == c.Status.Replicas && c.Status.AvailableReplicas >= o.desired
+		settled = c.Status.ObservedGeneration >= c.Generation &&
+			c.Status.UpdatedReplicas == c.Status.Replicas &&
+			c.Status.AvailableReplicas >= o.desired
 		failed = slices.ContainsFunc(c.Status.Conditions, func(c appsv1.DeploymentCondition) bool {
 			cannotCreate := c.Type == appsv1.DeploymentReplicaFailure && c.Status == corev1.ConditionTrue
 			stalled := c.Type == appsv1.DeploymentProgressing && c.Status == corev1.ConditionFalse

@@ -32,10 +32,14 @@ func (p *placement) admits(node *object) bool {
 
 // matchesAffinity considers only labels. The chart leaves out by name the nodes that need a repair.
 func (p *placement) matchesAffinity(node *object) bool {
-	if p.affinity == nil || p.affinity.NodeAffinity == nil || p.affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution == nil {
+	if p.affinity == nil || p.affinity.NodeAffinity == nil {
 		return true
 	}
-	return slices.ContainsFunc(p.affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms, func(term corev1.NodeSelectorTerm) bool {
+	required := p.affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution
+	if required == nil {
+		return true
+	}
+	return slices.ContainsFunc(required.NodeSelectorTerms, func(term corev1.NodeSelectorTerm) bool {
 		return !slices.ContainsFunc(term.MatchExpressions, func(r corev1.NodeSelectorRequirement) bool {
 			found := slices.ContainsFunc(node.nodeLabels, func(label string) bool {
 				key, value, _ := strings.Cut(label, "=")

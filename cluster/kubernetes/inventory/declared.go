@@ -74,7 +74,8 @@ func (d declarer) declare(c *corev1.Container) *carrierv1.DeclaredContainer {
 			v.Source = &carrierv1.DeclaredVariable_Value{Value: env.Value}
 		case from.ConfigMapKeyRef != nil:
 			ref := from.ConfigMapKeyRef
-			v.Source, v.Key, v.Optional = &carrierv1.DeclaredVariable_ConfigMap{ConfigMap: ref.Name}, ref.Key, ptr.Deref(ref.Optional, false)
+			v.Source = &carrierv1.DeclaredVariable_ConfigMap{ConfigMap: ref.Name}
+			v.Key, v.Optional = ref.Key, ptr.Deref(ref.Optional, false)
 		case from.SecretKeyRef != nil:
 			ref := from.SecretKeyRef
 			v.Source, v.Key, v.Optional = &carrierv1.DeclaredVariable_Secret{Secret: ref.Name}, ref.Key, ptr.Deref(ref.Optional, false)
@@ -104,15 +105,22 @@ func (d declarer) listFiles(m corev1.VolumeMount) (files []*carrierv1.DeclaredVa
 			items = []corev1.KeyToPath{{}} // all keys
 		}
 		for _, item := range items {
-			files = append(files, &carrierv1.DeclaredVariable{Name: item.Path, Key: item.Key, Source: from.GetSource(), Optional: ptr.Deref(optional, false)})
+			files = append(files, &carrierv1.DeclaredVariable{
+				Name:     item.Path,
+				Key:      item.Key,
+				Source:   from.GetSource(),
+				Optional: ptr.Deref(optional, false),
+			})
 		}
 	}
 	for _, p := range projections {
 		switch {
 		case p.ConfigMap != nil:
-			addKeys(&carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_ConfigMap{ConfigMap: p.ConfigMap.Name}}, p.ConfigMap.Items, p.ConfigMap.Optional)
+			from := &carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_ConfigMap{ConfigMap: p.ConfigMap.Name}}
+			addKeys(from, p.ConfigMap.Items, p.ConfigMap.Optional)
 		case p.Secret != nil:
-			addKeys(&carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_Secret{Secret: p.Secret.Name}}, p.Secret.Items, p.Secret.Optional)
+			from := &carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_Secret{Secret: p.Secret.Name}}
+			addKeys(from, p.Secret.Items, p.Secret.Optional)
 		case p.DownwardAPI != nil:
 			for _, item := range p.DownwardAPI.Items {
 				file := &carrierv1.DeclaredVariable{Name: item.Path}
@@ -141,7 +149,11 @@ func (d declarer) listProjections(m corev1.VolumeMount) (_ []corev1.VolumeProjec
 	case v.Projected != nil:
 		return v.Projected.Sources, ""
 	case v.ConfigMap != nil:
-		p.ConfigMap = &corev1.ConfigMapProjection{LocalObjectReference: v.ConfigMap.LocalObjectReference, Items: v.ConfigMap.Items, Optional: v.ConfigMap.Optional}
+		p.ConfigMap = &corev1.ConfigMapProjection{
+			LocalObjectReference: v.ConfigMap.LocalObjectReference,
+			Items:                v.ConfigMap.Items,
+			Optional:             v.ConfigMap.Optional,
+		}
 	case v.Secret != nil:
 		p.Secret = &corev1.SecretProjection{Items: v.Secret.Items, Optional: v.Secret.Optional}
 		p.Secret.Name = v.Secret.SecretName

@@ -121,7 +121,8 @@ func (fx *fixture) put(kind, name, metadata, fields string) {
 	obj := map[string]runtime.Object{
 		"Pod": &corev1.Pod{}, "Service": &corev1.Service{}, "Node": &corev1.Node{}, "Job": &batchv1.Job{}, "CronJob": &batchv1.CronJob{},
 		"Deployment": &appsv1.Deployment{}, "ReplicaSet": &appsv1.ReplicaSet{}, "StatefulSet": &appsv1.StatefulSet{}, "DaemonSet": &appsv1.DaemonSet{},
-		"EndpointSlice": &discoveryv1.EndpointSlice{}, "Ingress": &networkingv1.Ingress{}, "ServiceCIDR": &networkingv1.ServiceCIDR{}, "Rollout": &unstructured.Unstructured{},
+		"EndpointSlice": &discoveryv1.EndpointSlice{}, "Ingress": &networkingv1.Ingress{},
+		"ServiceCIDR": &networkingv1.ServiceCIDR{}, "Rollout": &unstructured.Unstructured{},
 	}[kind]
 	fx.must(yaml.UnmarshalStrict(fmt.Appendf(nil, "{kind: %s, metadata: {name: %s, uid: %[1]s-%[2]s, %s}, %s}", kind, name, metadata, fields), obj))
 	if kind != kindNode && obj.(metav1.Object).GetNamespace() == "" {

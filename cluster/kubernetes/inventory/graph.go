@@ -72,11 +72,23 @@ type subnet struct {
 
 func newGraph() *graph {
 	return &graph{
-		objects: map[id]*object{}, byKind: index[string]{}, byName: index[scoped]{}, byNamespace: index[string]{},
-		byOwner: index[id]{}, byTemplate: index[id]{}, byLabel: index[scoped]{}, bySelector: index[scoped]{},
-		byBackend: index[scoped]{}, byService: index[scoped]{}, byNode: index[string]{}, byIP: index[netip.Addr]{}, bySubnet: index[subnet]{},
-		routed: index[string]{}, byEndpoint: index[endpoint]{},
-		services: index[string]{}, bySubdomain: index[scoped]{},
+		objects:     map[id]*object{},
+		byKind:      index[string]{},
+		byName:      index[scoped]{},
+		byNamespace: index[string]{},
+		byOwner:     index[id]{},
+		byTemplate:  index[id]{},
+		byLabel:     index[scoped]{},
+		bySelector:  index[scoped]{},
+		byBackend:   index[scoped]{},
+		byService:   index[scoped]{},
+		byNode:      index[string]{},
+		byIP:        index[netip.Addr]{},
+		bySubnet:    index[subnet]{},
+		routed:      index[string]{},
+		byEndpoint:  index[endpoint]{},
+		services:    index[string]{},
+		bySubdomain: index[scoped]{},
 	}
 }
 

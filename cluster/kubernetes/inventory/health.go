@@ -47,7 +47,8 @@ func explain(err error, verb string, r kube.Resource) error {
 		return errs.New(codes.FailedPrecondition, kube.ReasonForbidden, "trivet's servers lack the RBAC rule %s", rule).
 			WithHint("ask a cluster administrator to restore the servers' ClusterRole with `helm upgrade`")
 	case apierrors.IsUnauthorized(err):
-		return errs.New(codes.FailedPrecondition, kube.ReasonUnauthorized, "the Kubernetes API server rejected the token of trivet's server").
+		return errs.New(codes.FailedPrecondition, kube.ReasonUnauthorized,
+			"the Kubernetes API server rejected the token of trivet's server").
 			WithHint("ask a cluster administrator to check the servers' ServiceAccount")
 	}
 	return kube.Explain(err, rule)

@@ -127,7 +127,8 @@ func TestDeclared(t *testing.T) {
 			{name: NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}, {name: TIER, valueFrom: {fieldRef: {fieldPath: "metadata.labels['tier']"}}},
 			{name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}, {name: CPUS, valueFrom: {resourceFieldRef: {resource: limits.cpu}}},
 			{name: MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory}}}]}]}}}`)
-	expectProto(t, fx.inv.Declared(fx.find("kv"), nil)[0], `name: "app" volumes {path: "/etc/app" files {field: "storage"}} variables {name: "P_" config_map: "all"}
+	expectProto(t, fx.inv.Declared(fx.find("kv"), nil)[0],
+		`name: "app" volumes {path: "/etc/app" files {field: "storage"}} variables {name: "P_" config_map: "all"}
 		variables {name: "LITERAL" value: "$(NAME)"} variables {name: "SECRET" secret: "db" key: "password" optional: true}
 		variables {name: "NAME" value: "kv-0"} variables {name: "TIER" value: "a$$b"} variables {name: "IP" field: "status.podIP"}
 		variables {name: "CPUS" value: "2"} variables {name: "MEMORY" field: "limits.memory"}`)
@@ -398,7 +399,8 @@ func TestDeclaredVolumes(t *testing.T) {
 	fx.put("Pod", "web", "", `spec: {nodeName: n1, initContainers: [{name: init, volumeMounts: [{name: filled, mountPath: /x}]}],
 		volumes: [{name: config, configMap: {name: c, items: [{key: k, path: p}]}}, {name: secret, secret: {secretName: s}},
 			{name: empty, emptyDir: {}}, {name: filled, emptyDir: {}}, {name: disk, persistentVolumeClaim: {claimName: d}},
-			{name: mixed, projected: {sources: [{serviceAccountToken: {path: t}}, {downwardAPI: {items: [{path: ns, fieldRef: {fieldPath: metadata.namespace}}]}}]}}],
+			{name: mixed, projected: {sources: [{serviceAccountToken: {path: t}},
+				{downwardAPI: {items: [{path: ns, fieldRef: {fieldPath: metadata.namespace}}]}}]}}],
 		containers: [{name: app, volumeMounts: [{name: config, mountPath: /config}, {name: secret, mountPath: /secret}, {name: empty, mountPath: /empty},
 			{name: filled, mountPath: /filled}, {name: disk, mountPath: /disk}, {name: mixed, mountPath: /mixed}]}]}`)
 	var words []string
@@ -468,7 +470,8 @@ func TestRun(t *testing.T) {
 			w.WriteHeader(http.StatusNotFound)
 		case r.FormValue("watch") == "":
 			page := r.FormValue("continue")
-			_, _ = fmt.Fprintf(w, `{"apiVersion": %q, "kind": "%sList", "metadata": {"continue": %q}, "items": [{"metadata": {"namespace": "shop", "name": "x%s"}}]}`,
+			_, _ = fmt.Fprintf(w,
+				`{"apiVersion": %q, "kind": "%sList", "metadata": {"continue": %q}, "items": [{"metadata": {"namespace": "shop", "name": "x%s"}}]}`,
 				s.resource.GroupVersion(), s.kind, map[string]string{"": "2"}[page], page)
 		case s.kind == catalog.Job && !granted.Load():
 			w.WriteHeader(http.StatusForbidden)

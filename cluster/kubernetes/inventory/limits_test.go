@@ -45,7 +45,9 @@ func newPod(name string) *corev1.Pod {
 // newPaddedPod returns a pod whose row has about size bytes, which depend on filler.
 func newPaddedPod(name string, filler rune, size int) *corev1.Pod {
 	p := newPod(name)
-	p.Spec.Containers[0].LivenessProbe = &corev1.Probe{ProbeHandler: corev1.ProbeHandler{Exec: &corev1.ExecAction{Command: []string{strings.Repeat(string(filler), size)}}}}
+	p.Spec.Containers[0].LivenessProbe = &corev1.Probe{ProbeHandler: corev1.ProbeHandler{
+		Exec: &corev1.ExecAction{Command: []string{strings.Repeat(string(filler), size)}},
+	}}
 	return p
 }
 

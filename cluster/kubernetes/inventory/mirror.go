@@ -166,7 +166,12 @@ func (m *Mirror) syncRows(ctx context.Context, now time.Time, rows []*commandv1.
 
 // diff returns a step of bounded size from have toward want, or nil if they agree.
 func diff(have, want *commandv1.WorkloadRow) *commandv1.SyncWorkload {
-	step := &commandv1.WorkloadRow{Namespace: want.GetNamespace(), Name: want.GetName(), Kind: want.GetKind(), Kubernetes: want.GetKubernetes()}
+	step := &commandv1.WorkloadRow{
+		Namespace:  want.GetNamespace(),
+		Name:       want.GetName(),
+		Kind:       want.GetKind(),
+		Kubernetes: want.GetKubernetes(),
+	}
 	old := make(map[string]*commandv1.Pod)
 	for _, pod := range have.GetPods() {
 		old[pod.GetUid()] = pod
@@ -231,7 +236,9 @@ func (m *Mirror) planNodeRemovals() (cmds []*commandv1.Command) {
 	m.inventory.mu.RLock()
 	defer m.inventory.mu.RUnlock()
 	for row := range m.core.Root().Nodes {
-		if name := row.GetName(); m.inventory.graph.objects[id{kind: kindNode, name: name}] == nil && row.GetUpstreamAgent() == nil && !m.connected(name) {
+		name := row.GetName()
+		isGone := m.inventory.graph.objects[id{kind: kindNode, name: name}] == nil
+		if isGone && row.GetUpstreamAgent() == nil && !m.connected(name) {
 			cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_RemoveNode{RemoveNode: &commandv1.RemoveNode{Name: name}}})
 		}
 	}

@@ -163,7 +163,11 @@ func (o *object) setService(s *corev1.Service) {
 	}
 	for _, p := range s.Spec.Ports {
 		o.ports = append(o.ports, &commandv1.ServicePort{
-			Name: p.Name, Port: p.Port, Protocol: string(p.Protocol), Target: p.TargetPort.String(), AppProtocol: ptr.Deref(p.AppProtocol, ""),
+			Name:        p.Name,
+			Port:        p.Port,
+			Protocol:    string(p.Protocol),
+			Target:      p.TargetPort.String(),
+			AppProtocol: ptr.Deref(p.AppProtocol, ""),
 		})
 	}
 }

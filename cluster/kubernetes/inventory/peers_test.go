@@ -125,7 +125,9 @@ func TestNewServerKnowsWhereRowsAre(t *testing.T) {
 		}
 		register()
 		digest := "sha256:" + strings.Repeat("a", 64)
-		fx.propose(&commandv1.Command{Op: &commandv1.Command_PutBundle{PutBundle: &commandv1.PutBundle{Digest: digest, Size: 1, Module: "m", Version: "1.0.0"}}})
+		fx.propose(&commandv1.Command{Op: &commandv1.Command_PutBundle{
+			PutBundle: &commandv1.PutBundle{Digest: digest, Size: 1, Module: "m", Version: "1.0.0"},
+		}})
 		fx.propose(&commandv1.Command{Op: &commandv1.Command_StartRollout{StartRollout: &commandv1.StartRollout{Module: "m", Digest: digest}}})
 		module, _ := fx.Root().Module("m")
 		assign := &commandv1.AssignInstances{Module: "m", Generation: module.GetGeneration(), Digest: digest, Nodes: []string{"n1"}}

@@ -171,7 +171,9 @@ func encodeSpec(p *corev1.Pod) []byte {
 	for _, c := range servingContainers(&p.Spec) {
 		container := &nodev1.ContainerSpec{Name: c.Name}
 		container.Probes = slices.DeleteFunc([]*nodev1.Probe{
-			toProbe("startup", c.StartupProbe, c.Ports), toProbe("liveness", c.LivenessProbe, c.Ports), toProbe("readiness", c.ReadinessProbe, c.Ports),
+			toProbe("startup", c.StartupProbe, c.Ports),
+			toProbe("liveness", c.LivenessProbe, c.Ports),
+			toProbe("readiness", c.ReadinessProbe, c.Ports),
 		}, func(p *nodev1.Probe) bool { return p == nil })
 		for _, m := range c.VolumeMounts {
 			container.Volumes = append(container.Volumes, toVolumeMount(m, findVolume(&p.Spec, m.Name)))

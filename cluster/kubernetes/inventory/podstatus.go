@@ -54,7 +54,11 @@ func (v *Inventory) ListOrphanServices(visible func(namespace string) bool) (orp
 func statusOf(p *corev1.Pod) *operatorv1.Pod {
 	out := &operatorv1.Pod{
 		Created: toTimestamp(p.CreationTimestamp), StateSince: toTimestamp(p.CreationTimestamp),
-		Revision: cmp.Or(p.Labels[appsv1.DefaultDeploymentUniqueLabelKey], p.Labels[rolloutHashLabel], p.Labels[appsv1.ControllerRevisionHashLabelKey]),
+		Revision: cmp.Or(
+			p.Labels[appsv1.DefaultDeploymentUniqueLabelKey],
+			p.Labels[rolloutHashLabel],
+			p.Labels[appsv1.ControllerRevisionHashLabelKey],
+		),
 	}
 	for _, c := range p.Status.Conditions {
 		switch {
@@ -76,7 +80,12 @@ func statusOf(p *corev1.Pod) *operatorv1.Pod {
 			continue
 		}
 		if out.GetLastExit() == nil || exit.FinishedAt.After(out.GetLastExit().GetTime().AsTime()) {
-			out.LastExit = &operatorv1.ContainerExit{Container: s.Name, Reason: exit.Reason, Code: exit.ExitCode, Time: toTimestamp(exit.FinishedAt)}
+			out.LastExit = &operatorv1.ContainerExit{
+				Container: s.Name,
+				Reason:    exit.Reason,
+				Code:      exit.ExitCode,
+				Time:      toTimestamp(exit.FinishedAt),
+			}
 		}
 	}
 	return out

@@ -38,13 +38,15 @@ func TestDescribePods(t *testing.T) {
 			`pending since 10, 3 restarts, "CrashLoopBackOff", exit init "Error" 1 at 40`,
 		},
 		"missing image": {
-			node + `status: {containerStatuses: [{name: a, state: {waiting: {reason: ContainerCreating}}}, {name: b, state: {waiting: {reason: ImagePullBackOff}}}]}`,
+			node + `status: {containerStatuses: [{name: a, state: {waiting: {reason: ContainerCreating}}}, ` +
+				`{name: b, state: {waiting: {reason: ImagePullBackOff}}}]}`,
 			`pending since 10, 0 restarts, "ImagePullBackOff", exit  "" 0 at 0`,
 		},
 	} {
 		fx := newFixture(t)
 		fx.put("StatefulSet", "db", "", "")
-		fx.put("Pod", "db-0", ownedBy("apps/v1", "StatefulSet", "db")+`creationTimestamp: "1970-01-01T00:00:10Z", labels: {controller-revision-hash: db-7}`, tc.fields)
+		fx.put("Pod", "db-0",
+			ownedBy("apps/v1", "StatefulSet", "db")+`creationTimestamp: "1970-01-01T00:00:10Z", labels: {controller-revision-hash: db-7}`, tc.fields)
 		pods := fx.inv.DescribePods(fx.find("db"))
 		if len(pods) != 1 || pods[0].GetRevision() != "db-7" || pods[0].GetCreated().GetSeconds() != 10 {
 			t.Fatalf("%s: got %v, want one pod of revision db-7, created at 10", name, pods)

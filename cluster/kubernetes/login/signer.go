@@ -145,9 +145,12 @@ func (s *Signer) runTask(ctx context.Context, t task, store cache.Store) (err er
 	r := kube.SigningRequests
 	switch {
 	case t.delete:
-		err := s.cfg.Client.REST(r).Delete().Resource(r.Resource).Name(t.name).Body(metav1.NewPreconditionDeleteOptions(t.uid)).Do(ctx).Error()
+		options := metav1.NewPreconditionDeleteOptions(t.uid)
+		err := s.cfg.Client.REST(r).Delete().Resource(r.Resource).Name(t.name).Body(options).Do(ctx).Error()
 		return kube.Explain(err, kube.Rule{Verb: "delete", Group: r.Group, Resource: r.Resource})
-	case len(req.Status.Certificate) > 0, hasCondition(req, certificatesv1.CertificateDenied), hasCondition(req, certificatesv1.CertificateFailed):
+	case len(req.Status.Certificate) > 0,
+		hasCondition(req, certificatesv1.CertificateDenied),
+		hasCondition(req, certificatesv1.CertificateFailed):
 		return nil
 	}
 	return s.answer(ctx, req.DeepCopy())
@@ -176,7 +179,9 @@ func (s *Signer) answer(ctx context.Context, req *request) error {
 }
 
 func hasCondition(req *request, kind certificatesv1.RequestConditionType) bool {
-	return slices.ContainsFunc(req.Status.Conditions, func(c certificatesv1.CertificateSigningRequestCondition) bool { return c.Type == kind })
+	return slices.ContainsFunc(req.Status.Conditions, func(c certificatesv1.CertificateSigningRequestCondition) bool {
+		return c.Type == kind
+	})
 }
 
 func addCondition(req *request, kind certificatesv1.RequestConditionType, reason, message string) {

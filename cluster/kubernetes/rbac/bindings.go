@@ -40,7 +40,12 @@ type entry struct {
 }
 
 func newBindings() *bindings {
-	return &bindings{roles: newStore("roles"), clusterRoles: newStore("clusterroles"), local: newStore("rolebindings"), clusterWide: newStore("clusterrolebindings")}
+	return &bindings{
+		roles:        newStore("roles"),
+		clusterRoles: newStore("clusterroles"),
+		local:        newStore("rolebindings"),
+		clusterWide:  newStore("clusterrolebindings"),
+	}
 }
 
 func (b *bindings) stores() []*store {

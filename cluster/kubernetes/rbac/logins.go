@@ -108,8 +108,11 @@ func (r *Reviewer) setLoginSubjects(ctx context.Context, namespace string, subje
 	}
 	var clusterWide rbacv1.ClusterRoleBinding
 	resource = rbacv1.SchemeGroupVersion.WithResource("clusterrolebindings")
-	if err := r.client.Get(ctx, resource, "", kube.LoginClusterRole, &clusterWide); err != nil || slices.Equal(clusterWide.Subjects, subjects) {
+	if err := r.client.Get(ctx, resource, "", kube.LoginClusterRole, &clusterWide); err != nil {
 		return err
+	}
+	if slices.Equal(clusterWide.Subjects, subjects) {
+		return nil
 	}
 	clusterWide.Subjects = subjects
 	return r.client.Update(ctx, resource, "", clusterWide.Name, &clusterWide)

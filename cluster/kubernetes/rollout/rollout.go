@@ -71,7 +71,8 @@ func Run(ctx context.Context, client *kube.Client, feeds *feed.Client, namespace
 				continue
 			}
 			log.Info("deleting a node pod, because its successor does not fit beside it", "pod", old.name, "node", old.node)
-			err := client.REST(kube.Pods).Delete().Namespace(namespace).Resource(kube.Pods.Resource).Name(old.name).Timeout(deleteTimeout).Do(ctx).Error()
+			err := client.REST(kube.Pods).Delete().Namespace(namespace).Resource(kube.Pods.Resource).Name(old.name).
+				Timeout(deleteTimeout).Do(ctx).Error()
 			if err == nil {
 				vacated[old.node] = old
 			} else if ctx.Err() == nil {

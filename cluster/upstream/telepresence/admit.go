@@ -42,7 +42,9 @@ func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientReques
 }
 
 // admitLookup tells a pod how to answer a name as [Service.Lookup] would.
-func (s *Service) admitLookup(ctx context.Context, client *commandv1.SessionRow, req *nodev1.AdmitClientRequest) (*nodev1.AdmitClientResponse, error) {
+func (s *Service) admitLookup(
+	ctx context.Context, client *commandv1.SessionRow, req *nodev1.AdmitClientRequest,
+) (*nodev1.AdmitClientResponse, error) {
 	scope, err := s.scope(ctx, grants.SessionOwner(client), client)
 	if err != nil {
 		return nil, err
@@ -112,7 +114,8 @@ func (s *Service) admit(ctx context.Context, client, agent *commandv1.SessionRow
 		return errs.Errorf(codes.PermissionDenied, "%s has no agent for pod %q", roles.Caller(ctx), req.GetPodUid())
 	}
 	sub, info := grants.SessionOwner(client), agent.GetAgent()
-	if err := s.cfg.Access.Check(ctx, sub, grants.Request{Namespace: info.GetNamespace(), Workload: info.GetName(), Verb: grants.Use}); err != nil {
+	needed := grants.Request{Namespace: info.GetNamespace(), Workload: info.GetName(), Verb: grants.Use}
+	if err := s.cfg.Access.Check(ctx, sub, needed); err != nil {
 		return err
 	}
 	if req.GetDestination() == "" {

@@ -48,7 +48,7 @@ func (s *Service) WatchClusterInfo(info *manager.SessionInfo, stream grpc.Server
 		item: func(root *fsm.Root, _ string) (*manager.ClusterInfo, bool) { return s.clusterInfo(root), true },
 		all:  func(root *fsm.Root, yield func(string, *manager.ClusterInfo)) { yield(only, s.clusterInfo(root)) },
 	}
-	return streamItems(s, stream, info.GetSessionId(), workloadCoalesceDelay, it, func(_ delta[*manager.ClusterInfo], all sentItems[*manager.ClusterInfo], _ encoded.State) error {
+	send := func(_ delta[*manager.ClusterInfo], all sentItems[*manager.ClusterInfo], _ encoded.State) error {
 		out := proto.CloneOf(all[only])
 		out.ManagerPodIp, out.ManagerPodPort = s.cfg.Endpoint.resolve(ctx).AsSlice(), int32(s.cfg.Endpoint.Port)
 		if len(out.GetRouting().GetAlsoProxySubnets()) > 0 {
@@ -59,7 +59,8 @@ func (s *Service) WatchClusterInfo(info *manager.SessionInfo, stream grpc.Server
 			out.Routing.AlsoProxySubnets = ipNets(reachable)
 		}
 		return stream.Send(out)
-	})
+	}
+	return streamItems(s, stream, info.GetSessionId(), workloadCoalesceDelay, it, send)
 }
 
 // listExtraRoutes returns the subnets outside the cluster that sub can reach from a namespace.
@@ -133,10 +134,15 @@ func (s *Service) clusterInfo(root *fsm.Root) *manager.ClusterInfo {
 		PodSubnets:    ipNets(n.PodSubnets),
 		ClusterDomain: n.Domain(),
 		Routing: &manager.Routing{
-			AlsoProxySubnets: ipNets(n.ExtraRoutes(true)), NeverProxySubnets: ipNets(n.NeverProxy), AllowConflictingSubnets: ipNets(n.AllowConflicting),
+			AlsoProxySubnets:        ipNets(n.ExtraRoutes(true)),
+			NeverProxySubnets:       ipNets(n.NeverProxy),
+			AllowConflictingSubnets: ipNets(n.AllowConflicting),
 		},
 		Dns: &manager.DNS{
-			IncludeSuffixes: n.IncludeSuffixes, ExcludeSuffixes: n.ExcludeSuffixes, ClusterDomain: n.Domain(), KubeIp: n.DNSAddress.AsSlice(),
+			IncludeSuffixes: n.IncludeSuffixes,
+			ExcludeSuffixes: n.ExcludeSuffixes,
+			ClusterDomain:   n.Domain(),
+			KubeIp:          n.DNSAddress.AsSlice(),
 		},
 	}
 	for _, p := range n.ServiceSubnets {

@@ -70,7 +70,8 @@ func (s *Service) GetTelepresenceAPI(context.Context, *emptypb.Empty) (*manager.
 // GetAgentImageFQN fails like a Telepresence manager without an injector. Nodes run
 // the agents, so there is no image.
 func (s *Service) GetAgentImageFQN(context.Context, *emptypb.Empty) (*manager.AgentImageFQN, error) {
-	return nil, errs.Errorf(codes.Unavailable, "there is no agent image: trivet injects no sidecars, and its nodes intercept pods as they are")
+	return nil, errs.Errorf(codes.Unavailable,
+		"there is no agent image: trivet injects no sidecars, and its nodes intercept pods as they are")
 }
 
 // GetKnownWorkloadKinds returns the supported kinds. Like Telepresence, it ignores
@@ -200,8 +201,14 @@ func (s *Service) sidecar(row *commandv1.WorkloadRow) sidecar {
 			key := fmt.Sprint(p.Port.GetPort(), p.Port.GetProtocol())
 			agentPorts[key] = cmp.Or(agentPorts[key], firstAgentPort+len(agentPorts))
 			in := sidecarIntercept{
-				ContainerPortName: p.Port.GetName(), ContainerPort: p.Port.GetPort(), Protocol: p.Port.GetProtocol(), AgentPort: agentPorts[key],
-				ServiceName: p.Service.GetName(), ServiceUID: p.Service.GetUid(), ServicePortName: p.ServicePort.GetName(), ServicePort: p.ServicePort.GetPort(),
+				ContainerPortName: p.Port.GetName(),
+				ContainerPort:     p.Port.GetPort(),
+				Protocol:          p.Port.GetProtocol(),
+				AgentPort:         agentPorts[key],
+				ServiceName:       p.Service.GetName(),
+				ServiceUID:        p.Service.GetUid(),
+				ServicePortName:   p.ServicePort.GetName(),
+				ServicePort:       p.ServicePort.GetPort(),
 				TargetPortNumeric: p.Service != nil && p.ServicePort.GetTarget() != p.Port.GetName(),
 			}
 			if row.GetKubernetes() == nil {

@@ -64,10 +64,18 @@ func fromAgent(a *manager.AgentInfo) *commandv1.AgentInfo {
 		Environment: a.GetEnvironment(), Containers: make(map[string]*commandv1.AgentInfo_ContainerInfo),
 	}
 	for _, m := range a.GetMechanisms() {
-		out.Mechanisms = append(out.Mechanisms, &commandv1.AgentInfo_Mechanism{Name: m.GetName(), Product: m.GetProduct(), Version: m.GetVersion()})
+		out.Mechanisms = append(out.Mechanisms, &commandv1.AgentInfo_Mechanism{
+			Name:    m.GetName(),
+			Product: m.GetProduct(),
+			Version: m.GetVersion(),
+		})
 	}
 	for name, c := range a.GetContainers() {
-		out.Containers[name] = &commandv1.AgentInfo_ContainerInfo{Environment: c.GetEnvironment(), MountPoint: c.GetMountPoint(), Mounts: c.GetMounts()}
+		out.Containers[name] = &commandv1.AgentInfo_ContainerInfo{
+			Environment: c.GetEnvironment(),
+			MountPoint:  c.GetMountPoint(),
+			Mounts:      c.GetMounts(),
+		}
 	}
 	return out
 }
@@ -81,7 +89,11 @@ func toAgent(a *commandv1.AgentInfo) *manager.AgentInfo {
 		Containers: make(map[string]*manager.AgentInfo_ContainerInfo),
 	}
 	for _, m := range a.GetMechanisms() {
-		out.Mechanisms = append(out.Mechanisms, &manager.AgentInfo_Mechanism{Name: m.GetName(), Product: m.GetProduct(), Version: m.GetVersion()})
+		out.Mechanisms = append(out.Mechanisms, &manager.AgentInfo_Mechanism{
+			Name:    m.GetName(),
+			Product: m.GetProduct(),
+			Version: m.GetVersion(),
+		})
 	}
 	for name, c := range a.GetContainers() {
 		out.Containers[name] = &manager.AgentInfo_ContainerInfo{MountPoint: c.GetMountPoint(), Mounts: c.GetMounts()}
@@ -140,9 +152,11 @@ func (s *Service) interceptInfo(ctx context.Context, row *commandv1.InterceptRow
 	case audienceOwner:
 		// The contract has no owner state. WAITING stands in for it, because an upstream client
 		// takes any other disposition for a failure.
-		served := row.GetOwnerState() != commandv1.OwnerState_OWNER_STATE_AWAY && row.GetOwnerState() != commandv1.OwnerState_OWNER_STATE_REARMING
+		owner := row.GetOwnerState()
+		served := owner != commandv1.OwnerState_OWNER_STATE_AWAY && owner != commandv1.OwnerState_OWNER_STATE_REARMING
 		if row.GetDisposition() == commandv1.Disposition_DISPOSITION_ACTIVE && !served {
-			info.Disposition, info.Message = manager.InterceptDispositionType_WAITING, "waiting for this client to connect to the workload's pods"
+			info.Disposition = manager.InterceptDispositionType_WAITING
+			info.Message = "waiting for this client to connect to the workload's pods"
 		}
 		s.explainMounts(ctx, row, info)
 		env, err := s.cfg.Sessions.OwnerEnvironment(ctx, row)

@@ -110,7 +110,9 @@ type watch struct {
 
 // startWatch starts a watch at the latest local state. session may be empty. The
 // caller must call end, even on error.
-func (s *Service) startWatch(stream grpc.ServerStream, session string, pause time.Duration) (w *watch, root *fsm.Root, end func(), err error) {
+func (s *Service) startWatch(
+	stream grpc.ServerStream, session string, pause time.Duration,
+) (w *watch, root *fsm.Root, end func(), err error) {
 	end = func() {}
 	if session != "" {
 		detach := s.openWatch(session)
@@ -197,7 +199,9 @@ func streamItems[V proto.Message](s *Service, stream grpc.ServerStream, session 
 }
 
 // followItems is streamItems for a watch that started at root.
-func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], send func(delta[V], sentItems[V], encoded.State) error) error {
+func followItems[V proto.Message](
+	w *watch, root *fsm.Root, it watchSource[V], send func(delta[V], sentItems[V], encoded.State) error,
+) error {
 	w.changes = it.changes
 	known := make(sentItems[V])
 	if err := send(known.replace(it.collect(root)), known, stateOf(root)); err != nil {

@@ -204,7 +204,9 @@ func (s *Service) scope(ctx context.Context, sub grants.Subject, sess *commandv1
 
 // queryAgents returns the response with the lowest RCode, or nil if no agent
 // responds in time.
-func (s *Service) queryAgents(ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow, scope dns.Scope, req *manager.DNSRequest) *manager.DNSResponse {
+func (s *Service) queryAgents(
+	ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow, scope dns.Scope, req *manager.DNSRequest,
+) *manager.DNSResponse {
 	agents := agentsFor(root, sess, scope.Visible)
 	if len(agents) == 0 || !scope.MayDelegate(req.GetName()) {
 		return nil

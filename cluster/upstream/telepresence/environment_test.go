@@ -16,10 +16,13 @@ import (
 func TestEnvironmentDecryptionFailure(t *testing.T) {
 	t.Parallel()
 	opened := 0
-	s := New(Config{Sessions: sessions.New(sessions.Config{Logger: slog.New(slog.DiscardHandler), Environment: func(*commandv1.InterceptRow) (map[string]string, error) {
-		opened++
-		return nil, errors.New("no such key")
-	}})})
+	s := New(Config{Sessions: sessions.New(sessions.Config{
+		Logger: slog.New(slog.DiscardHandler),
+		Environment: func(*commandv1.InterceptRow) (map[string]string, error) {
+			opened++
+			return nil, errors.New("no such key")
+		},
+	})})
 	row := &commandv1.InterceptRow{Id: "s:one", SealedEnvironment: []byte{1}, Metadata: map[string]string{"a": "b"}}
 	got := s.interceptInfo(t.Context(), row, audienceOwner)
 	if got.GetId() != "s:one" || len(got.GetEnvironment()) > 0 || !strings.Contains(got.GetMessage(), "no such key") || got.GetMetadata()["a"] != "b" {

@@ -90,7 +90,9 @@ func (h *workloadHistory) record(d delta[*manager.WorkloadInfo], now time.Time) 
 
 // eventsSince returns the events that lead from the workloads of in at the time since to
 // current. It returns false if the history does not reach back that far.
-func (h *workloadHistory) eventsSince(since time.Time, current map[string]*manager.WorkloadInfo, in namespaces) (events []*manager.WorkloadEvent, ok bool) {
+func (h *workloadHistory) eventsSince(
+	since time.Time, current map[string]*manager.WorkloadInfo, in namespaces,
+) (events []*manager.WorkloadEvent, ok bool) {
 	h.mu.Lock()
 	start, entries := h.start, maps.Clone(h.entries)
 	h.mu.Unlock()

@@ -70,7 +70,9 @@ func (s *Service) addEnvironments(ctx context.Context, sub grants.Subject, agent
 }
 
 // ensuredForIngest returns the response of EnsureAgent to an upstream client.
-func (s *Service) ensuredForIngest(ctx context.Context, sess *commandv1.SessionRow, agents iter.Seq[*commandv1.SessionRow]) (*manager.AgentInfoSnapshot, error) {
+func (s *Service) ensuredForIngest(
+	ctx context.Context, sess *commandv1.SessionRow, agents iter.Seq[*commandv1.SessionRow],
+) (*manager.AgentInfoSnapshot, error) {
 	described, err := s.describeForIngest(ctx, sess, slices.Collect(agents))
 	if err != nil {
 		return nil, err
@@ -87,10 +89,11 @@ func (s *Service) streamForIngest(sess *commandv1.SessionRow, in namespaces, str
 ) error {
 	sent := make(sentItems[*manager.AgentInfo])
 	rows := agentItems(in, func(_ *fsm.Root, row *commandv1.SessionRow) *commandv1.SessionRow { return row })
-	return streamItems(s, stream, sess.GetId(), coalesceDelay, rows, func(_ delta[*commandv1.SessionRow], all sentItems[*commandv1.SessionRow], _ encoded.State) error {
+	sendRows := func(_ delta[*commandv1.SessionRow], all sentItems[*commandv1.SessionRow], _ encoded.State) error {
 		described, _ := s.describeForIngest(stream.Context(), sess, byKey(all))
 		d := sent.replace(described)
 		s.podFeeds.await(stream.Context(), sess.GetId(), agentPods(byKey(d.upserts)))
 		return send(d, sent)
-	})
+	}
+	return streamItems(s, stream, sess.GetId(), coalesceDelay, rows, sendRows)
 }

@@ -92,7 +92,8 @@ func (s *Service) startAgents(ctx context.Context, sess *commandv1.SessionRow, w
 // countExpectedAgents returns the number of agents that are worth waiting for.
 func (s *Service) countExpectedAgents(workload *commandv1.WorkloadRow) (n int) {
 	root := s.cfg.Core.Root()
-	pods := slices.DeleteFunc(slices.Clone(workload.GetPods()), func(p *commandv1.Pod) bool { return !p.GetSidecar() && root.IsDrained(p.GetNode()) })
+	isDrained := func(p *commandv1.Pod) bool { return !p.GetSidecar() && root.IsDrained(p.GetNode()) }
+	pods := slices.DeleteFunc(slices.Clone(workload.GetPods()), isDrained)
 	if workload.GetKubernetes() == nil {
 		pods = slices.DeleteFunc(pods, func(p *commandv1.Pod) bool { return !s.cfg.NodeConnected(p.GetNode()) })
 		return max(len(pods), 1)
@@ -207,9 +208,11 @@ func (s *Service) UninstallAgents(ctx context.Context, req *manager.UninstallAge
 	if len(names) == 0 && len(req.GetAgents()) > 0 {
 		return new(emptypb.Empty), nil
 	}
-	_, err = s.cfg.Sessions.Propose(ctx, sessions.Identity(ctx, sess), &commandv1.Command{Op: &commandv1.Command_UninstallAgents{UninstallAgents: &commandv1.UninstallAgents{
+	op := &commandv1.UninstallAgents{
 		SessionId: sess.GetId(), Namespace: sess.GetClient().GetNamespace(), Names: names,
-	}}})
+	}
+	cmd := &commandv1.Command{Op: &commandv1.Command_UninstallAgents{UninstallAgents: op}}
+	_, err = s.cfg.Sessions.Propose(ctx, sessions.Identity(ctx, sess), cmd)
 	if err != nil {
 		return nil, err
 	}

@@ -120,7 +120,8 @@ func (s *Service) findLevelKeys(ctx context.Context) (sub grants.Subject, keys [
 	}
 	if len(keys) == 0 {
 		refusal := errs.From(err)
-		return sub, nil, refusal.WithHint("pass --local-only to set the level of your own daemons, or %s", cmp.Or(refusal.Hint, "ask an operator"))
+		alternative := cmp.Or(refusal.Hint, "ask an operator")
+		return sub, nil, refusal.WithHint("pass --local-only to set the level of your own daemons, or %s", alternative)
 	}
 	return sub, keys, nil
 }

@@ -32,7 +32,9 @@ func (s *Service) admitMount(ctx context.Context, sub grants.Subject, agent *com
 }
 
 // mountTunnel joins a client's tunnel to the SFTP server of an agent.
-func (s *Service) mountTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info upstream.StreamInfo, sub grants.Subject, agent *commandv1.SessionRow) error {
+func (s *Service) mountTunnel(
+	ctx context.Context, stream managersvc.Manager_TunnelServer, info upstream.StreamInfo, sub grants.Subject, agent *commandv1.SessionRow,
+) error {
 	if err := s.admitMount(ctx, sub, agent); err != nil {
 		if grants.IsDenied(err) {
 			err = notAllowed(info.ConnID.Destination()) // do not reveal the owner of the address

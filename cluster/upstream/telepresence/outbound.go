@@ -22,7 +22,9 @@ import (
 
 // clientTunnel serves a client's tunnel, which either answers a dial request or
 // opens an outbound connection.
-func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info upstream.StreamInfo, row *commandv1.SessionRow) error {
+func (s *Service) clientTunnel(
+	ctx context.Context, stream managersvc.Manager_TunnelServer, info upstream.StreamInfo, row *commandv1.SessionRow,
+) error {
 	// Clients never route loopback addresses here, so such a tunnel answers a dial
 	// request, possibly one from another server.
 	local := info.ConnID.Destination().Addr().IsLoopback()
@@ -84,7 +86,8 @@ const reasonNotAllowed = "OUTBOUND_NOT_ALLOWED"
 // notAllowed is the same for a foreign pod and an unused address.
 func notAllowed(to netip.AddrPort) error {
 	return errs.New(codes.PermissionDenied, reasonNotAllowed, "outbound connections to %s are not allowed", to).
-		WithHint("a pod or Service requires the permission connect in its namespace, and any other address requires it in all or an entry in podEgress; see docs/guides/upstream.md")
+		WithHint("a pod or Service requires the permission connect in its namespace, " +
+			"and any other address requires it in all or an entry in podEgress; see docs/guides/upstream.md")
 }
 
 // asNetworkUser returns the subject that decides which destinations and names sub gets. RBAC
@@ -102,7 +105,9 @@ func (s *Service) checkConnect(ctx context.Context, sub grants.Subject, w egress
 }
 
 // route authorizes a client's connection and chooses among the agents for which dials is true.
-func (s *Service) route(ctx context.Context, sub grants.Subject, client *commandv1.SessionRow, to netip.AddrPort, dials func(session string) bool) (egress.Route, error) {
+func (s *Service) route(
+	ctx context.Context, sub grants.Subject, client *commandv1.SessionRow, to netip.AddrPort, dials func(session string) bool,
+) (egress.Route, error) {
 	root := s.cfg.Core.Root()
 	var failure error
 	route := s.pods.Choose(egress.Request{
@@ -149,7 +154,9 @@ func (s *Service) auditOutbound(sub grants.Subject, to netip.AddrPort, route egr
 
 // agentTunnel serves an agent's tunnel, which either answers a dial request or
 // carries an inbound connection to the client named in its second message.
-func (s *Service) agentTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info upstream.StreamInfo, row *commandv1.SessionRow) error {
+func (s *Service) agentTunnel(
+	ctx context.Context, stream managersvc.Manager_TunnelServer, info upstream.StreamInfo, row *commandv1.SessionRow,
+) error {
 	if s.cfg.Exchange.DialRequested(row.GetId(), info.ConnID) {
 		if joined, err := s.cfg.Exchange.Answer(ctx, stream, info); joined {
 			return err

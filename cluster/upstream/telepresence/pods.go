@@ -43,7 +43,9 @@ func (s *Service) WatchAgentPodsDelta(info *manager.SessionInfo, stream grpc.Ser
 
 // WatchAgentPodsInNamespacesDelta is WatchAgentPodsDelta for the namespaces
 // that the request lists.
-func (s *Service) WatchAgentPodsInNamespacesDelta(req *manager.AgentsRequest, stream grpc.ServerStreamingServer[manager.AgentPodInfoDelta]) error {
+func (s *Service) WatchAgentPodsInNamespacesDelta(
+	req *manager.AgentsRequest, stream grpc.ServerStreamingServer[manager.AgentPodInfoDelta],
+) error {
 	row, in, err := s.admitWatch(stream.Context(), req.GetSession(), commandv1.SessionKind_SESSION_KIND_CLIENT, req.GetNamespaces()...)
 	if err != nil {
 		return err

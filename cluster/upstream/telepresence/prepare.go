@@ -48,7 +48,9 @@ func (s *Service) PrepareIntercept(ctx context.Context, req *manager.CreateInter
 	return prepared, nil
 }
 
-func (s *Service) prepare(ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow, spec *commandv1.InterceptSpec) (*manager.PreparedIntercept, error) {
+func (s *Service) prepare(
+	ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow, spec *commandv1.InterceptSpec,
+) (*manager.PreparedIntercept, error) {
 	workload, err := s.cfg.Sessions.Authorize(ctx, sess, spec)
 	if err != nil {
 		return nil, err
@@ -161,7 +163,8 @@ func checkOptions(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec
 	case sharesPort(spec) && strings.EqualFold(spec.GetProtocol(), "UDP"):
 		return refusef("filters and wiretaps need a TCP port, not %d/UDP", spec.GetContainerPort())
 	case workload.GetKubernetes() == nil && cmp.Or(spec.GetServiceName(), workload.GetName()) != workload.GetName():
-		return refusef("workload %s.%s has no Service %q", workload.GetName(), workload.GetNamespace(), spec.GetServiceName()).WithHint("omit --service")
+		return refusef("workload %s.%s has no Service %q", workload.GetName(), workload.GetNamespace(), spec.GetServiceName()).
+			WithHint("omit --service")
 	}
 	return nil
 }
@@ -184,7 +187,8 @@ func (s *Service) checkReplace(workload *commandv1.WorkloadRow, spec *commandv1.
 	case sharesPort(spec):
 		return refusef("filters and wiretaps need the application, so they cannot replace its container")
 	case unreported || slices.ContainsFunc(pods, (*commandv1.Pod).GetSidecar):
-		return refusef("cannot replace a container of workload %s.%s, because it has a traffic-agent sidecar", workload.GetName(), workload.GetNamespace()).
+		return refusef("cannot replace a container of workload %s.%s, because it has a traffic-agent sidecar",
+			workload.GetName(), workload.GetNamespace()).
 			WithHint("remove the sidecar, or intercept the workload without replacing it")
 	case len(pods) > 0 && !slices.ContainsFunc(pods, pausable):
 		return refusef("cannot replace container %q: it has an exec probe, which fails in a paused container", spec.GetContainerName()).
@@ -198,8 +202,9 @@ func hasExecProbe(pod *commandv1.Pod, container string) bool {
 	if proto.Unmarshal(pod.GetSpec(), spec) != nil {
 		return false // such a pod gets no agent
 	}
+	isExec := func(p *nodev1.Probe) bool { return p.GetKind() == nodev1.Probe_KIND_EXEC }
 	return slices.ContainsFunc(spec.GetContainers(), func(c *nodev1.ContainerSpec) bool {
-		return c.GetName() == container && slices.ContainsFunc(c.GetProbes(), func(p *nodev1.Probe) bool { return p.GetKind() == nodev1.Probe_KIND_EXEC })
+		return c.GetName() == container && slices.ContainsFunc(c.GetProbes(), isExec)
 	})
 }
 

@@ -35,7 +35,9 @@ func TestReplaceSelectsContainerAndPorts(t *testing.T) {
 		{[]*commandv1.Container{app, worker}, nil, "", "7000", "more than one container"},
 		{[]*commandv1.Container{app}, nil, "db", "all", "no container named db"},
 	} {
-		workload := &commandv1.WorkloadRow{Namespace: "shop", Name: "web", Kubernetes: &commandv1.KubernetesWorkload{Containers: c.containers, Services: c.services}}
+		workload := &commandv1.WorkloadRow{
+			Namespace: "shop", Name: "web", Kubernetes: &commandv1.KubernetesWorkload{Containers: c.containers, Services: c.services},
+		}
 		spec, err := resolveSpec(workload, &commandv1.InterceptSpec{Replace: true, NoDefaultPort: true, ContainerName: c.container, PortIdentifier: c.port})
 		got := fmt.Sprint(spec.GetContainerName(), " ", spec.GetContainerPort(), " ", spec.GetPodPorts())
 		if err != nil {

@@ -90,7 +90,8 @@ func claimedWorkloads(claimed []*manager.AgentInfo, namespace string) (out []cat
 // restoreAgents is EnsureAgent without the wait. An ingest has nothing else that keeps its agents.
 func (s *Service) restoreAgents(ctx context.Context, sess *commandv1.SessionRow, key catalog.Key) error {
 	// A client also reports the agents of its colleagues, so a denial is not audited.
-	if err := s.cfg.Access.Check(ctx, sessions.Subject(ctx, sess), grants.Request{Namespace: key.Namespace, Workload: key.Name, Verb: grants.Use}); err != nil {
+	needed := grants.Request{Namespace: key.Namespace, Workload: key.Name, Verb: grants.Use}
+	if err := s.cfg.Access.Check(ctx, sessions.Subject(ctx, sess), needed); err != nil {
 		return err
 	}
 	if err := s.cfg.Catalog.Ready(ctx); err != nil {
@@ -108,7 +109,8 @@ func (s *Service) restoreAgents(ctx context.Context, sess *commandv1.SessionRow,
 func claimedSpecs(session string, claimed []*manager.InterceptInfo) []*commandv1.InterceptSpec {
 	var out []*commandv1.InterceptSpec
 	for _, i := range claimed {
-		if i.GetSpec() == nil || i.GetDisposition() == manager.InterceptDispositionType_REMOVED || i.GetId() != session+":"+i.GetSpec().GetName() {
+		isRemoved := i.GetDisposition() == manager.InterceptDispositionType_REMOVED
+		if i.GetSpec() == nil || isRemoved || i.GetId() != session+":"+i.GetSpec().GetName() {
 			continue
 		}
 		out = append(out, fromSpec(i.GetSpec()))

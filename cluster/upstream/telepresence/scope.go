@@ -74,7 +74,9 @@ func (n namespaces) included() (names []string) {
 func (n namespaces) String() string { return fmt.Sprintf("%q", n.included()) }
 
 // admitWatch combines [Service.session] and [Service.watchNamespaces].
-func (s *Service) admitWatch(ctx context.Context, info *manager.SessionInfo, kind commandv1.SessionKind, names ...string) (*commandv1.SessionRow, namespaces, error) {
+func (s *Service) admitWatch(
+	ctx context.Context, info *manager.SessionInfo, kind commandv1.SessionKind, names ...string,
+) (*commandv1.SessionRow, namespaces, error) {
 	row, err := s.session(ctx, info, kind)
 	if err != nil {
 		return nil, namespaces{}, err
@@ -143,7 +145,8 @@ func (s *Service) watchVisible(ctx context.Context, sub grants.Subject) (namespa
 		latest.Store(scope)
 		for ns, was := range in.seen.Range {
 			if scope(ns.(string)) != was.(bool) {
-				return errs.New(codes.Aborted, grants.ReasonChanged, "your access to namespace %s changed", ns).WithHint("start the watch again")
+				return errs.New(codes.Aborted, grants.ReasonChanged, "your access to namespace %s changed", ns).
+					WithHint("start the watch again")
 			}
 		}
 		return nil

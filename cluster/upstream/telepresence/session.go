@@ -51,7 +51,11 @@ func (s *Service) arriveClient(ctx context.Context, info *manager.ClientInfo, id
 		return nil, err
 	}
 	op := &commandv1.ArriveClient{Info: &commandv1.ClientInfo{
-		Name: info.GetName(), InstallId: info.GetInstallId(), Product: info.GetProduct(), Version: info.GetVersion(), Namespace: info.GetNamespace(),
+		Name:      info.GetName(),
+		InstallId: info.GetInstallId(),
+		Product:   info.GetProduct(),
+		Version:   info.GetVersion(),
+		Namespace: info.GetNamespace(),
 	}}
 	if roles.Confined(ctx) != nil {
 		// The client presents no credentials to agents.
@@ -71,7 +75,8 @@ func (s *Service) arriveAgent(ctx context.Context, info *manager.AgentInfo, id s
 	if err := s.authorizeAgent(ctx, info); err != nil {
 		return nil, err
 	}
-	res, err := s.cfg.Sessions.ArriveAgent(ctx, &commandv1.ArriveAgent{Info: fromAgent(info), SessionId: id, Upstream: roles.Confined(ctx) != nil})
+	op := &commandv1.ArriveAgent{Info: fromAgent(info), SessionId: id, Upstream: roles.Confined(ctx) != nil}
+	res, err := s.cfg.Sessions.ArriveAgent(ctx, op)
 	if err != nil {
 		return nil, err
 	}

@@ -105,7 +105,9 @@ func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, 
 }
 
 // serveInbound joins an agent's inbound connection to the intercepting client.
-func (s *Service) serveInbound(ctx context.Context, stream managersvc.Manager_TunnelServer, info upstream.StreamInfo, row *commandv1.SessionRow, client string) error {
+func (s *Service) serveInbound(
+	ctx context.Context, stream managersvc.Manager_TunnelServer, info upstream.StreamInfo, row *commandv1.SessionRow, client string,
+) error {
 	target, err := s.cfg.Sessions.Lookup(ctx, client)
 	if err != nil {
 		return err

@@ -33,10 +33,11 @@ func (s *Service) WatchIntercepts(info *manager.SessionInfo, stream grpc.ServerS
 	if err != nil {
 		return err
 	}
-	return streamItems(s, stream, info.GetSessionId(), 0, view.items(), func(d delta[*manager.InterceptInfo], all sentItems[*manager.InterceptInfo], _ encoded.State) error {
+	send := func(d delta[*manager.InterceptInfo], all sentItems[*manager.InterceptInfo], _ encoded.State) error {
 		s.podFeeds.await(stream.Context(), info.GetSessionId(), interceptPods(d.upserts))
 		return stream.Send(&manager.InterceptInfoSnapshot{Intercepts: byKey(all)})
-	})
+	}
+	return streamItems(s, stream, info.GetSessionId(), 0, view.items(), send)
 }
 
 // WatchInterceptsDelta is like WatchIntercepts but streams deltas.
@@ -46,7 +47,7 @@ func (s *Service) WatchInterceptsDelta(info *manager.SessionInfo, stream grpc.Se
 		return err
 	}
 	ids := make(map[string]string) // the IDs that the caller sees, by the real ones
-	return streamItems(s, stream, info.GetSessionId(), 0, view.items(), func(d delta[*manager.InterceptInfo], _ sentItems[*manager.InterceptInfo], _ encoded.State) error {
+	send := func(d delta[*manager.InterceptInfo], _ sentItems[*manager.InterceptInfo], _ encoded.State) error {
 		s.podFeeds.await(stream.Context(), info.GetSessionId(), interceptPods(d.upserts))
 		out := &manager.InterceptInfoDelta{Upserts: make(map[string]*manager.InterceptInfo, len(d.upserts))}
 		for _, id := range d.removals {
@@ -57,7 +58,8 @@ func (s *Service) WatchInterceptsDelta(info *manager.SessionInfo, stream grpc.Se
 			ids[id], out.Upserts[i.GetId()] = i.GetId(), i
 		}
 		return stream.Send(out)
-	})
+	}
+	return streamItems(s, stream, info.GetSessionId(), 0, view.items(), send)
 }
 
 func byKey[V any](all map[string]V) []V {
@@ -131,10 +133,21 @@ func (s *Service) foreignIntercept(row *commandv1.InterceptRow) *manager.Interce
 		Id: fsm.InterceptID(owner, spec.GetName()), ClientSession: &manager.SessionInfo{SessionId: owner},
 		Disposition: manager.InterceptDispositionType(row.GetDisposition()),
 		Spec: &manager.InterceptSpec{
-			Name: spec.GetName(), Client: spec.GetClient(), Namespace: spec.GetNamespace(), Agent: spec.GetWorkload(), WorkloadKind: spec.GetWorkloadKind(),
-			Mechanism: spec.GetMechanism(), HeaderFilters: httpfilter.HideKey(spec.GetHeaderFilters()), PathFilters: spec.GetPathFilters(),
-			ContainerName: spec.GetContainerName(), ContainerPort: spec.GetContainerPort(), Protocol: spec.GetProtocol(), ServicePortName: spec.GetServicePortName(),
-			Replace: spec.GetReplace(), Wiretap: spec.GetWiretap(), NoDefaultPort: spec.GetNoDefaultPort(),
+			Name:            spec.GetName(),
+			Client:          spec.GetClient(),
+			Namespace:       spec.GetNamespace(),
+			Agent:           spec.GetWorkload(),
+			WorkloadKind:    spec.GetWorkloadKind(),
+			Mechanism:       spec.GetMechanism(),
+			HeaderFilters:   httpfilter.HideKey(spec.GetHeaderFilters()),
+			PathFilters:     spec.GetPathFilters(),
+			ContainerName:   spec.GetContainerName(),
+			ContainerPort:   spec.GetContainerPort(),
+			Protocol:        spec.GetProtocol(),
+			ServicePortName: spec.GetServicePortName(),
+			Replace:         spec.GetReplace(),
+			Wiretap:         spec.GetWiretap(),
+			NoDefaultPort:   spec.GetNoDefaultPort(),
 		},
 	}
 }
@@ -238,15 +251,19 @@ func (s *Service) WatchAgentsNS(req *manager.AgentsRequest, stream grpc.ServerSt
 	return s.agentSnapshots(row, in, stream)
 }
 
-func (s *Service) agentSnapshots(row *commandv1.SessionRow, in namespaces, stream grpc.ServerStreamingServer[manager.AgentInfoSnapshot]) error {
+func (s *Service) agentSnapshots(
+	row *commandv1.SessionRow, in namespaces, stream grpc.ServerStreamingServer[manager.AgentInfoSnapshot],
+) error {
 	if isUpstreamClient(row) {
 		return s.streamForIngest(row, in, stream, func(_ delta[*manager.AgentInfo], all sentItems[*manager.AgentInfo]) error {
 			return stream.Send(&manager.AgentInfoSnapshot{Agents: byKey(all)})
 		})
 	}
-	return streamItems(s, stream, row.GetId(), coalesceDelay, agentItems(in, agentInfoOf), func(_ delta[*commandv1.AgentInfo], all sentItems[*commandv1.AgentInfo], at encoded.State) error {
-		return s.sendShared(stream, "agents "+in.String(), at, func() proto.Message { return &manager.AgentInfoSnapshot{Agents: byKey(toAgents(all))} })
-	})
+	send := func(_ delta[*commandv1.AgentInfo], all sentItems[*commandv1.AgentInfo], at encoded.State) error {
+		build := func() proto.Message { return &manager.AgentInfoSnapshot{Agents: byKey(toAgents(all))} }
+		return s.sendShared(stream, "agents "+in.String(), at, build)
+	}
+	return streamItems(s, stream, row.GetId(), coalesceDelay, agentItems(in, agentInfoOf), send)
 }
 
 // WatchAgentsDelta is like WatchAgents but streams deltas keyed by session ID.
@@ -263,9 +280,10 @@ func (s *Service) WatchAgentsDelta(info *manager.SessionInfo, stream grpc.Server
 			return stream.Send(&manager.AgentInfoDelta{Upserts: d.upserts, Removals: d.removals})
 		})
 	}
-	return streamItems(s, stream, row.GetId(), coalesceDelay, agentItems(in, agentInfoOf), func(d delta[*commandv1.AgentInfo], _ sentItems[*commandv1.AgentInfo], _ encoded.State) error {
+	send := func(d delta[*commandv1.AgentInfo], _ sentItems[*commandv1.AgentInfo], _ encoded.State) error {
 		return stream.Send(&manager.AgentInfoDelta{Upserts: toAgents(d.upserts), Removals: d.removals})
-	})
+	}
+	return streamItems(s, stream, row.GetId(), coalesceDelay, agentItems(in, agentInfoOf), send)
 }
 
 func agentInfoOf(_ *fsm.Root, row *commandv1.SessionRow) *commandv1.AgentInfo { return row.GetAgent() }

@@ -45,7 +45,7 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 	defer items.changes.Close()
 	var since *timestamppb.Timestamp
 	sent := make(map[string]*manager.WorkloadInfo)
-	return streamItems(s, stream, row.GetId(), workloadCoalesceDelay, items, func(d delta[*manager.WorkloadInfo], _ sentItems[*manager.WorkloadInfo], _ encoded.State) error {
+	send := func(d delta[*manager.WorkloadInfo], _ sentItems[*manager.WorkloadInfo], _ encoded.State) error {
 		out := &manager.WorkloadEventsDelta{Since: since}
 		for _, key := range d.removals {
 			out.Events = append(out.Events, &manager.WorkloadEvent{Type: manager.WorkloadEvent_DELETED, Workload: sent[key]})
@@ -66,7 +66,8 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 		}
 		since = timestamppb.Now()
 		return sendEvents(stream, out)
-	})
+	}
+	return streamItems(s, stream, row.GetId(), workloadCoalesceDelay, items, send)
 }
 
 // maxDeltaBytes keeps a message below the 4 MiB that a gRPC client accepts by default.

@@ -19,8 +19,13 @@ const createTimeout = 15 * time.Second
 
 // sqlTypes gives PostgreSQL's internal name for each type of field.
 var sqlTypes = map[moduletype.DataField_Type]string{
-	moduletype.DataField_BOOL: "bool", moduletype.DataField_DATE: "date", moduletype.DataField_INT: "int4", moduletype.DataField_INTEGER: "int4",
-	moduletype.DataField_JSON: "json", moduletype.DataField_JSONB: "jsonb", moduletype.DataField_TEXT: "text",
+	moduletype.DataField_BOOL:    "bool",
+	moduletype.DataField_DATE:    "date",
+	moduletype.DataField_INT:     "int4",
+	moduletype.DataField_INTEGER: "int4",
+	moduletype.DataField_JSON:    "json",
+	moduletype.DataField_JSONB:   "jsonb",
+	moduletype.DataField_TEXT:    "text",
 }
 
 // A Database holds the tables into which upstream agents insert their rows.
@@ -82,7 +87,8 @@ func (p *Postgres) create(ctx context.Context, table string, field *moduletype.D
 		return nil, err
 	}
 	// Only the database knows which names are keywords and so need quotes.
-	names := conn.ExecParams(ctx, "SELECT quote_ident($1), quote_ident($2)", [][]byte{[]byte(table), []byte(column.Name)}, nil, nil, nil).Read()
+	params := [][]byte{[]byte(table), []byte(column.Name)}
+	names := conn.ExecParams(ctx, "SELECT quote_ident($1), quote_ident($2)", params, nil, nil, nil).Read()
 	if names.Err != nil {
 		return nil, names.Err
 	}

@@ -249,9 +249,10 @@ func (a *agent) proposeAssignments(ctx context.Context, root *fsm.Root) error {
 		if !due {
 			continue
 		}
-		_, err := a.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_AssignInstances{AssignInstances: &commandv1.AssignInstances{
+		op := &commandv1.AssignInstances{
 			Module: m.GetName(), Generation: m.GetGeneration(), Digest: digest, Nodes: []string{a.node},
-		}}})
+		}
+		_, err := a.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_AssignInstances{AssignInstances: op}})
 		switch errs.Code(err) {
 		case codes.OK:
 		case codes.Aborted, codes.FailedPrecondition, codes.NotFound:

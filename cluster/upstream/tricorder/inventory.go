@@ -49,7 +49,10 @@ func (a *agent) sendInventory(root *fsm.Root) error {
 
 func buildInventory(root *fsm.Root, node string) *modbundle.Inventory {
 	inv := &modbundle.Inventory{
-		Lineage: root.Lineage(), Epoch: root.Meta().GetRestoreEpoch(), Revision: root.Revision(), Modules: make(map[string]modbundle.InventoryEntry),
+		Lineage:  root.Lineage(),
+		Epoch:    root.Meta().GetRestoreEpoch(),
+		Revision: root.Revision(),
+		Modules:  make(map[string]modbundle.InventoryEntry),
 	}
 	_, registered := root.Node(node)
 	for m := range root.Modules {

@@ -138,7 +138,9 @@ func (s *ProcessService) register(key streamKey, n *node) (unregister func()) {
 
 // sendQueries sends new containers to the agent, and all containers on refresh,
 // until the stream ends.
-func (s *ProcessService) sendQueries(ctx context.Context, stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.ContainerInfo], n *node, recvErr <-chan error) error {
+func (s *ProcessService) sendQueries(
+	ctx context.Context, stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.ContainerInfo], n *node, recvErr <-chan error,
+) error {
 	changes := s.cfg.Catalog.Watch(catalog.Topic{Node: n.name})
 	defer changes.Close()
 	for {

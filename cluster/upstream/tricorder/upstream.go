@@ -103,7 +103,8 @@ func (a *agent) registerUpstreamNode(ctx context.Context, info *deployer.Agent) 
 	case foundBefore && !found && old.GetUpstreamAgent().GetTerminated():
 		return errs.Errorf(codes.FailedPrecondition, "Kubernetes no longer has the agent's pod %q", info.GetPodId())
 	case occupied && (samePod || !found || !a.succeeds(pod, old.GetUpstreamAgent())):
-		return errs.Errorf(codes.AlreadyExists, "node %q already has an agent connected from another address; give each node a unique name", info.GetNodeName())
+		return errs.Errorf(codes.AlreadyExists,
+			"node %q already has an agent connected from another address; give each node a unique name", info.GetNodeName())
 	}
 	upstream := &commandv1.UpstreamAgent{PodUid: info.GetPodId(), PodFound: found || foundBefore}
 	if a.cfg.Database == nil {
@@ -113,7 +114,12 @@ func (a *agent) registerUpstreamNode(ctx context.Context, info *deployer.Agent) 
 	a.upstream = &upstreamState{boot: info.GetId(), fresh: known && old.GetBootId() != info.GetId(), deployed: make(map[string]bool)}
 	_, err = a.cfg.Core.Propose(ctx, a.identity, nil, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
 		Node: &commandv1.NodeRow{
-			Name: a.node, BootId: info.GetId(), Identity: a.identity, Modules: true, UpstreamAgent: upstream, Labels: map[string]string{"agent": "tricorder"},
+			Name:          a.node,
+			BootId:        info.GetId(),
+			Identity:      a.identity,
+			Modules:       true,
+			UpstreamAgent: upstream,
+			Labels:        map[string]string{"agent": "tricorder"},
 		},
 	}}})
 	if err != nil {
@@ -231,9 +237,14 @@ func (a *agent) failAssignment(ctx context.Context, i *commandv1.InstanceRow, ca
 		a.cfg.Logger.Warn("cannot check the table of a running module", "node", a.node, "module", i.GetModule(), "err", cause)
 		return nil
 	}
-	_, err := a.cfg.Core.Propose(ctx, a.identity, nil, &commandv1.Command{Op: &commandv1.Command_ReportInstance{ReportInstance: &commandv1.ReportInstance{
-		Module: i.GetModule(), Node: a.node, Generation: i.GetGeneration(), State: deployer.ModuleInstanceState_FAILED, Message: cause.Error(),
-	}}})
+	op := &commandv1.ReportInstance{
+		Module:     i.GetModule(),
+		Node:       a.node,
+		Generation: i.GetGeneration(),
+		State:      deployer.ModuleInstanceState_FAILED,
+		Message:    cause.Error(),
+	}
+	_, err := a.cfg.Core.Propose(ctx, a.identity, nil, &commandv1.Command{Op: &commandv1.Command_ReportInstance{ReportInstance: op}})
 	return ignoreStale(err)
 }
 

@@ -237,7 +237,8 @@ func (x *Exchange) dialError(ctx context.Context, k key, delivered bool, limit t
 	case !errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return errs.Errorf(codes.Canceled, "the caller ended the tunnel before session %q answered", k.session)
 	case delivered:
-		return errs.Errorf(codes.DeadlineExceeded, "timeout while establishing bidipipe: session %q was asked to dial %s and did not answer within %s",
+		return errs.Errorf(codes.DeadlineExceeded,
+			"timeout while establishing bidipipe: session %q was asked to dial %s and did not answer within %s",
 			k.session, k.id.Destination(), limit)
 	default:
 		return errs.Errorf(codes.Unavailable, "session %q has no dial stream on any server", k.session).

@@ -139,7 +139,9 @@ func join(t *testing.T, ctx context.Context, agentAt, clientAt *testServer, port
 		s.setAttached(clientAt.id)
 	}
 	agent = agentAt.dial(ctx)
-	if _, err := upstream.Open(ctx, agent, upstream.StreamInfo{ConnID: connID(t, port), SessionID: "agent", DialTimeout: 10 * time.Second}, client); err != nil {
+	if _, err := upstream.Open(ctx, agent, upstream.StreamInfo{
+		ConnID: connID(t, port), SessionID: "agent", DialTimeout: 10 * time.Second,
+	}, client); err != nil {
 		t.Fatal(err)
 	}
 	req := takeRequest(t, d)
