@@ -182,6 +182,14 @@ func (c Config) Validate() error {
 		addf("backups.retain is negative")
 	}
 	problems = append(problems, c.Upstream.validate(c.Kubernetes)...)
+	problems = append(problems, c.validatePeers()...)
+	return errors.Join(problems...)
+}
+
+// validatePeers returns the problems in Peers and Join.
+func (c Config) validatePeers() []error {
+	var problems []error
+	addf := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
 	switch n := len(c.Peers); {
 	case n == 0 && len(c.Join) > 0:
 		// The server joins an existing cluster.
@@ -209,5 +217,5 @@ func (c Config) Validate() error {
 	if !self && len(c.Peers) > 0 {
 		addf("peers does not list this server (%s)", c.Name)
 	}
-	return errors.Join(problems...)
+	return problems
 }

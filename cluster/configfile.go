@@ -210,6 +210,7 @@ func (f *ConfigFile) EnrollRequest() enroll.Request {
 	return enroll.Request{Token: f.Token, Role: pki.RoleServer, Name: f.Name, Servers: servers}
 }
 
+//nolint:lll // A struct tag cannot be split.
 type kubernetesConfig struct {
 	Namespace   string     `json:"namespace" doc:"Namespace of the server's pod. If set, the server issues its own credentials."`
 	PodIP       netip.Addr `json:"podAddress,omitzero" doc:"IP address of the server's pod."`

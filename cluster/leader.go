@@ -135,14 +135,7 @@ func (r *leaderRunner) Run(ctx context.Context) {
 			if !ok {
 				return
 			}
-			r.stop(ctx)
-			r.term, r.retry = l.Term, nil
-			if l.Established {
-				r.log.Info("leading", "term", r.term)
-				r.start(ctx)
-			} else {
-				r.log.Info("no longer the leader", "term", r.term)
-			}
+			r.handleLeadership(ctx, l)
 		case f := <-r.failures:
 			// A report may outlive the actors that it is about.
 			if r.active != nil && f.tree == actors.TreeName(r.term) {
@@ -154,12 +147,28 @@ func (r *leaderRunner) Run(ctx context.Context) {
 				r.start(ctx)
 			}
 		case <-r.retry:
-			r.retry = nil
-			// Start again only if no other server took over after the failure.
-			if r.cfg.Raft.LeaderTerm() == r.term {
-				r.start(ctx)
-			}
+			r.retryStart(ctx)
 		}
+	}
+}
+
+// handleLeadership stops the actors of the previous term, and starts new ones if this server leads.
+func (r *leaderRunner) handleLeadership(ctx context.Context, l replica.Leadership) {
+	r.stop(ctx)
+	r.term, r.retry = l.Term, nil
+	if l.Established {
+		r.log.Info("leading", "term", r.term)
+		r.start(ctx)
+	} else {
+		r.log.Info("no longer the leader", "term", r.term)
+	}
+}
+
+// retryStart starts the actors again after a failure, unless another server has taken over.
+func (r *leaderRunner) retryStart(ctx context.Context) {
+	r.retry = nil
+	if r.cfg.Raft.LeaderTerm() == r.term {
+		r.start(ctx)
 	}
 }
 

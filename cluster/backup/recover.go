@@ -60,7 +60,15 @@ func copyDataDir(ctx context.Context, from, to string) (err error) {
 	if err := os.Mkdir(to, 0o700); err != nil {
 		return fmt.Errorf("copy the data directory: %w", err)
 	}
-	err = filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
+	if err := copyTree(ctx, from, to); err != nil {
+		return errors.Join(fmt.Errorf("copy the data directory: %w", err), os.RemoveAll(to))
+	}
+	return nil
+}
+
+// copyTree copies the files that hold state from one directory into another, which must exist.
+func copyTree(ctx context.Context, from, to string) error {
+	return filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || path == from {
 			return err
 		}
@@ -80,10 +88,6 @@ func copyDataDir(ctx context.Context, from, to string) (err error) {
 		}
 		return nil // the reserve, sockets and the like hold no state
 	})
-	if err != nil {
-		return errors.Join(fmt.Errorf("copy the data directory: %w", err), os.RemoveAll(to))
-	}
-	return nil
 }
 
 // lockShared takes a shared lock on every database in dir. That excludes a running

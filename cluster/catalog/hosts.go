@@ -70,16 +70,21 @@ func RecordHosts(ctx context.Context, c Catalog, core Proposer, isLeader func() 
 			if !isLeader() || !hasInstances(root, node) {
 				continue
 			}
-			op := planHosted(c, node)
-			if op == nil {
-				continue
-			}
-			cmd := &commandv1.Command{Op: &commandv1.Command_SetNodePresence{SetNodePresence: op}}
-			if _, err := core.Propose(ctx, "", nil, cmd); err != nil && ctx.Err() == nil {
+			if err := storeHosted(ctx, c, core, node); err != nil && ctx.Err() == nil {
 				log.Warn("failed to store the namespaces of a node", "node", node.GetName(), "err", err)
 			}
 		}
 	}
+}
+
+// storeHosted proposes the result of planHosted, if there is one.
+func storeHosted(ctx context.Context, c Catalog, core Proposer, node *commandv1.NodeRow) error {
+	op := planHosted(c, node)
+	if op == nil {
+		return nil
+	}
+	_, err := core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_SetNodePresence{SetNodePresence: op}})
+	return err
 }
 
 func hasInstances(root *fsm.Root, node *commandv1.NodeRow) bool {

@@ -69,34 +69,48 @@ func (f *facts) highestRevision() (revision uint64) {
 	return revision
 }
 
-func (f *facts) checkQuorum(out *findings) {
-	voters, ready, halted, followers := 0, 0, 0, make(map[string]int)
+// A voterTally counts the voters by their state.
+type voterTally struct {
+	total, ready, halted int
+	// followers counts the voters that name a server as the leader, by its ID.
+	followers map[string]int
+}
+
+func (f *facts) tallyVoters() voterTally {
+	voters := voterTally{followers: make(map[string]int)}
 	for _, s := range f.servers {
 		if !s.Voter {
 			continue
 		}
-		voters++
+		voters.total++
 		if s.isHalted() {
-			halted++
+			voters.halted++
 		} else if s.responded() {
-			followers[s.health.GetLeader()]++
+			voters.followers[s.health.GetLeader()]++
 			if s.health.GetProblem() == "" && !f.isDenied(s) {
-				ready++
+				voters.ready++
 			}
 		}
 	}
-	cluster, quorum := out.aboutCluster(), voters/2+1
-	if halted > 0 && halted == voters {
+	return voters
+}
+
+func (f *facts) checkQuorum(out *findings) {
+	voters := f.tallyVoters()
+	cluster, quorum := out.aboutCluster(), voters.total/2+1
+	if voters.halted > 0 && voters.halted == voters.total {
 		cluster.add("leader", critical, health.RepairLog, "no server can apply the log, so nothing can change until an operator acts")
 		return
 	}
 	// A halted server names no leader, but still counts toward the quorum of one that is not halted.
 	i := slices.IndexFunc(f.servers, func(s *server) bool {
-		return followers[s.ID] > 0 && followers[s.ID]+halted >= quorum && !s.isHalted()
+		followers := voters.followers[s.ID]
+		return followers > 0 && followers+voters.halted >= quorum && !s.isHalted()
 	})
 	isUnresolved := func(s *server) bool { return s.err != nil && cannotLookUp(f.local, s) }
 	if i < 0 && slices.ContainsFunc(f.servers, isUnresolved) {
-		cluster.add("dns", critical, health.RepairDNS, "%s cannot look up the servers that it does not reach", f.local.GetServer().GetName())
+		cluster.add("dns", critical, health.RepairDNS,
+			"%s cannot look up the servers that it does not reach", f.local.GetServer().GetName())
 	}
 	// This server may be the one that is cut off, so the cluster may still have a leader.
 	if i < 0 && slices.ContainsFunc(f.servers, f.isOutOfReach) {
@@ -111,13 +125,13 @@ func (f *facts) checkQuorum(out *findings) {
 		return
 	}
 	leader := f.servers[i]
-	cluster.add("leader", healthy, "", "%s is the leader according to %d servers", leader.name, followers[leader.ID])
-	if ready > quorum {
-		cluster.add("tolerance", healthy, "", "%d of %d voters are ready; %d may fail", ready, voters, ready-quorum)
+	cluster.add("leader", healthy, "", "%s is the leader according to %d servers", leader.name, voters.followers[leader.ID])
+	if voters.ready > quorum {
+		cluster.add("tolerance", healthy, "", "%d of %d voters are ready; %d may fail", voters.ready, voters.total, voters.ready-quorum)
 		return
 	}
 	cluster.add("tolerance", warning, "repair the servers that are not ready, or add servers with `trivet admin server add ADDRESS`",
-		"%d of %d voters are ready; the cluster tolerates no failure", ready, voters)
+		"%d of %d voters are ready; the cluster tolerates no failure", voters.ready, voters.total)
 }
 
 func (f *facts) checkServers(out *findings, client *Client) {

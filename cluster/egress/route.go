@@ -90,20 +90,12 @@ func (p *Pods) Choose(req Request) Route {
 		// The ports at this address may be the node's, so only an operator's setting opens it.
 		return Route{Allowed: contains(req.Network.AlsoProxy, ip) && req.Allows(Workload{}), needs: needsAlsoProxy}
 	}
-	var route Route
-	known := false
-	for _, pod := range pods {
-		// An unauthenticated agent's claimed address permits routing only to that agent.
-		known = known || !pod.upstream
-		switch w := (Workload{pod.namespace, pod.workload}); {
-		case !req.Allows(w):
-			// Another owner of the address may be allowed.
-		case pod.session != "" && req.Dials(pod.session):
-			return Route{Allowed: true, Agent: pod.session, To: w, From: w}
-		case !pod.upstream:
-			route = Route{Allowed: true, To: w}
-		}
+	route := req.routeToOwner(pods)
+	if route.Agent != "" {
+		return route
 	}
+	// An unauthenticated agent's claimed address permits routing only to that agent.
+	known := slices.ContainsFunc(pods, func(owner pod) bool { return !owner.upstream })
 	if !known && p.isExternal(req.Network, req.To) {
 		return req.routeExternal()
 	}
@@ -125,6 +117,23 @@ func (p *Pods) Choose(req Request) Route {
 	}
 	if agent != nil {
 		route.Allowed, route.Agent, route.From = true, agent.GetId(), workloadOf(agent)
+	}
+	return route
+}
+
+// routeToOwner returns the route to an owner of the address that the client may connect to. It prefers one whose
+// own agent dials. It returns the zero Route if there is none.
+func (req Request) routeToOwner(owners []pod) Route {
+	var route Route
+	for _, owner := range owners {
+		switch w := (Workload{Namespace: owner.namespace, Name: owner.workload}); {
+		case !req.Allows(w):
+			// Another owner of the address may be allowed.
+		case owner.session != "" && req.Dials(owner.session):
+			return Route{Allowed: true, Agent: owner.session, To: w, From: w}
+		case !owner.upstream:
+			route = Route{Allowed: true, To: w}
+		}
 	}
 	return route
 }

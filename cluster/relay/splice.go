@@ -117,58 +117,73 @@ func (p *chunkPool) close() {
 // copy forwards data until EOF, for which it returns nil, or an error. It holds no
 // chunk while it waits for input.
 func (p *chunkPool) copy(to, from syscall.RawConn, written *atomic.Uint64) error {
-	var c *chunk
-	release := func() {
-		if c != nil {
-			p.release(c)
-			c = nil
-		}
-	}
-	defer release()
-	var (
-		bulk  bool
-		opErr error
-	)
-	read := func(fd uintptr) bool {
-		if c == nil {
-			c = p.get(bulk)
-		}
-		if opErr = c.fill(int(fd)); errors.Is(opErr, unix.EAGAIN) {
-			// Returning false makes RawConn wait for input, which may take hours.
-			release()
-			return false
-		}
-		return true
-	}
-	write := func(fd uintptr) bool {
-		for opErr = nil; c.left > 0 && opErr == nil; {
-			var n int
-			n, opErr = c.drain(int(fd))
-			written.Add(uint64(n))
-		}
-		return !errors.Is(opErr, unix.EAGAIN)
-	}
+	c := &copier{pool: p, written: written}
+	defer c.release()
+	read, write := c.read, c.write // a method value allocates, so each is made once
 	for {
 		if err := from.Read(read); err != nil {
 			return err
 		}
 		switch {
-		case opErr != nil:
-			return opErr
-		case c.left == 0:
+		case c.err != nil:
+			return c.err
+		case c.chunk.left == 0:
 			return nil // EOF
 		}
-		wasBulk := bulk
-		bulk = c.left >= bulkBytes
+		wasBulk := c.bulk
+		c.bulk = c.chunk.left >= bulkBytes
 		if err := to.Write(write); err != nil {
 			return err
 		}
-		if opErr != nil {
-			return opErr
+		if c.err != nil {
+			return c.err
 		}
-		if bulk != wasBulk {
-			release()
+		if c.bulk != wasBulk {
+			// The next read needs the other kind of chunk.
+			c.release()
 		}
+	}
+}
+
+// A copier is the state of one call of [chunkPool.copy].
+type copier struct {
+	pool    *chunkPool
+	written *atomic.Uint64
+	chunk   *chunk // nil while waiting for input
+	bulk    bool   // whether the last read had at least bulkBytes
+	err     error  // of the last read or write
+}
+
+// read fills the chunk. It is a callback for [syscall.RawConn.Read].
+func (c *copier) read(fd uintptr) (done bool) {
+	if c.chunk == nil {
+		c.chunk = c.pool.get(c.bulk)
+	}
+	c.err = c.chunk.fill(int(fd))
+	if errors.Is(c.err, unix.EAGAIN) {
+		// Returning false makes RawConn wait for input, which may take hours.
+		c.release()
+		return false
+	}
+	return true
+}
+
+// write drains the chunk. It is a callback for [syscall.RawConn.Write].
+func (c *copier) write(fd uintptr) (done bool) {
+	c.err = nil
+	for c.chunk.left > 0 && c.err == nil {
+		var n int
+		n, c.err = c.chunk.drain(int(fd))
+		c.written.Add(uint64(n))
+	}
+	return !errors.Is(c.err, unix.EAGAIN)
+}
+
+// release returns the chunk, if there is one, to the pool.
+func (c *copier) release() {
+	if c.chunk != nil {
+		c.pool.release(c.chunk)
+		c.chunk = nil
 	}
 }
 

@@ -71,9 +71,9 @@ func (s *Service) admit(
 func (s *Service) admitDial(
 	ctx context.Context, sub grants.Subject, g ticket.PodGrant, dial *carrierv1.PodDial,
 ) (*carrierv1.AdmitPodStreamResponse, error) {
-	to, err := netip.ParseAddrPort(dial.GetAddress())
-	if err != nil || to.Addr().Zone() != "" {
-		return nil, errs.Errorf(codes.InvalidArgument, "invalid address %.100q", dial.GetAddress())
+	to, err := parseDialAddress(dial.GetAddress())
+	if err != nil {
+		return nil, err
 	}
 	from := egress.Workload{Namespace: g.Namespace, Name: g.Workload}
 	if len(s.pods.Namespaces(to.Addr())) == 0 && !to.Addr().IsLoopback() {
@@ -106,14 +106,28 @@ func (s *Service) admitDial(
 		s.cfg.Access.Audit(sub, record)
 		return resp, nil
 	}
-	// The error is the same for a foreign pod and an unused address.
+	return nil, s.refuseDial(sub, record, n, to)
+}
+
+// parseDialAddress parses an IP address without a zone, and a port.
+func parseDialAddress(address string) (netip.AddrPort, error) {
+	to, err := netip.ParseAddrPort(address)
+	if err != nil || to.Addr().Zone() != "" {
+		return netip.AddrPort{}, errs.Errorf(codes.InvalidArgument, "invalid address %.100q", address)
+	}
+	return to, nil
+}
+
+// refuseDial audits the denial of a connection and returns the error for the client. The error is the same
+// for a foreign pod and an unused address.
+func (s *Service) refuseDial(sub grants.Subject, record audit.Event, n egress.Network, to netip.AddrPort) error {
 	record.Outcome, record.Reason = audit.Denied, "OUTBOUND_NOT_ALLOWED"
 	s.cfg.Access.Audit(sub, record)
 	var cause string
 	if n.NoOutbound {
 		cause = ", because an operator has set noOutbound"
 	}
-	return nil, errs.New(codes.PermissionDenied, record.Reason, "outbound connections to %s are not allowed%s", to, cause)
+	return errs.New(codes.PermissionDenied, record.Reason, "outbound connections to %s are not allowed%s", to, cause)
 }
 
 // isStillRouted reports whether n allows an open connection.

@@ -93,7 +93,8 @@ func (s *Service) substitutePod(ctx context.Context, sub grants.Subject, d desti
 		return d
 	}
 	d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound,
-		"workload %s/%s has no replicas, and the namespace has no other ready pod that you may connect from", row.GetNamespace(), row.GetName()).
+		"workload %s/%s has no replicas, and the namespace has no other ready pod that you may connect from",
+		row.GetNamespace(), row.GetName()).
 		WithHint("start a pod of this or any other workload in the namespace")
 	return d
 }

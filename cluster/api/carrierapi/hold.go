@@ -101,50 +101,78 @@ func (s *Service) HoldAccess(stream carriersvc.Carriers_HoldAccessServer) error 
 		defer panics.Recover(fail)
 		fail(held.receive(stream))
 	}() // ends with the stream
-	var cursor *fsm.Cursor
-	var nextRound time.Time
+	c := &accessChecker{s: s, stream: stream, held: held}
 	for {
 		// An empty stream waits only for requests.
 		if held.isEmpty() {
-			cursor = nil
+			c.cursor = nil
 		}
 		var changed <-chan struct{}
 		var due <-chan time.Time
-		if cursor != nil {
-			changed, due = cursor.Wait(), time.After(time.Until(nextRound))
+		if c.cursor != nil {
+			changed, due = c.cursor.Wait(), time.After(time.Until(c.nextRound))
 		}
+		var err error
 		select {
 		case <-held.wake:
-			if cursor == nil {
-				cursor, nextRound = s.cfg.Core.WatchFrom(s.cfg.Core.Root()), time.Now().Add(roundInterval)
-			}
-			if err := s.decide(stream, held.takeAdded(), false); err != nil {
-				return err
-			}
+			err = c.decideAdded()
 		case <-changed:
-			batch := cursor.Next()
-			if slices.ContainsFunc(batch.Events, mayChangeAccess) && time.Until(nextRound) > changeDelay {
-				nextRound = time.Now().Add(changeDelay)
-			}
-			if ended := held.findEnded(batch.Events); len(ended) > 0 {
-				if err := s.decide(stream, ended, false); err != nil {
-					return err
-				}
-			}
+			err = c.handleChanges()
 		case <-due:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-s.cfg.Stopping:
 			return errStopping
 		}
+		if err != nil {
+			return err
+		}
 		// A round follows every wakeup of the loop, so that a flood of requests cannot postpone it.
-		if cursor != nil && !time.Now().Before(nextRound) {
-			nextRound = time.Now().Add(roundInterval)
-			if err := s.decide(stream, held.all(), true); err != nil {
-				return err
-			}
+		if err := c.runRoundIfDue(); err != nil {
+			return err
 		}
 	}
+}
+
+// An accessChecker schedules the checks of one HoldAccess stream. A round checks all of its accesses.
+type accessChecker struct {
+	s      *Service
+	stream carriersvc.Carriers_HoldAccessServer
+	held   *heldAccesses
+	// cursor is nil while the stream holds no access. There are no rounds then.
+	cursor    *fsm.Cursor
+	nextRound time.Time
+}
+
+// decideAdded decides the accesses that the node has added, and starts the rounds.
+func (c *accessChecker) decideAdded() error {
+	if c.cursor == nil {
+		c.cursor = c.s.cfg.Core.WatchFrom(c.s.cfg.Core.Root())
+		c.nextRound = time.Now().Add(roundInterval)
+	}
+	return c.s.decide(c.stream, c.held.takeAdded(), false)
+}
+
+// handleChanges decides the accesses that the latest changes have ended, and brings the next round forward
+// if the changes may affect others.
+func (c *accessChecker) handleChanges() error {
+	batch := c.cursor.Next()
+	if slices.ContainsFunc(batch.Events, mayChangeAccess) && time.Until(c.nextRound) > changeDelay {
+		c.nextRound = time.Now().Add(changeDelay)
+	}
+	ended := c.held.findEnded(batch.Events)
+	if len(ended) == 0 {
+		return nil
+	}
+	return c.s.decide(c.stream, ended, false)
+}
+
+func (c *accessChecker) runRoundIfDue() error {
+	if c.cursor == nil || time.Now().Before(c.nextRound) {
+		return nil
+	}
+	c.nextRound = time.Now().Add(roundInterval)
+	return c.s.decide(c.stream, c.held.all(), true)
 }
 
 func mayChangeAccess(e fsm.Event) bool {

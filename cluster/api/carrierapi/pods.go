@@ -46,67 +46,36 @@ var portPattern = regexp.MustCompile(`^[\w.-]{1,63}$`)
 func (s *Service) WatchPodGrants(
 	req *carrierv1.WatchPodGrantsRequest, stream grpc.ServerStreamingServer[carrierv1.WatchPodGrantsResponse],
 ) error {
-	ctx, w := stream.Context(), req.GetWorkload()
+	ctx := stream.Context()
 	caller := roles.Caller(ctx).String()
 	if err := s.admitWatch(ctx, caller, req); err != nil {
 		return err
 	}
-	sub, verbs := grants.Caller(ctx), listVerbs(req)
+	w := &grantWatch{s: s, req: req, stream: stream, sub: grants.Caller(ctx), verbs: listVerbs(req)}
 	renew := time.NewTicker(ticket.TTL / 6)
 	defer renew.Stop()
-	changes := s.cfg.Catalog.Watch(catalog.Topic{Namespace: w.GetNamespace()})
+	changes := s.cfg.Catalog.Watch(catalog.Topic{Namespace: req.GetWorkload().GetNamespace()})
 	defer changes.Close()
 	subnets := s.cfg.Catalog.Watch(catalog.Topic{Network: true})
 	defer subnets.Close()
-	var sent *carrierv1.WatchPodGrantsResponse
-	// Only a command that stands in for the workload can do with another pod's network.
-	maySubstitute := slices.Contains(req.GetVerbs(), string(grants.Connect)) && slices.Contains(req.GetVerbs(), string(grants.Env))
-	find := func() destination {
-		d := s.findDestination(w, req.GetPorts())
-		// The network of a substitute pod lasts until the first replica has its own network.
-		if maySubstitute && (fsm.HasNoReplicas(d.target.Workload) || sent.GetSubstituteWorkload() != "") {
-			return s.substitutePod(ctx, sub, d)
-		}
-		return d
-	}
-	d := find()
-	// The recheck must not wait for the caller's work, so it takes the workload from the watch.
-	var granted atomic.Pointer[carrierv1.Workload]
-	granted.Store(d.workload)
-	s.cfg.Access.Hold(ctx, func(ctx context.Context) error { return s.checkDestination(ctx, sub, granted.Load(), verbs) })
-	var allowed *carrierv1.Workload
+	d := w.find(ctx)
+	w.granted.Store(d.workload)
+	s.cfg.Access.Hold(ctx, w.recheck)
 	for due := true; ; {
-		// A Service can move to another workload.
-		if !proto.Equal(d.workload, allowed) {
-			granted.Store(d.workload)
-			if err := s.checkDestination(ctx, sub, d.workload, verbs); err != nil {
-				return err
-			}
-			allowed = d.workload
+		if err := w.authorize(ctx, d.workload); err != nil {
+			return err
 		}
-		next := d.toResponse()
-		next.Declared = d.declared
-		if due || !proto.Equal(next, sent) {
-			resp, err := s.mintPodGrants(ctx, sub, d, req.GetVerbs())
-			if err != nil {
-				return err
-			}
-			if sent == nil && len(resp.GetPods()) > 0 {
-				// These save the client a call. Without them, it learns the cause from GetRelayTickets.
-				resp.Tickets, _ = s.SessionTickets(ctx, nil, []string{resp.GetPods()[0].GetNode()})
-			}
-			if err := stream.Send(resp); err != nil {
-				return err
-			}
-			sent, due = next, false
+		if err := w.send(ctx, d, due); err != nil {
+			return err
 		}
+		due = false
 		select {
 		case <-changes.Changed():
 			changes.Take()
-			d = find()
+			d = w.find(ctx)
 		case <-subnets.Changed():
 			subnets.Take()
-			due = slices.Contains(req.GetVerbs(), string(grants.Connect)) && s.cfg.HasLeader()
+			due = w.asksFor(grants.Connect) && s.cfg.HasLeader()
 		case <-renew.C:
 			due = true
 		case <-ctx.Done():
@@ -115,6 +84,77 @@ func (s *Service) WatchPodGrants(
 			return errStopping
 		}
 	}
+}
+
+// A grantWatch is the state of a WatchPodGrants stream.
+type grantWatch struct {
+	s      *Service
+	req    *carrierv1.WatchPodGrantsRequest
+	stream grpc.ServerStreamingServer[carrierv1.WatchPodGrantsResponse]
+	sub    grants.Subject
+	verbs  []string
+	// granted is the workload for recheck, which must not wait for the work of the stream.
+	granted atomic.Pointer[carrierv1.Workload]
+	// authorized is the workload that last passed authorize.
+	authorized *carrierv1.Workload
+	// sent describes the destination of the last response, without its grants. It is nil before the first.
+	sent *carrierv1.WatchPodGrantsResponse
+}
+
+func (w *grantWatch) asksFor(verb grants.Verb) bool {
+	return slices.Contains(w.req.GetVerbs(), string(verb))
+}
+
+// find returns the current destination of the request.
+func (w *grantWatch) find(ctx context.Context) destination {
+	d := w.s.findDestination(w.req.GetWorkload(), w.req.GetPorts())
+	// Only a command that stands in for the workload can do with another pod's network.
+	maySubstitute := w.asksFor(grants.Connect) && w.asksFor(grants.Env)
+	// The network of a substitute pod lasts until the first replica has its own network.
+	if maySubstitute && (fsm.HasNoReplicas(d.target.Workload) || w.sent.GetSubstituteWorkload() != "") {
+		return w.s.substitutePod(ctx, w.sub, d)
+	}
+	return d
+}
+
+// authorize checks the caller's access whenever the workload changes. A Service can move to another workload.
+func (w *grantWatch) authorize(ctx context.Context, workload *carrierv1.Workload) error {
+	if proto.Equal(workload, w.authorized) {
+		return nil
+	}
+	w.granted.Store(workload)
+	if err := w.s.checkDestination(ctx, w.sub, workload, w.verbs); err != nil {
+		return err
+	}
+	w.authorized = workload
+	return nil
+}
+
+// recheck checks the caller's access to the current workload. It may run concurrently with the other methods.
+func (w *grantWatch) recheck(ctx context.Context) error {
+	return w.s.checkDestination(ctx, w.sub, w.granted.Load(), w.verbs)
+}
+
+// send sends new grants if they are due or d has changed.
+func (w *grantWatch) send(ctx context.Context, d destination, due bool) error {
+	next := d.toResponse()
+	next.Declared = d.declared
+	if !due && proto.Equal(next, w.sent) {
+		return nil
+	}
+	resp, err := w.s.mintPodGrants(ctx, w.sub, d, w.req.GetVerbs())
+	if err != nil {
+		return err
+	}
+	if w.sent == nil && len(resp.GetPods()) > 0 {
+		// These save the client a call. Without them, it learns the cause from GetRelayTickets.
+		resp.Tickets, _ = w.s.SessionTickets(ctx, nil, []string{resp.GetPods()[0].GetNode()})
+	}
+	if err := w.stream.Send(resp); err != nil {
+		return err
+	}
+	w.sent = next
+	return nil
 }
 
 // listVerbs returns the verbs of which req requires one.
@@ -271,7 +311,8 @@ func (s *Service) checkDestination(ctx context.Context, sub grants.Subject, w *c
 
 // checkAny returns the first result of check that is not a denial, or else the first denial.
 func checkAny(
-	ctx context.Context, check func(context.Context, grants.Subject, grants.Request) error, sub grants.Subject, w *carrierv1.Workload, verbs []string,
+	ctx context.Context, check func(context.Context, grants.Subject, grants.Request) error,
+	sub grants.Subject, w *carrierv1.Workload, verbs []string,
 ) (denial error) {
 	for _, verb := range verbs {
 		err := check(ctx, sub, toRequest(w, verb))

@@ -62,30 +62,9 @@ func (s *Service) auditedTickets(
 	if n := len(nodes); n == 0 || n > service.maxNodes {
 		return nil, errs.Errorf(codes.InvalidArgument, "tickets requested for %d nodes; must be 1 to %d", n, service.maxNodes)
 	}
-	level := engine.Linearizable
-	if worksWithoutLeader(req.GetService()) && !s.cfg.HasLeader() {
-		level = engine.Stale
-	}
-	root, err := s.cfg.Core.Read(ctx, level, 0)
+	peers, err := s.mintPeers(ctx, m, req)
 	if err != nil {
 		return nil, err
-	}
-	mayReach, err := s.findReachable(ctx)
-	if err != nil {
-		return nil, err
-	}
-	peers := make([]*carrierv1.Peer, len(nodes))
-	for i, name := range nodes {
-		row, ok := root.Node(name)
-		if !ok || !mayReach(name) {
-			return nil, errs.Errorf(codes.NotFound, "node %q not found", name).
-				WithHint("run `trivet admin node list` to see the nodes")
-		}
-		if req.GetService() == carrierv1.Service_SERVICE_DEBUG && !row.GetDebug() {
-			return nil, errs.Errorf(codes.FailedPrecondition, "debugging is disabled on node %q", name).
-				WithHint("set debug.enabled to true in the node's configuration and restart the node")
-		}
-		peers[i] = &carrierv1.Peer{Node: name, Identity: row.GetIdentity(), Ticket: m.mintTicket(ticket.Reach, name)}
 	}
 	record := audit.Event{
 		Identity: m.caller.String(), Action: service.action, Subject: strings.Join(nodes, " "), Detail: purpose,
@@ -99,6 +78,36 @@ func (s *Service) auditedTickets(
 	resp := m.newResponse()
 	resp.Nodes, resp.ValidFor = peers, int64(ticket.RelayTTL)
 	return resp, nil
+}
+
+// mintPeers returns a ticket for each node of req. It fails unless the caller can use the service on all of them.
+func (s *Service) mintPeers(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) ([]*carrierv1.Peer, error) {
+	level := engine.Linearizable
+	if worksWithoutLeader(req.GetService()) && !s.cfg.HasLeader() {
+		level = engine.Stale
+	}
+	root, err := s.cfg.Core.Read(ctx, level, 0)
+	if err != nil {
+		return nil, err
+	}
+	mayReach, err := s.findReachable(ctx)
+	if err != nil {
+		return nil, err
+	}
+	peers := make([]*carrierv1.Peer, len(req.GetNodes()))
+	for i, name := range req.GetNodes() {
+		row, ok := root.Node(name)
+		if !ok || !mayReach(name) {
+			return nil, errs.Errorf(codes.NotFound, "node %q not found", name).
+				WithHint("run `trivet admin node list` to see the nodes")
+		}
+		if req.GetService() == carrierv1.Service_SERVICE_DEBUG && !row.GetDebug() {
+			return nil, errs.Errorf(codes.FailedPrecondition, "debugging is disabled on node %q", name).
+				WithHint("set debug.enabled to true in the node's configuration and restart the node")
+		}
+		peers[i] = &carrierv1.Peer{Node: name, Identity: row.GetIdentity(), Ticket: m.mintTicket(ticket.Reach, name)}
+	}
+	return peers, nil
 }
 
 // findReachable returns a test for the nodes whose services the caller may use. The only

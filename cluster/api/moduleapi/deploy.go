@@ -43,17 +43,17 @@ func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*co
 		Preflight:        !strategy.GetSkipPreflight(),
 		Rollback:         req.GetRollback(),
 	}
-	hasPlan := len(start.Selector)+len(start.Waves) > 0 || start.BakeTime != 0 || start.FailureThreshold != 0
 	module, _ := root.Module(name)
 	last := lastRollout(root, name)
 	_, rollingOut := root.UnfinishedRollout(name)
 	retry := resetFailed(root, name)
 	if start.Digest == "" {
 		failing := len(retry) > 0
+		rolledBack := last.GetState() == commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK
 		switch isDeployed := module.GetState() == deployer.ModuleState_DEPLOYED; {
 		case last == nil:
 			return nil, errs.New(codes.NotFound, fsm.ReasonModuleNotFound, "module %q not found", name)
-		case isDeployed && !rollingOut && !hasPlan && (failing || last.GetState() != commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK):
+		case isDeployed && !rollingOut && !hasPlan(start) && (failing || !rolledBack):
 			return retry, nil
 		case last.GetState() == commandv1.RolloutState_ROLLOUT_STATE_ABORTED && module.GetDigest() != "":
 			// Nobody wants the version whose rollout was canceled.
@@ -62,11 +62,8 @@ func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*co
 		start.Digest = last.GetToDigest()
 	}
 	continues := rollingOut && start.Digest == last.GetToDigest()
-	if (continues || req.GetDigest() == "") && len(start.Selector) == 0 {
-		start.Selector = last.GetSelector()
-	}
-	if (continues || req.GetDigest() == "") && !hasPlan {
-		start.Waves, start.BakeTime, start.FailureThreshold = last.GetWaves(), last.GetBakeTime(), last.GetFailureThreshold()
+	if continues || req.GetDigest() == "" {
+		inheritPlan(start, last)
 	}
 	// The state machine accepts the plan of the unfinished rollout, and refuses any other.
 	cmds := []*commandv1.Command{{Op: &commandv1.Command_StartRollout{StartRollout: start}}}
@@ -78,6 +75,23 @@ func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*co
 		cmds = append(cmds, controlRollout(last, commandv1.RolloutState_ROLLOUT_STATE_RUNNING, user))
 	}
 	return cmds, nil
+}
+
+// hasPlan reports whether start says where or how to roll out.
+func hasPlan(start *commandv1.StartRollout) bool {
+	return len(start.Selector)+len(start.Waves) > 0 || start.BakeTime != 0 || start.FailureThreshold != 0
+}
+
+// inheritPlan completes start from an earlier rollout. It takes the strategy only if start has no plan at all.
+func inheritPlan(start *commandv1.StartRollout, last *commandv1.RolloutRow) {
+	if !hasPlan(start) {
+		start.Waves = last.GetWaves()
+		start.BakeTime = last.GetBakeTime()
+		start.FailureThreshold = last.GetFailureThreshold()
+	}
+	if len(start.Selector) == 0 {
+		start.Selector = last.GetSelector()
+	}
 }
 
 // lastRollout returns the latest rollout of a module, or nil.

@@ -48,20 +48,33 @@ func listAssignments(root *fsm.Root, node string) (out []*nodev1.AgentAssignment
 			if !w.GetAgentWanted() || pod.GetSidecar() || mustResume {
 				continue
 			}
-			a := &nodev1.AgentAssignment{Namespace: w.GetNamespace(), Workload: w.GetName(), PodUid: pod.GetUid()}
-			a.Pending = pod.GetPhase() == commandv1.PodPhase_POD_PHASE_PENDING
-			a.LogLevel = findLogLevel(root, settings.AgentLogLevel(w.GetNamespace(), w.GetName()), settings.NamespaceLogLevel(w.GetNamespace()))
-			if w.GetKubernetes() != nil {
-				a.Spec = new(nodev1.PodSpec)
-				if len(pod.GetSpec()) == 0 || proto.Unmarshal(pod.GetSpec(), a.Spec) != nil {
-					continue // the agent could not protect the pod's probes
-				}
-				a.Spec.Kind = w.GetKind()
+			if a, ok := toAssignment(root, w, pod); ok {
+				out = append(out, a)
 			}
-			out = append(out, a)
 		}
 	}
 	return out
+}
+
+// toAssignment describes the agent of a pod. It returns false for a Kubernetes pod without a valid
+// specification, because the agent could not protect the pod's probes.
+func toAssignment(root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod) (*nodev1.AgentAssignment, bool) {
+	namespace, name := w.GetNamespace(), w.GetName()
+	a := &nodev1.AgentAssignment{
+		Namespace: namespace,
+		Workload:  name,
+		PodUid:    pod.GetUid(),
+		Pending:   pod.GetPhase() == commandv1.PodPhase_POD_PHASE_PENDING,
+		LogLevel:  findLogLevel(root, settings.AgentLogLevel(namespace, name), settings.NamespaceLogLevel(namespace)),
+	}
+	if w.GetKubernetes() != nil {
+		a.Spec = new(nodev1.PodSpec)
+		if len(pod.GetSpec()) == 0 || proto.Unmarshal(pod.GetSpec(), a.Spec) != nil {
+			return nil, false
+		}
+		a.Spec.Kind = w.GetKind()
+	}
+	return a, true
 }
 
 func isReplaced(root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod) bool {

@@ -240,11 +240,7 @@ func (s *Service) sendLoop(
 ) error {
 	root := s.cfg.Core.Root()
 	cursor := s.cfg.Core.WatchFrom(root)
-	isRelevant := func(root *fsm.Root, e fsm.Event) bool {
-		// An intercept that the node has may have been created anew for another workload.
-		wasHere := e.Table == fsm.TableIntercepts && affectsPods(root, fsm.Event{Old: e.Old}, node)
-		return wasHere || affectsNode(root, e, node)
-	}
+	isRelevant := func(root *fsm.Root, e fsm.Event) bool { return mayChangeDesiredState(root, e, node) }
 	levelExpiry := time.NewTimer(0)
 	defer levelExpiry.Stop()
 	var sent *nodev1.DesiredState
@@ -286,6 +282,12 @@ func (s *Service) sendLoop(
 			return errStopping
 		}
 	}
+}
+
+func mayChangeDesiredState(root *fsm.Root, e fsm.Event, node string) bool {
+	// An intercept that the node has may have been created anew for another workload.
+	wasHere := e.Table == fsm.TableIntercepts && affectsPods(root, fsm.Event{Old: e.Old}, node)
+	return wasHere || affectsNode(root, e, node)
 }
 
 // affectsNode reports whether e, which is part of root, can change a node's desired state.

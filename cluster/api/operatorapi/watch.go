@@ -36,19 +36,9 @@ var watchable = map[string]fsm.Table{
 // Watch streams the changes after a revision. A server that is behind first waits
 // for that revision.
 func (s *Service) Watch(req *operatorv1.WatchRequest, stream grpc.ServerStreamingServer[operatorv1.WatchResponse]) error {
-	tables := make(map[fsm.Table]bool, len(watchable))
-	for _, name := range req.GetTables() {
-		t, ok := watchable[name]
-		if !ok {
-			return errs.Errorf(codes.InvalidArgument, "table %q cannot be watched", name).
-				WithHint("valid tables are sessions, intercepts, nodes, workloads, config, servers, tokens and identities")
-		}
-		tables[t] = true
-	}
-	if len(tables) == 0 {
-		for _, t := range watchable {
-			tables[t] = true
-		}
+	tables, err := parseTables(req.GetTables())
+	if err != nil {
+		return err
 	}
 	ctx := stream.Context()
 	root, err := s.cfg.Core.Read(ctx, engine.Stale, req.GetAfterRevision())
@@ -80,6 +70,25 @@ func (s *Service) Watch(req *operatorv1.WatchRequest, stream grpc.ServerStreamin
 			return err
 		}
 	}
+}
+
+// parseTables returns the set of the named tables. No names select all tables that can be watched.
+func parseTables(names []string) (map[fsm.Table]bool, error) {
+	tables := make(map[fsm.Table]bool, len(watchable))
+	for _, name := range names {
+		t, ok := watchable[name]
+		if !ok {
+			return nil, errs.Errorf(codes.InvalidArgument, "table %q cannot be watched", name).
+				WithHint("valid tables are sessions, intercepts, nodes, workloads, config, servers, tokens and identities")
+		}
+		tables[t] = true
+	}
+	if len(tables) == 0 {
+		for _, t := range watchable {
+			tables[t] = true
+		}
+	}
+	return tables, nil
 }
 
 // A watcher converts event batches to responses.

@@ -64,37 +64,54 @@ func (w *watch) coverServices(ctx context.Context, root *fsm.Root) (changed bool
 		if !spec.GetWholeService() || !fsm.ClaimsTraffic(row.GetDisposition()) {
 			continue
 		}
-		ports, others := splitFamily(root, row)
-		backends := w.s.cfg.Sessions.Backends(spec.GetNamespace(), spec.GetServiceName())
-		for name, children := range others {
-			recreated := slices.ContainsFunc(backends, func(b *commandv1.WorkloadRow) bool { return b.GetName() == name })
-			if root.WorkloadOf(children[0].GetSpec()).GetKubernetes().GetDeleted() && !recreated {
-				// The next call repeats a deletion that fails.
-				changed = w.s.cfg.Sessions.DeleteChild(writeCtx, w.session, children[0].GetId()) == nil || changed
+		changed = w.coverService(writeCtx, root, row, previous[row.GetId()]) || changed
+	}
+	return changed
+}
+
+// coverService is coverServices for one intercept. previous holds its earlier refusals, by workload.
+func (w *watch) coverService(ctx context.Context, root *fsm.Root, row *commandv1.InterceptRow, previous map[string]refusal) (changed bool) {
+	spec := row.GetSpec()
+	ports, others := splitFamily(root, row)
+	backends := w.s.cfg.Sessions.Backends(spec.GetNamespace(), spec.GetServiceName())
+	changed = w.withdrawFromDeleted(ctx, root, others, backends)
+	refusals, count := make(map[string]refusal), len(others)
+	for _, backend := range backends {
+		name := backend.GetName()
+		switch last := previous[name]; {
+		case name == spec.GetWorkload() || others[name] != nil:
+			// The intercept already covers it.
+		case time.Now().Before(last.retryAt):
+			refusals[name] = last
+		case count >= maxBackends:
+			refusals[name] = refuse(spec, name, errTooManyBackends)
+		case hasUpstreamAgent(root, backend):
+			refusals[name] = refuse(spec, name, errUpstreamAgent)
+		default:
+			err := w.s.cfg.Sessions.ExtendIntercept(ctx, w.session, row.GetId(), specFor(backend, root.WorkloadOf(spec), ports))
+			if err != nil && errs.Code(err) != codes.AlreadyExists { // an earlier stream may have been faster
+				refusals[name] = refuse(spec, name, err)
+				continue
 			}
+			changed = changed || err == nil
+			count++
 		}
-		refusals, count := make(map[string]refusal), len(others)
-		for _, backend := range backends {
-			name := backend.GetName()
-			switch last := previous[row.GetId()][name]; {
-			case name == spec.GetWorkload() || others[name] != nil:
-			case time.Now().Before(last.retryAt):
-				refusals[name] = last
-			case count >= maxBackends:
-				refusals[name] = refuse(spec, name, errTooManyBackends)
-			case hasUpstreamAgent(root, backend):
-				refusals[name] = refuse(spec, name, errUpstreamAgent)
-			default:
-				err := w.s.cfg.Sessions.ExtendIntercept(writeCtx, w.session, row.GetId(), specFor(backend, root.WorkloadOf(spec), ports))
-				if err != nil && errs.Code(err) != codes.AlreadyExists { // an earlier stream may have been faster
-					refusals[name] = refuse(spec, name, err)
-					continue
-				}
-				changed = changed || err == nil
-				count++
-			}
+	}
+	w.refusals[row.GetId()] = refusals
+	return changed
+}
+
+// withdrawFromDeleted deletes an intercept's children on the workloads that are gone, and reports whether it
+// deleted any. others holds the children by workload.
+func (w *watch) withdrawFromDeleted(
+	ctx context.Context, root *fsm.Root, others map[string][]*commandv1.InterceptRow, backends []*commandv1.WorkloadRow,
+) (changed bool) {
+	for name, children := range others {
+		recreated := slices.ContainsFunc(backends, func(b *commandv1.WorkloadRow) bool { return b.GetName() == name })
+		if root.WorkloadOf(children[0].GetSpec()).GetKubernetes().GetDeleted() && !recreated {
+			// The next call repeats a deletion that fails.
+			changed = w.s.cfg.Sessions.DeleteChild(ctx, w.session, children[0].GetId()) == nil || changed
 		}
-		w.refusals[row.GetId()] = refusals
 	}
 	return changed
 }

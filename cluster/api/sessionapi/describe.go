@@ -117,16 +117,20 @@ func (s *Service) describe(
 	}
 
 	out.Environment = env.variables
+	out.Warnings = appendProblem(out.Warnings, checkEnvironment(row, env))
+	return out
+}
+
+// checkEnvironment reports an environment that is not available or incomplete.
+func checkEnvironment(row *commandv1.InterceptRow, env environment) *errs.Error {
 	switch {
 	case row.GetSpec().GetCatch() != nil: // it starts no program that needs the environment
 	case env.err != nil:
-		out.Warnings = appendProblem(out.Warnings,
-			errs.Errorf(codes.FailedPrecondition, "the workload's environment is not available: %s", grants.Explain(env.err)))
+		return errs.Errorf(codes.FailedPrecondition, "the workload's environment is not available: %s", grants.Explain(env.err))
 	case len(env.variables) > 0 && row.GetEnvironmentWarning() != "": // it names variables, so it needs the same grant
-		out.Warnings = appendProblem(out.Warnings,
-			errs.Errorf(codes.FailedPrecondition, "%s", row.GetEnvironmentWarning()).WithHint("set the missing variables locally"))
+		return errs.Errorf(codes.FailedPrecondition, "%s", row.GetEnvironmentWarning()).WithHint("set the missing variables locally")
 	}
-	return out
+	return nil
 }
 
 // canOpenTunnels reports whether the caller is package client, which explains its own failures
@@ -363,7 +367,8 @@ func checkCrashing(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *err
 		return nil
 	}
 	return errs.Errorf(codes.FailedPrecondition,
-		"container %s is not running, so svc/%s sends no requests to workload %s until a pod is ready", container, spec.GetServiceName(), w.GetName()).
+		"container %s is not running, so svc/%s sends no requests to workload %s until a pod is ready",
+		container, spec.GetServiceName(), w.GetName()).
 		WithHint(`connections to the pod's address are intercepted; for the Service's too, run: `+
 			`kubectl patch svc %s -p '{"spec":{"publishNotReadyAddresses":true}}'`, spec.GetServiceName())
 }

@@ -140,19 +140,13 @@ func (w *watch) run(ctx context.Context) error {
 		if changed := w.observe(batch); !changed && !due {
 			continue
 		}
-		if root.Epoch() != epoch {
-			// Revisions from before a restore are not comparable.
-			return errs.Errorf(codes.Unavailable, "the cluster was restored from a snapshot").WithHint("start the watch again")
+		if err := w.checkResumable(root, epoch); err != nil {
+			return err
 		}
-		if _, ok := root.Session(w.session.GetId()); !ok {
-			return sessions.NotFound(w.session.GetId())
-		}
-		if w.coverServices(ctx, root) {
-			// The state must not call an intercept active that lacks the new workloads.
-			if _, err := w.s.cfg.Core.Read(ctx, engine.Linearizable, 0); err == nil {
-				timer.Reset(0)
-				continue
-			}
+		// The state must not call an intercept active that lacks the new workloads.
+		if w.coverServices(ctx, root) && w.catchUp(ctx) == nil {
+			timer.Reset(0)
+			continue
 		}
 		next, err := w.send(ctx, root)
 		if err != nil {
@@ -163,6 +157,24 @@ func (w *watch) run(ctx context.Context) error {
 			timer.Reset(next)
 		}
 	}
+}
+
+// checkResumable returns an error if a watch that began in epoch cannot continue at root.
+func (w *watch) checkResumable(root *fsm.Root, epoch uint64) error {
+	if root.Epoch() != epoch {
+		// Revisions from before a restore are not comparable.
+		return errs.Errorf(codes.Unavailable, "the cluster was restored from a snapshot").WithHint("start the watch again")
+	}
+	if _, ok := root.Session(w.session.GetId()); !ok {
+		return sessions.NotFound(w.session.GetId())
+	}
+	return nil
+}
+
+// catchUp waits until the local state has every committed change.
+func (w *watch) catchUp(ctx context.Context) error {
+	_, err := w.s.cfg.Core.Read(ctx, engine.Linearizable, 0)
+	return err
 }
 
 // observe reports whether batch can change the session's state. It also notes intercepts

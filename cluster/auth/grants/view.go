@@ -120,24 +120,33 @@ func (a *Authorizer) narrowToRBAC(
 	if outage != nil && previous == nil && slices.Contains(results, unanswered) {
 		return nil, outage
 	}
-	var narrowed []*carrierv1.ViewRule
+	isGranted := func(i int, part *carrierv1.ViewRule) bool {
+		if results[i] == unanswered && outage != nil {
+			// During an outage, only what was confirmed before remains.
+			return slices.ContainsFunc(previous.GetRules(), func(r *carrierv1.ViewRule) bool { return proto.Equal(r, part) })
+		}
+		return results[i] != refuted
+	}
+	return intersectRules(rules, bound, isGranted), nil
+}
+
+// intersectRules replaces each rule that allows with its intersections with bound. It keeps the intersection
+// with bound[i] only if isGranted accepts it. Denials stay as they are.
+func intersectRules(
+	rules []*carrierv1.ViewRule, bound []kube.Rule, isGranted func(i int, part *carrierv1.ViewRule) bool,
+) (narrowed []*carrierv1.ViewRule) {
 	for _, rule := range rules {
 		if !rule.GetAllow() {
 			narrowed = append(narrowed, rule)
 			continue
 		}
 		for i, b := range bound {
-			part := view.Narrow(rule, b.Namespace, b.Name)
-			granted := results[i] != refuted
-			if results[i] == unanswered && outage != nil {
-				granted = slices.ContainsFunc(previous.GetRules(), func(r *carrierv1.ViewRule) bool { return proto.Equal(r, part) })
-			}
-			if granted && part != nil {
+			if part := view.Narrow(rule, b.Namespace, b.Name); part != nil && isGranted(i, part) {
 				narrowed = append(narrowed, part)
 			}
 		}
 	}
-	return narrowed, nil
+	return narrowed
 }
 
 // RequireView returns the view of sub if it shows the workload. An empty namespace or workload

@@ -68,18 +68,9 @@ func (a *Authority) CreateToken(
 func (a *Authority) RotateIssuing(
 	ctx context.Context, caller string, certPEM, keyPEM []byte, retire *Retirement,
 ) (*commandv1.KeyRow, error) {
-	ca, err := pki.ParseCA(a.cfg.Source.Credentials().RootPEM(), certPEM, keyPEM)
+	ca, err := a.parseIssuing(certPEM, keyPEM)
 	if err != nil {
-		e := errs.From(err)
-		e.Code = codes.InvalidArgument
-		return nil, e
-	}
-	if own := a.cfg.Source.Credentials().ID.Cluster; ca.Cluster != own {
-		return nil, errs.New(codes.InvalidArgument, pki.ReasonWrongCluster, "CA belongs to cluster %q, not %q", ca.Cluster, own)
-	}
-	if now := a.now(); now.After(ca.NotAfter()) {
-		return nil, errs.New(codes.InvalidArgument, pki.ReasonExpired, "issuing CA expired at %s", ca.NotAfter().UTC().Format(time.RFC3339)).
-			WithHint("create a new one with `trivet admin ca rotate --dir DIR`")
+		return nil, err
 	}
 	root, err := a.cfg.Core.Read(ctx, engine.Linearizable, 0)
 	if err != nil {
@@ -96,7 +87,7 @@ func (a *Authority) RotateIssuing(
 	if err != nil {
 		return nil, err
 	}
-	othersValid := slices.ContainsFunc(keyRows(root, KindIssuing), func(row *commandv1.KeyRow) bool { return !row.GetActive() && !row.GetRetired() })
+	othersValid := slices.ContainsFunc(keyRows(root, KindIssuing), isInactiveButValid)
 	switch row, _ := root.Key(i.ID); {
 	case row.GetActive() && (retire == nil || !othersValid):
 		return row, nil // a retry
@@ -120,6 +111,27 @@ func (a *Authority) RotateIssuing(
 	}
 	res, err := a.cfg.Core.Propose(ctx, caller, nil, &commandv1.Command{Op: &commandv1.Command_PutKey{PutKey: op}})
 	return res.GetKey(), err
+}
+
+func isInactiveButValid(row *commandv1.KeyRow) bool { return !row.GetActive() && !row.GetRetired() }
+
+// parseIssuing parses an issuing CA, which must belong to this cluster and must not have expired.
+func (a *Authority) parseIssuing(certPEM, keyPEM []byte) (*pki.CA, error) {
+	ca, err := pki.ParseCA(a.cfg.Source.Credentials().RootPEM(), certPEM, keyPEM)
+	if err != nil {
+		e := errs.From(err)
+		e.Code = codes.InvalidArgument
+		return nil, e
+	}
+	if own := a.cfg.Source.Credentials().ID.Cluster; ca.Cluster != own {
+		return nil, errs.New(codes.InvalidArgument, pki.ReasonWrongCluster, "CA belongs to cluster %q, not %q", ca.Cluster, own)
+	}
+	if now := a.now(); now.After(ca.NotAfter()) {
+		expiry := ca.NotAfter().UTC().Format(time.RFC3339)
+		return nil, errs.New(codes.InvalidArgument, pki.ReasonExpired, "issuing CA expired at %s", expiry).
+			WithHint("create a new one with `trivet admin ca rotate --dir DIR`")
+	}
+	return ca, nil
 }
 
 // RotateSealKey activates a new seal key, sealed with the previous one. Existing

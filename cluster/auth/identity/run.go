@@ -197,10 +197,15 @@ func watchDenials(ctx context.Context, core Core, denied func(uri, reason string
 			reportAll(b.Root) // the batch does not list every change that was missed
 			continue
 		}
-		for _, e := range b.Events {
-			if row, ok := e.New.(*commandv1.IdentityRow); ok && row.GetDenied() {
-				denied(row.GetUri(), row.GetReason())
-			}
+		reportDenials(b.Events, denied)
+	}
+}
+
+// reportDenials calls denied for each event that writes a denied identity.
+func reportDenials(events []fsm.Event, denied func(uri, reason string)) {
+	for _, e := range events {
+		if row, ok := e.New.(*commandv1.IdentityRow); ok && row.GetDenied() {
+			denied(row.GetUri(), row.GetReason())
 		}
 	}
 }

@@ -223,17 +223,25 @@ func callLeader[T any](ctx context.Context, e *Engine, local func(context.Contex
 			// Only a working leader takes this long, so restart the timeout.
 			waitStart = time.Now()
 		}
-		left := leaderTimeout - time.Since(waitStart)
-		if left <= 0 || (e.cfg.CutOff != nil && e.cfg.CutOff()) {
-			return zero, e.noLeader(err)
-		}
-		select {
-		case <-epoch.Done():
-		case <-time.After(min(retryInterval, left)):
-		case <-ctx.Done():
-			return zero, ctx.Err()
+		if err := e.awaitRetry(ctx, epoch, leaderTimeout-time.Since(waitStart), err); err != nil {
+			return zero, err
 		}
 	}
+}
+
+// awaitRetry pauses after an attempt that failed with cause, until epoch ends or for at most retryInterval.
+// It returns an error if no attempt should follow: no time is left, this server is cut off, or ctx is done.
+func (e *Engine) awaitRetry(ctx, epoch context.Context, left time.Duration, cause error) error {
+	if left <= 0 || (e.cfg.CutOff != nil && e.cfg.CutOff()) {
+		return e.noLeader(cause)
+	}
+	select {
+	case <-epoch.Done():
+	case <-time.After(min(retryInterval, left)):
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	return nil
 }
 
 // attempt calls the current leader once. A leader change cancels the call, because

@@ -44,18 +44,19 @@ func (e *Engine) commonVersion() (version uint32, server string) {
 			lower(row.GetCommandVersion(), row.GetName())
 		}
 	}
-	if e.cfg.Members != nil {
-		// Until it has caught up, this server may be missing rows with lower versions.
-		if root.Len(fsm.TableServers) > 0 && !e.caughtUpAt(root) {
-			lower(firstVersion, "(local, catching up)")
-		}
-		if len(members) == 0 {
-			lower(firstVersion, "(local, starting)")
-		}
-		for id, reported := range members {
-			if _, ok := root.Server(id); !ok {
-				lower(reported, id)
-			}
+	if e.cfg.Members == nil {
+		return version, server
+	}
+	// Until it has caught up, this server may be missing rows with lower versions.
+	if root.Len(fsm.TableServers) > 0 && !e.caughtUpAt(root) {
+		lower(firstVersion, "(local, catching up)")
+	}
+	if len(members) == 0 {
+		lower(firstVersion, "(local, starting)")
+	}
+	for id, reported := range members {
+		if _, ok := root.Server(id); !ok {
+			lower(reported, id)
 		}
 	}
 	return version, server

@@ -234,26 +234,18 @@ func (c *boltChecker) checkTree(x span, depth int) error {
 
 // checkElements validates a branch or leaf page.
 func (c *boltChecker) checkElements(p []byte, x span, depth int) error {
-	n := binary.NativeEndian
-	flags, count := n.Uint16(p[8:]), uint64(n.Uint16(p[10:]))
-	if flags != flagBranch && flags != flagLeaf {
-		return fmt.Errorf("unknown flags %#x", flags)
-	}
-	emptyBranch := flags == flagBranch && count == 0
-	if emptyBranch || boltPageHeader+count*boltElement > uint64(len(p)) {
-		return fmt.Errorf("invalid element count %d", count)
+	page, err := parseTreePage(p)
+	if err != nil {
+		return err
 	}
 	// Keys and values must directly follow the element headers. This detects a count
 	// that is too small, which would hide entries.
-	end := boltPageHeader + count*boltElement
-	if count == 0 && slices.ContainsFunc(p[boltPageHeader:], func(b byte) bool { return b != 0 }) {
-		return errors.New("empty page contains data")
-	}
+	end := boltPageHeader + page.count*boltElement
 	var prev []byte
-	for i := range count {
-		e, err := readElement(p, boltPageHeader+i*boltElement, flags)
+	for i := range page.count {
+		e, err := page.element(i)
 		if err != nil {
-			return fmt.Errorf("element %d: %w", i, err)
+			return err
 		}
 		if e.from != end {
 			return fmt.Errorf("element %d: offset is %d, want %d", i, e.from, end)
@@ -264,29 +256,77 @@ func (c *boltChecker) checkElements(p []byte, x span, depth int) error {
 			return fmt.Errorf("element %d: unexpected key %x", i, e.key)
 		}
 		prev = e.key
-		switch {
-		case flags == flagBranch:
-			next := x.high
-			if i+1 < count {
-				// The next iteration validates this element.
-				after, err := readElement(p, boltPageHeader+(i+1)*boltElement, flags)
-				if err != nil {
-					return fmt.Errorf("element %d: %w", i+1, err)
-				}
-				next = after.key
-			}
-			if err := c.checkTree(span{e.page, e.key, next, x.keys, x.buckets}, depth+1); err != nil {
-				return err
-			}
-		case (e.flags == flagIsBucket) != x.buckets || e.flags&^flagIsBucket != 0:
-			return fmt.Errorf("element %d: unexpected flags %#x", i, e.flags)
-		case x.buckets:
-			if err := c.checkBucket(e.key, e.value, depth); err != nil {
-				return fmt.Errorf("bucket %q: %w", e.key, err)
-			}
+		if page.flags == flagBranch {
+			err = c.checkBranchElement(page, i, e, x, depth)
+		} else {
+			err = c.checkLeafElement(i, e, x, depth)
+		}
+		if err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// checkBranchElement validates the subtree of e, which is element i of page. Its keys must be at least that
+// of e, and less than that of the next element.
+func (c *boltChecker) checkBranchElement(page treePage, i uint64, e boltElem, x span, depth int) error {
+	child := span{page: e.page, low: e.key, high: x.high, keys: x.keys, buckets: x.buckets}
+	if i+1 < page.count {
+		// checkElements validates this element next.
+		next, err := page.element(i + 1)
+		if err != nil {
+			return err
+		}
+		child.high = next.key
+	}
+	return c.checkTree(child, depth+1)
+}
+
+// checkLeafElement validates the flags of e, which is element i of a leaf, and its bucket if it has one.
+func (c *boltChecker) checkLeafElement(i uint64, e boltElem, x span, depth int) error {
+	if (e.flags == flagIsBucket) != x.buckets || e.flags&^flagIsBucket != 0 {
+		return fmt.Errorf("element %d: unexpected flags %#x", i, e.flags)
+	}
+	if !x.buckets {
+		return nil
+	}
+	if err := c.checkBucket(e.key, e.value, depth); err != nil {
+		return fmt.Errorf("bucket %q: %w", e.key, err)
+	}
+	return nil
+}
+
+// A treePage is a branch or leaf page with a valid header.
+type treePage struct {
+	data  []byte
+	flags uint16
+	count uint64 // of elements
+}
+
+func parseTreePage(p []byte) (treePage, error) {
+	n := binary.NativeEndian
+	flags, count := n.Uint16(p[8:]), uint64(n.Uint16(p[10:]))
+	if flags != flagBranch && flags != flagLeaf {
+		return treePage{}, fmt.Errorf("unknown flags %#x", flags)
+	}
+	emptyBranch := flags == flagBranch && count == 0
+	if emptyBranch || boltPageHeader+count*boltElement > uint64(len(p)) {
+		return treePage{}, fmt.Errorf("invalid element count %d", count)
+	}
+	if count == 0 && slices.ContainsFunc(p[boltPageHeader:], func(b byte) bool { return b != 0 }) {
+		return treePage{}, errors.New("empty page contains data")
+	}
+	return treePage{data: p, flags: flags, count: count}, nil
+}
+
+// element reads element i, which must be less than p.count.
+func (p treePage) element(i uint64) (boltElem, error) {
+	e, err := readElement(p.data, boltPageHeader+i*boltElement, p.flags)
+	if err != nil {
+		return e, fmt.Errorf("element %d: %w", i, err)
+	}
+	return e, nil
 }
 
 // checkBucket validates a bucket. Small buckets are stored inline in v.

@@ -120,24 +120,39 @@ func (s *Snapshots) ids() ([]string, error) {
 // removeIncomplete deletes partially written and partially deleted snapshots, which
 // Raft would keep forever. filesMu must be held once s is shared.
 func (s *Snapshots) removeIncomplete() error {
+	if err := s.removeUnfinished(); err != nil {
+		return err
+	}
+	return s.removePartiallyDeleted()
+}
+
+// removeUnfinished deletes the temporary directories of the snapshots that nobody is writing.
+func (s *Snapshots) removeUnfinished() error {
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {
 		return err
 	}
 	for _, e := range entries {
-		if id, temp := strings.CutSuffix(e.Name(), snapshotTemp); temp && e.IsDir() {
-			if _, ok := snapshotOrder(id); ok && !s.writing[id] {
-				s.log.Info("removing an unfinished snapshot", "name", e.Name())
-				path := filepath.Join(s.dir, e.Name())
-				// A failed Raft sink leaves its file open, so unlinking alone frees no
-				// space.
-				_ = os.Truncate(filepath.Join(path, snapshotState), 0)
-				if err := os.RemoveAll(path); err != nil {
-					return err
-				}
-			}
+		id, temp := strings.CutSuffix(e.Name(), snapshotTemp)
+		if !temp || !e.IsDir() {
+			continue
+		}
+		if _, ok := snapshotOrder(id); !ok || s.writing[id] {
+			continue
+		}
+		s.log.Info("removing an unfinished snapshot", "name", e.Name())
+		path := filepath.Join(s.dir, e.Name())
+		// A failed Raft sink leaves its file open, so unlinking alone frees no space.
+		_ = os.Truncate(filepath.Join(path, snapshotState), 0)
+		if err := os.RemoveAll(path); err != nil {
+			return err
 		}
 	}
+	return nil
+}
+
+// removePartiallyDeleted deletes the snapshots that lack a file, except for the newest.
+func (s *Snapshots) removePartiallyDeleted() error {
 	ids, err := s.ids()
 	if err != nil || len(ids) == 0 {
 		return err

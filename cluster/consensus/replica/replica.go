@@ -137,18 +137,8 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	if err != nil {
 		return nil, fmt.Errorf("read Raft state in %s: %w", dir, err)
 	}
-	switch {
-	case hasState && self.generated:
-		return nil, fmt.Errorf("%w: %s contains Raft state, but the %s file is missing",
-			ErrForeignData, dir, idFile)
-	case !hasState && !self.pristine:
-		return nil, fmt.Errorf("%w: %s names server %s but its Raft state is empty", ErrForeignData, cfg.DataDir, id)
-	case self.generated:
-		// Save the ID only once the log exists: an ID without a log indicates a wiped
-		// disk.
-		if err := saveID(cfg.DataDir, self); err != nil {
-			return nil, err
-		}
+	if err := bindID(cfg.DataDir, dir, self, hasState); err != nil {
+		return nil, err
 	}
 	r := &Replica{
 		cfg: cfg, id: id, log: store, snapshots: snaps, hasState: hasState, fresh: self.generated, recoveryEpoch: epoch,
@@ -205,6 +195,20 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	r.wg.Go(r.keepTime)
 	r.wg.Go(r.watchContact)
 	return r, nil
+}
+
+// bindID checks that the ID in dataDir and the Raft state in raftDir belong together, and saves a new ID.
+func bindID(dataDir, raftDir string, self identity, hasState bool) error {
+	switch {
+	case hasState && self.generated:
+		return fmt.Errorf("%w: %s contains Raft state, but the %s file is missing", ErrForeignData, raftDir, idFile)
+	case !hasState && !self.pristine:
+		return fmt.Errorf("%w: %s names server %s but its Raft state is empty", ErrForeignData, dataDir, self.id)
+	case self.generated:
+		// Save the ID only once the log exists: an ID without a log indicates a wiped disk.
+		return saveID(dataDir, self)
+	}
+	return nil
 }
 
 // Close stops Raft and releases the data directory. Commands in flight end

@@ -96,7 +96,7 @@ func (t *resendingTransport) InstallSnapshot(
 ) error {
 	err := t.transport.InstallSnapshot(id, target, args, resp, data)
 	if err == nil && resp.Success {
-		t.installed.Store(id, installation{args.Term, args.LastLogIndex})
+		t.installed.Store(id, installation{term: args.Term, index: args.LastLogIndex})
 	}
 	return err
 }
@@ -106,7 +106,7 @@ func (t *resendingTransport) InstallSnapshot(
 // compare with its log instead, refuse, and be sent the same snapshot without end. It still
 // replaces the entries that conflict with the entries in args.
 func (t *resendingTransport) waiveCheck(id raft.ServerID, args *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
-	if last, _ := t.installed.Load(id); last != (installation{args.Term, args.PrevLogEntry}) {
+	if last, _ := t.installed.Load(id); last != (installation{term: args.Term, index: args.PrevLogEntry}) {
 		return args
 	}
 	waived := *args
@@ -130,9 +130,7 @@ func (t *resendingTransport) AppendEntries(
 		return nil
 	}
 	sent := t.waiveCheck(id, args)
-	for t.stalled() && t.isReplicating(id, args.Term) {
-		time.Sleep(resendInterval)
-	}
+	t.waitForDisk(id, args.Term)
 	for attempt := 0; ; attempt++ {
 		acknowledged := t.rollbacks.acknowledged(id, args.Term)
 		err := t.transport.AppendEntries(id, target, sent, resp)
@@ -149,6 +147,13 @@ func (t *resendingTransport) AppendEntries(
 		if !t.isReplicating(id, args.Term) {
 			return err
 		}
+	}
+}
+
+// waitForDisk blocks while the leader's disk is stalled, unless this server stops replicating to id in term.
+func (t *resendingTransport) waitForDisk(id raft.ServerID, term uint64) {
+	for t.stalled() && t.isReplicating(id, term) {
+		time.Sleep(resendInterval)
 	}
 }
 

@@ -78,7 +78,8 @@ func (d declarer) declare(c *corev1.Container) *carrierv1.DeclaredContainer {
 			v.Key, v.Optional = ref.Key, ptr.Deref(ref.Optional, false)
 		case from.SecretKeyRef != nil:
 			ref := from.SecretKeyRef
-			v.Source, v.Key, v.Optional = &carrierv1.DeclaredVariable_Secret{Secret: ref.Name}, ref.Key, ptr.Deref(ref.Optional, false)
+			v.Source = &carrierv1.DeclaredVariable_Secret{Secret: ref.Name}
+			v.Key, v.Optional = ref.Key, ptr.Deref(ref.Optional, false)
 		case from.FieldRef != nil:
 			d.setField(v, from.FieldRef.FieldPath)
 		case from.ResourceFieldRef != nil:
@@ -123,19 +124,24 @@ func (d declarer) listFiles(m corev1.VolumeMount) (files []*carrierv1.DeclaredVa
 			addKeys(from, p.Secret.Items, p.Secret.Optional)
 		case p.DownwardAPI != nil:
 			for _, item := range p.DownwardAPI.Items {
-				file := &carrierv1.DeclaredVariable{Name: item.Path}
-				if item.FieldRef != nil {
-					d.setField(file, item.FieldRef.FieldPath)
-				} else if item.ResourceFieldRef != nil {
-					setResource(file, item.ResourceFieldRef, d.findResources(item.ResourceFieldRef.ContainerName))
-				}
-				files = append(files, file)
+				files = append(files, d.describeDownwardFile(item))
 			}
 		default:
 			files = append(files, &carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_Field{Field: "a token or a certificate"}})
 		}
 	}
 	return files
+}
+
+// describeDownwardFile describes a file of the downward API.
+func (d declarer) describeDownwardFile(item corev1.DownwardAPIVolumeFile) *carrierv1.DeclaredVariable {
+	file := &carrierv1.DeclaredVariable{Name: item.Path}
+	if item.FieldRef != nil {
+		d.setField(file, item.FieldRef.FieldPath)
+	} else if item.ResourceFieldRef != nil {
+		setResource(file, item.ResourceFieldRef, d.findResources(item.ResourceFieldRef.ContainerName))
+	}
+	return file
 }
 
 // listProjections returns the sources of a volume, or the reason that it cannot exist without a pod.

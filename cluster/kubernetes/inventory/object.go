@@ -201,11 +201,7 @@ func (o *object) setRoutes(in *networkingv1.Ingress) {
 	for _, lb := range in.Status.LoadBalancer.Ingress {
 		addresses = append(addresses, cmp.Or(lb.Hostname, lb.IP))
 	}
-	tlsHosts, allTLS := sets.New[string](), false
-	for _, t := range in.Spec.TLS {
-		tlsHosts.Insert(t.Hosts...)
-		allTLS = allTLS || len(t.Hosts) == 0
-	}
+	hasTLS := matchTLSHosts(in)
 	type routeKey struct {
 		backend networkingv1.IngressServiceBackend
 		host    string
@@ -217,10 +213,9 @@ func (o *object) setRoutes(in *networkingv1.Ingress) {
 		}
 		r := routes[routeKey{*backend, host}]
 		if r == nil {
-			_, domain, _ := strings.Cut(host, ".")
 			r = &commandv1.Route{
 				Type: kindIngress, Name: in.Name, PortName: backend.Port.Name, Port: backend.Port.Number,
-				Tls: allTLS || tlsHosts.HasAny(host, "*."+domain), Addresses: addresses,
+				Tls: hasTLS(host), Addresses: addresses,
 			}
 			if host != "" {
 				r.Hosts = []string{host}
@@ -239,6 +234,20 @@ func (o *object) setRoutes(in *networkingv1.Ingress) {
 	}
 	if in.Spec.DefaultBackend != nil {
 		add(in.Spec.DefaultBackend.Service, "", "")
+	}
+}
+
+// matchTLSHosts returns a function that reports whether an Ingress serves a host with TLS. An entry without
+// hosts matches all of them.
+func matchTLSHosts(in *networkingv1.Ingress) func(host string) bool {
+	hosts, all := sets.New[string](), false
+	for _, t := range in.Spec.TLS {
+		hosts.Insert(t.Hosts...)
+		all = all || len(t.Hosts) == 0
+	}
+	return func(host string) bool {
+		_, domain, _ := strings.Cut(host, ".")
+		return all || hosts.HasAny(host, "*."+domain)
 	}
 }
 

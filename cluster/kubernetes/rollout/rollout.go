@@ -32,40 +32,17 @@ type pod struct {
 
 // Run makes room for the new node pods in trivet's namespace until ctx is done.
 func Run(ctx context.Context, client *kube.Client, feeds *feed.Client, namespace string, isLeader func() bool, log *slog.Logger) {
-	var (
-		mu   sync.Mutex
-		pods = map[string]*pod{}
-	)
+	pods := &podCache{byName: map[string]*pod{}}
 	wg, ctx := panics.WithContext(ctx)
 	defer wg.Stop()
-	watch := feed.Feed[pod]{
-		Resource: kube.Pods, Namespace: namespace, Trim: trim,
-		Update: func(name types.NamespacedName, p *pod) {
-			mu.Lock()
-			defer mu.Unlock()
-			delete(pods, name.Name)
-			if p != nil {
-				pods[p.name] = p
-			}
-		},
-		Replace: func(all []*pod) {
-			mu.Lock()
-			defer mu.Unlock()
-			clear(pods)
-			for _, p := range all {
-				pods[p.name] = p
-			}
-		},
-	}
+	watch := feed.Feed[pod]{Resource: kube.Pods, Namespace: namespace, Trim: trim, Update: pods.update, Replace: pods.replace}
 	wg.Go(func() { watch.Run(ctx, feeds) })
 	vacated := vacatedNodes{}
 	for retry.Sleep(ctx, checkInterval) == nil {
 		if !isLeader() {
 			continue
 		}
-		mu.Lock()
-		all := slices.Collect(maps.Values(pods))
-		mu.Unlock()
+		all := pods.list()
 		for _, old := range findBlocking(all) {
 			if !vacated.mayAdd(old, all) {
 				continue
@@ -80,6 +57,37 @@ func Run(ctx context.Context, client *kube.Client, feeds *feed.Client, namespace
 			}
 		}
 	}
+}
+
+// A podCache holds the pods that a feed has reported. It is safe for concurrent use.
+type podCache struct {
+	mu     sync.Mutex
+	byName map[string]*pod // guarded by mu
+}
+
+// update stores a pod, or forgets it if p is nil.
+func (c *podCache) update(name types.NamespacedName, p *pod) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.byName, name.Name)
+	if p != nil {
+		c.byName[p.name] = p
+	}
+}
+
+func (c *podCache) replace(all []*pod) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	clear(c.byName)
+	for _, p := range all {
+		c.byName[p.name] = p
+	}
+}
+
+func (c *podCache) list() []*pod {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Collect(maps.Values(c.byName))
 }
 
 // vacatedNodes holds, by node, the last pod that this server has deleted there.

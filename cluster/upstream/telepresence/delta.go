@@ -215,25 +215,7 @@ func followItems[V proto.Message](
 		if !more {
 			return err
 		}
-		var d delta[V]
-		at := stateOf(b.Root)
-		keys := make(map[string]struct{})
-		switch changed, all := it.changes.Take(); {
-		case b.Resync || all:
-			d = known.replace(it.collect(b.Root))
-		default:
-			for _, e := range b.Events {
-				it.touched(b.Root, e, func(key string) {
-					keys[key] = struct{}{}
-					// Use the last relevant revision, so that watches that woke at different
-					// states share a cached snapshot.
-					at.Revision = e.Revision
-				})
-			}
-			if len(keys) > 0 || len(changed) > 0 {
-				d = known.update(b.Root, it.addStale(keys, changed), it.item)
-			}
-		}
+		d, at := it.applyBatch(known, b)
 		if d.empty() && !w.rang {
 			continue
 		}
@@ -241,6 +223,29 @@ func followItems[V proto.Message](
 			return err
 		}
 	}
+}
+
+// applyBatch brings known up to date with b and with the changes in the catalog. It returns the difference,
+// and a state that has exactly the resulting items.
+func (it watchSource[V]) applyBatch(known sentItems[V], b fsm.Batch) (delta[V], encoded.State) {
+	at := stateOf(b.Root)
+	changed, all := it.changes.Take()
+	if b.Resync || all {
+		return known.replace(it.collect(b.Root)), at
+	}
+	keys := make(map[string]struct{})
+	for _, e := range b.Events {
+		it.touched(b.Root, e, func(key string) {
+			keys[key] = struct{}{}
+			// Use the last relevant revision, so that watches that woke at different
+			// states share a cached snapshot.
+			at.Revision = e.Revision
+		})
+	}
+	if len(keys) == 0 && len(changed) == 0 {
+		return delta[V]{}, at
+	}
+	return known.update(b.Root, it.addStale(keys, changed), it.item), at
 }
 
 // addStale adds the items that changes of the catalog affect to keys, and returns it.

@@ -155,12 +155,8 @@ func logLevelKeys(root *fsm.Root, id pki.ID) (keys []string) {
 // sent: agents time it themselves so that it works without a manager.
 func (s *Service) WatchLogLevel(_ *emptypb.Empty, stream grpc.ServerStreamingServer[manager.LogLevelRequest]) error {
 	caller := roles.Caller(stream.Context())
-	changesLevel := func(e fsm.Event) bool {
-		if e.Table == fsm.TableSessions {
-			return eitherRow(e, func(row *commandv1.SessionRow) bool { return row.GetUpstream() && row.GetIdentity() == caller.String() })
-		}
-		return e.Table == fsm.TableConfig && settings.IsLogLevel(e.Key)
-	}
+	identity := caller.String()
+	changesLevel := func(e fsm.Event) bool { return mayChangeLogLevel(e, identity) }
 	w, root, end, err := s.startWatch(stream, "", 0)
 	defer end()
 	if err != nil {
@@ -174,11 +170,7 @@ func (s *Service) WatchLogLevel(_ *emptypb.Empty, stream grpc.ServerStreamingSer
 		level := settings.LogLevelOf(root, now, logLevelKeys(root, caller)...)
 		// An empty level is sent only to cancel a level that has not expired on the agent.
 		if level != sent && (level.Level != "" || sent.ActiveAt(now)) {
-			msg := &manager.LogLevelRequest{LogLevel: level.Level}
-			if !level.Until.IsZero() {
-				msg.Duration = durationpb.New(level.Remaining(now))
-			}
-			if err := stream.Send(msg); err != nil {
+			if err := stream.Send(toLogLevelRequest(level, now)); err != nil {
 				return err
 			}
 		}
@@ -191,6 +183,22 @@ func (s *Service) WatchLogLevel(_ *emptypb.Empty, stream grpc.ServerStreamingSer
 			return err
 		}
 	}
+}
+
+// mayChangeLogLevel reports whether e changes a log level, or an upstream session of identity.
+func mayChangeLogLevel(e fsm.Event, identity string) bool {
+	if e.Table == fsm.TableSessions {
+		return eitherRow(e, func(row *commandv1.SessionRow) bool { return row.GetUpstream() && row.GetIdentity() == identity })
+	}
+	return e.Table == fsm.TableConfig && settings.IsLogLevel(e.Key)
+}
+
+func toLogLevelRequest(level settings.LogLevel, now time.Time) *manager.LogLevelRequest {
+	msg := &manager.LogLevelRequest{LogLevel: level.Level}
+	if !level.Until.IsZero() {
+		msg.Duration = durationpb.New(level.Remaining(now))
+	}
+	return msg
 }
 
 // nextEvent waits until the state has a matching change or at fires.

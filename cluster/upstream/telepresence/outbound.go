@@ -49,21 +49,25 @@ func (s *Service) clientTunnel(
 	if err != nil {
 		return upstream.Refuse(stream, err)
 	}
-	s.cfg.Access.Hold(ctx, func(ctx context.Context) error {
-		if !s.pods.IsOpen(s.Network(), route, to) {
-			return notAllowed(to)
-		}
-		for _, w := range route.Workloads() {
-			if err := s.checkConnect(ctx, sub, w); grants.IsDenied(err) {
-				return err
-			}
-		}
-		return nil
-	})
+	s.cfg.Access.Hold(ctx, func(ctx context.Context) error { return s.recheckRoute(ctx, sub, route, to) })
 	if route.Agent != "" {
 		return s.cfg.Exchange.Await(ctx, stream, info, route.Agent)
 	}
 	return s.cfg.Outbound.Serve(ctx, stream, upstream.Server, info, dialOutbound)
+}
+
+// recheckRoute returns an error if sub may no longer keep a connection that took route. Only a definite denial
+// of the verb counts.
+func (s *Service) recheckRoute(ctx context.Context, sub grants.Subject, route egress.Route, to netip.AddrPort) error {
+	if !s.pods.IsOpen(s.Network(), route, to) {
+		return notAllowed(to)
+	}
+	for _, w := range route.Workloads() {
+		if err := s.checkConnect(ctx, sub, w); grants.IsDenied(err) {
+			return err
+		}
+	}
+	return nil
 }
 
 // socketBufferBytes is the kernel's buffer for each direction of an outbound connection, which

@@ -71,12 +71,7 @@ func podItems(client string, in namespaces) watchSource[*manager.AgentPodInfo] {
 		if ip, err := netip.ParseAddr(a.GetPodIp()); err == nil {
 			p.PodIp = ip.Unmap().AsSlice()
 		}
-		for i := range root.InterceptsOf(client) {
-			if i.GetSpec().GetNamespace() == a.GetNamespace() && i.GetSpec().GetWorkload() == a.GetName() && i.GetDisposition() != commandv1.Disposition_DISPOSITION_REMOVED {
-				p.Intercepted = true
-				break
-			}
-		}
+		p.Intercepted = interceptsWorkload(root, client, a.GetNamespace(), a.GetName())
 		return p
 	}
 	items := agentItems(in, podInfo)
@@ -96,4 +91,15 @@ func podItems(client string, in namespaces) watchSource[*manager.AgentPodInfo] {
 		})
 	}
 	return items
+}
+
+// interceptsWorkload reports whether a client session has an intercept on a workload that is not removed.
+func interceptsWorkload(root *fsm.Root, client, namespace, workload string) bool {
+	for i := range root.InterceptsOf(client) {
+		isOnWorkload := i.GetSpec().GetNamespace() == namespace && i.GetSpec().GetWorkload() == workload
+		if isOnWorkload && i.GetDisposition() != commandv1.Disposition_DISPOSITION_REMOVED {
+			return true
+		}
+	}
+	return false
 }

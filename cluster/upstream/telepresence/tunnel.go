@@ -13,6 +13,7 @@ import (
 	"trivet/actors"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/consensus/engine"
+	"trivet/cluster/presence"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
@@ -45,23 +46,22 @@ func (s *Service) WatchDial(info *manager.SessionInfo, stream grpc.ServerStreami
 	if err := stream.SendHeader(nil); err != nil {
 		return err
 	}
-	flush := func() error {
-		for _, req := range d.Take() {
-			if err := stream.Send(req); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
+	return s.forwardDials(ctx, stream, d, row.GetId())
+}
+
+// forwardDials sends the requests that d receives until the session or the stream ends, or the server stops.
+func (s *Service) forwardDials(
+	ctx context.Context, stream grpc.ServerStreamingServer[manager.DialRequest], d *presence.Dialer, session string,
+) error {
 	cur := s.cfg.Core.WatchFrom(s.cfg.Core.Root())
 	for {
 		select {
 		case <-d.Ready():
-			if err := flush(); err != nil {
+			if err := flushDials(stream, d); err != nil {
 				return err
 			}
-		case <-cur.WaitFor(fsm.ChangesSession(row.GetId())):
-			if _, ok := cur.Next().Root.Session(row.GetId()); !ok {
+		case <-cur.WaitFor(fsm.ChangesSession(session)):
+			if _, ok := cur.Next().Root.Session(session); !ok {
 				return nil
 			}
 		case <-ctx.Done():
@@ -69,12 +69,22 @@ func (s *Service) WatchDial(info *manager.SessionInfo, stream grpc.ServerStreami
 		case <-s.cfg.Stopping:
 			// Stop accepting requests, then flush the requests already queued.
 			d.Close(false)
-			if err := flush(); err != nil {
+			if err := flushDials(stream, d); err != nil {
 				return err
 			}
 			return errStopping
 		}
 	}
+}
+
+// flushDials sends the requests that are queued in d.
+func flushDials(stream grpc.ServerStreamingServer[manager.DialRequest], d *presence.Dialer) error {
+	for _, req := range d.Take() {
+		if err := stream.Send(req); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Tunnel serves one end of a tunneled connection between a client and an agent or a

@@ -46,19 +46,7 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 	var since *timestamppb.Timestamp
 	sent := make(map[string]*manager.WorkloadInfo)
 	send := func(d delta[*manager.WorkloadInfo], _ sentItems[*manager.WorkloadInfo], _ encoded.State) error {
-		out := &manager.WorkloadEventsDelta{Since: since}
-		for _, key := range d.removals {
-			out.Events = append(out.Events, &manager.WorkloadEvent{Type: manager.WorkloadEvent_DELETED, Workload: sent[key]})
-			delete(sent, key)
-		}
-		for _, key := range slices.Sorted(maps.Keys(d.upserts)) {
-			e := &manager.WorkloadEvent{Type: manager.WorkloadEvent_MODIFIED, Workload: d.upserts[key]}
-			if _, known := sent[key]; !known {
-				e.Type = manager.WorkloadEvent_ADDED_UNSPECIFIED
-			}
-			sent[key] = e.Workload
-			out.Events = append(out.Events, e)
-		}
+		out := &manager.WorkloadEventsDelta{Since: since, Events: toWorkloadEvents(d, sent)}
 		if since == nil && req.GetSince() != nil {
 			if events, ok := s.history.eventsSince(req.GetSince().AsTime(), sent, in); ok {
 				out.Since, out.Events = req.GetSince(), events
@@ -68,6 +56,23 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 		return sendEvents(stream, out)
 	}
 	return streamItems(s, stream, row.GetId(), workloadCoalesceDelay, items, send)
+}
+
+// toWorkloadEvents returns the events for d. sent holds the workloads that the client knows, and is updated.
+func toWorkloadEvents(d delta[*manager.WorkloadInfo], sent map[string]*manager.WorkloadInfo) (events []*manager.WorkloadEvent) {
+	for _, key := range d.removals {
+		events = append(events, &manager.WorkloadEvent{Type: manager.WorkloadEvent_DELETED, Workload: sent[key]})
+		delete(sent, key)
+	}
+	for _, key := range slices.Sorted(maps.Keys(d.upserts)) {
+		e := &manager.WorkloadEvent{Type: manager.WorkloadEvent_MODIFIED, Workload: d.upserts[key]}
+		if _, known := sent[key]; !known {
+			e.Type = manager.WorkloadEvent_ADDED_UNSPECIFIED
+		}
+		sent[key] = e.Workload
+		events = append(events, e)
+	}
+	return events
 }
 
 // maxDeltaBytes keeps a message below the 4 MiB that a gRPC client accepts by default.
@@ -96,24 +101,7 @@ func (s *Service) workloadItems(in namespaces) watchSource[*manager.WorkloadInfo
 	listing := catalog.NewListing(s.cfg.Catalog, in.has)
 	return watchSource[*manager.WorkloadInfo]{
 		listing: listing,
-		touched: func(_ *fsm.Root, e fsm.Event, key func(string)) {
-			add := func(ns, name string) bool {
-				if in.has(ns) {
-					key(workloadKey(ns, name))
-				}
-				return false // visit both rows
-			}
-			switch e.Table {
-			case fsm.TableIntercepts:
-				eitherRow(e, func(i *commandv1.InterceptRow) bool {
-					return add(i.GetSpec().GetNamespace(), i.GetSpec().GetWorkload())
-				})
-			case fsm.TableSessions:
-				eitherRow(e, func(a *commandv1.SessionRow) bool {
-					return a.GetKind() == commandv1.SessionKind_SESSION_KIND_AGENT && add(a.GetAgent().GetNamespace(), a.GetAgent().GetName())
-				})
-			}
-		},
+		touched: func(_ *fsm.Root, e fsm.Event, key func(string)) { yieldTouchedWorkloads(e, in, key) },
 		item: func(root *fsm.Root, key string) (*manager.WorkloadInfo, bool) {
 			ns, name, _ := strings.Cut(key, "\x00")
 			row, ok := s.findListed(root, listing, ns, name)
@@ -128,19 +116,44 @@ func (s *Service) workloadItems(in namespaces) watchSource[*manager.WorkloadInfo
 					yield(workloadKey(row.GetNamespace(), row.GetName()), workloadInfo(root, row))
 				}
 			}
-			if s.authority != nil {
-				return
-			}
-			for agent := range root.Sessions {
-				if isAgentIn(agent, in) {
-					a := agent.GetAgent()
-					if _, reported := root.Workload(a.GetNamespace(), a.GetName()); !reported {
-						row, _ := s.findListed(root, listing, a.GetNamespace(), a.GetName())
-						yield(workloadKey(a.GetNamespace(), a.GetName()), workloadInfo(root, row))
-					}
-				}
+			if s.authority == nil {
+				s.yieldUnreported(root, listing, in, yield)
 			}
 		},
+	}
+}
+
+// yieldTouchedWorkloads calls key for the workloads whose intercepts or agents e changes.
+func yieldTouchedWorkloads(e fsm.Event, in namespaces, key func(string)) {
+	add := func(ns, name string) bool {
+		if in.has(ns) {
+			key(workloadKey(ns, name))
+		}
+		return false // visit both rows
+	}
+	switch e.Table {
+	case fsm.TableIntercepts:
+		eitherRow(e, func(i *commandv1.InterceptRow) bool {
+			return add(i.GetSpec().GetNamespace(), i.GetSpec().GetWorkload())
+		})
+	case fsm.TableSessions:
+		eitherRow(e, func(a *commandv1.SessionRow) bool {
+			return a.GetKind() == commandv1.SessionKind_SESSION_KIND_AGENT && add(a.GetAgent().GetNamespace(), a.GetAgent().GetName())
+		})
+	}
+}
+
+// yieldUnreported yields the workloads that have an agent but no row.
+func (s *Service) yieldUnreported(root *fsm.Root, listing *catalog.Listing, in namespaces, yield func(string, *manager.WorkloadInfo)) {
+	for agent := range root.Sessions {
+		if !isAgentIn(agent, in) {
+			continue
+		}
+		a := agent.GetAgent()
+		if _, reported := root.Workload(a.GetNamespace(), a.GetName()); !reported {
+			row, _ := s.findListed(root, listing, a.GetNamespace(), a.GetName())
+			yield(workloadKey(a.GetNamespace(), a.GetName()), workloadInfo(root, row))
+		}
 	}
 }
 

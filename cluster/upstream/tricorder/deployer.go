@@ -191,22 +191,7 @@ func (a *agent) sendLoop(ctx context.Context, recvErr <-chan error) error {
 	cur := a.cfg.Core.WatchFrom(root)
 	var resend <-chan time.Time
 	for {
-		if a.isReplaced(root) {
-			return errReplaced
-		}
-		if err := a.proposeAssignments(ctx, root); err != nil {
-			return err
-		}
-		if err := a.sendInventory(root); err != nil {
-			return err
-		}
-		if err := a.sendAssignments(ctx, root); err != nil {
-			return err
-		}
-		if err := a.sendPreflights(ctx, root); err != nil {
-			return err
-		}
-		if err := a.requestCounts(ctx, root); err != nil {
+		if err := a.reconcile(ctx, root); err != nil {
 			return err
 		}
 		for changed := false; !changed; {
@@ -231,6 +216,26 @@ func (a *agent) sendLoop(ctx context.Context, recvErr <-chan error) error {
 			changed = changed || batch.Resync || slices.ContainsFunc(batch.Events, affectsModules)
 		}
 	}
+}
+
+// reconcile brings the agent up to date with root.
+func (a *agent) reconcile(ctx context.Context, root *fsm.Root) error {
+	if a.isReplaced(root) {
+		return errReplaced
+	}
+	if err := a.proposeAssignments(ctx, root); err != nil {
+		return err
+	}
+	if err := a.sendInventory(root); err != nil {
+		return err
+	}
+	if err := a.sendAssignments(ctx, root); err != nil {
+		return err
+	}
+	if err := a.sendPreflights(ctx, root); err != nil {
+		return err
+	}
+	return a.requestCounts(ctx, root)
 }
 
 func affectsModules(e fsm.Event) bool {

@@ -59,24 +59,9 @@ func (s *ProcessService) List(req *processv1.ListRequest, out grpc.ServerStreami
 		return err
 	}
 	wg := panics.Group{Cancel: cancel}
-	var mu sync.Mutex
-	// An upstream agent can have a stream to several servers. The first to respond is its source.
-	sources := make(map[string]int) // guarded by mu, as is sending; by node
-	sendFrom := func(server int) func(*processv1.ListResponse) error {
-		return func(r *processv1.ListResponse) error {
-			mu.Lock()
-			defer mu.Unlock()
-			if source, ok := sources[r.GetNode()]; ok && source != server {
-				return nil
-			}
-			if r.GetNode() != "" {
-				sources[r.GetNode()] = server
-			}
-			return out.Send(r)
-		}
-	}
+	merger := &listMerger{out: out, sources: make(map[string]int)}
 	for i, peer := range others {
-		send := sendFrom(i)
+		send := merger.sendFrom(i)
 		wg.Go(func() {
 			if err := listRemote(ctx, peer, req.GetNode(), send); err != nil {
 				// If this fails, the RPC itself has ended.
@@ -84,13 +69,36 @@ func (s *ProcessService) List(req *processv1.ListRequest, out grpc.ServerStreami
 			}
 		})
 	}
-	err = s.listLocal(ctx, req.GetNode(), sendFrom(len(others)))
+	err = s.listLocal(ctx, req.GetNode(), merger.sendFrom(len(others)))
 	wg.Wait()
-	if err == nil && len(sources) == 0 && req.GetNode() != "" {
+	if err == nil && len(merger.sources) == 0 && req.GetNode() != "" {
 		err = errs.Errorf(codes.Unavailable, "node %q is not reporting processes to any server", req.GetNode()).
 			WithHint("check that the node is connected with `trivet admin node list`")
 	}
 	return err
+}
+
+// A listMerger merges the responses of several servers into one stream. An upstream agent can have a stream
+// to several servers. The first to respond is its source.
+type listMerger struct {
+	mu      sync.Mutex
+	out     grpc.ServerStreamingServer[processv1.ListResponse] // guarded by mu
+	sources map[string]int                                     // guarded by mu; the server of each node
+}
+
+// sendFrom returns a function that sends the responses of one server, except for the nodes that have another source.
+func (m *listMerger) sendFrom(server int) func(*processv1.ListResponse) error {
+	return func(r *processv1.ListResponse) error {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if source, ok := m.sources[r.GetNode()]; ok && source != server {
+			return nil
+		}
+		if r.GetNode() != "" {
+			m.sources[r.GetNode()] = server
+		}
+		return m.out.Send(r)
+	}
 }
 
 // listRemote forwards the responses of another server.
