@@ -143,7 +143,7 @@ func (s *Scheduler) writeFile(ctx context.Context, now time.Time) (File, error) 
 		return File{}, err
 	}
 	defer discard(temp)
-	meta, err := s.save(ctx, reserveWriter{temp, s.reserve, scheduleReservePercent})
+	meta, err := s.save(ctx, reserveWriter{file: temp, bytes: s.reserve, percent: scheduleReservePercent})
 	if err != nil {
 		return File{}, err
 	}

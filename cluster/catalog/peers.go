@@ -89,7 +89,7 @@ type podID struct {
 }
 
 func idOf(addr netip.Addr, pod *commandv1.Pod) podID {
-	return podID{addr, pod.GetNode(), pod.GetName()}
+	return podID{addr: addr, node: pod.GetNode(), name: pod.GetName()}
 }
 
 // listAddressed returns the pods of a workload that have an address of their own.
@@ -97,7 +97,7 @@ func listAddressed(row *commandv1.WorkloadRow) map[podID]Placement {
 	pods := make(map[podID]Placement)
 	for _, pod := range row.GetPods() {
 		if addr, err := netip.ParseAddr(pod.GetIp()); err == nil && !pod.GetHostNetwork() && !addr.IsLoopback() {
-			pods[idOf(addr.Unmap(), pod)] = Placement{Key{row.GetNamespace(), row.GetName()}, pod}
+			pods[idOf(addr.Unmap(), pod)] = Placement{Key: Key{Namespace: row.GetNamespace(), Name: row.GetName()}, Pod: pod}
 		}
 	}
 	return pods

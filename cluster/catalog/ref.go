@@ -67,7 +67,7 @@ func ParseRef(text string) (Ref, error) {
 			WithHint("use NAME or KIND/NAME, such as deploy/web or svc/web")
 	}
 	known, _ := LookupKind(kind)
-	return Ref{cmp.Or(known, kind), name}, nil
+	return Ref{Kind: cmp.Or(known, kind), Name: name}, nil
 }
 
 // Matches reports whether r allows a workload of the given kind.

@@ -64,7 +64,7 @@ func (r *Reported) Run(ctx context.Context) {
 
 func (r *Reported) publishRow(m proto.Message) {
 	if row, _ := m.(*commandv1.WorkloadRow); row != nil {
-		r.Publish(Key{row.GetNamespace(), row.GetName()})
+		r.Publish(Key{Namespace: row.GetNamespace(), Name: row.GetName()})
 		r.Invalidate(Topic{Network: true})
 		r.Invalidate(Topic{Hosts: true})
 		for _, pod := range row.GetPods() {
@@ -112,7 +112,7 @@ func (r *Reported) List(namespace string) []Key {
 func (r *Reported) Select(includes func(namespace string) bool) (keys []Key) {
 	for row := range r.state.Root().Workloads {
 		if includes(row.GetNamespace()) {
-			keys = append(keys, Key{row.GetNamespace(), row.GetName()})
+			keys = append(keys, Key{Namespace: row.GetNamespace(), Name: row.GetName()})
 		}
 	}
 	return keys
@@ -127,7 +127,7 @@ func (r *Reported) Get(namespace, name string) (*commandv1.WorkloadRow, bool) {
 func (r *Reported) PodsOn(node string) (out []Placement) {
 	for row := range r.state.Root().WorkloadsOn(node) {
 		for _, pod := range fsm.PodsOn(row, node) {
-			out = append(out, Placement{Key{row.GetNamespace(), row.GetName()}, pod})
+			out = append(out, Placement{Key: Key{Namespace: row.GetNamespace(), Name: row.GetName()}, Pod: pod})
 		}
 	}
 	return out

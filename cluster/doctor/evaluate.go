@@ -97,8 +97,10 @@ type subject struct {
 	kind, target string
 }
 
-func (l *findings) about(kind, target string) subject { return subject{l, kind, target} }
-func (l *findings) aboutCluster() subject             { return l.about("cluster", "cluster") }
+func (l *findings) about(kind, target string) subject {
+	return subject{out: l, kind: kind, target: target}
+}
+func (l *findings) aboutCluster() subject { return l.about("cluster", "cluster") }
 
 func (s subject) add(check, level, hint, format string, args ...any) {
 	*s.out = append(*s.out, &operatorv1.Finding{
@@ -109,7 +111,9 @@ func (s subject) add(check, level, hint, format string, args ...any) {
 // A Class groups the findings of one check that have the same level.
 type Class struct{ Kind, Check, Level string }
 
-func classify(f *operatorv1.Finding) Class { return Class{f.GetKind(), f.GetCheck(), f.GetLevel()} }
+func classify(f *operatorv1.Finding) Class {
+	return Class{Kind: f.GetKind(), Check: f.GetCheck(), Level: f.GetLevel()}
+}
 
 func (l findings) count() map[Class]int {
 	counts := make(map[Class]int)

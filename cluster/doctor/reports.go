@@ -75,7 +75,7 @@ func (s *Service) RecordNode(node, address string, req *nodev1.ReportHealthReque
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.reports[processKey{node, req.GetProcess()}] = stored
+	s.reports[processKey{node: node, process: req.GetProcess()}] = stored
 	return nil
 }
 

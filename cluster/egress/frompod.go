@@ -23,7 +23,7 @@ func (p *Pods) Requirements(n Network, from Workload, to netip.AddrPort) (anyOf 
 	onHost := slices.ContainsFunc(pods, isHost)
 	for _, pod := range pods {
 		if !pod.upstream && !onHost {
-			anyOf = append(anyOf, Workload{pod.namespace, pod.workload})
+			anyOf = append(anyOf, Workload{Namespace: pod.namespace, Name: pod.workload})
 		}
 	}
 	// Only its exact address opens a node or a metadata service.

@@ -160,7 +160,7 @@ func OnHostNetwork(root *fsm.Root, agent *commandv1.SessionRow) bool {
 func isHost(p pod) bool { return p.host }
 
 func workloadOf(agent *commandv1.SessionRow) Workload {
-	return Workload{agent.GetAgent().GetNamespace(), agent.GetAgent().GetName()}
+	return Workload{Namespace: agent.GetAgent().GetNamespace(), Name: agent.GetAgent().GetName()}
 }
 
 // AgentsAt returns the sessions of the agents whose pods own an address.

@@ -248,7 +248,8 @@ func describeWorkload(w *commandv1.WorkloadRow) *operatorv1.Workload {
 	}
 	seen := make(map[portKey]bool)
 	for _, p := range fsm.ListPorts(w) {
-		if k := (portKey{p.Container, p.Port.GetName(), p.Port.GetProtocol(), p.Port.GetPort()}); !seen[k] {
+		k := portKey{container: p.Container, name: p.Port.GetName(), protocol: p.Port.GetProtocol(), number: p.Port.GetPort()}
+		if !seen[k] {
 			seen[k] = true
 			x.Ports = append(x.Ports, &operatorv1.Port{Name: k.name, Port: k.number, Protocol: k.protocol, Container: k.container})
 		}

@@ -321,7 +321,7 @@ func listPeers(root *fsm.Root, rows []*commandv1.InterceptRow) (peers []peer, co
 	}
 	for _, name := range slices.Sorted(maps.Keys(nodes))[:min(len(nodes), maxNodes)] {
 		row, _ := root.Node(name)
-		peers = append(peers, peer{name, row.GetIdentity(), row.GetCarrierAddress()})
+		peers = append(peers, peer{name: name, identity: row.GetIdentity(), address: row.GetCarrierAddress()})
 	}
 	return peers, len(nodes) <= maxNodes
 }

@@ -21,13 +21,13 @@ import (
 func InterceptRequests(spec *commandv1.InterceptSpec) []Request {
 	var reqs []Request
 	if spec.GetWiretap() {
-		reqs = append(reqs, Request{spec.GetNamespace(), spec.GetWorkload(), Copy})
+		reqs = append(reqs, Request{Namespace: spec.GetNamespace(), Workload: spec.GetWorkload(), Verb: Copy})
 	}
 	if !spec.GetWiretap() || spec.GetReplace() {
-		reqs = append(reqs, Request{spec.GetNamespace(), spec.GetWorkload(), Steal})
+		reqs = append(reqs, Request{Namespace: spec.GetNamespace(), Workload: spec.GetWorkload(), Verb: Steal})
 	}
 	if spec.GetReplace() {
-		reqs = append(reqs, Request{spec.GetNamespace(), spec.GetWorkload(), Replace})
+		reqs = append(reqs, Request{Namespace: spec.GetNamespace(), Workload: spec.GetWorkload(), Verb: Replace})
 	}
 	return reqs
 }

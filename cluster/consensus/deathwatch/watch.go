@@ -250,7 +250,7 @@ func readGreeting(conn net.Conn) (greeting, bool) {
 	if _, err := io.ReadFull(conn, buf[:]); err != nil || buf[2*uuidLen] != '\n' {
 		return greeting{}, false
 	}
-	return greeting{string(buf[:uuidLen]), string(buf[uuidLen : 2*uuidLen])}, true
+	return greeting{id: string(buf[:uuidLen]), boot: string(buf[uuidLen : 2*uuidLen])}, true
 }
 
 // Accept greets watch connections from ln with this server's id and boot id,

@@ -50,7 +50,7 @@ func (r *Replica) voters() []Voter {
 	out := make([]Voter, 0, len(members))
 	for _, m := range members {
 		if m.Voter {
-			out = append(out, Voter{m.ID, m.Address})
+			out = append(out, Voter{ID: m.ID, Address: m.Address})
 		}
 	}
 	return out

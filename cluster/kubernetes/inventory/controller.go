@@ -68,7 +68,7 @@ func (o *object) setController(from runtime.Object) {
 		template, o.desired = &r.Spec.Template, ptr.Deref(r.Spec.Replicas, 1)
 		settled, failed = r.Status.Phase == "Healthy", r.Status.Phase == "Degraded" || err != nil
 		if ref := r.Spec.WorkloadRef; ref != nil {
-			o.templateFrom = &id{ref.Kind, o.namespace, ref.Name}
+			o.templateFrom = &id{kind: ref.Kind, namespace: o.namespace, name: ref.Name}
 		}
 	}
 	o.labels, o.state = flatten(template.Labels), stateOf(settled, failed)

@@ -55,7 +55,7 @@ func (p *placement) matchesAffinity(node *object) bool {
 func (v *Inventory) ListNodes(namespace, daemonSet string) (selected []string, others int) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	ds := v.graph.objects[id{catalog.DaemonSet, namespace, daemonSet}]
+	ds := v.graph.objects[id{kind: catalog.DaemonSet, namespace: namespace, name: daemonSet}]
 	for node := range v.graph.byKind[kindNode] {
 		if ds == nil || ds.placement == nil || ds.placement.admits(node) {
 			selected = append(selected, node.name)

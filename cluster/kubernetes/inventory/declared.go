@@ -23,9 +23,9 @@ import (
 func (v *Inventory) Declared(w *commandv1.WorkloadRow, pod *commandv1.Pod) []*carrierv1.DeclaredContainer {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	key := id{w.GetKind(), w.GetNamespace(), fsm.ObjectName(w)}
+	key := id{kind: w.GetKind(), namespace: w.GetNamespace(), name: fsm.ObjectName(w)}
 	if pod != nil {
-		key = id{catalog.Pod, w.GetNamespace(), pod.GetName()}
+		key = id{kind: catalog.Pod, namespace: w.GetNamespace(), name: pod.GetName()}
 	}
 	o := v.graph.objects[key]
 	if o == nil {

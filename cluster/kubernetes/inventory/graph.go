@@ -115,7 +115,7 @@ func (g *graph) set(key id, o *object) (networkChanged bool) {
 func (g *graph) link(o *object, add bool) {
 	g.byKind.link(o.kind, o, add)
 	if w, ok := o.defines(); ok {
-		g.byName.link(scoped{w.namespace, w.name}, o, add)
+		g.byName.link(scoped{namespace: w.namespace, text: w.name}, o, add)
 		g.byNamespace.link(w.namespace, o, add)
 	}
 	if o.owner != nil {
@@ -125,17 +125,17 @@ func (g *graph) link(o *object, add bool) {
 		g.byTemplate.link(*o.templateFrom, o, add)
 	}
 	for _, label := range o.labels {
-		g.byLabel.link(scoped{o.namespace, label}, o, add)
+		g.byLabel.link(scoped{namespace: o.namespace, text: label}, o, add)
 	}
 	if len(o.selector) > 0 {
 		// Of the recommended labels, the last in order, "name", is the most selective.
-		g.bySelector.link(scoped{o.namespace, o.selector[len(o.selector)-1]}, o, add)
+		g.bySelector.link(scoped{namespace: o.namespace, text: o.selector[len(o.selector)-1]}, o, add)
 	}
 	for service := range o.routes {
-		g.byBackend.link(scoped{o.namespace, service}, o, add)
+		g.byBackend.link(scoped{namespace: o.namespace, text: service}, o, add)
 	}
 	if o.service != "" {
-		g.byService.link(scoped{o.namespace, o.service}, o, add)
+		g.byService.link(scoped{namespace: o.namespace, text: o.service}, o, add)
 	}
 	if len(o.headlessPorts) > 0 {
 		for _, addr := range o.endpoints {
@@ -149,7 +149,7 @@ func (g *graph) link(o *object, add bool) {
 		g.services.link(o.namespace, o, add)
 	}
 	if o.subdomain != "" {
-		g.bySubdomain.link(scoped{o.namespace, o.subdomain}, o, add)
+		g.bySubdomain.link(scoped{namespace: o.namespace, text: o.subdomain}, o, add)
 	}
 	if o.routed {
 		g.routed.link(o.namespace, o, add)
@@ -197,7 +197,9 @@ func (g *graph) podsOf(key id) (pods []*object) {
 }
 
 // named returns the workloads of all kinds that have a name.
-func (g *graph) named(namespace, name string) []id { return defined(g.byName[scoped{namespace, name}]) }
+func (g *graph) named(namespace, name string) []id {
+	return defined(g.byName[scoped{namespace: namespace, text: name}])
+}
 
 func defined(objects sets.Set[*object]) []id {
 	found := sets.New[id]()
@@ -212,7 +214,7 @@ func defined(objects sets.Set[*object]) []id {
 func (g *graph) selected(service *object) (out []*object) {
 	var fewest sets.Set[*object]
 	for i, label := range service.selector {
-		if set := g.byLabel[scoped{service.namespace, label}]; i == 0 || len(set) < len(fewest) {
+		if set := g.byLabel[scoped{namespace: service.namespace, text: label}]; i == 0 || len(set) < len(fewest) {
 			fewest = set
 		}
 	}
@@ -227,7 +229,7 @@ func (g *graph) selected(service *object) (out []*object) {
 // servicesOf returns the sorted names of the Services that select a pod or controller.
 func (g *graph) servicesOf(o *object) (names []string) {
 	for _, label := range o.labels {
-		for service := range g.bySelector[scoped{o.namespace, label}] {
+		for service := range g.bySelector[scoped{namespace: o.namespace, text: label}] {
 			if service.selects(o) {
 				names = append(names, service.name)
 			}
@@ -252,7 +254,7 @@ func (g *graph) addDependents(found sets.Set[id], o *object) {
 		g.addDependents(found, member)
 	}
 	for service := range o.routes {
-		g.addDependents(found, g.objects[id{catalog.Service, o.namespace, service}])
+		g.addDependents(found, g.objects[id{kind: catalog.Service, namespace: o.namespace, name: service}])
 	}
 }
 

@@ -25,7 +25,7 @@ func (v *Inventory) HostNamespaces() []string {
 func (v *Inventory) AddAPIServer(list *catalog.HostList) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	if service := v.graph.objects[id{catalog.Service, "default", "kubernetes"}]; service != nil {
+	if service := v.graph.objects[id{kind: catalog.Service, namespace: "default", name: "kubernetes"}]; service != nil {
 		list.Add(service.toHost(), service.listPorts())
 	}
 }
@@ -50,7 +50,7 @@ func (v *Inventory) AddHosts(list *catalog.HostList, namespace string) {
 	}
 	for _, service := range services {
 		// Pods that are not ready are listed too, so that a name does not come and go with a probe.
-		for _, pod := range sortByName(v.graph.bySubdomain[scoped{namespace, service.name}].UnsortedList()) {
+		for _, pod := range sortByName(v.graph.bySubdomain[scoped{namespace: namespace, text: service.name}].UnsortedList()) {
 			ports := service.listPorts()
 			service.addTargetPorts(ports)
 			ports.AddContainers(pod.containers)

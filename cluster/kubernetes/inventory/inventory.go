@@ -117,7 +117,7 @@ func (v *Inventory) replace(kind string, objects []*object) {
 func (v *Inventory) publishLocked(workloads ...id) {
 	names := sets.New[scoped]()
 	for _, w := range workloads {
-		names.Insert(scoped{w.namespace, w.name})
+		names.Insert(scoped{namespace: w.namespace, text: w.name})
 		v.Publish(catalog.Key{Namespace: w.namespace, Name: fsm.QualifiedName(w.name, w.kind)})
 	}
 	for name := range names {

@@ -100,7 +100,9 @@ func (m *Mirror) publishRows(batch fsm.Batch) {
 			changed = e.Old
 		}
 		if row, ok := changed.(*commandv1.WorkloadRow); ok {
-			v.read(func() { v.publishLocked(id{row.GetKind(), row.GetNamespace(), fsm.ObjectName(row)}) })
+			v.read(func() {
+				v.publishLocked(id{kind: row.GetKind(), namespace: row.GetNamespace(), name: fsm.ObjectName(row)})
+			})
 		}
 	}
 }

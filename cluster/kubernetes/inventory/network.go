@@ -162,7 +162,7 @@ func (v *Inventory) commonOwnerLocked(ips []netip.Addr) (key catalog.Key, ok boo
 // hasCustomEndpoints reports whether a selector does not alone decide where a Service leads.
 // kube-proxy uses every slice that names the Service, even if it has a selector.
 func (g *graph) hasCustomEndpoints(service *object) bool {
-	for slice := range g.byService[scoped{service.namespace, service.name}] {
+	for slice := range g.byService[scoped{namespace: service.namespace, text: service.name}] {
 		if !slice.selected && len(slice.endpoints) > 0 {
 			return true
 		}
@@ -171,7 +171,7 @@ func (g *graph) hasCustomEndpoints(service *object) bool {
 }
 
 func (g *graph) endpointsOf(service *object) (ips []netip.Addr) {
-	for slice := range g.byService[scoped{service.namespace, service.name}] {
+	for slice := range g.byService[scoped{namespace: service.namespace, text: service.name}] {
 		ips = append(ips, slice.endpoints...)
 	}
 	return ips

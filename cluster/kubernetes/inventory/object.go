@@ -103,7 +103,7 @@ type owner struct {
 // trim converts an API object. It returns nil for an object that trivet ignores.
 func trim(kind string, from runtime.Object) *object {
 	m := from.(metav1.Object)
-	o := &object{id: id{kind, m.GetNamespace(), m.GetName()}, uid: string(m.GetUID()), owner: ownerOf(kind, m)}
+	o := &object{id: id{kind: kind, namespace: m.GetNamespace(), name: m.GetName()}, uid: string(m.GetUID()), owner: ownerOf(kind, m)}
 	switch from := from.(type) {
 	case *corev1.Pod:
 		if from.Status.Phase == corev1.PodSucceeded || from.Status.Phase == corev1.PodFailed {
@@ -137,7 +137,7 @@ func ownerOf(kind string, m metav1.Object) *owner {
 	}
 	group, _, _ := strings.Cut(ref.APIVersion, "/")
 	known, _ := catalog.LookupKind(ref.Kind + "." + group)
-	o := &owner{id: id{ref.Kind, m.GetNamespace(), ref.Name}, uid: string(ref.UID)}
+	o := &owner{id: id{kind: ref.Kind, namespace: m.GetNamespace(), name: ref.Name}, uid: string(ref.UID)}
 	switch {
 	case kind == catalog.ReplicaSet && (known == catalog.Deployment || known == catalog.Rollout),
 		kind == catalog.Job && known == catalog.CronJob,

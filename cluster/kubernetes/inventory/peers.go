@@ -91,7 +91,8 @@ func (g *graph) findHeadless(namespace string, addr netip.Addr) map[uint32]strin
 	}
 	services := make(map[uint32]string)
 	for slice := range listing {
-		if service := g.objects[id{catalog.Service, namespace, slice.service}]; service == nil || len(service.ips) > 0 {
+		service := g.objects[id{kind: catalog.Service, namespace: namespace, name: slice.service}]
+		if service == nil || len(service.ips) > 0 {
 			continue
 		}
 		for _, port := range slice.headlessPorts {

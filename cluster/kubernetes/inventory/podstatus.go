@@ -26,7 +26,7 @@ const rolloutHashLabel = "rollouts-pod-template-hash"
 func (v *Inventory) DescribePods(w *commandv1.WorkloadRow) (pods []*operatorv1.Pod) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	for _, o := range v.graph.sortedPodsOf(id{w.GetKind(), w.GetNamespace(), fsm.ObjectName(w)}) {
+	for _, o := range v.graph.sortedPodsOf(id{kind: w.GetKind(), namespace: w.GetNamespace(), name: fsm.ObjectName(w)}) {
 		pod := catalog.DescribePod(o.pod)
 		proto.Merge(pod, o.status)
 		pods = append(pods, pod)

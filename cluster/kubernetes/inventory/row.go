@@ -71,7 +71,7 @@ func (g *graph) addParts(row *commandv1.WorkloadRow, template *object, pods []*o
 		}
 	}
 	for _, name := range sets.List(services) {
-		k.Services = append(k.Services, g.assembleService(g.objects[id{catalog.Service, row.GetNamespace(), name}]))
+		k.Services = append(k.Services, g.assembleService(g.objects[id{kind: catalog.Service, namespace: row.GetNamespace(), name: name}]))
 	}
 }
 
@@ -145,7 +145,7 @@ func (g *graph) assembleService(o *object) *commandv1.Service {
 			ports[networkingv1.ServiceBackendPort{Name: p.GetName()}] = p
 		}
 	}
-	for ingress := range g.byBackend[scoped{o.namespace, o.name}] {
+	for ingress := range g.byBackend[scoped{namespace: o.namespace, text: o.name}] {
 		for _, route := range ingress.routes[o.name] {
 			if p := ports[networkingv1.ServiceBackendPort{Name: route.GetPortName(), Number: route.GetPort()}]; p != nil {
 				route = shallowCopy(route)
@@ -161,20 +161,20 @@ func (g *graph) assembleService(o *object) *commandv1.Service {
 // findOwner returns the workload that a pod is only a part of. A StatefulSet keeps the
 // names of its pods while it recreates them.
 func (g *graph) findOwner(namespace, pod string) (id, bool) {
-	if o := g.objects[id{catalog.Pod, namespace, pod}]; o != nil {
+	if o := g.objects[id{kind: catalog.Pod, namespace: namespace, name: pod}]; o != nil {
 		w, ok := g.workloadOf(o)
 		return w, ok && w != o.id
 	}
 	dash := strings.LastIndexByte(pod, '-')
 	ordinal, err := strconv.ParseUint(pod[dash+1:], 10, 31)
-	w := id{catalog.StatefulSet, namespace, pod[:max(dash, 0)]}
+	w := id{kind: catalog.StatefulSet, namespace: namespace, name: pod[:max(dash, 0)]}
 	set := g.objects[w]
 	return w, err == nil && set != nil && int32(ordinal) < set.desired
 }
 
 // find returns the one workload that ref, which is not a Service, selects.
 func (g *graph) find(namespace string, ref catalog.Ref) (id, error) {
-	o := g.objects[id{ref.Kind, namespace, ref.Name}]
+	o := g.objects[id{kind: ref.Kind, namespace: namespace, name: ref.Name}]
 	named := g.named(namespace, ref.Name)
 	switch found := slices.DeleteFunc(slices.Clone(named), func(w id) bool { return !ref.Matches(w.kind) }); {
 	case len(found) == 1:
@@ -188,7 +188,7 @@ func (g *graph) find(namespace string, ref catalog.Ref) (id, error) {
 			return id{}, errs.Errorf(codes.InvalidArgument, "%s is part of the workload %s", ref, w.ref()).WithHint("use %s", w.ref())
 		}
 	}
-	if service := g.objects[id{catalog.Service, namespace, ref.Name}]; service != nil {
+	if service := g.objects[id{kind: catalog.Service, namespace: namespace, name: ref.Name}]; service != nil {
 		named = append(named, service.id)
 	}
 	if len(named) > 0 {
@@ -200,7 +200,7 @@ func (g *graph) find(namespace string, ref catalog.Ref) (id, error) {
 // findBackends returns the workloads behind a Service. There is at least one.
 func (g *graph) findBackends(namespace string, ref catalog.Ref) ([]id, error) {
 	problem := "does not exist"
-	if service := g.objects[id{catalog.Service, namespace, ref.Name}]; service != nil {
+	if service := g.objects[id{kind: catalog.Service, namespace: namespace, name: ref.Name}]; service != nil {
 		switch found := g.backendsOf(service); {
 		case len(found) > 0:
 			return found, nil

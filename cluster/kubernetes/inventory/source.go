@@ -57,8 +57,10 @@ func (v *Inventory) newFeed(s source) feed.Feed[object] {
 	return feed.Feed[object]{
 		Resource: s.resource,
 		Trim:     func(from runtime.Object) *object { return trim(s.kind, from) },
-		Update:   func(name types.NamespacedName, o *object) { v.update(id{s.kind, name.Namespace, name.Name}, o) },
-		Replace:  func(objects []*object) { v.replace(s.kind, objects) },
+		Update: func(name types.NamespacedName, o *object) {
+			v.update(id{kind: s.kind, namespace: name.Namespace, name: name.Name}, o)
+		},
+		Replace: func(objects []*object) { v.replace(s.kind, objects) },
 		Report: func(verb string, err error) {
 			if s.optional && apierrors.IsNotFound(err) {
 				v.replace(s.kind, nil)

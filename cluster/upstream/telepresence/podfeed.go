@@ -61,7 +61,7 @@ func (f *podFeed) record(pods sentItems[*manager.AgentPodInfo]) {
 	old, now := f.state.Load(), time.Now()
 	next := &podFeedState{sentAt: make(map[podRef]time.Time, len(pods)), replaced: make(chan struct{})}
 	for _, p := range pods {
-		ref := podRef{p.GetNamespace(), p.GetPodName()}
+		ref := podRef{namespace: p.GetNamespace(), name: p.GetPodName()}
 		next.sentAt[ref] = cmp.Or(old.sentAt[ref], now)
 	}
 	f.state.Store(next)
@@ -162,14 +162,14 @@ func (s *Service) findDialState(client, agent string) dialState {
 
 func agentPods(agents []*manager.AgentInfo) (pods []podRef) {
 	for _, a := range agents {
-		pods = append(pods, podRef{a.GetNamespace(), a.GetPodName()})
+		pods = append(pods, podRef{namespace: a.GetNamespace(), name: a.GetPodName()})
 	}
 	return pods
 }
 
 func interceptPods(intercepts map[string]*manager.InterceptInfo) (pods []podRef) {
 	for _, i := range intercepts {
-		pods = append(pods, podRef{i.GetSpec().GetNamespace(), i.GetPodName()})
+		pods = append(pods, podRef{namespace: i.GetSpec().GetNamespace(), name: i.GetPodName()})
 	}
 	return pods
 }

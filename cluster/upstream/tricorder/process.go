@@ -78,7 +78,7 @@ func AttachmentID(node string) string { return "processes:" + node }
 // node. The agent's own stream may come from another address than its DeployModule stream: on the
 // host network, the address depends on whether the server runs on the same node.
 func HasStreamFrom(view *presence.View, node, identity string) bool {
-	return len(view.Servers(streamKey{node, identity}.attachmentID())) > 0
+	return len(view.Servers(streamKey{node: node, identity: identity}.attachmentID())) > 0
 }
 
 // NewProcessService returns a ProcessService.
@@ -106,13 +106,13 @@ func (s *ProcessService) ReportProcess(stream grpc.BidiStreamingServer[deployer.
 		extra := &roles.Confinement{Namespaces: s.cfg.UpstreamNamespaces}
 		n = newNode(name, func(namespace string) bool { return c.Allows(namespace) || extra.Allows(namespace) })
 		name = roles.UpstreamNode(name)
-		defer s.cfg.Registry.OpenWatch(streamKey{name, caller.String()}.attachmentID())(false)
+		defer s.cfg.Registry.OpenWatch(streamKey{node: name, identity: caller.String()}.attachmentID())(false)
 		defer s.cfg.Registry.OpenWatch(AttachmentID(name))(false)
 	} else if name != caller.Name {
 		return errs.Errorf(codes.PermissionDenied, "the certificate is for node %q, the agent is on %q", caller.Name, name).
 			WithHint("set the node name to match the certificate")
 	}
-	defer s.register(streamKey{name, caller.String()}, n)()
+	defer s.register(streamKey{node: name, identity: caller.String()}, n)()
 	recvErr := make(chan error, 1)
 	go func() { recvErr <- recvResponses(stream, n) }()
 	return s.sendQueries(ctx, stream, n, recvErr)
