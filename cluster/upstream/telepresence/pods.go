@@ -93,7 +93,7 @@ func podItems(client string, in namespaces) watchSource[*manager.AgentPodInfo] {
 	return items
 }
 
-// interceptsWorkload reports whether a client session has an intercept on a workload that is not removed.
+// interceptsWorkload reports whether a client session intercepts a workload. Removed intercepts do not count.
 func interceptsWorkload(root *fsm.Root, client, namespace, workload string) bool {
 	for i := range root.InterceptsOf(client) {
 		isOnWorkload := i.GetSpec().GetNamespace() == namespace && i.GetSpec().GetWorkload() == workload
