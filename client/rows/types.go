@@ -68,6 +68,8 @@ const (
 	WarningLate WarningKind = "late"
 	// WarningDegraded means that a module is not working fully.
 	WarningDegraded WarningKind = "degraded"
+	// WarningPeers means that some rows lack the names of their peers. Their other columns are complete.
+	WarningPeers WarningKind = "peers"
 	// WarningInexact means that some numbers are estimates.
 	WarningInexact WarningKind = "inexact"
 )

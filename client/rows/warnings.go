@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"trivet/internal/rows/rowfilter"
+	"trivet/internal/rows/rowproto"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
 )
@@ -60,7 +61,11 @@ func (l *warningLog) addState(node, module string, state *rowv1.ModuleState) {
 		l.add(Warning{Kind: WarningDegraded, Node: node, Module: module, Message: "the module has failed: " + line})
 	}
 	for _, text := range state.GetWarnings() {
-		l.add(Warning{Kind: WarningDegraded, Node: node, Module: module, Message: text})
+		kind := WarningDegraded
+		if strings.HasPrefix(text, rowproto.PeerWarning) {
+			kind = WarningPeers
+		}
+		l.add(Warning{Kind: kind, Node: node, Module: module, Message: text})
 	}
 }
 

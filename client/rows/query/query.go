@@ -17,7 +17,6 @@ import (
 	"trivet/client/rows/query/internal/sqlsyntax"
 	"trivet/client/rows/query/internal/sqlvalue"
 	"trivet/internal/errs"
-	"trivet/internal/rows/rowproto"
 )
 
 // DefaultScanRows is the default of [Limits.ScanRows].
@@ -211,8 +210,7 @@ func (e *execution) selectRows(db *sqlite3.Conn, program *sqlcompile.Program) (*
 	result := buffer.finish()
 	result.Scanned, result.Warnings = e.scanned, e.snapshot.Warnings()
 	if !slices.ContainsFunc(e.plans, (*plan).readsPeerNames) {
-		isAboutPeers := func(w rows.Warning) bool { return strings.HasPrefix(w.Message, rowproto.PeerWarning) }
-		result.Warnings = slices.DeleteFunc(result.Warnings, isAboutPeers)
+		result.Warnings = slices.DeleteFunc(result.Warnings, func(w rows.Warning) bool { return w.Kind == rows.WarningPeers })
 	}
 	return result, nil
 }

@@ -14,7 +14,6 @@ import (
 	"trivet/client/rows"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
-	"trivet/internal/rows/rowproto"
 	"trivet/internal/rpc/listing"
 	"trivet/internal/slicesx"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -103,7 +102,8 @@ func (v *View) Update(ctx context.Context) (*Report, error) {
 		select {
 		case <-time.After(time.Second):
 		case <-ctx.Done():
-			return nil, errs.Errorf(codes.Unavailable, "the module %s is still starting", Module).WithHint("run 'trivet module status %s'", Module)
+			return nil, errs.Errorf(codes.Unavailable, "the module %s is still starting", Module).
+				WithHint("run 'trivet module status %s'", Module)
 		}
 	}
 }
@@ -160,7 +160,7 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 	report.warnOfSources(sources, offset, v.snapshot.Starting(Module))
 	// A node warns for all its pods after one slow lookup of a name.
 	if !slices.ContainsFunc(report.Edges, func(e Edge) bool { return e.To.Address != "" }) {
-		warnings = slicesx.Filter(warnings, func(w rows.Warning) bool { return !strings.HasPrefix(w.Message, rowproto.PeerWarning) })
+		warnings = slicesx.Filter(warnings, func(w rows.Warning) bool { return w.Kind != rows.WarningPeers })
 	}
 	report.Warnings = append(append([]rows.Warning{}, warnings...), report.Warnings...)
 	return report, nil
@@ -169,7 +169,8 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 const deployHint = "an operator can run 'trivet module deploy requests', or upgrade the Helm release with --set requests.enabled=true"
 
 func notDeployed() error {
-	return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "requests are not being recorded: the module %s is not deployed", Module).WithHint(deployHint)
+	return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "requests are not being recorded: the module %s is not deployed", Module).
+		WithHint(deployHint)
 }
 
 func (q Query) check() error {
@@ -198,9 +199,10 @@ func (v *View) advanceSnapshot(ctx context.Context) (err error) {
 }
 
 func (v *View) readCatalog(ctx context.Context) (catalog, error) {
+	api := operatorsvc.NewOperatorClient(v.reader.Pool)
 	var orphans []*operatorv1.Service
 	workloads, _, err := listing.AllPages(func(page *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
-		resp, err := operatorsvc.NewOperatorClient(v.reader.Pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: v.query.Namespace, Page: page, PodDetails: true})
+		resp, err := api.ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: v.query.Namespace, Page: page, PodDetails: true})
 		orphans = append(orphans, resp.GetOrphanServices()...)
 		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
 	})
@@ -280,17 +282,21 @@ func moduleStart(sources []rows.Source) (start time.Time) {
 func (r *Report) noteTLS(sources []rows.Source) {
 	isOff := slices.ContainsFunc(sources, func(s rows.Source) bool { return s.Running && s.IgnoresTLS })
 	// Every machine has other processes that use TLS, trivet among them.
-	r.HidesTLS = isOff && slices.ContainsFunc(r.Routes, func(route Route) bool { return route.Protocol == "tls" && route.Workload.Workload != "" })
+	isWorkloadsTLS := func(route Route) bool { return route.Protocol == "tls" && route.Workload.Workload != "" }
+	r.HidesTLS = isOff && slices.ContainsFunc(r.Routes, isWorkloadsTLS)
 }
 
 // warnOfUndecoded names the workloads whose numbers lack a noticeable part of their requests.
 func (r *Report) warnOfUndecoded(namespace string) {
+	// Each connection that is older than the recording can cost a request or two. So a warning needs
+	// minUndecoded requests, and one in every undecodedEvery.
+	const minUndecoded, undecodedEvery = 10, 20
+	// Traffic in one direction, such as a stream of logs, has no requests that could be missing.
+	hidesRequests := func(c Count) bool { return c.Status != "encrypted" && c.Status != "unknown protocol" }
 	var names []string
 	for _, w := range r.Workloads {
-		// Traffic in one direction, such as a stream of logs, has no requests that could be missing.
-		reasons := slicesx.Filter(slices.Concat(w.Served.Reasons, w.Calls.Reasons), func(c Count) bool { return c.Status != "encrypted" && c.Status != "unknown protocol" })
-		// Each connection that is older than the recording can cost a request or two.
-		if len(reasons) > 0 && reasons[0].Count >= max(10, (w.Served.Requests+w.Calls.Requests)/20) {
+		reasons := slicesx.Filter(slices.Concat(w.Served.Reasons, w.Calls.Reasons), hidesRequests)
+		if len(reasons) > 0 && reasons[0].Count >= max(minUndecoded, (w.Served.Requests+w.Calls.Requests)/undecodedEvery) {
 			names = append(names, fmt.Sprintf("%s (%s)", w.NameIn(namespace), reasons[0].Status))
 		}
 	}
@@ -309,7 +315,8 @@ func (r *Report) warnOfUnknownProcesses(q Query, c catalog) {
 	}
 	if len(names) > 0 {
 		slices.Sort(names)
-		r.warn(rows.WarningDegraded, "the requests of "+nameSome(names)+" are not recorded; set pid for each container in the node's workloads file")
+		r.warn(rows.WarningDegraded,
+			"the requests of "+nameSome(names)+" are not recorded; set pid for each container in the node's workloads file")
 	}
 }
 

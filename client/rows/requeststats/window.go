@@ -223,7 +223,8 @@ func (w *Window) addUsage(b rows.Batch) {
 		id := containerID{Endpoint{Namespace: text("namespace"), Workload: text("workload")}, text("pod"), text("container")}
 		c := ensure(w.containers, id)
 		c.Workload, c.Pod, c.Name, c.Node = id.workload, id.pod, id.name, b.Node
-		if last := len(c.Usage) - 1; last >= 0 && end.Before(w.end.Add(-w.detailedUsage())) && end.Sub(c.Usage[last].Start) <= w.coarseStep() {
+		isOld := end.Before(w.end.Add(-w.detailedUsage()))
+		if last := len(c.Usage) - 1; isOld && last >= 0 && end.Sub(c.Usage[last].Start) <= w.coarseStep() {
 			c.Usage[last].Add(u)
 		} else {
 			c.Usage = append(c.Usage, u)
@@ -270,7 +271,8 @@ func (w *Window) Report(moduleStart time.Time) *Report {
 	all, meshed, refusals := w.listSeries()
 	start := align(w.end.Add(-w.query.period()), w.step())
 	in := diagnosis.Input{
-		Namespace: w.query.Namespace, First: latest(w.first, moduleStart), Start: earliest(latest(start, moduleStart), w.end), Complete: w.end, End: w.end,
+		Namespace: w.query.Namespace,
+		First:     latest(w.first, moduleStart), Start: earliest(latest(start, moduleStart), w.end), Complete: w.end, End: w.end,
 		Workloads: w.catalog.workloads, Orphans: w.catalog.orphans, ProxyRefusals: refusals,
 	}
 	for _, s := range all {
@@ -282,8 +284,11 @@ func (w *Window) Report(moduleStart time.Time) *Report {
 	in.Containers = slicesx.Filter(in.Containers, func(c *diagnosis.Container) bool { return !w.catalog.isSidecar(c.Workload, c.Name) })
 
 	r := &Report{Start: in.Start, End: w.end, Workloads: []Workload{}, Pods: []Pod{}, Routes: []Route{}}
-	selected := Endpoint{Namespace: w.query.Namespace, Workload: w.query.Workload}
-	r.Causes = slices.DeleteFunc(diagnosis.Run(in), func(c diagnosis.Cause) bool { return selected.Workload != "" && !c.Involves(selected) })
+	r.Causes = diagnosis.Run(in)
+	if w.query.Workload != "" {
+		selected := Endpoint{Namespace: w.query.Namespace, Workload: w.query.Workload}
+		r.Causes = slices.DeleteFunc(r.Causes, func(c diagnosis.Cause) bool { return !c.Involves(selected) })
+	}
 	// What had requests in the period keeps its line, even if it has none since the trouble began.
 	all = slicesx.Filter(all, func(s series) bool {
 		return s.Outcome == "waiting" || slices.ContainsFunc(s.Cells, func(c *requestcount.Cell) bool { return !c.First.Before(start) })
@@ -311,52 +316,86 @@ type podID struct {
 // isCounted reports whether a series belongs in the totals of its workload. One call can need many DNS queries.
 func (s series) isCounted() bool { return s.Served || s.Protocol != "dns" }
 
+// countSince returns the requests of the cells that begin at start or later, and all that are still waiting.
+func (s series) countSince(start time.Time) *requestcount.Cell {
+	total := new(requestcount.Cell)
+	for _, c := range s.Cells {
+		if !c.First.Before(start) || s.Outcome == "waiting" {
+			total.Merge(c)
+		}
+	}
+	return total
+}
+
+// totals holds the sums behind the tables of a report.
+type totals struct {
+	pods   map[podID]*sides
+	rates  map[podID]*rate
+	routes map[diagnosis.Route]*sum
+	links  map[pair]*bothEnds
+}
+
 // addTables sets the workloads, pods, routes and edges from the cells that begin at start or later.
 func (w *Window) addTables(r *Report, all []series, start time.Time, meshed map[Endpoint]bool) {
-	pods, routes, links := make(map[podID]*sides), make(map[diagnosis.Route]*sum), make(map[pair]*bothEnds)
-	rates := make(map[podID]*rate)
+	t := totals{
+		pods: make(map[podID]*sides), rates: make(map[podID]*rate),
+		routes: make(map[diagnosis.Route]*sum), links: make(map[pair]*bothEnds),
+	}
 	firstSeen := make(map[Endpoint]time.Time)
 	for _, c := range w.containers {
 		firstSeen[c.Workload] = earliest(c.Usage[0].Start, cmp.Or(firstSeen[c.Workload], r.End))
 	}
 	for _, s := range all {
-		self, total := s.Route.Workload, new(requestcount.Cell)
-		for _, c := range s.Cells {
-			if !c.First.Before(start) || s.Outcome == "waiting" {
-				total.Merge(c)
-			}
-		}
+		self, total := s.Route.Workload, s.countSince(start)
 		// The series of other workloads were needed for the causes, and for the callers of one that hangs.
-		isSelected, fromSidecar := w.query.selects(self), s.Served && s.Caller == self && meshed[self]
+		isSelected := w.query.selects(self)
+		fromSidecar := s.Served && s.Caller == self && meshed[self]
 		if self.Workload != "" && !fromSidecar && (isSelected || w.query.selects(s.peer())) {
-			addFlow(links, s, total)
+			addFlow(t.links, s, total)
 		}
-		for _, id := range slices.Compact([]podID{{self, ""}, {self, s.Pod}}) {
-			ensure(rates, id).add(total.Requests, w.covered(r, s.node, firstSeen[self]))
-			if isSelected && s.isCounted() {
-				ensure(pods, id).add(&s.Key, total)
-			} else if isSelected {
-				ensure(pods, id)
-			}
+		for _, id := range s.podIDs() {
+			ensure(t.rates, id).add(total.Requests, w.covered(r, s.node, firstSeen[self]))
 		}
 		if isSelected {
-			ensure(routes, s.Route).add(&s.Key, total)
+			t.addRequests(s, total)
 		}
 	}
-	for _, id := range slices.SortedFunc(maps.Keys(pods), func(a, b podID) int { return cmp.Or(a.workload.Compare(b.workload), cmp.Compare(a.pod, b.pod)) }) {
-		traffic := pods[id].traffic(rates[id].period())
+	t.fill(r)
+}
+
+// podIDs returns the workload of a series, and its pod if it has one.
+func (s series) podIDs() []podID {
+	return slices.Compact([]podID{{s.Route.Workload, ""}, {s.Route.Workload, s.Pod}})
+}
+
+// addRequests adds the requests of a series to its route, its pod and its workload.
+func (t totals) addRequests(s series, requests *requestcount.Cell) {
+	ensure(t.routes, s.Route).add(&s.Key, requests)
+	for _, id := range s.podIDs() {
+		pod := ensure(t.pods, id) // a pod has a line even if none of its requests count
+		if s.isCounted() {
+			pod.add(&s.Key, requests)
+		}
+	}
+}
+
+// fill sets the tables of r, which must have its causes.
+func (t totals) fill(r *Report) {
+	comparePods := func(a, b podID) int { return cmp.Or(a.workload.Compare(b.workload), cmp.Compare(a.pod, b.pod)) }
+	for _, id := range slices.SortedFunc(maps.Keys(t.pods), comparePods) {
+		traffic := t.pods[id].traffic(t.rates[id].period())
 		if id.pod == "" {
 			r.Workloads = append(r.Workloads, Workload{id.workload, traffic})
 		} else {
 			r.Pods = append(r.Pods, Pod{id.workload, id.pod, traffic})
 		}
 	}
-	period := func(self Endpoint) time.Duration { return ensure(rates, podID{self, ""}).period() }
-	for _, route := range slices.SortedFunc(maps.Keys(routes), diagnosis.Route.Compare) {
+	period := func(self Endpoint) time.Duration { return ensure(t.rates, podID{self, ""}).period() }
+	for _, route := range slices.SortedFunc(maps.Keys(t.routes), diagnosis.Route.Compare) {
 		troubled := slices.ContainsFunc(r.Causes, func(c diagnosis.Cause) bool { return c.Routes[route] && c.Ended.IsZero() })
-		r.Routes = append(r.Routes, Route{route, troubled, routes[route].stats(period(route.Workload))})
+		r.Routes = append(r.Routes, Route{route, troubled, t.routes[route].stats(period(route.Workload))})
 	}
-	r.Edges = buildEdges(links, period)
+	r.Edges = buildEdges(t.links, period)
 }
 
 // covered returns the part of the report's period in which a node can have counted a workload's requests.
