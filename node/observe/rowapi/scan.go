@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -152,14 +153,25 @@ func (s *scan) setBounds(conditions []rowset.Condition) {
 func (s *scan) readRows(ctx context.Context, filter *rowfilter.Filter, visit func(rowset.Block) error) error {
 	var numbered rowset.Block
 	return s.cfg.Store.Scan(ctx, s.req.GetModule(), s.bounds, func(first uint64, b rowset.Block) error {
-		numbered = s.numberRows(numbered.Data[:0], first, b)
-		err := s.visitMatches(numbered, filter, visit)
+		// Numbering copies the block, which most scans can do without.
+		if s.usesIDs() || first+uint64(b.Len) > s.bounds.EndRow {
+			numbered = s.numberRows(numbered.Data[:0], first, b)
+			b = numbered
+		}
+		err := s.visitMatches(b, filter, visit)
 		if err == nil && time.Since(s.sentAt) >= progressInterval {
 			s.sentAt = time.Now()
 			err = s.send(new(rowv1.ScanResponse))
 		}
 		return err
 	})
+}
+
+// usesIDs reports whether the request returns, tests or ranks the IDs of rows.
+func (s *scan) usesIDs() bool {
+	isID := func(column string) bool { return strings.EqualFold(column, idColumn.Name) }
+	testsID := func(c *rowv1.Condition) bool { return isID(c.GetColumn()) }
+	return s.req.GetTop() != nil || slices.ContainsFunc(s.req.GetColumns(), isID) || slices.ContainsFunc(s.req.GetConditions(), testsID)
 }
 
 // readSeries is like readRows for a table of counts, whose rows it merges. It does so after the rows
