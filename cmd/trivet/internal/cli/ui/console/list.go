@@ -17,11 +17,6 @@ type List[T any] struct {
 	Previous, Next string // URLs, empty at either end
 }
 
-// Select returns the items that satisfy keep, in a new slice.
-func Select[T any](items []T, keep func(T) bool) []T {
-	return slices.DeleteFunc(slices.Clone(items), func(item T) bool { return !keep(item) })
-}
-
 // Search returns the items whose text contains every word of the query parameter "q", ignoring
 // case. A nil text function selects all. Search does not modify items, but may return them.
 func Search[T any](r *Request, items []T, text func(T) string) []T {

@@ -18,6 +18,7 @@ import (
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/internal/slicesx"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
 )
@@ -126,7 +127,7 @@ func (s *section) read(r *console.Request, q requeststats.Query) (reading, error
 	collect := func(texts *[]string, isLate bool) {
 		modview.ReportWarnings(func(format string, args ...any) {
 			*texts = append(*texts, strings.TrimPrefix(fmt.Sprintf(format, args...), "Warning: "))
-		}, console.Select(last.report.Warnings, func(w rows.Warning) bool { return (w.Kind == rows.WarningLate) == isLate }))
+		}, slicesx.Filter(last.report.Warnings, func(w rows.Warning) bool { return (w.Kind == rows.WarningLate) == isLate }))
 	}
 	collect(&v.Late, true)
 	collect(&v.Warnings, false)

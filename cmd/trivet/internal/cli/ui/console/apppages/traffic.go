@@ -14,6 +14,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/internal/slicesx"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -65,7 +66,7 @@ func (s *section) loadTraffic(r *console.Request) (_ any, err error) {
 	v.Urgent = takeFirst(v.Causes, maxCauses)
 	routeStats := func(r requeststats.Route) requeststats.Stats { return r.Stats }
 	edgeStats := func(e requeststats.Edge) requeststats.Stats { return e.Stats }
-	v.Served = takeUrgent(console.Select(v.Routes, requeststats.Route.Served), routeStats)
+	v.Served = takeUrgent(slicesx.Filter(v.Routes, requeststats.Route.Served), routeStats)
 	v.Calls = takeUrgent(slices.DeleteFunc(slices.Clone(v.Routes), requeststats.Route.Served), routeStats)
 	v.Outgoing, v.Incoming = takeUrgent(v.Dependencies(v.Self), edgeStats), takeUrgent(v.Callers(v.Self), edgeStats)
 	v.PodTraffic = takeUrgent(slices.Clone(v.Pods), func(p requeststats.Pod) requeststats.Stats { return p.Served })
@@ -111,7 +112,7 @@ func (v *trafficView) Suggest(r *console.Request) string {
 }
 
 func (v *trafficView) listTCPPorts() []*operatorv1.Port {
-	return console.Select(v.Workload.GetPorts(), func(p *operatorv1.Port) bool { return p.GetProtocol() == "TCP" })
+	return slicesx.Filter(v.Workload.GetPorts(), func(p *operatorv1.Port) bool { return p.GetProtocol() == "TCP" })
 }
 
 // CatchPorts returns the workload's TCP ports, if there is a choice.

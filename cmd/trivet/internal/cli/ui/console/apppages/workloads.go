@@ -9,6 +9,7 @@ import (
 	"trivet/client/rows/requeststats"
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/internal/render"
+	"trivet/internal/slicesx"
 )
 
 // maxCauses limits the causes that a page lists.
@@ -91,7 +92,7 @@ func (s *section) loadWorkloads(r *console.Request) (any, error) {
 	v.Namespaces = render.Map(rows, func(w workloadRow) string { return w.Namespace })
 	if namespace := cmp.Or(r.Param("namespace"), s.namespace); namespace != "" {
 		v.Namespaces = append(v.Namespaces, namespace)
-		rows = console.Select(rows, func(w workloadRow) bool { return w.Namespace == namespace })
+		rows = slicesx.Filter(rows, func(w workloadRow) bool { return w.Namespace == namespace })
 	}
 	v.Namespaces = slices.Compact(slices.Sorted(slices.Values(v.Namespaces)))
 	v.List = console.Paginate(r, rows, workloadRow.describe)
@@ -110,7 +111,7 @@ func (s *section) loadWorkloads(r *console.Request) (any, error) {
 	}
 	if v.Report != nil {
 		// A workload that cannot start has a cause, but no requests.
-		v.Urgent = takeFirst(console.Select(v.Causes, func(c diagnosis.Cause) bool {
+		v.Urgent = takeFirst(slicesx.Filter(v.Causes, func(c diagnosis.Cause) bool {
 			return slices.ContainsFunc(matching, func(w workloadRow) bool { return c.Involves(w.Endpoint) })
 		}), maxCauses)
 	}

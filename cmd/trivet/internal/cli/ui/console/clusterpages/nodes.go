@@ -10,6 +10,7 @@ import (
 	"trivet/internal/nodeview"
 	"trivet/internal/render"
 	"trivet/internal/rpc/listing"
+	"trivet/internal/slicesx"
 	"trivet/proto/tricorder/deployer"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -27,7 +28,7 @@ func loadNodes(r *console.Request) (any, error) {
 		v.Counts[describeNode(n).Text]++
 	}
 	if state := r.Param("state"); state != "" {
-		nodes = console.Select(nodes, func(n *operatorv1.Node) bool { return describeNode(n).Text == state })
+		nodes = slicesx.Filter(nodes, func(n *operatorv1.Node) bool { return describeNode(n).Text == state })
 	}
 	v.List = console.Paginate(r, nodes, func(n *operatorv1.Node) string {
 		return render.JoinFields(n.GetName(), n.GetVersion(), n.GetKernel(), n.GetStealBackend())
@@ -72,11 +73,11 @@ func loadNode(r *console.Request) (any, error) {
 		return v, nil
 	}
 	v.Problems, v.ProblemsErr = listFindings(r)
-	v.Problems = console.Select(v.Problems, func(f *operatorv1.Finding) bool {
+	v.Problems = slicesx.Filter(v.Problems, func(f *operatorv1.Finding) bool {
 		return isProblem(f) && f.GetKind() == "node" && (f.GetTarget() == name || f.GetTarget() == "*")
 	})
 	v.Workloads, v.WorkloadsErr = console.ListWorkloads(r, "")
-	v.Workloads = console.Select(v.Workloads, func(w *console.Workload) bool { return slices.Contains(w.GetNodes(), name) })
+	v.Workloads = slicesx.Filter(v.Workloads, func(w *console.Workload) bool { return slices.Contains(w.GetNodes(), name) })
 	return v, nil
 }
 

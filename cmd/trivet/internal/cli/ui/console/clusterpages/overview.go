@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"trivet/cmd/trivet/internal/cli/ui/console"
+	"trivet/internal/slicesx"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -48,7 +49,7 @@ func (n *nodeInspector) loadOverview(r *console.Request) (_ any, err error) {
 		return nil, err
 	}
 	slices.SortFunc(v.Status.GetServers(), func(a, b *operatorv1.Server) int { return strings.Compare(a.GetName(), b.GetName()) })
-	for _, s := range console.Select(v.Status.GetServers(), (*operatorv1.Server).GetReachable) {
+	for _, s := range slicesx.Filter(v.Status.GetServers(), (*operatorv1.Server).GetReachable) {
 		v.Reachable++
 		v.Commit = max(v.Commit, s.GetIndexes().GetCommit())
 		if s.GetLeader() {
@@ -58,7 +59,7 @@ func (n *nodeInspector) loadOverview(r *console.Request) (_ any, err error) {
 	v.Elections = v.Status.GetElections()
 	slices.Reverse(v.Elections)
 	v.Elections = v.Elections[:min(len(v.Elections), maxElections)]
-	problems := console.Select(findings, isProblem)
+	problems := slicesx.Filter(findings, isProblem)
 	v.Problems = console.Paginate(r, problems, nil)
 	v.Lost = v.listSurvivedLosses(findings)
 	v.Health = v.summarizeHealth(problems)
@@ -77,7 +78,7 @@ func (v overviewView) listSurvivedLosses(findings []*operatorv1.Finding) (names 
 	if !hasQuorum || v.Leader == "" {
 		return nil
 	}
-	for _, f := range console.Select(findings, isLostServer) {
+	for _, f := range slicesx.Filter(findings, isLostServer) {
 		names = append(names, f.GetTarget())
 	}
 	return names
