@@ -46,10 +46,10 @@ func (s *Server) wireCatalog(svc *services) error {
 	egress := &podEgressSetter{core: s.engine, isLeader: s.replica.IsLeader}
 	s.tasks = append(s.tasks, rerunning(func(ctx context.Context) { egress.Run(ctx, svc.feeds, s.cfg.Kubernetes.Namespace) }))
 	s.health.Add(egress.Check)
-	s.tasks = append(s.tasks, rerunning(rerunning(func(ctx context.Context) {
+	s.tasks = append(s.tasks, rerunning(func(ctx context.Context) {
 		log := s.log.With("component", "rollout")
 		rollout.Run(ctx, s.cfg.Kubernetes.Client, svc.feeds, s.cfg.Kubernetes.Namespace, s.replica.IsLeader, log)
-	})))
+	}))
 	svc.placement = &doctor.Kubernetes{Namespace: s.cfg.Kubernetes.Namespace, ListNodes: inv.ListNodes}
 	return nil
 }
