@@ -26,13 +26,13 @@ type Options struct {
 // AddFlags registers the flags.
 func (o *Options) AddFlags(f *pflag.FlagSet) {
 	f.StringVarP(&o.container, "container", "c", "",
-		"Use the container with this `name` (default: the one that has the port, else as kubectl chooses)")
+		"Use the container with this `name` (default: the one with the port, or else kubectl's default)")
 	f.StringArrayVarP(&o.envFlags, "env", "e", nil,
-		"Set a variable with `NAME=VALUE`; NAME insists on the pod's value, and NAME- leaves it out (repeatable)")
+		"Set a variable with `NAME=VALUE`; NAME alone forces the pod's value, and NAME- omits it (repeatable)")
 	f.StringVar(&o.envFile, "env-file", "", "Write the pod's environment to this `file`: .json, .sh, or else dotenv")
 	f.StringVar(&o.mount, "mount", "", "Keep a copy of the container's volumes in this empty `directory`")
 	f.StringArrayVar(&o.volumeFlags, "volume", nil,
-		"Use the volume at `PATH` even if it is skipped by default; PATH- leaves out what is at or below it (repeatable)")
+		"Use the volume at `PATH` even if it is skipped by default; PATH- excludes PATH and all below it (repeatable)")
 }
 
 // OnlyExcludes reports whether a value of --env or --volume only leaves things out.
