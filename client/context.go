@@ -15,8 +15,6 @@ import (
 )
 
 // A Context holds the addresses of a cluster and the credentials to use with it.
-//
-//nolint:lll // A struct tag cannot be split.
 type Context struct {
 	Name        string   `json:"name" doc:"Name of the context, unique in its file."`
 	Servers     []string `json:"servers" doc:"Server addresses (host:port) in order of preference."`

@@ -34,8 +34,6 @@ const EnvPrefix = "TRIVET_SERVER_"
 
 // A ConfigFile is the configuration file of `trivet server`. Optional settings that are
 // zero are not written, so their defaults apply.
-//
-//nolint:lll // A struct tag cannot be split.
 type ConfigFile struct {
 	Name           string               `json:"name" doc:"Server name. Required; it must match the certificate."`
 	DataDir        string               `json:"dataDir" doc:"Directory for persistent state. Required."`
@@ -63,20 +61,16 @@ type ConfigFile struct {
 	AllowWithoutPolicies bool `json:"allowWithoutPolicies,omitzero" doc:"Give enrolled users access to all namespaces while no policy exists. For development only."`
 }
 
-//nolint:lll // A struct tag cannot be split.
 type tricorderConfig struct {
 	Postgres   pgdb.Settings `json:"postgres,omitzero" doc:"The database that the agents write to, in which the server creates their tables. Without it, they get no modules."`
 	Namespaces []string      `json:"namespaces,omitzero" doc:"Namespaces whose processes the agents report, besides upstream.namespaces. '*' selects all."`
 }
 
-//nolint:lll // A struct tag cannot be split.
 type applicationAPIConfig struct {
 	Port uint16 `json:"port" doc:"Loopback port in the pods that set TELEPRESENCE_API_PORT to it, and on the machines that intercept them. 0 disables the API. All servers need the same value."`
 }
 
 // ModulesConfig selects the module bundles that a server accepts and deploys.
-//
-//nolint:lll // A struct tag cannot be split.
 type ModulesConfig struct {
 	Trust         []string `json:"trust,omitzero" doc:"Public key files of trusted module signers. Nodes have their own list."`
 	AllowUnsigned bool     `json:"allowUnsigned" doc:"Accept modules without a trusted signature."`
@@ -89,8 +83,6 @@ type RequestsConfig struct {
 }
 
 // SnapshotConfig configures log compaction. Zero values select the defaults.
-//
-//nolint:lll // A struct tag cannot be split.
 type SnapshotConfig struct {
 	Threshold    uint64          `json:"threshold" doc:"Number of log entries that triggers a snapshot. Defaults to 8192."`
 	Interval     config.Duration `json:"interval" doc:"Interval between threshold checks. Defaults to 30s."`
@@ -210,7 +202,6 @@ func (f *ConfigFile) EnrollRequest() enroll.Request {
 	return enroll.Request{Token: f.Token, Role: pki.RoleServer, Name: f.Name, Servers: servers}
 }
 
-//nolint:lll // A struct tag cannot be split.
 type kubernetesConfig struct {
 	Namespace   string     `json:"namespace" doc:"Namespace of the server's pod. If set, the server issues its own credentials."`
 	PodIP       netip.Addr `json:"podAddress,omitzero" doc:"IP address of the server's pod."`

@@ -40,8 +40,6 @@ const DefaultDrainTimeout = time.Hour
 
 // Config is the node's configuration file. Relative paths are resolved against the
 // file's directory.
-//
-//nolint:lll // a struct tag cannot be split
 type Config struct {
 	Name           string                 `json:"name" doc:"Node name. Required; it must match the certificate."`
 	Labels         map[string]string      `json:"labels,omitempty" doc:"Labels that the node selectors of modules match."`
@@ -78,8 +76,6 @@ type Config struct {
 }
 
 // Upstream enables unauthenticated listeners for upstream Telepresence clients.
-//
-//nolint:lll // a struct tag cannot be split
 type Upstream struct {
 	AgentPort  uint16   `json:"agentPort,omitempty" doc:"Port of the agent service in pods that have an agent and their own network namespace. 0 disables it."`
 	Namespaces []string `json:"namespaces,omitempty" doc:"If not empty, restricts the agent service to pods in these namespaces."`

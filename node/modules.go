@@ -21,8 +21,6 @@ import (
 )
 
 // ModulesConfig configures eBPF and WASM modules on a node.
-//
-//nolint:lll // a struct tag cannot be split
 type ModulesConfig struct {
 	modpolicy.Limits
 

@@ -33,8 +33,6 @@ import (
 
 // Limits are the limits on the callers of one server. In each field, zero means the default and a
 // negative value means no limit.
-//
-//nolint:lll // A struct tag cannot be split.
 type Limits struct {
 	CallsPerSecond         int `json:"callsPerSecond" doc:"Calls of one user, or of one connection to the upstream port, not counting tunnels. More are delayed. The burst is twice the rate."`
 	ConnectionsPerIdentity int `json:"connectionsPerIdentity" doc:"Open connections of one user, including relayed ones."`

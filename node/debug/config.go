@@ -11,8 +11,6 @@ import (
 const DefaultListen = "127.0.0.1:7837"
 
 // Settings is the debug section of the node configuration.
-//
-//nolint:lll // a struct tag cannot be split
 type Settings struct {
 	Enabled        bool               `json:"enabled,omitempty" doc:"Serve the debug API."`
 	AllowOperators bool               `json:"allowOperators,omitempty" doc:"Let operators read logs and trace the kernel without the debug role."`

@@ -54,7 +54,6 @@ type fileDoc struct {
 	Workloads []fileWorkload `json:"workloads" doc:"Workloads that have pods on this node."`
 }
 
-//nolint:lll // a struct tag cannot be split
 type fileWorkload struct {
 	Namespace   string    `json:"namespace" doc:"Namespace of the workload. Required."`
 	Name        string    `json:"name" doc:"Workload name. Required."`
@@ -63,7 +62,6 @@ type fileWorkload struct {
 	Pods        []filePod `json:"pods" doc:"Instances of the workload on this node. At least one is required."`
 }
 
-//nolint:lll // a struct tag cannot be split
 type filePod struct {
 	Name        string          `json:"name" doc:"Pod name. Required."`
 	UID         string          `json:"uid" doc:"Unique ID. By default it is derived from the node, the namespace and the name."`
@@ -83,7 +81,6 @@ type fileContainer struct {
 	Volumes []string          `json:"volumes" doc:"Absolute paths in the container that clients may copy. Requires pid."`
 }
 
-//nolint:lll // a struct tag cannot be split
 type filePort struct {
 	Name     string `json:"name" doc:"Name by which an intercept can select the port."`
 	Port     int    `json:"port" doc:"Port number. Required."`

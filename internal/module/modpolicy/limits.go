@@ -14,8 +14,6 @@ import (
 )
 
 // Limits holds a node's ceilings, which no manifest can raise. Zero selects a default.
-//
-//nolint:lll // a struct tag cannot be split
 type Limits struct {
 	AllowPrivileged bool   `json:"allowPrivileged,omitempty" doc:"Permit modules that can change the system."`
 	MaxMapMiB       uint32 `json:"maxMapMiB,omitempty" doc:"Kernel memory of each module's maps and buffers. Defaults to 192 plus 2 for each CPU."`

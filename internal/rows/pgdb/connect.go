@@ -24,8 +24,6 @@ const (
 
 // Settings names a database. The files are read for every new connection, so
 // credentials can be rotated without a restart.
-//
-//nolint:lll // a struct tag cannot be split
 type Settings struct {
 	URLFile string `json:"urlFile,omitempty" doc:"File with a libpq connection URL or string. Without it, no database is used."`
 	CAFile  string `json:"caFile,omitempty" doc:"File with PEM certificates. If set, TLS is required and the server's certificate and host name are verified, regardless of sslmode."`

@@ -21,8 +21,6 @@ const (
 )
 
 // Settings is the containerd section of the node configuration.
-//
-//nolint:lll // a struct tag cannot be split
 type Settings struct {
 	Address     string   `json:"address" doc:"Socket of containerd. Defaults to that of the containerd that runs the node's own pod or Docker container, or else the first that exists of those of k3s, k0s, MicroK8s and Docker, and /run/containerd/containerd.sock. In a Kubernetes pod, it is a path on the host."`
 	Namespaces  []string `json:"namespaces" doc:"Namespaces of containerd (not of workloads) to watch. Defaults to k8s.io, moby and default."`
