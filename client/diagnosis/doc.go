@@ -30,6 +30,7 @@
 // Is it one fault or two (fault.go)? A fault is one thing that is wrong with one culprit, for one stretch of
 // time. Two findings are one fault if they are about the same requests. They are also one if they have the
 // same culprit and began together, or one arose from the state that the other shows, or the same failure came back.
+// They are two if another failure follows a repair, or if one of another kind goes on after the fault has ended.
 // A fault that follows from that of another workload becomes one of its effects.
 //
 // report.go orders the faults, describe.go words them, and next.go chooses their commands.

@@ -23,7 +23,7 @@ func (d *diagnosis) merge(findings []*finding) (faults []*finding) {
 		return cmp.Or(compareFindings(a, b), compareBools(a.state.isZero(), b.state.isZero()), len(b.chain)-len(a.chain))
 	})
 	for _, f := range findings {
-		i := slices.IndexFunc(faults, func(fault *finding) bool { return isSameFault(fault, f) })
+		i := slices.IndexFunc(faults, func(fault *finding) bool { return d.isSameFault(fault, f) })
 		if i < 0 {
 			faults = append(faults, f)
 			continue
@@ -36,7 +36,7 @@ func (d *diagnosis) merge(findings []*finding) (faults []*finding) {
 
 // isSameFault reports whether f is a part of a fault, whose finding says at least as much. They are one if they
 // are about the same requests, or if they have the same culprit and something ties them together in time.
-func isSameFault(fault, f *finding) bool {
+func (d *diagnosis) isSameFault(fault, f *finding) bool {
 	switch {
 	case outlasts(f, fault):
 		return false
@@ -44,8 +44,10 @@ func isSameFault(fault, f *finding) bool {
 		return true
 	case !hasSameCulprit(fault, f):
 		return false
+	case d.followsRepair(fault, f), d.followsRepair(f, fault):
+		return isSameFailure(fault, f)
 	}
-	return beginTogether(fault, f) || arisesFromState(fault, f) || isSameFailure(fault, f)
+	return coincide(fault, f) || arisesFromState(fault, f) || isSameFailure(fault, f)
 }
 
 // outlasts reports whether f is something else than the fault, and has gone on after it. What has ended explains nothing.
@@ -70,8 +72,21 @@ func hasSameCulprit(a, b *finding) bool {
 
 func hasSameNode(a, b *finding) bool { return a.node != "" && a.node == b.node }
 
-// beginTogether reports whether two findings have begun at about the same time, and the first was not over before the second.
-func beginTogether(a, b *finding) bool {
+// followsRepair reports whether the bad requests of b began only as those of a became good again. That they
+// have no pause between them then does not make them one fault.
+func (d *diagnosis) followsRepair(a, b *finding) bool {
+	if a.Kind != b.Kind || !a.restsOnRequests() || !b.restsOnRequests() {
+		return false
+	}
+	first, second := a.chain[0], b.chain[0]
+	// A hang changes its looks without a repair, from slow requests to their timeouts.
+	isHang := first.isDelayed() && second.isDelayed() && second.bad.any(first.hasName())
+	comesAfter := second.start.Sub(first.start) > onset && first.overlap(second.period) < step
+	return comesAfter && !isHang && d.hasRecovered(first)
+}
+
+// coincide reports whether two findings have begun at about the same time, and the first was not over before the second.
+func coincide(a, b *finding) bool {
 	if a.isNew() != b.isNew() || a.span.start.Sub(b.span.start).Abs() > maxStartGap || a.span.gap(b.span) >= step {
 		return false
 	}

@@ -50,6 +50,33 @@ var _ = addCases("fault", map[string]testCase{
 			"statement: db refuses new connections (invalid password) (ended)",
 		},
 	},
+	"another error at the moment of a repair": {
+		plant: func(s *shop) {
+			s.change(window{s.ago(75 * time.Second), s.recent.from}, "db", func(h *hop) {
+				h.status = map[string]string{"SELECT": "42P01"}[h.verb]
+			})
+			s.when("db", "INSERT", status("53100"))
+		},
+		want: []string{"statement: db refuses api's INSERT (disk full)", "statement: db refuses api's SELECT (undefined table) (ended)"},
+	},
+	"another error of the same route at the moment of a repair": {
+		plant: func(s *shop) {
+			s.change(window{s.ago(75 * time.Second), s.recent.from}, "db", func(h *hop) {
+				h.status = map[string]string{"INSERT": "42P01"}[h.verb]
+			})
+			s.when("db", "INSERT", status("53100"))
+		},
+		want: []string{"statement: db refuses api's INSERT (disk full)", "statement: db refuses api's INSERT (undefined table) (ended)"},
+	},
+	"another slow route at the moment of a repair": {
+		plant: func(s *shop) {
+			s.change(window{s.ago(75 * time.Second), s.recent.from}, "api", func(h *hop) {
+				h.work += map[string]time.Duration{"POST": time.Second}[h.verb]
+			})
+			s.when("api", "GET", delay(time.Second))
+		},
+		want: []string{"slow: api has become slow in GET /items", "slow: api has become slow in POST /order (ended)"},
+	},
 	"another slow route after a repair": {
 		plant: func(s *shop) {
 			s.change(window{s.ago(135 * time.Second), s.ago(75 * time.Second)}, "api", func(h *hop) {

@@ -32,7 +32,8 @@ type rule struct {
 	// inSilence examines a link for calls that are missing. It is asked last, and gets the findings so far.
 	inSilence func(d *diagnosis, l link, known []*finding) *finding
 
-	// summarize words a finding without a summary, once all its requests are known.
+	// summarize words a finding without a summary, once all its requests are known. A rule that has it declares
+	// that its findings rest on requests and not on a state, so those of two different failures stay apart.
 	summarize func(d *diagnosis, f *finding) string
 
 	// isGradual is set if the workload is slow for a while before its state shows the cause.

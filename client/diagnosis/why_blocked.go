@@ -40,10 +40,13 @@ func (d *diagnosis) findBlocked(w Endpoint, t *trouble) *finding {
 	}
 	f := &finding{Cause: Cause{Kind: KindBlocked, Workload: w}, isCatchable: true}
 	if holder := d.findLockHolder(w, t); holder != nil {
-		f.addEvidence("just before, it ran: %s", holder.Title())
+		f.addEvidence("just before, %s ran: %s", d.name(w), holder.Title())
 	}
 	if !t.hasStatus() {
 		d.describeLoad(f, t)
+	}
+	if t.route().isSQL() {
+		f.Next = nil // a profile of a database does not show who holds a lock
 	}
 	return f
 }

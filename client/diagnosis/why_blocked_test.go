@@ -16,7 +16,7 @@ var _ = addCases(diagnosis.KindBlocked, map[string]testCase{
 			s.when("db", "INSERT", delay(forever))
 		},
 		want: []string{"blocked: db blocks api's INSERT, probably for a lock"},
-		has:  `just before, it ran: LOCK TABLE user"`,
+		has:  `just before, db ran: LOCK TABLE user"`, lacks: "profile",
 	},
 	"a lock whose waiters are canceled": {
 		plant: func(s *shop) { s.when("db", "INSERT", func(h *hop) { h.work, h.status = 6*time.Second, "57014" }) },
