@@ -22,11 +22,7 @@ func repairText(v reflect.Value) {
 			repairText(v.Index(i))
 		}
 	case reflect.Struct:
-		for i := range v.NumField() {
-			if field := v.Field(i); field.CanSet() {
-				repairText(field)
-			}
-		}
+		repairFields(v)
 	case reflect.Map:
 		// Kubernetes validates the keys, and only these maps hold free text.
 		texts, _ := v.Interface().(map[string]string)
@@ -34,6 +30,14 @@ func repairText(v reflect.Value) {
 			texts[key] = repair(text)
 		}
 	default:
+	}
+}
+
+func repairFields(v reflect.Value) {
+	for i := range v.NumField() {
+		if field := v.Field(i); field.CanSet() {
+			repairText(field)
+		}
 	}
 }
 

@@ -93,15 +93,19 @@ func (s *stopper) stop(cmd *cobra.Command) error {
 	c, _ := s.app.Context() // if it is invalid, no intercept can be removed
 	dir, _ := s.app.StateDir()
 	local := sessionlock.Open(dir, c)
-	// Without a name, only this machine's intercepts count, and the cluster need not be asked for none.
-	needsCluster := (s.all || len(found) == 0) && ((s.name != "" && !s.all) || len(local.List()) > 0)
-	if needsCluster {
+	if (s.all || len(found) == 0) && s.maySelectIntercepts(local.List()) {
 		err = errors.Join(err, s.app.WithAPI(func(q cli.Request) error { return s.removeIntercepts(q, local.List()) })(cmd, nil))
 	}
 	if err != nil || s.all || len(s.lines) > 0 {
 		return err
 	}
 	return newNoSessionError(s.name, others).WithHint("'trivet status' shows your sessions and intercepts")
+}
+
+// maySelectIntercepts reports whether the cluster has to be asked. Without a name, only the intercepts
+// of this machine's sessions count, and there may be none.
+func (s *stopper) maySelectIntercepts(local []string) bool {
+	return (s.name != "" && !s.all) || len(local) > 0
 }
 
 // removeIntercepts removes the intercepts that the arguments select. local holds the IDs of
