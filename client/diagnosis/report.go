@@ -28,14 +28,18 @@ func (d *diagnosis) report(faults []*finding) []Cause {
 	}
 	slices.SortStableFunc(faults, func(a, b *finding) int { return cmp.Or(compareAges(a, b), cmp.Compare(harm[b], harm[a])) })
 
-	isAbove := func(f, other *finding) bool {
+	mayFollowFrom := func(f, other *finding) bool {
+		// A bad state, such as an exit, is an explanation of its own. If it came from a dependency, it is an effect already.
+		if !f.state.isZero() {
+			return false
+		}
 		isOneWay := d.dependsOn(f.Workload, other.Workload) && !d.dependsOn(other.Workload, f.Workload)
 		return compareAges(f, other) == 0 && harm[other] > 0 && isOneWay
 	}
 	causes := []Cause{}
 	for len(faults) > 0 {
 		i := slices.IndexFunc(faults, func(f *finding) bool {
-			return !slices.ContainsFunc(faults, func(other *finding) bool { return isAbove(f, other) })
+			return !slices.ContainsFunc(faults, func(other *finding) bool { return mayFollowFrom(f, other) })
 		})
 		causes = append(causes, faults[i].Cause)
 		faults = slices.Delete(faults, i, i+1)
