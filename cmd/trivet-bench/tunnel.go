@@ -51,8 +51,8 @@ The API server case compares trivet with kubectl port-forward. Run it in the sou
   run         startup time of "trivet run", and outbound against inbound throughput
   modes       throughput with --docker and --hosts, against network namespaces
 
-The link and loss cases compare trivet with plain TCP, ssh -R and chisel. Both ssh and
-trivet use AES-GCM.
+The link and loss cases compare trivet with plain TCP, ssh -R and chisel. Like trivet,
+ssh encrypts with AES-GCM.
 
 Cases and baselines whose programs are not installed are skipped: nginx, wrk, curl,
 nft, sshd, chisel, frps, frpc, haproxy and dockerd. With five rounds or more, ratios
