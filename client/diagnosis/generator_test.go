@@ -11,11 +11,12 @@ import (
 	"time"
 
 	"trivet/client/diagnosis"
+	"trivet/test/kit/needs"
 )
 
 var (
 	firstSeed = flag.Uint64("seed", 1, "the first seed of TestGeneratedIncidents")
-	seedCount = flag.Int("seeds", 84, "the number of its seeds; with 1, it prints the incident")
+	seedCount = flag.Int("seeds", needs.Scale(28, 84), "the number of its seeds; with 1, it prints the incident")
 )
 
 const (
