@@ -22,7 +22,7 @@ func TestChaosAndBenchWithoutRoot(t *testing.T) {
 		bintest.Build(t, bintest.Program{Package: "trivet/cmd/trivet-bench", Static: true}))
 	for _, tt := range []struct{ args, want []string }{{
 		args: []string{"chaos", "raft", "--faults", "kill,freeze,partition", "--duration", "1s", "--report", filepath.Join(dir, "chaos.html")},
-		want: []string{"held through 4 faults", "(leader", "(follower", "because they need root", "sudo "},
+		want: []string{"passed during 4 faults", "(leader", "(follower", "because they need root", "sudo "},
 	}, {
 		args: []string{"tunnel", "--short", "--cases", "bulk in"},
 		want: []string{"bulk in, 1 stream: trivet direct", "skipped streams: it needs root"},
