@@ -50,10 +50,12 @@ func planDeploy(root *fsm.Root, req *modulev1.DeployRequest, user string) ([]*co
 	if start.Digest == "" {
 		failing := len(retry) > 0
 		rolledBack := last.GetState() == commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK
+		// After a rollback, a plain deploy tries the rejected version again, unless instances have failed.
+		keepsVersion := !hasPlan(start) && (failing || !rolledBack)
 		switch isDeployed := module.GetState() == deployer.ModuleState_DEPLOYED; {
 		case last == nil:
 			return nil, errs.New(codes.NotFound, fsm.ReasonModuleNotFound, "module %q not found", name)
-		case isDeployed && !rollingOut && !hasPlan(start) && (failing || !rolledBack):
+		case isDeployed && !rollingOut && keepsVersion:
 			return retry, nil
 		case last.GetState() == commandv1.RolloutState_ROLLOUT_STATE_ABORTED && module.GetDigest() != "":
 			// Nobody wants the version whose rollout was canceled.
