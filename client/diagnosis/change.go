@@ -108,10 +108,7 @@ func findEpisodes(all points, isBad func(point) bool) (episodes []episode) {
 		ps := all[run.from:run.to]
 		switch evidence := run.worseThan(control); {
 		case evidence >= suggestive:
-			// The intervals in which a fault begins and ends can have mostly good requests.
-			edges := period{ps[0].First.Truncate(step), ps[len(ps)-1].Last.Truncate(step).Add(step)}.widen(step)
-			ps = ps.union(all.where(func(p point) bool { return p.First.After(edges.start) && p.Last.Before(edges.end) }))
-			for _, bad := range cutAtPauses(ps, isBad) {
+			for _, bad := range cutAtPauses(withEdges(ps, all, isBad), isBad) {
 				episodes = append(episodes, episode{bad, evidence})
 			}
 		case control.worseThan(run.tally) >= significant && ps.lasts(minControlLength):
@@ -121,6 +118,24 @@ func findEpisodes(all points, isBad func(point) bool) (episodes []episode) {
 		}
 	}
 	return episodes
+}
+
+// withEdges adds to the points of an episode those of the intervals in which it begins and ends.
+// These can have mostly good requests.
+func withEdges(episode, all points, isBad func(point) bool) points {
+	edges := period{episode[0].First.Truncate(step), episode[len(episode)-1].Last.Truncate(step).Add(step)}.widen(step)
+	return episode.union(all.during(edges).where(func(p point) bool {
+		if p.First.After(edges.start) && p.Last.Before(edges.end) {
+			return true
+		}
+		// The past has longer intervals, which reach beyond the edges. Their bad requests belong to
+		// the episode if they come about as often as in it, and are the usual few otherwise.
+		if !isBad(p) || p.Last.Sub(p.First) < step {
+			return false
+		}
+		same := episode.where(func(o point) bool { return o.series == p.series && isBad(o) })
+		return len(same) > 0 && minOdds*points{p}.rate() >= same.rate()
+	}))
 }
 
 // cutAtPauses returns the runs of bad points between the times in which only good requests came for

@@ -181,6 +181,9 @@ func (ps points) rows() (n float64) {
 	return n
 }
 
+// rate returns the requests per second, from the first to the last. There must be a point.
+func (ps points) rate() float64 { return ps.count() / max(ps.period().length(), step).Seconds() }
+
 // mostly reports whether more than half of the requests have a property.
 func (ps points) mostly(has func(point) bool) bool { return 2*ps.where(has).count() > ps.count() }
 

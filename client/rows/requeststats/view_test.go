@@ -615,26 +615,39 @@ func TestProgramsOnOneMachineAreNamedByPort(t *testing.T) {
 // A large namespace is read in longer intervals, but its requests are counted and its trouble is dated as exactly.
 func TestLargeNamespace(t *testing.T) {
 	t.Parallel()
+	// The later the failures begin in their minute, the less that minute differs from the ones before.
+	for _, second := range []time.Duration{0, 20, 53, 54, 58} {
+		t.Run(fmt.Sprintf("from second %d", second), func(t *testing.T) {
+			t.Parallel()
+			minute := time.Now().Truncate(time.Minute).Add(-3 * time.Minute)
+			testLargeNamespace(t, minute.Add(second*time.Second))
+		})
+	}
+}
+
+func testLargeNamespace(t *testing.T, failingSince time.Time) {
 	f := newFleet(t)
 	idle := &operatorv1.Workload{Namespace: "shop", Name: "idle"}
 	for i := range maxDetailedPods + 1 {
 		idle.PodDetails = append(idle.PodDetails, &operatorv1.Pod{Name: fmt.Sprint("idle-", i), State: "ready"})
 	}
 	f.manager.Change(func() { f.manager.Workloads = []*operatorv1.Workload{idle} })
-	const seconds, failing = 230, 150
-	m, now := f.addNode("node-1"), time.Now()
-	for age := seconds; age > 0; age-- {
-		r := row{Time: now.Add(-time.Duration(age) * time.Second), Workload: "shop/api", Route: "/"}
-		if age <= failing {
+	m := f.addNode("node-1")
+	var requests, failures uint64
+	for at := failingSince.Add(-40 * time.Second); at.Before(time.Now()); at = at.Add(time.Second) {
+		r := row{Time: at, Workload: "shop/api", Route: "/"}
+		if !at.Before(failingSince) {
 			r.Outcome, r.Status = "error", "500"
+			failures++
 		}
 		m.AddRequests(1, r)
+		requests++
 	}
-	r := f.read(Query{Namespace: "shop", Period: DefaultPeriod})
-	if served := r.Workloads[0].Served; served.Requests != seconds || served.Errors != failing {
-		t.Errorf("%d of %d requests failed, want %d of %d", served.Errors, served.Requests, failing, seconds)
+	r := f.read(Query{Namespace: "shop", Period: 2 * DefaultPeriod})
+	if served := r.Workloads[0].Served; served.Requests != requests || served.Errors != failures {
+		t.Errorf("%d of %d requests failed, want %d of %d", served.Errors, served.Requests, failures, requests)
 	}
-	if since := now.Add(-failing * time.Second); len(r.Causes) != 1 || r.Causes[0].Since.Sub(since).Abs() > time.Millisecond {
-		t.Errorf("the causes are %+v, want one since %s", r.Causes, since)
+	if len(r.Causes) != 1 || !r.Causes[0].Since.Equal(failingSince) {
+		t.Errorf("the causes are %+v, want one since %s", r.Causes, failingSince)
 	}
 }
