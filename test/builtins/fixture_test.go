@@ -102,7 +102,9 @@ func (s *sandbox) start(program string, args ...string) *exec.Cmd {
 	s.t.Helper()
 	cmd := exec.CommandContext(s.t.Context(), program, args...)
 	cmd.Dir, cmd.Stderr = s.dir, os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(s.cgroup.Fd())}
+	// Some programs stop themselves. In the test's process group, the kernel would continue
+	// them if the shell that started the test in the background exited.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, UseCgroupFD: true, CgroupFD: int(s.cgroup.Fd())}
 	must(s.t, s.net.NS.Do(cmd.Start))
 	return cmd
 }

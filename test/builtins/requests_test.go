@@ -726,9 +726,6 @@ func TestRequestsConnectionLimit(t *testing.T) {
 	module := startModule(t, b, "weight", 1)
 	hoard := func() *exec.Cmd { return busy.runUntilStopped("hoard", fmt.Sprint(perContainer)) }
 	end := func(cmd *exec.Cmd) {
-		if stat := readFile(t, fmt.Sprint("/proc/", cmd.Process.Pid, "/stat")); !strings.Contains(stat, ") T ") {
-			t.Errorf("another program has continued or killed a process that should hold its connections: %s", stat)
-		}
 		must(t, cmd.Process.Kill())
 		_ = cmd.Wait() // reports the signal
 	}
