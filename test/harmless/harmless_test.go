@@ -112,8 +112,16 @@ func TestOtherCallersLoseNothing(t *testing.T) {
 	}
 	f.paths = append(f.paths, total)
 	f.report(t)
+	kinds := []count{broken, raced, retransmitted}
+	// A request that passes through any proxy waits for a CPU once more. So late requests say something
+	// about trivet only if no CPU was lacking, which the control shows.
+	if isQuiet := total.control[late].Load() == 0; isQuiet && needs.Scale(false, true) {
+		kinds = append(kinds, late)
+	} else {
+		t.Log("late requests are not compared, because that takes make proof on an idle machine")
+	}
 	for _, p := range f.paths {
-		p.checkLosses(t)
+		p.checkLosses(t, kinds)
 	}
 	if got, want := total.trivet[sent].Load(), needs.Scale[int64](200, 20_000); got < want {
 		t.Errorf("%d requests were sent, want at least %d", got, want)
@@ -309,10 +317,8 @@ func (f *fixture) runRound(t *testing.T, n int) {
 }
 
 // checkLosses applies a sign test: if trivet is harmless, a loss is as likely to be the control's.
-func (p *path) checkLosses(t *testing.T) {
-	// On a busy machine, any proxy makes requests late. A retransmission is the cause that
-	// does not depend on the machine.
-	for _, kind := range needs.Scale([]count{broken, raced, retransmitted}, []count{broken, raced, retransmitted, late}) {
+func (p *path) checkLosses(t *testing.T, kinds []count) {
+	for _, kind := range kinds {
 		got, control := p.trivet[kind].Load(), p.control[kind].Load()
 		if chance := chanceOfHeads(got, got+control); chance < significance {
 			t.Errorf("%s: %d requests were %s with trivet and %d in the control, which has a chance of %.1g", p.name, got, countNames[kind], control, chance)
