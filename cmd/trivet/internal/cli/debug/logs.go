@@ -140,7 +140,7 @@ func newLogsCmd(t *debugTarget) *cobra.Command {
 	var q logQuery
 	cmd := &cobra.Command{
 		Use:   "logs [SOURCE]",
-		Short: "Print trivet's own log on a node",
+		Short: "Print the logs of trivet and of the containers on a node",
 		Long: `SOURCE is a dot-separated name, which also selects all names below it. Without
 SOURCE, all logs are printed. The logs of trivet's processes are under "root".
 If the node collects the logs of its containers, they are under

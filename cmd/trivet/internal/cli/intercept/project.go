@@ -116,7 +116,7 @@ const annotationOnlyKey = "trivet-project-only-key"
 
 func (o *ProjectOptions) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&o.project, "project", "", "Read flags from this `file` instead of the nearest trivet.yaml, or from no file if 'none'")
-	f.BoolVar(&o.trust, "trust", false, "Accept the sensitive settings in trivet.yaml without a prompt, until they change")
+	f.BoolVar(&o.trust, "trust", false, "Trust the sensitive settings in trivet.yaml; trivet asks again if they change")
 	project.MarkCommandLineOnly(f, "project", "trust")
 }
 

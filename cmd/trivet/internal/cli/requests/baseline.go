@@ -50,7 +50,7 @@ func (b baseline) describe(reads, writes int) string {
 	case reads == 0:
 		return "Comparing your build with the recording, because " + b.name + " must not get a possible write."
 	}
-	return "Comparing your build with " + b.name + ", which gets each read at least twice."
+	return "Comparing your build with " + b.name + ", which receives each read request at least twice."
 }
 
 // openBaseline returns the baseline that --baseline names, for the requests that may be sent. The default

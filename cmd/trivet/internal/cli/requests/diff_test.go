@@ -101,7 +101,7 @@ func TestDiffWhileDataChanges(t *testing.T) {
 	same, wrong := startProgram(t, s.build(0)), startProgram(t, s.build(1000))
 
 	out := m.want(0, same.diff(file, baseline), "no difference in 60 requests;", "60 compared only loosely; 1 not checked", "compared loosely: body\n")
-	if first, _, _ := strings.Cut(out, "\n"); !strings.Contains(first, baseline.address+", which gets each read at least twice") {
+	if first, _, _ := strings.Cut(out, "\n"); !strings.Contains(first, baseline.address+", which receives each read request at least twice") {
 		t.Errorf("the first line is %q", first)
 	}
 	// Only the first requests of a route need many rounds.

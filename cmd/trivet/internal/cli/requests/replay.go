@@ -65,12 +65,13 @@ write, and is never sent to the pod. When you replay several requests, possible
 writes are skipped unless you add --writes.
 
 With --diff, each read is also sent to the workload's pod, once before and once
-after your program. Your program's response must match whatever the pod's two
-responses have in common. A difference counts only if it recurs. Without a
-cluster, --diff compares with the recorded response.
+after your program. A value that is the same in both of the pod's responses must
+be the same in yours. A value that changes must keep its type and format. A
+difference counts only if it recurs. Without a cluster, --diff compares with the
+recorded response.
 
-The exit code is 1 if the check of --expect or --diff fails, or if too little
-could be checked.`,
+The exit code is 1 if the check of --expect or --diff fails. It is also 1 if a
+whole route, or most of the requests, could not be checked.`,
 		Example: `  # Send the last request to your program
   trivet replay
 
