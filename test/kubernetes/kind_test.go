@@ -90,7 +90,7 @@ func startKind(t *testing.T) *kindCluster {
 	binary, home := harness.Binary(t), t.TempDir()
 	source, err := filepath.Abs("../..")
 	must(t, err)
-	for _, name := range []string{"Makefile", "Dockerfile", "deploy"} {
+	for _, name := range []string{".ci", "Makefile", "Dockerfile", "deploy"} {
 		must(t, os.Symlink(filepath.Join(source, name), filepath.Join(home, name)))
 	}
 	// kind mounts this directory, and Docker creates it if it is missing.
