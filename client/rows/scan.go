@@ -149,7 +149,8 @@ func (s *Snapshot) Scan(ctx context.Context, req ScanRequest) (*Stream, error) {
 	return stream, nil
 }
 
-// expired reports whether ctx is done. gRPC can notice a deadline before ctx does.
+// expired reports whether ctx is done. gRPC can notice a deadline a moment before ctx does,
+// so expired waits for ctx if its deadline has passed.
 func expired(ctx context.Context) bool {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= 0 {
 		<-ctx.Done()
@@ -180,49 +181,54 @@ func (s *Snapshot) scanNode(ctx context.Context, n *node, req ScanRequest, out c
 	s.log.addLag(n.name, rowset.ModuleOf(req.Module), t, req.Conditions)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	var stream grpc.ServerStreamingClient[rowv1.ScanResponse]
-	var resp *rowv1.ScanResponse
-	receive := func() (err error) {
-		resp, err = stream.Recv()
-		return err
+	scan := &rowv1.ScanRequest{
+		Module: req.Module, Columns: req.Columns, Conditions: rowproto.EncodeConditions(req.Conditions),
+		FirstRow: previous.GetEndRow(), EndRow: proto.Uint64(t.GetEndRow()), Top: req.Top, AllowMissing: true,
 	}
-	var step *durationpb.Duration
 	if req.Step > 0 {
-		step = durationpb.New(req.Step)
+		scan.Step = durationpb.New(req.Step)
 	}
-	// Until the first response, the scan can begin again.
-	err := n.call(ctx, func(attempt context.Context) (err error) {
-		// The stream must outlive the attempt, so the attempt can end it only while this function runs.
-		defer context.AfterFunc(attempt, func() { cancel(context.Cause(attempt)) })()
-		stream, err = n.api.Scan(ctx, &rowv1.ScanRequest{
-			Module: req.Module, Columns: req.Columns, Conditions: rowproto.EncodeConditions(req.Conditions),
-			FirstRow: previous.GetEndRow(), EndRow: proto.Uint64(t.GetEndRow()), Top: req.Top, Step: step, AllowMissing: true,
-		}, grpc.MaxCallRecvMsgSize(maxMessage))
-		if err != nil {
-			return err
-		}
-		return receive()
-	})
 	var gaps []*rowv1.Gap
 	defer func() { s.log.addGaps(n.name, gaps) }()
-	for ; ; err = n.await(ctx, cancel, receive) {
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
+	stream, resp, err := n.startScan(ctx, cancel, scan)
+	for err == nil {
 		if len(resp.GetGaps()) > 0 {
 			gaps = resp.GetGaps()
 		}
-		block, err := t.decodeBlock(resp.GetBlock(), slices.Contains(req.Columns, idColumn.Name))
-		if err != nil {
-			return malformed(err)
+		block, decodeErr := t.decodeBlock(resp.GetBlock(), slices.Contains(req.Columns, idColumn.Name))
+		if decodeErr != nil {
+			return malformed(decodeErr)
 		}
 		if err := sendBatch(ctx, out, Batch{Node: n.name, NodeIndex: n.index, Block: block}); err != nil {
 			return err
 		}
+		err = n.await(ctx, cancel, func() (err error) {
+			resp, err = stream.Recv()
+			return err
+		})
 	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}
+
+// startScan opens a stream, which lasts as long as ctx, and receives its first response. Until
+// then, a scan can be repeated. cancel must cancel ctx.
+func (n *node) startScan(
+	ctx context.Context, cancel context.CancelCauseFunc, req *rowv1.ScanRequest,
+) (stream grpc.ServerStreamingClient[rowv1.ScanResponse], first *rowv1.ScanResponse, err error) {
+	err = n.call(ctx, func(attempt context.Context) (err error) {
+		// The stream must outlive the attempt, so the attempt can end it only while this function runs.
+		stop := context.AfterFunc(attempt, func() { cancel(context.Cause(attempt)) })
+		defer stop()
+		if stream, err = n.api.Scan(ctx, req, grpc.MaxCallRecvMsgSize(maxMessage)); err != nil {
+			return err
+		}
+		first, err = stream.Recv()
+		return err
+	})
+	return stream, first, err
 }
 
 // sendBatch waits until the reader has taken b, or ctx is done. It skips a batch without rows.
