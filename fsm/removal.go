@@ -2,8 +2,8 @@ package fsm
 
 import commandv1 "trivet/proto/trivet/command/v1"
 
-// maxRemovals is the number of deleted intercepts that are remembered. A connected owner
-// asks at once; one that asks too late gets a less specific message.
+// maxRemovals is the number of deleted intercepts that are remembered, so that their owners
+// can learn why they ended. An owner who reconnects after more removals gets a less specific message.
 const maxRemovals = 256
 
 var removalKind = func() *kind[*commandv1.RemovalRow] {

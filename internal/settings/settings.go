@@ -97,10 +97,13 @@ func ParseNetwork(text []byte) (Network, error) {
 	return n, nil
 }
 
-// checkSubnets returns an error, which names setting, if a subnet has host bits set.
+// checkSubnets returns an error, which names setting, if a subnet is empty or has host bits set.
 func checkSubnets(setting string, subnets []netip.Prefix) error {
 	for _, p := range subnets {
-		if !p.IsValid() || p != p.Masked() {
+		if !p.IsValid() { // an empty string, which is not a syntax error to package netip
+			return errs.Errorf(codes.InvalidArgument, "%s: a subnet is empty", setting).WithHint("write it like 10.0.0.0/8")
+		}
+		if p != p.Masked() {
 			return errs.Errorf(codes.InvalidArgument, "%s: invalid subnet %s: host bits are set", setting, p).
 				WithHint("did you mean %s?", p.Masked())
 		}

@@ -25,6 +25,7 @@ func TestParseNetwork(t *testing.T) {
 	for text, want := range map[string]string{
 		"podSubnets: [10.1.2.3/24]": "invalid subnet 10.1.2.3/24",
 		"podSubnet: [10.1.2.0/24]":  "podSubnet",
+		`podSubnets: [""]`:          "a subnet is empty",
 		"podSubnets: 7":             "podSubnets",
 		"neverProxy: [10.0.0.0]":    "10.0.0.0",
 	} {

@@ -14,7 +14,7 @@ import (
 // WriteFile atomically replaces the file at path. After a crash the file has
 // either its old or its new content; once WriteFile returns nil it has the new.
 // The umask does not apply to perm, which is as for [Create] on Windows. If path is a
-// symbolic link, its target is replaced. The parent directory must exist.
+// symbolic link to an existing file, that file is replaced. The parent directory must exist.
 func WriteFile(path string, data []byte, perm fs.FileMode) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target

@@ -53,7 +53,7 @@ func reopenELF(dir string, handle int) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	_ = unix.SetNonblock(fd, false) // only keeps the file out of the runtime's poller
+	_ = unix.SetNonblock(fd, false) // a failure would only put the file in the runtime's poller
 	f := os.NewFile(uintptr(fd), "mapped file")
 	// A worker must not get at the databases and shared memory of other processes.
 	magic := make([]byte, len(elf.ELFMAG))
@@ -86,8 +86,8 @@ func checkFileSystem(dir string, stat *unix.Statx_t) error {
 func findMountType(dir string, id uint64) (kind string, err error) {
 	prefix := fmt.Appendf(nil, "%d ", id)
 	// After chroot, a process no longer lists the mount that it is on.
-	for _, dir := range []string{dir, "/proc/1", "/proc/self"} {
-		err = cmp.Or(err, scanList(dir+"/mountinfo", func(line []byte) bool {
+	for _, process := range []string{dir, "/proc/1", "/proc/self"} {
+		err = cmp.Or(err, scanList(process+"/mountinfo", func(line []byte) bool {
 			// 36 35 0:52 / /mnt rw shared:1 - overlay overlay rw
 			if bytes.HasPrefix(line, prefix) {
 				_, after, _ := strings.Cut(string(line), " - ")

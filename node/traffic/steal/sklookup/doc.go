@@ -8,8 +8,8 @@
 //
 // The supervisor calls [Attach] and passes [Attachment.Files] to the traffic process,
 // which calls [Adopt]. Only the supervisor holds the program's link, so the kernel
-// detaches the program if it dies. [Attachment.Handover] and [Resume] carry an
-// attachment to the next supervisor.
+// detaches the program if the supervisor dies. [Attachment.Handover] and [Resume] carry
+// an attachment to the next supervisor.
 //
 // # Steering
 //
