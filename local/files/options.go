@@ -28,11 +28,11 @@ func (o *Options) AddFlags(f *pflag.FlagSet) {
 	f.StringVarP(&o.container, "container", "c", "",
 		"Use the container with this `name` (default: the one with the port, or else kubectl's default)")
 	f.StringArrayVarP(&o.envFlags, "env", "e", nil,
-		"Set a variable with `NAME=VALUE`; NAME alone forces the pod's value, and NAME- omits it (repeatable)")
+		"Set a variable with `NAME=VALUE`. Pass 'NAME' to always use the pod's value, or 'NAME-' to omit the variable (repeatable)")
 	f.StringVar(&o.envFile, "env-file", "", "Write the pod's environment to this `file`: .json, .sh, or else dotenv")
 	f.StringVar(&o.mount, "mount", "", "Keep a copy of the container's volumes in this empty `directory`")
 	f.StringArrayVar(&o.volumeFlags, "volume", nil,
-		"Use the volume at `PATH` even if it is skipped by default; PATH- excludes PATH and all below it (repeatable)")
+		"Include the volume at `PATH`, if trivet would skip it. To exclude a directory, add a hyphen, as in '/data-' (repeatable)")
 }
 
 // OnlyExcludes reports whether a value of --env or --volume only leaves things out.

@@ -60,9 +60,10 @@ after it restarts. With --docker, Docker's containers become workloads, and each
 Compose project becomes a namespace. Your programs and containers keep running
 when the cluster stops.
 
-This machine is the node, so start the cluster with sudo to use --docker, top,
-profiles, modules or kernel traces. Commands in other terminals then need no
-sudo, except "dev kill". Only the workloads are recorded, unless you add --host.
+The node runs on this machine. It needs root for --docker, "trivet top",
+profiles, modules and kernel traces, so start the cluster with sudo to use them.
+Commands in other terminals then need no sudo, except "dev kill". Only the
+workloads are recorded, unless you add --host.
 
 Without sudo, each program gets a proxy port. You can catch and intercept the
 requests that are sent to that port.

@@ -60,7 +60,7 @@ func newModuleRunCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run MODULE",
 		Short: "Run a module on this machine",
-		Long: `Print the module's rows until you interrupt the command, and then a summary of
+		Long: `Print the module's rows until you interrupt the command. Then print a summary of
 the processed and lost events. The command exits non-zero if the module fails or
 an event cannot be converted to rows.
 

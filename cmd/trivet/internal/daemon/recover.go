@@ -48,10 +48,10 @@ func newRecoverCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "recover [ID=ADDRESS...] --dir DIR",
 		Short: "Recover from a lost quorum or a failing log entry (offline)",
-		Long: `Back up the data directory of a stopped server, and then make the listed servers
-the only members of the cluster. Run the command with the same list on every
-surviving server, and then start them. A server's ID is in its server-id file.
-If only one server survives, you can use "self" as its ID.
+		Long: `The command backs up the data directory of a stopped server, and then makes the
+listed servers the only members of the cluster. Run the command with the same
+list on every surviving server, and then start them. A server's ID is in its
+server-id file. If only one server survives, you can use "self" as its ID.
 
 This is a last resort. Writes that only the lost servers stored are lost, and
 uncommitted log entries become committed. Without --force, the command only

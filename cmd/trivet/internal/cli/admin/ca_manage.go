@@ -115,12 +115,12 @@ If an issuing key was stolen, add --retire, and pass --server with the address
 of a server that you still trust. This revokes all tokens and all earlier
 certificates, except yours, the servers' and those in the CERTIFICATE files. It
 also activates a new seal key, which cannot be recovered from the old ones, and
-adds it to the keyring in DIR. On Kubernetes, see
-"trivet admin snapshot restore --help" instead.
+adds it to the keyring in DIR. On Kubernetes, replace a stolen key with a
+restore instead; see "trivet admin snapshot restore --help".
 
 The seal key encrypts secrets at rest. With --seal-key, the servers generate a
-new one. They re-encrypt stored keys immediately, and each workload's
-environment when it is next updated. Old seal keys are kept for decryption.
+new one. They re-encrypt stored keys immediately. They re-encrypt a workload's
+environment when it next changes. Old seal keys are kept for decryption.
 
 Requires the operator role.`,
 		Args: cobra.ArbitraryArgs,

@@ -83,9 +83,9 @@ func newSnapshotRestoreCmd(a *cli.App) *cobra.Command {
 		Long: `The snapshot is verified before anything changes. Writes in progress fail, nodes
 reject assignments issued before the restore, and session expiry timers restart.
 
-A restore does not roll back denials, restrictions, tokens or key rotations. On
-new servers, however, any that were made after the snapshot are lost, and the
-command prints a warning.
+A restore does not roll back denials, restrictions, tokens or key rotations. If
+you restore on new servers, however, such changes are lost if they were made
+after the snapshot. The command then prints a warning.
 
 If the old CA was stolen or lost, restore on servers that have a new CA, and add
 --new-keys. The servers keep their CA, and discard the snapshot's keys, tokens

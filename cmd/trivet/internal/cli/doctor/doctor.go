@@ -24,8 +24,9 @@ modules, sinks, certificates and intercepts. The command needs only one
 reachable server, and works without a leader. Most checks require the operator
 or viewer role.
 
-The exit code is 1 if a finding is critical or unknown. Warnings do not affect
-the exit code. For each check and its fix, see docs/guides/runbook.md.`,
+The exit code is 1 if a check finds a critical problem or cannot determine a
+result. Warnings do not affect the exit code. For each check and its fix, see
+docs/guides/runbook.md.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.TimeoutOr(cmd.Context(), cli.AllServersTimeout)

@@ -41,7 +41,8 @@ updated when they reconnect.
 
 Each wave runs for the bake time. Its events, failures, drops and restarts are
 then compared with those of the previous version. If the new version is clearly
-worse, all nodes roll back. If it has gone silent, the rollout pauses.
+worse, all nodes roll back. If it produces no events although the previous
+version did, the rollout pauses.
 
 The command waits for the rollout. It fails if the rollout is rolled back or
 pauses by itself, or if the module runs on no node. Interrupting the command

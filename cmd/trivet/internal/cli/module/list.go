@@ -88,8 +88,8 @@ func newListCmd(a *cli.App) *cobra.Command {
 		Aliases:    []string{"ls"},
 		SuggestFor: []string{"builtins", "get"},
 		Long: `For each module in the cluster, show its latest rollout and the number of nodes
-in each state. An absent node is disconnected, and is updated when it
-reconnects.
+in each state. The state "absent" means that a node is disconnected. The node is
+updated when it reconnects.
 
 Long messages are shortened. To see them in full, use -o yaml, which lists only
 the modules in the cluster.

@@ -51,7 +51,7 @@ func NewLoader(a *cli.App, cmd *cobra.Command) *Loader {
 	flags.StringSliceVar(&o.Programs, "program", nil, "Attach only the eBPF programs with these `names`")
 	flags.StringArrayVar(&o.Targets, "target", nil,
 		"Attach to an interface, a function or BINARY:FUNCTION, as `[PROGRAM=]TARGET` (repeatable)")
-	flags.StringVar(&o.Output, "map", "", "Read only the table or map with this `name`, or a comma-separated list of variables")
+	flags.StringVar(&o.Output, "map", "", "Read only the table or map with this `name`. To read variables, list their names with commas")
 	flags.DurationVar(&o.Interval, "interval", 0, "Time between reads of a polled map or an iterator")
 	flags.StringArrayVar(&l.mapSizes, "map-size", nil, "Set the size of a map in entries, or of a buffer in bytes, as `MAP=N` (repeatable)")
 	flags.BoolVar(&o.Privileged, "privileged", false, "Allow programs that can change system behavior")

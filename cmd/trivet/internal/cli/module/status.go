@@ -65,8 +65,7 @@ func newStatusCmd(a *cli.App) *cobra.Command {
   DROPPED    Events that were lost because the node could not keep up
   FAILED     Events that the module could not process
 
-DROPPED is unknown if the program does not count its losses. Each row that the
-module produces is either written to the node's disk or dropped. A node that no
+DROPPED is unknown if the program does not count its losses. A node that no
 longer runs the module stays in the list until it has exported its rows.
 
 Below the table, the command shows the latest error and trivet_log lines of a

@@ -28,8 +28,8 @@ func newWatchCmd(a *cli.App) *cobra.Command {
 		Short:      "Print a module's rows, histograms or stacks from all nodes",
 		SuggestFor: []string{"histogram", "profile", "tail"},
 		Long: `Print a module's output from all nodes as it arrives. With --since, print the
-stored output instead. If the module has several tables, select one by giving
-NAME as MODULE_TABLE.
+stored output instead. To select one of several tables, join the names of the
+module and the table with an underscore, as in requests_pods.
 
 Histograms are summed over time and nodes, and then drawn. To print their rows
 instead, use -o jsonl. To save stacks as a profile, use --save. To aggregate
@@ -68,7 +68,7 @@ func (o *OutputFlags) Add(cmd *cobra.Command) {
 	f.DurationVar(&o.Duration, "for", 0, "Stop after this duration")
 	f.Uint64Var(&o.MaxRows, "count", 0, "Stop after `n` rows")
 	f.StringSliceVar(&o.By, "by", nil,
-		"Draw one histogram for each value of these `columns`, or a single one if '' (default: the module's key)")
+		"Group histograms by these `columns` (default: the module's key columns). Use --by '' for one combined histogram")
 	f.StringArrayVar(&o.files, "save", nil, profiling.SaveUsage)
 }
 

@@ -89,7 +89,7 @@ The port must carry HTTP or gRPC without TLS. Requires the "copy" permission.`,
 	}
 	f := cmd.Flags()
 	f.StringArrayVarP(&o.spec.Ports, "port", "p", nil,
-		"Watch this port of the workload, by name or number. The form `LOCAL[:REMOTE]` of other commands watches REMOTE "+
+		"Watch this port of the workload, by name or number. If you give both parts of `LOCAL[:REMOTE]`, LOCAL is ignored "+
 			"(repeatable; default: the HTTP port, or else all TCP ports)")
 	f.StringSliceVar(&o.spec.Statuses, "status", nil,
 		"Catch requests with one of these `statuses`, such as 5xx, 502,503 or UNAVAILABLE (default failed)")

@@ -52,8 +52,8 @@ one of its requests, add the number, as in FILE#2.
 Unless you set --to, the request goes to the first of these that applies:
 
   1. The local port of your intercept
-  2. The pod's port number, in your "trivet run" session for the workload
-  3. The pod's port number, on localhost
+  2. Your program in the workload's "trivet run" session, on the pod's port number
+  3. localhost, on the pod's port number
 
 The command waits up to 10 minutes for a response, so you have time to stop at a
 breakpoint. It never contacts the host that a file names, and does not follow
@@ -66,9 +66,10 @@ writes are skipped unless you add --writes.
 
 With --diff, each read is also sent to the workload's pod, once before and once
 after your program. A value that is the same in both of the pod's responses must
-be the same in yours. A value that changes must keep its type and format. A
-difference counts only if it recurs. Without a cluster, --diff compares with the
-recorded response.
+be the same in yours. If a value differs between them, yours needs only the same
+type and format. When a response differs, the command repeats the request, and
+reports the difference only if it appears again. Without a cluster, --diff
+compares with the recorded response.
 
 The exit code is 1 if the check of --expect or --diff fails. It is also 1 if a
 whole route, or most of the requests, could not be checked.`,
@@ -84,7 +85,7 @@ whole route, or most of the requests, could not be checked.`,
   # Also compare the calls of a gRPC method that only reads
   trivet replay good.har --diff --reads /shop.Stock/Get
 
-  # Compare with another local build, apart from a field and a line of the pages
+  # Compare two local builds, ignoring the field "version" and any "Built on" line
   trivet replay good.har --diff --to 3000 --baseline 3001 --ignore version --ignore 'Built on .*'
 
   # Send a browser's requests to a port, with your own credentials
@@ -117,7 +118,7 @@ whole route, or most of the requests, could not be checked.`,
 	f.StringSliceVar(&o.expect, "expect", nil, "Fail unless each response has one of these `statuses`, such as 2xx, 200,404 or OK")
 	f.BoolVar(&o.rules.Diff, "diff", false, "Fail unless each response matches the baseline in status, headers and body")
 	f.StringVar(&o.baseline, "baseline", "",
-		"Compare with this `build`: cluster, recording, or an address like that of --to (default: cluster, if reachable)")
+		"Compare with this `source`: 'cluster', 'recording', or an address such as HOST:PORT (default: cluster, if reachable)")
 	f.StringArrayVar(&o.ignore, "ignore", nil,
 		"Ignore this `part` of the response in --diff: a header, a field at any depth, a path such as .items[].id, "+
 			"or a regular expression for text (repeatable)")

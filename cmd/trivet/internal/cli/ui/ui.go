@@ -28,8 +28,9 @@ The console shows your workloads with their request rates, errors and profiles,
 and the requests that you have caught. It uses your credentials, and lists only
 the pages that you can use.
 
-The printed link logs in one browser, and expires after 10 minutes. A used or
-expired link opens a page with a button that prints a new link in your terminal.`,
+The command prints a login link, which works once and expires after 10 minutes.
+A used or expired link opens a page with a button that prints a new link in your
+terminal.`,
 		Example: `  trivet ui
   trivet ui workloads/shop/checkout
   trivet ui --no-open --port 7500   # for ssh -L 7500:127.0.0.1:7500`,
