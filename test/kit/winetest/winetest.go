@@ -1,4 +1,4 @@
-//go:build linux
+//go:build e2e && linux
 
 // Package winetest runs the Windows build of trivet under Debian's Wine.
 //
