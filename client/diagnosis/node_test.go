@@ -16,7 +16,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/rowset"
 	"trivet/rowset/requestcount"
-	"trivet/test/kit/rowtest"
+	"trivet/test/kit/blocktest"
 )
 
 var large = flag.Bool("large", false, "add 600 idle pods, so that the counts are read in the longer intervals of a large namespace")
@@ -103,7 +103,7 @@ type row struct {
 const rowSchema = "time:time namespace:text workload:text pod:text container:text side:text protocol:text operation:text route:text status:text outcome:text " +
 	"peer_namespace:text peer_workload:text peer_service:text peer_address:ip peer_port:uint weight:uint queued:duration "
 
-var requestColumns, waitingColumns = rowtest.ParseColumns(rowSchema + "latency:duration"), rowtest.ParseColumns(rowSchema + "waited:duration")
+var requestColumns, waitingColumns = blocktest.ParseColumns(rowSchema + "latency:duration"), blocktest.ParseColumns(rowSchema + "waited:duration")
 
 func (r *row) end() time.Time { return time.Unix(0, r.endNanos()) }
 

@@ -19,7 +19,7 @@ import (
 	"trivet/client/diagnosis"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/rowset"
-	"trivet/test/kit/rowtest"
+	"trivet/test/kit/blocktest"
 )
 
 var recordings = flag.String("recordings", "testdata", "the `directory` of TestRecordings")
@@ -33,7 +33,7 @@ type recording struct {
 	// Catalog is a ListWorkloadsResponse.
 	Catalog json.RawMessage
 	Tables  map[string]struct {
-		// Schema is as for rowtest.ParseColumns. It begins with the time, which is in microseconds
+		// Schema is as for blocktest.ParseColumns. It begins with the time, which is in microseconds
 		// from Start, as durations are.
 		Schema string
 		// Rows has the rows of each node.
@@ -88,7 +88,7 @@ func (r recording) diagnose(t *testing.T) []diagnosis.Cause {
 	}
 	nodes := make(map[string]*node)
 	for name, table := range r.Tables {
-		columns := rowtest.ParseColumns(table.Schema)
+		columns := blocktest.ParseColumns(table.Schema)
 		for nodeName, rows := range table.Rows {
 			for _, values := range rows {
 				for i, v := range values {
@@ -104,7 +104,7 @@ func (r recording) diagnose(t *testing.T) []diagnosis.Cause {
 			n := cmp.Or(nodes[nodeName], newNode(nodeName))
 			nodes[nodeName] = n
 			for _, values := range rows {
-				b := rowtest.NewBlock(columns, values...)
+				b := blocktest.NewBlock(columns, values...)
 				if name == "requests" {
 					n.counter.Add(b)
 				} else {
@@ -118,7 +118,7 @@ func (r recording) diagnose(t *testing.T) []diagnosis.Cause {
 	return report.Causes
 }
 
-// decode converts a value of JSON to one for rowtest.NewBlock.
+// decode converts a value of JSON to one for blocktest.NewBlock.
 func (r recording) decode(kind rowset.Type, v any) any {
 	n, isNumber := v.(float64)
 	switch {

@@ -18,7 +18,7 @@ import (
 	"trivet/client/rows/requeststats"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/rowset"
-	"trivet/test/kit/rowtest"
+	"trivet/test/kit/blocktest"
 )
 
 const (
@@ -256,7 +256,7 @@ func (w *world) poll(r *route, fromPod string, pollers int, busy func(time.Time)
 	}
 }
 
-var usageColumns = rowtest.ParseColumns("time:time namespace:text workload:text pod:text duration:duration cpu:duration cpu_wait:duration " +
+var usageColumns = blocktest.ParseColumns("time:time namespace:text workload:text pod:text duration:duration cpu:duration cpu_wait:duration " +
 	"periods:uint throttled_periods:uint oom_kills:uint disk:text disk_free:uint disk_size:uint tcp_sockets:uint")
 
 // watch returns a function that reports on the world. Its times must not decrease.
@@ -271,8 +271,8 @@ func (w *world) watch(t testing.TB) func(now time.Time) (*requeststats.Report, i
 					state(p.GetName(), at, &u)
 				}
 				usage.Len++
-				usage.Data = append(usage.Data, rowtest.NewBlock(usageColumns, at, "shop", s.name, p.GetName(), int(5*time.Second), int(u.CPU), int(u.CPUWait),
-					u.Periods, u.Throttled, u.OOMKills, "/data", u.DiskFree, 1<<30, u.Sockets).Data...)
+				usage.Data = append(usage.Data, blocktest.NewBlock(usageColumns, at, "shop", s.name, p.GetName(), int(5*time.Second), int(u.CPU),
+					int(u.CPUWait), u.Periods, u.Throttled, u.OOMKills, "/data", u.DiskFree, 1<<30, u.Sockets).Data...)
 			}
 		}
 	}

@@ -25,11 +25,11 @@ import (
 	"trivet/node/observe/sink"
 	"trivet/node/observe/store"
 	"trivet/proto/tricorder/deployer"
+	"trivet/test/kit/blocktest"
 	"trivet/test/kit/bpftest"
 	"trivet/test/kit/deploytest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
-	"trivet/test/kit/rowtest"
 	"trivet/test/kit/wait"
 )
 
@@ -128,11 +128,11 @@ func fillRegistry(t *testing.T, actors *actor.System) {
 // fillCompressors makes each of the store's few compressors, which take turns, allocate its
 // history of 1 MiB. They do so for their first block over 64 KiB, which is rare in short runs.
 func fillCompressors(rows *store.Store) {
-	columns := rowtest.ParseColumns("text:text")
+	columns := blocktest.ParseColumns("text:text")
 	table := rows.Open(sink.Schema{Module: "filler", Columns: columns})
 	defer table.Close()
 	for range 16 {
-		table.Append(rowtest.NewBlock(columns, strings.Repeat("x", sink.BlockBytes/2)))
+		table.Append(blocktest.NewBlock(columns, strings.Repeat("x", sink.BlockBytes/2)))
 		rows.Flush()
 	}
 }

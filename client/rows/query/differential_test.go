@@ -33,6 +33,7 @@ import (
 	"trivet/node/observe/sink/postgres"
 	"trivet/node/observe/store"
 	"trivet/rowset"
+	"trivet/test/kit/blocktest"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/pgtest"
 	"trivet/test/kit/rowtest"
@@ -76,7 +77,7 @@ func newComparison(t *testing.T) *comparison {
 			for range map[string]int{"events": 14, "peer-stats": 4, "documents": 3}[table] {
 				id++
 				row := []any{g.time(), id}
-				for _, c := range rowtest.ParseColumns(differentialTables[table])[1:] {
+				for _, c := range blocktest.ParseColumns(differentialTables[table])[1:] {
 					row = append(row, g.value(c))
 				}
 				m.Add(row...)

@@ -29,6 +29,7 @@ import (
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
 	"trivet/rowset"
+	"trivet/test/kit/blocktest"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/rowtest"
@@ -185,7 +186,7 @@ func TestTimesAndTypes(t *testing.T) {
 	f.want(Request{SQL: "SELECT took FROM m", Scope: rows.Scope{Since: epoch, Until: epoch.Add(2)}}, "1µs; 2µs")
 	r := f.want(Request{SQL: "SELECT max(time), took, ok, ip, s, 0xffffffffffffffff FROM m GROUP BY 2, 3, 4, 5 ORDER BY 1 DESC LIMIT 1"},
 		"2026-01-02 03:04:05.000000002 3µs true ::1 a\xff\x00b 18446744073709551615")
-	if want := rowtest.ParseColumns("max(time):time took:duration ok:bool ip:ip s:text 0xffffffffffffffff:uint"); !slices.Equal(r.Columns, want) {
+	if want := blocktest.ParseColumns("max(time):time took:duration ok:bool ip:ip s:text 0xffffffffffffffff:uint"); !slices.Equal(r.Columns, want) {
 		t.Errorf("columns = %v, want %v", r.Columns, want)
 	}
 }
@@ -469,7 +470,7 @@ func TestMalformedNode(t *testing.T) {
 		"trivet_row:uint time:text": {1, "x"},
 		"trivet_row:uint node:text": {1, "a"},
 	} {
-		block := rowtest.NewBlock(rowtest.ParseColumns(schema), values...)
+		block := blocktest.NewBlock(blocktest.ParseColumns(schema), values...)
 		node.block.Store(&block)
 		f.wantError(Request{SQL: "SELECT * FROM m"}, rows.ReasonIncomplete, "node bad: malformed")
 	}

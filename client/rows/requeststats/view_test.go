@@ -21,6 +21,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/rowset"
 	"trivet/rowset/requestcount"
+	"trivet/test/kit/blocktest"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/rowtest"
 )
@@ -308,14 +309,14 @@ func TestFloodKeepsTotalsAndFailures(t *testing.T) {
 	const flood, failures = 5 * requestcount.MaxSeries, 20
 	now := time.Now()
 	w := NewWindow(Query{Period: time.Minute}, now)
-	schema := rowtest.ParseColumns("time:time workload:text side:text protocol:text route:text peer_workload:text outcome:text status:text")
+	schema := blocktest.ParseColumns("time:time workload:text side:text protocol:text route:text peer_workload:text outcome:text status:text")
 	var blocks []rowset.Block
 	for age := range time.Duration(failures) {
-		blocks = append(blocks, rowtest.NewBlock(schema, now.Add(-age*time.Second), "api", "server", "http", "/order", "web", "error", "500"))
+		blocks = append(blocks, blocktest.NewBlock(schema, now.Add(-age*time.Second), "api", "server", "http", "/order", "web", "error", "500"))
 	}
 	for i := range flood {
 		unique := fmt.Sprint(i)
-		blocks = append(blocks, rowtest.NewBlock(schema, now, "api", "server", "http", unique, unique, "ok", "404"))
+		blocks = append(blocks, blocktest.NewBlock(schema, now, "api", "server", "http", unique, unique, "ok", "404"))
 	}
 	addCounts(t, w, "a", blocks...)
 	r := w.Report(time.Time{})
@@ -358,13 +359,13 @@ func TestRatesOfALateNode(t *testing.T) {
 	now := time.Unix(1000, 0)
 	w := NewWindow(Query{Period: 100 * time.Second, Buckets: 10}, now)
 	w.nodeEnds = map[string]time.Time{"fast": now, "slow": now.Add(-25 * time.Second)}
-	schema := rowtest.ParseColumns("time:time workload:text pod:text")
+	schema := blocktest.ParseColumns("time:time workload:text pod:text")
 	// Each pod sends one request a second.
 	for age := 100 * time.Second; age > 0; age -= time.Second {
-		addCounts(t, w, "fast", rowtest.NewBlock(schema, now.Add(-age), "both", "b0"))
+		addCounts(t, w, "fast", blocktest.NewBlock(schema, now.Add(-age), "both", "b0"))
 		if age > 25*time.Second {
-			addCounts(t, w, "slow", rowtest.NewBlock(schema, now.Add(-age), "both", "b1"))
-			addCounts(t, w, "slow", rowtest.NewBlock(schema, now.Add(-age), "late", "l0"))
+			addCounts(t, w, "slow", blocktest.NewBlock(schema, now.Add(-age), "both", "b1"))
+			addCounts(t, w, "slow", blocktest.NewBlock(schema, now.Add(-age), "late", "l0"))
 		}
 	}
 	r := w.Report(time.Time{})
@@ -521,9 +522,9 @@ func TestStatusesInWords(t *testing.T) {
 func TestOnlyTheLatestWaitsCount(t *testing.T) {
 	now := time.Unix(1000, 0)
 	w := NewWindow(Query{Period: time.Minute}, now)
-	schema := rowtest.ParseColumns("time:time workload:text side:text route:text waited:duration weight:uint")
+	schema := blocktest.ParseColumns("time:time workload:text side:text route:text waited:duration weight:uint")
 	add := func(node string, age time.Duration, route string, n int) {
-		w.addWaits(rows.Batch{Node: node, Block: rowtest.NewBlock(schema, now.Add(-age), "api", "server", route, int(time.Second), n)})
+		w.addWaits(rows.Batch{Node: node, Block: blocktest.NewBlock(schema, now.Add(-age), "api", "server", route, int(time.Second), n)})
 	}
 	add("a", waitInterval, "/x", 100)
 	add("a", 0, "/x", 3)
@@ -572,10 +573,10 @@ func TestFloodOfPathsBecomesOneRoute(t *testing.T) {
 	const flood = 3 * requestcount.MaxSeries
 	now := time.Now()
 	w := NewWindow(Query{Period: time.Minute}, now)
-	schema := rowtest.ParseColumns("time:time workload:text side:text protocol:text route:text")
-	blocks := []rowset.Block{rowtest.NewBlock(schema, now, "wiki", "server", "http", "/login")}
+	schema := blocktest.ParseColumns("time:time workload:text side:text protocol:text route:text")
+	blocks := []rowset.Block{blocktest.NewBlock(schema, now, "wiki", "server", "http", "/login")}
 	for i := range flood {
-		blocks = append(blocks, rowtest.NewBlock(schema, now, "wiki", "server", "http", fmt.Sprint("/wiki/page", i)))
+		blocks = append(blocks, blocktest.NewBlock(schema, now, "wiki", "server", "http", fmt.Sprint("/wiki/page", i)))
 	}
 	addCounts(t, w, "a", blocks...)
 	r := w.Report(time.Time{})

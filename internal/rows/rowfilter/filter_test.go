@@ -9,12 +9,12 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
 	"trivet/rowset"
-	"trivet/test/kit/rowtest"
+	"trivet/test/kit/blocktest"
 )
 
 func TestConditions(t *testing.T) {
-	columns := rowtest.ParseColumns("pid:uint code:int load:float ok:bool time:time took:duration from:ip command:text raw:bytes pod:text")
-	block := rowtest.NewBlock(columns, 12, -1, 0.5, 1, time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), 3_000_000,
+	columns := blocktest.ParseColumns("pid:uint code:int load:float ok:bool time:time took:duration from:ip command:text raw:bytes pod:text")
+	block := blocktest.NewBlock(columns, 12, -1, 0.5, 1, time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), 3_000_000,
 		netip.MustParseAddr("10.0.0.7"), "curl=wget", []byte{0xab, 1}, nil)
 	apply := func(texts string) (rowset.Block, error) {
 		var conditions []rowfilter.Condition

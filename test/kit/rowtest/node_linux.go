@@ -26,6 +26,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	profilev1 "trivet/proto/trivet/profile/v1"
 	"trivet/rowset"
+	"trivet/test/kit/blocktest"
 	"trivet/test/kit/fakemanager"
 	"trivet/tunnel/carrier"
 )
@@ -144,13 +145,13 @@ type Module struct {
 // Start replaces the running version of a module. The schema, such as
 // "pid:uint command:text", lists the columns after the time.
 func (n *Node) Start(name, schema string) *Module {
-	return n.start(name, ParseColumns("time:time "+schema))
+	return n.start(name, blocktest.ParseColumns("time:time "+schema))
 }
 
 // StartObservable is like Start for a module whose columns are observable, except for the
 // private ones. The schema must have the columns namespace and workload.
 func (n *Node) StartObservable(name, schema string, private ...string) *Module {
-	columns := ParseColumns("time:time " + schema)
+	columns := blocktest.ParseColumns("time:time " + schema)
 	for i, c := range columns {
 		columns[i].Observable = !slices.Contains(private, c.Name)
 	}
@@ -172,8 +173,8 @@ func (n *Node) start(name string, columns rowset.Columns) *Module {
 	return m
 }
 
-// Add appends one row. See [NewBlock].
-func (m *Module) Add(values ...any) { m.table.Append(NewBlock(m.columns, values...)) }
+// Add appends one row. See [blocktest.NewBlock].
+func (m *Module) Add(values ...any) { m.table.Append(blocktest.NewBlock(m.columns, values...)) }
 
 // Report sets the module's counters and warnings.
 func (m *Module) Report(counters instance.Counters, warnings ...string) {

@@ -1,4 +1,6 @@
-package rowtest
+// Package blocktest builds the columns and blocks of [rowset] for tests. Unlike rowtest, it
+// imports neither a node nor the client, so tests that use it link quickly.
+package blocktest
 
 import (
 	"math"
