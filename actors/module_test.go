@@ -121,10 +121,32 @@ func (f *fleet) execute(i *commandv1.InstanceRow) {
 
 // runFor runs the actors and nodes for d of virtual time.
 func (f *fleet) runFor(d time.Duration) {
+	var idle *fsm.Root // a state that asks nothing of any node, so that a step would do nothing
 	for end := time.Now().Add(d); time.Now().Before(end); {
 		f.advance(100 * time.Millisecond)
-		f.step()
+		if root := f.m.Root(); root != idle {
+			f.step()
+			if !f.hasWork(root) {
+				idle = root
+			}
+		}
 	}
+}
+
+func (f *fleet) hasWork(root *fsm.Root) bool {
+	for i := range f.nodes {
+		node := nodeName(i)
+		if f.down[node] {
+			continue
+		}
+		_, assign := root.PendingAssignment("snoop", node)
+		_, check := root.PendingPreflight("snoop", node)
+		instance, _ := root.Instance("snoop", node)
+		if assign || check || instance.GetState() == deployer.ModuleInstanceState_IN_PROGRESS || root.PendingCounts("snoop", node) != nil {
+			return true
+		}
+	}
+	return false
 }
 
 func (f *fleet) rollOut(op *commandv1.StartRollout) string {

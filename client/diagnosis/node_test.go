@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"net/netip"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"testing"
@@ -20,6 +21,12 @@ import (
 )
 
 var large = flag.Bool("large", false, "add 600 idle pods, so that the counts are read in the longer intervals of a large namespace")
+
+// The simulations are mostly garbage, and collecting it at the default pace takes a third of their time.
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(400)
+	m.Run()
+}
 
 // A node counts rows and answers for them like a real one, but has no store and no clock.
 type node struct {
@@ -136,10 +143,12 @@ func workloadOf(pod string) string {
 // record counts the rows that have ended by now, and lists those that are waiting. It returns the
 // rows that have not ended. They must be in the order of their ends.
 func (n *node) record(all []*row, now time.Time) (rest []*row) {
+	b := rowset.Block{Columns: requestColumns}
 	for len(all) > 0 && !all[0].end().After(now) {
 		// The module sends its rows several times a second.
-		b, until := rowset.Block{Columns: requestColumns}, all[0].end().Add(250*time.Millisecond)
-		for ; len(all) > 0 && all[0].end().Before(until) && !all[0].end().After(now); all = all[1:] {
+		until := min(all[0].endNanos()+int64(250*ms), now.UnixNano()+1)
+		b.Len, b.Data = 0, b.Data[:0]
+		for ; len(all) > 0 && all[0].endNanos() < until; all = all[1:] {
 			all[0].appendTo(&b, all[0].start)
 		}
 		n.counter.Add(b)

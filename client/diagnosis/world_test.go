@@ -44,6 +44,7 @@ type world struct {
 // A service is a workload, or a server outside the cluster if it has no pods at all.
 type service struct {
 	name, protocol string
+	address        netip.AddrPort
 	// target is the port to which its Service sends, if that is not the right one.
 	target string
 	routes []*route
@@ -98,7 +99,7 @@ func newWorld(seed uint64, length time.Duration) *world {
 func (w *world) ago(d time.Duration) time.Time { return w.now.Add(-d) }
 
 func (w *world) addService(name, protocol string, pods int) *service {
-	s := &service{name: name, protocol: protocol}
+	s := &service{name: name, protocol: protocol, address: addressOf(name)}
 	w.services[name] = s
 	for range pods {
 		s.addPod("v1", w.ago(forever))
@@ -145,7 +146,7 @@ func addressOf(name string) netip.AddrPort {
 // add records a hop at one of its ends.
 func (w *world) add(h *hop, side string, latency time.Duration) {
 	r := &row{
-		start: h.at, latency: latency, pod: h.fromPod, side: side, address: addressOf(h.server.name), weight: h.weight,
+		start: h.at, latency: latency, pod: h.fromPod, side: side, address: h.server.address, weight: h.weight,
 		protocol: h.server.protocol, verb: h.verb, name: h.name, status: h.status, outcome: "error",
 	}
 	switch {

@@ -14,14 +14,18 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"trivet/test/kit/needs"
 )
 
 const (
-	numScripts  = 256
 	concurrency = 32
 	// maxUnread fits in a default receive buffer, so writes finish whatever the proxy does.
 	maxUnread = 40 << 10
 )
+
+// numScripts is a multiple of concurrency.
+var numScripts = needs.Scale[uint64](64, 256)
 
 type op string
 
