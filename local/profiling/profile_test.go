@@ -1,4 +1,4 @@
-package profiling
+package profiling_test
 
 import (
 	"fmt"
@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"trivet/internal/rows/stackprof"
+	"trivet/local/profiling"
 )
 
 func TestAdviceOnSymbols(t *testing.T) {
@@ -20,7 +21,7 @@ func TestAdviceOnSymbols(t *testing.T) {
 		if err := p.Add(stackprof.Sample{Site: stackprof.Site{User: stack, Caller: caller}, Count: 100}); err != nil {
 			t.Fatal(err)
 		}
-		r := &Recording{Quality: p.Quality(), Functions: p.Functions()}
+		r := &profiling.Recording{Quality: p.Quality(), Functions: p.Functions()}
 		if advice := fmt.Sprint(r.Advice()); strings.Contains(advice, "debug symbols") != want {
 			t.Errorf("advice for %s: %s", stack, advice)
 		}

@@ -1,6 +1,6 @@
 //go:build linux
 
-package sim
+package sim_test
 
 import (
 	"strings"
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"trivet/test/kit/needs"
+	"trivet/test/sim"
 
 	"go.uber.org/goleak"
 )
@@ -19,7 +20,7 @@ const enoughSeeds = 60
 
 func TestManager(t *testing.T) {
 	seeds := needs.Scale(4, enoughSeeds)
-	s := Search(Options{Seed: 1}, func(_ Summary, started int) bool { return started < seeds })
+	s := sim.Search(sim.Options{Seed: 1}, func(_ sim.Summary, started int) bool { return started < seeds })
 	if r := s.Failed; r != nil {
 		t.Fatalf("%s\n%s\nTo replay it: make sim SEED=%d", r.Failure, strings.Join(r.Story, "\n"), r.Seed)
 	}
@@ -31,7 +32,7 @@ func TestManager(t *testing.T) {
 
 func TestRunWithoutFaults(t *testing.T) {
 	t.Parallel()
-	r := New().Run(Options{Seed: 1, Faults: -1, Chaos: 30 * time.Second})
+	r := sim.New().Run(sim.Options{Seed: 1, Faults: -1, Chaos: 30 * time.Second})
 	if r.Failure != "" || r.Counts.Faults != 0 || r.Acked == 0 {
 		t.Errorf("Run() = %q, %v; want success with acknowledged writes and no faults", r.Failure, &r.Counts)
 	}

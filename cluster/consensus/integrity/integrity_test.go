@@ -1,6 +1,6 @@
 //go:build linux
 
-package integrity
+package integrity_test
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"trivet/cluster/consensus/integrity"
 	"trivet/fsm"
 )
 
@@ -18,10 +19,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fixture is the Monitor of server "a", with fake peers.
 type fixture struct {
-	*Monitor
+	*integrity.Monitor
 	local     fakeHistory
 	voters    []string
-	reports   map[string]Report
+	reports   map[string]integrity.Report
 	isLeader  bool
 	repairs   []string
 	repairErr map[string]error
@@ -29,8 +30,8 @@ type fixture struct {
 }
 
 func newFixture() *fixture {
-	f := &fixture{voters: []string{"a", "b", "c"}, reports: make(map[string]Report), repairErr: make(map[string]error)}
-	f.Monitor = New(Config{
+	f := &fixture{voters: []string{"a", "b", "c"}, reports: make(map[string]integrity.Report), repairErr: make(map[string]error)}
+	f.Monitor = integrity.New(integrity.Config{
 		Self: "a", History: &f.local, Peers: f, Logger: slog.New(slog.DiscardHandler),
 		IsLeader: func() bool { return f.isLeader }, StepDown: func() error { f.isLeader = false; return nil },
 		Repair: func(_ context.Context, from string) error {
@@ -51,7 +52,7 @@ func (h *fakeHistory) Digests(uint64) []fsm.DigestAt { return []fsm.DigestAt{h.a
 func (h *fakeHistory) Root() *fsm.Root               { return fsm.New(fsm.Options{}).Root() }
 
 func (f *fixture) Voters() []string { return f.voters }
-func (f *fixture) Digests(_ context.Context, id string, _ uint64) (Report, error) {
+func (f *fixture) Digests(_ context.Context, id string, _ uint64) (integrity.Report, error) {
 	report, ok := f.reports[id]
 	if !ok {
 		return report, errors.New("unreachable")
@@ -61,7 +62,7 @@ func (f *fixture) Digests(_ context.Context, id string, _ uint64) (Report, error
 
 // setDigest sets the digest that a peer reports.
 func (f *fixture) setDigest(id string, revision uint64, digest byte) {
-	f.reports[id] = Report{ID: id, Schema: fsm.SchemaVersion, Digests: []fsm.DigestAt{{Revision: revision, Digest: [32]byte{digest}}}}
+	f.reports[id] = integrity.Report{ID: id, Schema: fsm.SchemaVersion, Digests: []fsm.DigestAt{{Revision: revision, Digest: [32]byte{digest}}}}
 }
 
 func TestCompare(t *testing.T) {

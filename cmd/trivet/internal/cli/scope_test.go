@@ -1,9 +1,13 @@
-package cli
+package cli_test
 
-import "testing"
+import (
+	"testing"
+
+	"trivet/cmd/trivet/internal/cli"
+)
 
 func TestScopeFindsTheEndOfACommand(t *testing.T) {
-	a := &App{Flags: GlobalFlags{Namespace: "shop"}}
+	a := &cli.App{Flags: cli.GlobalFlags{Namespace: "shop"}}
 	for hint, want := range map[string]string{
 		"run `trivet list -A`":                  "run `trivet list -A`",
 		"check `trivet list` and `trivet top`":  "check `trivet -n shop list` and `trivet -n shop top`",

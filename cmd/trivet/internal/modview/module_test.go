@@ -1,4 +1,4 @@
-package modview
+package modview_test
 
 import (
 	"strings"
@@ -8,6 +8,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	modulev1 "trivet/proto/trivet/module/v1"
+
+	"trivet/cmd/trivet/internal/modview"
 )
 
 // newHistory returns a module whose version 3 failed its wave, and whose version 4 a user took back.
@@ -31,7 +33,7 @@ func newHistory() *modulev1.Module {
 
 func TestHistory(t *testing.T) {
 	var got []string
-	for _, r := range NewModule(newHistory()).History {
+	for _, r := range modview.NewModule(newHistory()).History {
 		got = append(got, strings.Join([]string{r.Version, r.By, r.Outcome, r.Detail}, "|"))
 	}
 	want := []string{
@@ -48,7 +50,7 @@ func TestHistory(t *testing.T) {
 
 func TestNewRollback(t *testing.T) {
 	for to, want := range map[string]string{"": "sha256:aa", "4": "sha256:dd", "cc": "sha256:cc", "sha256:cc": "sha256:cc"} {
-		req, err := NewRollback(newHistory(), to)
+		req, err := modview.NewRollback(newHistory(), to)
 		if err != nil || req.GetDigest() != want || !req.GetRollback() || req.GetSelector()["zone"] != "a" {
 			t.Errorf("NewRollback(%q) = %v, %v; want a rollback to %s on the same nodes", to, req, err, want)
 		}
@@ -65,7 +67,7 @@ func TestNewRollback(t *testing.T) {
 	} {
 		m := newHistory()
 		tc.change(m)
-		if _, err := NewRollback(m, tc.to); err == nil || !strings.Contains(err.Error(), tc.want) {
+		if _, err := modview.NewRollback(m, tc.to); err == nil || !strings.Contains(err.Error(), tc.want) {
 			t.Errorf("NewRollback(%q) = %v, want %q", tc.to, err, tc.want)
 		}
 	}
@@ -75,7 +77,7 @@ func TestNewRollback(t *testing.T) {
 func TestNewRollbackPrefersVersions(t *testing.T) {
 	m := newHistory()
 	m.EarlierRollouts[0].Digest = "sha256:1d"
-	if req, err := NewRollback(m, "1"); req.GetDigest() != "sha256:aa" {
+	if req, err := modview.NewRollback(m, "1"); req.GetDigest() != "sha256:aa" {
 		t.Errorf("NewRollback(1) = %v, %v; want version 1", req, err)
 	}
 }

@@ -1,4 +1,4 @@
-package sqlcompile
+package sqlcompile_test
 
 import (
 	"os"
@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/client/rows/query/internal/sqlcompile"
 	"trivet/client/rows/query/internal/sqlvalue"
 	"trivet/internal/errs"
 	"trivet/rowset"
@@ -39,7 +40,7 @@ func FuzzCompile(f *testing.F) {
 	}
 	f.Add(`SELECT "||"(1)`)
 	f.Fuzz(func(t *testing.T, sql string) {
-		_, err := Compile(sql, anyTable{}, sqlvalue.NewLibrary(sqlvalue.Options{Now: time.Unix(0, 0), Resolution: time.Nanosecond}))
+		_, err := sqlcompile.Compile(sql, anyTable{}, sqlvalue.NewLibrary(sqlvalue.Options{Now: time.Unix(0, 0), Resolution: time.Nanosecond}))
 		if err == nil {
 			return
 		}
