@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/client/diagnosis"
+	"trivet/test/kit/needs"
 )
 
 // faultAge is how long before the report a fault begins.
@@ -122,7 +123,7 @@ func TestDiagnosis(t *testing.T) {
 	}
 	for table, all := range cases {
 		for name, c := range all {
-			for _, rate := range []int{2, 12} {
+			for _, rate := range []int{2, needs.Scale(6, 12)} {
 				t.Run(fmt.Sprint(table, "/", name, "/", rate), func(t *testing.T) {
 					t.Parallel()
 					c.run(t, rate)

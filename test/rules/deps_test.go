@@ -3,11 +3,10 @@
 package rules
 
 import (
+	"bytes"
 	"encoding/json"
-	"errors"
 	"go/parser"
 	"go/token"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -29,30 +28,32 @@ type pkg struct {
 	XTestImports []string
 }
 
-var goList = sync.OnceValues(func() ([]byte, error) {
+var goList = sync.OnceValues(func() (map[string]pkg, error) {
 	cmd := exec.Command("go", "list", "-tags=e2e", "-json=ImportPath,Name,Dir,Doc,GoFiles,Imports,Deps,TestImports,XTestImports", "trivet/...")
 	// Other systems build only a part of the tree.
 	cmd.Env = append(os.Environ(), "GOOS=linux")
 	cmd.Stderr = os.Stderr
-	return cmd.Output()
-})
-
-func listPackages(t *testing.T) map[string]pkg {
-	t.Helper()
-	out, err := goList()
+	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("list packages: %v", err)
+		return nil, err
 	}
 	all := make(map[string]pkg)
-	dec := json.NewDecoder(strings.NewReader(string(out)))
-	for {
+	for dec := json.NewDecoder(bytes.NewReader(out)); dec.More(); {
 		var p pkg
-		if err := dec.Decode(&p); errors.Is(err, io.EOF) {
-			break
-		} else if err != nil {
-			t.Fatal(err)
+		if err := dec.Decode(&p); err != nil {
+			return nil, err
 		}
 		all[p.ImportPath] = p
+	}
+	return all, nil
+})
+
+// listPackages returns the module's packages by import path. All tests share the result, and must not change it.
+func listPackages(t *testing.T) map[string]pkg {
+	t.Helper()
+	all, err := goList()
+	if err != nil {
+		t.Fatalf("list packages: %v", err)
 	}
 	return all
 }

@@ -20,6 +20,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 	"trivet/tunnel"
 )
@@ -181,11 +182,13 @@ func eachPath(t *testing.T, f func(t *testing.T, ccA, ccB grpc.ClientConnInterfa
 
 func TestBidirectionalTransfer(t *testing.T) {
 	t.Parallel()
-	eachPath(t, func(t *testing.T, ccA, ccB grpc.ClientConnInterface) { testBulkTransfer(t, ccA, ccB, 4<<20) })
+	eachPath(t, func(t *testing.T, ccA, ccB grpc.ClientConnInterface) {
+		testBulkTransfer(t, ccA, ccB, needs.Scale[int64](4*initialWindow, 4<<20))
+	})
 	t.Run("large", func(t *testing.T) {
 		t.Parallel()
 		cc := codecs{server: true, client: true}.serve(t, newRelayServer(context.Background()).handle)
-		testBulkTransfer(t, cc, cc, 64<<20)
+		testBulkTransfer(t, cc, cc, needs.Scale[int64](2*connWindow, 64<<20))
 	})
 }
 

@@ -109,12 +109,16 @@ func (f *fixture) modules() []*fakeModule {
 	return slices.Clone(f.started)
 }
 
+// execSnoop is shared, because analyzing its programs takes longer than most tests.
+var execSnoop = sync.OnceValues(func() (*modbundle.Bundle, error) { return modules.Bundle("exec-snoop") })
+
 func (f *fixture) assign(version string) modbundle.Assignment {
 	f.t.Helper()
-	b, err := modules.Bundle("exec-snoop")
+	builtin, err := execSnoop()
 	if err != nil {
 		f.t.Fatal(err)
 	}
+	b := *builtin
 	b.Source = bytes.Replace(b.Source, []byte(b.Manifest.Version), []byte(version), 1)
 	raw, err := b.Pack()
 	if err != nil {
