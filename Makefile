@@ -59,8 +59,9 @@ check: ## Run linters, type checks for other systems and the generated-code chec
 PKG := ./...
 
 # "make check" runs vet. Many tests wait on sockets, so a few cores can run more packages at once.
+# The tests have small heaps, and collecting them at the default pace takes an eighth of their time.
 test: ## Run the tests that need only Go; PKG=./node/... selects packages
-	go run ./test/kit/report go test -json -vet=off $(if $(FEW_CORES),-p 4) $(PKG)
+	GOGC=400 go run ./test/kit/report go test -json -vet=off $(if $(FEW_CORES),-p 4) $(PKG)
 	@echo 'make test-e2e adds eBPF, containers, Kubernetes and the race detector. It needs root and "make deps".'
 	@echo 'make proof adds hours of chaos, soak and generated tests.'
 

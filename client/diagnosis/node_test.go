@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"net/netip"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"testing"
@@ -21,12 +20,6 @@ import (
 )
 
 var large = flag.Bool("large", false, "add 600 idle pods, so that the counts are read in the longer intervals of a large namespace")
-
-// The simulations are mostly garbage, and collecting it at the default pace takes a third of their time.
-func TestMain(m *testing.M) {
-	debug.SetGCPercent(400)
-	m.Run()
-}
 
 // A node counts rows and answers for them like a real one, but has no store and no clock.
 type node struct {
