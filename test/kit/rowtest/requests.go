@@ -62,7 +62,8 @@ func (m *Module) AddRequests(n int, r Request) {
 	peerNamespace, peerWorkload, _ := strings.Cut(r.PeerWorkload, "/")
 	serviceNamespace, service, _ := strings.Cut(r.PeerService, "/")
 	peer := netip.MustParseAddrPort(cmp.Or(r.PeerAddress, "10.0.0.1:80"))
-	row := blocktest.NewBlock(m.columns, cmp.Or(r.Time, time.Now()), r.Command, namespace, r.Pod, workload, side, cmp.Or(r.Protocol, "http"),
+	row := blocktest.NewBlock(m.columns, cmp.Or(r.Time, time.Now()), r.Command, namespace, r.Pod, workload,
+		side, cmp.Or(r.Protocol, "http"),
 		r.Operation, r.Route, r.Statement, r.Status, cmp.Or(r.Outcome, "ok"), int(cmp.Or(r.Latency, time.Millisecond)),
 		peer.Addr(), int(peer.Port()), cmp.Or(peerNamespace, serviceNamespace), peerWorkload, service,
 		max(r.Weight, 1), tls, r.Container, r.PeerHost, r.TraceID)
