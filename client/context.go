@@ -18,7 +18,7 @@ import (
 type Context struct {
 	Name        string   `json:"name" doc:"Name of the context, unique in its file."`
 	Servers     []string `json:"servers" doc:"Server addresses (host:port) in order of preference."`
-	Pinned      bool     `json:"pinned,omitempty" doc:"Use only the listed servers. Otherwise the client falls back to the addresses that the servers advertise, and stores those in the credentials directory."`
+	Pinned      bool     `json:"pinned,omitempty" doc:"Connect only to the servers that this context lists. If false, the client also saves the addresses that the servers advertise in the credentials directory, and uses them as fallbacks."`
 	Credentials string   `json:"credentials,omitempty" doc:"Directory with ca.crt, tls.crt and tls.key. A relative path is resolved against the directory of the context file."`
 	Namespace   string   `json:"namespace,omitempty" doc:"Default namespace."`
 

@@ -35,64 +35,64 @@ const EnvPrefix = "TRIVET_SERVER_"
 // A ConfigFile is the configuration file of `trivet server`. Optional settings that are
 // zero are not written, so their defaults apply.
 type ConfigFile struct {
-	Name           string               `json:"name" doc:"Server name. Required; it must match the certificate."`
+	Name           string               `json:"name" doc:"Name of this server. It must match the name in the server's certificate. Required."`
 	DataDir        string               `json:"dataDir" doc:"Directory for persistent state. Required."`
 	Credentials    string               `json:"credentials" doc:"Directory with ca.crt, tls.crt and tls.key. The server writes renewed certificates to it."`
 	Listen         string               `json:"listen" doc:"Listen address for clients, nodes and other servers."`
 	Advertise      string               `json:"advertise" doc:"Address (host:port) at which other servers reach this one."`
-	Admin          string               `json:"admin" doc:"Listen address for health checks and metrics. Empty disables them."`
-	Peers          []PeerConfig         `json:"peers,omitzero" doc:"Initial members of a new cluster, including this server. Must be identical on all of them."`
+	Admin          string               `json:"admin" doc:"Listen address for health checks and metrics. An empty string disables the listener."`
+	Peers          []PeerConfig         `json:"peers,omitzero" doc:"Initial members of a new cluster, including this server. Every member must have the same list."`
 	Join           []string             `json:"join,omitzero" doc:"Server addresses of an existing cluster to join. Use instead of peers."`
-	Token          string               `json:"token,omitzero" doc:"Enrollment token or @FILE, used if the server has no credentials yet."`
+	Token          string               `json:"token,omitzero" doc:"Enrollment token with which the server requests its first certificate, or @FILE to read the token from a file. Used only if the server has no credentials yet."`
 	RaftMultiplier int                  `json:"raftMultiplier,omitzero" doc:"Factor from 1 to 10 applied to all Raft timeouts."`
 	Snapshot       SnapshotConfig       `json:"snapshot,omitzero" doc:"Raft log compaction."`
-	Backups        backupsConfig        `json:"backups,omitzero" doc:"Scheduled snapshots of the state and the module bundles."`
-	DrainTimeout   config.Duration      `json:"drainTimeout,omitzero" doc:"Maximum wait for open streams at shutdown. Defaults to 5s."`
-	Limits         listener.Limits      `json:"limits,omitzero" doc:"Limits on the callers of this server. 0 selects the default and -1 is unlimited."`
-	Upstream       Upstream             `json:"upstream,omitzero" doc:"Unauthenticated listener for upstream Telepresence and Tricorder peers. Disabled unless an address is set."`
-	Tricorder      tricorderConfig      `json:"tricorder,omitzero" doc:"Settings for the upstream Tricorder agents that upstream.modules accepts."`
-	ApplicationAPI applicationAPIConfig `json:"applicationAPI,omitzero" doc:"The Telepresence API for queue consumers: /consume-here and /intercept-info."`
+	Backups        backupsConfig        `json:"backups,omitzero" doc:"Scheduled backups. Each backup is a snapshot of the cluster's state and the module bundles."`
+	DrainTimeout   config.Duration      `json:"drainTimeout,omitzero" doc:"Maximum time that the server waits for open streams to finish when it shuts down. Defaults to 5s."`
+	Limits         listener.Limits      `json:"limits,omitzero" doc:"Rate and connection limits of this server. Set a limit to 0 to use its default, or to -1 to disable it."`
+	Upstream       Upstream             `json:"upstream,omitzero" doc:"Unauthenticated listener for the clients and agents of the upstream projects Telepresence and Tricorder. Disabled unless upstream.listen is set."`
+	Tricorder      tricorderConfig      `json:"tricorder,omitzero" doc:"Settings for upstream Tricorder agents. To accept these agents, set upstream.modules."`
+	ApplicationAPI applicationAPIConfig `json:"applicationAPI,omitzero" doc:"The Telepresence API (/consume-here and /intercept-info), which a queue consumer calls to ask whether it should handle a message."`
 	Modules        ModulesConfig        `json:"modules,omitzero" doc:"Module signature policy, and the modules to deploy."`
-	Requests       RequestsConfig       `json:"requests,omitzero" doc:"The recording of requests, if modules.deploy lists the module requests."`
-	NameServers    []string             `json:"nameServers,omitzero" doc:"DNS servers (host:port) for client lookups, tried in order. Defaults to the system resolver."`
-	Kubernetes     kubernetesConfig     `json:"kubernetes,omitzero" doc:"Settings of a server in a pod. The Helm chart sets them."`
+	Requests       RequestsConfig       `json:"requests,omitzero" doc:"Settings of the built-in 'requests' module, which records requests. To use them, list that module in modules.deploy."`
+	NameServers    []string             `json:"nameServers,omitzero" doc:"DNS servers (host:port) that this server queries, in order, to resolve names for clients. Defaults to the system resolver."`
+	Kubernetes     kubernetesConfig     `json:"kubernetes,omitzero" doc:"Settings for a server that runs in a Kubernetes pod. The Helm chart sets them."`
 	Log            logConfig            `json:"log,omitzero" doc:"Logging to standard error."`
 
 	AllowWithoutPolicies bool `json:"allowWithoutPolicies,omitzero" doc:"Give enrolled users access to all namespaces while no policy exists. For development only."`
 }
 
 type tricorderConfig struct {
-	Postgres   pgdb.Settings `json:"postgres,omitzero" doc:"The database that the agents write to, in which the server creates their tables. Without it, they get no modules."`
-	Namespaces []string      `json:"namespaces,omitzero" doc:"Namespaces whose processes the agents report, besides upstream.namespaces. '*' selects all."`
+	Postgres   pgdb.Settings `json:"postgres,omitzero" doc:"PostgreSQL database that Tricorder agents write their rows to. The server creates each module's table there. If no database is configured, the agents receive no modules."`
+	Namespaces []string      `json:"namespaces,omitzero" doc:"Namespaces whose processes Tricorder agents report, in addition to those in upstream.namespaces. '*' selects all namespaces."`
 }
 
 type applicationAPIConfig struct {
-	Port uint16 `json:"port" doc:"Loopback port in the pods that set TELEPRESENCE_API_PORT to it, and on the machines that intercept them. 0 disables the API. All servers need the same value."`
+	Port uint16 `json:"port" doc:"Loopback port of the API for queue consumers. trivet serves the API in each pod that sets TELEPRESENCE_API_PORT to this port, and on the machines that intercept such a pod. 0 disables the API. All servers must use the same value."`
 }
 
 // ModulesConfig selects the module bundles that a server accepts and deploys.
 type ModulesConfig struct {
-	Trust         []string `json:"trust,omitzero" doc:"Public key files of trusted module signers. Nodes have their own list."`
+	Trust         []string `json:"trust,omitzero" doc:"Public key files of trusted module signers. Each node has a separate modules.trust setting."`
 	AllowUnsigned bool     `json:"allowUnsigned" doc:"Accept modules without a trusted signature."`
-	Deploy        []string `json:"deploy,omitzero" doc:"Built-in modules that the leader keeps deployed on all nodes, in its own version. Requires allowUnsigned."`
+	Deploy        []string `json:"deploy,omitzero" doc:"Built-in modules to keep deployed on all nodes. The leader deploys the versions that are built into its own binary. Requires modules.allowUnsigned, because built-in modules are not signed."`
 }
 
 // RequestsConfig configures the built-in module requests.
 type RequestsConfig struct {
-	TLS bool `json:"tls" doc:"Also read requests inside TLS, with uprobes. This trusts the pods of each node."`
+	TLS bool `json:"tls" doc:"Also record TLS-encrypted requests, by placing uprobes in the pods' programs. Enable this only if you trust all pods, because a pod that abuses the probes can stall its node."`
 }
 
 // SnapshotConfig configures log compaction. Zero values select the defaults.
 type SnapshotConfig struct {
 	Threshold    uint64          `json:"threshold" doc:"Number of log entries that triggers a snapshot. Defaults to 8192."`
-	Interval     config.Duration `json:"interval" doc:"Interval between threshold checks. Defaults to 30s."`
-	TrailingLogs uint64          `json:"trailingLogs" doc:"Number of log entries retained after a snapshot for slow followers. Defaults to 10240."`
+	Interval     config.Duration `json:"interval" doc:"How often the server checks whether the log has reached snapshot.threshold. Defaults to 30s."`
+	TrailingLogs uint64          `json:"trailingLogs" doc:"Number of log entries to keep after a snapshot, so that slow followers can catch up from the log. Defaults to 10240."`
 }
 
 type backupsConfig struct {
-	Interval config.Duration `json:"interval" doc:"Time between snapshots. The default, 0s, disables them."`
-	Retain   int             `json:"retain" doc:"Number of snapshots that this server keeps."`
-	Dir      string          `json:"dir" doc:"Directory for the snapshots. Defaults to backups in dataDir."`
+	Interval config.Duration `json:"interval" doc:"Time between backups. The default, 0s, disables scheduled backups."`
+	Retain   int             `json:"retain" doc:"Number of backups that this server keeps."`
+	Dir      string          `json:"dir" doc:"Directory for the backups. Defaults to the subdirectory 'backups' of dataDir."`
 }
 
 type logConfig struct {
@@ -205,7 +205,7 @@ func (f *ConfigFile) EnrollRequest() enroll.Request {
 type kubernetesConfig struct {
 	Namespace   string     `json:"namespace" doc:"Namespace of the server's pod. If set, the server issues its own credentials."`
 	PodIP       netip.Addr `json:"podAddress,omitzero" doc:"IP address of the server's pod."`
-	ClusterName string     `json:"clusterName" doc:"Cluster name in the certificates of a new installation."`
+	ClusterName string     `json:"clusterName" doc:"Cluster name to put in trivet's certificates. Used only for a new installation."`
 	Ephemeral   bool       `json:"ephemeral,omitempty" doc:"Start an empty cluster if all servers have lost their data, instead of waiting for an administrator."`
 }
 

@@ -15,13 +15,13 @@ import (
 // Upstream configures the optional plaintext port for upstream Telepresence and
 // Tricorder peers, which have no certificates.
 type Upstream struct {
-	Listen       string   `json:"listen,omitempty" doc:"Address of the plaintext port for peers without certificates. Empty disables it."`
+	Listen       string   `json:"listen,omitempty" doc:"Plaintext listen address for upstream clients and agents, which have no trivet certificates. If empty, the listener is disabled."`
 	Clients      bool     `json:"clients,omitempty" doc:"Accept upstream Telepresence clients."`
 	Agents       bool     `json:"agents,omitempty" doc:"Accept upstream Telepresence agents."`
 	Modules      bool     `json:"modules,omitempty" doc:"Accept upstream Tricorder agents."`
-	Namespaces   []string `json:"namespaces,omitempty" doc:"Namespaces that these peers may access. '*' allows all."`
-	RequireToken bool     `json:"requireToken,omitempty" doc:"Reject clients that send no Kubernetes bearer token."`
-	AllowReplace bool     `json:"allowReplace,omitempty" doc:"Let clients without a token replace containers, unless a policy matches."`
+	Namespaces   []string `json:"namespaces,omitempty" doc:"Namespaces that Telepresence clients and agents can access. '*' allows all namespaces. On Kubernetes, the list must not contain '*' or trivet's own namespace."`
+	RequireToken bool     `json:"requireToken,omitempty" doc:"Reject Telepresence clients that send no Kubernetes bearer token. Requires Kubernetes."`
+	AllowReplace bool     `json:"allowReplace,omitempty" doc:"Let Telepresence clients that send no Kubernetes token run 'telepresence replace', which pauses a container. If a trivet access policy matches the request, that policy decides instead."`
 }
 
 func (c Upstream) validate(k *Kubernetes) []error {

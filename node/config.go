@@ -41,25 +41,25 @@ const DefaultDrainTimeout = time.Hour
 // Config is the node's configuration file. Relative paths are resolved against the
 // file's directory.
 type Config struct {
-	Name           string                 `json:"name" doc:"Node name. Required; it must match the certificate."`
-	Labels         map[string]string      `json:"labels,omitempty" doc:"Labels that the node selectors of modules match."`
+	Name           string                 `json:"name" doc:"Name of this node. It must match the name in the node's certificate. Required."`
+	Labels         map[string]string      `json:"labels,omitempty" doc:"Labels of this node. A module's node selector uses them to choose where the module runs."`
 	Servers        []string               `json:"servers" doc:"Server addresses (host:port). At least one is required."`
-	Credentials    string                 `json:"credentials" doc:"Credentials directory. Required; the node writes renewed certificates to it."`
-	Token          string                 `json:"token,omitempty" doc:"Enrollment token or @FILE, used if the node has no credentials yet."`
-	ServiceAccount *enroll.ServiceAccount `json:"serviceAccount,omitempty" doc:"Enrollment of a node in a Kubernetes pod. The Helm chart sets it."`
-	StateDir       string                 `json:"stateDir" doc:"Directory for persistent state. Required; nodes cannot share one."`
-	Instance       string                 `json:"instance,omitempty" doc:"ID of this daemon. With serviceAccount, it must be the pod's UID. If set, a daemon with another ID and the same stateDir takes over from this one."`
-	OwnCgroup      bool                   `json:"ownCgroup,omitempty" doc:"The node's cgroup is its own to divide, so that modules get limits as a whole. The Helm chart and the systemd unit set it."`
+	Credentials    string                 `json:"credentials" doc:"Directory for the node's credentials. The node writes renewed certificates to it. Required."`
+	Token          string                 `json:"token,omitempty" doc:"Enrollment token with which the node requests its first certificate, or @FILE to read the token from a file. Used only if the node has no credentials yet."`
+	ServiceAccount *enroll.ServiceAccount `json:"serviceAccount,omitempty" doc:"Settings that let a node daemon in a Kubernetes pod enroll with its ServiceAccount token. The Helm chart sets them."`
+	StateDir       string                 `json:"stateDir" doc:"Directory for persistent state. Each node needs its own directory. Required."`
+	Instance       string                 `json:"instance,omitempty" doc:"ID that distinguishes the old and the new node daemon during a rolling upgrade. If set, a newer daemon with a different ID and the same stateDir takes over from this one. If serviceAccount is set, the ID must be the UID of the daemon's pod."`
+	OwnCgroup      bool                   `json:"ownCgroup,omitempty" doc:"Let the node daemon create child cgroups in its cgroup, to limit the total memory and threads of all modules. Set this only if the daemon has a dedicated cgroup. The Helm chart and the systemd unit set it."`
 	WorkloadsFile  string                 `json:"workloadsFile,omitempty" doc:"File that lists the node's workloads. Required unless containerd is set."`
-	Containerd     *containerd.Settings   `json:"containerd,omitempty" doc:"Enables the discovery of containers. {} selects the defaults."`
-	Listen         string                 `json:"listen" doc:"Listen address for direct client connections. If empty, clients use relays."`
-	Advertise      string                 `json:"advertise" doc:"Address (host:port) that clients dial. Defaults to the local address on the route to the servers."`
-	Admin          string                 `json:"admin" doc:"Listen address for health checks and metrics. Empty disables them. It must be loopback, except in a pod. The bound address is written to admin.addr in stateDir."`
-	Steal          string                 `json:"steal" doc:"Backend that redirects connections: sk_lookup, proxy, or auto for sk_lookup where it is permitted."`
+	Containerd     *containerd.Settings   `json:"containerd,omitempty" doc:"Settings for discovering containers through containerd. Discovery is off if you omit this key. Use {} to enable it with the default settings."`
+	Listen         string                 `json:"listen" doc:"Listen address for direct client connections. If it is an empty string, clients reach the node through a server."`
+	Advertise      string                 `json:"advertise" doc:"Address (host:port) at which clients reach this node directly. Defaults to the listen address. If the node listens on all interfaces, it advertises the local IP address that it uses to reach the first server."`
+	Admin          string                 `json:"admin" doc:"Listen address for health checks and metrics. An empty string disables the listener. The address must be a loopback address unless serviceAccount is set. The node writes the bound address to the file admin.addr in stateDir."`
+	Steal          string                 `json:"steal" doc:"Backend that redirects the connections of intercepted pods: sk_lookup (eBPF), proxy or auto. With auto, the node uses sk_lookup if it is permitted to, and otherwise proxy."`
 	Upstream       Upstream               `json:"upstream" doc:"Unauthenticated listeners for upstream Telepresence clients."`
 	Modules        ModulesConfig          `json:"modules,omitzero" doc:"Observability modules."`
-	Debug          debug.Settings         `json:"debug,omitzero" doc:"Logs, kernel traces, image loads and kubeconfigs."`
-	DrainTimeout   config.Duration        `json:"drainTimeout" doc:"Maximum time for which a replaced traffic process keeps its connections, as after an upgrade."`
+	Debug          debug.Settings         `json:"debug,omitzero" doc:"Settings of the debug API, which reads logs, traces the kernel, loads images and issues kubeconfigs."`
+	DrainTimeout   config.Duration        `json:"drainTimeout" doc:"Maximum time that existing connections stay open after the node's traffic process is replaced, for example by an upgrade. The traffic process handles intercepts and tunnels."`
 	Log            LogConfig              `json:"log" doc:"Logging to standard error."`
 
 	// Version is the build version.
@@ -77,8 +77,8 @@ type Config struct {
 
 // Upstream enables unauthenticated listeners for upstream Telepresence clients.
 type Upstream struct {
-	AgentPort  uint16   `json:"agentPort,omitempty" doc:"Port of the agent service in pods that have an agent and their own network namespace. 0 disables it."`
-	Namespaces []string `json:"namespaces,omitempty" doc:"If not empty, restricts the agent service to pods in these namespaces."`
+	AgentPort  uint16   `json:"agentPort,omitempty" doc:"Port on which the node serves the Telepresence agent API inside the pods that it is attached to, such as intercepted pods. If a pod declares this port, the node uses the next undeclared port. The API is available only in pods that have their own network namespace. 0 disables the API."`
+	Namespaces []string `json:"namespaces,omitempty" doc:"Namespaces in whose pods the node serves the Telepresence agent API. An empty list allows all namespaces."`
 }
 
 // LogConfig configures logging.

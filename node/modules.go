@@ -24,12 +24,12 @@ import (
 type ModulesConfig struct {
 	modpolicy.Limits
 
-	Enabled       bool     `json:"enabled,omitempty" doc:"Run modules. Requires trust or allowUnsigned."`
-	Trust         []string `json:"trust,omitempty" doc:"Public key files. Modules must be signed by one of the keys."`
-	AllowUnsigned bool     `json:"allowUnsigned,omitempty" doc:"Permit an empty trust list, which disables signature checks."`
-	MaxMemoryMiB  uint32   `json:"maxMemoryMiB,omitempty" doc:"Memory of all modules together, with their maps. Requires ownCgroup. Defaults to half of the node's limit, or 2048 if it has none."`
-	Network       string   `json:"network,omitempty" doc:"Network namespace whose interfaces modules see, such as /proc/1/ns/net. Defaults to the node's own."`
-	WorkloadsOnly bool     `json:"workloadsOnly,omitempty" doc:"Record only the processes of workloads, instead of all in the node's PID namespace."`
+	Enabled       bool     `json:"enabled,omitempty" doc:"Run modules on this node. Requires modules.trust or modules.allowUnsigned."`
+	Trust         []string `json:"trust,omitempty" doc:"Public key files of trusted module signers. If you list any keys, every module must be signed with one of them."`
+	AllowUnsigned bool     `json:"allowUnsigned,omitempty" doc:"Allow modules.trust to be empty. If that list is empty, the node does not check module signatures."`
+	MaxMemoryMiB  uint32   `json:"maxMemoryMiB,omitempty" doc:"Maximum total memory of all modules, including their eBPF maps, in MiB. Requires ownCgroup. Defaults to half of the node daemon's cgroup memory limit, or to 2048 if the daemon has no limit."`
+	Network       string   `json:"network,omitempty" doc:"Path of the network namespace whose interfaces are visible to modules, such as /proc/1/ns/net. Defaults to the node daemon's network namespace."`
+	WorkloadsOnly bool     `json:"workloadsOnly,omitempty" doc:"Record only processes that belong to a workload. If false, modules record every process in the node daemon's PID namespace."`
 	module.SinkSettings
 }
 

@@ -34,11 +34,11 @@ import (
 // Limits are the limits on the callers of one server. In each field, zero means the default and a
 // negative value means no limit.
 type Limits struct {
-	CallsPerSecond         int `json:"callsPerSecond" doc:"Calls of one user, or of one connection to the upstream port, not counting tunnels. More are delayed. The burst is twice the rate."`
-	ConnectionsPerIdentity int `json:"connectionsPerIdentity" doc:"Open connections of one user, including relayed ones."`
-	MaxConnections         int `json:"connections" doc:"Open connections of the server. Other servers may exceed it."`
+	CallsPerSecond         int `json:"callsPerSecond" doc:"Maximum API calls per second for each user, and for each connection to upstream.listen. Bursts of twice this number are allowed. The server delays excess calls, and rejects a call that would wait more than 5s. The limit does not apply to operators, to tunnels, or to essential calls such as session keepalives."`
+	ConnectionsPerIdentity int `json:"connectionsPerIdentity" doc:"Maximum number of connections that one user can have open to this server, including connections that the server relays to nodes. The limit does not apply to operators."`
+	MaxConnections         int `json:"connections" doc:"Maximum total number of open connections on the listen address. At the limit, the server accepts new connections only from other servers."`
 	// Unauthenticated cannot be disabled.
-	Unauthenticated int `json:"unauthenticatedConnections" doc:"Connections at each stage of authentication on the main port. More evict older ones. A negative value selects the default."`
+	Unauthenticated int `json:"unauthenticatedConnections" doc:"Maximum number of connections on the listen address that have not started the TLS handshake. The same limit applies separately to connections whose handshake is in progress. At the limit, the server closes an older connection to make room for a new one. You cannot disable this limit: a negative value selects the default."`
 }
 
 // WithDefaults returns l with zero fields set to their defaults.

@@ -14,9 +14,9 @@ const DefaultListen = "127.0.0.1:7837"
 type Settings struct {
 	Enabled        bool               `json:"enabled,omitempty" doc:"Serve the debug API."`
 	AllowOperators bool               `json:"allowOperators,omitempty" doc:"Let operators read logs and trace the kernel without the debug role."`
-	Listen         string             `json:"listen,omitempty" doc:"Loopback address for clients without certificates. It gives every local user full access to the service, which runs as root."`
+	Listen         string             `json:"listen,omitempty" doc:"Loopback address on which to serve the debug API without authentication, for clients such as Metropolis's dbg. Setting it gives every local user full access to the API, which runs as root."`
 	ContainerLogs  string             `json:"containerLogs,omitempty" doc:"CRI log directory, usually /var/log/pods. If empty, container logs are not collected."`
-	Kubeconfig     KubeconfigSettings `json:"kubeconfig,omitzero" doc:"Issuing of Kubernetes credentials."`
+	Kubeconfig     KubeconfigSettings `json:"kubeconfig,omitzero" doc:"Settings for issuing Kubernetes credentials with 'trivet debug kubeconfig'."`
 }
 
 // Paths returns pointers to the settings that are file paths.

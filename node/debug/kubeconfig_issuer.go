@@ -33,10 +33,10 @@ import (
 type KubeconfigSettings struct {
 	CACertificate string          `json:"caCertificate,omitempty" doc:"Certificate file of the API server's client CA."`
 	CAKey         string          `json:"caKey,omitempty" doc:"Key file of the API server's client CA."`
-	ServerCA      string          `json:"serverCA,omitempty" doc:"CA file that verifies the API server. Defaults to caCertificate."`
+	ServerCA      string          `json:"serverCA,omitempty" doc:"CA certificate file with which clients verify the API server. Defaults to the value of caCertificate."`
 	Server        string          `json:"server,omitempty" doc:"URL of the API server. Defaults to https://127.0.0.1:6443."`
-	Lifetime      config.Duration `json:"lifetime,omitempty" doc:"Validity period of the credentials. Defaults to 1h."`
-	Allow         []string        `json:"allow,omitempty" doc:"Privileged users and groups, such as system:masters, that may be issued."`
+	Lifetime      config.Duration `json:"lifetime,omitempty" doc:"How long an issued kubeconfig is valid. Defaults to 1h."`
+	Allow         []string        `json:"allow,omitempty" doc:"Privileged Kubernetes users and groups, such as system:masters, for which the node can issue credentials. Unless you list them here, the node refuses kubeadm:cluster-admins and all names that start with 'system:'."`
 }
 
 // Defaults for [KubeconfigSettings].

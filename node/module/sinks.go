@@ -30,7 +30,7 @@ const (
 
 // SinkSettings is the part of the node's configuration that decides where rows go.
 type SinkSettings struct {
-	Retention  Retention     `json:"retention,omitzero" doc:"Limits of the rows that the node stores."`
+	Retention  Retention     `json:"retention,omitzero" doc:"Age and size limits for the rows (the output of modules) that the node stores."`
 	Postgres   pgdb.Settings `json:"postgres,omitzero" doc:"Export of rows to PostgreSQL."`
 	Prometheus prom.Settings `json:"prometheus,omitzero" doc:"Metrics derived from rows."`
 }
@@ -38,7 +38,7 @@ type SinkSettings struct {
 // Retention limits the rows on the node. Zero selects the default.
 type Retention struct {
 	Age     config.Duration `json:"age,omitempty" doc:"Age at which rows are deleted. Defaults to 24h."`
-	SizeMiB int64           `json:"sizeMiB,omitempty" doc:"Size above which the largest namespace loses its oldest rows. Defaults to 256."`
+	SizeMiB int64           `json:"sizeMiB,omitempty" doc:"Maximum total size of the stored rows, in MiB. Above this size, the node deletes old rows from the namespace that uses the most space. Defaults to 256."`
 }
 
 // Paths returns the settings that are file names.

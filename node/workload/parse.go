@@ -58,36 +58,36 @@ type fileWorkload struct {
 	Namespace   string    `json:"namespace" doc:"Namespace of the workload. Required."`
 	Name        string    `json:"name" doc:"Workload name. Required."`
 	Kind        string    `json:"kind" doc:"Workload kind, such as StatefulSet. Defaults to Deployment."`
-	RoutedPorts []uint16  `json:"routedPorts" doc:"TCP ports whose requests always pass through the node, so that a filter applies at once."`
+	RoutedPorts []uint16  `json:"routedPorts" doc:"TCP ports whose requests pass through the node daemon even when nothing is intercepted. A new intercept's filter then applies immediately, even to connections that are already open."`
 	Pods        []filePod `json:"pods" doc:"Instances of the workload on this node. At least one is required."`
 }
 
 type filePod struct {
 	Name        string          `json:"name" doc:"Pod name. Required."`
-	UID         string          `json:"uid" doc:"Unique ID. By default it is derived from the node, the namespace and the name."`
+	UID         string          `json:"uid" doc:"Unique ID of the pod. By default, it is derived from the node name, the namespace and the pod name."`
 	IP          string          `json:"ip" doc:"IP address of the pod. Required."`
 	Netns       string          `json:"netns" doc:"Path of the pod's network namespace. Set at most one of netns, pid and hostNetwork."`
-	PID         int             `json:"pid" doc:"Process whose network namespace the pod uses."`
-	HostNetwork bool            `json:"hostNetwork" doc:"The pod uses the node's network namespace."`
-	Stopped     bool            `json:"stopped" doc:"The pod's program does not run, so the pod is not ready. The node notices by itself if a container's pid has ended."`
+	PID         int             `json:"pid" doc:"ID of a process that runs in the pod's network namespace."`
+	HostNetwork bool            `json:"hostNetwork" doc:"Whether the pod uses the node's network namespace."`
+	Stopped     bool            `json:"stopped" doc:"Mark the pod as not ready because its program is not running. If a container has a pid, the node detects automatically when that process exits."`
 	Containers  []fileContainer `json:"containers" doc:"Containers or processes of the pod. At least one is required."`
 }
 
 type fileContainer struct {
 	Name    string            `json:"name" doc:"Container name. Required."`
-	Env     map[string]string `json:"env" doc:"Environment variables that clients receive."`
-	PID     int               `json:"pid" doc:"Process from which the environment and the volumes are read."`
+	Env     map[string]string `json:"env" doc:"Environment variables that clients such as 'trivet run' receive for this container. They override the variables read from the container's process."`
+	PID     int               `json:"pid" doc:"ID of the process from which the node reads the container's environment variables and volumes."`
 	Ports   []filePort        `json:"ports" doc:"Ports on which the container listens."`
-	Volumes []string          `json:"volumes" doc:"Absolute paths in the container that clients may copy. Requires pid."`
+	Volumes []string          `json:"volumes" doc:"Absolute paths in the container that clients can copy. Requires the container's pid."`
 }
 
 type filePort struct {
 	Name     string `json:"name" doc:"Name by which an intercept can select the port."`
 	Port     int    `json:"port" doc:"Port number. Required."`
 	Protocol string `json:"protocol" doc:"TCP (the default) or UDP."`
-	Address  string `json:"address" doc:"With hostNetwork, the IP address on which the program listens, or 0.0.0.0 for all. Defaults to the pod's."`
-	Listen   string `json:"listen" doc:"For the proxy backend, the public address on which the node listens."`
-	App      string `json:"app" doc:"For the proxy backend, the address of the application."`
+	Address  string `json:"address" doc:"IP address on which the program listens, or 0.0.0.0 for all addresses. Requires hostNetwork. Defaults to the pod's IP address."`
+	Listen   string `json:"listen" doc:"Address (IP:port) on which the node's proxy backend accepts connections on behalf of the application. Must be set together with app."`
+	App      string `json:"app" doc:"Address (IP:port) of the application, to which the node's proxy backend forwards connections. Must be set together with listen."`
 }
 
 // Parse parses the named node's workload file. file is used only in the error,

@@ -3,23 +3,25 @@ image:
   repository: trivet
   # The image tag. Defaults to the chart's appVersion.
   tag: ""
-  # Pins the image, as in sha256:0123...
+  # The digest to pin the image to, such as sha256:0123...
   digest: ""
-  # Always, IfNotPresent or Never.
+  # The image pull policy: Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
 # Secrets for a private registry, such as [{name: registry-credentials}].
 imagePullSecrets: []
 
-# The cluster name in trivet's certificates. Only the first installation uses it.
+# The cluster name in trivet's certificates. Changing it after the first installation has no
+# effect.
 clusterName: kubernetes
-# Subnets outside the cluster, such as [10.20.0.0/24] for a managed database, that everyone with
-# the verb connect may reach. Leave out the nodes, whose NodePorts lead to every namespace.
+# Subnets outside the cluster that every user with the "connect" permission can reach, such as
+# [10.20.0.0/24] for a managed database. Do not include the nodes' addresses, because users
+# could then reach every namespace through NodePorts.
 podEgress: []
 
-# The default of fullnameOverride.
+# Has the same effect as fullnameOverride. If both are set, fullnameOverride takes precedence.
 nameOverride: ""
-# Replaces "trivet" in the names of the PriorityClass and the monitoring objects. The other
-# names and the selectors are fixed, because clients find the installation by them.
+# Replaces "trivet" in the names of the PriorityClass and the monitoring objects. All other
+# names and the selectors are fixed, because clients use them to find the installation.
 fullnameOverride: ""
 # Labels for all objects.
 commonLabels: {}
@@ -29,40 +31,43 @@ podAnnotations: {}
 podLabels: {}
 
 log:
-  # error, warn, info, debug or trace.
+  # The log level: error, warn, info, debug or trace.
   level: info
-  # json or text.
+  # The log format: json or text.
   format: json
 
 server:
   # The number of servers, 3 or 1. It cannot change after the installation.
   replicas: 3
-  # Keeps two of three servers running while nodes are drained. It is left out if Helm
-  # sees fewer than three nodes for the servers.
+  # Creates a PodDisruptionBudget that keeps two of the three servers running while nodes are
+  # drained. The chart omits it if server.replicas is 1, or if Helm finds fewer than three nodes
+  # that can run servers.
   disruptionBudget: true
-  # Scales the Raft timeouts, from 1 to 10. Raise it only if the servers are far apart,
-  # and `trivet doctor` says so.
+  # A factor from 1 to 10 that is applied to the Raft timeouts. Raise it only if "trivet doctor"
+  # recommends it, for example because of high latency between the servers.
   raftMultiplier: 1
-  # Open connections per server. Allow 15 for each node.
+  # The maximum number of open connections per server. Allow 15 connections for each node.
   maxConnections: 15000
-  # Each server saves snapshots in /data/backups on its volume. "0s" disables them.
+  # How often each server saves a snapshot in /data/backups on its volume, and how many
+  # snapshots it keeps. An interval of "0s" disables these backups.
   backups:
     interval: 24h
     retain: 7
   storage:
-    # Gives each server a persistent volume. Without, the cluster starts empty whenever
-    # the pods of all servers are replaced at once.
+    # Gives each server a persistent volume. If false, trivet loses its state, including
+    # policies and modules, whenever all server pods are replaced at the same time.
     enabled: true
     # The size of each server's volume.
     size: 2Gi
     # The StorageClass of the volumes. Defaults to the cluster's default.
     className: ""
-  # The resources of each server. A CPU limit would delay heartbeats.
+  # The resource requests and limits of each server. Avoid a CPU limit, because throttling
+  # delays heartbeats.
   resources:
     requests: {cpu: 35m, memory: 80Mi}
     limits: {memory: 2Gi}
-  # Keeps the servers on different nodes.
-  # "required" needs three nodes. "preferred" also fits smaller clusters.
+  # How strictly the servers are kept on different nodes. "required" needs one node per server.
+  # "preferred" lets servers share a node, so it also works on smaller clusters.
   antiAffinity: preferred
   # The labels of the nodes that may run servers.
   nodeSelector: {kubernetes.io/os: linux}
@@ -70,125 +75,144 @@ server:
   tolerations: []
   # The PriorityClass of the servers.
   priorityClassName: ""
-  # The affinity of the servers. Rules of podAntiAffinity replace those of the same kind from antiAffinity.
+  # The affinity of the server pods. If you set required or preferred podAntiAffinity rules
+  # here, they replace the rules of the same type that server.antiAffinity generates.
   affinity: {}
-  # How the servers are spread, in addition to antiAffinity.
+  # The topology spread constraints of the server pods. They apply in addition to
+  # server.antiAffinity.
   topologySpreadConstraints: []
-  # More environment variables for the servers.
+  # Additional environment variables for the servers.
   extraEnv: []
-  # More volumes for the servers.
+  # Additional volumes for the servers.
   extraVolumes: []
-  # Where those volumes are mounted.
+  # Additional volume mounts for the servers.
   extraVolumeMounts: []
   serviceAccount:
     # Annotations for the ServiceAccount of the servers.
     annotations: {}
 
 node:
-  # The host's containerd socket. Defaults to that of the containerd that runs the node pod.
+  # The path of the containerd socket on the host. By default, each node pod uses the containerd
+  # that started it.
   containerdSocket: ""
   # The host directory for credentials, module bundles and rows.
   stateDir: /var/lib/trivet
-  # How long a replaced pod keeps its open connections. It exits after the last one.
-  # "helm upgrade --wait" waits for that too, so its timeout (5m by default) must be longer.
+  # The maximum time, in seconds, that an old node pod keeps serving its open connections after
+  # it is replaced. The pod exits when its last connection closes. "helm upgrade --wait" waits
+  # for the old pods, so Helm's timeout (5m by default) must be longer than this time.
   drainSeconds: 180
   # The number or percentage of nodes that are upgraded at a time.
   maxSurge: 10%
-  # The resources of each node pod, including its modules. On a busy node, the CPU request
-  # is all that intercepted connections get. A CPU limit would stall them. On nodes where
-  # Helm sees less room, the pod requests nothing.
+  # The resource requests and limits of each node pod, including its modules. On a busy node,
+  # the pod gets only its requested CPU to handle intercepted connections. Avoid a CPU limit,
+  # because throttling stalls those connections. If Helm finds that a node has too little free
+  # CPU or memory for the requests, the pod on that node runs with requests of 0.
   resources:
     requests: {cpu: 35m, memory: 192Mi}
     limits: {memory: 2Gi}
-  # The labels of the nodes that run trivet. Only their pods can be intercepted.
+  # The labels of the nodes that run trivet. Only pods on these nodes can be intercepted.
   nodeSelector: {kubernetes.io/os: linux}
   # The taints that the node pods tolerate.
   tolerations: [{operator: Exists}]
   # The PriorityClass of the node pods. Defaults to a class that the chart creates,
   # which ranks above ordinary workloads but never preempts them.
   priorityClassName: ""
-  # The affinity of the node pods. Nodes that cannot run trivet are left out in any case.
+  # The affinity of the node pods. The chart adds rules that exclude nodes that cannot run
+  # trivet.
   affinity: {}
-  # More environment variables for the node pods.
+  # Additional environment variables for the node pods.
   extraEnv: []
-  # More volumes for the node pods.
+  # Additional volumes for the node pods.
   extraVolumes: []
-  # Where those volumes are mounted.
+  # Additional volume mounts for the node pods.
   extraVolumeMounts: []
   serviceAccount:
     # Annotations for the ServiceAccount of the node pods.
     annotations: {}
 
 login:
-  # Groups that may log in without an RBAC rule of trivet, because a webhook
-  # authorizer grants their access. Whoever has such a rule may log in anyway.
+  # Additional Kubernetes groups whose members can log in to trivet. Set this if you grant
+  # access with a webhook authorizer instead of RBAC. Users who have a trivet permission through
+  # RBAC can log in without being listed here.
   groups: []
 
 networkPolicy:
-  # Closes the ports of trivet's pods to other pods, and allows what trivet needs in a
-  # namespace that denies by default. Users still connect through the API server.
+  # Creates NetworkPolicies that close trivet's ports to other pods. The policies also allow the
+  # traffic that trivet needs in a namespace that denies traffic by default. Users can still
+  # connect through the Kubernetes API server.
   enabled: false
-  # The NetworkPolicy peers that may connect directly, such as [{ipBlock: {cidr: 10.8.0.0/16}}] for a VPN.
+  # The NetworkPolicy peers that may connect directly to the servers and node pods, such as
+  # [{ipBlock: {cidr: 10.8.0.0/16}}] for a VPN.
   clients: []
   # The NetworkPolicy peers that may read metrics. The default is every pod.
   metrics: [{namespaceSelector: {}}]
 
 requests:
   # Records the HTTP, gRPC, SQL, Redis and DNS requests of all pods, for "trivet top" and the
-  # console. Developers read those of their own namespaces.
+  # console. Developers can read the records of namespaces where they have the "observe"
+  # permission.
   enabled: false
-  # Also reads the requests inside TLS, with uprobes in OpenSSL and Go programs. This trusts the
-  # pods of each node, because one that abuses the probes can stall it.
+  # Also records TLS-encrypted requests, by placing uprobes in OpenSSL and Go programs. Enable
+  # this only if you trust all pods, because a pod that abuses the probes can stall its node.
+  # Requires requests.enabled.
   tls: false
 
 modules:
-  # Lets operators run eBPF modules on the nodes, which amounts to root there.
+  # Lets operators run eBPF modules on the nodes. Treat this as root access to the nodes.
   enabled: true
-  # Permits modules that can change the system, such as by dropping packets or sending signals.
+  # Allows privileged modules, which can change the system, for example by dropping packets or
+  # sending signals.
   allowPrivileged: false
-  # The memory of all modules of a node together, with their maps. It is part of
-  # node.resources.limits.memory. 0 means half of that, or 2048 without a limit.
+  # The maximum total memory of all modules on a node, including their eBPF maps, in MiB. This
+  # memory counts toward node.resources.limits.memory. 0 means half of that limit, or 2048 MiB
+  # if the pod has no memory limit.
   maxMemoryMiB: 0
-  # The kernel memory of each module's maps. 0 means 192 MiB plus 2 MiB for each CPU.
+  # The maximum kernel memory for each module's eBPF maps and buffers, in MiB. 0 means 192 MiB
+  # plus 2 MiB per CPU.
   maxMapMiB: 0
-  # The largest CPU budget of a module, in percent of one CPU. 0 means two CPUs or a
-  # tenth of the machine, whichever is more.
+  # The maximum CPU budget that a module's manifest can request, as a percentage of one CPU. 0
+  # means 200 (two CPUs) or a tenth of the machine's CPUs, whichever is greater.
   maxCPUPercent: 0
-  # The public keys of trusted signers by name. If there are any, modules must be signed:
-  # --set-file modules.trustedKeys.release=release.pub
+  # The public keys of trusted module signers, as a map from a name to a key. If you set any
+  # keys, every module must be signed with one of them. For example: --set-file
+  # modules.trustedKeys.release=release.pub
   trustedKeys: {}
-  # Limits the rows on each node, which are also the buffer for PostgreSQL.
+  # The maximum age and total size of the rows (the output of modules) that each node stores.
+  # The limits also apply to rows that are waiting to be exported to PostgreSQL.
   retention:
     age: 24h
     sizeMiB: 256
   postgres:
-    # A Secret with a connection URL under the given key. It enables the export of rows.
-    # The Secret's files are in /etc/trivet-postgres, for sslcert and sslkey in the URL.
+    # The name of a Secret that contains a PostgreSQL connection URL. If set, the nodes export
+    # their rows to that database. The Secret is mounted at /etc/trivet-postgres, so the URL's
+    # sslcert and sslkey parameters can refer to files in it.
     secret: ""
-    # The key of the URL in that Secret.
+    # The key in modules.postgres.secret that holds the connection URL.
     key: url
-    # A Secret whose ca.crt must verify the server. The image has no CA certificates.
+    # The name of a Secret whose ca.crt is used to verify the PostgreSQL server's certificate.
+    # The trivet image contains no CA certificates of its own.
     caSecret: ""
   prometheus:
-    # Exports counters and histograms from rows. Their labels, such as the names of
-    # workloads, are visible to every client that can reach a node's metrics port.
+    # Exports counters and histograms derived from the modules' rows. The metric labels, such as
+    # workload names, are visible to every client that can reach a node's metrics port.
     enabled: false
-    # The limit of time series for each module and node.
+    # The maximum number of time series per module on each node.
     maxSeries: 4000
 
 debug:
   # Serves "trivet debug" on each node.
   enabled: true
-  # Lets operators read logs and trace without the debug role.
+  # Lets operators read logs and trace the kernel without the debug role.
   allowOperators: false
   kubeconfig:
-    # A TLS Secret with the certificate and key of the API server's client CA.
-    # It enables "trivet debug kubeconfig" and puts the key on every node.
+    # The name of a TLS Secret with the certificate and key of the API server's client CA.
+    # Setting it enables "trivet debug kubeconfig" and puts the CA's private key on every node.
     caSecret: ""
-    # The URL at which users reach the API server. Required with caSecret.
+    # The URL at which users reach the API server. Required if debug.kubeconfig.caSecret is set.
     server: ""
-    # The users and groups with built-in privileges that may be issued. "dbg kubectl" needs
-    # system:masters, which makes everyone who may debug a node a cluster administrator.
+    # The privileged Kubernetes users and groups for which nodes can issue credentials.
+    # Metropolis's "dbg kubectl" needs system:masters. If you list that group, everyone who can
+    # debug a node can become a cluster administrator.
     allow: []
 
 metrics:
@@ -211,51 +235,62 @@ metrics:
   dashboard:
     # Creates a ConfigMap with monitoring/dashboard.json for Grafana's dashboard sidecar.
     enabled: false
-    # The labels by which the sidecar selects ConfigMaps.
+    # The labels by which Grafana's dashboard sidecar selects ConfigMaps.
     labels: {grafana_dashboard: "1"}
-    # The namespace of the ConfigMap. Defaults to that of the release.
+    # The namespace of the dashboard's ConfigMap. Defaults to the release namespace.
     namespace: ""
 
 applicationAPI:
-  # Serves /consume-here and /intercept-info to queue consumers, at this loopback port of the pods that set
-  # TELEPRESENCE_API_PORT to it. 0 disables it. Whoever may intercept such a workload can then make it skip
-  # messages, and every process in the pod can read an intercept's metadata.
+  # The loopback port of the Telepresence API for queue consumers (/consume-here and
+  # /intercept-info). trivet serves the API in each pod that sets TELEPRESENCE_API_PORT to this
+  # port. 0 disables the API. If a consumer uses the API, anyone who is allowed to intercept the
+  # consumer can make it skip messages. Every process in the pod can also read an intercept's
+  # metadata.
   port: 0
 
 telepresence:
-  # The namespaces that upstream Telepresence clients may use. Clients without a token
-  # bypass RBAC there, and everyone who may log in can be one: see docs/guides/upstream.md.
+  # The namespaces that upstream Telepresence clients can use. A client that sends no Kubernetes
+  # token bypasses RBAC in these namespaces. Anyone who can log in to trivet can use such a
+  # client, unless you set telepresence.requireToken. See docs/guides/upstream.md.
   namespaces: []
   # Rejects clients that send no Kubernetes token, such as Telepresence 2.22.
   requireToken: false
-  # Lets upstream clients run "telepresence replace". Without requireToken, everyone who
-  # may log in can then pause any container in those namespaces, whatever RBAC says.
+  # Lets Telepresence clients that send no Kubernetes token run "telepresence replace". Unless
+  # you set telepresence.requireToken, anyone who can log in to trivet can then pause any
+  # container in telepresence.namespaces, regardless of RBAC.
   allowReplace: false
-  # Accepts upstream traffic-agent sidecars, which opens port 8081 to the pod network.
+  # Accepts connections from Telepresence's traffic-agent sidecars. This opens the servers' port
+  # 8081 to the pod network.
   sidecarAgents: false
-  # The port on an intercepted pod's loopback address that clients forward to.
+  # The loopback port on which trivet serves the Telepresence agent API inside an intercepted
+  # pod. Telepresence clients port-forward to this port.
   agentPort: 29900
 
 tricorder:
-  # Accepts upstream Tricorder agents at trivet-tricorder.NAMESPACE:50051. They are not
-  # authenticated: host-network pods and machines that reach the pod network can read the
-  # deployed modules, pose as an agent and fail a rollout. See docs/guides/upstream.md.
+  # Accepts upstream Tricorder agents at trivet-tricorder.NAMESPACE:50051. Agents are not
+  # authenticated, so any host-network pod, and any machine that can reach the pod network, can
+  # impersonate one. The impostor can read the deployed modules and make a rollout fail. See
+  # docs/guides/upstream.md.
   enabled: false
-  # The namespaces whose processes the agents report, besides telepresence.namespaces.
-  # "*" selects all. Whoever poses as an agent learns the names of their pods.
+  # The namespaces whose processes Tricorder agents report, in addition to those in
+  # telepresence.namespaces. "*" selects all namespaces. Anyone who impersonates an agent can
+  # learn the names of pods in these namespaces.
   namespaces: []
   postgres:
-    # A Secret with the URL of the database that the agents write to. The servers create
-    # each module's table there. Without it, the agents get no modules.
-    # The Secret's files are in /etc/trivet-postgres, for sslcert and sslkey in the URL.
+    # The name of a Secret that contains the URL of the PostgreSQL database that Tricorder
+    # agents write to. The servers create each module's table there. If unset, the agents
+    # receive no modules. The Secret is mounted at /etc/trivet-postgres, so the URL's sslcert
+    # and sslkey parameters can refer to files in it.
     secret: ""
-    # The key of the URL in that Secret.
+    # The key in tricorder.postgres.secret that holds the connection URL.
     key: url
-    # A Secret whose ca.crt must verify the server. The image has no CA certificates.
+    # The name of a Secret whose ca.crt is used to verify the PostgreSQL server's certificate.
+    # The trivet image contains no CA certificates of its own.
     caSecret: ""
 
 metropolis:
-  # Serves Metropolis's dbg on 127.0.0.1:7837 in each node pod. It is not authenticated:
-  # whoever may port-forward to those pods can read the logs of all containers, trace the
-  # kernel, replace images and use debug.kubeconfig. See docs/guides/upstream.md.
+  # Serves the API for Metropolis's dbg tool on 127.0.0.1:7837 in each node pod, without
+  # authentication. Anyone who can port-forward to those pods can read the logs of all
+  # containers, trace the kernel, replace images and, if debug.kubeconfig is configured, get
+  # Kubernetes credentials. See docs/guides/upstream.md.
   enabled: false

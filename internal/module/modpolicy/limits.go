@@ -15,9 +15,9 @@ import (
 
 // Limits holds a node's ceilings, which no manifest can raise. Zero selects a default.
 type Limits struct {
-	AllowPrivileged bool   `json:"allowPrivileged,omitempty" doc:"Permit modules that can change the system."`
-	MaxMapMiB       uint32 `json:"maxMapMiB,omitempty" doc:"Kernel memory of each module's maps and buffers. Defaults to 192 plus 2 for each CPU."`
-	MaxCPUPercent   uint32 `json:"maxCPUPercent,omitempty" doc:"Largest CPU budget of a module, in percent of one CPU. Defaults to two CPUs or a tenth of the machine, whichever is more."`
+	AllowPrivileged bool   `json:"allowPrivileged,omitempty" doc:"Allow privileged modules, which can change the system, for example by dropping packets or sending signals."`
+	MaxMapMiB       uint32 `json:"maxMapMiB,omitempty" doc:"Maximum kernel memory for each module's eBPF maps and buffers, in MiB. Defaults to 192 MiB plus 2 MiB per CPU."`
+	MaxCPUPercent   uint32 `json:"maxCPUPercent,omitempty" doc:"Maximum CPU budget that a module's manifest can request, as a percentage of one CPU. Defaults to 200 (two CPUs) or a tenth of the machine's CPUs, whichever is greater."`
 }
 
 // CPUPercent returns MaxCPUPercent or its default.

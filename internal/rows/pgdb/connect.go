@@ -25,8 +25,8 @@ const (
 // Settings names a database. The files are read for every new connection, so
 // credentials can be rotated without a restart.
 type Settings struct {
-	URLFile string `json:"urlFile,omitempty" doc:"File with a libpq connection URL or string. Without it, no database is used."`
-	CAFile  string `json:"caFile,omitempty" doc:"File with PEM certificates. If set, TLS is required and the server's certificate and host name are verified, regardless of sslmode."`
+	URLFile string `json:"urlFile,omitempty" doc:"File that contains a PostgreSQL connection URL or a libpq connection string. If unset, trivet does not connect to a database."`
+	CAFile  string `json:"caFile,omitempty" doc:"File that contains CA certificates in PEM format. If set, trivet requires TLS and verifies the database server's certificate and host name, regardless of sslmode."`
 }
 
 // Connect returns a new connection, which the caller must pass to [Close]. Errors never

@@ -22,10 +22,10 @@ const (
 
 // Settings is the containerd section of the node configuration.
 type Settings struct {
-	Address     string   `json:"address" doc:"Socket of containerd. Defaults to that of the containerd that runs the node's own pod or Docker container, or else the first that exists of those of k3s, k0s, MicroK8s and Docker, and /run/containerd/containerd.sock. In a Kubernetes pod, it is a path on the host."`
-	Namespaces  []string `json:"namespaces" doc:"Namespaces of containerd (not of workloads) to watch. Defaults to k8s.io, moby and default."`
+	Address     string   `json:"address" doc:"Path of the containerd socket. On Kubernetes, give the path on the host. By default, a node daemon in a pod or Docker container uses the containerd that started it. Any other node daemon uses the first socket that it finds, in this order: k3s, k0s, MicroK8s, Docker, /run/containerd/containerd.sock."`
+	Namespaces  []string `json:"namespaces" doc:"The containerd namespaces to watch. These are unrelated to the namespaces of workloads. Defaults to k8s.io, moby and default."`
 	HostNetwork bool     `json:"hostNetwork" doc:"Allow intercepting pods on the host network."`
-	Docker      string   `json:"docker" doc:"Socket of the Docker daemon that owns the moby namespace. Defaults to /run/docker.sock."`
+	Docker      string   `json:"docker" doc:"Socket of the Docker daemon that manages the containers in containerd's moby namespace. Defaults to /run/docker.sock."`
 }
 
 // SetDefaults fills in unset fields.

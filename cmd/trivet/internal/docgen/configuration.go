@@ -158,8 +158,10 @@ func projectTable() string {
 // variableTable lists the variables that set global flags.
 func variableTable() string {
 	var rows [][]string
-	for _, f := range ownFlags(newRoot(io.Discard)) {
-		if f.Name != "help" {
+	root := newRoot(io.Discard)
+	for _, f := range ownFlags(root) {
+		isGlobal := root.PersistentFlags().Lookup(f.Name) != nil // unlike --version
+		if isGlobal && f.Name != "help" {
 			rows = append(rows, []string{code(cli.FlagVariable(f.Name)), escape(flagUsage(f))})
 		}
 	}

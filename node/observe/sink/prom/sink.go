@@ -27,8 +27,8 @@ const (
 
 // Settings is the configuration of the sink.
 type Settings struct {
-	Enabled   bool `json:"enabled,omitempty" doc:"Publish values from rows on the unauthenticated metrics endpoint."`
-	MaxSeries int  `json:"maxSeries,omitempty" doc:"Number of time series of each module, counting every bucket. Defaults to 4000."`
+	Enabled   bool `json:"enabled,omitempty" doc:"Publish metrics derived from the modules' rows on the node's metrics endpoint, which has no authentication."`
+	MaxSeries int  `json:"maxSeries,omitempty" doc:"Maximum number of time series per module. Each histogram bucket counts as one series. Defaults to 4000."`
 }
 
 // A Sink is a [sink.Sink] and a [prometheus.Collector] for the running modules.
