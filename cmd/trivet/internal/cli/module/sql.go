@@ -31,7 +31,7 @@ Periods with missing rows are reported on standard error.
 The query fails if a node cannot be read. It waits for slow nodes until
 --timeout, which defaults to two minutes.`,
 		Example: `  trivet sql 'SELECT * FROM requests ORDER BY time DESC LIMIT 10'
-  trivet sql 'SELECT workload, status, count(*) FROM requests GROUP BY 1, 2' --since 10m
+  trivet sql 'SELECT workload, status, sum(weight) FROM requests GROUP BY 1, 2' --since 10m
   trivet sql 'SELECT table_name, column_name, data_type FROM information_schema.columns'`,
 		Args: cli.OneArg("a SELECT statement"),
 		RunE: func(cmd *cobra.Command, args []string) error {
