@@ -23,10 +23,18 @@ import (
 func collect(t *testing.T) (findings func() string) {
 	path := filepath.Join(t.TempDir(), "report")
 	t.Setenv(strict.ReportEnv, path)
+	t.Cleanup(awaitSample)
 	return func() string {
 		text, _ := os.ReadFile(path) // created by the first finding
 		return string(text)
 	}
+}
+
+// awaitSample waits for the sample in progress, if there is one. A sample can outlast the call that it
+// saw blocked, and its finding would end the process if it were no longer redirected.
+func awaitSample() {
+	sampling.Lock()
+	defer sampling.Unlock()
 }
 
 func TestBlockersAreFound(t *testing.T) {
