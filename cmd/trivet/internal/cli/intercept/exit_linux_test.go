@@ -108,10 +108,24 @@ func TestEveryExitCleansUp(t *testing.T) {
 	}
 }
 
+// With the argument "start-daemon", the test binary leaves behind an orphan that has its own session and
+// ignores SIGTERM. A shell cannot do that without setsid(1), which a machine may lack.
+func init() {
+	if len(os.Args) != 2 || os.Args[1] != "start-daemon" {
+		return
+	}
+	daemon := exec.Command("sh", "-c", `trap "" TERM HUP; echo daemon; sleep 600`)
+	daemon.Stdout = os.Stdout
+	daemon.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	if err := daemon.Start(); err != nil {
+		panic(err)
+	}
+	os.Exit(0)
+}
+
 func TestProcessTreeEnds(t *testing.T) {
 	t.Parallel()
-	// The daemon is an orphan in its own session that ignores SIGTERM.
-	const script = `trap "exit 7" USR1; sleep 600 & (setsid sh -c 'trap "" TERM HUP; echo daemon; sleep 600' &); wait`
+	const script = `trap "exit 7" USR1; "$0" start-daemon || exit; sleep 600 & echo waiting; wait`
 	for name, tt := range map[string]struct {
 		end  func(*process)
 		code int
@@ -123,9 +137,13 @@ func TestProcessTreeEnds(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := startProcess(t, false, "grace=3s", "--", "sh", "-c", script)
-			for seen := 0; seen < 2 && p.lines.Scan(); {
-				if line := p.lines.Text(); line == "daemon" || strings.HasPrefix(line, "started") {
+			p := startProcess(t, false, "grace=3s", "--", "sh", "-c", script, os.Args[0])
+			// trivet, the script and the daemon each announce themselves, in any order.
+			for seen := 0; seen < 3; {
+				if !p.lines.Scan() {
+					t.Fatalf("only %d of 3 processes started: %v", seen, p.lines.Err())
+				}
+				if line := p.lines.Text(); line == "daemon" || line == "waiting" || strings.HasPrefix(line, "started") {
 					seen++
 				}
 			}
