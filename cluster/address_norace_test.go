@@ -8,7 +8,7 @@ import (
 	"trivet/test/kit/clustertest"
 )
 
-// hashicorp/raft v1.8.0 reads a follower's ID without a lock in updateLastAppended, while an
+// hashicorp/raft v1.7.2 reads a follower's ID without a lock in updateLastAppended, while an
 // address change rewrites it with the same value.
 func TestServersChangeAddresses(t *testing.T) {
 	t.Parallel()

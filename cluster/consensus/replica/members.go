@@ -17,7 +17,7 @@ import (
 const changeTimeout = 5 * time.Second
 
 // anyConfiguration makes a change unconditional. Raft could refuse a change that is based on an old
-// configuration, but 1.8.0 does not reveal a configuration's index. Callers make one change at a time.
+// configuration, but 1.7.2 does not reveal a configuration's index. Callers make one change at a time.
 const anyConfiguration = 0
 
 // Member is a server in the Raft configuration.
