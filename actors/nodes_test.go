@@ -8,7 +8,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/actor"
-	"trivet/internal/settings"
+	"trivet/internal/config/settings"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/actor"
-	"trivet/internal/settings"
+	"trivet/internal/config/settings"
 )
 
 const (

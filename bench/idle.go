@@ -15,7 +15,7 @@ import (
 
 	"trivet/dev/devenv"
 	"trivet/dev/launch"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/netsim"
 )

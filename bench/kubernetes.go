@@ -17,8 +17,8 @@ import (
 	"strings"
 	"time"
 
-	"trivet/internal/retry"
 	"trivet/internal/sys/netns"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/kubetest"
 )
 

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/kubetest"
 )
 

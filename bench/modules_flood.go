@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/dev/launch"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/pgtest"
 )
 

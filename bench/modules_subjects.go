@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"trivet/dev/launch"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/pgtest"
 )
 

@@ -17,7 +17,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/figure"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // ProfilerOptions configures [Profiler].

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // RequestsOptions configures [Requests].

@@ -25,7 +25,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/client/rows/requeststats"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // TopOptions configures [Top].

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/figure"
 )
 

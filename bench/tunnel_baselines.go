@@ -13,7 +13,7 @@ import (
 	"path/filepath"
 	"sync"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // subjectPrograms lists the programs that each baseline needs.

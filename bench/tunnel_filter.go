@@ -21,7 +21,7 @@ import (
 
 	"trivet/dev/devenv"
 	"trivet/internal/http/http1"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // The baselines of the filter cases. Each takes the node's place in front of the sample.

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"trivet/dev/devenv"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // answerTimeout is how long a set of connections may take to be answered.

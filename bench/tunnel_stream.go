@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // Inbound data flows toward the local process.

@@ -17,8 +17,8 @@ import (
 
 	"trivet/dev/devenv"
 	"trivet/dev/launch"
-	"trivet/internal/retry"
 	"trivet/internal/sys/netns"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/netsim"
 )
 

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/flow"

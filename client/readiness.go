@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 	nodev1 "trivet/proto/trivet/node/v1"
 	sessionv1 "trivet/proto/trivet/session/v1"
 )

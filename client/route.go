@@ -18,8 +18,8 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/carrier"
 )

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 )

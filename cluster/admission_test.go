@@ -21,10 +21,10 @@ import (
 
 	"trivet/cluster"
 	"trivet/internal/auth/pki"
+	"trivet/internal/config/settings"
 	"trivet/internal/errs"
 	"trivet/internal/limit"
 	"trivet/internal/rpc/portmux"
-	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"

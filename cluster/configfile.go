@@ -25,8 +25,8 @@ import (
 	"trivet/internal/kube"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/panics"
 	"trivet/internal/rows/pgdb"
+	"trivet/internal/runtime/panics"
 )
 
 // EnvPrefix is the prefix of the environment variables that override the file.

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/config/settings"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
-	"trivet/internal/settings"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/clustertest"
 	"trivet/test/kit/wait"

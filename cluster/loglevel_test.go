@@ -14,8 +14,8 @@ import (
 
 	"trivet/cluster"
 	"trivet/internal/auth/pki"
+	"trivet/internal/config/settings"
 	"trivet/internal/log/loglevel"
-	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"

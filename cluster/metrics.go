@@ -9,7 +9,7 @@ package cluster
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // A collector is a prometheus.Collector that emits current values when called.

@@ -13,7 +13,7 @@ import (
 	"trivet/cluster/blobs"
 	"trivet/cluster/upstream/tricorder"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/proto/tricorder/deployersvc"
 	"trivet/proto/trivet/process/v1/processsvc"
 )

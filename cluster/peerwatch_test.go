@@ -14,8 +14,8 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/config/settings"
 	"trivet/internal/errs"
-	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"

@@ -23,11 +23,11 @@ import (
 	"trivet/cluster/health"
 	"trivet/cluster/kubernetes/feed"
 	"trivet/fsm"
+	"trivet/internal/config/settings"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/panics"
-	"trivet/internal/settings"
-	"trivet/internal/tick"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

@@ -12,7 +12,7 @@ import (
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/health"
 	"trivet/fsm"
-	"trivet/internal/settings"
+	"trivet/internal/config/settings"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

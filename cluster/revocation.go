@@ -15,9 +15,9 @@ import (
 	"trivet/cluster/health"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
+	"trivet/internal/config/settings"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
-	"trivet/internal/settings"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 

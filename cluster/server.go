@@ -30,7 +30,7 @@ import (
 	"trivet/cluster/relay"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // abortTimeout bounds shutdown after a fatal replica error or a hang. Raft may be stuck in a

@@ -31,7 +31,7 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/cluster/upstream/telepresence"
 	"trivet/cluster/upstream/telepresence/rendezvous"
-	"trivet/internal/panics/panicmetric"
+	"trivet/internal/runtime/panics/panicmetric"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	"trivet/proto/trivet/module/v1/modulesvc"

@@ -12,8 +12,8 @@ import (
 	"os/exec"
 	"time"
 
-	"trivet/internal/retry"
 	"trivet/internal/sys/cgroup"
+	"trivet/internal/timing/retry"
 	"trivet/node/module/worker"
 	"trivet/node/observe/profiler/sampler"
 )

@@ -22,8 +22,8 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/log/loglevel"
-	"trivet/internal/panics/panicmetric"
-	"trivet/internal/tick"
+	"trivet/internal/runtime/panics/panicmetric"
+	"trivet/internal/timing/tick"
 	"trivet/node/actortree"
 	"trivet/node/ipc"
 )

@@ -19,7 +19,7 @@ import (
 	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/log/loglevel"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/debug"
 	"trivet/node/supervisor"
 	"trivet/node/traffic/steal"

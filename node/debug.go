@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/mem"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/control"
 	nodedebug "trivet/node/debug"
 	"trivet/node/debug/image"

@@ -10,7 +10,7 @@ import (
 	"trivet/internal/auth/enroll"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/node/control"
 )
 

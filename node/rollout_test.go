@@ -19,7 +19,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"trivet/internal/config"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/wait"
 )
 

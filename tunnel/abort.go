@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // DrainTimeout is how long a peer may stall on the data that preceded a reset.

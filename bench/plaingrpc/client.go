@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/proto/telepresence/agentsvc"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"

@@ -1,7 +1,7 @@
 package diagnosis
 
 import (
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // KindDisk names a workload that has a full or read-only file system.

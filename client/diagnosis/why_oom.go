@@ -3,7 +3,7 @@ package diagnosis
 import (
 	"slices"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // KindOOM names a workload in which the kernel has killed a process for lack of memory.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // KindSlow names a workload that is slower than in its past, for a reason of its own.

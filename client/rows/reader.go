@@ -18,8 +18,8 @@ import (
 
 	"trivet/client"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
 	"trivet/internal/rows/rowfilter"
+	"trivet/internal/timing/retry"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/retry"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
+	"trivet/internal/timing/retry"
 	modulev1 "trivet/proto/trivet/module/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	rowv1 "trivet/proto/trivet/row/v1"

@@ -17,8 +17,8 @@ import (
 
 	"trivet/cluster/backup/archive"
 	"trivet/cluster/health"
-	"trivet/internal/retry"
 	"trivet/internal/sys/fsutil"
+	"trivet/internal/timing/retry"
 )
 
 const (

@@ -15,7 +15,7 @@ import (
 	"trivet/cluster/health"
 	"trivet/fsm"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 )

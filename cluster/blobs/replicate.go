@@ -14,7 +14,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // ReasonMissing means that no reachable server has a bundle's content.

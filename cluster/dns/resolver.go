@@ -15,7 +15,7 @@ import (
 
 	"trivet/internal/dnsutil"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/proto/telepresence/manager"
 )
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"trivet/fsm"
+	"trivet/internal/config/settings"
 	"trivet/internal/log/loglevel"
-	"trivet/internal/settings"
 )
 
 // SyncLogLevel applies the cluster-wide log level to v until ctx is done.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"trivet/cluster/catalog"
-	"trivet/internal/settings"
+	"trivet/internal/config/settings"
 )
 
 // services is a cluster whose only owned destination is 10.96.0.5:5432. The Services at

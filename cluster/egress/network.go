@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"trivet/internal/settings"
+	"trivet/internal/config/settings"
 )
 
 // A Network is the network configuration with the addresses that the servers have discovered.

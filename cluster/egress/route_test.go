@@ -11,7 +11,7 @@ import (
 	"go.uber.org/goleak"
 
 	"trivet/fsm"
-	"trivet/internal/settings"
+	"trivet/internal/config/settings"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

@@ -7,7 +7,7 @@ import (
 	"log/slog"
 	"time"
 
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"trivet/internal/rpc/dialer"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 const (

@@ -25,11 +25,11 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/internal/auth/pki"
-	"trivet/internal/gostack"
 	"trivet/internal/limit"
 	"trivet/internal/rpc/encoded"
 	"trivet/internal/rpc/portmux"
 	"trivet/internal/rpc/recovery"
+	"trivet/internal/runtime/gostack"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/tunnel/upstream"
 )

@@ -17,9 +17,9 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/serverpool"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 )
 
 // memberHealth is the health service for authenticated callers, which learn the

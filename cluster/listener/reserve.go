@@ -14,7 +14,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/limit"
 	"trivet/internal/rpc/dialer"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"trivet/internal/auth/ticket"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // maxIdleConns is the limit of idle connections per node.

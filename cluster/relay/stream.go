@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"trivet/internal/auth/ticket"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // A stream is a pair of joined connections.

@@ -10,9 +10,9 @@ import (
 
 	"trivet/cluster/auth/grants"
 	"trivet/fsm"
+	"trivet/internal/config/settings"
 	"trivet/internal/errs"
 	"trivet/internal/http/appapi"
-	"trivet/internal/settings"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

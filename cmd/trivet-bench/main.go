@@ -20,7 +20,7 @@ import (
 
 	"trivet/bench"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/figure"
 )
 

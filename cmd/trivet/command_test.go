@@ -17,7 +17,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 func TestMain(m *testing.M) {

@@ -23,7 +23,7 @@ import (
 	"trivet/dev/sample"
 	"trivet/internal/auth/provision"
 	"trivet/internal/module/tracefs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/node/privilege"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"trivet/dev/devenv"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 const (

@@ -19,7 +19,7 @@ import (
 
 	"trivet/dev/launch"
 	"trivet/internal/sys/sockdiag"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 )

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/dev/launch"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // restartDelay gives the user time to observe the cluster with a process down.

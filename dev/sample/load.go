@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // customerInterval is the pause between two customers.

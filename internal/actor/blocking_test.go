@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"trivet/internal/strict"
+	"trivet/internal/runtime/strict"
 )
 
 // plantEnv selects the blocker that a child process runs.

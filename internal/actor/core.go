@@ -11,7 +11,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"trivet/internal/actor/blockcheck"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // Reason indicates why Behavior.Stop is called.

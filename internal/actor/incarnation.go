@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // incarnation is one run of an actor, from Start until it fails or stops. It owns

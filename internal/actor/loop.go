@@ -6,7 +6,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // loop handles messages until the mailbox is idle. On a Stepper it handles one

@@ -11,7 +11,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"github.com/google/go-cmp/cmp"
 
-	"trivet/internal/strict"
+	"trivet/internal/runtime/strict"
 )
 
 // fakeActor is both the owner and the invoker of a mailbox.

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 const (

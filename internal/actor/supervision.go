@@ -6,7 +6,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // failure is the report that the library delivers from a child to its supervisor.

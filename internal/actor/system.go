@@ -12,7 +12,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"trivet/internal/actor/blockcheck"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // Options configure a System.

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 // The watchdog counts its checks and not the time, so a pause of the process counts as one check.

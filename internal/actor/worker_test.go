@@ -13,7 +13,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 func TestWorkerResultBypassesFullMailbox(t *testing.T) {

@@ -25,7 +25,7 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // Domain is the google.rpc.ErrorInfo domain of trivet's errors.

@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"time"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // MaxAdminConns is the limit for an admin port, which serves a few probes and scrapers.

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 const (

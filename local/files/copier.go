@@ -14,8 +14,8 @@ import (
 
 	"trivet/client"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // Options holds the flags for the environment and the volumes.

@@ -22,7 +22,7 @@ import (
 	"github.com/pkg/sftp"
 	"golang.org/x/sync/errgroup"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 const (

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 )

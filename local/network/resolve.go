@@ -17,7 +17,7 @@ import (
 
 	"trivet/internal/dnsutil"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/local/network/hostsfile"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"trivet/client/rows"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/stackprof"
 	profilev1 "trivet/proto/trivet/profile/v1"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/stackprof"
 	"trivet/local/profiling"
 	"trivet/test/kit/errtest"

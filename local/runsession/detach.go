@@ -17,8 +17,8 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/http/httpfilter"
-	"trivet/internal/retry"
 	"trivet/internal/sys/fsutil"
+	"trivet/internal/timing/retry"
 	"trivet/local/runsession/proctree"
 )
 

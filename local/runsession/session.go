@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/local/files"
 	"trivet/local/network/sidecar"
 	"trivet/local/runsession/localapi"

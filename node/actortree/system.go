@@ -7,7 +7,7 @@ import (
 	"log/slog"
 
 	"trivet/internal/actor"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/ipc"
 )
 

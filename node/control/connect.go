@@ -11,9 +11,9 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"trivet/internal/auth/pki"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/timing/retry"
 )
 
 // reloadInterval is how often Connect rereads the node's credentials.

@@ -12,9 +12,9 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"

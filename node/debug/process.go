@@ -14,8 +14,8 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/auth/pki"
-	"trivet/internal/retry"
 	"trivet/internal/sys/sockutil"
+	"trivet/internal/timing/retry"
 	"trivet/node/debug/image"
 	"trivet/node/debug/logtree"
 	"trivet/tunnel/streamrpc"

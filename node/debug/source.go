@@ -7,8 +7,8 @@ import (
 	"log/slog"
 	"time"
 
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 	"trivet/node/debug/logtree"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/debug/ftrace"
 	"trivet/proto/metropolis/debugapi"
 )

@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/selfprofile"
+	"trivet/internal/runtime/selfprofile"
 	"trivet/internal/sys/sockutil"
 )
 

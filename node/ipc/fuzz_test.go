@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/selfprofile"
+	"trivet/internal/runtime/selfprofile"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 

@@ -19,7 +19,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/selfprofile"
+	"trivet/internal/runtime/selfprofile"
 	"trivet/node/ipc"
 	"trivet/node/workload"
 	operatorv1 "trivet/proto/trivet/operator/v1"

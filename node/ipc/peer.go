@@ -14,8 +14,8 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/internal/retry"
 	"trivet/internal/sys/sockutil"
+	"trivet/internal/timing/retry"
 )
 
 const (

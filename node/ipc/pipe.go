@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/internal/sys/sockutil"
 )
 

@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/internal/sys/sockutil"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )

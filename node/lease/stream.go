@@ -10,9 +10,9 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
 	"trivet/internal/rpc/serverpool"
-	"trivet/internal/tick"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 )

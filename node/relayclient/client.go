@@ -16,10 +16,10 @@ import (
 	"time"
 
 	"trivet/internal/auth/ticket"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 )

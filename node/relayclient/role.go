@@ -8,7 +8,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 	"trivet/node/lease"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/carrier"

@@ -10,7 +10,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/rpc/serverpool"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 )

@@ -18,8 +18,8 @@ import (
 	"github.com/prometheus/common/expfmt"
 
 	"trivet/internal/limit"
-	"trivet/internal/retry"
 	"trivet/internal/sys/sockutil"
+	"trivet/internal/timing/retry"
 	"trivet/node/ipc"
 )
 

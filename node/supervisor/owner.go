@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/node/ipc"
 )
 

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/selfprofile"
+	"trivet/internal/runtime/selfprofile"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 

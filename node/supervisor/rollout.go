@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/retry"
 	"trivet/internal/sys/sockutil"
+	"trivet/internal/timing/retry"
 	"trivet/node/ipc"
 )
 

@@ -17,7 +17,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/node/ipc"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/ipc"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/steal/sklookup"

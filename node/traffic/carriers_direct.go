@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"trivet/internal/limit"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 	"trivet/tunnel"
 )
 

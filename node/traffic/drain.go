@@ -10,7 +10,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/node/control"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"

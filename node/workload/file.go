@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 // pollInterval is how often the file is checked for changes.

@@ -7,7 +7,7 @@ import (
 	"os"
 	"testing"
 
-	"trivet/internal/nodeview"
+	"trivet/internal/output/nodeview"
 )
 
 func TestEndedProcessIsReported(t *testing.T) {

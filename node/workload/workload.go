@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"trivet/internal/nodeview"
+	"trivet/internal/output/nodeview"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 

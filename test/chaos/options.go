@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"trivet/cluster"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/chaos/planted"
 	"trivet/test/kit/devtest"
 	"trivet/test/kit/netsim"

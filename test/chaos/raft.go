@@ -12,7 +12,7 @@ import (
 	"trivet/cluster"
 	"trivet/dev/launch"
 	"trivet/internal/config"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/chaos/check"

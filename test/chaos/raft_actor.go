@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/test/kit/fault"
 )
 

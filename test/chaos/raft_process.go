@@ -12,7 +12,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/fault"
 	"trivet/test/kit/netsim"

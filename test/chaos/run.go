@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"trivet/dev/launch"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/chaos/planted"
 	"trivet/test/kit/netsim"
 )

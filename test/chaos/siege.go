@@ -14,7 +14,7 @@ import (
 
 	authenticationv1 "k8s.io/api/authentication/v1"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/node/traffic/steal/sklookup"
 	"trivet/test/chaos/hostile"
 	"trivet/test/kit/kubetest"

@@ -22,7 +22,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/dev/launch"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/devtest"
 )
 

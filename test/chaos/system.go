@@ -11,7 +11,7 @@ import (
 
 	"trivet/cluster"
 	"trivet/internal/config"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/node/traffic/steal/sklookup"
 	"trivet/test/chaos/planted"
 	"trivet/test/kit/netsim"

@@ -14,7 +14,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/netsim"
 )
 

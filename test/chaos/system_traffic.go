@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // The load on each route is light, so that several runs can share a machine.

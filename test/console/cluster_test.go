@@ -15,7 +15,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )

@@ -20,8 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/dev/launch"
-	"trivet/internal/retry"
 	"trivet/internal/sys/netns"
+	"trivet/internal/timing/retry"
 )
 
 // developer is the X-Conn header of the developer's responses.

@@ -12,7 +12,7 @@ import (
 	certificatesv1 "k8s.io/api/certificates/v1"
 
 	"trivet/internal/kube"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/wait"

@@ -16,7 +16,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"trivet/internal/kube"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/needs"

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/wait"
 )
 

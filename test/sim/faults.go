@@ -5,7 +5,7 @@ package sim
 import (
 	"time"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // injectFault injects one temporary fault and schedules the next.

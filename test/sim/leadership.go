@@ -13,7 +13,7 @@ import (
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/presence"
 	"trivet/fsm"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"trivet/dev/devenv"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )

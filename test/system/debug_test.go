@@ -12,7 +12,7 @@ import (
 	"sync"
 	"testing"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )

@@ -21,7 +21,7 @@ import (
 	"testing"
 
 	"trivet/dev/launch"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/dockertest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"

@@ -19,7 +19,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
 	"trivet/internal/config"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
 )
 

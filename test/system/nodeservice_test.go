@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"testing"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/devtest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"

@@ -16,7 +16,7 @@ import (
 	"trivet/dev/devenv"
 	"trivet/internal/auth/provision"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/rowproto"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"

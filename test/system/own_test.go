@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
 )
 

@@ -20,7 +20,7 @@ import (
 
 	"trivet/client"
 	"trivet/internal/auth/provision"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"

@@ -17,7 +17,7 @@ import (
 
 	"github.com/google/pprof/profile"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/netnstest"

@@ -18,7 +18,7 @@ import (
 	"trivet/internal/auth/provision"
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 	"trivet/tunnel/carrier"

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/metricdoc"
 	"trivet/test/kit/wait"

@@ -21,8 +21,8 @@ import (
 	"time"
 
 	"trivet/dev/launch"
-	"trivet/internal/render"
-	"trivet/internal/settings"
+	"trivet/internal/config/settings"
+	"trivet/internal/output/render"
 	"trivet/internal/sys/netns"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/netnstest"

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/netnstest"

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )

@@ -26,7 +26,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/sys/cgroup"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"

@@ -19,8 +19,8 @@ import (
 	"time"
 
 	"trivet/dev/launch"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/containerdtest"
 	"trivet/test/kit/devtest"
 	"trivet/test/kit/fault"

@@ -34,7 +34,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/client/rows/requeststats"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/sys/cgroup"
 	"trivet/test/kit/dnstest"
 	"trivet/test/kit/harness"

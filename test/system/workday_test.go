@@ -20,8 +20,8 @@ import (
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
-	"trivet/internal/render"
-	"trivet/internal/retry"
+	"trivet/internal/output/render"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )

@@ -13,7 +13,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/tunnel/flow"
 )
 

@@ -15,9 +15,9 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/gostack"
-	"trivet/internal/panics"
-	"trivet/internal/tick"
+	"trivet/internal/runtime/gostack"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
 	"trivet/tunnel/flow"

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // A buggyConn panics in reads or in writes.

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/gostack"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/gostack"
+	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 	"trivet/tunnel/flow"
 )

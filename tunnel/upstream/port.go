@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/proto/telepresence/manager"
 )
 

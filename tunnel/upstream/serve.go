@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 )
 

@@ -21,7 +21,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // refreshInterval is the minimum time between logins, and the interval at which the

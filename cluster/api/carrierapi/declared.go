@@ -14,8 +14,8 @@ import (
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
+	"trivet/internal/config/settings"
 	"trivet/internal/errs"
-	"trivet/internal/settings"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
 )

@@ -16,10 +16,10 @@ import (
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/egress"
 	"trivet/fsm"
+	"trivet/internal/config/settings"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/panics"
-	"trivet/internal/settings"
+	"trivet/internal/runtime/panics"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 )

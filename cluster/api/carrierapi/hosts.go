@@ -15,7 +15,7 @@ import (
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/catalog"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 

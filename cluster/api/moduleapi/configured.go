@@ -16,8 +16,8 @@ import (
 	"trivet/cluster/health"
 	"trivet/fsm"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/retry"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 )

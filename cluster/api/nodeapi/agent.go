@@ -15,7 +15,7 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/tunnel/upstream"

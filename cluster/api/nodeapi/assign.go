@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/fsm"
-	"trivet/internal/settings"
+	"trivet/internal/config/settings"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )

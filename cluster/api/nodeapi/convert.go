@@ -4,7 +4,7 @@ package nodeapi
 
 import (
 	"trivet/cluster/catalog"
-	"trivet/internal/nodeview"
+	"trivet/internal/output/nodeview"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )

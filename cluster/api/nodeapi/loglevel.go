@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"trivet/fsm"
-	"trivet/internal/settings"
+	"trivet/internal/config/settings"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 

@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/config/settings"
 	"trivet/internal/errs"
-	"trivet/internal/settings"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )

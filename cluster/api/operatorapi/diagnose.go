@@ -14,7 +14,7 @@ import (
 	"trivet/cluster/catalog"
 	"trivet/cluster/doctor"
 	"trivet/internal/errs"
-	"trivet/internal/selfprofile"
+	"trivet/internal/runtime/selfprofile"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 

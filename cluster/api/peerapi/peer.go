@@ -20,7 +20,7 @@ import (
 	"trivet/cluster/presence"
 	"trivet/cluster/upstream/telepresence/rendezvous"
 	"trivet/internal/errs"
-	"trivet/internal/selfprofile"
+	"trivet/internal/runtime/selfprofile"
 	"trivet/proto/telepresence/manager"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"

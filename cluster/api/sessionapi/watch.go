@@ -21,7 +21,7 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
 	sessionv1 "trivet/proto/trivet/session/v1"

@@ -13,7 +13,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

@@ -15,7 +15,7 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/fsm"
 	"trivet/internal/kube"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // concurrency bounds the simultaneous checks of one listing or one round.

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"trivet/fsm"
+	"trivet/internal/config/settings"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
-	"trivet/internal/settings"
+	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
-	"trivet/internal/panics"
-	"trivet/internal/tick"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/tick"
 )
 
 // sweepInterval is the time between checks of all connections. A revoked one is closed at

@@ -13,7 +13,7 @@ import (
 	"trivet/internal/auth/provision"
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

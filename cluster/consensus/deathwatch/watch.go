@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
+	"trivet/internal/timing/retry"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/consensus/replica"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )

@@ -11,8 +11,8 @@ import (
 	"trivet/cluster/consensus/replica"
 	"trivet/internal/actor"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
 )

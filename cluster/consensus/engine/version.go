@@ -10,7 +10,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

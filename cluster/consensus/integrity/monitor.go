@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"trivet/fsm"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 )
 
 const (

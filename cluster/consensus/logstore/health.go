@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 // A Problem is a disk condition for which a server should yield leadership.

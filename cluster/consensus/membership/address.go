@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 

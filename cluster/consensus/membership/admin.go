@@ -13,8 +13,8 @@ import (
 
 	"trivet/cluster/consensus/replica"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"

@@ -18,8 +18,8 @@ import (
 	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
 )

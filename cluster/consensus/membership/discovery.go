@@ -19,7 +19,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 

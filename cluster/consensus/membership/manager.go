@@ -14,9 +14,9 @@ import (
 
 	"trivet/cluster/consensus/replica"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
-	"trivet/internal/tick"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 )
 
 const (

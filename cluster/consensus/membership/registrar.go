@@ -10,8 +10,8 @@ import (
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
-	"trivet/internal/retry"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"trivet/cluster/presence"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 

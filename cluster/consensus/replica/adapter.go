@@ -16,7 +16,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/actor"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"trivet/cluster/consensus/logstore"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 // compactRetry is the pause after a compaction that failed. It is also how

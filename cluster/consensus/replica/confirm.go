@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"time"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // Voter is a server that takes part in elections.

@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"trivet/fsm"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/internal/sys/fsutil"
 	commandv1 "trivet/proto/trivet/command/v1"
 )

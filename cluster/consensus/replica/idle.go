@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 // idleInterval is the time between requests to a follower that knows everything.

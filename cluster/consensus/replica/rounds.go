@@ -6,7 +6,7 @@ import (
 	"context"
 	"sync"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // Rounds shares the calls of a query among concurrent callers. One call runs at a time, and

@@ -13,7 +13,7 @@ import (
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // Object names. The Helm chart uses the same names.

@@ -18,7 +18,7 @@ import (
 	"trivet/cluster/health"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 const (

@@ -18,7 +18,7 @@ import (
 	"k8s.io/klog/v2"
 
 	"trivet/internal/kube"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 const (

@@ -20,8 +20,8 @@ import (
 	"trivet/cluster/health"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/retry"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 )
 
 const (

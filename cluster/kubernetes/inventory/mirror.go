@@ -17,9 +17,9 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
-	"trivet/internal/panics"
-	"trivet/internal/settings"
-	"trivet/internal/tick"
+	"trivet/internal/config/settings"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

@@ -16,7 +16,7 @@ import (
 	"trivet/cluster/catalog"
 	"trivet/cluster/kubernetes/feed"
 	"trivet/internal/kube"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // A source is a watched resource.

@@ -22,7 +22,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 const (

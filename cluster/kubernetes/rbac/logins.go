@@ -15,7 +15,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 const (

@@ -17,7 +17,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/limit"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 const (

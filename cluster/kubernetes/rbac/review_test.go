@@ -26,7 +26,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 func newReviewer(t *testing.T, config *rest.Config) *Reviewer {

@@ -17,8 +17,8 @@ import (
 
 	"trivet/cluster/kubernetes/feed"
 	"trivet/internal/kube"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 )
 
 const checkInterval, deleteTimeout = 2 * time.Second, 30 * time.Second

@@ -18,8 +18,8 @@ import (
 	"trivet/cluster/egress"
 	"trivet/cluster/sessions"
 	"trivet/fsm"
+	"trivet/internal/config/settings"
 	"trivet/internal/rpc/encoded"
-	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 )
 

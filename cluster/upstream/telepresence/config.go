@@ -14,8 +14,8 @@ import (
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
 	"trivet/fsm"
+	"trivet/internal/config/settings"
 	"trivet/internal/errs"
-	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )

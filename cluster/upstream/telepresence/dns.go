@@ -21,7 +21,7 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )

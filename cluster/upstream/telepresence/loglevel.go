@@ -19,9 +19,9 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
+	"trivet/internal/config/settings"
 	"trivet/internal/errs"
 	"trivet/internal/log/loglevel"
-	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )

@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
-	"trivet/internal/panics"
 	"trivet/internal/rows/pgdb"
+	"trivet/internal/runtime/panics"
 	"trivet/proto/tricorder/moduletype"
 )
 

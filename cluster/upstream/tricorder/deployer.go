@@ -33,7 +33,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/proto/tricorder/deployer"
 	"trivet/proto/tricorder/deployersvc"
 	"trivet/proto/tricorder/module"

@@ -25,7 +25,7 @@ import (
 	"trivet/cluster/presence"
 	"trivet/fsm"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/proto/tricorder/deployer"
 	"trivet/proto/tricorder/deployersvc"
 	"trivet/proto/trivet/process/v1/processsvc"

@@ -13,8 +13,8 @@ import (
 
 	"trivet/cluster/catalog"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 )
 
 // A new agent's pod has appearTimeout to show its address. The address is checked at intervals

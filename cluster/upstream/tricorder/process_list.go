@@ -17,8 +17,8 @@ import (
 
 	"trivet/cluster/consensus/engine"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
 	"trivet/internal/rpc/listing"
+	"trivet/internal/runtime/panics"
 	"trivet/proto/tricorder/deployer"
 	processv1 "trivet/proto/trivet/process/v1"
 	"trivet/proto/trivet/process/v1/processsvc"

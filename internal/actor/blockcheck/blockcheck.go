@@ -23,7 +23,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/strict"
+	"trivet/internal/runtime/strict"
 )
 
 const (

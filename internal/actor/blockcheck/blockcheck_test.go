@@ -15,7 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"trivet/internal/strict"
+	"trivet/internal/runtime/strict"
 	"trivet/test/kit/wait"
 )
 

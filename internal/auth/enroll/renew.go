@@ -8,10 +8,10 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 )
 
 const (

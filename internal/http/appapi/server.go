@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 )
 
 // The limits of one call to Serve. Its callers are not trusted.

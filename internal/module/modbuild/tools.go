@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // The range of versioned clang commands to look for. Version 11 added the CO-RE

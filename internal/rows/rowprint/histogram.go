@@ -10,7 +10,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/histogram"
 	"trivet/rowset"
 )

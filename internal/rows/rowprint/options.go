@@ -1,7 +1,7 @@
 package rowprint
 
 import (
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/histogram"
 	"trivet/internal/rows/stackprof"
 	"trivet/rowset"

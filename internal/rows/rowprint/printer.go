@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/histogram"
 	"trivet/internal/rows/stackprof"
 	"trivet/rowset"

@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/pprof/profile"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/stackprof"
 	"trivet/rowset"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/rowset"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/google/pprof/profile"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // KernelSuffix marks kernel frames. Flame graph tools color frames by it.

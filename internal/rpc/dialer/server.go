@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // nextAddressDelay is the head start of each address of a name over the next (RFC 8305).

@@ -14,8 +14,8 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 )
 
 // Backoff bounds for temporary accept errors.

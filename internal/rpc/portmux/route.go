@@ -13,9 +13,9 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/limit"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/tlsbatch"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 )
 
 // RelayPreamble is the prefix of the relay protocol.

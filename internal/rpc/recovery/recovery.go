@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/tap"
 
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // NewServer is like [grpc.NewServer], but recovers from panics in handlers and interceptors.

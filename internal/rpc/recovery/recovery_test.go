@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/tap"
 
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 type buggyCodec struct {

@@ -10,8 +10,8 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 )
 
 // stableAfter is how long a connection or stream must last to reset its backoff.

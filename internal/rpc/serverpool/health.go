@@ -15,7 +15,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 // drainTimeout bounds how long a retired connection stays open for its

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/connectivity"
 
 	"trivet/internal/auth/pki"
-	"trivet/internal/retry"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )

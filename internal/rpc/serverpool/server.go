@@ -18,9 +18,9 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/tlsbatch"
+	"trivet/internal/timing/retry"
 )
 
 // maxMessageSize is the largest response in bytes. An intercept snapshot holds

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 const (

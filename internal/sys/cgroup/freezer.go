@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // ErrNotInContainer means that a process has exited or is in another cgroup.

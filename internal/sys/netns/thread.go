@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/actor/blockcheck"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // threadPath is the namespace of the calling thread.

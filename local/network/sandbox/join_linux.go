@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // joinSocket is the file in a sandbox's directory at which supervisors join it. The sandbox

@@ -16,8 +16,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/retry"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 	"trivet/local/network"
 )
 

@@ -24,7 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/dnsutil"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/local/network"
 	"trivet/local/runsession/proctree"
 	"trivet/test/kit/needs"

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"trivet/internal/render"
-	"trivet/internal/shell"
+	"trivet/internal/output/render"
+	"trivet/internal/output/shell"
 )
 
 var (

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/network/netstack"
 )
 

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/local/runsession/proctree"
 )
 

@@ -15,9 +15,9 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/retry"
 	"trivet/internal/sys/sockutil"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 	"trivet/local/network"
 	"trivet/local/network/netstack"
 )

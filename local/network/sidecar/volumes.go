@@ -16,8 +16,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"trivet/internal/render"
-	"trivet/internal/retry"
+	"trivet/internal/output/render"
+	"trivet/internal/timing/retry"
 	"trivet/local/files"
 	"trivet/local/network/netstack"
 )

@@ -20,7 +20,7 @@ import (
 	"trivet/client/capture"
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpcatch"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // Limits of the display. Exports contain the whole captured body.

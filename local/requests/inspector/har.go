@@ -17,7 +17,7 @@ import (
 	"trivet/client/capture"
 	"trivet/internal/build"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // An object is a JSON object of the HAR 1.2 specification.

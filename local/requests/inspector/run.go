@@ -13,8 +13,8 @@ import (
 
 	"trivet/client/capture"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
 	"trivet/internal/sys/sockutil"
+	"trivet/internal/timing/retry"
 	"trivet/local/runsession/localapi"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"trivet/client/capture"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 
 	"trivet/client/capture"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/runsession/localapi"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"trivet/client/capture"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // maxListedTarget is the number of bytes of a target that are masked for each refresh of a list.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"trivet/client/capture"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/local/requests/inspector"
 )
 

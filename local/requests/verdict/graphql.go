@@ -10,7 +10,7 @@ import (
 	"github.com/vektah/gqlparser/v2/ast"
 	"github.com/vektah/gqlparser/v2/parser"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/requests/inspector"
 )
 

@@ -11,7 +11,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // FileName is the name that [Find] looks for.

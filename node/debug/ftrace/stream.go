@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // readSize is the read buffer size. The kernel returns a page or two per read.

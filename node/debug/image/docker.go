@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // copyToDocker loads verified images into Docker, which keeps its own image store.

@@ -19,7 +19,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/workload/containerd"
 	"trivet/test/kit/containerdtest"
 	"trivet/test/kit/errtest"

@@ -20,7 +20,7 @@ import (
 	"strings"
 	"time"
 
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 	"trivet/node/module/instance"
 )
 

@@ -21,7 +21,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
 	"trivet/rowset"

@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/retry"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 	"trivet/node/observe/pods/tasks"
 	"trivet/node/workload"
 	"trivet/node/workload/containerd"

@@ -21,8 +21,8 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
 	"trivet/internal/sys/spawn"
+	"trivet/internal/timing/retry"
 	"trivet/node/observe/pods"
 	"trivet/node/observe/profiler/sampler"
 	profilev1 "trivet/proto/trivet/profile/v1"

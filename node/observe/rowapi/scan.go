@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/panics"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
+	"trivet/internal/runtime/panics"
 	"trivet/node/observe/store"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"

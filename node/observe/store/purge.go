@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"trivet/internal/module/modbundle"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/rowset"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/observe/sink"
 	"trivet/rowset"
 )

@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 const (

@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/internal/actor"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
-	"trivet/internal/tick"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"

@@ -8,7 +8,7 @@ import (
 	"net/netip"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 )

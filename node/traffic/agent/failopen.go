@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 	"trivet/node/traffic/steal"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"trivet/internal/settings"
+	"trivet/internal/config/settings"
 	"trivet/node/traffic/forward"
 )
 

@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"trivet/internal/config/settings"
 	"trivet/internal/http/httpfilter"
-	"trivet/internal/settings"
 	"trivet/node/traffic/forward"
 	"trivet/node/workload"
 )

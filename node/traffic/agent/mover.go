@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/takeover"

@@ -11,7 +11,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 )

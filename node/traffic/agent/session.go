@@ -14,8 +14,8 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/runtime/panics"
 	"trivet/node/traffic/upstreamagent"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"

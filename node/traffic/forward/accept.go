@@ -9,9 +9,9 @@ import (
 	"runtime"
 	"time"
 
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
 	"trivet/internal/sys/sockutil"
+	"trivet/internal/timing/retry"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/takeover"
 	"trivet/tunnel"

@@ -13,9 +13,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/actor"
-	"trivet/internal/gostack"
 	"trivet/internal/limit"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/gostack"
+	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/upstream"

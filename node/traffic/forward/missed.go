@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 

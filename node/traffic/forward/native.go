@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/traffic/steal"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"

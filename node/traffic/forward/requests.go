@@ -16,7 +16,7 @@ import (
 
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpfilter"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/traffic/httproute"
 	"trivet/node/traffic/probes"
 	"trivet/tunnel"

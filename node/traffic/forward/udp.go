@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/udp"

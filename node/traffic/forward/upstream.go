@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/gostack"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/gostack"
+	"trivet/internal/timing/retry"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
 	"trivet/tunnel/upstream"

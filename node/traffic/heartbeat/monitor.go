@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"trivet/internal/http/httpcatch"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 

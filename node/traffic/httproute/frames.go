@@ -8,7 +8,7 @@ import (
 	"runtime"
 	"sync"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 )
 

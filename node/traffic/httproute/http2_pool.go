@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 )
 

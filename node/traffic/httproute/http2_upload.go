@@ -8,7 +8,7 @@ import (
 	"slices"
 	"sync"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // maxReplay is the number of bytes of a request body that are kept for another attempt.

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 )
 

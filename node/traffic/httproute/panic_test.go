@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 type panicsInRead struct{ net.Conn }

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 )
 

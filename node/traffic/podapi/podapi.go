@@ -23,8 +23,8 @@ import (
 
 	"trivet/internal/http/appapi"
 	"trivet/internal/http/httpfilter"
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/retry"
 	"trivet/node/ipc"
 	"trivet/node/workload"
 )

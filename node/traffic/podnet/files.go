@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/internal/sys/fsutil"
 	"trivet/node/workload"
 )

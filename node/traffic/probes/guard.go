@@ -13,7 +13,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/node/traffic/probes/tracer"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"

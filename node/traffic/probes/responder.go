@@ -22,7 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 )
 

@@ -18,8 +18,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/limit"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/timing/retry"
 	"trivet/node/lease"
 	"trivet/node/traffic/drops"
 	"trivet/node/traffic/forward"

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/panics"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/runtime/panics"
 	"trivet/node/traffic/forward"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"

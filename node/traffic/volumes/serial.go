@@ -9,7 +9,7 @@ import (
 	"io"
 	"net"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 const (

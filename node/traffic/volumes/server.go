@@ -12,7 +12,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/limit"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/traffic/drops"
 	"trivet/node/workload"
 )

@@ -18,7 +18,7 @@ import (
 	"github.com/pkg/sftp"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/workload"
 )
 

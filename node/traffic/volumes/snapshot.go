@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )

@@ -15,8 +15,8 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"trivet/internal/retry"
 	"trivet/internal/sys/cgroup"
+	"trivet/internal/timing/retry"
 )
 
 // freeze freezes r at a moment when runc is not starting a process in it. Frozen halfway, runc

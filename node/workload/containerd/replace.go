@@ -14,8 +14,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"trivet/internal/retry"
 	"trivet/internal/sys/cgroup"
+	"trivet/internal/timing/retry"
 )
 
 const (

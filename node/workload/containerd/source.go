@@ -16,10 +16,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/internal/panics"
-	"trivet/internal/retry"
+	"trivet/internal/runtime/panics"
 	"trivet/internal/sys/netns"
-	"trivet/internal/tick"
+	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 	"trivet/node/workload"
 )
 

@@ -26,7 +26,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 const (

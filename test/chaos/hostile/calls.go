@@ -23,7 +23,7 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"trivet/cluster/auth/roles"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/proto/telepresence/agentsvc"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"

@@ -13,7 +13,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/kube"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // OnLogin attacks with the signing requests by which users log in. It needs no address.

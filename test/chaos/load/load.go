@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/test/chaos/check"
 )
 

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"testing"
 
-	"trivet/internal/strict"
+	"trivet/internal/runtime/strict"
 	"trivet/test/kit/fault"
 	"trivet/test/kit/overlay"
 )

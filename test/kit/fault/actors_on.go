@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 // watchInterval is how soon a running process notices a new [ActorFault] or clock offset.

@@ -6,7 +6,7 @@ import (
 	"os"
 	"sync/atomic"
 
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 )
 
 // Variables of skewedGettime, in clock_linux_amd64.s.

@@ -15,7 +15,7 @@ import (
 
 	"trivet/cluster/presence"
 	"trivet/internal/errs"
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/proto/telepresence/manager"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/tunnel"

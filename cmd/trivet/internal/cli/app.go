@@ -19,7 +19,7 @@ import (
 	"trivet/client"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // DefaultTimeout applies to request/response commands unless --timeout is set.

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/client"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )

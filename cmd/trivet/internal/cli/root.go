@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // A Factory creates a top-level command. Commands with the same name are merged,

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/client"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // AddRouteFlag defines --via on cmd and sets route to its default.

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // These commands depend on the namespace, or only on the cluster.

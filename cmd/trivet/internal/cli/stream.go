@@ -3,7 +3,7 @@ package cli
 import (
 	"github.com/spf13/cobra"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // RequireStreamingFormat rejects output formats that cannot be written

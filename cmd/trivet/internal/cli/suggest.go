@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"trivet/internal/config"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // foreignFlags lists the flags of kubectl, curl, Docker and Telepresence that a flag here stands for.

@@ -14,7 +14,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // checkTimeout is the default timeout of "--check ready".

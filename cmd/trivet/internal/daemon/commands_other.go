@@ -4,7 +4,7 @@ package daemon
 
 import (
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // Commands returns a placeholder for each command that requires Linux.

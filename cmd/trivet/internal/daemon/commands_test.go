@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/cmd/trivet/internal/cli/clitest"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 func TestEveryCommandHasAPlaceholder(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // linuxOnly lists the commands that have a placeholder on other systems.

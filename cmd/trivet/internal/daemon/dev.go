@@ -23,8 +23,8 @@ import (
 	"trivet/cmd/trivet/internal/cli/ui"
 	"trivet/dev/devenv"
 	"trivet/internal/errs"
-	"trivet/internal/render"
-	"trivet/internal/shell"
+	"trivet/internal/output/render"
+	"trivet/internal/output/shell"
 	"trivet/internal/sys/fsutil"
 )
 

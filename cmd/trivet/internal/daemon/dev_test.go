@@ -11,7 +11,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/cmd/trivet/internal/cli/status"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 func TestDevRefusesUnsupportedSizes(t *testing.T) {

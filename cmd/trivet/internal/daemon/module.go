@@ -24,7 +24,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modpolicy"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowprint"
 	"trivet/modules"

@@ -12,7 +12,7 @@ import (
 	"strconv"
 
 	"trivet/internal/module/modbundle"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/node/module/eventfile"
 	"trivet/node/module/instance"
 	"trivet/rowset"

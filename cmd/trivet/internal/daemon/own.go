@@ -22,8 +22,8 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/dev/devenv"
 	"trivet/internal/errs"
-	"trivet/internal/render"
-	"trivet/internal/tick"
+	"trivet/internal/output/render"
+	"trivet/internal/timing/tick"
 	"trivet/node/workload/containerd"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )

@@ -15,7 +15,7 @@ import (
 	"trivet/cluster/consensus/replica"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // offlineTimeout is the default timeout of a recovery.

@@ -20,7 +20,7 @@ import (
 	"trivet/cluster/backup/archive"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 func newSnapshotInspectCmd(a *cli.App) *cobra.Command {

@@ -10,7 +10,7 @@ import (
 
 	"trivet/client/rows"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	rowv1 "trivet/proto/trivet/row/v1"
 )
 

@@ -20,8 +20,8 @@ import (
 	otellog "go.opentelemetry.io/ebpf-profiler/log"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/retry"
 	"trivet/internal/rows/stackprof"
+	"trivet/internal/timing/retry"
 	"trivet/node/module/confine"
 	"trivet/node/observe/symbols"
 )

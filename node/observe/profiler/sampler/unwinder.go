@@ -25,7 +25,7 @@ import (
 	"go.opentelemetry.io/ebpf-profiler/tracer"
 
 	"trivet/internal/module/tracefs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/node/observe/pods/tasks"
 	"trivet/node/observe/symbols"
 )

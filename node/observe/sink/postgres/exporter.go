@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	"trivet/node/observe/sink"
 	"trivet/node/observe/store"
 )

@@ -21,7 +21,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"

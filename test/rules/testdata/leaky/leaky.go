@@ -5,7 +5,7 @@ package leaky
 import (
 	"iter"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 const Const = render.JSON

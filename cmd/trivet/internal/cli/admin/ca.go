@@ -12,7 +12,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // defaultLeafTTL is long because credentials issued offline are not renewed until

@@ -15,7 +15,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/seal"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/sys/fsutil"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )

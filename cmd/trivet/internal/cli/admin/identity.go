@@ -10,7 +10,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/auth/pki"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/listing"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )

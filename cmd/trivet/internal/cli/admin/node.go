@@ -4,8 +4,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/nodeview"
-	"trivet/internal/render"
+	"trivet/internal/output/nodeview"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/listing"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )

@@ -10,9 +10,9 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/nodeview"
-	"trivet/internal/retry"
+	"trivet/internal/output/nodeview"
 	"trivet/internal/rpc/listing"
+	"trivet/internal/timing/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/listing"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )

@@ -10,8 +10,8 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
-	"trivet/internal/selfprofile"
+	"trivet/internal/output/render"
+	"trivet/internal/runtime/selfprofile"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 

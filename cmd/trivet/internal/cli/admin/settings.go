@@ -15,11 +15,11 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/config"
+	"trivet/internal/config/settings"
 	"trivet/internal/errs"
 	"trivet/internal/log/loglevel"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/listing"
-	"trivet/internal/settings"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 

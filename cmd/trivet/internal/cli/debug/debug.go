@@ -15,7 +15,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/listing"
 	"trivet/proto/metropolis/debugsvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"

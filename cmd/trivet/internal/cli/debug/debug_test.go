@@ -22,7 +22,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/actor"
 	"trivet/internal/auth/pki"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/node/debug"
 	"trivet/node/debug/ftrace"
 	"trivet/node/debug/logtree"

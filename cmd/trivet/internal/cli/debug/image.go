@@ -21,10 +21,10 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
-	"trivet/internal/retry"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/chunks"
 	"trivet/internal/rpc/debugmd"
+	"trivet/internal/timing/retry"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/debugsvc"
 )

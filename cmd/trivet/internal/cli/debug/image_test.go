@@ -12,7 +12,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/auth/pki"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/node/debug"
 	"trivet/tunnel/streamrpc"
 )

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/debugsvc"
 )

@@ -15,7 +15,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/listing"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/debugsvc"

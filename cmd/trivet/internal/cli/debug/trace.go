@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/debugmd"
 	"trivet/internal/rpc/listing"
 	"trivet/proto/metropolis/debugapi"

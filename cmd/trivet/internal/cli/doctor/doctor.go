@@ -9,7 +9,7 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/network"
 )
 

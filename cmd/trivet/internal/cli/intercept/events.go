@@ -20,7 +20,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/http/httpfilter"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/runsession"
 )
 

@@ -14,7 +14,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/runsession"
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"trivet/client"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // OwnKey is the value of --key that stands for the user's key. [FilterOptions.Parse] leaves it as it is.

@@ -9,7 +9,7 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli/clitest"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 func TestFilterFlags(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/files"
 	"trivet/local/runsession/project"
 )

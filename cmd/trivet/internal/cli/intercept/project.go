@@ -15,7 +15,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/config"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/runsession/project"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"trivet/internal/http/http1"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // ParseRequest returns the request that values of --method, --route and --header describe. method

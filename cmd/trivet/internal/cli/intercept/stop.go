@@ -12,7 +12,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/listing"
 	"trivet/local/runsession"
 	"trivet/local/runsession/sessionlock"

@@ -16,7 +16,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpfilter"
-	"trivet/internal/shell"
+	"trivet/internal/output/shell"
 )
 
 // An Origin is the container that a command stands in for. Unknown names are empty.

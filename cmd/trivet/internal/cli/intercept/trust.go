@@ -11,7 +11,7 @@ import (
 	"golang.org/x/term"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/files"
 	"trivet/local/runsession/project"
 )

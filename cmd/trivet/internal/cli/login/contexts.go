@@ -8,7 +8,7 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // contextView is the output form of a context. It omits private keys.

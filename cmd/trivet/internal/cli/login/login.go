@@ -18,7 +18,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/auth/enroll"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/dialer"
 )
 

@@ -16,7 +16,7 @@ import (
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modinfer"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 func newInspectCmd(a *cli.App) *cobra.Command {

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/cmd/trivet/internal/modview"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	modulev1 "trivet/proto/trivet/module/v1"
 )
 

@@ -24,7 +24,7 @@ import (
 	"trivet/internal/module/modinfer"
 	"trivet/internal/module/modoci"
 	"trivet/internal/module/modpolicy"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/modules"
 )
 

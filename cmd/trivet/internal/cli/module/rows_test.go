@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"trivet/cmd/trivet/internal/cli/clitest"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/node/module/instance"
 	"trivet/node/observe/sink"
 	"trivet/node/observe/store"

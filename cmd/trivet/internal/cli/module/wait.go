@@ -12,8 +12,8 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/errs"
-	"trivet/internal/render"
-	"trivet/internal/retry"
+	"trivet/internal/output/render"
+	"trivet/internal/timing/retry"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
 )

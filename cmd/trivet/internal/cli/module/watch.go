@@ -14,7 +14,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/rowprint"
 	"trivet/internal/rows/stackprof"
 	"trivet/local/profiling"

@@ -18,7 +18,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/stackprof"
 	"trivet/internal/rpc/listing"
 	"trivet/local/browser"

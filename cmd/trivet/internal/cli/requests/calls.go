@@ -18,7 +18,7 @@ import (
 	"trivet/client/rows/requeststats"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/requests/inspector"
 )
 

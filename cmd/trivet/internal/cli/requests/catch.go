@@ -21,7 +21,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
 	"trivet/internal/http/httpcatch"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/network"
 	"trivet/local/requests/catch"
 	"trivet/local/requests/inspector"

@@ -23,7 +23,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
 	"trivet/internal/http/httpcatch"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/requests/inspector"
 	"trivet/local/requests/verdict"
 	"trivet/local/runsession/project"

@@ -16,7 +16,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/requests/inspector"
 	"trivet/local/requests/verdict"
 )

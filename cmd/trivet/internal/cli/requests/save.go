@@ -8,7 +8,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/requests/inspector"
 	"trivet/local/requests/verdict"
 )

@@ -12,7 +12,7 @@ import (
 
 	"trivet/client/capture"
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/requests/inspector"
 )
 

@@ -21,7 +21,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/sys/sockutil"
 	"trivet/local/files"
 	"trivet/local/network/sidecar"

@@ -13,7 +13,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/network"
 	"trivet/local/network/sidecar"
 	"trivet/local/runsession"

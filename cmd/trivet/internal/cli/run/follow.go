@@ -15,7 +15,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
-	"trivet/internal/tick"
+	"trivet/internal/timing/tick"
 	"trivet/local/files"
 	"trivet/local/network"
 	"trivet/local/runsession"

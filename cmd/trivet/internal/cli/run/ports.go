@@ -15,7 +15,7 @@ import (
 
 	"trivet/client"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/network"
 )
 

@@ -13,7 +13,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpfilter"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 

@@ -8,7 +8,7 @@ import (
 	"trivet/client/diagnosis"
 	"trivet/client/rows/requeststats"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // maxCauses and maxEffects are as many as a reader takes in. The wide format has no such limits.

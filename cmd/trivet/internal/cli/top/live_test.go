@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/test/kit/ptytest"
 )
 

@@ -11,7 +11,7 @@ import (
 	"trivet/client/diagnosis"
 	"trivet/client/rows/requeststats"
 	"trivet/cmd/trivet/internal/modview"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 const (

@@ -19,7 +19,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )

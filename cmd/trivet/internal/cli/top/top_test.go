@@ -18,7 +18,7 @@ import (
 	"trivet/client/diagnosis"
 	"trivet/client/rows/requeststats"
 	"trivet/cmd/trivet/internal/cli/clitest"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	modulev1 "trivet/proto/trivet/module/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/rowtest"

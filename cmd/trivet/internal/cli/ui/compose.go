@@ -12,7 +12,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/cmd/trivet/internal/modview"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // recordingTimeout is how long the console waits for the first request to be recorded.

@@ -9,7 +9,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/ui/console"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 var mainPages = []string{"workloads", "requests", "intercepts", "cluster", "nodes", "sql", "modules"}

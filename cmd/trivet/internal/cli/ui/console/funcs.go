@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // funcs returns the functions that every template can call.

@@ -15,7 +15,7 @@ import (
 	"trivet/client"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )

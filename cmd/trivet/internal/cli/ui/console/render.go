@@ -18,7 +18,7 @@ import (
 
 	"trivet/client"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // A problem is an error as the user sees it.

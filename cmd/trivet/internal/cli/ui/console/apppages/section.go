@@ -17,7 +17,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/slicesx"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"

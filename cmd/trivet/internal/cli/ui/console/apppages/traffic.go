@@ -13,7 +13,7 @@ import (
 	"trivet/client/rows/requeststats"
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/slicesx"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )

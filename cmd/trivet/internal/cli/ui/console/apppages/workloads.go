@@ -8,7 +8,7 @@ import (
 	"trivet/client/diagnosis"
 	"trivet/client/rows/requeststats"
 	"trivet/cmd/trivet/internal/cli/ui/console"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/slicesx"
 )
 

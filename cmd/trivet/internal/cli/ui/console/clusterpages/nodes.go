@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/cmd/trivet/internal/cli/ui/console"
-	"trivet/internal/nodeview"
-	"trivet/internal/render"
+	"trivet/internal/output/nodeview"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/listing"
 	"trivet/internal/slicesx"
 	"trivet/proto/tricorder/deployer"

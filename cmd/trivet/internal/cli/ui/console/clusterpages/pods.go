@@ -10,7 +10,7 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli/ui/console"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 

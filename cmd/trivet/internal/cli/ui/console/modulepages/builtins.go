@@ -9,7 +9,7 @@ import (
 	"trivet/cmd/trivet/internal/modview"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/modules"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"

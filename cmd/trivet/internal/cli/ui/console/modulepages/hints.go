@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"trivet/cmd/trivet/internal/cli/ui/console"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rpc/listing"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"

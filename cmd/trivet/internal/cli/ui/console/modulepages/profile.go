@@ -14,7 +14,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/cmd/trivet/internal/modview"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/stackprof"
 	"trivet/local/profiling"
 	profilev1 "trivet/proto/trivet/profile/v1"

@@ -9,7 +9,7 @@ import (
 	"trivet/client/rows"
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/cmd/trivet/internal/modview"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 // An Outcome is the part of a view that says whether a read from the nodes is complete.

@@ -13,7 +13,7 @@ import (
 	"trivet/client/rows/query"
 	"trivet/cmd/trivet/internal/cli/ui/console"
 	"trivet/cmd/trivet/internal/modview"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/rowprint"
 	"trivet/rowset"
 )

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"trivet/client/rows"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/internal/rows/rowprint"
 	"trivet/rowset"
 )

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"trivet/cmd/trivet/internal/cli/ui/console"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	"trivet/local/requests/catch"
 	"trivet/local/requests/inspector"
 )

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"time"
 
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 

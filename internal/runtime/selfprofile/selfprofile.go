@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 

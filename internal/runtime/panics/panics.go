@@ -14,7 +14,7 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"trivet/internal/strict"
+	"trivet/internal/runtime/strict"
 )
 
 // Planted marks the value of a panic that a test causes on purpose.

@@ -9,7 +9,7 @@ import (
 	"context"
 	"time"
 
-	"trivet/internal/retry"
+	"trivet/internal/timing/retry"
 )
 
 // start differs between processes, so that a cluster's nodes do not all call a server at once.

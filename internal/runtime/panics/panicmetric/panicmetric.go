@@ -5,7 +5,7 @@ package panicmetric
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"trivet/internal/panics"
+	"trivet/internal/runtime/panics"
 )
 
 // New returns the counter PREFIX_panics_total of this process.

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"trivet/internal/errs"
-	"trivet/internal/render"
+	"trivet/internal/output/render"
 )
 
 type item struct {
