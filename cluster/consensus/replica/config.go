@@ -19,9 +19,10 @@ const (
 	// baseTimeout is the election timeout at multiplier 1, and also the leader's lease. It is
 	// thus the longest pause that costs no leadership. It equals etcd's default.
 	baseTimeout = time.Second
-	// commitTimeout is how soon followers learn of a commit when no entry follows.
-	// Their watches wait for it, but their writes and reads do not. See also idleGate.
-	commitTimeout = 5 * time.Millisecond
+	// commitTimeout, plus up to as much jitter, is how soon followers learn of a commit when no entry
+	// follows. Their watches wait for it, but their writes and reads do not. An idle leader sends a
+	// request just as often, so a shorter time costs CPU; see ADR 60.
+	commitTimeout = 20 * time.Millisecond
 )
 
 // Proposer limits.

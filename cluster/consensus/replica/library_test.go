@@ -85,7 +85,7 @@ func TestRaftRevealsTermVoteAndLastEntry(t *testing.T) {
 	}
 }
 
-// The idle gate and the resending transport both block in AppendEntries.
+// The resending transport blocks in AppendEntries.
 func TestRaftSendsHeartbeatsBesideABlockedRequest(t *testing.T) {
 	id, ln := uuid.NewString(), listen(t, "127.0.0.1:0")
 	follower := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{

@@ -61,8 +61,6 @@ func (r *Replica) shutdownRaft() error {
 type trackedLog struct {
 	*logstore.Store
 	last atomic.Pointer[Position]
-	// storing, if set, receives the last index of each write before it begins.
-	storing func(last uint64)
 	// stored, if set, receives the first index of each durable write.
 	stored func(first uint64)
 }
@@ -78,9 +76,6 @@ func (t *trackedLog) StoreLogs(logs []*raft.Log) error {
 			t.last.Store(&Position{Term: logs[i].Term, Index: logs[i].Index})
 			break
 		}
-	}
-	if len(logs) > 0 && t.storing != nil {
-		t.storing(logs[len(logs)-1].Index)
 	}
 	err := t.Store.StoreLogs(logs)
 	if err == nil && len(logs) > 0 && t.stored != nil {

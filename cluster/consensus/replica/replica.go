@@ -50,7 +50,6 @@ type Replica struct {
 	confirmations *Rounds[uint64] // of the leader's term
 	book          *addressBook
 	rollbacks     *rollbackDetector
-	idle          *idleGate
 	hasState      bool
 	fresh         bool
 	// recoveryEpoch is the content of epochFile, or 0.
@@ -151,8 +150,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		fatal:       make(chan error, 1),
 		stop:        make(chan struct{}),
 	}
-	r.idle = newIdleGate(r.stop)
-	r.tracked = &trackedLog{Store: store, storing: r.idle.noteStoring, stored: r.noteStored}
+	r.tracked = &trackedLog{Store: store, stored: r.noteStored}
 	r.adapter = &adapter{
 		machine: cfg.Machine, applied: new(waitList), haltChanged: r.reportHalt, tracked: r.tracked, restored: r.dropSuperseded,
 	}
@@ -173,7 +171,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		MsgpackUseNewTimeFormat: true, Logger: newHCLog(cfg.Logger.With("component", "raft-transport")),
 	})}
 	r.rollbacks = &rollbackDetector{logger: cfg.Logger}
-	sender := &resendingTransport{transport: r.transport, book: book, rollbacks: r.rollbacks, idle: r.idle, stalled: r.DiskStalled}
+	sender := &resendingTransport{transport: r.transport, book: book, rollbacks: r.rollbacks, stalled: r.DiskStalled}
 	err = store.Serve(r.reportFatal, func() (err error) {
 		r.raft, err = raft.NewRaft(cfg.raftConfig(id, r.notify), r.adapter, r.tracked, stable, snaps, sender)
 		return err

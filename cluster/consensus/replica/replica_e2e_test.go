@@ -450,17 +450,3 @@ func TestBootstrapIsIdempotent(t *testing.T) {
 		t.Errorf("the configuration went from %v to %v", before, after)
 	}
 }
-
-func TestIdleReplicationSleeps(t *testing.T) {
-	c := newTestCluster(t, nil)
-	for _, prefix := range []string{"first", "after-sleep"} {
-		c.leader(t).write(t, prefix, 1)
-		c.checkConverged(t)
-		wait.Until(t, "the leader delays a request", func() bool {
-			g := c.leader(t).idle
-			g.mu.Lock()
-			defer g.mu.Unlock()
-			return g.opened != nil
-		})
-	}
-}

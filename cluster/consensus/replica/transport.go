@@ -84,7 +84,6 @@ type resendingTransport struct {
 	// installed maps a server's ID to the last installation that it confirmed.
 	installed sync.Map
 	rollbacks *rollbackDetector
-	idle      *idleGate
 }
 
 // An installation is a snapshot at index that a follower stored in a leader's term.
@@ -124,17 +123,11 @@ func (t *resendingTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	heartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0
-	if t.idle.wait(id, args) && !t.isReplicating(id, args.Term) {
-		// A former leader's request could put off the election. Raft gets the follower's last answer to it.
-		*resp = raft.AppendEntriesResponse{Term: args.Term, LastLog: args.PrevLogEntry, Success: true}
-		return nil
-	}
 	sent := t.waiveCheck(id, args)
 	t.waitForDisk(id, args.Term)
 	for attempt := 0; ; attempt++ {
 		acknowledged := t.rollbacks.acknowledged(id, args.Term)
 		err := t.transport.AppendEntries(id, target, sent, resp)
-		t.idle.observe(id, args, err == nil && resp.Success)
 		if err == nil {
 			t.rollbacks.observe(id, target, acknowledged, args, resp)
 		}

@@ -128,7 +128,7 @@ func TestVotesReachAPeerThatWasRestarted(t *testing.T) {
 	first.kill(t)
 }
 
-func TestFormerLeaderSendsNoDelayedRequest(t *testing.T) {
+func TestFormerLeaderStopsResending(t *testing.T) {
 	c := testCluster{open(t, t.TempDir(), "127.0.0.1:0", nil), open(t, t.TempDir(), "127.0.0.1:0", nil), open(t, t.TempDir(), "127.0.0.1:0", nil)}
 	bootstrap(t, c...)
 	// Any server is a former leader for a term that is not its own. Since this sender's
@@ -138,19 +138,12 @@ func TestFormerLeaderSendsNoDelayedRequest(t *testing.T) {
 	closed.kill(t)
 	sender := &resendingTransport{
 		transport: transport{closed.transport}, book: m.book, stalled: m.DiskStalled,
-		rollbacks: &rollbackDetector{}, idle: newIdleGate(closed.done),
+		rollbacks: &rollbackDetector{},
 	}
 	req := &raft.AppendEntriesRequest{Term: 0, PrevLogEntry: 7, LeaderCommitIndex: 7}
-	sender.idle.noteStoring(req.PrevLogEntry)
 	var resp raft.AppendEntriesResponse
 	if err := sender.AppendEntries(follower, "127.0.0.1:1", req, &resp); err == nil {
-		t.Errorf("a request that the follower has never accepted got the response %+v, want an error", resp)
-	}
-
-	sender.idle.observe(follower, req, true)
-	err := sender.AppendEntries(follower, "127.0.0.1:1", req, &resp)
-	if err != nil || !resp.Success || resp.Term != req.Term || resp.LastLog != req.PrevLogEntry {
-		t.Errorf("the repeated request got %+v, %v; want the follower's earlier response", resp, err)
+		t.Errorf("a request that was not delivered got the response %+v, want an error", resp)
 	}
 }
 
