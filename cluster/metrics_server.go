@@ -77,6 +77,9 @@ func (s *Server) collectRelay(e emitter) {
 func (s *Server) collectTelepresence(e emitter, svc *services) {
 	in := svc.exchange.Stats()
 	e.gauge("tunnels", "Open gRPC tunnels.", float64(in.Open))
+	ingress, egress := svc.manager.ReportedBytes()
+	e.counters("agent_tunnel_bytes_total", "Bytes of finished tunnels, as Telepresence agents report them.", "direction",
+		counts{"ingress": ingress, "egress": egress})
 	e.dropped("unanswered_tunnel", in.Failed)
 	e.dropped("dial_request", s.registry.Refused())
 	e.dropped("agent_lookup", svc.dns.Dropped())

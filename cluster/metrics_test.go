@@ -58,3 +58,21 @@ func TestMetricsAreDocumented(t *testing.T) {
 		return len(differences) == 0
 	})
 }
+
+func TestReportedBytesAreCounted(t *testing.T) {
+	f := newFixture(t, 1, func(c *cluster.Config) {
+		withUpstream(c)
+		c.Admin = "127.0.0.1:0"
+	})
+	agent := managersvc.NewManagerClient(f.upstreamConn(0))
+	for range 2 {
+		_, err := agent.ReportMetrics(f.ctx, &manager.TunnelMetrics{ClientSessionId: "ended", IngressBytes: 10, EgressBytes: 300})
+		must(t, err)
+	}
+	_, body := get(t, "http://"+f.Servers[0].Server.AdminAddress()+"/metrics")
+	for _, want := range []string{`{direction="ingress"} 20`, `{direction="egress"} 600`} {
+		if !strings.Contains(body, "trivet_agent_tunnel_bytes_total"+want+"\n") {
+			t.Errorf("/metrics lacks trivet_agent_tunnel_bytes_total%s", want)
+		}
+	}
+}

@@ -83,6 +83,8 @@ type Service struct {
 	history        workloadHistory
 	// connections maps remote addresses to the IDs of client sessions.
 	connections *lru.Cache
+
+	reportedIngress, reportedEgress atomic.Uint64 // in bytes
 }
 
 // New returns a Service. The caller must call Run.

@@ -248,7 +248,16 @@ func (s *Service) Depart(ctx context.Context, info *manager.SessionInfo) (*empty
 	return new(emptypb.Empty), s.cfg.Sessions.End(ctx, identity, info.GetSessionId())
 }
 
-// ReportMetrics accepts and ignores the byte counts of a finished stream.
-func (s *Service) ReportMetrics(context.Context, *manager.TunnelMetrics) (*emptypb.Empty, error) {
-	return new(emptypb.Empty), nil
+// ReportMetrics counts the bytes of a finished tunnel. It does not look up the client's session,
+// whose end may be what finished the tunnel.
+func (s *Service) ReportMetrics(_ context.Context, m *manager.TunnelMetrics) (*emptypb.Empty, error) {
+	s.reportedIngress.Add(m.GetIngressBytes())
+	s.reportedEgress.Add(m.GetEgressBytes())
+	return &emptypb.Empty{}, nil
+}
+
+// ReportedBytes returns the sums that agents have reported to this server. Ingress flows from a
+// connection's initiator to its target, and egress flows back.
+func (s *Service) ReportedBytes() (ingress, egress uint64) {
+	return s.reportedIngress.Load(), s.reportedEgress.Load()
 }
