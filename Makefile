@@ -11,7 +11,7 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 COMMIT := $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS := -s -w -X trivet/internal/build.Version=$(VERSION) -X trivet/internal/build.commit=$(COMMIT)
 
-.PHONY: build trivet help demo demo-kubernetes image release gen reference fmt check deps test test-e2e proof fuzz chaos sim trivet-chaos example bench bench-check clean
+.PHONY: build trivet help demo demo-kubernetes image release gen reference fmt check deps test test-e2e proof fuzz chaos sim trivet-strict trivet-chaos example bench bench-check clean
 # Tests must not overlap, and go uses all cores anyway.
 .NOTPARALLEL:
 
@@ -68,10 +68,10 @@ test: ## Run the tests that need only Go; PKG=./node/... selects packages
 deps: ## List and install the Debian packages for test-e2e and gen (needs root)
 	bash .ci/deps
 
-test-e2e: trivet ## Run the tests that need root, other programs or the race detector; takes PKG too
+test-e2e: trivet-strict ## Run the tests that need root, other programs or the race detector; takes PKG too
 	go run ./test/kit/report -allow .ci/skips.allow -slowest 20 bash .ci/e2e $(PKG)
 
-proof: trivet ## Run the long failure tests in docs/design/proofs.md; PARTS="siege soak" selects some (needs root)
+proof: trivet-strict ## Run the long failure tests in docs/design/proofs.md; PARTS="siege soak" selects some (needs root)
 	bash .ci/proof $(PARTS)
 
 fuzz: ## Run every fuzz target for FUZZTIME (default 5m)
@@ -86,6 +86,9 @@ chaos: build trivet-chaos ## Crash actors and kill, pause and (with root) partit
 
 sim: build ## Simulate the manager under faults for a minute; SEED replays one run; takes DURATION, PLANT
 	@bin/trivet-bench sim $(RUN_OPTIONS)
+
+trivet-strict: ## Build bin/strict/trivet, which reports recovered panics and blocked actors to the test that starts it
+	@sh .ci/build ./cmd/trivet -tags strict -ldflags '$(LDFLAGS)' -o bin/strict/
 
 trivet-chaos: ## Build bin/trivet-chaos, in which chaos tests can also break actors, the disk and the clock
 	mkdir -p bin

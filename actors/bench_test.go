@@ -9,8 +9,8 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/actor"
-	"trivet/internal/actor/blockcheck"
 	commandv1 "trivet/proto/trivet/command/v1"
+	"trivet/test/kit/strict"
 )
 
 // newLargeState returns a replicator with the given number of sessions, half of
@@ -55,7 +55,7 @@ func liveHeap() int64 {
 // BenchmarkStart measures the time and memory that a new leader needs to become
 // ready.
 func BenchmarkStart(b *testing.B) {
-	b.Cleanup(blockcheck.Disable())
+	b.Cleanup(strict.AllowBlocking())
 	for _, bc := range []struct {
 		name                 string
 		sessions, intercepts int
@@ -94,7 +94,7 @@ func BenchmarkStart(b *testing.B) {
 
 // BenchmarkTouch measures one Remain among 100,000 sessions, from all cores.
 func BenchmarkTouch(b *testing.B) {
-	b.Cleanup(blockcheck.Disable())
+	b.Cleanup(strict.AllowBlocking())
 	w := newLargeState(b, 100_000, 0)
 	sys := actor.NewSystem(actor.Options{})
 	defer func() { _ = sys.Shutdown(context.Background()) }()
@@ -126,7 +126,7 @@ func BenchmarkTouch(b *testing.B) {
 // BenchmarkAttachments measures a full report of a server that holds the
 // streams of 33,000 sessions.
 func BenchmarkAttachments(b *testing.B) {
-	b.Cleanup(blockcheck.Disable())
+	b.Cleanup(strict.AllowBlocking())
 	w := newLargeState(b, 100_000, 0)
 	sys := actor.NewSystem(actor.Options{})
 	defer func() { _ = sys.Shutdown(context.Background()) }()
@@ -167,7 +167,7 @@ func arriveOwnAgent(id string) *commandv1.Command {
 
 // BenchmarkSnapshot measures `trivet admin actors` with 30,000 agents.
 func BenchmarkSnapshot(b *testing.B) {
-	b.Cleanup(blockcheck.Disable())
+	b.Cleanup(strict.AllowBlocking())
 	w := newFakeReplicator(b, fsm.Options{})
 	addSessions(w, 30_000, arriveOwnAgent)
 	sys := actor.NewSystem(actor.Options{})

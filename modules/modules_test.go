@@ -8,6 +8,7 @@ import (
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
 	"trivet/rowset"
+	_ "trivet/test/kit/strict"
 )
 
 // TestBundles checks that each built-in module names its pod, runs without privileges on

@@ -12,6 +12,7 @@ import (
 
 	"trivet/cluster/backup"
 	"trivet/cluster/consensus/replica"
+	_ "trivet/test/kit/strict"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestOwnershipsOfReusedAddress(t *testing.T) {

@@ -18,6 +18,7 @@ import (
 	"trivet/cluster/dns"
 	"trivet/internal/errs"
 	"trivet/test/kit/dnstest"
+	_ "trivet/test/kit/strict"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

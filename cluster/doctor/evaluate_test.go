@@ -21,6 +21,7 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
+	_ "trivet/test/kit/strict"
 )
 
 // A fixture is a healthy cluster. It implements state.

@@ -13,6 +13,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/config/settings"
 	commandv1 "trivet/proto/trivet/command/v1"
+	_ "trivet/test/kit/strict"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

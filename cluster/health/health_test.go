@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestCheckLatency(t *testing.T) {

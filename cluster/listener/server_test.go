@@ -14,6 +14,8 @@ import (
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
+
+	_ "trivet/test/kit/strict"
 )
 
 // newTestServer serves the health service, whose Watch stream stays open.

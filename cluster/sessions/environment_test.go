@@ -8,6 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	commandv1 "trivet/proto/trivet/command/v1"
+	_ "trivet/test/kit/strict"
 )
 
 func TestPolicyWithholdsVariables(t *testing.T) {

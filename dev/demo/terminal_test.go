@@ -5,6 +5,8 @@ package demo
 import (
 	"errors"
 	"testing"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestStepChecksItsResult(t *testing.T) {

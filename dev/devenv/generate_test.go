@@ -7,6 +7,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestEditsAreSavedAndReported(t *testing.T) {

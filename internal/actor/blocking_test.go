@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"trivet/internal/runtime/strict"
+	"trivet/test/kit/strict"
 )
 
 // plantEnv selects the blocker that a child process runs.
@@ -48,7 +48,7 @@ func TestBlockingActorFailsItsTest(t *testing.T) {
 
 func TestDeferRunsBetweenWorkersAndStop(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		s.checked = true // a deferred function may block
+		s.runBehavior = strict.Run // a deferred function may block
 		var events journal[string]
 		ref := mustSpawn(t, s, script[int]{
 			start: func(c *Ctx[int]) error {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"trivet/internal/actor/blockcheck"
 	"trivet/internal/runtime/panics"
 )
 
@@ -261,8 +260,8 @@ func (c *core) call(f func() error) (err error) {
 
 // runNonblocking runs a method of the behavior. Tests verify that it does not block.
 func (c *core) runNonblocking(method func()) {
-	if c.group == nil && c.system.checked {
-		blockcheck.Run(method)
+	if c.group == nil {
+		c.system.runBehavior(method)
 		return
 	}
 	method()

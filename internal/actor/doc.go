@@ -46,7 +46,7 @@
 // and [System.Collector] metrics. In profiles, the label "actor" marks actors and their workers.
 //
 // In every test binary, an actor that blocks in Start, Handle or Stop fails the run
-// and its stack is printed; see package blockcheck. So does one in a daemon that the
+// and its stack is printed; see test/kit/strict. So does one in a daemon that the
 // test harness has started.
 //
 // A [Stepper] runs a system deterministically for simulations. The runtime also

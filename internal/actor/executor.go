@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"trivet/internal/actor/blockcheck"
+	"trivet/internal/runtime/bughook"
 )
 
 // An Executor provides scheduling and time to a System.
@@ -89,7 +89,7 @@ func (s *System) Go(f func(context.Context)) {
 // returns ctx.Err(). Either channel may be nil. Unlike a select statement, Await
 // also works on a [Stepper].
 func Await(ctx context.Context, a, b <-chan struct{}) error {
-	blockcheck.Assert()
+	bughook.MayBlock()
 	if s, ok := ctx.Value(stepperKey{}).(Stepper); ok {
 		s.Park(func() bool { return isClosed(a) || isClosed(b) || ctx.Err() != nil })
 		// A closed channel takes precedence over ctx, so that the result is deterministic.

@@ -14,13 +14,13 @@ import (
 
 	"go.uber.org/goleak"
 
-	"trivet/internal/actor/blockcheck"
+	"trivet/test/kit/strict"
 )
 
 func TestMain(m *testing.M) {
 	// Many tests here block an actor to fill its mailbox.
 	if os.Getenv(plantEnv) == "" {
-		blockcheck.Disable()
+		strict.AllowBlocking()
 	}
 	goleak.VerifyTestMain(m)
 }

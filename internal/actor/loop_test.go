@@ -11,7 +11,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"github.com/google/go-cmp/cmp"
 
-	"trivet/internal/runtime/strict"
+	"trivet/test/kit/strict"
 )
 
 // fakeActor is both the owner and the invoker of a mailbox.

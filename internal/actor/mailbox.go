@@ -8,7 +8,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"trivet/internal/actor/blockcheck"
+	"trivet/internal/runtime/bughook"
 )
 
 // owner is a mailbox's view of its actor.
@@ -151,7 +151,7 @@ func (m *mailbox) offer(msg any) error {
 
 // push waits until msg is accepted or refused, or ctx ends.
 func (m *mailbox) push(ctx context.Context, msg any) error {
-	blockcheck.Assert()
+	bughook.MayBlock()
 	if err := ctx.Err(); err != nil {
 		return err
 	}

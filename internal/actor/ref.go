@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"trivet/internal/actor/blockcheck"
+	"trivet/internal/runtime/bughook"
 )
 
 // A Ref is a handle to an actor that remains valid across restarts. Refs to the
@@ -129,7 +129,7 @@ func Ask[M, R any](ctx context.Context, ref Ref[M], build func(Reply[R]) M) (R, 
 	if isInside(ctx) {
 		return zero, fmt.Errorf("ask %s: %w", ref.Name(), ErrInsideActor)
 	}
-	blockcheck.Assert()
+	bughook.MayBlock()
 	if err := ctx.Err(); err != nil {
 		return zero, fmt.Errorf("ask %s: %w", ref.Name(), err)
 	}

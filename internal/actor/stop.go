@@ -6,7 +6,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"trivet/internal/actor/blockcheck"
+	"trivet/internal/runtime/bughook"
 )
 
 // requestStop asks the library to stop c, at most once: a second Stop could be a
@@ -53,7 +53,7 @@ func (c *core) doneChan() <-chan struct{} {
 
 // wait waits until c has ended.
 func (c *core) wait(ctx context.Context) error {
-	blockcheck.Assert()
+	bughook.MayBlock()
 	done := c.doneChan()
 	if isClosed(done) {
 		return nil // even if ctx is done too

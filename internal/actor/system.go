@@ -11,7 +11,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"trivet/internal/actor/blockcheck"
+	"trivet/internal/runtime/bughook"
 	"trivet/internal/runtime/panics"
 )
 
@@ -36,11 +36,11 @@ type Options struct {
 
 // System is one tree of actors under one root supervisor.
 type System struct {
-	library *actor.ActorSystem
-	logger  *slog.Logger
-	exec    Executor
-	root    *Group
-	checked bool // behaviors run under package blockcheck
+	library     *actor.ActorSystem
+	logger      *slog.Logger
+	exec        Executor
+	root        *Group
+	runBehavior func(method func()) // see bughook.RunNonblocking
 
 	watchdog *watchdog // nil without Options.OnBlocked
 	problems problemLog
@@ -69,7 +69,7 @@ func NewSystem(o Options) *System {
 		logger = logger.With("system", o.Name)
 	}
 	s := &System{logger: logger, exec: realExecutor{time.Now()}, onEscalate: o.OnEscalate, kinds: map[string]*counters{}}
-	s.checked = blockcheck.Enabled()
+	s.runBehavior = bughook.RunNonblocking
 	if o.Stepper != nil {
 		s.exec = o.Stepper
 	}

@@ -8,6 +8,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestStatusIsSmall(t *testing.T) {

@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestReadLogKeepsWarnings(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/actor/blockcheck"
+	"trivet/internal/runtime/bughook"
 	"trivet/internal/sys/sockutil"
 )
 
@@ -70,7 +70,7 @@ func wrapConn(c *net.UnixConn) *conn {
 
 // write sends m with files, which it does not close.
 func (c *conn) write(m *message, files []*os.File) error {
-	blockcheck.Assert()
+	bughook.MayBlock()
 	data, err := json.Marshal(m)
 	if err != nil {
 		return fmt.Errorf("send %s: %w", m.Kind, err)

@@ -14,6 +14,7 @@ import (
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
+	_ "trivet/test/kit/strict"
 	"trivet/tunnel/carrier"
 )
 

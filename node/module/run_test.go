@@ -10,6 +10,7 @@ import (
 	"trivet/node/module/ebpf"
 	"trivet/node/observe/pods"
 	"trivet/node/observe/store"
+	_ "trivet/test/kit/strict"
 )
 
 func TestFollowMarks(t *testing.T) {

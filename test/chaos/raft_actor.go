@@ -11,8 +11,8 @@ import (
 	"slices"
 	"strings"
 
-	"trivet/internal/runtime/panics"
 	"trivet/test/kit/fault"
+	"trivet/test/kit/strict"
 )
 
 // aimAtActor sets r.actor to one of the leader if that is the target, and otherwise to one of the node.
@@ -35,7 +35,7 @@ func (r *run) aimAtActor(k faultKind, step *Step) {
 // crashActor crashes an actor of the leader for as long as the fault lasts, or one of the node once.
 func (r *run) crashActor(ctx context.Context) error {
 	bug := fault.ActorFault{Effect: fault.CrashWorker, Repeat: r.actor.Process == "server"}
-	return r.withActorFault(ctx, bug, "panic: "+panics.Planted)
+	return r.withActorFault(ctx, bug, "panic: "+strict.Planted)
 }
 
 func (r *run) blockActor(ctx context.Context) error {

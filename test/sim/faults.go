@@ -5,7 +5,7 @@ package sim
 import (
 	"time"
 
-	"trivet/internal/runtime/panics"
+	"trivet/test/kit/strict"
 )
 
 // injectFault injects one temporary fault and schedules the next.
@@ -182,7 +182,7 @@ func (s *server) maybePanic() {
 	if w := s.w; s.inActor && !w.stopped && w.now < s.buggyUntil && w.faults.oneIn(s.buggyOneIn) {
 		w.counts.ActorCrashes++
 		w.tracef("an actor of %s panics", s.name)
-		panic(panics.Planted)
+		panic(strict.Planted)
 	}
 }
 

@@ -13,8 +13,8 @@ import (
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/presence"
 	"trivet/fsm"
-	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
+	"trivet/test/kit/strict"
 )
 
 // leadership runs the leader's actor tree while its server is the leader.
@@ -105,7 +105,7 @@ func (l *leadership) startTree() {
 // handleFailure replaces the tree of rep, which has escalated, and perhaps the leader.
 func (l *leadership) handleFailure(rep *replicator, err error) {
 	s, w := l.s, l.s.w
-	if !strings.Contains(err.Error(), panics.Planted) {
+	if !strings.Contains(err.Error(), strict.Planted) {
 		w.failf("%s: leader of term %d failed: %v", s.name, rep.term, err)
 	}
 	w.counts.Escalations++

@@ -8,6 +8,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/runtime/panics"
+	"trivet/test/kit/strict"
 )
 
 // A buggyConn panics in reads or in writes.
@@ -16,11 +17,11 @@ type buggyConn struct {
 	inWrite bool
 }
 
-func (c buggyConn) Write([]byte) (int, error) { panic(panics.Planted) }
+func (c buggyConn) Write([]byte) (int, error) { panic(strict.Planted) }
 
 func (c buggyConn) Read(p []byte) (int, error) {
 	if !c.inWrite {
-		panic(panics.Planted)
+		panic(strict.Planted)
 	}
 	return c.Conn.Read(p)
 }
@@ -49,7 +50,7 @@ func TestPanicInReaderCostsOneMux(t *testing.T) {
 		var fired atomic.Bool
 		f.nodeConfig.Admit = func() error { // runs with the mux locked
 			if !fired.Swap(true) {
-				panic(panics.Planted)
+				panic(strict.Planted)
 			}
 			return nil
 		}

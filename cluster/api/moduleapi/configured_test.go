@@ -10,6 +10,7 @@ import (
 
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
+	_ "trivet/test/kit/strict"
 )
 
 func TestPlanRespectsOperators(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
+	_ "trivet/test/kit/strict"
 )
 
 const testNode = "spiffe://c/node/n"

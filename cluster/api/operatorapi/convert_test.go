@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	commandv1 "trivet/proto/trivet/command/v1"
+	_ "trivet/test/kit/strict"
 )
 
 // populate sets every field of m to a distinct non-zero value, so that these tests

@@ -13,6 +13,7 @@ import (
 
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
+	_ "trivet/test/kit/strict"
 )
 
 // newMachine returns a state machine with some rows.

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestMain(key *testing.M) { goleak.VerifyTestMain(key) }

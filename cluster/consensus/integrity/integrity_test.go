@@ -13,6 +13,7 @@ import (
 
 	"trivet/cluster/consensus/integrity"
 	"trivet/fsm"
+	_ "trivet/test/kit/strict"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -14,8 +14,8 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/errs"
-	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
+	"trivet/test/kit/strict"
 )
 
 func entry(t *testing.T, cmds ...*commandv1.Command) []byte {
@@ -70,8 +70,8 @@ func newTestAdapter() *adapter {
 // A panickingStream stands in for a bug in the code that reads or writes a snapshot.
 type panickingStream struct{ raft.DiscardSnapshotSink }
 
-func (*panickingStream) Read([]byte) (int, error)  { panic(panics.Planted) }
-func (*panickingStream) Write([]byte) (int, error) { panic(panics.Planted) }
+func (*panickingStream) Read([]byte) (int, error)  { panic(strict.Planted) }
+func (*panickingStream) Write([]byte) (int, error) { panic(strict.Planted) }
 
 func TestSnapshotThatPanics(t *testing.T) {
 	a := newTestAdapter()

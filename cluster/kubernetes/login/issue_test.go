@@ -9,6 +9,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	_ "trivet/test/kit/strict"
 )
 
 func TestJobsOfOneUserLogInAtOnce(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 
 	"trivet/internal/kube"
+	_ "trivet/test/kit/strict"
 )
 
 func TestRules(t *testing.T) {

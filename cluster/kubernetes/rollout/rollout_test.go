@@ -2,7 +2,11 @@
 
 package rollout
 
-import "testing"
+import (
+	"testing"
+
+	_ "trivet/test/kit/strict"
+)
 
 func TestFindBlocking(t *testing.T) {
 	old := &pod{name: "old", node: "full", image: "v1", revision: "1", ready: true}

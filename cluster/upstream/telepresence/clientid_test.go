@@ -9,6 +9,7 @@ import (
 	"github.com/google/uuid"
 
 	"trivet/internal/auth/seal"
+	_ "trivet/test/kit/strict"
 )
 
 func TestClientIDOwnership(t *testing.T) {

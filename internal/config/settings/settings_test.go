@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"trivet/internal/errs"
+	_ "trivet/test/kit/strict"
 )
 
 func TestParseNetwork(t *testing.T) {

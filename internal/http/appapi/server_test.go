@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"trivet/internal/http/httpfilter"
+	_ "trivet/test/kit/strict"
 )
 
 // start serves lookup until the test ends, and returns the address.

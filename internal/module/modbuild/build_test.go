@@ -14,6 +14,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
+	_ "trivet/test/kit/strict"
 )
 
 type files map[string]string

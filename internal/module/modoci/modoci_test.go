@@ -22,6 +22,7 @@ import (
 
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
+	_ "trivet/test/kit/strict"
 )
 
 const user, password = "alice", "secret"

@@ -10,6 +10,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
+	_ "trivet/test/kit/strict"
 )
 
 func TestUnreachableCallsAreDisarmed(t *testing.T) {

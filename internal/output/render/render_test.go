@@ -16,6 +16,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/output/render"
+	_ "trivet/test/kit/strict"
 )
 
 type item struct {

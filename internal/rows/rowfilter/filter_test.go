@@ -10,6 +10,7 @@ import (
 	"trivet/internal/rows/rowfilter"
 	"trivet/rowset"
 	"trivet/test/kit/blocktest"
+	_ "trivet/test/kit/strict"
 )
 
 func TestConditions(t *testing.T) {

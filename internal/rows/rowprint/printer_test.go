@@ -16,6 +16,7 @@ import (
 	"trivet/internal/output/render"
 	"trivet/internal/rows/stackprof"
 	"trivet/rowset"
+	_ "trivet/test/kit/strict"
 )
 
 // block encodes values. Each column has the form name:type[:role[:unit]].

@@ -6,6 +6,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"trivet/internal/rows/stackprof"
+	_ "trivet/test/kit/strict"
 )
 
 func TestSummary(t *testing.T) {

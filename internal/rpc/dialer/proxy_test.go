@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"trivet/internal/errs"
+	_ "trivet/test/kit/strict"
 )
 
 // target cannot be resolved, so a dial succeeds only if the proxy receives the name.

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/tap"
 
 	"trivet/internal/errs"
-	"trivet/internal/runtime/panics"
+	"trivet/test/kit/strict"
 )
 
 type buggyCodec struct {
@@ -33,7 +33,7 @@ func TestPanicFailsOneCall(t *testing.T) {
 	var armed atomic.Bool
 	bug := func() {
 		if armed.Swap(false) {
-			panic(errs.Errorf(codes.Unavailable, panics.Planted)) // a code that clients would retry
+			panic(errs.Errorf(codes.Unavailable, strict.Planted)) // a code that clients would retry
 		}
 	}
 	const check = healthpb.Health_Check_FullMethodName

@@ -3,22 +3,16 @@
 //
 // [Recover], [RecoverTo], [Try], [Group], [Rerun] and [Handler] log the panic with its stack. [Catch] and
 // [NewError] leave that to the caller. Code inside a boundary must release its locks with defer.
-//
-// In tests, a recovered panic fails the run unless its value contains [Planted].
 package panics
 
 import (
 	"errors"
 	"fmt"
 	"runtime/debug"
-	"strings"
 	"sync/atomic"
 
-	"trivet/internal/runtime/strict"
+	"trivet/internal/runtime/bughook"
 )
-
-// Planted marks the value of a panic that a test causes on purpose.
-const Planted = "planted"
 
 // An Error is a recovered panic.
 type Error struct {
@@ -47,9 +41,7 @@ func NewError(v any) *Error {
 	}
 	e := &Error{Value: v, Stack: debug.Stack()}
 	count.Add(1)
-	if strict.Enabled() && !strings.Contains(e.Error(), Planted) {
-		strict.Fail(fmt.Sprintf("recovered from %v\n%s", e, e.Stack))
-	}
+	bughook.Recovered(v, e.Stack)
 	return e
 }
 

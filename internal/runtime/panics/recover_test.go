@@ -7,9 +7,11 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+
+	"trivet/test/kit/strict"
 )
 
-func explode() { panic(Planted) }
+func explode() { panic(strict.Planted) }
 
 func TestPanicIsReportedOnce(t *testing.T) {
 	serve := func(f func()) {

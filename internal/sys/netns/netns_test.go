@@ -8,6 +8,7 @@ import (
 	"go.uber.org/goleak"
 
 	"trivet/internal/sys/netns"
+	_ "trivet/test/kit/strict"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

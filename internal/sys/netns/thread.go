@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/actor/blockcheck"
+	"trivet/internal/runtime/bughook"
 	"trivet/internal/runtime/panics"
 )
 
@@ -42,7 +42,7 @@ func (h *Handle) runInside(fn func() error) (err error) {
 // onThread runs fn on a locked thread other than the main one and waits for it.
 // Unless fn calls UnlockOSThread, the runtime discards the thread.
 func onThread(fn func() error) error {
-	blockcheck.Assert()
+	bughook.MayBlock()
 	done := make(chan error, 1)
 	go func() {
 		err := errExited

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

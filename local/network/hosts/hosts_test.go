@@ -9,6 +9,7 @@ import (
 
 	"trivet/client"
 	"trivet/local/network/hostsfile"
+	_ "trivet/test/kit/strict"
 )
 
 func TestNames(t *testing.T) {

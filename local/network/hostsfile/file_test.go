@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	_ "trivet/test/kit/strict"
 )
 
 var (

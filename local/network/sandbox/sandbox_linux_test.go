@@ -3,6 +3,8 @@ package sandbox
 import (
 	"os"
 	"testing"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestMain(m *testing.M) {

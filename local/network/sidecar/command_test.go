@@ -13,6 +13,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/local/files"
+	_ "trivet/test/kit/strict"
 )
 
 func describe(err error) string {

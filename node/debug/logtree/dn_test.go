@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf8"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestParseDN(t *testing.T) {

@@ -23,6 +23,7 @@ import (
 	"trivet/node/module/instance"
 	"trivet/proto/tricorder/deployer"
 	"trivet/test/kit/deploytest"
+	_ "trivet/test/kit/strict"
 )
 
 var errKilled = errs.Errorf(codes.Aborted, "signal: killed")

@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"trivet/modules"
+	_ "trivet/test/kit/strict"
 )
 
 func TestFileIsExactOrRefused(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"trivet/internal/config"
 	"trivet/internal/module/modbundle"
 	"trivet/rowset"
+	_ "trivet/test/kit/strict"
 )
 
 func parseColumns(t testing.TB, columns string) *modbundle.Manifest {

@@ -14,6 +14,7 @@ import (
 
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/rowset"
+	_ "trivet/test/kit/strict"
 )
 
 var columns = rowset.Columns{

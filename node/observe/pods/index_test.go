@@ -12,6 +12,7 @@ import (
 
 	"trivet/node/observe/pods/tasks"
 	"trivet/node/workload/containerd"
+	_ "trivet/test/kit/strict"
 )
 
 // A model is an index whose events come from the test. Times are in seconds.

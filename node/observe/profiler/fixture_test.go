@@ -14,6 +14,7 @@ import (
 
 	"trivet/node/observe/profiler/sampler"
 	profilev1 "trivet/proto/trivet/profile/v1"
+	_ "trivet/test/kit/strict"
 )
 
 const (

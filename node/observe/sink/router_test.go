@@ -6,6 +6,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"trivet/rowset"
+	_ "trivet/test/kit/strict"
 )
 
 func TestSubscription(t *testing.T) {

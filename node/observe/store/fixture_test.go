@@ -11,6 +11,7 @@ import (
 
 	"trivet/node/observe/sink"
 	"trivet/rowset"
+	_ "trivet/test/kit/strict"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

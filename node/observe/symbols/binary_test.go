@@ -9,6 +9,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestFindStringsAcrossPieces(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/limit"
+	_ "trivet/test/kit/strict"
 	"trivet/tunnel"
 	"trivet/tunnel/upstream"
 )

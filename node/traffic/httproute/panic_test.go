@@ -9,20 +9,21 @@ import (
 	"testing"
 
 	"trivet/internal/runtime/panics"
+	"trivet/test/kit/strict"
 )
 
 type panicsInRead struct{ net.Conn }
 
-func (panicsInRead) Read([]byte) (int, error) { panic(panics.Planted) }
+func (panicsInRead) Read([]byte) (int, error) { panic(strict.Planted) }
 
 type panicsInWrite struct{ net.Conn }
 
-func (panicsInWrite) Write([]byte) (int, error) { panic(panics.Planted) }
+func (panicsInWrite) Write([]byte) (int, error) { panic(strict.Planted) }
 
 // The caller must not wait, and the fixture's cleanup checks that Serve returns.
 func TestPanicEndsRequest(t *testing.T) {
 	for place, bug := range map[string]func(net.Conn) net.Conn{
-		"dial":  func(c net.Conn) net.Conn { c.Close(); panic(panics.Planted) },
+		"dial":  func(c net.Conn) net.Conn { c.Close(); panic(strict.Planted) },
 		"read":  func(c net.Conn) net.Conn { return panicsInRead{c} },
 		"write": func(c net.Conn) net.Conn { return panicsInWrite{c} },
 	} {

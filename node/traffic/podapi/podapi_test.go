@@ -13,6 +13,7 @@ import (
 	"trivet/internal/http/appapi"
 	"trivet/internal/http/httpfilter"
 	"trivet/node/workload"
+	_ "trivet/test/kit/strict"
 )
 
 func TestListCallers(t *testing.T) {

@@ -12,6 +12,8 @@ import (
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -21,6 +21,7 @@ import (
 
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
+	_ "trivet/test/kit/strict"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

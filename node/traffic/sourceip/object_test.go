@@ -9,6 +9,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/btf"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestLayoutsMatchC(t *testing.T) {

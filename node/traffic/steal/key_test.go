@@ -5,6 +5,8 @@ package steal
 import (
 	"net/netip"
 	"testing"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestKeyString(t *testing.T) {

@@ -5,6 +5,8 @@ package takeover
 import (
 	"strings"
 	"testing"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestClassify(t *testing.T) {

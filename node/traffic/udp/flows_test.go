@@ -14,6 +14,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	_ "trivet/test/kit/strict"
 )
 
 // fakeTransport is a Transport backed by channels.

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"trivet/node/workload"
+	_ "trivet/test/kit/strict"
 )
 
 const packetOpen, packetClose, packetRead, packetData = 3, 4, 5, 103

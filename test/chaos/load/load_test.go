@@ -10,6 +10,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/test/chaos/check"
+	_ "trivet/test/kit/strict"
 )
 
 func TestOutcome(t *testing.T) {

@@ -14,15 +14,16 @@ import (
 	"sync"
 	"testing"
 
-	"trivet/internal/runtime/strict"
 	"trivet/test/kit/fault"
 	"trivet/test/kit/overlay"
+	"trivet/test/kit/strict"
 )
 
 // Trivet is the import path of the trivet command.
 const Trivet = "trivet/cmd/trivet"
 
 // prebuiltEnv names the environment variable that holds the path of a prebuilt trivet.
+// "make trivet-strict" builds one that has the checks of package strict.
 const prebuiltEnv = "TRIVET_BIN"
 
 // A Program is a main package and the way to build it.
@@ -41,8 +42,8 @@ var built struct {
 	paths map[Program]string
 }
 
-// Main runs a package's tests and then removes the programs built for them. It fails if an
-// actor blocked in any process that the tests started. Packages that use [Build] must call
+// Main runs a package's tests and then removes the programs built for them. It fails if package
+// strict found a bug in any process that the tests started. Packages that use [Build] must call
 // it from TestMain.
 func Main(m *testing.M) int {
 	code, err := run(m)
@@ -61,7 +62,7 @@ func run(m *testing.M) (code int, err error) {
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	built.dir, built.paths = dir, make(map[Program]string)
 
-	report := filepath.Join(dir, "blocking")
+	report := filepath.Join(dir, "findings")
 	if err := os.Setenv(strict.ReportEnv, report); err != nil {
 		return 0, err
 	}
@@ -144,7 +145,7 @@ func (p Program) runGo(args ...string) (string, error) {
 		}
 		args = append(args, "-overlay", hooks)
 	}
-	cmd := exec.Command("go", append(args, "-buildvcs=false", "-tags", p.Tags, p.Package)...)
+	cmd := exec.Command("go", append(args, "-buildvcs=false", "-tags", strict.Tag+","+p.Tags, p.Package)...)
 	if p.Static {
 		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	}

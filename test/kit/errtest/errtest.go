@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"trivet/internal/errs"
+	_ "trivet/test/kit/strict" // fails the run on a recovered panic or a blocked actor
 )
 
 // Is reports whether err matches want, which is "REASON" or "REASON: text". The

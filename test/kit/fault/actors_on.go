@@ -77,7 +77,7 @@ func InActor(kind string, isMessage bool, startWorker func(func())) {
 }
 
 // mark creates the marker, and reports whether it was missing. It waits on a mutex, as deadlock
-// does, because package blockcheck would fail the test for any other wait in an actor.
+// does, because package strict would fail the test for any other wait in an actor.
 func (f *armedFault) mark() (first bool) {
 	var done sync.Mutex
 	done.Lock()

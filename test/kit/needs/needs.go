@@ -27,6 +27,8 @@ import (
 	"testing"
 
 	"github.com/gofrs/flock"
+
+	_ "trivet/test/kit/strict" // fails the run on a recovered panic or a blocked actor
 )
 
 // ProofOnly is the skip message of [Proof].

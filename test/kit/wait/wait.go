@@ -6,6 +6,8 @@ import (
 	"errors"
 	"testing"
 	"time"
+
+	_ "trivet/test/kit/strict" // fails the run on a recovered panic or a blocked actor
 )
 
 // Timeout bounds [Until]. Only a failing test should reach it.

@@ -25,6 +25,7 @@ import (
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/overlay"
+	"trivet/test/kit/strict"
 )
 
 const (
@@ -74,7 +75,7 @@ func Start(t *testing.T, enter ...string) *Machine {
 	bin := filepath.Join(m.dir, "bin")
 	must(t, os.Mkdir(bin, 0o700))
 	Build(t, "build", "-o", bin, "trivet/test/kit/winetest/testdata/app")
-	Build(t, "build", "-o", bin, "trivet/cmd/trivet")
+	Build(t, "build", "-tags", strict.Tag, "-o", bin, "trivet/cmd/trivet")
 	if code, err := boot.Wait(harness.Deadline(t, timeout)); code != 0 || err != nil {
 		t.Fatalf("wineboot: exit %d, %v: %s", code, err, boot.Stderr())
 	}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"trivet/cmd/trivet/internal/cli"
+	_ "trivet/test/kit/strict"
 )
 
 func TestScopeFindsTheEndOfACommand(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"trivet/internal/config"
+	_ "trivet/test/kit/strict"
 )
 
 func TestEscapes(t *testing.T) {

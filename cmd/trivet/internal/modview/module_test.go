@@ -7,9 +7,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	modulev1 "trivet/proto/trivet/module/v1"
-
 	"trivet/cmd/trivet/internal/modview"
+	modulev1 "trivet/proto/trivet/module/v1"
+	_ "trivet/test/kit/strict"
 )
 
 // newHistory returns a module whose version 3 failed its wave, and whose version 4 a user took back.

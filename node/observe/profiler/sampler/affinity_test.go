@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestOnOneCPU(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/node/observe/sink"
 	"trivet/rowset"
+	_ "trivet/test/kit/strict"
 )
 
 var (

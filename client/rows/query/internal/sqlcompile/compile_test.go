@@ -12,6 +12,7 @@ import (
 	"trivet/client/rows/query/internal/sqlvalue"
 	"trivet/internal/errs"
 	"trivet/rowset"
+	_ "trivet/test/kit/strict"
 )
 
 // anyTable is a catalog whose tables have the same columns.

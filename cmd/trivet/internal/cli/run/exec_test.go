@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"trivet/client"
+	_ "trivet/test/kit/strict"
 )
 
 func TestMoveIsOnlyNoted(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 
 	"trivet/client"
 	"trivet/internal/auth/pki"
+	_ "trivet/test/kit/strict"
 )
 
 // A testServer is a viewer's console with one page and two actions.

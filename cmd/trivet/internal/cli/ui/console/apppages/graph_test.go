@@ -10,6 +10,7 @@ import (
 
 	"trivet/client/diagnosis"
 	"trivet/client/rows/requeststats"
+	_ "trivet/test/kit/strict"
 )
 
 func workload(name string) requeststats.Endpoint {

@@ -1,18 +1,4 @@
-// Package blockcheck detects code that blocks where it must not. The actor runtime
-// uses it in tests.
-//
-// The evidence is always a stack, never a duration, so a function that is slow or
-// starved of CPU is not reported. There are two sources:
-//
-//   - While a call to [Run] lasts, its stack is sampled. A sample may miss a wait of
-//     less than a millisecond. In a testing/synctest bubble, samples follow the
-//     bubble's clock: they find every wait for a later time, but no system call.
-//   - Functions that may block call [Assert], which misses nothing.
-//
-// Waiting for a mutex, logging and spawning an actor do not count as blocking.
-//
-// A finding fails the test run, as package strict describes.
-package blockcheck
+package strict
 
 import (
 	"fmt"
@@ -23,14 +9,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/runtime/strict"
+	"trivet/internal/runtime/bughook"
 )
 
 const (
 	// firstSample is the age of a call at its first sample. The interval then doubles.
 	firstSample = time.Millisecond
 	// runFunction marks the stacks that must not block.
-	runFunction = "trivet/internal/actor/blockcheck.Run"
+	runFunction = "trivet/test/kit/strict.Run"
 )
 
 // waits lists the functions in which a parked goroutine counts as blocked.
@@ -50,20 +36,26 @@ var exempt = []string{
 var (
 	running  atomic.Int64 // calls to Run in progress
 	sampling sync.Mutex   // held while a sample is taken
-	disabled atomic.Bool
 )
 
-// Enabled reports whether to use [Run], which is so in a test and in a process that a test has started.
-func Enabled() bool { return strict.Enabled() && !disabled.Load() }
-
-// Disable makes [Enabled] return false until restore is called. It is for benchmarks, which the check would
-// distort, and for tests that block on purpose.
-func Disable() (restore func()) {
-	previous := disabled.Swap(true)
-	return func() { disabled.Store(previous) }
+// AllowBlocking exempts the actor systems that are created before restore is called. It is for benchmarks,
+// which the check would distort, and for tests that block on purpose. It is not safe for parallel tests.
+func AllowBlocking() (restore func()) {
+	previous := bughook.RunNonblocking
+	bughook.RunNonblocking = func(f func()) { f() }
+	return func() { bughook.RunNonblocking = previous }
 }
 
-// Run calls f, which must not block.
+// Run calls f, and fails the test run if f blocks. Waiting for a mutex, logging and spawning an actor
+// do not count as blocking.
+//
+// The evidence is always a stack, never a duration, so a function that is slow or
+// starved of CPU is not reported. There are two sources:
+//
+//   - While f runs, its stack is sampled. A sample may miss a wait of
+//     less than a millisecond. In a testing/synctest bubble, samples follow the
+//     bubble's clock: they find every wait for a later time, but no system call.
+//   - Functions that may block call [bughook.MayBlock], which misses nothing.
 func Run(f func()) {
 	var done atomic.Bool
 	timer := sampleUntil(&done, firstSample)
@@ -76,9 +68,8 @@ func Run(f func()) {
 	f()
 }
 
-// Assert reports a finding if it is called within [Run]. In a process that does not
-// use Run, it costs one atomic load.
-func Assert() {
+// checkCaller reports a finding if it is called within [Run].
+func checkCaller() {
 	if running.Load() == 0 {
 		return
 	}
@@ -154,5 +145,5 @@ func report(frames []runtime.Frame) {
 	for _, f := range frames {
 		fmt.Fprintf(&b, "%s\n\t%s:%d\n", f.Function, f.File, f.Line)
 	}
-	strict.Fail(b.String())
+	fail(b.String())
 }

@@ -1,6 +1,6 @@
 //go:build linux
 
-package blockcheck
+package strict_test
 
 import (
 	"io"
@@ -15,7 +15,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"trivet/internal/runtime/strict"
+	"trivet/internal/runtime/bughook"
+	"trivet/internal/runtime/panics"
+	"trivet/test/kit/strict"
 	"trivet/test/kit/wait"
 )
 
@@ -23,18 +25,11 @@ import (
 func collect(t *testing.T) (findings func() string) {
 	path := filepath.Join(t.TempDir(), "report")
 	t.Setenv(strict.ReportEnv, path)
-	t.Cleanup(awaitSample)
+	t.Cleanup(strict.AwaitSample)
 	return func() string {
 		text, _ := os.ReadFile(path) // created by the first finding
 		return string(text)
 	}
-}
-
-// awaitSample waits for the sample in progress, if there is one. A sample can outlast the call that it
-// saw blocked, and its finding would end the process if it were no longer redirected.
-func awaitSample() {
-	sampling.Lock()
-	defer sampling.Unlock()
 }
 
 func TestBlockersAreFound(t *testing.T) {
@@ -83,7 +78,7 @@ func TestBlockersAreFound(t *testing.T) {
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			defer release()
-			wg.Go(func() { Run(block) })
+			wg.Go(func() { strict.Run(block) })
 			wait.Until(t, "a finding", func() bool { return strings.Contains(findings(), want) })
 		})
 	}
@@ -100,7 +95,7 @@ func pipe(t *testing.T) (r, w *os.File) {
 
 func TestSleepInABubbleIsFound(t *testing.T) {
 	findings := collect(t)
-	synctest.Test(t, func(*testing.T) { Run(func() { time.Sleep(time.Second) }) })
+	synctest.Test(t, func(*testing.T) { strict.Run(func() { time.Sleep(time.Second) }) })
 	if got := findings(); strings.Count(got, "time.Sleep") != 1 {
 		t.Errorf("findings = %q, want one for time.Sleep", got)
 	}
@@ -108,22 +103,22 @@ func TestSleepInABubbleIsFound(t *testing.T) {
 
 func TestAssert(t *testing.T) {
 	findings := collect(t)
-	Assert()
+	bughook.MayBlock()
 	var lock sync.Mutex
 	lock.Lock()
-	Run(func() {
+	strict.Run(func() {
 		go func() {
-			Assert() // like a worker
+			bughook.MayBlock() // like a worker
 			lock.Unlock()
 		}()
 		lock.Lock()
 	})
 	if got := findings(); got != "" {
-		t.Fatalf("Assert() outside Run found:\n%s", got)
+		t.Fatalf("bughook.MayBlock() outside Run found:\n%s", got)
 	}
-	Run(func() { Assert() })
+	strict.Run(func() { bughook.MayBlock() })
 	if got := findings(); !strings.Contains(got, "TestAssert") {
-		t.Errorf("findings = %q, want the caller of Assert", got)
+		t.Errorf("findings = %q, want the caller of bughook.MayBlock", got)
 	}
 }
 
@@ -157,7 +152,7 @@ func TestSlowCallsAreNotFindings(t *testing.T) {
 	} {
 		started.Add(1)
 		ended.Go(func() {
-			Run(func() {
+			strict.Run(func() {
 				started.Done()
 				slow()
 			})
@@ -165,12 +160,24 @@ func TestSlowCallsAreNotFindings(t *testing.T) {
 	}
 	started.Wait()
 	for range 100 {
-		sample()
+		strict.Sample()
 	}
 	close(end)
 	lock.Unlock()
 	ended.Wait()
 	if got := findings(); got != "" {
 		t.Errorf("unexpected findings:\n%s", got)
+	}
+}
+
+func TestOnlyUnplantedPanicsAreFound(t *testing.T) {
+	findings := collect(t)
+	_ = panics.Catch(func() { panic(strict.Planted) })
+	if got := findings(); got != "" {
+		t.Errorf("a planted panic was reported:\n%s", got)
+	}
+	_ = panics.Catch(func() { panic("a bug") })
+	if got := findings(); !strings.Contains(got, "a bug") || !strings.Contains(got, t.Name()) {
+		t.Errorf("findings = %q, want the panic and its stack", got)
 	}
 }
