@@ -33,7 +33,7 @@ var (
 func genCommand(t *rapid.T, now int64) *commandv1.Command {
 	c := &commandv1.Command{
 		// Occasionally use the previous version, as during a rolling upgrade.
-		Version:   CommandVersion - uint32(max(0, rapid.IntRange(-7, 1).Draw(t, "older"))),
+		Version:   rapid.Uint32Range(1, CommandVersion).Draw(t, "version"),
 		Identity:  genIdentity.Draw(t, "identity"),
 		Time:      now + rapid.Int64Range(-2, 20).Draw(t, "seconds")*1e9,
 		StampedId: rapid.SampledFrom([]string{"alice", "bob", "carol", "u1", "u2", ""}).Draw(t, "stamp"),

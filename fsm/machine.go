@@ -17,9 +17,6 @@ type Options struct {
 	// RingSize is the number of events kept for watchers; 0 means
 	// DefaultRingSize.
 	RingSize int
-	// MaxCommandVersion lets tests simulate an older server. Zero means
-	// CommandVersion.
-	MaxCommandVersion uint32
 }
 
 // Machine is one server's replica of the state machine. Apply and Restore must be
@@ -32,10 +29,9 @@ type Machine struct {
 
 	// The remaining fields are owned by the goroutine that calls Apply.
 
-	work       *Root
-	enc        *encoder
-	maxVersion uint32 // highest supported command version
-	failed     error
+	work   *Root
+	enc    *encoder
+	failed error
 	// replaced holds the credentials of the state before the latest Restore.
 	replaced atomic.Pointer[Root]
 }
@@ -46,11 +42,7 @@ func New(o Options) *Machine {
 	if size <= 0 {
 		size = DefaultRingSize
 	}
-	maxVersion := o.MaxCommandVersion
-	if maxVersion == 0 || maxVersion > CommandVersion {
-		maxVersion = CommandVersion
-	}
-	m := &Machine{work: newRoot(), enc: newEncoder(), maxVersion: maxVersion}
+	m := &Machine{work: newRoot(), enc: newEncoder()}
 	m.root.Store(m.work.publish(newRoot()))
 	m.ring.init(size)
 	m.sparse.init(size)
@@ -96,7 +88,7 @@ func (m *Machine) apply(
 	// Resolve all operations first so that the entry is applied atomically.
 	ops := make([]*applier, len(commands))
 	for i, c := range commands {
-		op, err := applierOf(pos, i, c, m.maxVersion)
+		op, err := applierOf(pos, i, c)
 		if err != nil {
 			return nil, changes{}, err
 		}

@@ -154,7 +154,8 @@ func TestUnknownEnvelopeFieldIsIgnored(t *testing.T) {
 func TestOperationRequiresItsVersion(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, Options{})
-	c := r.stamp(cmdUpgradeProbe(1))
+	c := r.stamp(cmdPutConfig("k", "v"))
+	c.Version = 0
 	if res := r.applyEntry(c)[0]; res.GetCode() != commandv1.Code_CODE_INVALID_ARGUMENT || res.GetReason() != "" {
 		t.Errorf("unexpected result: %v", compact(res))
 	}

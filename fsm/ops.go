@@ -10,6 +10,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
+// CommandVersion is the highest command version that this build supports.
+const CommandVersion uint32 = 1
+
 // firstOp is the lowest field number of an operation in a command.
 const firstOp = 16
 
@@ -83,8 +86,6 @@ var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_ReportPreflight](): on(1, (*commandv1.Command).GetReportPreflight, (*tx).reportPreflight),
 	reflect.TypeFor[*commandv1.Command_AdvanceRollout]():  on(1, (*commandv1.Command).GetAdvanceRollout, (*tx).advanceRollout),
 	reflect.TypeFor[*commandv1.Command_SetNodePresence](): on(1, (*commandv1.Command).GetSetNodePresence, (*tx).setNodePresence),
-
-	reflect.TypeFor[*commandv1.Command_UpgradeProbe](): {minVersion: 2, apply: func(*tx) *commandv1.Result { return done() }},
 }
 
 // MinVersion returns the command version that introduced c's operation. The leader
@@ -121,11 +122,11 @@ func (e *UnknownCommandError) Error() string {
 }
 
 // applierOf returns the applier for a command, or nil if it has no operation.
-func applierOf(pos Position, i int, c *commandv1.Command, maxVersion uint32) (*applier, error) {
+func applierOf(pos Position, i int, c *commandv1.Command) (*applier, error) {
 	unknown := &UnknownCommandError{
-		Position: pos, Command: i, Version: c.GetVersion(), Known: maxVersion,
+		Position: pos, Command: i, Version: c.GetVersion(), Known: CommandVersion,
 	}
-	if c.GetVersion() > maxVersion {
+	if c.GetVersion() > CommandVersion {
 		return nil, unknown
 	}
 	unknown.Field = unknownOp(c)
@@ -136,7 +137,7 @@ func applierOf(pos Position, i int, c *commandv1.Command, maxVersion uint32) (*a
 		return nil, nil
 	}
 	op, ok := appliers[reflect.TypeOf(c.GetOp())]
-	if !ok || op.minVersion > maxVersion {
+	if !ok {
 		unknown.Field = opNumber(c)
 		return nil, unknown
 	}

@@ -27,7 +27,7 @@ var previewEncoders = sync.Pool{New: func() any { return newEncoder() }}
 // neither, and its cost does not depend on the size of r. It returns an
 // [*UnknownCommandError] for an unsupported command.
 func (r *Root) Preview(cmd *commandv1.Command, now int64) (Preview, error) {
-	op, err := applierOf(r.position, 0, cmd, CommandVersion)
+	op, err := applierOf(r.position, 0, cmd)
 	if err != nil {
 		return Preview{}, err
 	}

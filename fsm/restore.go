@@ -22,7 +22,7 @@ const restoreBuffer = 64 << 10
 // checksum, digest and invariants first, and leaves the state unchanged on error.
 // Watchers receive the difference.
 func (m *Machine) Restore(r io.Reader) error {
-	root, err := readSnapshot(r, m.maxVersion)
+	root, err := readSnapshot(r)
 	if err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}
@@ -35,7 +35,7 @@ func (m *Machine) Restore(r io.Reader) error {
 	return nil
 }
 
-func readSnapshot(r io.Reader, maxVersion uint32) (*Root, error) {
+func readSnapshot(r io.Reader) (*Root, error) {
 	f := &frameReader{in: bufio.NewReaderSize(r, restoreBuffer), hash: sha256.New()}
 	frame, err := f.next()
 	if err != nil {
@@ -45,7 +45,7 @@ func readSnapshot(r io.Reader, maxVersion uint32) (*Root, error) {
 	if header == nil {
 		return nil, errors.New("no header at the start")
 	}
-	l, err := newLoader(header, maxVersion)
+	l, err := newLoader(header)
 	if err != nil {
 		return nil, err
 	}
@@ -109,15 +109,15 @@ type loader struct {
 	records uint64
 }
 
-func newLoader(h *commandv1.SnapshotHeader, maxVersion uint32) (*loader, error) {
+func newLoader(h *commandv1.SnapshotHeader) (*loader, error) {
 	switch {
 	case h.GetFormat() != snapshotFormat:
 		return nil, fmt.Errorf("format is %d, not %d", h.GetFormat(), snapshotFormat)
-	case h.GetCommandVersion() > maxVersion:
+	case h.GetCommandVersion() > CommandVersion:
 		return nil, &UnknownCommandError{
 			Position: Position{Index: h.GetIndex(), Term: h.GetTerm()},
 			Version:  h.GetCommandVersion(),
-			Known:    maxVersion,
+			Known:    CommandVersion,
 		}
 	case h.GetMeta() == nil:
 		return nil, errors.New("the header has no meta row")

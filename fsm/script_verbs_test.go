@@ -82,7 +82,6 @@ func newInterpreter(t *testing.T) *interpreter {
 		"raise-epoch": command(func(a arguments) *commandv1.Command {
 			return &commandv1.Command{Op: &commandv1.Command_RaiseEpoch{RaiseEpoch: &commandv1.RaiseEpoch{Epoch: number(a.pos(0))}}}
 		}),
-		"upgrade-probe": command(func(arguments) *commandv1.Command { return cmdUpgradeProbe(CommandVersion) }),
 		"undeploy":      command(in.undeploy),
 		"delete-module": command(in.deleteModule),
 		"assign":        command(in.assign),
@@ -614,7 +613,7 @@ func TestEveryOperationHasAVerb(t *testing.T) {
 		"review", "set", "put-node", "remove-node", "report", "ensure-agent", "uninstall",
 		"remove-server", "key", "policy", "delete-policy", "limits",
 		"bundle", "undeploy", "delete-module", "assign", "result", "reset",
-		"rollout", "control", "advance", "preflight", "counts", "presence", "upgrade-probe",
+		"rollout", "control", "advance", "preflight", "counts", "presence",
 		"hold-workload", "sync-workload", "drop-workload", "drain-node", "complete-drain",
 		"tick", "raise-epoch",
 	}

@@ -25,6 +25,8 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
+	"trivet/test/kit/bintest"
+	"trivet/test/kit/fault"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
@@ -35,13 +37,14 @@ import (
 // may be lost, and the final states must match.
 func TestRollingUpgrade(t *testing.T) {
 	needs.Proof(t)
-	newer := harness.Binary(t)
-	c := harness.StartServersWithBinary(t, harness.Binary(t, "older"))
+	older := bintest.Build(t, bintest.Program{Package: bintest.Trivet, Static: true, Patches: fault.OlderBuild})
+	newer := bintest.Build(t, bintest.Program{Package: bintest.Trivet, Static: true, Patches: fault.NewerBuild})
+	c := harness.StartServersWithBinary(t, older)
 	ctx := harness.Deadline(t, 3*time.Minute)
 	writes := startKeyWriter(ctx, t, c)
 	for i, server := range c.Dev.Servers {
 		awaitWrites(t, writes)
-		if err := proposeUpgradeProbe(ctx, t, c); errs.Code(err) != codes.FailedPrecondition || errs.From(err).Reason != "UPGRADE_IN_PROGRESS" {
+		if err := proposeNewOperation(ctx, t, c); errs.Code(err) != codes.FailedPrecondition || errs.From(err).Reason != "UPGRADE_IN_PROGRESS" {
 			t.Errorf("new operation with %d servers upgraded: got %v, want UPGRADE_IN_PROGRESS", i, err)
 		}
 		if err := server.Stop(); err != nil {
@@ -55,7 +58,7 @@ func TestRollingUpgrade(t *testing.T) {
 			t.Fatalf("upgraded %s: %v", server.Name, err)
 		}
 	}
-	wait.For(t, 30*time.Second, "the new operation is accepted", func() error { return proposeUpgradeProbe(ctx, t, c) })
+	wait.For(t, 30*time.Second, "the new operation is accepted", func() error { return proposeNewOperation(ctx, t, c) })
 	awaitWrites(t, writes)
 	acked := writes.stop()
 	for i, op := range c.Ops.Clients {
@@ -73,9 +76,9 @@ func TestRollingUpgrade(t *testing.T) {
 
 func writeKey(n int) string { return fmt.Sprintf("write-%05d", n) }
 
-// proposeUpgradeProbe forwards the test-only operation of the newest command
-// version to the leader, as another server would.
-func proposeUpgradeProbe(ctx context.Context, t *testing.T, c *harness.Cluster) error {
+// proposeNewOperation forwards the operation that only the newer build has
+// to the leader, as another server would.
+func proposeNewOperation(ctx context.Context, t *testing.T, c *harness.Cluster) error {
 	ca, err := pki.LoadCA(filepath.Join(c.Dir, provision.CADir))
 	if err != nil {
 		return err
@@ -92,11 +95,11 @@ func proposeUpgradeProbe(ctx context.Context, t *testing.T, c *harness.Cluster) 
 	}
 	defer conn.Close()
 	res, err := peersvc.NewPeerClient(conn).Propose(ctx, &peerv1.ProposeRequest{Commands: []*commandv1.Command{{
-		Version: fsm.CommandVersion,
-		Op:      &commandv1.Command_UpgradeProbe{UpgradeProbe: &commandv1.UpgradeProbe{}},
+		Version: fsm.CommandVersion + 1,
+		Op:      &commandv1.Command_DeleteConfig{DeleteConfig: &commandv1.DeleteConfig{Key: "missing"}},
 	}}})
 	if err == nil && res.GetResults()[0].GetCode() != commandv1.Code_CODE_OK {
-		err = fmt.Errorf("probe rejected: %v", res.GetResults()[0])
+		err = fmt.Errorf("operation rejected: %v", res.GetResults()[0])
 	}
 	return err
 }

@@ -21,14 +21,14 @@ const firstVersion = 1
 // without a row counts with its reported version, or the first version if it has
 // reported none.
 func (e *Engine) Version() uint32 {
-	version, _ := e.commonVersion()
+	version, _ := e.commonVersion(fsm.CommandVersion)
 	return version
 }
 
-// commonVersion returns the result of Version and the server that limits it.
-func (e *Engine) commonVersion() (version uint32, server string) {
+// commonVersion returns the highest version up to local that all servers can apply, and the server that limits it.
+func (e *Engine) commonVersion(local uint32) (version uint32, server string) {
 	root := e.Root()
-	version = fsm.CommandVersion
+	version, server = local, "(local)"
 	lower := func(v uint32, name string) {
 		if v = max(v, firstVersion); v < version {
 			version, server = v, name
@@ -125,16 +125,24 @@ func (e *Engine) announced() bool {
 // stampVersion sets cmd to the common version, or fails if cmd requires a higher
 // one.
 func (e *Engine) stampVersion(cmd *commandv1.Command) error {
-	version, server := e.commonVersion()
 	need, known := fsm.MinVersion(cmd)
 	if !known && cmd.GetOp() != nil {
-		need, server = fsm.CommandVersion+1, "(local)"
+		need = fsm.CommandVersion + 1
 	}
+	version, err := e.selectVersion(need, fsm.CommandVersion)
+	if err == nil {
+		cmd.Version = version
+	}
+	return err
+}
+
+// selectVersion returns the common version, or an error if that is below need. local is this server's version.
+func (e *Engine) selectVersion(need, local uint32) (uint32, error) {
+	version, server := e.commonVersion(local)
 	if need > version {
-		return errs.New(codes.FailedPrecondition, "UPGRADE_IN_PROGRESS",
+		return 0, errs.New(codes.FailedPrecondition, "UPGRADE_IN_PROGRESS",
 			"operation requires command version %d, but server %s supports only version %d", need, server, version).
 			WithHint("upgrade all servers first: trivet status shows their versions")
 	}
-	cmd.Version = version
-	return nil
+	return version, nil
 }

@@ -13,6 +13,7 @@ import (
 )
 
 func TestCommonCommandVersion(t *testing.T) {
+	const next = fsm.CommandVersion + 1 // the version that the servers are upgraded to
 	m := fsm.New(fsm.Options{})
 	server := func(index uint64, id string, version uint32) {
 		t.Helper()
@@ -24,35 +25,30 @@ func TestCommonCommandVersion(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	members := map[string]uint32{"s1": fsm.CommandVersion, "s2": 0}
+	members := map[string]uint32{"s1": next, "s2": 0}
 	e := &Engine{cfg: Config{Machine: m, Replica: idOnly{}, BootID: "b", Members: func() map[string]uint32 { return members }}}
-	newer := &commandv1.Command{Op: &commandv1.Command_UpgradeProbe{UpgradeProbe: &commandv1.UpgradeProbe{}}}
 	check := func(when string, want uint32, refused bool) {
 		t.Helper()
-		if got := e.Version(); got != want {
-			t.Errorf("%s: version %d, want %d", when, got, want)
+		if got, err := e.selectVersion(firstVersion, next); err != nil || got != want {
+			t.Errorf("%s: an old operation got version %d, %v; want %d", when, got, err, want)
 		}
-		old := &commandv1.Command{Op: &commandv1.Command_PutConfig{PutConfig: &commandv1.PutConfig{Key: "k"}}}
-		if err := e.stampVersion(old); err != nil || old.GetVersion() != want {
-			t.Errorf("%s: an old operation got version %d, %v", when, old.GetVersion(), err)
-		}
-		err := e.stampVersion(newer)
+		_, err := e.selectVersion(next, next)
 		if refused != (errs.Code(err) == codes.FailedPrecondition) {
 			t.Errorf("%s: a new operation: %v", when, err)
 		}
 	}
 	check("unreported member", 1, true)
-	members["s2"] = fsm.CommandVersion
-	check("no rows, all reported", fsm.CommandVersion, false)
+	members["s2"] = next
+	check("no rows, all reported", next, false)
 	members["s2"] = 0
-	server(1, "s1", fsm.CommandVersion)
+	server(1, "s1", next)
 	check("member without a row", 1, true)
 	server(2, "s2", 1)
 	check("a member is older", 1, true)
-	server(3, "s2", fsm.CommandVersion)
-	check("all upgraded", fsm.CommandVersion, false)
+	server(3, "s2", next)
+	check("all upgraded", next, false)
 	server(4, "gone", 1)
-	check("removed older server", fsm.CommandVersion, false)
+	check("removed older server", next, false)
 }
 
 type idOnly struct{ Replica }

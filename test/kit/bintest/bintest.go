@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -33,13 +34,15 @@ type Program struct {
 	// Static turns cgo off, as in a release. Otherwise the program is built like the test,
 	// and shares its compiled packages.
 	Static bool
+	// Patches change the source for this build.
+	Patches []overlay.Patch
 }
 
 // built holds the builds of this test process.
 var built struct {
 	sync.Mutex
-	dir   string // set by Main
-	paths map[Program]string
+	dir   string            // set by Main
+	paths map[string]string // by printed Program
 }
 
 // Main runs a package's tests and then removes the programs built for them. It fails if package
@@ -60,7 +63,7 @@ func run(m *testing.M) (code int, err error) {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	built.dir, built.paths = dir, make(map[Program]string)
+	built.dir, built.paths = dir, make(map[string]string)
 
 	report := filepath.Join(dir, "findings")
 	if err := os.Setenv(strict.ReportEnv, report); err != nil {
@@ -75,7 +78,7 @@ func run(m *testing.M) (code int, err error) {
 }
 
 // Build returns the path of p's executable, building it on first use. For [Trivet] without
-// tags, it returns $TRIVET_BIN if that is set.
+// tags or patches, it returns $TRIVET_BIN if that is set.
 func Build(t testing.TB, p Program) string {
 	t.Helper()
 	exe, err := p.findOrBuild()
@@ -86,7 +89,7 @@ func Build(t testing.TB, p Program) string {
 }
 
 func (p Program) findOrBuild() (string, error) {
-	if exe := os.Getenv(prebuiltEnv); exe != "" && p.Package == Trivet && p.Tags == "" {
+	if exe := os.Getenv(prebuiltEnv); exe != "" && p.Package == Trivet && p.Tags == "" && p.Patches == nil {
 		if _, err := os.Stat(exe); err != nil {
 			return "", fmt.Errorf("%s: %w", prebuiltEnv, err)
 		}
@@ -97,7 +100,7 @@ func (p Program) findOrBuild() (string, error) {
 	if built.dir == "" {
 		return "", errors.New("TestMain must call bintest.Main")
 	}
-	if exe, ok := built.paths[p]; ok {
+	if exe, ok := built.paths[fmt.Sprint(p)]; ok {
 		return exe, nil
 	}
 	if err := p.statSources(); err != nil {
@@ -107,7 +110,7 @@ func (p Program) findOrBuild() (string, error) {
 	if _, err := p.runGo("build", "-ldflags=-s -w", "-o", exe); err != nil {
 		return "", err
 	}
-	built.paths[p] = exe
+	built.paths[fmt.Sprint(p)] = exe
 	return exe, nil
 }
 
@@ -138,12 +141,16 @@ func (p Program) statSources() error {
 
 // runGo applies a go command to p and returns its standard output.
 func (p Program) runGo(args ...string) (string, error) {
+	patches := p.Patches
 	if p.Tags == fault.Tag {
-		hooks, err := overlay.Write(context.Background(), built.dir, fault.Hooks)
+		patches = slices.Concat(fault.Hooks, patches)
+	}
+	if patches != nil {
+		index, err := overlay.Write(context.Background(), built.dir, patches)
 		if err != nil {
 			return "", err
 		}
-		args = append(args, "-overlay", hooks)
+		args = append(args, "-overlay", index)
 	}
 	cmd := exec.Command("go", append(args, "-buildvcs=false", "-tags", strict.Tag+","+p.Tags, p.Package)...)
 	if p.Static {

@@ -11,3 +11,11 @@ func TestHooksFit(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestVersionPatchesApply(t *testing.T) {
+	for _, patches := range [][]overlay.Patch{OlderBuild, NewerBuild} {
+		if _, err := overlay.Apply(t.Context(), patches); err != nil {
+			t.Error(err)
+		}
+	}
+}

@@ -143,7 +143,6 @@ type Command struct {
 	//	*Command_ReportPreflight
 	//	*Command_SetNodePresence
 	//	*Command_ReportCounts
-	//	*Command_UpgradeProbe
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -658,15 +657,6 @@ func (x *Command) GetReportCounts() *ReportCounts {
 	return nil
 }
 
-func (x *Command) GetUpgradeProbe() *UpgradeProbe {
-	if x != nil {
-		if x, ok := x.Op.(*Command_UpgradeProbe); ok {
-			return x.UpgradeProbe
-		}
-	}
-	return nil
-}
-
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -859,10 +849,6 @@ type Command_ReportCounts struct {
 	ReportCounts *ReportCounts `protobuf:"bytes,109,opt,name=report_counts,json=reportCounts,proto3,oneof"`
 }
 
-type Command_UpgradeProbe struct {
-	UpgradeProbe *UpgradeProbe `protobuf:"bytes,127,opt,name=upgrade_probe,json=upgradeProbe,proto3,oneof"`
-}
-
 func (*Command_InitCluster) isCommand_Op() {}
 
 func (*Command_PutServer) isCommand_Op() {}
@@ -956,8 +942,6 @@ func (*Command_ReportPreflight) isCommand_Op() {}
 func (*Command_SetNodePresence) isCommand_Op() {}
 
 func (*Command_ReportCounts) isCommand_Op() {}
-
-func (*Command_UpgradeProbe) isCommand_Op() {}
 
 // RequestId numbers the commands of one writer. The state machine stores the
 // results from `lowest` upward and returns them to retries.
@@ -3227,44 +3211,6 @@ func (x *SetLimits) GetIfLimits() *Limits {
 	return nil
 }
 
-// UpgradeProbe is a no-op that only tests propose. It requires the newest
-// command version, so it exercises version gating during a rolling upgrade.
-type UpgradeProbe struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UpgradeProbe) Reset() {
-	*x = UpgradeProbe{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpgradeProbe) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpgradeProbe) ProtoMessage() {}
-
-func (x *UpgradeProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpgradeProbe.ProtoReflect.Descriptor instead.
-func (*UpgradeProbe) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{40}
-}
-
 // Result is the outcome of one command. A rejection is a result too, and is the
 // same on every replica.
 type Result struct {
@@ -3301,7 +3247,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3313,7 +3259,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3326,7 +3272,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Result) GetRevision() uint64 {
@@ -3583,7 +3529,7 @@ type AuditText struct {
 
 func (x *AuditText) Reset() {
 	*x = AuditText{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3595,7 +3541,7 @@ func (x *AuditText) String() string {
 func (*AuditText) ProtoMessage() {}
 
 func (x *AuditText) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3608,7 +3554,7 @@ func (x *AuditText) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditText.ProtoReflect.Descriptor instead.
 func (*AuditText) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{42}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *AuditText) GetAction() string {
@@ -3642,7 +3588,7 @@ type ExpireSessions_Item struct {
 
 func (x *ExpireSessions_Item) Reset() {
 	*x = ExpireSessions_Item{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3654,7 +3600,7 @@ func (x *ExpireSessions_Item) String() string {
 func (*ExpireSessions_Item) ProtoMessage() {}
 
 func (x *ExpireSessions_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3690,7 +3636,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"\x1ftrivet/command/v1/command.proto\x12\x11trivet.command.v1\x1a\x1ftrivet/command/v1/modules.proto\x1a\x1ctrivet/command/v1/rows.proto\x1a trivet/command/v1/sessions.proto\"?\n" +
 	"\x05Entry\x126\n" +
-	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\xf9\x1c\n" +
+	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\xb1\x1c\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12;\n" +
 	"\n" +
@@ -3755,8 +3701,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x0fadvance_rollout\x18j \x01(\v2!.trivet.command.v1.AdvanceRolloutH\x00R\x0eadvanceRollout\x12O\n" +
 	"\x10report_preflight\x18k \x01(\v2\".trivet.command.v1.ReportPreflightH\x00R\x0freportPreflight\x12P\n" +
 	"\x11set_node_presence\x18l \x01(\v2\".trivet.command.v1.SetNodePresenceH\x00R\x0fsetNodePresence\x12F\n" +
-	"\rreport_counts\x18m \x01(\v2\x1f.trivet.command.v1.ReportCountsH\x00R\freportCounts\x12F\n" +
-	"\rupgrade_probe\x18\x7f \x01(\v2\x1f.trivet.command.v1.UpgradeProbeH\x00R\fupgradeProbeB\x04\n" +
+	"\rreport_counts\x18m \x01(\v2\x1f.trivet.command.v1.ReportCountsH\x00R\freportCountsB\x04\n" +
 	"\x02opB\x0f\n" +
 	"\r_clock_offset\"z\n" +
 	"\tRequestId\x12\x16\n" +
@@ -3928,8 +3873,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"v\n" +
 	"\tSetLimits\x121\n" +
 	"\x06limits\x18\x01 \x01(\v2\x19.trivet.command.v1.LimitsR\x06limits\x126\n" +
-	"\tif_limits\x18\x02 \x01(\v2\x19.trivet.command.v1.LimitsR\bifLimits\"\x0e\n" +
-	"\fUpgradeProbe\"\x91\a\n" +
+	"\tif_limits\x18\x02 \x01(\v2\x19.trivet.command.v1.LimitsR\bifLimits\"\x91\a\n" +
 	"\x06Result\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12+\n" +
 	"\x04code\x18\x02 \x01(\x0e2\x17.trivet.command.v1.CodeR\x04code\x12\x16\n" +
@@ -3968,7 +3912,7 @@ func file_trivet_command_v1_command_proto_rawDescGZIP() []byte {
 	return file_trivet_command_v1_command_proto_rawDescData
 }
 
-var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*Entry)(nil),               // 0: trivet.command.v1.Entry
 	(*Command)(nil),             // 1: trivet.command.v1.Command
@@ -4010,45 +3954,44 @@ var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*PutPolicy)(nil),           // 37: trivet.command.v1.PutPolicy
 	(*DeletePolicy)(nil),        // 38: trivet.command.v1.DeletePolicy
 	(*SetLimits)(nil),           // 39: trivet.command.v1.SetLimits
-	(*UpgradeProbe)(nil),        // 40: trivet.command.v1.UpgradeProbe
-	(*Result)(nil),              // 41: trivet.command.v1.Result
-	(*AuditText)(nil),           // 42: trivet.command.v1.AuditText
-	(*ExpireSessions_Item)(nil), // 43: trivet.command.v1.ExpireSessions.Item
-	(*PutBundle)(nil),           // 44: trivet.command.v1.PutBundle
-	(*UndeployModule)(nil),      // 45: trivet.command.v1.UndeployModule
-	(*DeleteModule)(nil),        // 46: trivet.command.v1.DeleteModule
-	(*AssignInstances)(nil),     // 47: trivet.command.v1.AssignInstances
-	(*ReportInstance)(nil),      // 48: trivet.command.v1.ReportInstance
-	(*ResetInstances)(nil),      // 49: trivet.command.v1.ResetInstances
-	(*StartRollout)(nil),        // 50: trivet.command.v1.StartRollout
-	(*ControlRollout)(nil),      // 51: trivet.command.v1.ControlRollout
-	(*AdvanceRollout)(nil),      // 52: trivet.command.v1.AdvanceRollout
-	(*ReportPreflight)(nil),     // 53: trivet.command.v1.ReportPreflight
-	(*SetNodePresence)(nil),     // 54: trivet.command.v1.SetNodePresence
-	(*ReportCounts)(nil),        // 55: trivet.command.v1.ReportCounts
-	(*ServerRow)(nil),           // 56: trivet.command.v1.ServerRow
-	(*NodeScope)(nil),           // 57: trivet.command.v1.NodeScope
-	(*ClientInfo)(nil),          // 58: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),           // 59: trivet.command.v1.AgentInfo
-	(Generation)(0),             // 60: trivet.command.v1.Generation
-	(*InterceptSpec)(nil),       // 61: trivet.command.v1.InterceptSpec
-	(*Review)(nil),              // 62: trivet.command.v1.Review
-	(Disposition)(0),            // 63: trivet.command.v1.Disposition
-	(OwnerState)(0),             // 64: trivet.command.v1.OwnerState
-	(*NodeRow)(nil),             // 65: trivet.command.v1.NodeRow
-	(*WorkloadRow)(nil),         // 66: trivet.command.v1.WorkloadRow
-	(*Pod)(nil),                 // 67: trivet.command.v1.Pod
-	(*KeyRow)(nil),              // 68: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),           // 69: trivet.command.v1.PolicyRow
-	(*Limits)(nil),              // 70: trivet.command.v1.Limits
-	(Code)(0),                   // 71: trivet.command.v1.Code
-	(*SessionRow)(nil),          // 72: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),        // 73: trivet.command.v1.InterceptRow
-	(*ConfigRow)(nil),           // 74: trivet.command.v1.ConfigRow
-	(*TokenRow)(nil),            // 75: trivet.command.v1.TokenRow
-	(*BundleRow)(nil),           // 76: trivet.command.v1.BundleRow
-	(*ModuleRow)(nil),           // 77: trivet.command.v1.ModuleRow
-	(*RolloutRow)(nil),          // 78: trivet.command.v1.RolloutRow
+	(*Result)(nil),              // 40: trivet.command.v1.Result
+	(*AuditText)(nil),           // 41: trivet.command.v1.AuditText
+	(*ExpireSessions_Item)(nil), // 42: trivet.command.v1.ExpireSessions.Item
+	(*PutBundle)(nil),           // 43: trivet.command.v1.PutBundle
+	(*UndeployModule)(nil),      // 44: trivet.command.v1.UndeployModule
+	(*DeleteModule)(nil),        // 45: trivet.command.v1.DeleteModule
+	(*AssignInstances)(nil),     // 46: trivet.command.v1.AssignInstances
+	(*ReportInstance)(nil),      // 47: trivet.command.v1.ReportInstance
+	(*ResetInstances)(nil),      // 48: trivet.command.v1.ResetInstances
+	(*StartRollout)(nil),        // 49: trivet.command.v1.StartRollout
+	(*ControlRollout)(nil),      // 50: trivet.command.v1.ControlRollout
+	(*AdvanceRollout)(nil),      // 51: trivet.command.v1.AdvanceRollout
+	(*ReportPreflight)(nil),     // 52: trivet.command.v1.ReportPreflight
+	(*SetNodePresence)(nil),     // 53: trivet.command.v1.SetNodePresence
+	(*ReportCounts)(nil),        // 54: trivet.command.v1.ReportCounts
+	(*ServerRow)(nil),           // 55: trivet.command.v1.ServerRow
+	(*NodeScope)(nil),           // 56: trivet.command.v1.NodeScope
+	(*ClientInfo)(nil),          // 57: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),           // 58: trivet.command.v1.AgentInfo
+	(Generation)(0),             // 59: trivet.command.v1.Generation
+	(*InterceptSpec)(nil),       // 60: trivet.command.v1.InterceptSpec
+	(*Review)(nil),              // 61: trivet.command.v1.Review
+	(Disposition)(0),            // 62: trivet.command.v1.Disposition
+	(OwnerState)(0),             // 63: trivet.command.v1.OwnerState
+	(*NodeRow)(nil),             // 64: trivet.command.v1.NodeRow
+	(*WorkloadRow)(nil),         // 65: trivet.command.v1.WorkloadRow
+	(*Pod)(nil),                 // 66: trivet.command.v1.Pod
+	(*KeyRow)(nil),              // 67: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),           // 68: trivet.command.v1.PolicyRow
+	(*Limits)(nil),              // 69: trivet.command.v1.Limits
+	(Code)(0),                   // 70: trivet.command.v1.Code
+	(*SessionRow)(nil),          // 71: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),        // 72: trivet.command.v1.InterceptRow
+	(*ConfigRow)(nil),           // 73: trivet.command.v1.ConfigRow
+	(*TokenRow)(nil),            // 74: trivet.command.v1.TokenRow
+	(*BundleRow)(nil),           // 75: trivet.command.v1.BundleRow
+	(*ModuleRow)(nil),           // 76: trivet.command.v1.ModuleRow
+	(*RolloutRow)(nil),          // 77: trivet.command.v1.RolloutRow
 }
 var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.Entry.commands:type_name -> trivet.command.v1.Command
@@ -4088,59 +4031,58 @@ var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	37, // 34: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
 	38, // 35: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
 	39, // 36: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
-	44, // 37: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
-	45, // 38: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
-	46, // 39: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
-	47, // 40: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
-	48, // 41: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
-	49, // 42: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
-	50, // 43: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
-	51, // 44: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
-	52, // 45: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
-	53, // 46: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
-	54, // 47: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
-	55, // 48: trivet.command.v1.Command.report_counts:type_name -> trivet.command.v1.ReportCounts
-	40, // 49: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
-	56, // 50: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	57, // 51: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
-	58, // 52: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
-	59, // 53: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
-	43, // 54: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	60, // 55: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	61, // 56: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
-	62, // 57: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
-	63, // 58: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
-	64, // 59: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	65, // 60: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	28, // 61: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	66, // 62: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	66, // 63: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	67, // 64: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	68, // 65: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	36, // 66: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
-	68, // 67: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
-	69, // 68: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	70, // 69: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	70, // 70: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	71, // 71: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	42, // 72: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
-	72, // 73: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	73, // 74: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	65, // 75: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	66, // 76: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	74, // 77: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	75, // 78: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	56, // 79: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	68, // 80: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	69, // 81: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	76, // 82: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	77, // 83: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	78, // 84: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	85, // [85:85] is the sub-list for method output_type
-	85, // [85:85] is the sub-list for method input_type
-	85, // [85:85] is the sub-list for extension type_name
-	85, // [85:85] is the sub-list for extension extendee
-	0,  // [0:85] is the sub-list for field type_name
+	43, // 37: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
+	44, // 38: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
+	45, // 39: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
+	46, // 40: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
+	47, // 41: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
+	48, // 42: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
+	49, // 43: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
+	50, // 44: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
+	51, // 45: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
+	52, // 46: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
+	53, // 47: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
+	54, // 48: trivet.command.v1.Command.report_counts:type_name -> trivet.command.v1.ReportCounts
+	55, // 49: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
+	56, // 50: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
+	57, // 51: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
+	58, // 52: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
+	42, // 53: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	59, // 54: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	60, // 55: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
+	61, // 56: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
+	62, // 57: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
+	63, // 58: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	64, // 59: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	28, // 60: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	65, // 61: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	65, // 62: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	66, // 63: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	67, // 64: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	36, // 65: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
+	67, // 66: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
+	68, // 67: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	69, // 68: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	69, // 69: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	70, // 70: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	41, // 71: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
+	71, // 72: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	72, // 73: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	64, // 74: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	65, // 75: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	73, // 76: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	74, // 77: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	55, // 78: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	67, // 79: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	68, // 80: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	75, // 81: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	76, // 82: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	77, // 83: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	84, // [84:84] is the sub-list for method output_type
+	84, // [84:84] is the sub-list for method input_type
+	84, // [84:84] is the sub-list for extension type_name
+	84, // [84:84] is the sub-list for extension extendee
+	0,  // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }
@@ -4199,14 +4141,13 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_ReportPreflight)(nil),
 		(*Command_SetNodePresence)(nil),
 		(*Command_ReportCounts)(nil),
-		(*Command_UpgradeProbe)(nil),
 	}
 	file_trivet_command_v1_command_proto_msgTypes[6].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[7].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[8].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[35].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[37].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[41].OneofWrappers = []any{
+	file_trivet_command_v1_command_proto_msgTypes[40].OneofWrappers = []any{
 		(*Result_Session)(nil),
 		(*Result_Intercept)(nil),
 		(*Result_Node)(nil),
@@ -4226,7 +4167,7 @@ func file_trivet_command_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_command_proto_rawDesc), len(file_trivet_command_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   44,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
