@@ -42,8 +42,8 @@ func (r *Request) withDigest(digest []byte) *commandv1.RequestId {
 // result. If req is nil, the engine assigns a request number.
 //
 // An error with reason NO_LEADER means that the command will never take effect;
-// UNKNOWN_OUTCOME means that it may have. Rejections carry the state machine's
-// reason.
+// UNKNOWN_OUTCOME means that it may have; COMMITTED means that it is in the log, but not yet
+// in this server's state. Rejections carry the state machine's reason.
 func (e *Engine) Propose(ctx context.Context, identity string, req *Request, cmd *commandv1.Command) (*commandv1.Result, error) {
 	e.awaitVersions(ctx, cmd)
 	if err := e.stampVersion(cmd); err != nil {
@@ -130,9 +130,9 @@ func (e *Engine) apply(ctx context.Context, cmd *commandv1.Command) (*commandv1.
 	wctx, cancel := context.WithTimeout(ctx, localApplyTimeout)
 	defer cancel()
 	if err := e.cfg.Replica.WaitRevision(wctx, last); err != nil {
-		return nil, errs.New(codes.Unavailable, "BEHIND",
+		return nil, errs.New(codes.Unavailable, "COMMITTED",
 			"write committed at revision %d, but this server has not applied it: %w", last, err).
-			WithHint("read from another server")
+			WithHint("do not repeat the write; read its result from another server")
 	}
 	return result, nil
 }

@@ -390,8 +390,8 @@ func TestProposeOnLaggingServer(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := r.Propose(ctx, "me", nil, put("k"))
-		if errs.Code(err) != codes.Unavailable || errs.Reason(err) != "BEHIND" {
-			t.Errorf("got %v (%s), want BEHIND", err, errs.Reason(err))
+		if errs.Code(err) != codes.Unavailable || errs.Reason(err) != "COMMITTED" {
+			t.Errorf("got %v (%s), want COMMITTED", err, errs.Reason(err))
 		}
 	})
 }
