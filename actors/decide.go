@@ -4,6 +4,7 @@ import (
 	"hash/fnv"
 	"time"
 
+	"trivet/internal/timing/retry"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -46,11 +47,7 @@ const (
 // backoff returns the delay after the given number of consecutive failures, with
 // a jitter of up to 20%.
 func backoff(lim *Limits, key string, failures int) time.Duration {
-	d := lim.RetryMax
-	if shift := failures - 1; shift < 20 { // a larger shift could overflow
-		d = min(lim.RetryMin<<max(shift, 0), lim.RetryMax)
-	}
-	return d*4/5 + spread(key, d*2/5)
+	return retry.Jitter(retry.Delay(lim.RetryMin, lim.RetryMax, failures-1), spread(key, time.Second).Seconds())
 }
 
 // spread returns a part of d that depends on key. Unlike a random number, it keeps

@@ -2,6 +2,8 @@ package actor
 
 import (
 	"time"
+
+	"trivet/internal/timing/retry"
 )
 
 // OnExceed is what happens to an actor that has used up its restarts. It has no default.
@@ -33,10 +35,6 @@ const (
 
 // NoRestart is the RestartPolicy.Intensity that disables restarts.
 const NoRestart = -1
-
-// backoffSpread is the jitter fraction. It keeps actors that failed together from
-// restarting together.
-const backoffSpread = 0.2
 
 // A RestartPolicy controls how an actor restarts after a failure. OnExceed is required.
 // Other zero fields use the defaults.
@@ -94,14 +92,7 @@ func (h *history) nextRestart(p RestartPolicy, now time.Time, jitter float64) (t
 		*h = append(*h, now)[1:]
 		return 0, false
 	}
-	d := p.Min
-	for range *h {
-		if d >= p.Max {
-			break
-		}
-		d *= 2
-	}
+	d := retry.Delay(p.Min, p.Max, len(*h))
 	*h = append(*h, now)
-	spread := 1 + backoffSpread*(2*jitter-1)
-	return min(time.Duration(float64(min(d, p.Max))*spread), p.Max), true
+	return min(retry.Jitter(d, jitter), p.Max), true
 }

@@ -118,25 +118,21 @@ func (w *Watch) Elections() uint64 { return w.started.Load() }
 func (w *Watch) Unconfirmed() uint64 { return w.unconfirmed.Load() }
 
 func (w *Watch) watchServer(ctx context.Context, s Server) {
-	delay := retryMin
 	boot := ""
-	for ctx.Err() == nil {
+	for failures := 0; ctx.Err() == nil; failures++ {
 		dctx, cancel := context.WithTimeout(ctx, dialTimeout)
 		conn, err := w.cfg.Dial(dctx, s.Address)
 		cancel()
 		if err == nil {
-			delay = retryMin
+			failures = 0
 			w.cfg.Logger.Debug("watching a server", "watched", s.ID)
 			w.watchConn(ctx, conn, s, &boot)
 			if ctx.Err() == nil {
 				w.handleDisconnect(ctx, s, false)
 			}
 		}
-		if retry.Sleep(ctx, delay) != nil {
-			return
-		}
 		// No jitter: retryMax is a hard bound on how long a server goes unwatched.
-		delay = min(2*delay, retryMax)
+		_ = retry.Sleep(ctx, retry.Delay(retryMin, retryMax, failures)) // the loop checks ctx
 	}
 }
 

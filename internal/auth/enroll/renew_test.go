@@ -85,7 +85,7 @@ func TestAutoRenewRetries(t *testing.T) {
 			t.Errorf("%d attempts in 3 hours", n)
 		}
 		f.fail.Store(false)
-		time.Sleep(retryMax*5/4 + checkInterval) // the backoff has 25% jitter
+		time.Sleep(retryMax*5/4 + checkInterval) // the backoff has jitter
 		if left := time.Until(f.src.Credentials().NotAfter); left < 11*time.Hour {
 			t.Errorf("%s left after servers recovered, want at least 11h", left)
 		}

@@ -13,8 +13,8 @@ func TestBackoffDoublesUpToMax(t *testing.T) {
 		b.Reset()
 		want := DefaultMin
 		for i := range 100 {
-			if got := b.Next(); got < want*3/4 || got > want*5/4+1 {
-				t.Fatalf("delay %d = %s, want %s ± 25%%", i, got, want)
+			if got := b.Next(); got < want*4/5-1 || got > want*6/5+1 {
+				t.Fatalf("delay %d = %s, want %s ± 20%%", i, got, want)
 			}
 			want = min(2*want, DefaultMax)
 		}

@@ -34,17 +34,18 @@ func Wait(ctx context.Context, interval time.Duration) error {
 type Backoff struct {
 	Min, Max time.Duration
 
-	pause time.Duration
+	quiet int // checks since something happened
 }
 
 // Next returns the time to the next check. active says that something has happened since the last call.
 func (b *Backoff) Next(active bool) time.Duration {
 	if active {
-		b.pause = 0
+		b.quiet = 0
 	}
-	b.pause = min(max(2*b.pause, b.Min), b.Max)
-	if b.pause == b.Max {
+	pause := retry.Delay(b.Min, b.Max, b.quiet)
+	b.quiet++
+	if pause == b.Max {
 		return Until(b.Max)
 	}
-	return b.pause
+	return pause
 }

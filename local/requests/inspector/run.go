@@ -85,7 +85,7 @@ func (h *History) Send(ctx context.Context, r *Request, address string) (Detail,
 		return h.replayTo(ctx, r.replay, address)
 	}
 	id, err := h.replay(ctx, r.replay)
-	for pause := time.Millisecond; err == nil; pause = min(2*pause, maxPollInterval) {
+	for polls := 0; err == nil; polls++ {
 		latest := Open(ctx, h.stateDir)
 		d, getErr := latest.Get(id, false)
 		// A process that does not answer may not have saved the replay yet.
@@ -93,7 +93,7 @@ func (h *History) Send(ctx context.Context, r *Request, address string) (Detail,
 		if !unsaved && d.IsSettled() && ctx.Err() == nil {
 			return d, getErr
 		}
-		err = retry.Sleep(ctx, pause)
+		err = retry.Sleep(ctx, retry.Delay(time.Millisecond, maxPollInterval, polls))
 	}
 	return Detail{}, err
 }

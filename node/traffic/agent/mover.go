@@ -145,7 +145,7 @@ func signal(c chan<- struct{}) {
 // run lists the connections at growing intervals and serves them in between.
 func (m *mover) run(ctx context.Context) {
 	defer m.forgetAll()
-	start, interval := time.Now(), pollInterval
+	start, scans := time.Now(), 0
 	for ctx.Err() == nil {
 		err := m.scan()
 		if err != nil {
@@ -160,13 +160,13 @@ func (m *mover) run(ctx context.Context) {
 			m.forgetAll()
 			select {
 			case <-m.rescan:
-				start, interval = time.Now(), pollInterval
+				start, scans = time.Now(), 0
 			case <-ctx.Done():
 			}
 			continue
 		}
-		m.serveFor(ctx, interval)
-		interval = min(2*interval, maxScanInterval)
+		m.serveFor(ctx, retry.Delay(pollInterval, maxScanInterval, scans))
+		scans++
 	}
 }
 
