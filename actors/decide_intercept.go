@@ -16,13 +16,10 @@ type interceptState struct {
 	// FirstSeen is when this leader first saw the row, or zero if the row predates
 	// it.
 	FirstSeen instant
-	// InFlight is the row revision of the pending proposal, or zero. Allowing only
-	// one prevents contradictory commands.
-	InFlight uint64
-	// Failures counts consecutive ineffective proposals, and RetryAt is the earliest
-	// time for the next.
-	Failures int
-	RetryAt  instant
+	// Proposal allows one proposal at a time, which prevents contradictory commands.
+	Proposal proposalState
+	// ProposedAt is the row revision of the latest proposal.
+	ProposedAt uint64
 	// Disposition is the last one seen. It is valid if Known is set.
 	Known       bool
 	Disposition commandv1.Disposition
@@ -57,38 +54,37 @@ func decideIntercept(
 	if row == nil {
 		return m, decision{Done: true}
 	}
-	m, effects := m.observe(row, now, ev, lim)
+	m, effects := m.observe(row)
 	cmd, eff, wake := desiredChange(row, m, now, ev, lim)
-	d := decision{Effects: effects, Wake: wake}
-	switch {
-	case cmd == nil:
-		m.Failures = 0
-	case m.InFlight != 0:
-		d.Wake = 0 // the outcome triggers the next decision
-	case m.Failures > 0 && now < m.RetryAt:
-		d.Wake = soonest(d.Wake, m.RetryAt.sub(now))
-	default:
-		m.InFlight = row.ModifyRevision
-		d.Wake = 0
+	d := decision{Wake: wake}
+	if cmd != nil {
 		d.Commands = []*commandv1.Command{{Op: &commandv1.Command_SetIntercept{SetIntercept: cmd}}}
-		if m.Failures == 0 {
+	}
+	m.Proposal, d = m.Proposal.throttle(d, row.Id, now, m.judgeOutcome(row, ev.Outcome), lim)
+	d.Effects = effects
+	if len(d.Commands) > 0 {
+		m.ProposedAt = row.ModifyRevision
+		if m.Proposal.failures == 0 { // a retry is not logged again
 			d.Effects = append(d.Effects, eff)
 		}
 	}
 	return m, d
 }
 
-// observe records the outcome of the last proposal and any change of disposition.
-func (m interceptState) observe(row *commandv1.InterceptRow, now instant, ev interceptEvent, lim *Limits) (interceptState, []effect) {
-	if ev.Outcome != 0 {
-		if ev.Outcome != outcomeUnknown && row.ModifyRevision != m.InFlight {
-			m.Failures = 0
-		} else {
-			m.Failures++
-			m.RetryAt = now.add(backoff(lim, row.Id, m.Failures))
-		}
-		m.InFlight = 0
+// judgeOutcome judges a finished proposal by the row. If the row has changed, by whatever command, the next
+// proposal is a new one and need not wait. Otherwise it would be the same again.
+func (m interceptState) judgeOutcome(row *commandv1.InterceptRow, result outcome) outcome {
+	switch {
+	case result == 0, result == outcomeUnknown:
+		return result
+	case row.ModifyRevision != m.ProposedAt:
+		return outcomeApplied
 	}
+	return outcomeRejected
+}
+
+// observe records any change of disposition.
+func (m interceptState) observe(row *commandv1.InterceptRow) (interceptState, []effect) {
 	var effects []effect
 	if m.Known && row.Disposition != m.Disposition {
 		switch {

@@ -47,11 +47,11 @@ func TestDecideIntercept(t *testing.T) {
 		return interceptState{Known: true, Disposition: d}
 	}
 	inFlight := func(m interceptState, revision uint64) interceptState {
-		m.InFlight = revision
+		m.Proposal.inFlight, m.ProposedAt = true, revision
 		return m
 	}
 	failed := func(m interceptState, n int, retryAt instant) interceptState {
-		m.Failures, m.RetryAt = n, retryAt
+		m.Proposal.failures, m.Proposal.retryAt = n, retryAt
 		return m
 	}
 	pause := backoff(&lim, "c:web", 1)
@@ -228,7 +228,10 @@ func TestDecideIntercept(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			got, d := decideIntercept(tc.row, tc.state, tc.now, tc.ev, &lim)
-			if diff := cmp.Diff(tc.want, got); diff != "" {
+			if !got.Proposal.inFlight {
+				got.ProposedAt = 0 // it no longer matters
+			}
+			if diff := cmp.Diff(tc.want, got, cmp.AllowUnexported(proposalState{})); diff != "" {
 				t.Errorf("state differs (-want +got):\n%s", diff)
 			}
 			want := decision{Wake: tc.wake, Effects: tc.effects, Done: tc.done}
