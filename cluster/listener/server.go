@@ -3,6 +3,7 @@
 package listener
 
 import (
+	"context"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"trivet/internal/rpc/connqueue"
 	"trivet/tunnel"
 )
 
@@ -21,9 +23,9 @@ type restartableServer struct {
 	newServer func() *grpc.Server
 
 	mu      sync.Mutex
-	active  *grpc.Server // guarded by mu
-	conns   *connQueue   // listener of active; guarded by mu
-	stopped bool         // guarded by mu
+	active  *grpc.Server        // guarded by mu
+	conns   *connqueue.Listener // listener of active; guarded by mu
+	stopped bool                // guarded by mu
 	serving sync.WaitGroup
 
 	// draining counts the replaced servers that still have open RPCs.
@@ -57,7 +59,7 @@ func (s *restartableServer) serve(lis net.Listener) error {
 			return err
 		}
 		tunnel.LimitUnsentTo(conn, unsentBytes)
-		for !s.queue().put(conn) {
+		for !s.queue().Put(context.Background(), conn) {
 			// The queue was closed by restart or stop. After a restart, try the new queue.
 			if s.isStopped() {
 				conn.Close()
@@ -73,12 +75,12 @@ const unsentBytes = 64 << 10
 
 // startLocked starts the active server. The caller must hold mu.
 func (s *restartableServer) startLocked(addr net.Addr) {
-	server, in := s.active, newConnQueue(addr)
+	server, in := s.active, connqueue.New(addr, 0)
 	s.conns = in
 	s.serving.Go(func() { _ = server.Serve(in) }) // returns when the server stops
 }
 
-func (s *restartableServer) queue() *connQueue {
+func (s *restartableServer) queue() *connqueue.Listener {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.conns
@@ -100,7 +102,7 @@ func (s *restartableServer) restart(grace time.Duration) {
 	}
 	old := s.active
 	s.active = s.newServer()
-	s.startLocked(s.conns.addr)
+	s.startLocked(s.conns.Addr())
 	s.mu.Unlock()
 	s.draining.Add(1)
 	defer s.draining.Add(-1)
@@ -134,44 +136,3 @@ func drain(server *grpc.Server, grace time.Duration) {
 		<-done
 	}
 }
-
-// A connQueue is a net.Listener fed by another listener's accept loop.
-type connQueue struct {
-	addr  net.Addr
-	conns chan net.Conn
-	once  sync.Once
-	done  chan struct{}
-}
-
-func newConnQueue(addr net.Addr) *connQueue {
-	return &connQueue{addr: addr, conns: make(chan net.Conn), done: make(chan struct{})}
-}
-
-// put blocks until c is accepted. It returns false if q is closed first.
-func (q *connQueue) put(c net.Conn) bool {
-	select {
-	case q.conns <- c:
-		return true
-	case <-q.done:
-		return false
-	}
-}
-
-// Accept implements net.Listener.
-func (q *connQueue) Accept() (net.Conn, error) {
-	select {
-	case c := <-q.conns:
-		return c, nil
-	case <-q.done:
-		return nil, net.ErrClosed
-	}
-}
-
-// Close implements net.Listener.
-func (q *connQueue) Close() error {
-	q.once.Do(func() { close(q.done) })
-	return nil
-}
-
-// Addr implements net.Listener.
-func (q *connQueue) Addr() net.Addr { return q.addr }

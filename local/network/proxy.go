@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/rpc/connqueue"
 	"trivet/tunnel"
 )
 
@@ -51,17 +52,17 @@ func serveProxy(ln net.Listener, conns *Group, dial DialNameFunc) {
 		FlushInterval: -1,
 	}}
 	web := &http.Server{Handler: s, ReadHeaderTimeout: handshakeTimeout, IdleTimeout: idleTimeout, ErrorLog: quiet}
-	queue := &connQueue{Listener: ln, conns: make(chan net.Conn), closed: make(chan struct{})}
+	queue := connqueue.New(ln.Addr(), 0)
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = web.Serve(queue) }) // fails when the queue is closed
 	conns.Serve(ln, func(ctx context.Context, conn net.Conn) { s.dispatch(ctx, conn, queue) })
-	close(queue.closed)
+	_ = queue.Close()
 	wg.Wait()
 	_ = web.Close()
 }
 
 // dispatch tells the protocols apart by their first byte.
-func (s *proxyServer) dispatch(ctx context.Context, conn net.Conn, web *connQueue) {
+func (s *proxyServer) dispatch(ctx context.Context, conn net.Conn, web *connqueue.Listener) {
 	defer context.AfterFunc(ctx, func() { tunnel.Reset(conn) })()
 	_ = conn.SetReadDeadline(time.Now().Add(handshakeTimeout))
 	first := make([]byte, 1)
@@ -70,10 +71,8 @@ func (s *proxyServer) dispatch(ctx context.Context, conn net.Conn, web *connQueu
 	case first[0] == socksVersion:
 		s.serveSOCKS(conn)
 	default:
-		select {
-		case web.conns <- tunnel.WithPrefix(conn, first):
+		if web.Put(ctx, tunnel.WithPrefix(conn, first)) {
 			return
-		case <-web.closed:
 		}
 	}
 	_ = conn.Close()
@@ -131,22 +130,6 @@ func writeError(w http.ResponseWriter, _ *http.Request, err error) {
 		status = http.StatusForbidden
 	}
 	http.Error(w, "trivet: "+errs.From(err).Message, status)
-}
-
-// A connQueue hands accepted connections to an http.Server.
-type connQueue struct {
-	net.Listener
-	conns  chan net.Conn
-	closed chan struct{}
-}
-
-func (q *connQueue) Accept() (net.Conn, error) {
-	select {
-	case conn := <-q.conns:
-		return conn, nil
-	case <-q.closed:
-		return nil, net.ErrClosed
-	}
 }
 
 // StartProxy calls [serveProxy] in the background until stop is called.

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"trivet/internal/limit"
+	"trivet/internal/rpc/connqueue"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/lease"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -24,17 +25,11 @@ const maxIdentityConns, maxObserverConns = 256, 1024
 // the listener is closed or ctx is done.
 func Listen(ctx context.Context, wg *sync.WaitGroup, pool *serverpool.Pool, logger *slog.Logger, service carrierv1.Service) *Listener {
 	ctx, cancel := context.WithCancel(ctx)
-	l := &Listener{leases: lease.New(pool, logger), conns: make(chan net.Conn), closed: make(chan struct{})}
+	l := &Listener{Listener: connqueue.New(relayAddr{}, 0), leases: lease.New(pool, logger), cancel: cancel}
 	l.observers = limit.NewQuota[string](maxIdentityConns, maxObserverConns)
-	l.close = sync.OnceFunc(func() {
-		close(l.closed)
-		cancel()
-	})
 	// Blocking until Accept keeps the relays from sending more clients than are served.
 	serve := func(conn net.Conn, _ string) {
-		select {
-		case l.conns <- conn:
-		case <-ctx.Done():
+		if !l.Put(ctx, conn) {
 			_ = conn.Close()
 		}
 	}
@@ -49,31 +44,17 @@ var _ streamrpc.Gatekeeper = (*Listener)(nil)
 
 // A Listener accepts relayed connections and ends the connections of users who lose their access.
 type Listener struct {
+	*connqueue.Listener
 	observers *limit.Quota[string] // connections by identity
 	leases    *lease.Table
-	conns     chan net.Conn
-	closed    chan struct{}
-	close     func()
-}
-
-// Accept implements [net.Listener].
-func (l *Listener) Accept() (net.Conn, error) {
-	select {
-	case conn := <-l.conns:
-		return conn, nil
-	case <-l.closed:
-		return nil, net.ErrClosed
-	}
+	cancel    context.CancelFunc
 }
 
 // Close implements [net.Listener].
 func (l *Listener) Close() error {
-	l.close()
-	return nil
+	l.cancel()
+	return l.Listener.Close()
 }
-
-// Addr implements [net.Listener].
-func (l *Listener) Addr() net.Addr { return relayAddr{} }
 
 // relayAddr is a placeholder, since the listener has no local address.
 type relayAddr struct{}

@@ -18,6 +18,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/limit"
+	"trivet/internal/rpc/connqueue"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/flow"
@@ -36,11 +37,9 @@ const (
 type listener struct {
 	net.Listener
 	node    *carrier.Node
-	streams chan *servedStream
+	streams *connqueue.Listener
 	wg      sync.WaitGroup
-
-	done chan struct{} // closed once err is set
-	err  error
+	err     error // set before streams is closed
 }
 
 // A Gatekeeper is a listener that decides which authenticated users may have streams.
@@ -67,14 +66,14 @@ func (s *servedStream) Close() error {
 // listener for their streams. Closing it closes inner and resets all streams. The
 // gRPC server must use [Credentials]. inner may be a [Gatekeeper].
 func NewListener(inner net.Listener, certs *pki.Source, roles []pki.Role, logger *slog.Logger) net.Listener {
-	l := &listener{Listener: inner, streams: make(chan *servedStream), done: make(chan struct{})}
+	l := &listener{Listener: inner, streams: connqueue.New(inner.Addr(), 0)}
 	l.node = carrier.NewNode(carrier.NodeConfig{Config: carrier.Config{
 		TLS:    pki.ServerConfig(certs, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: roles}),
 		Handle: l.handleStream, Budget: &flow.Budget{Bytes: windowBudget}, Logger: logger,
 		MaxStreams: maxConns, ResumeTimeout: resumeTimeout, Recheck: certs.Recheck,
 	}})
 	l.wg.Go(func() {
-		defer close(l.done)
+		defer l.streams.Close()
 		l.err = l.acceptCarriers(logger)
 	})
 	return l
@@ -107,9 +106,7 @@ func (l *listener) handleStream(ctx context.Context, st *carrier.Stream) {
 	}
 	ctx, closed := context.WithCancel(ctx)
 	defer closed()
-	select {
-	case l.streams <- &servedStream{st, closed}:
-	case <-ctx.Done():
+	if !l.streams.Put(ctx, &servedStream{st, closed}) {
 		st.Reset(nil)
 	}
 	if gated {
@@ -120,13 +117,12 @@ func (l *listener) handleStream(ctx context.Context, st *carrier.Stream) {
 }
 
 func (l *listener) Accept() (net.Conn, error) {
-	select {
-	case st := <-l.streams:
-		st.Accept()
-		return st, nil
-	case <-l.done:
+	conn, err := l.streams.Accept()
+	if err != nil {
 		return nil, l.err
 	}
+	conn.(*servedStream).Accept()
+	return conn, nil
 }
 
 func (l *listener) Close() error {

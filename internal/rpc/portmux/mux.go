@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"trivet/internal/rpc/connqueue"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/timing/retry"
 )
@@ -44,11 +45,11 @@ type Mux struct {
 	certificates sync.Map // handshakeKey to *peerCertificate, for open connections
 
 	mu        sync.Mutex
-	serving   bool                 // guarded by mu
-	closed    bool                 // guarded by mu
-	listeners map[string]*listener // guarded by mu
-	relay     func(net.Conn)       // guarded by mu
-	owned     map[*conn]struct{}   // guarded by mu; to be closed by shutdown
+	serving   bool                           // guarded by mu
+	closed    bool                           // guarded by mu
+	listeners map[string]*connqueue.Listener // guarded by mu
+	relay     func(net.Conn)                 // guarded by mu
+	owned     map[*conn]struct{}             // guarded by mu; to be closed by shutdown
 }
 
 // New returns a Mux that takes ownership of ln. It uses a copy of tlsConf, whose
@@ -61,7 +62,7 @@ func New(ln net.Listener, tlsConf *tls.Config, opts Options) *Mux {
 		pending:   newGates(opts.MaxPending),
 		signers:   make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1)),
 		done:      make(chan struct{}),
-		listeners: make(map[string]*listener),
+		listeners: make(map[string]*connqueue.Listener),
 		owned:     make(map[*conn]struct{}),
 	}
 	m.conf = m.withHelloHook(tlsConf)
@@ -77,10 +78,10 @@ func (m *Mux) Addr() net.Addr { return m.ln.Addr() }
 func (m *Mux) ALPN(name string) net.Listener {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if l, ok := m.listeners[name]; ok && (m.closed || !l.isClosed()) {
+	if l, ok := m.listeners[name]; ok && (m.closed || !l.IsClosed()) {
 		return l
 	}
-	l := newListener(m.ln.Addr(), m.opts.Backlog)
+	l := connqueue.New(m.ln.Addr(), m.opts.Backlog)
 	if m.closed {
 		_ = l.Close() // never fails
 	}

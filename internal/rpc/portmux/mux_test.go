@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/rpc/connqueue"
 	"trivet/test/kit/wait"
 )
 
@@ -73,7 +74,7 @@ func TestCloseDropsPendingConnections(t *testing.T) {
 	accepted := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	server := accept(t, l)
 	queued := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
-	wait.Until(t, "queued", func() bool { return len(l.(*listener).queue) == 1 })
+	wait.Until(t, "queued", func() bool { return l.(*connqueue.Listener).Len() == 1 })
 	<-entered
 
 	if err := m.Close(); err != nil {

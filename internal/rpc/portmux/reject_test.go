@@ -19,6 +19,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/limit"
+	"trivet/internal/rpc/connqueue"
 	"trivet/test/kit/wait"
 )
 
@@ -323,7 +324,7 @@ func TestBacklogFull(t *testing.T) {
 	c, m := start(t, Options{Backlog: 1})
 	l := m.ALPN(alpnH2)
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
-	wait.Until(t, "queued", func() bool { return len(l.(*listener).queue) == 1 })
+	wait.Until(t, "queued", func() bool { return l.(*connqueue.Listener).Len() == 1 })
 	waitClosed(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)))
 	if n := m.Stats().Rejected; n != 1 {
 		t.Errorf("%d rejections, want 1", n)

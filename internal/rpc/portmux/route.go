@@ -13,6 +13,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/limit"
+	"trivet/internal/rpc/connqueue"
 	"trivet/internal/rpc/tlsbatch"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/timing/retry"
@@ -218,14 +219,17 @@ func (m *Mux) isFull() bool {
 }
 
 // deliver transfers ownership of c to l atomically, so that shutdown cannot miss it.
-func (m *Mux) deliver(c *conn, l *listener, tc *tls.Conn) error {
+func (m *Mux) deliver(c *conn, l *connqueue.Listener, tc *tls.Conn) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	err := l.deliver(tc)
-	if err == nil {
-		delete(m.owned, c)
+	if l.IsClosed() {
+		return errNoListener
 	}
-	return err
+	if !l.Offer(tc) {
+		return errBacklog
+	}
+	delete(m.owned, c)
+	return nil
 }
 
 // rejectAndDrain rejects a connection after a TLS alert. Closing a socket with

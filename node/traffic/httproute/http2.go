@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/rpc/connqueue"
 	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 )
@@ -97,7 +98,7 @@ func (s *serveState) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *up
 			MaxReceiveBufferPerStream: uploadWindow, MaxReceiveBufferPerConnection: maxStreams * uploadWindow,
 		},
 	}
-	_ = server.Serve(&singleListener{sc}) // returns at once and leaves the connection running
+	_ = server.Serve(connqueue.Single(sc)) // returns at once and leaves the connection running
 
 	stopWatching := s.watchStalls(c.endIfStalled)
 	c.awaitEnd(closed, reconnect)
@@ -352,21 +353,6 @@ func DialHandler(h http.Handler) net.Conn {
 	near, far := tunnel.Pipe()
 	server := &http.Server{Handler: panics.Handler(h), Protocols: onlyH2C(), ErrorLog: discardLog}
 	server.Protocols.SetHTTP1(true)
-	_ = server.Serve(&singleListener{far}) // returns at once and leaves the connection running
+	_ = server.Serve(connqueue.Single(far)) // returns at once and leaves the connection running
 	return near
 }
-
-// A singleListener returns one connection and is then closed.
-type singleListener struct{ conn net.Conn }
-
-func (l *singleListener) Accept() (net.Conn, error) {
-	conn := l.conn
-	l.conn = nil
-	if conn == nil {
-		return nil, net.ErrClosed
-	}
-	return conn, nil
-}
-
-func (*singleListener) Close() error   { return nil }
-func (*singleListener) Addr() net.Addr { return &net.TCPAddr{} }

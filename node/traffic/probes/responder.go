@@ -22,6 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/rpc/connqueue"
 	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 )
@@ -112,7 +113,7 @@ func serveProbes(conn net.Conn) {
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetHTTP2(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
-	_ = server.Serve(&oneConnListener{conn: conn}) // returns at once; the connection is still served
+	_ = server.Serve(connqueue.Single(conn)) // returns at once; the connection is still served
 }
 
 func answerProbe(w http.ResponseWriter, r *http.Request) {
@@ -146,20 +147,3 @@ type peekedConn struct {
 }
 
 func (c peekedConn) Read(p []byte) (int, error) { return c.buffered.Read(p) }
-
-// A oneConnListener accepts a single connection.
-type oneConnListener struct {
-	conn     net.Conn
-	accepted bool
-}
-
-func (l *oneConnListener) Accept() (net.Conn, error) {
-	if l.accepted {
-		return nil, net.ErrClosed
-	}
-	l.accepted = true
-	return l.conn, nil
-}
-
-func (l *oneConnListener) Addr() net.Addr { return l.conn.LocalAddr() }
-func (l *oneConnListener) Close() error   { return nil }
