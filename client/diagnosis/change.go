@@ -111,7 +111,7 @@ func findEpisodes(all points, isBad func(point) bool) (episodes []episode) {
 			for _, bad := range cutAtPauses(withEdges(ps, all, isBad), isBad) {
 				episodes = append(episodes, episode{bad, evidence})
 			}
-		case control.worseThan(run.tally) >= significant && ps.lasts(minControlLength):
+		case control.worseThan(run.tally) >= significant && ps.spanAtLeast(minControlLength):
 			control = run.tally // the recording began in trouble, or in a warm-up
 		default:
 			control = control.plus(run.tally)
@@ -156,8 +156,8 @@ func cutAtPauses(all points, isBad func(point) bool) (runs []points) {
 	return append(runs, bad[from:])
 }
 
-// lasts reports whether requests are spread over at least the time d. One that takes long is still only one.
-func (ps points) lasts(d time.Duration) bool {
+// spanAtLeast reports whether requests are spread over at least the time d. One that takes long is still only one.
+func (ps points) spanAtLeast(d time.Duration) bool {
 	needed := int(d/step) + 1
 	intervals := make(map[time.Time]bool)
 	for _, p := range ps {

@@ -37,9 +37,9 @@
 //
 // # Adding a kind
 //
-// Add a file why_KIND.go with the constant of the kind and a call of register. why_tls.go is a short example,
-// and the type rule lists the places at which a rule can be asked. The tests then demand a table of cases
-// for the kind, and a way for the generator to plant it.
+// Add a file why_KIND.go with the constant of the kind and its rule, and give the rule its place in the list
+// in why.go. why_tls.go is a short example, and the type rule lists the places at which a rule can be asked.
+// The tests then demand a table of cases for the kind, and a way for the generator to plant it.
 //
 // Text in a result comes from the network. It is valid UTF-8 of bounded length, but can hold control
 // characters and markup.

@@ -35,7 +35,7 @@ func (d *diagnosis) findTroubles(l link) {
 			d.addStanding(l, failing, group, point.isServerError)
 		}
 		d.addStanding(l, slow, all, point.isQueued)
-	case !d.achievesAnything(l.self):
+	case !d.hasAnySuccess(l.self):
 		d.addStanding(l, failing, all, point.isFailure)
 	}
 }
@@ -49,9 +49,9 @@ func apartFrom(all points, troubles []*trouble) points {
 	return all
 }
 
-// achievesAnything reports whether a workload has had a good request or call in the period, apart from
+// hasAnySuccess reports whether a workload has had a good request or call in the period, apart from
 // lookups. Otherwise its failed calls cannot be errors that it handles.
-func (d *diagnosis) achievesAnything(w Endpoint) bool {
+func (d *diagnosis) hasAnySuccess(w Endpoint) bool {
 	if w.Workload == "" {
 		return true // the purpose of the machine's other processes is not known
 	}
@@ -98,7 +98,7 @@ func (d *diagnosis) addEpisodes(l link, c class, group points, isBad func(point)
 		}
 		if e.evidence >= suggestive {
 			t.isNew = true
-			t.isSymptom = e.evidence >= significant && d.lasts(t) && d.matters(t, same)
+			t.isSymptom = e.evidence >= significant && d.isSustained(t) && d.harmsCallers(t, same)
 			d.add(t)
 		}
 	}
@@ -132,12 +132,12 @@ func (d *diagnosis) isFatal(p point) bool {
 	return d.served(p.series.Caller).during(period{p.First, p.Last}.widen(slack)).any(point.isServerError)
 }
 
-// lasts reports whether t is more than a moment's trouble.
-func (d *diagnosis) lasts(t *trouble) bool {
+// isSustained reports whether t is more than a moment's trouble.
+func (d *diagnosis) isSustained(t *trouble) bool {
 	switch {
 	case t.class == slow:
-		return t.bad.lasts(lastingDelay)
-	case t.bad.lasts(lasting):
+		return t.bad.spanAtLeast(lastingDelay)
+	case t.bad.spanAtLeast(lasting):
 		return true
 	}
 	// On a rare route, a few failures are all there is. They last until one of the routes that failed then works again.
@@ -147,8 +147,8 @@ func (d *diagnosis) lasts(t *trouble) bool {
 	return len(failed) > 0 && !worksAgain && d.End.Sub(t.start) >= lasting
 }
 
-// matters reports whether a change harms anybody by itself. same has the requests of its routes at any time.
-func (d *diagnosis) matters(t *trouble, same points) bool {
+// harmsCallers reports whether a change harms anybody by itself. same has the requests of its routes at any time.
+func (d *diagnosis) harmsCallers(t *trouble, same points) bool {
 	during := same.during(t.period)
 	past := d.past(t.link, same, t.start)
 	switch {
@@ -175,7 +175,7 @@ func (d *diagnosis) matters(t *trouble, same points) bool {
 func (d *diagnosis) loginsAreNeeded(t *trouble) bool {
 	for sender := range setOf(t.bad, callerOf) {
 		statements := d.points[t.link].where(func(p point) bool { return callerOf(p) == sender && p.isGood() && !p.isSetup() })
-		failsToo := d.served(sender).during(t.period).where(point.isServerError).lasts(lasting)
+		failsToo := d.served(sender).during(t.period).where(point.isServerError).spanAtLeast(lasting)
 		if failsToo || d.hasFallenTo(fallenShare, statements, t.period) {
 			return true
 		}
@@ -232,7 +232,7 @@ func (d *diagnosis) addStanding(l link, c class, group points, isBad func(point)
 	}
 	// A link that has just begun, or is hardly used, has no time in which trouble could last.
 	hasHadTime := d.End.Sub(d.points[l][0].First) >= lastingDelay && len(d.points[l]) > few
-	if hasHadTime && !bad.lasts(lasting) {
+	if hasHadTime && !bad.spanAtLeast(lasting) {
 		return
 	}
 	if c == slow && recent.mean(point.queued) < minMeanDelay {

@@ -16,8 +16,6 @@ import (
 // All rules are asked, and the finding that says the most wins: see [compareFindings].
 type rule struct {
 	kind Kind
-	// rank is lower for a kind that says more about a fault. Ranks leave room for new kinds between them.
-	rank int
 
 	// inPods examines the state of a workload, which can show a fault without any request.
 	inPods func(d *diagnosis, w Endpoint) []*finding
@@ -44,14 +42,34 @@ type rule struct {
 	followsOutage bool
 }
 
-// rules is ordered by rank.
+// rules has all rules. One that says more about a fault comes first.
 var rules []*rule
 
-// register adds a rule while the package is initialized.
-func register(r rule) *rule {
-	rules = append(rules, &r)
-	slices.SortFunc(rules, func(a, b *rule) int { return a.rank - b.rank })
-	return &r
+// Some rules consult the list, so an initializer would be a cycle.
+func init() {
+	rules = []*rule{
+		oomRule,
+		diskRule,
+		throttledRule,
+		rolloutRule,
+		crashRule,
+		contentionRule,
+		frozenRule,
+		saturatedRule,
+		nodeRule,
+		replicaRule,
+		blockedRule,
+		connectionsRule,
+		downRule,
+		tlsRule,
+		unreachableRule,
+		dnsRule,
+		statementRule,
+		errorsRule,
+		rejectedRule,
+		slowRule,
+		stoppedRule,
+	}
 }
 
 // A finding is a cause with the trouble that led to it.
@@ -96,9 +114,12 @@ func (f *finding) addEvidence(format string, args ...any) {
 	f.Evidence = append(f.Evidence, fmt.Sprintf(format, args...))
 }
 
-func (f *finding) rule() *rule {
-	return rules[slices.IndexFunc(rules, func(r *rule) bool { return r.kind == f.Kind })]
+// rank returns the index of the finding's rule in rules.
+func (f *finding) rank() int {
+	return slices.IndexFunc(rules, func(r *rule) bool { return r.kind == f.Kind })
 }
+
+func (f *finding) rule() *rule { return rules[f.rank()] }
 
 // restsOnRequests reports whether only the requests speak for the finding, so that calls which cannot be read may be behind it.
 func (f *finding) restsOnRequests() bool { return f.isPlain || f.rule().summarize != nil }
@@ -112,7 +133,7 @@ func (f *finding) isNew() bool {
 func compareFindings(a, b *finding) int {
 	// For a node, it is only unknown who is behind the cause.
 	isDoubtful := func(f *finding) bool { return f.Unknown != "" && f.node == "" }
-	return cmp.Or(compareBools(isDoubtful(a), isDoubtful(b)), compareBools(a.isPlain, b.isPlain), a.rule().rank-b.rule().rank)
+	return cmp.Or(compareBools(isDoubtful(a), isDoubtful(b)), compareBools(a.isPlain, b.isPlain), a.rank()-b.rank())
 }
 
 // askRules returns the best of the rules' findings, or nil if there is none.

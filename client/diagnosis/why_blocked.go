@@ -11,11 +11,11 @@ import (
 // KindBlocked names a workload that keeps some requests waiting, as behind a lock.
 const KindBlocked Kind = "blocked"
 
-var _ = register(rule{
-	kind: KindBlocked, rank: 100,
+var blockedRule = &rule{
+	kind:      KindBlocked,
 	inServer:  (*diagnosis).findBlocked,
 	summarize: (*diagnosis).summarizeBlocked,
-})
+}
 
 // maxLockAge is how long before the first wait a statement is suspected of having taken the lock.
 const maxLockAge = time.Minute

@@ -9,7 +9,7 @@ import (
 // KindConnections names a workload that holds most connections of a database which has none left.
 const KindConnections Kind = "connections"
 
-var _ = register(rule{kind: KindConnections, rank: 105, inServer: (*diagnosis).findConnectionHolder})
+var connectionsRule = &rule{kind: KindConnections, inServer: (*diagnosis).findConnectionHolder}
 
 const (
 	// minHeld is the number of connections from which one workload can matter. A small pool has fewer.

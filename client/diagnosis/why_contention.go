@@ -3,12 +3,12 @@ package diagnosis
 // KindContention names a workload that takes the CPUs of a node or, if the reader cannot see who does, the node.
 const KindContention Kind = "contention"
 
-var _ = register(rule{
-	kind: KindContention, rank: 60,
+var contentionRule = &rule{
+	kind:        KindContention,
 	beforeCalls: func(d *diagnosis, t *trouble) *finding { return d.findContention(t.self, t) },
 	onLink:      atEitherEnd((*diagnosis).findContention),
 	followsLoad: true,
-})
+}
 
 const (
 	// someWaiting is the share of its time by which a container must wait longer for a CPU. An idle node has less.

@@ -9,11 +9,11 @@ import (
 // KindCrash names a workload whose container has exited.
 const KindCrash Kind = "crash"
 
-var _ = register(rule{
-	kind: KindCrash, rank: 50,
+var crashRule = &rule{
+	kind:          KindCrash,
 	inPods:        (*diagnosis).findCrashes,
 	followsOutage: true, // many programs exit when they lose their database
-})
+}
 
 func (d *diagnosis) findCrashes(w Endpoint) []*finding {
 	_, crashes := d.listExits(w)

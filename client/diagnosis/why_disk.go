@@ -7,7 +7,7 @@ import (
 // KindDisk names a workload that has a full or read-only file system.
 const KindDisk Kind = "disk"
 
-var _ = register(rule{kind: KindDisk, rank: 20, inPods: inEachContainer((*diagnosis).findBadDisk)})
+var diskRule = &rule{kind: KindDisk, inPods: inEachContainer((*diagnosis).findBadDisk)}
 
 // A file system is full if it has less than both of these left. Databases stop a little before
 // the end, or free the file that they could not finish.

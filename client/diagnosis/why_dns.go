@@ -9,7 +9,7 @@ import (
 // KindDNS names a resolver that fails, or a workload that looks up a name that does not exist.
 const KindDNS Kind = "dns"
 
-var _ = register(rule{kind: KindDNS, rank: 140, onLink: (*diagnosis).findBadLookups})
+var dnsRule = &rule{kind: KindDNS, onLink: (*diagnosis).findBadLookups}
 
 func (d *diagnosis) findBadLookups(t *trouble) *finding {
 	if !t.bad.mostly(point.isLookup) {

@@ -11,13 +11,13 @@ import (
 // KindDown names a workload that has no ready pod or refuses connections, or a Service that selects no pod.
 const KindDown Kind = "down"
 
-var _ = register(rule{
-	kind: KindDown, rank: 110,
+var downRule = &rule{
+	kind:          KindDown,
 	inPods:        (*diagnosis).findDeadPods,
 	onLink:        (*diagnosis).findMissingServer,
 	inSilence:     (*diagnosis).findLostDependency,
 	followsOutage: true, // a readiness probe may check the dependencies
-})
+}
 
 func (d *diagnosis) findDeadPods(w Endpoint) []*finding {
 	if pod, since := d.findStuckPod(w); pod != nil && !d.hasReadyPod(w) {
@@ -48,7 +48,7 @@ func (d *diagnosis) findDeadBehindProxy(w Endpoint) *finding {
 		from--
 	}
 	refused = refused[from:]
-	if !refused.lasts(lasting) || refused.period().end.Before(d.Start) {
+	if !refused.spanAtLeast(lasting) || refused.period().end.Before(d.Start) {
 		return nil
 	}
 	pod := commonest(refused, podOf)

@@ -7,11 +7,11 @@ import (
 // KindErrors names a workload that fails requests for a reason of its own.
 const KindErrors Kind = "errors"
 
-var _ = register(rule{
-	kind: KindErrors, rank: 160,
+var errorsRule = &rule{
+	kind:      KindErrors,
 	inServer:  (*diagnosis).findErrors,
 	summarize: (*diagnosis).summarizeErrors,
-})
+}
 
 func (d *diagnosis) findErrors(w Endpoint, t *trouble) *finding {
 	admitsFault := t.hasStatus() && t.route().HTTP() && !t.bad.mostly(point.isRejected)

@@ -8,11 +8,11 @@ import (
 // KindFrozen names a workload that runs, but reads no requests.
 const KindFrozen Kind = "frozen"
 
-var _ = register(rule{
-	kind: KindFrozen, rank: 70,
+var frozenRule = &rule{
+	kind:     KindFrozen,
 	onLink:   (*diagnosis).findFrozenEnd,
 	inServer: (*diagnosis).findFrozenServer,
-})
+}
 
 // findFrozenEnd checks whether calls wait because the process at one of their ends does not run.
 func (d *diagnosis) findFrozenEnd(t *trouble) *finding {

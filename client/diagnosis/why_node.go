@@ -10,11 +10,11 @@ import (
 // KindNode names a node on which all workloads have become slower, as when other machines take its CPUs.
 const KindNode Kind = "node"
 
-var _ = register(rule{
-	kind: KindNode, rank: 85,
+var nodeRule = &rule{
+	kind:        KindNode,
 	beforeCalls: (*diagnosis).findSlowNode,
 	onLink:      (*diagnosis).findSlowNode,
-})
+}
 
 const (
 	// A node is slow if minSlowerShare of its workloads, and at least minSlowerWorkloads, take nodeSlowdown

@@ -9,12 +9,12 @@ import (
 // KindOOM names a workload in which the kernel has killed a process for lack of memory.
 const KindOOM Kind = "oom"
 
-var _ = register(rule{
-	kind: KindOOM, rank: 10,
+var oomRule = &rule{
+	kind:        KindOOM,
 	inPods:      (*diagnosis).findOOMKills,
 	beforeCalls: (*diagnosis).findCutOffRequests,
 	isGradual:   true, // a process is slow while the kernel tries to reclaim its memory
-})
+}
 
 func (d *diagnosis) findOOMKills(w Endpoint) []*finding {
 	kills, _ := d.listExits(w)

@@ -7,11 +7,11 @@ import (
 // KindRejected names a workload that refuses requests that it used to accept, as with 401 or 429.
 const KindRejected Kind = "rejected"
 
-var _ = register(rule{
-	kind: KindRejected, rank: 170,
+var rejectedRule = &rule{
+	kind:      KindRejected,
 	inServer:  (*diagnosis).findRejections,
 	summarize: (*diagnosis).summarizeRejections,
-})
+}
 
 func (d *diagnosis) findRejections(w Endpoint, t *trouble) *finding {
 	if !t.hasStatus() || !t.route().HTTP() || !t.bad.mostly(point.isRejected) {

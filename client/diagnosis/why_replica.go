@@ -11,12 +11,12 @@ import (
 // KindReplica names a workload that has bad pods among good ones.
 const KindReplica Kind = "replica"
 
-var _ = register(rule{
-	kind: KindReplica, rank: 90,
+var replicaRule = &rule{
+	kind:       KindReplica,
 	inPods:     (*diagnosis).findUnreadyReplica,
 	onLink:     (*diagnosis).findLostPod,
 	inSomePods: (*diagnosis).comparePods,
-})
+}
 
 const (
 	// minControlTime is the part of some trouble for which a good pod must have had requests, to be a control.
@@ -50,7 +50,7 @@ func (d *diagnosis) findLostPod(t *trouble) *finding {
 		return d.hasStopped(ps, inner) && d.wasRunning(w, podOf(ps[0]), inner.end)
 	})
 	answered := served.during(inner).where(point.isGood)
-	if len(silent) != 1 || !answered.lasts(minActivity) {
+	if len(silent) != 1 || !answered.spanAtLeast(minActivity) {
 		return nil
 	}
 	pod := podOf(silent[0][0])

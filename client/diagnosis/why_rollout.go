@@ -12,7 +12,7 @@ import (
 const KindRollout Kind = "rollout"
 
 // The rules for pods that do not run also give this kind, through blameRevision.
-var _ = register(rule{kind: KindRollout, rank: 40, inSomePods: (*diagnosis).compareRevisions})
+var rolloutRule = &rule{kind: KindRollout, inSomePods: (*diagnosis).compareRevisions}
 
 // maxOldShare limits the share of bad requests on the old revision, as a part of that on the new one.
 const maxOldShare = 0.25

@@ -9,12 +9,12 @@ import (
 // KindSaturated names a workload that has no free worker.
 const KindSaturated Kind = "saturated"
 
-var _ = register(rule{
-	kind: KindSaturated, rank: 80,
+var saturatedRule = &rule{
+	kind:          KindSaturated,
 	inServer:      (*diagnosis).findSaturation,
 	followsLoad:   true,
 	followsOutage: true, // calls that hang hold their workers
-})
+}
 
 const (
 	// minQueuedShare is the part of their delay for which requests must have lain unread.

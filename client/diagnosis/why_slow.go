@@ -10,13 +10,13 @@ import (
 // KindSlow names a workload that is slower than in its past, for a reason of its own.
 const KindSlow Kind = "slow"
 
-var _ = register(rule{
-	kind: KindSlow, rank: 180,
+var slowRule = &rule{
+	kind:        KindSlow,
 	beforeCalls: (*diagnosis).findAmplification,
 	inServer:    (*diagnosis).findSlowness,
 	summarize:   (*diagnosis).summarizeSlowness,
 	followsLoad: true,
-})
+}
 
 const (
 	// amplificationFactor is the growth of the calls for each request that is more than a change in the mix of requests.

@@ -7,11 +7,11 @@ import (
 // KindStatement names a database that refuses statements, commands or logins.
 const KindStatement Kind = "statement"
 
-var _ = register(rule{
-	kind: KindStatement, rank: 150,
+var statementRule = &rule{
+	kind:      KindStatement,
 	inServer:  (*diagnosis).findRefusedStatements,
 	summarize: (*diagnosis).summarizeStatement,
-})
+}
 
 func (d *diagnosis) findRefusedStatements(w Endpoint, t *trouble) *finding {
 	if !t.hasStatus() || t.route().HTTP() {

@@ -11,7 +11,7 @@ import (
 // KindStopped names a workload that runs, but no longer makes its steady calls.
 const KindStopped Kind = "stopped"
 
-var _ = register(rule{kind: KindStopped, rank: 190, inSilence: (*diagnosis).findStoppedCalls})
+var stoppedRule = &rule{kind: KindStopped, inSilence: (*diagnosis).findStoppedCalls}
 
 // maxRemainingShare is what may be left of a steady link's calls in all. The end of a long burst leaves
 // quiet intervals too, but not as empty ones.
@@ -77,7 +77,7 @@ func (d *diagnosis) trafficGoesOnAround(stop *trouble) (isActive bool) {
 		if slices.ContainsFunc(groupBy(d.points[l], routeOf), hasStopped) {
 			return false
 		}
-		isActive = isActive || d.points[l].during(stop.period).lasts(minActivity)
+		isActive = isActive || d.points[l].during(stop.period).spanAtLeast(minActivity)
 	}
 	return isActive
 }

@@ -7,13 +7,13 @@ import (
 // KindThrottled names a workload that is held back by its CPU limit.
 const KindThrottled Kind = "throttled"
 
-var _ = register(rule{
-	kind: KindThrottled, rank: 30,
+var throttledRule = &rule{
+	kind:        KindThrottled,
 	inPods:      inEachContainer((*diagnosis).findHeavyThrottling),
 	beforeCalls: func(d *diagnosis, t *trouble) *finding { return d.findThrottling(t.self, t) },
 	onLink:      atEitherEnd((*diagnosis).findThrottling),
 	followsLoad: true,
-})
+}
 
 const (
 	// cfsPeriod is the default period of a CPU quota, in the kernel and in the kubelet.

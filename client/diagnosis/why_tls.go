@@ -3,7 +3,7 @@ package diagnosis
 // KindTLS names a server with which TLS handshakes fail.
 const KindTLS Kind = "tls"
 
-var _ = register(rule{kind: KindTLS, rank: 120, onLink: (*diagnosis).findFailedHandshakes})
+var tlsRule = &rule{kind: KindTLS, onLink: (*diagnosis).findFailedHandshakes}
 
 func (d *diagnosis) findFailedHandshakes(t *trouble) *finding {
 	// A handshake that hangs is a matter of the network or of the server's process.

@@ -9,7 +9,7 @@ import (
 // KindUnreachable names a workload that is cut off from a caller, or to which the network is slow.
 const KindUnreachable Kind = "unreachable"
 
-var _ = register(rule{kind: KindUnreachable, rank: 130, onLink: (*diagnosis).findNetworkFault})
+var unreachableRule = &rule{kind: KindUnreachable, onLink: (*diagnosis).findNetworkFault}
 
 const (
 	// A server that has spent less than maxServerShare of the time of some calls has not delayed them.
