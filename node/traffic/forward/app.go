@@ -20,13 +20,21 @@ import (
 	"trivet/tunnel"
 )
 
+// splicedContent is what is known about the bytes of a connection that goes to the application whole.
+type splicedContent int
+
+const (
+	contentUnread  splicedContent = iota // it may be HTTP
+	contentNotHTTP                       // no filter can match it
+)
+
 // forwardToApp proxies the connection to its original destination.
 func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, reason) {
 	if c.protocol == steal.UDP {
 		return c.forwardFlowToApp(ctx, cause)
 	}
 	if c.leg == nil {
-		c.pod.spliced.Store(c, false)
+		c.pod.spliced.Store(c, contentUnread)
 		defer c.pod.spliced.Delete(c)
 	}
 	app, err := c.pod.dialApp(ctx, c.dst, c.source())
@@ -99,8 +107,9 @@ func (p *Pod) SplicedConns(rules ...Rule) []steal.ExistingConn {
 	takesPort := slices.ContainsFunc(rules, func(r Rule) bool { return !r.SharesPort() })
 	hasFilter := slices.ContainsFunc(rules, Rule.ReadsRequests)
 	var conns []steal.ExistingConn
-	for key, notHTTP := range p.spliced.Range {
-		c, wanted := key.(*connection), takesPort || (hasFilter && !notHTTP.(bool))
+	for key, content := range p.spliced.Range {
+		c := key.(*connection)
+		wanted := takesPort || (hasFilter && content != contentNotHTTP)
 		if tcp, ok := c.socket.(*net.TCPConn); ok && wanted && c.port() == rules[0].Port {
 			conns = append(conns, steal.DescribeConn(tcp, c.dst))
 		}

@@ -57,7 +57,7 @@ type Pod struct {
 	overloadSeen chan struct{}
 	panicBudget  *rate.Limiter
 	// spliced has a *connection key for each TCP connection that goes to the application whole.
-	// Its value is true if the connection is known not to be HTTP.
+	// The value is its splicedContent.
 	spliced sync.Map
 	// unreadable holds, by Port, NotHTTP or usesTLS until the port receives a request, and then "".
 	unreadable        sync.Map

@@ -193,7 +193,7 @@ func (r *requestRouter) Observe(e httproute.Event) {
 func (r *requestRouter) observeSpliced(cause string) {
 	rules := r.pod.Routes.rulesOf(r.port())
 	if rules.plain == nil && r.probe.Load() == nil {
-		r.pod.spliced.Store(r.owner, true)
+		r.pod.spliced.Store(r.owner, contentNotHTTP)
 	}
 	for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
 		r.pod.RecordUnreadable(rr.Rule, cause)
