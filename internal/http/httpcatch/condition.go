@@ -55,6 +55,12 @@ const SyntaxHint = "a status is a code such as 503, a class such as 5xx, a gRPC 
 
 var httpStatus = regexp.MustCompile(`^[1-5](\d\d|xx)$`)
 
+// A Status is a status in its canonical spelling.
+type Status string
+
+// Redirects is the class of all redirects.
+const Redirects Status = "3xx"
+
 // A Condition selects exchanges by their outcome. It is immutable.
 type Condition struct {
 	statuses   []string // in canonical spelling
@@ -108,6 +114,14 @@ func parseStatus(text string) (canonical string, ok bool) {
 // SlowerThan returns the time that an exchange must exceed, or 0.
 func (c *Condition) SlowerThan() time.Duration { return c.slowerThan }
 
+// Lists reports whether c, which may be nil, names status itself. A code does not name its class.
+func (c *Condition) Lists(status Status) bool {
+	return c != nil && slices.Contains(c.statuses, string(status))
+}
+
+// FormatStatuses describes the statuses of c, as in "502 or 503".
+func (c *Condition) FormatStatuses() string { return strings.Join(c.statuses, " or ") }
+
 // HasText reports whether a match also depends on [Condition.MatchText].
 func (c *Condition) HasText() bool { return c.text != "" }
 
@@ -123,7 +137,7 @@ func (c *Condition) Equal(o *Condition) bool {
 func (c *Condition) String() string {
 	var parts []string
 	if c != nil && len(c.statuses) > 0 {
-		parts = append(parts, "status "+strings.Join(c.statuses, " or "))
+		parts = append(parts, "status "+c.FormatStatuses())
 	}
 	if c != nil && c.slowerThan > 0 {
 		parts = append(parts, "slower than "+c.slowerThan.String())

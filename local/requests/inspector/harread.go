@@ -69,7 +69,8 @@ func readHAR(path string) ([]harEntry, error) {
 	data, err := io.ReadAll(io.LimitReader(f, limit+1))
 	if err != nil {
 		return nil, err
-	} else if len(data) > limit {
+	}
+	if len(data) > limit {
 		return nil, fmt.Errorf("it exceeds %d MiB", limit>>20)
 	}
 	return parseHAR(data)
@@ -80,13 +81,18 @@ func parseHAR(data []byte) ([]harEntry, error) {
 	err := json.Unmarshal(bytes.TrimPrefix(data, []byte("\ufeff")), &file)
 	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 		return nil, fmt.Errorf("it is not a valid HAR file: line %d: %w", 1+bytes.Count(data[:syntax.Offset], []byte("\n")), err)
-	} else if mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+	}
+	if mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		place := cmp.Or(mismatch.Field, "place of an object")
 		return nil, fmt.Errorf("it is not a valid HAR file: unexpected %s in %s", mismatch.Value, place)
-	} else if err == nil && file.Log.Entries == nil {
+	}
+	if err != nil {
+		return nil, err
+	}
+	if file.Log.Entries == nil {
 		return nil, errors.New("it is not a HAR file: log.entries is missing")
 	}
-	return file.Log.Entries, err
+	return file.Log.Entries, nil
 }
 
 func (c harContent) decode() ([]byte, error) {
@@ -96,18 +102,22 @@ func (c harContent) decode() ([]byte, error) {
 	return []byte(c.Text), nil
 }
 
-// toRequest returns an error if the entry is damaged. name labels it.
-func (h harEntry) toRequest(name string) (*Request, error) {
+// toExchange returns the entry as it was recorded, or an error if it is damaged.
+func (h harEntry) toExchange() (*capture.Exchange, error) {
 	in, out := h.Request, h.Response
-	body, err := in.PostData.decode()
-	content, contentErr := out.Content.decode()
-	switch {
-	case in.Method == "" || !strings.Contains(in.URL, ":"):
+	if in.Method == "" || !strings.Contains(in.URL, ":") {
 		return nil, errors.New("it lacks a method or an absolute URL")
-	case err != nil || contentErr != nil:
-		return nil, fmt.Errorf("a body is damaged: %w", cmp.Or(err, contentErr))
-	case h.Source != nil && (h.Source.Port < 0 || h.Source.Port > 0xffff):
+	}
+	if h.Source != nil && (h.Source.Port < 0 || h.Source.Port > 0xffff) {
 		return nil, errors.New("its port is invalid")
+	}
+	body, err := in.PostData.decode()
+	if err != nil {
+		return nil, fmt.Errorf("a body is damaged: %w", err)
+	}
+	content, err := out.Content.decode()
+	if err != nil {
+		return nil, fmt.Errorf("a body is damaged: %w", err)
 	}
 	e := &capture.Exchange{
 		Proto: "HTTP/1.1", Method: in.Method, Target: in.URL, Status: max(out.Status, 0), Done: true,
@@ -122,35 +132,46 @@ func (h harEntry) toRequest(name string) (*Request, error) {
 	}
 	e.Start, _ = time.Parse(time.RFC3339, h.StartedDateTime) // it is only displayed
 	e.Total = time.Duration(h.Time * float64(time.Millisecond))
+	return e, nil
+}
+
+// toRequest prepares e, the result of toExchange, for a replay. name labels it. A request that cannot
+// be sent can still be shown, and has the reason in Err.
+func (h harEntry) toRequest(name string, e *capture.Exchange) *Request {
 	r := &Request{replay: replayRequest{ID: name, Exchange: e}}
-	if parts := urlPattern.FindStringSubmatch(in.URL); parts != nil {
-		r.Host, e.Target = parts[1], "/"+parts[2]
+	var host string
+	if parts := urlPattern.FindStringSubmatch(h.Request.URL); parts != nil {
+		host = parts[1]
+		e.Target = "/" + parts[2]
 	} else {
 		r.Err = notReplayablef("the URL is not for HTTP")
 	}
-	if in.Headers.Get("host") == "" {
-		e.Request.Header = append(capture.Fields{{Name: "Host", Value: r.Host}}, in.Headers.Without("host")...)
+	if e.Request.Header.Get("host") == "" {
+		e.Request.Header = append(capture.Fields{{Name: "Host", Value: host}}, e.Request.Header.Without("host")...)
 	}
-	var partial bool
 	if h.Source != nil {
-		partial, r.Host = h.Source.PartialResponse, ""
-		err = h.adaptOwn(e)
+		r.Err = cmp.Or(r.Err, h.adaptOwn(e))
 	} else {
-		partial, r.Asset = h.lacksResponseBody(len(content)), h.isAsset()
-		err = h.adaptForeign(e)
+		r.Host = host
+		r.Asset = h.isAsset()
+		r.Err = cmp.Or(r.Err, h.adaptForeign(e))
 	}
-	e.Request.Size, e.Response.Size = int64(len(e.Request.Body)), int64(len(content))
-	r.Err = cmp.Or(r.Err, err)
+	e.Request.Size = int64(len(e.Request.Body))
+	e.Response.Size = int64(len(e.Response.Body))
 	r.Detail = describe(name, e, h.Source != nil) // our own entries are masked already
-	if partial {
-		r.Response.Partial, r.Response.Notes = true, append(r.Response.Notes, "The file lacks some or all of the body.")
+	if h.lacksResponseBody(len(e.Response.Body)) {
+		r.Response.Partial = true
+		r.Response.Notes = append(r.Response.Notes, "The file lacks some or all of the body.")
 	}
-	return r, nil
+	return r
 }
 
-// lacksResponseBody reports whether a browser has left out the body of the response, of which the file has
-// size bytes. Browsers leave out the bodies of redirects, and those that they have discarded.
+// lacksResponseBody reports whether the body of the response, of which the file has size bytes, is
+// incomplete. Browsers leave out the bodies of redirects, and those that they have discarded.
 func (h harEntry) lacksResponseBody(size int) bool {
+	if h.Source != nil {
+		return h.Source.PartialResponse
+	}
 	out := h.Response
 	mayHaveBody := h.Request.Method != http.MethodHead && out.Status != http.StatusNoContent
 	isRedirect := out.Status/100 == 3
@@ -187,7 +208,8 @@ func (h harEntry) adaptOwn(e *capture.Exchange) error {
 // adaptForeign turns a browser's request into one for a local server, which has neither TLS nor
 // the browser's cache. An error says why it cannot be sent.
 func (h harEntry) adaptForeign(e *capture.Exchange) error {
-	header, post := e.Request.Header, h.Request.PostData
+	header := e.Request.Header
+	post := h.Request.PostData
 	cookies := h.listCookies(header)
 	isPseudo := func(f capture.Field) bool { return strings.HasPrefix(f.Name, ":") }
 	header = slices.DeleteFunc(header.Without("cookie", "transfer-encoding"), isPseudo)
@@ -211,7 +233,8 @@ func (h harEntry) adaptForeign(e *capture.Exchange) error {
 		return post.encodeParams(&e.Request)
 	}
 	// Browsers leave out uploaded files, and damage other binary data.
-	declared, size := header.Get("content-length"), len(e.Request.Body)
+	declared := header.Get("content-length")
+	size := len(e.Request.Body)
 	if (declared != "" && declared != fmt.Sprint(size)) || (size == 0 && h.Request.BodySize > 0) {
 		return errs.Errorf(codes.FailedPrecondition, "the file does not have the whole request body").
 			WithHint("catch the request with 'trivet catch --save'; if you have edited the body, remove its Content-Length")

@@ -82,12 +82,13 @@ func (h *History) LoadFile(path string, header capture.Fields, cluster string) (
 }
 
 func (h *History) loadEntry(entry harEntry, name string, header capture.Fields, cluster string) (*Request, error) {
-	r, err := entry.toRequest(name)
+	e, err := entry.toExchange()
 	if err != nil {
 		return nil, err
 	}
-	e := r.replay.Exchange
-	e.Cluster, r.replay.Header = h.findCluster(e.Destination, cluster), header
+	r := entry.toRequest(name, e)
+	e.Cluster = h.findCluster(e.Destination, cluster)
+	r.replay.Header = header
 	own, saved := h.findCapture(entry)
 	sameDestination := own != nil && own.Namespace == e.Namespace && own.Workload == e.Workload && own.Port == e.Port
 	r.NeedsAddress = !sameDestination && !slices.ContainsFunc(h.Processes, func(p Process) bool { return p.serves(e.Destination) })

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"trivet/client/capture"
+	"trivet/internal/http/httpcatch"
 	"trivet/internal/timing/retry"
 	"trivet/local/requests/inspector"
 )
@@ -237,13 +237,13 @@ func (t *trial) judgeStatus() (result Result, canCompare bool) {
 	case now.Aborted && t.stale == "":
 		result.Differences = expected("status", "a complete response", "a closed connection")
 	case expect != nil && !expect.MatchStatus(toOutcome(now)):
-		result.Differences = expected("status", strings.TrimPrefix(expect.String(), "status "), explainOutcome(now))
+		result.Differences = expected("status", expect.FormatStatuses(), explainOutcome(now))
 	case expect == nil && !t.rules.Diff:
 		// The user has asked for no verdict.
 	case t.stale != "":
 		result.NotChecked = t.baseline.Name + " now answers with " + t.stale
 		result.Stale = true
-	case expect != nil && strings.Contains(expect.String(), "3xx") && findRedirect(now) != "" && result.LostLogin:
+	case expect.Lists(httpcatch.Redirects) && findRedirect(now) != "" && result.LostLogin:
 		// The request has not reached the code in question. An exact status accepts such a redirect.
 		result.NotChecked = "your build answers with " + result.Now + ", so the login has probably expired"
 		result.Stale = true
