@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/internal/errs"
 	sessionv1 "trivet/proto/trivet/session/v1"
@@ -115,11 +114,9 @@ func (s *Session) register(it *Intercept) error {
 
 // create creates the intercept on the manager.
 func (it *Intercept) create(ctx context.Context, session string) error {
-	s, req := it.s, it.spec.request(session, it.target.Addr())
-	if lease := it.remainingLease(); lease > 0 {
-		req.Lease = durationpb.New(lease)
-	}
-	info, err := s.api.CreateIntercept(ctx, req)
+	s, spec := it.s, it.spec
+	spec.Lease = it.remainingLease()
+	info, err := s.api.CreateIntercept(ctx, spec.request(session, it.target.Addr()))
 	if err != nil && it.spec.Catch != nil {
 		return err // its user has neither asked for an intercept nor named it
 	}

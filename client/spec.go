@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/internal/errs"
 	sessionv1 "trivet/proto/trivet/session/v1"
@@ -154,12 +155,15 @@ func (s InterceptSpec) resolveTarget(ctx context.Context) (netip.AddrPort, error
 	return netip.AddrPortFrom(host, uint16(s.LocalPort)), nil
 }
 
-// request returns the request that creates the intercept, except for its lease.
+// request returns the request that creates the intercept.
 func (s InterceptSpec) request(session string, local netip.Addr) *sessionv1.CreateInterceptRequest {
 	req := &sessionv1.CreateInterceptRequest{
 		SessionId: session, Name: s.Name, Namespace: s.Namespace, Workload: s.Workload, LocalAddress: local.String(),
 		Wiretap: s.Wiretap || s.Catch != nil, Replace: s.Replace, Force: s.Force,
 		Container: s.Container, Catch: s.Catch.toProto(),
+	}
+	if s.Lease > 0 {
+		req.Lease = durationpb.New(s.Lease)
 	}
 	if s.hasPorts() {
 		req.Ports = []*sessionv1.PortMapping{{Remote: s.Port, Local: uint32(s.LocalPort)}}

@@ -27,8 +27,10 @@ func newFixture(t *testing.T) *fixture {
 	f.apply("", &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: &commandv1.HoldWorkload{
 		SessionId: "alice",
 		Workload: &commandv1.WorkloadRow{
-			Namespace: "shop", Name: "web", Kind: "Deployment", Kubernetes: &commandv1.KubernetesWorkload{Uid: "w"},
-			Pods: []*commandv1.Pod{{Name: "web-0", Uid: "p", Node: "n"}},
+			Namespace: "shop", Name: "web", Kind: "Deployment", Kubernetes: &commandv1.KubernetesWorkload{
+				Uid: "w", Containers: []*commandv1.Container{{Name: "app", Ports: []*commandv1.ContainerPort{{Name: "http", Port: 8080}}}},
+			},
+			Pods: []*commandv1.Pod{{Name: "web-0", Uid: "p", Node: "n", Containers: []*commandv1.Container{{Name: "app"}}}},
 		},
 	}}})
 	return f

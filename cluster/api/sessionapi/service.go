@@ -85,7 +85,8 @@ func (s *Service) CreateIntercept(ctx context.Context, req *sessionv1.CreateInte
 	if err := validate(req); err != nil {
 		return nil, err
 	}
-	spec := toSpec(sess.GetClient(), req)
+	op := toCommand(sess.GetClient(), req)
+	spec := op.GetSpec()
 	if err := sessions.CheckFilter(spec); err != nil {
 		return nil, err
 	}
@@ -107,9 +108,7 @@ func (s *Service) CreateIntercept(ctx context.Context, req *sessionv1.CreateInte
 		return nil, err
 	}
 	spec.WorkloadKind = workload.GetKind()
-	row, err := s.cfg.Sessions.CreateIntercept(ctx, sess, &commandv1.CreateIntercept{
-		Spec: spec, Force: req.GetForce(), Lease: int64(req.GetLease().AsDuration()),
-	})
+	row, err := s.cfg.Sessions.CreateIntercept(ctx, sess, op)
 	if err != nil {
 		return nil, err
 	}
@@ -195,8 +194,8 @@ func validateCatch(req *sessionv1.CreateInterceptRequest) error {
 	return nil
 }
 
-// toSpec converts a valid request.
-func toSpec(client *commandv1.ClientInfo, req *sessionv1.CreateInterceptRequest) *commandv1.InterceptSpec {
+// toCommand converts a valid request.
+func toCommand(client *commandv1.ClientInfo, req *sessionv1.CreateInterceptRequest) *commandv1.CreateIntercept {
 	filter := req.GetFilter()
 	spec := &commandv1.InterceptSpec{
 		Name:          req.GetName(),
@@ -226,5 +225,5 @@ func toSpec(client *commandv1.ClientInfo, req *sessionv1.CreateInterceptRequest)
 		port, protocol, _ := strings.Cut(p.GetRemote(), "/")
 		spec.PodPorts = append(spec.PodPorts, fmt.Sprintf("%s:%d/%s", port, p.GetLocal(), cmp.Or(protocol, "TCP")))
 	}
-	return spec
+	return &commandv1.CreateIntercept{Spec: spec, Force: req.GetForce(), Lease: int64(req.GetLease().AsDuration())}
 }

@@ -350,7 +350,9 @@ func (d *driver) setRoutes(kept []forward.Port) {
 		}
 		installed = append(installed, r)
 		if r.SharesPort() {
-			shared = append(shared, forward.Rule{Target: r.target(), Port: r.Port, Filter: r.Filter, Wiretap: r.Wiretap, Catch: r.Catch})
+			rule := r.Rule
+			rule.Target = r.target()
+			shared = append(shared, rule)
 		} else {
 			targets[r.Port] = r.target()
 		}
