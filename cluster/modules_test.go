@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster"
 	"trivet/cluster/blobs"
@@ -19,10 +20,10 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/internal/rpc/chunks"
 	"trivet/modules"
-	"trivet/proto/tricorder/deployer"
-	"trivet/proto/tricorder/deployersvc"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
+	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/proto/trivet/node/v1/nodesvc"
 	"trivet/test/kit/clustertest"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/wait"
@@ -49,29 +50,36 @@ func (f *fixture) pushModule(server *clustertest.Member, version string) (*modul
 	return res, raw
 }
 
-// openModuleStream connects as a node's module agent.
-func (f *fixture) openModuleStream(server *clustertest.Member, node string) deployersvc.ModuleDeployer_DeployModuleClient {
+// openModuleStream connects as a node's modules process.
+func (f *fixture) openModuleStream(server *clustertest.Member, node string, highest *nodev1.Fence) nodesvc.NodeControl_SyncModulesClient {
 	f.t.Helper()
-	stream, err := deployersvc.NewModuleDeployerClient(f.Conn(server, pki.RoleNode, node)).DeployModule(f.ctx)
+	stream, err := nodesvc.NewNodeControlClient(f.Conn(server, pki.RoleNode, node)).SyncModules(f.ctx)
 	must(f.t, err)
-	must(f.t, stream.Send(&deployer.DeployModuleResp{Agent: &deployer.Agent{Id: "a", NodeName: node}}))
+	must(f.t, stream.Send(&nodev1.ModuleReport{Report: &nodev1.ModuleReport_Hello{Hello: &nodev1.ModulesHello{Highest: highest}}}))
 	return stream
 }
 
-func recvAssignment(t *testing.T, s deployersvc.ModuleDeployer_DeployModuleClient) (*deployer.DeployModuleReq, modbundle.Assignment) {
+// recvAssignment returns the first assignment of exec-snoop that is newer than old, which may be nil. It
+// passes all pre-flight checks until then.
+func recvAssignment(t *testing.T, s nodesvc.NodeControl_SyncModulesClient, old *nodev1.ModuleAssignment) *nodev1.ModuleAssignment {
 	t.Helper()
-	req, err := s.Recv()
-	must(t, err)
-	assignment, ok, err := modbundle.ParseAssignment(req.GetModule().GetEbpf().GetCode())
-	if err != nil || (!ok && req.GetDeploy() == deployer.DeployModuleReq_DEPLOY) {
-		t.Fatalf("request %v has no assignment: %v", req, err)
+	for {
+		desired, err := s.Recv()
+		must(t, err)
+		m := desired.GetModules()["exec-snoop"]
+		if m.GetAssignment().GetGeneration() > old.GetGeneration() {
+			return m.GetAssignment()
+		}
+		if check := m.GetPreflight(); check != nil {
+			must(t, s.Send(&nodev1.ModuleReport{Report: &nodev1.ModuleReport_Preflight{Preflight: &nodev1.PreflightResult{Rollout: check.GetRollout()}}}))
+		}
 	}
-	return req, assignment
 }
 
-func sendResult(t *testing.T, s deployersvc.ModuleDeployer_DeployModuleClient, state deployer.ModuleInstanceState, desc string) {
+func sendResult(t *testing.T, s nodesvc.NodeControl_SyncModulesClient, a *nodev1.ModuleAssignment, problem string) {
 	t.Helper()
-	must(t, s.Send(&deployer.DeployModuleResp{ModuleId: "exec-snoop", State: state, Desc: desc}))
+	result := &nodev1.ModuleResult{Module: "exec-snoop", Generation: a.GetGeneration(), Problem: problem}
+	must(t, s.Send(&nodev1.ModuleReport{Report: &nodev1.ModuleReport_Result{Result: result}}))
 }
 
 // waitForInstance waits until the only instance has the given node, state and
@@ -118,32 +126,34 @@ func TestModuleLifecycle(t *testing.T) {
 		t.Errorf("the watch begins with %v, want an unfinished rollout", m)
 	}
 
-	agent := f.openModuleStream(f.Servers[2], "node-1")
-	preflight, _ := recvAssignment(t, agent)
-	must(t, agent.Send(&deployer.DeployModuleResp{ModuleId: preflight.GetModuleId(), State: deployer.ModuleInstanceState_SUCCEEDED}))
-	req, assignment := recvAssignment(t, agent)
-	if req.GetModuleId() != "exec-snoop" || assignment.Digest.String() != first.GetBundle().GetDigest() || assignment.Size != int64(len(raw)) {
-		t.Errorf("request %v with assignment %+v does not match the bundle", req, assignment)
-	}
+	agent := f.openModuleStream(f.Servers[2], "node-1", nil)
+	assignment := recvAssignment(t, agent, nil)
 	f.waitForInstance("node-1 STARTING")
-	got, _, err := modbundle.Receive(f.ctx, f.modulesClient(f.Servers[2], pki.RoleNode, "node-1"), &modulev1.PullRequest{Digest: assignment.Digest.String()})
-	if err != nil || modbundle.DigestOf(got) != assignment.Digest {
+	got, _, err := modbundle.Receive(f.ctx, f.modulesClient(f.Servers[2], pki.RoleNode, "node-1"), &modulev1.PullRequest{Digest: assignment.GetDigest()})
+	if err != nil || modbundle.DigestOf(got) != modbundle.DigestOf(raw) {
 		t.Errorf("Receive() = %d bytes, %v; want the pushed bundle", len(got), err)
 	}
-	sendResult(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "")
+	sendResult(t, agent, assignment, "")
+	counts := &nodev1.ModuleCounts{Module: "exec-snoop", Generation: assignment.GetGeneration()}
+	for counts.GetRound() == 0 {
+		desired, err := agent.Recv()
+		must(t, err)
+		counts.Round = desired.GetModules()["exec-snoop"].GetCountsRound()
+	}
+	must(t, agent.Send(&nodev1.ModuleReport{Report: &nodev1.ModuleReport_Counts{Counts: counts}}))
 	for done := false; !done; {
 		done = receive(t, watch, nil).GetModule().GetDeployed()
 	}
-	sendResult(t, agent, deployer.ModuleInstanceState_FAILED, "worker exited")
+	sendResult(t, agent, assignment, "worker exited")
 	f.waitForInstance("node-1 FAILED worker exited")
 
 	// A new stream receives the full desired state.
 	must(t, agent.CloseSend())
-	agent = f.openModuleStream(f.Servers[0], "node-1")
-	if _, again := recvAssignment(t, agent); again != assignment {
+	agent = f.openModuleStream(f.Servers[0], "node-1", nil)
+	if again := recvAssignment(t, agent, nil); !proto.Equal(again, assignment) {
 		t.Errorf("assignment changed from %+v to %+v on reconnect", assignment, again)
 	}
-	sendResult(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "")
+	sendResult(t, agent, assignment, "")
 	f.waitForInstance("node-1 RUNNING")
 
 	// With two requests outstanding, the first response must not count for the
@@ -153,20 +163,25 @@ func TestModuleLifecycle(t *testing.T) {
 		Name: "exec-snoop", Digest: second.GetBundle().GetDigest(), Strategy: &modulev1.Strategy{SkipPreflight: true},
 	})
 	must(t, err)
-	_, newer := recvAssignment(t, agent)
-	if !assignment.Before(newer) || newer.Digest == assignment.Digest {
+	newer := recvAssignment(t, agent, assignment)
+	if newer.GetDigest() != second.GetBundle().GetDigest() {
 		t.Errorf("assignment %+v does not supersede %+v", newer, assignment)
 	}
 	_, err = ops.Undeploy(f.ctx, &modulev1.UndeployRequest{Name: "exec-snoop"})
 	must(t, err)
-	if req, _ := recvAssignment(t, agent); req.GetDeploy() != deployer.DeployModuleReq_UNDEPLOY {
-		t.Errorf("request = %v, want UNDEPLOY", req)
+	stop := recvAssignment(t, agent, newer)
+	if stop.GetDigest() != "" {
+		t.Errorf("assignment = %v, want no bundle", stop)
 	}
-	sendResult(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "") // for the deploy
+	sendResult(t, agent, newer, "")
 	f.waitForInstance("node-1 STOPPING")
-	sendResult(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "") // for the undeploy
+	sendResult(t, agent, stop, "")
 	f.waitForInstance("")
 	f.CheckDigests()
+
+	if _, err := f.openModuleStream(f.Servers[0], "node-1", &nodev1.Fence{ClusterId: "other"}).Recv(); errs.Reason(err) != "FOREIGN_CLUSTER" {
+		t.Errorf("stream with another cluster's fence: %v, want FOREIGN_CLUSTER", err)
+	}
 }
 
 // A push needs only a majority, and the remaining server fetches the bundle on

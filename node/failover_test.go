@@ -33,7 +33,7 @@ func TestEveryStreamFailsOver(t *testing.T) {
 				if i > 0 {
 					fail(r.manager.Servers[i-1])
 				}
-				for _, method := range []string{"Sync", "ServeAgent", "WatchDial", "ReportProcess", "DeployModule"} {
+				for _, method := range []string{"Sync", "ServeAgent", "WatchDial", "ReportProcess", "SyncModules"} {
 					r.manager.AwaitCall(server.Name, method)
 				}
 			}

@@ -21,8 +21,6 @@ import (
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/relayclient"
-	"trivet/proto/tricorder/deployer"
-	"trivet/proto/tricorder/deployersvc"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
@@ -139,9 +137,9 @@ func (n *Nodes) connect(ctx context.Context, i int) error {
 func (n *Nodes) startServices(pool *serverpool.Pool, name string) {
 	n.wg.Go(func() {
 		pool.RunStream(n.ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
-			stream, err := deployersvc.NewModuleDeployerClient(conn).DeployModule(ctx)
+			stream, err := nodesvc.NewNodeControlClient(conn).SyncModules(ctx)
 			if err == nil {
-				err = stream.Send(&deployer.DeployModuleResp{Agent: &deployer.Agent{Id: name, NodeName: name}})
+				err = stream.Send(&nodev1.ModuleReport{Report: &nodev1.ModuleReport_Hello{Hello: new(nodev1.ModulesHello)}})
 			}
 			for err == nil {
 				_, err = stream.Recv()

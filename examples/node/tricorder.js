@@ -19,4 +19,4 @@ function open() {
   return stream;
 }
 
-await watch(open, (request) => console.log(request.deploy, request.module?.name ?? request.moduleId));
+await watch(open, (request) => console.log(request.deploy, request.moduleId));

@@ -35,8 +35,8 @@ const (
 // can make the pods' specs six times as large.
 const stateFile = "desired-state.pb"
 
-// compareFences orders two fences of the same cluster.
-func compareFences(a, b *nodev1.Fence) int {
+// CompareFences orders two fences of the same cluster.
+func CompareFences(a, b *nodev1.Fence) int {
 	return cmp.Or(
 		cmp.Compare(a.GetRestoreEpoch(), b.GetRestoreEpoch()),
 		cmp.Compare(a.GetTerm(), b.GetTerm()),
@@ -112,7 +112,7 @@ func (s *FenceStore) Accept(desired *nodev1.DesiredState) error {
 				fence.GetClusterId(), last.GetClusterId()).
 				WithHint("to move the node to the other cluster, stop it and remove %s", s.path)
 		}
-		if compareFences(fence, last) < 0 {
+		if CompareFences(fence, last) < 0 {
 			return errs.New(codes.Aborted, ReasonStaleFence,
 				"desired state (epoch %d, term %d, revision %d) is older than (%d, %d, %d)",
 				fence.GetRestoreEpoch(), fence.GetTerm(), fence.GetRevision(),
@@ -163,7 +163,7 @@ func (s *FenceStore) persist(desired *nodev1.DesiredState) error {
 		return err
 	}
 	defer lock.Close()
-	if stored, err := readFence(s.path); err == nil && compareFences(stored, desired.GetFence()) > 0 {
+	if stored, err := readFence(s.path); err == nil && CompareFences(stored, desired.GetFence()) > 0 {
 		return nil
 	}
 	return fsutil.WriteFile(s.path, data, 0o600)

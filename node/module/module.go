@@ -18,7 +18,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/google/uuid"
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 
@@ -39,8 +38,6 @@ import (
 	"trivet/node/privilege"
 	"trivet/node/report"
 	"trivet/node/workload/containerd"
-	"trivet/proto/tricorder/deployer"
-	"trivet/proto/tricorder/deployersvc"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -117,7 +114,6 @@ func Run(ctx context.Context, cfg Config) error {
 	defer stopPeers()
 	runner := &runner{workers: workers, pods: resolver, peers: peerNames, router: router, store: store, exiting: ctx.Done()}
 	agent, err := deploy.New(deploy.Config{
-		Agent:   &deployer.Agent{Id: uuid.NewString(), NodeName: cfg.Certs.Credentials().ID.Name},
 		Actors:  cfg.Actors,
 		Trusted: trusted,
 		Fetch: func(ctx context.Context, digest modbundle.Digest) ([]byte, []byte, error) {
@@ -125,9 +121,9 @@ func Run(ctx context.Context, cfg Config) error {
 		},
 		Check: workers.Check,
 		Start: runs.Track(runner.start),
-		OnInventory: func(inv modbundle.Inventory) {
-			runs.Retain(inv)
-			if err := store.Reconcile(inv); err != nil {
+		OnDesiredState: func(desired *nodev1.DesiredModules) {
+			runs.Retain(desired)
+			if err := store.Reconcile(desired); err != nil {
 				cfg.Logger.Error("failed to delete the rows of deleted modules", "err", err)
 			}
 		},
@@ -165,7 +161,7 @@ func Run(ctx context.Context, cfg Config) error {
 	})
 	cfg.Pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
 		return agent.Serve(ctx, func(ctx context.Context) (deploy.Stream, error) {
-			return deployersvc.NewModuleDeployerClient(conn).DeployModule(ctx)
+			return nodesvc.NewNodeControlClient(conn).SyncModules(ctx)
 		})
 	})
 	return nil

@@ -18,7 +18,6 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
 	"trivet/internal/rpc/portmux"
-	"trivet/proto/tricorder/deployer"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 	"trivet/test/kit/harness"
@@ -60,11 +59,11 @@ func (f *fixture) checkLargeRollout(t *testing.T, b *tab, conns []*grpc.ClientCo
 	var agents sync.WaitGroup
 	t.Cleanup(agents.Wait)
 	for i, conn := range conns {
-		agent := &peersim.ModuleAgent{Node: fmt.Sprintf("sim-%04d", i), Replaces: true, Retry: time.Second}
+		agent := &peersim.ModuleNode{Retry: time.Second}
 		if i == 12 {
-			agent.Behavior = func(*deployer.DeployModuleReq) peersim.Answer { return peersim.Answer{Failure: rowScript} }
+			agent.Load = func(string) string { return rowScript }
 		}
-		agents.Go(func() { _ = agent.Run(t.Context(), conn) })
+		agents.Go(func() { agent.Run(t.Context(), conn) })
 	}
 	// The real node keeps the first wave baking while the agents connect.
 	f.MustRun(t, "module", "deploy", packExecSnoop(t, "2.0.0"), "--waves=10,40", "--bake=1h", "--max-failed=99", "--skip-preflight", "--wait=false")

@@ -4,18 +4,16 @@ package core
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"os"
 	"slices"
 	"sync"
 	"testing"
+	"testing/fstest"
 
 	"trivet/client"
 	"trivet/internal/auth/provision"
 	"trivet/internal/module/modbundle"
-	"trivet/modules"
 	"trivet/node/module/wasm"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
@@ -44,29 +42,24 @@ func TestTricorderClientRunsGuest(t *testing.T) {
 
 	c.killAsLeader(slices.Index(c.Addresses, pool.Address()))
 	name := pushed.GetModule()
-	_, err := registry.Deploy(c.ctx, &modulev1.DeployRequest{Name: name, Digest: pushed.GetDigest()})
+	strategy := &modulev1.Strategy{SkipPreflight: true} // the contract has no such check
+	_, err := registry.Deploy(c.ctx, &modulev1.DeployRequest{Name: name, Digest: pushed.GetDigest(), Strategy: strategy})
 	must(t, err)
 	c.await("the servers record the agent's result", func() error {
 		resp, err := registry.Get(c.ctx, &modulev1.GetRequest{Name: name})
 		instances := resp.GetModule().GetInstances()
 		succeeded := len(instances) == 1 && instances[0].GetState() == modulev1.InstanceState_INSTANCE_STATE_RUNNING
-		if err == nil && !succeeded {
+		if err == nil && (!succeeded || !resp.GetModule().GetDeployed()) {
 			return fmt.Errorf("the module is %v", resp.GetModule())
 		}
 		return err
 	})
 
-	assignment, _, err := modbundle.ParseAssignment(agent.Running()[name].GetEbpf().GetCode())
-	must(t, err)
-	var bundle *modbundle.Bundle
-	c.await("pull the module", func() (err error) {
-		bundle, err = pull(c.ctx, modulesvc.NewModulesClient(pool), assignment.Digest)
-		return err
-	})
-	program, err := wasm.Compile(c.ctx, bundle.Guest(), wasm.Options{Pages: modbundle.DefaultWasmPages})
+	received := agent.Running()[name].GetWasm()
+	program, err := wasm.Compile(c.ctx, received.GetCode(), wasm.Options{Pages: modbundle.DefaultWasmPages})
 	must(t, err)
 	defer program.Close()
-	guest, err := program.StartTricorder(c.ctx, "quote", func(warning string) { t.Error(warning) })
+	guest, err := program.StartTricorder(c.ctx, received.GetFnName(), func(warning string) { t.Error(warning) })
 	must(t, err)
 	defer guest.Close()
 	const want = "\"event\"\x00"
@@ -90,20 +83,23 @@ func (c *cluster) startAgent(pool *client.Pool) *peersim.ModuleAgent {
 		_, err = stream.Recv()
 		return err
 	})
-	agent := &peersim.ModuleAgent{Node: agentName, Replaces: true}
+	agent := &peersim.ModuleAgent{Node: agentName, NoProcesses: true}
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = agent.Run(c.ctx, pool) }) // until the test ends
 	c.t.Cleanup(wg.Wait)
 	return agent
 }
 
-// packModule adds a guest that quotes its input to a built-in module.
+// packModule returns a Tricorder module whose guest quotes its input.
 func packModule(t *testing.T) []byte {
 	t.Helper()
-	builtin, err := modules.Bundle("exec-snoop")
+	const description = `{"name": "quote",
+		"wasm": {"fn_name": "quote", "output_schema": {"fields": [{"name": "data", "type": 5}]}},
+		"ebpf": {"code": "int x;", "perf_buffer_name": "events", "probes": [{"target": "ip_rcv", "entry": "count"}]}}`
+	guest, err := os.ReadFile("../../node/module/wasm/testdata/text.wasm")
 	must(t, err)
-	bundle := *builtin
-	bundle.Wasm, err = os.ReadFile("../../node/module/wasm/testdata/text.wasm")
+	files := fstest.MapFS{modbundle.TricorderSource: {Data: []byte(description)}, "quote.wasm": {Data: guest}}
+	bundle, err := modbundle.FromTricorder(files, modbundle.TricorderSource)
 	must(t, err)
 	raw, err := bundle.Pack()
 	must(t, err)
@@ -118,22 +114,4 @@ func push(ctx context.Context, registry modulesvc.ModulesClient, raw []byte) (*m
 	_ = stream.Send(&modulev1.PushRequest{Data: raw}) // CloseAndRecv returns the cause of a failure
 	resp, err := stream.CloseAndRecv()
 	return resp.GetBundle(), err
-}
-
-func pull(ctx context.Context, registry modulesvc.ModulesClient, digest modbundle.Digest) (*modbundle.Bundle, error) {
-	stream, err := registry.Pull(ctx, &modulev1.PullRequest{Digest: digest.String()})
-	if err != nil {
-		return nil, err
-	}
-	var raw []byte
-	for {
-		part, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return modbundle.Open(raw)
-		}
-		if err != nil {
-			return nil, err
-		}
-		raw = append(raw, part.GetData()...)
-	}
 }

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/internal/auth/pki"
 	"trivet/proto/tricorder/deployer"
 	"trivet/proto/tricorder/deployersvc"
 	modulev1 "trivet/proto/trivet/module/v1"
@@ -31,9 +30,7 @@ func TestUpstreamAgents(t *testing.T) {
 	f := newFixture(t, 3)
 	first := tricorderBundle(t, "int count(void *ctx) { return 1; }")
 	name := f.deploy(first)
-	f.registerNode(1, "worker", "boot", nil)
-	native := &peersim.ModuleAgent{Node: "worker", Replaces: true}
-	f.runAgent(native, f.Conn(f.Servers[1], pki.RoleNode, "worker"))
+	native, _ := f.runNode(1, "worker", nil)
 	upstream := &peersim.ModuleAgent{Node: "worker"}
 	kill, _ := f.runAgent(upstream, f.dialUpstream(0))
 	f.waitForInstances(name, map[string]string{"upstream:worker": "RUNNING", "worker": "RUNNING"})
@@ -49,8 +46,8 @@ func TestUpstreamAgents(t *testing.T) {
 	if got := upstream.Running()[name]; !proto.Equal(got, want) {
 		t.Errorf("agent received %v, want %v", got, want)
 	}
-	if code := native.Running()[name].GetEbpf().GetCode(); !strings.HasPrefix(code, "#error") {
-		t.Errorf("trivet node received %q, want a bundle reference", code)
+	if got, want := native.Running(name), f.push(first).GetDigest(); got != want {
+		t.Errorf("trivet node runs %q, want %q", got, want)
 	}
 
 	// An upstream agent needs an undeploy before it accepts a new version.

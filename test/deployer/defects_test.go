@@ -10,7 +10,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/proto/tricorder/deployer"
@@ -70,7 +69,7 @@ func countHandlers() (all, waiting int) {
 	stacks := make([]byte, 16<<20)
 	stacks = stacks[:runtime.Stack(stacks, true)]
 	for _, g := range strings.Split(string(stacks), "\n\n") {
-		if strings.Contains(g, "tricorder.(*agent).sendLoop(") || strings.Contains(g, "tricorder.(*ProcessService).sendQueries(") {
+		if strings.Contains(g, "tricorder.(*agent).serve(") || strings.Contains(g, "tricorder.(*ProcessService).sendQueries(") {
 			all++
 			if strings.Contains(g[:strings.Index(g, "\n")], "[select") {
 				waiting++
@@ -225,24 +224,21 @@ func TestDeployAfterLeaderFailure(t *testing.T) {
 	f := newFixture(t, 3)
 	name := f.deploy(tricorderBundle(t, "int first;"))
 	lost := f.Leader()
-	var agents []*peersim.ModuleAgent
+	var agents []*peersim.ModuleNode
 	want := make(map[string]string)
-	for i, server := range f.Servers {
+	for i := range f.Servers {
 		node := fmt.Sprint("n", i)
-		f.registerNode(i, node, "boot", nil)
-		a := &peersim.ModuleAgent{Node: node, Replaces: true}
-		f.runAgent(a, f.Conn(server, pki.RoleNode, node))
+		a, _ := f.runNode(i, node, nil)
 		agents, want[node] = append(agents, a), "RUNNING"
 	}
 	f.waitForInstances(name, want)
 	f.Stop(lost)
 	for i, server := range f.Servers {
-		if running := agents[i].Running()[name]; running == nil {
-			t.Errorf("node %s stopped the module after %s failed", agents[i].Node, lost.Name)
+		if agents[i].Running(name) == "" {
+			t.Errorf("node n%d stopped the module after %s failed", i, lost.Name)
 		}
 		if server == lost { // reconnect to another server
-			other := &peersim.ModuleAgent{Node: agents[i].Node, Replaces: true}
-			f.runAgent(other, f.Conn(f.liveServer(), pki.RoleNode, other.Node))
+			f.runNode((i+1)%len(f.Servers), fmt.Sprint("n", i), nil)
 		}
 	}
 	f.deploy(tricorderBundle(t, "int second;"))

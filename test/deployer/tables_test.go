@@ -86,7 +86,7 @@ func TestUpstreamAgentsNeedDatabase(t *testing.T) {
 	name := f.startRollout(tricorderBundle(t, "int x;"), nil)
 	f.wantRollback(name, "set tricorder.postgres")
 
-	f.runNode("n", nil)
+	f.runNode(0, "n", nil)
 	f.deploy(tricorderBundle(t, "int x;"))
 	if got := f.instances(name); got["n"] != "RUNNING" || !strings.HasPrefix(got["upstream:n"], "SKIPPED the servers have no database") {
 		t.Errorf("instances = %q, want the upstream agent skipped", got)

@@ -24,7 +24,6 @@ import (
 	"trivet/node/module/worker"
 	"trivet/node/observe/sink"
 	"trivet/node/observe/store"
-	"trivet/proto/tricorder/deployer"
 	"trivet/test/kit/blocktest"
 	"trivet/test/kit/bpftest"
 	"trivet/test/kit/deploytest"
@@ -79,10 +78,10 @@ func TestModuleCyclesDoNotLeak(t *testing.T) {
 	}
 	cycle := func(n int) {
 		bundle := bundles[n%len(bundles)]
-		if r := m.Deploy("m", bundle, nil); r.GetState() != deployer.ModuleInstanceState_SUCCEEDED {
+		if r := m.Deploy("m", bundle, nil); r.GetProblem() != "" {
 			t.Fatalf("cycle %d: %v", n, r)
 		}
-		if r := m.Undeploy("m"); r.GetState() != deployer.ModuleInstanceState_SUCCEEDED {
+		if r := m.Undeploy("m"); r.GetProblem() != "" {
 			t.Fatalf("cycle %d: %v", n, r)
 		}
 	}

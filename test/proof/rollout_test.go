@@ -4,7 +4,6 @@ package proof
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -18,7 +17,6 @@ import (
 	"trivet/internal/auth/provision"
 	"trivet/internal/module/modbundle"
 	"trivet/modules"
-	"trivet/proto/tricorder/deployer"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -64,7 +62,7 @@ func TestRolloutsSurviveLeaderKills(t *testing.T) {
 // rolloutFixture is a cluster with simulated module agents.
 type rolloutFixture struct {
 	*fleet
-	agents  []*peersim.ModuleAgent
+	agents  map[string]*peersim.ModuleNode // by name
 	api     modulesvc.ModulesClient
 	killed  chan int
 	desired string // the digest that all nodes should run
@@ -92,6 +90,7 @@ func newRolloutFixture(t *testing.T) *rolloutFixture {
 		wg.Wait()
 		operator.Close()
 	})
+	f.agents = make(map[string]*peersim.ModuleNode)
 	for i := range moduleNodes {
 		name := fmt.Sprintf("sim-%02d", i)
 		conn, err := f.connect(t, f.source(t, pki.RoleNode, name), i%3, new(attachment))
@@ -108,28 +107,20 @@ func newRolloutFixture(t *testing.T) *rolloutFixture {
 		if err != nil {
 			t.Fatal(err)
 		}
-		agent := &peersim.ModuleAgent{Node: name, Replaces: true, Behavior: func(req *deployer.DeployModuleReq) peersim.Answer {
-			a := peersim.Answer{After: rand.N(50 * time.Millisecond)}
-			if digest := assignedDigest(req); f.failing(digest, i) {
-				a.Failure = "kernel function not found"
+		agent := &peersim.ModuleNode{Load: func(digest string) string {
+			time.Sleep(rand.N(50 * time.Millisecond)) // nodes answer in any order
+			if f.failing(digest, i) {
+				return "kernel function not found"
 			}
-			return a
+			return ""
 		}}
-		f.agents = append(f.agents, agent)
+		f.agents[name] = agent
 		wg.Go(func() {
-			_ = agent.Run(ctx, conn) // returns when ctx is done
+			agent.Run(ctx, conn) // returns when ctx is done
 			conn.Close()
 		})
 	}
 	return f
-}
-
-func assignedDigest(req *deployer.DeployModuleReq) string {
-	assignment, ok, err := modbundle.ParseAssignment(req.GetModule().GetEbpf().GetCode())
-	if !ok || err != nil {
-		return ""
-	}
-	return assignment.Digest.String()
 }
 
 func (f *rolloutFixture) failing(digest string, node int) bool {
@@ -212,12 +203,12 @@ func (f *rolloutFixture) awaitConverged(t *testing.T) {
 		for _, i := range res.GetModules()[0].GetInstances() {
 			reported[i.GetNode()] = i
 		}
-		for _, a := range f.agents {
-			i := reported[a.Node]
-			runs := assignedDigest(&deployer.DeployModuleReq{Module: a.Running()[snoop]})
+		for name, a := range f.agents {
+			i := reported[name]
+			runs := a.Running(snoop)
 			if i.GetState() != modulev1.InstanceState_INSTANCE_STATE_RUNNING || i.GetDigest() != runs || runs != f.desired {
-				return errors.Join(fmt.Errorf("node %s runs %.20s and is reported as %v with %.20s, want %.20s",
-					a.Node, runs, i.GetState(), i.GetDigest(), f.desired), a.Broken())
+				return fmt.Errorf("node %s runs %.20s and is reported as %v with %.20s, want %.20s",
+					name, runs, i.GetState(), i.GetDigest(), f.desired)
 			}
 		}
 		return nil

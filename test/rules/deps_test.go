@@ -119,7 +119,7 @@ func TestDependencyDirection(t *testing.T) {
 // clusterLayers orders the directories of cluster/. Each may import only those before it.
 var clusterLayers = []string{
 	"audit", "health", "presence", "blobs", "consensus", "backup", "auth", "catalog", "egress", "dns", "kubernetes",
-	"sessions", "relay", "listener", "doctor", "upstream", "api",
+	"sessions", "nodestream", "relay", "listener", "doctor", "upstream", "api",
 }
 
 func TestClusterLayers(t *testing.T) {

@@ -78,6 +78,7 @@ func TestAPIDocs(t *testing.T) {
 		{node, "trivet.operator.v1.Enrollment/Renew", `{}`, invalid},
 		{node, "trivet.carrier.v1.Carriers/GetRelayTickets", `{"service": 1}`, `"relays"`},
 		{node, "trivet.node.v1.NodeControl/Sync", `{}`, invalid},
+		{node, "trivet.node.v1.NodeControl/SyncModules", `{}`, invalid},
 		{node, "tricorder.deployer.servicepb.ModuleDeployer/DeployModule", `{}`, invalid},
 		{node, "tricorder.deployer.servicepb.ProcessCollector/ReportProcess", `{}`, invalid},
 		{node, "grpc.reflection.v1.ServerReflection/ServerReflectionInfo", `{"listServices": ""}`, "Operator"},

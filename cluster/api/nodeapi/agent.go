@@ -12,6 +12,7 @@ import (
 	"trivet/actors"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
+	"trivet/cluster/nodestream"
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -67,7 +68,7 @@ func (s *Service) ServeAgent(stream grpc.BidiStreamingServer[nodev1.AgentReport,
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-s.cfg.Stopping:
-			return errStopping
+			return nodestream.ErrStopping
 		}
 	}
 }

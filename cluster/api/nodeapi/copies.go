@@ -13,18 +13,17 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/serverpool"
-	"trivet/proto/tricorder/deployersvc"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	"trivet/proto/trivet/node/v1/nodesvc"
 )
 
 // exclusive holds the calls with which a daemon would take work from another one of the same name.
 var exclusive = map[string]bool{
-	nodesvc.NodeControl_Sync_FullMethodName:                true,
-	nodesvc.NodeControl_ServeAgent_FullMethodName:          true,
-	nodesvc.NodeControl_ReportHealth_FullMethodName:        true,
-	carriersvc.Carriers_GetRelayTickets_FullMethodName:     true,
-	deployersvc.ModuleDeployer_DeployModule_FullMethodName: true,
+	nodesvc.NodeControl_Sync_FullMethodName:            true,
+	nodesvc.NodeControl_SyncModules_FullMethodName:     true,
+	nodesvc.NodeControl_ServeAgent_FullMethodName:      true,
+	nodesvc.NodeControl_ReportHealth_FullMethodName:    true,
+	carriersvc.Carriers_GetRelayTickets_FullMethodName: true,
 }
 
 // RefuseCopy returns an error if a call comes from a second daemon with a node's credentials, as on a

@@ -8,14 +8,15 @@
 // state never moves backward. The node acknowledges each state, and receives one after
 // every deletion of an intercept on its pods, so that a deletion can be confirmed.
 //
+// A node's modules run in another process, which follows its own desired state on the
+// module stream.
+//
 // The agent of each pod has a session, which it keeps alive on a stream of its own, and
 // reviews the intercepts in the desired state.
 package nodeapi
 
 import (
 	"context"
-	"errors"
-	"io"
 	"log/slog"
 	"time"
 
@@ -28,12 +29,12 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
+	"trivet/cluster/nodestream"
 	"trivet/cluster/presence"
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/config/settings"
 	"trivet/internal/errs"
-	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
@@ -45,8 +46,6 @@ const (
 	maxPods        = 10_000
 	catchUpTimeout = 10 * time.Second
 )
-
-var errStopping = errs.Errorf(codes.Unavailable, "this server is shutting down").WithHint("reconnect to another server")
 
 // Config configures a [Service].
 type Config struct {
@@ -119,12 +118,7 @@ func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1
 	}
 	detach := s.cfg.Registry.OpenOwner(actors.ControlStreamID(caller.Name))
 	defer detach(false)
-
-	recvErr := make(chan error, 1)
-	go func() { recvErr <- s.recvLoop(ctx, stream) }()
-	err = s.sendLoop(ctx, stream, caller.Name, hello.GetBootId(), recvErr)
-	cancel()
-	return err
+	return s.serveControl(ctx, stream, caller.Name, hello.GetBootId())
 }
 
 // ListPodOwners returns the workloads of the calling node's pods.
@@ -181,23 +175,15 @@ func (s *Service) catchUp(ctx context.Context, highest *nodev1.Fence) error {
 	return err
 }
 
-func (s *Service) recvLoop(ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState]) (err error) {
-	defer panics.RecoverTo(&err)
-	for {
-		r, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		if revision := r.GetAcceptedRevision(); revision != 0 {
-			s.cfg.Registry.Acknowledge(actors.ControlStreamID(roles.Caller(ctx).Name), revision)
-		}
-		if err := s.proposeReport(ctx, r); err != nil {
-			return err
-		}
+func (s *Service) recvReport(ctx context.Context, stream nodesvc.NodeControl_SyncServer) error {
+	r, err := stream.Recv()
+	if err != nil {
+		return err
 	}
+	if revision := r.GetAcceptedRevision(); revision != 0 {
+		s.cfg.Registry.Acknowledge(actors.ControlStreamID(roles.Caller(ctx).Name), revision)
+	}
+	return s.proposeReport(ctx, r)
 }
 
 func (s *Service) proposeReport(ctx context.Context, r *nodev1.NodeReport) error {
@@ -233,20 +219,16 @@ func (s *Service) proposeWorkloads(ctx context.Context, r *nodev1.NodeReport) er
 	return err
 }
 
-// sendLoop sends the desired state on every change until the stream ends.
-func (s *Service) sendLoop(
-	ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState],
-	node, bootID string, recvErr <-chan error,
-) error {
-	root := s.cfg.Core.Root()
-	cursor := s.cfg.Core.WatchFrom(root)
-	isRelevant := func(root *fsm.Root, e fsm.Event) bool { return mayChangeDesiredState(root, e, node) }
+// serveControl receives reports, and sends the desired state on every change, until the stream ends.
+func (s *Service) serveControl(ctx context.Context, stream nodesvc.NodeControl_SyncServer, node, bootID string) error {
 	levelExpiry := time.NewTimer(0)
 	defer levelExpiry.Stop()
 	var sent *nodev1.DesiredState
-	// needsAck is set if even an equal state must be sent, for the node to acknowledge.
-	needsAck := true
-	for {
+	var root *fsm.Root
+	update := func(batch fsm.Batch) error {
+		// needsAck is set if even an equal state must be sent, for the node to acknowledge.
+		needsAck := batch.Resync || deletesIntercept(batch.Events, node, root, batch.Root)
+		root = batch.Root
 		switch row, ok := root.Node(node); {
 		case !ok:
 			return errs.Errorf(codes.Unavailable, "node %q is no longer registered", node).WithHint("reconnect")
@@ -261,27 +243,20 @@ func (s *Service) sendLoop(
 			if err := stream.Send(state); err != nil {
 				return err
 			}
-			sent, needsAck = state, false
+			sent = state
 		}
 		levelExpiry.Stop()
 		if until := nextLevelExpiry(sent); until != 0 {
 			// When this override expires, another one may apply.
 			levelExpiry.Reset(time.Until(time.Unix(0, until)))
 		}
-		select {
-		case err := <-recvErr:
-			return err
-		case <-levelExpiry.C:
-		case <-cursor.WaitFor(isRelevant):
-			batch := cursor.Next()
-			needsAck = batch.Resync || deletesIntercept(batch.Events, node, root, batch.Root)
-			root = batch.Root
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-s.cfg.Stopping:
-			return errStopping
-		}
+		return nil
 	}
+	return nodestream.Stream{
+		Core: s.cfg.Core, Stopping: s.cfg.Stopping, Timer: levelExpiry.C, Update: update,
+		Affects: func(root *fsm.Root, e fsm.Event) bool { return mayChangeDesiredState(root, e, node) },
+		Receive: func() error { return s.recvReport(ctx, stream) },
+	}.Run(ctx)
 }
 
 func mayChangeDesiredState(root *fsm.Root, e fsm.Event, node string) bool {

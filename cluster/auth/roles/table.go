@@ -149,6 +149,7 @@ var table = map[string]rule{
 	opSvc + "DeletePolicy":       {roles(pki.RoleOperator), ScopeRole},
 
 	nodeSvc + "Sync":            {roles(pki.RoleNode), ScopeRole},
+	nodeSvc + "SyncModules":     {roles(pki.RoleNode), ScopeRole},
 	nodeSvc + "ServeAgent":      {roles(pki.RoleNode), ScopeRole},
 	nodeSvc + "EndAgent":        {roles(pki.RoleNode), ScopeRole},
 	nodeSvc + "ReviewIntercept": {roles(pki.RoleNode), ScopeRole},

@@ -13,8 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"trivet/cluster/consensus/engine"
-	"trivet/fsm"
-	"trivet/internal/module/modbundle"
+	"trivet/cluster/nodestream"
 	"trivet/proto/tricorder/deployer"
 	"trivet/proto/tricorder/module"
 	"trivet/proto/tricorder/moduletype"
@@ -39,7 +38,7 @@ type fixture struct {
 	tableErr error
 }
 
-// newFixture returns a fixture for a trivet node if upstream is nil.
+// newFixture returns a fixture for a client with a node's certificate if upstream is nil.
 func newFixture(t *testing.T, upstream *upstreamState) *fixture {
 	f := &fixture{t: t}
 	f.agent = &agent{
@@ -50,8 +49,7 @@ func newFixture(t *testing.T, upstream *upstreamState) *fixture {
 				return m, protojson.Unmarshal([]byte(`{"wasm": {}}`), m)
 			},
 		}),
-		stream: f, node: "n1", upstream: upstream, busy: make(chan struct{}, 1),
-		requests: map[string]*requestLog{}, preflights: map[string]bool{},
+		stream: f, modules: nodestream.Modules{Core: f, Node: "n1"}, upstream: upstream, requests: map[string]*requestLog{},
 	}
 	return f
 }
@@ -73,11 +71,15 @@ func (f *fixture) CreateTable(_ context.Context, schema *moduletype.Schema) (*mo
 // respond passes the agent's response on, and describes the command that records it.
 func (f *fixture) respond(id string, state deployer.ModuleInstanceState, desc string) string {
 	f.t.Helper()
-	cmd, err := f.agent.handleResponse(&deployer.DeployModuleResp{ModuleId: id, State: state, Desc: desc})
+	f.proposed = nil
+	err := f.agent.handleResponse(f.t.Context(), &deployer.DeployModuleResp{ModuleId: id, State: state, Desc: desc})
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	return describe(cmd)
+	if len(f.proposed) == 0 {
+		return "nothing"
+	}
+	return describe(f.proposed[0])
 }
 
 func describe(cmd *commandv1.Command) string {
@@ -118,49 +120,8 @@ func TestResponsesMatchRequestsInOrder(t *testing.T) {
 	expect(t, "second response", f.respond("m", succeeded, ""), "generation 2 SUCCEEDED")
 	expect(t, "later crash", f.respond("m", failed, ""), "generation 2 FAILED")
 
-	_, err := f.agent.handleResponse(&deployer.DeployModuleResp{ModuleId: "other", State: succeeded})
+	err := f.agent.handleResponse(t.Context(), &deployer.DeployModuleResp{ModuleId: "other", State: succeeded})
 	if !errtest.Is(err, "INVALID_ARGUMENT: no request was sent") {
 		t.Errorf("response without a request: %v", err)
-	}
-}
-
-func TestBusyNodeGetsOnlyTheLatestAssignmentAgain(t *testing.T) {
-	f := newFixture(t, nil)
-	latest := instance(2, underway)
-	f.agent.markSent(instance(1, underway))
-	f.agent.markSent(latest)
-
-	expect(t, "first rejection", f.respond("m", failed, modbundle.BusyPrefix), "nothing")
-	expect(t, "resend while the latest is on its way", f.agent.markSent(latest), false)
-	expect(t, "second rejection", f.respond("m", failed, modbundle.BusyPrefix), "nothing")
-	expect(t, "resend after its rejection", f.agent.markSent(latest), true)
-	expect(t, "signals to the send loop", len(f.agent.busy), 1)
-}
-
-func TestPreflight(t *testing.T) {
-	f, root := newFixture(t, nil), fsm.New(fsm.Options{}).Root()
-	expect(t, "first request", f.agent.startPreflight(root, "r1"), true)
-	expect(t, "repeated request", f.agent.startPreflight(root, "r1"), false)
-	expect(t, "rejection", f.respond("r1", failed, modbundle.BusyPrefix), "nothing")
-	expect(t, "request after the rejection", f.agent.startPreflight(root, "r1"), true)
-	// An empty problem would count as a pass.
-	expect(t, "failure without a text", f.respond("r1", failed, ""), `check r1 "no reason given"`)
-
-	// Neither rollout is in the state, but r2 must be remembered until its response arrives.
-	f.agent.startPreflight(root, "r2")
-	f.agent.startPreflight(root, "r3")
-	expect(t, "remembered checks", f.agent.preflights, map[string]bool{"r2": false, "r3": false})
-	expect(t, "pass", f.respond("r2", succeeded, "a remark"), `check r2 ""`)
-}
-
-func TestNodeReportsOnlyItsOwnCounts(t *testing.T) {
-	r := &deployer.DeployModuleResp{ModuleId: modbundle.CountsID, State: succeeded, Desc: `{"node": "n2", "future": 1}`}
-	cmd, err := newFixture(t, nil).agent.handleResponse(r)
-	if err != nil {
-		t.Fatal(err)
-	}
-	expect(t, "node", cmd.GetReportCounts().GetNode(), "n1")
-	if _, err := newFixture(t, new(upstreamState)).agent.handleResponse(r); err == nil {
-		t.Error("counts from an upstream agent were accepted")
 	}
 }

@@ -22,6 +22,7 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
+	"trivet/cluster/nodestream"
 	"trivet/cluster/presence"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -159,7 +160,7 @@ func (s *ProcessService) sendQueries(
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-s.cfg.Stopping:
-			return errStopping
+			return nodestream.ErrStopping
 		}
 	}
 }

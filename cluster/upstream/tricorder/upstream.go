@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -15,6 +14,7 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
+	"trivet/cluster/nodestream"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/runtime/panics"
@@ -22,13 +22,14 @@ import (
 	"trivet/proto/tricorder/deployer"
 	"trivet/proto/tricorder/module"
 	commandv1 "trivet/proto/trivet/command/v1"
+	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // Upstream Tricorder agents differ from trivet nodes in these ways:
 //   - They have no certificate and no control stream that registers their node.
 //   - They ignore a new version of a module that they already run.
 //   - They report an error when asked to undeploy an unknown module.
-//   - They cannot check a module without running it.
+//   - They cannot check a module without running it, or count its events.
 //   - They insert rows into a table that they expect to exist.
 //   - They open ReportProcess only after DeployModule, and never again by itself.
 
@@ -60,7 +61,7 @@ type upstreamState struct {
 
 // serveUpstream serves an upstream agent.
 func (a *agent) serveUpstream(ctx context.Context, info *deployer.Agent) error {
-	a.node = roles.UpstreamNode(info.GetNodeName())
+	a.modules.Node = roles.UpstreamNode(info.GetNodeName())
 	if info.GetId() == "" || info.GetNodeName() == "" {
 		return errs.Errorf(codes.InvalidArgument, "agent ID and node name are required")
 	}
@@ -77,7 +78,7 @@ func (a *agent) serveUpstream(ctx context.Context, info *deployer.Agent) error {
 		defer panics.Recover(cancel)
 		a.watchCollector(ctx, cancel)
 	}()
-	closeWatch := a.cfg.Registry.OpenWatch(actors.ControlStreamID(a.node))
+	closeWatch := a.cfg.Registry.OpenWatch(actors.ControlStreamID(a.modules.Node))
 	err = panics.Try(func() error { return a.serve(ctx) })
 	closeWatch(false)
 	if errors.Is(err, errReplaced) {
@@ -94,11 +95,11 @@ func (a *agent) registerUpstreamNode(ctx context.Context, info *deployer.Agent) 
 	if err != nil {
 		return err
 	}
-	old, known := root.Node(a.node)
+	old, known := root.Node(a.modules.Node)
 	pod, found := catalog.FindPod(a.cfg.Catalog, info.GetNodeName(), info.GetPodId())
 	samePod := old.GetUpstreamAgent().GetPodUid() == info.GetPodId()
 	foundBefore := samePod && old.GetUpstreamAgent().GetPodFound()
-	occupied := known && old.GetIdentity() != a.identity && len(a.cfg.View.Servers(actors.ControlStreamID(a.node))) > 0
+	occupied := known && old.GetIdentity() != a.modules.Identity && len(a.cfg.View.Servers(actors.ControlStreamID(a.modules.Node))) > 0
 	switch {
 	case foundBefore && !found && old.GetUpstreamAgent().GetTerminated():
 		return errs.Errorf(codes.FailedPrecondition, "Kubernetes no longer has the agent's pod %q", info.GetPodId())
@@ -112,11 +113,11 @@ func (a *agent) registerUpstreamNode(ctx context.Context, info *deployer.Agent) 
 	}
 	// The agent of an unknown node may have run modules before the node was removed.
 	a.upstream = &upstreamState{boot: info.GetId(), fresh: known && old.GetBootId() != info.GetId(), deployed: make(map[string]bool)}
-	_, err = a.cfg.Core.Propose(ctx, a.identity, nil, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
+	_, err = a.cfg.Core.Propose(ctx, a.modules.Identity, nil, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
 		Node: &commandv1.NodeRow{
-			Name:          a.node,
+			Name:          a.modules.Node,
 			BootId:        info.GetId(),
-			Identity:      a.identity,
+			Identity:      a.modules.Identity,
 			Modules:       true,
 			UpstreamAgent: upstream,
 			Labels:        map[string]string{"agent": "tricorder"},
@@ -142,7 +143,7 @@ func (a *agent) succeeds(pod catalog.Placement, old *commandv1.UpstreamAgent) bo
 
 // isReplaced reports whether an upstream agent no longer stands for its node.
 func (a *agent) isReplaced(root *fsm.Root) bool {
-	row, _ := root.Node(a.node)
+	row, _ := root.Node(a.modules.Node)
 	return a.upstream != nil && (row.GetBootId() != a.upstream.boot || row.GetUpstreamAgent().GetTerminated())
 }
 
@@ -151,7 +152,7 @@ func (a *agent) isReplaced(root *fsm.Root) bool {
 func (a *agent) standBy(ctx context.Context) error {
 	root := a.cfg.Core.Root()
 	for cur := a.cfg.Core.WatchFrom(root); ; root = cur.Next().Root {
-		if row, _ := root.Node(a.node); !row.GetModules() || row.GetModulesAbsent() {
+		if row, _ := root.Node(a.modules.Node); !row.GetModules() || row.GetModulesAbsent() {
 			return errReplaced
 		}
 		select {
@@ -159,7 +160,7 @@ func (a *agent) standBy(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-a.cfg.Stopping:
-			return errStopping
+			return nodestream.ErrStopping
 		}
 	}
 }
@@ -168,13 +169,13 @@ func (a *agent) standBy(ctx context.Context) error {
 // has its own connection, so it may lead to a server that stops while this one stays.
 func (a *agent) watchCollector(ctx context.Context, end context.CancelCauseFunc) {
 	defer end(errCollectorLost)
-	id := AttachmentID(a.node)
+	id := AttachmentID(a.modules.Node)
 	opening, cancel := context.WithTimeout(ctx, collectorTimeout)
 	defer cancel()
 	err := a.cfg.View.WaitStream(opening, id)
 	// Waiting for the end likewise would wake every agent for each change of any session.
 	for hadOwn := false; err == nil && len(a.cfg.View.Servers(id)) > 0; {
-		hasOwn := HasStreamFrom(a.cfg.View, a.node, a.identity)
+		hasOwn := HasStreamFrom(a.cfg.View, a.modules.Node, a.modules.Identity)
 		if hadOwn && !hasOwn {
 			return // the remaining streams belong to other callers
 		}
@@ -234,32 +235,23 @@ func (a *agent) failAssignment(ctx context.Context, i *commandv1.InstanceRow, ca
 	a.mu.Unlock()
 	if i.GetState() == deployer.ModuleInstanceState_SUCCEEDED {
 		// The agent has only reconnected. It goes on writing when the database is back.
-		a.cfg.Logger.Warn("cannot check the table of a running module", "node", a.node, "module", i.GetModule(), "err", cause)
+		a.cfg.Logger.Warn("cannot check the table of a running module", "node", a.modules.Node, "module", i.GetModule(), "err", cause)
 		return nil
 	}
-	op := &commandv1.ReportInstance{
-		Module:     i.GetModule(),
-		Node:       a.node,
-		Generation: i.GetGeneration(),
-		State:      deployer.ModuleInstanceState_FAILED,
-		Message:    cause.Error(),
-	}
-	_, err := a.cfg.Core.Propose(ctx, a.identity, nil, &commandv1.Command{Op: &commandv1.Command_ReportInstance{ReportInstance: op}})
-	return ignoreStale(err)
+	return a.modules.ReportResult(ctx, &nodev1.ModuleResult{Module: i.GetModule(), Generation: i.GetGeneration(), Problem: cause.Error()})
 }
 
 // checkForUpstream does a pre-flight check without contacting the agent. It passes
 // if the module's table is ready.
 func (a *agent) checkForUpstream(ctx context.Context, rollout *commandv1.RolloutRow) error {
-	verdict := &deployer.DeployModuleResp{ModuleId: rollout.GetId(), State: deployer.ModuleInstanceState_SUCCEEDED}
+	result := &nodev1.PreflightResult{Rollout: rollout.GetId()}
 	if _, err := a.prepareModule(ctx, rollout.GetToDigest()); err != nil {
-		verdict.State, verdict.Desc = deployer.ModuleInstanceState_FAILED, err.Error()
+		result.Problem = err.Error()
 	}
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	_, err := a.cfg.Core.Propose(ctx, a.identity, nil, preflightCommand(a.node, verdict))
-	return ignoreStale(err)
+	return a.modules.ReportPreflight(ctx, result)
 }
 
 // ignoreNextResponse discards the response to the undeploy that precedes the latest
@@ -269,13 +261,4 @@ func (a *agent) ignoreNextResponse(module string) {
 	defer a.mu.Unlock()
 	log := a.logFor(module)
 	log.pending = slices.Insert(log.pending, max(len(log.pending)-1, 0), 0)
-}
-
-// stateOf returns the state in r, treating the undeploy of an unknown module as a
-// success.
-func (a *agent) stateOf(r *deployer.DeployModuleResp) deployer.ModuleInstanceState {
-	if a.upstream != nil && strings.Contains(r.GetDesc(), noRecord) {
-		return deployer.ModuleInstanceState_SUCCEEDED
-	}
-	return r.GetState()
 }

@@ -15,10 +15,12 @@ import (
 	"trivet/node/module/instance"
 )
 
-// A message is a *request from the manager or the result of a background step.
+// A message announces a new request or the result of a background step.
 type message interface{ isMessage() }
 
 type (
+	// wake reports that moduleState.latest has changed.
+	wake struct{}
 	// prepared reports that a version was fetched and checked.
 	prepared struct {
 		version *version
@@ -34,7 +36,7 @@ type (
 	}
 )
 
-func (*request) isMessage() {}
+func (wake) isMessage()     {}
 func (prepared) isMessage() {}
 func (started) isMessage()  {}
 func (exited) isMessage()   {}
@@ -47,7 +49,7 @@ type version struct {
 }
 
 func (v *version) matches(req *request) bool {
-	return v != nil && v.req.assignment.Digest == req.assignment.Digest
+	return v != nil && v.req.digest == req.digest
 }
 
 // A worker is one run of a version.
@@ -60,19 +62,17 @@ type worker struct {
 
 // moduleState is the part of a module actor that survives restarts.
 type moduleState struct {
-	id          string
-	ref         actor.Ref[message] // guarded by Agent.mu
-	lastOffered *request           // guarded by Agent.mu
-	// pending holds the requests that the actor has yet to apply, oldest first. Their copies in the
-	// mailbox only wake the actor and bound this list, so a failure loses none.
-	pending []*request // guarded by Agent.mu
+	id  string
+	ref actor.Ref[message] // guarded by Agent.mu
+	// latest is the desired state. It is kept outside the mailbox, so that a failure cannot lose it.
+	latest *request // guarded by Agent.mu
 	// tally is that of the version that has started last, and previousTally that of the one before.
 	tally, previousTally *tally // guarded by Agent.mu
 
-	req     *request             // the latest request handled
-	applied modbundle.Assignment // the latest assignment that ran; zero if undeployed
-	active  *version             // has run, and is kept running until next is prepared
-	next    *version             // is being prepared or started
+	req     *request // the latest request handled
+	applied string   // the digest of the latest bundle that ran; empty if undeployed
+	active  *version // has run, and is kept running until next is prepared
+	next    *version // is being prepared or started
 	// budgetErr is set if the bundle in applied exceeded its budget.
 	budgetErr error
 	// crashed is set if the latest incarnation has failed because its worker process did.
@@ -92,18 +92,16 @@ type moduleActor struct {
 // Start resumes the module after a restart.
 func (m *moduleActor) Start(c *actor.Ctx[message]) error {
 	m.crashed = false
-	m.applyPending()
-	if m.req != nil {
-		m.reconcile(c)
-	}
+	m.applyLatest()
+	m.reconcile(c)
 	return nil
 }
 
 // Handle updates the state and starts the next step. It fails if the worker crashed.
 func (m *moduleActor) Handle(c *actor.Ctx[message], msg message) error {
 	switch msg := msg.(type) {
-	case *request:
-		m.applyPending()
+	case wake:
+		m.applyLatest()
 	case prepared:
 		m.handlePrepared(c, msg)
 	case started:
@@ -122,39 +120,37 @@ func (m *moduleActor) Handle(c *actor.Ctx[message], msg message) error {
 // steps, including the worker.
 func (*moduleActor) Stop(*actor.Ctx[message], actor.Reason) {}
 
-func (m *moduleActor) applyPending() {
-	for req := m.agent.nextPending(m.moduleState, nil); req != nil; req = m.agent.nextPending(m.moduleState, req) {
+func (m *moduleActor) applyLatest() {
+	m.agent.mu.Lock()
+	req := m.latest
+	m.agent.mu.Unlock()
+	if req != m.req {
 		m.handleRequest(req)
+		m.req = req
 	}
 }
 
 // handleRequest makes req the desired state. It is called again if the actor fails in it.
 func (m *moduleActor) handleRequest(req *request) {
-	if m.req != nil && m.req != req {
-		m.req.reportIfPending(errSuperseded)
-	}
-	m.req = req
 	if m.next.matches(req) {
 		m.next.req = req // resent after a reconnect; keep the progress
 		return
 	}
 	m.clearNext()
 	switch {
-	case req.undeploy:
-		m.active, m.applied, m.budgetErr = nil, modbundle.Assignment{}, nil
-	case req.assignment.Before(m.applied):
-		req.report(errSuperseded)
-	case m.budgetErr != nil && req.assignment.Digest == m.applied.Digest:
+	case req.stops():
+		m.active, m.applied, m.budgetErr = nil, "", nil
+	case m.budgetErr != nil && req.digest == m.applied:
 		// A resent assignment must not restart a bundle that has exceeded its budget.
 		req.report(m.budgetErr)
 	case m.active.matches(req):
 		// The bundle needs no change. If its worker is not running yet, handleStarted reports.
-		m.active.req, m.applied = req, req.assignment
+		m.active.req, m.applied = req, req.digest
 		if m.worker != nil && m.worker.running && !m.worker.stopping {
 			req.report(nil)
 		}
 	default:
-		m.next = &version{req: req, tally: &tally{digest: req.assignment.Digest}}
+		m.next = &version{req: req, tally: &tally{digest: req.digest}}
 	}
 }
 
@@ -164,9 +160,9 @@ func (m *moduleActor) handlePrepared(c *actor.Ctx[message], msg prepared) {
 	}
 	req := m.next.req
 	if msg.err != nil {
-		c.Logger().Warn("module rejected", "bundle", req.assignment.Digest, "err", msg.err)
+		c.Logger().Warn("module rejected", "bundle", req.digest, "err", msg.err)
 	}
-	if msg.err != nil || req.assignment.Check {
+	if msg.err != nil || req.check {
 		req.report(msg.err)
 		m.clearNext()
 		return
@@ -183,9 +179,9 @@ func (m *moduleActor) handleStarted(c *actor.Ctx[message], msg started) {
 	if w.version == m.next {
 		m.clearNext()
 	}
-	m.active, m.applied, m.budgetErr = w.version, w.version.req.assignment, nil
+	m.active, m.applied, m.budgetErr = w.version, w.version.req.digest, nil
 	m.setTally(w.version.tally)
-	c.Logger().Info("module started", "bundle", m.applied.Digest, "generation", m.applied.Generation)
+	c.Logger().Info("module started", "bundle", m.applied, "generation", w.version.req.generation)
 	w.version.req.report(nil)
 }
 
@@ -204,16 +200,16 @@ func (m *moduleActor) handleExited(c *actor.Ctx[message], msg exited) error {
 	m.worker = nil
 	req, err := w.version.req, msg.err
 	if w.stopping {
-		c.Logger().Info("module stopped", "bundle", req.assignment.Digest, "err", err)
+		c.Logger().Info("module stopped", "bundle", req.digest, "err", err)
 		return nil
 	}
 	if msg.ran {
 		err = errs.Errorf(codes.Aborted, "module stopped: %w", err).WithHint("%s", errs.From(err).Hint)
 	}
-	c.Logger().Warn("module failed", "bundle", req.assignment.Digest, "err", err)
+	c.Logger().Warn("module failed", "bundle", req.digest, "err", err)
 	req.report(err)
 	if errs.Reason(msg.err) == instance.ReasonBudget {
-		m.applied, m.budgetErr = req.assignment, err
+		m.applied, m.budgetErr = req.digest, err
 	}
 	switch {
 	case w.version == m.next:
@@ -255,10 +251,10 @@ func (m *moduleActor) reconcile(c *actor.Ctx[message]) {
 	case want != nil:
 		m.startWorker(c, want)
 	case m.next == nil:
-		if m.req.undeploy {
+		if m.req.stops() {
 			m.req.reportIfPending(nil)
 		}
-		if m.applied == (modbundle.Assignment{}) && m.agent.retire(m.moduleState) {
+		if m.applied == "" && m.agent.retire(m.moduleState) {
 			c.StopSelf()
 		}
 	}
@@ -267,12 +263,12 @@ func (m *moduleActor) reconcile(c *actor.Ctx[message]) {
 // prepareNext fetches the next version in the background. It also checks the bundle
 // if the manager asked for that or if it would replace a working version.
 func (m *moduleActor) prepareNext(c *actor.Ctx[message]) {
-	next, assignment := m.next, m.next.req.assignment
-	check := assignment.Check || m.active != nil
+	next, req := m.next, m.next.req
+	check := req.check || m.active != nil
 	ctx, cancel := context.WithCancel(c.Context())
 	m.cancelPrepare = cancel
 	c.Go("prepare", func(context.Context) message {
-		bundle, err := m.agent.fetchBundle(ctx, assignment.Digest)
+		bundle, err := m.agent.fetchBundle(ctx, req.digest)
 		if err == nil && check {
 			err = m.agent.cfg.Check(ctx, bundle)
 		}

@@ -8,37 +8,21 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
-	"trivet/proto/tricorder/deployer"
-	"trivet/proto/tricorder/module"
-)
-
-// ReasonBusy means that the node has too many pending module requests.
-const ReasonBusy = "BACKPRESSURE"
-
-const (
-	// mailboxSize can be small: requests queue only during a restart backoff.
-	mailboxSize = 16
-	// maxActors covers the manager's limit of 100 modules, each with a pre-flight check.
-	maxActors = 256
+	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // restartPolicy has a short maximum delay, because an undeploy waits for it.
 var restartPolicy = actor.RestartPolicy{Min: 250 * time.Millisecond, Max: 2 * time.Second, OnExceed: actor.Quarantine}
 
-var (
-	errSuperseded  = errs.Errorf(codes.Aborted, "superseded by a newer assignment")
-	errActorFailed = errs.Errorf(codes.Internal, "the node failed with an internal error").WithHint("run `trivet doctor`")
-)
+var errActorFailed = errs.Errorf(codes.Internal, "the node failed with an internal error").WithHint("run `trivet doctor`")
 
 // Running is a started module.
 type Running interface {
@@ -56,8 +40,6 @@ type StartFunc func(ctx context.Context, b *modbundle.Bundle) (Running, error)
 
 // Config configures an [Agent]. Its functions are called concurrently.
 type Config struct {
-	// Agent identifies the node to the manager.
-	Agent *deployer.Agent
 	// Actors is the system in which the module actors run.
 	Actors *actor.System
 	// Fetch downloads a bundle and its signature. The Agent verifies both.
@@ -67,18 +49,20 @@ type Config struct {
 	// Check runs a pre-flight check.
 	Check func(ctx context.Context, b *modbundle.Bundle) error
 	Start StartFunc
-	// OnInventory, if set, receives each inventory before the requests that follow it.
-	OnInventory func(modbundle.Inventory)
-	Logger      *slog.Logger
+	// OnDesiredState, if set, receives each state before any actor does. It runs on the stream's
+	// goroutine, and must not modify the state.
+	OnDesiredState func(*nodev1.DesiredModules)
+	Logger         *slog.Logger
 }
 
-// An Agent routes the manager's requests to the module actors.
+// An Agent passes the manager's desired state to the module actors.
 type Agent struct {
 	cfg   Config
 	group *actor.Group
+	fence *nodev1.Fence // of the latest state; only Serve uses it
 
 	mu      sync.Mutex
-	modules map[string]*moduleState // guarded by mu; by module ID
+	modules map[string]*moduleState // guarded by mu; by request ID
 }
 
 // New returns an Agent with no modules. The caller must close it.
@@ -96,128 +80,75 @@ func (a *Agent) Close() {
 	<-a.group.Done()
 }
 
-// Serve opens a stream to the manager and handles its requests until the stream
-// fails or ctx is done. It always returns a non-nil error. The stream must end when
-// the context passed to open is canceled.
-func (a *Agent) Serve(ctx context.Context, open func(context.Context) (Stream, error)) error {
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	stream, err := open(metadata.AppendToOutgoingContext(ctx, modbundle.InventoryHeader, "1"))
-	if err != nil {
-		return err
-	}
-	responses := newResponseQueue(cancel)
-	responses.send(&deployer.DeployModuleResp{Agent: a.cfg.Agent})
-	wg.Go(func() { responses.sendLoop(ctx, stream) })
-	for {
-		msg, err := stream.Recv()
-		if ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
-		if err != nil {
-			return err
-		}
-		if err := a.handle(responses, msg); err != nil {
-			return err
-		}
-	}
-}
-
-// handle handles a message of the manager. An error ends the stream.
-func (a *Agent) handle(responses *responseQueue, msg *deployer.DeployModuleReq) error {
-	switch msg.GetModuleId() {
-	case modbundle.InventoryID:
-		return a.handleInventory(responses, msg)
-	case modbundle.CountsID:
-		return a.handleCounts(responses, msg)
-	}
-	req, err := responses.newRequest(msg)
-	if err == nil {
-		err = a.dispatch(req)
-	}
-	if err != nil {
-		a.cfg.Logger.Warn("module request rejected", "module", req.id, "err", err)
-		req.report(err)
-	}
-	return nil
-}
-
-// dispatch delivers req to its actor, spawning one if needed. It never waits for
-// room in the mailbox.
-func (a *Agent) dispatch(req *request) error {
+// dispatch makes req the desired state of its actor, spawning one if needed. It never blocks.
+func (a *Agent) dispatch(req *request) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if state := a.modules[req.id]; state != nil {
-		if err := state.offerLocked(req); !errors.Is(err, actor.ErrQuarantined) {
-			return err
-		}
-		// The request may be the repair, so it gets a new actor and does not wait for the quarantine.
-		a.discardLocked(state)
-		req.supersedeEarlier()
-	}
-	if len(a.modules) >= maxActors {
-		return errs.New(codes.ResourceExhausted, ReasonBusy, "node has reached its limit of %d module actors", maxActors)
+	if state := a.modules[req.id]; state != nil && a.replaceLocked(state, req) {
+		return
 	}
 	kind := actor.Kind("module")
-	if req.assignment.Check {
+	if req.check {
 		kind = "preflight"
 	}
-	state := &moduleState{id: req.id}
+	state := &moduleState{id: req.id, latest: req}
 	ref, err := actor.Spawn(a.group, actor.Spec[message]{
 		Name:     string(kind) + ":" + req.id,
 		Kind:     kind,
-		Capacity: mailboxSize,
 		Restart:  restartPolicy,
 		New:      func() actor.Behavior[message] { return &moduleActor{agent: a, moduleState: state} },
 		Fallback: func(context.Context) { a.reportQuarantine(state) },
 	})
 	if err != nil {
-		return errs.Errorf(codes.Unavailable, "node is shutting down: %w", err)
+		req.report(fmt.Errorf("node is shutting down: %w", err))
+		return
 	}
 	state.ref, a.modules[req.id] = ref, state
-	return state.offerLocked(req)
 }
 
-// offerLocked adds req to the pending requests, and wakes the actor. The caller holds Agent.mu.
-func (s *moduleState) offerLocked(req *request) error {
-	err := s.ref.Offer(req)
-	if errors.Is(err, actor.ErrFull) {
-		return errs.New(codes.ResourceExhausted, ReasonBusy, "too many pending requests for module %s: %w", s.id, err)
+// replaceLocked gives an actor a new request. If the actor is quarantined or has stopped, it discards
+// the actor and returns false: the request may be the repair, and should not wait. The caller holds a.mu.
+func (a *Agent) replaceLocked(s *moduleState, req *request) bool {
+	s.latest.superseded.Store(true)
+	// The messages in a full mailbox will wake the actor just as well.
+	if err := s.ref.Offer(wake{}); err != nil && !errors.Is(err, actor.ErrFull) {
+		a.discardLocked(s)
+		return false
 	}
-	if err == nil {
-		s.lastOffered = req
-		s.pending = append(s.pending, req)
-	}
-	return err
+	s.latest = req
+	return true
 }
 
-// nextPending returns the oldest request that the actor has yet to apply, or nil. It first removes
-// applied, which is nil or its previous result.
-func (a *Agent) nextPending(s *moduleState, applied *request) *request {
+// stopAllExcept ends the checks that no rollout waits for, and the modules that the manager no longer
+// knows to run here, as after a snapshot restore. wanted is keyed by request ID.
+func (a *Agent) stopAllExcept(wanted map[string]bool) {
+	var stopped []string
 	a.mu.Lock()
-	defer a.mu.Unlock()
-	if applied != nil {
-		s.pending = slices.Delete(s.pending, 0, 1)
+	for id, s := range a.modules {
+		if wanted[id] || s.latest.stops() {
+			continue
+		}
+		if !s.latest.check {
+			stopped = append(stopped, id)
+		}
+		a.replaceLocked(s, &request{id: id})
 	}
-	if len(s.pending) == 0 {
-		return nil
+	a.mu.Unlock()
+	if len(stopped) > 0 {
+		a.cfg.Logger.Warn("stopping modules that are no longer assigned to this node", "modules", stopped)
 	}
-	return s.pending[0]
 }
 
-// reportQuarantine answers the requests of an actor that keeps failing, and chooses what it tries next.
+// reportQuarantine answers the request of an actor that keeps failing, and chooses what it tries next.
 func (a *Agent) reportQuarantine(s *moduleState) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	last := s.lastOffered
-	last.supersedeEarlier()
+	last := s.latest
 	switch {
-	case last.undeploy:
+	case last.stops():
 		last.reportIfPending(nil) // the module has stopped with its actor
 		a.discardLocked(s)
-	case last.assignment.Check, s.crashed:
+	case last.check, s.crashed:
 		// A check has no later use, and the manager retries a crashing module with a growing delay.
 		last.reportIfPending(errActorFailed)
 		a.discardLocked(s)
@@ -239,7 +170,7 @@ func (a *Agent) discardLocked(s *moduleState) {
 func (a *Agent) retire(s *moduleState) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if len(s.pending) > 0 {
+	if s.latest != s.req {
 		return false
 	}
 	a.unregisterLocked(s)
@@ -253,7 +184,11 @@ func (a *Agent) unregisterLocked(s *moduleState) {
 }
 
 // fetchBundle downloads a bundle and verifies its digest and signature.
-func (a *Agent) fetchBundle(ctx context.Context, digest modbundle.Digest) (*modbundle.Bundle, error) {
+func (a *Agent) fetchBundle(ctx context.Context, assigned string) (*modbundle.Bundle, error) {
+	digest, err := modbundle.ParseDigest(assigned)
+	if err != nil {
+		return nil, err
+	}
 	raw, signature, err := a.cfg.Fetch(ctx, digest)
 	if err != nil {
 		return nil, fmt.Errorf("fetch bundle %s: %w", digest, err)
@@ -268,12 +203,8 @@ func (a *Agent) fetchBundle(ctx context.Context, digest modbundle.Digest) (*modb
 	}
 	b, err := modbundle.Open(raw)
 	if err == nil && len(b.Objects) == 0 {
-		return nil, sourceOnlyError(b.TricorderModule())
+		return nil, errs.Errorf(codes.Unimplemented, "module %q contains only BCC source, which trivet nodes cannot compile",
+			b.TricorderModule().GetName()).WithHint("deploy it with `trivet module deploy`, without --source-only")
 	}
 	return b, err
-}
-
-func sourceOnlyError(m *module.Module) error {
-	return errs.Errorf(codes.Unimplemented, "module %q contains only BCC source, which trivet nodes cannot compile", m.GetName()).
-		WithHint("deploy it with `trivet module deploy`, without --source-only")
 }

@@ -11,17 +11,19 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/fstest"
 	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/modules"
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
-	"trivet/proto/tricorder/deployer"
+	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/deploytest"
 	_ "trivet/test/kit/strict"
 )
@@ -113,7 +115,7 @@ func (f *fixture) modules() []*fakeModule {
 // execSnoop is shared, because analyzing its programs takes longer than most tests.
 var execSnoop = sync.OnceValues(func() (*modbundle.Bundle, error) { return modules.Bundle("exec-snoop") })
 
-func (f *fixture) assign(version string) modbundle.Assignment {
+func (f *fixture) assign(version string) *nodev1.ModuleAssignment {
 	f.t.Helper()
 	builtin, err := execSnoop()
 	if err != nil {
@@ -128,29 +130,42 @@ func (f *fixture) assign(version string) modbundle.Assignment {
 	return f.Assign(raw, nil)
 }
 
-func (f *fixture) send(id string, a modbundle.Assignment) {
-	f.Requests <- deploytest.DeployRequest(id, a.String())
+func (f *fixture) send(id string, a *nodev1.ModuleAssignment) {
+	f.Module(id).Assignment = a
+	f.Send()
+	synctest.Wait()
+}
+
+// check requests a pre-flight check for a rollout that is named after the version.
+func (f *fixture) check(module, version string) {
+	f.Module(module).Preflight = &nodev1.Preflight{Rollout: version, Digest: f.assign(version).GetDigest()}
+	f.Send()
 	synctest.Wait()
 }
 
 func (f *fixture) mustDeploy(id, version string) {
 	f.t.Helper()
 	f.send(id, f.assign(version))
-	f.wantSuccess(<-f.Responses, id)
+	f.wantSuccess(f.Result(), id)
 }
 
-func (f *fixture) wantSuccess(resp *deployer.DeployModuleResp, id string) {
+// isCurrent reports whether resp is about a module's latest assignment.
+func (f *fixture) isCurrent(resp *nodev1.ModuleResult, id string) bool {
+	return resp.GetModule() == id && resp.GetGeneration() == f.Module(id).GetAssignment().GetGeneration()
+}
+
+func (f *fixture) wantSuccess(resp *nodev1.ModuleResult, id string) {
 	f.t.Helper()
-	if resp.GetModuleId() != id || resp.GetState() != deployer.ModuleInstanceState_SUCCEEDED || resp.GetAgent() != nil {
-		f.t.Fatalf("response = %v, want SUCCEEDED for %s", resp, id)
+	if !f.isCurrent(resp, id) || resp.GetProblem() != "" {
+		f.t.Fatalf("response = %v, want success for %s", resp, id)
 	}
 }
 
-func (f *fixture) wantFailure(resp *deployer.DeployModuleResp, id, text string) {
+func (f *fixture) wantFailure(resp *nodev1.ModuleResult, id, text string) {
 	f.t.Helper()
-	desc := resp.GetDesc()
-	if resp.GetModuleId() != id || resp.GetState() != deployer.ModuleInstanceState_FAILED || !strings.Contains(desc, text) || len(desc) > 4<<10 {
-		f.t.Fatalf("response = %v, want FAILED for %s with %q in at most 4 KiB", resp, id, text)
+	desc := resp.GetProblem()
+	if !f.isCurrent(resp, id) || !strings.Contains(desc, text) || len(desc) > 4<<10 {
+		f.t.Fatalf("response = %v, want a failure for %s with %q in at most 4 KiB", resp, id, text)
 	}
 }
 
@@ -158,7 +173,7 @@ func (f *fixture) wantFailure(resp *deployer.DeployModuleResp, id, text string) 
 func (f *fixture) wantNoResponse() {
 	f.t.Helper()
 	select {
-	case resp := <-f.Responses:
+	case resp := <-f.Reports:
 		f.t.Fatalf("unexpected response %v", resp)
 	case <-time.After(time.Hour):
 	}
@@ -197,7 +212,7 @@ func TestRequestsAreIdempotent(t *testing.T) {
 		first := f.assign("v1")
 		for range 2 {
 			f.send("m", first)
-			f.wantSuccess(<-f.Responses, "m")
+			f.wantSuccess(f.Result(), "m")
 			f.Reconnect()
 		}
 		f.mustDeploy("m", "v1")
@@ -205,8 +220,6 @@ func TestRequestsAreIdempotent(t *testing.T) {
 		f.wantRunning("v1")
 
 		f.mustDeploy("m", "v2")
-		f.send("m", first) // from a lagging server
-		f.wantFailure(<-f.Responses, "m", "superseded")
 		f.wantRunning("v2")
 
 		f.wantSuccess(f.Undeploy("m"), "m")
@@ -219,23 +232,30 @@ func TestRequestsAreIdempotent(t *testing.T) {
 func TestFailuresAreReported(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.send("m", f.assign("start-fails"))
-		f.wantFailure(<-f.Responses, "m", "start failed")
+		f.wantFailure(f.Result(), "m", "start failed")
 		f.heal()
 		f.mustDeploy("m", "start-fails")
 
 		f.modules()[0].exit(errors.New("guest trapped"))
-		f.wantFailure(<-f.Responses, "m", "guest trapped")
+		f.wantFailure(f.Result(), "m", "guest trapped")
 		f.wantNoResponse()
 		f.mustDeploy("m", "start-fails")
 
-		missing := modbundle.Assignment{Digest: modbundle.DigestOf(nil), Size: 1, Term: 2}.String()
-		for want, code := range map[string]string{
-			"bundle not found": missing,
-			"malformed":        missing[:len(missing)-9],
-			"--source-only":    "int kprobe__sys_clone(void *ctx) { return 0; }",
+		source, err := modbundle.FromTricorder(fstest.MapFS{"m.json": {Data: []byte(`{"name": "m", "ebpf": {"code": "int x;"}}`)}}, "m.json")
+		if err != nil {
+			f.t.Fatal(err)
+		}
+		raw, err := source.Pack()
+		if err != nil {
+			f.t.Fatal(err)
+		}
+		for want, assignment := range map[string]*nodev1.ModuleAssignment{
+			"bundle not found":      {Digest: modbundle.DigestOf(nil).String()},
+			"invalid bundle digest": {Digest: "sha256:"},
+			"--source-only":         f.Assign(raw, nil),
 		} {
-			f.Requests <- deploytest.DeployRequest("m", code)
-			f.wantFailure(<-f.Responses, "m", want)
+			f.send("m", assignment)
+			f.wantFailure(f.Result(), "m", want)
 		}
 		f.wantStarts(2)
 		f.wantRunning("start-fails")
@@ -248,7 +268,7 @@ func TestBrokenVersionLeavesWorkingVersionRunning(t *testing.T) {
 			withFixture(t, func(f *fixture) {
 				f.mustDeploy("m", "v1")
 				f.send("m", f.assign(version))
-				f.wantFailure(<-f.Responses, "m", "failed")
+				f.wantFailure(f.Result(), "m", "failed")
 				f.wantNoResponse() // restarting v1 is not a success of the new version
 				f.wantRunning("v1")
 				f.wantStarts(starts)
@@ -263,14 +283,11 @@ func TestHangingRequestDelaysNoUndeploy(t *testing.T) {
 			withFixture(t, func(f *fixture) {
 				f.mustDeploy("m", "v1")
 				f.mustDeploy("other", "v1")
-				preflight := f.assign("check-hangs")
-				preflight.Check = true
-				f.send("rollout", preflight)
+				f.check("m", "check-hangs")
 				f.send("m", f.assign(version))
 
 				f.wantSuccess(f.Undeploy("other"), "other")
-				f.wantFailure(f.Undeploy("m"), "m", "superseded") // answers the deploy
-				f.wantSuccess(<-f.Responses, "m")
+				f.wantSuccess(f.Undeploy("m"), "m")
 				f.wantRunning()
 			})
 		})
@@ -279,12 +296,14 @@ func TestHangingRequestDelaysNoUndeploy(t *testing.T) {
 
 func TestPreflightStartsNothing(t *testing.T) {
 	withFixture(t, func(f *fixture) {
-		good, bad := f.assign("v1"), f.assign("check-fails")
-		good.Check, bad.Check = true, true
-		f.send("good", good)
-		f.wantSuccess(<-f.Responses, "good")
-		f.send("bad", bad)
-		f.wantFailure(<-f.Responses, "bad", "check failed")
+		f.check("good", "v1")
+		if got := (<-f.Reports).GetPreflight(); got.GetRollout() != "v1" || got.GetProblem() != "" {
+			f.t.Errorf("result = %v, want a pass", got)
+		}
+		f.check("bad", "check-fails")
+		if got := (<-f.Reports).GetPreflight(); got.GetRollout() != "check-fails" || !strings.Contains(got.GetProblem(), "check failed") {
+			f.t.Errorf("result = %v, want a failure", got)
+		}
 		f.wantStarts(0)
 		f.wantNoActors()
 	})
@@ -296,12 +315,12 @@ func TestCrashedWorkerIsRestarted(t *testing.T) {
 		f.mustDeploy("m", "v1")
 		for i := range restarts {
 			f.modules()[i].exit(errKilled)
-			f.wantFailure(<-f.Responses, "m", "killed")
-			f.wantSuccess(<-f.Responses, "m")
+			f.wantFailure(f.Result(), "m", "killed")
+			f.wantSuccess(f.Result(), "m")
 			f.wantRunning("v1")
 		}
 		f.modules()[restarts].exit(errKilled)
-		f.wantFailure(<-f.Responses, "m", "killed")
+		f.wantFailure(f.Result(), "m", "killed")
 		f.wantNoResponse()
 		if got := f.Actors.Stats().Kinds["module"]; got.Restarts != restarts || got.Quarantined != 1 {
 			f.t.Errorf("actor stats = %+v, want %d restarts, then quarantine", got, restarts)
@@ -310,26 +329,20 @@ func TestCrashedWorkerIsRestarted(t *testing.T) {
 	})
 }
 
-func TestFullMailboxRejectsRequestsInOrder(t *testing.T) {
+func TestFullMailboxKeepsTheLatestAssignment(t *testing.T) {
 	withFixture(t, func(f *fixture) {
-		const mailboxSize = 16
 		f.mustDeploy("m", "v1")
 		f.modules()[0].exit(errKilled)
-		f.wantFailure(<-f.Responses, "m", "killed")
+		f.wantFailure(f.Result(), "m", "killed")
 		// The actor handles nothing until the fake clock ends its backoff.
-		for range mailboxSize {
+		for range actor.DefaultCapacity {
 			f.send("m", f.assign("v1"))
 		}
 		f.send("m", f.assign("v2"))
-		for range mailboxSize - 1 {
-			<-f.Responses
-		}
-		f.wantSuccess(<-f.Responses, "m")
-		f.wantFailure(<-f.Responses, "m", modbundle.BusyPrefix+"too many pending requests")
+		f.wantSuccess(f.Result(), "m")
 		if got := f.Actors.Stats().Kinds["module"].Full; got != 1 {
 			f.t.Errorf("rejected messages = %d, want 1", got)
 		}
-		f.mustDeploy("m", "v2") // the manager's retry
 		f.wantRunning("v2")
 	})
 }
@@ -338,11 +351,11 @@ func TestOverBudgetModuleStaysDetached(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.mustDeploy("m", "v1")
 		f.modules()[0].exit(errs.New(codes.ResourceExhausted, instance.ReasonBudget, "over budget").WithHint("raise it"))
-		f.wantFailure(<-f.Responses, "m", "over budget; raise it")
+		f.wantFailure(f.Result(), "m", "over budget; raise it")
 		f.wantNoResponse()
 		f.Reconnect()
 		f.send("m", f.assign("v1"))
-		f.wantFailure(<-f.Responses, "m", "over budget")
+		f.wantFailure(f.Result(), "m", "over budget")
 		f.wantStarts(1)
 
 		f.wantSuccess(f.Undeploy("m"), "m")
@@ -357,7 +370,7 @@ func TestUnsignedModuleIsRejected(t *testing.T) {
 	}
 	withFixture(t, func(f *fixture) {
 		f.send("m", f.assign("v1"))
-		f.wantFailure(<-f.Responses, "m", "not signed")
+		f.wantFailure(f.Result(), "m", "not signed")
 		f.wantStarts(0)
 	}, key)
 }
@@ -384,11 +397,11 @@ func TestQuarantinedModuleIsTriedAgain(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		for _, id := range []string{"kept", "deleted"} {
 			f.send(id, f.assign("start-panics"))
-			f.wantFailure(<-f.Responses, id, "internal error")
+			f.wantFailure(f.Result(), id, "internal error")
 		}
 		f.wantSuccess(f.Undeploy("deleted"), "deleted")
 		f.heal()
-		f.wantSuccess(<-f.Responses, "kept")
+		f.wantSuccess(f.Result(), "kept")
 		f.wantRunning("start-panics")
 	})
 }

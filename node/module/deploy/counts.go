@@ -4,19 +4,15 @@ package deploy
 
 import (
 	"cmp"
-	"fmt"
 	"strings"
 	"sync"
 	"time"
 
-	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"trivet/internal/module/modbundle"
 	"trivet/node/module/instance"
-	"trivet/proto/tricorder/deployer"
-	commandv1 "trivet/proto/trivet/command/v1"
 	modulev1 "trivet/proto/trivet/module/v1"
+	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // A version is compared with the last maxSamples samples of its predecessor, taken sampleInterval
@@ -31,7 +27,7 @@ type counted interface {
 
 // A tally holds the counts of one version, across the restarts of its worker. It is safe for concurrent use.
 type tally struct {
-	digest modbundle.Digest
+	digest string
 
 	mu      sync.Mutex // guards the following fields
 	began   time.Time
@@ -153,18 +149,14 @@ func subtract(to, from totals) *modulev1.Counts {
 	}
 }
 
-// handleCounts answers a request for counts. It bypasses the module's actor, which may be waiting to be restarted.
-func (a *Agent) handleCounts(responses *responseQueue, msg *deployer.DeployModuleReq) error {
-	report := new(commandv1.ReportCounts)
-	encoded := []byte(msg.GetModule().GetEbpf().GetCode())
-	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(encoded, report); err != nil {
-		return fmt.Errorf("decode request for counts: %w", err)
-	}
+// count answers a request for counts. It bypasses the module's actor, which may be waiting to be restarted.
+func (a *Agent) count(name string, m *nodev1.DesiredModule) *nodev1.ModuleCounts {
+	report := &nodev1.ModuleCounts{Module: name, Generation: m.GetAssignment().GetGeneration(), Round: m.GetCountsRound()}
 	var current, previous *tally
 	a.mu.Lock()
-	// The assignment has come before the request, but its version may not have started, as after a restart of this process.
-	state := a.modules[report.GetModule()]
-	if state != nil && state.tally != nil && state.tally.digest == state.lastOffered.assignment.Digest {
+	// The assigned version may not have started, as after a restart of this process.
+	state := a.modules[name]
+	if state != nil && state.tally != nil && state.tally.digest == m.GetAssignment().GetDigest() {
 		current, previous = state.tally, state.previousTally
 	}
 	a.mu.Unlock()
@@ -173,12 +165,7 @@ func (a *Agent) handleCounts(responses *responseQueue, msg *deployer.DeployModul
 		report.Counts = current.countAll()
 	}
 	if previous != nil {
-		report.PreviousDigest, report.Previous = previous.digest.String(), previous.countRecent()
+		report.PreviousDigest, report.Previous = previous.digest, previous.countRecent()
 	}
-	responses.send(&deployer.DeployModuleResp{
-		ModuleId: modbundle.CountsID,
-		State:    deployer.ModuleInstanceState_SUCCEEDED,
-		Desc:     protojson.Format(report),
-	})
-	return nil
+	return report
 }

@@ -22,7 +22,7 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
-	"trivet/proto/tricorder/deployer"
+	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/rowset"
 	"trivet/test/kit/bpftest"
 	"trivet/test/kit/deploytest"
@@ -72,7 +72,7 @@ func TestBadModules(t *testing.T) {
 	})
 	signature := func(bundle []byte) []byte { return modbundle.Sign(private, modbundle.DigestOf(bundle)) }
 	good := bundle(t, "good", burstObject, burstProgram, nil)
-	if r := m.Deploy("good", good, signature(good)); r.GetState() != deployer.ModuleInstanceState_SUCCEEDED {
+	if r := m.Deploy("good", good, signature(good)); r.GetProblem() != "" {
 		t.Fatal(r)
 	}
 	kernel := func(program, attach, target string) []byte {
@@ -115,21 +115,21 @@ func TestBadModules(t *testing.T) {
 			before := bpftest.List(t)
 			r := m.Deploy("bad", c.bundle, signature(c.bundle))
 			if c.failsLater {
-				if r.GetState() != deployer.ModuleInstanceState_SUCCEEDED {
+				if r.GetProblem() != "" {
 					t.Fatal(r)
 				}
 				for r = nil; r == nil; {
 					burst()
 					select {
-					case r = <-m.Responses:
+					case report := <-m.Reports:
+						r = report.GetResult()
 					case <-time.After(20 * time.Millisecond):
 					}
 				}
 			}
-			t.Log(r.GetDesc())
-			if r.GetModuleId() != "bad" || r.GetState() != deployer.ModuleInstanceState_FAILED ||
-				!strings.Contains(r.GetDesc(), c.want) || len(r.GetDesc()) > 4<<10 {
-				t.Errorf("response = %v\nwant FAILED with %q", r, c.want)
+			t.Log(r.GetProblem())
+			if r.GetModule() != "bad" || !strings.Contains(r.GetProblem(), c.want) || len(r.GetProblem()) > 4<<10 {
+				t.Errorf("response = %v\nwant a failure with %q", r, c.want)
 			}
 			bpftest.WantGone(t, before)
 			for len(rows) > 0 {
@@ -143,24 +143,24 @@ func TestBadModules(t *testing.T) {
 		before := bpftest.List(t)
 		raw := kernel("long_loop", "rawTracepoint", "sched_process_exec")
 		r, want := m.Deploy("bad", raw, signature(raw)), "does not terminate (long_loop)"
-		if r.GetState() == deployer.ModuleInstanceState_SUCCEEDED {
+		if r.GetProblem() == "" {
 			// This kernel accepts the loop, so the default budget must detach it.
 			r, want = triggerUntilResponse(t, m, trigger(t, "spin-1")), "exceeding its CPU budget"
 		}
-		t.Log(r.GetDesc())
-		if r.GetState() != deployer.ModuleInstanceState_FAILED || !strings.Contains(r.GetDesc(), want) {
-			t.Errorf("response = %v\nwant FAILED with %q", r, want)
+		t.Log(r.GetProblem())
+		if !strings.Contains(r.GetProblem(), want) {
+			t.Errorf("response = %v\nwant a failure with %q", r, want)
 		}
 		bpftest.WantGone(t, before)
 	})
-	if r := m.Deploy("bad", endless, signature(good)); !strings.Contains(r.GetDesc(), "not signed by a trusted key") {
+	if r := m.Deploy("bad", endless, signature(good)); !strings.Contains(r.GetProblem(), "not signed by a trusted key") {
 		t.Errorf("Deploy() with another bundle's signature = %v, want a signature error", r)
 	}
 }
 
 // triggerUntilResponse calls fire until the agent sends a response. The load grows
 // with the number of CPUs, as the default budget does.
-func triggerUntilResponse(t *testing.T, m *deploytest.Manager, fire func()) (resp *deployer.DeployModuleResp) {
+func triggerUntilResponse(t *testing.T, m *deploytest.Manager, fire func()) (resp *nodev1.ModuleResult) {
 	t.Helper()
 	wait.Until(t, "agent reports a failure", func() bool {
 		var wg sync.WaitGroup
@@ -169,7 +169,8 @@ func triggerUntilResponse(t *testing.T, m *deploytest.Manager, fire func()) (res
 		}
 		wg.Wait()
 		select {
-		case resp = <-m.Responses:
+		case report := <-m.Reports:
+			resp = report.GetResult()
 		default:
 		}
 		return resp != nil

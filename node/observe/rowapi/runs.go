@@ -12,6 +12,7 @@ import (
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
 	"trivet/node/module/worker"
+	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // counterSource is a running module that has event counters.
@@ -126,10 +127,10 @@ func (r *Runs) Status(module string) (counters instance.Counters, runs bool, fai
 	}
 }
 
-// Retain forgets the modules that have stopped and are not in inv.
-func (r *Runs) Retain(inv modbundle.Inventory) {
+// Retain forgets the modules that have stopped and are not in desired.
+func (r *Runs) Retain(desired *nodev1.DesiredModules) {
 	for _, name := range r.names() {
-		_, exists := inv.Modules[name]
+		_, exists := desired.GetModules()[name]
 		if _, running, _ := r.Status(name); !exists && !running {
 			r.mu.Lock()
 			delete(r.modules, name)

@@ -1,12 +1,13 @@
 package store
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
 
-	"trivet/internal/module/modbundle"
 	"trivet/internal/runtime/panics"
+	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/rowset"
 )
 
@@ -57,9 +58,9 @@ type owner struct {
 	Created uint64 `json:"created"`
 }
 
-func ownerIn(inv modbundle.Inventory, module string) owner {
-	if m, ok := inv.Modules[rowset.ModuleOf(module)]; ok {
-		return owner{Lineage: inv.Lineage, Epoch: inv.Epoch, Created: m.Created}
+func ownerIn(desired *nodev1.DesiredModules, module string) owner {
+	if m, ok := desired.GetModules()[rowset.ModuleOf(module)]; ok {
+		return owner{Lineage: desired.GetLineage(), Epoch: desired.GetFence().GetRestoreEpoch(), Created: m.GetCreateRevision()}
 	}
 	return owner{}
 }
@@ -67,27 +68,27 @@ func ownerIn(inv modbundle.Inventory, module string) owner {
 // Reconcile deletes the rows of the modules that were deleted from the cluster, even
 // if they have been created again. Rows from another lineage or restore epoch are left
 // to expire: the empty state of servers that await a restore must not erase them.
-func (s *Store) Reconcile(inv modbundle.Inventory) error {
+func (s *Store) Reconcile(desired *nodev1.DesiredModules) error {
 	s.mu.Lock()
-	s.inventory = inv
+	s.desired = desired
 	s.mu.Unlock()
 	var err error
 	for _, t := range s.allTables() {
-		err = errors.Join(err, s.reconcileTable(t, inv))
+		err = errors.Join(err, s.reconcileTable(t, desired))
 	}
 	return err
 }
 
-func (s *Store) reconcileTable(t *table, inv modbundle.Inventory) error {
+func (s *Store) reconcileTable(t *table, desired *nodev1.DesiredModules) error {
 	t.mu.Lock()
 	was := t.history.Owner
 	unused := t.isUnusedLocked()
 	t.mu.Unlock()
-	if inv.Lineage == was.Lineage && inv.Before(was.Epoch, was.Created) {
+	if was.isNewerThan(desired) {
 		return nil // from a lagging server
 	}
-	m, exists := inv.Modules[rowset.ModuleOf(t.module)]
-	deleted := was.isDeleted(inv, t.module)
+	m, exists := desired.GetModules()[rowset.ModuleOf(t.module)]
+	deleted := was.isDeleted(desired, t.module)
 	if !exists {
 		if deleted || unused {
 			return s.remove(t)
@@ -102,7 +103,7 @@ func (s *Store) reconcileTable(t *table, inv modbundle.Inventory) error {
 	}
 	t.update(func() {
 		h := &t.history
-		h.Owner = ownerIn(inv, t.module)
+		h.Owner = ownerIn(desired, t.module)
 		if deleted {
 			h.Gaps = nil
 		}
@@ -111,7 +112,7 @@ func (s *Store) reconcileTable(t *table, inv modbundle.Inventory) error {
 			// There is no outage to end.
 		case deleted:
 			h.StopCause = ""
-		case !m.Assigned && h.StopCause != CauseStopped:
+		case !m.GetAssigned() && h.StopCause != CauseStopped:
 			// An outage ends when the module is no longer meant to run.
 			h.add(h.downtime())
 			h.Alive, h.StopCause = time.Now(), CauseStopped
@@ -125,11 +126,18 @@ func (t *table) isUnusedLocked() bool {
 	return t.columns == nil && t.stats.Err == nil && t.index.First == t.index.Next
 }
 
-// isDeleted reports whether inv shows that o, the owner of the named table, has been deleted. A new module
-// may have its name by now. An inventory of another lineage or epoch shows nothing.
-func (o owner) isDeleted(inv modbundle.Inventory, name string) bool {
-	sameHistory := o.Lineage == inv.Lineage && o.Epoch == inv.Epoch
-	return o.Created != 0 && sameHistory && o.Created != inv.Modules[rowset.ModuleOf(name)].Created
+// isNewerThan reports whether o was created after desired was read.
+func (o owner) isNewerThan(desired *nodev1.DesiredModules) bool {
+	fence := desired.GetFence()
+	order := cmp.Or(cmp.Compare(o.Epoch, fence.GetRestoreEpoch()), cmp.Compare(o.Created, fence.GetRevision()))
+	return o.Lineage == desired.GetLineage() && order > 0
+}
+
+// isDeleted reports whether desired shows that o, the owner of the named table, has been deleted. A new module
+// may have its name by now. A state of another lineage or epoch shows nothing.
+func (o owner) isDeleted(desired *nodev1.DesiredModules, name string) bool {
+	sameHistory := o.Lineage == desired.GetLineage() && o.Epoch == desired.GetFence().GetRestoreEpoch()
+	return o.Created != 0 && sameHistory && o.Created != desired.GetModules()[rowset.ModuleOf(name)].GetCreateRevision()
 }
 
 // remove deletes a table with its file.

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"trivet/internal/actor"
-	"trivet/internal/module/modbundle"
 	"trivet/node/observe/sink"
+	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/rowset/requestcount"
 )
 
@@ -55,9 +55,9 @@ type Store struct {
 	pruner sync.WaitGroup
 	writes actor.Loop // has a step for each batch of rows
 
-	mu        sync.Mutex
-	tables    map[string]*table   // guarded by mu; by module
-	inventory modbundle.Inventory // guarded by mu; the latest one
+	mu      sync.Mutex
+	tables  map[string]*table      // guarded by mu; by module
+	desired *nodev1.DesiredModules // guarded by mu; the latest one
 }
 
 // Open opens or creates the store in dir, which no other Store may be using. A
@@ -128,7 +128,7 @@ func (s *Store) Open(schema sink.Schema) sink.Table {
 	defer s.mu.Unlock()
 	t := s.tables[schema.Module]
 	if t == nil {
-		t = newTable(s, schema.Module, ownerIn(s.inventory, schema.Module))
+		t = newTable(s, schema.Module, ownerIn(s.desired, schema.Module))
 		s.tables[schema.Module] = t
 	}
 	t.begin(schema.Columns)

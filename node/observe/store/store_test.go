@@ -11,8 +11,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"trivet/internal/module/modbundle"
 	"trivet/node/observe/sink"
+	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/rowset"
 )
 
@@ -208,24 +208,24 @@ func TestGapsAreBoundedAndKeepTotals(t *testing.T) {
 }
 
 func TestReconcile(t *testing.T) {
-	inventory := func(epoch, revision, created uint64) modbundle.Inventory {
-		inv := modbundle.Inventory{Epoch: epoch, Revision: revision}
+	inventory := func(epoch, revision, created uint64) *nodev1.DesiredModules {
+		inv := &nodev1.DesiredModules{Fence: &nodev1.Fence{RestoreEpoch: epoch, Revision: revision}}
 		if created != 0 {
-			inv.Modules = map[string]modbundle.InventoryEntry{"m": {Created: created}}
+			inv.Modules = map[string]*nodev1.DesiredModule{"m": {CreateRevision: created}}
 		}
 		return inv
 	}
 	for name, c := range map[string]struct {
-		inventories []modbundle.Inventory
+		inventories []*nodev1.DesiredModules
 		want        []uint64
 	}{
-		"unchanged":               {[]modbundle.Inventory{inventory(1, 20, 10)}, []uint64{1}},
-		"lagging server":          {[]modbundle.Inventory{inventory(1, 9, 0), inventory(1, 5, 3)}, []uint64{1}},
-		"restore on new servers":  {[]modbundle.Inventory{inventory(2, 20, 0), inventory(3, 30, 10)}, []uint64{1}},
-		"new servers, same epoch": {[]modbundle.Inventory{{Lineage: "new", Epoch: 1, Revision: 20}}, []uint64{1}},
-		"deleted":                 {[]modbundle.Inventory{inventory(1, 20, 0)}, nil},
-		"recreated":               {[]modbundle.Inventory{inventory(1, 20, 15)}, nil},
-		"deleted after a restore": {[]modbundle.Inventory{inventory(2, 20, 10), inventory(2, 30, 0)}, nil},
+		"unchanged":               {[]*nodev1.DesiredModules{inventory(1, 20, 10)}, []uint64{1}},
+		"lagging server":          {[]*nodev1.DesiredModules{inventory(1, 9, 0), inventory(1, 5, 3)}, []uint64{1}},
+		"restore on new servers":  {[]*nodev1.DesiredModules{inventory(2, 20, 0), inventory(3, 30, 10)}, []uint64{1}},
+		"new servers, same epoch": {[]*nodev1.DesiredModules{{Lineage: "new", Fence: &nodev1.Fence{RestoreEpoch: 1, Revision: 20}}}, []uint64{1}},
+		"deleted":                 {[]*nodev1.DesiredModules{inventory(1, 20, 0)}, nil},
+		"recreated":               {[]*nodev1.DesiredModules{inventory(1, 20, 15)}, nil},
+		"deleted after a restore": {[]*nodev1.DesiredModules{inventory(2, 20, 10), inventory(2, 30, 0)}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := openFixture(t, t.TempDir(), Options{})

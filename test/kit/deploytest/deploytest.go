@@ -10,43 +10,44 @@ import (
 	"sync"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"trivet/internal/actor"
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
-	"trivet/proto/tricorder/deployer"
-	"trivet/proto/tricorder/module"
-	"trivet/proto/tricorder/moduleebpf"
+	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // A Manager is the manager's end of an agent's stream.
 type Manager struct {
-	// Requests and Responses carry the messages of the stream.
-	Requests  chan *deployer.DeployModuleReq
-	Responses chan *deployer.DeployModuleResp
+	// Desired is the state that Send sends.
+	Desired *nodev1.DesiredModules
+	// Reports carries the agent's messages, and Ended the error that ends the stream.
+	Reports chan *nodev1.ModuleReport
+	Ended   chan error
 	// Actors is the agent's actor system.
 	Actors *actor.System
 
-	t          testing.TB
 	agent      *deploy.Agent
 	disconnect func()
-	revision   uint64
+	states     chan *nodev1.DesiredModules
+	generation uint64
 	bundles    sync.Map // modbundle.Digest to signedBundle
 }
 
 type signedBundle struct{ raw, signature []byte }
 
-// Connect runs an agent until the test ends. It sets cfg.Agent, cfg.Actors and
+// Connect runs an agent until the test ends. It sets cfg.Actors and
 // cfg.Logger. If cfg.Fetch is nil, it uses [Manager.Fetch].
 func Connect(t testing.TB, cfg deploy.Config) *Manager {
 	t.Helper()
 	m := &Manager{
-		Requests:   make(chan *deployer.DeployModuleReq),
-		Responses:  make(chan *deployer.DeployModuleResp),
+		Desired:    &nodev1.DesiredModules{Fence: new(nodev1.Fence), Modules: make(map[string]*nodev1.DesiredModule)},
+		Reports:    make(chan *nodev1.ModuleReport),
+		states:     make(chan *nodev1.DesiredModules),
 		Actors:     actor.NewSystem(actor.Options{}),
-		t:          t,
 		disconnect: func() {},
 	}
-	cfg.Agent = &deployer.Agent{Id: "agent", NodeName: "node"}
 	cfg.Actors, cfg.Logger = m.Actors, slog.New(slog.DiscardHandler)
 	if cfg.Fetch == nil {
 		cfg.Fetch = m.Fetch
@@ -67,22 +68,21 @@ func Connect(t testing.TB, cfg deploy.Config) *Manager {
 	return m
 }
 
-// Reconnect replaces the stream and consumes the agent's first message.
-func (m *Manager) Reconnect() {
-	m.t.Helper()
+// Reconnect replaces the stream and returns the agent's first message.
+func (m *Manager) Reconnect() *nodev1.ModulesHello {
 	m.disconnect()
 	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error)
+	done := make(chan error, 1)
+	m.Ended = done
 	go func() {
+		defer close(done)
 		done <- m.agent.Serve(ctx, func(ctx context.Context) (deploy.Stream, error) { return stream{ctx, m}, nil })
 	}()
 	m.disconnect = func() {
 		cancel()
 		<-done
 	}
-	if first := <-m.Responses; first.GetAgent().GetNodeName() != "node" || first.GetModuleId() != "" {
-		m.t.Errorf("first message = %v, want only the agent's identity", first)
-	}
+	return (<-m.Reports).GetHello()
 }
 
 // Fetch returns a bundle that was passed to Assign.
@@ -95,34 +95,45 @@ func (m *Manager) Fetch(_ context.Context, digest modbundle.Digest) (raw, signat
 	return b.raw, b.signature, nil
 }
 
-// Assign stores a bundle and returns an assignment for it with the next revision.
-func (m *Manager) Assign(bundle, signature []byte) modbundle.Assignment {
+// Assign stores a bundle and returns an assignment for it with the next generation.
+func (m *Manager) Assign(bundle, signature []byte) *nodev1.ModuleAssignment {
 	digest := modbundle.DigestOf(bundle)
 	m.bundles.Store(digest, signedBundle{bundle, signature})
-	m.revision++
-	return modbundle.Assignment{Digest: digest, Size: int64(len(bundle)), Generation: m.revision, Term: 1, Revision: m.revision}
+	m.generation++
+	return &nodev1.ModuleAssignment{Digest: digest.String(), Generation: m.generation}
 }
 
-// Deploy deploys a bundle and returns the next response.
-func (m *Manager) Deploy(id string, bundle, signature []byte) *deployer.DeployModuleResp {
-	m.Requests <- DeployRequest(id, m.Assign(bundle, signature).String())
-	return <-m.Responses
-}
-
-// Undeploy undeploys a module and returns the next response.
-func (m *Manager) Undeploy(id string) *deployer.DeployModuleResp {
-	m.Requests <- &deployer.DeployModuleReq{ModuleId: id, Deploy: deployer.DeployModuleReq_UNDEPLOY}
-	return <-m.Responses
-}
-
-// DeployRequest returns a deploy request. code is an encoded assignment or C source.
-func DeployRequest(id, code string) *deployer.DeployModuleReq {
-	return &deployer.DeployModuleReq{
-		ModuleId: id,
-		Deploy:   deployer.DeployModuleReq_DEPLOY,
-		Module:   &module.Module{Name: id, Ebpf: &moduleebpf.Program{Code: code}},
+// Module returns a module's entry in Desired, adding it if necessary.
+func (m *Manager) Module(name string) *nodev1.DesiredModule {
+	if m.Desired.GetModules()[name] == nil {
+		m.Desired.Modules[name] = &nodev1.DesiredModule{Assigned: true}
 	}
+	return m.Desired.GetModules()[name]
 }
+
+// Send sends Desired with the next revision.
+func (m *Manager) Send() {
+	m.Desired.Fence.Revision++
+	m.states <- proto.CloneOf(m.Desired)
+}
+
+// Deploy deploys a bundle and returns the next result.
+func (m *Manager) Deploy(name string, bundle, signature []byte) *nodev1.ModuleResult {
+	m.Module(name).Assignment = m.Assign(bundle, signature)
+	m.Send()
+	return m.Result()
+}
+
+// Undeploy undeploys a module and returns the next result.
+func (m *Manager) Undeploy(name string) *nodev1.ModuleResult {
+	m.generation++
+	m.Module(name).Assignment = &nodev1.ModuleAssignment{Generation: m.generation}
+	m.Send()
+	return m.Result()
+}
+
+// Result waits for the next report. It returns nil if that is not the result of an assignment.
+func (m *Manager) Result() *nodev1.ModuleResult { return (<-m.Reports).GetResult() }
 
 // stream is the agent's end of the stream.
 type stream struct {
@@ -130,19 +141,19 @@ type stream struct {
 	manager *Manager
 }
 
-func (s stream) Send(resp *deployer.DeployModuleResp) error {
+func (s stream) Send(r *nodev1.ModuleReport) error {
 	select {
-	case s.manager.Responses <- resp:
+	case s.manager.Reports <- r:
 		return nil
 	case <-s.ctx.Done():
 		return s.ctx.Err()
 	}
 }
 
-func (s stream) Recv() (*deployer.DeployModuleReq, error) {
+func (s stream) Recv() (*nodev1.DesiredModules, error) {
 	select {
-	case req := <-s.manager.Requests:
-		return req, nil
+	case desired := <-s.manager.states:
+		return desired, nil
 	case <-s.ctx.Done():
 		return nil, s.ctx.Err()
 	}

@@ -95,16 +95,15 @@ func (s *nodeService) AdmitClient(_ context.Context, req *nodev1.AdmitClientRequ
 	return resp, admit(req)
 }
 
-// tricorderService keeps a node's module and process streams open without
-// sending requests on them.
-type tricorderService struct {
-	deployersvc.UnimplementedModuleDeployerServer
-	deployersvc.UnimplementedProcessCollectorServer
-}
-
-func (tricorderService) DeployModule(stream deployersvc.ModuleDeployer_DeployModuleServer) error {
+// SyncModules keeps the stream open without sending a state.
+func (*nodeService) SyncModules(stream nodesvc.NodeControl_SyncModulesServer) error {
 	<-stream.Context().Done()
 	return nil
+}
+
+// tricorderService keeps a node's process stream open without sending requests on it.
+type tricorderService struct {
+	deployersvc.UnimplementedProcessCollectorServer
 }
 
 func (tricorderService) ReportProcess(stream deployersvc.ProcessCollector_ReportProcessServer) error {

@@ -69,7 +69,6 @@ func (s *Server) Start() {
 	nodesvc.RegisterNodeControlServer(g, &nodeService{m: s.m})
 	carriersvc.RegisterCarriersServer(g, &carrierService{m: s.m})
 	modulesvc.RegisterModulesServer(g, &moduleService{m: s.m})
-	deployersvc.RegisterModuleDeployerServer(g, tricorderService{})
 	deployersvc.RegisterProcessCollectorServer(g, tricorderService{})
 
 	p := &process{grpc: g, killed: killed}

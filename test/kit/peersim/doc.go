@@ -16,7 +16,7 @@
 //   - [Client22] exits when a watch breaks, like Telepresence 2.22.
 //   - [ModernClient] redials and calls ReconnectClient when a keepalive fails.
 //
-// [ModuleAgent] simulates a Tricorder agent.
+// [ModuleAgent] simulates a Tricorder agent, and [ModuleNode] its counterpart in a trivet node.
 //
 // A Telepresence peer runs until its context is canceled or Close or Kill is
 // called; both methods wait for its goroutines. Tests wait on the peer's bounded

@@ -31,7 +31,7 @@ const errNoRecord = "could not find deployment record"
 
 // ModuleAgent simulates an upstream Tricorder agent. It handles requests sequentially
 // and reports only SUCCEEDED or FAILED. If its stream breaks, it keeps its modules
-// and reconnects. By default it ignores a second deployment of the same module ID.
+// and reconnects. It ignores a second deployment of the same module ID.
 // Whenever it opens DeployModule, it also opens ReportProcess, and leaves the previous
 // such stream open.
 //
@@ -40,9 +40,8 @@ type ModuleAgent struct {
 	// Node and Pod are the reported node name and pod UID. Pod defaults to a random
 	// UID.
 	Node, Pod string
-	// Replaces simulates a trivet node instead: a deployment replaces the module with
-	// the same ID, no module is inspected, and no processes are reported.
-	Replaces bool
+	// NoProcesses omits ReportProcess, so that the agent survives the death of its server.
+	NoProcesses bool
 	// Collector, if set, carries ReportProcess. The upstream agent dials separately for it.
 	Collector grpc.ClientConnInterface
 	// Behavior, if set, decides how the agent handles each request.
@@ -186,7 +185,7 @@ func (a *ModuleAgent) serve(ctx context.Context, conn grpc.ClientConnInterface, 
 	}
 	// Recv reports the cause of any Send failure.
 	_ = stream.Send(&deployer.DeployModuleResp{Agent: info})
-	if !a.Replaces {
+	if !a.NoProcesses {
 		if err := startReporter(); err != nil {
 			return err
 		}
@@ -208,7 +207,7 @@ func (a *ModuleAgent) serve(ctx context.Context, conn grpc.ClientConnInterface, 
 // handleRequest answers req as the agent's Behavior directs. An error ends the stream.
 func (a *ModuleAgent) handleRequest(ctx context.Context, req *deployer.DeployModuleReq, send func(*deployer.DeployModuleResp) error) error {
 	deploys := req.GetDeploy() == deployer.DeployModuleReq_DEPLOY
-	if m := req.GetModule(); deploys && !a.Replaces && (m.GetEbpf() == nil || m.GetWasm().GetOutputSchema() == nil) {
+	if m := req.GetModule(); deploys && (m.GetEbpf() == nil || m.GetWasm().GetOutputSchema() == nil) {
 		return fmt.Errorf("%w: module %s lacks a program or an output schema", ErrCrashed, req.GetModuleId())
 	}
 	var answer Answer
@@ -240,14 +239,10 @@ func (a *ModuleAgent) apply(req *deployer.DeployModuleReq, failure string) *depl
 	_, known := a.running[id]
 	deploy := req.GetDeploy() == deployer.DeployModuleReq_DEPLOY
 	switch {
-	case deploy && known && !a.Replaces:
+	case deploy && known:
 		failure = "" // already deployed
-	case !deploy && !known && a.Replaces:
-		failure = ""
 	case !deploy && !known:
 		failure = errNoRecord
-	case failure != "" && deploy:
-		delete(a.running, id) // the previous module is unloaded first
 	case failure != "":
 	case deploy:
 		a.running[id] = req.GetModule()

@@ -148,7 +148,7 @@ func TestModuleAgentKeepsModulesAcrossReconnect(t *testing.T) {
 }
 
 func TestModuleAgentBehavior(t *testing.T) {
-	a := &ModuleAgent{Node: "n1", Replaces: true, Behavior: func(r *deployer.DeployModuleReq) Answer {
+	a := &ModuleAgent{Node: "n1", Behavior: func(r *deployer.DeployModuleReq) Answer {
 		return map[string]Answer{
 			"fails": {Failure: "no such probe"}, "silent": {Silent: true}, "slow": {After: time.Millisecond}, "twice": {Twice: true}, "dies": {Dies: true},
 		}[r.GetModule().GetName()]
@@ -157,7 +157,7 @@ func TestModuleAgentBehavior(t *testing.T) {
 	s, _ := d.accept(t)
 	sendRequest(t, s, "m", deploy, "slow")
 	wantResponse(t, s, "m", stateSucceeded, "")
-	sendRequest(t, s, "m", deploy, "twice")
+	sendRequest(t, s, "m", undeploy, "twice")
 	wantResponse(t, s, "m", stateSucceeded, "")
 	wantResponse(t, s, "m", stateSucceeded, "")
 	sendRequest(t, s, "n", deploy, "silent")

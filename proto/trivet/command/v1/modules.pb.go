@@ -421,8 +421,7 @@ type InstanceRow struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Module string                 `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
 	Node   string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// The revision of the assignment. Reports must carry it, and nodes ignore
-	// assignments older than the last one they saw.
+	// The revision of the assignment. Reports must carry it.
 	Generation uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The bundle to start or stop.
 	Digest string `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`
@@ -1237,8 +1236,7 @@ func (x *ReportInstance) GetMessage() string {
 	return ""
 }
 
-// ReportCounts answers a rollout's request for counts. The server sends it to the
-// node with the first four fields, and the node adds the rest.
+// ReportCounts answers a rollout's request for counts.
 type ReportCounts struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Module string                 `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`

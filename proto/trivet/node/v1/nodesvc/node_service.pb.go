@@ -25,9 +25,10 @@ var File_trivet_node_v1_nodesvc_node_service_proto protoreflect.FileDescriptor
 
 const file_trivet_node_v1_nodesvc_node_service_proto_rawDesc = "" +
 	"\n" +
-	")trivet/node/v1/nodesvc/node_service.proto\x12\x0etrivet.node.v1\x1a\x19trivet/node/v1/node.proto2\xbf\x05\n" +
+	")trivet/node/v1/nodesvc/node_service.proto\x12\x0etrivet.node.v1\x1a\x1ctrivet/node/v1/modules.proto\x1a\x19trivet/node/v1/node.proto2\x90\x06\n" +
 	"\vNodeControl\x12D\n" +
-	"\x04Sync\x12\x1a.trivet.node.v1.NodeReport\x1a\x1c.trivet.node.v1.DesiredState(\x010\x01\x12K\n" +
+	"\x04Sync\x12\x1a.trivet.node.v1.NodeReport\x1a\x1c.trivet.node.v1.DesiredState(\x010\x01\x12O\n" +
+	"\vSyncModules\x12\x1c.trivet.node.v1.ModuleReport\x1a\x1e.trivet.node.v1.DesiredModules(\x010\x01\x12K\n" +
 	"\n" +
 	"ServeAgent\x12\x1b.trivet.node.v1.AgentReport\x1a\x1c.trivet.node.v1.AgentSession(\x010\x01\x12M\n" +
 	"\bEndAgent\x12\x1f.trivet.node.v1.EndAgentRequest\x1a .trivet.node.v1.EndAgentResponse\x12b\n" +
@@ -39,41 +40,45 @@ const file_trivet_node_v1_nodesvc_node_service_proto_rawDesc = "" +
 
 var file_trivet_node_v1_nodesvc_node_service_proto_goTypes = []any{
 	(*v1.NodeReport)(nil),              // 0: trivet.node.v1.NodeReport
-	(*v1.AgentReport)(nil),             // 1: trivet.node.v1.AgentReport
-	(*v1.EndAgentRequest)(nil),         // 2: trivet.node.v1.EndAgentRequest
-	(*v1.ReviewInterceptRequest)(nil),  // 3: trivet.node.v1.ReviewInterceptRequest
-	(*v1.AdmitClientRequest)(nil),      // 4: trivet.node.v1.AdmitClientRequest
-	(*v1.ListPodOwnersRequest)(nil),    // 5: trivet.node.v1.ListPodOwnersRequest
-	(*v1.ResolvePeersRequest)(nil),     // 6: trivet.node.v1.ResolvePeersRequest
-	(*v1.ReportHealthRequest)(nil),     // 7: trivet.node.v1.ReportHealthRequest
-	(*v1.DesiredState)(nil),            // 8: trivet.node.v1.DesiredState
-	(*v1.AgentSession)(nil),            // 9: trivet.node.v1.AgentSession
-	(*v1.EndAgentResponse)(nil),        // 10: trivet.node.v1.EndAgentResponse
-	(*v1.ReviewInterceptResponse)(nil), // 11: trivet.node.v1.ReviewInterceptResponse
-	(*v1.AdmitClientResponse)(nil),     // 12: trivet.node.v1.AdmitClientResponse
-	(*v1.ListPodOwnersResponse)(nil),   // 13: trivet.node.v1.ListPodOwnersResponse
-	(*v1.ResolvePeersResponse)(nil),    // 14: trivet.node.v1.ResolvePeersResponse
-	(*v1.ReportHealthResponse)(nil),    // 15: trivet.node.v1.ReportHealthResponse
+	(*v1.ModuleReport)(nil),            // 1: trivet.node.v1.ModuleReport
+	(*v1.AgentReport)(nil),             // 2: trivet.node.v1.AgentReport
+	(*v1.EndAgentRequest)(nil),         // 3: trivet.node.v1.EndAgentRequest
+	(*v1.ReviewInterceptRequest)(nil),  // 4: trivet.node.v1.ReviewInterceptRequest
+	(*v1.AdmitClientRequest)(nil),      // 5: trivet.node.v1.AdmitClientRequest
+	(*v1.ListPodOwnersRequest)(nil),    // 6: trivet.node.v1.ListPodOwnersRequest
+	(*v1.ResolvePeersRequest)(nil),     // 7: trivet.node.v1.ResolvePeersRequest
+	(*v1.ReportHealthRequest)(nil),     // 8: trivet.node.v1.ReportHealthRequest
+	(*v1.DesiredState)(nil),            // 9: trivet.node.v1.DesiredState
+	(*v1.DesiredModules)(nil),          // 10: trivet.node.v1.DesiredModules
+	(*v1.AgentSession)(nil),            // 11: trivet.node.v1.AgentSession
+	(*v1.EndAgentResponse)(nil),        // 12: trivet.node.v1.EndAgentResponse
+	(*v1.ReviewInterceptResponse)(nil), // 13: trivet.node.v1.ReviewInterceptResponse
+	(*v1.AdmitClientResponse)(nil),     // 14: trivet.node.v1.AdmitClientResponse
+	(*v1.ListPodOwnersResponse)(nil),   // 15: trivet.node.v1.ListPodOwnersResponse
+	(*v1.ResolvePeersResponse)(nil),    // 16: trivet.node.v1.ResolvePeersResponse
+	(*v1.ReportHealthResponse)(nil),    // 17: trivet.node.v1.ReportHealthResponse
 }
 var file_trivet_node_v1_nodesvc_node_service_proto_depIdxs = []int32{
 	0,  // 0: trivet.node.v1.NodeControl.Sync:input_type -> trivet.node.v1.NodeReport
-	1,  // 1: trivet.node.v1.NodeControl.ServeAgent:input_type -> trivet.node.v1.AgentReport
-	2,  // 2: trivet.node.v1.NodeControl.EndAgent:input_type -> trivet.node.v1.EndAgentRequest
-	3,  // 3: trivet.node.v1.NodeControl.ReviewIntercept:input_type -> trivet.node.v1.ReviewInterceptRequest
-	4,  // 4: trivet.node.v1.NodeControl.AdmitClient:input_type -> trivet.node.v1.AdmitClientRequest
-	5,  // 5: trivet.node.v1.NodeControl.ListPodOwners:input_type -> trivet.node.v1.ListPodOwnersRequest
-	6,  // 6: trivet.node.v1.NodeControl.ResolvePeers:input_type -> trivet.node.v1.ResolvePeersRequest
-	7,  // 7: trivet.node.v1.NodeControl.ReportHealth:input_type -> trivet.node.v1.ReportHealthRequest
-	8,  // 8: trivet.node.v1.NodeControl.Sync:output_type -> trivet.node.v1.DesiredState
-	9,  // 9: trivet.node.v1.NodeControl.ServeAgent:output_type -> trivet.node.v1.AgentSession
-	10, // 10: trivet.node.v1.NodeControl.EndAgent:output_type -> trivet.node.v1.EndAgentResponse
-	11, // 11: trivet.node.v1.NodeControl.ReviewIntercept:output_type -> trivet.node.v1.ReviewInterceptResponse
-	12, // 12: trivet.node.v1.NodeControl.AdmitClient:output_type -> trivet.node.v1.AdmitClientResponse
-	13, // 13: trivet.node.v1.NodeControl.ListPodOwners:output_type -> trivet.node.v1.ListPodOwnersResponse
-	14, // 14: trivet.node.v1.NodeControl.ResolvePeers:output_type -> trivet.node.v1.ResolvePeersResponse
-	15, // 15: trivet.node.v1.NodeControl.ReportHealth:output_type -> trivet.node.v1.ReportHealthResponse
-	8,  // [8:16] is the sub-list for method output_type
-	0,  // [0:8] is the sub-list for method input_type
+	1,  // 1: trivet.node.v1.NodeControl.SyncModules:input_type -> trivet.node.v1.ModuleReport
+	2,  // 2: trivet.node.v1.NodeControl.ServeAgent:input_type -> trivet.node.v1.AgentReport
+	3,  // 3: trivet.node.v1.NodeControl.EndAgent:input_type -> trivet.node.v1.EndAgentRequest
+	4,  // 4: trivet.node.v1.NodeControl.ReviewIntercept:input_type -> trivet.node.v1.ReviewInterceptRequest
+	5,  // 5: trivet.node.v1.NodeControl.AdmitClient:input_type -> trivet.node.v1.AdmitClientRequest
+	6,  // 6: trivet.node.v1.NodeControl.ListPodOwners:input_type -> trivet.node.v1.ListPodOwnersRequest
+	7,  // 7: trivet.node.v1.NodeControl.ResolvePeers:input_type -> trivet.node.v1.ResolvePeersRequest
+	8,  // 8: trivet.node.v1.NodeControl.ReportHealth:input_type -> trivet.node.v1.ReportHealthRequest
+	9,  // 9: trivet.node.v1.NodeControl.Sync:output_type -> trivet.node.v1.DesiredState
+	10, // 10: trivet.node.v1.NodeControl.SyncModules:output_type -> trivet.node.v1.DesiredModules
+	11, // 11: trivet.node.v1.NodeControl.ServeAgent:output_type -> trivet.node.v1.AgentSession
+	12, // 12: trivet.node.v1.NodeControl.EndAgent:output_type -> trivet.node.v1.EndAgentResponse
+	13, // 13: trivet.node.v1.NodeControl.ReviewIntercept:output_type -> trivet.node.v1.ReviewInterceptResponse
+	14, // 14: trivet.node.v1.NodeControl.AdmitClient:output_type -> trivet.node.v1.AdmitClientResponse
+	15, // 15: trivet.node.v1.NodeControl.ListPodOwners:output_type -> trivet.node.v1.ListPodOwnersResponse
+	16, // 16: trivet.node.v1.NodeControl.ResolvePeers:output_type -> trivet.node.v1.ResolvePeersResponse
+	17, // 17: trivet.node.v1.NodeControl.ReportHealth:output_type -> trivet.node.v1.ReportHealthResponse
+	9,  // [9:18] is the sub-list for method output_type
+	0,  // [0:9] is the sub-list for method input_type
 	0,  // [0:0] is the sub-list for extension type_name
 	0,  // [0:0] is the sub-list for extension extendee
 	0,  // [0:0] is the sub-list for field type_name

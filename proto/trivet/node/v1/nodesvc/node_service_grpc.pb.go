@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	NodeControl_Sync_FullMethodName            = "/trivet.node.v1.NodeControl/Sync"
+	NodeControl_SyncModules_FullMethodName     = "/trivet.node.v1.NodeControl/SyncModules"
 	NodeControl_ServeAgent_FullMethodName      = "/trivet.node.v1.NodeControl/ServeAgent"
 	NodeControl_EndAgent_FullMethodName        = "/trivet.node.v1.NodeControl/EndAgent"
 	NodeControl_ReviewIntercept_FullMethodName = "/trivet.node.v1.NodeControl/ReviewIntercept"
@@ -40,6 +41,9 @@ type NodeControlClient interface {
 	// on connect and after every change. The node counts as connected while the
 	// stream is open.
 	Sync(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.NodeReport, v1.DesiredState], error)
+	// SyncModules sends the desired state of a node's modules on connect and after every
+	// change, and receives the results. Rollouts include the node while the stream is open.
+	SyncModules(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.ModuleReport, v1.DesiredModules], error)
 	// ServeAgent registers the agent of one of the node's pods, or resumes its session,
 	// and responds once. The session expires 70 seconds after the last report. The
 	// stream fails with NOT_FOUND when the session ends.
@@ -86,9 +90,22 @@ func (c *nodeControlClient) Sync(ctx context.Context, opts ...grpc.CallOption) (
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type NodeControl_SyncClient = grpc.BidiStreamingClient[v1.NodeReport, v1.DesiredState]
 
+func (c *nodeControlClient) SyncModules(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.ModuleReport, v1.DesiredModules], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &NodeControl_ServiceDesc.Streams[1], NodeControl_SyncModules_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[v1.ModuleReport, v1.DesiredModules]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type NodeControl_SyncModulesClient = grpc.BidiStreamingClient[v1.ModuleReport, v1.DesiredModules]
+
 func (c *nodeControlClient) ServeAgent(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.AgentReport, v1.AgentSession], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &NodeControl_ServiceDesc.Streams[1], NodeControl_ServeAgent_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &NodeControl_ServiceDesc.Streams[2], NodeControl_ServeAgent_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -169,6 +186,9 @@ type NodeControlServer interface {
 	// on connect and after every change. The node counts as connected while the
 	// stream is open.
 	Sync(grpc.BidiStreamingServer[v1.NodeReport, v1.DesiredState]) error
+	// SyncModules sends the desired state of a node's modules on connect and after every
+	// change, and receives the results. Rollouts include the node while the stream is open.
+	SyncModules(grpc.BidiStreamingServer[v1.ModuleReport, v1.DesiredModules]) error
 	// ServeAgent registers the agent of one of the node's pods, or resumes its session,
 	// and responds once. The session expires 70 seconds after the last report. The
 	// stream fails with NOT_FOUND when the session ends.
@@ -204,6 +224,9 @@ type UnimplementedNodeControlServer struct{}
 
 func (UnimplementedNodeControlServer) Sync(grpc.BidiStreamingServer[v1.NodeReport, v1.DesiredState]) error {
 	return status.Error(codes.Unimplemented, "method Sync not implemented")
+}
+func (UnimplementedNodeControlServer) SyncModules(grpc.BidiStreamingServer[v1.ModuleReport, v1.DesiredModules]) error {
+	return status.Error(codes.Unimplemented, "method SyncModules not implemented")
 }
 func (UnimplementedNodeControlServer) ServeAgent(grpc.BidiStreamingServer[v1.AgentReport, v1.AgentSession]) error {
 	return status.Error(codes.Unimplemented, "method ServeAgent not implemented")
@@ -253,6 +276,13 @@ func _NodeControl_Sync_Handler(srv interface{}, stream grpc.ServerStream) error 
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type NodeControl_SyncServer = grpc.BidiStreamingServer[v1.NodeReport, v1.DesiredState]
+
+func _NodeControl_SyncModules_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(NodeControlServer).SyncModules(&grpc.GenericServerStream[v1.ModuleReport, v1.DesiredModules]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type NodeControl_SyncModulesServer = grpc.BidiStreamingServer[v1.ModuleReport, v1.DesiredModules]
 
 func _NodeControl_ServeAgent_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(NodeControlServer).ServeAgent(&grpc.GenericServerStream[v1.AgentReport, v1.AgentSession]{ServerStream: stream})
@@ -405,6 +435,12 @@ var NodeControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Sync",
 			Handler:       _NodeControl_Sync_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
+		},
+		{
+			StreamName:    "SyncModules",
+			Handler:       _NodeControl_SyncModules_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
 		},

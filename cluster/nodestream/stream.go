@@ -1,0 +1,82 @@
+//go:build linux
+
+// Package nodestream runs a server's end of the streams on which nodes follow the replicated state.
+//
+// [Stream] is the loop of every such stream. [Modules] turns a node's module assignments and
+// results into commands, for both trivet's nodes (package nodeapi) and Tricorder's agents
+// (package tricorder).
+package nodestream
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/cluster/consensus/engine"
+	"trivet/fsm"
+	"trivet/internal/errs"
+	"trivet/internal/runtime/panics"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// ErrStopping ends the streams of a server that shuts down.
+var ErrStopping = errs.Errorf(codes.Unavailable, "this server is shutting down").WithHint("reconnect to another server")
+
+// Core is the part of the engine that streams use.
+type Core interface {
+	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
+	Root() *fsm.Root
+	WatchFrom(root *fsm.Root) *fsm.Cursor
+}
+
+// A Stream keeps one node up to date. An error from any of its functions ends it.
+type Stream struct {
+	Core Core
+	// Stopping is closed when the server begins to shut down.
+	Stopping <-chan struct{}
+	// Affects selects the events that must cause an update, as in [fsm.Cursor.WaitFor].
+	Affects func(*fsm.Root, fsm.Event) bool
+	// Timer, if set, also causes updates.
+	Timer <-chan time.Time
+	// Update sends what has changed for the node, which may be nothing. The first batch has Resync set.
+	Update func(fsm.Batch) error
+	// Receive waits for one message and handles it, concurrently with Update. It returns io.EOF after the
+	// last one. A call may outlast Run, and must end when the gRPC handler has returned.
+	Receive func() error
+}
+
+// Run serves the stream until it ends. It returns nil if the node has closed it.
+func (s Stream) Run(ctx context.Context) error {
+	recvErr := make(chan error, 1)
+	go func() { recvErr <- s.receiveAll() }()
+	batch := fsm.Batch{Root: s.Core.Root(), Resync: true}
+	for cursor := s.Core.WatchFrom(batch.Root); ; batch = cursor.Next() {
+		if err := s.Update(batch); err != nil {
+			return err
+		}
+		select {
+		case <-cursor.WaitFor(s.Affects):
+		case <-s.Timer:
+		case err := <-recvErr:
+			return err
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-s.Stopping:
+			return ErrStopping
+		}
+	}
+}
+
+func (s Stream) receiveAll() (err error) {
+	defer panics.RecoverTo(&err)
+	for err == nil {
+		err = s.Receive()
+	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}
