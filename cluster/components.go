@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/identity"
 	"trivet/cluster/backup"
 	"trivet/cluster/consensus/deathwatch"
@@ -26,7 +27,9 @@ import (
 	"trivet/cluster/presence"
 	"trivet/fsm"
 	"trivet/internal/limit"
+	"trivet/internal/log/logqueue"
 	"trivet/internal/rpc/dialer"
+	"trivet/internal/timing/tick"
 )
 
 // open binds the ports and opens the data directory. On error it leaves nothing open.
@@ -61,6 +64,11 @@ func (s *Server) open(peerTLS *tls.Config) (gate *membership.RaftGate, err error
 	if err := removeTempFiles(cfg.DataDir); err != nil {
 		return nil, err
 	}
+	s.auditOutput, err = audit.OpenOutput(logqueue.For(cfg.AuditLog), cfg.DataDir, s.log)
+	if err != nil {
+		return nil, err
+	}
+	s.audit = audit.New(s.auditOutput, cfg.Name)
 	gate = &membership.RaftGate{
 		StreamLayer: peers.NewStreamLayer(s.ports.Mux.ALPN(peers.ALPNRaft), peerTLS, peers.LostAfter*time.Duration(max(cfg.Multiplier, 1))),
 		Advertise:   cfg.Advertise,
@@ -131,7 +139,8 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	s.engine = engine.New(engine.Config{
 		Replica: integrity.Gate{Replica: s.replica, Monitor: s.monitor}, Machine: s.machine, Peers: s.pool,
 		BootID: s.local.BootID, Secrets: s.sealer, Members: s.dir.CommandVersions, Audit: s.audit, Halted: s.replica.Halted,
-		CutOff: s.link.IsCutOff, RequireGrant: s.requireGrant, DiskFull: func() bool { return s.dir.NeedsFullDisk(s.replica.DiskFull()) },
+		AuditFull: s.auditOutput.IsFull,
+		CutOff:    s.link.IsCutOff, RequireGrant: s.requireGrant, DiskFull: func() bool { return s.dir.NeedsFullDisk(s.replica.DiskFull()) },
 	})
 	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}
 	listBundles := func() ([]string, error) { return s.bundles.List() }
@@ -166,6 +175,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		s.checkDNS,
 		s.skipIfHalted(func() health.Check { return health.CheckCatchUp(s.engine.CaughtUp()) }),
 		s.checkDisk,
+		s.checkLogging,
 		s.checkRollback,
 		s.checkSupervision,
 		func() health.Check {
@@ -183,7 +193,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	watchers := s.ports.Mux.ALPN(peers.ALPNWatch)
 	s.tasks = append(s.tasks,
 		rerunning(s.discovery.Run), rerunning(s.monitor.Run), rerunning(registrar.Run), rerunning(s.membership.Run),
-		s.leader.Run, rerunning(s.fitness.Run), rerunning(s.link.Run), s.watchMembers,
+		s.leader.Run, rerunning(s.fitness.Run), rerunning(s.link.Run), s.watchMembers, rerunning(s.trimAudit),
 		func(context.Context) { deathwatch.Accept(watchers, s.ID(), s.local.BootID) },
 		rerunning(func(ctx context.Context) { s.registry.Mirror(ctx, s.view, s.ID(), s.local.BootID) }),
 		func(ctx context.Context) { health.WatchIsolation(ctx, s.link, s.ports.DisconnectAll, s.log) },
@@ -270,6 +280,27 @@ func (s *Server) checkDisk() health.Check {
 		c.StaysReady = c.StaysReady && !p.Hung && !p.Failed
 	}
 	return c
+}
+
+// checkLogging warns while the log's reader does not keep up, and is critical once that costs writes.
+func (s *Server) checkLogging() health.Check {
+	c := health.Check{Name: "logging", Level: health.OK, Message: "the log is being read", StaysReady: true}
+	switch problem := logqueue.Stderr.Problem(); {
+	case s.auditOutput.IsFull():
+		c.Level, c.Message = health.Critical, "too many audit events wait for the log's reader, so the server refuses most changes"
+	case problem != "":
+		c.Level, c.Message = health.Warning, problem
+	default:
+		return c
+	}
+	c.Hint = "repair whatever reads the server's standard error, such as journald or the container runtime"
+	return c
+}
+
+func (s *Server) trimAudit(ctx context.Context) {
+	for tick.Wait(ctx, time.Second) == nil {
+		s.auditOutput.Trim()
+	}
 }
 
 // rollbackNotice is how long a rolled-back disk is reported. The leader repairs its log at once.

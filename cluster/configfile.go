@@ -24,6 +24,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/log/loglevel"
+	"trivet/internal/log/logqueue"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/rows/pgdb"
 	"trivet/internal/runtime/panics"
@@ -137,7 +138,8 @@ func (f *ConfigFile) openCredentials(ctx context.Context, logger *slog.Logger) (
 // Open loads the files that f names and returns a validated Config that logs to w. The path
 // appears in errors.
 func (f *ConfigFile) Open(ctx context.Context, path string, w io.Writer) (Config, error) {
-	logger, level, err := f.Log.newLogger(w)
+	queue := logqueue.For(w)
+	logger, level, err := f.Log.newLogger(queue)
 	if err != nil {
 		return Config{}, err
 	}
@@ -153,7 +155,7 @@ func (f *ConfigFile) Open(ctx context.Context, path string, w io.Writer) (Config
 		TrailingLogs: f.Snapshot.TrailingLogs, DrainTimeout: f.DrainTimeout.Duration(), Version: build.Version,
 		CallLimits: f.Limits, Upstream: f.Upstream,
 	}
-	cfg.Logger, cfg.Level, cfg.AuditLog = logger.With("server", f.Name), level, w
+	cfg.Logger, cfg.Level, cfg.AuditLog = logger.With("server", f.Name), level, queue
 	cfg.AllowWithoutPolicies, cfg.APIPort = f.AllowWithoutPolicies, f.ApplicationAPI.Port
 	cfg.Backups = backup.Schedule{Interval: f.Backups.Interval.Duration(), Retain: f.Backups.Retain, Dir: f.Backups.Dir}
 	cfg.Tricorder.Namespaces = f.Tricorder.Namespaces
@@ -241,18 +243,14 @@ func (f *ConfigFile) openKubernetes(ctx context.Context, logger *slog.Logger) (c
 }
 
 // newLogger returns a logger and its adjustable level.
-func (c logConfig) newLogger(w io.Writer) (*slog.Logger, *loglevel.Var, error) {
+func (c logConfig) newLogger(queue *logqueue.Queue) (*slog.Logger, *loglevel.Var, error) {
 	_, l, err := loglevel.Parse(c.Level)
 	if err != nil {
 		return nil, nil, err
 	}
-	v := loglevel.New(l)
-	opts := &slog.HandlerOptions{Level: v}
-	switch c.Format {
-	case "json":
-		return slog.New(slog.NewJSONHandler(w, opts)), v, nil
-	case "text":
-		return slog.New(slog.NewTextHandler(w, opts)), v, nil
+	if c.Format != "json" && c.Format != "text" {
+		return nil, nil, errs.Errorf(codes.InvalidArgument, "unknown log format %q", c.Format).WithHint("use json or text")
 	}
-	return nil, nil, errs.Errorf(codes.InvalidArgument, "unknown log format %q", c.Format).WithHint("use json or text")
+	v := loglevel.New(l)
+	return queue.NewLogger(c.Format == "json", v), v, nil
 }

@@ -10,6 +10,7 @@ import (
 	"trivet/cluster/backup"
 	"trivet/cluster/health"
 	"trivet/fsm"
+	"trivet/internal/log/logqueue"
 )
 
 // collectRaft emits the leadership, the proposals and the observed exits of the leader.
@@ -52,6 +53,7 @@ func (s *Server) collectServer(e emitter) {
 	}
 	expiry := s.cfg.Source.Credentials().NotAfter
 	e.labeledGauge("cert_expiry_seconds", "Certificate expiry as Unix time.", "cert", "server", float64(expiry.Unix()))
+	e.dropped("log_line", logqueue.Stderr.Dropped())
 	e.dropped("environment", s.sealer.Dropped())
 }
 

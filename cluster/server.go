@@ -41,20 +41,21 @@ const abortTimeout = time.Second
 type Server struct {
 	cfg   Config
 	log   *slog.Logger
-	audit *audit.Log
 	local membership.Local
 
 	lastHang hang       // of the previous process
 	blocked  chan error // receives the loops that the watchdog finds
 
 	// Set by open.
-	machine  *fsm.Machine
-	denyList identity.DenyList
-	verifier *identity.Verifier
-	ports    *listener.Ports
-	sealer   *identity.Sealer
-	pool     *peers.Pool
-	replica  *replica.Replica
+	audit       *audit.Log
+	auditOutput *audit.Output
+	machine     *fsm.Machine
+	denyList    identity.DenyList
+	verifier    *identity.Verifier
+	ports       *listener.Ports
+	sealer      *identity.Sealer
+	pool        *peers.Pool
+	replica     *replica.Replica
 
 	// Set by wireCluster.
 	registry   *presence.Registry
@@ -98,7 +99,6 @@ func Start(cfg Config) (*Server, error) {
 		Machine: membership.MachineID(),
 	}}
 	s.lastHang, s.blocked = loadHang(cfg.DataDir), make(chan error, 1)
-	s.audit = audit.New(cfg.AuditLog, cfg.Name)
 	peerTLS := pki.ClientConfig(cfg.Source, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
 	gate, err := s.open(peerTLS)
 	if err != nil {

@@ -22,6 +22,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/log/loglevel"
+	"trivet/internal/log/logqueue"
 	"trivet/internal/runtime/panics/panicmetric"
 	"trivet/internal/timing/tick"
 	"trivet/node/actortree"
@@ -66,7 +67,10 @@ func newRegistry(prefix string) *prometheus.Registry {
 	registry := prometheus.NewRegistry()
 	prometheus.WrapRegistererWithPrefix(prefix, registry).MustRegister(
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	registry.MustRegister(panicmetric.New(cmp.Or(strings.TrimSuffix(prefix, "_"), "trivet_node_supervisor")))
+	process := cmp.Or(strings.TrimSuffix(prefix, "_"), "trivet_node_supervisor")
+	registry.MustRegister(panicmetric.New(process), prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: process + "_stderr_dropped_total", Help: "Log lines dropped because standard error was read too slowly.",
+	}, func() float64 { return float64(logqueue.Stderr.Dropped()) }))
 	return registry
 }
 

@@ -19,6 +19,7 @@ import (
 	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/log/loglevel"
+	"trivet/internal/log/logqueue"
 	"trivet/internal/runtime/panics"
 	"trivet/node/debug"
 	"trivet/node/supervisor"
@@ -282,12 +283,7 @@ func (c *Config) newLogger(process string) (*slog.Logger, *loglevel.Var, error) 
 		return nil, nil, err
 	}
 	v := loglevel.New(level)
-	opts := &slog.HandlerOptions{Level: v}
-	var h slog.Handler = slog.NewTextHandler(os.Stderr, opts)
-	if c.Log.Format == "json" {
-		h = slog.NewJSONHandler(os.Stderr, opts)
-	}
-	logger := slog.New(h).With("node", c.Name, "process", process)
+	logger := logqueue.Stderr.NewLogger(c.Log.Format == "json", v, "node", c.Name, "process", process)
 	panics.SetLogger(logger)
 	return logger, v, nil
 }

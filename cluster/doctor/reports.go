@@ -33,6 +33,7 @@ var nodeHints = map[string]string{
 	"privileges":  "start trivet dev or the node with sudo, or use `docker compose up`",
 	"process":     "see the node's log and `trivet admin actors --node NODE`; restart the node if this persists",
 	"sink":        "repair the sink's disk, database or settings; `trivet module status NAME` has the details",
+	"logging":     "repair whatever reads the node's standard error, such as journald or the container runtime",
 	"supervision": "the node tries again by itself; the details are in its log: `trivet debug logs --node NODE`",
 	"workloads": "start containerd, or correct its socket (node.containerdSocket in the chart) or the workload file; " +
 		"the node's log has the error",

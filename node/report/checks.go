@@ -10,6 +10,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/auth/pki"
+	"trivet/internal/log/logqueue"
 	"trivet/internal/rpc/recovery"
 	"trivet/node/ipc"
 	"trivet/node/privilege"
@@ -74,6 +75,16 @@ func CheckActors(system *actor.System) Check {
 			problems = append(problems, describe("supervision", false, "%s", stuck)...)
 		}
 		return problems
+	}
+}
+
+// checkLogging warns while the reader of the process's log does not keep up.
+func checkLogging(process string) Check {
+	return func() []*nodev1.HealthProblem {
+		if problem := logqueue.Stderr.Problem(); problem != "" {
+			return describe("logging", false, "%s process: %s", process, problem)
+		}
+		return nil
 	}
 }
 

@@ -18,10 +18,20 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-func errDiskFull() error {
-	return errs.New(codes.ResourceExhausted, logstore.ReasonWriteFailed,
-		"the servers' disks are full, so they accept only removals and changes of access").
-		WithHint("an operator must free up space; `trivet doctor` names the servers")
+// checkRoom returns an error if the disks or the audit log have no room for cmd.
+func (e *Engine) checkRoom(cmd *commandv1.Command) error {
+	switch {
+	case isRepair(cmd):
+		// Both keep a reserve for these commands.
+	case e.cfg.DiskFull != nil && e.cfg.DiskFull():
+		return errs.New(codes.ResourceExhausted, logstore.ReasonWriteFailed,
+			"the servers' disks are full, so they accept only removals and changes of access").
+			WithHint("an operator must free up space; `trivet doctor` names the servers")
+	case e.cfg.AuditFull != nil && e.cfg.AuditFull():
+		return errs.Errorf(codes.Unavailable, "the server cannot audit the change, because its log is not being read").
+			WithHint("use another server; `trivet doctor` names this one")
+	}
+	return nil
 }
 
 // admit decides whether cmd may enter the log. If it returns a result,
@@ -30,9 +40,8 @@ func (e *Engine) admit(ctx context.Context, cmd *commandv1.Command) (*commandv1.
 	if err := replica.CheckSize(proto.Size(cmd)); err != nil {
 		return nil, transportError(err)
 	}
-	// Commands that repair the cluster must work while the disk is full.
-	if !isRepair(cmd) && e.cfg.DiskFull != nil && e.cfg.DiskFull() {
-		return nil, errDiskFull()
+	if err := e.checkRoom(cmd); err != nil {
+		return nil, err
 	}
 	if !needsPreview(cmd) {
 		return nil, nil

@@ -68,6 +68,8 @@ type Config struct {
 	RequireGrant func(ctx context.Context, namespace string) error
 	// Audit receives the changes and denials among the commands that this server proposes.
 	Audit *audit.Log
+	// AuditFull, if set, reports that Audit has room only for the commands that repair the cluster.
+	AuditFull func() bool
 	// DiskFull, if set, reports that a commit would use the reserve of a full disk.
 	DiskFull func() bool
 	// CutOff, if set, reports that no leader can be reached, so that calls need not wait for one.

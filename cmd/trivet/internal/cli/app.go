@@ -19,6 +19,7 @@ import (
 	"trivet/client"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/log/logqueue"
 	"trivet/internal/output/render"
 )
 
@@ -28,8 +29,12 @@ const DefaultTimeout = client.DefaultCallTimeout
 // An App holds the I/O streams, environment, clock and global flags of one
 // invocation. Tests substitute them to run commands in process.
 type App struct {
-	In        io.Reader
-	Out, Err  io.Writer
+	In       io.Reader
+	Out, Err io.Writer
+	// OutLog and ErrLog lead to Out and Err, but do not block. They are for the messages of a command that
+	// carries traffic, which must not wait for a paused terminal or a full pipe.
+	OutLog, ErrLog *logqueue.Queue
+
 	LookupEnv func(string) (string, bool)
 	Now       func() time.Time
 
@@ -55,6 +60,7 @@ type GlobalFlags struct {
 // NewApp returns an App that uses the given streams and environment.
 func NewApp(in io.Reader, out, errOut io.Writer, lookupEnv func(string) (string, bool)) *App {
 	a := &App{In: in, Out: out, Err: errOut, LookupEnv: lookupEnv, Now: time.Now}
+	a.OutLog, a.ErrLog = logqueue.For(out), logqueue.For(errOut)
 	a.context = sync.OnceValues(a.loadContext)
 	return a
 }
@@ -75,7 +81,10 @@ func (a *App) Run(ctx context.Context, args []string, commands ...Factory) int {
 	a.Args = args
 	root := NewRoot(a, commands)
 	root.SetArgs(args)
+	defer a.ErrLog.Flush() // also after a panic
 	err := root.ExecuteContext(ctx)
+	a.OutLog.Flush()
+	a.ErrLog.Flush() // the error comes last
 	var status ExitStatus
 	if errors.As(err, &status) {
 		return int(status)
@@ -205,11 +214,19 @@ func (a *App) parseGlobalFlags(cmd *cobra.Command) error {
 		return err
 	}
 	a.Flags.format = format
+	if format == render.JSONL {
+		a.OutLog.SetNotice(MissedEvents)
+	}
 	// validateDurations runs before the environment is applied.
 	if a.Flags.Timeout < 0 {
 		return render.Usagef("--timeout must not be negative")
 	}
 	return nil
+}
+
+// MissedEvents returns the JSON line that stands for n events which the output was too slow to take.
+func MissedEvents(n uint64) []byte {
+	return fmt.Appendf(nil, `{"event":"note","message":"the output is too slow","missed":%d}`+"\n", n)
 }
 
 // UserName returns the user's login name, or "" if it is unknown.

@@ -5,15 +5,23 @@ package daemon
 
 import (
 	"cmp"
+	"io"
+	"log"
+	"log/slog"
+	"os"
 	"runtime"
 	"slices"
 	"strings"
 
+	containerdlog "github.com/containerd/log"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/grpclog"
+	"k8s.io/klog/v2"
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
+	"trivet/internal/log/logqueue"
 	"trivet/internal/output/render"
 )
 
@@ -84,4 +92,17 @@ func extendGroup(name string, commands ...*cobra.Command) *cobra.Command {
 	group := &cobra.Command{Use: name}
 	group.AddCommand(commands...)
 	return group
+}
+
+// queueStderr passes all that a daemon writes to standard error through one queue. That includes its final
+// error, and the lines of libraries that have loggers of their own.
+func queueStderr(app *cli.App) {
+	if app.Err != os.Stderr {
+		return // the command shares its process
+	}
+	app.Err = logqueue.Stderr
+	log.SetOutput(app.Err) // and with it the default logger of slog
+	klog.SetSlogLogger(slog.Default())
+	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, app.Err))
+	containerdlog.L.Logger.SetOutput(app.Err)
 }

@@ -37,6 +37,7 @@ The daemon handles these signals:
 		Example: `  sudo trivet node --config node.yaml
   trivet node --config node.yaml --check ready`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			queueStderr(app)
 			if flags.check == checkReady {
 				// The probe needs only the address, and must not depend on the container runtime.
 				cfg, err := node.ReadConfig(flags.path)
@@ -68,22 +69,23 @@ The daemon handles these signals:
 	}
 	flags.register(cmd)
 	cmd.AddCommand(
-		newNodeProcessCmd("traffic", "Run the traffic process (internal)", node.RunTraffic),
-		newNodeProcessCmd("debug", "Run the debug process (internal)", node.RunDebug),
-		newNodeProcessCmd("modules", "Run the modules process (internal)", node.RunModules),
-		newNodeProcessCmd("module", "Run a module worker (internal)", node.RunModuleWorker),
-		newNodeProcessCmd("profiler", "Run the worker of the profiler (internal)", node.RunProfiler))
+		newNodeProcessCmd(app, "traffic", "Run the traffic process (internal)", node.RunTraffic),
+		newNodeProcessCmd(app, "debug", "Run the debug process (internal)", node.RunDebug),
+		newNodeProcessCmd(app, "modules", "Run the modules process (internal)", node.RunModules),
+		newNodeProcessCmd(app, "module", "Run a module worker (internal)", node.RunModuleWorker),
+		newNodeProcessCmd(app, "profiler", "Run the worker of the profiler (internal)", node.RunProfiler))
 	return cmd
 }
 
 // newNodeProcessCmd returns the hidden entry point of a node's child process.
-func newNodeProcessCmd(role, short string, run func(context.Context, *os.File) error) *cobra.Command {
+func newNodeProcessCmd(app *cli.App, role, short string, run func(context.Context, *os.File) error) *cobra.Command {
 	return &cobra.Command{
 		Use:    role,
 		Short:  short,
 		Hidden: true,
 		Args:   cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			queueStderr(app)
 			socket, err := node.InheritedSocket()
 			if err != nil {
 				return err

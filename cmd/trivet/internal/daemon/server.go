@@ -36,6 +36,7 @@ servers and exits. To add or remove servers, see "trivet admin server".`,
 		Example: `  trivet server --config server.yaml
   trivet server --config server.yaml --check config`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			queueStderr(app)
 			ctx, path := cmd.Context(), flags.path
 			f, err := cluster.LoadConfigFile(path)
 			if err != nil {

@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -20,6 +19,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/http/httpfilter"
+	"trivet/internal/log/logqueue"
 	"trivet/internal/output/render"
 	"trivet/local/runsession"
 )
@@ -90,34 +90,37 @@ type reporter struct {
 	onRenewed func()
 	// observe, if set, also receives each event.
 	observe func(client.Event)
-	// broken is closed when the output has lost its reader. brokenBy is then the signal
-	// that stands for the cause.
-	broken   chan struct{}
-	brokenBy syscall.Signal
-	printer  sync.WaitGroup
+	printer sync.WaitGroup
 	// requestReady, which start sets, has the printer report the end of the start.
 	requestReady func()
-	closing      atomic.Bool
 
-	mu  sync.Mutex
-	out io.Writer // guarded by mu
+	out io.Writer
+	// Only newReporter sets these fields. out is then queue, which writes to stream.
+	queue  *logqueue.Queue
+	stream *watchedStream
+	// closing is done once beginClose has been called.
+	closing    context.Context
+	beginClose func()
 }
 
-// newReporter uses standard error if standard output is reserved.
+// newReporter uses standard error if standard output is reserved. The caller must flush its queue.
 func newReporter(a *cli.App, v verbosity, reserved, named bool) *reporter {
-	r := &reporter{
-		scope: a.Scope,
-		out:   a.Out, jsonl: a.Printer().Format == render.JSONL, log: newTextLog(v), now: a.Now, named: named, broken: make(chan struct{}),
-	}
+	stream := &watchedStream{out: a.Out, broken: make(chan struct{})}
 	if reserved {
-		r.out = a.Err
+		stream.out = a.Err
 	}
+	queue, jsonl := logqueue.For(stream), a.Printer().Format == render.JSONL
+	if jsonl {
+		queue.SetNotice(cli.MissedEvents)
+	}
+	r := &reporter{scope: a.Scope, jsonl: jsonl, log: newTextLog(v), now: a.Now, named: named, out: queue, queue: queue, stream: stream}
+	r.closing, r.beginClose = context.WithCancel(context.Background())
 	return r
 }
 
 // PrintWarning prints the message and the hint of err as a session in the foreground does.
 func PrintWarning(a *cli.App, err error) {
-	r := &reporter{out: a.Err, scope: a.Scope, log: newTextLog(quiet), broken: make(chan struct{})}
+	r := &reporter{out: a.ErrLog, scope: a.Scope, log: newTextLog(quiet)}
 	r.event(warningEvent("", err))
 }
 
@@ -151,7 +154,11 @@ func (r *reporter) printEvents(ctx context.Context, s *client.Session) {
 			batch.event(client.Event{Kind: eventReady})
 			ctx = context.Background()
 		}
-		r.write(buf.Bytes())
+		// While this waits, events stay in the session's queue, which drops the least important ones first.
+		select {
+		case <-r.queue.Keep(buf.Bytes()):
+		case <-r.closing.Done():
+		}
 		buf.Reset()
 	}
 }
@@ -164,7 +171,7 @@ func (r *reporter) fillBatch(noWait context.Context, s *client.Session, batch *r
 			r.onRenewed()
 		}
 		// A stream can still connect while the session is closing.
-		if e.Kind != client.EventConnected || !r.closing.Load() {
+		if e.Kind != client.EventConnected || r.closing.Err() == nil {
 			batch.event(e)
 		}
 		if n == maxBatch {
@@ -180,7 +187,7 @@ func (r *reporter) fillBatch(noWait context.Context, s *client.Session, batch *r
 func (r *reporter) closeSession(s *client.Session) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), cleanupTimeout)
 	defer cancel()
-	r.closing.Store(true)
+	r.beginClose()
 	r.log.stop()
 	err := s.Close(ctx)
 	r.printer.Wait()
@@ -287,21 +294,28 @@ func (r *reporter) show(v eventView, text string) {
 			line = append(line, "\n  "+render.Clean(v.Hint)...)
 		}
 	}
-	r.write(append(line, '\n'))
+	_, _ = r.out.Write(append(line, '\n')) // a queue or a buffer
 }
 
-// write ignores errors such as a full disk, which should not end an intercept.
-func (r *reporter) write(p []byte) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if _, err := r.out.Write(p); isBrokenPipe(err) {
-		r.out = io.Discard
-		r.brokenBy = syscall.SIGPIPE
+// A watchedStream is an output that reports the loss of its reader.
+type watchedStream struct {
+	out io.Writer
+	// broken is closed when the reader is gone. brokenBy is then the signal that stands for the cause.
+	broken   chan struct{}
+	brokenBy syscall.Signal
+}
+
+// Write ignores errors such as a full disk, which should not end an intercept.
+func (s *watchedStream) Write(p []byte) (int, error) {
+	if _, err := s.out.Write(p); isBrokenPipe(err) {
+		s.out = io.Discard
+		s.brokenBy = syscall.SIGPIPE
 		if errors.Is(err, syscall.EIO) {
-			r.brokenBy = syscall.SIGHUP // the write can fail before that signal arrives
+			s.brokenBy = syscall.SIGHUP // the write can fail before that signal arrives
 		}
-		close(r.broken)
+		close(s.broken)
 	}
+	return len(p), nil
 }
 
 // escapeBytes percent-encodes all but visible ASCII, so that a caller can neither control

@@ -70,8 +70,8 @@ func (rt *Runtime) watchCommand(ctx context.Context) error {
 		select {
 		case <-rt.ended:
 			return cmp.Or[error](rt.err, cli.ExitStatus(0))
-		case <-rt.report.broken:
-			return cli.ExitStatus(128 + int(rt.report.brokenBy))
+		case <-rt.report.stream.broken:
+			return cli.ExitStatus(128 + int(rt.report.stream.brokenBy))
 		case <-listenDue:
 			for _, i := range rt.Intercepts {
 				rt.checkListeners(i)

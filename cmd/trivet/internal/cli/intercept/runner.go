@@ -167,6 +167,7 @@ func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) (err error) {
 		return err
 	}
 	report := newReporter(a, o.verbosity(), len(job.Command) > 0 || o.detach, len(targets) > 1)
+	defer report.queue.Flush()
 	if notice != "" {
 		report.event(client.Event{Kind: eventProject, Message: notice})
 	}
@@ -216,8 +217,8 @@ func (rt *Runtime) watchSignals(ctx context.Context) context.Context {
 		var sig os.Signal = syscall.SIGPIPE
 		select {
 		case sig = <-signals:
-		case <-rt.report.broken:
-			sig = rt.report.brokenBy
+		case <-rt.report.stream.broken:
+			sig = rt.report.stream.brokenBy
 		case <-ctx.Done():
 		}
 		cancel(cli.ExitStatus(128 + int(sig.(syscall.Signal))))

@@ -288,14 +288,15 @@ func (c *connector) print(e event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p, text := c.app.Printer(), strings.TrimSpace(render.Clean(e.Message)+"\n  "+render.Clean(e.Hint))
+	p.Out, p.Err = c.app.OutLog, c.app.ErrLog
 	switch {
 	case p.Format == render.JSONL:
 		e.Time = c.app.Now()
 		_ = p.WriteLine(e) // the proxy does not depend on the output
 	case e.Event == "warning":
-		fmt.Fprintln(c.app.Err, "Warning:", text)
+		fmt.Fprintln(p.Err, "Warning:", text)
 	case e.Event == "waiting":
-		fmt.Fprintln(c.app.Err, text)
+		fmt.Fprintln(p.Err, text)
 	default:
 		fmt.Fprintln(p.Out, text)
 	}
