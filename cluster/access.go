@@ -25,7 +25,7 @@ func (s *Server) wireAccess(svc *services) {
 	}
 	svc.access = grants.New(cfg)
 	s.access = svc.access
-	s.tasks = append(s.tasks, rerunning(svc.access.Run))
+	s.tasks = append(s.tasks, svc.access.Run)
 }
 
 // requireGrant returns an error if the caller of an RPC has no grant at all.
@@ -45,12 +45,12 @@ func (s *Server) wireLogin(svc *services, reviewer *rbac.Reviewer) {
 		IsLeader: s.replica.IsLeader, Audit: s.audit, Logger: s.log.With("component", "login"),
 	})
 	s.tasks = append(s.tasks, func(ctx context.Context) { reviewer.Run(ctx, svc.feeds) }, signer.Run,
-		rerunning(func(ctx context.Context) {
+		func(ctx context.Context) {
 			reviewer.BindLogins(ctx, rbac.LoginConfig{
 				Namespace: s.cfg.Kubernetes.Namespace,
 				Verbs:     grants.VerbNames(),
 				IsLeader:  s.replica.IsLeader,
 				Logger:    s.log.With("component", "login"),
 			})
-		}))
+		})
 }

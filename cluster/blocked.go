@@ -1,16 +1,21 @@
 //go:build linux
 
-// This file recovers from a hang in a loop that the server cannot work without. Go cannot end a
+// This file finds and recovers from a hang outside the actors. Go cannot end a
 // goroutine, so the process exits, and its service manager starts another.
 
 package cluster
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime/pprof"
+	"strings"
 	"time"
 
+	"trivet/cluster/health"
 	"trivet/internal/actor"
 	"trivet/internal/sys/fsutil"
 )
@@ -37,29 +42,68 @@ func loadHang(dataDir string) hang {
 
 func (h hang) isRecent() bool { return time.Since(h.at).Abs() < actor.NoticeTime }
 
-// watchLoops puts the loops that carry all writes and keepalives under the watchdog.
-func (s *Server) watchLoops() {
-	s.leader.system.Watch("applies the log", s.replica.ApplyLoop())
-	s.leader.system.Watch("proposes writes", s.replica.ProposeLoop())
-	s.leader.system.Watch("forwards keepalives", s.engine.TouchLoop())
+// wireProgress sets up the checks of what a working server gets done.
+func (s *Server) wireProgress() {
+	s.progress = &health.Progress{
+		Raft: s.replica, IsExcused: s.isStallExcused, IsLeaderStuck: s.isLeaderStuck, OnHung: s.noteHang, Logger: s.log,
+		Probes: []health.Probe{
+			{Failure: "reads do not complete", Run: s.engine.ProbeReads},
+			{Failure: "writes are not committed", Run: s.replica.Probe},
+			{Failure: "writes do not complete", Run: s.engine.ProbeWrites},
+			{Failure: "keepalives do not reach the leader", Run: s.engine.ProbeKeepalives},
+			{Failure: "access is not checked again", Run: func(context.Context) error { return s.access.Probe() }},
+		},
+	}
+	s.tasks = append(s.tasks, s.progress.RunProbes, s.progress.Watch)
 }
 
-func (s *Server) isBlocked() bool { return len(s.leader.system.BlockedLoops()) > 0 }
+func (s *Server) isStuck() bool { return s.progress.Stuck() != "" }
 
-// noteBlocked passes a blocked loop to Run. It does not block.
-func (s *Server) noteBlocked(err error) {
+// isStallExcused reports whether this server has a problem that other checks report, and no restart cures.
+func (s *Server) isStallExcused() bool {
+	// A follower forgets a silent leader, unless Raft hangs. A halted server names none.
+	leader, _ := s.replica.Leader()
+	isAlone := leader == "" || s.link.IsCutOff()
+	isRefusing := s.discovery.Err() != nil || s.monitor.Err() != nil
+	return isAlone || isRefusing || s.describeDiskProblem() != ""
+}
+
+// isLeaderStuck reports whether this server hears a leader that does not say that it works.
+func (s *Server) isLeaderStuck(ctx context.Context) bool {
+	id, address := s.replica.Leader()
+	if id == s.ID() || !health.HasLeader(s.replica) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.replica.ElectionTimeout())
+	defer cancel()
+	return !s.pool.IsWorking(ctx, id, address)
+}
+
+// noteHang passes a hang to Run. It does not block.
+func (s *Server) noteHang(failure string) {
 	select {
-	case s.blocked <- err:
+	case s.blocked <- errors.New(failure):
 	default:
 	}
 }
 
-// prepareRestart reports whether the process should exit because of a blocked loop, and if so
+// maxStackBytes keeps the stacks well within the log's queue.
+const maxStackBytes = 256 << 10
+
+// readStacks returns the distinct stacks of all goroutines, any of which may be the one that hangs.
+func readStacks() string {
+	var stacks strings.Builder
+	_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // a Builder does not fail
+	return stacks.String()[:min(stacks.Len(), maxStackBytes)]
+}
+
+// prepareRestart reports whether the process should exit because of a hang, and if so
 // records the cause for its successor.
 //
 // A hang that outlasts a restart probably comes from the data, which all servers share. If they kept
 // exiting, they would also take down their relays and doctor. So they stay up, but are not ready.
 func (s *Server) prepareRestart(cause error) bool {
+	s.log.Error("the server hangs; this is a bug in trivet", "err", cause, "stacks", readStacks())
 	if s.lastHang.isRecent() {
 		s.log.Error("staying up, because a restart has not cured the hang; run `trivet doctor`", "err", cause)
 		return false

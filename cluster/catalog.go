@@ -18,12 +18,12 @@ import (
 
 // wireCatalog selects the source of workloads: the Kubernetes API or the nodes' reports.
 func (s *Server) wireCatalog(svc *services) error {
-	s.tasks = append(s.tasks, rerunning(func(ctx context.Context) {
+	s.tasks = append(s.tasks, func(ctx context.Context) {
 		catalog.RecordHosts(ctx, s.catalog, s.engine, s.replica.IsLeader, s.log)
-	}))
+	})
 	if s.cfg.Kubernetes == nil {
 		reported := catalog.NewReported(s.engine)
-		s.catalog, s.tasks = reported, append(s.tasks, rerunning(reported.Run))
+		s.catalog, s.tasks = reported, append(s.tasks, reported.Run)
 		return nil
 	}
 	resolvConf, err := os.ReadFile("/etc/resolv.conf")
@@ -41,15 +41,15 @@ func (s *Server) wireCatalog(svc *services) error {
 		Logger:     s.log.With("component", "inventory"),
 	})
 	mirror := inventory.NewMirror(inv, s.replica.IsLeader, s.isNodeConnected)
-	s.catalog, s.tasks = inv, append(s.tasks, inv.Run, rerunning(mirror.Run))
+	s.catalog, s.tasks = inv, append(s.tasks, inv.Run, mirror.Run)
 	s.health.Add(inv.Check)
 	egress := &podEgressSetter{core: s.engine, isLeader: s.replica.IsLeader}
-	s.tasks = append(s.tasks, rerunning(func(ctx context.Context) { egress.Run(ctx, svc.feeds, s.cfg.Kubernetes.Namespace) }))
+	s.tasks = append(s.tasks, func(ctx context.Context) { egress.Run(ctx, svc.feeds, s.cfg.Kubernetes.Namespace) })
 	s.health.Add(egress.Check)
-	s.tasks = append(s.tasks, rerunning(func(ctx context.Context) {
+	s.tasks = append(s.tasks, func(ctx context.Context) {
 		log := s.log.With("component", "rollout")
 		rollout.Run(ctx, s.cfg.Kubernetes.Client, svc.feeds, s.cfg.Kubernetes.Namespace, s.replica.IsLeader, log)
-	}))
+	})
 	svc.placement = &doctor.Kubernetes{Namespace: s.cfg.Kubernetes.Namespace, ListNodes: inv.ListNodes}
 	return nil
 }

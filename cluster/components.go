@@ -149,12 +149,11 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	s.leader = newLeaderRunner(leaderConfig{
 		Supersede: cfg.installation() != nil, // AllowBootstrap rules out an accidental new cluster
 		Server:    s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
-		OnLoopBlocked: s.noteBlocked,
 	})
-	s.watchLoops()
+	s.wireProgress()
 	s.fitness = &health.Fitness{
 		Raft: s.replica, DiskProblem: s.describeDiskProblem, Clocks: s.dir, Diverged: s.monitor.Diverged,
-		Halted: func() bool { return s.replica.Halted() != nil || s.isBlocked() }, Reachable: s.dir.IsReachable, Logger: s.log,
+		Halted: func() bool { return s.replica.Halted() != nil || s.progress.IsSuspect() }, Reachable: s.dir.IsReachable, Logger: s.log,
 	}
 	s.watch = deathwatch.New(deathwatch.Config{
 		Self: s.ID(), Raft: s.replica, Exchange: s.pool.ExchangeEvidence, MayLead: s.fitness.MayLead, Logger: s.log,
@@ -192,10 +191,10 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 
 	watchers := s.ports.Mux.ALPN(peers.ALPNWatch)
 	s.tasks = append(s.tasks,
-		rerunning(s.discovery.Run), rerunning(s.monitor.Run), rerunning(registrar.Run), rerunning(s.membership.Run),
-		s.leader.Run, rerunning(s.fitness.Run), rerunning(s.link.Run), s.watchMembers, rerunning(s.trimAudit),
+		s.discovery.Run, s.monitor.Run, registrar.Run, s.membership.Run,
+		s.leader.Run, s.fitness.Run, s.link.Run, s.watchMembers, s.trimAudit,
 		func(context.Context) { deathwatch.Accept(watchers, s.ID(), s.local.BootID) },
-		rerunning(func(ctx context.Context) { s.registry.Mirror(ctx, s.view, s.ID(), s.local.BootID) }),
+		func(ctx context.Context) { s.registry.Mirror(ctx, s.view, s.ID(), s.local.BootID) },
 		func(ctx context.Context) { health.WatchIsolation(ctx, s.link, s.ports.DisconnectAll, s.log) },
 	)
 	if in := cfg.installation(); in != nil {
@@ -205,7 +204,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		})
 	}
 	if cfg.Level != nil {
-		s.tasks = append(s.tasks, rerunning(func(ctx context.Context) { doctor.SyncLogLevel(ctx, s.machine, cfg.Level, s.log) }))
+		s.tasks = append(s.tasks, func(ctx context.Context) { doctor.SyncLogLevel(ctx, s.machine, cfg.Level, s.log) })
 	}
 }
 

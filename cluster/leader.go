@@ -41,8 +41,6 @@ type leaderConfig struct {
 	View    *presence.View
 	Limits  actors.Limits
 	Logger  *slog.Logger
-	// OnLoopBlocked receives the blocked loops that the actor system watches. It must not block.
-	OnLoopBlocked func(error)
 	// Supersede starts the restore epoch of a new cluster at the Unix time, not at zero.
 	// Nodes that have state from an earlier cluster then follow the new cluster.
 	Supersede bool
@@ -72,10 +70,6 @@ type failure struct {
 func newLeaderRunner(cfg leaderConfig) *leaderRunner {
 	r := &leaderRunner{cfg: cfg, log: cfg.Logger, failures: make(chan failure, 1), restart: make(chan struct{}, 1)}
 	r.system = actor.NewSystem(actor.Options{Name: cfg.Server.Name, Logger: cfg.Logger, OnBlocked: func(blocked *actor.BlockedError) {
-		if blocked.Loop != "" {
-			cfg.OnLoopBlocked(blocked)
-			return
-		}
 		tree, _, _ := strings.Cut(blocked.Actor, ".")
 		r.report(failure{tree, blocked})
 	}})
@@ -126,9 +120,12 @@ func (r *leaderRunner) StepDown() {
 	r.log.Info("transferred leadership")
 }
 
-// Run follows leadership changes until the replica is closed.
+// Run follows leadership changes until ctx is done or the replica is closed.
 func (r *leaderRunner) Run(ctx context.Context) {
 	defer r.stop(ctx)
+	if r.term != 0 {
+		r.retryStart(ctx) // an earlier run has panicked
+	}
 	for {
 		select {
 		case l, ok := <-r.cfg.Raft.Leadership():
@@ -136,6 +133,8 @@ func (r *leaderRunner) Run(ctx context.Context) {
 				return
 			}
 			r.handleLeadership(ctx, l)
+		case <-ctx.Done():
+			return
 		case f := <-r.failures:
 			// A report may outlive the actors that it is about.
 			if r.active != nil && f.tree == actors.TreeName(r.term) {

@@ -39,23 +39,24 @@ func (s *Server) describeActors() (*operatorv1.GetActorsResponse, error) {
 }
 
 // checkSupervision reports the actors that keep failing or have recently hit a bug, also in earlier
-// terms. The server stays ready, because the others run the same code, unless a loop that it needs is blocked.
+// terms. The server stays ready, because the others run the same code, unless it is stuck.
 func (s *Server) checkSupervision() health.Check {
-	if names := s.leader.system.BlockedLoops(); len(names) > 0 {
+	if failure := s.progress.Stuck(); failure != "" && !s.isStallExcused() {
 		return health.Check{
-			Name: health.Supervision, Level: health.Critical, Message: "the loop that " + names[0] + " is blocked",
-			Hint: "this is a bug in trivet, and the stack is in the log of server " + s.cfg.Name +
-				"; restart it, or else use another build",
+			Name: health.Supervision, Level: health.Critical, Message: "the server is stuck: " + failure,
+			Hint: "unless another finding explains it, this is a bug in trivet; if server " + s.cfg.Name +
+				" does not recover within a minute, save its log and restart it",
 		}
 	}
 	c := health.Check{Name: health.Supervision, Level: health.OK, Message: "no recent internal error", StaysReady: true}
+	if stuck := recovery.DescribeStuck(); stuck != "" {
+		c.Level, c.Message = health.Critical, stuck
+		c.Hint = "this is a bug in trivet; save the stacks with " +
+			"`trivet admin server pprof " + s.cfg.Name + " stacks.pprof`, and restart the server"
+		return c
+	}
 	problems := slices.Concat(s.leader.system.Problems(), actor.PanicProblems(), s.describeHang())
 	if len(problems) == 0 {
-		if stuck := recovery.DescribeStuck(); stuck != "" {
-			c.Level, c.Message = health.Warning, stuck
-			c.Hint = "this is a bug in trivet; save the stacks with " +
-				"`trivet admin server pprof " + s.cfg.Name + " stacks.pprof`, and restart the server"
-		}
 		return c
 	}
 	c.Level = health.Warning

@@ -60,9 +60,9 @@ func (s *Server) newModuleServices() (*moduleapi.Service, error) {
 	s.bundles = store
 	repairer := &blobs.Repairer{Store: store, Root: s.machine.Root, Peers: s.dir, Logger: s.log}
 	s.health.Add(repairer.Check)
-	s.tasks = append(s.tasks, rerunning(repairer.Run))
+	s.tasks = append(s.tasks, repairer.Run)
 	configured := moduleapi.NewConfigured(bundles, s.cfg.Modules, s.replica.IsLeader, s.log)
-	s.tasks = append(s.tasks, rerunning(configured.Run))
+	s.tasks = append(s.tasks, configured.Run)
 	if len(s.cfg.Modules) > 0 {
 		s.health.Add(configured.Check)
 	}

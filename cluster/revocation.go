@@ -12,10 +12,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
+	"trivet/cluster/auth/grants"
 	"trivet/cluster/health"
 	"trivet/internal/auth/pki"
-	"trivet/internal/auth/ticket"
-	"trivet/internal/config/settings"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -24,19 +23,16 @@ import (
 // memberTimeout bounds one round of calls to all members.
 const memberTimeout = 10 * time.Second
 
+// isFollowing reports whether changes of access reach this server, so that it may renew leases.
+func (s *Server) isFollowing() bool { return health.HasLeader(s.replica) && !s.isStuck() }
+
 // describeAccess returns the health check headers that keep nodes and clients current.
 func (s *Server) describeAccess() metadata.MD {
-	if !health.HasLeader(s.replica) || !s.engine.CaughtUp() {
+	if !s.isFollowing() || !s.engine.CaughtUp() {
 		return nil
 	}
-	lease := ticket.DefaultAccessLease
 	root := s.machine.Root()
-	if row, ok := root.Config(settings.KeyAccessLease); ok {
-		if d, err := settings.ParseAccessLease(row.GetValue()); err == nil {
-			lease = d
-		}
-	}
-	return metadata.Pairs(serverpool.RevocationsKey, s.verifier.Version(), serverpool.LeaseKey, lease.String(),
+	return metadata.Pairs(serverpool.RevocationsKey, s.verifier.Version(), serverpool.LeaseKey, grants.AccessLease(root).String(),
 		serverpool.EpochKey, fmt.Sprint(root.Lineage(), " ", root.Meta().GetRestoreEpoch()))
 }
 
@@ -44,7 +40,8 @@ func (s *Server) describeAccess() metadata.MD {
 func (s *Server) describeMembers() (servers []string, avoid bool) {
 	servers, removed := s.discovery.ListMembers()
 	unfit := cmp.Or(s.discovery.Err(), s.monitor.Err(), health.VerifyClock(s.dir)) != nil || s.replica.Halted() != nil
-	return servers, removed || unfit || !s.link.CanForward() || s.replica.DiskStalled()
+	stalled := !s.link.CanForward() || s.replica.DiskStalled() || s.isStuck()
+	return servers, removed || unfit || stalled
 }
 
 // fetchServerCertificates returns the leaf that each Raft member presents at its address.

@@ -44,7 +44,7 @@ type Server struct {
 	local membership.Local
 
 	lastHang hang       // of the previous process
-	blocked  chan error // receives the loops that the watchdog finds
+	blocked  chan error // receives the hangs that progress finds
 
 	// Set by open.
 	audit       *audit.Log
@@ -68,6 +68,7 @@ type Server struct {
 	leader     *leaderRunner
 	fitness    *health.Fitness
 	link       *health.Link
+	progress   *health.Progress
 	watch      *deathwatch.Watch
 	backup     *backup.Service
 	health     *health.Checker
@@ -80,7 +81,7 @@ type Server struct {
 	bundles      *blobs.Store
 	moduleAgents moduleAgents
 
-	tasks     []func(context.Context) // background loops, started by Start
+	tasks     []func(context.Context) // background loops; each starts again after a panic
 	wg        sync.WaitGroup          // running tasks
 	cancel    context.CancelFunc      // stops the tasks
 	stopping  chan struct{}           // closed when shutdown begins
@@ -114,16 +115,10 @@ func Start(cfg Config) (*Server, error) {
 	s.cancel = func() { cancel(); unwatch() }
 	s.ports.Serve(ctx)
 	for _, task := range s.tasks {
-		s.wg.Go(func() { task(ctx) })
+		panics.Go(ctx, &s.wg, task)
 	}
 	s.log.Info("server started", "name", cfg.Name, "id", s.ID(), "address", cfg.Advertise, "boot", s.local.BootID)
 	return s, nil
-}
-
-// rerunning returns a task that starts again after a panic. It suits a task that rebuilds its state when it starts.
-// All servers run it on the same data, so a bug in it would otherwise end them all.
-func rerunning(task func(context.Context)) func(context.Context) {
-	return func(ctx context.Context) { panics.Rerun(ctx, task) }
 }
 
 // ID returns the server's Raft ID.
@@ -161,8 +156,8 @@ func (s *Server) Run(ctx context.Context) error {
 				err = fmt.Errorf("main port: %w", err)
 			}
 		}
-		if s.isBlocked() {
-			return errors.Join(err, s.abort()) // Close would wait for the loop
+		if s.isStuck() {
+			return errors.Join(err, s.abort()) // Close would wait for whatever hangs
 		}
 		return errors.Join(err, s.Close())
 	}

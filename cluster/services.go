@@ -144,8 +144,8 @@ func (s *Server) wireServices() (err error) {
 		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.Disconnect, SelectConns: s.ports.Mux.Select,
 		Verifier: s.verifier, CaughtUp: s.engine.CaughtUp, Logger: s.log,
 	}
-	s.tasks = append(s.tasks, rerunning(s.authority.Run), rerunning(evictor.Run),
-		rerunning(s.sweepBundles), rerunning(svc.diagnosis.Run), rerunning(svc.manager.Run))
+	s.tasks = append(s.tasks, s.authority.Run, evictor.Run,
+		s.sweepBundles, svc.diagnosis.Run, svc.manager.Run)
 	return nil
 }
 
@@ -155,7 +155,7 @@ func (s *Server) wireBackups(svc *services) {
 	svc.metrics.MustRegister(backupMetrics(scheduler))
 	if s.cfg.Backups.Interval > 0 {
 		s.health.Add(scheduler.Check)
-		s.tasks = append(s.tasks, rerunning(func(ctx context.Context) { scheduler.Run(ctx, s.Ready) }))
+		s.tasks = append(s.tasks, func(ctx context.Context) { scheduler.Run(ctx, s.Ready) })
 	}
 }
 
@@ -178,6 +178,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Bundles:      s.bundles.List,
 		Health:       svc.diagnosis.DescribeLocal,
 		Raft:         s.replica,
+		IsFailing:    s.progress.IsFailing,
 		DeathWatch:   s.watch,
 		Restore:      s.backup.RestoreForwarded,
 		QueryAgent:   svc.dns.Query,
@@ -194,7 +195,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	carriers := carrierapi.New(carrierapi.Config{
 		Audit:   s.audit,
 		Catalog: s.catalog, Access: svc.access, Network: svc.manager.Network,
-		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HasLeader: func() bool { return health.HasLeader(s.replica) },
+		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HasLeader: s.isFollowing,
 		RecheckClient: svc.manager.RecheckClient, Stopping: s.stopping,
 	})
 	clients := sessionapi.New(sessionapi.Config{
@@ -232,6 +233,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Members:  s.describeMembers,
 		Gatherer: svc.metrics,
 
+		CheckLease:    svc.access.CheckLease,
 		AccessHeaders: s.describeAccess,
 		RefuseCopy:    nodes.RefuseCopy,
 	}

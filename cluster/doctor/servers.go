@@ -98,7 +98,8 @@ func (f *facts) tallyVoters() voterTally {
 func (f *facts) checkQuorum(out *findings) {
 	voters := f.tallyVoters()
 	cluster, quorum := out.aboutCluster(), voters.total/2+1
-	if voters.halted > 0 && voters.halted == voters.total {
+	// The servers that are down do not matter if the others have a quorum.
+	if voters.halted >= quorum && len(voters.followers) == 0 {
 		cluster.add("leader", critical, health.RepairLog, "no server can apply the log, so nothing can change until an operator acts")
 		return
 	}

@@ -35,7 +35,7 @@ type Fitness struct {
 	Raft     Candidate
 	Clocks   Clocks
 	Diverged func() bool
-	// Halted reports that the server has stopped applying the log, or that a loop which it needs is blocked.
+	// Halted reports that the server has stopped applying the log, or seems to hang.
 	Halted func() bool
 	// DiskProblem describes the disk's problem, or returns "". It must do no I/O.
 	DiskProblem func() string

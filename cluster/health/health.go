@@ -3,8 +3,8 @@
 // Package health evaluates a server's own health and acts on it.
 //
 // A [Checker] combines the checks of all components into readiness. [Fitness]
-// keeps an unhealthy server from leading, and [WatchIsolation] detects the loss
-// of contact with the majority. No check waits for a disk or another server.
+// keeps an unhealthy server from leading, [Progress] finds hangs, and [WatchIsolation] detects the
+// loss of contact with the majority. No check waits for a disk or another server.
 package health
 
 import (

@@ -94,6 +94,8 @@ type Handlers struct {
 	// Access applies namespace grants and RBAC on both ports.
 	Access Interceptor
 	Gate   Gate
+	// CheckLease is like a function of Gate, but depends on the caller.
+	CheckLease func(context.Context) error
 	// RefuseCopy returns an error for the calls of a node whose name is in use. It applies to the main port.
 	RefuseCopy func(ctx context.Context, method string) error
 	// Revision returns the revision of the local state.

@@ -33,6 +33,7 @@ import (
 	"trivet/internal/kube"
 	"trivet/internal/limit"
 	"trivet/internal/rpc/portmux"
+	"trivet/internal/runtime/panics"
 	"trivet/internal/sys/sockutil"
 )
 
@@ -157,7 +158,7 @@ func (p *Ports) Register(h Handlers) {
 // Serve starts accepting connections in the background.
 func (p *Ports) Serve(ctx context.Context) {
 	serve := func(name string, ln net.Listener, f func(net.Listener) error) {
-		p.wg.Go(func() {
+		panics.Go(ctx, &p.wg, func(ctx context.Context) {
 			if err := f(ln); err != nil && ctx.Err() == nil && !errors.Is(err, net.ErrClosed) {
 				p.cfg.Logger.Error("listener failed", "listener", name, "err", err)
 			}
@@ -172,10 +173,10 @@ func (p *Ports) Serve(ctx context.Context) {
 		serve("admin", p.adminConns.Wrap(p.Admin), p.admin.Serve)
 	}
 	serving, stop := context.WithCancel(ctx)
-	p.wg.Go(func() { p.reserveForServers(serving) })
+	panics.Go(serving, &p.wg, p.reserveForServers)
 	p.wg.Go(func() {
 		defer stop()
-		p.done <- p.Mux.Serve(ctx)
+		p.done <- panics.Try(func() error { return p.Mux.Serve(ctx) })
 	})
 }
 

@@ -285,11 +285,17 @@ func (d *watchdog) run(ctx context.Context) {
 	}
 }
 
-func (d *watchdog) check(lateness time.Duration) {
-	weight := 1.0
+// CheckWeight returns how much a periodic check for a hang counts, from 0 to 1, if it runs lateness after
+// its time. Adding up weights instead of time keeps a pause or a shortage of CPU from looking like a hang.
+func CheckWeight(lateness time.Duration) float64 {
 	if lateness > maxLateness {
-		weight = lateWeight
+		return lateWeight
 	}
+	return 1
+}
+
+func (d *watchdog) check(lateness time.Duration) {
+	weight := CheckWeight(lateness)
 	for _, name := range d.observeLoops(weight) {
 		d.reportLoop(name)
 	}

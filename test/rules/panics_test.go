@@ -70,23 +70,28 @@ func TestServersRecover(t *testing.T) {
 	})
 }
 
-// servingDirs have the goroutines that serve one call, connection or stream.
+// servingDirs have the goroutines of a server, and those of a node that serve one call, connection or stream.
 var servingDirs = []string{
-	"cluster/api", "cluster/upstream", "cluster/relay", "cluster/dns", "cluster/doctor", "cluster/blobs", "cluster/sessions",
-	"internal/rpc/portmux", "tunnel/carrier", "tunnel/upstream", "node/observe/rowapi",
+	"cluster", "internal/rpc/portmux", "tunnel/carrier", "tunnel/upstream", "node/observe/rowapi",
 	"node/traffic/httproute", "node/traffic/podstream", "node/traffic/podnet", "node/traffic/probes", "node/traffic/volumes",
 }
 
 // withoutBoundary lists the functions whose goroutines need not recover, and why.
 var withoutBoundary = map[string]string{
 	"peerapi.WatchAttachments": "it only waits for two channels",
+	"cluster.abort":            "the process is exiting",
+	"cluster.drain":            "the process is exiting",
+	"listener.Drain":           "the process is exiting",
+	"replica.Close":            "the process is exiting",
+	"replica.shutdownRaft":     "the process is exiting",
+	"replica.awaitTransfer":    "it only waits for Raft",
 	"carrier.NewClient":        "it runs in the user's own process",
 	"carrier.startAttempt":     "it runs in the user's own process",
 }
 
 // The check goes by names, so it finds a forgotten boundary but does not prove that one is right.
 func TestServingGoroutinesRecover(t *testing.T) {
-	boundaries := []string{"panics.Recover", "panics.RecoverTo", "panics.Try", "panics.Rerun"}
+	boundaries := []string{"panics.Recover", "panics.RecoverTo", "panics.Try", "panics.Rerun", "panics.Go"}
 	parseProduct(t, servingDirs, func(pkg string, funcs []*ast.FuncDecl, fset *token.FileSet) {
 		var recovering []string
 		for _, f := range funcs {
@@ -95,7 +100,7 @@ func TestServingGoroutinesRecover(t *testing.T) {
 			}
 		}
 		for _, f := range funcs {
-			if withoutBoundary[pkg+"."+f.Name.Name] != "" || refersTo(f, "panics.Group") {
+			if withoutBoundary[pkg+"."+f.Name.Name] != "" || refersTo(f, "panics.Group", "panics.WithContext") {
 				continue
 			}
 			for n := range ast.Preorder(f) {

@@ -4,6 +4,7 @@ package carrierapi
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -244,13 +245,7 @@ func (s *Service) recheck(ctx context.Context, a *carrierv1.Access, network func
 	sub := grants.Subject{Identity: a.GetClient(), User: kube.User(a.GetUser())}
 	switch {
 	case a.GetIntercept() != "":
-		// Any node may ask, because its pod may be gone while connections drain. The ID
-		// contains a secret session, and the answer says only whether the intercept lasts.
-		row, ok := s.cfg.Core.Root().Intercept(a.GetIntercept())
-		reused := a.GetCreateRevision() != 0 && a.GetCreateRevision() != row.GetCreateRevision()
-		if !ok || row.GetRevoked() || reused {
-			return errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "the intercept has ended")
-		}
+		return s.recheckIntercept(ctx, a)
 	case a.GetSessionId() != "":
 		return s.cfg.RecheckClient(ctx, a)
 	case a.GetVerb() == "":
@@ -261,6 +256,24 @@ func (s *Service) recheck(ctx context.Context, a *carrierv1.Access, network func
 		return errRevoked
 	case a.GetDestination() != "" && !s.isStillRouted(ctx, a, network()):
 		return errRevoked
+	}
+	return nil
+}
+
+// recheckIntercept answers any node, because its pod may be gone while connections drain. The ID
+// contains a secret session, and the answer says only whether the intercept lasts.
+func (s *Service) recheckIntercept(ctx context.Context, a *carrierv1.Access) error {
+	row, ok := s.cfg.Core.Root().Intercept(a.GetIntercept())
+	reused := a.GetCreateRevision() != 0 && a.GetCreateRevision() != row.GetCreateRevision()
+	if !ok || row.GetRevoked() || reused {
+		return errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "the intercept has ended")
+	}
+	if parent, ok := s.cfg.Core.Root().Intercept(row.GetParent()); ok {
+		row = parent // it has the owner's current login
+	}
+	// The leader revokes the intercept, and tells its owner why. If it fails to, the lease runs out.
+	if grants.IsDenied(s.cfg.Access.CheckIntercept(ctx, grants.Owner(row), row)) {
+		return errors.New("the intercept is about to be revoked")
 	}
 	return nil
 }

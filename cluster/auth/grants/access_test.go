@@ -34,6 +34,8 @@ type world struct {
 	t    *testing.T
 	mu   sync.Mutex
 	down atomic.Bool
+
+	staleness time.Duration
 }
 
 type fakeRBAC struct{ down *atomic.Bool }
@@ -119,6 +121,8 @@ func newWorld(t *testing.T) *world {
 	})
 	return w
 }
+
+func (w *world) Staleness() time.Duration { return w.staleness }
 
 func (w *world) Read(context.Context, engine.Level, uint64) (*fsm.Root, error) { return w.Root(), nil }
 

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -34,6 +35,7 @@ type Core interface {
 	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
 	Root() *fsm.Root
+	Staleness() time.Duration
 	WatchFrom(root *fsm.Root) *fsm.Cursor
 }
 
@@ -65,6 +67,8 @@ type Config struct {
 type Authorizer struct {
 	cfg     Config
 	allowed *lru.Cache // time at which RBAC last allowed a request, by kube.User
+	// rechecked is when Run last completed a round.
+	rechecked atomic.Pointer[time.Time]
 
 	mu       sync.Mutex
 	round    context.Context // done when access must be checked again; guarded by mu
@@ -74,6 +78,7 @@ type Authorizer struct {
 // New returns an Authorizer. The caller must call Run.
 func New(cfg Config) *Authorizer {
 	a := &Authorizer{cfg: cfg, allowed: lru.New(maxAllowed), endRound: func() {}}
+	a.rechecked.Store(new(time.Now()))
 	a.startRound()
 	return a
 }

@@ -4,6 +4,7 @@ package grants
 
 import (
 	"context"
+	"fmt"
 	"iter"
 	"slices"
 	"time"
@@ -35,6 +36,7 @@ func (a *Authorizer) Run(ctx context.Context) {
 				a.catchUp(ctx) // a new leader may still be applying the log
 				a.recheckIntercepts(ctx, round)
 			}
+			a.rechecked.Store(new(time.Now()))
 		}
 	})
 	cursor := a.cfg.Core.WatchFrom(a.cfg.Core.Root())
@@ -57,6 +59,16 @@ func (a *Authorizer) Run(ctx context.Context) {
 			}
 		}
 	}
+}
+
+// Probe returns an error if [Authorizer.Run] no longer completes its rounds.
+func (a *Authorizer) Probe() error {
+	// A round may wait for the API server until the next one begins, and then for its writes.
+	const overdue = 3 * recheckInterval
+	if age := time.Since(*a.rechecked.Load()); age > overdue {
+		return fmt.Errorf("the last round of checks ended %s ago", age)
+	}
+	return nil
 }
 
 func startsRound(_ *fsm.Root, e fsm.Event) bool { return affectsAccess(e) || revokesIntercept(e) }
@@ -100,12 +112,14 @@ func (a *Authorizer) rounds(ctx context.Context) iter.Seq[context.Context] {
 
 // Hold ends the streaming RPC of ctx when check returns a denial or an error with
 // ReasonChanged. It calls check in each round, on a goroutine that ends with the RPC. The
-// context passed to check does not identify the caller.
+// context passed to check does not identify the caller. If the checks stop, the RPC ends with its lease.
 func (a *Authorizer) Hold(ctx context.Context, check func(context.Context) error) {
 	stream := ctx.Value(streamKey{}).(*heldStream)
 	go func() {
 		// A stream whose access is no longer checked must end.
 		defer panics.Recover(func(err error) { stream.cancel(revocation{err}) })
+		expiry := time.AfterFunc(a.remainingLease(), func() { stream.cancel(revocation{errLeaseEnded()}) })
+		defer expiry.Stop()
 		for round := range a.rounds(ctx) {
 			err := check(withoutWaiting(round))
 			if !IsDenied(err) && a.cfg.RBAC != nil {
@@ -115,6 +129,7 @@ func (a *Authorizer) Hold(ctx context.Context, check func(context.Context) error
 				stream.cancel(revocation{err})
 				return
 			}
+			expiry.Reset(a.remainingLease())
 		}
 	}()
 }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"trivet/internal/runtime/panics"
 )
 
 const (
@@ -112,7 +114,10 @@ func (w *Watch) awaitQuorum(ctx context.Context, key leaderTerm) (rank int, agre
 		if v.ID == w.cfg.Self || v.ID == key.leader {
 			continue
 		}
-		wg.Go(func() { w.exchange(ctx, v, key) })
+		wg.Go(func() {
+			defer panics.Recover(nil) // like a voter that does not answer
+			w.exchange(ctx, v, key)
+		})
 	}
 	for {
 		w.mu.Lock()

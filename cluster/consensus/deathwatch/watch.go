@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"trivet/internal/rpc/dialer"
+	"trivet/internal/runtime/panics"
 	"trivet/internal/timing/retry"
 )
 
@@ -97,7 +98,7 @@ func (w *Watch) Reconcile(ctx context.Context, voters []Server) {
 		if w.watched[v] == nil {
 			wctx, cancel := context.WithCancel(ctx)
 			w.watched[v] = cancel
-			w.wg.Go(func() { w.watchServer(wctx, v) })
+			panics.Go(wctx, &w.wg, func(ctx context.Context) { w.watchServer(ctx, v) })
 		}
 	}
 	for v, cancel := range w.watched {
@@ -108,8 +109,13 @@ func (w *Watch) Reconcile(ctx context.Context, voters []Server) {
 	}
 }
 
-// Wait waits for the goroutines that Reconcile started.
-func (w *Watch) Wait() { w.wg.Wait() }
+// Wait waits for the goroutines that Reconcile started. A later Reconcile starts them again.
+func (w *Watch) Wait() {
+	w.wg.Wait()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	clear(w.watched)
+}
 
 // Elections returns the number of elections started.
 func (w *Watch) Elections() uint64 { return w.started.Load() }
@@ -262,6 +268,7 @@ func Accept(ln net.Listener, id, boot string) {
 			return
 		}
 		wg.Go(func() {
+			defer panics.Recover(nil)
 			defer conn.Close()
 			defer context.AfterFunc(listening, func() { conn.Close() })()
 			if conn.SetWriteDeadline(time.Now().Add(greetTimeout)) == nil {

@@ -92,7 +92,10 @@ type Engine struct {
 	cfg    Config
 	writer atomic.Pointer[writer]
 	// caughtUp is set once this process has reached the leader's revision.
-	caughtUp  atomic.Bool
+	caughtUp atomic.Bool
+	// confirmed is when it last did so, or else when it started.
+	confirmed atomic.Pointer[time.Time]
+	writes    replica.WriteTracker
 	reads     *replica.Rounds[uint64] // of the leader's revision
 	forwarder *forwarder
 	touch     *touchBatcher
@@ -113,6 +116,7 @@ func New(cfg Config) *Engine {
 		cfg.Halted = func() *replica.Halt { return nil }
 	}
 	e := &Engine{cfg: cfg}
+	e.confirmed.Store(new(time.Now()))
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	e.epoch, e.endEpoch = context.WithCancel(context.Background())
 	e.writer.Store(newWriter("server/" + cfg.Replica.ID() + "/" + cfg.BootID))

@@ -105,7 +105,7 @@ func (f *forwarder) enqueue(w *forwardedWrite) error {
 	f.queue = append(f.queue, w)
 	if f.senders < forwardInFlight {
 		f.senders++
-		f.wg.Go(f.sendLoop)
+		panics.Go(f.e.ctx, &f.wg, func(context.Context) { f.sendLoop() })
 	}
 	return nil
 }

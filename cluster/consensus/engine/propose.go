@@ -45,6 +45,7 @@ func (r *Request) withDigest(digest []byte) *commandv1.RequestId {
 // UNKNOWN_OUTCOME means that it may have; COMMITTED means that it is in the log, but not yet
 // in this server's state. Rejections carry the state machine's reason.
 func (e *Engine) Propose(ctx context.Context, identity string, req *Request, cmd *commandv1.Command) (*commandv1.Result, error) {
+	defer e.writes.Begin()()
 	e.awaitVersions(ctx, cmd)
 	if err := e.stampVersion(cmd); err != nil {
 		return nil, err
@@ -81,6 +82,7 @@ func (e *Engine) Propose(ctx context.Context, identity string, req *Request, cmd
 	if err != nil {
 		return nil, err
 	}
+	e.writes.NoteCommit()
 	if w != nil && res.GetReason() == fsm.ReasonRequestForgotten {
 		e.replaceWriter(w)
 	}

@@ -89,6 +89,7 @@ func (e *Engine) Read(ctx context.Context, level Level, seen uint64) (*fsm.Root,
 			WithHint("try again, or choose another server with --server")
 	}
 	e.caughtUp.Store(true)
+	e.confirmed.Store(new(time.Now()))
 	return e.Root(), nil
 }
 

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"trivet/cluster/consensus/replica"
-	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/timing/retry"
@@ -32,7 +31,6 @@ type touchBatcher struct {
 	e      *Engine
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	loop   actor.Loop
 
 	mu      sync.Mutex
 	pending map[string]*touchWait
@@ -49,8 +47,7 @@ type touchWait struct {
 func newTouchBatcher(e *Engine) *touchBatcher {
 	ctx, cancel := context.WithCancel(context.Background())
 	b := &touchBatcher{e: e, cancel: cancel, pending: make(map[string]*touchWait), wake: make(chan struct{}, 1)}
-	b.wg.Add(1)
-	go b.run(ctx)
+	panics.Go(ctx, &b.wg, b.run)
 	return b
 }
 
@@ -105,7 +102,6 @@ func (e *Engine) Touch(ctx context.Context, session string, lastActivity time.Ti
 }
 
 func (b *touchBatcher) run(ctx context.Context) {
-	defer b.wg.Done()
 	for {
 		select {
 		case <-b.wake:
@@ -115,17 +111,13 @@ func (b *touchBatcher) run(ctx context.Context) {
 		if retry.Sleep(ctx, touchInterval) != nil {
 			return
 		}
-		var batch map[string]*touchWait
-		b.loop.Step(func() { batch = b.dequeue() })
+		batch := b.dequeue()
 		// Retry until there is a leader: the callers must not see an election as an error.
 		for done := len(batch) == 0; !done; {
-			b.loop.Step(func() { done = b.flush(ctx, batch) })
+			done = b.flush(ctx, batch)
 		}
 	}
 }
-
-// TouchLoop returns the loop that forwards keepalives, for a watchdog.
-func (e *Engine) TouchLoop() *actor.Loop { return &e.touch.loop }
 
 func (b *touchBatcher) dequeue() map[string]*touchWait {
 	b.mu.Lock()

@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"trivet/internal/runtime/panics"
 	"trivet/internal/timing/tick"
 )
 
@@ -131,6 +132,7 @@ func watchSpace(query func() sample) *spaceMonitor {
 }
 
 func (s *spaceMonitor) refresh() {
+	defer panics.Recover(nil) // the next tick tries again
 	x := s.query()
 	x.at = time.Now()
 	s.mu.Lock()

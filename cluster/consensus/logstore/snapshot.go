@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/runtime/panics"
 )
 
 // Names in the directory of a raft.FileSnapshotStore.
@@ -228,7 +229,7 @@ func (s *Snapshots) verifyAsync(id string) {
 		return
 	}
 	s.wg.Go(func() {
-		err := s.check(id)
+		err := panics.Try(func() error { return s.check(id) })
 		// A newer snapshot may have replaced it.
 		if errors.Is(err, os.ErrNotExist) {
 			return

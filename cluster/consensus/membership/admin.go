@@ -70,6 +70,7 @@ func (a *Admin) Servers(ctx context.Context) ([]*operatorv1.Server, error) {
 			continue
 		}
 		wg.Go(func() {
+			defer panics.Recover(nil) // the server is reported as unreachable
 			switch hello, err := a.discovery.sendHello(ctx, m.Address, reachableTimeout); {
 			case err != nil:
 				// The server is reported as unreachable.

@@ -68,8 +68,11 @@ func (f *Follower) Reconcile(ctx context.Context, want []Target) {
 		sctx, cancel := context.WithCancel(ctx)
 		next := &serverStream{address: t.Address, cancel: cancel, done: make(chan struct{})}
 		f.streams[t.ID] = next
-		f.wg.Add(1)
-		go f.run(sctx, t, prevDone, next.done)
+		f.wg.Go(func() {
+			defer close(next.done)
+			<-prevDone // or the previous stream's final Drop could erase new data
+			panics.Rerun(sctx, func(ctx context.Context) { f.run(ctx, t) })
+		})
 	}
 	for id, s := range f.streams {
 		if !keep[id] {
@@ -83,12 +86,8 @@ func (f *Follower) Reconcile(ctx context.Context, want []Target) {
 // Wait returns when all streams have ended.
 func (f *Follower) Wait() { f.wg.Wait() }
 
-// run follows t. It first waits for the previous stream, whose final Drop could
-// otherwise erase new data.
-func (f *Follower) run(ctx context.Context, t Target, prevDone <-chan struct{}, done chan<- struct{}) {
-	defer f.wg.Done()
-	defer close(done)
-	<-prevDone
+// run follows t until ctx is done.
+func (f *Follower) run(ctx context.Context, t Target) {
 	for ctx.Err() == nil {
 		err := f.stream(ctx, t)
 		f.view.Drop(t.ID)

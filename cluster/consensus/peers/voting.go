@@ -17,6 +17,12 @@ func (p *Pool) ConfirmTerm(ctx context.Context, id, address string) (uint64, err
 	return resp.GetTerm(), err
 }
 
+// IsWorking reports whether a server responds, and says that it gets its own work done.
+func (p *Pool) IsWorking(ctx context.Context, id, address string) bool {
+	resp, err := p.queryTerm(ctx, id, address)
+	return err == nil && !resp.GetFailing()
+}
+
 // ProbeSuccessor returns an error unless the server with the given ID responds and is able to lead.
 func (p *Pool) ProbeSuccessor(ctx context.Context, id, address string) error {
 	resp, err := p.queryTerm(ctx, id, address)

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/fsm"
-	"trivet/internal/actor"
 	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -31,8 +30,8 @@ type adapter struct {
 	tracked *trackedLog
 	// restored is called after Raft has restored a snapshot. It may be nil.
 	restored func()
-	// loop has a step for each entry.
-	loop actor.Loop
+	// record is called with the index of each applied entry, while mu is held. It may be nil.
+	record func(index uint64)
 
 	// storing is held from a snapshot's Persist to its Release, and during a restore. It is
 	// taken before mu.
@@ -65,12 +64,7 @@ func (a *adapter) Apply(l *raft.Log) any {
 	return a.applyLocked(l)
 }
 
-func (a *adapter) applyLocked(l *raft.Log) (results any) {
-	a.loop.Step(func() { results = a.applyEntry(l) })
-	return results
-}
-
-func (a *adapter) applyEntry(l *raft.Log) any {
+func (a *adapter) applyLocked(l *raft.Log) any {
 	if a.halt.Load() != nil || l.Index <= a.machine.Root().Position().Index {
 		return nil
 	}
@@ -87,6 +81,9 @@ func (a *adapter) applyEntry(l *raft.Log) any {
 	if cause := cmp.Or(bug, err); cause != nil {
 		a.setHalt(newHalt(l.Index, &entry, cause))
 		return nil
+	}
+	if a.record != nil {
+		a.record(l.Index)
 	}
 	a.last.Store(&Position{Index: l.Index, Term: l.Term})
 	a.publish(l.Index)

@@ -120,11 +120,14 @@ func TestRecoverySkipsExactlyTheEntriesThatFail(t *testing.T) {
 	}{
 		{[][]byte{good, bad, bad, good}, []uint64{2, 3}, "revision 2"},
 		{[][]byte{good, bad, bad, good}, []uint64{2}, "--skip-entries 2,3"},
+		{[][]byte{good}, []uint64{2}, ErrNothingToSkip.Error()},
+		{[][]byte{good, bad}, []uint64{2, 3}, "revision 1"},
+		{[][]byte{good, bad}, []uint64{20}, "--skip-entries 2"},
 		{[][]byte{good, bad}, nil, "--skip-entries 2"},
 		{[][]byte{good, bad}, []uint64{1, 2}, "no entry 1 that fails"},
 		{[][]byte{entry(t, newer), good}, []uint64{1}, "upgrade this server"},
 	} {
-		r := &recovery{adapter: newTestAdapter(), skip: tc.skip}
+		r := &recovery{adapter: newTestAdapter(), skip: tc.skip, sameMembers: true}
 		for i, data := range tc.log {
 			r.Apply(&raft.Log{Index: uint64(i + 1), Term: 1, Data: data})
 		}

@@ -90,8 +90,7 @@ func (r *Replica) keepTime() {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		cmd := &commandv1.Command{Version: root.CommandVersion(), Op: &commandv1.Command_Tick{Tick: new(commandv1.Tick)}}
-		_, err := r.Propose(ctx, []*commandv1.Command{cmd})
+		_, err := r.Propose(ctx, r.newTick())
 		cancel()
 		if err == nil {
 			r.cfg.Logger.Warn("the leader's clock has stepped; deadlines moved with it", "by", time.Duration(step).Round(time.Second))

@@ -5,6 +5,7 @@ package replica
 import (
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -104,15 +105,40 @@ func (r *Replica) yield(term uint64) {
 	}
 }
 
-// appliedFile holds the highest index that this server had applied at a shutdown. After an upgrade, the
-// new build can halt at an entry that the old one has acknowledged, and [Recover] must not skip that.
+// appliedFile holds the highest index that this server has applied. After an upgrade, the new build can
+// halt at an entry that the old one has acknowledged, and [Recover] must not skip that.
 const appliedFile = "last-applied"
 
-func (r *Replica) recordApplied() error {
-	path, last := filepath.Join(r.cfg.DataDir, appliedFile), r.adapter.last.Load()
-	recorded, err := loadNumber(path)
-	if err != nil || last == nil || last.Index <= recorded {
-		return err
+// An appliedRecord keeps appliedFile current. It overwrites a number of fixed width in place and does not
+// sync, which costs little and survives any end of the process. It is not safe for concurrent use.
+type appliedRecord struct {
+	file    *os.File
+	highest uint64
+}
+
+func formatApplied(index uint64) []byte { return fmt.Appendf(nil, "%020d\n", index) }
+
+// openAppliedRecord returns the record in dataDir. The caller must close its file.
+func openAppliedRecord(dataDir string) (*appliedRecord, error) {
+	path := filepath.Join(dataDir, appliedFile)
+	highest, err := loadNumber(path)
+	if err == nil && highest == 0 {
+		err = fsutil.WriteFile(path, formatApplied(0), 0o600)
 	}
-	return fsutil.WriteFile(path, fmt.Appendln(nil, last.Index), 0o600)
+	if err != nil {
+		return nil, err
+	}
+	file, err := os.OpenFile(path, os.O_WRONLY, 0)
+	return &appliedRecord{file: file, highest: highest}, err
+}
+
+// recordApplied is called for each entry before it is acknowledged.
+func (r *Replica) recordApplied(index uint64) {
+	if index <= r.applied.highest {
+		return // the log is being replayed
+	}
+	r.applied.highest = index
+	if _, err := r.applied.file.WriteAt(formatApplied(index), 0); err != nil {
+		r.cfg.Logger.Warn("failed to record the last applied entry", "err", err)
+	}
 }

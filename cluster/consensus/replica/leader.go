@@ -5,6 +5,8 @@ package replica
 import (
 	"time"
 
+	"trivet/internal/runtime/panics"
+
 	"github.com/hashicorp/raft"
 )
 
@@ -17,12 +19,11 @@ func (r *Replica) Leadership() <-chan Leadership { return r.leadership }
 // monitor converts Raft's notifications to Leadership events. Raft blocks when its
 // channel is full, so barriers run on separate goroutines.
 func (r *Replica) monitor() {
-	defer close(r.leadership)
 	var (
 		barrier    chan uint64
-		leaderTerm uint64
-		leads      bool         // according to Raft
-		queue      []Leadership // at most one loss followed by one gain
+		leaderTerm = r.term.Load() // not 0 only after a panic
+		leads      bool            // according to Raft
+		queue      []Leadership    // at most one loss followed by one gain
 	)
 	// reset ends the previous leadership, invalidates its barrier, and begins to establish the next.
 	reset := func() {
@@ -46,6 +47,7 @@ func (r *Replica) monitor() {
 		}
 		select {
 		case <-r.stop:
+			close(r.leadership)
 			return
 		case out <- head:
 			queue = queue[1:]
@@ -76,6 +78,7 @@ func queueLoss(queue []Leadership, term uint64) []Leadership {
 // establish waits for a barrier and sends term, or 0 if leadership was lost or the replica is halted.
 func (r *Replica) establish(term uint64, result chan<- uint64) {
 	defer r.barriers.Done()
+	defer panics.Recover(func(error) { r.Resign() })
 	err := r.raft.Barrier(barrierTimeout).Error()
 	switch {
 	case err != nil:

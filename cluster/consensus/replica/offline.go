@@ -24,6 +24,10 @@ import (
 // ErrNoState means that the data directory contains no server state.
 var ErrNoState = errors.New("the data directory holds no state")
 
+// ErrNothingToSkip means that a server's log ends before the entries that it was to skip, as when the server
+// was down. It needs no recovery, and gets a snapshot from the others.
+var ErrNothingToSkip = errors.New("the log ends before the entries to skip")
+
 // offline is the data directory of a stopped server.
 type offline struct {
 	id    identity
@@ -78,7 +82,8 @@ func (o *offline) close() error { return errors.Join(o.snaps.Close(), o.store.Cl
 // The member ID "self" stands for the server that owns dataDir. Without members, the
 // configuration stays as it is.
 //
-// skip must list exactly the indexes of the entries that cannot be applied, which are left out.
+// skip must list exactly the indexes of the entries that cannot be applied, which are left out. Indexes
+// beyond the log are ignored. If that leaves nothing to do, the error is [ErrNothingToSkip].
 func Recover(dataDir string, members []Member, skip ...uint64) (err error) {
 	o, err := openOffline(dataDir)
 	if err != nil {
@@ -119,6 +124,7 @@ func Recover(dataDir string, members []Member, skip ...uint64) (err error) {
 	}
 	machine := fsm.New(fsm.Options{RingSize: 1})
 	a := &recovery{adapter: &adapter{machine: machine, applied: new(waitList), haltChanged: func(*Halt) {}}, skip: skip}
+	a.sameMembers = len(members) == 0
 	a.lastApplied, err = loadNumber(filepath.Join(dataDir, appliedFile))
 	if err != nil {
 		return fmt.Errorf("recover: %w", err)
@@ -142,6 +148,7 @@ type recovery struct {
 	skip []uint64
 	// lastApplied is the content of appliedFile.
 	lastApplied uint64
+	sameMembers bool
 
 	failed []*Halt
 	// refusal is the error of Snapshot, which Raft does not wrap.
@@ -169,6 +176,9 @@ func (r *recovery) Apply(l *raft.Log) any {
 // Snapshot implements raft.FSM.
 func (r *recovery) Snapshot() (raft.FSMSnapshot, error) {
 	r.refusal = r.checkSkipped()
+	if r.refusal == nil && r.sameMembers && len(r.failed) == 0 {
+		r.refusal = ErrNothingToSkip // a snapshot would commit entries that the others may never have had
+	}
 	if r.refusal != nil {
 		return nil, r.refusal
 	}
@@ -180,9 +190,11 @@ func (r *recovery) checkSkipped() error {
 		return fmt.Errorf("%w: %w", h, h.Cause)
 	}
 	for _, index := range r.skip {
-		if !slices.ContainsFunc(r.failed, func(h *Halt) bool { return h.Index == index }) {
+		inLog := index <= max(r.delivered, r.machine.Root().Position().Index)
+		if inLog && !slices.ContainsFunc(r.failed, func(h *Halt) bool { return h.Index == index }) {
 			return errs.Errorf(codes.FailedPrecondition, "the log has no entry %d that fails", index).
-				WithHint("nothing was changed; check the number, and use the binary that the servers run")
+				WithHint("nothing was changed; check the number, and use the binary that the servers run; " +
+					"a server that was down at the time needs no repair")
 		}
 	}
 	var indexes []string

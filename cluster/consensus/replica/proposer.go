@@ -13,7 +13,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
-	"trivet/internal/actor"
+	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -21,12 +21,12 @@ import (
 type proposer struct {
 	raft    applier
 	batcher *Batcher
-	loop    actor.Loop
 
 	// wake is signaled when a proposal is added or a batch finishes.
-	wake chan struct{}
-	stop chan struct{}
-	wg   sync.WaitGroup
+	wake   chan struct{}
+	stop   <-chan struct{} // closed by cancel
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
 
 	entries  atomic.Uint64
 	commands atomic.Uint64
@@ -39,20 +39,22 @@ type applier interface {
 }
 
 func newProposer(r applier, clock *steadyClock) *proposer {
+	ctx, cancel := context.WithCancel(context.Background())
 	p := &proposer{
 		raft:    r,
 		batcher: NewBatcher(clock.stamp, uuid.NewString),
 		wake:    make(chan struct{}, 1),
-		stop:    make(chan struct{}),
+		stop:    ctx.Done(),
+		cancel:  cancel,
 	}
-	p.wg.Go(p.run)
+	panics.Go(ctx, &p.wg, p.run)
 	return p
 }
 
 // close rejects queued proposals and waits for the proposals in flight.
 func (p *proposer) close() {
 	p.batcher.Close()
-	close(p.stop)
+	p.cancel()
 	p.wg.Wait()
 }
 
@@ -91,15 +93,15 @@ func (p *proposer) kick() {
 	}
 }
 
-func (p *proposer) run() {
+func (p *proposer) run(ctx context.Context) {
 	for {
 		select {
 		case <-p.wake:
-		case <-p.stop:
+		case <-ctx.Done():
 			return
 		}
 		for more := true; more; {
-			p.loop.Step(func() { more = p.submitNext() })
+			more = p.submitNext()
 		}
 	}
 }
@@ -111,10 +113,13 @@ func (p *proposer) submitNext() bool {
 	if batch == nil {
 		return false
 	}
+	fail := func(bug error) { p.finish(batch, nil, fmt.Errorf("%w: %w", ErrUnknownOutcome, bug)) }
+	defer panics.Recover(fail)
 	p.entries.Add(1)
 	p.commands.Add(uint64(batch.Commands))
 	future := p.raft.Apply(batch.Data, time.Second)
 	p.wg.Go(func() {
+		defer panics.Recover(nil) // a batch that is never finished shows as writes that do not commit
 		if err := future.Error(); err != nil {
 			p.finish(batch, nil, classify(err))
 			return

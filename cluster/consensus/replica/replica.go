@@ -17,7 +17,7 @@ import (
 
 	"trivet/cluster/consensus/logstore"
 	"trivet/fsm"
-	"trivet/internal/actor"
+	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -43,6 +43,7 @@ type Replica struct {
 	snapshots     *logstore.Snapshots
 	tracked       *trackedLog
 	adapter       *adapter
+	applied       *appliedRecord // guarded by adapter.mu
 	commits       *commitNotice
 	proposer      *proposer
 	clock         *steadyClock
@@ -62,7 +63,10 @@ type Replica struct {
 	fatal       chan error
 	fatalOnce   sync.Once
 	term        atomic.Uint64
-	stop        chan struct{}
+	resigned    atomic.Uint64 // the last term in which Resign was called
+	writes      WriteTracker
+	stop        <-chan struct{} // closed by cancel
+	cancel      context.CancelFunc
 	wg          sync.WaitGroup
 	barriers    sync.WaitGroup
 	reloading   sync.Mutex // held while Raft's configuration is read, changed and reloaded
@@ -139,8 +143,14 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	if err := bindID(cfg.DataDir, dir, self, hasState); err != nil {
 		return nil, err
 	}
+	applied, err := openAppliedRecord(cfg.DataDir)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(context.Background())
 	r := &Replica{
 		cfg: cfg, id: id, log: store, snapshots: snaps, hasState: hasState, fresh: self.generated, recoveryEpoch: epoch,
+		applied:     applied,
 		clock:       new(steadyClock),
 		commits:     &commitNotice{wake: make(chan struct{}, 1)},
 		oversized:   make(chan struct{}, 1),
@@ -148,11 +158,13 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		haltChanged: make(chan struct{}, 1),
 		leadership:  make(chan Leadership),
 		fatal:       make(chan error, 1),
-		stop:        make(chan struct{}),
+		stop:        ctx.Done(),
+		cancel:      cancel,
 	}
 	r.tracked = &trackedLog{Store: store, stored: r.noteStored}
 	r.adapter = &adapter{
 		machine: cfg.Machine, applied: new(waitList), haltChanged: r.reportHalt, tracked: r.tracked, restored: r.dropSuperseded,
+		record: r.recordApplied,
 	}
 	stable := &markingStore{StableStore: store, mark: func() error {
 		if !self.pristine {
@@ -171,13 +183,13 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		MsgpackUseNewTimeFormat: true, Logger: newHCLog(cfg.Logger.With("component", "raft-transport")),
 	})}
 	r.rollbacks = &rollbackDetector{logger: cfg.Logger}
-	sender := &resendingTransport{transport: r.transport, book: book, rollbacks: r.rollbacks, stalled: r.DiskStalled}
+	sender := &resendingTransport{transport: r.transport, book: book, rollbacks: r.rollbacks, withhold: r.withholdsHeartbeats}
 	err = store.Serve(r.reportFatal, func() (err error) {
 		r.raft, err = raft.NewRaft(cfg.raftConfig(id, r.notify), r.adapter, r.tracked, stable, snaps, sender)
 		return err
 	})
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("start Raft: %w", err), r.transport.Close())
+		return nil, errors.Join(fmt.Errorf("start Raft: %w", err), r.transport.Close(), applied.file.Close())
 	}
 	book.raft.Store(r.raft)
 	r.proposer = newProposer(r.raft, r.clock)
@@ -187,11 +199,9 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		pauses:  pauseDetector{limit: cfg.electionTimeout() / 2},
 	}
 	r.confirmations = NewRounds(r.confirmLeadership)
-	r.wg.Go(r.monitor)
-	r.wg.Go(r.applyNotices)
-	r.wg.Go(r.compactLoop)
-	r.wg.Go(r.keepTime)
-	r.wg.Go(r.watchContact)
+	for _, loop := range []func(){r.monitor, r.applyNotices, r.compactLoop, r.keepTime, r.watchContact} {
+		panics.Go(ctx, &r.wg, func(context.Context) { loop() })
+	}
 	return r, nil
 }
 
@@ -212,7 +222,7 @@ func bindID(dataDir, raftDir string, self identity, hasState bool) error {
 // Close stops Raft and releases the data directory. Commands in flight end
 // with ErrUnknownOutcome. It is called once.
 func (r *Replica) Close() error {
-	close(r.stop)
+	r.cancel()
 	// Raft abandons some pending futures at shutdown, so drain their waiters first.
 	// That is quick unless the disk hangs.
 	idle := make(chan struct{})
@@ -228,12 +238,9 @@ func (r *Replica) Close() error {
 	if !waitClosed(idle, closeGrace) {
 		err = errors.Join(err, errors.New("close replica: timed out waiting for pending Raft operations"))
 	}
-	if err := r.recordApplied(); err != nil {
-		r.cfg.Logger.Warn("failed to record the last applied entry", "err", err)
-	}
 	// Closing the transport leaves its idle connections open.
 	r.transport.CloseStreams()
-	return errors.Join(err, r.transport.Close(), r.snapshots.Close(), r.log.Close())
+	return errors.Join(err, r.transport.Close(), r.snapshots.Close(), r.log.Close(), r.applied.file.Close())
 }
 
 // waitClosed reports whether ch is closed within d.
@@ -257,12 +264,6 @@ func (r *Replica) reportFatal(err error) {
 // Fatal returns a channel that receives at most one error, after which the process
 // must exit.
 func (r *Replica) Fatal() <-chan error { return r.fatal }
-
-// ApplyLoop returns the loop that applies entries to the state machine, for a watchdog.
-func (r *Replica) ApplyLoop() *actor.Loop { return &r.adapter.loop }
-
-// ProposeLoop returns the loop that passes proposals to Raft, for a watchdog.
-func (r *Replica) ProposeLoop() *actor.Loop { return &r.proposer.loop }
 
 // ID returns the server's persistent UUID.
 func (r *Replica) ID() string { return string(r.id) }
@@ -297,7 +298,12 @@ func (r *Replica) Propose(ctx context.Context, cmds []*commandv1.Command) ([]*co
 	if !r.IsLeader() {
 		return nil, ErrNotLeader
 	}
-	return r.proposer.propose(ctx, cmds)
+	defer r.writes.Begin()()
+	results, err := r.proposer.propose(ctx, cmds)
+	if err == nil {
+		r.writes.NoteCommit()
+	}
+	return results, err
 }
 
 // WaitRevision returns once the state machine is at or past revision.
@@ -404,21 +410,21 @@ func (r *Replica) WatchLeader(f func()) (stop func()) {
 		return ok
 	})
 	r.raft.RegisterObserver(o)
-	done, exited := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(exited)
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	panics.Go(ctx, &wg, func(ctx context.Context) {
 		for {
 			select {
 			case <-ch:
 				f()
-			case <-done:
+			case <-ctx.Done():
 				return
 			}
 		}
-	}()
-	return sync.OnceFunc(func() {
-		r.raft.DeregisterObserver(o)
-		close(done)
-		<-exited
 	})
+	return func() {
+		r.raft.DeregisterObserver(o)
+		cancel()
+		wg.Wait()
+	}
 }

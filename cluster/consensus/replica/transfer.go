@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"time"
 
+	"trivet/internal/runtime/panics"
+
 	"github.com/hashicorp/raft"
 )
 
@@ -84,7 +86,7 @@ func (r *Replica) probeSuccessor(only string) (Voter, error) {
 			continue
 		}
 		pending++
-		go func() { responses <- response{v, r.cfg.ProbeSuccessor(ctx, v)} }()
+		go func() { responses <- response{v, panics.Try(func() error { return r.cfg.ProbeSuccessor(ctx, v) })} }()
 	}
 	// Cancel and wait for the remaining queries.
 	defer func() {

@@ -79,8 +79,8 @@ const resendInterval = 100 * time.Millisecond
 type resendingTransport struct {
 	transport
 	book *addressBook
-	// stalled reports that a write to the log has lasted for an election timeout.
-	stalled func() bool
+	// withhold reports that the leader of a term cannot do its work.
+	withhold func(term uint64) bool
 	// installed maps a server's ID to the last installation that it confirmed.
 	installed sync.Map
 	rollbacks *rollbackDetector
@@ -118,13 +118,13 @@ func (t *resendingTransport) waiveCheck(id raft.ServerID, args *raft.AppendEntri
 // AppendEntries implements raft.Transport. It resends a request for as long as this
 // server leads the request's term and the target is a member. Heartbeats fail as usual.
 //
-// It sends nothing while the leader's disk is stalled, so that the followers elect another leader.
+// It sends nothing while withhold is true, so that the followers elect another leader.
 func (t *resendingTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	heartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0
 	sent := t.waiveCheck(id, args)
-	t.waitForDisk(id, args.Term)
+	t.waitWhileWithheld(id, args.Term)
 	for attempt := 0; ; attempt++ {
 		acknowledged := t.rollbacks.acknowledged(id, args.Term)
 		err := t.transport.AppendEntries(id, target, sent, resp)
@@ -143,9 +143,9 @@ func (t *resendingTransport) AppendEntries(
 	}
 }
 
-// waitForDisk blocks while the leader's disk is stalled, unless this server stops replicating to id in term.
-func (t *resendingTransport) waitForDisk(id raft.ServerID, term uint64) {
-	for t.stalled() && t.isReplicating(id, term) {
+// waitWhileWithheld blocks while withhold is true, unless this server stops replicating to id in term.
+func (t *resendingTransport) waitWhileWithheld(id raft.ServerID, term uint64) {
+	for t.withhold(term) && t.isReplicating(id, term) {
 		time.Sleep(resendInterval)
 	}
 }

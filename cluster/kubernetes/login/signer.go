@@ -93,12 +93,12 @@ func (s *Signer) Run(ctx context.Context) {
 		}},
 	})
 	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer queue.ShutDown()
 	for range workers {
-		wg.Go(func() { s.work(ctx, queue, store) })
+		panics.Go(ctx, &wg, func(ctx context.Context) { s.work(ctx, queue, store) })
 	}
 	informer.RunWithContext(ctx)
-	queue.ShutDown()
-	wg.Wait()
 }
 
 // trimRequest bounds the memory that a request occupies, since its creator may be exempt

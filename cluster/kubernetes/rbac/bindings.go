@@ -21,6 +21,7 @@ import (
 	"trivet/cluster/kubernetes/feed"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/runtime/panics"
 )
 
 // bindings mirrors the parts of the cluster's RBAC objects that concern trivet.
@@ -113,7 +114,7 @@ func subjectKeys(subjects []rbacv1.Subject, namespace string) (keys []string) {
 func (r *Reviewer) Run(ctx context.Context, feeds *feed.Client) {
 	var wg sync.WaitGroup
 	for _, s := range r.bindings.stores() {
-		wg.Go(func() { r.bindings.newFeed(s).Run(ctx, feeds) })
+		panics.Go(ctx, &wg, func(ctx context.Context) { r.bindings.newFeed(s).Run(ctx, feeds) })
 	}
 	wg.Wait()
 }

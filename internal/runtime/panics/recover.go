@@ -99,6 +99,12 @@ func Rerun(ctx context.Context, loop func(context.Context)) {
 	}
 }
 
+// Go starts a long-running goroutine, which calls loop as [Rerun] does and which wg waits for. All servers
+// run such loops on the same data, so a bug in one would otherwise end them all.
+func Go(ctx context.Context, wg *sync.WaitGroup, loop func(context.Context)) {
+	wg.Go(func() { Rerun(ctx, loop) })
+}
+
 // A Group is like a [sync.WaitGroup], but passes a panic of its goroutines to the one that waits.
 // The zero value is ready to use.
 type Group struct {

@@ -5,6 +5,7 @@ package daemon
 import (
 	"cmp"
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -92,6 +93,11 @@ func (o *recoverOptions) run(ctx context.Context, a *cli.App, servers []string) 
 	ctx, cancel := a.LocalTimeout(ctx, offlineTimeout)
 	defer cancel()
 	v.Backup, err = backup.Recover(ctx, o.dir, members, a.Now(), v.Skipped...)
+	if errors.Is(err, replica.ErrNothingToSkip) {
+		v.Skipped = nil
+		return a.Printer().Resultf(v, "%s needs no repair, because its log ends before the entries %v; backup saved in %s",
+			v.DataDir, o.skip, v.Backup)
+	}
 	if err != nil {
 		return errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("%s", cmp.Or(errs.From(err).Hint, unchangedHint))
 	}

@@ -1364,7 +1364,9 @@ type ConfirmTermResponse struct {
 	// ID of the receiver.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// Whether the receiver has stopped applying the log, and so cannot lead.
-	Halted        bool `protobuf:"varint,3,opt,name=halted,proto3" json:"halted,omitempty"`
+	Halted bool `protobuf:"varint,3,opt,name=halted,proto3" json:"halted,omitempty"`
+	// Whether the receiver's probes of its own reads and writes have been failing.
+	Failing       bool `protobuf:"varint,4,opt,name=failing,proto3" json:"failing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1416,6 +1418,13 @@ func (x *ConfirmTermResponse) GetId() string {
 func (x *ConfirmTermResponse) GetHalted() bool {
 	if x != nil {
 		return x.Halted
+	}
+	return false
+}
+
+func (x *ConfirmTermResponse) GetFailing() bool {
+	if x != nil {
+		return x.Failing
 	}
 	return false
 }
@@ -2625,11 +2634,12 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\x0fTransferRequest\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\tR\x02to\"\x12\n" +
 	"\x10TransferResponse\"\x14\n" +
-	"\x12ConfirmTermRequest\"Q\n" +
+	"\x12ConfirmTermRequest\"k\n" +
 	"\x13ConfirmTermResponse\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
-	"\x06halted\x18\x03 \x01(\bR\x06halted\"\x89\x01\n" +
+	"\x06halted\x18\x03 \x01(\bR\x06halted\x12\x18\n" +
+	"\afailing\x18\x04 \x01(\bR\afailing\"\x89\x01\n" +
 	"\x0fEvidenceRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x16\n" +

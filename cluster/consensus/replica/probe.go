@@ -1,0 +1,60 @@
+//go:build linux
+
+package replica
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// overdueAfter is many times as long as a write takes, and shorter than its caller waits.
+const overdueAfter = 500 * time.Millisecond
+
+// A WriteTracker remembers that a write was overdue until any write commits, even if its caller gives up.
+// Only then is a probe worth a log entry. The zero value is ready to use. It is safe for concurrent use.
+type WriteTracker struct{ overdue atomic.Bool }
+
+// Begin marks the start of a write. The caller must call end.
+func (t *WriteTracker) Begin() (end func() bool) {
+	return time.AfterFunc(overdueAfter, func() { t.overdue.Store(true) }).Stop
+}
+
+// NoteCommit records that a write has been committed.
+func (t *WriteTracker) NoteCommit() { t.overdue.Store(false) }
+
+// IsOverdue reports whether a write was overdue, and none has been committed since.
+func (t *WriteTracker) IsOverdue() bool { return t.overdue.Load() }
+
+// Probe returns nil if proposals get through to Raft. It also tests a follower, so that a hang which
+// has cost this replica its leadership is found before it leads again.
+func (r *Replica) Probe(ctx context.Context) error {
+	if !r.writes.IsOverdue() {
+		return nil
+	}
+	_, err := r.proposer.propose(ctx, r.newTick())
+	if err != nil && !errors.Is(err, raft.ErrNotLeader) {
+		return err
+	}
+	r.writes.overdue.Store(false)
+	return nil
+}
+
+// newTick returns a proposal that changes only the time.
+func (r *Replica) newTick() []*commandv1.Command {
+	return []*commandv1.Command{{Version: r.cfg.Machine.Root().CommandVersion(), Op: &commandv1.Command_Tick{Tick: new(commandv1.Tick)}}}
+}
+
+// Resign stops the heartbeats of the current term, so that the followers elect another leader. Unlike
+// a transfer, that works even if Raft's main loop hangs.
+func (r *Replica) Resign() { r.resigned.Store(r.Term()) }
+
+// withholdsHeartbeats reports whether the followers should replace this replica as the leader of term.
+func (r *Replica) withholdsHeartbeats(term uint64) bool {
+	return r.DiskStalled() || r.resigned.Load() == term
+}
