@@ -15,6 +15,9 @@ import "time"
 type Faults struct {
 	// Actor crashes or blocks one kind of actor.
 	Actor ActorFault `json:"actor,omitzero"`
+	// HangAt blocks whatever reaches a place, until it is cleared. PanicAt makes it panic.
+	HangAt  Place `json:"hangAt,omitempty"`
+	PanicAt Place `json:"panicAt,omitempty"`
 	// RoutePanic makes a node panic whenever it chooses the destination of an HTTP request.
 	RoutePanic bool `json:"routePanic,omitempty"`
 	// StoreDelay delays every Raft log write.

@@ -8,7 +8,7 @@ const Tag = "chaos"
 const importFault = `OLD "trivet/test/kit/fault";`
 
 // Hooks make trivet call this package. They need the build tag [Tag].
-var Hooks = []overlay.Patch{
+var Hooks = append(placeHooks(), []overlay.Patch{
 	callHook,
 	{File: "internal/actor/faults.go", New: actorHooks},
 	{File: "internal/actor/system.go", Old: "s.root.core.register()", New: "OLD; go fault.WatchActors(s.root.core.interrupt)"},
@@ -26,4 +26,4 @@ var Hooks = []overlay.Patch{
 	{File: "fsm/config.go", Old: "return withConfig(row)", New: "fault.PutConfig(op.GetKey()); OLD"},
 	{File: "node/debug/traceactor.go", Old: "import (", New: importFault},
 	{File: "node/debug/traceactor.go", Old: "func (t *traceActor) emit(line string) error {", New: "OLD fault.Trace();"},
-}
+}...)

@@ -127,3 +127,13 @@ func Trace() {
 		panic("planted fault")
 	}
 }
+
+// Reach is called at each [Place].
+func Reach(place Place) {
+	if current().PanicAt == place {
+		panic("planted fault")
+	}
+	for current().HangAt == place {
+		time.Sleep(10 * pollInterval)
+	}
+}

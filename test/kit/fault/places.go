@@ -1,0 +1,32 @@
+package fault
+
+import (
+	"fmt"
+	"strings"
+
+	"trivet/test/kit/overlay"
+)
+
+// A Place is a point outside the actors at which a bug can be planted. It is a file and the
+// text in it that the bug precedes, separated by a colon. No two hooks may share a file.
+type Place string
+
+// The places in a server.
+const (
+	RaftMainLoop Place = "cluster/consensus/replica/logstore.go:err := t.Store.StoreLogs(logs)"
+	Proposer     Place = "cluster/consensus/replica/proposer.go:batch := p.batcher.Next()"
+	Rechecks     Place = "cluster/auth/grants/recheck.go:if a.cfg.IsLeader() &&"
+	WatchMembers Place = "cluster/components.go:s.discovery.DetectRemoval(members)"
+)
+
+var places = []Place{RaftMainLoop, Proposer, Rechecks, WatchMembers}
+
+func placeHooks() (hooks []overlay.Patch) {
+	for _, place := range places {
+		file, text, _ := strings.Cut(string(place), ":")
+		hooks = append(hooks,
+			overlay.Patch{File: file, Old: "import (", New: importFault},
+			overlay.Patch{File: file, Old: text, New: fmt.Sprintf("fault.Reach(%q); OLD", place)})
+	}
+	return hooks
+}
