@@ -10,7 +10,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"trivet/test/kit/devtest"
 	"trivet/test/kit/fault"
@@ -118,14 +117,7 @@ func (f haltFixture) followRunbook(t *testing.T, server int, entries string) {
 
 func TestEntryThatPanics(t *testing.T) {
 	harness.Require(t, harness.NGINX)
-	exe := harness.Binary(t, fault.Tag) // first, because a build holds up the commands of parallel tests
-	t.Parallel()
-	f := haltFixture{harness.StartServersWithBinary(t, exe), exe}
-	for i, s := range f.Dev.Servers {
-		requireNoError(t, s.Stop())
-		s.Env = append(s.Env, f.faults(i).Variable())
-		f.Restart(t, i)
-	}
+	f := startFaultyServers(t)
 	f.StartAppAndNode(t)
 	f.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--via", "relay"}})
 	awaitIntercepted := func(t *testing.T) {
@@ -159,7 +151,7 @@ func TestEntryThatPanics(t *testing.T) {
 
 	t.Run("an entry that the previous build applied is not left out", func(t *testing.T) {
 		s := f.Dev.Servers[0]
-		requireNoError(t, s.Stop())
+		requireNoError(t, s.Kill())
 		f.plant(t, "custom/all", 0)
 		dir := t.TempDir()
 		requireNoError(t, os.CopyFS(dir, os.DirFS(f.Dev.Path(s.Name))))
@@ -208,9 +200,7 @@ func TestEntryThatHangs(t *testing.T) {
 	f.MakeLeader(t, 0)
 	f.Trivet(t, harness.OperatorContext, "admin", "set", "custom/hang", "v", "--timeout", "3s")
 
-	// The watchdog waits ten times as long on a busy machine.
-	const watchdogTimeout = 5 * time.Minute
-	code, err := s.Wait(harness.Deadline(t, watchdogTimeout))
+	code, err := s.Wait(harness.Deadline(t, serverHangTimeout))
 	requireNoError(t, err)
 	if log, _ := s.LogSince(0); code == 0 || !strings.Contains(log, "fault.PutConfig") {
 		t.Fatalf("the leader exited with %d, want a failure and the stack:\n%s", code, log)
@@ -219,13 +209,13 @@ func TestEntryThatHangs(t *testing.T) {
 
 	// The next process hangs at the same entry, and stays up.
 	requireNoError(t, s.Start())
-	wait.For(t, watchdogTimeout, "it stays up", func() error {
+	wait.For(t, serverHangTimeout, "it stays up", func() error {
 		if log, _ := s.LogSince(0); !strings.Contains(log, "staying up") {
 			return errors.New("its log does not say so")
 		}
 		return nil
 	})
-	awaitDoctor(t, f.Cluster, 1, "the loop that applies the log is blocked")
+	awaitDoctor(t, f.Cluster, 1, "the server is stuck: reads do not complete")
 
 	requireNoError(t, s.Stop())
 	f.plant(t, "", 0)
