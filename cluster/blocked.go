@@ -46,6 +46,7 @@ func (h hang) isRecent() bool { return time.Since(h.at).Abs() < actor.NoticeTime
 func (s *Server) wireProgress() {
 	s.progress = &health.Progress{
 		Raft: s.replica, IsExcused: s.isStallExcused, IsLeaderStuck: s.isLeaderStuck, OnHung: s.noteHang, Logger: s.log,
+		Revision: func() uint64 { return s.machine.Root().Revision() },
 		Probes: []health.Probe{
 			{Failure: "reads do not complete", Run: s.engine.ProbeReads},
 			{Failure: "writes are not committed", Run: s.replica.Probe},

@@ -5,14 +5,12 @@ package health
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/consensus/replica"
 	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/timing/retry"
@@ -43,7 +41,6 @@ type Member interface {
 	ElectionTimeout() time.Duration
 	Term() uint64
 	IsLeader() bool
-	Applied() replica.Position
 	Resign()
 }
 
@@ -53,6 +50,8 @@ type Member interface {
 type Progress struct {
 	Raft   Member
 	Probes []Probe
+	// Revision returns the revision of the local state.
+	Revision func() uint64
 	// IsExcused reports that something other than a bug explains a failure, such as a disk or the network.
 	IsExcused func() bool
 	// IsLeaderStuck reports that another server leads, and may be the cause.
@@ -119,7 +118,7 @@ func (p *Progress) RunProbes(ctx context.Context) {
 func (p *Progress) try(ctx context.Context, probe Probe) (passed bool) {
 	ctx, cancel := context.WithTimeout(ctx, probeDeadline*p.Raft.ElectionTimeout())
 	defer cancel()
-	before := p.Raft.Applied()
+	before := p.Revision()
 	err := probe.Run(ctx)
 	if err == nil {
 		return true
@@ -127,8 +126,8 @@ func (p *Progress) try(ctx context.Context, probe Probe) (passed bool) {
 	p.Logger.Debug("probe failed", "failure", probe.Failure, "err", err)
 	// A server that is overloaded or catching up refuses work too, but goes on applying the log.
 	code := errs.Code(err)
-	refused := code == codes.Unavailable || code == codes.ResourceExhausted || errors.Is(err, replica.ErrBusy)
-	return refused && retry.Sleep(ctx, p.Raft.ElectionTimeout()) == nil && p.Raft.Applied() != before
+	refused := code == codes.Unavailable || code == codes.ResourceExhausted
+	return refused && retry.Sleep(ctx, p.Raft.ElectionTimeout()) == nil && p.Revision() != before
 }
 
 func (p *Progress) record(probe int, passed bool) {

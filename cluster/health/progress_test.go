@@ -11,7 +11,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"trivet/cluster/consensus/replica"
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
 )
 
 type fakeMember struct {
@@ -25,17 +27,17 @@ func (*fakeMember) Term() uint64                   { return 1 }
 func (m *fakeMember) IsLeader() bool               { return m.leads }
 func (m *fakeMember) Resign()                      { m.resigned.Store(true) }
 
-func (m *fakeMember) Applied() replica.Position {
+func (m *fakeMember) revision() uint64 {
 	if m.applies {
 		m.index.Add(1)
 	}
-	return replica.Position{Index: m.index.Load()}
+	return m.index.Load()
 }
 
 func TestProgress(t *testing.T) {
 	const faultTime = time.Minute
 	hang := func() error { time.Sleep(faultTime); return nil }
-	refuse := func() error { return replica.ErrBusy }
+	refuse := func() error { return errs.Errorf(codes.ResourceExhausted, "busy") }
 	type outcome struct{ stuck, resigned, hung bool }
 	for name, tc := range map[string]struct {
 		fault                                func() error
@@ -54,7 +56,7 @@ func TestProgress(t *testing.T) {
 			member, start := &fakeMember{leads: tc.leads, applies: tc.applies}, time.Now()
 			var hung atomic.Bool
 			p := &Progress{
-				Raft: member, Logger: slog.New(slog.DiscardHandler), OnHung: func(string) { hung.Store(true) },
+				Raft: member, Revision: member.revision, Logger: slog.New(slog.DiscardHandler), OnHung: func(string) { hung.Store(true) },
 				IsExcused: func() bool { return tc.excused }, IsLeaderStuck: func(context.Context) bool { return tc.leaderStuck },
 				Probes: []Probe{{"reads", func(context.Context) error { return nil }}, {"writes", func(context.Context) error {
 					if time.Since(start) > faultTime {

@@ -188,7 +188,7 @@ func (p *Ports) Services() map[string]grpc.ServiceInfo { return p.api[0].current
 
 // DisconnectAll closes all API connections and keeps accepting new ones.
 func (p *Ports) DisconnectAll() {
-	var wg sync.WaitGroup
+	var wg panics.Group
 	for _, s := range p.api {
 		wg.Go(func() { s.restart(disconnectGrace) })
 	}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"trivet/internal/rpc/connqueue"
+	"trivet/internal/runtime/panics"
 	"trivet/tunnel"
 )
 
@@ -128,7 +129,11 @@ func (s *restartableServer) isDraining() bool { return s.draining.Load() > 0 }
 // drain stops server, forcibly after grace, and waits for its handlers.
 func drain(server *grpc.Server, grace time.Duration) {
 	done := make(chan struct{})
-	go func() { server.GracefulStop(); close(done) }()
+	go func() {
+		defer panics.Recover(nil)
+		server.GracefulStop()
+		close(done)
+	}()
 	select {
 	case <-done:
 	case <-time.After(grace):

@@ -84,7 +84,6 @@ var withoutBoundary = map[string]string{
 	"listener.Drain":           "the process is exiting",
 	"replica.Close":            "the process is exiting",
 	"replica.shutdownRaft":     "the process is exiting",
-	"replica.awaitTransfer":    "it only waits for Raft",
 	"carrier.NewClient":        "it runs in the user's own process",
 	"carrier.startAttempt":     "it runs in the user's own process",
 }
@@ -95,7 +94,7 @@ func TestServingGoroutinesRecover(t *testing.T) {
 	parseProduct(t, servingDirs, func(pkg string, funcs []*ast.FuncDecl, fset *token.FileSet) {
 		var recovering []string
 		for _, f := range funcs {
-			if refersTo(f, boundaries...) {
+			if refersTo(f, boundaries...) || mentionsAny([]ast.Node{f}, []string{"recover"}) {
 				recovering = append(recovering, f.Name.Name)
 			}
 		}

@@ -52,7 +52,9 @@ func (f haltFixture) awaitCommand(t *testing.T, context, command string, ok bool
 	t.Logf("%s: after %s", command, time.Since(start))
 }
 
-func TestLeaderWhoseRaftHangs(t *testing.T) { testHungLeader(t, fault.RaftMainLoop) }
+func TestLeaderWhoseRaftHangs(t *testing.T) {
+	testHungLeader(t, fault.RaftMainLoop)
+}
 
 func TestLeaderWhoseProposerHangs(t *testing.T) {
 	needs.Proof(t)

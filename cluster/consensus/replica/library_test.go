@@ -108,7 +108,7 @@ func TestRaftSendsHeartbeatsBesideABlockedRequest(t *testing.T) {
 			t.Fatalf("no heartbeat followed an announcement of the commit index (announced: %t)", blocked)
 		case rpc := <-follower.Consumer():
 			req := rpc.Command.(*raft.AppendEntriesRequest)
-			if _, ok := announcedCommit(req); ok {
+			if req.PrevLogEntry > 0 && len(req.Entries) == 0 {
 				blocked = true
 				continue // without a response
 			}

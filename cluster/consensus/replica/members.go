@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"time"
 
+	"trivet/internal/runtime/panics"
+
 	"github.com/hashicorp/raft"
 )
 
@@ -77,7 +79,7 @@ func (r *Replica) RemoveMember(ctx context.Context, id string) error {
 // ctx is done.
 func (r *Replica) awaitChange(ctx context.Context, op string, f raft.IndexFuture) error {
 	done := make(chan error, 1)
-	r.wg.Go(func() { done <- f.Error() })
+	r.wg.Go(func() { done <- panics.Try(f.Error) })
 	select {
 	case err := <-done:
 		switch {

@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/grpc/codes"
 
+	"trivet/internal/errs"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -38,6 +40,9 @@ func (r *Replica) Probe(ctx context.Context) error {
 		return nil
 	}
 	_, err := r.proposer.propose(ctx, r.newTick())
+	if errors.Is(err, ErrBusy) {
+		return errs.Errorf(codes.ResourceExhausted, "%w", err)
+	}
 	if err != nil && !errors.Is(err, raft.ErrNotLeader) {
 		return err
 	}

@@ -9,6 +9,8 @@ import (
 	"io"
 	"time"
 
+	"trivet/internal/runtime/panics"
+
 	"github.com/hashicorp/raft"
 )
 
@@ -27,7 +29,7 @@ func (r *Replica) RestoreState(ctx context.Context, position Position, size int6
 	}
 	meta := &raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Index: position.Index, Term: position.Term, Size: size}
 	done := make(chan error, 1)
-	r.wg.Go(func() { done <- r.raft.Restore(meta, state, restoreTimeout) })
+	r.wg.Go(func() { done <- panics.Try(func() error { return r.raft.Restore(meta, state, restoreTimeout) }) })
 	select {
 	case err := <-done:
 		switch {

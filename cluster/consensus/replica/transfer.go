@@ -61,7 +61,7 @@ const transferTimeout = 30 * time.Second
 // leave a transfer unanswered if the leadership is lost meanwhile. One goroutine then remains.
 func awaitTransfer(f raft.Future, timeout time.Duration) error {
 	done := make(chan error, 1)
-	go func() { done <- f.Error() }()
+	go func() { done <- panics.Try(f.Error) }()
 	select {
 	case err := <-done:
 		return err
