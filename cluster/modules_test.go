@@ -9,9 +9,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/cluster"
 	"trivet/cluster/blobs"
@@ -20,6 +22,8 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/internal/rpc/chunks"
 	"trivet/modules"
+	"trivet/proto/tricorder/deployer"
+	"trivet/proto/tricorder/deployersvc"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -129,12 +133,20 @@ func TestModuleLifecycle(t *testing.T) {
 	agent := f.openModuleStream(f.Servers[2], "node-1", nil)
 	assignment := recvAssignment(t, agent, nil)
 	f.waitForInstance("node-1 STARTING")
+	// A Tricorder client that only watches the node must not answer in its place.
+	watcher, err := deployersvc.NewModuleDeployerClient(f.Conn(f.Leader(), pki.RoleNode, "node-1")).DeployModule(f.ctx)
+	must(t, err)
+	must(t, watcher.Send(&deployer.DeployModuleResp{Agent: &deployer.Agent{Id: "a", NodeName: "node-1"}}))
+	if req, err := watcher.Recv(); req.GetModule().GetName() != "exec-snoop" || req.GetModule().GetEbpf() != nil {
+		t.Errorf("Tricorder request = %v, %v; want only the module's name", req, err)
+	}
 	got, _, err := modbundle.Receive(f.ctx, f.modulesClient(f.Servers[2], pki.RoleNode, "node-1"), &modulev1.PullRequest{Digest: assignment.GetDigest()})
 	if err != nil || modbundle.DigestOf(got) != modbundle.DigestOf(raw) {
 		t.Errorf("Receive() = %d bytes, %v; want the pushed bundle", len(got), err)
 	}
 	sendResult(t, agent, assignment, "")
 	counts := &nodev1.ModuleCounts{Module: "exec-snoop", Generation: assignment.GetGeneration()}
+	counts.Counts = &modulev1.Counts{Nodes: 1, Events: 7, Rows: 7, Duration: durationpb.New(time.Second)}
 	for counts.GetRound() == 0 {
 		desired, err := agent.Recv()
 		must(t, err)
@@ -144,6 +156,9 @@ func TestModuleLifecycle(t *testing.T) {
 	for done := false; !done; {
 		done = receive(t, watch, nil).GetModule().GetDeployed()
 	}
+	f.waitForModule("the wave has the node's counts", func(m *modulev1.Module) bool {
+		return m.GetRollout().GetWaves()[0].GetCounts().GetEvents() == 7
+	})
 	sendResult(t, agent, assignment, "worker exited")
 	f.waitForInstance("node-1 FAILED worker exited")
 
