@@ -24,6 +24,7 @@ import (
 	"trivet/internal/log/loglevel"
 	"trivet/internal/log/logqueue"
 	"trivet/internal/runtime/panics/panicmetric"
+	"trivet/internal/sys/fsutil"
 	"trivet/internal/timing/tick"
 	"trivet/node/actortree"
 	"trivet/node/ipc"
@@ -132,6 +133,7 @@ func runChild(ctx context.Context, socket *os.File, name string, run func(contex
 	defer env.wg.Wait()
 	defer cancel()
 	defer env.supervisor.Close()
+	defer fsutil.SaveInBackground(env.logger)()
 	env.wg.Go(func() {
 		defer cancel()
 		_ = env.supervisor.Run() // any result means that the supervisor is gone

@@ -16,6 +16,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/sys/fsutil"
 	"trivet/internal/sys/timerslack"
 	"trivet/node/supervisor"
 	"trivet/node/workload"
@@ -59,6 +60,7 @@ func Run(ctx context.Context, cfg *Config) error {
 	if err := preflight(ctx, cfg, logger); err != nil {
 		return err
 	}
+	defer fsutil.SaveInBackground(logger)()
 	division := cfg.divideCgroup(logger)
 	defer division.close()
 	var auxiliary []supervisor.ChildSpec
@@ -77,7 +79,8 @@ func Run(ctx context.Context, cfg *Config) error {
 			Listen:    cfg.Listen,
 			Registry:  newRegistry(""),
 
-			OnTrafficDown: func() { resumeContainers(cfg, logger) },
+			// Neither writes to the disk. The next traffic process deletes the records of the pauses.
+			OnTrafficDown: func() { containerd.Thaw(cfg.StateDir) },
 			OnTrafficSlow: func() bool { return containerd.Thaw(cfg.StateDir) },
 		},
 		Name:       cfg.Name,

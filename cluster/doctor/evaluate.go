@@ -29,6 +29,7 @@ const maxPerClass = 50
 
 // state is the part of [trivet/fsm.Root] that checks read.
 type state interface {
+	WorkloadOf(*commandv1.InterceptSpec) *commandv1.WorkloadRow
 	Meta() *commandv1.MetaRow
 	Identity(uri string) (*commandv1.IdentityRow, bool)
 	Node(name string) (*commandv1.NodeRow, bool)

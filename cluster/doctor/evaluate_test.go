@@ -62,6 +62,14 @@ func (f *fixture) Intercepts(yield func(*commandv1.InterceptRow) bool) { yield(&
 func (f *fixture) InstancesOf(string) iter.Seq[*commandv1.InstanceRow] { return only(&f.instance) }
 func (f *fixture) RolloutsOf(string) iter.Seq[*commandv1.RolloutRow]   { return only(&f.rollout) }
 
+func (f *fixture) WorkloadOf(*commandv1.InterceptSpec) *commandv1.WorkloadRow {
+	return &commandv1.WorkloadRow{Pods: []*commandv1.Pod{{Name: "p", Node: "n"}}}
+}
+
+func (f *fixture) waitForNode(d time.Duration) {
+	f.intercept.Disposition, f.intercept.ModifiedAt = commandv1.Disposition_DISPOSITION_WAITING, f.now.Add(-d).UnixNano()
+}
+
 func newFixture(t *testing.T) *fixture {
 	now := time.Now()
 	ca, err := pki.InitCA(t.TempDir(), "test", now)
@@ -144,6 +152,8 @@ func TestFindings(t *testing.T) {
 		want   string
 	}{
 		"healthy":         {func(*fixture) {}, ""},
+		"intercept new":   {func(f *fixture) { f.waitForNode(time.Second) }, ""},
+		"intercept stuck": {func(f *fixture) { f.waitForNode(time.Minute) }, "i waiting critical"},
 		"server down":     {func(f *fixture) { f.stopServer(2) }, "s2 reachable critical, cluster tolerance warning"},
 		"server wiped":    {func(f *fixture) { f.servers[2].health.Server.Id = "new" }, "s2 membership critical, cluster tolerance warning"},
 		"server denied":   {func(f *fixture) { f.denied = "spiffe://test/server/s2" }, "s2 membership critical, cluster tolerance warning"},

@@ -27,7 +27,7 @@ var nodeHints = map[string]string{
 	"certificate": "see the node's log for renewal errors; " +
 		"if it cannot renew, enroll it again with `trivet admin token create --role node --name NODE`",
 	"cgroup": "enable the memory, cpu and pids controllers on the machine and for the node's cgroup, or set modules.enabled to false",
-	"disk":   "free space in the node's state directory, or lower modules.retention.sizeMiB",
+	"disk":   "repair the disk of the node's state directory; if it is full, free space or lower modules.retention.sizeMiB",
 	"overload": "look for a flood of intercepted pods; " +
 		"if the traffic is real, raise the node's memory limit (node.resources in the chart) or its limit of open files",
 	"privileges":  "start trivet dev or the node with sudo, or use `docker compose up`",

@@ -5,9 +5,11 @@ package doctor
 import (
 	"crypto/x509"
 	"fmt"
+	"slices"
 	"time"
 
 	"trivet/cluster/auth/identity"
+	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/proto/tricorder/deployer"
@@ -18,6 +20,8 @@ const (
 	day = 24 * time.Hour
 	// stallTimeout is several times the leader's timeout for one assignment.
 	stallTimeout = 10 * time.Minute
+	// takeUpTimeout outlasts the time in which a node replaces a stalled stream.
+	takeUpTimeout = 30 * time.Second
 	// A CA needs attention before it expires, since no certificate outlives it. Automatic
 	// rotation happens 90 days ahead.
 	authorityWarning  = 60 * day
@@ -35,7 +39,11 @@ func (f *facts) checkIntercepts(out *findings, client *Client) {
 	for row := range f.root.Intercepts {
 		away := row.GetOwnerState() == commandv1.OwnerState_OWNER_STATE_AWAY
 		visible := client == nil || row.GetIdentity() == client.Identity
-		if !away || !visible || row.GetParent() != "" || row.GetRevoked() {
+		if !visible || row.GetParent() != "" || row.GetRevoked() {
+			continue
+		}
+		if !away {
+			f.checkTakenUp(out, row)
 			continue
 		}
 		// Laptops sleep, and the application serves the traffic meanwhile.
@@ -47,6 +55,28 @@ func (f *facts) checkIntercepts(out *findings, client *Client) {
 			advice+", or remove the intercept with `trivet stop "+errs.ShellQuote(row.GetId())+"`",
 			"%s was found to be away %s ago, so the requests of intercept %s go to %s/%s",
 			row.GetIdentity(), f.since(row.GetAwaySince()), row.GetId(), spec.GetNamespace(), spec.GetWorkload())
+	}
+}
+
+// checkTakenUp reports an intercept that still waits for the node of one of its pods.
+func (f *facts) checkTakenUp(out *findings, row *commandv1.InterceptRow) {
+	spec, waited := row.GetSpec(), f.since(row.GetModifiedAt())
+	waiting := row.GetDisposition() == commandv1.Disposition_DISPOSITION_WAITING ||
+		row.GetDisposition() == commandv1.Disposition_DISPOSITION_NO_AGENT
+	if !waiting || waited < takeUpTimeout {
+		return
+	}
+	for _, pod := range f.root.WorkloadOf(spec).GetPods() {
+		node, registered := f.root.Node(pod.GetNode())
+		served := registered && node.GetDrain() == nil && fsm.ExpectsAgent(pod) && !pod.GetSidecar()
+		selected := spec.GetPodName() == "" || spec.GetPodName() == pod.GetName()
+		answered := slices.ContainsFunc(row.GetPods(), func(r *commandv1.PodReport) bool { return r.GetPodUid() == pod.GetUid() })
+		if served && selected && !answered {
+			out.about("intercept", spec.GetName()).add("waiting", critical,
+				"check that the client can reach the node, and see `trivet admin actors --node "+errs.ShellQuote(pod.GetNode())+"`",
+				"has waited %s for node %s to intercept pod %s/%s", waited, pod.GetNode(), spec.GetNamespace(), pod.GetName())
+			return
+		}
 	}
 }
 

@@ -26,15 +26,16 @@ type Modules struct {
 	Stopping <-chan struct{}
 	// Node is the node's name, and Identity the caller that reports for it.
 	Node, Identity string
+	// Pong is as in [Stream].
+	Pong func() error
 }
 
 // Serve runs a [Stream], during which rollouts count the node as present. It calls send with the
 // current state, and with later ones in which the node's modules may have changed.
 func (m Modules) Serve(ctx context.Context, send func(*fsm.Root) error, receive func() error) error {
-	detach := m.Registry.OpenOwner(actors.ModuleStreamID(m.Node))
-	defer detach(false)
+	defer Attach(ctx, m.Registry, actors.ModuleStreamID(m.Node))()
 	return Stream{
-		Core: m.Core, Stopping: m.Stopping, Receive: receive,
+		Core: m.Core, Stopping: m.Stopping, Receive: receive, Pong: m.Pong,
 		Affects: func(_ *fsm.Root, e fsm.Event) bool { return m.isAffectedBy(e) },
 		Update: func(batch fsm.Batch) error {
 			if !batch.Resync && !slices.ContainsFunc(batch.Events, m.isAffectedBy) {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/consensus/engine"
+	"trivet/cluster/presence"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/runtime/panics"
@@ -24,6 +25,18 @@ import (
 
 // ErrStopping ends the streams of a server that shuts down.
 var ErrStopping = errs.Errorf(codes.Unavailable, "this server is shutting down").WithHint("reconnect to another server")
+
+// ErrPing is the result of [Stream.Receive] for a ping. It does not end the stream.
+var ErrPing = errors.New("ping")
+
+// Attach counts a node's stream as connected until detach is called or ctx is done. A handler that hangs
+// must not outlast its stream there, or the node's next daemon would be refused as a copy.
+func Attach(ctx context.Context, registry *presence.Registry, id string) (detach func()) {
+	closeOwner := registry.OpenOwner(id)
+	detach = func() { closeOwner(false) }
+	context.AfterFunc(ctx, detach)
+	return detach
+}
 
 // Core is the part of the engine that streams use.
 type Core interface {
@@ -46,20 +59,26 @@ type Stream struct {
 	// Receive waits for one message and handles it, concurrently with Update. It returns io.EOF after the
 	// last one. A call may outlast Run, and must end when the gRPC handler has returned.
 	Receive func() error
+	// Pong answers a message for which Receive has returned [ErrPing]. It is called between updates, so the
+	// answer shows the node that neither direction hangs.
+	Pong func() error
 }
 
 // Run serves the stream until it ends. It returns nil if the node has closed it.
 func (s Stream) Run(ctx context.Context) error {
-	recvErr := make(chan error, 1)
-	go func() { recvErr <- s.receiveAll() }()
-	batch := fsm.Batch{Root: s.Core.Root(), Resync: true}
-	for cursor := s.Core.WatchFrom(batch.Root); ; batch = cursor.Next() {
-		if err := s.Update(batch); err != nil {
-			return err
-		}
+	recvErr, pings := make(chan error, 1), make(chan struct{}, 1)
+	go func() { recvErr <- s.receiveAll(pings) }()
+	first := fsm.Batch{Root: s.Core.Root(), Resync: true}
+	cursor := s.Core.WatchFrom(first.Root)
+	err := s.Update(first)
+	changed := cursor.WaitFor(s.Affects)
+	for err == nil {
 		select {
-		case <-cursor.WaitFor(s.Affects):
+		case <-changed:
 		case <-s.Timer:
+		case <-pings:
+			err = s.Pong()
+			continue
 		case err := <-recvErr:
 			return err
 		case <-ctx.Done():
@@ -67,16 +86,25 @@ func (s Stream) Run(ctx context.Context) error {
 		case <-s.Stopping:
 			return ErrStopping
 		}
-	}
-}
-
-func (s Stream) receiveAll() (err error) {
-	defer panics.RecoverTo(&err)
-	for err == nil {
-		err = s.Receive()
-	}
-	if errors.Is(err, io.EOF) {
-		return nil
+		err = s.Update(cursor.Next())
+		changed = cursor.WaitFor(s.Affects)
 	}
 	return err
+}
+
+func (s Stream) receiveAll(pings chan<- struct{}) (err error) {
+	defer panics.RecoverTo(&err)
+	for {
+		switch err := s.Receive(); {
+		case errors.Is(err, ErrPing):
+			select {
+			case pings <- struct{}{}:
+			default: // one answer will do
+			}
+		case errors.Is(err, io.EOF):
+			return nil
+		case err != nil:
+			return err
+		}
+	}
 }

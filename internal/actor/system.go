@@ -26,7 +26,7 @@ type Options struct {
 	// goroutine, so the function may block and may call Shutdown, which does not wait
 	// for it. Pending escalations from the same child are coalesced.
 	OnEscalate func(child string, reason error)
-	// OnBlocked, if set, enables the watchdog, which calls it when it finds a blocked actor or [Loop]. Go cannot
+	// OnBlocked, if set, enables the watchdog, which calls it when it finds a blocked actor. Go cannot
 	// end a goroutine, so the function must replace the process or stop relying on the actor's tree.
 	// It must not block, and cannot be combined with Stepper.
 	OnBlocked func(*BlockedError)

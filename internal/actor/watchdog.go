@@ -44,25 +44,22 @@ var (
 	inRestart = delay{checks: 10, failure: "its restart waits for a worker that does not return"}
 	// Many actors may be doing that at once, and no failure suggests a bug.
 	inStop = delay{checks: 20, failure: "its stop waits for a worker that does not return"}
-	// A step may have to wait for a slow disk.
+	// A step may make many calls to the kernel.
 	inStep = delay{checks: 20, failure: "one of its workers is stuck"}
 )
 
-// A BlockedError describes an actor or a [Loop] that makes no progress.
+// A BlockedError describes an actor that makes no progress.
 type BlockedError struct {
-	// Either Actor is the dotted name of an actor, or Loop is the name that was passed to [System.Watch].
-	Actor, Loop string
+	// Actor is its dotted name.
+	Actor string
 	// Stack holds the stacks of the actor and then those of its workers, possibly truncated.
 	Stack string
 
 	delay delay
 }
 
-// Error names the actor or the loop, without the stack.
+// Error names the actor, without the stack.
 func (e *BlockedError) Error() string {
-	if e.Loop != "" {
-		return fmt.Sprintf("the loop that %s %s", e.Loop, wasBlocked)
-	}
 	return fmt.Sprintf("the actor %s %s: %s", e.Actor, wasBlocked, e.delay.failure)
 }
 
@@ -182,7 +179,7 @@ type watchKey struct{}
 // from that of a worker, or f is not watched.
 //
 // A long-lived worker may wait for its next event forever, so the runtime cannot tell that it hangs. It
-// should handle each event in a Step, which must not wait for another process.
+// should handle each event in a Step, which must not wait for another process or a disk.
 func Step(ctx context.Context, f func()) {
 	if w, _ := ctx.Value(watchKey{}).(*watch); w != nil {
 		defer w.endStep(w.beginStep())
@@ -242,7 +239,7 @@ func (w *watch) observe(weight float64) (idle, newlyBlocked bool) {
 
 func (w *watch) isBlocked() bool { return w.own.isBlocked() || w.worker.isBlocked() }
 
-// A watchdog finds blocked actors and loops. It looks only at the actors that have run since its last check, so
+// A watchdog finds blocked actors. It looks only at the actors that have run since its last check, so
 // idle actors cost nothing.
 type watchdog struct {
 	onBlocked func(*BlockedError)
@@ -252,8 +249,7 @@ type watchdog struct {
 	watches   []*watch // belongs to run until done is closed
 
 	mu    sync.Mutex
-	added []*watch     // guarded by mu; at most one for each actor
-	loops []*loopWatch // guarded by mu
+	added []*watch // guarded by mu; at most one for each actor
 }
 
 func startWatchdog(onBlocked func(*BlockedError), logger *slog.Logger) *watchdog {
@@ -294,11 +290,20 @@ func CheckWeight(lateness time.Duration) float64 {
 	return 1
 }
 
+// RunChecks calls check once per interval until ctx is done. elapsed is the interval, reduced by [CheckWeight].
+func RunChecks(ctx context.Context, interval time.Duration, check func(elapsed time.Duration)) {
+	for {
+		due := time.Now().Add(tick.Until(interval))
+		if tick.Wait(ctx, interval) != nil {
+			return
+		}
+		runtime.Gosched() // wait in line, as the checked work must
+		check(time.Duration(CheckWeight(time.Since(due)) * float64(interval)))
+	}
+}
+
 func (d *watchdog) check(lateness time.Duration) {
 	weight := CheckWeight(lateness)
-	for _, name := range d.observeLoops(weight) {
-		d.reportLoop(name)
-	}
 	d.mu.Lock()
 	d.watches = append(d.watches, d.added...)
 	d.added = nil

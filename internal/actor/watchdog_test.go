@@ -82,27 +82,3 @@ func TestWatchdogAllowsForStarvation(t *testing.T) {
 		<-s.root.Done()
 	})
 }
-
-func TestWatchdogFindsBlockedLoop(t *testing.T) {
-	var found journal[*BlockedError]
-	bubble(t, Options{OnBlocked: found.add}, func(t *testing.T, s *System) {
-		var steady, stuck Loop
-		s.Watch("works", &steady)
-		s.Watch("hangs", &stuck)
-		go stuck.Step(hang)
-		work := func(total time.Duration) {
-			const step = 5 * time.Second
-			for range total / step {
-				steady.Step(func() { time.Sleep(step) })
-			}
-		}
-		work(hangTime / 2)
-		if got := found.all(); len(got) != 1 || got[0].Loop != "hangs" || !strings.Contains(got[0].Stack, "actor.hang") {
-			t.Errorf("reports: %v, want one of the stuck loop, with its stack", got)
-		}
-		wantEqual(t, "blocked loops", strings.Join(s.BlockedLoops(), ","), "hangs")
-		work(hangTime)
-		wantEqual(t, "blocked loops after the hang", len(s.BlockedLoops()), 0)
-		wantEqual(t, "reports", len(found.all()), 1)
-	})
-}

@@ -8,6 +8,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/node/ipc"
 )
 
@@ -15,11 +16,12 @@ import (
 const maxTextBytes = 8 << 10
 
 // NewSystem returns the actor system of a child process, which the caller must shut down. The
-// supervisor can read its tree, and replaces the process when an actor blocks or a failure escalates.
+// supervisor can read its tree, and replaces the process after a hang or when a failure escalates.
 func NewSystem(supervisor *ipc.Client, logger *slog.Logger) *actor.System {
 	replace := func(cause, stack string) {
 		supervisor.ReportBug(ipc.Bug{Cause: truncate(cause), Stack: truncate(stack), Fatal: true})
 	}
+	progress.OnHang(replace)
 	system := actor.NewSystem(actor.Options{
 		Logger:    logger,
 		OnBlocked: func(blocked *actor.BlockedError) { replace(blocked.Error(), blocked.Stack) },

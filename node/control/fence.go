@@ -52,7 +52,7 @@ type FenceStore struct {
 
 	mu     sync.Mutex
 	last   *nodev1.DesiredState // guarded by mu; never modified in place
-	stored *nodev1.DesiredState // guarded by mu; the state on disk, except for its revision
+	stored *nodev1.DesiredState // guarded by mu; the state last passed to fsutil.Save, except for its revision
 }
 
 // OpenFenceStore loads the store in dir. A corrupt file is an error, because stale
@@ -121,7 +121,8 @@ func (s *FenceStore) Accept(desired *nodev1.DesiredState) error {
 	}
 	s.last = withFence(desired, fence)
 	if s.stored == nil || !equalExceptRevision(s.last, s.stored) {
-		if err := s.persist(s.last); err != nil {
+		state := s.last
+		if err := fsutil.Save(s.path, func() error { return s.persist(state) }); err != nil {
 			return err
 		}
 	}

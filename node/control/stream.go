@@ -3,18 +3,20 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/timing/retry"
+	"trivet/node/follow"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
@@ -49,9 +51,44 @@ type Stream struct {
 }
 
 // Run keeps the stream open until ctx is done.
-func (s *Stream) Run(ctx context.Context) { s.Pool.RunStream(ctx, "control", s.sync) }
+func (s *Stream) Run(ctx context.Context) {
+	s.Pool.RunStream(ctx, "control", func(ctx context.Context, conn *serverpool.Conn) error {
+		return follow.Run(ctx, "changes of intercepts", func(ctx context.Context, alive *follow.Liveness) error {
+			return s.sync(ctx, conn, alive)
+		})
+	})
+}
 
-func (s *Stream) sync(ctx context.Context, conn *serverpool.Conn) error {
+// revisions passes the revisions of one stream's states from their arrival to their acknowledgment.
+type revisions struct {
+	alive *follow.Liveness
+	// accepted has room for the latest revision. It moves on to applied once its state is in effect.
+	accepted, applied chan uint64
+	acknowledged      atomic.Uint64
+
+	// latest is the last accepted revision, and due the one that the next confirmation requires.
+	// They belong to the receiving goroutine.
+	latest, due uint64
+}
+
+func (r *revisions) accept(revision uint64) {
+	r.latest, r.due = revision, cmp.Or(r.due, revision)
+	select {
+	case <-r.accepted: // superseded
+	default:
+	}
+	r.accepted <- revision
+}
+
+// handlePong confirms the stream, unless the states that it has delivered do not take effect.
+func (r *revisions) handlePong() {
+	if r.acknowledged.Load() >= r.due {
+		r.alive.Confirm()
+		r.due = r.latest
+	}
+}
+
+func (s *Stream) sync(ctx context.Context, conn *serverpool.Conn, alive *follow.Liveness) error {
 	ctx, cancel := context.WithCancel(ctx)
 	sender := panics.Group{Cancel: cancel}
 	defer sender.Wait()
@@ -62,10 +99,10 @@ func (s *Stream) sync(ctx context.Context, conn *serverpool.Conn) error {
 	}
 	hello := proto.CloneOf(s.Hello)
 	hello.Highest = s.Fences.Last().GetFence()
-	accepted, applied := make(chan uint64, 1), make(chan uint64)
-	sender.Go(func() { s.flushStates(ctx, accepted, applied) })
-	sender.Go(func() { s.sendReports(ctx, stream, hello, applied) })
-	return s.recvDesiredStates(stream, conn.Server, accepted)
+	revs := &revisions{alive: alive, accepted: make(chan uint64, 1), applied: make(chan uint64)}
+	sender.Go(func() { s.flushStates(ctx, revs.accepted, revs.applied) })
+	sender.Go(func() { s.sendReports(ctx, stream, hello, revs) })
+	return s.recvDesiredStates(stream, conn.Server, revs)
 }
 
 // flushStates passes revisions from accepted to applied once their state is in effect.
@@ -91,8 +128,8 @@ func (s *Stream) flushStates(ctx context.Context, accepted <-chan uint64, applie
 }
 
 // sendReports sends hello with the current workloads, and then every change. It
-// acknowledges the revisions that it receives from applied.
-func (s *Stream) sendReports(ctx context.Context, stream nodesvc.NodeControl_SyncClient, hello *nodev1.NodeHello, applied <-chan uint64) {
+// also sends acknowledgments and pings.
+func (s *Stream) sendReports(ctx context.Context, stream nodesvc.NodeControl_SyncClient, hello *nodev1.NodeHello, revs *revisions) {
 	var sent *nodev1.Workloads
 	var sentResult *nodev1.DrainResult
 	for ; ; hello = nil {
@@ -112,19 +149,19 @@ func (s *Stream) sendReports(ctx context.Context, stream nodesvc.NodeControl_Syn
 		select {
 		case <-completed:
 		case <-changed:
-		case revision := <-applied:
-			if stream.Send(&nodev1.NodeReport{AcceptedRevision: revision}) != nil {
-				return
-			}
+		case <-revs.alive.Due():
+			_ = stream.Send(new(nodev1.NodeReport))
+		case revision := <-revs.applied:
+			_ = stream.Send(&nodev1.NodeReport{AcceptedRevision: revision})
+			revs.acknowledged.Store(revision)
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// recvDesiredStates applies desired states until the stream fails, and leaves the
-// latest revision in accepted, which has room for one.
-func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server string, accepted chan uint64) error {
+// recvDesiredStates applies desired states until the stream fails.
+func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server string, revs *revisions) error {
 	connected := false
 	defer func() {
 		if connected {
@@ -136,7 +173,11 @@ func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server
 		if err != nil {
 			return err
 		}
-		actor.Step(stream.Context(), func() { err = s.Fences.Accept(desired) })
+		if desired.GetFence() == nil {
+			revs.handlePong()
+			continue
+		}
+		err = s.Fences.Accept(desired)
 		switch errs.Reason(err) {
 		case "":
 		case ReasonForeignCluster:
@@ -152,11 +193,7 @@ func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server
 			s.OnConnected(true)
 			s.Logger.Info("control stream connected", "server", server, "agents", len(desired.GetAgents()))
 		}
-		actor.Step(stream.Context(), func() { s.OnDesiredState(desired) })
-		select {
-		case <-accepted: // superseded
-		default:
-		}
-		accepted <- desired.GetFence().GetRevision()
+		s.OnDesiredState(desired)
+		revs.accept(desired.GetFence().GetRevision())
 	}
 }

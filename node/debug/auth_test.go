@@ -182,7 +182,7 @@ func TestServeLocalRejectsRemoteCallers(t *testing.T) {
 	}
 }
 
-func TestKubeconfigRequiresAudit(t *testing.T) {
+func TestCallsRequireAudit(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, func(c *debug.Config) {
 		c.Audit = debug.NewCallLog(filepath.Join(t.TempDir(), "none", "audit.jsonl"), debug.DefaultCallLogBytes)
@@ -193,8 +193,8 @@ func TestKubeconfigRequiresAudit(t *testing.T) {
 	if !errtest.Is(err, "UNAVAILABLE: cannot be audited") {
 		t.Errorf("GetDebugKubeconfig() = %v, want UNAVAILABLE: cannot be audited", err)
 	}
-	if err := readLogs(t.Context(), client); err != nil {
-		t.Errorf("GetLogs() = %v, want nil", err)
+	if err := readLogs(t.Context(), client); !errtest.Is(err, "UNAVAILABLE: cannot be audited") {
+		t.Errorf("GetLogs() = %v, want UNAVAILABLE: cannot be audited", err)
 	}
 }
 

@@ -24,8 +24,6 @@ type call struct {
 	roles []pki.Role
 	// details is written to the audit log. The handler may add results to it.
 	details map[string]any
-	// requireAudit rejects the call if it cannot be audited.
-	requireAudit bool
 	// handle performs the call for the given caller.
 	handle func(ctx context.Context, caller string) error
 }
@@ -53,7 +51,7 @@ func (s *Service) serveCall(ctx context.Context, c call) error {
 	}
 	switch {
 	case err != nil: // denied, and audited below like any other result
-	case auditErr != nil && c.requireAudit:
+	case auditErr != nil:
 		err = errs.Errorf(codes.Unavailable, "call rejected because it cannot be audited: %w", auditErr).
 			WithHint("free disk space on the node")
 	default:
@@ -70,8 +68,11 @@ func (s *Service) serveCall(ctx context.Context, c call) error {
 	if e := errs.From(err); e != nil {
 		rec.Code, rec.Reason, rec.Message = e.Code.String(), e.Reason, e.Message
 	}
-	if err := s.cfg.Audit.Write(rec); err != nil {
-		s.cfg.Logger.Error("failed to audit end of debug call", "method", c.method, "caller", caller, "err", err)
+	if auditErr := s.cfg.Audit.Write(rec); auditErr != nil {
+		s.cfg.Logger.Error("failed to audit end of debug call", "method", c.method, "caller", caller, "err", auditErr)
+		if err == nil {
+			err = errs.Errorf(codes.DataLoss, "the call has finished, but its result cannot be audited: %w", auditErr)
+		}
 	}
 	s.cfg.Metrics.calls.WithLabelValues(c.method, rec.Code).Inc()
 	s.cfg.Logger.Info("debug call", "method", c.method, "caller", caller, "code", rec.Code, "reason", rec.Reason, "duration", rec.Duration)

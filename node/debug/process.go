@@ -127,7 +127,8 @@ func ForwardLogs(logger *slog.Logger, level slog.Leveler, stateDir, process stri
 		logger.Warn("cannot forward logs to the debug process", "err", err)
 		return logger, func() {}
 	}
-	return slog.New(logtree.NodeHandler(logger.Handler(), level, w.Write)), func() { _ = w.Close() }
+	write, stop := w.StartQueue()
+	return slog.New(logtree.NodeHandler(logger.Handler(), level, write)), stop
 }
 
 // logPipe returns the path of the FIFO that carries a process's logs.

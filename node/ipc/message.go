@@ -91,7 +91,9 @@ type Welcome struct {
 
 // Crashes counts a child's failures since it last ran for long enough to count as stable.
 type Crashes struct {
-	Count int `json:"count"`
+	// Process is the [Welcome.Process] of the last one. Its sockets stay open while it waits for a stalled disk.
+	Process string `json:"process,omitempty"`
+	Count   int    `json:"count"`
 	// LastExit describes the latest failure.
 	LastExit string `json:"lastExit"`
 	// Bug is set if that failure was a panic or a [Bug], as opposed to a signal or an error.

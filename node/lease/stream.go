@@ -13,12 +13,16 @@ import (
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/timing/tick"
+	"trivet/node/follow"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 )
 
 // sweepInterval is the precision with which leases expire.
 const sweepInterval = time.Second
+
+// answerTime is how long a server may take to decide about a new access.
+const answerTime = 5 * time.Second
 
 // Run applies the manager's decisions and expires leases until ctx is done. It opens
 // its stream when the first access is held.
@@ -31,13 +35,19 @@ func (t *Table) Run(ctx context.Context) {
 	}
 	wg, ctx := panics.WithContext(ctx)
 	defer wg.Stop()
-	wg.Go(func() { t.pool.RunStream(ctx, "access", t.serve) })
+	wg.Go(func() { t.pool.RunStream(ctx, "access", t.follow) })
 	for tick.Wait(ctx, sweepInterval) == nil {
 		actor.Step(ctx, func() { t.sweep(t.pool.AccessLease()) })
 	}
 }
 
-func (t *Table) serve(ctx context.Context, conn *serverpool.Conn) (err error) {
+func (t *Table) follow(ctx context.Context, conn *serverpool.Conn) error {
+	return follow.Run(ctx, "confirmations of access", func(ctx context.Context, alive *follow.Liveness) error {
+		return t.serve(ctx, conn, alive)
+	})
+}
+
+func (t *Table) serve(ctx context.Context, conn *serverpool.Conn, alive *follow.Liveness) (err error) {
 	defer panics.RecoverTo(&err)
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -50,21 +60,29 @@ func (t *Table) serve(ctx context.Context, conn *serverpool.Conn) (err error) {
 	t.restart()
 	wg.Go(func() {
 		defer panics.Recover(func(error) { cancel() })
-		t.sendRequests(ctx, stream)
+		t.sendRequests(ctx, stream, alive)
 	})
 	for {
 		resp, err := stream.Recv()
 		if err != nil {
 			return err
 		}
-		actor.Step(ctx, func() { t.apply(resp) })
+		t.apply(resp)
+		// A server that has not received an access goes on confirming the others.
+		if resp.GetConfirmed() && t.isAnswered() {
+			alive.Confirm()
+		}
 	}
 }
 
 // sendRequests sends the table's changes until ctx is done or the stream fails.
-func (t *Table) sendRequests(ctx context.Context, stream carriersvc.Carriers_HoldAccessClient) {
+func (t *Table) sendRequests(ctx context.Context, stream carriersvc.Carriers_HoldAccessClient, alive *follow.Liveness) {
 	for {
 		select {
+		case <-alive.Due():
+			if t.isIdle() {
+				alive.Confirm()
+			}
 		case <-t.wake:
 		case <-ctx.Done():
 			return
@@ -77,13 +95,31 @@ func (t *Table) sendRequests(ctx context.Context, stream carriersvc.Carriers_Hol
 	}
 }
 
+// isIdle reports whether no access has been waiting for a confirmation. A server sends none for an empty table,
+// nor for accesses that are released at once.
+func (t *Table) isIdle() bool { return !t.hasOverdue(func(*lease) bool { return true }) }
+
+// isAnswered reports whether the current stream has brought a decision for all but the newest accesses.
+func (t *Table) isAnswered() bool { return !t.hasOverdue(func(l *lease) bool { return !l.answered }) }
+
+func (t *Table) hasOverdue(match func(*lease) bool) bool {
+	t.mu.Lock()
+	defer t.unlock()
+	for _, l := range t.byID {
+		if match(l) && time.Since(l.renewed) > answerTime {
+			return true
+		}
+	}
+	return false
+}
+
 // restart prepares for a stream, which begins without accesses.
 func (t *Table) restart() {
 	t.mu.Lock()
 	defer t.unlock()
 	t.added, t.released = maps.Clone(t.byID), nil
 	for _, l := range t.byID {
-		l.allowed = false
+		l.allowed, l.answered = false, false
 		t.signal()
 	}
 }
@@ -118,7 +154,7 @@ func (t *Table) apply(resp *carrierv1.HoldAccessResponse) {
 		if l == nil {
 			continue // released in the meantime
 		}
-		l.allowed = decision.GetAllowed()
+		l.allowed, l.answered = decision.GetAllowed(), true
 		if l.allowed {
 			l.view = decision.GetView()
 			t.renew(l)

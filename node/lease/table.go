@@ -96,14 +96,15 @@ func (w *Watch) IsLost() bool { return w.lost.Load() }
 
 // A lease is the state of one access.
 type lease struct {
-	id      uint64
-	access  Access
-	size    int
-	holders map[*holder]bool
-	allowed bool            // the decision on the current stream
-	expired bool            // set from an expiry to the next renewal
-	denial  error           // the latest decision on any stream, if it was a denial
-	view    *carrierv1.View // of an observer that is allowed
+	id       uint64
+	access   Access
+	size     int
+	holders  map[*holder]bool
+	answered bool            // the current stream has brought a decision
+	allowed  bool            // the decision on the current stream
+	expired  bool            // set from an expiry to the next renewal
+	denial   error           // the latest decision on any stream, if it was a denial
+	view     *carrierv1.View // of an observer that is allowed
 
 	renewed, lastUsed time.Time
 }

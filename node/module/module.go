@@ -28,6 +28,7 @@ import (
 	"trivet/internal/module/modpolicy"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/netns"
 	"trivet/node/module/deploy"
 	"trivet/node/module/worker"
@@ -106,7 +107,6 @@ func Run(ctx context.Context, cfg Config) error {
 		return err
 	}
 	defer closeSinks()
-	cfg.Actors.Watch("stores rows", store.WriteLoop())
 	runs := new(rowapi.Runs)
 	cfg.Registry.MustRegister(runs, router)
 
@@ -159,10 +159,13 @@ func Run(ctx context.Context, cfg Config) error {
 		checks := append(cfg.Checks, router.Check, report.CheckPrivileges, report.CheckActors(cfg.Actors))
 		report.Run(ctx, "modules", cfg.Pool, cfg.Certs, checks...)
 	})
-	cfg.Pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
-		return agent.Serve(ctx, func(ctx context.Context) (deploy.Stream, error) {
-			return nodesvc.NewNodeControlClient(conn).SyncModules(ctx)
+	wg.Go(func() {
+		store.WatchWrites(ctx, func() {
+			progress.ReportHang("rows were not stored, although the disk works", progress.Stacks("observe/store."))
 		})
+	})
+	cfg.Pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
+		return followModules(ctx, conn, agent)
 	})
 	return nil
 }

@@ -57,7 +57,7 @@ type Config struct {
 type client struct {
 	Config
 	dialers map[string]context.CancelFunc // by address; used only by run
-	wg      sync.WaitGroup
+	wg      *panics.Group
 
 	mu      sync.Mutex
 	latest  *carrierv1.GetRelayTicketsResponse // guarded by mu
@@ -71,9 +71,8 @@ func Run(ctx context.Context, cfg Config) {
 		cfg.Dial = dialer.Server{}.Dial
 	}
 	c := &client{Config: cfg, dialers: make(map[string]context.CancelFunc), idle: make(map[string]int), changed: make(chan struct{})}
-	defer c.wg.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // or a panic would wait forever
+	c.wg, ctx = panics.WithContext(ctx)
+	defer c.wg.Stop()
 	c.run(ctx)
 }
 

@@ -4,6 +4,8 @@ package report
 
 import (
 	"fmt"
+	"os"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -12,6 +14,8 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/log/logqueue"
 	"trivet/internal/rpc/recovery"
+	"trivet/internal/sys/fsutil"
+	"trivet/node/follow"
 	"trivet/node/ipc"
 	"trivet/node/privilege"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -31,6 +35,9 @@ const (
 	minFreeBytes   = 64 << 20
 	minFreePercent = 5
 	fullBytes      = 1 << 20
+	// A disk is probed once per probeInterval, and has stalled if a write takes maxWriteTime.
+	probeInterval = 2 * time.Second
+	maxWriteTime  = 10 * time.Second
 )
 
 func describe(check string, critical bool, format string, args ...any) []*nodev1.HealthProblem {
@@ -72,7 +79,7 @@ func CheckActors(system *actor.System) Check {
 			problems = append(problems, describe("supervision", p.Ongoing, "%s", p.Message)...)
 		}
 		if stuck := recovery.DescribeStuck(); stuck != "" {
-			problems = append(problems, describe("supervision", false, "%s", stuck)...)
+			problems = append(problems, describe("supervision", true, "%s", stuck)...)
 		}
 		return problems
 	}
@@ -116,22 +123,54 @@ func CheckPrivileges() []*nodev1.HealthProblem {
 	return describe("privileges", false, "modules, top, profiles and kernel traces are unavailable without root")
 }
 
-// CheckDisk reports whether the file system of dir can take more data.
+// CheckDisk reports whether the file system of dir can take more data. It needs
+// [fsutil.SaveInBackground], so that it does not wait for the disk itself.
 func CheckDisk(dir string) Check {
-	return func() []*nodev1.HealthProblem {
-		var fs unix.Statfs_t
-		if err := unix.Statfs(dir, &fs); err != nil {
-			return describe("disk", true, "statfs %s: %v", dir, err)
-		}
-		switch free, total := fs.Bavail*uint64(fs.Bsize), fs.Blocks*uint64(fs.Bsize); {
-		case fs.Flags&unix.ST_RDONLY != 0:
-			return describe("disk", true, "the file system of %s is read-only", dir)
-		case fs.Files > 0 && fs.Ffree == 0:
-			return describe("disk", true, "the file system of %s has no free inodes", dir)
-		case total > 0 && (free < minFreeBytes || free*100 < total*minFreePercent):
-			return describe("disk", free < fullBytes, "%d MiB of %d MiB are free on the file system of %s", free>>20, total>>20, dir)
-		}
+	var space atomic.Value // of checkSpace
+	var probed time.Time
+	probe := func() error {
+		space.Store(checkSpace(dir))
+		_ = os.Chtimes(dir, time.Time{}, time.Now()) // a write that needs no space; only its duration matters
 		return nil
+	}
+	_ = fsutil.Save(dir, probe) // in time for the first report
+	return func() []*nodev1.HealthProblem {
+		if path, age := fsutil.SlowestSave(); age >= maxWriteTime {
+			return describe("disk", true, "the disk has stalled: a write to %s has been waiting for %s", path, age.Round(time.Second))
+		}
+		if time.Since(probed) >= probeInterval {
+			probed = time.Now()
+			_ = fsutil.Save(dir, probe)
+		}
+		problems, _ := space.Load().([]*nodev1.HealthProblem)
+		return problems
+	}
+}
+
+func checkSpace(dir string) []*nodev1.HealthProblem {
+	var fs unix.Statfs_t
+	if err := unix.Statfs(dir, &fs); err != nil {
+		return describe("disk", true, "statfs %s: %v", dir, err)
+	}
+	switch free, total := fs.Bavail*uint64(fs.Bsize), fs.Blocks*uint64(fs.Bsize); {
+	case fs.Flags&unix.ST_RDONLY != 0:
+		return describe("disk", true, "the file system of %s is read-only", dir)
+	case fs.Files > 0 && fs.Ffree == 0:
+		return describe("disk", true, "the file system of %s has no free inodes", dir)
+	case total > 0 && (free < minFreeBytes || free*100 < total*minFreePercent):
+		return describe("disk", free < fullBytes, "%d MiB of %d MiB are free on the file system of %s", free>>20, total>>20, dir)
+	}
+	return nil
+}
+
+// checkStreams reports the streams on which the process has stopped following the cluster.
+func checkStreams(process string) Check {
+	return func() (problems []*nodev1.HealthProblem) {
+		for _, subject := range follow.Stalled() {
+			problems = append(problems, describe("process", true, "the %s process is waiting for %s, and is trying other servers",
+				process, subject)...)
+		}
+		return problems
 	}
 }
 

@@ -42,7 +42,7 @@ func run(
 		sentAt time.Time
 		sentTo *serverpool.Conn
 	)
-	checks = append(slices.Clip(checks), checkLogging(process))
+	checks = append(slices.Clip(checks), checkLogging(process), checkStreams(process))
 	for {
 		problems := runChecks(checks)
 		// A failure is retried in the next round. The process's streams log outages.

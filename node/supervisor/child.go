@@ -238,7 +238,17 @@ func (c *child) kill() { _ = c.proc.Kill() }
 func (c *child) killAndWait(cause error) error {
 	c.slot.logger.Error("killing child process", "pid", c.proc.Pid, "err", cause)
 	c.kill()
-	return fmt.Errorf("%w (%w)", cause, <-c.exit)
+	for {
+		select {
+		case status := <-c.exit:
+			return fmt.Errorf("%w (%w)", cause, status)
+		case <-time.After(c.slot.spec.Policy.HeartbeatTimeout):
+		}
+		// A thread cannot exit while it waits for a stalled disk, but it runs no more code either.
+		if state, _ := readSchedule(c.proc.Pid); state == exiting {
+			return fmt.Errorf("%w (killed, and still exiting)", cause)
+		}
+	}
 }
 
 func (c *child) Welcome() (ipc.Welcome, *os.File, error) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"trivet/internal/sys/fsutil"
 	"trivet/internal/timing/retry"
 	"trivet/node/ipc"
 )
@@ -24,6 +25,9 @@ import (
 // bugStableAfter replaces Policy.StableAfter for a process that a bug has ended. It outlasts the
 // pause and the time that the watchdog needs to find a hang.
 const bugStableAfter = time.Minute
+
+// pidWait is how long a new process waits for its PID file, which is then right from the start unless the disk stalls.
+const pidWait = 250 * time.Millisecond
 
 // A slot keeps one process of a ChildSpec active. The traffic slot has a successor
 // instead while it prepares to take over, and a retired process after it has handed over.
@@ -42,7 +46,6 @@ type slot struct {
 	crashes      ipc.Crashes      // for the next process
 	restartTimer <-chan time.Time // non-nil while backing off
 	retireTimer  <-chan time.Time // non-nil while the active process is retiring
-	pidTimer     <-chan time.Time // non-nil while the PID file is missing
 	suspended    bool             // no process may start
 	preparing    bool             // the active process belongs to another supervisor
 	waiters      []func() bool    // called after each event until they return true
@@ -98,8 +101,6 @@ func (sl *slot) run(ctx context.Context) {
 			f()
 		case <-sl.restartTimer:
 			sl.restartTimer = nil
-		case <-sl.pidTimer:
-			_ = sl.recordPID() // activate has logged the cause
 		case <-sl.retireTimer:
 			sl.retireTimer = nil
 			sl.logger.Error("child process did not retire; killing it", "timeout", sl.spec.Policy.RetireTimeout)
@@ -203,23 +204,17 @@ func (sl *slot) launch() {
 
 func (sl *slot) activate(c *child) {
 	sl.setActive(c)
-	if err := sl.recordPID(); err != nil {
-		sl.logger.Error("failed to write PID file; retrying", "err", err)
-	}
-}
-
-// recordPID writes the active child's PID file. If that fails, as on a full disk, it sets pidTimer.
-func (sl *slot) recordPID() error {
-	sl.pidTimer = nil
-	if sl.active == nil {
-		return nil
-	}
-	err := sl.writePID(sl.active.proc.Pid)
-	if err != nil {
-		sl.removePID() // it names an earlier process
-		sl.pidTimer = time.After(time.Second)
-	}
-	return err
+	writing, done := context.WithTimeout(context.Background(), pidWait)
+	defer done()
+	_ = fsutil.Save(sl.pidFile(), func() error { // a node logs and retries a failure
+		defer done()
+		err := sl.writePID(c.proc.Pid)
+		if err != nil {
+			_ = os.Remove(sl.pidFile()) // it names an earlier process
+		}
+		return err
+	})
+	<-writing.Done()
 }
 
 func (sl *slot) handleExit(c *child, state childState) {
@@ -254,6 +249,7 @@ func (sl *slot) handleExit(c *child, state childState) {
 		sl.sup.failOpen()
 	}
 	sl.scheduleRestart(state.reason, state.err, bug)
+	sl.crashes.Process = c.id
 }
 
 // scheduleRestart records a failure. bug is the zero value unless it was the cause.
@@ -283,7 +279,10 @@ func (sl *slot) scheduleRestart(reason string, err error, bug ipc.Bug) {
 // stopAll terminates the slot's processes and waits for them.
 func (sl *slot) stopAll() {
 	if sl.active != nil { // otherwise the file may be another supervisor's
-		defer sl.removePID()
+		defer func() {
+			sl.removePID()
+			_ = fsutil.AwaitSaved(sl.pidFile()) // the next supervisor may be about to write it
+		}()
 	}
 	for _, c := range sl.children {
 		sl.logger.Info("stopping child process", "pid", c.proc.Pid)
@@ -313,7 +312,7 @@ func (sl *slot) stopAll() {
 func (sl *slot) pidFile() string { return filepath.Join(sl.sup.cfg.StateDir, sl.spec.Name+".pid") }
 
 // writePID replaces the PID file. It avoids fsutil.WriteFile: the file need not be
-// durable, and an fsync would stall a handover while no process is accepting.
+// durable.
 func (sl *slot) writePID(pid int) error {
 	tmp := sl.pidFile() + ".new"
 	if err := os.WriteFile(tmp, fmt.Appendf(nil, "%d\n", pid), 0o644); err != nil {
@@ -322,4 +321,9 @@ func (sl *slot) writePID(pid int) error {
 	return os.Rename(tmp, sl.pidFile())
 }
 
-func (sl *slot) removePID() { _ = os.Remove(sl.pidFile()) }
+func (sl *slot) removePID() {
+	_ = fsutil.Save(sl.pidFile(), func() error {
+		_ = os.Remove(sl.pidFile()) // it may never have been written
+		return nil
+	})
+}

@@ -3,6 +3,10 @@
 package supervisor
 
 import (
+	"fmt"
+	"os"
+	"strings"
+	"syscall"
 	"time"
 
 	"github.com/prometheus/procfs"
@@ -28,6 +32,7 @@ const (
 	runnable runState = "R" // running or waiting for a CPU
 	blocked  runState = "D" // waiting for a disk, as in a page fault, or for a kernel lock
 	asleep   runState = "S"
+	exiting  runState = "Z" // the process has ended, except for threads that are blocked
 )
 
 // A silence tells why a process sends no heartbeat. A process that waits for a CPU or a disk
@@ -54,7 +59,7 @@ func (s *silence) observe(state runState, cpu time.Duration) {
 	case blocked:
 		s.idle = max(s.idle-1, 0)
 		s.blocked++
-	case asleep:
+	case asleep, exiting:
 		s.idle = min(s.idle+1, idleChecks)
 	}
 }
@@ -89,5 +94,17 @@ func readSchedule(pid int) (state runState, cpu time.Duration) {
 			state = blocked
 		}
 	}
+	if state == blocked && (runState(stat.State) == exiting || hasPendingKill(pid)) {
+		return exiting, cpu
+	}
 	return state, cpu
+}
+
+// hasPendingKill reports whether the main thread has yet to act on the end of its process.
+func hasPendingKill(pid int) bool {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)) // it may have exited
+	_, mask, _ := strings.Cut(string(status), "\nSigPnd:")
+	var pending uint64
+	_, err := fmt.Sscanf(mask, "%x", &pending)
+	return err == nil && pending&(1<<(syscall.SIGKILL-1)) != 0
 }

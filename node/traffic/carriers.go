@@ -24,6 +24,7 @@ import (
 	"trivet/internal/kube"
 	"trivet/internal/limit"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/runtime/panics"
 	"trivet/node/relayclient"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/carrier"
@@ -61,8 +62,9 @@ type Carriers struct {
 	*carrier.Node
 	cfg    CarriersConfig
 	budget flow.Budget
-	// acceptLoops and carriers track the goroutines that Run and Close wait for.
-	acceptLoops, carriers sync.WaitGroup
+	// carriers tracks the goroutines that Close waits for.
+	carriers    sync.WaitGroup
+	lastBlocked atomic.Pointer[blockedCarrier]
 	// handshakes holds unauthenticated connections, and starts is the rate at which they
 	// arrive. rejected counts the connections that either has ended.
 	handshakes *limit.Gate
@@ -72,7 +74,8 @@ type Carriers struct {
 	acceptCtx     context.Context
 	stopAccepting context.CancelFunc
 	// direct is nil if direct connections are disabled.
-	direct *directPort
+	direct       *directPort
+	acceptDirect sync.Once
 	// handler serves the streams that clients open.
 	handler atomic.Pointer[func(context.Context, *carrier.Stream)]
 
@@ -123,7 +126,7 @@ func (n *Carriers) verifyGrant(token []byte, client pki.ID) (string, error) {
 }
 
 // SetDirect sets the direct listener, which may be nil, and returns its advertised
-// address. Call it before Run, which closes the listener.
+// address. Call it before Run. Retire and Close close the listener.
 func (n *Carriers) SetDirect(d *directPort) string {
 	if d == nil {
 		return ""
@@ -134,20 +137,22 @@ func (n *Carriers) SetDirect(d *directPort) string {
 
 // Run accepts carriers from the time that waitServing returns true until Retire is
 // called, and returns when ctx is done. Carriers stay open until Close. It fetches relay
-// tickets in advance, so that a handover does not depend on the manager.
+// tickets in advance, so that a handover does not depend on the manager. It may be called again.
 func (n *Carriers) Run(ctx context.Context, waitServing func(context.Context) bool) {
-	defer n.acceptLoops.Wait()
+	starter, ctx := panics.WithContext(ctx)
+	defer starter.Stop()
 	acceptCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(n.acceptCtx, cancel)()
 	serving := make(chan struct{})
-	n.acceptLoops.Go(func() {
+	starter.Go(func() {
 		if !waitServing(acceptCtx) {
 			return
 		}
 		close(serving)
 		if d := n.direct; d != nil {
-			n.acceptLoop(acceptCtx, d)
+			// The loop closes its listener, so it must outlast this call.
+			n.acceptDirect.Do(func() { panics.Go(n.acceptCtx, &n.carriers, func(ctx context.Context) { n.acceptLoop(ctx, d) }) })
 		}
 	})
 	n.runRelayClient(acceptCtx, idleConnsPerRelay, serving)

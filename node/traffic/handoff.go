@@ -8,8 +8,10 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"time"
 
 	"trivet/internal/sys/sockutil"
+	"trivet/internal/timing/retry"
 	"trivet/node/ipc"
 	"trivet/tunnel/carrier"
 )
@@ -41,7 +43,18 @@ func sendHandoff(stateDir, process string, client *carrier.Handoff) error {
 }
 
 // receiveHandoffs serves the connections of sendHandoff until ctx is done.
-func receiveHandoffs(ctx context.Context, ln *ipc.Listener, clients *Carriers, logger *slog.Logger) {
+func receiveHandoffs(ctx context.Context, stateDir, process string, clients *Carriers, logger *slog.Logger) {
+	// The socket needs the disk, but nobody needs the socket before this process retires.
+	ipc.RemoveStaleSockets(stateDir, handoffSocket(""))
+	backoff := retry.Backoff{Min: time.Second, Max: time.Minute}
+	ln, err := ipc.Listen(stateDir, handoffSocket(process))
+	for err != nil {
+		logger.Warn("failed to create the socket that keeps tunnels open during upgrades; retrying", "err", err)
+		if backoff.Wait(ctx) != nil {
+			return
+		}
+		ln, err = ipc.Listen(stateDir, handoffSocket(process))
+	}
 	ln.Serve(ctx, func(peer *ipc.Peer) {
 		ctx, cancel := context.WithTimeout(ctx, ipcTimeout)
 		defer cancel()

@@ -15,17 +15,10 @@ type loopMsg struct{}
 // name, an owner and restarts.
 type loops struct{ run []func(context.Context) }
 
-// The node cannot work without its loops, so both policies end in a new process.
-var (
-	restartLoops = actor.RestartPolicy{OnExceed: actor.Escalate}
-	// restartProcess is for an actor that cannot run twice, because it closes or loses what it was given.
-	restartProcess = actor.RestartPolicy{Intensity: actor.NoRestart, OnExceed: actor.Escalate}
-)
-
-// spawnLoops starts a loops actor.
-func spawnLoops(parent actor.Parent, kind actor.Kind, restart actor.RestartPolicy, run ...func(context.Context)) error {
+// spawnLoops starts a loops actor. The node cannot work without it, so repeated failures end in a new process.
+func spawnLoops(parent actor.Parent, kind actor.Kind, run ...func(context.Context)) error {
 	_, err := actor.Spawn(parent, actor.Spec[loopMsg]{
-		Name: string(kind), Kind: kind, Restart: restart,
+		Name: string(kind), Kind: kind, Restart: actor.RestartPolicy{OnExceed: actor.Escalate},
 		New: func() actor.Behavior[loopMsg] { return &loops{run: run} },
 	})
 	return err

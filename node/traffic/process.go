@@ -19,6 +19,7 @@ import (
 	"trivet/internal/log/loglevel"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/sys/fsutil"
 	"trivet/node/actortree"
 	"trivet/node/control"
 	"trivet/node/ipc"
@@ -82,6 +83,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cfg.Supervisor.Close()
+	defer fsutil.SaveInBackground(logger)()
 
 	if err := os.WriteFile("/proc/self/comm", []byte(ProcessName), 0); err != nil {
 		logger.Warn("cannot name the process, so the module requests will also report the requests that it passes on", "err", err)
@@ -104,6 +106,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	if err != nil {
 		return err
 	}
+	defer sources.close()
 	fences, err := control.OpenFenceStore(cfg.StateDir)
 	if err != nil {
 		return err
@@ -125,14 +128,14 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	monitor := newMonitor(cfg.Memory)
 	clients := NewCarriers(CarriersConfig{
 		Name: cfg.Name, Certs: certs, Pool: pool, Monitor: monitor, Logger: logger, Process: welcome.Process,
-		Pass: func(process string, c *carrier.Handoff) error { return sendHandoff(cfg.StateDir, process, c) },
+		Pass: func(process string, c *carrier.Handoff) error {
+			if process == welcome.Crashes.Process {
+				return os.ErrProcessDone
+			}
+			return sendHandoff(cfg.StateDir, process, c)
+		},
 	})
-	ipc.RemoveStaleSockets(cfg.StateDir, handoffSocket(""))
-	handoffs, err := ipc.Listen(cfg.StateDir, handoffSocket(welcome.Process))
-	if err != nil {
-		return err
-	}
-	wg.Go(func() { receiveHandoffs(background, handoffs, clients, logger) })
+	wg.Go(func() { receiveHandoffs(background, cfg.StateDir, welcome.Process, clients, logger) })
 	s.handleEvents()
 	handover := s.handover(cfg.DrainTimeout, logger)
 	handover.Release = sources.release
@@ -162,6 +165,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 			sources.checkFile,
 			report.CheckSupervisor(cfg.Supervisor),
 			checkOverload(monitor),
+			clients.checkBlocked,
 			report.CheckActors(actors),
 		}
 		handover.whileActive(background, func(ctx context.Context) { report.RunTraffic(ctx, pool, certs, meter.Sample, checks...) })

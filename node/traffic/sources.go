@@ -20,6 +20,8 @@ type sources struct {
 	replace func(uid string, containers []string) <-chan error
 	// release leaves the paused containers to the next process. It is nil if replace is.
 	release func()
+	// close resumes the containers that were not released.
+	close func()
 	// file is nil if the node has no workload file.
 	file *workload.File
 }
@@ -39,7 +41,7 @@ func (s *sources) checkFile() []*nodev1.HealthProblem {
 // becomes unreachable, and nil when it recovers.
 func openSources(ctx context.Context, cfg *ProcessConfig, activated <-chan struct{}, onHealth func(error)) (*sources, error) {
 	var all []workload.Watcher
-	out := &sources{}
+	out := &sources{close: func() {}}
 	if cfg.WorkloadsFile != "" {
 		file, err := workload.Open(cfg.WorkloadsFile, cfg.Name, cfg.Logger)
 		if err != nil {
@@ -56,7 +58,7 @@ func openSources(ctx context.Context, cfg *ProcessConfig, activated <-chan struc
 		if err != nil {
 			return nil, err
 		}
-		out.replace, out.release = source.Replace, source.Release
+		out.replace, out.release, out.close = source.Replace, source.Release, source.Close
 		all = append(all, source)
 	}
 	out.Watcher = all[0]

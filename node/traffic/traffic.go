@@ -48,6 +48,8 @@ const (
 	// claimsTimeout is how long a new process keeps queue consumers waiting while it learns
 	// the intercepts. After that, it tells them to take every message until it has.
 	claimsTimeout = time.Second
+	// checkInterval is the time between checks for hangs. They share the wake-ups of the heartbeat.
+	checkInterval = 2 * heartbeat.Interval
 )
 
 // Config holds the dependencies of Run.
@@ -109,6 +111,7 @@ type process struct {
 	reconciler actor.Ref[reconcilerMsg]
 	connected  atomic.Bool // the control stream is open
 	drains     control.DrainState
+	deliveries deliveryWatch
 	// activeCtx is canceled when the process retires.
 	activeCtx    context.Context
 	cancelActive context.CancelFunc
@@ -118,7 +121,7 @@ type process struct {
 // its goroutines have exited when it returns.
 func Run(ctx context.Context, cfg Config) error {
 	cfg.ShutdownGrace = cmp.Or(cfg.ShutdownGrace, DefaultShutdownGrace)
-	p := &process{cfg: cfg, system: cfg.Actors}
+	p := &process{cfg: cfg, system: cfg.Actors, deliveries: deliveryWatch{report: cfg.ReportBug}}
 	p.activeCtx, p.cancelActive = context.WithCancel(context.Background())
 	defer p.cancelActive()
 	cfg.Registry.MustRegister(p.system.Collector("trivet_node"))
@@ -137,6 +140,10 @@ func Run(ctx context.Context, cfg Config) error {
 	heartbeatCtx, stopHeartbeat := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	wg.Go(func() { monitor.Run(heartbeatCtx, cfg.Beat) })
+	wg.Go(func() { actor.RunChecks(heartbeatCtx, checkInterval, p.deliveries.check) })
+	if cfg.Native != nil {
+		wg.Go(func() { actor.RunChecks(heartbeatCtx, checkInterval, cfg.Native.abandonBlocked) })
+	}
 	defer wg.Wait()
 	defer stopHeartbeat()
 
@@ -163,11 +170,13 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	var err error
 	p.forwarder, err = forward.Spawn(p.system, forward.Config{
 		Registry: p.cfg.Registry, Logger: p.cfg.Logger, Carriers: p.carriers(), Meter: p.cfg.Meter, Monitor: p.cfg.Monitor,
+		Progress: &p.deliveries.tasks,
 	})
 	if err != nil {
 		return err
 	}
-	monitor.Require((&forwarderWatch{forwarder: p.forwarder, report: p.cfg.ReportBug}).check)
+	forwarder := &forwarderWatch{forwarder: p.forwarder, report: p.cfg.ReportBug}
+	monitor.Require(func() bool { return forwarder.check() && !p.deliveries.stalled.Load() })
 	adapter := upstreamagent.New(upstreamagent.Config{
 		APIPort: p.cfg.AgentPort, APINamespaces: p.cfg.AgentNamespaces,
 		Pool: p.cfg.Pool, Leases: p.leases, Forwarder: p.forwarder, Volumes: p.volumes, Monitor: p.cfg.Monitor,
@@ -186,7 +195,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	p.reconciler, err = actor.Spawn(p.system, actor.Spec[reconcilerMsg]{
 		Name: "reconciler", Kind: "reconciler",
 		// A restart would lose track of the running agents.
-		Restart: restartProcess,
+		Restart: actor.RestartPolicy{Intensity: actor.NoRestart, OnExceed: actor.Escalate},
 		New: func() actor.Behavior[reconcilerMsg] {
 			return &reconciler{desired: p.cfg.Fences.Last(), set: set, cfg: reconcilerConfig{
 				parent: agents,
@@ -208,10 +217,10 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 		return err
 	}
 	return errors.Join(
-		spawnLoops(p.system, "workloads", restartProcess, p.cfg.Source.Run, func(ctx context.Context) { p.watchWorkloads(ctx, changed) }),
-		spawnLoops(p.system, "control", restartLoops, p.watchDesiredState, p.watchDrains, p.reportProcesses),
-		spawnLoops(p.system, "leases", restartLoops, p.leases.Run), // also while the process only drains
-		spawnLoops(p.system, "podapi", restartLoops, p.servePodAPI),
+		spawnLoops(p.system, "workloads", p.cfg.Source.Run, func(ctx context.Context) { p.watchWorkloads(ctx, changed) }),
+		spawnLoops(p.system, "control", p.watchDesiredState, p.watchDrains, p.reportProcesses),
+		spawnLoops(p.system, "leases", p.leases.Run), // also while the process only drains
+		spawnLoops(p.system, "podapi", p.servePodAPI),
 		p.spawnNative(),
 		p.spawnReadiness(),
 	)
@@ -241,7 +250,7 @@ func (p *process) spawnNative() error {
 		}
 		p.forwarder.ServeStream(ctx, st, ports.Serve)
 	})
-	return spawnLoops(p.system, "native", restartProcess, func(ctx context.Context) {
+	return spawnLoops(p.system, "native", func(ctx context.Context) {
 		p.cfg.Native.Run(ctx, p.waitServing)
 	})
 }
@@ -391,7 +400,14 @@ func (p *process) stop(ctx context.Context) error {
 	}
 	step(stopTimeout, "stop actors", p.system.Shutdown)
 	if p.cfg.Native != nil {
-		p.cfg.Native.Close()
+		step(stopTimeout, "close carriers", func(ctx context.Context) error {
+			closed := make(chan struct{})
+			go func() {
+				defer close(closed)
+				p.cfg.Native.Close() // waits forever for a blocked mux
+			}()
+			return actor.Await(ctx, closed, nil)
+		})
 	}
 	p.cfg.Pool.Close()
 	return errors.Join(errs...)

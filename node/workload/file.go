@@ -33,7 +33,7 @@ type Source interface {
 // A Watcher is a Source that is updated by a background loop.
 type Watcher interface {
 	Source
-	// Run watches for changes until ctx is done.
+	// Run watches for changes until ctx is done. It may be called again after it has returned or panicked.
 	Run(ctx context.Context)
 	// Reload requests an immediate refresh. It does not block.
 	Reload()

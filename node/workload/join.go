@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+
+	"trivet/internal/runtime/panics"
 )
 
 // Joined is a Watcher that merges several sources.
@@ -47,7 +49,8 @@ func (j *Joined) Reload() {
 
 // Run implements Watcher.
 func (j *Joined) Run(ctx context.Context) {
-	var wg sync.WaitGroup
+	wg, ctx := panics.WithContext(ctx)
+	defer wg.Cancel()
 	defer wg.Wait()
 	for i, s := range j.sources {
 		wg.Go(func() { s.Run(ctx) })

@@ -78,14 +78,15 @@ var servingDirs = []string{
 
 // withoutBoundary lists the functions whose goroutines need not recover, and why.
 var withoutBoundary = map[string]string{
-	"peerapi.WatchAttachments": "it only waits for two channels",
-	"cluster.abort":            "the process is exiting",
-	"cluster.drain":            "the process is exiting",
-	"listener.Drain":           "the process is exiting",
-	"replica.Close":            "the process is exiting",
-	"replica.shutdownRaft":     "the process is exiting",
-	"carrier.NewClient":        "it runs in the user's own process",
-	"carrier.startAttempt":     "it runs in the user's own process",
+	"peerapi.WatchAttachments":    "it only waits for two channels",
+	"cluster.abort":               "the process is exiting",
+	"cluster.drain":               "the process is exiting",
+	"listener.Drain":              "the process is exiting",
+	"replica.Close":               "the process is exiting",
+	"replica.shutdownRaft":        "the process is exiting",
+	"carrier.lockUnlessAbandoned": "it only waits for a mutex",
+	"carrier.NewClient":           "it runs in the user's own process",
+	"carrier.startAttempt":        "it runs in the user's own process",
 }
 
 // The check goes by names, so it finds a forgotten boundary but does not prove that one is right.

@@ -53,11 +53,11 @@ var actorRows = map[string]actorRow{
 	"traffic/forwarder":  {},
 	"traffic/reconciler": {vital: true, provoke: (*actorCell).interceptBriefly},
 	"traffic/agent":      {provoke: (*actorCell).interceptBriefly},
-	"traffic/workloads":  {vital: true, deaf: true},
+	"traffic/workloads":  {deaf: true},
 	"traffic/control":    {deaf: true},
 	"traffic/leases":     {deaf: true},
 	"traffic/podapi":     {deaf: true},
-	"traffic/native":     {vital: true, deaf: true},
+	"traffic/native":     {deaf: true},
 	"traffic/handover":   {provoke: (*actorCell).reloadNode},
 	"modules/module":     {},
 	"modules/preflight":  {},
@@ -95,6 +95,7 @@ var sampledCells = []string{
 	"traffic/forwarder/block",
 	"traffic/forwarder/worker-crash",
 	"traffic/agent/crash-loop",
+	"traffic/workloads/worker-crash",
 	"modules/module/message-1",
 }
 

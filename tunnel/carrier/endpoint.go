@@ -93,6 +93,18 @@ func (e *endpoint) Close() {
 	e.wg.Wait()
 }
 
+// removeLocked forgets m. It may be called repeatedly.
+func (e *endpoint) removeLocked(m *mux) {
+	if e.muxes[m.id] == m {
+		delete(e.muxes, m.id)
+	}
+	owner := m.peer.Load().Owner
+	e.byOwner[owner] = slices.DeleteFunc(e.byOwner[owner], func(other *mux) bool { return other == m })
+	if len(e.byOwner[owner]) == 0 {
+		delete(e.byOwner, owner)
+	}
+}
+
 func (e *endpoint) listMuxes() []*mux {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -111,7 +123,9 @@ func (e *endpoint) Flush(ctx context.Context) error {
 }
 
 func (m *mux) flush(ctx context.Context) error {
-	m.mu.Lock()
+	if !m.lockUnlessAbandoned() {
+		return nil
+	}
 	defer m.mu.Unlock()
 	return m.waitLocked(ctx, func() bool { return m.err != nil || m.flow.Flushed() })
 }
@@ -123,7 +137,9 @@ func (e *endpoint) Stats() Stats {
 		Violations: e.violations.Load(), Out: e.out.Load(),
 	}
 	for _, m := range e.listMuxes() {
-		m.mu.Lock()
+		if !m.lockUnlessAbandoned() {
+			continue
+		}
 		stats.Streams += m.flow.NumStreams()
 		if m.link != nil {
 			stats.Carriers++

@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/runtime/gostack"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/internal/timing/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
@@ -68,6 +68,12 @@ type mux struct {
 	goingAway, done chan struct{}
 	// wake ends the sleep of run. It has a capacity of 1.
 	wake chan struct{}
+	// responsive is set whenever the mux is seen to work. [Node.AbandonBlocked] clears it, owns
+	// blockedFor, and ends the context abandoned.
+	responsive atomic.Bool
+	blockedFor time.Duration
+	abandoned  context.Context
+	abandon    context.CancelFunc
 
 	// state is written under both mu and endpoint.mu; either suffices to read it.
 	state muxState
@@ -97,6 +103,7 @@ func (e *endpoint) addMuxLocked(id muxID, l *link, owner string, client bool, pe
 	}
 	m.peer.Store(&Peer{ID: l.peer, TLS: l.tls.ConnectionState(), Owner: owner})
 	m.output.L = &m.mu
+	m.abandoned, m.abandon = context.WithCancel(context.Background())
 	m.flow = flow.NewMux(flow.Config{
 		Client: client, MaxStreams: e.cfg.MaxStreams, PeerMaxStreams: int(min(peerMaxStreams, DefaultMaxStreams)), Budget: e.cfg.Budget,
 		Now: func() time.Duration { return time.Since(now) }, OnOpen: m.handleOpen,
@@ -123,6 +130,7 @@ func (m *mux) runUnlocked(f func()) {
 
 // wakeWriterLocked wakes the writer if there is output, and the timers if a stream is in use again.
 func (m *mux) wakeWriterLocked() {
+	m.markResponsiveLocked()
 	if m.flow.HasOutput() {
 		m.output.Signal()
 	}
@@ -141,10 +149,10 @@ func (m *mux) waitLocked(ctx context.Context, cond func() bool) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		progress := m.progress.wait()
+		changed := m.progress.wait()
 		m.runUnlocked(func() {
 			select {
-			case <-progress:
+			case <-changed:
 			case <-ctx.Done():
 			}
 		})
@@ -167,12 +175,7 @@ func (m *mux) setStateLocked(state muxState) {
 	defer e.mu.Unlock()
 	m.state = state
 	if m.err != nil {
-		delete(e.muxes, m.id)
-		owner := m.peer.Load().Owner
-		e.byOwner[owner] = slices.DeleteFunc(e.byOwner[owner], func(other *mux) bool { return other == m })
-		if len(e.byOwner[owner]) == 0 {
-			delete(e.byOwner, owner)
-		}
+		e.removeLocked(m)
 	}
 	e.changed.notify()
 	m.progress.notify()
@@ -180,12 +183,7 @@ func (m *mux) setStateLocked(state muxState) {
 
 // run drives the mux's timers until it ends.
 func (m *mux) run() {
-	defer panics.Recover(func(err error) {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		m.detachLocked(err)
-		m.endLocked(err)
-	})
+	defer panics.Recover(m.end)
 	pause := tick.Until(tickInterval)
 	for {
 		start := time.Now()
@@ -194,6 +192,9 @@ func (m *mux) run() {
 		case <-m.wake:
 		case <-m.endpoint.ctx.Done():
 			m.shutdown()
+			return
+		case <-m.abandoned.Done():
+			m.end(errBlocked)
 			return
 		case <-m.done:
 			return
@@ -276,6 +277,14 @@ func (m *mux) shutdown() {
 	m.endLocked(errClosed)
 }
 
+// end closes the carrier and ends the mux without telling the peer.
+func (m *mux) end(cause error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.detachLocked(cause)
+	m.endLocked(cause)
+}
+
 // endLocked ends a mux that has no carrier.
 func (m *mux) endLocked(err error) {
 	if m.err != nil {
@@ -305,7 +314,9 @@ func (m *mux) detachLocked(cause error) {
 // beginResume prepares for a carrier of the given generation and returns the offset
 // from which the peer must continue.
 func (m *mux) beginResume(generation uint64) (uint64, error) {
-	m.mu.Lock()
+	if !m.lockUnlessAbandoned() {
+		return 0, errBlocked
+	}
 	defer m.unlock()
 	if generation <= m.generation {
 		return 0, errReplaced
@@ -369,8 +380,11 @@ func (m *mux) open(ctx context.Context, req *carrierv1.Open) (*Stream, error) {
 	if len(metadata) > flow.MaxMetadata {
 		return nil, fmt.Errorf("stream request has %d bytes; the limit is %d", len(metadata), flow.MaxMetadata)
 	}
-	m.mu.Lock()
+	if !m.lockUnlessAbandoned() {
+		return nil, errAbsent
+	}
 	defer m.unlock()
+	progress.FromContext(ctx).Pause() // the peer decides when there is room
 	unusable := func() bool { return m.state == stateAbsent || (m.client && m.flow.GoingAway()) }
 	ready := func() bool { return unusable() || m.flow.CanOpen() }
 	if err := m.waitLocked(ctx, ready); err != nil {

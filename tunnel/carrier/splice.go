@@ -10,6 +10,7 @@ import (
 
 	"trivet/internal/runtime/gostack"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 	"trivet/tunnel/flow"
 )
@@ -19,7 +20,8 @@ const maxDeclinable = 64 << 10
 
 // Splice copies between st and conn until both directions have ended, and closes
 // both. It passes on half closes and resets, each after the data that preceded it.
-// If ctx is done, both sides are reset at once.
+// If ctx is done, both sides are reset at once. A [progress.Task] in ctx is active while data from conn
+// is on its way to the mux.
 //
 // The result is nil if both directions ended normally. If it is an
 // [*UndeliveredError], conn stays open and belongs to the caller again.
@@ -36,6 +38,14 @@ func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) 
 	sp := &splicer{stream: st, socket: newSocket(conn), observer: o}
 	defer context.AfterFunc(ctx, func() { st.Reset(errCanceled) })()
 
+	if !st.mux.client {
+		st.task = progress.FromContext(ctx)
+		// This call may never return then, but nobody else must wait for it.
+		defer context.AfterFunc(st.mux.abandoned, func() {
+			st.task.Stop()
+			tunnel.Reset(conn)
+		})()
+	}
 	var uploader sync.WaitGroup
 	withdrawn, aborted, err := sp.run(&uploader)
 
@@ -94,6 +104,7 @@ func (sp *splicer) upload() {
 	gostack.Grow4K()
 	st := sp.stream
 	defer panics.Recover(st.Reset)
+	defer st.task.Stop()
 	eof := errors.Is(sp.socket.guard.ReadError(sp.socket.Conn, sp.copyToStream()), io.EOF)
 
 	st.mux.mu.Lock()
@@ -116,10 +127,12 @@ func (sp *splicer) copyToStream() error {
 	st, buffers := sp.stream, &uploadBuffers{budget: sp.stream.mux.endpoint.cfg.Budget}
 	retain := !st.fromPeer && !st.mux.client
 	for {
+		st.task.Pause()
 		buf, n, err := sp.socket.read(buffers)
 		if err != nil {
 			return err
 		}
+		st.task.Resume()
 		p := (*buf)[:n]
 		if retain {
 			retain = sp.retainEarly(p)
@@ -196,7 +209,7 @@ func (sp *splicer) downloadLocked() (err error) {
 		case st.aborted:
 			return st.err
 		case sp.detached && st.err == nil:
-			st.stats.In += uint64(sp.observed)
+			st.in.Add(uint64(sp.observed))
 			sp.consumeLocked(sp.observed)
 			return ErrDetached
 		case writeErr != nil && (sp.uploadDone || st.err != nil):
@@ -210,7 +223,7 @@ func (sp *splicer) downloadLocked() (err error) {
 			sp.limitWriteLocked()
 			var n int
 			m.runUnlocked(func() { n, writeErr = sp.socket.write(blocks) })
-			st.stats.In += uint64(n)
+			st.in.Add(uint64(n))
 			sp.consumeLocked(n)
 		case st.flow.FinReceived() && !sp.finDelivered && writeErr == nil:
 			sp.finDelivered = true

@@ -6,11 +6,13 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/runtime/progress"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/flow"
 )
@@ -20,7 +22,9 @@ import (
 type Stream struct {
 	mux      *mux
 	fromPeer bool
-	writeMu  sync.Mutex // serializes Write
+	writeMu  sync.Mutex     // serializes Write
+	in, out  atomic.Uint64  // see Bytes
+	task     *progress.Task // of Splice; may be nil
 
 	// The mux's mutex guards the remaining fields.
 	flow        *flow.Stream
@@ -74,11 +78,15 @@ func (st *Stream) Request() *carrierv1.Open { return st.stats.Request }
 // Peer returns the authenticated identity of the other side.
 func (st *Stream) Peer() Peer { return *st.mux.peer.Load() }
 
+// Bytes returns the payload bytes sent to and received from the peer. Unlike Stats, it never waits for the mux.
+func (st *Stream) Bytes() (out, in uint64) { return st.out.Load(), st.in.Load() }
+
 // Stats returns the stream's counters. It may be called after Close.
 func (st *Stream) Stats() StreamStats {
 	st.mux.mu.Lock()
 	defer st.mux.mu.Unlock()
 	stats := st.stats
+	stats.Out, stats.In = st.Bytes()
 	if l := st.mux.link; l != nil {
 		stats.Path = l.path
 	}
@@ -138,7 +146,7 @@ func (st *Stream) Read(p []byte) (int, error) {
 			for _, b := range st.flow.Peek(make([][]byte, 0, 8)) {
 				n += copy(p[n:], b)
 			}
-			st.stats.In += uint64(n)
+			st.in.Add(uint64(n))
 			st.flow.Consume(n)
 			return n, nil
 		case st.flow.FinReceived():
@@ -161,6 +169,7 @@ func (st *Stream) Write(p []byte) (int, error) {
 	if err != nil {
 		return 0, err
 	}
+	st.task.Pause() // from here on, the peer sets the pace
 	st.flow.Write(p)
 	m.sendLocked(st)
 	for st.flow.Unsent() > 0 {
@@ -171,7 +180,7 @@ func (st *Stream) Write(p []byte) (int, error) {
 	}
 	n := len(p) - st.flow.Unsent()
 	st.flow.CancelWrite()
-	st.stats.Out += uint64(n)
+	st.out.Add(uint64(n))
 	m.endpoint.out.Add(uint64(n))
 	return n, err
 }
@@ -327,7 +336,7 @@ func (e *streamEvents) Deliver(p []byte) int {
 		return 0
 	}
 	n := e.splice.deliverLocked(p)
-	e.stats.In += uint64(n)
+	e.in.Add(uint64(n))
 	return n
 }
 
@@ -342,7 +351,7 @@ func (e *streamEvents) Reset(metadata []byte) {
 		return
 	}
 	declined := codes.Code(m.GetCode()) == errDeclined.Code && m.GetReason() == errDeclined.Reason
-	untouched := st.err == nil && !st.committed && !st.flow.Accepted() && !st.flow.FinReceived() && st.stats.In == 0
+	untouched := st.err == nil && !st.committed && !st.flow.Accepted() && !st.flow.FinReceived() && st.in.Load() == 0
 	// The client declined before it used the stream, so the connection can still go to the application.
 	if declined && untouched && !st.fromPeer && !st.mux.client {
 		st.withdrawn = true

@@ -3,6 +3,8 @@
 package nodeapi
 
 import (
+	"cmp"
+
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
@@ -31,6 +33,7 @@ func (s *Service) SyncModules(stream nodesvc.NodeControl_SyncModulesServer) erro
 	caller := roles.Caller(ctx)
 	modules := nodestream.Modules{
 		Core: s.cfg.Core, Registry: s.cfg.Registry, Stopping: s.cfg.Stopping, Node: caller.Name, Identity: caller.String(),
+		Pong: func() error { return stream.Send(new(nodev1.DesiredModules)) },
 	}
 	var sent *nodev1.DesiredModules
 	send := func(root *fsm.Root) error {
@@ -53,7 +56,7 @@ func (s *Service) SyncModules(stream nodesvc.NodeControl_SyncModulesServer) erro
 		case *nodev1.ModuleReport_Counts:
 			return modules.ReportCounts(ctx, r.Counts)
 		}
-		return err
+		return cmp.Or(err, nodestream.ErrPing)
 	})
 }
 

@@ -116,8 +116,7 @@ func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1
 	if err := s.proposeReport(ctx, first); err != nil {
 		return err
 	}
-	detach := s.cfg.Registry.OpenOwner(actors.ControlStreamID(caller.Name))
-	defer detach(false)
+	defer nodestream.Attach(ctx, s.cfg.Registry, actors.ControlStreamID(caller.Name))()
 	return s.serveControl(ctx, stream, caller.Name, hello.GetBootId())
 }
 
@@ -179,6 +178,9 @@ func (s *Service) recvReport(ctx context.Context, stream nodesvc.NodeControl_Syn
 	r, err := stream.Recv()
 	if err != nil {
 		return err
+	}
+	if proto.Size(r) == 0 {
+		return nodestream.ErrPing
 	}
 	if revision := r.GetAcceptedRevision(); revision != 0 {
 		s.cfg.Registry.Acknowledge(actors.ControlStreamID(roles.Caller(ctx).Name), revision)
@@ -256,6 +258,7 @@ func (s *Service) serveControl(ctx context.Context, stream nodesvc.NodeControl_S
 		Core: s.cfg.Core, Stopping: s.cfg.Stopping, Timer: levelExpiry.C, Update: update,
 		Affects: func(root *fsm.Root, e fsm.Event) bool { return mayChangeDesiredState(root, e, node) },
 		Receive: func() error { return s.recvReport(ctx, stream) },
+		Pong:    func() error { return stream.Send(new(nodev1.DesiredState)) },
 	}.Run(ctx)
 }
 

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/sys/fsutil"
 )
 
 // RevocationFile holds the last known [Revocations] in a credentials or data directory.
@@ -139,7 +140,8 @@ func (s *Source) saveRevocations() error {
 	if s.unsavedList == nil {
 		return nil
 	}
-	if err := writeFile(s.revokedPath, s.unsavedList); err != nil {
+	path, list := s.revokedPath, s.unsavedList
+	if err := fsutil.Save(path, func() error { return writeFile(path, list) }); err != nil {
 		return err
 	}
 	s.unsavedList = nil

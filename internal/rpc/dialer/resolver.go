@@ -191,7 +191,7 @@ func (r *resolver) lookup(h host, dir string) {
 	r.mu.Unlock()
 	close(pending)
 	if err == nil && dir != "" {
-		h.save(dir)
+		_ = fsutil.Save(filepath.Join(dir, h.name), func() error { h.save(dir); return nil })
 	}
 }
 

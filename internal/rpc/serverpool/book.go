@@ -75,5 +75,6 @@ func (b *AddressBook) add(addresses []string) error {
 	if b.path == "" {
 		return nil
 	}
-	return fsutil.WriteFile(b.path, []byte(strings.Join(b.addresses, "\n")+"\n"), 0o600)
+	text := strings.Join(b.addresses, "\n") + "\n"
+	return fsutil.Save(b.path, func() error { return fsutil.WriteFile(b.path, []byte(text), 0o600) })
 }

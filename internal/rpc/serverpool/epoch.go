@@ -65,7 +65,7 @@ func (t *epochTracker) observe(e epoch) (highest epoch, err error) {
 		t.highest = stored
 		return stored, nil
 	}
-	return e, fsutil.WriteFile(t.path, fmt.Appendln(nil, e.lineage, e.number), 0o600)
+	return e, fsutil.Save(t.path, func() error { return fsutil.WriteFile(t.path, fmt.Appendln(nil, e.lineage, e.number), 0o600) })
 }
 
 // checkEpoch returns an error if the server has missed a recovery or a restore. Servers that

@@ -9,6 +9,7 @@ import (
 	"os"
 	"runtime/debug"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -20,11 +21,21 @@ import (
 // records. Unprivileged processes may get less.
 const pipeSize = 1 << 20
 
+const (
+	// queuedRecords bounds the records that wait for the pipe.
+	queuedRecords = 1024
+	// flushTimeout is how long they may delay the exit of the process.
+	flushTimeout = 500 * time.Millisecond
+)
+
 // openFIFO opens the FIFO at path, creating it if necessary. O_RDWR avoids blocking
 // and EPIPE when the other end is absent.
 func openFIFO(path string) (*os.File, error) {
-	if err := unix.Mkfifo(path, 0o600); err != nil && !errors.Is(err, unix.EEXIST) {
-		return nil, fmt.Errorf("create FIFO %s: %w", path, err)
+	// Mkfifo waits for a stalled disk even if the FIFO exists.
+	if _, err := os.Lstat(path); err != nil {
+		if err := unix.Mkfifo(path, 0o600); err != nil && !errors.Is(err, unix.EEXIST) {
+			return nil, fmt.Errorf("create FIFO %s: %w", path, err)
+		}
 	}
 	f, err := os.OpenFile(path, os.O_RDWR|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -49,7 +60,8 @@ func openFIFO(path string) (*os.File, error) {
 
 // NodeWriter writes records to a FIFO. It is safe for concurrent use.
 type NodeWriter struct {
-	f *os.File
+	f        *os.File
+	overflow atomic.Uint64 // drops of the queue that are not yet in missed
 
 	mu     sync.Mutex
 	missed uint64 // guarded by mu; drops not yet reported
@@ -64,10 +76,50 @@ func OpenNodeLog(path string) (*NodeWriter, error) {
 	return &NodeWriter{f: f}, nil
 }
 
+// StartQueue returns a function that is like Write, but never waits for the disk, on which each write
+// updates the FIFO's modification time. stop writes the remaining records and closes w.
+func (w *NodeWriter) StartQueue() (write func(NodeRecord), stop func()) {
+	queue, stopping, done := make(chan NodeRecord, queuedRecords), make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(done)
+		w.writeAll(queue, stopping)
+	}()
+	write = func(r NodeRecord) {
+		select {
+		case queue <- r:
+		default:
+			w.overflow.Add(1)
+		}
+	}
+	return write, sync.OnceFunc(func() {
+		close(stopping)
+		select {
+		case <-done:
+		case <-time.After(flushTimeout):
+		}
+	})
+}
+
+func (w *NodeWriter) writeAll(queue <-chan NodeRecord, stopping <-chan struct{}) {
+	defer w.Close()
+	for {
+		select {
+		case r := <-queue:
+			w.Write(r)
+		case <-stopping:
+			for range len(queue) {
+				w.Write(<-queue)
+			}
+			return
+		}
+	}
+}
+
 // Write writes r, or drops and counts it if the pipe is full.
 func (w *NodeWriter) Write(r NodeRecord) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.missed += w.overflow.Swap(0)
 	if w.missed > 0 {
 		if !w.tryWrite(NodeRecord{Time: time.Now().UnixNano(), Missed: w.missed}.encode()[0]) {
 			w.missed++

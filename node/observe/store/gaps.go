@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"trivet/internal/sys/fsutil"
 	"trivet/rowset/requestcount"
 )
 
@@ -137,8 +138,8 @@ func (s *Store) RecordGap(module string, gap Gap) {
 }
 
 // RecordStart records that an opened module has begun to capture events. The time
-// since its previous run becomes a gap. RecordStart waits for the disk, so that any
-// later crash is recognized.
+// since its previous run becomes a gap. RecordStart waits for the disk, unless that has
+// stalled, so that any later crash is recognized.
 func (s *Store) RecordStart(module string) {
 	t := s.table(module)
 	if t == nil {
@@ -152,7 +153,8 @@ func (s *Store) RecordStart(module string) {
 		}
 		t.running, t.history.StopCause = true, CauseCrash
 	})
-	t.flush()
+	_ = fsutil.Save(t.path, func() error { t.flush(); return nil }) // failures appear in the status
+	_ = fsutil.AwaitSaved(t.path)
 }
 
 // Start returns the time from which a module's rows are complete apart from the gaps:

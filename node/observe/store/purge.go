@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"trivet/internal/runtime/panics"
+	"trivet/internal/sys/fsutil"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/rowset"
 )
@@ -68,11 +69,15 @@ func ownerIn(desired *nodev1.DesiredModules, module string) owner {
 // Reconcile deletes the rows of the modules that were deleted from the cluster, even
 // if they have been created again. Rows from another lineage or restore epoch are left
 // to expire: the empty state of servers that await a restore must not erase them.
+// On a stalled disk, it fails and finishes in the background (see [fsutil.Save]).
 func (s *Store) Reconcile(desired *nodev1.DesiredModules) error {
 	s.mu.Lock()
 	s.desired = desired
 	s.mu.Unlock()
-	var err error
+	return errors.Join(fsutil.Save(s.dir, func() error { return s.reconcileTables(desired) }), fsutil.AwaitSaved(s.dir))
+}
+
+func (s *Store) reconcileTables(desired *nodev1.DesiredModules) (err error) {
 	for _, t := range s.allTables() {
 		err = errors.Join(err, s.reconcileTable(t, desired))
 	}
@@ -144,14 +149,26 @@ func (o owner) isDeleted(desired *nodev1.DesiredModules, name string) bool {
 func (s *Store) remove(t *table) error {
 	t.io.Lock()
 	rows, _, err := t.purge()
-	t.closed = err == nil
+	removed := err == nil && s.forget(t)
+	t.closed = removed
 	t.io.Unlock()
 	if err != nil {
 		return fmt.Errorf("delete rows of %s: %w", t.module, err)
 	}
 	t.logger.Info("deleted the rows of a deleted module", "rows", rows)
-	s.mu.Lock()
-	delete(s.tables, t.module)
-	s.mu.Unlock()
+	if !removed {
+		return nil
+	}
 	return t.shutDown()
+}
+
+// forget removes t from the store, unless its module was created again while the disk stalled.
+func (s *Store) forget(t *table) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, exists := s.desired.GetModules()[rowset.ModuleOf(t.module)]
+	if !exists {
+		delete(s.tables, t.module)
+	}
+	return !exists
 }

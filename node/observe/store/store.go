@@ -13,7 +13,6 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/actor"
 	"trivet/node/observe/sink"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/rowset/requestcount"
@@ -53,7 +52,6 @@ type Store struct {
 	grown  chan struct{} // signaled after a write
 	cancel context.CancelFunc
 	pruner sync.WaitGroup
-	writes actor.Loop // has a step for each batch of rows
 
 	mu      sync.Mutex
 	tables  map[string]*table      // guarded by mu; by module
@@ -94,9 +92,6 @@ func Open(dir string, opts Options) (*Store, error) {
 	s.pruner.Go(func() { s.pruneLoop(ctx) })
 	return s, nil
 }
-
-// WriteLoop returns the loop that writes rows, for a watchdog.
-func (s *Store) WriteLoop() *actor.Loop { return &s.writes }
 
 // Close writes the queued rows and closes the databases.
 func (s *Store) Close() error {

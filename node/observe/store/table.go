@@ -181,8 +181,7 @@ func (t *table) flush() {
 		return
 	}
 	defer sink.Recycle(blocks)
-	var err error
-	t.store.writes.Step(func() { err = t.accessLocked(func() error { return t.insert(blocks) }) })
+	err := t.accessLocked(func() error { return t.insert(blocks) })
 
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/sockutil"
 	"trivet/internal/timing/retry"
 	"trivet/node/traffic/heartbeat"
@@ -66,7 +67,7 @@ func (a *acceptor) run(ctx context.Context) {
 		}
 		// A pod can prolong Accept past its deadline, which must not hold back the heartbeat of all.
 		loop.Waiting()
-		conn, err := ln.Accept()
+		conn, err := a.accept(ln)
 		loop.Alive()
 		switch {
 		case err == nil:
@@ -91,6 +92,21 @@ func (a *acceptor) run(ctx context.Context) {
 	if canWake {
 		a.drain(ctx, ln, waker, loop)
 	}
+}
+
+// A watchedListener does work of its own on each connection, which can hang.
+type watchedListener interface {
+	AcceptWatched(*progress.Task) (net.Conn, error)
+}
+
+func (a *acceptor) accept(ln net.Listener) (net.Conn, error) {
+	watched, ok := ln.(watchedListener)
+	if !ok {
+		return ln.Accept()
+	}
+	task := a.forwarder.cfg.Progress.Start()
+	defer task.Stop()
+	return watched.AcceptWatched(task)
 }
 
 // drain accepts connections until the queue is empty.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/internal/timing/retry"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/takeover"
@@ -37,6 +38,7 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		c.pod.spliced.Store(c, contentUnread)
 		defer c.pod.spliced.Delete(c)
 	}
+	c.task.Stop()
 	app, err := c.pod.dialApp(ctx, c.dst, c.source())
 	c.releasePod()
 	if err != nil {
@@ -68,9 +70,12 @@ func (c *connection) splice(ctx context.Context, caller, server net.Conn) {
 
 // dialApp connects to the application on behalf of source. The caller must hold a reference.
 func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, appDialTimeout)
+	task := p.forwarder.cfg.Progress.Start() // the backend pauses it when only the application is left to wait for
+	defer task.Stop()
+	ctx, cancel := context.WithTimeout(progress.NewContext(ctx, task), appDialTimeout)
 	defer cancel()
 	app, err := p.Backend.DialApp(ctx, dst, source)
+	task.Stop()
 	// The connections that were accepted before an overload may need more descriptors than are left.
 	for errors.Is(err, syscall.EMFILE) && retry.Sleep(ctx, acceptRetryDelay) == nil {
 		app, err = p.Backend.DialApp(ctx, dst, source)

@@ -16,6 +16,7 @@ import (
 	"trivet/internal/limit"
 	"trivet/internal/runtime/gostack"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/upstream"
@@ -57,6 +58,8 @@ type Config struct {
 	Meter *Meter
 	// Monitor says when new connections must go to the application. It may be nil.
 	Monitor *limit.Monitor
+	// Progress has an active task for each connection or request that waits only for this process. It may be nil.
+	Progress *progress.Tracker
 	// MaxHeld, MaxAbandoned, HoldTimeout and StallTimeout override the defaults if nonzero.
 	MaxHeld, MaxAbandoned     int
 	HoldTimeout, StallTimeout time.Duration
@@ -320,6 +323,7 @@ func (f *Forwarder) serveConn(ctx context.Context, s inbound) {
 	defer f.metrics.open.Dec()
 	defer panics.Recover(func(error) { f.resetAfterPanic(s) })
 	defer s.releaseSlot()
-	c := connection{forwarder: f, inbound: s}
+	c := connection{forwarder: f, inbound: s, task: f.cfg.Progress.Start()}
+	defer c.task.Stop()
 	f.metrics.recordOutcome(c.run(ctx))
 }

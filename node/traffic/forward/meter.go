@@ -46,7 +46,7 @@ func (m *Meter) Sample() *nodev1.TrafficSample {
 	return sample
 }
 
-// trackTunnel measures a tunnel until stop is called. read returns its byte totals.
+// trackTunnel measures a tunnel until stop is called. read returns its byte totals, and must not block.
 func (m *Meter) trackTunnel(intercept string, read func() (toClient, fromClient uint64)) (stop func()) {
 	t := &meteredTunnel{intercept: intercept, read: read}
 	m.mu.Lock()

@@ -9,6 +9,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/node/traffic/steal"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
@@ -41,7 +42,8 @@ func (c *connection) serveCarrier(ctx context.Context, id tunnel.ConnID, routesC
 		defer context.AfterFunc(ctx, cancel)()
 	}
 	f.metrics.held.Inc()
-	st, err := f.cfg.Carriers.Open(openCtx, to.Client, &carrierv1.Open{Target: &carrierv1.Open_Inbound{Inbound: inbound}})
+	req := &carrierv1.Open{Target: &carrierv1.Open_Inbound{Inbound: inbound}}
+	st, err := f.cfg.Carriers.Open(progress.NewContext(openCtx, c.task), to.Client, req)
 	f.metrics.held.Dec()
 	switch {
 	case err == nil:
@@ -56,10 +58,8 @@ func (c *connection) serveCarrier(ctx context.Context, id tunnel.ConnID, routesC
 		panic(err) // the connection is reset further up
 	})
 	c.releasePod()
-	defer f.cfg.Meter.trackTunnel(to.Intercept, func() (uint64, uint64) {
-		stats := st.Stats()
-		return stats.Out, stats.In
-	})()
+	c.task.Resume()
+	defer f.cfg.Meter.trackTunnel(to.Intercept, st.Bytes)()
 	switch err := c.spliceStream(ctx, st); {
 	case c.replay != nil:
 		return outcomeApp, reasonOwnerAway
@@ -88,7 +88,10 @@ func (c *connection) spliceStream(ctx context.Context, st *carrier.Stream) error
 		defer context.AfterFunc(c.to.ctx, func() { time.AfterFunc(flowEndTimeout, func() { st.Reset(errStopped) }) })()
 		conn = carrier.NewDatagrams(conn, c.idleTimeout)
 	}
-	err := carrier.Splice(c.to.interceptCtx, st, conn)
+	c.task.Pause()
+	upload := c.forwarder.cfg.Progress.Start()
+	defer upload.Stop()
+	err := carrier.Splice(progress.NewContext(c.to.interceptCtx, upload), st, conn)
 	if undelivered, ok := errors.AsType[*carrier.UndeliveredError](err); ok {
 		c.replay = [][]byte{undelivered.Data}
 		if flow, ok := conn.(*carrier.Datagrams); ok {

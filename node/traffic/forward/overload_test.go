@@ -47,7 +47,7 @@ func (b *crowdedBackend) DialApp(context.Context, netip.AddrPort, netip.AddrPort
 }
 
 func TestDialWaitsForADescriptor(t *testing.T) {
-	p := &Pod{Backend: new(crowdedBackend), Logger: slog.New(slog.DiscardHandler)}
+	p := &Pod{Backend: new(crowdedBackend), Logger: slog.New(slog.DiscardHandler), forwarder: new(Forwarder)}
 	if _, err := p.dialApp(t.Context(), netip.AddrPort{}, netip.AddrPort{}); err != nil {
 		t.Error(err)
 	}

@@ -92,7 +92,9 @@ func (s inbound) resolveProbe(route *probes.Route) httproute.Destination {
 // serveProbe serves a connection that is a probe. It waits for no client or route.
 func (c *connection) serveProbe(ctx context.Context, route *probes.Route) (outcome, reason) {
 	defer c.resetWhenDone(ctx)()
-	server, err := c.newRouter(ctx).Dial(ctx, c.resolveProbe(route))
+	to := c.resolveProbe(route)
+	c.task.Stop()
+	server, err := c.newRouter(ctx).Dial(ctx, to)
 	c.releasePod()
 	if err != nil {
 		tunnel.Reset(c.conn)

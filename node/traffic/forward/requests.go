@@ -76,9 +76,10 @@ func (c *connection) routeRequests(ctx context.Context, rules *portRules) (outco
 	defer c.pod.spliced.Delete(c)
 	c.limitUnread()
 	idleTimeout, _ := c.pod.idleTimeouts.LoadOrStore(r.port(), new(httproute.IdleTimeout))
+	c.task.Stop()
 	httproute.Serve(ctx, c.conn, r, httproute.Options{
 		Memory: c.forwarder.memoryLevel, StallTimeout: c.forwarder.cfg.StallTimeout, OnPanic: c.pod.recordPanic,
-		Drain: rules.drain, CloseIdle: stale, IdleTimeout: idleTimeout.(*httproute.IdleTimeout),
+		Drain: rules.drain, CloseIdle: stale, IdleTimeout: idleTimeout.(*httproute.IdleTimeout), Progress: c.forwarder.cfg.Progress,
 	})
 	return outcomeRouted, reasonClean
 }
@@ -152,6 +153,8 @@ func (p *portRules) defaultDestination() httproute.Destination {
 
 // Dial implements httproute.Router.
 func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net.Conn, error) {
+	task := r.forwarder.cfg.Progress.Start()
+	defer task.Stop()
 	if !r.pod.Acquire() {
 		return nil, errAgentStopped
 	}
@@ -171,6 +174,7 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 		}
 		return r.startLeg(&leg{route: to.route, isCopy: true}), nil
 	}
+	task.Stop()
 	return r.pod.dialApp(ctx, r.dst, r.caller)
 }
 
@@ -259,6 +263,7 @@ func (r *requestRouter) startLeg(l *leg) net.Conn {
 		defer cancel()
 		defer panics.Recover(func(error) { r.forwarder.resetAfterPanic(c.inbound) })
 		defer c.releasePod()
+		c.task = r.forwarder.cfg.Progress.Start()
 		r.forwarder.metrics.recordOutcome(c.deliver(ctx))
 	})
 	return l

@@ -135,6 +135,7 @@ func (c *connection) forwardFlowToApp(ctx context.Context, cause reason) (outcom
 		c.conn.Close()
 		return outcomeReset, reasonAppUnreachable
 	}
+	c.task.Stop()
 	for _, p := range c.replay {
 		_, _ = app.Write(p) // any datagram may be lost
 	}

@@ -81,6 +81,7 @@ func (c *connection) openUpstream(ctx context.Context, id tunnel.ConnID) (*Tunne
 	responses := c.to.responses.Load()
 	info := upstream.StreamInfo{RoundtripLatency: c.to.Latency, DialTimeout: c.to.DialTimeout, ConnID: id, SessionID: c.to.Client}
 	d := &upstreamDialer{forwarder: f, pod: c.pod, to: c.to, id: id, dialOnce: c.pod.tunnels(info)}
+	c.task.Pause()
 	t, err := d.dial(ctx, c.holdDeadline())
 	switch {
 	case err == nil:

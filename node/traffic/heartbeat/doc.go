@@ -1,5 +1,5 @@
 // Package heartbeat sends the traffic process's heartbeat as long as all its accept
-// loops and its forwarder make progress.
+// loops, its forwarder and its stolen connections make progress.
 //
 // If one stalls, the heartbeat stops: new connections go to the applications,
 // and a second later the supervisor restarts the process, unless that is only slow.

@@ -114,6 +114,7 @@ func (s *serveState) detect(ctx context.Context) (protocol, *earlyConn) {
 
 func (s *serveState) dialEarly(ctx context.Context) *earlyConn {
 	e := &earlyConn{to: s.router.Default()}
+	s.input.task.Pause()
 	e.conn, e.err = s.router.Dial(ctx, e.to)
 	return e
 }
@@ -126,6 +127,7 @@ func (s *serveState) readUntilKnown(e *earlyConn) (p protocol, timedOut bool) {
 			return p, false
 		}
 		if e != nil && len(b) > e.sent {
+			s.input.task.Pause()
 			_, _ = e.conn.Write(b[e.sent:]) // awaitReply detects a broken connection
 			e.sent = len(b)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"trivet/internal/http/http1"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -36,6 +37,8 @@ type backend struct {
 	resp  http1.Response
 	// private is [Decision.Private].
 	private bool
+	// requests and responses are the tasks of the goroutines that forward them.
+	requests, responses *progress.Task
 
 	// The http1Conn's mutex guards the remaining fields.
 	diverted  bool      // as in the decision about its latest request
@@ -60,6 +63,7 @@ func (b *backend) Read(p []byte) (int, error) {
 // Write discards data after a failure. The connection may still hold a response, which
 // the caller may not read until it has sent its request.
 func (b *backend) Write(p []byte) (int, error) {
+	b.requests.Pause()
 	_, _ = b.guard.Write(func() (int, error) { return b.rw.Write(p) })
 	return len(p), nil
 }
@@ -79,8 +83,12 @@ func (b *backend) checkResponse(ex exchange) error {
 // forwardResponses copies the responses of a backend until it is dropped or the connection ends.
 func (c *http1Conn) forwardResponses(b *backend) {
 	defer panics.Recover(c.fail)
+	b.responses = c.opts.Progress.Start()
+	defer b.responses.Stop()
 	for more := true; more; {
+		b.responses.Pause()
 		err := b.in.ReadResponse(&b.resp)
+		b.responses.Resume()
 		b.resp.DropFields()
 		more = c.handleResponse(b, err)
 	}
@@ -114,8 +122,9 @@ func (c *http1Conn) handleResponse(b *backend, err error) bool {
 	return !b.dropped && c.ending == endNotYet
 }
 
-// respondLocked calls write without the mutex.
-func (c *http1Conn) respondLocked(write func()) {
+// respondLocked calls write, which answers for b, without the mutex.
+func (c *http1Conn) respondLocked(b *backend, write func()) {
+	b.responses.Pause()
 	c.responding = true
 	runUnlocked(&c.mu, write)
 	c.responding = false
@@ -147,7 +156,7 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 	if resp.IsInterim() {
 		recorded = nil
 	}
-	c.respondLocked(func() {
+	c.respondLocked(b, func() {
 		head := b.rewriteHead(announce)
 		out := recorded.teeResponse(c.out, resp, head != nil)
 		if head != nil {
@@ -217,7 +226,7 @@ func (c *http1Conn) mirrorEndLocked(b *backend, err error) {
 	}
 	c.closing = true
 	if rest := b.in.Buffered(); len(rest) > 0 {
-		c.respondLocked(func() { _, _ = c.caller.Write(rest) })
+		c.respondLocked(b, func() { _, _ = c.caller.Write(rest) })
 	}
 	if err == nil || malformed || isEOF(err) {
 		c.closeAfterResponseLocked()
@@ -234,7 +243,7 @@ func (c *http1Conn) dropLocked(b *backend) {
 		ex := c.pending[0]
 		ex.recordings.endResponse(false)
 		c.router.Observe(BadGateway)
-		c.respondLocked(func() { c.writeError(http.StatusBadGateway, explainBadGateway(b.diverted), ex) })
+		c.respondLocked(b, func() { c.writeError(http.StatusBadGateway, explainBadGateway(b.diverted), ex) })
 		c.completeLocked()
 		if ex.close {
 			c.closeAfterResponseLocked()

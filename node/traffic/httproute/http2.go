@@ -185,11 +185,14 @@ func (c *http2Conn) drain(closed <-chan struct{}) {
 
 // ServeHTTP routes one stream.
 func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	task := c.opts.Progress.Start()
+	defer task.Stop()
 	if !c.beginHandler() {
 		panic(http.ErrAbortHandler)
 	}
 	defer c.endHandler()
 	if u := c.upgraded.Load(); u != nil && r.RequestURI == u.path && c.upgraded.CompareAndSwap(u, nil) {
+		task.Stop()
 		u.respond(responseWriter{w, c}, r)
 		return
 	}
@@ -202,6 +205,7 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	p := c.acquirePool(d)
 	if p == nil {
+		task.Stop()
 		writeHTTP2Error(w, http.StatusServiceUnavailable, "too many requests are waiting for the intercepting process")
 		return
 	}
@@ -223,7 +227,7 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	body := startUpload(r, taps)
 	defer body.stop()
-	err := p.forward(w, r, recorded, body)
+	err := p.forward(w, r, recorded, body, task)
 	switch {
 	case c.ctx.Err() != nil:
 		recorded.discard() // the outcome is the router's doing

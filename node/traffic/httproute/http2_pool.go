@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -82,24 +83,27 @@ func newPool(c *http2Conn, d Decision) *pool {
 }
 
 // forward proxies a request. It has written nothing if it returns an error other
-// than errCutResponse.
-func (p *pool) forward(w http.ResponseWriter, r *http.Request, recorded recordings, body *upload) error {
+// than errCutResponse. It stops task when the request has its connection.
+func (p *pool) forward(w http.ResponseWriter, r *http.Request, recorded recordings, body *upload, task *progress.Task) error {
 	for attempt := 1; ; attempt++ {
-		err := p.tryForward(w, r, recorded, body)
+		err := p.tryForward(w, r, recorded, body, task)
 		if err == nil || attempt == maxAttempts || errors.Is(err, errCutResponse) || !isUnprocessed(err) || !body.rewind() {
 			return err
 		}
 	}
 }
 
-func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, recorded recordings, body *upload) error {
+func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, recorded recordings, body *upload, task *progress.Task) error {
+	task.Pause() // another request may be dialing
 	m, err := p.reserve(r.Context())
 	if err != nil {
 		return err
 	}
 	defer p.release(m)
+	task.Resume()
 	out := newOutgoing(r.Context(), r)
 	body.attach(out)
+	task.Stop()
 	resp, err := m.RoundTrip(out)
 	if err != nil {
 		return err

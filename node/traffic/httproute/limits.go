@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -43,6 +44,8 @@ type callerInput struct {
 	io.Reader
 	// beforeRead may be nil. It belongs to the reading goroutine.
 	beforeRead func()
+	// task is that of the reading goroutine. Each read resumes it, so each later wait must pause it.
+	task *progress.Task
 	// progress is odd during a read, and changes with each.
 	progress atomic.Uint64
 	// arrived is cleared between HTTP/1 requests.
@@ -63,6 +66,8 @@ func (in *callerInput) Read(p []byte) (int, error) {
 	}
 	in.progress.Add(1)
 	defer in.progress.Add(1)
+	in.task.Pause()
+	defer in.task.Resume()
 	return in.Reader.Read(p)
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"trivet/internal/http/http1"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -74,6 +75,8 @@ const (
 type Options struct {
 	// OnPanic, if set, is called when a panic has ended the connection.
 	OnPanic func()
+	// Progress, if set, has an active task for each message that waits for neither its sender nor its receiver.
+	Progress *progress.Tracker
 	// Memory, if set, is called for most HTTP/2 frames. It must be safe for concurrent use.
 	Memory func() MemoryLevel
 	// StallTimeout is how long a caller may be idle, or stall in a message, where the default
@@ -113,11 +116,17 @@ func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
 	defer cancel()
 	s := &serveState{caller: caller, router: router, opts: opts, cancel: cancel}
 	defer panics.Recover(s.fail)
+	s.input.task = opts.Progress.Start()
+	defer s.input.task.Stop()
 	rw := newSocketIO(caller, &s.input.arrived)
 	s.input.Reader, s.out = rw, rw
 	s.in = http1.NewReader(&s.input)
 	tunnel.ResetOnClose(caller, true)
-	switch protocol, early := s.detect(ctx); protocol {
+	protocol, early := s.detect(ctx)
+	if protocol != protocolHTTP1 {
+		s.input.task.Stop()
+	}
+	switch protocol {
 	case protocolHTTP1:
 		s.serveHTTP1(ctx, early)
 	case protocolHTTP2:

@@ -59,7 +59,7 @@ func (s *Source) loadCache() []*record {
 	return refreshProcesses(m.Records)
 }
 
-// writeStateFile stores v in a file of dir, which is Config.Dir, as JSON.
+// writeStateFile stores v in a file of dir, which is Config.Dir, as JSON. See [fsutil.Save].
 func writeStateFile(dir, name string, v any) error {
 	if dir == "" {
 		return nil
@@ -68,10 +68,13 @@ func writeStateFile(dir, name string, v any) error {
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	return fsutil.WriteFile(filepath.Join(dir, name), raw, 0o600)
+	path := filepath.Join(dir, name)
+	return fsutil.Save(path, func() error {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return err
+		}
+		return fsutil.WriteFile(path, raw, 0o600)
+	})
 }
 
 // readStateFile decodes a file of dir into v. A missing file leaves v unchanged.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/sys/cgroup"
+	"trivet/internal/sys/fsutil"
 	"trivet/internal/timing/retry"
 )
 
@@ -89,6 +91,9 @@ func (s *Source) Release() {
 	p.reconcileMu.Lock()
 	defer p.reconcileMu.Unlock()
 	p.released = true
+	if err := p.awaitSaved(); err != nil {
+		p.logger.Warn("the next process may get an outdated list of paused containers", "err", err)
+	}
 }
 
 // ResumeAll resumes the containers that an earlier Source with the directory dir left
@@ -98,7 +103,7 @@ func ResumeAll(dir string, logger *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	return p.resume(slices.Collect(maps.Values(p.paused)))
+	return errors.Join(p.resume(slices.Collect(maps.Values(p.paused))), p.awaitSaved())
 }
 
 // Thaw lets the containers run that the Source with the directory dir has paused, and reports
@@ -149,9 +154,8 @@ func (p *pauser) setTargets(targets map[target]*record) {
 	signal(p.wake)
 }
 
-// run serves requests until ctx is done. It then resumes all containers, unless p was released.
+// run serves requests until ctx is done.
 func (p *pauser) run(ctx context.Context) {
-	defer p.resumeAll()
 	backoff := retry.Backoff{Min: relistRetry, Max: maxPauseRetry}
 	for {
 		// The first iteration resumes containers left paused by a crash.
@@ -191,6 +195,8 @@ func (p *pauser) save() error {
 	}
 	return nil
 }
+
+func (p *pauser) awaitSaved() error { return fsutil.AwaitSaved(filepath.Join(p.dir, pausedFile)) }
 
 // acquirePauses takes over the pauses if the previous Source has just been released. It returns
 // false while another process is responsible for them.
@@ -313,9 +319,10 @@ func (p *pauser) pause(ctx context.Context, r pauseRecord) error {
 		return err // another program's pause gets no record, so this node never ends it
 	}
 	p.paused[r.key] = r
-	if err := p.save(); err != nil {
+	if err := errors.Join(p.save(), p.awaitSaved()); err != nil {
 		delete(p.paused, r.key)
-		return err // without its record, a crash would leave the container paused
+		_ = p.save() // supersedes the write that is still pending
+		return err   // without its record, a crash would leave the container paused
 	}
 	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
 	defer cancel()

@@ -94,7 +94,7 @@ type processKey struct {
 }
 
 // Open connects to containerd and lists its containers, falling back to the cache
-// if it is unreachable. The caller must call Run, which closes the connection.
+// if it is unreachable. The caller must call Close.
 func Open(ctx context.Context, cfg Config) (*Source, error) {
 	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
 	hostNet, err := netns.Identify("/proc/thread-self/ns/net") // the main thread may be in a pod's namespace
@@ -134,11 +134,15 @@ func signal(c chan<- struct{}) {
 	}
 }
 
-// Run implements workload.Watcher. Unless the Source was released, it resumes paused
-// containers before returning.
+// Close resumes the paused containers, unless the Source was released, and closes the connection.
+func (s *Source) Close() {
+	s.pauser.resumeAll()
+	s.store.close()
+}
+
+// Run implements workload.Watcher.
 func (s *Source) Run(ctx context.Context) {
 	wg, ctx := panics.WithContext(ctx)
-	defer s.store.close()
 	defer wg.Stop()
 	wg.Go(func() { s.pauser.run(ctx) })
 	wg.Go(func() { s.watchTasks(ctx) })

@@ -72,6 +72,7 @@ func startSuccessor(t *testing.T, d *containerdtest.Daemon, dir string, activate
 	go func() {
 		defer close(ended)
 		source.Run(ctx)
+		source.Close()
 	}()
 	r.stop = func() { cancel(); <-ended }
 	t.Cleanup(r.stop)
@@ -388,6 +389,7 @@ func TestNodeFindsItsContainerd(t *testing.T) {
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		source.Run(ended)
+		source.Close()
 		if (problem == "") != (tt.wantErr == "") || !strings.Contains(problem, tt.wantErr) {
 			t.Errorf("%s: problem = %q, want %q", tt.name, problem, tt.wantErr)
 		}

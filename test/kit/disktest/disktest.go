@@ -1,13 +1,15 @@
 //go:build linux
 
-// Package disktest provides small file systems that tests can fill.
+// Package disktest provides small file systems that tests can fill or freeze.
 package disktest
 
 import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -28,6 +30,29 @@ func Mount(t testing.TB, size int) string {
 		}
 	})
 	return dir
+}
+
+// MountFreezable returns the root of a file system that lasts until the test ends. After freeze, every
+// write to it waits until thaw is called or the test ends.
+func MountFreezable(t testing.TB) (dir string, freeze func() (thaw func())) {
+	t.Helper()
+	needs.Root(t)
+	needs.Programs(t, "mkfs.ext4", "mount", "umount", "fsfreeze")
+	run := func(name string, args ...string) {
+		if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v: %s", name, err, out)
+		}
+	}
+	dir, image := t.TempDir(), filepath.Join(t.TempDir(), "disk")
+	run("mkfs.ext4", "-q", image, "256M")
+	run("mount", "-o", "loop", image, dir)
+	t.Cleanup(func() { run("umount", "--lazy", dir) })
+	return dir, func() func() {
+		run("fsfreeze", "--freeze", dir)
+		thaw := sync.OnceFunc(func() { run("fsfreeze", "--unfreeze", dir) })
+		t.Cleanup(thaw)
+		return thaw
+	}
 }
 
 // Fill takes all the free space of a file system from [Mount]. free returns the space of

@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -42,7 +43,20 @@ type nodeService struct {
 	m *Manager
 }
 
+// A serialStream lets states and the answers to pings be sent concurrently.
+type serialStream struct {
+	nodesvc.NodeControl_SyncServer
+	mu sync.Mutex
+}
+
+func (s *serialStream) Send(state *nodev1.DesiredState) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.NodeControl_SyncServer.Send(state)
+}
+
 func (s *nodeService) Sync(stream nodesvc.NodeControl_SyncServer) error {
+	stream = &serialStream{NodeControl_SyncServer: stream}
 	// As on a real server, the first report is recorded before any response.
 	if err := s.recvReport(stream); err != nil {
 		return err
@@ -75,6 +89,9 @@ func (s *nodeService) recvReport(stream nodesvc.NodeControl_SyncServer) error {
 	if err != nil {
 		return err
 	}
+	if proto.Size(report) == 0 {
+		return stream.Send(new(nodev1.DesiredState))
+	}
 	s.m.Change(func() {
 		if hello := report.GetHello(); hello != nil {
 			s.m.observed.Hellos = append(s.m.observed.Hellos, hello)
@@ -97,8 +114,12 @@ func (s *nodeService) AdmitClient(_ context.Context, req *nodev1.AdmitClientRequ
 
 // SyncModules keeps the stream open without sending a state.
 func (*nodeService) SyncModules(stream nodesvc.NodeControl_SyncModulesServer) error {
-	<-stream.Context().Done()
-	return nil
+	for {
+		if _, err := stream.Recv(); err != nil {
+			return err
+		}
+		_ = stream.Send(new(nodev1.DesiredModules)) // the answer to a ping
+	}
 }
 
 // tricorderService keeps a node's process stream open without sending requests on it.

@@ -17,9 +17,23 @@ const (
 	Proposer     Place = "cluster/consensus/replica/proposer.go:batch := p.batcher.Next()"
 	Rechecks     Place = "cluster/auth/grants/recheck.go:if a.cfg.IsLeader() &&"
 	WatchMembers Place = "cluster/components.go:s.discovery.DetectRemoval(members)"
+	NodeUpdates  Place = "cluster/nodestream/stream.go:err = s.Update(cursor.Next())"
+	AccessRounds Place = "cluster/api/carrierapi/hold.go:return c.s.decide(c.stream, c.held.all(), true)"
 )
 
-var places = []Place{RaftMainLoop, Proposer, Rechecks, WatchMembers}
+// The places in a node.
+const (
+	RouteLookup     Place = "node/traffic/forward/routes.go:return r.byPort[port],"
+	RequestFilters  Place = "node/traffic/forward/match.go:for _, rr := range filters {"
+	ResetFrame      Place = "tunnel/carrier/stream.go:var m carrierv1.Error"
+	Acknowledgments Place = "node/control/stream.go:for s.Flush(ctx) != nil {"
+	RowWrites       Place = "node/observe/store/table.go:var packed []storedBlock"
+)
+
+var places = []Place{
+	RaftMainLoop, Proposer, Rechecks, WatchMembers, NodeUpdates, AccessRounds,
+	RouteLookup, RequestFilters, ResetFrame, Acknowledgments, RowWrites,
+}
 
 func placeHooks() (hooks []overlay.Patch) {
 	for _, place := range places {

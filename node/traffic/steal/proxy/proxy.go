@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
@@ -189,6 +190,7 @@ func (p *Backend) ArmedKeys() ([]steal.Key, error) {
 // DialApp implements steal.Backend. It selects the route by address, or else by
 // port.
 func (p *Backend) DialApp(ctx context.Context, dst, _ netip.AddrPort) (steal.App, error) {
+	progress.FromContext(ctx).Pause() // the application decides how long this takes
 	conn, err := p.dialRoute(ctx, dst)
 	return steal.App{Conn: conn, SourceErr: errOutsidePod}, err
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/sockutil"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/udp"
@@ -175,8 +176,13 @@ type stolenListener struct {
 }
 
 // Accept returns the next stolen connection, or [steal.ErrNotStolen].
-func (l *stolenListener) Accept() (net.Conn, error) {
+func (l *stolenListener) Accept() (net.Conn, error) { return l.AcceptWatched(nil) }
+
+// AcceptWatched is like Accept, and pauses task while it waits for the kernel.
+func (l *stolenListener) AcceptWatched(task *progress.Task) (net.Conn, error) {
+	task.Pause()
 	c, err := l.AcceptTCP()
+	task.Resume()
 	if err != nil {
 		return nil, err
 	}

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/netns"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
@@ -123,6 +124,7 @@ func (p *podNetwork) dialFromPort(ctx context.Context, port uint16, dst, from ne
 				return err
 			}
 		}
+		defer progress.FromContext(ctx).Pause() // the application decides how long the handshake takes
 		return sourceip.Announce(c, dst, from)
 	})
 	if err != nil {

@@ -39,7 +39,8 @@ const (
 type NodeControlClient interface {
 	// Sync registers a node, receives its workloads, and sends its desired state
 	// on connect and after every change. The node counts as connected while the
-	// stream is open.
+	// stream is open. On this stream and that of SyncModules, an empty report is
+	// a ping, and an empty state answers it.
 	Sync(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.NodeReport, v1.DesiredState], error)
 	// SyncModules sends the desired state of a node's modules on connect and after every
 	// change, and receives the results. Rollouts include the node while the stream is open.
@@ -184,7 +185,8 @@ func (c *nodeControlClient) ReportHealth(ctx context.Context, in *v1.ReportHealt
 type NodeControlServer interface {
 	// Sync registers a node, receives its workloads, and sends its desired state
 	// on connect and after every change. The node counts as connected while the
-	// stream is open.
+	// stream is open. On this stream and that of SyncModules, an empty report is
+	// a ping, and an empty state answers it.
 	Sync(grpc.BidiStreamingServer[v1.NodeReport, v1.DesiredState]) error
 	// SyncModules sends the desired state of a node's modules on connect and after every
 	// change, and receives the results. Rollouts include the node while the stream is open.
