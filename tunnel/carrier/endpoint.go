@@ -34,7 +34,7 @@ type Config struct {
 	// takes ownership of it. ctx is canceled by Close, which waits for Handle to
 	// return. If Handle is nil, such streams are rejected.
 	Handle func(ctx context.Context, st *Stream)
-	// Budget is normally shared by the whole process.
+	// Budget is normally shared by the whole process. Each peer's identity has its own shares of it.
 	Budget *flow.Budget
 	// Admit, if not nil, is called for each stream that the peer opens, and rejects it by
 	// returning an error. It must not block.

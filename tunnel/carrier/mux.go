@@ -106,7 +106,7 @@ func (e *endpoint) addMuxLocked(id muxID, l *link, owner string, client bool, pe
 	m.abandoned, m.abandon = context.WithCancel(context.Background())
 	m.flow = flow.NewMux(flow.Config{
 		Client: client, MaxStreams: e.cfg.MaxStreams, PeerMaxStreams: int(min(peerMaxStreams, DefaultMaxStreams)), Budget: e.cfg.Budget,
-		Now: func() time.Duration { return time.Since(now) }, OnOpen: m.handleOpen,
+		User: l.peer.String(), Now: func() time.Duration { return time.Since(now) }, OnOpen: m.handleOpen,
 	})
 	e.muxes[id], e.byOwner[owner] = m, append(e.byOwner[owner], m)
 	e.changed.notify()

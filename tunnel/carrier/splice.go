@@ -124,7 +124,7 @@ func (sp *splicer) upload() {
 // copyToStream returns the error that ends reading. If the stream fails, it keeps
 // reading, so that a local peer that is blocked in a write gets to read its response.
 func (sp *splicer) copyToStream() error {
-	st, buffers := sp.stream, &uploadBuffers{budget: sp.stream.mux.endpoint.cfg.Budget}
+	st, buffers := sp.stream, &uploadBuffers{share: sp.stream.mux.flow.SendShare()}
 	retain := !st.fromPeer && !st.mux.client
 	for {
 		st.task.Pause()
@@ -155,13 +155,13 @@ func (sp *splicer) copyToStream() error {
 // uploadBuffers is a bufferSource that provides large buffers for bulk data while the budget allows.
 // It cuts them to the size of the peer's window, so a stalled stream holds only a small one.
 type uploadBuffers struct {
-	budget *flow.Budget
+	share flow.Share
 	// credit is the peer's room in bytes, or 0 if the stream has no bulk data.
 	credit int
 }
 
 func (u *uploadBuffers) get() *[]byte {
-	if u.credit <= flow.MinWindow || !u.budget.Reserve(largeBuffers.size) {
+	if u.credit <= flow.MinWindow || !u.share.ReserveSpare(largeBuffers.size) {
 		return smallBuffers.get()
 	}
 	buf := largeBuffers.get()
@@ -176,7 +176,7 @@ func (u *uploadBuffers) put(buf *[]byte) {
 	}
 	*buf = (*buf)[:largeBuffers.size]
 	largeBuffers.put(buf)
-	u.budget.Release(largeBuffers.size)
+	u.share.Release(largeBuffers.size)
 }
 
 // retainEarly keeps a copy of p if the stream can still be withdrawn or declined, and reports

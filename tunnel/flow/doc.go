@@ -29,7 +29,7 @@
 //
 // A sender needs credit from the receiver for every byte of a stream, so a received
 // frame always fits in memory and a slow reader stalls only its own stream. Credit
-// beyond [MinWindow] is reserved from a [Budget].
+// beyond [MinWindow] is reserved from the peer's [Share] of a [Budget].
 //
 // A mux also limits its total unacknowledged bytes, to keep queues in the
 // network short. While that limit is reached, streams send in round-robin order, and small writes

@@ -57,11 +57,11 @@ func (a *app) unstall() {
 
 const testMaxStreams = 16
 
-func newPair(t testing.TB) *pair {
+func newPair(t testing.TB, adjust ...func(*Config)) *pair {
 	p := &pair{t: t}
 	newSide := func(client bool, clockOffset time.Duration) *side {
 		s := &side{budget: Budget{Bytes: 256 << 20}}
-		s.Mux = NewMux(Config{
+		cfg := Config{
 			Client: client, MaxStreams: testMaxStreams, PeerMaxStreams: testMaxStreams, Budget: &s.budget,
 			Now: func() time.Duration { return p.now + clockOffset },
 			OnOpen: func(st *Stream, _ []byte) {
@@ -69,7 +69,11 @@ func newPair(t testing.TB) *pair {
 				st.Handler, s.accepted = a, append(s.accepted, a)
 				st.Accept()
 			},
-		})
+		}
+		for _, f := range adjust {
+			f(&cfg)
+		}
+		s.Mux = NewMux(cfg)
 		return s
 	}
 	p.client, p.node = newSide(true, 0), newSide(false, time.Hour)

@@ -30,7 +30,9 @@ type Config struct {
 	// MaxStreams is the number of concurrent streams that the peer may open, and
 	// PeerMaxStreams is the limit that the peer advertised.
 	MaxStreams, PeerMaxStreams int
-	Budget                     *Budget
+	// The mux draws on the shares that User, the identity of the peer, has in Budget.
+	Budget *Budget
+	User   string
 	// Now returns the time since an arbitrary, fixed instant.
 	Now func() time.Duration
 	// OnOpen is called for each stream that the peer opens. It must set the stream's
@@ -40,8 +42,9 @@ type Config struct {
 
 // A Mux is one side of a multiplexed, resumable connection.
 type Mux struct {
-	cfg   Config
-	pacer pacer
+	cfg     Config
+	pacer   pacer
+	windows Share
 
 	// log has this side's frames. The fields below are offsets in it, and until Release,
 	//
@@ -92,8 +95,14 @@ type streamCounts struct{ opened, closed uint64 }
 
 // NewMux returns a mux. Call [Mux.Resume] before the first output.
 func NewMux(cfg Config) *Mux {
-	return &Mux{cfg: cfg, streams: map[uint64]*Stream{}, pacer: pacer{budget: cfg.Budget, limit: minInFlight}}
+	return &Mux{
+		cfg: cfg, streams: map[uint64]*Stream{},
+		windows: cfg.Budget.Receiving(cfg.User), pacer: pacer{share: cfg.Budget.Sending(cfg.User), limit: minInFlight},
+	}
 }
+
+// SendShare returns the share for the driver's own send buffers. Unlike the other methods, it is safe for concurrent use.
+func (m *Mux) SendShare() Share { return m.pacer.share }
 
 // Received returns the offset from which the peer must resume.
 func (m *Mux) Received() uint64 { return m.received }

@@ -27,8 +27,8 @@ type probe struct {
 // LEDBAT does (RFC 6817), and sizes the limit so that the delay meets a target. TCP
 // underneath still performs congestion control.
 type pacer struct {
-	budget *Budget
-	limit  int // the part above minInFlight is reserved from budget
+	share Share
+	limit int // the part above minInFlight is reserved from share
 
 	minRTT, smoothedRTT time.Duration
 	// baseDelay is the one-way delay without queuing, plus the offset between the
@@ -50,11 +50,11 @@ func (p *pacer) restart(rtt time.Duration) {
 
 func (p *pacer) setLimit(n int) {
 	n = min(max(n, minInFlight), maxInFlight)
-	if n <= p.limit {
-		p.budget.Release(p.limit - n)
-	} else if !p.budget.Reserve(n - p.limit) {
+	if n > p.limit {
+		p.limit += p.share.Grow(p.limit-minInFlight, n-p.limit)
 		return
 	}
+	p.share.Release(p.limit - n)
 	p.limit = n
 }
 

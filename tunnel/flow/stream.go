@@ -9,7 +9,7 @@ import (
 const (
 	// MinWindow is the credit that both directions have from the start.
 	MinWindow = 32 << 10
-	// initialWindow is granted to new streams while the budget is plentiful.
+	// initialWindow is granted to new and idle streams while their user's share is hardly used.
 	initialWindow = 256 << 10
 	// MaxWindow limits growth.
 	MaxWindow = 16 << 20
@@ -55,6 +55,8 @@ type Stream struct {
 	// 0 <= credit <= the peer's granted. The difference is data, credit and refunds on their way.
 	credit  int
 	dataEnd uint64 // log offset after the last data frame
+	// sinceRefund counts the bytes sent since the last refund.
+	sinceRefund uint64
 	// active is set if data was sent since the last sweep.
 	queued, active, finSent bool
 
@@ -63,8 +65,11 @@ type Stream struct {
 	// for them: granted + buf.len() <= window until the stream ends. The rest of the window has been
 	// consumed and not yet credited. The part above MinWindow is reserved from the budget.
 	window, granted int
-	lastCredit      time.Duration
-	finReceived     bool
+	// creditedEarly is the credit sent since lastResize. capped is set if the window then had its fair size.
+	lastResize    time.Duration
+	creditedEarly int
+	capped        bool
+	finReceived   bool
 }
 
 // Accept tells the peer that the stream it opened has reached its target.
@@ -140,6 +145,7 @@ func (st *Stream) sendPending(limit int) {
 	}
 	st.mux.appendFrame(kindData, st.id, st.pending[:n])
 	st.pending, st.credit = st.pending[n:], st.credit-n
+	st.sinceRefund += uint64(n)
 	st.dataEnd, st.active = st.mux.needed, true
 	if len(st.pending) == 0 {
 		st.pending = nil
@@ -147,11 +153,13 @@ func (st *Stream) sendPending(limit int) {
 	}
 }
 
-// refundIfIdle gives up excess credit, which pins the peer's budget.
+// refundIfIdle gives up the credit of a window that has grown, which pins the peer's budget. The peer
+// then treats the stream like a new one.
 func (st *Stream) refundIfIdle() {
-	if !st.active && st.credit > initialWindow && !st.finSent && !st.reset {
-		st.mux.appendCount(kindRefund, st.id, st.credit-initialWindow)
-		st.credit = initialWindow
+	mayHaveGrown := st.credit > initialWindow || st.sinceRefund >= MinWindow/2
+	if !st.active && mayHaveGrown && st.credit > MinWindow && !st.finSent && !st.reset {
+		st.mux.appendCount(kindRefund, st.id, st.credit-MinWindow)
+		st.credit, st.sinceRefund = MinWindow, 0
 	}
 	st.active = false
 }
@@ -207,51 +215,63 @@ func (st *Stream) Consume(n int) {
 }
 
 func (st *Stream) grantInitialWindow() {
-	if !st.finReceived && st.window < initialWindow && st.mux.cfg.Budget.hasHeadroom() && st.growWindow(initialWindow) {
+	if !st.finReceived && st.window < initialWindow && st.mux.windows.ReserveSpare(initialWindow-st.window) {
+		st.window = initialWindow
 		st.sendCredit()
 	}
 }
 
-// updateWindow sends credit once half of the window has been consumed. If that took
-// less than two round trips, the window limits the rate and is doubled.
+// updateWindow resizes the window and sends credit whenever half of it has been consumed.
 func (st *Stream) updateWindow() {
-	if st.finReceived || st.reset {
+	switch consumed := st.window - st.granted - st.buf.len(); {
+	case st.finReceived || st.reset:
 		st.shrinkWindow(st.buf.len())
-		return
+	case consumed+st.creditedEarly >= st.window/2:
+		st.resizeWindow()
+		st.sendCredit()
+	case st.capped && consumed >= max(st.window/8, MinWindow/2):
+		// Waiting for half of a window that cannot grow would waste that half.
+		st.creditedEarly += consumed
+		st.grant(consumed)
 	}
-	if st.granted+st.buf.len() > st.window/2 {
-		return
-	}
-	m := st.mux
-	switch elapsed, fast := m.cfg.Now()-st.lastCredit, 2*m.pacer.minRTT+2*time.Millisecond; {
-	case elapsed < fast:
-		st.growWindow(min(2*st.window, MaxWindow))
-	case elapsed > 16*fast:
-		st.shrinkWindow(max(st.window*3/4, initialWindow))
-	}
-	st.sendCredit()
 }
 
-func (st *Stream) growWindow(size int) bool {
-	ok := st.mux.cfg.Budget.Reserve(size - st.window)
-	if ok {
-		st.window = size
+// resizeWindow doubles the window, as far as is fair, if it limits the rate: that is, if half of it
+// lasted less than two round trips.
+func (st *Stream) resizeWindow() {
+	m, reserved := st.mux, st.window-MinWindow
+	fair := MinWindow + m.windows.Limit(reserved)
+	least := max(st.window*3/4, st.granted+st.buf.len())
+	switch elapsed, fast := m.cfg.Now()-st.lastResize, 2*m.pacer.minRTT+2*time.Millisecond; {
+	case st.window > fair:
+		// Other streams have arrived.
+		st.shrinkWindow(max(least, fair))
+	case elapsed < fast:
+		st.window += m.windows.Grow(reserved, min(st.window, MaxWindow-st.window))
+	case elapsed > 16*fast:
+		st.shrinkWindow(max(least, initialWindow))
 	}
-	return ok
+	st.capped = st.window >= fair
 }
 
 func (st *Stream) shrinkWindow(size int) {
 	if size = max(size, MinWindow); size < st.window {
-		st.mux.cfg.Budget.Release(st.window - size)
+		st.mux.windows.Release(st.window - size)
 		st.window = size
 	}
 }
 
+// sendCredit lets the peer use all of a window that has just been sized.
 func (st *Stream) sendCredit() {
-	n := st.window - st.granted - st.buf.len()
-	st.granted += n
-	st.lastCredit = st.mux.cfg.Now()
-	st.mux.appendCount(kindCredit, st.id, n)
+	st.lastResize, st.creditedEarly = st.mux.cfg.Now(), 0
+	st.grant(st.window - st.granted - st.buf.len())
+}
+
+func (st *Stream) grant(n int) {
+	if n > 0 {
+		st.granted += n
+		st.mux.appendCount(kindCredit, st.id, n)
+	}
 }
 
 func (st *Stream) receive(k kind, body []byte) error {
@@ -288,6 +308,7 @@ func (st *Stream) receive(k kind, body []byte) error {
 		st.granted -= int(n)
 		// The sender has returned unused credit, which frees budget for other streams.
 		st.shrinkWindow(st.granted + st.buf.len())
+		st.grantInitialWindow()
 	case kindFin:
 		// No more data can arrive, so the window shrinks to the buffered bytes.
 		st.finReceived, st.granted = true, 0

@@ -2,12 +2,10 @@ package upstream
 
 import (
 	"context"
-	"net"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/peer"
 
 	"trivet/internal/rpc/tlsbatch"
 	"trivet/tunnel/flow"
@@ -23,8 +21,7 @@ const (
 	// connWindow bounds only the data in flight, because gRPC returns this credit on receipt.
 	connWindow = 8 << 20
 
-	// All windows of a connection may together grow by connGrowth, and those of a process by processGrowth.
-	connGrowth    = 32 << 20
+	// processGrowth bounds the growth of all windows of a process.
 	processGrowth = 256 << 20
 )
 
@@ -37,8 +34,7 @@ const (
 )
 
 // ServerOptions returns the flow control and the buffers of a gRPC server with tunnels. Every stream starts with a
-// small window. That of a tunnel doubles while it limits the sender, as long as the budgets of its
-// connection and of this process last.
+// small window. That of a tunnel doubles while it limits the sender; see [LetWindowGrow].
 //
 // gRPC's own dynamic windows do not suit tunnels. They grow to 16 MiB for all streams of a connection at
 // once, including the stalled ones, and they cost a ping for almost every small request.
@@ -49,18 +45,34 @@ func ServerOptions() []grpc.ServerOption {
 		grpc.WriteBufferSize(tlsbatch.WriteBufferBytes),
 		grpc.ChainStreamInterceptor(func(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 			if info.IsClientStream {
-				stream = &growingStream{ServerStream: stream, meter: windowMeter{size: initialWindow}}
+				s := &growingStream{ServerStream: stream, meter: windowMeter{size: initialWindow}}
+				s.ctx, stream = context.WithValue(stream.Context(), growingKey{}, s), s
 			}
 			return next(srv, stream)
 		}),
 	}
 }
 
+// LetWindowGrow lets the receive window of the server stream with the context ctx grow within a user's
+// [flow.Share]. user is the client that the tunnel serves, also at an agent's end. Call it once.
+func LetWindowGrow(ctx context.Context, user string) {
+	if s, ok := ctx.Value(growingKey{}).(*growingStream); ok {
+		share := growth.Receiving(user)
+		s.share.Store(&share)
+	}
+}
+
+type growingKey struct{}
+
 // A growingStream enlarges its receive window while [Serve] or [Relay] reads from it.
 type growingStream struct {
 	grpc.ServerStream
+	ctx   context.Context
+	share atomic.Pointer[flow.Share] // nil until LetWindowGrow
 	meter windowMeter
 }
+
+func (s *growingStream) Context() context.Context { return s.ctx }
 
 func (s *growingStream) RecvMsg(v any) error {
 	m, isTunnel := v.(*message)
@@ -72,18 +84,26 @@ func (s *growingStream) RecvMsg(v any) error {
 		return err
 	}
 	if s.meter.record(m.payloadLen(), asked, time.Now()) {
-		s.double()
+		s.grow()
 	}
 	return nil
 }
 
-func (s *growingStream) double() {
-	extra := s.meter.size
+// grow doubles the window, as far as is fair, until the stream ends.
+func (s *growingStream) grow() {
+	share, size := s.share.Load(), s.meter.size
 	window, ok := findRecvWindow(s.Context())
-	if ok && extra < maxWindow && growth.reserve(s.Context(), extra) {
-		window.grow(uint32(extra))
-		s.meter.size += extra
+	if !ok || share == nil {
+		return
 	}
+	extra := share.Grow(size-initialWindow, min(size, maxWindow-size))
+	if 3*extra < size { // too little for recvWindow.grow
+		share.Release(extra)
+		return
+	}
+	context.AfterFunc(s.Context(), func() { share.Release(extra) })
+	window.grow(uint32(extra))
+	s.meter.size += extra
 }
 
 // A windowMeter tells whether a receive window limits its sender. It judges each period in which
@@ -114,51 +134,4 @@ func (w *windowMeter) record(n int, asked, now time.Time) (limiting bool) {
 }
 
 // growth is shared by all servers of this process, because they share its memory.
-var growth = newGrowthBudget()
-
-// A growthBudget bounds the bytes by which windows have grown. One user's stalled streams use up
-// only the share of their own connection. It is safe for concurrent use.
-type growthBudget struct {
-	mu      sync.Mutex
-	process flow.Budget
-	conns   map[net.Addr]*flow.Budget // by the pointer that all streams of a connection share
-}
-
-func newGrowthBudget() *growthBudget {
-	return &growthBudget{process: flow.Budget{Bytes: processGrowth}, conns: make(map[net.Addr]*flow.Budget)}
-}
-
-// reserve takes n bytes until the server stream with the context ctx ends, and reports whether it succeeded.
-func (b *growthBudget) reserve(ctx context.Context, n int) bool {
-	from, ok := peer.FromContext(ctx)
-	if !ok {
-		return false
-	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	conn := b.conns[from.Addr]
-	if conn == nil {
-		conn = &flow.Budget{Bytes: connGrowth}
-	}
-	if !conn.Reserve(n) {
-		return false
-	}
-	if !b.process.Reserve(n) {
-		conn.Release(n)
-		return false
-	}
-	b.conns[from.Addr] = conn
-	context.AfterFunc(ctx, func() { b.release(from.Addr, n) })
-	return true
-}
-
-func (b *growthBudget) release(from net.Addr, n int) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.process.Release(n)
-	conn := b.conns[from]
-	conn.Release(n)
-	if conn.Used() == 0 {
-		delete(b.conns, from)
-	}
-}
+var growth = flow.Budget{Bytes: processGrowth}

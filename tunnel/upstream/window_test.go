@@ -1,16 +1,12 @@
 package upstream
 
 import (
-	"context"
 	"errors"
 	"io"
-	"net"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"google.golang.org/grpc/peer"
 
 	"trivet/proto/telepresence/managersvc"
 )
@@ -51,7 +47,7 @@ func TestWindowGrowsOnALongLink(t *testing.T) {
 	const senderQueue = 128 << 10
 	for pause, window := range map[time.Duration]int{0: initialWindow, 50 * time.Millisecond: maxWindow} {
 		synctest.Test(t, func(t *testing.T) {
-			if got := measureWindow(t, pause); got < window*3/4 || got > window+senderQueue {
+			if got := measureWindow(t, "alice", pause); got < window*3/4 || got > window+senderQueue {
 				t.Errorf("after pauses of %s, a stalled tunnel took %d bytes, want about %d", pause, got, window)
 			}
 		})
@@ -60,10 +56,11 @@ func TestWindowGrowsOnALongLink(t *testing.T) {
 
 // measureWindow sends bursts with a pause between them. It then stops the receiver, and returns how
 // many more bytes the sender gets rid of. It must run in a bubble.
-func measureWindow(t *testing.T, pause time.Duration) int {
+func measureWindow(t *testing.T, user string, pause time.Duration) int {
 	const size, bursts, perBurst, afterStall = 32 << 10, 50, 8, 2 * maxWindow / (32 << 10)
 	resume := make(chan struct{})
 	cc := codecs{server: true}.serve(t, func(s managersvc.Manager_TunnelServer) error {
+		LetWindowGrow(s.Context(), user)
 		p := newPort(s, false)
 		for received := 0; ; received++ {
 			if received == bursts*perBurst {
@@ -104,33 +101,26 @@ func measureWindow(t *testing.T, pause time.Duration) int {
 	return buffered
 }
 
-func TestGrowthIsBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		b := newGrowthBudget()
-		streams, end := context.WithCancel(t.Context())
-		// exhaust returns the growth that the streams of a new connection can get.
-		exhaust := func() (total int) {
-			ctx := peer.NewContext(streams, &peer.Peer{Addr: new(net.TCPAddr)})
-			for b.reserve(ctx, initialWindow) {
-				total += initialWindow
+func TestWindowsAreSharedByUser(t *testing.T) {
+	// At a round trip of 50 ms, this carries 80 Mbit/s.
+	const modest = 512 << 10
+	for _, tt := range []struct{ stalled, wantOwn int }{{48, modest}, {500, initialWindow * 3 / 4}} {
+		synctest.Test(t, func(t *testing.T) {
+			for _, user := range []string{"alice", "bob", "carol"} {
+				for range tt.stalled {
+					share := growth.Receiving(user)
+					defer share.Release(share.Grow(0, maxWindow-initialWindow))
+				}
 			}
-			return total
-		}
-		first, second := exhaust(), exhaust()
-		if first < maxWindow || first > connGrowth || second != first {
-			t.Errorf("two connections got %d and %d bytes, want the same, and at most %d", first, second, connGrowth)
-		}
-		total := first + second
-		for range 100 {
-			total += exhaust()
-		}
-		if total > processGrowth {
-			t.Errorf("all connections got %d bytes, want at most %d", total, processGrowth)
-		}
-		end()
-		synctest.Wait()
-		if b.process.Used() != 0 || len(b.conns) != 0 {
-			t.Errorf("after the streams ended, %d bytes and %d connections remain", b.process.Used(), len(b.conns))
-		}
-	})
+			held := growth.Used()
+			own, other := measureWindow(t, "alice", 50*time.Millisecond), measureWindow(t, "dave", 50*time.Millisecond)
+			if own < tt.wantOwn || own > 2*modest || other < maxWindow*3/4 {
+				t.Errorf("beside %d stalled tunnels, their user has a window of %d, and another user of %d", tt.stalled, own, other)
+			}
+			synctest.Wait()
+			if leaked := growth.Used() - held; leaked != 0 {
+				t.Errorf("tunnels that have ended hold %d bytes", leaked)
+			}
+		})
+	}
 }

@@ -109,6 +109,7 @@ func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, 
 		return err
 	}
 	if row.GetKind() == commandv1.SessionKind_SESSION_KIND_CLIENT {
+		upstream.LetWindowGrow(ctx, row.GetIdentity())
 		return s.clientTunnel(ctx, stream, info, row)
 	}
 	return s.agentTunnel(ctx, stream, info, row)
@@ -144,6 +145,7 @@ func (s *Service) serveInbound(
 		}
 		return err
 	})
+	upstream.LetWindowGrow(ctx, target.GetIdentity())
 	return s.cfg.Exchange.Await(ctx, stream, info, client)
 }
 

@@ -213,6 +213,7 @@ func (s *apiService) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessag
 	if err != nil {
 		return err
 	}
+	upstream.LetWindowGrow(stream.Context(), info.SessionID) // an agent's clients have no certificates
 	done, requested := s.dials.deliverTunnel(dialKey{info.SessionID, info.ConnID}, stream)
 	switch {
 	case done != nil:
