@@ -17,6 +17,9 @@ const (
 	modeEcho  = 'e' // echo the input
 	modeSink  = 's' // count and discard the input
 	modeFlood = 'f' // send as fast as possible
+	// modeLeanFlood is modeFlood with a socket buffer of leanBuffer. Callers, tunnel and application share one
+	// kernel here, whose memory for TCP hundreds of default buffers would use up.
+	modeLeanFlood = 'l'
 )
 
 const (
@@ -24,6 +27,7 @@ const (
 	maxStreams = 64
 	// writeSize and readSize are the buffer sizes for bulk transfers.
 	writeSize, readSize = 128 << 10, 256 << 10
+	leanBuffer          = 64 << 10
 	// connTimeout bounds the lifetime of a connection.
 	connTimeout = 2 * time.Minute
 )
@@ -77,6 +81,9 @@ func (a *application) serve(conn *net.TCPConn) {
 		echo(conn)
 	case modeSink:
 		drain(conn, &a.received[header[1]%maxStreams])
+	case modeLeanFlood:
+		_ = conn.SetWriteBuffer(leanBuffer)
+		fallthrough
 	case modeFlood:
 		gone := make(chan struct{})
 		go func() {

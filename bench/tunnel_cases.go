@@ -79,6 +79,8 @@ type tunnelSuite struct {
 	direct bool
 	// manager adds Manager.Tunnel of each build.
 	manager bool
+	// twoUsers adds another user's intercept to each testbed.
+	twoUsers bool
 	// others are the subjects to measure beside trivet.
 	others []string
 	// maxRounds, if not zero, limits TunnelOptions.Rounds.
@@ -137,7 +139,8 @@ func tunnelSuites(short, all bool) []tunnelSuite {
 	}
 	suites := append(loopbackSuites(window), distanceSuite(longWindow))
 	if all {
-		suites = slices.Concat(suites, stressSuites(window, longWindow), filterSuites(2*window), runSuites(int(1024*window.Seconds())))
+		suites = slices.Concat(suites, stressSuites(longWindow), stallSuites(longWindow/2), filterSuites(2*window),
+			runSuites(int(1024*window.Seconds())))
 	}
 	// Kubernetes comes last, because it uses CPU time until the end of the run.
 	return slices.Concat(suites, apiServerSuites(window, false), apiServerSuites(window, true))
@@ -214,8 +217,8 @@ func apiServerSuites(window time.Duration, firewall bool) []tunnelSuite {
 	}}
 }
 
-// stressSuites measures many streams, stalled ones and poor links.
-func stressSuites(window, longWindow time.Duration) []tunnelSuite {
+// stressSuites measures many streams and poor links.
+func stressSuites(longWindow time.Duration) []tunnelSuite {
 	const idleStreams = 5000
 	manyTargets := []targetSpec{atLeast(metricVersusAlone, 0.8), atLeast(metricFairness, 0.5)}
 	// Low latency is easy to achieve by leaving the link idle, so check the rate too.
@@ -246,16 +249,6 @@ func stressSuites(window, longWindow time.Duration) []tunnelSuite {
 			{"bulk in, 64 streams", compareWithOneStream(inbound, longWindow/2), manyTargets},
 			{"bulk out, 64 streams", compareWithOneStream(outbound, longWindow/2), manyTargets},
 		},
-	}, {
-		name: "stalled", maxRounds: 3, metrics: append(perRole(metricMemory, "KiB"), bulkMetrics...),
-		cases: []tunnelCase{{"stalled, 32 readers", stallReaders(32, window), []targetSpec{
-			atLeast(metricVersusAlone, 0.9), atMost(roleRelay.metric(metricMemory), 256),
-		}}},
-	}, {
-		name: "many stalled", manager: true, maxRounds: 1, metrics: append(perRole(metricMemory, "KiB"), bulkMetrics...),
-		cases: []tunnelCase{{"stalled, 500 readers", stallReaders(500, longWindow/2), []targetSpec{
-			atLeast(metricVersusAlone, 0.9).of(subjectManager), atMost(roleRelay.metric(metricMemory), 1024).of(subjectManager),
-		}}},
 	}, {
 		name: "link", link: slowLink, manager: true, others: overLink, maxRounds: 3, programs: []string{"nft"},
 		metrics: []column{{metricP99, "ms"}, {metricP50, "ms"}, {metricBulkRate, "Mbit/s"}},

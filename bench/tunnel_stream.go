@@ -121,14 +121,14 @@ func bulkMeasurement(moved []float64, elapsed time.Duration, before, after map[r
 	return m
 }
 
-// versusOneStream measures a lone stream and then load, and adds the ratio of their rates.
-func versusOneStream(direction byte, window time.Duration, load tunnelLoad) tunnelLoad {
+// compareWithOneStream measures a lone stream and then many, and adds the ratio of their rates.
+func compareWithOneStream(direction byte, window time.Duration) tunnelLoad {
 	return func(ctx context.Context, t *testbed) (measurement, error) {
 		alone, err := sendBulk(1, direction, window)(ctx, t)
 		if err != nil {
 			return nil, err
 		}
-		m, err := load(ctx, t)
+		m, err := sendBulk(maxStreams, direction, window)(ctx, t)
 		if err != nil {
 			return nil, err
 		}
@@ -138,30 +138,6 @@ func versusOneStream(direction byte, window time.Duration, load tunnelLoad) tunn
 		m[metricVersusAlone] = m[metricRate] / alone[metricRate]
 		return m, retry.Sleep(ctx, settleTime) // buffers drain before the next measurement
 	}
-}
-
-func compareWithOneStream(direction byte, window time.Duration) tunnelLoad {
-	return versusOneStream(direction, window, sendBulk(maxStreams, direction, window))
-}
-
-// stallReaders measures a stream beside n connections that request data and never read it,
-// and the memory that each of those costs.
-func stallReaders(n int, window time.Duration) tunnelLoad {
-	return versusOneStream(outbound, window, func(ctx context.Context, t *testbed) (measurement, error) {
-		before, beforeErr := t.usage()
-		conns, err := t.openStreams(modeFlood, n)
-		defer resetAll(conns)
-		if err := errors.Join(beforeErr, err, retry.Sleep(ctx, stallTime)); err != nil {
-			return nil, err
-		}
-		after, afterErr := t.usage()
-		m, err := sendBulk(1, outbound, window)(ctx, t)
-		if err := errors.Join(afterErr, err); err != nil {
-			return nil, err
-		}
-		m.addGrowth(before, after, float64(n))
-		return m, nil
-	})
 }
 
 // warmUpFraction is the part of a window that precedes it without being measured.

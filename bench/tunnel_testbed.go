@@ -120,6 +120,14 @@ func (t *testbed) start(ctx context.Context, dir string, s tunnelSuite) (err err
 			return err
 		}
 	}
+	if err := t.startSubject(ctx, s); err != nil || !s.twoUsers {
+		return err
+	}
+	return t.addSecondUser(ctx)
+}
+
+// startSubject starts the processes between the callers and the local process.
+func (t *testbed) startSubject(ctx context.Context, s tunnelSuite) error {
 	switch t.subject {
 	case subjectSSH:
 		return t.startSSH(ctx)
@@ -144,7 +152,7 @@ func (t *testbed) start(ctx context.Context, dir string, s tunnelSuite) (err err
 	if s.filtered {
 		return t.startFilters(ctx)
 	}
-	return t.startIntercept(ctx)
+	return t.startIntercept(ctx, benchName, devenv.SamplePort)
 }
 
 // startLocal starts the local process.
@@ -354,15 +362,15 @@ func (t *testbed) startCluster(ctx context.Context, env []string, flags ...strin
 }
 
 // startIntercept sets no flag that a user would not, except to choose the path.
-func (t *testbed) startIntercept(ctx context.Context) error {
+func (t *testbed) startIntercept(ctx context.Context, name, port string, env ...string) error {
 	route := "relay"
 	if t.subject == subjectDirect || t.subject == subjectCompareDirect {
 		route = "direct"
 		delete(t.pids, roleRelay)
 	}
 	p := t.addProcess(t.laptop, "intercept", t.exe,
-		"intercept", devenv.SampleName, "--name", benchName, "--all", "--port", formatPort(t.local)+":"+devenv.SamplePort, "--via", route)
-	p.Env = []string{t.config}
+		"intercept", devenv.SampleName, "--name", name, "--all", "--port", formatPort(t.local)+":"+port, "--via", route)
+	p.Env = append(env, t.config)
 	return t.startClient(ctx, p)
 }
 
@@ -373,7 +381,7 @@ func (t *testbed) startClient(ctx context.Context, p *launch.Process) error {
 	if _, err := startAndMatch(ctx, p, interceptActive); err != nil {
 		return err
 	}
-	t.pids[roleClient] = []int{p.PID()}
+	t.pids[roleClient] = append(t.pids[roleClient], p.PID())
 	return retry.Sleep(ctx, 2*settleTime)
 }
 

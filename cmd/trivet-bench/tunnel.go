@@ -44,7 +44,7 @@ The API server case compares trivet with kubectl port-forward. Run it in the sou
   idle        memory and descriptors per idle stream
   burst       3000 and 10000 simultaneous connections
   64 streams  throughput and fairness of many bulk streams
-  stalled     one stream while 32 or 500 other streams are not read
+  stalled     streams of two users while 48 or 500 others are not read, also at 50 ms RTT
   link        latency during a bulk transfer at 20 Mbit/s and 40 ms RTT
   loss        one stream at 50 ms RTT and 0.1% packet loss
   filter      node CPU for requests that match none of 50 filters, against proxies
