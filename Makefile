@@ -81,7 +81,7 @@ fuzz: ## Run every fuzz target for FUZZTIME (default 5m)
 option = $(if $($(2)),--$(1) '$($(2))')
 RUN_OPTIONS = $(strip $(call option,seed,SEED) $(call option,duration,DURATION) $(call option,plant,PLANT))
 
-chaos: build trivet-chaos ## Crash actors and kill, pause and (with root) partition servers under load, and write bin/chaos.html; takes SEED, FAULTS, DURATION, PLANT
+chaos: build trivet-chaos ## Crash actors, block logs, and kill, pause and (with root) partition servers under load, and write bin/chaos.html; takes SEED, FAULTS, DURATION, PLANT
 	@bin/trivet-bench chaos raft --trivet bin/trivet-chaos --report bin/chaos.html $(RUN_OPTIONS) $(call option,faults,FAULTS)
 
 sim: build ## Simulate the manager under faults for a minute; SEED replays one run; takes DURATION, PLANT

@@ -27,9 +27,10 @@ func newChaosCommand(output, exe *string) *cobra.Command {
 		Long: "Run three servers and a node under load, inject faults that a seed selects, and check\n" +
 			"what the clients observed.\n\n" +
 			"Every run kills, freezes and partitions the leader and a follower. It also crashes one\n" +
-			"actor on the leader and one on the node. The remaining time goes to other faults.\n\n" +
-			"Network faults and rollouts require root. Actor faults, clock faults and most disk faults\n" +
-			"require the binary that \"make trivet-chaos\" builds.",
+			"actor on the leader and one on the node, blocks logs, and freezes the node's disk.\n" +
+			"The remaining time goes to other faults.\n\n" +
+			"Network faults, frozen disks and rollouts require root. Actor faults, clock faults and\n" +
+			"most other disk faults require the binary that \"make trivet-chaos\" builds.",
 	}), newSuiteCommand(output, exe, chaos.Soak, 30*time.Minute, &cobra.Command{
 		Use: "soak", Short: "Check that no process leaks resources under churn",
 	}), newSuiteCommand(output, exe, chaos.Siege, 10*time.Minute, &cobra.Command{

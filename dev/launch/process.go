@@ -52,6 +52,8 @@ type Process struct {
 	Stdout, Stderr io.Writer
 	// Quiet keeps standard output out of LogFile.
 	Quiet bool
+	// WrapOutput, if not nil, wraps the destinations of both outputs, which are then pipes.
+	WrapOutput func(io.Writer) io.Writer
 
 	mu     sync.Mutex
 	latest *run // guarded by mu; nil until the first Start
@@ -101,6 +103,9 @@ func (p *Process) Start() error {
 	cmd.Stdout, cmd.Stderr = tee(log, p.Stdout), tee(log, p.Stderr)
 	if p.Quiet {
 		cmd.Stdout = p.Stdout
+	}
+	if p.WrapOutput != nil {
+		cmd.Stdout, cmd.Stderr = p.WrapOutput(cmp.Or(cmd.Stdout, io.Discard)), p.WrapOutput(cmd.Stderr)
 	}
 	// Do not wait for grandchildren that inherited the output pipes.
 	cmd.WaitDelay = time.Second

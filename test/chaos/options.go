@@ -15,6 +15,7 @@ import (
 
 	"trivet/cluster"
 	"trivet/internal/timing/retry"
+	"trivet/test/chaos/disk"
 	"trivet/test/chaos/planted"
 	"trivet/test/kit/devtest"
 	"trivet/test/kit/netsim"
@@ -28,8 +29,9 @@ type Need string
 
 // The needs of faults.
 const (
-	NeedRoot  Need = "root, with network namespaces and /dev/net/tun"
-	NeedHooks Need = `a trivet from "make trivet-chaos"`
+	NeedRoot   Need = "root, with network namespaces and /dev/net/tun"
+	NeedHooks  Need = `a trivet from "make trivet-chaos"`
+	NeedFreeze Need = "loop devices, mkfs.ext4 and fsfreeze"
 )
 
 // A Suite is a load, the faults that it must survive, and the checks that judge it.
@@ -77,6 +79,8 @@ type faultKind struct {
 	overlaps bool
 	// needsHooks is set if the binary must be built with Tags.
 	needsHooks bool
+	// freezesDisk is set if the fault has NeedFreeze.
+	freezesDisk bool
 	// rootless is set if the fault needs neither the simulated network nor a mount.
 	rootless bool
 }
@@ -157,6 +161,8 @@ func (o *Options) selectFaults(unsupported error) (kinds []faultKind, skipped ma
 			skipped[NeedRoot] = append(skipped[NeedRoot], k.name)
 		case k.needsHooks && !hasHooks:
 			skipped[NeedHooks] = append(skipped[NeedHooks], k.name)
+		case k.freezesDisk && !disk.CanFreeze():
+			skipped[NeedFreeze] = append(skipped[NeedFreeze], k.name)
 		default:
 			kinds = append(kinds, k)
 		}
@@ -166,6 +172,8 @@ func (o *Options) selectFaults(unsupported error) (kinds []faultKind, skipped ma
 		return kinds, skipped, nil
 	case len(skipped[NeedRoot]) > 0:
 		return nil, nil, unsupported
+	case len(skipped[NeedFreeze]) > 0:
+		return nil, nil, fmt.Errorf("freezing a disk requires %s", NeedFreeze)
 	}
 	return nil, nil, fmt.Errorf("%s require %s", strings.Join(skipped[NeedHooks], ", "), NeedHooks)
 }

@@ -30,6 +30,11 @@ var Raft = &Suite{
 		{name: "freeze", about: "freeze %s", run: (*run).freezeOne, main: true, rootless: true},
 		{name: "partition", about: "partition %s", run: (*run).partition, main: true},
 		{name: "actor-crash", about: "crash %s", run: (*run).crashActor, main: true, hitsActor: true, needsHooks: true, rootless: true},
+		{name: "logs-blocked", about: "block the logs of %s, the node and the client", run: (*run).blockLogs, main: true, rootless: true},
+		{
+			name: "node-disk-frozen", about: "freeze the node's disk, and kill %s",
+			run: (*run).killWithFrozenDisk, main: true, freezesDisk: true,
+		},
 		{name: "actor-block", about: "block %s", aim: atLeader, run: (*run).blockActor, hitsActor: true, needsHooks: true, rootless: true},
 		{name: "kill-two", about: "kill all servers except %s", aim: atOthers, run: (*run).killTwo, rootless: true},
 		{name: "kill-all", about: "kill all servers, including %s", aim: atAll, run: (*run).killAll, rootless: true},

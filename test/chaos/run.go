@@ -34,6 +34,8 @@ type run struct {
 	rootless bool
 	// hasBPF is set if the nodes steal with eBPF and run modules.
 	hasBPF bool
+	// freezesDisks is set if a fault of this run freezes a node's disk.
+	freezesDisks bool
 	// summary receives the line that announces each fault, even if Brief is set.
 	summary io.Writer
 	start   time.Time
@@ -101,6 +103,7 @@ func Execute(ctx context.Context, o Options) (*Result, error) {
 		cluster: &launch.Cluster{Exe: o.Exe, Dir: o.Dir, Defaults: o.Suite.server},
 		result:  Result{Start: time.Now(), Seed: o.Seed, Dir: o.Dir, Skipped: skipped, Step: "start", Counts: map[string]int{}},
 	}
+	r.freezesDisks = slices.ContainsFunc(kinds, func(k faultKind) bool { return k.freezesDisk })
 	err = r.perform(ctx, kinds)
 	for _, cleanup := range slices.Backward(r.cleanups) {
 		err = errors.Join(err, cleanup())

@@ -105,7 +105,8 @@ func TestMainFaultsComeFirstAndHitBothRoles(t *testing.T) {
 		hit[k.name] = slices.Sorted(slices.Values(append(hit[k.name], k.aim)))
 	}
 	both := []aim{atLeader, atFollower}
-	if d := cmp.Diff(map[string][]aim{"kill": both, "freeze": both, "partition": both, "actor-crash": both}, hit); d != "" {
+	want := map[string][]aim{"kill": both, "freeze": both, "partition": both, "actor-crash": both, "logs-blocked": both, "node-disk-frozen": both}
+	if d := cmp.Diff(want, hit); d != "" {
 		t.Errorf("the shortest run (-want +got):\n%s", d)
 	}
 }

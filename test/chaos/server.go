@@ -20,6 +20,7 @@ import (
 	"trivet/test/chaos/disk"
 	"trivet/test/chaos/planted"
 	"trivet/test/kit/devtest"
+	"trivet/test/kit/logtest"
 	"trivet/test/kit/netsim"
 )
 
@@ -29,6 +30,7 @@ const numServers = 3
 type server struct {
 	*launch.Server
 	host *netsim.Host
+	log  *logtest.Log
 	// down is set while a fault keeps the server from working.
 	down bool
 	// mayExit is set from the start of a fault that the server may answer by exiting,
@@ -100,7 +102,7 @@ func (r *run) newServer() (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &server{Server: base}
+	s := &server{Server: base, log: logtest.Attach(base.Process)}
 	r.adopt(s.Process)
 	if size := r.Suite.serverDisk; size > 0 && !r.rootless {
 		s.Config.DataDir = filepath.Join(r.diskOf(s), "data")

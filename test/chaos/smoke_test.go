@@ -33,7 +33,7 @@ func mustPass(t *testing.T, o chaos.Options, tags ...string) {
 	}
 }
 
-// TestSmoke injects the main faults, and one other.
+// TestSmoke injects three of the main faults, and one other.
 func TestSmoke(t *testing.T) {
 	mustPass(t, chaos.Options{Suite: chaos.Raft, Duration: 12 * time.Second, Faults: []string{"kill", "freeze", "partition", "loss"}})
 }

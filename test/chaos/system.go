@@ -35,6 +35,8 @@ var System = &Suite{
 		{name: "node-upgraded", run: (*run).upgradeNode, overlaps: true},
 		{name: "node-partitioned", run: (*run).partitionNode, overlaps: true},
 		{name: "node-disk-full", run: (*run).fillNodeDisk, overlaps: true},
+		{name: "node-disk-frozen", run: (*run).freezeNodeDisk, overlaps: true, freezesDisk: true},
+		{name: "logs-blocked", run: (*run).blockAllLogs, overlaps: true},
 		{name: "node-expired", run: (*run).expireNode, overlaps: true},
 		{name: "sink-down", run: (*run).stopSink, overlaps: true},
 		{name: "client-paused", run: (*run).pauseClient, overlaps: true},

@@ -20,6 +20,7 @@ import (
 	"trivet/internal/config"
 	"trivet/node/traffic/steal"
 	"trivet/test/chaos/disk"
+	"trivet/test/kit/logtest"
 	"trivet/test/kit/netsim"
 )
 
@@ -46,6 +47,7 @@ type object = map[string]any
 // A node has one replica of the workload "web", and the only pod of another workload.
 type node struct {
 	*launch.Process
+	log                   *logtest.Log
 	host, web, job        *netsim.Host
 	stateDir, credentials string
 	config                object
@@ -90,6 +92,7 @@ func (r *run) addNode(ctx context.Context) error {
 		return err
 	}
 	n.Process = r.newProcess(name, n.host, "node", "--config", r.cluster.ConfigPath(name))
+	n.log = logtest.Attach(n.Process)
 	file := r.cluster.Path(name + "-workloads.yaml")
 	n.config = r.cluster.NodeConfig(name, r.serverAddresses(), file)
 	n.config["debug"] = object{"enabled": true, "allowOperators": true}
@@ -119,7 +122,11 @@ func (r *run) addPods(ctx context.Context, n *node) (workloads []object, err err
 	var errs [2]error
 	n.web, errs[0] = r.addPod(ctx, "web")
 	n.job, errs[1] = r.addPod(ctx, "job")
-	if err := cmp.Or(errors.Join(errs[:]...), disk.Mount(n.stateDir, nodeDiskSize)); err != nil {
+	mount := disk.Mount
+	if r.freezesDisks {
+		mount = disk.MountFreezable
+	}
+	if err := cmp.Or(errors.Join(errs[:]...), mount(n.stateDir, nodeDiskSize)); err != nil {
 		return nil, err
 	}
 	r.onClose(func() error { return disk.Unmount(n.stateDir) })

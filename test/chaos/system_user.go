@@ -18,6 +18,7 @@ import (
 	"trivet/client"
 	"trivet/dev/launch"
 	"trivet/internal/auth/provision"
+	"trivet/test/kit/logtest"
 	"trivet/test/kit/netsim"
 )
 
@@ -29,6 +30,7 @@ type user struct {
 	// flags are added to each command.
 	flags   []string
 	process *launch.Process
+	log     *logtest.Log
 	events  eventTimes
 	// port is the intercepted port, or 0. stopEcho ends the intercept's local process.
 	port     int
@@ -98,7 +100,7 @@ func (r *run) writeContext(u *user) error {
 func (r *run) startCommand(u *user, args ...string) error {
 	p := r.newProcess(u.name, u.host, slices.Concat(args, u.flags, []string{"-o", "jsonl"})...)
 	p.Env = append(p.Env, r.clientEnv...)
-	p.Stdout, u.process = &u.events, p
+	p.Stdout, u.process, u.log = &u.events, p, logtest.Attach(p)
 	r.users = append(r.users, u)
 	r.onClose(func() error { return killIfRunning(p) })
 	return p.Start()

@@ -30,12 +30,15 @@ func Mount(dir string, size int) error {
 	return nil
 }
 
-// Unmount unmounts dir, discarding its contents.
+// Unmount unmounts all file systems at dir, discarding their contents.
 func Unmount(dir string) error {
-	if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) {
-		return fmt.Errorf("unmount %s: %w", dir, err)
+	for {
+		if err := unix.Unmount(dir, unix.MNT_DETACH); errors.Is(err, unix.EINVAL) {
+			return nil
+		} else if err != nil {
+			return fmt.Errorf("unmount %s: %w", dir, err)
+		}
 	}
-	return nil
 }
 
 // Reap removes the disks of runs that were killed.
