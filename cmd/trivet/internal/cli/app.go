@@ -94,8 +94,29 @@ func (a *App) Run(ctx context.Context, args []string, commands ...Factory) int {
 	if err != nil && errors.Is(context.Cause(ctx), ErrInterrupted) {
 		err = ErrInterrupted
 	}
-	a.Printer().Error(a.scopeHint(err))
+	a.printFinalError(ctx, err)
 	return render.ExitCode(err)
+}
+
+// finalErrorGrace is how long an interrupted command waits for standard error to take its error.
+const finalErrorGrace = 2 * time.Second
+
+// printFinalError waits for a paused reader, such as a pager, unless a signal has asked the command to end.
+func (a *App) printFinalError(ctx context.Context, err error) {
+	printed := make(chan struct{})
+	go func() { // if the reader never returns, this ends with the process
+		defer close(printed)
+		a.Printer().Error(a.scopeHint(err))
+	}()
+	select {
+	case <-printed:
+		return
+	case <-ctx.Done():
+	}
+	select {
+	case <-printed:
+	case <-time.After(finalErrorGrace):
+	}
 }
 
 // Printer returns a printer for the selected output format.
