@@ -87,10 +87,7 @@ func TestStalledLogs(t *testing.T) {
 	mark := i.Mark()
 	s.restartWithPipes(t, i.Process.Process)
 	i.Await(t, waitTimeout, "active", mark)
-	awaitBackend := func(d *harness.Downstream, backend string) {
-		wait.For(t, waitTimeout, "requests reach "+backend, func() error { return harness.CheckBackend([]harness.Response{d.Get(t.Context())}, backend) })
-	}
-	awaitBackend(c.V4, harness.Local)
+	awaitAnswerFrom(t, c.V4, harness.Local)
 
 	var unblock []func()
 	for _, log := range s.logs {
@@ -126,7 +123,7 @@ func TestStalledLogs(t *testing.T) {
 	requireNoError(t, load.Await(harness.Deadline(t, waitTimeout), 10, harness.Local, time.Now()))
 	requireNoError(t, harness.CheckBackend(load.Stop(), harness.Local))
 	allow(devenv.UserName(), "copy")
-	awaitBackend(c.V4, harness.App)
+	awaitAnswerFrom(t, c.V4, harness.App)
 
 	if n := s.countAudited(t); n > 0 {
 		t.Fatalf("%d audit events have passed a blocked log", n)
