@@ -101,7 +101,7 @@ func (s stall) measure(window time.Duration) tunnelLoad {
 		conns, err := s.start(t)
 		defer time.Sleep(settleTime) // buffers drain before the next measurement
 		defer resetAll(conns)
-		if err := errors.Join(aloneErr, beforeErr, err, retry.Sleep(ctx, stallTime)); err != nil {
+		if err := errors.Join(aloneErr, beforeErr, err, t.awaitStalled(ctx)); err != nil {
 			return nil, err
 		}
 		after, afterErr := t.usage()
@@ -148,6 +148,21 @@ func (s stall) start(t *testbed) ([]*net.TCPConn, error) {
 	}
 	err := g.Wait()
 	return slices.DeleteFunc(conns, func(c *net.TCPConn) bool { return c == nil }), err
+}
+
+// awaitStalled waits until the application can write no more. Before that, the streams compete for the link and the CPUs.
+func (t *testbed) awaitStalled(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, connTimeout)
+	defer cancel()
+	t.takeSent()
+	for {
+		if err := retry.Sleep(ctx, stallTime); err != nil {
+			return fmt.Errorf("wait for the streams to stall: %w", err)
+		}
+		if first, others := t.takeSent(); first+others == 0 {
+			return nil
+		}
+	}
 }
 
 // readTCPPressure returns the memory of the machine's TCP sockets, divided by the amount at which the kernel
