@@ -29,6 +29,8 @@ const (
 
 	// stalledAfter is how long the output may take for one line before it counts as stalled.
 	stalledAfter = 2 * time.Second
+	// maxFlush keeps a slow reader from holding up the restart of a process.
+	maxFlush = 5 * time.Second
 	// retryDelay follows a failed write, as to a full disk.
 	retryDelay = time.Second
 	// dropNotice is how long a drop remains a [Queue.Problem].
@@ -156,9 +158,9 @@ func (q *Queue) Keep(p []byte) (written <-chan struct{}) {
 	return l.done
 }
 
-// Flush waits until the queue is empty, or the output has stalled.
+// Flush waits until the queue is empty, the output has stalled, or a few seconds have passed.
 func (q *Queue) Flush() {
-	for {
+	for start := time.Now(); time.Since(start) < maxFlush; {
 		q.mu.Lock()
 		current, since := q.writing, q.writingSince
 		q.mu.Unlock()
