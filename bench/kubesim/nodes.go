@@ -124,7 +124,7 @@ func (n *Nodes) connect(ctx context.Context, i int) error {
 	})
 	select {
 	case <-synced:
-		n.startServices(pool, name)
+		n.startServices(pool)
 		return nil
 	case <-time.After(connectTimeout):
 		return fmt.Errorf("node %s did not connect; last error: %v", name, lastErr.Load())
@@ -134,7 +134,7 @@ func (n *Nodes) connect(ctx context.Context, i int) error {
 }
 
 // startServices holds a node's module stream and its idle relay connections.
-func (n *Nodes) startServices(pool *serverpool.Pool, name string) {
+func (n *Nodes) startServices(pool *serverpool.Pool) {
 	n.wg.Go(func() {
 		pool.RunStream(n.ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
 			stream, err := nodesvc.NewNodeControlClient(conn).SyncModules(ctx)

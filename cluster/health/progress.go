@@ -145,15 +145,12 @@ func (p *Progress) record(probe int, passed bool) {
 
 // Watch acts on the results of [Progress.RunProbes] until ctx is done.
 func (p *Progress) Watch(ctx context.Context) {
-	for interval := p.Raft.ElectionTimeout(); ; {
-		due := time.Now().Add(tick.Until(interval))
-		if tick.Wait(ctx, interval) != nil {
-			return
-		}
-		weight := actor.CheckWeight(time.Since(due))
+	interval := p.Raft.ElectionTimeout()
+	actor.RunChecks(ctx, interval, func(elapsed time.Duration) {
 		excused := p.IsExcused()
-		p.check(weight, excused, !excused && p.Stuck() != "" && p.IsLeaderStuck(ctx))
-	}
+		leaderStuck := !excused && p.Stuck() != "" && p.IsLeaderStuck(ctx)
+		p.check(float64(elapsed)/float64(interval), excused, leaderStuck)
+	})
 }
 
 func (p *Progress) check(weight float64, excused, leaderStuck bool) {

@@ -199,10 +199,14 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		pauses:  pauseDetector{limit: cfg.electionTimeout() / 2},
 	}
 	r.confirmations = NewRounds(r.confirmLeadership)
+	r.startLoops(ctx)
+	return r, nil
+}
+
+func (r *Replica) startLoops(ctx context.Context) {
 	for _, loop := range []func(){r.monitor, r.applyNotices, r.compactLoop, r.keepTime, r.watchContact} {
 		panics.Go(ctx, &r.wg, func(context.Context) { loop() })
 	}
-	return r, nil
 }
 
 // bindID checks that the ID in dataDir and the Raft state in raftDir belong together, and saves a new ID.
