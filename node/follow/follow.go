@@ -20,6 +20,8 @@ import (
 const (
 	// pingChecks is the number of checks, which are a second apart, from one ping to the next.
 	pingChecks = 5
+	// reportTimeout is how long a stream may go unconfirmed before that is reported. It spans two pings.
+	reportTimeout = 12 * time.Second
 	// stallTimeout is how long a stream may go unconfirmed. It allows for a server that first catches
 	// up and waits out an election.
 	stallTimeout = 20 * time.Second
@@ -30,7 +32,7 @@ const (
 // stalled has a key for each result of Stalled. Like a panic, a stall is reported for the whole process.
 var stalled sync.Map
 
-// Stalled returns the subjects of the streams that [Run] has ended, and that no server has confirmed since.
+// Stalled returns the subjects of the streams that no server has confirmed for a while.
 func Stalled() (subjects []string) {
 	for subject := range stalled.Range {
 		subjects = append(subjects, subject.(string))
@@ -88,8 +90,9 @@ func (l *Liveness) watch(ctx context.Context, subject string, abort func()) {
 			stack := progress.Stacks("node/control.", "node/lease.", "module/deploy.")
 			progress.ReportHang("it was blocked while it handled "+subject, stack)
 		case silent >= stallTimeout:
-			stalled.Store(subject, true)
 			abort()
+		case silent >= reportTimeout:
+			stalled.Store(subject, true)
 		}
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"path"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
@@ -34,7 +35,11 @@ func interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, ne
 	return next(ctx, req)
 }
 
-func interceptStream(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
+func interceptStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
+	// The handler of a tunnel may rightly outlast its caller, while the other end is slow to take the last data.
+	if name := path.Base(info.FullMethod); name != "Tunnel" && name != "Relay" {
+		defer trackCall(stream.Context(), info.FullMethod)()
+	}
 	defer convertPanic(&err)
 	defer panics.RecoverTo(&err)
 	return next(srv, stream)

@@ -10,7 +10,7 @@ import (
 // stuckAfter is how long a handler may outlast its call. Some finish a change of the cluster first.
 const stuckAfter = 30 * time.Second
 
-// A call is a unary call whose handler has started.
+// A call is an RPC whose handler has started.
 type call struct {
 	method   string
 	returned bool // guarded by abandoned.mu
@@ -44,7 +44,7 @@ func trackCall(ctx context.Context, method string) (finish func()) {
 	}
 }
 
-// DescribeStuck names the oldest unary call of this process whose handler still runs long after the
+// DescribeStuck names the oldest call of this process whose handler still runs long after the
 // caller has given up. It returns "" if there is none.
 func DescribeStuck() string {
 	abandoned.mu.Lock()

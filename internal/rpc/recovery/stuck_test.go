@@ -35,3 +35,25 @@ func TestStuckCallIsDescribed(t *testing.T) {
 		}
 	})
 }
+
+type endedStream struct{ grpc.ServerStream }
+
+func (endedStream) Context() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}
+
+func TestStuckStreamIsDescribed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for method, want := range map[string]bool{"/a/Watch": true, "/a/Tunnel": false} {
+			_ = interceptStream(nil, endedStream{}, &grpc.StreamServerInfo{FullMethod: method}, func(any, grpc.ServerStream) error {
+				time.Sleep(2 * stuckAfter)
+				if got := DescribeStuck(); strings.Contains(got, method) != want {
+					t.Errorf("%s: DescribeStuck() = %q", method, got)
+				}
+				return nil
+			})
+		}
+	})
+}
