@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 )
 
 // Bounds of a copy buffer, which grows while reads fill it.
@@ -30,7 +31,8 @@ type SpliceLimits struct {
 	HalfClosed time.Duration
 }
 
-// SpliceWithin is like [Splice] for a caller a and a server b.
+// SpliceWithin is like [Splice] for a caller a and a server b. A [progress.Task] in ctx is active while
+// the copying from a to b waits for neither.
 func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 	for _, c := range []net.Conn{a, b} {
 		ResetOnClose(c, true)
@@ -62,6 +64,7 @@ func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 		}
 	}
 	x, y := &spliceEnd{conn: a, copied: make(chan struct{})}, &spliceEnd{conn: b, copied: make(chan struct{})}
+	x.task = progress.FromContext(ctx)
 	wg.Go(func() {
 		defer panics.Recover(fail)
 		forward(x, y)
@@ -81,7 +84,8 @@ func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 type spliceEnd struct {
 	conn   net.Conn
 	guard  ResetGuard
-	copied chan struct{} // closed when copyTo returns
+	copied chan struct{}  // closed when copyTo returns
+	task   *progress.Task // of copyTo; may be nil
 	// active is set whenever data has been copied from conn.
 	active atomic.Bool
 }
@@ -106,20 +110,24 @@ func (e *spliceEnd) awaitEnd(interval time.Duration) bool {
 // not report which side failed and can swallow a reset after a partial write.
 func (e *spliceEnd) copyTo(dst *spliceEnd) (readErr, writeErr error) {
 	defer close(e.copied)
+	defer e.task.Stop()
 	buf := make([]byte, minCopyBuffer)
 	for readErr == nil {
 		var n int
+		e.task.Pause()
 		if n, readErr = e.conn.Read(buf); n == 0 {
 			continue
 		}
 		if _, err := dst.guard.Write(func() (int, error) { return dst.conn.Write(buf[:n]) }); err != nil {
 			return nil, err
 		}
+		e.task.Resume()
 		e.active.Store(true)
 		if n == len(buf) && n < maxCopyBuffer {
 			buf = make([]byte, 4*n)
 		}
 	}
+	e.task.Stop()
 	if err := e.guard.ReadError(e.conn, readErr); !errors.Is(err, io.EOF) {
 		return err, nil
 	}

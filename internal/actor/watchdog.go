@@ -281,16 +281,16 @@ func (d *watchdog) run(ctx context.Context) {
 	}
 }
 
-// CheckWeight returns how much a periodic check for a hang counts, from 0 to 1, if it runs lateness after
+// checkWeight returns how much a periodic check for a hang counts, from 0 to 1, if it runs lateness after
 // its time. Adding up weights instead of time keeps a pause or a shortage of CPU from looking like a hang.
-func CheckWeight(lateness time.Duration) float64 {
+func checkWeight(lateness time.Duration) float64 {
 	if lateness > maxLateness {
 		return lateWeight
 	}
 	return 1
 }
 
-// RunChecks calls check once per interval until ctx is done. elapsed is the interval, reduced by [CheckWeight].
+// RunChecks calls check once per interval until ctx is done. elapsed is the interval, or less if the check is late.
 func RunChecks(ctx context.Context, interval time.Duration, check func(elapsed time.Duration)) {
 	for {
 		due := time.Now().Add(tick.Until(interval))
@@ -298,12 +298,12 @@ func RunChecks(ctx context.Context, interval time.Duration, check func(elapsed t
 			return
 		}
 		runtime.Gosched() // wait in line, as the checked work must
-		check(time.Duration(CheckWeight(time.Since(due)) * float64(interval)))
+		check(time.Duration(checkWeight(time.Since(due)) * float64(interval)))
 	}
 }
 
 func (d *watchdog) check(lateness time.Duration) {
-	weight := CheckWeight(lateness)
+	weight := checkWeight(lateness)
 	d.mu.Lock()
 	d.watches = append(d.watches, d.added...)
 	d.added = nil

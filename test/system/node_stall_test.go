@@ -137,6 +137,22 @@ func TestHangOnPathOfRequests(t *testing.T) {
 	testHangOnPath(t, fault.RequestFilters, "--route", "/index.html")
 }
 
+func TestHangOnPathToApplication(t *testing.T) {
+	f := startFaultyNode(t)
+	f.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--route", "/mine"}}).
+		Await(t, waitTimeout, "active", 0)
+	requireNoError(t, f.nodeFaults.Set(fault.Faults{HangAt: fault.AppDial}))
+	wait.For(t, serverHangTimeout, "doctor names the hang", func() error {
+		f.V4.Get(harness.Deadline(t, time.Second))
+		if r := f.Trivet(t, harness.OperatorContext, "doctor"); !strings.Contains(r.Out, "was not handed to a destination") {
+			return errors.New(r.Out)
+		}
+		return nil
+	})
+	awaitAnswerFrom(t, f.V4, harness.App)
+	requireNoError(t, f.nodeFaults.Set(fault.Faults{}))
+}
+
 func testHangOnPath(t *testing.T, place fault.Place, flags ...string) {
 	f := startFaultyNode(t)
 	i := f.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: flags})

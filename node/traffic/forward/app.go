@@ -38,7 +38,7 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		c.pod.spliced.Store(c, contentUnread)
 		defer c.pod.spliced.Delete(c)
 	}
-	c.task.Stop()
+	ctx = progress.NewContext(ctx, c.task)
 	app, err := c.pod.dialApp(ctx, c.dst, c.source())
 	c.releasePod()
 	if err != nil {
@@ -69,17 +69,18 @@ func (c *connection) splice(ctx context.Context, caller, server net.Conn) {
 }
 
 // dialApp connects to the application on behalf of source. The caller must hold a reference.
+// The backend pauses the task in ctx when only the application is left to wait for.
 func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort) (net.Conn, error) {
-	task := p.forwarder.cfg.Progress.Start() // the backend pauses it when only the application is left to wait for
-	defer task.Stop()
-	ctx, cancel := context.WithTimeout(progress.NewContext(ctx, task), appDialTimeout)
+	task := progress.FromContext(ctx)
+	ctx, cancel := context.WithTimeout(ctx, appDialTimeout)
 	defer cancel()
 	app, err := p.Backend.DialApp(ctx, dst, source)
-	task.Stop()
+	task.Pause()
 	// The connections that were accepted before an overload may need more descriptors than are left.
 	for errors.Is(err, syscall.EMFILE) && retry.Sleep(ctx, acceptRetryDelay) == nil {
 		app, err = p.Backend.DialApp(ctx, dst, source)
 	}
+	task.Resume()
 	if errors.Is(err, steal.ErrNoPort) {
 		p.markOverloaded(noSourcePort) // callers need no port of the pod to reach the application directly
 	}

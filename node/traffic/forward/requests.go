@@ -76,8 +76,8 @@ func (c *connection) routeRequests(ctx context.Context, rules *portRules) (outco
 	defer c.pod.spliced.Delete(c)
 	c.limitUnread()
 	idleTimeout, _ := c.pod.idleTimeouts.LoadOrStore(r.port(), new(httproute.IdleTimeout))
-	c.task.Stop()
 	httproute.Serve(ctx, c.conn, r, httproute.Options{
+		Task:   c.task,
 		Memory: c.forwarder.memoryLevel, StallTimeout: c.forwarder.cfg.StallTimeout, OnPanic: c.pod.recordPanic,
 		Drain: rules.drain, CloseIdle: stale, IdleTimeout: idleTimeout.(*httproute.IdleTimeout), Progress: c.forwarder.cfg.Progress,
 	})
@@ -153,8 +153,6 @@ func (p *portRules) defaultDestination() httproute.Destination {
 
 // Dial implements httproute.Router.
 func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net.Conn, error) {
-	task := r.forwarder.cfg.Progress.Start()
-	defer task.Stop()
 	if !r.pod.Acquire() {
 		return nil, errAgentStopped
 	}
@@ -174,7 +172,6 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 		}
 		return r.startLeg(&leg{route: to.route, isCopy: true}), nil
 	}
-	task.Stop()
 	return r.pod.dialApp(ctx, r.dst, r.caller)
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"trivet/internal/http/http1"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -114,8 +115,8 @@ func (s *serveState) detect(ctx context.Context) (protocol, *earlyConn) {
 
 func (s *serveState) dialEarly(ctx context.Context) *earlyConn {
 	e := &earlyConn{to: s.router.Default()}
+	e.conn, e.err = s.router.Dial(progress.NewContext(ctx, s.input.task), e.to)
 	s.input.task.Pause()
-	e.conn, e.err = s.router.Dial(ctx, e.to)
 	return e
 }
 

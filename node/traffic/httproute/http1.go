@@ -14,6 +14,7 @@ import (
 
 	"trivet/internal/http/http1"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -331,9 +332,8 @@ func (c *http1Conn) dial(ctx context.Context, to Destination, early *earlyConn) 
 		return early.conn
 	}
 	early.close()
-	c.input.task.Pause()
-	conn, err := c.router.Dial(ctx, to)
 	c.input.task.Resume()
+	conn, err := c.router.Dial(progress.NewContext(ctx, c.input.task), to)
 	if err != nil {
 		near, far := tunnel.Pipe()
 		tunnel.Reset(far)

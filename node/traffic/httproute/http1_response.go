@@ -39,6 +39,8 @@ type backend struct {
 	private bool
 	// requests and responses are the tasks of the goroutines that forward them.
 	requests, responses *progress.Task
+	// head is responses while that reads the head of a response, and otherwise nil.
+	head *progress.Task
 
 	// The http1Conn's mutex guards the remaining fields.
 	diverted  bool      // as in the decision about its latest request
@@ -56,7 +58,9 @@ func (b *backend) isReusable() bool {
 }
 
 func (b *backend) Read(p []byte) (int, error) {
+	b.head.Pause()
 	n, err := b.rw.Read(p)
+	b.head.Resume()
 	return n, b.guard.ReadError(b.conn, err)
 }
 
@@ -86,9 +90,10 @@ func (c *http1Conn) forwardResponses(b *backend) {
 	b.responses = c.opts.Progress.Start()
 	defer b.responses.Stop()
 	for more := true; more; {
-		b.responses.Pause()
-		err := b.in.ReadResponse(&b.resp)
 		b.responses.Resume()
+		b.head = b.responses
+		err := b.in.ReadResponse(&b.resp)
+		b.head = nil
 		b.resp.DropFields()
 		more = c.handleResponse(b, err)
 	}

@@ -164,7 +164,9 @@ func (p *pool) dropIfEndedLocked(m *member) {
 }
 
 func (p *pool) dial() (*member, error) {
-	raw, err := p.conn.router.Dial(p.ctx, p.to)
+	task := p.conn.opts.Progress.Start()
+	defer task.Stop()
+	raw, err := p.conn.router.Dial(progress.NewContext(p.ctx, task), p.to)
 	if err != nil {
 		return nil, err
 	}
@@ -184,6 +186,7 @@ func (p *pool) dial() (*member, error) {
 	if _, ok := raw.(syscall.Conn); ok {
 		window = socketWindow
 	}
+	task.Stop() // the handshake writes to the destination
 	m.ClientConn, err = newClientConn(p.ctx, notifyingConn{conn, stop}, window)
 	if err != nil {
 		stop()

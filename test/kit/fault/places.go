@@ -25,6 +25,7 @@ const (
 const (
 	RouteLookup     Place = "node/traffic/forward/routes.go:return r.byPort[port],"
 	RequestFilters  Place = "node/traffic/forward/match.go:for _, rr := range filters {"
+	AppDial         Place = "node/traffic/forward/app.go:task := progress.FromContext(ctx)"
 	ResetFrame      Place = "tunnel/carrier/stream.go:var m carrierv1.Error"
 	Acknowledgments Place = "node/control/stream.go:for s.Flush(ctx) != nil {"
 	RowWrites       Place = "node/observe/store/table.go:var packed []storedBlock"
@@ -32,7 +33,7 @@ const (
 
 var places = []Place{
 	RaftMainLoop, Proposer, Rechecks, WatchMembers, NodeUpdates, AccessRounds,
-	RouteLookup, RequestFilters, ResetFrame, Acknowledgments, RowWrites,
+	RouteLookup, RequestFilters, AppDial, ResetFrame, Acknowledgments, RowWrites,
 }
 
 func placeHooks() (hooks []overlay.Patch) {
