@@ -72,6 +72,6 @@ func deleteStopped(ctx context.Context, a *cli.App, api modulesAPI, module strin
 			a.Printer().Notef("Warning: node %s discards %d rows that PostgreSQL has not received", node, n)
 		}
 	}
-	a.Printer().Notef("Deleted module %s with its stored rows.", module)
+	a.Printer().Notef("Deleted module %s. The nodes delete its stored rows in the background.", module)
 	return nil
 }
