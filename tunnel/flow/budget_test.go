@@ -84,8 +84,11 @@ func TestStalledStreamsLeaveOthersTheirRate(t *testing.T) {
 	}
 	// Each user stalls streams in batches, each batch on a mux of its own.
 	for _, tt := range []struct{ users, streams, batch, wantOwn int }{
-		{1, 48, 48, 50}, {1, 48, 1, 50}, {3, 48, 1, 50},
-		{1, 500, 500, 1}, {4, 500, 1, 1},
+		{1, 48, 48, 50},
+		{1, 48, 1, 50},
+		{3, 48, 1, 50},
+		{1, 500, 500, 1},
+		{4, 500, 1, 1},
 	} {
 		node := &Budget{Bytes: 256 << 20}
 		for user := range tt.users {
