@@ -22,7 +22,7 @@ const (
 	// commitTimeout, plus up to as much jitter, is how soon followers learn of a commit when no entry
 	// follows. Their watches wait for it, but their writes and reads do not. An idle leader sends a
 	// request just as often, so a shorter time costs CPU; see ADR 60.
-	commitTimeout = 20 * time.Millisecond
+	commitTimeout = 35 * time.Millisecond
 )
 
 // Proposer limits.
