@@ -4,6 +4,7 @@ package cluster_test
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -12,8 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/emptypb"
 
-	"trivet/cluster/auth/roles"
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/rpcroles"
 	"trivet/internal/errs"
 	"trivet/test/kit/clustertest"
 )
@@ -36,14 +37,15 @@ func TestEveryRegisteredRPCHasARule(t *testing.T) {
 		t.Fatalf("only %d RPCs are registered", len(registered))
 	}
 	for m := range registered {
-		roles, ok := roles.Roles(m)
+		rule, ok := rpcroles.Server[m]
+		roles := rule.Roles
 		if !ok {
 			t.Errorf("%s is missing from the authorization table", m)
 		} else if len(roles) == 0 {
 			t.Errorf("%s allows no role", m)
 		}
 	}
-	for _, m := range roles.Methods() {
+	for _, m := range slices.Sorted(maps.Keys(rpcroles.Server)) {
 		if _, ok := registered[m]; !ok {
 			t.Errorf("authorization table lists unregistered RPC %s", m)
 		}
@@ -61,7 +63,7 @@ func TestUnlistedRolesAreDenied(t *testing.T) {
 		}
 		conn := c.Conn(c.Servers[0], role, name)
 		for m, streaming := range registered {
-			allowed, _ := roles.Roles(m)
+			allowed := rpcroles.Server[m].Roles
 			if slices.Contains(allowed, role) {
 				continue
 			}

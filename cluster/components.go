@@ -139,7 +139,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	s.engine = engine.New(engine.Config{
 		Replica: integrity.Gate{Replica: s.replica, Monitor: s.monitor}, Machine: s.machine, Peers: s.pool,
 		BootID: s.local.BootID, Secrets: s.sealer, Members: s.dir.CommandVersions, Audit: s.audit, Halted: s.replica.Halted,
-		AuditFull: s.auditOutput.IsFull, CutOff: s.link.IsCutOff, RequireGrant: s.requireGrant,
+		AuditFull: s.auditOutput.IsFull, CutOff: s.link.IsCutOff, RequireGrant: s.requireGrant, Replayed: s.replica.Replayed,
 		DiskFull: func() bool { return s.dir.NeedsFullDisk(s.replica.DiskFull()) },
 	})
 	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}

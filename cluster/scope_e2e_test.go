@@ -15,8 +15,8 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/roles"
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/rpcroles"
 	"trivet/proto/telepresence/managersvc"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
@@ -34,7 +34,7 @@ func TestForeignNamespaceIsOpaque(t *testing.T) {
 	volatile := regexp.MustCompile(`[0-9a-f-]{36}|\d+`)
 	for _, method := range clientMethods() {
 		used, ghost := f.probe(conn, method, "default", "echo"), f.probe(conn, method, "nowhere", "ghost")
-		if scope := roles.ScopeOf(method); scope != roles.ScopePublic && !strings.HasSuffix(method, "/Status") &&
+		if scope := rpcroles.Server[method].Scope; scope != rpcroles.ScopePublic && !strings.HasSuffix(method, "/Status") &&
 			volatile.ReplaceAllString(used, "") != volatile.ReplaceAllString(alias.Replace(ghost), "") {
 			t.Errorf("%s reveals the workload:\n%s\n%s", method, used, ghost)
 		}

@@ -3,15 +3,16 @@
 package cluster_test
 
 import (
+	"maps"
 	"slices"
 
-	"trivet/cluster/auth/roles"
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/rpcroles"
 )
 
 func clientMethods() []string {
-	return slices.DeleteFunc(roles.Methods(), func(method string) bool {
-		roles, _ := roles.Roles(method)
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(rpcroles.Server)), func(method string) bool {
+		roles := rpcroles.Server[method].Roles
 		return !slices.Contains(roles, pki.RoleClient)
 	})
 }

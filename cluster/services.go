@@ -233,7 +233,6 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Members:  s.describeMembers,
 		Gatherer: svc.metrics,
 
-		CheckLease:    svc.access.CheckLease,
 		AccessHeaders: s.describeAccess,
 		RefuseCopy:    nodes.RefuseCopy,
 	}

@@ -31,16 +31,13 @@ var ungated = []string{
 	operatorsvc.Operator_TransferLeadership_FullMethodName,
 }
 
-// checkGate applies h.Gate, h.CheckLease and [engine.MetaRequireLeader] to a call.
+// checkGate applies h.Gate and [engine.MetaRequireLeader] to a call.
 func (h Handlers) checkGate(ctx context.Context, method string) error {
 	matches := func(prefix string) bool { return strings.HasPrefix(method, prefix) }
 	for _, condition := range h.Gate {
 		if err := condition(); err != nil && !slices.ContainsFunc(ungated, matches) {
 			return err
 		}
-	}
-	if err := h.CheckLease(ctx); err != nil && !slices.ContainsFunc(ungated, matches) {
-		return err
 	}
 	if len(metadata.ValueFromIncomingContext(ctx, engine.MetaRequireLeader)) == 0 {
 		return nil

@@ -91,11 +91,9 @@ type Handlers struct {
 	// Guard authorizes RPCs on the main port, and UpstreamGuard on the upstream port.
 	Guard         *roles.Guard
 	UpstreamGuard Interceptor
-	// Access applies namespace grants and RBAC on both ports.
+	// Access applies the server's lease, namespace grants and RBAC on all ports.
 	Access Interceptor
 	Gate   Gate
-	// CheckLease is like a function of Gate, but depends on the caller.
-	CheckLease func(context.Context) error
 	// RefuseCopy returns an error for the calls of a node whose name is in use. It applies to the main port.
 	RefuseCopy func(ctx context.Context, method string) error
 	// Revision returns the revision of the local state.
@@ -184,7 +182,7 @@ func (h Handlers) setRevisionHeader(ctx context.Context, req any, _ *grpc.UnaryS
 func (h Handlers) newEnrollServer() *grpc.Server {
 	g := recovery.NewServer(append(limit.ServerOptions(enrollMaxMessageBytes, enrollMaxStreams),
 		recovery.Creds(portmux.CredentialsFor(pki.ALPNEnroll)),
-		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.Guard.Unary),
+		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.Guard.Unary, h.Access.Unary),
 		grpc.ChainStreamInterceptor(h.Metrics.Stream, h.Guard.Stream),
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			MaxConnectionIdle: enrollMaxIdle, MaxConnectionAge: enrollMaxAge, MaxConnectionAgeGrace: enrollGrace,

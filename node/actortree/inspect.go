@@ -17,13 +17,12 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/status"
 
 	"trivet/internal/actor"
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/rpcroles"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/recovery"
 	"trivet/node/ipc"
@@ -35,12 +34,11 @@ import (
 // Limits on the concurrent calls of a connection, and on each request.
 const maxStreams, maxRequestBytes = 4, 64 << 10
 
-// Serve serves the NodeInspector API on ln until ctx is done. Callers must
-// present a certificate with the operator or debug role.
+// Serve serves the NodeInspector API on ln until ctx is done.
 func Serve(ctx context.Context, ln net.Listener, certs *pki.Source, supervisor *ipc.Client, logger *slog.Logger) error {
-	ln = streamrpc.NewListener(ln, certs, []pki.Role{pki.RoleOperator, pki.RoleDebug}, logger)
+	ln = streamrpc.NewListener(ln, certs, rpcroles.Debuggers, logger)
 	options := append(streamrpc.Limits(maxStreams, maxRequestBytes), recovery.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))
-	server := recovery.NewServer(options...)
+	server := recovery.NewServer(append(options, streamrpc.Authorize()...)...)
 	operatorsvc.RegisterNodeInspectorServer(server, &service{supervisor: supervisor})
 	reflection.Register(server)
 	defer server.Stop()
@@ -94,19 +92,6 @@ func decodeTree(p ipc.Process) (*operatorv1.Actor, error) {
 func (s *service) ProfileProcess(
 	ctx context.Context, req *operatorv1.ProfileProcessRequest,
 ) (*operatorv1.ProfileProcessResponse, error) {
-	if !isOperator(ctx) {
-		return nil, errs.Errorf(codes.PermissionDenied, "profiling a node's processes requires the operator role")
-	}
 	resp, err := s.supervisor.ProfileProcess(ctx, req)
 	return resp, errs.Status(err)
-}
-
-func isOperator(ctx context.Context) bool {
-	p, ok := peer.FromContext(ctx)
-	if !ok {
-		return false
-	}
-	info, _ := p.AuthInfo.(credentials.TLSInfo) // the zero value has no identity
-	id, err := pki.PeerID(info.State)
-	return err == nil && id.Role == pki.RoleOperator
 }

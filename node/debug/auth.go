@@ -13,12 +13,13 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/rpcroles"
 	"trivet/internal/errs"
 )
 
 // authorize accepts a TLS caller with one of roles, or a local plaintext caller. It
 // returns the caller's identity or address even on error, for the audit log.
-func authorize(ctx context.Context, roles []pki.Role) (string, error) {
+func authorize(ctx context.Context, method string, roles []pki.Role) (string, error) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
 		return "unknown", errs.Errorf(codes.Unauthenticated, "peer address is unknown")
@@ -36,8 +37,7 @@ func authorize(ctx context.Context, roles []pki.Role) (string, error) {
 		return p.Addr.String(), err
 	}
 	if !slices.Contains(roles, id.Role) {
-		return id.String(), errs.Errorf(codes.PermissionDenied, "%s may not debug nodes", id).
-			WithHint("ask an operator for a debug token: trivet admin token create --role debug --name %s", id.Name)
+		return id.String(), rpcroles.Denial(id, method, roles)
 	}
 	return id.String(), nil
 }
@@ -66,9 +66,9 @@ func isLocal(a net.Addr) bool {
 
 // authorizeReflection is a stream interceptor that guards server reflection. The
 // debug RPCs authorize their own callers, so that denials reach the audit log.
-func authorizeReflection(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+func authorizeReflection(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	if _, ok := srv.(*Service); !ok {
-		if _, err := authorize(stream.Context(), serviceRoles); err != nil {
+		if _, err := authorize(stream.Context(), info.FullMethod, rpcroles.Debuggers); err != nil {
 			return errs.Status(err)
 		}
 	}

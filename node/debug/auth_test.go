@@ -99,8 +99,9 @@ func TestAuthorizationByRole(t *testing.T) {
 		logs, trace, image, grant codes.Code
 	}{
 		// No tracer or CA is configured, so authorized callers get Unavailable.
-		{pki.RoleDebug, codes.OK, codes.Unavailable, codes.OK, codes.Unavailable},
+		{pki.RoleDebug, codes.OK, codes.Unavailable, codes.PermissionDenied, codes.PermissionDenied},
 		{pki.RoleOperator, codes.PermissionDenied, codes.PermissionDenied, codes.OK, codes.Unavailable},
+		{pki.RoleViewer, codes.PermissionDenied, codes.PermissionDenied, codes.PermissionDenied, codes.PermissionDenied},
 		{pki.RoleClient, codes.PermissionDenied, codes.PermissionDenied, codes.PermissionDenied, codes.PermissionDenied},
 		{pki.RoleNode, codes.PermissionDenied, codes.PermissionDenied, codes.PermissionDenied, codes.PermissionDenied},
 	} {
@@ -130,8 +131,8 @@ func TestAuthorizationByRole(t *testing.T) {
 		if _, err := client.GetDebugKubeconfig(t.Context(), &debugapi.GetDebugKubeconfigRequest{Id: "dora"}); status.Code(err) != tt.grant {
 			t.Errorf("GetDebugKubeconfig() as %s: unexpected result %v", tt.role, err)
 		}
-		if err := describeService(t.Context(), conn); status.Code(err) != tt.image {
-			t.Errorf("reflection as %s = %v, want %s", tt.role, err, tt.image)
+		if err := describeService(t.Context(), conn); (err == nil) != (tt.logs == codes.OK || tt.image == codes.OK) {
+			t.Errorf("reflection as %s: unexpected result %v", tt.role, err)
 		}
 		conn.Close()
 		const records = 2 * 4 // two records for each of four calls

@@ -11,7 +11,9 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/rpcroles"
 	"trivet/internal/errs"
+	"trivet/proto/metropolis/debugsvc"
 )
 
 // ReasonBusy means that too many calls are running or queued.
@@ -20,29 +22,24 @@ const ReasonBusy = "BACKPRESSURE"
 // call describes one RPC for authorization and auditing.
 type call struct {
 	method string
-	// roles lists the roles that may make the call.
-	roles []pki.Role
 	// details is written to the audit log. The handler may add results to it.
 	details map[string]any
 	// handle performs the call for the given caller.
 	handle func(ctx context.Context, caller string) error
 }
 
-// serviceRoles may connect, load images and issue kubeconfigs. Operators are included
-// because they already control the machines.
-var serviceRoles = []pki.Role{pki.RoleDebug, pki.RoleOperator}
-
-// inspectRoles returns the roles that may read logs and trace the kernel.
-func (s *Service) inspectRoles() []pki.Role {
-	if s.cfg.AllowOperators {
-		return serviceRoles
+// rolesFor returns the roles that may call a method of the service on this node.
+func (s *Service) rolesFor(method string) []pki.Role {
+	rule := rpcroles.Node["/"+debugsvc.NodeDebugService_ServiceDesc.ServiceName+"/"+method]
+	if rule.Allows(pki.RoleDebug) && !s.cfg.AllowOperators {
+		return []pki.Role{pki.RoleDebug}
 	}
-	return []pki.Role{pki.RoleDebug}
+	return rule.Roles
 }
 
 // serveCall authorizes, audits and runs c, and returns a gRPC status error.
 func (s *Service) serveCall(ctx context.Context, c call) error {
-	caller, err := authorize(ctx, c.roles)
+	caller, err := authorize(ctx, c.method, s.rolesFor(c.method))
 	start := time.Now()
 	rec := CallRecord{Time: start, Call: uuid.NewString(), Event: CallBegin, Caller: caller, Method: c.method, Details: c.details}
 	auditErr := s.cfg.Audit.Write(rec)

@@ -7,13 +7,12 @@
 //
 // # Access
 //
-// [Service.Serve] requires a certificate with the debug role; the operator role
-// suffices for images and kubeconfigs. [Service.ServeLocal] admits every local
+// [Service.Serve] admits the roles that package rpcroles lists: debug for logs and traces,
+// and operator for images and kubeconfigs. [Service.ServeLocal] admits every local
 // user. Both offer gRPC reflection.
 //
-// Each call is audited when it starts and when it ends. If the audit log cannot be
-// written, no kubeconfig is issued. Other calls proceed, because they may be needed
-// to diagnose a full disk.
+// Each call is audited when it starts and when it ends, and fails if the audit log cannot
+// be written.
 //
 // # Actors
 //

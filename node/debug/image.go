@@ -53,7 +53,7 @@ func (s *Service) LoadImage(in grpc.ClientStreamingServer[debugapi.ImagePart, de
 		in.SetTrailer(metadata.MD{debugmd.Image: names})
 		return in.SendAndClose(&debugapi.LoadImageResponse{})
 	}
-	err := s.serveCall(in.Context(), call{method: "LoadImage", roles: serviceRoles, details: details, handle: load})
+	err := s.serveCall(in.Context(), call{method: "LoadImage", details: details, handle: load})
 	if err != nil && isPlaintext(in.Context()) {
 		// dbg shows the error only if it could send the whole archive. Otherwise it says "EOF".
 		for in.RecvMsg(new(debugapi.ImagePart)) == nil {

@@ -20,7 +20,7 @@ func (s *Service) GetDebugKubeconfig(
 	out := &debugapi.GetDebugKubeconfigResponse{}
 	details := map[string]any{"id": req.GetId(), "groups": req.GetGroups()}
 	err := s.serveCall(ctx, call{
-		method: "GetDebugKubeconfig", roles: serviceRoles, details: details,
+		method: "GetDebugKubeconfig", details: details,
 		handle: func(context.Context, string) error {
 			if s.cfg.Kubeconfig == nil {
 				return errs.Errorf(codes.Unavailable,

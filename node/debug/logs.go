@@ -103,7 +103,7 @@ func addFilter(to *logtree.Filter, f *logentry.LogFilter) error {
 // missed.
 func (s *Service) GetLogs(req *debugapi.GetLogsRequest, out grpc.ServerStreamingServer[debugapi.GetLogsResponse]) error {
 	return s.serveCall(out.Context(), call{
-		method: "GetLogs", roles: s.inspectRoles(),
+		method:  "GetLogs",
 		details: map[string]any{"dn": req.GetDn(), "backlog": req.GetBacklogMode().String(), "stream": req.GetStreamMode().String()},
 		handle: func(ctx context.Context, _ string) error {
 			q, err := parseLogQuery(req)

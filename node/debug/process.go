@@ -14,6 +14,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/rpcroles"
 	"trivet/internal/sys/sockutil"
 	"trivet/internal/timing/retry"
 	"trivet/node/debug/image"
@@ -84,7 +85,7 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 	if p.Settings.Listen != "" {
 		wg.Go(func() { p.serveLocal(ctx, service) })
 	}
-	return service.Serve(ctx, streamrpc.NewListener(relayed, certs, serviceRoles, p.Logger))
+	return service.Serve(ctx, streamrpc.NewListener(relayed, certs, rpcroles.Debuggers, p.Logger))
 }
 
 // serveLocal serves the loopback listener until ctx is done. A failure is retried

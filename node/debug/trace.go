@@ -64,7 +64,7 @@ func (s *Service) Trace(req *debugapi.TraceRequest, out grpc.ServerStreamingServ
 		details["lines"] = t.lines
 		return withDefaultCode(err, codes.Unavailable, "trace")
 	}
-	return s.serveCall(out.Context(), call{method: "Trace", roles: s.inspectRoles(), details: details, handle: trace})
+	return s.serveCall(out.Context(), call{method: "Trace", details: details, handle: trace})
 }
 
 func parseTraceLimits(ctx context.Context) (limits traceLimits, _ error) {

@@ -32,7 +32,7 @@ func testDebugAccess(t *testing.T, c *harness.Cluster) {
 	if os.Getuid() == 0 {
 		checkTrace(t, env)
 	}
-	c.Trivet(t, harness.OperatorContext, read...).WantFailure(t, render.ExitDenied, "may not debug nodes", "--role debug")
+	c.Trivet(t, harness.OperatorContext, read...).WantFailure(t, render.ExitDenied, "role operator may not call GetLogs", "--role debug")
 	if audit := c.AuditLog(t); !strings.Contains(audit, "node.debug") {
 		t.Errorf("access is missing from the audit log:\n%s", audit)
 	}

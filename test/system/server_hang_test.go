@@ -110,7 +110,7 @@ func TestHaltWithServerDown(t *testing.T) {
 
 	// The servers would miss a denial, so they stop answering users.
 	f.awaitCommand(t, harness.ClientContext, "list --timeout 3s", false, "unable to confirm your access")
-	f.awaitCommand(t, harness.ClientContext, "doctor", false, "log entry "+entry)
+	f.awaitCommand(t, harness.ClientContext, "doctor --timeout 3s", false, "unable to confirm your access")
 
 	for i := range 2 {
 		requireNoError(t, f.Dev.Servers[i].Kill())

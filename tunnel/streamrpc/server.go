@@ -14,8 +14,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/rpcroles"
 	"trivet/internal/errs"
 	"trivet/internal/limit"
 	"trivet/internal/rpc/connqueue"
@@ -139,6 +141,38 @@ func Limits(maxCalls uint32, maxRequestBytes int) []grpc.ServerOption {
 	window := int32(max(maxRequestBytes/4, 64<<10))
 	return append(limit.ServerOptions(maxRequestBytes, maxCalls),
 		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(4*window))
+}
+
+// Authorize returns the options that refuse a call unless [rpcroles.Node] allows it for the caller's role.
+func Authorize() []grpc.ServerOption {
+	unary := func(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+		if err := checkRole(ctx, info.FullMethod); err != nil {
+			return nil, err
+		}
+		return next(ctx, req)
+	}
+	stream := func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+		if err := checkRole(ss.Context(), info.FullMethod); err != nil {
+			return err
+		}
+		return next(srv, ss)
+	}
+	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(unary), grpc.ChainStreamInterceptor(stream)}
+}
+
+func checkRole(ctx context.Context, method string) error {
+	if id, rule := Caller(ctx).ID, rpcroles.Node[method]; !rule.Allows(id.Role) {
+		return errs.Status(rpcroles.Denial(id, method, rule.Roles))
+	}
+	return nil
+}
+
+// Caller returns the caller of an RPC and its verified certificate. The server must use [Credentials].
+func Caller(ctx context.Context) carrier.Peer {
+	p, _ := peer.FromContext(ctx)
+	info, _ := p.AuthInfo.(credentials.TLSInfo)
+	id, _ := pki.PeerID(info.State)
+	return carrier.Peer{ID: id, TLS: info.State}
 }
 
 // Credentials returns transport credentials that accept only carrier streams, and

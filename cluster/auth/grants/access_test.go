@@ -35,7 +35,7 @@ type world struct {
 	mu   sync.Mutex
 	down atomic.Bool
 
-	staleness time.Duration
+	staleness atomic.Int64 // a time.Duration
 }
 
 type fakeRBAC struct{ down *atomic.Bool }
@@ -122,7 +122,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) Staleness() time.Duration { return w.staleness }
+func (w *world) Staleness() time.Duration { return time.Duration(w.staleness.Load()) }
 
 func (w *world) Read(context.Context, engine.Level, uint64) (*fsm.Root, error) { return w.Root(), nil }
 

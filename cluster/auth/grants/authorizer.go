@@ -73,11 +73,12 @@ type Authorizer struct {
 	mu       sync.Mutex
 	round    context.Context // done when access must be checked again; guarded by mu
 	endRound context.CancelFunc
+	leased   map[*heldStream]bool // the streams that end with the lease; guarded by mu
 }
 
 // New returns an Authorizer. The caller must call Run.
 func New(cfg Config) *Authorizer {
-	a := &Authorizer{cfg: cfg, allowed: lru.New(maxAllowed), endRound: func() {}}
+	a := &Authorizer{cfg: cfg, allowed: lru.New(maxAllowed), endRound: func() {}, leased: make(map[*heldStream]bool)}
 	a.rechecked.Store(new(time.Now()))
 	a.startRound()
 	return a

@@ -9,9 +9,10 @@ import (
 	"google.golang.org/grpc"
 
 	"trivet/cluster/auth/roles"
+	"trivet/internal/auth/rpcroles"
 )
 
-// Unary is a grpc.UnaryServerInterceptor. It confirms the role of a Kubernetes user.
+// Unary is a grpc.UnaryServerInterceptor. It enforces the server's lease, and confirms the role of a Kubernetes user.
 func (a *Authorizer) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	if err := a.checkCall(ctx, info.FullMethod); err != nil {
 		return nil, err
@@ -27,6 +28,9 @@ func (a *Authorizer) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServ
 	s := &heldStream{ServerStream: ss}
 	s.ctx, s.cancel = context.WithCancelCause(context.WithValue(ss.Context(), streamKey{}, s))
 	defer s.cancel(nil)
+	if needsLease(s.ctx, info.FullMethod) {
+		defer a.endWithLease(s)()
+	}
 	if needsRole(s.ctx, info.FullMethod) {
 		a.Hold(s.ctx, func(ctx context.Context) error { return a.CheckRole(ctx, Caller(s.ctx)) })
 	}
@@ -39,6 +43,9 @@ func (a *Authorizer) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServ
 }
 
 func (a *Authorizer) checkCall(ctx context.Context, method string) error {
+	if err := a.checkLease(ctx, method); err != nil {
+		return err
+	}
 	if !needsRole(ctx, method) {
 		return nil
 	}
@@ -47,8 +54,7 @@ func (a *Authorizer) checkCall(ctx context.Context, method string) error {
 
 // needsRole reports whether an RPC relies on a role that RBAC granted.
 func needsRole(ctx context.Context, method string) bool {
-	scope := roles.ScopeOf(method)
-	return scope == roles.ScopeRole && roles.User(ctx) != ""
+	return rpcroles.Server[method].Scope == rpcroles.ScopeRole && roles.User(ctx) != ""
 }
 
 type streamKey struct{}

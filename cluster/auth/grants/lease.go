@@ -4,6 +4,7 @@ package grants
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -35,18 +36,56 @@ func errLeaseEnded() error {
 		WithHint("an operator must repair the servers; see `trivet doctor`").WithRetry(time.Second)
 }
 
-// remainingLease returns how much longer a decision on the local state is valid. A server that is
-// halted or cut off misses revocations just as a node does.
-func (a *Authorizer) remainingLease() time.Duration {
-	return max(AccessLease(a.cfg.Core.Root()), minServerLease) - a.cfg.Core.Staleness()
+// lease returns how long a decision on a current state is valid.
+func (a *Authorizer) lease() time.Duration {
+	return max(AccessLease(a.cfg.Core.Root()), minServerLease)
 }
 
-// CheckLease returns an error if the local state is too old to decide about the caller of an RPC.
-func (a *Authorizer) CheckLease(ctx context.Context) error {
-	// Operators must be able to repair the cluster, and they reach nodes' logs through it.
+// remainingLease returns how much longer a decision on the local state is valid. A server that is
+// halted or cut off misses revocations just as a node does.
+func (a *Authorizer) remainingLease() time.Duration { return a.lease() - a.cfg.Core.Staleness() }
+
+// needsLease reports whether a call must be refused on a state that is too old.
+func needsLease(ctx context.Context, method string) bool {
 	role := roles.Caller(ctx).Role
-	if role == pki.RoleOperator || role == pki.RoleNode || a.remainingLease() > 0 {
+	// Operators repair the cluster, and the servers' own calls are how a lease returns.
+	repairs := role == pki.RoleOperator || role == pki.RoleServer
+	// Health checks tell callers to use another server.
+	isHealthCheck := strings.HasPrefix(method, "/grpc.health.")
+	return !repairs && !isHealthCheck
+}
+
+func (a *Authorizer) checkLease(ctx context.Context, method string) error {
+	if !needsLease(ctx, method) || a.remainingLease() > 0 {
+		return nil
+	}
+	a.catchUp(ctx) // a server that has just started may not have asked its leader yet
+	if a.remainingLease() > 0 {
 		return nil
 	}
 	return errLeaseEnded()
+}
+
+// endWithLease ends s when the lease does, unless stop is called first.
+func (a *Authorizer) endWithLease(s *heldStream) (stop func()) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.leased[s] = true
+	return func() {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		delete(a.leased, s)
+	}
+}
+
+// enforceLease ends the streams that need a lease, if there is none.
+func (a *Authorizer) enforceLease() {
+	if a.remainingLease() > 0 {
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for s := range a.leased {
+		s.cancel(revocation{errLeaseEnded()})
+	}
 }

@@ -13,6 +13,7 @@ import (
 	"trivet/internal/config/settings"
 	"trivet/internal/errs"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/timing/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -37,6 +38,11 @@ func (a *Authorizer) Run(ctx context.Context) {
 				a.recheckIntercepts(ctx, round)
 			}
 			a.rechecked.Store(new(time.Now()))
+		}
+	})
+	wg.Go(func() {
+		for tick.Wait(ctx, time.Second) == nil {
+			a.enforceLease()
 		}
 	})
 	cursor := a.cfg.Core.WatchFrom(a.cfg.Core.Root())
@@ -118,7 +124,7 @@ func (a *Authorizer) Hold(ctx context.Context, check func(context.Context) error
 	go func() {
 		// A stream whose access is no longer checked must end.
 		defer panics.Recover(func(err error) { stream.cancel(revocation{err}) })
-		expiry := time.AfterFunc(a.remainingLease(), func() { stream.cancel(revocation{errLeaseEnded()}) })
+		expiry := time.AfterFunc(a.lease(), func() { stream.cancel(revocation{errLeaseEnded()}) })
 		defer expiry.Stop()
 		for round := range a.rounds(ctx) {
 			err := check(withoutWaiting(round))
@@ -129,7 +135,7 @@ func (a *Authorizer) Hold(ctx context.Context, check func(context.Context) error
 				stream.cancel(revocation{err})
 				return
 			}
-			expiry.Reset(a.remainingLease())
+			expiry.Reset(a.lease())
 		}
 	}()
 }

@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"log/slog"
-	"slices"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -18,14 +17,21 @@ import (
 
 	"trivet/cluster/audit"
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/rpcroles"
 	"trivet/internal/errs"
+)
+
+// Prefixes of full method names.
+const (
+	mgrSvc    = "/telepresence.manager.Manager/"
+	opSvc     = "/trivet.operator.v1.Operator/"
+	enrollSvc = "/trivet.operator.v1.Enrollment/"
 )
 
 // Error reasons.
 const (
 	ReasonNoIdentity = pki.ReasonNoIdentity
-	// ReasonRole means that the caller's role may not call the RPC.
-	ReasonRole = "ROLE_NOT_ALLOWED"
+	ReasonRole       = rpcroles.ReasonRole
 	// ReasonDenied means that the caller is on the deny-list.
 	ReasonDenied = "IDENTITY_DENIED"
 )
@@ -51,7 +57,7 @@ func WithCaller(ctx context.Context, id pki.ID) context.Context {
 	return context.WithValue(ctx, callerKey{}, id)
 }
 
-// A Guard authorizes RPCs against the table. The zero value is ready to use.
+// A Guard authorizes RPCs against [rpcroles.Server]. The zero value is ready to use.
 type Guard struct {
 	// Denied, if not nil, reports whether an identity is on the deny-list.
 	Denied func(uri string) (reason string, denied bool)
@@ -75,7 +81,7 @@ func (g *Guard) Denials() map[string]uint64 { return g.denials.snapshot() }
 // Refuse returns the status with which Unary or Stream would deny a call regardless of its request, and
 // counts the denial. It does not block. It leaves an unknown method to gRPC.
 func (g *Guard) Refuse(ctx context.Context, method string) error {
-	if _, known := Roles(method); !known {
+	if _, known := rpcroles.Server[method]; !known {
 		return nil
 	}
 	_, err := g.authorize(ctx, method)
@@ -214,12 +220,12 @@ func errUnauthenticated() error {
 }
 
 func (g *Guard) checkRole(id pki.ID, method string) error {
-	allowed, ok := Roles(method)
+	rule, ok := rpcroles.Server[method]
 	if !ok {
 		return errs.New(codes.PermissionDenied, ReasonRole, "no role may call %s", method)
 	}
-	if !slices.Contains(allowed, id.Role) {
-		return roleError(id, method, allowed)
+	if !rule.Allows(id.Role) {
+		return rpcroles.Denial(id, method, rule.Roles)
 	}
 	return nil
 }

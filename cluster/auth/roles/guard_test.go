@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"maps"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +18,7 @@ import (
 
 	"trivet/cluster/audit"
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/rpcroles"
 	"trivet/internal/errs"
 	"trivet/test/kit/errtest"
 )
@@ -142,8 +145,9 @@ func TestTable(t *testing.T) {
 	for _, r := range pki.Roles() {
 		known[r] = true
 	}
-	for _, m := range Methods() {
-		roles, ok := Roles(m)
+	for _, m := range slices.Sorted(maps.Keys(rpcroles.Server)) {
+		rule, ok := rpcroles.Server[m]
+		roles := rule.Roles
 		if !ok || len(roles) == 0 {
 			t.Errorf("%s has no roles", m)
 		}
@@ -155,7 +159,7 @@ func TestTable(t *testing.T) {
 			seen[r] = true
 		}
 		// Peer RPCs write to the log directly, so only servers may call them.
-		if strings.HasPrefix(m, peerSvc) && (len(roles) != 1 || roles[0] != pki.RoleServer) {
+		if strings.HasPrefix(m, "/trivet.peer.v1.Peer/") && (len(roles) != 1 || roles[0] != pki.RoleServer) {
 			t.Errorf("roles of %s = %v, want only server", m, roles)
 		}
 	}
@@ -176,7 +180,7 @@ func enrollContext(t *testing.T, uris ...string) context.Context {
 
 func TestEnrollmentConnectionIsRestricted(t *testing.T) {
 	g := &Guard{Denied: func(uri string) (string, bool) { return "left", uri == oscar }}
-	for _, m := range append(Methods(), "/x.Y/Z") {
+	for _, m := range append(slices.Sorted(maps.Keys(rpcroles.Server)), "/x.Y/Z") {
 		enroll, renew := m == enrollSvc+"Enroll", m == enrollSvc+"Renew"
 		if caller, err := call(g, enrollContext(t), m); (err == nil) != enroll || caller != (pki.ID{}) {
 			t.Errorf("no certificate, %s: %v, %v", m, caller, err)

@@ -6,19 +6,17 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/rpcroles"
 	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
-// serviceRoles lists the roles that may get relay tickets for each node service.
-// Nodes need tickets to offer their own services.
+// serviceRoles lists the roles of the users who may get relay tickets for each node service.
 var serviceRoles = map[carrierv1.Service][]pki.Role{
-	carrierv1.Service_SERVICE_TUNNEL: {pki.RoleClient, pki.RoleOperator, pki.RoleNode},
-	carrierv1.Service_SERVICE_DEBUG:  {pki.RoleDebug, pki.RoleOperator, pki.RoleNode},
-	// Viewers are excluded because rows can contain secrets such as command lines. The
-	// nodes limit clients to what they may observe.
-	carrierv1.Service_SERVICE_ROWS:    {pki.RoleClient, pki.RoleDebug, pki.RoleOperator, pki.RoleNode},
-	carrierv1.Service_SERVICE_INSPECT: {pki.RoleDebug, pki.RoleOperator, pki.RoleNode},
+	carrierv1.Service_SERVICE_TUNNEL:  {pki.RoleClient, pki.RoleOperator},
+	carrierv1.Service_SERVICE_DEBUG:   rpcroles.Debuggers,
+	carrierv1.Service_SERVICE_ROWS:    rpcroles.Observers,
+	carrierv1.Service_SERVICE_INSPECT: rpcroles.Debuggers,
 }
 
 // checkService applies serviceRoles if req is a request for relay tickets. A
@@ -33,8 +31,9 @@ func checkService(id pki.ID, req any) error {
 	if !ok {
 		return errs.Errorf(codes.InvalidArgument, "unknown node service %s", service)
 	}
-	if !slices.Contains(allowed, id.Role) {
-		return roleError(id, "GetRelayTickets for "+service.String(), allowed)
+	// Nodes need tickets to offer their own services.
+	if id.Role != pki.RoleNode && !slices.Contains(allowed, id.Role) {
+		return rpcroles.Denial(id, "GetRelayTickets for "+service.String(), allowed)
 	}
 	return nil
 }

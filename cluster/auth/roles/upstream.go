@@ -19,6 +19,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/proto/tricorder/deployersvc"
 )
 
 // Confinement restricts the unauthenticated peers on the upstream port.
@@ -131,8 +132,8 @@ func NewUpstreamGuard(c *Confinement, cluster string, logger *slog.Logger) *Upst
 		add(upstreamAgents)
 	}
 	if c.Modules {
-		g.methods[deployerSvc+"DeployModule"] = true
-		g.methods[collectorSvc+"ReportProcess"] = true
+		g.methods[deployersvc.ModuleDeployer_DeployModule_FullMethodName] = true
+		g.methods[deployersvc.ProcessCollector_ReportProcess_FullMethodName] = true
 	}
 	for _, n := range []string{"Check", "Watch", "List"} {
 		g.methods[healthService+n] = true

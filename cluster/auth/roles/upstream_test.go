@@ -11,6 +11,7 @@ import (
 	authenticationv1 "k8s.io/api/authentication/v1"
 
 	"trivet/internal/errs"
+	"trivet/proto/tricorder/deployersvc"
 )
 
 func TestUpstreamAuthenticationOnKubernetes(t *testing.T) {
@@ -60,7 +61,7 @@ func TestTricorderDoesNotExposeTheManager(t *testing.T) {
 		from, method   string
 		sidecars, want bool
 	}{
-		{from: "10.0.0.7", method: deployerSvc + "DeployModule", want: true},
+		{from: "10.0.0.7", method: deployersvc.ModuleDeployer_DeployModule_FullMethodName, want: true},
 		{from: "10.0.0.7", method: mgrSvc + "GetClientConfig"},
 		{from: "10.0.0.7", method: mgrSvc + "ArriveAsClient"},
 		{from: "10.0.0.7", method: mgrSvc + "GetClientConfig", sidecars: true, want: true},

@@ -76,6 +76,8 @@ type Config struct {
 	CutOff func() bool
 	// Halted, if set, returns the reason why the replica has stopped applying the log, or nil.
 	Halted func() *replica.Halt
+	// Replayed, if set, reports that the local state has all the entries that this server applied before it restarted.
+	Replayed func() bool
 }
 
 // Secrets protects the sensitive fields of commands.
@@ -91,9 +93,7 @@ type Secrets interface {
 type Engine struct {
 	cfg    Config
 	writer atomic.Pointer[writer]
-	// caughtUp is set once this process has reached the leader's revision.
-	caughtUp atomic.Bool
-	// confirmed is when it last did so, or else when it started.
+	// confirmed is when this process last reached the leader's revision, or nil if it never has.
 	confirmed atomic.Pointer[time.Time]
 	writes    replica.WriteTracker
 	reads     *replica.Rounds[uint64] // of the leader's revision
@@ -116,7 +116,6 @@ func New(cfg Config) *Engine {
 		cfg.Halted = func() *replica.Halt { return nil }
 	}
 	e := &Engine{cfg: cfg}
-	e.confirmed.Store(new(time.Now()))
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	e.epoch, e.endEpoch = context.WithCancel(context.Background())
 	e.writer.Store(newWriter("server/" + cfg.Replica.ID() + "/" + cfg.BootID))

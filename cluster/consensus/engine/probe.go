@@ -7,6 +7,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"math"
 	"time"
 
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -35,5 +36,16 @@ func (e *Engine) ProbeWrites(ctx context.Context) error {
 	return err
 }
 
-// Staleness returns the time since a read last showed that the local state is current, or else since the start.
-func (e *Engine) Staleness() time.Duration { return time.Since(*e.confirmed.Load()) }
+// Staleness returns the time since a leader last showed that the local state is current. A restart
+// shows nothing, so the result is [math.MaxInt64] if there is no such evidence.
+func (e *Engine) Staleness() time.Duration {
+	if confirmed := e.confirmed.Load(); confirmed != nil {
+		return time.Since(*confirmed)
+	}
+	// A snapshot may lack denials that this server has already enforced.
+	if e.cfg.Replayed == nil || !e.cfg.Replayed() {
+		return math.MaxInt64
+	}
+	// The state was current when a leader committed its last command.
+	return time.Since(time.Unix(0, e.Root().Meta().GetTime())).Abs()
+}

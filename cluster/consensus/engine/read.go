@@ -88,7 +88,6 @@ func (e *Engine) Read(ctx context.Context, level Level, seen uint64) (*fsm.Root,
 		return nil, errs.New(codes.Unavailable, "BEHIND", "this server has not reached revision %d: %w", rev, err).
 			WithHint("try again, or choose another server with --server")
 	}
-	e.caughtUp.Store(true)
 	e.confirmed.Store(new(time.Now()))
 	return e.Root(), nil
 }
@@ -99,7 +98,7 @@ func (e *Engine) CaughtUp() bool { return e.caughtUpAt(e.Root()) }
 
 func (e *Engine) caughtUpAt(root *fsm.Root) bool {
 	row, _ := root.Server(e.cfg.Replica.ID())
-	return row.GetBootId() == e.cfg.BootID || e.caughtUp.Load()
+	return row.GetBootId() == e.cfg.BootID || e.confirmed.Load() != nil
 }
 
 // ReadRevisionLocal returns the linearizable revision. It fails unless this server

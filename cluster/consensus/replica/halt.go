@@ -114,6 +114,8 @@ const appliedFile = "last-applied"
 type appliedRecord struct {
 	file    *os.File
 	highest uint64
+	// previous is the highest index of earlier processes. It does not change.
+	previous uint64
 }
 
 func formatApplied(index uint64) []byte { return fmt.Appendf(nil, "%020d\n", index) }
@@ -129,8 +131,12 @@ func openAppliedRecord(dataDir string) (*appliedRecord, error) {
 		return nil, err
 	}
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
-	return &appliedRecord{file: file, highest: highest}, err
+	return &appliedRecord{file: file, highest: highest, previous: highest}, err
 }
+
+// Replayed reports whether the state has all the entries that this server applied before it started. Until a
+// leader says what is committed, it has only those of its latest snapshot.
+func (r *Replica) Replayed() bool { return r.cfg.Machine.Root().Position().Index >= r.applied.previous }
 
 // recordApplied is called for each entry before it is acknowledged.
 func (r *Replica) recordApplied(index uint64) {

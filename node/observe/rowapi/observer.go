@@ -7,13 +7,17 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/view"
+	"trivet/internal/errs"
 	"trivet/internal/rows/rowproto"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
 	"trivet/tunnel/carrier"
+	"trivet/tunnel/streamrpc"
 )
 
 // Texts that observers get instead of messages that may name other namespaces.
@@ -90,7 +94,7 @@ func (s *Service) beginCall(ctx context.Context, refusal error) (context.Context
 	if refusal != nil {
 		return nil, nil, refusal
 	}
-	peer := findPeer(ctx)
+	peer := streamrpc.Caller(ctx)
 	if peer.ID.Role != pki.RoleClient {
 		return ctx, &call{Service: s, release: func() {}}, nil
 	}
@@ -146,6 +150,44 @@ func (o *observer) sees(namespace, workload rowset.Value) bool {
 		o.visible[string(o.key)] = visible
 	}
 	return visible
+}
+
+// checkSelection returns a denial if the conditions name a namespace or a workload that o may not see.
+// Without it, the caller would take the lack of rows for silence.
+func (o *observer) checkSelection(conditions []*rowv1.Condition) error {
+	if o == nil {
+		return nil
+	}
+	v := o.current()
+	namespaces, workloads := namedValues(conditions, rowset.ColumnNamespace), namedValues(conditions, rowset.ColumnWorkload)
+	for _, namespace := range namespaces {
+		if !view.ShowsSome(v, namespace) {
+			return errs.Errorf(codes.PermissionDenied, "reading the rows of namespace %s requires the permission observe", namespace)
+		}
+	}
+	if len(namespaces) == 0 {
+		// A workload may be in any namespace of the view. A pattern matches itself, and so stands for its names.
+		for _, rule := range v.GetRules() {
+			namespaces = append(namespaces, rule.GetNamespaces()...)
+		}
+		namespaces = append(namespaces, "*")
+	}
+	for _, workload := range workloads {
+		if !slices.ContainsFunc(namespaces, func(namespace string) bool { return view.Shows(v, namespace, workload) }) {
+			return errs.Errorf(codes.PermissionDenied, "reading the rows of workload %s requires the permission observe", workload)
+		}
+	}
+	return nil
+}
+
+// namedValues returns the values that the conditions ask a column to equal.
+func namedValues(conditions []*rowv1.Condition, column string) (values []string) {
+	for _, c := range conditions {
+		if c.GetOperator() == "=" && strings.EqualFold(c.GetColumn(), column) {
+			values = append(values, c.GetValues()...)
+		}
+	}
+	return values
 }
 
 // hides reports whether the module must look like an unknown one to the caller.

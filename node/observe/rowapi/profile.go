@@ -14,6 +14,7 @@ import (
 	"trivet/internal/rows/stackprof"
 	profilev1 "trivet/proto/trivet/profile/v1"
 	"trivet/proto/trivet/profile/v1/profilesvc"
+	"trivet/tunnel/streamrpc"
 )
 
 // A RecordFunc records a profile. Its errors with the code Unavailable may tell of any process.
@@ -32,7 +33,7 @@ func (s profileService) Record(ctx context.Context, req *profilev1.RecordRequest
 }
 
 func (s profileService) record(ctx context.Context, req *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
-	user := findPeer(ctx).ID
+	user := streamrpc.Caller(ctx).ID
 	ctx, c, err := s.beginCall(ctx, s.cfg.RecordRefusal)
 	if err != nil {
 		return nil, err

@@ -12,11 +12,10 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/reflection"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/rpcroles"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
@@ -42,10 +41,6 @@ const (
 	// maxRequestBytes limits one request.
 	maxRequestBytes = 256 << 10
 )
-
-// Readers lists the roles that may read rows; clients only as observers. It excludes
-// viewers because rows can contain secrets, such as command lines.
-var Readers = []pki.Role{pki.RoleOperator, pki.RoleDebug, pki.RoleClient}
 
 // Config holds the dependencies of a [Service].
 type Config struct {
@@ -85,9 +80,9 @@ func New(cfg Config) *Service {
 // Serve accepts carriers on ln until ctx is done. It then closes ln and cancels
 // active calls.
 func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source) error {
-	ln = loggingListener{streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger), s.cfg.Logger}
-	server := recovery.NewServer(append(streamrpc.Limits(maxCalls, maxRequestBytes),
-		recovery.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))...)
+	ln = loggingListener{streamrpc.NewListener(ln, certs, rpcroles.Observers, s.cfg.Logger), s.cfg.Logger}
+	options := append(streamrpc.Limits(maxCalls, maxRequestBytes), recovery.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))
+	server := recovery.NewServer(append(options, streamrpc.Authorize()...)...)
 	rowsvc.RegisterRowsServer(server, s)
 	profilesvc.RegisterProfilerServer(server, profileService{Service: s})
 	reflection.Register(server)
@@ -125,14 +120,6 @@ func (l loggingListener) Accept() (net.Conn, error) {
 		l.logger.Info("serving rows", "user", stream.Peer().ID.String())
 	}
 	return conn, err
-}
-
-// findPeer returns the caller and its verified certificate.
-func findPeer(ctx context.Context) carrier.Peer {
-	p, _ := peer.FromContext(ctx)
-	info, _ := p.AuthInfo.(credentials.TLSInfo)
-	id, _ := pki.PeerID(info.State)
-	return carrier.Peer{ID: id, TLS: info.State}
 }
 
 // A selection is a WatchRequest or a ScanRequest.

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowproto"
 	"trivet/node/module/instance"
@@ -22,11 +21,7 @@ import (
 )
 
 // Status returns the state and counters of a module.
-func (s *Service) Status(ctx context.Context, req *rowv1.StatusRequest) (*rowv1.StatusResponse, error) {
-	if findPeer(ctx).ID.Role == pki.RoleClient {
-		return nil, errs.Status(errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED",
-			"a module's status may name other namespaces, so it requires the operator or debug role"))
-	}
+func (s *Service) Status(_ context.Context, req *rowv1.StatusRequest) (*rowv1.StatusResponse, error) {
 	module := rowset.ModuleOf(req.GetModule())
 	counters, running, failure := s.cfg.Runs.Status(module)
 	last := s.cfg.Runs.latest(module)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -22,7 +23,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	"trivet/cluster/auth/roles"
+	"trivet/internal/auth/rpcroles"
 	"trivet/internal/timing/retry"
 	"trivet/proto/telepresence/agentsvc"
 	"trivet/proto/telepresence/manager"
@@ -139,7 +140,7 @@ func (r *raid) guessSessions(ctx context.Context) error {
 // requestTypes maps every RPC of the main port that this program knows to its request.
 var requestTypes = sync.OnceValues(func() (methods []string, types map[string]protoreflect.MessageDescriptor) {
 	types = map[string]protoreflect.MessageDescriptor{}
-	for _, method := range slices.Sorted(slices.Values(roles.Methods())) {
+	for _, method := range slices.Sorted(maps.Keys(rpcroles.Server)) {
 		d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.ReplaceAll(method[1:], "/", ".")))
 		if err == nil {
 			methods, types[method] = append(methods, method), d.(protoreflect.MethodDescriptor).Input()

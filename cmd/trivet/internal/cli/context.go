@@ -24,23 +24,26 @@ const signInTimeout = 5 * time.Minute
 var (
 	readerRoles    = []client.Role{client.RoleOperator, client.RoleViewer, client.RoleClient}
 	developerRoles = []client.Role{client.RoleOperator, client.RoleClient}
+	operatorRoles  = []client.Role{client.RoleOperator}
 	// By default, nodes do not let operators read logs or trace.
 	debugRoles = []client.Role{client.RoleDebug, client.RoleOperator}
 	rowRoles   = client.RowRoles()
 
 	// commandRoles also applies to subcommands. The default is readerRoles.
 	commandRoles = map[string][]client.Role{
-		"debug":        debugRoles,
-		"intercept":    developerRoles,
-		"stop":         developerRoles,
-		"sql":          rowRoles,
-		"module watch": rowRoles,
-		"connect":      developerRoles,
-		"catch":        developerRoles,
-		"replay":       developerRoles, // a viewer may not connect to the pod that --diff asks
-		"run":          developerRoles,
-		"profile":      rowRoles,
-		"top":          rowRoles,
+		"debug":            debugRoles,
+		"debug kubeconfig": operatorRoles,
+		"debug load-image": operatorRoles,
+		"intercept":        developerRoles,
+		"stop":             developerRoles,
+		"sql":              rowRoles,
+		"module watch":     rowRoles,
+		"connect":          developerRoles,
+		"catch":            developerRoles,
+		"replay":           developerRoles, // a viewer may not connect to the pod that --diff asks
+		"run":              developerRoles,
+		"profile":          rowRoles,
+		"top":              rowRoles,
 	}
 )
 

@@ -38,7 +38,8 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Long: `The node's configuration must set debug.enabled. The node records every request
 in debug-audit.jsonl in its state directory.
 
-Requires the debug role.`,
+Logs and traces require the debug role. Images and kubeconfigs require the operator
+role.`,
 	})
 	cmd.PersistentFlags().StringVar(&t.node, "node", "",
 		"Connect to this `node` (default: the only one); on the node itself, pass an address such as 127.0.0.1:7837 to bypass the servers")

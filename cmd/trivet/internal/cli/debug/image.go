@@ -68,7 +68,7 @@ use it without a registry. For a single node, FILE may be - for standard input.
 With --all, a failure on one node does not stop the others. The command lists the
 failures and exits with code 1.
 
-Requires the debug or operator role.`,
+Requires the operator role.`,
 		Example: `  trivet debug load-image image.tar --all
   docker save web:1 | trivet debug load-image --node node-1 -`,
 		Args: cli.OneArg("an image archive FILE"),

@@ -21,7 +21,9 @@ func newKubeconfigCmd(t *debugTarget) *cobra.Command {
 		Short: "Create a short-lived kubeconfig for a node's Kubernetes API",
 		Long: `The kubeconfig is valid for one hour by default and has the permissions bound to
 the given user and groups. Privileged names such as system:masters are rejected
-unless the node's configuration allows them.`,
+unless the node's configuration allows them.
+
+Requires the operator role.`,
 		Example: `  trivet debug kubeconfig --node node-1 --group developers --file ./kubeconfig
   kubectl --kubeconfig ./kubeconfig get pods`,
 		Args: cli.NoArgs,
