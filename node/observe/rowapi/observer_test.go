@@ -289,3 +289,31 @@ func TestObserverWatchFollowsItsView(t *testing.T) {
 		t.Errorf("got the gaps %v, want the loss in bank", gaps)
 	}
 }
+
+func TestWatchEndsWhenItLosesItsSelection(t *testing.T) {
+	for name, conditions := range map[string][]*rowv1.Condition{
+		"namespace data":     where("namespace", "=", "data"),
+		"namespace data too": where("NAMESPACE", "=", "bank", "data"),
+		"workload cache":     where("workload", "=", "cache"),
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, _ := newObserved(t)
+			bank := &carrierv1.ViewRule{Namespaces: []string{"bank"}, Workloads: []string{"ledger"}, Allow: true}
+			f.View.Store(&carrierv1.View{Rules: []*carrierv1.ViewRule{bank, {Namespaces: []string{"da*"}, Allow: true}}})
+			stream, err := f.api.Watch(t.Context(), &rowv1.WatchRequest{Module: "m", Conditions: conditions})
+			if err == nil {
+				_, err = stream.Recv()
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			f.View.Store(&carrierv1.View{Rules: []*carrierv1.ViewRule{bank}})
+			for err == nil {
+				_, err = stream.Recv()
+			}
+			if want := "PERMISSION_DENIED: " + strings.TrimSuffix(name, " too") + " requires the permission observe"; !errtest.Is(err, want) {
+				t.Errorf("the watch ended with %v, want %s", err, want)
+			}
+		})
+	}
+}

@@ -130,13 +130,22 @@ func (s *scan) run(ctx context.Context) error {
 	if s.req.GetStep() != nil {
 		read = s.readSeries
 	}
-	if err := read(ctx, filter, s.queueRows); err != nil {
+	if err := s.whileVisible(func() error { return read(ctx, filter, s.queueRows) }); err != nil {
 		return err
 	}
 	if err := s.flush(); err != nil {
 		return err
 	}
 	return s.sendGaps()
+}
+
+// whileVisible calls read, and fails if the caller has lost what it selected in the meantime, because some rows are then missing.
+func (s *scan) whileVisible(read func() error) error {
+	wasVisible := s.observer.checkSelection(s.req.GetConditions()) == nil
+	if err := read(); err != nil || !wasVisible {
+		return err
+	}
+	return s.observer.checkSelection(s.req.GetConditions())
 }
 
 // setBounds limits the blocks to read to those that the request and its conditions can select.

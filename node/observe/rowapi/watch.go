@@ -76,8 +76,12 @@ func (w *watch) run(ctx context.Context) error {
 	return err
 }
 
-// sendStatus reports a change of the state, and the gaps that have begun.
+// sendStatus reports a change of the state, and the gaps that have begun. It fails if the caller has
+// lost what it watches.
 func (w *watch) sendStatus() error {
+	if err := w.observer.checkSelection(w.req.GetConditions()); err != nil {
+		return err
+	}
 	module, resp := w.req.GetModule(), new(rowv1.WatchResponse)
 	if state := w.readState(module); !proto.Equal(state, w.state) {
 		resp.State, w.state = state, state
