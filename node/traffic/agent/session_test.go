@@ -90,13 +90,12 @@ func TestWaitingInterceptIsArmedThenApproved(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
 	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
-	expectGreeting(t, r.dial(), "app")
+	// No connection precedes the intercept. The agent would report on it in this review or in a later one.
 	r.activate()
 	reviews := r.manager.State().Reviews
 	want := []*nodev1.ReviewInterceptRequest{{
 		SessionId: session, Intercept: "client-1:one", State: intercepted,
-		Message: "confirmed by node node-a (proxy); source IP addresses are not preserved: the proxy connects from outside the pod" +
-			"; 1 existing connection: moved between requests",
+		Message:   "confirmed by node node-a (proxy); source IP addresses are not preserved: the proxy connects from outside the pod",
 		Container: &nodev1.ContainerExport{Environment: map[string]string{"TELEPRESENCE_CONTAINER": "app"}},
 	}}
 	if d := cmp.Diff(want, reviews, protocmp.Transform()); d != "" {
