@@ -3,6 +3,7 @@
 package sim
 
 import (
+	"fmt"
 	"time"
 
 	"trivet/fsm"
@@ -16,7 +17,43 @@ const (
 	// expireTime is the time allowed for all sessions to expire after the peers are
 	// killed.
 	expireTime = 5 * time.Minute
+	// restTime is how long the log must stay unchanged before the servers are compared. It is
+	// several heartbeats, with which followers learn of a commit.
+	restTime = 500 * time.Millisecond
+	// maxRestDelay bounds the wait for that.
+	maxRestDelay = 10 * time.Second
 )
+
+// runUntilRest is like runUntil, but goes on until no write is under way. Timers cause writes
+// at any time, and the servers and their actors rightly differ while one takes effect.
+func (w *world) runUntilRest(end time.Duration) bool {
+	if !w.runUntil(end - restTime) {
+		return false
+	}
+	for w.now < end+maxRestDelay {
+		before := len(w.history.entries)
+		if !w.runUntil(w.now + restTime) {
+			return false
+		}
+		if len(w.history.entries) == before && w.findLag() == "" {
+			break
+		}
+	}
+	return true // the checks name what is left
+}
+
+// findLag describes a write that has not yet ended on every server, or returns "".
+func (w *world) findLag() string {
+	for _, s := range w.servers {
+		if s.applied != uint64(len(w.history.entries)) {
+			return fmt.Sprintf("%s applied %d of %d entries", s.name, s.applied, len(w.history.entries))
+		}
+		if n := len(s.gateway.proposals) + len(s.gateway.waiters); n > 0 {
+			return fmt.Sprintf("%d writes pending on %s", n, s.name)
+		}
+	}
+	return ""
+}
 
 // checkAgreement verifies that all servers have caught up. It returns the leader,
 // or nil if there is none or the run had already failed.
@@ -24,17 +61,14 @@ func (w *world) checkAgreement() *server {
 	if w.failure != "" {
 		return nil
 	}
+	if lag := w.findLag(); lag != "" {
+		w.failf("not converged: %s", lag)
+	}
 	var leader *server
 	for _, s := range w.servers {
-		if s.applied != uint64(len(w.history.entries)) {
-			w.failf("not converged: %s applied %d of %d entries", s.name, s.applied, len(w.history.entries))
-		}
 		w.history.checkConfigs(s)
 		if s.isLeader {
 			leader = s
-		}
-		if n := len(s.gateway.proposals) + len(s.gateway.waiters); n > 0 {
-			w.failf("not converged: %d writes pending on %s", n, s.name)
 		}
 	}
 	if leader == nil || leader.activeTree() == nil || leader.leadership.rep.term != leader.log.term {

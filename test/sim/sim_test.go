@@ -37,3 +37,11 @@ func TestRunWithoutFaults(t *testing.T) {
 		t.Errorf("Run() = %q, %v; want success with acknowledged writes and no faults", r.Failure, &r.Counts)
 	}
 }
+
+// With this seed, an entry is committed 41 ms before the time for convergence is up.
+func TestLateWriteIsNoFailure(t *testing.T) {
+	t.Parallel()
+	if r := sim.New().Run(sim.Options{Seed: 546723161}); r.Failure != "" {
+		t.Error(r.Failure)
+	}
+}

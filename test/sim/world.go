@@ -102,14 +102,14 @@ func (w *world) runPhases() {
 		return
 	}
 	w.heal()
-	if !w.runUntil(w.Chaos + convergeTime) {
+	if !w.runUntilRest(w.Chaos + convergeTime) {
 		return
 	}
 	w.checkConverged()
 	for _, p := range w.peers {
 		p.kill()
 	}
-	if w.runUntil(w.Chaos + convergeTime + expireTime) {
+	if w.runUntilRest(w.now + expireTime) {
 		w.checkAllExpired()
 	}
 }
