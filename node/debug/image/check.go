@@ -85,6 +85,10 @@ func imageName(desc ocispec.Descriptor) (string, error) {
 	if err != nil {
 		return "", invalidError("invalid image name %.128q: %w", name, err)
 	}
+	// Pods name an image by digest to be sure of its content, and the runtime does not check a stored name again.
+	if pinned, ok := ref.(reference.Digested); ok && pinned.Digest() != desc.Digest {
+		return "", invalidError("image is named %s, but its digest is %.128s", ref, desc.Digest)
+	}
 	return ref.String(), nil
 }
 
@@ -133,11 +137,11 @@ func (c *checker) resolveIndex(ctx context.Context, desc ocispec.Descriptor) (oc
 
 // checkManifest verifies an image and reports whether it is for this platform.
 func (c *checker) checkManifest(ctx context.Context, desc ocispec.Descriptor) (bool, error) {
-	if ok, done := c.manifests[desc.Digest]; done {
-		return ok, nil // several names may refer to one image
-	}
 	if !images.IsManifestType(desc.MediaType) {
 		return false, invalidError("manifest %s has unsupported media type %.64q", desc.Digest, desc.MediaType)
+	}
+	if ok, done := c.manifests[desc.Digest]; done {
+		return ok, c.store.checkBlob(ctx, desc) // several names may refer to one image, each with its own descriptor
 	}
 	var doc ocispec.Manifest
 	if err := c.store.readJSON(ctx, desc, &doc); err != nil {

@@ -153,6 +153,8 @@ func TestFailedLoadLeavesNoContent(t *testing.T) {
 	}
 	nameless := good
 	nameless.Name = ""
+	impostor := good
+	impostor.Name = "pause@sha256:" + containerdtest.Digest([]byte("x"))
 	docker := good.Docker(t)
 	damaged := good.OCI(t)
 	damaged[2].Data = append([]byte("x"), damaged[2].Data[1:]...)
@@ -169,6 +171,8 @@ func TestFailedLoadLeavesNoContent(t *testing.T) {
 		"too large":              {good.OCI(t), options{maxBytes: 1 << 19}, "RESOURCE_EXHAUSTED"},
 		"wrong platform":         {otherArch.OCI(t), options{}, "FAILED_PRECONDITION: has no image for"},
 		"invalid name":           {nameless.OCI(t), options{name: "No Name"}, "INVALID_ARGUMENT"},
+		"foreign digest":         {impostor.OCI(t), options{}, "INVALID_ARGUMENT: but its digest is"},
+		"Docker, foreign digest": {impostor.Docker(t), options{}, "INVALID_ARGUMENT: but its digest is"},
 		"Docker, missing config": {slices.Delete(slices.Clone(docker), 1, 2), options{}, "INVALID_ARGUMENT"},
 		"Docker, wrong config": {
 			append([]containerdtest.File{docker[0], {Name: docker[1].Name, Data: good.Config(t, containerdtest.Digest([]byte("x")))}}, docker[2]),

@@ -4,6 +4,10 @@ import (
 	"bytes"
 	"testing"
 
+	"github.com/containerd/containerd/v2/core/images"
+	"github.com/opencontainers/go-digest"
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+
 	"trivet/internal/errs"
 	"trivet/test/kit/errtest"
 )
@@ -21,5 +25,26 @@ func TestTooManyFiles(t *testing.T) {
 	s := &store{refs: make([]string, maxWrites)}
 	if _, err := s.Writer(t.Context()); !errtest.Is(wrapFormatError(err), "INVALID_ARGUMENT: more than 10000 files") {
 		t.Errorf("Writer() = %v, want too many files", err)
+	}
+}
+
+func TestNameHasOwnDigest(t *testing.T) {
+	t.Parallel()
+	own, other := digest.FromString("own"), digest.FromString("other")
+	for _, key := range []string{images.AnnotationImageName, ocispec.AnnotationRefName} {
+		for _, repository := range []string{"pause", "pause:3.10"} {
+			named := func(d digest.Digest) (string, error) {
+				return imageName(ocispec.Descriptor{Digest: own, Annotations: map[string]string{key: repository + "@" + d.String()}})
+			}
+			if got, err := named(own); err != nil || got != "docker.io/library/pause@"+own.String() {
+				t.Errorf("%s of %s with its own digest = %q, %v", key, repository, got, err)
+			}
+			if got, err := named(other); !errtest.Is(err, "INVALID_ARGUMENT: but its digest is "+own.String()) {
+				t.Errorf("%s of %s with another digest = %q, %v; want a refusal", key, repository, got, err)
+			}
+			if got, err := normalizeName(repository + "@" + other.String()); err == nil {
+				t.Errorf("--tag with a digest = %q, want a refusal", got)
+			}
+		}
 	}
 }
