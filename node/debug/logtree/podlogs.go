@@ -19,10 +19,12 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"trivet/internal/sys/fsutil"
 	"trivet/internal/timing/tick"
 )
 
@@ -93,11 +95,37 @@ func (s *PodSource) open(path string) error {
 	if len(s.files) == maxFiles {
 		return fmt.Errorf("the node has more than %d log files", maxFiles)
 	}
-	f, err := os.Open(path)
+	f, err := openLog(s.dir, path)
 	if err == nil {
 		s.files[path] = &file{f: f, dn: fileDN(path)}
 	}
 	return err
+}
+
+// dockerLog matches the file to which Docker links a container's log, wherever its data directory is.
+var dockerLog = regexp.MustCompile(`/containers/[0-9a-f]{64}/[0-9a-f]{64}-json\.log$`)
+
+// openLog opens the log at path, which is below dir. Pods that mount dir can put anything there, so
+// it opens only a regular file, and follows links only within dir or to a log of Docker.
+func openLog(dir, path string) (*os.File, error) {
+	dir, err := filepath.EvalSymlinks(dir)
+	if err != nil {
+		return nil, err
+	}
+	// A Root follows no absolute link, even to a file inside it.
+	target, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return nil, err
+	}
+	name, err := filepath.Rel(dir, target)
+	switch {
+	case err == nil && filepath.IsLocal(name):
+	case dockerLog.MatchString(target):
+		dir, name = filepath.Split(target)
+	default:
+		return nil, fmt.Errorf("%s links to a file outside the log directory", path)
+	}
+	return fsutil.OpenRegular(dir, name) // which stays in dir even if the links have changed since
 }
 
 // fileDN returns the DN for a log file.
@@ -134,7 +162,7 @@ func (s *PodSource) readFile(ctx context.Context, path string, hasRestarted bool
 		return // the first poll of a full node takes seconds
 	}
 	f := s.files[path]
-	isRemoved := f.poll(emit)
+	isRemoved := f.poll(s.dir, path, emit)
 	if isRemoved || hasRestarted || f.idlePolls >= maxIdlePolls {
 		f.endLines(emit)
 	}

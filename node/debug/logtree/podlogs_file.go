@@ -51,9 +51,8 @@ type partialLine struct {
 }
 
 // poll emits the new lines, and follows a rotation. The kubelet renames the file, and the
-// runtime goes on writing to it until it has opened a new one.
-func (f *file) poll(emit func(timedEntry)) (isRemoved bool) {
-	path := f.f.Name()
+// runtime goes on writing to it until it has opened a new one. dir and path are as for [openLog].
+func (f *file) poll(dir, path string, emit func(timedEntry)) (isRemoved bool) {
 	current, err := os.Stat(path) // first, so that the old file is complete when it is read
 	f.idlePolls++
 	f.read(emit)
@@ -61,14 +60,17 @@ func (f *file) poll(emit func(timedEntry)) (isRemoved bool) {
 		rotated, _ := filepath.Glob(path + "*") // the names of pods have no wildcards
 		return errors.Is(err, fs.ErrNotExist) && len(rotated) == 0
 	}
-	if opened, err := f.f.Stat(); err != nil || os.SameFile(current, opened) || current.Size() == 0 {
+	isUnused := current.Mode().IsRegular() && current.Size() == 0
+	if opened, err := f.f.Stat(); err != nil || os.SameFile(current, opened) || isUnused {
 		return false
 	}
-	if next, err := os.Open(path); err == nil { // or else the next poll retries
-		f.f.Close()
-		*f = file{f: next, dn: f.dn, partial: f.partial}
-		f.read(emit)
+	next, err := openLog(dir, path)
+	if err != nil {
+		return true // the next poll tries it as a new file, and reports a failure
 	}
+	f.f.Close()
+	*f = file{f: next, dn: f.dn, partial: f.partial}
+	f.read(emit)
 	return false
 }
 

@@ -13,6 +13,8 @@ import (
 
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
+
+	"trivet/node/workload"
 )
 
 const (
@@ -155,10 +157,8 @@ func (r *diskReader) measure(root string, m *mountinfo.Info) *disk {
 	result := make(chan *disk, 1)
 	// Nothing can interrupt the call, so nothing waits for this goroutine. There is one for each device at most.
 	go func() {
-		var s unix.Statfs_t
 		var d *disk
-		// The slash makes the call fail for a file.
-		if err := unix.Statfs(root+m.Mountpoint+"/", &s); err == nil && s.Blocks > 0 {
+		if s, err := statMount(root, m.Mountpoint); err == nil && s.Blocks > 0 {
 			d = &disk{path: strings.ToValidUTF8(m.Mountpoint, "?"), free: s.Bavail * uint64(s.Frsize), size: s.Blocks * uint64(s.Frsize)}
 			if s.Files > 0 && s.Ffree == 0 {
 				d.free = 0
@@ -173,4 +173,22 @@ func (r *diskReader) measure(root string, m *mountinfo.Info) *disk {
 	case <-time.After(hangTime):
 		return nil
 	}
+}
+
+// statMount describes the file system at the directory path below root. The path of a mount has
+// no links, so it follows none: the pod would have put it there since the mounts were listed.
+func statMount(root, path string) (s unix.Statfs_t, err error) {
+	top, err := workload.OpenInRoot(unix.AT_FDCWD, root, 0)
+	if err != nil {
+		return s, err
+	}
+	defer unix.Close(top)
+	// The slash makes the call fail for a file.
+	dir, err := workload.OpenInRoot(top, path+"/", unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_SYMLINKS)
+	if err != nil {
+		return s, err
+	}
+	defer unix.Close(dir)
+	err = unix.Fstatfs(dir, &s)
+	return s, err
 }
