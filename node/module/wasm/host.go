@@ -124,6 +124,7 @@ func (i *instance) emit(row []byte) {
 	case len(i.rows)+len(row) > maxOutput:
 		i.abort(fmt.Errorf("guest emitted more than %d MiB of rows in one call", maxOutput>>20))
 	}
+	i.charge(uint64(len(row) / 8)) // as for memory.copy
 	i.rows = append(i.rows, row...)
 }
 

@@ -62,11 +62,16 @@ type guest struct {
 
 func start(t testing.TB, program []byte) *guest {
 	t.Helper()
+	return startWith(t, wazero.NewRuntimeConfig(), program)
+}
+
+func startWith(t testing.TB, config wazero.RuntimeConfig, program []byte) *guest {
+	t.Helper()
 	metered, _, err := Meter(program, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	rt := wazero.NewRuntime(t.Context())
+	rt := wazero.NewRuntimeWithConfig(t.Context(), config)
 	t.Cleanup(func() { _ = rt.Close(context.WithoutCancel(t.Context())) })
 	m, err := rt.Instantiate(t.Context(), metered)
 	if err != nil {
@@ -184,7 +189,7 @@ func TestTableStopsGrowing(t *testing.T) {
 	t.Parallel()
 	g := start(t, assemble(opRefNull, typeFuncRef, opLocalGet, 0, i32Wrap, opMisc, miscTableGrow, 0, opI64ExtendU))
 	for _, c := range [][2]uint64{{maxTable, 0}, {1, math.MaxUint32}} {
-		if got, _, err := g.call(t, c[0], 100); got != c[1] || err != nil {
+		if got, _, err := g.call(t, c[0], 2*runtimeCost); got != c[1] || err != nil {
 			t.Errorf("table.grow(%d) = %d, %v; want %d", c[0], got, err, c[1])
 		}
 	}
@@ -207,6 +212,10 @@ func TestMeterRejects(t *testing.T) {
 		{"exceptions", slices.Concat(header, appendSection(nil, tagSection, []byte{0})), "exception handling"},
 		{"memory64", slices.Concat(header, appendSection(nil, memorySection, []byte{1, 4, 0})), "64-bit"},
 		{"truncated", sum[:len(sum)-9], "truncated"},
+		{"4 GiB of data", slices.Concat(header, appendSection(nil, dataSection, appendU32([]byte{1, 1}, math.MaxUint32))), "truncated"},
+		{"missing function", assemble(opCall, 1), "function index"},
+		{"missing block type", assemble(opBlock, 1, opEnd), "type index"},
+		{"missing import type", slices.Concat(header, appendSection(nil, importSection, []byte{1, 0, 0, kindFunction, 0})), "type index"},
 		{"bad header", []byte("#!/bin/sh"), "not a WebAssembly"},
 		{"oversized table", slices.Concat(header, appendSection(nil, tableSection, appendU32([]byte{1, typeFuncRef, 0}, maxTable+1))), "entries"},
 		{"reserved export name", slices.Concat(header, appendSection(nil, exportSection,
@@ -219,6 +228,17 @@ func TestMeterRejects(t *testing.T) {
 				t.Errorf("error = %v, want it to contain %q", err, c.want)
 			}
 		})
+	}
+}
+
+// A byte at the end of the export section could become the length of the name that the meter appends.
+func TestTrailingBytes(t *testing.T) {
+	t.Parallel()
+	for id := byte(typeSection); id <= dataCountSection; id++ {
+		program := slices.Concat(header, appendSection(nil, id, []byte{0, byte(len(Global) + 1)}))
+		if _, _, err := Meter(program, 0); err == nil || !strings.Contains(err.Error(), sectionNames[id]+" section has trailing bytes") {
+			t.Errorf("section %d: error = %v, want trailing bytes", id, err)
+		}
 	}
 }
 

@@ -99,10 +99,6 @@ func unknownInstruction(op byte) error {
 	return fmt.Errorf("unknown instruction %#x", op)
 }
 
-// bulkCostShift makes bulk instructions cost one unit of fuel per 8 bytes or
-// elements.
-const bulkCostShift = 3
-
 // A region is a function or loop body, excluding nested loops. Its whole cost is
 // charged on each entry.
 //
@@ -122,6 +118,17 @@ type frame struct {
 	// first and current are the regions at the start of the frame and at the
 	// scanner's position.
 	first, current int
+	isLoop         bool
+	signature      signature
+	// assignments is the scanner's count at the start of the frame.
+	assignments int
+}
+
+// A bulkOp is an instruction that takes its length from the top of the stack.
+type bulkOp struct {
+	offset int
+	// shift converts the length to fuel.
+	shift byte
 }
 
 // rewriteFunction returns the instrumented body, and its pieces with offsets in the bodies. It
@@ -153,19 +160,20 @@ func (m *meter) rewriteFunction(parameters int, body []byte) (out []byte, pieces
 	}
 	for next < len(s.regions) || len(s.bulkOps) > 0 {
 		// Merge the two lists, which are sorted by offset.
-		if len(s.bulkOps) == 0 || (next < len(s.regions) && s.regions[next].offset <= s.bulkOps[0]) {
+		if len(s.bulkOps) == 0 || (next < len(s.regions) && s.regions[next].offset <= s.bulkOps[0].offset) {
 			p := s.regions[next]
 			copyUntil(p.offset)
 			out = s.appendCharge(out, func(out []byte) []byte { return appendS64(append(out, opI64Const), p.cost) }, !p.isCase)
 			next++
 			continue
 		}
-		copyUntil(s.bulkOps[0])
+		bulk := s.bulkOps[0]
+		copyUntil(bulk.offset)
 		s.bulkOps = s.bulkOps[1:]
 		out = appendU32(append(out, opLocalTee), s.locals+1)
 		out = s.appendCharge(out, func(out []byte) []byte {
 			out = appendU32(append(out, opLocalGet), s.locals+1)
-			return append(out, opI64ExtendU, opI64Const, bulkCostShift, opI64ShrU)
+			return append(out, opI64ExtendU, opI64Const, bulk.shift, opI64ShrU)
 		}, true)
 	}
 	copyUntil(len(code))
@@ -193,13 +201,18 @@ type scanner struct {
 	locals   uint32
 	codeSize int
 	regions  []region
-	bulkOps  []int
+	bulkOps  []bulkOp
+	// assignments counts the instructions so far that set a local.
+	assignments int
 	// open holds the frames around the current position, innermost last. The first cases of them enclose a br_table.
 	open  []frame
 	cases int
 }
 
 func (s *scanner) offset() int { return s.codeSize - len(s.r.b) }
+
+// charge adds cost to the region at the scanner's position.
+func (s *scanner) charge(cost int) { s.regions[s.open[len(s.open)-1].current].cost += int64(cost) }
 
 // run scans the whole function.
 func (s *scanner) run() error {
@@ -212,9 +225,7 @@ func (s *scanner) run() error {
 		if s.r.err != nil {
 			return s.r.err
 		}
-		if op != opBlock { // a block generates no code
-			s.regions[top.current].cost++
-		}
+		s.charge(plainCost(op))
 		if op == opBrTable {
 			s.cases = len(s.open)
 		}
@@ -222,12 +233,11 @@ func (s *scanner) run() error {
 		case opElse:
 			top.current = top.first
 		case opBlock, opIf:
-			s.skipBlockType()
-			s.open = append(s.open, frame{first: top.current, current: top.current})
+			s.openFrame(top.current, s.readBlockType(), false)
 		case opLoop:
-			s.skipBlockType()
+			t := s.readBlockType()
 			s.regions = append(s.regions, region{offset: s.offset()})
-			s.open = append(s.open, frame{first: len(s.regions) - 1, current: len(s.regions) - 1})
+			s.openFrame(len(s.regions)-1, t, true)
 		case opEnd:
 			s.closeFrame()
 		default:
@@ -242,23 +252,43 @@ func (s *scanner) run() error {
 	return s.r.err
 }
 
+func (s *scanner) openFrame(region int, t signature, isLoop bool) {
+	s.open = append(s.open, frame{first: region, current: region, isLoop: isLoop, signature: t, assignments: s.assignments})
+}
+
 // closeFrame ends the innermost frame. If that encloses a br_table, a new region begins.
 func (s *scanner) closeFrame() {
-	s.open = s.open[:len(s.open)-1]
-	if n := len(s.open); n > 0 && n < s.cases {
+	n := len(s.open) - 1
+	closed := s.open[n]
+	s.open = s.open[:n]
+	if n == 0 {
+		return // the caller pays for the results
+	}
+	if n < s.cases {
 		// The rest of the enclosing frame is reachable only through this point.
 		s.cases = n
 		s.open[n-1].current = len(s.regions)
 		s.regions = append(s.regions, region{offset: s.offset(), isCase: true})
 	}
+	// Where paths join, each copies the label's values and the locals that any path may have set.
+	locals := min(s.assignments-closed.assignments, int(s.locals))
+	if closed.isLoop {
+		s.regions[closed.first].cost += int64(closed.signature.params + hiddenCost(locals))
+		locals = 0 // only one path leads to the end of a loop
+	}
+	s.charge(closed.signature.results + hiddenCost(locals))
 }
 
-// skipBlockType skips a block type, which is encoded as a signed 33-bit integer.
-func (s *scanner) skipBlockType() {
-	if len(s.r.b) > 0 && isTypedReference(s.r.b[0]) {
-		s.r.valueType()
+// readBlockType reads a block type, which is a value type or the index of a function type.
+func (s *scanner) readBlockType() signature {
+	const kindMask, negative = 0xc0, 0x40 // the index is a signed integer, and the others look like negative ones
+	switch {
+	case len(s.r.b) == 0 || s.r.b[0]&kindMask != negative:
+		return s.m.findType(s.r, s.r.leb(33))
+	case s.r.valueType() == emptyBlock:
+		return signature{}
 	}
-	s.r.leb(33)
+	return signature{results: 1}
 }
 
 // scanInstruction validates a non-block instruction and skips its immediates.
@@ -266,20 +296,25 @@ func (s *scanner) scanInstruction(op byte, at int) error {
 	r := s.r
 	switch {
 	case op <= opUnreachable+1, op == opReturn, op == 0x1a, op == 0x1b: // nop, drop, select
-	case op == opBr, op == opBrIf, op == opCall, op == opRefFunc, op == opTableGet, op == opTableSet:
+	case op == opBr, op == opBrIf, op == opRefFunc, op == opTableGet, op == opTableSet:
 		r.u32()
 	case op == opBrTable:
 		for range r.count() + 1 {
 			r.u32()
 		}
+	case op == opCall:
+		s.charge(s.m.callCost(s.m.readFunction(r)))
 	case op == opCallIndirect:
-		r.u32()
+		s.charge(s.m.callCost(s.m.readType(r)))
 		r.u32()
 	case op == opSelectTyped:
 		r.valueTypes()
 	case op >= opLocalGet && op <= opLocalTee:
 		if r.u32() >= s.locals {
 			return r.errOr("local variable index out of range")
+		}
+		if op != opLocalGet {
+			s.assignments++
 		}
 	case op == opGlobalGet, op == opGlobalSet:
 		if r.u32() >= s.m.globals {
@@ -301,7 +336,9 @@ func (s *scanner) scanInstruction(op byte, at int) error {
 	case op == opMisc:
 		return s.scanMisc(r.u32(), at)
 	case op == opVector:
-		r.skipVectorImmediates(r.u32())
+		vector := r.u32()
+		s.charge(vectorCost(vector))
+		r.skipVectorImmediates(vector)
 	default:
 		return unknownInstruction(op)
 	}
@@ -310,6 +347,7 @@ func (s *scanner) scanInstruction(op byte, at int) error {
 
 func (s *scanner) scanMisc(op uint32, at int) error {
 	r := s.r
+	s.charge(miscCost(op))
 	switch {
 	case op <= miscTruncate:
 		return r.err
@@ -324,7 +362,6 @@ func (s *scanner) scanMisc(op uint32, at int) error {
 	default:
 		return r.errOr(fmt.Sprintf("unknown instruction %#x %d", opMisc, op))
 	}
-	// Each of these takes its length from the top of the stack.
-	s.bulkOps = append(s.bulkOps, at)
+	s.bulkOps = append(s.bulkOps, bulkOp{at, lengthShift(op)})
 	return r.err
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"unicode/utf8"
 )
 
@@ -38,6 +39,9 @@ const (
 	dataCountSection = 12
 	tagSection       = 13
 )
+
+// sectionNames is indexed by ID.
+var sectionNames = strings.Fields("custom type import function table memory global export start element code data data-count")
 
 // Type and kind encodings from the WebAssembly specification.
 const (
@@ -123,17 +127,20 @@ func appendSection(out []byte, id byte, body []byte) []byte {
 	return append(out, body...)
 }
 
+// A signature counts the parameters and results of a function or block.
+type signature struct{ params, results int }
+
 // meter holds the state collected from the sections read so far.
 type meter struct {
 	initial int64
-	// types holds the parameter count of each function type.
-	types []int
-	// functions holds the type index of each defined function.
-	functions []uint32
+	types   []signature
+	// imports and functions hold the types of the imported and of the defined functions.
+	imports, functions []signature
 	// globals counts imported and defined globals, and so is the index of the fuel
 	// global.
-	globals uint32
-	bodies  int
+	globals        uint32
+	mutableGlobals int
+	bodies         int
 	// custom holds the custom sections by name, and pieces the code that has been copied.
 	custom map[string][]byte
 	pieces []piece
@@ -165,8 +172,9 @@ func (m *meter) withExport(n uint32, entries []byte) []byte {
 	return appendU32(append(out, kindGlobal), m.globals)
 }
 
-// rewriteSection returns the new body of a section. It also validates vector
-// lengths, because the runtime allocates before checking them.
+// rewriteSection returns the new body of a section. It reads the section to its end: the runtime
+// allocates a vector before it checks the length, and would take bytes that are left over for the
+// start of what the meter appends.
 func (m *meter) rewriteSection(id byte, body []byte) ([]byte, error) {
 	r := reader{b: body}
 	var err error
@@ -183,9 +191,11 @@ func (m *meter) rewriteSection(id byte, body []byte) ([]byte, error) {
 	case importSection:
 		err = m.readImports(&r)
 	case functionSection:
-		err = m.readFunctions(&r)
+		for range r.count() {
+			m.functions = append(m.functions, m.readType(&r))
+		}
 	case tableSection:
-		return limitTables(&r)
+		body, err = limitTables(&r)
 	case memorySection:
 		if n := r.count(); n > 1 {
 			err = unsupported("multiple memories")
@@ -193,76 +203,104 @@ func (m *meter) rewriteSection(id byte, body []byte) ([]byte, error) {
 			r.limits()
 		}
 	case globalSection:
-		n := uint32(r.count())
-		m.globals += n
-		return m.withGlobal(n, r.b), r.err
+		body = m.rewriteGlobals(&r)
 	case elementSection:
 		r.skipElements()
 	case exportSection:
-		return m.rewriteExports(&r)
+		body, err = m.rewriteExports(&r)
 	case codeSection:
-		return m.rewriteCode(&r)
+		body, err = m.rewriteCode(&r)
 	case startSection, dataCountSection:
 		r.u32() // these have a number, and no vector
 	case dataSection:
-		r.count() // only validates the length
+		r.skipData()
 	case tagSection:
-		err = unsupported("exception handling")
+		return nil, unsupported("exception handling")
 	default:
-		err = fmt.Errorf("unknown section %d", id)
+		return nil, fmt.Errorf("unknown section %d", id)
 	}
-	if err != nil {
-		return nil, err
+	if err == nil && len(r.b) > 0 {
+		err = fmt.Errorf("%s section has trailing bytes after its last entry", sectionNames[id])
 	}
-	return body, r.err
+	return body, cmp.Or(err, r.err)
 }
 
-// readTypes records the parameter count of each function type.
+// readTypes records the function types.
 func (m *meter) readTypes(r *reader) error {
 	for range r.count() {
 		if r.byte() != typeFunction {
 			return cmp.Or(r.err, unsupported("garbage-collected types"))
 		}
-		m.types = append(m.types, r.valueTypes())
-		r.valueTypes() // of the results
+		m.types = append(m.types, signature{r.valueTypes(), r.valueTypes()})
 	}
 	return nil
 }
 
-// readImports counts the imported globals.
+// readType reads the index of a function type, and returns that type.
+func (m *meter) readType(r *reader) signature { return m.findType(r, uint64(r.u32())) }
+
+// findType returns the function type at index, or fails r.
+func (m *meter) findType(r *reader, index uint64) signature {
+	if index >= uint64(len(m.types)) {
+		r.fail(errors.New("function type index out of range"))
+		return signature{}
+	}
+	return m.types[index]
+}
+
+// readFunction reads the index of a function, and returns its type.
+func (m *meter) readFunction(r *reader) signature {
+	index, imported := uint64(r.u32()), uint64(len(m.imports))
+	switch {
+	case index < imported:
+		return m.imports[index]
+	case index-imported < uint64(len(m.functions)):
+		return m.functions[index-imported]
+	}
+	r.fail(errors.New("function index out of range"))
+	return signature{}
+}
+
+// readGlobalType counts a global.
+func (m *meter) readGlobalType(r *reader) {
+	r.valueType()
+	if r.byte() == mutable {
+		m.mutableGlobals++
+	}
+	m.globals++
+}
+
+// rewriteGlobals returns the body of the global section with the fuel global added.
+func (m *meter) rewriteGlobals(r *reader) []byte {
+	n := uint32(r.count())
+	entries := r.b
+	for range n {
+		m.readGlobalType(r)
+		r.skipConstExpr()
+	}
+	return m.withGlobal(n, entries)
+}
+
+// readImports records the imported functions and globals.
 func (m *meter) readImports(r *reader) error {
 	for range r.count() {
 		r.bytes(r.count()) // module name
 		r.bytes(r.count()) // field name
 		switch r.byte() {
 		case kindFunction:
-			r.u32()
+			m.imports = append(m.imports, m.readType(r))
 		case kindTable:
 			r.valueType()
 			r.limits()
 		case kindMemory:
 			r.limits()
 		case kindGlobal:
-			r.valueType()
-			r.byte()    // mutability
-			m.globals++ // imported globals come first in the index space
+			m.readGlobalType(r) // imported globals come first in the index space
 		case kindTag:
 			return unsupported("exception handling")
 		default:
 			return r.errOr("unknown import kind")
 		}
-	}
-	return nil
-}
-
-// readFunctions records the type of each defined function.
-func (m *meter) readFunctions(r *reader) error {
-	for range r.count() {
-		t := r.u32()
-		if int(t) >= len(m.types) {
-			return r.errOr("function type index out of range")
-		}
-		m.functions = append(m.functions, t)
 	}
 	return nil
 }
@@ -283,7 +321,7 @@ func limitTables(r *reader) ([]byte, error) {
 		}
 		out = appendU32(appendU32(append(out, t, hasMaximum), minSize), min(maxSize, maxTable))
 	}
-	return append(out, r.b...), r.err // the runtime rejects any further bytes
+	return out, r.err
 }
 
 // rewriteExports returns the body of the export section with the fuel global added.
@@ -341,7 +379,7 @@ func (m *meter) rewriteCode(r *reader) ([]byte, error) {
 		if r.err != nil {
 			return nil, r.err
 		}
-		f, pieces, err := m.rewriteFunction(m.types[m.functions[i]], body)
+		f, pieces, err := m.rewriteFunction(m.functions[i].params, body)
 		if err != nil {
 			return nil, fmt.Errorf("function %d: %w", i, err)
 		}
@@ -349,9 +387,6 @@ func (m *meter) rewriteCode(r *reader) ([]byte, error) {
 		for _, p := range pieces {
 			m.pieces = append(m.pieces, piece{len(out) - len(f) + p.metered, size - len(r.b) - len(body) + p.original, p.size})
 		}
-	}
-	if len(r.b) > 0 {
-		return nil, errors.New("trailing bytes after last function")
 	}
 	m.bodies = n
 	return out, r.err

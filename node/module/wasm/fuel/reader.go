@@ -178,6 +178,24 @@ func (r *reader) skipSegment(form uint32) {
 	}
 }
 
+// skipData skips a data section.
+func (r *reader) skipData() {
+	const active, passive, activeWithMemory = 0, 1, 2
+	for range r.count() {
+		switch r.u32() {
+		case active:
+			r.skipConstExpr()
+		case passive:
+		case activeWithMemory:
+			r.u32()
+			r.skipConstExpr()
+		default:
+			r.fail(errors.New("unknown data segment encoding"))
+		}
+		r.bytes(r.count())
+	}
+}
+
 // skipConstExpr skips a constant expression.
 func (r *reader) skipConstExpr() {
 	for r.err == nil {
@@ -188,6 +206,12 @@ func (r *reader) skipConstExpr() {
 			r.leb(32)
 		case opI64Const:
 			r.leb(64)
+		case opF32Const:
+			r.bytes(4)
+		case opF64Const:
+			r.bytes(8)
+		case opVector:
+			r.skipVectorImmediates(r.u32())
 		case opGlobalGet, opRefFunc:
 			r.u32()
 		case opRefNull:
