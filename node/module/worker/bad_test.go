@@ -26,6 +26,7 @@ import (
 	"trivet/rowset"
 	"trivet/test/kit/bpftest"
 	"trivet/test/kit/deploytest"
+	"trivet/test/kit/errtest"
 	"trivet/test/kit/wait"
 )
 
@@ -108,6 +109,10 @@ func TestBadModules(t *testing.T) {
 		},
 		{"wrong ABI version", guest("version"), false, "unsupported ABI version 1, want 2"},
 		{"truncated", endless[:len(endless)/2], false, "truncated"},
+		{
+			"trailing byte in the exports", bundle(t, "bad", burstObject, burstProgram, []byte("\x00asm\x01\x00\x00\x00\x07\x02\x00\x0c")),
+			false, "export section has trailing bytes",
+		},
 		{"oversized manifest", archive(t, modbundle.ManifestFile, strings.Repeat("#", 1<<20)), false, "module.yaml has 1048576 bytes"},
 		{"path traversal", archive(t, "../../etc/crontab", "* * * * * root reboot"), false, `unexpected file "../../etc/crontab"`},
 	} {
@@ -155,6 +160,13 @@ func TestBadModules(t *testing.T) {
 	})
 	if r := m.Deploy("bad", endless, signature(good)); !strings.Contains(r.GetProblem(), "not signed by a trusted key") {
 		t.Errorf("Deploy() with another bundle's signature = %v, want a signature error", r)
+	}
+}
+
+func TestPanicReachesTheUser(t *testing.T) {
+	b := open(t, bundle(t, "bad", burstObject, burstProgram, []byte("\x00asm\x01\x00\x00\x00")))
+	if err := newHost(t, panickingArg).Check(t.Context(), b); !errtest.Is(err, "ABORTED: worker crashed: panic: planted") {
+		t.Errorf("Check() = %v, want the panic", err)
 	}
 }
 

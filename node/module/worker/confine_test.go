@@ -4,6 +4,7 @@ package worker
 
 import (
 	"fmt"
+	"os/exec"
 	"strings"
 	"testing"
 
@@ -51,6 +52,22 @@ func TestBrokerRefusesCalls(t *testing.T) {
 		}
 		if _, err := b.handle(t.Context(), []byte(c.body), fd); !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("handle(%+v) = %v", c, err)
+		}
+	}
+}
+
+func TestCrashIsExplained(t *testing.T) {
+	for script, want := range map[string]string{
+		`echo "panic: of the guest"; echo "panic: index out of range"; echo "goroutine 7"; exit 2`: "ABORTED: worker crashed: panic: index out of range",
+		`echo "fatal error: stack overflow"; exit 2`:                                               "ABORTED: worker crashed: fatal error: stack overflow",
+		`echo "panic: of the guest"; exit 1`:                                                       "ABORTED: exited unexpectedly",
+	} {
+		w := &Worker{memory: func() Memory { return Memory{} }}
+		w.stderr.output = func(string) {}
+		cmd := exec.CommandContext(t.Context(), "sh", "-c", script)
+		cmd.Stdout = &w.stderr
+		if err := w.exitErrorLocked(cmd.Run()); !errtest.Is(err, want) {
+			t.Errorf("%s: the error is %v, want %s", script, err, want)
 		}
 	}
 }

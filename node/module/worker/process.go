@@ -20,6 +20,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"trivet/internal/module/modbundle"
+	"trivet/internal/runtime/panics"
 	"trivet/node/module/confine"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
@@ -72,7 +73,12 @@ func Run(ctx context.Context, socket *os.File) error {
 	var reading sync.WaitGroup
 	defer reading.Wait()
 	defer host.Close()
-	return p.sendExit(p.handleRequest(ctx, &reading))
+	// Otherwise a panic would close the socket first, and the host would kill this process before it had said why.
+	err = panics.Try(func() error { return p.handleRequest(ctx, &reading) })
+	if panics.Is(err) {
+		err = crashError(err.Error())
+	}
+	return p.sendExit(err)
 }
 
 func (p *process) handleRequest(ctx context.Context, reading *sync.WaitGroup) error {

@@ -343,8 +343,23 @@ func (w *Worker) exitErrorLocked(waitErr error) error {
 		return errs.Errorf(codes.Aborted,
 			"module was killed for lack of memory; all modules of this node share %d MiB (modules.maxMemoryMiB)", memory.LimitMiB).
 			WithHint("undeploy a module, or raise modules.maxMemoryMiB and the node's own memory limit")
+	case w.stderr.crash != "" && hasCrashed(waitErr):
+		return crashError(w.stderr.crash)
 	}
 	return errs.Errorf(codes.Aborted, "worker exited unexpectedly: %v", waitErr)
+}
+
+// crashError returns the error for a worker that has ended with the Go runtime's message.
+func crashError(message string) error {
+	return errs.Errorf(codes.Aborted, "worker crashed: %s", cleanText(message, maxWarningText)).
+		WithHint("rebuild the module in case it is damaged; the node's log has the stack trace")
+}
+
+// hasCrashed reports whether the Go runtime has ended the process.
+func hasCrashed(waitErr error) bool {
+	const crashStatus = 2
+	var exit *exec.ExitError
+	return errors.As(waitErr, &exit) && exit.ExitCode() == crashStatus
 }
 
 func wasKilled(waitErr error) bool {
@@ -359,6 +374,8 @@ type stderrLogger struct {
 	line   []byte
 	// sawOOM is set if the worker reported an allocation failure.
 	sawOOM bool
+	// crash is the last line that looks like the start of a crash report. A guest may have logged it.
+	crash string
 }
 
 // maxLine is the length in bytes at which lines are truncated.
@@ -367,6 +384,9 @@ const maxLine = 4 << 10
 // outOfMemory matches allocation failures of the Go runtime and the race detector.
 var outOfMemory = regexp.MustCompile(`^fatal error: .*out of memory|ThreadSanitizer failed to allocate`)
 
+// crashReport matches the first line of the Go runtime's last words.
+var crashReport = regexp.MustCompile(`^(panic|fatal error): `)
+
 // Write implements io.Writer.
 func (w *stderrLogger) Write(b []byte) (int, error) {
 	for rest := b; len(rest) > 0; {
@@ -374,6 +394,9 @@ func (w *stderrLogger) Write(b []byte) (int, error) {
 		w.line = append(w.line, line[:min(len(line), maxLine-len(w.line))]...)
 		if whole {
 			w.sawOOM = w.sawOOM || outOfMemory.Match(w.line)
+			if crashReport.Match(w.line) {
+				w.crash = string(w.line)
+			}
 			w.output(string(w.line))
 			w.line = w.line[:0]
 		}
