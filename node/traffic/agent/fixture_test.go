@@ -141,7 +141,10 @@ func (r *fixture) syncIntercepts(ctx context.Context, server *serverpool.Conn) e
 		if err != nil {
 			return err
 		}
-		r.agent.SetIntercepts(desired.GetIntercepts())
+		// The answer to the empty report has no fence, and is no desired state.
+		if desired.GetFence() != nil {
+			r.agent.SetIntercepts(desired.GetIntercepts())
+		}
 	}
 }
 
