@@ -109,12 +109,12 @@ func RemoveAbandoned() {
 	journals, _ := filepath.Glob(filepath.Join(os.TempDir(), tempPattern, journalFile))
 	for _, journal := range journals {
 		dir := filepath.Dir(filepath.Dir(journal))
-		if info, err := os.Lstat(filepath.Join(dir, lockFile)); err != nil || !info.Mode().IsRegular() {
-			continue
+		if !fsutil.IsOwnDir(dir) {
+			continue // root must not act on what others have put here
 		}
 		if lock, err := fsutil.TryLock(filepath.Join(dir, lockFile)); err == nil {
 			_ = lock.Close()
-			_ = removeAll(dir) // it may be another user's
+			_ = removeAll(dir) // the next call tries again
 		}
 	}
 }

@@ -5,9 +5,14 @@ package fsutil
 import (
 	"io/fs"
 	"os"
+	"syscall"
 
 	"github.com/moby/sys/atomicwriter"
 )
+
+const noFollow = syscall.O_NOFOLLOW
+
+func isOwn(info fs.FileInfo) bool { return int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid() }
 
 func create(path string, perm fs.FileMode) (*os.File, error) {
 	return os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, perm)

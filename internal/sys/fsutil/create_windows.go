@@ -12,6 +12,11 @@ import (
 	"golang.org/x/sys/windows"
 )
 
+// noFollow has no equivalent among the flags of [os.OpenFile].
+const noFollow = 0
+
+func isOwn(fs.FileInfo) bool { return true }
+
 // busyTimeout is how long rename waits for other programs to close a file.
 const busyTimeout = 2 * time.Second
 

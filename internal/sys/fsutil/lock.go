@@ -17,15 +17,15 @@ var ErrLocked = errors.New("already locked")
 const lockPollInterval = 5 * time.Millisecond
 
 // TryLock takes an exclusive advisory lock on path, creating the file with mode
-// 0600 if necessary. On Unix, path may be a directory. The lock lasts until the
+// 0600 if necessary. On Unix, path may be a directory, but not a link to a file. The lock lasts until the
 // result is closed or the process exits. If the lock is already held, the error
 // wraps [ErrLocked].
 func TryLock(path string) (io.Closer, error) {
-	var opts []flock.Option
+	flag := os.O_RDONLY | os.O_CREATE | noFollow
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
-		opts = append(opts, flock.SetFlag(os.O_RDONLY))
+		flag = os.O_RDONLY
 	}
-	lock := flock.New(path, opts...)
+	lock := flock.New(path, flock.SetFlag(flag))
 	ok, err := lock.TryLock()
 	if err == nil && !ok {
 		err = ErrLocked

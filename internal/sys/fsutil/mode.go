@@ -13,6 +13,13 @@ func IsPrivate(info fs.FileInfo) bool {
 	return runtime.GOOS == "windows" || info.Mode().Perm()&0o077 == 0
 }
 
+// IsOwnDir reports whether path is a directory, not a link, that belongs to this process's user. On
+// Windows, where each user has a temporary directory of their own, it ignores the owner.
+func IsOwnDir(path string) bool {
+	info, err := os.Lstat(path)
+	return err == nil && info.IsDir() && isOwn(info)
+}
+
 // Create opens a new file for writing, and fails if it exists. If perm excludes other
 // users, it does so on Windows too.
 func Create(path string, perm fs.FileMode) (*os.File, error) { return create(path, perm) }

@@ -19,6 +19,12 @@ func WriteFile(path string, data []byte, perm fs.FileMode) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
 	}
+	return ReplaceFile(path, data, perm)
+}
+
+// ReplaceFile is like [WriteFile], but never writes through a symbolic link at path. Use it for
+// a name that the user has not chosen, in a directory that may come from someone else.
+func ReplaceFile(path string, data []byte, perm fs.FileMode) error {
 	if err := replace(path, data, perm); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}

@@ -68,12 +68,13 @@ func removeAbandoned() {
 	for _, path := range locks {
 		// Other files exist only after the lock was taken.
 		entries, _ := os.ReadDir(filepath.Dir(path))
-		if info, err := os.Lstat(path); err != nil || !info.Mode().IsRegular() || len(entries) < 2 {
+		// Root must not act on what others have put here.
+		if len(entries) < 2 || !fsutil.IsOwnDir(filepath.Dir(path)) {
 			continue
 		}
 		if lock, err := fsutil.TryLock(path); err == nil {
 			_ = lock.Close()
-			_ = os.RemoveAll(filepath.Dir(path)) // it may be another user's
+			_ = os.RemoveAll(filepath.Dir(path)) // the next call tries again
 		}
 	}
 }
