@@ -143,6 +143,9 @@ func loadDev(opts LoadOptions) (Context, error) {
 		return Context{}, errs.New(codes.NotFound, ReasonNoContext, "trivet dev is not running").
 			WithHint("start it, or choose another cluster from: trivet context list")
 	}
+	if err := devdir.Check(dir); err != nil {
+		return Context{}, err
+	}
 	file, err := LoadFile(filepath.Join(dir, devdir.ContextFile))
 	if err != nil {
 		return Context{}, err

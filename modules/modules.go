@@ -58,7 +58,7 @@ func HasObject(object []byte) bool {
 func Bundle(name string) (*modbundle.Bundle, error) {
 	if !slices.Contains(Names(), name) {
 		return nil, errs.New(codes.NotFound, "MODULE_NOT_FOUND",
-			"%q is not a file, a directory or a built-in module (%s)", name, strings.Join(Names(), ", "))
+			"%q is not a built-in module (%s)", name, strings.Join(Names(), ", "))
 	}
 	dir, err := fs.Sub(files, name)
 	if err != nil {

@@ -64,6 +64,8 @@ type Options struct {
 	Containers *containerd.Settings
 	// Modules lets the node run modules, including unsigned ones.
 	Modules bool
+	// AllowPrivileged lets it run privileged ones too, which gives root to whoever can read Dir.
+	AllowPrivileged bool
 	// WorkloadsOnly keeps the node from recording the other programs on this machine.
 	WorkloadsOnly bool
 	// Rootless makes the node proxy a plain listener, even if it could steal connections.
@@ -410,7 +412,7 @@ func (e *Env) startNode(ctx context.Context, o Options) error {
 		Enabled:       o.Modules,
 		AllowUnsigned: o.Modules,
 		WorkloadsOnly: o.WorkloadsOnly,
-		Limits:        modpolicy.Limits{AllowPrivileged: o.Modules},
+		Limits:        modpolicy.Limits{AllowPrivileged: o.AllowPrivileged},
 	}
 	if err := e.generateConfig(NodeName, conf); err != nil {
 		return err

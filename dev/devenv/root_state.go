@@ -24,11 +24,14 @@ const (
 	ownerFile = "owner"
 )
 
+// rootStatePrefix returns the start of the names of a user's directories in rootStates.
+func rootStatePrefix(uid int) string { return fmt.Sprint(uid, "-") }
+
 // openRootState returns the directory for the nodes of the environment that sent req, and a lock on it.
 func openRootState(ctx context.Context, req rootRequest) (dir string, lock io.Closer, err error) {
 	// A new cluster in the same directory has new credentials, and must not meet the old one's state.
 	id := sha256.Sum256(fmt.Append(nil, req.Owner, req.Credentials))
-	dir = filepath.Join(rootStates, fmt.Sprintf("%d-%x", req.Owner.UID, id[:4]))
+	dir = filepath.Join(rootStates, fmt.Sprintf("%s%x", rootStatePrefix(req.Owner.UID), id[:4]))
 	// The user may pass through to the logs, whatever the umask.
 	if err := errors.Join(os.MkdirAll(dir, 0o755), os.Chmod(rootStates, 0o755), os.Chmod(dir, 0o755)); err != nil {
 		return "", nil, err
@@ -68,7 +71,7 @@ func (e *Env) saveCredentials(req rootRequest) error {
 	return err
 }
 
-// share lets the user of sudo read a log or PID file. The user cannot replace it, because the directory is root's.
+// share lets the user of sudo read a log. The user cannot replace it, because the directory is root's.
 func (e *Env) share(path string) {
 	if e.user != nil {
 		_ = os.Chown(path, e.user.UID, e.user.GID) // otherwise reading it takes sudo

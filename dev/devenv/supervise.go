@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/dev/launch"
+	"trivet/internal/sys/fsutil"
 	"trivet/internal/timing/retry"
 )
 
@@ -53,10 +54,10 @@ func (e *Env) supervise(ctx context.Context, p *launch.Process, progress func(st
 		downFile = DownFile(e.user.Dir, p.Name)
 	}
 	for {
-		if err := os.WriteFile(pidFile, fmt.Appendln(nil, p.PID()), 0o600); err != nil {
+		// The user of sudo reads root's files, and must not be able to write them.
+		if err := fsutil.ReplaceFile(pidFile, fmt.Appendln(nil, p.PID()), 0o644); err != nil {
 			return err
 		}
-		e.share(pidFile)
 		select {
 		case <-p.Done():
 		case <-ctx.Done():

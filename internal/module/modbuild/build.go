@@ -3,6 +3,8 @@ package modbuild
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -55,7 +57,7 @@ func (b *builder) buildBundle(ctx context.Context, file string, o Options) (_ *m
 			return nil, err
 		}
 	}
-	if file == "" && !b.hasFile(modbundle.ObjectFile("*")) {
+	if file == "" && len(b.glob(modbundle.ObjectFile("*"))) == 0 {
 		file = b.findTricorder()
 	}
 	if filepath.Ext(file) == ".json" {
@@ -96,20 +98,28 @@ func stripAll(objects map[string][]byte) (_ map[string][]byte, err error) {
 
 // glob returns the names of the source files that match a valid pattern.
 func (b *builder) glob(pattern string) []string {
-	names, _ := fs.Glob(os.DirFS(b.dir), pattern)
+	names, _ := fs.Glob(b.files, pattern)
 	// Editors and archivers leave hidden files with the same suffix.
 	return slices.DeleteFunc(names, func(name string) bool { return name[0] == '.' })
 }
 
-func (b *builder) hasFile(name string) bool { return len(b.glob(name)) > 0 }
+// hasFile also counts a link that cannot be followed, so that reading it gives the reason.
+func (b *builder) hasFile(name string) bool {
+	_, err := fs.Lstat(b.files, name)
+	return err == nil
+}
 
 // readOptional returns the content of a source file, or nil if it does not exist.
 func (b *builder) readOptional(name string) ([]byte, error) {
-	content, err := fsutil.ReadText(filepath.Join(b.dir, name))
+	f, err := b.files.Open(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	return content, err
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", b.dir, err)
+	}
+	defer f.Close()
+	return io.ReadAll(fsutil.NewTextReader(f))
 }
 
 // findSource returns the directory's eBPF source, or "" if it has none.
@@ -154,7 +164,7 @@ func (b *builder) compileParts(ctx context.Context, source string) (p *parts, er
 		return nil, err
 	}
 	if description := b.findTricorder(); description != "" {
-		upstream, err := modbundle.FromTricorder(os.DirFS(b.dir), description)
+		upstream, err := modbundle.FromTricorder(b.files, description)
 		if err != nil {
 			return nil, err
 		}

@@ -5,6 +5,7 @@ package modbuild
 import (
 	"bytes"
 	"debug/elf"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -140,5 +141,29 @@ func TestBuildErrors(t *testing.T) {
 	} {
 		_, err := Build(t.Context(), initModule(t, "c", changes), Options{LocalOnly: true})
 		wantError(t, err, want)
+	}
+}
+
+func TestNoNameIsAFlag(t *testing.T) {
+	dir := initModule(t, "go", files{"-toolexec=sh run.go": "package main", "run.go": "package main"})
+	if _, err := Build(t.Context(), dir, Options{LocalOnly: true}); !strings.Contains(fmt.Sprint(err), `begins with "-"`) {
+		t.Errorf("Build() of a Go file named like a flag = %v", err)
+	}
+	// clang would read flags from the hidden file.
+	dir = files{"@.x.bpf.c": "", ".x.bpf.c": "x -load ./plugin.so"}.write(t, t.TempDir())
+	if _, err := Build(t.Context(), dir, Options{LocalOnly: true}); !strings.Contains(fmt.Sprint(err), `begins with "@"`) {
+		t.Errorf("Build() of a C file named like a file of flags = %v", err)
+	}
+}
+
+func TestGeneratedCodeFollowsNoLink(t *testing.T) {
+	dir, outside := initModule(t, "go", nil), files{"empty": ""}.write(t, t.TempDir())+"/empty"
+	link := filepath.Join(dir, goSyntax.file)
+	if err := errors.Join(os.Remove(link), os.Symlink(outside, link)); err != nil {
+		t.Fatal(err)
+	}
+	_, err := Build(t.Context(), dir, Options{LocalOnly: true})
+	if text, _ := os.ReadFile(outside); len(text) > 0 || !strings.Contains(fmt.Sprint(err), "symbolic link") {
+		t.Errorf("Build() = %v, and has written %d bytes through the link", err, len(text))
 	}
 }

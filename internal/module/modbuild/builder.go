@@ -3,6 +3,7 @@ package modbuild
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -36,11 +37,25 @@ type builder struct {
 	dir      string // source directory
 	temp     string // headers and intermediate files
 	warnings []string
+	// files has the content of dir.
+	files fs.FS
+	// isVisitor means that dir belongs to another user.
+	isVisitor bool
 }
 
 // withBuilder calls f with a builder for the sources in dir.
 func withBuilder[T any](dir string, o Options, f func(*builder) (T, error)) (none T, err error) {
-	b := &builder{Options: o, dir: dir}
+	b := &builder{Options: o, dir: dir, files: os.DirFS(dir)}
+	_, _, b.isVisitor = findOwner(dir)
+	if b.isVisitor {
+		// The owner's links must not reach files that only the visitor may read.
+		root, err := os.OpenRoot(dir)
+		if err != nil {
+			return none, err
+		}
+		defer root.Close()
+		b.files = root.FS()
+	}
 	b.Include = slices.Clone(o.Include)
 	for i, path := range b.Include {
 		b.Include[i], err = filepath.Abs(path)
@@ -57,15 +72,29 @@ func withBuilder[T any](dir string, o Options, f func(*builder) (T, error)) (non
 			err = errors.Join(err, removeErr)
 		}
 	}()
-	if err := os.CopyFS(b.temp, headers); err != nil {
+	if err := b.writeHeaders(); err != nil {
 		return none, err
+	}
+	return f(b)
+}
+
+func (b *builder) writeHeaders() error {
+	if err := os.CopyFS(b.temp, headers); err != nil {
+		return err
 	}
 	for name, text := range systemHeaders {
 		if _, err := b.writeTemp("system/"+name, []byte(text+"\n")); err != nil {
-			return none, err
+			return err
 		}
 	}
-	return f(b)
+	return nil
+}
+
+// giveToOwner passes a file that a visitor has created in the source directory to the directory's owner.
+func (b *builder) giveToOwner(name string) {
+	if uid, gid, isOther := findOwner(b.dir); isOther {
+		_ = os.Lchown(filepath.Join(b.dir, name), uid, gid) // only root can, and some file systems have no owners
+	}
 }
 
 // writeTemp creates a file in the temporary directory and returns its path.

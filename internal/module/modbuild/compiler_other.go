@@ -3,7 +3,4 @@
 package modbuild
 
 // Only "module run" needs root, and it exists only on Linux.
-
-func giveToOwner(_, _ string) {}
-
-func (*compiler) chooseUser(string) error { return nil }
+func findOwner(string) (uid, gid int, isOther bool) { return 0, 0, false }

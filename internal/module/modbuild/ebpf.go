@@ -60,6 +60,9 @@ func (b *builder) compileTargets(ctx context.Context, compile func(target) ([]by
 
 // compileEBPF compiles a libbpf-style source. The objects contain DWARF.
 func (b *builder) compileEBPF(ctx context.Context, source string) (map[string][]byte, error) {
+	if err := checkSourceName(source); err != nil {
+		return nil, err
+	}
 	return b.compileTargets(ctx, func(t target) ([]byte, error) {
 		args := append(b.ebpfFlags(t), "-c", "./"+source, "-o", "-")
 		object, err := b.runClang(ctx, source, args...)

@@ -8,6 +8,7 @@ import (
 	"go/build"
 	"go/parser"
 	"go/token"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -76,7 +77,7 @@ func toSnake(name string) string {
 
 // compileGo builds the Go files of the directory.
 func (b *builder) compileGo(ctx context.Context, objects map[string][]byte) (g guest, err error) {
-	c, err := b.findCompiler("GO", "go", goHint)
+	c, err := findCompiler("GO", "go", goHint)
 	if err != nil {
 		return g, err
 	}
@@ -99,7 +100,7 @@ func (b *builder) compileGo(ctx context.Context, objects map[string][]byte) (g g
 		c.env = append(c.env, "GOWORK=off")
 	}
 	// A list of files, unlike a package, also builds without go.mod.
-	out := filepath.Join(c.temp, modbundle.WasmFile)
+	out := filepath.Join(b.temp, modbundle.WasmFile)
 	args := append([]string{"build", "-buildmode=c-shared", "-trimpath", "-buildvcs=false", "-ldflags=-buildid=", "-o", out}, p.files...)
 	if _, err := b.runCommand(ctx, "compile "+goGuest, c.command(ctx, args...)); err != nil {
 		return g, err
@@ -136,7 +137,11 @@ func (b *builder) parseGo() (*goPackage, error) {
 		if name == goSyntax.file || strings.HasSuffix(name, "_test.go") || (err == nil && !matches) {
 			continue
 		}
-		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(b.dir, name), nil, parser.SkipObjectResolution)
+		text, err := fs.ReadFile(b.files, name)
+		if err := cmp.Or(checkSourceName(name), err); err != nil {
+			return nil, err
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(b.dir, name), text, parser.SkipObjectResolution)
 		if err != nil {
 			return nil, err
 		}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -56,7 +57,7 @@ func (b *builder) compileGuest(ctx context.Context, objects map[string][]byte) (
 	case len(sources) == 1:
 		return b.compileSource(ctx, sources[0], objects)
 	case b.hasFile(modbundle.WasmFile):
-		return readGuest(filepath.Join(b.dir, modbundle.WasmFile))
+		return readGuest(fs.ReadFile(b.files, modbundle.WasmFile))
 	case b.hasFile(goSyntax.file) || b.hasFile(rustSyntax.file):
 		// Without its guest, the module would yield other rows than its author means.
 		return guest{}, errs.Errorf(codes.InvalidArgument, "%s has generated code, but no %s or %s", b.dir, goGuest, rustGuest).
@@ -83,7 +84,7 @@ func (b *builder) compileSource(ctx context.Context, source string, objects map[
 		return guest{}, errs.Errorf(codes.InvalidArgument, "%s is missing or older than %s", path, source).
 			WithHint("compile the guest first; trivet compiles only C, Go and Rust")
 	}
-	return readGuest(path)
+	return readGuest(fs.ReadFile(b.files, modbundle.WasmFile))
 }
 
 func (b *builder) compileC(ctx context.Context) (guest, error) {
@@ -94,12 +95,12 @@ func (b *builder) compileC(ctx context.Context) (guest, error) {
 	if err != nil {
 		return guest{}, err
 	}
-	return readGuest(path)
+	return readGuest(os.ReadFile(path))
 }
 
-// readGuest reads a WebAssembly binary and the structs that it describes, if any.
-func readGuest(path string) (g guest, err error) {
-	g.wasm, err = os.ReadFile(path)
+// readGuest takes the result of reading a WebAssembly binary, and adds the structs that it describes, if any.
+func readGuest(wasm []byte, err error) (guest, error) {
+	g := guest{wasm: wasm}
 	if err == nil {
 		err = g.findTypes()
 	}

@@ -3,6 +3,7 @@ package modbuild
 import (
 	"bytes"
 	"embed"
+	"errors"
 	"os"
 	"path/filepath"
 	"text/template"
@@ -11,6 +12,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/sys/fsutil"
 )
 
 //go:embed all:templates
@@ -69,7 +71,12 @@ func Init(dir, language string) ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := os.WriteFile(filepath.Join(dir, file), content, 0o644); err != nil {
+		f, err := fsutil.Create(filepath.Join(dir, file), 0o644) // follows no link that has appeared meanwhile
+		if err != nil {
+			return nil, err
+		}
+		_, err = f.Write(content)
+		if err := errors.Join(err, f.Close()); err != nil {
 			return nil, err
 		}
 	}

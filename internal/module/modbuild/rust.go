@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -61,7 +62,7 @@ func (b *builder) compileRust(ctx context.Context, objects map[string][]byte) (g
 		return guest{}, errs.Errorf(codes.InvalidArgument, "%s has no Cargo.toml for %s", b.dir, rustGuest).
 			WithHint("copy the one that `trivet module init NAME --wasm=rust` creates")
 	}
-	c, err := b.findCompiler("CARGO", "cargo", rustHint)
+	c, err := findCompiler("CARGO", "cargo", rustHint)
 	if err == nil && !b.implementsABI(rustGuest) {
 		err = b.updateSupport(&rustSyntax, objects, nil)
 	}
@@ -73,11 +74,11 @@ func (b *builder) compileRust(ctx context.Context, objects map[string][]byte) (g
 		return guest{}, err
 	}
 	c.env = append(c.env, "TRIVET_BUILD="+rand.Text())
-	if c.isVisitor {
-		c.env = append(c.env, "CARGO_TARGET_DIR="+c.temp)
+	if b.isVisitor {
+		c.env = append(c.env, "CARGO_TARGET_DIR="+filepath.Join(b.temp, "target"))
 	}
 	if !b.hasFile("Cargo.lock") {
-		defer giveToOwner(dir, filepath.Join(dir, "Cargo.lock"))
+		defer b.giveToOwner("Cargo.lock")
 	}
 	// Nodes tell the author's lines from those of libraries by their relative paths.
 	out, err := b.runCommand(ctx, "compile "+rustGuest, c.command(ctx, "rustc", "--quiet", "--lib", "--release", "--crate-type=cdylib",
@@ -85,7 +86,7 @@ func (b *builder) compileRust(ctx context.Context, objects map[string][]byte) (g
 	if err != nil {
 		return guest{}, err
 	}
-	return readGuest(findArtifact(out))
+	return readGuest(os.ReadFile(findArtifact(out)))
 }
 
 // findArtifact returns the last WebAssembly file in Cargo's messages.

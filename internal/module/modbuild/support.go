@@ -254,10 +254,10 @@ func (b *builder) updateSupport(s *syntax, objects map[string][]byte, declares m
 	if len(old) > 0 && !bytes.HasPrefix(old, []byte(generatedPrefix)) {
 		return errs.Errorf(codes.AlreadyExists, "%s is in the way of the generated code", path).WithHint("rename the file")
 	}
-	if err := fsutil.WriteFile(path, code, 0o644); err != nil {
+	if err := fsutil.ReplaceFile(path, code, 0o644); err != nil {
 		return fmt.Errorf("update the guest's generated code: %w", err)
 	}
-	giveToOwner(b.dir, path)
+	b.giveToOwner(s.file)
 	return nil
 }
 

@@ -46,6 +46,15 @@ func findTool(variable, hint string, names ...string) (string, error) {
 		WithHint("%s, or set %s to its path", hint, variable)
 }
 
+// checkSourceName refuses a file name that a compiler would take for a flag, or for a file of flags.
+// A leading "./" would not do, because compilers pass the base name on to their own subprocesses.
+func checkSourceName(name string) error {
+	if strings.HasPrefix(name, "-") || strings.HasPrefix(name, "@") {
+		return errs.Errorf(codes.InvalidArgument, "the name of the source file %q begins with %q", name, name[:1]).WithHint("rename the file")
+	}
+	return nil
+}
+
 // runClang runs clang in the source directory and returns its standard output.
 func (b *builder) runClang(ctx context.Context, source string, args ...string) ([]byte, error) {
 	clang, err := findClang()

@@ -39,14 +39,18 @@ func IsArtifact(name string) bool {
 	return isLayout(path) || isReference(name)
 }
 
-// isReference follows Docker: the first element of a name is a host if it has a dot or a
-// port. Files take precedence.
+var (
+	// referenceStart follows Docker: the first element of a name is a host if it has a dot or a port.
+	referenceStart = regexp.MustCompile(`^(localhost|[\w-]+(\.[\w-]+)+|[\w.-]+:\d+|\[[\da-fA-F:.]+\](:\d+)?)/`)
+	// fileEnd matches the name of a file that holds a module, as in build.d/a.o.
+	fileEnd = regexp.MustCompile(`\.(o|c|json|trivet|tar)$`)
+)
+
+// isReference lets a file take precedence only if the name is that of a file. Otherwise, a directory
+// in a cloned repository could stand in for a registry.
 func isReference(name string) bool {
-	host, _, ok := strings.Cut(name, "/")
-	isHost := host == "localhost" || strings.ContainsAny(strings.Trim(host, ".:"), ".:")
-	path, _ := splitLayout(host)
-	_, err := os.Stat(path)
-	return ok && isHost && err != nil
+	_, err := os.Stat(name)
+	return referenceStart.MatchString(name) && (err != nil || !fileEnd.MatchString(name))
 }
 
 func isLayout(path string) bool {
@@ -155,11 +159,15 @@ func isPlainLoopback(ctx context.Context, host string) bool {
 func explain(operation, name string, err error) error {
 	response, ok := errors.AsType[*errcode.ErrorResponse](err)
 	denied := ok && (response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden)
+	_, statErr := os.Stat(name)
 	switch {
+	case statErr == nil && isReference(name):
+		return errs.Errorf(codes.InvalidArgument, "%s %s: %w", operation, name, err).
+			WithHint("this name means a registry; for the file or directory, write %s", errs.ShellQuote("./"+name))
 	case denied, errors.Is(err, auth.ErrBasicCredentialNotFound):
 		host, _, _ := strings.Cut(name, "/")
 		return errs.Errorf(codes.PermissionDenied, "%s %s: %w", operation, name, err).
-			WithHint("check the name, and run `docker login %s`; under sudo, pass DOCKER_CONFIG=$HOME/.docker", host)
+			WithHint("check the name, and run `docker login %s`", host)
 	case errors.Is(err, errdef.ErrNotFound):
 		return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "%s %s: %w", operation, name, err)
 	}

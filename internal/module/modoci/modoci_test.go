@@ -20,6 +20,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"trivet/internal/errs"
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
 	_ "trivet/test/kit/strict"
@@ -210,6 +211,7 @@ func TestLayout(t *testing.T) {
 		t.Error("Push() accepts a reference without a registry")
 	}
 	must(t, os.Mkdir("build.d", 0o700))
+	must(t, os.WriteFile("build.d/a.o", nil, 0o600))
 	for _, name := range []string{"exec-snoop", "a.bpf.o", "./x/a.o", "../a.o", "out/a.o", "/no/a.o", "build.d/a.o", "build.d"} {
 		if IsArtifact(name) {
 			t.Errorf("IsArtifact(%q) = true", name)
@@ -235,4 +237,17 @@ func TestPushRefusesBadLayouts(t *testing.T) {
 	must(t, os.Remove(blob)) // as the hint says
 	mustPush(t, "./corrupt:2", signed)
 	checkPull(t, "corrupt:2", signed)
+}
+
+func TestDirectoryDoesNotHideRegistry(t *testing.T) {
+	t.Chdir(t.TempDir())
+	r := startRegistry(t)
+	mustPush(t, r.repository+":1", signed)
+	for _, tag := range []string{":1", ":2"} {
+		must(t, os.MkdirAll(r.repository+tag, 0o700))
+	}
+	checkPull(t, r.repository+":1", signed)
+	if _, err := Pull(t.Context(), r.repository+":2"); err == nil || !strings.Contains(errs.From(err).Hint, "./"+r.repository) {
+		t.Errorf("Pull() = %v, want a hint at the directory", err)
+	}
 }

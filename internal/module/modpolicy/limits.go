@@ -28,7 +28,7 @@ func (l Limits) Admit(m *modbundle.Manifest) error {
 	switch {
 	case m.Privileged && !l.AllowPrivileged:
 		return errs.Errorf(codes.PermissionDenied, "module is privileged, but modules.allowPrivileged is off on this node").
-			WithHint("enable it in the node's configuration or the chart's values")
+			WithHint("enable it in the node's configuration or the chart's values, or start trivet dev with --allow-privileged")
 	case m.Budget.CPU > l.CPUPercent():
 		return errs.Errorf(codes.ResourceExhausted, "budget.cpu is %d, but modules.maxCPUPercent is %d on this node",
 			m.Budget.CPU, l.CPUPercent()).

@@ -12,6 +12,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/dev/demo"
+	"trivet/internal/devdir"
 	"trivet/internal/errs"
 )
 
@@ -45,7 +46,7 @@ func runDemo(ctx context.Context, app *cli.App) error {
 	if err != nil {
 		return err
 	}
-	if err := checkRootOnly(dir); err != nil {
+	if err := devdir.Check(dir); err != nil {
 		return errors.Join(err, os.Remove(dir))
 	}
 	err = demo.Run(ctx, dir, program, root, app.Out)

@@ -41,6 +41,8 @@ type devOptions struct {
 	Dir     string
 	Servers int
 	Host    bool
+	// AllowPrivileged is as in [devenv.Options].
+	AllowPrivileged bool
 	// Docker and Programs select the user's own workloads instead of the shop.
 	Docker   bool
 	Programs []devenv.Program
@@ -65,12 +67,17 @@ profiles, modules and kernel traces, so start the cluster with sudo to use them.
 The servers and the console still run as you, and other commands need no sudo.
 Only the workloads are recorded, unless you add --host.
 
+While a cluster runs with sudo, any program of yours can deploy a module, and so
+read the memory of every process. Modules that can also change the system are
+refused, unless you add --allow-privileged.
+
 Without sudo, each program gets a proxy port. You can catch and intercept the
 requests that are sent to that port.
 
 Commands find the cluster from any terminal, unless you have chosen a context.
 Its state and logs are in trivet/dev under $XDG_STATE_HOME or ~/.local/state.
-Under sudo, those of the node are in /var/lib/trivet-dev.
+Under sudo, those of the node are in /var/lib/trivet-dev. A state directory that
+another user can change is refused.
 
 To run a separate cluster, set --dir, and source the script "env" from there.
 The script sets TRIVET_CONFIG, PATH and, for the shop, SAMPLE_URL.`,
@@ -94,6 +101,7 @@ The script sets TRIVET_CONFIG, PATH and, for the shop, SAMPLE_URL.`,
 	cmd.PersistentFlags().StringVar(&o.Dir, "dir", "", "State `directory` of a separate cluster")
 	cmd.Flags().IntVar(&o.Servers, "servers", 3, "Number of servers: 1, 3 or 5")
 	cmd.Flags().BoolVar(&o.Host, "host", false, "Record all programs on this machine, not only the workloads")
+	cmd.Flags().BoolVar(&o.AllowPrivileged, "allow-privileged", false, "Allow privileged modules, which lets all your programs act as root")
 	cmd.AddCommand(newDevKillCmd(app, &o.Dir))
 	return cmd
 }
@@ -114,14 +122,15 @@ func (o *devOptions) complete(app *cli.App) (err error) {
 // envOptions returns the settings that follow from the flags. idle is set by idleVariable.
 func (o *devOptions) envOptions(idle bool) devenv.Options {
 	return devenv.Options{
-		Dir:           o.Dir,
-		Servers:       o.Servers,
-		Nodes:         1,
-		Modules:       true,
-		Operator:      true,
-		Programs:      o.Programs,
-		Shop:          !idle && !o.Docker && len(o.Programs) == 0,
-		WorkloadsOnly: !idle && !o.Host,
+		Dir:             o.Dir,
+		Servers:         o.Servers,
+		Nodes:           1,
+		Modules:         true,
+		Operator:        true,
+		AllowPrivileged: o.AllowPrivileged,
+		Programs:        o.Programs,
+		Shop:            !idle && !o.Docker && len(o.Programs) == 0,
+		WorkloadsOnly:   !idle && !o.Host,
 	}
 }
 
@@ -221,11 +230,11 @@ func recordRequests(ctx context.Context, env *devenv.Env, progress func(string, 
 // claimDir creates a cluster's state directory, and keeps other clusters out of it until
 // the result is closed.
 func claimDir(ctx context.Context, dir string) (io.Closer, error) {
-	if err := checkRootOnly(dir); err != nil {
+	if err := devdir.Check(dir); err != nil {
 		return nil, err
 	}
 	// The second check finds what another user has created meanwhile.
-	if err := cmp.Or(fsutil.MkdirPrivate(dir), checkRootOnly(dir)); err != nil {
+	if err := cmp.Or(fsutil.MkdirPrivate(dir), devdir.Check(dir)); err != nil {
 		return nil, errs.Errorf(codes.FailedPrecondition, "create the state directory: %w", err).WithHint("choose another --dir")
 	}
 	entries, err := os.ReadDir(dir)

@@ -5,20 +5,18 @@ package daemon
 import (
 	"cmp"
 	"errors"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"syscall"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/dev/devenv"
-	"trivet/dev/launch"
 	"trivet/internal/devdir"
 	"trivet/internal/errs"
+	"trivet/internal/sys/fsutil"
+	"trivet/internal/sys/sudo"
 )
 
 func newDevKillCmd(app *cli.App, dir *string) *cobra.Command {
@@ -39,15 +37,6 @@ To send another signal, use the process ID in the file PROCESS.pid there.`,
 		Args:              cli.OneArg("the name of a process"),
 		ValidArgsFunction: cli.CompleteValues("server-1", "server-2", "server-3", "node-1", "frontend", "checkout", "inventory", "load"),
 		RunE: func(_ *cobra.Command, args []string) error {
-			// Root must not open the user's files. It is needed only for the signal.
-			if isUnderSudo("dev") {
-				if err := becomeSudoUser(0); err != nil {
-					return err
-				}
-			}
-			if *dir == "" {
-				*dir = cmp.Or(app.DevDir(), devdir.Default(app.Getenv))
-			}
 			return killProcess(app, *dir, filepath.Base(args[0]), noRestart)
 		},
 	}
@@ -56,48 +45,40 @@ To send another signal, use the process ID in the file PROCESS.pid there.`,
 }
 
 func killProcess(app *cli.App, dir, name string, noRestart bool) error {
-	// The PID files of a cluster that has crashed may name any process.
-	if !devdir.IsRunning(dir) {
-		return errs.Errorf(codes.NotFound, "no cluster is running in %s", dir).WithHint("start trivet dev, or set --dir")
-	}
-	if err := checkRootOnly(dir); err != nil {
+	// Root must not open the user's files, or believe them.
+	asCaller := func(f func() error) error { return sudo.AsCaller("dev", f) }
+	var p devenv.Process
+	err := asCaller(func() (err error) {
+		dir = cmp.Or(dir, app.DevDir(), devdir.Default(app.Getenv))
+		p, err = devenv.FindProcess(dir, name)
+		return err
+	})
+	if err != nil {
 		return err
 	}
-	pid, err := launch.ReadPIDFile(filepath.Join(dir, name+".pid"))
-	if errors.Is(err, fs.ErrNotExist) {
-		pid, err = launch.ReadPIDFile(filepath.Join(dir, devenv.RootLink, name+".pid"))
+	signal := func(sig syscall.Signal) error {
+		if p.IsFromRoot() {
+			return p.Signal(sig)
+		}
+		return asCaller(func() error { return p.Signal(sig) })
 	}
-	if errors.Is(err, fs.ErrNotExist) {
-		return errs.Errorf(codes.NotFound, "the cluster has no running process %q", name).
-			WithHint("name a server such as server-1, node-1, or a part of the shop")
-	}
-	if err == nil {
-		err = signalProcess(pid, 0) // a refused command must leave no file behind
-	}
+	err = signal(0) // a refused command must leave no file behind
 	flag, outcome, downFile := "", "it restarts in two seconds", devenv.DownFile(dir, name)
 	if noRestart {
 		flag, outcome = " --no-restart", "to start it again, run: rm -f "+errs.ShellQuote(downFile)
 	}
 	if err == nil && noRestart {
-		err = os.WriteFile(downFile, nil, 0o600)
+		err = asCaller(func() error { return fsutil.ReplaceFile(downFile, nil, 0o600) })
 	}
 	if err == nil {
-		err = signalProcess(pid, unix.SIGKILL)
+		err = signal(syscall.SIGKILL)
 	}
-	if errors.Is(err, fs.ErrPermission) {
+	if errors.Is(err, syscall.EPERM) && p.IsFromRoot() {
 		return errs.Errorf(codes.PermissionDenied, "%s belongs to another user", name).
 			WithHint("run: sudo %s dev kill %s%s --dir %s", programName(), errs.ShellQuote(name), flag, errs.ShellQuote(dir))
 	}
 	if err == nil {
-		app.Printer().Notef("killed %s (pid %d); %s", name, pid, outcome)
+		app.Printer().Notef("killed %s (pid %d); %s", name, p.PID, outcome)
 	}
 	return err
-}
-
-// signalProcess sends a signal, as root if this process can become that again.
-func signalProcess(pid int, sig syscall.Signal) error {
-	if syscall.Seteuid(0) != nil {
-		return unix.Kill(pid, sig)
-	}
-	return errors.Join(unix.Kill(pid, sig), syscall.Seteuid(os.Getuid()))
 }

@@ -76,7 +76,7 @@ without root. The resulting rows do not name pods.
 
 MODULE is an eBPF object or source, a bundle, a directory, an OCI reference or
 layout, or one of these built-in modules:
-` + strings.Join(modules.Names(), ", ") + ".",
+` + strings.Join(modules.Names(), ", ") + "." + module.SourceHelp,
 		Example: `  trivet module run exec-snoop --filter 'command~^curl' --columns pid,arguments
   trivet module run ./my-module --for 10s -o jsonl
   trivet module run off-cpu --for 10s --save waits.html
@@ -98,7 +98,7 @@ layout, or one of these built-in modules:
 			case err != nil:
 				return err
 			case r.events != "":
-				return r.replay(cmd.Context(), b)
+				return module.AsCaller(func() error { return r.replay(cmd.Context(), b) })
 			case r.saveEvents != "":
 				return r.runAndSave(cmd.Context(), b)
 			}

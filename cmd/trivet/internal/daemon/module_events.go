@@ -9,8 +9,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
 
+	"trivet/cmd/trivet/internal/cli/module"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/output/render"
 	"trivet/node/module/eventfile"
@@ -21,19 +21,20 @@ import (
 // runAndSave is like run, and also saves the guest's events. It replaces an older file only if
 // the module has started.
 func (r *moduleRun) runAndSave(ctx context.Context, b *modbundle.Bundle) error {
-	if info, err := os.Lstat(r.saveEvents); err == nil && !info.Mode().IsRegular() {
-		return render.Usagef("--save-events %s: not a regular file", r.saveEvents)
-	}
-	file, err := os.CreateTemp(filepath.Dir(r.saveEvents), filepath.Base(r.saveEvents)+".*")
+	// Events can hold secrets, so the file is private, but it is meant to be read without sudo.
+	var file *os.File
+	err := module.AsCaller(func() (err error) {
+		if info, err := os.Lstat(r.saveEvents); err == nil && !info.Mode().IsRegular() {
+			return render.Usagef("%s is not a regular file", r.saveEvents)
+		}
+		file, err = os.CreateTemp(filepath.Dir(r.saveEvents), filepath.Base(r.saveEvents)+".*")
+		return err
+	})
 	if err != nil {
 		return fmt.Errorf("save events: %w", err)
 	}
-	defer os.Remove(file.Name())
+	defer func() { _ = module.AsCaller(func() error { return os.Remove(file.Name()) }) }() // it may have been renamed
 	defer file.Close()
-	// Events can hold secrets, so the file is private, but it is meant to be read without sudo.
-	if uid, err := strconv.Atoi(os.Getenv("SUDO_UID")); err == nil {
-		_ = file.Chown(uid, -1) // some file systems have no owners
-	}
 	events, err := eventfile.NewWriter(file, b)
 	if err != nil {
 		return err
@@ -45,7 +46,7 @@ func (r *moduleRun) runAndSave(ctx context.Context, b *modbundle.Bundle) error {
 	}
 	err = cmp.Or(events.Close(), file.Close())
 	if err == nil {
-		err = os.Rename(file.Name(), r.saveEvents)
+		err = module.AsCaller(func() error { return os.Rename(file.Name(), r.saveEvents) })
 	}
 	if err != nil {
 		return errors.Join(runErr, fmt.Errorf("save events: %w", err))

@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"debug/elf"
 	"encoding/binary"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/errs"
@@ -106,6 +108,50 @@ func TestIgnoredExporterConfigIsReported(t *testing.T) {
 		_, _, _ = l.Load(t.Context(), stem+".bpf.o") // the empty object fails after the warning
 		if strings.Contains(warnings, "calls.yaml of ebpf_exporter") != want {
 			t.Errorf("beside %q, the warnings are %q", config, warnings)
+		}
+	}
+}
+
+func TestBareNameIsNoPath(t *testing.T) {
+	fx := clitest.New(t, 1, NewCommand)
+	t.Chdir(t.TempDir())
+	const other = `{"name": "planted", "ebpf": {"code": "int f(void *ctx) { return 0; }", "probes": [{"target": "ip_rcv", "entry": "f"}]}}`
+	err := os.CopyFS(".", fstest.MapFS{
+		"exec-snoop/module.json": {Data: []byte(other)},
+		"exec-snoop.sig":         {Data: []byte("planted")},
+		"oom-kill":               {Data: []byte("planted")},
+		"tcp-connect/oci-layout": {},
+		"mine/module.json":       {Data: []byte(other)},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for command, want := range map[string]string{
+		"inspect exec-snoop":                 "name: exec-snoop",
+		"inspect oom-kill":                   "name: oom-kill",
+		"build tcp-connect":                  "module tcp-connect 1.",
+		"push exec-snoop ./layout":           "published the unsigned module",
+		"inspect ./exec-snoop --source-only": "name: planted",
+		"inspect mine --source-only":         "a directory needs ./",
+		"push mine ./layout":                 "write ./mine",
+		"inspect absent":                     "is not a built-in module",
+	} {
+		if out, stderr, _ := fx.Run(strings.Fields("module " + command)...); !strings.Contains(out+stderr, want) {
+			t.Errorf("module %s: want %q in:\n%s%s", command, want, out, stderr)
+		}
+	}
+}
+
+func TestBuildWritesThroughNoLink(t *testing.T) {
+	fx := clitest.New(t, 1, NewCommand)
+	for _, link := range []string{"oom-kill.trivet", "oom-kill.trivet.sig"} {
+		t.Chdir(t.TempDir())
+		if err := errors.Join(os.WriteFile("profile", []byte("mine"), 0o600), os.Symlink("profile", link)); err != nil {
+			t.Fatal(err)
+		}
+		_, stderr, _ := fx.Run("module", "build", "oom-kill", "--key-file", "key")
+		if text, _ := os.ReadFile("profile"); string(text) != "mine" {
+			t.Errorf("the build has written through %s: %s", link, stderr)
 		}
 	}
 }

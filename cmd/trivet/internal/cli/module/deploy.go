@@ -48,7 +48,7 @@ The command waits for the rollout. It fails if the rollout is rolled back or
 pauses by itself, or if the module runs on no node. Interrupting the command
 does not stop the rollout.
 
-Requires the operator role.`,
+Requires the operator role.` + SourceHelp,
 		Example: `  # Deploy a built-in module to all nodes
   trivet module deploy exec-snoop
 
@@ -80,7 +80,7 @@ Requires the operator role.`,
 // deploy uploads the module that req names, unless the cluster has it, and sends req.
 func deploy(ctx context.Context, api modulesAPI, loader *Loader, req *modulev1.DeployRequest) (*modulev1.Module, confirmFunc, error) {
 	var stored *modulev1.Module
-	if loader.isBareName(req.GetName()) {
+	if loader.canBeDeployed(req.GetName()) {
 		res, err := api.Get(ctx, &modulev1.GetRequest{Name: req.GetName()})
 		if err != nil && errs.Code(err) != codes.NotFound {
 			return nil, nil, err
@@ -89,6 +89,12 @@ func deploy(ctx context.Context, api modulesAPI, loader *Loader, req *modulev1.D
 	}
 	rollingOut := modview.InProgress(stored.GetRollout())
 	failing := stored.GetDeployed() && len(modview.NewModule(stored).NodesIn(modview.Failed)) > 0
+	// A module that already runs would be reported as deployed, although the user has meant the directory.
+	if stored.GetDeployed() && !rollingOut && !failing {
+		if err := refuseBarePath(req.GetName()); err != nil {
+			return nil, nil, err
+		}
+	}
 	// With nothing to continue, the name of a built-in module means the version in this program.
 	if builtin := slices.Contains(modules.Names(), req.GetName()); stored == nil || (builtin && !rollingOut && !failing) {
 		b, digest, err := push(ctx, api, loader, req.GetName())

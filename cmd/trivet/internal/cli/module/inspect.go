@@ -29,7 +29,7 @@ are inferred from its eBPF object. If a part cannot be inferred, the command
 prints a draft and exits non-zero.
 
 To change the manifest, edit the output. Then pass it with --manifest, or save
-it as module.yaml in the module's directory.`,
+it as module.yaml in the module's directory.` + SourceHelp,
 		Example: `  trivet module inspect exec-snoop
   trivet module inspect ./runqlat.bpf.o > module.yaml
   trivet module inspect exits.trivet --key-file release.pub`,

@@ -2,6 +2,7 @@ package module
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"debug/elf"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -25,6 +27,7 @@ import (
 	"trivet/internal/module/modoci"
 	"trivet/internal/module/modpolicy"
 	"trivet/internal/output/render"
+	"trivet/internal/sys/sudo"
 	"trivet/modules"
 )
 
@@ -65,16 +68,59 @@ func NewLoader(a *cli.App, cmd *cobra.Command) *Loader {
 // CompileLocalOnly makes l compile sources only for the architecture of this machine.
 func (l *Loader) CompileLocalOnly() { l.options.LocalOnly = true }
 
-// isBareName reports whether name is no file or artifact, and no flag configures the module.
-func (l *Loader) isBareName(name string) bool {
-	_, err := os.Stat(name)
+// SourceHelp ends the help of each command that has a [Loader].
+const SourceHelp = `
+
+A bare name never means a file or directory: write ./NAME for those. A source
+directory is built, which can run its code, such as Rust's build.rs. Under sudo,
+files are opened and compilers run as you.`
+
+// AsCaller calls f as the user who has run "trivet module" with sudo, if any. Root is needed only to load
+// a module into the kernel, and must not follow the names and links that come with it.
+func AsCaller(f func() error) error { return sudo.AsCaller("module", f) }
+
+// runAsCaller makes all of cmd run in [AsCaller].
+func runAsCaller(cmd *cobra.Command) *cobra.Command {
+	run := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error { return AsCaller(func() error { return run(cmd, args) }) }
+	return cmd
+}
+
+// isBare reports whether name is that of a built-in or deployed module. What the working directory
+// holds must not change the meaning of a command that trivet has suggested.
+func isBare(name string) bool { return !strings.ContainsAny(name, `./\:`) }
+
+// refuseBarePath returns an error if the user may have meant a file or directory by a bare name.
+func refuseBarePath(name string) error {
+	info, err := os.Stat(name)
+	if err != nil || slices.Contains(modules.Names(), name) {
+		return nil //nolint:nilerr // there is no such file
+	}
+	kind := "file"
+	if info.IsDir() {
+		kind = "directory"
+	}
+	return render.Usagef("%s is not a built-in module, and a %s needs ./ before its name", name, kind).
+		WithHint("write %s", errs.ShellQuote("./"+name))
+}
+
+// canBeDeployed reports whether name may mean a module in the cluster, which no flag can configure.
+func (l *Loader) canBeDeployed(name string) bool {
 	configured := l.manifest != "" || len(l.params)+len(l.mapSizes) > 0 || !reflect.ValueOf(l.options.Overrides).IsZero()
-	return err != nil && modbundle.IsModuleName(name) && !configured
+	return modbundle.IsModuleName(name) && !configured
 }
 
 // Load reads a module from an eBPF object or source, a bundle, a Tricorder module.json,
 // a directory or an OCI artifact, or by its built-in name. It also returns the packed bundle.
-func (l *Loader) Load(ctx context.Context, name string) (*modbundle.Bundle, []byte, error) {
+func (l *Loader) Load(ctx context.Context, name string) (b *modbundle.Bundle, raw []byte, err error) {
+	err = AsCaller(func() (err error) {
+		b, raw, err = l.load(ctx, name)
+		return err
+	})
+	return b, raw, err
+}
+
+func (l *Loader) load(ctx context.Context, name string) (*modbundle.Bundle, []byte, error) {
 	if err := l.parseFlags(); err != nil {
 		return nil, nil, err
 	}
@@ -143,21 +189,47 @@ func isProgram(raw []byte) bool {
 }
 
 func (l *Loader) read(ctx context.Context, name string) (*modbundle.Bundle, error) {
+	if !isBare(name) {
+		return l.readPath(ctx, name)
+	}
+	if err := cmp.Or(refuseBarePath(name), l.refuseCompilerFlags(name)); err != nil {
+		return nil, err
+	}
+	return l.reconfigure(modules.Bundle(name))
+}
+
+func (l *Loader) refuseCompilerFlags(name string) error {
+	if len(l.options.Include)+len(l.options.Define) > 0 || l.options.SourceOnly {
+		return render.Usagef("-I, -D and --source-only need a source file or directory, but %s is neither", name)
+	}
+	return nil
+}
+
+// build compiles name, which is dir or a file in it.
+func (l *Loader) build(ctx context.Context, name, dir string) (b *modbundle.Bundle, err error) {
+	err = sudo.AsUserIn(dir, func() (err error) {
+		b, err = modbuild.Build(ctx, name, l.options)
+		return err
+	})
+	return b, err
+}
+
+// readPath reads a file, a directory or an artifact.
+func (l *Loader) readPath(ctx context.Context, name string) (*modbundle.Bundle, error) {
 	info, err := os.Stat(name)
 	if err == nil {
 		l.options.Gadget = gadget.FindFiles(name)
 		l.warnOfExporterConfig(name)
 	}
-	switch {
+	switch flagErr := l.refuseCompilerFlags(name); {
 	case modoci.IsArtifact(name):
 		return l.pull(ctx, name)
-	case err == nil && (info.IsDir() || filepath.Ext(name) == ".c" || filepath.Ext(name) == ".json"):
-		return modbuild.Build(ctx, name, l.options)
-	case len(l.options.Include)+len(l.options.Define) > 0 || l.options.SourceOnly:
-		return nil, render.Usagef("-I, -D and --source-only need a source file or directory, but %s is neither", name)
-	case err != nil && !strings.ContainsAny(name, "./"):
-		// No such file exists and the name is no path, so it names a built-in module.
-		return l.reconfigure(modules.Bundle(name))
+	case err == nil && info.IsDir():
+		return l.build(ctx, name, name)
+	case err == nil && (filepath.Ext(name) == ".c" || filepath.Ext(name) == ".json"):
+		return l.build(ctx, name, filepath.Dir(name))
+	case flagErr != nil:
+		return nil, flagErr
 	case errors.Is(err, os.ErrNotExist):
 		return nil, errs.New(codes.NotFound, "MODULE_NOT_FOUND", "read module: %w", err)
 	case err != nil:
@@ -226,11 +298,17 @@ func (l *Loader) pull(ctx context.Context, name string) (_ *modbundle.Bundle, er
 }
 
 // readSignature returns the signature of the module that l has loaded, or nil if it has none.
-func (l *Loader) readSignature(name string) ([]byte, error) {
-	if l.pulled != nil {
+func (l *Loader) readSignature(name string) (signature []byte, err error) {
+	switch {
+	case l.pulled != nil:
 		return l.pulled.Signature, nil
+	case isBare(name):
+		return nil, nil
 	}
-	signature, err := os.ReadFile(name + signatureSuffix)
+	err = AsCaller(func() (err error) {
+		signature, err = os.ReadFile(name + signatureSuffix)
+		return err
+	})
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}

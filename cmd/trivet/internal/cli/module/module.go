@@ -2,7 +2,6 @@
 package module
 
 import (
-	"cmp"
 	"errors"
 	"io"
 	"os"
@@ -25,8 +24,8 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Use:   "module",
 		Short: "Build, deploy and watch eBPF programs on the nodes",
 	})
-	cmd.AddCommand(newInitCmd(a), newBuildCmd(a), newPushCmd(a), newInspectCmd(a), newDeployCmd(a), newPauseCmd(a),
-		newRollbackCmd(a), newStatusCmd(a), newListCmd(a), newWatchCmd(a), newDeleteCmd(a))
+	cmd.AddCommand(runAsCaller(newInitCmd(a)), runAsCaller(newBuildCmd(a)), newPushCmd(a), runAsCaller(newInspectCmd(a)),
+		newDeployCmd(a), newPauseCmd(a), newRollbackCmd(a), newStatusCmd(a), newListCmd(a), newWatchCmd(a), newDeleteCmd(a))
 	return cmd
 }
 
@@ -44,7 +43,7 @@ and headers.
 
 With --key-file FILE, the signature is written next to the bundle as BUNDLE.sig.
 If FILE does not exist, the command creates a key there, and writes the public
-key to FILE.pub.`,
+key to FILE.pub.` + SourceHelp,
 		Example: `  trivet module build ./exits
   trivet module build exec-snoop --key-file release`,
 		Args: cli.OneArg("a MODULE"),
@@ -53,8 +52,12 @@ key to FILE.pub.`,
 			if err != nil {
 				return err
 			}
-			out = cmp.Or(out, b.Manifest.Name+bundleSuffix)
-			if err := os.WriteFile(out, raw, 0o644); err != nil {
+			write := os.WriteFile
+			if out == "" {
+				// The module chooses this name, and may have come with a link of that name.
+				out, write = b.Manifest.Name+bundleSuffix, fsutil.ReplaceFile
+			}
+			if err := write(out, raw, 0o644); err != nil {
 				return err
 			}
 			if keyFile != "" {
@@ -106,7 +109,7 @@ func sign(a *cli.App, bundle string, digest modbundle.Digest, keyFile string) er
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(bundle+signatureSuffix, modbundle.Sign(key, digest), 0o644)
+	return fsutil.ReplaceFile(bundle+signatureSuffix, modbundle.Sign(key, digest), 0o644)
 }
 
 func createKey(path string) error {

@@ -52,7 +52,7 @@ deploy it. This requires the operator role.
 With REFERENCE, publish the module and its signature as an OCI artifact. This
 needs no cluster. REFERENCE names a repository in a registry, or a local image
 layout as ./DIRECTORY[:TAG]. For a registry, the command uses the credentials
-from "docker login".`,
+from "docker login".` + SourceHelp,
 		Example: `  trivet module push exits.trivet
   trivet module push exits.trivet oci.example.com/team/exits:1.0`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -76,7 +76,7 @@ from "docker login".`,
 		}
 		ctx, cancel := a.TimeoutOr(cmd.Context(), uploadTimeout)
 		defer cancel()
-		return publish(ctx, a, loader, args[0], args[1])
+		return AsCaller(func() error { return publish(ctx, a, loader, args[0], args[1]) })
 	}
 	return cmd
 }

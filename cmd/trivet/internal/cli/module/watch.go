@@ -76,10 +76,12 @@ func (o *OutputFlags) Add(cmd *cobra.Command) {
 func (o *OutputFlags) NewPrinter(out *render.Printer, live bool) (*rowprint.Printer, error) {
 	o.Live, o.Histograms = live, !out.Format.Structured()
 	if len(o.files) > 0 {
-		o.SaveProfile = func(p *stackprof.Profile) error { return profiling.SaveStacks(out, o.files, p) }
-	}
-	if err := profiling.CheckFiles(out, o.files); err != nil {
-		return nil, err
+		o.SaveProfile = func(p *stackprof.Profile) error {
+			return AsCaller(func() error { return profiling.SaveStacks(out, o.files, p) })
+		}
+		if err := AsCaller(func() error { return profiling.CheckFiles(out, o.files) }); err != nil {
+			return nil, err
+		}
 	}
 	return rowprint.New(out, o.Options)
 }

@@ -1,0 +1,30 @@
+package devdir
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"testing"
+)
+
+func TestCheck(t *testing.T) {
+	t.Chdir(t.TempDir())
+	var err error
+	for dir, mode := range map[string]fs.FileMode{"own": 0o775, "open": 0o777, "sticky": 0o777 | fs.ModeSticky} {
+		err = errors.Join(err, os.MkdirAll(dir+"/state", 0o700), os.Chmod(dir, mode))
+	}
+	for link, target := range map[string]string{"good": "own", "bad": "open/state", "open/back": "../own", "through": "open/back", "loop": "loop"} {
+		err = errors.Join(err, os.Symlink(target, link))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for dir, want := range map[string]bool{
+		"own": true, "own/new/dev": true, "sticky/state": true, "good/state": true, "loop": true,
+		"open": false, "open/state": false, "sticky": false, "bad": false, "bad/new": false, "through/state": false,
+	} {
+		if err := Check(dir); (err == nil) != want {
+			t.Errorf("Check(%q) = %v, want it accepted: %t", dir, err, want)
+		}
+	}
+}
