@@ -5,6 +5,7 @@ package doctest_test
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -32,7 +33,7 @@ const stateDir = "~/.local/state/trivet/dev"
 func TestDev(t *testing.T) {
 	harness.Require(t, harness.Curl)
 	t.Parallel()
-	u := &devUser{t: t, dir: nonroot.Dir(t, harness.Binary(t)), net: netnstest.New(t)}
+	u := &devUser{t: t, dir: newHome(t, harness.Binary(t)), net: netnstest.New(t)}
 
 	dev := u.launch(sudo, "exec ./trivet dev --servers 1")
 	u.followSuggestions(dev, "inventory fails POST /reserve", "quantity: 12", "bestDiscount")
@@ -66,7 +67,7 @@ func TestDev(t *testing.T) {
 func TestRootFollowsNoLink(t *testing.T) {
 	harness.Require(t)
 	t.Parallel()
-	u := &devUser{t: t, dir: nonroot.Dir(t, harness.Binary(t)), net: netnstest.New(t)}
+	u := &devUser{t: t, dir: newHome(t, harness.Binary(t)), net: netnstest.New(t)}
 	const text = "only for root"
 	secret := filepath.Join(harness.Dir(t), "secret")
 	if err := os.WriteFile(secret, []byte(text), 0o600); err != nil {
@@ -79,6 +80,15 @@ func TestRootFollowsNoLink(t *testing.T) {
 		t.Errorf("root's file now has %q, %v", got, err)
 	}
 	u.run("! grep -rqs '"+text+"' cloned", "")
+}
+
+// newHome returns a directory of the ordinary user, with a copy of each file.
+func newHome(t *testing.T, files ...string) string {
+	dir := nonroot.Dir(t, files...)
+	if out, err := exec.Command("install", "-d", "-m", "755", "-o", nonroot.ID, "-g", nonroot.ID, dir).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return dir
 }
 
 // A devUser has the binary in the working directory, but not on PATH.

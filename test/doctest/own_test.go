@@ -24,7 +24,7 @@ func newProgrammer(t *testing.T) *devUser {
 	harness.Require(t, harness.Curl)
 	needs.Programs(t, python)
 	t.Parallel()
-	return &devUser{t: t, dir: nonroot.Dir(t, harness.Binary(t), "testdata/service.py"), net: netnstest.New(t)}
+	return &devUser{t: t, dir: newHome(t, harness.Binary(t), "testdata/service.py"), net: netnstest.New(t)}
 }
 
 func (u *devUser) startDev(prefix []string, args string) *harness.Process {

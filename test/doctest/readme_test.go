@@ -27,7 +27,7 @@ func TestREADMEOnOwnPrograms(t *testing.T) {
 	}
 	install, start, top, catchBug, catchGood, expect, diff := commands[0], commands[1], commands[2], commands[3], commands[4], commands[5], commands[6]
 
-	u := &devUser{t: t, dir: nonroot.Dir(t, harness.Binary(t), "testdata/service.py", "testdata/reloading.py"), net: netnstest.New(t)}
+	u := &devUser{t: t, dir: newHome(t, harness.Binary(t), "testdata/service.py", "testdata/reloading.py"), net: netnstest.New(t)}
 	u.allowSudo()
 	u.run("mkdir bin project && mv trivet bin && cp *.py project && "+install, "")
 	u.source = "PATH=/usr/local/bin:/usr/bin:/bin; cd project"
@@ -93,7 +93,6 @@ func (u *devUser) allowSudo() {
 		rm -f /etc/sudoers
 		printf '%%s\n' 'Defaults !fqdn, !pam_acct_mgmt, !syslog' 'ann ALL=(root) NOPASSWD: ALL' >/etc/sudoers
 		chmod 440 /etc/sudoers
-		chown %[1]s ~
 		echo ready
 		exec sleep infinity`, nonroot.ID))
 	u.await(holder, "ready")
