@@ -61,7 +61,7 @@ func (p Process) Signal(sig syscall.Signal) error {
 	if err != nil {
 		return err
 	}
-	defer process.Release() //nolint:errcheck // it fails only on Windows
+	defer func() { _ = process.Release() }()
 	// A Root that was killed leaves its files. Only root can open its lock.
 	isLeftover := p.IsFromRoot() && os.Geteuid() == 0 && !devdir.IsRunning(p.rootDir)
 	if isLeftover || !p.hasOwnArguments() {

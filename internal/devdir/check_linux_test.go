@@ -5,6 +5,8 @@ import (
 	"io/fs"
 	"os"
 	"testing"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestCheck(t *testing.T) {

@@ -98,20 +98,20 @@ func stripAll(objects map[string][]byte) (_ map[string][]byte, err error) {
 
 // glob returns the names of the source files that match a valid pattern.
 func (b *builder) glob(pattern string) []string {
-	names, _ := fs.Glob(b.files, pattern)
+	names, _ := fs.Glob(b.files(), pattern)
 	// Editors and archivers leave hidden files with the same suffix.
 	return slices.DeleteFunc(names, func(name string) bool { return name[0] == '.' })
 }
 
 // hasFile also counts a link that cannot be followed, so that reading it gives the reason.
 func (b *builder) hasFile(name string) bool {
-	_, err := fs.Lstat(b.files, name)
+	_, err := fs.Lstat(b.files(), name)
 	return err == nil
 }
 
 // readOptional returns the content of a source file, or nil if it does not exist.
 func (b *builder) readOptional(name string) ([]byte, error) {
-	f, err := b.files.Open(name)
+	f, err := b.files().Open(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -164,7 +164,7 @@ func (b *builder) compileParts(ctx context.Context, source string) (p *parts, er
 		return nil, err
 	}
 	if description := b.findTricorder(); description != "" {
-		upstream, err := modbundle.FromTricorder(b.files, description)
+		upstream, err := modbundle.FromTricorder(b.files(), description)
 		if err != nil {
 			return nil, err
 		}

@@ -37,24 +37,27 @@ type builder struct {
 	dir      string // source directory
 	temp     string // headers and intermediate files
 	warnings []string
-	// files has the content of dir.
-	files fs.FS
-	// isVisitor means that dir belongs to another user.
-	isVisitor bool
+	// visited is dir if it belongs to another user, and otherwise nil.
+	visited *os.Root
+}
+
+// files returns the content of the source directory.
+func (b *builder) files() fs.FS {
+	if b.visited != nil {
+		return b.visited.FS() // the owner's links must not reach files that only the visitor may read
+	}
+	return os.DirFS(b.dir)
 }
 
 // withBuilder calls f with a builder for the sources in dir.
 func withBuilder[T any](dir string, o Options, f func(*builder) (T, error)) (none T, err error) {
-	b := &builder{Options: o, dir: dir, files: os.DirFS(dir)}
-	_, _, b.isVisitor = findOwner(dir)
-	if b.isVisitor {
-		// The owner's links must not reach files that only the visitor may read.
-		root, err := os.OpenRoot(dir)
+	b := &builder{Options: o, dir: dir}
+	if _, _, isOther := findOwner(dir); isOther {
+		b.visited, err = os.OpenRoot(dir)
 		if err != nil {
 			return none, err
 		}
-		defer root.Close()
-		b.files = root.FS()
+		defer b.visited.Close()
 	}
 	b.Include = slices.Clone(o.Include)
 	for i, path := range b.Include {

@@ -50,7 +50,8 @@ func findTool(variable, hint string, names ...string) (string, error) {
 // A leading "./" would not do, because compilers pass the base name on to their own subprocesses.
 func checkSourceName(name string) error {
 	if strings.HasPrefix(name, "-") || strings.HasPrefix(name, "@") {
-		return errs.Errorf(codes.InvalidArgument, "the name of the source file %q begins with %q", name, name[:1]).WithHint("rename the file")
+		return errs.Errorf(codes.InvalidArgument, "the name of the source file %q begins with %q", name, name[:1]).
+			WithHint("rename the file")
 	}
 	return nil
 }

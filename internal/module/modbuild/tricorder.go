@@ -39,7 +39,7 @@ func (b *builder) buildTricorder(ctx context.Context, description string) (*modb
 	if len(b.Define) > 0 {
 		b.warn("-D does not apply to upstream Tricorder agents, which receive the source")
 	}
-	bundle, err := modbundle.FromTricorder(b.files, description)
+	bundle, err := modbundle.FromTricorder(b.files(), description)
 	if err != nil || b.SourceOnly {
 		return bundle, err
 	}

@@ -79,22 +79,11 @@ Requires the operator role.` + SourceHelp,
 
 // deploy uploads the module that req names, unless the cluster has it, and sends req.
 func deploy(ctx context.Context, api modulesAPI, loader *Loader, req *modulev1.DeployRequest) (*modulev1.Module, confirmFunc, error) {
-	var stored *modulev1.Module
-	if loader.canBeDeployed(req.GetName()) {
-		res, err := api.Get(ctx, &modulev1.GetRequest{Name: req.GetName()})
-		if err != nil && errs.Code(err) != codes.NotFound {
-			return nil, nil, err
-		}
-		stored = res.GetModule()
+	stored, err := findStored(ctx, api, loader, req.GetName())
+	if err != nil {
+		return nil, nil, err
 	}
-	rollingOut := modview.InProgress(stored.GetRollout())
-	failing := stored.GetDeployed() && len(modview.NewModule(stored).NodesIn(modview.Failed)) > 0
-	// A module that already runs would be reported as deployed, although the user has meant the directory.
-	if stored.GetDeployed() && !rollingOut && !failing {
-		if err := refuseBarePath(req.GetName()); err != nil {
-			return nil, nil, err
-		}
-	}
+	rollingOut, failing := modview.InProgress(stored.GetRollout()), isFailing(stored)
 	// With nothing to continue, the name of a built-in module means the version in this program.
 	if builtin := slices.Contains(modules.Names(), req.GetName()); stored == nil || (builtin && !rollingOut && !failing) {
 		b, digest, err := push(ctx, api, loader, req.GetName())
@@ -111,6 +100,27 @@ func deploy(ctx context.Context, api modulesAPI, loader *Loader, req *modulev1.D
 		return res.GetModule(), (*waiter).waitForRetry, err
 	}
 	return res.GetModule(), (*waiter).waitForRollout, err
+}
+
+// findStored returns the module in the cluster that name means, or nil.
+func findStored(ctx context.Context, api modulesAPI, loader *Loader, name string) (*modulev1.Module, error) {
+	if !loader.canBeDeployed(name) {
+		return nil, nil
+	}
+	res, err := api.Get(ctx, &modulev1.GetRequest{Name: name})
+	if err != nil && errs.Code(err) != codes.NotFound {
+		return nil, err
+	}
+	m := res.GetModule()
+	if m.GetDeployed() && !modview.InProgress(m.GetRollout()) && !isFailing(m) {
+		// There is nothing to continue, and "deployed" would mislead a user who has meant a directory.
+		return m, refuseBarePath(name)
+	}
+	return m, nil
+}
+
+func isFailing(m *modulev1.Module) bool {
+	return m.GetDeployed() && len(modview.NewModule(m).NodesIn(modview.Failed)) > 0
 }
 
 // setDefaultBake gives req the default bake time if it starts the rollout of a new version.

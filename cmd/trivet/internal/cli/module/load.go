@@ -94,7 +94,7 @@ func isBare(name string) bool { return !strings.ContainsAny(name, `./\:`) }
 func refuseBarePath(name string) error {
 	info, err := os.Stat(name)
 	if err != nil || slices.Contains(modules.Names(), name) {
-		return nil //nolint:nilerr // there is no such file
+		return nil
 	}
 	kind := "file"
 	if info.IsDir() {
