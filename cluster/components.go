@@ -22,10 +22,11 @@ import (
 	"trivet/cluster/consensus/peers"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/doctor"
-	"trivet/cluster/health"
 	"trivet/cluster/listener"
 	"trivet/cluster/presence"
+	"trivet/cluster/serverhealth"
 	"trivet/fsm"
+	"trivet/internal/health"
 	"trivet/internal/limit"
 	"trivet/internal/log/logqueue"
 	"trivet/internal/rpc/dialer"
@@ -116,47 +117,39 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	cfg := s.cfg
 	s.registry, s.view = presence.NewRegistry(), presence.NewView()
 	s.dir = membership.NewDirectory(s.replica, s.machine.Root, s.pool)
-	s.link = &health.Link{Raft: s.replica, Probe: func(ctx context.Context, id, address string) error {
-		_, err := s.pool.ConfirmTerm(ctx, id, address)
-		return err
-	}}
+	s.monitor = s.newMonitor()
 	discovery := membership.DiscoveryConfig{
 		Local: s.local, Peers: cfg.Peers, Join: cfg.Join, DataDir: cfg.DataDir,
 		Raft: s.replica, Gate: gate, Directory: s.dir, Logger: s.log,
 		SealKeys:    func() []string { return s.sealer.Ring().IDs() },
 		Ready:       func() error { return s.health.Ready() },
-		ReplaceLost: cfg.ReplaceLost, BlockedLeader: s.link.BlockedLeader,
+		ReplaceLost: cfg.ReplaceLost, UnreachableLeader: s.monitor.UnreachableLeader,
 	}
 	if in := cfg.installation(); in != nil {
 		discovery.AllowBootstrap = in.AllowBootstrap
 	}
 	s.discovery = membership.NewDiscovery(discovery)
 	voters := integrity.Client{Directory: s.dir, Replica: s.replica}
-	s.monitor = integrity.New(integrity.Config{
+	s.integrity = integrity.New(integrity.Config{
 		Self: s.ID(), History: s.machine, Peers: voters, Repair: voters.ReplaceState, Interval: cfg.DigestInterval, Logger: s.log,
-		IsLeader: s.replica.IsLeader, StepDown: func() error { return s.replica.TransferLeadership("", "") },
+		IsLeader: s.replica.IsLeader,
 	})
 	s.engine = engine.New(engine.Config{
-		Replica: integrity.Gate{Replica: s.replica, Monitor: s.monitor}, Machine: s.machine, Peers: s.pool,
+		Replica: integrity.Gate{Replica: s.replica, Monitor: s.integrity}, Machine: s.machine, Peers: s.pool,
 		BootID: s.local.BootID, Secrets: s.sealer, Members: s.dir.CommandVersions, Audit: s.audit, Halted: s.replica.Halted,
-		AuditFull: s.auditOutput.IsFull, CutOff: s.link.IsCutOff, RequireGrant: s.requireGrant, Replayed: s.replica.Replayed,
+		AuditFull: s.auditOutput.IsFull, CutOff: s.monitor.IsCutOff, RequireGrant: s.requireGrant, Replayed: s.replica.Replayed,
 		DiskFull: func() bool { return s.dir.NeedsFullDisk(s.replica.DiskFull()) },
 	})
 	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}
 	listBundles := func() ([]string, error) { return s.bundles.List() }
 	s.membership = membership.NewManager(s.replica, membership.NewServers(s.dir, registrar, listBundles), s.log)
-	s.link.ReachesQuorum = s.membership.ReachesQuorum
 	s.leader = newLeaderRunner(leaderConfig{
 		Supersede: cfg.installation() != nil, // AllowBootstrap rules out an accidental new cluster
 		Server:    s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
 	})
-	s.wireProgress()
-	s.fitness = &health.Fitness{
-		Raft: s.replica, DiskProblem: s.describeDiskProblem, Clocks: s.dir, Diverged: s.monitor.Diverged,
-		Halted: func() bool { return s.replica.Halted() != nil || s.progress.IsSuspect() }, Reachable: s.dir.IsReachable, Logger: s.log,
-	}
 	s.watch = deathwatch.New(deathwatch.Config{
-		Self: s.ID(), Raft: s.replica, Exchange: s.pool.ExchangeEvidence, MayLead: s.fitness.MayLead, Logger: s.log,
+		Self: s.ID(), Raft: s.replica, Exchange: s.pool.ExchangeEvidence, Logger: s.log,
+		MayLead: func() bool { return s.monitor.Decide().Campaign },
 		Dial: func(ctx context.Context, address string) (net.Conn, error) {
 			return peers.DialWatch(ctx, address, peerTLS)
 		},
@@ -166,39 +159,18 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		Machine: s.machine, Raft: s.replica, Reader: s.engine, Router: s.dir, OnRestore: s.leader.Restart, Logger: s.log,
 		VerifyKeys: func(saved *fsm.Root) error { return s.sealer.VerifySnapshot(saved, cfg.Source.Credentials().RootPEM()) },
 	}
-	s.health = health.NewChecker(s.stopping,
-		s.discovery.Check,
-		s.checkLog,
-		s.skipIfHalted(s.link.CheckLeader),
-		s.link.CheckElections,
-		s.checkDNS,
-		s.skipIfHalted(func() health.Check { return health.CheckCatchUp(s.engine.CaughtUp()) }),
-		s.checkDisk,
-		s.checkLogging,
-		s.checkRollback,
-		s.checkSupervision,
-		func() health.Check {
-			creds := cfg.Source.Credentials()
-			return health.CheckCertificate(creds.NotBefore, creds.NotAfter)
-		},
-		func() health.Check { return health.CheckClock(s.dir) },
-		func() health.Check {
-			return health.CheckLatency(s.dir.RTTs(), s.replica.ElectionTimeout(), max(cfg.Multiplier, 1))
-		},
-		s.monitor.Check,
-		func() health.Check { return s.sealer.Check(s.discovery.SealKeyMismatches()) },
-	)
+	s.wireChecks()
 
 	watchers := s.ports.Mux.ALPN(peers.ALPNWatch)
 	s.tasks = append(s.tasks,
-		s.discovery.Run, s.monitor.Run, registrar.Run, s.membership.Run,
-		s.leader.Run, s.fitness.Run, s.link.Run, s.watchMembers, s.trimAudit,
+		s.discovery.Run, s.integrity.Run, registrar.Run, s.membership.Run,
+		s.leader.Run, s.watchMembers, s.trimAudit,
 		func(context.Context) { deathwatch.Accept(watchers, s.ID(), s.local.BootID) },
 		func(ctx context.Context) { s.registry.Mirror(ctx, s.view, s.ID(), s.local.BootID) },
-		func(ctx context.Context) { health.WatchIsolation(ctx, s.link, s.ports.DisconnectAll, s.log) },
 	)
+	s.tasks = append(s.tasks, s.monitor.Tasks()...)
 	if in := cfg.installation(); in != nil {
-		s.health.Add(in.Check)
+		s.health.Require(in.Check)
 		s.tasks = append(s.tasks, func(ctx context.Context) {
 			in.Run(ctx, func() string { return s.machine.Root().Meta().GetClusterId() })
 		})
@@ -206,6 +178,32 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	if cfg.Level != nil {
 		s.tasks = append(s.tasks, func(ctx context.Context) { doctor.SyncLogLevel(ctx, s.machine, cfg.Level, s.log) })
 	}
+}
+
+func (s *Server) wireChecks() {
+	s.health = &serverhealth.Checker{Stopping: s.stopping, Decide: s.monitor.Decide}
+	s.health.Require(s.discovery.Check)
+	s.health.Add(
+		s.checkLog,
+		s.skipIfHalted(s.monitor.CheckLeader),
+		s.monitor.CheckElections,
+		s.checkDNS,
+		s.skipIfHalted(func() health.Check { return serverhealth.CheckCatchUp(s.engine.CaughtUp()) }),
+		s.checkDisk,
+		s.checkLogging,
+		s.checkRollback,
+		s.checkSupervision,
+		func() health.Check { return serverhealth.CheckClock(s.dir) },
+		func() health.Check {
+			return serverhealth.CheckLatency(s.dir.RTTs(), s.replica.ElectionTimeout(), max(s.cfg.Multiplier, 1))
+		},
+		s.integrity.Check,
+	)
+	s.health.Require(func() health.Check {
+		creds := s.cfg.Source.Credentials()
+		return serverhealth.CheckCertificate(creds.NotBefore, creds.NotAfter)
+	})
+	s.health.Require(func() health.Check { return s.sealer.Check(s.discovery.SealKeyMismatches()) })
 }
 
 // watchMembers feeds the Raft configuration to the components that track members.
@@ -234,12 +232,12 @@ func (s *Server) watchMembers(ctx context.Context) {
 
 // checkLog is critical if a bug keeps this server from applying or compacting the log.
 func (s *Server) checkLog() health.Check {
-	c := health.Check{Name: health.LogCheck, Level: health.Critical}
+	c := health.Check{Name: serverhealth.LogCheck, Level: health.Critical}
 	switch halt, bug := s.replica.Halted(), s.replica.SnapshotPanic(); {
 	case halt != nil:
-		c.Message, c.Hint = halt.Error(), fmt.Sprintf("%.200s; %s", halt.Cause, health.RepairLog)
+		c.Message, c.Hint = halt.Error(), fmt.Sprintf("%.200s; %s", halt.Cause, serverhealth.RepairLog)
 	case bug != nil:
-		c.Name, c.StaysReady = "compaction", true
+		c.Name = "compaction"
 		c.Message = fmt.Sprintf("cannot write a snapshot, so the log keeps growing: %.200s", bug)
 		c.Hint = "this is a bug in trivet; report it with the stack in the server's log"
 	default:
@@ -259,31 +257,27 @@ func (s *Server) skipIfHalted(check func() health.Check) func() health.Check {
 	}
 }
 
-// checkDisk is critical for a full or hung disk and warns about other problems. It reads the log
-// store's latest samples and does no I/O, so a hung disk cannot block it.
+// checkDisk reads the log store's latest probe and does no I/O, so a stalled disk cannot block it.
 func (s *Server) checkDisk() health.Check {
-	stats := s.replica.DiskStats()
-	message := fmt.Sprintf("%d MiB of %d MiB free", stats.FreeBytes>>20, stats.TotalBytes>>20)
-	c := health.Check{Name: "disk", Level: health.OK, Message: message}
-	// Operators need a server that still writes to its reserve for the repair.
-	c.StaysReady = true
-	for i, p := range s.replica.DiskProblems() {
-		if i == 0 {
-			c.Level, c.Message, c.Hint = health.Warning, p.Message, p.Hint
-		} else {
-			c.Message += "; " + p.Message
+	problems := s.replica.DiskProblems()
+	if len(problems) == 0 {
+		stats := s.replica.DiskStats()
+		message := fmt.Sprintf("%d MiB of %d MiB free", stats.FreeBytes>>20, stats.TotalBytes>>20)
+		return health.Check{Name: "disk", Level: health.OK, Message: message}
+	}
+	c := problems[0]
+	for _, p := range problems[1:] {
+		c.Message += "; " + p.Message
+		if p.Level == health.Critical {
+			c.Level = p.Level
 		}
-		if p.Full || p.Hung || p.Failed {
-			c.Level = health.Critical
-		}
-		c.StaysReady = c.StaysReady && !p.Hung && !p.Failed
 	}
 	return c
 }
 
 // checkLogging warns while the log's reader does not keep up, and is critical once that costs writes.
 func (s *Server) checkLogging() health.Check {
-	c := health.Check{Name: "logging", Level: health.OK, Message: "the log is being read", StaysReady: true}
+	c := health.Check{Name: "logging", Level: health.OK, Message: "the log is being read"}
 	switch problem := logqueue.Stderr.Problem(); {
 	case s.auditOutput.IsFull():
 		c.Level, c.Message = health.Critical, "too many audit events wait for the log's reader, so the server refuses most changes"
@@ -319,22 +313,10 @@ func (s *Server) checkRollback() health.Check {
 	return c
 }
 
-// describeDiskProblem returns the first problem of the log's disk that makes this server unfit to lead, or "".
-func (s *Server) describeDiskProblem() string {
-	for _, p := range s.replica.DiskProblems() {
-		// A shortage of CPU or shared storage slows all servers alike, and passing the leadership
-		// around would only add to it. So slowness counts only as it nears the election timeout.
-		if !p.Slow || p.Mean > s.replica.ElectionTimeout()/2 || s.replica.DiskStalled() {
-			return p.Message
-		}
-	}
-	return ""
-}
-
 func (s *Server) checkDNS() health.Check {
 	var others []string
 	for _, m := range s.replica.Others() {
 		others = append(others, m.Address)
 	}
-	return health.CheckDNS(others, dialer.LookupError)
+	return serverhealth.CheckDNS(others, dialer.LookupError)
 }

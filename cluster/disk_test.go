@@ -5,6 +5,7 @@ package cluster_test
 import (
 	"context"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -13,14 +14,15 @@ import (
 	"trivet/cluster"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/consensus/logstore"
-	"trivet/cluster/health"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/disktest"
+	"trivet/test/kit/errtest"
 	"trivet/test/kit/wait"
 )
 
@@ -132,4 +134,41 @@ func TestClusterWithFullDisks(t *testing.T) {
 	}
 	wait.Until(t, "a session opens", func() bool { return errOf(alice.ArriveAsClient(f.ctx, clientInfo("alice"))) == nil })
 	f.CheckDigests()
+}
+
+// startOnDisks starts three servers that share a file system of the given size.
+func startOnDisks(t *testing.T, size int) (f *fixture, disk string) {
+	disk = disktest.Mount(t, size)
+	return newFixture(t, 3, func(c *cluster.Config) { c.DataDir = filepath.Join(disk, c.Name) }), disk
+}
+
+// leaveFree fills the file system of dir up to the given number of bytes.
+func leaveFree(t *testing.T, dir string, free uint64) {
+	t.Helper()
+	must(t, os.WriteFile(filepath.Join(dir, "ballast"), make([]byte, health.MeasureDisk(dir).Free-free), 0o600))
+}
+
+func TestNearlyFullDisksAreOnlyAWarning(t *testing.T) {
+	f, disk := startOnDisks(t, 256<<20)
+	leaveFree(t, disk, 40<<20)
+	for _, m := range f.Servers {
+		wait.Until(t, m.Name+" warns", func() bool { return healthCheck(m, "disk").Level == health.Warning })
+		// A server that campaigns replaces a killed leader at once.
+		if d := m.Server.Decide(); d.State != health.Healthy || !d.Campaign || d.Successor != "" {
+			t.Errorf("%s decides %+v", m.Name, d)
+		}
+	}
+}
+
+func TestBundleThatDoesNotFitIsRefused(t *testing.T) {
+	f, disk := startOnDisks(t, 64<<20)
+	leaveFree(t, disk, 6<<20)
+	term := f.Leader().Server.Replica().Term()
+	_, _, err := f.tryPush(f.Servers[0], "2.0.0")
+	if !errtest.Is(err, "FAILED_PRECONDITION: has no room for it") {
+		t.Errorf("Push() = %v, want a refusal that is not retried", err)
+	}
+	if now := f.Leader().Server.Replica().Term(); now != term {
+		t.Errorf("the term has gone from %d to %d", term, now)
+	}
 }

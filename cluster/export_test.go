@@ -13,6 +13,7 @@ import (
 	"trivet/cluster/consensus/integrity"
 	"trivet/cluster/consensus/membership"
 	"trivet/cluster/consensus/replica"
+	"trivet/cluster/serverhealth"
 	"trivet/fsm"
 )
 
@@ -43,8 +44,9 @@ func (s *Server) AdminAddress() string          { return s.ports.Admin.Addr().St
 func (s *Server) Backup() *backup.Service       { return s.backup }
 func (s *Server) BootID() string                { return s.local.BootID }
 func (s *Server) Elections() uint64             { return s.watch.Elections() }
-func (s *Server) Integrity() *integrity.Monitor { return s.monitor }
-func (s *Server) MayLead() bool                 { return s.fitness.MayLead() }
+func (s *Server) Integrity() *integrity.Monitor { return s.integrity }
+func (s *Server) HitBug() bool                  { return s.monitor.View().HitBug }
+func (s *Server) Decide() serverhealth.Decision { return s.monitor.Decide() }
 func (s *Server) Members() *membership.Admin    { return membership.NewAdmin(s.discovery, s.membership) }
 func (s *Server) Replica() *replica.Replica     { return s.replica }
 func (s *Server) Root() *fsm.Root               { return s.machine.Root() }

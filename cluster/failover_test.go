@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -421,6 +422,19 @@ func TestLeaderActorFailure(t *testing.T) {
 			return false
 		})
 		c.CheckDigests()
+	})
+	t.Run("all three", func(t *testing.T) {
+		c := clustertest.Start(t, 3, nil)
+		first := c.Leader().Server.Replica().Term()
+		// Each server leads once, and the last one stays.
+		wait.Until(t, "the leader has no better successor", func() bool {
+			leader := c.Leader().Server
+			leader.Escalate(errors.New("injected failure"))
+			return !slices.ContainsFunc(c.Servers, func(m *clustertest.Member) bool { return !m.Server.HitBug() }) && leader.Decide().Successor == ""
+		})
+		if n := c.Leader().Server.Replica().Term() - first; n > 3 {
+			t.Errorf("%d elections, want at most one for each server", n)
+		}
 	})
 	t.Run("one server", func(t *testing.T) {
 		f := newFixture(t, 1)

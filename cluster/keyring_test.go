@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"trivet/cluster/health"
+	"trivet/internal/health"
 
 	"trivet/cluster"
 	"trivet/internal/auth/seal"

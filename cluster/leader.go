@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"trivet/actors"
@@ -53,11 +54,18 @@ type leaderRunner struct {
 	system   *actor.System
 	failures chan failure
 	restart  chan struct{}
+	failed   atomic.Pointer[termTime] // the latest failure
 
 	// Owned by Run.
 	term   uint64
 	active *actors.Leader   // nil while the actors are stopped
 	retry  <-chan time.Time // non-nil while a restart is scheduled
+}
+
+// A termTime is a moment in a Raft term.
+type termTime struct {
+	term uint64
+	at   time.Time
 }
 
 // A failure is an error that the supervisors of a term could not handle.
@@ -108,16 +116,10 @@ func (r *leaderRunner) Restart() {
 	}
 }
 
-// StepDown transfers leadership to another server, if the cluster has one.
-func (r *leaderRunner) StepDown() {
-	if members := r.cfg.Raft.Members(); len(members) < 2 {
-		return
-	}
-	if err := r.cfg.Raft.TransferLeadership("", ""); err != nil {
-		r.log.Warn("leadership transfer failed", "err", err)
-		return
-	}
-	r.log.Info("transferred leadership")
+// IsFailing reports whether the actors of the present term have just failed.
+func (r *leaderRunner) IsFailing() bool {
+	failed := r.failed.Load()
+	return failed != nil && failed.term == r.cfg.Raft.LeaderTerm() && time.Since(failed.at) < actor.Probation
 }
 
 // Run follows leadership changes until ctx is done or the replica is closed.
@@ -207,12 +209,11 @@ func (r *leaderRunner) stopWithin(ctx context.Context, timeout time.Duration) {
 	r.active = nil
 }
 
-// handleFailure lets another server try to lead, and schedules a local restart in
-// case no server takes over.
+// handleFailure publishes the failure, and schedules a local restart in case no better server takes over.
 func (r *leaderRunner) handleFailure(ctx context.Context, err error) {
 	r.log.Error("leader actors failed", "term", r.term, "err", err)
-	// A blocked actor never stops, and may hold a lock that stopping the others needs.
-	r.StepDown()
+	// This comes first, because a hung actor never stops, and may hold a lock that stopping the others needs.
+	r.failed.Store(&termTime{r.term, time.Now()})
 	r.stopWithin(ctx, restartDelay)
 	r.retry = time.After(restartDelay)
 }

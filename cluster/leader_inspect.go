@@ -9,9 +9,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/health"
 	"trivet/internal/actor"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/internal/rpc/recovery"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
@@ -39,16 +39,16 @@ func (s *Server) describeActors() (*operatorv1.GetActorsResponse, error) {
 }
 
 // checkSupervision reports the actors that keep failing or have recently hit a bug, also in earlier
-// terms. The server stays ready, because the others run the same code, unless it is stuck.
+// terms. The server stays ready, because the others run the same code, unless it is hung.
 func (s *Server) checkSupervision() health.Check {
-	if failure := s.progress.Stuck(); failure != "" && !s.isStallExcused() {
+	if d := s.monitor.Decide(); d.State == health.Hung {
 		return health.Check{
-			Name: health.Supervision, Level: health.Critical, Message: "the server is stuck: " + failure,
+			Name: health.Supervision, Level: health.Critical, Message: "the server is hung: " + d.Reason,
 			Hint: "unless another finding explains it, this is a bug in trivet; if server " + s.cfg.Name +
 				" does not recover within a minute, save its log and restart it",
 		}
 	}
-	c := health.Check{Name: health.Supervision, Level: health.OK, Message: "no recent internal error", StaysReady: true}
+	c := health.Check{Name: health.Supervision, Level: health.OK, Message: "no recent internal error"}
 	if stuck := recovery.DescribeStuck(); stuck != "" {
 		c.Level, c.Message = health.Critical, stuck
 		c.Hint = "this is a bug in trivet; save the stacks with " +

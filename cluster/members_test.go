@@ -16,9 +16,9 @@ import (
 
 	"trivet/client"
 	"trivet/cluster/consensus/replica"
-	"trivet/cluster/health"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/clustertest"

@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/cluster/backup"
-	"trivet/cluster/health"
+	"trivet/cluster/serverhealth"
 	"trivet/fsm"
 	"trivet/internal/log/logqueue"
 )
@@ -39,7 +39,7 @@ func (s *Server) collectState(e emitter) {
 	for _, t := range countedTables {
 		e.labeledGauge("fsm_objects", "Rows by kind.", "kind", t.String(), float64(root.Len(t)))
 	}
-	mismatches, repairs := s.monitor.Counts()
+	mismatches, repairs := s.integrity.Counts()
 	e.counter("fsm_hash_mismatch_total", "Comparisons that found different digests at one revision.", mismatches)
 	e.counter("fsm_repairs_total", "Repairs of the local state from another server.", repairs)
 }
@@ -48,7 +48,7 @@ func (s *Server) collectState(e emitter) {
 func (s *Server) collectServer(e emitter) {
 	labels := prometheus.Labels{"version": s.cfg.Version, "go": runtime.Version()}
 	e.emit(prometheus.GaugeValue, "build_info", "Build information; always 1.", 1, labels)
-	for name, severity := range health.Severities(s.health.Checks()) {
+	for name, severity := range serverhealth.Severities(s.health.Checks()) {
 		e.labeledGauge("health", "Health check result: 0 ok, 1 warning, 2 critical.", "check", name, float64(severity))
 	}
 	expiry := s.cfg.Source.Credentials().NotAfter

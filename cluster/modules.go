@@ -8,10 +8,14 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/api/moduleapi"
 	"trivet/cluster/blobs"
+	"trivet/cluster/consensus/logstore"
 	"trivet/cluster/upstream/tricorder"
+	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/timing/retry"
 	"trivet/proto/tricorder/deployersvc"
@@ -54,6 +58,7 @@ func (s *Server) newModuleServices() (*moduleapi.Service, error) {
 	if err != nil {
 		return nil, err
 	}
+	store.CheckRoom = s.checkRoom
 	replicator := &blobs.Replicator{Self: s.ID(), Store: store, Peers: s.dir}
 	s.backup.Bundles = replicator
 	bundles := moduleapi.New(moduleapi.Config{Core: s.engine, Blobs: replicator, Trust: s.cfg.Trust, Stopping: s.stopping})
@@ -77,6 +82,16 @@ func (s *Server) newModuleServices() (*moduleapi.Service, error) {
 		}),
 	}
 	return bundles, nil
+}
+
+// checkRoom returns an error if a bundle of the given size would take space that the log needs.
+func (s *Server) checkRoom(bytes int64) error {
+	disk := health.MeasureDisk(s.cfg.DataDir)
+	if bytes <= logstore.Spare(disk) {
+		return nil
+	}
+	return errs.Errorf(codes.FailedPrecondition, "the module needs %d KiB, and server %s has no room for it: %d MiB of %d MiB are free",
+		bytes>>10, s.cfg.Name, disk.Free>>20, disk.Total>>20).WithHint("free up space on the server's disk, or enlarge it")
 }
 
 // processClients returns a client for each other server.

@@ -40,6 +40,13 @@ func (f *fixture) modulesClient(server *clustertest.Member, role pki.Role, name 
 // pushModule pushes a version of exec-snoop to a server.
 func (f *fixture) pushModule(server *clustertest.Member, version string) (*modulev1.PushResponse, []byte) {
 	f.t.Helper()
+	res, raw, err := f.tryPush(server, version)
+	must(f.t, err)
+	return res, raw
+}
+
+func (f *fixture) tryPush(server *clustertest.Member, version string) (*modulev1.PushResponse, []byte, error) {
+	f.t.Helper()
 	b, err := modules.Bundle("exec-snoop")
 	must(f.t, err)
 	b.Source = []byte(strings.Replace(string(b.Source), "version: 1.0.0", "version: "+version, 1))
@@ -50,8 +57,7 @@ func (f *fixture) pushModule(server *clustertest.Member, version string) (*modul
 	_, err = chunks.Writer(func(p []byte) error { return stream.Send(&modulev1.PushRequest{Data: p}) }).Write(raw)
 	must(f.t, err)
 	res, err := stream.CloseAndRecv()
-	must(f.t, err)
-	return res, raw
+	return res, raw, err
 }
 
 // openModuleStream connects as a node's modules process.

@@ -20,11 +20,11 @@ import (
 	"k8s.io/utils/ptr"
 
 	"trivet/cluster/consensus/engine"
-	"trivet/cluster/health"
 	"trivet/cluster/kubernetes/feed"
 	"trivet/fsm"
 	"trivet/internal/config/settings"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/internal/kube"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/timing/tick"

@@ -10,9 +10,9 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"trivet/cluster/consensus/engine"
-	"trivet/cluster/health"
 	"trivet/fsm"
 	"trivet/internal/config/settings"
+	"trivet/internal/health"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

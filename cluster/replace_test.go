@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"trivet/cluster"
-	"trivet/cluster/health"
 	"trivet/internal/auth/pki"
+	"trivet/internal/health"
 	"trivet/internal/module/modbundle"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/test/kit/clustertest"

@@ -3,7 +3,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"crypto/x509"
 	"fmt"
@@ -13,7 +12,6 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/health"
 	"trivet/internal/auth/pki"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
@@ -23,12 +21,9 @@ import (
 // memberTimeout bounds one round of calls to all members.
 const memberTimeout = 10 * time.Second
 
-// isFollowing reports whether changes of access reach this server, so that it may renew leases.
-func (s *Server) isFollowing() bool { return health.HasLeader(s.replica) && !s.isStuck() }
-
 // describeAccess returns the health check headers that keep nodes and clients current.
 func (s *Server) describeAccess() metadata.MD {
-	if !s.isFollowing() || !s.engine.CaughtUp() {
+	if !s.monitor.Decide().RenewLeases {
 		return nil
 	}
 	root := s.machine.Root()
@@ -39,9 +34,7 @@ func (s *Server) describeAccess() metadata.MD {
 // describeMembers returns the members, and whether nodes and clients should prefer other servers.
 func (s *Server) describeMembers() (servers []string, avoid bool) {
 	servers, removed := s.discovery.ListMembers()
-	unfit := cmp.Or(s.discovery.Err(), s.monitor.Err(), health.VerifyClock(s.dir)) != nil || s.replica.Halted() != nil
-	stalled := !s.link.CanForward() || s.replica.DiskStalled() || s.isStuck()
-	return servers, removed || unfit || stalled
+	return servers, removed || !s.monitor.Decide().Serve
 }
 
 // fetchServerCertificates returns the leaf that each Raft member presents at its address.

@@ -24,17 +24,18 @@ import (
 	"trivet/cluster/consensus/membership"
 	"trivet/cluster/consensus/peers"
 	"trivet/cluster/consensus/replica"
-	"trivet/cluster/health"
 	"trivet/cluster/listener"
 	"trivet/cluster/presence"
 	"trivet/cluster/relay"
+	"trivet/cluster/serverhealth"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
+	"trivet/internal/health"
 	"trivet/internal/runtime/panics"
 )
 
-// abortTimeout bounds shutdown after a fatal replica error or a hang. Raft may be stuck in a
-// write to a hung disk, and the process must exit regardless.
+// abortTimeout bounds shutdown after a fatal replica error or a hang. Raft may wait for a
+// write to a stalled disk, and the process must exit regardless.
 const abortTimeout = time.Second
 
 // A Server is one running server of the manager.
@@ -44,7 +45,7 @@ type Server struct {
 	local membership.Local
 
 	lastHang hang       // of the previous process
-	blocked  chan error // receives the hangs that progress finds
+	hung     chan error // receives the reason for an exit
 
 	// Set by open.
 	audit       *audit.Log
@@ -62,16 +63,14 @@ type Server struct {
 	view       *presence.View
 	dir        *membership.Directory
 	discovery  *membership.Discovery
-	monitor    *integrity.Monitor
+	integrity  *integrity.Monitor
 	engine     *engine.Engine
 	membership *membership.Manager
 	leader     *leaderRunner
-	fitness    *health.Fitness
-	link       *health.Link
-	progress   *health.Progress
+	monitor    *serverhealth.Monitor
 	watch      *deathwatch.Watch
 	backup     *backup.Service
-	health     *health.Checker
+	health     *serverhealth.Checker
 
 	// Set by wireServices.
 	authority    *identity.Authority
@@ -99,7 +98,7 @@ func Start(cfg Config) (*Server, error) {
 		Identity: cfg.Source.Credentials().ID, Address: cfg.Advertise, BootID: uuid.NewString(), Version: cfg.Version, Started: time.Now(),
 		Machine: membership.MachineID(),
 	}}
-	s.lastHang, s.blocked = loadHang(cfg.DataDir), make(chan error, 1)
+	s.lastHang, s.hung = loadHang(cfg.DataDir), make(chan error, 1)
 	peerTLS := pki.ClientConfig(cfg.Source, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
 	gate, err := s.open(peerTLS)
 	if err != nil {
@@ -145,8 +144,8 @@ func (s *Server) Run(ctx context.Context) error {
 		case <-ctx.Done():
 		case err = <-s.replica.Fatal():
 			return errors.Join(err, s.abort())
-		case err = <-s.blocked:
-			if !s.prepareRestart(err) {
+		case err = <-s.hung:
+			if !s.recordHang(err) {
 				continue
 			}
 			return errors.Join(err, s.abort())
@@ -156,7 +155,7 @@ func (s *Server) Run(ctx context.Context) error {
 				err = fmt.Errorf("main port: %w", err)
 			}
 		}
-		if s.isStuck() {
+		if s.monitor.Decide().State == health.Hung {
 			return errors.Join(err, s.abort()) // Close would wait for whatever hangs
 		}
 		return errors.Join(err, s.Close())
@@ -168,7 +167,7 @@ func (s *Server) Run(ctx context.Context) error {
 func (s *Server) Close() (err error) {
 	s.closeOnce.Do(func() {
 		if s.IsLeader() {
-			s.leader.StepDown()
+			s.stepDown()
 		}
 		close(s.stopping)
 		s.drain(s.cfg.DrainTimeout)
@@ -176,6 +175,18 @@ func (s *Server) Close() (err error) {
 		err = s.release()
 	})
 	return err
+}
+
+// stepDown transfers the leadership to another server, if the cluster has one.
+func (s *Server) stepDown() {
+	if len(s.replica.Members()) < 2 {
+		return
+	}
+	if err := s.replica.TransferLeadership("", ""); err != nil {
+		s.log.Warn("leadership transfer failed", "err", err)
+		return
+	}
+	s.log.Info("transferred leadership")
 }
 
 // abort drops all connections first, so that peers fail over immediately, and

@@ -24,10 +24,10 @@ import (
 	"trivet/cluster/consensus/membership"
 	"trivet/cluster/dns"
 	"trivet/cluster/doctor"
-	"trivet/cluster/health"
 	"trivet/cluster/kubernetes/feed"
 	"trivet/cluster/listener"
 	"trivet/cluster/relay"
+	"trivet/cluster/serverhealth"
 	"trivet/cluster/sessions"
 	"trivet/cluster/upstream/telepresence"
 	"trivet/cluster/upstream/telepresence/rendezvous"
@@ -76,7 +76,7 @@ func (s *Server) wireServices() (err error) {
 		Core: s.engine, Sealer: s.sealer, Source: cfg.Source, DataDir: cfg.DataDir, Issuing: cfg.Issuing,
 		ServerCertificates: s.fetchServerCertificates, StageSealKey: s.stageSealKey, Audit: s.audit,
 		Advertise: cfg.Advertise, IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "identity"),
-		VerifyClock: func() error { return health.VerifyClock(s.dir) },
+		VerifyClock: func() error { return serverhealth.VerifyClock(s.dir) },
 	}
 	if in := cfg.installation(); in != nil {
 		authority.Root, authority.AuthenticateNode = in.Root(), in.AuthenticateNode
@@ -119,7 +119,7 @@ func (s *Server) wireServices() (err error) {
 		Admit: s.ports.AdmitRelay, Logger: s.log.With("component", "relay"),
 	})
 	svc.diagnosis = doctor.New(doctor.Config{
-		Raft: s.replica, Root: s.machine.Root, Health: s.health, Source: cfg.Source,
+		Raft: s.replica, Root: s.machine.Root, Health: s.health, Source: cfg.Source, Leader: s.monitor.Leader,
 		Info: s.discovery.Info, Name: s.dir.Name, Dial: s.pool.Client, NodeConnected: s.isNodeConnected,
 		NonMembers: s.dir.ListNonMembers, Kubernetes: svc.placement,
 	})
@@ -164,7 +164,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	admin := membership.NewAdmin(s.discovery, s.membership)
 	operator := operatorapi.New(operatorapi.Config{
 		Name: s.cfg.Name, Version: s.cfg.Version, Core: s.engine, Raft: s.replica, Members: admin, Snapshots: s.backup,
-		Health: s.health, Link: s.link, Authority: s.authority, View: s.view, Stopping: s.stopping,
+		Health: s.health, Monitor: s.monitor, Authority: s.authority, View: s.view, Stopping: s.stopping,
 		Actors: s.fetchActors, Diagnosis: svc.diagnosis, Catalog: s.catalog, Access: svc.access, Audit: s.audit,
 	})
 	peer := peerapi.New(peerapi.Config{
@@ -178,12 +178,12 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Bundles:      s.bundles.List,
 		Health:       svc.diagnosis.DescribeLocal,
 		Raft:         s.replica,
-		IsFailing:    s.progress.IsFailing,
+		Monitor:      s.monitor,
 		DeathWatch:   s.watch,
 		Restore:      s.backup.RestoreForwarded,
 		QueryAgent:   svc.dns.Query,
 		StageSealKey: s.sealer.Stage,
-		States:       integrity.Source{Replica: s.replica, Machine: s.machine, Monitor: s.monitor},
+		States:       integrity.Source{Replica: s.replica, Machine: s.machine, Monitor: s.integrity},
 		Stopping:     s.stopping,
 	})
 	nodes := nodeapi.New(nodeapi.Config{
@@ -195,7 +195,8 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	carriers := carrierapi.New(carrierapi.Config{
 		Audit:   s.audit,
 		Catalog: s.catalog, Access: svc.access, Network: svc.manager.Network,
-		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HasLeader: s.isFollowing,
+		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays,
+		HasLeader:     func() bool { return s.monitor.Decide().RenewLeases },
 		RecheckClient: svc.manager.RecheckClient, Stopping: s.stopping,
 	})
 	clients := sessionapi.New(sessionapi.Config{
@@ -227,7 +228,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Metrics:  newRPCMetrics(svc.metrics),
 		Guard:    svc.guard,
 		Access:   svc.access,
-		Gate:     listener.Gate{s.discovery.Err, s.monitor.Err},
+		Gate:     listener.Gate{s.discovery.Err, s.integrity.Err},
 		Revision: func() uint64 { return s.machine.Root().Revision() },
 		Ready:    s.health.Ready,
 		Members:  s.describeMembers,

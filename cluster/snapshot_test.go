@@ -15,9 +15,9 @@ import (
 
 	"trivet/cluster"
 	"trivet/cluster/consensus/engine"
-	"trivet/cluster/health"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
+	"trivet/internal/health"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -270,7 +270,7 @@ func TestServerWithAWrongClockDoesNotLead(t *testing.T) {
 	defer func() { close(stop); <-done }()
 	wait.Until(t, "leadership moves", func() bool { return !old.Server.IsLeader() && c.Leader() != old })
 	// Real Hellos briefly overwrite the fake offsets, so poll.
-	wait.Until(t, "server reports the skew and is unfit to lead", func() bool {
-		return healthCheck(old, "clock").Level == health.Warning && strings.Contains(healthCheck(old, "clock").Message, "majority") && !old.Server.MayLead()
+	wait.Until(t, "server reports the skew and lets the others campaign first", func() bool {
+		return healthCheck(old, "clock").Level == health.Warning && strings.Contains(healthCheck(old, "clock").Message, "majority") && !old.Server.Decide().Campaign
 	})
 }

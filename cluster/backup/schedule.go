@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"trivet/cluster/backup/archive"
-	"trivet/cluster/health"
+	"trivet/internal/health"
 	"trivet/internal/sys/fsutil"
 	"trivet/internal/timing/retry"
 )
@@ -208,7 +208,7 @@ func (s *Scheduler) Status() Status {
 // Check warns if snapshots fail or are overdue.
 func (s *Scheduler) Check() health.Check {
 	status := s.Status()
-	c := health.Check{Name: "snapshots", Level: health.OK, Message: "none saved yet", StaysReady: true}
+	c := health.Check{Name: "snapshots", Level: health.OK, Message: "none saved yet"}
 	if last := status.LastSuccess; !last.IsZero() {
 		c.Message = "last saved at " + last.Format(time.RFC3339)
 		if status.Err == nil && time.Since(last) > s.schedule.Interval+saveTimeout {

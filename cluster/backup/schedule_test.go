@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"trivet/cluster/backup/archive"
-	"trivet/cluster/health"
 	"trivet/fsm"
+	"trivet/internal/health"
 )
 
 func TestSchedule(t *testing.T) {

@@ -20,6 +20,9 @@ import (
 
 // Store is a directory of bundles. It is safe for concurrent use.
 type Store struct {
+	// CheckRoom, if set, returns an error with the code FailedPrecondition if a bundle of the given size does not fit.
+	CheckRoom func(bytes int64) error
+
 	dir string
 	// locks serializes access to a file, by the first byte of its digest.
 	locks [256]sync.Mutex
@@ -60,6 +63,11 @@ func (s *Store) Put(d modbundle.Digest, raw []byte) error {
 	defer s.lock(d)()
 	if _, err := s.readLocked(d); err == nil && os.Chtimes(s.path(d), time.Time{}, time.Now()) == nil {
 		return fsutil.SyncDir(s.dir)
+	}
+	if s.CheckRoom != nil {
+		if err := s.CheckRoom(int64(len(raw))); err != nil {
+			return err
+		}
 	}
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return fmt.Errorf("store bundle %s: %w", d, err)

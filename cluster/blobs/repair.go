@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/cluster/health"
 	"trivet/fsm"
+	"trivet/internal/health"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/timing/tick"
 	"trivet/proto/tricorder/deployer"
@@ -129,7 +129,7 @@ func (r *Repairer) Check() health.Check {
 }
 
 func describeMissing(root *fsm.Root, missing []*commandv1.BundleRow, err error) health.Check {
-	c := health.Check{Name: "bundles", Level: health.OK, Message: "all module bundles are stored", StaysReady: true}
+	c := health.Check{Name: "bundles", Level: health.OK, Message: "all module bundles are stored"}
 	if len(missing) == 0 {
 		return c
 	}

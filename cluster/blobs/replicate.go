@@ -70,7 +70,10 @@ func (r *Replicator) Replicate(ctx context.Context, raw []byte) (stored int, err
 	cause := errors.New("the voters are unknown")
 	for range voters {
 		if err := <-results; err != nil {
-			cause = err
+			// A lack of room says more than a server that is down.
+			if errs.Code(cause) != codes.FailedPrecondition {
+				cause = err
+			}
 			continue
 		}
 		stored++
@@ -78,7 +81,7 @@ func (r *Replicator) Replicate(ctx context.Context, raw []byte) (stored int, err
 			return stored, nil
 		}
 	}
-	if errs.Reason(cause) == errs.ReasonBug {
+	if errs.Reason(cause) == errs.ReasonBug || errs.Code(cause) == codes.FailedPrecondition {
 		return stored, cause // another server would fare no better
 	}
 	return stored, errs.Errorf(codes.Unavailable, "bundle was stored on only %d of %d servers, not on a majority: %s",

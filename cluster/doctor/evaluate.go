@@ -8,7 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"trivet/cluster/health"
+	"trivet/cluster/serverhealth"
+	"trivet/internal/health"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -84,7 +85,7 @@ func (f *facts) evaluate(client *Client) findings {
 // addKubernetesHints adds the commands that work only if the servers run on Kubernetes.
 func (f *facts) addKubernetesHints(out findings) {
 	for _, finding := range out {
-		if f.namespace != "" && finding.GetHint() == health.RepairDNS {
+		if f.namespace != "" && finding.GetHint() == serverhealth.RepairDNS {
 			finding.Hint += "; see `kubectl -n kube-system get pods -l k8s-app=kube-dns`"
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"trivet/cluster/auth/identity"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/replica"
-	"trivet/cluster/health"
+	"trivet/cluster/serverhealth"
 	"trivet/internal/auth/pki"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -286,7 +286,7 @@ func TestFailedLookupIsNamed(t *testing.T) {
 					f.block(c.from, i)
 				}
 			}
-			check := health.CheckDNS(addresses, func(string) error { return errors.New("timeout") })
+			check := serverhealth.CheckDNS(addresses, func(string) error { return errors.New("timeout") })
 			f.servers[c.from].health.Checks = []*operatorv1.Finding{{Check: check.Name, Level: check.Level, Message: check.Message, Hint: check.Hint}}
 			// A developer does not see the servers' own checks.
 			for _, client := range []*Client{nil, {"ann", func(string) bool { return true }}} {
@@ -295,7 +295,7 @@ func TestFailedLookupIsNamed(t *testing.T) {
 					if strings.Contains(x.Hint, "firewall") {
 						t.Errorf("finding blames a firewall: %v", x)
 					}
-					if x.Hint == health.RepairDNS {
+					if x.Hint == serverhealth.RepairDNS {
 						named = append(named, x.Target+" "+x.Check+" "+x.Level)
 					}
 				}
@@ -314,7 +314,7 @@ func TestLostServerIsExplained(t *testing.T) {
 		f.namespace = namespace
 		f.servers[2].health = nil
 		f.servers[2].err = errors.New(`connection error: desc = "transport: Error while dialing: dial tcp: lookup s2: no such host"`)
-		f.local.Checks = []*operatorv1.Finding{{Check: "dns", Level: warning, Hint: health.RepairDNS}}
+		f.local.Checks = []*operatorv1.Finding{{Check: "dns", Level: warning, Hint: serverhealth.RepairDNS}}
 		text := ""
 		for _, x := range f.evaluate(nil) {
 			text += x.Message + ": " + x.Hint + "\n"

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"trivet/cluster/auth/roles"
-	"trivet/cluster/health"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/feature"
+	"trivet/internal/health"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"

@@ -8,9 +8,10 @@ import (
 	"strings"
 
 	"trivet/cluster/consensus/replica"
-	"trivet/cluster/health"
+	"trivet/cluster/serverhealth"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
@@ -41,7 +42,7 @@ func (s *server) fails(check string) bool {
 // isHalted reports whether s has stopped applying the log.
 func (s *server) isHalted() bool {
 	return slices.ContainsFunc(s.health.GetChecks(), func(c *operatorv1.Finding) bool {
-		return c.GetCheck() == health.LogCheck && c.GetLevel() == critical
+		return c.GetCheck() == serverhealth.LogCheck && c.GetLevel() == critical
 	})
 }
 
@@ -100,7 +101,7 @@ func (f *facts) checkQuorum(out *findings) {
 	cluster, quorum := out.aboutCluster(), voters.total/2+1
 	// The servers that are down do not matter if the others have a quorum.
 	if voters.halted >= quorum && len(voters.followers) == 0 {
-		cluster.add("leader", critical, health.RepairLog, "no server can apply the log, so nothing can change until an operator acts")
+		cluster.add("leader", critical, serverhealth.RepairLog, "no server can apply the log, so nothing can change until an operator acts")
 		return
 	}
 	// A halted server names no leader, but still counts toward the quorum of one that is not halted.
@@ -110,7 +111,7 @@ func (f *facts) checkQuorum(out *findings) {
 	})
 	isUnresolved := func(s *server) bool { return s.err != nil && cannotLookUp(f.local, s) }
 	if i < 0 && slices.ContainsFunc(f.servers, isUnresolved) {
-		cluster.add("dns", critical, health.RepairDNS,
+		cluster.add("dns", critical, serverhealth.RepairDNS,
 			"%s cannot look up the servers that it does not reach", f.local.GetServer().GetName())
 	}
 	// This server may be the one that is cut off, so the cluster may still have a leader.
@@ -150,7 +151,7 @@ func (f *facts) checkServers(out *findings, client *Client) {
 				fmt.Sprintf("run `trivet admin server remove %s`, or `trivet admin identity allow server/%[1]s`", s.name),
 				"still a member, although its identity is denied")
 		case f.isOutOfReach(s) && cannotLookUp(f.local, s):
-			sub.add("reachable", unknown, health.RepairDNS, "not checked: it runs, but %s cannot look up %s", self.GetName(), s.Address)
+			sub.add("reachable", unknown, serverhealth.RepairDNS, "not checked: it runs, but %s cannot look up %s", self.GetName(), s.Address)
 		case f.isOutOfReach(s):
 			sub.add("reachable", unknown, "repair the connection between the servers",
 				"not checked: it runs, but %s cannot connect to it", self.GetName())

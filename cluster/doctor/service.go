@@ -12,7 +12,7 @@ import (
 
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/replica"
-	"trivet/cluster/health"
+	"trivet/cluster/serverhealth"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/runtime/panics"
@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	// peerTimeout is how long a member may take before it counts as hung.
+	// peerTimeout is how long a member may take to answer.
 	peerTimeout = 2 * time.Second
 	// interval is the period of Run, and the least delay at which a server is behind.
 	interval = 10 * time.Second
@@ -36,9 +36,11 @@ type Config struct {
 	Raft *replica.Replica
 	Root func() *fsm.Root
 	// Health, Source and Info describe this server.
-	Health *health.Checker
+	Health *serverhealth.Checker
 	Source *pki.Source
 	Info   func() *peerv1.ServerInfo
+	// Leader returns the ID of the leader with which this server is in contact, or "".
+	Leader func() string
 	// Name returns the name of the server with an ID.
 	Name func(id string) string
 	// Dial returns a client without waiting for a connection.
@@ -133,9 +135,7 @@ func (s *Service) DescribeLocal(req *peerv1.HealthRequest) *peerv1.HealthRespons
 		Uptime:     int64(time.Since(s.started)),
 		Nodes:      s.listReports(req.GetTraffic()),
 		NodeCopies: s.listCopies(),
-	}
-	if health.HasLeader(s.cfg.Raft) {
-		out.Leader, _ = s.cfg.Raft.Leader()
+		Leader:     s.cfg.Leader(),
 	}
 	if err := s.cfg.Health.Ready(); err != nil {
 		out.Problem = err.Error()

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"trivet/cluster/health"
+	"trivet/cluster/serverhealth"
 )
 
 // checkLeaders reports a second leader, which servers that return after a recovery can elect.
@@ -58,7 +58,7 @@ func (f *facts) checkConnections(out *findings) {
 		var blocked []*server
 		for _, s := range f.listBlockedFrom(target) {
 			if cannotLookUp(s.health, target) {
-				out.about("server", s.name).add("connections", critical, health.RepairDNS,
+				out.about("server", s.name).add("connections", critical, serverhealth.RepairDNS,
 					"cannot connect to %s, because the lookup of %s fails", target.name, target.Address)
 			} else {
 				blocked = append(blocked, s)

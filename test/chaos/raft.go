@@ -35,6 +35,11 @@ var Raft = &Suite{
 			name: "node-disk-frozen", about: "freeze the node's disk, and kill %s",
 			run: (*run).killWithFrozenDisk, main: true, freezesDisk: true,
 		},
+		{
+			name: "all-disks-slow", about: "slow down the disks of all servers, including %s",
+			aim: atAll, run: (*run).slowAllDisks, main: true, needsHooks: true, rootless: true,
+		},
+		{name: "all-disks-low", about: "nearly fill the disks of all servers, including %s", aim: atAll, run: (*run).fillAllDisks, main: true},
 		{name: "actor-block", about: "block %s", aim: atLeader, run: (*run).blockActor, hitsActor: true, needsHooks: true, rootless: true},
 		{name: "kill-two", about: "kill all servers except %s", aim: atOthers, run: (*run).killTwo, rootless: true},
 		{name: "kill-all", about: "kill all servers, including %s", aim: atAll, run: (*run).killAll, rootless: true},
@@ -83,7 +88,7 @@ var Raft = &Suite{
 		// Even a short partition forces the installation of a snapshot.
 		Snapshot: cluster.SnapshotConfig{Threshold: 256, Interval: config.Duration(2 * time.Second), TrailingLogs: 64},
 	},
-	// The disk fills quickly, but is not so small that servers give up leadership.
+	// The disk fills quickly.
 	serverDisk: 192 << 20,
 	poll:       retry.Backoff{Min: 25 * time.Millisecond, Max: 25 * time.Millisecond},
 	minPause:   200 * time.Millisecond, maxPause: 1500 * time.Millisecond,

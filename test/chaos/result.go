@@ -20,6 +20,7 @@ const (
 	CheckFault        Check = "fault"        // a fault can be injected, takes effect and can be healed
 	CheckAvailability Check = "availability" // a majority of servers acknowledges writes
 	CheckRecovery     Check = "recovery"     // all servers catch up after a fault
+	CheckLeader       Check = "leader"       // under a fault that all servers share, the leader stays and sessions expire
 	CheckErrors       Check = "errors"       // clients get only the errors that faults explain
 	CheckTraffic      Check = "traffic"      // connections reach the right backend intact
 	CheckBytes        Check = "bytes"        // no byte is lost or changed

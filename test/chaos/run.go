@@ -171,11 +171,15 @@ func schedule(seed uint64, kinds []faultKind) iter.Seq2[int, faultKind] {
 	}
 }
 
-// splitFaults returns each main fault twice, aimed at the leader and at a follower, and the other faults.
+// splitFaults returns the main faults and the others. A main fault of one server comes twice, aimed at the leader and at a follower.
 func splitFaults(kinds []faultKind) (mains, others []faultKind) {
 	for _, k := range kinds {
 		if !k.main {
 			others = append(others, k)
+			continue
+		}
+		if k.aim == atAll {
+			mains = append(mains, k)
 			continue
 		}
 		for _, k.aim = range []aim{atLeader, atFollower} {
@@ -187,11 +191,11 @@ func splitFaults(kinds []faultKind) (mains, others []faultKind) {
 
 // countRequired returns the number of steps before which a run does not end.
 func (r *run) countRequired(kinds []faultKind) int {
-	mains := len(slices.DeleteFunc(slices.Clone(kinds), func(k faultKind) bool { return !k.main }))
-	if mains > 0 && len(r.Faults) == 0 {
-		return 2 * mains
+	mains, others := splitFaults(kinds)
+	if len(mains) > 0 && len(r.Faults) == 0 {
+		return len(mains)
 	}
-	return max(len(kinds)+mains, r.Suite.minSteps)
+	return max(len(mains)+len(others), r.Suite.minSteps)
 }
 
 func (r *run) injectFaults(ctx context.Context, kinds []faultKind) error {

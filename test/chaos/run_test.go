@@ -106,6 +106,7 @@ func TestMainFaultsComeFirstAndHitBothRoles(t *testing.T) {
 	}
 	both := []aim{atLeader, atFollower}
 	want := map[string][]aim{"kill": both, "freeze": both, "partition": both, "actor-crash": both, "logs-blocked": both, "node-disk-frozen": both}
+	want["all-disks-slow"], want["all-disks-low"] = []aim{atAll}, []aim{atAll}
 	if d := cmp.Diff(want, hit); d != "" {
 		t.Errorf("the shortest run (-want +got):\n%s", d)
 	}

@@ -118,7 +118,7 @@ func TestDependencyDirection(t *testing.T) {
 
 // clusterLayers orders the directories of cluster/. Each may import only those before it.
 var clusterLayers = []string{
-	"audit", "health", "presence", "blobs", "consensus", "backup", "auth", "catalog", "egress", "dns", "kubernetes",
+	"audit", "serverhealth", "presence", "blobs", "consensus", "backup", "auth", "catalog", "egress", "dns", "kubernetes",
 	"sessions", "nodestream", "relay", "listener", "doctor", "upstream", "api",
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"trivet/fsm"
+	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -53,6 +54,22 @@ func (w *world) findLag() string {
 		}
 	}
 	return ""
+}
+
+// checkLeaderStays runs for a part of convergeTime, and verifies that a fault which all servers share does not
+// keep moving the leadership. It returns false if the run has ended.
+func (w *world) checkLeaderStays() bool {
+	// Actors that have just failed may still cost their server the leadership.
+	if !w.runUntil(w.Chaos + actor.Probation) {
+		return false
+	}
+	before := w.counts.Elections
+	for end := w.now + time.Minute; w.now < end && w.runUntil(w.now+time.Second); {
+		if n := w.counts.Elections - before; n > 1 {
+			w.failf("the leader keeps changing: %d elections while all servers have the same fault", n)
+		}
+	}
+	return w.runUntil(w.now)
 }
 
 // checkAgreement verifies that all servers have caught up. It returns the leader,

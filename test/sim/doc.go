@@ -7,8 +7,9 @@
 // # Scope
 //
 // The simulation runs the production state machine (package fsm), proposal batching
-// (replica.Batcher), the leader's actor tree (package actors) and stream presence
-// (presence.View). It models Raft, the forwarding of writes and keepalives,
+// (replica.Batcher), the leader's actor tree (package actors), the decision about health
+// (serverhealth.Decide) and stream presence (presence.View).
+// It models Raft, the forwarding of writes and keepalives,
 // connections, agents, clients, configuration writers, and nodes to which an operator
 // rolls out good and bad versions of a module.
 //
@@ -23,7 +24,8 @@
 // pauses or spontaneous elections. Messages are delayed, reordered, lost and
 // duplicated. Wall clocks are skewed. Peers crash, depart, switch servers, close
 // their streams and reconnect. The leader's actors and workers panic, once or until
-// their supervisors give up.
+// their supervisors give up. A server has a full or slow disk, and at the end all three have
+// the same such fault.
 //
 // # Invariants
 //

@@ -30,7 +30,7 @@ func (w *world) injectFault() {
 	if w.faults.oneIn(2) {
 		s = w.leaderOr(s)
 	}
-	switch w.faults.intN(12) {
+	switch w.faults.intN(13) {
 	case 0, 1:
 		w.crash(s, w.maybeShorten(w.faults.between(50*time.Millisecond, 20*time.Second)))
 	case 2, 3:
@@ -45,6 +45,8 @@ func (w *world) injectFault() {
 		w.flap(s)
 	case 10, 11:
 		w.crashActors(w.leaderOr(s), w.maybeShorten(w.faults.between(time.Second, long)))
+	case 12:
+		w.sicken(s, w.maybeShorten(w.faults.between(time.Second, long)))
 	}
 }
 
@@ -208,11 +210,12 @@ func (w *world) flap(s *server) {
 	}
 }
 
-// heal ends all faults.
+// heal ends all faults, except for one that all servers share.
 func (w *world) heal() {
 	w.stopped, w.quiet = true, true
 	w.notef("the faults end")
 	w.cut = cut{}
+	w.sickenAll()
 	for _, s := range w.servers {
 		s.lag = time.Millisecond
 		if !s.alive {

@@ -102,7 +102,7 @@ func (l *leadership) startTree() {
 	s.view.SetListener(listener{s.w, tree})
 }
 
-// handleFailure replaces the tree of rep, which has escalated, and perhaps the leader.
+// handleFailure replaces the tree of rep, which has escalated, and publishes that as a fact.
 func (l *leadership) handleFailure(rep *replicator, err error) {
 	s, w := l.s, l.s.w
 	if !strings.Contains(err.Error(), strict.Planted) {
@@ -111,8 +111,8 @@ func (l *leadership) handleFailure(rep *replicator, err error) {
 	w.counts.Escalations++
 	w.notef("the actors of %s give up in term %d", s.name, rep.term)
 	rep.failed = true
+	s.condition.actorsFailed, s.condition.failedTerm = w.now, rep.term
 	l.reconcile()
-	w.transfer(w.servers[w.faults.intN(servers)])
 }
 
 // abandon stops the trees of a crashed server without waiting.

@@ -64,12 +64,14 @@ const (
 	SkipLeaderCheck
 	// LoseCounts drops the counts from the nodes' reports, so that a wave is judged without them.
 	LoseCounts
+	// PassLeadership hands the leadership on for any fault, even to a server that has the same.
+	PassLeadership
 	numBugs
 )
 
 var bugNames = [numBugs]string{
 	"none", "ack-early", "no-dedupe", "lose-hints", "expire-early", "no-fence", "skip-event",
-	"lose-entry", "vote-for-old", "sticky-owner", "skip-leader-check", "lose-counts",
+	"lose-entry", "vote-for-old", "sticky-owner", "skip-leader-check", "lose-counts", "pass-leadership",
 }
 
 // String returns the name of the bug.
@@ -113,7 +115,7 @@ type Counts struct {
 	Elections, StaleLeaders, Truncated, Installs, Snapshots, Restarts, Pauses, Partitions int
 	Commands, Repeated, Fenced, Unknown, Acked, NotAcked                                  int
 	Touches, Expired, Intercepts, Away, Conflicts, Active, Batches, Resyncs, Moves        int
-	ActorCrashes, Escalations, RolledOut, RolledBack                                      int
+	ActorCrashes, Escalations, Handovers, RolledOut, RolledBack                           int
 }
 
 // Add adds o to c.
@@ -157,6 +159,7 @@ func (c *Counts) fields() []count {
 		{"watches moved", &c.Moves},
 		{"actor crashes", &c.ActorCrashes},
 		{"escalations", &c.Escalations},
+		{"handovers", &c.Handovers},
 		{"rollouts completed", &c.RolledOut},
 		{"rollouts rolled back", &c.RolledBack},
 	}

@@ -86,6 +86,7 @@ func (s *server) tick() {
 		interval = s.w.sched.between(interval/2, interval)
 	}
 	s.after(interval, s.tick)
+	s.decide()
 	if s.isLeader {
 		s.replicateAll()
 		n := 0

@@ -18,7 +18,8 @@ var Invariants = []string{
 	"no session expires early, even across a failover",
 	"watches deliver events in order and exactly once, across servers and snapshots",
 	"a version that failed its wave reaches no other, and no node after its rollback",
-	"after the faults end, every intercept, session and rollout converges",
+	"a fault that all servers share does not keep moving the leadership",
+	"after the other faults end, every intercept, session and rollout converges",
 	"after all peers are killed, every session expires",
 }
 

@@ -12,6 +12,7 @@ import (
 	"trivet/actors"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/presence"
+	"trivet/cluster/serverhealth"
 	"trivet/fsm"
 	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -36,6 +37,7 @@ type server struct {
 	inActor    bool
 	buggyUntil time.Duration
 	buggyOneIn int
+	sickness   serverhealth.Facts
 
 	alive, paused bool
 	boot          int
@@ -53,6 +55,7 @@ type server struct {
 	ids            int
 	gateway        gateway
 	leadership     leadership
+	condition      condition
 	view           *presence.View
 	streams        streamTable
 }
@@ -99,7 +102,7 @@ func (s *server) start() {
 	s.batcher = replica.NewBatcher(func() (int64, *int64) { return s.wall(), new(int64(s.skew)) }, s.newID)
 	s.flushScheduled = false
 	s.gateway.reset(s)
-	s.leadership = leadership{s: s}
+	s.leadership, s.condition = leadership{s: s}, condition{}
 	s.view = presence.NewView()
 	s.streams = nil
 	s.w.connect(s)

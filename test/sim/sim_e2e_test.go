@@ -51,6 +51,7 @@ var bugCases = []struct {
 	{StickyOwner, "its owner is away", 20, 10 * time.Second, 0},
 	{SkipLeaderCheck, "a keepalive was answered, too early", 40, 100 * time.Second, 100 * time.Second},
 	{LoseCounts, "but its rollout went on", 10, 2 * time.Minute, 0},
+	{PassLeadership, "the leader keeps changing", 2, time.Second, 0},
 }
 
 func TestInjectedBugsAreDetected(t *testing.T) {

@@ -102,7 +102,7 @@ func (w *world) runPhases() {
 		return
 	}
 	w.heal()
-	if !w.runUntilRest(w.Chaos + convergeTime) {
+	if !w.checkLeaderStays() || !w.runUntilRest(w.Chaos+convergeTime) {
 		return
 	}
 	w.checkConverged()

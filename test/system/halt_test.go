@@ -215,7 +215,7 @@ func TestEntryThatHangs(t *testing.T) {
 		}
 		return nil
 	})
-	awaitDoctor(t, f.Cluster, 1, "the server is stuck: reads do not complete")
+	awaitDoctor(t, f.Cluster, 1, "the server is hung: reads do not complete")
 
 	requireNoError(t, s.Stop())
 	f.plant(t, "", 0)

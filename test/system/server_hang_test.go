@@ -66,7 +66,7 @@ func testHungLeader(t *testing.T, place fault.Place) {
 	f.MakeLeader(t, 0)
 	requireNoError(t, f.faults(0).Set(fault.Faults{HangAt: place}))
 	f.awaitCommand(t, harness.OperatorContext, "admin set custom/k v --timeout 3s", true, "")
-	f.awaitCommand(t, harness.OperatorContext, "doctor", false, "the server is stuck")
+	f.awaitCommand(t, harness.OperatorContext, "doctor", false, "the server is hung")
 
 	// P16: the hang ends before the server restarts for it, as TestEntryThatHangs has it do.
 	requireNoError(t, f.faults(0).Set(fault.Faults{}))

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"trivet/cluster/consensus/engine"
-	"trivet/cluster/health"
 	"trivet/fsm"
+	"trivet/internal/health"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/timing/retry"
 	"trivet/internal/timing/tick"

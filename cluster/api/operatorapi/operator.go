@@ -22,8 +22,8 @@ import (
 	"trivet/cluster/consensus/membership"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/doctor"
-	"trivet/cluster/health"
 	"trivet/cluster/presence"
+	"trivet/cluster/serverhealth"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -42,8 +42,8 @@ type Config struct {
 	Raft      *replica.Replica
 	Members   *membership.Admin
 	Snapshots *backup.Service
-	Health    *health.Checker
-	Link      *health.Link
+	Health    *serverhealth.Checker
+	Monitor   *serverhealth.Monitor
 	Diagnosis *doctor.Service
 	View      *presence.View
 	Authority Authority
@@ -105,7 +105,7 @@ func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*ope
 		Leader: s.cfg.Members.Name(leader), Term: s.cfg.Raft.Term(), Revision: root.Revision(), Servers: servers,
 		Ready: s.cfg.Health.Ready() == nil, RestoreEpoch: root.Meta().GetRestoreEpoch(),
 	}
-	for _, e := range s.cfg.Link.Elections() {
+	for _, e := range s.cfg.Monitor.Elections() {
 		out.Elections = append(out.Elections, &operatorv1.Election{
 			Term:   e.Term,
 			Leader: s.cfg.Members.Name(e.Leader),

@@ -18,6 +18,7 @@ import (
 	"trivet/cluster/consensus/membership"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/presence"
+	"trivet/cluster/serverhealth"
 	"trivet/cluster/upstream/telepresence/rendezvous"
 	"trivet/internal/errs"
 	"trivet/internal/runtime/selfprofile"
@@ -43,12 +44,11 @@ type Config struct {
 	// Info describes this server.
 	Info func() *peerv1.ServerInfo
 	// Hello records the calling server and builds the response.
-	Hello func(caller *peerv1.ServerInfo) *peerv1.HelloResponse
-	// IsFailing reports that this server does not get its work done.
-	IsFailing func() bool
-	Raft      *replica.Replica
-	Members   *membership.Admin
-	States    integrity.Source
+	Hello   func(caller *peerv1.ServerInfo) *peerv1.HelloResponse
+	Monitor *serverhealth.Monitor
+	Raft    *replica.Replica
+	Members *membership.Admin
+	States  integrity.Source
 	// Restore installs a snapshot archive on the leader.
 	Restore func(ctx context.Context, caller string, archive io.Reader, newKeys bool) (*peerv1.RestoreResponse, error)
 	// StageSealKey stores a seal key on this server.

@@ -18,10 +18,12 @@ import (
 
 // ConfirmTerm returns the local term. It bypasses Raft's main loop, so a slow disk
 // does not delay reads.
-func (s *Service) ConfirmTerm(context.Context, *peerv1.ConfirmTermRequest) (*peerv1.ConfirmTermResponse, error) {
-	return &peerv1.ConfirmTermResponse{
-		Term: s.cfg.Raft.Term(), Id: s.cfg.Raft.ID(), Halted: s.cfg.Raft.Halted() != nil, Failing: s.cfg.IsFailing(),
-	}, nil
+func (s *Service) ConfirmTerm(_ context.Context, req *peerv1.ConfirmTermRequest) (*peerv1.ConfirmTermResponse, error) {
+	resp := &peerv1.ConfirmTermResponse{Term: s.cfg.Raft.Term(), Id: s.cfg.Raft.ID()}
+	if req.GetWithFacts() {
+		resp.Facts = s.cfg.Monitor.View().Encode()
+	}
+	return resp, nil
 }
 
 // Evidence exchanges observations of a leader exit.

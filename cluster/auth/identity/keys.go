@@ -7,9 +7,9 @@ import (
 	"io/fs"
 	"strings"
 
-	"trivet/cluster/health"
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 )
 
 // LoadKeyring merges the keyring in dataDir, which determines the active key, with

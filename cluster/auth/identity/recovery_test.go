@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/cluster/health"
+	"trivet/internal/health"
 	"trivet/test/kit/errtest"
 
 	"trivet/cluster"

@@ -10,8 +10,8 @@ import (
 
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/consensus/replica"
-	"trivet/cluster/health"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -58,7 +58,7 @@ func (m *Monitor) Check() health.Check {
 		c.Level, c.Message = health.Critical, "this server's state diverged from the majority"
 		c.Hint = "repair is automatic; if it does not finish, replace the server and keep its data directory for analysis"
 	case st.Disputed:
-		c.Level, c.StaysReady = health.Critical, true
+		c.Level = health.Critical
 		c.Hint = "no digest has a majority; start all servers, and if that does not help, report it with the servers' logs"
 	case st.Detail != "":
 		c.Hint = "check the health of the other servers"

@@ -34,7 +34,7 @@ func newFixture() *fixture {
 	f := &fixture{voters: []string{"a", "b", "c"}, reports: make(map[string]integrity.Report), repairErr: make(map[string]error)}
 	f.Monitor = integrity.New(integrity.Config{
 		Self: "a", History: &f.local, Peers: f, Logger: slog.New(slog.DiscardHandler),
-		IsLeader: func() bool { return f.isLeader }, StepDown: func() error { f.isLeader = false; return nil },
+		IsLeader: func() bool { return f.isLeader },
 		Repair: func(_ context.Context, from string) error {
 			f.repairs = append(f.repairs, from)
 			if f.onRepair != nil {
@@ -132,6 +132,8 @@ func TestRepair(t *testing.T) {
 		f.local.at.Digest = [32]byte{2}
 	}
 	f.Compare(t.Context())
+	f.isLeader = false
+	f.Compare(t.Context())
 	if !f.Diverged() || !slices.Contains(f.repairs, "c") {
 		t.Fatalf("diverged = %v, repair sources = %v, want true and c", f.Diverged(), f.repairs)
 	}
@@ -139,7 +141,7 @@ func TestRepair(t *testing.T) {
 	if f.Diverged() || f.Status().Compared != 10 {
 		t.Errorf("Status() after repair = %+v, want a match at revision 10", f.Status())
 	}
-	if mismatches, repairs := f.Counts(); mismatches != 1 || repairs != 1 {
-		t.Errorf("Counts() = %d, %d, want 1, 1", mismatches, repairs)
+	if mismatches, repairs := f.Counts(); mismatches != 2 || repairs != 1 {
+		t.Errorf("Counts() = %d, %d, want 2, 1", mismatches, repairs)
 	}
 }

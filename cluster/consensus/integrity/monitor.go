@@ -54,10 +54,8 @@ type Config struct {
 	Self    string
 	History History
 	Peers   Peers
-	// IsLeader reports whether this server must step down before a repair.
+	// IsLeader reports whether a repair must wait, until another server has taken the leadership.
 	IsLeader func() bool
-	// StepDown transfers leadership.
-	StepDown func() error
 	// Repair replaces the local state with that of the given server.
 	Repair func(ctx context.Context, from string) error
 	Logger *slog.Logger
@@ -228,14 +226,8 @@ func (m *Monitor) updateStatus(v votes) {
 // repair copies the state of a server in the majority.
 func (m *Monitor) repair(ctx context.Context, v votes) {
 	_, members, ok := v.majority()
-	if !ok {
+	if !ok || m.cfg.IsLeader() {
 		return
-	}
-	if m.cfg.IsLeader() {
-		if err := m.cfg.StepDown(); err != nil {
-			m.cfg.Logger.Error("state diverged; leadership transfer failed", "err", err)
-			return
-		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
 	defer cancel()

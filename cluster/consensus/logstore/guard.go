@@ -26,7 +26,7 @@ func catchPanic(do func() error) (err error) {
 // A pendingWrite is a write in progress.
 type pendingWrite struct{ start time.Time }
 
-// beginWrite makes a write visible to Stalled until endWrite.
+// beginWrite makes a write visible to oldestWrite until endWrite.
 func (s *Store) beginWrite() *pendingWrite {
 	p := &pendingWrite{start: time.Now()}
 	s.mu.Lock()
@@ -43,8 +43,8 @@ func (s *Store) endWrite(p *pendingWrite) time.Duration {
 	return time.Since(p.start)
 }
 
-// Stalled returns the age of the oldest write in progress, or 0.
-func (s *Store) Stalled() (age time.Duration) {
+// oldestWrite returns the age of the oldest write in progress, or 0.
+func (s *Store) oldestWrite() (age time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for p := range s.inFlight {

@@ -138,7 +138,7 @@ func TestHungWriteIsReportedAndAwaited(t *testing.T) {
 				result := make(chan error, 1)
 				go func() { result <- write(s) }()
 				time.Sleep(time.Hour)
-				if p := s.Problems(); len(p) == 0 || !p[0].Hung {
+				if p := s.Problems(); len(p) == 0 || !isStall(p[0]) {
 					t.Errorf("Problems() = %+v, want a hung disk", p)
 				}
 				close(hang)
@@ -157,7 +157,7 @@ func TestSlowWriteIsNotFatal(t *testing.T) {
 		for i := range uint64(20) {
 			hang := make(chan struct{})
 			b.set(hang, nil)
-			time.AfterFunc(DefaultHung-time.Millisecond, func() { close(hang) })
+			time.AfterFunc(DefaultStalled-time.Millisecond, func() { close(hang) })
 			if err := s.StoreLogs(entries(i+1, i+1)); err != nil {
 				t.Fatal(err)
 			}
@@ -170,7 +170,7 @@ func TestSlowWriteIsNotFatal(t *testing.T) {
 			t.Errorf("Problems() = %+v", p)
 		}
 		// The problem expires once the disk is idle.
-		time.Sleep(meanTTL)
+		time.Sleep(recentTime)
 		if p := s.Problems(); len(p) != 0 {
 			t.Errorf("Problems() = %+v", p)
 		}
@@ -196,7 +196,7 @@ func TestFullDiskIsNotFatal(t *testing.T) {
 	if _, err := runGoroutine(func() error { return s.StoreLogs(entries(1, 1)) }); err != nil {
 		t.Fatal(err)
 	}
-	s.space.refresh() // restores the reserve
+	s.probe.Refresh() // restores the reserve
 	if ok, message := s.Healthy(); !ok {
 		t.Errorf("after a write that succeeded: %s", message)
 	}

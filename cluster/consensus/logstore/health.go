@@ -3,172 +3,111 @@
 package logstore
 
 import (
+	"cmp"
+	"context"
 	"fmt"
-	"sync"
-	"syscall"
 	"time"
 
-	"trivet/internal/runtime/panics"
-	"trivet/internal/timing/tick"
+	"trivet/internal/health"
 )
-
-// A Problem is a disk condition for which a server should yield leadership.
-type Problem struct {
-	// Message and Hint are one-line descriptions of the symptom and the remedy.
-	Message, Hint string
-	// Hung is set if the file system does not respond, and Failed if the last write to the
-	// log failed.
-	Hung, Failed bool
-	// Full is set if the disk lacks the space that the server needs.
-	Full bool
-	// Slow is set if the only problem is that writes take long. Mean is then their mean latency.
-	Slow bool
-	Mean time.Duration
-}
 
 const (
-	// The disk is nearly full below either limit, the first at most a quarter of it.
-	// Raft needs space for a snapshot and the entries written meanwhile.
-	minFreeBytes   = 64 << 20
-	minFreePercent = 5
-	// meanTTL is how long the mean latency stays valid after the last write.
-	meanTTL = 30 * time.Second
-	// The file system is sampled every sampleInterval and considered hung after
-	// sampleTimeout.
-	sampleInterval = 2 * time.Second
-	sampleTimeout  = 10 * time.Second
+	// recentTime is how long the latencies stay valid after the last write. An idle log has no new writes to correct them.
+	recentTime = 30 * time.Second
+	// probeInterval is the time between two probes of the file system.
+	probeInterval = 2 * time.Second
 )
 
-// Problems returns the current problems, most severe first. It performs no I/O.
-func (s *Store) Problems() []Problem {
-	var out []Problem
-	add := func(p Problem, format string, args ...any) {
-		p.Message = fmt.Sprintf(format, args...)
-		out = append(out, p)
+// A Condition holds the facts about a store's disk.
+type Condition struct {
+	// Full is as [Store.Full].
+	Full bool
+	// Err is the error of the latest write to the log.
+	Err error
+	// Mean and Last are the latencies of recent writes, and Pending is the age of the oldest write in progress.
+	Mean, Last, Pending time.Duration
+}
+
+// Condition returns the facts about the disk. It performs no I/O.
+func (s *Store) Condition() Condition {
+	disk := s.probe.Latest()
+	c := Condition{Full: s.Full(), Err: s.failed(), Last: disk.Latency, Pending: s.oldestWrite()}
+	// Nobody waits for the probe, so it counts only once the disk has clearly stalled.
+	if disk.Pending > s.cfg.Stalled {
+		c.Pending = max(c.Pending, disk.Pending)
 	}
-	dir := s.cfg.Dir
-	if err := s.failed(); err != nil {
-		add(Problem{Hint: "this server is about to exit", Failed: true}, "%v", err)
-	}
-	now := time.Now()
 	s.metrics.mu.Lock()
-	mean, last, lastErr := s.metrics.mean, s.metrics.last, s.metrics.lastErr
-	s.metrics.mu.Unlock()
-	fullHint := fmt.Sprintf("free up space on the file system of %s", dir)
-	errorHint := fmt.Sprintf("check the kernel log for errors of the disk under %s", dir)
+	defer s.metrics.mu.Unlock()
+	if time.Since(s.metrics.lastAt) < recentTime {
+		c.Mean, c.Last = s.metrics.mean, max(c.Last, s.metrics.last)
+	}
+	c.Err = cmp.Or(c.Err, s.metrics.lastErr)
+	return c
+}
+
+// Problems describes the disk's problems, most severe first. It performs no I/O.
+func (s *Store) Problems() (problems []health.Check) {
+	add := func(level, hint, format string, args ...any) {
+		problems = append(problems, health.Check{Name: "disk", Level: level, Message: fmt.Sprintf(format, args...), Hint: hint})
+	}
+	c, disk, dir := s.Condition(), s.probe.Latest(), s.cfg.Dir
+	fullHint := "free up space on the file system of " + dir
+	errorHint := fmt.Sprintf("the file system of %s must be mounted and writable; check the kernel log for errors of its disk", dir)
+	space := fmt.Sprintf("%d MiB of %d MiB are free on the file system of %s", disk.Free>>20, disk.Total>>20, dir)
 	switch {
-	case isFull(lastErr):
-		add(Problem{Hint: fullHint, Full: true, Failed: true}, "last log write failed: %v", lastErr)
-	case lastErr != nil:
-		add(Problem{Hint: errorHint}, "last log write failed: %v", lastErr)
+	case isFull(c.Err):
+		add(health.Critical, fullHint, "last log write failed: %v", c.Err)
+	case c.Err != nil:
+		add(health.Critical, errorHint, "last log write failed: %v", c.Err)
+	case disk.Err != nil:
+		add(health.Critical, errorHint, "%v", disk.Err)
 	}
-	sample, stalled := s.space.sample(), s.Stalled()
-	switch late := now.Sub(sample.at); {
-	case late > sampleTimeout, stalled > s.cfg.Hung:
-		silence := max(late-sampleInterval, stalled).Round(time.Second)
-		add(Problem{Hint: errorHint, Hung: true}, "the file system of %s has not responded for %s", dir, silence)
-	case s.Full():
-		add(Problem{Hint: fullHint, Full: true},
-			"no space left on device: %d MiB of %d MiB are free on the file system of %s, and the log is using its reserve",
-			sample.free>>20, sample.total>>20, dir)
-	case sample.err != nil:
-		add(Problem{Hint: fmt.Sprintf("the file system of %s must be mounted and writable", dir)}, "%v", sample.err)
-	case sample.nearlyFull():
-		add(Problem{Hint: fullHint, Full: sample.free == 0},
-			"%d MiB of %d MiB are free on the file system of %s", sample.free>>20, sample.total>>20, dir)
+	switch {
+	case c.Pending > s.cfg.Stalled:
+		add(health.Critical, errorHint, "the file system of %s has not responded for %s", dir, c.Pending.Round(time.Second))
+	case c.Full:
+		add(health.Critical, fullHint, "no space left on device: %s, and the log is using its reserve", space)
+	case disk.IsNearlyFull():
+		add(health.Warning, fullHint, "%s", space)
 	}
-	slow := Problem{Hint: "check for other load on the disk; the log needs syncs within a few milliseconds", Slow: true, Mean: mean}
-	if stalled > s.cfg.Slow && stalled > mean {
-		// A write that hangs is not yet part of the mean.
-		mean, last = stalled, now
+	// A write that stalls is not yet part of the mean.
+	if latency := max(c.Mean, c.Pending); latency > s.cfg.Slow {
+		add(health.Warning, "check for other load on the disk; the log needs syncs within a few milliseconds",
+			"writes to the log in %s take %s", dir, latency.Round(time.Millisecond))
 	}
-	// An idle log has no new writes to correct the mean, so it expires.
-	if mean > s.cfg.Slow && now.Sub(last) < meanTTL {
-		add(slow, "writes to the log in %s take %s", dir, mean.Round(time.Millisecond))
-	}
-	return out
+	return problems
 }
 
-// A sample is one measurement of disk usage.
-type sample struct {
-	at          time.Time
-	free, total uint64
-	log         int64
-	err         error
+// probeDisk probes the disk and maintains the reserve.
+func (s *Store) probeDisk() health.Disk {
+	probe := health.ProbeDisk
+	if s.cfg.NoSync {
+		probe = health.MeasureDisk
+	}
+	disk := probe(s.cfg.Dir)
+	if disk.Err == nil {
+		disk.Err = s.reserve.refill(disk.Free, disk.Total)
+	}
+	size, _ := s.backend.size() // it is only informational
+	s.logBytes.Store(size)
+	return disk
 }
 
-func (x sample) nearlyFull() bool {
-	return x.free < min(minFreeBytes, x.total/4) || x.free*100 < x.total*minFreePercent
-}
-
-// A spaceMonitor samples disk usage in the background, because statfs can hang.
-type spaceMonitor struct {
-	query func() sample
-	stop  chan struct{}
-	done  chan struct{}
-
-	mu     sync.Mutex
-	latest sample // guarded by mu
-}
-
-func watchSpace(query func() sample) *spaceMonitor {
-	s := &spaceMonitor{query: query, latest: sample{at: time.Now()}, stop: make(chan struct{}), done: make(chan struct{})}
-	s.refresh()
+// startProbe probes the disk now, and then in the background until stopProbe is called.
+func (s *Store) startProbe(probe func() health.Disk) {
+	p := &health.DiskProbe{Probe: probe}
+	p.Refresh()
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan struct{})
 	go func() {
-		defer close(s.done)
-		for {
-			select {
-			case <-tick.After(sampleInterval):
-				s.refresh()
-			case <-s.stop:
-				return
-			}
-		}
+		defer close(done)
+		p.Run(ctx, probeInterval)
 	}()
-	return s
-}
-
-func (s *spaceMonitor) refresh() {
-	defer panics.Recover(nil) // the next tick tries again
-	x := s.query()
-	x.at = time.Now()
-	s.mu.Lock()
-	s.latest = x
-	s.mu.Unlock()
-}
-
-func (s *spaceMonitor) sample() sample {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.latest
-}
-
-// close stops the goroutine, or abandons it if it is hung.
-func (s *spaceMonitor) close() {
-	close(s.stop)
-	select {
-	case <-s.done:
-	case <-time.After(closeGrace):
+	s.probe, s.stopProbe = p, func() {
+		cancel()
+		select {
+		case <-done:
+		case <-time.After(closeGrace): // the disk has stalled
+		}
 	}
-}
-
-// sampleDisk measures the disk and maintains the reserve.
-func (s *Store) sampleDisk() sample {
-	x := s.measure()
-	if x.err == nil {
-		x.err = s.reserve.refill(x.free, x.total, !s.cfg.NoSync)
-	}
-	return x
-}
-
-// measure returns the size of the file system and of the log.
-func (s *Store) measure() sample {
-	var fs syscall.Statfs_t
-	if err := syscall.Statfs(s.cfg.Dir, &fs); err != nil {
-		return sample{err: fmt.Errorf("statfs %s: %w", s.cfg.Dir, err)}
-	}
-	x := sample{free: fs.Bavail * uint64(fs.Bsize), total: fs.Blocks * uint64(fs.Bsize)}
-	// The size is informational, so errors are ignored.
-	x.log, _ = s.backend.size()
-	return x
 }

@@ -8,29 +8,31 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"trivet/internal/health"
 )
 
 func TestDiskSpaceProblems(t *testing.T) {
 	const gib = 1 << 30
 	for name, x := range map[string]struct {
-		answer sample
+		answer health.Disk
 		hint   string
 	}{
-		"room":         {sample{free: 10 * gib, total: 100 * gib}, ""},
-		"under 5 %":    {sample{free: 4 * gib, total: 100 * gib}, "free up space"},
-		"under 64 MiB": {sample{free: 60 << 20, total: 500 << 20}, "free up space"},
-		"statfs error": {sample{err: errors.New("stale handle")}, "must be mounted"},
+		"room":         {health.Disk{Free: 10 * gib, Total: 100 * gib}, ""},
+		"under 5 %":    {health.Disk{Free: 4 * gib, Total: 100 * gib}, "free up space"},
+		"under 64 MiB": {health.Disk{Free: 60 << 20, Total: 500 << 20}, "free up space"},
+		"statfs error": {health.Disk{Err: errors.New("stale handle")}, "must be mounted"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s, _ := newFaultyStore(t)
-				s.space.close()
-				s.space = watchSpace(func() sample { return x.answer })
+				s.stopProbe()
+				s.startProbe(func() health.Disk { return x.answer })
 				p := s.Problems()
 				if x.hint == "" && len(p) == 0 {
 					return
 				}
-				if len(p) != 1 || !strings.Contains(p[0].Hint, x.hint) || p[0].Hung {
+				if len(p) != 1 || !strings.Contains(p[0].Hint, x.hint) || isStall(p[0]) {
 					t.Errorf("Problems() = %+v", p)
 				}
 			})
@@ -38,20 +40,20 @@ func TestDiskSpaceProblems(t *testing.T) {
 	}
 }
 
-func TestHungFileSystem(t *testing.T) {
+func TestStalledFileSystem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, _ := newFaultyStore(t)
-		s.space.close()
+		s.stopProbe()
 		hang, first := make(chan struct{}), true
-		s.space = watchSpace(func() sample {
+		s.startProbe(func() health.Disk {
 			if !first {
 				<-hang
 			}
 			first = false
-			return sample{free: 1 << 40, total: 1 << 40}
+			return health.Disk{Free: 1 << 40, Total: 1 << 40}
 		})
-		time.Sleep(sampleInterval + sampleTimeout + time.Second)
-		if p := s.Problems(); len(p) != 1 || !p[0].Hung {
+		time.Sleep(probeInterval + DefaultStalled + time.Second)
+		if p := s.Problems(); len(p) == 0 || !isStall(p[0]) {
 			t.Errorf("Problems() = %+v", p)
 		}
 		close(hang)
@@ -61,3 +63,5 @@ func TestHungFileSystem(t *testing.T) {
 		}
 	})
 }
+
+func isStall(c health.Check) bool { return strings.Contains(c.Message, "has not responded") }

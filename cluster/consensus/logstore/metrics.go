@@ -20,10 +20,10 @@ type metrics struct {
 	seconds *prometheus.HistogramVec
 
 	mu sync.Mutex
-	// mean is the moving average latency of appends and stable writes, updated at
-	// last. Guarded by mu.
-	mean time.Duration
-	last time.Time
+	// mean is the moving average latency of appends and stable writes, and last that of the
+	// latest, which ended at lastAt. Guarded by mu.
+	mean, last time.Duration
+	lastAt     time.Time
 	// lastErr is the result of the last write. Guarded by mu.
 	lastErr error
 }
@@ -50,7 +50,7 @@ func (m *metrics) observeWrite(op string, took time.Duration, err error) {
 		return
 	}
 	m.lastErr = err
-	m.last = time.Now()
+	m.last, m.lastAt = took, time.Now()
 	if m.mean == 0 {
 		m.mean = took
 		return
@@ -68,8 +68,8 @@ type Stats struct {
 
 // Stats returns the latest sample of the disk.
 func (s *Store) Stats() Stats {
-	x := s.space.sample()
-	return Stats{LogBytes: x.log, FreeBytes: x.free, TotalBytes: x.total}
+	disk := s.probe.Latest()
+	return Stats{LogBytes: s.logBytes.Load(), FreeBytes: disk.Free, TotalBytes: disk.Total}
 }
 
 var (

@@ -5,10 +5,13 @@ package logstore
 import (
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+
+	"trivet/internal/health"
 
 	"golang.org/x/sys/unix"
 )
@@ -24,8 +27,6 @@ const (
 	// releaseStep is the space that a failed write gets at a time, in bytes. It is small
 	// because the process that filled the disk may take any surplus.
 	releaseStep = 256 << 10
-	// probeBytes stay in the file for the write that detects a hung disk.
-	probeBytes = 4096
 )
 
 // shareOf returns the size of the reserve on a file system of total bytes. Some network
@@ -35,6 +36,15 @@ func shareOf(total uint64) int64 {
 		return maxShare
 	}
 	return int64(min(total/diskShare, maxShare))
+}
+
+// Spare returns the bytes of disk that other files may take. It leaves room for the log to grow until its
+// next snapshot, and for that snapshot. A file system that reports no size has no limit.
+func Spare(disk health.Disk) int64 {
+	if disk.Total == 0 {
+		return math.MaxInt64
+	}
+	return max(int64(disk.Free)-2*shareOf(disk.Total), 0)
 }
 
 // A reserve is allocated space that the store returns to a full file system, so that the
@@ -58,33 +68,26 @@ func (r *reserve) size() int64 {
 	return info.Size()
 }
 
-// refill restores the reserve if that leaves as much again free. It then rewrites the first
-// byte, which blocks on a hung disk even while the log is idle.
-func (r *reserve) refill(free, total uint64, sync bool) error {
+// refill restores the reserve if that leaves as much again free.
+func (r *reserve) refill(free, total uint64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.want = shareOf(total)
 	missing := r.want - r.size()
-	if missing > 0 && total > 0 && int64(free) < missing+r.want {
-		r.inUse.Store(true)
-		return nil
-	}
-	f, err := os.OpenFile(r.path, os.O_CREATE|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	if missing > 0 {
+	lacksRoom := missing > 0 && total > 0 && int64(free) < missing+r.want
+	if missing > 0 && !lacksRoom {
+		f, err := os.OpenFile(r.path, os.O_CREATE|os.O_WRONLY, 0o600)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
 		// A file system that cannot allocate space in advance has no reserve.
 		if err := unix.Fallocate(int(f.Fd()), 0, 0, r.want); err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
 			return fmt.Errorf("allocate %s: %w", r.path, err)
 		}
 	}
-	r.inUse.Store(false)
-	if _, err := f.WriteAt([]byte{0}, 0); err != nil || !sync {
-		return err
-	}
-	return unix.Fdatasync(int(f.Fd()))
+	r.inUse.Store(lacksRoom)
+	return nil
 }
 
 // release frees up to n bytes, but keeps the given fraction of the reserve. It reports
@@ -94,7 +97,7 @@ func (r *reserve) release(n int64, keep float64) bool {
 	defer r.mu.Unlock()
 	r.inUse.Store(true)
 	size := r.size()
-	next := max(size-n, int64(keep*float64(r.want)), probeBytes)
+	next := max(size-n, int64(keep*float64(r.want)))
 	return next < size && os.Truncate(r.path, next) == nil
 }
 
@@ -112,7 +115,7 @@ func (s *Store) withReserve(write func() error) error {
 // MakeRoom frees space for a snapshot if the disk is nearly full. A quarter of the reserve
 // stays for the log.
 func (s *Store) MakeRoom() {
-	if x := s.measure(); x.err == nil && x.nearlyFull() {
+	if health.MeasureDisk(s.cfg.Dir).IsNearlyFull() {
 		s.reserve.release(maxShare, 0.25)
 	}
 }

@@ -59,7 +59,7 @@ func (z *sizes) remove(first, last uint64) {
 // budget returns the size in bytes at which the log is due for compaction. A full disk
 // lowers it, so that the log stays within the pages that its file already has.
 func (s *Store) budget() int64 {
-	share := shareOf(s.space.sample().total)
+	share := shareOf(s.probe.Latest().Total)
 	if s.Full() {
 		return share / diskShare
 	}

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/internal/runtime/panics"
 )
 
@@ -240,22 +241,27 @@ func (s *Snapshots) verifyAsync(id string) {
 
 // Problems reports a failure to write or read the latest snapshot, which prevents a
 // leader from catching up followers.
-func (s *Snapshots) Problems() []Problem {
+func (s *Snapshots) Problems() []health.Check {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch err := s.latest; {
-	case err == nil:
+	if s.latest == nil {
 		return nil
-	case errors.Is(err, ErrCorrupt):
-		return []Problem{{
-			Message: err.Error(),
-			Hint:    "check the kernel log for disk errors; the next successful snapshot replaces this one",
-		}}
-	case isFull(err):
-		return []Problem{{Message: err.Error(), Hint: "free up space on the file system of " + s.dir, Full: true}}
-	default:
-		return []Problem{{Message: err.Error(), Hint: "check the kernel log for disk errors"}}
 	}
+	c := health.Check{Name: "disk", Level: health.Warning, Message: s.latest.Error(), Hint: "check the kernel log for disk errors"}
+	switch {
+	case errors.Is(s.latest, ErrCorrupt):
+		c.Hint += "; the next successful snapshot replaces this one"
+	case isFull(s.latest):
+		c.Level, c.Hint = health.Critical, "free up space on the file system of "+s.dir
+	}
+	return []health.Check{c}
+}
+
+// LacksSpace reports whether the latest snapshot has failed because the disk is full.
+func (s *Snapshots) LacksSpace() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return isFull(s.latest)
 }
 
 // Latest returns the description of the newest snapshot, or nil.

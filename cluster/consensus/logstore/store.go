@@ -7,7 +7,10 @@ import (
 	"fmt"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"trivet/internal/health"
 
 	"github.com/hashicorp/raft"
 )
@@ -18,7 +21,9 @@ type Store struct {
 	backend   backend
 	cache     *raft.LogCache
 	metrics   *metrics
-	space     *spaceMonitor
+	probe     *health.DiskProbe
+	stopProbe func()
+	logBytes  atomic.Int64 // as of the latest probe
 	reserve   *reserve
 	sizes     sizes
 	closeOnce sync.Once
@@ -72,8 +77,8 @@ func newStore(cfg Config, b backend) (*Store, error) {
 	if err := s.verify(); err != nil {
 		return nil, errors.Join(err, s.backend.Close())
 	}
-	s.space = watchSpace(s.sampleDisk)
-	if x := s.space.sample(); x.total > 0 && x.free < releaseStep {
+	s.startProbe(s.probeDisk)
+	if disk := s.probe.Latest(); disk.Total > 0 && disk.Free < releaseStep {
 		// Raft creates a file at startup.
 		s.reserve.release(releaseStep, 0)
 	}
@@ -88,8 +93,8 @@ func (s *Store) Close() error {
 }
 
 func (s *Store) close() error {
-	s.space.close()
-	grace := s.cfg.Hung
+	s.stopProbe()
+	grace := s.cfg.Stalled
 	s.mu.Lock()
 	if s.failure != nil {
 		grace = closeGrace

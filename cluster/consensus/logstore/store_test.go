@@ -105,14 +105,14 @@ func TestSameStableValueIsNotWrittenAgain(t *testing.T) {
 	if err := s.SetUint64(key, 5); err != nil {
 		t.Fatal(err)
 	}
-	before := s.metrics.last
+	before := s.metrics.lastAt
 	if err := s.SetUint64(key, 5); err != nil {
 		t.Fatal(err)
 	}
-	if after := s.metrics.last; !after.Equal(before) {
+	if after := s.metrics.lastAt; !after.Equal(before) {
 		t.Error("unchanged value was rewritten")
 	}
-	if err := s.Set(key, binary.BigEndian.AppendUint64(nil, 6)); err != nil || s.metrics.last.Equal(before) {
+	if err := s.Set(key, binary.BigEndian.AppendUint64(nil, 6)); err != nil || s.metrics.lastAt.Equal(before) {
 		t.Errorf("a new value was not written: %v", err)
 	}
 }
@@ -139,7 +139,7 @@ func TestMetrics(t *testing.T) {
 		}
 	}
 	st := s.Stats()
-	if st.LogBytes == 0 || st.FreeBytes == 0 || s.metrics.mean <= 0 || time.Since(s.metrics.last) > time.Minute {
+	if st.LogBytes == 0 || st.FreeBytes == 0 || s.metrics.mean <= 0 || time.Since(s.metrics.lastAt) > time.Minute {
 		t.Errorf("Stats() = %+v", st)
 	}
 }

@@ -71,8 +71,8 @@ type DiscoveryConfig struct {
 	SealKeys func() []string
 	// Ready returns an error if this server is not ready.
 	Ready func() error
-	// BlockedLeader returns the ID of a leader that this server cannot reach, or "".
-	BlockedLeader func() string
+	// UnreachableLeader returns the ID of a leader that this server cannot reach, or "".
+	UnreachableLeader func() string
 	// ReplaceLost makes an initial server that finds a cluster without itself replace
 	// the member at its address.
 	ReplaceLost bool
@@ -139,7 +139,7 @@ func (d *Discovery) hasConfiguration() bool {
 // Info returns the current description of this server.
 func (d *Discovery) Info() *peerv1.ServerInfo {
 	l, unreachable := d.cfg.Local, d.dir.listOneWay()
-	if leader := d.cfg.BlockedLeader(); leader != "" && !slices.Contains(unreachable, leader) {
+	if leader := d.cfg.UnreachableLeader(); leader != "" && !slices.Contains(unreachable, leader) {
 		unreachable = append(unreachable, leader)
 	}
 	return &peerv1.ServerInfo{

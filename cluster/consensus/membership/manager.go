@@ -412,12 +412,6 @@ func (m *Manager) checkQuorum(ctx context.Context, members []replica.Member) err
 		WithHint("restart the unreachable servers, or replace them with `trivet admin server add ADDRESS --replaces NAME`")
 }
 
-// ReachesQuorum reports whether a majority of the voters answers this server before ctx ends.
-func (m *Manager) ReachesQuorum(ctx context.Context) bool {
-	members := m.raft.Members()
-	return m.checkQuorum(ctx, members) == nil
-}
-
 // Run stores changed addresses and promotes the members that could not be promoted when they
 // joined, whenever this server is the leader. It returns when ctx is done.
 func (m *Manager) Run(ctx context.Context) {

@@ -50,7 +50,7 @@ func (d *Directory) recentSample(id string) (sample, bool) {
 	return s, ok && !s.expired()
 }
 
-// ClockOffsets implements health.Clocks.
+// ClockOffsets implements serverhealth.Clocks.
 func (d *Directory) ClockOffsets() (offsets map[string]time.Duration, members int) {
 	list := d.cachedMembers()
 	offsets = make(map[string]time.Duration)

@@ -12,8 +12,8 @@ import (
 
 	"trivet/cluster/consensus/peers"
 	"trivet/cluster/consensus/replica"
-	"trivet/cluster/health"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )

@@ -7,37 +7,38 @@ import (
 	"fmt"
 
 	"trivet/cluster/consensus/deathwatch"
+	"trivet/cluster/serverhealth"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
 // ConfirmTerm returns the current term of the server with the given ID. It fails
 // if a different server responds at address.
 func (p *Pool) ConfirmTerm(ctx context.Context, id, address string) (uint64, error) {
-	resp, err := p.queryTerm(ctx, id, address)
+	resp, err := p.queryTerm(ctx, id, address, new(peerv1.ConfirmTermRequest))
 	return resp.GetTerm(), err
 }
 
-// IsWorking reports whether a server responds, and says that it gets its own work done.
-func (p *Pool) IsWorking(ctx context.Context, id, address string) bool {
-	resp, err := p.queryTerm(ctx, id, address)
-	return err == nil && !resp.GetFailing()
+// QueryFacts is like ConfirmTerm for the server's health.
+func (p *Pool) QueryFacts(ctx context.Context, id, address string) (serverhealth.Facts, error) {
+	resp, err := p.queryTerm(ctx, id, address, &peerv1.ConfirmTermRequest{WithFacts: true})
+	return serverhealth.DecodeFacts(resp.GetFacts()), err
 }
 
 // ProbeSuccessor returns an error unless the server with the given ID responds and is able to lead.
 func (p *Pool) ProbeSuccessor(ctx context.Context, id, address string) error {
-	resp, err := p.queryTerm(ctx, id, address)
-	if resp.GetHalted() {
-		return fmt.Errorf("server at %s has stopped applying the log", address)
+	facts, err := p.QueryFacts(ctx, id, address)
+	if facts.IsHalted() {
+		return fmt.Errorf("server at %s is halted", address)
 	}
 	return err
 }
 
-func (p *Pool) queryTerm(ctx context.Context, id, address string) (*peerv1.ConfirmTermResponse, error) {
+func (p *Pool) queryTerm(ctx context.Context, id, address string, req *peerv1.ConfirmTermRequest) (*peerv1.ConfirmTermResponse, error) {
 	client, err := p.Client(address)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := client.ConfirmTerm(ctx, &peerv1.ConfirmTermRequest{})
+	resp, err := client.ConfirmTerm(ctx, req)
 	if err != nil {
 		return nil, fmt.Errorf("get term of server %s: %w", id, err)
 	}

@@ -4,7 +4,6 @@ package replica
 
 import (
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -33,14 +32,14 @@ func (r *Replica) compactLoop() {
 			continue // the repair needs every entry that the state lacks
 		}
 		// Only a successful snapshot clears the problem of a failed one.
-		problems := r.snapshots.Problems()
-		if !r.log.Oversized() && len(problems) == 0 {
+		failed := len(r.snapshots.Problems()) > 0
+		if !r.log.Oversized() && !failed {
 			continue
 		}
-		if slices.ContainsFunc(problems, func(p logstore.Problem) bool { return p.Full }) {
+		if r.snapshots.LacksSpace() {
 			makeRoom(r.log, r.snapshots)
 		}
-		if err := r.compact(len(problems) > 0); err != nil {
+		if err := r.compact(failed); err != nil {
 			// Raft logs the cause, and DiskProblems reports it.
 			wake = nil
 		}

@@ -30,37 +30,15 @@ type confirmer struct {
 	term    func() uint64
 	query   QueryTerm
 	timeout time.Duration
-	pauses  pauseDetector
 }
 
 var errDeposed = errors.New("a voter has a higher term")
 
 var errNotVoter = errors.New("this server is not a voter")
 
-// maxRounds limits the rounds of one confirmation on an overloaded machine.
-const maxRounds = 5
-
-var errPaused = errors.New("process paused repeatedly")
-
-// confirm repeats rounds until one completes without a process pause.
-func (c *confirmer) confirm(ctx context.Context, term uint64) error {
-	for range maxRounds {
-		c.pauses.reset()
-		err := c.round(ctx, term)
-		if err != nil {
-			return err
-		}
-		c.pauses.observe()
-		if !c.pauses.paused {
-			return nil
-		}
-	}
-	return errPaused
-}
-
-// round queries all voters in parallel until a quorum, including this server,
+// confirm queries all voters in parallel until a quorum, including this server,
 // reports term.
-func (c *confirmer) round(ctx context.Context, term uint64) error {
+func (c *confirmer) confirm(ctx context.Context, term uint64) error {
 	voters := c.voters()
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -87,7 +65,7 @@ func (c *confirmer) round(ctx context.Context, term uint64) error {
 		}
 	}()
 	for votes < need && pending > 0 {
-		a := c.pauses.receive(responses)
+		a := <-responses
 		pending--
 		switch {
 		case a.err != nil:
@@ -113,32 +91,4 @@ func (c *confirmer) round(ctx context.Context, term uint64) error {
 type termResponse struct {
 	term uint64
 	err  error
-}
-
-// A pauseDetector notices that the process did not run for longer than limit,
-// whether due to a signal, the hypervisor or CPU starvation.
-type pauseDetector struct {
-	limit time.Duration
-	// last is when the process was last seen to run.
-	last   time.Time
-	paused bool
-}
-
-func (p *pauseDetector) reset() { p.last, p.paused = time.Now(), false }
-
-func (p *pauseDetector) observe() {
-	p.paused = p.paused || time.Since(p.last) > p.limit
-	p.last = time.Now()
-}
-
-// receive waits for a response. It keeps observing, so that a slow voter is not taken for a pause.
-func (p *pauseDetector) receive(responses <-chan termResponse) termResponse {
-	for {
-		p.observe()
-		select {
-		case r := <-responses:
-			return r
-		case <-time.After(p.limit / 4):
-		}
-	}
 }

@@ -21,7 +21,7 @@ type confirmFixture struct {
 func newConfirmFixture(voters ...string) *confirmFixture {
 	c := &confirmFixture{terms: make(map[string]uint64), own: 5}
 	c.confirmer = &confirmer{
-		self: "a", term: func() uint64 { return c.own }, timeout: time.Second, pauses: pauseDetector{limit: 100 * time.Millisecond},
+		self: "a", term: func() uint64 { return c.own }, timeout: time.Second,
 		voters: func() []Voter {
 			var out []Voter
 			for _, v := range voters {
@@ -76,32 +76,4 @@ func TestConfirmNeedsAQuorumOfTheVoters(t *testing.T) {
 			})
 		})
 	}
-}
-
-// Responses received across a pause may be arbitrarily old.
-func TestConfirmRetriesAfterPause(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newConfirmFixture("a", "b")
-		c.terms["b"] = 5
-		pauses, rounds := 2, 0
-		c.onQuery = func() { <-time.After(2 * c.pauses.limit) } // a slow voter is no pause
-		c.term = func() uint64 {
-			rounds++
-			if pauses > 0 {
-				pauses--
-				<-time.After(2 * c.pauses.limit)
-			}
-			return 5
-		}
-		if err := c.confirm(t.Context(), 5); err != nil {
-			t.Fatal(err)
-		}
-		if rounds != 3 {
-			t.Errorf("%d rounds, want 3", rounds)
-		}
-		pauses = 100
-		if err := c.confirm(t.Context(), 5); !errors.Is(err, errPaused) {
-			t.Errorf("confirm() = %v, want errPaused", err)
-		}
-	})
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"trivet/cluster/consensus/logstore"
+	"trivet/internal/health"
 	commandv1 "trivet/proto/trivet/command/v1"
 	"trivet/test/kit/disktest"
 	"trivet/test/kit/needs"
@@ -50,7 +51,7 @@ func TestFullDiskHeals(t *testing.T) {
 		m.overwrite(t, 1, 32<<10)
 	}
 	wait.Until(t, "the disk is reported as full", func() bool {
-		return slices.ContainsFunc(m.DiskProblems(), func(p logstore.Problem) bool { return p.Full })
+		return slices.ContainsFunc(m.DiskProblems(), func(p health.Check) bool { return p.Level == health.Critical })
 	})
 	free := disktest.Fill(t, disk)
 	wait.Until(t, "a snapshot fits", func() bool { return m.Snapshot() == nil })
@@ -118,10 +119,10 @@ func TestLeaderWithFrozenDiskIsReplaced(t *testing.T) {
 			t.Fatal(err)
 		}
 		frozen.proposer.kick()
+		wait.Until(t, "the stall is reported", func() bool { return frozen.DiskCondition().Pending > frozen.ElectionTimeout() })
+		frozen.WithholdHeartbeats(true)
+		defer frozen.WithholdHeartbeats(false)
 		c[1:].leader(t).write(t, "k", 1)
-		wait.Until(t, "the disk is reported as hung", func() bool {
-			return slices.ContainsFunc(frozen.DiskProblems(), func(p logstore.Problem) bool { return p.Hung })
-		})
 	}()
 	c.checkConverged(t)
 }

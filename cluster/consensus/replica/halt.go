@@ -9,9 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
-
-	"github.com/hashicorp/raft"
 
 	"trivet/fsm"
 	"trivet/internal/runtime/panics"
@@ -51,6 +48,8 @@ func newHalt(index uint64, entry *commandv1.Entry, cause error) *Halt {
 // Error names the entry. Any user may see it, so it omits the identities and the cause.
 func (h *Halt) Error() string {
 	switch {
+	case h.needsUpgrade():
+		return "cannot apply the log: " + h.Cause.Error()
 	case h.Index == 0:
 		return "cannot load a snapshot of the state"
 	case len(h.Operations) == 0:
@@ -73,35 +72,15 @@ func (r *Replica) SnapshotPanic() *panics.Error { return r.adapter.snapshotPanic
 
 // reportHalt announces the start of a halt, or its end if h is nil.
 func (r *Replica) reportHalt(h *Halt) {
-	switch {
-	case h == nil:
+	if h == nil {
 		r.cfg.Logger.Info("applying the log again, from a snapshot")
-	case h.needsUpgrade():
-		r.reportFatal(h.Cause) // the wrong binary was started, and the other servers are fine
-	default:
+	} else {
 		r.cfg.Logger.With("reason", h.Error(), "identities", h.Identities).
 			Error("stopped applying the log; run `trivet doctor`", panics.Attrs(h.Cause)...)
 	}
 	select {
 	case r.haltChanged <- struct{}{}:
 	default:
-	}
-}
-
-// yield offers the leadership of term to the other voters for as long as this replica is halted.
-//
-// If all are halted, it remains Raft's leader, although it accepts nothing. That is how a server which
-// restarts learns what is committed, and so returns to the last good state.
-func (r *Replica) yield(term uint64) {
-	for r.Halted() != nil && r.raft.State() == raft.Leader && r.Term() == term {
-		if err := r.TransferLeadership("", ""); err != nil && !errors.Is(err, ErrNoSuccessor) {
-			r.cfg.Logger.Warn("failed to give up the leadership; retrying", "err", err)
-		}
-		select {
-		case <-time.After(r.ElectionTimeout()):
-		case <-r.stop:
-			return
-		}
 	}
 }
 

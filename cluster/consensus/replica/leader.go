@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"trivet/internal/runtime/panics"
-
-	"github.com/hashicorp/raft"
 )
 
 const barrierTimeout = 30 * time.Second
@@ -78,17 +76,14 @@ func queueLoss(queue []Leadership, term uint64) []Leadership {
 // establish waits for a barrier and sends term, or 0 if leadership was lost or the replica is halted.
 func (r *Replica) establish(term uint64, result chan<- uint64) {
 	defer r.barriers.Done()
-	defer panics.Recover(func(error) { r.Resign() })
+	defer panics.Recover(nil) // the term is then never established, which the probes of health find
 	err := r.raft.Barrier(barrierTimeout).Error()
 	switch {
 	case err != nil:
 		r.cfg.Logger.Warn("leadership was lost before it was established", "term", term, "err", err)
 		result <- 0
-	case r.raft.CurrentTerm() != term || r.raft.State() != raft.Leader:
+	case r.raft.CurrentTerm() != term || !r.IsLeader():
 		result <- 0
-	case r.Halted() != nil:
-		result <- 0
-		r.yield(term)
 	default:
 		result <- term
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/cluster/consensus/logstore"
+	"trivet/internal/health"
 )
 
 // openLog opens the log in dir.
@@ -18,21 +19,20 @@ func openLog(cfg Config, dir string) (*logstore.Store, error) {
 	m := time.Duration(cfg.Multiplier)
 	return logstore.Open(logstore.Config{
 		Dir: dir, NoSync: cfg.NoSync,
-		Hung: m * logstore.DefaultHung, Slow: m * logstore.DefaultSlow,
+		Stalled: m * logstore.DefaultStalled, Slow: m * logstore.DefaultSlow,
 	})
 }
 
 // DiskStats returns statistics of the log and its file system.
 func (r *Replica) DiskStats() logstore.Stats { return r.log.Stats() }
 
-// DiskProblems returns the problems of the log and the latest snapshot. A replica
-// with problems should yield leadership.
-func (r *Replica) DiskProblems() []logstore.Problem {
+// DiskProblems describes the problems of the log and the latest snapshot.
+func (r *Replica) DiskProblems() []health.Check {
 	return append(r.log.Problems(), r.snapshots.Problems()...)
 }
 
-// DiskStalled reports whether a write to the log has lasted for an election timeout.
-func (r *Replica) DiskStalled() bool { return r.log.Stalled() > r.ElectionTimeout() }
+// DiskCondition returns the facts about the log's disk.
+func (r *Replica) DiskCondition() logstore.Condition { return r.log.Condition() }
 
 // DiskFull reports whether the log is using the space that was reserved for a full disk.
 func (r *Replica) DiskFull() bool { return r.log.Full() }

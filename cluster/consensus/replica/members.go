@@ -58,6 +58,15 @@ func (r *Replica) voters() []Voter {
 	return out
 }
 
+// Voters returns the addresses of the voters, by ID.
+func (r *Replica) Voters() map[string]string {
+	addresses := make(map[string]string)
+	for _, v := range r.voters() {
+		addresses[v.ID] = v.Address
+	}
+	return addresses
+}
+
 // AddNonvoter adds a server that only replicates the log.
 func (r *Replica) AddNonvoter(ctx context.Context, id, address string) error {
 	future := r.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(address), anyConfiguration, changeTimeout)

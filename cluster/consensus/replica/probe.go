@@ -55,11 +55,6 @@ func (r *Replica) newTick() []*commandv1.Command {
 	return []*commandv1.Command{{Version: r.cfg.Machine.Root().CommandVersion(), Op: &commandv1.Command_Tick{Tick: new(commandv1.Tick)}}}
 }
 
-// Resign stops the heartbeats of the current term, so that the followers elect another leader. Unlike
-// a transfer, that works even if Raft's main loop hangs.
-func (r *Replica) Resign() { r.resigned.Store(r.Term()) }
-
-// withholdsHeartbeats reports whether the followers should replace this replica as the leader of term.
-func (r *Replica) withholdsHeartbeats(term uint64) bool {
-	return r.DiskStalled() || r.resigned.Load() == term
-}
+// WithholdHeartbeats stops or resumes the messages of a leader, so that the followers elect another. Unlike
+// a transfer, that works even if the disk stalls or Raft's main loop hangs.
+func (r *Replica) WithholdHeartbeats(on bool) { r.withheld.Store(on) }

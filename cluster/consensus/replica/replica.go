@@ -63,7 +63,7 @@ type Replica struct {
 	fatal       chan error
 	fatalOnce   sync.Once
 	term        atomic.Uint64
-	resigned    atomic.Uint64 // the last term in which Resign was called
+	withheld    atomic.Bool
 	writes      WriteTracker
 	stop        <-chan struct{} // closed by cancel
 	cancel      context.CancelFunc
@@ -185,7 +185,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		MsgpackUseNewTimeFormat: true, Logger: newHCLog(cfg.Logger.With("component", "raft-transport")),
 	})}
 	r.rollbacks = &rollbackDetector{logger: cfg.Logger}
-	sender := &resendingTransport{transport: r.transport, book: book, rollbacks: r.rollbacks, withhold: r.withholdsHeartbeats}
+	sender := &resendingTransport{transport: r.transport, book: book, rollbacks: r.rollbacks, withhold: r.withheld.Load}
 	err = store.Serve(r.reportFatal, func() (err error) {
 		r.raft, err = raft.NewRaft(cfg.raftConfig(id, r.notify), r.adapter, r.tracked, stable, snaps, sender)
 		return err
@@ -198,7 +198,6 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	r.confirmer = &confirmer{
 		self: self.id, voters: r.voters, term: r.raft.CurrentTerm, query: cfg.QueryTerm,
 		timeout: cfg.electionTimeout(), // after that, the leader has probably been deposed
-		pauses:  pauseDetector{limit: cfg.electionTimeout() / 2},
 	}
 	r.confirmations = NewRounds(r.confirmLeadership)
 	r.startLoops(ctx)
@@ -328,6 +327,10 @@ func (r *Replica) Leader() (id, address string) {
 
 // IsLeader reports whether this replica leads, even if its barrier is pending.
 func (r *Replica) IsLeader() bool { return r.raft.State() == raft.Leader && r.Halted() == nil }
+
+// IsRaftLeader is like IsLeader, but also true for a halted replica. If all are halted, one remains Raft's leader, although
+// it accepts nothing. That is how a server which restarts learns what is committed, and so returns to the last good state.
+func (r *Replica) IsRaftLeader() bool { return r.raft.State() == raft.Leader }
 
 // LeaderTerm returns the term of this replica's established leadership, or 0.
 func (r *Replica) LeaderTerm() uint64 { return r.term.Load() }

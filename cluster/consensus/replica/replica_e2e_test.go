@@ -371,19 +371,15 @@ func TestUndecodableEntryHalts(t *testing.T) {
 	}
 }
 
-func TestEntryOfANewerVersionIsFatal(t *testing.T) {
+func TestEntryOfANewerVersionHalts(t *testing.T) {
 	m := startSingle(t, nil)
 	m.write(t, "k", 1)
 	newer := put("k", nil)
 	newer.Version = fsm.CommandVersion + 1
 	m.raft.Apply(entry(t, newer), time.Second)
-	select {
-	case err := <-m.Fatal():
-		if !strings.Contains(err.Error(), "upgrade this server") {
-			t.Errorf("Fatal() = %v, want the advice to upgrade", err)
-		}
-	case <-testContext(t).Done():
-		t.Fatal("no fatal error was reported")
+	wait.Until(t, "the replica halts", func() bool { return m.Halted() != nil })
+	if h := m.Halted(); !strings.Contains(h.Error(), "upgrade this server") || len(m.Fatal()) > 0 {
+		t.Errorf("Halted() = %v, want the advice to upgrade, and no fatal error", h)
 	}
 	ctx, cancel := context.WithCancel(testContext(t))
 	out := make(chan error, 1)

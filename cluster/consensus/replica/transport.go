@@ -79,8 +79,8 @@ const resendInterval = 100 * time.Millisecond
 type resendingTransport struct {
 	transport
 	book *addressBook
-	// withhold reports that the leader of a term cannot do its work.
-	withhold func(term uint64) bool
+	// withhold reports that the followers should replace this leader.
+	withhold func() bool
 	// installed maps a server's ID to the last installation that it confirmed.
 	installed sync.Map
 	rollbacks *rollbackDetector
@@ -145,7 +145,7 @@ func (t *resendingTransport) AppendEntries(
 
 // waitWhileWithheld blocks while withhold is true, unless this server stops replicating to id in term.
 func (t *resendingTransport) waitWhileWithheld(id raft.ServerID, term uint64) {
-	for t.withhold(term) && t.isReplicating(id, term) {
+	for t.withhold() && t.isReplicating(id, term) {
 		time.Sleep(resendInterval)
 	}
 }

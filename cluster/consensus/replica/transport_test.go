@@ -137,7 +137,7 @@ func TestFormerLeaderStopsResending(t *testing.T) {
 	closed := newPeer(listen(t, "127.0.0.1:0"))
 	closed.kill(t)
 	sender := &resendingTransport{
-		transport: transport{closed.transport}, book: m.book, withhold: m.withholdsHeartbeats,
+		transport: transport{closed.transport}, book: m.book, withhold: m.withheld.Load,
 		rollbacks: &rollbackDetector{},
 	}
 	req := &raft.AppendEntriesRequest{Term: 0, PrevLogEntry: 7, LeaderCommitIndex: 7}

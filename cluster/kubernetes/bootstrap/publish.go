@@ -15,8 +15,8 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"trivet/cluster/health"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/internal/kube"
 	"trivet/internal/timing/retry"
 )

@@ -17,8 +17,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"trivet/cluster/catalog"
-	"trivet/cluster/health"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/internal/kube"
 	"trivet/internal/timing/retry"
 	"trivet/internal/timing/tick"

@@ -22,9 +22,9 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"trivet/cluster/catalog"
-	"trivet/cluster/health"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/internal/kube"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"

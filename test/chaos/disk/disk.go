@@ -90,6 +90,15 @@ func Fill(dir string) error {
 	return nil
 }
 
+// FillUpTo is like Fill, but leaves free bytes.
+func FillUpTo(dir string, free uint64) error {
+	used, size, err := Usage(dir)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(dir, ballast), make([]byte, max(size-used, free)-free), 0o600)
+}
+
 // RemoveBallast undoes Fill.
 func RemoveBallast(dir string) error {
 	if err := os.Remove(filepath.Join(dir, ballast)); err != nil {

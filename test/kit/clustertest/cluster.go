@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/cluster/health"
+	"trivet/internal/health"
 
 	"google.golang.org/grpc"
 

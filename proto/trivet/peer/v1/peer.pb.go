@@ -1321,7 +1321,9 @@ func (*TransferResponse) Descriptor() ([]byte, []int) {
 
 // ConfirmTermRequest is the request of ConfirmTerm.
 type ConfirmTermRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether to return the facts too. Reads do without them.
+	WithFacts     bool `protobuf:"varint,1,opt,name=with_facts,json=withFacts,proto3" json:"with_facts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1356,6 +1358,13 @@ func (*ConfirmTermRequest) Descriptor() ([]byte, []int) {
 	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
+func (x *ConfirmTermRequest) GetWithFacts() bool {
+	if x != nil {
+		return x.WithFacts
+	}
+	return false
+}
+
 // ConfirmTermResponse is the response of ConfirmTerm.
 type ConfirmTermResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1363,10 +1372,8 @@ type ConfirmTermResponse struct {
 	Term uint64 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
 	// ID of the receiver.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	// Whether the receiver has stopped applying the log, and so cannot lead.
-	Halted bool `protobuf:"varint,3,opt,name=halted,proto3" json:"halted,omitempty"`
-	// Whether the receiver's probes of its own reads and writes have been failing.
-	Failing       bool `protobuf:"varint,4,opt,name=failing,proto3" json:"failing,omitempty"`
+	// The receiver's health, if requested.
+	Facts         *Facts `protobuf:"bytes,3,opt,name=facts,proto3" json:"facts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1415,16 +1422,173 @@ func (x *ConfirmTermResponse) GetId() string {
 	return ""
 }
 
-func (x *ConfirmTermResponse) GetHalted() bool {
+func (x *ConfirmTermResponse) GetFacts() *Facts {
+	if x != nil {
+		return x.Facts
+	}
+	return nil
+}
+
+// Facts are what a server knows about its own health. The type Facts in
+// cluster/serverhealth describes the fields. Durations are in nanoseconds.
+type Facts struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether it cannot apply the log.
+	Halted bool `protobuf:"varint,1,opt,name=halted,proto3" json:"halted,omitempty"`
+	// Whether its state differs from the majority's.
+	Diverged bool `protobuf:"varint,2,opt,name=diverged,proto3" json:"diverged,omitempty"`
+	// Whether it is not a member.
+	Excluded bool `protobuf:"varint,3,opt,name=excluded,proto3" json:"excluded,omitempty"`
+	// Whether a majority cannot connect to it.
+	Unreachable bool `protobuf:"varint,4,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
+	// Distance of its clock from the majority's.
+	ClockSkew int64 `protobuf:"varint,5,opt,name=clock_skew,json=clockSkew,proto3" json:"clock_skew,omitempty"`
+	// Whether its log uses the reserve.
+	DiskFull bool `protobuf:"varint,6,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
+	// Whether its writes fail.
+	DiskFailed bool `protobuf:"varint,7,opt,name=disk_failed,json=diskFailed,proto3" json:"disk_failed,omitempty"`
+	// Mean duration of its recent writes.
+	MeanWrite int64 `protobuf:"varint,8,opt,name=mean_write,json=meanWrite,proto3" json:"mean_write,omitempty"`
+	// Duration of its latest write.
+	LastWrite int64 `protobuf:"varint,9,opt,name=last_write,json=lastWrite,proto3" json:"last_write,omitempty"`
+	// Age of its oldest write in progress.
+	PendingWrite int64 `protobuf:"varint,10,opt,name=pending_write,json=pendingWrite,proto3" json:"pending_write,omitempty"`
+	// Time since each outcome last happened.
+	Overdue []int64 `protobuf:"varint,11,rep,packed,name=overdue,proto3" json:"overdue,omitempty"`
+	// The part of each such time that has no excuse.
+	Unexplained []int64 `protobuf:"varint,12,rep,packed,name=unexplained,proto3" json:"unexplained,omitempty"`
+	// Whether it leads, and its actors have just failed.
+	ActorsFailing bool `protobuf:"varint,13,opt,name=actors_failing,json=actorsFailing,proto3" json:"actors_failing,omitempty"`
+	// Whether it has recently hit a bug.
+	HitBug        bool `protobuf:"varint,14,opt,name=hit_bug,json=hitBug,proto3" json:"hit_bug,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Facts) Reset() {
+	*x = Facts{}
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Facts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Facts) ProtoMessage() {}
+
+func (x *Facts) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Facts.ProtoReflect.Descriptor instead.
+func (*Facts) Descriptor() ([]byte, []int) {
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *Facts) GetHalted() bool {
 	if x != nil {
 		return x.Halted
 	}
 	return false
 }
 
-func (x *ConfirmTermResponse) GetFailing() bool {
+func (x *Facts) GetDiverged() bool {
 	if x != nil {
-		return x.Failing
+		return x.Diverged
+	}
+	return false
+}
+
+func (x *Facts) GetExcluded() bool {
+	if x != nil {
+		return x.Excluded
+	}
+	return false
+}
+
+func (x *Facts) GetUnreachable() bool {
+	if x != nil {
+		return x.Unreachable
+	}
+	return false
+}
+
+func (x *Facts) GetClockSkew() int64 {
+	if x != nil {
+		return x.ClockSkew
+	}
+	return 0
+}
+
+func (x *Facts) GetDiskFull() bool {
+	if x != nil {
+		return x.DiskFull
+	}
+	return false
+}
+
+func (x *Facts) GetDiskFailed() bool {
+	if x != nil {
+		return x.DiskFailed
+	}
+	return false
+}
+
+func (x *Facts) GetMeanWrite() int64 {
+	if x != nil {
+		return x.MeanWrite
+	}
+	return 0
+}
+
+func (x *Facts) GetLastWrite() int64 {
+	if x != nil {
+		return x.LastWrite
+	}
+	return 0
+}
+
+func (x *Facts) GetPendingWrite() int64 {
+	if x != nil {
+		return x.PendingWrite
+	}
+	return 0
+}
+
+func (x *Facts) GetOverdue() []int64 {
+	if x != nil {
+		return x.Overdue
+	}
+	return nil
+}
+
+func (x *Facts) GetUnexplained() []int64 {
+	if x != nil {
+		return x.Unexplained
+	}
+	return nil
+}
+
+func (x *Facts) GetActorsFailing() bool {
+	if x != nil {
+		return x.ActorsFailing
+	}
+	return false
+}
+
+func (x *Facts) GetHitBug() bool {
+	if x != nil {
+		return x.HitBug
 	}
 	return false
 }
@@ -1448,7 +1612,7 @@ type EvidenceRequest struct {
 
 func (x *EvidenceRequest) Reset() {
 	*x = EvidenceRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1624,7 @@ func (x *EvidenceRequest) String() string {
 func (*EvidenceRequest) ProtoMessage() {}
 
 func (x *EvidenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1637,7 @@ func (x *EvidenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceRequest.ProtoReflect.Descriptor instead.
 func (*EvidenceRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{24}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *EvidenceRequest) GetId() string {
@@ -1530,7 +1694,7 @@ type EvidenceResponse struct {
 
 func (x *EvidenceResponse) Reset() {
 	*x = EvidenceResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1542,7 +1706,7 @@ func (x *EvidenceResponse) String() string {
 func (*EvidenceResponse) ProtoMessage() {}
 
 func (x *EvidenceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1555,7 +1719,7 @@ func (x *EvidenceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceResponse.ProtoReflect.Descriptor instead.
 func (*EvidenceResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{25}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *EvidenceResponse) GetId() string {
@@ -1607,7 +1771,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[26]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1619,7 +1783,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[26]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1632,7 +1796,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{26}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *JoinRequest) GetServer() *ServerInfo {
@@ -1660,7 +1824,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[27]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1672,7 +1836,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[27]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1685,7 +1849,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{27}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *JoinResponse) GetConfiguration() []*ServerInfo {
@@ -1708,7 +1872,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[28]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1720,7 +1884,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[28]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1733,7 +1897,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{28}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -1759,7 +1923,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[29]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1771,7 +1935,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[29]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1784,7 +1948,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{29}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{30}
 }
 
 // DigestsRequest is the request of Digests.
@@ -1798,7 +1962,7 @@ type DigestsRequest struct {
 
 func (x *DigestsRequest) Reset() {
 	*x = DigestsRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[30]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1810,7 +1974,7 @@ func (x *DigestsRequest) String() string {
 func (*DigestsRequest) ProtoMessage() {}
 
 func (x *DigestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[30]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1823,7 +1987,7 @@ func (x *DigestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestsRequest.ProtoReflect.Descriptor instead.
 func (*DigestsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{30}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DigestsRequest) GetFromRevision() uint64 {
@@ -1848,7 +2012,7 @@ type DigestsResponse struct {
 
 func (x *DigestsResponse) Reset() {
 	*x = DigestsResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[31]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1860,7 +2024,7 @@ func (x *DigestsResponse) String() string {
 func (*DigestsResponse) ProtoMessage() {}
 
 func (x *DigestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[31]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1873,7 +2037,7 @@ func (x *DigestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestsResponse.ProtoReflect.Descriptor instead.
 func (*DigestsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{31}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DigestsResponse) GetId() string {
@@ -1910,7 +2074,7 @@ type DigestAt struct {
 
 func (x *DigestAt) Reset() {
 	*x = DigestAt{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[32]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1922,7 +2086,7 @@ func (x *DigestAt) String() string {
 func (*DigestAt) ProtoMessage() {}
 
 func (x *DigestAt) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[32]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1935,7 +2099,7 @@ func (x *DigestAt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestAt.ProtoReflect.Descriptor instead.
 func (*DigestAt) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{32}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DigestAt) GetRevision() uint64 {
@@ -1963,7 +2127,7 @@ type FetchStateRequest struct {
 
 func (x *FetchStateRequest) Reset() {
 	*x = FetchStateRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[33]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1975,7 +2139,7 @@ func (x *FetchStateRequest) String() string {
 func (*FetchStateRequest) ProtoMessage() {}
 
 func (x *FetchStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[33]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1988,7 +2152,7 @@ func (x *FetchStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchStateRequest.ProtoReflect.Descriptor instead.
 func (*FetchStateRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{33}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *FetchStateRequest) GetMinRevision() uint64 {
@@ -2009,7 +2173,7 @@ type StateChunk struct {
 
 func (x *StateChunk) Reset() {
 	*x = StateChunk{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[34]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2021,7 +2185,7 @@ func (x *StateChunk) String() string {
 func (*StateChunk) ProtoMessage() {}
 
 func (x *StateChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[34]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2034,7 +2198,7 @@ func (x *StateChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateChunk.ProtoReflect.Descriptor instead.
 func (*StateChunk) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{34}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *StateChunk) GetData() []byte {
@@ -2059,7 +2223,7 @@ type RestoreChunk struct {
 
 func (x *RestoreChunk) Reset() {
 	*x = RestoreChunk{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[35]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2071,7 +2235,7 @@ func (x *RestoreChunk) String() string {
 func (*RestoreChunk) ProtoMessage() {}
 
 func (x *RestoreChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[35]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2084,7 +2248,7 @@ func (x *RestoreChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreChunk.ProtoReflect.Descriptor instead.
 func (*RestoreChunk) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{35}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RestoreChunk) GetIdentity() string {
@@ -2121,7 +2285,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[36]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2133,7 +2297,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[36]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2146,7 +2310,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{36}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RestoreResponse) GetRevision() uint64 {
@@ -2174,7 +2338,7 @@ type HealthRequest struct {
 
 func (x *HealthRequest) Reset() {
 	*x = HealthRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[37]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2186,7 +2350,7 @@ func (x *HealthRequest) String() string {
 func (*HealthRequest) ProtoMessage() {}
 
 func (x *HealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[37]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2199,7 +2363,7 @@ func (x *HealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthRequest.ProtoReflect.Descriptor instead.
 func (*HealthRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{37}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *HealthRequest) GetTraffic() bool {
@@ -2234,7 +2398,7 @@ type HealthResponse struct {
 
 func (x *HealthResponse) Reset() {
 	*x = HealthResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[38]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2246,7 +2410,7 @@ func (x *HealthResponse) String() string {
 func (*HealthResponse) ProtoMessage() {}
 
 func (x *HealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[38]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2259,7 +2423,7 @@ func (x *HealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthResponse.ProtoReflect.Descriptor instead.
 func (*HealthResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{38}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *HealthResponse) GetServer() *ServerInfo {
@@ -2337,7 +2501,7 @@ type NodeHealth struct {
 
 func (x *NodeHealth) Reset() {
 	*x = NodeHealth{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[39]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2349,7 +2513,7 @@ func (x *NodeHealth) String() string {
 func (*NodeHealth) ProtoMessage() {}
 
 func (x *NodeHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[39]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2362,7 +2526,7 @@ func (x *NodeHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHealth.ProtoReflect.Descriptor instead.
 func (*NodeHealth) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{39}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *NodeHealth) GetNode() string {
@@ -2415,7 +2579,7 @@ type NodeCopy struct {
 
 func (x *NodeCopy) Reset() {
 	*x = NodeCopy{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[40]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2427,7 +2591,7 @@ func (x *NodeCopy) String() string {
 func (*NodeCopy) ProtoMessage() {}
 
 func (x *NodeCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[40]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2440,7 +2604,7 @@ func (x *NodeCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeCopy.ProtoReflect.Descriptor instead.
 func (*NodeCopy) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{40}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *NodeCopy) GetNode() string {
@@ -2475,7 +2639,7 @@ type StageSealKeyRequest struct {
 
 func (x *StageSealKeyRequest) Reset() {
 	*x = StageSealKeyRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[41]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2487,7 +2651,7 @@ func (x *StageSealKeyRequest) String() string {
 func (*StageSealKeyRequest) ProtoMessage() {}
 
 func (x *StageSealKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[41]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2500,7 +2664,7 @@ func (x *StageSealKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StageSealKeyRequest.ProtoReflect.Descriptor instead.
 func (*StageSealKeyRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{41}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StageSealKeyRequest) GetSecret() []byte {
@@ -2519,7 +2683,7 @@ type StageSealKeyResponse struct {
 
 func (x *StageSealKeyResponse) Reset() {
 	*x = StageSealKeyResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[42]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2531,7 +2695,7 @@ func (x *StageSealKeyResponse) String() string {
 func (*StageSealKeyResponse) ProtoMessage() {}
 
 func (x *StageSealKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[42]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2544,7 +2708,7 @@ func (x *StageSealKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StageSealKeyResponse.ProtoReflect.Descriptor instead.
 func (*StageSealKeyResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{42}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{43}
 }
 
 var File_trivet_peer_v1_peer_proto protoreflect.FileDescriptor
@@ -2633,13 +2797,34 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\bresponse\x18\x02 \x01(\v2!.telepresence.manager.DNSResponseR\bresponse\"!\n" +
 	"\x0fTransferRequest\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\tR\x02to\"\x12\n" +
-	"\x10TransferResponse\"\x14\n" +
-	"\x12ConfirmTermRequest\"k\n" +
+	"\x10TransferResponse\"3\n" +
+	"\x12ConfirmTermRequest\x12\x1d\n" +
+	"\n" +
+	"with_facts\x18\x01 \x01(\bR\twithFacts\"f\n" +
 	"\x13ConfirmTermResponse\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
-	"\x06halted\x18\x03 \x01(\bR\x06halted\x12\x18\n" +
-	"\afailing\x18\x04 \x01(\bR\afailing\"\x89\x01\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12+\n" +
+	"\x05facts\x18\x03 \x01(\v2\x15.trivet.peer.v1.FactsR\x05facts\"\xb5\x03\n" +
+	"\x05Facts\x12\x16\n" +
+	"\x06halted\x18\x01 \x01(\bR\x06halted\x12\x1a\n" +
+	"\bdiverged\x18\x02 \x01(\bR\bdiverged\x12\x1a\n" +
+	"\bexcluded\x18\x03 \x01(\bR\bexcluded\x12 \n" +
+	"\vunreachable\x18\x04 \x01(\bR\vunreachable\x12\x1d\n" +
+	"\n" +
+	"clock_skew\x18\x05 \x01(\x03R\tclockSkew\x12\x1b\n" +
+	"\tdisk_full\x18\x06 \x01(\bR\bdiskFull\x12\x1f\n" +
+	"\vdisk_failed\x18\a \x01(\bR\n" +
+	"diskFailed\x12\x1d\n" +
+	"\n" +
+	"mean_write\x18\b \x01(\x03R\tmeanWrite\x12\x1d\n" +
+	"\n" +
+	"last_write\x18\t \x01(\x03R\tlastWrite\x12#\n" +
+	"\rpending_write\x18\n" +
+	" \x01(\x03R\fpendingWrite\x12\x18\n" +
+	"\aoverdue\x18\v \x03(\x03R\aoverdue\x12 \n" +
+	"\vunexplained\x18\f \x03(\x03R\vunexplained\x12%\n" +
+	"\x0eactors_failing\x18\r \x01(\bR\ractorsFailing\x12\x17\n" +
+	"\ahit_bug\x18\x0e \x01(\bR\x06hitBug\"\x89\x01\n" +
 	"\x0fEvidenceRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x16\n" +
@@ -2724,7 +2909,7 @@ func file_trivet_peer_v1_peer_proto_rawDescGZIP() []byte {
 	return file_trivet_peer_v1_peer_proto_rawDescData
 }
 
-var file_trivet_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_trivet_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_trivet_peer_v1_peer_proto_goTypes = []any{
 	(*ServerInfo)(nil),              // 0: trivet.peer.v1.ServerInfo
 	(*HelloRequest)(nil),            // 1: trivet.peer.v1.HelloRequest
@@ -2750,61 +2935,63 @@ var file_trivet_peer_v1_peer_proto_goTypes = []any{
 	(*TransferResponse)(nil),        // 21: trivet.peer.v1.TransferResponse
 	(*ConfirmTermRequest)(nil),      // 22: trivet.peer.v1.ConfirmTermRequest
 	(*ConfirmTermResponse)(nil),     // 23: trivet.peer.v1.ConfirmTermResponse
-	(*EvidenceRequest)(nil),         // 24: trivet.peer.v1.EvidenceRequest
-	(*EvidenceResponse)(nil),        // 25: trivet.peer.v1.EvidenceResponse
-	(*JoinRequest)(nil),             // 26: trivet.peer.v1.JoinRequest
-	(*JoinResponse)(nil),            // 27: trivet.peer.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 28: trivet.peer.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 29: trivet.peer.v1.RemoveResponse
-	(*DigestsRequest)(nil),          // 30: trivet.peer.v1.DigestsRequest
-	(*DigestsResponse)(nil),         // 31: trivet.peer.v1.DigestsResponse
-	(*DigestAt)(nil),                // 32: trivet.peer.v1.DigestAt
-	(*FetchStateRequest)(nil),       // 33: trivet.peer.v1.FetchStateRequest
-	(*StateChunk)(nil),              // 34: trivet.peer.v1.StateChunk
-	(*RestoreChunk)(nil),            // 35: trivet.peer.v1.RestoreChunk
-	(*RestoreResponse)(nil),         // 36: trivet.peer.v1.RestoreResponse
-	(*HealthRequest)(nil),           // 37: trivet.peer.v1.HealthRequest
-	(*HealthResponse)(nil),          // 38: trivet.peer.v1.HealthResponse
-	(*NodeHealth)(nil),              // 39: trivet.peer.v1.NodeHealth
-	(*NodeCopy)(nil),                // 40: trivet.peer.v1.NodeCopy
-	(*StageSealKeyRequest)(nil),     // 41: trivet.peer.v1.StageSealKeyRequest
-	(*StageSealKeyResponse)(nil),    // 42: trivet.peer.v1.StageSealKeyResponse
-	(*v1.LogIndexes)(nil),           // 43: trivet.operator.v1.LogIndexes
-	(*v11.Command)(nil),             // 44: trivet.command.v1.Command
-	(*v11.Result)(nil),              // 45: trivet.command.v1.Result
-	(*manager.DialRequest)(nil),     // 46: telepresence.manager.DialRequest
-	(*manager.DNSRequest)(nil),      // 47: telepresence.manager.DNSRequest
-	(*manager.DNSResponse)(nil),     // 48: telepresence.manager.DNSResponse
-	(*v1.Finding)(nil),              // 49: trivet.operator.v1.Finding
-	(*v12.ReportHealthRequest)(nil), // 50: trivet.node.v1.ReportHealthRequest
+	(*Facts)(nil),                   // 24: trivet.peer.v1.Facts
+	(*EvidenceRequest)(nil),         // 25: trivet.peer.v1.EvidenceRequest
+	(*EvidenceResponse)(nil),        // 26: trivet.peer.v1.EvidenceResponse
+	(*JoinRequest)(nil),             // 27: trivet.peer.v1.JoinRequest
+	(*JoinResponse)(nil),            // 28: trivet.peer.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 29: trivet.peer.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 30: trivet.peer.v1.RemoveResponse
+	(*DigestsRequest)(nil),          // 31: trivet.peer.v1.DigestsRequest
+	(*DigestsResponse)(nil),         // 32: trivet.peer.v1.DigestsResponse
+	(*DigestAt)(nil),                // 33: trivet.peer.v1.DigestAt
+	(*FetchStateRequest)(nil),       // 34: trivet.peer.v1.FetchStateRequest
+	(*StateChunk)(nil),              // 35: trivet.peer.v1.StateChunk
+	(*RestoreChunk)(nil),            // 36: trivet.peer.v1.RestoreChunk
+	(*RestoreResponse)(nil),         // 37: trivet.peer.v1.RestoreResponse
+	(*HealthRequest)(nil),           // 38: trivet.peer.v1.HealthRequest
+	(*HealthResponse)(nil),          // 39: trivet.peer.v1.HealthResponse
+	(*NodeHealth)(nil),              // 40: trivet.peer.v1.NodeHealth
+	(*NodeCopy)(nil),                // 41: trivet.peer.v1.NodeCopy
+	(*StageSealKeyRequest)(nil),     // 42: trivet.peer.v1.StageSealKeyRequest
+	(*StageSealKeyResponse)(nil),    // 43: trivet.peer.v1.StageSealKeyResponse
+	(*v1.LogIndexes)(nil),           // 44: trivet.operator.v1.LogIndexes
+	(*v11.Command)(nil),             // 45: trivet.command.v1.Command
+	(*v11.Result)(nil),              // 46: trivet.command.v1.Result
+	(*manager.DialRequest)(nil),     // 47: telepresence.manager.DialRequest
+	(*manager.DNSRequest)(nil),      // 48: telepresence.manager.DNSRequest
+	(*manager.DNSResponse)(nil),     // 49: telepresence.manager.DNSResponse
+	(*v1.Finding)(nil),              // 50: trivet.operator.v1.Finding
+	(*v12.ReportHealthRequest)(nil), // 51: trivet.node.v1.ReportHealthRequest
 }
 var file_trivet_peer_v1_peer_proto_depIdxs = []int32{
 	0,  // 0: trivet.peer.v1.HelloRequest.server:type_name -> trivet.peer.v1.ServerInfo
 	0,  // 1: trivet.peer.v1.HelloResponse.server:type_name -> trivet.peer.v1.ServerInfo
 	0,  // 2: trivet.peer.v1.HelloResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
-	43, // 3: trivet.peer.v1.HelloResponse.indexes:type_name -> trivet.operator.v1.LogIndexes
-	44, // 4: trivet.peer.v1.ProposeRequest.commands:type_name -> trivet.command.v1.Command
-	45, // 5: trivet.peer.v1.ProposeResponse.results:type_name -> trivet.command.v1.Result
+	44, // 3: trivet.peer.v1.HelloResponse.indexes:type_name -> trivet.operator.v1.LogIndexes
+	45, // 4: trivet.peer.v1.ProposeRequest.commands:type_name -> trivet.command.v1.Command
+	46, // 5: trivet.peer.v1.ProposeResponse.results:type_name -> trivet.command.v1.Result
 	7,  // 6: trivet.peer.v1.ProposeResponse.committed:type_name -> trivet.peer.v1.LogPosition
 	7,  // 7: trivet.peer.v1.ReadRevisionResponse.committed:type_name -> trivet.peer.v1.LogPosition
 	11, // 8: trivet.peer.v1.TouchRequest.touches:type_name -> trivet.peer.v1.Touch
 	15, // 9: trivet.peer.v1.AttachmentUpdate.attachments:type_name -> trivet.peer.v1.Attachment
-	46, // 10: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
-	47, // 11: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
-	48, // 12: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
-	0,  // 13: trivet.peer.v1.JoinRequest.server:type_name -> trivet.peer.v1.ServerInfo
-	0,  // 14: trivet.peer.v1.JoinResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
-	32, // 15: trivet.peer.v1.DigestsResponse.digests:type_name -> trivet.peer.v1.DigestAt
-	0,  // 16: trivet.peer.v1.HealthResponse.server:type_name -> trivet.peer.v1.ServerInfo
-	49, // 17: trivet.peer.v1.HealthResponse.checks:type_name -> trivet.operator.v1.Finding
-	39, // 18: trivet.peer.v1.HealthResponse.nodes:type_name -> trivet.peer.v1.NodeHealth
-	40, // 19: trivet.peer.v1.HealthResponse.node_copies:type_name -> trivet.peer.v1.NodeCopy
-	50, // 20: trivet.peer.v1.NodeHealth.report:type_name -> trivet.node.v1.ReportHealthRequest
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	47, // 10: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
+	48, // 11: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
+	49, // 12: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
+	24, // 13: trivet.peer.v1.ConfirmTermResponse.facts:type_name -> trivet.peer.v1.Facts
+	0,  // 14: trivet.peer.v1.JoinRequest.server:type_name -> trivet.peer.v1.ServerInfo
+	0,  // 15: trivet.peer.v1.JoinResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
+	33, // 16: trivet.peer.v1.DigestsResponse.digests:type_name -> trivet.peer.v1.DigestAt
+	0,  // 17: trivet.peer.v1.HealthResponse.server:type_name -> trivet.peer.v1.ServerInfo
+	50, // 18: trivet.peer.v1.HealthResponse.checks:type_name -> trivet.operator.v1.Finding
+	40, // 19: trivet.peer.v1.HealthResponse.nodes:type_name -> trivet.peer.v1.NodeHealth
+	41, // 20: trivet.peer.v1.HealthResponse.node_copies:type_name -> trivet.peer.v1.NodeCopy
+	51, // 21: trivet.peer.v1.NodeHealth.report:type_name -> trivet.node.v1.ReportHealthRequest
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_trivet_peer_v1_peer_proto_init() }
@@ -2818,7 +3005,7 @@ func file_trivet_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_peer_v1_peer_proto_rawDesc), len(file_trivet_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,12 +1,14 @@
 //go:build linux
 
-package health
+package serverhealth
 
 import (
 	"fmt"
 	"maps"
 	"slices"
 	"time"
+
+	"trivet/internal/health"
 
 	"google.golang.org/grpc/codes"
 
@@ -32,7 +34,7 @@ type Clocks interface {
 // VerifyClock returns an Unavailable error if the local clock is so far from the clocks of the
 // majority that the server must not serve.
 func VerifyClock(clocks Clocks) error {
-	if c := CheckClock(clocks); c.Level == Critical {
+	if c := CheckClock(clocks); c.Level == health.Critical {
 		return errs.Errorf(codes.Unavailable, "this server's %s", c.Message).WithHint("%s", c.Hint)
 	}
 	return nil
@@ -40,26 +42,34 @@ func VerifyClock(clocks Clocks) error {
 
 // CheckClock warns if any server's clock differs too much from the local one. It is
 // critical if the local clock is far from the clocks of the majority.
-func CheckClock(clocks Clocks) Check {
+func CheckClock(clocks Clocks) health.Check {
 	offsets, members := clocks.ClockOffsets()
 	if len(offsets) == 0 {
-		return Check{Name: "clock", Level: OK, Message: "no other server was measured", Skipped: true}
+		return health.Check{Name: "clock", Level: health.OK, Message: "no other server was measured", Skipped: true}
 	}
 	skew, outlier := clockSkew(offsets, members)
 	rounded := skew.Round(time.Millisecond)
-	c := Check{Name: "clock", Level: OK, Message: fmt.Sprintf("within %s of the other servers", rounded.Abs())}
+	c := health.Check{Name: "clock", Level: health.OK, Message: fmt.Sprintf("within %s of the other servers", rounded.Abs())}
 	if skew.Abs() <= maxSkew {
 		return c
 	}
-	c.Level, c.Hint = Warning, "synchronize all server clocks with NTP"
+	c.Level, c.Hint = health.Warning, "synchronize all server clocks with NTP"
 	c.Message = fmt.Sprintf("another server's clock differs by %s", rounded)
 	if outlier {
 		c.Message = fmt.Sprintf("clock differs from the majority by %s; this server avoids leadership", rounded)
 	}
 	if outlier && skew.Abs() > maxServingSkew {
-		c.Level, c.Message = Critical, fmt.Sprintf("clock differs from the majority by %s", rounded)
+		c.Level, c.Message = health.Critical, fmt.Sprintf("clock differs from the majority by %s", rounded)
 	}
 	return c
+}
+
+// MeasureSkew returns the value of [Facts.ClockSkew].
+func MeasureSkew(clocks Clocks) time.Duration {
+	if skew, outlier := clockSkew(clocks.ClockOffsets()); outlier {
+		return skew.Abs()
+	}
+	return 0
 }
 
 // clockSkew reports whether the local clock is an outlier: a majority of the

@@ -1,12 +1,14 @@
 //go:build linux
 
-package health
+package serverhealth
 
 import (
 	"maps"
 	"strings"
 	"testing"
 	"time"
+
+	"trivet/internal/health"
 
 	_ "trivet/test/kit/strict"
 )
@@ -19,13 +21,13 @@ func TestCheckLatency(t *testing.T) {
 		multiplier           int
 		level, message, hint string
 	}{
-		"no samples":            {nil, 1, OK, "not measured", ""},
-		"same rack":             {rtts{"a": ms / 2, "b": ms}, 1, OK, "RTT is 1ms; leader lease is 250ms", ""},
-		"at the limit":          {rtts{"a": 83 * ms}, 1, OK, "83ms", ""},
-		"one slow peer":         {rtts{"a": ms, "b": 120 * ms}, 1, Warning, "RTT to b is 120ms", "raftMultiplier to 2 on all servers"},
-		"sufficient multiplier": {rtts{"a": 120 * ms}, 2, OK, "lease is 500ms", ""},
-		"multiplier too low":    {rtts{"a": 300 * ms}, 2, Warning, "RTT to a is 300ms", "raftMultiplier to 4"},
-		"beyond the maximum":    {rtts{"a": time.Second}, 10, Warning, "RTT to a is 1s", "closer together"},
+		"no samples":            {nil, 1, health.OK, "not measured", ""},
+		"same rack":             {rtts{"a": ms / 2, "b": ms}, 1, health.OK, "RTT is 1ms; leader lease is 250ms", ""},
+		"at the limit":          {rtts{"a": 83 * ms}, 1, health.OK, "83ms", ""},
+		"one slow peer":         {rtts{"a": ms, "b": 120 * ms}, 1, health.Warning, "RTT to b is 120ms", "raftMultiplier to 2 on all servers"},
+		"sufficient multiplier": {rtts{"a": 120 * ms}, 2, health.OK, "lease is 500ms", ""},
+		"multiplier too low":    {rtts{"a": 300 * ms}, 2, health.Warning, "RTT to a is 300ms", "raftMultiplier to 4"},
+		"beyond the maximum":    {rtts{"a": time.Second}, 10, health.Warning, "RTT to a is 1s", "closer together"},
 	} {
 		got := CheckLatency(tc.rtts, 250*ms*time.Duration(tc.multiplier), tc.multiplier)
 		if got.Level != tc.level || !strings.Contains(got.Message, tc.message) || !strings.Contains(got.Hint, tc.hint) || (tc.hint == "" && got.Hint != "") {
@@ -56,7 +58,7 @@ func TestClockSkew(t *testing.T) {
 
 // A duplicate series would fail the whole Prometheus scrape.
 func TestSeveritiesMergesDuplicateNames(t *testing.T) {
-	got := Severities([]Check{{Name: "log", Level: Critical}, {Name: "log", Level: Warning}, {Name: "disk", Level: OK}})
+	got := Severities([]health.Check{{Name: "log", Level: health.Critical}, {Name: "log", Level: health.Warning}, {Name: "disk", Level: health.OK}})
 	if want := map[string]int{"log": 2, "disk": 0}; !maps.Equal(got, want) {
 		t.Errorf("Severities() = %v, want %v", got, want)
 	}

@@ -1,6 +1,6 @@
 //go:build linux
 
-package health
+package serverhealth
 
 import (
 	"cmp"
@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"trivet/internal/health"
 )
 
 const (
@@ -23,18 +25,18 @@ const (
 )
 
 // CheckCertificate checks the validity period of the server's certificate.
-func CheckCertificate(notBefore, notAfter time.Time) Check {
+func CheckCertificate(notBefore, notAfter time.Time) health.Check {
 	expiry := notAfter.UTC().Format(time.RFC3339)
-	c := Check{Name: "certificate", Level: OK, Message: "valid until " + expiry}
+	c := health.Check{Name: "certificate", Level: health.OK, Message: "valid until " + expiry}
 	switch remaining := time.Until(notAfter); {
 	case remaining <= 0:
-		c.Level, c.Message = Critical, "expired at "+expiry
+		c.Level, c.Message = health.Critical, "expired at "+expiry
 	case time.Now().Before(notBefore):
-		c.Level, c.Message = Critical, "not valid before "+notBefore.UTC().Format(time.RFC3339)
+		c.Level, c.Message = health.Critical, "not valid before "+notBefore.UTC().Format(time.RFC3339)
 	case remaining < expiryWarning:
-		c.Level = Warning
+		c.Level = health.Warning
 	}
-	if c.Level != OK {
+	if c.Level != health.OK {
 		c.Hint = "renewal is automatic; check the server log for renewal errors"
 	}
 	return c
@@ -51,7 +53,7 @@ const (
 const RepairDNS = "start any server that is stopped, and check that DNS answers the servers and knows their names"
 
 // CheckDNS warns if lookupError fails for any of the other servers' addresses, and lists those.
-func CheckDNS(addresses []string, lookupError func(address string) error) Check {
+func CheckDNS(addresses []string, lookupError func(address string) error) health.Check {
 	var failed []string
 	var firstErr error
 	for _, address := range addresses {
@@ -60,10 +62,10 @@ func CheckDNS(addresses []string, lookupError func(address string) error) Check 
 		}
 	}
 	if firstErr == nil {
-		return Check{Name: "dns", Level: OK, Message: "no lookup of another server fails"}
+		return health.Check{Name: "dns", Level: health.OK, Message: "no lookup of another server fails"}
 	}
-	return Check{
-		Name: "dns", Level: Warning, Hint: RepairDNS,
+	return health.Check{
+		Name: "dns", Level: health.Warning, Hint: RepairDNS,
 		Message: fmt.Sprintf("cannot look up %s, so it can only dial addresses that it already knows: %v",
 			strings.Join(failed, " and "), firstErr),
 	}
@@ -71,8 +73,8 @@ func CheckDNS(addresses []string, lookupError func(address string) error) Check 
 
 // CheckLatency warns if the network is too slow for the leader lease. rtts is
 // keyed by server name, and multiplier is the one that produced lease.
-func CheckLatency(rtts map[string]time.Duration, lease time.Duration, multiplier int) Check {
-	c := Check{Name: "latency", Level: OK, Message: "not measured yet"}
+func CheckLatency(rtts map[string]time.Duration, lease time.Duration, multiplier int) health.Check {
+	c := health.Check{Name: "latency", Level: health.OK, Message: "not measured yet"}
 	if len(rtts) == 0 {
 		c.Skipped = true
 		return c
@@ -83,7 +85,7 @@ func CheckLatency(rtts map[string]time.Duration, lease time.Duration, multiplier
 		c.Message = fmt.Sprintf("highest RTT is %s; leader lease is %s", rtt.Round(100*time.Microsecond), lease)
 		return c
 	}
-	c.Level = Warning
+	c.Level = health.Warning
 	c.Message = fmt.Sprintf("RTT to %s is %s, over a third of the %s leader lease; expect spurious elections",
 		slowest, rtt.Round(time.Millisecond), lease)
 	base := lease / time.Duration(multiplier)
@@ -93,4 +95,17 @@ func CheckLatency(rtts map[string]time.Duration, lease time.Duration, multiplier
 		c.Hint = fmt.Sprintf("move the servers closer together; the maximum raftMultiplier (%d) is not enough", maxMultiplier)
 	}
 	return c
+}
+
+// CheckCatchUp is critical until the server has caught up after starting. Leader
+// contact does not imply this: Raft resumes heartbeats to a restarted server at
+// once, but replication only after a backoff of up to 10s.
+func CheckCatchUp(caughtUp bool) health.Check {
+	if caughtUp {
+		return health.Check{Name: "catch-up", Level: health.OK, Message: "caught up with the leader after startup"}
+	}
+	return health.Check{
+		Name: "catch-up", Level: health.Critical, Message: "not caught up with the leader yet",
+		Hint: "wait before stopping another server; `trivet status -o wide` shows each server's revision",
+	}
 }
