@@ -22,7 +22,7 @@ func newAttachmentLog(rows ...string) (*attachments, *attachmentLog) {
 	record := func(event string) func(string) {
 		return func(id string) { l.lines = append(l.lines, event+" "+id) }
 	}
-	return newAttachments(newClock(time.Hour, elapsedSince(time.Now())), attachmentEvents{
+	return newAttachments(newClock(Limits{Tick: time.Second, PauseGap: time.Hour}, elapsedSince(time.Now())), attachmentEvents{
 		Attached: record("attached"),
 		Ended:    record("ended"),
 		Detached: func(string, bool) {},

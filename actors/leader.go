@@ -88,7 +88,7 @@ func StartLeader(ctx context.Context, sys *actor.System, cfg Config) (*Leader, e
 		cfg:           cfg,
 		sys:           sys,
 		log:           cfg.Logger.With("term", cfg.Term),
-		clock:         newClock(cfg.Limits.PauseGap, sys.Elapsed),
+		clock:         newClock(cfg.Limits, sys.Elapsed),
 		startRevision: cfg.Replicator.Root().Revision(),
 		ready:         make(chan struct{}),
 		directory:     make(directory),
@@ -218,7 +218,7 @@ func (l *Leader) kickProjector() {
 }
 
 // propose stamps cmds with the term and proposes them. It blocks, so actors must
-// call it from a worker goroutine.
+// call it from a worker, whose context bounds it.
 func (l *Leader) propose(ctx context.Context, cmds []*commandv1.Command) outcome {
 	if l.deposed.Load() {
 		return outcomeUnknown
@@ -227,8 +227,6 @@ func (l *Leader) propose(ctx context.Context, cmds []*commandv1.Command) outcome
 		c.Version = fsm.CommandVersion
 		c.ExpectedTerm = l.cfg.Term
 	}
-	ctx, cancel := context.WithTimeout(ctx, l.cfg.Limits.ProposeTimeout)
-	defer cancel()
 	results, err := l.cfg.Replicator.Propose(ctx, cmds...)
 	if err != nil {
 		l.log.Debug("proposal outcome unknown", "commands", len(cmds), "err", err)
@@ -254,8 +252,6 @@ func (l *Leader) confirmLeadership(ctx context.Context) bool {
 	if l.deposed.Load() {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, l.cfg.Limits.ProposeTimeout)
-	defer cancel()
 	if err := l.cfg.Replicator.ConfirmLeader(ctx); err != nil {
 		l.log.Debug("leadership is not confirmed", "err", err)
 		return false

@@ -10,6 +10,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/actor"
+	"trivet/internal/health"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -152,7 +153,7 @@ func TestPoisonedRowIsQuarantinedAlone(t *testing.T) {
 		s.wantIntercept(icept, dispActive, ownerAway, "the healthy row")
 		s.advance(20 * time.Second)
 		s.wantIntercept(bad, dispActive, ownerPresent, "the poisoned row")
-		if got := s.leader.Stats().Intercepts; got != 1 || !s.sys.Problems()[0].Ongoing {
+		if got := s.leader.Stats().Intercepts; got != 1 || s.sys.Problems()[0].Level != health.Critical {
 			t.Fatalf("%d running actors and the problems %v; want one of each", got, s.sys.Problems())
 		}
 		s.withLock(func() { poisoned = false })

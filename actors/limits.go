@@ -52,10 +52,6 @@ type Limits struct {
 	// of the node's server. It must exceed the time that a node needs to detect
 	// a hung server by keepalive and connect to another.
 	NodeFailoverGrace time.Duration
-
-	// ProposeTimeout bounds one proposal and one confirmation of leadership.
-	// After it the outcome counts as unknown.
-	ProposeTimeout time.Duration
 }
 
 // DefaultLimits returns the production timeouts.
@@ -77,6 +73,5 @@ func DefaultLimits() Limits {
 		ModuleRetry:         15 * time.Second,
 		NodeGrace:           5 * time.Second,
 		NodeFailoverGrace:   30 * time.Second,
-		ProposeTimeout:      10 * time.Second,
 	}
 }

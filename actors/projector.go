@@ -153,7 +153,7 @@ func (*projector) Stop(*actor.Ctx[projectorMsg], actor.Reason) {}
 func (p *projector) watchState(ctx *actor.Ctx[projectorMsg]) {
 	p.waiting = true
 	moved := p.cursor.Wait()
-	ctx.Go("watch", func(ctx context.Context) projectorMsg {
+	ctx.GoUntilStopped("watch", func(ctx context.Context) projectorMsg {
 		_ = actor.Await(ctx, moved, nil) // fails only if the projector is stopping
 		return stateChanged
 	})
@@ -221,7 +221,7 @@ func (p *projector) processQueues(ctx *actor.Ctx[projectorMsg]) {
 	p.initial, _ = p.syncRows(root, p.initial, budget)
 	// A projector that has restarted loads the rows again, but the leader stays ready.
 	if len(p.initial) == 0 && !isDone(p.l.ready) {
-		p.l.log.Info("leader is ready", "took", p.l.clock.running(), "actors", len(p.l.directory))
+		p.l.log.Info("leader is ready", "took", time.Duration(p.l.clock.now()), "actors", len(p.l.directory))
 		close(p.l.ready)
 	}
 	if len(p.deferred) > 0 && !p.retrying {

@@ -329,7 +329,7 @@ func TestPauseOfTheLeaderMovesAllDeadlines(t *testing.T) {
 		s.attach("a", client, 0, 0)
 		s.advance(4 * time.Second)
 		s.leader.clock.skip(time.Hour)
-		if n := s.leader.clock.now(); n > at(64) {
+		if n := s.leader.clock.now(); n >= at(65) {
 			t.Errorf("leader time advanced to %v during the pause", n)
 		}
 		s.advance(1500 * time.Millisecond)

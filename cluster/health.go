@@ -14,6 +14,7 @@ import (
 
 	"trivet/cluster/serverhealth"
 	"trivet/internal/actor"
+	"trivet/internal/health"
 	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/fsutil"
 )
@@ -85,10 +86,11 @@ func (s *Server) recordHang(cause error) bool {
 }
 
 // describeHang returns the problem of a hang that has recently ended the previous process, if any.
-func (s *Server) describeHang() []actor.Problem {
+func (s *Server) describeHang() []health.Check {
 	age := time.Since(s.lastHang.at)
 	if age.Abs() >= actor.NoticeTime {
 		return nil
 	}
-	return []actor.Problem{{Message: fmt.Sprintf("%s ago, the server restarted because %s", age.Round(time.Second), s.lastHang.cause)}}
+	message := fmt.Sprintf("%s ago, the server restarted because %s", age.Round(time.Second), s.lastHang.cause)
+	return []health.Check{{Name: health.Supervision, Level: health.Warning, Message: message}}
 }

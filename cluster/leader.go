@@ -77,9 +77,9 @@ type failure struct {
 // newLeaderRunner returns a leaderRunner with its own actor system. The caller must call Close.
 func newLeaderRunner(cfg leaderConfig) *leaderRunner {
 	r := &leaderRunner{cfg: cfg, log: cfg.Logger, failures: make(chan failure, 1), restart: make(chan struct{}, 1)}
-	r.system = actor.NewSystem(actor.Options{Name: cfg.Server.Name, Logger: cfg.Logger, OnBlocked: func(blocked *actor.BlockedError) {
-		tree, _, _ := strings.Cut(blocked.Actor, ".")
-		r.report(failure{tree, blocked})
+	r.system = actor.NewSystem(actor.Options{Name: cfg.Server.Name, Logger: cfg.Logger, OnHung: func(hung *actor.HungError) {
+		tree, _, _ := strings.Cut(hung.Actor, ".")
+		r.report(failure{tree, hung})
 	}})
 	return r
 }
@@ -88,7 +88,7 @@ func newLeaderRunner(cfg leaderConfig) *leaderRunner {
 func (r *leaderRunner) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
-	if err := r.system.Shutdown(ctx); !errors.Is(err, actor.ErrBlocked) {
+	if err := r.system.Shutdown(ctx); !errors.Is(err, actor.ErrHung) {
 		return err
 	}
 	return nil // the watchdog has reported that actor

@@ -49,8 +49,8 @@ func (s *Server) checkSupervision() health.Check {
 		}
 	}
 	c := health.Check{Name: health.Supervision, Level: health.OK, Message: "no recent internal error"}
-	if stuck := recovery.DescribeStuck(); stuck != "" {
-		c.Level, c.Message = health.Critical, stuck
+	if hung := recovery.DescribeHung(); hung != "" {
+		c.Level, c.Message = health.Critical, hung
 		c.Hint = "this is a bug in trivet; save the stacks with " +
 			"`trivet admin server pprof " + s.cfg.Name + " stacks.pprof`, and restart the server"
 		return c
@@ -63,7 +63,7 @@ func (s *Server) checkSupervision() health.Check {
 	var messages []string
 	for _, p := range problems {
 		messages = append(messages, p.Message)
-		if p.Ongoing {
+		if p.Level == health.Critical {
 			c.Level = health.Critical
 		}
 	}

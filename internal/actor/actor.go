@@ -204,8 +204,21 @@ func (c *Ctx[M]) Logger() *slog.Logger {
 // stop waits for f, and the result is dropped and counted. A panic in f fails the
 // actor, unless Spec.WorkerPanicked is set. The name appears in logs.
 //
+// ctx is also canceled when f returns, or has worked for 15 seconds. If f then does not return within
+// 5 seconds, the actor is hung. Pauses of the process do not count, nor does [AllowStall].
+//
 // The runtime does not limit the number of workers; the actor must.
 func (c *Ctx[M]) Go(name string, f func(ctx context.Context) M) {
+	c.GoUntilStopped(name, func(ctx context.Context) M {
+		ctx, end := Step(ctx, name)
+		defer end()
+		return f(ctx)
+	})
+}
+
+// GoUntilStopped is like Go for a worker that may run for any time. Something else must notice
+// if it hangs: a [Step] for each event, or a watch of its outcome.
+func (c *Ctx[M]) GoUntilStopped(name string, f func(ctx context.Context) M) {
 	c.cell.startedWorker = true
 	c.inc.startWorker(name, func(ctx context.Context) any { return f(ctx) })
 }

@@ -97,7 +97,8 @@ type core struct {
 	backoff       stopper       // the timer of the latest restart; never armed once mb.stopping is set
 	restart       restartPlan   // the supervisor's answer to the latest failure
 	cleaning      bool          // deferred functions are running
-	blocked       bool          // set and cleared by the watchdog
+	hung          bool          // set and cleared by the watchdog
+	hungSteps     []*step       // oldest first
 	cause         error         // the failure that stopped the actor; constant once mb.stopping is set
 	stopRequested bool          // requestStop was called; mb.stopping may lag behind
 	ended         bool          // implies mb.stopping and mb.workers == 0

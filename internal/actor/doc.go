@@ -26,8 +26,9 @@
 // serves ([FailOwner]). A [Group] escalates when too many of its children are quarantined.
 // Failures that reach the root are passed to Options.OnEscalate.
 //
-// A watchdog finds an actor that stays in one call or one [Step], or that waits for a worker which ignores its
-// context. It logs their stacks and calls Options.OnBlocked.
+// An actor is hung if it stays in one call, or waits for a worker which ignores its canceled context.
+// That context has a bound, unless the worker is declared with [Ctx.GoUntilStopped]. A watchdog logs the
+// stacks of a hung actor and calls Options.OnHung.
 //
 // # Concurrency
 //

@@ -19,8 +19,8 @@ var (
 	// has been set aside.
 	ErrQuarantined = errors.New("actor is quarantined")
 
-	// ErrBlocked is returned by Shutdown if an actor is blocked, and so may never stop.
-	ErrBlocked = errors.New("an actor is blocked")
+	// ErrHung is returned by Shutdown if an actor is hung, and so may never stop.
+	ErrHung = errors.New("an actor is hung")
 
 	// ErrInsideActor indicates a blocking call from Start or Handle. Use a worker
 	// instead.

@@ -37,7 +37,7 @@ func (inc *incarnation) contexts() (worker, inside context.Context) {
 	mb.mu.Lock()
 	defer mb.mu.Unlock()
 	if inc.ctx == nil {
-		inc.ctx, inc.cancel = context.WithCancel(context.WithValue(inc.core.system.background(), watchKey{}, inc.core.mb.watch))
+		inc.ctx, inc.cancel = context.WithCancel(context.WithValue(inc.core.system.background(), coreKey{}, inc.core))
 		inc.inside = context.WithValue(inc.ctx, insideKey{}, true)
 		if inc.ended {
 			inc.cancel()
@@ -103,6 +103,7 @@ func (inc *incarnation) runWorker(ctx context.Context, name string, f func(conte
 		// This comes last, so the result is dealt with before the next incarnation can start.
 		inc.core.mb.workerDone()
 	}()
+	inc.core.mb.watch.labelWorker(name)
 	it.msg = f(ctx)
 	it.err = nil
 }

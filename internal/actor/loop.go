@@ -65,10 +65,10 @@ func (m *mailbox) runBatch() (idle bool) {
 	return false
 }
 
-type step int
+type action int
 
 const (
-	stepIdle step = iota
+	stepIdle action = iota
 	stepSystem
 	stepWake
 	stepStop
@@ -76,7 +76,7 @@ const (
 )
 
 // next dequeues the next step.
-func (m *mailbox) next() (step, any) {
+func (m *mailbox) next() (action, any) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.steps++

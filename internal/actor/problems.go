@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/health"
 	"trivet/internal/runtime/panics"
 )
 
@@ -34,15 +35,11 @@ const (
 	keepsFailing   outcome = "failed repeatedly"
 	wasQuarantined outcome = "failed repeatedly and was set aside for a later attempt"
 	wasStopped     outcome = "failed and was stopped"
-	wasBlocked     outcome = "was blocked"
+	wasHung        outcome = "was hung"
 )
 
-// A Problem is a failure of an actor that an operator should know of.
-type Problem struct {
-	// Message names the actor and says what happened, in one line.
-	Message string
-	// Ongoing is set if the actor's work may still be affected.
-	Ongoing bool
+func newProblem(level, format string, args ...any) health.Check {
+	return health.Check{Name: health.Supervision, Level: level, Message: fmt.Sprintf(format, args...)}
 }
 
 // findPanicking matches the innermost function of trivet in the stack of a panic.
@@ -50,7 +47,7 @@ var findPanicking = regexp.MustCompile(`(?s)\npanic\(.*?\ntrivet/(\S+)\(`)
 
 // PanicProblems is like [System.Problems] for the latest panic that this process has recovered from
 // outside its actors, as in a call or a connection.
-func PanicProblems() []Problem {
+func PanicProblems() []health.Check {
 	latest := panics.Latest()
 	if latest == nil || time.Since(latest.Time) >= NoticeTime {
 		return nil
@@ -60,9 +57,10 @@ func PanicProblems() []Problem {
 		cause += fmt.Sprintf(" (in %s)", function[1])
 	}
 	if latest.Series >= repeatedFailures && age < Probation {
-		return []Problem{{Message: "calls, connections or background tasks keep failing: " + cause, Ongoing: true}}
+		return []health.Check{newProblem(health.Critical, "calls, connections or background tasks keep failing: %s", cause)}
 	}
-	return []Problem{{Message: fmt.Sprintf("%s ago, a call, connection or background task failed: %s", age.Round(time.Second), cause)}}
+	age = age.Round(time.Second)
+	return []health.Check{newProblem(health.Warning, "%s ago, a call, connection or background task failed: %s", age, cause)}
 }
 
 // A problemLog holds the latest failures of a few actors, including actors that no longer exist.
@@ -89,7 +87,7 @@ func (c *core) recordProblem(o outcome, cause error) {
 	_, panicked := errors.AsType[*panics.Error](cause)
 	latest := problemRecord{
 		actor: c.path(), outcome: o, cause: shorten(cause.Error(), maxFailureBytes),
-		bug: panicked || o == wasBlocked, at: c.system.exec.Elapsed(),
+		bug: panicked || o == wasHung, at: c.system.exec.Elapsed(),
 	}
 	log := &c.system.problems
 	log.mu.Lock()
@@ -110,19 +108,19 @@ func (c *core) recordProblem(o outcome, cause error) {
 }
 
 // Problems describes a few of the actors that are failing or have recently hit a bug. Ongoing
-// problems come first, and then the newest. Its cost does not depend on the number of actors.
-func (s *System) Problems() []Problem {
+// problems are critical and come first, and then the newest. Its cost does not depend on the number of actors.
+func (s *System) Problems() []health.Check {
 	s.problems.mu.Lock()
 	defer s.problems.mu.Unlock()
-	var ongoing, past []Problem
+	var ongoing, past []health.Check
 	now := s.exec.Elapsed()
 	for _, r := range s.problems.records {
 		message := fmt.Sprintf("the actor %s %s: %s", r.actor, r.outcome, r.cause)
 		switch age := now - r.at; {
 		case r.isOngoing(now):
-			ongoing = append(ongoing, Problem{Message: message, Ongoing: true})
+			ongoing = append(ongoing, newProblem(health.Critical, "%s", message))
 		case r.bug && age < NoticeTime:
-			past = append(past, Problem{Message: fmt.Sprintf("%s ago, %s", age.Round(time.Second), message)})
+			past = append(past, newProblem(health.Warning, "%s ago, %s", age.Round(time.Second), message))
 		}
 	}
 	return append(ongoing, past...)

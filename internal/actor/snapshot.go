@@ -19,7 +19,7 @@ const (
 	StateRunning     State = "running"
 	StateRestarting  State = "restarting"  // failed; waiting for the backoff or for its workers
 	StateQuarantined State = "quarantined" // kept failing; waiting for the next attempt
-	StateBlocked     State = "blocked"     // found by the watchdog
+	StateHung        State = "hung"        // found by the watchdog
 	StateStopping    State = "stopping"
 )
 
@@ -68,7 +68,7 @@ type treeState struct {
 // supervisor, preferring children with failures, a state other than StateRunning, or
 // queued messages.
 //
-// Snapshot sends no messages, so it works even if actors are stuck. Each actor
+// Snapshot sends no messages, so it works even if actors are hung. Each actor
 // is read atomically, but the tree as a whole is not.
 func (s *System) Snapshot(maxChildren int) Snapshot { return s.root.core.snapshot(maxChildren) }
 
@@ -113,8 +113,8 @@ func (c *core) describe() (Snapshot, []*core) {
 		MailboxDepth: c.mb.user.len(), MailboxCapacity: c.mb.capacity,
 	}
 	switch {
-	case c.blocked:
-		s.State = StateBlocked
+	case c.hung:
+		s.State = StateHung
 	case c.mb.stopping:
 		s.State = StateStopping
 	case c.mb.quarantined:

@@ -58,6 +58,7 @@ func (c *core) wait(ctx context.Context) error {
 	if isClosed(done) {
 		return nil // even if ctx is done too
 	}
+	defer AllowStall(ctx)() // the watchdog blames c if it does not stop
 	select {
 	case <-done:
 		return nil

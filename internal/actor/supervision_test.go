@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"trivet/internal/health"
 )
 
 // failingSpec returns a Spec whose Start always fails, and a journal of the start
@@ -429,12 +431,12 @@ func TestQuarantinedActorIsReportedAndTriedAgain(t *testing.T) {
 		wantEqual(t, "state", s.Snapshot(1).Children[0].State, StateQuarantined)
 
 		time.Sleep(QuarantineTime + time.Second)
-		wantEqual(t, "problem", s.Problems()[0], Problem{"the actor a " + string(wasQuarantined) + ": start: panic: planted", true})
+		wantEqual(t, "problem", s.Problems()[0], newProblem(health.Critical, "the actor a %s: start: panic: planted", wasQuarantined))
 		healed.Store(true)
 		time.Sleep(Probation)
 		mustOffer(t, ref, 1)
 		wantEqual(t, "events", strings.Join(events.all(), " "), "start stop start stop fallback start stop fallback start")
-		wantEqual(t, "ongoing", s.Problems()[0].Ongoing, false)
+		wantEqual(t, "level", s.Problems()[0].Level, health.Warning)
 		time.Sleep(NoticeTime)
 		wantEqual(t, "old problems", len(s.Problems()), 0)
 	})

@@ -26,10 +26,10 @@ type Options struct {
 	// goroutine, so the function may block and may call Shutdown, which does not wait
 	// for it. Pending escalations from the same child are coalesced.
 	OnEscalate func(child string, reason error)
-	// OnBlocked, if set, enables the watchdog, which calls it when it finds a blocked actor. Go cannot
+	// OnHung, if set, enables the watchdog, which calls it when it finds a hung actor. Go cannot
 	// end a goroutine, so the function must replace the process or stop relying on the actor's tree.
 	// It must not block, and cannot be combined with Stepper.
-	OnBlocked func(*BlockedError)
+	OnHung func(*HungError)
 	// Stepper, if set, drives the system deterministically.
 	Stepper Stepper
 }
@@ -42,7 +42,7 @@ type System struct {
 	root        *Group
 	runBehavior func(method func()) // see bughook.RunNonblocking
 
-	watchdog *watchdog // nil without Options.OnBlocked
+	watchdog *watchdog // nil without Options.OnHung
 	problems problemLog
 
 	mu    sync.Mutex
@@ -73,8 +73,8 @@ func NewSystem(o Options) *System {
 	if o.Stepper != nil {
 		s.exec = o.Stepper
 	}
-	if o.OnBlocked != nil {
-		s.watchdog = startWatchdog(o.OnBlocked, logger)
+	if o.OnHung != nil {
+		s.watchdog = startWatchdog(o.OnHung)
 	}
 	s.library = actor.NewActorSystem(
 		actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger {
@@ -99,7 +99,7 @@ func zero[T any](*T) *T { return new(T) }
 // Shutdown stops all actors, children first, and waits for them and their workers.
 // Afterward, Spawn returns ErrStopped and OnEscalate is no longer called. If ctx is
 // done first, Shutdown returns its error and the shutdown continues in the
-// background. If an actor is known to be blocked, it returns ErrBlocked without waiting.
+// background. If an actor is known to be hung, it returns ErrHung without waiting.
 // Shutdown is idempotent.
 func (s *System) Shutdown(ctx context.Context) error {
 	s.escMu.Lock()
@@ -108,7 +108,7 @@ func (s *System) Shutdown(ctx context.Context) error {
 	s.escMu.Unlock()
 	s.root.core.requestStop()
 	if s.watchdog != nil && s.watchdog.stop() {
-		return ErrBlocked
+		return ErrHung
 	}
 	if err := s.root.core.wait(ctx); err != nil {
 		return fmt.Errorf("shut down actors, %d still running: %w", s.liveCount(), ctx.Err())

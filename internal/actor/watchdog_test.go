@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"trivet/internal/health"
 )
 
 // hangTime is how long hang blocks.
@@ -13,12 +15,38 @@ const hangTime = time.Minute
 
 func hang() { time.Sleep(hangTime) }
 
-func startHangingWorker(c *Ctx[int]) { c.Go("w", func(context.Context) int { hang(); return 0 }) }
+func startHangingWorker(c *Ctx[int]) {
+	c.GoUntilStopped("w", func(context.Context) int { hang(); return 0 })
+}
+
+// inWorker returns a handler that calls f in a bounded worker.
+func inWorker(f func(context.Context)) func(*Ctx[int]) error {
+	return func(c *Ctx[int]) error {
+		c.Go("w", func(ctx context.Context) int { f(ctx); return 0 })
+		return nil
+	}
+}
 
 func startHangingStep(c *Ctx[int]) error {
-	c.Go("w", func(ctx context.Context) int { Step(ctx, hang); return 0 })
+	c.GoUntilStopped("loop", func(ctx context.Context) int {
+		_, end := Step(ctx, "w")
+		defer end()
+		hang()
+		return 0
+	})
 	return nil
 }
+
+func hangInStall(limit time.Duration) func(context.Context) {
+	return func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, limit)
+		defer cancel()
+		defer AllowStall(ctx)()
+		hang()
+	}
+}
+
+var inStep = delay{failure: "it waits for work that does not end (w)"}
 
 func TestWatchdog(t *testing.T) {
 	for name, test := range map[string]struct {
@@ -31,13 +59,17 @@ func TestWatchdog(t *testing.T) {
 		"deferred":        {func(c *Ctx[int]) error { c.Defer(hang); return errBoom }, FailOwner, inRestart},
 		"stop":            {func(c *Ctx[int]) error { startHangingWorker(c); c.StopSelf(); return nil }, Quarantine, inStop},
 		"step":            {startHangingStep, Quarantine, inStep},
+		"worker":          {inWorker(func(context.Context) { hang() }), Quarantine, inStep},
+		"canceled worker": {inWorker(func(ctx context.Context) { <-ctx.Done() }), Quarantine, delay{}},
+		"stall":           {inWorker(hangInStall(time.Hour)), Quarantine, delay{}},
+		"overdue stall":   {inWorker(hangInStall(time.Second)), Quarantine, inStep},
 		"slow caller":     {func(c *Ctx[int]) error { startHangingWorker(c); c.StopSelf(); return nil }, FailOwner, delay{}},
 		"long worker":     {func(c *Ctx[int]) error { startHangingWorker(c); return nil }, Quarantine, delay{}},
 		"slow and steady": {func(c *Ctx[int]) error { time.Sleep(3 * time.Second); return c.Self().Offer(1) }, Quarantine, delay{}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var found journal[*BlockedError]
-			bubble(t, Options{OnBlocked: found.add}, func(t *testing.T, s *System) {
+			var found journal[*HungError]
+			bubble(t, Options{OnHung: found.add}, func(t *testing.T, s *System) {
 				spec := script[int]{handle: func(c *Ctx[int], m int) error {
 					if m == 0 { // a worker's result
 						return nil
@@ -56,7 +88,7 @@ func TestWatchdog(t *testing.T) {
 				if len(got) != 1 || got[0].delay != test.want || !strings.Contains(got[0].Stack, "actor.hang") {
 					t.Fatalf("reports: %v, want one with the stack, saying that %s", got, test.want.failure)
 				}
-				wantEqual(t, "state", s.Snapshot(1).Children[0].State, StateBlocked)
+				wantEqual(t, "state", s.Snapshot(1).Children[0].State, StateHung)
 			})
 		})
 	}
@@ -64,21 +96,21 @@ func TestWatchdog(t *testing.T) {
 
 func TestWatchdogAllowsForStarvation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var found journal[*BlockedError]
-		s := NewSystem(Options{OnBlocked: found.add})
+		var found journal[*HungError]
+		s := NewSystem(Options{OnHung: found.add})
 		s.watchdog.stop() // the test makes the checks
 		mustSpawn(t, s, script[int]{start: func(*Ctx[int]) error { hang(); return nil }}.spec("a"))
 		synctest.Wait()
 		for range 30 {
-			s.watchdog.check(time.Second)
+			s.watchdog.check(health.Discount(checkInterval, time.Second))
 		}
 		wantEqual(t, "reports after late checks", len(found.all()), 0)
 		wantEqual(t, "watched actors", len(s.watchdog.watches), 1) // the idle root is not
 		for range 30 {
-			s.watchdog.check(time.Second)
+			s.watchdog.check(health.Discount(checkInterval, time.Second))
 		}
 		wantEqual(t, "reports after many late checks", len(found.all()), 1)
-		wantErr(t, "shutdown", s.Shutdown(t.Context()), ErrBlocked)
+		wantErr(t, "shutdown", s.Shutdown(t.Context()), ErrHung)
 		<-s.root.Done()
 	})
 }

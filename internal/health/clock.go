@@ -15,15 +15,39 @@ const (
 	Slowdown = 10
 )
 
-// Discount returns the time that counts for a tick that was due after interval, and came lateness after that.
+// A Clock counts the time for which a process was able to work. Its owner ticks it, and passes it the
+// readings of a monotonic clock that starts at zero. It is not safe for concurrent use.
 //
 // A late tick shows that the process was paused or is short of CPU, which may be all that keeps its work
 // from finishing. So a pause of any length counts as a fraction of one interval.
-func Discount(interval, lateness time.Duration) time.Duration {
-	if lateness > maxLateness {
-		return interval / Slowdown
+type Clock struct {
+	// Interval is the time between ticks, and MaxLateness the most by which one is late without a pause.
+	Interval, MaxLateness time.Duration
+
+	last, counted time.Duration // the reading and the result of At at the latest tick
+}
+
+// At returns the time that counts. It discounts a pause even before the tick that ends it.
+func (c *Clock) At(reading time.Duration) time.Duration {
+	if reading-c.last > c.Interval+c.MaxLateness {
+		return c.counted + c.Interval/Slowdown
 	}
-	return interval
+	return c.counted + reading - c.last
+}
+
+// Tick records a tick, and returns the time since the previous one that does not count.
+func (c *Clock) Tick(reading time.Duration) (discounted time.Duration) {
+	now := c.At(reading)
+	discounted = reading - c.last - (now - c.counted)
+	c.last, c.counted = reading, now
+	return discounted
+}
+
+// Discount returns the time that a [Clock] counts towards a hang for a tick that was due after interval,
+// and came lateness after that.
+func Discount(interval, lateness time.Duration) time.Duration {
+	c := Clock{Interval: interval, MaxLateness: maxLateness}
+	return min(c.At(interval+max(lateness, 0)), interval)
 }
 
 // RunClock calls check once per interval until ctx is done. elapsed is the time that counts since the

@@ -23,8 +23,8 @@ func NewSystem(supervisor *ipc.Client, logger *slog.Logger) *actor.System {
 	}
 	progress.OnHang(replace)
 	system := actor.NewSystem(actor.Options{
-		Logger:    logger,
-		OnBlocked: func(blocked *actor.BlockedError) { replace(blocked.Error(), blocked.Stack) },
+		Logger: logger,
+		OnHung: func(hung *actor.HungError) { replace(hung.Error(), hung.Stack) },
 		OnEscalate: func(_ string, reason error) {
 			var stack []byte
 			if panicked, ok := errors.AsType[*panics.Error](reason); ok {

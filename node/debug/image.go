@@ -100,7 +100,8 @@ func newLoadActor(load func(context.Context) error) *loadActor {
 }
 
 func (a *loadActor) Start(c *actor.Ctx[stepDone]) error {
-	c.Go("load", func(ctx context.Context) stepDone { return stepDone{a.load(ctx)} })
+	// The caller sets the pace.
+	c.GoUntilStopped("load", func(ctx context.Context) stepDone { return stepDone{a.load(ctx)} })
 	return nil
 }
 

@@ -92,7 +92,8 @@ func (*traceActor) Stop(*actor.Ctx[stepDone], actor.Reason) {}
 func (t *traceActor) enter(c *actor.Ctx[stepDone], state actor.State, work func(context.Context) error) {
 	t.state = state
 	c.SetState(state)
-	c.Go(string(state), func(ctx context.Context) stepDone { return stepDone{work(ctx)} })
+	// The caller sets the pace of the stream, and the other states may wait for the disk.
+	c.GoUntilStopped(string(state), func(ctx context.Context) stepDone { return stepDone{work(ctx)} })
 }
 
 func (t *traceActor) finish(c *actor.Ctx[stepDone], err error) {

@@ -11,8 +11,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/internal/actor"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/progress"
 )
@@ -75,7 +75,7 @@ func Run(ctx context.Context, subject string, serve func(context.Context, *Liven
 func (l *Liveness) watch(ctx context.Context, subject string, abort func()) {
 	var checks int
 	var silent time.Duration
-	actor.RunChecks(ctx, time.Second, func(elapsed time.Duration) {
+	health.RunClock(ctx, time.Second, func(elapsed time.Duration) {
 		checks++
 		if checks%pingChecks == 0 && len(l.due) == 0 {
 			l.due <- struct{}{}

@@ -37,7 +37,9 @@ func (t *Table) Run(ctx context.Context) {
 	defer wg.Stop()
 	wg.Go(func() { t.pool.RunStream(ctx, "access", t.follow) })
 	for tick.Wait(ctx, sweepInterval) == nil {
-		actor.Step(ctx, func() { t.sweep(t.pool.AccessLease()) })
+		_, end := actor.Step(ctx, "expire leases")
+		t.sweep(t.pool.AccessLease())
+		end()
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/actor"
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
 	"trivet/node/module/ebpf"
@@ -164,7 +165,7 @@ func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (_ deploy.Runni
 		defer close(current.done)
 		defer wg.Wait()
 		defer current.closeTables()
-		r.recordLosses(current, began)
+		r.recordLosses(ctx, current, began)
 		for _, t := range current.tables {
 			r.recordStop(current, t.name)
 		}
@@ -197,7 +198,7 @@ func (r *runner) startUsage(wg *sync.WaitGroup, w *run, m *modbundle.Manifest) {
 
 // recordLosses records the events that a worker loses, until it exits. The programs count
 // them together, so any table may lack them.
-func (r *runner) recordLosses(w *run, since time.Time) {
+func (r *runner) recordLosses(ctx context.Context, w *run, since time.Time) {
 	ticker := time.NewTicker(lossInterval)
 	defer ticker.Stop()
 	var before instance.Counters
@@ -209,6 +210,7 @@ func (r *runner) recordLosses(w *run, since time.Time) {
 		case <-w.Worker.Done():
 			exited = true
 		}
+		_, end := actor.Step(ctx, "record losses")
 		after := w.Counters()
 		marks, complete := w.TakeMarks()
 		now := time.Now()
@@ -229,6 +231,7 @@ func (r *runner) recordLosses(w *run, since time.Time) {
 		}
 		r.recordGaps(w, gaps, since, now)
 		before, since = after, now
+		end()
 	}
 }
 

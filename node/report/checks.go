@@ -12,6 +12,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/auth/pki"
+	"trivet/internal/health"
 	"trivet/internal/log/logqueue"
 	"trivet/internal/rpc/recovery"
 	"trivet/internal/sys/fsutil"
@@ -75,10 +76,10 @@ func describeBug(process string, crashes ipc.Crashes, uptime time.Duration) stri
 func CheckActors(system *actor.System) Check {
 	return func() (problems []*nodev1.HealthProblem) {
 		for _, p := range append(system.Problems(), actor.PanicProblems()...) {
-			problems = append(problems, describe("supervision", p.Ongoing, "%s", p.Message)...)
+			problems = append(problems, describe("supervision", p.Level == health.Critical, "%s", p.Message)...)
 		}
-		if stuck := recovery.DescribeStuck(); stuck != "" {
-			problems = append(problems, describe("supervision", true, "%s", stuck)...)
+		if hung := recovery.DescribeHung(); hung != "" {
+			problems = append(problems, describe("supervision", true, "%s", hung)...)
 		}
 		return problems
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"trivet/internal/actor"
 	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/sockutil"
 	"trivet/node/ipc"
@@ -104,7 +105,9 @@ func (a *podAttacher) Attach(ctx context.Context, pod *workload.Pod) (steal.Back
 	for _, f := range proxied {
 		req.ProxyAddrs = append(req.ProxyAddrs, f.Listen.String())
 	}
+	end := actor.AllowStall(ctx) // all pods wait for the one supervisor
 	attached, files, err := a.supervisor.Attach(ctx, req)
+	end()
 	if err != nil {
 		return nil, fmt.Errorf("attach to pod %s/%s: %w", pod.Namespace, pod.Name, err)
 	}

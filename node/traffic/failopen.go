@@ -48,7 +48,7 @@ func (w *forwarderWatch) check() bool {
 	w.repeats++
 	if w.repeats == stalledBeats {
 		// This is not fatal, because the supervisor can tell whether the process only waits for a CPU.
-		blocked := w.forwarder.DescribeBlocked(position)
+		blocked := w.forwarder.DescribeHung(position)
 		w.report(ipc.Bug{Cause: blocked.Error(), Stack: blocked.Stack})
 	}
 	return w.repeats < stalledBeats
@@ -72,7 +72,7 @@ type deliveryWatch struct {
 	stalled atomic.Bool
 }
 
-// check is the function for [actor.RunChecks].
+// check is the function for [health.RunClock].
 func (w *deliveryWatch) check(elapsed time.Duration) {
 	w.waited += elapsed
 	if advanced := w.tasks.Advance(); advanced {
@@ -92,7 +92,7 @@ func (w *deliveryWatch) check(elapsed time.Duration) {
 	}
 }
 
-// abandonBlocked replaces the carriers whose muxes hang. It is the function for [actor.RunChecks].
+// abandonBlocked replaces the carriers whose muxes hang. It is the function for [health.RunClock].
 func (n *Carriers) abandonBlocked(elapsed time.Duration) {
 	for _, peer := range n.AbandonBlocked(elapsed) {
 		n.lastBlocked.Store(&blockedCarrier{user: peer.ID.Name, at: time.Now()})

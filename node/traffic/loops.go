@@ -26,7 +26,7 @@ func spawnLoops(parent actor.Parent, kind actor.Kind, run ...func(context.Contex
 
 func (l *loops) Start(ctx *actor.Ctx[loopMsg]) error {
 	for _, f := range l.run {
-		ctx.Go(ctx.Name(), func(ctx context.Context) loopMsg {
+		ctx.GoUntilStopped(ctx.Name(), func(ctx context.Context) loopMsg {
 			f(ctx)
 			return loopMsg{}
 		})

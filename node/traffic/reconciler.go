@@ -6,7 +6,6 @@ import (
 	"context"
 	"log/slog"
 	"slices"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -15,9 +14,6 @@ import (
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
-
-// detachTimeout bounds a detach request.
-const detachTimeout = 5 * time.Second
 
 // reconcilerMsg is a message to the reconciler.
 type reconcilerMsg interface{ isReconcilerMsg() }
@@ -269,7 +265,10 @@ func (r *reconciler) retire(ctx *actor.Ctx[reconcilerMsg], uid string, m *agentE
 // detachWhenActive detaches a pod once this process is the active one.
 func (r *reconciler) detachWhenActive(ctx *actor.Ctx[reconcilerMsg], uid string) {
 	ctx.Go("detach "+uid, func(ctx context.Context) reconcilerMsg {
-		if r.cfg.waitActive(ctx) {
+		end := actor.AllowStall(ctx)
+		active := r.cfg.waitActive(ctx)
+		end()
+		if active {
 			r.detachNow(ctx, uid)
 		}
 		return workerDone{}
@@ -277,8 +276,6 @@ func (r *reconciler) detachWhenActive(ctx *actor.Ctx[reconcilerMsg], uid string)
 }
 
 func (r *reconciler) detachNow(ctx context.Context, uid string) {
-	ctx, cancel := context.WithTimeout(ctx, detachTimeout)
-	defer cancel()
 	if err := r.cfg.detach(ctx, uid); err != nil {
 		r.cfg.logger.Warn("failed to detach pod", "uid", uid, "err", err)
 	}

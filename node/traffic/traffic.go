@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/internal/actor"
+	"trivet/internal/health"
 	"trivet/internal/limit"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/rpc/serverpool"
@@ -144,9 +145,9 @@ func Run(ctx context.Context, cfg Config) error {
 	heartbeatCtx, stopHeartbeat := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	wg.Go(func() { monitor.Run(heartbeatCtx, cfg.Beat) })
-	wg.Go(func() { actor.RunChecks(heartbeatCtx, checkInterval, p.deliveries.check) })
+	wg.Go(func() { health.RunClock(heartbeatCtx, checkInterval, p.deliveries.check) })
 	if cfg.Native != nil {
-		wg.Go(func() { actor.RunChecks(heartbeatCtx, checkInterval, cfg.Native.abandonBlocked) })
+		wg.Go(func() { health.RunClock(heartbeatCtx, checkInterval, cfg.Native.abandonBlocked) })
 	}
 	defer wg.Wait()
 	defer stopHeartbeat()

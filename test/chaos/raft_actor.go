@@ -39,7 +39,7 @@ func (r *run) crashActor(ctx context.Context) error {
 }
 
 func (r *run) blockActor(ctx context.Context) error {
-	return r.withActorFault(ctx, fault.ActorFault{Effect: fault.Block}, blockedMessage)
+	return r.withActorFault(ctx, fault.ActorFault{Effect: fault.Block}, hungMessage)
 }
 
 // withActorFault plants bug in r.actor until its process has logged symptom and the cluster has taken writes.
@@ -63,10 +63,10 @@ func (r *run) withActorFault(ctx context.Context, bug fault.ActorFault, symptom 
 	return errors.Join(err, file.Set(fault.Faults{}))
 }
 
-// blockedMessage is how the watchdog logs a blocked actor.
-const blockedMessage = "actor is blocked"
+// hungMessage is how the watchdog logs a hung actor.
+const hungMessage = "actor is hung"
 
-// checkUnplanted returns a Violation if any process has logged a panic or a blocked actor that no
+// checkUnplanted returns a Violation if any process has logged a panic or a hung actor that no
 // fault has planted. Supervision would hide those from the other checks.
 func (r *run) checkUnplanted() error {
 	paths, err := filepath.Glob(r.cluster.Path("*.log"))
@@ -80,7 +80,7 @@ func (r *run) checkUnplanted() error {
 		}
 		for line := range strings.Lines(string(log)) {
 			has := func(text string) bool { return strings.Contains(line, text) }
-			isBug := has("stack") && slices.ContainsFunc([]string{blockedMessage, "was blocked", "panic: "}, has)
+			isBug := has("stack") && slices.ContainsFunc([]string{hungMessage, "was hung", "was blocked", "panic: "}, has)
 			if isBug && !has("test/kit/fault.") {
 				return &Violation{CheckSupervision, fmt.Sprintf("%s: %s", filepath.Base(path), line)}
 			}

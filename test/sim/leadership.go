@@ -183,9 +183,7 @@ func (r *replicator) Propose(ctx context.Context, cmds ...*commandv1.Command) ([
 		s.w.maybeDisrupt(s, 2)
 	}
 	s.maybePanic() // the commands may commit, and nobody learns of it
-	end := s.w.now + limits(NoBug).ProposeTimeout
-	s.after(end-s.w.now, func() {})
-	s.stepper.Park(func() bool { return isClosed(p.Done()) || ctx.Err() != nil || !s.alive || s.w.now >= end })
+	s.stepper.Park(func() bool { return isClosed(p.Done()) || ctx.Err() != nil || !s.alive })
 	if isClosed(p.Done()) {
 		return p.Outcome()
 	}

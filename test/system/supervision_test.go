@@ -344,7 +344,7 @@ func (c *actorCell) checkNamed() error {
 	out, _ := c.output("doctor", "-o", "jsonl")
 	level, symptom := "(warning|critical)", "panic: planted"
 	if c.hangs() {
-		symptom = "was blocked"
+		symptom = "was hung"
 	}
 	if c.hangs() || c.bug.Repeat {
 		level = "critical"
@@ -403,7 +403,7 @@ func (c *actorCell) awaitRecovery() {
 			flag = "--server=" + c.Dev.Addresses[0]
 		}
 		out, err := c.output("admin", "actors", flag)
-		if regexp.MustCompile(`  (quarantined|restarting|blocked)  `).MatchString(out) {
+		if regexp.MustCompile(`  (quarantined|restarting|hung)  `).MatchString(out) {
 			return errors.New(out)
 		}
 		return err

@@ -75,9 +75,14 @@ func (m *testModule) undeploy(t *testing.T, c *harness.Cluster) {
 
 func (m *testModule) wantLoaded(t *testing.T) {
 	t.Helper()
+	requireNoError(t, m.checkLoaded(t))
+}
+
+func (m *testModule) checkLoaded(t *testing.T) error {
 	if countBPFPrograms(t, m.program) == 0 {
-		t.Fatalf("module %s: program %s is not loaded", m.name, m.program)
+		return fmt.Errorf("module %s: program %s is not loaded", m.name, m.program)
 	}
+	return nil
 }
 
 // awaitUnloaded polls because the kernel frees programs after an RCU grace period.

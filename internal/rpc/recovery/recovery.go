@@ -1,5 +1,5 @@
 // Package recovery builds gRPC servers on which a panic fails one call, with the code Internal.
-// [DescribeStuck] reports a call that hangs.
+// [DescribeHung] reports a call that hangs.
 //
 // gRPC calls codecs, taps and credentials outside of any interceptor, so they have options of their own.
 package recovery

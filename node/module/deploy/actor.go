@@ -5,6 +5,7 @@ package deploy
 import (
 	"context"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -14,6 +15,9 @@ import (
 	"trivet/internal/timing/tick"
 	"trivet/node/module/instance"
 )
+
+// stopTime is how long [Running.Stop] may wait for the module before it kills it.
+const stopTime = 20 * time.Second
 
 // A message announces a new request or the result of a background step.
 type message interface{ isMessage() }
@@ -265,9 +269,13 @@ func (m *moduleActor) reconcile(c *actor.Ctx[message]) {
 func (m *moduleActor) prepareNext(c *actor.Ctx[message]) {
 	next, req := m.next, m.next.req
 	check, isUpgrade := req.check || m.active != nil, !req.check && m.active != nil
-	ctx, cancel := context.WithCancel(c.Context())
+	wanted, cancel := context.WithCancel(c.Context())
 	m.cancelPrepare = cancel
-	c.Go("prepare", func(context.Context) message {
+	c.Go("prepare", func(step context.Context) message {
+		// What Prepare leaves for Start outlasts this worker.
+		ctx, cancel := context.WithCancelCause(context.WithoutCancel(step))
+		context.AfterFunc(wanted, func() { cancel(nil) })
+		defer context.AfterFunc(step, func() { cancel(context.Cause(step)) })()
 		bundle, err := m.agent.fetchBundle(ctx, req.digest)
 		if err == nil && check {
 			err = m.agent.cfg.Check(ctx, bundle)
@@ -285,22 +293,23 @@ func (m *moduleActor) startWorker(c *actor.Ctx[message], v *version) {
 	ctx, cancel := context.WithCancel(c.Context())
 	w := &worker{version: v, cancel: cancel}
 	m.worker = w
-	ready := make(chan struct{})
-	c.Go("run", func(context.Context) message {
+	c.GoUntilStopped("run", func(alive context.Context) message {
 		defer cancel()
-		running, err := m.agent.cfg.Start(ctx, v.bundle)
+		running, err := m.start(ctx, v)
 		if err != nil {
 			return exited{err: err}
 		}
 		// A panic must not leave the module running beside its successor.
-		stop := sync.OnceValue(running.Stop)
+		stop := sync.OnceValue(func() error { return stopModule(alive, running) })
 		defer func() { _ = stop() }()
 		v.tally.begin(running)
-		close(ready)
+		_ = c.Self().Push(alive, started{w}) // fails only if the actor is stopping
 		for {
 			select {
 			case <-tick.After(sampleInterval):
+				_, end := actor.Step(alive, "count events")
 				v.tally.sample()
+				end()
 			case <-running.Done():
 				v.tally.end(running.Err())
 				return exited{ran: true, err: running.Err()}
@@ -310,12 +319,17 @@ func (m *moduleActor) startWorker(c *actor.Ctx[message], v *version) {
 			}
 		}
 	})
-	c.Go("await start", func(context.Context) message {
-		select {
-		case <-ready:
-			return started{w}
-		case <-ctx.Done():
-			return nil
-		}
-	})
+}
+
+func (m *moduleActor) start(ctx context.Context, v *version) (Running, error) {
+	ctx, end := actor.Step(ctx, "start the module")
+	defer end()
+	return m.agent.cfg.Start(ctx, v.bundle)
+}
+
+func stopModule(ctx context.Context, running Running) error {
+	ctx, end := actor.Step(ctx, "stop the module")
+	defer end()
+	defer time.AfterFunc(stopTime, actor.AllowStall(ctx)).Stop()
+	return running.Stop()
 }

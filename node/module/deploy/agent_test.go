@@ -79,6 +79,7 @@ func (f *fixture) injectFault(ctx context.Context, step string, manifest []byte)
 	switch {
 	case disabled:
 	case bytes.Contains(manifest, []byte(step+"-hangs")):
+		defer actor.AllowStall(ctx)() // as for a download or a compilation
 		<-ctx.Done()
 		return ctx.Err()
 	case bytes.Contains(manifest, []byte(step+"-fails")):

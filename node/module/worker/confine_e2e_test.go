@@ -165,7 +165,7 @@ func TestHostileMessages(t *testing.T) {
 			t.Fatal(err)
 		}
 		for r := (&reader{src: &stream, limit: maxRowBytes}); err == nil; {
-			err = w.readMessage(r)
+			err = w.readMessage(t.Context(), r)
 		}
 		w.finish(false, w.cmd.Wait())
 		if !strings.Contains(w.Err().Error(), "broke the protocol") || len(w.Warnings()) != maxWarnings+1 {

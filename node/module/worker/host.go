@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modpolicy"
@@ -154,6 +155,9 @@ func (h *Host) Prepare(ctx context.Context, b *modbundle.Bundle) error {
 func (h *Host) Start(ctx context.Context, b *modbundle.Bundle, sinks ...func(rowset.Block)) (*Worker, error) {
 	if found, ok := h.standbys.LoadAndDelete(b); ok {
 		s := found.(*standby)
+		ctx, cancel := context.WithTimeout(ctx, startTimeout)
+		defer cancel()
+		defer actor.AllowStall(ctx)()
 		defer context.AfterFunc(ctx, s.cancel)()
 		s.sinks <- sinks
 		<-s.done
@@ -173,8 +177,10 @@ func (h *Host) startModule(
 	if err := h.cfg.Limits.Admit(b.Manifest); err != nil {
 		return nil, err
 	}
+	admitted := actor.AllowStall(ctx)
 	select {
 	case h.starting <- struct{}{}:
+		admitted()
 		defer func() { <-h.starting }()
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
@@ -198,6 +204,7 @@ func (h *Host) startModule(
 		defer close(w.done)
 		w.serve(ctx, request)
 	}()
+	defer actor.AllowStall(ctx)()
 	select {
 	case <-w.ready:
 	case <-w.done:

@@ -20,6 +20,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/runtime/panics"
 	"trivet/node/module/ebpf"
@@ -198,7 +199,7 @@ func (w *Worker) serve(ctx context.Context, request []byte) {
 	r := reader{src: w.conn, limit: maxRowBytes}
 	_, err := w.conn.Write(request)
 	for err == nil {
-		err = w.readMessage(&r)
+		err = w.readMessage(ctx, &r)
 	}
 	if panics.Is(err) {
 		w.kill(err)
@@ -247,12 +248,14 @@ func (w *Worker) finish(cleanExit bool, waitErr error) {
 var errExit = errors.New("worker exited")
 
 // readMessage reads and handles one message. It kills a worker that breaks the protocol.
-func (w *Worker) readMessage(r *reader) (err error) {
+func (w *Worker) readMessage(ctx context.Context, r *reader) (err error) {
 	defer panics.RecoverTo(&err)
 	h, body, err := r.next()
 	if err != nil {
 		return err
 	}
+	ctx, end := actor.Step(ctx, "handle the output of the module")
+	defer end()
 	// The worker is not trusted: it may produce rows only after its set-up, and never in a
 	// check.
 	running := w.broker.sealed.Load() && !w.broker.checking
@@ -260,6 +263,7 @@ func (w *Worker) readMessage(r *reader) (err error) {
 	case h.Kind == msgRows && running:
 		err = w.handleRows(h, body)
 	case h.Kind == msgPrepared && w.awaitTurn != nil:
+		defer actor.AllowStall(ctx)() // until the previous version has stopped
 		return w.handlePrepared()
 	case h.Kind == msgReady && running && !w.started:
 		w.started = true

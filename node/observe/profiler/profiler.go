@@ -284,7 +284,7 @@ func (o *owner) chooseState(c *actor.Ctx[message]) {
 	case len(o.list()) > 0:
 		o.state = stateSampling
 		o.round++
-		c.Go("sample", func(ctx context.Context) message {
+		c.GoUntilStopped("sample", func(ctx context.Context) message {
 			o.sample(ctx)
 			return message{kind: samplingEnded}
 		})
@@ -302,7 +302,10 @@ func (o *owner) sample(ctx context.Context) {
 	if o.worker != nil && o.worker.hasExited() {
 		o.stopWorker() // it died while warm, which no recording has to know
 	}
-	err := o.poll(ctx)
+	var err error
+	for more := true; more && err == nil; {
+		more, err = o.poll(ctx)
+	}
 	if err == nil {
 		return
 	}
@@ -313,24 +316,26 @@ func (o *owner) sample(ctx context.Context) {
 	o.stopWorker()
 }
 
-func (o *owner) poll(ctx context.Context) (err error) {
+// poll makes one request to the worker, and waits until the next is due, if there is one.
+func (o *owner) poll(ctx context.Context) (more bool, err error) {
+	ctx, end := actor.Step(ctx, "collect samples")
+	defer end()
 	if o.worker == nil {
 		o.worker, err = startWorker(o.spawner, o.cfg.Command(), o.cfg.Logger)
 		if err != nil {
-			return err
+			return false, err
 		}
 	}
-	for {
-		req, _ := o.plan()
-		report, err := o.worker.call(ctx, req)
-		if err != nil || req.Hertz == 0 {
-			return err
-		}
-		o.deliver(report)
-		if next, wait := o.plan(); next.Hertz > 0 && retry.Sleep(ctx, wait) != nil {
-			return context.Cause(ctx)
-		}
+	req, _ := o.plan()
+	report, err := o.worker.call(ctx, req)
+	if err != nil || req.Hertz == 0 {
+		return false, err
 	}
+	o.deliver(report)
+	if next, wait := o.plan(); next.Hertz > 0 && retry.Sleep(ctx, wait) != nil {
+		return false, context.Cause(ctx)
+	}
+	return true, nil
 }
 
 func (o *owner) stopWorker() {

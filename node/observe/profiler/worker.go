@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
 
+	"trivet/internal/actor"
 	"trivet/internal/sys/spawn"
 	"trivet/node/observe/profiler/sampler"
 )
@@ -85,6 +86,7 @@ func logOutput(output io.Reader, logger *slog.Logger) {
 func (w *worker) call(ctx context.Context, req sampler.Request) (*sampler.Report, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, callTimeout, fmt.Errorf("no answer within %s", callTimeout))
 	defer cancel()
+	defer actor.AllowStall(ctx)()
 	defer context.AfterFunc(ctx, func() { w.socket.Close() })()
 	report := new(sampler.Report)
 	err := w.encoder.Encode(req)

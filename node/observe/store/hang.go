@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"trivet/internal/actor"
+	"trivet/internal/health"
 	"trivet/internal/sys/fsutil"
 )
 
@@ -22,7 +22,7 @@ const (
 func (s *Store) WatchWrites(ctx context.Context, onHang func()) {
 	isOverdue := func(t *table) bool { return t.status().Lag > overdueLag }
 	var stuck time.Duration
-	actor.RunChecks(ctx, time.Second, func(elapsed time.Duration) {
+	health.RunClock(ctx, time.Second, func(elapsed time.Duration) {
 		if !slices.ContainsFunc(s.allTables(), isOverdue) || !s.isDiskResponsive() {
 			stuck = 0
 			return

@@ -120,11 +120,11 @@ func (a *agentActor) Start(ctx *actor.Ctx[message]) error {
 	d.publish = a.attached.Store
 	a.tracked = interceptSet{cfg: &a.cfg, leaseChanged: func() { a.markStale(self) }}
 	a.plans = make(chan plan, 1)
-	ctx.Go("driver", func(ctx context.Context) message {
+	ctx.GoUntilStopped("driver", func(ctx context.Context) message {
 		d.run(ctx, a.plans, self)
 		return changed{}
 	})
-	ctx.Go("watch", func(ctx context.Context) message {
+	ctx.GoUntilStopped("watch", func(ctx context.Context) message {
 		a.watchInputs(ctx, self)
 		return changed{}
 	})
@@ -244,8 +244,10 @@ func (a *Agent) setClaims(claims []podapi.Claim) {
 func (a *Agent) watchInputs(ctx context.Context, self actor.Ref[message]) {
 	activated := a.cfg.Activated
 	for ctx.Err() == nil {
+		_, end := actor.Step(ctx, "read inputs")
 		_, presenceChanged := a.cfg.Forwarder.Present("")
 		_, drainChanged := a.cfg.Drain.Get()
+		end()
 		_ = self.Push(ctx, carriersChanged{}) // fails only if the agent is stopping
 		select {
 		case <-presenceChanged:
@@ -347,10 +349,10 @@ func (a *agentActor) setConnected(ctx *actor.Ctx[message], connected bool) {
 	}
 }
 
-// goCancelable is ctx.Go for a worker that the returned function cancels.
+// goCancelable is ctx.GoUntilStopped for a worker that the returned function cancels.
 func goCancelable(ctx *actor.Ctx[message], name string, work func(context.Context) message) context.CancelCauseFunc {
 	canceled, cancel := context.WithCancelCause(context.Background())
-	ctx.Go(name, func(ctx context.Context) message {
+	ctx.GoUntilStopped(name, func(ctx context.Context) message {
 		defer context.AfterFunc(ctx, func() { cancel(nil) })()
 		return work(canceled)
 	})

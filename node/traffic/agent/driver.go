@@ -167,7 +167,10 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 		case <-ctx.Done():
 			return
 		}
-		reviews := d.apply(ctx, p)
+		var reviews map[string]*nodev1.ReviewInterceptRequest
+		if d.apply(ctx, p) {
+			reviews = d.describe(p) // not part of the step, because it may wait for the container runtime
+		}
 		d.found = findings{}                                              // the pod may change before the next pass
 		_ = self.Push(ctx, applied{version: p.version, reviews: reviews}) // fails only if ctx is done
 	}
@@ -199,18 +202,20 @@ func (d *driver) retryAfter(delay time.Duration) {
 	}
 }
 
-// apply establishes p as far as possible, and returns the reviews that describe the result.
-func (d *driver) apply(ctx context.Context, p plan) map[string]*nodev1.ReviewInterceptRequest {
+// apply establishes p as far as possible, and reports whether this process is the one to review it.
+func (d *driver) apply(ctx context.Context, p plan) bool {
+	ctx, end := actor.Step(ctx, "apply intercepts")
+	defer end()
 	switch {
 	case p.phase == phaseStandby:
 		d.watchProbesOnStandby(p)
-		return nil
+		return false
 	case d.pod == nil && (p.phase > phaseActive || d.cfg.Pod.Refusal != ""):
-		return d.describe(p) // there is nothing to attach for
+		return true // there is nothing to attach for
 	case p.phase == phaseYielded:
 		d.yield()
 		d.endMissing(p)
-		return nil
+		return false
 	}
 	if d.pod == nil {
 		if err := d.attach(ctx); err != nil {
@@ -218,15 +223,15 @@ func (d *driver) apply(ctx context.Context, p plan) map[string]*nodev1.ReviewInt
 			d.retryAfter(d.backoff.Next())
 			d.trackRoutes(p)
 			d.failRoutes(func(*routeState) error { return err })
-			return d.describe(p)
+			return true
 		}
 		// Connections may already be queued, so the routes come first.
 		defer d.startAccepting()
 	}
 	if p.known {
-		actor.Step(ctx, func() { d.steer(p) })
+		d.steer(p)
 	}
-	return d.describe(p)
+	return true
 }
 
 func (d *driver) attach(ctx context.Context) error {

@@ -123,8 +123,6 @@ func (a *agentActor) sendReview(ctx *actor.Ctx[message], s *interceptState, revi
 	a.cfg.Logger.Info("reviewing intercept",
 		"intercept", s.GetId(), "state", stateLabels[review.GetState()], "message", review.GetMessage())
 	ctx.Go("review", func(ctx context.Context) message {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
-		defer cancel()
 		_, err := nodesvc.NewNodeControlClient(a.cfg.Pool).ReviewIntercept(ctx, review)
 		return reviewed{s, err}
 	})

@@ -78,10 +78,14 @@ func (a *Agent) serveSession(ctx context.Context, server *serverpool.Conn, upstr
 	a.cfg.Logger.Info("agent session established", "server", server.Server, "session", id)
 	onRegistered()
 
+	// If a helper hangs, the manager ends the session, and stopping the helpers is then the work that does not end.
+	step, end := actor.Step(ctx, "end the session")
+	defer end()
 	ctx, fail := context.WithCancelCause(ctx)
 	context.AfterFunc(ctx, cancel)
 	helpers := panics.Group{Cancel: func() { fail(nil) }}
 	defer helpers.Stop()
+	defer actor.AllowStall(step)()
 	helpers.Go(func() {
 		if err := upstream.WatchDials(ctx, server, id); err != nil {
 			fail(err)

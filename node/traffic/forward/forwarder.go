@@ -172,9 +172,9 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 // Position is [actor.Ref.Position] for the forwarder's actor.
 func (f *Forwarder) Position() actor.Position { return f.ref.Position() }
 
-// DescribeBlocked is [actor.Ref.DescribeBlocked] for the forwarder's actor.
-func (f *Forwarder) DescribeBlocked(at actor.Position) *actor.BlockedError {
-	return f.ref.DescribeBlocked(at)
+// DescribeHung is [actor.Ref.DescribeHung] for the forwarder's actor.
+func (f *Forwarder) DescribeHung(at actor.Position) *actor.HungError {
+	return f.ref.DescribeHung(at)
 }
 
 // Dialer returns the dialer shared by all outbound connections from pods.
@@ -257,7 +257,7 @@ func (a *forwarderActor) Start(*actor.Ctx[message]) error {
 func (a *forwarderActor) goResettable(ctx *actor.Ctx[message], name string, work func(context.Context)) {
 	a.working++
 	epoch := a.epoch
-	ctx.Go(name, func(ctx context.Context) message {
+	ctx.GoUntilStopped(name, func(ctx context.Context) message {
 		gostack.Grow8K()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
@@ -279,14 +279,14 @@ func (a *forwarderActor) Handle(ctx *actor.Ctx[message], m message) error {
 		})
 	case drainBackend:
 		a.working++
-		ctx.Go("drain backend", func(ctx context.Context) message {
+		ctx.GoUntilStopped("drain backend", func(ctx context.Context) message {
 			defer m.pod.Release()
 			m.pod.Backend.Drain(ctx)
 			m.pod.Probes.Linger(ctx)
 			return workEnded{}
 		})
 	case probeClient:
-		ctx.Go(probeWorker, func(ctx context.Context) message {
+		ctx.GoUntilStopped(probeWorker, func(ctx context.Context) message {
 			m.dialer.probe(ctx)
 			return probeEnded{}
 		})

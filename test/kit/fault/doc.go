@@ -18,6 +18,8 @@ type Faults struct {
 	// HangAt blocks whatever reaches a place, until it is cleared. PanicAt makes it panic.
 	HangAt  Place `json:"hangAt,omitempty"`
 	PanicAt Place `json:"panicAt,omitempty"`
+	// HangOnceAt blocks for good the first to reach a place, among all processes that share the file.
+	HangOnceAt Place `json:"hangOnceAt,omitempty"`
 	// RoutePanic makes a node panic whenever it chooses the destination of an HTTP request.
 	RoutePanic bool `json:"routePanic,omitempty"`
 	// StoreDelay delays every Raft log write.

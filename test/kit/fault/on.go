@@ -133,6 +133,9 @@ func Reach(place Place) {
 	if current().PanicAt == place {
 		panic("planted fault")
 	}
+	if current().HangOnceAt == place && os.Mkdir(os.Getenv("TRIVET_FAULTS")+".hung", 0o700) == nil {
+		select {}
+	}
 	for current().HangAt == place {
 		time.Sleep(10 * pollInterval)
 	}

@@ -7,18 +7,19 @@ import (
 	"trivet/test/kit/overlay"
 )
 
-// A Place is a point outside the actors at which a bug can be planted. It is a file and the
+// A Place is a point outside the actors' handlers at which a bug can be planted. It is a file and the
 // text in it that the bug precedes, separated by a colon. No two hooks may share a file.
 type Place string
 
 // The places in a server.
 const (
-	RaftMainLoop Place = "cluster/consensus/replica/logstore.go:err := t.Store.StoreLogs(logs)"
-	Proposer     Place = "cluster/consensus/replica/proposer.go:batch := p.batcher.Next()"
-	Rechecks     Place = "cluster/auth/grants/recheck.go:if a.cfg.IsLeader() &&"
-	WatchMembers Place = "cluster/components.go:s.discovery.DetectRemoval(members)"
-	NodeUpdates  Place = "cluster/nodestream/stream.go:err = s.Update(cursor.Next())"
-	AccessRounds Place = "cluster/api/carrierapi/hold.go:return c.s.decide(c.stream, c.held.all(), true)"
+	RaftMainLoop   Place = "cluster/consensus/replica/logstore.go:err := t.Store.StoreLogs(logs)"
+	Proposer       Place = "cluster/consensus/replica/proposer.go:batch := p.batcher.Next()"
+	Rechecks       Place = "cluster/auth/grants/recheck.go:if a.cfg.IsLeader() &&"
+	WatchMembers   Place = "cluster/components.go:s.discovery.DetectRemoval(members)"
+	NodeUpdates    Place = "cluster/nodestream/stream.go:err = s.Update(cursor.Next())"
+	ActorProposals Place = "cluster/leader.go:version := r.commandVersion()"
+	AccessRounds   Place = "cluster/api/carrierapi/hold.go:return c.s.decide(c.stream, c.held.all(), true)"
 )
 
 // The places in a node.
@@ -32,12 +33,14 @@ const (
 	FlowTable       Place = "node/traffic/udp/flows.go:f := t.byKey[key]"
 	ResetFrame      Place = "tunnel/carrier/stream.go:var m carrierv1.Error"
 	Acknowledgments Place = "node/control/stream.go:for s.Flush(ctx) != nil {"
+	ModuleRows      Place = "node/module/worker/worker.go:if h.Table >= uint64(len(w.sinks)) {"
 	RowWrites       Place = "node/observe/store/table.go:var packed []storedBlock"
 )
 
 var places = []Place{
-	RaftMainLoop, Proposer, Rechecks, WatchMembers, NodeUpdates, AccessRounds,
+	RaftMainLoop, Proposer, Rechecks, WatchMembers, NodeUpdates, AccessRounds, ActorProposals,
 	RouteLookup, RequestFilters, AppDial, ResponseBody, UpstreamDial, UpstreamCopy, FlowTable, ResetFrame, Acknowledgments, RowWrites,
+	ModuleRows,
 }
 
 func placeHooks() (hooks []overlay.Patch) {

@@ -181,6 +181,12 @@ func StartServersWithBinary(t testing.TB, exe string, upstream ...string) *Clust
 	return startServers(t, devenv.Options{Exe: exe, Upstream: upstream})
 }
 
+// StartOneServer is like [StartServersWithBinary] for a cluster of one server.
+func StartOneServer(t testing.TB, exe string) *Cluster {
+	t.Helper()
+	return startServers(t, devenv.Options{Exe: exe, Servers: 1})
+}
+
 // StartServersWithAPI is like [StartServers] but enables the API for applications.
 func StartServersWithAPI(t testing.TB, port uint16) *Cluster {
 	t.Helper()
@@ -190,7 +196,7 @@ func StartServersWithAPI(t testing.TB, port uint16) *Cluster {
 func startServers(t testing.TB, o devenv.Options) *Cluster {
 	t.Helper()
 	c := &Cluster{Dir: Dir(t)}
-	o.Dir, o.Servers = c.Dir, 3
+	o.Dir, o.Servers = c.Dir, cmp.Or(o.Servers, 3)
 	env, err := devenv.Start(Deadline(t, startTimeout), o)
 	if err != nil {
 		t.Fatal(err)

@@ -235,8 +235,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: t, kind: node, check: supervision, level: critical}
             exp_annotations:
-              summary: An actor of a node keeps failing, is blocked or has been set aside. `trivet doctor` names it.
-              runbook_url: docs/guides/runbook.md#an-actor-fails-or-blocks
+              summary: An actor of a node keeps failing, is hung or has been set aside. `trivet doctor` names it.
+              runbook_url: docs/guides/runbook.md#an-actor-fails-or-hangs
 
   - name: a partitioned server is ignored
     interval: 1m

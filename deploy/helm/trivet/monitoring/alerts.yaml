@@ -98,8 +98,8 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "An actor of a {{ $labels.kind }} keeps failing, is blocked or has been set aside. `trivet doctor` names it."
-          runbook_url: docs/guides/runbook.md#an-actor-fails-or-blocks
+          summary: "An actor of a {{ $labels.kind }} keeps failing, is hung or has been set aside. `trivet doctor` names it."
+          runbook_url: docs/guides/runbook.md#an-actor-fails-or-hangs
 
       - alert: TrivetModuleFailing
         expr: job:trivet_findings:max{kind="module", level="critical"}

@@ -61,7 +61,7 @@ func showLeaderActors(a *cli.App, q cli.Request) error {
 	if err := printActors(a, tree); err != nil {
 		return err
 	}
-	// A blocked or failing actor costs its server the leadership, so it is not in this tree.
+	// A hung or failing actor costs its server the leadership, so it is not in this tree.
 	diagnosis, err := q.API.Diagnose(q.Ctx, new(operatorv1.DiagnoseRequest))
 	for _, f := range diagnosis.GetFindings() {
 		if f.GetKind() == "server" && f.GetCheck() == "supervision" && f.GetLevel() != "ok" {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// stuckAfter is how long a handler may outlast its call. Some finish a change of the cluster first.
-const stuckAfter = 30 * time.Second
+// hungAfter is how long a handler may outlast its call. Some finish a change of the cluster first.
+const hungAfter = 30 * time.Second
 
 // A call is an RPC whose handler has started.
 type call struct {
@@ -17,7 +17,7 @@ type call struct {
 }
 
 // abandoned holds the calls that have ended although their handlers still run, with the time of the end.
-// Like a panic, a stuck call is reported for the process as a whole.
+// Like a panic, a hung call is reported for the process as a whole.
 var abandoned = struct {
 	mu    sync.Mutex
 	calls map[*call]time.Time // guarded by mu
@@ -44,12 +44,12 @@ func trackCall(ctx context.Context, method string) (finish func()) {
 	}
 }
 
-// DescribeStuck names the oldest call of this process whose handler still runs long after the
+// DescribeHung names the oldest call of this process whose handler still runs long after the
 // caller has given up. It returns "" if there is none.
-func DescribeStuck() string {
+func DescribeHung() string {
 	abandoned.mu.Lock()
 	defer abandoned.mu.Unlock()
-	method, longest := "", stuckAfter
+	method, longest := "", hungAfter
 	for c, ended := range abandoned.calls {
 		if age := time.Since(ended); age > longest {
 			method, longest = c.method, age
@@ -58,5 +58,5 @@ func DescribeStuck() string {
 	if method == "" {
 		return ""
 	}
-	return fmt.Sprintf("a call of %s is still stuck, %s after its caller gave up", method, longest.Round(time.Second))
+	return fmt.Sprintf("a call of %s is hung: it still runs %s after its caller gave up", method, longest.Round(time.Second))
 }

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-func TestStuckCallIsDescribed(t *testing.T) {
+func TestHungCallIsDescribed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const timeout = time.Hour
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
@@ -20,17 +20,17 @@ func TestStuckCallIsDescribed(t *testing.T) {
 			hang := func(context.Context, any) (any, error) { <-release; return new(int), nil }
 			_, _ = interceptUnary(ctx, nil, &grpc.UnaryServerInfo{FullMethod: "/a/Hang"}, hang)
 		}()
-		time.Sleep(timeout + stuckAfter/2)
-		if got := DescribeStuck(); got != "" {
+		time.Sleep(timeout + hungAfter/2)
+		if got := DescribeHung(); got != "" {
 			t.Errorf("just after a long call: %q, want nothing", got)
 		}
-		time.Sleep(stuckAfter)
-		if got := DescribeStuck(); !strings.Contains(got, "/a/Hang") {
+		time.Sleep(hungAfter)
+		if got := DescribeHung(); !strings.Contains(got, "/a/Hang") {
 			t.Errorf("long after it: %q, want its method", got)
 		}
 		close(release)
 		synctest.Wait()
-		if got := DescribeStuck(); got != "" {
+		if got := DescribeHung(); got != "" {
 			t.Errorf("after its handler returned: %q, want nothing", got)
 		}
 	})
@@ -44,13 +44,13 @@ func (endedStream) Context() context.Context {
 	return ctx
 }
 
-func TestStuckStreamIsDescribed(t *testing.T) {
+func TestHungStreamIsDescribed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for method, want := range map[string]bool{"/a/Watch": true, "/a/Tunnel": false} {
 			_ = interceptStream(nil, endedStream{}, &grpc.StreamServerInfo{FullMethod: method}, func(any, grpc.ServerStream) error {
-				time.Sleep(2 * stuckAfter)
-				if got := DescribeStuck(); strings.Contains(got, method) != want {
-					t.Errorf("%s: DescribeStuck() = %q", method, got)
+				time.Sleep(2 * hungAfter)
+				if got := DescribeHung(); strings.Contains(got, method) != want {
+					t.Errorf("%s: DescribeHung() = %q", method, got)
 				}
 				return nil
 			})
