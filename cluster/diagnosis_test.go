@@ -19,7 +19,7 @@ import (
 
 func TestNodeHealthReportsAreBounded(t *testing.T) {
 	f := newFixture(t, 1)
-	flood := slices.Repeat([]*nodev1.HealthProblem{{Check: "invented", Message: strings.Repeat("€", 1000)}}, 100)
+	flood := slices.Repeat([]*operatorv1.Finding{{Check: "invented", Level: "invented", Message: strings.Repeat("€", 1000)}}, 100)
 	for _, c := range []struct {
 		node, process string
 		want          codes.Code
@@ -32,7 +32,7 @@ func TestNodeHealthReportsAreBounded(t *testing.T) {
 	resp, err := operatorsvc.NewOperatorClient(f.Conn(f.Servers[0], pki.RoleViewer, "vera")).Diagnose(f.ctx, new(operatorv1.DiagnoseRequest))
 	must(t, err)
 	got := slices.DeleteFunc(resp.GetFindings(), func(x *operatorv1.Finding) bool { return !strings.Contains(x.GetMessage(), "€") })
-	if len(got) != 8 || got[0].GetCheck() != "process" || len(got[0].GetMessage()) > 403 {
+	if len(got) != 8 || got[0].GetCheck() != "process" || got[0].GetLevel() != "warning" || len(got[0].GetMessage()) > 403 {
 		t.Errorf("findings = %.500v, want 8 truncated process findings", got)
 	}
 }

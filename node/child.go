@@ -25,9 +25,9 @@ import (
 	"trivet/internal/log/logqueue"
 	"trivet/internal/runtime/panics/panicmetric"
 	"trivet/internal/sys/fsutil"
-	"trivet/internal/timing/tick"
 	"trivet/node/actortree"
 	"trivet/node/ipc"
+	"trivet/node/nodehealth"
 )
 
 // socketFD is the descriptor of the IPC socket in a child process.
@@ -138,15 +138,6 @@ func runChild(ctx context.Context, socket *os.File, name string, run func(contex
 		defer cancel()
 		_ = env.supervisor.Run() // any result means that the supervisor is gone
 	})
-	env.wg.Go(func() { sendHeartbeats(ctx, env.supervisor) })
+	env.wg.Go(func() { nodehealth.SendHeartbeats(ctx, heartbeatInterval, env.supervisor.Heartbeat, env.logger) })
 	return run(ctx, env)
-}
-
-// sendHeartbeats runs until ctx is done or the supervisor exits.
-func sendHeartbeats(ctx context.Context, client *ipc.Client) {
-	for client.Heartbeat() == nil {
-		if tick.Wait(ctx, heartbeatInterval) != nil {
-			return
-		}
-	}
 }

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 )
 
 // Bounds of a copy buffer, which grows while reads fill it.
@@ -31,8 +30,7 @@ type SpliceLimits struct {
 	HalfClosed time.Duration
 }
 
-// SpliceWithin is like [Splice] for a caller a and a server b. It stops a [progress.Task] in ctx, and forks
-// one for each direction.
+// SpliceWithin is like [Splice] for a caller a and a server b.
 func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 	for _, c := range []net.Conn{a, b} {
 		ResetOnClose(c, true)
@@ -64,9 +62,6 @@ func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 		}
 	}
 	x, y := &spliceEnd{conn: a, copied: make(chan struct{})}, &spliceEnd{conn: b, copied: make(chan struct{})}
-	task := progress.FromContext(ctx)
-	x.task, y.task = task.Fork(), task.Fork()
-	task.Stop()
 	wg.Go(func() {
 		defer panics.Recover(fail)
 		forward(x, y)
@@ -86,8 +81,7 @@ func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 type spliceEnd struct {
 	conn   net.Conn
 	guard  ResetGuard
-	copied chan struct{}  // closed when copyTo returns
-	task   *progress.Task // of copyTo; may be nil
+	copied chan struct{} // closed when copyTo returns
 	// active is set whenever data has been copied from conn.
 	active atomic.Bool
 }
@@ -112,24 +106,20 @@ func (e *spliceEnd) awaitEnd(interval time.Duration) bool {
 // not report which side failed and can swallow a reset after a partial write.
 func (e *spliceEnd) copyTo(dst *spliceEnd) (readErr, writeErr error) {
 	defer close(e.copied)
-	defer e.task.Stop()
 	buf := make([]byte, minCopyBuffer)
 	for readErr == nil {
 		var n int
-		if n, readErr = e.task.Transfer(e.conn.Read, buf); n == 0 {
+		if n, readErr = e.conn.Read(buf); n == 0 {
 			continue
 		}
-		e.task.Pause()
 		if _, err := dst.guard.Write(func() (int, error) { return dst.conn.Write(buf[:n]) }); err != nil {
 			return nil, err
 		}
-		e.task.Resume()
 		e.active.Store(true)
 		if n == len(buf) && n < maxCopyBuffer {
 			buf = make([]byte, 4*n)
 		}
 	}
-	e.task.Stop()
 	if err := e.guard.ReadError(e.conn, readErr); !errors.Is(err, io.EOF) {
 		return err, nil
 	}

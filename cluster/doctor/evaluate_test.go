@@ -237,7 +237,7 @@ func TestClientSeesOnlyItsOwn(t *testing.T) {
 	f := newFixture(t)
 	f.warnOnServer("bundles")
 	f.down, f.intercept.OwnerState, f.instance.State = true, commandv1.OwnerState_OWNER_STATE_AWAY, deployer.ModuleInstanceState_FAILED
-	f.modules.Report.Problems = []*nodev1.HealthProblem{{Check: "sink", Critical: true}}
+	f.modules.Report.Problems = []*operatorv1.Finding{{Check: "sink", Level: critical}}
 	f.wantProblems(t, nil, "n connected critical, n sink critical, m instances critical, s0 bundles warning, i owner note")
 	f.caller = "ann"
 	f.wantProblems(t, &Client{"ann", func(string) bool { return true }}, "n connected critical, i owner critical")

@@ -12,7 +12,7 @@ import (
 	"trivet/internal/feature"
 	"trivet/internal/health"
 	commandv1 "trivet/proto/trivet/command/v1"
-	nodev1 "trivet/proto/trivet/node/v1"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
@@ -40,7 +40,9 @@ func (n node) isReporting(process string) bool {
 
 // isRecovering reports whether r, which may be nil, is a current report of a failing actor.
 func isRecovering(r *peerv1.NodeHealth) bool {
-	isBug := func(p *nodev1.HealthProblem) bool { return p.GetCheck() == health.Supervision && p.GetCritical() }
+	isBug := func(p *operatorv1.Finding) bool {
+		return p.GetCheck() == health.Supervision && p.GetLevel() == critical
+	}
 	return time.Duration(r.GetAge()) <= maxSilence && slices.ContainsFunc(r.GetReport().GetProblems(), isBug)
 }
 
@@ -216,10 +218,6 @@ func (f *facts) isServerMissing() bool {
 
 func addProblems(n node, process string) {
 	for _, p := range n.reports[process].GetReport().GetProblems() {
-		level := warning
-		if p.GetCritical() {
-			level = critical
-		}
-		n.add(p.GetCheck(), level, n.formatHint(nodeHints[p.GetCheck()]), "%s", p.GetMessage())
+		n.add(p.GetCheck(), p.GetLevel(), n.formatHint(nodeHints[p.GetCheck()]), "%s", p.GetMessage())
 	}
 }

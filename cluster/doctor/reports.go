@@ -12,6 +12,7 @@ import (
 
 	"trivet/internal/errs"
 	nodev1 "trivet/proto/trivet/node/v1"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
@@ -60,14 +61,17 @@ func (s *Service) RecordNode(node, address string, req *nodev1.ReportHealthReque
 	report := &nodev1.ReportHealthRequest{Process: req.GetProcess(), CertificateExpiry: req.GetCertificateExpiry()}
 	report.Traffic = copySample(s.cfg.Root(), req.GetTraffic())
 	for _, p := range req.GetProblems()[:min(len(req.GetProblems()), maxProblems)] {
-		check, text := p.GetCheck(), p.GetMessage()
+		check, level, text := p.GetCheck(), p.GetLevel(), p.GetMessage()
+		if level != critical {
+			level = warning
+		}
 		if nodeHints[check] == "" {
 			check = "process"
 		}
 		if len(text) > maxMessageBytes {
 			text = strings.ToValidUTF8(text[:maxMessageBytes], "") + "..."
 		}
-		report.Problems = append(report.Problems, &nodev1.HealthProblem{Check: check, Critical: p.GetCritical(), Message: text})
+		report.Problems = append(report.Problems, &operatorv1.Finding{Check: check, Level: level, Message: text})
 	}
 	stored := storedReport{report: report, received: time.Now(), address: address}
 	if req.GetTime() != 0 {

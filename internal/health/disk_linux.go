@@ -39,6 +39,9 @@ func (d Disk) IsNearlyFull() bool {
 	return d.Free < min(minFreeBytes, d.Total/4) || d.Free*100 < d.Total*minFreePercent
 }
 
+// IsFull reports whether less than 1 MiB is free, so that ordinary writes may fail.
+func (d Disk) IsFull() bool { return d.Total > 0 && d.Free < 1<<20 }
+
 // MeasureDisk returns the size of the file system of dir. It waits while that stalls.
 func MeasureDisk(dir string) Disk {
 	var fs unix.Statfs_t

@@ -7,9 +7,11 @@ import (
 	"log/slog"
 
 	"trivet/internal/actor"
+	"trivet/internal/health"
+	"trivet/internal/log/logqueue"
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 	"trivet/node/ipc"
+	"trivet/node/nodehealth"
 )
 
 // maxTextBytes keeps the cause and the stack of a bug within one IPC message.
@@ -18,10 +20,19 @@ const maxTextBytes = 8 << 10
 // NewSystem returns the actor system of a child process, which the caller must shut down. The
 // supervisor can read its tree, and replaces the process after a hang or when a failure escalates.
 func NewSystem(supervisor *ipc.Client, logger *slog.Logger) *actor.System {
+	nodehealth.ReportTo(func(bug health.Check, stack string) {
+		if len(stack) > maxTextBytes {
+			logger.Error("the process is hung; this is a bug in trivet", "err", bug.Message, "stacks", stack)
+		}
+		if bug.Level == health.Critical && len(stack) > maxTextBytes {
+			logqueue.Stderr.Flush() // the report ends the process
+		}
+		bug.Message = truncate(bug.Message)
+		supervisor.ReportBug(bug, truncate(stack))
+	})
 	replace := func(cause, stack string) {
-		supervisor.ReportBug(ipc.Bug{Cause: truncate(cause), Stack: truncate(stack), Fatal: true})
+		nodehealth.Publish(func(f *nodehealth.Facts) { f.ActorFailure = cause }, func() string { return truncate(stack) })
 	}
-	progress.OnHang(replace)
 	system := actor.NewSystem(actor.Options{
 		Logger: logger,
 		OnHung: func(hung *actor.HungError) { replace(hung.Error(), hung.Stack) },

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,31 +14,11 @@ import (
 	"trivet/internal/health"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/progress"
+	"trivet/node/nodehealth"
 )
 
-const (
-	// pingChecks is the number of checks, which are a second apart, from one ping to the next.
-	pingChecks = 5
-	// reportTimeout is how long a stream may go unconfirmed before that is reported. It spans two pings.
-	reportTimeout = 12 * time.Second
-	// stallTimeout is how long a stream may go unconfirmed. It allows for a server that first catches
-	// up and waits out an election.
-	stallTimeout = 20 * time.Second
-	// hangTimeout is the time without a confirmation after which a canceled stream must have ended.
-	hangTimeout = 2 * stallTimeout
-)
-
-// stalled has a key for each result of Stalled. Like a panic, a stall is reported for the whole process.
-var stalled sync.Map
-
-// Stalled returns the subjects of the streams that no server has confirmed for a while.
-func Stalled() (subjects []string) {
-	for subject := range stalled.Range {
-		subjects = append(subjects, subject.(string))
-	}
-	slices.Sort(subjects)
-	return subjects
-}
+// pingChecks is the number of checks, which are a second apart, from one ping to the next.
+const pingChecks = 5
 
 // Liveness collects the evidence that a stream works. It is safe for concurrent use.
 type Liveness struct {
@@ -56,9 +35,9 @@ func (l *Liveness) Confirm() { l.confirmed.Store(true) }
 // Run calls serve, which serves a stream on which the node waits for subject. A healthy connection says
 // nothing about the code at either end, so serve must keep confirming the stream. Otherwise its context is
 // canceled, and the error makes a pool try another server. If serve does not return even then, the
-// hang is in this process, and is reported with [progress.ReportHang].
+// hang is in this process. [nodehealth.Decide] sets the times.
 func Run(ctx context.Context, subject string, serve func(context.Context, *Liveness) error) error {
-	errStalled := errs.Errorf(codes.Unavailable, "the stream for %s has made no progress for %s", subject, stallTimeout)
+	errStalled := errs.Errorf(codes.Unavailable, "the stream for %s has made no progress", subject)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	alive := &Liveness{due: make(chan struct{}, 1)}
@@ -74,25 +53,22 @@ func Run(ctx context.Context, subject string, serve func(context.Context, *Liven
 
 func (l *Liveness) watch(ctx context.Context, subject string, abort func()) {
 	var checks int
-	var silent time.Duration
+	var silence time.Duration
 	health.RunClock(ctx, time.Second, func(elapsed time.Duration) {
 		checks++
 		if checks%pingChecks == 0 && len(l.due) == 0 {
 			l.due <- struct{}{}
 		}
-		silent += elapsed
 		confirmed := l.confirmed.Swap(false)
-		switch {
-		case confirmed:
-			silent = 0
-			stalled.Delete(subject)
-		case silent >= hangTimeout:
-			stack := progress.Stacks("node/control.", "node/lease.", "module/deploy.")
-			progress.ReportHang("it was blocked while it handled "+subject, stack)
-		case silent >= stallTimeout:
+		silence = nodehealth.Extend(silence, elapsed, !confirmed)
+		decision := nodehealth.Publish(func(f *nodehealth.Facts) {
+			f.Streams[subject] = nodehealth.Stream{Silence: silence, Longest: max(silence, f.Streams[subject].Longest)}
+			if confirmed {
+				delete(f.Streams, subject)
+			}
+		}, progress.AllStacks)
+		if slices.Contains(decision.Reopen, subject) {
 			abort()
-		case silent >= reportTimeout:
-			stalled.Store(subject, true)
 		}
 	})
 }

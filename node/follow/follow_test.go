@@ -6,22 +6,28 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"trivet/internal/runtime/progress"
+	"trivet/internal/health"
+	"trivet/node/nodehealth"
 	"trivet/test/kit/errtest"
 )
 
 func TestRunEndsOnlyAStalledStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hung := make(chan string, 1)
-		progress.OnHang(func(cause, _ string) { hung <- cause })
-		defer progress.OnHang(func(string, string) {})
+		nodehealth.ReportTo(func(bug health.Check, _ string) {
+			if bug.Level == health.Critical {
+				hung <- bug.Message
+			}
+		})
+		defer nodehealth.ReportTo(func(health.Check, string) {})
+		stalled := func() []string { return nodehealth.Latest().Awaited }
 		for _, serve := range []func(context.Context, *Liveness) error{
 			func(ctx context.Context, _ *Liveness) error { <-ctx.Done(); return ctx.Err() }, // the server hangs
 			func(context.Context, *Liveness) error { <-hung; return nil },                   // the node hangs
 		} {
 			err := Run(t.Context(), "news", serve)
-			if !errtest.Is(err, "UNAVAILABLE: no progress") || !slices.Contains(Stalled(), "news") || len(hung) > 0 {
-				t.Errorf("Run() = %v with the stalls %q and %d more hangs, want only a stall", err, Stalled(), len(hung))
+			if !errtest.Is(err, "UNAVAILABLE: no progress") || !slices.Contains(stalled(), "news") || len(hung) > 0 {
+				t.Errorf("Run() = %v with the stalls %q and %d more hangs, want only a stall", err, stalled(), len(hung))
 			}
 		}
 		err := Run(t.Context(), "news", func(ctx context.Context, alive *Liveness) error {
@@ -31,8 +37,8 @@ func TestRunEndsOnlyAStalledStream(t *testing.T) {
 			}
 			return ctx.Err()
 		})
-		if err != nil || slices.Contains(Stalled(), "news") {
-			t.Errorf("Run() of a confirmed stream = %v with the stalls %q, want neither", err, Stalled())
+		if err != nil || slices.Contains(stalled(), "news") {
+			t.Errorf("Run() of a confirmed stream = %v with the stalls %q, want neither", err, stalled())
 		}
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/health"
 	"trivet/internal/runtime/selfprofile"
 	"trivet/internal/sys/sockutil"
 )
@@ -241,8 +242,12 @@ func (c *Client) Detach(ctx context.Context, uid string) error {
 // Heartbeat sends a heartbeat.
 func (c *Client) Heartbeat() error { return c.conn.write(&message{Kind: kindHeartbeat}, nil) }
 
-// ReportBug sends b to the supervisor. It does nothing if that is gone, which also ends the child.
-func (c *Client) ReportBug(b Bug) { _ = c.conn.write(&message{Kind: kindBug, Bug: b}, nil) }
+// ReportBug reports a hang. A critical one asks the supervisor to replace the child at once. A warning
+// explains why the child withholds its heartbeat, until the next report. The supervisor logs stack, because
+// the child's last records can be lost. ReportBug does nothing if the supervisor is gone, which ends the child.
+func (c *Client) ReportBug(bug health.Check, stack string) {
+	_ = c.conn.write(&message{Kind: kindBug, Bug: bug, Stack: stack}, nil)
+}
 
 // Ping returns how long the supervisor has left the last ping unanswered. If it has
 // answered, Ping sends another and returns zero.

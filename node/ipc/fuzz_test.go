@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/health"
 	"trivet/internal/runtime/selfprofile"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -31,7 +32,7 @@ func (nopHandler) Attach(_ context.Context, r AttachRequest) (Attached, []*os.Fi
 	return Attached{Backend: "proxy"}, nil, nil
 }
 func (nopHandler) Detach(string) error                 { return nil }
-func (nopHandler) ReportBug(Bug)                       {}
+func (nopHandler) ReportBug(health.Check, string)      {}
 func (nopHandler) Heartbeat()                          {}
 func (nopHandler) Status(Status)                       {}
 func (nopHandler) Ready()                              {}

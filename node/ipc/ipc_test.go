@@ -19,6 +19,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/health"
 	"trivet/internal/runtime/selfprofile"
 	"trivet/node/ipc"
 	"trivet/node/workload"
@@ -65,7 +66,7 @@ func (h *fakeSupervisor) Detach(uid string) error {
 	return nil
 }
 
-func (*fakeSupervisor) ReportBug(ipc.Bug) {}
+func (*fakeSupervisor) ReportBug(health.Check, string) {}
 
 func (h *fakeSupervisor) Heartbeat() {
 	h.mu.Lock()

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"trivet/internal/health"
 	"trivet/node/workload"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -57,7 +58,9 @@ type message struct {
 	Status   *Status        `json:"status,omitempty"`
 	// Profile is set for kindProfile.
 	Profile *operatorv1.ProfileProcessRequest `json:"profile,omitempty"`
-	Bug     Bug                               `json:"bug,omitzero"`
+	// Bug and Stack are set for kindBug.
+	Bug   health.Check `json:"bug,omitzero"`
+	Stack string       `json:"stack,omitempty"`
 	// Body is the value of Peer.Send. Packets without it carry leading descriptors.
 	Body json.RawMessage `json:"body,omitempty"`
 	// Error is set in the response to a failed request.
@@ -96,22 +99,11 @@ type Crashes struct {
 	Count   int    `json:"count"`
 	// LastExit describes the latest failure.
 	LastExit string `json:"lastExit"`
-	// Bug is set if that failure was a panic or a [Bug], as opposed to a signal or an error.
+	// Bug is set if that failure was a panic or a hang, as opposed to a signal or an error.
 	Bug bool `json:"bug,omitempty"`
 	// Pause is how long a traffic process must leave the pods to their applications before it starts
 	// its actors, because its predecessors have hit one bug after another.
 	Pause time.Duration `json:"pause,omitempty"`
-}
-
-// A Bug is a child's report of an actor that it cannot recover by itself.
-type Bug struct {
-	// Cause names the actor and says what happened, in one line.
-	Cause string `json:"cause"`
-	// Stack may be empty. The supervisor logs it, because the child's last records can be lost.
-	Stack string `json:"stack,omitempty"`
-	// Fatal asks the supervisor to replace the child at once. Any other report explains why
-	// the child withholds its heartbeat, until the zero Bug withdraws it.
-	Fatal bool `json:"fatal,omitempty"`
 }
 
 // An AttachRequest identifies a pod to attach to.

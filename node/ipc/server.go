@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/health"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/sys/sockutil"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -26,8 +27,8 @@ type Handler interface {
 	Welcome() (Welcome, *os.File, error)
 	// Heartbeat records a heartbeat message.
 	Heartbeat()
-	// ReportBug receives the argument of Client.ReportBug.
-	ReportBug(Bug)
+	// ReportBug receives the arguments of Client.ReportBug.
+	ReportBug(bug health.Check, stack string)
 	// Processes describes all children of the supervisor.
 	Processes(context.Context) []Process
 	// ProfileProcess profiles the supervisor or one of its children.
@@ -120,7 +121,7 @@ func (s *Server) handle(ctx context.Context, h Handler, m *message) error {
 		h.Heartbeat()
 		return nil
 	case kindBug:
-		h.ReportBug(m.Bug)
+		h.ReportBug(m.Bug, m.Stack)
 		return nil
 	}
 	if th, ok := h.(TrafficHandler); ok {

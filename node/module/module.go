@@ -30,7 +30,6 @@ import (
 	"trivet/internal/module/modpolicy"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/netns"
 	"trivet/node/module/deploy"
 	"trivet/node/module/worker"
@@ -164,11 +163,7 @@ func Run(ctx context.Context, cfg Config) error {
 		checks := append(cfg.Checks, router.Check, report.CheckActors(cfg.Actors))
 		report.Run(ctx, "modules", cfg.Pool, cfg.Certs, checks...)
 	})
-	wg.Go(func() {
-		store.WatchWrites(ctx, func() {
-			progress.ReportHang("rows were not stored, although the disk works", progress.Stacks("observe/store."))
-		})
-	})
+	wg.Go(func() { watchRows(ctx, store, filepath.Join(cfg.StateDir, rowsDir)) })
 	cfg.Pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
 		return followModules(ctx, conn, agent)
 	})

@@ -12,8 +12,11 @@ import (
 	"time"
 
 	"trivet/internal/config"
+	"trivet/internal/health"
 	"trivet/internal/rows/pgdb"
+	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/fsutil"
+	"trivet/node/nodehealth"
 	"trivet/node/observe/counts"
 	"trivet/node/observe/sink"
 	"trivet/node/observe/sink/postgres"
@@ -110,6 +113,25 @@ func openSinks(
 			cfg.Logger.Error("failed to close the row store", "err", err)
 		}
 	}, nil
+}
+
+// watchRows publishes whether rows are stored and whether their disk works, until ctx is done.
+func watchRows(ctx context.Context, rows *store.Store, dir string) {
+	probe := &health.DiskProbe{Probe: func() health.Disk {
+		if !rows.IsOverdue() {
+			return health.Disk{} // an idle node need not write
+		}
+		return health.ProbeDisk(dir)
+	}}
+	go probe.Run(ctx, time.Second) // nothing may wait for it, because the disk may stall
+	health.RunClock(ctx, time.Second, func(elapsed time.Duration) {
+		isOverdue, disk := rows.IsOverdue(), probe.Latest()
+		works := disk.Err == nil && !disk.IsFull() && max(disk.Latency, disk.Pending) < time.Second
+		nodehealth.Publish(func(f *nodehealth.Facts) {
+			f.Rows = nodehealth.Extend(f.Rows, elapsed, isOverdue)
+			f.DiskWorks = nodehealth.Extend(f.DiskWorks, elapsed, works)
+		}, progress.AllStacks)
+	})
 }
 
 // lockStore waits for the previous modules process, which outlives a killed supervisor

@@ -79,22 +79,22 @@ func Run(ctx context.Context, cfg Config) {
 // run refreshes the ticket and the list of relays until ctx is done.
 func (c *client) run(ctx context.Context) {
 	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
-	failing := false
+	warned := false
 	for {
 		membersChanged := c.Pool.MembersChanged()
 		resp, err := c.fetchTicket(ctx)
 		if err != nil {
 			// Log once for each outage.
-			if !failing && ctx.Err() == nil {
+			if !warned && ctx.Err() == nil {
 				c.Logger.Warn("failed to fetch relay tickets; retrying", "service", c.Service.String(), "err", err)
 			}
-			failing = true
+			warned = true
 			if backoff.Wait(ctx) != nil {
 				return
 			}
 			continue
 		}
-		failing = false
+		warned = false
 		backoff.Reset()
 		if c.OnGrantKeys != nil {
 			c.OnGrantKeys(resp.GetGrantKeys())

@@ -9,10 +9,12 @@ import (
 	"time"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/health"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/timing/tick"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 const (
@@ -21,8 +23,8 @@ const (
 	repeatInterval = 5 * time.Second
 )
 
-// A Check returns the current problems of one component. The caller owns them.
-type Check func() []*nodev1.HealthProblem
+// A Check returns the current problems of one component.
+type Check func() []health.Check
 
 // Run reports the results of checks for the named process until ctx is done.
 func Run(ctx context.Context, process string, pool *serverpool.Pool, certs *pki.Source, checks ...Check) {
@@ -38,13 +40,12 @@ func run(
 	ctx context.Context, process string, pool *serverpool.Pool, certs *pki.Source, sample func() *nodev1.TrafficSample, checks []Check,
 ) {
 	var (
-		sent   []*nodev1.HealthProblem
+		sent   []*operatorv1.Finding
 		sentAt time.Time
 		sentTo *serverpool.Conn
 	)
-	checks = append(slices.Clip(checks), checkLogging(process), checkStreams(process))
 	for {
-		problems := runChecks(checks)
+		problems := runChecks(process, checks)
 		// A failure is retried in the next round. The process's streams log outages.
 		conn, err := pool.Current(ctx)
 		if err == nil && (conn != sentTo || time.Since(sentAt) >= repeatInterval || !slices.EqualFunc(problems, sent, isSameProblem)) {
@@ -73,22 +74,20 @@ func send(ctx context.Context, pool *serverpool.Pool, req *nodev1.ReportHealthRe
 }
 
 // runChecks returns all problems, the critical ones first.
-func runChecks(checks []Check) []*nodev1.HealthProblem {
-	var critical, warnings []*nodev1.HealthProblem
+func runChecks(process string, checks []Check) (problems []*operatorv1.Finding) {
+	var all []health.Check
 	for _, check := range checks {
-		for _, p := range check() {
-			p.Message = strings.ToValidUTF8(p.GetMessage(), "\uFFFD")
-			if p.GetCritical() {
-				critical = append(critical, p)
-			} else {
-				warnings = append(warnings, p)
-			}
-		}
+		all = append(all, check()...)
 	}
-	return append(critical, warnings...)
+	for _, p := range append(all, checkStalls(process)...) {
+		problems = append(problems, &operatorv1.Finding{Check: p.Name, Level: p.Level, Message: strings.ToValidUTF8(p.Message, "\uFFFD")})
+	}
+	// "critical" sorts before "warning".
+	slices.SortStableFunc(problems, func(a, b *operatorv1.Finding) int { return strings.Compare(a.GetLevel(), b.GetLevel()) })
+	return problems
 }
 
 // isSameProblem ignores the messages, whose numbers change constantly.
-func isSameProblem(a, b *nodev1.HealthProblem) bool {
-	return a.GetCheck() == b.GetCheck() && a.GetCritical() == b.GetCritical()
+func isSameProblem(a, b *operatorv1.Finding) bool {
+	return a.GetCheck() == b.GetCheck() && a.GetLevel() == b.GetLevel()
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"trivet/internal/health"
 	"trivet/node/ipc"
 )
 
@@ -44,7 +45,9 @@ type childState struct {
 	exited bool
 	reason string // restartExit or restartHang
 	err    error
-	bug    ipc.Bug // the latest report
+	// bug and stack are the latest report.
+	bug   health.Check
+	stack string
 
 	// Only traffic processes set these fields.
 	status  ipc.Status
@@ -55,15 +58,15 @@ type childState struct {
 // panicStatus is the exit status of a Go program that panics.
 const panicStatus = 2
 
-// findBug returns the bug that has ended the process, or the zero value if something else has.
-func (s childState) findBug() ipc.Bug {
-	if s.bug.Fatal || s.reason == restartHang {
-		return s.bug
+// findBug returns the bug that has ended the process. cause is empty if something else has.
+func (s childState) findBug() (cause, stack string) {
+	if s.bug.Level == health.Critical || s.reason == restartHang {
+		return s.bug.Message, s.stack
 	}
 	if exit, ok := errors.AsType[*exec.ExitError](s.err); ok && exit.ExitCode() == panicStatus && s.welcomed {
-		return ipc.Bug{Cause: "it panicked"}
+		return "it panicked", ""
 	}
-	return ipc.Bug{}
+	return "", ""
 }
 
 // startChild starts a process. The caller must run its monitor.
@@ -129,7 +132,7 @@ func (c *child) watch(served <-chan error) (reason string, err error) {
 	policy := c.slot.spec.Policy
 	tick := time.NewTicker(policy.HeartbeatTimeout / checksPerTimeout)
 	defer tick.Stop()
-	check := heartbeatCheck{child: c, tick: tick, timeout: policy.HeartbeatTimeout, startTimeout: policy.StartTimeout, last: time.Now()}
+	check := heartbeatCheck{child: c, tick: tick}
 	for {
 		select {
 		case err := <-c.exit:
@@ -145,21 +148,18 @@ func (c *child) watch(served <-chan error) (reason string, err error) {
 			case <-time.After(policy.HeartbeatTimeout):
 				return restartExit, c.killAndWait(errors.New("closed its socket without exiting"))
 			}
-		case <-tick.C:
-		}
-		if check.findHang() {
-			return restartHang, c.killAndWait(errors.New("heartbeat timeout"))
+		case due := <-tick.C:
+			if check.findHang(time.Since(due)) {
+				return restartHang, c.killAndWait(errors.New("heartbeat timeout"))
+			}
 		}
 	}
 }
 
 // A heartbeatCheck is the state of the periodic check of a child's heartbeat.
 type heartbeatCheck struct {
-	child                 *child
-	tick                  *time.Ticker
-	timeout, startTimeout time.Duration
-
-	last   time.Time // of the previous check
+	child  *child
+	tick   *time.Ticker
 	silent silence
 	// wasAlive is set from the first heartbeat, and warned once the current silence has been logged.
 	wasAlive, warned bool
@@ -168,38 +168,35 @@ type heartbeatCheck struct {
 }
 
 // findHang runs one check and schedules the next. It reports whether the child must be killed.
-func (h *heartbeatCheck) findHang() bool {
-	c := h.child
-	gap := time.Since(h.last)
-	h.last = time.Now()
+func (h *heartbeatCheck) findHang(lateness time.Duration) bool {
+	c, policy := h.child, h.child.slot.spec.Policy
+	timeout := policy.HeartbeatTimeout
 	// Start to observe before the timeout, so that a hung process is killed on time.
-	if c.hasBeatWithin(h.timeout / 4) {
+	if c.hasBeatWithin(timeout / 4) {
 		h.silent, h.warned = silence{}, false
-		h.tick.Reset(h.timeout / 4)
+		h.tick.Reset(timeout / 4)
 	} else {
-		h.tick.Reset(h.timeout / checksPerTimeout)
-		h.silent.observe(readSchedule(c.proc.Pid))
+		h.tick.Reset(timeout / checksPerTimeout)
+		state, cpu := readSchedule(c.proc.Pid)
+		h.silent.observe(state, cpu, health.Discount(timeout/checksPerTimeout, lateness), timeout)
 	}
-	switch {
-	case c.isAlive():
-		if h.thawed {
-			_ = c.proc.Signal(syscall.SIGHUP) // it inspects its containers and pauses them again
-		}
-		h.wasAlive, h.thawed = true, false
-	case gap > h.timeout/2:
-		// Skip the check if the supervisor was paused: the heartbeat would look stale.
-	case !h.wasAlive && time.Since(c.started) < h.startTimeout:
-		// Until its first heartbeat, a child has the longer start timeout.
-	case h.silent.isHung(h.timeout):
-		return true
-	default:
+	isAlive := c.isAlive()
+	if isAlive && h.thawed {
+		_ = c.proc.Signal(syscall.SIGHUP) // it inspects its containers and pauses them again
+		h.thawed = false
+	}
+	h.wasAlive = h.wasAlive || isAlive
+	// Until its first heartbeat, a child has the longer start timeout.
+	isStarting := !h.wasAlive && time.Since(c.started) < policy.StartTimeout
+	state := h.silent.decide(!isAlive && !isStarting, timeout)
+	if state == health.Stalled {
 		if !h.warned {
 			c.slot.logger.Warn("child process has missed its heartbeat while it waits for a CPU or a disk; keeping it", "pid", c.proc.Pid)
 		}
 		h.warned = true
 		h.thawed = c.thawContainers() || h.thawed
 	}
-	return false
+	return state == health.Hung
 }
 
 // thawContainers lets paused applications serve the connections that the kernel gives them
@@ -261,13 +258,13 @@ func (c *child) Heartbeat() {
 	c.lastBeat.Store(&now)
 }
 
-func (c *child) ReportBug(b ipc.Bug) {
+func (c *child) ReportBug(bug health.Check, stack string) {
 	c.update(func(s *childState) {
-		if !s.bug.Fatal { // the first cause is the real one
-			s.bug = b
+		if s.bug.Level != health.Critical { // the first cause is the real one
+			s.bug, s.stack = bug, stack
 		}
 	})
-	if b.Fatal {
+	if bug.Level == health.Critical {
 		// A graceful stop would wait for the very actor that has failed.
 		c.kill()
 	}

@@ -12,11 +12,11 @@
 //   - A traffic process whose heartbeat is a second old is killed, unless it is only
 //     busy or waiting for a CPU or a disk. New connections reach the application, which is
 //     resumed if it was paused, until the process has recovered or its replacement is up.
-//   - A child that reports a blocked or failed actor is replaced at once. If that repeats, each
+//   - A child that reports a hang or a failed actor is replaced at once. If that repeats, each
 //     new traffic process first leaves the pods to their applications for a while.
 //   - In an upgrade, the old traffic process stays active until the new one is ready,
 //     and then keeps its established connections.
-//   - A failing auxiliary process (modules, debug) affects no other process.
+//   - The failure of an auxiliary process (modules, debug) affects no other process.
 //   - When Run returns, all children have exited and all pods are detached. If the
 //     supervisor is killed, the kernel stops stealing and the children exit.
 //

@@ -188,7 +188,7 @@ func (sl *slot) removeChild(c *child) {
 func (sl *slot) launch() {
 	c, err := sl.startChild()
 	if err != nil {
-		sl.scheduleRestart(restartStart, err, ipc.Bug{})
+		sl.scheduleRestart(restartStart, err, "", "")
 		return
 	}
 	sl.crashes = ipc.Crashes{}
@@ -226,8 +226,9 @@ func (sl *slot) handleExit(c *child, state childState) {
 		return
 	}
 	// Only a process that exits soon after its start continues a crash loop.
-	bug, stableAfter := state.findBug(), sl.spec.Policy.StableAfter
-	if bug.Cause != "" {
+	bug, stack := state.findBug()
+	stableAfter := sl.spec.Policy.StableAfter
+	if bug != "" {
 		stableAfter = bugStableAfter
 	}
 	if uptime >= stableAfter {
@@ -248,14 +249,14 @@ func (sl *slot) handleExit(c *child, state childState) {
 	if wasActive && !state.retired && sl == sl.sup.traffic {
 		sl.sup.failOpen()
 	}
-	sl.scheduleRestart(state.reason, state.err, bug)
+	sl.scheduleRestart(state.reason, state.err, bug, stack)
 	sl.crashes.Process = c.id
 }
 
-// scheduleRestart records a failure. bug is the zero value unless it was the cause.
-func (sl *slot) scheduleRestart(reason string, err error, bug ipc.Bug) {
+// scheduleRestart records a failure. bug and stack are empty unless a bug was the cause.
+func (sl *slot) scheduleRestart(reason string, err error, bug, stack string) {
 	policy, logger, delay := sl.spec.Policy, sl.logger, sl.backoff.Next()
-	crashes := ipc.Crashes{Count: sl.crashes.Count + 1, LastExit: cmp.Or(bug.Cause, err.Error()), Bug: bug.Cause != ""}
+	crashes := ipc.Crashes{Count: sl.crashes.Count + 1, LastExit: cmp.Or(bug, err.Error()), Bug: bug != ""}
 	if crashes.Bug {
 		// Only a running process can tell the manager about the bug.
 		delay = min(delay, policy.BugRestartMax)
@@ -263,8 +264,8 @@ func (sl *slot) scheduleRestart(reason string, err error, bug ipc.Bug) {
 	if crashes.Bug && sl.crashes.Bug {
 		crashes.Pause = policy.BugPause
 	}
-	if bug.Stack != "" {
-		logger = logger.With("stack", bug.Stack)
+	if stack != "" {
+		logger = logger.With("stack", stack)
 	}
 	logger.Error("child process failed; restarting", "reason", reason, "err", crashes.LastExit, "delay", delay)
 	sl.restartTimer = time.After(delay)

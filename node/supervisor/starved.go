@@ -10,19 +10,17 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+
+	"trivet/internal/health"
 )
 
 const (
-	// idleChecks is by how many checks a silent process must have been asleep more often
-	// than runnable to count as hung. A starved process sleeps now and then too.
-	idleChecks = checksPerTimeout / 2
-	// A runnable process counts as hung once it has been silent for spinChecks and has used
-	// spinTimeouts times HeartbeatTimeout of CPU time. A process that works through a backlog may meet
-	// either condition alone.
-	spinTimeouts, spinChecks = 10, 30 * checksPerTimeout
-	// maxBlocked is how long a silent process may be blocked in the kernel. By then its clients
+	// A runnable process counts as hung once it has been silent for spinSilence times HeartbeatTimeout, and
+	// has used spinCPU times that of CPU time. A process that works through a backlog may meet either alone.
+	spinSilence, spinCPU = 30, 10
+	// maxInKernel is how long a silent process may wait in the kernel. By then its clients
 	// have given up their connections, so a kill costs them nothing more.
-	maxBlocked = 30 * time.Second
+	maxInKernel = 30 * time.Second
 )
 
 // A runState is a thread's state in proc_pid_stat(5).
@@ -30,45 +28,49 @@ type runState string
 
 const (
 	runnable runState = "R" // running or waiting for a CPU
-	blocked  runState = "D" // waiting for a disk, as in a page fault, or for a kernel lock
+	inKernel runState = "D" // waiting for a disk, as in a page fault, or for a kernel lock
 	asleep   runState = "S"
-	exiting  runState = "Z" // the process has ended, except for threads that are blocked
+	exiting  runState = "Z" // the process has ended, except for threads that wait in the kernel
 )
 
-// A silence tells why a process sends no heartbeat. A process that waits for a CPU or a disk
-// will recover, and its replacement would wait just as long. A process that sleeps, is
-// stopped or spins will not. The zero value starts a new silence.
+// A silence holds the facts about a process that sends no heartbeat. Its times are discounted by
+// [health.Discount], but that shows only the supervisor's own pauses, and not those of a child that
+// pages or starves alone. The zero value starts a new silence.
 type silence struct {
-	checks   int
-	idle     int           // from 0 to idleChecks
-	blocked  int           // checks that found it blocked
-	firstCPU time.Duration // the process's CPU time at the first check
-	usedCPU  time.Duration // since then
+	length, inKernel time.Duration
+	// idle is how much longer it has recently been asleep than not. A starved process sleeps now and then too.
+	idle              time.Duration
+	firstCPU, usedCPU time.Duration // the process's CPU time at the first check, and since then
 }
 
-// observe records one check of the process.
-func (s *silence) observe(state runState, cpu time.Duration) {
-	if s.checks == 0 {
+// observe records one check of the process, which counts for elapsed.
+func (s *silence) observe(state runState, cpu, elapsed, timeout time.Duration) {
+	if s.length == 0 {
 		s.firstCPU = cpu
 	}
-	s.checks++
-	s.usedCPU = cpu - s.firstCPU
+	s.length, s.usedCPU = s.length+elapsed, cpu-s.firstCPU
 	switch state {
+	case inKernel:
+		s.inKernel += elapsed
+		fallthrough
 	case runnable:
-		s.idle = max(s.idle-1, 0)
-	case blocked:
-		s.idle = max(s.idle-1, 0)
-		s.blocked++
+		s.idle = max(s.idle-elapsed, 0)
 	case asleep, exiting:
-		s.idle = min(s.idle+1, idleChecks)
+		s.idle = min(s.idle+elapsed, timeout/2)
 	}
 }
 
-// isHung reports whether the process is unlikely to send another heartbeat.
-func (s *silence) isHung(timeout time.Duration) bool {
-	spinning := s.checks >= spinChecks && s.usedCPU >= spinTimeouts*timeout
-	stuck := time.Duration(s.blocked)*timeout/checksPerTimeout >= maxBlocked
-	return s.idle == idleChecks || spinning || stuck
+// decide says what the supervisor does: it replaces a hung process, and lets the applications stand in
+// for a stalled one. isOverdue is set if the heartbeat is older than the policy allows. It has no side effects.
+func (s *silence) decide(isOverdue bool, timeout time.Duration) health.State {
+	spins := s.length >= spinSilence*timeout && s.usedCPU >= spinCPU*timeout
+	switch {
+	case !isOverdue, s.length < timeout/checksPerTimeout: // after a pause of the node, every heartbeat looks old
+		return health.Healthy
+	case s.idle >= timeout/2, spins, s.inKernel >= maxInKernel:
+		return health.Hung
+	}
+	return health.Stalled // it waits for a CPU or a disk, and its replacement would wait just as long
 }
 
 // readSchedule returns the state of the process's most active thread, and the CPU time of
@@ -90,11 +92,11 @@ func readSchedule(pid int) (state runState, cpu time.Duration) {
 			// The thread has exited.
 		case runState(stat.State) == runnable:
 			return runnable, cpu
-		case runState(stat.State) == blocked:
-			state = blocked
+		case runState(stat.State) == inKernel:
+			state = inKernel
 		}
 	}
-	if state == blocked && (runState(stat.State) == exiting || hasPendingKill(pid)) {
+	if state == inKernel && (runState(stat.State) == exiting || hasPendingKill(pid)) {
 		return exiting, cpu
 	}
 	return state, cpu

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"trivet/internal/health"
 )
 
 func TestSilence(t *testing.T) {
@@ -23,16 +25,28 @@ func TestSilence(t *testing.T) {
 		{name: "starved, then stopped", checks: strings.Repeat("R", 1000) + strings.Repeat("S", 10), wantHung: true},
 		{name: "in a page fault for a second", checks: strings.Repeat("D", 20)},
 		{name: "paging for twenty seconds", checks: strings.Repeat("DDDSDDDR", 50)},
-		{name: "blocked for good", checks: strings.Repeat("D", 600), wantHung: true},
-		{name: "blocked, then stopped", checks: strings.Repeat("D", 100) + strings.Repeat("S", 10), wantHung: true},
+		{name: "in the kernel for good", checks: strings.Repeat("D", 600), wantHung: true},
+		{name: "in the kernel, then stopped", checks: strings.Repeat("D", 100) + strings.Repeat("S", 10), wantHung: true},
 		{name: "seen too rarely to tell", checks: "SS"},
 	} {
 		var s silence
 		for i, state := range tt.checks {
-			s.observe(runState(state), time.Hour+time.Duration(i)*tt.cpu)
+			s.observe(runState(state), time.Hour+time.Duration(i)*tt.cpu, time.Second/checksPerTimeout, time.Second)
 		}
-		if got := s.isHung(time.Second); got != tt.wantHung {
-			t.Errorf("%s: isHung() = %v, want %v", tt.name, got, tt.wantHung)
+		want := health.Stalled
+		if tt.wantHung {
+			want = health.Hung
 		}
+		if got, beating := s.decide(true, time.Second), s.decide(false, time.Second); got != want || beating != health.Healthy {
+			t.Errorf("%s: decide() = %s, and %s with a heartbeat; want %s and healthy", tt.name, got, beating, want)
+		}
+	}
+}
+
+func TestPauseOfNodeIsNoSilence(t *testing.T) {
+	var s silence
+	s.observe(asleep, 0, health.Discount(time.Second/checksPerTimeout, 40*time.Second), time.Second)
+	if got := s.decide(true, time.Second); got != health.Healthy {
+		t.Errorf("decide() after a pause = %s, want healthy", got)
 	}
 }

@@ -8,12 +8,10 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/actor"
-	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/sockutil"
 	"trivet/node/ipc"
 	"trivet/node/traffic/drops"
@@ -28,73 +26,14 @@ type podAttacher struct {
 	supervisor *ipc.Client
 	// successor is set if this process replaces a running one.
 	successor bool
-	tasks     progress.Tracker
-
-	mu      sync.Mutex
-	tracked map[*trackedBackend]struct{} // guarded by mu
-	closed  proxy.Stats                  // proxy counters of closed backends; guarded by mu
-}
-
-func newPodAttacher(supervisor *ipc.Client, successor bool) *podAttacher {
-	return &podAttacher{supervisor: supervisor, successor: successor, tracked: map[*trackedBackend]struct{}{}}
-}
-
-// Beat sends a heartbeat to the proxy backends, which do not use the shared map.
-func (a *podAttacher) Beat() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for b := range a.tracked {
-		b.Beat()
-	}
+	// proxied is shared by the proxy backends, and outlives them.
+	proxied proxy.Counters
 }
 
 // registerMetrics exports the counters that only the proxy backend has.
 func (a *podAttacher) registerMetrics(reg prometheus.Registerer) {
-	drops.Export(reg, "proxy_overflow", func() uint64 { return a.sumProxyStats().Overflow })
-	drops.Export(reg, "proxy_reset", func() uint64 { return a.sumProxyStats().Refused })
-}
-
-func (a *podAttacher) sumProxyStats() proxy.Stats {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	sum := a.closed
-	for b := range a.tracked {
-		addProxyStats(&sum, b)
-	}
-	return sum
-}
-
-func addProxyStats(sum *proxy.Stats, b *trackedBackend) {
-	stats := b.Stats()
-	sum.Overflow += stats.Overflow
-	sum.Refused += stats.Refused
-}
-
-// A trackedBackend is a proxy backend that receives the attacher's heartbeats until it is closed.
-type trackedBackend struct {
-	*proxy.Backend
-	attacher *podAttacher
-}
-
-// track registers b for heartbeats.
-func (a *podAttacher) track(b *proxy.Backend) steal.Backend {
-	b.Beat() // or the backend would be stale until the next tick
-	f := &trackedBackend{Backend: b, attacher: a}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.tracked[f] = struct{}{}
-	return f
-}
-
-// Close unregisters and closes the backend.
-func (b *trackedBackend) Close() error {
-	b.attacher.mu.Lock()
-	if _, ok := b.attacher.tracked[b]; ok {
-		addProxyStats(&b.attacher.closed, b)
-	}
-	delete(b.attacher.tracked, b)
-	b.attacher.mu.Unlock()
-	return b.Backend.Close()
+	drops.Export(reg, "proxy_overflow", a.proxied.Overflow.Load)
+	drops.Export(reg, "proxy_reset", a.proxied.Refused.Load)
 }
 
 // Attach returns a backend for pod, which the caller must close. The supervisor
@@ -177,7 +116,7 @@ func (a *podAttacher) openBackend(
 }
 
 func (a *podAttacher) openProxy(pod *workload.Pod, proxied []workload.Port, files []*os.File) (steal.Backend, error) {
-	cfg := proxy.Config{DeferAccept: a.successor, Progress: &a.tasks} // arm ports before accepting
+	cfg := proxy.Config{DeferAccept: a.successor, Counters: &a.proxied} // arm ports before accepting
 	for i, f := range files {
 		ln, err := sockutil.AdoptListener(f)
 		if err != nil {
@@ -190,5 +129,5 @@ func (a *podAttacher) openProxy(pod *workload.Pod, proxied []workload.Port, file
 			Listener: ln, Original: netip.AddrPortFrom(pod.IP, proxied[i].Number), App: proxied[i].App,
 		})
 	}
-	return a.track(proxy.New(cfg)), nil
+	return proxy.New(cfg), nil
 }

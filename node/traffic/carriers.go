@@ -63,8 +63,8 @@ type Carriers struct {
 	cfg    CarriersConfig
 	budget flow.Budget
 	// carriers tracks the goroutines that Close waits for.
-	carriers    sync.WaitGroup
-	lastBlocked atomic.Pointer[blockedCarrier]
+	carriers sync.WaitGroup
+	lastHung atomic.Pointer[hungCarrier]
 	// handshakes holds unauthenticated connections, and starts is the rate at which they
 	// arrive. rejected counts the connections that either has ended.
 	handshakes *limit.Gate

@@ -14,8 +14,8 @@
 //	podapi      tells queue consumers which messages to skip (package podapi)
 //	native      accepts carriers from trivet clients
 //
-// The process sends heartbeats as long as its accept loops make progress (package
-// heartbeat). Descriptors that must survive a crash belong to the supervisor.
+// The process sends heartbeats as long as stolen connections make progress (package
+// nodehealth). Descriptors that must survive a crash belong to the supervisor.
 //
 // Package upstreamagent serves upstream clients.
 //

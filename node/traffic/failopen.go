@@ -6,117 +6,46 @@ package traffic
 
 import (
 	"context"
-	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"trivet/internal/actor"
+	"trivet/internal/health"
 	"trivet/internal/runtime/progress"
-	"trivet/node/ipc"
+	"trivet/node/nodehealth"
+	"trivet/node/report"
 	"trivet/node/traffic/agent"
-	"trivet/node/traffic/forward"
-	"trivet/node/traffic/heartbeat"
-	nodev1 "trivet/proto/trivet/node/v1"
-	"trivet/tunnel/carrier"
+	"trivet/node/traffic/steal"
 )
 
-// stalledBeats is the number of heartbeats for which the forwarder may stay at one position. Counting
-// them instead of the time keeps a pause of the process from looking like a stall.
-const stalledBeats = int(heartbeat.StallTimeout / heartbeat.Interval)
-
-// A forwarderWatch withholds the heartbeat while the forwarder is blocked. Every stolen connection
-// passes through that actor, so callers cannot wait for the runtime's watchdog.
-type forwarderWatch struct {
-	forwarder *forward.Forwarder
-	report    func(ipc.Bug)
-
-	position actor.Position
-	repeats  int // heartbeats that have found position again
-}
-
-// check reports whether the forwarder makes progress. It is called before each heartbeat.
-func (w *forwarderWatch) check() bool {
-	position := w.forwarder.Position()
-	if position != w.position || position == (actor.Position{}) {
-		if w.repeats >= stalledBeats {
-			w.report(ipc.Bug{}) // it was only slow
+// watchMuxes publishes whether the muxes respond, and gives up those that hang, until ctx is done.
+func (n *Carriers) watchMuxes(ctx context.Context) {
+	health.RunClock(ctx, 2*steal.HeartbeatInterval, func(elapsed time.Duration) {
+		silence := n.MeasureSilence(elapsed)
+		if d := nodehealth.Publish(func(f *nodehealth.Facts) { f.Mux = silence }, progress.AllStacks); !d.AbandonMux {
+			return
 		}
-		w.position, w.repeats = position, 0
-		return true
-	}
-	w.repeats++
-	if w.repeats == stalledBeats {
-		// This is not fatal, because the supervisor can tell whether the process only waits for a CPU.
-		blocked := w.forwarder.DescribeHung(position)
-		w.report(ipc.Bug{Cause: blocked.Error(), Stack: blocked.Stack})
-	}
-	return w.repeats < stalledBeats
+		for _, peer := range n.AbandonSilent(silence) {
+			n.lastHung.Store(&hungCarrier{user: peer.ID.Name, at: time.Now()})
+			n.cfg.Logger.Error("closed a hung tunnel; this is a bug in trivet", "user", peer.ID.String(), "stacks", progress.AllStacks())
+		}
+	})
 }
 
-const (
-	// maxUndelivered is how long a connection or request may wait for this process alone. The callers of
-	// a blocked mux are released first, so that it costs only its own carrier.
-	maxUndelivered = carrier.BlockedAfter + time.Second
-	// The supervisor spares a silent process that is busy or waits for a disk, which it can be with
-	// other work. It is told to replace the process after fatalUndelivered.
-	fatalUndelivered = 20 * time.Second
-)
-
-// A deliveryWatch withholds the heartbeat while a stolen connection or request is not handed to a destination.
-type deliveryWatch struct {
-	tasks  *progress.Tracker
-	report func(ipc.Bug)
-
-	waited  time.Duration // belongs to check
-	stalled atomic.Bool
-}
-
-// check is the function for [health.RunClock].
-func (w *deliveryWatch) check(elapsed time.Duration) {
-	w.waited += elapsed
-	if advanced := w.tasks.Advance(); advanced {
-		w.waited = 0
-	}
-	stalled, fatal := w.waited >= maxUndelivered, w.waited >= fatalUndelivered
-	wasStalled := w.stalled.Swap(stalled)
-	switch {
-	case fatal, stalled && !wasStalled:
-		w.report(ipc.Bug{
-			Cause: "an intercepted connection or request was not handed to a destination", Fatal: fatal,
-			Stack: progress.Stacks("forward.(*connection)", "forward.(*acceptor)", "traffic/httproute.", "steal/proxy.",
-				"carrier.(*splicer)", "upstream.(*endpoint)", "tunnel.(*spliceEnd)"),
-		})
-	case wasStalled && !stalled:
-		w.report(ipc.Bug{}) // it was only slow
-	}
-}
-
-// abandonBlocked replaces the carriers whose muxes hang. It is the function for [health.RunClock].
-func (n *Carriers) abandonBlocked(elapsed time.Duration) {
-	for _, peer := range n.AbandonBlocked(elapsed) {
-		n.lastBlocked.Store(&blockedCarrier{user: peer.ID.Name, at: time.Now()})
-		n.cfg.Logger.Error("closed a blocked tunnel; this is a bug in trivet",
-			"user", peer.ID.String(), "stack", progress.Stacks("carrier.(*mux)"))
-	}
-}
-
-type blockedCarrier struct {
+type hungCarrier struct {
 	user string
 	at   time.Time
 }
 
-// checkBlocked is a report.Check.
-func (n *Carriers) checkBlocked() []*nodev1.HealthProblem {
-	last := n.lastBlocked.Load()
+// checkHung is a report.Check.
+func (n *Carriers) checkHung() []health.Check {
+	last := n.lastHung.Load()
 	if last == nil || time.Since(last.at) > actor.NoticeTime {
 		return nil
 	}
 	age := time.Since(last.at)
-	return []*nodev1.HealthProblem{{
-		Check: "supervision", Critical: age < actor.Probation,
-		Message: fmt.Sprintf("%s ago, the tunnel of %s was blocked, and was closed", age.Round(time.Second), last.user),
-	}}
+	return report.Describe(health.Supervision, age < actor.Probation,
+		"%s ago, the tunnel of %s hung, and was closed", age.Round(time.Second), last.user)
 }
 
 // pause leaves the pods to their applications for Config.Pause. Each attempt to intercept them

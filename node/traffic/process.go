@@ -159,19 +159,19 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	wg.Go(func() {
 		checks := []report.Check{
 			report.CheckCrashes("traffic", welcome.Crashes),
-			report.CheckDisk(cfg.StateDir),
+			report.CheckDisk(background, cfg.StateDir),
 			report.CheckRenewal(certs),
 			status.checkSources,
 			sources.checkFile,
 			report.CheckSupervisor(cfg.Supervisor),
 			checkOverload(monitor),
-			clients.checkBlocked,
+			clients.checkHung,
 			report.CheckActors(actors),
 		}
 		handover.whileActive(background, func(ctx context.Context) { report.RunTraffic(ctx, pool, certs, meter.Sample, checks...) })
 	})
 	address := clients.SetDirect(s.directListener(ctx, &cfg))
-	attacher := newPodAttacher(s.client, s.activated != nil)
+	attacher := &podAttacher{supervisor: s.client, successor: s.activated != nil}
 	attacher.registerMetrics(registry)
 	return Run(ctx, Config{
 		Hello: &nodev1.NodeHello{
@@ -189,13 +189,8 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		},
 		Source: sources, Pool: pool, Fences: fences, AttachedPods: welcome.AttachedPods,
 		Attach: attacher.Attach, Listen: attacher.Listen, Detach: s.client.Detach, Replace: sources.replace,
-		Beat: func() error {
-			attacher.Beat()
-			return s.sendHeartbeat()
-		},
-		Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
-		Native: clients, Handover: handover, Meter: meter, Monitor: monitor, Progress: &attacher.tasks,
-		Actors: actors, ReportBug: cfg.Supervisor.ReportBug, Pause: welcome.Crashes.Pause,
+		Beat: s.sendHeartbeat, Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
+		Native: clients, Handover: handover, Meter: meter, Monitor: monitor, Actors: actors, Pause: welcome.Crashes.Pause,
 		Logger: logger, Level: cfg.Level, Registry: registry,
 	})
 }

@@ -3,15 +3,14 @@
 package traffic
 
 import (
-	"fmt"
 	"os"
 	"runtime/debug"
 
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/health"
 	"trivet/internal/limit"
 	"trivet/node/report"
-	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // maxMemory is the most that the process plans with, in bytes.
@@ -33,12 +32,10 @@ func newMonitor(memory int64) *limit.Monitor {
 
 // checkOverload returns a check that fails while monitor reports a shortage.
 func checkOverload(monitor *limit.Monitor) report.Check {
-	return func() []*nodev1.HealthProblem {
-		err := monitor.Check()
-		if err == nil {
-			return nil
+	return func() []health.Check {
+		if err := monitor.Check(); err != nil {
+			return report.Describe("overload", true, "%v, so new connections bypass intercepts and go to the application", err)
 		}
-		message := fmt.Sprintf("%v, so new connections bypass intercepts and go to the application", err)
-		return []*nodev1.HealthProblem{{Check: "overload", Critical: true, Message: message}}
+		return nil
 	}
 }

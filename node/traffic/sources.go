@@ -6,11 +6,12 @@ import (
 	"context"
 	"sync"
 
+	"trivet/internal/health"
 	"trivet/node/ipc"
+	"trivet/node/report"
 	"trivet/node/traffic/drops"
 	"trivet/node/workload"
 	"trivet/node/workload/containerd"
-	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // sources combines the configured workload sources.
@@ -27,14 +28,12 @@ type sources struct {
 }
 
 // checkFile is a report.Check. It omits the error, which can quote an environment.
-func (s *sources) checkFile() []*nodev1.HealthProblem {
+func (s *sources) checkFile() []health.Check {
 	if s.file == nil || !s.file.IsInvalid() {
 		return nil
 	}
-	return []*nodev1.HealthProblem{{
-		Check: "workloads", Critical: true,
-		Message: "the workload file is invalid or missing; the node uses its last valid version and cannot restart",
-	}}
+	return report.Describe("workloads", true,
+		"the workload file is invalid or missing; the node uses its last valid version and cannot restart")
 }
 
 // openSources opens the workload sources. onHealth receives an error when one
@@ -96,11 +95,11 @@ func (n *statusMerger) setWarning(err error) {
 }
 
 // checkSources is a report.Check.
-func (n *statusMerger) checkSources() []*nodev1.HealthProblem {
+func (n *statusMerger) checkSources() []health.Check {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.current.Warning == "" {
 		return nil
 	}
-	return []*nodev1.HealthProblem{{Check: "workloads", Critical: true, Message: n.current.Warning}}
+	return report.Describe("workloads", true, "%s", n.current.Warning)
 }

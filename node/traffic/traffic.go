@@ -17,17 +17,15 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/internal/actor"
-	"trivet/internal/health"
 	"trivet/internal/limit"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/rpc/serverpool"
-	"trivet/internal/runtime/progress"
 	"trivet/node/control"
 	"trivet/node/ipc"
 	"trivet/node/lease"
+	"trivet/node/nodehealth"
 	"trivet/node/traffic/agent"
 	"trivet/node/traffic/forward"
-	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/podapi"
 	"trivet/node/traffic/podstream"
 	"trivet/node/traffic/steal"
@@ -50,8 +48,6 @@ const (
 	// claimsTimeout is how long a new process keeps queue consumers waiting while it learns
 	// the intercepts. After that, it tells them to take every message until it has.
 	claimsTimeout = time.Second
-	// checkInterval is the time between checks for hangs. They share the wake-ups of the heartbeat.
-	checkInterval = 2 * heartbeat.Interval
 )
 
 // Config holds the dependencies of Run.
@@ -69,8 +65,6 @@ type Config struct {
 	Listen func(ctx context.Context, key string, ns workload.Net, addresses []string) ([]net.Listener, error)
 	// Replace pauses containers; see agent.Config. It may be nil.
 	Replace func(uid string, containers []string) <-chan error
-	// Progress, if set, is the tracker that the backends from Attach use.
-	Progress *progress.Tracker
 	// AttachedPods lists the UIDs of pods that are already attached, and the keys of Listen.
 	AttachedPods []string
 	// Beat writes the heartbeat.
@@ -93,8 +87,6 @@ type Config struct {
 	Handover Handover
 	// Actors supervises the process's actors. Run shuts it down.
 	Actors *actor.System
-	// ReportBug tells the supervisor why the heartbeat is withheld.
-	ReportBug func(ipc.Bug)
 	// Pause is as in [ipc.Crashes].
 	Pause time.Duration
 
@@ -115,7 +107,6 @@ type process struct {
 	reconciler actor.Ref[reconcilerMsg]
 	connected  atomic.Bool // the control stream is open
 	drains     control.DrainState
-	deliveries deliveryWatch
 	// activeCtx is canceled when the process retires.
 	activeCtx    context.Context
 	cancelActive context.CancelFunc
@@ -125,8 +116,7 @@ type process struct {
 // its goroutines have exited when it returns.
 func Run(ctx context.Context, cfg Config) error {
 	cfg.ShutdownGrace = cmp.Or(cfg.ShutdownGrace, DefaultShutdownGrace)
-	p := &process{cfg: cfg, system: cfg.Actors, deliveries: deliveryWatch{report: cfg.ReportBug}}
-	p.deliveries.tasks = cmp.Or(cfg.Progress, new(progress.Tracker))
+	p := &process{cfg: cfg, system: cfg.Actors}
 	p.activeCtx, p.cancelActive = context.WithCancel(context.Background())
 	defer p.cancelActive()
 	cfg.Registry.MustRegister(p.system.Collector("trivet_node"))
@@ -140,21 +130,20 @@ func Run(ctx context.Context, cfg Config) error {
 		return 0
 	})
 
-	monitor := heartbeat.New(cfg.Logger)
 	// The heartbeat outlives ctx, so that the supervisor does not take a shutdown for a hang.
 	heartbeatCtx, stopHeartbeat := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
-	wg.Go(func() { monitor.Run(heartbeatCtx, cfg.Beat) })
-	wg.Go(func() { health.RunClock(heartbeatCtx, checkInterval, p.deliveries.check) })
+	wg.Go(func() { nodehealth.SendHeartbeats(heartbeatCtx, steal.HeartbeatInterval, cfg.Beat, cfg.Logger) })
 	if cfg.Native != nil {
-		wg.Go(func() { health.RunClock(heartbeatCtx, checkInterval, cfg.Native.abandonBlocked) })
+		wg.Go(func() { cfg.Native.watchMuxes(heartbeatCtx) })
 	}
 	defer wg.Wait()
 	defer stopHeartbeat()
 
 	p.pause(ctx)
-	err := p.spawn(monitor)
+	err := p.spawn()
 	if err == nil {
+		wg.Go(func() { p.forwarder.Watch(heartbeatCtx) })
 		select {
 		case <-ctx.Done():
 		case <-cfg.Handover.Retire:
@@ -167,7 +156,7 @@ func Run(ctx context.Context, cfg Config) error {
 }
 
 // spawn starts the actors in dependency order.
-func (p *process) spawn(monitor *heartbeat.Monitor) error {
+func (p *process) spawn() error {
 	p.drains.Set(p.cfg.Fences.Last().GetDrain())
 	p.volumes = volumes.NewServer(p.cfg.Registry)
 	p.leases = lease.New(p.cfg.Pool, p.cfg.Logger)
@@ -175,13 +164,10 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	var err error
 	p.forwarder, err = forward.Spawn(p.system, forward.Config{
 		Registry: p.cfg.Registry, Logger: p.cfg.Logger, Carriers: p.carriers(), Meter: p.cfg.Meter, Monitor: p.cfg.Monitor,
-		Progress: p.deliveries.tasks,
 	})
 	if err != nil {
 		return err
 	}
-	forwarder := &forwarderWatch{forwarder: p.forwarder, report: p.cfg.ReportBug}
-	monitor.Require(func() bool { return forwarder.check() && !p.deliveries.stalled.Load() })
 	adapter := upstreamagent.New(upstreamagent.Config{
 		APIPort: p.cfg.AgentPort, APINamespaces: p.cfg.AgentNamespaces,
 		Pool: p.cfg.Pool, Leases: p.leases, Forwarder: p.forwarder, Volumes: p.volumes, Monitor: p.cfg.Monitor,
@@ -210,7 +196,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 						Activated: p.cfg.Handover.Activated, Drain: p.drainStateOf(pod),
 						Pool: p.cfg.Pool, Leases: p.leases, Forwarder: p.forwarder, Telepresence: adapter,
 						SetClaims: func(claims []podapi.Claim) { p.podAPI.SetClaims(pod.UID, claims) },
-						Heartbeat: monitor, Logger: p.cfg.Logger, Metrics: metrics,
+						Logger:    p.cfg.Logger, Metrics: metrics,
 					}
 				},
 				isProxied: p.isProxied,
@@ -409,7 +395,7 @@ func (p *process) stop(ctx context.Context) error {
 			closed := make(chan struct{})
 			go func() {
 				defer close(closed)
-				p.cfg.Native.Close() // waits forever for a blocked mux
+				p.cfg.Native.Close() // waits forever for a hung mux
 			}()
 			return actor.Await(ctx, closed, nil)
 		})

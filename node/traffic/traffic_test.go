@@ -98,7 +98,7 @@ func startWithBackend(t *testing.T, backend string, drain time.Duration, attache
 	ended := make(chan error, 1)
 	go func() {
 		ended <- traffic.Run(ctx, traffic.Config{
-			Actors: actor.NewSystem(actor.Options{}), ReportBug: func(ipc.Bug) {},
+			Actors: actor.NewSystem(actor.Options{}),
 			Hello:  &nodev1.NodeHello{Name: "node-a", Version: "1.0.0", StealBackend: backend},
 			Source: source, Pool: pool, Fences: fences,
 			Attach: r.attach, Detach: r.detach, AttachedPods: attached, Beat: r.beat,
@@ -177,7 +177,6 @@ func (r *fixture) attach(_ context.Context, pod *workload.Pod) (steal.Backend, e
 		Listener: ln.(*net.TCPListener), Original: netip.AddrPortFrom(pod.IP, 8080), App: netip.MustParseAddrPort(r.app),
 	}}})
 	r.update(func() { r.proxies[pod.UID] = p })
-	p.Beat()
 	return p, nil
 }
 
@@ -190,9 +189,6 @@ func (r *fixture) beat() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.beats++
-	for _, p := range r.proxies {
-		p.Beat()
-	}
 	return nil
 }
 

@@ -140,7 +140,7 @@ func TestHangOnPathOfRequests(t *testing.T) {
 
 func TestHangOnPathOfResponses(t *testing.T) {
 	needs.Proof(t)
-	testHangOnPath(t, fault.ResponseBody, "--route", "/index.html")
+	testHangOnPath(t, fault.ResponseHead, "--route", "/index.html")
 }
 
 func TestHangOnPathOfDatagrams(t *testing.T) {
@@ -246,6 +246,29 @@ func TestWaitingForPeersReplacesNothing(t *testing.T) {
 	wantNoProcessReplaced(t, c)
 }
 
+// The fault stands for a wait for a peer that somebody adds to the path, without a thought for hangs.
+func TestUnmarkedWaitHarmsNothing(t *testing.T) {
+	f := startFaultyNode(t)
+	f.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port})
+	requireNoError(t, f.nodeFaults.Set(fault.Faults{HangAt: fault.UnmarkedWait}))
+	var conn net.Conn
+	wait.For(t, serverHangTimeout, "a request waits for longer than a hang may last", func() error {
+		conn = openConn(t, f.V4)
+		requireNoError(t, conn.SetDeadline(time.Now().Add(needs.Scale(6*time.Second, 25*time.Second))))
+		_, _ = io.WriteString(conn, "GET / HTTP/1.1\r\nHost: a\r\n\r\n") // the read fails too
+		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+			return fmt.Errorf("it has ended: %w", err)
+		}
+		return nil
+	})
+	requireNoError(t, f.nodeFaults.Set(fault.Faults{}))
+	requireNoError(t, conn.SetDeadline(time.Now().Add(waitTimeout)))
+	if _, err := conn.Read(make([]byte, 1)); err != nil {
+		t.Errorf("the request that has waited gets no response: %v", err)
+	}
+	wantNoProcessReplaced(t, f.Cluster)
+}
+
 func TestBlockedMuxCostsOneCarrier(t *testing.T) {
 	f := startFaultyNode(t)
 	f.StartIntercept(t, harness.InterceptOptions{Name: "other", Context: harness.OperatorContext, LocalPort: harness.StartEcho(t)}).
@@ -257,12 +280,12 @@ func TestBlockedMuxCostsOneCarrier(t *testing.T) {
 		Await(t, waitTimeout, "active", 0)
 	requireNoError(t, f.nodeFaults.Set(fault.Faults{HangAt: fault.ResetFrame}))
 	wait.For(t, serverHangTimeout, "the node gives up the mux", func() error {
-		if strings.Contains(f.Node.Stderr(), "closed a blocked tunnel") {
+		if strings.Contains(f.Node.Stderr(), "closed a hung tunnel") {
 			return nil
 		}
 		return fmt.Errorf("a call ended with %s", f.Admin.Get(harness.Deadline(t, waitTimeout)))
 	})
-	f.awaitCommand(t, harness.OperatorContext, "doctor", false, "was blocked, and was closed")
+	f.awaitCommand(t, harness.OperatorContext, "doctor", false, "hung, and was closed")
 
 	local, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port})
 	requireNoError(t, err)
@@ -315,7 +338,7 @@ func TestHungAcknowledgmentsAndConfirmations(t *testing.T) {
 	f.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port})
 	f.awaitCommand(t, harness.OperatorContext, "doctor", false, "waiting for changes of intercepts")
 	awaitNodeLogged(t, f.Cluster, "the stream for confirmations of access has made no progress")
-	awaitNodeLogged(t, f.Cluster, "blocked while it handled changes of intercepts")
+	awaitNodeLogged(t, f.Cluster, "hung while it handled changes of intercepts")
 	requireNoError(t, f.nodeFaults.Set(fault.Faults{}))
 	f.plantEverywhere(t, fault.Faults{})
 	awaitAnswerFrom(t, f.V4, harness.Local)

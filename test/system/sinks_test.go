@@ -157,9 +157,9 @@ func (f *sinkFixture) stopPostgres(t *testing.T) {
 		f.runWitness(t, 200)
 	}
 	status := f.awaitOutput(t, "postgres failing", "module", "status", "execs")
-	f.awaitOutput(t, `"level":"critical","message":"postgres is failing for module execs`, "doctor", "-o", "jsonl")
+	f.awaitOutput(t, `"level":"critical","message":"postgres has stalled for module execs`, "doctor", "-o", "jsonl")
 	wait.Until(t, "the node's metrics show the failure", func() bool {
-		return strings.Contains(string(scrape(t, f.Node.AdminAddr)), `sink_failing{module="execs",sink="postgres"} 1`)
+		return strings.Contains(string(scrape(t, f.Node.AdminAddr)), `sink_stalled{module="execs",sink="postgres"} 1`)
 	})
 	f.prom.checkDashboard(t, f.Cluster)
 	f.prom.awaitData(t, `ALERTS{alertname="TrivetSinkFailing"}`)

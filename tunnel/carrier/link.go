@@ -86,7 +86,7 @@ func (m *mux) checkPeerLocked(l *link, elapsed time.Duration) {
 			l.pinged = true
 			m.flow.Ping()
 		case m.flow.Received() == l.lastReceived:
-			// A frame is arriving slowly, and the peer's pings are stuck behind it.
+			// A frame is arriving slowly, and the peer's pings wait behind it.
 			m.flow.Ping()
 		}
 		l.lastReceived = m.flow.Received()

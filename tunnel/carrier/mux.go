@@ -16,7 +16,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/runtime/gostack"
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 	"trivet/internal/timing/tick"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
@@ -68,10 +67,10 @@ type mux struct {
 	goingAway, done chan struct{}
 	// wake ends the sleep of run. It has a capacity of 1.
 	wake chan struct{}
-	// responsive is set whenever the mux is seen to work. [Node.AbandonBlocked] clears it, owns
-	// blockedFor, and ends the context abandoned.
+	// responsive is set whenever the mux is seen to work. [Node.MeasureSilence] clears it, and owns
+	// silence. [Node.AbandonSilent] ends the context abandoned.
 	responsive atomic.Bool
-	blockedFor time.Duration
+	silence    time.Duration
 	abandoned  context.Context
 	abandon    context.CancelFunc
 
@@ -194,7 +193,7 @@ func (m *mux) run() {
 			m.shutdown()
 			return
 		case <-m.abandoned.Done():
-			m.end(errBlocked)
+			m.end(errHung)
 			return
 		case <-m.done:
 			return
@@ -315,7 +314,7 @@ func (m *mux) detachLocked(cause error) {
 // from which the peer must continue.
 func (m *mux) beginResume(generation uint64) (uint64, error) {
 	if !m.lockUnlessAbandoned() {
-		return 0, errBlocked
+		return 0, errHung
 	}
 	defer m.unlock()
 	if generation <= m.generation {
@@ -384,7 +383,6 @@ func (m *mux) open(ctx context.Context, req *carrierv1.Open) (*Stream, error) {
 		return nil, errAbsent
 	}
 	defer m.unlock()
-	progress.FromContext(ctx).Pause() // the peer decides when there is room
 	unusable := func() bool { return m.state == stateAbsent || (m.client && m.flow.GoingAway()) }
 	ready := func() bool { return unusable() || m.flow.CanOpen() }
 	if err := m.waitLocked(ctx, ready); err != nil {

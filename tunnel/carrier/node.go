@@ -46,14 +46,14 @@ type Node struct {
 	process   string
 	handoff   func(string, *Handoff) error
 	retired   atomic.Bool
-	blocked   map[string]blockedOwner // guarded by mu; by owner
+	hung      map[string]hungOwner // guarded by mu; by owner
 }
 
 // NewNode returns a Node, which the caller must close.
 func NewNode(cfg NodeConfig) *Node {
 	n := &Node{authorize: cfg.Authorize, mayResume: cfg.MayResume, process: cfg.Process, handoff: cfg.Handoff}
 	n.init(cfg.Config)
-	n.blocked = map[string]blockedOwner{}
+	n.hung = map[string]hungOwner{}
 	detectHandoff(n.cfg.TLS, cfg.Process)
 	return n
 }
@@ -131,8 +131,8 @@ func (n *Node) findMux(l *link, hello *carrierv1.Hello) (*mux, error) {
 	case m != nil || hello.GetResume():
 		// The mux is unknown or belongs to another client. The error does not reveal which.
 		return nil, errs.New(codes.NotFound, ReasonLost, "the node closed the tunnel while this machine was asleep or offline")
-	case n.blocked[owner].isRefused():
-		return nil, errBlocked
+	case n.hung[owner].isRefused():
+		return nil, errHung
 	case n.retired.Load() && n.muxOfLocked(owner) != nil:
 		// The client is looking for the successor and would add a mux per attempt.
 		return nil, errs.Errorf(codes.Unavailable, "node process is retiring")

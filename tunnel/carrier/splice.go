@@ -10,7 +10,6 @@ import (
 
 	"trivet/internal/runtime/gostack"
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 	"trivet/tunnel/flow"
 )
@@ -20,8 +19,7 @@ const maxDeclinable = 64 << 10
 
 // Splice copies between st and conn until both directions have ended, and closes
 // both. It passes on half closes and resets, each after the data that preceded it.
-// If ctx is done, both sides are reset at once. A [progress.Task] in ctx is active while data from conn
-// is on its way to the mux.
+// If ctx is done, both sides are reset at once.
 //
 // The result is nil if both directions ended normally. If it is an
 // [*UndeliveredError], conn stays open and belongs to the caller again.
@@ -39,12 +37,8 @@ func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) 
 	defer context.AfterFunc(ctx, func() { st.Reset(errCanceled) })()
 
 	if !st.mux.client {
-		st.task = progress.FromContext(ctx)
 		// This call may never return then, but nobody else must wait for it.
-		defer context.AfterFunc(st.mux.abandoned, func() {
-			st.task.Stop()
-			tunnel.Reset(conn)
-		})()
+		defer context.AfterFunc(st.mux.abandoned, func() { tunnel.Reset(conn) })()
 	}
 	var uploader sync.WaitGroup
 	withdrawn, aborted, err := sp.run(&uploader)
@@ -104,7 +98,6 @@ func (sp *splicer) upload() {
 	gostack.Grow4K()
 	st := sp.stream
 	defer panics.Recover(st.Reset)
-	defer st.task.Stop()
 	eof := errors.Is(sp.socket.guard.ReadError(sp.socket.Conn, sp.copyToStream()), io.EOF)
 
 	st.mux.mu.Lock()
@@ -127,12 +120,10 @@ func (sp *splicer) copyToStream() error {
 	st, buffers := sp.stream, &uploadBuffers{share: sp.stream.mux.flow.SendShare()}
 	retain := !st.fromPeer && !st.mux.client
 	for {
-		st.task.Pause()
 		buf, n, err := sp.socket.read(buffers)
 		if err != nil {
 			return err
 		}
-		st.task.Resume()
 		p := (*buf)[:n]
 		if retain {
 			retain = sp.retainEarly(p)

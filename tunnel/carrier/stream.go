@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/internal/runtime/progress"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/flow"
 )
@@ -22,9 +21,8 @@ import (
 type Stream struct {
 	mux      *mux
 	fromPeer bool
-	writeMu  sync.Mutex     // serializes Write
-	in, out  atomic.Uint64  // see Bytes
-	task     *progress.Task // of Splice; may be nil
+	writeMu  sync.Mutex    // serializes Write
+	in, out  atomic.Uint64 // see Bytes
 
 	// The mux's mutex guards the remaining fields.
 	flow        *flow.Stream
@@ -169,7 +167,6 @@ func (st *Stream) Write(p []byte) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	st.task.Pause() // from here on, the peer sets the pace
 	st.flow.Write(p)
 	m.sendLocked(st)
 	for st.flow.Unsent() > 0 {

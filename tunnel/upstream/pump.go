@@ -24,8 +24,7 @@ var errAfterCloseSend = errors.New("data after closeSend")
 type awaiter interface{ Await() error }
 
 // connToStream copies from the local connection to the stream, one frame at a time.
-func (e *endpoint) connToStream(task *progress.Task) outcome {
-	defer task.Stop()
+func (e *endpoint) connToStream() outcome {
 	pool := smallBuffers
 	if e.opts.Datagram {
 		pool = largeBuffers // a small buffer would truncate datagrams
@@ -34,32 +33,34 @@ func (e *endpoint) connToStream(task *progress.Task) outcome {
 	waiter, _ := e.conn.(awaiter)
 	for {
 		if waiter != nil {
-			task.Pause()
 			_ = waiter.Await() // Read returns the same error
 		}
 		b := pool.Get(0)
-		n, err := task.Transfer(e.conn.Read, (*b)[1:])
+		n, err := e.conn.Read((*b)[1:])
 		emptyDatagram := n == 0 && e.opts.Datagram && err == nil
 		if n > 0 || emptyDatagram {
-			e.idle.touch()
-			(*b)[0] = byte(CodeNormal)
-			*b = (*b)[:1+n]
-			m.setNormal(mem.NewBuffer(b, pool))
-			task.Pause()
+			m.setNormal(e.pack(b, n, pool))
 			if serr := e.port.send(&m); serr != nil {
 				return outcome{EndStream, serr}
 			}
-			task.Resume()
 			e.opts.Counters.Out.Add(uint64(n))
 			pool = e.nextPool(pool, n)
 		} else {
 			pool.Put(b)
 		}
-		task.Pause()
 		if err := e.guard.ReadError(e.conn, err); err != nil {
 			return e.handleReadError(err)
 		}
 	}
+}
+
+// pack returns the payload for the n bytes that were read into b, behind the room for their code.
+func (e *endpoint) pack(b *[]byte, n int, pool *bufferPool) mem.Buffer {
+	defer progress.Watch().End()
+	e.idle.touch()
+	(*b)[0] = byte(CodeNormal)
+	*b = (*b)[:1+n]
+	return mem.NewBuffer(b, pool)
 }
 
 // handleReadError ends connToStream. It half-closes the stream if the connection has no more to say.
@@ -89,8 +90,7 @@ func (e *endpoint) nextPool(p *bufferPool, n int) *bufferPool {
 
 // streamToConn copies from the stream to the local connection. After a failed
 // write it discards data, so that a peer that is still sending gets to read.
-func (e *endpoint) streamToConn(task *progress.Task) outcome {
-	defer task.Stop()
+func (e *endpoint) streamToConn() outcome {
 	var (
 		m      message
 		closed bool
@@ -99,11 +99,9 @@ func (e *endpoint) streamToConn(task *progress.Task) outcome {
 	defer m.release()
 	for {
 		m.release()
-		task.Pause()
 		if err := e.port.recv(&m); err != nil {
 			return e.handleRecvError(err, closed)
 		}
-		task.Resume()
 		e.idle.touch()
 		if m.payloadLen() == 0 {
 			return outcome{EndMalformed, ErrEmptyPayload}
@@ -112,7 +110,6 @@ func (e *endpoint) streamToConn(task *progress.Task) outcome {
 		case code == CodeNormal && closed:
 			return outcome{EndMalformed, errAfterCloseSend}
 		case code == CodeNormal:
-			task.Pause()
 			_, err := e.guard.Write(func() (int, error) { return 0, e.write(m.appendBody(parts[:0])) })
 			if err != nil && e.opts.Datagram {
 				return outcome{EndLocal, err}

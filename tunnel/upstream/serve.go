@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -30,8 +29,6 @@ const lingerTimeout = 10 * time.Second
 // lost. If s is an Aborter, no goroutine outlives Serve. Otherwise a goroutine may
 // remain blocked on s after an error, until the handler returns or the stream is
 // canceled.
-//
-// Serve stops a [progress.Task] in ctx, and forks one for each direction.
 func Serve(ctx context.Context, s Stream, side Side, conn net.Conn, opts Options) error {
 	return serve(ctx, s, side, conn, opts).asError()
 }
@@ -97,14 +94,12 @@ func (e *endpoint) run(ctx context.Context) (result outcome) {
 	tunnel.ResetOnClose(e.conn, true)
 	go func() {
 		defer panics.Recover(func(err error) { e.ended <- endpointEnd{outcome: panicked(err), in: true} })
-		e.ended <- endpointEnd{outcome: e.streamToConn(progress.FromContext(ctx).Fork()), in: true}
+		e.ended <- endpointEnd{outcome: e.streamToConn(), in: true}
 	}()
 	go func() {
 		defer panics.Recover(func(err error) { e.ended <- endpointEnd{outcome: panicked(err)} })
-		e.ended <- endpointEnd{outcome: e.connToStream(progress.FromContext(ctx).Fork())}
+		e.ended <- endpointEnd{outcome: e.connToStream()}
 	}()
-
-	progress.FromContext(ctx).Stop()
 
 	gone := e.port.clientDone
 	state := directions{running: 2, writeFailure: clean}

@@ -1,32 +1,41 @@
 package progress
 
-import "testing"
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+)
 
-func TestOnlyAnActiveTaskHoldsUpTheTracker(t *testing.T) {
-	var tracker Tracker
-	// Some other task is active at every check, as in a busy process.
-	other := tracker.Start()
-	want := func(state string, advances bool) {
-		t.Helper()
-		var got bool
-		for range 3 {
-			other.Pause()
-			other.Resume()
-			got = tracker.Advance()
+func TestOnlyARunningStretchHoldsUpAdvance(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// Some other stretch runs at every check, as in a busy process.
+		other := Watch()
+		defer func() { other.End() }()
+		want := func(state string, advances bool) {
+			t.Helper()
+			synctest.Wait()
+			var got bool
+			for range 3 {
+				other.End()
+				other = Watch()
+				got = Advance()
+			}
+			if got != advances {
+				t.Errorf("Advance() with %s = %v, want %v", state, got, advances)
+			}
 		}
-		if got != advances {
-			t.Errorf("Advance() with a task that is %s = %v, want %v", state, got, advances)
-		}
-	}
-	task := tracker.Start()
-	want("new", false)
-	task.Pause()
-	task.Pause()
-	want("paused", true)
-	task.Resume()
-	task.Resume()
-	want("resumed", false)
-	task.Stop()
-	task.Resume()
-	want("stopped", true)
+		stretch := Watch()
+		want("a running stretch", false)
+		stretch.End()
+		want("an ended stretch", true)
+
+		ctx, cancel := context.WithCancel(t.Context())
+		WatchOverrun(ctx)() // it returns in time
+		end := WatchOverrun(ctx)
+		want("a wait within its limit", true)
+		cancel()
+		want("a wait beyond its limit", false)
+		end()
+		want("a wait that has ended late", true)
+	})
 }

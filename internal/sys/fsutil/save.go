@@ -35,9 +35,6 @@ func Save(path string, write func() error) error { return saves.save(path, write
 // a write has taken several seconds, so a stalled disk delays only the first call.
 func AwaitSaved(path string) error { return saves.await(path) }
 
-// SlowestSave returns the path and the age of the oldest write that runs in the background, if any.
-func SlowestSave() (path string, age time.Duration) { return saves.slowest() }
-
 type saver struct {
 	mu      sync.Mutex
 	logger  *slog.Logger        // guarded by mu; nil while saves are synchronous
@@ -131,15 +128,4 @@ func (s *saver) poll(path string) (waiting bool, _ error) {
 	default:
 		return job.err == nil, job.err
 	}
-}
-
-func (s *saver) slowest() (path string, age time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for p, job := range s.pending {
-		if d := time.Since(job.began); d > age {
-			path, age = p, d
-		}
-	}
-	return path, age
 }

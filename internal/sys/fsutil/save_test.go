@@ -7,7 +7,6 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	_ "trivet/test/kit/strict"
 )
@@ -27,9 +26,6 @@ func TestSaveOutlastsStalledAndFailingDisk(t *testing.T) {
 		}
 		if err := s.await("file"); err == nil {
 			t.Error("await() on a stalled disk succeeded")
-		}
-		if path, age := s.slowest(); path != "file" || age < time.Second {
-			t.Errorf("slowest() = %q, %v, want the stalled write", path, age)
 		}
 		disk <- nil
 		disk <- fs.ErrPermission

@@ -7,13 +7,13 @@ var (
 		"Module rows by sink and outcome.", []string{"module", "sink", "outcome"}, nil)
 	lagDesc = prometheus.NewDesc("trivet_node_modules_sink_lag_seconds",
 		"Time that the oldest pending row has waited.", []string{"module", "sink"}, nil)
-	failingDesc = prometheus.NewDesc("trivet_node_modules_sink_failing",
+	stalledDesc = prometheus.NewDesc("trivet_node_modules_sink_stalled",
 		"Whether a sink reports an error for a module.", []string{"module", "sink"}, nil)
 )
 
 // Describe implements [prometheus.Collector].
 func (r *Router) Describe(out chan<- *prometheus.Desc) {
-	for _, desc := range []*prometheus.Desc{rowsDesc, lagDesc, failingDesc} {
+	for _, desc := range []*prometheus.Desc{rowsDesc, lagDesc, stalledDesc} {
 		out <- desc
 	}
 }
@@ -22,14 +22,14 @@ func (r *Router) Describe(out chan<- *prometheus.Desc) {
 func (r *Router) Collect(out chan<- prometheus.Metric) {
 	for _, sink := range r.sinks {
 		for module, s := range sink.Status() {
-			failing := 0.0
+			stalled := 0.0
 			if s.Err != nil {
-				failing = 1
+				stalled = 1
 			}
 			out <- prometheus.MustNewConstMetric(rowsDesc, prometheus.CounterValue, float64(s.Written), module, sink.Name(), "written")
 			out <- prometheus.MustNewConstMetric(rowsDesc, prometheus.CounterValue, float64(s.Dropped), module, sink.Name(), "dropped")
 			out <- prometheus.MustNewConstMetric(lagDesc, prometheus.GaugeValue, s.Lag.Seconds(), module, sink.Name())
-			out <- prometheus.MustNewConstMetric(failingDesc, prometheus.GaugeValue, failing, module, sink.Name())
+			out <- prometheus.MustNewConstMetric(stalledDesc, prometheus.GaugeValue, stalled, module, sink.Name())
 		}
 	}
 }

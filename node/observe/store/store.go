@@ -141,6 +141,11 @@ func (s *Store) Status() map[string]sink.Status {
 	return all
 }
 
+// IsOverdue reports whether a row has waited so long that either the disk or the store does not work.
+func (s *Store) IsOverdue() bool {
+	return slices.ContainsFunc(s.allTables(), func(t *table) bool { return t.status().Lag > 10*writeDelay })
+}
+
 // Modules returns the names of the stored modules, sorted.
 func (s *Store) Modules() []string {
 	s.mu.Lock()

@@ -72,7 +72,7 @@ func (t *Table) openDebugFile(pid uint32, m *mapping, program *os.File, key cach
 	for _, path := range f.listDebugPaths() {
 		debug, err := t.open(Request{Kind: KindDebug, PID: pid, Start: m.start, End: m.end, Path: path})
 		if err != nil {
-			if isError(err, errStuck) {
+			if isError(err, errStalled) {
 				return nil, key, err // a later attempt may find the file
 			}
 			continue
@@ -140,7 +140,7 @@ func openDebug(dir string, r Request) (*os.File, error) {
 	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
 	handle, err := unix.Openat2(rootHandle, strings.Replace(r.Path, Origin, parent, 1), how)
 	if errors.Is(err, unix.EAGAIN) {
-		return nil, errStuck // a rename has disturbed the lookup, and the caller tries again later
+		return nil, errStalled // a rename has disturbed the lookup, and the caller tries again later
 	}
 	if err != nil {
 		return nil, err

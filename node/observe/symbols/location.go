@@ -134,7 +134,7 @@ func explainBlocking(err error) error {
 		return errLeased
 	case errors.Is(err, errUserFileSystem):
 		return errUserFileSystem
-	case errors.Is(err, errStuck), errors.Is(err, errTooManyMappings):
+	case errors.Is(err, errStalled), errors.Is(err, errTooManyMappings):
 		return err
 	}
 	return nil

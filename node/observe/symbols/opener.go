@@ -21,8 +21,8 @@ import (
 const (
 	openTimeout = time.Second
 	// A call that outlasts openTimeout keeps a thread until the kernel returns. Further
-	// requests fail at once for its process, and at maxStuck such calls for all processes.
-	maxStuck = 256
+	// requests fail at once for its process, and at maxStalled such calls for all processes.
+	maxStalled = 256
 	// maxMappings limits the executable mappings of a process.
 	maxMappings = 4096
 )
@@ -30,8 +30,8 @@ const (
 // A Table recognizes these errors by their text.
 var (
 	// ErrGone is returned by [Opener.Open].
-	ErrGone  = errors.New("the process or mapping no longer exists")
-	errStuck = errors.New("the process or its file system does not respond")
+	ErrGone    = errors.New("the process or mapping no longer exists")
+	errStalled = errors.New("the process or its file system does not respond")
 
 	errTooManyMappings = fmt.Errorf("more than %d executable mappings", maxMappings)
 )
@@ -67,8 +67,8 @@ type Opener struct {
 	// is not visible there. If it is nil, PIDs are used unchanged.
 	LocalPID func(uint32) (int, bool)
 
-	mu    sync.Mutex
-	stuck map[*call]bool // guarded by mu
+	mu      sync.Mutex
+	stalled map[*call]bool // guarded by mu
 }
 
 // A call is a request in progress.
@@ -144,7 +144,7 @@ func FindThread(pid int) int {
 // address space locked or its file system does not answer.
 func (o *Opener) runBounded(dir string, open func() (*os.File, error)) (*os.File, error) {
 	if !o.admit(dir) {
-		return nil, errStuck
+		return nil, errStalled
 	}
 	c := &call{dir: dir, done: make(chan struct{})}
 	go func() {
@@ -157,29 +157,29 @@ func (o *Opener) runBounded(dir string, open func() (*os.File, error)) (*os.File
 		return c.file, c.err
 	case <-time.After(openTimeout):
 		o.abandon(c)
-		return nil, errStuck
+		return nil, errStalled
 	}
 }
 
 func (o *Opener) admit(dir string) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for c := range o.stuck {
+	for c := range o.stalled {
 		if c.dir == dir {
 			return false
 		}
 	}
-	return len(o.stuck) < maxStuck
+	return len(o.stalled) < maxStalled
 }
 
-// abandon counts c as stuck until it returns.
+// abandon counts c as stalled until it returns.
 func (o *Opener) abandon(c *call) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.stuck == nil {
-		o.stuck = make(map[*call]bool)
+	if o.stalled == nil {
+		o.stalled = make(map[*call]bool)
 	}
-	o.stuck[c] = true
+	o.stalled[c] = true
 	go func() {
 		<-c.done
 		if c.file != nil {
@@ -187,7 +187,7 @@ func (o *Opener) abandon(c *call) {
 		}
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		delete(o.stuck, c)
+		delete(o.stalled, c)
 	}()
 }
 

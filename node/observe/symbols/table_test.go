@@ -28,18 +28,18 @@ func TestFUSEIsRefused(t *testing.T) {
 	}
 }
 
-func TestOpenerLimitsStuckCalls(t *testing.T) {
+func TestOpenerLimitsStalledCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var o Opener
 		release := make(chan struct{})
 		hang := func() (*os.File, error) { <-release; return nil, ErrGone }
-		for i := range 3 * maxStuck {
-			if _, err := o.runBounded(strconv.Itoa(i/2), hang); !errors.Is(err, errStuck) {
-				t.Fatalf("runBounded() = %v, want %v", err, errStuck)
+		for i := range 3 * maxStalled {
+			if _, err := o.runBounded(strconv.Itoa(i/2), hang); !errors.Is(err, errStalled) {
+				t.Fatalf("runBounded() = %v, want %v", err, errStalled)
 			}
 		}
-		if len(o.stuck) != maxStuck {
-			t.Errorf("%d calls are stuck", len(o.stuck))
+		if len(o.stalled) != maxStalled {
+			t.Errorf("%d calls are stalled", len(o.stalled))
 		}
 		close(release)
 		synctest.Wait()

@@ -19,7 +19,6 @@ import (
 	"trivet/node/control"
 	"trivet/node/lease"
 	"trivet/node/traffic/forward"
-	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/podapi"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/upstreamagent"
@@ -51,7 +50,6 @@ type Config struct {
 	Leases       *lease.Table
 	Forwarder    *forward.Forwarder
 	Telepresence *upstreamagent.Adapter
-	Heartbeat    *heartbeat.Monitor
 	Logger       *slog.Logger
 	Metrics      *Metrics
 }

@@ -259,7 +259,7 @@ func (d *driver) attach(ctx context.Context) error {
 
 func (d *driver) startAccepting() {
 	d.endStandby()
-	d.start(d.cfg.Forwarder.AcceptLoop(d.pod, d.cfg.Heartbeat))
+	d.start(d.cfg.Forwarder.AcceptLoop(d.pod))
 	d.start(func(ctx context.Context) { d.cfg.Forwarder.Report(ctx, d.pod) })
 }
 

@@ -22,7 +22,6 @@ import (
 	"trivet/internal/actor"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/traffic/forward"
-	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/steal/proxy"
 	"trivet/node/traffic/upstreamagent"
@@ -79,7 +78,6 @@ func newFixture(t *testing.T, o fixtureOptions) *fixture {
 	pool := r.manager.NodePool(logger)
 	r.pool, r.registry, r.metrics = pool, registry, NewMetrics(registry)
 	system := actor.NewSystem(actor.Options{Logger: logger})
-	h := heartbeat.New(logger)
 
 	o.forwarder.Registry, o.forwarder.Logger = registry, logger
 	forwarder, err := forward.Spawn(system, o.forwarder)
@@ -100,7 +98,7 @@ func newFixture(t *testing.T, o fixtureOptions) *fixture {
 	leases := leasetest.Start(t, pool, logger)
 	r.agent, err = Spawn(system, Config{
 		Pod: r.pod, Node: "node-a", Pool: pool, Leases: leases, Attach: attach, Activated: o.activated,
-		Replace: o.replace, Heartbeat: h, Forwarder: forwarder, Logger: logger, Metrics: r.metrics,
+		Replace: o.replace, Forwarder: forwarder, Logger: logger, Metrics: r.metrics,
 		Telepresence: upstreamagent.New(upstreamagent.Config{Pool: pool, Leases: leases, Forwarder: forwarder, Registry: registry}),
 	})
 	if err != nil {
@@ -159,13 +157,11 @@ func (r *fixture) proxyAttacher(app string) attachFunc {
 	r.pod.Containers[0].Ports[0].Listen = netip.MustParseAddrPort(r.proxyAddr)
 	return func(context.Context, *workload.Pod) (steal.Backend, error) {
 		p := proxy.New(proxy.Config{
-			StaleAfter: time.Hour,
 			Routes: []proxy.Route{{
 				Listener: ln.(*net.TCPListener), Original: netip.AddrPortFrom(r.pod.IP, 8080),
 				App: netip.MustParseAddrPort(app),
 			}},
 		})
-		p.Beat()
 		return p, nil
 	}
 }

@@ -27,9 +27,9 @@ const (
 	reportDelay = 3 * time.Second
 	// maxFailures limits the attempts on a connection that cannot be moved.
 	maxFailures = 20
-	// stuckScans is the number of busy listings after which a connection counts as a stream. A
+	// immovableScans is the number of busy listings after which a connection counts as a stream. A
 	// request and its response, however slow, account for two.
-	stuckScans = 3
+	immovableScans = 3
 	// maxCallers is the number of addresses that a report names.
 	maxCallers = 3
 )
@@ -81,8 +81,8 @@ type oldConn struct {
 	busyScans, exchanges int
 }
 
-// isStuck reports whether c carries traffic that the routes miss, and is not about to move.
-func (c *oldConn) isStuck() bool { return c.busyScans >= stuckScans }
+// isImmovable reports whether c carries traffic that the routes miss, and is not about to move.
+func (c *oldConn) isImmovable() bool { return c.busyScans >= immovableScans }
 
 // isOtherProtocol reports whether the server keeps answering something that is not HTTP.
 func (c *oldConn) isOtherProtocol() bool {
@@ -96,7 +96,7 @@ func (c *oldConn) recordScan(now takeover.Progress) {
 	}
 	if now != c.scanned {
 		c.busyScans++
-	} else if !c.isStuck() { // a stream stays one while it pauses
+	} else if !c.isImmovable() { // a stream stays one while it pauses
 		c.busyScans = 0
 	}
 	c.scanned = now
@@ -400,24 +400,24 @@ func (m *mover) countEnded(c *oldConn, how string, err error) error {
 	return err
 }
 
-// split returns the connections that are stuck and the connections that are not.
-func (m *mover) split() (stuck, waiting []*oldConn) {
+// split returns the connections that are immovable and the connections that are not.
+func (m *mover) split() (immovable, waiting []*oldConn) {
 	for _, c := range m.conns {
-		if c.isStuck() {
-			stuck = append(stuck, c)
+		if c.isImmovable() {
+			immovable = append(immovable, c)
 		} else {
 			waiting = append(waiting, c)
 		}
 	}
-	return stuck, waiting
+	return immovable, waiting
 }
 
 // publish updates the description for "trivet status". It must fit in a pod's report.
 func (m *mover) publish() {
 	var parts []string
-	stuck, waiting := m.split()
-	if len(stuck) > 0 {
-		parts = append(parts, describeConns(stuck)+" (streaming or not movable)")
+	immovable, waiting := m.split()
+	if len(immovable) > 0 {
+		parts = append(parts, describeConns(immovable)+" (streaming or not movable)")
 	}
 	if len(waiting) > 0 {
 		parts = append(parts, describeConns(waiting)+" (until the next request)")
@@ -435,7 +435,7 @@ func (m *mover) warn() {
 			switch {
 			case c.isOtherProtocol() && r.ReadsRequests():
 				m.pod.RecordUnreadable(r, forward.NotHTTP)
-			case !c.isStuck():
+			case !c.isImmovable():
 			case c.err != nil:
 				m.pod.Warn(r.Target, forward.Warning{
 					Message: fmt.Sprintf("requests on some older connections to port %d cannot be checked, and go to the pod",

@@ -10,11 +10,11 @@ import (
 
 func TestOnlyLastingTrafficIsReported(t *testing.T) {
 	// Each letter is a listing that found data from the caller, the server, both or neither.
-	for scans, want := range map[string]struct{ stuck, otherProtocol bool }{
+	for scans, want := range map[string]struct{ immovable, otherProtocol bool }{
 		"cs....":   {},
 		"cs.cs.cs": {},
 		"cb.":      {},
-		"sss...":   {stuck: true},
+		"sss...":   {immovable: true},
 		"b..b":     {otherProtocol: true},
 	} {
 		c, now := &oldConn{kind: takeover.Opaque}, takeover.Progress{}
@@ -27,8 +27,8 @@ func TestOnlyLastingTrafficIsReported(t *testing.T) {
 			}
 			c.recordScan(now)
 		}
-		if c.isStuck() != want.stuck || c.isOtherProtocol() != want.otherProtocol {
-			t.Errorf("%s: stuck %v, other protocol %v; want %+v", scans, c.isStuck(), c.isOtherProtocol(), want)
+		if c.isImmovable() != want.immovable || c.isOtherProtocol() != want.otherProtocol {
+			t.Errorf("%s: immovable %v, other protocol %v; want %+v", scans, c.isImmovable(), c.isOtherProtocol(), want)
 		}
 	}
 }

@@ -152,7 +152,7 @@ func (d *driver) armPort(port forward.Port, watchErr error) error {
 	}
 	if port.Protocol == steal.UDP && !d.receiving && d.pod.Backend.Datagrams() != nil {
 		d.receiving = true
-		d.start(d.cfg.Forwarder.ReceiveLoop(d.pod, d.cfg.Heartbeat, d.cfg.Pod))
+		d.start(d.cfg.Forwarder.ReceiveLoop(d.pod, d.cfg.Pod))
 	}
 	if err := arm(d.cfg.Pod, d.pod.Backend, port); err != nil {
 		return err

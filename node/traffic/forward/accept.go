@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"os"
 	"runtime"
 	"time"
 
@@ -13,7 +14,7 @@ import (
 	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/sockutil"
 	"trivet/internal/timing/retry"
-	"trivet/node/traffic/heartbeat"
+	"trivet/internal/timing/tick"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
 )
@@ -30,6 +31,10 @@ const (
 	acceptBatch = 32
 )
 
+// nextPoll returns the time until which a loop may block before it checks its context. All loops and
+// the heartbeat share these times, so that an idle process wakes only once for them.
+func nextPoll() time.Time { return time.Now().Add(tick.Until(steal.HeartbeatInterval)) }
+
 // deadliner is a listener whose Accept can time out.
 type deadliner interface{ SetDeadline(time.Time) error }
 
@@ -37,23 +42,20 @@ type deadliner interface{ SetDeadline(time.Time) error }
 type acceptor struct {
 	pod       *Pod
 	forwarder *Forwarder
-	heartbeat *heartbeat.Monitor
 	accepted  int
 }
 
 // AcceptLoop returns a function that serves pod's stolen TCP connections until its
 // context is done. The caller must run it once while holding a reference to pod.
-func (f *Forwarder) AcceptLoop(pod *Pod, hb *heartbeat.Monitor) func(context.Context) {
+func (f *Forwarder) AcceptLoop(pod *Pod) func(context.Context) {
 	pod.loops.Add(1)
-	return (&acceptor{pod: pod, forwarder: f, heartbeat: hb}).run
+	return (&acceptor{pod: pod, forwarder: f}).run
 }
 
 // run accepts connections until ctx is done. It then disarms the pod and drains the
 // accept queue, which no other process would serve.
 func (a *acceptor) run(ctx context.Context) {
 	defer a.pod.loops.Done()
-	loop := a.heartbeat.Register(a.pod.name)
-	defer loop.Unregister()
 	ln := a.pod.Backend.Listener()
 	waker, canWake := ln.(deadliner)
 	if !canWake {
@@ -63,20 +65,17 @@ func (a *acceptor) run(ctx context.Context) {
 	}
 	for ctx.Err() == nil {
 		if canWake {
-			_ = waker.SetDeadline(heartbeat.NextPoll())
+			_ = waker.SetDeadline(nextPoll())
 		}
-		// A pod can prolong Accept past its deadline, which must not hold back the heartbeat of all.
-		loop.Waiting()
-		conn, err := a.accept(ln)
-		loop.Alive()
+		conn, err := ln.Accept()
 		switch {
 		case err == nil:
-			a.dispatch(ctx, conn, loop)
+			a.dispatch(ctx, conn)
 		case errors.Is(err, steal.ErrNotStolen):
 			// The backend has reset it.
 		case errors.Is(err, net.ErrClosed):
 			return
-		case isTimeout(err):
+		case errors.Is(err, os.ErrDeadlineExceeded):
 			// The deadline only serves to notice that ctx is done.
 		default:
 			a.pod.Logger.Warn("accept failed; retrying", "err", err)
@@ -90,87 +89,70 @@ func (a *acceptor) run(ctx context.Context) {
 		a.pod.Logger.Error("failed to disarm pod", "err", err)
 	}
 	if canWake {
-		a.drain(ctx, ln, waker, loop)
+		a.drain(ctx, ln, waker)
 	}
-}
-
-// A watchedListener does work of its own on each connection, which can hang.
-type watchedListener interface {
-	AcceptWatched(*progress.Task) (net.Conn, error)
-}
-
-func (a *acceptor) accept(ln net.Listener) (net.Conn, error) {
-	watched, ok := ln.(watchedListener)
-	if !ok {
-		return ln.Accept()
-	}
-	task := a.forwarder.cfg.Progress.Start()
-	defer task.Stop()
-	return watched.AcceptWatched(task)
 }
 
 // drain accepts connections until the queue is empty.
-func (a *acceptor) drain(ctx context.Context, ln net.Listener, waker deadliner, loop *heartbeat.Loop) {
+func (a *acceptor) drain(ctx context.Context, ln net.Listener, waker deadliner) {
 	for {
-		loop.Waiting()
 		_ = waker.SetDeadline(time.Now().Add(queueDrainTimeout))
 		conn, err := ln.Accept()
 		// Anyone can add such connections, so they do not extend the deadline.
 		for errors.Is(err, steal.ErrNotStolen) {
 			conn, err = ln.Accept()
 		}
-		loop.Alive()
 		if err != nil {
 			return
 		}
-		a.dispatch(ctx, conn, loop)
+		a.dispatch(ctx, conn)
 	}
 }
 
-// dispatch passes conn to the forwarder.
-func (a *acceptor) dispatch(ctx context.Context, conn net.Conn, loop *heartbeat.Loop) {
-	if !a.pod.Acquire() {
-		tunnel.Reset(conn) // unreachable: the agent holds a reference while this loop runs
-		return
+// dispatch passes conn to the forwarder. It waits until the process can serve conn, which leaves further
+// callers in the listen backlog. Such callers are few, because the pod's ports are bypassed by then.
+func (a *acceptor) dispatch(ctx context.Context, conn net.Conn) {
+	for a.tryDispatch(ctx, conn) {
+		_ = retry.Sleep(ctx, acceptRetryDelay) // tryDispatch checks ctx
 	}
-	s := inbound{conn: steal.Unwrap(conn), protocol: steal.TCP, dst: steal.OriginalDst(conn), pod: a.pod}
-	defer panics.Recover(func(error) {
-		a.pod.recordPanic()
-		a.forwarder.drop(s, reasonInternal)
-	})
-	sockutil.Unguard(s.conn) // a mover may need the socket's one filter
-	limitUnsent(s.conn)
-	if !a.awaitRoom(ctx, loop, &s) {
-		a.forwarder.drop(s, reasonOverloaded)
-		return
-	}
-	s.accepted = time.Now()
-	a.forwarder.enqueue(s)
 	a.accepted++
 	if a.accepted%acceptBatch == 0 {
 		runtime.Gosched()
 	}
 }
 
-// awaitRoom waits until the process can serve s, which leaves further callers in the listen
-// backlog. Such callers are few, because the pod's ports are bypassed by then. It returns false if s
-// cannot wait.
-func (a *acceptor) awaitRoom(ctx context.Context, loop *heartbeat.Loop, s *inbound) bool {
+// tryDispatch takes ownership of conn, unless that must wait for room.
+func (a *acceptor) tryDispatch(ctx context.Context, conn net.Conn) (mustWait bool) {
+	defer progress.Watch().End()
+	if !a.pod.Acquire() {
+		tunnel.Reset(conn) // unreachable: the agent holds a reference while this loop runs
+		return false
+	}
+	s := inbound{conn: steal.Unwrap(conn), protocol: steal.TCP, dst: steal.OriginalDst(conn), pod: a.pod, accepted: time.Now()}
+	defer panics.Recover(func(error) {
+		a.pod.recordPanic()
+		a.forwarder.drop(s, reasonInternal)
+	})
+	sockutil.Unguard(s.conn) // a mover may need the socket's one filter
+	limitUnsent(s.conn)
+	switch admitted := a.admit(&s); {
+	case admitted:
+		a.forwarder.enqueue(s)
+	case a.pod.Probes.IsAnswering() || a.pod.yielded.Load() || ctx.Err() != nil:
+		// The ports of a paused container stay armed, and its probes may be in the backlog.
+		a.forwarder.drop(s, reasonOverloaded)
+	default:
+		a.pod.Release()
+		return true
+	}
+	return false
+}
+
+// admit reports whether the process can serve s now.
+func (a *acceptor) admit(s *inbound) bool {
 	if a.forwarder.checkRoom() == nil {
 		return true
 	}
 	a.pod.signalOverload()
-	for a.forwarder.isExhausted() && !s.takeProbeSlot() {
-		// The ports of a paused container stay armed, and its probes may be in the backlog.
-		if a.pod.Probes.IsAnswering() || a.pod.yielded.Load() || retry.Sleep(ctx, acceptRetryDelay) != nil {
-			return false
-		}
-		loop.Alive()
-	}
-	return true
-}
-
-func isTimeout(err error) bool {
-	var ne net.Error
-	return errors.As(err, &ne) && ne.Timeout()
+	return !a.forwarder.isExhausted() || s.takeProbeSlot()
 }

@@ -38,7 +38,6 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		c.pod.spliced.Store(c, contentUnread)
 		defer c.pod.spliced.Delete(c)
 	}
-	ctx = progress.NewContext(ctx, c.task)
 	app, err := c.pod.dialApp(ctx, c.dst, c.source())
 	c.releasePod()
 	if err != nil {
@@ -69,18 +68,15 @@ func (c *connection) splice(ctx context.Context, caller, server net.Conn) {
 }
 
 // dialApp connects to the application on behalf of source. The caller must hold a reference.
-// The backend pauses the task in ctx when only the application is left to wait for.
 func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort) (net.Conn, error) {
-	task := progress.FromContext(ctx)
 	ctx, cancel := context.WithTimeout(ctx, appDialTimeout)
 	defer cancel()
+	defer progress.WatchOverrun(ctx)()
 	app, err := p.Backend.DialApp(ctx, dst, source)
-	task.Pause()
 	// The connections that were accepted before an overload may need more descriptors than are left.
 	for errors.Is(err, syscall.EMFILE) && retry.Sleep(ctx, acceptRetryDelay) == nil {
 		app, err = p.Backend.DialApp(ctx, dst, source)
 	}
-	task.Resume()
 	if errors.Is(err, steal.ErrNoPort) {
 		p.markOverloaded(noSourcePort) // callers need no port of the pod to reach the application directly
 	}

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"time"
 
-	"trivet/internal/runtime/progress"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
 )
@@ -22,8 +21,6 @@ const outcomeRetry outcome = ""
 type connection struct {
 	forwarder *Forwarder
 	inbound
-	// task is active until the connection has a destination, except while it waits for one.
-	task *progress.Task
 	// to is the most recent route, or nil for the application.
 	to       *Route
 	released bool
@@ -75,7 +72,6 @@ func (c *connection) awaitRoutes(ctx context.Context) {
 
 // deliver carries the whole connection to its client or the application.
 func (c *connection) deliver(ctx context.Context) (outcome, reason) {
-	defer c.task.Stop()
 	out, cause := c.tryClient(ctx)
 	for out == outcomeRetry {
 		out, cause = c.tryClient(ctx)
@@ -92,7 +88,6 @@ func (c *connection) deliver(ctx context.Context) (outcome, reason) {
 // tryClient tunnels the connection along its current route. Unless the outcome is
 // outcomeTunnel, the caller must apply it.
 func (c *connection) tryClient(ctx context.Context) (outcome, reason) {
-	c.task.Resume()
 	to, known, changed := c.pod.Routes.Lookup(c.port())
 	if c.leg != nil {
 		if to = c.leg.route; to.ctx.Err() != nil {
@@ -125,8 +120,6 @@ func (c *connection) tryClient(ctx context.Context) (outcome, reason) {
 func (c *connection) hold(ctx context.Context, routes, carriers <-chan struct{}, onTimeout reason) (outcome, reason) {
 	c.forwarder.metrics.held.Inc()
 	defer c.forwarder.metrics.held.Dec()
-	c.task.Pause()
-	defer c.task.Resume()
 	select {
 	case <-routes:
 	case <-carriers:
@@ -147,7 +140,6 @@ func (c *connection) holdDeadline() time.Time {
 
 // fallBack passes the connection to the application, unless that has been replaced.
 func (c *connection) fallBack(ctx context.Context, cause reason) (outcome, reason) {
-	c.task.Resume()
 	if c.leg != nil {
 		c.leg.fellBack.Store(true)
 		if c.leg.isCopy {

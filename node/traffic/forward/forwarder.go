@@ -13,10 +13,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/actor"
+	"trivet/internal/health"
 	"trivet/internal/limit"
 	"trivet/internal/runtime/gostack"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/progress"
+	"trivet/node/nodehealth"
+	"trivet/node/traffic/steal"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/upstream"
@@ -58,8 +61,6 @@ type Config struct {
 	Meter *Meter
 	// Monitor says when new connections must go to the application. It may be nil.
 	Monitor *limit.Monitor
-	// Progress has an active task for each connection or request that waits only for this process. It may be nil.
-	Progress *progress.Tracker
 	// MaxHeld, MaxAbandoned, HoldTimeout and StallTimeout override the defaults if nonzero.
 	MaxHeld, MaxAbandoned     int
 	HoldTimeout, StallTimeout time.Duration
@@ -169,12 +170,17 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	return f, err
 }
 
-// Position is [actor.Ref.Position] for the forwarder's actor.
-func (f *Forwarder) Position() actor.Position { return f.ref.Position() }
-
-// DescribeHung is [actor.Ref.DescribeHung] for the forwarder's actor.
-func (f *Forwarder) DescribeHung(at actor.Position) *actor.HungError {
-	return f.ref.DescribeHung(at)
+// Watch publishes whether stolen connections get to their destinations, until ctx is done.
+func (f *Forwarder) Watch(ctx context.Context) {
+	var last actor.Position
+	describe := func() string { return f.ref.DescribeHung(last).Stack }
+	health.RunClock(ctx, steal.HeartbeatInterval, func(elapsed time.Duration) {
+		position, advanced := f.ref.Position(), progress.Advance()
+		stays := position == last && position != actor.Position{}
+		last = position
+		nodehealth.Publish(func(f *nodehealth.Facts) { f.Forwarder = nodehealth.Extend(f.Forwarder, elapsed, stays) }, describe)
+		nodehealth.Publish(func(f *nodehealth.Facts) { f.Delivery = nodehealth.Extend(f.Delivery, elapsed, !advanced) }, progress.AllStacks)
+	})
 }
 
 // Dialer returns the dialer shared by all outbound connections from pods.
@@ -323,7 +329,6 @@ func (f *Forwarder) serveConn(ctx context.Context, s inbound) {
 	defer f.metrics.open.Dec()
 	defer panics.Recover(func(error) { f.resetAfterPanic(s) })
 	defer s.releaseSlot()
-	c := connection{forwarder: f, inbound: s, task: f.cfg.Progress.Start()}
-	defer c.task.Stop()
+	c := connection{forwarder: f, inbound: s}
 	f.metrics.recordOutcome(c.run(ctx))
 }

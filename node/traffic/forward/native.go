@@ -19,6 +19,7 @@ import (
 // Present reports whether the client with the given session ID is reachable on a
 // carrier. The channel is closed when that may have changed for any client.
 func (f *Forwarder) Present(client string) (bool, <-chan struct{}) {
+	defer progress.Watch().End()
 	if f.cfg.Carriers == nil {
 		return false, nil
 	}
@@ -46,7 +47,7 @@ func (c *connection) serveCarrier(ctx context.Context, id tunnel.ConnID, routesC
 	}
 	f.metrics.held.Inc()
 	req := &carrierv1.Open{Target: &carrierv1.Open_Inbound{Inbound: inbound}}
-	st, err := f.cfg.Carriers.Open(progress.NewContext(openCtx, c.task), to.Client, req)
+	st, err := f.cfg.Carriers.Open(openCtx, to.Client, req)
 	f.metrics.held.Dec()
 	switch {
 	case err == nil:
@@ -62,7 +63,6 @@ func (c *connection) serveCarrier(ctx context.Context, id tunnel.ConnID, routesC
 		panic(err) // the connection is reset further up
 	})
 	c.releasePod()
-	c.task.Resume()
 	defer f.cfg.Meter.trackTunnel(to.Intercept, st.Bytes)()
 	switch err := c.spliceStream(ctx, st); {
 	case c.replay != nil:
@@ -92,10 +92,7 @@ func (c *connection) spliceStream(ctx context.Context, st *carrier.Stream) error
 		defer context.AfterFunc(c.to.ctx, func() { time.AfterFunc(flowEndTimeout, func() { st.Reset(errStopped) }) })()
 		conn = carrier.NewDatagrams(conn, c.idleTimeout)
 	}
-	c.task.Pause()
-	upload := c.task.Fork()
-	defer upload.Stop()
-	err := carrier.Splice(progress.NewContext(c.to.interceptCtx, upload), st, conn)
+	err := carrier.Splice(c.to.interceptCtx, st, conn)
 	if undelivered, ok := errors.AsType[*carrier.UndeliveredError](err); ok {
 		c.replay = [][]byte{undelivered.Data}
 		if flow, ok := conn.(*carrier.Datagrams); ok {

@@ -124,7 +124,7 @@ func (p *Pod) recordPanic() {
 func limitUnsent(conn net.Conn) { setTCPOption(conn, unix.TCP_NOTSENT_LOWAT, maxUnsent) }
 
 // limitUnread has the kernel end the connection once the caller has read nothing of a response
-// for the stall timeout. The application's own timeout would be stuck behind that response.
+// for the stall timeout. The application's own timeout would wait behind that response.
 func (c *connection) limitUnread() {
 	setTCPOption(c.socket, unix.TCP_USER_TIMEOUT, int(c.forwarder.cfg.StallTimeout.Milliseconds()))
 }

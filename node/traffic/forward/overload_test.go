@@ -74,12 +74,10 @@ func TestLevelsOfOverload(t *testing.T) {
 		if got := p.forwarder.memoryLevel(); got != tt.memory {
 			t.Errorf("%+v: memoryLevel() = %v, want %v", tt.usage, got, tt.memory)
 		}
-		// After a hand-over, a connection cannot wait for room.
-		p.yielded.Store(true)
 		c, _ := connect(p)
 		a := &acceptor{pod: p, forwarder: p.forwarder}
-		if got := a.awaitRoom(t.Context(), nil, &c.inbound); got != tt.served {
-			t.Errorf("%+v: awaitRoom() = %v, want %v", tt.usage, got, tt.served)
+		if got := a.admit(&c.inbound); got != tt.served {
+			t.Errorf("%+v: admit() = %v, want %v", tt.usage, got, tt.served)
 		}
 		if told := len(p.OverloadSeen()) > 0; told != short {
 			t.Errorf("%+v: agent is told of an overload: %v, want %v", tt.usage, told, short)

@@ -43,6 +43,7 @@ func (p *Pod) WatchProbes(ports map[uint16]probes.Port) error {
 
 // routeProbe returns the route of a connection that is a probe, or nil.
 func (s inbound) routeProbe() *probes.Route {
+	defer progress.Watch().End()
 	if s.protocol != steal.TCP {
 		return nil
 	}
@@ -94,7 +95,6 @@ func (s inbound) resolveProbe(route *probes.Route) httproute.Destination {
 func (c *connection) serveProbe(ctx context.Context, route *probes.Route) (outcome, reason) {
 	defer c.resetWhenDone(ctx)()
 	to := c.resolveProbe(route)
-	ctx = progress.NewContext(ctx, c.task)
 	server, err := c.newRouter(ctx).Dial(ctx, to)
 	c.releasePod()
 	if err != nil {

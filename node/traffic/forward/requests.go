@@ -17,6 +17,7 @@ import (
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/node/traffic/httproute"
 	"trivet/node/traffic/probes"
 	"trivet/tunnel"
@@ -77,9 +78,8 @@ func (c *connection) routeRequests(ctx context.Context, rules *portRules) (outco
 	c.limitUnread()
 	idleTimeout, _ := c.pod.idleTimeouts.LoadOrStore(r.port(), new(httproute.IdleTimeout))
 	httproute.Serve(ctx, c.conn, r, httproute.Options{
-		Task:   c.task,
 		Memory: c.forwarder.memoryLevel, StallTimeout: c.forwarder.cfg.StallTimeout, OnPanic: c.pod.recordPanic,
-		Drain: rules.drain, CloseIdle: stale, IdleTimeout: idleTimeout.(*httproute.IdleTimeout), Progress: c.forwarder.cfg.Progress,
+		Drain: rules.drain, CloseIdle: stale, IdleTimeout: idleTimeout.(*httproute.IdleTimeout),
 	})
 	return outcomeRouted, reasonClean
 }
@@ -97,6 +97,7 @@ func (c *connection) startTaps(ctx context.Context, taps []*httproute.Tap) (fini
 
 // Route implements httproute.Router.
 func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
+	defer progress.Watch().End()
 	r.isHTTP.Do(func() { r.pod.RecordHTTP(r.port()) })
 	rules, metrics := r.pod.Routes.rulesOf(r.port()), r.forwarder.metrics
 	d := httproute.Decision{To: rules.defaultDestination()}
@@ -177,6 +178,7 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 
 // Observe implements httproute.Router.
 func (r *requestRouter) Observe(e httproute.Event) {
+	defer progress.Watch().End()
 	r.forwarder.metrics.httpEvents.WithLabelValues(string(e)).Inc()
 	switch e {
 	case httproute.PassedTLS:
@@ -243,6 +245,7 @@ func (l *leg) Close() error {
 
 // startLeg connects l. The caller must hold a pod reference.
 func (r *requestRouter) startLeg(l *leg) net.Conn {
+	defer progress.Watch().End()
 	ctx, cancel := context.WithCancel(r.ctx)
 	c := &connection{forwarder: r.forwarder, inbound: r.inbound, leg: l, released: !r.pod.Acquire()}
 	l.PipeConn, c.conn = tunnel.Pipe()
@@ -260,7 +263,6 @@ func (r *requestRouter) startLeg(l *leg) net.Conn {
 		defer cancel()
 		defer panics.Recover(func(error) { r.forwarder.resetAfterPanic(c.inbound) })
 		defer c.releasePod()
-		c.task = r.forwarder.cfg.Progress.Start()
 		r.forwarder.metrics.recordOutcome(c.deliver(ctx))
 	})
 	return l

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/runtime/progress"
 	"trivet/node/traffic/steal"
 )
 
@@ -112,6 +113,7 @@ func newRoutes() *Routes {
 // application. known is false until the first Set or Close. changed is closed on
 // the next update.
 func (r *Routes) Lookup(port Port) (to *Route, known bool, changed <-chan struct{}) {
+	defer progress.Watch().End()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.byPort[port], r.known || r.closed, r.changed

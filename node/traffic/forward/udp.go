@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"net/netip"
 	"os"
 	"strings"
 	"sync"
@@ -16,7 +15,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/progress"
-	"trivet/node/traffic/heartbeat"
+	"trivet/internal/timing/retry"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/udp"
 	"trivet/node/workload"
@@ -30,14 +29,13 @@ const dnsTimeout = 5 * time.Second
 type receiver struct {
 	pod       *Pod
 	forwarder *Forwarder
-	heartbeat *heartbeat.Monitor
 	dnsPorts  map[uint16]bool
 }
 
 // ReceiveLoop is like AcceptLoop for UDP. spec determines which ports serve DNS.
-func (f *Forwarder) ReceiveLoop(pod *Pod, hb *heartbeat.Monitor, spec *workload.Pod) func(context.Context) {
+func (f *Forwarder) ReceiveLoop(pod *Pod, spec *workload.Pod) func(context.Context) {
 	pod.loops.Add(1)
-	return (&receiver{pod: pod, forwarder: f, heartbeat: hb, dnsPorts: dnsPorts(spec)}).run
+	return (&receiver{pod: pod, forwarder: f, dnsPorts: dnsPorts(spec)}).run
 }
 
 // dnsPorts returns the pod's UDP ports that serve DNS: port 53 and ports named
@@ -58,32 +56,26 @@ func dnsPorts(pod *workload.Pod) map[uint16]bool {
 // flows, so that further datagrams reach the port's next owner.
 func (r *receiver) run(ctx context.Context) {
 	defer r.pod.loops.Done()
-	loop := r.heartbeat.Register(r.pod.name + " datagrams")
-	defer loop.Unregister()
 	in := r.pod.Backend.Datagrams()
 	limits := udp.Limits{
 		IsQueryPort: func(port uint16) bool { return r.dnsPorts[port] },
 		// Otherwise one caller could keep other callers from reaching the application too.
 		OnFull: func() { r.pod.markOverloaded(tooManyFlows) },
 	}
-	flows := udp.NewFlows(watchedTransport{in, loop}, limits, r.forwarder.metrics.datagrams)
+	flows := udp.NewFlows(in, limits, r.forwarder.metrics.datagrams)
 	defer flows.Close()
 	for ctx.Err() == nil {
-		_ = in.SetReadDeadline(heartbeat.NextPoll())
+		_ = in.SetReadDeadline(nextPoll())
 		flow, err := flows.Next()
 		switch {
 		case flow != nil:
 			r.dispatch(flow)
-		case err == nil, errors.Is(err, udp.ErrDiscarded):
-		case errors.Is(err, os.ErrDeadlineExceeded):
+		case err == nil, errors.Is(err, udp.ErrDiscarded), errors.Is(err, os.ErrDeadlineExceeded):
 		case errors.Is(err, os.ErrClosed):
 			return
 		default:
 			r.pod.Logger.Warn("datagram receive failed; retrying", "err", err)
-			select {
-			case <-time.After(acceptRetryDelay):
-			case <-ctx.Done():
-			}
+			_ = retry.Sleep(ctx, acceptRetryDelay) // the loop checks ctx
 		}
 	}
 	if r.pod.yielded.Load() {
@@ -94,20 +86,9 @@ func (r *receiver) run(ctx context.Context) {
 	}
 }
 
-// A watchedTransport excuses its loop only while that waits for a datagram.
-type watchedTransport struct {
-	udp.Transport
-	loop *heartbeat.Loop
-}
-
-func (t watchedTransport) Receive(b []byte) (n int, peer, dst netip.AddrPort, err error) {
-	t.loop.Waiting()
-	defer t.loop.Alive()
-	return t.Transport.Receive(b)
-}
-
 // dispatch passes flow to the forwarder.
 func (r *receiver) dispatch(flow *udp.Flow) {
+	defer progress.Watch().End()
 	if !r.pod.Acquire() {
 		flow.Close() // unreachable: the agent holds a reference while this loop runs
 		return
@@ -147,7 +128,6 @@ func (c *connection) forwardFlowToApp(ctx context.Context, cause reason) (outcom
 		c.conn.Close()
 		return outcomeReset, reasonAppUnreachable
 	}
-	c.task.Stop()
 	for _, p := range c.replay {
 		_, _ = app.Write(p) // any datagram may be lost
 	}
@@ -160,7 +140,7 @@ func (c *connection) forwardFlowToApp(ctx context.Context, cause reason) (outcom
 	defer app.Close()
 	defer c.conn.Close()
 	for _, pair := range [][2]net.Conn{{app, c.conn}, {c.conn, app}} {
-		wg.Go(func() { ended <- copyDatagrams(pair[0], pair[1], c.task.Fork(), func() { idle.Reset(c.idleTimeout) }) })
+		wg.Go(func() { ended <- copyDatagrams(pair[0], pair[1], func() { idle.Reset(c.idleTimeout) }) })
 	}
 	for wasAway := false; ; {
 		to, _, changed := c.pod.Routes.Lookup(c.port())
@@ -185,18 +165,17 @@ func (c *connection) forwardFlowToApp(ctx context.Context, cause reason) (outcom
 	}
 }
 
-// copyDatagrams copies datagrams from src to dst until an error occurs, and stops task.
-func copyDatagrams(dst, src net.Conn, task *progress.Task, onActivity func()) (err error) {
-	defer task.Stop()
+// copyDatagrams copies datagrams from src to dst until an error occurs.
+func copyDatagrams(dst, src net.Conn, onActivity func()) (err error) {
 	defer panics.RecoverTo(&err)
 	b := make([]byte, udp.MaxSize)
 	for {
-		n, err := task.Transfer(src.Read, b)
+		n, err := src.Read(b)
 		if err != nil {
 			return err
 		}
 		onActivity()
-		if _, err := task.Transfer(dst.Write, b[:n]); err != nil && !errors.Is(err, syscall.EMSGSIZE) {
+		if _, err := dst.Write(b[:n]); err != nil && !errors.Is(err, syscall.EMSGSIZE) {
 			return err
 		}
 	}

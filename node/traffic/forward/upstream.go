@@ -59,7 +59,7 @@ func (c *connection) serveUpstream(ctx context.Context, id tunnel.ConnID) (outco
 	}
 	var bytes tunnel.Counters
 	defer c.forwarder.cfg.Meter.trackTunnel(c.to.Intercept, func() (uint64, uint64) { return bytes.Out.Load(), bytes.In.Load() })()
-	err = upstream.Serve(progress.NewContext(ctx, c.task), t.Stream, t.Side, c.conn, upstream.Options{
+	err = upstream.Serve(ctx, t.Stream, t.Side, c.conn, upstream.Options{
 		Datagram: c.protocol == steal.UDP, Idle: c.idleTimeout, Counters: &bytes,
 	})
 	return c.classifyEnd(err)
@@ -82,10 +82,9 @@ func (c *connection) openUpstream(ctx context.Context, id tunnel.ConnID) (*Tunne
 	responses := c.to.responses.Load()
 	info := upstream.StreamInfo{RoundtripLatency: c.to.Latency, DialTimeout: c.to.DialTimeout, ConnID: id, SessionID: c.to.Client}
 	d := &upstreamDialer{forwarder: f, pod: c.pod, to: c.to, id: id, dialOnce: c.pod.tunnels(info)}
-	t, err := d.dial(ctx, c.holdDeadline(), c.task)
+	t, err := d.dial(ctx, c.holdDeadline())
 	switch {
 	case err == nil:
-		c.task.Resume()
 		return t, outcomeTunnel, ""
 	case errs.Reason(err) == tunnel.ReasonRejected:
 		return nil, outcomeReset, reasonRejected
@@ -117,7 +116,7 @@ type upstreamDialer struct {
 func (d *upstreamDialer) probe(ctx context.Context) {
 	defer d.pod.Routes.SetAway(d.to, false)
 	for ctx.Err() == nil && d.to.ctx.Err() == nil && !d.pod.yielded.Load() {
-		t, err := d.dial(ctx, time.Now().Add(d.forwarder.cfg.HoldTimeout), nil)
+		t, err := d.dial(ctx, time.Now().Add(d.forwarder.cfg.HoldTimeout))
 		if err == nil {
 			t.Close(errStopped)
 		}
@@ -128,8 +127,8 @@ func (d *upstreamDialer) probe(ctx context.Context) {
 }
 
 // dial retries until the client responds, the deadline passes or the route changes.
-// The tunnel lasts until ctx is done. task, which may be nil, is paused on return.
-func (d *upstreamDialer) dial(ctx context.Context, deadline time.Time, task *progress.Task) (*Tunnel, error) {
+// The tunnel lasts until ctx is done.
+func (d *upstreamDialer) dial(ctx context.Context, deadline time.Time) (*Tunnel, error) {
 	hold, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	defer context.AfterFunc(d.to.ctx, cancel)()
@@ -137,26 +136,22 @@ func (d *upstreamDialer) dial(ctx context.Context, deadline time.Time, task *pro
 	defer cancelFirst()
 
 	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
-	t, err := d.attempt(ctx, first, task)
+	t, err := d.attempt(ctx, first)
 	for !isResponse(err) {
 		d.pod.Logger.Debug("failed to open tunnel", "source", d.id.Source(), "intercept", d.to.Intercept, "err", err)
 		if isPermanent(err) || backoff.Wait(hold) != nil {
 			return nil, err
 		}
 		d.forwarder.metrics.retries.Inc()
-		t, err = d.attempt(ctx, hold, task)
+		t, err = d.attempt(ctx, hold)
 	}
 	d.to.responses.Add(1)
 	return t, err
 }
 
 // attempt dials once. It may wait for peers until limit is done, and then only a bug can hold it up.
-func (d *upstreamDialer) attempt(ctx, limit context.Context, task *progress.Task) (*Tunnel, error) {
-	task.Pause()
-	overrun := task.Fork()
-	overrun.Pause()
-	defer overrun.Stop()
-	defer context.AfterFunc(limit, overrun.Resume)()
+func (d *upstreamDialer) attempt(ctx, limit context.Context) (*Tunnel, error) {
+	defer progress.WatchOverrun(limit)()
 	return d.dialOnce(ctx, limit)
 }
 

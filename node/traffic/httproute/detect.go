@@ -10,7 +10,6 @@ import (
 
 	"trivet/internal/http/http1"
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -115,8 +114,7 @@ func (s *serveState) detect(ctx context.Context) (protocol, *earlyConn) {
 
 func (s *serveState) dialEarly(ctx context.Context) *earlyConn {
 	e := &earlyConn{to: s.router.Default()}
-	e.conn, e.err = s.router.Dial(progress.NewContext(ctx, s.input.task), e.to)
-	s.input.task.Pause()
+	e.conn, e.err = s.router.Dial(ctx, e.to)
 	return e
 }
 
@@ -128,7 +126,6 @@ func (s *serveState) readUntilKnown(e *earlyConn) (p protocol, timedOut bool) {
 			return p, false
 		}
 		if e != nil && len(b) > e.sent {
-			s.input.task.Pause()
 			_, _ = e.conn.Write(b[e.sent:]) // awaitReply detects a broken connection
 			e.sent = len(b)
 		}

@@ -14,7 +14,6 @@ import (
 
 	"trivet/internal/http/http1"
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -128,10 +127,8 @@ func (s *serveState) serveHTTP1(ctx context.Context, early *earlyConn) {
 
 // forwardRequests returns the error that ended reading, or nil if the connection is ending.
 func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error {
-	defer c.input.task.Stop()
 	limitHead := c.limitHead
 	for ; ; early = nil { // admit uses or closes early for the first request
-		c.input.task.Resume()
 		isSlow, err := c.readHead(limitHead)
 		unparsed := isSlow || errors.Is(err, http1.ErrTooLarge)
 		var d Decision
@@ -256,7 +253,6 @@ func (c *http1Conn) admit(ctx context.Context, d Decision, recorded recordings, 
 	defer c.mu.Unlock()
 	c.admitting = true
 	for c.ending == endNotYet && !c.canSendLocked(d.To) {
-		c.input.task.Pause()
 		c.changed.Wait()
 	}
 	if c.ending != endNotYet {
@@ -317,7 +313,7 @@ func (c *http1Conn) switchBackendLocked(ctx context.Context, d Decision, early *
 	if c.current != nil {
 		return
 	}
-	b := &backend{to: d.To, private: d.Private, requests: c.input.task}
+	b := &backend{to: d.To, private: d.Private}
 	runUnlocked(&c.mu, func() {
 		b.conn = c.dial(ctx, d.To, early)
 		b.rw, b.in = newSocketIO(b.conn, new(inputFlag)), http1.NewReader(b)
@@ -332,8 +328,7 @@ func (c *http1Conn) dial(ctx context.Context, to Destination, early *earlyConn) 
 		return early.conn
 	}
 	early.close()
-	c.input.task.Resume()
-	conn, err := c.router.Dial(progress.NewContext(ctx, c.input.task), to)
+	conn, err := c.router.Dial(ctx, to)
 	if err != nil {
 		near, far := tunnel.Pipe()
 		tunnel.Reset(far)

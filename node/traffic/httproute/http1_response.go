@@ -37,9 +37,6 @@ type backend struct {
 	resp  http1.Response
 	// private is [Decision.Private].
 	private bool
-	// requests and responses are the tasks of the goroutines that forward them.
-	requests, responses *progress.Task
-	out                 callerOutput
 
 	// The http1Conn's mutex guards the remaining fields.
 	diverted  bool      // as in the decision about its latest request
@@ -57,8 +54,6 @@ func (b *backend) isReusable() bool {
 }
 
 func (b *backend) Read(p []byte) (int, error) {
-	b.responses.Pause()
-	defer b.responses.Resume()
 	n, err := b.rw.Read(p)
 	return n, b.guard.ReadError(b.conn, err)
 }
@@ -66,8 +61,6 @@ func (b *backend) Read(p []byte) (int, error) {
 // Write discards data after a failure. The connection may still hold a response, which
 // the caller may not read until it has sent its request.
 func (b *backend) Write(p []byte) (int, error) {
-	b.requests.Pause()
-	defer b.requests.Resume()
 	_, _ = b.guard.Write(func() (int, error) { return b.rw.Write(p) })
 	return len(p), nil
 }
@@ -87,11 +80,7 @@ func (b *backend) checkResponse(ex exchange) error {
 // forwardResponses copies the responses of a backend until it is dropped or the connection ends.
 func (c *http1Conn) forwardResponses(b *backend) {
 	defer panics.Recover(c.fail)
-	b.responses = c.opts.Progress.Start()
-	defer b.responses.Stop()
-	b.out = callerOutput{c.out, b.responses}
 	for more := true; more; {
-		b.responses.Resume()
 		err := b.in.ReadResponse(&b.resp)
 		b.resp.DropFields()
 		more = c.handleResponse(b, err)
@@ -126,9 +115,8 @@ func (c *http1Conn) handleResponse(b *backend, err error) bool {
 	return !b.dropped && c.ending == endNotYet
 }
 
-// respondLocked calls write, which answers for b, without the mutex.
-func (c *http1Conn) respondLocked(b *backend, write func()) {
-	b.responses.Pause()
+// respondLocked calls write, which answers the caller, without the mutex.
+func (c *http1Conn) respondLocked(write func()) {
 	c.responding = true
 	runUnlocked(&c.mu, write)
 	c.responding = false
@@ -160,13 +148,12 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 	if resp.IsInterim() {
 		recorded = nil
 	}
-	c.respondLocked(b, func() {
-		b.responses.Resume()
+	c.respondLocked(func() {
 		head := b.rewriteHead(announce)
-		out := recorded.teeResponse(&b.out, resp, head != nil)
+		out := recorded.teeResponse(c.out, resp, head != nil)
 		if head != nil {
 			b.in.SkipHead()
-			if _, err = b.out.Write(head); err != nil {
+			if _, err = c.out.Write(head); err != nil {
 				recorded.noteCallerLeft()
 				return
 			}
@@ -190,6 +177,7 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 
 // rewriteHead returns the head to send instead of that of b.resp, or nil.
 func (b *backend) rewriteHead(announceClose bool) (head []byte) {
+	defer progress.Watch().End()
 	raw := b.resp.Raw
 	if announceClose {
 		head = b.resp.Replace("connection", "Connection: close\r\n")
@@ -231,7 +219,7 @@ func (c *http1Conn) mirrorEndLocked(b *backend, err error) {
 	}
 	c.closing = true
 	if rest := b.in.Buffered(); len(rest) > 0 {
-		c.respondLocked(b, func() { _, _ = c.caller.Write(rest) })
+		c.respondLocked(func() { _, _ = c.caller.Write(rest) })
 	}
 	if err == nil || malformed || isEOF(err) {
 		c.closeAfterResponseLocked()
@@ -248,7 +236,7 @@ func (c *http1Conn) dropLocked(b *backend) {
 		ex := c.pending[0]
 		ex.recordings.endResponse(false)
 		c.router.Observe(BadGateway)
-		c.respondLocked(b, func() { c.writeError(http.StatusBadGateway, explainBadGateway(b.diverted), ex) })
+		c.respondLocked(func() { c.writeError(http.StatusBadGateway, explainBadGateway(b.diverted), ex) })
 		c.completeLocked()
 		if ex.close {
 			c.closeAfterResponseLocked()

@@ -13,6 +13,7 @@ import (
 	"trivet/internal/http/http1"
 	"trivet/internal/rpc/connqueue"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -141,7 +142,7 @@ func (c *http2Conn) connectIfUnused() {
 	d := Decision{To: c.router.Default()}
 	p := c.acquirePool(d)
 	defer c.releasePool(p, d)
-	if m, err := p.reserve(c.ctx, nil); err == nil {
+	if m, err := p.reserve(c.ctx); err == nil {
 		p.release(m)
 	}
 }
@@ -154,7 +155,7 @@ func (c *http2Conn) trackState(_ net.Conn, state http.ConnState) {
 }
 
 // endIfStalled resets a connection on which responses are waiting and none has advanced since
-// the last call. The default destination's own timeout would be stuck behind them.
+// the last call. The default destination's own timeout would wait behind them.
 func (c *http2Conn) endIfStalled() {
 	// A stream outlives its handler if the caller does not read the end of the response.
 	unreadEnd := c.busy.Load() && c.handlers.Load() == 0
@@ -185,15 +186,12 @@ func (c *http2Conn) drain(closed <-chan struct{}) {
 
 // ServeHTTP routes one stream.
 func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	task := c.opts.Progress.Start()
-	defer task.Stop()
 	if !c.beginHandler() {
 		panic(http.ErrAbortHandler)
 	}
 	defer c.endHandler()
 	if u := c.upgraded.Load(); u != nil && r.RequestURI == u.path && c.upgraded.CompareAndSwap(u, nil) {
-		task.Stop()
-		u.respond(responseWriter{w, c, nil}, r)
+		u.respond(responseWriter{w, c}, r)
 		return
 	}
 	var d Decision
@@ -205,7 +203,6 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	p := c.acquirePool(d)
 	if p == nil {
-		task.Stop()
 		writeHTTP2Error(w, http.StatusServiceUnavailable, "too many requests are waiting for the intercepting process")
 		return
 	}
@@ -225,9 +222,9 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if len(d.Taps) > len(recorded) {
 		taps = append(taps, startCopies(c.ctx, &c.workers, d.Taps, c.router.Dial, sendHTTP2(r))...)
 	}
-	body := startUpload(r, taps, task)
+	body := startUpload(r, taps)
 	defer body.stop()
-	err := p.forward(w, r, recorded, body, task)
+	err := p.forward(w, r, recorded, body)
 	switch {
 	case c.ctx.Err() != nil:
 		recorded.discard() // the outcome is the router's doing
@@ -300,6 +297,7 @@ func (c *http2Conn) route(r *http.Request) Decision {
 
 // acquirePool registers a stream. It returns nil at a limit or after the connection has ended.
 func (c *http2Conn) acquirePool(d Decision) *pool {
+	defer progress.Watch().End()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.pools == nil {

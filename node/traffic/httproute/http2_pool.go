@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -83,47 +82,41 @@ func newPool(c *http2Conn, d Decision) *pool {
 }
 
 // forward proxies a request. It has written nothing if it returns an error other
-// than errCutResponse. It leaves task paused.
-func (p *pool) forward(w http.ResponseWriter, r *http.Request, recorded recordings, body *upload, task *progress.Task) error {
+// than errCutResponse.
+func (p *pool) forward(w http.ResponseWriter, r *http.Request, recorded recordings, body *upload) error {
 	for attempt := 1; ; attempt++ {
-		err := p.tryForward(w, r, recorded, body, task)
+		err := p.tryForward(w, r, recorded, body)
 		if err == nil || attempt == maxAttempts || errors.Is(err, errCutResponse) || !isUnprocessed(err) || !body.rewind() {
 			return err
 		}
 	}
 }
 
-func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, recorded recordings, body *upload, task *progress.Task) error {
-	m, err := p.reserve(r.Context(), task)
+func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, recorded recordings, body *upload) error {
+	m, err := p.reserve(r.Context())
 	if err != nil {
 		return err
 	}
 	defer p.release(m)
-	task.Resume()
 	out := newOutgoing(r.Context(), r)
 	body.attach(out)
-	task.Pause()
 	resp, err := m.RoundTrip(out)
 	if err != nil {
 		return err
 	}
-	task.Resume()
 	body.commit()
 	p.answered.Store(true)
 	recorded.recordHTTP2Response(resp)
 	if p.private && !isStale(m.raw) {
 		makeHeaderPrivate(resp.Header)
 	}
-	return copyResponse(responseWriter{w, p.conn, task}, resp)
+	return copyResponse(responseWriter{w, p.conn}, resp)
 }
 
-// reserve returns a connection with room for one more stream. It leaves task paused.
-func (p *pool) reserve(ctx context.Context, task *progress.Task) (*member, error) {
-	task.Pause() // another request may be dialing
+// reserve returns a connection with room for one more stream.
+func (p *pool) reserve(ctx context.Context) (*member, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	task.Resume()
-	defer task.Pause()
 	for i, m := range slices.Backward(p.members) {
 		if !m.ended && !isStale(m.raw) && m.hasRoom() {
 			m.streams++
@@ -139,7 +132,7 @@ func (p *pool) reserve(ctx context.Context, task *progress.Task) (*member, error
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	m, err := p.dial(task)
+	m, err := p.dial()
 	if err != nil {
 		p.mirrorClose()
 		// A server that has answered before is gone, and the caller may retry elsewhere.
@@ -166,8 +159,8 @@ func (p *pool) dropIfEndedLocked(m *member) {
 	}
 }
 
-func (p *pool) dial(task *progress.Task) (*member, error) {
-	raw, err := p.conn.router.Dial(progress.NewContext(p.ctx, task), p.to)
+func (p *pool) dial() (*member, error) {
+	raw, err := p.conn.router.Dial(p.ctx, p.to)
 	if err != nil {
 		return nil, err
 	}
@@ -187,7 +180,6 @@ func (p *pool) dial(task *progress.Task) (*member, error) {
 	if _, ok := raw.(syscall.Conn); ok {
 		window = socketWindow
 	}
-	task.Pause() // the handshake writes to the destination
 	m.ClientConn, err = newClientConn(p.ctx, notifyingConn{conn, stop}, window)
 	if err != nil {
 		stop()
@@ -247,13 +239,10 @@ func newOutgoing(ctx context.Context, r *http.Request) *http.Request {
 type responseWriter struct {
 	http.ResponseWriter
 	conn *http2Conn
-	task *progress.Task // may be nil
 }
 
 // send writes p, and optionally flushes. It aborts the handler if it fails.
 func (w responseWriter) send(p []byte, flush bool) {
-	w.task.Pause()
-	defer w.task.Resume()
 	c := w.conn
 	c.writing.Add(1)
 	defer c.writing.Add(-1)
@@ -273,7 +262,6 @@ var copyBuffers = sync.Pool{New: func() any { return new([maxFrameSize]byte) }}
 // copyResponse writes resp to w and closes it. Its errors wrap errCutResponse.
 func copyResponse(w responseWriter, resp *http.Response) error {
 	defer resp.Body.Close()
-	defer w.task.Pause() // closing may write to the destination
 	if len(resp.Trailer) > maxTrailers {
 		return errTooManyTrailers
 	}
@@ -293,7 +281,7 @@ func copyResponse(w responseWriter, resp *http.Response) error {
 	}
 	buf := copyBuffers.Get().(*[maxFrameSize]byte)
 	for remaining := resp.ContentLength; ; {
-		n, err := w.task.Transfer(resp.Body.Read, buf[:])
+		n, err := resp.Body.Read(buf[:])
 		if n > 0 {
 			remaining -= int64(n)
 			w.send(buf[:n], remaining != 0) // after a panic, the server may still be using buf

@@ -25,7 +25,7 @@ func TestPoolSurvivesLowerStreamLimit(t *testing.T) {
 	p := newPool(c, Decision{To: f.app})
 	const streams = 3
 	for range streams {
-		m, err := p.reserve(ctx, nil)
+		m, err := p.reserve(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -52,7 +52,7 @@ func TestPoolSurvivesLowerStreamLimit(t *testing.T) {
 	}
 	wg.Wait()
 
-	next, err := p.reserve(ctx, nil)
+	next, err := p.reserve(ctx)
 	if err != nil || next == m {
 		t.Fatalf("reserve() = the full connection or an error (%v), want a new connection", err)
 	}

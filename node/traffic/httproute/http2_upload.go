@@ -9,7 +9,6 @@ import (
 	"sync"
 
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 )
 
 // maxReplay is the number of bytes of a request body that are kept for another attempt.
@@ -40,7 +39,7 @@ type upload struct {
 }
 
 // startUpload starts reading the body of r, and copies it to taps.
-func startUpload(r *http.Request, taps copies, handler *progress.Task) *upload {
+func startUpload(r *http.Request, taps copies) *upload {
 	if r.ContentLength == 0 && len(r.Trailer) == 0 {
 		taps.finish(nil)
 		return nil
@@ -52,23 +51,19 @@ func startUpload(r *http.Request, taps copies, handler *progress.Task) *upload {
 			u.update(func() { u.err = err })
 			taps.finish(err)
 		})
-		task := handler.Fork()
-		defer task.Stop()
-		taps.finish(u.pump(taps, task))
+		taps.finish(u.pump(taps))
 	})
 	return u
 }
 
 // pump returns nil if it has read the whole body.
-func (u *upload) pump(taps copies, task *progress.Task) error {
+func (u *upload) pump(taps copies) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for size := 512; u.err == nil; {
 		// Stay about a frame ahead of the reader, so that a slow server stops the caller.
 		for len(u.data)-u.offset >= maxFrameSize && !u.stopped {
-			task.Pause()
 			u.changed.Wait()
-			task.Resume()
 		}
 		u.committed = u.committed || u.offset > maxReplay
 		// The request will not be sent again, so the bytes that were sent can be dropped.
@@ -82,7 +77,7 @@ func (u *upload) pump(taps copies, task *progress.Task) error {
 		var n int
 		var err error
 		runUnlocked(&u.mu, func() {
-			n, err = task.Transfer(u.req.Body.Read, free)
+			n, err = u.req.Body.Read(free)
 			_, _ = taps.Write(free[:n])
 		})
 		u.data, u.err = u.data[:len(u.data)+n], err

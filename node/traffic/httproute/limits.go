@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -44,8 +43,6 @@ type callerInput struct {
 	io.Reader
 	// beforeRead may be nil. It belongs to the reading goroutine.
 	beforeRead func()
-	// task is that of the reading goroutine. Each read resumes it, so each later wait must pause it.
-	task *progress.Task
 	// progress is odd during a read, and changes with each.
 	progress atomic.Uint64
 	// arrived is cleared between HTTP/1 requests.
@@ -66,16 +63,8 @@ func (in *callerInput) Read(p []byte) (int, error) {
 	}
 	in.progress.Add(1)
 	defer in.progress.Add(1)
-	return in.task.Transfer(in.Reader.Read, p)
+	return in.Reader.Read(p)
 }
-
-// A callerOutput pauses task while it writes to the caller.
-type callerOutput struct {
-	io.Writer
-	task *progress.Task
-}
-
-func (out *callerOutput) Write(p []byte) (int, error) { return out.task.Transfer(out.Writer.Write, p) }
 
 // watchStalls calls check once per Options.StallTimeout until stop is first called.
 func (s *serveState) watchStalls(check func()) (stop func()) {
@@ -106,5 +95,5 @@ func (s *serveState) watchStalls(check func()) (stop func()) {
 }
 
 func (s *serveState) splice(ctx context.Context, caller, server net.Conn) {
-	tunnel.SpliceWithin(progress.NewContext(ctx, s.input.task), caller, server, tunnel.SpliceLimits{HalfClosed: s.opts.StallTimeout})
+	tunnel.SpliceWithin(ctx, caller, server, tunnel.SpliceLimits{HalfClosed: s.opts.StallTimeout})
 }

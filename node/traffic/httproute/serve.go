@@ -10,7 +10,6 @@ import (
 
 	"trivet/internal/http/http1"
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
 	"trivet/tunnel"
 )
 
@@ -37,8 +36,7 @@ type Router interface {
 	// Default returns the destination for traffic that is not HTTP.
 	Default() Destination
 	// Dial connects to a destination. The connection must support deadlines. If it has
-	// a method Stale() bool, it gets no further requests once that returns true. Dial must pause
-	// the [progress.Task] in ctx while it waits for the destination.
+	// a method Stale() bool, it gets no further requests once that returns true.
 	Dial(ctx context.Context, to Destination) (net.Conn, error)
 	// SendCaught delivers an exchange to the destination of a [Tap] that has a [Catch]. It
 	// may modify c, and must not retain it.
@@ -76,10 +74,6 @@ const (
 type Options struct {
 	// OnPanic, if set, is called when a panic has ended the connection.
 	OnPanic func()
-	// Progress, if set, has an active task for each message that waits for neither its sender nor its receiver.
-	Progress *progress.Tracker
-	// Task, if set, has carried the connection so far. Serve stops it once it has started its own.
-	Task *progress.Task
 	// Memory, if set, is called for most HTTP/2 frames. It must be safe for concurrent use.
 	Memory func() MemoryLevel
 	// StallTimeout is how long a caller may be idle, or stall in a message, where the default
@@ -119,17 +113,11 @@ func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
 	defer cancel()
 	s := &serveState{caller: caller, router: router, opts: opts, cancel: cancel}
 	defer panics.Recover(s.fail)
-	s.input.task = opts.Progress.Start()
-	defer s.input.task.Stop()
-	opts.Task.Stop()
 	rw := newSocketIO(caller, &s.input.arrived)
 	s.input.Reader, s.out = rw, rw
 	s.in = http1.NewReader(&s.input)
 	tunnel.ResetOnClose(caller, true)
 	protocol, early := s.detect(ctx)
-	if protocol != protocolHTTP1 {
-		s.input.task.Stop()
-	}
 	switch protocol {
 	case protocolHTTP1:
 		s.serveHTTP1(ctx, early)

@@ -18,6 +18,9 @@ const (
 	NameProxy    = "proxy"
 )
 
+// HeartbeatInterval is the time between the heartbeats of the traffic process.
+const HeartbeatInterval = 100 * time.Millisecond
+
 // DefaultStaleAfter is the heartbeat age at which new connections go to the
 // application. Heartbeats should be at least four times as frequent.
 const DefaultStaleAfter = 500 * time.Millisecond

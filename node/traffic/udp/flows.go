@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"trivet/internal/runtime/progress"
 )
 
 // Limits bounds a pod's flows. Zero fields use the defaults.
@@ -116,6 +118,7 @@ func (t *Flows) Next() (*Flow, error) {
 // enqueue queues b and returns its flow if that is new. A new flow enters the table only with its
 // first datagram, because nobody would close a flow that was never returned.
 func (t *Flows) enqueue(key flowKey, b []byte, now time.Time) *Flow {
+	defer progress.Watch().End()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	f := t.byKey[key]

@@ -26,21 +26,23 @@ const (
 const (
 	RouteLookup     Place = "node/traffic/forward/routes.go:return r.byPort[port],"
 	RequestFilters  Place = "node/traffic/forward/match.go:for _, rr := range filters {"
-	AppDial         Place = "node/traffic/forward/app.go:task := progress.FromContext(ctx)"
-	ResponseBody    Place = "node/traffic/httproute/http1_response.go:err = b.in.CopyMessage(out, length)"
+	AppDial         Place = "node/traffic/forward/app.go:app, err := p.Backend.DialApp(ctx, dst, source)"
+	ResponseHead    Place = "node/traffic/httproute/http1_response.go:raw := b.resp.Raw"
 	UpstreamDial    Place = "node/traffic/upstreamagent/tunnels.go:if d.api == nil {"
-	UpstreamCopy    Place = "tunnel/upstream/pump.go:emptyDatagram :="
+	UpstreamCopy    Place = "tunnel/upstream/pump.go:(*b)[0] = byte(CodeNormal)"
 	FlowTable       Place = "node/traffic/udp/flows.go:f := t.byKey[key]"
 	ResetFrame      Place = "tunnel/carrier/stream.go:var m carrierv1.Error"
 	Acknowledgments Place = "node/control/stream.go:for s.Flush(ctx) != nil {"
 	ModuleRows      Place = "node/module/worker/worker.go:if h.Table >= uint64(len(w.sinks)) {"
 	RowWrites       Place = "node/observe/store/table.go:var packed []storedBlock"
+	// UnmarkedWait is on the path of a connection, but in no watched stretch.
+	UnmarkedWait Place = "node/traffic/forward/native.go:openCtx := to.ctx"
 )
 
 var places = []Place{
 	RaftMainLoop, Proposer, Rechecks, WatchMembers, NodeUpdates, AccessRounds, ActorProposals,
-	RouteLookup, RequestFilters, AppDial, ResponseBody, UpstreamDial, UpstreamCopy, FlowTable, ResetFrame, Acknowledgments, RowWrites,
-	ModuleRows,
+	RouteLookup, RequestFilters, AppDial, ResponseHead, UpstreamDial, UpstreamCopy, FlowTable, ResetFrame, Acknowledgments, RowWrites,
+	ModuleRows, UnmarkedWait,
 }
 
 func placeHooks() (hooks []overlay.Patch) {

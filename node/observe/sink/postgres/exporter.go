@@ -90,9 +90,9 @@ func (e *exporter) run(ctx context.Context) {
 		oldest, _ := e.log.WriteTime(e.log.Position().Exported) // the export reports errors
 		e.mu.Lock()
 		e.oldest = oldest
-		failing := e.stats.Err != nil
+		stalled := e.stats.Err != nil
 		e.mu.Unlock()
-		err := e.sink.pool.do(ctx, failing, e.sink.cfg.timeout, e.export)
+		err := e.sink.pool.do(ctx, stalled, e.sink.cfg.timeout, e.export)
 		more = ctx.Err() == nil && e.recordResult(err)
 	}
 }

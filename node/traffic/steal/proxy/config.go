@@ -5,9 +5,6 @@ package proxy
 import (
 	"net"
 	"net/netip"
-	"time"
-
-	"trivet/internal/runtime/progress"
 )
 
 const (
@@ -33,9 +30,8 @@ type Route struct {
 // Config configures a Backend. It must have at least one route.
 type Config struct {
 	Routes []Route
-	// StaleAfter is the heartbeat age at which stealing stops. Zero means
-	// steal.DefaultStaleAfter.
-	StaleAfter time.Duration
+	// Counters, if set, may be shared with other backends.
+	Counters *Counters
 	// MaxConns limits passed-through connections; excess connections are reset and counted.
 	// Zero means DefaultMaxConns.
 	MaxConns int
@@ -45,6 +41,4 @@ type Config struct {
 	// DeferAccept leaves connections in the kernel's queue until Listener is first
 	// called, so that ports can be armed beforehand.
 	DeferAccept bool
-	// Progress, if set, has an active task for each connection that waits only for the backend.
-	Progress *progress.Tracker
 }

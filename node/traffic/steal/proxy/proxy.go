@@ -23,6 +23,7 @@ import (
 
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/progress"
+	"trivet/node/nodehealth"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
@@ -42,11 +43,6 @@ type Backend struct {
 	cfg      Config
 	listener *proxyListener
 	dialer   net.Dialer
-	started  time.Time
-	// lastBeat is the time of the last heartbeat in nanoseconds since started, or 0.
-	lastBeat atomic.Int64
-	// overflow and refused are the fields of Stats.
-	overflow, refused atomic.Uint64
 
 	// ctx is canceled by Close.
 	ctx    context.Context
@@ -66,23 +62,22 @@ type Backend struct {
 
 var _ steal.Backend = (*Backend)(nil)
 
-// Stats holds a Backend's cumulative counters.
-type Stats struct {
+// Counters are the cumulative counts of one or more backends.
+type Counters struct {
 	// Overflow counts connections that were passed through because the queue was full.
-	Overflow uint64
+	Overflow atomic.Uint64
 	// Refused counts connections that were reset because of Config.MaxConns or an
 	// unreachable application.
-	Refused uint64
+	Refused atomic.Uint64
 }
 
 // New starts a proxy, and takes ownership of the listeners in cfg.
 func New(cfg Config) *Backend {
-	cfg.StaleAfter = cmp.Or(cfg.StaleAfter, steal.DefaultStaleAfter)
+	cfg.Counters = cmp.Or(cfg.Counters, new(Counters))
 	cfg.MaxConns = cmp.Or(cfg.MaxConns, DefaultMaxConns)
 	cfg.Queue = cmp.Or(cfg.Queue, DefaultQueue)
 	p := &Backend{
 		cfg:        cfg,
-		started:    time.Now(),
 		armed:      map[steal.Key]*keyState{},
 		conns:      map[*net.TCPConn]netip.AddrPort{},
 		connClosed: make(chan struct{}, 1),
@@ -219,7 +214,6 @@ func (p *Backend) dialRoute(ctx context.Context, dst netip.AddrPort) (net.Conn, 
 }
 
 func (p *Backend) dial(ctx context.Context, r Route) (net.Conn, error) {
-	progress.FromContext(ctx).Pause() // the application decides how long this takes
 	conn, err := p.dialer.DialContext(ctx, "tcp", r.App.String())
 	if err != nil {
 		return nil, fmt.Errorf("dial application: %w", err)
@@ -229,12 +223,6 @@ func (p *Backend) dial(ctx context.Context, r Route) (net.Conn, error) {
 
 // Datagrams returns nil: this backend does not support UDP.
 func (p *Backend) Datagrams() steal.Datagrams { return nil }
-
-// Beat records a heartbeat. While it is stale, new connections go to the application.
-func (p *Backend) Beat() { p.lastBeat.Store(max(1, int64(time.Since(p.started)))) }
-
-// Stats returns the counters.
-func (p *Backend) Stats() Stats { return Stats{Overflow: p.overflow.Load(), Refused: p.refused.Load()} }
 
 // Yield implements steal.Backend.
 func (p *Backend) Yield() error {
@@ -309,14 +297,15 @@ func (p *Backend) acceptLoop(r Route) {
 // dispatch steals conn or passes it through.
 func (p *Backend) dispatch(conn *net.TCPConn, r Route) {
 	defer panics.Recover(func(error) { tunnel.Reset(conn) })
-	defer p.cfg.Progress.Start().Stop()
+	defer progress.Watch().End()
 	dst := r.original(conn.LocalAddr())
 	key := p.matchKey(dst)
-	if key != nil && !key.bypassed.Load() && p.isBeating() {
+	// This backend runs in the process that sends the heartbeat, so it needs only the decision.
+	if key != nil && !key.bypassed.Load() && nodehealth.Latest().Beat {
 		if p.listener.offer(proxied{conn, r, dst}) {
 			return
 		}
-		p.overflow.Add(1)
+		p.cfg.Counters.Overflow.Add(1)
 	}
 	if key != nil {
 		key.passed.Add(1)
@@ -335,11 +324,6 @@ func (p *Backend) matchKey(dst netip.AddrPort) *keyState {
 	return cmp.Or(p.armed[k], p.armed[k.Wildcard()])
 }
 
-func (p *Backend) isBeating() bool {
-	last := time.Duration(p.lastBeat.Load())
-	return last != 0 && time.Since(p.started)-last <= p.cfg.StaleAfter
-}
-
 // passThrough proxies conn to the application in a new goroutine.
 func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
 	p.mu.Lock()
@@ -349,7 +333,7 @@ func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
 		return
 	}
 	if len(p.conns) >= p.cfg.MaxConns {
-		p.refused.Add(1)
+		p.cfg.Counters.Refused.Add(1)
 		tunnel.Reset(conn)
 		return
 	}
@@ -365,19 +349,16 @@ func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
 			}
 		}()
 		defer panics.Recover(func(error) { tunnel.Reset(conn) })
-		task := p.cfg.Progress.Start()
-		defer task.Stop()
-		ctx := progress.NewContext(p.ctx, task)
-		dialCtx, cancel := context.WithTimeout(ctx, appDialTimeout)
+		dialCtx, cancel := context.WithTimeout(p.ctx, appDialTimeout)
 		app, err := p.dial(dialCtx, r)
 		cancel()
 		if err != nil {
 			// A direct connection would have been refused too.
-			p.refused.Add(1)
+			p.cfg.Counters.Refused.Add(1)
 			tunnel.Reset(conn)
 			return
 		}
-		tunnel.Splice(ctx, conn, app)
+		tunnel.Splice(p.ctx, conn, app)
 	})
 }
 

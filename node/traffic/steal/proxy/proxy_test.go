@@ -10,11 +10,11 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
 
+	"trivet/node/nodehealth"
 	"trivet/node/traffic/steal"
 	"trivet/test/kit/stealtest"
 	"trivet/test/kit/wait"
@@ -45,15 +45,13 @@ func newProxy(t *testing.T, change func(*Config)) (*Backend, netip.AddrPort) {
 	app, proxyAddr := listenLoopback(t), listenLoopback(t)
 	stealtest.Serve(t, app, "app")
 	cfg := Config{
-		Routes:     []Route{{Listener: proxyAddr, Original: originalAddr, App: addrOf(app)}},
-		StaleAfter: time.Hour,
+		Routes: []Route{{Listener: proxyAddr, Original: originalAddr, App: addrOf(app)}},
 	}
 	if change != nil {
 		change(&cfg)
 	}
 	p := New(cfg)
 	t.Cleanup(func() { p.Close() })
-	p.Beat()
 	return p, addrOf(proxyAddr)
 }
 
@@ -176,32 +174,18 @@ func TestProxyWithoutHeartbeatPassesToTheApp(t *testing.T) {
 		t.Fatal(err)
 	}
 	stealtest.Serve(t, p.Listener(), "steal")
-	p.lastBeat.Store(0)
+	setDelivery := func(d time.Duration) {
+		nodehealth.Publish(func(f *nodehealth.Facts) { f.Delivery = d }, func() string { return "" })
+	}
+	setDelivery(time.Minute)
+	defer setDelivery(0)
 	if got := stealtest.ReadName(t, dialLoopback(t, proxyAddr)); got != "app" {
-		t.Errorf("before first heartbeat: responder = %s, want app", got)
+		t.Errorf("during a hang: responder = %s, want app", got)
 	}
-	p.Beat()
+	setDelivery(0)
 	if got := stealtest.ReadName(t, dialLoopback(t, proxyAddr)); got != "steal" {
-		t.Errorf("after heartbeat: responder = %s, want steal", got)
+		t.Errorf("after the hang: responder = %s, want steal", got)
 	}
-}
-
-func TestProxyHeartbeatExpires(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := &Backend{cfg: Config{StaleAfter: steal.DefaultStaleAfter}, started: time.Now()}
-		if p.isBeating() {
-			t.Error("heartbeat is fresh before the first Beat")
-		}
-		p.Beat()
-		time.Sleep(steal.DefaultStaleAfter)
-		if !p.isBeating() {
-			t.Errorf("stale after %v", steal.DefaultStaleAfter)
-		}
-		time.Sleep(time.Millisecond)
-		if p.isBeating() {
-			t.Error("heartbeat is still fresh after StaleAfter")
-		}
-	})
 }
 
 func TestProxyQueueIsBounded(t *testing.T) {
@@ -216,7 +200,7 @@ func TestProxyQueueIsBounded(t *testing.T) {
 	if got := stealtest.ReadName(t, dialLoopback(t, proxyAddr)); got != "app" {
 		t.Errorf("queue full: responder = %s, want app", got)
 	}
-	if n := p.Stats().Overflow; n != 1 {
+	if n := p.cfg.Counters.Overflow.Load(); n != 1 {
 		t.Errorf("%d overflowed, want 1", n)
 	}
 	// Closing the listener passes the queued connection through.
@@ -243,7 +227,7 @@ func TestProxyConnectionsAreBounded(t *testing.T) {
 	if name, err := tryResponderAt(proxyAddr); err == nil {
 		t.Errorf("%s responded beyond MaxConns", name)
 	}
-	if n := p.Stats().Refused; n != 1 {
+	if n := p.cfg.Counters.Refused.Load(); n != 1 {
 		t.Errorf("%d refused, want 1", n)
 	}
 	first.Close()
@@ -314,7 +298,7 @@ func TestUnreachableAppResetsDownstream(t *testing.T) {
 	if name, err := tryResponderAt(proxyAddr); err == nil {
 		t.Errorf("unexpected responder %s", name)
 	}
-	if n := p.Stats().Refused; n != 1 {
+	if n := p.cfg.Counters.Refused.Load(); n != 1 {
 		t.Errorf("%d refused, want 1", n)
 	}
 }

@@ -176,16 +176,12 @@ type stolenListener struct {
 }
 
 // Accept returns the next stolen connection, or [steal.ErrNotStolen].
-func (l *stolenListener) Accept() (net.Conn, error) { return l.AcceptWatched(nil) }
-
-// AcceptWatched is like Accept, and pauses task while it waits for the kernel.
-func (l *stolenListener) AcceptWatched(task *progress.Task) (net.Conn, error) {
-	task.Pause()
+func (l *stolenListener) Accept() (net.Conn, error) {
 	c, err := l.AcceptTCP()
-	task.Resume()
 	if err != nil {
 		return nil, err
 	}
+	defer progress.Watch().End()
 	dst := steal.OriginalDst(c)
 	if dst.Port() != l.ownPort || l.armed(steal.TCPKey(dst)) {
 		return c, nil

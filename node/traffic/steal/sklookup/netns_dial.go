@@ -105,6 +105,7 @@ func (p *podNetwork) dialFromPort(ctx context.Context, port uint16, dst, from ne
 		}
 	})
 	conn, err := netns.Dial(ctx, p.NS, "tcp", dst.String(), func(_, _ string, c syscall.RawConn) error {
+		defer progress.Watch().End()
 		if len(undo) > 0 {
 			return unix.EADDRINUSE // Dial retries if connect finds the addresses taken
 		}
@@ -124,7 +125,6 @@ func (p *podNetwork) dialFromPort(ctx context.Context, port uint16, dst, from ne
 				return err
 			}
 		}
-		defer progress.FromContext(ctx).Pause() // the application decides how long the handshake takes
 		return sourceip.Announce(c, dst, from)
 	})
 	if err != nil {

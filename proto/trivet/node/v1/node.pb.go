@@ -13,6 +13,7 @@ import (
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
+	v1 "trivet/proto/trivet/operator/v1"
 	unsafe "unsafe"
 )
 
@@ -2981,8 +2982,9 @@ type ReportHealthRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One of "traffic", "modules" and "debug".
 	Process string `protobuf:"bytes,1,opt,name=process,proto3" json:"process,omitempty"`
-	// The failing checks, most severe first. The server keeps the first 8.
-	Problems []*HealthProblem `protobuf:"bytes,2,rep,name=problems,proto3" json:"problems,omitempty"`
+	// The process's problems, most severe first. The server keeps the first 8, and of each only the
+	// check, the level ("warning" or "critical") and the first 400 bytes of the message.
+	Problems []*v1.Finding `protobuf:"bytes,2,rep,name=problems,proto3" json:"problems,omitempty"`
 	// When the process's certificate expires, as Unix time in seconds.
 	CertificateExpiry int64 `protobuf:"varint,3,opt,name=certificate_expiry,json=certificateExpiry,proto3" json:"certificate_expiry,omitempty"`
 	// Intercepted traffic since the previous report. Only the traffic process sets it.
@@ -3030,7 +3032,7 @@ func (x *ReportHealthRequest) GetProcess() string {
 	return ""
 }
 
-func (x *ReportHealthRequest) GetProblems() []*HealthProblem {
+func (x *ReportHealthRequest) GetProblems() []*v1.Finding {
 	if x != nil {
 		return x.Problems
 	}
@@ -3232,75 +3234,11 @@ func (*ReportHealthResponse) Descriptor() ([]byte, []int) {
 	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
-// HealthProblem is a failing check of a node.
-type HealthProblem struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of "certificate", "cgroup", "disk", "overload", "process", "sink" and "workloads".
-	Check string `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
-	// Whether the problem is more than a warning.
-	Critical bool `protobuf:"varint,2,opt,name=critical,proto3" json:"critical,omitempty"`
-	// Description of the problem. The server keeps the first 400 bytes.
-	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HealthProblem) Reset() {
-	*x = HealthProblem{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[42]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HealthProblem) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HealthProblem) ProtoMessage() {}
-
-func (x *HealthProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[42]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HealthProblem.ProtoReflect.Descriptor instead.
-func (*HealthProblem) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{42}
-}
-
-func (x *HealthProblem) GetCheck() string {
-	if x != nil {
-		return x.Check
-	}
-	return ""
-}
-
-func (x *HealthProblem) GetCritical() bool {
-	if x != nil {
-		return x.Critical
-	}
-	return false
-}
-
-func (x *HealthProblem) GetMessage() string {
-	if x != nil {
-		return x.Message
-	}
-	return ""
-}
-
 var File_trivet_node_v1_node_proto protoreflect.FileDescriptor
 
 const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x19trivet/node/v1/node.proto\x12\x0etrivet.node.v1\"{\n" +
+	"\x19trivet/node/v1/node.proto\x12\x0etrivet.node.v1\x1a!trivet/operator/v1/diagnose.proto\"{\n" +
 	"\x05Fence\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12#\n" +
@@ -3564,10 +3502,10 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\x05grace\x18\x02 \x01(\x03R\x05grace\"5\n" +
 	"\vDrainResult\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
-	"\x06forced\x18\x02 \x01(\bR\x06forced\"\xe6\x01\n" +
+	"\x06forced\x18\x02 \x01(\bR\x06forced\"\xe4\x01\n" +
 	"\x13ReportHealthRequest\x12\x18\n" +
-	"\aprocess\x18\x01 \x01(\tR\aprocess\x129\n" +
-	"\bproblems\x18\x02 \x03(\v2\x1d.trivet.node.v1.HealthProblemR\bproblems\x12-\n" +
+	"\aprocess\x18\x01 \x01(\tR\aprocess\x127\n" +
+	"\bproblems\x18\x02 \x03(\v2\x1b.trivet.operator.v1.FindingR\bproblems\x12-\n" +
 	"\x12certificate_expiry\x18\x03 \x01(\x03R\x11certificateExpiry\x127\n" +
 	"\atraffic\x18\x04 \x01(\v2\x1d.trivet.node.v1.TrafficSampleR\atraffic\x12\x12\n" +
 	"\x04time\x18\b \x01(\x03R\x04time\"\xda\x01\n" +
@@ -3585,11 +3523,7 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\brequests\x18\x03 \x01(\x04R\brequests\x12&\n" +
 	"\x0fbytes_to_client\x18\x04 \x01(\x04R\rbytesToClient\x12*\n" +
 	"\x11bytes_from_client\x18\x05 \x01(\x04R\x0fbytesFromClient\"\x16\n" +
-	"\x14ReportHealthResponse\"[\n" +
-	"\rHealthProblem\x12\x14\n" +
-	"\x05check\x18\x01 \x01(\tR\x05check\x12\x1a\n" +
-	"\bcritical\x18\x02 \x01(\bR\bcritical\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage*m\n" +
+	"\x14ReportHealthResponse*m\n" +
 	"\bPodState\x12\x19\n" +
 	"\x15POD_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11POD_STATE_PENDING\x10\x01\x12\x19\n" +
@@ -3609,7 +3543,7 @@ func file_trivet_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
+var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_trivet_node_v1_node_proto_goTypes = []any{
 	(PodState)(0),                   // 0: trivet.node.v1.PodState
 	(Intercept_State)(0),            // 1: trivet.node.v1.Intercept.State
@@ -3656,26 +3590,26 @@ var file_trivet_node_v1_node_proto_goTypes = []any{
 	(*TrafficSample)(nil),           // 42: trivet.node.v1.TrafficSample
 	(*InterceptCounts)(nil),         // 43: trivet.node.v1.InterceptCounts
 	(*ReportHealthResponse)(nil),    // 44: trivet.node.v1.ReportHealthResponse
-	(*HealthProblem)(nil),           // 45: trivet.node.v1.HealthProblem
-	nil,                             // 46: trivet.node.v1.NodeHello.MissingFeaturesEntry
-	nil,                             // 47: trivet.node.v1.NodeHello.LabelsEntry
-	nil,                             // 48: trivet.node.v1.Intercept.PodsEntry
-	nil,                             // 49: trivet.node.v1.Intercept.HeaderFiltersEntry
-	nil,                             // 50: trivet.node.v1.Intercept.MetadataEntry
-	nil,                             // 51: trivet.node.v1.Intercept.BypassingEntry
-	nil,                             // 52: trivet.node.v1.Agent.ContainersEntry
-	nil,                             // 53: trivet.node.v1.ContainerExport.EnvironmentEntry
-	nil,                             // 54: trivet.node.v1.Probe.HeadersEntry
-	nil,                             // 55: trivet.node.v1.PeerOwner.HeadlessServicesEntry
-	nil,                             // 56: trivet.node.v1.TrafficSample.InterceptsEntry
+	nil,                             // 45: trivet.node.v1.NodeHello.MissingFeaturesEntry
+	nil,                             // 46: trivet.node.v1.NodeHello.LabelsEntry
+	nil,                             // 47: trivet.node.v1.Intercept.PodsEntry
+	nil,                             // 48: trivet.node.v1.Intercept.HeaderFiltersEntry
+	nil,                             // 49: trivet.node.v1.Intercept.MetadataEntry
+	nil,                             // 50: trivet.node.v1.Intercept.BypassingEntry
+	nil,                             // 51: trivet.node.v1.Agent.ContainersEntry
+	nil,                             // 52: trivet.node.v1.ContainerExport.EnvironmentEntry
+	nil,                             // 53: trivet.node.v1.Probe.HeadersEntry
+	nil,                             // 54: trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	nil,                             // 55: trivet.node.v1.TrafficSample.InterceptsEntry
+	(*v1.Finding)(nil),              // 56: trivet.operator.v1.Finding
 }
 var file_trivet_node_v1_node_proto_depIdxs = []int32{
 	5,  // 0: trivet.node.v1.NodeReport.hello:type_name -> trivet.node.v1.NodeHello
 	6,  // 1: trivet.node.v1.NodeReport.workloads:type_name -> trivet.node.v1.Workloads
 	40, // 2: trivet.node.v1.NodeReport.drained:type_name -> trivet.node.v1.DrainResult
-	46, // 3: trivet.node.v1.NodeHello.missing_features:type_name -> trivet.node.v1.NodeHello.MissingFeaturesEntry
+	45, // 3: trivet.node.v1.NodeHello.missing_features:type_name -> trivet.node.v1.NodeHello.MissingFeaturesEntry
 	3,  // 4: trivet.node.v1.NodeHello.highest:type_name -> trivet.node.v1.Fence
-	47, // 5: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
+	46, // 5: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
 	7,  // 6: trivet.node.v1.Workloads.workloads:type_name -> trivet.node.v1.Workload
 	8,  // 7: trivet.node.v1.Workload.pods:type_name -> trivet.node.v1.Pod
 	9,  // 8: trivet.node.v1.Pod.containers:type_name -> trivet.node.v1.Container
@@ -3686,15 +3620,15 @@ var file_trivet_node_v1_node_proto_depIdxs = []int32{
 	39, // 13: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
 	12, // 14: trivet.node.v1.DesiredState.intercepts:type_name -> trivet.node.v1.Intercept
 	1,  // 15: trivet.node.v1.Intercept.state:type_name -> trivet.node.v1.Intercept.State
-	48, // 16: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
-	49, // 17: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
+	47, // 16: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
+	48, // 17: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
 	14, // 18: trivet.node.v1.Intercept.grpc_tunnel:type_name -> trivet.node.v1.GrpcTunnel
-	50, // 19: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
-	51, // 20: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
+	49, // 19: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
+	50, // 20: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
 	13, // 21: trivet.node.v1.Intercept.catch:type_name -> trivet.node.v1.Catch
 	16, // 22: trivet.node.v1.AgentReport.agent:type_name -> trivet.node.v1.Agent
-	52, // 23: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
-	53, // 24: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
+	51, // 23: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
+	52, // 24: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
 	0,  // 25: trivet.node.v1.ReviewInterceptRequest.state:type_name -> trivet.node.v1.PodState
 	17, // 26: trivet.node.v1.ReviewInterceptRequest.container:type_name -> trivet.node.v1.ContainerExport
 	25, // 27: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
@@ -3703,15 +3637,15 @@ var file_trivet_node_v1_node_proto_depIdxs = []int32{
 	27, // 30: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
 	28, // 31: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
 	2,  // 32: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
-	54, // 33: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
+	53, // 33: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
 	33, // 34: trivet.node.v1.ListPodOwnersResponse.pods:type_name -> trivet.node.v1.PodOwner
 	35, // 35: trivet.node.v1.ResolvePeersRequest.queries:type_name -> trivet.node.v1.PeerQuery
 	37, // 36: trivet.node.v1.ResolvePeersResponse.answers:type_name -> trivet.node.v1.PeerAnswer
 	38, // 37: trivet.node.v1.PeerAnswer.owners:type_name -> trivet.node.v1.PeerOwner
-	55, // 38: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
-	45, // 39: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.node.v1.HealthProblem
+	54, // 38: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	56, // 39: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.operator.v1.Finding
 	42, // 40: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
-	56, // 41: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
+	55, // 41: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
 	0,  // 42: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
 	17, // 43: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
 	43, // 44: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
@@ -3733,7 +3667,7 @@ func file_trivet_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_node_v1_node_proto_rawDesc), len(file_trivet_node_v1_node_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   54,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
