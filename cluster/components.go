@@ -138,7 +138,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		Replica: integrity.Gate{Replica: s.replica, Monitor: s.integrity}, Machine: s.machine, Peers: s.pool,
 		BootID: s.local.BootID, Secrets: s.sealer, Members: s.dir.CommandVersions, Audit: s.audit, Halted: s.replica.Halted,
 		AuditFull: s.auditOutput.IsFull, CutOff: s.monitor.IsCutOff, RequireGrant: s.requireGrant, Replayed: s.replica.Replayed,
-		DiskFull: func() bool { return s.dir.NeedsFullDisk(s.replica.DiskFull()) },
+		DiskFull: func() bool { return s.dir.NeedsFullDisk(s.replica.DiskCondition().Full) },
 	})
 	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}
 	listBundles := func() ([]string, error) { return s.bundles.List() }
@@ -265,14 +265,7 @@ func (s *Server) checkDisk() health.Check {
 		message := fmt.Sprintf("%d MiB of %d MiB free", stats.FreeBytes>>20, stats.TotalBytes>>20)
 		return health.Check{Name: "disk", Level: health.OK, Message: message}
 	}
-	c := problems[0]
-	for _, p := range problems[1:] {
-		c.Message += "; " + p.Message
-		if p.Level == health.Critical {
-			c.Level = p.Level
-		}
-	}
-	return c
+	return serverhealth.Merge(problems)
 }
 
 // checkLogging warns while the log's reader does not keep up, and is critical once that costs writes.

@@ -12,8 +12,11 @@ import (
 	"path/filepath"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/cluster/serverhealth"
 	"trivet/internal/actor"
+	"trivet/internal/errs"
 	"trivet/internal/health"
 	"trivet/internal/runtime/progress"
 	"trivet/internal/sys/fsutil"
@@ -93,4 +96,12 @@ func (s *Server) describeHang() []health.Check {
 	}
 	message := fmt.Sprintf("%s ago, the server restarted because %s", age.Round(time.Second), s.lastHang.cause)
 	return []health.Check{{Name: health.Supervision, Level: health.Warning, Message: message}}
+}
+
+// verifyClock returns an error if the clock is so far from the majority's that no certificate may be dated by it.
+func (s *Server) verifyClock() error {
+	if c := serverhealth.CheckClock(s.dir); c.Level == health.Critical {
+		return errs.Errorf(codes.Unavailable, "this server's %s", c.Message).WithHint("%s", c.Hint)
+	}
+	return nil
 }

@@ -54,18 +54,12 @@ type leaderRunner struct {
 	system   *actor.System
 	failures chan failure
 	restart  chan struct{}
-	failed   atomic.Pointer[termTime] // the latest failure
+	failed   atomic.Pointer[time.Time] // of the latest failure in this term, if any
 
 	// Owned by Run.
 	term   uint64
 	active *actors.Leader   // nil while the actors are stopped
 	retry  <-chan time.Time // non-nil while a restart is scheduled
-}
-
-// A termTime is a moment in a Raft term.
-type termTime struct {
-	term uint64
-	at   time.Time
 }
 
 // A failure is an error that the supervisors of a term could not handle.
@@ -119,7 +113,7 @@ func (r *leaderRunner) Restart() {
 // IsFailing reports whether the actors of the present term have just failed.
 func (r *leaderRunner) IsFailing() bool {
 	failed := r.failed.Load()
-	return failed != nil && failed.term == r.cfg.Raft.LeaderTerm() && time.Since(failed.at) < actor.Probation
+	return failed != nil && r.cfg.Raft.IsLeader() && time.Since(*failed) < actor.Probation
 }
 
 // Run follows leadership changes until ctx is done or the replica is closed.
@@ -155,6 +149,7 @@ func (r *leaderRunner) Run(ctx context.Context) {
 
 // handleLeadership stops the actors of the previous term, and starts new ones if this server leads.
 func (r *leaderRunner) handleLeadership(ctx context.Context, l replica.Leadership) {
+	r.failed.Store(nil)
 	r.stop(ctx)
 	r.term, r.retry = l.Term, nil
 	if l.Established {
@@ -213,7 +208,7 @@ func (r *leaderRunner) stopWithin(ctx context.Context, timeout time.Duration) {
 func (r *leaderRunner) handleFailure(ctx context.Context, err error) {
 	r.log.Error("leader actors failed", "term", r.term, "err", err)
 	// This comes first, because a hung actor never stops, and may hold a lock that stopping the others needs.
-	r.failed.Store(&termTime{r.term, time.Now()})
+	r.failed.Store(new(time.Now()))
 	r.stopWithin(ctx, restartDelay)
 	r.retry = time.After(restartDelay)
 }

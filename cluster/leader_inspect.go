@@ -5,10 +5,10 @@ package cluster
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/serverhealth"
 	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/health"
@@ -59,15 +59,7 @@ func (s *Server) checkSupervision() health.Check {
 	if len(problems) == 0 {
 		return c
 	}
-	c.Level = health.Warning
-	var messages []string
-	for _, p := range problems {
-		messages = append(messages, p.Message)
-		if p.Level == health.Critical {
-			c.Level = health.Critical
-		}
-	}
-	c.Message = strings.Join(messages, "; ")
+	c = serverhealth.Merge(problems)
 	c.Hint = "this is a bug in trivet, which recovers by itself; the stack is in the log of server " + s.cfg.Name
 	return c
 }

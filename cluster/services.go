@@ -27,7 +27,6 @@ import (
 	"trivet/cluster/kubernetes/feed"
 	"trivet/cluster/listener"
 	"trivet/cluster/relay"
-	"trivet/cluster/serverhealth"
 	"trivet/cluster/sessions"
 	"trivet/cluster/upstream/telepresence"
 	"trivet/cluster/upstream/telepresence/rendezvous"
@@ -76,7 +75,7 @@ func (s *Server) wireServices() (err error) {
 		Core: s.engine, Sealer: s.sealer, Source: cfg.Source, DataDir: cfg.DataDir, Issuing: cfg.Issuing,
 		ServerCertificates: s.fetchServerCertificates, StageSealKey: s.stageSealKey, Audit: s.audit,
 		Advertise: cfg.Advertise, IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "identity"),
-		VerifyClock: func() error { return serverhealth.VerifyClock(s.dir) },
+		VerifyClock: s.verifyClock,
 	}
 	if in := cfg.installation(); in != nil {
 		authority.Root, authority.AuthenticateNode = in.Root(), in.AuthenticateNode
@@ -119,7 +118,7 @@ func (s *Server) wireServices() (err error) {
 		Admit: s.ports.AdmitRelay, Logger: s.log.With("component", "relay"),
 	})
 	svc.diagnosis = doctor.New(doctor.Config{
-		Raft: s.replica, Root: s.machine.Root, Health: s.health, Source: cfg.Source, Leader: s.monitor.Leader,
+		Raft: s.replica, Root: s.machine.Root, Health: s.health, Source: cfg.Source,
 		Info: s.discovery.Info, Name: s.dir.Name, Dial: s.pool.Client, NodeConnected: s.isNodeConnected,
 		NonMembers: s.dir.ListNonMembers, Kubernetes: svc.placement,
 	})

@@ -271,6 +271,7 @@ func TestServerWithAWrongClockDoesNotLead(t *testing.T) {
 	wait.Until(t, "leadership moves", func() bool { return !old.Server.IsLeader() && c.Leader() != old })
 	// Real Hellos briefly overwrite the fake offsets, so poll.
 	wait.Until(t, "server reports the skew and lets the others campaign first", func() bool {
-		return healthCheck(old, "clock").Level == health.Warning && strings.Contains(healthCheck(old, "clock").Message, "majority") && !old.Server.Decide().Campaign
+		c := healthCheck(old, "clock")
+		return c.Level == health.Warning && strings.Contains(c.Message, "majority") && !old.Server.Decide().Campaign
 	})
 }

@@ -151,7 +151,8 @@ func (f *facts) checkServers(out *findings, client *Client) {
 				fmt.Sprintf("run `trivet admin server remove %s`, or `trivet admin identity allow server/%[1]s`", s.name),
 				"still a member, although its identity is denied")
 		case f.isOutOfReach(s) && cannotLookUp(f.local, s):
-			sub.add("reachable", unknown, serverhealth.RepairDNS, "not checked: it runs, but %s cannot look up %s", self.GetName(), s.Address)
+			sub.add("reachable", unknown, serverhealth.RepairDNS,
+				"not checked: it runs, but %s cannot look up %s", self.GetName(), s.Address)
 		case f.isOutOfReach(s):
 			sub.add("reachable", unknown, "repair the connection between the servers",
 				"not checked: it runs, but %s cannot connect to it", self.GetName())

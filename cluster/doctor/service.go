@@ -39,8 +39,6 @@ type Config struct {
 	Health *serverhealth.Checker
 	Source *pki.Source
 	Info   func() *peerv1.ServerInfo
-	// Leader returns the ID of the leader with which this server is in contact, or "".
-	Leader func() string
 	// Name returns the name of the server with an ID.
 	Name func(id string) string
 	// Dial returns a client without waiting for a connection.
@@ -135,7 +133,7 @@ func (s *Service) DescribeLocal(req *peerv1.HealthRequest) *peerv1.HealthRespons
 		Uptime:     int64(time.Since(s.started)),
 		Nodes:      s.listReports(req.GetTraffic()),
 		NodeCopies: s.listCopies(),
-		Leader:     s.cfg.Leader(),
+		Leader:     s.cfg.Health.Decide().Leader,
 	}
 	if err := s.cfg.Health.Ready(); err != nil {
 		out.Problem = err.Error()

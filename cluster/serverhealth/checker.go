@@ -70,3 +70,15 @@ func Severities(checks []health.Check) map[string]int {
 	}
 	return worst
 }
+
+// Merge returns the first of problems with the messages of all, and critical if any is.
+func Merge(problems []health.Check) health.Check {
+	c := problems[0]
+	for _, p := range problems[1:] {
+		c.Message += "; " + p.Message
+		if p.Level == health.Critical {
+			c.Level = p.Level
+		}
+	}
+	return c
+}

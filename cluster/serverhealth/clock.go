@@ -10,10 +10,7 @@ import (
 
 	"trivet/internal/health"
 
-	"google.golang.org/grpc/codes"
-
 	"trivet/internal/auth/ticket"
-	"trivet/internal/errs"
 )
 
 const (
@@ -29,15 +26,6 @@ type Clocks interface {
 	// ClockOffsets returns how far ahead each measured member is, keyed by name,
 	// and the total number of members.
 	ClockOffsets() (offsets map[string]time.Duration, members int)
-}
-
-// VerifyClock returns an Unavailable error if the local clock is so far from the clocks of the
-// majority that the server must not serve.
-func VerifyClock(clocks Clocks) error {
-	if c := CheckClock(clocks); c.Level == health.Critical {
-		return errs.Errorf(codes.Unavailable, "this server's %s", c.Message).WithHint("%s", c.Hint)
-	}
-	return nil
 }
 
 // CheckClock warns if any server's clock differs too much from the local one. It is

@@ -39,7 +39,7 @@ type Election struct {
 
 // A contact is what a server has heard from the others.
 type contact struct {
-	peers  map[string]Facts // as in View; replaced, never modified
+	peers  map[string]Facts // as in View
 	voters int
 	// noQuorum is when the latest query of all voters began, if no majority answered it.
 	noQuorum time.Time
@@ -58,11 +58,9 @@ func (m *Monitor) query(ctx context.Context, id, address string, timeout time.Du
 	facts, err := m.Query(ctx, id, address)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	peers := map[string]Facts{}
-	maps.Copy(peers, m.contact.peers)
-	peers[id], m.contact.peers = facts, peers
-	if err != nil {
-		delete(peers, id)
+	delete(m.contact.peers, id)
+	if err == nil {
+		m.contact.peers[id] = facts
 	}
 	return err == nil
 }
@@ -112,7 +110,6 @@ func (m *Monitor) watchVoters(ctx context.Context) {
 			keep = func(id string) bool { return voters[id] != "" }
 		}
 		m.mu.Lock()
-		m.contact.peers = maps.Clone(m.contact.peers)
 		maps.DeleteFunc(m.contact.peers, func(id string, _ Facts) bool { return !keep(id) })
 		m.mu.Unlock()
 	}
@@ -166,14 +163,6 @@ func (m *Monitor) Elections() []Election {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.contact.elections)
-}
-
-// Leader returns the ID of the leader with which this server is in contact, or "".
-func (m *Monitor) Leader() string {
-	if v := m.View(); v.hasLeader() {
-		return v.Leader
-	}
-	return ""
 }
 
 // CheckLeader is critical unless this server hears a leader and can connect to it.

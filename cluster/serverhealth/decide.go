@@ -57,6 +57,8 @@ type Decision struct {
 	// Reason explains any state but Healthy. It does not change while the cause stays the same.
 	Reason string
 
+	// Leader is the ID of the leader with which the server is in contact, or empty.
+	Leader string
 	// Serve is set unless nodes and clients should prefer another server.
 	Serve bool
 	// Ready is like Serve for load balancers and rolling restarts, which react more slowly.
@@ -84,10 +86,16 @@ func Decide(v View) Decision {
 	var d Decision
 	for o := range Outcomes {
 		d.Excused[o] = v.excuses(o)
+		if d.Excused[o] {
+			v.Unexplained[o] = 0
+		}
 	}
-	d.State, d.Reason = v.diagnose(d.Excused)
+	d.State, d.Reason = v.diagnose()
+	if v.hasLeader() {
+		d.Leader = v.Leader
+	}
 
-	_, isOverdue := v.findOverdue()
+	_, isOverdue := v.findFirst(v.Overdue, hungAfter)
 	works := !v.IsHalted() && !isOverdue
 	follows := works && v.hasLeader()
 	canForward := !v.CutOff && v.Silence < forwardWithin*v.Timeout
@@ -96,16 +104,11 @@ func Decide(v View) Decision {
 	d.RenewLeases = follows && v.CaughtUp
 	d.Disconnect = v.Leaderless > isolationTimeout || (v.CutOff && v.Leaderless > cutOffTimeout)
 
-	best, bestRank := v.findBestPeer()
-	d.Campaign = bestRank >= v.rankAsSuccessor(v.Facts)
-	if own := v.rank(v.Facts); v.Leads && bestRank < own {
-		d.Successor = best
-		d.Resign = d.State == health.Hung || v.DiskFailed || v.hasStalledAlone(v.Facts)
-	}
+	v.decideLeadership(&d)
 
 	// A hang that outlasts a restart comes from the data, which all servers share. If they kept
 	// exiting, they would also take down their relays and doctor.
-	_, isLost := v.findUnexplained(d.Excused, exitAfter)
+	_, isLost := v.findFirst(v.Unexplained, exitAfter)
 	d.Exit = isLost && !v.Restarted
 	if isLost && v.Restarted {
 		d.Reason += "; staying up, because a restart has not cured that"
@@ -113,12 +116,21 @@ func Decide(v View) Decision {
 	return d
 }
 
+func (v View) decideLeadership(d *Decision) {
+	best, bestRank := v.findBestPeer()
+	d.Campaign = bestRank >= v.rankAsSuccessor(v.Facts)
+	if v.Leads && bestRank < v.rank(v.Facts) {
+		d.Successor = best
+		d.Resign = d.State == health.Hung || v.DiskFailed || v.hasStalledAlone(v.Facts)
+	}
+}
+
 // diagnose names the worst of the server's faults.
-func (v View) diagnose(excused [Outcomes]bool) (health.State, string) {
-	if o, found := v.findUnexplained(excused, hungAfter); found {
+func (v View) diagnose() (health.State, string) {
+	if o, found := v.findFirst(v.Unexplained, hungAfter); found {
 		return health.Hung, failures[o]
 	}
-	overdue, isOverdue := v.findOverdue()
+	overdue, isOverdue := v.findFirst(v.Overdue, hungAfter)
 	for _, fault := range []struct {
 		present bool
 		state   health.State
@@ -159,35 +171,18 @@ func (v View) hasStalledDisk(f Facts) bool {
 // isLate reports whether something that goes through the leader has not happened lately on the server of f.
 func (v View) isLate(f Facts) bool { return slices.Max(f.Overdue[:Rechecks]) > lateAfter*v.Timeout }
 
-// findOverdue returns the first outcome that has not happened for long, with or without an excuse.
-func (v View) findOverdue() (_ Outcome, found bool) {
-	for o := range Outcomes {
-		// On a full disk, a server still reads, relays, and takes the writes that repair it.
-		if v.Overdue[o] >= hungAfter*v.Timeout && !v.isRefusedByFullDisk(o) {
-			return o, true
-		}
-	}
-	return 0, false
+// findFirst returns the first outcome whose time has reached the given number of timeouts.
+func (v View) findFirst(times [Outcomes]time.Duration, timeouts time.Duration) (_ Outcome, found bool) {
+	i := slices.IndexFunc(times[:], func(d time.Duration) bool { return d >= timeouts*v.Timeout })
+	return Outcome(max(i, 0)), i >= 0
 }
-
-// findUnexplained returns the first outcome that has had no excuse for the given number of timeouts.
-func (v View) findUnexplained(excused [Outcomes]bool, timeouts time.Duration) (_ Outcome, found bool) {
-	for o := range Outcomes {
-		if !excused[o] && v.Unexplained[o] >= timeouts*v.Timeout {
-			return o, true
-		}
-	}
-	return 0, false
-}
-
-func (v View) isRefusedByFullDisk(o Outcome) bool { return v.DiskFull && (o == Commits || o == Writes) }
 
 // excuses reports whether a fault that no restart cures can keep o from happening.
 func (v View) excuses(o Outcome) bool {
 	switch {
 	case o == Rechecks:
 		return false // a round waits for nothing without a timeout
-	case v.Halted, v.Diverged, v.Excluded, v.hasStalledDisk(v.Facts), v.isRefusedByFullDisk(o):
+	case v.Halted, v.Diverged, v.Excluded, v.hasStalledDisk(v.Facts):
 		return true
 	case v.Leads:
 		return v.lacksDisks()

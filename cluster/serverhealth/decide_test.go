@@ -40,7 +40,7 @@ var faults = []fault{
 	{name: "past bug", apply: func(f *Facts) { f.HitBug = true }},
 	{name: "late writes", apply: hang(Writes, 6*time.Second)},
 	{name: "clock off", apply: func(f *Facts) { f.ClockSkew = max(f.ClockSkew, 5*time.Second) }, severity: 1},
-	{name: "full disk", apply: func(f *Facts) { f.DiskFull = true }, severity: 1, stalls: []Outcome{Commits, Writes}},
+	{name: "full disk", apply: func(f *Facts) { f.DiskFull = true }, severity: 1},
 	{name: "slow disk", apply: delayWrites(600 * time.Millisecond), severity: 1},
 	{name: "failing actors", apply: func(f *Facts) { f.ActorsFailing, f.HitBug = true, true }, severity: 2},
 	{name: "hung reads", apply: hang(Reads, time.Minute), severity: 2},

@@ -5,6 +5,7 @@ package serverhealth
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -81,7 +82,7 @@ func (m *Monitor) View() View {
 	v.Silence, v.Timeout, v.CutOff = time.Since(m.Raft.LastContact()), m.Raft.ElectionTimeout(), m.IsCutOff()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	v.Peers, v.Voters = m.contact.peers, m.contact.voters
+	v.Peers, v.Voters = maps.Clone(m.contact.peers), m.contact.voters
 	m.history.Fill(&v)
 	began := time.Now().Add(-slices.Max(v.Overdue[:]))
 	v.Restarted = began.Sub(m.LastHang).Abs() < relapseTime
@@ -92,8 +93,9 @@ func (m *Monitor) View() View {
 func (m *Monitor) Decide() Decision { return Decide(m.View()) }
 
 // Tasks returns the loops of the monitor, which run until their context is done. They are separate,
-// because each probe may hang.
+// because each probe may hang. It must be called once, before any other method.
 func (m *Monitor) Tasks() []func(context.Context) {
+	m.contact.peers = make(map[string]Facts)
 	tasks := []func(context.Context){m.act, m.watchLeader, m.watchVoters}
 	for o := range Outcomes {
 		tasks = append(tasks, func(ctx context.Context) { m.runProbe(ctx, o) })
@@ -150,12 +152,11 @@ func (m *Monitor) transfer(ctx context.Context, successors <-chan string) {
 	for {
 		select {
 		case id := <-successors:
-			address := m.Raft.Voters()[id]
-			if err := m.Raft.TransferLeadership(id, address); err != nil {
-				m.Logger.Error("failed to hand the leadership to a better server", "to", address, "err", err)
+			if err := m.Raft.TransferLeadership(id, ""); err != nil {
+				m.Logger.Error("failed to hand the leadership to a better server", "to", id, "err", err)
 				_ = retry.Sleep(ctx, transferPause*m.Raft.ElectionTimeout())
 			} else {
-				m.Logger.Warn("handed the leadership to a better server", "to", address)
+				m.Logger.Warn("handed the leadership to a better server", "to", id)
 			}
 		case <-ctx.Done():
 			return

@@ -3,6 +3,8 @@ package health
 import (
 	"testing"
 	"time"
+
+	_ "trivet/test/kit/strict"
 )
 
 func TestClockDiscountsPauses(t *testing.T) {

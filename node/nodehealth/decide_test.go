@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"trivet/internal/health"
+	_ "trivet/test/kit/strict"
 )
 
 // allFacts returns every combination of the facts, each just below and at its documented bounds.

@@ -39,7 +39,10 @@ var Raft = &Suite{
 			name: "all-disks-slow", about: "slow down the disks of all servers, including %s",
 			aim: atAll, run: (*run).slowAllDisks, main: true, needsHooks: true, rootless: true,
 		},
-		{name: "all-disks-low", about: "nearly fill the disks of all servers, including %s", aim: atAll, run: (*run).fillAllDisks, main: true},
+		{
+			name: "all-disks-low", about: "nearly fill the disks of all servers, including %s",
+			aim: atAll, run: (*run).fillAllDisks, main: true,
+		},
 		{name: "actor-block", about: "block %s", aim: atLeader, run: (*run).blockActor, hitsActor: true, needsHooks: true, rootless: true},
 		{name: "kill-two", about: "kill all servers except %s", aim: atOthers, run: (*run).killTwo, rootless: true},
 		{name: "kill-all", about: "kill all servers, including %s", aim: atAll, run: (*run).killAll, rootless: true},

@@ -67,7 +67,8 @@ func (r *run) holdShared(ctx context.Context) error {
 		}
 		return err
 	}
-	return sequence(ctx, r.holdAvailable, r.within(healTimeout, CheckAvailability, abandon), r.within(expiryTimeout, CheckLeader, hasExpired))
+	// The load gives up on slow writes, so opening the session shows that the cluster takes them.
+	return sequence(ctx, r.within(healTimeout, CheckAvailability, abandon), r.within(expiryTimeout, CheckLeader, hasExpired))
 }
 
 // abandonSession acts as an agent that opens a session and exits.

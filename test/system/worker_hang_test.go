@@ -4,6 +4,7 @@ package system
 
 import (
 	"testing"
+	"time"
 
 	"trivet/test/kit/fault"
 	"trivet/test/kit/harness"
@@ -36,8 +37,10 @@ func testHungProposal(t *testing.T, f haltFixture) {
 	f.plantEverywhere(t, fault.Faults{HangOnceAt: fault.ActorProposals})
 	m := newTestModule(t, "snoop", "1.0.0")
 	f.MustRun(t, "module", "deploy", m.writeBundle(t), "--bake", "0", "--wait=false")
+	start := time.Now()
 	f.awaitCommand(t, harness.OperatorContext, "doctor", false, "(propose)")
 	wait.For(t, serverHangTimeout, "the rollout goes on", func() error { return m.checkLoaded(t) })
+	t.Logf("the module was loaded after %s", time.Since(start))
 	m.deploy(t, f.Cluster)
 	m.wantRunning(t, f.Cluster)
 }

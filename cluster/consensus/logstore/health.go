@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/internal/health"
+	"trivet/internal/runtime/panics"
 )
 
 const (
@@ -101,6 +102,7 @@ func (s *Store) startProbe(probe func() health.Disk) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+		defer panics.Recover(nil)
 		p.Run(ctx, probeInterval)
 	}()
 	s.probe, s.stopProbe = p, func() {

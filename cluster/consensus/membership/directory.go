@@ -153,16 +153,7 @@ func (d *Directory) Others() []string {
 
 // Voters returns the IDs of all voters. It bypasses the cache because
 // callers compute majorities from the result.
-func (d *Directory) Voters() []string {
-	members := d.raft.Members()
-	var ids []string
-	for _, m := range members {
-		if m.Voter {
-			ids = append(ids, m.ID)
-		}
-	}
-	return ids
-}
+func (d *Directory) Voters() []string { return slices.Sorted(maps.Keys(d.raft.Voters())) }
 
 // Address returns a member's address, or "" if id is not a member.
 func (d *Directory) Address(id string) string {

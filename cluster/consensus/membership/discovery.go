@@ -146,7 +146,7 @@ func (d *Discovery) Info() *peerv1.ServerInfo {
 		Id: d.cfg.Raft.ID(), Name: l.Identity.Name, Address: l.Address, BootId: l.BootID,
 		ClusterId: l.Identity.Cluster, HasState: d.hasConfiguration(), Time: time.Now().UnixNano(),
 		Version: l.Version, CommandVersion: fsm.CommandVersion, Schema: fsm.SchemaVersion,
-		SealKeys: d.cfg.SealKeys(), DiskFull: d.cfg.Raft.DiskFull(),
+		SealKeys: d.cfg.SealKeys(), DiskFull: d.cfg.Raft.DiskCondition().Full,
 		Epoch: d.cfg.Raft.Epoch(), Dropped: d.cfg.Raft.ListDropped(), Unreachable: unreachable, Machine: l.Machine,
 	}
 }

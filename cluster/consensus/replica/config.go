@@ -51,10 +51,9 @@ type Config struct {
 	Machine *fsm.Machine
 	// Stream carries Raft's connections.
 	Stream raft.StreamLayer
-	// QueryTerm is required for linearizable reads with more than one voter.
+	// QueryTerm is required for linearizable reads.
 	QueryTerm QueryTerm
-	// ProbeSuccessor returns an error if a voter does not respond, or is halted. The default
-	// checks only that QueryTerm succeeds.
+	// ProbeSuccessor returns an error if a voter does not respond, or is halted. It is required for transfers.
 	ProbeSuccessor func(context.Context, Voter) error
 	// Cluster, if set, is recorded in the data directory. Another cluster's directory
 	// is rejected.
@@ -79,15 +78,6 @@ func (c Config) withDefaults() Config {
 	c.SnapshotThreshold = cmp.Or(c.SnapshotThreshold, 8192)
 	c.SnapshotInterval = cmp.Or(c.SnapshotInterval, 30*time.Second)
 	c.TrailingLogs = cmp.Or(c.TrailingLogs, 10240)
-	if c.QueryTerm == nil {
-		c.QueryTerm = func(context.Context, Voter) (uint64, error) { return 0, errors.New("term queries are not configured") }
-	}
-	if c.ProbeSuccessor == nil {
-		c.ProbeSuccessor = func(ctx context.Context, v Voter) error {
-			_, err := c.QueryTerm(ctx, v)
-			return err
-		}
-	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -67,6 +67,10 @@ func open(t testing.TB, dir, address string, configure func(*Config)) *member {
 	m := &member{machine: fsm.New(fsm.Options{})}
 	m.cfg = Config{
 		DataDir: dir, Advertise: ln.Addr().String(), Machine: m.machine, Stream: stream{ln}, NoSync: true, QueryTerm: queryTerm,
+		ProbeSuccessor: func(ctx context.Context, v Voter) error {
+			_, err := m.cfg.QueryTerm(ctx, v)
+			return err
+		},
 		Logger: slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelError})),
 	}
 	if configure != nil {

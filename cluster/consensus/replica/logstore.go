@@ -34,13 +34,10 @@ func (r *Replica) DiskProblems() []health.Check {
 // DiskCondition returns the facts about the log's disk.
 func (r *Replica) DiskCondition() logstore.Condition { return r.log.Condition() }
 
-// DiskFull reports whether the log is using the space that was reserved for a full disk.
-func (r *Replica) DiskFull() bool { return r.log.Full() }
-
 // Collector returns the log store's metrics.
 func (r *Replica) Collector() prometheus.Collector { return r.log }
 
-// shutdownRaft stops Raft. It gives up after closeGrace, because a hung disk write
+// shutdownRaft stops Raft. It gives up after closeGrace, because a stalled disk write
 // blocks shutdown.
 func (r *Replica) shutdownRaft() error {
 	f := r.raft.Shutdown()

@@ -3,9 +3,11 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"trivet/internal/runtime/panics"
@@ -22,23 +24,17 @@ var ErrNoSuccessor = errors.New("the successor must be a voter that is up")
 // The target is probed first, because Raft rejects writes during a transfer and an
 // unresponsive target would prolong that until the transport times out.
 func (r *Replica) TransferLeadership(id, address string) error {
-	if r.raft.State() == raft.Leader {
-		v, err := r.probeSuccessor(id)
-		if err != nil {
-			return err
-		}
-		if id == "" {
-			id, address = v.ID, v.Address
-		}
+	if !r.IsRaftLeader() {
+		return fmt.Errorf("transfer leadership: %w", raft.ErrNotLeader)
 	}
-	transfer := r.raft.LeadershipTransfer
-	if id != "" {
-		transfer = func() raft.Future {
-			return r.raft.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(address))
-		}
+	v, err := r.probeSuccessor(id)
+	if err != nil {
+		return err
 	}
+	to, at := raft.ServerID(v.ID), raft.ServerAddress(cmp.Or(address, v.Address))
+	transfer := func() raft.Future { return r.raft.LeadershipTransferToServer(to, at) }
 	term, start := r.Term(), time.Now()
-	err := r.awaitFuture(transfer(), transferTimeout)
+	err = r.awaitFuture(transfer(), transferTimeout)
 	if err != nil && time.Since(start) >= r.ElectionTimeout() {
 		// Raft gives up after one election timeout, but cannot take back its request to campaign.
 		// A slow target gets as long again, with writes flowing, to win or else to catch up.
@@ -74,39 +70,26 @@ func (r *Replica) awaitFuture(f raft.Future, timeout time.Duration) error {
 // probeSuccessor returns the first other voter to respond. A non-empty only
 // restricts it to that ID.
 func (r *Replica) probeSuccessor(only string) (Voter, error) {
-	voters := r.voters()
+	candidates := slices.DeleteFunc(r.voters(), func(v Voter) bool { return v.ID == r.ID() || (only != "" && v.ID != only) })
 	ctx, cancel := context.WithTimeout(context.Background(), r.ElectionTimeout())
-	type response struct {
-		from Voter
-		err  error
+	defer cancel()
+	failures, responded := make([]error, len(candidates)), make(chan Voter, len(candidates))
+	var wg panics.Group
+	for i, v := range candidates {
+		wg.Go(func() {
+			failures[i] = r.cfg.ProbeSuccessor(ctx, v)
+			if failures[i] == nil {
+				responded <- v
+				cancel()
+			}
+		})
 	}
-	responses, pending := make(chan response, len(voters)), 0
-	for _, v := range voters {
-		eligible := only == "" || v.ID == only
-		if v.ID == r.ID() || !eligible {
-			continue
-		}
-		pending++
-		go func() { responses <- response{v, panics.Try(func() error { return r.cfg.ProbeSuccessor(ctx, v) })} }()
+	wg.Wait()
+	if len(responded) > 0 {
+		return <-responded, nil
 	}
-	// Cancel and wait for the remaining queries.
-	defer func() {
-		cancel()
-		for ; pending > 0; pending-- {
-			<-responses
-		}
-	}()
-	var last error
-	for pending > 0 {
-		a := <-responses
-		pending--
-		if a.err == nil {
-			return a.from, nil
-		}
-		last = a.err
+	if err := cmp.Or(failures...); err != nil {
+		return Voter{}, fmt.Errorf("%w: %w", ErrNoSuccessor, err)
 	}
-	if last == nil {
-		return Voter{}, ErrNoSuccessor
-	}
-	return Voter{}, fmt.Errorf("%w: %w", ErrNoSuccessor, last)
+	return Voter{}, ErrNoSuccessor
 }
