@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"io/fs"
 	"os"
+	"os/user"
 	"path/filepath"
+	"strconv"
 	"syscall"
 
 	"google.golang.org/grpc/codes"
@@ -35,7 +37,7 @@ func findShared(path string, isState bool, top *syscall.Stat_t) string {
 		if err != nil {
 			continue // it is about to be created
 		}
-		if isShared(info, isState, top) {
+		if isShared(path, info, isState, top) {
 			return path
 		}
 		// A link of one's own may lead through the directory of another user.
@@ -46,16 +48,27 @@ func findShared(path string, isState bool, top *syscall.Stat_t) string {
 	return ""
 }
 
-func isShared(info fs.FileInfo, isState bool, top *syscall.Stat_t) bool {
+func isShared(path string, info fs.FileInfo, isState bool, top *syscall.Stat_t) bool {
 	s, mode := info.Sys().(*syscall.Stat_t), info.Mode()
 	if s.Uid != 0 && s.Uid != top.Uid && int(s.Uid) != os.Geteuid() {
 		return true
 	}
-	// Many systems give each user a group of their own, and let it write.
-	isOwnGroup := s.Gid == 0 || s.Gid == top.Gid || int(s.Gid) == os.Getegid()
+	// With an access control list, the group's bits stand for everyone whom it names.
+	_, aclErr := syscall.Getxattr(path, "system.posix_acl_access", nil)
+	isOwnGroup := aclErr != nil && (s.Gid == 0 || s.Gid == top.Gid || isPrivateGroup(int(s.Gid)))
 	othersWrite := mode&0o002 != 0 || (mode&0o020 != 0 && !isOwnGroup)
 	// In a directory such as /tmp, others can add entries, but not replace ours.
 	return info.IsDir() && othersWrite && (isState || mode&fs.ModeSticky == 0)
+}
+
+// isPrivateGroup reports whether gid is the group that many systems give each user alone, and let write.
+func isPrivateGroup(gid int) bool {
+	account, userErr := user.LookupId(strconv.Itoa(os.Geteuid()))
+	group, groupErr := user.LookupGroupId(strconv.Itoa(gid))
+	if userErr != nil || groupErr != nil {
+		return gid == os.Geteuid() // an account from a directory service is not found
+	}
+	return gid == os.Getegid() && group.Name == account.Username
 }
 
 // readLink returns the absolute target of a link, or "/" if path is no link, or one that leads nowhere.

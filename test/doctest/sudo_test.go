@@ -39,7 +39,7 @@ func TestCompilersRunAsTheUserOfSudo(t *testing.T) {
 	for owner, commands := range map[string][]string{
 		otherID:    {"sudo trivet module inspect ./$m", "sudo trivet module run ./$m", `echo trivet module inspect ./$m | sudo sh`},
 		nonroot.ID: {"sudo trivet module build ./$m/program.bpf.c"},
-		"0":        {"sudo trivet module inspect ./$m"},
+		"0":        {"sudo trivet module inspect ./$m", `echo trivet module inspect ./$m | sudo sh`},
 	} {
 		for _, command := range commands {
 			u.runOnce("sudo chown -R "+owner+" in-*; : >ids; for m in in-go in-rust; do "+command+" || true; done; echo $(sort -u ids).",
@@ -56,8 +56,6 @@ func TestModuleFilesUnderSudo(t *testing.T) {
 		test -s saved; test -z "$(find . -user root ! -name trivet)"
 		ln -sf /run/private/secret exits/module.yaml; ln -s /run/private/secret out.txt; ln -s /run/private private`)
 	for _, args := range []string{
-		"inspect ./exits",
-		"run ./exits",
 		"inspect exec-snoop --manifest out.txt",
 		"build exec-snoop --file out.txt",
 		"push exec-snoop ./private/layout",
@@ -69,8 +67,10 @@ func TestModuleFilesUnderSudo(t *testing.T) {
 		u.runOnce("! sudo trivet module "+args, "permission denied")
 	}
 	u.runOnce("echo $(sudo ls /run/private) $(sudo cat /run/private/secret).", "secret only-for-root: 1.")
-	// Root itself does not follow another user's link out of the module.
-	u.runOnce("! sudo env -u SUDO_UID trivet module inspect ./exits", "path escapes")
+	// Nobody follows a link out of the module, neither root nor the owner of a clone.
+	for _, command := range []string{"sudo env -u SUDO_UID trivet module inspect", "sudo trivet module run", "trivet module inspect"} {
+		u.runOnce("! "+command+" ./exits", "path escapes")
+	}
 }
 
 func TestStateOfAnotherUserIsRefused(t *testing.T) {

@@ -37,28 +37,20 @@ type builder struct {
 	dir      string // source directory
 	temp     string // headers and intermediate files
 	warnings []string
-	// visited is dir if it belongs to another user, and otherwise nil.
-	visited *os.Root
+	root     *os.Root // of dir
 }
 
-// files returns the content of the source directory.
-func (b *builder) files() fs.FS {
-	if b.visited != nil {
-		return b.visited.FS() // the owner's links must not reach files that only the visitor may read
-	}
-	return os.DirFS(b.dir)
-}
+// files returns the content of the source directory. Its author's links must not reach the builder's other files.
+func (b *builder) files() fs.FS { return b.root.FS() }
 
 // withBuilder calls f with a builder for the sources in dir.
 func withBuilder[T any](dir string, o Options, f func(*builder) (T, error)) (none T, err error) {
 	b := &builder{Options: o, dir: dir}
-	if _, _, isOther := findOwner(dir); isOther {
-		b.visited, err = os.OpenRoot(dir)
-		if err != nil {
-			return none, err
-		}
-		defer b.visited.Close()
+	b.root, err = os.OpenRoot(dir)
+	if err != nil {
+		return none, err
 	}
+	defer b.root.Close()
 	b.Include = slices.Clone(o.Include)
 	for i, path := range b.Include {
 		b.Include[i], err = filepath.Abs(path)

@@ -63,6 +63,10 @@ func (b *builder) compileEBPF(ctx context.Context, source string) (map[string][]
 	if err := checkSourceName(source); err != nil {
 		return nil, err
 	}
+	// clang would follow a link out of the directory, and print the file in its errors.
+	if _, err := b.root.Stat(source); err != nil {
+		return nil, err
+	}
 	return b.compileTargets(ctx, func(t target) ([]byte, error) {
 		args := append(b.ebpfFlags(t), "-c", "./"+source, "-o", "-")
 		object, err := b.runClang(ctx, source, args...)

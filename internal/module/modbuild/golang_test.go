@@ -10,17 +10,17 @@ import (
 )
 
 func TestGoFields(t *testing.T) {
-	b := &builder{dir: t.TempDir()}
+	dir := t.TempDir()
 	const source = `package main
 		const slots = 4
 		type count int
 		type loop loop
 		type Row struct { PID; HTTPStatus, userIDs count; Slots [slots]uint16; When time.Time; List []byte; Loop loop }
 		func f() { type Row struct{} }`
-	if err := os.WriteFile(filepath.Join(b.dir, goGuest), []byte(source), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, goGuest), []byte(source), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	p, err := b.parseGo()
+	p, err := withBuilder(dir, Options{}, (*builder).parseGo)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -74,7 +74,7 @@ func (b *builder) compileRust(ctx context.Context, objects map[string][]byte) (g
 		return guest{}, err
 	}
 	c.env = append(c.env, "TRIVET_BUILD="+rand.Text())
-	if b.visited != nil {
+	if _, _, isOther := findOwner(b.dir); isOther {
 		c.env = append(c.env, "CARGO_TARGET_DIR="+filepath.Join(b.temp, "target"))
 	}
 	if !b.hasFile("Cargo.lock") {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"net/http"
 	"net/url"
@@ -77,6 +78,9 @@ func openSource(ctx context.Context, name string) (oras.ReadOnlyTarget, string, 
 		return openRepository(ctx, name)
 	}
 	path, tag := splitLayout(name)
+	if err := refuseLinks(path); err != nil {
+		return nil, "", err
+	}
 	var layout *oci.ReadOnlyStore
 	var err error
 	if filepath.Ext(path) == ".tar" {
@@ -119,8 +123,22 @@ func openDestination(ctx context.Context, name string) (oras.Target, string, err
 		return nil, "", errs.Errorf(codes.InvalidArgument, "the directory is neither empty nor an image layout").
 			WithHint("name a new directory")
 	}
+	if err := refuseLinks(path); err != nil {
+		return nil, "", err
+	}
 	layout, err := oci.NewWithContext(ctx, path)
 	return layout, tag, err
+}
+
+// refuseLinks returns an error if a layout has a symbolic link. The library would read and write through it,
+// and the layout may come from someone else.
+func refuseLinks(layout string) error {
+	return fs.WalkDir(os.DirFS(layout), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Type()&fs.ModeSymlink != 0 {
+			return errs.Errorf(codes.InvalidArgument, "%s is a symbolic link", filepath.Join(layout, name)).WithHint("replace it with a file")
+		}
+		return nil // the library reports a layout that cannot be read
+	})
 }
 
 func openRepository(ctx context.Context, reference string) (*remote.Repository, string, error) {

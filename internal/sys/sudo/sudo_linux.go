@@ -41,10 +41,11 @@ func AsCaller(subcommand string, f func() error) error {
 	return asUser(f)
 }
 
-// AsUserIn is like [AsCaller] for a shell or script that sudo has started. It stays root only if dir is root's.
+// AsUserIn is like [AsCaller] for a shell or script that sudo has started. It stays root only if root alone can write to dir.
 func AsUserIn(dir string, f func() error) error {
 	var s syscall.Stat_t
-	if uid, _, ok := User(); !ok || uid == 0 || (syscall.Stat(dir, &s) == nil && s.Uid == 0) {
+	isRoots := syscall.Stat(dir, &s) == nil && s.Uid == 0 && s.Mode&0o022 == 0
+	if uid, _, ok := User(); !ok || uid == 0 || isRoots {
 		return f()
 	}
 	return asUser(f)

@@ -271,14 +271,15 @@ func TestObserverWatchFollowsItsView(t *testing.T) {
 	}
 	addSamples(m)
 	wantRows(visibleSamples...)
-	f.View.Store(&carrierv1.View{Rules: []*carrierv1.ViewRule{{Namespaces: []string{"bank"}, Allow: true}}})
-	addSamples(m)
+	f.View.Store(&carrierv1.View{Rules: append(f.View.Load().GetRules(), &carrierv1.ViewRule{Namespaces: []string{"bank"}, Allow: true})})
+	m.Add(1, 94, "s", "data", "db", nil, nil, nil)
+	m.Add(1, 90, "s", "bank", "ledger", "data", "db", nil)
 	wantRows("90 bank ledger - - -")
 
 	// Only the last of these concerns the watch.
 	m.Report(instance.Counters{Dropped: 5})
 	for _, g := range []store.Gap{
-		{Cause: store.CauseKernel, Namespace: "shop"},
+		{Cause: store.CauseKernel, Namespace: "vault"},
 		{Cause: store.CauseEvicted, Namespace: "bank"},
 		{Cause: store.CauseKernel, Namespace: "bank"},
 	} {
@@ -312,6 +313,28 @@ func TestWatchEndsWhenItLosesItsSelection(t *testing.T) {
 				_, err = stream.Recv()
 			}
 			if want := "PERMISSION_DENIED: " + strings.TrimSuffix(name, " too") + " requires the permission observe"; !errtest.Is(err, want) {
+				t.Errorf("the watch ended with %v, want %s", err, want)
+			}
+		})
+	}
+}
+
+func TestWatchEndsWhenItLosesWhatItShowed(t *testing.T) {
+	for name, conditions := range map[string][]*rowv1.Condition{"all": nil, "a pattern": where("namespace", "~", "^sh"), "a value": where("n", "=", "1")} {
+		t.Run(name, func(t *testing.T) {
+			f, m := newObserved(t)
+			stream, err := f.api.Watch(t.Context(), &rowv1.WatchRequest{Module: "m", Columns: []string{"n"}, Conditions: conditions})
+			for first := true; err == nil; first = false {
+				var resp *rowv1.WatchResponse
+				resp, err = stream.Recv()
+				if first {
+					m.Add(1, 1, "s", "shop", "web", nil, nil, nil)
+				}
+				if len(formatRows(t, resp.GetBlock())) > 0 {
+					f.View.Store(&carrierv1.View{Rules: []*carrierv1.ViewRule{{Namespaces: []string{"bank"}, Allow: true}}})
+				}
+			}
+			if want := "PERMISSION_DENIED: shop/web requires the permission observe"; !errtest.Is(err, want) {
 				t.Errorf("the watch ended with %v, want %s", err, want)
 			}
 		})

@@ -4,12 +4,15 @@ package rowapi
 
 import (
 	"context"
+	"path"
 	"slices"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/auth/view"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
@@ -40,7 +43,8 @@ func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[
 	if err != nil {
 		return errs.Status(err)
 	}
-	w := &watch{call: c, req: req, filter: filter, send: out.Send, began: time.Now()}
+	w := &watch{call: c, req: req, filter: filter, send: out.Send, began: time.Now(), shown: make(map[subject]bool)}
+	w.subjects = rowfilter.New(rowproto.DecodeConditions(req.GetConditions()), []string{rowset.ColumnNamespace, rowset.ColumnWorkload})
 	return errs.Status(w.run(ctx))
 }
 
@@ -54,6 +58,35 @@ type watch struct {
 	// state and gaps are what the client knows.
 	state *rowv1.ModuleState
 	gaps  []*rowv1.Gap
+	// For an observer, shown has the workloads of the rows that were sent. subjects selects those.
+	shown    map[subject]bool
+	subjects *rowfilter.Filter
+}
+
+type subject struct{ namespace, workload string }
+
+// checkAccess returns a denial if the caller has lost a workload that it has asked for or has seen rows of.
+func (w *watch) checkAccess() error {
+	for s := range w.shown {
+		if !view.Shows(w.observer.current(), s.namespace, s.workload) {
+			return errs.Errorf(codes.PermissionDenied, "reading the rows of %s requires the permission observe", path.Join(s.namespace, s.workload))
+		}
+	}
+	return w.observer.checkSelection(w.req.GetConditions())
+}
+
+func (w *watch) recordShown(visible rowset.Block) error {
+	if w.observer == nil {
+		return nil
+	}
+	b, err := w.subjects.Apply(visible)
+	if err != nil {
+		return err
+	}
+	for row := range b.Rows() {
+		w.shown[subject{string(row[0].Bytes), string(row[1].Bytes)}] = true
+	}
+	return nil
 }
 
 func (w *watch) run(ctx context.Context) error {
@@ -79,7 +112,7 @@ func (w *watch) run(ctx context.Context) error {
 // sendStatus reports a change of the state, and the gaps that have begun. It fails if the caller has
 // lost what it watches.
 func (w *watch) sendStatus() error {
-	if err := w.observer.checkSelection(w.req.GetConditions()); err != nil {
+	if err := w.checkAccess(); err != nil {
 		return err
 	}
 	module, resp := w.req.GetModule(), new(rowv1.WatchResponse)
@@ -120,6 +153,9 @@ func (w *watch) sendRows(b rowset.Block) error {
 	visible := w.observer.restrict(b)
 	if visible.Columns == nil {
 		return nil
+	}
+	if err := w.recordShown(visible); err != nil {
+		return err
 	}
 	selected, err := w.filter.Apply(visible)
 	announcesColumns := b.Len == 0
