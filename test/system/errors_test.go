@@ -57,7 +57,7 @@ func TestBadInput(t *testing.T) {
 		{
 			"operator RPC with client role", harness.ClientContext,
 			[]string{"admin", "policy", "list"},
-			render.ExitDenied, "role client may not call", "roles [operator viewer]",
+			render.ExitDenied, "role client may not call", "token create --role viewer",
 		},
 		{
 			"client RPC with node role", "node", create(), render.ExitDenied,

@@ -22,9 +22,9 @@ import (
 	"google.golang.org/grpc"
 
 	"trivet/client/rows"
+	"trivet/internal/auth/rpcroles"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowproto"
-	"trivet/node/observe/rowapi"
 	modulev1 "trivet/proto/trivet/module/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
@@ -460,7 +460,7 @@ func TestMalformedNode(t *testing.T) {
 	node, server := new(faultyNode), grpc.NewServer(grpc.Creds(streamrpc.Credentials()))
 	rowsvc.RegisterRowsServer(server, node)
 	go func() {
-		_ = server.Serve(streamrpc.NewListener(ln, certs, rowapi.Readers, slog.New(slog.DiscardHandler)))
+		_ = server.Serve(streamrpc.NewListener(ln, certs, rpcroles.Observers, slog.New(slog.DiscardHandler)))
 	}()
 	defer server.Stop()
 	for schema, values := range map[string][]any{

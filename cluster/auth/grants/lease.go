@@ -15,6 +15,7 @@ import (
 	"trivet/internal/auth/ticket"
 	"trivet/internal/config/settings"
 	"trivet/internal/errs"
+	"trivet/internal/timing/tick"
 )
 
 // minServerLease spans several rounds, because each round renews the leases of a server's streams.
@@ -78,14 +79,16 @@ func (a *Authorizer) endWithLease(s *heldStream) (stop func()) {
 	}
 }
 
-// enforceLease ends the streams that need a lease, if there is none.
-func (a *Authorizer) enforceLease() {
-	if a.remainingLease() > 0 {
-		return
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for s := range a.leased {
-		s.cancel(revocation{errLeaseEnded()})
+// enforceLease ends the streams that need a lease whenever there is none, until ctx is done.
+func (a *Authorizer) enforceLease(ctx context.Context) {
+	for tick.Wait(ctx, time.Second) == nil {
+		if a.remainingLease() > 0 {
+			continue
+		}
+		a.mu.Lock()
+		for s := range a.leased {
+			s.cancel(revocation{errLeaseEnded()})
+		}
+		a.mu.Unlock()
 	}
 }

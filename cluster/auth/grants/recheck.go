@@ -13,7 +13,6 @@ import (
 	"trivet/internal/config/settings"
 	"trivet/internal/errs"
 	"trivet/internal/runtime/panics"
-	"trivet/internal/timing/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -40,11 +39,7 @@ func (a *Authorizer) Run(ctx context.Context) {
 			a.rechecked.Store(new(time.Now()))
 		}
 	})
-	wg.Go(func() {
-		for tick.Wait(ctx, time.Second) == nil {
-			a.enforceLease()
-		}
-	})
+	wg.Go(func() { a.enforceLease(ctx) })
 	cursor := a.cfg.Core.WatchFrom(a.cfg.Core.Root())
 	for due := time.Now().Add(settleDelay); ; {
 		select {

@@ -26,7 +26,8 @@ func Denial(id pki.ID, call string, allowed []pki.Role) error {
 			err.Message += ": missing RBAC rule " + kube.RoleRule(string(role)).String()
 			return err.WithHint("%s", kube.RoleDenied(user, string(role)).Hint)
 		case id.Role.IsUser():
-			return err.WithHint("ask an operator for a token: trivet admin token create --role %s --name %s", role, errs.ShellQuote(id.Name))
+			return err.WithHint("ask an operator for a token: trivet admin token create --role %s --name %s",
+				role, errs.ShellQuote(id.Name))
 		}
 	}
 	return err.WithHint("use a certificate with one of the roles %v", allowed)

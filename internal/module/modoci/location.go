@@ -135,7 +135,8 @@ func openDestination(ctx context.Context, name string) (oras.Target, string, err
 func refuseLinks(layout string) error {
 	return fs.WalkDir(os.DirFS(layout), ".", func(name string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type()&fs.ModeSymlink != 0 {
-			return errs.Errorf(codes.InvalidArgument, "%s is a symbolic link", filepath.Join(layout, name)).WithHint("replace it with a file")
+			return errs.Errorf(codes.InvalidArgument, "%s is a symbolic link", filepath.Join(layout, name)).
+				WithHint("replace it with a file")
 		}
 		return nil // the library reports a layout that cannot be read
 	})

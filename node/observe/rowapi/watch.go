@@ -69,7 +69,8 @@ type subject struct{ namespace, workload string }
 func (w *watch) checkAccess() error {
 	for s := range w.shown {
 		if !view.Shows(w.observer.current(), s.namespace, s.workload) {
-			return errs.Errorf(codes.PermissionDenied, "reading the rows of %s requires the permission observe", path.Join(s.namespace, s.workload))
+			return errs.Errorf(codes.PermissionDenied, "reading the rows of %s requires the permission observe",
+				path.Join(s.namespace, s.workload))
 		}
 	}
 	return w.observer.checkSelection(w.req.GetConditions())

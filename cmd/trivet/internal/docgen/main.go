@@ -25,7 +25,9 @@ func main() {
 func run(args []string) error {
 	switch {
 	case len(args) == 2 && args[0] == "reference":
-		return writeFiles(args[1], map[string]renderer{"cli.md": renderCLI, "configuration.md": renderConfiguration, "roles.md": renderRoles})
+		return writeFiles(args[1], map[string]renderer{
+			"cli.md": renderCLI, "configuration.md": renderConfiguration, "roles.md": renderRoles,
+		})
 	case len(args) == 4 && args[0] == "man":
 		return writeFiles(args[1], manPages(args[2], args[3]))
 	case len(args) == 2 && args[0] == "completions":
