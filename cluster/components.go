@@ -265,7 +265,11 @@ func (s *Server) checkDisk() health.Check {
 		message := fmt.Sprintf("%d MiB of %d MiB free", stats.FreeBytes>>20, stats.TotalBytes>>20)
 		return health.Check{Name: "disk", Level: health.OK, Message: message}
 	}
-	return serverhealth.Merge(problems)
+	c := serverhealth.Merge(problems)
+	if stats := s.replica.DiskStats(); (health.Disk{Free: stats.FreeBytes, Total: stats.TotalBytes}).IsNearlyFull() {
+		c.Message += "; " + s.describeUsage()
+	}
+	return c
 }
 
 // checkLogging warns while the log's reader does not keep up, and is critical once that costs writes.

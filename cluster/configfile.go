@@ -91,8 +91,8 @@ type SnapshotConfig struct {
 }
 
 type backupsConfig struct {
-	Interval config.Duration `json:"interval" doc:"Time between backups. The default, 0s, disables scheduled backups."`
-	Retain   int             `json:"retain" doc:"Number of backups that this server keeps."`
+	Interval config.Duration `json:"interval" doc:"Time between backups. 0s disables scheduled backups."`
+	Retain   int             `json:"retain" doc:"Number of backups that this server keeps. It drops the oldest sooner if they take a quarter of dataDir's disk, or if space runs out."`
 	Dir      string          `json:"dir" doc:"Directory for the backups. Defaults to the subdirectory 'backups' of dataDir."`
 }
 
@@ -111,7 +111,7 @@ type PeerConfig struct {
 func (f *ConfigFile) SetDefaults() {
 	f.Listen, f.Admin = DefaultListen, DefaultAdmin
 	f.RaftMultiplier = 1
-	f.Backups.Retain = backup.DefaultRetain
+	f.Backups.Interval, f.Backups.Retain = config.Duration(backup.DefaultInterval), backup.DefaultRetain
 	f.Limits = listener.Limits{}.WithDefaults()
 	f.Log = logConfig{Level: "info", Format: "json"}
 }

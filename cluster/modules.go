@@ -4,6 +4,7 @@ package cluster
 
 import (
 	"context"
+	"fmt"
 	"path/filepath"
 	"time"
 
@@ -12,25 +13,23 @@ import (
 
 	"trivet/cluster/api/moduleapi"
 	"trivet/cluster/blobs"
+	"trivet/cluster/consensus/engine"
 	"trivet/cluster/consensus/logstore"
 	"trivet/cluster/upstream/tricorder"
 	"trivet/internal/errs"
 	"trivet/internal/health"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 	"trivet/proto/tricorder/deployersvc"
+	commandv1 "trivet/proto/trivet/command/v1"
 	"trivet/proto/trivet/process/v1/processsvc"
 )
 
 // bundlesDir is the subdirectory of the data directory that holds module bundles.
 const bundlesDir = "bundles"
 
-const (
-	// bundleSweepInterval is how often unreferenced bundles are deleted.
-	bundleSweepInterval = time.Hour
-	// bundleGrace protects bundles that are stored but not registered yet.
-	bundleGrace = time.Hour
-)
+// bundleSweepInterval is how often unused bundles are deleted.
+const bundleSweepInterval = 5 * time.Second
 
 // Tricorder configures the service for upstream Tricorder agents, once [Upstream.Modules] admits them.
 type Tricorder struct {
@@ -90,8 +89,15 @@ func (s *Server) checkRoom(bytes int64) error {
 	if bytes <= logstore.Spare(disk) {
 		return nil
 	}
-	return errs.Errorf(codes.FailedPrecondition, "the module needs %d KiB, and server %s has no room for it: %d MiB of %d MiB are free",
-		bytes>>10, s.cfg.Name, disk.Free>>20, disk.Total>>20).WithHint("free up space on the server's disk, or enlarge it")
+	return errs.Errorf(codes.FailedPrecondition, "the module needs %d KiB, and server %s has no room for it: %d MiB of %d MiB are free; %s",
+		bytes>>10, s.cfg.Name, disk.Free>>20, disk.Total>>20, s.describeUsage()).
+		WithHint("free some space with `trivet module delete NAME`, or enlarge the server's disk")
+}
+
+// describeUsage says what takes this server's space. It does no I/O.
+func (s *Server) describeUsage() string {
+	return fmt.Sprintf("%s; backups take %d MiB, and the log %d MiB",
+		s.machine.Root().DescribeBundles(), s.scheduler.Status().Bytes>>20, s.replica.DiskStats().LogBytes>>20)
 }
 
 // processClients returns a client for each other server.
@@ -107,19 +113,29 @@ func (s *Server) processClients() ([]processsvc.ProcessesClient, error) {
 	return out, nil
 }
 
-// sweepBundles periodically deletes unreferenced bundles until ctx is done.
+// sweepBundles periodically deletes unused bundles until ctx is done.
 func (s *Server) sweepBundles(ctx context.Context) {
-	for retry.Sleep(ctx, bundleSweepInterval) == nil {
-		if !s.engine.CaughtUp() || s.replica.Halted() != nil {
-			continue // the state may lack bundles that are still in the log
+	for tick.Wait(ctx, bundleSweepInterval) == nil {
+		if s.IsLeader() && len(s.machine.Root().ExpiredBundles(time.Now().UnixNano())) > 0 {
+			expire := &commandv1.Command{Op: &commandv1.Command_Tick{Tick: new(commandv1.Tick)}}
+			_, _ = s.engine.Propose(ctx, "", nil, expire) // the next round tries again
 		}
-		root := s.machine.Root()
-		removed, err := s.bundles.Sweep(func(d modbundle.Digest) bool {
-			_, ok := root.Bundle(d.String())
-			return ok
-		}, bundleGrace)
+		removed, err := s.bundles.Sweep(func(d modbundle.Digest) bool { return s.mayBeRegistered(ctx, d) }, blobs.Grace)
 		if removed > 0 || err != nil {
-			s.log.Info("deleted unreferenced module bundles", "removed", removed, "err", err)
+			s.log.Info("deleted unused module bundles", "removed", removed, "err", err)
 		}
 	}
+}
+
+func (s *Server) mayBeRegistered(ctx context.Context, d modbundle.Digest) bool {
+	if _, ok := s.machine.Root().Bundle(d.String()); ok || !s.monitor.Decide().Ready {
+		return true
+	}
+	// The local state may lack the bundle, although this server's copy has counted toward its majority.
+	root, err := s.engine.Read(ctx, engine.Linearizable, 0)
+	if err != nil {
+		return true
+	}
+	_, ok := root.Bundle(d.String())
+	return ok
 }

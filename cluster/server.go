@@ -78,6 +78,7 @@ type Server struct {
 	catalog      catalog.Catalog
 	relay        *relay.Relay
 	bundles      *blobs.Store
+	scheduler    *backup.Scheduler
 	moduleAgents moduleAgents
 
 	tasks     []func(context.Context) // background loops; each starts again after a panic

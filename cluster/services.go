@@ -151,6 +151,7 @@ func (s *Server) wireServices() (err error) {
 // wireBackups sets up scheduled snapshots.
 func (s *Server) wireBackups(svc *services) {
 	scheduler := backup.NewScheduler(s.backup, s.cfg.Backups)
+	s.scheduler = scheduler
 	svc.metrics.MustRegister(backupMetrics(scheduler))
 	if s.cfg.Backups.Interval > 0 {
 		s.health.Add(scheduler.Check)

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -13,6 +15,15 @@ const (
 	maxSignature    = 1024
 	digestPrefix    = "sha256:"
 	digestHexDigits = 64
+)
+
+const (
+	// MaxBundleBytes bounds the size of all bundles. It is a quarter of the chart's volume, because each backup has them too.
+	MaxBundleBytes = 512 << 20
+	// bundleRetention is how long after its last push a bundle is kept if no module uses it, in nanoseconds.
+	bundleRetention = 24 * 60 * 60 * 1e9
+	// maxNamedModules bounds the modules that [Root.DescribeBundles] names.
+	maxNamedModules = 3
 )
 
 // checkDigest accepts only the canonical form of a digest, so that a bundle cannot
@@ -38,36 +49,88 @@ func (t *tx) putBundle(op *commandv1.PutBundle) *commandv1.Result {
 	}
 	row, exists := t.work.bundles.get(op.GetDigest())
 	switch {
-	case exists && len(op.GetSignature()) == 0:
-		// Pushing a bundle again without a signature keeps its existing signature.
+	case exists && len(op.GetSignature()) == 0 && t.work.bundleInUse(row):
 		return withBundle(row)
 	case exists:
 		row = edit(row)
 	default:
-		if t.work.bundles.rows.Len() >= maxBundles {
-			t.dropOldestBundle()
+		if res := t.makeRoomForBundle(op.GetSize()); res != nil {
+			return res
 		}
 		row = &commandv1.BundleRow{
-			Digest: op.GetDigest(), Size: op.GetSize(), Module: op.GetModule(), Version: op.GetVersion(),
-			PushedBy: t.cmd.GetIdentity(), PushedAt: t.now(),
+			Digest: op.GetDigest(), Size: op.GetSize(), Module: op.GetModule(), Version: op.GetVersion(), PushedBy: t.cmd.GetIdentity(),
 			UpstreamProblem: truncate(op.GetUpstreamProblem(), maxResultText), UpstreamTable: op.GetUpstreamTable(),
 		}
 	}
-	row.Signature, row.Signer = op.GetSignature(), op.GetSigner()
+	// Pushing a bundle again without a signature keeps its existing signature.
+	if len(op.GetSignature()) > 0 {
+		row.Signature, row.Signer = op.GetSignature(), op.GetSigner()
+	}
+	row.PushedAt = t.now()
 	put(t, &t.work.bundles, row)
 	return withBundle(row)
 }
 
-// dropOldestBundle evicts the oldest unused bundle. One always exists, because a
-// module uses at most maxPreviousVersions and two more.
-func (t *tx) dropOldestBundle() {
-	var oldest *commandv1.BundleRow
+// makeRoomForBundle evicts the oldest unused bundles until one of the given size fits. If those in
+// use leave no room, it changes nothing and returns a rejection.
+func (t *tx) makeRoomForBundle(size uint64) *commandv1.Result {
+	var unused []*commandv1.BundleRow
+	var usedBytes, unusedBytes uint64
 	for row := range t.work.Bundles {
-		if (oldest == nil || row.GetCreateRevision() < oldest.GetCreateRevision()) && !t.work.bundleInUse(row) {
-			oldest = row
+		if t.work.bundleInUse(row) {
+			usedBytes += row.GetSize()
+		} else {
+			unused, unusedBytes = append(unused, row), unusedBytes+row.GetSize()
 		}
 	}
-	drop(t, &t.work.bundles, oldest.GetDigest())
+	if size > MaxBundleBytes || usedBytes+size > MaxBundleBytes {
+		return withHint(errorf(commandv1.Code_CODE_FAILED_PRECONDITION, "the module needs %d MiB, and all modules may take %d MiB: %s",
+			size>>20, MaxBundleBytes>>20, t.work.DescribeBundles()), "free some space with `trivet module delete NAME`")
+	}
+	slices.SortFunc(unused, func(a, b *commandv1.BundleRow) int {
+		return cmp.Or(cmp.Compare(a.GetModifyRevision(), b.GetModifyRevision()), cmp.Compare(a.GetDigest(), b.GetDigest()))
+	})
+	// The count can always be met, because a module uses at most maxPreviousVersions and two more.
+	for _, row := range unused {
+		if usedBytes+unusedBytes+size <= MaxBundleBytes && t.work.bundles.rows.Len() < maxBundles {
+			break
+		}
+		drop(t, &t.work.bundles, row.GetDigest())
+		unusedBytes -= row.GetSize()
+	}
+	return nil
+}
+
+// DescribeBundles says how much space the bundles take, and which modules take the most.
+func (r *Root) DescribeBundles() string {
+	var total uint64
+	var names []string
+	sizes := make(map[string]uint64)
+	for row := range r.Bundles {
+		if sizes[row.GetModule()] == 0 {
+			names = append(names, row.GetModule())
+		}
+		sizes[row.GetModule()] += row.GetSize()
+		total += row.GetSize()
+	}
+	slices.SortFunc(names, func(a, b string) int { return cmp.Or(cmp.Compare(sizes[b], sizes[a]), cmp.Compare(a, b)) })
+	text := fmt.Sprintf("the versions of modules take %d MiB", total>>20)
+	for _, name := range names[:min(len(names), maxNamedModules)] {
+		if mib := sizes[name] >> 20; mib > 0 {
+			text += fmt.Sprintf(", %s %d MiB", name, mib)
+		}
+	}
+	return text
+}
+
+// ExpiredBundles returns the digests of the bundles that a Tick at now drops. now is in Unix nanoseconds.
+func (r *Root) ExpiredBundles(now int64) (digests []string) {
+	for row := range r.Bundles {
+		if now-row.GetPushedAt() >= bundleRetention && !r.bundleInUse(row) {
+			digests = append(digests, row.GetDigest())
+		}
+	}
+	return digests
 }
 
 // bundleInUse reports whether b is its module's current or upcoming version, or one to

@@ -92,4 +92,10 @@ func moveTimes[R proto.Message](t *tx, tb *table[R], step int64, fields func(R) 
 	}
 }
 
-func (t *tx) tick(*commandv1.Tick) *commandv1.Result { return done() }
+// tick drops what expires without an owner to ask for that.
+func (t *tx) tick(*commandv1.Tick) *commandv1.Result {
+	for _, digest := range t.work.ExpiredBundles(t.now()) {
+		drop(t, &t.work.bundles, digest)
+	}
+	return done()
+}

@@ -324,3 +324,54 @@ func TestRestoreResetsInstances(t *testing.T) {
 		t.Errorf("generation = %d, want more than %d", now.GetGeneration(), before.GetGeneration())
 	}
 }
+
+func TestOnlyUsefulBundlesAreKept(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, Options{})
+	push := func(module, name string) *commandv1.Result {
+		c := cmdPutBundle(module, name)
+		c.GetPutBundle().Size = MaxBundleBytes / 10
+		return r.applyOne(c)
+	}
+	deploy := func(module, name string) {
+		t.Helper()
+		if res := push(module, name); res.GetCode() != commandv1.Code_CODE_OK {
+			t.Fatalf("push %s: %v", name, compact(res))
+		}
+		r.mustApply(cmdAdvance(r.mustApply(cmdStartRollout(module, name)).GetRollout(), false))
+	}
+	wantBundles := func(when string, want int) {
+		t.Helper()
+		if got := r.m.Root().Len(TableBundles); got != want {
+			t.Errorf("%s: %d bundles, want %d", when, got, want)
+		}
+	}
+	for i := range 80 {
+		deploy("daily", fmt.Sprint("version ", i))
+	}
+	wantBundles("after many deploys", 1+maxPreviousVersions)
+
+	push("daily", "never deployed")
+	for _, step := range []struct {
+		age  int64
+		kept int
+	}{{bundleRetention / 2, 1}, {bundleRetention, 0}} {
+		row, _ := r.m.Root().Bundle(digestOf("never deployed"))
+		tick := r.stamp(&commandv1.Command{Op: &commandv1.Command_Tick{Tick: new(commandv1.Tick)}})
+		tick.Time = row.GetPushedAt() + step.age
+		r.applyEntry(tick)
+		wantBundles("after a tick", 1+maxPreviousVersions+step.kept)
+	}
+
+	// Unused bundles make room, and those in use do not.
+	for i := range 10 {
+		push("other", fmt.Sprint("unused ", i))
+	}
+	for i := range 4 {
+		deploy("other", fmt.Sprint("other ", i))
+	}
+	if res := push("other", "too many"); !strings.Contains(res.GetMessage(), "take 511 MiB, daily 307 MiB, other 204 MiB") {
+		t.Errorf("result = %v, want a refusal that names the modules", compact(res))
+	}
+	wantBundles("after a refusal", 10)
+}

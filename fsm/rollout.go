@@ -207,6 +207,10 @@ func (t *tx) endRollout(row *commandv1.RolloutRow, state commandv1.RolloutState,
 		return row
 	}
 	if old := m.GetDigest(); old != "" && old != row.GetToDigest() && !row.GetRollback() {
+		// No rollback can reach the oldest version any more.
+		if previous := m.GetPreviousDigests(); len(previous) == maxPreviousVersions {
+			drop(t, &t.work.bundles, previous[maxPreviousVersions-1])
+		}
 		m.PreviousDigests = append([]string{old}, m.PreviousDigests[:min(len(m.PreviousDigests), maxPreviousVersions-1)]...)
 	}
 	t.setDesiredState(m, row.GetToDigest(), deployed, row.GetSelector())

@@ -22,6 +22,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/internal/rpc/chunks"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -89,7 +90,7 @@ func (s *Service) Restore(ctx context.Context, caller string, r io.Reader, newKe
 		return nil, fmt.Errorf("receive snapshot: %w", err)
 	}
 	defer discard(f)
-	size, err := io.Copy(reserveWriter{file: f, bytes: restoreReserve}, r)
+	size, err := io.Copy(spareWriter{file: f, measure: health.MeasureDisk}, r)
 	if err != nil {
 		return nil, fmt.Errorf("receive snapshot: %w", err)
 	}

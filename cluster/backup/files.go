@@ -9,6 +9,9 @@ import (
 	"regexp"
 	"syscall"
 	"time"
+
+	"trivet/cluster/consensus/logstore"
+	"trivet/internal/health"
 )
 
 // timeLayout makes file names sort by time.
@@ -23,6 +26,8 @@ type File struct {
 	CreatedAt time.Time `json:"createdAt"`
 	// Complete is false if the snapshot lacks a module bundle.
 	Complete bool `json:"complete"`
+
+	bytes int64
 }
 
 func (f File) name() string {
@@ -45,38 +50,37 @@ func List(dir string) ([]File, error) {
 		if m == nil {
 			continue
 		}
-		if at, err := time.Parse(timeLayout, m[1]); err == nil {
-			files = append(files, File{Path: filepath.Join(dir, e.Name()), Server: m[2], CreatedAt: at, Complete: m[3] == ""})
+		at, timeErr := time.Parse(timeLayout, m[1])
+		info, statErr := e.Info() // another server may have deleted the file
+		if timeErr == nil && statErr == nil {
+			path := filepath.Join(dir, e.Name())
+			files = append(files, File{Path: path, Server: m[2], CreatedAt: at, Complete: m[3] == "", bytes: info.Size()})
 		}
 	}
 	return files, nil
 }
 
-// Free space that snapshot files leave to the Raft log, which may share their disk. The
-// log store reports a problem below 64 MiB or 5%.
-const (
-	restoreReserve         = 64 << 20
-	scheduleReserve        = 128 << 20
-	scheduleReservePercent = 5
-)
-
-// A reserveWriter refuses a write that would leave less free space than the sum of
-// bytes and a percentage of the file system.
-type reserveWriter struct {
-	file           *os.File
-	bytes, percent uint64
+// A spareWriter refuses a write that would take space which the Raft log needs. The log may share the disk.
+type spareWriter struct {
+	file    *os.File
+	measure func(dir string) health.Disk
+	// makeRoom, if set, is called when a write does not fit. It reports whether it has freed any space.
+	makeRoom func() bool
 }
 
 // Write implements io.Writer.
-func (w reserveWriter) Write(p []byte) (int, error) {
-	var fs syscall.Statfs_t
-	if err := syscall.Statfs(w.file.Name(), &fs); err != nil {
-		return 0, fmt.Errorf("measure free space: %w", err)
-	}
-	free, total := fs.Bavail*uint64(fs.Bsize), fs.Blocks*uint64(fs.Bsize)
-	// Some network file systems report no size.
-	if reserve := w.bytes + total/100*w.percent; total > 0 && free < reserve+uint64(len(p)) {
-		return 0, fmt.Errorf("%s must keep %d MiB free: %w", filepath.Dir(w.file.Name()), reserve>>20, syscall.ENOSPC)
+func (w spareWriter) Write(p []byte) (int, error) {
+	dir := filepath.Dir(w.file.Name())
+	for int64(len(p)) > logstore.Spare(w.measure(dir)) {
+		if w.makeRoom == nil || !w.makeRoom() {
+			return 0, fmt.Errorf("the rest of %s is kept free for the Raft log: %w", dir, syscall.ENOSPC)
+		}
 	}
 	return w.file.Write(p)
+}
+
+// sharesDisk reports whether two directories are on the same file system.
+func sharesDisk(a, b string) bool {
+	var x, y syscall.Stat_t
+	return syscall.Stat(a, &x) == nil && syscall.Stat(b, &y) == nil && x.Dev == y.Dev
 }

@@ -3,11 +3,15 @@
 package backup
 
 import (
+	"bufio"
+	"cmp"
+	"compress/gzip"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -19,14 +23,20 @@ import (
 	"trivet/internal/health"
 	"trivet/internal/sys/fsutil"
 	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 )
 
 const (
-	// DefaultRetain is the default number of scheduled snapshots per server.
-	DefaultRetain = 7
+	// DefaultInterval and DefaultRetain make each server keep a week of daily snapshots.
+	DefaultInterval, DefaultRetain = 24 * time.Hour, 7
 	// MinInterval is the shortest interval between scheduled snapshots.
 	MinInterval = time.Second
 
+	// diskShare is the part of the server's own disk that the snapshots may take, so that modules find room too.
+	diskShare = 4
+
+	// writeBytes is the size of a write, before each of which the disk is measured.
+	writeBytes  = 256 << 10
 	saveTimeout = 10 * time.Minute
 	// maxPause bounds the time until a failure is retried or a deleted file is noticed.
 	maxPause = time.Minute
@@ -36,7 +46,7 @@ const (
 type Schedule struct {
 	// Interval is the time between snapshots. Zero disables them.
 	Interval time.Duration
-	// Retain is the number of snapshots to keep.
+	// Retain is the number of snapshots to keep, if there is room.
 	Retain int
 	// Dir holds the files. Servers may share it.
 	Dir string
@@ -48,6 +58,10 @@ type Status struct {
 	LastSuccess time.Time
 	// Err is the current failure, or nil.
 	Err error
+	// Bytes is the size of this server's snapshots.
+	Bytes int64
+
+	checked time.Time
 }
 
 // A Scheduler saves snapshots on one server, whether or not it leads. The file names
@@ -57,7 +71,8 @@ type Scheduler struct {
 	server   string
 	save     func(context.Context, io.Writer) (archive.Meta, error)
 	log      *slog.Logger
-	reserve  uint64 // bytes
+	dataDir  string
+	measure  func(dir string) health.Disk
 
 	mu     sync.Mutex
 	status Status // guarded by mu
@@ -65,7 +80,7 @@ type Scheduler struct {
 
 // NewScheduler returns a Scheduler that saves snapshots through s.
 func NewScheduler(s *Service, schedule Schedule) *Scheduler {
-	return &Scheduler{schedule: schedule, server: s.Server.Name, save: s.Save, log: s.Logger, reserve: scheduleReserve}
+	return &Scheduler{schedule: schedule, server: s.Server.Name, save: s.Save, log: s.Logger, dataDir: s.DataDir, measure: health.MeasureDisk}
 }
 
 // Run waits until the server is ready and then saves snapshots until ctx is done.
@@ -89,8 +104,11 @@ func (s *Scheduler) Run(ctx context.Context, ready func() bool) {
 		} else {
 			backoff.Reset()
 		}
-		if retry.Sleep(ctx, min(time.Until(next), maxPause)) != nil {
-			return
+		// next may be a date, and a timer does not notice that the machine has slept or its clock has stepped.
+		for start := time.Now(); time.Now().Before(next) && time.Since(start) < maxPause; {
+			if tick.Wait(ctx, MinInterval) != nil {
+				return
+			}
 		}
 	}
 }
@@ -123,18 +141,29 @@ func (s *Scheduler) saveIfDue(ctx context.Context, now time.Time) (next time.Tim
 	if len(files) > 0 {
 		next = files[len(files)-1].CreatedAt.Add(s.schedule.Interval)
 	}
+	files = slices.Concat(misdated, files)
+	dropOldest := func() bool {
+		// The newest complete snapshot stays until another has replaced it.
+		keep := findNewestComplete(files)
+		i := slices.IndexFunc(files, func(f File) bool { return f.Path != keep.Path })
+		if i < 0 || os.Remove(files[i].Path) != nil {
+			return false
+		}
+		files = slices.Delete(files, i, i+1)
+		return true
+	}
 	if !now.Before(next) {
 		var f File
-		if f, err = s.writeFile(ctx, now); err == nil {
+		if f, err = s.writeFile(ctx, now, dropOldest); err == nil {
 			files, next = append(files, f), now.Add(s.schedule.Interval)
 		}
 	}
 	// Pruning after a failure too lets a lower Retain free a full disk.
-	return next, errors.Join(err, s.prune(slices.Concat(misdated, files)))
+	return next.Round(0), errors.Join(err, s.prune(files))
 }
 
 // writeFile saves a snapshot, which gets its name only when it is durable and verified.
-func (s *Scheduler) writeFile(ctx context.Context, now time.Time) (File, error) {
+func (s *Scheduler) writeFile(ctx context.Context, now time.Time, makeRoom func() bool) (File, error) {
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
 	// With a fixed name, the next attempt overwrites the remains of a crash.
@@ -143,8 +172,10 @@ func (s *Scheduler) writeFile(ctx context.Context, now time.Time) (File, error) 
 		return File{}, err
 	}
 	defer discard(temp)
-	meta, err := s.save(ctx, reserveWriter{file: temp, bytes: s.reserve, percent: scheduleReservePercent})
-	if err != nil {
+	buffered := bufio.NewWriterSize(spareWriter{file: temp, measure: s.measure, makeRoom: makeRoom}, writeBytes)
+	compressed := gzip.NewWriter(buffered)
+	meta, err := s.save(ctx, compressed)
+	if err := cmp.Or(err, compressed.Close(), buffered.Flush()); err != nil {
 		return File{}, err
 	}
 	if err := temp.Sync(); err != nil {
@@ -158,6 +189,7 @@ func (s *Scheduler) writeFile(ctx context.Context, now time.Time) (File, error) 
 	}
 	missing := meta.MissingBundles()
 	f := File{Server: s.server, CreatedAt: now, Complete: len(missing) == 0}
+	f.bytes, _ = temp.Seek(0, io.SeekEnd) // it has just been read to the end
 	f.Path = filepath.Join(s.schedule.Dir, f.name())
 	if err := fsutil.Rename(temp.Name(), f.Path); err != nil {
 		return File{}, err
@@ -166,15 +198,28 @@ func (s *Scheduler) writeFile(ctx context.Context, now time.Time) (File, error) 
 	return f, nil
 }
 
-// prune deletes the oldest files beyond the limit, except for the newest complete one.
+// prune deletes the oldest files beyond the limits on their number and size, except for the newest
+// one and the newest complete one.
 func (s *Scheduler) prune(files []File) (err error) {
+	maxBytes := int64(math.MaxInt64)
+	if total := s.measure(s.schedule.Dir).Total; total > 0 && sharesDisk(s.schedule.Dir, s.dataDir) {
+		maxBytes = int64(total / diskShare)
+	}
 	keep := findNewestComplete(files)
-	for _, f := range files[:max(0, len(files)-s.schedule.Retain)] {
-		if f.Path != keep.Path {
+	for i, f := range files[:max(0, len(files)-1)] {
+		isSurplus := len(files)-i > s.schedule.Retain || sumBytes(files[i:]) > maxBytes
+		if isSurplus && f.Path != keep.Path {
 			err = errors.Join(err, os.Remove(f.Path))
 		}
 	}
 	return err
+}
+
+func sumBytes(files []File) (bytes int64) {
+	for _, f := range files {
+		bytes += f.bytes
+	}
+	return bytes
 }
 
 func findNewestComplete(files []File) File {
@@ -195,7 +240,7 @@ func (s *Scheduler) recordResult(now time.Time, err error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.status = Status{LastSuccess: findNewestComplete(files).CreatedAt, Err: err}
+	s.status = Status{LastSuccess: findNewestComplete(files).CreatedAt, Err: err, Bytes: sumBytes(files), checked: time.Now()}
 }
 
 // Status returns the result of the latest attempt.
@@ -211,7 +256,9 @@ func (s *Scheduler) Check() health.Check {
 	c := health.Check{Name: "snapshots", Level: health.OK, Message: "none saved yet"}
 	if last := status.LastSuccess; !last.IsZero() {
 		c.Message = "last saved at " + last.Format(time.RFC3339)
-		if status.Err == nil && time.Since(last) > s.schedule.Interval+saveTimeout {
+		// After a long sleep, the scheduler first needs its turn.
+		isIdle := time.Since(status.checked) > maxPause+saveTimeout
+		if status.Err == nil && isIdle && time.Since(last) > s.schedule.Interval {
 			status.Err = errors.New("the next one is overdue")
 		}
 	}
@@ -219,7 +266,7 @@ func (s *Scheduler) Check() health.Check {
 		return c
 	}
 	c.Level, c.Message = health.Warning, c.Message+"; "+status.Err.Error()
-	c.Hint = "the server keeps trying; check the quorum and the space and permissions of " + s.schedule.Dir + ", or lower backups.retain"
+	c.Hint = "the server keeps trying; check the quorum and the space and permissions of " + s.schedule.Dir
 	if errors.Is(status.Err, errIncomplete) {
 		c.Hint = "upload the bundles with `trivet module push`; the next snapshot includes them"
 	}

@@ -28,6 +28,10 @@ type Store struct {
 	locks [256]sync.Mutex
 	// verified maps a digest to the fs.FileInfo that its file had when it was last read.
 	verified sync.Map
+	// stored maps a digest to the time of its last Put, and opened stands for that of any other. Unlike
+	// the dates of files, these do not move with the wall clock.
+	stored sync.Map
+	opened time.Time
 }
 
 // tempPrefix starts the names of the temporary files of [fsutil.WriteFile].
@@ -45,7 +49,7 @@ func Open(dir string) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open bundle store: %w", err)
 	}
-	return &Store{dir: dir}, nil
+	return &Store{dir: dir, opened: time.Now()}, nil
 }
 
 func (s *Store) path(d modbundle.Digest) string {
@@ -61,7 +65,8 @@ func (s *Store) lock(d modbundle.Digest) (unlock func()) {
 // of [Store.Sweep].
 func (s *Store) Put(d modbundle.Digest, raw []byte) error {
 	defer s.lock(d)()
-	if _, err := s.readLocked(d); err == nil && os.Chtimes(s.path(d), time.Time{}, time.Now()) == nil {
+	if _, err := s.readLocked(d); err == nil {
+		s.stored.Store(d, time.Now())
 		return fsutil.SyncDir(s.dir)
 	}
 	if s.CheckRoom != nil {
@@ -75,6 +80,7 @@ func (s *Store) Put(d modbundle.Digest, raw []byte) error {
 	if err := fsutil.WriteFile(s.path(d), raw, 0o600); err != nil {
 		return fmt.Errorf("store bundle %s: %w", d, err)
 	}
+	s.stored.Store(d, time.Now())
 	return nil
 }
 
@@ -156,14 +162,22 @@ func (s *Store) Scrub(ctx context.Context) error {
 	return err
 }
 
+func (s *Store) age(d modbundle.Digest) time.Duration {
+	if at, ok := s.stored.Load(d); ok {
+		return time.Since(at.(time.Time))
+	}
+	return time.Since(s.opened)
+}
+
 // Sweep deletes the bundles that are not in use and are older than grace, which
 // covers the time between storing and registering a bundle.
 func (s *Store) Sweep(inUse func(modbundle.Digest) bool, grace time.Duration) (removed int, err error) {
 	digests, err := s.digests()
 	for _, d := range digests {
 		unlock := s.lock(d)
-		if info, statErr := os.Stat(s.path(d)); statErr == nil && !inUse(d) && time.Since(info.ModTime()) >= grace {
+		if s.age(d) >= grace && !inUse(d) {
 			s.verified.Delete(d)
+			s.stored.Delete(d)
 			if removeErr := os.Remove(s.path(d)); removeErr != nil {
 				err = errors.Join(err, removeErr)
 			} else {

@@ -23,6 +23,9 @@ const ReasonMissing = "BUNDLE_MISSING"
 // storeTimeout bounds the replication of one bundle.
 const storeTimeout = 30 * time.Second
 
+// Grace is how long a server keeps a bundle that is stored but not registered.
+const Grace = storeTimeout
+
 // A Replicator reads and writes bundles across the servers. All fields are required.
 // It is safe for concurrent use.
 type Replicator struct {
@@ -34,18 +37,19 @@ type Replicator struct {
 
 // Commit calls store, which must [Replicator.Replicate] some bundles, and then
 // register, which must add them to the replicated state. A membership change waits
-// only for registered bundles, so Commit repeats store if the voters have changed.
+// only for registered bundles, so Commit repeats store if the voters have changed. It also
+// does so if the first bundles may have outlived their [Grace].
 func (r *Replicator) Commit(store, register func() error) error {
-	voters := r.Peers.Voters()
+	voters, start := r.Peers.Voters(), time.Now()
 	if err := store(); err != nil {
 		return err
 	}
 	if err := register(); err != nil {
 		return err
 	}
-	for {
+	for isSlow := time.Since(start) > Grace/2; ; isSlow = false {
 		latest := r.Peers.Voters()
-		if slices.Equal(voters, latest) {
+		if slices.Equal(voters, latest) && !isSlow {
 			return nil
 		}
 		voters = latest

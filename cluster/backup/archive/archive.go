@@ -2,8 +2,10 @@ package archive
 
 import (
 	"archive/tar"
+	"bufio"
 	"bytes"
 	"cmp"
+	"compress/gzip"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -155,6 +157,29 @@ func Open(r io.Reader) (*Archive, error) {
 // Extract is like [Open] and also passes each verified bundle to visit, before it has
 // verified the rest of the archive. It holds one bundle in memory at a time.
 func Extract(r io.Reader, visit func(b Bundle, content []byte) error) (*Archive, error) {
+	r, err := decompress(r)
+	if err != nil {
+		return nil, err
+	}
+	return extractTar(r, visit)
+}
+
+// gzipMagic begins a compressed archive.
+const gzipMagic = "\x1f\x8b"
+
+func decompress(r io.Reader) (io.Reader, error) {
+	in := bufio.NewReader(r)
+	if magic, _ := in.Peek(len(gzipMagic)); string(magic) != gzipMagic {
+		return in, nil // it repeats any error
+	}
+	plain, err := gzip.NewReader(in)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
+	}
+	return plain, nil
+}
+
+func extractTar(r io.Reader, visit func(b Bundle, content []byte) error) (*Archive, error) {
 	in := &tarReader{r: r}
 	rawMeta, err := in.file(metaName, maxMeta)
 	if err != nil {

@@ -6,6 +6,7 @@
 //	SHA256SUMS  checksums of both, in sha256sum format
 //	bundles/HEX each registered module bundle, named by its SHA-256; empty if lost
 //
-// [Open] verifies every byte, including the tar framing, and decodes the state, so
+// The tar may be compressed with gzip. [Open] verifies every byte of it,
+// including the tar framing, and decodes the state, so
 // an archive that opens can be restored.
 package archive
