@@ -8,6 +8,7 @@ package relayclient
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -58,6 +59,7 @@ type client struct {
 	Config
 	dialers map[string]context.CancelFunc // by address; used only by run
 	wg      *panics.Group
+	refused chan struct{} // signals that a relay has refused the ticket; capacity 1
 
 	mu      sync.Mutex
 	latest  *carrierv1.GetRelayTicketsResponse // guarded by mu
@@ -71,6 +73,7 @@ func Run(ctx context.Context, cfg Config) {
 		cfg.Dial = dialer.Server{}.Dial
 	}
 	c := &client{Config: cfg, dialers: make(map[string]context.CancelFunc), idle: make(map[string]int), changed: make(chan struct{})}
+	c.refused = make(chan struct{}, 1)
 	c.wg, ctx = panics.WithContext(ctx)
 	defer c.wg.Stop()
 	c.run(ctx)
@@ -104,6 +107,9 @@ func (c *client) run(ctx context.Context) {
 		select {
 		case <-time.After(max(time.Duration(resp.GetValidFor())/3, retryMin)):
 			// Renew early, which leaves time for retries before the ticket expires.
+		case <-c.refused:
+			// The ticket has expired early: a clock has stepped, or this machine was suspended.
+			_ = retry.Sleep(ctx, minConnLifetime) // the next round checks ctx
 		case <-membersChanged:
 		case <-ctx.Done():
 			return
@@ -235,6 +241,12 @@ func (c *client) addConn(ctx context.Context, address string) (err error) {
 		})
 		if err := challenge.Join(ctx, conn, relayTicket); err != nil {
 			c.Logger.Debug("idle relay connection closed", "relay", address, "err", err)
+			if errors.Is(err, ticket.Refused) {
+				select {
+				case c.refused <- struct{}{}:
+				default: // already pending
+				}
+			}
 			_ = retry.Sleep(ctx, minConnLifetime-time.Since(start))
 			return
 		}

@@ -71,3 +71,25 @@ func TestIdleConnsSpreadBehindBalancer(t *testing.T) {
 	}
 	wait.Until(t, "both connections to be replaced", func() bool { return complete() && served.Load() == 1 })
 }
+
+// A step of a clock makes a ticket expire long before it is due for renewal.
+func TestRefusedTicketIsReplaced(t *testing.T) {
+	m, logger := fakemanager.New(t, 1), slog.New(slog.DiscardHandler)
+	pool := m.NodePool(logger)
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+	dial := func(context.Context, string) (net.Conn, error) {
+		conn, relay := net.Pipe()
+		wg.Go(func() {
+			if _, err := ticket.Accept(relay, m.Servers[0].Name); err == nil {
+				_, _ = relay.Write([]byte{byte(ticket.Refused)})
+			}
+		})
+		return conn, nil
+	}
+	var fetches atomic.Int64
+	wg.Go(func() {
+		Run(t.Context(), Config{IdleConns: 1, Pool: pool, Dial: dial, Logger: logger, OnGrantKeys: func([][]byte) { fetches.Add(1) }})
+	})
+	wait.Until(t, "more tickets than are due", func() bool { return fetches.Load() > 2+int64(wait.Timeout/(ticket.TTL/3)) })
+}
