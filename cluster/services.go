@@ -78,7 +78,7 @@ func (s *Server) wireServices() (err error) {
 		VerifyClock: s.verifyClock,
 	}
 	if in := cfg.installation(); in != nil {
-		authority.Root, authority.AuthenticateNode = in.Root(), in.AuthenticateNode
+		authority.HasRootKey, authority.AuthenticateNode = true, in.AuthenticateNode
 	}
 	s.authority, err = identity.New(authority)
 	if err != nil {

@@ -46,7 +46,7 @@ type Config struct {
 	Labels         map[string]string      `json:"labels,omitempty" doc:"Labels of this node. A module's node selector uses them to choose where the module runs."`
 	Servers        []string               `json:"servers" doc:"Server addresses (host:port). At least one is required."`
 	Credentials    string                 `json:"credentials" doc:"Directory for the node's credentials. The node writes renewed certificates to it. Required."`
-	Token          string                 `json:"token,omitempty" doc:"Enrollment token with which the node requests its first certificate, or @FILE to read the token from a file. Used only if the node has no credentials yet."`
+	Token          string                 `json:"token,omitempty" doc:"Enrollment token with which the node requests a certificate, or @FILE to read the token from a file. Used only if the node has no credentials that it can use or renew."`
 	ServiceAccount *enroll.ServiceAccount `json:"serviceAccount,omitempty" doc:"Settings that let a node daemon in a Kubernetes pod enroll with its ServiceAccount token. The Helm chart sets them."`
 	StateDir       string                 `json:"stateDir" doc:"Directory for persistent state. Each node needs its own directory. Required."`
 	Instance       string                 `json:"instance,omitempty" doc:"ID that distinguishes the old and the new node daemon during a rolling upgrade. If set, a newer daemon with a different ID and the same stateDir takes over from this one. If serviceAccount is set, the ID must be the UID of the daemon's pod."`

@@ -14,12 +14,15 @@ import (
 	"trivet/node/control"
 )
 
+// enrollTimeout bounds one attempt to enroll.
+const enrollTimeout = 30 * time.Second
+
 // enrollServiceAccount makes sure that a node on Kubernetes has credentials. It retries
 // until ctx is done, because the servers may start later.
 func (c *Config) enrollServiceAccount(ctx context.Context, logger *slog.Logger) error {
 	backoff := retry.Backoff{Min: time.Second, Max: 10 * time.Second}
 	for {
-		attempt, cancel := context.WithTimeout(ctx, renewTimeout)
+		attempt, cancel := context.WithTimeout(ctx, enrollTimeout)
 		err := c.ServiceAccount.Enroll(attempt, c.Credentials, enroll.Request{Name: c.Name, Servers: c.Servers})
 		cancel()
 		if err == nil {

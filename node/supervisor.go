@@ -14,7 +14,6 @@ import (
 	"trivet/internal/auth/enroll"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/sys/fsutil"
 	"trivet/internal/sys/timerslack"
@@ -124,9 +123,6 @@ func childCommand(argv []string, role string) *exec.Cmd {
 	return cmd
 }
 
-// renewTimeout bounds certificate renewal at startup.
-const renewTimeout = 30 * time.Second
-
 // preflight detects errors that would make the traffic process crash in a loop. It
 // also renews a certificate that expired while the machine was off.
 func preflight(ctx context.Context, cfg *Config, logger *slog.Logger) error {
@@ -137,9 +133,10 @@ func preflight(ctx context.Context, cfg *Config, logger *slog.Logger) error {
 	if w := certs.Credentials().Warning(); w != "" {
 		logger.Warn("private key has unsafe permissions", "warning", w)
 	}
-	rctx, cancel := context.WithTimeout(ctx, renewTimeout)
-	defer cancel()
-	if err := enroll.Refresh(rctx, certs, dialer.Server{}, cfg.Servers, serverpool.OpenAddressBook(cfg.StateDir)); err != nil {
+	report := func(err error) {
+		logger.Warn("failed to renew the expired certificate; retrying", "err", err, "hint", errs.From(err).Hint)
+	}
+	if err := enroll.AwaitRefresh(ctx, certs, cfg.Servers, serverpool.OpenAddressBook(cfg.StateDir), report); err != nil {
 		return err
 	}
 	creds := certs.Credentials()

@@ -218,12 +218,13 @@ func TestFindings(t *testing.T) {
 		"module retrying": {func(f *fixture) {
 			f.instance.State, f.instance.Message = deployer.ModuleInstanceState_IN_PROGRESS, "bad"
 		}, "m instances critical"},
-		"rollout stuck":   {func(f *fixture) { f.rollout.State = running }, "m rollout critical"},
-		"rollout moving":  {func(f *fixture) { f.rollout.State, f.instance.ReportedAt = running, f.now.UnixNano() }, ""},
-		"rollout baking":  {func(f *fixture) { f.rollout.State, f.rollout.BakeTime = running, f.now.UnixNano() }, ""},
-		"rollout paused":  {func(f *fixture) { f.rollout.State = commandv1.RolloutState_ROLLOUT_STATE_PAUSED }, "m rollout warning"},
-		"issuer expiring": {func(f *fixture) { f.now = f.now.Add(pki.IssuingTTL - 30*day) }, "cluster issuer warning"},
-		"root expiring":   {func(f *fixture) { f.now = f.now.Add(pki.RootTTL - day) }, "cluster issuer critical, cluster root critical"},
+		"rollout stuck":  {func(f *fixture) { f.rollout.State = running }, "m rollout critical"},
+		"rollout moving": {func(f *fixture) { f.rollout.State, f.instance.ReportedAt = running, f.now.UnixNano() }, ""},
+		"rollout baking": {func(f *fixture) { f.rollout.State, f.rollout.BakeTime = running, f.now.UnixNano() }, ""},
+		"rollout paused": {func(f *fixture) { f.rollout.State = commandv1.RolloutState_ROLLOUT_STATE_PAUSED }, "m rollout warning"},
+		"root is old":    {func(f *fixture) { f.now = f.now.Add(pki.RootTTL - 366*day) }, ""},
+		"root is due":    {func(f *fixture) { f.now = f.now.Add(pki.RootTTL - 364*day) }, "cluster root warning"},
+		"root expiring":  {func(f *fixture) { f.now = f.now.Add(pki.RootTTL - day) }, "cluster root critical"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)

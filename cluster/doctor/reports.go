@@ -26,7 +26,7 @@ const (
 // hints nor new names, since operators run the hints and metrics carry the names.
 var nodeHints = map[string]string{
 	"certificate": "see the node's log for renewal errors; " +
-		"if it cannot renew, enroll it again with `trivet admin token create --role node --name NODE`",
+		"if it cannot renew, restart it with a token from `trivet admin token create --role node --name NODE`",
 	"cgroup": "enable the memory, cpu and pids controllers on the machine and for the node's cgroup, or set modules.enabled to false",
 	"disk":   "repair the disk of the node's state directory; if it is full, free space or lower modules.retention.sizeMiB",
 	"overload": "look for a flood of intercepted pods; " +

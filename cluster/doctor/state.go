@@ -22,10 +22,8 @@ const (
 	stallTimeout = 10 * time.Minute
 	// takeUpTimeout outlasts the time in which a node replaces a stalled stream.
 	takeUpTimeout = 30 * time.Second
-	// A CA needs attention before it expires, since no certificate outlives it. Automatic
-	// rotation happens 90 days ahead.
-	authorityWarning  = 60 * day
-	authorityCritical = 7 * day
+	// rootCritical is how long before the root's expiry its renewal cannot wait for a holiday to end.
+	rootCritical = 30 * day
 )
 
 func (f *facts) checkIntercepts(out *findings, client *Client) {
@@ -156,7 +154,6 @@ func (f *facts) checkRollout(sub subject, module *commandv1.ModuleRow) {
 
 // checkAuthority checks the active issuing CA and the root that signed it.
 func (f *facts) checkAuthority(out *findings) {
-	const rotate = "run `trivet admin ca rotate --dir DIR` with the root key"
 	cluster := out.aboutCluster()
 	var issuers []*x509.Certificate
 	for key := range f.root.Keys {
@@ -165,14 +162,14 @@ func (f *facts) checkAuthority(out *findings) {
 		}
 	}
 	if len(issuers) == 0 {
-		cluster.add("issuer", warning, "if this persists, "+rotate,
+		cluster.add("issuer", warning, "if this persists, run `trivet admin ca rotate --dir DIR` with the root key",
 			"the cluster has no issuing CA, so it cannot issue or renew certificates")
 		return
 	}
-	f.checkExpiry(cluster, "issuer", issuers[0].NotAfter, rotate)
+	cluster.add("issuer", healthy, "", "valid as long as the root")
 	for _, root := range pki.ListCertificates(f.rootPEM) {
 		if issuers[0].CheckSignatureFrom(root) == nil {
-			f.checkExpiry(cluster, "root", root.NotAfter, "replace the root; see \"A certificate expires\" in docs/guides/runbook.md")
+			f.checkRoot(cluster, root.NotAfter)
 			return
 		}
 	}
@@ -180,15 +177,15 @@ func (f *facts) checkAuthority(out *findings) {
 		"%s does not trust the root of the issuing CA", f.local.GetServer().GetName())
 }
 
-func (f *facts) checkExpiry(sub subject, check string, notAfter time.Time, hint string) {
+func (f *facts) checkRoot(sub subject, notAfter time.Time) {
 	switch left := notAfter.Sub(f.now); {
 	case left <= 0:
-		sub.add(check, critical, hint, "expired at %s", formatTime(notAfter))
-	case left < authorityCritical:
-		sub.add(check, critical, hint, "expires at %s", formatTime(notAfter))
-	case left < authorityWarning:
-		sub.add(check, warning, hint, "expires at %s", formatTime(notAfter))
+		sub.add("root", critical, pki.RootHint, "expired at %s", formatTime(notAfter))
+	case left < rootCritical:
+		sub.add("root", critical, pki.RootHint, "expires at %s", formatTime(notAfter))
+	case left < pki.RootRenewal:
+		sub.add("root", warning, pki.RootHint, "expires at %s", formatTime(notAfter))
 	default:
-		sub.add(check, healthy, "", "valid until %s", formatTime(notAfter))
+		sub.add("root", healthy, "", "valid until %s", formatTime(notAfter))
 	}
 }

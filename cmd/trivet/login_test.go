@@ -14,6 +14,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/auth/pki"
+	"trivet/internal/auth/provision"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/clustertest"
@@ -141,8 +142,8 @@ func TestLogin(t *testing.T) {
 // automatically.
 func TestExpiredCertificateIsRenewed(t *testing.T) {
 	fx := newClusterFixture(t)
-	fx.writeCredentials(pki.RoleClient, "alice", "slept", 12*time.Hour, 48*time.Hour)
-	fx.writeCredentials(pki.RoleClient, "alice", "gone", 12*time.Hour, 100*time.Hour)
+	fx.writeCredentials(pki.RoleClient, "alice", "slept", 12*time.Hour, 30*24*time.Hour)
+	fx.writeCredentials(pki.RoleClient, "alice", "gone", 12*time.Hour, 40*24*time.Hour)
 	f, err := client.LoadFile(fx.config())
 	if err != nil {
 		t.Fatal(err)
@@ -194,6 +195,26 @@ func TestCAInitAddsIdentities(t *testing.T) {
 	out, stderr, code := fx.run("", "admin", "ca", "init", "prod", "server/s1", "client/ann", "--dir", dir)
 	if code != 0 || strings.Contains(out, "s1 ") || !strings.Contains(out, "ann") || !strings.Contains(stderr, "Kept") {
 		t.Errorf("second run: exit %d, %s%s", code, out, stderr)
+	}
+}
+
+// Compose and "trivet dev" use the directories in place, and create the credentials at every start.
+func TestCAInitReplacesExpiredCredentials(t *testing.T) {
+	fx := &clusterFixture{t: t, home: t.TempDir()}
+	// The root has a month left, and its key is offline.
+	o := provision.Options{Dir: fx.home, Cluster: "prod", Nodes: []string{"n"}}
+	if _, err := provision.Init(o, time.Now().Add(30*24*time.Hour-pki.RootTTL)); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Remove(filepath.Join(fx.home, provision.CADir, "root.key")); err != nil {
+		t.Fatal(err)
+	}
+	out, stderr, code := fx.run("", "admin", "ca", "init", "prod", "node/n", "--dir", fx.home)
+	if code != 0 || !strings.Contains(stderr, "renew the root") {
+		t.Errorf("exit %d, %s%s", code, out, stderr)
+	}
+	if creds, err := pki.LoadCredentials(filepath.Join(fx.home, provision.NodesDir, "n")); err != nil || creds.ValidAt(time.Now()) != nil {
+		t.Errorf("the credentials are not valid (error %v)", err)
 	}
 }
 

@@ -16,8 +16,7 @@ import (
 // ClusterName is the cluster name in the certificates of every [Cluster].
 const ClusterName = "dev"
 
-// credentialTTL is shorter than pki.IssuingTTL, so that a CA can still issue
-// credentials some weeks after its creation.
+// credentialTTL is long, because a development cluster lies unused for months.
 const credentialTTL = 300 * 24 * time.Hour
 
 const loopback = "127.0.0.1"
@@ -36,7 +35,7 @@ type Cluster struct {
 func (c *Cluster) Path(elem ...string) string { return filepath.Join(c.Dir, filepath.Join(elem...)) }
 
 // Issue returns the credentials directory of an identity. It creates the credentials
-// and the CA if they are missing. roleDir is one of provision's directories.
+// and the CA if they are missing or have expired. roleDir is one of provision's directories.
 func (c *Cluster) Issue(roleDir, name string) (string, error) {
 	o := provision.Options{Dir: c.Dir, Cluster: ClusterName, TTL: credentialTTL}
 	names := map[string]*[]string{

@@ -28,7 +28,7 @@ const (
 
 	// Times since the expiry of a certificate, relative to every role's grace period.
 	withinGrace = time.Hour
-	beyondGrace = 10 * 24 * time.Hour
+	beyondGrace = 40 * 24 * time.Hour
 )
 
 // sleep stops a client and its network, like a closed laptop.

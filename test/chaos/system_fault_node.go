@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"syscall"
 
 	"trivet/test/chaos/disk"
@@ -115,7 +114,7 @@ func (r *run) expireNode(ctx context.Context) error {
 	}
 	n.config["token"] = token
 	defer delete(n.config, "token")
-	return errors.Join(n.killAll(), os.RemoveAll(n.credentials), r.startNode(n))
+	return errors.Join(n.killAll(), r.startNode(n))
 }
 
 // stopSink crashes PostgreSQL. Every event of the outage must arrive afterward.

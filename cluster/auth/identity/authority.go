@@ -72,8 +72,8 @@ type Config struct {
 	// Issuing is the sealed issuing CA that the first leader imports. It defaults to
 	// provision.IssuingFile in the credentials directory, if that exists.
 	Issuing []byte
-	// Root, if not nil, lets the leader rotate the issuing CA when it is due.
-	Root *pki.Root
+	// HasRootKey says that the servers hold the root key, which rules out a [Retirement].
+	HasRootKey bool
 	// AuthenticateNode, if not nil, verifies a Kubernetes ServiceAccount token and
 	// returns the name of its node.
 	AuthenticateNode func(ctx context.Context, token string) (string, error)
@@ -164,9 +164,10 @@ func (a *Authority) activeCA(root *fsm.Root) (*pki.CA, error) {
 func (a *Authority) sign(ca *pki.CA, id pki.ID, cutoff int64, csr []byte, previous *x509.Certificate) (pki.Signed, error) {
 	now := a.now()
 	ttl := pki.DefaultTTL(id.Role)
-	if previous != nil && now.Before(previous.NotBefore) {
-		// The clock was ahead then or is behind now. The new certificate covers both cases.
-		ttl = max(ttl, previous.NotAfter.Sub(now))
+	if previous != nil {
+		// A renewal shortens neither the lifetime nor the time left. The latter is longer if
+		// the clock was ahead then or is behind now.
+		ttl = max(ttl, previous.NotAfter.Sub(previous.NotBefore)-pki.Skew, previous.NotAfter.Sub(now))
 	}
 	if remaining := ca.NotAfter().Sub(now); remaining > 0 {
 		ttl = min(ttl, remaining)
@@ -192,10 +193,6 @@ func (a *Authority) renewSelf(_ context.Context, csr []byte) (pki.Signed, error)
 	if retired || errs.Reason(err) == ReasonNoIssuingKey {
 		// Without a leader, the log has not been replayed yet.
 		ca, err = a.fallbackCA(cmp.Or(err, errors.New("issuing CA is retired")))
-	}
-	if err == nil && a.cfg.Root != nil && a.now().After(ca.NotAfter()) {
-		// The leader rotates the CA, but there is none until the servers can connect.
-		ca, err = a.cfg.Root.NewCA(a.now())
 	}
 	if err != nil {
 		return pki.Signed{}, err

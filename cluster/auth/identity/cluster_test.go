@@ -290,14 +290,14 @@ func TestRenewal(t *testing.T) {
 		src    *pki.Source
 		reason string
 	}{
-		"node, valid":   {old(pki.RoleNode, "n1", -time.Minute), ""},
-		"node, 6 d":     {old(pki.RoleNode, "n1", 6*24*time.Hour), ""},
-		"node, 8 d":     {old(pki.RoleNode, "n1", 8*24*time.Hour), pki.ReasonExpired},
-		"client, 2 d":   {old(pki.RoleClient, "alice", 48*time.Hour), ""},
-		"client, 4 d":   {old(pki.RoleClient, "alice", 96*time.Hour), pki.ReasonExpired},
-		"operator, 1 h": {old(pki.RoleOperator, "olga", time.Hour), ""},
-		"debug, valid":  {old(pki.RoleDebug, "dora", -time.Minute), "PERMISSION_DENIED: cannot be renewed"},
-		"server, 1 h":   {old(pki.RoleServer, "server-9", time.Hour), ""},
+		"node, valid":    {old(pki.RoleNode, "n1", -time.Minute), ""},
+		"node, 30 d":     {old(pki.RoleNode, "n1", 30*24*time.Hour), ""},
+		"node, 40 d":     {old(pki.RoleNode, "n1", 40*24*time.Hour), pki.ReasonExpired},
+		"client, 30 d":   {old(pki.RoleClient, "alice", 30*24*time.Hour), ""},
+		"client, 40 d":   {old(pki.RoleClient, "alice", 40*24*time.Hour), pki.ReasonExpired},
+		"operator, 30 d": {old(pki.RoleOperator, "olga", 30*24*time.Hour), ""},
+		"debug, valid":   {old(pki.RoleDebug, "dora", -time.Minute), "PERMISSION_DENIED: cannot be renewed"},
+		"server, 1 h":    {old(pki.RoleServer, "server-9", time.Hour), ""},
 	} {
 		before := c.src.Credentials()
 		err := renew(c.src)
@@ -309,7 +309,7 @@ func TestRenewal(t *testing.T) {
 		}
 	}
 	// A denied identity can neither renew nor enroll.
-	src := old(pki.RoleNode, "n2", time.Hour)
+	src := old(pki.RoleNode, "n2", 30*24*time.Hour)
 	deny := &operatorv1.SetIdentityRequest{Uri: "spiffe://test/node/n2", Denied: true, Reason: "stolen"}
 	if _, err := f.op.SetIdentity(f.ctx, deny); err != nil {
 		t.Fatal(err)

@@ -128,8 +128,7 @@ func (a *Authority) parseIssuing(certPEM, keyPEM []byte) (*pki.CA, error) {
 	}
 	if now := a.now(); now.After(ca.NotAfter()) {
 		expiry := ca.NotAfter().UTC().Format(time.RFC3339)
-		return nil, errs.New(codes.InvalidArgument, pki.ReasonExpired, "issuing CA expired at %s", expiry).
-			WithHint("create a new one with `trivet admin ca rotate --dir DIR`")
+		return nil, errs.New(codes.InvalidArgument, pki.ReasonExpired, "root CA expired at %s", expiry).WithHint(pki.RootHint)
 	}
 	return ca, nil
 }

@@ -30,7 +30,7 @@ type Retirement struct {
 
 // planRetirement returns the command's form of r.
 func (a *Authority) planRetirement(ctx context.Context, root *fsm.Root, r *Retirement) (*commandv1.Retirement, error) {
-	if a.cfg.Root != nil {
+	if a.cfg.HasRootKey {
 		return nil, errs.Errorf(codes.FailedPrecondition, "the servers hold the root key, so a thief could create another issuing CA").
 			WithHint(`replace the root; see "A stolen server" in docs/guides/install.md`)
 	}

@@ -39,6 +39,7 @@ func (a *Authority) Run(ctx context.Context) {
 	cur := a.cfg.Core.WatchFrom(root)
 	changed, due := true, true
 	var saveErr error
+	var next <-chan time.Time // only a check restarts it, so that other writes cannot postpone one
 	for {
 		if changed || (due && saveErr != nil) {
 			saveErr = a.persistKeys(root)
@@ -49,13 +50,16 @@ func (a *Authority) Run(ctx context.Context) {
 		if due && a.cfg.IsLeader() {
 			a.reconcileKeys(ctx, root)
 		}
+		if due {
+			next = time.After(a.nextInterval(root))
+		}
 		select {
 		case <-cur.Wait():
 			b := cur.Next()
 			root, changed = b.Root, b.Resync || b.Full || slices.ContainsFunc(b.Events, isKeyChange)
 			// Skip changes unrelated to keys.
 			due = changed || activeKey(root, KindIssuing) == nil
-		case <-time.After(a.nextInterval(root)):
+		case <-next:
 			root, changed, due = a.cfg.Core.Root(), false, true
 		case <-ctx.Done():
 			return
@@ -91,31 +95,6 @@ func (a *Authority) reconcileKeys(ctx context.Context, root *fsm.Root) {
 		return
 	}
 	a.reseal(ctx, root)
-	if err := a.rotateIfDue(ctx, root); err != nil {
-		a.cfg.Logger.Warn("failed to rotate issuing CA", "err", err, "hint", errs.From(err).Hint)
-	}
-}
-
-// rotateIfDue replaces an issuing CA that expires soon, if the root key is available.
-func (a *Authority) rotateIfDue(ctx context.Context, root *fsm.Root) error {
-	if a.cfg.Root == nil {
-		return nil
-	}
-	active, err := a.activeCA(root)
-	// No successor would outlive a CA that expires with the root.
-	if err != nil || a.now().Before(active.RenewAt()) || active.NotAfter().Equal(active.Root().NotAfter) {
-		return err
-	}
-	next, err := a.cfg.Root.NewCA(a.now())
-	if err != nil {
-		return err
-	}
-	cert, key, err := next.IssuingPEM()
-	if err != nil {
-		return err
-	}
-	_, err = a.RotateIssuing(ctx, a.cfg.Source.Credentials().ID.String(), cert, key, nil)
-	return err
 }
 
 // importCA stores the issuing CA from the server's credentials in the state.

@@ -250,6 +250,13 @@ func (d *Discovery) probe(ctx context.Context, address, wantName string) {
 	start := time.Now()
 	resp, err := d.sendHello(ctx, address, helloTimeout)
 	d.dir.recordProbe(address, start, err == nil)
+	if errs.Reason(err) == pki.ReasonRevoked {
+		// A server that was removed before a retirement of its issuing CA can learn nothing else.
+		d.log.Warn("another server refuses this server's certificate", "address", address, "err", err,
+			"hint", "if this persists, empty its data and credentials directories, and join with a token from "+
+				"`trivet admin token create --role server --name "+d.cfg.Local.Identity.Name+"`; "+
+				`see "Replace a server" in docs/guides/upgrade.md`)
+	}
 	if err != nil {
 		d.log.Debug("hello failed", "server", wantName, "address", address, "err", err)
 		return

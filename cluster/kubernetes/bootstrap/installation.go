@@ -81,9 +81,6 @@ func Open(ctx context.Context, cfg Config) (*Installation, error) {
 	}
 }
 
-// Root returns the root CA.
-func (in *Installation) Root() *pki.Root { return in.keys.root }
-
 // Keyring returns the first seal key. Later keys are in the replicated state.
 func (in *Installation) Keyring() *seal.Keyring { return in.keys.ring }
 

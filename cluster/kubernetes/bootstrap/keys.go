@@ -37,7 +37,7 @@ const (
 // keys is the content of the Secret.
 type keys struct {
 	data map[string][]byte
-	root *pki.Root
+	root *pki.Root // that in data, or its renewal
 	ring *seal.Keyring
 }
 
@@ -71,11 +71,25 @@ func parseKeys(source string, data map[string][]byte) (*keys, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", source, err)
 	}
+	// The Secret is immutable, so every start renews a root that is due.
+	if root, err = root.Renew(time.Now()); err != nil {
+		return nil, fmt.Errorf("%s: %w", source, err)
+	}
 	ring, err := seal.Decode(data[keyKeyring])
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", source, err)
 	}
 	return &keys{data: data, root: root, ring: ring}, nil
+}
+
+// chooseRoot returns the root certificate to publish in place of published. Each server has its
+// own renewal of the root, and they agree on the one that lasts longest.
+func (k *keys) chooseRoot(published string) (string, error) {
+	if certs := pki.ListCertificates([]byte(published)); len(certs) == 1 && pki.Renews(certs[0], k.root.Certificate()) {
+		return published, nil
+	}
+	cert, _, err := k.root.PEM()
+	return string(cert), err
 }
 
 // loadKeys returns the keys saved in dir, or nil if there are none.

@@ -80,8 +80,12 @@ func (in *Installation) writeConfigMap(ctx context.Context, clusterID string) er
 	if err != nil {
 		return err
 	}
+	root, err := in.keys.chooseRoot(cm.Data[kube.KeyCA])
+	if err != nil {
+		return err
+	}
 	data := map[string]string{
-		kube.KeyCA:      string(in.keys.data[keyRootCert]),
+		kube.KeyCA:      root,
 		kube.KeyServers: strings.Join(in.cfg.Servers, "\n"),
 		keyClusterID:    cmp.Or(clusterID, cm.Data[keyClusterID]),
 	}

@@ -108,7 +108,13 @@ func explainJoin(err error) error {
 // src. learned may be nil.
 func RemoteSigner(src *pki.Source, d dialer.Dialer, servers []string, learned *serverpool.AddressBook) pki.SignFunc {
 	conf := pki.ClientConfig(src, pki.Policy{ALPN: []string{pki.ALPNEnroll}, Roles: []pki.Role{pki.RoleServer}})
-	creds := serverpool.Credentials{TLS: conf, Explain: func(err error) error { return pki.ExplainHandshake(err, src) }}
+	creds := serverpool.Credentials{TLS: conf, Explain: func(err error) error {
+		if errs.Reason(err) == pki.ReasonExpired {
+			// The server's certificate has expired. If it was away too, it is about to renew it.
+			return errs.New(codes.Unavailable, ReasonNoServer, "%v", err)
+		}
+		return pki.ExplainHandshake(err, src)
+	}}
 	return func(ctx context.Context, csr []byte) (pki.Signed, error) {
 		renew := func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
 			return c.Renew(ctx, &operatorv1.RenewRequest{Csr: csr})

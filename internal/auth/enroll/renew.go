@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/dialer"
@@ -116,11 +118,26 @@ func Refresh(ctx context.Context, src *pki.Source, d dialer.Dialer, servers []st
 	switch {
 	case src.Credentials() != creds, !invalid:
 		return nil
-	case isHandshakeRejection(err):
+	case isHandshakeRejection(err), creds.HasExpiredRoot(now):
 		// The expiry is more useful to the user than the rejection.
 		return creds.ValidAt(now)
 	}
 	return err
+}
+
+// AwaitRefresh is like [Refresh], but waits for the servers until ctx is done, because they may
+// start later than a daemon that was off with them. It passes each failure that it retries to report.
+func AwaitRefresh(ctx context.Context, src *pki.Source, servers []string, learned *serverpool.AddressBook, report func(error)) error {
+	for {
+		err := Refresh(ctx, src, dialer.Server{}, servers, learned)
+		if errs.Code(err) != codes.Unavailable {
+			return err
+		}
+		report(err)
+		if retry.Sleep(ctx, retryMin) != nil {
+			return err
+		}
+	}
 }
 
 // expiredTimeout bounds the renewal of an expired certificate.

@@ -8,6 +8,7 @@ import (
 	"crypto/x509/pkix"
 	"net/url"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -15,17 +16,19 @@ import (
 	"trivet/internal/errs"
 )
 
-// CA certificate lifetimes.
 const (
-	// RootTTL is the lifetime of a root.
+	// RootTTL is the lifetime of a root certificate. No leaf outlives it.
 	RootTTL = 10 * 365 * 24 * time.Hour
-	// IssuingTTL is the lifetime of an issuing CA. No leaf outlives its issuer.
-	IssuingTTL = 365 * 24 * time.Hour
-	// issuingRenewal is how long before expiry the issuing CA is due for rotation.
-	// Automatically renewed leaves last at most a week, so this leaves operators
-	// ample time.
-	issuingRenewal = 90 * 24 * time.Hour
+	// RootRenewal is how long before its expiry a root is due for renewal. That needs a person
+	// and the root key, so it leaves a year.
+	RootRenewal = 365 * 24 * time.Hour
 )
+
+// noExpiry is the date of a certificate without an expiry (RFC 5280, section 4.1.2.5).
+var noExpiry = time.Date(9999, time.December, 31, 23, 59, 59, 0, time.UTC)
+
+// RootHint is the hint for a root certificate that expires.
+const RootHint = `renew the root; see "The root certificate expires" in docs/guides/runbook.md`
 
 // Names of the files in a CA directory.
 const (
@@ -143,20 +146,25 @@ func readCACert(dir, name string) (*x509.Certificate, error) {
 // RootPEM returns the PEM-encoded root certificate.
 func (ca *CA) RootPEM() []byte { return encodeCerts(ca.root) }
 
-// NotAfter returns the expiry of the issuing CA.
-func (ca *CA) NotAfter() time.Time { return ca.issuing.NotAfter }
+// NotAfter returns the expiry of the root. The issuing CA has none of its own.
+func (ca *CA) NotAfter() time.Time { return ca.root.NotAfter }
 
-// RenewAt returns the time at which the issuing CA is due for rotation.
-func (ca *CA) RenewAt() time.Time { return ca.issuing.NotAfter.Add(-issuingRenewal) }
+// Supersedes reports whether creds belong to the cluster of ca, and have expired at now or
+// predate a renewal of the root.
+func (ca *CA) Supersedes(creds *Credentials, now time.Time) bool {
+	return slices.ContainsFunc(ListCertificates(creds.rootPEM), func(root *x509.Certificate) bool {
+		return Renews(ca.root, root) && (now.After(creds.NotAfter) || ca.NotAfter().After(root.NotAfter))
+	})
+}
 
 // caTemplate returns a CA certificate template. It records the cluster as a SPIFFE
 // URI without a path, which is never a valid leaf identity.
-func caTemplate(cluster, name string, now time.Time, ttl time.Duration) *x509.Certificate {
+func caTemplate(cluster, name string, notAfter time.Time) *x509.Certificate {
 	return &x509.Certificate{
 		Subject:               pkix.Name{Organization: []string{cluster}, CommonName: name},
 		URIs:                  []*url.URL{{Scheme: "spiffe", Host: cluster}},
 		NotBefore:             time.Unix(0, 0), // so that a clock that is ahead does no lasting harm
-		NotAfter:              now.Add(ttl),
+		NotAfter:              notAfter,
 		IsCA:                  true,
 		BasicConstraintsValid: true,
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,

@@ -43,8 +43,8 @@ func TestInitCA(t *testing.T) {
 	if want := testNow.Add(RootTTL); !ca.root.NotAfter.Equal(want) {
 		t.Errorf("root NotAfter = %v, want %v", ca.root.NotAfter, want)
 	}
-	if want := testNow.Add(IssuingTTL); !ca.NotAfter().Equal(want) || !ca.RenewAt().Equal(want.AddDate(0, 0, -90)) {
-		t.Errorf("NotAfter() = %v, RenewAt() = %v", ca.NotAfter(), ca.RenewAt())
+	if _, err := ca.Issue(Template{ID: ID{"prod", RoleNode, "n"}}, testNow.Add(RootTTL-48*time.Hour)); err != nil {
+		t.Errorf("the issuing CA does not last as long as the root: %v", err)
 	}
 }
 
@@ -133,11 +133,11 @@ func TestIssueBoundsLifetime(t *testing.T) {
 		at   time.Time
 		want string
 	}{
-		{"as long as the CA", Template{ID: id, TTL: IssuingTTL}, testNow, ""},
-		{"moments later", Template{ID: id, TTL: IssuingTTL}, testNow.Add(time.Second), ""},
-		{"longer than the CA", Template{ID: id, TTL: IssuingTTL + time.Hour}, testNow, "INVALID_ARGUMENT: lifetime"},
+		{"as long as the CA", Template{ID: id, TTL: RootTTL}, testNow, ""},
+		{"moments later", Template{ID: id, TTL: RootTTL}, testNow.Add(time.Second), ""},
+		{"longer than the CA", Template{ID: id, TTL: RootTTL + time.Hour}, testNow, "INVALID_ARGUMENT: lifetime"},
 		{"negative", Template{ID: id, TTL: -1}, testNow, "INVALID_ARGUMENT: lifetime"},
-		{"expired CA", Template{ID: id}, testNow.Add(IssuingTTL + time.Hour), ReasonExpired},
+		{"expired CA", Template{ID: id}, testNow.Add(RootTTL + time.Hour), ReasonExpired},
 		{"other cluster", Template{ID: ID{"dev", RoleServer, "s1"}}, testNow, ReasonWrongCluster},
 		{"bad name", Template{ID: ID{"prod", RoleServer, "a/b"}}, testNow, ReasonNoIdentity},
 		{"bad role", Template{ID: ID{"prod", "root", "a"}}, testNow, ReasonNoIdentity},

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -151,10 +152,32 @@ func (c *Credentials) Write(dir string) error {
 	})
 }
 
+// Replace saves c in dir, in place of the credentials there. It takes no lock, because the lock
+// file may belong to another user, so no process should be renewing them.
+func (c *Credentials) Replace(dir string) error {
+	if err := writeFile(filepath.Join(dir, nextKeyFile), c.keyPEM); err != nil {
+		return err
+	}
+	return c.replace(dir, nil)
+}
+
+// HasExpiredRoot reports whether every root of c has expired at now.
+func (c *Credentials) HasExpiredRoot(now time.Time) bool {
+	isValid := func(root *x509.Certificate) bool { return !now.After(root.NotAfter) }
+	// No leaf outlives its root.
+	return now.After(c.NotAfter) && !slices.ContainsFunc(ListCertificates(c.rootPEM), isValid)
+}
+
 // ValidAt returns an error with ReasonExpired or ReasonNotYetValid if the chain is
 // not valid at now.
 func (c *Credentials) ValidAt(now time.Time) error {
+	if !now.Before(c.NotBefore) && !now.After(c.NotAfter) {
+		return nil
+	}
 	hint := renewHint(c.ID, c.dir)
+	if c.HasExpiredRoot(now) {
+		hint = "its root certificate has expired too, so an operator must " + RootHint
+	}
 	if err := checkValidity(c.Leaf(), now, "your certificate ("+c.ID.String()+")", hint); err != nil {
 		return err
 	}
@@ -166,13 +189,8 @@ func (c *Credentials) ValidAt(now time.Time) error {
 	return nil
 }
 
-// RenewAt returns the time at which a third of the lifetime remains. The lifetime
-// is capped at the role's default, so that a long-lived certificate is not replaced
-// early by a short-lived one.
-func (c *Credentials) RenewAt() time.Time {
-	lifetime := min(c.NotAfter.Sub(c.NotBefore), DefaultTTL(c.ID.Role)+Skew)
-	return c.NotAfter.Add(-lifetime / 3)
-}
+// RenewAt returns the time at which a third of the lifetime remains.
+func (c *Credentials) RenewAt() time.Time { return c.NotAfter.Add(-c.NotAfter.Sub(c.NotBefore) / 3) }
 
 // IsDue reports whether the certificate needs renewal at now. A certificate that is not valid yet
 // does: a clock that was ahead has dated it.

@@ -139,7 +139,7 @@ func TestLoadExpiredCredentials(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	dir := t.TempDir()
-	if err := issue(t, ca, RoleServer, "s1", time.Hour).Write(dir); err != nil {
+	if err := issue(t, ca, RoleOperator, "olga", time.Hour).Write(dir); err != nil {
 		t.Fatal(err)
 	}
 	creds, err := LoadCredentials(dir)
@@ -167,16 +167,19 @@ func TestLoadExpiredCredentials(t *testing.T) {
 
 func TestCredentialsExpireWithIssuer(t *testing.T) {
 	t.Parallel()
-	ca := newTestCA(t, "prod")
-	b := forge(t, ca, ca, forged{uris: []string{"spiffe://prod/node/n"}, notAfter: testNow.Add(2 * IssuingTTL)})
+	root, ca := newTestRoot(t)
+	end, short := testNow.Add(time.Hour), *ca.issuing
+	short.NotAfter = end
+	ca.issuing = signCert(t, &short, ca.root, &ca.issuingKey.PublicKey, root.key)
+	b := forge(t, ca, ca, forged{uris: []string{"spiffe://prod/node/n"}, notAfter: end.Add(time.Hour)})
 	got, err := ParseCredentials(b.rootPEM, b.ChainPEM(), b.keyPEM)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !got.NotAfter.Equal(ca.NotAfter()) {
-		t.Errorf("NotAfter = %v, want %v", got.NotAfter, ca.NotAfter())
+	if !got.NotAfter.Equal(end) {
+		t.Errorf("NotAfter = %v, want %v", got.NotAfter, end)
 	}
-	if err := got.ValidAt(ca.NotAfter().Add(time.Second)); errs.Reason(err) != ReasonExpired {
+	if err := got.ValidAt(end.Add(time.Second)); errs.Reason(err) != ReasonExpired {
 		t.Errorf("after the issuing CA: %v, want %s", err, ReasonExpired)
 	}
 }

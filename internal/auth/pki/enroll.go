@@ -22,20 +22,16 @@ const ALPNEnroll = "trivet-enroll/1"
 // RootHashLen is the length in bytes of a RootHash.
 const RootHashLen = 16
 
-// RefreshWindow returns how long after expiry a certificate can still be renewed,
-// so that machines recover after being powered off. Operators are the most
-// privileged and get the shortest window. Debug certificates get none.
+// absence is how long a person or a machine may be away: a month, and a weekend at each end.
+const absence = 35 * 24 * time.Hour
+
+// RefreshWindow returns how long after expiry a certificate can still be renewed. A certificate
+// is valid at its last use, so that is the least time for which its holder can be away.
 func RefreshWindow(role Role) time.Duration {
-	switch role {
-	case RoleServer, RoleNode, RoleAgent:
-		return 7 * 24 * time.Hour
-	case RoleClient, RoleViewer:
-		return 72 * time.Hour
-	case RoleOperator:
-		return 24 * time.Hour
-	default:
+	if !Renewable(role) {
 		return 0
 	}
+	return absence
 }
 
 // Renewable reports whether certificates for role can be renewed.
@@ -80,6 +76,23 @@ func enrollConfig(src *Source, creds *Credentials) (*tls.Config, error) {
 	}, nil
 }
 
+// rootsFor returns the roots against which to verify a peer. They include another edition of the
+// same root that a server presents for ALPNEnroll, because that is where c obtains a renewed one.
+func (c *Credentials) rootsFor(cs tls.ConnectionState) *x509.CertPool {
+	if cs.NegotiatedProtocol != ALPNEnroll {
+		return c.roots
+	}
+	last := cs.PeerCertificates[len(cs.PeerCertificates)-1]
+	// The server's may also be the older one, while the servers are restarted one by one.
+	isSameRoot := func(root *x509.Certificate) bool { return Renews(last, root) || Renews(root, last) }
+	if !slices.ContainsFunc(ListCertificates(c.rootPEM), isSameRoot) {
+		return c.roots
+	}
+	roots := c.roots.Clone()
+	roots.AddCert(last)
+	return roots
+}
+
 // divertEnroll returns a GetConfigForClient callback that uses enrollConfig for clients
 // that offer ALPNEnroll.
 func divertEnroll(src *Source) func(*tls.ClientHelloInfo) (*tls.Config, error) {
@@ -116,7 +129,7 @@ func verifyRenewing(certs []*x509.Certificate, creds *Credentials, now time.Time
 	}
 	at := now
 	if now.After(leaf.NotAfter) && now.Sub(leaf.NotAfter) <= RefreshWindow(id.Role) {
-		// A leaf never outlives its issuer, so the whole chain was valid then.
+		// A leaf never outlives its root, so the whole chain was valid then.
 		at = leaf.NotAfter
 	}
 	if now.Before(leaf.NotBefore) && Renewable(id.Role) {

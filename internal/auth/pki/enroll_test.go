@@ -10,7 +10,7 @@ import (
 
 func enrollServer(t *testing.T, ca *CA, now time.Time) *Source {
 	t.Helper()
-	return sourceAt(issue(t, ca, RoleServer, "s1", 30*24*time.Hour), now)
+	return sourceAt(issue(t, ca, RoleServer, "s1", 50*24*time.Hour), now)
 }
 
 func TestEnrollmentNeedsNoCertificate(t *testing.T) {
@@ -61,7 +61,8 @@ func TestEnrollmentRequiresServerRole(t *testing.T) {
 func TestRenewalAuthentication(t *testing.T) {
 	t.Parallel()
 	ca, foreign := newTestCA(t, "prod"), newTestCA(t, "prod")
-	now := testNow.Add(10 * 24 * time.Hour)
+	const day = 24 * time.Hour
+	now := testNow.Add(40 * day)
 	leaf := func(role Role, expiredFor time.Duration) *Credentials {
 		return issue(t, ca, role, "x", now.Sub(testNow)-expiredFor)
 	}
@@ -73,15 +74,16 @@ func TestRenewalAuthentication(t *testing.T) {
 		h2           bool
 	}{
 		{"valid", leaf(RoleClient, -time.Hour), "", true},
-		{"client, 71 h", leaf(RoleClient, 71*time.Hour), "", false},
-		{"client, 73 h", leaf(RoleClient, 73*time.Hour), ReasonExpired, false},
-		{"viewer, 71 h", leaf(RoleViewer, 71*time.Hour), "", false},
-		{"operator, 23 h", leaf(RoleOperator, 23*time.Hour), "", false},
-		{"operator, 25 h", leaf(RoleOperator, 25*time.Hour), ReasonExpired, false},
+		{"client, 34 d", leaf(RoleClient, 34*day), "", false},
+		{"client, 36 d", leaf(RoleClient, 36*day), ReasonExpired, false},
+		{"viewer, 34 d", leaf(RoleViewer, 34*day), "", false},
+		{"operator, 34 d", leaf(RoleOperator, 34*day), "", false},
+		{"operator, 36 d", leaf(RoleOperator, 36*day), ReasonExpired, false},
 		{"debug, a minute", leaf(RoleDebug, time.Minute), ReasonExpired, false},
-		{"node, 6 d", leaf(RoleNode, 6*24*time.Hour), "", false},
-		{"node, 8 d", leaf(RoleNode, 8*24*time.Hour), ReasonExpired, false},
-		{"server, 6 d", leaf(RoleServer, 6*24*time.Hour), "", false},
+		{"node, 34 d", leaf(RoleNode, 34*day), "", false},
+		{"node, 36 d", leaf(RoleNode, 36*day), ReasonExpired, false},
+		{"agent, 34 d", leaf(RoleAgent, 34*day), "", false},
+		{"server, 34 d", leaf(RoleServer, 34*day), "", false},
 		{"not yet valid", forge(t, ca, ca, forged{uris: []string{uri}, notBefore: now.Add(time.Hour), notAfter: now.Add(2 * time.Hour)}), "", false},
 		{"debug, not yet valid", forge(t, ca, ca, forged{
 			uris: []string{"spiffe://prod/debug/x"}, notBefore: now.Add(time.Hour), notAfter: now.Add(2 * time.Hour),

@@ -24,7 +24,8 @@ const maxCSR = 8 << 10
 // that TLS clients without SPIFFE support can verify a server.
 const ServerDNSName = "server.trivet"
 
-// DefaultTTL returns the lifetime of an automatically renewed certificate for role.
+// DefaultTTL returns the lifetime of a certificate that a server issues for role, unless it
+// replaces a longer one.
 func DefaultTTL(role Role) time.Duration {
 	switch role {
 	case RoleServer:
@@ -187,20 +188,20 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 	return encodeCerts(leaf, ca.issuing), nil
 }
 
-// leafExpiry returns the expiry for t, which is never after the expiry of the issuing CA.
+// leafExpiry returns the expiry for t, which is never after the expiry of the root.
 func (ca *CA) leafExpiry(t Template, now time.Time) (time.Time, error) {
-	if err := checkValidity(ca.issuing, now, "issuing CA", "renew it: trivet admin ca rotate --dir DIR"); err != nil {
+	if err := checkValidity(ca.root, now, "root CA", RootHint); err != nil {
 		return time.Time{}, err
 	}
 	ttl := cmp.Or(t.TTL, DefaultTTL(t.ID.Role))
-	left := ca.issuing.NotAfter.Sub(now)
+	left := ca.NotAfter().Sub(now)
 	if ttl < 0 || ttl > left+Skew {
 		return time.Time{}, errs.Errorf(codes.InvalidArgument,
-			"issue certificate for %s: lifetime %s is out of range; the issuing CA expires at %s",
-			t.ID, ttl, formatTime(ca.issuing.NotAfter)).
-			WithHint("request at most %s, or renew the issuing CA: trivet admin ca rotate --dir DIR", left.Truncate(time.Minute))
+			"issue certificate for %s: lifetime %s is out of range; the root CA expires at %s",
+			t.ID, ttl, formatTime(ca.NotAfter())).
+			WithHint("request at most %s", left.Truncate(time.Minute))
 	}
-	// Trim up to Skew so that IssuingTTL can be requested from a new CA.
+	// Trim up to Skew so that RootTTL can be requested from a new CA.
 	return now.Add(min(ttl, left)), nil
 }
 

@@ -1,6 +1,7 @@
 package pki
 
 import (
+	"cmp"
 	"crypto/x509"
 	"fmt"
 	"time"
@@ -74,18 +75,24 @@ func checkValidity(cert *x509.Certificate, now time.Time, subject, hint string) 
 	return nil
 }
 
-// renewHint explains how to get a new certificate for id. dir may be empty.
+// renewHint explains how to get a new certificate for id, whose credentials are in dir if that is
+// not empty.
 func renewHint(id ID, dir string) string {
-	where := ""
-	if dir != "" {
-		where = " in " + dir
+	createToken := "trivet admin token create --role " + string(id.Role) + " --name " + errs.ShellQuote(id.Name)
+	switch {
+	case id.IsKubernetes():
+		return "run the command again, to log in with your kubeconfig"
+	case id.Role == RoleServer:
+		return "a server renews its own certificate; if it does not, see its log, and check " + cmp.Or(dir, "its credentials")
+	case id.Role == RoleNode:
+		return "restart the node with --token TOKEN, which an operator creates with '" + createToken + "'; on Kubernetes, delete its pod"
 	}
-	switch id.Role {
-	case RoleClient, RoleOperator, RoleViewer, RoleDebug:
-		return "run: trivet login --token TOKEN; " +
-			"an operator can create one with 'trivet admin token create --role " + string(id.Role) + "', " +
-			"or replace the credentials" + where
-	default:
-		return "issue new credentials for " + id.String() + " and replace the old ones" + where
+	hint := "run: trivet login --token TOKEN; an operator can create one with '" + createToken + "'"
+	if id.Role == RoleOperator && dir != "" {
+		// There may be no other operator.
+		name := errs.ShellQuote(id.Name)
+		hint += fmt.Sprintf("; or, with the CA's files in pki, run 'trivet admin ca init %s operator/%s --dir pki'"+
+			" and 'cp pki/operators/%s/* %s'", id.Cluster, name, name, errs.ShellQuote(dir))
 	}
+	return hint
 }

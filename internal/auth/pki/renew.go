@@ -150,10 +150,7 @@ func (s *Source) saveCredentials(ctx context.Context) error {
 	defer unlock()
 	// Another process may have saved newer credentials.
 	if stored, err := LoadCredentials(s.dir); err != nil || !stored.NotAfter.After(creds.NotAfter) {
-		if err := writeFile(filepath.Join(s.dir, nextKeyFile), creds.keyPEM); err != nil {
-			return err
-		}
-		if err := creds.replace(s.dir, nil); err != nil {
+		if err := creds.Replace(s.dir); err != nil {
 			return err
 		}
 	}

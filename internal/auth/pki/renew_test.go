@@ -253,9 +253,7 @@ func TestRenewAt(t *testing.T) {
 	}{
 		{RoleNode, day, (day + Skew) / 3},
 		{RoleClient, time.Hour, (time.Hour + Skew) / 3},
-		// Long-lived credentials from `trivet admin ca init` are not renewed early.
-		{RoleClient, 90 * day, (12*time.Hour + Skew) / 3},
-		{RoleServer, 90 * day, (7*day + Skew) / 3},
+		{RoleServer, 90 * day, (90*day + Skew) / 3},
 	} {
 		b := issue(t, ca, c.role, "x", c.ttl)
 		if left := b.NotAfter.Sub(b.RenewAt()); left != c.remaining {

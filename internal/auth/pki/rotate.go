@@ -85,20 +85,10 @@ func PrepareIssuing(dir string, now time.Time) (*CA, error) {
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	data, err := readFile(dir, caRootKey,
-		"rotation needs the root key; temporarily restore "+caRootKey+" from offline storage")
+	root, err := ca.loadRoot(dir, "rotation needs the root key")
 	if err != nil {
 		return nil, err
 	}
-	rootKey, err := parseKey(data, filepath.Join(dir, caRootKey))
-	if err != nil {
-		return nil, err
-	}
-	if !keyMatches(ca.root, rootKey) {
-		return nil, errs.New(codes.FailedPrecondition, ReasonKeyMismatch, "%s does not match %s in %s", caRootKey, caRootCert, dir).
-			WithHint("restore the key that matches this root certificate")
-	}
-	root := &Root{cluster: ca.Cluster, cert: ca.root, key: rootKey}
 	next, err := root.NewCA(now)
 	if err != nil {
 		return nil, err

@@ -60,7 +60,7 @@ func chainError(err error, certs []*x509.Certificate, now time.Time) error {
 	for _, c := range certs {
 		hint := "renew the certificate, or check the clocks on both machines"
 		if c.IsCA {
-			hint = "renew the issuing CA (trivet admin ca rotate --dir DIR) and issue new credentials"
+			hint = RootHint
 		}
 		if err := checkValidity(c, now, describeCert(c), hint); err != nil {
 			return err
@@ -115,7 +115,7 @@ func verifyPeer(cs tls.ConnectionState, creds *Credentials, p Policy, usage x509
 	if err := refuseStaples(cs); err != nil {
 		return err
 	}
-	if err := verifyChain(cs.PeerCertificates, creds.roots, usage, now); err != nil {
+	if err := verifyChain(cs.PeerCertificates, creds.rootsFor(cs), usage, now); err != nil {
 		return err
 	}
 	leaf := cs.PeerCertificates[0]

@@ -3,7 +3,9 @@
 package provision
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
@@ -22,13 +24,13 @@ const (
 
 // Options configures [Init].
 type Options struct {
-	// Dir is the output directory. Names that already have credentials are skipped.
+	// Dir is the output directory. Names that already have usable credentials are skipped.
 	Dir string
 	// Cluster is the cluster name used in all identities.
 	Cluster string
 	// Servers, Nodes, Clients and Operators list the names to issue credentials for.
 	Servers, Nodes, Clients, Operators []string
-	// TTL is the lifetime of the leaf certificates.
+	// TTL is the lifetime of the leaf certificates, unless the root expires sooner.
 	TTL time.Duration
 }
 
@@ -40,7 +42,8 @@ type Issued struct {
 }
 
 // Init creates the CA and the requested credentials. It reuses an existing CA of
-// the same cluster, so names can be added later. Servers also receive the keyring
+// the same cluster, so names can be added later, and renews its root as [pki.RenewCA] does.
+// It replaces the credentials that the CA supersedes. Servers also receive the keyring
 // and the sealed issuing CA.
 func Init(o Options, now time.Time) ([]Issued, error) {
 	ca, err := openCA(o, now)
@@ -68,10 +71,10 @@ func Init(o Options, now time.Time) ([]Issued, error) {
 		for _, name := range group.names {
 			id := pki.ID{Cluster: o.Cluster, Role: group.role, Name: name}
 			dir := filepath.Join(o.Dir, group.dir, name)
-			if _, err := os.Stat(filepath.Join(dir, pki.ChainFile)); err == nil {
+			if exists(dir) && !isOutdated(dir, ca, now) {
 				continue
 			}
-			b, err := ca.Issue(pki.Template{ID: id, TTL: o.TTL}, now)
+			b, err := ca.Issue(pki.Template{ID: id, TTL: min(o.TTL, ca.NotAfter().Sub(now))}, now)
 			if err != nil {
 				return issued, fmt.Errorf("issue %s: %w", id, err)
 			}
@@ -84,9 +87,29 @@ func Init(o Options, now time.Time) ([]Issued, error) {
 	return issued, nil
 }
 
+func exists(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, pki.ChainFile))
+	return err == nil
+}
+
+// isOutdated reports whether to replace the credentials in dir. Those of another CA and damaged
+// ones are left to the user, because their keys cannot be recovered.
+func isOutdated(dir string, ca *pki.CA, now time.Time) bool {
+	creds, err := pki.LoadCredentials(dir)
+	if err != nil {
+		// A node that uses dir in place renews them as root, which hides their dates.
+		return errors.Is(err, fs.ErrPermission)
+	}
+	return ca.Supersedes(creds, now)
+}
+
 // writeCredentials fills the credentials directory of an identity. Only a server receives the keys.
 func writeCredentials(dir string, creds *pki.Credentials, role pki.Role, keys serverKeys) error {
-	if err := creds.Write(dir); err != nil || role != pki.RoleServer {
+	write := creds.Write
+	if exists(dir) {
+		write = creds.Replace
+	}
+	if err := write(dir); err != nil || role != pki.RoleServer {
 		return err
 	}
 	return keys.write(dir)
@@ -97,7 +120,7 @@ func openCA(o Options, now time.Time) (*pki.CA, error) {
 	if _, err := os.Stat(dir); err != nil {
 		return pki.InitCA(dir, o.Cluster, now)
 	}
-	ca, err := pki.LoadCA(dir)
+	ca, err := pki.RenewCA(dir, now)
 	if err != nil {
 		return nil, err
 	}

@@ -195,16 +195,16 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'trivet_raft_has_leader{job="t",instance="s1"}', values: 1x60}
-      - {series: 'trivet_findings{job="t",instance="s1",kind="cluster",check="issuer",level="warning"}', values: _x20 2x40}
-      - {series: 'trivet_findings{job="t",instance="s1",kind="cluster",check="root",level="ok"}', values: 1x60}
+      - {series: 'trivet_findings{job="t",instance="s1",kind="cluster",check="root",level="warning"}', values: _x20 2x40}
+      - {series: 'trivet_findings{job="t",instance="s1",kind="cluster",check="issuer",level="ok"}', values: 1x60}
     alert_rule_test:
       - {alertname: TrivetCertificateExpiring, eval_time: 34m}
       - alertname: TrivetCertificateExpiring
         eval_time: 35m
         exp_alerts:
-          - exp_labels: {severity: warning, job: t, kind: cluster, check: issuer, level: warning}
+          - exp_labels: {severity: warning, job: t, kind: cluster, check: root, level: warning}
             exp_annotations:
-              summary: The cluster issuer needs to be renewed.
+              summary: The cluster root needs to be renewed.
               runbook_url: docs/guides/runbook.md#a-certificate-expires
 
   - interval: 1m

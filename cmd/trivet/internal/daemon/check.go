@@ -32,7 +32,7 @@ type daemonFlags struct{ path, token, check string }
 func (d *daemonFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&d.path, "config", "", "Configuration `file`")
 	cmd.Flags().StringVar(&d.token, "token", "",
-		"Enrollment `token` for the first start; use @FILE to read a file, or - for standard input")
+		"Enrollment `token` for new credentials; use @FILE to read a file, or - for standard input")
 	cmd.Flags().StringVar(&d.check, "check", "",
 		"Check this `condition` and exit: config (the file is valid) or ready (the running daemon is ready)")
 	cli.CompleteFlag(cmd, "check", cli.CompleteValues(checkConfig, checkReady))

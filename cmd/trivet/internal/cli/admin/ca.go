@@ -39,7 +39,11 @@ func newInitCmd(a *cli.App) *cobra.Command {
 		Long: `Write a credentials directory (ca.crt, tls.crt, tls.key) for each identity. ROLE
 is server, node, operator or client. No running server is needed.
 
-To add identities later, run the command again. Existing credentials are kept.`,
+To add identities later, run the command again. Existing credentials are kept,
+unless they have expired.
+
+If the root certificate has less than a year left and root.key is present, the
+command also renews the root, and replaces the credentials that you name.`,
 		Example: `  trivet admin ca init prod server/server-1 operator/alice --dir pki`,
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -52,6 +56,8 @@ To add identities later, run the command again. Existing credentials are kept.`,
 				}
 				*list = append(*list, name)
 			}
+			dir := filepath.Join(o.Dir, provision.CADir)
+			before, _ := pki.LoadCA(dir) // nil for a new CA; Init reports any other failure
 			issued, err := provision.Init(o, time.Now())
 			// Credentials that were written before a failure are listed too.
 			for _, m := range issued {
@@ -64,15 +70,35 @@ To add identities later, run the command again. Existing credentials are kept.`,
 				a.Printer().Notef("Kept the existing credentials of %d of these identities. "+
 					"To replace credentials, delete their directory first.", kept)
 			}
-			rootKey := filepath.Join(o.Dir, provision.CADir, "root.key")
-			a.Printer().Notef("Move %s to secure offline storage. The running cluster does not need it.", rootKey)
-			return nil
+			return describeRoot(a, dir, before, o.TTL)
 		},
 	}
 	cmd.Flags().StringVar(&o.Dir, "dir", "", "Output `directory` for the CA and credentials")
 	cmd.Flags().DurationVar(&o.TTL, "ttl", defaultLeafTTL, "Certificate lifetime")
 	_ = cmd.MarkFlagRequired("dir")
 	return cmd
+}
+
+// describeRoot says what the user must do about the root in dir. before is nil for a new CA.
+func describeRoot(a *cli.App, dir string, before *pki.CA, ttl time.Duration) error {
+	ca, err := pki.LoadCA(dir)
+	if err != nil {
+		return err
+	}
+	p, expiry := a.Printer(), ca.NotAfter().Format(time.DateOnly)
+	switch left := time.Until(ca.NotAfter()); {
+	case before != nil && ca.NotAfter().After(before.NotAfter()):
+		p.Notef("Renewed the root certificate until %s. Install new credentials on every server.", expiry)
+	case left < pki.RootRenewal:
+		p.Notef("The root certificate expires on %s, and no certificate outlives it. Please %s.", expiry, pki.RootHint)
+	case left+pki.Skew < ttl:
+		p.Notef("The certificates are shorter than --ttl, because the root certificate expires on %s.", expiry)
+	}
+	rootKey := filepath.Join(dir, "root.key")
+	if _, err := os.Stat(rootKey); err == nil {
+		p.Notef("Move %s to secure offline storage. The running cluster does not need it.", rootKey)
+	}
+	return nil
 }
 
 // caDir resolves --dir, which is either the output directory of "ca init" or the CA

@@ -61,13 +61,19 @@ func newShowCmd(a *cli.App) *cobra.Command {
 
 func viewCA(r *operatorv1.GetAuthorityResponse) caView {
 	v := caView{Cluster: r.GetClusterName(), SealKey: r.GetSealKeyId(), SealKeys: r.GetSealKeyIds()}
-	for _, c := range pki.ListCertificates(r.GetRoots()) {
+	roots := pki.ListCertificates(r.GetRoots())
+	for _, c := range roots {
 		v.Roots = append(v.Roots, viewCACert(c, true))
 	}
 	for _, i := range r.GetIssuers() {
 		for _, c := range pki.ListCertificates(i.GetCertificate()) {
 			view := viewCACert(c, i.GetActive())
 			view.Retired = i.GetRetired()
+			for _, root := range roots {
+				if c.CheckSignatureFrom(root) == nil {
+					view.NotAfter = root.NotAfter // it has no expiry of its own
+				}
+			}
 			v.Issuing = append(v.Issuing, view)
 		}
 	}
@@ -108,8 +114,9 @@ func newRotateCmd(a *cli.App) *cobra.Command {
 		Use:   "rotate {--dir DIR [--retire [CERTIFICATE...]] | --seal-key}",
 		Short: "Rotate the issuing CA or the seal key",
 		Long: `With --dir, sign a new issuing CA with the root key in DIR, and upload it to the
-servers. Existing certificates remain valid until they expire. If the rotation
-is interrupted, run the command again.
+servers. An issuing CA lasts as long as the root, so this is never due. Earlier
+issuing CAs and their certificates remain valid. If the rotation is interrupted,
+run the command again.
 
 If an issuing key was stolen, add --retire, and pass --server with the address
 of a server that you still trust. This revokes all tokens and all earlier
