@@ -85,9 +85,13 @@ func decideNode(root *fsm.Root, name string, streams nodeStreams, now instant, w
 	if node.GetUpstreamAgent().GetTerminated() {
 		expiry = terminatedExpiry
 	}
-	// A drained node stays, because it would otherwise return from maintenance in service.
-	stays := expiry == 0 || streams.connected() || node.GetDrain() != nil
-	if stays || len(d.Commands) > 0 {
+	if expiry == 0 || streams.connected() || len(d.Commands) > 0 {
+		return d
+	}
+	// A drained node stays longer, because it would otherwise return from maintenance in service. Few leaders
+	// last that long, so this goes by the date, which a timer cannot await.
+	if node.GetDrain() != nil && wall.Sub(time.Unix(0, node.GetReportedAt())) < settings.DrainedNodeExpiry {
+		d.Wake = soonest(d.Wake, min(max(expiry, lim.Tick), settings.DefaultNodeExpiry))
 		return d
 	}
 	// Each leader counts from its election, so time without a quorum does not count.

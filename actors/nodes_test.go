@@ -207,3 +207,20 @@ func TestTerminatedAgentExpires(t *testing.T) {
 		}
 	})
 }
+
+func TestDrainedNodeExpiresLate(t *testing.T) {
+	t.Parallel()
+	withFixture(t, func(t *testing.T, s *fixture) {
+		f, node := newFleet(s, 1), nodeName(0)
+		f.kill(node)
+		f.runFor(time.Minute)
+		f.drain(node, false)
+		const silent = instant(2 * settings.DefaultNodeExpiry)
+		for age, want := range map[time.Duration]bool{settings.DrainedNodeExpiry - time.Second: false, settings.DrainedNodeExpiry: true} {
+			d := decideNode(f.m.Root(), node, nodeStreams{}, silent, time.Now().Add(age), new(DefaultLimits()))
+			if removes := len(d.Commands) == 1 && d.Commands[0].GetRemoveNode() != nil; removes != want || (!want && d.Wake == 0) {
+				t.Errorf("%s after the drain: %+v, want removal = %t", age, d, want)
+			}
+		}
+	})
+}

@@ -26,6 +26,7 @@ func (t *tx) drainNode(op *commandv1.DrainNode) *commandv1.Result {
 		row.Drain = nil
 	} else if !row.GetDrain().GetComplete() {
 		row.Drain = &commandv1.NodeDrain{Id: t.revision(), Grace: op.GetGrace()}
+		row.ReportedAt = t.now() // the node's expiry counts from here
 	}
 	put(t, &t.work.nodes, row)
 	return done()

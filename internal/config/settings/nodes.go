@@ -15,6 +15,9 @@ const (
 	KeyNodeExpiry = "nodes/expire-after"
 	// DefaultNodeExpiry outlasts a reboot and most repairs.
 	DefaultNodeExpiry = time.Hour
+	// DrainedNodeExpiry is how long a drain keeps a disconnected node from being deleted. It outlasts a long
+	// repair, and yet machines that are drained and then discarded do not fill the limit on nodes.
+	DrainedNodeExpiry = 90 * 24 * time.Hour
 )
 
 // ParseNodeExpiry parses the value of KeyNodeExpiry.

@@ -30,7 +30,7 @@ func newNodeCmd(a *cli.App) *cobra.Command {
 		Short:   "Delete a decommissioned node",
 		Long: `Remove the node, its pods and its module assignments from the cluster state. If
 the node returns, it registers again. By default, the servers delete a node
-after an hour without contact.
+after an hour without contact, and a drained node after 90 days.
 
 Requires the operator role.`,
 		Args: cli.OneArg("a node NAME"),
