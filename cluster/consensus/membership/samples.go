@@ -15,6 +15,8 @@ const (
 	maxRTTs = 4
 	// minRTTs is how many are needed, since the first includes the handshake.
 	minRTTs = 2
+	// maxAgreement is the largest difference between clocks that need not be measured again soon.
+	maxAgreement = 2 * time.Second
 )
 
 // A sample holds the latest measurements of one server.
@@ -60,6 +62,11 @@ func (d *Directory) ClockOffsets() (offsets map[string]time.Duration, members in
 		}
 	}
 	return offsets, len(list)
+}
+
+func (d *Directory) hasSkew() bool {
+	offsets, _ := d.ClockOffsets()
+	return slices.ContainsFunc(slices.Collect(maps.Values(offsets)), func(offset time.Duration) bool { return offset.Abs() > maxAgreement })
 }
 
 // RTTs returns the minimum recent round-trip time to each peer, keyed by name.
