@@ -17,8 +17,10 @@ import (
 )
 
 const (
-	// maxCachedGuests bounds the cache. The machine code of a guest in Go takes about 20 MB.
+	// The bounds of the cache, apart from the guests that are being compiled. The machine code of a guest
+	// in Go takes 20 MB or more.
 	maxCachedGuests = 16
+	maxCacheBytes   = 256 << 20
 	// maxCacheWait is about what compiling would take. A stalled disk must not hold up a module for longer.
 	maxCacheWait = 2 * time.Second
 )
@@ -58,7 +60,7 @@ func (c codeCache) find(guest []byte) string {
 	return ""
 }
 
-// touch makes dir the most recently used entry, and removes the oldest entries beyond the limit.
+// touch makes dir the most recently used entry, and removes the oldest entries beyond the limits.
 func (c codeCache) touch(dir string) error {
 	if err := errors.Join(os.MkdirAll(dir, 0o700), os.Chtimes(dir, time.Time{}, time.Now())); err != nil {
 		return err
@@ -71,8 +73,24 @@ func (c codeCache) touch(dir string) error {
 		}
 	}
 	slices.SortFunc(infos, func(a, b fs.FileInfo) int { return b.ModTime().Compare(a.ModTime()) })
-	for _, old := range infos[min(len(infos), maxCachedGuests):] {
-		err = errors.Join(err, os.RemoveAll(filepath.Join(c.dir, old.Name())))
+	var bytes int64
+	for i, info := range infos {
+		path := filepath.Join(c.dir, info.Name())
+		bytes += measure(path)
+		if isSurplus := i >= maxCachedGuests || bytes > maxCacheBytes; isSurplus && path != dir {
+			err = errors.Join(err, os.RemoveAll(path))
+		}
 	}
 	return err
+}
+
+// measure returns the size of the files under dir. It skips those that a worker has just renamed or removed.
+func measure(dir string) (bytes int64) {
+	_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, err error) error {
+		if err == nil && !info.IsDir() {
+			bytes += info.Size()
+		}
+		return nil
+	})
+	return bytes
 }

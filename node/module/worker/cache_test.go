@@ -22,6 +22,19 @@ func TestCacheIsBounded(t *testing.T) {
 	}
 }
 
+func TestCacheIsBoundedInBytes(t *testing.T) {
+	c := codeCache{dir: t.TempDir()}
+	for i := range maxCachedGuests {
+		dir := fmt.Sprint(c.dir, "/", i)
+		if err := errors.Join(c.touch(dir), os.WriteFile(dir+"/code", nil, 0o600), os.Truncate(dir+"/code", maxCacheBytes/4)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := c.touch(c.dir + "/next"); err != nil || measure(c.dir) != maxCacheBytes {
+		t.Errorf("the cache has %d bytes, %v; want %d", measure(c.dir), err, maxCacheBytes)
+	}
+}
+
 func TestStalledCacheIsNotUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := codeCache{dir: t.TempDir(), busy: make(chan struct{}, 1)}
