@@ -33,8 +33,8 @@ func (e *Env) removeLeftovers() {
 	}
 }
 
-// Supervise keeps a PID file for each running process, restarts the processes that exit, and follows
-// the user's programs, until ctx is done or one of these fails. It may call progress concurrently.
+// Supervise keeps a PID file for each running process, restarts the processes that exit, rotates their logs and
+// follows the user's programs, until ctx is done or one of these fails. It may call progress concurrently.
 func (e *Env) Supervise(ctx context.Context, progress func(format string, args ...any)) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return e.followPrograms(ctx) })
@@ -43,6 +43,7 @@ func (e *Env) Supervise(ctx context.Context, progress func(format string, args .
 	}
 	for _, p := range e.Procs() {
 		g.Go(func() error { return e.supervise(ctx, p, progress) })
+		g.Go(func() error { fsutil.RotateLog(ctx, p.LogFile); return nil })
 	}
 	return g.Wait()
 }

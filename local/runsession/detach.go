@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -45,6 +46,19 @@ const logVariable = "TRIVET_DETACHED_LOG"
 
 // OwnLog returns the path of this process's log, or "" unless [StartDetached] started it.
 func OwnLog() string { return os.Getenv(logVariable) }
+
+// RotateOwnLog bounds [OwnLog], if there is one, until stop is called.
+func RotateOwnLog() (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	if path := OwnLog(); path != "" {
+		wg.Go(func() { fsutil.RotateLog(ctx, path) })
+	}
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
 
 // Detached describes a command that runs in the background.
 type Detached struct {

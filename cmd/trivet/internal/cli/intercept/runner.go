@@ -194,6 +194,7 @@ func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) (err error) {
 	}
 	rt := &Runtime{app: a, options: o, report: report, ended: make(chan struct{})}
 	defer func() { err = rt.close(err) }()
+	rt.Defer(runsession.RotateOwnLog())
 	if job.Launch != nil {
 		rt.openToCommands(specs, settings)
 	}
