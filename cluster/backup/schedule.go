@@ -173,7 +173,8 @@ func (s *Scheduler) writeFile(ctx context.Context, now time.Time, makeRoom func(
 	}
 	defer discard(temp)
 	buffered := bufio.NewWriterSize(spareWriter{file: temp, measure: s.measure, makeRoom: makeRoom}, writeBytes)
-	compressed := gzip.NewWriter(buffered)
+	// The default level takes several times the CPU, which the server shares with Raft, to save a little more.
+	compressed, _ := gzip.NewWriterLevel(buffered, gzip.BestSpeed) // the level is valid
 	meta, err := s.save(ctx, compressed)
 	if err := cmp.Or(err, compressed.Close(), buffered.Flush()); err != nil {
 		return File{}, err
