@@ -7,9 +7,20 @@ const Tag = "chaos"
 
 const importFault = `OLD "trivet/test/kit/fault";`
 
+// rootKeyHook makes a server whose volume has the root key get its credentials as on Kubernetes, which needs no
+// API server once the key is there.
+const rootKeyHook = `if _, err := os.Stat(f.DataDir + "/ca.json"); err == nil {
+	in, err := bootstrap.Open(ctx, bootstrap.Config{DataDir: f.DataDir})
+	if err != nil { return Config{}, err }
+	cfg := Config{Keyring: in.Keyring()}
+	cfg.Source, cfg.Issuing, err = in.IssueCredentials(f.Name)
+	return cfg, err
+}; OLD`
+
 // Hooks make trivet call this package. They need the build tag [Tag].
 var Hooks = append(placeHooks(), []overlay.Patch{
 	callHook,
+	{File: "cluster/configfile.go", Old: "src, err := pki.OpenSource(f.Credentials)", New: rootKeyHook},
 	{File: "internal/actor/faults.go", New: actorHooks},
 	{File: "internal/actor/system.go", Old: "s.root.core.register()", New: "OLD; go fault.WatchActors(s.root.core.interrupt)"},
 	{File: "internal/actor/system.go", Old: "import (", New: importFault},

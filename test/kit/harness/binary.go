@@ -20,3 +20,12 @@ func Binary(t testing.TB, tags ...string) string {
 	needs.Machine(t)
 	return bintest.Build(t, bintest.Program{Package: bintest.Trivet, Tags: strings.Join(tags, ","), Static: true})
 }
+
+// orBinary returns exe unless that is empty, and builds [Binary] only then.
+func orBinary(t testing.TB, exe string) string {
+	t.Helper()
+	if exe != "" {
+		return exe
+	}
+	return Binary(t)
+}

@@ -34,11 +34,16 @@ func Trivet(t testing.TB, env []string, args ...string) Result {
 // TrivetIn is like [Trivet] but runs in ns, unless that is nil.
 func TrivetIn(t testing.TB, ns *netnstest.Namespace, env []string, args ...string) Result {
 	t.Helper()
+	return runCLI(t, Binary(t), ns, env, args)
+}
+
+func runCLI(t testing.TB, exe string, ns *netnstest.Namespace, env, args []string) Result {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), commandTimeout)
 	defer cancel()
 	var out bytes.Buffer
 	start := time.Now()
-	p := Launch(t, Command{Name: "trivet", Path: Binary(t), Args: args, Env: env, Net: ns, Stdout: &out})
+	p := Launch(t, Command{Name: "trivet", Path: exe, Args: args, Env: env, Net: ns, Stdout: &out})
 	code, err := p.Wait(ctx)
 	if err != nil {
 		t.Fatalf("trivet %s: %v", strings.Join(args, " "), err)
@@ -50,7 +55,7 @@ func TrivetIn(t testing.TB, ns *netnstest.Namespace, env []string, args ...strin
 // current one.
 func (c *Cluster) Trivet(t testing.TB, context string, args ...string) Result {
 	t.Helper()
-	return TrivetIn(t, c.CLINet, c.Env(context), args...)
+	return runCLI(t, orBinary(t, c.CLIBinary), c.CLINet, c.Env(context), args)
 }
 
 // MustRun runs a CLI command once as an operator and fails the test unless it succeeds.

@@ -79,17 +79,19 @@ type Cluster struct {
 	Dev *devenv.Env
 	Ops *devtest.Operators
 	// CLINet, if set, is the network namespace of CLI commands. CLIEnv is added to
-	// their environment.
-	CLINet *netnstest.Namespace
-	CLIEnv []string
+	// their environment. CLIBinary is their executable, by default that of [Binary].
+	CLINet    *netnstest.Namespace
+	CLIEnv    []string
+	CLIBinary string
 	// NodeServers, if set, replaces the server addresses at the next StartNode.
 	NodeServers []string
 	// DirectAddr is the address at which the node accepts direct client connections.
 	DirectAddr string
 	// Node is the most recently started node supervisor. NodeBinary is its
-	// executable, by default that of [Binary].
+	// executable, by default that of [Binary]. NodeEnv is added to its environment.
 	Node       *Process
 	NodeBinary string
+	NodeEnv    []string
 	// Steal is the node's setting of that name, by default sk_lookup.
 	Steal string
 	// Rollouts makes each node that [Cluster.StartNode] starts take over from the last.
@@ -337,14 +339,14 @@ func (c *Cluster) LaunchNode(t testing.TB, first int) {
 	t.Helper()
 	conf := c.NodeConfig(t, first)
 	c.nodeStarts++
-	c.Node = c.launchNode(t, fmt.Sprint(NodeName, "-", c.nodeStarts), cmp.Or(c.NodeBinary, Binary(t)), conf)
+	c.Node = c.launchNode(t, fmt.Sprint(NodeName, "-", c.nodeStarts), orBinary(t, c.NodeBinary), conf)
 }
 
 // launchNode runs exe as the node that conf describes.
 func (c *Cluster) launchNode(t testing.TB, logName, exe string, conf map[string]any) *Process {
 	t.Helper()
 	path := c.writeConfig(t, conf["name"].(string)+".yaml", conf)
-	node := Launch(t, Command{Name: logName, Path: exe, Args: []string{"node", "--config", path}})
+	node := Launch(t, Command{Name: logName, Path: exe, Args: []string{"node", "--config", path}, Env: c.NodeEnv})
 	node.AdminAddr = conf["admin"].(string)
 	return node
 }
@@ -367,7 +369,7 @@ func (c *Cluster) AddNode(t testing.TB, name string, workloads []byte) *Process 
 	conf := c.NodeConfig(t, 0)
 	maps.Copy(conf, c.Dev.NodeConfig(name, conf["servers"].([]string), file))
 	conf["listen"] = "127.0.0.1:" + strconv.Itoa(FreePort(t))
-	node := c.launchNode(t, name, cmp.Or(c.NodeBinary, Binary(t)), conf)
+	node := c.launchNode(t, name, orBinary(t, c.NodeBinary), conf)
 	awaitReady(t, node)
 	return node
 }

@@ -131,7 +131,7 @@ func (c *Cluster) StartIntercept(t testing.TB, o InterceptOptions) *Intercept {
 	if o.Context == "" {
 		o.Context = ClientContext
 	}
-	return LaunchIntercept(t, o.Name, Command{Path: Binary(t), Args: o.args(c), Env: c.Env(o.Context), Net: c.CLINet})
+	return LaunchIntercept(t, o.Name, Command{Path: orBinary(t, c.CLIBinary), Args: o.args(c), Env: c.Env(o.Context), Net: c.CLINet})
 }
 
 // LaunchIntercept starts a command that prints the events of the named intercept.
