@@ -195,6 +195,9 @@ func TestFindings(t *testing.T) {
 		"node partitioned":   {func(f *fixture) { f.traffic.Age, f.modules.Age = stale, stale }, "n connected critical"},
 		"node maintenance":   {func(f *fixture) { f.down, f.nodes[0].Drain = true, new(commandv1.NodeDrain) }, "n drained warning, n connected warning"},
 		"upstream agent":     {func(f *fixture) { f.nodes[0].Name = roles.UpstreamNode("a") }, ""},
+		"long maintenance": {func(f *fixture) {
+			f.down, f.nodes[0].Drain, f.traffic.Report.CertificateExpiry = true, new(commandv1.NodeDrain), f.now.Unix()-1
+		}, "n drained warning, n connected warning"},
 		"upstream offline": {
 			func(f *fixture) { f.makeUpstream(new(commandv1.UpstreamAgent)).ModulesAbsent = true },
 			"upstream:a connected critical, m instances warning",

@@ -105,7 +105,8 @@ func (f *facts) checkNode(n node, client *Client) (connected bool) {
 	if n.row.GetDrain() != nil {
 		n.add("drained", warning, n.formatHint("run `trivet admin node undrain NODE` after the maintenance"), "out of service")
 	}
-	if r := n.reports["traffic"]; r != nil && client == nil {
+	// A drained node may be off for longer than its certificate lasts, and renews it when it returns.
+	if r := n.reports["traffic"]; r != nil && client == nil && n.row.GetDrain() == nil {
 		// A node that has reported since the expiry has renewed its certificate.
 		if expiry := time.Unix(r.GetReport().GetCertificateExpiry(), 0); f.now.After(expiry) && n.row.GetReportedAt() < expiry.UnixNano() {
 			n.add("certificate", critical, n.formatHint(nodeHints["certificate"]), "expired at %s", formatTime(expiry))
