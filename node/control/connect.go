@@ -13,11 +13,16 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
-	"trivet/internal/timing/retry"
+	"trivet/internal/timing/tick"
 )
 
-// reloadInterval is how often Connect rereads the node's credentials.
-const reloadInterval = time.Minute
+const (
+	// reloadInterval is how often Connect rereads the node's credentials.
+	reloadInterval = time.Minute
+	// dueReloadInterval replaces it while they are due for renewal. After a suspension or a step of the
+	// clock, they may already have expired.
+	dueReloadInterval = 2 * time.Second
+)
 
 // NewPool returns a server pool for a node process. The caller must close it.
 func NewPool(
@@ -52,12 +57,19 @@ func Connect(
 	if err != nil {
 		return nil, nil, err
 	}
-	wg.Go(func() {
-		for retry.Sleep(ctx, reloadInterval) == nil {
+	wg.Go(func() { followRenewals(ctx, certs, logger) })
+	return pool, certs, nil
+}
+
+func followRenewals(ctx context.Context, certs *pki.Source, logger *slog.Logger) {
+	for last := time.Now(); tick.Wait(ctx, dueReloadInterval) == nil; {
+		if time.Since(last) >= reloadInterval {
+			last = time.Now()
 			if err := certs.Reload(); err != nil {
 				logger.Warn("failed to reload certificate; keeping the current one", "err", err)
 			}
+		} else if certs.Credentials().IsDue(certs.Now()) {
+			_ = certs.Reload() // the regular reload reports a failure that lasts
 		}
-	})
-	return pool, certs, nil
+	}
 }
