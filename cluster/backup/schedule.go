@@ -27,8 +27,10 @@ import (
 )
 
 const (
-	// DefaultInterval and DefaultRetain make each server keep a week of daily snapshots.
-	DefaultInterval, DefaultRetain = 24 * time.Hour, 7
+	// DefaultInterval is the default time between scheduled snapshots.
+	DefaultInterval = 24 * time.Hour
+	// DefaultRetain is the default number of scheduled snapshots per server.
+	DefaultRetain = 7
 	// MinInterval is the shortest interval between scheduled snapshots.
 	MinInterval = time.Second
 
@@ -80,7 +82,9 @@ type Scheduler struct {
 
 // NewScheduler returns a Scheduler that saves snapshots through s.
 func NewScheduler(s *Service, schedule Schedule) *Scheduler {
-	return &Scheduler{schedule: schedule, server: s.Server.Name, save: s.Save, log: s.Logger, dataDir: s.DataDir, measure: health.MeasureDisk}
+	return &Scheduler{
+		schedule: schedule, server: s.Server.Name, save: s.Save, log: s.Logger, dataDir: s.DataDir, measure: health.MeasureDisk,
+	}
 }
 
 // Run waits until the server is ready and then saves snapshots until ctx is done.

@@ -227,7 +227,8 @@ func awaitLog(t *testing.T, p *launch.Process, from int64, text string) {
 func TestTimeAway(t *testing.T) {
 	c := startAgingCluster(t)
 	for name, role := range map[string]string{"alice": "client", "mallory": "client", "vera": "viewer", "otto": "operator", "dora": "debug"} {
-		c.mustRun(t, fmt.Sprintf("trivet admin token create --role %s --name %s | trivet login --token - --context %[2]s --server %s", role, name, c.addresses[0]))
+		c.mustRun(t, fmt.Sprintf("trivet admin token create --role %s --name %s | trivet login --token - --context %[2]s --server %s",
+			role, name, c.addresses[0]))
 	}
 	c.mustRun(t, "trivet admin identity deny client/mallory --reason stolen")
 	wantUsers := func() {

@@ -42,10 +42,7 @@ func (a *Authority) Run(ctx context.Context) {
 	var next <-chan time.Time // only a check restarts it, so that other writes cannot postpone one
 	for {
 		if changed || (due && saveErr != nil) {
-			saveErr = a.persistKeys(root)
-			if saveErr != nil {
-				a.cfg.Logger.Error("failed to save cluster keys; retrying", "err", saveErr)
-			}
+			saveErr = a.saveKeys(root)
 		}
 		if due && a.cfg.IsLeader() {
 			a.reconcileKeys(ctx, root)
@@ -65,6 +62,15 @@ func (a *Authority) Run(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// saveKeys is persistKeys, and logs its error.
+func (a *Authority) saveKeys(root *fsm.Root) error {
+	err := a.persistKeys(root)
+	if err != nil {
+		a.cfg.Logger.Error("failed to save cluster keys; retrying", "err", err)
+	}
+	return err
 }
 
 // nextInterval returns the time until the next periodic check.

@@ -71,7 +71,7 @@ func Init(o Options, now time.Time) ([]Issued, error) {
 		for _, name := range group.names {
 			id := pki.ID{Cluster: o.Cluster, Role: group.role, Name: name}
 			dir := filepath.Join(o.Dir, group.dir, name)
-			if exists(dir) && !isOutdated(dir, ca, now) {
+			if !needsCredentials(dir, ca, now) {
 				continue
 			}
 			b, err := ca.Issue(pki.Template{ID: id, TTL: min(o.TTL, ca.NotAfter().Sub(now))}, now)
@@ -92,9 +92,12 @@ func exists(dir string) bool {
 	return err == nil
 }
 
-// isOutdated reports whether to replace the credentials in dir. Those of another CA and damaged
+// needsCredentials reports whether to create or replace the credentials in dir. Those of another CA and damaged
 // ones are left to the user, because their keys cannot be recovered.
-func isOutdated(dir string, ca *pki.CA, now time.Time) bool {
+func needsCredentials(dir string, ca *pki.CA, now time.Time) bool {
+	if !exists(dir) {
+		return true
+	}
 	creds, err := pki.LoadCredentials(dir)
 	if err != nil {
 		// A node that uses dir in place renews them as root, which hides their dates.
