@@ -162,7 +162,8 @@ type BundleRow struct {
 	Signature []byte `protobuf:"bytes,5,opt,name=signature,proto3" json:"signature,omitempty"`
 	Signer    string `protobuf:"bytes,6,opt,name=signer,proto3" json:"signer,omitempty"`
 	// The SPIFFE URI of the first user to push the bundle.
-	PushedBy       string `protobuf:"bytes,7,opt,name=pushed_by,json=pushedBy,proto3" json:"pushed_by,omitempty"`
+	PushedBy string `protobuf:"bytes,7,opt,name=pushed_by,json=pushedBy,proto3" json:"pushed_by,omitempty"`
+	// When it was last pushed. An unused bundle expires a day later.
 	PushedAt       int64  `protobuf:"varint,8,opt,name=pushed_at,json=pushedAt,proto3" json:"pushed_at,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,9,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,10,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
