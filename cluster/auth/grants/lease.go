@@ -4,6 +4,7 @@ package grants
 
 import (
 	"context"
+	"math"
 	"strings"
 	"time"
 
@@ -60,7 +61,10 @@ func (a *Authorizer) checkLease(ctx context.Context, method string) error {
 	if !needsLease(ctx, method) || a.remainingLease() > 0 {
 		return nil
 	}
-	a.catchUp(ctx) // a server that has just started may not have asked its leader yet
+	// A server that has just started may not have asked its leader yet. Any other keeps asking, so its callers need not wait.
+	if a.cfg.Core.Staleness() == math.MaxInt64 {
+		a.catchUp(ctx)
+	}
 	if a.remainingLease() > 0 {
 		return nil
 	}

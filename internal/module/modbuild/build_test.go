@@ -163,7 +163,7 @@ func TestGeneratedCodeFollowsNoLink(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := Build(t.Context(), dir, Options{LocalOnly: true})
-	if text, _ := os.ReadFile(outside); len(text) > 0 || !strings.Contains(fmt.Sprint(err), "symbolic link") {
+	if text, _ := os.ReadFile(outside); len(text) > 0 || !strings.Contains(fmt.Sprint(err), "path escapes") {
 		t.Errorf("Build() = %v, and has written %d bytes through the link", err, len(text))
 	}
 }
