@@ -129,7 +129,6 @@ func noteProblem(ctx context.Context, a *cli.App, pool *client.Pool) {
 func runList(ctx context.Context, a *cli.App, pool *client.Pool, ref string, all bool) error {
 	c, _ := a.Context() // the pool comes from it
 	if !pool.IsServing() {
-		noteProblem(ctx, a, pool)
 		ctx = metadata.AppendToOutgoingContext(ctx, client.ConsistencyKey, string(client.Stale))
 	}
 	namespace := c.Namespace
@@ -139,6 +138,10 @@ func runList(ctx context.Context, a *cli.App, pool *client.Pool, ref string, all
 	views, err := collectWorkloads(ctx, a, pool, namespace)
 	if err != nil {
 		return err
+	}
+	if !pool.IsServing() {
+		// Last, because a refused call is retried until the deadline, and this one's error is not shown.
+		defer noteProblem(ctx, a, pool)
 	}
 	if ref != "" {
 		found, err := listRoutes(ctx, pool, namespace, ref)
