@@ -208,8 +208,8 @@ func startPeers(pool *serverpool.Pool) (_ *peernames.Resolver, stop func()) {
 func fetchBundle(ctx context.Context, pool *serverpool.Pool, digest modbundle.Digest) (raw, signature []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
-	defer actor.AllowStall(ctx)()
 	err = pool.Do(ctx, func(ctx context.Context, conn *serverpool.Conn) (err error) {
+		defer time.AfterFunc(modbundle.ReceiveTimeout, actor.AllowStall(ctx)).Stop()
 		raw, signature, err = modbundle.Receive(ctx, modulesvc.NewModulesClient(conn), &modulev1.PullRequest{Digest: digest.String()})
 		if errs.Code(err) == codes.DeadlineExceeded {
 			// The server passes health checks, but the download stalled.

@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/actor"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
@@ -118,6 +119,8 @@ func (c *client) run(ctx context.Context) {
 }
 
 func (c *client) fetchTicket(ctx context.Context) (*carrierv1.GetRelayTicketsResponse, error) {
+	ctx, end := actor.Step(ctx, "fetch relay tickets")
+	defer end()
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	return carriersvc.NewCarriersClient(c.Pool).GetRelayTickets(ctx, &carrierv1.GetRelayTicketsRequest{Service: c.Service})
@@ -217,6 +220,8 @@ func (c *client) reserve(server string) ([]byte, error) {
 // addConn opens a connection that waits for a client in the background.
 func (c *client) addConn(ctx context.Context, address string) (err error) {
 	defer panics.RecoverTo(&err)
+	_, end := actor.Step(ctx, "connect to a relay")
+	defer end()
 	dialCtx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	conn, err := c.Dial(dialCtx, address)

@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/internal/timing/tick"
 )
@@ -95,19 +96,21 @@ func (f *File) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-f.reload:
-			f.update(true)
+			f.update(ctx, true)
 		case <-tick.After(pollInterval):
-			f.update(false)
+			f.update(ctx, false)
 		}
 	}
 }
 
 // update rereads the file if it changed or force is set, and checks the pods'
 // processes and network namespaces.
-func (f *File) update(force bool) {
+func (f *File) update(ctx context.Context, force bool) {
 	st, err := os.Stat(f.path)
 	if isSameVersion(st, f.stamp) && !force {
 		// The file is unchanged, or still missing and already reported.
+		_, end := actor.Step(ctx, "check the pods") // unlike the rest, this needs no disk
+		defer end()
 		current, _ := f.latest.Get()
 		if next := current.refresh(); next != current {
 			f.latest.Put(next)

@@ -10,13 +10,13 @@ import (
 	"trivet/proto/trivet/module/v1/modulesvc"
 )
 
-// receiveTimeout bounds how long a server may take to send a bundle.
-const receiveTimeout = 30 * time.Second
+// ReceiveTimeout bounds how long a server may take to send a bundle.
+const ReceiveTimeout = 30 * time.Second
 
 // Receive downloads a bundle and its signature from a server. The caller must
 // verify both.
 func Receive(ctx context.Context, from modulesvc.ModulesClient, req *modulev1.PullRequest) (raw, signature []byte, err error) {
-	ctx, cancel := context.WithTimeout(ctx, receiveTimeout)
+	ctx, cancel := context.WithTimeout(ctx, ReceiveTimeout)
 	defer cancel()
 	stream, err := from.Pull(ctx, req)
 	if err != nil {

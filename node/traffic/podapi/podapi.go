@@ -21,6 +21,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/actor"
 	"trivet/internal/http/appapi"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/runtime/panics"
@@ -123,17 +124,20 @@ func (s *Server) Run(ctx context.Context) {
 	inherited := s.cfg.Inherited
 	var refused map[string]bool
 	for {
+		step, end := actor.Step(ctx, "follow the pods")
 		set, changed := s.cfg.Source.Get()
 		var wanted map[string]*endpoint
 		wanted, refused = s.listEndpoints(set, refused)
 		// Close the listeners that the previous process left for pods that no longer need them.
 		for _, key := range inherited {
 			if wanted[key] == nil {
-				s.release(ctx, key)
+				s.release(step, key)
 			}
 		}
 		inherited = nil
-		s.reconcile(ctx, served, wanted)
+		s.stopUnwanted(step, served, wanted)
+		s.startWanted(ctx, served, wanted)
+		end()
 		select {
 		case <-changed:
 		case <-s.portChanged:
@@ -190,8 +194,7 @@ func listCallers(pod *workload.Pod, port uint16) (names []string, err error) {
 	return names, err
 }
 
-// reconcile starts and stops endpoints until served matches wanted.
-func (s *Server) reconcile(ctx context.Context, served, wanted map[string]*endpoint) {
+func (s *Server) stopUnwanted(ctx context.Context, served, wanted map[string]*endpoint) {
 	for key, e := range served {
 		if wanted[key] == nil {
 			e.stop()
@@ -200,6 +203,9 @@ func (s *Server) reconcile(ctx context.Context, served, wanted map[string]*endpo
 			delete(served, key)
 		}
 	}
+}
+
+func (s *Server) startWanted(ctx context.Context, served, wanted map[string]*endpoint) {
 	for key, e := range wanted {
 		if running := served[key]; running != nil {
 			running.containers.Store(e.containers.Load())
@@ -217,6 +223,7 @@ func (s *Server) reconcile(ctx context.Context, served, wanted map[string]*endpo
 func (s *Server) release(ctx context.Context, key string) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+	defer actor.AllowStall(ctx)() // all pods wait for the one supervisor
 	if err := s.cfg.Release(ctx, key); err != nil {
 		s.cfg.Logger.Warn("failed to close the API for applications", "key", key, "err", err)
 	}

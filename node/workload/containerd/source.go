@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/actor"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/sys/netns"
 	"trivet/internal/timing/retry"
@@ -211,6 +212,8 @@ func isExec(event typeurl.Any) bool {
 
 // relist refreshes the set and schedules the next refresh.
 func (s *Source) relist(ctx context.Context, timeout time.Duration) {
+	ctx, end := actor.Step(ctx, "list the containers")
+	defer end()
 	s.docker.beginRelist(s.records)
 	listCtx, cancel := context.WithTimeout(ctx, timeout)
 	records, err := s.listContainers(listCtx)
