@@ -83,15 +83,22 @@ func (s *Server) newModuleServices() (*moduleapi.Service, error) {
 	return bundles, nil
 }
 
-// checkRoom returns an error if a bundle of the given size would take space that the log needs.
-func (s *Server) checkRoom(bytes int64) error {
-	disk := health.MeasureDisk(s.cfg.DataDir)
-	if bytes <= logstore.Spare(disk) {
+// bundleDiskShare limits the bundles in use to a quarter of a disk, because a backup has them too, and
+// the next one is written beside it.
+const bundleDiskShare = 4
+
+// checkRoom returns an error if a bundle of the given size would take space that the log or the backups need.
+func (s *Server) checkRoom(d modbundle.Digest, bytes int64) error {
+	disk, root := health.MeasureDisk(s.cfg.DataDir), s.machine.Root()
+	_, isRepair := root.Bundle(d.String())
+	leavesBackups := disk.Total == 0 || root.BundleBytesInUse()+uint64(bytes) <= disk.Total/bundleDiskShare
+	if bytes <= logstore.Spare(disk) && (leavesBackups || isRepair) {
 		return nil
 	}
-	return errs.Errorf(codes.FailedPrecondition, "the module needs %d KiB, and server %s has no room for it: %d MiB of %d MiB are free; %s",
+	return errs.Errorf(codes.FailedPrecondition, "the module needs %d KiB, and server %s has no room for it: %d MiB of %d MiB are free, "+
+		"and modules may take a quarter; %s",
 		bytes>>10, s.cfg.Name, disk.Free>>20, disk.Total>>20, s.describeUsage()).
-		WithHint("free some space with `trivet module delete NAME`, or enlarge the server's disk")
+		WithHint("free some space with `trivet module delete NAME --force`, or enlarge the server's disk")
 }
 
 // describeUsage says what takes this server's space. It does no I/O.

@@ -20,7 +20,7 @@ const (
 const (
 	// MaxBundleBytes bounds the size of all bundles. It is a quarter of the chart's volume, because each backup has them too.
 	MaxBundleBytes = 512 << 20
-	// bundleRetention is how long after its last push a bundle is kept if no module uses it, in nanoseconds.
+	// bundleRetention is how long after its last push or rollout a bundle is kept if no module uses it, in nanoseconds.
 	bundleRetention = 24 * 60 * 60 * 1e9
 	// maxNamedModules bounds the modules that [Root.DescribeBundles] names.
 	maxNamedModules = 3
@@ -75,17 +75,15 @@ func (t *tx) putBundle(op *commandv1.PutBundle) *commandv1.Result {
 // use leave no room, it changes nothing and returns a rejection.
 func (t *tx) makeRoomForBundle(size uint64) *commandv1.Result {
 	var unused []*commandv1.BundleRow
-	var usedBytes, unusedBytes uint64
+	usedBytes, unusedBytes := t.work.BundleBytesInUse(), uint64(0)
 	for row := range t.work.Bundles {
-		if t.work.bundleInUse(row) {
-			usedBytes += row.GetSize()
-		} else {
+		if !t.work.bundleInUse(row) {
 			unused, unusedBytes = append(unused, row), unusedBytes+row.GetSize()
 		}
 	}
 	if size > MaxBundleBytes || usedBytes+size > MaxBundleBytes {
 		return withHint(errorf(commandv1.Code_CODE_FAILED_PRECONDITION, "the module needs %d MiB, and all modules may take %d MiB: %s",
-			size>>20, MaxBundleBytes>>20, t.work.DescribeBundles()), "free some space with `trivet module delete NAME`")
+			size>>20, MaxBundleBytes>>20, t.work.DescribeBundles()), "free some space with `trivet module delete NAME --force`")
 	}
 	slices.SortFunc(unused, func(a, b *commandv1.BundleRow) int {
 		return cmp.Or(cmp.Compare(a.GetModifyRevision(), b.GetModifyRevision()), cmp.Compare(a.GetDigest(), b.GetDigest()))
@@ -126,11 +124,33 @@ func (r *Root) DescribeBundles() string {
 // ExpiredBundles returns the digests of the bundles that a Tick at now drops. now is in Unix nanoseconds.
 func (r *Root) ExpiredBundles(now int64) (digests []string) {
 	for row := range r.Bundles {
-		if now-row.GetPushedAt() >= bundleRetention && !r.bundleInUse(row) {
+		if !r.bundleInUse(row) && now-r.bundleLastUsed(row) >= bundleRetention {
 			digests = append(digests, row.GetDigest())
 		}
 	}
 	return digests
+}
+
+// bundleLastUsed returns when b was last pushed, or part of a rollout, in Unix nanoseconds. A rollback can
+// thus be undone.
+func (r *Root) bundleLastUsed(b *commandv1.BundleRow) int64 {
+	last := b.GetPushedAt()
+	for rollout := range r.RolloutsOf(b.GetModule()) {
+		if b.GetDigest() == rollout.GetFromDigest() || b.GetDigest() == rollout.GetToDigest() {
+			last = max(last, rollout.GetEndedAt())
+		}
+	}
+	return last
+}
+
+// BundleBytesInUse returns the size of the bundles that do not expire, because a module runs them or can roll back to them.
+func (r *Root) BundleBytesInUse() (bytes uint64) {
+	for row := range r.Bundles {
+		if r.bundleInUse(row) {
+			bytes += row.GetSize()
+		}
+	}
+	return bytes
 }
 
 // bundleInUse reports whether b is its module's current or upcoming version, or one to

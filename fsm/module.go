@@ -91,7 +91,9 @@ func (t *tx) deleteModule(op *commandv1.DeleteModule) *commandv1.Result {
 		return res
 	}
 	row, ok := t.work.modules.get(name)
-	if !ok {
+	// A module that was only pushed has bundles, but no row.
+	bundles := slices.DeleteFunc(slices.Collect(t.work.Bundles), func(b *commandv1.BundleRow) bool { return b.GetModule() != name })
+	if !ok && len(bundles) == 0 {
 		return moduleNotFound(name)
 	}
 	if res := t.checkNoRollout(name); res != nil {
@@ -109,15 +111,15 @@ func (t *tx) deleteModule(op *commandv1.DeleteModule) *commandv1.Result {
 	for _, rollout := range slices.Collect(t.work.RolloutsOf(name)) {
 		drop(t, &t.work.rollouts, rollout.GetId())
 	}
-	for _, bundle := range slices.Collect(t.work.Bundles) {
-		if bundle.GetModule() == name {
-			drop(t, &t.work.bundles, bundle.GetDigest())
-		}
+	for _, bundle := range bundles {
+		drop(t, &t.work.bundles, bundle.GetDigest())
 	}
 	for _, check := range slices.Collect(t.work.preflightsOf(name)) {
 		drop(t, &t.work.preflights, preflightKind.key(check))
 	}
-	drop(t, &t.work.modules, name)
+	if ok {
+		drop(t, &t.work.modules, name)
+	}
 	return done()
 }
 

@@ -325,6 +325,31 @@ func TestRestoreResetsInstances(t *testing.T) {
 	}
 }
 
+func TestRolledBackVersionIsKeptForADay(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, Options{})
+	r.mustApply(cmdPutBundle("m", "new"))
+	pushed, _ := r.m.Root().Bundle(digestOf("new"))
+	abort := r.stamp(cmdAdvance(r.mustApply(cmdStartRollout("m", "new")).GetRollout(), true))
+	abort.Time = pushed.GetPushedAt() + 2*bundleRetention
+	r.applyEntry(abort)
+	for age, want := range map[int64]int{bundleRetention / 2: 0, bundleRetention: 1} {
+		if got := r.m.Root().ExpiredBundles(abort.GetTime() + age); len(got) != want {
+			t.Errorf("%d ns after the rollback, the expired bundles are %q, want %d", age, got, want)
+		}
+	}
+}
+
+func TestModuleThatWasOnlyPushedCanBeDeleted(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, Options{})
+	r.mustApply(cmdPutBundle("m", "v1"))
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_DeleteModule{DeleteModule: &commandv1.DeleteModule{Name: "m"}}})
+	if n := r.m.Root().Len(TableBundles); n != 0 {
+		t.Errorf("%d bundles are left", n)
+	}
+}
+
 func TestOnlyUsefulBundlesAreKept(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, Options{})

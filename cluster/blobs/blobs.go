@@ -21,7 +21,7 @@ import (
 // Store is a directory of bundles. It is safe for concurrent use.
 type Store struct {
 	// CheckRoom, if set, returns an error with the code FailedPrecondition if a bundle of the given size does not fit.
-	CheckRoom func(bytes int64) error
+	CheckRoom func(d modbundle.Digest, bytes int64) error
 
 	dir string
 	// locks serializes access to a file, by the first byte of its digest.
@@ -70,7 +70,7 @@ func (s *Store) Put(d modbundle.Digest, raw []byte) error {
 		return fsutil.SyncDir(s.dir)
 	}
 	if s.CheckRoom != nil {
-		if err := s.CheckRoom(int64(len(raw))); err != nil {
+		if err := s.CheckRoom(d, int64(len(raw))); err != nil {
 			return err
 		}
 	}

@@ -176,7 +176,7 @@ func (c *Credentials) ValidAt(now time.Time) error {
 	}
 	hint := renewHint(c.ID, c.dir)
 	if c.HasExpiredRoot(now) {
-		hint = "its root certificate has expired too, so an operator must " + RootHint
+		hint += "; your copy of the root certificate has expired too, so an operator may first have to " + RootHint
 	}
 	if err := checkValidity(c.Leaf(), now, "your certificate ("+c.ID.String()+")", hint); err != nil {
 		return err

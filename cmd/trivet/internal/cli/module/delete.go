@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/modview"
@@ -43,11 +44,11 @@ Requires the operator role.`,
 		return deleteStopped(ctx, a, api, args[0])
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if err := stop(cmd, args); err != nil {
-			return err
-		}
-		if *force {
+		switch err := stop(cmd, args); {
+		case *force && (err == nil || errs.Code(err) == codes.NotFound): // a module that was only pushed has nothing to stop
 			return purge(cmd, args)
+		case err != nil:
+			return err
 		}
 		a.Printer().Notef("Its stored rows and versions are kept; --force deletes them too.")
 		return nil
@@ -58,7 +59,7 @@ Requires the operator role.`,
 // deleteStopped deletes a stopped module, and reports the rows that were lost before their export.
 func deleteStopped(ctx context.Context, a *cli.App, api modulesAPI, module string) error {
 	statuses, failed, err := modview.NewReader(api.pool, nil, "trivet module delete "+module).Status(ctx, module)
-	if err != nil && errs.Reason(err) != modview.ReasonNoModules {
+	if err != nil && errs.Reason(err) != modview.ReasonNoModules && errs.Code(err) != codes.NotFound {
 		return fmt.Errorf("check for unexported rows: %w", err)
 	}
 	if _, err := api.Delete(ctx, &modulev1.DeleteRequest{Name: module}); err != nil {
