@@ -1,6 +1,7 @@
 package httpfilter
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -90,6 +91,37 @@ func TestParseErrors(t *testing.T) {
 	} {
 		if _, err := Parse(split(filter)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Parse(%.40q) = %v, want %q", filter, err, want)
+		}
+	}
+}
+
+func TestLargeProgramsAreRefused(t *testing.T) {
+	paths := func(format string, n int) (all string) {
+		for i := range n {
+			all += fmt.Sprintf(format+" ", i)
+		}
+		return all
+	}
+	for _, c := range []struct {
+		filter  string
+		refused bool
+	}{
+		{`a=^.*[a-z]{999}[0-9].*$`, true},
+		{"a=" + strings.Repeat("[a-z]{999}", 50), true},
+		{`a=((\b?){30}x){30}`, true},
+		{"a=" + strings.Repeat(".", 999), true},
+		{"a=(?i)" + strings.Repeat("aA", 400) + "b", true},
+		{"/" + strings.Repeat("*a", 400), true},
+		{paths(":path-regex:[a-z]{200}%d", 2), true},
+		{`cookie=(^|;\s*)session=[0-9a-f]{64}(;|$) x-id=^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`, false},
+		{"cookie=.*token=" + strings.Repeat("eyJhbGciOiJIUzI1NiJ9.", 40), false},
+		{`:path-regex:^/api/v[0-9]+/(users|orders|carts)/[^/]{1,128}/items$`, false},
+		{paths("/api/*/r%d", 30), false},
+		{paths("/r%d/*/items/*", 64), false},
+	} {
+		_, err := Parse(split(c.filter))
+		if c.refused != (err != nil) || (c.refused && !strings.Contains(err.Error(), "too large")) {
+			t.Errorf("Parse(%.60q) = %.200v, want refused = %t", c.filter, err, c.refused)
 		}
 	}
 }

@@ -14,6 +14,10 @@ import (
 // MaxText is the size limit in bytes of a header value and of a path.
 const MaxText = 1024
 
+// maxProgramSize limits the work for one byte of a request; see [measureProgram]. At the limit, the longest
+// head that is routed takes some tenths of a second. Envoy limits the size of RE2's programs for the same reason.
+const maxProgramSize = 256
+
 // SyntaxHint is the hint with which an [Error] is reported to users.
 const SyntaxHint = `paths look like /api/*; in a regular expression, write \ before a special character to match it literally`
 
@@ -51,6 +55,18 @@ func Parse(headers map[string]string, paths []string) (*Filter, error) {
 	for i := range f.paths {
 		if err := compilePath(fmt.Sprint("path ", i+1), &f.paths[i]); err != nil {
 			return nil, err
+		}
+	}
+	// Each header has one pattern, but a path is matched against all that it could satisfy.
+	for i, p := range f.paths {
+		size := p.size
+		for j := range i {
+			if p.overlaps(&f.paths[j]) {
+				size += f.paths[j].size
+			}
+		}
+		if p.size > 0 && size > maxProgramSize {
+			return nil, &Error{fmt.Sprint("path ", i+1), p.source, 1, describeSize("the program of this and similar paths", size)}
 		}
 	}
 	return f, nil
@@ -103,12 +119,39 @@ func compile(part string, p *pattern) error {
 	case kindGlob:
 		expr = "(?s)^" + strings.ReplaceAll(quote(expr), `\*`, ".*") + "$"
 	}
-	var err error
-	p.re, err = regexp.Compile(expr)
+	parsed, err := syntax.Parse(expr, syntax.Perl)
 	if e, ok := errors.AsType[*syntax.Error](err); ok {
 		return &Error{part, p.source, len(p.source) - len(p.text) + locateError(expr, e) + 1, e.Code.String()}
 	}
+	if p.size = measureProgram(parsed); p.size > maxProgramSize {
+		return &Error{part, p.source, 1, describeSize("the regular expression's program", p.size)}
+	}
+	p.re, err = regexp.Compile(expr)
 	return err
+}
+
+func describeSize(subject string, size int) string {
+	return fmt.Sprintf("%s is too large and would delay other callers (size %d, limit %d; + or * is smaller than a count such as {500})",
+		subject, size, maxProgramSize)
+}
+
+// measureProgram returns about how many instructions of the compiled re can be active at one byte of the input.
+func measureProgram(re *syntax.Regexp) (size int) {
+	if re.Op == syntax.OpLiteral {
+		// Two attempts at a text overlap only where its first character recurs, so a long token costs little.
+		text := strings.ToLower(string(re.Rune))
+		return strings.Count(text, string([]rune(text)[0]))
+	}
+	for _, sub := range re.Sub {
+		size += measureProgram(sub)
+	}
+	switch re.Op {
+	case syntax.OpConcat:
+		return size
+	case syntax.OpRepeat:
+		return size * max(re.Min, re.Max, 1)
+	}
+	return size + 1
 }
 
 // locateError returns the offset of e in expr. For unbalanced parentheses, package

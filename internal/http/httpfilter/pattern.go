@@ -25,8 +25,9 @@ type pattern struct {
 	source, text string
 	// Every match starts with prefix and contains literal.
 	prefix, literal string
-	// Parse sets re for globs and expressions.
-	re *regexp.Regexp
+	// Parse sets re and its size for globs and expressions; see measureProgram.
+	re   *regexp.Regexp
+	size int
 }
 
 func newPattern(kind patternKind, source, text string) pattern {
