@@ -74,7 +74,7 @@ func (t *testbed) startFilters(ctx context.Context) error {
 }
 
 // A sendFunc sends a request that names a developer. It returns an error unless the
-// sample responds.
+// response has the expected text, which is usually the sample's.
 type sendFunc func(developer string) error
 
 func sendUnmatchedHTTP(window time.Duration) tunnelLoad {
@@ -87,13 +87,13 @@ func sendUnmatchedHTTP(window time.Duration) tunnelLoad {
 			}
 			defer conn.Close()
 			_ = conn.SetDeadline(time.Now().Add(window + answerTimeout))
-			callers = append(callers, newHTTPCaller(conn))
+			callers = append(callers, newHTTPCaller(conn, devenv.SampleAnswer))
 		}
 		return t.measureUnmatched(ctx, callers, window)
 	}
 }
 
-func newHTTPCaller(conn io.ReadWriter) sendFunc {
+func newHTTPCaller(conn io.ReadWriter, answer string) sendFunc {
 	const request = "GET /api/cart?id=1 HTTP/1.1\r\nHost: shop\r\nUser-Agent: trivet-bench\r\nAccept: */*\r\n" +
 		"Baggage: " + filterBaggage + "\r\nX-Dev: %s\r\n\r\n"
 	in, resp, message := http1.NewReader(conn), new(http1.Response), new(bytes.Buffer)
@@ -106,7 +106,7 @@ func newHTTPCaller(conn io.ReadWriter) sendFunc {
 		}
 		message.Reset()
 		err := in.CopyMessage(message, resp.BodyLength(false))
-		if err == nil && !bytes.Contains(message.Bytes(), []byte(devenv.SampleAnswer)) {
+		if err == nil && !bytes.Contains(message.Bytes(), []byte(answer)) {
 			return fmt.Errorf("unexpected response %q", message)
 		}
 		return err

@@ -95,7 +95,7 @@ node:
   # The path of the containerd socket on the host. By default, each node pod uses the containerd
   # that started it.
   containerdSocket: ""
-  # The host directory for credentials, module bundles and rows.
+  # The host directory for credentials, compiled modules and rows.
   stateDir: /var/lib/trivet
   # The maximum time, in seconds, that an old node pod keeps serving its open connections after
   # it is replaced. The pod exits when its last connection closes. "helm upgrade --wait" waits
@@ -104,11 +104,13 @@ node:
   # The number or percentage of nodes that are upgraded at a time.
   maxSurge: 10%
   # The resource requests and limits of each node pod, including its modules. On a busy node,
-  # the pod gets only its requested CPU to handle intercepted connections. Avoid a CPU limit,
-  # because throttling stalls those connections. If Helm finds that a node has too little free
-  # CPU or memory for the requests, the pod on that node runs with requests of 0.
+  # the pod gets only its requested CPU to carry the callers of intercepted pods. The default
+  # suffices for 500 new connections a second, and a node that gets too little leaves the
+  # callers to the application. Avoid a CPU limit, because throttling stalls them. If Helm finds
+  # that a node has too little free CPU or memory for the requests, the pod on that node runs
+  # with requests of 0.
   resources:
-    requests: {cpu: 35m, memory: 192Mi}
+    requests: {cpu: 400m, memory: 384Mi}
     limits: {memory: 2Gi}
   # The labels of the nodes that run trivet. Only pods on these nodes can be intercepted.
   nodeSelector: {kubernetes.io/os: linux}
