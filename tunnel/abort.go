@@ -38,6 +38,12 @@ func Drain(ctx context.Context, c net.Conn) bool {
 	}
 }
 
+// IsBroken reports whether c is a socket that was reset or has timed out. It does not read from c.
+func IsBroken(c net.Conn) bool {
+	_, disconnected := socketState(c)
+	return disconnected
+}
+
 // A ResetGuard keeps the reader of a connection from mistaking a reset for EOF. The
 // kernel reports a reset only once, and if a write gets it, reads see EOF.
 //

@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"trivet/internal/runtime/panics"
@@ -21,17 +20,7 @@ const (
 // Splice copies between a and b until both directions have ended, and closes both.
 // It passes on half closes and resets, each after the data that preceded it. If ctx
 // is done or this process dies, both are reset at once.
-func Splice(ctx context.Context, a, b net.Conn) { SpliceWithin(ctx, a, b, SpliceLimits{}) }
-
-// SpliceLimits holds the timeouts of a splice. The zero value sets none.
-type SpliceLimits struct {
-	// HalfClosed, if nonzero, is how long the caller may stay silent after the server's EOF.
-	// A server that has closed its socket looks like a server that is still reading.
-	HalfClosed time.Duration
-}
-
-// SpliceWithin is like [Splice] for a caller a and a server b.
-func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
+func Splice(ctx context.Context, a, b net.Conn) {
 	for _, c := range []net.Conn{a, b} {
 		ResetOnClose(c, true)
 		LimitUnsent(c)
@@ -62,13 +51,7 @@ func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 		}
 	}
 	x, y := &spliceEnd{conn: a, copied: make(chan struct{})}, &spliceEnd{conn: b, copied: make(chan struct{})}
-	wg.Go(func() {
-		defer panics.Recover(fail)
-		forward(x, y)
-		if limits.HalfClosed > 0 && !x.awaitEnd(limits.HalfClosed) {
-			reset()
-		}
-	})
+	wg.Go(func() { forward(x, y) })
 	forward(y, x)
 	wg.Wait()
 	for _, c := range []net.Conn{a, b} {
@@ -82,24 +65,6 @@ type spliceEnd struct {
 	conn   net.Conn
 	guard  ResetGuard
 	copied chan struct{} // closed when copyTo returns
-	// active is set whenever data has been copied from conn.
-	active atomic.Bool
-}
-
-// awaitEnd waits for copyTo to return. It gives up after an interval in which nothing was
-// copied, unless the peer has yet to receive data.
-func (e *spliceEnd) awaitEnd(interval time.Duration) bool {
-	for {
-		e.active.Store(false)
-		select {
-		case <-e.copied:
-			return true
-		case <-time.After(interval):
-		}
-		if unsent, _ := socketState(e.conn); unsent == 0 && !e.active.Load() {
-			return false
-		}
-	}
 }
 
 // copyTo copies data and then EOF to dst. It avoids io.Copy, because splice(2) does
@@ -115,7 +80,6 @@ func (e *spliceEnd) copyTo(dst *spliceEnd) (readErr, writeErr error) {
 		if _, err := dst.guard.Write(func() (int, error) { return dst.conn.Write(buf[:n]) }); err != nil {
 			return nil, err
 		}
-		e.active.Store(true)
 		if n == len(buf) && n < maxCopyBuffer {
 			buf = make([]byte, 4*n)
 		}

@@ -21,6 +21,9 @@ const (
 	// A process is overloaded from highMark of either limit until it is below lowMark of both.
 	// The remaining capacity is for the work that it has accepted, and for garbage.
 	highMark, lowMark = 0.8, 0.7
+	// ExhaustedMark is the usage from which even work that has already arrived must wait. It is halfway
+	// between highMark and the limit.
+	ExhaustedMark = 0.9
 	// sampleInterval is the longest that a Monitor reuses a sample.
 	sampleInterval = 50 * time.Millisecond
 	// collectInterval is the pause after a garbage collection that a Monitor has started.
@@ -67,6 +70,12 @@ func (m *Monitor) Check() error {
 func (m *Monitor) Usage() Usage {
 	usage, _ := m.sample()
 	return usage
+}
+
+// IsExhausted reports whether another connection could cost the process its life.
+func (m *Monitor) IsExhausted() bool {
+	usage := m.Usage()
+	return max(usage.Memory, usage.Descriptors) >= ExhaustedMark
 }
 
 func (m *Monitor) sample() (Usage, error) {

@@ -21,6 +21,10 @@ const (
 	fatalUndelivered = 20 * time.Second
 	// maxUnstored is for how long the disk must take other writes before the store is blamed.
 	maxUnstored = 20 * time.Second
+	// maxLag tells a shortage of CPU from a burst. It is twenty late ticks more than punctual ones.
+	maxLag = 2 * time.Second
+	// minShed limits how often callers are delayed again, because a process without traffic is never late.
+	minShed = time.Minute
 
 	// reportStreamAfter spans two pings.
 	reportStreamAfter = 12 * time.Second
@@ -43,6 +47,9 @@ type Facts struct {
 	Mux time.Duration
 	// Rows is how long rows have been overdue, and DiskWorks how long their disk has taken writes promptly.
 	Rows, DiskWorks time.Duration
+	// Lag is how much longer traffic that matches no intercept has recently waited for a CPU than not, and
+	// Shed how long the process has been shedding. Both count every tick in full; see [Facts.CountTick].
+	Lag, Shed time.Duration
 	// Streams is keyed by what the node waits for on each, such as "changes of modules".
 	Streams map[string]Stream
 }
@@ -65,6 +72,8 @@ type Decision struct {
 	Replace bool
 	// AbandonMux is set if the least responsive mux must be given up.
 	AbandonMux bool
+	// Shed is set if the process counts as overloaded, so that callers go to the applications directly.
+	Shed bool
 	// Awaited lists the streams that the status reports, and Reopen those that move to another server.
 	Awaited, Reopen []string
 }
@@ -72,6 +81,7 @@ type Decision struct {
 // Decide returns what follows from f. It has no side effects.
 func Decide(f Facts) Decision {
 	d := Decision{State: health.Healthy, AbandonMux: f.Mux >= maxMuxSilence}
+	d.Shed = f.Lag >= maxLag || (f.Shed > 0 && f.Shed < minShed)
 	var unended string
 	for _, subject := range slices.Sorted(maps.Keys(f.Streams)) {
 		s := f.Streams[subject]
@@ -101,7 +111,7 @@ func Decide(f Facts) Decision {
 		d.State, d.Reason = health.Hung, undelivered
 	case len(d.Awaited) > 0, f.Rows > 0:
 		d.State = health.Stalled // a new process would wait for the same servers or disk
-	case d.AbandonMux:
+	case d.AbandonMux, d.Shed:
 		d.State = health.Degraded
 	}
 	d.Beat = d.State != health.Hung

@@ -30,6 +30,7 @@ func allFacts() []Facts {
 	vary(func(f *Facts, d time.Duration) { f.Forwarder = d }, 300*time.Millisecond)
 	vary(func(f *Facts, d time.Duration) { f.Delivery = d }, 2500*time.Millisecond, 20*time.Second)
 	vary(func(f *Facts, d time.Duration) { f.Mux = d }, 1500*time.Millisecond)
+	vary(func(f *Facts, d time.Duration) { f.Lag = d }, 2*time.Second)
 	vary(func(f *Facts, d time.Duration) { f.Rows = d }, 20*time.Second)
 	vary(func(f *Facts, d time.Duration) { f.DiskWorks = d }, 20*time.Second)
 	vary(func(f *Facts, d time.Duration) { f.Streams = map[string]Stream{"news": {Silence: d, Longest: d}} },
@@ -65,7 +66,27 @@ func TestRulesHoldForAllFacts(t *testing.T) {
 		check("a process without a heartbeat is hung, and says why", d.Beat != (d.State == health.Hung) && d.Beat == (d.Reason == ""))
 		check("nothing excuses a silent stream", slices.Contains(d.Reopen, "news") == (silence >= 20*time.Second))
 		check("the status names a silent stream", slices.Contains(d.Awaited, "news") == (silence >= 12*time.Second))
+		check("only a lack of CPU sheds", d.Shed == (f.Lag >= 2*time.Second))
 		check("nothing excuses a silent mux", d.AbandonMux == (f.Mux >= 1500*time.Millisecond))
+	}
+}
+
+func TestSheddingBeginsAndEnds(t *testing.T) {
+	var f Facts
+	for i, step := range []struct {
+		ticks         int
+		delayed, shed bool
+	}{
+		{19, true, false}, {19, false, false}, // a burst
+		{19, true, false}, {1, true, true},
+		{590, false, true}, {20, false, false}, // the callers have left
+	} {
+		for range step.ticks {
+			f.CountTick(100*time.Millisecond, step.delayed)
+		}
+		if got := Decide(f).Shed; got != step.shed {
+			t.Errorf("after step %d, Shed = %t", i, got)
+		}
 	}
 }
 

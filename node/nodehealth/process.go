@@ -67,6 +67,16 @@ func SendHeartbeats(ctx context.Context, interval time.Duration, beat func() err
 	}
 }
 
+// CountTick advances f.Lag and f.Shed by one interval, in which such traffic was delayed or was not.
+// A pause of any length is a single tick, and so sheds nothing.
+func (f *Facts) CountTick(interval time.Duration, delayed bool) {
+	f.Shed = Extend(f.Shed, interval, Decide(*f).Shed)
+	if !delayed {
+		interval = -interval
+	}
+	f.Lag = min(max(f.Lag+interval, 0), maxLag)
+}
+
 // Extend returns total plus elapsed while a condition lasts, and otherwise zero.
 func Extend(total, elapsed time.Duration, lasts bool) time.Duration {
 	if !lasts {

@@ -154,7 +154,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 			}
 		})
 	})
-	meter := forward.NewMeter()
+	meter, sourceLoss := forward.NewMeter(), new(forward.SourceLoss)
 	actors := actortree.NewSystem(cfg.Supervisor, logger)
 	wg.Go(func() {
 		checks := []report.Check{
@@ -165,13 +165,14 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 			sources.checkFile,
 			report.CheckSupervisor(cfg.Supervisor),
 			checkOverload(monitor),
+			sourceLoss.Check,
 			clients.checkHung,
 			report.CheckActors(actors),
 		}
 		handover.whileActive(background, func(ctx context.Context) { report.RunTraffic(ctx, pool, certs, meter.Sample, checks...) })
 	})
 	address := clients.SetDirect(s.directListener(ctx, &cfg))
-	attacher := &podAttacher{supervisor: s.client, successor: s.activated != nil}
+	attacher := &podAttacher{supervisor: s.client, successor: s.activated != nil, monitor: monitor}
 	attacher.registerMetrics(registry)
 	return Run(ctx, Config{
 		Hello: &nodev1.NodeHello{
@@ -191,7 +192,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		Attach: attacher.Attach, Listen: attacher.Listen, Detach: s.client.Detach, Replace: sources.replace,
 		Beat: s.sendHeartbeat, Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
 		Native: clients, Handover: handover, Meter: meter, Monitor: monitor, Actors: actors, Pause: welcome.Crashes.Pause,
-		Logger: logger, Level: cfg.Level, Registry: registry,
+		Logger: logger, Level: cfg.Level, Registry: registry, SourceLoss: sourceLoss,
 	})
 }
 

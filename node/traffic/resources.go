@@ -10,6 +10,7 @@ import (
 
 	"trivet/internal/health"
 	"trivet/internal/limit"
+	"trivet/node/nodehealth"
 	"trivet/node/report"
 )
 
@@ -30,11 +31,15 @@ func newMonitor(memory int64) *limit.Monitor {
 	return limit.NewMonitor(limit.Measure)
 }
 
-// checkOverload returns a check that fails while monitor reports a shortage.
+// checkOverload returns a check that fails while the process is short of memory, descriptors or CPU.
 func checkOverload(monitor *limit.Monitor) report.Check {
 	return func() []health.Check {
+		const result = ", so new connections bypass intercepts and go to the application"
 		if err := monitor.Check(); err != nil {
-			return report.Describe("overload", true, "%v, so new connections bypass intercepts and go to the application", err)
+			return report.Describe("overload", true, "%v"+result, err)
+		}
+		if nodehealth.Latest().Shed {
+			return report.Describe("overload", true, "too short of CPU to carry the callers of intercepted pods"+result)
 		}
 		return nil
 	}

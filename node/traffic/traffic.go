@@ -77,6 +77,8 @@ type Config struct {
 	AgentNamespaces []string
 	// Meter measures the traffic of intercepts. It may be nil.
 	Meter *forward.Meter
+	// SourceLoss records the source addresses that are not preserved. It may be nil.
+	SourceLoss *forward.SourceLoss
 	// Monitor says when new connections must go to the application. It may be nil.
 	Monitor *limit.Monitor
 	// Native accepts carriers from trivet clients. It may be nil.
@@ -164,6 +166,7 @@ func (p *process) spawn() error {
 	var err error
 	p.forwarder, err = forward.Spawn(p.system, forward.Config{
 		Registry: p.cfg.Registry, Logger: p.cfg.Logger, Carriers: p.carriers(), Meter: p.cfg.Meter, Monitor: p.cfg.Monitor,
+		SourceLoss: p.cfg.SourceLoss,
 	})
 	if err != nil {
 		return err

@@ -3,12 +3,14 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"strings"
 	"time"
 
 	"trivet/node/traffic/forward"
+	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/upstreamagent"
 	"trivet/node/workload"
@@ -113,6 +115,9 @@ func (d *driver) listNotes(r *routeState, container workload.Container) []string
 	if r.Port.Protocol == steal.TCP {
 		if err := d.pod.Backend.CheckSourceIP(netip.AddrPortFrom(pod.IP, r.Port.Number)); err != nil {
 			notes = append(notes, err.Error())
+			if cause, ok := errors.AsType[*sourceip.Error](err); ok && r.SharesPort() {
+				d.pod.ReportSourceLoss(r.Port, cause)
+			}
 		}
 	}
 	if r.existingNote != "" {

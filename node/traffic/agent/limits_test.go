@@ -6,13 +6,11 @@ import (
 	"bufio"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 	"weak"
 
 	"trivet/internal/limit"
@@ -122,24 +120,6 @@ func TestOverloadedWholePortGoesToApplication(t *testing.T) {
 	expectGreeting(t, r.dial(), "laptop")
 	expectEcho(t, first, "still open")
 	expectEcho(t, second, "still open")
-}
-
-func TestUnreadResponseTimesOut(t *testing.T) {
-	t.Parallel()
-	ended := make(chan struct{})
-	app := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		defer close(ended)
-		for block := make([]byte, 1<<16); ; {
-			if _, err := w.Write(block); err != nil {
-				return
-			}
-		}
-	}))
-	t.Cleanup(app.Close)
-	r := newFixture(t, fixtureOptions{app: app.Listener.Addr().String(), forwarder: forward.Config{StallTimeout: time.Second}})
-	r.activate(func(i *nodev1.Intercept) { i.PathFilters = []string{"/mine"} })
-	_, _ = io.WriteString(r.dial(), "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-	wait.Until(t, "the node gives up on the caller", func() bool { return isClosed(ended) })
 }
 
 func TestEveryMatchingRequestArrives(t *testing.T) {

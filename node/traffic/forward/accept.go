@@ -154,5 +154,5 @@ func (a *acceptor) admit(s *inbound) bool {
 		return true
 	}
 	a.pod.signalOverload()
-	return !a.forwarder.isExhausted() || s.takeProbeSlot()
+	return !a.forwarder.cfg.Monitor.IsExhausted() || s.takeProbeSlot()
 }

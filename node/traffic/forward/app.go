@@ -10,12 +10,9 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"syscall"
 	"time"
 
 	"trivet/internal/runtime/panics"
-	"trivet/internal/runtime/progress"
-	"trivet/internal/timing/retry"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/takeover"
 	"trivet/tunnel"
@@ -34,11 +31,12 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 	if c.protocol == steal.UDP {
 		return c.forwardFlowToApp(ctx, cause)
 	}
+	c.forwarder.noteBystander()
 	if c.leg == nil {
 		c.pod.spliced.Store(c, contentUnread)
 		defer c.pod.spliced.Delete(c)
 	}
-	app, err := c.pod.dialApp(ctx, c.dst, c.source())
+	app, err := c.pod.dialApp(ctx, c.dst, c.source(), c.socket)
 	c.releasePod()
 	if err != nil {
 		// A direct connection would have been refused too.
@@ -48,7 +46,7 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		}
 		return outcomeReset, reasonAppUnreachable
 	}
-	c.splice(ctx, c.withReplay(), app)
+	tunnel.Splice(ctx, c.withReplay(), app)
 	return outcomeApp, cause
 }
 
@@ -63,29 +61,25 @@ func (c *connection) withReplay() net.Conn {
 	return tunnel.WithReader(c.conn, in)
 }
 
-func (c *connection) splice(ctx context.Context, caller, server net.Conn) {
-	tunnel.SpliceWithin(ctx, caller, server, tunnel.SpliceLimits{HalfClosed: c.forwarder.cfg.StallTimeout})
-}
-
-// dialApp connects to the application on behalf of source. The caller must hold a reference.
-func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, appDialTimeout)
-	defer cancel()
-	defer progress.WatchOverrun(ctx)()
-	app, err := p.Backend.DialApp(ctx, dst, source)
-	// The connections that were accepted before an overload may need more descriptors than are left.
-	for errors.Is(err, syscall.EMFILE) && retry.Sleep(ctx, acceptRetryDelay) == nil {
-		app, err = p.Backend.DialApp(ctx, dst, source)
-	}
-	if errors.Is(err, steal.ErrNoPort) {
-		p.markOverloaded(noSourcePort) // callers need no port of the pod to reach the application directly
-	}
+// dialApp connects to the application on behalf of source, for as long as the connection from there
+// lasts; see [steal.DialQueue]. The calling goroutine must hold a reference.
+func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort, caller net.Conn) (net.Conn, error) {
+	app, err := p.dials.Dial(ctx, dst.Port(), caller, func(ctx context.Context) (steal.App, error) {
+		app, err := p.Backend.DialApp(ctx, dst, source)
+		if errors.Is(err, steal.ErrNoPort) {
+			p.markOverloaded(noSourcePort) // callers need no port of the pod to reach the application directly
+		}
+		return app, err
+	})
 	if err != nil {
 		p.Logger.Debug("failed to dial application", "address", dst, "err", err)
 		return nil, err
 	}
 	if app.SourceErr != nil {
 		p.metrics.sourceLost.WithLabelValues(app.SourceErr.Reason).Inc()
+		if caller != nil {
+			p.ReportSourceLoss(Port{dst.Port(), steal.TCP}, app.SourceErr)
+		}
 	}
 	limitUnsent(app.Conn)
 	return app.Conn, nil
@@ -100,7 +94,7 @@ func (p *Pod) DialBypass(ctx context.Context, dst netip.AddrPort) (net.Conn, err
 	if route, _, _ := p.Routes.Lookup(Port{dst.Port(), steal.TCP}); route != nil && route.isReplacing() {
 		return nil, errors.New("an intercept has paused its container") // which would accept, and never answer
 	}
-	return p.dialApp(ctx, dst, dst)
+	return p.dialApp(ctx, dst, dst, nil)
 }
 
 // SplicedConns lists the connections that the forwarder passes to the application whole, for

@@ -12,8 +12,6 @@ import (
 	"trivet/tunnel"
 )
 
-const appDialTimeout = 5 * time.Second
-
 // outcomeRetry is not a final outcome. It means that the route must be looked up again.
 const outcomeRetry outcome = ""
 
@@ -43,11 +41,11 @@ func (c *connection) run(ctx context.Context) (outcome, reason) {
 	// stream for a complete one.
 	tunnel.ResetOnClose(c.conn, true)
 
+	c.socket = c.conn
 	if route := c.routeProbe(); route != nil {
 		return c.serveProbe(ctx, route)
 	}
 	c.awaitRoutes(ctx)
-	c.socket = c.conn
 	rules := c.pod.Routes.rulesOf(c.port())
 	if len(rules.connTaps) > 0 {
 		defer c.startTaps(ctx, rules.connTaps)()

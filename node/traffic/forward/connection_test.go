@@ -86,7 +86,7 @@ func TestConnectionThatReachesNoClient(t *testing.T) {
 			[]string{"a owner_away 1 dropped"},
 		},
 		{
-			"application is unreachable", func(p *Pod) { p.Backend = exhaustedBackend{}; p.Routes.Set(nil) },
+			"application is unreachable", func(p *Pod) { p.Backend = &faultyBackend{err: syscall.ECONNREFUSED}; p.Routes.Set(nil) },
 			outcomeReset, reasonAppUnreachable, nil,
 		},
 		{
@@ -188,7 +188,7 @@ func TestCopyNeverReachesApplication(t *testing.T) {
 	p := newPod(newForwarder(t, limit.Usage{}))
 	route := takePort(p, targetOf("a"))
 	p.Routes.SetAway(route, true)
-	p.Backend = exhaustedBackend{} // a dial would show in the outcome
+	p.Backend = &faultyBackend{err: syscall.ECONNREFUSED} // a dial would show in the outcome
 	c, _ := connect(p)
 	c.leg = &leg{route: route, isCopy: true}
 	if out, cause := c.deliver(t.Context()); out != outcomeReset || cause != reasonCopyDropped || !c.leg.Stale() {

@@ -27,9 +27,6 @@ import (
 
 // Limits that protect the node from connection floods and unresponsive clients.
 const (
-	// DefaultStallTimeout is how long a caller may be silent, or leave a response unread, where
-	// the application cannot see that.
-	DefaultStallTimeout = 5 * time.Minute
 	// DefaultMaxHeld limits the connections per pod that wait for an upstream client.
 	// Excess connections go to the application.
 	DefaultMaxHeld = 1024
@@ -61,9 +58,11 @@ type Config struct {
 	Meter *Meter
 	// Monitor says when new connections must go to the application. It may be nil.
 	Monitor *limit.Monitor
-	// MaxHeld, MaxAbandoned, HoldTimeout and StallTimeout override the defaults if nonzero.
-	MaxHeld, MaxAbandoned     int
-	HoldTimeout, StallTimeout time.Duration
+	// SourceLoss records the source addresses that are not preserved. It may be nil.
+	SourceLoss *SourceLoss
+	// MaxHeld, MaxAbandoned and HoldTimeout override the defaults if nonzero.
+	MaxHeld, MaxAbandoned int
+	HoldTimeout           time.Duration
 	// FlowIdleTimeout closes idle UDP flows. The default is tunnel.IdleUDP.
 	FlowIdleTimeout time.Duration
 }
@@ -78,6 +77,8 @@ type Forwarder struct {
 	abandoned *limit.Quota[string]
 	// short is set while the last result of the monitor was a shortage.
 	short atomic.Bool
+	// carriesBystanders is set by noteBystander, and cleared at each tick of Watch.
+	carriesBystanders atomic.Bool
 	// dialer makes the outbound connections of all pods.
 	dialer *upstream.Dialer
 	// tasks counts the unfinished functions passed to Go.
@@ -129,7 +130,7 @@ var restartPolicy = actor.RestartPolicy{Min: 10 * time.Millisecond, Intensity: 2
 
 // Spawn starts a Forwarder and registers its metrics.
 func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
-	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, DefaultStallTimeout)
+	cfg.SourceLoss = cmp.Or(cfg.SourceLoss, new(SourceLoss))
 	cfg.MaxHeld = cmp.Or(cfg.MaxHeld, DefaultMaxHeld)
 	cfg.HoldTimeout = cmp.Or(cfg.HoldTimeout, DefaultHoldTimeout)
 	cfg.FlowIdleTimeout = cmp.Or(cfg.FlowIdleTimeout, tunnel.IdleUDP)
@@ -170,7 +171,7 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	return f, err
 }
 
-// Watch publishes whether stolen connections get to their destinations, until ctx is done.
+// Watch publishes whether stolen connections get to their destinations, and how promptly, until ctx is done.
 func (f *Forwarder) Watch(ctx context.Context) {
 	var last actor.Position
 	describe := func() string { return f.ref.DescribeHung(last).Stack }
@@ -179,7 +180,12 @@ func (f *Forwarder) Watch(ctx context.Context) {
 		stays := position == last && position != actor.Position{}
 		last = position
 		nodehealth.Publish(func(f *nodehealth.Facts) { f.Forwarder = nodehealth.Extend(f.Forwarder, elapsed, stays) }, describe)
-		nodehealth.Publish(func(f *nodehealth.Facts) { f.Delivery = nodehealth.Extend(f.Delivery, elapsed, !advanced) }, progress.AllStacks)
+		// The clock discounts a tick that had to wait for a CPU. A request waits just as long.
+		delayed := f.carriesBystanders.Swap(false) && elapsed < steal.HeartbeatInterval
+		nodehealth.Publish(func(f *nodehealth.Facts) {
+			f.Delivery = nodehealth.Extend(f.Delivery, elapsed, !advanced)
+			f.CountTick(steal.HeartbeatInterval, delayed)
+		}, progress.AllStacks)
 	})
 }
 

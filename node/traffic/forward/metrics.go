@@ -142,7 +142,7 @@ func (m *metrics) registerHTTP(auto promauto.Factory) {
 	}, []string{"kind"})
 	for _, e := range []httproute.Event{
 		httproute.PassedTLS, httproute.PassedOther, httproute.PassedLong, httproute.PassedSlow,
-		httproute.BadRequest, httproute.BadGateway, httproute.Overloaded, httproute.Stalled,
+		httproute.BadRequest, httproute.BadGateway, httproute.Overloaded,
 	} {
 		m.httpEvents.WithLabelValues(string(e))
 	}

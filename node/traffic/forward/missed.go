@@ -5,7 +5,6 @@ package forward
 import (
 	"context"
 	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -37,12 +36,8 @@ func (p *Pod) RecordBypassed(t Target, cause BypassCause, count uint64) {
 
 // recordMissed counts s for all intercepts of its port.
 func (s inbound) recordMissed(cause reason, dropped bool) {
-	rules := s.pod.Routes.rulesOf(s.port())
-	if rules.plain != nil {
-		s.pod.missed.add(rules.plain.Target, cause, dropped, 1)
-	}
-	for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
-		s.pod.missed.add(rr.Target, cause, dropped, 1)
+	for _, t := range s.pod.Routes.rulesOf(s.port()).targets {
+		s.pod.missed.add(t, cause, dropped, 1)
 	}
 }
 

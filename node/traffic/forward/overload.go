@@ -12,13 +12,11 @@ import (
 
 	"trivet/internal/limit"
 	"trivet/internal/sys/sockutil"
+	"trivet/node/nodehealth"
 	"trivet/node/traffic/httproute"
 )
 
 const (
-	// exhaustedMark is the usage from which even traffic that has already arrived must wait. It
-	// is halfway between the mark at which a [limit.Monitor] reports a shortage and the limit.
-	exhaustedMark = 0.9
 	// overloadHold is how long a pod stays overloaded after it was last at a limit of its own.
 	overloadHold = 5 * time.Second
 	// A pod may lose panicBurst connections to panics, and then one per panicInterval. More suggest
@@ -36,6 +34,11 @@ var (
 	noSourcePort = Warning{"a pod has no free source port" + bypassNote, "look for a flood of the pod, or add replicas"}
 	tooManyFlows = Warning{"a pod has too much UDP traffic" + bypassNote, "look for a flood of the pod, or add replicas"}
 )
+
+var shortOfCPU = Warning{
+	Message: "a node is too short of CPU to carry the other callers" + bypassNote,
+	Hint:    "ask an operator to raise the CPU that trivet's node requests",
+}
 
 // KeepsPanicking is the warning for a pod whose connections keep hitting a bug.
 var KeepsPanicking = Warning{
@@ -63,18 +66,22 @@ func (f *Forwarder) checkRoom() error {
 	return err
 }
 
-// isExhausted reports whether another connection could cost the process its life.
-func (f *Forwarder) isExhausted() bool {
-	usage := f.cfg.Monitor.Usage()
-	return max(usage.Memory, usage.Descriptors) >= exhaustedMark
+// noteBystander records that traffic which matches no intercept has passed through the process.
+func (f *Forwarder) noteBystander() {
+	if !f.carriesBystanders.Load() { // a write for each request would make the CPUs contend
+		f.carriesBystanders.Store(true)
+	}
 }
+
+// isShedding is the function for [httproute.Options.Shed].
+func isShedding() bool { return nodehealth.Latest().Shed }
 
 // memoryLevel is the function for [httproute.Options.Memory].
 func (f *Forwarder) memoryLevel() httproute.MemoryLevel {
 	switch {
 	case !errors.Is(f.checkRoom(), limit.ErrMemory):
 		return httproute.MemoryAmple
-	case f.cfg.Monitor.Usage().Memory < exhaustedMark:
+	case f.cfg.Monitor.Usage().Memory < limit.ExhaustedMark:
 		return httproute.MemoryLow
 	}
 	return httproute.MemoryExhausted
@@ -89,6 +96,9 @@ func (p *Pod) CheckOverload() (_ Warning, overloaded bool) {
 			hint = "look for a flood, or ask an operator to raise the node's limit of open files"
 		}
 		return Warning{fmt.Sprint("a node is ", err, bypassNote), hint}, true
+	}
+	if nodehealth.Latest().Shed {
+		return shortOfCPU, true
 	}
 	if o := p.overload.Load(); o != nil && time.Now().Before(o.until) {
 		return o.warning, true
@@ -121,15 +131,7 @@ func (p *Pod) recordPanic() {
 }
 
 // limitUnsent keeps a peer that does not read from filling megabytes of the kernel's memory.
-func limitUnsent(conn net.Conn) { setTCPOption(conn, unix.TCP_NOTSENT_LOWAT, maxUnsent) }
-
-// limitUnread has the kernel end the connection once the caller has read nothing of a response
-// for the stall timeout. The application's own timeout would wait behind that response.
-func (c *connection) limitUnread() {
-	setTCPOption(c.socket, unix.TCP_USER_TIMEOUT, int(c.forwarder.cfg.StallTimeout.Milliseconds()))
-}
-
-// setTCPOption does nothing unless conn is an open TCP socket.
-func setTCPOption(conn net.Conn, option, value int) {
-	_ = sockutil.WithFD(conn, func(fd int) error { return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, option, value) })
+// It does nothing unless conn is an open TCP socket.
+func limitUnsent(conn net.Conn) {
+	_ = sockutil.WithFD(conn, func(fd int) error { return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent) })
 }

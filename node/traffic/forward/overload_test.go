@@ -18,37 +18,29 @@ import (
 	"trivet/node/traffic/takeover"
 )
 
-type exhaustedBackend struct{ steal.Backend }
+// A faultyBackend fails its first dial.
+type faultyBackend struct {
+	steal.Backend
+	err error
+}
 
-func (exhaustedBackend) DialApp(context.Context, netip.AddrPort, netip.AddrPort) (steal.App, error) {
-	return steal.App{}, steal.ErrNoPort
+func (b *faultyBackend) DialApp(context.Context, netip.AddrPort, netip.AddrPort) (_ steal.App, err error) {
+	err, b.err = b.err, nil
+	return steal.App{}, err
 }
 
 func TestPodWithoutPortsIsBypassed(t *testing.T) {
-	p := &Pod{Backend: exhaustedBackend{}, Logger: slog.New(slog.DiscardHandler), forwarder: new(Forwarder)}
-	_, err := p.dialApp(t.Context(), netip.AddrPort{}, netip.AddrPort{})
-	if warning, _ := p.CheckOverload(); err == nil || warning != noSourcePort {
+	p := &Pod{Backend: &faultyBackend{err: steal.ErrNoPort}, Logger: slog.New(slog.DiscardHandler), forwarder: new(Forwarder)}
+	_, err := p.dialApp(t.Context(), netip.AddrPort{}, netip.AddrPort{}, nil)
+	if warning, _ := p.CheckOverload(); err != nil || warning != noSourcePort {
 		t.Errorf("dialApp() = %v, with the warning %q", err, warning)
 	}
 }
 
-// A crowdedBackend has no descriptor for its first dial.
-type crowdedBackend struct {
-	steal.Backend
-	dials int
-}
-
-func (b *crowdedBackend) DialApp(context.Context, netip.AddrPort, netip.AddrPort) (steal.App, error) {
-	b.dials++
-	if b.dials == 1 {
-		return steal.App{}, os.NewSyscallError("socket", syscall.EMFILE)
-	}
-	return steal.App{}, nil
-}
-
 func TestDialWaitsForADescriptor(t *testing.T) {
-	p := &Pod{Backend: new(crowdedBackend), Logger: slog.New(slog.DiscardHandler), forwarder: new(Forwarder)}
-	if _, err := p.dialApp(t.Context(), netip.AddrPort{}, netip.AddrPort{}); err != nil {
+	backend := &faultyBackend{err: os.NewSyscallError("socket", syscall.EMFILE)}
+	p := &Pod{Backend: backend, Logger: slog.New(slog.DiscardHandler), forwarder: new(Forwarder)}
+	if _, err := p.dialApp(t.Context(), netip.AddrPort{}, netip.AddrPort{}, nil); err != nil {
 		t.Error(err)
 	}
 }

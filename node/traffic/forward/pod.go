@@ -64,6 +64,7 @@ type Pod struct {
 	unreadableChanged chan struct{}
 	// idleTimeouts holds a *httproute.IdleTimeout for each Port that has been routed per request.
 	idleTimeouts sync.Map
+	dials        steal.DialQueue
 	// moving is held while a connection is taken from the application, which uses the listener.
 	moving sync.Mutex
 	// yielded is set once the next process owns the armed ports.

@@ -101,6 +101,6 @@ func (c *connection) serveProbe(ctx context.Context, route *probes.Route) (outco
 		tunnel.Reset(c.conn)
 		return outcomeReset, reasonAppUnreachable
 	}
-	c.splice(ctx, c.conn, server)
+	tunnel.Splice(ctx, c.conn, server)
 	return outcomeApp, reasonProbe
 }

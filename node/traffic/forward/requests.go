@@ -75,10 +75,9 @@ func (c *connection) routeRequests(ctx context.Context, rules *portRules) (outco
 	r := c.newRouter(ctx)
 	defer r.legs.Wait()
 	defer c.pod.spliced.Delete(c)
-	c.limitUnread()
 	idleTimeout, _ := c.pod.idleTimeouts.LoadOrStore(r.port(), new(httproute.IdleTimeout))
 	httproute.Serve(ctx, c.conn, r, httproute.Options{
-		Memory: c.forwarder.memoryLevel, StallTimeout: c.forwarder.cfg.StallTimeout, OnPanic: c.pod.recordPanic,
+		Memory: c.forwarder.memoryLevel, Shed: isShedding, OnPanic: c.pod.recordPanic,
 		Drain: rules.drain, CloseIdle: stale, IdleTimeout: idleTimeout.(*httproute.IdleTimeout),
 	})
 	return outcomeRouted, reasonClean
@@ -132,6 +131,9 @@ func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
 	// A sidecar takes a reset for a dead application and then fails its probes too, so a
 	// failure of the client must affect only this request.
 	d.Diverted = d.To == rules.plain && r.pod.Probes.MayCarryProbes(r.caller, r.dst)
+	if d.To == (application{}) {
+		r.forwarder.noteBystander()
+	}
 	metrics.unmatchedRequests.Inc()
 	return d
 }
@@ -173,7 +175,7 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 		}
 		return r.startLeg(&leg{route: to.route, isCopy: true}), nil
 	}
-	return r.pod.dialApp(ctx, r.dst, r.caller)
+	return r.pod.dialApp(ctx, r.dst, r.caller, r.owner.socket)
 }
 
 // Observe implements httproute.Router.

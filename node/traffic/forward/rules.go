@@ -60,6 +60,8 @@ type portRules struct {
 	connTaps             []*httproute.Tap
 	// plain takes the remaining traffic. If it is nil, the application does.
 	plain *Route
+	// targets lists all intercepts of the port.
+	targets []Target
 	// drain is closed when the port no longer needs routing per request.
 	drain chan struct{}
 }
@@ -146,7 +148,7 @@ func (r *Routes) publishLocked() {
 		return next[port]
 	}
 	for port, to := range r.byPort {
-		of(port).plain = to
+		of(port).plain, of(port).targets = to, []Target{to.Target}
 	}
 	for _, port := range r.probed {
 		of(port).probed = true
@@ -182,6 +184,7 @@ func (r *Routes) publishLocked() {
 }
 
 func (p *portRules) add(rr *ruleRoute) {
+	p.targets = append(p.targets, rr.Target)
 	switch {
 	case !rr.Wiretap:
 		p.filters = append(p.filters, rr)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"sync"
 	"time"
 
 	"trivet/internal/http/http1"
@@ -81,8 +82,11 @@ func (s *serveState) detect(ctx context.Context) (protocol, *earlyConn) {
 		return p, nil
 	}
 
-	e := s.dialEarly(ctx)
-	if e.conn == nil {
+	p, e, dialEnded := s.dialWhileReading(ctx)
+	switch {
+	case !dialEnded:
+		return p, e
+	case e == nil:
 		// The default destination is down, but a request may be for another one.
 		_ = s.caller.SetReadDeadline(time.Now().Add(refusalGrace))
 		p, _ := s.readUntilKnown(nil)
@@ -110,6 +114,25 @@ func (s *serveState) detect(ctx context.Context) (protocol, *earlyConn) {
 		return protocolOther, e
 	}
 	return p, e
+}
+
+// dialWhileReading dials the default destination, unless the protocol becomes known first. That
+// destination may be stalled, and the first request be for another one. e is nil without a connection.
+func (s *serveState) dialWhileReading(ctx context.Context) (p protocol, e *earlyConn, dialEnded bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	var dialing sync.WaitGroup
+	_ = s.caller.SetReadDeadline(time.Time{})
+	dialing.Go(func() {
+		defer panics.Recover(s.fail)
+		if early := s.dialEarly(ctx); early.conn != nil {
+			e = early
+		}
+		_ = s.caller.SetReadDeadline(time.Now())
+	})
+	p, dialEnded = s.readUntilKnown(nil)
+	cancel()
+	dialing.Wait()
+	return p, e, dialEnded
 }
 
 func (s *serveState) dialEarly(ctx context.Context) *earlyConn {
@@ -187,5 +210,5 @@ func (s *serveState) spliceTo(ctx context.Context, e *earlyConn) {
 		tunnel.Reset(s.caller)
 		return
 	}
-	s.splice(ctx, tunnel.WithPrefix(s.caller, s.in.Buffered()[e.sent:]), tunnel.WithPrefix(e.conn, e.received))
+	tunnel.Splice(ctx, tunnel.WithPrefix(s.caller, s.in.Buffered()[e.sent:]), tunnel.WithPrefix(e.conn, e.received))
 }

@@ -16,9 +16,9 @@
 // Over HTTP/2, such a destination can use up neither the connection's flow-control
 // window nor its streams.
 //
-// The router adds no way to hold a connection that the default destination does not offer. A
-// head that is too large or too slow to be routed goes there as it arrives, and meets that
-// server's limits. Where the server cannot see a caller, [Options.StallTimeout] applies.
+// The router adds no timeout: it waits for as long as the caller and the destination do. A
+// head that is too large or too slow to be routed goes to the default destination as it arrives,
+// and meets that server's limits.
 //
 // Each connection and stream has buffers of a fixed size, so a slow reader stops only its own
 // sender. HTTP/2 callers, which can add streams, are also subject to [Options.Memory].

@@ -32,7 +32,10 @@ type fixture struct {
 	dropped         atomic.Int64
 	events          sync.Map
 	memory          atomic.Int64 // a MemoryLevel
-	drain           chan struct{}
+	// shed is the result of Options.Shed. While appStalled is set, dials of app wait.
+	shed, appStalled atomic.Bool
+	stalledDials     atomic.Int64
+	drain            chan struct{}
 	// beforeRoute, if set, can delay a request.
 	beforeRoute     atomic.Pointer[func()]
 	closeIdle, stop context.CancelFunc
@@ -41,9 +44,7 @@ type fixture struct {
 	afterDial atomic.Pointer[func(net.Conn) net.Conn]
 }
 
-func newFixture(t testing.TB) *fixture { return newStallFixture(t, 0) }
-
-func newStallFixture(t testing.TB, stallTimeout time.Duration) *fixture {
+func newFixture(t testing.TB) *fixture {
 	f := &fixture{t: t, front: listen(t), app: listen(t), dev: listen(t), drain: make(chan struct{})}
 	f.tap = &Tap{To: f.dev, OnDrop: func() { f.dropped.Add(1) }}
 	f.caught = make(chan *Caught)
@@ -55,8 +56,8 @@ func newStallFixture(t testing.TB, stallTimeout time.Duration) *fixture {
 		for conn, err := f.front.Accept(); err == nil; conn, err = f.front.Accept() {
 			wg.Go(func() {
 				Serve(ctx, conn, f, Options{
-					Memory:       func() MemoryLevel { return MemoryLevel(f.memory.Load()) },
-					StallTimeout: stallTimeout, Drain: f.drain, CloseIdle: idle, IdleTimeout: &f.idleTimeout,
+					Memory: func() MemoryLevel { return MemoryLevel(f.memory.Load()) },
+					Shed:   f.shed.Load, Drain: f.drain, CloseIdle: idle, IdleTimeout: &f.idleTimeout,
 				})
 			})
 		}
@@ -101,6 +102,10 @@ func (f *fixture) Observe(e Event)      { f.events.Store(e, true) }
 
 func (f *fixture) Dial(ctx context.Context, to Destination) (net.Conn, error) {
 	ln := to.(*net.TCPListener)
+	if ln == f.app && f.appStalled.Load() {
+		f.stalledDials.Add(1)
+		<-ctx.Done()
+	}
 	if err := ln.SetDeadline(time.Now().Add(2 * testTimeout)); err != nil {
 		return nil, err // closed, and another test may have its port
 	}

@@ -80,9 +80,6 @@ type http1Conn struct {
 	idleCloses bool
 	// ending is set once, by endLocked.
 	ending ending
-	// lastProgress is that of the caller's input at the last check for a stall, or 0 if a
-	// response has ended since.
-	lastProgress uint64
 }
 
 func (s *serveState) serveHTTP1(ctx context.Context, early *earlyConn) {
@@ -93,16 +90,13 @@ func (s *serveState) serveHTTP1(ctx context.Context, early *earlyConn) {
 	if s.opts.CloseIdle != nil {
 		defer context.AfterFunc(s.opts.CloseIdle, c.closeWhenIdle)()
 	}
-	stopWatching := s.watchStalls(c.endIfStalled)
 	defer panics.Recover(func(err error) {
 		s.fail(err)
-		stopWatching()
 		early.close()
 		c.abort()
 		c.closeBackends()
 	})
 	c.awaitEnd(c.forwardRequests(ctx, early))
-	stopWatching()
 
 	c.closeBackends()
 	b := c.current
@@ -120,7 +114,7 @@ func (s *serveState) serveHTTP1(ctx context.Context, early *earlyConn) {
 		if c.ending == endHTTP2 {
 			s.serveUpgraded(ctx, caller, server, c.pending[0].head)
 		} else {
-			s.splice(ctx, caller, server)
+			tunnel.Splice(ctx, caller, server)
 		}
 	}
 }
@@ -217,28 +211,6 @@ func (c *http1Conn) passUnread(isSlow bool) Decision {
 	}
 	c.router.Observe(event)
 	return Decision{To: c.router.Default()}
-}
-
-// endIfStalled ends a connection whose caller has been silent since the last call, unless the
-// default destination is connected and decides that.
-func (c *http1Conn) endIfStalled() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	progress := c.input.progress.Load()
-	// Silent means blocked in the same read as at the last check.
-	silent := progress%2 == 1 && progress == c.lastProgress
-	c.lastProgress = progress
-	watched := c.current != nil && !c.current.diverted && !c.current.dropped
-	switch {
-	case !silent || watched || c.responding || c.ending != endNotYet:
-	case c.uploading:
-		// Reset, so that the truncated request does not seem to end cleanly.
-		c.router.Observe(Stalled)
-		c.endLocked(endReset)
-	case len(c.pending) == 0:
-		c.router.Observe(Stalled)
-		c.endLocked(endClose)
-	}
 }
 
 // admit waits until the request may be sent, adds it to the pending requests and returns
@@ -467,8 +439,10 @@ func (c *http1Conn) endLocked(e ending) {
 	switch {
 	case !c.uploading:
 		// Only the wait for the next request has to be interrupted.
+	case e == endClose && !c.current.diverted:
+		return // a server may respond first and read the request afterwards
 	case e == endClose:
-		// A server may respond first and read the request afterwards.
+		// So may a developer's program, but it cannot hold the caller up for long.
 		deadline = deadline.Add(tunnel.DrainTimeout)
 		_ = c.current.conn.SetWriteDeadline(deadline)
 	case e == endReset:

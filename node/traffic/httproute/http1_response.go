@@ -37,6 +37,8 @@ type backend struct {
 	resp  http1.Response
 	// private is [Decision.Private].
 	private bool
+	// failedAt is when a write first failed. It belongs to the goroutine that forwards the requests.
+	failedAt time.Time
 
 	// The http1Conn's mutex guards the remaining fields.
 	diverted  bool      // as in the decision about its latest request
@@ -59,9 +61,17 @@ func (b *backend) Read(p []byte) (int, error) {
 }
 
 // Write discards data after a failure. The connection may still hold a response, which
-// the caller may not read until it has sent its request.
+// the caller may not read until it has sent its request. But a caller whose request has no
+// end must learn that the default destination has gone.
 func (b *backend) Write(p []byte) (int, error) {
-	_, _ = b.guard.Write(func() (int, error) { return b.rw.Write(p) })
+	_, err := b.guard.Write(func() (int, error) { return b.rw.Write(p) })
+	switch {
+	case err == nil, b.diverted:
+	case b.failedAt.IsZero():
+		b.failedAt = time.Now()
+	case time.Since(b.failedAt) > tunnel.DrainTimeout:
+		return 0, err
+	}
 	return len(p), nil
 }
 
@@ -137,8 +147,8 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 	case resp.Close, length == http1.UntilClose, ex.close && b.diverted:
 		// The close of a diverted backend is not mirrored, so the router obeys the request itself.
 		end = endClose
-	case len(c.pending) == 1 && !c.admitting && !c.backlog && isClosed(c.opts.Drain):
-		// The port is draining, and no request would be lost: ask the caller to reconnect.
+	case len(c.pending) == 1 && !c.admitting && !c.backlog && (isClosed(c.opts.Drain) || c.isShed()):
+		// The caller should reconnect, and no request would be lost.
 		end, announce = endClose, true
 	}
 	// The mutex is released for the write, and no request may be admitted behind a last response.
@@ -191,7 +201,7 @@ func (b *backend) rewriteHead(announceClose bool) (head []byte) {
 
 // completeLocked removes the oldest pending request, which has been answered.
 func (c *http1Conn) completeLocked() {
-	c.pending, c.lastProgress = slices.Delete(c.pending, 0, 1), 0
+	c.pending = slices.Delete(c.pending, 0, 1)
 	c.changed.Broadcast()
 	if c.idleCloses {
 		// The next request is most likely right now, and its response can announce the close.

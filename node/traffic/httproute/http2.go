@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"log"
+	"math"
 	"net"
 	"net/http"
 	"sync"
@@ -19,11 +20,13 @@ import (
 
 // Limits of a caller's HTTP/2 connection. Diverted requests beyond them get status 503.
 const (
-	maxStreams = 4096
+	// maxStreams is as many as the connection's window can be shared by (RFC 9113, section 6.9.1).
+	// A caller with more requests waits, or opens another connection.
+	maxStreams = math.MaxInt32 / uploadWindow
 	// A destination at a breakpoint leaves streams for other destinations, and all diverted requests
 	// together leave streams for the default destination.
-	maxStreamsPerDestination = maxStreams / 2
-	maxDivertedStreams       = maxStreams / 4 * 3
+	maxStreamsPerDestination = 2048
+	maxDivertedStreams       = 3072
 
 	// uploadWindow is the flow-control window of a request, in bytes. The connection's
 	// window is the sum for all streams, so stalled uploads cannot exhaust it.
@@ -61,11 +64,6 @@ type http2Conn struct {
 	busy, wasBusy atomic.Bool
 	// refusing is set once the caller has had time to obey the shutdown notice.
 	refusing atomic.Bool
-	// handlers counts the calls of ServeHTTP, and writing counts the calls that wait for the caller.
-	handlers, writing atomic.Int64
-	// stalled is set if responses were waiting at the last check for a stall, and none has
-	// advanced since.
-	stalled atomic.Bool
 
 	mu       sync.Mutex
 	pools    map[Destination]*pool // guarded by mu; nil once the connection has ended
@@ -93,7 +91,7 @@ func (s *serveState) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *up
 	})
 	server := &http.Server{
 		Handler: panics.Handler(c), Protocols: onlyH2C(), ErrorLog: discardLog, ConnState: c.trackState,
-		DisableGeneralOptionsHandler: true, MaxHeaderBytes: maxHeaderBytes, IdleTimeout: s.opts.StallTimeout,
+		DisableGeneralOptionsHandler: true, MaxHeaderBytes: maxHeaderBytes,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: maxStreams, MaxReadFrameSize: maxFrameSize,
 			MaxReceiveBufferPerStream: uploadWindow, MaxReceiveBufferPerConnection: maxStreams * uploadWindow,
@@ -101,13 +99,10 @@ func (s *serveState) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *up
 	}
 	_ = server.Serve(connqueue.Single(sc)) // returns at once and leaves the connection running
 
-	stopWatching := s.watchStalls(c.endIfStalled)
 	c.awaitEnd(closed, reconnect)
-	stopWatching()
 	// The last frames, such as GOAWAY, may still be in a batch. Send them before the close.
 	_ = sc.Close()
 	c.closePools()
-	_ = s.caller.SetWriteDeadline(time.Now().Add(tunnel.DrainTimeout))
 	<-flushed
 	s.closeCaller(ctx)
 }
@@ -118,7 +113,7 @@ func (c *http2Conn) awaitEnd(closed, reconnect <-chan struct{}) {
 	for silent := time.After(HeadTimeout); ; {
 		select {
 		case <-silent:
-			c.connectIfUnused()
+			c.workers.Go(c.connectIfUnused) // the destination may be stalled
 			continue
 		case <-closed:
 			return
@@ -133,6 +128,7 @@ func (c *http2Conn) awaitEnd(closed, reconnect <-chan struct{}) {
 // connectIfUnused connects to the default destination for a caller that has sent no request.
 // When the destination times out and closes that connection, the caller's connection is closed too.
 func (c *http2Conn) connectIfUnused() {
+	defer panics.Recover(c.fail)
 	c.mu.Lock()
 	unused := len(c.pools) == 0
 	c.mu.Unlock()
@@ -141,8 +137,11 @@ func (c *http2Conn) connectIfUnused() {
 	}
 	d := Decision{To: c.router.Default()}
 	p := c.acquirePool(d)
+	if p == nil {
+		return // the connection has ended
+	}
 	defer c.releasePool(p, d)
-	if m, err := p.reserve(c.ctx); err == nil {
+	if m, err := p.reserve(p.ctx); err == nil {
 		p.release(m)
 	}
 }
@@ -150,20 +149,7 @@ func (c *http2Conn) connectIfUnused() {
 func (c *http2Conn) trackState(_ net.Conn, state http.ConnState) {
 	defer panics.Recover(c.fail)
 	c.wasBusy.Store(true)
-	c.stalled.Store(false)
 	c.busy.Store(state != http.StateIdle)
-}
-
-// endIfStalled resets a connection on which responses are waiting and none has advanced since
-// the last call. The default destination's own timeout would wait behind them.
-func (c *http2Conn) endIfStalled() {
-	// A stream outlives its handler if the caller does not read the end of the response.
-	unreadEnd := c.busy.Load() && c.handlers.Load() == 0
-	waiting := c.writing.Load() > 0 || unreadEnd
-	if c.stalled.Swap(waiting) && waiting {
-		c.router.Observe(Stalled)
-		tunnel.Reset(c.caller)
-	}
 }
 
 // drain tells the caller to open no more streams, and waits until it has closed the
@@ -189,9 +175,9 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !c.beginHandler() {
 		panic(http.ErrAbortHandler)
 	}
-	defer c.endHandler()
+	defer c.workers.Done()
 	if u := c.upgraded.Load(); u != nil && r.RequestURI == u.path && c.upgraded.CompareAndSwap(u, nil) {
-		u.respond(responseWriter{w, c}, r)
+		u.respond(w, r)
 		return
 	}
 	var d Decision
@@ -237,7 +223,7 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// beginHandler makes Serve wait for endHandler. It returns false if the connection has ended.
+// beginHandler makes Serve wait for the handler, which must call c.workers.Done. It returns false if the connection has ended.
 func (c *http2Conn) beginHandler() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -245,14 +231,7 @@ func (c *http2Conn) beginHandler() bool {
 		return false
 	}
 	c.workers.Add(1)
-	c.handlers.Add(1)
 	return true
-}
-
-func (c *http2Conn) endHandler() {
-	c.stalled.Store(false)
-	c.handlers.Add(-1)
-	c.workers.Done()
 }
 
 // isTooLong reports whether the head of r exceeds the limits up to which HTTP/1 heads are routed.

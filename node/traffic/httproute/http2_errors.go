@@ -51,13 +51,14 @@ func (c *http2Conn) passFailure(w http.ResponseWriter, r *http.Request, diverted
 		c.resetStream(w, reset.Code)
 	case strings.Contains(err.Error(), "header list larger than"):
 		writeHTTP2Error(w, http.StatusRequestHeaderFieldsTooLarge, "the head is larger than the server allows")
-	case !errors.Is(err, errCutResponse):
+	case !errors.Is(err, errCutResponse) && (diverted || isGRPC(r.Header)):
 		c.router.Observe(BadGateway)
 		writeHTTP2Error(w, http.StatusBadGateway, explainBadGateway(diverted))
 	case isGRPC(w.Header()):
 		w.Header().Set(http.TrailerPrefix+"Grpc-Status", grpcUnavailable)
 		w.Header().Set(http.TrailerPrefix+"Grpc-Message", "trivet: the server closed the connection")
 	default:
+		// On a direct connection, the caller would get no response, or only a part.
 		panic(http.ErrAbortHandler)
 	}
 }
@@ -77,9 +78,7 @@ func writeHTTP2Error(w http.ResponseWriter, status int, text string) {
 // so the code is replaced on the wire.
 func (c *http2Conn) resetStream(w http.ResponseWriter, code uint32) {
 	if id, ok := findStreamID(w); ok && code <= math.MaxUint8 {
-		c.writing.Add(1) // it waits for a blocked write
 		c.wire.setResetCode(id, byte(code))
-		c.writing.Add(-1)
 	}
 	panic(http.ErrAbortHandler)
 }

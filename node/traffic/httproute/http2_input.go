@@ -113,7 +113,7 @@ func (g *frameGate) beforeFrame(kind byte, stream uint32) (insert string, err er
 		return "", nil // net/http discards it
 	}
 	level := g.conn.memoryLevel()
-	if level >= MemoryLow {
+	if level >= MemoryLow || g.conn.isShed() {
 		g.conn.requestReconnect()
 	}
 	if level == MemoryExhausted || g.conn.refusing.Load() {

@@ -290,16 +290,6 @@ func TestApplicationClosesUnusedHTTP2Connection(t *testing.T) {
 	conn.awaitClose()
 }
 
-func TestUnreadHTTP2ResponseTimesOut(t *testing.T) {
-	t.Parallel()
-	f := newStallFixture(t, time.Second)
-	serveH2C(t, f.app, echo)
-	conn, hostile := f.startUnreading()
-	hostile.post(1, "x-other", "a response that is never read")
-	conn.awaitClose()
-	f.wantEvent(Stalled)
-}
-
 func TestRapidResetEndsWithApplicationsConnection(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)

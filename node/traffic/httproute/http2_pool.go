@@ -51,10 +51,20 @@ type pool struct {
 	streams  int
 	lastUsed time.Time
 
-	mu      sync.Mutex // held while dialing
-	members []*member  // guarded by mu
+	// freed holds a value once a stream has ended, which may leave room for one that waits.
+	freed chan struct{}
+
+	mu      sync.Mutex
+	members []*member   // guarded by mu
+	dialing *dialResult // guarded by mu; nil unless a dial is in progress
 	// answered is set once the destination has sent a response.
 	answered atomic.Bool
+}
+
+// A dialResult is that of a pool's dial. err is set before done is closed.
+type dialResult struct {
+	done chan struct{}
+	err  error
 }
 
 // A member is a connection of a pool.
@@ -63,6 +73,7 @@ type member struct {
 	raw net.Conn
 	// The pool's mutex guards the remaining fields.
 	streams int  // reserved and not yet released
+	used    bool // has had a stream. The first one reports whatever is wrong with the connection
 	ended   bool // takes no more writes; it leaves the pool with its last stream
 }
 
@@ -76,7 +87,7 @@ func (m *member) hasRoom() bool {
 }
 
 func newPool(c *http2Conn, d Decision) *pool {
-	p := &pool{conn: c, to: d.To, diverted: d.Diverted, private: d.Private}
+	p := &pool{conn: c, to: d.To, diverted: d.Diverted, private: d.Private, freed: make(chan struct{}, 1)}
 	p.ctx, p.close = context.WithCancel(c.ctx)
 	return p
 }
@@ -110,16 +121,39 @@ func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, recorded recor
 	if p.private && !isStale(m.raw) {
 		makeHeaderPrivate(resp.Header)
 	}
-	return copyResponse(responseWriter{w, p.conn}, resp)
+	return copyResponse(w, resp)
 }
 
-// reserve returns a connection with room for one more stream.
+// reserve returns a connection with room for one more stream. The server may take long to accept
+// another connection, so the streams of the others go on meanwhile.
 func (p *pool) reserve(ctx context.Context) (*member, error) {
+	for ctx.Err() == nil {
+		m, dialing := p.tryReserve()
+		if m != nil {
+			return m, nil
+		}
+		select {
+		case <-dialing.done:
+			if dialing.err != nil {
+				return nil, dialing.err
+			}
+		case <-p.freed:
+		case <-ctx.Done():
+		}
+	}
+	return nil, ctx.Err()
+}
+
+// tryReserve returns a connection with room or, if there is none, the dial of another.
+func (p *pool) tryReserve() (*member, *dialResult) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i, m := range slices.Backward(p.members) {
-		if !m.ended && !isStale(m.raw) && m.hasRoom() {
-			m.streams++
+		if !m.used || (!m.ended && !isStale(m.raw) && m.hasRoom()) {
+			m.streams, m.used = m.streams+1, true
+			if p.dialing != nil {
+				p.signalFreed() // several streams may have ended
+			}
 			return m, nil
 		}
 		// It takes no new stream, and has none to finish.
@@ -128,22 +162,31 @@ func (p *pool) reserve(ctx context.Context) (*member, error) {
 			p.members = slices.Delete(p.members, i, i+1)
 		}
 	}
-	// The request may have ended while it waited for another one's dial.
-	if err := ctx.Err(); err != nil {
-		return nil, err
+	if p.dialing == nil {
+		result := &dialResult{done: make(chan struct{})}
+		p.dialing = result
+		p.conn.workers.Go(func() { p.addMember(result) })
 	}
+	return nil, p.dialing
+}
+
+func (p *pool) addMember(result *dialResult) {
+	defer panics.Recover(p.conn.fail) // which ends the waiting streams
 	m, err := p.dial()
 	if err != nil {
 		p.mirrorClose()
 		// A server that has answered before is gone, and the caller may retry elsewhere.
 		if !p.diverted && p.answered.Load() {
-			return nil, errServerGone
+			err = errServerGone
 		}
-		return nil, err
 	}
-	m.streams++
-	p.members = append(p.members, m)
-	return m, nil
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err == nil {
+		p.members = append(p.members, m)
+	}
+	p.dialing, result.err = nil, err
+	close(result.done)
 }
 
 func (p *pool) release(m *member) {
@@ -151,10 +194,20 @@ func (p *pool) release(m *member) {
 	defer p.mu.Unlock()
 	m.streams--
 	p.dropIfEndedLocked(m)
+	if p.dialing != nil {
+		p.signalFreed()
+	}
+}
+
+func (p *pool) signalFreed() {
+	select {
+	case p.freed <- struct{}{}:
+	default: // already pending
+	}
 }
 
 func (p *pool) dropIfEndedLocked(m *member) {
-	if m.ended && m.streams == 0 {
+	if m.ended && m.used && m.streams == 0 {
 		p.members = slices.DeleteFunc(p.members, func(other *member) bool { return other == m })
 	}
 }
@@ -235,32 +288,22 @@ func newOutgoing(ctx context.Context, r *http.Request) *http.Request {
 	return out.WithContext(ctx)
 }
 
-// A responseWriter notes when the caller keeps a response waiting.
-type responseWriter struct {
-	http.ResponseWriter
-	conn *http2Conn
-}
-
 // send writes p, and optionally flushes. It aborts the handler if it fails.
-func (w responseWriter) send(p []byte, flush bool) {
-	c := w.conn
-	c.writing.Add(1)
-	defer c.writing.Add(-1)
+func send(w http.ResponseWriter, p []byte, flush bool) {
 	if len(p) > 0 {
 		if _, err := w.Write(p); err != nil {
 			panic(http.ErrAbortHandler)
 		}
 	}
 	if flush {
-		w.ResponseWriter.(http.Flusher).Flush()
+		w.(http.Flusher).Flush()
 	}
-	c.stalled.Store(false)
 }
 
 var copyBuffers = sync.Pool{New: func() any { return new([maxFrameSize]byte) }}
 
 // copyResponse writes resp to w and closes it. Its errors wrap errCutResponse.
-func copyResponse(w responseWriter, resp *http.Response) error {
+func copyResponse(w http.ResponseWriter, resp *http.Response) error {
 	defer resp.Body.Close()
 	if len(resp.Trailer) > maxTrailers {
 		return errTooManyTrailers
@@ -277,14 +320,14 @@ func copyResponse(w responseWriter, resp *http.Response) error {
 	}
 	// The length is 0 if the headers ended the stream. gRPC needs such headers to stay one frame.
 	if resp.ContentLength < 0 {
-		w.send(nil, true)
+		send(w, nil, true)
 	}
 	buf := copyBuffers.Get().(*[maxFrameSize]byte)
 	for remaining := resp.ContentLength; ; {
 		n, err := resp.Body.Read(buf[:])
 		if n > 0 {
 			remaining -= int64(n)
-			w.send(buf[:n], remaining != 0) // after a panic, the server may still be using buf
+			send(w, buf[:n], remaining != 0) // after a panic, the server may still be using buf
 		}
 		if errors.Is(err, io.EOF) {
 			break

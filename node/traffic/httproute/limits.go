@@ -1,15 +1,10 @@
 package httproute
 
 import (
-	"context"
 	"io"
-	"net"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"trivet/internal/runtime/panics"
-	"trivet/tunnel"
 )
 
 // HeadTimeout is how long the router waits for the rest of an HTTP/1 head, or for the first
@@ -38,13 +33,14 @@ func (s *serveState) memoryLevel() MemoryLevel {
 	return s.opts.Memory()
 }
 
-// A callerInput reads from the caller, and shows when that has to be waited for.
+// isShed reports whether the caller would be better off with a new connection.
+func (s *serveState) isShed() bool { return s.opts.Shed != nil && s.opts.Shed() }
+
+// A callerInput reads from the caller.
 type callerInput struct {
 	io.Reader
 	// beforeRead may be nil. It belongs to the reading goroutine.
 	beforeRead func()
-	// progress is odd during a read, and changes with each.
-	progress atomic.Uint64
 	// arrived is cleared between HTTP/1 requests.
 	arrived inputFlag
 }
@@ -61,39 +57,5 @@ func (in *callerInput) Read(p []byte) (int, error) {
 	if in.beforeRead != nil {
 		in.beforeRead()
 	}
-	in.progress.Add(1)
-	defer in.progress.Add(1)
 	return in.Reader.Read(p)
-}
-
-// watchStalls calls check once per Options.StallTimeout until stop is first called.
-func (s *serveState) watchStalls(check func()) (stop func()) {
-	if s.opts.StallTimeout == 0 {
-		return func() {}
-	}
-	var mu sync.Mutex
-	var timer *time.Timer
-	mu.Lock()
-	defer mu.Unlock()
-	timer = time.AfterFunc(s.opts.StallTimeout, func() {
-		mu.Lock()
-		defer mu.Unlock()
-		defer panics.Recover(s.fail)
-		if timer != nil {
-			check()
-			timer.Reset(s.opts.StallTimeout)
-		}
-	})
-	return func() {
-		mu.Lock()
-		defer mu.Unlock()
-		if timer != nil {
-			timer.Stop()
-			timer = nil
-		}
-	}
-}
-
-func (s *serveState) splice(ctx context.Context, caller, server net.Conn) {
-	tunnel.SpliceWithin(ctx, caller, server, tunnel.SpliceLimits{HalfClosed: s.opts.StallTimeout})
 }

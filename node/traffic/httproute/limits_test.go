@@ -6,7 +6,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
-	"time"
+
+	"golang.org/x/net/http2"
 
 	"trivet/test/kit/wait"
 )
@@ -48,30 +49,52 @@ func TestApplicationTimesOutSlowHead(t *testing.T) {
 	})
 }
 
-func TestStallsThatTheApplicationCannotSee(t *testing.T) {
+func TestStalledApplicationDelaysNoDivertedRequest(t *testing.T) {
 	t.Parallel()
-	f := newStallFixture(t, 500*time.Millisecond)
-	watched := f.call(get)
-	app := f.accept(f.app, get)
-	app.pass(watched, ok)
-	waiting := f.call(marked)
-	breakpoint := f.accept(f.dev, marked)
+	f := newFixture(t)
+	f.appStalled.Store(true)
+	caller := f.call("")
+	wait.Until(t, "the router consults the application about the silent caller", func() bool { return f.stalledDials.Load() > 0 })
+	caller.send(marked)
+	f.accept(f.dev, marked).pass(caller, devOK)
+}
 
-	idle := f.call(marked)
-	f.accept(f.dev, marked).pass(idle, devOK)
-	const upload = "PUT / HTTP/1.1\r\nX-Dev: me\r\nContent-Length: 2\r\n\r\nx"
-	uploading := f.call(upload)
-	f.accept(f.dev, upload)
-	halfClosed := f.call("\x00")
-	server := f.accept(f.app, "\x00")
-	_ = server.CloseWrite()
+func TestStalledDialDelaysNoOtherStream(t *testing.T) {
+	f, client, server := startStream(t)
+	_ = server.WriteSettings(http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 1})
+	server.sendHeaders(1, false, ":status", "200")
+	client.await(http2.FrameHeaders) // the router has the settings
 
-	idle.expectEOF()
-	uploading.expectReset()
-	halfClosed.expectEOF()
-	server.expectReset()
-	watched.pass(app, get)
-	breakpoint.pass(waiting, devOK)
+	f.appStalled.Store(true)
+	client.post(3, "x-other", "waiting")
+	wait.Until(t, "the router dials another connection", func() bool { return f.stalledDials.Load() > 0 })
+	_ = server.WriteData(1, true, []byte("rest"))
+	client.expectData(1, "rest")
+	server.expectData(3, "waiting")
+}
+
+func TestBrokenHTTP2ApplicationGetsNoAnswerInItsName(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	client := f.call("").startFrames(http2Preface)
+	client.post(1, "x-other", "body")
+	app := f.accept(f.app, http2Preface)
+	app.startFrames("").expectData(1, "body")
+	app.Close()
+	client.expectReset(1, http2.ErrCodeInternal)
+}
+
+func TestShedCallersAreAskedToReconnect(t *testing.T) {
+	f, client, server := startStream(t)
+	f.shed.Store(true)
+	client.post(3, "x-other", "still served")
+	client.await(http2.FrameGoAway)
+	server.expectData(3, "still served")
+
+	caller := f.call(get)
+	f.accept(f.app, get).send("HTTP/1.1 204 No Content\r\n\r\n")
+	caller.expect("HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
+	caller.expectEOF()
 }
 
 // It is not parallel, because it measures the heap.

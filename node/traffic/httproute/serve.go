@@ -35,8 +35,9 @@ type Router interface {
 	Route(req *http1.Request) Decision
 	// Default returns the destination for traffic that is not HTTP.
 	Default() Destination
-	// Dial connects to a destination. The connection must support deadlines. If it has
-	// a method Stale() bool, it gets no further requests once that returns true.
+	// Dial connects to a destination, which may take as long as that is stalled. The connection
+	// outlasts ctx, and must support deadlines. If it has a method
+	// Stale() bool, it gets no further requests once that returns true.
 	Dial(ctx context.Context, to Destination) (net.Conn, error)
 	// SendCaught delivers an exchange to the destination of a [Tap] that has a [Catch]. It
 	// may modify c, and must not retain it.
@@ -58,8 +59,6 @@ const (
 	PassedLong Event = "passed_long"
 	// PassedSlow is the same for a head that is still incomplete after [HeadTimeout].
 	PassedSlow Event = "passed_slow"
-	// Stalled reports a connection that is closed after [Options.StallTimeout].
-	Stalled Event = "stalled"
 	// BadRequest reports a request refused for its framing.
 	BadRequest Event = "bad_request"
 	// BadGateway reports a request that its destination did not answer.
@@ -76,9 +75,9 @@ type Options struct {
 	OnPanic func()
 	// Memory, if set, is called for most HTTP/2 frames. It must be safe for concurrent use.
 	Memory func() MemoryLevel
-	// StallTimeout is how long a caller may be idle, or stall in a message, where the default
-	// destination cannot see that. It is checked at that interval.
-	StallTimeout time.Duration
+	// Shed, if set, reports whether a caller should be asked to reconnect, as for Drain, because a new
+	// connection would go around the router. It is called for each request.
+	Shed func() bool
 	// Drain is closed to ask the caller to reconnect: with "Connection: close" on the next
 	// HTTP/1 response, or with an HTTP/2 GOAWAY frame. No request fails because of it.
 	Drain <-chan struct{}

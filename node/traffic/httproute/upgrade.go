@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"trivet/tunnel"
 )
@@ -22,9 +21,7 @@ func (s *serveState) serveUpgraded(ctx context.Context, caller, server net.Conn,
 	u := &upgradedConn{Conn: server, path: "/" + rand.Text(), opened: opened, markOpened: sync.OnceFunc(func() { close(opened) })}
 	defer u.Close()
 	defer context.AfterFunc(ctx, func() { tunnel.Reset(caller) })()
-	_ = caller.SetReadDeadline(time.Now().Add(tunnel.DrainTimeout))
 	preface, ok := readPreface(caller)
-	_ = caller.SetReadDeadline(time.Time{})
 	if !ok {
 		tunnel.Reset(caller)
 		return
@@ -75,7 +72,7 @@ type upgradedConn struct {
 	markOpened func()
 }
 
-func (u *upgradedConn) respond(w responseWriter, r *http.Request) {
+func (u *upgradedConn) respond(w http.ResponseWriter, r *http.Request) {
 	defer u.Close()
 	cc, err := newClientConn(r.Context(), u, tunnelWindow)
 	if err != nil {

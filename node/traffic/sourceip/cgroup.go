@@ -8,6 +8,7 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/link"
+	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/cgroup"
 )
@@ -26,6 +27,10 @@ func (k *objects) attachCgroup(id uint64) (h cgroupLinks, err error) {
 		ebpf.AttachCgroupInet4GetPeername: k.Peer4, ebpf.AttachCgroupInet6GetPeername: k.Peer6,
 	} {
 		l, err := link.AttachRawLink(link.RawLinkOptions{Target: int(dir.Fd()), Program: program, Attach: attach})
+		if errors.Is(err, unix.EPERM) {
+			// The program has loaded, so no capability is missing.
+			return nil, errors.Join(errors.New("another program is attached exclusively to the application's cgroup"), h.close())
+		}
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("attach to cgroup %d: %w", id, err), h.close())
 		}

@@ -57,6 +57,8 @@ func (r Response) String() string {
 type Conn struct {
 	net.Conn
 	br *bufio.Reader
+	// Closing is set once a response has announced the end of the connection.
+	Closing bool
 }
 
 // A Downstream is a caller of the application: it connects from one network
@@ -123,6 +125,7 @@ func (c *Conn) Get(ctx context.Context) (backend string, err error) {
 		return "", err
 	}
 	defer resp.Body.Close()
+	c.Closing = resp.Close
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
 		return "", err

@@ -5,15 +5,12 @@ package proxy
 import (
 	"net"
 	"net/netip"
+
+	"trivet/internal/limit"
 )
 
-const (
-	// DefaultMaxConns limits passed-through connections, which use two descriptors
-	// each.
-	DefaultMaxConns = 4096
-	// DefaultQueue limits the stolen connections waiting for Accept.
-	DefaultQueue = 4096
-)
+// DefaultQueue limits the stolen connections waiting for Accept.
+const DefaultQueue = 4096
 
 // A Route is one proxied port of an application.
 type Route struct {
@@ -32,9 +29,8 @@ type Config struct {
 	Routes []Route
 	// Counters, if set, may be shared with other backends.
 	Counters *Counters
-	// MaxConns limits passed-through connections; excess connections are reset and counted.
-	// Zero means DefaultMaxConns.
-	MaxConns int
+	// Monitor, if set, says when callers must wait in the listen backlog. They have no other way to the application.
+	Monitor *limit.Monitor
 	// Queue limits stolen connections waiting for Accept; excess connections are passed
 	// through and counted. Zero means DefaultQueue.
 	Queue int

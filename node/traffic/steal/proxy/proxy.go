@@ -23,19 +23,16 @@ import (
 
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/progress"
+	"trivet/internal/timing/retry"
 	"trivet/node/nodehealth"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
 )
 
-const (
-	// appDialTimeout bounds dialing the application for a passed-through connection.
-	appDialTimeout = 5 * time.Second
-	// acceptRetryDelay is the pause after an Accept error, which usually means that
-	// the process is out of file descriptors.
-	acceptRetryDelay = 50 * time.Millisecond
-)
+// acceptRetryDelay is the pause while the process is out of memory or file descriptors,
+// which is also the cause of most errors of Accept.
+const acceptRetryDelay = 50 * time.Millisecond
 
 // Backend accepts every connection on its routes. It steals the connections that match an
 // armed key and passes all other connections through to the application.
@@ -43,6 +40,7 @@ type Backend struct {
 	cfg      Config
 	listener *proxyListener
 	dialer   net.Dialer
+	dials    steal.DialQueue
 
 	// ctx is canceled by Close.
 	ctx    context.Context
@@ -66,15 +64,13 @@ var _ steal.Backend = (*Backend)(nil)
 type Counters struct {
 	// Overflow counts connections that were passed through because the queue was full.
 	Overflow atomic.Uint64
-	// Refused counts connections that were reset because of Config.MaxConns or an
-	// unreachable application.
+	// Refused counts connections that were reset because the application was unreachable.
 	Refused atomic.Uint64
 }
 
 // New starts a proxy, and takes ownership of the listeners in cfg.
 func New(cfg Config) *Backend {
 	cfg.Counters = cmp.Or(cfg.Counters, new(Counters))
-	cfg.MaxConns = cmp.Or(cfg.MaxConns, DefaultMaxConns)
 	cfg.Queue = cmp.Or(cfg.Queue, DefaultQueue)
 	p := &Backend{
 		cfg:        cfg,
@@ -278,21 +274,22 @@ func (p *Backend) Close() error {
 
 func (p *Backend) acceptLoop(r Route) {
 	for {
-		conn, err := r.Listener.AcceptTCP()
-		switch {
-		case err == nil:
-			p.dispatch(conn, r)
-		case p.ctx.Err() != nil || errors.Is(err, net.ErrClosed):
-			return
-		default:
-			select {
-			case <-time.After(acceptRetryDelay):
-			case <-p.ctx.Done():
+		if !p.cfg.Monitor.IsExhausted() || isClosed(r.Listener) {
+			conn, err := r.Listener.AcceptTCP()
+			if err == nil {
+				p.dispatch(conn, r)
+				continue
+			} else if errors.Is(err, net.ErrClosed) {
 				return
 			}
 		}
+		if retry.Sleep(p.ctx, acceptRetryDelay) != nil {
+			return
+		}
 	}
 }
+
+func isClosed(ln *net.TCPListener) bool { return ln.SetDeadline(time.Time{}) != nil }
 
 // dispatch steals conn or passes it through.
 func (p *Backend) dispatch(conn *net.TCPConn, r Route) {
@@ -332,11 +329,6 @@ func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
 		tunnel.Reset(conn)
 		return
 	}
-	if len(p.conns) >= p.cfg.MaxConns {
-		p.cfg.Counters.Refused.Add(1)
-		tunnel.Reset(conn)
-		return
-	}
 	p.conns[conn] = r.original(conn.LocalAddr())
 	p.wg.Go(func() {
 		defer func() {
@@ -349,16 +341,17 @@ func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
 			}
 		}()
 		defer panics.Recover(func(error) { tunnel.Reset(conn) })
-		dialCtx, cancel := context.WithTimeout(p.ctx, appDialTimeout)
-		app, err := p.dial(dialCtx, r)
-		cancel()
+		app, err := p.dials.Dial(p.ctx, r.App.Port(), conn, func(ctx context.Context) (app steal.App, err error) {
+			app.Conn, err = p.dial(ctx, r)
+			return app, err
+		})
 		if err != nil {
 			// A direct connection would have been refused too.
 			p.cfg.Counters.Refused.Add(1)
 			tunnel.Reset(conn)
 			return
 		}
-		tunnel.Splice(p.ctx, conn, app)
+		tunnel.Splice(p.ctx, conn, app.Conn)
 	})
 }
 

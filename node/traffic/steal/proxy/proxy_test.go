@@ -8,12 +8,14 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
 
+	"trivet/internal/limit"
 	"trivet/node/nodehealth"
 	"trivet/node/traffic/steal"
 	"trivet/test/kit/stealtest"
@@ -218,23 +220,28 @@ func TestProxyQueueIsBounded(t *testing.T) {
 	}
 }
 
-func TestProxyConnectionsAreBounded(t *testing.T) {
-	p, proxyAddr := newProxy(t, func(c *Config) { c.MaxConns = 1 })
-	first := dialLoopback(t, proxyAddr)
-	if got := stealtest.ReadName(t, first); got != "app" {
-		t.Fatalf("unexpected responder %s", got)
-	}
-	if name, err := tryResponderAt(proxyAddr); err == nil {
-		t.Errorf("%s responded beyond MaxConns", name)
-	}
-	if n := p.cfg.Counters.Refused.Load(); n != 1 {
-		t.Errorf("%d refused, want 1", n)
-	}
-	first.Close()
-	wait.Until(t, "capacity to be released", func() bool {
-		name, err := tryResponderAt(proxyAddr)
-		return err == nil && name == "app"
+func TestCallersWaitWhileProcessIsExhausted(t *testing.T) {
+	var exhausted atomic.Bool
+	var samples atomic.Int64
+	exhausted.Store(true)
+	monitor := limit.NewMonitor(func() (usage limit.Usage) {
+		samples.Add(1)
+		if exhausted.Load() {
+			usage.Descriptors = 1
+		}
+		return usage
 	})
+	p, proxyAddr := newProxy(t, func(c *Config) { c.Monitor = monitor })
+	waiting := dialLoopback(t, proxyAddr)
+	before := samples.Load()
+	wait.Until(t, "the proxy has looked for room again", func() bool { return samples.Load() > before+1 })
+	if conns, _ := p.ExistingConns(proxyAddr.Port()); len(conns) > 0 {
+		t.Error("the proxy has accepted a connection")
+	}
+	exhausted.Store(false)
+	if got := stealtest.ReadName(t, waiting); got != "app" {
+		t.Errorf("responder = %s, want app", got)
+	}
 }
 
 func TestProxyPropagatesHalfClose(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// exemptLifetime outlasts any handshake with the application.
+// exemptLifetime outlasts an attempt of a [steal.DialQueue].
 const exemptLifetime = 30 * time.Second
 
 // connection is struct connection in bpf/exempt.h.
