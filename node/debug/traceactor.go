@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -28,6 +29,9 @@ const (
 // traceGapLine marks the position of a restart in the output. A leading '#'
 // denotes a comment in ftrace output.
 const traceGapLine = "# trace restarted after an internal error; events were lost"
+
+// configureTime is how long the kernel may take to patch all its functions for a trace.
+const configureTime = 30 * time.Second
 
 // traceRestart is the restart policy of a trace. It gives up quickly because the
 // caller is waiting.
@@ -66,7 +70,10 @@ func (t *traceActor) Start(c *actor.Ctx[stepDone]) error {
 		t.finish(c, nil)
 		return nil
 	}
-	t.enter(c, traceConfiguring, func(context.Context) (err error) {
+	t.enter(c, traceConfiguring, func(ctx context.Context) (err error) {
+		ctx, end := actor.Step(ctx, "configure the trace")
+		defer end()
+		defer time.AfterFunc(configureTime, actor.AllowStall(ctx)).Stop()
 		t.recording, err = t.tracer(t.req)
 		return err
 	})
@@ -92,7 +99,7 @@ func (*traceActor) Stop(*actor.Ctx[stepDone], actor.Reason) {}
 func (t *traceActor) enter(c *actor.Ctx[stepDone], state actor.State, work func(context.Context) error) {
 	t.state = state
 	c.SetState(state)
-	// The caller sets the pace of the stream, and the other states may wait for the disk.
+	// The caller sets the pace of the stream, and restoring may wait for the disk.
 	c.GoUntilStopped(string(state), func(ctx context.Context) stepDone { return stepDone{work(ctx)} })
 }
 

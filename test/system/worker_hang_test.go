@@ -3,6 +3,9 @@
 package system
 
 import (
+	"fmt"
+	"os/exec"
+	"syscall"
 	"testing"
 	"time"
 
@@ -56,4 +59,50 @@ func TestHungRowsOfModule(t *testing.T) {
 	m.deploy(t, f.Cluster)
 	m.wantRunning(t, f.Cluster)
 	m.undeploy(t, f.Cluster)
+}
+
+func TestHungReviewOfIntercept(t *testing.T) {
+	needs.Proof(t)
+	f := startFaultyNode(t)
+	requireNoError(t, f.nodeFaults.Set(fault.Faults{HangOnceAt: fault.RouteReview}))
+	f.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port})
+	awaitNodeLogged(t, f.Cluster, "describe intercepts")
+	requireNoError(t, f.nodeFaults.Set(fault.Faults{})) // the next process would hang once too
+	awaitAnswerFrom(t, f.V4, harness.Local)
+}
+
+func TestHungSetupOfTrace(t *testing.T) {
+	needs.Proof(t)
+	f := startFaultyNode(t)
+	requireNoError(t, f.Node.Stop())
+	f.Debug = true
+	f.StartNode(t, 0)
+	requireNoError(t, f.nodeFaults.Set(fault.Faults{HangOnceAt: fault.TraceSetup}))
+	args := []string{"debug", "trace", "--node", harness.NodeName, "--event", "sched:sched_process_exec", "--count", "1"}
+	trace := harness.Launch(t, harness.Command{Name: "trace", Path: harness.Binary(t), Args: args, Env: loginDebugUser(t, f.Cluster)})
+	f.awaitCommand(t, harness.OperatorContext, "doctor", false, "configure the trace")
+	if code, err := trace.Wait(harness.Deadline(t, serverHangTimeout)); err != nil || code == 0 {
+		t.Errorf("the trace ended with code %d and %v, want a failure", code, err)
+	}
+}
+
+// A module's process cannot read a fault file, so the test stops it.
+func TestHungProcessOfModule(t *testing.T) {
+	needs.Proof(t)
+	f := startFaultyNode(t)
+	m := newTestModule(t, "snoop", "1.0.0")
+	m.deploy(t, f.Cluster)
+	worker := f.Node.PID()
+	for _, name := range []string{"trivet-modules", "."} {
+		out, err := exec.Command("pgrep", "--parent", fmt.Sprint(worker), name).Output()
+		requireNoError(t, err)
+		_, _ = fmt.Sscan(string(out), &worker)
+	}
+	requireNoError(t, syscall.Kill(worker, syscall.SIGSTOP))
+	start := time.Now()
+	awaitNodeLogged(t, f.Cluster, "handled no event")
+	wait.For(t, serverHangTimeout, "the module runs again", func() error { return m.checkLoaded(t) })
+	m.deploy(t, f.Cluster)
+	m.wantRunning(t, f.Cluster)
+	t.Logf("rows flowed again after %s", time.Since(start))
 }

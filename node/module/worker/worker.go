@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/internal/runtime/panics"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
@@ -31,6 +33,8 @@ import (
 const (
 	// stopTimeout is how long a worker has to exit before it is killed.
 	stopTimeout = 20 * time.Second
+	// maxSilence is how long the event loop of a worker, which reports even when it is idle, may hang.
+	maxSilence = 30 * time.Second
 	// A Worker keeps the first maxWarnings warnings, each of up to maxWarningText characters.
 	maxWarnings, maxWarningText = 64, 1000
 	// LogLines is the number of lines that [Worker.Log] returns at most.
@@ -53,6 +57,9 @@ type Worker struct {
 	started       bool   // belongs to serve; ready is closed
 	ready         chan struct{}
 	done          chan struct{}
+	// awaited is set while serve waits for the next message of a running module, and silence is for how long.
+	awaited atomic.Bool
+	silence atomic.Int64
 
 	mu       sync.Mutex // guards the following fields
 	counters instance.Counters
@@ -196,6 +203,9 @@ func (w *Worker) serve(ctx context.Context, request []byte) {
 		defer panics.Recover(w.kill)
 		w.broker.serve(ctx, w.control)
 	})
+	watching, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	go health.RunClock(watching, time.Second, w.checkSilence)
 	r := reader{src: w.conn, limit: maxRowBytes}
 	_, err := w.conn.Write(request)
 	for err == nil {
@@ -215,6 +225,13 @@ func (w *Worker) serve(ctx context.Context, request []byte) {
 	w.control.Close()
 	broker.Wait()
 	w.finish(cleanExit, waitErr)
+}
+
+// checkSilence kills a worker that hangs. The code is that of a crash, which restarts the module.
+func (w *Worker) checkSilence(elapsed time.Duration) {
+	if w.awaited.Load() && time.Duration(w.silence.Add(int64(elapsed))) >= maxSilence {
+		w.kill(errs.Errorf(codes.Aborted, "module handled no event for %s, because of an internal error of trivet", maxSilence))
+	}
 }
 
 // finish records the final counters and error.
@@ -250,7 +267,10 @@ var errExit = errors.New("worker exited")
 // readMessage reads and handles one message. It kills a worker that breaks the protocol.
 func (w *Worker) readMessage(ctx context.Context, r *reader) (err error) {
 	defer panics.RecoverTo(&err)
+	w.awaited.Store(w.started)
 	h, body, err := r.next()
+	w.awaited.Store(false)
+	w.silence.Store(0)
 	if err != nil {
 		return err
 	}

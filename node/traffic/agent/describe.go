@@ -3,12 +3,14 @@
 package agent
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/netip"
 	"strings"
 	"time"
 
+	"trivet/internal/actor"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
@@ -22,7 +24,9 @@ import (
 const approvalDelay = 3 * time.Second
 
 // describe returns a review of each intercept in p that is in effect or has failed.
-func (d *driver) describe(p plan) map[string]*nodev1.ReviewInterceptRequest {
+func (d *driver) describe(ctx context.Context, p plan) map[string]*nodev1.ReviewInterceptRequest {
+	ctx, end := actor.Step(ctx, "describe intercepts")
+	defer end()
 	reviews := map[string]*nodev1.ReviewInterceptRequest{}
 	exported := exports{}
 	for id, planned := range p.routes {
@@ -38,7 +42,7 @@ func (d *driver) describe(p plan) map[string]*nodev1.ReviewInterceptRequest {
 		case r.Replace && d.pause.result != nil:
 			// A replacement is in effect only once the container is paused.
 		case !d.deferApproval(r):
-			reviews[id] = d.describeRoute(r, exported)
+			reviews[id] = d.describeRoute(ctx, r, exported)
 		}
 	}
 	return reviews
@@ -71,9 +75,10 @@ type export struct {
 	warning string
 }
 
-func (all exports) get(pod *workload.Pod, c workload.Container) export {
+func (all exports) get(ctx context.Context, pod *workload.Pod, c workload.Container) export {
 	e, found := all[c.Name]
 	if !found {
+		defer actor.AllowStall(ctx)() // for the container runtime, or the container's memory
 		var err error
 		e.container, err = exportContainer(pod, c, new(maxEnvironment))
 		if err != nil {
@@ -85,7 +90,7 @@ func (all exports) get(pod *workload.Pod, c workload.Container) export {
 }
 
 // describeRoute returns the review of a route that is in effect.
-func (d *driver) describeRoute(r *routeState, exported exports) *nodev1.ReviewInterceptRequest {
+func (d *driver) describeRoute(ctx context.Context, r *routeState, exported exports) *nodev1.ReviewInterceptRequest {
 	review := &nodev1.ReviewInterceptRequest{State: nodev1.PodState_POD_STATE_INTERCEPTED}
 	if m := d.movers[r.Port]; m != nil {
 		review.Bypassing = *m.bypassing.Load()
@@ -96,7 +101,7 @@ func (d *driver) describeRoute(r *routeState, exported exports) *nodev1.ReviewIn
 	pod := d.cfg.Pod
 	container := findContainer(pod, r.target().Container)
 	if r.waiting {
-		e := exported.get(pod, container)
+		e := exported.get(ctx, pod, container)
 		review.Container = e.container
 		if e.warning != "" {
 			d.pod.Warn(r.Target, forward.Warning{Message: e.warning, Hint: "set the missing variables locally"})

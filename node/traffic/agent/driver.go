@@ -169,7 +169,7 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 		}
 		var reviews map[string]*nodev1.ReviewInterceptRequest
 		if d.apply(ctx, p) {
-			reviews = d.describe(p) // not part of the step, because it may wait for the container runtime
+			reviews = d.describe(ctx, p)
 		}
 		d.found = findings{}                                              // the pod may change before the next pass
 		_ = self.Push(ctx, applied{version: p.version, reviews: reviews}) // fails only if ctx is done

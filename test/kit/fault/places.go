@@ -35,6 +35,8 @@ const (
 	Acknowledgments Place = "node/control/stream.go:for s.Flush(ctx) != nil {"
 	ModuleRows      Place = "node/module/worker/worker.go:if h.Table >= uint64(len(w.sinks)) {"
 	RowWrites       Place = "node/observe/store/table.go:var packed []storedBlock"
+	RouteReview     Place = "node/traffic/agent/describe.go:review := &nodev1.ReviewInterceptRequest{State: nodev1.PodState_POD_STATE_INTERCEPTED}"
+	TraceSetup      Place = "node/debug/ftrace/tracer.go:p, err := newPlan(r)"
 	// UnmarkedWait is on the path of a connection, but in no watched stretch.
 	UnmarkedWait Place = "node/traffic/forward/native.go:openCtx := to.ctx"
 )
@@ -42,7 +44,7 @@ const (
 var places = []Place{
 	RaftMainLoop, Proposer, Rechecks, WatchMembers, NodeUpdates, AccessRounds, ActorProposals,
 	RouteLookup, RequestFilters, AppDial, ResponseHead, UpstreamDial, UpstreamCopy, FlowTable, ResetFrame, Acknowledgments, RowWrites,
-	ModuleRows, UnmarkedWait,
+	ModuleRows, RouteReview, TraceSetup, UnmarkedWait,
 }
 
 func placeHooks() (hooks []overlay.Patch) {
