@@ -27,13 +27,8 @@ const (
 )
 
 func (f *facts) checkIntercepts(out *findings, client *Client) {
-	advice := "wake or reconnect the client"
-	for _, reports := range f.mergeReports() {
-		// A client also counts as away while the node that it needs takes no tunnels.
-		if isRecovering(reports["traffic"]) {
-			advice = "if the client is running, wait for a node to recover from an internal error; otherwise wake it"
-		}
-	}
+	// A client also counts as away while the node that it needs takes no tunnels.
+	const advice = "if the client is running, check the pod's node; otherwise wake it"
 	for row := range f.root.Intercepts {
 		away := row.GetOwnerState() == commandv1.OwnerState_OWNER_STATE_AWAY
 		visible := client == nil || row.GetIdentity() == client.Identity
