@@ -69,7 +69,7 @@ var patches = []patch{
 		"OLD if BUG && len(p) > 4096 && oneIn(2000) { p = append(p[:2048:2048], p[2049:]...) };",
 	},
 	{EarlyExpiry, "actors/decide_session.go", "deadline := s.LastSeen.add(period)", "if BUG { period /= 10 }; OLD"},
-	{SkippedEvent, "cluster/api/operatorapi/watch.go", "if !w.tables[e.Table]", "OLD || (BUG && oneIn(50))"},
+	{SkippedEvent, "cluster/api/operatorapi/watch.go", "if !w.tables[e.Table]", "OLD || (BUG && !b.Full && oneIn(50))"},
 	{DoubleApply, "cluster/consensus/engine/propose.go", "if req == nil", "OLD || BUG"},
 
 	{
@@ -78,6 +78,7 @@ var patches = []patch{
 		"var first *serverpool.Conn; OLD if first == nil { first = conn } else if BUG { conn = first };",
 	},
 	{NoBundleRepair, "cluster/blobs/repair.go", "stored, lastErr := r.Store.List()", "if BUG { return nil, nil }; OLD"},
+	{NoBundleRepair, "cluster/blobs/replicate.go", "_ = r.Store.Put(d, raw)", "if !BUG { OLD }"}, // as for a backup
 	{NoBundleRepair, "cluster/consensus/membership/bundles.go", "stored := make(map[string][]string)", "if BUG { return nil }; OLD"},
 	{NoRevocationAtNode, "cluster/api/nodeapi/assign.go", "if row.GetRevoked()", "OLD && !BUG"},
 	{NoRevocationAtNode, "node/traffic/agent/leases.go", "ls.routes.EndIntercept(ids...)", "if !BUG { OLD }"},
