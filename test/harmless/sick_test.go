@@ -95,6 +95,7 @@ func TestSickApplication(t *testing.T) {
 			{"/half-close", 1, ""},
 			{"/reset", 1, ""},
 			{"/cut", 1, ""},
+			{"/cut-cleanly", 1, ""},
 		} {
 			results := f.send(t, ofNode, 2, c.path, c.size)
 			t.Run(c.path[1:], func(t *testing.T) {

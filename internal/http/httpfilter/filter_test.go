@@ -110,6 +110,8 @@ func TestLargeProgramsAreRefused(t *testing.T) {
 		{"a=" + strings.Repeat("[a-z]{999}", 50), true},
 		{`a=((\b?){30}x){30}`, true},
 		{"a=" + strings.Repeat(".", 999), true},
+		{"a=^.*(?:" + strings.Repeat("(?:", 90) + "a" + strings.Repeat("){0,1}){0,1}?", 45) + "){250}#", true},
+		{`a=^[A-Za-z0-9_-]{300}$ b=^.{1,255}$`, false},
 		{"a=(?i)" + strings.Repeat("aA", 400) + "b", true},
 		{"/" + strings.Repeat("*a", 400), true},
 		{paths(":path-regex:[a-z]{200}%d", 2), true},

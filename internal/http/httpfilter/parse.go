@@ -16,7 +16,7 @@ const MaxText = 1024
 
 // maxProgramSize limits the work for one byte of a request; see [measureProgram]. At the limit, the longest
 // head that is routed takes some tenths of a second. Envoy limits the size of RE2's programs for the same reason.
-const maxProgramSize = 256
+const maxProgramSize = 320
 
 // SyntaxHint is the hint with which an [Error] is reported to users.
 const SyntaxHint = `paths look like /api/*; in a regular expression, write \ before a special character to match it literally`
@@ -123,7 +123,7 @@ func compile(part string, p *pattern) error {
 	if e, ok := errors.AsType[*syntax.Error](err); ok {
 		return &Error{part, p.source, len(p.source) - len(p.text) + locateError(expr, e) + 1, e.Code.String()}
 	}
-	if p.size = measureProgram(parsed); p.size > maxProgramSize {
+	if p.size = measureExpression(parsed); p.size > maxProgramSize {
 		return &Error{part, p.source, 1, describeSize("the regular expression's program", p.size)}
 	}
 	p.re, err = regexp.Compile(expr)
@@ -133,6 +133,19 @@ func compile(part string, p *pattern) error {
 func describeSize(subject string, size int) string {
 	return fmt.Sprintf("%s is too large and would delay other callers (size %d, limit %d; + or * is smaller than a count such as {500})",
 		subject, size, maxProgramSize)
+}
+
+// measureExpression is like measureProgram for a whole expression. If that is anchored, its first element
+// has only one attempt, so a counted character as in ^.{1,255} costs nothing for its count.
+func measureExpression(re *syntax.Regexp) int {
+	size := measureProgram(re)
+	if re.Op != syntax.OpConcat || re.Sub[0].Op != syntax.OpBeginText {
+		return size
+	}
+	if first := re.Sub[1]; first.Op == syntax.OpRepeat && len(first.Sub[0].Sub) == 0 {
+		return size - measureProgram(first) + measureProgram(first.Sub[0])
+	}
+	return size
 }
 
 // measureProgram returns about how many instructions of the compiled re can be active at one byte of the input.
@@ -149,7 +162,7 @@ func measureProgram(re *syntax.Regexp) (size int) {
 	case syntax.OpConcat:
 		return size
 	case syntax.OpRepeat:
-		return size * max(re.Min, re.Max, 1)
+		return size*max(re.Min, re.Max, 1) + max(re.Max-re.Min, 1) // each optional copy has a branch
 	}
 	return size + 1
 }

@@ -61,8 +61,8 @@ func (b *backend) Read(p []byte) (int, error) {
 }
 
 // Write discards data after a failure. The connection may still hold a response, which
-// the caller may not read until it has sent its request. But a caller whose request has no
-// end must learn that the default destination has gone.
+// the caller may not read until it has sent its request. But a caller that goes on for long
+// must learn that the default destination has gone.
 func (b *backend) Write(p []byte) (int, error) {
 	_, err := b.guard.Write(func() (int, error) { return b.rw.Write(p) })
 	switch {
@@ -172,6 +172,8 @@ func (c *http1Conn) copyResponseLocked(b *backend) {
 	})
 	recorded.endResponse(err == nil)
 	switch {
+	case errors.Is(err, io.ErrUnexpectedEOF) && !b.diverted:
+		c.closeAfterResponseLocked() // as the application has; the framing shows that the response is cut
 	case err != nil:
 		// Part of the response may have been sent, and the caller must not take it for the whole.
 		c.endLocked(endReset)

@@ -176,7 +176,7 @@ func TestApplicationCloseIsMirrored(t *testing.T) {
 		"no response":  {get, "", peer.expectEOF},
 		"until close":  {get, "HTTP/1.0 200 OK\r\n\r\nbody", peer.expectEOF},
 		"not HTTP":     {get, "-ERR", peer.expectEOF},
-		"cut response": {get, ok[:len(ok)-1], peer.expectReset},
+		"cut response": {get, ok[:len(ok)-1], peer.expectEOF},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, caller, app := start(t)

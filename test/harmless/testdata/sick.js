@@ -27,9 +27,10 @@ function act(path, input, output, socket) {
     case '/reset':
       return whenRead(() => socket.resetAndDestroy());
     case '/cut':
+    case '/cut-cleanly':
       return whenRead(() => {
         output.write('first');
-        setTimeout(() => socket.resetAndDestroy(), pauseMs);
+        setTimeout(() => path === '/cut' ? socket.resetAndDestroy() : socket.end(), pauseMs);
       });
     case '/hang':
       return whenRead(() => console.log('hanging'));
