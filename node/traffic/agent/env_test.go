@@ -45,12 +45,12 @@ func TestWaitingInterceptsShareAnEnvironment(t *testing.T) {
 	t.Parallel()
 	pod, exported := new(workload.Pod), exports{}
 	app := workload.NewContainer("app", nil, map[string]string{"X_DB": "db"}, nil)
-	first := exported.get(pod, app).container
-	sent := shallowCopy(&nodev1.ReviewInterceptRequest{Container: exported.get(pod, app).container})
+	first := exported.get(t.Context(), pod, app).container
+	sent := shallowCopy(&nodev1.ReviewInterceptRequest{Container: exported.get(t.Context(), pod, app).container})
 	if sent.GetContainer() != first || first.GetEnvironment()["X_DB"] != "db" {
 		t.Errorf("the second review has %p, want the first one's %p: %v", sent.GetContainer(), first, first)
 	}
-	other := exported.get(pod, workload.NewContainer("other", nil, nil, nil)).container
+	other := exported.get(t.Context(), pod, workload.NewContainer("other", nil, nil, nil)).container
 	if got := other.GetEnvironment()[containerVariable]; got != "other" {
 		t.Errorf("another container got the environment of %q", got)
 	}
