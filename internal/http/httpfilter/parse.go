@@ -123,7 +123,8 @@ func compile(part string, p *pattern) error {
 	if e, ok := errors.AsType[*syntax.Error](err); ok {
 		return &Error{part, p.source, len(p.source) - len(p.text) + locateError(expr, e) + 1, e.Code.String()}
 	}
-	if p.size = measureExpression(parsed); p.size > maxProgramSize {
+	p.size = measureExpression(parsed)
+	if p.size > maxProgramSize {
 		return &Error{part, p.source, 1, describeSize("the regular expression's program", p.size)}
 	}
 	p.re, err = regexp.Compile(expr)

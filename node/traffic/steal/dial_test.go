@@ -67,7 +67,8 @@ func TestDialEndsWithItsCaller(t *testing.T) {
 	defer stolen.Close()
 	attempts := 0
 	_, err = new(DialQueue).Dial(t.Context(), 80, stolen, func(context.Context) (App, error) {
-		switch attempts++; attempts {
+		attempts++
+		switch attempts {
 		case 1:
 			_ = caller.CloseWrite() // it still waits for a response
 			_, _ = stolen.Read(make([]byte, 1))
