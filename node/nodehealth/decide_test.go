@@ -77,9 +77,12 @@ func TestSheddingBeginsAndEnds(t *testing.T) {
 		ticks         int
 		delayed, shed bool
 	}{
-		{19, true, false}, {19, false, false}, // a burst
-		{19, true, false}, {1, true, true},
-		{590, false, true}, {20, false, false}, // the callers have left
+		{19, true, false},
+		{19, false, false}, // a burst
+		{19, true, false},
+		{1, true, true},
+		{590, false, true}, // the callers have left
+		{20, false, false},
 	} {
 		for range step.ticks {
 			f.CountTick(100*time.Millisecond, step.delayed)

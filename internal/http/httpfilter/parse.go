@@ -57,19 +57,26 @@ func Parse(headers map[string]string, paths []string) (*Filter, error) {
 			return nil, err
 		}
 	}
-	// Each header has one pattern, but a path is matched against all that it could satisfy.
-	for i, p := range f.paths {
+	if err := checkTotalSize(f.paths); err != nil {
+		return nil, err
+	}
+	return f, nil
+}
+
+// checkTotalSize applies maxProgramSize to the paths that one request could be matched against in turn.
+func checkTotalSize(paths []pattern) error {
+	for i, p := range paths {
 		size := p.size
 		for j := range i {
-			if p.overlaps(&f.paths[j]) {
-				size += f.paths[j].size
+			if p.overlaps(&paths[j]) {
+				size += paths[j].size
 			}
 		}
 		if p.size > 0 && size > maxProgramSize {
-			return nil, &Error{fmt.Sprint("path ", i+1), p.source, 1, describeSize("the program of this and similar paths", size)}
+			return &Error{fmt.Sprint("path ", i+1), p.source, 1, describeSize("the program of this and similar paths", size)}
 		}
 	}
-	return f, nil
+	return nil
 }
 
 func checkToken(part, text string) error {

@@ -22,14 +22,6 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// startUnreading returns an HTTP/2 caller that grants no window to responses.
-func (f *fixture) startUnreading() (peer, framePeer) {
-	conn := f.call("")
-	frames := conn.startFrames(http2Preface)
-	_ = frames.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize})
-	return conn, frames
-}
-
 // awaitClose discards the input of p until the router ends the connection.
 func (p peer) awaitClose() {
 	p.t.Helper()

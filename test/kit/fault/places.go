@@ -35,7 +35,7 @@ const (
 	Acknowledgments Place = "node/control/stream.go:for s.Flush(ctx) != nil {"
 	ModuleRows      Place = "node/module/worker/worker.go:if h.Table >= uint64(len(w.sinks)) {"
 	RowWrites       Place = "node/observe/store/table.go:var packed []storedBlock"
-	RouteReview     Place = "node/traffic/agent/describe.go:review := &nodev1.ReviewInterceptRequest{State: nodev1.PodState_POD_STATE_INTERCEPTED}"
+	RouteReview     Place = "node/traffic/agent/describe.go:if m := d.movers[r.Port]; m != nil {"
 	TraceSetup      Place = "node/debug/ftrace/tracer.go:p, err := newPlan(r)"
 	// UnmarkedWait is on the path of a connection, but in no watched stretch.
 	UnmarkedWait Place = "node/traffic/forward/native.go:openCtx := to.ctx"
