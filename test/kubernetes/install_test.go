@@ -44,6 +44,11 @@ func TestChartValues(t *testing.T) {
 		{set: "podEgress={10.20.0.0/24,10.30.0.5/32}", want: `podEgress: "10.20.0.0/24,10.30.0.5/32"`},
 		{set: "", want: "PodDisruptionBudget", unwanted: "trivet-node-packed"}, // as under Argo CD
 		{set: "", unwanted: "- BPF"},
+		{set: "", want: "- SYS_RESOURCE"},
+		{set: "node.sysResource=false", unwanted: "- SYS_RESOURCE"},
+		{set: "node.sysResource=no", wantErr: "sysResource"},
+		{set: "node.packedNodes={a}", want: "name: trivet-node-packed"},
+		{set: "node.packedNodes=a", wantErr: "packedNodes"},
 		{set: "image.digest=sha256:" + strings.Repeat("0", 64), want: `image: "trivet:dev@sha256:000`},
 		{set: "image.digest=latest", wantErr: "digest"},
 		{set: "imagePullSecrets[0].name=key", want: `imagePullSecrets: [{"name":"key"}]`},

@@ -106,13 +106,20 @@ node:
   # The resource requests and limits of each node pod, including its modules. On a busy node,
   # the pod gets only its requested CPU to carry the callers of intercepted pods. The default
   # suffices for 500 new connections a second, and a node that gets too little leaves the
-  # callers to the application. Avoid a CPU limit, because throttling stalls them. If Helm finds
-  # that a node has too little free CPU or memory for the requests, the pod on that node runs
-  # with requests of 0.
+  # callers to the application. Avoid a CPU limit, because throttling stalls them.
   resources:
     requests: {cpu: 400m, memory: 384Mi}
     limits: {memory: 2Gi}
-  # The labels of the nodes that run trivet. Only pods on these nodes can be intercepted.
+  # The names of the nodes whose pods run with requests of 0, in the DaemonSet trivet-node-packed.
+  # With auto, these are the nodes on which Helm finds too little free CPU or memory. Under
+  # "helm template", it finds none.
+  packedNodes: auto
+  # Whether the node pods get the capability SYS_RESOURCE: true, false or auto. Linux 5.10 needs
+  # it for eBPF maps, and pods that ask for it do not start on some nested clusters. With auto,
+  # they get it unless Helm finds that all nodes have a newer kernel.
+  sysResource: auto
+  # The labels of the nodes that run trivet. Only pods on these nodes can be intercepted. To
+  # leave out single nodes, label them with trivet.dev/exclude=true.
   nodeSelector: {kubernetes.io/os: linux}
   # The taints that the node pods tolerate.
   tolerations: [{operator: Exists}]

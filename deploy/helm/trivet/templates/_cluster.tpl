@@ -1,6 +1,6 @@
 {{/*
 These templates adapt the chart to the cluster; see docs/design/adr/0058-fit-the-cluster.md.
-Under "helm template" and Argo CD, lookup returns nothing, and they change nothing.
+Under "helm template" and Argo CD, lookup returns nothing, and only the values decide.
 */}}
 
 {{/* Converts a Kubernetes quantity to a number. */}}
@@ -46,12 +46,12 @@ Sets .cluster in the root context. Its lists have the names of nodes:
   down          not ready or unreachable
   otherRuntime  without containerd
   full          at the limit of pods
-  packed        without the CPU or memory that a node pod requests
+  packed        without the CPU or memory that a node pod requests, or node.packedNodes
 */}}
 {{- define "trivet.survey" -}}
 {{- if not (hasKey . "cluster") }}
 {{- $nodes := (lookup "v1" "Node" "" "").items | default list }}
-{{- $cluster := dict "visible" (not (empty $nodes)) "serverNodes" 0 "taints" list "down" list "otherRuntime" list "full" list "packed" list }}
+{{- $cluster := dict "visible" (not (empty $nodes)) "serverNodes" 0 "down" list "otherRuntime" list "full" list "packed" list }}
 {{- /* Some nested clusters cannot grant SYS_RESOURCE, so it is left out if no node is old enough to need it. */}}
 {{- $_ := set $cluster "mayLockMemory" (empty $nodes) }}
 {{- $downTaints := list "node.kubernetes.io/not-ready" "node.kubernetes.io/unreachable" }}
@@ -73,11 +73,7 @@ Sets .cluster in the root context. Its lists have the names of nodes:
   {{- $isDown := false }}
   {{- $takesServers := include "trivet.selects" (list $node $.Values.server.nodeSelector) }}
   {{- range $taint := $node.spec.taints }}
-    {{- if has $taint.key $downTaints }}
-      {{- $isDown = true }}
-    {{- else }}
-      {{- $_ := set $cluster "taints" (append $cluster.taints $taint.key | uniq) }}
-    {{- end }}
+    {{- $isDown = or $isDown (has $taint.key $downTaints) }}
     {{- /* Kubernetes's own taints, such as that of a cordon, will pass. */}}
     {{- $tolerated := or (hasPrefix "node.kubernetes.io/" $taint.key) (eq $taint.effect "PreferNoSchedule") }}
     {{- range $.Values.server.tolerations }}
@@ -92,7 +88,8 @@ Sets .cluster in the root context. Its lists have the names of nodes:
     {{- $_ := set $cluster "defaultPodSecurity" "baseline" }}
   {{- end }}
 
-  {{- if include "trivet.selects" (list $node $.Values.node.nodeSelector) }}
+  {{- $isExcluded := eq (dig "metadata" "labels" "trivet.dev/exclude" "" $node) "true" }}
+  {{- if and (not $isExcluded) (include "trivet.selects" (list $node $.Values.node.nodeSelector)) }}
     {{- $selected = add1 $selected }}
     {{- if regexMatch `^([0-4]|5\.([0-9]|10))\.` (dig "status" "nodeInfo" "kernelVersion" "" $node) }}
       {{- $_ := set $cluster "mayLockMemory" true }}
@@ -126,6 +123,17 @@ Sets .cluster in the root context. Its lists have the names of nodes:
 {{- end }}
 {{- if and $runtime (eq (len $cluster.otherRuntime) $selected) }}
   {{- fail (printf "trivet works only on nodes with containerd, not with CRI-O or Docker's runtime. This cluster's nodes run %s" $runtime) }}
+{{- end }}
+{{- /* A label ends with its node. Leaving a node out by name would also leave out its replacement. */}}
+{{- with $cluster.otherRuntime }}
+  {{- fail (printf "trivet needs containerd, and some nodes run %s. Leave them out, and then repeat your command:\n  kubectl label nodes %s trivet.dev/exclude=true" $runtime (join " " .)) }}
+{{- end }}
+
+{{- /* A value other than "auto" replaces what was found. */}}
+{{- range $key, $value := dict "mayLockMemory" .Values.node.sysResource "packed" .Values.node.packedNodes }}
+  {{- if not (kindIs "string" $value) }}
+    {{- $_ := set $cluster $key $value }}
+  {{- end }}
 {{- end }}
 {{- $_ := set . "cluster" $cluster }}
 {{- end }}

@@ -31,15 +31,15 @@ app.kubernetes.io/component: {{ . }}
 {{- end }}
 
 {{/*
-Narrows .affinity to the supported nodes, without those named in .except, and to those named in .only
-if there are any. Kubernetes needs one term to match, and every requirement in that term.
+Narrows .affinity to the supported nodes that match .expressions, without those named in .except, and to
+those named in .only if there are any. Kubernetes needs one term to match, and every requirement in that term.
 */}}
 {{- define "trivet.affinity" -}}
 {{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
 {{- $affinity := deepCopy (.affinity | default dict) }}
 {{- $terms := list }}
 {{- range $term := dig "nodeAffinity" $required "nodeSelectorTerms" (list dict) $affinity }}
-  {{- $expressions := concat ($term.matchExpressions | default list) (include "trivet.supportedNodes" $ | fromYamlArray) }}
+  {{- $expressions := concat ($term.matchExpressions | default list) (include "trivet.supportedNodes" $ | fromYamlArray) ($.expressions | default list) }}
   {{- range $only := $.only | default (list "") }}
     {{- $fields := $term.matchFields | default list }}
     {{- range $.except }}

@@ -1,17 +1,5 @@
 {{- include "trivet.survey" . }}
 {{- $priorityClass := printf "%s-node" (include "trivet.fullname" .) }}
-{{- /*
-Helm waits for a pod on every node whose taints the DaemonSet tolerates, and a toleration cannot have
-exceptions. So while a node is down, the other taints are listed. It gets its pod when it returns.
-*/}}
-{{- $tolerations := .Values.node.tolerations }}
-{{- $all := dict "operator" "Exists" }}
-{{- if and .cluster.down (has $all $tolerations) }}
-  {{- $tolerations = append (without $tolerations $all) (dict "operator" "Exists" "effect" "NoExecute") }}
-  {{- range sortAlpha .cluster.taints }}
-    {{- $tolerations = append $tolerations (dict "key" . "operator" "Exists") }}
-  {{- end }}
-{{- end }}
 # The account has no permissions. Its tokens only prove a node's name to the servers.
 apiVersion: v1
 kind: ServiceAccount
@@ -39,7 +27,7 @@ preemptionPolicy: Never
 {{- /* A second DaemonSet, without requests, serves the nodes that have nothing left to request. */}}
 {{- range $packed := ternary (list false) (list false true) (empty .cluster.packed) }}
 {{- with $ }}
-{{- $placement := dict "affinity" .Values.node.affinity "except" (concat .cluster.otherRuntime .cluster.full .cluster.packed) }}
+{{- $placement := dict "affinity" .Values.node.affinity "except" .cluster.packed }}
 {{- $resources := .Values.node.resources }}
 {{- $metadata := include "trivet.podMetadata" (list . "node" "7411") | fromYaml }}
 {{- if $packed }}
@@ -47,6 +35,7 @@ preemptionPolicy: Never
   {{- $resources = set (deepCopy ($resources | default dict)) "requests" (dict "cpu" "0" "memory" "0") }}
   {{- $_ := set $metadata.labels "trivet.dev/packed" "true" }}
 {{- end }}
+{{- $_ := set $placement "expressions" (list (dict "key" "trivet.dev/exclude" "operator" "NotIn" "values" (list "true"))) }}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -80,7 +69,7 @@ spec:
       hostPID: true
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.node.nodeSelector }}
-      tolerations: {{ toJson $tolerations }}
+      tolerations: {{ toJson .Values.node.tolerations }}
       affinity: {{ include "trivet.affinity" $placement }}
       priorityClassName: {{ .Values.node.priorityClassName | default $priorityClass | quote }}
       containers:
