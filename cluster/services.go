@@ -120,7 +120,7 @@ func (s *Server) wireServices() (err error) {
 	svc.diagnosis = doctor.New(doctor.Config{
 		Raft: s.replica, Root: s.machine.Root, Health: s.health, Source: cfg.Source,
 		Info: s.discovery.Info, Name: s.dir.Name, Dial: s.pool.Client, NodeConnected: s.isNodeConnected,
-		NonMembers: s.dir.ListNonMembers, Kubernetes: svc.placement,
+		NonMembers: s.dir.ListNonMembers, Catalog: s.catalog, Kubernetes: svc.placement,
 	})
 	s.ports.Mux.HandleRelay(s.relay.Serve)
 	s.ports.Register(s.handlers(svc))

@@ -273,7 +273,14 @@ func (t *tx) recheckIntercepts(namespace, workload string, lostAgents map[string
 	}
 	check := t.work.agentCheck(namespace, workload)
 	for _, row := range rows {
-		t.applyVerdict(row, check(row.GetSpec().GetMechanism()), lostAgents)
+		// An agent whose pod has left the intercepted Service is lost to that intercept.
+		lost := t.work.listOutsideService(row.GetSpec())
+		if len(lost) == 0 {
+			lost = lostAgents
+		} else {
+			maps.Copy(lost, lostAgents)
+		}
+		t.applyVerdict(row, check(row.GetSpec().GetMechanism()), lost)
 	}
 }
 

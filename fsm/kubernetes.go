@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/feature"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -59,19 +60,46 @@ func PodsOn(row *commandv1.WorkloadRow, node string) []*commandv1.Pod {
 	return pods[start:end:end]
 }
 
-// Selects reports whether spec applies to the pod of its workload that has the given name.
+// Selects reports whether spec may apply to the pod of its workload that has the given name.
 func Selects(spec *commandv1.InterceptSpec, pod string) bool {
 	return spec.GetPodName() == "" || spec.GetPodName() == pod
 }
 
-// WorkloadOf returns the workload of spec with only the pods that spec selects, or nil.
-func (r *Root) WorkloadOf(spec *commandv1.InterceptSpec) *commandv1.WorkloadRow {
-	w, ok := r.Workload(spec.GetNamespace(), spec.GetWorkload())
-	if ok && spec.GetPodName() != "" {
+// SelectsPod reports whether spec applies to a pod of its workload now. Unlike a pod's name, the
+// Services that select it can change.
+func SelectsPod(spec *commandv1.InterceptSpec, pod *commandv1.Pod) bool {
+	return Selects(spec, pod.GetName()) && (!spec.GetOnlyServicePods() || slices.Contains(pod.GetServices(), spec.GetServiceName()))
+}
+
+// SelectPods returns w, which may be nil, with only the pods that spec selects. It does not modify w.
+func SelectPods(spec *commandv1.InterceptSpec, w *commandv1.WorkloadRow) *commandv1.WorkloadRow {
+	unselected := func(p *commandv1.Pod) bool { return !SelectsPod(spec, p) }
+	if slices.ContainsFunc(w.GetPods(), unselected) {
 		w = edit(w)
-		w.Pods = slices.DeleteFunc(slices.Clone(w.GetPods()), func(p *commandv1.Pod) bool { return !Selects(spec, p.GetName()) })
+		w.Pods = slices.DeleteFunc(slices.Clone(w.GetPods()), unselected)
 	}
 	return w
+}
+
+// WorkloadOf returns the workload of spec with only the pods that spec selects, or nil.
+func (r *Root) WorkloadOf(spec *commandv1.InterceptSpec) *commandv1.WorkloadRow {
+	w, _ := r.Workload(spec.GetNamespace(), spec.GetWorkload())
+	return SelectPods(spec, w)
+}
+
+// listOutsideService returns the set of the agent session IDs of the pods that spec leaves
+// alone because its Service does not select them. The caller owns the result.
+func (r *Root) listOutsideService(spec *commandv1.InterceptSpec) map[string]bool {
+	agents := make(map[string]bool)
+	if spec.GetOnlyServicePods() {
+		w, _ := r.Workload(spec.GetNamespace(), spec.GetWorkload())
+		for _, pod := range w.GetPods() {
+			if !SelectsPod(spec, pod) {
+				agents[agentPrefix+pod.GetUid()] = true
+			}
+		}
+	}
+	return agents
 }
 
 // ExpectsAgent reports whether a pod has its network and is not terminating.
@@ -196,6 +224,9 @@ func (r *Root) explainNoAgent(namespace, name string) string {
 	for _, pod := range row.GetPods() {
 		if r.IsDrained(pod.GetNode()) {
 			return ": node " + pod.GetNode() + " is drained"
+		}
+		if runtime := r.SandboxOf(pod); runtime != "" {
+			return ": pod " + pod.GetName() + " " + feature.DescribeSandbox(runtime)
 		}
 	}
 	if row.GetKubernetes() != nil {

@@ -10,11 +10,12 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// kubernetesRow takes NODE NAMESPACE/NAME=PODS as the report verb does, and [ip=IP] [sidecar=true].
+// kubernetesRow takes NODE NAMESPACE/NAME=PODS as the report verb does, and [ip=IP] [sidecar=true] [service=NAME].
 func (in *interpreter) kubernetesRow(a arguments) *commandv1.WorkloadRow {
 	w := in.report(a).GetReportWorkloads().GetWorkloads()[0]
 	for _, pod := range w.GetPods() {
 		pod.Node, pod.Ip, pod.Ips, pod.Sidecar = a.pos(0), a.get("ip", ""), strings.Fields(a.get("ip", "")), a.get("sidecar", "") != ""
+		pod.Services = a.named["service"]
 	}
 	return &commandv1.WorkloadRow{
 		Namespace: w.GetNamespace(), Name: w.GetName(), Kind: w.GetKind(), Pods: w.GetPods(), Kubernetes: new(commandv1.KubernetesWorkload),

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 
 	"trivet/internal/feature"
@@ -55,10 +57,37 @@ func (t *tx) putNode(op *commandv1.PutNode) *commandv1.Result {
 		row.Identity = caller
 	}
 	row.ReportedAt, row.Drain, row.Hosted = t.now(), old.GetDrain(), old.GetHosted()
+	row.SandboxedPods = old.GetSandboxedPods()
 	// A restarted node gets a new grace period to open its module stream.
 	row.ModulesAbsent = old.GetModulesAbsent() && old.GetBootId() == row.GetBootId()
 	put(t, &t.work.nodes, row)
 	return withNode(row)
+}
+
+func (t *tx) reportSandboxes(op *commandv1.ReportSandboxes) *commandv1.Result {
+	if res := firstRejection(checkName("node name", op.GetNode()), t.checkNodeIdentity(op.GetNode()),
+		t.checkSize("list of sandboxed pods", op, maxSandboxesBytes)); res != nil {
+		return res
+	}
+	if row, ok := t.work.nodes.get(op.GetNode()); ok && !maps.Equal(row.GetSandboxedPods(), op.GetPods()) {
+		row = edit(row)
+		row.SandboxedPods = op.GetPods()
+		put(t, &t.work.nodes, row)
+	}
+	return done()
+}
+
+// SandboxOf returns the name of a pod's runtime if the pod's network stack is not its node's kernel, and otherwise "".
+func (r *Root) SandboxOf(pod *commandv1.Pod) string {
+	// The usual names of RuntimeClasses tell it before the node has seen the pod.
+	if feature.IsSandbox(pod.GetRuntimeClass()) {
+		return pod.GetRuntimeClass()
+	}
+	node, _ := r.Node(pod.GetNode())
+	if runtime := node.GetSandboxedPods()[pod.GetUid()]; runtime != "" {
+		return cmp.Or(pod.GetRuntimeClass(), runtime) // users know the class
+	}
+	return ""
 }
 
 // removeNode deletes a node with its reported pods and module instances.

@@ -66,6 +66,7 @@ var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_PutNode]():         on(1, (*commandv1.Command).GetPutNode, (*tx).putNode),
 	reflect.TypeFor[*commandv1.Command_RemoveNode]():      on(1, (*commandv1.Command).GetRemoveNode, (*tx).removeNode),
 	reflect.TypeFor[*commandv1.Command_DrainNode]():       on(1, (*commandv1.Command).GetDrainNode, (*tx).drainNode),
+	reflect.TypeFor[*commandv1.Command_ReportSandboxes](): on(1, (*commandv1.Command).GetReportSandboxes, (*tx).reportSandboxes),
 	reflect.TypeFor[*commandv1.Command_CompleteDrain]():   on(1, (*commandv1.Command).GetCompleteDrain, (*tx).completeDrain),
 	reflect.TypeFor[*commandv1.Command_ReportWorkloads](): on(1, (*commandv1.Command).GetReportWorkloads, (*tx).reportWorkloads),
 	reflect.TypeFor[*commandv1.Command_EnsureAgent]():     on(1, (*commandv1.Command).GetEnsureAgent, (*tx).ensureAgent),

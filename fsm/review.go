@@ -35,7 +35,7 @@ func (t *tx) reviewIntercept(op *commandv1.ReviewIntercept) *commandv1.Result {
 	}
 	agent := session.GetAgent()
 	sameWorkload := agent.GetName() == row.GetSpec().GetWorkload() && agent.GetNamespace() == row.GetSpec().GetNamespace()
-	if !sameWorkload || !Selects(row.GetSpec(), agent.GetPodName()) {
+	if !sameWorkload || !Selects(row.GetSpec(), agent.GetPodName()) || t.work.listOutsideService(row.GetSpec())[session.GetId()] {
 		return withIntercept(row)
 	}
 	// A review that does not decide the disposition changes only the report of its pod.
@@ -75,7 +75,7 @@ func (r *Root) decides(review *commandv1.Review, row *commandv1.InterceptRow, ag
 	return !slices.ContainsFunc(r.WorkloadOf(row.GetSpec()).GetPods(), func(pod *commandv1.Pod) bool {
 		state, _ := PodView(row, pod.GetUid())
 		_, registered := r.Node(pod.GetNode())
-		servable := registered && ExpectsAgent(pod) && !pod.GetSidecar() && !r.IsDrained(pod.GetNode())
+		servable := registered && ExpectsAgent(pod) && !pod.GetSidecar() && !r.IsDrained(pod.GetNode()) && r.SandboxOf(pod) == ""
 		return servable && pod.GetUid() != agent.GetPodUid() && state == nodev1.PodState_POD_STATE_PENDING
 	})
 }

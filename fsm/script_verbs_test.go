@@ -60,6 +60,7 @@ func newInterpreter(t *testing.T) *interpreter {
 		"put-node":       command(in.putNode),
 		"drain-node":     command(in.drainNode),
 		"complete-drain": command(in.completeDrain),
+		"sandboxes":      command(in.reportSandboxes),
 		"remove-node":    command(in.removeNode),
 		"report":         command(in.report),
 		"hold-workload":  command(in.holdWorkload),
@@ -515,6 +516,7 @@ func spec(a arguments) *commandv1.InterceptSpec {
 		ContainerName: a.get("container", ""), HeaderFilters: pairs(a.named["header"]),
 		PathFilters: a.named["path"], PodPorts: a.named["pod-port"],
 		Carriers: a.has("carriers"), Wiretap: a.has("wiretap"), Replace: a.has("replace"), NoDefaultPort: a.has("no-default-port"),
+		ServiceName: a.get("only-service", ""), OnlyServicePods: a.get("only-service", "") != "",
 	}
 }
 
@@ -582,6 +584,11 @@ func (in *interpreter) completeDrain(a arguments) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_CompleteDrain{CompleteDrain: &commandv1.CompleteDrain{Name: a.pos(0), Id: number(a.pos(1))}}}
 }
 
+func (in *interpreter) reportSandboxes(a arguments) *commandv1.Command {
+	op := &commandv1.ReportSandboxes{Node: a.pos(0), Pods: pairs(a.named["pod"])}
+	return &commandv1.Command{Op: &commandv1.Command_ReportSandboxes{ReportSandboxes: op}}
+}
+
 // report takes workloads as ns/name=pod,pod…@container:port,port… with ports
 // as [name:]number[/protocol].
 func (in *interpreter) report(a arguments) *commandv1.Command {
@@ -614,7 +621,7 @@ func TestEveryOperationHasAVerb(t *testing.T) {
 		"remove-server", "key", "policy", "delete-policy", "limits",
 		"bundle", "undeploy", "delete-module", "assign", "result", "reset",
 		"rollout", "control", "advance", "preflight", "counts", "presence",
-		"hold-workload", "sync-workload", "drop-workload", "drain-node", "complete-drain",
+		"hold-workload", "sync-workload", "drop-workload", "drain-node", "complete-drain", "sandboxes",
 		"tick", "raise-epoch",
 	}
 	if ops.Len() != len(names) || ops.Len() != len(appliers) {

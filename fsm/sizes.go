@@ -20,9 +20,11 @@ const (
 	maxAgentBytes  = 256 << 10
 	maxSpecBytes   = 64 << 10
 	maxNodeBytes   = 16 << 10
-	maxServerBytes = 16 << 10
-	maxReviewBytes = 384 << 10
-	maxSealedBytes = 384 << 10
+	// maxSandboxesBytes fits 2,000 pods of one node, where Kubernetes supports 110.
+	maxSandboxesBytes = 128 << 10
+	maxServerBytes    = 16 << 10
+	maxReviewBytes    = 384 << 10
+	maxSealedBytes    = 384 << 10
 )
 
 // checkSize rejects a message that exceeds limit bytes.

@@ -35,6 +35,9 @@ type Catalog interface {
 	Get(namespace, name string) (*commandv1.WorkloadRow, bool)
 	// PodsOn returns the pods of a node.
 	PodsOn(node string) []Placement
+	// RuntimeOf returns the container runtime of a Kubernetes node, such as "containerd://2.1.4",
+	// or "" if it is unknown.
+	RuntimeOf(node string) string
 	// NamespacesOn returns the namespaces that have a pod on a node, or had one within a day
 	// while this process ran, with the last time at which they had. The caller owns the result.
 	// [MayHaveRows] also knows the time before.
@@ -116,6 +119,15 @@ type Target struct {
 // Workloads returns Workload and Others.
 func (t Target) Workloads() []*commandv1.WorkloadRow {
 	return append([]*commandv1.WorkloadRow{t.Workload}, t.Others...)
+}
+
+// Pods returns the pods that the reference stands for.
+func (t Target) Pods() (pods []*commandv1.Pod) {
+	spec := &commandv1.InterceptSpec{PodName: t.Pod, ServiceName: t.Service, OnlyServicePods: t.Service != ""}
+	for _, w := range t.Workloads() {
+		pods = append(pods, fsm.SelectPods(spec, w).GetPods()...)
+	}
+	return pods
 }
 
 // A Placement is a pod and its workload, whose Name is empty if it is unknown.

@@ -133,6 +133,9 @@ func (r *Reported) PodsOn(node string) (out []Placement) {
 	return out
 }
 
+// RuntimeOf implements [Catalog]. A node that reports pods has a runtime that works.
+func (r *Reported) RuntimeOf(string) string { return "" }
+
 // Network infers the pod subnets from the pods' addresses.
 func (r *Reported) Network() Network {
 	found := make(map[netip.Prefix]bool)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"trivet/cluster/catalog"
 	"trivet/cluster/serverhealth"
 	"trivet/internal/health"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -35,6 +36,7 @@ type state interface {
 	Identity(uri string) (*commandv1.IdentityRow, bool)
 	Node(name string) (*commandv1.NodeRow, bool)
 	Nodes(func(*commandv1.NodeRow) bool)
+	Sessions(func(*commandv1.SessionRow) bool)
 	Keys(func(*commandv1.KeyRow) bool)
 	Intercepts(func(*commandv1.InterceptRow) bool)
 	Modules(func(*commandv1.ModuleRow) bool)
@@ -56,10 +58,13 @@ type facts struct {
 	// caller is the SPIFFE URI of who asks. It is empty in the periodic diagnosis.
 	caller string
 
-	// On Kubernetes: trivet's namespace and the results of Kubernetes.ListNodes.
-	namespace       string
-	selectedNodes   []string
-	unselectedNodes int
+	// unserved is empty in the periodic diagnosis, which has no use for notes.
+	unserved map[catalog.Key]unservedWorkload
+
+	// On Kubernetes: trivet's namespace, and the nodes without trivet by fault and by choice.
+	namespace    string
+	bareNodes    []bareNode
+	leftOutNodes []string
 }
 
 func (f *facts) evaluate(client *Client) findings {
@@ -70,13 +75,14 @@ func (f *facts) evaluate(client *Client) findings {
 	f.checkServers(&out, client)
 	f.addKubernetesHints(out)
 	f.checkNodes(&out, client)
+	f.checkAnyNodeWorks(&out)
+	f.checkCoverage(&out, client)
 	f.checkIntercepts(&out, client)
 	if client != nil {
 		out.aboutCluster().add("diagnosis", skipped, "", "disks, bundles, modules, sinks and certificates need the operator or viewer role")
 		return out
 	}
 	f.checkPlacement(&out)
-	f.checkCoverage(&out)
 	f.checkModules(&out)
 	f.checkAuthority(&out)
 	return out

@@ -13,9 +13,11 @@ import (
 
 	"trivet/cluster/auth/identity"
 	"trivet/cluster/auth/roles"
+	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/serverhealth"
 	"trivet/internal/auth/pki"
+	"trivet/internal/errs"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -33,6 +35,7 @@ type fixture struct {
 	intercept        commandv1.InterceptRow
 	instance         commandv1.InstanceRow
 	rollout          commandv1.RolloutRow
+	agents           []*commandv1.SessionRow
 	down             bool
 	denied           string // SPIFFE URI
 }
@@ -57,6 +60,7 @@ func (f *fixture) Identity(uri string) (*commandv1.IdentityRow, bool) {
 func (f *fixture) Node(name string) (*commandv1.NodeRow, bool) { return f.nodes[0], name != "bare" }
 
 func (f *fixture) Nodes(yield func(*commandv1.NodeRow) bool)           { slices.Values(f.nodes)(yield) }
+func (f *fixture) Sessions(yield func(*commandv1.SessionRow) bool)     { slices.Values(f.agents)(yield) }
 func (f *fixture) Keys(yield func(*commandv1.KeyRow) bool)             { yield(&f.key) }
 func (f *fixture) Intercepts(yield func(*commandv1.InterceptRow) bool) { yield(&f.intercept) }
 func (f *fixture) InstancesOf(string) iter.Seq[*commandv1.InstanceRow] { return only(&f.instance) }
@@ -147,6 +151,7 @@ func (f *fixture) wantProblems(t *testing.T, client *Client, want string) {
 
 func TestFindings(t *testing.T) {
 	const stale, running = int64(time.Minute), commandv1.RolloutState_ROLLOUT_STATE_RUNNING
+	const lastDrained = "cluster nodes critical, n drained warning, n connected warning"
 	for name, c := range map[string]struct {
 		damage func(*fixture)
 		want   string
@@ -185,30 +190,43 @@ func TestFindings(t *testing.T) {
 		"node clock off":      {func(f *fixture) { f.traffic.ClockOffset = int64(-20 * time.Second) }, "n clock warning"},
 		"node clock wrong":    {func(f *fixture) { f.traffic.ClockOffset = int64(time.Hour) }, "n clock critical"},
 		"server clock wrong":  {func(f *fixture) { f.traffic.ClockOffset = int64(time.Hour); f.warnOnServer("clock") }, "s0 clock critical"},
-		"node without trivet": {func(f *fixture) { f.selectedNodes = []string{"bare", "n"} }, "bare installed warning"},
+		"node without trivet": {func(f *fixture) { f.bareNodes = []bareNode{{name: "bare"}} }, "bare installed warning"},
 		"no node pods": {func(f *fixture) {
-			f.nodes[0].UpstreamAgent, f.selectedNodes = &commandv1.UpstreamAgent{Terminated: true}, []string{"bare"}
-		}, "bare installed warning"},
-		"node left out":      {func(f *fixture) { f.selectedNodes, f.unselectedNodes = []string{"n"}, 1 }, ""},
-		"all nodes left out": {func(f *fixture) { f.unselectedNodes = 2 }, "* installed warning"},
-		"node dead":          {func(f *fixture) { f.down = true }, "n connected critical"},
-		"node partitioned":   {func(f *fixture) { f.traffic.Age, f.modules.Age = stale, stale }, "n connected critical"},
-		"node maintenance":   {func(f *fixture) { f.down, f.nodes[0].Drain = true, new(commandv1.NodeDrain) }, "n drained warning, n connected warning"},
-		"upstream agent":     {func(f *fixture) { f.nodes[0].Name = roles.UpstreamNode("a") }, ""},
+			f.nodes[0].UpstreamAgent, f.bareNodes = &commandv1.UpstreamAgent{Terminated: true}, []bareNode{{name: "bare"}}
+		}, "cluster nodes critical, bare installed warning"},
+		"other runtime": {
+			func(f *fixture) { f.bareNodes = []bareNode{{name: "n", runtime: "cri-o://1.34"}} },
+			"cluster nodes critical, n installed warning",
+		},
+		"node left out": {func(f *fixture) { f.leftOutNodes = []string{"bare"} }, ""},
+		"sandboxed pods": {func(f *fixture) {
+			f.unserved = map[catalog.Key]unservedWorkload{{Namespace: "shop", Name: "ledger"}: {1, &errs.Error{Hint: "move it"}}}
+		}, "shop/ledger served note"},
+		"node dead":        {func(f *fixture) { f.down = true }, "n connected critical"},
+		"node partitioned": {func(f *fixture) { f.traffic.Age, f.modules.Age = stale, stale }, "n connected critical"},
+		"node maintenance": {func(f *fixture) { f.down, f.nodes[0].Drain = true, new(commandv1.NodeDrain) }, lastDrained},
+		"upstream agent":   {func(f *fixture) { f.nodes[0].Name = roles.UpstreamNode("a") }, ""},
 		"long maintenance": {func(f *fixture) {
 			f.down, f.nodes[0].Drain, f.traffic.Report.CertificateExpiry = true, new(commandv1.NodeDrain), f.now.Unix()-1
-		}, "n drained warning, n connected warning"},
+		}, lastDrained},
 		"upstream offline": {
 			func(f *fixture) { f.makeUpstream(new(commandv1.UpstreamAgent)).ModulesAbsent = true },
 			"upstream:a connected critical, m instances warning",
 		},
-		"upstream terminated": {func(f *fixture) { f.down = true; f.makeUpstream(&commandv1.UpstreamAgent{Terminated: true}) }, ""},
-		"upstream idle":       {func(f *fixture) { f.makeUpstream(&commandv1.UpstreamAgent{Problem: "no database"}) }, "upstream:a modules warning"},
-		"node version":        {func(f *fixture) { f.nodes[0].Version = "2" }, "n version warning"},
-		"node expired":        {func(f *fixture) { f.down, f.traffic.Report.CertificateExpiry = true, 1 }, "n certificate critical, n connected critical"},
-		"node starting":       {func(f *fixture) { f.modules.Age, f.nodes[0].ReportedAt = stale, f.now.UnixNano() }, "n report warning"},
-		"process hung":        {func(f *fixture) { f.modules.Age = stale }, "n process critical"},
-		"process missing":     {func(f *fixture) { f.nodes[0].Debug = true }, "n process critical"},
+		"upstream terminated": {
+			func(f *fixture) { f.down = true; f.makeUpstream(&commandv1.UpstreamAgent{Terminated: true}) },
+			"cluster nodes critical",
+		},
+		"only sidecars": {func(f *fixture) {
+			f.makeUpstream(&commandv1.UpstreamAgent{Terminated: true})
+			f.agents = []*commandv1.SessionRow{{Upstream: true, Agent: new(commandv1.AgentInfo)}}
+		}, ""},
+		"upstream idle":   {func(f *fixture) { f.makeUpstream(&commandv1.UpstreamAgent{Problem: "no database"}) }, "upstream:a modules warning"},
+		"node version":    {func(f *fixture) { f.nodes[0].Version = "2" }, "n version warning"},
+		"node expired":    {func(f *fixture) { f.down, f.traffic.Report.CertificateExpiry = true, 1 }, "n certificate critical, n connected critical"},
+		"node starting":   {func(f *fixture) { f.modules.Age, f.nodes[0].ReportedAt = stale, f.now.UnixNano() }, "n report warning"},
+		"process hung":    {func(f *fixture) { f.modules.Age = stale }, "n process critical"},
+		"process missing": {func(f *fixture) { f.nodes[0].Debug = true }, "n process critical"},
 		"report lost": {
 			func(f *fixture) { f.modules.Age = stale; f.stopServer(2) },
 			"s2 reachable critical, n report unknown, cluster tolerance warning",
@@ -244,9 +262,13 @@ func TestClientSeesOnlyItsOwn(t *testing.T) {
 	f.modules.Report.Problems = []*operatorv1.Finding{{Check: "sink", Level: critical}}
 	f.wantProblems(t, nil, "n connected critical, n sink critical, m instances critical, s0 bundles warning, i owner note")
 	f.caller = "ann"
-	f.wantProblems(t, &Client{"ann", func(string) bool { return true }}, "n connected critical, i owner critical")
+	f.wantProblems(t, &Client{Identity: "ann", SeesNode: func(string) bool { return true }}, "n connected critical, i owner critical")
 	f.caller = "bob"
-	f.wantProblems(t, &Client{"bob", func(string) bool { return false }}, "")
+	nothing := func(string) bool { return false }
+	f.bareNodes, f.unserved = []bareNode{{name: "bare"}}, map[catalog.Key]unservedWorkload{{Namespace: "shop"}: {1, new(errs.Error)}}
+	f.wantProblems(t, &Client{"bob", nothing, nothing}, "cluster nodes critical")
+	f.down = false
+	f.wantProblems(t, &Client{"bob", nothing, nothing}, "")
 }
 
 func TestSleepingLaptopIsCriticalOnlyForItsOwner(t *testing.T) {
@@ -293,7 +315,7 @@ func TestFailedLookupIsNamed(t *testing.T) {
 			check := serverhealth.CheckDNS(addresses, func(string) error { return errors.New("timeout") })
 			f.servers[c.from].health.Checks = []*operatorv1.Finding{{Check: check.Name, Level: check.Level, Message: check.Message, Hint: check.Hint}}
 			// A developer does not see the servers' own checks.
-			for _, client := range []*Client{nil, {"ann", func(string) bool { return true }}} {
+			for _, client := range []*Client{nil, {Identity: "ann", SeesNode: func(string) bool { return true }}} {
 				var named []string
 				for _, x := range f.evaluate(client).summarize() {
 					if strings.Contains(x.Hint, "firewall") {

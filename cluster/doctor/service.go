@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	"trivet/cluster/auth/roles"
+	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/serverhealth"
 	"trivet/fsm"
@@ -47,6 +48,7 @@ type Config struct {
 	NodeConnected func(node string) bool
 	// NonMembers returns the addresses of running servers that are not members.
 	NonMembers func() []string
+	Catalog    catalog.Catalog
 	// Kubernetes is nil elsewhere.
 	Kubernetes *Kubernetes
 }
@@ -58,8 +60,8 @@ const NodeDaemonSet = "trivet-node"
 type Kubernetes struct {
 	// Namespace is the namespace of trivet's own pods.
 	Namespace string
-	// ListNodes returns the nodes that a DaemonSet selects, and the number of unselected nodes.
-	ListNodes func(namespace, daemonSet string) (selected []string, others int)
+	// ListNodes returns the nodes that a DaemonSet selects, and the others.
+	ListNodes func(namespace, daemonSet string) (selected, others []string)
 }
 
 // A Client is a caller that may not see all namespaces.
@@ -68,6 +70,8 @@ type Client struct {
 	Identity string
 	// SeesNode reports whether it may list a node.
 	SeesNode func(node string) bool
+	// SeesNamespace reports whether it may list the workloads of a namespace.
+	SeesNamespace func(namespace string) bool
 }
 
 // A Service diagnoses the cluster from one server. It is safe for concurrent use.
@@ -121,8 +125,12 @@ func (s *Service) Diagnose(ctx context.Context, client *Client) ([]*operatorv1.F
 	if err != nil {
 		return nil, err
 	}
-	f.caller = roles.Caller(ctx).String()
+	f.caller, f.unserved = roles.Caller(ctx).String(), listUnserved(s.coverage(), f.leftOutNodes)
 	return f.evaluate(client).summarize(), nil
+}
+
+func (s *Service) coverage() catalog.Coverage {
+	return catalog.Coverage{Root: s.cfg.Root(), Catalog: s.cfg.Catalog}
 }
 
 // DescribeLocal returns this server's checks and the node reports that it holds.
@@ -177,8 +185,8 @@ func (s *Service) gather(ctx context.Context, req *peerv1.HealthRequest) (*facts
 	}
 	wg.Wait()
 	if k := s.cfg.Kubernetes; k != nil {
-		f.namespace = k.Namespace
-		f.selectedNodes, f.unselectedNodes = k.ListNodes(k.Namespace, NodeDaemonSet)
+		selected, others := k.ListNodes(k.Namespace, NodeDaemonSet)
+		f.namespace, f.bareNodes, f.leftOutNodes = k.Namespace, listBareNodes(s.coverage(), selected), others
 	}
 	f.root, f.now = s.cfg.Root(), time.Now()
 	return f, nil

@@ -81,26 +81,3 @@ func (f *facts) checkConnections(out *findings) {
 func (f *facts) isOutOfReach(s *server) bool {
 	return s.err != nil && slices.Contains(f.local.GetServer().GetUnreachable(), s.ID)
 }
-
-// checkCoverage warns about Kubernetes nodes on which trivet should run but never has.
-func (f *facts) checkCoverage(out *findings) {
-	missing := slices.DeleteFunc(slices.Clone(f.selectedNodes), func(name string) bool {
-		_, registered := f.root.Node(name)
-		return registered
-	})
-	for _, name := range missing {
-		out.about("node", name).add("installed", warning,
-			"unless the node is new, see `kubectl -n "+f.namespace+" describe daemonset "+NodeDaemonSet+"` and the logs of its pods; "+
-				"if it was full, run `helm upgrade` again",
-			"trivet does not run on this Kubernetes node, so its pods cannot be intercepted")
-	}
-	all := out.about("node", "*")
-	switch {
-	case f.unselectedNodes == 0:
-	case len(f.selectedNodes) == 0:
-		all.add("installed", warning, "correct node.nodeSelector or node.tolerations in the chart's values",
-			"trivet is set to run on none of the %d Kubernetes nodes", f.unselectedNodes)
-	default:
-		all.add("installed", skipped, "", "the chart leaves out %d Kubernetes nodes", f.unselectedNodes)
-	}
-}

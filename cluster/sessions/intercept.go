@@ -5,6 +5,7 @@ package sessions
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -12,6 +13,7 @@ import (
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
+	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/http/httpfilter"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -52,6 +54,8 @@ func (s *Service) Authorize(
 			WithHint("name a workload, such as %s, or use trivet's own client", target.Workload.GetName())
 	}
 	spec.PodName, spec.WholeService = target.Pod, target.Service != "" && spec.GetCarriers()
+	// The children on a Service's other workloads name their workload, and inherit the limit.
+	spec.OnlyServicePods = spec.GetOnlyServicePods() || spec.GetWholeService()
 	spec.Workload, spec.ServiceName = target.Workload.GetName(), cmp.Or(target.Service, spec.GetServiceName())
 	for _, req := range grants.InterceptRequests(spec) {
 		if err := s.Require(ctx, sess, ns, req.Workload, req.Verb); err != nil {
@@ -59,6 +63,26 @@ func (s *Service) Authorize(
 		}
 	}
 	return target.Workload, nil
+}
+
+// Coverage says which pods trivet can serve in the state root.
+func (s *Service) Coverage(root *fsm.Root) catalog.Coverage {
+	return catalog.Coverage{Root: root, Catalog: s.cfg.Catalog}
+}
+
+// CheckServed returns an error if w has running pods that spec, which may be nil, selects, and trivet
+// can serve none of them.
+func (s *Service) CheckServed(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) error {
+	pods := fsm.SelectPods(spec, w).GetPods()
+	if spec.GetWholeService() {
+		for _, backend := range s.Backends(spec.GetNamespace(), spec.GetServiceName()) {
+			pods = slices.Concat(pods, fsm.SelectPods(spec, backend).GetPods())
+		}
+	}
+	if err := s.Coverage(s.cfg.Core.Root()).CheckPods(pods); err != nil {
+		return err
+	}
+	return nil
 }
 
 // CheckFilter validates the filter of spec. The state machine cannot, because servers

@@ -134,8 +134,8 @@ func (s *Stream) sendReports(ctx context.Context, stream nodesvc.NodeControl_Syn
 	var sentResult *nodev1.DrainResult
 	for ; ; hello = nil {
 		set, changed := s.Source.Get()
-		// Changes to Kubernetes pods leave the report as it is.
-		if next := (&nodev1.Workloads{Workloads: set.Report()}); hello != nil || !proto.Equal(next, sent) {
+		// Most changes to Kubernetes pods leave the report as it is.
+		if next := set.Report(); hello != nil || !proto.Equal(next, sent) {
 			if stream.Send(&nodev1.NodeReport{Hello: hello, Workloads: next}) != nil {
 				return // Recv returns the cause
 			}

@@ -237,7 +237,7 @@ func (r *reconciler) applyLogLevels() {
 // interceptsOf returns the intercepts that apply to pod.
 func (r *reconciler) interceptsOf(pod *workload.Pod) []*nodev1.Intercept {
 	return slices.DeleteFunc(slices.Clone(r.intercepts[workloadKey{pod.Namespace, pod.Workload}]), func(in *nodev1.Intercept) bool {
-		return in.GetPodName() != "" && in.GetPodName() != pod.Name
+		return len(in.GetOnlyPods()) > 0 && !slices.Contains(in.GetOnlyPods(), pod.Name)
 	})
 }
 

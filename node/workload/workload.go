@@ -43,6 +43,9 @@ type Pod struct {
 	Stopped bool
 	// Sandbox is set for a Kubernetes pod.
 	Sandbox Sandbox
+	// Isolation names the pod's runtime if its network stack is not the node's kernel. Such a pod
+	// has a Refusal, and may lack an IP.
+	Isolation string
 	// Refusal, if not empty, explains to users why the pod cannot be intercepted.
 	// RefusalHint optionally suggests a remedy.
 	Refusal, RefusalHint string
@@ -157,9 +160,14 @@ func (s *Set) Equal(o *Set) bool {
 }
 
 // Report converts the set for the manager. It omits environments, which the agent
-// sends only to the owner of an intercept, and Kubernetes pods.
-func (s *Set) Report() []*nodev1.Workload {
-	out := make([]*nodev1.Workload, 0, len(s.Workloads))
+// sends only to the owner of an intercept. Of Kubernetes pods, it only names the sandboxed ones.
+func (s *Set) Report() *nodev1.Workloads {
+	out := &nodev1.Workloads{SandboxedPods: make(map[string]string)}
+	for uid, p := range s.pods {
+		if p.Isolation != "" {
+			out.SandboxedPods[uid] = p.Isolation
+		}
+	}
 	for _, w := range s.Workloads {
 		if w.Name == "" {
 			continue
@@ -168,7 +176,7 @@ func (s *Set) Report() []*nodev1.Workload {
 		for _, p := range w.Pods {
 			r.Pods = append(r.Pods, p.report())
 		}
-		out = append(out, r)
+		out.Workloads = append(out.Workloads, r)
 	}
 	return out
 }

@@ -69,7 +69,7 @@ func parse(t *testing.T, node, doc string) *workload.Set {
 func TestReportIsSortedAndComplete(t *testing.T) {
 	t.Parallel()
 	set := parse(t, "node-a", validFile)
-	got := set.Report()
+	got := set.Report().GetWorkloads()
 	port := func(name string, n int32, proto string) *nodev1.ContainerPort {
 		return &nodev1.ContainerPort{Name: name, Port: n, Protocol: proto}
 	}

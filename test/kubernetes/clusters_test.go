@@ -63,6 +63,8 @@ func TestAwkwardCluster(t *testing.T) {
 	_, err = helm("install --wait --set node.nodeSelector.pool=crio")
 	findRepair(t, err, `only on nodes with containerd.*cri-o://`)
 	_, err = helm("install --wait")
+	run(t, kubetest.Laptop, "sh", "-ec", findRepair(t, err, `kubectl label nodes crio .*`))
+	_, err = helm("install --wait")
 	useLocal := findRepair(t, err, `--set server.storage.className=local`)
 
 	// The first choice of a class is wrong.
@@ -77,14 +79,18 @@ func TestAwkwardCluster(t *testing.T) {
 	})
 	_, err = helm("upgrade --wait " + useLocal)
 	run(t, kubetest.Laptop, "sh", "-ec", findRepair(t, err, `kubectl -n trivet delete .*`))
-	notes, err := helm("upgrade --wait " + useLocal)
+	notes, err := helm("upgrade " + useLocal) // --wait would wait for the dead node
 	must(t, err)
-	for _, want := range []string{"leaves out these nodes: crio.", "limit of pods: crowded.", "when they return: dead."} {
+	for _, want := range []string{"when they have room: crowded.", "when they return: dead."} {
 		if !strings.Contains(notes, want) {
 			t.Errorf("the notes lack %q:\n%s", want, notes)
 		}
 	}
-	checkNodePods(t, "first")
+	awaitNodePods(t, "first")
+	testNodesComeAndGo(t, admin)
+	run(t, kubetest.Laptop, "sh", "-ec", regexp.MustCompile(`kubectl label nodes .*`).FindString(notes))
+	_, err = helm("upgrade --wait " + useLocal)
+	must(t, err)
 	t.Log("installed")
 
 	_, err = helm("upgrade --set server.storage.className=broken")
@@ -94,7 +100,7 @@ func TestAwkwardCluster(t *testing.T) {
 	must(t, cluster.LoadTrivet(t.Context(), "second"))
 	_, err = helm("upgrade --wait --set image.tag=second " + useLocal)
 	must(t, err)
-	checkNodePods(t, "second")
+	awaitNodePods(t, "second")
 	if phases := kubectl(t, "get", "pod", "filler-node-1", "filler-node-2", "-o", "jsonpath={..phase}"); phases != "Running Running" {
 		t.Errorf("the applications are %q, want them running", phases)
 	}
@@ -115,17 +121,43 @@ func findRepair(t *testing.T, err error, pattern string) string {
 	return repair
 }
 
-// checkNodePods checks that exactly the real nodes have a pod, which runs the tag.
-func checkNodePods(t *testing.T, tag string) {
+// testNodesComeAndGo changes the nodes under an installation that was made while one was dead.
+func testNodesComeAndGo(t *testing.T, admin *user) {
+	ns := namespace{"default"}
+	t.Cleanup(func() { kubectl(t, "delete", "pods", "-l", "app=stranded", "--force", "--ignore-not-found") })
+	for node, want := range map[string]string{"crowded": "is on node crowded, which does not run trivet", "crio": "trivet needs containerd"} {
+		pod := "on-" + node
+		ns.apply(t, labelledPod(pod, "stranded", "", "nodeName: "+node))
+		kubectl(t, "patch", "pod", pod, "--subresource=status", "-p", `{"status": {"podIP": "192.0.2.1", "podIPs": [{"ip": "192.0.2.1"}]}}`)
+		wait.For(t, timeout, "list names "+pod, func() error { return admin.checkOutput(t, "list "+pod, want) })
+		must(t, admin.checkRefused(t, want, "run", pod, "--network", "proxy", "-p", "9000:8080", "--", "true"))
+	}
+	must(t, admin.checkOutput(t, "doctor", "trivet does not run on this node, so it cannot serve its pods", "whose container runtime is cri-o"))
+	kubectl(t, "delete", "pods", "-l", "app=stranded", "--force")
+
+	// To a DaemonSet, a node with a new taint and no pod is one of a new pool.
+	kubectl(t, "taint", "node", kubetest.Node2, "pool=new:NoSchedule")
+	installation.kubectl(t, "delete", "pods", "-l", nodeSelector, "--field-selector", "spec.nodeName="+kubetest.Node2)
+	awaitNodePods(t, "first")
+	kubectl(t, "taint", "node", kubetest.Node2, "pool-")
+}
+
+// awaitNodePods waits until exactly the real nodes have a ready pod, which runs the tag.
+func awaitNodePods(t *testing.T, tag string) {
 	t.Helper()
-	var got []string
-	for _, pod := range installation.pods(t, nodeSelector) {
-		got = append(got, fmt.Sprint(pod.Spec.NodeName, " ", pod.Spec.Containers[0].Image, " ", pod.Status.Phase))
-	}
-	slices.Sort(got)
-	if want := []string{"node-1 localhost/trivet:" + tag + " Running", "node-2 localhost/trivet:" + tag + " Running"}; !slices.Equal(got, want) {
-		t.Errorf("node pods = %q, want %q", got, want)
-	}
+	wait.For(t, 2*timeout, "every node has its pod", func() error {
+		var got []string
+		for _, pod := range installation.pods(t, nodeSelector) {
+			if ready := len(pod.Status.ContainerStatuses) > 0 && pod.Status.ContainerStatuses[0].Ready; ready {
+				got = append(got, pod.Spec.NodeName+" "+pod.Spec.Containers[0].Image)
+			}
+		}
+		slices.Sort(got)
+		if want := []string{"node-1 localhost/trivet:" + tag, "node-2 localhost/trivet:" + tag}; !slices.Equal(got, want) {
+			return fmt.Errorf("node pods = %q, want %q", got, want)
+		}
+		return nil
+	})
 }
 
 // fillNode starts a pod that requests all remaining CPU of a node.

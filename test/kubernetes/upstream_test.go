@@ -244,6 +244,21 @@ func TestUpstreamClient(t *testing.T) {
 		wantUpstreamError(t, err, "connection refused")
 	})
 
+	t.Run("ingest beside an injected container", func(t *testing.T) {
+		// A pod that its ReplicaSet adopts has other containers than the template, as after a mesh's webhook.
+		ns.apply(t, `{apiVersion: v1, kind: Pod, metadata: {name: meshed, labels: {app: meshed}}, spec: {terminationGracePeriodSeconds: 1,
+			containers: [{name: app, image: $IMAGE, command: [sample]}, {name: proxy, image: $IMAGE, command: [busybox, sleep, "3600"]}]}}`)
+		ns.kubectl(t, "wait", "pod/meshed", "--for", "condition=Ready", "--timeout", timeout.String())
+		ns.apply(t, controllerManifest("apps/v1", "ReplicaSet", "meshed", "meshed", "replicas: 1"))
+		wait.For(t, timeout, "the agent has only the template's container", func() error {
+			agent, err := c.Ingest(ctx, "meshed")
+			if containers := agent.GetContainers(); err == nil && (agent.GetPodName() != "meshed" || len(containers) != 1 || containers["app"] == nil) {
+				return fmt.Errorf("the agent is %v", agent)
+			}
+			return err
+		})
+	})
+
 	t.Run("destinations with an agent", func(t *testing.T) { testUpstreamDestinations(ctx, t, ns, c) })
 
 	t.Run("intercept", func(t *testing.T) {

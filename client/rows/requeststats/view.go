@@ -13,6 +13,7 @@ import (
 
 	"trivet/client/rows"
 	"trivet/internal/errs"
+	"trivet/internal/output/nodeview"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rpc/listing"
 	"trivet/internal/slicesx"
@@ -157,6 +158,7 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 	report.noteTLS(sources)
 	report.warnOfUndecoded(v.query.Namespace)
 	report.warnOfUnknownProcesses(v.query, v.window.catalog)
+	report.warnOfUnserved(v.query, v.window.catalog)
 	report.warnOfSources(sources, offset, v.snapshot.Starting(Module))
 	// A node warns for all its pods after one slow lookup of a name.
 	if !slices.ContainsFunc(report.Edges, func(e Edge) bool { return e.To.Address != "" }) {
@@ -317,6 +319,24 @@ func (r *Report) warnOfUnknownProcesses(q Query, c catalog) {
 		slices.Sort(names)
 		r.warn(rows.WarningDegraded,
 			"the requests of "+nameSome(names)+" are not recorded; set pid for each container in the node's workloads file")
+	}
+}
+
+// warnOfUnserved names the workloads whose numbers lack the pods that trivet cannot serve.
+func (r *Report) warnOfUnserved(q Query, c catalog) {
+	causes := make(map[string]string)
+	for e, w := range c.workloads {
+		// A node that is only disconnected has a warning of its own.
+		if pods := w.GetUnserved().GetPods(); q.selects(e) && len(pods) > 0 && !pods[0].GetDisconnected() {
+			causes[e.NameIn(q.Namespace)] = nodeview.DescribeUnserved(w.GetUnserved())
+		}
+	}
+	names := slices.Sorted(maps.Keys(causes))
+	for _, name := range names[:min(len(names), maxNamed)] {
+		r.warn(rows.WarningDegraded, "requests of "+name+" are not recorded: "+causes[name])
+	}
+	if len(names) > maxNamed {
+		r.warn(rows.WarningDegraded, "requests of "+nameSome(names[maxNamed:])+" are not recorded either; 'trivet list' says why")
 	}
 }
 

@@ -53,7 +53,7 @@ func fillFields(containers []*carrierv1.DeclaredContainer, pod *commandv1.Pod) (
 func (s *Service) listSubstitutes(namespace string) (substitutes []catalog.Placement) {
 	root := s.cfg.Core.Root()
 	usable := func(p *commandv1.Pod) bool {
-		_, served := root.Node(p.GetNode())
+		served := catalog.Coverage{Root: root, Catalog: s.cfg.Catalog}.CheckPod(p) == nil
 		return served && p.GetPhase() == commandv1.PodPhase_POD_PHASE_UNSPECIFIED && !p.GetHostNetwork() && !root.IsDrained(p.GetNode())
 	}
 	for _, key := range s.cfg.Catalog.List(namespace) {

@@ -52,7 +52,13 @@ func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destina
 			return d
 		}
 	}
-	pods := listBestPods(target)
+	coverage := catalog.Coverage{Root: s.cfg.Core.Root(), Catalog: s.cfg.Catalog}
+	candidates := catalog.Target{Workload: row, Service: target.Service, Pod: target.Pod}.Pods()
+	if err := coverage.CheckPods(candidates); err != nil {
+		d.err = err
+		return d
+	}
+	pods := listBestPods(slices.DeleteFunc(candidates, func(pod *commandv1.Pod) bool { return coverage.CheckPod(pod) != nil }))
 	if len(pods) > 0 && pods[0].GetPhase() == commandv1.PodPhase_POD_PHASE_UNREADY {
 		// Nodes describe only the containers that exist, so pods that have all of them are better.
 		incomplete := func(pod *commandv1.Pod) bool { return len(s.listDeclared(row, pod)) > 0 }
@@ -81,13 +87,11 @@ func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destina
 	return d
 }
 
-// listBestPods returns up to maxGrantedPods of the target's pods, all in the best phase.
-func listBestPods(target catalog.Target) (pods []*commandv1.Pod) {
+// listBestPods returns up to maxGrantedPods of candidates, all in the best phase.
+func listBestPods(candidates []*commandv1.Pod) (pods []*commandv1.Pod) {
 	best := commandv1.PodPhase_POD_PHASE_TERMINATING
-	for _, pod := range target.Workload.GetPods() {
-		unselected := target.Service != "" && !slices.Contains(pod.GetServices(), target.Service)
-		otherPod := target.Pod != "" && pod.GetName() != target.Pod
-		if pod.GetPhase() > best || unselected || otherPod {
+	for _, pod := range candidates {
+		if pod.GetPhase() > best {
 			continue
 		}
 		if pod.GetPhase() < best {

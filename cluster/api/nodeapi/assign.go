@@ -10,6 +10,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/config/settings"
+	"trivet/internal/slicesx"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -45,7 +46,7 @@ func listAssignments(root *fsm.Root, node string) (out []*nodev1.AgentAssignment
 			// A terminating pod still gets traffic, but a replaced container must resume to
 			// handle SIGTERM.
 			mustResume := pod.GetPhase() == commandv1.PodPhase_POD_PHASE_TERMINATING && isReplaced(root, w, pod)
-			if !w.GetAgentWanted() || pod.GetSidecar() || mustResume {
+			if !w.GetAgentWanted() || pod.GetSidecar() || root.SandboxOf(pod) != "" || mustResume {
 				continue
 			}
 			if a, ok := toAssignment(root, w, pod); ok {
@@ -79,14 +80,14 @@ func toAssignment(root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod) 
 
 func isReplaced(root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod) bool {
 	for row := range root.InterceptsFor(w.GetNamespace(), w.GetName()) {
-		if row.GetSpec().GetReplace() && fsm.Selects(row.GetSpec(), pod.GetName()) {
+		if row.GetSpec().GetReplace() && fsm.SelectsPod(row.GetSpec(), pod) {
 			return true
 		}
 	}
 	return false
 }
 
-// listIntercepts returns the intercepts of the workloads that have a pod on node, sorted by ID.
+// listIntercepts returns the intercepts that apply to a pod on node, sorted by ID.
 func listIntercepts(root *fsm.Root, node string) (out []*nodev1.Intercept) {
 	self, _ := root.Node(node)
 	for w := range root.WorkloadsOn(node) {
@@ -94,17 +95,15 @@ func listIntercepts(root *fsm.Root, node string) (out []*nodev1.Intercept) {
 		pods := slices.DeleteFunc(slices.Clone(fsm.PodsOn(w, node)), func(p *commandv1.Pod) bool {
 			return !root.MayHost(self.GetIdentity(), w.GetNamespace(), p.GetIp())
 		})
-		if len(pods) == 0 {
-			continue
-		}
 		for row := range root.InterceptsFor(w.GetNamespace(), w.GetName()) {
+			selected := slicesx.Filter(pods, func(p *commandv1.Pod) bool { return fsm.SelectsPod(row.GetSpec(), p) })
 			// The row of a revoked intercept remains only to inform its owner.
-			if row.GetRevoked() {
+			if row.GetRevoked() || len(selected) == 0 {
 				continue
 			}
-			in := toIntercept(root, row, pods)
+			in := toIntercept(root, row, selected)
 			if in.GetContainer() == "" {
-				in.DefaultContainer = fsm.DefaultContainer(w, row.GetSpec().GetServiceName(), pods[0])
+				in.DefaultContainer = fsm.DefaultContainer(w, row.GetSpec().GetServiceName(), selected[0])
 			}
 			out = append(out, in)
 		}
@@ -123,7 +122,6 @@ func toIntercept(root *fsm.Root, row *commandv1.InterceptRow, pods []*commandv1.
 		Namespace:      spec.GetNamespace(),
 		Workload:       spec.GetWorkload(),
 		State:          toState(row),
-		PodName:        spec.GetPodName(),
 		Pods:           make(map[string]nodev1.PodState),
 		Bypassing:      make(map[string]string),
 		Container:      spec.GetContainerName(),
@@ -145,6 +143,9 @@ func toIntercept(root *fsm.Root, row *commandv1.InterceptRow, pods []*commandv1.
 		out.GrpcTunnel = &nodev1.GrpcTunnel{RoundtripLatency: t.GetRoundtripLatency(), DialTimeout: t.GetDialTimeout()}
 	}
 	for _, pod := range pods {
+		if spec.GetPodName() != "" || spec.GetOnlyServicePods() {
+			out.OnlyPods = append(out.OnlyPods, pod.GetName())
+		}
 		state, report := fsm.PodView(row, pod.GetUid())
 		if state != nodev1.PodState_POD_STATE_PENDING {
 			out.Pods[pod.GetUid()] = state

@@ -30,7 +30,7 @@ func newFixture(t *testing.T) *fixture {
 			Namespace: "shop", Name: "web", Kind: "Deployment", Kubernetes: &commandv1.KubernetesWorkload{
 				Uid: "w", Containers: []*commandv1.Container{{Name: "app", Ports: []*commandv1.ContainerPort{{Name: "http", Port: 8080}}}},
 			},
-			Pods: []*commandv1.Pod{{Name: "web-0", Uid: "p", Node: "n", Containers: []*commandv1.Container{{Name: "app"}}}},
+			Pods: []*commandv1.Pod{{Name: "web-0", Uid: "p", Node: "n", Services: []string{"web"}, Containers: []*commandv1.Container{{Name: "app"}}}},
 		},
 	}}})
 	return f

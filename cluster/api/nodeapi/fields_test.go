@@ -19,6 +19,7 @@ func TestInterceptFieldsReachTheNode(t *testing.T) {
 		s := in.Spec
 		s.Namespace, s.Workload, s.PodName, s.ContainerName = "shop", "web", "web-0", "app"
 		s.TargetHost, s.Protocol, s.ContainerPort, s.PortIdentifier = "127.0.0.1", "TCP", 8080, "http"
+		s.ServiceName, s.OnlyServicePods = "web", true
 		s.PodPorts, s.PathFilters = []string{"81:81"}, []string{"/a"}
 	}
 	fieldtest.Conversion[command, []*nodev1.Intercept]{
@@ -34,6 +35,8 @@ func TestInterceptFieldsReachTheNode(t *testing.T) {
 		},
 		Samples: []func(*command){
 			makeValid,
+			func(in *command) { makeValid(in); in.Spec.PodName = "" },
+			func(in *command) { makeValid(in); in.Spec.OnlyServicePods = false },
 			func(in *command) { makeValid(in); in.Spec.Carriers, in.Spec.ContainerPort = false, 80 },
 			func(in *command) { makeValid(in); in.Spec.ContainerName, in.Spec.ContainerPort = "", 80 }, // no container declares it
 		},
@@ -42,7 +45,7 @@ func TestInterceptFieldsReachTheNode(t *testing.T) {
 			"Force", "User", "Parent", "Spec.WorkloadKind", "Spec.WholeService",
 			// These lead to the container's port, which is all that a node needs.
 			"Spec.NoDefaultPort", "Spec.TryTargetPort",
-			"Spec.ServiceName", "Spec.ServiceUid", "Spec.ServiceIps", "Spec.ServicePortName", "Spec.ServicePort",
+			"Spec.ServiceUid", "Spec.ServiceIps", "Spec.ServicePortName", "Spec.ServicePort",
 			// These are stored only for Telepresence's clients and agents.
 			"Spec.Telepresence.MechanismArgs", "Spec.Telepresence.ExtraPorts", "Spec.Telepresence.LocalPorts",
 			"Spec.Telepresence.Plaintext", "Spec.Telepresence.Reserved",

@@ -18,6 +18,7 @@ package nodeapi
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"time"
 
 	"google.golang.org/grpc"
@@ -197,7 +198,23 @@ func (s *Service) proposeReport(ctx context.Context, r *nodev1.NodeReport) error
 			return err
 		}
 	}
+	if err := s.proposeSandboxes(ctx, r); err != nil {
+		return err
+	}
 	return s.proposeWorkloads(ctx, r)
+}
+
+func (s *Service) proposeSandboxes(ctx context.Context, r *nodev1.NodeReport) error {
+	caller, pods := roles.Caller(ctx), r.GetWorkloads().GetSandboxedPods()
+	// A proposal returns once this server has applied it, so the row has the stream's earlier reports.
+	row, _ := s.cfg.Core.Root().Node(caller.Name)
+	if r.GetWorkloads() == nil || maps.Equal(pods, row.GetSandboxedPods()) {
+		return nil
+	}
+	_, err := s.cfg.Core.Propose(ctx, caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_ReportSandboxes{
+		ReportSandboxes: &commandv1.ReportSandboxes{Node: caller.Name, Pods: pods},
+	}})
+	return err
 }
 
 func (s *Service) proposeWorkloads(ctx context.Context, r *nodev1.NodeReport) error {

@@ -26,7 +26,7 @@ func (s *Service) Diagnose(ctx context.Context, _ *operatorv1.DiagnoseRequest) (
 		if err != nil {
 			return nil, err
 		}
-		client = &doctor.Client{Identity: caller.String(), SeesNode: func(node string) bool {
+		client = &doctor.Client{Identity: caller.String(), SeesNamespace: visible, SeesNode: func(node string) bool {
 			isVisible := func(p catalog.Placement) bool { return visible(p.Namespace) }
 			return slices.ContainsFunc(s.cfg.Catalog.PodsOn(node), isVisible) || visible("")
 		}}

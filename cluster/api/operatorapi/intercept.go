@@ -17,6 +17,8 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/http/httpcatch"
+	"trivet/internal/output/nodeview"
+	"trivet/internal/slicesx"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -66,7 +68,9 @@ func (s *Service) listRoutes(
 	if err != nil {
 		return nil, err
 	}
-	return describeRoutes(root, target, convert), nil
+	out := describeRoutes(root, target, convert)
+	out.Unserved = s.listUnserved(root, target.Pods())
+	return out, nil
 }
 
 func describeRoutes(root *fsm.Root, target catalog.Target, convert interceptConverter) *operatorv1.ListInterceptsResponse {
@@ -75,11 +79,8 @@ func describeRoutes(root *fsm.Root, target catalog.Target, convert interceptConv
 		out.Workloads = append(out.Workloads, w.GetName())
 		for row := range root.InterceptsFor(w.GetNamespace(), w.GetName()) {
 			i := convert(row)
-			if target.Pod != "" {
-				if !fsm.Selects(row.GetSpec(), target.Pod) {
-					continue
-				}
-				i.OnlyPod = "" // it covers all that the caller has asked about
+			if !narrowScope(i, row.GetSpec(), target, w) {
+				continue
 			}
 			// Users know an additional port only by the intercept that it belongs to.
 			parent, _ := root.Intercept(cmp.Or(row.GetParent(), row.GetId()))
@@ -98,12 +99,33 @@ func describeRoutes(root *fsm.Root, target catalog.Target, convert interceptConv
 				Bypassing:       i.GetBypassing(),
 				Workload:        i.GetWorkload(),
 				OnlyPod:         i.GetOnlyPod(),
+				OnlyService:     i.GetOnlyService(),
 				Catch:           i.GetCatch(),
 				IngressUrl:      i.GetIngressUrl(),
 			})
 		}
 	}
 	return out
+}
+
+// narrowScope makes the scope of i, an intercept of w, relative to the pods that the caller has asked
+// about. It reports whether the intercept concerns them.
+func narrowScope(i *operatorv1.Intercept, spec *commandv1.InterceptSpec, target catalog.Target, w *commandv1.WorkloadRow) bool {
+	if target.Pod != "" {
+		i.OnlyPod = ""
+	}
+	asked := catalog.Target{Workload: w, Service: target.Service, Pod: target.Pod}.Pods()
+	covered := slicesx.Filter(asked, func(pod *commandv1.Pod) bool { return fsm.SelectsPod(spec, pod) })
+	if len(covered) == len(asked) {
+		i.OnlyService = ""
+	}
+	switch {
+	case target.Pod != "" && !fsm.Selects(spec, target.Pod):
+		return false
+	case target.Pod == "" && target.Service == "", len(asked) == 0:
+		return true // it may be waiting for its pods
+	}
+	return len(covered) > 0
 }
 
 // listOtherWorkloads returns the further workloads that an intercept of a Service covers.
@@ -155,7 +177,7 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 	})
 	switch len(found) {
 	case 1:
-		i := toIntercept(found[0])
+		i := s.describeIntercept(root, found[0])
 		i.OtherWorkloads = listOtherWorkloads(root, found[0])
 		return i, nil
 	case 0:
@@ -202,6 +224,22 @@ func (s *Service) DeleteIntercept(
 		Revision:          res.GetRevision(),
 		DisconnectedNodes: s.awaitNodes(ctx, nodes, res.GetRevision()),
 	}, nil
+}
+
+// describeIntercept is toIntercept with the facts about the workload's pods.
+func (s *Service) describeIntercept(root *fsm.Root, row *commandv1.InterceptRow) *operatorv1.Intercept {
+	i, spec := toIntercept(row), row.GetSpec()
+	all, _ := root.Workload(spec.GetNamespace(), spec.GetWorkload())
+	pods := fsm.SelectPods(spec, all).GetPods()
+	if spec.GetOnlyServicePods() && len(pods) < len(all.GetPods()) {
+		i.OnlyService = spec.GetServiceName()
+	}
+	// A node that has lost its connection goes on serving its intercepts for a while.
+	unserved := catalog.Coverage{Root: root, Catalog: s.cfg.Catalog}.ListUnserved(pods, func(string) bool { return true })
+	if unserved != nil && fsm.ClaimsTraffic(row.GetDisposition()) && !row.GetRevoked() {
+		i.FailedPods, i.Message = i.GetFailedPods()+unserved.GetCount(), nodeview.DescribeUnserved(unserved)
+	}
+	return i
 }
 
 func toIntercept(row *commandv1.InterceptRow) *operatorv1.Intercept {

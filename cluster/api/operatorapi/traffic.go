@@ -22,7 +22,7 @@ func (s *Service) newInterceptConverter(
 ) (interceptConverter, error) {
 	caller := grants.Caller(ctx).Identity
 	convert := func(row *commandv1.InterceptRow) *operatorv1.Intercept {
-		i := toIntercept(row)
+		i := s.describeIntercept(root, row)
 		if row.GetIdentity() != caller {
 			i.HeaderFilters = httpfilter.HideKey(i.GetHeaderFilters())
 		} else if !row.GetRevoked() {

@@ -46,7 +46,7 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
 			n := toNode(row)
-			n.Connected = len(s.cfg.View.Servers(actors.ControlStreamID(row.GetName()))) > 0
+			n.Connected = s.isConnected(row.GetName())
 			if agent := row.GetUpstreamAgent(); agent != nil {
 				n.UpstreamAgent = toUpstreamAgent(agent, n.Connected)
 			} else {
@@ -135,7 +135,7 @@ func (s *Service) RemoveNode(ctx context.Context, req *operatorv1.RemoveNodeRequ
 	if _, ok := root.Node(req.GetName()); !ok {
 		return nil, errs.Errorf(codes.NotFound, "node %q not found", req.GetName()).WithHint("run `trivet admin node list` to list nodes")
 	}
-	if len(s.cfg.View.Servers(actors.ControlStreamID(req.GetName()))) > 0 {
+	if s.isConnected(req.GetName()) {
 		return nil, errs.Errorf(codes.FailedPrecondition, "node %q is connected", req.GetName()).WithHint("stop the node first")
 	}
 	_, err = s.propose(ctx, &commandv1.Command{Op: &commandv1.Command_RemoveNode{RemoveNode: &commandv1.RemoveNode{Name: req.GetName()}}})
@@ -207,6 +207,7 @@ func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloa
 				return nil, false
 			}
 			x := toWorkload(root, w)
+			x.Unserved = s.listUnserved(root, w.GetPods())
 			if req.GetName() != "" || req.GetPodDetails() {
 				x.PodDetails = s.describePods(w)
 			}
@@ -217,6 +218,15 @@ func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloa
 		out.OrphanServices = orphans[:min(len(orphans), maxOrphanServices)]
 	}
 	return out, err
+}
+
+func (s *Service) listUnserved(root *fsm.Root, pods []*commandv1.Pod) *operatorv1.UnservedPods {
+	return catalog.Coverage{Root: root, Catalog: s.cfg.Catalog}.ListUnserved(pods, s.isConnected)
+}
+
+// isConnected reports whether any server holds a node's control stream.
+func (s *Service) isConnected(node string) bool {
+	return len(s.cfg.View.Servers(actors.ControlStreamID(node))) > 0
 }
 
 func (s *Service) describePods(w *commandv1.WorkloadRow) (pods []*operatorv1.Pod) {

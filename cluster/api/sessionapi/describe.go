@@ -202,7 +202,13 @@ func (s *Service) summarize(
 			intercepted++
 		}
 	}
-	switch row := ports[0]; {
+	switch row, unserved := ports[0], s.cfg.Sessions.Coverage(root).CheckPods(w.GetPods()); {
+	case unserved != nil: // a rollout or an eviction has replaced the pods that could be served
+		return sessionv1.Intercept_STATE_NO_PODS, unserved
+	case row.GetSpec().GetOnlyServicePods() && len(pods) == 0 && !lacksAgents(row):
+		return sessionv1.Intercept_STATE_NO_PODS,
+			errs.Errorf(codes.Unavailable, "svc/%s selects no running pod of workload %s", row.GetSpec().GetServiceName(), w.GetName()).
+				WithHint("the intercept becomes active as soon as it does")
 	case row.GetSpec().GetPodName() != "" && len(pods) == 0:
 		return sessionv1.Intercept_STATE_NO_PODS, errs.Errorf(codes.Unavailable, "pod %s is not running", row.GetSpec().GetPodName()).
 			WithHint("the intercept becomes active as soon as a pod with that name runs")
@@ -277,7 +283,7 @@ func (s *Service) describePods(root *fsm.Root, w *commandv1.WorkloadRow, ports [
 		if !fsm.ExpectsAgent(pod) || len(out) == fsm.MaxPodReports {
 			continue
 		}
-		state, problem := checkPod(root, w, pod, ports)
+		state, problem := s.checkPod(root, w, pod, ports)
 		described := &sessionv1.Pod{Name: pod.GetName(), Node: pod.GetNode(), State: state}
 		if problem != nil {
 			described.Problem = carrierapi.ToProblem(problem)
@@ -289,22 +295,21 @@ func (s *Service) describePods(root *fsm.Root, w *commandv1.WorkloadRow, ports [
 }
 
 // checkPod returns the state of one pod, and why it does not redirect all ports.
-func checkPod(
+func (s *Service) checkPod(
 	root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod, ports []*commandv1.InterceptRow,
 ) (nodev1.PodState, *errs.Error) {
 	_, hasAgent := root.AgentOfPod(pod.GetUid())
-	switch {
+	switch unserved := s.cfg.Sessions.Coverage(root).CheckPod(pod); {
+	case unserved != nil:
+		unserved.Message += "; its requests go to the application"
+		return nodev1.PodState_POD_STATE_FAILED, unserved
 	case pod.GetSidecar():
 		return nodev1.PodState_POD_STATE_FAILED, errs.New(errUpstreamAgent.Code, errUpstreamAgent.Reason,
 			"pod %s has a Telepresence sidecar; its traffic goes to the application", pod.GetName()).WithHint("%s", errUpstreamAgent.Hint)
 	case root.IsDrained(pod.GetNode()):
 		return nodev1.PodState_POD_STATE_FAILED, drainError(w, pod)
 	case !hasAgent:
-		state := nodev1.PodState_POD_STATE_PENDING
-		if _, registered := root.Node(pod.GetNode()); !registered {
-			state = nodev1.PodState_POD_STATE_FAILED // no agent is on its way
-		}
-		return state, errs.Errorf(codes.Unavailable,
+		return nodev1.PodState_POD_STATE_PENDING, errs.Errorf(codes.Unavailable,
 			"no trivet node on %s serves pod %s; its traffic goes to the application", pod.GetNode(), pod.GetName()).
 			WithHint("check that a trivet node runs there with `trivet admin node list`")
 	}
@@ -352,7 +357,7 @@ func checkService(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *errs
 	}
 	return errs.Errorf(codes.FailedPrecondition, "svc/%s does not select every pod of workload %s, but all of them are intercepted",
 		spec.GetServiceName(), w.GetName()).
-		WithHint("see the pods that it selects with `kubectl describe service %s`", spec.GetServiceName())
+		WithHint("to intercept only the pods that it selects, name the workload as svc/%s", spec.GetServiceName())
 }
 
 // checkCrashing reports a Service that sends nothing to w, because the container is down in

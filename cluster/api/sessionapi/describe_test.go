@@ -38,7 +38,7 @@ func TestInterceptAndPodStates(t *testing.T) {
 	var (
 		served      = pod{nodev1.PodState_POD_STATE_INTERCEPTED, ""}
 		agentless   = pod{nodev1.PodState_POD_STATE_PENDING, "UNAVAILABLE: no trivet node on"}
-		nodeless    = pod{nodev1.PodState_POD_STATE_FAILED, "UNAVAILABLE: no trivet node on"}
+		nodeless    = pod{nodev1.PodState_POD_STATE_FAILED, "POD_NOT_SERVED: does not run trivet"}
 		unconfirmed = pod{nodev1.PodState_POD_STATE_PENDING, "UNAVAILABLE: has not confirmed"}
 		refused     = pod{nodev1.PodState_POD_STATE_FAILED, "INTERCEPT_REFUSED: port is busy"}
 		drained     = pod{nodev1.PodState_POD_STATE_FAILED, "NODE_DRAINED"}

@@ -24,6 +24,7 @@ func TestInterceptFieldsReachTheCommand(t *testing.T) {
 		Unset: []string{
 			// Package sessions sets these from the session and the workload.
 			"SessionId", "User", "Parent", "Spec.WorkloadKind", "Spec.PodName", "Spec.WholeService", "Spec.ServiceName",
+			"Spec.OnlyServicePods",
 			// The state machine resolves the port.
 			"Spec.ServiceUid", "Spec.ServiceIps", "Spec.ServicePortName", "Spec.ServicePort", "Spec.Protocol", "Spec.ContainerPort",
 			// Only Telepresence clients have these.

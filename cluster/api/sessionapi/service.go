@@ -97,6 +97,9 @@ func (s *Service) CreateIntercept(ctx context.Context, req *sessionv1.CreateInte
 	if hasUpstreamAgent(s.cfg.Core.Root(), workload) {
 		return nil, errUpstreamAgent
 	}
+	if err := s.cfg.Sessions.CheckServed(workload, spec); err != nil {
+		return nil, err
+	}
 	if err := fsm.CheckContainer(workload, spec.GetContainerName()); err != nil {
 		return nil, errs.Errorf(codes.NotFound, "%w", err)
 	}

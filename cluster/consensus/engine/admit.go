@@ -121,7 +121,7 @@ func isRepair(cmd *commandv1.Command) bool {
 		*commandv1.Command_CreateToken, *commandv1.Command_ConsumeToken,
 		*commandv1.Command_DeleteConfig, *commandv1.Command_UndeployModule, *commandv1.Command_DeleteModule,
 		*commandv1.Command_DrainNode, *commandv1.Command_CompleteDrain, *commandv1.Command_RemoveNode, *commandv1.Command_DropWorkload,
-		*commandv1.Command_PutNode, *commandv1.Command_Tick:
+		*commandv1.Command_PutNode, *commandv1.Command_ReportSandboxes, *commandv1.Command_Tick:
 		return true
 	}
 	return isRelease(cmd)

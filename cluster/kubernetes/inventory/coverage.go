@@ -30,7 +30,7 @@ func (p *placement) admits(node *object) bool {
 	})
 }
 
-// matchesAffinity considers only labels. The chart leaves out by name the nodes that need a repair.
+// matchesAffinity considers only labels. The nodes that the chart's DaemonSet leaves out by name belong to its second one.
 func (p *placement) matchesAffinity(node *object) bool {
 	if p.affinity == nil || p.affinity.NodeAffinity == nil {
 		return true
@@ -51,8 +51,8 @@ func (p *placement) matchesAffinity(node *object) bool {
 }
 
 // ListNodes returns the sorted names of the Kubernetes nodes on which a DaemonSet is meant
-// to run, and the number of other nodes. If the DaemonSet is missing, it lists all nodes.
-func (v *Inventory) ListNodes(namespace, daemonSet string) (selected []string, others int) {
+// to run, and those of the other nodes. If the DaemonSet is missing, it selects all nodes.
+func (v *Inventory) ListNodes(namespace, daemonSet string) (selected, others []string) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	ds := v.graph.objects[id{kind: catalog.DaemonSet, namespace: namespace, name: daemonSet}]
@@ -60,9 +60,20 @@ func (v *Inventory) ListNodes(namespace, daemonSet string) (selected []string, o
 		if ds == nil || ds.placement == nil || ds.placement.admits(node) {
 			selected = append(selected, node.name)
 		} else {
-			others++
+			others = append(others, node.name)
 		}
 	}
 	slices.Sort(selected)
+	slices.Sort(others)
 	return selected, others
+}
+
+// RuntimeOf implements [catalog.Catalog].
+func (v *Inventory) RuntimeOf(node string) string {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	if o := v.graph.objects[id{kind: kindNode, name: node}]; o != nil {
+		return o.runtime
+	}
+	return ""
 }

@@ -539,13 +539,62 @@ func TestListNodes(t *testing.T) {
 	fx.put("Node", "windows", "labels: {os: windows}", "")
 	fx.put("Node", "gpu", "labels: {os: linux}", "spec: {taints: [{key: gpu, effect: NoSchedule}]}")
 	fx.put("Node", "spot", "labels: {os: linux}", "spec: {taints: [{key: spot, effect: PreferNoSchedule}]}")
-	fx.expect("without the DaemonSet", list(), "[gpu plain spot windows] 0")
+	fx.expect("without the DaemonSet", list(), "[gpu plain spot windows] []")
 	fx.put("DaemonSet", "agent", "", "spec: {template: {spec: {nodeSelector: {os: linux}, tolerations: [{operator: Exists}]}}}")
-	fx.expect("with a selector", list(), "[gpu plain spot] 1")
+	fx.expect("with a selector", list(), "[gpu plain spot] [windows]")
 	fx.put("DaemonSet", "agent", "", "spec: {template: {spec: {nodeSelector: {os: linux}}}}")
-	fx.expect("without tolerations", list(), "[plain spot] 2")
+	fx.expect("without tolerations", list(), "[plain spot] [gpu windows]")
 	fx.put("Node", "virtual", "labels: {os: linux, type: virtual}", "")
 	fx.put("DaemonSet", "agent", "", `spec: {template: {spec: {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [
 		{matchExpressions: [{key: os, operator: In, values: [linux]}, {key: type, operator: NotIn, values: [virtual]}]}]}}}}}}`)
-	fx.expect("with an affinity", list(), "[plain spot] 3")
+	fx.expect("with an affinity", list(), "[plain spot] [gpu virtual windows]")
+}
+
+func TestCoverage(t *testing.T) {
+	fx := newFixture(t)
+	machine := fsm.New(fsm.Options{})
+	for _, cmd := range []*commandv1.Command{
+		{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: "n1"}}}},
+		{Op: &commandv1.Command_ReportSandboxes{ReportSandboxes: &commandv1.ReportSandboxes{Node: "n1", Pods: map[string]string{"Pod-seen": "vm"}}}},
+		{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: "n1"}}}}, // a reconnect
+	} {
+		cmd.Version = fsm.CommandVersion
+		if _, err := machine.Apply(fsm.Position{}, &commandv1.Entry{Commands: []*commandv1.Command{cmd}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	fx.put("Node", "n1", "", "status: {nodeInfo: {containerRuntimeVersion: 'containerd://2.1.4'}}")
+	fx.put("Node", "crio", "", "status: {nodeInfo: {containerRuntimeVersion: 'cri-o://1.34'}}")
+	coverage := catalog.Coverage{Root: machine.Root(), Catalog: fx.inv}
+	for name, tt := range map[string]struct{ spec, want string }{
+		"plain":   {"nodeName: n1", ""},
+		"gpu":     {"nodeName: n1, runtimeClassName: nvidia", ""},
+		"kata":    {"nodeName: n1, runtimeClassName: kata-fc", "pod kata runs in a virtual machine or sandbox (runtime kata-fc)"},
+		"seen":    {"nodeName: n1, runtimeClassName: secure", "pod seen runs in a virtual machine or sandbox (runtime secure)"},
+		"bare":    {"nodeName: n2", "pod bare is on node n2, which does not run trivet"},
+		"crio":    {"nodeName: crio", "pod crio is on node crio, whose container runtime is cri-o://1.34"},
+		"sidecar": {"nodeName: n2, containers: [{name: traffic-agent}]", ""},
+	} {
+		fx.put("Pod", name, "", "spec: {"+tt.spec+"}, status: {podIP: 10.0.0.1}")
+		w, _ := fx.inv.Get("shop", name)
+		if err := coverage.CheckPods(w.GetPods()); (err == nil) != (tt.want == "") || (err != nil && !strings.HasPrefix(err.Message, tt.want)) {
+			t.Errorf("pod %s: got %v, want %q", name, err, tt.want)
+		}
+	}
+}
+
+func TestInjectedContainers(t *testing.T) {
+	fx := newFixture(t)
+	fx.put("StatefulSet", "db", "", "spec: {template: {spec: {containers: [{name: app}]}}}")
+	const spec = "spec: {nodeName: n1, containers: [{name: app}, {name: istio-proxy}]}"
+	fx.put("Pod", "db-0", ownedBy("apps/v1", "StatefulSet", "db"), spec)
+	fx.put("Pod", "pg-0", ownedBy("cnpg.io/v1", "Cluster", "pg"), spec) // its template is not known
+	for name, want := range map[string]string{"db": "[false true]", "pg": "[false false]"} {
+		w, _ := fx.inv.Get("shop", name)
+		var got []bool
+		for _, c := range w.GetKubernetes().GetContainers() {
+			got = append(got, c.GetInjected())
+		}
+		fx.expect(name, got, want)
+	}
 }

@@ -90,6 +90,7 @@ type object struct {
 	// Nodes.
 	nodeLabels []string // like labels
 	taints     []corev1.Taint
+	runtime    string // see [catalog.Catalog.RuntimeOf]
 }
 
 // An owner is the controller that makes an object part of a workload.
@@ -118,7 +119,7 @@ func trim(kind string, from runtime.Object) *object {
 		o.setRoutes(from)
 	case *corev1.Node:
 		o.subnets = parseAll(from.Spec.PodCIDRs, netip.ParsePrefix)
-		o.nodeLabels, o.taints = flatten(from.Labels), from.Spec.Taints
+		o.nodeLabels, o.taints, o.runtime = flatten(from.Labels), from.Spec.Taints, from.Status.NodeInfo.ContainerRuntimeVersion
 	case *networkingv1.ServiceCIDR:
 		o.subnets = parseAll(from.Spec.CIDRs, netip.ParsePrefix)
 	default:

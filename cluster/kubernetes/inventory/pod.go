@@ -49,6 +49,7 @@ func (o *object) setPod(p *corev1.Pod) {
 	o.pod = &commandv1.Pod{
 		Name: p.Name, Uid: o.uid, Ip: p.Status.PodIP, Node: p.Spec.NodeName, HostNetwork: p.Spec.HostNetwork,
 		Phase: phaseOf(p), Containers: o.containers, QosClass: string(p.Status.QOSClass), Spec: encodeSpec(p),
+		RuntimeClass: ptr.Deref(p.Spec.RuntimeClassName, ""),
 	}
 	o.state, o.defaultContainer = stateOf(isReady(o), false), p.Annotations[defaultContainerAnnotation]
 	if p.Annotations[routedPortsAnnotation] != "" {

@@ -61,7 +61,7 @@ func (g *graph) addParts(row *commandv1.WorkloadRow, template *object, pods []*o
 			byLabels[labels] = names
 			services.Insert(names...)
 		}
-		mergeContainers(k, o.containers)
+		mergeContainers(k, o.containers, i > 0 && len(template.containers) > 0)
 		k.DefaultContainer = cmp.Or(k.GetDefaultContainer(), o.defaultContainer) // service meshes annotate only pods
 		// A pod without a controller is also its own template.
 		if i > 0 && o.pod.GetNode() != "" {
@@ -86,7 +86,8 @@ func shallowCopy[M proto.Message](m M) M {
 }
 
 // mergeContainers adds the containers and ports that k lacks. The first number for a port name wins.
-func mergeContainers(k *commandv1.KubernetesWorkload, containers []*commandv1.Container) {
+// injected says that k already has the containers of a template.
+func mergeContainers(k *commandv1.KubernetesWorkload, containers []*commandv1.Container, injected bool) {
 	renamed := listRenamedPorts(containers)
 	for _, c := range containers {
 		if c.GetName() == catalog.SidecarContainer {
@@ -95,7 +96,7 @@ func mergeContainers(k *commandv1.KubernetesWorkload, containers []*commandv1.Co
 		i := slices.IndexFunc(k.GetContainers(), func(m *commandv1.Container) bool { return m.GetName() == c.GetName() })
 		if i < 0 {
 			i = len(k.GetContainers())
-			k.Containers = append(k.Containers, &commandv1.Container{Name: c.GetName()})
+			k.Containers = append(k.Containers, &commandv1.Container{Name: c.GetName(), Injected: injected})
 		}
 		merged := k.GetContainers()[i]
 		for _, p := range c.GetPorts() {

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -187,7 +188,7 @@ func (s *Service) sidecar(row *commandv1.WorkloadRow) sidecar {
 	out := sidecar{AgentName: row.GetName(), Namespace: row.GetNamespace(), WorkloadName: row.GetName(), WorkloadKind: row.GetKind()}
 	out.ManagerHost, out.ManagerPort = s.cfg.Endpoint.Host, s.cfg.Endpoint.Port
 	out.APIPort = s.cfg.Sessions.APIPort()
-	containers := row.GetKubernetes().GetContainers()
+	containers := slices.DeleteFunc(slices.Clone(row.GetKubernetes().GetContainers()), (*commandv1.Container).GetInjected)
 	if len(containers) == 0 && len(row.GetPods()) > 0 {
 		containers = row.GetPods()[0].GetContainers() // all pods have the same
 	}

@@ -60,6 +60,8 @@ func (s *Service) addEnvironments(ctx context.Context, sub grants.Subject, agent
 		return nil, err
 	}
 	info := toAgent(agent.GetAgent())
+	workload, _ := s.cfg.Core.Root().Workload(info.GetNamespace(), info.GetName())
+	maps.DeleteFunc(info.Containers, func(name string, _ *manager.AgentInfo_ContainerInfo) bool { return isInjected(workload, name) })
 	for name, c := range info.GetContainers() {
 		c.Environment, err = s.cfg.Sessions.FilterEnvironment(ctx, sub, info.GetNamespace(), info.GetName(), envs[name])
 		if err != nil {

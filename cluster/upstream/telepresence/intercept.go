@@ -58,7 +58,7 @@ func (s *Service) CreateIntercept(ctx context.Context, req *manager.CreateInterc
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(checkOptions(workload, spec), s.checkReplace(workload, spec)); err != nil {
+	if err := cmp.Or(s.cfg.Sessions.CheckServed(workload, spec), checkOptions(workload, spec), s.checkReplace(workload, spec)); err != nil {
 		return nil, err
 	}
 	if err := s.startAgents(ctx, sess, workload); err != nil {
@@ -92,8 +92,9 @@ func (s *Service) startAgents(ctx context.Context, sess *commandv1.SessionRow, w
 // countExpectedAgents returns the number of agents that are worth waiting for.
 func (s *Service) countExpectedAgents(workload *commandv1.WorkloadRow) (n int) {
 	root := s.cfg.Core.Root()
-	isDrained := func(p *commandv1.Pod) bool { return !p.GetSidecar() && root.IsDrained(p.GetNode()) }
-	pods := slices.DeleteFunc(slices.Clone(workload.GetPods()), isDrained)
+	pods := slices.DeleteFunc(slices.Clone(workload.GetPods()), func(p *commandv1.Pod) bool {
+		return !p.GetSidecar() && (root.IsDrained(p.GetNode()) || s.cfg.Sessions.Coverage(root).CheckPod(p) != nil)
+	})
 	if workload.GetKubernetes() == nil {
 		pods = slices.DeleteFunc(pods, func(p *commandv1.Pod) bool { return !s.cfg.NodeConnected(p.GetNode()) })
 		return max(len(pods), 1)
@@ -155,6 +156,9 @@ func (s *Service) EnsureAgent(ctx context.Context, req *manager.EnsureAgentReque
 	}
 	w := target.Workload
 	if err := s.cfg.Sessions.Require(ctx, sess, ns, w.GetName(), grants.Use); err != nil {
+		return nil, err
+	}
+	if err := s.cfg.Sessions.CheckServed(w, nil); err != nil {
 		return nil, err
 	}
 	if err := s.cfg.Sessions.HoldWorkload(ctx, sess, w); err != nil {

@@ -55,7 +55,7 @@ func (s *Service) prepare(
 	if err != nil {
 		return nil, err
 	}
-	if err := sessions.CheckFilter(spec); err != nil {
+	if err := cmp.Or(sessions.CheckFilter(spec), s.cfg.Sessions.CheckServed(workload, spec)); err != nil {
 		return nil, err
 	}
 	return s.prepareFor(root, sess, workload, spec)
@@ -129,11 +129,19 @@ func containerNames(workload *commandv1.WorkloadRow) (names []string) {
 		containers = append(containers, pod.GetContainers()...)
 	}
 	for _, c := range containers {
-		if c.GetName() != catalog.SidecarContainer && !slices.Contains(names, c.GetName()) {
+		if c.GetName() != catalog.SidecarContainer && !isInjected(workload, c.GetName()) && !slices.Contains(names, c.GetName()) {
 			names = append(names, c.GetName())
 		}
 	}
 	return names
+}
+
+// isInjected reports whether the pods of workload have a container that its template lacks. Upstream
+// reads only the template, so its clients need no --container beside the proxy of a service mesh.
+func isInjected(workload *commandv1.WorkloadRow, container string) bool {
+	return slices.ContainsFunc(workload.GetKubernetes().GetContainers(), func(c *commandv1.Container) bool {
+		return c.GetName() == container && c.GetInjected()
+	})
 }
 
 // isServedByNodes reports whether a pod of workload has no sidecar agent, which would validate

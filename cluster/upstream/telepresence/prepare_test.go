@@ -33,6 +33,7 @@ func TestReplaceSelectsContainerAndPorts(t *testing.T) {
 		{[]*commandv1.Container{worker, app}, nil, "", "http", "app 8080 []"},
 		{[]*commandv1.Container{app, worker}, nil, "", "all", "more than one container; pass --container with one of app, worker"},
 		{[]*commandv1.Container{app, worker}, nil, "", "7000", "more than one container"},
+		{[]*commandv1.Container{app, {Name: "istio-proxy", Injected: true}}, nil, "", "all", "app 8080 []"},
 		{[]*commandv1.Container{app}, nil, "db", "all", "no container named db"},
 	} {
 		workload := &commandv1.WorkloadRow{

@@ -6,11 +6,11 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"net/netip"
 	"path"
 	"slices"
 	"strconv"
 
+	"trivet/internal/feature"
 	"trivet/internal/sys/netns"
 	"trivet/node/workload"
 )
@@ -47,8 +47,8 @@ type assembler struct {
 	// allowHost is set.
 	hostNet   netns.ID
 	allowHost bool
-	// address returns a container's IP address.
-	address func(*record) netip.Addr
+	// network describes a container's network namespace.
+	network func(*record) network
 	// process returns a container's Process, which is stable for the life of the pod.
 	process func(pod, container string, net netns.ID) *workload.Process
 
@@ -160,17 +160,9 @@ func (a *assembler) addPod(group []*record) state {
 		Namespace: id.namespace, Workload: id.workload, Kind: id.kind, Name: id.pod, UID: id.uid,
 		Net: workload.Net{Path: owner.netPath(), ID: owner.Net}, Kubernetes: owner.isKubernetes(),
 	}
-	result := stateServed
-	if owner.Net == a.hostNet {
-		pod.Net = workload.Net{Host: true}
-		if !a.allowHost {
-			pod.Refusal, pod.RefusalHint, result = hostNetworkRefusal, hostNetworkHint, stateRefused
-		}
-	} else if owner.HostNetwork {
-		pod.Net, pod.Refusal, result = workload.Net{Host: true}, hostNetworkRefusal, stateRefused
-	}
-	pod.IP = a.address(owner)
-	if !pod.IP.IsValid() {
+	a.addNetwork(pod, owner)
+	// Kubernetes knows the address of a sandboxed pod even if the node's kernel does not.
+	if !pod.IP.IsValid() && (pod.Isolation == "" || !pod.Kubernetes) {
 		return stateNoAddress
 	}
 	if err := a.addContainers(pod, group); err != nil {
@@ -189,7 +181,37 @@ func (a *assembler) addPod(group []*record) state {
 	// The newest pod decides the kind for the whole workload.
 	pod.Kind = a.byName[name].Kind
 	a.byName[name].Pods = append(a.byName[name].Pods, pod)
-	return result
+	if pod.Refusal != "" {
+		return stateRefused
+	}
+	return stateServed
+}
+
+// addNetwork sets the address of pod, whose network namespace is that of owner, and says if it cannot be intercepted.
+func (a *assembler) addNetwork(pod *workload.Pod, owner *record) {
+	net := a.network(owner)
+	pod.IP, pod.Isolation = net.address, findIsolation(owner, net)
+	if owner.Net == a.hostNet || owner.HostNetwork {
+		pod.Net = workload.Net{Host: true}
+	}
+	switch {
+	case pod.Isolation != "": // first, because the process of a sandbox may be on the host network
+		pod.Refusal = "it " + feature.DescribeSandbox(pod.Isolation)
+	case owner.Net == a.hostNet && !a.allowHost:
+		pod.Refusal, pod.RefusalHint = hostNetworkRefusal, hostNetworkHint
+	case owner.Net != a.hostNet && owner.HostNetwork:
+		pod.Refusal = hostNetworkRefusal
+	}
+}
+
+// findIsolation returns [workload.Pod.Isolation] for the pod whose network namespace is that of owner.
+func findIsolation(owner *record, net network) string {
+	// The CRI starts a sandbox after its network is set up, so only a runtime can have taken the address, as gVisor does.
+	tookAddress := owner.Handler != "" && !net.address.IsValid()
+	if net.redirected || tookAddress || feature.IsSandbox(owner.Shim) || feature.IsSandbox(owner.Handler) {
+		return cmp.Or(owner.Handler, owner.Shim, "unknown")
+	}
+	return ""
 }
 
 // identifyGroup returns the identity from the first record of group that names its pod.

@@ -17,7 +17,8 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-const hostNet = 1
+// These network namespaces are special.
+const hostNet, redirectedNet, noAddressNet = 1, 98, 99
 
 // testRecord returns a container running in network namespace n, or a stopped one
 // if n is 0.
@@ -87,11 +88,11 @@ func formatPods(set *workload.Set) []string {
 func newAssembler() *assembler {
 	return &assembler{
 		node: "node-a", hostNet: netns.ID{Dev: 4, Ino: hostNet},
-		address: func(r *record) netip.Addr {
-			if r.Net.Ino == 99 {
-				return netip.Addr{}
+		network: func(r *record) network {
+			if r.Net.Ino == noAddressNet {
+				return network{}
 			}
-			return netip.AddrFrom4([4]byte{10, 0, 0, byte(r.Net.Ino)})
+			return network{netip.AddrFrom4([4]byte{10, 0, 0, byte(r.Net.Ino)}), r.Net.Ino == redirectedNet}
 		},
 		process: func(string, string, netns.ID) *workload.Process { return workload.NewProcess(0) },
 	}
@@ -261,6 +262,34 @@ func TestLabelsCannotCrossNamespaces(t *testing.T) {
 	}
 }
 
+func TestSandboxedPodsAreReported(t *testing.T) {
+	t.Parallel()
+	const runc = "io.containerd.runc.v2"
+	for _, tt := range []struct {
+		name, shim, handler string
+		net                 int
+		want                string
+	}{
+		{"ordinary", runc, "", 5, ""},
+		{"other runtime on the same kernel", "io.containerd.spin.v2", "spin", 5, ""},
+		{"no address yet", runc, "", noAddressNet, ""},
+		{"known handler", runc, "kata-qemu", 5, "kata-qemu"},
+		{"default runtime", "io.containerd.runsc.v1", "", noAddressNet, "io.containerd.runsc.v1"},
+		{"process on the host network", "io.containerd.kata.v2", "secure", hostNet, "secure"},
+		{"frames go to a guest", runc, "secure", redirectedNet, "secure"},
+		{"address moved to a guest", runc, "secure", noAddressNet, "secure"},
+	} {
+		r := testRecord("k8s.io", "pause", tt.net, criLabels("ledger-0", "u1", criKind+"="+criSandbox)...)
+		r.Shim, r.Handler = tt.shim, tt.handler
+		set := newAssembler().assemble([]*record{r})
+		if got := set.Report().GetSandboxedPods()["u1"]; got != tt.want {
+			t.Errorf("%s: the reported runtime is %q, want %q", tt.name, got, tt.want)
+		} else if got != "" && !strings.Contains(set.Pod("shop", "ledger", "u1").Refusal, "(runtime "+got+")") {
+			t.Errorf("%s: the pod is not refused for its runtime", tt.name)
+		}
+	}
+}
+
 func TestKubernetesPodsAreJoinedByUID(t *testing.T) {
 	t.Parallel()
 	name := strings.Repeat("api.v2-", 30) + "x"
@@ -268,7 +297,7 @@ func TestKubernetesPodsAreJoinedByUID(t *testing.T) {
 		return testRecord("k8s.io", c, n, criLabels(name, "u1", criContainer+"="+c)...)
 	}
 	set := newAssembler().assemble([]*record{container("app", 5), container("init", 0)})
-	if report := set.Report(); len(report) > 0 {
+	if report := set.Report(); len(report.GetWorkloads()) > 0 {
 		t.Errorf("Report() = %v, want nothing", report)
 	}
 	assignment := &nodev1.AgentAssignment{Namespace: "shop", Workload: name, PodUid: "u1", Spec: &nodev1.PodSpec{

@@ -33,6 +33,10 @@ type record struct {
 	Labels  map[string]string `json:"labels,omitempty"`
 	Created time.Time         `json:"created"`
 	Updated time.Time         `json:"updated"`
+	// Shim is containerd's name for the runtime, such as "io.containerd.runc.v2". Handler is the
+	// CRI's, which only the sandbox of a pod with a RuntimeClass has.
+	Shim    string `json:"shim,omitempty"`
+	Handler string `json:"handler,omitempty"`
 	// PID is the main process, or 0 if the container is not running.
 	PID int `json:"pid,omitempty"`
 	// Net is the network namespace of the process.
@@ -117,8 +121,11 @@ func (s *Source) listContainers(ctx context.Context) ([]*record, error) {
 	return records, nil
 }
 
-// extensionCRI is the container extension that holds the CRI configuration.
-const extensionCRI = "io.cri-containerd.container.metadata"
+// These container extensions hold the CRI configuration of a container and of a pod's sandbox.
+const (
+	extensionCRI        = "io.cri-containerd.container.metadata"
+	extensionCRISandbox = "io.cri-containerd.sandbox.metadata"
+)
 
 // A runtimeSpec is a subset of an OCI runtime spec.
 type runtimeSpec struct {
@@ -150,6 +157,7 @@ func parseIdentity(k key, c *containersapi.Container) *record {
 func (s *Source) parseContainer(k key, c *containersapi.Container) *record {
 	r := newRecord(k, c)
 	r.Ports = parseCRIPorts(c.GetExtensions()[extensionCRI].GetValue())
+	r.Shim, r.Handler = c.GetRuntime().GetName(), parseCRIHandler(c.GetExtensions()[extensionCRISandbox].GetValue())
 	var spec runtimeSpec
 	if json.Unmarshal(c.GetSpec().GetValue(), &spec) == nil {
 		r.Mounts, r.Files, r.Cgroups = spec.listVolumes(), spec.describeFiles(), spec.Linux.listCgroups(k.ID)
@@ -233,6 +241,15 @@ func (spec *runtimeSpec) describeFiles() *workload.Files {
 		}
 	}
 	return files
+}
+
+// parseCRIHandler returns a sandbox's runtime handler, or "" if the extension has an unknown format.
+func parseCRIHandler(extension []byte) string {
+	var sandbox struct {
+		Metadata struct{ RuntimeHandler string }
+	}
+	_ = json.Unmarshal(extension, &sandbox) // the shim and the network still tell about the runtime
+	return sandbox.Metadata.RuntimeHandler
 }
 
 // parseCRIPorts returns the declared ports, or nil if the extension has an unknown

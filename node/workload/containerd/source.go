@@ -288,7 +288,7 @@ func (s *Source) publishSet() (pending bool) {
 	old := s.processes
 	s.processes = map[processKey]*workload.Process{}
 	a := &assembler{
-		node: s.cfg.Node, hostNet: s.hostNet, allowHost: s.cfg.HostNetwork, address: s.lookupAddress,
+		node: s.cfg.Node, hostNet: s.hostNet, allowHost: s.cfg.HostNetwork, network: s.inspectNetwork,
 		process: func(pod, container string, net netns.ID) *workload.Process {
 			name := processKey{pod, container, net}
 			if old[name] == nil {

@@ -126,6 +126,7 @@ type Command struct {
 	//	*Command_DropWorkload
 	//	*Command_DrainNode
 	//	*Command_CompleteDrain
+	//	*Command_ReportSandboxes
 	//	*Command_RemoveServer
 	//	*Command_PutKey
 	//	*Command_PutPolicy
@@ -504,6 +505,15 @@ func (x *Command) GetCompleteDrain() *CompleteDrain {
 	return nil
 }
 
+func (x *Command) GetReportSandboxes() *ReportSandboxes {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ReportSandboxes); ok {
+			return x.ReportSandboxes
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetRemoveServer() *RemoveServer {
 	if x != nil {
 		if x, ok := x.Op.(*Command_RemoveServer); ok {
@@ -781,6 +791,10 @@ type Command_CompleteDrain struct {
 	CompleteDrain *CompleteDrain `protobuf:"bytes,73,opt,name=complete_drain,json=completeDrain,proto3,oneof"`
 }
 
+type Command_ReportSandboxes struct {
+	ReportSandboxes *ReportSandboxes `protobuf:"bytes,74,opt,name=report_sandboxes,json=reportSandboxes,proto3,oneof"`
+}
+
 type Command_RemoveServer struct {
 	RemoveServer *RemoveServer `protobuf:"bytes,80,opt,name=remove_server,json=removeServer,proto3,oneof"`
 }
@@ -908,6 +922,8 @@ func (*Command_DropWorkload) isCommand_Op() {}
 func (*Command_DrainNode) isCommand_Op() {}
 
 func (*Command_CompleteDrain) isCommand_Op() {}
+
+func (*Command_ReportSandboxes) isCommand_Op() {}
 
 func (*Command_RemoveServer) isCommand_Op() {}
 
@@ -2849,6 +2865,59 @@ func (x *CompleteDrain) GetForced() bool {
 	return false
 }
 
+// ReportSandboxes replaces NodeRow.sandboxed_pods.
+type ReportSandboxes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Pods          map[string]string      `protobuf:"bytes,2,rep,name=pods,proto3" json:"pods,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportSandboxes) Reset() {
+	*x = ReportSandboxes{}
+	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportSandboxes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportSandboxes) ProtoMessage() {}
+
+func (x *ReportSandboxes) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportSandboxes.ProtoReflect.Descriptor instead.
+func (*ReportSandboxes) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *ReportSandboxes) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *ReportSandboxes) GetPods() map[string]string {
+	if x != nil {
+		return x.Pods
+	}
+	return nil
+}
+
 // RemoveNode deletes a node with its pods and module instances.
 type RemoveNode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2859,7 +2928,7 @@ type RemoveNode struct {
 
 func (x *RemoveNode) Reset() {
 	*x = RemoveNode{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2871,7 +2940,7 @@ func (x *RemoveNode) String() string {
 func (*RemoveNode) ProtoMessage() {}
 
 func (x *RemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2884,7 +2953,7 @@ func (x *RemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNode.ProtoReflect.Descriptor instead.
 func (*RemoveNode) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{33}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RemoveNode) GetName() string {
@@ -2905,7 +2974,7 @@ type RemoveServer struct {
 
 func (x *RemoveServer) Reset() {
 	*x = RemoveServer{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2917,7 +2986,7 @@ func (x *RemoveServer) String() string {
 func (*RemoveServer) ProtoMessage() {}
 
 func (x *RemoveServer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2930,7 +2999,7 @@ func (x *RemoveServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServer.ProtoReflect.Descriptor instead.
 func (*RemoveServer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{34}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RemoveServer) GetId() string {
@@ -2955,7 +3024,7 @@ type PutKey struct {
 
 func (x *PutKey) Reset() {
 	*x = PutKey{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2967,7 +3036,7 @@ func (x *PutKey) String() string {
 func (*PutKey) ProtoMessage() {}
 
 func (x *PutKey) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2980,7 +3049,7 @@ func (x *PutKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutKey.ProtoReflect.Descriptor instead.
 func (*PutKey) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{35}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PutKey) GetKey() *KeyRow {
@@ -3017,7 +3086,7 @@ type Retirement struct {
 
 func (x *Retirement) Reset() {
 	*x = Retirement{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3029,7 +3098,7 @@ func (x *Retirement) String() string {
 func (*Retirement) ProtoMessage() {}
 
 func (x *Retirement) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3042,7 +3111,7 @@ func (x *Retirement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retirement.ProtoReflect.Descriptor instead.
 func (*Retirement) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{36}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Retirement) GetKept() []string {
@@ -3070,7 +3139,7 @@ type PutPolicy struct {
 
 func (x *PutPolicy) Reset() {
 	*x = PutPolicy{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3082,7 +3151,7 @@ func (x *PutPolicy) String() string {
 func (*PutPolicy) ProtoMessage() {}
 
 func (x *PutPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3095,7 +3164,7 @@ func (x *PutPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicy.ProtoReflect.Descriptor instead.
 func (*PutPolicy) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{37}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PutPolicy) GetPolicy() *PolicyRow {
@@ -3122,7 +3191,7 @@ type DeletePolicy struct {
 
 func (x *DeletePolicy) Reset() {
 	*x = DeletePolicy{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3134,7 +3203,7 @@ func (x *DeletePolicy) String() string {
 func (*DeletePolicy) ProtoMessage() {}
 
 func (x *DeletePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3147,7 +3216,7 @@ func (x *DeletePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicy.ProtoReflect.Descriptor instead.
 func (*DeletePolicy) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{38}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DeletePolicy) GetName() string {
@@ -3169,7 +3238,7 @@ type SetLimits struct {
 
 func (x *SetLimits) Reset() {
 	*x = SetLimits{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3181,7 +3250,7 @@ func (x *SetLimits) String() string {
 func (*SetLimits) ProtoMessage() {}
 
 func (x *SetLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3194,7 +3263,7 @@ func (x *SetLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimits.ProtoReflect.Descriptor instead.
 func (*SetLimits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{39}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SetLimits) GetLimits() *Limits {
@@ -3247,7 +3316,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3259,7 +3328,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3272,7 +3341,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{40}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Result) GetRevision() uint64 {
@@ -3529,7 +3598,7 @@ type AuditText struct {
 
 func (x *AuditText) Reset() {
 	*x = AuditText{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3541,7 +3610,7 @@ func (x *AuditText) String() string {
 func (*AuditText) ProtoMessage() {}
 
 func (x *AuditText) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3554,7 +3623,7 @@ func (x *AuditText) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditText.ProtoReflect.Descriptor instead.
 func (*AuditText) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *AuditText) GetAction() string {
@@ -3588,7 +3657,7 @@ type ExpireSessions_Item struct {
 
 func (x *ExpireSessions_Item) Reset() {
 	*x = ExpireSessions_Item{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3600,7 +3669,7 @@ func (x *ExpireSessions_Item) String() string {
 func (*ExpireSessions_Item) ProtoMessage() {}
 
 func (x *ExpireSessions_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3636,7 +3705,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"\x1ftrivet/command/v1/command.proto\x12\x11trivet.command.v1\x1a\x1ftrivet/command/v1/modules.proto\x1a\x1ctrivet/command/v1/rows.proto\x1a trivet/command/v1/sessions.proto\"?\n" +
 	"\x05Entry\x126\n" +
-	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\xb1\x1c\n" +
+	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\x82\x1d\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12;\n" +
 	"\n" +
@@ -3681,7 +3750,8 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\rdrop_workload\x18G \x01(\v2\x1f.trivet.command.v1.DropWorkloadH\x00R\fdropWorkload\x12=\n" +
 	"\n" +
 	"drain_node\x18H \x01(\v2\x1c.trivet.command.v1.DrainNodeH\x00R\tdrainNode\x12I\n" +
-	"\x0ecomplete_drain\x18I \x01(\v2 .trivet.command.v1.CompleteDrainH\x00R\rcompleteDrain\x12F\n" +
+	"\x0ecomplete_drain\x18I \x01(\v2 .trivet.command.v1.CompleteDrainH\x00R\rcompleteDrain\x12O\n" +
+	"\x10report_sandboxes\x18J \x01(\v2\".trivet.command.v1.ReportSandboxesH\x00R\x0freportSandboxes\x12F\n" +
 	"\rremove_server\x18P \x01(\v2\x1f.trivet.command.v1.RemoveServerH\x00R\fremoveServer\x124\n" +
 	"\aput_key\x18Q \x01(\v2\x19.trivet.command.v1.PutKeyH\x00R\x06putKey\x12=\n" +
 	"\n" +
@@ -3848,7 +3918,13 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\rCompleteDrain\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x16\n" +
-	"\x06forced\x18\x03 \x01(\bR\x06forced\" \n" +
+	"\x06forced\x18\x03 \x01(\bR\x06forced\"\xa0\x01\n" +
+	"\x0fReportSandboxes\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12@\n" +
+	"\x04pods\x18\x02 \x03(\v2,.trivet.command.v1.ReportSandboxes.PodsEntryR\x04pods\x1a7\n" +
+	"\tPodsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\" \n" +
 	"\n" +
 	"RemoveNode\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x1e\n" +
@@ -3912,7 +3988,7 @@ func file_trivet_command_v1_command_proto_rawDescGZIP() []byte {
 	return file_trivet_command_v1_command_proto_rawDescData
 }
 
-var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*Entry)(nil),               // 0: trivet.command.v1.Entry
 	(*Command)(nil),             // 1: trivet.command.v1.Command
@@ -3947,51 +4023,53 @@ var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*UninstallAgents)(nil),     // 30: trivet.command.v1.UninstallAgents
 	(*DrainNode)(nil),           // 31: trivet.command.v1.DrainNode
 	(*CompleteDrain)(nil),       // 32: trivet.command.v1.CompleteDrain
-	(*RemoveNode)(nil),          // 33: trivet.command.v1.RemoveNode
-	(*RemoveServer)(nil),        // 34: trivet.command.v1.RemoveServer
-	(*PutKey)(nil),              // 35: trivet.command.v1.PutKey
-	(*Retirement)(nil),          // 36: trivet.command.v1.Retirement
-	(*PutPolicy)(nil),           // 37: trivet.command.v1.PutPolicy
-	(*DeletePolicy)(nil),        // 38: trivet.command.v1.DeletePolicy
-	(*SetLimits)(nil),           // 39: trivet.command.v1.SetLimits
-	(*Result)(nil),              // 40: trivet.command.v1.Result
-	(*AuditText)(nil),           // 41: trivet.command.v1.AuditText
-	(*ExpireSessions_Item)(nil), // 42: trivet.command.v1.ExpireSessions.Item
-	(*PutBundle)(nil),           // 43: trivet.command.v1.PutBundle
-	(*UndeployModule)(nil),      // 44: trivet.command.v1.UndeployModule
-	(*DeleteModule)(nil),        // 45: trivet.command.v1.DeleteModule
-	(*AssignInstances)(nil),     // 46: trivet.command.v1.AssignInstances
-	(*ReportInstance)(nil),      // 47: trivet.command.v1.ReportInstance
-	(*ResetInstances)(nil),      // 48: trivet.command.v1.ResetInstances
-	(*StartRollout)(nil),        // 49: trivet.command.v1.StartRollout
-	(*ControlRollout)(nil),      // 50: trivet.command.v1.ControlRollout
-	(*AdvanceRollout)(nil),      // 51: trivet.command.v1.AdvanceRollout
-	(*ReportPreflight)(nil),     // 52: trivet.command.v1.ReportPreflight
-	(*SetNodePresence)(nil),     // 53: trivet.command.v1.SetNodePresence
-	(*ReportCounts)(nil),        // 54: trivet.command.v1.ReportCounts
-	(*ServerRow)(nil),           // 55: trivet.command.v1.ServerRow
-	(*NodeScope)(nil),           // 56: trivet.command.v1.NodeScope
-	(*ClientInfo)(nil),          // 57: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),           // 58: trivet.command.v1.AgentInfo
-	(Generation)(0),             // 59: trivet.command.v1.Generation
-	(*InterceptSpec)(nil),       // 60: trivet.command.v1.InterceptSpec
-	(*Review)(nil),              // 61: trivet.command.v1.Review
-	(Disposition)(0),            // 62: trivet.command.v1.Disposition
-	(OwnerState)(0),             // 63: trivet.command.v1.OwnerState
-	(*NodeRow)(nil),             // 64: trivet.command.v1.NodeRow
-	(*WorkloadRow)(nil),         // 65: trivet.command.v1.WorkloadRow
-	(*Pod)(nil),                 // 66: trivet.command.v1.Pod
-	(*KeyRow)(nil),              // 67: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),           // 68: trivet.command.v1.PolicyRow
-	(*Limits)(nil),              // 69: trivet.command.v1.Limits
-	(Code)(0),                   // 70: trivet.command.v1.Code
-	(*SessionRow)(nil),          // 71: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),        // 72: trivet.command.v1.InterceptRow
-	(*ConfigRow)(nil),           // 73: trivet.command.v1.ConfigRow
-	(*TokenRow)(nil),            // 74: trivet.command.v1.TokenRow
-	(*BundleRow)(nil),           // 75: trivet.command.v1.BundleRow
-	(*ModuleRow)(nil),           // 76: trivet.command.v1.ModuleRow
-	(*RolloutRow)(nil),          // 77: trivet.command.v1.RolloutRow
+	(*ReportSandboxes)(nil),     // 33: trivet.command.v1.ReportSandboxes
+	(*RemoveNode)(nil),          // 34: trivet.command.v1.RemoveNode
+	(*RemoveServer)(nil),        // 35: trivet.command.v1.RemoveServer
+	(*PutKey)(nil),              // 36: trivet.command.v1.PutKey
+	(*Retirement)(nil),          // 37: trivet.command.v1.Retirement
+	(*PutPolicy)(nil),           // 38: trivet.command.v1.PutPolicy
+	(*DeletePolicy)(nil),        // 39: trivet.command.v1.DeletePolicy
+	(*SetLimits)(nil),           // 40: trivet.command.v1.SetLimits
+	(*Result)(nil),              // 41: trivet.command.v1.Result
+	(*AuditText)(nil),           // 42: trivet.command.v1.AuditText
+	(*ExpireSessions_Item)(nil), // 43: trivet.command.v1.ExpireSessions.Item
+	nil,                         // 44: trivet.command.v1.ReportSandboxes.PodsEntry
+	(*PutBundle)(nil),           // 45: trivet.command.v1.PutBundle
+	(*UndeployModule)(nil),      // 46: trivet.command.v1.UndeployModule
+	(*DeleteModule)(nil),        // 47: trivet.command.v1.DeleteModule
+	(*AssignInstances)(nil),     // 48: trivet.command.v1.AssignInstances
+	(*ReportInstance)(nil),      // 49: trivet.command.v1.ReportInstance
+	(*ResetInstances)(nil),      // 50: trivet.command.v1.ResetInstances
+	(*StartRollout)(nil),        // 51: trivet.command.v1.StartRollout
+	(*ControlRollout)(nil),      // 52: trivet.command.v1.ControlRollout
+	(*AdvanceRollout)(nil),      // 53: trivet.command.v1.AdvanceRollout
+	(*ReportPreflight)(nil),     // 54: trivet.command.v1.ReportPreflight
+	(*SetNodePresence)(nil),     // 55: trivet.command.v1.SetNodePresence
+	(*ReportCounts)(nil),        // 56: trivet.command.v1.ReportCounts
+	(*ServerRow)(nil),           // 57: trivet.command.v1.ServerRow
+	(*NodeScope)(nil),           // 58: trivet.command.v1.NodeScope
+	(*ClientInfo)(nil),          // 59: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),           // 60: trivet.command.v1.AgentInfo
+	(Generation)(0),             // 61: trivet.command.v1.Generation
+	(*InterceptSpec)(nil),       // 62: trivet.command.v1.InterceptSpec
+	(*Review)(nil),              // 63: trivet.command.v1.Review
+	(Disposition)(0),            // 64: trivet.command.v1.Disposition
+	(OwnerState)(0),             // 65: trivet.command.v1.OwnerState
+	(*NodeRow)(nil),             // 66: trivet.command.v1.NodeRow
+	(*WorkloadRow)(nil),         // 67: trivet.command.v1.WorkloadRow
+	(*Pod)(nil),                 // 68: trivet.command.v1.Pod
+	(*KeyRow)(nil),              // 69: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),           // 70: trivet.command.v1.PolicyRow
+	(*Limits)(nil),              // 71: trivet.command.v1.Limits
+	(Code)(0),                   // 72: trivet.command.v1.Code
+	(*SessionRow)(nil),          // 73: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),        // 74: trivet.command.v1.InterceptRow
+	(*ConfigRow)(nil),           // 75: trivet.command.v1.ConfigRow
+	(*TokenRow)(nil),            // 76: trivet.command.v1.TokenRow
+	(*BundleRow)(nil),           // 77: trivet.command.v1.BundleRow
+	(*ModuleRow)(nil),           // 78: trivet.command.v1.ModuleRow
+	(*RolloutRow)(nil),          // 79: trivet.command.v1.RolloutRow
 }
 var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.Entry.commands:type_name -> trivet.command.v1.Command
@@ -4019,70 +4097,72 @@ var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	23, // 22: trivet.command.v1.Command.put_node:type_name -> trivet.command.v1.PutNode
 	24, // 23: trivet.command.v1.Command.report_workloads:type_name -> trivet.command.v1.ReportWorkloads
 	29, // 24: trivet.command.v1.Command.ensure_agent:type_name -> trivet.command.v1.EnsureAgent
-	33, // 25: trivet.command.v1.Command.remove_node:type_name -> trivet.command.v1.RemoveNode
+	34, // 25: trivet.command.v1.Command.remove_node:type_name -> trivet.command.v1.RemoveNode
 	30, // 26: trivet.command.v1.Command.uninstall_agents:type_name -> trivet.command.v1.UninstallAgents
 	25, // 27: trivet.command.v1.Command.hold_workload:type_name -> trivet.command.v1.HoldWorkload
 	26, // 28: trivet.command.v1.Command.sync_workload:type_name -> trivet.command.v1.SyncWorkload
 	27, // 29: trivet.command.v1.Command.drop_workload:type_name -> trivet.command.v1.DropWorkload
 	31, // 30: trivet.command.v1.Command.drain_node:type_name -> trivet.command.v1.DrainNode
 	32, // 31: trivet.command.v1.Command.complete_drain:type_name -> trivet.command.v1.CompleteDrain
-	34, // 32: trivet.command.v1.Command.remove_server:type_name -> trivet.command.v1.RemoveServer
-	35, // 33: trivet.command.v1.Command.put_key:type_name -> trivet.command.v1.PutKey
-	37, // 34: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
-	38, // 35: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
-	39, // 36: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
-	43, // 37: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
-	44, // 38: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
-	45, // 39: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
-	46, // 40: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
-	47, // 41: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
-	48, // 42: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
-	49, // 43: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
-	50, // 44: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
-	51, // 45: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
-	52, // 46: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
-	53, // 47: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
-	54, // 48: trivet.command.v1.Command.report_counts:type_name -> trivet.command.v1.ReportCounts
-	55, // 49: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	56, // 50: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
-	57, // 51: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
-	58, // 52: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
-	42, // 53: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	59, // 54: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	60, // 55: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
-	61, // 56: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
-	62, // 57: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
-	63, // 58: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	64, // 59: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	28, // 60: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	65, // 61: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	65, // 62: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	66, // 63: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	67, // 64: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	36, // 65: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
-	67, // 66: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
-	68, // 67: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	69, // 68: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	69, // 69: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	70, // 70: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	41, // 71: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
-	71, // 72: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	72, // 73: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	64, // 74: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	65, // 75: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	73, // 76: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	74, // 77: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	55, // 78: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	67, // 79: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	68, // 80: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	75, // 81: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	76, // 82: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	77, // 83: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	84, // [84:84] is the sub-list for method output_type
-	84, // [84:84] is the sub-list for method input_type
-	84, // [84:84] is the sub-list for extension type_name
-	84, // [84:84] is the sub-list for extension extendee
-	0,  // [0:84] is the sub-list for field type_name
+	33, // 32: trivet.command.v1.Command.report_sandboxes:type_name -> trivet.command.v1.ReportSandboxes
+	35, // 33: trivet.command.v1.Command.remove_server:type_name -> trivet.command.v1.RemoveServer
+	36, // 34: trivet.command.v1.Command.put_key:type_name -> trivet.command.v1.PutKey
+	38, // 35: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
+	39, // 36: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
+	40, // 37: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
+	45, // 38: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
+	46, // 39: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
+	47, // 40: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
+	48, // 41: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
+	49, // 42: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
+	50, // 43: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
+	51, // 44: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
+	52, // 45: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
+	53, // 46: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
+	54, // 47: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
+	55, // 48: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
+	56, // 49: trivet.command.v1.Command.report_counts:type_name -> trivet.command.v1.ReportCounts
+	57, // 50: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
+	58, // 51: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
+	59, // 52: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
+	60, // 53: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
+	43, // 54: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	61, // 55: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	62, // 56: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
+	63, // 57: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
+	64, // 58: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
+	65, // 59: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	66, // 60: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	28, // 61: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	67, // 62: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	67, // 63: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	68, // 64: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	44, // 65: trivet.command.v1.ReportSandboxes.pods:type_name -> trivet.command.v1.ReportSandboxes.PodsEntry
+	69, // 66: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	37, // 67: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
+	69, // 68: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
+	70, // 69: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	71, // 70: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	71, // 71: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	72, // 72: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	42, // 73: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
+	73, // 74: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	74, // 75: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	66, // 76: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	67, // 77: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	75, // 78: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	76, // 79: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	57, // 80: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	69, // 81: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	70, // 82: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	77, // 83: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	78, // 84: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	79, // 85: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	86, // [86:86] is the sub-list for method output_type
+	86, // [86:86] is the sub-list for method input_type
+	86, // [86:86] is the sub-list for extension type_name
+	86, // [86:86] is the sub-list for extension extendee
+	0,  // [0:86] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }
@@ -4124,6 +4204,7 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_DropWorkload)(nil),
 		(*Command_DrainNode)(nil),
 		(*Command_CompleteDrain)(nil),
+		(*Command_ReportSandboxes)(nil),
 		(*Command_RemoveServer)(nil),
 		(*Command_PutKey)(nil),
 		(*Command_PutPolicy)(nil),
@@ -4145,9 +4226,9 @@ func file_trivet_command_v1_command_proto_init() {
 	file_trivet_command_v1_command_proto_msgTypes[6].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[7].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[8].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[35].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[37].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[40].OneofWrappers = []any{
+	file_trivet_command_v1_command_proto_msgTypes[36].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[38].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[41].OneofWrappers = []any{
 		(*Result_Session)(nil),
 		(*Result_Intercept)(nil),
 		(*Result_Node)(nil),
@@ -4167,7 +4248,7 @@ func file_trivet_command_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_command_proto_rawDesc), len(file_trivet_command_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   43,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

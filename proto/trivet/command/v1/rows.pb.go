@@ -886,7 +886,9 @@ type NodeRow struct {
 	// How long the node keeps module rows, in nanoseconds. Zero means a day.
 	RowRetention int64 `protobuf:"varint,18,opt,name=row_retention,json=rowRetention,proto3" json:"row_retention,omitempty"`
 	// The namespaces that the node may have module rows of, sorted by name. The leader sets it.
-	Hosted        []*HostedNamespace `protobuf:"bytes,19,rep,name=hosted,proto3" json:"hosted,omitempty"`
+	Hosted []*HostedNamespace `protobuf:"bytes,19,rep,name=hosted,proto3" json:"hosted,omitempty"`
+	// As in trivet.node.v1.Workloads.
+	SandboxedPods map[string]string `protobuf:"bytes,22,rep,name=sandboxed_pods,json=sandboxedPods,proto3" json:"sandboxed_pods,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1054,6 +1056,13 @@ func (x *NodeRow) GetHosted() []*HostedNamespace {
 	return nil
 }
 
+func (x *NodeRow) GetSandboxedPods() map[string]string {
+	if x != nil {
+		return x.SandboxedPods
+	}
+	return nil
+}
+
 // HostedNamespace is a namespace that has had a pod on a node.
 type HostedNamespace struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1187,7 +1196,10 @@ type Container struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Ports []*ContainerPort       `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
 	// RUNTIME://ID of the running container, if known. It changes on restart.
-	Id            string `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`
+	Id string `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`
+	// Set in a KubernetesWorkload for a container that its pods have and its template lacks,
+	// such as the proxy of a service mesh.
+	Injected      bool `protobuf:"varint,6,opt,name=injected,proto3" json:"injected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1241,6 +1253,13 @@ func (x *Container) GetId() string {
 		return x.Id
 	}
 	return ""
+}
+
+func (x *Container) GetInjected() bool {
+	if x != nil {
+		return x.Injected
+	}
+	return false
 }
 
 // ContainerPort is a port that a container declares.
@@ -1327,7 +1346,9 @@ type Pod struct {
 	// to the pod's node, and read its probes before they allow a replacement.
 	Spec []byte `protobuf:"bytes,10,opt,name=spec,proto3" json:"spec,omitempty"`
 	// "Guaranteed", "Burstable" or "BestEffort".
-	QosClass      string `protobuf:"bytes,12,opt,name=qos_class,json=qosClass,proto3" json:"qos_class,omitempty"`
+	QosClass string `protobuf:"bytes,12,opt,name=qos_class,json=qosClass,proto3" json:"qos_class,omitempty"`
+	// The name of the pod's RuntimeClass, if it has one.
+	RuntimeClass  string `protobuf:"bytes,13,opt,name=runtime_class,json=runtimeClass,proto3" json:"runtime_class,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1442,6 +1463,13 @@ func (x *Pod) GetSpec() []byte {
 func (x *Pod) GetQosClass() string {
 	if x != nil {
 		return x.QosClass
+	}
+	return ""
+}
+
+func (x *Pod) GetRuntimeClass() string {
+	if x != nil {
+		return x.RuntimeClass
 	}
 	return ""
 }
@@ -3637,7 +3665,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x95\a\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xad\b\n" +
 	"\aNodeRow\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x18\n" +
@@ -3659,11 +3687,15 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x05drain\x18\x10 \x01(\v2\x1c.trivet.command.v1.NodeDrainR\x05drain\x12G\n" +
 	"\x0eupstream_agent\x18\x11 \x01(\v2 .trivet.command.v1.UpstreamAgentR\rupstreamAgent\x12#\n" +
 	"\rrow_retention\x18\x12 \x01(\x03R\frowRetention\x12:\n" +
-	"\x06hosted\x18\x13 \x03(\v2\".trivet.command.v1.HostedNamespaceR\x06hosted\x1aB\n" +
+	"\x06hosted\x18\x13 \x03(\v2\".trivet.command.v1.HostedNamespaceR\x06hosted\x12T\n" +
+	"\x0esandboxed_pods\x18\x16 \x03(\v2-.trivet.command.v1.NodeRow.SandboxedPodsEntryR\rsandboxedPods\x1aB\n" +
 	"\x14MissingFeaturesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a@\n" +
+	"\x12SandboxedPodsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\">\n" +
 	"\x0fHostedNamespace\x12\x12\n" +
@@ -3675,15 +3707,16 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\n" +
 	"terminated\x18\x03 \x01(\bR\n" +
 	"terminated\x12\x18\n" +
-	"\aproblem\x18\x04 \x01(\tR\aproblem\"g\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\"\x83\x01\n" +
 	"\tContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x126\n" +
 	"\x05ports\x18\x02 \x03(\v2 .trivet.command.v1.ContainerPortR\x05ports\x12\x0e\n" +
-	"\x02id\x18\x05 \x01(\tR\x02id\"S\n" +
+	"\x02id\x18\x05 \x01(\tR\x02id\x12\x1a\n" +
+	"\binjected\x18\x06 \x01(\bR\binjected\"S\n" +
 	"\rContainerPort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\x05R\x04port\x12\x1a\n" +
-	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"\xdc\x02\n" +
+	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"\x81\x03\n" +
 	"\x03Pod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x0e\n" +
@@ -3699,7 +3732,8 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\bservices\x18\t \x03(\tR\bservices\x12\x12\n" +
 	"\x04spec\x18\n" +
 	" \x01(\fR\x04spec\x12\x1b\n" +
-	"\tqos_class\x18\f \x01(\tR\bqosClass\"\xd5\x02\n" +
+	"\tqos_class\x18\f \x01(\tR\bqosClass\x12#\n" +
+	"\rruntime_class\x18\r \x01(\tR\fruntimeClass\"\xd5\x02\n" +
 	"\vWorkloadRow\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -3956,7 +3990,7 @@ func file_trivet_command_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_command_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(Code)(0),                  // 0: trivet.command.v1.Code
 	(SessionKind)(0),           // 1: trivet.command.v1.SessionKind
@@ -4000,52 +4034,54 @@ var file_trivet_command_v1_rows_proto_goTypes = []any{
 	nil,                        // 39: trivet.command.v1.InterceptRow.MetadataEntry
 	nil,                        // 40: trivet.command.v1.NodeRow.MissingFeaturesEntry
 	nil,                        // 41: trivet.command.v1.NodeRow.LabelsEntry
-	(*ClientInfo)(nil),         // 42: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),          // 43: trivet.command.v1.AgentInfo
-	(*InterceptSpec)(nil),      // 44: trivet.command.v1.InterceptSpec
-	(Disposition)(0),           // 45: trivet.command.v1.Disposition
-	(*PodReport)(nil),          // 46: trivet.command.v1.PodReport
+	nil,                        // 42: trivet.command.v1.NodeRow.SandboxedPodsEntry
+	(*ClientInfo)(nil),         // 43: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),          // 44: trivet.command.v1.AgentInfo
+	(*InterceptSpec)(nil),      // 45: trivet.command.v1.InterceptSpec
+	(Disposition)(0),           // 46: trivet.command.v1.Disposition
+	(*PodReport)(nil),          // 47: trivet.command.v1.PodReport
 }
 var file_trivet_command_v1_rows_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.SessionRow.kind:type_name -> trivet.command.v1.SessionKind
-	42, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
-	43, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
+	43, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
+	44, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
 	2,  // 3: trivet.command.v1.SessionRow.generation:type_name -> trivet.command.v1.Generation
-	44, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
-	45, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
+	45, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
+	46, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
 	3,  // 6: trivet.command.v1.InterceptRow.owner_state:type_name -> trivet.command.v1.OwnerState
 	36, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
 	37, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
 	38, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
 	39, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
-	46, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
+	47, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
 	40, // 12: trivet.command.v1.NodeRow.missing_features:type_name -> trivet.command.v1.NodeRow.MissingFeaturesEntry
 	41, // 13: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
 	34, // 14: trivet.command.v1.NodeRow.drain:type_name -> trivet.command.v1.NodeDrain
 	10, // 15: trivet.command.v1.NodeRow.upstream_agent:type_name -> trivet.command.v1.UpstreamAgent
 	9,  // 16: trivet.command.v1.NodeRow.hosted:type_name -> trivet.command.v1.HostedNamespace
-	12, // 17: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
-	11, // 18: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
-	4,  // 19: trivet.command.v1.Pod.phase:type_name -> trivet.command.v1.PodPhase
-	13, // 20: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
-	15, // 21: trivet.command.v1.WorkloadRow.kubernetes:type_name -> trivet.command.v1.KubernetesWorkload
-	5,  // 22: trivet.command.v1.KubernetesWorkload.state:type_name -> trivet.command.v1.WorkloadState
-	11, // 23: trivet.command.v1.KubernetesWorkload.containers:type_name -> trivet.command.v1.Container
-	17, // 24: trivet.command.v1.KubernetesWorkload.services:type_name -> trivet.command.v1.Service
-	18, // 25: trivet.command.v1.Service.ports:type_name -> trivet.command.v1.ServicePort
-	16, // 26: trivet.command.v1.Service.routes:type_name -> trivet.command.v1.Route
-	21, // 27: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
-	25, // 28: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
-	27, // 29: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
-	26, // 30: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
-	30, // 31: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
-	31, // 32: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
-	32, // 33: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
-	34, // [34:34] is the sub-list for method output_type
-	34, // [34:34] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	42, // 17: trivet.command.v1.NodeRow.sandboxed_pods:type_name -> trivet.command.v1.NodeRow.SandboxedPodsEntry
+	12, // 18: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
+	11, // 19: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
+	4,  // 20: trivet.command.v1.Pod.phase:type_name -> trivet.command.v1.PodPhase
+	13, // 21: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
+	15, // 22: trivet.command.v1.WorkloadRow.kubernetes:type_name -> trivet.command.v1.KubernetesWorkload
+	5,  // 23: trivet.command.v1.KubernetesWorkload.state:type_name -> trivet.command.v1.WorkloadState
+	11, // 24: trivet.command.v1.KubernetesWorkload.containers:type_name -> trivet.command.v1.Container
+	17, // 25: trivet.command.v1.KubernetesWorkload.services:type_name -> trivet.command.v1.Service
+	18, // 26: trivet.command.v1.Service.ports:type_name -> trivet.command.v1.ServicePort
+	16, // 27: trivet.command.v1.Service.routes:type_name -> trivet.command.v1.Route
+	21, // 28: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
+	25, // 29: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
+	27, // 30: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
+	26, // 31: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
+	30, // 32: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
+	31, // 33: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
+	32, // 34: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
+	35, // [35:35] is the sub-list for method output_type
+	35, // [35:35] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_rows_proto_init() }
@@ -4065,7 +4101,7 @@ func file_trivet_command_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_rows_proto_rawDesc), len(file_trivet_command_v1_rows_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   36,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -506,7 +506,10 @@ func (x *NodeHello) GetRowRetention() int64 {
 type Workloads struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 10,000 workloads with 10,000 pods in total.
-	Workloads     []*Workload `protobuf:"bytes,1,rep,name=workloads,proto3" json:"workloads,omitempty"`
+	Workloads []*Workload `protobuf:"bytes,1,rep,name=workloads,proto3" json:"workloads,omitempty"`
+	// The pods whose network stack is not the node's kernel, Kubernetes pods included. It maps a pod's
+	// UID to the name of its runtime, such as "kata".
+	SandboxedPods map[string]string `protobuf:"bytes,2,rep,name=sandboxed_pods,json=sandboxedPods,proto3" json:"sandboxed_pods,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -544,6 +547,13 @@ func (*Workloads) Descriptor() ([]byte, []int) {
 func (x *Workloads) GetWorkloads() []*Workload {
 	if x != nil {
 		return x.Workloads
+	}
+	return nil
+}
+
+func (x *Workloads) GetSandboxedPods() map[string]string {
+	if x != nil {
+		return x.SandboxedPods
 	}
 	return nil
 }
@@ -966,8 +976,8 @@ type Intercept struct {
 	GrpcTunnel *GrpcTunnel `protobuf:"bytes,20,opt,name=grpc_tunnel,json=grpcTunnel,proto3" json:"grpc_tunnel,omitempty"`
 	// What the API for applications reports with the messages that the intercept takes.
 	Metadata map[string]string `protobuf:"bytes,21,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// If set, only the pod with this name is intercepted.
-	PodName string `protobuf:"bytes,22,opt,name=pod_name,json=podName,proto3" json:"pod_name,omitempty"`
+	// If not empty, only the pods with these names are intercepted.
+	OnlyPods []string `protobuf:"bytes,22,rep,name=only_pods,json=onlyPods,proto3" json:"only_pods,omitempty"`
 	// The container to use if none is named and none has the port.
 	DefaultContainer string `protobuf:"bytes,23,opt,name=default_container,json=defaultContainer,proto3" json:"default_container,omitempty"`
 	// What the manager has recorded of ReviewInterceptRequest.bypassing, by pod UID.
@@ -1143,11 +1153,11 @@ func (x *Intercept) GetMetadata() map[string]string {
 	return nil
 }
 
-func (x *Intercept) GetPodName() string {
+func (x *Intercept) GetOnlyPods() []string {
 	if x != nil {
-		return x.PodName
+		return x.OnlyPods
 	}
-	return ""
+	return nil
 }
 
 func (x *Intercept) GetDefaultContainer() string {
@@ -3270,9 +3280,13 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"C\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xda\x01\n" +
 	"\tWorkloads\x126\n" +
-	"\tworkloads\x18\x01 \x03(\v2\x18.trivet.node.v1.WorkloadR\tworkloads\"y\n" +
+	"\tworkloads\x18\x01 \x03(\v2\x18.trivet.node.v1.WorkloadR\tworkloads\x12S\n" +
+	"\x0esandboxed_pods\x18\x02 \x03(\v2,.trivet.node.v1.Workloads.SandboxedPodsEntryR\rsandboxedPods\x1a@\n" +
+	"\x12SandboxedPodsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"y\n" +
 	"\bWorkload\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -3302,7 +3316,7 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"intercepts\x18\x05 \x03(\v2\x19.trivet.node.v1.InterceptR\n" +
 	"intercepts\x12\x19\n" +
-	"\bapi_port\x18\x06 \x01(\rR\aapiPort\"\xc5\n" +
+	"\bapi_port\x18\x06 \x01(\rR\aapiPort\"\xc7\n" +
 	"\n" +
 	"\tIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
@@ -3329,8 +3343,8 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"targetPort\x12;\n" +
 	"\vgrpc_tunnel\x18\x14 \x01(\v2\x1a.trivet.node.v1.GrpcTunnelR\n" +
 	"grpcTunnel\x12C\n" +
-	"\bmetadata\x18\x15 \x03(\v2'.trivet.node.v1.Intercept.MetadataEntryR\bmetadata\x12\x19\n" +
-	"\bpod_name\x18\x16 \x01(\tR\apodName\x12+\n" +
+	"\bmetadata\x18\x15 \x03(\v2'.trivet.node.v1.Intercept.MetadataEntryR\bmetadata\x12\x1b\n" +
+	"\tonly_pods\x18\x16 \x03(\tR\bonlyPods\x12+\n" +
 	"\x11default_container\x18\x17 \x01(\tR\x10defaultContainer\x12F\n" +
 	"\tbypassing\x18\x18 \x03(\v2(.trivet.node.v1.Intercept.BypassingEntryR\tbypassing\x12+\n" +
 	"\x05catch\x18\x19 \x01(\v2\x15.trivet.node.v1.CatchR\x05catch\x12'\n" +
@@ -3543,7 +3557,7 @@ func file_trivet_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
+var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_trivet_node_v1_node_proto_goTypes = []any{
 	(PodState)(0),                   // 0: trivet.node.v1.PodState
 	(Intercept_State)(0),            // 1: trivet.node.v1.Intercept.State
@@ -3592,16 +3606,17 @@ var file_trivet_node_v1_node_proto_goTypes = []any{
 	(*ReportHealthResponse)(nil),    // 44: trivet.node.v1.ReportHealthResponse
 	nil,                             // 45: trivet.node.v1.NodeHello.MissingFeaturesEntry
 	nil,                             // 46: trivet.node.v1.NodeHello.LabelsEntry
-	nil,                             // 47: trivet.node.v1.Intercept.PodsEntry
-	nil,                             // 48: trivet.node.v1.Intercept.HeaderFiltersEntry
-	nil,                             // 49: trivet.node.v1.Intercept.MetadataEntry
-	nil,                             // 50: trivet.node.v1.Intercept.BypassingEntry
-	nil,                             // 51: trivet.node.v1.Agent.ContainersEntry
-	nil,                             // 52: trivet.node.v1.ContainerExport.EnvironmentEntry
-	nil,                             // 53: trivet.node.v1.Probe.HeadersEntry
-	nil,                             // 54: trivet.node.v1.PeerOwner.HeadlessServicesEntry
-	nil,                             // 55: trivet.node.v1.TrafficSample.InterceptsEntry
-	(*v1.Finding)(nil),              // 56: trivet.operator.v1.Finding
+	nil,                             // 47: trivet.node.v1.Workloads.SandboxedPodsEntry
+	nil,                             // 48: trivet.node.v1.Intercept.PodsEntry
+	nil,                             // 49: trivet.node.v1.Intercept.HeaderFiltersEntry
+	nil,                             // 50: trivet.node.v1.Intercept.MetadataEntry
+	nil,                             // 51: trivet.node.v1.Intercept.BypassingEntry
+	nil,                             // 52: trivet.node.v1.Agent.ContainersEntry
+	nil,                             // 53: trivet.node.v1.ContainerExport.EnvironmentEntry
+	nil,                             // 54: trivet.node.v1.Probe.HeadersEntry
+	nil,                             // 55: trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	nil,                             // 56: trivet.node.v1.TrafficSample.InterceptsEntry
+	(*v1.Finding)(nil),              // 57: trivet.operator.v1.Finding
 }
 var file_trivet_node_v1_node_proto_depIdxs = []int32{
 	5,  // 0: trivet.node.v1.NodeReport.hello:type_name -> trivet.node.v1.NodeHello
@@ -3611,49 +3626,50 @@ var file_trivet_node_v1_node_proto_depIdxs = []int32{
 	3,  // 4: trivet.node.v1.NodeHello.highest:type_name -> trivet.node.v1.Fence
 	46, // 5: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
 	7,  // 6: trivet.node.v1.Workloads.workloads:type_name -> trivet.node.v1.Workload
-	8,  // 7: trivet.node.v1.Workload.pods:type_name -> trivet.node.v1.Pod
-	9,  // 8: trivet.node.v1.Pod.containers:type_name -> trivet.node.v1.Container
-	10, // 9: trivet.node.v1.Container.ports:type_name -> trivet.node.v1.ContainerPort
-	3,  // 10: trivet.node.v1.DesiredState.fence:type_name -> trivet.node.v1.Fence
-	24, // 11: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
-	23, // 12: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
-	39, // 13: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
-	12, // 14: trivet.node.v1.DesiredState.intercepts:type_name -> trivet.node.v1.Intercept
-	1,  // 15: trivet.node.v1.Intercept.state:type_name -> trivet.node.v1.Intercept.State
-	47, // 16: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
-	48, // 17: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
-	14, // 18: trivet.node.v1.Intercept.grpc_tunnel:type_name -> trivet.node.v1.GrpcTunnel
-	49, // 19: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
-	50, // 20: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
-	13, // 21: trivet.node.v1.Intercept.catch:type_name -> trivet.node.v1.Catch
-	16, // 22: trivet.node.v1.AgentReport.agent:type_name -> trivet.node.v1.Agent
-	51, // 23: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
-	52, // 24: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
-	0,  // 25: trivet.node.v1.ReviewInterceptRequest.state:type_name -> trivet.node.v1.PodState
-	17, // 26: trivet.node.v1.ReviewInterceptRequest.container:type_name -> trivet.node.v1.ContainerExport
-	25, // 27: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
-	23, // 28: trivet.node.v1.AgentAssignment.log_level:type_name -> trivet.node.v1.LogLevel
-	26, // 29: trivet.node.v1.PodSpec.containers:type_name -> trivet.node.v1.ContainerSpec
-	27, // 30: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
-	28, // 31: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
-	2,  // 32: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
-	53, // 33: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
-	33, // 34: trivet.node.v1.ListPodOwnersResponse.pods:type_name -> trivet.node.v1.PodOwner
-	35, // 35: trivet.node.v1.ResolvePeersRequest.queries:type_name -> trivet.node.v1.PeerQuery
-	37, // 36: trivet.node.v1.ResolvePeersResponse.answers:type_name -> trivet.node.v1.PeerAnswer
-	38, // 37: trivet.node.v1.PeerAnswer.owners:type_name -> trivet.node.v1.PeerOwner
-	54, // 38: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
-	56, // 39: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.operator.v1.Finding
-	42, // 40: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
-	55, // 41: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
-	0,  // 42: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
-	17, // 43: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
-	43, // 44: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
-	45, // [45:45] is the sub-list for method output_type
-	45, // [45:45] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	47, // 7: trivet.node.v1.Workloads.sandboxed_pods:type_name -> trivet.node.v1.Workloads.SandboxedPodsEntry
+	8,  // 8: trivet.node.v1.Workload.pods:type_name -> trivet.node.v1.Pod
+	9,  // 9: trivet.node.v1.Pod.containers:type_name -> trivet.node.v1.Container
+	10, // 10: trivet.node.v1.Container.ports:type_name -> trivet.node.v1.ContainerPort
+	3,  // 11: trivet.node.v1.DesiredState.fence:type_name -> trivet.node.v1.Fence
+	24, // 12: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
+	23, // 13: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
+	39, // 14: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
+	12, // 15: trivet.node.v1.DesiredState.intercepts:type_name -> trivet.node.v1.Intercept
+	1,  // 16: trivet.node.v1.Intercept.state:type_name -> trivet.node.v1.Intercept.State
+	48, // 17: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
+	49, // 18: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
+	14, // 19: trivet.node.v1.Intercept.grpc_tunnel:type_name -> trivet.node.v1.GrpcTunnel
+	50, // 20: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
+	51, // 21: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
+	13, // 22: trivet.node.v1.Intercept.catch:type_name -> trivet.node.v1.Catch
+	16, // 23: trivet.node.v1.AgentReport.agent:type_name -> trivet.node.v1.Agent
+	52, // 24: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
+	53, // 25: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
+	0,  // 26: trivet.node.v1.ReviewInterceptRequest.state:type_name -> trivet.node.v1.PodState
+	17, // 27: trivet.node.v1.ReviewInterceptRequest.container:type_name -> trivet.node.v1.ContainerExport
+	25, // 28: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
+	23, // 29: trivet.node.v1.AgentAssignment.log_level:type_name -> trivet.node.v1.LogLevel
+	26, // 30: trivet.node.v1.PodSpec.containers:type_name -> trivet.node.v1.ContainerSpec
+	27, // 31: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
+	28, // 32: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
+	2,  // 33: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
+	54, // 34: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
+	33, // 35: trivet.node.v1.ListPodOwnersResponse.pods:type_name -> trivet.node.v1.PodOwner
+	35, // 36: trivet.node.v1.ResolvePeersRequest.queries:type_name -> trivet.node.v1.PeerQuery
+	37, // 37: trivet.node.v1.ResolvePeersResponse.answers:type_name -> trivet.node.v1.PeerAnswer
+	38, // 38: trivet.node.v1.PeerAnswer.owners:type_name -> trivet.node.v1.PeerOwner
+	55, // 39: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	57, // 40: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.operator.v1.Finding
+	42, // 41: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
+	56, // 42: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
+	0,  // 43: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
+	17, // 44: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
+	43, // 45: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_trivet_node_v1_node_proto_init() }
@@ -3667,7 +3683,7 @@ func file_trivet_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_node_v1_node_proto_rawDesc), len(file_trivet_node_v1_node_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   53,
+			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

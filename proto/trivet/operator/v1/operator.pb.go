@@ -870,7 +870,9 @@ type ListInterceptsResponse struct {
 	// Token for the next page. Empty on the last page.
 	NextPageToken string `protobuf:"bytes,3,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	// If the request has a workload, the workloads that it stands for. A Service can have several.
-	Workloads     []string `protobuf:"bytes,4,rep,name=workloads,proto3" json:"workloads,omitempty"`
+	Workloads []string `protobuf:"bytes,4,rep,name=workloads,proto3" json:"workloads,omitempty"`
+	// If the request has a workload, the first of its pods that trivet cannot serve.
+	Unserved      *UnservedPods `protobuf:"bytes,5,opt,name=unserved,proto3" json:"unserved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -929,6 +931,13 @@ func (x *ListInterceptsResponse) GetNextPageToken() string {
 func (x *ListInterceptsResponse) GetWorkloads() []string {
 	if x != nil {
 		return x.Workloads
+	}
+	return nil
+}
+
+func (x *ListInterceptsResponse) GetUnserved() *UnservedPods {
+	if x != nil {
+		return x.Unserved
 	}
 	return nil
 }
@@ -1036,7 +1045,7 @@ type Intercept struct {
 	Wiretap bool `protobuf:"varint,25,opt,name=wiretap,proto3" json:"wiretap,omitempty"`
 	// Current traffic. Set only by ListIntercepts, on request.
 	Traffic *InterceptTraffic `protobuf:"bytes,26,opt,name=traffic,proto3" json:"traffic,omitempty"`
-	// The number of pods that have reported that they cannot serve the intercept.
+	// The number of pods that cannot serve the intercept.
 	FailedPods uint32 `protobuf:"varint,27,opt,name=failed_pods,json=failedPods,proto3" json:"failed_pods,omitempty"`
 	// Describes the older connections that the intercept does not get, with an entry for each pod that has any.
 	Bypassing []string `protobuf:"bytes,28,rep,name=bypassing,proto3" json:"bypassing,omitempty"`
@@ -1049,7 +1058,9 @@ type Intercept struct {
 	Catch string `protobuf:"bytes,31,opt,name=catch,proto3" json:"catch,omitempty"`
 	// A URL at which an Ingress leads to the port, if there is one. Set only by
 	// ListIntercepts, for the caller's own intercepts.
-	IngressUrl    string `protobuf:"bytes,32,opt,name=ingress_url,json=ingressUrl,proto3" json:"ingress_url,omitempty"`
+	IngressUrl string `protobuf:"bytes,32,opt,name=ingress_url,json=ingressUrl,proto3" json:"ingress_url,omitempty"`
+	// If set, the intercept is limited to the pods that this Service selects, and those are not all.
+	OnlyService   string `protobuf:"bytes,33,opt,name=only_service,json=onlyService,proto3" json:"only_service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1304,6 +1315,13 @@ func (x *Intercept) GetCatch() string {
 func (x *Intercept) GetIngressUrl() string {
 	if x != nil {
 		return x.IngressUrl
+	}
+	return ""
+}
+
+func (x *Intercept) GetOnlyService() string {
+	if x != nil {
+		return x.OnlyService
 	}
 	return ""
 }
@@ -2387,7 +2405,9 @@ type Workload struct {
 	// Ports of the Kubernetes Services that select the workload.
 	ServicePorts []*ServicePort `protobuf:"bytes,11,rep,name=service_ports,json=servicePorts,proto3" json:"service_ports,omitempty"`
 	// The pods, ordered by node. Set only if the request names the workload or sets pod_details.
-	PodDetails    []*Pod `protobuf:"bytes,12,rep,name=pod_details,json=podDetails,proto3" json:"pod_details,omitempty"`
+	PodDetails []*Pod `protobuf:"bytes,12,rep,name=pod_details,json=podDetails,proto3" json:"pod_details,omitempty"`
+	// The running pods that trivet cannot serve. Absent if there are none.
+	Unserved      *UnservedPods `protobuf:"bytes,13,opt,name=unserved,proto3" json:"unserved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2506,6 +2526,132 @@ func (x *Workload) GetPodDetails() []*Pod {
 	return nil
 }
 
+func (x *Workload) GetUnserved() *UnservedPods {
+	if x != nil {
+		return x.Unserved
+	}
+	return nil
+}
+
+// UnservedPods lists pods whose traffic trivet can neither intercept nor record.
+type UnservedPods struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Number of such pods.
+	Count uint32 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	// The first ten of them. Those whose node is only disconnected come last.
+	Pods          []*UnservedPod `protobuf:"bytes,2,rep,name=pods,proto3" json:"pods,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnservedPods) Reset() {
+	*x = UnservedPods{}
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnservedPods) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnservedPods) ProtoMessage() {}
+
+func (x *UnservedPods) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnservedPods.ProtoReflect.Descriptor instead.
+func (*UnservedPods) Descriptor() ([]byte, []int) {
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *UnservedPods) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *UnservedPods) GetPods() []*UnservedPod {
+	if x != nil {
+		return x.Pods
+	}
+	return nil
+}
+
+// UnservedPod says why trivet cannot serve a pod.
+type UnservedPod struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Pod name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// A sentence that names the pod and the reason.
+	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// Whether the only reason is that trivet on the pod's node is not connected at the moment.
+	Disconnected  bool `protobuf:"varint,3,opt,name=disconnected,proto3" json:"disconnected,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnservedPod) Reset() {
+	*x = UnservedPod{}
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnservedPod) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnservedPod) ProtoMessage() {}
+
+func (x *UnservedPod) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnservedPod.ProtoReflect.Descriptor instead.
+func (*UnservedPod) Descriptor() ([]byte, []int) {
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *UnservedPod) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *UnservedPod) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *UnservedPod) GetDisconnected() bool {
+	if x != nil {
+		return x.Disconnected
+	}
+	return false
+}
+
 // Pod is one pod of a workload.
 type Pod struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2542,7 +2688,7 @@ type Pod struct {
 
 func (x *Pod) Reset() {
 	*x = Pod{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[30]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2554,7 +2700,7 @@ func (x *Pod) String() string {
 func (*Pod) ProtoMessage() {}
 
 func (x *Pod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[30]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2567,7 +2713,7 @@ func (x *Pod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pod.ProtoReflect.Descriptor instead.
 func (*Pod) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{30}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Pod) GetName() string {
@@ -2671,7 +2817,7 @@ type ContainerExit struct {
 
 func (x *ContainerExit) Reset() {
 	*x = ContainerExit{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[31]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2683,7 +2829,7 @@ func (x *ContainerExit) String() string {
 func (*ContainerExit) ProtoMessage() {}
 
 func (x *ContainerExit) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[31]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2696,7 +2842,7 @@ func (x *ContainerExit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerExit.ProtoReflect.Descriptor instead.
 func (*ContainerExit) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{31}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ContainerExit) GetContainer() string {
@@ -2746,7 +2892,7 @@ type ServicePort struct {
 
 func (x *ServicePort) Reset() {
 	*x = ServicePort{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[32]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2758,7 +2904,7 @@ func (x *ServicePort) String() string {
 func (*ServicePort) ProtoMessage() {}
 
 func (x *ServicePort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[32]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2771,7 +2917,7 @@ func (x *ServicePort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
 func (*ServicePort) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{32}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ServicePort) GetService() string {
@@ -2826,7 +2972,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[33]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2838,7 +2984,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[33]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2851,7 +2997,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{33}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Port) GetName() string {
@@ -2954,16 +3100,17 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x03own\x18\x02 \x01(\bR\x03own\x12,\n" +
 	"\x04page\x18\x03 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\x12\x1a\n" +
 	"\bworkload\x18\x04 \x01(\tR\bworkload\x12\x18\n" +
-	"\atraffic\x18\x05 \x01(\bR\atraffic\"\xb9\x01\n" +
+	"\atraffic\x18\x05 \x01(\bR\atraffic\"\xf7\x01\n" +
 	"\x16ListInterceptsResponse\x12=\n" +
 	"\n" +
 	"intercepts\x18\x01 \x03(\v2\x1d.trivet.operator.v1.InterceptR\n" +
 	"intercepts\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
 	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\x12\x1c\n" +
-	"\tworkloads\x18\x04 \x03(\tR\tworkloads\")\n" +
+	"\tworkloads\x18\x04 \x03(\tR\tworkloads\x12<\n" +
+	"\bunserved\x18\x05 \x01(\v2 .trivet.operator.v1.UnservedPodsR\bunserved\")\n" +
 	"\x13GetInterceptRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xd1\t\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xf4\t\n" +
 	"\tIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -3005,7 +3152,8 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x0fother_workloads\x18\x1e \x03(\tR\x0eotherWorkloads\x12\x14\n" +
 	"\x05catch\x18\x1f \x01(\tR\x05catch\x12\x1f\n" +
 	"\vingress_url\x18  \x01(\tR\n" +
-	"ingressUrl\x1a@\n" +
+	"ingressUrl\x12!\n" +
+	"\fonly_service\x18! \x01(\tR\vonlyService\x1a@\n" +
 	"\x12HeaderFiltersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x98\x02\n" +
@@ -3080,7 +3228,7 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\aService\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
-	"\bselector\x18\x03 \x01(\tR\bselector\"\x99\x03\n" +
+	"\bselector\x18\x03 \x01(\tR\bselector\"\xd7\x03\n" +
 	"\bWorkload\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -3095,7 +3243,15 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	" \x01(\rR\adesired\x12D\n" +
 	"\rservice_ports\x18\v \x03(\v2\x1f.trivet.operator.v1.ServicePortR\fservicePorts\x128\n" +
 	"\vpod_details\x18\f \x03(\v2\x17.trivet.operator.v1.PodR\n" +
-	"podDetails\"\xaa\x03\n" +
+	"podDetails\x12<\n" +
+	"\bunserved\x18\r \x01(\v2 .trivet.operator.v1.UnservedPodsR\bunserved\"Y\n" +
+	"\fUnservedPods\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\rR\x05count\x123\n" +
+	"\x04pods\x18\x02 \x03(\v2\x1f.trivet.operator.v1.UnservedPodR\x04pods\"_\n" +
+	"\vUnservedPod\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12\"\n" +
+	"\fdisconnected\x18\x03 \x01(\bR\fdisconnected\"\xaa\x03\n" +
 	"\x03Pod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
@@ -3142,7 +3298,7 @@ func file_trivet_operator_v1_operator_proto_rawDescGZIP() []byte {
 	return file_trivet_operator_v1_operator_proto_rawDescData
 }
 
-var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*Page)(nil),                    // 0: trivet.operator.v1.Page
 	(*StatusRequest)(nil),           // 1: trivet.operator.v1.StatusRequest
@@ -3174,55 +3330,60 @@ var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*ListWorkloadsResponse)(nil),   // 27: trivet.operator.v1.ListWorkloadsResponse
 	(*Service)(nil),                 // 28: trivet.operator.v1.Service
 	(*Workload)(nil),                // 29: trivet.operator.v1.Workload
-	(*Pod)(nil),                     // 30: trivet.operator.v1.Pod
-	(*ContainerExit)(nil),           // 31: trivet.operator.v1.ContainerExit
-	(*ServicePort)(nil),             // 32: trivet.operator.v1.ServicePort
-	(*Port)(nil),                    // 33: trivet.operator.v1.Port
-	nil,                             // 34: trivet.operator.v1.Intercept.HeaderFiltersEntry
-	nil,                             // 35: trivet.operator.v1.Node.MissingFeaturesEntry
-	(*timestamppb.Timestamp)(nil),   // 36: google.protobuf.Timestamp
-	(deployer.AgentState)(0),        // 37: tricorder.deployer.servicepb.AgentState
-	(*durationpb.Duration)(nil),     // 38: google.protobuf.Duration
+	(*UnservedPods)(nil),            // 30: trivet.operator.v1.UnservedPods
+	(*UnservedPod)(nil),             // 31: trivet.operator.v1.UnservedPod
+	(*Pod)(nil),                     // 32: trivet.operator.v1.Pod
+	(*ContainerExit)(nil),           // 33: trivet.operator.v1.ContainerExit
+	(*ServicePort)(nil),             // 34: trivet.operator.v1.ServicePort
+	(*Port)(nil),                    // 35: trivet.operator.v1.Port
+	nil,                             // 36: trivet.operator.v1.Intercept.HeaderFiltersEntry
+	nil,                             // 37: trivet.operator.v1.Node.MissingFeaturesEntry
+	(*timestamppb.Timestamp)(nil),   // 38: google.protobuf.Timestamp
+	(deployer.AgentState)(0),        // 39: tricorder.deployer.servicepb.AgentState
+	(*durationpb.Duration)(nil),     // 40: google.protobuf.Duration
 }
 var file_trivet_operator_v1_operator_proto_depIdxs = []int32{
 	5,  // 0: trivet.operator.v1.StatusResponse.servers:type_name -> trivet.operator.v1.Server
 	3,  // 1: trivet.operator.v1.StatusResponse.elections:type_name -> trivet.operator.v1.Election
-	36, // 2: trivet.operator.v1.Election.time:type_name -> google.protobuf.Timestamp
+	38, // 2: trivet.operator.v1.Election.time:type_name -> google.protobuf.Timestamp
 	4,  // 3: trivet.operator.v1.Server.indexes:type_name -> trivet.operator.v1.LogIndexes
 	0,  // 4: trivet.operator.v1.ListSessionsRequest.page:type_name -> trivet.operator.v1.Page
 	8,  // 5: trivet.operator.v1.ListSessionsResponse.sessions:type_name -> trivet.operator.v1.Session
-	36, // 6: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
+	38, // 6: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
 	0,  // 7: trivet.operator.v1.ListInterceptsRequest.page:type_name -> trivet.operator.v1.Page
 	12, // 8: trivet.operator.v1.ListInterceptsResponse.intercepts:type_name -> trivet.operator.v1.Intercept
-	36, // 9: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
-	36, // 10: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
-	36, // 11: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
-	34, // 12: trivet.operator.v1.Intercept.header_filters:type_name -> trivet.operator.v1.Intercept.HeaderFiltersEntry
-	13, // 13: trivet.operator.v1.Intercept.traffic:type_name -> trivet.operator.v1.InterceptTraffic
-	0,  // 14: trivet.operator.v1.ListNodesRequest.page:type_name -> trivet.operator.v1.Page
-	17, // 15: trivet.operator.v1.ListNodesRequest.rows:type_name -> trivet.operator.v1.RowSelection
-	19, // 16: trivet.operator.v1.ListNodesResponse.nodes:type_name -> trivet.operator.v1.Node
-	35, // 17: trivet.operator.v1.Node.missing_features:type_name -> trivet.operator.v1.Node.MissingFeaturesEntry
-	36, // 18: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
-	21, // 19: trivet.operator.v1.Node.drain:type_name -> trivet.operator.v1.NodeDrain
-	20, // 20: trivet.operator.v1.Node.upstream_agent:type_name -> trivet.operator.v1.UpstreamAgent
-	37, // 21: trivet.operator.v1.UpstreamAgent.state:type_name -> tricorder.deployer.servicepb.AgentState
-	38, // 22: trivet.operator.v1.DrainNodeRequest.grace:type_name -> google.protobuf.Duration
-	0,  // 23: trivet.operator.v1.ListWorkloadsRequest.page:type_name -> trivet.operator.v1.Page
-	29, // 24: trivet.operator.v1.ListWorkloadsResponse.workloads:type_name -> trivet.operator.v1.Workload
-	28, // 25: trivet.operator.v1.ListWorkloadsResponse.orphan_services:type_name -> trivet.operator.v1.Service
-	33, // 26: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
-	32, // 27: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
-	30, // 28: trivet.operator.v1.Workload.pod_details:type_name -> trivet.operator.v1.Pod
-	36, // 29: trivet.operator.v1.Pod.created:type_name -> google.protobuf.Timestamp
-	36, // 30: trivet.operator.v1.Pod.state_since:type_name -> google.protobuf.Timestamp
-	31, // 31: trivet.operator.v1.Pod.last_exit:type_name -> trivet.operator.v1.ContainerExit
-	36, // 32: trivet.operator.v1.ContainerExit.time:type_name -> google.protobuf.Timestamp
-	33, // [33:33] is the sub-list for method output_type
-	33, // [33:33] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	30, // 9: trivet.operator.v1.ListInterceptsResponse.unserved:type_name -> trivet.operator.v1.UnservedPods
+	38, // 10: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
+	38, // 11: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
+	38, // 12: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
+	36, // 13: trivet.operator.v1.Intercept.header_filters:type_name -> trivet.operator.v1.Intercept.HeaderFiltersEntry
+	13, // 14: trivet.operator.v1.Intercept.traffic:type_name -> trivet.operator.v1.InterceptTraffic
+	0,  // 15: trivet.operator.v1.ListNodesRequest.page:type_name -> trivet.operator.v1.Page
+	17, // 16: trivet.operator.v1.ListNodesRequest.rows:type_name -> trivet.operator.v1.RowSelection
+	19, // 17: trivet.operator.v1.ListNodesResponse.nodes:type_name -> trivet.operator.v1.Node
+	37, // 18: trivet.operator.v1.Node.missing_features:type_name -> trivet.operator.v1.Node.MissingFeaturesEntry
+	38, // 19: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
+	21, // 20: trivet.operator.v1.Node.drain:type_name -> trivet.operator.v1.NodeDrain
+	20, // 21: trivet.operator.v1.Node.upstream_agent:type_name -> trivet.operator.v1.UpstreamAgent
+	39, // 22: trivet.operator.v1.UpstreamAgent.state:type_name -> tricorder.deployer.servicepb.AgentState
+	40, // 23: trivet.operator.v1.DrainNodeRequest.grace:type_name -> google.protobuf.Duration
+	0,  // 24: trivet.operator.v1.ListWorkloadsRequest.page:type_name -> trivet.operator.v1.Page
+	29, // 25: trivet.operator.v1.ListWorkloadsResponse.workloads:type_name -> trivet.operator.v1.Workload
+	28, // 26: trivet.operator.v1.ListWorkloadsResponse.orphan_services:type_name -> trivet.operator.v1.Service
+	35, // 27: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
+	34, // 28: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
+	32, // 29: trivet.operator.v1.Workload.pod_details:type_name -> trivet.operator.v1.Pod
+	30, // 30: trivet.operator.v1.Workload.unserved:type_name -> trivet.operator.v1.UnservedPods
+	31, // 31: trivet.operator.v1.UnservedPods.pods:type_name -> trivet.operator.v1.UnservedPod
+	38, // 32: trivet.operator.v1.Pod.created:type_name -> google.protobuf.Timestamp
+	38, // 33: trivet.operator.v1.Pod.state_since:type_name -> google.protobuf.Timestamp
+	33, // 34: trivet.operator.v1.Pod.last_exit:type_name -> trivet.operator.v1.ContainerExit
+	38, // 35: trivet.operator.v1.ContainerExit.time:type_name -> google.protobuf.Timestamp
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_trivet_operator_v1_operator_proto_init() }
@@ -3236,7 +3397,7 @@ func file_trivet_operator_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_operator_v1_operator_proto_rawDesc), len(file_trivet_operator_v1_operator_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   36,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

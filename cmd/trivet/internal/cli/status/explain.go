@@ -13,6 +13,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpfilter"
+	"trivet/internal/output/nodeview"
 	"trivet/internal/output/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -62,7 +63,7 @@ type namedRequest struct {
 }
 
 func explain(list *operatorv1.ListInterceptsResponse, requests []namedRequest) explanation {
-	view, groups := explanation{Ports: []routeView{}}, groupPods(list)
+	view, groups := explanation{Ports: []routeView{}, Unserved: nodeview.DescribeUnserved(list.GetUnserved())}, groupPods(list)
 	for _, group := range groups {
 		byPort := groupByTCPPort(group.intercepts)
 		for _, port := range slices.Sorted(maps.Keys(byPort)) {
@@ -98,22 +99,33 @@ type podGroup struct {
 	intercepts []*operatorv1.Intercept
 }
 
-// groupPods returns a group for each pod with intercepts of its own, and one for the remaining pods of each workload.
+// nameScope returns the pods to which an intercept is limited, or "" for all of its workload.
+func nameScope(i *operatorv1.Intercept) string {
+	switch {
+	case i.GetOnlyPod() != "":
+		return "pod " + i.GetOnlyPod()
+	case i.GetOnlyService() != "":
+		return "the pods behind svc/" + i.GetOnlyService()
+	}
+	return ""
+}
+
+// groupPods returns a group for each pod or Service with intercepts of its own, and one for the remaining pods of each workload.
 func groupPods(list *operatorv1.ListInterceptsResponse) (groups []podGroup) {
 	for _, workload := range list.GetWorkloads() {
-		listFor := func(pod string) []*operatorv1.Intercept {
+		listFor := func(scope string) []*operatorv1.Intercept {
 			return slices.DeleteFunc(slices.Clone(list.GetIntercepts()), func(i *operatorv1.Intercept) bool {
-				return i.GetWorkload() != workload || cmp.Or(i.GetOnlyPod(), pod) != pod
+				return i.GetWorkload() != workload || cmp.Or(nameScope(i), scope) != scope
 			})
 		}
-		pods, rest := map[string]bool{}, "workload "+workload
+		scopes, rest := map[string]bool{}, "workload "+workload
 		for _, i := range list.GetIntercepts() {
-			if i.GetWorkload() == workload && i.GetOnlyPod() != "" {
-				pods[i.GetOnlyPod()], rest = true, "any other pod of "+workload
+			if i.GetWorkload() == workload && nameScope(i) != "" {
+				scopes[nameScope(i)], rest = true, "any other pod of "+workload
 			}
 		}
-		for _, pod := range slices.Sorted(maps.Keys(pods)) {
-			groups = append(groups, podGroup{"pod " + pod, listFor(pod)})
+		for _, scope := range slices.Sorted(maps.Keys(scopes)) {
+			groups = append(groups, podGroup{scope, listFor(scope)})
 		}
 		groups = append(groups, podGroup{rest, listFor("")})
 	}
@@ -125,6 +137,8 @@ type explanation struct {
 	Ports []routeView `json:"ports"`
 	// NotIntercepted describes the pods that have none of the routes in Ports.
 	NotIntercepted []string `json:"notIntercepted,omitempty"`
+	// Unserved describes the pods that trivet cannot serve, to which Ports does not apply.
+	Unserved string `json:"unserved,omitempty"`
 }
 
 type routeView struct {
@@ -191,6 +205,9 @@ var ruleColumns = []render.Column[ruleView]{
 }
 
 func (v explanation) print(a *cli.App, w io.Writer) error {
+	if v.Unserved != "" {
+		fmt.Fprintln(w, render.Clean(v.Unserved))
+	}
 	for n, route := range v.Ports {
 		where := fmt.Sprint("port ", route.Port)
 		if route.Pods != "" {

@@ -23,6 +23,7 @@ type interceptView struct {
 	Name           string     `json:"name"`
 	Workload       string     `json:"workload"`
 	OnlyPod        string     `json:"onlyPod,omitempty"`
+	OnlyService    string     `json:"onlyService,omitempty"`
 	OtherWorkloads []string   `json:"otherWorkloads,omitempty"`
 	Namespace      string     `json:"namespace,omitempty"`
 	Client         string     `json:"client"`
@@ -47,6 +48,7 @@ func viewIntercept(i *operatorv1.Intercept) interceptView {
 		OwnerState: i.GetOwnerState(), Message: i.GetMessage(), ContainerPort: i.GetContainerPort(),
 		Filter: shapeOf(i).String(), Wiretap: i.GetWiretap(), Catch: i.GetCatch(),
 		TargetHost: i.GetTargetHost(), TargetPort: i.GetTargetPort(), CreatedAt: render.OptionalTime(i.GetCreatedAt()),
+		OnlyService: i.GetOnlyService(),
 	}
 	if key := httpfilter.VisibleKey(i.GetHeaderFilters()); key != "" {
 		v.Links = httpfilter.NewLinks(i.GetIngressUrl(), key)
@@ -85,6 +87,9 @@ func (i interceptView) state() string {
 func (i interceptView) scope() string {
 	if i.OnlyPod != "" {
 		return "pod/" + i.OnlyPod
+	}
+	if i.OnlyService != "" {
+		return "svc/" + i.OnlyService
 	}
 	return strings.Join(append([]string{i.Workload}, i.OtherWorkloads...), ",")
 }

@@ -16,7 +16,9 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/output/nodeview"
 	"trivet/internal/output/render"
+	"trivet/internal/slicesx"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -34,6 +36,8 @@ type workloadView struct {
 	ServicePorts []servicePortView `json:"servicePorts,omitempty"`
 	Nodes        []string          `json:"nodes"`
 	Intercepts   []interceptView   `json:"intercepts"`
+	// Unserved describes the pods that trivet cannot serve.
+	Unserved string `json:"unserved,omitempty"`
 }
 
 type portView struct {
@@ -68,7 +72,7 @@ func viewWorkload(w *operatorv1.Workload) workloadView {
 	v := workloadView{
 		Name: w.GetName(), Namespace: w.GetNamespace(), Kind: w.GetKind(), Pods: w.GetPods(), Agents: w.GetAgents(),
 		Nodes: append([]string{}, w.GetNodes()...), Intercepts: []interceptView{},
-		Ports: []portView{}, Ready: w.GetReady(), Desired: w.GetDesired(),
+		Ports: []portView{}, Ready: w.GetReady(), Desired: w.GetDesired(), Unserved: nodeview.DescribeUnserved(w.GetUnserved()),
 	}
 	for _, p := range w.GetPorts() {
 		v.Ports = append(v.Ports, portView{Name: p.GetName(), Port: p.GetPort(), Protocol: p.GetProtocol(), Container: p.GetContainer()})
@@ -169,7 +173,20 @@ func runList(ctx context.Context, a *cli.App, pool *client.Pool, ref string, all
 		}},
 		{Name: "NODES", Wide: true, Value: func(w workloadView) string { return strings.Join(w.Nodes, ",") }},
 	}
+	defer noteUnserved(a.Printer(), views)
 	return render.List(a.Printer(), views, 0, "workloads", columns)
+}
+
+// noteUnserved explains the first workloads that have pods which trivet cannot serve.
+func noteUnserved(p *render.Printer, views []workloadView) {
+	const maxNotes = 10 // a node without trivet can affect a hundred workloads
+	views = slicesx.Filter(views, func(w workloadView) bool { return w.Unserved != "" && !p.Format.Structured() })
+	for _, w := range views[:min(len(views), maxNotes)] {
+		p.Notef("%s: %s.", w.Name, w.Unserved)
+	}
+	if more := len(views) - maxNotes; more > 0 {
+		p.Notef("%d more workloads have pods that trivet cannot serve. To see them, add -o yaml.", more)
+	}
 }
 
 // collectWorkloads returns the workloads of a namespace, or of all if it is empty, with their intercepts.
