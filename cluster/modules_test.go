@@ -28,6 +28,8 @@ import (
 	"trivet/proto/trivet/module/v1/modulesvc"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/clustertest"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/wait"
@@ -271,4 +273,70 @@ func TestPushRequiresTrustedSignature(t *testing.T) {
 	if got := res.GetBundle().GetSigner(); got != modbundle.KeyID(pub) {
 		t.Errorf("Signer = %q, want the trusted key", got)
 	}
+}
+
+// Every server tells the readers of rows which of them have left with a node.
+func TestRemovedNodeIsListedForReaders(t *testing.T) {
+	f := newFixture(t, 3)
+	report := hello("node-2", nil)
+	report.Workloads = &nodev1.Workloads{Workloads: []*nodev1.Workload{
+		{Namespace: "default", Name: "echo", Kind: "Deployment", Pods: []*nodev1.Pod{{Name: "echo-1", Uid: "uid-1"}}},
+		{Namespace: "bank", Name: "ledger", Kind: "Deployment", Pods: []*nodev1.Pod{{Name: "ledger-0", Uid: "uid-2"}}},
+	}}
+	control, _, err := f.sync(f.Servers[1], "node-2", report)
+	must(t, err)
+	report = hello("node-3", nil)
+	report.Workloads = &nodev1.Workloads{Workloads: []*nodev1.Workload{
+		{Namespace: "shop", Name: "web", Kind: "Deployment", Pods: []*nodev1.Pod{{Name: "web-0", Uid: "uid-3"}}},
+	}}
+	_, _, err = f.sync(f.Servers[1], "node-3", report)
+	must(t, err)
+	pushed, _ := f.pushModule(f.Servers[0], "1.0.0")
+	_, err = f.modulesClient(f.Servers[0], pki.RoleOperator, "root").Deploy(f.ctx, &modulev1.DeployRequest{
+		Name: "exec-snoop", Digest: pushed.GetBundle().GetDigest(), Strategy: &modulev1.Strategy{SkipPreflight: true},
+	})
+	must(t, err)
+	recvAssignment(t, f.openModuleStream(f.Servers[1], "node-2", nil), nil)
+	operator := operatorsvc.NewOperatorClient(f.Conn(f.Servers[0], pki.RoleOperator, "root"))
+	for client, namespace := range map[string]string{"alice": "shop", "bob": "bank"} {
+		_, err = operator.PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{
+			Name: client, Identities: []string{"spiffe://test/client/" + client}, Namespaces: []string{namespace}, AllowObserve: true,
+		}})
+		must(t, err)
+	}
+	must(t, control.CloseSend())
+	wait.For(t, wait.Timeout, "node-2 is removed", func() error {
+		_, err := operator.RemoveNode(f.ctx, &operatorv1.RemoveNodeRequest{Name: "node-2"})
+		return err
+	})
+
+	for _, c := range []struct {
+		role                  pki.Role
+		name, namespace, want string
+	}{
+		{pki.RoleOperator, "root", "", "node-2 [exec-snoop]"},
+		{pki.RoleOperator, "root", "default", "node-2 [exec-snoop]"},
+		{pki.RoleOperator, "root", "shop", ""},
+		{pki.RoleClient, "alice", "", ""},
+		{pki.RoleClient, "bob", "bank", "no node runs a pod of bank; those that did have been removed, and their rows with them"},
+	} {
+		for _, server := range f.Servers {
+			api := operatorsvc.NewOperatorClient(f.Conn(server, c.role, c.name))
+			wait.For(t, wait.Timeout, "the removed nodes of "+c.name+" in "+c.namespace, func() error {
+				res, err := api.ListNodes(f.ctx, &operatorv1.ListNodesRequest{Rows: &operatorv1.RowSelection{Namespace: c.namespace}})
+				var got string
+				if err != nil {
+					got = errs.From(err).Message
+				}
+				for _, n := range res.GetRemovedNodes() {
+					got += fmt.Sprint(n.GetName(), " ", n.GetModules())
+				}
+				if got != c.want {
+					return fmt.Errorf("got %q, want %q", got, c.want)
+				}
+				return nil
+			})
+		}
+	}
+	f.CheckDigests()
 }

@@ -10,7 +10,7 @@ import (
 
 // SchemaVersion identifies the canonical encoding and the row schema. Increase it
 // whenever either changes. Digests of different versions are not comparable.
-const SchemaVersion uint32 = 20
+const SchemaVersion uint32 = 21
 
 // sum is the sum of row hashes modulo 2^256. It is independent of insertion order,
 // and a row is removed by subtraction.

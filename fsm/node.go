@@ -60,6 +60,10 @@ func (t *tx) putNode(op *commandv1.PutNode) *commandv1.Result {
 	row.SandboxedPods = old.GetSandboxedPods()
 	// A restarted node gets a new grace period to open its module stream.
 	row.ModulesAbsent = old.GetModulesAbsent() && old.GetBootId() == row.GetBootId()
+	if row.GetModulesAbsent() {
+		row.ModulesAbsentAt = old.GetModulesAbsentAt()
+	}
+	row.RegisteredAt = cmp.Or(old.GetRegisteredAt(), t.now())
 	put(t, &t.work.nodes, row)
 	return withNode(row)
 }
@@ -101,6 +105,7 @@ func (t *tx) removeNode(op *commandv1.RemoveNode) *commandv1.Result {
 			t.replacePods(row, withoutNode(row.GetPods(), name))
 		}
 	}
+	t.recordRemovedNode(name)
 	t.dropInstancesOn(name)
 	drop(t, &t.work.nodes, name)
 	return done()
@@ -144,14 +149,17 @@ func (t *tx) terminateUpstreamAgent(pod *commandv1.EndedPod) {
 	t.dropInstancesOn(row.GetName())
 	row = edit(row)
 	row.UpstreamAgent = &commandv1.UpstreamAgent{PodUid: agent.GetPodUid(), PodFound: agent.GetPodFound(), Terminated: true}
-	row.Modules, row.ModulesAbsent, row.ReportedAt = false, false, t.now()
+	row.Modules, row.ModulesAbsent, row.ModulesAbsentAt, row.ReportedAt = false, false, 0, t.now()
 	put(t, &t.work.nodes, row)
 }
 
 func (t *tx) setModulesAbsent(name string, absent bool) {
 	if row, ok := t.work.nodes.get(name); ok && row.GetModulesAbsent() != absent {
 		row = edit(row)
-		row.ModulesAbsent = absent
+		row.ModulesAbsent, row.ModulesAbsentAt = absent, 0
+		if absent {
+			row.ModulesAbsentAt = t.now()
+		}
 		put(t, &t.work.nodes, row)
 	}
 }

@@ -27,6 +27,7 @@ type tables struct {
 	instances  table[*commandv1.InstanceRow]
 	rollouts   table[*commandv1.RolloutRow]
 	preflights table[*commandv1.PreflightRow]
+	departed   table[*commandv1.RemovedNodeRow]
 }
 
 func newTables() tables {
@@ -49,6 +50,7 @@ func newTables() tables {
 		instances:  newTable(instanceKind),
 		rollouts:   newTable(rolloutKind),
 		preflights: newTable(preflightKind),
+		departed:   newTable(removedNodeKind),
 	}
 }
 
@@ -72,6 +74,7 @@ func (t *tables) publish(prev *tables) tables {
 		instances:  t.instances.publish(&prev.instances),
 		rollouts:   t.rollouts.publish(&prev.rollouts),
 		preflights: t.preflights.publish(&prev.preflights),
+		departed:   t.departed.publish(&prev.departed),
 	}
 }
 
@@ -93,7 +96,7 @@ func (t *tables) allTables(yield func(anyTable) bool) {
 	for _, each := range [...]anyTable{
 		&t.sessions, &t.intercepts, &t.nodes, &t.workloads, &t.identities, &t.tokens, &t.configs, &t.servers,
 		&t.writers, &t.results, &t.keys, &t.policies, &t.removals,
-		&t.bundles, &t.modules, &t.instances, &t.rollouts, &t.preflights,
+		&t.bundles, &t.modules, &t.instances, &t.rollouts, &t.preflights, &t.departed,
 	} {
 		if !yield(each) {
 			return

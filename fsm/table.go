@@ -15,8 +15,8 @@ import (
 // never change or be reused.
 type Table uint8
 
-// The tables. TableDedupe and TableRemovals produce no events, and TableMeta has one
-// row.
+// The tables. TableDedupe, TableRemovals and TableRemovedNodes produce no events, and
+// TableMeta has one row.
 const (
 	TableSessions Table = iota + 1
 	TableIntercepts
@@ -36,12 +36,13 @@ const (
 	TableInstances
 	TableRollouts
 	TablePreflights
+	TableRemovedNodes
 )
 
 var tableNames = [...]string{
 	"", "sessions", "intercepts", "nodes", "workloads", "identities", "tokens", "dedupe", "config",
 	"servers", "meta", "keys", "policies", "removals", "bundles", "modules", "instances", "rollouts",
-	"preflights",
+	"preflights", "removed nodes",
 }
 
 // String returns the table's name, plural and lower case.

@@ -86,19 +86,31 @@ func toSelection(conditions []Condition) *operatorv1.RowSelection {
 // listNodes returns the nodes to read from, sorted by name. An observer gets only the nodes that
 // may have rows that satisfy conditions.
 func (r *Reader) listNodes(ctx context.Context, conditions []Condition) ([]*operatorv1.Node, error) {
+	nodes, _, err := r.listNodesAndRemoved(ctx, conditions)
+	return nodes, err
+}
+
+// selects reports whether the reader's Nodes and Exclude admit a node.
+func (r *Reader) selects(node string) bool {
+	return slices.Contains(r.Nodes, node) || (len(r.Nodes) == 0 && !slices.Contains(r.Exclude, node))
+}
+
+// listNodesAndRemoved is like listNodes, but also returns the removed nodes that it would have read from.
+func (r *Reader) listNodesAndRemoved(
+	ctx context.Context, conditions []Condition,
+) (out []*operatorv1.Node, removed []*operatorv1.RemovedNode, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, managerTimeout)
 	defer cancel()
 	api := operatorsvc.NewOperatorClient(r.Pool)
 	missing := slices.Clone(r.Nodes)
-	var out []*operatorv1.Node
 	for page := new(operatorv1.Page); ; {
 		res, err := api.ListNodes(ctx, &operatorv1.ListNodesRequest{Page: page, Rows: toSelection(conditions)})
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
+		removed = append(removed, res.GetRemovedNodes()...)
 		for _, n := range res.GetNodes() {
-			byDefault := len(r.Nodes) == 0 && n.GetModules() && !slices.Contains(r.Exclude, n.GetName())
-			if byDefault || slices.Contains(r.Nodes, n.GetName()) {
+			if r.selects(n.GetName()) && (n.GetModules() || len(r.Nodes) > 0) {
 				out = append(out, n)
 			}
 			missing = slices.DeleteFunc(missing, func(name string) bool { return name == n.GetName() })
@@ -111,12 +123,12 @@ func (r *Reader) listNodes(ctx context.Context, conditions []Condition) ([]*oper
 	switch {
 	case len(missing) > 0:
 		// A misspelled name must not look like a node without rows.
-		return nil, errs.Errorf(codes.NotFound, "node %q not found", missing[0]).WithHint("run `trivet admin node list` to see the nodes")
+		return nil, nil, errs.Errorf(codes.NotFound, "node %q not found", missing[0]).WithHint("run `trivet admin node list` to see the nodes")
 	case len(out) == 0:
-		return nil, errs.New(codes.NotFound, "NO_MODULES", "no node runs modules whose rows trivet can read").
+		return nil, nil, errs.New(codes.NotFound, "NO_MODULES", "no node runs modules whose rows trivet can read").
 			WithHint("set modules: {enabled: true} in the node configuration; upstream Tricorder agents write only to PostgreSQL")
 	}
-	return out, nil
+	return out, slices.DeleteFunc(removed, func(n *operatorv1.RemovedNode) bool { return !r.selects(n.GetName()) }), nil
 }
 
 // listModules returns the manager's modules by name, or nil if the caller may not

@@ -115,7 +115,8 @@ func (s *Snapshot) Scan(ctx context.Context, req ScanRequest) (*Stream, error) {
 	if err != nil {
 		return nil, err
 	}
-	candidates, conditions, err := filterNodes(s.nodes, append(s.scope.allConditions(), req.allConditions()...))
+	all := append(s.scope.allConditions(), req.allConditions()...)
+	candidates, conditions, err := filterNodes(s.nodes, all)
 	if err != nil {
 		return nil, err
 	}
@@ -126,6 +127,7 @@ func (s *Snapshot) Scan(ctx context.Context, req ScanRequest) (*Stream, error) {
 	if err := s.tolerate(req.Module, failures...); err != nil {
 		return nil, err
 	}
+	s.log.addRemoved(s.selectRemoved(req.Module, all))
 	req.Conditions = conditions
 	ctx, cancel := context.WithCancelCause(ctx)
 	stream := &Stream{batches: make(chan Batch), cancel: cancel}

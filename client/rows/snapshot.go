@@ -39,6 +39,7 @@ type Snapshot struct {
 	conditions []Condition       // select the nodes of an observer
 	previous   map[tableID]table // each table as of the last Advance; scans begin at its end
 	nodes      []*node
+	removed    []*operatorv1.RemovedNode
 	tables     []map[string]table          // by node index and module; nil for a node that has not answered
 	modules    map[string]*modulev1.Module // nil if unknown
 	log        warningLog
@@ -119,10 +120,11 @@ func (s *Snapshot) readableTables() iter.Seq2[tableID, table] {
 
 // describeNodes connects to the current nodes and replaces their stored descriptions.
 func (s *Snapshot) describeNodes(ctx context.Context) error {
-	listed, err := s.reader.listNodes(ctx, s.conditions)
+	listed, removed, err := s.reader.listNodesAndRemoved(ctx, s.conditions)
 	if err != nil {
 		return err
 	}
+	s.removed = removed
 	s.modules, err = s.reader.listModules(ctx)
 	if err != nil {
 		return err

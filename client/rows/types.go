@@ -63,6 +63,9 @@ const (
 	WarningNode WarningKind = "node"
 	// WarningGap means that the selected workloads may lack rows in the selected period.
 	WarningGap WarningKind = "gap"
+	// WarningRemoved means that a node that held rows of the selected period has been removed. The
+	// message names the nodes.
+	WarningRemoved WarningKind = "removed"
 	// WarningLate means that a node has yet to process a part of the selected period. The
 	// message names the node.
 	WarningLate WarningKind = "late"

@@ -12,6 +12,7 @@ import (
 
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
 )
@@ -20,9 +21,10 @@ import (
 // concurrent use.
 type warningLog struct {
 	mu       sync.Mutex
-	warnings map[Warning]bool // guarded by mu
-	gaps     []*rowv1.Gap     // guarded by mu
-	gapNodes []string         // guarded by mu
+	warnings map[Warning]bool                 // guarded by mu
+	gaps     []*rowv1.Gap                     // guarded by mu
+	gapNodes []string                         // guarded by mu
+	removed  map[*operatorv1.RemovedNode]bool // guarded by mu
 }
 
 func (l *warningLog) add(w Warning) {
@@ -42,7 +44,18 @@ func (l *warningLog) addGaps(node string, gaps []*rowv1.Gap) {
 	}
 }
 
-// list returns the warnings, of which one describes all gaps.
+func (l *warningLog) addRemoved(nodes []*operatorv1.RemovedNode) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.removed == nil {
+		l.removed = make(map[*operatorv1.RemovedNode]bool)
+	}
+	for _, n := range nodes {
+		l.removed[n] = true
+	}
+}
+
+// list returns the warnings, of which one describes all gaps, and one all removed nodes.
 func (l *warningLog) list() []Warning {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -52,7 +65,7 @@ func (l *warningLog) list() []Warning {
 	if len(l.gaps) > 0 {
 		all = append(all, Warning{Kind: WarningGap, Message: describeGaps(l.gaps, l.gapNodes...)})
 	}
-	return all
+	return append(all, warnOfRemoved(slices.Collect(maps.Keys(l.removed)))...)
 }
 
 func (l *warningLog) addState(node, module string, state *rowv1.ModuleState) {

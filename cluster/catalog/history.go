@@ -7,11 +7,13 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"trivet/fsm"
 )
 
 const (
 	// placementMemory is how long nodes keep rows by default.
-	placementMemory = 24 * time.Hour
+	placementMemory time.Duration = fsm.DefaultRowRetention
 	// addressMemory covers the age of a row when its node asks about its peer. That of an
 	// unanswered request is the oldest.
 	addressMemory = 5 * time.Minute

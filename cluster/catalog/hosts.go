@@ -49,6 +49,24 @@ func listHosted(c Catalog, node *commandv1.NodeRow) map[string]time.Time {
 	return seen
 }
 
+// LastHosted returns the latest time at which a removed node may have had a pod of a namespace that
+// includes selects, in Unix nanoseconds, or zero if it had none.
+func LastHosted(c Catalog, node *commandv1.RemovedNodeRow, includes func(namespace string) bool) (last int64) {
+	seen := c.NamespacesOn(node.GetName())
+	for _, h := range node.GetHosted() {
+		// The exact time is known only to a server that was running then.
+		if _, isKnown := seen[h.GetName()]; !isKnown {
+			seen[h.GetName()] = time.Unix(0, h.GetSeenAt()).Add(hostLag + hostInterval)
+		}
+	}
+	for namespace, at := range seen {
+		if includes(namespace) {
+			last = max(last, at.UnixNano())
+		}
+	}
+	return last
+}
+
 // A Proposer changes the replicated state.
 type Proposer interface {
 	Root() *fsm.Root

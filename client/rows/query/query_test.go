@@ -20,12 +20,14 @@ import (
 
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/client/rows"
 	"trivet/internal/auth/rpcroles"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowproto"
 	modulev1 "trivet/proto/trivet/module/v1"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
 	"trivet/rowset"
@@ -557,4 +559,48 @@ func TestSlowNodeIsAwaited(t *testing.T) {
 	wg.Go(func() { f.wantError(Request{SQL: "SELECT node FROM m"}, rows.ReasonIncomplete, "node delete slow") })
 	<-waiting
 	f.manager.Change(func() { f.manager.Nodes[1].Connected = false }) // it was dead after all
+}
+
+func TestRemovedNodes(t *testing.T) {
+	f := newFleet(t)
+	a := f.addNode("a")
+	a.Start("m", "time:time")
+	a.Store.RecordStart("m")
+	now := time.Now()
+	removed := func(name string, start, end time.Duration, module string) *operatorv1.RemovedNode {
+		return &operatorv1.RemovedNode{
+			Name: name, StartTime: timestamppb.New(now.Add(-start)), EndTime: timestamppb.New(now.Add(-end)), Modules: []string{module},
+		}
+	}
+	gone, count := removed("b", 2*time.Hour, time.Hour, "m"), "SELECT count(*) FROM m"
+	const warning = "node b has been removed, and its rows with it"
+	for name, c := range map[string]struct {
+		removed []*operatorv1.RemovedNode
+		where   string
+		scope   rows.Scope
+		want    string
+	}{
+		"all rows":         {want: warning},
+		"its period":       {where: "time > now() - interval '90 minutes'", want: warning},
+		"a later period":   {where: "time > now() - interval '30 minutes'"},
+		"a later scope":    {scope: rows.Scope{Since: now.Add(-time.Minute)}},
+		"an earlier scope": {scope: rows.Scope{Until: now.Add(-3 * time.Hour)}},
+		"its name":         {where: "node = 'b'", want: warning},
+		"another name":     {where: "node = 'a'"},
+		"another module":   {removed: []*operatorv1.RemovedNode{removed("b", time.Hour, 0, "other")}},
+		"two nodes":        {removed: []*operatorv1.RemovedNode{gone, removed("c", time.Hour, 0, "m")}, want: "nodes b, c have been removed"},
+		"forgotten nodes":  {removed: []*operatorv1.RemovedNode{removed("", time.Hour, 0, ""), gone}, want: "many nodes have been removed"},
+		// The module began on node a just before now.
+		"a node that is back with its rows": {removed: []*operatorv1.RemovedNode{removed("a", time.Hour, 0, "m")}},
+		"a new node of the same name":       {removed: []*operatorv1.RemovedNode{removed("a", 2*time.Hour, time.Hour, "m")}, want: "node a has been"},
+	} {
+		if c.removed == nil {
+			c.removed = []*operatorv1.RemovedNode{gone}
+		}
+		f.manager.Change(func() { f.manager.RemovedNodes = c.removed })
+		got := f.want(Request{SQL: strings.TrimSuffix(count+" WHERE "+c.where, " WHERE "), Scope: c.scope}, "0").Warnings
+		if (len(got) == 0) != (c.want == "") || !strings.Contains(fmt.Sprint(got), c.want) {
+			t.Errorf("%s: warnings = %v, want %q", name, got, c.want)
+		}
+	}
 }

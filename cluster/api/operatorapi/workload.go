@@ -42,7 +42,11 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 	if err != nil {
 		return nil, err
 	}
-	out := &operatorv1.ListNodesResponse{Revision: root.Revision()}
+	var isWanted func(namespace string) bool
+	if wanted := req.GetRows().GetNamespace(); wanted != "" {
+		isWanted = func(namespace string) bool { return namespace == wanted }
+	}
+	out := &operatorv1.ListNodesResponse{Revision: root.Revision(), RemovedNodes: s.listRemovedNodes(root, req, isWanted)}
 	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
 			n := toNode(row)
@@ -83,7 +87,7 @@ func (s *Service) listRowNodes(
 		return cmp.Or(wanted, namespace) == namespace && view.ShowsSome(v, namespace)
 	}
 	hasPods := false
-	out := &operatorv1.ListNodesResponse{Revision: root.Revision()}
+	out := &operatorv1.ListNodesResponse{Revision: root.Revision(), RemovedNodes: s.listRemovedNodes(root, req, isWanted)}
 	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
 			name := row.GetName()
@@ -101,8 +105,34 @@ func (s *Service) listRowNodes(
 		return nil, errs.New(codes.NotFound, "NO_MODULES", "modules are disabled on the nodes that run your pods").
 			WithHint("an administrator can set modules.enabled to true, in the chart or in the nodes' configuration")
 	}
-	return nil, errs.Errorf(codes.NotFound, "no node runs a pod of %s", cmp.Or(wanted, "the namespaces that you observe")).
-		WithHint("run `trivet list -A` to see your workloads")
+	problem := "no node runs a pod of " + cmp.Or(wanted, "the namespaces that you observe")
+	if slices.ContainsFunc(out.GetRemovedNodes(), func(n *operatorv1.RemovedNode) bool { return n.GetName() != "" }) {
+		problem += "; those that did have been removed, and their rows with them"
+	}
+	return nil, errs.Errorf(codes.NotFound, "%s", problem).WithHint("run `trivet list -A` to see your workloads")
+}
+
+// listRemovedNodes returns the removed_nodes of the response to req. isWanted selects namespaces. If it is nil,
+// the rows of processes outside all pods count too.
+func (s *Service) listRemovedNodes(
+	root *fsm.Root, req *operatorv1.ListNodesRequest, isWanted func(namespace string) bool,
+) (removed []*operatorv1.RemovedNode) {
+	if req.GetRows() == nil || req.GetPage().GetToken() != "" {
+		return nil
+	}
+	for row := range root.RemovedNodes {
+		start, end := max(row.GetStart(), time.Now().UnixNano()-row.GetRowRetention()), row.GetEnd()
+		if isWanted != nil && row.GetName() != "" {
+			// An autoscaler empties a node some minutes before it removes it.
+			end = min(end, catalog.LastHosted(s.cfg.Catalog, row, isWanted))
+		}
+		if start <= end {
+			removed = append(removed, &operatorv1.RemovedNode{
+				Name: row.GetName(), StartTime: toTimestamp(start), EndTime: toTimestamp(end), Modules: row.GetModules(),
+			})
+		}
+	}
+	return removed
 }
 
 func toUpstreamAgent(agent *commandv1.UpstreamAgent, connected bool) *operatorv1.UpstreamAgent {

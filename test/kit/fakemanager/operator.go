@@ -16,10 +16,11 @@ import (
 
 // OperatorData holds the canned responses of the operator service.
 type OperatorData struct {
-	Status    operatorv1.StatusResponse
-	Nodes     []*operatorv1.Node
-	Workloads []*operatorv1.Workload
-	Clients   []*operatorv1.Session
+	Status       operatorv1.StatusResponse
+	Nodes        []*operatorv1.Node
+	RemovedNodes []*operatorv1.RemovedNode
+	Workloads    []*operatorv1.Workload
+	Clients      []*operatorv1.Session
 	// Listed holds the intercepts to list in addition to those of ClientSessions.
 	Listed []*operatorv1.Intercept
 	// Findings is the result of Diagnose, which fails if there are none.
@@ -65,7 +66,7 @@ func (o *operatorService) RemoveNode(_ context.Context, r *operatorv1.RemoveNode
 func (o *operatorService) ListNodes(context.Context, *operatorv1.ListNodesRequest) (*operatorv1.ListNodesResponse, error) {
 	o.m.mu.Lock()
 	defer o.m.mu.Unlock()
-	return &operatorv1.ListNodesResponse{Nodes: o.m.Nodes, Revision: o.m.Status.GetRevision()}, nil
+	return &operatorv1.ListNodesResponse{Nodes: o.m.Nodes, RemovedNodes: o.m.RemovedNodes, Revision: o.m.Status.GetRevision()}, nil
 }
 
 func (o *operatorService) ListWorkloads(

@@ -887,6 +887,10 @@ type NodeRow struct {
 	RowRetention int64 `protobuf:"varint,18,opt,name=row_retention,json=rowRetention,proto3" json:"row_retention,omitempty"`
 	// The namespaces that the node may have module rows of, sorted by name. The leader sets it.
 	Hosted []*HostedNamespace `protobuf:"bytes,19,rep,name=hosted,proto3" json:"hosted,omitempty"`
+	// When the row was created, in Unix nanoseconds.
+	RegisteredAt int64 `protobuf:"varint,20,opt,name=registered_at,json=registeredAt,proto3" json:"registered_at,omitempty"`
+	// When modules_absent was set. Zero while it is not.
+	ModulesAbsentAt int64 `protobuf:"varint,21,opt,name=modules_absent_at,json=modulesAbsentAt,proto3" json:"modules_absent_at,omitempty"`
 	// As in trivet.node.v1.Workloads.
 	SandboxedPods map[string]string `protobuf:"bytes,22,rep,name=sandboxed_pods,json=sandboxedPods,proto3" json:"sandboxed_pods,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
@@ -1056,11 +1060,140 @@ func (x *NodeRow) GetHosted() []*HostedNamespace {
 	return nil
 }
 
+func (x *NodeRow) GetRegisteredAt() int64 {
+	if x != nil {
+		return x.RegisteredAt
+	}
+	return 0
+}
+
+func (x *NodeRow) GetModulesAbsentAt() int64 {
+	if x != nil {
+		return x.ModulesAbsentAt
+	}
+	return 0
+}
+
 func (x *NodeRow) GetSandboxedPods() map[string]string {
 	if x != nil {
 		return x.SandboxedPods
 	}
 	return nil
+}
+
+// RemovedNodeRow records which module rows have left the cluster with a node. Only the
+// most recent rows are kept, and one without a name stands for all older ones.
+type RemovedNodeRow struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The revision of the removal.
+	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The period in which the node may have recorded rows, in Unix nanoseconds.
+	Start int64 `protobuf:"varint,3,opt,name=start,proto3" json:"start,omitempty"`
+	End   int64 `protobuf:"varint,4,opt,name=end,proto3" json:"end,omitempty"`
+	// As in NodeRow.
+	RowRetention int64 `protobuf:"varint,5,opt,name=row_retention,json=rowRetention,proto3" json:"row_retention,omitempty"`
+	// As in NodeRow. Without a name, any namespace may have had rows.
+	Hosted []*HostedNamespace `protobuf:"bytes,6,rep,name=hosted,proto3" json:"hosted,omitempty"`
+	// The modules that it may have run, sorted. Without a name, that is any.
+	Modules        []string `protobuf:"bytes,7,rep,name=modules,proto3" json:"modules,omitempty"`
+	CreateRevision uint64   `protobuf:"varint,8,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
+	ModifyRevision uint64   `protobuf:"varint,9,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *RemovedNodeRow) Reset() {
+	*x = RemovedNodeRow{}
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemovedNodeRow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemovedNodeRow) ProtoMessage() {}
+
+func (x *RemovedNodeRow) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemovedNodeRow.ProtoReflect.Descriptor instead.
+func (*RemovedNodeRow) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *RemovedNodeRow) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RemovedNodeRow) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *RemovedNodeRow) GetStart() int64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *RemovedNodeRow) GetEnd() int64 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
+func (x *RemovedNodeRow) GetRowRetention() int64 {
+	if x != nil {
+		return x.RowRetention
+	}
+	return 0
+}
+
+func (x *RemovedNodeRow) GetHosted() []*HostedNamespace {
+	if x != nil {
+		return x.Hosted
+	}
+	return nil
+}
+
+func (x *RemovedNodeRow) GetModules() []string {
+	if x != nil {
+		return x.Modules
+	}
+	return nil
+}
+
+func (x *RemovedNodeRow) GetCreateRevision() uint64 {
+	if x != nil {
+		return x.CreateRevision
+	}
+	return 0
+}
+
+func (x *RemovedNodeRow) GetModifyRevision() uint64 {
+	if x != nil {
+		return x.ModifyRevision
+	}
+	return 0
 }
 
 // HostedNamespace is a namespace that has had a pod on a node.
@@ -1075,7 +1208,7 @@ type HostedNamespace struct {
 
 func (x *HostedNamespace) Reset() {
 	*x = HostedNamespace{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[3]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1087,7 +1220,7 @@ func (x *HostedNamespace) String() string {
 func (*HostedNamespace) ProtoMessage() {}
 
 func (x *HostedNamespace) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[3]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1100,7 +1233,7 @@ func (x *HostedNamespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostedNamespace.ProtoReflect.Descriptor instead.
 func (*HostedNamespace) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{3}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HostedNamespace) GetName() string {
@@ -1134,7 +1267,7 @@ type UpstreamAgent struct {
 
 func (x *UpstreamAgent) Reset() {
 	*x = UpstreamAgent{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[4]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1146,7 +1279,7 @@ func (x *UpstreamAgent) String() string {
 func (*UpstreamAgent) ProtoMessage() {}
 
 func (x *UpstreamAgent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[4]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1159,7 +1292,7 @@ func (x *UpstreamAgent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpstreamAgent.ProtoReflect.Descriptor instead.
 func (*UpstreamAgent) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{4}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *UpstreamAgent) GetPodUid() string {
@@ -1206,7 +1339,7 @@ type Container struct {
 
 func (x *Container) Reset() {
 	*x = Container{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[5]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1218,7 +1351,7 @@ func (x *Container) String() string {
 func (*Container) ProtoMessage() {}
 
 func (x *Container) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[5]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1231,7 +1364,7 @@ func (x *Container) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Container.ProtoReflect.Descriptor instead.
 func (*Container) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{5}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Container) GetName() string {
@@ -1275,7 +1408,7 @@ type ContainerPort struct {
 
 func (x *ContainerPort) Reset() {
 	*x = ContainerPort{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[6]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1287,7 +1420,7 @@ func (x *ContainerPort) String() string {
 func (*ContainerPort) ProtoMessage() {}
 
 func (x *ContainerPort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[6]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1300,7 +1433,7 @@ func (x *ContainerPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerPort.ProtoReflect.Descriptor instead.
 func (*ContainerPort) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{6}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ContainerPort) GetName() string {
@@ -1355,7 +1488,7 @@ type Pod struct {
 
 func (x *Pod) Reset() {
 	*x = Pod{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1367,7 +1500,7 @@ func (x *Pod) String() string {
 func (*Pod) ProtoMessage() {}
 
 func (x *Pod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1380,7 +1513,7 @@ func (x *Pod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pod.ProtoReflect.Descriptor instead.
 func (*Pod) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{7}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Pod) GetName() string {
@@ -1495,7 +1628,7 @@ type WorkloadRow struct {
 
 func (x *WorkloadRow) Reset() {
 	*x = WorkloadRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1507,7 +1640,7 @@ func (x *WorkloadRow) String() string {
 func (*WorkloadRow) ProtoMessage() {}
 
 func (x *WorkloadRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1520,7 +1653,7 @@ func (x *WorkloadRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkloadRow.ProtoReflect.Descriptor instead.
 func (*WorkloadRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{8}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *WorkloadRow) GetNamespace() string {
@@ -1606,7 +1739,7 @@ type KubernetesWorkload struct {
 
 func (x *KubernetesWorkload) Reset() {
 	*x = KubernetesWorkload{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[9]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1618,7 +1751,7 @@ func (x *KubernetesWorkload) String() string {
 func (*KubernetesWorkload) ProtoMessage() {}
 
 func (x *KubernetesWorkload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[9]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1631,7 +1764,7 @@ func (x *KubernetesWorkload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesWorkload.ProtoReflect.Descriptor instead.
 func (*KubernetesWorkload) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{9}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KubernetesWorkload) GetUid() string {
@@ -1704,7 +1837,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1716,7 +1849,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +1862,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{10}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Route) GetType() string {
@@ -1803,7 +1936,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1815,7 +1948,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1828,7 +1961,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{11}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Service) GetName() string {
@@ -1883,7 +2016,7 @@ type ServicePort struct {
 
 func (x *ServicePort) Reset() {
 	*x = ServicePort{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1895,7 +2028,7 @@ func (x *ServicePort) String() string {
 func (*ServicePort) ProtoMessage() {}
 
 func (x *ServicePort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1908,7 +2041,7 @@ func (x *ServicePort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
 func (*ServicePort) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{12}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ServicePort) GetName() string {
@@ -1959,7 +2092,7 @@ type ConfigRow struct {
 
 func (x *ConfigRow) Reset() {
 	*x = ConfigRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2104,7 @@ func (x *ConfigRow) String() string {
 func (*ConfigRow) ProtoMessage() {}
 
 func (x *ConfigRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2117,7 @@ func (x *ConfigRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigRow.ProtoReflect.Descriptor instead.
 func (*ConfigRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{13}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ConfigRow) GetKey() string {
@@ -2037,7 +2170,7 @@ type IdentityRow struct {
 
 func (x *IdentityRow) Reset() {
 	*x = IdentityRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2049,7 +2182,7 @@ func (x *IdentityRow) String() string {
 func (*IdentityRow) ProtoMessage() {}
 
 func (x *IdentityRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2062,7 +2195,7 @@ func (x *IdentityRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityRow.ProtoReflect.Descriptor instead.
 func (*IdentityRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{14}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *IdentityRow) GetUri() string {
@@ -2141,7 +2274,7 @@ type NodeScope struct {
 
 func (x *NodeScope) Reset() {
 	*x = NodeScope{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2153,7 +2286,7 @@ func (x *NodeScope) String() string {
 func (*NodeScope) ProtoMessage() {}
 
 func (x *NodeScope) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2166,7 +2299,7 @@ func (x *NodeScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeScope.ProtoReflect.Descriptor instead.
 func (*NodeScope) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{15}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *NodeScope) GetNamespaces() []string {
@@ -2205,7 +2338,7 @@ type TokenRow struct {
 
 func (x *TokenRow) Reset() {
 	*x = TokenRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2217,7 +2350,7 @@ func (x *TokenRow) String() string {
 func (*TokenRow) ProtoMessage() {}
 
 func (x *TokenRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2230,7 +2363,7 @@ func (x *TokenRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenRow.ProtoReflect.Descriptor instead.
 func (*TokenRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{16}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TokenRow) GetId() string {
@@ -2338,7 +2471,7 @@ type ServerRow struct {
 
 func (x *ServerRow) Reset() {
 	*x = ServerRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2350,7 +2483,7 @@ func (x *ServerRow) String() string {
 func (*ServerRow) ProtoMessage() {}
 
 func (x *ServerRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2363,7 +2496,7 @@ func (x *ServerRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerRow.ProtoReflect.Descriptor instead.
 func (*ServerRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{17}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ServerRow) GetId() string {
@@ -2444,7 +2577,7 @@ type DedupeRow struct {
 
 func (x *DedupeRow) Reset() {
 	*x = DedupeRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2456,7 +2589,7 @@ func (x *DedupeRow) String() string {
 func (*DedupeRow) ProtoMessage() {}
 
 func (x *DedupeRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2469,7 +2602,7 @@ func (x *DedupeRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRow.ProtoReflect.Descriptor instead.
 func (*DedupeRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{18}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DedupeRow) GetIdentity() string {
@@ -2528,7 +2661,7 @@ type DedupeResult struct {
 
 func (x *DedupeResult) Reset() {
 	*x = DedupeResult{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2540,7 +2673,7 @@ func (x *DedupeResult) String() string {
 func (*DedupeResult) ProtoMessage() {}
 
 func (x *DedupeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2553,7 +2686,7 @@ func (x *DedupeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeResult.ProtoReflect.Descriptor instead.
 func (*DedupeResult) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{19}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DedupeResult) GetNumber() uint64 {
@@ -2599,7 +2732,7 @@ type MetaRow struct {
 
 func (x *MetaRow) Reset() {
 	*x = MetaRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2611,7 +2744,7 @@ func (x *MetaRow) String() string {
 func (*MetaRow) ProtoMessage() {}
 
 func (x *MetaRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2624,7 +2757,7 @@ func (x *MetaRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRow.ProtoReflect.Descriptor instead.
 func (*MetaRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{20}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MetaRow) GetClusterId() string {
@@ -2696,7 +2829,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2708,7 +2841,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2721,7 +2854,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{21}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Limits) GetSessionsPerIdentity() uint32 {
@@ -2821,7 +2954,7 @@ type KeyRow struct {
 
 func (x *KeyRow) Reset() {
 	*x = KeyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2833,7 +2966,7 @@ func (x *KeyRow) String() string {
 func (*KeyRow) ProtoMessage() {}
 
 func (x *KeyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2846,7 +2979,7 @@ func (x *KeyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyRow.ProtoReflect.Descriptor instead.
 func (*KeyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *KeyRow) GetId() string {
@@ -2959,7 +3092,7 @@ type PolicyRow struct {
 
 func (x *PolicyRow) Reset() {
 	*x = PolicyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2971,7 +3104,7 @@ func (x *PolicyRow) String() string {
 func (*PolicyRow) ProtoMessage() {}
 
 func (x *PolicyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2984,7 +3117,7 @@ func (x *PolicyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PolicyRow.ProtoReflect.Descriptor instead.
 func (*PolicyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PolicyRow) GetName() string {
@@ -3130,7 +3263,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3142,7 +3275,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3155,7 +3288,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -3220,7 +3353,7 @@ type SnapshotRecord struct {
 
 func (x *SnapshotRecord) Reset() {
 	*x = SnapshotRecord{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3232,7 +3365,7 @@ func (x *SnapshotRecord) String() string {
 func (*SnapshotRecord) ProtoMessage() {}
 
 func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3245,7 +3378,7 @@ func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRecord.ProtoReflect.Descriptor instead.
 func (*SnapshotRecord) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SnapshotRecord) GetTable() uint32 {
@@ -3283,7 +3416,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3295,7 +3428,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3308,7 +3441,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{26}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SnapshotTrailer) GetRecords() uint64 {
@@ -3348,7 +3481,7 @@ type SnapshotFrame struct {
 
 func (x *SnapshotFrame) Reset() {
 	*x = SnapshotFrame{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3360,7 +3493,7 @@ func (x *SnapshotFrame) String() string {
 func (*SnapshotFrame) ProtoMessage() {}
 
 func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3373,7 +3506,7 @@ func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotFrame.ProtoReflect.Descriptor instead.
 func (*SnapshotFrame) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{27}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SnapshotFrame) GetFrame() isSnapshotFrame_Frame {
@@ -3449,7 +3582,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3461,7 +3594,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3474,7 +3607,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{28}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *NodeDrain) GetId() uint64 {
@@ -3522,7 +3655,7 @@ type RemovalRow struct {
 
 func (x *RemovalRow) Reset() {
 	*x = RemovalRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3534,7 +3667,7 @@ func (x *RemovalRow) String() string {
 func (*RemovalRow) ProtoMessage() {}
 
 func (x *RemovalRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3547,7 +3680,7 @@ func (x *RemovalRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovalRow.ProtoReflect.Descriptor instead.
 func (*RemovalRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{29}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RemovalRow) GetInterceptId() string {
@@ -3665,7 +3798,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xad\b\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfe\b\n" +
 	"\aNodeRow\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x18\n" +
@@ -3687,7 +3820,9 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x05drain\x18\x10 \x01(\v2\x1c.trivet.command.v1.NodeDrainR\x05drain\x12G\n" +
 	"\x0eupstream_agent\x18\x11 \x01(\v2 .trivet.command.v1.UpstreamAgentR\rupstreamAgent\x12#\n" +
 	"\rrow_retention\x18\x12 \x01(\x03R\frowRetention\x12:\n" +
-	"\x06hosted\x18\x13 \x03(\v2\".trivet.command.v1.HostedNamespaceR\x06hosted\x12T\n" +
+	"\x06hosted\x18\x13 \x03(\v2\".trivet.command.v1.HostedNamespaceR\x06hosted\x12#\n" +
+	"\rregistered_at\x18\x14 \x01(\x03R\fregisteredAt\x12*\n" +
+	"\x11modules_absent_at\x18\x15 \x01(\x03R\x0fmodulesAbsentAt\x12T\n" +
 	"\x0esandboxed_pods\x18\x16 \x03(\v2-.trivet.command.v1.NodeRow.SandboxedPodsEntryR\rsandboxedPods\x1aB\n" +
 	"\x14MissingFeaturesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -3697,7 +3832,17 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a@\n" +
 	"\x12SandboxedPodsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\">\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb5\x02\n" +
+	"\x0eRemovedNodeRow\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
+	"\x05start\x18\x03 \x01(\x03R\x05start\x12\x10\n" +
+	"\x03end\x18\x04 \x01(\x03R\x03end\x12#\n" +
+	"\rrow_retention\x18\x05 \x01(\x03R\frowRetention\x12:\n" +
+	"\x06hosted\x18\x06 \x03(\v2\".trivet.command.v1.HostedNamespaceR\x06hosted\x12\x18\n" +
+	"\amodules\x18\a \x03(\tR\amodules\x12'\n" +
+	"\x0fcreate_revision\x18\b \x01(\x04R\x0ecreateRevision\x12'\n" +
+	"\x0fmodify_revision\x18\t \x01(\x04R\x0emodifyRevision\">\n" +
 	"\x0fHostedNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\aseen_at\x18\x02 \x01(\x03R\x06seenAt\"\x7f\n" +
@@ -3990,7 +4135,7 @@ func file_trivet_command_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_command_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(Code)(0),                  // 0: trivet.command.v1.Code
 	(SessionKind)(0),           // 1: trivet.command.v1.SessionKind
@@ -4001,87 +4146,89 @@ var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(*SessionRow)(nil),         // 6: trivet.command.v1.SessionRow
 	(*InterceptRow)(nil),       // 7: trivet.command.v1.InterceptRow
 	(*NodeRow)(nil),            // 8: trivet.command.v1.NodeRow
-	(*HostedNamespace)(nil),    // 9: trivet.command.v1.HostedNamespace
-	(*UpstreamAgent)(nil),      // 10: trivet.command.v1.UpstreamAgent
-	(*Container)(nil),          // 11: trivet.command.v1.Container
-	(*ContainerPort)(nil),      // 12: trivet.command.v1.ContainerPort
-	(*Pod)(nil),                // 13: trivet.command.v1.Pod
-	(*WorkloadRow)(nil),        // 14: trivet.command.v1.WorkloadRow
-	(*KubernetesWorkload)(nil), // 15: trivet.command.v1.KubernetesWorkload
-	(*Route)(nil),              // 16: trivet.command.v1.Route
-	(*Service)(nil),            // 17: trivet.command.v1.Service
-	(*ServicePort)(nil),        // 18: trivet.command.v1.ServicePort
-	(*ConfigRow)(nil),          // 19: trivet.command.v1.ConfigRow
-	(*IdentityRow)(nil),        // 20: trivet.command.v1.IdentityRow
-	(*NodeScope)(nil),          // 21: trivet.command.v1.NodeScope
-	(*TokenRow)(nil),           // 22: trivet.command.v1.TokenRow
-	(*ServerRow)(nil),          // 23: trivet.command.v1.ServerRow
-	(*DedupeRow)(nil),          // 24: trivet.command.v1.DedupeRow
-	(*DedupeResult)(nil),       // 25: trivet.command.v1.DedupeResult
-	(*MetaRow)(nil),            // 26: trivet.command.v1.MetaRow
-	(*Limits)(nil),             // 27: trivet.command.v1.Limits
-	(*KeyRow)(nil),             // 28: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),          // 29: trivet.command.v1.PolicyRow
-	(*SnapshotHeader)(nil),     // 30: trivet.command.v1.SnapshotHeader
-	(*SnapshotRecord)(nil),     // 31: trivet.command.v1.SnapshotRecord
-	(*SnapshotTrailer)(nil),    // 32: trivet.command.v1.SnapshotTrailer
-	(*SnapshotFrame)(nil),      // 33: trivet.command.v1.SnapshotFrame
-	(*NodeDrain)(nil),          // 34: trivet.command.v1.NodeDrain
-	(*RemovalRow)(nil),         // 35: trivet.command.v1.RemovalRow
-	nil,                        // 36: trivet.command.v1.InterceptRow.EnvironmentEntry
-	nil,                        // 37: trivet.command.v1.InterceptRow.MountsEntry
-	nil,                        // 38: trivet.command.v1.InterceptRow.HeadersEntry
-	nil,                        // 39: trivet.command.v1.InterceptRow.MetadataEntry
-	nil,                        // 40: trivet.command.v1.NodeRow.MissingFeaturesEntry
-	nil,                        // 41: trivet.command.v1.NodeRow.LabelsEntry
-	nil,                        // 42: trivet.command.v1.NodeRow.SandboxedPodsEntry
-	(*ClientInfo)(nil),         // 43: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),          // 44: trivet.command.v1.AgentInfo
-	(*InterceptSpec)(nil),      // 45: trivet.command.v1.InterceptSpec
-	(Disposition)(0),           // 46: trivet.command.v1.Disposition
-	(*PodReport)(nil),          // 47: trivet.command.v1.PodReport
+	(*RemovedNodeRow)(nil),     // 9: trivet.command.v1.RemovedNodeRow
+	(*HostedNamespace)(nil),    // 10: trivet.command.v1.HostedNamespace
+	(*UpstreamAgent)(nil),      // 11: trivet.command.v1.UpstreamAgent
+	(*Container)(nil),          // 12: trivet.command.v1.Container
+	(*ContainerPort)(nil),      // 13: trivet.command.v1.ContainerPort
+	(*Pod)(nil),                // 14: trivet.command.v1.Pod
+	(*WorkloadRow)(nil),        // 15: trivet.command.v1.WorkloadRow
+	(*KubernetesWorkload)(nil), // 16: trivet.command.v1.KubernetesWorkload
+	(*Route)(nil),              // 17: trivet.command.v1.Route
+	(*Service)(nil),            // 18: trivet.command.v1.Service
+	(*ServicePort)(nil),        // 19: trivet.command.v1.ServicePort
+	(*ConfigRow)(nil),          // 20: trivet.command.v1.ConfigRow
+	(*IdentityRow)(nil),        // 21: trivet.command.v1.IdentityRow
+	(*NodeScope)(nil),          // 22: trivet.command.v1.NodeScope
+	(*TokenRow)(nil),           // 23: trivet.command.v1.TokenRow
+	(*ServerRow)(nil),          // 24: trivet.command.v1.ServerRow
+	(*DedupeRow)(nil),          // 25: trivet.command.v1.DedupeRow
+	(*DedupeResult)(nil),       // 26: trivet.command.v1.DedupeResult
+	(*MetaRow)(nil),            // 27: trivet.command.v1.MetaRow
+	(*Limits)(nil),             // 28: trivet.command.v1.Limits
+	(*KeyRow)(nil),             // 29: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),          // 30: trivet.command.v1.PolicyRow
+	(*SnapshotHeader)(nil),     // 31: trivet.command.v1.SnapshotHeader
+	(*SnapshotRecord)(nil),     // 32: trivet.command.v1.SnapshotRecord
+	(*SnapshotTrailer)(nil),    // 33: trivet.command.v1.SnapshotTrailer
+	(*SnapshotFrame)(nil),      // 34: trivet.command.v1.SnapshotFrame
+	(*NodeDrain)(nil),          // 35: trivet.command.v1.NodeDrain
+	(*RemovalRow)(nil),         // 36: trivet.command.v1.RemovalRow
+	nil,                        // 37: trivet.command.v1.InterceptRow.EnvironmentEntry
+	nil,                        // 38: trivet.command.v1.InterceptRow.MountsEntry
+	nil,                        // 39: trivet.command.v1.InterceptRow.HeadersEntry
+	nil,                        // 40: trivet.command.v1.InterceptRow.MetadataEntry
+	nil,                        // 41: trivet.command.v1.NodeRow.MissingFeaturesEntry
+	nil,                        // 42: trivet.command.v1.NodeRow.LabelsEntry
+	nil,                        // 43: trivet.command.v1.NodeRow.SandboxedPodsEntry
+	(*ClientInfo)(nil),         // 44: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),          // 45: trivet.command.v1.AgentInfo
+	(*InterceptSpec)(nil),      // 46: trivet.command.v1.InterceptSpec
+	(Disposition)(0),           // 47: trivet.command.v1.Disposition
+	(*PodReport)(nil),          // 48: trivet.command.v1.PodReport
 }
 var file_trivet_command_v1_rows_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.SessionRow.kind:type_name -> trivet.command.v1.SessionKind
-	43, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
-	44, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
+	44, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
+	45, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
 	2,  // 3: trivet.command.v1.SessionRow.generation:type_name -> trivet.command.v1.Generation
-	45, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
-	46, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
+	46, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
+	47, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
 	3,  // 6: trivet.command.v1.InterceptRow.owner_state:type_name -> trivet.command.v1.OwnerState
-	36, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
-	37, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
-	38, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
-	39, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
-	47, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
-	40, // 12: trivet.command.v1.NodeRow.missing_features:type_name -> trivet.command.v1.NodeRow.MissingFeaturesEntry
-	41, // 13: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
-	34, // 14: trivet.command.v1.NodeRow.drain:type_name -> trivet.command.v1.NodeDrain
-	10, // 15: trivet.command.v1.NodeRow.upstream_agent:type_name -> trivet.command.v1.UpstreamAgent
-	9,  // 16: trivet.command.v1.NodeRow.hosted:type_name -> trivet.command.v1.HostedNamespace
-	42, // 17: trivet.command.v1.NodeRow.sandboxed_pods:type_name -> trivet.command.v1.NodeRow.SandboxedPodsEntry
-	12, // 18: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
-	11, // 19: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
-	4,  // 20: trivet.command.v1.Pod.phase:type_name -> trivet.command.v1.PodPhase
-	13, // 21: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
-	15, // 22: trivet.command.v1.WorkloadRow.kubernetes:type_name -> trivet.command.v1.KubernetesWorkload
-	5,  // 23: trivet.command.v1.KubernetesWorkload.state:type_name -> trivet.command.v1.WorkloadState
-	11, // 24: trivet.command.v1.KubernetesWorkload.containers:type_name -> trivet.command.v1.Container
-	17, // 25: trivet.command.v1.KubernetesWorkload.services:type_name -> trivet.command.v1.Service
-	18, // 26: trivet.command.v1.Service.ports:type_name -> trivet.command.v1.ServicePort
-	16, // 27: trivet.command.v1.Service.routes:type_name -> trivet.command.v1.Route
-	21, // 28: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
-	25, // 29: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
-	27, // 30: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
-	26, // 31: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
-	30, // 32: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
-	31, // 33: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
-	32, // 34: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
-	35, // [35:35] is the sub-list for method output_type
-	35, // [35:35] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	37, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
+	38, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
+	39, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
+	40, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
+	48, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
+	41, // 12: trivet.command.v1.NodeRow.missing_features:type_name -> trivet.command.v1.NodeRow.MissingFeaturesEntry
+	42, // 13: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
+	35, // 14: trivet.command.v1.NodeRow.drain:type_name -> trivet.command.v1.NodeDrain
+	11, // 15: trivet.command.v1.NodeRow.upstream_agent:type_name -> trivet.command.v1.UpstreamAgent
+	10, // 16: trivet.command.v1.NodeRow.hosted:type_name -> trivet.command.v1.HostedNamespace
+	43, // 17: trivet.command.v1.NodeRow.sandboxed_pods:type_name -> trivet.command.v1.NodeRow.SandboxedPodsEntry
+	10, // 18: trivet.command.v1.RemovedNodeRow.hosted:type_name -> trivet.command.v1.HostedNamespace
+	13, // 19: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
+	12, // 20: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
+	4,  // 21: trivet.command.v1.Pod.phase:type_name -> trivet.command.v1.PodPhase
+	14, // 22: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
+	16, // 23: trivet.command.v1.WorkloadRow.kubernetes:type_name -> trivet.command.v1.KubernetesWorkload
+	5,  // 24: trivet.command.v1.KubernetesWorkload.state:type_name -> trivet.command.v1.WorkloadState
+	12, // 25: trivet.command.v1.KubernetesWorkload.containers:type_name -> trivet.command.v1.Container
+	18, // 26: trivet.command.v1.KubernetesWorkload.services:type_name -> trivet.command.v1.Service
+	19, // 27: trivet.command.v1.Service.ports:type_name -> trivet.command.v1.ServicePort
+	17, // 28: trivet.command.v1.Service.routes:type_name -> trivet.command.v1.Route
+	22, // 29: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
+	26, // 30: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
+	28, // 31: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
+	27, // 32: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
+	31, // 33: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
+	32, // 34: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
+	33, // 35: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_rows_proto_init() }
@@ -4090,7 +4237,7 @@ func file_trivet_command_v1_rows_proto_init() {
 		return
 	}
 	file_trivet_command_v1_sessions_proto_init()
-	file_trivet_command_v1_rows_proto_msgTypes[27].OneofWrappers = []any{
+	file_trivet_command_v1_rows_proto_msgTypes[28].OneofWrappers = []any{
 		(*SnapshotFrame_Header)(nil),
 		(*SnapshotFrame_Record)(nil),
 		(*SnapshotFrame_Trailer)(nil),
@@ -4101,7 +4248,7 @@ func file_trivet_command_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_rows_proto_rawDesc), len(file_trivet_command_v1_rows_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   37,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1538,7 +1538,7 @@ type ListNodesRequest struct {
 	// If set, a client gets the nodes that may have rows for it: those that run modules,
 	// and have run a pod of a namespace that it observes within their retention. It fails with
 	// PERMISSION_DENIED without the verb observe, and with NOT_FOUND without such a node.
-	// It has no effect for other roles.
+	// For all roles, it selects the response's removed_nodes.
 	Rows          *RowSelection `protobuf:"bytes,2,opt,name=rows,proto3" json:"rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1652,6 +1652,9 @@ type ListNodesResponse struct {
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Token for the next page. Empty on the last page.
 	NextPageToken string `protobuf:"bytes,3,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// The removed nodes that may have had selected rows which would not have expired yet, oldest
+	// first. Only the first page has them, and only if the request selects rows.
+	RemovedNodes  []*RemovedNode `protobuf:"bytes,4,rep,name=removed_nodes,json=removedNodes,proto3" json:"removed_nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1707,6 +1710,86 @@ func (x *ListNodesResponse) GetNextPageToken() string {
 	return ""
 }
 
+func (x *ListNodesResponse) GetRemovedNodes() []*RemovedNode {
+	if x != nil {
+		return x.RemovedNodes
+	}
+	return nil
+}
+
+// RemovedNode describes the rows that have left the cluster with a node.
+type RemovedNode struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Node name. It is empty for an entry that stands for nodes whose details are no longer kept.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Start of the period of the rows.
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// End of that period.
+	EndTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	// Modules that it may have run. Without a name, that is any.
+	Modules       []string `protobuf:"bytes,4,rep,name=modules,proto3" json:"modules,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemovedNode) Reset() {
+	*x = RemovedNode{}
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemovedNode) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemovedNode) ProtoMessage() {}
+
+func (x *RemovedNode) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemovedNode.ProtoReflect.Descriptor instead.
+func (*RemovedNode) Descriptor() ([]byte, []int) {
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *RemovedNode) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RemovedNode) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *RemovedNode) GetEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EndTime
+	}
+	return nil
+}
+
+func (x *RemovedNode) GetModules() []string {
+	if x != nil {
+		return x.Modules
+	}
+	return nil
+}
+
 // Node is a machine that runs the node daemon.
 type Node struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1747,7 +1830,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[19]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1759,7 +1842,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[19]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1772,7 +1855,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{19}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Node) GetName() string {
@@ -1887,7 +1970,7 @@ type UpstreamAgent struct {
 
 func (x *UpstreamAgent) Reset() {
 	*x = UpstreamAgent{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[20]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1899,7 +1982,7 @@ func (x *UpstreamAgent) String() string {
 func (*UpstreamAgent) ProtoMessage() {}
 
 func (x *UpstreamAgent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[20]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1912,7 +1995,7 @@ func (x *UpstreamAgent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpstreamAgent.ProtoReflect.Descriptor instead.
 func (*UpstreamAgent) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{20}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *UpstreamAgent) GetState() deployer.AgentState {
@@ -1942,7 +2025,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[21]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1954,7 +2037,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[21]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1967,7 +2050,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{21}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *NodeDrain) GetComplete() bool {
@@ -1999,7 +2082,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[22]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2011,7 +2094,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[22]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2024,7 +2107,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{22}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DrainNodeRequest) GetName() string {
@@ -2057,7 +2140,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[23]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2152,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[23]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2165,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{23}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{24}
 }
 
 // RemoveNodeRequest is the request of RemoveNode.
@@ -2096,7 +2179,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[24]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2108,7 +2191,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[24]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2121,7 +2204,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{24}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -2140,7 +2223,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[25]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2152,7 +2235,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[25]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2165,7 +2248,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{25}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{26}
 }
 
 // ListWorkloadsRequest is the request of ListWorkloads.
@@ -2185,7 +2268,7 @@ type ListWorkloadsRequest struct {
 
 func (x *ListWorkloadsRequest) Reset() {
 	*x = ListWorkloadsRequest{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2197,7 +2280,7 @@ func (x *ListWorkloadsRequest) String() string {
 func (*ListWorkloadsRequest) ProtoMessage() {}
 
 func (x *ListWorkloadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2210,7 +2293,7 @@ func (x *ListWorkloadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkloadsRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkloadsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{26}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListWorkloadsRequest) GetNamespace() string {
@@ -2259,7 +2342,7 @@ type ListWorkloadsResponse struct {
 
 func (x *ListWorkloadsResponse) Reset() {
 	*x = ListWorkloadsResponse{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2271,7 +2354,7 @@ func (x *ListWorkloadsResponse) String() string {
 func (*ListWorkloadsResponse) ProtoMessage() {}
 
 func (x *ListWorkloadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2284,7 +2367,7 @@ func (x *ListWorkloadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkloadsResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkloadsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{27}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListWorkloadsResponse) GetWorkloads() []*Workload {
@@ -2330,7 +2413,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2342,7 +2425,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2355,7 +2438,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{28}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Service) GetNamespace() string {
@@ -2414,7 +2497,7 @@ type Workload struct {
 
 func (x *Workload) Reset() {
 	*x = Workload{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[29]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2426,7 +2509,7 @@ func (x *Workload) String() string {
 func (*Workload) ProtoMessage() {}
 
 func (x *Workload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[29]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2439,7 +2522,7 @@ func (x *Workload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workload.ProtoReflect.Descriptor instead.
 func (*Workload) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{29}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Workload) GetNamespace() string {
@@ -2546,7 +2629,7 @@ type UnservedPods struct {
 
 func (x *UnservedPods) Reset() {
 	*x = UnservedPods{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[30]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2558,7 +2641,7 @@ func (x *UnservedPods) String() string {
 func (*UnservedPods) ProtoMessage() {}
 
 func (x *UnservedPods) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[30]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2571,7 +2654,7 @@ func (x *UnservedPods) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnservedPods.ProtoReflect.Descriptor instead.
 func (*UnservedPods) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{30}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *UnservedPods) GetCount() uint32 {
@@ -2603,7 +2686,7 @@ type UnservedPod struct {
 
 func (x *UnservedPod) Reset() {
 	*x = UnservedPod{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[31]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2615,7 +2698,7 @@ func (x *UnservedPod) String() string {
 func (*UnservedPod) ProtoMessage() {}
 
 func (x *UnservedPod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[31]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2628,7 +2711,7 @@ func (x *UnservedPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnservedPod.ProtoReflect.Descriptor instead.
 func (*UnservedPod) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{31}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *UnservedPod) GetName() string {
@@ -2688,7 +2771,7 @@ type Pod struct {
 
 func (x *Pod) Reset() {
 	*x = Pod{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[32]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2700,7 +2783,7 @@ func (x *Pod) String() string {
 func (*Pod) ProtoMessage() {}
 
 func (x *Pod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[32]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2713,7 +2796,7 @@ func (x *Pod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pod.ProtoReflect.Descriptor instead.
 func (*Pod) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{32}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Pod) GetName() string {
@@ -2817,7 +2900,7 @@ type ContainerExit struct {
 
 func (x *ContainerExit) Reset() {
 	*x = ContainerExit{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[33]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2829,7 +2912,7 @@ func (x *ContainerExit) String() string {
 func (*ContainerExit) ProtoMessage() {}
 
 func (x *ContainerExit) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[33]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2842,7 +2925,7 @@ func (x *ContainerExit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerExit.ProtoReflect.Descriptor instead.
 func (*ContainerExit) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{33}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ContainerExit) GetContainer() string {
@@ -2892,7 +2975,7 @@ type ServicePort struct {
 
 func (x *ServicePort) Reset() {
 	*x = ServicePort{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[34]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2904,7 +2987,7 @@ func (x *ServicePort) String() string {
 func (*ServicePort) ProtoMessage() {}
 
 func (x *ServicePort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[34]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2917,7 +3000,7 @@ func (x *ServicePort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
 func (*ServicePort) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{34}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ServicePort) GetService() string {
@@ -2972,7 +3055,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[35]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2984,7 +3067,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[35]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2997,7 +3080,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{35}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Port) GetName() string {
@@ -3175,11 +3258,18 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x04rows\x18\x02 \x01(\v2 .trivet.operator.v1.RowSelectionR\x04rows\"H\n" +
 	"\fRowSelection\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1a\n" +
-	"\bworkload\x18\x02 \x01(\tR\bworkload\"\x87\x01\n" +
+	"\bworkload\x18\x02 \x01(\tR\bworkload\"\xcd\x01\n" +
 	"\x11ListNodesResponse\x12.\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x18.trivet.operator.v1.NodeR\x05nodes\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xf7\x04\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\x12D\n" +
+	"\rremoved_nodes\x18\x04 \x03(\v2\x1f.trivet.operator.v1.RemovedNodeR\fremovedNodes\"\xad\x01\n" +
+	"\vRemovedNode\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x129\n" +
+	"\n" +
+	"start_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x125\n" +
+	"\bend_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x12\x18\n" +
+	"\amodules\x18\x04 \x03(\tR\amodules\"\xf7\x04\n" +
 	"\x04Node\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12#\n" +
@@ -3298,7 +3388,7 @@ func file_trivet_operator_v1_operator_proto_rawDescGZIP() []byte {
 	return file_trivet_operator_v1_operator_proto_rawDescData
 }
 
-var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*Page)(nil),                    // 0: trivet.operator.v1.Page
 	(*StatusRequest)(nil),           // 1: trivet.operator.v1.StatusRequest
@@ -3319,71 +3409,75 @@ var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*ListNodesRequest)(nil),        // 16: trivet.operator.v1.ListNodesRequest
 	(*RowSelection)(nil),            // 17: trivet.operator.v1.RowSelection
 	(*ListNodesResponse)(nil),       // 18: trivet.operator.v1.ListNodesResponse
-	(*Node)(nil),                    // 19: trivet.operator.v1.Node
-	(*UpstreamAgent)(nil),           // 20: trivet.operator.v1.UpstreamAgent
-	(*NodeDrain)(nil),               // 21: trivet.operator.v1.NodeDrain
-	(*DrainNodeRequest)(nil),        // 22: trivet.operator.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),       // 23: trivet.operator.v1.DrainNodeResponse
-	(*RemoveNodeRequest)(nil),       // 24: trivet.operator.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),      // 25: trivet.operator.v1.RemoveNodeResponse
-	(*ListWorkloadsRequest)(nil),    // 26: trivet.operator.v1.ListWorkloadsRequest
-	(*ListWorkloadsResponse)(nil),   // 27: trivet.operator.v1.ListWorkloadsResponse
-	(*Service)(nil),                 // 28: trivet.operator.v1.Service
-	(*Workload)(nil),                // 29: trivet.operator.v1.Workload
-	(*UnservedPods)(nil),            // 30: trivet.operator.v1.UnservedPods
-	(*UnservedPod)(nil),             // 31: trivet.operator.v1.UnservedPod
-	(*Pod)(nil),                     // 32: trivet.operator.v1.Pod
-	(*ContainerExit)(nil),           // 33: trivet.operator.v1.ContainerExit
-	(*ServicePort)(nil),             // 34: trivet.operator.v1.ServicePort
-	(*Port)(nil),                    // 35: trivet.operator.v1.Port
-	nil,                             // 36: trivet.operator.v1.Intercept.HeaderFiltersEntry
-	nil,                             // 37: trivet.operator.v1.Node.MissingFeaturesEntry
-	(*timestamppb.Timestamp)(nil),   // 38: google.protobuf.Timestamp
-	(deployer.AgentState)(0),        // 39: tricorder.deployer.servicepb.AgentState
-	(*durationpb.Duration)(nil),     // 40: google.protobuf.Duration
+	(*RemovedNode)(nil),             // 19: trivet.operator.v1.RemovedNode
+	(*Node)(nil),                    // 20: trivet.operator.v1.Node
+	(*UpstreamAgent)(nil),           // 21: trivet.operator.v1.UpstreamAgent
+	(*NodeDrain)(nil),               // 22: trivet.operator.v1.NodeDrain
+	(*DrainNodeRequest)(nil),        // 23: trivet.operator.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),       // 24: trivet.operator.v1.DrainNodeResponse
+	(*RemoveNodeRequest)(nil),       // 25: trivet.operator.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),      // 26: trivet.operator.v1.RemoveNodeResponse
+	(*ListWorkloadsRequest)(nil),    // 27: trivet.operator.v1.ListWorkloadsRequest
+	(*ListWorkloadsResponse)(nil),   // 28: trivet.operator.v1.ListWorkloadsResponse
+	(*Service)(nil),                 // 29: trivet.operator.v1.Service
+	(*Workload)(nil),                // 30: trivet.operator.v1.Workload
+	(*UnservedPods)(nil),            // 31: trivet.operator.v1.UnservedPods
+	(*UnservedPod)(nil),             // 32: trivet.operator.v1.UnservedPod
+	(*Pod)(nil),                     // 33: trivet.operator.v1.Pod
+	(*ContainerExit)(nil),           // 34: trivet.operator.v1.ContainerExit
+	(*ServicePort)(nil),             // 35: trivet.operator.v1.ServicePort
+	(*Port)(nil),                    // 36: trivet.operator.v1.Port
+	nil,                             // 37: trivet.operator.v1.Intercept.HeaderFiltersEntry
+	nil,                             // 38: trivet.operator.v1.Node.MissingFeaturesEntry
+	(*timestamppb.Timestamp)(nil),   // 39: google.protobuf.Timestamp
+	(deployer.AgentState)(0),        // 40: tricorder.deployer.servicepb.AgentState
+	(*durationpb.Duration)(nil),     // 41: google.protobuf.Duration
 }
 var file_trivet_operator_v1_operator_proto_depIdxs = []int32{
 	5,  // 0: trivet.operator.v1.StatusResponse.servers:type_name -> trivet.operator.v1.Server
 	3,  // 1: trivet.operator.v1.StatusResponse.elections:type_name -> trivet.operator.v1.Election
-	38, // 2: trivet.operator.v1.Election.time:type_name -> google.protobuf.Timestamp
+	39, // 2: trivet.operator.v1.Election.time:type_name -> google.protobuf.Timestamp
 	4,  // 3: trivet.operator.v1.Server.indexes:type_name -> trivet.operator.v1.LogIndexes
 	0,  // 4: trivet.operator.v1.ListSessionsRequest.page:type_name -> trivet.operator.v1.Page
 	8,  // 5: trivet.operator.v1.ListSessionsResponse.sessions:type_name -> trivet.operator.v1.Session
-	38, // 6: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
+	39, // 6: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
 	0,  // 7: trivet.operator.v1.ListInterceptsRequest.page:type_name -> trivet.operator.v1.Page
 	12, // 8: trivet.operator.v1.ListInterceptsResponse.intercepts:type_name -> trivet.operator.v1.Intercept
-	30, // 9: trivet.operator.v1.ListInterceptsResponse.unserved:type_name -> trivet.operator.v1.UnservedPods
-	38, // 10: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
-	38, // 11: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
-	38, // 12: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
-	36, // 13: trivet.operator.v1.Intercept.header_filters:type_name -> trivet.operator.v1.Intercept.HeaderFiltersEntry
+	31, // 9: trivet.operator.v1.ListInterceptsResponse.unserved:type_name -> trivet.operator.v1.UnservedPods
+	39, // 10: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
+	39, // 11: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
+	39, // 12: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
+	37, // 13: trivet.operator.v1.Intercept.header_filters:type_name -> trivet.operator.v1.Intercept.HeaderFiltersEntry
 	13, // 14: trivet.operator.v1.Intercept.traffic:type_name -> trivet.operator.v1.InterceptTraffic
 	0,  // 15: trivet.operator.v1.ListNodesRequest.page:type_name -> trivet.operator.v1.Page
 	17, // 16: trivet.operator.v1.ListNodesRequest.rows:type_name -> trivet.operator.v1.RowSelection
-	19, // 17: trivet.operator.v1.ListNodesResponse.nodes:type_name -> trivet.operator.v1.Node
-	37, // 18: trivet.operator.v1.Node.missing_features:type_name -> trivet.operator.v1.Node.MissingFeaturesEntry
-	38, // 19: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
-	21, // 20: trivet.operator.v1.Node.drain:type_name -> trivet.operator.v1.NodeDrain
-	20, // 21: trivet.operator.v1.Node.upstream_agent:type_name -> trivet.operator.v1.UpstreamAgent
-	39, // 22: trivet.operator.v1.UpstreamAgent.state:type_name -> tricorder.deployer.servicepb.AgentState
-	40, // 23: trivet.operator.v1.DrainNodeRequest.grace:type_name -> google.protobuf.Duration
-	0,  // 24: trivet.operator.v1.ListWorkloadsRequest.page:type_name -> trivet.operator.v1.Page
-	29, // 25: trivet.operator.v1.ListWorkloadsResponse.workloads:type_name -> trivet.operator.v1.Workload
-	28, // 26: trivet.operator.v1.ListWorkloadsResponse.orphan_services:type_name -> trivet.operator.v1.Service
-	35, // 27: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
-	34, // 28: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
-	32, // 29: trivet.operator.v1.Workload.pod_details:type_name -> trivet.operator.v1.Pod
-	30, // 30: trivet.operator.v1.Workload.unserved:type_name -> trivet.operator.v1.UnservedPods
-	31, // 31: trivet.operator.v1.UnservedPods.pods:type_name -> trivet.operator.v1.UnservedPod
-	38, // 32: trivet.operator.v1.Pod.created:type_name -> google.protobuf.Timestamp
-	38, // 33: trivet.operator.v1.Pod.state_since:type_name -> google.protobuf.Timestamp
-	33, // 34: trivet.operator.v1.Pod.last_exit:type_name -> trivet.operator.v1.ContainerExit
-	38, // 35: trivet.operator.v1.ContainerExit.time:type_name -> google.protobuf.Timestamp
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	20, // 17: trivet.operator.v1.ListNodesResponse.nodes:type_name -> trivet.operator.v1.Node
+	19, // 18: trivet.operator.v1.ListNodesResponse.removed_nodes:type_name -> trivet.operator.v1.RemovedNode
+	39, // 19: trivet.operator.v1.RemovedNode.start_time:type_name -> google.protobuf.Timestamp
+	39, // 20: trivet.operator.v1.RemovedNode.end_time:type_name -> google.protobuf.Timestamp
+	38, // 21: trivet.operator.v1.Node.missing_features:type_name -> trivet.operator.v1.Node.MissingFeaturesEntry
+	39, // 22: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
+	22, // 23: trivet.operator.v1.Node.drain:type_name -> trivet.operator.v1.NodeDrain
+	21, // 24: trivet.operator.v1.Node.upstream_agent:type_name -> trivet.operator.v1.UpstreamAgent
+	40, // 25: trivet.operator.v1.UpstreamAgent.state:type_name -> tricorder.deployer.servicepb.AgentState
+	41, // 26: trivet.operator.v1.DrainNodeRequest.grace:type_name -> google.protobuf.Duration
+	0,  // 27: trivet.operator.v1.ListWorkloadsRequest.page:type_name -> trivet.operator.v1.Page
+	30, // 28: trivet.operator.v1.ListWorkloadsResponse.workloads:type_name -> trivet.operator.v1.Workload
+	29, // 29: trivet.operator.v1.ListWorkloadsResponse.orphan_services:type_name -> trivet.operator.v1.Service
+	36, // 30: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
+	35, // 31: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
+	33, // 32: trivet.operator.v1.Workload.pod_details:type_name -> trivet.operator.v1.Pod
+	31, // 33: trivet.operator.v1.Workload.unserved:type_name -> trivet.operator.v1.UnservedPods
+	32, // 34: trivet.operator.v1.UnservedPods.pods:type_name -> trivet.operator.v1.UnservedPod
+	39, // 35: trivet.operator.v1.Pod.created:type_name -> google.protobuf.Timestamp
+	39, // 36: trivet.operator.v1.Pod.state_since:type_name -> google.protobuf.Timestamp
+	34, // 37: trivet.operator.v1.Pod.last_exit:type_name -> trivet.operator.v1.ContainerExit
+	39, // 38: trivet.operator.v1.ContainerExit.time:type_name -> google.protobuf.Timestamp
+	39, // [39:39] is the sub-list for method output_type
+	39, // [39:39] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_trivet_operator_v1_operator_proto_init() }
@@ -3397,7 +3491,7 @@ func file_trivet_operator_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_operator_v1_operator_proto_rawDesc), len(file_trivet_operator_v1_operator_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   38,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
