@@ -29,13 +29,18 @@ func (d *diagnosis) describe(f *finding) {
 			f.Routes[r.Route] = true
 		}
 	}
-	own := f.selectEvidence()
+	for _, t := range d.recount(f.span, f.handled) {
+		f.Evidence = append(f.Evidence, d.describeRequests(t, t.bad, false))
+	}
+	counted := *f
+	counted.chain = d.recount(f.span, f.chain...)
+	own := counted.selectEvidence()
 	lines := d.listRequests(own)
-	for _, t := range f.chain {
+	for _, t := range counted.chain {
 		if f.Involves(t.self) {
 			continue
 		}
-		worst := f.selectTroubles(t.self)[0]
+		worst := counted.selectTroubles(t.self)[0]
 		effect := Effect{t.self, d.describeRequests(worst, worst.bad, false)}
 		if len(lines) == 1 && slices.Contains(own, worst) {
 			// The evidence would only repeat the effect.
@@ -47,9 +52,41 @@ func (d *diagnosis) describe(f *finding) {
 	f.Evidence = append(f.Evidence, lines...)
 	f.Evidence = append(f.Evidence, d.listTimeSpent(own)...)
 	// It refers to the calls that the summary is about, which the state of a pod is not.
-	if f.contrast != "" && f.restsOnRequests() {
-		f.Evidence = append(f.Evidence, f.contrast)
+	if f.restsOnRequests() {
+		d.describeContrast(f)
 	}
+}
+
+// describeContrast adds what the examples of bad and good requests show, if there is a contrast.
+func (d *diagnosis) describeContrast(f *finding) {
+	for _, t := range d.recount(f.span, f.contrast.requests) {
+		c, adjectives := f.contrast.calls, []string{failing: "failed", slow: "slow"}
+		if bad, good := d.compareExamples(t, c); bad.all > 0 {
+			f.addEvidence("in a sample, %.0f of %.0f %s requests of %s had a %s call to %s, and %.0f of %.0f good ones",
+				bad.bad, bad.all, adjectives[t.class], d.name(t.self), adjectives[c.class], d.name(c.peer), good.bad, good.all)
+		}
+	}
+}
+
+// recount returns copies of troubles for the period that their cause states. Each has a period of its own, which can
+// begin with another fault or cover only one burst. It omits those that are nil or have no bad request in p.
+func (d *diagnosis) recount(p period, troubles ...*trouble) (counted []*trouble) {
+	for _, t := range troubles {
+		if t == nil {
+			continue
+		}
+		kinds, isLike := setOf(t.bad, routeAndStatusOf), t.isLike()
+		c := *t
+		c.period = p
+		c.bad = d.points[t.link].until(p.end).where(func(at point) bool {
+			// A caller's request begins before the call that makes it fail.
+			return isLike(at) && kinds[routeAndStatusOf(at)] && !at.end().Before(p.start)
+		})
+		if len(c.bad) > 0 {
+			counted = append(counted, &c)
+		}
+	}
+	return counted
 }
 
 // listTimeSpent says where the first trouble's requests took long, if there is no past to compare them with.
@@ -167,10 +204,7 @@ func (d *diagnosis) describeRequests(t *trouble, bad points, withPast bool) stri
 		subject += " to " + d.name(t.peer)
 	}
 	all := d.points[t.link].like(bad)
-	during := all.during(t.period)
-	if t.isStanding && !t.isNew {
-		during = all.during(period{earliest(d.Start, t.start), d.lastOf(t)})
-	}
+	during := all.during(t.period).union(bad)
 	var past points
 	if !bad[0].isSetup() {
 		past = d.past(t.link, all, t.start)

@@ -23,6 +23,10 @@ type shop struct {
 	items, order, insert, lookup *route
 	// recent is the time of a fault, and always all of the recording.
 	recent, always window
+	// item is the route of countRequests.
+	item *route
+	// edits change the rows after the traffic has been sent.
+	edits []func()
 }
 
 func newShop() *shop {
@@ -137,6 +141,9 @@ func (c testCase) run(t *testing.T, rate int) {
 	s := newShop()
 	c.plant(s)
 	s.sendTraffic(rate)
+	for _, edit := range s.edits {
+		edit()
+	}
 	causes := s.diagnose(t)
 	var got []string
 	for _, cause := range causes {

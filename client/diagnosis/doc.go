@@ -20,7 +20,8 @@
 // Where does it begin (where.go, suspect.go)? Bad requests are explained by calls that they made and the good
 // requests of the same route did not, by calls that account for their delay, or by calls that turned bad at the
 // same moment. The search follows such calls to their server, and repeats. Where the trail ends at calls that cannot
-// be read, or has no control, the cause is reported as not known.
+// be read, or has no control, the cause is reported as not known. A program is not blamed for bad calls that its own
+// requests do not show (arrival.go).
 //
 // Why (why.go)? At the end of the trail, all rules are asked, and the finding that says the most wins. Each kind
 // of cause has one rule, in the file why_KIND.go. Some rules also find faults in the state of pods alone.

@@ -21,6 +21,10 @@ type Input struct {
 	// ProxyRefusals has the connections of a service mesh's sidecars that their own applications have refused.
 	// Series has nothing of sidecars, because they repeat the requests of their applications.
 	ProxyRefusals []*Series
+	// ProxyServed has the requests that sidecars have served. Their routes have no names.
+	ProxyServed []*Series
+	// LacksRows is set if the series are known to be incomplete, as when a node has not answered or has been removed.
+	LacksRows bool
 	// Backlogs has the latest one of each workload.
 	Backlogs   map[Endpoint]Backlog
 	Containers []*Container

@@ -2,7 +2,6 @@ package diagnosis
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -33,9 +32,12 @@ type suspect struct {
 	grounds grounds
 	// strength decides between suspects with the same grounds.
 	strength float64
-	// contrast is the evidence of the examples, if they show a difference.
-	contrast string
+	// contrast is set if the examples show a difference.
+	contrast contrast
 }
+
+// A contrast is a pair of troubles whose examples show that the bad requests made the bad calls, and the good ones did not.
+type contrast struct{ requests, calls *trouble }
 
 // findSuspect returns the calls that best explain the trouble of their workload.
 func (d *diagnosis) findSuspect(t *trouble, visited []*trouble) suspect {
@@ -131,9 +133,7 @@ func (d *diagnosis) judge(t, c *trouble) suspect {
 	}
 	s.trouble = c
 	if s.grounds > uncontrolled && differs {
-		adjectives := []string{failing: "failed", slow: "slow"}
-		s.contrast = fmt.Sprintf("in a sample, %.0f of %.0f %s requests of %s had a %s call to %s, and %.0f of %.0f good ones",
-			m.inBad.bad, m.inBad.all, adjectives[t.class], d.name(t.self), adjectives[c.class], d.name(c.peer), m.inGood.bad, m.inGood.all)
+		s.contrast = contrast{t, c}
 	}
 	return s
 }

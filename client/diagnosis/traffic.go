@@ -69,8 +69,9 @@ func (d *diagnosis) arrivedShare(server Endpoint, p period) float64 {
 		sent += d.points[l].during(p).count()
 	}
 	var read float64
+	hidesCallers := d.hasSidecar(server) // all requests then seem to come from its own pod
 	for _, ps := range groupBy(d.served(server).during(p), callerOf) {
-		if isRecorded := len(d.callsOf(ps[0].series.Caller)) > 0; isRecorded {
+		if isRecorded := len(d.callsOf(ps[0].series.Caller)) > 0; isRecorded || hidesCallers {
 			read += ps.count()
 		}
 	}

@@ -92,14 +92,6 @@ func (d *diagnosis) hasEnded(t *trouble) bool {
 	return true
 }
 
-// lastOf returns the end of t if it is over, and otherwise that of the input.
-func (d *diagnosis) lastOf(t *trouble) time.Time {
-	if d.hasEnded(t) {
-		return t.end
-	}
-	return d.End
-}
-
 // isOver reports whether all of a fault's troubles have ended. The repair can remove a route, such as a
 // wrong statement. That is over once other requests that suffered to the same end are good again.
 func (d *diagnosis) isOver(troubles []*trouble) bool {

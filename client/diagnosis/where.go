@@ -52,7 +52,7 @@ func (d *diagnosis) explainRequests(t *trouble, visited []*trouble) *finding {
 			return f
 		}
 		own.Unknown = fmt.Sprintf("its calls to %s fail too (%s), but it may handle that", d.name(s.peer), describeFailure(s.bad))
-		own.Evidence = append(own.Evidence, d.describeRequests(s.trouble, s.bad, false))
+		own.handled = s.trouble
 	}
 	if own.restsOnRequests() {
 		own.Unknown = cmp.Or(own.Unknown, d.findDoubt(t))
@@ -154,7 +154,11 @@ func (d *diagnosis) explainCalls(t *trouble, visited []*trouble) *finding {
 		return f
 	}
 	// The server's requests are not recorded, or it has nothing to add to what its caller saw.
-	return d.examineServer(d.server(t), t.present())
+	f := d.examineServer(d.server(t), t.present())
+	if f.isPlain {
+		return d.checkBlame(f, t.present())
+	}
+	return f
 }
 
 // hasVisited keeps the search out of cycles of calls.

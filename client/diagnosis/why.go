@@ -86,7 +86,9 @@ type finding struct {
 	// overloads is set if the workload sends that server more calls than before.
 	overloads Endpoint
 	// contrast compares the bad requests of the nearest caller with its good ones.
-	contrast string
+	contrast contrast
+	// handled has calls of the workload that fail too, but are not known to be the cause. It may be nil.
+	handled *trouble
 	// isCatchable is set if one of the bad requests would tell more about the cause.
 	isCatchable bool
 	// catchesSender is set if that is a request to the workload that sends the culprit a statement.

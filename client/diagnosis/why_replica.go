@@ -56,7 +56,7 @@ func (d *diagnosis) findLostPod(t *trouble) *finding {
 	pod := podOf(silent[0][0])
 	f := newFinding(KindReplica, w, "%s cannot connect to one pod of %s: %s", d.name(t.self), d.name(w), pod)
 	f.Pod = pod
-	f.addEvidence("its requests no longer reach that pod, while the other pods have answered %.0f", answered.count())
+	f.addEvidence("its requests no longer reach that pod, while the other pods go on answering")
 	d.suggestKubectl(f, "describe", "pod", pod)
 	return f
 }

@@ -50,8 +50,8 @@ func (d *diagnosis) findSaturation(w Endpoint, t *trouble) *finding {
 		return nil
 	}
 	f := newFinding(KindSaturated, w, "all workers of %s are busy, so requests queue up", d.name(w))
-	f.addEvidence("%.0f requests waited about %s for a worker, and were then served in %s",
-		q.queued.count(), FormatLatency(q.queued.mean(point.queued)), FormatLatency(q.queued.mean(point.working)))
+	f.addEvidence("requests waited about %s for a worker, and were then served in %s",
+		FormatLatency(q.queued.mean(point.queued)), FormatLatency(q.queued.mean(point.working)))
 	if routes := groupBy(q.served, routeOf); len(routes) > 1 {
 		most := slices.MaxFunc(routes, func(a, b points) int { return cmp.Compare(a.sum(point.working), b.sum(point.working)) })
 		share := ratio(most.sum(point.working), q.served.sum(point.working))

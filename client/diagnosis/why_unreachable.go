@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// KindUnreachable names a workload that is cut off from a caller, or to which the network is slow.
+// KindUnreachable names a workload that is cut off from a caller, or whose requests fail or wait on their way.
 const KindUnreachable Kind = "unreachable"
 
 var unreachableRule = &rule{kind: KindUnreachable, onLink: (*diagnosis).findNetworkFault}
@@ -45,6 +45,10 @@ func (d *diagnosis) findNetworkFault(t *trouble) *finding {
 		f.addEvidence("%s answers its other callers", to)
 	case d.isDelayedOutsideServer(t):
 		f = newFinding(KindUnreachable, t.peer, "the network between %s and %s is slow", from, to)
+		if d.hasSidecar(t.self) || d.hasSidecar(server) {
+			// A proxy may hold them as well as the network.
+			f.Summary = fmt.Sprintf("%s requests wait between it and %s program", possessive(from), possessive(to))
+		}
 		f.addEvidence("%s itself answered in %s", to, FormatLatency(d.served(server).during(t.period).percentile(0.5)))
 	default:
 		return nil

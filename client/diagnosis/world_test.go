@@ -49,8 +49,10 @@ type service struct {
 	target string
 	// restarted is when its pods got new processes, if they did.
 	restarted time.Time
-	routes    []*route
-	pods      []*pod
+	// isMeshed is set if its program gets all requests from a sidecar.
+	isMeshed bool
+	routes   []*route
+	pods     []*pod
 }
 
 type pod struct {
@@ -154,6 +156,9 @@ func (w *world) add(h *hop, side string, latency time.Duration) {
 	switch {
 	case side == "server":
 		r.pod, r.peer, r.address, r.start, r.queued = h.pod, h.from, addressOf(h.from), h.at.Add(h.lag/2), h.queued
+		if h.server.isMeshed {
+			r.peer, r.address = "", sidecarAddress
+		}
 	case len(h.server.pods) > 0:
 		r.service = h.server.name
 	}

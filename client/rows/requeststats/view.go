@@ -150,6 +150,8 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 	if err != nil {
 		return nil, err
 	}
+	isStopped := func(s rows.Source) bool { return !s.Running && !s.Start.IsZero() }
+	v.window.lacksRows = slices.ContainsFunc(warnings, reportsLoss) || slices.ContainsFunc(sources, isStopped)
 	report := v.window.Report(moduleStart(sources))
 	running := slices.ContainsFunc(sources, func(s rows.Source) bool { return s.Running })
 	if !running && len(report.Workloads) == 0 && len(warnings) == 0 {
@@ -166,6 +168,11 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 	}
 	report.Warnings = append(append([]rows.Warning{}, warnings...), report.Warnings...)
 	return report, nil
+}
+
+// reportsLoss reports whether a warning says that rows are missing.
+func reportsLoss(w rows.Warning) bool {
+	return w.Kind == rows.WarningNode || w.Kind == rows.WarningGap || w.Kind == rows.WarningRemoved
 }
 
 const deployHint = "an operator can run 'trivet module deploy requests', or upgrade the Helm release with --set requests.enabled=true"
@@ -218,7 +225,9 @@ func (v *View) readCounts(ctx context.Context, isFirst bool) ([]rows.Warning, er
 	if err := v.fill(ctx, present, isFirst); err != nil {
 		return nil, err
 	}
-	warnings := v.snapshot.Warnings()
+	// The scans differ from the period: that of the pods begins earlier, and an update reads only the latest counts.
+	warnings := slicesx.Filter(v.snapshot.Warnings(), func(w rows.Warning) bool { return w.Kind != rows.WarningRemoved })
+	warnings = append(warnings, v.snapshot.WarnOfRemoved(Module, rows.Scope{Since: v.window.start()})...)
 	return warnings, v.fill(ctx, past, isFirst)
 }
 

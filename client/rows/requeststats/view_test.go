@@ -12,6 +12,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/client/diagnosis"
 	"trivet/client/rows"
@@ -303,6 +304,46 @@ func TestTablesFollowTheTrouble(t *testing.T) {
 	if s := r.Workloads[0].Served; r.SinceTrouble || s.Errors != 60 || s.Requests != 240 {
 		t.Errorf("in a given period, %d of %d requests failed, want 60 of 240", s.Errors, s.Requests)
 	}
+}
+
+func TestRemovedNodes(t *testing.T) {
+	f := newFleet(t)
+	n := rowtest.AddNode(t, f.manager, "a")
+	n.StartRequests().AddRequests(1, row{Workload: "shop/api"})
+	n.Start(podsTable, "time:time") // it is read from before the period
+	f.manager.Change(func() {
+		f.manager.RemovedNodes = []*operatorv1.RemovedNode{{
+			Name: "b", StartTime: timestamppb.New(time.Now().Add(-time.Hour)), EndTime: timestamppb.New(time.Now().Add(-30 * time.Minute)),
+			Modules: []string{Module},
+		}}
+	})
+	if r := f.read(Query{Period: 29 * time.Minute}); len(r.Warnings) > 0 {
+		t.Errorf("a period after the node's end has the warnings %v", r.Warnings)
+	}
+	v := NewView(f.reader, Query{Period: 40 * time.Minute})
+	defer v.Close()
+	for range 2 {
+		wantWarning(t, f.update(v), "node b has been removed")
+	}
+}
+
+// A program that has recorded no failures is not cleared of them if rows have left with a node.
+func TestMissingRowsClearNobody(t *testing.T) {
+	f := newFleet(t)
+	f.manager.Workloads = []*operatorv1.Workload{{Namespace: "shop", Name: "api"}}
+	m, now := f.addNode("a"), time.Now()
+	call := row{Workload: "shop/web", Client: true, PeerWorkload: "shop/api", Route: "/", Status: "200"}
+	addSteady(m, now, 4*time.Minute, time.Minute, call)
+	addSteady(m, now, 4*time.Minute, time.Minute, row{Workload: "shop/api", PeerWorkload: "shop/web", Route: "/", Status: "200"})
+	call.Status, call.Outcome = "503", "error"
+	addSteady(m, now, time.Minute, 0, call)
+	format := func(c diagnosis.Cause) string { return c.Summary + "; " + c.Unknown }
+	wantLines(t, f.read(Query{Namespace: "shop"}).Causes, format, "web's requests fail before they reach api's program; ")
+	f.manager.Change(func() {
+		f.manager.RemovedNodes = []*operatorv1.RemovedNode{{Name: "b", EndTime: timestamppb.New(now), Modules: []string{Module}}}
+	})
+	wantLines(t, f.read(Query{Namespace: "shop"}).Causes, format,
+		"web's calls to api fail with HTTP 503; not all requests of api are recorded, so this may happen in its program or on the way")
 }
 
 func TestFloodKeepsTotalsAndFailures(t *testing.T) {

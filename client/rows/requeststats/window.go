@@ -50,6 +50,9 @@ type Window struct {
 	first, detailed time.Time
 	fineStep        time.Duration
 
+	// lacksRows is set if the latest update has found that rows of the period are missing.
+	lacksRows bool
+
 	catalog catalog
 	counts  map[string]*requestcount.Table // by node
 	// waits holds the latest snapshot of each node, and waitsAt its time.
@@ -100,6 +103,9 @@ func (w *Window) step() time.Duration {
 	return w.fineStep
 }
 
+// start returns the start of the interval in which the query's period begins.
+func (w *Window) start() time.Time { return align(w.end.Add(-w.query.period()), w.step()) }
+
 func (w *Window) isLarge() bool { return w.fineStep == largeStep }
 
 // stepAt returns the length of the intervals at a time in the period.
@@ -118,7 +124,7 @@ func (w *Window) Scans() (present, past []rows.ScanRequest) {
 		scope := rows.Scope{Since: since, Until: until}
 		return rows.ScanRequest{Module: table, Columns: requestcount.ColumnNames(), Scope: scope, Step: step}
 	}
-	start := align(w.end.Add(-w.query.period()), w.step())
+	start := w.start()
 	oldestEnd := earliest(append(slices.Collect(maps.Values(w.nodeEnds)), w.end)...)
 	present = []rows.ScanRequest{
 		counts(requestcount.CoarseTable, start, w.detailed, w.coarseStep()),
@@ -241,9 +247,9 @@ func (w *Window) addUsage(b rows.Batch) {
 }
 
 // listSeries returns all series by name. A sidecar repeats the requests of its application in both
-// directions, so it is left out, and so is its address as a caller. Only the connections that
-// its application has refused are kept, because nobody else sees them.
-func (w *Window) listSeries() (all []series, meshed map[Endpoint]bool, refusals []*diagnosis.Series) {
+// directions, so it is left out, and so is its address as a caller. What it has served, and the
+// connections that its application has refused, are kept apart, because they show what the application never saw.
+func (w *Window) listSeries() (all []series, meshed map[Endpoint]bool, proxied, refusals []*diagnosis.Series) {
 	meshed = make(map[Endpoint]bool)
 	add := func(node string, s *requestcount.Series) {
 		self := selfOf(&s.Key)
@@ -252,6 +258,10 @@ func (w *Window) listSeries() (all []series, meshed map[Endpoint]bool, refusals 
 			return
 		}
 		meshed[self] = true
+		if s.Served {
+			route := diagnosis.Route{Workload: self, Protocol: s.Protocol, Operation: s.Operation}
+			proxied = append(proxied, &diagnosis.Series{Series: s, Route: route, Caller: w.catalog.peerOf(&s.Key)})
+		}
 		if s.Status == "ECONNREFUSED" && w.catalog.callsOwnPod(&s.Key) {
 			route := diagnosis.Route{Workload: self, Dependency: self, Protocol: s.Protocol, Operation: s.Operation}
 			refusals = append(refusals, &diagnosis.Series{Series: s, Route: route})
@@ -271,17 +281,18 @@ func (w *Window) listSeries() (all []series, meshed map[Endpoint]bool, refusals 
 		}
 	}
 	w.catalog.nameSeries(all)
-	return all, meshed, refusals
+	return all, meshed, proxied, refusals
 }
 
 // Report summarizes the window. No node has rows from before moduleStart.
 func (w *Window) Report(moduleStart time.Time) *Report {
-	all, meshed, refusals := w.listSeries()
-	start := align(w.end.Add(-w.query.period()), w.step())
+	all, meshed, proxied, refusals := w.listSeries()
+	start := w.start()
 	in := diagnosis.Input{
 		Namespace: w.query.Namespace,
 		First:     latest(w.first, moduleStart), Start: earliest(latest(start, moduleStart), w.end), Complete: w.end, End: w.end,
-		Workloads: w.catalog.workloads, Orphans: w.catalog.orphans, ProxyRefusals: refusals, Backlogs: w.backlogs,
+		Workloads: w.catalog.workloads, Orphans: w.catalog.orphans, Backlogs: w.backlogs,
+		ProxyServed: proxied, ProxyRefusals: refusals, LacksRows: w.lacksRows,
 	}
 	for _, s := range all {
 		in.Series, in.Complete = append(in.Series, s.Series), earliest(in.Complete, cmp.Or(w.nodeEnds[s.node], w.end))

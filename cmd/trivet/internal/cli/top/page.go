@@ -46,7 +46,9 @@ func (p *page) write(out *render.Printer, limit int) error {
 		return nil
 	}
 	w := &writer{out: out, limit: limit, color: p.color}
-	title := fmt.Sprintf("Requests %s in the %s before %s", p.scope(), p.period(), p.End.Local().Format(time.TimeOnly))
+	// A report begins with one of the nodes' intervals, so it can be somewhat longer than the query's period.
+	length := formatPeriod(max(p.End.Sub(p.Start), time.Second))
+	title := fmt.Sprintf("Requests %s in the %s before %s", p.scope(), length, p.End.Local().Format(time.TimeOnly))
 	if p.SinceTrouble {
 		title += ", during the trouble"
 	}
@@ -82,7 +84,7 @@ func (p *page) writeNotes(out *render.Printer) {
 	}
 }
 
-// period leaves out the few seconds by which a report begins earlier, with one of the nodes' intervals.
+// period returns the part of the query's period that the report covers.
 func (p *page) period() string {
 	return formatPeriod(max(min(p.End.Sub(p.Start), p.query.Period), time.Second))
 }

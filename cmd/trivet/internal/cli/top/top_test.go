@@ -128,7 +128,7 @@ func TestFindsFaults(t *testing.T) {
 	}
 	wantMatches(t, fx, "top", `^Requests in namespace shop in the \S+ before \S+, during the trouble$`, `^web +\S+ +100% `)
 	wantMatches(t, fx, "top --since 5m", slices.Concat([]string{
-		`^Requests in namespace shop in the 5m before \S+$`,
+		`^Requests in namespace shop in the 5m([1-5]s)? before \S+$`,
 		`^WORKLOAD +REQ/S +ERRORS +UNANSWERED +P50 +P99 +CALLS/S +FAILED CALLS$`,
 		`^checkout +(79|8[01]) +0.25% +0% +0.(19|2)ms +0.(19|2)ms +0.(79|8) +25%$`,
 	}, statement)...)
