@@ -43,7 +43,9 @@ var incidents = []incident{
 	},
 	{
 		app: "wiki", name: "unknown-name", kinds: "dns", workload: "mediawiki",
-		fault:  inPods("mediawiki", `sed -i "s/'mariadb'/'primary.wiki.svc.cluster.local'/" /tmp/LocalSettings.php`),
+		fault: func(t *testing.T, ns namespace) {
+			inPods("mediawiki", `sed -i "s/'mariadb'/'primary.wiki.svc.`+cluster.Domain+`'/" /tmp/LocalSettings.php`)(t, ns)
+		},
 		repair: inPods("mediawiki", restoreWikiSettings),
 	},
 	{

@@ -135,16 +135,16 @@ spec:
 // testHosts covers what the hosts mode of "trivet run" does only on Kubernetes.
 func (u *user) testHosts(t *testing.T, ns, foreign namespace) {
 	p, finish := u.startRun(t, false, fmt.Sprintf(`await() { until curl -fs "$@"; do sleep 0.2; done; echo; }
-		await api.%s.svc.cluster.local
+		await api.%s.svc.%s
 		await kv-0.kv:8080
 		await kv-1.kv.%[1]s.svc:8080
 		await kv:8080 | cut -c -3
 		psql -tA "$DATABASE_URL" -c 'SELECT 1' -h $POSTGRES_SERVICE_HOST
 		await -k -o /dev/null -w %%{http_code} --no-fail https://$KUBERNETES_SERVICE_HOST/livez/none | cut -c 1
-		grep -c %s /etc/hosts || true
+		grep -c %[3]s /etc/hosts || true
 		echo waiting >&2
 		await alias
-		await api:81`, ns.name, foreign.name))
+		await api:81`, ns.name, cluster.Domain, foreign.name))
 	wait.For(t, timeout, "the script waits", func() error {
 		if !strings.Contains(p.Stderr(), "waiting") {
 			return fmt.Errorf("output so far: %s", p.Stderr())
@@ -154,6 +154,6 @@ func (u *user) testHosts(t *testing.T, ns, foreign namespace) {
 	ns.kubectl(t, "patch", "service", "api", "--type=json", "-p",
 		`[{"op": "add", "path": "/spec/ports/-", "value": {"name": "new", "port": 81, "targetPort": 8080}}]`)
 	ns.apply(t, fmt.Sprintf("---\n{apiVersion: v1, kind: Service, metadata: {name: alias}, "+
-		"spec: {type: ExternalName, externalName: api.%s.svc.cluster.local, ports: [{port: 80}]}}", ns.name))
+		"spec: {type: ExternalName, externalName: api.%s.svc.%s, ports: [{port: 80}]}}", ns.name, cluster.Domain))
 	finish("app\nkv-0\nkv-1\nkv-\n1\n4\n0\napp\napp", "using the hosts file", "/dev/net/tun", "volumes need --mount")
 }

@@ -95,7 +95,7 @@ func TestRun(t *testing.T) {
 	ns.kubectl(t, "wait", "--for=condition=Ready", "pods", "--all", "--timeout", timeout.String())
 
 	for _, tc := range []struct{ name, script, want, warning string }{
-		{"curl", fmt.Sprintf("id -u; curl -fsS api api.%s api.%[1]s.svc.cluster.local", ns.name), "65534\nappappapp", ""},
+		{"curl", fmt.Sprintf("id -u; curl -fsS api api.%s api.%[1]s.svc.%s", ns.name, cluster.Domain), "65534\nappappapp", ""},
 		{"static Go", cluster.Sample() + " -get http://api", "app", ""},
 		{"Python", `python3 -c 'import urllib.request as r; print(r.urlopen("http://api").read().decode())'`, "app", ""},
 		{"Secret", "cat /etc/shop/key", "s3cret", ""},

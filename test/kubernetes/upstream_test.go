@@ -213,7 +213,7 @@ func TestUpstreamClient(t *testing.T) {
 			n.GetManagerPodPort() != 8081 || n.GetServiceSubnet() == nil {
 			t.Errorf("cluster info = %v, want %s:8081 and a Service subnet", n, upstream.manager.Status.PodIP)
 		}
-		for _, name := range []string{"front.", "front.upstream.", "front.upstream.svc.", "front.upstream.svc.cluster.local."} {
+		for _, name := range []string{"front.", "front.upstream.", "front.upstream.svc.", "front.upstream.svc." + cluster.Domain + "."} {
 			got, err := m.LookupDNS(ctx, &manager.DNSRequest{Session: session, Name: name, Type: 1})
 			if !bytes.HasSuffix(got.GetRrs(), netip.MustParseAddrPort(front).Addr().AsSlice()) {
 				t.Errorf("LookupDNS(%s) = %v, %v; want the address of %s", name, got, err, front)

@@ -55,7 +55,7 @@ func TestWindows(t *testing.T) {
 	m.MustRun(t, "trivet", "run", "web", "-p", port, "--all", "--detach")
 	ns.deploySample(t, "api", 1)
 	wait.For(t, timeout, "a new Service gets a name", func() error {
-		if r := m.Run(t, "app", "get", "http://api."+ns.name+".svc.cluster.local"); r.Code != 0 || !strings.HasPrefix(r.Out, "app") {
+		if r := m.Run(t, "app", "get", "http://api."+ns.name+".svc."+cluster.Domain); r.Code != 0 || !strings.HasPrefix(r.Out, "app") {
 			return fmt.Errorf("%+v", r)
 		}
 		return nil

@@ -45,6 +45,8 @@ var ErrUnsupported = errors.New("cannot run Kubernetes")
 type Cluster struct {
 	// Dir holds the cluster's files. The logs of its components are in Dir/log.
 	Dir string
+	// Domain is the cluster's DNS domain, without a final dot.
+	Domain string
 	// Admin has all permissions.
 	Admin *kube.Client
 
@@ -85,6 +87,11 @@ func Start(ctx context.Context) (_ *Cluster, err error) {
 		}
 		c.nets[host] = ns
 	}
+	domain, err := os.ReadFile(filepath.Join(c.Dir, "domain"))
+	if err != nil {
+		return nil, err
+	}
+	c.Domain = string(bytes.TrimSpace(domain))
 	config, err := clientcmd.BuildConfigFromFlags("", c.AdminConfig())
 	if err != nil {
 		return nil, err

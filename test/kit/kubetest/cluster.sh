@@ -17,8 +17,12 @@
 # control (10.200.0.1) reaches nodes (10.200.0.1N) and pods (10.244.N.0/24). Nodes also reach Services (10.96.0.0/16).
 # laptop (10.201.0.2) reaches only the API server.
 #
+# The network is "routed" by default: each pod has a veth pair of its own with an MTU of 1280, nodes and pods have strict rp_filter,
+# kube-proxy uses nftables, and the domain is corp.test. It is dual-stack, with IPv4 first: nodes are also fd00:200::1N,
+# pods fd00:244:N::/64 and Services fd00:96::/112. The "plain" network has a bridge, iptables, only IPv4, and cluster.local.
+#
 #   KUBE_NODES=2          1 to 9
-#   KUBE_PROXY=iptables   or nftables
+#   KUBE_NETWORK=routed   or plain
 #   KUBE_HOST_PIDS=       if 1, nodes share this machine's PID namespace
 set -euo pipefail
 
@@ -31,6 +35,11 @@ api=https://10.200.0.1:6443
 
 die() { echo "$*" >&2; exit 1; }
 log() { echo "${SECONDS}s: $*" >&2; }
+
+is_routed() { [[ $network == routed ]]; }
+
+# families IPV4 IPV6 prints the values for the address families of the network, separated by a comma.
+families() { if is_routed; then echo "$1,$2"; else echo "$1"; fi; }
 
 # await SECONDS CMD... repeats CMD until it succeeds.
 await() {
@@ -237,10 +246,11 @@ start_control() {
 		link set lan up
 	END
 	on control sysctl -qw net.ipv4.ip_forward=0
+	! is_routed || on control ip address add fd00:200::1/64 dev lan nodad
 	openssl req -x509 -newkey rsa:2048 -nodes -days 30 -subj /CN=kubernetes -keyout "$pki/ca.key" -out "$pki/ca.crt" 2>>"$dir/log/openssl.log"
 	openssl genrsa -out "$pki/accounts.key" 2048
 	certificate apiserver /CN=kube-apiserver \
-		IP:10.200.0.1,IP:10.96.0.1,IP:127.0.0.1,DNS:kubernetes,DNS:kubernetes.default,DNS:kubernetes.default.svc,DNS:kubernetes.default.svc.cluster.local
+		IP:10.200.0.1,IP:10.96.0.1,IP:127.0.0.1,DNS:kubernetes,DNS:kubernetes.default,DNS:kubernetes.default.svc,DNS:kubernetes.default.svc."$domain"
 	kubeconfig admin /O=system:masters/CN=admin
 	kubeconfig controller-manager /CN=system:kube-controller-manager
 	kubeconfig scheduler /CN=system:kube-scheduler
@@ -248,12 +258,12 @@ start_control() {
 	daemon control etcd --data-dir /run/etcd --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379
 	# WatchList needs progress notifications that etcd has from 3.4.31 on; with an older one, watches fail with "Too large resource version".
 	daemon control kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address 10.200.0.1 \
-		--service-cluster-ip-range 10.96.0.0/16 --allow-privileged --authorization-mode Node,RBAC \
+		--service-cluster-ip-range "$(families 10.96.0.0/16 fd00:96::/112)" --allow-privileged --authorization-mode Node,RBAC \
 		--enable-admission-plugins NodeRestriction --enable-aggregator-routing --feature-gates WatchList=false \
 		--client-ca-file "$pki/ca.crt" --tls-cert-file "$pki/apiserver.crt" --tls-private-key-file "$pki/apiserver.key" \
 		--kubelet-client-certificate "$pki/admin.crt" --kubelet-client-key "$pki/admin.key" \
 		--kubelet-certificate-authority "$pki/ca.crt" --kubelet-preferred-address-types InternalIP \
-		--service-account-issuer https://kubernetes.default.svc.cluster.local \
+		--service-account-issuer "https://kubernetes.default.svc.$domain" \
 		--service-account-key-file "$pki/accounts.key" --service-account-signing-key-file "$pki/accounts.key"
 }
 
@@ -294,6 +304,33 @@ runtime() {
 	END
 }
 
+# route_pods N sets up the routed network on a node, and prints its CNI plug-ins.
+route_pods() {
+	local n=$1 node=node-$1 other
+	on "$node" sysctl -qw net.ipv4.conf.all.rp_filter=1 net.ipv6.conf.all.forwarding=1 net.ipv6.conf.default.accept_dad=0
+	on "$node" ip address add "fd00:200::1$n/64" dev eth0 nodad
+	on "$node" ip route add default via fd00:200::1
+	on control ip route add "fd00:244:$n::/64" via "fd00:200::1$n"
+	for other in $nodes; do ((other == n)) || on "$node" ip route add "fd00:244:$other::/64" via "fd00:200::1$other"; done
+	# Duplicate address detection would delay each pod by a second or two. It must be off before ptp runs,
+	# and tuning cannot be the first plug-in.
+	cat <<-END
+		{"type": "loopback"},
+		{"type": "tuning", "sysctl": {"net.ipv4.conf.all.rp_filter": "1", "net.ipv6.conf.default.accept_dad": "0"}},
+		{"type": "ptp", "mtu": 1280, "ipam": {"type": "host-local", "routes": [{"dst": "0.0.0.0/0"}, {"dst": "::/0"}],
+		 "ranges": [[{"subnet": "10.244.$n.0/24"}], [{"subnet": "fd00:244:$n::/64"}]]}}
+	END
+}
+
+# bridge_pods N is like route_pods for the plain network.
+bridge_pods() {
+	on "node-$1" sysctl -qw net.bridge.bridge-nf-call-iptables=1
+	cat <<-END
+		{"type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "hairpinMode": true,
+		 "ipam": {"type": "host-local", "subnet": "10.244.$1.0/24"}}
+	END
+}
+
 start_node() {
 	local n=$1 node=node-$1 other
 	start_host "$node"
@@ -308,14 +345,13 @@ start_node() {
 		route add default via 10.200.0.1
 	END
 	for other in $nodes; do ((other == n)) || on "$node" ip route add "10.244.$other.0/24" via "10.200.0.1$other"; done
-	on "$node" sysctl -qw net.ipv4.ip_forward=1 net.bridge.bridge-nf-call-iptables=1
+	on "$node" sysctl -qw net.ipv4.ip_forward=1
 	mkdir "$dir/$node/cni"
-	cat >"$dir/$node/cni/10-pods.conflist" <<-END
-		{"cniVersion": "1.0.0", "name": "pods", "plugins": [
-		  {"type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "hairpinMode": true,
-		   "ipam": {"type": "host-local", "subnet": "10.244.$n.0/24"}},
-		  {"type": "portmap", "capabilities": {"portMappings": true}}]}
-	END
+	{
+		echo '{"cniVersion": "1.0.0", "name": "pods", "plugins": ['
+		if is_routed; then route_pods "$n"; else bridge_pods "$n"; fi
+		echo ', {"type": "portmap", "capabilities": {"portMappings": true}}]}'
+	} >"$dir/$node/cni/10-pods.conflist"
 	cat >"$dir/$node/containerd.toml" <<-END
 		version = 2
 		state = "$(containerd_state "$node")"
@@ -343,7 +379,12 @@ start_node() {
 start_kubelet() {
 	local n=$1 node=node-$1
 	kubeconfig "$node" "/O=system:nodes/CN=system:node:$node" "IP:10.200.0.1$n"
-	k create -f - >/dev/null <<<"{\"apiVersion\": \"v1\", \"kind\": \"Node\", \"metadata\": {\"name\": \"$node\"}, \"spec\": {\"podCIDR\": \"10.244.$n.0/24\"}}"
+	k create -f - >/dev/null <<-END
+		apiVersion: v1
+		kind: Node
+		metadata: {name: $node}
+		spec: {podCIDR: 10.244.$n.0/24, podCIDRs: [$(families "10.244.$n.0/24" "'fd00:244:$n::/64'")]}
+	END
 	cat >"$dir/$node/kubelet.yaml" <<-END
 		apiVersion: kubelet.config.k8s.io/v1beta1
 		kind: KubeletConfiguration
@@ -352,7 +393,7 @@ start_kubelet() {
 		tlsCertFile: $pki/$node.crt
 		tlsPrivateKeyFile: $pki/$node.key
 		clusterDNS: [10.96.0.10]
-		clusterDomain: cluster.local
+		clusterDomain: $domain
 		cgroupDriver: cgroupfs
 		failCgroupV1: false
 		failSwapOn: false
@@ -363,9 +404,9 @@ start_kubelet() {
 		imageGCHighThresholdPercent: 100
 		evictionHard: {nodefs.available: 0%, nodefs.inodesFree: 0%, imagefs.available: 0%}
 	END
-	daemon "$node" kubelet --config "$dir/$node/kubelet.yaml" --kubeconfig "$dir/$node.conf" --node-ip "10.200.0.1$n"
-	daemon "$node" kube-proxy --kubeconfig "$dir/proxy.conf" --proxy-mode "${KUBE_PROXY:-iptables}" --bind-address "10.200.0.1$n" \
-		--cluster-cidr 10.244.0.0/16 --conntrack-max-per-core 0 --oom-score-adj 0
+	daemon "$node" kubelet --config "$dir/$node/kubelet.yaml" --kubeconfig "$dir/$node.conf" --node-ip "$(families "10.200.0.1$n" "fd00:200::1$n")"
+	daemon "$node" kube-proxy --kubeconfig "$dir/proxy.conf" --proxy-mode "$proxy_mode" --bind-address "10.200.0.1$n" \
+		--cluster-cidr "$(families 10.244.0.0/16 fd00:244::/32)" --conntrack-max-per-core 0 --oom-score-adj 0
 }
 
 # addons prints the manifests of cluster DNS and a default storage class.
@@ -391,7 +432,7 @@ addons() {
 		    Corefile: |
 		      . {
 		        ready
-		        kubernetes cluster.local in-addr.arpa {
+		        kubernetes $domain in-addr.arpa ip6.arpa {
 		          pods insecure
 		          ttl 30
 		        }
@@ -458,7 +499,7 @@ check() {
 	for program in etcd kube-{apiserver,controller-manager,scheduler,proxy} kubelet kubectl helm coredns; do
 		command -v "$program" >/dev/null || die "$program is not installed; install micromamba and run 'make deps'"
 	done
-	for program in containerd runc catatonit busybox iptables jq openssl nginx /usr/lib/cni/bridge; do
+	for program in containerd runc catatonit busybox iptables nft jq openssl nginx /usr/lib/cni/{bridge,ptp,tuning}; do
 		command -v "$program" >/dev/null || die "$program is not installed; run 'make deps'"
 	done
 	unshare --net --mount --cgroup ip link add test type bridge || die "cannot create namespaces and bridges"
@@ -470,7 +511,14 @@ up() {
 	[[ ! $dir =~ ^/(run|etc|var/lib|var/log)/ ]] || die "the hosts have their own /${BASH_REMATCH[1]}: choose another directory"
 	[[ ! -e $dir ]] || die "$dir exists"
 	nodes=$(seq "${KUBE_NODES:-2}")
+	network=${KUBE_NETWORK:-routed}
+	case $network in
+	routed) domain=corp.test proxy_mode=nftables ;;
+	plain) domain=cluster.local proxy_mode=iptables ;;
+	*) die "KUBE_NETWORK is $network, want routed or plain" ;;
+	esac
 	mkdir -p "$dir/log" "$pki"
+	echo "$domain" >"$dir/domain"
 	echo "$PATH" >"$dir/path"
 	own_cgroups | sed "s|\$|/kube-$(sha256sum <<<"$dir" | cut -c-8)|" >"$dir/cgroups"
 	start_control
@@ -487,7 +535,7 @@ up() {
 	k wait --for condition=Ready node --all --timeout 180s >/dev/null
 	log "the nodes are ready"
 	k -n kube-system rollout status deployment/coredns --timeout 180s >/dev/null
-	for n in $nodes; do await 60 on "node-$n" /bin/busybox nslookup -type=a kubernetes.default.svc.cluster.local 10.96.0.10; done
+	for n in $nodes; do await 60 on "node-$n" /bin/busybox nslookup -type=a "kubernetes.default.svc.$domain" 10.96.0.10; done
 	log "DNS is ready; try: $0 exec $dir control kubectl get nodes"
 }
 

@@ -7,6 +7,9 @@
 // Clients belong on [Laptop], which reaches only the API server. The nodes reach pods
 // and Services.
 //
+// The network is routed and dual-stack, with a small MTU and a domain of its own. With
+// KUBE_NETWORK=plain in the environment, it is a bridge with IPv4; cluster.sh describes both.
+//
 // Starting a cluster takes about 30 s. To reuse one between runs:
 //
 //	test/kit/kubetest/cluster.sh up /tmp/kube

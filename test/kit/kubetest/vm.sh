@@ -153,7 +153,7 @@ prepare() {
 		tlsCertFile: /opt/node/kubelet.crt
 		tlsPrivateKeyFile: /opt/node/kubelet.key
 		clusterDNS: [10.96.0.10]
-		clusterDomain: cluster.local
+		clusterDomain: $(<"$dir/domain")
 		cgroupDriver: systemd
 		runtimeRequestTimeout: 10m
 		localStorageCapacityIsolation: false
