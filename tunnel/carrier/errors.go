@@ -51,9 +51,11 @@ func (e *UndeliveredError) Unwrap() error { return errAbsent }
 func encodeError(err error) *carrierv1.Error {
 	clip := func(s string, n int) string { return strings.ToValidUTF8(s[:min(len(s), n)], "") }
 	e := errs.From(err)
-	return &carrierv1.Error{Code: uint32(e.Code), Reason: clip(e.Reason, 64), Message: clip(e.Message, flow.MaxMetadata/2)}
+	return &carrierv1.Error{
+		Code: uint32(e.Code), Reason: clip(e.Reason, 64), Message: clip(e.Message, flow.MaxMetadata/2), Hint: clip(e.Hint, flow.MaxMetadata/4),
+	}
 }
 
 func decodeError(m *carrierv1.Error) error {
-	return errs.New(cmp.Or(codes.Code(m.GetCode()), codes.Unknown), m.GetReason(), "%s", m.GetMessage())
+	return errs.New(cmp.Or(codes.Code(m.GetCode()), codes.Unknown), m.GetReason(), "%s", m.GetMessage()).WithHint("%s", m.GetHint())
 }

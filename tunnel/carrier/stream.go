@@ -229,7 +229,7 @@ func (st *Stream) Close() error {
 
 // Reset closes the stream abnormally. With a nil cause it acts like a TCP reset: the
 // peer reads the data written so far and then an error. Otherwise the peer drops
-// unread data and gets an error with the code, reason and message of cause.
+// unread data and gets an error with the code, reason, message and hint of cause.
 func (st *Stream) Reset(cause error) {
 	st.mux.mu.Lock()
 	defer st.mux.unlock()

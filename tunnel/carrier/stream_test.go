@@ -97,8 +97,12 @@ func TestResetFollowsDataWhilePeerSends(t *testing.T) {
 
 func TestRejectedStream(t *testing.T) {
 	simulateStream(t, func(t *testing.T, f *fixture, a, b *Stream) {
-		b.Reset(errs.New(codes.Unavailable, tunnel.ReasonRejected, "connection refused"))
-		wantReason(t, a.WaitAccepted(t.Context()), tunnel.ReasonRejected)
+		b.Reset(errs.New(codes.Unavailable, tunnel.ReasonRejected, "connection refused").WithHint("start it"))
+		err := a.WaitAccepted(t.Context())
+		wantReason(t, err, tunnel.ReasonRejected)
+		if hint := errs.From(err).Hint; hint != "start it" {
+			t.Errorf("hint = %q, want the peer's", hint)
+		}
 		wantReason(t, readAll(t, a, ""), tunnel.ReasonRejected)
 		if client, node := f.client.Stats().Rejected, f.node.Stats().Rejected; client != 1 || node != 1 {
 			t.Errorf("Rejected = %d on the client and %d on the node, want 1", client, node)

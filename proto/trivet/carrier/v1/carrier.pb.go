@@ -1192,7 +1192,9 @@ type Error struct {
 	// A stable UPPER_SNAKE_CASE error reason.
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	// A description for users.
-	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	// A suggested remedy.
+	Hint          string `protobuf:"bytes,4,opt,name=hint,proto3" json:"hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1244,6 +1246,13 @@ func (x *Error) GetReason() string {
 func (x *Error) GetMessage() string {
 	if x != nil {
 		return x.Message
+	}
+	return ""
+}
+
+func (x *Error) GetHint() string {
+	if x != nil {
+		return x.Hint
 	}
 	return ""
 }
@@ -3626,11 +3635,12 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\adropped\x18\x04 \x01(\bR\adropped\"@\n" +
 	"\aInbound\x12\x17\n" +
 	"\aconn_id\x18\x01 \x01(\fR\x06connId\x12\x1c\n" +
-	"\tintercept\x18\x03 \x01(\tR\tintercept\"M\n" +
+	"\tintercept\x18\x03 \x01(\tR\tintercept\"a\n" +
 	"\x05Error\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage\"\x06\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\x12\x12\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\x06\n" +
 	"\x04Grpc\"L\n" +
 	"\aPodPort\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\x12\x12\n" +
