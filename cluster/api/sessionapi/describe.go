@@ -162,7 +162,11 @@ func findAddresses(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) (add
 	ingressURL = catalog.FindIngressURL(w, spec)
 	// A Service would send most requests past an intercept of one pod.
 	if spec.GetServiceUid() != "" && spec.GetServicePort() != 0 && spec.GetPodName() == "" {
-		return fmt.Sprintf("%s.%s:%d", spec.GetServiceName(), spec.GetNamespace(), spec.GetServicePort()), ingressURL
+		port := spec.GetServicePort()
+		if len(spec.GetServiceIps()) == 0 {
+			port = spec.GetContainerPort() // the name of a headless Service leads to its pods, and nothing translates the port
+		}
+		return fmt.Sprintf("%s.%s:%d", spec.GetServiceName(), spec.GetNamespace(), port), ingressURL
 	}
 	return findPodAddress(w, spec), ingressURL
 }
