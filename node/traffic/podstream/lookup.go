@@ -123,8 +123,8 @@ func (q question) search(ctx context.Context, candidates []string) (*dns.Msg, er
 		if _, unanswered := errors.AsType[net.Error](err); unanswered && q.pod.Kubernetes {
 			addresses := strings.Join(servers, ", ")
 			return nil, errs.Errorf(codes.Unavailable, "the cluster's DNS does not answer pod %s at %s", q.pod.Name, addresses).
-				WithHint("IP addresses still work; an administrator can check the DNS pods with: " +
-					"kubectl -n kube-system get pods -l k8s-app=kube-dns")
+				WithHint("a likely cause is a NetworkPolicy that denies this pod's egress; otherwise IP addresses still work, " +
+					"and an administrator can check the DNS pods with: kubectl -n kube-system get pods -l k8s-app=kube-dns")
 		}
 		if err != nil {
 			return nil, errs.Errorf(codes.Unavailable, "look up %s in pod %s: %w", candidate, q.pod.Name, err)

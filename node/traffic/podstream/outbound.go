@@ -80,7 +80,12 @@ func (s *Server) dialFromPod(ctx context.Context, r podRequest, req *carrierv1.P
 	} else if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
 		err = syscall.ETIMEDOUT
 	}
-	return nil, errs.New(codes.Unavailable, tunnel.ReasonRejected, "connect to %s from pod %s: %w", to, r.pod.Name, err)
+	e := errs.New(codes.Unavailable, tunnel.ReasonRejected, "connect to %s from pod %s: %w", to, r.pod.Name, err)
+	// Network plug-ins enforce a policy by dropping packets, and a Service without endpoints refuses.
+	if errors.Is(err, syscall.ETIMEDOUT) && r.pod.Kubernetes {
+		e = e.WithHint("a likely cause is a NetworkPolicy that denies this pod's egress, or the destination's ingress from this pod")
+	}
+	return nil, e
 }
 
 // dialLoopback connects to a TCP port of the pod itself.
