@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -162,15 +163,22 @@ func TestWorkloadsThatDoNotRun(t *testing.T) {
 	for app, status := range map[string]string{"crashing": "containerStatuses", "stuck": "initContainerStatuses"} {
 		ns.kubectl(t, "wait", "pods", "-l", "app="+app, "--for", "jsonpath={.status."+status+"[0].lastState.terminated}", "--timeout", timeout.String())
 	}
+	output := map[string]string{}
 	for _, tc := range []struct{ workload, want, message string }{
 		{"crashing", "app app s3cret", "svc/crashing sends no requests"},
 		{"stuck", "app app s3cret", "lacks the variables of its image"},
 		{"idle", "app app", "waits for a replica"},
 	} {
 		t.Run(tc.workload, func(t *testing.T) {
-			_, finish := dev.startRun(t, true, "echo $ROLE $(curl -fsS api) $(cat /etc/shop/key)", tc.workload, "-p", "8080", "--all")
+			p, finish := dev.startRun(t, true, "echo $ROLE $(curl -fsS api) $(cat /etc/shop/key)", tc.workload, "-p", "8080", "--all")
 			finish(tc.want, tc.message)
+			output[tc.workload] = p.Stderr()
 		})
+	}
+	// The suggested repair works for somebody whose current namespace is another.
+	run(t, kubetest.Laptop, "sh", "-ec", regexp.MustCompile(`kubectl .*patch .*'`).FindString(output["crashing"]))
+	if got := ns.kubectl(t, "get", "service/crashing", "-o", "jsonpath={.spec.publishNotReadyAddresses}"); got != "true" {
+		t.Errorf("publishNotReadyAddresses = %q after the repair in:\n%s", got, output["crashing"])
 	}
 }
 

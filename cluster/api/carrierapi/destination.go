@@ -78,7 +78,7 @@ func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destina
 	case len(pods) > 0:
 	case target.Pod != "":
 		d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "pod %s/%s is not running", row.GetNamespace(), target.Pod).
-			WithHint("see why with `kubectl describe pod %s`, or name the workload %s", target.Pod, row.GetName())
+			WithHint("see why with `kubectl -n %s describe pod %s`, or name the workload %s", row.GetNamespace(), target.Pod, row.GetName())
 	default:
 		d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "workload %s/%s has no pods that are running",
 			row.GetNamespace(), row.GetName()).

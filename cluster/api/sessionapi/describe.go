@@ -379,7 +379,7 @@ func checkCrashing(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *err
 		"container %s is not running, so svc/%s sends no requests to workload %s until a pod is ready",
 		container, spec.GetServiceName(), w.GetName()).
 		WithHint(`connections to the pod's address are intercepted; for the Service's too, run: `+
-			`kubectl patch svc %s -p '{"spec":{"publishNotReadyAddresses":true}}'`, spec.GetServiceName())
+			`kubectl -n %s patch svc %s -p '{"spec":{"publishNotReadyAddresses":true}}'`, spec.GetNamespace(), spec.GetServiceName())
 }
 
 // checkRoutedPorts reports a mistake in the annotation that keeps ports on the routing path.
