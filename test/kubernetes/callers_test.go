@@ -24,10 +24,13 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
+// errMisrouted means that a request succeeded, but at the wrong process.
+var errMisrouted = errors.New("misrouted")
+
 // checkResponse checks that the recipient sent a response, and for the request id.
 func (to recipient) checkResponse(id string, header func(name string) []string) error {
 	if got, want := slices.Concat(header("served-by"), header("request-id")), []string{to.name, id}; !slices.Equal(got, want) {
-		return fmt.Errorf("misrouted: server and request = %q, want %q", got, want)
+		return fmt.Errorf("%w: server and request = %q, want %q", errMisrouted, got, want)
 	}
 	return nil
 }
@@ -40,9 +43,12 @@ type http1Caller struct {
 	peer string
 }
 
-func dialHTTP1(t *testing.T, host, address string) *http1Caller {
+// A dialFunc connects from a host or a pod.
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+func dialHTTP1(t *testing.T, dial dialFunc, address string) *http1Caller {
 	t.Helper()
-	conn, err := cluster.Dialer(host)(t.Context(), "tcp", address)
+	conn, err := dial(t.Context(), "tcp", address)
 	must(t, err)
 	t.Cleanup(func() { conn.Close() })
 	return &http1Caller{conn: conn, in: bufio.NewReader(conn)}
@@ -59,7 +65,7 @@ func (c *http1Caller) call(to recipient, size int) error {
 		return fmt.Errorf("request for %s: %w", to.name, err)
 	}
 	defer resp.Body.Close()
-	if body, err := io.ReadAll(resp.Body); err != nil || string(body) != to.name {
+	if body, err := io.ReadAll(resp.Body); err != nil || resp.StatusCode != http.StatusOK || string(body) != resp.Header.Get("Served-By") {
 		return errors.Join(fmt.Errorf("request for %s: %s, %q", to.name, resp.Status, body), err)
 	}
 	c.peer = resp.Header.Get("Peer")
@@ -73,14 +79,14 @@ type grpcCaller struct {
 	dials, retries atomic.Int32
 }
 
-func dialGRPC(t *testing.T, host, address string) *grpcCaller {
+func dialGRPC(t *testing.T, dial dialFunc, address string) *grpcCaller {
 	t.Helper()
 	c := new(grpcCaller)
 	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDisableRetry(), grpc.WithStatsHandler(retryCounter{&c.retries}),
 		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 			c.dials.Add(1)
-			return cluster.Dialer(host)(ctx, "tcp", address)
+			return dial(ctx, "tcp", address)
 		}))
 	must(t, err)
 	c.conn = conn

@@ -68,7 +68,7 @@ func TestSharedService(t *testing.T) {
 // checkSourceAddress calls the pods directly, because kube-proxy may translate addresses.
 func (s *sharedService) checkSourceAddress(t *testing.T) {
 	for _, pod := range s.shop.pods(t, "app=checkout") {
-		c := dialHTTP1(t, pod.Spec.NodeName, pod.Status.PodIP+":8080")
+		c := dialHTTP1(t, cluster.Dialer(pod.Spec.NodeName), pod.Status.PodIP+":8080")
 		must(t, c.call(toAnn, 0))
 		must(t, c.call(toApp, 0))
 		if want := c.conn.LocalAddr().String(); c.peer != want {
@@ -81,7 +81,7 @@ func (s *sharedService) checkSourceAddress(t *testing.T) {
 // fill every buffer on their way, and that those complete later.
 func (s *sharedService) stopDeveloper(t *testing.T) {
 	const smallCalls, uploads, uploadSize = 200, 24, 1 << 20
-	rpc, web := dialGRPC(t, kubetest.Node1, s.address), dialHTTP1(t, kubetest.Node1, s.address)
+	rpc, web := dialGRPC(t, cluster.Dialer(kubetest.Node1), s.address), dialHTTP1(t, cluster.Dialer(kubetest.Node1), s.address)
 	must(t, rpc.call(toAnn, uploadSize))
 	resume := stopProcess(t, s.locals[toAnn].Process)
 
@@ -99,7 +99,7 @@ func (s *sharedService) stopDeveloper(t *testing.T) {
 		await(finish)
 	}
 	for range uploads {
-		c := dialHTTP1(t, kubetest.Node1, s.address)
+		c := dialHTTP1(t, cluster.Dialer(kubetest.Node1), s.address)
 		await(func() error { return c.call(toAnn, uploadSize) })
 	}
 
@@ -137,7 +137,7 @@ func stopProcess(t *testing.T, p *harness.Process) (resume func()) {
 func (s *sharedService) disturbLoad(t *testing.T) {
 	dave := s.shop.newDeveloper(t, toDave.name)
 	port := dave.startLocal(t, toDave.name).port + ":80"
-	probe := dialGRPC(t, kubetest.Node2, s.address)
+	probe := dialGRPC(t, cluster.Dialer(kubetest.Node2), s.address)
 	must(t, probe.call(toApp, 0))
 	load := s.startMixedLoad(t)
 	visits := 0
@@ -189,10 +189,10 @@ func (s *sharedService) startMixedLoad(t *testing.T) *mixedLoad {
 		})
 	}
 	for _, node := range slices.Repeat(kubetest.Nodes, 2) {
-		rpc := dialGRPC(t, node, s.address)
+		rpc := dialGRPC(t, cluster.Dialer(node), s.address)
 		for range 4 {
 			start(rpc.call)
-			start(dialHTTP1(t, node, s.address).call)
+			start(dialHTTP1(t, cluster.Dialer(node), s.address).call)
 		}
 	}
 	return load

@@ -15,21 +15,20 @@ import (
 const (
 	// Namespace is the namespace and the release name of the installation.
 	Namespace = "trivet"
-	// Toolbox is an image with busybox, nginx and the program in ./sample. It has no
-	// entry point.
+	// Toolbox is an image with busybox, nginx and the programs in ./sample and
+	// ./meshproxy. It has no entry point.
 	Toolbox = "localhost/toolbox:1"
 
 	repository = "localhost/trivet"
 )
 
 func (c *Cluster) loadToolbox(ctx context.Context) error {
-	sample := filepath.Join(c.Dir, "sample")
-	build := exec.CommandContext(ctx, "go", "build", "-o", sample, "trivet/test/kit/kubetest/sample")
+	build := exec.CommandContext(ctx, "go", "build", "-o", c.Dir, "trivet/test/kit/kubetest/sample", "trivet/test/kit/kubetest/meshproxy")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if _, err := output(build); err != nil {
 		return err
 	}
-	return c.LoadPrograms(ctx, Toolbox, sample, "nginx")
+	return c.LoadPrograms(ctx, Toolbox, c.Sample(), filepath.Join(c.Dir, "meshproxy"), "nginx")
 }
 
 // Sample returns the path of the program in ./sample.
