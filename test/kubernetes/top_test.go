@@ -43,6 +43,14 @@ func TestTopIsTheSameForAllUsers(t *testing.T) {
 		return err
 	})
 
+	class := "gvisor-" + ns.name
+	ns.apply(t, "{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: "+class+"}, handler: runc}"+
+		labelledPod("ledger", "ledger", "", "runtimeClassName: "+class))
+	t.Cleanup(func() { kubectl(t, "delete", "runtimeclass", class) })
+	wait.For(t, timeout, "top names the sandboxed pod", func() error {
+		return users[0].checkOutput(t, "top", "requests of ledger are not recorded: pod ledger runs in a virtual machine or sandbox")
+	})
+
 	ns.kubectl(t, "scale", "deployment/search", "--replicas=0")
 	ns.kubectl(t, "patch", "deployment/orders", "-p", `{"spec": {"template": {"spec": {"containers": [{"name": "app", "command": ["false"]}]}}}}`)
 	// If the new pod is ready for an instant before it exits, Kubernetes removes the old one.

@@ -95,8 +95,7 @@ func (s *Service) listRowNodes(
 				return nil, false
 			}
 			hasPods = true
-			connected := len(s.cfg.View.Servers(actors.ControlStreamID(name))) > 0
-			return &operatorv1.Node{Name: name, Connected: connected, Modules: true}, row.GetModules() || s.hasModules(root, name)
+			return &operatorv1.Node{Name: name, Connected: s.isConnected(name), Modules: true}, row.GetModules() || s.hasModules(root, name)
 		})
 	switch {
 	case err != nil || len(out.GetNodes()) > 0 || req.GetPage().GetToken() != "":
@@ -105,11 +104,25 @@ func (s *Service) listRowNodes(
 		return nil, errs.New(codes.NotFound, "NO_MODULES", "modules are disabled on the nodes that run your pods").
 			WithHint("an administrator can set modules.enabled to true, in the chart or in the nodes' configuration")
 	}
+	return nil, s.explainNoRowNodes(root, wanted, isWanted, out.GetRemovedNodes())
+}
+
+// explainNoRowNodes says why no registered node has had a pod of the namespaces that isWanted selects.
+// wanted is their only name, or empty.
+func (s *Service) explainNoRowNodes(
+	root *fsm.Root, wanted string, isWanted func(namespace string) bool, removed []*operatorv1.RemovedNode,
+) error {
+	for _, key := range s.cfg.Catalog.Select(isWanted) {
+		w, _ := s.cfg.Catalog.Get(key.Namespace, key.Name)
+		if err := (catalog.Coverage{Root: root, Catalog: s.cfg.Catalog}).CheckPods(w.GetPods()); err != nil {
+			return err
+		}
+	}
 	problem := "no node runs a pod of " + cmp.Or(wanted, "the namespaces that you observe")
-	if slices.ContainsFunc(out.GetRemovedNodes(), func(n *operatorv1.RemovedNode) bool { return n.GetName() != "" }) {
+	if slices.ContainsFunc(removed, func(n *operatorv1.RemovedNode) bool { return n.GetName() != "" }) {
 		problem += "; those that did have been removed, and their rows with them"
 	}
-	return nil, errs.Errorf(codes.NotFound, "%s", problem).WithHint("run `trivet list -A` to see your workloads")
+	return errs.Errorf(codes.NotFound, "%s", problem).WithHint("run `trivet list -A` to see your workloads")
 }
 
 // listRemovedNodes returns the removed_nodes of the response to req. isWanted selects namespaces. If it is nil,
