@@ -12,7 +12,8 @@ import (
 // listRemovedNodes describes the records, with times that count from the fixture's start.
 func listRemovedNodes(in *interpreter, start int64) (lines []string) {
 	for row := range in.m.Root().RemovedNodes {
-		lines = append(lines, fmt.Sprintf("%s %s-%s %s", row.GetName(), time.Duration(row.GetStart()-start), time.Duration(row.GetEnd()-start), row.GetModules()))
+		from, to := time.Duration(row.GetStart()-start), time.Duration(row.GetEnd()-start)
+		lines = append(lines, fmt.Sprintf("%s %s-%s %s", row.GetName(), from, to, row.GetModules()))
 	}
 	return lines
 }

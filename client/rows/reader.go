@@ -123,7 +123,8 @@ func (r *Reader) listNodesAndRemoved(
 	switch {
 	case len(missing) > 0:
 		// A misspelled name must not look like a node without rows.
-		return nil, nil, errs.Errorf(codes.NotFound, "node %q not found", missing[0]).WithHint("run `trivet admin node list` to see the nodes")
+		return nil, nil, errs.Errorf(codes.NotFound, "node %q not found", missing[0]).
+			WithHint("run `trivet admin node list` to see the nodes")
 	case len(out) == 0:
 		return nil, nil, errs.New(codes.NotFound, "NO_MODULES", "no node runs modules whose rows trivet can read").
 			WithHint("set modules: {enabled: true} in the node configuration; upstream Tricorder agents write only to PostgreSQL")

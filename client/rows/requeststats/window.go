@@ -246,25 +246,36 @@ func (w *Window) addUsage(b rows.Batch) {
 	}
 }
 
+// sidecars holds the series of a service mesh's proxies that can show what their applications never saw.
+type sidecars struct {
+	// meshed has their workloads.
+	meshed map[Endpoint]bool
+	// These are as in [diagnosis.Input].
+	served, refusals []*diagnosis.Series
+}
+
+func (p *sidecars) add(c catalog, s *requestcount.Series) {
+	self := selfOf(&s.Key)
+	p.meshed[self] = true
+	route := diagnosis.Route{Workload: self, Protocol: s.Protocol, Operation: s.Operation}
+	switch {
+	case s.Served:
+		p.served = append(p.served, &diagnosis.Series{Series: s, Route: route, Caller: c.peerOf(&s.Key)})
+	case s.Status == "ECONNREFUSED" && c.callsOwnPod(&s.Key):
+		route.Dependency = self
+		p.refusals = append(p.refusals, &diagnosis.Series{Series: s, Route: route})
+	}
+}
+
 // listSeries returns all series by name. A sidecar repeats the requests of its application in both
-// directions, so it is left out, and so is its address as a caller. What it has served, and the
-// connections that its application has refused, are kept apart, because they show what the application never saw.
-func (w *Window) listSeries() (all []series, meshed map[Endpoint]bool, proxied, refusals []*diagnosis.Series) {
-	meshed = make(map[Endpoint]bool)
+// directions, so it is kept apart, and its address is left out as a caller.
+func (w *Window) listSeries() (all []series, proxies sidecars) {
+	proxies.meshed = make(map[Endpoint]bool)
 	add := func(node string, s *requestcount.Series) {
-		self := selfOf(&s.Key)
-		if !w.catalog.isSidecar(self, s.Container) {
+		if w.catalog.isSidecar(selfOf(&s.Key), s.Container) {
+			proxies.add(w.catalog, s)
+		} else {
 			all = append(all, series{&diagnosis.Series{Series: s}, node})
-			return
-		}
-		meshed[self] = true
-		if s.Served {
-			route := diagnosis.Route{Workload: self, Protocol: s.Protocol, Operation: s.Operation}
-			proxied = append(proxied, &diagnosis.Series{Series: s, Route: route, Caller: w.catalog.peerOf(&s.Key)})
-		}
-		if s.Status == "ECONNREFUSED" && w.catalog.callsOwnPod(&s.Key) {
-			route := diagnosis.Route{Workload: self, Dependency: self, Protocol: s.Protocol, Operation: s.Operation}
-			refusals = append(refusals, &diagnosis.Series{Series: s, Route: route})
 		}
 	}
 	for node, table := range w.counts {
@@ -281,18 +292,18 @@ func (w *Window) listSeries() (all []series, meshed map[Endpoint]bool, proxied, 
 		}
 	}
 	w.catalog.nameSeries(all)
-	return all, meshed, proxied, refusals
+	return all, proxies
 }
 
 // Report summarizes the window. No node has rows from before moduleStart.
 func (w *Window) Report(moduleStart time.Time) *Report {
-	all, meshed, proxied, refusals := w.listSeries()
+	all, proxies := w.listSeries()
 	start := w.start()
 	in := diagnosis.Input{
 		Namespace: w.query.Namespace,
 		First:     latest(w.first, moduleStart), Start: earliest(latest(start, moduleStart), w.end), Complete: w.end, End: w.end,
 		Workloads: w.catalog.workloads, Orphans: w.catalog.orphans, Backlogs: w.backlogs,
-		ProxyServed: proxied, ProxyRefusals: refusals, LacksRows: w.lacksRows,
+		ProxyServed: proxies.served, ProxyRefusals: proxies.refusals, LacksRows: w.lacksRows,
 	}
 	for _, s := range all {
 		in.Series, in.Complete = append(in.Series, s.Series), earliest(in.Complete, cmp.Or(w.nodeEnds[s.node], w.end))
@@ -325,7 +336,7 @@ func (w *Window) Report(moduleStart time.Time) *Report {
 			r.Start, r.SinceTrouble, start = onset, true, onset
 		}
 	}
-	w.addTables(r, all, start, meshed)
+	w.addTables(r, all, start, proxies.meshed)
 	return r
 }
 
