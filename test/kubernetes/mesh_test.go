@@ -244,8 +244,9 @@ func (m *meshTest) catch(t *testing.T) {
 
 func (m *meshTest) interceptAll(t *testing.T) {
 	unmarked := recipient{toAnn.name, toApp.header, toApp.value}
+	must(t, m.call(toApp))
+	before := m.listConnections(t)
 	for _, flags := range [][]string{nil, {"--replace"}} {
-		must(t, m.call(toApp))
 		i := m.ann.intercept(t, "all", append([]string{"web", "-p", m.local.port}, flags...)...)
 		if flags != nil {
 			m.ns.awaitPaused(t, m.ns.pods(t, "app=web")[0], true)
@@ -254,8 +255,22 @@ func (m *meshTest) interceptAll(t *testing.T) {
 		}
 		must(t, m.call(unmarked))
 		i.Interrupt(t)
+		must(t, m.call(toApp))
 	}
-	must(t, m.call(toApp))
+	// With TPROXY, the proxy's end of these has the application's address and port.
+	if diff := cmp.Diff(before, m.listConnections(t)); diff != "" {
+		t.Errorf("the connections between the proxies have changed (-before +after):\n%s", diff)
+	}
+}
+
+// listConnections returns the local addresses of the connections from the pod of api to the Service web.
+func (m *meshTest) listConnections(t *testing.T) []string {
+	const script = `netstat -tn | awk -v to="$0" '$5 == to && $6 == "ESTABLISHED" { print $4 }' | sort`
+	list := strings.Fields(m.ns.kubectl(t, "exec", "deploy/api", "-c", "app", "--", "sh", "-ec", script, m.ns.serviceAddress(t, "web", 80)))
+	if len(list) == 0 {
+		t.Fatal("api has no connection to web")
+	}
+	return list
 }
 
 // callFromLaptop gets the application's environment, and a response that only a member of the mesh can get.

@@ -24,6 +24,9 @@ const (
 	inodeOffset = 4 + idSize + 16
 )
 
+// transparentBit is the field transparent in the first byte of inet_diag_sockopt, on a little-endian machine.
+const transparentBit = 1 << 5
+
 // maxSockets limits the replies to one request.
 const maxSockets = 32 << 10
 
@@ -110,6 +113,9 @@ func parseSocket(b []byte) (Socket, error) {
 	for _, a := range attrs {
 		if a.Attr.Type == netlink.INET_DIAG_CGROUP_ID && len(a.Value) >= 8 {
 			s.Cgroup = binary.NativeEndian.Uint64(a.Value)
+		}
+		if a.Attr.Type == netlink.INET_DIAG_SOCKOPT && len(a.Value) > 0 {
+			s.Transparent = a.Value[0]&transparentBit != 0
 		}
 	}
 	return s, nil

@@ -41,6 +41,8 @@ type Socket struct {
 	Cookie uint64
 	// Cgroup is the socket's cgroup v2 ID, or 0 if the kernel does not report it.
 	Cgroup uint64
+	// Transparent is the option IP_TRANSPARENT, which a connection inherits from its listener.
+	Transparent bool
 
 	family byte
 	id     sockID

@@ -16,9 +16,13 @@ import (
 
 // ExistingConns implements steal.Backend. Stolen connections have the same
 // addresses as the application's, so they are excluded by socket inode, as are the
-// connections of DialApp.
+// connections of DialApp. Those that TPROXY has sent to a sidecar are excluded too.
 func (p *podNetwork) ExistingConns(port uint16) ([]steal.ExistingConn, error) {
 	open, err := sockdiag.Connections(p.NS, port)
+	if err != nil {
+		return nil, err
+	}
+	open, err = p.omitDiverted(open, port)
 	if err != nil || len(open) == 0 {
 		return nil, err
 	}
@@ -44,6 +48,21 @@ func (p *podNetwork) ExistingConns(port uint16) ([]steal.ExistingConn, error) {
 		})
 	}
 	return out, nil
+}
+
+// omitDiverted removes the connections that TPROXY has sent to the listener of another port, as
+// Istio can. They keep the application's address and port, but belong to the sidecar.
+func (p *podNetwork) omitDiverted(open []sockdiag.Socket, port uint16) ([]sockdiag.Socket, error) {
+	isTransparent := func(s sockdiag.Socket) bool { return s.Transparent && s.Local.Port() == port }
+	if !slices.ContainsFunc(open, isTransparent) {
+		return open, nil
+	}
+	listeners, err := sockdiag.Listeners(p.NS)
+	// An application may listen with that option itself.
+	if err != nil || slices.ContainsFunc(listeners, isTransparent) {
+		return open, err
+	}
+	return slices.DeleteFunc(open, isTransparent), nil
 }
 
 // ownSockets returns the socket inodes of this process and of the other traffic
