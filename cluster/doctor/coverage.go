@@ -78,7 +78,8 @@ func (f *facts) checkCoverage(out *findings, client *Client) {
 	catalog.SortKeys(keys)
 	for _, key := range keys {
 		// Someone has chosen the runtime or left the node out, so nobody must act.
-		if w := f.unserved[key]; client == nil || client.SeesNamespace(key.Namespace) {
+		if client == nil || client.SeesNamespace(key.Namespace) {
+			w := f.unserved[key]
 			out.about("workload", key.String()).add("served", note, w.cause.Hint,
 				"trivet cannot serve %d of its pods: %s", w.pods, w.cause.Message)
 		}

@@ -37,7 +37,7 @@ func TestInterceptFieldsReachTheRule(t *testing.T) {
 			func(in *nodev1.Intercept) { sharePort(in); in.Catch = nil }, // a catch implies Wiretap
 		},
 		Unused: []string{
-			"Namespace", "Workload", "PodName", // select the pods
+			"Namespace", "Workload", "OnlyPods", // select the pods
 			"State", "Pods", "Bypassing", "LeaseUntil", // decide whether the rule is in effect, and what is reported
 			"Metadata", // served to the application
 		},
