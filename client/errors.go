@@ -81,6 +81,8 @@ const (
 	ReasonSessionNotFound = "SESSION_NOT_FOUND"
 	// ReasonWorkloadNotFound means that no node has reported the workload.
 	ReasonWorkloadNotFound = "WORKLOAD_NOT_FOUND"
+	// ReasonPodNotServed means that the pods run in a sandbox, or on nodes without trivet.
+	ReasonPodNotServed = "POD_NOT_SERVED"
 	// ReasonNameTaken means that the session already has an intercept with that name.
 	ReasonNameTaken = "INTERCEPT_EXISTS"
 	// ReasonConflict means that another intercept holds the port.

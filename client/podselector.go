@@ -68,7 +68,8 @@ func newPodSelector(p *Pod) *podSelector {
 // isBadRequest reports whether err blames the request, such as the workload or the port that it names.
 func isBadRequest(err error) bool {
 	reason := errs.Reason(err)
-	return reason == ReasonWorkloadNotFound || reason == ReasonPortNotForwardable || errs.Code(err) == codes.InvalidArgument
+	return reason == ReasonWorkloadNotFound || reason == ReasonPodNotServed || reason == ReasonPortNotForwardable ||
+		errs.Code(err) == codes.InvalidArgument
 }
 
 // run updates the route until the Pod ends.

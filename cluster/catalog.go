@@ -16,6 +16,9 @@ import (
 	"trivet/cluster/kubernetes/rollout"
 )
 
+// nodeDaemonSet is the name of the chart's DaemonSet.
+const nodeDaemonSet = "trivet-node"
+
 // wireCatalog selects the source of workloads: the Kubernetes API or the nodes' reports.
 func (s *Server) wireCatalog(svc *services) error {
 	s.tasks = append(s.tasks, func(ctx context.Context) {
@@ -35,10 +38,11 @@ func (s *Server) wireCatalog(svc *services) error {
 		return err
 	}
 	inv := inventory.New(inventory.Config{
-		Feeds:      svc.feeds,
-		Core:       s.engine,
-		ResolvConf: string(resolvConf),
-		Logger:     s.log.With("component", "inventory"),
+		Feeds:         svc.feeds,
+		Core:          s.engine,
+		ResolvConf:    string(resolvConf),
+		NodeDaemonSet: catalog.Key{Namespace: s.cfg.Kubernetes.Namespace, Name: nodeDaemonSet},
+		Logger:        s.log.With("component", "inventory"),
 	})
 	mirror := inventory.NewMirror(inv, s.replica.IsLeader, s.isNodeConnected)
 	s.catalog, s.tasks = inv, append(s.tasks, inv.Run, mirror.Run)

@@ -190,7 +190,7 @@ func TestInterceptOfOnePod(t *testing.T) {
 	}
 	must(t, errOf(second.create(onWorkload("pod/kv-0"))))
 	k.awaitDesired(func(all []*nodev1.Intercept) bool {
-		return len(all) == 2 && all[0].GetPodName() != all[1].GetPodName()
+		return len(all) == 2 && strings.Join(all[0].GetOnlyPods(), ",") != strings.Join(all[1].GetOnlyPods(), ",")
 	})
 
 	if all := k.listIntercepts("kv").GetIntercepts(); len(all) != 2 || all[0].GetOnlyPod() == all[1].GetOnlyPod() {

@@ -287,7 +287,7 @@ func (c claim) conflictWith(o claim) (port, cause string) {
 		for _, q := range o.ports {
 			if p.overlaps(q) {
 				if cause := c.filterConflict(o); cause != "" {
-					return cmp.Or(q, p).String(), cause
+					return cmp.Or(q, p).String(), cause + explainSharedPods(c.spec, o.spec)
 				}
 				// The filters are the same for all ports.
 				return "", ""
@@ -295,6 +295,16 @@ func (c claim) conflictWith(o claim) (port, cause string) {
 		}
 	}
 	return "", ""
+}
+
+// explainSharedPods returns the end of a conflict's cause for intercepts that may have no pod in common now.
+func explainSharedPods(a, b *commandv1.InterceptSpec) string {
+	sameScope := a.GetServiceName() == b.GetServiceName() && a.GetPodName() == b.GetPodName()
+	isLimited := func(s *commandv1.InterceptSpec) bool { return s.GetOnlyServicePods() || s.GetPodName() != "" }
+	if sameScope || !isLimited(a) || !isLimited(b) {
+		return ""
+	}
+	return ", and a Service can come to select any pod of the workload"
 }
 
 // sameContainer reports whether c and o may target the same container.

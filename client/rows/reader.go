@@ -127,7 +127,8 @@ func (r *Reader) listNodesAndRemoved(
 			WithHint("run `trivet admin node list` to see the nodes")
 	case len(out) == 0:
 		return nil, nil, errs.New(codes.NotFound, "NO_MODULES", "no node runs modules whose rows trivet can read").
-			WithHint("set modules: {enabled: true} in the node configuration; upstream Tricorder agents write only to PostgreSQL")
+			WithHint("check with `trivet doctor` that a node is in service, and set modules: {enabled: true} in its configuration; " +
+				"upstream Tricorder agents write only to PostgreSQL")
 	}
 	return out, slices.DeleteFunc(removed, func(n *operatorv1.RemovedNode) bool { return !r.selects(n.GetName()) }), nil
 }

@@ -49,7 +49,7 @@ func (c Coverage) CheckPod(pod *commandv1.Pod) *errs.Error {
 			WithHint("run a replica of the workload on a node with containerd")
 	case !registered:
 		return refuse("is on node %s, which does not run trivet", pod.GetNode()).
-			WithHint("if the node is new, try again in a minute; otherwise an operator can see why with `trivet doctor`")
+			WithHint("if the node is new, try again in a minute; otherwise the installation leaves it out, or its trivet pod cannot start")
 	}
 	return nil
 }

@@ -53,15 +53,12 @@ type Config struct {
 	Kubernetes *Kubernetes
 }
 
-// NodeDaemonSet is the name of the chart's DaemonSet.
-const NodeDaemonSet = "trivet-node"
-
 // Kubernetes describes where trivet's node pods should run.
 type Kubernetes struct {
 	// Namespace is the namespace of trivet's own pods.
 	Namespace string
-	// ListNodes returns the nodes that a DaemonSet selects, and the others.
-	ListNodes func(namespace, daemonSet string) (selected, others []string)
+	// ListNodes returns the nodes that are meant to run trivet, and the others.
+	ListNodes func() (selected, others []string)
 }
 
 // A Client is a caller that may not see all namespaces.
@@ -185,7 +182,7 @@ func (s *Service) gather(ctx context.Context, req *peerv1.HealthRequest) (*facts
 	}
 	wg.Wait()
 	if k := s.cfg.Kubernetes; k != nil {
-		selected, others := k.ListNodes(k.Namespace, NodeDaemonSet)
+		selected, others := k.ListNodes()
 		f.namespace, f.bareNodes, f.leftOutNodes = k.Namespace, listBareNodes(s.coverage(), selected), others
 	}
 	f.root, f.now = s.cfg.Root(), time.Now()

@@ -140,6 +140,16 @@ func testNodesComeAndGo(t *testing.T, admin *user) {
 	installation.kubectl(t, "delete", "pods", "-l", nodeSelector, "--field-selector", "spec.nodeName="+kubetest.Node2)
 	awaitNodePods(t, "first")
 	kubectl(t, "taint", "node", kubetest.Node2, "pool-")
+
+	kubectl(t, "label", "node", kubetest.Node2, "trivet.dev/exclude=true")
+	wait.For(t, 2*timeout, "a node that is left out counts as one without trivet", func() error {
+		if r := admin.trivet(t, "doctor"); r.Code != 0 || !strings.Contains(r.Out, "is on node node-2, which does not run trivet") {
+			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
+		}
+		return nil
+	})
+	kubectl(t, "label", "node", kubetest.Node2, "trivet.dev/exclude-")
+	awaitNodePods(t, "first")
 }
 
 // awaitNodePods waits until exactly the real nodes have a ready pod, which runs the tag.

@@ -79,7 +79,8 @@ func TestSandboxedPods(t *testing.T) {
 		"intercept ledger --all -p 9000:8080", "catch ledger -p 8080", "connect ledger 9000:8080",
 		"run ledger --network proxy -p 9000:8080 -- true", "run ledger --network proxy -- true",
 	} {
-		must(t, dev.checkRefused(t, refusal, strings.Fields(command)...))
+		// A command that has waited in vain appends its timeout.
+		must(t, dev.checkRefused(t, refusal+", so trivet cannot see its traffic\n", strings.Fields(command)...))
 	}
 	must(t, dev.checkOutput(t, "status ledger", refusal))
 	must(t, dev.checkOutput(t, "doctor", refusal))
@@ -103,6 +104,8 @@ func TestSandboxedPods(t *testing.T) {
 		return nil
 	})
 	must(t, dev.checkRefused(t, refusal, "intercept", "pod/"+guest, "--all", "-p", "9000:9090"))
+	i.Interrupt(t)
+	must(t, dev.checkOutput(t, "intercept web --all -p 9000:8080 -- true", "using pod plain", "covers 1 of 2 pods"))
 }
 
 // TestServiceSelectsSomePods has the pods and Services of a blue-green rollout.
@@ -134,8 +137,15 @@ func TestServiceSelectsSomePods(t *testing.T) {
 	selectColor("pay", "green")
 	selectColor("preview", "none")
 	i.Await(t, timeout, "no-agent", 0)
+	must(t, dev.checkOutput(t, "status", "no pods: svc/preview selects no running pod"))
 	awaitBody(t, stable, "green")
 	selectColor("preview", "blue")
 	awaitBody(t, preview, "laptop")
 	must(t, checkBody(t.Context(), stable, "green"))
+
+	ns.apply(t, labelledPod("next", "other", "color: blue", ""))
+	ns.kubectl(t, "patch", "service", "preview", "-p", `{"spec": {"selector": {"app": "other"}}}`)
+	ns.kubectl(t, "wait", "pod/next", "--for", "condition=Ready", "--timeout", timeout.String())
+	awaitBody(t, "http://"+ns.pods(t, "app=other")[0].Status.PodIP+":8080", "laptop")
+	wait.For(t, timeout, "status follows the Service to another workload", func() error { return dev.checkOutput(t, "status", " active") })
 }

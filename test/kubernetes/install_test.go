@@ -46,6 +46,7 @@ func TestChartValues(t *testing.T) {
 		{set: "", unwanted: "- BPF"},
 		{set: "", want: "- SYS_RESOURCE"},
 		{set: "node.sysResource=false", unwanted: "- SYS_RESOURCE"},
+		{set: "node.sysResource=null", want: "- SYS_RESOURCE"},
 		{set: "node.sysResource=no", wantErr: "sysResource"},
 		{set: "node.packedNodes={a}", want: "name: trivet-node-packed"},
 		{set: "node.packedNodes=a", wantErr: "packedNodes"},

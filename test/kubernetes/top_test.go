@@ -48,7 +48,7 @@ func TestTopIsTheSameForAllUsers(t *testing.T) {
 		labelledPod("ledger", "ledger", "", "runtimeClassName: "+class))
 	t.Cleanup(func() { kubectl(t, "delete", "runtimeclass", class) })
 	wait.For(t, timeout, "top names the sandboxed pod", func() error {
-		return users[0].checkOutput(t, "top", "requests of ledger are not recorded: pod ledger runs in a virtual machine or sandbox")
+		return users[0].checkOutput(t, "top", "whose requests are not recorded: pod ledger runs in a virtual machine or sandbox")
 	})
 
 	ns.kubectl(t, "scale", "deployment/search", "--replicas=0")

@@ -342,10 +342,10 @@ func (r *Report) warnOfUnserved(q Query, c catalog) {
 	}
 	names := slices.Sorted(maps.Keys(causes))
 	for _, name := range names[:min(len(names), maxNamed)] {
-		r.warn(rows.WarningDegraded, "requests of "+name+" are not recorded: "+causes[name])
+		r.warn(rows.WarningDegraded, name+" has pods whose requests are not recorded: "+causes[name])
 	}
 	if len(names) > maxNamed {
-		r.warn(rows.WarningDegraded, "requests of "+nameSome(names[maxNamed:])+" are not recorded either; 'trivet list' says why")
+		r.warn(rows.WarningDegraded, "'trivet list' names further such pods, of "+nameSome(names[maxNamed:]))
 	}
 }
 

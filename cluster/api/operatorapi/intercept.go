@@ -234,12 +234,31 @@ func (s *Service) describeIntercept(root *fsm.Root, row *commandv1.InterceptRow)
 	if spec.GetOnlyServicePods() && len(pods) < len(all.GetPods()) {
 		i.OnlyService = spec.GetServiceName()
 	}
+	if spec.GetOnlyServicePods() && !slices.ContainsFunc(pods, fsm.ExpectsAgent) && fsm.ClaimsTraffic(row.GetDisposition()) {
+		describeWithoutPods(i, root, row)
+	}
 	// A node that has lost its connection goes on serving its intercepts for a while.
 	unserved := catalog.Coverage{Root: root, Catalog: s.cfg.Catalog}.ListUnserved(pods, func(string) bool { return true })
 	if unserved != nil && fsm.ClaimsTraffic(row.GetDisposition()) && !row.GetRevoked() {
 		i.FailedPods, i.Message = i.GetFailedPods()+unserved.GetCount(), nodeview.DescribeUnserved(unserved)
 	}
 	return i
+}
+
+// describeWithoutPods sets the state of i, whose Service selects no running pod of row's own workload.
+// After a blue-green switch, its rows on the Service's other workloads do the work.
+func describeWithoutPods(i *operatorv1.Intercept, root *fsm.Root, row *commandv1.InterceptRow) {
+	for _, member := range root.Family(row) {
+		if slices.ContainsFunc(root.WorkloadOf(member.GetSpec()).GetPods(), fsm.ExpectsAgent) {
+			other := toIntercept(member)
+			i.Disposition, i.Message, i.FailedPods = other.GetDisposition(), other.GetMessage(), other.GetFailedPods()
+			return
+		}
+	}
+	if row.GetDisposition() == commandv1.Disposition_DISPOSITION_WAITING {
+		i.Disposition = fsm.DispositionName(commandv1.Disposition_DISPOSITION_NO_AGENT)
+		i.Message = "svc/" + row.GetSpec().GetServiceName() + " selects no running pod"
+	}
 }
 
 func toIntercept(row *commandv1.InterceptRow) *operatorv1.Intercept {

@@ -50,14 +50,13 @@ func (p *placement) matchesAffinity(node *object) bool {
 	})
 }
 
-// ListNodes returns the sorted names of the Kubernetes nodes on which a DaemonSet is meant
-// to run, and those of the other nodes. If the DaemonSet is missing, it selects all nodes.
-func (v *Inventory) ListNodes(namespace, daemonSet string) (selected, others []string) {
+// ListNodes returns the sorted names of the Kubernetes nodes on which trivet is meant
+// to run, and those of the other nodes. If its DaemonSet is missing, it selects all nodes.
+func (v *Inventory) ListNodes() (selected, others []string) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	ds := v.graph.objects[id{kind: catalog.DaemonSet, namespace: namespace, name: daemonSet}]
 	for node := range v.graph.byKind[kindNode] {
-		if ds == nil || ds.placement == nil || ds.placement.admits(node) {
+		if v.isSelectedLocked(node) {
 			selected = append(selected, node.name)
 		} else {
 			others = append(others, node.name)
@@ -66,6 +65,27 @@ func (v *Inventory) ListNodes(namespace, daemonSet string) (selected, others []s
 	slices.Sort(selected)
 	slices.Sort(others)
 	return selected, others
+}
+
+func (v *Inventory) isSelectedLocked(node *object) bool {
+	ds := v.graph.objects[id{kind: catalog.DaemonSet, namespace: v.cfg.NodeDaemonSet.Namespace, name: v.cfg.NodeDaemonSet.Name}]
+	return ds == nil || ds.placement == nil || ds.placement.admits(node)
+}
+
+// hasLeftLocked reports whether trivet is gone from a node for good: Kubernetes no longer has
+// the node, or it is no longer meant to run trivet and its node pod has ended.
+func (v *Inventory) hasLeftLocked(name string) bool {
+	node := v.graph.objects[id{kind: kindNode, name: name}]
+	if node == nil || v.isSelectedLocked(node) {
+		return node == nil
+	}
+	// A new taint keeps further pods away, but does not end the one that runs.
+	for pod := range v.graph.byNode[name] {
+		if pod.namespace == v.cfg.NodeDaemonSet.Namespace && pod.owner != nil && pod.owner.kind == catalog.DaemonSet {
+			return false
+		}
+	}
+	return true
 }
 
 // RuntimeOf implements [catalog.Catalog].

@@ -22,6 +22,7 @@ import (
 	"k8s.io/client-go/rest"
 	"sigs.k8s.io/yaml"
 
+	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/kubernetes/feed"
 	"trivet/fsm"
@@ -49,7 +50,7 @@ func newUnsynced(t testing.TB, apiServer string) *fixture {
 	feeds, err := feed.NewClient(client)
 	fx.must(err)
 	fx.inv = New(Config{
-		Feeds: feeds, Core: fx, Logger: slog.New(slog.DiscardHandler),
+		Feeds: feeds, Core: fx, NodeDaemonSet: catalog.Key{Namespace: "shop", Name: "agent"}, Logger: slog.New(slog.DiscardHandler),
 		ResolvConf: "search svc.svc.k8s.test svc.k8s.test k8s.test corp.test\nnameserver 10.96.0.10\n",
 	})
 	fx.mirror = NewMirror(fx.inv, func() bool { return true }, func(node string) bool { return node == "connected" })

@@ -40,7 +40,9 @@ type Config struct {
 	Core  Core
 	// ResolvConf is the content of /etc/resolv.conf in the server's pod.
 	ResolvConf string
-	Logger     *slog.Logger
+	// NodeDaemonSet names the DaemonSet of trivet's node pods.
+	NodeDaemonSet catalog.Key
+	Logger        *slog.Logger
 }
 
 // An Inventory is the [catalog.Authority] for a Kubernetes cluster.

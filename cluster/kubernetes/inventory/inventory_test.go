@@ -534,7 +534,7 @@ func BenchmarkPodChange(b *testing.B) {
 
 func TestListNodes(t *testing.T) {
 	fx := newFixture(t)
-	list := func() string { return fmt.Sprint(fx.inv.ListNodes("shop", "agent")) }
+	list := func() string { return fmt.Sprint(fx.inv.ListNodes()) }
 	fx.put("Node", "plain", "labels: {os: linux}", "")
 	fx.put("Node", "windows", "labels: {os: windows}", "")
 	fx.put("Node", "gpu", "labels: {os: linux}", "spec: {taints: [{key: gpu, effect: NoSchedule}]}")
@@ -548,6 +548,19 @@ func TestListNodes(t *testing.T) {
 	fx.put("DaemonSet", "agent", "", `spec: {template: {spec: {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [
 		{matchExpressions: [{key: os, operator: In, values: [linux]}, {key: type, operator: NotIn, values: [virtual]}]}]}}}}}}`)
 	fx.expect("with an affinity", list(), "[plain spot] [gpu virtual windows]")
+}
+
+func TestNodeThatIsLeftOutIsRemoved(t *testing.T) {
+	fx := newFixture(t)
+	fx.propose(&commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: "n1"}}}})
+	fx.put("DaemonSet", "agent", "", "spec: {template: {spec: {nodeSelector: {trivet: wanted}}}}")
+	fx.put("Node", "n1", "labels: {trivet: wanted}", "")
+	fx.expect("removals of a selected node", len(fx.mirror.planNodeRemovals()), "0")
+	fx.put("Pod", "agent-1", ownedBy("apps/v1", "DaemonSet", "agent"), running("10.0.0.1", ""))
+	fx.put("Node", "n1", "", "")
+	fx.expect("removals while its pod runs", len(fx.mirror.planNodeRemovals()), "0")
+	fx.inv.update(id{catalog.Pod, "shop", "agent-1"}, nil)
+	fx.expect("removals once its pod has ended", len(fx.mirror.planNodeRemovals()), "1")
 }
 
 func TestCoverage(t *testing.T) {

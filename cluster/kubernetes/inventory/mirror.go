@@ -231,7 +231,7 @@ func (m *Mirror) planDrops(now time.Time, routed map[catalog.Key]*commandv1.Work
 	return cmds
 }
 
-// planNodeRemovals removes the nodes that Kubernetes does not have. A connected node
+// planNodeRemovals removes the nodes that trivet has left. A connected node
 // stays, because it may be newer than the inventory. Upstream Tricorder agents are left to
 // planTerminations.
 func (m *Mirror) planNodeRemovals() (cmds []*commandv1.Command) {
@@ -239,8 +239,7 @@ func (m *Mirror) planNodeRemovals() (cmds []*commandv1.Command) {
 	defer m.inventory.mu.RUnlock()
 	for row := range m.core.Root().Nodes {
 		name := row.GetName()
-		isGone := m.inventory.graph.objects[id{kind: kindNode, name: name}] == nil
-		if isGone && row.GetUpstreamAgent() == nil && !m.connected(name) {
+		if row.GetUpstreamAgent() == nil && m.inventory.hasLeftLocked(name) && !m.connected(name) {
 			cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_RemoveNode{RemoveNode: &commandv1.RemoveNode{Name: name}}})
 		}
 	}

@@ -124,18 +124,26 @@ Sets .cluster in the root context. Its lists have the names of nodes:
 {{- if and $runtime (eq (len $cluster.otherRuntime) $selected) }}
   {{- fail (printf "trivet works only on nodes with containerd, not with CRI-O or Docker's runtime. This cluster's nodes run %s" $runtime) }}
 {{- end }}
-{{- /* A label ends with its node. Leaving a node out by name would also leave out its replacement. */}}
-{{- with $cluster.otherRuntime }}
-  {{- fail (printf "trivet needs containerd, and some nodes run %s. Leave them out, and then repeat your command:\n  kubectl label nodes %s trivet.dev/exclude=true" $runtime (join " " .)) }}
-{{- end }}
 
 {{- /* A value other than "auto" replaces what was found. */}}
 {{- range $key, $value := dict "mayLockMemory" .Values.node.sysResource "packed" .Values.node.packedNodes }}
-  {{- if not (kindIs "string" $value) }}
+  {{- if or (kindIs "bool" $value) (kindIs "slice" $value) }}
     {{- $_ := set $cluster $key $value }}
   {{- end }}
 {{- end }}
 {{- $_ := set . "cluster" $cluster }}
+{{- end }}
+{{- end }}
+
+{{/*
+Fails if a node without containerd would get a node pod. It asks for a label, which ends with its node.
+Leaving the node out by name would also leave out its replacement.
+*/}}
+{{- define "trivet.checkRuntimes" -}}
+{{- /* The chart does not evaluate an affinity, which may leave them out already. */}}
+{{- $affinity := dig "nodeAffinity" "requiredDuringSchedulingIgnoredDuringExecution" nil (.Values.node.affinity | default dict) }}
+{{- if and .cluster.otherRuntime (not $affinity) }}
+  {{- fail (printf "trivet needs containerd, which some nodes lack. Leave them out, and then repeat your command:\n  kubectl label nodes %s trivet.dev/exclude=true" (join " " .cluster.otherRuntime)) }}
 {{- end }}
 {{- end }}
 

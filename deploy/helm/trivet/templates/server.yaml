@@ -6,6 +6,7 @@
 {{- include "trivet.survey" . }}
 {{- if .cluster.visible }}
 {{- include "trivet.checkPodSecurity" . }}
+{{- include "trivet.checkRuntimes" . }}
 {{- include "trivet.checkStorage" . }}
 {{- end }}
 {{- $servers := dict "matchLabels" (include "trivet.selector" "server" | fromYaml) }}

@@ -17,6 +17,7 @@ import (
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/output/shell"
+	"trivet/internal/slicesx"
 )
 
 // An Origin is the container that a command stands in for. Unknown names are empty.
@@ -137,8 +138,9 @@ func describeRequests(spec client.InterceptSpec, ownKey string) string {
 
 // describeOrigin names the pod and the container. It returns "" if no pod is known.
 func describeOrigin(origin Origin, status client.InterceptStatus) string {
-	if origin.Pod == "" && len(status.Pods) > 0 {
-		origin.Pod = status.Pods[0].Name
+	served := slicesx.Filter(status.Pods, func(p client.InterceptPod) bool { return client.Reason(p.Err) != client.ReasonPodNotServed })
+	if origin.Pod == "" && len(served) > 0 {
+		origin.Pod = served[0].Name
 	}
 	if origin.Pod == "" {
 		return ""
@@ -151,7 +153,9 @@ func describeOrigin(origin Origin, status client.InterceptStatus) string {
 		return fmt.Sprintf("using the specification of container %s, and the network of pod %s of workload %s",
 			origin.Container, origin.Pod, origin.SubstituteWorkload)
 	}
-	if len(status.Pods) > 1 {
+	if len(served) < len(status.Pods) {
+		text += fmt.Sprintf("; the intercept covers %d of %d pods", len(served), len(status.Pods))
+	} else if len(status.Pods) > 1 {
 		text += fmt.Sprintf("; the intercept covers %d pods", len(status.Pods))
 	}
 	return text
