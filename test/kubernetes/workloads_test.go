@@ -228,7 +228,7 @@ func TestWorkloadPodWithoutNode(t *testing.T) {
 		`{"status": {"containerStatuses": [{"name": "app", "state": {"running": {}}}]}}`)
 	ns.awaitWorkloads(t, dev, "ConfigMap/web 1/2")
 	r := dev.trivet(t, "intercept", "web", "--all", "-p", local.port+":8088", "--", "true")
-	for _, want := range []string{"no trivet node on ghost serves pod on-ghost", "does not declare port 8088/TCP"} {
+	for _, want := range []string{"pod on-ghost is on node ghost, which does not run trivet", "does not declare port 8088/TCP"} {
 		if r.Code != 0 || !strings.Contains(r.Err, want) {
 			t.Errorf("exit %d, %s; want success and the warning %q", r.Code, r.Err, want)
 		}

@@ -21,11 +21,13 @@ import (
 func TestAddressAvoidsServiceThatSendsNothing(t *testing.T) {
 	spec := &commandv1.InterceptSpec{Namespace: "shop", ServiceName: "web", ServiceUid: "1", ServicePort: 80, ContainerName: "app", ContainerPort: 8080}
 	spec.ServiceIps = [][]byte{{10, 96, 0, 5}}
+	f := newFixture(t, time.Now())
+	coverage := f.cfg.Sessions.Coverage(f.machine.Root())
 	for containerID, want := range map[string]string{"running": "web.shop:80", "": "10.0.0.1:8080"} {
 		w := &commandv1.WorkloadRow{Pods: []*commandv1.Pod{{
-			Ip: "10.0.0.1", Phase: commandv1.PodPhase_POD_PHASE_UNREADY, Containers: []*commandv1.Container{{Name: "app", Id: containerID}},
+			Node: "node-a", Ip: "10.0.0.1", Phase: commandv1.PodPhase_POD_PHASE_UNREADY, Containers: []*commandv1.Container{{Name: "app", Id: containerID}},
 		}}}
-		if got, _ := findAddresses(w, spec); got != want {
+		if got, _ := findAddresses(w, spec, coverage); got != want {
 			t.Errorf("container ID %q: address = %s, want %s", containerID, got, want)
 		}
 	}
