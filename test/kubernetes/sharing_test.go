@@ -53,12 +53,19 @@ func TestSharedService(t *testing.T) {
 	s.shop.deploySample(t, "checkout", 2)
 	s.address = s.shop.serviceAddress(t, "checkout", 80)
 	s.leader = harness.JSON[struct{ Leader string }](t, newAdmin(t).readStatus(t)).Leader
+	// The developers start at the leader. They need the others too, because the kubelet may restart it late.
+	servers := []string{"--server", s.leader + ":7400"}
+	for _, pod := range installation.pods(t, serverSelector) {
+		if pod.Name != s.leader {
+			servers = append(servers, "--server", pod.Name+":7400")
+		}
+	}
 	for to, filter := range map[recipient]string{
 		toAnn: "--header=x-dev=ann", toBob: "--header=x-dev=^bob-[0-9]+$", toCarol: "--key=carol",
 	} {
 		u := s.shop.newDeveloper(t, to.name)
 		s.locals[to] = u.startLocal(t, to.name)
-		u.intercept(t, to.name, "svc/checkout", "-p", s.locals[to].port+":80", "--server", s.leader+":7400", filter)
+		u.intercept(t, to.name, append([]string{"svc/checkout", "-p", s.locals[to].port + ":80", filter}, servers...)...)
 	}
 	t.Run("source address", s.checkSourceAddress)
 	t.Run("breakpoint", s.stopDeveloper)
