@@ -107,8 +107,9 @@ func TestLogin(t *testing.T) {
 			t.Errorf("%s: %v, %v", path, info.Mode(), err)
 		}
 	}
-	if out := fx.mustRun("status", "-o", "wide"); !strings.Contains(out, "server-1") {
-		t.Errorf("status does not list server-1: %s", out)
+	out, stderr, code = fx.run("", "status", "-o", "wide")
+	if code != 1 || !strings.Contains(out, "server-1") || !strings.Contains(stderr, "no node is in service") {
+		t.Errorf("status: exit %d, %s%s; want it to list server-1, and to fail for lack of a node", code, out, stderr)
 	}
 	if out := fx.mustRun("admin", "token", "list", "--context", "op"); !strings.Contains(out, "used") || strings.Contains(out, secret) {
 		t.Errorf("token list = %s, want a used token without its secret", out)
@@ -135,7 +136,7 @@ func TestLogin(t *testing.T) {
 		t.Errorf("old key after allow: exit %d, %s%s", code, out, stderr)
 	}
 	fx.mustRun("login", "--token", strings.TrimSpace(fx.mustRun("admin", "token", "create", "--role", "client", "--name", "alice", "--context", "op")))
-	fx.mustRun("status")
+	fx.mustRun("list")
 }
 
 // A certificate that expired recently, such as while a laptop slept, is renewed
@@ -154,7 +155,7 @@ func TestExpiredCertificateIsRenewed(t *testing.T) {
 	if err := f.Save(); err != nil {
 		t.Fatal(err)
 	}
-	fx.mustRun("status", "--context", "slept")
+	fx.mustRun("list", "--context", "slept")
 	b, err := pki.LoadCredentials(filepath.Join(fx.home, "slept"))
 	if err != nil || time.Until(b.NotAfter) < 11*time.Hour {
 		t.Errorf("stored certificate expires %v (error %v), want it renewed", b.NotAfter, err)

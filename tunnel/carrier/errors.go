@@ -52,7 +52,8 @@ func encodeError(err error) *carrierv1.Error {
 	clip := func(s string, n int) string { return strings.ToValidUTF8(s[:min(len(s), n)], "") }
 	e := errs.From(err)
 	return &carrierv1.Error{
-		Code: uint32(e.Code), Reason: clip(e.Reason, 64), Message: clip(e.Message, flow.MaxMetadata/2), Hint: clip(e.Hint, flow.MaxMetadata/4),
+		Code: uint32(e.Code), Reason: clip(e.Reason, 64),
+		Message: clip(e.Message, flow.MaxMetadata/2), Hint: clip(e.Hint, flow.MaxMetadata/4),
 	}
 }
 

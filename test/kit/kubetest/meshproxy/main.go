@@ -215,7 +215,9 @@ func (p *proxy) findPool(r *http.Request, toApp bool) *http.Transport {
 	defer p.mu.Unlock()
 	if p.pools[key] == nil {
 		// With one connection to each destination, a test knows that its next request reuses it.
-		pool := &http.Transport{MaxConnsPerHost: 1, TLSClientConfig: p.tls.Clone(), Protocols: new(http.Protocols), DisableCompression: true}
+		pool := &http.Transport{
+			MaxConnsPerHost: 1, TLSClientConfig: p.tls.Clone(), Protocols: new(http.Protocols), DisableCompression: true,
+		}
 		pool.DialContext = func(ctx context.Context, _, address string) (net.Conn, error) { return p.dial(ctx, key, address) }
 		pool.TLSClientConfig.NextProtos = nil // the transport offers its own
 		pool.Protocols.SetHTTP1(!key.http2)
