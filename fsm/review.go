@@ -75,7 +75,9 @@ func (r *Root) decides(review *commandv1.Review, row *commandv1.InterceptRow, ag
 	return !slices.ContainsFunc(r.WorkloadOf(row.GetSpec()).GetPods(), func(pod *commandv1.Pod) bool {
 		state, _ := PodView(row, pod.GetUid())
 		_, registered := r.Node(pod.GetNode())
-		servable := registered && ExpectsAgent(pod) && !pod.GetSidecar() && !r.IsDrained(pod.GetNode()) && r.SandboxOf(pod) == ""
+		nodeInService := registered && !r.IsDrained(pod.GetNode())
+		getsNodeAgent := ExpectsAgent(pod) && !pod.GetSidecar() && r.SandboxOf(pod) == ""
+		servable := nodeInService && getsNodeAgent
 		return servable && pod.GetUid() != agent.GetPodUid() && state == nodev1.PodState_POD_STATE_PENDING
 	})
 }
