@@ -304,6 +304,7 @@ func TestRootExpires(t *testing.T) {
 	t.Log("everything has expired, and only the data directories and the CA's files are left")
 	c.skipTo(t, 2*rootDays+100, c.servers)
 	c.wantFailure(t, "trivet admin get custom/first", "The root certificate expires")
+	c.stopAll(t) // a running server keeps trying to renew, and writes to its credentials
 	c.mustRun(t, "rm -r server-*/credentials pki/servers")
 	c.followRunbook(t, 4)
 	c.awaitHealthy(t)
