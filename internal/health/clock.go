@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"time"
 
+	"trivet/internal/timing/retry"
 	"trivet/internal/timing/tick"
 )
 
@@ -62,4 +63,23 @@ func RunClock(ctx context.Context, interval time.Duration, check func(elapsed ti
 		runtime.Gosched()
 		check(Discount(interval, time.Since(due)))
 	}
+}
+
+// IsPausedWithin watches the process for d, and returns true as soon as it has had to wait long for a CPU.
+//
+// One tick for each d would not do. A CPU limit is refilled every 100 ms, so such a tick could always be
+// due just as the process may run again.
+func IsPausedWithin(ctx context.Context, d time.Duration) bool {
+	const step = maxLateness / 2
+	for range d / step {
+		due := time.Now().Add(step)
+		if retry.Sleep(ctx, step) != nil {
+			return false
+		}
+		runtime.Gosched() // as in RunClock
+		if time.Since(due) > maxLateness {
+			return true
+		}
+	}
+	return false
 }

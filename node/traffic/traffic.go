@@ -146,6 +146,7 @@ func Run(ctx context.Context, cfg Config) error {
 	err := p.spawn()
 	if err == nil {
 		wg.Go(func() { p.forwarder.Watch(heartbeatCtx) })
+		wg.Go(func() { p.forwarder.WatchLag(heartbeatCtx) })
 		select {
 		case <-ctx.Done():
 		case <-cfg.Handover.Retire:

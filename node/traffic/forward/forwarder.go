@@ -18,6 +18,7 @@ import (
 	"trivet/internal/runtime/gostack"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/progress"
+	"trivet/internal/timing/tick"
 	"trivet/node/nodehealth"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
@@ -77,7 +78,7 @@ type Forwarder struct {
 	abandoned *limit.Quota[string]
 	// short is set while the last result of the monitor was a shortage.
 	short atomic.Bool
-	// carriesBystanders is set by noteBystander, and cleared at each tick of Watch.
+	// carriesBystanders is set by noteBystander, and cleared at each tick of WatchLag.
 	carriesBystanders atomic.Bool
 	// dialer makes the outbound connections of all pods.
 	dialer *upstream.Dialer
@@ -171,7 +172,7 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	return f, err
 }
 
-// Watch publishes whether stolen connections get to their destinations, and how promptly, until ctx is done.
+// Watch publishes whether stolen connections get to their destinations, until ctx is done.
 func (f *Forwarder) Watch(ctx context.Context) {
 	var last actor.Position
 	describe := func() string { return f.ref.DescribeHung(last).Stack }
@@ -180,13 +181,21 @@ func (f *Forwarder) Watch(ctx context.Context) {
 		stays := position == last && position != actor.Position{}
 		last = position
 		nodehealth.Publish(func(f *nodehealth.Facts) { f.Forwarder = nodehealth.Extend(f.Forwarder, elapsed, stays) }, describe)
-		// The clock discounts a tick that had to wait for a CPU. A request waits just as long.
-		delayed := f.carriesBystanders.Swap(false) && elapsed < steal.HeartbeatInterval
-		nodehealth.Publish(func(f *nodehealth.Facts) {
-			f.Delivery = nodehealth.Extend(f.Delivery, elapsed, !advanced)
-			f.CountTick(steal.HeartbeatInterval, delayed)
-		}, progress.AllStacks)
+		nodehealth.Publish(func(f *nodehealth.Facts) { f.Delivery = nodehealth.Extend(f.Delivery, elapsed, !advanced) }, progress.AllStacks)
 	})
+}
+
+// WatchLag publishes whether traffic that matches no intercept has to wait for a CPU, until ctx is done.
+func (f *Forwarder) WatchLag(ctx context.Context) {
+	for ctx.Err() == nil {
+		var delayed bool
+		if f.carriesBystanders.Swap(false) {
+			delayed = health.IsPausedWithin(ctx, steal.HeartbeatInterval)
+		} else {
+			_ = tick.Wait(ctx, steal.HeartbeatInterval) // an idle process wakes no more often than it must
+		}
+		nodehealth.Publish(func(f *nodehealth.Facts) { f.CountTick(steal.HeartbeatInterval, delayed) }, progress.AllStacks)
+	}
 }
 
 // Dialer returns the dialer shared by all outbound connections from pods.
