@@ -110,6 +110,16 @@ func (d *diagnosis) areFirstPolls(t *trouble) bool {
 	return !d.hasFallenTo(fallenShare, quick, t.period)
 }
 
+// mayBeUnnamedPolls reports whether t could be long polls on a connection that is older than the recording. The requests
+// there lack their routes, so the quick ones among them are no control. That leaves the other requests of the link.
+func (d *diagnosis) mayBeUnnamedPolls(t *trouble) bool {
+	if r := t.route(); r.Name != "" || !r.HTTP() || t.bad.mean(point.took) < minPollTime {
+		return false
+	}
+	quick := d.points[t.link].where(func(p point) bool { return p.isAnswered() && p.Max < minPollTime })
+	return !d.hasStopped(quick, period{t.start.Add(step), t.end})
+}
+
 // minLatencyShare separates the requests in which the time is spent from far quicker ones, which have only varied by chance.
 const minLatencyShare = 1.0 / 16
 

@@ -153,7 +153,7 @@ func (d *diagnosis) harmsCallers(t *trouble, same points) bool {
 	case t.class == slow:
 		// Failures are often quick, so a repair would look like a slowdown.
 		wasBroken := past.like(groupBy(t.bad, routeOf)[0]).mostly(point.isServerError)
-		return !wasBroken && isNoticeable(t, during, past) && !isPolling(past, t) && !d.areFirstPolls(t)
+		return !wasBroken && isNoticeable(t, during, past) && !isPolling(past, t) && !d.areFirstPolls(t) && !d.mayBeUnnamedPolls(t)
 	case t.bad.mostly(point.isServerError) && t.isServed():
 		return true
 	case !usedToWork(t, past):
@@ -213,7 +213,7 @@ func (d *diagnosis) addHang(l link) {
 	t.isSymptom = true
 	same := d.comparable(t)
 	quick := same.where(func(p point) bool { return !p.isSlow() })
-	if d.hasStopped(quick, period{t.start.Add(step), t.end}) && !isPolling(d.past(l, same, t.start), t) {
+	if d.hasStopped(quick, period{t.start.Add(step), t.end}) && !isPolling(d.past(l, same, t.start), t) && !d.mayBeUnnamedPolls(t) {
 		d.add(t)
 	}
 }
