@@ -78,7 +78,9 @@ func TestSickApplication(t *testing.T) {
 	t.Run("stopped with a full backlog", func(t *testing.T) {
 		f.signal(t, syscall.SIGSTOP)
 		defer f.signal(t, syscall.SIGCONT)
-		results := f.send(t, all, 3*backlog, "/", 0)
+		// The direct callers that do not fit repeat their SYNs together, and only once after a long stall.
+		// So they must all fit at that attempt.
+		results := f.send(t, all, 2*backlog, "/", 0)
 		time.Sleep(stallTime) // the fault itself
 		f.signal(t, syscall.SIGCONT)
 		compare(t, results(), `answered "0"`)
