@@ -253,7 +253,10 @@ func TestCallersOfStalledApplication(t *testing.T) {
 	const port, backlog = 9000, 16
 	n := needs.Scale(5000, 10_000)
 	c := startCluster(t)
-	ln, err := netns.Listen(t.Context(), netnstest.Open(t, c.web.netns).NS, "tcp", fmt.Sprint(":", port))
+	pod := netnstest.Open(t, c.web.netns)
+	// With SYN cookies, the kernel resets some connections to a full backlog by chance, whoever makes them.
+	pod.Sysctl(t, "ipv4/tcp_syncookies", "0")
+	ln, err := netns.Listen(t.Context(), pod.NS, "tcp", fmt.Sprint(":", port))
 	must(t, err)
 	must(t, sockutil.WithFD(ln, func(fd int) error { return unix.Listen(fd, backlog) }))
 	c.StartIntercept(t, harness.InterceptOptions{
