@@ -140,7 +140,7 @@ func tunnelSuites(short, all bool) []tunnelSuite {
 	suites := append(loopbackSuites(window), distanceSuite(longWindow))
 	if all {
 		suites = slices.Concat(suites, stressSuites(longWindow), stallSuites(longWindow/2), filterSuites(2*window),
-			[]tunnelSuite{neighbourSuite(2 * longWindow)}, runSuites(int(1024*window.Seconds())))
+			[]tunnelSuite{neighbourSuite(2*longWindow, true), neighbourSuite(2*longWindow, false)}, runSuites(int(1024*window.Seconds())))
 	}
 	// Kubernetes comes last, because it uses CPU time until the end of the run.
 	return slices.Concat(suites, apiServerSuites(window, false), apiServerSuites(window, true))

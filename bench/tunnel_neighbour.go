@@ -3,9 +3,13 @@
 package bench
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"net/http"
+	"net/http/httputil"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,6 +17,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sync/errgroup"
 
 	"trivet/dev/devenv"
@@ -21,7 +26,10 @@ import (
 const (
 	// nodeMillicores is the CPU that the chart requests for a node.
 	nodeMillicores = 400
-	// bystanderRate is in requests per second, each on a new connection.
+	// callerMillicores is the request of the callers and the application. Outside a cgroup, they
+	// would weigh as much as further CPUs, and leave the node less than its request.
+	callerMillicores = 800
+	// bystanderRate is in requests per second.
 	bystanderRate = 500
 	// neighbourLoops is the number of busy loops for each CPU.
 	neighbourLoops = 4
@@ -30,41 +38,39 @@ const (
 )
 
 // neighbourSuite measures callers that match no filter, while another pod uses all the CPU that it can get.
-func neighbourSuite(window time.Duration) tunnelSuite {
+// They either keep their connections, as an ingress does, or open one for each request. Each kind needs its
+// own node, because one that has failed open stays so for a minute.
+func neighbourSuite(window time.Duration, keepAlive bool) tunnelSuite {
+	name := "new connections beside a neighbour"
+	if keepAlive {
+		name = "busy neighbour"
+	}
 	return tunnelSuite{
-		name: "neighbour", nginx: true, filtered: true, programs: []string{"nginx"}, maxRounds: 3,
+		name: name, nginx: true, filtered: true, programs: []string{"nginx"}, maxRounds: 3,
 		metrics: []column{{metricP99, "ms"}, {metricAddedP99, "ms"}, {roleNode.metric(metricCPUPerRequest), "us"}, {metricFallback, ""}},
 		cases: []tunnelCase{
-			{"busy neighbour", sendBesideNeighbour(window), []targetSpec{atMost(metricAddedP99, 50), atMost(metricFallback, 0)}},
+			{name, sendBesideNeighbour(window, keepAlive), []targetSpec{atMost(metricAddedP99, 50), atMost(metricFallback, 0)}},
 		},
 	}
 }
 
-func sendBesideNeighbour(window time.Duration) tunnelLoad {
+func sendBesideNeighbour(window time.Duration, keepAlive bool) tunnelLoad {
 	return func(ctx context.Context, t *testbed) (_ measurement, err error) {
-		// As on a full node, the neighbour has requested all the rest.
-		stop, err := startNeighbour(1000*runtime.NumCPU() - nodeMillicores)
-		if err != nil {
-			return nil, err
-		}
-		defer func() { err = errors.Join(err, stop()) }()
-		tree, err := processTree(t.pids[roleNode]...)
-		if err != nil {
-			return nil, err
-		}
-		var pids []int
-		for _, p := range tree {
-			pids = append(pids, p.PID)
-		}
-		release, err := requestCPU(nodeMillicores, pids)
+		release, err := t.requestCPUs()
 		if err != nil {
 			return nil, err
 		}
 		defer func() { err = errors.Join(err, release()) }()
+		// As on a full node, the neighbour has requested all the rest.
+		stop, err := startNeighbour(1000*runtime.NumCPU() - nodeMillicores - callerMillicores)
+		if err != nil {
+			return nil, err
+		}
+		defer func() { err = errors.Join(err, stop()) }()
 
-		direct, directErr := t.sendAtRate(ctx, t.local, nginxAnswer, window)
+		direct, directErr := t.sendAtRate(ctx, t.local, nginxAnswer, window, keepAlive)
 		before, beforeErr := t.usage()
-		through, throughErr := t.sendAtRate(ctx, t.entry, devenv.SampleAnswer, window)
+		through, throughErr := t.sendAtRate(ctx, t.entry, devenv.SampleAnswer, window, keepAlive)
 		after, afterErr := t.usage()
 		if err := errors.Join(directErr, beforeErr, throughErr, afterErr); err != nil {
 			return nil, err
@@ -81,8 +87,42 @@ func sendBesideNeighbour(window time.Duration) tunnelLoad {
 	}
 }
 
+// requestCPUs gives the node its request, and another one to this process and its other children.
+func (t *testbed) requestCPUs() (release func() error, err error) {
+	all, allErr := processTree(os.Getpid())
+	node, nodeErr := processTree(t.pids[roleNode]...)
+	if err := errors.Join(allErr, nodeErr); err != nil {
+		return nil, err
+	}
+	releaseCallers, err := requestCPU(callerMillicores, pidsOf(all))
+	if err != nil {
+		return nil, err
+	}
+	releaseNode, err := requestCPU(nodeMillicores, pidsOf(node))
+	if err != nil {
+		return nil, errors.Join(err, releaseCallers())
+	}
+	return func() error { return errors.Join(releaseNode(), releaseCallers()) }, nil
+}
+
+func pidsOf(procs []procfs.ProcStat) (pids []int) {
+	for _, p := range procs {
+		pids = append(pids, p.PID)
+	}
+	return pids
+}
+
 // sendAtRate returns the milliseconds from when each request was due until its response.
-func (t *testbed) sendAtRate(ctx context.Context, address, answer string, d time.Duration) ([]float64, error) {
+func (t *testbed) sendAtRate(ctx context.Context, address, answer string, d time.Duration, keepAlive bool) ([]float64, error) {
+	send := func() error { return t.sendOnce(address, otherDeveloper, answer) }
+	if keepAlive {
+		pool := &http.Transport{
+			MaxIdleConnsPerHost: bystanderRate, ResponseHeaderTimeout: answerTimeout,
+			DialContext: func(context.Context, string, string) (net.Conn, error) { return t.cluster.dial(address) },
+		}
+		defer pool.CloseIdleConnections()
+		send = func() error { return sendPooled(ctx, pool, answer) }
+	}
 	latencies := make([]float64, int(d.Seconds()*bystanderRate))
 	var g errgroup.Group
 	start := time.Now()
@@ -92,12 +132,30 @@ func (t *testbed) sendAtRate(ctx context.Context, address, answer string, d time
 			return nil, errors.Join(err, g.Wait())
 		}
 		g.Go(func() error {
-			err := t.sendOnce(address, otherDeveloper, answer)
+			err := send()
 			latencies[i] = time.Since(due).Seconds() * 1e3
 			return err
 		})
 	}
 	return latencies, g.Wait()
+}
+
+func sendPooled(ctx context.Context, pool *http.Transport, answer string) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://shop/api/cart?id=1", nil)
+	if err != nil {
+		return err
+	}
+	req.Header.Set("X-Dev", otherDeveloper)
+	resp, err := pool.RoundTrip(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	message, err := httputil.DumpResponse(resp, true)
+	if err == nil && !bytes.Contains(message, []byte(answer)) {
+		err = fmt.Errorf("unexpected response %q", message)
+	}
+	return err
 }
 
 func (t *testbed) sendOnce(address, developer, answer string) error {
