@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/prometheus/procfs"
@@ -161,4 +162,14 @@ func loadAverage() float64 {
 		return 0
 	}
 	return avg.Load1
+}
+
+// killTree kills the given processes and their descendants. It is for sshd, whose sessions leave its process
+// group, and stay until their client's last packet arrives, which a slow link may never deliver.
+func killTree(roots ...int) error {
+	tree, err := processTree(roots...)
+	for _, p := range tree {
+		_ = syscall.Kill(p.PID, syscall.SIGKILL) // it may have exited
+	}
+	return err
 }

@@ -175,6 +175,9 @@ func (t *testbed) measure(ctx context.Context, load tunnelLoad) (measurement, er
 // Stop stops all processes and removes the network.
 func (t *testbed) Stop() error {
 	var err error
+	if t.subject == subjectSSH {
+		err = killTree(t.pids[roleNode]...)
+	}
 	for _, p := range slices.Backward(t.procs) {
 		err = errors.Join(err, p.Stop())
 	}
