@@ -151,5 +151,9 @@ func (l *Leader) proposeExpiries(ctx context.Context, batch []expiry) outcome {
 	for _, e := range batch {
 		op.Items = append(op.Items, &commandv1.ExpireSessions_Item{SessionId: e.id, SeenModifyRevision: e.revision})
 	}
-	return l.propose(ctx, []*commandv1.Command{{Op: &commandv1.Command_ExpireSessions{ExpireSessions: op}}})
+	result := l.propose(ctx, []*commandv1.Command{{Op: &commandv1.Command_ExpireSessions{ExpireSessions: op}}})
+	if result == outcomeApplied {
+		l.log.Info("sessions expired", "count", len(batch), "first", batch[0].id)
+	}
+	return result
 }

@@ -112,7 +112,7 @@ func TestConnectionsOfAnIdentity(t *testing.T) {
 		last = conn
 	}
 	wantCode(t, "one more", errOf(connect(pki.RoleClient, "alice")), codes.ResourceExhausted, "limits.connectionsPerIdentity")
-	if _, err := f.Servers[0].Server.Ports().AdmitRelay("spiffe://test/client/alice"); err == nil {
+	if _, err := f.Servers[0].Server.Ports().AdmitRelay("spiffe://test/client/alice", false); err == nil {
 		t.Error("a relayed connection exceeds the limit")
 	}
 	must(t, errOf(connect(pki.RoleClient, "bob")))

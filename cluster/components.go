@@ -190,6 +190,7 @@ func (s *Server) wireChecks() {
 		s.checkDNS,
 		s.skipIfHalted(func() health.Check { return serverhealth.CheckCatchUp(s.engine.CaughtUp()) }),
 		s.checkDisk,
+		s.ports.CheckCapacity,
 		s.checkLogging,
 		s.checkRollback,
 		s.checkSupervision,

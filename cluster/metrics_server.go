@@ -61,6 +61,7 @@ func (s *Server) collectServer(e emitter) {
 func (s *Server) collectAdmission(e emitter, svc *services) {
 	stats := s.ports.Mux.Stats()
 	e.gauge("connections", "Open connections on the main port.", float64(stats.Open))
+	e.gauge("connections_limit", "Limit on the connections of the main port.", float64(s.ports.ConnLimit()))
 	e.counter("connections_rejected_total", "Connections rejected on the main port.", stats.Rejected)
 	e.counters("connections_evicted_total", "Unauthenticated connections closed to make room for newer ones.", "port", s.ports.Evictions())
 	e.denied("main", svc.guard.Denials())

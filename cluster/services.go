@@ -30,6 +30,7 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/cluster/upstream/telepresence"
 	"trivet/cluster/upstream/telepresence/rendezvous"
+	"trivet/fsm"
 	"trivet/internal/runtime/panics/panicmetric"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
@@ -195,7 +196,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	carriers := carrierapi.New(carrierapi.Config{
 		Audit:   s.audit,
 		Catalog: s.catalog, Access: svc.access, Network: svc.manager.Network,
-		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays,
+		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, Self: s.ID(), OpenOffer: s.relay.OpenOffer,
 		HasLeader:     func() bool { return s.monitor.Decide().RenewLeases },
 		RecheckClient: svc.manager.RecheckClient, Stopping: s.stopping,
 	})
@@ -232,6 +233,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Revision: func() uint64 { return s.machine.Root().Revision() },
 		Ready:    s.health.Ready,
 		Members:  s.describeMembers,
+		Nodes:    func() int { return s.machine.Root().Len(fsm.TableNodes) },
 		Gatherer: svc.metrics,
 
 		AccessHeaders: s.describeAccess,
@@ -265,7 +267,7 @@ func (s *Server) allRelays() ([]carrierapi.Relay, error) {
 	return relays, nil
 }
 
-// relaysOfNode lists the servers that hold idle relay connections from node.
+// relaysOfNode lists the servers whose relays can reach node.
 func (s *Server) relaysOfNode(node string) []relay.Server {
 	var servers []relay.Server
 	for _, id := range s.view.Servers(relay.PresenceID(node)) {

@@ -21,6 +21,7 @@ import (
 	"trivet/internal/log/loglevel"
 	"trivet/internal/log/logqueue"
 	"trivet/internal/runtime/panics"
+	"trivet/node/control"
 	"trivet/node/debug"
 	"trivet/node/supervisor"
 	"trivet/node/traffic/steal"
@@ -44,7 +45,7 @@ const DefaultDrainTimeout = time.Hour
 type Config struct {
 	Name           string                 `json:"name" doc:"Name of this node. It must match the name in the node's certificate. Required."`
 	Labels         map[string]string      `json:"labels,omitempty" doc:"Labels of this node. A module's node selector uses them to choose where the module runs."`
-	Servers        []string               `json:"servers" doc:"Server addresses (host:port). At least one is required."`
+	Servers        []string               `json:"servers" doc:"Server addresses (host:port). At least one is required. The node uses the first that works, so vary the order among many nodes. On Kubernetes, the node does that itself."`
 	Credentials    string                 `json:"credentials" doc:"Directory for the node's credentials. The node writes renewed certificates to it. Required."`
 	Token          string                 `json:"token,omitempty" doc:"Enrollment token with which the node requests a certificate, or @FILE to read the token from a file. Used only if the node has no credentials that it can use or renew."`
 	ServiceAccount *enroll.ServiceAccount `json:"serviceAccount,omitempty" doc:"Settings that let a node daemon in a Kubernetes pod enroll with its ServiceAccount token. The Helm chart sets them."`
@@ -126,6 +127,9 @@ func LoadConfig(path string) (*Config, error) {
 	}
 	if err := c.Validate(); err != nil {
 		return nil, errs.Errorf(codes.InvalidArgument, "%s: %w", path, err).WithHint("%s", errs.From(err).Hint)
+	}
+	if c.ServiceAccount != nil { // the pods of a DaemonSet share their configuration
+		c.Servers = control.RotateServers(c.Servers, c.Name)
 	}
 	return c, nil
 }

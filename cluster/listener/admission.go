@@ -36,7 +36,7 @@ import (
 type Limits struct {
 	CallsPerSecond         int `json:"callsPerSecond" doc:"Maximum API calls per second for each user, and for each connection to upstream.listen. Bursts of twice this number are allowed. The server delays excess calls, and rejects a call that would wait more than 5s. The limit does not apply to operators, to tunnels, or to essential calls such as session keepalives."`
 	ConnectionsPerIdentity int `json:"connectionsPerIdentity" doc:"Maximum number of connections that one user can have open to this server, including connections that the server relays to nodes. The limit does not apply to operators."`
-	MaxConnections         int `json:"connections" doc:"Maximum total number of open connections on the listen address. At the limit, the server accepts new connections only from other servers."`
+	MaxConnections         int `json:"connections" doc:"Maximum total number of open connections on the listen address. Nodes may use three quarters of them, and the server keeps three for each node that it admits. Servers and operators may exceed the limit. The server lowers it to 80 % of its limit of open files."`
 	// Unauthenticated cannot be disabled.
 	Unauthenticated int `json:"unauthenticatedConnections" doc:"Maximum number of connections on the listen address that have not started the TLS handshake. The same limit applies separately to connections whose handshake is in progress. At the limit, the server closes an older connection to make room for a new one. You cannot disable this limit: a negative value selects the default."`
 }
@@ -84,7 +84,7 @@ type caller struct {
 	conn net.Addr
 }
 
-// isExempt reports whether the cluster depends on c, so that no limit applies.
+// isExempt reports whether the cluster depends on c, so that the limits on users do not apply.
 func (c caller) isExempt() bool {
 	role := c.id.Role
 	return !c.revoked && (role == pki.RoleServer || role == pki.RoleNode || role == pki.RoleOperator)
@@ -96,6 +96,7 @@ type admission struct {
 	cfg   Config
 	conns *limit.Quota[caller]
 	calls *limit.Pacer[caller]
+	nodes nodeQuota
 	// ungranted holds an *ungrantedConn by the pointer that its RemoteAddr returns.
 	ungranted   sync.Map
 	overloadLog rate.Sometimes
@@ -113,8 +114,10 @@ type ungrantedConn struct {
 
 func newAdmission(cfg Config) *admission {
 	perSecond := orUnlimited(cfg.Limits.CallsPerSecond)
+	maxConns, source := findConnLimit(cfg.Limits.MaxConnections)
 	return &admission{
 		cfg:         cfg,
+		nodes:       nodeQuota{limit: maxConns, source: source, conns: make(map[string]int)},
 		conns:       limit.NewQuota[caller](orUnlimited(cfg.Limits.ConnectionsPerIdentity), math.MaxInt),
 		calls:       limit.NewPacer[caller](rate.Limit(perSecond), 2*perSecond),
 		overloadLog: rate.Sometimes{Interval: time.Minute},
@@ -130,6 +133,10 @@ func (a *admission) admitConn(state tls.ConnectionState, conn portmux.Conn) (por
 		return portmux.Admission{}, err
 	}
 	who := caller{id: id, revoked: a.cfg.CheckRevoked(state.PeerCertificates) != nil}
+	if who.isExempt() && id.Role == pki.RoleNode {
+		release, err := a.nodes.admit(id.Name)
+		return portmux.Admission{Release: release}, err
+	}
 	release, err := a.countConn(who)
 	if err != nil {
 		return portmux.Admission{}, err
@@ -158,7 +165,6 @@ func (a *admission) countConn(who caller) (release func(), err error) {
 		return nil, err
 	}
 	if !a.conns.TryAcquire(who) {
-		// The status of a refused connection carries no hint.
 		return nil, a.refuse("connections", errs.Errorf(codes.ResourceExhausted,
 			"you have %d connections to this server; close some, or raise limits.connectionsPerIdentity on the servers",
 			a.cfg.Limits.ConnectionsPerIdentity))

@@ -100,6 +100,8 @@ type Handlers struct {
 	Revision func() uint64
 	// Members returns the servers as ID@HOST:PORT, and whether callers should avoid this one.
 	Members func() (servers []string, avoid bool)
+	// Nodes returns the number of registered nodes.
+	Nodes func() int
 	// AccessHeaders returns further response headers for health checks.
 	AccessHeaders func() metadata.MD
 
@@ -119,7 +121,7 @@ func (h Handlers) newMainServer() *grpc.Server {
 	g := h.newAPIServer(portmux.Credentials(), h.Guard, recovery.InTapHandle(h.admission.newTap(h.Guard)),
 		grpc.ChainUnaryInterceptor(unique.Unary), grpc.ChainStreamInterceptor(unique.Stream))
 	h.Main(g)
-	healthpb.RegisterHealthServer(g, &memberHealth{services: g.GetServiceInfo(), members: h.Members, access: h.AccessHeaders})
+	healthpb.RegisterHealthServer(g, &memberHealth{services: g.GetServiceInfo(), members: h.Members, nodes: h.Nodes, access: h.AccessHeaders})
 	// Only this endpoint offers reflection, as the other endpoints accept anonymous callers.
 	reflection.Register(g)
 	return g

@@ -29,6 +29,7 @@ type memberHealth struct {
 	// services holds the server's services by name. They all share its status.
 	services map[string]grpc.ServiceInfo
 	members  func() (servers []string, avoid bool)
+	nodes    func() int
 	access   func() metadata.MD
 	// latest is shared by all streams.
 	latest atomic.Pointer[healthState]
@@ -39,6 +40,9 @@ const (
 	maxStateAge = 100 * time.Millisecond
 	// watchInterval is how often a watch looks for a new status.
 	watchInterval = 250 * time.Millisecond
+	// nodesPerInterval is the number of nodes that add a [serverpool.HeartbeatInterval] to the time between
+	// heartbeats. Their cost then does not grow with the cluster, as in Nomad.
+	nodesPerInterval = 1024
 )
 
 // A healthState is the result of a health check.
@@ -46,17 +50,22 @@ type healthState struct {
 	header metadata.MD
 	status healthpb.HealthCheckResponse_ServingStatus
 	taken  time.Time
+	// intervals is the time between heartbeats, in units of [serverpool.HeartbeatInterval].
+	intervals int
 }
 
 // readState reports a server that was removed or cannot do its work as not serving, so that
 // callers move to another server.
 func (h *memberHealth) readState() *healthState {
-	s := &healthState{status: healthpb.HealthCheckResponse_SERVING, taken: time.Now()}
+	s := &healthState{status: healthpb.HealthCheckResponse_SERVING, taken: time.Now(), intervals: 1 + h.nodes()/nodesPerInterval}
 	servers, avoid := h.members()
 	if avoid {
 		s.status = healthpb.HealthCheckResponse_NOT_SERVING
 	}
-	s.header = metadata.Join(h.access(), metadata.MD{serverpool.MembersKey: servers})
+	s.header = metadata.Join(h.access(), metadata.MD{
+		serverpool.MembersKey:   servers,
+		serverpool.HeartbeatKey: {(time.Duration(s.intervals) * serverpool.HeartbeatInterval).String()},
+	})
 	h.latest.Store(s)
 	return s
 }
@@ -124,8 +133,10 @@ func (h *memberHealth) sendHeartbeats(stream healthpb.Health_WatchServer) error 
 		if err := stream.Send(&healthpb.HealthCheckResponse{Status: s.status}); err != nil {
 			return err
 		}
-		if err := retry.Sleep(ctx, serverpool.HeartbeatInterval); err != nil || h.hasChanged(s) {
-			return err
+		for range s.intervals {
+			if err := retry.Sleep(ctx, serverpool.HeartbeatInterval); err != nil || h.hasChanged(s) {
+				return err
+			}
 		}
 	}
 }

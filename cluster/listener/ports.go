@@ -41,9 +41,6 @@ const (
 	// upstreamFactor scales the limit on unauthenticated connections for the upstream port,
 	// where they are long-lived.
 	upstreamFactor = 2
-	// crowdedPercent is the share of connections above which the relay rejects new
-	// connections, reserving the remaining capacity for RPCs.
-	crowdedPercent = 80
 	// disconnectGrace is how long DisconnectAll lets RPCs finish.
 	disconnectGrace = 500 * time.Millisecond
 )
@@ -81,7 +78,6 @@ type Ports struct {
 	members                   func() (servers []string, removed bool)
 
 	cfg       Config
-	maxConns  int
 	admission *admission
 	api       []*restartableServer // main port first, then the upstream port if enabled
 	enroll    *grpc.Server
@@ -99,7 +95,7 @@ func Open(cfg Config) (*Ports, error) {
 			return nil, fmt.Errorf("open the main port: %w", err)
 		}
 	}
-	p := &Ports{cfg: cfg, maxConns: orUnlimited(cfg.Limits.MaxConnections), admission: newAdmission(cfg), done: make(chan error, 1)}
+	p := &Ports{cfg: cfg, admission: newAdmission(cfg), done: make(chan error, 1)}
 	p.tricorder.logger = cfg.Logger
 	maxPending := cmp.Or(max(cfg.Limits.Unauthenticated, 0), portmux.DefaultMaxPending)
 	p.upstreamConns, p.adminConns = limit.NewPort(upstreamFactor*maxPending, nil), limit.NewAdminPort(nil)
@@ -110,7 +106,8 @@ func Open(cfg Config) (*Ports, error) {
 		NamesFor: map[string]func(pki.ID) error{peers.ALPNRaft: cfg.VerifyServer, peers.ALPNWatch: cfg.VerifyServer},
 	}), portmux.Options{
 		AnonymousALPN: pki.ALPNEnroll,
-		MaxPending:    maxPending, MaxConns: p.maxConns, Exempt: p.isServer, Admit: p.admission.admitConn, Expires: roles.Expires,
+		MaxPending:    maxPending, MaxConns: p.admission.nodes.limit, Exempt: p.isExempt,
+		Admit: p.admission.admitConn, Expires: roles.Expires,
 		OnReject: func(remote net.Addr, cause error) {
 			cfg.Logger.Debug("connection rejected", "remote", remote, "err", cause)
 		},
@@ -132,14 +129,22 @@ func Open(cfg Config) (*Ports, error) {
 	return p, nil
 }
 
-// AdmitRelay counts a relay connection of an identity until release is called, or returns an error
-// if the server has no room for it.
-func (p *Ports) AdmitRelay(identity string) (release func(), err error) {
-	if s := p.Mux.Stats(); s.Open-s.Pending >= p.maxConns/100*crowdedPercent {
+// AdmitRelay is the function for relay.Config.Admit.
+func (p *Ports) AdmitRelay(identity string, isSpare bool) (release func(), err error) {
+	if p.countOpen() >= p.admission.nodes.share(crowdedPercent) {
 		return nil, errors.New("the main port is close to its connection limit")
+	}
+	if isSpare {
+		return p.admission.nodes.admitSpare()
 	}
 	id, _ := pki.ParseID(identity) // servers sign only tickets with valid identities
 	return p.admission.countConn(caller{id: id})
+}
+
+// countOpen returns the number of authenticated connections on the main port.
+func (p *Ports) countOpen() int {
+	s := p.Mux.Stats()
+	return s.Open - s.Pending
 }
 
 // Register creates the gRPC and HTTP servers for h.

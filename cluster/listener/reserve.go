@@ -48,10 +48,10 @@ func resolveMember(ctx context.Context, member string) []netip.Addr {
 	return addrs
 }
 
-// isServer reports whether the peer has a server certificate that is not revoked.
-func (p *Ports) isServer(state tls.ConnectionState) bool {
+// isExempt reports whether the peer may exceed the limit on connections. Nodes have their own share of it.
+func (p *Ports) isExempt(state tls.ConnectionState) bool {
 	id, err := pki.PeerID(state)
-	return err == nil && id.Role == pki.RoleServer && p.cfg.Source.Revocations().Check(state.PeerCertificates) == nil
+	return err == nil && caller{id: id, revoked: p.cfg.Source.Revocations().Check(state.PeerCertificates) != nil}.isExempt()
 }
 
 // Evictions returns the number of unauthenticated connections evicted from each port.

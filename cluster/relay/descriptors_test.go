@@ -51,7 +51,7 @@ func runChild() int {
 		r := New(Config{
 			Self: "s1", Keys: func(time.Time) ticket.Keys { return clusterKeys }, Registry: presence.NewRegistry(),
 			// A new Monitor has no earlier sample to reuse.
-			Admit:      func(string) (func(), error) { return func() {}, limit.NewMonitor(limit.Measure).Check() },
+			Admit:      func(string, bool) (func(), error) { return func() {}, limit.NewMonitor(limit.Measure).Check() },
 			LocateNode: func(string) []Server { return nil }, Denied: func(string) bool { return false },
 			Logger: slog.New(slog.DiscardHandler),
 		})

@@ -2,13 +2,12 @@
 
 // Package relay connects clients to nodes that they cannot dial directly.
 //
-// A node keeps idle connections open to relays. A client dials a relay and names a
-// node, and the relay joins the two connections. Traffic is encrypted end to end,
-// so the relay sees only identities and byte counts. Every connection presents a
-// relay ticket (see internal/auth/ticket) and receives a one-byte status. If the
-// node is connected only to another server, the client is forwarded there, by at
-// most one hop. Servers advertise their nodes in cluster/presence under
-// [PresenceID].
+// A client dials a relay and names a service of a node, and the relay joins it to a connection
+// from that node. The node opens one on request, if it has an [Offer] at the relay, or keeps a spare
+// one open. Traffic is encrypted end to end, so the relay sees only identities and byte counts. Every
+// connection presents a relay ticket (see internal/auth/ticket) and receives a one-byte status. If only
+// another server can reach the node, the client is forwarded there, by at most one hop. Servers
+// advertise their nodes in cluster/presence under [PresenceID].
 //
 // # Streams
 //
@@ -18,6 +17,6 @@
 //
 // # Limits
 //
-// Idle connections per node and pipes are bounded. [Config.Admit] decides on new connections. A stream
+// Idle connections, waiting clients and pipes are bounded. [Config.Admit] decides on new connections. A stream
 // lasts however slowly its peers read, and ends when TCP finds one of them gone.
 package relay

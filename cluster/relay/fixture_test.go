@@ -46,6 +46,21 @@ type fixture struct {
 
 func newFixture(t testing.TB, id string, opts ...func(*Config)) *fixture {
 	t.Helper()
+	return startFixture(t, id, New, opts)
+}
+
+// newPatientFixture returns a relay whose clients wait for as long as a slow machine needs.
+func newPatientFixture(t *testing.T, opts ...func(*Config)) *fixture {
+	t.Helper()
+	return startFixture(t, "s1", func(cfg Config) *Relay {
+		r := New(cfg)
+		r.maxWait, r.refillTime = testTimeout, testTimeout
+		return r
+	}, opts)
+}
+
+func startFixture(t testing.TB, id string, newRelay func(Config) *Relay, opts []func(*Config)) *fixture {
+	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -54,14 +69,14 @@ func newFixture(t testing.TB, id string, opts ...func(*Config)) *fixture {
 	fx.others.Store(new([]Server))
 	cfg := Config{
 		Self: id, Keys: func(time.Time) ticket.Keys { return clusterKeys }, Registry: fx.reg, Logger: slog.New(slog.DiscardHandler),
-		Admit:      func(string) (func(), error) { return func() {}, nil },
+		Admit:      func(string, bool) (func(), error) { return func() {}, nil },
 		LocateNode: func(string) []Server { return *fx.others.Load() },
 		Denied:     func(id string) bool { _, ok := fx.denied.Load(id); return ok },
 	}
 	for _, f := range opts {
 		f(&cfg)
 	}
-	fx.Relay = New(cfg)
+	fx.Relay = newRelay(cfg)
 	var wg sync.WaitGroup
 	wg.Go(func() { serve(ln, fx.Relay, &wg) })
 	t.Cleanup(func() {
@@ -194,8 +209,8 @@ func echo(t testing.TB, a, b net.Conn) {
 func (r *Relay) countIdle() (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, queue := range r.nodes {
-		n += len(queue.conns)
+	for _, queue := range r.services {
+		n += len(queue.idle)
 	}
 	return n
 }

@@ -35,15 +35,16 @@ type Config struct {
 	Self string
 	// Keys returns the ticket keys that are valid at now.
 	Keys func(now time.Time) ticket.Keys
-	// Registry advertises the nodes that have idle connections to this server.
+	// Registry advertises the nodes that this relay can reach.
 	Registry *presence.Registry
-	// LocateNode returns the other servers to which node has idle connections.
+	// LocateNode returns the other servers whose relays can reach node.
 	LocateNode func(node string) []Server
 	// Denied reports whether identity is on the deny list.
 	Denied func(identity string) bool
 	// Admit returns an error if the server has no room for a connection of identity. Otherwise the
-	// relay calls release when it is done with the connection.
-	Admit  func(identity string) (release func(), err error)
+	// relay calls release when it is done with the connection. isSpare is set for a node's connection
+	// that no client waits for.
+	Admit  func(identity string, isSpare bool) (release func(), err error)
 	Logger *slog.Logger
 }
 
@@ -55,11 +56,13 @@ type Relay struct {
 	cancel context.CancelFunc
 	chunks chunkPool
 	count  counters
+	// maxWait and refillTime differ from their defaults only in tests.
+	maxWait, refillTime time.Duration
 
 	mu       sync.Mutex
-	draining bool                  // guarded by mu
-	nodes    map[string]*idleQueue // guarded by mu; by node name
-	streams  map[*stream]struct{}  // guarded by mu
+	draining bool                 // guarded by mu
+	services map[string]*service  // guarded by mu; by [ticket.RelayTicket.Node]
+	streams  map[*stream]struct{} // guarded by mu
 	// drained is closed when draining is set and no stream is left.
 	drained chan struct{}
 }
@@ -68,13 +71,13 @@ type Relay struct {
 func New(cfg Config) *Relay {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &Relay{
-		cfg: cfg, ctx: ctx, cancel: cancel, nodes: make(map[string]*idleQueue),
-		streams: make(map[*stream]struct{}), drained: make(chan struct{}),
+		cfg: cfg, ctx: ctx, cancel: cancel, services: make(map[string]*service),
+		streams: make(map[*stream]struct{}), drained: make(chan struct{}), maxWait: defaultMaxWait, refillTime: defaultRefillTime,
 	}
 }
 
-// PresenceID returns the presence key under which a server advertises that it has
-// idle connections from node.
+// PresenceID returns the presence key under which a server advertises that its relay
+// can reach node.
 func PresenceID(node string) string { return "relay:" + node }
 
 // Serve takes ownership of conn, which must be an unread portmux connection or
@@ -92,7 +95,7 @@ func (r *Relay) Serve(conn net.Conn) {
 		r.reject(e, status, reason)
 		return
 	}
-	release, err := r.cfg.Admit(claims.Subject)
+	release, err := r.cfg.Admit(claims.Subject, claims.Use == ticket.Offer && !r.isAwaited(claims.Node))
 	if err != nil {
 		r.reject(e, ticket.Overloaded, refusedOverloaded)
 		return
@@ -140,7 +143,8 @@ func (r *Relay) reject(e *endpoint, status ticket.Status, reason refusal) {
 // serveClient joins a client to the requested node and returns when the stream
 // ends.
 func (r *Relay) serveClient(e *endpoint, claims ticket.RelayTicket) {
-	for c := r.popIdle(claims.Node); c != nil; c = r.popIdle(claims.Node) {
+	deadline := time.Now().Add(r.maxWait)
+	for c := r.takeConn(claims.Node, deadline); c != nil; c = r.takeConn(claims.Node, deadline) {
 		if c.endpoint.writeStatus(ticket.Joined) != nil {
 			c.endpoint.reset()
 			continue

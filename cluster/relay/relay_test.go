@@ -229,7 +229,7 @@ func TestStreamsAreAdmittedAndReleased(t *testing.T) {
 	const allowed = 4
 	var open atomic.Int32 // of the first client
 	fx := newFixture(t, "s1", func(c *Config) {
-		c.Admit = func(identity string) (func(), error) {
+		c.Admit = func(identity string, _ bool) (func(), error) {
 			if !strings.Contains(identity, "/client/") || strings.HasSuffix(identity, "/bob") {
 				return func() {}, nil
 			}

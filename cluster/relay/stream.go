@@ -91,8 +91,8 @@ func (r *Relay) Disconnect(identity string) int {
 			n++
 		}
 	}
-	for _, w := range r.nodes {
-		for _, c := range w.conns {
+	for _, s := range r.services {
+		for _, c := range s.idle {
 			if c.subject == identity {
 				c.endpoint.reset()
 				n++
@@ -109,8 +109,9 @@ func (r *Relay) Stop(grace time.Duration) {
 	if !r.draining {
 		r.draining = true
 		r.cancel()
-		for _, w := range r.nodes {
-			for _, c := range w.conns {
+		for _, s := range r.services {
+			s.dismissWaiting()
+			for _, c := range s.idle {
 				_ = c.endpoint.writeStatus(ticket.Draining) // the node may have disconnected
 				c.endpoint.wake()
 			}

@@ -4,7 +4,9 @@ package control
 
 import (
 	"context"
+	"hash/crc32"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -24,11 +26,16 @@ const (
 	dueReloadInterval = 2 * time.Second
 )
 
-// NewPool returns a server pool for a node process. The caller must close it.
-func NewPool(
-	servers []string, bootID string, learned *serverpool.AddressBook, certs *pki.Source, logger *slog.Logger,
-) (*serverpool.Pool, error) {
-	return serverpool.New(serverpool.Config{
+// RotateServers returns servers in an order that depends on the node's name, so that nodes which share one
+// configuration spread over the servers.
+func RotateServers(servers []string, node string) []string {
+	first := int(crc32.ChecksumIEEE([]byte(node)) % uint32(len(servers)))
+	return slices.Concat(servers[first:], servers[:first])
+}
+
+// PoolConfig returns the configuration of a node process's server pool.
+func PoolConfig(servers []string, bootID string, learned *serverpool.AddressBook, certs *pki.Source, logger *slog.Logger) serverpool.Config {
+	return serverpool.Config{
 		Servers:     servers,
 		Learned:     learned,
 		Credentials: serverpool.MutualTLS(certs),
@@ -39,10 +46,10 @@ func NewPool(
 		AddMetadata: func(ctx context.Context) context.Context {
 			return metadata.AppendToOutgoingContext(ctx, serverpool.MetaNodeBoot, bootID)
 		},
-	})
+	}
 }
 
-// Connect is like [NewPool], for the processes that do not renew the node's
+// Connect returns a pool, which the caller must close, for a process that does not renew the node's
 // certificate. It loads the credentials from credentialsDir and starts a
 // goroutine in wg that picks up renewals until ctx is done.
 func Connect(
@@ -53,7 +60,7 @@ func Connect(
 		return nil, nil, err
 	}
 	dialer.KeepAddresses(stateDir)
-	pool, err := NewPool(servers, bootID, serverpool.OpenAddressBook(stateDir), certs, logger)
+	pool, err := serverpool.New(PoolConfig(servers, bootID, serverpool.OpenAddressBook(stateDir), certs, logger))
 	if err != nil {
 		return nil, nil, err
 	}

@@ -2,7 +2,7 @@
 
 // Package control connects a node to the manager.
 //
-// Each process of a node has its own server pool, created by [NewPool] or
+// Each process of a node has its own server pool, created from [PoolConfig] or by
 // [Connect]. The traffic process also runs the control [Stream], which reports
 // the node's workloads and receives its desired state.
 //

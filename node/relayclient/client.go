@@ -1,18 +1,19 @@
 // Package relayclient makes a node service reachable through the servers' relays.
 //
-// The node keeps a few idle connections open to every relay, and the relay
-// splices each one to the next client that connects. It dials both the servers'
-// advertised addresses and its configured ones. A configured address may lead to any server,
-// as with a load balancer, so connections are counted by the server that responds.
+// The node offers the service to each server that its process is connected to, and opens a connection
+// to that server's relay when a client waits there. The other servers forward their clients, unless the
+// node keeps a spare connection at each of them. So a process has one idle connection to a server, at most.
+//
+// For spares, the node dials both the servers' advertised addresses and its configured ones. A configured
+// address may lead to any server, as with a load balancer, so they are counted by the server that responds.
 package relayclient
 
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net"
-	"slices"
 	"sync"
 	"time"
 
@@ -35,16 +36,18 @@ const (
 	retryMin, retryMax = 100 * time.Millisecond, 5 * time.Second
 	// minConnLifetime paces the replacement of connections that a relay rejects.
 	minConnLifetime = 500 * time.Millisecond
+	// overloadPause replaces minConnLifetime at a relay that has no room.
+	overloadPause = time.Minute
 )
 
 // Config configures [Run].
 type Config struct {
 	Service carrierv1.Service
-	// IdleConns is the number of idle connections to keep at each relay.
-	IdleConns int
-	Pool      *serverpool.Pool
-	// Serve takes ownership of a connection from a client. The idle connection
-	// is not replaced until Serve returns.
+	// Spares saves the clients at other servers a hop, for a connection to each of those servers.
+	Spares bool
+	Pool   *serverpool.Pool
+	// Serve takes ownership of a connection from a client. While it blocks, further clients wait
+	// at the relays. If it is nil, the service is not offered.
 	Serve func(conn net.Conn, relay string)
 	// OnGrantKeys, if set, receives the keys that verify session grants.
 	OnGrantKeys func(keys [][]byte)
@@ -64,7 +67,8 @@ type client struct {
 
 	mu      sync.Mutex
 	latest  *carrierv1.GetRelayTicketsResponse // guarded by mu
-	idle    map[string]int                     // guarded by mu; connections by server ID
+	offers  map[string]int                     // guarded by mu; open streams by server ID
+	spares  map[string]context.CancelFunc      // guarded by mu; closes the spare, by server ID
 	changed chan struct{}                      // guarded by mu; closed when more may be needed
 }
 
@@ -73,8 +77,10 @@ func Run(ctx context.Context, cfg Config) {
 	if cfg.Dial == nil {
 		cfg.Dial = dialer.Server{}.Dial
 	}
-	c := &client{Config: cfg, dialers: make(map[string]context.CancelFunc), idle: make(map[string]int), changed: make(chan struct{})}
-	c.refused = make(chan struct{}, 1)
+	c := &client{
+		Config: cfg, dialers: make(map[string]context.CancelFunc), refused: make(chan struct{}, 1),
+		offers: make(map[string]int), spares: make(map[string]context.CancelFunc), changed: make(chan struct{}),
+	}
 	c.wg, ctx = panics.WithContext(ctx)
 	defer c.wg.Stop()
 	c.run(ctx)
@@ -84,6 +90,12 @@ func Run(ctx context.Context, cfg Config) {
 func (c *client) run(ctx context.Context) {
 	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
 	warned := false
+	startOffers := sync.OnceFunc(func() {
+		c.wg.Go(func() {
+			c.awaitStart(ctx)
+			c.Pool.RunOnEach(ctx, "offer", c.offer)
+		})
+	})
 	for {
 		membersChanged := c.Pool.MembersChanged()
 		resp, err := c.fetchTicket(ctx)
@@ -104,9 +116,14 @@ func (c *client) run(ctx context.Context) {
 			c.OnGrantKeys(resp.GetGrantKeys())
 		}
 		c.update(func() { c.latest = resp })
-		c.updateDialers(ctx, resp.GetRelays())
+		if c.Serve != nil {
+			startOffers()
+		}
+		if c.Spares {
+			c.updateDialers(ctx, resp.GetRelays())
+		}
 		select {
-		case <-time.After(max(time.Duration(resp.GetValidFor())/3, retryMin)):
+		case <-time.After(max(retry.Jitter(time.Duration(resp.GetValidFor())/3, rand.Float64()), retryMin)):
 			// Renew early, which leaves time for retries before the ticket expires.
 		case <-c.refused:
 			// The ticket has expired early: a clock has stepped, or this machine was suspended.
@@ -135,127 +152,51 @@ func (c *client) update(change func()) {
 	c.changed = make(chan struct{})
 }
 
-// updateDialers runs one dial loop for each configured or advertised address.
-func (c *client) updateDialers(ctx context.Context, relays []*carrierv1.Relay) {
-	addresses := c.Pool.Addresses()
-	for _, r := range relays {
-		addresses = append(addresses, r.GetAddress())
-	}
-	for _, address := range addresses {
-		if c.dialers[address] == nil {
-			loopCtx, cancel := context.WithCancel(ctx)
-			c.dialers[address] = cancel
-			c.wg.Go(func() { c.dialLoop(loopCtx, address) })
-		}
-	}
-	for address, cancel := range c.dialers {
-		if !slices.Contains(addresses, address) {
-			cancel()
-			delete(c.dialers, address)
-		}
-	}
-}
-
-// dialLoop dials address whenever a server that it may lead to lacks idle connections.
-func (c *client) dialLoop(ctx context.Context, address string) {
+// awaitStart returns when Config.Start allows connections, or ctx is done.
+func (c *client) awaitStart(ctx context.Context) {
 	if c.Start != nil {
 		select {
 		case <-c.Start:
 		case <-ctx.Done():
 		}
 	}
-	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
-	for ctx.Err() == nil {
-		// redial stays nil, and so never fires, unless a dial has failed.
-		var redial <-chan time.Time
-		needed, changed := c.needsConn(address)
-		if needed {
-			err := c.addConn(ctx, address)
-			if err == nil {
-				backoff.Reset()
-				continue
-			}
-			c.Logger.Debug("relay connection failed; retrying", "relay", address, "err", err)
-			redial = time.After(backoff.Next())
-		}
-		select {
-		case <-redial:
-		case <-changed:
-			backoff.Reset()
-		case <-ctx.Done():
-		}
-	}
 }
 
-// needsConn reports whether to dial address. The channel is closed when the result
-// may have changed.
-func (c *client) needsConn(address string) (bool, <-chan struct{}) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	anyLacking := false
-	for _, r := range c.latest.GetRelays() {
-		lacking := c.idle[r.GetServer()] < c.IdleConns
-		if r.GetAddress() == address {
-			return lacking, c.changed
-		}
-		anyLacking = anyLacking || lacking
-	}
-	return anyLacking, c.changed
+// A greeting is a connection on which the relay at address waits for a ticket.
+type greeting struct {
+	conn      net.Conn
+	address   string
+	challenge ticket.Challenge
 }
 
-// reserve counts a new connection to server and returns the ticket for it.
-func (c *client) reserve(server string) ([]byte, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !slices.ContainsFunc(c.latest.GetRelays(), func(r *carrierv1.Relay) bool { return r.GetServer() == server }) {
-		return nil, fmt.Errorf("reached unknown server %q", server)
-	}
-	if c.idle[server] >= c.IdleConns {
-		return nil, fmt.Errorf("reached server %s, which has enough connections", server)
-	}
-	c.idle[server]++
-	return c.latest.GetTicket(), nil
-}
-
-// addConn opens a connection that waits for a client in the background.
-func (c *client) addConn(ctx context.Context, address string) (err error) {
-	defer panics.RecoverTo(&err)
-	_, end := actor.Step(ctx, "connect to a relay")
+// greet connects to the relay at address. The caller must close the connection, or pass it to join.
+func (c *client) greet(ctx context.Context, address string) (greeting, error) {
+	ctx, end := actor.Step(ctx, "connect to a relay")
 	defer end()
-	dialCtx, cancel := context.WithTimeout(ctx, dialTimeout)
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	conn, err := c.Dial(dialCtx, address)
+	conn, err := c.Dial(ctx, address)
 	if err != nil {
-		return err
+		return greeting{}, err
 	}
-	challenge, err := ticket.Greet(dialCtx, conn)
-	if err != nil {
-		return err
-	}
-	relayTicket, err := c.reserve(challenge.Server)
-	if err != nil {
-		_ = conn.Close()
-		return err
-	}
-	c.wg.Go(func() {
-		defer c.update(func() { c.idle[challenge.Server]-- })
-		start := time.Now()
-		defer panics.Recover(func(error) {
-			_ = conn.Close()
-			_ = retry.Sleep(ctx, minConnLifetime)
-		})
-		if err := challenge.Join(ctx, conn, relayTicket); err != nil {
-			c.Logger.Debug("idle relay connection closed", "relay", address, "err", err)
-			if errors.Is(err, ticket.Refused) {
-				select {
-				case c.refused <- struct{}{}:
-				default: // already pending
-				}
-			}
-			_ = retry.Sleep(ctx, minConnLifetime-time.Since(start))
-			return
+	challenge, err := ticket.Greet(ctx, conn)
+	return greeting{conn, address, challenge}, err
+}
+
+// join presents the ticket, waits for a client and passes it to Config.Serve.
+func (c *client) join(ctx context.Context, g greeting) error {
+	c.mu.Lock()
+	relayTicket := c.latest.GetTicket()
+	c.mu.Unlock()
+	err := g.challenge.Join(ctx, g.conn, relayTicket)
+	if errors.Is(err, ticket.Refused) {
+		select {
+		case c.refused <- struct{}{}:
+		default: // already pending
 		}
-		c.Serve(conn, address)
-	})
-	return nil
+	}
+	if err == nil {
+		c.Serve(g.conn, g.address)
+	}
+	return err
 }

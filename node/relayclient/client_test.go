@@ -17,8 +17,8 @@ import (
 
 // A node must wait at every server even if its only working address favors one of
 // them, and at none that an advertised address wrongly leads to.
-func TestIdleConnsSpreadBehindBalancer(t *testing.T) {
-	const idleConns = 2
+func TestSparesSpreadBehindBalancer(t *testing.T) {
+	const idleConns = 1
 	m := fakemanager.New(t, 3)
 	balancer := m.StartBalancer(0)
 	pool, err := serverpool.New(serverpool.Config{Servers: []string{balancer}, Credentials: serverpool.MutualTLS(m.Credentials(pki.RoleNode, "n1"))})
@@ -58,7 +58,7 @@ func TestIdleConnsSpreadBehindBalancer(t *testing.T) {
 	}
 	wg.Go(func() {
 		Run(t.Context(), Config{
-			IdleConns: idleConns, Pool: pool, Dial: dial, Logger: slog.New(slog.DiscardHandler),
+			Spares: true, Pool: pool, Dial: dial, Logger: slog.New(slog.DiscardHandler),
 			Serve: func(net.Conn, string) { served.Add(1) },
 		})
 	})
@@ -70,6 +70,28 @@ func TestIdleConnsSpreadBehindBalancer(t *testing.T) {
 		t.Fatal(err)
 	}
 	wait.Until(t, "both connections to be replaced", func() bool { return complete() && served.Load() == 1 })
+}
+
+// The node's address leads to another server than the one that asks for a connection, and then to that one.
+func TestAnswerFindsItsServerBehindBalancer(t *testing.T) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	order, served := []string{"s1", "s3", "s2"}, false
+	c := &client{Config: Config{Serve: func(net.Conn, string) { served = true }}}
+	c.Dial = func(context.Context, string) (net.Conn, error) {
+		conn, relay := net.Pipe()
+		server := order[0]
+		order = order[1:]
+		wg.Go(func() {
+			if _, err := ticket.Accept(relay, server); err == nil {
+				_, _ = relay.Write([]byte{byte(ticket.Joined)})
+			}
+		})
+		return conn, nil
+	}
+	if err := c.answer(t.Context(), "balancer", "s2"); err != nil || !served || len(order) > 0 {
+		t.Errorf("answer() = %v; served: %t, servers not reached: %v", err, served, order)
+	}
 }
 
 // A step of a clock makes a ticket expire long before it is due for renewal.
@@ -89,7 +111,7 @@ func TestRefusedTicketIsReplaced(t *testing.T) {
 	}
 	var fetches atomic.Int64
 	wg.Go(func() {
-		Run(t.Context(), Config{IdleConns: 1, Pool: pool, Dial: dial, Logger: logger, OnGrantKeys: func([][]byte) { fetches.Add(1) }})
+		Run(t.Context(), Config{Spares: true, Pool: pool, Dial: dial, Logger: logger, OnGrantKeys: func([][]byte) { fetches.Add(1) }})
 	})
 	wait.Until(t, "more tickets than are due", func() bool { return fetches.Load() > 2+int64(wait.Timeout/(ticket.TTL/3)) })
 }

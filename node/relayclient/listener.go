@@ -14,9 +14,6 @@ import (
 	"trivet/tunnel/streamrpc"
 )
 
-// listenerIdleConns is the number of idle connections per relay for [Listen].
-const listenerIdleConns = 2
-
 // Limits on the connections of observers, for each identity and in total.
 const maxIdentityConns, maxObserverConns = 256, 1024
 
@@ -35,7 +32,7 @@ func Listen(ctx context.Context, wg *sync.WaitGroup, pool *serverpool.Pool, logg
 	}
 	wg.Go(func() { l.leases.Run(ctx) })
 	wg.Go(func() {
-		Run(ctx, Config{Service: service, IdleConns: listenerIdleConns, Pool: pool, Serve: serve, Logger: logger})
+		Run(ctx, Config{Service: service, Pool: pool, Serve: serve, Logger: logger})
 	})
 	return l
 }

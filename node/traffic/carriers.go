@@ -32,9 +32,6 @@ import (
 )
 
 const (
-	// idleConnsPerRelay is the number of clients that can connect through one relay
-	// at the same instant.
-	idleConnsPerRelay = 4
 	// retryMin and retryMax bound the backoff after an Accept error.
 	retryMin, retryMax = 100 * time.Millisecond, 5 * time.Second
 	// windowBudget limits the flow-control windows of all streams, in bytes.
@@ -155,17 +152,11 @@ func (n *Carriers) Run(ctx context.Context, waitServing func(context.Context) bo
 			n.acceptDirect.Do(func() { panics.Go(n.acceptCtx, &n.carriers, func(ctx context.Context) { n.acceptLoop(ctx, d) }) })
 		}
 	})
-	n.runRelayClient(acceptCtx, idleConnsPerRelay, serving)
-	n.runRelayClient(ctx, 0, nil) // keep the grant keys fresh for resuming streams
-}
-
-// runRelayClient keeps idle connections at the relays and refreshes the grant keys
-// until ctx is done.
-func (n *Carriers) runRelayClient(ctx context.Context, idleConns int, start <-chan struct{}) {
-	relayclient.Run(ctx, relayclient.Config{
-		Service: carrierv1.Service_SERVICE_TUNNEL, IdleConns: idleConns, Start: start, Pool: n.cfg.Pool,
-		OnGrantKeys: n.setGrantKeys, Serve: n.serveRelayed, Logger: n.cfg.Logger,
-	})
+	cfg := relayclient.Config{Service: carrierv1.Service_SERVICE_TUNNEL, Pool: n.cfg.Pool, OnGrantKeys: n.setGrantKeys, Logger: n.cfg.Logger}
+	accepting := cfg
+	accepting.Start, accepting.Serve, accepting.Spares = serving, n.serveRelayed, true
+	relayclient.Run(acceptCtx, accepting)
+	relayclient.Run(ctx, cfg) // keep the grant keys fresh for resuming streams
 }
 
 // Retire directs clients to the next traffic process. Open streams continue and can

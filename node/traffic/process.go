@@ -113,7 +113,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	}
 	dialer.KeepAddresses(cfg.StateDir)
 	learned := serverpool.OpenAddressBook(cfg.StateDir)
-	pool, err := control.NewPool(cfg.Servers, welcome.BootID, learned, certs, logger)
+	pool, err := serverpool.New(control.PoolConfig(cfg.Servers, welcome.BootID, learned, certs, logger))
 	if err != nil {
 		return err
 	}

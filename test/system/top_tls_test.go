@@ -39,8 +39,13 @@ func runTLSShop() {
 	}
 }
 
-// configureRequests restarts the servers one by one with the setting, as an upgrade of the chart does.
 func configureRequests(t *testing.T, c *harness.Cluster, tls bool) {
+	t.Helper()
+	reconfigureServers(t, c, func(conf *cluster.ConfigFile) { conf.Modules.Deploy, conf.Requests.TLS = []string{"requests"}, tls })
+}
+
+// reconfigureServers restarts the servers one by one with a changed configuration, as an upgrade of the chart does.
+func reconfigureServers(t *testing.T, c *harness.Cluster, change func(*cluster.ConfigFile)) {
 	t.Helper()
 	for i, server := range c.Dev.Servers {
 		path := c.Dev.ConfigPath(server.Name)
@@ -48,7 +53,7 @@ func configureRequests(t *testing.T, c *harness.Cluster, tls bool) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		conf.Modules.Deploy, conf.Requests.TLS = []string{"requests"}, tls
+		change(conf)
 		raw, err := yaml.Marshal(conf)
 		if err != nil {
 			t.Fatal(err)

@@ -14,6 +14,7 @@ import (
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/egress"
+	"trivet/cluster/relay"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
@@ -55,6 +56,9 @@ type Config struct {
 	Keys func(now time.Time) ticket.Keys
 	// Relays returns all servers, starting with this one.
 	Relays func() ([]Relay, error)
+	// Self is this server's ID, and OpenOffer that method of its relay.
+	Self      string
+	OpenOffer func(name string) *relay.Offer
 	// RecheckClient decides the access of an upstream client; see package telepresence.
 	RecheckClient func(context.Context, *carrierv1.Access) error
 	// HasLeader reports whether this server has had recent contact with a leader.

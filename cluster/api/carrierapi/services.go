@@ -53,7 +53,9 @@ func (s *Service) auditedTickets(
 	}
 	m.endpoint = service.endpoint
 	if m.caller.Role == pki.RoleNode {
-		return m.newOffer(), nil
+		resp := m.newOffer()
+		resp.ValidFor = int64(ticket.RelayTTL)
+		return resp, nil
 	}
 	nodes, purpose := req.GetNodes(), req.GetPurpose()
 	if len(purpose) > maxPurpose {

@@ -24,6 +24,7 @@ var exclusive = map[string]bool{
 	nodesvc.NodeControl_ServeAgent_FullMethodName:      true,
 	nodesvc.NodeControl_ReportHealth_FullMethodName:    true,
 	carriersvc.Carriers_GetRelayTickets_FullMethodName: true,
+	carriersvc.Carriers_OfferService_FullMethodName:    true,
 }
 
 // RefuseCopy returns an error if a call comes from a second daemon with a node's credentials, as on a

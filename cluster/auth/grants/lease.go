@@ -17,6 +17,7 @@ import (
 	"trivet/internal/config/settings"
 	"trivet/internal/errs"
 	"trivet/internal/timing/tick"
+	"trivet/proto/trivet/carrier/v1/carriersvc"
 )
 
 // minServerLease spans several rounds, because each round renews the leases of a server's streams.
@@ -54,7 +55,9 @@ func needsLease(ctx context.Context, method string) bool {
 	repairs := role == pki.RoleOperator || role == pki.RoleServer
 	// Health checks tell callers to use another server.
 	isHealthCheck := strings.HasPrefix(method, "/grpc.health.")
-	return !repairs && !isHealthCheck
+	// An offer grants nothing without a ticket, and is how an operator reaches a node during an outage.
+	isOffer := method == carriersvc.Carriers_OfferService_FullMethodName
+	return !repairs && !isHealthCheck && !isOffer
 }
 
 func (a *Authorizer) checkLease(ctx context.Context, method string) error {

@@ -60,7 +60,8 @@ func TestLeaseCoversEveryCall(t *testing.T) {
 	for method := range rpcroles.Server {
 		for _, role := range pki.Roles() {
 			err := w.checkCall(roles.WithCaller(t.Context(), pki.ID{Cluster: "c", Role: role, Name: "x"}), method)
-			want := role == pki.RoleOperator || role == pki.RoleServer || strings.HasPrefix(method, "/grpc.health.")
+			want := role == pki.RoleOperator || role == pki.RoleServer || strings.HasPrefix(method, "/grpc.health.") ||
+				strings.HasSuffix(method, "/OfferService")
 			if answered := err == nil; answered != want {
 				t.Errorf("without a lease, %s calls %s: %v", role, method, err)
 			}

@@ -46,8 +46,8 @@ server:
   # A factor from 1 to 10 that is applied to the Raft timeouts. Raise it only if "trivet doctor"
   # recommends it, for example because of high latency between the servers.
   raftMultiplier: 1
-  # The maximum number of open connections per server. Allow 15 connections for each node.
-  maxConnections: 15000
+  # The maximum number of open connections per server. Allow 4 connections for each node.
+  maxConnections: 20000
   # How often each server saves a snapshot in /data/backups on its volume, and how many
   # snapshots it keeps. An interval of "0s" disables these backups.
   backups:

@@ -134,6 +134,7 @@ var Server = map[string]Rule{
 	carrierSvc + "WatchPodGrants":  {roles(pki.RoleClient, pki.RoleOperator), ScopeNamespace, Changes},
 	carrierSvc + "WatchHosts":      {roles(pki.RoleClient, pki.RoleOperator), ScopeNamespace, Reads},
 	carrierSvc + "AdmitPodStream":  {roles(pki.RoleNode), ScopeRole, Reads},
+	carrierSvc + "OfferService":    {roles(pki.RoleNode), ScopeRole, Reads},
 	carrierSvc + "HoldAccess":      {roles(pki.RoleNode), ScopeRole, Reads},
 
 	moduleSvc + "Push":     {roles(pki.RoleOperator), ScopeRole, Changes},

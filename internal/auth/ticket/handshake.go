@@ -37,7 +37,7 @@ const (
 	Joined Status = 0
 	// Refused means that the ticket was rejected.
 	Refused Status = 2
-	// NotListening means that the node has no idle connection at any relay.
+	// NotListening means that no relay has got a connection from the node.
 	NotListening Status = 3
 	// Overloaded means that the relay is at capacity.
 	Overloaded Status = 4

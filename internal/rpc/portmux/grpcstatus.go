@@ -3,6 +3,7 @@ package portmux
 import (
 	"bytes"
 	"crypto/tls"
+	"encoding/base64"
 	"errors"
 	"io"
 	"strconv"
@@ -10,7 +11,8 @@ import (
 
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
-	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
 )
@@ -19,13 +21,13 @@ import (
 const maxFrameSize = 16 << 10
 
 // rejectWithStatus rejects a connection after its handshake. If a gRPC peer starts
-// an RPC within lingerTime, the RPC fails with the code and the text of cause.
+// an RPC within lingerTime, the RPC fails with cause.
 func (m *Mux) rejectWithStatus(c *conn, tc *tls.Conn, cause error) {
 	defer m.reject(c, cause)
 	if tc.ConnectionState().NegotiatedProtocol != alpnH2 || c.SetDeadline(time.Now().Add(lingerTime)) != nil {
 		return
 	}
-	if failFirstCall(tc, errs.Code(cause), cause.Error()) == nil && tc.CloseWrite() == nil {
+	if failFirstCall(tc, status.Convert(errs.Status(cause))) == nil && tc.CloseWrite() == nil {
 		// Drain so that a reset does not discard the response; see rejectAndDrain.
 		_, _ = io.CopyN(io.Discard, c.Conn, lingerBytes)
 	}
@@ -33,7 +35,11 @@ func (m *Mux) rejectWithStatus(c *conn, tc *tls.Conn, cause error) {
 
 // failFirstCall acts as an HTTP/2 server until the peer's first request, which gets a
 // trailers-only gRPC response followed by GOAWAY.
-func failFirstCall(peer io.ReadWriter, code codes.Code, msg string) error {
+func failFirstCall(peer io.ReadWriter, st *status.Status) error {
+	details, err := proto.Marshal(st.Proto())
+	if err != nil {
+		return err
+	}
 	in := io.LimitReader(peer, lingerBytes)
 	framer := http2.NewFramer(peer, in)
 	framer.SetMaxReadFrameSize(maxFrameSize)
@@ -54,7 +60,11 @@ func failFirstCall(peer io.ReadWriter, code codes.Code, msg string) error {
 	var fields bytes.Buffer
 	encoder := hpack.NewEncoder(&fields)
 	for _, f := range [][2]string{
-		{":status", "200"}, {"content-type", "application/grpc"}, {"grpc-status", strconv.Itoa(int(code))}, {"grpc-message", msg},
+		{":status", "200"},
+		{"content-type", "application/grpc"},
+		{"grpc-status", strconv.Itoa(int(st.Code()))},
+		{"grpc-message", st.Message()},
+		{"grpc-status-details-bin", base64.RawStdEncoding.EncodeToString(details)},
 	} {
 		_ = encoder.WriteField(hpack.HeaderField{Name: f[0], Value: f[1]}) // a Buffer never fails
 	}

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/net/http2"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // fakePeer supplies fixed input and records writes.
@@ -34,7 +35,7 @@ func FuzzFirstCall(f *testing.F) {
 	f.Add(preface[:5])
 	f.Fuzz(func(t *testing.T, data []byte) {
 		peer := &fakePeer{Reader: bytes.NewReader(data)}
-		err := failFirstCall(peer, codes.ResourceExhausted, strings.Repeat("x", 200))
+		err := failFirstCall(peer, status.New(codes.ResourceExhausted, strings.Repeat("x", 200)))
 		if read := len(data) - peer.Len(); read > lingerBytes {
 			t.Errorf("read %d bytes, want at most %d", read, lingerBytes)
 		}

@@ -12,8 +12,8 @@ const (
 	DefaultHandshakeTimeout = 5 * time.Second
 	// DefaultMaxPending lets a fleet of 2,000 reconnect at once through one address.
 	DefaultMaxPending = 2048
-	// DefaultMaxConns is the number of connections that a server is sized for.
-	DefaultMaxConns = 15_000
+	// DefaultMaxConns leaves 5,000 for users even if 5,000 nodes all use one server.
+	DefaultMaxConns = 20_000
 	// DefaultBacklog fills up only if the goroutine calling Accept is stuck.
 	DefaultBacklog = 128
 )
@@ -31,7 +31,7 @@ type Options struct {
 	// accepts expired and revoked certificates.
 	AnonymousALPN string
 	// Admit, if set, decides on a peer that has a certificate. After refusalDelay, a gRPC peer
-	// receives the code and the text of an error.
+	// receives the error.
 	Admit func(tls.ConnectionState, Conn) (Admission, error)
 	// Expires, if set, reports whether a connection closes when its certificate expires.
 	Expires func(tls.ConnectionState) bool

@@ -34,7 +34,7 @@ func (p *Pool) Do(ctx context.Context, fn Func) error {
 			return cmp.Or[error](unavailable, errs.From(err))
 		}
 		attemptCtx, cancel := context.WithCancel(ctx)
-		err = fn(attemptCtx, conn)
+		err = conn.use(func() error { return fn(attemptCtx, conn) })
 		cancel()
 		switch {
 		case err == nil:

@@ -76,7 +76,8 @@ type Config struct {
 	PingAfter time.Duration
 	// PingTimeout bounds a health check, in addition to the network's delay.
 	PingTimeout time.Duration
-	// Heartbeats replaces most health checks by the stream of [HeartbeatService].
+	// Heartbeats is for nodes, which are many. It replaces most health checks by the stream of
+	// [HeartbeatService], and closes the connections that are no longer used.
 	Heartbeats bool
 	// Dialer opens the connections. The default is [dialer.Server].
 	Dialer dialer.Dialer

@@ -44,6 +44,9 @@ type Conn struct {
 	handshake *handshake
 	chain     []*x509.Certificate // the server's
 	serving   atomic.Bool         // result of the last health check
+	// users counts the running functions of RunStream and Do. unusedTicks belongs to closeUnused.
+	users       atomic.Int32
+	unusedTicks int
 
 	// These belong to the goroutine that dials and supervises the connection.
 	rtt       time.Duration // decaying maximum of the health checks' round trips
@@ -122,6 +125,13 @@ func (c *Conn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method stri
 		return nil, c.translateError(ctx, err)
 	}
 	return &clientStream{ClientStream: s, conn: c, ctx: ctx}, nil
+}
+
+// use calls fn, during which c is not closed for being unused.
+func (c *Conn) use(fn func() error) error {
+	c.users.Add(1)
+	defer c.users.Add(-1)
+	return fn()
 }
 
 // translateError replaces gRPC's transport errors with their underlying cause.

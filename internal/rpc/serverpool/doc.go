@@ -8,6 +8,7 @@
 //   - For a unary RPC, pass the Pool to a generated gRPC client.
 //   - For a finite operation that is safe to repeat, such as a download, use [Pool.Do].
 //   - For a stream that must stay open, use [Pool.RunStream].
+//   - For a stream that each connected server needs, use [Pool.RunOnEach].
 //
 // A server can be reachable and still fail RPCs with Unavailable, for example
 // during an election. Only the affected RPC then moves to another server; working
@@ -23,7 +24,8 @@
 // A hung server closes no connections, so the pool sends a health check whenever
 // a connection has been silent for a second. gRPC keepalives are too slow for
 // this: their minimum interval is ten seconds. Nodes are many and always connected,
-// so they listen to heartbeats instead, which cost a server far less.
+// so they listen to heartbeats instead, which cost a server far less. In a large cluster those
+// are rarer, and nodes spread their reconnections over some seconds.
 //
 // Every RPC carries the highest state revision seen in any response, so reads
 // are monotonic across servers.

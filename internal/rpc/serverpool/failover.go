@@ -3,6 +3,8 @@ package serverpool
 import (
 	"cmp"
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,6 +22,9 @@ const stableAfter = time.Second
 // dialStagger is the default of Config.DialStagger.
 const dialStagger = time.Second
 
+// minRefusalBackoff is the pause after the first error with [ReasonFull].
+const minRefusalBackoff = 2 * time.Second
+
 // An outage is a period in which no server is reachable.
 type outage struct {
 	since    time.Time
@@ -30,32 +35,41 @@ type outage struct {
 // run maintains p.current until the pool is closed.
 func (p *Pool) run() {
 	var backoff retry.Backoff
+	refused := retry.Backoff{Min: minRefusalBackoff, Max: MaxRefusalBackoff}
 	var last *server
-	for p.ctx.Err() == nil {
+	for delay := time.Duration(0); retry.Sleep(p.ctx, delay) == nil; delay += p.ReconnectDelay() {
 		conn, failures := p.connectAny(last)
 		if conn == nil {
 			p.recordOutage(failures)
-		} else {
-			last = conn.server
-			start := time.Now()
-			p.useAsCurrent(conn)
-			if time.Since(start) > stableAfter {
-				backoff.Reset()
-				continue
+			delay = backoff.Next()
+			if slices.ContainsFunc(failures, isFull) {
+				delay = refused.Next() // each attempt costs a crowded server a handshake
 			}
+			continue
 		}
-		if backoff.Wait(p.ctx) != nil {
-			return
+		start := time.Now()
+		last = p.useAsCurrent(conn).server
+		refused.Reset()
+		delay = backoff.Next()
+		if time.Since(start) > stableAfter {
+			backoff.Reset()
+			delay = 0
 		}
 	}
 }
+
+func isFull(err error) bool { return errs.Reason(err) == ReasonFull }
 
 // connectAny dials the servers in turn, starting after last, and moves on when a dial
 // fails or is slow. It settles for an unhealthy server only if no healthy one
 // responds. Learned addresses come last, unless last is a learned address. If it returns nil, it also
 // returns one error per configured address.
 func (p *Pool) connectAny(last *server) (*Conn, []error) {
-	untried := p.rotation(last)
+	untried, slowdown := p.rotation(last), time.Duration(p.slowdown.Load())
+	if slowdown > 0 {
+		// The nodes of a lost server would otherwise all move to the same one.
+		rand.Shuffle(len(untried), func(i, j int) { untried[i], untried[j] = untried[j], untried[i] })
+	}
 	r := &dialRound{
 		pool:     p,
 		untried:  untried,
@@ -66,7 +80,9 @@ func (p *Pool) connectAny(last *server) (*Conn, []error) {
 	if last != nil && last.learned {
 		r.learned = p.dialLearned()
 	}
-	began, stagger := time.Now(), time.NewTicker(p.cfg.DialStagger)
+	// In a large cluster, a slow dial more likely means a busy server than a dead one.
+	headStart := p.cfg.DialStagger + slowdown
+	began, stagger := time.Now(), time.NewTicker(headStart)
 	defer stagger.Stop()
 	// Redials do not extend the round beyond the first dial of every server.
 	for len(r.answered) < len(p.servers) {
@@ -75,7 +91,7 @@ func (p *Pool) connectAny(last *server) (*Conn, []error) {
 		if len(r.untried) > 0 && !patient {
 			r.start(r.untried[0])
 			r.untried = r.untried[1:]
-			stagger.Reset(p.cfg.DialStagger)
+			stagger.Reset(headStart)
 		}
 		if conn := r.awaitEvent(stagger.C); conn != nil {
 			return conn, nil
@@ -163,22 +179,24 @@ func (r *dialRound) recordFailure(s *server, err error) {
 	}
 }
 
-// useAsCurrent makes conn the current connection and returns when it is retired.
-func (p *Pool) useAsCurrent(conn *Conn) {
-	logger := p.cfg.Logger.With("server", conn.Server, "address", conn.Address)
-	logger.Info("connected to server")
-	p.update(func() { p.current, p.outage = conn, nil })
+// useAsCurrent makes conn the current connection. It returns the current connection when that is retired.
+func (p *Pool) useAsCurrent(conn *Conn) *Conn {
+	p.setCurrent(conn)
 	for {
 		select {
 		case <-conn.Retired():
 			if p.ctx.Err() == nil {
 				p.failovers.Add(1)
-				logger.Warn("server connection lost; failing over", "err", conn.Cause())
+				p.cfg.Logger.Warn("server connection lost; failing over", "server", conn.Server, "address", conn.Address, "err", conn.Cause())
 			}
-			return
+			return conn
 		case <-tick.After(p.cfg.PingAfter):
 		}
 		if conn.serving.Load() {
+			if next := p.closeUnused(conn); next != conn {
+				conn = next
+				p.setCurrent(conn)
+			}
 			continue
 		}
 		// Leave only for a server that serves. Without a leader none does, and moving would
@@ -187,6 +205,11 @@ func (p *Pool) useAsCurrent(conn *Conn) {
 			conn.retire(errs.Errorf(codes.Unavailable, "server %s is not serving", conn))
 		}
 	}
+}
+
+func (p *Pool) setCurrent(conn *Conn) {
+	p.cfg.Logger.Info("connected to server", "server", conn.Server, "address", conn.Address)
+	p.update(func() { p.current, p.outage = conn, nil })
 }
 
 // recordOutage publishes the result of a round in which every dial failed.

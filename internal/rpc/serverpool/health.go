@@ -138,5 +138,6 @@ func (c *Conn) applyHealth(ctx context.Context, resp *healthpb.HealthCheckRespon
 		return err
 	}
 	c.pool.learn(c, header.Get(MembersKey))
+	c.pool.learnInterval(header)
 	return nil
 }

@@ -2,18 +2,45 @@ package serverpool
 
 import (
 	"context"
+	"math/rand/v2"
+	"strings"
 	"time"
 
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
 )
 
 // HeartbeatService is a service name for Health/Watch, which servers offer only to nodes. The
-// stream has the header of a health check, and repeats its response every HeartbeatInterval.
-// It ends when either of them changes.
+// stream has the header of a health check, and repeats its response at the interval that the header gives.
+// It ends within HeartbeatInterval when either of them changes.
 const (
-	HeartbeatService  = "trivet.heartbeat"
+	HeartbeatService = "trivet.heartbeat"
+	// HeartbeatInterval is the interval of a small cluster.
 	HeartbeatInterval = time.Second
+	// HeartbeatKey is the response header of health checks that holds the interval, as a Go duration.
+	HeartbeatKey = "trivet-heartbeat"
 )
+
+// MaxRefusalBackoff is the longest that a node waits after an error with [ReasonFull], before jitter.
+const MaxRefusalBackoff = time.Minute
+
+// ReconnectDelay returns a random time to wait before a connection that was lost is replaced, so that the
+// nodes of a large cluster do not all arrive at once. It is zero while heartbeats come at HeartbeatInterval.
+func (p *Pool) ReconnectDelay() time.Duration {
+	return time.Duration(rand.Float64() * reconnectSpread * float64(p.slowdown.Load()))
+}
+
+// reconnectSpread is the longest ReconnectDelay as a multiple of Pool.slowdown. Servers add a second to the
+// interval for each thousand nodes, so that makes about 1,500 handshakes a second.
+const reconnectSpread = 2.5
+
+// learnInterval applies the header of a health check.
+func (p *Pool) learnInterval(header metadata.MD) {
+	interval, err := time.ParseDuration(strings.Join(header.Get(HeartbeatKey), ""))
+	if err == nil && p.cfg.Heartbeats {
+		p.slowdown.Store(int64(max(interval-HeartbeatInterval, 0)))
+	}
+}
 
 // followHeartbeats treats each heartbeat as the response to a health check. It returns when only
 // a real check can tell what has happened, and reports whether that is because a heartbeat was missed.
@@ -33,11 +60,12 @@ func (c *Conn) followHeartbeats() (missed bool) {
 		if err != nil || resp.GetStatus() == healthpb.HealthCheckResponse_SERVICE_UNKNOWN {
 			return ctx.Err() != nil
 		}
-		watchdog.Reset(timeout)
+		watchdog.Reset(timeout) // applyHealth may make a call
 		// Neither a long path nor an upload widens the gaps between heartbeats.
 		c.rtt, c.delivered = c.rtt/2, c.socket.written.Load()
 		if c.applyHealth(ctx, resp, header) != nil {
 			return false
 		}
+		watchdog.Reset(timeout + time.Duration(c.pool.slowdown.Load()))
 	}
 }

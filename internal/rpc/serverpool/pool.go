@@ -19,6 +19,8 @@ import (
 const (
 	// ReasonNoServer means that no server is reachable.
 	ReasonNoServer = "NO_SERVER"
+	// ReasonFull means that a server has no room for another node.
+	ReasonFull = "SERVER_FULL"
 )
 
 // UserAgent begins the user agent of a pool's calls.
@@ -39,6 +41,8 @@ type Pool struct {
 	epoch            epochTracker // unless cfg.Learned is set
 	failovers, hangs atomic.Uint64
 	rtt, accessLease atomic.Int64
+	// slowdown is by how much the latest heartbeat interval exceeds [HeartbeatInterval].
+	slowdown atomic.Int64
 
 	ctx    context.Context // lifetime of the goroutines in wg
 	cancel context.CancelFunc
@@ -221,6 +225,10 @@ func (p *Pool) update(change func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	change()
+	p.wakeLocked()
+}
+
+func (p *Pool) wakeLocked() {
 	close(p.changed)
 	p.changed = make(chan struct{})
 }

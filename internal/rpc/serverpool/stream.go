@@ -48,7 +48,7 @@ func (p *Pool) RunStreamNotify(ctx context.Context, name string, fn Func, notify
 		}
 		if err == nil {
 			start := time.Now()
-			err = conn.serveStream(ctx, name, fn)
+			err = conn.use(func() error { return conn.serveStream(ctx, name, fn) })
 			policy.resetIfStable(time.Since(start), err)
 		}
 		if ctx.Err() != nil || p.ctx.Err() != nil {

@@ -79,6 +79,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'trivet_connections_limit{job="t",instance="s1"}', values: 20000x60}
+      - {series: 'trivet_health{job="t",instance="s1",check="capacity"}', values: 0x19 1x40}
+    alert_rule_test:
+      - {alertname: TrivetConnectionLimit, eval_time: 29m}
+      - alertname: TrivetConnectionLimit
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: t, instance: s1}
+            exp_annotations:
+              summary: Server s1 is near its limit of 20000 connections (limits.connections, or its open files).
+              runbook_url: docs/guides/runbook.md#a-server-is-unhealthy
+
+  - interval: 1m
+    input_series:
       - {series: 'trivet_fsm_hash_mismatch_total{job="t",instance="s1"}', values: 1x19 2x40}
     alert_rule_test:
       - {alertname: TrivetStateMismatch, eval_time: 20m}

@@ -53,6 +53,14 @@ groups:
           summary: "The disk of server {{ $labels.instance }} is over 90% full."
           runbook_url: docs/guides/runbook.md#a-server-is-unhealthy
 
+      - alert: TrivetConnectionLimit
+        expr: trivet_connections_limit and on (cluster, job, instance) trivet_health{check="capacity"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Server {{ $labels.instance }} is near its limit of {{ $value }} connections (limits.connections, or its open files)."
+          runbook_url: docs/guides/runbook.md#a-server-is-unhealthy
+
       - alert: TrivetStateMismatch
         expr: max by (cluster, job) (increase(trivet_fsm_hash_mismatch_total[1h])) > 0
         for: 1m

@@ -146,7 +146,7 @@ func (x Caught_Ending) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Caught_Ending.Descriptor instead.
 func (Caught_Ending) EnumDescriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7, 0}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9, 0}
 }
 
 // GetRelayTicketsRequest selects a service. A node always gets tickets to accept
@@ -307,6 +307,98 @@ func (x *GetRelayTicketsResponse) GetTicket() []byte {
 	return nil
 }
 
+// OfferServiceRequest selects a service of the calling node.
+type OfferServiceRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The service to offer. Required.
+	Service       Service `protobuf:"varint,1,opt,name=service,proto3,enum=trivet.carrier.v1.Service" json:"service,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OfferServiceRequest) Reset() {
+	*x = OfferServiceRequest{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OfferServiceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OfferServiceRequest) ProtoMessage() {}
+
+func (x *OfferServiceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OfferServiceRequest.ProtoReflect.Descriptor instead.
+func (*OfferServiceRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *OfferServiceRequest) GetService() Service {
+	if x != nil {
+		return x.Service
+	}
+	return Service_SERVICE_UNSPECIFIED
+}
+
+// OfferServiceResponse confirms an offer, or asks for a connection.
+type OfferServiceResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The server's ID. Set only in the first response.
+	Server        string `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OfferServiceResponse) Reset() {
+	*x = OfferServiceResponse{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OfferServiceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OfferServiceResponse) ProtoMessage() {}
+
+func (x *OfferServiceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OfferServiceResponse.ProtoReflect.Descriptor instead.
+func (*OfferServiceResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *OfferServiceResponse) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
 // Relay is a server that relays carriers.
 type Relay struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -320,7 +412,7 @@ type Relay struct {
 
 func (x *Relay) Reset() {
 	*x = Relay{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[2]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -332,7 +424,7 @@ func (x *Relay) String() string {
 func (*Relay) ProtoMessage() {}
 
 func (x *Relay) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[2]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -345,7 +437,7 @@ func (x *Relay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relay.ProtoReflect.Descriptor instead.
 func (*Relay) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{2}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Relay) GetServer() string {
@@ -381,7 +473,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[3]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -393,7 +485,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[3]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -406,7 +498,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{3}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Peer) GetNode() string {
@@ -465,7 +557,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[4]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -477,7 +569,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[4]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -490,7 +582,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{4}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Hello) GetGrant() []byte {
@@ -553,7 +645,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[5]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -565,7 +657,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[5]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -578,7 +670,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{5}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Welcome) GetError() *Error {
@@ -628,7 +720,7 @@ type Open struct {
 
 func (x *Open) Reset() {
 	*x = Open{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[6]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -640,7 +732,7 @@ func (x *Open) String() string {
 func (*Open) ProtoMessage() {}
 
 func (x *Open) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[6]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -653,7 +745,7 @@ func (x *Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Open.ProtoReflect.Descriptor instead.
 func (*Open) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{6}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Open) GetTarget() isOpen_Target {
@@ -817,7 +909,7 @@ type Caught struct {
 
 func (x *Caught) Reset() {
 	*x = Caught{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +921,7 @@ func (x *Caught) String() string {
 func (*Caught) ProtoMessage() {}
 
 func (x *Caught) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +934,7 @@ func (x *Caught) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caught.ProtoReflect.Descriptor instead.
 func (*Caught) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Caught) GetIntercept() string {
@@ -950,7 +1042,7 @@ type CaughtPart struct {
 
 func (x *CaughtPart) Reset() {
 	*x = CaughtPart{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -962,7 +1054,7 @@ func (x *CaughtPart) String() string {
 func (*CaughtPart) ProtoMessage() {}
 
 func (x *CaughtPart) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -975,7 +1067,7 @@ func (x *CaughtPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CaughtPart.ProtoReflect.Descriptor instead.
 func (*CaughtPart) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CaughtPart) GetSize() int64 {
@@ -1007,7 +1099,7 @@ type Warning struct {
 
 func (x *Warning) Reset() {
 	*x = Warning{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1019,7 +1111,7 @@ func (x *Warning) String() string {
 func (*Warning) ProtoMessage() {}
 
 func (x *Warning) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1032,7 +1124,7 @@ func (x *Warning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Warning.ProtoReflect.Descriptor instead.
 func (*Warning) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Warning) GetIntercept() string {
@@ -1073,7 +1165,7 @@ type Missed struct {
 
 func (x *Missed) Reset() {
 	*x = Missed{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1085,7 +1177,7 @@ func (x *Missed) String() string {
 func (*Missed) ProtoMessage() {}
 
 func (x *Missed) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1098,7 +1190,7 @@ func (x *Missed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Missed.ProtoReflect.Descriptor instead.
 func (*Missed) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{10}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Missed) GetIntercept() string {
@@ -1142,7 +1234,7 @@ type Inbound struct {
 
 func (x *Inbound) Reset() {
 	*x = Inbound{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1154,7 +1246,7 @@ func (x *Inbound) String() string {
 func (*Inbound) ProtoMessage() {}
 
 func (x *Inbound) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1167,7 +1259,7 @@ func (x *Inbound) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inbound.ProtoReflect.Descriptor instead.
 func (*Inbound) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Inbound) GetConnId() []byte {
@@ -1201,7 +1293,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1213,7 +1305,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1226,7 +1318,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{12}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Error) GetCode() uint32 {
@@ -1266,7 +1358,7 @@ type Grpc struct {
 
 func (x *Grpc) Reset() {
 	*x = Grpc{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1278,7 +1370,7 @@ func (x *Grpc) String() string {
 func (*Grpc) ProtoMessage() {}
 
 func (x *Grpc) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1291,7 +1383,7 @@ func (x *Grpc) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grpc.ProtoReflect.Descriptor instead.
 func (*Grpc) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{13}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{15}
 }
 
 // PodPort asks the node to dial a TCP port from inside a pod.
@@ -1309,7 +1401,7 @@ type PodPort struct {
 
 func (x *PodPort) Reset() {
 	*x = PodPort{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1321,7 +1413,7 @@ func (x *PodPort) String() string {
 func (*PodPort) ProtoMessage() {}
 
 func (x *PodPort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1334,7 +1426,7 @@ func (x *PodPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodPort.ProtoReflect.Descriptor instead.
 func (*PodPort) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{14}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PodPort) GetGrant() []byte {
@@ -1382,7 +1474,7 @@ type PodStream struct {
 
 func (x *PodStream) Reset() {
 	*x = PodStream{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1486,7 @@ func (x *PodStream) String() string {
 func (*PodStream) ProtoMessage() {}
 
 func (x *PodStream) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1499,7 @@ func (x *PodStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodStream.ProtoReflect.Descriptor instead.
 func (*PodStream) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{15}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PodStream) GetGrant() []byte {
@@ -1571,7 +1663,7 @@ type PodDial struct {
 
 func (x *PodDial) Reset() {
 	*x = PodDial{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1583,7 +1675,7 @@ func (x *PodDial) String() string {
 func (*PodDial) ProtoMessage() {}
 
 func (x *PodDial) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1596,7 +1688,7 @@ func (x *PodDial) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodDial.ProtoReflect.Descriptor instead.
 func (*PodDial) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PodDial) GetAddress() string {
@@ -1634,7 +1726,7 @@ type PodRoundTrips struct {
 
 func (x *PodRoundTrips) Reset() {
 	*x = PodRoundTrips{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1646,7 +1738,7 @@ func (x *PodRoundTrips) String() string {
 func (*PodRoundTrips) ProtoMessage() {}
 
 func (x *PodRoundTrips) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1659,7 +1751,7 @@ func (x *PodRoundTrips) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodRoundTrips.ProtoReflect.Descriptor instead.
 func (*PodRoundTrips) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PodRoundTrips) GetByPort() map[uint32]uint32 {
@@ -1685,7 +1777,7 @@ type PodLookup struct {
 
 func (x *PodLookup) Reset() {
 	*x = PodLookup{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1697,7 +1789,7 @@ func (x *PodLookup) String() string {
 func (*PodLookup) ProtoMessage() {}
 
 func (x *PodLookup) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1710,7 +1802,7 @@ func (x *PodLookup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodLookup.ProtoReflect.Descriptor instead.
 func (*PodLookup) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PodLookup) GetName() string {
@@ -1746,7 +1838,7 @@ type PodContainer struct {
 
 func (x *PodContainer) Reset() {
 	*x = PodContainer{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1758,7 +1850,7 @@ func (x *PodContainer) String() string {
 func (*PodContainer) ProtoMessage() {}
 
 func (x *PodContainer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1771,7 +1863,7 @@ func (x *PodContainer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodContainer.ProtoReflect.Descriptor instead.
 func (*PodContainer) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{19}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PodContainer) GetName() string {
@@ -1795,7 +1887,7 @@ type PodSnapshot struct {
 
 func (x *PodSnapshot) Reset() {
 	*x = PodSnapshot{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1807,7 +1899,7 @@ func (x *PodSnapshot) String() string {
 func (*PodSnapshot) ProtoMessage() {}
 
 func (x *PodSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1820,7 +1912,7 @@ func (x *PodSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodSnapshot.ProtoReflect.Descriptor instead.
 func (*PodSnapshot) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{20}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PodSnapshot) GetContainer() *PodContainer {
@@ -1852,7 +1944,7 @@ type VolumeFile struct {
 
 func (x *VolumeFile) Reset() {
 	*x = VolumeFile{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[21]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1864,7 +1956,7 @@ func (x *VolumeFile) String() string {
 func (*VolumeFile) ProtoMessage() {}
 
 func (x *VolumeFile) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[21]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1877,7 +1969,7 @@ func (x *VolumeFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeFile.ProtoReflect.Descriptor instead.
 func (*VolumeFile) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{21}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *VolumeFile) GetPath() []byte {
@@ -1922,7 +2014,7 @@ type ContainerInfo struct {
 
 func (x *ContainerInfo) Reset() {
 	*x = ContainerInfo{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1934,7 +2026,7 @@ func (x *ContainerInfo) String() string {
 func (*ContainerInfo) ProtoMessage() {}
 
 func (x *ContainerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1947,7 +2039,7 @@ func (x *ContainerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerInfo.ProtoReflect.Descriptor instead.
 func (*ContainerInfo) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{22}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ContainerInfo) GetName() string {
@@ -2007,7 +2099,7 @@ type SidecarPort struct {
 
 func (x *SidecarPort) Reset() {
 	*x = SidecarPort{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2019,7 +2111,7 @@ func (x *SidecarPort) String() string {
 func (*SidecarPort) ProtoMessage() {}
 
 func (x *SidecarPort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2032,7 +2124,7 @@ func (x *SidecarPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SidecarPort.ProtoReflect.Descriptor instead.
 func (*SidecarPort) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{23}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SidecarPort) GetContainer() string {
@@ -2069,7 +2161,7 @@ type Workload struct {
 
 func (x *Workload) Reset() {
 	*x = Workload{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2081,7 +2173,7 @@ func (x *Workload) String() string {
 func (*Workload) ProtoMessage() {}
 
 func (x *Workload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2094,7 +2186,7 @@ func (x *Workload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workload.ProtoReflect.Descriptor instead.
 func (*Workload) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{24}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Workload) GetNamespace() string {
@@ -2127,7 +2219,7 @@ type WatchPodGrantsRequest struct {
 
 func (x *WatchPodGrantsRequest) Reset() {
 	*x = WatchPodGrantsRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2139,7 +2231,7 @@ func (x *WatchPodGrantsRequest) String() string {
 func (*WatchPodGrantsRequest) ProtoMessage() {}
 
 func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2152,7 +2244,7 @@ func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodGrantsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{25}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WatchPodGrantsRequest) GetWorkload() *Workload {
@@ -2210,7 +2302,7 @@ type WatchPodGrantsResponse struct {
 
 func (x *WatchPodGrantsResponse) Reset() {
 	*x = WatchPodGrantsResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2222,7 +2314,7 @@ func (x *WatchPodGrantsResponse) String() string {
 func (*WatchPodGrantsResponse) ProtoMessage() {}
 
 func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2235,7 +2327,7 @@ func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodGrantsResponse.ProtoReflect.Descriptor instead.
 func (*WatchPodGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{26}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WatchPodGrantsResponse) GetPods() []*GrantedPod {
@@ -2326,7 +2418,7 @@ type WatchHostsRequest struct {
 
 func (x *WatchHostsRequest) Reset() {
 	*x = WatchHostsRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2338,7 +2430,7 @@ func (x *WatchHostsRequest) String() string {
 func (*WatchHostsRequest) ProtoMessage() {}
 
 func (x *WatchHostsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2351,7 +2443,7 @@ func (x *WatchHostsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchHostsRequest.ProtoReflect.Descriptor instead.
 func (*WatchHostsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{27}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WatchHostsRequest) GetNamespace() string {
@@ -2376,7 +2468,7 @@ type WatchHostsResponse struct {
 
 func (x *WatchHostsResponse) Reset() {
 	*x = WatchHostsResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2388,7 +2480,7 @@ func (x *WatchHostsResponse) String() string {
 func (*WatchHostsResponse) ProtoMessage() {}
 
 func (x *WatchHostsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2401,7 +2493,7 @@ func (x *WatchHostsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchHostsResponse.ProtoReflect.Descriptor instead.
 func (*WatchHostsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{28}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WatchHostsResponse) GetDomain() string {
@@ -2447,7 +2539,7 @@ type Host struct {
 
 func (x *Host) Reset() {
 	*x = Host{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2459,7 +2551,7 @@ func (x *Host) String() string {
 func (*Host) ProtoMessage() {}
 
 func (x *Host) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2472,7 +2564,7 @@ func (x *Host) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Host.ProtoReflect.Descriptor instead.
 func (*Host) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{29}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Host) GetNamespace() string {
@@ -2532,7 +2624,7 @@ type DeclaredContainer struct {
 
 func (x *DeclaredContainer) Reset() {
 	*x = DeclaredContainer{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2544,7 +2636,7 @@ func (x *DeclaredContainer) String() string {
 func (*DeclaredContainer) ProtoMessage() {}
 
 func (x *DeclaredContainer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2557,7 +2649,7 @@ func (x *DeclaredContainer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredContainer.ProtoReflect.Descriptor instead.
 func (*DeclaredContainer) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{30}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DeclaredContainer) GetName() string {
@@ -2597,7 +2689,7 @@ type DeclaredVolume struct {
 
 func (x *DeclaredVolume) Reset() {
 	*x = DeclaredVolume{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2609,7 +2701,7 @@ func (x *DeclaredVolume) String() string {
 func (*DeclaredVolume) ProtoMessage() {}
 
 func (x *DeclaredVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2622,7 +2714,7 @@ func (x *DeclaredVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredVolume.ProtoReflect.Descriptor instead.
 func (*DeclaredVolume) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{31}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DeclaredVolume) GetPath() string {
@@ -2670,7 +2762,7 @@ type DeclaredVariable struct {
 
 func (x *DeclaredVariable) Reset() {
 	*x = DeclaredVariable{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2682,7 +2774,7 @@ func (x *DeclaredVariable) String() string {
 func (*DeclaredVariable) ProtoMessage() {}
 
 func (x *DeclaredVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2695,7 +2787,7 @@ func (x *DeclaredVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredVariable.ProtoReflect.Descriptor instead.
 func (*DeclaredVariable) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{32}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DeclaredVariable) GetName() string {
@@ -2811,7 +2903,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2823,7 +2915,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2836,7 +2928,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Problem) GetCode() uint32 {
@@ -2890,7 +2982,7 @@ type GrantedPod struct {
 
 func (x *GrantedPod) Reset() {
 	*x = GrantedPod{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2902,7 +2994,7 @@ func (x *GrantedPod) String() string {
 func (*GrantedPod) ProtoMessage() {}
 
 func (x *GrantedPod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2915,7 +3007,7 @@ func (x *GrantedPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedPod.ProtoReflect.Descriptor instead.
 func (*GrantedPod) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{34}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GrantedPod) GetName() string {
@@ -2981,7 +3073,7 @@ type HoldAccessRequest struct {
 
 func (x *HoldAccessRequest) Reset() {
 	*x = HoldAccessRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2993,7 +3085,7 @@ func (x *HoldAccessRequest) String() string {
 func (*HoldAccessRequest) ProtoMessage() {}
 
 func (x *HoldAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3006,7 +3098,7 @@ func (x *HoldAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessRequest.ProtoReflect.Descriptor instead.
 func (*HoldAccessRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{35}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HoldAccessRequest) GetReleased() []uint64 {
@@ -3057,7 +3149,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3069,7 +3161,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3082,7 +3174,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{36}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Access) GetClient() string {
@@ -3173,7 +3265,7 @@ type View struct {
 
 func (x *View) Reset() {
 	*x = View{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3185,7 +3277,7 @@ func (x *View) String() string {
 func (*View) ProtoMessage() {}
 
 func (x *View) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3198,7 +3290,7 @@ func (x *View) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use View.ProtoReflect.Descriptor instead.
 func (*View) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{37}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *View) GetRules() []*ViewRule {
@@ -3223,7 +3315,7 @@ type ViewRule struct {
 
 func (x *ViewRule) Reset() {
 	*x = ViewRule{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3235,7 +3327,7 @@ func (x *ViewRule) String() string {
 func (*ViewRule) ProtoMessage() {}
 
 func (x *ViewRule) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3248,7 +3340,7 @@ func (x *ViewRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewRule.ProtoReflect.Descriptor instead.
 func (*ViewRule) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{38}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ViewRule) GetNamespaces() []string {
@@ -3285,7 +3377,7 @@ type HoldAccessResponse struct {
 
 func (x *HoldAccessResponse) Reset() {
 	*x = HoldAccessResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3297,7 +3389,7 @@ func (x *HoldAccessResponse) String() string {
 func (*HoldAccessResponse) ProtoMessage() {}
 
 func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3310,7 +3402,7 @@ func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessResponse.ProtoReflect.Descriptor instead.
 func (*HoldAccessResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{39}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *HoldAccessResponse) GetDecisions() map[uint64]*AccessDecision {
@@ -3342,7 +3434,7 @@ type AccessDecision struct {
 
 func (x *AccessDecision) Reset() {
 	*x = AccessDecision{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3354,7 +3446,7 @@ func (x *AccessDecision) String() string {
 func (*AccessDecision) ProtoMessage() {}
 
 func (x *AccessDecision) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3367,7 +3459,7 @@ func (x *AccessDecision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessDecision.ProtoReflect.Descriptor instead.
 func (*AccessDecision) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{40}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *AccessDecision) GetAllowed() bool {
@@ -3406,7 +3498,7 @@ type AdmitPodStreamRequest struct {
 
 func (x *AdmitPodStreamRequest) Reset() {
 	*x = AdmitPodStreamRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[41]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3418,7 +3510,7 @@ func (x *AdmitPodStreamRequest) String() string {
 func (*AdmitPodStreamRequest) ProtoMessage() {}
 
 func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[41]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3431,7 +3523,7 @@ func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamRequest.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{41}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *AdmitPodStreamRequest) GetStream() *PodStream {
@@ -3477,7 +3569,7 @@ type AdmitPodStreamResponse struct {
 
 func (x *AdmitPodStreamResponse) Reset() {
 	*x = AdmitPodStreamResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[42]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3581,7 @@ func (x *AdmitPodStreamResponse) String() string {
 func (*AdmitPodStreamResponse) ProtoMessage() {}
 
 func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[42]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3594,7 @@ func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamResponse.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{42}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AdmitPodStreamResponse) GetDestination() *Workload {
@@ -3563,7 +3655,11 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\n" +
 	"grant_keys\x18\x03 \x03(\fR\tgrantKeys\x12\x1b\n" +
 	"\tvalid_for\x18\x04 \x01(\x03R\bvalidFor\x12\x16\n" +
-	"\x06ticket\x18\x05 \x01(\fR\x06ticket\"9\n" +
+	"\x06ticket\x18\x05 \x01(\fR\x06ticket\"K\n" +
+	"\x13OfferServiceRequest\x124\n" +
+	"\aservice\x18\x01 \x01(\x0e2\x1a.trivet.carrier.v1.ServiceR\aservice\".\n" +
+	"\x14OfferServiceResponse\x12\x16\n" +
+	"\x06server\x18\x01 \x01(\tR\x06server\"9\n" +
 	"\x05Relay\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"~\n" +
@@ -3834,117 +3930,120 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(Caught_Ending)(0),              // 1: trivet.carrier.v1.Caught.Ending
 	(*GetRelayTicketsRequest)(nil),  // 2: trivet.carrier.v1.GetRelayTicketsRequest
 	(*GetRelayTicketsResponse)(nil), // 3: trivet.carrier.v1.GetRelayTicketsResponse
-	(*Relay)(nil),                   // 4: trivet.carrier.v1.Relay
-	(*Peer)(nil),                    // 5: trivet.carrier.v1.Peer
-	(*Hello)(nil),                   // 6: trivet.carrier.v1.Hello
-	(*Welcome)(nil),                 // 7: trivet.carrier.v1.Welcome
-	(*Open)(nil),                    // 8: trivet.carrier.v1.Open
-	(*Caught)(nil),                  // 9: trivet.carrier.v1.Caught
-	(*CaughtPart)(nil),              // 10: trivet.carrier.v1.CaughtPart
-	(*Warning)(nil),                 // 11: trivet.carrier.v1.Warning
-	(*Missed)(nil),                  // 12: trivet.carrier.v1.Missed
-	(*Inbound)(nil),                 // 13: trivet.carrier.v1.Inbound
-	(*Error)(nil),                   // 14: trivet.carrier.v1.Error
-	(*Grpc)(nil),                    // 15: trivet.carrier.v1.Grpc
-	(*PodPort)(nil),                 // 16: trivet.carrier.v1.PodPort
-	(*PodStream)(nil),               // 17: trivet.carrier.v1.PodStream
-	(*PodDial)(nil),                 // 18: trivet.carrier.v1.PodDial
-	(*PodRoundTrips)(nil),           // 19: trivet.carrier.v1.PodRoundTrips
-	(*PodLookup)(nil),               // 20: trivet.carrier.v1.PodLookup
-	(*PodContainer)(nil),            // 21: trivet.carrier.v1.PodContainer
-	(*PodSnapshot)(nil),             // 22: trivet.carrier.v1.PodSnapshot
-	(*VolumeFile)(nil),              // 23: trivet.carrier.v1.VolumeFile
-	(*ContainerInfo)(nil),           // 24: trivet.carrier.v1.ContainerInfo
-	(*SidecarPort)(nil),             // 25: trivet.carrier.v1.SidecarPort
-	(*Workload)(nil),                // 26: trivet.carrier.v1.Workload
-	(*WatchPodGrantsRequest)(nil),   // 27: trivet.carrier.v1.WatchPodGrantsRequest
-	(*WatchPodGrantsResponse)(nil),  // 28: trivet.carrier.v1.WatchPodGrantsResponse
-	(*WatchHostsRequest)(nil),       // 29: trivet.carrier.v1.WatchHostsRequest
-	(*WatchHostsResponse)(nil),      // 30: trivet.carrier.v1.WatchHostsResponse
-	(*Host)(nil),                    // 31: trivet.carrier.v1.Host
-	(*DeclaredContainer)(nil),       // 32: trivet.carrier.v1.DeclaredContainer
-	(*DeclaredVolume)(nil),          // 33: trivet.carrier.v1.DeclaredVolume
-	(*DeclaredVariable)(nil),        // 34: trivet.carrier.v1.DeclaredVariable
-	(*Problem)(nil),                 // 35: trivet.carrier.v1.Problem
-	(*GrantedPod)(nil),              // 36: trivet.carrier.v1.GrantedPod
-	(*HoldAccessRequest)(nil),       // 37: trivet.carrier.v1.HoldAccessRequest
-	(*Access)(nil),                  // 38: trivet.carrier.v1.Access
-	(*View)(nil),                    // 39: trivet.carrier.v1.View
-	(*ViewRule)(nil),                // 40: trivet.carrier.v1.ViewRule
-	(*HoldAccessResponse)(nil),      // 41: trivet.carrier.v1.HoldAccessResponse
-	(*AccessDecision)(nil),          // 42: trivet.carrier.v1.AccessDecision
-	(*AdmitPodStreamRequest)(nil),   // 43: trivet.carrier.v1.AdmitPodStreamRequest
-	(*AdmitPodStreamResponse)(nil),  // 44: trivet.carrier.v1.AdmitPodStreamResponse
-	nil,                             // 45: trivet.carrier.v1.PodRoundTrips.ByPortEntry
-	nil,                             // 46: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	nil,                             // 47: trivet.carrier.v1.GrantedPod.PortsEntry
-	nil,                             // 48: trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	nil,                             // 49: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	(*v1.VolumeMount)(nil),          // 50: trivet.node.v1.VolumeMount
-	(*v1.PodSpec)(nil),              // 51: trivet.node.v1.PodSpec
+	(*OfferServiceRequest)(nil),     // 4: trivet.carrier.v1.OfferServiceRequest
+	(*OfferServiceResponse)(nil),    // 5: trivet.carrier.v1.OfferServiceResponse
+	(*Relay)(nil),                   // 6: trivet.carrier.v1.Relay
+	(*Peer)(nil),                    // 7: trivet.carrier.v1.Peer
+	(*Hello)(nil),                   // 8: trivet.carrier.v1.Hello
+	(*Welcome)(nil),                 // 9: trivet.carrier.v1.Welcome
+	(*Open)(nil),                    // 10: trivet.carrier.v1.Open
+	(*Caught)(nil),                  // 11: trivet.carrier.v1.Caught
+	(*CaughtPart)(nil),              // 12: trivet.carrier.v1.CaughtPart
+	(*Warning)(nil),                 // 13: trivet.carrier.v1.Warning
+	(*Missed)(nil),                  // 14: trivet.carrier.v1.Missed
+	(*Inbound)(nil),                 // 15: trivet.carrier.v1.Inbound
+	(*Error)(nil),                   // 16: trivet.carrier.v1.Error
+	(*Grpc)(nil),                    // 17: trivet.carrier.v1.Grpc
+	(*PodPort)(nil),                 // 18: trivet.carrier.v1.PodPort
+	(*PodStream)(nil),               // 19: trivet.carrier.v1.PodStream
+	(*PodDial)(nil),                 // 20: trivet.carrier.v1.PodDial
+	(*PodRoundTrips)(nil),           // 21: trivet.carrier.v1.PodRoundTrips
+	(*PodLookup)(nil),               // 22: trivet.carrier.v1.PodLookup
+	(*PodContainer)(nil),            // 23: trivet.carrier.v1.PodContainer
+	(*PodSnapshot)(nil),             // 24: trivet.carrier.v1.PodSnapshot
+	(*VolumeFile)(nil),              // 25: trivet.carrier.v1.VolumeFile
+	(*ContainerInfo)(nil),           // 26: trivet.carrier.v1.ContainerInfo
+	(*SidecarPort)(nil),             // 27: trivet.carrier.v1.SidecarPort
+	(*Workload)(nil),                // 28: trivet.carrier.v1.Workload
+	(*WatchPodGrantsRequest)(nil),   // 29: trivet.carrier.v1.WatchPodGrantsRequest
+	(*WatchPodGrantsResponse)(nil),  // 30: trivet.carrier.v1.WatchPodGrantsResponse
+	(*WatchHostsRequest)(nil),       // 31: trivet.carrier.v1.WatchHostsRequest
+	(*WatchHostsResponse)(nil),      // 32: trivet.carrier.v1.WatchHostsResponse
+	(*Host)(nil),                    // 33: trivet.carrier.v1.Host
+	(*DeclaredContainer)(nil),       // 34: trivet.carrier.v1.DeclaredContainer
+	(*DeclaredVolume)(nil),          // 35: trivet.carrier.v1.DeclaredVolume
+	(*DeclaredVariable)(nil),        // 36: trivet.carrier.v1.DeclaredVariable
+	(*Problem)(nil),                 // 37: trivet.carrier.v1.Problem
+	(*GrantedPod)(nil),              // 38: trivet.carrier.v1.GrantedPod
+	(*HoldAccessRequest)(nil),       // 39: trivet.carrier.v1.HoldAccessRequest
+	(*Access)(nil),                  // 40: trivet.carrier.v1.Access
+	(*View)(nil),                    // 41: trivet.carrier.v1.View
+	(*ViewRule)(nil),                // 42: trivet.carrier.v1.ViewRule
+	(*HoldAccessResponse)(nil),      // 43: trivet.carrier.v1.HoldAccessResponse
+	(*AccessDecision)(nil),          // 44: trivet.carrier.v1.AccessDecision
+	(*AdmitPodStreamRequest)(nil),   // 45: trivet.carrier.v1.AdmitPodStreamRequest
+	(*AdmitPodStreamResponse)(nil),  // 46: trivet.carrier.v1.AdmitPodStreamResponse
+	nil,                             // 47: trivet.carrier.v1.PodRoundTrips.ByPortEntry
+	nil,                             // 48: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	nil,                             // 49: trivet.carrier.v1.GrantedPod.PortsEntry
+	nil,                             // 50: trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	nil,                             // 51: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	(*v1.VolumeMount)(nil),          // 52: trivet.node.v1.VolumeMount
+	(*v1.PodSpec)(nil),              // 53: trivet.node.v1.PodSpec
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
-	26, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	4,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
-	5,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
-	14, // 4: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
-	13, // 5: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
-	12, // 6: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
-	16, // 7: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
-	15, // 8: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
-	11, // 9: trivet.carrier.v1.Open.warning:type_name -> trivet.carrier.v1.Warning
-	17, // 10: trivet.carrier.v1.Open.pod:type_name -> trivet.carrier.v1.PodStream
-	9,  // 11: trivet.carrier.v1.Open.caught:type_name -> trivet.carrier.v1.Caught
-	1,  // 12: trivet.carrier.v1.Caught.ending:type_name -> trivet.carrier.v1.Caught.Ending
-	10, // 13: trivet.carrier.v1.Caught.parts:type_name -> trivet.carrier.v1.CaughtPart
-	18, // 14: trivet.carrier.v1.PodStream.dial:type_name -> trivet.carrier.v1.PodDial
-	20, // 15: trivet.carrier.v1.PodStream.lookup:type_name -> trivet.carrier.v1.PodLookup
-	21, // 16: trivet.carrier.v1.PodStream.environment:type_name -> trivet.carrier.v1.PodContainer
-	21, // 17: trivet.carrier.v1.PodStream.volumes:type_name -> trivet.carrier.v1.PodContainer
-	21, // 18: trivet.carrier.v1.PodStream.files:type_name -> trivet.carrier.v1.PodContainer
-	22, // 19: trivet.carrier.v1.PodStream.snapshot:type_name -> trivet.carrier.v1.PodSnapshot
-	21, // 20: trivet.carrier.v1.PodStream.sidecar_ports:type_name -> trivet.carrier.v1.PodContainer
-	19, // 21: trivet.carrier.v1.PodStream.round_trips:type_name -> trivet.carrier.v1.PodRoundTrips
-	45, // 22: trivet.carrier.v1.PodRoundTrips.by_port:type_name -> trivet.carrier.v1.PodRoundTrips.ByPortEntry
-	21, // 23: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
-	50, // 24: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
-	23, // 25: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
-	25, // 26: trivet.carrier.v1.ContainerInfo.sidecar_ports:type_name -> trivet.carrier.v1.SidecarPort
-	26, // 27: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	36, // 28: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	35, // 29: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
-	46, // 30: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	32, // 31: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
-	3,  // 32: trivet.carrier.v1.WatchPodGrantsResponse.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
-	31, // 33: trivet.carrier.v1.WatchHostsResponse.hosts:type_name -> trivet.carrier.v1.Host
-	34, // 34: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
-	33, // 35: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
-	34, // 36: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
-	47, // 37: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
-	48, // 38: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	26, // 39: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
-	40, // 40: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
-	49, // 41: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	35, // 42: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
-	39, // 43: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
-	17, // 44: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
-	26, // 45: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
-	51, // 46: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
-	35, // 47: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
-	38, // 48: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
-	42, // 49: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
-	50, // [50:50] is the sub-list for method output_type
-	50, // [50:50] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	28, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	6,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
+	7,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
+	0,  // 4: trivet.carrier.v1.OfferServiceRequest.service:type_name -> trivet.carrier.v1.Service
+	16, // 5: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
+	15, // 6: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
+	14, // 7: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
+	18, // 8: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
+	17, // 9: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
+	13, // 10: trivet.carrier.v1.Open.warning:type_name -> trivet.carrier.v1.Warning
+	19, // 11: trivet.carrier.v1.Open.pod:type_name -> trivet.carrier.v1.PodStream
+	11, // 12: trivet.carrier.v1.Open.caught:type_name -> trivet.carrier.v1.Caught
+	1,  // 13: trivet.carrier.v1.Caught.ending:type_name -> trivet.carrier.v1.Caught.Ending
+	12, // 14: trivet.carrier.v1.Caught.parts:type_name -> trivet.carrier.v1.CaughtPart
+	20, // 15: trivet.carrier.v1.PodStream.dial:type_name -> trivet.carrier.v1.PodDial
+	22, // 16: trivet.carrier.v1.PodStream.lookup:type_name -> trivet.carrier.v1.PodLookup
+	23, // 17: trivet.carrier.v1.PodStream.environment:type_name -> trivet.carrier.v1.PodContainer
+	23, // 18: trivet.carrier.v1.PodStream.volumes:type_name -> trivet.carrier.v1.PodContainer
+	23, // 19: trivet.carrier.v1.PodStream.files:type_name -> trivet.carrier.v1.PodContainer
+	24, // 20: trivet.carrier.v1.PodStream.snapshot:type_name -> trivet.carrier.v1.PodSnapshot
+	23, // 21: trivet.carrier.v1.PodStream.sidecar_ports:type_name -> trivet.carrier.v1.PodContainer
+	21, // 22: trivet.carrier.v1.PodStream.round_trips:type_name -> trivet.carrier.v1.PodRoundTrips
+	47, // 23: trivet.carrier.v1.PodRoundTrips.by_port:type_name -> trivet.carrier.v1.PodRoundTrips.ByPortEntry
+	23, // 24: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
+	52, // 25: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
+	25, // 26: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
+	27, // 27: trivet.carrier.v1.ContainerInfo.sidecar_ports:type_name -> trivet.carrier.v1.SidecarPort
+	28, // 28: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	38, // 29: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	37, // 30: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
+	48, // 31: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	34, // 32: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
+	3,  // 33: trivet.carrier.v1.WatchPodGrantsResponse.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
+	33, // 34: trivet.carrier.v1.WatchHostsResponse.hosts:type_name -> trivet.carrier.v1.Host
+	36, // 35: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
+	35, // 36: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
+	36, // 37: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
+	49, // 38: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
+	50, // 39: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	28, // 40: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
+	42, // 41: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
+	51, // 42: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	37, // 43: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
+	41, // 44: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
+	19, // 45: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
+	28, // 46: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
+	53, // 47: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
+	37, // 48: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
+	40, // 49: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
+	44, // 50: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -3952,7 +4051,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 	if File_trivet_carrier_v1_carrier_proto != nil {
 		return
 	}
-	file_trivet_carrier_v1_carrier_proto_msgTypes[6].OneofWrappers = []any{
+	file_trivet_carrier_v1_carrier_proto_msgTypes[8].OneofWrappers = []any{
 		(*Open_Inbound)(nil),
 		(*Open_Missed)(nil),
 		(*Open_PodPort)(nil),
@@ -3961,7 +4060,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		(*Open_Pod)(nil),
 		(*Open_Caught)(nil),
 	}
-	file_trivet_carrier_v1_carrier_proto_msgTypes[15].OneofWrappers = []any{
+	file_trivet_carrier_v1_carrier_proto_msgTypes[17].OneofWrappers = []any{
 		(*PodStream_Dial)(nil),
 		(*PodStream_Lookup)(nil),
 		(*PodStream_Environment)(nil),
@@ -3971,7 +4070,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		(*PodStream_SidecarPorts)(nil),
 		(*PodStream_RoundTrips)(nil),
 	}
-	file_trivet_carrier_v1_carrier_proto_msgTypes[32].OneofWrappers = []any{
+	file_trivet_carrier_v1_carrier_proto_msgTypes[34].OneofWrappers = []any{
 		(*DeclaredVariable_Value)(nil),
 		(*DeclaredVariable_ConfigMap)(nil),
 		(*DeclaredVariable_Secret)(nil),
@@ -3983,7 +4082,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   48,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -25,9 +25,10 @@ var File_trivet_carrier_v1_carriersvc_carrier_service_proto protoreflect.FileDes
 
 const file_trivet_carrier_v1_carriersvc_carrier_service_proto_rawDesc = "" +
 	"\n" +
-	"2trivet/carrier/v1/carriersvc/carrier_service.proto\x12\x11trivet.carrier.v1\x1a\x1ftrivet/carrier/v1/carrier.proto2\x80\x04\n" +
+	"2trivet/carrier/v1/carriersvc/carrier_service.proto\x12\x11trivet.carrier.v1\x1a\x1ftrivet/carrier/v1/carrier.proto2\xe3\x04\n" +
 	"\bCarriers\x12h\n" +
-	"\x0fGetRelayTickets\x12).trivet.carrier.v1.GetRelayTicketsRequest\x1a*.trivet.carrier.v1.GetRelayTicketsResponse\x12g\n" +
+	"\x0fGetRelayTickets\x12).trivet.carrier.v1.GetRelayTicketsRequest\x1a*.trivet.carrier.v1.GetRelayTicketsResponse\x12a\n" +
+	"\fOfferService\x12&.trivet.carrier.v1.OfferServiceRequest\x1a'.trivet.carrier.v1.OfferServiceResponse0\x01\x12g\n" +
 	"\x0eWatchPodGrants\x12(.trivet.carrier.v1.WatchPodGrantsRequest\x1a).trivet.carrier.v1.WatchPodGrantsResponse0\x01\x12[\n" +
 	"\n" +
 	"WatchHosts\x12$.trivet.carrier.v1.WatchHostsRequest\x1a%.trivet.carrier.v1.WatchHostsResponse0\x01\x12e\n" +
@@ -37,32 +38,36 @@ const file_trivet_carrier_v1_carriersvc_carrier_service_proto_rawDesc = "" +
 
 var file_trivet_carrier_v1_carriersvc_carrier_service_proto_goTypes = []any{
 	(*v1.GetRelayTicketsRequest)(nil),  // 0: trivet.carrier.v1.GetRelayTicketsRequest
-	(*v1.WatchPodGrantsRequest)(nil),   // 1: trivet.carrier.v1.WatchPodGrantsRequest
-	(*v1.WatchHostsRequest)(nil),       // 2: trivet.carrier.v1.WatchHostsRequest
-	(*v1.AdmitPodStreamRequest)(nil),   // 3: trivet.carrier.v1.AdmitPodStreamRequest
-	(*v1.HoldAccessRequest)(nil),       // 4: trivet.carrier.v1.HoldAccessRequest
-	(*v1.GetRelayTicketsResponse)(nil), // 5: trivet.carrier.v1.GetRelayTicketsResponse
-	(*v1.WatchPodGrantsResponse)(nil),  // 6: trivet.carrier.v1.WatchPodGrantsResponse
-	(*v1.WatchHostsResponse)(nil),      // 7: trivet.carrier.v1.WatchHostsResponse
-	(*v1.AdmitPodStreamResponse)(nil),  // 8: trivet.carrier.v1.AdmitPodStreamResponse
-	(*v1.HoldAccessResponse)(nil),      // 9: trivet.carrier.v1.HoldAccessResponse
+	(*v1.OfferServiceRequest)(nil),     // 1: trivet.carrier.v1.OfferServiceRequest
+	(*v1.WatchPodGrantsRequest)(nil),   // 2: trivet.carrier.v1.WatchPodGrantsRequest
+	(*v1.WatchHostsRequest)(nil),       // 3: trivet.carrier.v1.WatchHostsRequest
+	(*v1.AdmitPodStreamRequest)(nil),   // 4: trivet.carrier.v1.AdmitPodStreamRequest
+	(*v1.HoldAccessRequest)(nil),       // 5: trivet.carrier.v1.HoldAccessRequest
+	(*v1.GetRelayTicketsResponse)(nil), // 6: trivet.carrier.v1.GetRelayTicketsResponse
+	(*v1.OfferServiceResponse)(nil),    // 7: trivet.carrier.v1.OfferServiceResponse
+	(*v1.WatchPodGrantsResponse)(nil),  // 8: trivet.carrier.v1.WatchPodGrantsResponse
+	(*v1.WatchHostsResponse)(nil),      // 9: trivet.carrier.v1.WatchHostsResponse
+	(*v1.AdmitPodStreamResponse)(nil),  // 10: trivet.carrier.v1.AdmitPodStreamResponse
+	(*v1.HoldAccessResponse)(nil),      // 11: trivet.carrier.v1.HoldAccessResponse
 }
 var file_trivet_carrier_v1_carriersvc_carrier_service_proto_depIdxs = []int32{
-	0, // 0: trivet.carrier.v1.Carriers.GetRelayTickets:input_type -> trivet.carrier.v1.GetRelayTicketsRequest
-	1, // 1: trivet.carrier.v1.Carriers.WatchPodGrants:input_type -> trivet.carrier.v1.WatchPodGrantsRequest
-	2, // 2: trivet.carrier.v1.Carriers.WatchHosts:input_type -> trivet.carrier.v1.WatchHostsRequest
-	3, // 3: trivet.carrier.v1.Carriers.AdmitPodStream:input_type -> trivet.carrier.v1.AdmitPodStreamRequest
-	4, // 4: trivet.carrier.v1.Carriers.HoldAccess:input_type -> trivet.carrier.v1.HoldAccessRequest
-	5, // 5: trivet.carrier.v1.Carriers.GetRelayTickets:output_type -> trivet.carrier.v1.GetRelayTicketsResponse
-	6, // 6: trivet.carrier.v1.Carriers.WatchPodGrants:output_type -> trivet.carrier.v1.WatchPodGrantsResponse
-	7, // 7: trivet.carrier.v1.Carriers.WatchHosts:output_type -> trivet.carrier.v1.WatchHostsResponse
-	8, // 8: trivet.carrier.v1.Carriers.AdmitPodStream:output_type -> trivet.carrier.v1.AdmitPodStreamResponse
-	9, // 9: trivet.carrier.v1.Carriers.HoldAccess:output_type -> trivet.carrier.v1.HoldAccessResponse
-	5, // [5:10] is the sub-list for method output_type
-	0, // [0:5] is the sub-list for method input_type
-	0, // [0:0] is the sub-list for extension type_name
-	0, // [0:0] is the sub-list for extension extendee
-	0, // [0:0] is the sub-list for field type_name
+	0,  // 0: trivet.carrier.v1.Carriers.GetRelayTickets:input_type -> trivet.carrier.v1.GetRelayTicketsRequest
+	1,  // 1: trivet.carrier.v1.Carriers.OfferService:input_type -> trivet.carrier.v1.OfferServiceRequest
+	2,  // 2: trivet.carrier.v1.Carriers.WatchPodGrants:input_type -> trivet.carrier.v1.WatchPodGrantsRequest
+	3,  // 3: trivet.carrier.v1.Carriers.WatchHosts:input_type -> trivet.carrier.v1.WatchHostsRequest
+	4,  // 4: trivet.carrier.v1.Carriers.AdmitPodStream:input_type -> trivet.carrier.v1.AdmitPodStreamRequest
+	5,  // 5: trivet.carrier.v1.Carriers.HoldAccess:input_type -> trivet.carrier.v1.HoldAccessRequest
+	6,  // 6: trivet.carrier.v1.Carriers.GetRelayTickets:output_type -> trivet.carrier.v1.GetRelayTicketsResponse
+	7,  // 7: trivet.carrier.v1.Carriers.OfferService:output_type -> trivet.carrier.v1.OfferServiceResponse
+	8,  // 8: trivet.carrier.v1.Carriers.WatchPodGrants:output_type -> trivet.carrier.v1.WatchPodGrantsResponse
+	9,  // 9: trivet.carrier.v1.Carriers.WatchHosts:output_type -> trivet.carrier.v1.WatchHostsResponse
+	10, // 10: trivet.carrier.v1.Carriers.AdmitPodStream:output_type -> trivet.carrier.v1.AdmitPodStreamResponse
+	11, // 11: trivet.carrier.v1.Carriers.HoldAccess:output_type -> trivet.carrier.v1.HoldAccessResponse
+	6,  // [6:12] is the sub-list for method output_type
+	0,  // [0:6] is the sub-list for method input_type
+	0,  // [0:0] is the sub-list for extension type_name
+	0,  // [0:0] is the sub-list for extension extendee
+	0,  // [0:0] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carriersvc_carrier_service_proto_init() }

@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	Carriers_GetRelayTickets_FullMethodName = "/trivet.carrier.v1.Carriers/GetRelayTickets"
+	Carriers_OfferService_FullMethodName    = "/trivet.carrier.v1.Carriers/OfferService"
 	Carriers_WatchPodGrants_FullMethodName  = "/trivet.carrier.v1.Carriers/WatchPodGrants"
 	Carriers_WatchHosts_FullMethodName      = "/trivet.carrier.v1.Carriers/WatchHosts"
 	Carriers_AdmitPodStream_FullMethodName  = "/trivet.carrier.v1.Carriers/AdmitPodStream"
@@ -41,6 +42,10 @@ type CarriersClient interface {
 	// with NOT_FOUND for an unknown node, and with UNAVAILABLE if the
 	// server has lost contact with the leader.
 	GetRelayTickets(ctx context.Context, in *v1.GetRelayTicketsRequest, opts ...grpc.CallOption) (*v1.GetRelayTicketsResponse, error)
+	// OfferService makes a service of the calling node reachable through this server's
+	// relay. Each response but the first asks the node to open one connection to the
+	// relay, with its ticket from GetRelayTickets. It also works without a leader.
+	OfferService(ctx context.Context, in *v1.OfferServiceRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.OfferServiceResponse], error)
 	// WatchPodGrants streams grants for connections to the pods of a workload. It
 	// responds when the pods change, and before the grants expire. The call is
 	// recorded in the audit log.
@@ -79,9 +84,28 @@ func (c *carriersClient) GetRelayTickets(ctx context.Context, in *v1.GetRelayTic
 	return out, nil
 }
 
+func (c *carriersClient) OfferService(ctx context.Context, in *v1.OfferServiceRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.OfferServiceResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Carriers_ServiceDesc.Streams[0], Carriers_OfferService_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[v1.OfferServiceRequest, v1.OfferServiceResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Carriers_OfferServiceClient = grpc.ServerStreamingClient[v1.OfferServiceResponse]
+
 func (c *carriersClient) WatchPodGrants(ctx context.Context, in *v1.WatchPodGrantsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.WatchPodGrantsResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Carriers_ServiceDesc.Streams[0], Carriers_WatchPodGrants_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Carriers_ServiceDesc.Streams[1], Carriers_WatchPodGrants_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +124,7 @@ type Carriers_WatchPodGrantsClient = grpc.ServerStreamingClient[v1.WatchPodGrant
 
 func (c *carriersClient) WatchHosts(ctx context.Context, in *v1.WatchHostsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.WatchHostsResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Carriers_ServiceDesc.Streams[1], Carriers_WatchHosts_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Carriers_ServiceDesc.Streams[2], Carriers_WatchHosts_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +153,7 @@ func (c *carriersClient) AdmitPodStream(ctx context.Context, in *v1.AdmitPodStre
 
 func (c *carriersClient) HoldAccess(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.HoldAccessRequest, v1.HoldAccessResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Carriers_ServiceDesc.Streams[2], Carriers_HoldAccess_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Carriers_ServiceDesc.Streams[3], Carriers_HoldAccess_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -154,6 +178,10 @@ type CarriersServer interface {
 	// with NOT_FOUND for an unknown node, and with UNAVAILABLE if the
 	// server has lost contact with the leader.
 	GetRelayTickets(context.Context, *v1.GetRelayTicketsRequest) (*v1.GetRelayTicketsResponse, error)
+	// OfferService makes a service of the calling node reachable through this server's
+	// relay. Each response but the first asks the node to open one connection to the
+	// relay, with its ticket from GetRelayTickets. It also works without a leader.
+	OfferService(*v1.OfferServiceRequest, grpc.ServerStreamingServer[v1.OfferServiceResponse]) error
 	// WatchPodGrants streams grants for connections to the pods of a workload. It
 	// responds when the pods change, and before the grants expire. The call is
 	// recorded in the audit log.
@@ -184,6 +212,9 @@ type UnimplementedCarriersServer struct{}
 
 func (UnimplementedCarriersServer) GetRelayTickets(context.Context, *v1.GetRelayTicketsRequest) (*v1.GetRelayTicketsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetRelayTickets not implemented")
+}
+func (UnimplementedCarriersServer) OfferService(*v1.OfferServiceRequest, grpc.ServerStreamingServer[v1.OfferServiceResponse]) error {
+	return status.Error(codes.Unimplemented, "method OfferService not implemented")
 }
 func (UnimplementedCarriersServer) WatchPodGrants(*v1.WatchPodGrantsRequest, grpc.ServerStreamingServer[v1.WatchPodGrantsResponse]) error {
 	return status.Error(codes.Unimplemented, "method WatchPodGrants not implemented")
@@ -235,6 +266,17 @@ func _Carriers_GetRelayTickets_Handler(srv interface{}, ctx context.Context, dec
 	}
 	return interceptor(ctx, in, info, handler)
 }
+
+func _Carriers_OfferService_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(v1.OfferServiceRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(CarriersServer).OfferService(m, &grpc.GenericServerStream[v1.OfferServiceRequest, v1.OfferServiceResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Carriers_OfferServiceServer = grpc.ServerStreamingServer[v1.OfferServiceResponse]
 
 func _Carriers_WatchPodGrants_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(v1.WatchPodGrantsRequest)
@@ -300,6 +342,11 @@ var Carriers_ServiceDesc = grpc.ServiceDesc{
 		},
 	},
 	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "OfferService",
+			Handler:       _Carriers_OfferService_Handler,
+			ServerStreams: true,
+		},
 		{
 			StreamName:    "WatchPodGrants",
 			Handler:       _Carriers_WatchPodGrants_Handler,
