@@ -14,6 +14,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -33,10 +34,14 @@ type KubernetesOptions struct {
 	Runs int
 	// Jobs is the number of "trivet run" commands that start at once. It is 0, or at least 4.
 	Jobs int
-	// Nodes and Pods are the simulated objects of the large cluster, and Changes the
-	// writes to its pods per second. Without nodes, that part is skipped.
-	Nodes, Pods, Changes int
-	// Intercepts is the number of intercepts in the large cluster, spread over Time.
+	// Nodes lists the sizes through which the large cluster grows, in simulated nodes. Without any, that part is skipped.
+	Nodes []int
+	// Pods is the number of simulated pods, and Changes the writes to them per second.
+	Pods, Changes int
+	// MaxConnections, if not 0, replaces the chart's limit on connections. The large cluster then goes on
+	// with the nodes that get in, and its servers are not killed.
+	MaxConnections int
+	// Intercepts is the number of intercepts at each size, spread over Time.
 	Intercepts int
 	Time       time.Duration
 	Progress   io.Writer
@@ -84,20 +89,23 @@ type kubernetesBench struct {
 	res      *Result
 	// home and localPort belong to the developer. url is that of the workload's Service.
 	home, localPort, url string
-	// idleMillis is the median time of an intercept with a cached login on the idle cluster.
-	idleMillis float64
 }
 
 // Kubernetes measures the time from the start of the CLI to the first intercepted request,
 // on an idle cluster and on a large one. It has the requirements of [kubetest.Start].
 func Kubernetes(ctx context.Context, o KubernetesOptions) (_ *Result, err error) {
-	if o.Nodes > 0 && (min(o.Rounds, o.Pods, o.Changes, o.Intercepts) <= 0 || o.Time <= 0) {
-		return nil, errors.New("for the large cluster, rounds, pods, changes, intercepts and time must be positive")
+	o.Nodes = slices.DeleteFunc(slices.Sorted(slices.Values(o.Nodes)), func(n int) bool { return n <= 0 })
+	if len(o.Nodes) > 0 && (min(o.Pods, o.Changes, o.Intercepts) <= 0 || o.Time <= 0) {
+		return nil, errors.New("for the large cluster, pods, changes, intercepts and time must be positive")
 	}
 	if o.Jobs != 0 && o.Jobs < 4 {
 		return nil, errors.New("jobs must be 0, or at least 4")
 	}
-	b, err := startKubernetes(ctx, o)
+	var helmArgs []string
+	if o.MaxConnections != 0 {
+		helmArgs = []string{"--set", fmt.Sprint("server.maxConnections=", o.MaxConnections)}
+	}
+	b, err := startKubernetes(ctx, o, helmArgs...)
 	if err != nil {
 		return nil, err
 	}
@@ -111,10 +119,8 @@ func Kubernetes(ctx context.Context, o KubernetesOptions) (_ *Result, err error)
 	defer local.Close()
 	_, b.localPort, _ = net.SplitHostPort(ln.Addr().String())
 
-	for _, step := range []func(context.Context) error{b.measureLogins, b.measureRoundTrips, b.measurePool, b.measureJobs, b.measureScale} {
-		if err := step(ctx); err != nil {
-			return nil, err
-		}
+	if err := runSteps(ctx, b.measureLogins, b.measureRoundTrips, b.measurePool, b.measureJobs, b.measureScale); err != nil {
+		return nil, err
 	}
 	return b.res, nil
 }
@@ -186,8 +192,8 @@ func (b *kubernetesBench) measureLogins(ctx context.Context) error {
 		}
 	}
 	for _, name := range cases {
-		b.idleMillis = b.res.Add(name, "command to first request", "ms", samples[name]).Median
-		b.addLimit(name+": command to first request, median ms", b.idleMillis, 500)
+		median := b.res.Add(name, "command to first request", "ms", samples[name]).Median
+		b.addLimit(name+": command to first request, median ms", median, 500)
 	}
 	return nil
 }
@@ -214,29 +220,40 @@ func (b *kubernetesBench) command(ctx context.Context, args ...string) *exec.Cmd
 func (b *kubernetesBench) timeIntercept(ctx context.Context) (float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	for backoff := new(retry.Backoff); b.checkResponse(ctx, "app") != nil; {
-		if err := backoff.Wait(ctx); err != nil {
-			return 0, fmt.Errorf("wait for the application: %w", err)
-		}
-	}
-	cmd := b.command(ctx, "intercept", "web", "--all", "-p", b.localPort, "-o", "jsonl")
-	out, err := cmd.StdoutPipe()
+	start, stop, err := b.startIntercept(ctx)
 	if err != nil {
 		return 0, err
 	}
-	start := time.Now()
-	if err := b.cluster.Net(kubetest.Laptop).Do(cmd.Start); err != nil {
-		return 0, err
-	}
-	defer func() { cancel(); _ = cmd.Wait() }()
-	var event struct{ Event string }
-	for events := json.NewDecoder(out); event.Event != "active"; {
-		if err := events.Decode(&event); err != nil {
-			return 0, fmt.Errorf("wait for the intercept: %w", err)
-		}
-	}
+	defer stop()
 	err = b.checkResponse(ctx, "laptop")
 	return time.Since(start).Seconds() * 1000, err
+}
+
+// startIntercept waits for the application to answer, and returns once a command that was started
+// after that has an active intercept.
+func (b *kubernetesBench) startIntercept(ctx context.Context) (start time.Time, stop func(), err error) {
+	for backoff := new(retry.Backoff); b.checkResponse(ctx, "app") != nil; {
+		if err := backoff.Wait(ctx); err != nil {
+			return start, nil, fmt.Errorf("wait for the application: %w", err)
+		}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	cmd := b.command(ctx, "intercept", "web", "--all", "-p", b.localPort, "-o", "jsonl")
+	stop = func() { cancel(); _ = cmd.Wait() }
+	out, err := cmd.StdoutPipe()
+	start = time.Now()
+	if err == nil {
+		err = b.cluster.Net(kubetest.Laptop).Do(cmd.Start)
+	}
+	var event struct{ Event string }
+	for events := json.NewDecoder(out); err == nil && event.Event != "active"; {
+		err = events.Decode(&event)
+	}
+	if err != nil {
+		stop()
+		return start, nil, fmt.Errorf("wait for the intercept: %w", err)
+	}
+	return start, stop, nil
 }
 
 func (b *kubernetesBench) checkResponse(ctx context.Context, want string) error {
@@ -262,8 +279,8 @@ func (b *kubernetesBench) query(ctx context.Context, v any, args ...string) erro
 	cmd := b.command(ctx, append(args, "--kubeconfig", b.cluster.AdminConfig(), "-o", "json", "--timeout", "1m")...)
 	cmd.Stdout = &out
 	err := b.cluster.Net(kubetest.Laptop).Do(cmd.Run)
-	// Simulated nodes do not report their health, for which status exits 1.
-	onlyUnhealthy := args[0] == "status" && cmd.ProcessState.ExitCode() == 1 && out.Len() > 0
+	// These commands exit with 1 if anything is unhealthy.
+	onlyUnhealthy := (args[0] == "status" || args[0] == "doctor") && cmd.ProcessState.ExitCode() == 1 && out.Len() > 0
 	if err != nil && !onlyUnhealthy {
 		return fmt.Errorf("trivet %s: %w", strings.Join(args, " "), err)
 	}

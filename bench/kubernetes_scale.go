@@ -12,15 +12,31 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	corev1 "k8s.io/api/core/v1"
 
 	"trivet/bench/kubesim"
-	"trivet/internal/kube"
-	"trivet/test/kit/kubetest"
 )
 
+const (
+	// settleNodes lets the nodes close the connections that they no longer need, and the servers their garbage.
+	settleNodes = 15 * time.Second
+	// idleWindow is how long the idle leader is sampled.
+	idleWindow = 15 * time.Second
+)
+
+// A largeCluster is a cluster with simulated nodes and pods.
+type largeCluster struct {
+	*kubernetesBench
+	objects *kubesim.Objects
+	nodes   *kubesim.Nodes
+	size    int // simulated nodes
+	// firstMillis is the median time of an intercept at the first size.
+	firstMillis float64
+}
+
+func (c *largeCluster) label() string { return fmt.Sprint(c.size, " nodes") }
+
 func (b *kubernetesBench) measureScale(ctx context.Context) (err error) {
-	if b.Nodes <= 0 {
+	if len(b.Nodes) == 0 {
 		return nil
 	}
 	// These would evict the simulated pods and compete for the CPU.
@@ -30,7 +46,7 @@ func (b *kubernetesBench) measureScale(ctx context.Context) (err error) {
 		}
 		defer func() { err = errors.Join(err, b.cluster.Signal(component, syscall.SIGCONT)) }()
 	}
-	objects := &kubesim.Objects{Client: b.cluster.Admin, Nodes: b.Nodes, Pods: b.Pods, Progress: b.Progress}
+	objects := &kubesim.Objects{Client: b.cluster.Admin, Nodes: b.Nodes[0], Pods: b.Pods, Progress: b.Progress}
 	if os.Getenv("TRIVET_KUBE") != "" { // the cluster outlives the benchmark
 		defer func() { err = errors.Join(err, objects.Delete(context.WithoutCancel(ctx))) }()
 	}
@@ -40,23 +56,61 @@ func (b *kubernetesBench) measureScale(ctx context.Context) (err error) {
 	if err := b.awaitInventory(ctx); err != nil {
 		return err
 	}
-	fmt.Fprintf(b.Progress, "connecting %d nodes\n", b.Nodes)
-	var status struct{ Leader string }
-	if err := b.query(ctx, &status, "status"); err != nil {
-		return err
-	}
-	nodes, err := kubesim.ConnectNodes(ctx, b.cluster, b.Nodes, status.Leader)
+	nodes, err := kubesim.NewNodes(ctx, b.cluster)
 	if err != nil {
 		return err
 	}
-	defer nodes.Close()
-	b.res.Note("%d simulated nodes with control, module and relay connections, %d pods; "+
-		"the intercepted workload runs on two real nodes", b.Nodes, b.Pods)
-	if err := b.measureLeader(ctx, objects); err != nil {
+	defer func() { err = errors.Join(err, nodes.Close()) }()
+	b.res.Note("the nodes and %d pods are simulated; the intercepted workload runs on two real nodes", b.Pods)
+	c := &largeCluster{kubernetesBench: b, objects: objects, nodes: nodes}
+	steps := []func(context.Context) error{c.grow, c.measureIdleLeader, c.measureIntercepts}
+	for _, c.size = range b.Nodes {
+		if err := runSteps(ctx, steps...); err != nil {
+			return err
+		}
+	}
+	if b.MaxConnections != 0 {
+		return c.noteCapacity(ctx)
+	}
+	return runSteps(ctx, c.measureRollout, c.measureRecoveries)
+}
+
+func runSteps(ctx context.Context, steps ...func(context.Context) error) error {
+	for _, step := range steps {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *largeCluster) grow(ctx context.Context) error {
+	fmt.Fprintln(c.Progress, "growing to", c.label())
+	if err := errors.Join(c.objects.AddNodes(ctx, c.size), c.nodes.Grow(ctx, c.size)); err != nil {
 		return err
 	}
-	b.addLimit("large cluster: control streams lost", float64(nodes.Disconnects()), 1)
-	return nil
+	if c.MaxConnections == 0 {
+		if err := c.awaitNodes(ctx, c.isComplete); err != nil {
+			return err
+		}
+	}
+	err := sleep(ctx, settleNodes)
+	c.res.Add(c.label(), "connected nodes", "count", []float64{float64(c.nodes.Connected())})
+	return err
+}
+
+// noteCapacity notes what doctor says about the servers' limit on connections.
+func (c *largeCluster) noteCapacity(ctx context.Context) error {
+	var diagnosis struct {
+		Items []struct{ Check, Level, Target, Message string }
+	}
+	err := c.query(ctx, &diagnosis, "doctor")
+	for _, f := range diagnosis.Items {
+		if f.Check == "capacity" {
+			c.res.Note("doctor: %s: %s: %s", f.Target, f.Level, f.Message)
+		}
+	}
+	return err
 }
 
 // awaitInventory waits until trivet lists all simulated pods.
@@ -88,16 +142,46 @@ func (b *kubernetesBench) awaitInventory(ctx context.Context) error {
 	}
 }
 
-// measureLeader samples the leader while pods change.
-func (b *kubernetesBench) measureLeader(ctx context.Context, objects *kubesim.Objects) error {
-	var before, after struct {
+func (c *largeCluster) findLeader(ctx context.Context) (pod string, term uint64, err error) {
+	var status struct {
 		Leader string
 		Term   uint64
 	}
-	if err := b.query(ctx, &before, "status"); err != nil {
+	err = c.query(ctx, &status, "status")
+	return status.Leader, status.Term, err
+}
+
+// measureIdleLeader samples the leader while nobody uses the cluster.
+func (c *largeCluster) measureIdleLeader(ctx context.Context) error {
+	pod, _, err := c.findLeader(ctx)
+	if err != nil {
 		return err
 	}
-	pid, err := b.cluster.ServerPID(ctx, before.Leader)
+	pid, err := c.cluster.ServerPID(ctx, pod)
+	if err != nil {
+		return err
+	}
+	start := time.Now()
+	first, firstErr := readStat(pid)
+	sleepErr := sleep(ctx, idleWindow)
+	last, lastErr := readStat(pid)
+	descriptors, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
+	if err := errors.Join(firstErr, sleepErr, lastErr, err); err != nil {
+		return err
+	}
+	cores, memory := (cpuTime(last)-cpuTime(first)).Seconds()/time.Since(start).Seconds(), float64(last.ResidentMemory())/(1<<20)
+	fmt.Fprintf(c.Progress, "idle leader: %d descriptors, %.2f cores, %.0f MiB\n", len(descriptors), cores, memory)
+	c.res.Add(c.label(), "idle leader: descriptors", "count", []float64{float64(len(descriptors))})
+	c.res.Add(c.label(), "idle leader: CPU", "cores", []float64{cores})
+	c.res.Add(c.label(), "idle leader: RSS", "MiB", []float64{memory})
+	c.addLimit(c.label()+": idle leader, cores", cores, 0.5)
+	c.addLimit(c.label()+": idle leader, MiB", memory, 1024)
+	return nil
+}
+
+// measureIntercepts starts intercepts while pods change.
+func (c *largeCluster) measureIntercepts(ctx context.Context) error {
+	_, firstTerm, err := c.findLeader(ctx)
 	if err != nil {
 		return err
 	}
@@ -106,62 +190,41 @@ func (b *kubernetesBench) measureLeader(ctx context.Context, objects *kubesim.Ob
 	defer stop()
 	var rate float64
 	g.Go(func() (err error) {
-		rate, err = objects.Churn(running, b.Changes)
+		rate, err = c.objects.Churn(running, c.Changes)
 		return err
 	})
 	g.Go(func() error {
 		defer stop()
-		return b.sampleIntercepts(running, pid)
+		return c.sampleIntercepts(running)
 	})
-	if err := errors.Join(g.Wait(), b.query(ctx, &after, "status")); err != nil {
+	if err := g.Wait(); err != nil {
 		return err
 	}
-	got, want := b.res.Add("large cluster", "pod changes", "1/s", []float64{rate}).Median, 0.98*float64(b.Changes)
-	b.res.Targets = append(b.res.Targets, Target{
-		Name: "large cluster: pod changes per second", Want: fmt.Sprint(">= ", round(want)), Got: got, Met: got >= want,
-	})
-	b.addLimit("large cluster: elections", float64(after.Term-before.Term), 1)
-	return nil
+	c.res.Add(c.label(), "pod changes", "1/s", []float64{rate})
+	_, lastTerm, err := c.findLeader(ctx)
+	c.addLimit(c.label()+": elections", float64(lastTerm-firstTerm), 1)
+	return err
 }
 
-func (b *kubernetesBench) sampleIntercepts(ctx context.Context, leader int) error {
-	first, err := readStat(leader)
-	if err != nil {
-		return err
-	}
-	var latencies, gets, memory []float64
-	start, last := time.Now(), first
-	for i := range b.Intercepts {
-		// The same number of samples makes the two percentiles comparable.
-		asked := time.Now()
-		if err := b.cluster.Admin.Get(ctx, kube.Pods, kubetest.Namespace, "traffic-manager-0", new(corev1.Pod)); err != nil {
-			return err
-		}
-		gets = append(gets, time.Since(asked).Seconds()*1000)
-		ms, err := b.timeIntercept(ctx)
+func (c *largeCluster) sampleIntercepts(ctx context.Context) error {
+	var latencies []float64
+	start := time.Now()
+	for i := range c.Intercepts {
+		ms, err := c.timeIntercept(ctx)
 		if err != nil {
 			return err
 		}
-		if err := sleep(ctx, b.Time*time.Duration(i+1)/time.Duration(b.Intercepts)-time.Since(start)); err != nil {
+		latencies = append(latencies, ms)
+		fmt.Fprintf(c.Progress, "intercept %d of %d: %.0f ms\n", i+1, c.Intercepts, ms)
+		if err := sleep(ctx, c.Time*time.Duration(i+1)/time.Duration(c.Intercepts)-time.Since(start)); err != nil {
 			return err
 		}
-		if last, err = readStat(leader); err != nil {
-			return err
-		}
-		latencies, memory = append(latencies, ms), append(memory, float64(last.ResidentMemory())/(1<<20))
-		fmt.Fprintf(b.Progress, "intercept %d of %d: %.0f ms, leader at %.0f MiB\n", i+1, b.Intercepts, ms, memory[i])
 	}
-	cores := (cpuTime(last) - cpuTime(first)).Seconds() / time.Since(start).Seconds()
-	descriptors, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", leader))
-	if err != nil {
-		return err
+	median := c.res.Add(c.label(), "command to first request", "ms", latencies).Median
+	if c.firstMillis == 0 {
+		c.firstMillis = median
+		return nil
 	}
-	b.res.Add("large cluster", "leader descriptors", "count", []float64{float64(len(descriptors))})
-	b.addLimit("large cluster: leader CPU, cores", b.res.Add("large cluster", "leader CPU", "cores", []float64{cores}).Median, 1)
-	b.addLimit("large cluster: leader RSS, maximum MiB", b.res.Add("large cluster", "leader RSS", "MiB", memory).Max, 1024)
-	b.res.Add("large cluster", "command to first request", "ms", latencies)
-	b.res.Add("large cluster", "pod GET", "ms", gets)
-	b.res.Note("the p99 of a pod GET is %.0f ms, and an intercept on the idle cluster takes %.0f ms", percentile(gets, 99), b.idleMillis)
-	b.addLimit("large cluster: intercept create, p99 ms", percentile(latencies, 99), round(3*percentile(gets, 99)+b.idleMillis))
+	c.addLimit(fmt.Sprintf("%s: start of an intercept, against %d nodes", c.label(), c.Nodes[0]), median/c.firstMillis, 2)
 	return nil
 }

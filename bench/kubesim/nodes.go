@@ -3,189 +3,193 @@
 package kubesim
 
 import (
+	"bufio"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
-	"slices"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
 
+	"trivet/bench/simnode"
 	"trivet/internal/auth/pki"
-	"trivet/internal/build"
 	"trivet/internal/kube"
 	"trivet/internal/rpc/dialer"
-	"trivet/internal/rpc/serverpool"
-	"trivet/node/relayclient"
-	carrierv1 "trivet/proto/trivet/carrier/v1"
-	nodev1 "trivet/proto/trivet/node/v1"
-	"trivet/proto/trivet/node/v1/nodesvc"
+	"trivet/internal/timing/retry"
 	"trivet/test/kit/kubetest"
 )
 
-const connectTimeout = time.Minute
+// NodesCommand is the subcommand of the running program that must call [RunNodes].
+const NodesCommand = "simulate-nodes"
 
-// idleConns is the number of connections that a real node keeps at each relay.
-var idleConns = map[carrierv1.Service]int{
-	carrierv1.Service_SERVICE_TUNNEL: 4, carrierv1.Service_SERVICE_DEBUG: 2,
-	carrierv1.Service_SERVICE_ROWS: 2, carrierv1.Service_SERVICE_INSPECT: 2,
+const (
+	// nodesPerProcess keeps a process below the limit of open files. The nodes of one process share their ticks,
+	// so it also bounds how many of them call a server at the same instant.
+	nodesPerProcess = 250
+	// startInterval is the time between the starts of two nodes.
+	startInterval = 5 * time.Millisecond
+	// countInterval is how often a process reports its connected nodes.
+	countInterval = 250 * time.Millisecond
+)
+
+// A spec describes the nodes of one process.
+type spec struct {
+	RootCert, RootKey []byte
+	// Servers lists the advertised addresses, and Pods maps each to the address of its pod.
+	Servers      []string
+	Pods         map[string]string
+	First, Count int
 }
 
-// Nodes simulates idle node daemons. Each has a certificate, a control stream, a module
-// stream and idle relay connections. The latter go only to the leader, because those to
-// all servers would exceed the descriptor limit of one process.
+// Nodes runs the daemons of the simulated Nodes in child processes; see package simnode.
 type Nodes struct {
-	leader        string // pod name
-	leaderAddress string
-	ca            *pki.CA
-	servers       []string
-	dialer        dialer.Func
-	disconnects   atomic.Int64
-
-	ctx    context.Context
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
+	cluster   *kubetest.Cluster
+	spec      spec // of the next process
+	stop      []func() error
+	connected atomic.Int64
 }
 
-// ConnectNodes starts count nodes, spread over the servers, and returns once each has
-// received its desired state. The caller must close the result.
-func ConnectNodes(ctx context.Context, cluster *kubetest.Cluster, count int, leader string) (_ *Nodes, err error) {
-	n := &Nodes{leader: leader, dialer: func(ctx context.Context, address string) (net.Conn, error) {
-		return cluster.Dialer(kubetest.Node1)(ctx, "tcp", address)
-	}}
-	n.ca, err = cluster.IssuingCA(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if err := n.resolveServers(ctx, cluster.Admin); err != nil {
-		return nil, err
-	}
-	n.ctx, n.cancel = context.WithCancel(ctx)
-	if err := forEach(ctx, count, n.connect); err != nil {
-		n.Close()
-		return nil, err
-	}
-	n.disconnects.Store(0)
-	return n, nil
-}
-
-// resolveServers finds the addresses of the servers' pods.
-func (n *Nodes) resolveServers(ctx context.Context, client *kube.Client) error {
+// NewNodes returns an empty set of nodes for the trivet in cluster. The caller must close it.
+func NewNodes(ctx context.Context, cluster *kubetest.Cluster) (*Nodes, error) {
+	var secret corev1.Secret
 	var published corev1.ConfigMap
-	if err := client.Get(ctx, kube.ConfigMaps, kubetest.Namespace, kube.ClusterConfigMap, &published); err != nil {
-		return err
+	if err := errors.Join(
+		cluster.Admin.Get(ctx, kube.Secrets, kubetest.Namespace, "trivet-ca", &secret),
+		cluster.Admin.Get(ctx, kube.ConfigMaps, kubetest.Namespace, kube.ClusterConfigMap, &published),
+	); err != nil {
+		return nil, err
 	}
-	for server := range strings.FieldsSeq(published.Data[kube.KeyServers]) {
+	s := spec{RootCert: secret.Data["root.crt"], RootKey: secret.Data["root.key"], Pods: make(map[string]string)}
+	s.Servers = strings.Fields(published.Data[kube.KeyServers])
+	for _, server := range s.Servers {
 		host, port, _ := net.SplitHostPort(server)
 		name, _, _ := strings.Cut(host, ".")
 		var pod corev1.Pod
-		if err := client.Get(ctx, kube.Pods, kubetest.Namespace, name, &pod); err != nil {
+		if err := cluster.Admin.Get(ctx, kube.Pods, kubetest.Namespace, name, &pod); err != nil {
+			return nil, err
+		}
+		s.Pods[server] = net.JoinHostPort(pod.Status.PodIP, port)
+	}
+	return &Nodes{cluster: cluster, spec: s}, nil
+}
+
+// Grow starts nodes until there are total.
+func (n *Nodes) Grow(ctx context.Context, total int) error {
+	for ; n.spec.First < total; n.spec.First += n.spec.Count {
+		n.spec.Count = min(total-n.spec.First, nodesPerProcess)
+		if err := n.startProcess(ctx); err != nil {
 			return err
 		}
-		address := net.JoinHostPort(pod.Status.PodIP, port)
-		n.servers = append(n.servers, address)
-		if name == n.leader {
-			n.leaderAddress = address
+		if err := retry.Sleep(ctx, time.Duration(n.spec.Count)*startInterval); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-func (n *Nodes) connect(ctx context.Context, i int) error {
-	name, first := simName(i), i%len(n.servers)
-	creds, err := n.ca.Issue(pki.Template{ID: pki.ID{Cluster: n.ca.Cluster, Role: pki.RoleNode, Name: name}}, time.Now())
+func (n *Nodes) startProcess(ctx context.Context) error {
+	log, err := os.Create(filepath.Join(n.cluster.Dir, simName(n.spec.First)+".log"))
 	if err != nil {
 		return err
 	}
-	pool, err := serverpool.New(serverpool.Config{
-		Servers:     slices.Concat(n.servers[first:], n.servers[:first]),
-		Credentials: serverpool.MutualTLS(pki.NewSource(creds)),
-		Dialer:      n.dialer,
-		Heartbeats:  true,
-	})
-	if err != nil {
+	defer log.Close()
+	cmd := exec.CommandContext(ctx, "/proc/self/exe", NodesCommand)
+	// The nodes stand for other machines, so they should take as little CPU time from the servers as they can.
+	cmd.Stderr, cmd.Env = log, append(os.Environ(), "GOGC=400", "GOMAXPROCS=1")
+	stdin, inErr := cmd.StdinPipe()
+	stdout, outErr := cmd.StdoutPipe()
+	if err := errors.Join(inErr, outErr); err != nil {
 		return err
 	}
-	var lastErr atomic.Value // string
-	synced := make(chan struct{})
-	onState := sync.OnceFunc(func() { close(synced) })
-	n.wg.Go(func() {
-		defer pool.Close()
-		pool.RunStreamNotify(n.ctx, "control", func(ctx context.Context, conn *serverpool.Conn) error {
-			return holdStream(ctx, conn, name, onState)
-		}, func(_ *serverpool.Conn, err error) {
-			n.disconnects.Add(1)
-			lastErr.Store(err.Error())
-		})
-	})
-	select {
-	case <-synced:
-		n.startServices(pool)
-		return nil
-	case <-time.After(connectTimeout):
-		return fmt.Errorf("node %s did not connect; last error: %v", name, lastErr.Load())
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// startServices holds a node's module stream and its idle relay connections.
-func (n *Nodes) startServices(pool *serverpool.Pool) {
-	n.wg.Go(func() {
-		pool.RunStream(n.ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
-			stream, err := nodesvc.NewNodeControlClient(conn).SyncModules(ctx)
-			if err == nil {
-				err = stream.Send(&nodev1.ModuleReport{Report: &nodev1.ModuleReport_Hello{Hello: new(nodev1.ModulesHello)}})
-			}
-			for err == nil {
-				_, err = stream.Recv()
-			}
-			return err
-		})
-	})
-	for service, count := range idleConns {
-		n.wg.Go(func() {
-			relayclient.Run(n.ctx, relayclient.Config{
-				Service: service, IdleConns: count, Pool: pool, Dial: n.dialLeader, Logger: slog.New(slog.DiscardHandler),
-				Serve: func(conn net.Conn, _ string) { _ = conn.Close() },
-			})
-		})
-	}
-}
-
-// dialLeader connects to the leader's advertised address, and blocks for any other.
-func (n *Nodes) dialLeader(ctx context.Context, address string) (net.Conn, error) {
-	if strings.HasPrefix(address, n.leader+".") {
-		return n.dialer(ctx, n.leaderAddress)
-	}
-	<-n.ctx.Done()
-	return nil, n.ctx.Err()
-}
-
-func holdStream(ctx context.Context, conn *serverpool.Conn, name string, onState func()) error {
-	stream, err := nodesvc.NewNodeControlClient(conn).Sync(ctx)
-	if err != nil {
+	if err := n.cluster.Net(kubetest.Node1).Do(cmd.Start); err != nil {
 		return err
 	}
-	hello := &nodev1.NodeHello{Name: name, BootId: name, Version: build.Version, Modules: true, Debug: true}
-	_ = stream.Send(&nodev1.NodeReport{Hello: hello, Workloads: new(nodev1.Workloads)}) // Recv returns the error
-	for {
-		if _, err := stream.Recv(); err != nil {
-			return err
+	n.stop = append(n.stop, func() error { return errors.Join(stdin.Close(), cmd.Wait()) })
+	go func() {
+		for lines := bufio.NewScanner(stdout); lines.Scan(); {
+			change, _ := strconv.ParseInt(lines.Text(), 10, 64) // RunNodes prints only numbers
+			n.connected.Add(change)
 		}
-		onState()
-	}
+	}()
+	return json.NewEncoder(stdin).Encode(n.spec)
 }
 
-// Disconnects returns how often a control stream has failed since all were connected.
-func (n *Nodes) Disconnects() int64 { return n.disconnects.Load() }
+// Connected returns the number of nodes that follow the cluster's state.
+func (n *Nodes) Connected() int { return int(n.connected.Load()) }
 
 // Close stops the nodes.
-func (n *Nodes) Close() {
-	n.cancel()
-	n.wg.Wait()
+func (n *Nodes) Close() (err error) {
+	for _, stop := range n.stop {
+		err = errors.Join(err, stop())
+	}
+	return err
+}
+
+// RunNodes runs the nodes that in describes until that ends. It writes each change of the number of connected
+// nodes to out, as a line.
+func RunNodes(ctx context.Context, in io.Reader, out io.Writer) error {
+	var s spec
+	if err := json.NewDecoder(in).Decode(&s); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		defer cancel()
+		_, _ = io.Copy(io.Discard, in) // an error is an end too
+	}()
+	// Thousands of syncs would stall the disk that the servers use.
+	dir, err := os.MkdirTemp("/dev/shm", "trivet-nodes-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	fleet := &simnode.Fleet{
+		Servers: s.Servers, Dir: dir, Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
+		Dial: func(ctx context.Context, address string) (net.Conn, error) {
+			return dialer.TCP{}.Dial(ctx, s.Pods[address])
+		},
+	}
+	if err := s.start(ctx, fleet); err != nil {
+		return err
+	}
+	for reported := 0; retry.Sleep(ctx, countInterval) == nil; {
+		if now := fleet.Connected(); now != reported {
+			fmt.Fprintln(out, now-reported)
+			reported = now
+		}
+	}
+	return nil
+}
+
+func (s spec) start(ctx context.Context, fleet *simnode.Fleet) error {
+	root, err := pki.ParseRoot(s.RootCert, s.RootKey)
+	if err != nil {
+		return err
+	}
+	ca, err := root.NewCA(time.Now())
+	if err != nil {
+		return err
+	}
+	for i := range s.Count {
+		name := simName(s.First + i)
+		creds, err := ca.Issue(pki.Template{ID: pki.ID{Cluster: ca.Cluster, Role: pki.RoleNode, Name: name}}, time.Now())
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(fleet.Start(ctx, name, creds), retry.Sleep(ctx, startInterval)); err != nil {
+			return err
+		}
+	}
+	return nil
 }

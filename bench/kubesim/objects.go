@@ -44,6 +44,7 @@ type Objects struct {
 	Nodes, Pods int
 	Progress    io.Writer
 
+	added     int // Nodes without pods
 	sets      []*appsv1.ReplicaSet
 	podNames  []string
 	addresses atomic.Uint32
@@ -61,6 +62,13 @@ func forEach(ctx context.Context, n int, fn func(context.Context, int) error) er
 		g.Go(func() error { return fn(running, i) })
 	}
 	return errors.Join(g.Wait(), ctx.Err())
+}
+
+// AddNodes creates Nodes until there are total. The pods stay on the first o.Nodes.
+func (o *Objects) AddNodes(ctx context.Context, total int) error {
+	first := o.Nodes + o.added
+	o.added = total - o.Nodes
+	return forEach(ctx, total-first, func(ctx context.Context, i int) error { return o.createNode(ctx, first+i) })
 }
 
 // Create creates the objects.
@@ -197,7 +205,7 @@ func (o *Objects) replacePod(ctx context.Context, i int) error {
 // Delete deletes the nodes and pods, and leaves the rest to the namespace controller.
 func (o *Objects) Delete(ctx context.Context) error {
 	return errors.Join(
-		forEach(ctx, o.Nodes, func(ctx context.Context, i int) error {
+		forEach(ctx, o.Nodes+o.added, func(ctx context.Context, i int) error {
 			return o.deletion(kube.Nodes).Name(simName(i)).Do(ctx).Error()
 		}),
 		forEach(ctx, o.namespaceCount(), func(ctx context.Context, i int) error {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/bench"
+	"trivet/bench/kubesim"
 )
 
 func newKubernetesCommand(output, exe *string) *cobra.Command {
@@ -25,8 +26,10 @@ func newKubernetesCommand(output, exe *string) *cobra.Command {
   * the time until a filter takes effect on a busy pool of keep-alive connections
   * the duration of many jobs that start at once on one machine
 
-Then add simulated nodes and pods, and keep replacing pods. In this large cluster,
-measure the time to the first intercepted request, and the leader's CPU and memory.
+Then add simulated pods, and more and more simulated nodes. At each size, measure the
+idle leader's descriptors, CPU and memory, and the time to the first intercepted request
+while pods are replaced. At the last size, roll out a module, and measure how the nodes
+return after the leader is killed, and after all servers are.
 
 Requires root and the programs that "make deps" installs. Run it in the source tree.`,
 		Args: cobra.NoArgs,
@@ -36,10 +39,21 @@ Requires root and the programs that "make deps" installs. Run it in the source t
 	f.IntVar(&o.Rounds, "rounds", 15, "Number of intercepts for each kind of login; 0 skips them")
 	f.IntVar(&o.Runs, "runs", 5, "Number of samples for the round trips and the busy pool; 0 skips them")
 	f.IntVar(&o.Jobs, "jobs", 40, "Number of sessions that start at once; 0 skips them")
-	f.IntVar(&o.Nodes, "nodes", 1000, "Number of simulated nodes; 0 skips the large cluster")
-	f.IntVar(&o.Pods, "pods", 30_000, "Number of pods on the simulated nodes")
-	f.IntVar(&o.Changes, "changes", 50, "Pod creations, status updates and deletions per second")
-	f.IntVar(&o.Intercepts, "intercepts", 100, "Number of intercepts in the large cluster")
-	f.DurationVar(&o.Time, "time", time.Minute, "Duration over which to spread the large cluster's intercepts")
+	f.IntSliceVar(&o.Nodes, "nodes", []int{100, 1000, 5000}, "Sizes of the large cluster, in simulated nodes; 0 skips it")
+	f.IntVar(&o.Pods, "pods", 1000, "Number of pods on the simulated nodes")
+	f.IntVar(&o.Changes, "changes", 10, "Pod creations, status updates and deletions per second")
+	f.IntVar(&o.MaxConnections, "max-connections", 0, "Limit on each server's connections, to measure a cluster that is past it")
+	f.IntVar(&o.Intercepts, "intercepts", 20, "Number of intercepts at each size of the large cluster")
+	f.DurationVar(&o.Time, "time", 20*time.Second, "Duration over which to spread those intercepts")
 	return cmd
+}
+
+// newSimulateNodesCommand returns the hidden command that runs some of the large cluster's nodes.
+func newSimulateNodesCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: kubesim.NodesCommand, Hidden: true, Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return kubesim.RunNodes(cmd.Context(), os.Stdin, os.Stdout)
+		},
+	}
 }

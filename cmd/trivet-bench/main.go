@@ -54,6 +54,7 @@ func newRootCommand() *cobra.Command {
 		newTopCommand(&output, &exe),
 		newProfilerCommand(&output, &exe),
 		newKubernetesCommand(&output, &exe),
+		newSimulateNodesCommand(),
 		newPlotCommand(),
 		newPlainGRPCCommand(),
 		newReverseProxyCommand(),
