@@ -77,7 +77,7 @@ func decideNode(root *fsm.Root, name string, streams nodeStreams, now instant, w
 	if !ok {
 		return decision{Done: true}
 	}
-	d := decideAbsence(node, streams.modules, now, wall, lim)
+	d := decideAbsence(root, node, streams.modules, now, wall, lim)
 	expiry := settings.DefaultNodeExpiry
 	if row, ok := root.Config(settings.KeyNodeExpiry); ok {
 		expiry, _ = settings.ParseNodeExpiry(row.GetValue()) // validated on write
@@ -96,7 +96,7 @@ func decideNode(root *fsm.Root, name string, streams nodeStreams, now instant, w
 	}
 	// Each leader counts from its election, so time without a quorum does not count.
 	silent := silence(node, max(streams.control.Since, streams.modules.Since), now, wall)
-	if left := max(expiry-silent, graceLeft(node, streams.control, now, wall, lim)); left > 0 {
+	if left := max(expiry-silent, graceLeft(root, node, streams.control, now, wall, lim)); left > 0 {
 		d.Wake = soonest(d.Wake, min(left, settings.DefaultNodeExpiry)) // a huge delay would overflow
 		return d
 	}
@@ -107,13 +107,13 @@ func decideNode(root *fsm.Root, name string, streams nodeStreams, now instant, w
 // decideAbsence compares a node's absent flag with its module stream. Absence is
 // replicated so that the state machine can enforce wave sizes and a new leader need
 // not wait again for nodes that are long gone.
-func decideAbsence(node *commandv1.NodeRow, stream owner, now instant, wall time.Time, lim *Limits) decision {
+func decideAbsence(root *fsm.Root, node *commandv1.NodeRow, stream owner, now instant, wall time.Time, lim *Limits) decision {
 	upToDate := stream.Present != node.GetModulesAbsent()
 	if upToDate || !node.GetModules() {
 		return decision{}
 	}
 	op := new(commandv1.SetNodePresence)
-	switch left := graceLeft(node, stream, now, wall, lim); {
+	switch left := graceLeft(root, node, stream, now, wall, lim); {
 	case stream.Present:
 		op.Present = []string{node.GetName()}
 	case left > 0:
@@ -124,12 +124,17 @@ func decideAbsence(node *commandv1.NodeRow, stream owner, now instant, wall time
 	return decision{Commands: []*commandv1.Command{{Op: &commandv1.Command_SetNodePresence{SetNodePresence: op}}}}
 }
 
+// nodesPerGrace is the number of nodes that add a second to the grace of each. In a large cluster, nodes
+// spread their reconnections, and this is twice the time that they take; see serverpool.Pool.ReconnectDelay.
+const nodesPerGrace = 80
+
 // graceLeft returns how much longer a disconnected node counts as present.
-func graceLeft(node *commandv1.NodeRow, stream owner, now instant, wall time.Time, lim *Limits) time.Duration {
+func graceLeft(root *fsm.Root, node *commandv1.NodeRow, stream owner, now instant, wall time.Time, lim *Limits) time.Duration {
 	grace := lim.NodeFailoverGrace
 	if stream.Closed {
 		grace = lim.NodeGrace
 	}
+	grace += time.Duration(root.Len(fsm.TableNodes)/nodesPerGrace) * time.Second
 	return grace - silence(node, stream.Since, now, wall)
 }
 

@@ -37,7 +37,9 @@ const (
 	// so it also bounds how many of them call a server at the same instant.
 	nodesPerProcess = 250
 	// startInterval is the time between the starts of two nodes.
-	startInterval = 5 * time.Millisecond
+	startInterval = 15 * time.Millisecond
+	// startTimeout is how long the next process waits for the nodes of the last one.
+	startTimeout = 20 * time.Second
 	// countInterval is how often a process reports its connected nodes.
 	countInterval = 250 * time.Millisecond
 )
@@ -90,8 +92,12 @@ func (n *Nodes) Grow(ctx context.Context, total int) error {
 		if err := n.startProcess(ctx); err != nil {
 			return err
 		}
-		if err := retry.Sleep(ctx, time.Duration(n.spec.Count)*startInterval); err != nil {
-			return err
+		// Real nodes make their handshakes on their own CPUs. Past the servers' limit, some never connect.
+		deadline := time.Now().Add(startTimeout)
+		for n.Connected() < n.spec.First+n.spec.Count && time.Now().Before(deadline) {
+			if err := retry.Sleep(ctx, countInterval); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

@@ -40,9 +40,9 @@ const (
 	maxStateAge = 100 * time.Millisecond
 	// watchInterval is how often a watch looks for a new status.
 	watchInterval = 250 * time.Millisecond
-	// nodesPerInterval is the number of nodes that add a [serverpool.HeartbeatInterval] to the time between
-	// heartbeats. Their cost then does not grow with the cluster, as in Nomad.
-	nodesPerInterval = 1024
+	// For each nodesPerStep nodes, heartbeats come intervalStep further apart. Their cost then hardly grows
+	// with the cluster, as in Nomad.
+	nodesPerStep, intervalStep = 256, serverpool.HeartbeatInterval / 4
 )
 
 // A healthState is the result of a health check.
@@ -50,21 +50,22 @@ type healthState struct {
 	header metadata.MD
 	status healthpb.HealthCheckResponse_ServingStatus
 	taken  time.Time
-	// intervals is the time between heartbeats, in units of [serverpool.HeartbeatInterval].
-	intervals int
+	// interval is the time between heartbeats.
+	interval time.Duration
 }
 
 // readState reports a server that was removed or cannot do its work as not serving, so that
 // callers move to another server.
 func (h *memberHealth) readState() *healthState {
-	s := &healthState{status: healthpb.HealthCheckResponse_SERVING, taken: time.Now(), intervals: 1 + h.nodes()/nodesPerInterval}
+	s := &healthState{status: healthpb.HealthCheckResponse_SERVING, taken: time.Now()}
+	s.interval = serverpool.HeartbeatInterval + time.Duration(h.nodes()/nodesPerStep)*intervalStep
 	servers, avoid := h.members()
 	if avoid {
 		s.status = healthpb.HealthCheckResponse_NOT_SERVING
 	}
 	s.header = metadata.Join(h.access(), metadata.MD{
 		serverpool.MembersKey:   servers,
-		serverpool.HeartbeatKey: {(time.Duration(s.intervals) * serverpool.HeartbeatInterval).String()},
+		serverpool.HeartbeatKey: {s.interval.String()},
 	})
 	h.latest.Store(s)
 	return s
@@ -133,8 +134,8 @@ func (h *memberHealth) sendHeartbeats(stream healthpb.Health_WatchServer) error 
 		if err := stream.Send(&healthpb.HealthCheckResponse{Status: s.status}); err != nil {
 			return err
 		}
-		for range s.intervals {
-			if err := retry.Sleep(ctx, serverpool.HeartbeatInterval); err != nil || h.hasChanged(s) {
+		for left := s.interval; left > 0; left -= serverpool.HeartbeatInterval {
+			if err := retry.Sleep(ctx, min(left, serverpool.HeartbeatInterval)); err != nil || h.hasChanged(s) {
 				return err
 			}
 		}

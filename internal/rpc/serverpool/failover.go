@@ -65,7 +65,7 @@ func isFull(err error) bool { return errs.Reason(err) == ReasonFull }
 // responds. Learned addresses come last, unless last is a learned address. If it returns nil, it also
 // returns one error per configured address.
 func (p *Pool) connectAny(last *server) (*Conn, []error) {
-	untried, slowdown := p.rotation(last), time.Duration(p.slowdown.Load())
+	untried, slowdown := p.rotation(last), p.getSlowdown()
 	if slowdown > 0 {
 		// The nodes of a lost server would otherwise all move to the same one.
 		rand.Shuffle(len(untried), func(i, j int) { untried[i], untried[j] = untried[j], untried[i] })
@@ -197,6 +197,10 @@ func (p *Pool) useAsCurrent(conn *Conn) *Conn {
 				conn = next
 				p.setCurrent(conn)
 			}
+			continue
+		}
+		// An election is usually over before the nodes of a large cluster have all looked for another server.
+		if delay := p.ReconnectDelay(); delay > 0 && (retry.Sleep(conn.active, delay) != nil || conn.serving.Load()) {
 			continue
 		}
 		// Leave only for a server that serves. Without a leader none does, and moving would

@@ -79,7 +79,8 @@ func (c *Conn) detectHang() bool {
 		case <-due:
 			due = tick.After(cfg.PingAfter)
 		}
-		timeout := cfg.PingTimeout
+		// Giving up on a server that is only busy would add the handshakes of all its nodes to its load.
+		timeout := cfg.PingTimeout + c.pool.getSlowdown()
 		if missedHeartbeat {
 			timeout -= cfg.PingTimeout / 2 // that much has passed since it was due
 			missedHeartbeat = false

@@ -27,12 +27,14 @@ const MaxRefusalBackoff = time.Minute
 // ReconnectDelay returns a random time to wait before a connection that was lost is replaced, so that the
 // nodes of a large cluster do not all arrive at once. It is zero while heartbeats come at HeartbeatInterval.
 func (p *Pool) ReconnectDelay() time.Duration {
-	return time.Duration(rand.Float64() * reconnectSpread * float64(p.slowdown.Load()))
+	return time.Duration(rand.Float64() * reconnectSpread * float64(p.getSlowdown()))
 }
 
+func (p *Pool) getSlowdown() time.Duration { return time.Duration(p.slowdown.Load()) }
+
 // reconnectSpread is the longest ReconnectDelay as a multiple of Pool.slowdown. Servers add a second to the
-// interval for each thousand nodes, so that makes about 1,500 handshakes a second.
-const reconnectSpread = 2.5
+// interval for each thousand nodes, so that makes about 500 handshakes a second.
+const reconnectSpread = 6
 
 // learnInterval applies the header of a health check.
 func (p *Pool) learnInterval(header metadata.MD) {
@@ -66,6 +68,6 @@ func (c *Conn) followHeartbeats() (missed bool) {
 		if c.applyHealth(ctx, resp, header) != nil {
 			return false
 		}
-		watchdog.Reset(timeout + time.Duration(c.pool.slowdown.Load()))
+		watchdog.Reset(timeout + c.pool.getSlowdown())
 	}
 }

@@ -65,6 +65,10 @@ func (p *Pool) RunStreamNotify(ctx context.Context, name string, fn Func, notify
 			"stream", name, "server", conn.Server, "err", errs.From(err))
 		var delay time.Duration
 		delay, rotate = policy.next(err)
+		if !conn.broken() {
+			// The next server costs a handshake. After a broken connection, the pool has already waited.
+			delay += p.ReconnectDelay()
+		}
 		if retry.Sleep(ctx, delay) != nil {
 			return
 		}
