@@ -122,8 +122,8 @@ func (c *Condition) Lists(status Status) bool {
 // FormatStatuses describes the statuses of c, as in "502 or 503".
 func (c *Condition) FormatStatuses() string { return strings.Join(c.statuses, " or ") }
 
-// HasText reports whether a match also depends on [Condition.MatchText].
-func (c *Condition) HasText() bool { return c.text != "" }
+// Text returns the text that a matching response must also contain, or "".
+func (c *Condition) Text() string { return c.text }
 
 // Equal reports whether c and o, which may be nil, are the same.
 func (c *Condition) Equal(o *Condition) bool {
@@ -142,7 +142,7 @@ func (c *Condition) String() string {
 	if c != nil && c.slowerThan > 0 {
 		parts = append(parts, "slower than "+c.slowerThan.String())
 	}
-	if c != nil && c.HasText() {
+	if c != nil && c.text != "" {
 		parts = append(parts, fmt.Sprintf("response contains %#q", c.text))
 	}
 	return strings.Join(parts, ", ")

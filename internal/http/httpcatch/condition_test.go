@@ -80,3 +80,12 @@ func TestParse(t *testing.T) {
 		}
 	}
 }
+
+func TestUnknownConditionIsRefused(t *testing.T) {
+	t.Parallel()
+	c := &nodev1.Catch{Statuses: []string{"5xx"}}
+	c.ProtoReflect().SetUnknown([]byte{15 << 3, 1})
+	if _, err := Parse(c); err == nil {
+		t.Error("the condition was ignored")
+	}
+}

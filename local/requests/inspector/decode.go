@@ -5,13 +5,13 @@ import (
 	"unicode/utf8"
 
 	"trivet/client/capture"
-	"trivet/internal/http/httpcatch"
+	"trivet/internal/http/httpbody"
 )
 
-const maxDecoded = httpcatch.MaxDecoded
+const maxDecoded = httpbody.MaxDecoded
 
 // listCodings returns the codings of a captured body in the order of application.
-func listCodings(h capture.Fields) []string { return httpcatch.ListCodings(h.Get) }
+func listCodings(h capture.Fields) []string { return httpbody.ListCodings(h.Get) }
 
 func isText(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' && r != '\t' && r != '\n' && r != '\r' })

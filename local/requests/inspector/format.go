@@ -19,7 +19,7 @@ import (
 
 	"trivet/client/capture"
 	"trivet/internal/http/http1"
-	"trivet/internal/http/httpcatch"
+	"trivet/internal/http/httpbody"
 	"trivet/internal/output/render"
 )
 
@@ -204,9 +204,9 @@ func isFramed(h capture.Fields) bool {
 	return !isBase64 && (strings.HasPrefix(kind, "application/grpc") || strings.HasPrefix(kind, "application/connect+"))
 }
 
-// decodeMessage is like [httpcatch.DecodeBody], but also decompresses gRPC messages. The result is a valid body.
+// decodeMessage is like [httpbody.Decode], but also decompresses gRPC messages. The result is a valid body.
 func decodeMessage(m *capture.Message) (out []byte, err error) {
-	body, err := httpcatch.DecodeBody(m.Body, listCodings(m.Header))
+	body, err := httpbody.Decode(m.Body, listCodings(m.Header))
 	coding := cmp.Or(m.Header.Get("grpc-encoding"), m.Header.Get("connect-content-encoding"))
 	if coding == "" || !isFramed(m.Header) {
 		return body, err
@@ -217,7 +217,7 @@ func decodeMessage(m *capture.Message) (out []byte, err error) {
 		}
 		message, rest, _ := cutFrame(body)
 		if compressed := body[0]&1 != 0; compressed {
-			data, dataErr := httpcatch.DecodeBody(message, []string{coding})
+			data, dataErr := httpbody.Decode(message, []string{coding})
 			out = append(binary.BigEndian.AppendUint32(append(out, body[0]&^1), uint32(len(data))), data...)
 			err = cmp.Or(err, dataErr)
 		} else {

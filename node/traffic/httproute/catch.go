@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/http/httpbody"
 	"trivet/internal/http/httpcatch"
 	"trivet/internal/runtime/panics"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -123,9 +124,10 @@ func (c *Catch) gracePeriod() time.Duration {
 
 // hasText searches a copy, which is nil if it was lost.
 func (c *Catch) hasText(caught *Caught) bool {
-	found, complete := !c.Condition.HasText(), false
+	found, complete := c.Condition.Text() == "", false
 	if caught != nil {
-		found, complete = c.Condition.MatchText(caught.Parts[responseHead], caught.Parts[responseBody], caught.Parts[responseTrailer])
+		parts := caught.Parts
+		found, complete = httpbody.Search(c.Condition.Text(), parts[responseHead], parts[responseBody], parts[responseTrailer])
 		body := caught.Header.GetParts()[responseBody]
 		complete = complete && body.GetKept() == body.GetSize()
 	}
@@ -264,7 +266,7 @@ func (r *recording) checkUnfinished() {
 	r.mu.Lock()
 	parts := r.parts
 	r.mu.Unlock()
-	hasText, _ := r.tap.Catch.Condition.MatchText(parts[responseHead], parts[responseBody], parts[responseTrailer])
+	hasText, _ := httpbody.Search(r.tap.Catch.Condition.Text(), parts[responseHead], parts[responseBody], parts[responseTrailer])
 	recordings{r}.update(func(r *recording) {
 		catch, outcome := r.tap.Catch, r.outcome
 		if r.isPending() {

@@ -1,4 +1,4 @@
-package httpcatch
+package httpbody
 
 import (
 	"bytes"
@@ -10,8 +10,6 @@ import (
 
 	"github.com/andybalholm/brotli"
 	"github.com/klauspost/compress/zstd"
-
-	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 func compress(coding, text string) string {
@@ -23,9 +21,8 @@ func compress(coding, text string) string {
 	return b.String()
 }
 
-func TestMatchText(t *testing.T) {
+func TestSearch(t *testing.T) {
 	t.Parallel()
-	condition, _ := Parse(&nodev1.Catch{ResponseText: `"errors"`})
 	failure := strings.Repeat(`"error"s`, 99) + `{"errors":[]}`
 	for name, c := range map[string]struct {
 		head, body, trailer string
@@ -43,17 +40,8 @@ func TestMatchText(t *testing.T) {
 		"gRPC message":    {"", "", "grpc-message: two %22errors%22\n", true, true},
 		"compressed gRPC": {"grpc-encoding: gzip\n", "x", "", false, false},
 	} {
-		if found, complete := condition.MatchText([]byte(c.head), []byte(c.body), []byte(c.trailer)); found != c.found || complete != c.complete {
+		if found, complete := Search(`"errors"`, []byte(c.head), []byte(c.body), []byte(c.trailer)); found != c.found || complete != c.complete {
 			t.Errorf("%s: found = %t, complete = %t", name, found, complete)
 		}
-	}
-}
-
-func TestUnknownConditionIsRefused(t *testing.T) {
-	t.Parallel()
-	c := &nodev1.Catch{Statuses: []string{"5xx"}}
-	c.ProtoReflect().SetUnknown([]byte{15 << 3, 1})
-	if _, err := Parse(c); err == nil {
-		t.Error("the condition was ignored")
 	}
 }

@@ -1,4 +1,5 @@
-package httpcatch
+// Package httpbody decompresses and searches the bodies of HTTP messages.
+package httpbody
 
 import (
 	"bytes"
@@ -30,11 +31,11 @@ const (
 // decoding lets searches use one core and the memory of one decoder, however many there are.
 var decoding sync.Mutex
 
-// MatchText reports whether a response has the text that c asks for, if any. The head and the trailer
-// are lines of "name: value". If the text is not found, complete says whether all of body could
-// be read. MatchText may wait for other calls, so traffic must not wait for it.
-func (c *Condition) MatchText(head, body, trailer []byte) (found, complete bool) {
-	if c.text == "" {
+// Search reports whether the decoded body or the gRPC message of a response contains text. The head
+// and the trailer are lines of "name: value". If text is not found, complete says whether all of
+// body could be read. Search may wait for other calls, so traffic must not wait for it.
+func Search(text string, head, body, trailer []byte) (found, complete bool) {
+	if text == "" {
 		return true, true
 	}
 	field := func(name string) (values string) {
@@ -49,12 +50,12 @@ func (c *Condition) MatchText(head, body, trailer []byte) (found, complete bool)
 	if codings := ListCodings(field); len(codings) > 0 {
 		decoding.Lock()
 		defer decoding.Unlock()
-		body, err = DecodeBody(body, codings)
+		body, err = Decode(body, codings)
 	}
 	message, _ := url.PathUnescape(field("grpc-message"))
 	// gRPC compresses each message by itself.
 	isOpaque := len(body) > 0 && cmp.Or(field("grpc-encoding"), "identity") != "identity"
-	return bytes.Contains(body, []byte(c.text)) || strings.Contains(message, c.text), err == nil && !isOpaque
+	return bytes.Contains(body, []byte(text)) || strings.Contains(message, text), err == nil && !isOpaque
 }
 
 // ListCodings returns the codings of a body in the order of application. field returns all values of a header.
@@ -64,9 +65,9 @@ func ListCodings(field func(name string) string) []string {
 	return slices.DeleteFunc(codings, func(c string) bool { return c == "identity" || c == "chunked" })
 }
 
-// DecodeBody returns as much as it can decode. It never returns encoded bytes, in which
+// Decode returns as much as it can decode. It never returns encoded bytes, in which
 // credentials could not be masked.
-func DecodeBody(body []byte, codings []string) (_ []byte, firstErr error) {
+func Decode(body []byte, codings []string) (_ []byte, firstErr error) {
 	if len(codings) > maxCodings {
 		return nil, errors.New("too many encodings")
 	}
