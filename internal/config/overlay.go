@@ -52,9 +52,9 @@ var serviceLink = regexp.MustCompile(`^\w+_(SERVICE_HOST=|SERVICE_PORT\w*=|PORT=
 
 // collectVariables adds the fields of the struct v to fields, by the names of their variables.
 func collectVariables(fields map[string]reflect.Value, v reflect.Value, prefix string) {
-	for name, field := range fieldsOf(v.Type()) {
+	for name, field := range Fields(v.Type()) {
 		variable, target := prefix+upperSnake(name), v.FieldByIndex(field.Index)
-		if field.Type.Kind() == reflect.Struct && !isUnmarshaler(field.Type) {
+		if field.Type.Kind() == reflect.Struct && !IsUnmarshaler(field.Type) {
 			collectVariables(fields, target, variable+"_")
 		} else {
 			fields[variable] = target

@@ -43,13 +43,13 @@ func (c *checker) errorf(path, format string, args ...any) {
 }
 
 func (c *checker) checkValue(path string, raw json.RawMessage, t reflect.Type) {
-	for t.Kind() == reflect.Pointer && !isUnmarshaler(t) {
+	for t.Kind() == reflect.Pointer && !IsUnmarshaler(t) {
 		t = t.Elem()
 	}
 	if string(raw) == "null" { // a key without a value keeps the default
 		return
 	}
-	if isUnmarshaler(t) || t.Kind() == reflect.Interface {
+	if IsUnmarshaler(t) || t.Kind() == reflect.Interface {
 		c.checkLeaf(path, raw, t)
 		return
 	}
@@ -96,7 +96,7 @@ func (c *checker) checkList(path string, raw json.RawMessage, t reflect.Type) {
 }
 
 func (c *checker) checkFields(path string, object map[string]json.RawMessage, t reflect.Type) {
-	known := fieldsOf(t)
+	known := Fields(t)
 	names := slices.Sorted(maps.Keys(known))
 	for _, key := range slices.Sorted(maps.Keys(object)) {
 		field, ok := known[key]
@@ -133,13 +133,14 @@ var (
 	textDecoder = reflect.TypeFor[encoding.TextUnmarshaler]()
 )
 
-func isUnmarshaler(t reflect.Type) bool {
+// IsUnmarshaler reports whether t decodes itself from JSON or text.
+func IsUnmarshaler(t reflect.Type) bool {
 	p := reflect.PointerTo(t)
 	return p.Implements(jsonDecoder) || p.Implements(textDecoder)
 }
 
-// fieldsOf returns a struct's fields by JSON key, including promoted fields.
-func fieldsOf(t reflect.Type) map[string]reflect.StructField {
+// Fields returns a struct's fields by JSON key, including promoted fields.
+func Fields(t reflect.Type) map[string]reflect.StructField {
 	out := map[string]reflect.StructField{}
 	for _, f := range reflect.VisibleFields(t) {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")

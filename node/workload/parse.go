@@ -12,7 +12,6 @@ import (
 	"strings"
 
 	"github.com/google/uuid"
-	"github.com/invopop/jsonschema"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/config"
@@ -50,7 +49,8 @@ func IsPodName(text string) bool { return podNamePattern.MatchString(text) }
 // IsKind reports whether text is a valid workload kind.
 func IsKind(text string) bool { return kindPattern.MatchString(text) }
 
-type fileDoc struct {
+// A Document is the content of a workload file, before validation.
+type Document struct {
 	Workloads []fileWorkload `json:"workloads" doc:"Workloads that have pods on this node."`
 }
 
@@ -93,7 +93,7 @@ type filePort struct {
 // Parse parses the named node's workload file. file is used only in the error,
 // which lists all problems.
 func Parse(file, node string, data []byte) (*Set, error) {
-	doc, err := config.Parse[fileDoc](file, data)
+	doc, err := config.Parse[Document](file, data)
 	if err != nil {
 		return nil, err
 	}
@@ -107,10 +107,7 @@ func Parse(file, node string, data []byte) (*Set, error) {
 	return set, nil
 }
 
-// Schema returns the JSON Schema of the workload file.
-func Schema() *jsonschema.Schema { return config.Schema[fileDoc]() }
-
-// parser validates a fileDoc and converts it to a Set.
+// parser validates a Document and converts it to a Set.
 type parser struct {
 	node     string
 	problems []string
@@ -130,7 +127,7 @@ func (p *parser) checkFormat(path string, form *regexp.Regexp, value, want strin
 	}
 }
 
-func (p *parser) parseSet(doc *fileDoc) *Set {
+func (p *parser) parseSet(doc *Document) *Set {
 	var out []*Workload
 	names := map[string]string{}
 	uids := map[string]string{}

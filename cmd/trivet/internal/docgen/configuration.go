@@ -21,7 +21,6 @@ import (
 	"trivet/cluster"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/intercept"
-	"trivet/internal/config"
 	"trivet/node"
 	"trivet/node/workload"
 )
@@ -32,10 +31,10 @@ var configurationTemplate string
 func renderConfiguration(p *page) error {
 	p.title("Configuration reference", "doc tags, values.yaml and cmd/trivet/internal/docgen")
 	return template.Must(template.New("").Funcs(template.FuncMap{
-		"serverSchema":   config.Schema[cluster.ConfigFile],
-		"nodeSchema":     config.Schema[node.Config],
-		"workloadSchema": workload.Schema,
-		"contextSchema":  config.Schema[client.File],
+		"serverSchema":   reflectSchema[cluster.ConfigFile],
+		"nodeSchema":     reflectSchema[node.Config],
+		"workloadSchema": reflectSchema[workload.Document],
+		"contextSchema":  reflectSchema[client.File],
 		"readFile":       os.ReadFile,
 		"schemaTable":    schemaTable,
 		"valuesTable":    valuesTable,
@@ -60,7 +59,7 @@ func checkDescribed(rows [][]string, source string) (err error) {
 	return err
 }
 
-// schemaTable lists the keys in a result of [config.Schema].
+// schemaTable lists the keys in a result of [reflectSchema].
 func schemaTable(s *jsonschema.Schema) (string, error) {
 	rows := schemaRows("", s)
 	return formatTable(rows, "Key", "Type", "Description"), checkDescribed(rows, "a doc tag")

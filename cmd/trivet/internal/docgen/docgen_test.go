@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"trivet/internal/config"
 	_ "trivet/test/kit/strict"
 )
 
@@ -31,7 +30,7 @@ func TestUndescribedKeysFail(t *testing.T) {
 			B int `json:"b"`
 		} `json:"a" doc:"Described."`
 	}
-	_, err = schemaTable(config.Schema[file]())
+	_, err = schemaTable(reflectSchema[file]())
 	if want := "`a[].b` needs a doc tag"; err == nil || err.Error() != want {
 		t.Errorf("schemaTable() = %v, want %s", err, want)
 	}

@@ -1,14 +1,18 @@
-package config
+//go:build linux
+
+package main
 
 import (
 	"reflect"
 
 	"github.com/invopop/jsonschema"
+
+	"trivet/internal/config"
 )
 
-// Schema returns the JSON Schema (draft 2020-12) for files of type T. Descriptions
-// come from the fields' doc tags, and defaults from [Defaulter].
-func Schema[T any]() *jsonschema.Schema {
+// reflectSchema returns the JSON Schema for configuration files of type T. Descriptions
+// come from the fields' doc tags, and defaults from [config.Defaulter].
+func reflectSchema[T any]() *jsonschema.Schema {
 	r := jsonschema.Reflector{
 		Anonymous:                  true,
 		DoNotReference:             true,
@@ -16,7 +20,10 @@ func Schema[T any]() *jsonschema.Schema {
 		Mapper:                     customSchema,
 		LookupComment:              fieldDoc,
 	}
-	v := newWithDefaults[T]()
+	v := new(T)
+	if d, ok := any(v).(config.Defaulter); ok {
+		d.SetDefaults()
+	}
 	s := r.Reflect(v)
 	addDefaults(s, reflect.ValueOf(v).Elem())
 	return s
@@ -25,9 +32,9 @@ func Schema[T any]() *jsonschema.Schema {
 // customSchema returns the schema for t, or nil to derive it by reflection.
 func customSchema(t reflect.Type) *jsonschema.Schema {
 	switch {
-	case t == reflect.TypeFor[Duration]():
+	case t == reflect.TypeFor[config.Duration]():
 		return &jsonschema.Schema{Type: "string", Examples: []any{"500ms", "2h"}}
-	case isUnmarshaler(t):
+	case config.IsUnmarshaler(t):
 		return &jsonschema.Schema{Type: "string"}
 	}
 	return nil
@@ -50,7 +57,7 @@ func addDefaults(s *jsonschema.Schema, v reflect.Value) {
 		s.Default = v.Interface()
 	default:
 		v = reflect.Indirect(v)
-		for key, f := range fieldsOf(v.Type()) {
+		for key, f := range config.Fields(v.Type()) {
 			addDefaults(s.Properties.Value(key), v.FieldByIndex(f.Index))
 		}
 	}

@@ -1,17 +1,49 @@
-package config_test
+//go:build linux
+
+package main
 
 import (
 	"encoding/json"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"trivet/internal/config"
 )
 
+type raftSection struct {
+	ElectionTimeout config.Duration `json:"electionTimeout"`
+	Multiplier      int             `json:"multiplier"`
+}
+
+type common struct {
+	DataDir string `json:"dataDir"`
+}
+
+type serverFile struct {
+	common
+	Listen  string            `json:"listen"`
+	Peers   []peer            `json:"peers"`
+	Tags    []string          `json:"tags"`
+	Labels  map[string]string `json:"labels"`
+	Raft    raftSection       `json:"raft"`
+	Verbose bool              `json:"verbose"`
+}
+
+type peer struct {
+	Name    string `json:"name"`
+	Address string `json:"address"`
+}
+
+func (f *serverFile) SetDefaults() {
+	f.Listen = ":7400"
+	f.Raft = raftSection{ElectionTimeout: config.Duration(500 * time.Millisecond), Multiplier: 1}
+}
+
 func TestSchemaListsEveryKeyWithTypeAndDefault(t *testing.T) {
 	t.Parallel()
-	raw, err := json.Marshal(config.Schema[serverFile]())
+	raw, err := json.Marshal(reflectSchema[serverFile]())
 	if err != nil {
 		t.Fatal(err)
 	}
