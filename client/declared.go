@@ -19,6 +19,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
@@ -41,14 +42,14 @@ func (p *Pod) findDeclared(container string) (*carrierv1.DeclaredContainer, erro
 }
 
 // readData returns the keys of a ConfigMap or a Secret, as the user's kubeconfig may read them.
-func (p *Pool) readData(ctx context.Context, r kube.Resource, namespace, name string) (map[string]string, error) {
+func (p *Pool) readData(ctx context.Context, r kubeapi.Resource, namespace, name string) (map[string]string, error) {
 	if p.kubernetes == nil {
 		return nil, errors.New("this context has no kubeconfig")
 	}
 	data := map[string]string{}
 	var raw map[string][]byte
 	var err error
-	if r == kube.ConfigMaps {
+	if r == kubeapi.ConfigMaps {
 		var configMap corev1.ConfigMap
 		err = p.kubernetes.Client().Get(ctx, r, namespace, name, &configMap)
 		maps.Copy(data, configMap.Data)
@@ -67,7 +68,7 @@ func (p *Pool) readData(ctx context.Context, r kube.Resource, namespace, name st
 // A resolver builds an environment or volumes from a specification, as the kubelet would.
 type resolver struct {
 	// read returns the keys of a ConfigMap or a Secret, and is called once for each.
-	read    func(kube.Resource, string) (map[string]string, error)
+	read    func(kubeapi.Resource, string) (map[string]string, error)
 	objects map[string]dataObject // by KIND/NAME
 	// forbidden has the objects that the user may not read, as KIND/NAME.
 	forbidden []string
@@ -79,7 +80,7 @@ type dataObject struct {
 }
 
 func (p *Pod) newResolver(ctx context.Context) *resolver {
-	return &resolver{objects: map[string]dataObject{}, read: func(r kube.Resource, name string) (map[string]string, error) {
+	return &resolver{objects: map[string]dataObject{}, read: func(r kubeapi.Resource, name string) (map[string]string, error) {
 		return p.pool.readData(ctx, r, p.opts.Namespace, name)
 	}}
 }
@@ -88,16 +89,16 @@ func (p *Pod) newResolver(ctx context.Context) *resolver {
 func (r *resolver) resolve(entries []*carrierv1.DeclaredVariable) (values map[string]string, missing []string) {
 	values = map[string]string{}
 	for _, v := range entries {
-		var resource kube.Resource
+		var resource kubeapi.Resource
 		var name string
 		switch source := v.GetSource().(type) {
 		case *carrierv1.DeclaredVariable_Value:
 			values[v.GetName()] = expandReferences(source.Value, values)
 			continue
 		case *carrierv1.DeclaredVariable_ConfigMap:
-			resource, name = kube.ConfigMaps, source.ConfigMap
+			resource, name = kubeapi.ConfigMaps, source.ConfigMap
 		case *carrierv1.DeclaredVariable_Secret:
-			resource, name = kube.Secrets, source.Secret
+			resource, name = kubeapi.Secrets, source.Secret
 		default:
 			missing = append(missing, fmt.Sprintf("%s (%s)", cmp.Or(v.GetName(), "the content"), v.GetField()))
 			continue
@@ -124,7 +125,7 @@ func (r *resolver) resolve(entries []*carrierv1.DeclaredVariable) (values map[st
 }
 
 // readOnce returns a ConfigMap or a Secret, and its name as KIND/NAME. It remembers errors too.
-func (r *resolver) readOnce(resource kube.Resource, name string) (ref string, o dataObject) {
+func (r *resolver) readOnce(resource kubeapi.Resource, name string) (ref string, o dataObject) {
 	ref = strings.TrimSuffix(resource.Resource, "s") + "/" + name
 	o, known := r.objects[ref]
 	if known {

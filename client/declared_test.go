@@ -11,6 +11,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
@@ -25,13 +26,13 @@ func TestResolveVariables(t *testing.T) {
 		t.Fatal(err)
 	}
 	var reads []string
-	r := &resolver{objects: map[string]dataObject{}, read: func(r kube.Resource, name string) (map[string]string, error) {
+	r := &resolver{objects: map[string]dataObject{}, read: func(r kubeapi.Resource, name string) (map[string]string, error) {
 		reads = append(reads, name)
 		switch {
-		case r == kube.Secrets:
+		case r == kubeapi.Secrets:
 			return nil, errs.New(codes.PermissionDenied, kube.ReasonForbidden, "forbidden")
 		case name == "gone":
-			return nil, kube.Explain(apierrors.NewNotFound(r.GroupResource(), name), kube.Rule{})
+			return nil, kubeapi.Explain(apierrors.NewNotFound(r.GroupResource(), name), kube.Rule{})
 		}
 		return map[string]string{"host": "db", "port": "1"}, nil
 	}}
@@ -49,8 +50,8 @@ func TestResolveVariables(t *testing.T) {
 }
 
 func TestResolveVolume(t *testing.T) {
-	r := &resolver{objects: map[string]dataObject{}, read: func(r kube.Resource, _ string) (map[string]string, error) {
-		if r == kube.Secrets {
+	r := &resolver{objects: map[string]dataObject{}, read: func(r kubeapi.Resource, _ string) (map[string]string, error) {
+		if r == kubeapi.Secrets {
 			return nil, errs.New(codes.PermissionDenied, kube.ReasonForbidden, "forbidden")
 		}
 		return map[string]string{"a": "1", "b": "$$"}, nil

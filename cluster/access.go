@@ -9,7 +9,7 @@ import (
 	"trivet/cluster/kubernetes/login"
 	"trivet/cluster/kubernetes/rbac"
 	"trivet/internal/auth/pki"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 )
 
 // wireAccess builds the authorizer.
@@ -34,7 +34,7 @@ func (s *Server) requireGrant(ctx context.Context, namespace string) error {
 }
 
 // hasGrant may be handed out before wireAccess has run.
-func (s *Server) hasGrant(id pki.ID, user kube.User) bool {
+func (s *Server) hasGrant(id pki.ID, user kubeapi.User) bool {
 	return s.access.HasGrant(grants.Subject{Identity: id.String(), User: user})
 }
 

@@ -22,7 +22,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/config/settings"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -241,7 +241,7 @@ func TestNodeScope(t *testing.T) {
 func TestKubernetesLoginExpires(t *testing.T) {
 	f := newFixture(t, 1)
 	login := func(ttl time.Duration) *grpc.ClientConn {
-		user := kube.NewUser(authenticationv1.UserInfo{Username: "alice", Groups: []string{strings.Repeat("g", pki.MaxAttributesLen-100)}})
+		user := kubeapi.NewUser(authenticationv1.UserInfo{Username: "alice", Groups: []string{strings.Repeat("g", pki.MaxAttributesLen-100)}})
 		id := pki.ID{Cluster: "test", Role: pki.RoleClient, Name: pki.KubernetesName("alice")}
 		creds, err := f.CA.Issue(pki.Template{ID: id, TTL: ttl, Attributes: string(user)}, time.Now())
 		must(t, err)

@@ -21,7 +21,7 @@ import (
 	"trivet/cluster/listener"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/seal"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/limit"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/module/modbundle"
@@ -117,7 +117,7 @@ type Config struct {
 
 // Kubernetes connects a server to the Kubernetes cluster that it runs in.
 type Kubernetes struct {
-	Client *kube.Client
+	Client *kubeapi.Client
 	// Namespace is the namespace of trivet's own pods.
 	Namespace string
 	// PodIP is the address of the server's pod.

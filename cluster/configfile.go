@@ -22,7 +22,7 @@ import (
 	"trivet/internal/build"
 	"trivet/internal/config"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/log/logqueue"
 	"trivet/internal/module/modbundle"
@@ -215,7 +215,7 @@ type kubernetesConfig struct {
 // of a server in a pod.
 func (f *ConfigFile) openKubernetes(ctx context.Context, logger *slog.Logger) (cfg Config, err error) {
 	k := f.Kubernetes
-	client, err := kube.InCluster()
+	client, err := kubeapi.InCluster()
 	if err != nil {
 		return cfg, errs.Errorf(codes.InvalidArgument, "kubernetes.namespace is set: %w", err).
 			WithHint("run the server in a pod that mounts its ServiceAccount token")

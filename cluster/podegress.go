@@ -25,7 +25,7 @@ import (
 	"trivet/internal/config/settings"
 	"trivet/internal/errs"
 	"trivet/internal/health"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/timing/tick"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -71,7 +71,7 @@ func (p *podEgressSetter) newFeed(namespace string) feed.Feed[string] {
 		p.value.Store(ptr.To(latest))
 	}
 	return feed.Feed[string]{
-		Resource: kube.ConfigMaps, Namespace: namespace, Name: configMap,
+		Resource: kubeapi.ConfigMaps, Namespace: namespace, Name: configMap,
 		Trim:    func(o runtime.Object) *string { return ptr.To(o.(*corev1.ConfigMap).Data[podEgressKey]) },
 		Update:  func(_ types.NamespacedName, value *string) { set(value) },
 		Replace: func(all []*string) { set(cmp.Or(all...)) },

@@ -21,7 +21,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/proto/telepresence/manager"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
@@ -52,7 +52,7 @@ func newKubeFixture(t *testing.T) *kubeFixture {
 	k := &kubeFixture{events: map[string][]string{}, changed: make(chan struct{})}
 	api := httptest.NewServer(k)
 	t.Cleanup(api.Close)
-	client, err := kube.NewClient(&rest.Config{Host: api.URL})
+	client, err := kubeapi.NewClient(&rest.Config{Host: api.URL})
 	must(t, err)
 	k.fixture = newFixture(t, 1, func(c *cluster.Config) { c.Kubernetes = &cluster.Kubernetes{Client: client, Namespace: "trivet"} })
 	k.send("ADDED", "Node", "node-1", "", "")

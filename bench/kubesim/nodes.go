@@ -24,6 +24,7 @@ import (
 	"trivet/bench/simnode"
 	"trivet/internal/auth/pki"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/timing/retry"
 	"trivet/test/kit/kubetest"
@@ -66,8 +67,8 @@ func NewNodes(ctx context.Context, cluster *kubetest.Cluster) (*Nodes, error) {
 	var secret corev1.Secret
 	var published corev1.ConfigMap
 	if err := errors.Join(
-		cluster.Admin.Get(ctx, kube.Secrets, kubetest.Namespace, "trivet-ca", &secret),
-		cluster.Admin.Get(ctx, kube.ConfigMaps, kubetest.Namespace, kube.ClusterConfigMap, &published),
+		cluster.Admin.Get(ctx, kubeapi.Secrets, kubetest.Namespace, "trivet-ca", &secret),
+		cluster.Admin.Get(ctx, kubeapi.ConfigMaps, kubetest.Namespace, kube.ClusterConfigMap, &published),
 	); err != nil {
 		return nil, err
 	}
@@ -77,7 +78,7 @@ func NewNodes(ctx context.Context, cluster *kubetest.Cluster) (*Nodes, error) {
 		host, port, _ := net.SplitHostPort(server)
 		name, _, _ := strings.Cut(host, ".")
 		var pod corev1.Pod
-		if err := cluster.Admin.Get(ctx, kube.Pods, kubetest.Namespace, name, &pod); err != nil {
+		if err := cluster.Admin.Get(ctx, kubeapi.Pods, kubetest.Namespace, name, &pod); err != nil {
 			return nil, err
 		}
 		s.Pods[server] = net.JoinHostPort(pod.Status.PodIP, port)

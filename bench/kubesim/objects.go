@@ -19,7 +19,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 	"k8s.io/client-go/rest"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 )
 
 // Prefix starts the names of simulated nodes and namespaces.
@@ -40,7 +40,7 @@ var (
 
 // Objects is a set of Nodes, and of running pods in Deployments with a Service each.
 type Objects struct {
-	Client      *kube.Client
+	Client      *kubeapi.Client
 	Nodes, Pods int
 	Progress    io.Writer
 
@@ -97,7 +97,7 @@ func (o *Objects) Create(ctx context.Context) error {
 }
 
 func (o *Objects) createNode(ctx context.Context, i int) error {
-	return o.Client.Create(ctx, kube.Nodes, "", &corev1.Node{
+	return o.Client.Create(ctx, kubeapi.Nodes, "", &corev1.Node{
 		ObjectMeta: metav1.ObjectMeta{Name: simName(i)},
 		Spec:       corev1.NodeSpec{PodCIDR: fmt.Sprintf("100.%d.%d.0/24", 64+i/256, i%256)},
 		Status:     corev1.NodeStatus{Conditions: []corev1.NodeCondition{{Type: corev1.NodeReady, Status: corev1.ConditionTrue}}},
@@ -139,7 +139,7 @@ func (o *Objects) createDeployment(ctx context.Context, i int) error {
 		ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{"service.kubernetes.io/service-proxy-name": "none"}},
 		Spec:       corev1.ServiceSpec{Selector: labels, Ports: []corev1.ServicePort{{Port: 80, TargetPort: intstr.FromString("http")}}},
 	}
-	return errors.Join(o.Client.Create(ctx, replicaSets, namespace, o.sets[i]), o.Client.Create(ctx, kube.Services, namespace, service))
+	return errors.Join(o.Client.Create(ctx, replicaSets, namespace, o.sets[i]), o.Client.Create(ctx, kubeapi.Services, namespace, service))
 }
 
 func ownedBy(owner metav1.Object, kind string, labels map[string]string) metav1.ObjectMeta {
@@ -154,7 +154,7 @@ func (o *Objects) createPod(ctx context.Context, i int) error {
 	set := o.sets[i/replicas]
 	pod := &corev1.Pod{ObjectMeta: ownedBy(set, "ReplicaSet", set.Labels), Spec: *set.Spec.Template.Spec.DeepCopy()}
 	pod.Spec.NodeName = simName(i % o.Nodes)
-	if err := o.Client.Create(ctx, kube.Pods, set.Namespace, pod); err != nil {
+	if err := o.Client.Create(ctx, kubeapi.Pods, set.Namespace, pod); err != nil {
 		return err
 	}
 	n := o.addresses.Add(1)
@@ -165,7 +165,7 @@ func (o *Objects) createPod(ctx context.Context, i int) error {
 		Name: "app", Ready: true, ContainerID: fmt.Sprintf("containerd://%064x", n),
 		State: corev1.ContainerState{Running: &corev1.ContainerStateRunning{StartedAt: metav1.Now()}},
 	}}
-	return o.Client.Update(ctx, kube.Pods, set.Namespace, pod.Name, pod, "status")
+	return o.Client.Update(ctx, kubeapi.Pods, set.Namespace, pod.Name, pod, "status")
 }
 
 // Churn replaces pods until ctx is done, and returns the achieved changes per second. A
@@ -196,7 +196,7 @@ func (o *Objects) Churn(ctx context.Context, changesPerSecond int) (float64, err
 }
 
 func (o *Objects) replacePod(ctx context.Context, i int) error {
-	if err := o.deletion(kube.Pods).Namespace(o.sets[i/replicas].Namespace).Name(o.podNames[i]).Do(ctx).Error(); err != nil {
+	if err := o.deletion(kubeapi.Pods).Namespace(o.sets[i/replicas].Namespace).Name(o.podNames[i]).Do(ctx).Error(); err != nil {
 		return err
 	}
 	return o.createPod(ctx, i)
@@ -206,17 +206,17 @@ func (o *Objects) replacePod(ctx context.Context, i int) error {
 func (o *Objects) Delete(ctx context.Context) error {
 	return errors.Join(
 		forEach(ctx, o.Nodes+o.added, func(ctx context.Context, i int) error {
-			return o.deletion(kube.Nodes).Name(simName(i)).Do(ctx).Error()
+			return o.deletion(kubeapi.Nodes).Name(simName(i)).Do(ctx).Error()
 		}),
 		forEach(ctx, o.namespaceCount(), func(ctx context.Context, i int) error {
 			return errors.Join(
 				o.deletion(namespaces).Name(simName(i)).Do(ctx).Error(),
-				o.deletion(kube.Pods).Namespace(simName(i)).Do(ctx).Error(),
+				o.deletion(kubeapi.Pods).Namespace(simName(i)).Do(ctx).Error(),
 			)
 		}))
 }
 
 // deletion returns a request that does not wait for a kubelet.
-func (o *Objects) deletion(r kube.Resource) *rest.Request {
+func (o *Objects) deletion(r kubeapi.Resource) *rest.Request {
 	return o.Client.REST(r).Delete().Resource(r.Resource).Param("gracePeriodSeconds", "0")
 }

@@ -23,7 +23,7 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/limit"
 	"trivet/internal/rpc/portmux"
 	"trivet/proto/telepresence/managersvc"
@@ -141,7 +141,7 @@ func (a *admission) admitConn(state tls.ConnectionState, conn portmux.Conn) (por
 	if err != nil {
 		return portmux.Admission{}, err
 	}
-	user := kube.User(pki.Attributes(state.PeerCertificates[0]))
+	user := kubeapi.User(pki.Attributes(state.PeerCertificates[0]))
 	hasGrant := func() bool {
 		// The other roles are grants themselves.
 		return !who.revoked && (id.Role != pki.RoleClient || a.cfg.HasGrant(id, user))

@@ -30,7 +30,7 @@ import (
 	"trivet/cluster/consensus/peers"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/limit"
 	"trivet/internal/rpc/portmux"
 	"trivet/internal/runtime/panics"
@@ -57,7 +57,7 @@ type Config struct {
 	Monitor *limit.Monitor
 	// HasGrant reports whether a user with the client role seems to have a grant, and CheckRevoked
 	// returns an error for a revoked chain. They must not block, and are not called before Serve.
-	HasGrant     func(pki.ID, kube.User) bool
+	HasGrant     func(pki.ID, kubeapi.User) bool
 	CheckRevoked func([]*x509.Certificate) error
 	// VerifyServer authorizes Raft and death watch connections, which bypass the
 	// gRPC interceptors.

@@ -1,3 +1,5 @@
+// Package kube defines the names, RBAC rules and error reasons that the Helm chart, the
+// servers and the clients agree on. The SDK imports it, so it must use no Kubernetes library.
 package kube
 
 import "slices"

@@ -21,7 +21,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/limit"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/runtime/panics"
@@ -107,7 +107,7 @@ func (n *Carriers) recheckClient(chain []*x509.Certificate) error {
 // hasSameGroups keeps a Kubernetes user from carrying streams over to a login with other
 // groups, because their leases are checked with the login that opened them.
 func hasSameGroups(previous, next *x509.Certificate) bool {
-	return kube.SameGroups(kube.User(pki.Attributes(previous)), kube.User(pki.Attributes(next)))
+	return kubeapi.SameGroups(kubeapi.User(pki.Attributes(previous)), kubeapi.User(pki.Attributes(next)))
 }
 
 // verifyGrant returns the session that token grants to client on this node.

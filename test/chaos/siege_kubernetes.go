@@ -32,6 +32,7 @@ import (
 	"trivet/dev/launch"
 	"trivet/internal/config"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/netsim"
 )
@@ -55,7 +56,7 @@ type controlPlane struct {
 	ca    []byte
 	// tokens holds the bearer token of each user.
 	tokens map[string]string
-	admin  *kube.Client
+	admin  *kubeapi.Client
 
 	// The objects of the rendered chart.
 	statefulSet appsv1.StatefulSet
@@ -105,7 +106,7 @@ func (r *run) startControlPlane(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		return k.admin.REST(kube.Pods).Get().AbsPath("/readyz").Do(ctx).Error()
+		return k.admin.REST(kubeapi.Pods).Get().AbsPath("/readyz").Do(ctx).Error()
 	}))
 }
 
@@ -132,8 +133,8 @@ func (r *run) runTool(ctx context.Context, name string, args ...string) (string,
 
 func (k *controlPlane) url() string { return "https://" + addressOf(k.host, apiServerPort) }
 
-func (k *controlPlane) newClient(token string, dial func(context.Context, string) (net.Conn, error)) (*kube.Client, error) {
-	return kube.NewClient(&rest.Config{
+func (k *controlPlane) newClient(token string, dial func(context.Context, string) (net.Conn, error)) (*kubeapi.Client, error) {
+	return kubeapi.NewClient(&rest.Config{
 		Host: k.url(), BearerToken: token, TLSClientConfig: rest.TLSClientConfig{CAData: k.ca},
 		Proxy: http.ProxyURL(nil), WarningHandler: rest.NoWarnings{},
 		Dial: func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) },
@@ -221,7 +222,7 @@ func (k *controlPlane) createAccount(ctx context.Context, namespace, name string
 
 // createPod creates a pod and reports that it runs on host.
 func (k *controlPlane) createPod(ctx context.Context, pod *corev1.Pod, host *netsim.Host) error {
-	if err := k.admin.Create(ctx, kube.Pods, pod.Namespace, pod); err != nil {
+	if err := k.admin.Create(ctx, kubeapi.Pods, pod.Namespace, pod); err != nil {
 		return err
 	}
 	pod.Status.Phase, pod.Status.PodIP = corev1.PodRunning, host.Addr.String()
@@ -229,7 +230,7 @@ func (k *controlPlane) createPod(ctx context.Context, pod *corev1.Pod, host *net
 	pod.Status.ContainerStatuses = []corev1.ContainerStatus{
 		{Name: pod.Spec.Containers[0].Name, Ready: true, State: corev1.ContainerState{Running: &corev1.ContainerStateRunning{}}},
 	}
-	return k.admin.Update(ctx, kube.Pods, pod.Namespace, pod.Name, pod, "status")
+	return k.admin.Update(ctx, kubeapi.Pods, pod.Namespace, pod.Name, pod, "status")
 }
 
 // newChartContainer prepares the container of one of the chart's pods, with its limit and its variables.
@@ -334,9 +335,9 @@ func (r *run) startChartNode(ctx context.Context) error {
 	var errs [4]error
 	n.host, errs[0] = r.addHost(name)
 	n.web, errs[1] = r.addPod(ctx, "web")
-	errs[2] = k.admin.Create(ctx, kube.Nodes, "", &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name}})
+	errs[2] = k.admin.Create(ctx, kubeapi.Nodes, "", &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name}})
 	errs[3] = r.await(ctx, CheckStatus, func(ctx context.Context) error {
-		return k.admin.Get(ctx, kube.ConfigMaps, kubetest.Namespace, kube.ClusterConfigMap, &published)
+		return k.admin.Get(ctx, kubeapi.ConfigMaps, kubetest.Namespace, kube.ClusterConfigMap, &published)
 	})
 	if err := errors.Join(errs[:]...); err != nil {
 		return err

@@ -14,7 +14,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	"trivet/cluster"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/needs"
@@ -76,7 +76,7 @@ func TestUpstreamAgentsOnKubernetes(t *testing.T) {
 	pods := make(podEvents)
 	api := httptest.NewServer(pods)
 	t.Cleanup(api.Close)
-	client, err := kube.NewClient(&rest.Config{Host: api.URL})
+	client, err := kubeapi.NewClient(&rest.Config{Host: api.URL})
 	must(t, err)
 	f := newFixture(t, 1, func(c *cluster.Config) {
 		c.Kubernetes, c.Tricorder.Namespaces = &cluster.Kubernetes{Client: client, Namespace: "trivet"}, []string{"shop"}

@@ -11,7 +11,7 @@ import (
 
 	certificatesv1 "k8s.io/api/certificates/v1"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/output/render"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
@@ -142,7 +142,7 @@ func TestRoleRevocation(t *testing.T) {
 	})
 	wait.For(t, timeout, "the signing requests are deleted", func() error {
 		var list certificatesv1.CertificateSigningRequestList
-		must(t, cluster.Admin.REST(kube.SigningRequests).Get().Resource(kube.SigningRequests.Resource).Do(t.Context()).Into(&list))
+		must(t, cluster.Admin.REST(kubeapi.SigningRequests).Get().Resource(kubeapi.SigningRequests.Resource).Do(t.Context()).Into(&list))
 		for _, req := range list.Items {
 			if req.Spec.Username == sre.name {
 				return fmt.Errorf("%s remains", req.Name)

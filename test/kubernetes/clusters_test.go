@@ -15,7 +15,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/timing/retry"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
@@ -173,9 +173,9 @@ func awaitNodePods(t *testing.T, tag string) {
 // fillNode starts a pod that requests all remaining CPU of a node.
 func fillNode(t *testing.T, name string) {
 	var node corev1.Node
-	must(t, cluster.Admin.Get(t.Context(), kube.Nodes, "", name, &node))
+	must(t, cluster.Admin.Get(t.Context(), kubeapi.Nodes, "", name, &node))
 	var pods corev1.PodList
-	must(t, cluster.Admin.REST(kube.Pods).Get().Resource("pods").Param("fieldSelector", "spec.nodeName="+name).Do(t.Context()).Into(&pods))
+	must(t, cluster.Admin.REST(kubeapi.Pods).Get().Resource("pods").Param("fieldSelector", "spec.nodeName="+name).Do(t.Context()).Into(&pods))
 	free := node.Status.Allocatable.Cpu().MilliValue()
 	for _, pod := range pods.Items {
 		free -= pod.Spec.Containers[0].Resources.Requests.Cpu().MilliValue()
@@ -241,7 +241,7 @@ func reportReady(ctx context.Context, nodes []string) {
 		patch := fmt.Appendf(nil, `{"status": {"conditions": [{"type": "Ready", "status": "True", "lastHeartbeatTime": %q}]}}`, time.Now().Format(time.RFC3339))
 		for _, name := range nodes {
 			// The next heartbeat makes up for a failure.
-			cluster.Admin.REST(kube.Nodes).Patch(types.MergePatchType).Resource("nodes").Name(name).SubResource("status").Body(patch).Do(ctx)
+			cluster.Admin.REST(kubeapi.Nodes).Patch(types.MergePatchType).Resource("nodes").Name(name).SubResource("status").Body(patch).Do(ctx)
 		}
 	}
 }

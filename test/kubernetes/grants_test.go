@@ -23,6 +23,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/wait"
 )
@@ -30,10 +31,10 @@ import (
 type signingRequest = certificatesv1.CertificateSigningRequest
 
 // impersonate returns a client with the rights of a user.
-func impersonate(t *testing.T, name string) *kube.Client {
+func impersonate(t *testing.T, name string) *kubeapi.Client {
 	config := cluster.Admin.Config()
 	config.Impersonate.UserName = name
-	api, err := kube.NewClient(config)
+	api, err := kubeapi.NewClient(config)
 	must(t, err)
 	return api
 }
@@ -47,7 +48,7 @@ func newSigningRequest(t *testing.T, name string) *signingRequest {
 }
 
 // tryCreate returns the API server's answer to the creation of obj, without storing it.
-func tryCreate(t *testing.T, api *kube.Client, r kube.Resource, namespace string, obj runtime.Object) error {
+func tryCreate(t *testing.T, api *kubeapi.Client, r kubeapi.Resource, namespace string, obj runtime.Object) error {
 	return api.REST(r).Post().NamespaceIfScoped(namespace, namespace != "").Resource(r.Resource).Param("dryRun", "All").Body(obj).Do(t.Context()).Error()
 }
 
@@ -116,19 +117,20 @@ func TestLoginCannotFillEtcd(t *testing.T) {
 	} {
 		req := newSigningRequest(t, name(0))
 		tt.change(req)
-		wantRefused(t, tt.name, tryCreate(t, api, kube.SigningRequests, "", req), tt.wantErr)
+		wantRefused(t, tt.name, tryCreate(t, api, kubeapi.SigningRequests, "", req), tt.wantErr)
 	}
-	wantRefused(t, "watch", api.REST(kube.SigningRequests).Get().Resource(kube.SigningRequests.Resource).
+	wantRefused(t, "watch", api.REST(kubeapi.SigningRequests).Get().Resource(kubeapi.SigningRequests.Resource).
 		Param("watch", "true").Param("timeoutSeconds", "1").Do(t.Context()).Error(), "forbidden")
 
 	// More ServiceAccounts give no more names, and the servers free them all.
 	for n := range 64 {
-		must(t, api.Create(t.Context(), kube.SigningRequests, "", newSigningRequest(t, name(n))))
+		must(t, api.Create(t.Context(), kubeapi.SigningRequests, "", newSigningRequest(t, name(n))))
 	}
 	other := impersonate(t, prefix+"other")
-	wantRefused(t, "an account's own name", tryCreate(t, other, kube.SigningRequests, "", newSigningRequest(t, "trivet-0-"+prefix+"other")), "the name must be")
+	wantRefused(t, "an account's own name",
+		tryCreate(t, other, kubeapi.SigningRequests, "", newSigningRequest(t, "trivet-0-"+prefix+"other")), "the name must be")
 	ns.newDeveloper(t, "alice").mustTrivet(t, "list", "-A")
-	wait.For(t, timeout, "the name is free again", func() error { return tryCreate(t, other, kube.SigningRequests, "", newSigningRequest(t, name(63))) })
+	wait.For(t, timeout, "the name is free again", func() error { return tryCreate(t, other, kubeapi.SigningRequests, "", newSigningRequest(t, name(63))) })
 
 	ns.kubectl(t, "delete", "rolebinding", "all")
 	awaitLoginRights(t, prefix+"default", false)
@@ -164,16 +166,17 @@ func TestOtherSigningRequestsAreLeftAlone(t *testing.T) {
 	req.Spec.SignerName = "example.com/x"
 	req.Spec.Request = append(req.Spec.Request, bytes.Repeat([]byte("\n"), 8<<10)...)
 	wait.For(t, timeout, "a user with a right of its own creates any request", func() error {
-		return impersonate(t, issuer).Create(t.Context(), kube.SigningRequests, "", req)
+		return impersonate(t, issuer).Create(t.Context(), kubeapi.SigningRequests, "", req)
 	})
 
 	const message = "only their own objects"
 	server := impersonate(t, "system:serviceaccount:"+kubetest.Namespace+":trivet-server")
-	wantRefused(t, "update by a server", server.Update(t.Context(), kube.SigningRequests, "", req.Name, req, "status"), message)
+	wantRefused(t, "update by a server", server.Update(t.Context(), kubeapi.SigningRequests, "", req.Name, req, "status"), message)
 	wantRefused(t, "deletion by a server",
-		server.REST(kube.SigningRequests).Delete().Resource(kube.SigningRequests.Resource).Name(req.Name).Do(t.Context()).Error(), message)
-	wantRefused(t, "another Secret", tryCreate(t, server, kube.Secrets, kubetest.Namespace, &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Name: "x"}}), message)
-	if err := server.Get(t.Context(), kube.Secrets, ns.name, "x", new(corev1.Secret)); !apierrors.IsForbidden(err) {
+		server.REST(kubeapi.SigningRequests).Delete().Resource(kubeapi.SigningRequests.Resource).Name(req.Name).Do(t.Context()).Error(), message)
+	wantRefused(t, "another Secret",
+		tryCreate(t, server, kubeapi.Secrets, kubetest.Namespace, &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Name: "x"}}), message)
+	if err := server.Get(t.Context(), kubeapi.Secrets, ns.name, "x", new(corev1.Secret)); !apierrors.IsForbidden(err) {
 		t.Errorf("a server reads a user's Secret: %v", err)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"trivet/internal/auth/enroll"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/rpc/dialer"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
@@ -204,7 +205,7 @@ func (ns namespace) createToken(t *testing.T, account, audience, pod string) str
 	if pod != "" {
 		req.Spec.BoundObjectRef = &authenticationv1.BoundObjectReference{APIVersion: "v1", Kind: "Pod", Name: pod}
 	}
-	must(t, cluster.Admin.REST(kube.Pods).Post().Namespace(ns.name).Resource("serviceaccounts").Name(account).SubResource("token").
+	must(t, cluster.Admin.REST(kubeapi.Pods).Post().Namespace(ns.name).Resource("serviceaccounts").Name(account).SubResource("token").
 		Body(&req).Do(t.Context()).Into(&req))
 	return req.Status.Token
 }

@@ -18,7 +18,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/wait"
 )
@@ -112,7 +112,7 @@ func (ns namespace) awaitRollout(t *testing.T, workload string) {
 func (ns namespace) serviceAddress(t *testing.T, name string, port int) string {
 	t.Helper()
 	var svc corev1.Service
-	must(t, cluster.Admin.Get(t.Context(), kube.Services, ns.name, name, &svc))
+	must(t, cluster.Admin.Get(t.Context(), kubeapi.Services, ns.name, name, &svc))
 	return net.JoinHostPort(svc.Spec.ClusterIP, strconv.Itoa(port))
 }
 
@@ -120,7 +120,7 @@ func (ns namespace) serviceAddress(t *testing.T, name string, port int) string {
 func (ns namespace) pods(t *testing.T, selector string) []corev1.Pod {
 	t.Helper()
 	var list corev1.PodList
-	must(t, cluster.Admin.REST(kube.Pods).Get().Namespace(ns.name).Resource("pods").Param("labelSelector", selector).Do(t.Context()).Into(&list))
+	must(t, cluster.Admin.REST(kubeapi.Pods).Get().Namespace(ns.name).Resource("pods").Param("labelSelector", selector).Do(t.Context()).Into(&list))
 	return slices.DeleteFunc(list.Items, func(p corev1.Pod) bool { return p.DeletionTimestamp != nil })
 }
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/needs"
@@ -23,7 +23,7 @@ func TestPodProxyReachesOnlyTheMainPort(t *testing.T) {
 	ns.kubectl(t, "create", "rolebinding", "proxy", "--clusterrole=trivet-developer", "--user", user)
 	awaitLoginRights(t, user, true)
 	for _, name := range []string{"traffic-manager-0", "traffic-manager-0:7401", "traffic-manager-0:8081"} {
-		request := impersonate(t, user).REST(kube.Pods).Get().Namespace(kubetest.Namespace).Resource("pods").Name(name).SubResource("proxy")
+		request := impersonate(t, user).REST(kubeapi.Pods).Get().Namespace(kubetest.Namespace).Resource("pods").Name(name).SubResource("proxy")
 		wantRefused(t, name, request.Do(t.Context()).Error(), "forbidden")
 	}
 }
@@ -82,7 +82,7 @@ func TestPortForwardFailover(t *testing.T) {
 		mark := i.Mark()
 		must(t, cluster.Restart(t.Context(), "kube-apiserver"))
 		wait.For(t, timeout, "the API server is ready", func() error {
-			return cluster.Admin.REST(kube.Pods).Get().AbsPath("/readyz").Do(t.Context()).Error()
+			return cluster.Admin.REST(kubeapi.Pods).Get().AbsPath("/readyz").Do(t.Context()).Error()
 		})
 		i.Await(t, timeout, "connected", mark)
 		awaitBody(t, url, "laptop")

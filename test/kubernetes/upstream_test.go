@@ -20,7 +20,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/tools/clientcmd"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/proto/telepresence/manager"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
@@ -41,18 +41,18 @@ func newUpstreamUser(t *testing.T, u *user) upstreamUser {
 	config, err := clientcmd.BuildConfigFromFlags("", u.kubeconfig)
 	must(t, err)
 	config.Dial = cluster.Dialer(kubetest.Laptop)
-	api, err := kube.NewClient(config)
+	api, err := kubeapi.NewClient(config)
 	must(t, err)
 	var svc corev1.Service
 	wait.For(t, timeout, "the user may log in", func() error {
-		return api.Get(t.Context(), kube.Services, kubetest.Namespace, "traffic-manager", &svc)
+		return api.Get(t.Context(), kubeapi.Services, kubetest.Namespace, "traffic-manager", &svc)
 	})
 	if p := svc.Spec.Ports[0]; p.Name != "api" || p.Port != 8081 {
 		t.Fatalf("Service port = %v, want api and 8081", p)
 	}
 	var pods corev1.PodList
 	selector := metav1.FormatLabelSelector(&metav1.LabelSelector{MatchLabels: svc.Spec.Selector})
-	must(t, api.REST(kube.Pods).Get().Namespace(kubetest.Namespace).Resource("pods").Param("labelSelector", selector).Do(t.Context()).Into(&pods))
+	must(t, api.REST(kubeapi.Pods).Get().Namespace(kubetest.Namespace).Resource("pods").Param("labelSelector", selector).Do(t.Context()).Into(&pods))
 	return upstreamUser{t, u, &pods.Items[0]}
 }
 

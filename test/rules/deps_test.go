@@ -217,7 +217,7 @@ func TestForbiddenDependencies(t *testing.T) {
 }
 
 // heavyPackages would each add much to the first build of trivet. The first three import
-// every Kubernetes API group; package kube has a client for the few that trivet uses.
+// every Kubernetes API group; package kubeapi has a client for the few that trivet uses.
 var heavyPackages = []string{
 	"k8s.io/client-go/kubernetes", "k8s.io/client-go/informers", "k8s.io/client-go/discovery",
 	"google.golang.org/grpc/xds", "github.com/chromedp", "trivet/bench", "trivet/test",

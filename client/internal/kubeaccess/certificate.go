@@ -21,6 +21,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/timing/retry"
 )
 
@@ -210,7 +211,7 @@ func (c *Cluster) createRequest(ctx context.Context, user string, csr *certifica
 	for taken := false; ; taken = true {
 		// Jobs that start together would follow each other through the names in any fixed order.
 		csr.Name = requestName(user, rand.N(requestNames))
-		err := c.client.Load().Create(ctx, kube.SigningRequests, "", csr)
+		err := c.client.Load().Create(ctx, kubeapi.SigningRequests, "", csr)
 		if apierrors.IsAlreadyExists(err) && backoff.Wait(ctx) == nil {
 			continue
 		}
@@ -240,7 +241,7 @@ func (c *Cluster) awaitChain(ctx context.Context, in *Installation, csr *certifi
 	var outage error
 	for backoff := (retry.Backoff{Min: 10 * time.Millisecond, Max: 250 * time.Millisecond}); backoff.Wait(ctx) == nil; {
 		var now certificatesv1.CertificateSigningRequest
-		err := c.client.Load().Get(ctx, kube.SigningRequests, "", csr.Name, &now)
+		err := c.client.Load().Get(ctx, kubeapi.SigningRequests, "", csr.Name, &now)
 		switch {
 		case ctx.Err() != nil:
 			// The loop ends and reports the timeout.

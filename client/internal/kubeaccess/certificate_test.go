@@ -14,7 +14,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	"trivet/internal/auth/pki"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 )
 
 func TestIsFresh(t *testing.T) {
@@ -53,7 +53,7 @@ func (s *nameServer) RoundTrip(req *http.Request) (*http.Response, error) {
 
 func TestJobsOfOneServiceAccountLogInAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		client, err := kube.NewClient(&rest.Config{Host: "http://api", Transport: new(nameServer)})
+		client, err := kubeapi.NewClient(&rest.Config{Host: "http://api", Transport: new(nameServer)})
 		if err != nil {
 			t.Fatal(err)
 		}

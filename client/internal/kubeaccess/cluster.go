@@ -21,6 +21,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 )
 
 // Error reasons.
@@ -55,7 +56,7 @@ type Cluster struct {
 	Server, Namespace string
 
 	opts   Options
-	client atomic.Pointer[kube.Client]
+	client atomic.Pointer[kubeapi.Client]
 	cache  cache
 
 	plugin         singleflight.Group
@@ -79,7 +80,7 @@ func Load(opts Options) (*Cluster, error) {
 	if config.ExecProvider != nil {
 		config.ExecProvider.StdinUnavailable = opts.NonInteractive
 	}
-	client, err := kube.NewClient(config)
+	client, err := kubeapi.NewClient(config)
 	if err != nil {
 		return nil, badKubeconfig(err)
 	}
@@ -136,7 +137,7 @@ func (c *Cluster) readPodConfig() (*rest.Config, error) {
 }
 
 // Client returns the client that calls the API server as the user.
-func (c *Cluster) Client() *kube.Client { return c.client.Load() }
+func (c *Cluster) Client() *kubeapi.Client { return c.client.Load() }
 
 // reload picks up credentials that were written to the kubeconfig since Load. It stays
 // with the same context and API server.

@@ -11,6 +11,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/rpc/dialer"
 )
 
@@ -114,7 +115,7 @@ func (d *Dialer) forward(ctx context.Context, target forwardTarget) (net.Conn, e
 }
 
 // Client returns a client that has the user's own rights at the API server.
-func (d *Dialer) Client() *kube.Client { return d.cluster.client.Load() }
+func (d *Dialer) Client() *kubeapi.Client { return d.cluster.client.Load() }
 
 // Patience returns how long a dial may take before it counts as slow, judging by the latest
 // connection to the API server.

@@ -15,6 +15,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 )
 
 // An Installation describes the servers in a cluster. It is immutable.
@@ -74,7 +75,7 @@ func (c *Cluster) findNamespace(ctx context.Context) (string, error) {
 		return c.opts.ManagerNamespace, nil
 	}
 	var role rbacv1.ClusterRole
-	err := c.client.Load().Get(ctx, kube.ClusterRoles, "", kube.LoginClusterRole, &role)
+	err := c.client.Load().Get(ctx, kubeapi.ClusterRoles, "", kube.LoginClusterRole, &role)
 	namespace := role.Annotations[kube.NamespaceAnnotation]
 	if apierrors.IsNotFound(err) || (err == nil && namespace == "") {
 		return "", errs.New(codes.NotFound, ReasonNotInstalled, "trivet is not installed in %s", c).
@@ -85,7 +86,7 @@ func (c *Cluster) findNamespace(ctx context.Context) (string, error) {
 
 func (c *Cluster) readInstallation(ctx context.Context, namespace string) (*Installation, error) {
 	var m corev1.ConfigMap
-	err := c.client.Load().Get(ctx, kube.ConfigMaps, namespace, kube.ClusterConfigMap, &m)
+	err := c.client.Load().Get(ctx, kubeapi.ConfigMaps, namespace, kube.ClusterConfigMap, &m)
 	in := &Installation{Namespace: namespace, Servers: strings.Fields(m.Data[kube.KeyServers]), CA: m.Data[kube.KeyCA], UID: string(m.UID)}
 	switch {
 	case apierrors.IsNotFound(err) && c.opts.ManagerNamespace != "":
@@ -102,7 +103,7 @@ func (c *Cluster) readInstallation(ctx context.Context, namespace string) (*Inst
 // explainUnpublished says why no server has started, as far as the user may see that.
 func (c *Cluster) explainUnpublished(ctx context.Context, namespace string) error {
 	var pod corev1.Pod
-	_ = c.client.Load().Get(ctx, kube.Pods, namespace, "traffic-manager-0", &pod) // only administrators may
+	_ = c.client.Load().Get(ctx, kubeapi.Pods, namespace, "traffic-manager-0", &pod) // only administrators may
 	for _, condition := range pod.Status.Conditions {
 		if condition.Reason == corev1.PodReasonUnschedulable {
 			return errs.Errorf(codes.Unavailable, "no trivet server is ready: pod %s is Pending: %s", pod.Name, condition.Message).

@@ -12,7 +12,7 @@ import (
 
 	"k8s.io/client-go/rest"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/rpc/dialer"
 )
 
@@ -36,7 +36,7 @@ func (f *forwarder) openProxy(ctx context.Context, target forwardTarget) *tunnel
 		return nil
 	}
 	client := f.client()
-	request := client.REST(kube.Pods).Get().Namespace(target.Namespace).
+	request := client.REST(kubeapi.Pods).Get().Namespace(target.Namespace).
 		Resource("pods").Name(target.Pod + ":" + target.Port).SubResource("proxy")
 	t, err := f.openTunnel(ctx, client.Config(), request.URL().JoinPath("/").String(), upgradeProxy)
 	if err != nil {

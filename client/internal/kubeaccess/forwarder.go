@@ -30,6 +30,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 )
 
 const (
@@ -47,7 +48,7 @@ type forwardTarget struct{ Namespace, Pod, Port string }
 
 // A forwarder opens connections to servers. It is safe for concurrent use.
 type forwarder struct {
-	client func() *kube.Client
+	client func() *kubeapi.Client
 	// useSPDY is set once SPDY has worked where a WebSocket did not.
 	useSPDY atomic.Bool
 	// proxyFailedAt is when a connection through the pod proxy last ended before its first byte.
@@ -75,7 +76,7 @@ type spare struct {
 
 // newForwarder returns a forwarder that calls client for the credentials of each connection.
 // The caller must close it.
-func newForwarder(client func() *kube.Client) *forwarder {
+func newForwarder(client func() *kubeapi.Client) *forwarder {
 	f := &forwarder{client: client, proxyAnswerTimeout: defaultProxyAnswerTimeout}
 	f.ctx, f.cancel = context.WithCancel(context.Background())
 	return f
@@ -132,7 +133,7 @@ func (f *forwarder) takeSpare(match func(*spare) bool) *spare {
 }
 
 // Dial connects to target. ctx does not affect the connection once Dial has returned.
-// Errors come from [kube.Explain], or have code Unavailable. If the port is closed, Dial
+// Errors come from [kubeapi.Explain], or have code Unavailable. If the port is closed, Dial
 // succeeds and the first Read fails.
 func (f *forwarder) Dial(ctx context.Context, target forwardTarget) (net.Conn, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, dialTimeout, errTimeout)
@@ -204,7 +205,7 @@ func (f *forwarder) open(ctx context.Context, target forwardTarget) (*tunnel, er
 
 func (f *forwarder) openPortForward(ctx context.Context, target forwardTarget) (*tunnel, error) {
 	client := f.client()
-	url := client.REST(kube.Pods).Get().Namespace(target.Namespace).
+	url := client.REST(kubeapi.Pods).Get().Namespace(target.Namespace).
 		Resource("pods").Name(target.Pod).SubResource("portforward").URL().String()
 	var refusal error
 	// client-go's WebSocket transport ignores a custom dialer.
@@ -237,7 +238,7 @@ func explain(target forwardTarget, err error) error {
 	case errors.As(err, &status) && !apierrors.IsForbidden(err) && !apierrors.IsUnauthorized(err):
 		return podError(target, err)
 	}
-	return kube.Explain(err, kube.Rule{Verb: "get, create", Resource: "pods/portforward", Namespace: target.Namespace, Name: target.Pod})
+	return kubeapi.Explain(err, kube.Rule{Verb: "get, create", Resource: "pods/portforward", Namespace: target.Namespace, Name: target.Pod})
 }
 
 func podError(target forwardTarget, cause error) *errs.Error {

@@ -20,7 +20,7 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/portforward"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/wait"
 )
@@ -70,11 +70,11 @@ func newForwarderWithProxy(t *testing.T, portForward, proxy http.HandlerFunc) *f
 	mux.Handle("GET /api/v1/namespaces/trivet/pods/server-0:1/proxy/", proxy)
 	server := httptest.NewServer(mux)
 	t.Cleanup(server.Close)
-	client, err := kube.NewClient(&rest.Config{Host: server.URL})
+	client, err := kubeapi.NewClient(&rest.Config{Host: server.URL})
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := newForwarder(func() *kube.Client { return client })
+	f := newForwarder(func() *kubeapi.Client { return client })
 	t.Cleanup(f.Close)
 	return f
 }
@@ -278,13 +278,13 @@ func TestCancelInterruptsUpgrade(t *testing.T) {
 
 func TestCustomDialerIsUsed(t *testing.T) {
 	want := errors.New("custom dialer")
-	client, err := kube.NewClient(&rest.Config{
+	client, err := kubeapi.NewClient(&rest.Config{
 		Host: "http://127.0.0.1:1", Dial: func(context.Context, string, string) (net.Conn, error) { return nil, want },
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := newForwarder(func() *kube.Client { return client })
+	f := newForwarder(func() *kubeapi.Client { return client })
 	defer f.Close()
 	if _, err := f.Dial(t.Context(), echo); !errors.Is(err, want) {
 		t.Errorf("Dial() = %v, want %v", err, want)

@@ -21,6 +21,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/rpc/dialer"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/wait"
@@ -96,7 +97,7 @@ func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, `{"data": {%q: %q, %q: "server-0.svc:7400"}}`, kube.KeyCA, f.ca.RootPEM(), kube.KeyServers)
 	case name == "portforward" && token[2] == "1":
 		w.WriteHeader(http.StatusUnauthorized)
-	case !strings.Contains(r.URL.Path, kube.SigningRequests.Resource):
+	case !strings.Contains(r.URL.Path, kubeapi.SigningRequests.Resource):
 		w.WriteHeader(http.StatusNotFound)
 	case r.Method == http.MethodPost && f.taken > 0:
 		f.taken--

@@ -23,7 +23,7 @@ import (
 	"trivet/internal/auth/ticket"
 	"trivet/internal/config/settings"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/tunnel/carrier"
@@ -53,7 +53,7 @@ func (s *Service) AdmitPodStream(ctx context.Context, req *carrierv1.AdmitPodStr
 func (s *Service) admit(
 	ctx context.Context, g ticket.PodGrant, req *carrierv1.AdmitPodStreamRequest,
 ) (*carrierv1.AdmitPodStreamResponse, error) {
-	stream, sub := req.GetStream(), grants.Subject{Identity: g.Client, User: kube.User(req.GetUser())}
+	stream, sub := req.GetStream(), grants.Subject{Identity: g.Client, User: kubeapi.User(req.GetUser())}
 	verb := carrier.VerbOf(stream)
 	needed := grants.Request{Namespace: g.Namespace, Workload: g.Workload, Verb: grants.Verb(verb)}
 	if err := s.cfg.Access.Require(ctx, sub, needed); err != nil {
@@ -137,7 +137,7 @@ func (s *Service) isStillRouted(ctx context.Context, a *carrierv1.Access, n egre
 		// The destination's workload has its own lease, which may outlast the pod or Service.
 		return !n.Blocks(to)
 	}
-	sub := grants.Subject{Identity: a.GetClient(), User: kube.User(a.GetUser())}
+	sub := grants.Subject{Identity: a.GetClient(), User: kubeapi.User(a.GetUser())}
 	anyOf, _ := s.pods.Requirements(n, egress.Workload{Namespace: a.GetWorkload().GetNamespace(), Name: a.GetWorkload().GetName()}, to)
 	return slices.ContainsFunc(anyOf, func(w egress.Workload) bool {
 		needed := grants.Request{Namespace: w.Namespace, Workload: w.Name, Verb: grants.Connect}

@@ -19,7 +19,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/config/settings"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/runtime/panics"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
@@ -242,7 +242,7 @@ func (s *Service) recheckAll(ctx context.Context, accesses []*heldAccess) {
 // recheck decides an access on the local state. A user keeps an access unless it is
 // definitely denied, so an outage of the API server ends no connections.
 func (s *Service) recheck(ctx context.Context, a *carrierv1.Access, network func() egress.Network) error {
-	sub := grants.Subject{Identity: a.GetClient(), User: kube.User(a.GetUser())}
+	sub := grants.Subject{Identity: a.GetClient(), User: kubeapi.User(a.GetUser())}
 	switch {
 	case a.GetIntercept() != "":
 		return s.recheckIntercept(ctx, a)
@@ -280,7 +280,7 @@ func (s *Service) recheckIntercept(ctx context.Context, a *carrierv1.Access) err
 
 // recheckView updates the view of an observer.
 func (s *Service) recheckView(ctx context.Context, h *heldAccess) error {
-	v, err := s.cfg.Access.View(ctx, grants.Subject{Identity: h.access.GetClient(), User: kube.User(h.access.GetUser())}, h.view)
+	v, err := s.cfg.Access.View(ctx, grants.Subject{Identity: h.access.GetClient(), User: kubeapi.User(h.access.GetUser())}, h.view)
 	if err != nil {
 		return err
 	}

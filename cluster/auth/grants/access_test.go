@@ -22,6 +22,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	commandv1 "trivet/proto/trivet/command/v1"
 	"trivet/test/kit/errtest"
 )
@@ -40,7 +41,7 @@ type world struct {
 
 type fakeRBAC struct{ down *atomic.Bool }
 
-func (f fakeRBAC) Candidates(_ context.Context, user kube.User, _ []string) (rules []kube.Rule, _ error) {
+func (f fakeRBAC) Candidates(_ context.Context, user kubeapi.User, _ []string) (rules []kube.Rule, _ error) {
 	info, err := user.Info()
 	for _, g := range info.Groups {
 		if p := strings.Split(g, "/"); p[2] != "use" {
@@ -50,12 +51,12 @@ func (f fakeRBAC) Candidates(_ context.Context, user kube.User, _ []string) (rul
 	return rules, err
 }
 
-func (f fakeRBAC) Rules(ctx context.Context, user kube.User, verb string) ([]kube.Rule, error) {
+func (f fakeRBAC) Rules(ctx context.Context, user kubeapi.User, verb string) ([]kube.Rule, error) {
 	rules, err := f.Candidates(ctx, user, nil)
 	return slices.DeleteFunc(rules, func(r kube.Rule) bool { return r.Verb != verb }), err
 }
 
-func (f fakeRBAC) Check(_ context.Context, user kube.User, r kube.Rule) (bool, error) {
+func (f fakeRBAC) Check(_ context.Context, user kubeapi.User, r kube.Rule) (bool, error) {
 	if f.down.Load() {
 		return false, errs.New(codes.FailedPrecondition, kube.ReasonUnavailable, "down")
 	}
@@ -67,7 +68,7 @@ func (f fakeRBAC) Check(_ context.Context, user kube.User, r kube.Rule) (bool, e
 }
 
 // Recheck hangs while the API server is down.
-func (f fakeRBAC) Recheck(ctx context.Context, _ string, user kube.User, r kube.Rule) (bool, error) {
+func (f fakeRBAC) Recheck(ctx context.Context, _ string, user kubeapi.User, r kube.Rule) (bool, error) {
 	if f.down.Load() {
 		<-ctx.Done()
 	}
@@ -80,7 +81,7 @@ type countingRBAC struct {
 	reviews int
 }
 
-func (c *countingRBAC) Check(ctx context.Context, user kube.User, r kube.Rule) (bool, error) {
+func (c *countingRBAC) Check(ctx context.Context, user kubeapi.User, r kube.Rule) (bool, error) {
 	c.reviews++
 	return c.RBAC.Check(ctx, user, r)
 }
@@ -94,7 +95,7 @@ func TestAllowsAnyMakesOneReview(t *testing.T) {
 		w := newWorld(t)
 		rbac := &countingRBAC{RBAC: w.cfg.RBAC}
 		w.cfg.RBAC = rbac
-		sub := Subject{Identity: "spiffe://c/client/k8s:u", User: kube.NewUser(authenticationv1.UserInfo{Username: "u", Groups: []string{group}})}
+		sub := Subject{Identity: "spiffe://c/client/k8s:u", User: kubeapi.NewUser(authenticationv1.UserInfo{Username: "u", Groups: []string{group}})}
 		if got, err := w.AllowsAny(t.Context(), sub, reqs); got != want || err != nil || rbac.reviews > 1 {
 			t.Errorf("with %s: AllowsAny() = %t, %v after %d reviews; want %t", group, got, err, rbac.reviews, want)
 		}
@@ -171,7 +172,7 @@ func (w *world) intercept(sub Subject) func() *commandv1.InterceptRow {
 
 func login(role string, grants ...string) Subject {
 	const name = "https://idp/alice"
-	return Subject{Identity: "spiffe://c/" + role + "/k8s:" + name, User: kube.NewUser(authenticationv1.UserInfo{Username: name, Groups: grants})}
+	return Subject{Identity: "spiffe://c/" + role + "/k8s:" + name, User: kubeapi.NewUser(authenticationv1.UserInfo{Username: name, Groups: grants})}
 }
 
 func TestRequireAny(t *testing.T) {

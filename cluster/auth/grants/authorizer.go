@@ -21,6 +21,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -41,10 +42,10 @@ type Core interface {
 
 // RBAC reports the permissions of Kubernetes users. See rbac.Reviewer.
 type RBAC interface {
-	Check(context.Context, kube.User, kube.Rule) (bool, error)
-	Recheck(ctx context.Context, node string, user kube.User, rule kube.Rule) (bool, error)
-	Candidates(ctx context.Context, user kube.User, verbs []string) ([]kube.Rule, error)
-	Rules(ctx context.Context, user kube.User, verb string) ([]kube.Rule, error)
+	Check(context.Context, kubeapi.User, kube.Rule) (bool, error)
+	Recheck(ctx context.Context, node string, user kubeapi.User, rule kube.Rule) (bool, error)
+	Candidates(ctx context.Context, user kubeapi.User, verbs []string) ([]kube.Rule, error)
+	Rules(ctx context.Context, user kubeapi.User, verb string) ([]kube.Rule, error)
 }
 
 // Config configures an Authorizer.
@@ -66,7 +67,7 @@ type Config struct {
 // for concurrent use.
 type Authorizer struct {
 	cfg     Config
-	allowed *lru.Cache // time at which RBAC last allowed a request, by kube.User
+	allowed *lru.Cache // time at which RBAC last allowed a request, by kubeapi.User
 	// rechecked is when Run last completed a round.
 	rechecked atomic.Pointer[time.Time]
 

@@ -12,7 +12,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -131,7 +131,7 @@ func (a *Authorizer) update(ctx context.Context, row *commandv1.InterceptRow, op
 
 // CheckLogin returns nil if sub, who owns row, may see it with the current login.
 func (a *Authorizer) CheckLogin(ctx context.Context, sub Subject, row *commandv1.InterceptRow) error {
-	if kube.SameGroups(sub.User, Owner(row).User) {
+	if kubeapi.SameGroups(sub.User, Owner(row).User) {
 		return nil
 	}
 	return a.Check(ctx, sub, Request{Namespace: row.GetSpec().GetNamespace(), Verb: List})
@@ -166,7 +166,7 @@ func (a *Authorizer) adoptIntercept(
 	switch err := a.checkFamily(checkCtx, sub, row, children); {
 	case IsDenied(err):
 		return a.revoke(ctx, row, err)
-	case kube.SameGroups(sub.User, Owner(row).User):
+	case kubeapi.SameGroups(sub.User, Owner(row).User):
 		// Extra attributes, such as the ID of the credential, change with most logins.
 		return nil
 	case err != nil:

@@ -15,6 +15,7 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/fsm"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/runtime/panics"
 )
 
@@ -38,7 +39,7 @@ func WithNodeRecheck(ctx context.Context) (context.Context, context.CancelFunc) 
 	return context.WithTimeout(withRecheck(ctx, roles.Caller(ctx).Name), nodeRecheckTimeout)
 }
 
-func (a *Authorizer) review(ctx context.Context, user kube.User, rule kube.Rule) (bool, error) {
+func (a *Authorizer) review(ctx context.Context, user kubeapi.User, rule kube.Rule) (bool, error) {
 	switch node, isRecheck := ctx.Value(recheckKey{}).(string); {
 	case a.cfg.RBAC == nil:
 		return false, nil
@@ -49,7 +50,7 @@ func (a *Authorizer) review(ctx context.Context, user kube.User, rule kube.Rule)
 }
 
 // reviewRequest reports whether RBAC allows req.
-func (a *Authorizer) reviewRequest(ctx context.Context, user kube.User, req Request) (bool, error) {
+func (a *Authorizer) reviewRequest(ctx context.Context, user kubeapi.User, req Request) (bool, error) {
 	var rules []kube.Rule
 	for _, verb := range req.Verb.sufficient() {
 		rules = append(rules, kube.WorkloadRule(string(verb), req.Namespace, fsm.PlainName(req.Workload)))
@@ -100,7 +101,7 @@ func (a *Authorizer) AllowsAny(ctx context.Context, sub Subject, reqs []Request)
 
 // findBoundNamespaces returns the namespaces in which RBAC gives user a verb. The empty
 // name stands for all.
-func (a *Authorizer) findBoundNamespaces(ctx context.Context, user kube.User) (map[string]bool, error) {
+func (a *Authorizer) findBoundNamespaces(ctx context.Context, user kubeapi.User) (map[string]bool, error) {
 	if user == "" || a.cfg.RBAC == nil {
 		return map[string]bool{}, nil
 	}
@@ -140,7 +141,7 @@ const (
 )
 
 // confirm reviews rules that the bindings of user grant, and returns a result for each.
-func (a *Authorizer) confirm(ctx context.Context, user kube.User, rules []kube.Rule) []confirmation {
+func (a *Authorizer) confirm(ctx context.Context, user kubeapi.User, rules []kube.Rule) []confirmation {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	results := make([]confirmation, len(rules))
@@ -161,7 +162,7 @@ func CheckEach[T any](items []T, check func(T)) {
 }
 
 // hasAny reports whether user has one of rules. If not, the error comes from the first failed review.
-func (a *Authorizer) hasAny(ctx context.Context, user kube.User, rules []kube.Rule) (bool, error) {
+func (a *Authorizer) hasAny(ctx context.Context, user kubeapi.User, rules []kube.Rule) (bool, error) {
 	var allowed atomic.Bool
 	var group errgroup.Group
 	group.SetLimit(concurrency)

@@ -7,7 +7,7 @@ import (
 
 	"trivet/cluster/auth/roles"
 	"trivet/internal/auth/pki"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -75,7 +75,7 @@ type Subject struct {
 	Identity string
 	// User is empty unless Kubernetes authenticated the subject. Two logins with the same
 	// Identity may differ in it.
-	User kube.User
+	User kubeapi.User
 	// Upstream is set for callers on the upstream port.
 	Upstream bool
 	// Home confines an upstream client on a server that does not serve such clients
@@ -92,7 +92,7 @@ func Caller(ctx context.Context) Subject {
 func SessionOwner(row *commandv1.SessionRow) Subject {
 	return Subject{
 		Identity: row.GetIdentity(),
-		User:     kube.User(row.GetUser()),
+		User:     kubeapi.User(row.GetUser()),
 		Upstream: row.GetUpstream(),
 		Home:     row.GetClient().GetNamespace(),
 	}
@@ -102,7 +102,7 @@ func SessionOwner(row *commandv1.SessionRow) Subject {
 func Owner(row *commandv1.InterceptRow) Subject {
 	return Subject{
 		Identity: row.GetIdentity(),
-		User:     kube.User(row.GetUser()),
+		User:     kubeapi.User(row.GetUser()),
 		Upstream: row.GetUpstream(),
 		Home:     row.GetSpec().GetNamespace(),
 	}

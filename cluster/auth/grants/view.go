@@ -15,6 +15,7 @@ import (
 	"trivet/internal/auth/view"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -99,7 +100,7 @@ func toViewRule(p *commandv1.PolicyRow) *carrierv1.ViewRule {
 
 // narrowToRBAC replaces each rule that allows with the parts of it that the user's bindings grant.
 func (a *Authorizer) narrowToRBAC(
-	ctx context.Context, user kube.User, rules []*carrierv1.ViewRule, previous *carrierv1.View,
+	ctx context.Context, user kubeapi.User, rules []*carrierv1.ViewRule, previous *carrierv1.View,
 ) ([]*carrierv1.ViewRule, error) {
 	bound, err := a.cfg.RBAC.Rules(ctx, user, string(Observe))
 	if err != nil {

@@ -16,12 +16,13 @@ import (
 	"trivet/internal/auth/view"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	commandv1 "trivet/proto/trivet/command/v1"
 	"trivet/test/kit/wait"
 )
 
 func newObserver(rules ...string) Subject {
-	return Subject{Identity: "spiffe://c/client/k8s:u", User: kube.NewUser(authenticationv1.UserInfo{Username: "u", Groups: rules})}
+	return Subject{Identity: "spiffe://c/client/k8s:u", User: kubeapi.NewUser(authenticationv1.UserInfo{Username: "u", Groups: rules})}
 }
 
 func TestViewAgreesWithCheck(t *testing.T) {
@@ -112,7 +113,7 @@ func TestRequireViewNamesTheFix(t *testing.T) {
 // slowRBAC never answers about the namespace "evil".
 type slowRBAC struct{ RBAC }
 
-func (s slowRBAC) Check(ctx context.Context, user kube.User, r kube.Rule) (bool, error) {
+func (s slowRBAC) Check(ctx context.Context, user kubeapi.User, r kube.Rule) (bool, error) {
 	if r.Namespace == "evil" {
 		<-ctx.Done()
 		return false, ctx.Err()

@@ -33,7 +33,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/health"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/rpc/chunks"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
@@ -203,7 +203,7 @@ func TestReauthenticationRequiresTheSameUser(t *testing.T) {
 	f := newFixture(t, 1, nil)
 	login := func(name, group string, age time.Duration) *pki.Credentials {
 		id := pki.ID{Cluster: "test", Role: pki.RoleClient, Name: pki.KubernetesName(name)}
-		user := kube.NewUser(authenticationv1.UserInfo{Username: name, Groups: []string{group}})
+		user := kubeapi.NewUser(authenticationv1.UserInfo{Username: name, Groups: []string{group}})
 		creds, err := f.CA.Issue(pki.Template{ID: id, TTL: time.Hour, Attributes: string(user)}, time.Now().Add(-age))
 		f.wantReason("issue", err, "")
 		return creds

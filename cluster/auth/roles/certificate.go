@@ -10,7 +10,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 )
 
 // Chain returns the certificates of the caller, leaf first, or nil if it has none.
@@ -99,7 +99,7 @@ func (g *Guard) Reauthenticate(ctx context.Context, chain, signature []byte) err
 		return err
 	}
 	// Open streams are authorized with the login that opened them.
-	if !kube.SameGroups(User(ctx), kube.User(pki.Attributes(next[0]))) {
+	if !kubeapi.SameGroups(User(ctx), kubeapi.User(pki.Attributes(next[0]))) {
 		return errs.New(codes.FailedPrecondition, pki.ReasonRefused, "the new login has other groups").WithHint("open a new connection")
 	}
 	g.Connections.ReplaceChain(state.PeerCertificates, next)

@@ -18,7 +18,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/proto/tricorder/deployersvc"
 )
 
@@ -223,7 +223,7 @@ func (g *UpstreamGuard) authenticate(ctx context.Context, host, method string) (
 		return nil, err
 	}
 	id := pki.ID{Cluster: g.Cluster, Role: pki.RoleClient, Name: pki.KubernetesName(user.Username)}
-	return WithUser(WithCaller(ctx, id), kube.NewUser(user)), nil
+	return WithUser(WithCaller(ctx, id), kubeapi.NewUser(user)), nil
 }
 
 // RequireClient returns an error if a caller on the upstream port can only be an agent.

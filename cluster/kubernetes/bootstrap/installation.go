@@ -12,7 +12,7 @@ import (
 	"trivet/internal/auth/provision"
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/timing/retry"
 )
 
@@ -32,7 +32,7 @@ const (
 
 // Config configures [Open]. All fields but Ephemeral are required.
 type Config struct {
-	Client    *kube.Client
+	Client    *kubeapi.Client
 	Namespace string
 	// Cluster is the cluster name of a new CA. An existing CA keeps its name.
 	Cluster string

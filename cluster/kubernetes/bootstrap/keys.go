@@ -22,6 +22,7 @@ import (
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/sys/fsutil"
 )
 
@@ -152,7 +153,7 @@ func (in *Installation) restoreSecret(ctx context.Context) error {
 func (in *Installation) ensureSecret(ctx context.Context, initial func() (*keys, error)) (*keys, error) {
 	for {
 		var secret corev1.Secret
-		err := in.cfg.Client.Get(ctx, kube.Secrets, in.cfg.Namespace, secretName, &secret)
+		err := in.cfg.Client.Get(ctx, kubeapi.Secrets, in.cfg.Namespace, secretName, &secret)
 		if err == nil {
 			return parseKeys("Secret "+secretName, secret.Data)
 		}
@@ -164,7 +165,7 @@ func (in *Installation) ensureSecret(ctx context.Context, initial func() (*keys,
 			return nil, err
 		}
 		secret = corev1.Secret{ObjectMeta: objectMeta(secretName), Immutable: new(true), Data: maps.Clone(k.data)}
-		if err := in.cfg.Client.Create(ctx, kube.Secrets, in.cfg.Namespace, &secret); !apierrors.IsAlreadyExists(err) {
+		if err := in.cfg.Client.Create(ctx, kubeapi.Secrets, in.cfg.Namespace, &secret); !apierrors.IsAlreadyExists(err) {
 			return k, err
 		}
 	}

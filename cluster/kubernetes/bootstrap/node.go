@@ -12,6 +12,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 )
 
 // nodeNameKey is set by Kubernetes 1.30 and later in the review of a pod's token.
@@ -24,7 +25,7 @@ func (in *Installation) AuthenticateNode(ctx context.Context, token string) (str
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	review := authenticationv1.TokenReview{Spec: authenticationv1.TokenReviewSpec{Token: token, Audiences: []string{kube.TokenAudience}}}
-	if err := in.cfg.Client.Create(ctx, kube.TokenReviews, "", &review); err != nil {
+	if err := in.cfg.Client.Create(ctx, kubeapi.TokenReviews, "", &review); err != nil {
 		return "", err
 	}
 	status, account := review.Status, "system:serviceaccount:"+in.cfg.Namespace+":"+nodeAccount

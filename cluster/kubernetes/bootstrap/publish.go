@@ -18,6 +18,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/health"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/timing/retry"
 )
 
@@ -94,9 +95,9 @@ func (in *Installation) writeConfigMap(ctx context.Context, clusterID string) er
 	}
 	cm.Data = data
 	if exists {
-		return in.cfg.Client.Update(ctx, kube.ConfigMaps, in.cfg.Namespace, cm.Name, cm)
+		return in.cfg.Client.Update(ctx, kubeapi.ConfigMaps, in.cfg.Namespace, cm.Name, cm)
 	}
-	return in.cfg.Client.Create(ctx, kube.ConfigMaps, in.cfg.Namespace, cm)
+	return in.cfg.Client.Create(ctx, kubeapi.ConfigMaps, in.cfg.Namespace, cm)
 }
 
 // readConfigMap returns the ConfigMap, ready to be written. It has no data if it is
@@ -109,7 +110,7 @@ func (in *Installation) readConfigMap(ctx context.Context) (cm *corev1.ConfigMap
 		return nil, false, err
 	}
 	cm = &corev1.ConfigMap{ObjectMeta: objectMeta(kube.ClusterConfigMap)}
-	err = in.cfg.Client.Get(ctx, kube.ConfigMaps, in.cfg.Namespace, cm.Name, cm)
+	err = in.cfg.Client.Get(ctx, kubeapi.ConfigMaps, in.cfg.Namespace, cm.Name, cm)
 	if err != nil && !apierrors.IsNotFound(err) {
 		return nil, false, err
 	}

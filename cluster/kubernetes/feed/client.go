@@ -9,17 +9,17 @@ import (
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/tools/cache"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 )
 
 // A Client holds the state that the feeds of one process share. It is safe for concurrent use.
 type Client struct {
-	typed   *kube.Client
+	typed   *kubeapi.Client
 	dynamic *dynamic.DynamicClient
 }
 
 // NewClient returns a Client. A feed that lists again briefly holds its objects twice.
-func NewClient(typed *kube.Client) (*Client, error) {
+func NewClient(typed *kubeapi.Client) (*Client, error) {
 	untyped, err := dynamic.NewForConfigAndClient(typed.Config(), typed.HTTP())
 	if err != nil {
 		return nil, fmt.Errorf("configure Kubernetes client: %w", err)
@@ -28,7 +28,7 @@ func NewClient(typed *kube.Client) (*Client, error) {
 }
 
 // ListWatch returns the API of a resource in a namespace, or in all if that is empty.
-func (c *Client) ListWatch(r kube.Resource, namespace string) *cache.ListWatch {
+func (c *Client) ListWatch(r kubeapi.Resource, namespace string) *cache.ListWatch {
 	if client := c.typed.REST(r); client != nil {
 		return cache.NewFilteredListWatchFromClient(client, r.Resource, namespace, func(*metav1.ListOptions) {})
 	}

@@ -17,7 +17,7 @@ import (
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/klog/v2"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/runtime/panics"
 )
 
@@ -32,7 +32,7 @@ const (
 
 // A Feed follows one resource. Its functions are never called concurrently.
 type Feed[T any] struct {
-	Resource kube.Resource
+	Resource kubeapi.Resource
 	// Namespace and Name, if set, select one object.
 	Namespace, Name string
 

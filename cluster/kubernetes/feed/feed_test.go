@@ -19,7 +19,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/test/kit/wait"
 )
 
@@ -92,7 +92,7 @@ func TestAllPagesAreKept(t *testing.T) {
 	api.add("shop", maxPageObjects, 1<<10)
 	server := httptest.NewServer(api)
 	t.Cleanup(server.Close)
-	typed, err := kube.NewClient(&rest.Config{Host: server.URL})
+	typed, err := kubeapi.NewClient(&rest.Config{Host: server.URL})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -104,7 +104,7 @@ func TestAllPagesAreKept(t *testing.T) {
 	var mu sync.Mutex
 	objects := make(map[types.NamespacedName]*kept)
 	f := Feed[kept]{
-		Resource: kube.ConfigMaps,
+		Resource: kubeapi.ConfigMaps,
 		Trim:     func(o runtime.Object) *kept { return &kept{nameOf(o)} },
 		Update: func(name types.NamespacedName, _ *kept) {
 			mu.Lock()

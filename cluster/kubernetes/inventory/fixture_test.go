@@ -26,7 +26,7 @@ import (
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/kubernetes/feed"
 	"trivet/fsm"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -45,7 +45,7 @@ type fixture struct {
 
 func newUnsynced(t testing.TB, apiServer string) *fixture {
 	fx := &fixture{Machine: fsm.New(fsm.Options{}), t: t}
-	client, err := kube.NewClient(&rest.Config{Host: apiServer})
+	client, err := kubeapi.NewClient(&rest.Config{Host: apiServer})
 	fx.must(err)
 	feeds, err := feed.NewClient(client)
 	fx.must(err)

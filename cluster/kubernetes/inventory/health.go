@@ -20,6 +20,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/health"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/timing/retry"
 	"trivet/internal/timing/tick"
 )
@@ -40,7 +41,7 @@ var errLoading = errs.New(codes.Unavailable, kube.ReasonUnavailable, "workloads 
 	WithHint("retry; if this persists, run `trivet doctor`")
 
 // explain converts an error so that users do not take the server's RBAC for their own.
-func explain(err error, verb string, r kube.Resource) error {
+func explain(err error, verb string, r kubeapi.Resource) error {
 	rule := kube.Rule{Verb: verb, Group: r.Group, Resource: r.Resource}
 	switch {
 	case apierrors.IsForbidden(err):
@@ -51,16 +52,16 @@ func explain(err error, verb string, r kube.Resource) error {
 			"the Kubernetes API server rejected the token of trivet's server").
 			WithHint("ask a cluster administrator to check the servers' ServiceAccount")
 	}
-	return kube.Explain(err, rule)
+	return kubeapi.Explain(err, rule)
 }
 
 func (v *Inventory) pingLoop(ctx context.Context) {
-	services := v.cfg.Feeds.ListWatch(kube.Services, metav1.NamespaceAll)
+	services := v.cfg.Feeds.ListWatch(kubeapi.Services, metav1.NamespaceAll)
 	for tick.Wait(ctx, pingInterval) == nil {
 		pingCtx, cancel := context.WithTimeout(ctx, pingTimeout)
 		_, err := services.ListWithContext(pingCtx, metav1.ListOptions{Limit: 1})
 		cancel()
-		v.setProblem(apiServer, explain(err, "list", kube.Services))
+		v.setProblem(apiServer, explain(err, "list", kubeapi.Services))
 	}
 }
 

@@ -15,32 +15,32 @@ import (
 
 	"trivet/cluster/catalog"
 	"trivet/cluster/kubernetes/feed"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/runtime/panics"
 )
 
 // A source is a watched resource.
 type source struct {
 	kind     string
-	resource kube.Resource
+	resource kubeapi.Resource
 	// optional marks a resource that may be absent and that most requests do not need.
 	optional bool
 }
 
 var sources = []source{
-	{catalog.Pod, kube.Pods, false},
-	{catalog.Service, kube.Services, false},
+	{catalog.Pod, kubeapi.Pods, false},
+	{catalog.Service, kubeapi.Services, false},
 	{catalog.Deployment, appsv1.SchemeGroupVersion.WithResource("deployments"), false},
 	{catalog.ReplicaSet, appsv1.SchemeGroupVersion.WithResource("replicasets"), false},
 	{catalog.StatefulSet, appsv1.SchemeGroupVersion.WithResource("statefulsets"), false},
 	{catalog.DaemonSet, appsv1.SchemeGroupVersion.WithResource("daemonsets"), false},
 	{catalog.Job, batchv1.SchemeGroupVersion.WithResource("jobs"), false},
 	{catalog.CronJob, batchv1.SchemeGroupVersion.WithResource("cronjobs"), false},
-	{kindNode, kube.Nodes, false},
+	{kindNode, kubeapi.Nodes, false},
 	{kindEndpointSlice, discoveryv1.SchemeGroupVersion.WithResource("endpointslices"), false},
 	{kindIngress, networkingv1.SchemeGroupVersion.WithResource("ingresses"), true},
 	{kindServiceCIDR, networkingv1.SchemeGroupVersion.WithResource("servicecidrs"), true},
-	{catalog.Rollout, kube.Resource{Group: "argoproj.io", Version: "v1alpha1", Resource: "rollouts"}, true},
+	{catalog.Rollout, kubeapi.Resource{Group: "argoproj.io", Version: "v1alpha1", Resource: "rollouts"}, true},
 }
 
 // Run follows the API server until ctx is done.

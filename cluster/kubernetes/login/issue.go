@@ -16,6 +16,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 )
 
 // TTL is the lifetime of a certificate. It bounds how long a user's access outlasts a
@@ -75,18 +76,18 @@ func (s *Signer) issue(ctx context.Context, req *request) ([]byte, error) {
 	return chain, nil
 }
 
-func userOf(req *request) kube.User {
+func userOf(req *request) kubeapi.User {
 	info := authenticationv1.UserInfo{
 		Username: req.Spec.Username, UID: req.Spec.UID, Groups: req.Spec.Groups, Extra: map[string]authenticationv1.ExtraValue{},
 	}
 	for key, values := range req.Spec.Extra {
 		info.Extra[key] = authenticationv1.ExtraValue(values)
 	}
-	return kube.NewUser(info)
+	return kubeapi.NewUser(info)
 }
 
 // chooseRole returns the first of the requested roles that user has.
-func (s *Signer) chooseRole(ctx context.Context, req *request, user kube.User) (pki.Role, error) {
+func (s *Signer) chooseRole(ctx context.Context, req *request, user kubeapi.User) (pki.Role, error) {
 	var suggested pki.Role
 	for name := range strings.SplitSeq(cmp.Or(req.Annotations[kube.RolesAnnotation], string(pki.RoleClient)), ",") {
 		role := pki.Role(strings.TrimSpace(name))

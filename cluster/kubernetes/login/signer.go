@@ -22,6 +22,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/runtime/panics"
 )
 
@@ -40,11 +41,11 @@ type request = certificatesv1.CertificateSigningRequest
 
 // Config configures a Signer.
 type Config struct {
-	Client *kube.Client
+	Client *kubeapi.Client
 	// Cluster is the trust domain of the certificates.
 	Cluster string
 	// Check reports whether a user has an RBAC rule.
-	Check func(context.Context, kube.User, kube.Rule) (bool, error)
+	Check func(context.Context, kubeapi.User, kube.Rule) (bool, error)
 	// Issue signs a PEM CSR and returns the PEM chain.
 	Issue    func(t pki.Template, csr []byte) ([]byte, error)
 	Audit    *audit.Log
@@ -83,7 +84,7 @@ func (s *Signer) Run(ctx context.Context) {
 		queue.AddAfter(task{name: req.Name, uid: string(req.UID), delete: true}, delay+retention)
 	}
 	store, informer := cache.NewInformerWithOptions(cache.InformerOptions{
-		ListerWatcher: cache.NewListWatchFromClient(s.cfg.Client.REST(kube.SigningRequests), kube.SigningRequests.Resource, "",
+		ListerWatcher: cache.NewListWatchFromClient(s.cfg.Client.REST(kubeapi.SigningRequests), kubeapi.SigningRequests.Resource, "",
 			fields.OneTermEqualSelector("spec.signerName", kube.SignerName)),
 		ObjectType: &request{}, Transform: trimRequest,
 		Handler: cache.ResourceEventHandlerFuncs{AddFunc: enqueue, UpdateFunc: func(old, obj any) {
@@ -142,12 +143,12 @@ func (s *Signer) runTask(ctx context.Context, t task, store cache.Store) (err er
 	}
 	ctx, cancel := context.WithTimeout(ctx, taskTimeout)
 	defer cancel()
-	r := kube.SigningRequests
+	r := kubeapi.SigningRequests
 	switch {
 	case t.delete:
 		options := metav1.NewPreconditionDeleteOptions(t.uid)
 		err := s.cfg.Client.REST(r).Delete().Resource(r.Resource).Name(t.name).Body(options).Do(ctx).Error()
-		return kube.Explain(err, kube.Rule{Verb: "delete", Group: r.Group, Resource: r.Resource})
+		return kubeapi.Explain(err, kube.Rule{Verb: "delete", Group: r.Group, Resource: r.Resource})
 	case len(req.Status.Certificate) > 0,
 		hasCondition(req, certificatesv1.CertificateDenied),
 		hasCondition(req, certificatesv1.CertificateFailed):
@@ -166,16 +167,16 @@ func (s *Signer) answer(ctx context.Context, req *request) error {
 		refusal := errs.From(err)
 		// Failed, unlike Denied, is valid after an approval.
 		addCondition(req, certificatesv1.CertificateFailed, refusal.Reason, strings.TrimSuffix(refusal.Message+"; "+refusal.Hint, "; "))
-		return s.cfg.Client.Update(ctx, kube.SigningRequests, "", req.Name, req, "status")
+		return s.cfg.Client.Update(ctx, kubeapi.SigningRequests, "", req.Name, req, "status")
 	}
 	if !hasCondition(req, certificatesv1.CertificateApproved) {
 		addCondition(req, certificatesv1.CertificateApproved, "Authenticated", "Approved by trivet")
-		if err := s.cfg.Client.Update(ctx, kube.SigningRequests, "", req.Name, req, "approval"); err != nil {
+		if err := s.cfg.Client.Update(ctx, kubeapi.SigningRequests, "", req.Name, req, "approval"); err != nil {
 			return err
 		}
 	}
 	req.Status.Certificate = chain
-	return s.cfg.Client.Update(ctx, kube.SigningRequests, "", req.Name, req, "status")
+	return s.cfg.Client.Update(ctx, kubeapi.SigningRequests, "", req.Name, req, "status")
 }
 
 func hasCondition(req *request, kind certificatesv1.RequestConditionType) bool {

@@ -21,6 +21,7 @@ import (
 	"trivet/cluster/kubernetes/feed"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/runtime/panics"
 )
 
@@ -121,7 +122,7 @@ func (r *Reviewer) Run(ctx context.Context, feeds *feed.Client) {
 
 // Candidates returns, for each namespace in which a binding gives user one of verbs, one
 // rule that it grants. The caller must confirm the rules with Check.
-func (r *Reviewer) Candidates(ctx context.Context, user kube.User, verbs []string) ([]kube.Rule, error) {
+func (r *Reviewer) Candidates(ctx context.Context, user kubeapi.User, verbs []string) ([]kube.Rule, error) {
 	bound, err := r.bindings.listFor(ctx, user)
 	if err != nil {
 		return nil, err
@@ -142,7 +143,7 @@ func (r *Reviewer) Candidates(ctx context.Context, user kube.User, verbs []strin
 // Rules returns the rules with verb that bindings give user, in a stable order: for each
 // namespace, either one for all workloads or one for each name. The caller must confirm them
 // with Check.
-func (r *Reviewer) Rules(ctx context.Context, user kube.User, verb string) ([]kube.Rule, error) {
+func (r *Reviewer) Rules(ctx context.Context, user kubeapi.User, verb string) ([]kube.Rule, error) {
 	bound, err := r.bindings.listFor(ctx, user)
 	if err != nil {
 		return nil, err
@@ -186,7 +187,7 @@ func (b *bindings) listNames(binding *entry, verb string) (names []string) {
 }
 
 // listFor returns the bindings that name user or one of its groups.
-func (b *bindings) listFor(ctx context.Context, user kube.User) (bound []*entry, _ error) {
+func (b *bindings) listFor(ctx context.Context, user kubeapi.User) (bound []*entry, _ error) {
 	info, err := user.Info()
 	if err != nil {
 		return nil, fmt.Errorf("decode user: %w", err)
@@ -205,7 +206,7 @@ func (b *bindings) listFor(ctx context.Context, user kube.User) (bound []*entry,
 }
 
 // mayGrant returns false if the bindings are known, and do not grant user a rule on workloads.
-func (b *bindings) mayGrant(user kube.User, rule kube.Rule) bool {
+func (b *bindings) mayGrant(user kubeapi.User, rule kube.Rule) bool {
 	if !b.hasSynced() || rule != kube.WorkloadRule(rule.Verb, rule.Namespace, rule.Name) {
 		return true
 	}

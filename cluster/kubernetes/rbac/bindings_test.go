@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	_ "trivet/test/kit/strict"
 )
 
@@ -37,7 +38,7 @@ func TestRules(t *testing.T) {
 	for i := range 300 {
 		grant("zoo", fmt.Sprint(i), "observe", fmt.Sprint(i))
 	}
-	rules, err := r.Rules(t.Context(), kube.NewUser(authenticationv1.UserInfo{Username: "u", Groups: []string{"team"}}), "observe")
+	rules, err := r.Rules(t.Context(), kubeapi.NewUser(authenticationv1.UserInfo{Username: "u", Groups: []string{"team"}}), "observe")
 	var got []string
 	for _, rule := range rules {
 		got = append(got, rule.Namespace+"/"+rule.Name)

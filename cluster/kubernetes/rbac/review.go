@@ -16,6 +16,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/limit"
 	"trivet/internal/runtime/panics"
 )
@@ -41,7 +42,7 @@ const (
 
 // A Reviewer makes and caches SubjectAccessReviews. It is safe for concurrent use.
 type Reviewer struct {
-	client    *kube.Client
+	client    *kubeapi.Client
 	now       func() time.Time
 	decisions *lru.Cache
 	bindings  *bindings
@@ -55,7 +56,7 @@ type Reviewer struct {
 
 // A question asks whether a user has a rule.
 type question struct {
-	user kube.User
+	user kubeapi.User
 	rule kube.Rule
 	// recheck marks access that is already in use. node is set if a node asks about it.
 	recheck bool
@@ -69,7 +70,7 @@ type decision struct {
 }
 
 // New returns a Reviewer. Candidates requires a concurrent call to Run.
-func New(client *kube.Client) *Reviewer {
+func New(client *kubeapi.Client) *Reviewer {
 	return &Reviewer{
 		client: client, now: time.Now, decisions: lru.New(maxDecisions), bindings: newBindings(),
 		requests:        semaphore.NewWeighted(maxReviews),
@@ -82,14 +83,14 @@ func New(client *kube.Client) *Reviewer {
 
 // Check reports whether user has rule. An error means that the answer is unknown; it
 // never has the code PermissionDenied.
-func (r *Reviewer) Check(ctx context.Context, user kube.User, rule kube.Rule) (bool, error) {
+func (r *Reviewer) Check(ctx context.Context, user kubeapi.User, rule kube.Rule) (bool, error) {
 	return r.decide(ctx, question{user: user, rule: rule})
 }
 
 // Recheck is like Check, for access that is already in use. node names the node that asks,
 // and is empty for the server's own checks. It starts the review even if ctx is done, so that the
 // next round of checks finds the answer in the cache, however far this round came.
-func (r *Reviewer) Recheck(ctx context.Context, node string, user kube.User, rule kube.Rule) (bool, error) {
+func (r *Reviewer) Recheck(ctx context.Context, node string, user kubeapi.User, rule kube.Rule) (bool, error) {
 	return r.decide(ctx, question{user: user, rule: rule, recheck: true, node: node})
 }
 
@@ -127,7 +128,7 @@ func (r *Reviewer) decide(ctx context.Context, q question) (bool, error) {
 // reviewUnbound rechecks a rule that no watched binding grants, after its review has failed. Slow
 // reviews must not prevent revocation, and an outage must not cause it. So a second failure is a
 // denial, if the API server answers a question without a namespace both before and after it.
-func (r *Reviewer) reviewUnbound(ctx context.Context, user kube.User, rule kube.Rule) (decision, error) {
+func (r *Reviewer) reviewUnbound(ctx context.Context, user kubeapi.User, rule kube.Rule) (decision, error) {
 	here := question{user: user, rule: rule, recheck: true}
 	everywhere := here
 	everywhere.rule.Namespace = ""
@@ -177,7 +178,7 @@ func (r *Reviewer) review(ctx context.Context, q question) (decision, error) {
 		defer quota.Release(caller)
 	}
 	if err := lane.Acquire(ctx, 1); err != nil {
-		return decision{}, kube.Explain(err, rule)
+		return decision{}, kubeapi.Explain(err, rule)
 	}
 	defer lane.Release(1)
 	review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{
@@ -190,7 +191,7 @@ func (r *Reviewer) review(ctx context.Context, q question) (decision, error) {
 		review.Spec.Extra[key] = authorizationv1.ExtraValue(values)
 	}
 	d := decision{generation: r.bindings.generation.Load()}
-	err = r.client.Create(ctx, kube.SubjectAccessReviews, "", review)
+	err = r.client.Create(ctx, kubeapi.SubjectAccessReviews, "", review)
 	d.allowed, d.at = review.Status.Allowed, r.now()
 	return d, err
 }

@@ -26,12 +26,13 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/timing/retry"
 )
 
 func newReviewer(t *testing.T, config *rest.Config) *Reviewer {
 	t.Helper()
-	client, err := kube.NewClient(config)
+	client, err := kubeapi.NewClient(config)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +59,7 @@ func TestReviewCache(t *testing.T) {
 	r.now = func() time.Time { return now }
 	check := func(scope string, want bool, wantReviews int32) error {
 		t.Helper()
-		user := kube.NewUser(authenticationv1.UserInfo{
+		user := kubeapi.NewUser(authenticationv1.UserInfo{
 			Username: "alice", UID: "7", Groups: []string{"dev"}, Extra: map[string]authenticationv1.ExtraValue{"scope": {scope}},
 		})
 		got, err := r.Check(t.Context(), user, kube.WorkloadRule("steal", "a", "web"))
@@ -86,7 +87,7 @@ func TestOneUserCannotFillTheQueue(t *testing.T) {
 		r := newReviewer(t, &rest.Config{Host: "http://api"})
 		r.requests = semaphore.NewWeighted(0) // every review queues until it times out
 		isRefused := func(name string, n int) bool {
-			user := kube.NewUser(authenticationv1.UserInfo{Username: name})
+			user := kubeapi.NewUser(authenticationv1.UserInfo{Username: name})
 			_, err := r.Check(t.Context(), user, kube.WorkloadRule("steal", fmt.Sprint(n), ""))
 			return strings.Contains(err.Error(), "too many checks")
 		}
@@ -108,7 +109,7 @@ func TestFullNodeStillRechecksRoles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReviewer(t, &rest.Config{Host: "http://api", Transport: slowAPIServer{}})
 		r.rechecks = semaphore.NewWeighted(0) // every review in a namespace queues until it times out
-		user := kube.NewUser(authenticationv1.UserInfo{Username: "alice"})
+		user := kubeapi.NewUser(authenticationv1.UserInfo{Username: "alice"})
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		for n := range maxNodeReviews {
@@ -136,7 +137,7 @@ func TestOneNodeCannotBlockRechecks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReviewer(t, &rest.Config{Host: "http://api", Transport: slowAPIServer{}})
 		recheck := func(node, user string) error {
-			_, err := r.Recheck(t.Context(), node, kube.NewUser(authenticationv1.UserInfo{Username: user}), kube.WorkloadRule("steal", "a", ""))
+			_, err := r.Recheck(t.Context(), node, kubeapi.NewUser(authenticationv1.UserInfo{Username: user}), kube.WorkloadRule("steal", "a", ""))
 			return err
 		}
 		var wg sync.WaitGroup
@@ -158,7 +159,7 @@ func TestJobsOfOneUserAreAllReviewed(t *testing.T) {
 		defer wg.Wait()
 		for job := range 40 {
 			// Each job has its own token, so they share no decision.
-			user := kube.NewUser(authenticationv1.UserInfo{Username: "system:serviceaccount:shop:ci", UID: fmt.Sprint(job)})
+			user := kubeapi.NewUser(authenticationv1.UserInfo{Username: "system:serviceaccount:shop:ci", UID: fmt.Sprint(job)})
 			for _, verb := range []string{"steal", "copy", "connect", "env", "files", "observe"} {
 				wg.Go(func() {
 					if _, err := r.Check(t.Context(), user, kube.WorkloadRule(verb, "shop", "web")); err != nil {
@@ -192,7 +193,7 @@ func (hostileAPIServer) RoundTrip(req *http.Request) (*http.Response, error) {
 func TestLateRecheckFillsTheCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReviewer(t, &rest.Config{Host: "http://api", Transport: slowAPIServer{}})
-		user, rule := kube.NewUser(authenticationv1.UserInfo{Username: "alice"}), kube.WorkloadRule("steal", "shop", "")
+		user, rule := kubeapi.NewUser(authenticationv1.UserInfo{Username: "alice"}), kube.WorkloadRule("steal", "shop", "")
 		late, cancel := context.WithCancel(t.Context())
 		cancel()
 		if _, err := r.Recheck(late, "node", user, rule); err == nil {
@@ -229,13 +230,13 @@ func TestSlowNamespaceCannotPreventRevocation(t *testing.T) {
 			if tc.outage {
 				r.clusterRechecks = semaphore.NewWeighted(0)
 			}
-			user, denied := kube.NewUser(authenticationv1.UserInfo{Username: tc.user}), false
+			user, denied := kubeapi.NewUser(authenticationv1.UserInfo{Username: tc.user}), false
 			rule := kube.WorkloadRule("steal", "slow", "web")
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			for round := 0; !denied && round < 3; round++ {
 				for n := 0; tc.flood && n < 8*maxNodeReviews; n++ {
-					login := kube.NewUser(authenticationv1.UserInfo{Username: "alice", UID: fmt.Sprint(n)})
+					login := kubeapi.NewUser(authenticationv1.UserInfo{Username: "alice", UID: fmt.Sprint(n)})
 					wg.Go(func() { _, _ = r.Recheck(t.Context(), "node", login, rule) })
 				}
 				synctest.Wait()

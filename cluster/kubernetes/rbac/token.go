@@ -15,6 +15,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/limit"
 )
 
@@ -26,7 +27,7 @@ const unknownTokenRate, unknownTokenBurst = 50, 200
 
 // Tokens authenticates bearer tokens with TokenReviews. It is safe for concurrent use.
 type Tokens struct {
-	client  *kube.Client
+	client  *kubeapi.Client
 	unknown *limit.Rate
 	slots   *semaphore.Weighted
 	valid   *lru.Cache // SHA-256 of a token to reviewedToken
@@ -38,7 +39,7 @@ type reviewedToken struct {
 }
 
 // NewTokens returns a Tokens with an empty cache.
-func NewTokens(client *kube.Client) *Tokens {
+func NewTokens(client *kubeapi.Client) *Tokens {
 	return &Tokens{
 		client: client, unknown: limit.NewRate(unknownTokenRate, unknownTokenBurst),
 		slots: semaphore.NewWeighted(maxReviews), valid: lru.New(maxTokens),
@@ -63,7 +64,7 @@ func (t *Tokens) Review(ctx context.Context, token string) (user authenticationv
 	}
 	defer t.slots.Release(1)
 	review := &authenticationv1.TokenReview{Spec: authenticationv1.TokenReviewSpec{Token: token}}
-	if err := t.client.Create(ctx, kube.TokenReviews, "", review); err != nil {
+	if err := t.client.Create(ctx, kubeapi.TokenReviews, "", review); err != nil {
 		return user, unavailable(err)
 	}
 	if !review.Status.Authenticated {

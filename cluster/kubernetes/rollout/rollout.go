@@ -16,7 +16,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"trivet/cluster/kubernetes/feed"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/timing/retry"
 )
@@ -31,11 +31,11 @@ type pod struct {
 }
 
 // Run makes room for the new node pods in trivet's namespace until ctx is done.
-func Run(ctx context.Context, client *kube.Client, feeds *feed.Client, namespace string, isLeader func() bool, log *slog.Logger) {
+func Run(ctx context.Context, client *kubeapi.Client, feeds *feed.Client, namespace string, isLeader func() bool, log *slog.Logger) {
 	pods := &podCache{byName: map[string]*pod{}}
 	wg, ctx := panics.WithContext(ctx)
 	defer wg.Stop()
-	watch := feed.Feed[pod]{Resource: kube.Pods, Namespace: namespace, Trim: trim, Update: pods.update, Replace: pods.replace}
+	watch := feed.Feed[pod]{Resource: kubeapi.Pods, Namespace: namespace, Trim: trim, Update: pods.update, Replace: pods.replace}
 	wg.Go(func() { watch.Run(ctx, feeds) })
 	vacated := vacatedNodes{}
 	for retry.Sleep(ctx, checkInterval) == nil {
@@ -48,7 +48,7 @@ func Run(ctx context.Context, client *kube.Client, feeds *feed.Client, namespace
 				continue
 			}
 			log.Info("deleting a node pod, because its successor does not fit beside it", "pod", old.name, "node", old.node)
-			err := client.REST(kube.Pods).Delete().Namespace(namespace).Resource(kube.Pods.Resource).Name(old.name).
+			err := client.REST(kubeapi.Pods).Delete().Namespace(namespace).Resource(kubeapi.Pods.Resource).Name(old.name).
 				Timeout(deleteTimeout).Do(ctx).Error()
 			if err == nil {
 				vacated[old.node] = old

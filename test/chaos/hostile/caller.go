@@ -13,7 +13,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"trivet/internal/auth/pki"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/tunnel/carrier"
 )
 
@@ -28,7 +28,7 @@ type Caller struct {
 	Certs *pki.Source
 	// Kubernetes has the attacker's rights at the API server, and Requester ends the names of
 	// the attacker's signing requests. Only logins need them.
-	Kubernetes *kube.Client
+	Kubernetes *kubeapi.Client
 	Requester  string
 	// Namespace, Workload and Port name what the attacker asks for.
 	Namespace, Workload, Port string

@@ -13,6 +13,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/timing/retry"
 )
 
@@ -34,7 +35,7 @@ func signingRequests(name string, count int, signer string, padding int) Attack 
 			if err := errors.Join(r.pace.requests.Wait(ctx), r.pace.bytes.WaitN(ctx, padding)); err != nil {
 				return err
 			}
-			err = r.Kubernetes.Create(ctx, kube.SigningRequests, "", request)
+			err = r.Kubernetes.Create(ctx, kubeapi.SigningRequests, "", request)
 			// The chart's webhook refuses by failing.
 			tooLarge := err != nil && strings.Contains(err.Error(), "request-too-large.trivet.dev")
 			if err == nil || tooLarge || apierrors.IsForbidden(err) || apierrors.IsInvalid(err) || apierrors.IsAlreadyExists(err) {
@@ -64,7 +65,7 @@ func (c *Caller) Login(ctx context.Context, root []byte) error {
 	if err != nil {
 		return err
 	}
-	err = c.Kubernetes.Create(ctx, kube.SigningRequests, "", request)
+	err = c.Kubernetes.Create(ctx, kubeapi.SigningRequests, "", request)
 	if apierrors.IsAlreadyExists(err) {
 		return c.Login(ctx, root)
 	}
@@ -72,7 +73,7 @@ func (c *Caller) Login(ctx context.Context, root []byte) error {
 		if err := backoff.Wait(ctx); err != nil {
 			return fmt.Errorf("wait for a certificate: %w; conditions: %v", err, request.Status.Conditions)
 		}
-		err = c.Kubernetes.Get(ctx, kube.SigningRequests, "", request.Name, request)
+		err = c.Kubernetes.Get(ctx, kubeapi.SigningRequests, "", request.Name, request)
 	}
 	if err != nil {
 		return err

@@ -20,7 +20,7 @@ import (
 	"github.com/prometheus/procfs"
 	"k8s.io/client-go/tools/clientcmd"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/internal/sys/netns"
 )
 
@@ -48,7 +48,7 @@ type Cluster struct {
 	// Domain is the cluster's DNS domain, without a final dot.
 	Domain string
 	// Admin has all permissions.
-	Admin *kube.Client
+	Admin *kubeapi.Client
 
 	source string // the root of trivet's source tree
 	nets   map[string]*netns.Handle
@@ -97,7 +97,7 @@ func Start(ctx context.Context) (_ *Cluster, err error) {
 		return nil, err
 	}
 	config.Dial, config.Proxy = c.Dialer(Control), http.ProxyURL(nil)
-	c.Admin, err = kube.NewClient(config)
+	c.Admin, err = kubeapi.NewClient(config)
 	if err != nil {
 		return nil, err
 	}

@@ -13,13 +13,13 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"trivet/internal/auth/pki"
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 )
 
 // IssuingCA returns a new CA whose certificates the installation trusts.
 func (c *Cluster) IssuingCA(ctx context.Context) (*pki.CA, error) {
 	var secret corev1.Secret
-	if err := c.Admin.Get(ctx, kube.Secrets, Namespace, "trivet-ca", &secret); err != nil {
+	if err := c.Admin.Get(ctx, kubeapi.Secrets, Namespace, "trivet-ca", &secret); err != nil {
 		return nil, err
 	}
 	root, err := pki.ParseRoot(secret.Data["root.crt"], secret.Data["root.key"])
@@ -32,7 +32,7 @@ func (c *Cluster) IssuingCA(ctx context.Context) (*pki.CA, error) {
 // ServerPID returns the ID that the process in a server's pod has on this machine.
 func (c *Cluster) ServerPID(ctx context.Context, name string) (int, error) {
 	var pod corev1.Pod
-	if err := c.Admin.Get(ctx, kube.Pods, Namespace, name, &pod); err != nil {
+	if err := c.Admin.Get(ctx, kubeapi.Pods, Namespace, name, &pod); err != nil {
 		return 0, err
 	}
 	procs, err := procfs.AllProcs()

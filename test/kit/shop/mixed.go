@@ -24,7 +24,7 @@ import (
 	"google.golang.org/grpc/status"
 	corev1 "k8s.io/api/core/v1"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/wait"
 )
@@ -93,7 +93,7 @@ func StartMixed(t testing.TB, c *kubetest.Cluster, namespace string) *Mixed {
 			"wait", "--for=condition=Available", "deployment", "--all", "--timeout", timeout.String())
 	}
 	var ingress corev1.Service
-	must(t, c.Admin.Get(t.Context(), kube.Services, namespace, "ingress", &ingress))
+	must(t, c.Admin.Get(t.Context(), kubeapi.Services, namespace, "ingress", &ingress))
 	m.ingress = ingress.Spec.ClusterIP
 	wait.For(t, timeout, "the shop serves", func() error {
 		_, err := m.Send(t.Context(), 100, false)

@@ -19,7 +19,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"trivet/internal/kube"
+	"trivet/internal/kube/kubeapi"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/wait"
@@ -78,7 +78,7 @@ func Start(t testing.TB, c *kubetest.Cluster, namespace string) *Shop {
 	s.apply(t, "workloads", s.startPostgres(t))
 	for _, name := range append([]string{"ingress", "payments"}, Pooled...) {
 		var service corev1.Service
-		must(t, c.Admin.Get(t.Context(), kube.Services, namespace, name, &service))
+		must(t, c.Admin.Get(t.Context(), kubeapi.Services, namespace, name, &service))
 		s.addresses[name] = net.JoinHostPort(service.Spec.ClusterIP, "80")
 	}
 	s.run(t, kubetest.Laptop, "kubectl", "-n", namespace,
@@ -114,7 +114,7 @@ func (s *Shop) startPostgres(t testing.TB) *corev1.Pod {
 	s.apply(t, "base", nil)
 	s.run(t, kubetest.Laptop, "kubectl", "-n", s.namespace, "wait", "--for=condition=Ready", "pod/postgres", "--timeout", timeout.String())
 	pod := new(corev1.Pod)
-	must(t, s.cluster.Admin.Get(t.Context(), kube.Pods, s.namespace, "postgres", pod))
+	must(t, s.cluster.Admin.Get(t.Context(), kubeapi.Pods, s.namespace, "postgres", pod))
 	return pod
 }
 

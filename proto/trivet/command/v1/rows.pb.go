@@ -380,7 +380,7 @@ type SessionRow struct {
 	ModifyRevision uint64      `protobuf:"varint,10,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
 	// The encrypted environments of an agent's containers.
 	SealedEnvironments []byte `protobuf:"bytes,11,opt,name=sealed_environments,json=sealedEnvironments,proto3" json:"sealed_environments,omitempty"`
-	// The Kubernetes user of an upstream client, as a kube.User.
+	// The Kubernetes user of an upstream client, as a kubeapi.User.
 	User string `protobuf:"bytes,12,opt,name=user,proto3" json:"user,omitempty"`
 	// Whether the leader has lost contact with the client. At a limit, such a
 	// session and its intercepts make room for new ones.
@@ -554,7 +554,7 @@ type InterceptRow struct {
 	PortName string `protobuf:"bytes,32,opt,name=port_name,json=portName,proto3" json:"port_name,omitempty"`
 	// When the owner was last marked away.
 	AwaySince int64 `protobuf:"varint,30,opt,name=away_since,json=awaySince,proto3" json:"away_since,omitempty"`
-	// The owner's Kubernetes login, as a kube.User. Children have none.
+	// The owner's Kubernetes login, as a kubeapi.User. Children have none.
 	User string `protobuf:"bytes,29,opt,name=user,proto3" json:"user,omitempty"`
 	// The owner lost access. The row remains briefly to deliver its message.
 	Revoked bool `protobuf:"varint,31,opt,name=revoked,proto3" json:"revoked,omitempty"`

@@ -2,40 +2,33 @@ package kube
 
 import (
 	"crypto/sha256"
-	"encoding/json"
 	"fmt"
-	"slices"
 
 	"google.golang.org/grpc/codes"
-	authenticationv1 "k8s.io/api/authentication/v1"
 
 	"trivet/internal/errs"
 )
 
-// A User is the name, UID, groups and extra attributes of an authenticated user, as
-// JSON. It is a string so that it can be compared, stored and put in a certificate.
-type User string
+// Error reasons.
+const (
+	ReasonForbidden    = "KUBERNETES_FORBIDDEN"
+	ReasonUnauthorized = "KUBERNETES_UNAUTHORIZED"
+	ReasonUnavailable  = "KUBERNETES_UNAVAILABLE"
+)
 
-// NewUser encodes info.
-func NewUser(info authenticationv1.UserInfo) User {
-	data, _ := json.Marshal(info) // cannot fail: info contains only strings
-	return User(data)
-}
+// A Rule is the RBAC permission that a request needs. Namespace and Name may be empty.
+type Rule struct{ Verb, Group, Resource, Namespace, Name string }
 
-// Info decodes u.
-func (u User) Info() (info authenticationv1.UserInfo, err error) {
-	err = json.Unmarshal([]byte(u), &info)
-	return info, err
-}
-
-// SameGroups reports whether two logins of a user have the same UID and groups.
-func SameGroups(a, b User) bool {
-	if a == b {
-		return true
+// String returns the rule in the YAML of a Role, followed by its scope.
+func (r Rule) String() string {
+	s := fmt.Sprintf("{apiGroups: [%q], resources: [%s], verbs: [%s]", r.Group, r.Resource, r.Verb)
+	if r.Name != "" {
+		s += fmt.Sprintf(", resourceNames: [%s]", r.Name)
 	}
-	x, errX := a.Info()
-	y, errY := b.Info()
-	return errX == nil && errY == nil && x.UID == y.UID && slices.Equal(x.Groups, y.Groups)
+	if r.Namespace == "" {
+		return s + "} cluster-wide"
+	}
+	return s + "} in namespace " + r.Namespace
 }
 
 // WorkloadRule returns the rule that grants verb on a workload. An empty name stands for

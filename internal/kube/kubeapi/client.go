@@ -1,4 +1,8 @@
-package kube
+// Package kubeapi is trivet's client of the Kubernetes API.
+//
+// It uses client-go's REST client with a scheme of its own. The generated clientset
+// would link every API group into the binary and register them at each start.
+package kubeapi
 
 import (
 	"context"
@@ -19,6 +23,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/runtime/serializer"
 	"k8s.io/client-go/rest"
+
+	"trivet/internal/kube"
 )
 
 // A Resource is a collection of API objects.
@@ -102,19 +108,24 @@ func (c *Client) REST(r Resource) *rest.RESTClient { return c.groups[r.GroupVers
 // Create and Update, it returns the errors of [Explain].
 func (c *Client) Get(ctx context.Context, r Resource, namespace, name string, obj runtime.Object) error {
 	err := c.request(http.MethodGet, r, namespace).Name(name).Do(ctx).Into(obj)
-	return Explain(err, Rule{"get", r.Group, r.Resource, namespace, name})
+	return Explain(err, newRule("get", r, namespace, name))
 }
 
 // Create creates obj and overwrites it with the response.
 func (c *Client) Create(ctx context.Context, r Resource, namespace string, obj runtime.Object) error {
 	err := c.request(http.MethodPost, r, namespace).Body(obj).Do(ctx).Into(obj)
-	return Explain(err, Rule{"create", r.Group, r.Resource, namespace, ""})
+	return Explain(err, newRule("create", r, namespace, ""))
 }
 
 // Update replaces an object or its subresource, and overwrites obj with the response.
 func (c *Client) Update(ctx context.Context, r Resource, namespace, name string, obj runtime.Object, subresource ...string) error {
 	err := c.request(http.MethodPut, r, namespace).Name(name).SubResource(subresource...).Body(obj).Do(ctx).Into(obj)
-	return Explain(err, Rule{"update", r.Group, path.Join(r.Resource, path.Join(subresource...)), namespace, name})
+	r.Resource = path.Join(r.Resource, path.Join(subresource...))
+	return Explain(err, newRule("update", r, namespace, name))
+}
+
+func newRule(verb string, r Resource, namespace, name string) kube.Rule {
+	return kube.Rule{Verb: verb, Group: r.Group, Resource: r.Resource, Namespace: namespace, Name: name}
 }
 
 func (c *Client) request(method string, r Resource, namespace string) *rest.Request {

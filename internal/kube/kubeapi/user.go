@@ -1,0 +1,34 @@
+package kubeapi
+
+import (
+	"encoding/json"
+	"slices"
+
+	authenticationv1 "k8s.io/api/authentication/v1"
+)
+
+// A User is the name, UID, groups and extra attributes of an authenticated user, as
+// JSON. It is a string so that it can be compared, stored and put in a certificate.
+type User string
+
+// NewUser encodes info.
+func NewUser(info authenticationv1.UserInfo) User {
+	data, _ := json.Marshal(info) // cannot fail: info contains only strings
+	return User(data)
+}
+
+// Info decodes u.
+func (u User) Info() (info authenticationv1.UserInfo, err error) {
+	err = json.Unmarshal([]byte(u), &info)
+	return info, err
+}
+
+// SameGroups reports whether two logins of a user have the same UID and groups.
+func SameGroups(a, b User) bool {
+	if a == b {
+		return true
+	}
+	x, errX := a.Info()
+	y, errY := b.Info()
+	return errX == nil && errY == nil && x.UID == y.UID && slices.Equal(x.Groups, y.Groups)
+}
