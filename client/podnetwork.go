@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/miekg/dns"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
@@ -136,26 +135,21 @@ func (p *Pod) explainRefusal(ip netip.Addr) string {
 // Lookup resolves name with the pod's hosts file, search list and name servers. Without
 // Kubernetes, it also resolves WORKLOAD[.NAMESPACE]. It requires [VerbConnect].
 //
-// The code of the result is NXDOMAIN for names in namespaces that the user may not list
-// and, unless external is set, for names outside the cluster's domain. Ns then has a record
-// if the same holds for every name in its domain. Otherwise only Answer is set.
-func (p *Pod) Lookup(ctx context.Context, name string, qtype uint16, external bool) (*dns.Msg, error) {
-	req := &carrierv1.PodLookup{Name: dns.Fqdn(name), Type: uint32(qtype), External: external}
+// qtype is a DNS record type, such as 1 for A. The result is a DNS message in the wire format of
+// RFC 1035, which a package such as golang.org/x/net/dns/dnsmessage parses.
+//
+// Its code is NXDOMAIN for names in namespaces that the user may not list and, unless external
+// is set, for names outside the cluster's domain. The authority section then has a record if the
+// same holds for every name in its domain. Otherwise only the answer section has records.
+func (p *Pod) Lookup(ctx context.Context, name string, qtype uint16, external bool) ([]byte, error) {
+	req := &carrierv1.PodLookup{Name: strings.TrimSuffix(name, ".") + ".", Type: uint32(qtype), External: external}
 	st, err := p.openStream(ctx, &carrierv1.PodStream{Action: &carrierv1.PodStream_Lookup{Lookup: req}})
 	if err != nil {
 		return nil, err
 	}
 	defer st.Close()
 	defer context.AfterFunc(ctx, func() { st.Reset(ctx.Err()) })()
-	wire, err := io.ReadAll(io.LimitReader(st, dns.MaxMsgSize))
-	if err != nil {
-		return nil, err
-	}
-	msg := new(dns.Msg)
-	if err := msg.Unpack(wire); err != nil {
-		return nil, err
-	}
-	return msg, nil
+	return io.ReadAll(io.LimitReader(st, math.MaxUint16)) // the largest DNS message
 }
 
 // Flush waits until the current pod's node has received all data written so far.

@@ -146,7 +146,7 @@ func (r *Router) lookupInPodFirst(ctx context.Context, name string, qtype uint16
 			}
 		})
 	}
-	fromPod, err = r.pod().Lookup(ctx, name, qtype, podOnly)
+	fromPod, err = r.lookupInPod(ctx, name, qtype, podOnly)
 	cancel()
 	wg.Wait()
 	if err != nil {
@@ -189,7 +189,19 @@ func isService(name string) bool {
 func (r *Router) lookupBeyondPod(ctx context.Context, name string, qtype uint16) (*dns.Msg, error) {
 	ctx, cancel := context.WithTimeout(ctx, fallbackTimeout)
 	defer cancel()
-	return r.pod().Lookup(ctx, name, qtype, true)
+	return r.lookupInPod(ctx, name, qtype, true)
+}
+
+func (r *Router) lookupInPod(ctx context.Context, name string, qtype uint16, external bool) (*dns.Msg, error) {
+	wire, err := r.pod().Lookup(ctx, name, qtype, external)
+	if err != nil {
+		return nil, err
+	}
+	msg := new(dns.Msg)
+	if err := msg.Unpack(wire); err != nil {
+		return nil, err
+	}
+	return msg, nil
 }
 
 // lookupLocal resolves name with this machine's current configuration.

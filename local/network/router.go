@@ -53,7 +53,7 @@ const (
 // Pod is the part of [client.Pod] that a Router uses.
 type Pod interface {
 	Dial(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error)
-	Lookup(ctx context.Context, name string, qtype uint16, external bool) (*dns.Msg, error)
+	Lookup(ctx context.Context, name string, qtype uint16, external bool) ([]byte, error)
 	Network() client.PodNetwork
 	GrantCommand(namespace string) string
 }

@@ -59,7 +59,15 @@ func (fakePod) Dial(_ context.Context, _ string, to netip.AddrPort) (net.Conn, e
 	return nil, fmt.Errorf("pod %s", to)
 }
 
-func (p fakePod) Lookup(ctx context.Context, name string, qtype uint16, external bool) (*dns.Msg, error) {
+func (p fakePod) Lookup(ctx context.Context, name string, qtype uint16, external bool) ([]byte, error) {
+	msg, err := p.answer(ctx, name, qtype, external)
+	if err != nil {
+		return nil, err
+	}
+	return msg.Pack()
+}
+
+func (p fakePod) answer(ctx context.Context, name string, qtype uint16, external bool) (*dns.Msg, error) {
 	if p.err != nil {
 		return nil, p.err
 	}
@@ -105,7 +113,7 @@ func TestRouting(t *testing.T) {
 // A frozenPod answers no lookup.
 type frozenPod struct{ fakePod }
 
-func (frozenPod) Lookup(ctx context.Context, _ string, _ uint16, _ bool) (*dns.Msg, error) {
+func (frozenPod) Lookup(ctx context.Context, _ string, _ uint16, _ bool) ([]byte, error) {
 	<-ctx.Done()
 	return nil, ctx.Err()
 }
@@ -161,13 +169,16 @@ func (*grantedPod) Dial(_ context.Context, _ string, to netip.AddrPort) (net.Con
 	return sideConn{side: "pod"}, nil
 }
 
-func (p *grantedPod) Lookup(ctx context.Context, name string, qtype uint16, external bool) (*dns.Msg, error) {
+func (p *grantedPod) Lookup(ctx context.Context, name string, qtype uint16, external bool) ([]byte, error) {
 	p.lookups.Add(1)
-	msg, err := p.fakePod.Lookup(ctx, name, qtype, external)
-	if err == nil && !external && strings.HasSuffix(name, ".com.") {
-		msg.Ns = []dns.RR{&dns.SOA{Hdr: dns.RR_Header{Name: "com.", Ttl: 60}}}
+	msg, err := p.answer(ctx, name, qtype, external)
+	if err != nil {
+		return nil, err
 	}
-	return msg, err
+	if !external && strings.HasSuffix(name, ".com.") {
+		msg.Ns = []dns.RR{&dns.SOA{Hdr: dns.RR_Header{Name: "com.", Rrtype: dns.TypeSOA, Ttl: 60}, Ns: ".", Mbox: "."}}
+	}
+	return msg.Pack()
 }
 
 // newTestRouter returns a Router whose machine accepts on port 1, does so slowly on port 2,
