@@ -14,12 +14,10 @@ import (
 	"strings"
 
 	"google.golang.org/grpc/codes"
-	corev1 "k8s.io/api/core/v1"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/kube/kubeapi"
+	"trivet/internal/kube/kubelogin"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
@@ -41,34 +39,10 @@ func (p *Pod) findDeclared(container string) (*carrierv1.DeclaredContainer, erro
 	return nil, nil
 }
 
-// readData returns the keys of a ConfigMap or a Secret, as the user's kubeconfig may read them.
-func (p *Pool) readData(ctx context.Context, r kubeapi.Resource, namespace, name string) (map[string]string, error) {
-	if p.kubernetes == nil {
-		return nil, errors.New("this context has no kubeconfig")
-	}
-	data := map[string]string{}
-	var raw map[string][]byte
-	var err error
-	if r == kubeapi.ConfigMaps {
-		var configMap corev1.ConfigMap
-		err = p.kubernetes.Client().Get(ctx, r, namespace, name, &configMap)
-		maps.Copy(data, configMap.Data)
-		raw = configMap.BinaryData
-	} else {
-		var secret corev1.Secret
-		err = p.kubernetes.Client().Get(ctx, r, namespace, name, &secret)
-		raw = secret.Data
-	}
-	for key, value := range raw {
-		data[key] = string(value)
-	}
-	return data, err
-}
-
 // A resolver builds an environment or volumes from a specification, as the kubelet would.
 type resolver struct {
 	// read returns the keys of a ConfigMap or a Secret, and is called once for each.
-	read    func(kubeapi.Resource, string) (map[string]string, error)
+	read    func(kubelogin.DataKind, string) (map[string]string, error)
 	objects map[string]dataObject // by KIND/NAME
 	// forbidden has the objects that the user may not read, as KIND/NAME.
 	forbidden []string
@@ -80,8 +54,11 @@ type dataObject struct {
 }
 
 func (p *Pod) newResolver(ctx context.Context) *resolver {
-	return &resolver{objects: map[string]dataObject{}, read: func(r kubeapi.Resource, name string) (map[string]string, error) {
-		return p.pool.readData(ctx, r, p.opts.Namespace, name)
+	return &resolver{objects: map[string]dataObject{}, read: func(kind kubelogin.DataKind, name string) (map[string]string, error) {
+		if p.pool.kubernetes == nil {
+			return nil, errors.New("this context has no kubeconfig")
+		}
+		return p.pool.kubernetes.ReadData(ctx, kind, p.opts.Namespace, name)
 	}}
 }
 
@@ -89,23 +66,23 @@ func (p *Pod) newResolver(ctx context.Context) *resolver {
 func (r *resolver) resolve(entries []*carrierv1.DeclaredVariable) (values map[string]string, missing []string) {
 	values = map[string]string{}
 	for _, v := range entries {
-		var resource kubeapi.Resource
+		var kind kubelogin.DataKind
 		var name string
 		switch source := v.GetSource().(type) {
 		case *carrierv1.DeclaredVariable_Value:
 			values[v.GetName()] = expandReferences(source.Value, values)
 			continue
 		case *carrierv1.DeclaredVariable_ConfigMap:
-			resource, name = kubeapi.ConfigMaps, source.ConfigMap
+			kind, name = kubelogin.ConfigMap, source.ConfigMap
 		case *carrierv1.DeclaredVariable_Secret:
-			resource, name = kubeapi.Secrets, source.Secret
+			kind, name = kubelogin.Secret, source.Secret
 		default:
 			missing = append(missing, fmt.Sprintf("%s (%s)", cmp.Or(v.GetName(), "the content"), v.GetField()))
 			continue
 		}
-		ref, o := r.readOnce(resource, name)
+		ref, o := r.readOnce(kind, name)
 		value, found := o.data[v.GetKey()]
-		absent := apierrors.IsNotFound(o.err) || (o.err == nil && !found)
+		absent := errors.Is(o.err, kubelogin.ErrNotFound) || (o.err == nil && !found)
 		switch {
 		case o.err == nil && v.GetKey() == "":
 			for key, value := range o.data {
@@ -125,13 +102,13 @@ func (r *resolver) resolve(entries []*carrierv1.DeclaredVariable) (values map[st
 }
 
 // readOnce returns a ConfigMap or a Secret, and its name as KIND/NAME. It remembers errors too.
-func (r *resolver) readOnce(resource kubeapi.Resource, name string) (ref string, o dataObject) {
-	ref = strings.TrimSuffix(resource.Resource, "s") + "/" + name
+func (r *resolver) readOnce(kind kubelogin.DataKind, name string) (ref string, o dataObject) {
+	ref = string(kind) + "/" + name
 	o, known := r.objects[ref]
 	if known {
 		return ref, o
 	}
-	o.data, o.err = r.read(resource, name)
+	o.data, o.err = r.read(kind, name)
 	r.objects[ref] = o
 	if errs.Reason(o.err) == kube.ReasonForbidden {
 		r.forbidden = append(r.forbidden, ref)
@@ -145,7 +122,7 @@ func explainUnread(err error) string {
 		return "no such key"
 	case errs.Reason(err) == kube.ReasonForbidden:
 		return "you may not get it"
-	case apierrors.IsNotFound(err):
+	case errors.Is(err, kubelogin.ErrNotFound):
 		return "not found"
 	}
 	return errs.From(err).Message
@@ -234,7 +211,8 @@ func (p *Pod) suggestFixes(r *resolver, own string) string {
 		hint += ", or start a pod: " + command
 	}
 	if len(r.forbidden) > 0 {
-		hint += "; or an administrator can let you read them: " + suggestReadGrant(p.opts.Namespace, p.pool.kubernetes.User, r.forbidden)
+		user := p.pool.kubernetes.Account().User
+		hint += "; or an administrator can let you read them: " + suggestReadGrant(p.opts.Namespace, user, r.forbidden)
 	}
 	return hint
 }

@@ -7,11 +7,10 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/encoding/prototext"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/kube/kubeapi"
+	"trivet/internal/kube/kubelogin"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
@@ -26,13 +25,13 @@ func TestResolveVariables(t *testing.T) {
 		t.Fatal(err)
 	}
 	var reads []string
-	r := &resolver{objects: map[string]dataObject{}, read: func(r kubeapi.Resource, name string) (map[string]string, error) {
+	r := &resolver{objects: map[string]dataObject{}, read: func(kind kubelogin.DataKind, name string) (map[string]string, error) {
 		reads = append(reads, name)
 		switch {
-		case r == kubeapi.Secrets:
+		case kind == kubelogin.Secret:
 			return nil, errs.New(codes.PermissionDenied, kube.ReasonForbidden, "forbidden")
 		case name == "gone":
-			return nil, kubeapi.Explain(apierrors.NewNotFound(r.GroupResource(), name), kube.Rule{})
+			return nil, kubelogin.ErrNotFound
 		}
 		return map[string]string{"host": "db", "port": "1"}, nil
 	}}
@@ -50,8 +49,8 @@ func TestResolveVariables(t *testing.T) {
 }
 
 func TestResolveVolume(t *testing.T) {
-	r := &resolver{objects: map[string]dataObject{}, read: func(r kubeapi.Resource, _ string) (map[string]string, error) {
-		if r == kubeapi.Secrets {
+	r := &resolver{objects: map[string]dataObject{}, read: func(kind kubelogin.DataKind, _ string) (map[string]string, error) {
+		if kind == kubelogin.Secret {
 			return nil, errs.New(codes.PermissionDenied, kube.ReasonForbidden, "forbidden")
 		}
 		return map[string]string{"a": "1", "b": "$$"}, nil

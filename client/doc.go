@@ -1,6 +1,7 @@
 // Package client is the Go SDK for trivet. The trivet command is built on it.
 //
-// [LoadContext] selects a cluster from the kubeconfig or the context file.
+// [LoadContext] selects a cluster from the context file or, if the program also imports
+// [trivet/client/kubeconfig], from the kubeconfig.
 // [Dial] connects to the cluster described by a [Context] and returns a [Pool],
 // which works with any generated gRPC client under trivet/proto. [OpenSession]
 // creates a [Session], which intercepts a workload's traffic and forwards it to a

@@ -5,7 +5,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/client/internal/kubeaccess"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
@@ -59,10 +58,11 @@ const (
 
 // Reasons for errors on Kubernetes.
 const (
-	// ReasonNoKubeconfig means that the kubeconfig or its named context does not exist.
-	ReasonNoKubeconfig = kubeaccess.ReasonNoKubeconfig
+	// ReasonNoKubeconfig means that the kubeconfig or its named context does not exist, or that
+	// the program does not import [trivet/client/kubeconfig].
+	ReasonNoKubeconfig = kube.ReasonNoKubeconfig
 	// ReasonNotInstalled means that the cluster has no trivet installation.
-	ReasonNotInstalled = kubeaccess.ReasonNotInstalled
+	ReasonNotInstalled = kube.ReasonNotInstalled
 	// ReasonKubernetesUnavailable means that the API server is down or slow.
 	ReasonKubernetesUnavailable = kube.ReasonUnavailable
 )

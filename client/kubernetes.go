@@ -8,9 +8,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/client/internal/kubeaccess"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/kube/kubelogin"
 	"trivet/internal/rpc/serverpool"
 )
 
@@ -53,27 +53,31 @@ type Kubernetes struct {
 	Role             Role   `json:"role,omitempty"`
 	Identity         string `json:"identity,omitempty"`
 
-	cluster *kubeaccess.Cluster
+	cluster kubelogin.Cluster
 	roles   []pki.Role
-	login   *kubeaccess.Login // nil before Context.Login
+	login   kubelogin.Login // nil before Context.Login
 }
 
 func loadKubernetes(opts LoadOptions) (Context, error) {
+	if kubelogin.Load == nil {
+		return Context{}, errs.New(codes.NotFound, ReasonNoKubeconfig, "this program cannot read a kubeconfig").
+			WithHint(`add import _ "trivet/client/kubeconfig" to the program`)
+	}
 	if opts.Context != KubernetesContext {
 		opts.KubeContext = cmp.Or(opts.KubeContext, opts.Context)
 	}
-	cluster, err := kubeaccess.Load(kubeaccess.Options{
+	cluster, entry, err := kubelogin.Load(kubelogin.Options{
 		Kubeconfig: opts.Kubeconfig, Context: opts.KubeContext, ManagerNamespace: opts.ManagerNamespace,
 		NonInteractive: opts.NonInteractive, Getenv: opts.Getenv,
 	})
 	if err != nil {
 		return Context{}, err
 	}
-	k := &Kubernetes{Context: cluster.Context, Server: cluster.Server, User: cluster.User, cluster: cluster}
+	k := &Kubernetes{Context: entry.Context, Server: entry.Server, User: entry.User, cluster: cluster}
 	if len(opts.Roles) == 0 {
 		opts.Roles = []Role{RoleOperator, RoleClient}
 	}
-	return Context{Name: KubernetesContext, Namespace: cluster.Namespace, Kubernetes: k}.WithRoles(opts.Roles...), nil
+	return Context{Name: KubernetesContext, Namespace: entry.Namespace, Kubernetes: k}.WithRoles(opts.Roles...), nil
 }
 
 // Authenticate runs the kubeconfig's credential plug-in, if any. [Dial] does so too; call
@@ -94,7 +98,9 @@ func (c Context) Login(ctx context.Context) (Context, error) {
 	if err != nil {
 		return c, err
 	}
-	return c.withLogin(login), nil
+	c = c.withAccount(login.Account())
+	c.Kubernetes.login = login
+	return c, nil
 }
 
 // WithRoles returns a copy of c that logs in to Kubernetes with the first of roles that the
@@ -109,16 +115,17 @@ func (c Context) WithRoles(roles ...Role) Context {
 	return c
 }
 
-func (c Context) loginRequest() kubeaccess.Request {
-	return kubeaccess.Request{Roles: c.Kubernetes.roles, Namespace: cmp.Or(c.Namespace, DefaultNamespace)}
+func (c Context) loginRequest() kubelogin.Request {
+	return kubelogin.Request{Roles: c.Kubernetes.roles, Namespace: cmp.Or(c.Namespace, DefaultNamespace)}
 }
 
-func (c Context) withLogin(login *kubeaccess.Login) Context {
-	k, id := *c.Kubernetes, login.Source.Credentials().ID
-	k.login, k.User, k.ManagerNamespace, k.Role, k.Identity = login, login.User, login.Installation().Namespace, Role(id.Role), id.String()
+// withAccount returns a copy of c, with its own Kubernetes, that describes the user and lists the servers.
+func (c Context) withAccount(account kubelogin.Account) Context {
+	k, id := *c.Kubernetes, account.Source.Credentials().ID
+	k.User, k.ManagerNamespace, k.Role, k.Identity = account.User, account.ManagerNamespace, Role(id.Role), id.String()
 	c.Kubernetes = &k
 	if len(c.Servers) == 0 {
-		c.Servers = slices.Clone(login.Installation().Servers)
+		c.Servers = slices.Clone(account.Servers)
 	}
 	return c
 }
@@ -138,7 +145,8 @@ func (p *Pool) useKubernetes(ctx context.Context, c Context) (cfg serverpool.Con
 			return cfg, err
 		}
 	}
-	p.source, p.opts.Dialer = p.kubernetes.Source, p.kubernetes
+	account := p.kubernetes.Account()
+	p.source, p.opts.Dialer = account.Source, p.kubernetes
 	p.renewal.Go(func() {
 		defer p.kubernetes.Close()
 		p.kubernetes.KeepFresh(p.ctx, p.opts.Log)
@@ -152,7 +160,7 @@ func (p *Pool) useKubernetes(ctx context.Context, c Context) (cfg serverpool.Con
 		return err
 	}
 	return serverpool.Config{
-		Servers: c.withLogin(p.kubernetes.Login).Servers, Credentials: creds, DialStagger: forwardStagger, Patience: p.kubernetes.Patience,
+		Servers: c.withAccount(account).Servers, Credentials: creds, DialStagger: forwardStagger, Patience: p.kubernetes.Patience,
 	}, nil
 }
 

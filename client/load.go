@@ -52,6 +52,8 @@ type LoadOptions struct {
 //  5. the current context of the kubeconfig
 //  6. the ServiceAccount of the calling pod
 //
+// The kubeconfig and the ServiceAccount apply only if the program imports [trivet/client/kubeconfig].
+//
 // If $TRIVET_CONFIG names a missing file, LoadContext fails instead of going on to the
 // kubeconfig: a command meant for a development cluster must not reach a real one.
 func LoadContext(opts LoadOptions) (Context, error) {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"trivet/client"
+	_ "trivet/client/kubeconfig"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/fakemanager"
 )

@@ -105,7 +105,7 @@ func parseValid[T any](texts []string, parse func(string) (T, error)) (values []
 // [VerbConnect] in a namespace, which need not exist.
 func (p *Pod) GrantCommand(namespace string) string {
 	if k := p.pool.kubernetes; k != nil {
-		return kube.BindCommand("trivet-connect", namespace, k.User)
+		return kube.BindCommand("trivet-connect", namespace, k.Account().User)
 	}
 	// The hash keeps the command from replacing another user's policy.
 	identity := p.pool.source.Credentials().ID.String()
@@ -127,7 +127,7 @@ func (p *Pod) explainRefusal(ip netip.Addr) string {
 	command := "trivet admin set network/pod-egress " + errs.ShellQuote(list)
 	if k := p.pool.kubernetes; k != nil {
 		command = fmt.Sprintf("helm upgrade trivet deploy/helm/trivet -n %s --reuse-values --set %s",
-			k.Installation().Namespace, errs.ShellQuote("podEgress={"+list+"}"))
+			k.Account().ManagerNamespace, errs.ShellQuote("podEgress={"+list+"}"))
 	}
 	return "an operator can add this address, or its subnet, to podEgress: " + command
 }

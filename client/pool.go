@@ -17,10 +17,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
-	"trivet/client/internal/kubeaccess"
 	"trivet/internal/auth/enroll"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/kube/kubelogin"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
 )
@@ -82,8 +82,8 @@ type Pool struct {
 	opts       Options
 	source     *pki.Source
 	writer     *writer
-	namespace  string             // of the context
-	kubernetes *kubeaccess.Dialer // nil without Kubernetes
+	namespace  string           // of the context
+	kubernetes kubelogin.Dialer // nil without Kubernetes
 	spareRelay atomic.Pointer[spareRelay]
 
 	ctx     context.Context // canceled by Close

@@ -38,7 +38,8 @@ func run(workload string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
-	// Use the same cluster as the trivet command: that of a context file or of the kubeconfig.
+	// Use the cluster of the context file or of "trivet dev". To log in with a kubeconfig
+	// too, as the trivet command does, add: import _ "trivet/client/kubeconfig"
 	cluster, err := client.LoadContext(client.LoadOptions{})
 	if err != nil {
 		return err

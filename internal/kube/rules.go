@@ -14,6 +14,8 @@ const (
 	ReasonForbidden    = "KUBERNETES_FORBIDDEN"
 	ReasonUnauthorized = "KUBERNETES_UNAUTHORIZED"
 	ReasonUnavailable  = "KUBERNETES_UNAVAILABLE"
+	ReasonNoKubeconfig = "NO_KUBECONFIG"
+	ReasonNotInstalled = "NOT_INSTALLED"
 )
 
 // A Rule is the RBAC permission that a request needs. Namespace and Name may be empty.

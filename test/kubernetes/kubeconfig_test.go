@@ -22,6 +22,7 @@ import (
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 
 	"trivet/client"
+	_ "trivet/client/kubeconfig"
 	"trivet/internal/auth/pki"
 	"trivet/internal/sys/netns"
 	operatorv1 "trivet/proto/trivet/operator/v1"

@@ -13,6 +13,7 @@ import (
 	"k8s.io/klog/v2"
 
 	"trivet/client"
+	_ "trivet/client/kubeconfig" // lets client.LoadContext read a kubeconfig
 	"trivet/internal/auth/pki"
 )
 

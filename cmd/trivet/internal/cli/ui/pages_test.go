@@ -25,6 +25,8 @@ import (
 	"trivet/cmd/trivet/internal/cli/ui/console/requestpages"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/kube/kubeaccess"
+	"trivet/internal/kube/kubelogin"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/fakemanager"
 )
@@ -63,7 +65,7 @@ func startConsole(t *testing.T, role pki.Role, onKubernetes bool, loginErr error
 	path := filepath.Join(t.TempDir(), "kubeconfig")
 	writeErr := os.WriteFile(path, fmt.Appendf(nil, kubeconfig, api.URL), 0o600)
 	getenv := func(name string) string { return map[string]string{"HOME": filepath.Dir(path)}[name] }
-	c, loadErr := client.LoadContext(client.LoadOptions{Kubeconfig: path, Getenv: getenv})
+	cluster, loadErr := kubeaccess.Load(kubelogin.Options{Kubeconfig: path, Getenv: getenv})
 	manager := fakemanager.New(t, 1)
 	for _, namespace := range []string{"shop", "bank"} {
 		w := &operatorv1.Workload{Namespace: namespace, Name: "web", Kind: "Deployment", Ready: 2, Desired: 3}
@@ -78,11 +80,11 @@ func startConsole(t *testing.T, role pki.Role, onKubernetes bool, loginErr error
 		manager.Workloads = append(manager.Workloads, db)
 	})
 	if !onKubernetes {
-		c.Kubernetes = nil
+		cluster = nil
 	}
 	pool, dialErr := client.Dial(t.Context(), client.Context{Servers: manager.Addresses(), Credentials: manager.ClientDir}, client.Options{})
 	server, err := console.Listen(console.Config{
-		Identity: pki.ID{Role: role}, Pool: pool, Kubernetes: c.Kubernetes, ClusterArgs: []string{"--context", "my staging"},
+		Identity: pki.ID{Role: role}, Pool: pool, Kubernetes: cluster, ClusterArgs: []string{"--context", "my staging"},
 		Login:    func(context.Context, []client.Role) (*client.Pool, error) { return pool, loginErr },
 		Sections: []console.Section{apppages.New(""), requestpages.New(nil, nil), clusterpages.New(""), modulepages.New()},
 	})

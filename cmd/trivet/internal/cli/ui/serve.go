@@ -18,6 +18,8 @@ import (
 	"trivet/cmd/trivet/internal/cli/ui/console/modulepages"
 	"trivet/cmd/trivet/internal/cli/ui/console/requestpages"
 	"trivet/internal/errs"
+	"trivet/internal/kube/kubeaccess"
+	"trivet/internal/kube/kubelogin"
 	"trivet/local/requests/catch"
 )
 
@@ -72,9 +74,14 @@ func connect(ctx context.Context, a *cli.App, cfg *console.Config) error {
 	if err != nil {
 		return err
 	}
-	cfg.Context, cfg.Kubernetes = c.Name, c.Kubernetes
+	cfg.Context = c.Name
 	if c.Kubernetes != nil {
 		cfg.Context = cmp.Or(c.Kubernetes.Context, c.Name)
+		opts := kubelogin.Options{Kubeconfig: a.LoadOptions().Kubeconfig, Context: c.Kubernetes.Context, Getenv: a.Getenv}
+		cfg.Kubernetes, err = kubeaccess.Load(opts)
+		if err != nil {
+			return err
+		}
 	}
 	cfg.Identity, err = a.Identity(ctx)
 	if err != nil {

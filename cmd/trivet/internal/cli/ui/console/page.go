@@ -15,6 +15,7 @@ import (
 	"trivet/client"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/kube/kubeaccess"
 	"trivet/internal/output/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
@@ -106,7 +107,7 @@ type Request struct {
 	Pool     *client.Pool
 	Identity pki.ID
 	// Kubernetes calls the API server as the user. It is nil outside Kubernetes.
-	Kubernetes *client.Kubernetes
+	Kubernetes *kubeaccess.Cluster
 	// Title and Refresh start with the page's values. Load may change them.
 	Title   string
 	Refresh time.Duration

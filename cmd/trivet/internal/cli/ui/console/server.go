@@ -19,6 +19,7 @@ import (
 
 	"trivet/client"
 	"trivet/internal/auth/pki"
+	"trivet/internal/kube/kubeaccess"
 )
 
 //go:embed static templates
@@ -48,7 +49,7 @@ type Config struct {
 	// Identity, Pool and Kubernetes are passed on in each [Request].
 	Identity   pki.ID
 	Pool       *client.Pool
-	Kubernetes *client.Kubernetes
+	Kubernetes *kubeaccess.Cluster
 	// Login implements [Request.PoolWith] on Kubernetes.
 	Login func(context.Context, []client.Role) (*client.Pool, error)
 	// Sections are in the order in which the navigation lists them.

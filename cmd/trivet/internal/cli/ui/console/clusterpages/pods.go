@@ -8,8 +8,8 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"trivet/client"
 	"trivet/cmd/trivet/internal/cli/ui/console"
+	"trivet/internal/kube/kubeaccess"
 	"trivet/internal/output/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -43,7 +43,7 @@ func loadPods(r *console.Request) (any, error) {
 		return v, nil
 	}
 	all, err := r.Kubernetes.ListEvents(r.Context(), w.GetNamespace())
-	v.Events, v.EventsErr, v.Truncated = selectEvents(w.Workload, all), err, len(all) == client.MaxEvents
+	v.Events, v.EventsErr, v.Truncated = selectEvents(w.Workload, all), err, len(all) == kubeaccess.MaxEvents
 	return v, nil
 }
 

@@ -22,6 +22,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/kube/kubeapi"
+	"trivet/internal/kube/kubelogin"
 	"trivet/internal/timing/retry"
 )
 
@@ -58,16 +59,8 @@ type grant struct {
 	credentials  *pki.Credentials
 }
 
-// A Request describes a login.
-type Request struct {
-	// Roles lists the acceptable roles. The first one that the user has applies.
-	Roles []pki.Role
-	// Namespace is where the user means to work. It only appears in errors.
-	Namespace string
-}
-
 // obtain returns credentials for req.
-func (c *Cluster) obtain(ctx context.Context, req Request, revoked *pki.Revocations, prepare func(*Installation)) (grant, error) {
+func (c *Cluster) obtain(ctx context.Context, req kubelogin.Request, revoked *pki.Revocations, prepare func(*Installation)) (grant, error) {
 	if err := c.Authenticate(ctx); err != nil {
 		return grant{}, err
 	}
@@ -86,7 +79,7 @@ func (c *Cluster) obtain(ctx context.Context, req Request, revoked *pki.Revocati
 
 // explainForbidden names the grant that would let user log in. The right to log in follows
 // from any grant, so the rule in err is not the one to ask for.
-func (c *Cluster) explainForbidden(req Request, user string, err error) error {
+func (c *Cluster) explainForbidden(req kubelogin.Request, user string, err error) error {
 	if user == "" || c.opts.ManagerNamespace != "" { // the namespace may be wrong
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/kube/kubelogin"
 	"trivet/internal/timing/retry"
 )
 
@@ -34,11 +35,11 @@ type Login struct {
 }
 
 // Login obtains a certificate for req.
-func (c *Cluster) Login(ctx context.Context, req Request) (*Login, error) {
+func (c *Cluster) Login(ctx context.Context, req kubelogin.Request) (*Login, error) {
 	return c.login(ctx, req, func(*Installation) {})
 }
 
-func (c *Cluster) login(ctx context.Context, req Request, prepare func(*Installation)) (*Login, error) {
+func (c *Cluster) login(ctx context.Context, req kubelogin.Request, prepare func(*Installation)) (*Login, error) {
 	g, err := c.obtain(ctx, req, new(pki.Revocations), prepare)
 	if err != nil {
 		return nil, err
@@ -50,6 +51,12 @@ func (c *Cluster) login(ctx context.Context, req Request, prepare func(*Installa
 
 // Installation returns the installation as of the latest login.
 func (l *Login) Installation() *Installation { return l.installation.Load() }
+
+// Account returns the result of the latest login.
+func (l *Login) Account() kubelogin.Account {
+	in := l.Installation()
+	return kubelogin.Account{User: l.User, Source: l.Source, ManagerNamespace: in.Namespace, Servers: in.Servers}
+}
 
 // ReportRejection records that a handshake with a server failed on a certificate, as it
 // does after trivet was installed again. The next dial then logs in first.
@@ -96,7 +103,7 @@ func (l *Login) refresh(ctx context.Context) error {
 	if time.Since(l.attemptedAt) < refreshInterval {
 		return l.lastErr
 	}
-	req := Request{Roles: []pki.Role{l.Source.Credentials().ID.Role}, Namespace: l.namespace}
+	req := kubelogin.Request{Roles: []pki.Role{l.Source.Credentials().ID.Role}, Namespace: l.namespace}
 	g, err := l.cluster.obtain(ctx, req, l.Source.Revocations(), func(*Installation) {})
 	if err == nil {
 		err = l.Source.Set(g.credentials)

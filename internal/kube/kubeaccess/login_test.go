@@ -22,6 +22,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/kube/kubeapi"
+	"trivet/internal/kube/kubelogin"
 	"trivet/internal/rpc/dialer"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/wait"
@@ -118,9 +119,9 @@ func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func (f *fakeAPI) login(ctx context.Context) (*Login, error) {
 	env := map[string]string{"HOME": f.home, "KUBECONFIG": filepath.Join(f.home, "config")}
-	c, err := Load(Options{Getenv: func(name string) string { return env[name] }})
+	c, err := Load(kubelogin.Options{Getenv: func(name string) string { return env[name] }})
 	f.must(err)
-	return c.Login(ctx, Request{Roles: []pki.Role{pki.RoleClient}, Namespace: "shop"})
+	return c.Login(ctx, kubelogin.Request{Roles: []pki.Role{pki.RoleClient}, Namespace: "shop"})
 }
 
 func (f *fakeAPI) mustLogin() *Login {
@@ -182,8 +183,8 @@ func TestLoginErrors(t *testing.T) {
 	}
 	f.update(func() { f.forbidden = 0 })
 	f.install("")
-	if _, err := f.login(t.Context()); errs.Reason(err) != ReasonNotInstalled {
-		t.Errorf("after uninstalling: error = %v, want %s", err, ReasonNotInstalled)
+	if _, err := f.login(t.Context()); errs.Reason(err) != kube.ReasonNotInstalled {
+		t.Errorf("after uninstalling: error = %v, want %s", err, kube.ReasonNotInstalled)
 	}
 }
 

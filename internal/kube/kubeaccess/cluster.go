@@ -22,12 +22,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/kube/kubeapi"
-)
-
-// Error reasons.
-const (
-	ReasonNoKubeconfig = "NO_KUBECONFIG"
-	ReasonNotInstalled = "NOT_INSTALLED"
+	"trivet/internal/kube/kubelogin"
 )
 
 const (
@@ -36,26 +31,11 @@ const (
 	podNamespaceFile = "/var/run/secrets/kubernetes.io/serviceaccount/namespace"
 )
 
-// Options selects a cluster. Only Getenv is required.
-type Options struct {
-	// Kubeconfig overrides $KUBECONFIG, and Context its current context.
-	Kubeconfig, Context string
-	// ManagerNamespace is the namespace of the installation. It is discovered by default.
-	ManagerNamespace string
-	// NonInteractive withholds standard input from credential plug-ins.
-	NonInteractive bool
-	Getenv         func(string) string
-}
-
 // A Cluster is one context of a kubeconfig. It is safe for concurrent use.
 type Cluster struct {
-	// Context and User name the entries of the kubeconfig. They are empty for the
-	// ServiceAccount of a pod.
-	Context, User string
-	// Server is the URL of the API server, and Namespace the user's current namespace.
-	Server, Namespace string
+	kubelogin.Entry
 
-	opts   Options
+	opts   kubelogin.Options
 	client atomic.Pointer[kubeapi.Client]
 	cache  cache
 
@@ -65,8 +45,8 @@ type Cluster struct {
 }
 
 // Load reads the kubeconfig by kubectl's rules. It does not contact the cluster. The
-// error has [ReasonNoKubeconfig] if there is no such context and no ServiceAccount.
-func Load(opts Options) (*Cluster, error) {
+// error has [kube.ReasonNoKubeconfig] if there is no such context and no ServiceAccount.
+func Load(opts kubelogin.Options) (*Cluster, error) {
 	if ns := opts.ManagerNamespace; ns != "" && validation.IsDNS1123Label(ns) != nil {
 		return nil, errs.Errorf(codes.InvalidArgument, "invalid manager namespace %q", ns).
 			WithHint("find the namespace with `helm list --all-namespaces`")
@@ -105,7 +85,7 @@ func (c *Cluster) readConfig() (*rest.Config, error) {
 	case entry != nil:
 		// The context exists.
 	case c.Context != "":
-		return nil, errs.New(codes.NotFound, ReasonNoKubeconfig, "the kubeconfig has no context %q", c.Context).
+		return nil, errs.New(codes.NotFound, kube.ReasonNoKubeconfig, "the kubeconfig has no context %q", c.Context).
 			WithHint("available Kubernetes contexts: %s", cmp.Or(names, "none"))
 	case names != "":
 		return nil, errs.Errorf(codes.InvalidArgument, "the kubeconfig has no current context").
@@ -114,7 +94,7 @@ func (c *Cluster) readConfig() (*rest.Config, error) {
 		return c.readPodConfig()
 	default:
 		paths := cmp.Or(strings.Join(rules.GetLoadingPrecedence(), ", "), "~/.kube/config")
-		return nil, errs.New(codes.NotFound, ReasonNoKubeconfig, "no kubeconfig at %s", paths).
+		return nil, errs.New(codes.NotFound, kube.ReasonNoKubeconfig, "no kubeconfig at %s", paths).
 			WithHint("set KUBECONFIG or pass --kubeconfig")
 	}
 	c.User, c.Namespace = entry.AuthInfo, cmp.Or(entry.Namespace, "default")
@@ -128,16 +108,13 @@ func (c *Cluster) readConfig() (*rest.Config, error) {
 func (c *Cluster) readPodConfig() (*rest.Config, error) {
 	config, err := rest.InClusterConfig()
 	if err != nil {
-		return nil, errs.New(codes.NotFound, ReasonNoKubeconfig, "no kubeconfig and no ServiceAccount token: %w", err).
+		return nil, errs.New(codes.NotFound, kube.ReasonNoKubeconfig, "no kubeconfig and no ServiceAccount token: %w", err).
 			WithHint("set KUBECONFIG, or automountServiceAccountToken in the pod")
 	}
 	namespace, _ := os.ReadFile(podNamespaceFile) // optional, as for kubectl
 	c.Namespace = cmp.Or(c.opts.Getenv("POD_NAMESPACE"), strings.TrimSpace(string(namespace)), "default")
 	return config, nil
 }
-
-// Client returns the client that calls the API server as the user.
-func (c *Cluster) Client() *kubeapi.Client { return c.client.Load() }
 
 // reload picks up credentials that were written to the kubeconfig since Load. It stays
 // with the same context and API server.

@@ -78,7 +78,7 @@ func (c *Cluster) findNamespace(ctx context.Context) (string, error) {
 	err := c.client.Load().Get(ctx, kubeapi.ClusterRoles, "", kube.LoginClusterRole, &role)
 	namespace := role.Annotations[kube.NamespaceAnnotation]
 	if apierrors.IsNotFound(err) || (err == nil && namespace == "") {
-		return "", errs.New(codes.NotFound, ReasonNotInstalled, "trivet is not installed in %s", c).
+		return "", errs.New(codes.NotFound, kube.ReasonNotInstalled, "trivet is not installed in %s", c).
 			WithHint("install it with `helm install`, or select another cluster with --kube-context")
 	}
 	return namespace, err
@@ -90,7 +90,7 @@ func (c *Cluster) readInstallation(ctx context.Context, namespace string) (*Inst
 	in := &Installation{Namespace: namespace, Servers: strings.Fields(m.Data[kube.KeyServers]), CA: m.Data[kube.KeyCA], UID: string(m.UID)}
 	switch {
 	case apierrors.IsNotFound(err) && c.opts.ManagerNamespace != "":
-		return nil, errs.New(codes.NotFound, ReasonNotInstalled, "trivet is not running in namespace %s of %s", namespace, c).
+		return nil, errs.New(codes.NotFound, kube.ReasonNotInstalled, "trivet is not running in namespace %s of %s", namespace, c).
 			WithHint("omit --manager-namespace to find the installation")
 	case apierrors.IsNotFound(err), err == nil && (len(in.Servers) == 0 || in.CA == ""):
 		return nil, c.explainUnpublished(ctx, namespace)

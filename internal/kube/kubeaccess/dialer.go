@@ -11,7 +11,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/kube/kubeapi"
+	"trivet/internal/kube/kubelogin"
 	"trivet/internal/rpc/dialer"
 )
 
@@ -48,7 +48,7 @@ func (l *Login) NewDialer(other dialer.Dialer) *Dialer {
 
 // Connect combines [Cluster.Login] and [Login.NewDialer]. It is faster, because it
 // prepares n connections to the first server meanwhile.
-func (c *Cluster) Connect(ctx context.Context, req Request, other dialer.Dialer, n int) (*Dialer, error) {
+func (c *Cluster) Connect(ctx context.Context, req kubelogin.Request, other dialer.Dialer, n int) (*Dialer, error) {
 	d := &Dialer{forwarder: newForwarder(c.client.Load), other: other}
 	var err error
 	d.Login, err = c.login(ctx, req, func(in *Installation) {
@@ -113,9 +113,6 @@ func (d *Dialer) forward(ctx context.Context, target forwardTarget) (net.Conn, e
 	}
 	return conn, err
 }
-
-// Client returns a client that has the user's own rights at the API server.
-func (d *Dialer) Client() *kubeapi.Client { return d.cluster.client.Load() }
 
 // Patience returns how long a dial may take before it counts as slow, judging by the latest
 // connection to the API server.
