@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"io/fs"
-	"net"
 	"path/filepath"
 	"strings"
 
@@ -12,6 +11,7 @@ import (
 
 	"trivet/internal/config"
 	"trivet/internal/errs"
+	"trivet/internal/rpc/dialer"
 )
 
 // A Context holds the addresses of a cluster and the credentials to use with it.
@@ -42,7 +42,7 @@ func (c Context) Validate() error {
 		return bad("no servers").WithHint(`list the server addresses under "servers", or use --server`)
 	}
 	for _, s := range c.Servers {
-		if err := ValidateAddress(s); err != nil {
+		if err := dialer.ValidateAddress(s); err != nil {
 			return bad("%w", err)
 		}
 	}
@@ -55,16 +55,6 @@ func (c Context) Validate() error {
 	if c.Credentials == "" {
 		return bad("no credentials").
 			WithHint(`run "trivet login", or set "credentials" to your credentials directory`)
-	}
-	return nil
-}
-
-// ValidateAddress checks that addr has the form host:port.
-func ValidateAddress(addr string) error {
-	host, port, err := net.SplitHostPort(addr)
-	if err != nil || host == "" || port == "" {
-		return errs.Errorf(codes.InvalidArgument, "invalid server address %q", addr).
-			WithHint("use host:port, for example 10.0.0.1:7400")
 	}
 	return nil
 }

@@ -25,10 +25,6 @@ const (
 	RoleOperator = Role(pki.RoleOperator) // all calls
 )
 
-// RowRoles returns the roles that may read rows and profiles, most capable first. Each can read all that the
-// next one can: a client reads only what it observes, and the debug role does not see the state of modules.
-func RowRoles() []Role { return []Role{RoleOperator, RoleDebug, RoleClient} }
-
 const (
 	// forwardStagger is the least delay that a hung server adds to a command on Kubernetes,
 	// where users cannot reorder the servers. It is that of RFC 8305.

@@ -99,8 +99,8 @@ func (p *Pool) OpenPod(ctx context.Context, opts PodOptions) (*Pod, error) {
 	}
 	opts.Namespace = cmp.Or(opts.Namespace, p.namespace)
 	opts.Route = cmp.Or(opts.Route, RouteAuto)
-	if !slices.Contains(Routes(), opts.Route) {
-		return nil, errs.Errorf(codes.InvalidArgument, "invalid route %q: must be one of %v", opts.Route, Routes())
+	if !slices.Contains(validRoutes, opts.Route) {
+		return nil, errs.Errorf(codes.InvalidArgument, "invalid route %q: must be one of %v", opts.Route, validRoutes)
 	}
 	opts.Ports = slices.Clone(opts.Ports)
 	pod := &Pod{pool: p, verbs: verbs, opts: opts, podsChanged: make(chan struct{}, 1), built: map[string]declaredVolumes{}}

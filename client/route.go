@@ -35,8 +35,7 @@ const (
 	RouteRelay  Route = "relay"
 )
 
-// Routes returns all valid routes.
-func Routes() []Route { return []Route{RouteAuto, RouteDirect, RouteRelay} }
+var validRoutes = []Route{RouteAuto, RouteDirect, RouteRelay}
 
 // Values of [Connection.Route]. The prefix is followed by an address.
 const (

@@ -5,6 +5,10 @@ package dialer
 import (
 	"context"
 	"net"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
 )
 
 // UpgradeProtocol is the token of the HTTP/1.1 upgrade (RFC 9110, section 7.8) by which a client
@@ -31,4 +35,14 @@ type TCP struct{}
 // Dial opens a TCP connection.
 func (TCP) Dial(ctx context.Context, address string) (net.Conn, error) {
 	return new(net.Dialer).DialContext(ctx, "tcp", address)
+}
+
+// ValidateAddress checks that addr has the form host:port.
+func ValidateAddress(addr string) error {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil || host == "" || port == "" {
+		return errs.Errorf(codes.InvalidArgument, "invalid server address %q", addr).
+			WithHint("use host:port, for example 10.0.0.1:7400")
+	}
+	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"trivet/client"
 	_ "trivet/client/kubeconfig" // lets client.LoadContext read a kubeconfig
 	"trivet/internal/auth/pki"
+	"trivet/internal/rpc/dialer"
 )
 
 // signInTimeout is how long a credential plug-in may wait for the user.
@@ -28,7 +29,9 @@ var (
 	operatorRoles  = []client.Role{client.RoleOperator}
 	// By default, nodes do not let operators read logs or trace.
 	debugRoles = []client.Role{client.RoleDebug, client.RoleOperator}
-	rowRoles   = client.RowRoles()
+	// RowRoles may read rows and profiles. Each can read all that the next one can: a client reads
+	// only what it observes, and the debug role does not see the state of modules.
+	RowRoles = []client.Role{client.RoleOperator, client.RoleDebug, client.RoleClient}
 
 	// commandRoles also applies to subcommands. The default is readerRoles.
 	commandRoles = map[string][]client.Role{
@@ -37,14 +40,14 @@ var (
 		"debug load-image": operatorRoles,
 		"intercept":        developerRoles,
 		"stop":             developerRoles,
-		"sql":              rowRoles,
-		"module watch":     rowRoles,
+		"sql":              RowRoles,
+		"module watch":     RowRoles,
 		"connect":          developerRoles,
 		"catch":            developerRoles,
 		"replay":           developerRoles, // a viewer may not connect to the pod that --diff asks
 		"run":              developerRoles,
-		"profile":          rowRoles,
-		"top":              rowRoles,
+		"profile":          RowRoles,
+		"top":              RowRoles,
 	}
 )
 
@@ -112,7 +115,7 @@ func (a *App) loadContext() (client.Context, error) {
 		c.Servers, c.Pinned = a.Flags.Servers, true
 	}
 	for _, s := range c.Servers {
-		if err := client.ValidateAddress(s); err != nil {
+		if err := dialer.ValidateAddress(s); err != nil {
 			return client.Context{}, err
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/client"
-	"trivet/internal/output/render"
 )
 
 // AddRouteFlag defines --via on cmd and sets route to its default.
@@ -18,7 +17,7 @@ func AddRouteFlag(cmd *cobra.Command, route *client.Route) {
 	CompleteFlag(cmd, "via", CompleteValues(routeNames...))
 }
 
-var routeNames = render.Map(client.Routes(), func(r client.Route) string { return string(r) })
+var routeNames = []string{string(client.RouteAuto), string(client.RouteDirect), string(client.RouteRelay)}
 
 // routeValue implements pflag.Value.
 type routeValue client.Route

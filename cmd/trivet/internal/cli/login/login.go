@@ -150,7 +150,7 @@ func loginServers(a *cli.App, file *client.File) ([]string, error) {
 		return nil, render.Usagef("no server specified").WithHint("use --server HOST:PORT with the address of any server in the cluster")
 	}
 	for _, s := range servers {
-		if err := client.ValidateAddress(s); err != nil {
+		if err := dialer.ValidateAddress(s); err != nil {
 			return nil, err
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube/kubeaccess"
@@ -131,9 +132,9 @@ func (r *Request) PoolWith(roles ...client.Role) (*client.Pool, error) {
 // namespaces in which it has the verb observe.
 func (r *Request) RowPool() (*client.Pool, error) {
 	if r.Kubernetes == nil && r.Can(client.RoleViewer) {
-		return nil, r.requireRole(client.RowRoles())
+		return nil, r.requireRole(cli.RowRoles)
 	}
-	return r.PoolWith(client.RowRoles()...)
+	return r.PoolWith(cli.RowRoles...)
 }
 
 // CanObserve reports whether the user may read any rows or profiles, or that is unknown. It asks
