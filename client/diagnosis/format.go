@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/lib/pq/pqerror"
-
 	"trivet/rowset/requestcount"
 )
 
@@ -29,6 +27,29 @@ var statusWords = map[string]string{
 	"1969": "statement timeout", "3024": "statement timeout",
 }
 
+// sqlStates names the classes of PostgreSQL's errors, which have two characters, and the common
+// errors within them. The names are those of appendix A of the PostgreSQL manual.
+var sqlStates = map[string]string{
+	"08": "connection exception", "08006": "connection failure", "08P01": "protocol violation",
+	"0A": "feature not supported", "21": "cardinality violation",
+	"22": "data exception", "22001": "string data right truncation", "22003": "numeric value out of range",
+	"22012": "division by zero", "22P02": "invalid text representation",
+	"23": "integrity constraint violation", "23502": "not null violation", "23503": "foreign key violation",
+	"23505": "unique violation", "23514": "check violation", "23P01": "exclusion violation",
+	"25": "invalid transaction state", "25006": "read only sql transaction", "25P02": "in failed sql transaction",
+	"25P03": "idle in transaction session timeout", "26": "invalid sql statement name",
+	"28": "invalid authorization specification", "28P01": "invalid password",
+	"3D": "invalid catalog name", "3F": "invalid schema name",
+	"40": "transaction rollback", "40001": "serialization failure", "40P01": "deadlock detected",
+	"42": "syntax error or access rule violation", "42501": "insufficient privilege", "42601": "syntax error",
+	"42703": "undefined column", "42883": "undefined function", "42P01": "undefined table", "42P05": "duplicate prepared statement",
+	"53": "insufficient resources", "53100": "disk full", "53200": "out of memory", "53300": "too many connections",
+	"54": "program limit exceeded", "55": "object not in prerequisite state", "55P03": "lock not available",
+	"57": "operator intervention", "57014": "query canceled", "57P01": "admin shutdown", "57P02": "crash shutdown",
+	"57P03": "cannot connect now", "58": "system error", "58030": "io error",
+	"P0": "plpgsql error", "P0001": "raise exception", "XX": "internal error", "XX001": "data corrupted",
+}
+
 // DescribeStatus returns a status of a protocol in words, as in "unique violation" or "HTTP 500".
 func DescribeStatus(protocol, status string) string {
 	isNumber := strings.Trim(status, "0123456789") == ""
@@ -36,8 +57,7 @@ func DescribeStatus(protocol, status string) string {
 	case status == "", status == requestcount.Other:
 		return cmp.Or(status, "an error")
 	case protocol == "postgres" && len(status) == len("23505"):
-		code := pqerror.Code(status)
-		return strings.ReplaceAll(cmp.Or(code.Name(), code.Class().Name(), "SQLSTATE "+status), "_", " ")
+		return cmp.Or(sqlStates[status], sqlStates[status[:len("23")]], "SQLSTATE "+status)
 	case Route{Protocol: protocol}.HTTP() && isNumber:
 		return "HTTP " + status
 	case protocol == "mysql":
