@@ -33,14 +33,14 @@ func TestEveryKindOfActorIsListed(t *testing.T) {
 			found = append(found, findActorKinds(t, p)...)
 		}
 	}
-	page, err := os.ReadFile("../../ARCHITECTURE.md")
+	page, err := os.ReadFile("../../docs/design/failures.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, a := range fault.Actors {
 		listed = append(listed, a.Kind)
 		if len(submatches("(?m)^(. "+a.Process+" . .*`"+a.Kind+"`)", string(page))) == 0 {
-			t.Errorf("ARCHITECTURE.md does not say what a failure of %v costs", a)
+			t.Errorf("docs/design/failures.md does not say what a failure of %v costs", a)
 		}
 	}
 	slices.Sort(found)
