@@ -100,7 +100,7 @@ func (p *process) spawnReadiness() error {
 	if p.cfg.Handover.Activated == nil {
 		return nil
 	}
-	return spawnLoops(p.system, "handover", func(ctx context.Context) {
+	return superviseWorkers(p.system, "handover", func(ctx context.Context) {
 		if p.waitSynced(ctx) {
 			p.cfg.Handover.Ready()
 		}

@@ -212,10 +212,10 @@ func (p *process) spawn() error {
 		return err
 	}
 	return errors.Join(
-		spawnLoops(p.system, "workloads", p.cfg.Source.Run, func(ctx context.Context) { p.watchWorkloads(ctx, changed) }),
-		spawnLoops(p.system, "control", p.watchDesiredState, p.watchDrains, p.reportProcesses),
-		spawnLoops(p.system, "leases", p.leases.Run), // also while the process only drains
-		spawnLoops(p.system, "podapi", p.servePodAPI),
+		superviseWorkers(p.system, "workloads", p.cfg.Source.Run, func(ctx context.Context) { p.watchWorkloads(ctx, changed) }),
+		superviseWorkers(p.system, "control", p.watchDesiredState, p.watchDrains, p.reportProcesses),
+		superviseWorkers(p.system, "leases", p.leases.Run), // also while the process only drains
+		superviseWorkers(p.system, "podapi", p.servePodAPI),
 		p.spawnNative(),
 		p.spawnReadiness(),
 	)
@@ -245,7 +245,7 @@ func (p *process) spawnNative() error {
 		}
 		p.forwarder.ServeStream(ctx, st, ports.Serve)
 	})
-	return spawnLoops(p.system, "native", func(ctx context.Context) {
+	return superviseWorkers(p.system, "native", func(ctx context.Context) {
 		p.cfg.Native.Run(ctx, p.waitServing)
 	})
 }
