@@ -31,11 +31,12 @@ nfpms:
   - formats: [deb, rpm]
     file_name_template: "{{ .ConventionalFileName }}"
     maintainer: The trivet authors
-    license: Apache-2.0
+    license: Apache-2.0 AND GPL-2.0-only
     section: net
     description: |-
       Intercept, observe and debug workloads across a cluster
       This package contains the CLI, the server and the node daemon.
+      Its eBPF programs are licensed under GPL-2.0, and the rest of trivet under Apache-2.0.
     mtime: "{{ .Env.DATE }}"
     rpm:
       buildhost: localhost
@@ -69,3 +70,4 @@ checksum:
   extra_files:
     - glob: build/*gz
     - glob: build/*.vsix
+    - glob: build/*.cdx.json

@@ -1,4 +1,5 @@
-# The image has one static program, which is the server, the node and the CLI.
+# The image has one static program, which is the server, the node and the CLI. Its licenses
+# are in /licenses.
 # "docker build ." compiles it. This file works with BuildKit, the classic builder and Buildah.
 ARG GO_IMAGE=golang:1.26
 ARG BASE_IMAGE=scratch
@@ -21,7 +22,8 @@ USER 10001:10001
 ENV PATH=/:$PATH
 ENTRYPOINT ["/trivet"]
 
-# For "make image" and releases, whose build context is a directory with the compiled program.
+# For "make image" and releases, whose build context is a directory with the compiled program
+# and its licenses.
 FROM base AS prebuilt
 COPY . /
 
@@ -33,6 +35,8 @@ COPY . .
 # The flags are those of the Makefile.
 RUN CGO_ENABLED=0 GOARCH=$TARGETARCH GOTOOLCHAIN=auto \
     go build -v -trimpath -gcflags=all=-dwarf=false -ldflags '-s -w' -o /trivet ./cmd/trivet
+RUN CGO_ENABLED=0 GOTOOLCHAIN=auto go run -trimpath -gcflags=all=-dwarf=false ./cmd/trivet/internal/licenses /licenses linux
 
 FROM base
 COPY --from=compile /trivet /trivet
+COPY --from=compile /licenses /licenses

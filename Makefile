@@ -34,9 +34,10 @@ demo-kubernetes: trivet ## Install, use, upgrade and uninstall trivet on a tempo
 image: ## Build the trivet:dev image for the current cluster or Docker; TRIVET_ARCH=arm64 overrides
 	set -e; arch=$$(bash deploy/image-arch.sh); umask 022; \
 	GOOS=linux GOARCH=$$arch go build -v -ldflags '$(LDFLAGS)' -o bin/linux-$$arch/ ./cmd/trivet; \
+	GOOS= GOARCH= go run ./cmd/trivet/internal/licenses -version '$(VERSION)' bin/linux-$$arch/licenses linux; \
 	docker build --file Dockerfile --target prebuilt --platform linux/$$arch --tag "$${TRIVET_IMAGE:-trivet:dev}" bin/linux-$$arch
 
-release: ## Build the archives, packages, images, chart and VS Code extension for HEAD in dist/
+release: ## Build the archives, packages, images, chart, VS Code extension and SBOM for HEAD in dist/
 	rm -rf dist
 	bash .ci/release dist
 

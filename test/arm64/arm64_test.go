@@ -68,11 +68,14 @@ func buildImage(t *testing.T) string {
 	needs.Programs(t, "make")
 	dir := t.TempDir()
 	writeScript(t, dir+"/kubectl", "echo arm64 arm64")
-	writeScript(t, dir+"/docker", `case "$*" in version*) echo amd64 ;; build*linux/arm64*) shift $(($# - 1)); cp "$1/trivet" "${0%/*}" ;; esac`)
+	writeScript(t, dir+"/docker", `case "$*" in version*) echo amd64 ;; build*linux/arm64*) shift $(($# - 1)); cp -R "$1/." "${0%/*}" ;; esac`)
 	cmd := exec.CommandContext(t.Context(), "make", "-C", "../..", "image")
 	cmd.Env = append(cmd.Environ(), "GOOS=darwin", "GOARCH=amd64", "TRIVET_ARCH=", "PATH="+dir+":"+os.Getenv("PATH"))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("make image: %v\n%s", err, out)
+	}
+	if _, err := os.Stat(dir + "/licenses/THIRD_PARTY_NOTICES"); err != nil {
+		t.Errorf("the image has no notices: %v", err)
 	}
 	f, err := elf.Open(dir + "/trivet")
 	if err != nil {

@@ -50,6 +50,7 @@ func startStack(t *testing.T) *stack {
 	t.Cleanup(c.tearDown)
 	c.runCompose("up", "-d")
 	cli := c.containerID("cli")
+	c.run("docker", "cp", cli+":/licenses/THIRD_PARTY_NOTICES", t.TempDir()) // fails if the image lacks the file
 	wait.For(t, waitTimeout, "the log says what to try", func() error {
 		if log := c.run("docker", "logs", cli); !strings.Contains(log, "docker compose exec cli trivet") {
 			return fmt.Errorf("the log is %q", log)

@@ -5,6 +5,7 @@ package release
 import (
 	"archive/zip"
 	"debug/buildinfo"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -80,11 +81,13 @@ func (r release) checkArchive(t *testing.T, system, arch string) {
 	}
 	expect(t, "the build information", info.String(), "GOOS="+system, "GOARCH="+arch, "CGO_ENABLED=0", "-trimpath=true")
 	notices := run(t, dir, "cat THIRD_PARTY_NOTICES")
+	sbom := run(t, r.dir, `cat "$1"`, "trivet_"+r.version+"_sbom.cdx.json")
 	for _, dep := range info.Deps {
 		if dep.Replace != nil {
 			dep = dep.Replace
 		}
 		expect(t, "THIRD_PARTY_NOTICES", notices, dep.Path+"@"+dep.Version)
+		expect(t, "the SBOM", sbom, "pkg:golang/"+dep.Path+"@"+url.QueryEscape(dep.Version))
 	}
 	if system == runtime.GOOS && arch == runtime.GOARCH {
 		expect(t, "trivet version", run(t, dir, "./trivet version"), "v"+r.version)
