@@ -30,10 +30,12 @@ import (
 )
 
 const preface = `trivet is licensed under Apache-2.0. The eBPF programs that it embeds, and their headers, are
-licensed under GPL-2.0. Their source code is in the source archive of this release. The eBPF
-programs of go.opentelemetry.io/ebpf-profiler are licensed under GPL-2.0 too, and the rest of
-that module under Apache-2.0. Their source code is in its directory support/ebpf, whose section
-below has the text of the GPL-2.0.
+licensed under GPL-2.0. Their source code is in the source archive of this release. The headers
+trivet.h and trivet_guest.h may be used under either license.
+
+The eBPF programs of go.opentelemetry.io/ebpf-profiler are licensed under GPL-2.0 too, and the
+rest of that module under Apache-2.0. Their source code is in its directory support/ebpf, whose
+section below has the text of the GPL-2.0.
 
 trivet includes the following software. "go mod download MODULE@VERSION" fetches the
 source code of a Go module.

@@ -1,4 +1,4 @@
-/* SPDX-License-Identifier: GPL-2.0 */
+/* SPDX-License-Identifier: GPL-2.0 OR Apache-2.0 */
 /*
  * Optional additions to libbpf's headers: exact loss counting, sampling, batched
  * wakeups and column types. If you use vmlinux.h, include it first.

@@ -1,4 +1,4 @@
-/*
+/* SPDX-License-Identifier: GPL-2.0 OR Apache-2.0
  * The library for guests written in C. Include it in logic.c, and define:
  *
  *	struct row { ... };                          the module's columns
