@@ -11,7 +11,7 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 COMMIT := $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS := -s -w -X trivet/internal/build.Version=$(VERSION) -X trivet/internal/build.commit=$(COMMIT)
 
-.PHONY: build trivet help demo demo-kubernetes image release gen reference fmt check deps test test-e2e proof fuzz chaos sim trivet-strict trivet-chaos example bench bench-check clean
+.PHONY: build trivet help demo demo-kubernetes image release gen reference fmt check deps test stress test-e2e proof fuzz chaos sim trivet-strict trivet-chaos example bench bench-check clean
 # Tests must not overlap, and go uses all cores anyway.
 .NOTPARALLEL:
 
@@ -81,6 +81,9 @@ fuzz: ## Run every fuzz target for FUZZTIME (default 5m)
 # option returns the flag $(1) with the value of the variable $(2), if that is set.
 option = $(if $($(2)),--$(1) '$($(2))')
 RUN_OPTIONS = $(strip $(call option,seed,SEED) $(call option,duration,DURATION) $(call option,plant,PLANT))
+
+stress: ## Search for flaky tests by repeating those of "make test" for hours; takes PKG, RUN, COUNT, ON, SEED
+	@go run ./test/kit/stress $(call option,count,COUNT) $(call option,on,ON) $(call option,run,RUN) $(call option,seed,SEED) $(PKG)
 
 chaos: build trivet-chaos ## Crash actors, block logs, and kill, pause and (with root) partition servers under load, and write bin/chaos.html; takes SEED, FAULTS, DURATION, PLANT
 	@bin/trivet-bench chaos raft --trivet bin/trivet-chaos --report bin/chaos.html $(RUN_OPTIONS) $(call option,faults,FAULTS)
