@@ -65,7 +65,8 @@ func (m *Module) declareStruct(name string, fields []tracefs.Field) {
 // use, because tracepoint formats differ between kernels.
 func (m *Module) requireFields(function, tracepoint string, fields []tracefs.Field) {
 	for _, f := range fields {
-		use := regexp.MustCompile(`(?:->|[.,])\s*(?:data_loc_)?` + strings.TrimPrefix(f.Name, "data_loc_") + `\b`)
+		name := regexp.QuoteMeta(strings.TrimPrefix(f.Name, "data_loc_"))
+		use := regexp.MustCompile(`(?:->|[.,])\s*(?:data_loc_)?` + name + `\b`)
 		if !use.MatchString(m.expanded.code) {
 			continue
 		}
