@@ -96,31 +96,57 @@ type stall struct {
 func (s stall) measure(window time.Duration) tunnelLoad {
 	download := sendBulk(1, outbound, window)
 	return func(ctx context.Context, t *testbed) (measurement, error) {
-		alone, aloneErr := download(ctx, t.asSecondUser())
-		before, beforeErr := t.usage()
-		conns, err := s.start(t)
-		defer time.Sleep(settleTime) // buffers drain before the next measurement
-		defer resetAll(conns)
-		if err := errors.Join(aloneErr, beforeErr, err, t.awaitStalled(ctx)); err != nil {
-			return nil, err
-		}
-		after, afterErr := t.usage()
-		own, ownErr := download(ctx, t)
-		other, otherErr := download(ctx, t.asSecondUser())
-		pressure, err := readTCPPressure()
-		if err := errors.Join(afterErr, ownErr, otherErr, err); err != nil {
+		alone, err := download(ctx, t.asSecondUser())
+		if err != nil {
 			return nil, err
 		}
 		if alone[metricRate] == 0 {
 			return nil, errors.New("a lone stream made no progress")
 		}
-		m := measurement{
-			metricOtherUser: other[metricRate] / alone[metricRate], metricVersusAlone: own[metricRate] / alone[metricRate],
-			metricRate: own[metricRate], metricTCPMemory: pressure,
+		before, err := t.usage()
+		if err != nil {
+			return nil, err
+		}
+		conns, err := s.start(t)
+		defer time.Sleep(settleTime) // buffers drain before the next measurement
+		defer resetAll(conns)
+		if err != nil {
+			return nil, err
+		}
+		if err := t.awaitStalled(ctx); err != nil {
+			return nil, err
+		}
+		after, err := t.usage()
+		if err != nil {
+			return nil, err
+		}
+		m, err := measureBesideStall(ctx, t, download, alone[metricRate])
+		if err != nil {
+			return nil, err
 		}
 		m.addGrowth(before, after, float64(s.streams))
 		return m, nil
 	}
+}
+
+// measureBesideStall runs a download of each user. loneRate is that download's rate without the stall, in Gbit/s.
+func measureBesideStall(ctx context.Context, t *testbed, download tunnelLoad, loneRate float64) (measurement, error) {
+	own, err := download(ctx, t)
+	if err != nil {
+		return nil, err
+	}
+	other, err := download(ctx, t.asSecondUser())
+	if err != nil {
+		return nil, err
+	}
+	pressure, err := readTCPPressure()
+	if err != nil {
+		return nil, err
+	}
+	return measurement{
+		metricOtherUser: other[metricRate] / loneRate, metricVersusAlone: own[metricRate] / loneRate,
+		metricRate: own[metricRate], metricTCPMemory: pressure,
+	}, nil
 }
 
 // start returns the connections once nobody reads them. The caller must close them even if it fails.
@@ -136,18 +162,25 @@ func (s stall) start(t *testbed) ([]*net.TCPConn, error) {
 			if err != nil {
 				return err
 			}
-			if s.mode == modeLeanFlood {
-				err = conns[i].SetReadBuffer(leanBuffer)
-			}
-			_ = conns[i].SetReadDeadline(time.Now().Add(s.fastFor)) // if this fails, so does the read
-			if _, readErr := io.Copy(io.Discard, conns[i]); !errors.Is(readErr, os.ErrDeadlineExceeded) {
-				return errors.Join(errors.New("a download ended early"), readErr)
-			}
-			return err
+			return s.readFast(conns[i])
 		})
 	}
 	err := g.Wait()
 	return slices.DeleteFunc(conns, func(c *net.TCPConn) bool { return c == nil }), err
+}
+
+// readFast reads a download for s.fastFor.
+func (s stall) readFast(conn *net.TCPConn) error {
+	if s.mode == modeLeanFlood {
+		if err := conn.SetReadBuffer(leanBuffer); err != nil {
+			return err
+		}
+	}
+	_ = conn.SetReadDeadline(time.Now().Add(s.fastFor)) // if this fails, so does the read
+	if _, err := io.Copy(io.Discard, conn); !errors.Is(err, os.ErrDeadlineExceeded) {
+		return errors.Join(errors.New("a download ended early"), err)
+	}
+	return nil
 }
 
 // awaitStalled waits until the application can write no more. Before that, the streams compete for the link and the CPUs.

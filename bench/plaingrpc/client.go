@@ -52,6 +52,7 @@ func (c *Client) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	defer conn.Close()
 	server := managersvc.NewManagerClient(conn)
 	var (
 		dials   dialWatcher = server
@@ -61,20 +62,29 @@ func (c *Client) run(ctx context.Context) error {
 	switch {
 	case c.Agent != "":
 		version = "2.29.0" // the servers expect a dial stream from older clients
-		conn, err = dial(c.Agent, "")
-		dials = agentsvc.NewAgentClient(conn)
-		tunnels = agentsvc.NewAgentClient(conn)
+		conn, err := dial(c.Agent, "")
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		dials, tunnels = agentsvc.NewAgentClient(conn), agentsvc.NewAgentClient(conn)
 	case c.TunnelServer != "":
-		conn, err = dial(c.TunnelServer, c.Credentials)
+		conn, err := dial(c.TunnelServer, c.Credentials)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
 		tunnels = managersvc.NewManagerClient(conn)
 	}
-	if err != nil {
-		return err
-	}
+	return c.serve(ctx, server, dials, tunnels, version)
+}
 
+// serve opens a session as a Telepresence client of the given version, and forwards the intercepted connections.
+func (c *Client) serve(ctx context.Context, server managersvc.ManagerClient, dials dialWatcher, tunnels tunneler, version string) error {
 	g, ctx := errgroup.WithContext(ctx)
 	session := &manager.SessionInfo{SessionId: clientName}
 	if c.Workload != "" {
+		var err error
 		session, err = server.ArriveAsClient(ctx, &manager.ClientInfo{
 			Name: clientName, Namespace: c.Namespace, InstallId: clientName, Product: "telepresence", Version: version,
 		})

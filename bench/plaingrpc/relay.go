@@ -46,6 +46,7 @@ func (r *Relay) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		defer conn.Close()
 		service.next = managersvc.NewManagerClient(conn)
 	}
 	ln, err := net.Listen("tcp", r.Listen)
@@ -182,6 +183,7 @@ func (a *Agent) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	defer conn.Close()
 	relay := managersvc.NewManagerClient(conn)
 	ln, err := net.Listen("tcp", a.Listen)
 	if err != nil {
