@@ -27,7 +27,7 @@ type Context struct {
 	// then optional, and the credentials are unused.
 	Kubernetes *Kubernetes `json:"-"`
 
-	getenv func(string) string // that of LoadOptions, or nil
+	getenv func(string) string // LoadOptions.Getenv, or nil
 }
 
 // DefaultNamespace applies if no namespace is specified.

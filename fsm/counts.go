@@ -64,8 +64,8 @@ func SumCounts(all ...*modulev1.Counts) *modulev1.Counts {
 	return sum
 }
 
-// WaveCounts returns the counts of each wave that a rollout has begun. Those of the current wave are the
-// nodes' latest.
+// WaveCounts returns the counts of each wave that a rollout has begun. For the current wave, it returns
+// the counts that the nodes reported last.
 func (r *Root) WaveCounts(row *commandv1.RolloutRow) []*modulev1.Counts {
 	if !unfinished(row) {
 		return row.GetWaveCounts()

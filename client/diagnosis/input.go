@@ -52,7 +52,7 @@ type Endpoint struct {
 	Service string `json:"service,omitempty"`
 	// Host is the name by which clients address a server that is not known as a Service or workload.
 	Host string `json:"host,omitempty"`
-	// Address is that of a peer without a name that the reader may see. That of a server
+	// Address identifies a peer that has no name that the reader may see. A server's address
 	// includes the port.
 	Address string `json:"address,omitempty"`
 	// Command names processes outside all workloads.

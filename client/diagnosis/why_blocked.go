@@ -31,7 +31,7 @@ func (d *diagnosis) findBlocked(w Endpoint, t *trouble) *finding {
 	if t.route().isSQL() {
 		least = stuck
 	}
-	// Requests behind a lock are released together, give up or still wait. Those of a slow route end one by one.
+	// Requests behind a lock are released together, give up or still wait. Requests of a slow route end one by one.
 	released := t.bad.where(point.isGood)
 	endTogether := len(released) == 0 || released.mostly(func(p point) bool { return t.end.Sub(p.end()) < step })
 	computes := t.share(d.usage(w, t.period).CPU) > busyCores

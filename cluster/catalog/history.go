@@ -14,8 +14,8 @@ import (
 const (
 	// placementMemory is how long nodes keep rows by default.
 	placementMemory time.Duration = fsm.DefaultRowRetention
-	// addressMemory covers the age of a row when its node asks about its peer. That of an
-	// unanswered request is the oldest.
+	// addressMemory must exceed the age that a row has when its node asks for the name of its peer.
+	// The rows of unanswered requests are the oldest at that time.
 	addressMemory = 5 * time.Minute
 	// reportLag is how long a pod may use an address before the catalog knows that.
 	reportLag = 10 * time.Second

@@ -34,7 +34,7 @@ const (
 )
 
 // ServerOptions returns the flow control and the buffers of a gRPC server with tunnels. Every stream starts with a
-// small window. That of a tunnel doubles while it limits the sender; see [LetWindowGrow].
+// small window. A tunnel's window doubles while it limits the sender; see [LetWindowGrow].
 //
 // gRPC's own dynamic windows do not suit tunnels. They grow to 16 MiB for all streams of a connection at
 // once, including the stalled ones, and they cost a ping for almost every small request.

@@ -126,7 +126,7 @@ func (c catalog) peerOf(k *requestcount.Key) Endpoint {
 	return cmp.Or(c.findNeighbor(k), Endpoint{Address: k.Peer.String(), Host: k.PeerHost})
 }
 
-// A peerAddress is an address in the rows of a namespace. That of a caller has the port 0.
+// A peerAddress is an address in the rows of a namespace. A caller's address has the port 0.
 type peerAddress struct {
 	namespace string
 	address   netip.AddrPort

@@ -38,7 +38,7 @@ const (
 // keys is the content of the Secret.
 type keys struct {
 	data map[string][]byte
-	root *pki.Root // that in data, or its renewal
+	root *pki.Root // the root in data, or its renewal
 	ring *seal.Keyring
 }
 

@@ -92,8 +92,8 @@ func exists(dir string) bool {
 	return err == nil
 }
 
-// needsCredentials reports whether to create or replace the credentials in dir. Those of another CA and damaged
-// ones are left to the user, because their keys cannot be recovered.
+// needsCredentials reports whether to create or replace the credentials in dir. Credentials that are damaged
+// or come from another CA are left to the user, because their keys cannot be recovered.
 func needsCredentials(dir string, ca *pki.CA, now time.Time) bool {
 	if !exists(dir) {
 		return true

@@ -197,7 +197,7 @@ func (p *goPackage) resolve(e ast.Expr) ast.Expr {
 	return e
 }
 
-// listFields returns the fields of the named struct. Those of unsupported types have no kind or size.
+// listFields returns the fields of the named struct. A field of an unsupported type has no kind or size.
 func (p *goPackage) listFields(name string) (fields []field) {
 	s, ok := p.resolve(p.definitions[name]).(*ast.StructType)
 	if !ok {

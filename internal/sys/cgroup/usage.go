@@ -51,7 +51,7 @@ type Meter struct {
 // and below it, oldest first. The error is [ErrNotInContainer] if they have all ended.
 func FindContainer(pids []int, name string) (Meter, error) {
 	for _, pid := range pids {
-		parent, _ := readParent(pid) // that of the main process belongs to the runtime
+		parent, _ := readParent(pid) // the main process's parent belongs to the runtime
 		m, err := findMeter(parent, pid, func(dir string) string {
 			if above, _, found := strings.Cut(dir+"/", "/"+name+"/"); found {
 				return above + "/" + name

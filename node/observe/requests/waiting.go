@@ -20,8 +20,8 @@ const (
 )
 
 // Waiting returns the requests that have waited for a response for at least a second, and for which
-// keep returns true. Those of one process with the same name and peer, and with waits within a factor
-// of two, form one result. Its Latency is the wait of the oldest and its Weight is their number.
+// keep returns true. Requests form one result if they have the same process, name and peer, and waits within
+// a factor of two. Its Latency is the wait of the oldest request, and its Weight is the number of requests.
 // The port of a server's peer is 0.
 func (t *Tracker) Waiting(now time.Duration, keep func(*Request) bool) []*Request {
 	groups, counts := make(map[Request]*Request), make(map[uint64]int)

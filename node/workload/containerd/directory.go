@@ -156,7 +156,7 @@ func (d *Directory) addContainer(ctx context.Context, r *record) error {
 		return nil
 	}
 	if r.Namespace == dockerNamespace {
-		r = &record{key: r.key, Labels: r.Labels} // that of the store is immutable
+		r = &record{key: r.key, Labels: r.Labels} // the store's record is immutable
 		err := d.docker.addName(ctx, r)
 		if errdefs.IsNotFound(err) {
 			return nil

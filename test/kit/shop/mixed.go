@@ -103,7 +103,7 @@ func StartMixed(t testing.TB, c *kubetest.Cluster, namespace string) *Mixed {
 }
 
 // Send makes n requests, eight at a time, and returns when all have been answered. Connections
-// for HTTP/1 stay open. Those for gRPC, which is used only if withGRPC is set, do not.
+// for HTTP/1 stay open. Send uses gRPC only if withGRPC is set, and closes those connections.
 func (m *Mixed) Send(ctx context.Context, n int, withGRPC bool) ([]Order, error) {
 	channels := make(map[bool]*grpc.ClientConn)
 	for _, secure := range []bool{false, true} {
