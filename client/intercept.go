@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/notify"
 	sessionv1 "trivet/proto/trivet/session/v1"
 )
 
@@ -48,7 +49,7 @@ type Intercept struct {
 	stage stage
 	// served is set once the intercept has been active.
 	served   bool
-	changed  chan struct{}        // closed and replaced with every stage
+	changed  notify.Signal        // at every stage
 	info     *sessionv1.Intercept // the manager's view; nil while creating or lost
 	share    *messageShare        // derived from info; nil unless the workload uses the API for applications
 	pods     podTracker
@@ -77,7 +78,7 @@ func (s *Session) Intercept(ctx context.Context, spec InterceptSpec) (*Intercept
 	}
 	it := &Intercept{
 		s: s, spec: spec, target: target, stage: stageCreating,
-		done: make(chan struct{}), changed: make(chan struct{}), ports: map[portKey]*localPort{},
+		done: make(chan struct{}), ports: map[portKey]*localPort{},
 	}
 	if err := s.register(it); err != nil {
 		return nil, err
@@ -178,7 +179,7 @@ func (it *Intercept) Err() error {
 func (it *Intercept) WaitActive(ctx context.Context) error {
 	for {
 		it.s.mu.Lock()
-		stage, served, err, changed := it.stage, it.served, it.err, it.changed
+		stage, served, err, changed := it.stage, it.served, it.err, it.changed.Next()
 		it.s.mu.Unlock()
 		switch {
 		case served && errs.Reason(err) == ReasonLeaseExpired:

@@ -147,8 +147,7 @@ func (it *Intercept) setStageLocked(next stage) {
 		delete(it.s.intercepts, it.spec.Name)
 	}
 	it.stage = next
-	close(it.changed)
-	it.changed = make(chan struct{})
+	it.changed.Broadcast()
 }
 
 func (it *Intercept) currentStage() stage {

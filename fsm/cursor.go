@@ -89,7 +89,7 @@ func (c *Cursor) Wait() <-chan struct{} {
 	if c.isBehind() {
 		return closed
 	}
-	return r.wake
+	return r.wake.Next()
 }
 
 // WaitFor is like Wait, but may sleep through the events that do not match. It is for readers

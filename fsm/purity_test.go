@@ -41,6 +41,7 @@ var allowed = []string{
 	"trivet/proto/tricorder/deployer",
 	"trivet/internal/feature",         // only constants
 	"trivet/internal/http/httpfilter", // only Shape, which compiles no regular expression
+	"trivet/internal/notify",          // only wakes readers
 }
 
 // TestPurity checks that the package uses no clock, randomness, I/O or goroutine.

@@ -5,6 +5,8 @@ import (
 	"sync"
 
 	"google.golang.org/protobuf/proto"
+
+	"trivet/internal/notify"
 )
 
 // Op is the kind of change in an Event.
@@ -69,8 +71,8 @@ type ring struct {
 	floor uint64
 	// epoch increases with each restore.
 	epoch uint64
-	// wake is closed and replaced on each change.
-	wake chan struct{}
+	// wake is broadcast on each change.
+	wake notify.Signal
 	// filters holds the cursors that wait for particular events.
 	filters map[*Cursor]filter
 	// unflushed is the size of the rows that were replaced since all filters last woke.
@@ -104,7 +106,6 @@ const maxFiltered, flushSpans = 8, 64
 
 func (r *ring) init(size int) {
 	r.size = size
-	r.wake = make(chan struct{})
 	r.filters = make(map[*Cursor]filter)
 }
 
@@ -150,8 +151,7 @@ func (r *ring) reset(root *Root, store func(*Root)) {
 
 // signal wakes the cursors that wait for events, or all if there are none. r.mu must be held.
 func (r *ring) signal(root *Root, events []Event) {
-	close(r.wake)
-	r.wake = make(chan struct{})
+	r.wake.Broadcast()
 	isFlush := r.next()%flushSpans == 0 || r.unflushed > maxRingBytes/2
 	all := isFlush || len(events) == 0 || len(events) > maxFiltered
 	if all {

@@ -31,12 +31,7 @@ var encodedOrder = []part{head, trailer, body}
 
 // NextChange returns a channel that is closed when an exchange next changes or is removed.
 func (s *Store) NextChange() <-chan struct{} {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.nextChange == nil {
-		s.nextChange = make(chan struct{})
-	}
-	return s.nextChange
+	return s.nextChange.Next()
 }
 
 // Changed returns the IDs of the exchanges that have changed since [Store.Encode] returned

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"trivet/internal/http/httpcatch"
+	"trivet/internal/notify"
 )
 
 // Limits of a [Store]. Exchanges in progress count toward them.
@@ -79,7 +80,7 @@ type Store struct {
 	free           *block
 	blocks         int // in use
 	skipped        map[string]uint64
-	nextChange     chan struct{} // nil unless someone waits
+	nextChange     notify.Signal
 }
 
 // Stats describes a [Store].
@@ -124,7 +125,7 @@ func (s *Store) Clear() {
 	defer s.mu.Unlock()
 	clear(s.slots[:])
 	s.removed, s.cleared, s.free, s.blocks, s.skipped = s.total, s.total, nil, 0, nil
-	s.announceChange()
+	s.nextChange.Broadcast()
 }
 
 // List returns copies of the exchanges without Body, oldest first.
@@ -209,14 +210,7 @@ func (s *Store) find(id uint64) *slot {
 
 func (s *Store) markChanged(e *slot) {
 	e.changed = true
-	s.announceChange()
-}
-
-func (s *Store) announceChange() {
-	if s.nextChange != nil {
-		close(s.nextChange)
-		s.nextChange = nil
-	}
+	s.nextChange.Broadcast()
 }
 
 // begin returns the slot of a new exchange.

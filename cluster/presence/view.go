@@ -5,6 +5,8 @@ import (
 	"context"
 	"slices"
 	"sync"
+
+	"trivet/internal/notify"
 )
 
 // A Listener observes a View. Its methods run with the view locked and must not
@@ -18,11 +20,11 @@ type Listener interface {
 
 // A View holds the attachments of all servers.
 type View struct {
-	mu        sync.Mutex
-	servers   map[string]*serverView
-	listener  Listener
-	broadcast chan struct{}
-	version   uint64
+	mu       sync.Mutex
+	servers  map[string]*serverView
+	listener Listener
+	changed  notify.Signal
+	version  uint64
 }
 
 type serverView struct {
@@ -38,7 +40,7 @@ type versionedAttachment struct {
 
 // NewView returns an empty view.
 func NewView() *View {
-	return &View{servers: make(map[string]*serverView), broadcast: make(chan struct{})}
+	return &View{servers: make(map[string]*serverView)}
 }
 
 // Set records a server's report. A full report or a new boot ID replaces earlier
@@ -81,8 +83,7 @@ func (v *View) Drop(server string) {
 }
 
 func (v *View) wakeLocked() {
-	close(v.broadcast)
-	v.broadcast = make(chan struct{})
+	v.changed.Broadcast()
 }
 
 // SetListener sends l the current state and all later changes. Nil removes the
@@ -207,5 +208,5 @@ func (v *View) observe(read func()) <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	read()
-	return v.broadcast
+	return v.changed.Next()
 }

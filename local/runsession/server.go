@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/notify"
 	"trivet/local/network/sidecar"
 	"trivet/local/runsession/localapi"
 )
@@ -65,8 +66,8 @@ type Server struct {
 	result      error // set before closed is closed
 
 	mu sync.Mutex
-	// The following are guarded by mu. changed is closed and replaced with every change.
-	changed  chan struct{}
+	// The following are guarded by mu. changed is broadcast at every change.
+	changed  notify.Signal
 	warnings []*errs.Error
 	next     int
 	commands int // calls of hold in progress
@@ -76,7 +77,7 @@ type Server struct {
 
 // NewServer returns a Server that is not yet visible. The caller must close it.
 func NewServer() *Server {
-	return &Server{closed: make(chan struct{}), changed: make(chan struct{})}
+	return &Server{closed: make(chan struct{})}
 }
 
 // Serve makes the session visible. It calls onStop when a user asks the session to end.
@@ -159,15 +160,14 @@ func (s *Server) change(f func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f()
-	close(s.changed)
-	s.changed = make(chan struct{})
+	s.changed.Broadcast()
 }
 
 // await returns once done, which runs under s.mu, is true or ctx has ended.
 func (s *Server) await(ctx context.Context, done func() bool) {
 	for ctx.Err() == nil {
 		s.mu.Lock()
-		ok, changed := done(), s.changed
+		ok, changed := done(), s.changed.Next()
 		s.mu.Unlock()
 		if ok {
 			return

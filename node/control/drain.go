@@ -5,6 +5,7 @@ package control
 import (
 	"sync"
 
+	"trivet/internal/notify"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
@@ -14,24 +15,7 @@ type DrainState struct {
 	mu                 sync.Mutex
 	drain              *nodev1.Drain
 	result             *nodev1.DrainResult
-	changed, completed signal
-}
-
-// A signal is a lazily created channel that is closed to wake its receivers.
-type signal chan struct{}
-
-func (s *signal) wait() <-chan struct{} {
-	if *s == nil {
-		*s = make(signal)
-	}
-	return *s
-}
-
-func (s *signal) wake() {
-	if *s != nil {
-		close(*s)
-		*s = nil
-	}
+	changed, completed notify.Signal
 }
 
 // Set records the desired drain, which is nil for a node in service.
@@ -40,7 +24,7 @@ func (s *DrainState) Set(drain *nodev1.Drain) {
 	defer s.mu.Unlock()
 	if drain.GetId() != s.drain.GetId() {
 		s.drain, s.result = drain, nil
-		s.changed.wake()
+		s.changed.Broadcast()
 	}
 }
 
@@ -52,7 +36,7 @@ func (s *DrainState) Get() (*nodev1.Drain, <-chan struct{}) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.drain, s.changed.wait()
+	return s.drain, s.changed.Next()
 }
 
 // Complete makes the control stream report result.
@@ -60,7 +44,7 @@ func (s *DrainState) Complete(result *nodev1.DrainResult) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.result = result
-	s.completed.wake()
+	s.completed.Broadcast()
 }
 
 func (s *DrainState) getResult() (*nodev1.DrainResult, <-chan struct{}) {
@@ -69,5 +53,5 @@ func (s *DrainState) getResult() (*nodev1.DrainResult, <-chan struct{}) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.result, s.completed.wait()
+	return s.result, s.completed.Next()
 }

@@ -19,6 +19,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/auth/ticket"
+	"trivet/internal/notify"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/runtime/panics"
@@ -69,7 +70,7 @@ type client struct {
 	latest  *carrierv1.GetRelayTicketsResponse // guarded by mu
 	offers  map[string]int                     // guarded by mu; open streams by server ID
 	spares  map[string]context.CancelFunc      // guarded by mu; closes the spare, by server ID
-	changed chan struct{}                      // guarded by mu; closed when more may be needed
+	changed notify.Signal                      // broadcast when more may be needed
 }
 
 // Run offers the service at every relay until ctx is done.
@@ -79,7 +80,7 @@ func Run(ctx context.Context, cfg Config) {
 	}
 	c := &client{
 		Config: cfg, dialers: make(map[string]context.CancelFunc), refused: make(chan struct{}, 1),
-		offers: make(map[string]int), spares: make(map[string]context.CancelFunc), changed: make(chan struct{}),
+		offers: make(map[string]int), spares: make(map[string]context.CancelFunc),
 	}
 	c.wg, ctx = panics.WithContext(ctx)
 	defer c.wg.Stop()
@@ -148,8 +149,7 @@ func (c *client) update(change func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	change()
-	close(c.changed)
-	c.changed = make(chan struct{})
+	c.changed.Broadcast()
 }
 
 // awaitStart returns when Config.Start allows connections, or ctx is done.

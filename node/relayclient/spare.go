@@ -70,11 +70,11 @@ func (c *client) needsSpare(address string) (bool, <-chan struct{}) {
 	for _, r := range c.latest.GetRelays() {
 		lacking := !c.isReachableLocked(r.GetServer())
 		if r.GetAddress() == address {
-			return lacking, c.changed
+			return lacking, c.changed.Next()
 		}
 		anyLacking = anyLacking || lacking
 	}
-	return anyLacking, c.changed
+	return anyLacking, c.changed.Next()
 }
 
 func (c *client) isReachableLocked(server string) bool {

@@ -93,7 +93,7 @@ var allowed = map[string][]string{
 }
 
 // pureLibraries are the internal packages that fsm may import.
-var pureLibraries = []string{"trivet/internal/feature", "trivet/internal/http/httpfilter"}
+var pureLibraries = []string{"trivet/internal/feature", "trivet/internal/http/httpfilter", "trivet/internal/notify"}
 
 func TestDependencyDirection(t *testing.T) {
 	for path, p := range listPackages(t) {

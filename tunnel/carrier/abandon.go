@@ -54,7 +54,7 @@ func (n *Node) AbandonSilent(d time.Duration) (peers []Peer) {
 		_, repeated := n.hung[peer.Owner]
 		n.hung[peer.Owner] = hungOwner{at: time.Now(), repeated: repeated}
 		n.removeLocked(m)
-		n.changed.notify()
+		n.changed.Broadcast()
 		m.abandon()
 		peers = append(peers, peer)
 	}

@@ -77,9 +77,9 @@ func (c *Client) connectedMux() (*mux, <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.current == nil || c.current.state != stateConnected {
-		return nil, c.changed.wait()
+		return nil, c.changed.Next()
 	}
-	return c.current, c.changed.wait()
+	return c.current, c.changed.Next()
 }
 
 // Open starts a stream to the node. It waits for a carrier and for room under the
@@ -144,13 +144,13 @@ func (c *Client) setCurrent(m *mux) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.current = m
-	c.changed.notify()
+	c.changed.Broadcast()
 }
 
 func (c *Client) setErr(err error) {
 	c.mu.Lock()
 	c.lastErr = err
-	c.changed.notify()
+	c.changed.Broadcast()
 	c.mu.Unlock()
 	if err != nil && c.config.OnError != nil {
 		c.config.OnError(err)

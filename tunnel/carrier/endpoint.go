@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/notify"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/flow"
 )
@@ -72,7 +73,7 @@ type endpoint struct {
 	mu      sync.Mutex
 	muxes   map[muxID]*mux
 	byOwner map[string][]*mux // the same muxes
-	changed event             // a mux was added, removed, connected or disconnected
+	changed notify.Signal     // a mux was added, removed, connected or disconnected
 }
 
 func (e *endpoint) init(cfg Config) {
@@ -159,22 +160,4 @@ type StreamStats struct {
 	In, Out uint64
 	// Resumes counts changes of carrier.
 	Resumes int
-}
-
-// An event wakes any number of waiters. Its owner's mutex guards it.
-type event struct{ ch chan struct{} }
-
-// wait returns a channel that the next notify closes.
-func (e *event) wait() <-chan struct{} {
-	if e.ch == nil {
-		e.ch = make(chan struct{})
-	}
-	return e.ch
-}
-
-func (e *event) notify() {
-	if e.ch != nil {
-		close(e.ch)
-		e.ch = nil
-	}
 }

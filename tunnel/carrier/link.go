@@ -181,10 +181,10 @@ func (m *mux) receive(l *link, h flow.Header, body []byte) error {
 	err := m.flow.Receive(h, body)
 	if m.flow.GoingAway() && !wasGoingAway {
 		close(m.goingAway)
-		m.progress.notify()
+		m.progress.Broadcast()
 	}
 	if m.flow.CanOpen() != couldOpen || (m.flow.Flushed() && !wasFlushed) {
-		m.progress.notify()
+		m.progress.Broadcast()
 	}
 	return err
 }
@@ -221,7 +221,7 @@ func (m *mux) transmitLocked(l *link) {
 		l.fail(err)
 	}
 	if m.endpoint.ctx.Err() != nil {
-		m.progress.notify() // shutdown may be waiting for this write
+		m.progress.Broadcast() // shutdown may be waiting for this write
 	}
 }
 

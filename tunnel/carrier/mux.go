@@ -14,6 +14,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/notify"
 	"trivet/internal/runtime/gostack"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/timing/tick"
@@ -87,9 +88,9 @@ type mux struct {
 	generation    uint64
 	suspendedAt   time.Time
 	local, remote net.Addr
-	err           error     // why the mux ended
-	output        sync.Cond // wakes the link's writer
-	progress      event     // a frame arrived or the state changed
+	err           error         // why the mux ended
+	output        sync.Cond     // wakes the link's writer
+	progress      notify.Signal // a frame arrived or the state changed
 }
 
 // addMuxLocked starts a mux that has no carrier yet.
@@ -108,7 +109,7 @@ func (e *endpoint) addMuxLocked(id muxID, l *link, owner string, client bool, pe
 		User: l.peer.String(), Now: func() time.Duration { return time.Since(now) }, OnOpen: m.handleOpen,
 	})
 	e.muxes[id], e.byOwner[owner] = m, append(e.byOwner[owner], m)
-	e.changed.notify()
+	e.changed.Broadcast()
 	e.wg.Go(m.run)
 	return m
 }
@@ -148,7 +149,7 @@ func (m *mux) waitLocked(ctx context.Context, cond func() bool) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		changed := m.progress.wait()
+		changed := m.progress.Next()
 		m.runUnlocked(func() {
 			select {
 			case <-changed:
@@ -176,8 +177,8 @@ func (m *mux) setStateLocked(state muxState) {
 	if m.err != nil {
 		e.removeLocked(m)
 	}
-	e.changed.notify()
-	m.progress.notify()
+	e.changed.Broadcast()
+	m.progress.Broadcast()
 }
 
 // run drives the mux's timers until it ends.

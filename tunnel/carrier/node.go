@@ -179,7 +179,7 @@ func (n *Node) muxOf(owner string) *mux {
 func (n *Node) Present(owner string) (bool, <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.muxOfLocked(owner) != nil, n.changed.wait()
+	return n.muxOfLocked(owner) != nil, n.changed.Next()
 }
 
 // Open starts a stream to the client that holds the manager session owner. It waits

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/notify"
 	"trivet/internal/runtime/panics"
 )
 
@@ -49,8 +50,8 @@ type leaderTerm struct {
 // A tally collects the evidence about one leader and term.
 type tally struct {
 	seen map[string]timedEvidence
-	// changed is closed when evidence arrives.
-	changed chan struct{}
+	// changed is broadcast when evidence arrives.
+	changed notify.Signal
 }
 
 type timedEvidence struct {
@@ -66,7 +67,7 @@ func (w *Watch) tallyLocked(key leaderTerm) *tally {
 		for len(w.tallies) >= maxTallies {
 			delete(w.tallies, slices.MinFunc(slices.Collect(maps.Keys(w.tallies)), byTerm))
 		}
-		q = &tally{seen: make(map[string]timedEvidence), changed: make(chan struct{})}
+		q = &tally{seen: make(map[string]timedEvidence)}
 		w.tallies[key] = q
 	}
 	return q
@@ -78,8 +79,7 @@ func (w *Watch) record(key leaderTerm, e Evidence) {
 	defer w.mu.Unlock()
 	q := w.tallyLocked(key)
 	q.seen[e.From] = timedEvidence{e, time.Now()}
-	close(q.changed)
-	q.changed = make(chan struct{})
+	q.changed.Broadcast()
 }
 
 // withdraw retracts this server's evidence about a server that proved to be alive.
@@ -123,7 +123,7 @@ func (w *Watch) awaitQuorum(ctx context.Context, key leaderTerm) (rank int, agre
 		w.mu.Lock()
 		q := w.tallyLocked(key)
 		rank, agreed = w.rankLocked(q)
-		changed := q.changed
+		changed := q.changed.Next()
 		w.mu.Unlock()
 		if agreed {
 			return rank, true
@@ -198,5 +198,5 @@ func (w *Watch) hasSeen(key leaderTerm) (seen bool, changed <-chan struct{}) {
 	defer w.mu.Unlock()
 	q := w.tallyLocked(key)
 	_, seen = q.seen[w.cfg.Self]
-	return seen, q.changed
+	return seen, q.changed.Next()
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"trivet/cluster/catalog"
+	"trivet/internal/notify"
 	"trivet/proto/tricorder/deployer"
 )
 
@@ -28,8 +29,8 @@ type node struct {
 	round uint64
 	// containers is keyed by ID. Guarded by mu.
 	containers map[string]*container
-	// changed is closed and replaced when containers is updated. Guarded by mu.
-	changed chan struct{}
+	// changed is broadcast when containers is updated.
+	changed notify.Signal
 }
 
 type container struct {
@@ -42,7 +43,7 @@ type container struct {
 func newNode(name string, manages func(string) bool) *node {
 	return &node{
 		name: name, manages: manages, refresh: make(chan struct{}, 1), replaced: make(chan struct{}),
-		round: 1, containers: make(map[string]*container), changed: make(chan struct{}),
+		round: 1, containers: make(map[string]*container),
 	}
 }
 
@@ -75,13 +76,8 @@ func (n *node) pendingQueries(pods []catalog.Placement) (out []*deployer.Contain
 			}
 		}
 	}
-	n.notifyLocked()
+	n.changed.Broadcast()
 	return out
-}
-
-func (n *node) notifyLocked() {
-	close(n.changed)
-	n.changed = make(chan struct{})
 }
 
 // recordResponse stores a container's processes. Unknown containers are ignored.
@@ -93,7 +89,7 @@ func (n *node) recordResponse(p *deployer.ProcessInfo) {
 		return
 	}
 	c.answered, c.processes = c.queried, p.GetProcList()
-	n.notifyLocked()
+	n.changed.Broadcast()
 }
 
 // list queries all containers and waits until they are reported or ctx is done. It
@@ -138,7 +134,7 @@ func (n *node) list(ctx context.Context) (reports []*deployer.ProcessInfo, probl
 func (n *node) await(ctx context.Context, round uint64) {
 	for {
 		n.mu.Lock()
-		changed, complete := n.changed, true
+		changed, complete := n.changed.Next(), true
 		for _, c := range n.containers {
 			complete = complete && c.answered >= round
 		}

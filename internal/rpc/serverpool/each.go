@@ -61,7 +61,7 @@ func (p *Pool) listConns() (conns []*Conn, changed <-chan struct{}) {
 			conns = append(conns, a.conn)
 		}
 	}
-	return conns, p.changed
+	return conns, p.changed.Next()
 }
 
 // closeUnused closes the connections that failures have left behind, so that an idle node ends up with one.

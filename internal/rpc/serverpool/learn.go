@@ -20,7 +20,7 @@ var errStillDialing = errors.New("no response yet")
 func (p *Pool) MembersChanged() <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.membersChanged
+	return p.membersChanged.Next()
 }
 
 // learn records the values of MembersKey that arrived on conn.
@@ -42,8 +42,7 @@ func (p *Pool) learn(conn *Conn, members []string) {
 		p.members = members
 	case conn == p.current && !slices.Equal(members, p.members):
 		p.members = members
-		close(p.membersChanged)
-		p.membersChanged = make(chan struct{})
+		p.membersChanged.Broadcast()
 	}
 }
 

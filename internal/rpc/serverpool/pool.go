@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/notify"
 )
 
 // Error reasons returned by this package.
@@ -51,11 +52,11 @@ type Pool struct {
 	mu      sync.Mutex
 	current *Conn
 	outage  *outage       // nil unless the last round of dials failed
-	changed chan struct{} // closed and replaced by update
+	changed notify.Signal // broadcast by update
 
 	learned        []*server     // see learnedServers; replaced, never modified
 	members        []string      // the latest values of MembersKey
-	membersChanged chan struct{} // closed and replaced by learn
+	membersChanged notify.Signal // broadcast by learn
 }
 
 // New returns a pool that connects in the background. The caller must close it.
@@ -64,7 +65,7 @@ func New(cfg Config) (*Pool, error) {
 		return nil, errs.New(codes.InvalidArgument, ReasonNoServer, "no server address specified").
 			WithHint("specify at least one server as host:port")
 	}
-	p := &Pool{cfg: cfg.withDefaults(), changed: make(chan struct{}), membersChanged: make(chan struct{})}
+	p := &Pool{cfg: cfg.withDefaults()}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	addresses := cfg.Servers
 	if len(addresses) == 1 {
@@ -114,7 +115,7 @@ func (p *Pool) Addresses() []string {
 func (p *Pool) Current(ctx context.Context) (*Conn, error) {
 	for {
 		p.mu.Lock()
-		conn, outage, changed := p.current, p.outage, p.changed
+		conn, outage, changed := p.current, p.outage, p.changed.Next()
 		p.mu.Unlock()
 		if p.ctx.Err() != nil {
 			return nil, ErrClosed
@@ -225,10 +226,5 @@ func (p *Pool) update(change func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	change()
-	p.wakeLocked()
-}
-
-func (p *Pool) wakeLocked() {
-	close(p.changed)
-	p.changed = make(chan struct{})
+	p.changed.Broadcast()
 }

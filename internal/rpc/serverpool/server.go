@@ -134,7 +134,7 @@ func (s *server) finishDial(a *dialAttempt, conn *Conn, err error) {
 	a.conn, a.err, s.down = conn, err, err != nil
 	if err == nil {
 		s.duplicateAt = time.Time{}
-		s.pool.wakeLocked()
+		s.pool.changed.Broadcast()
 		if s.data != nil {
 			s.data.ResetConnectBackoff()
 		}

@@ -93,7 +93,7 @@ func (c *Conn) serveStream(ctx context.Context, name string, fn Func) error {
 // waitDialRound waits, during an outage, until the pool has tried the servers again.
 func (p *Pool) waitDialRound(ctx context.Context) {
 	p.mu.Lock()
-	outage, changed := p.outage, p.changed
+	outage, changed := p.outage, p.changed.Next()
 	p.mu.Unlock()
 	if outage == nil {
 		return

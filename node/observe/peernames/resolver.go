@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"trivet/internal/notify"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
@@ -51,8 +52,8 @@ type Resolver struct {
 	queue   []*entry         // guarded by mu
 	// waitedUntil is when the waiting so far is within its part of the time. mu guards it.
 	waitedUntil time.Time
-	// answered is closed and replaced after each call, and err is that call's. mu guards both.
-	answered chan struct{}
+	// answered is broadcast after each call, and err is that call's. mu guards both.
+	answered notify.Signal
 	err      error
 }
 
@@ -75,7 +76,7 @@ type entry struct {
 
 // New returns a Resolver. The caller must call [Resolver.Run].
 func New(resolve ResolveFunc) *Resolver {
-	return &Resolver{resolve: resolve, wake: make(chan struct{}, 1), entries: make(map[query]*entry), answered: make(chan struct{})}
+	return &Resolver{resolve: resolve, wake: make(chan struct{}, 1), entries: make(map[query]*entry)}
 }
 
 // Run asks the servers for the queued addresses until ctx is done.
@@ -129,8 +130,7 @@ func (r *Resolver) ask(ctx context.Context) {
 		}
 	}
 	r.queue, r.err = slices.Delete(r.queue, 0, len(batch)), err
-	close(r.answered)
-	r.answered = make(chan struct{})
+	r.answered.Broadcast()
 	if len(r.queue) > 0 {
 		r.signal()
 	}
@@ -219,7 +219,7 @@ func (r *Resolver) awaitLocked(entries []*entry, limit time.Duration) {
 	timeout := time.NewTimer(limit)
 	defer timeout.Stop()
 	for expired := false; !expired && slices.ContainsFunc(entries, func(e *entry) bool { return e.queued }); {
-		answered := r.answered
+		answered := r.answered.Next()
 		r.mu.Unlock()
 		select {
 		case <-answered:

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/notify"
 	"trivet/internal/timing/retry"
 	"trivet/internal/timing/tick"
 	"trivet/node/observe/pods/tasks"
@@ -77,8 +78,8 @@ type watcher struct {
 	index            *index
 	runtime, manager source
 	workloads        map[podKey]string // the manager's latest answer
-	// answered is closed and replaced after each request to a source.
-	answered                       chan struct{}
+	// answered is broadcast after each request to a source.
+	answered                       notify.Signal
 	trackerErr, dockerErr, fileErr error
 }
 
@@ -89,7 +90,7 @@ func startWatcher(cfg Config, m *metrics) (*watcher, error) {
 	}
 	w := &watcher{
 		cfg: cfg, metrics: m, tracker: tracker, index: newIndex(tracker.Cgroup, cfg.Containerd != nil, tasks.Nested()),
-		runtime: source{wake: make(chan struct{}, 1)}, manager: source{wake: make(chan struct{}, 1)}, answered: make(chan struct{}),
+		runtime: source{wake: make(chan struct{}, 1)}, manager: source{wake: make(chan struct{}, 1)},
 	}
 	if err = tracker.List(w.index.apply); err == nil && cfg.Containerd != nil {
 		w.directory, err = containerd.OpenDirectory(*cfg.Containerd)
@@ -163,8 +164,7 @@ func (w *watcher) runSource(ctx context.Context, s *source, refresh func(context
 		again, err := refresh(ctx)
 		w.mu.Lock()
 		s.asked, s.err = time.Time{}, err
-		close(w.answered)
-		w.answered = make(chan struct{})
+		w.answered.Broadcast()
 		w.mu.Unlock()
 		delay := backoff.Next()
 		if !again && err == nil {
@@ -279,7 +279,7 @@ func (w *watcher) awaitLocked(o *owner) bool {
 	if o.deadline.IsZero() || s.check() != nil {
 		return false
 	}
-	answered, remaining := w.answered, time.Until(o.deadline)
+	answered, remaining := w.answered.Next(), time.Until(o.deadline)
 	if remaining <= 0 {
 		return false
 	}

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/notify"
 	"trivet/internal/runtime/progress"
 	"trivet/node/traffic/steal"
 )
@@ -90,7 +91,7 @@ type Routes struct {
 	known     bool                // guarded by mu; Set has been called
 	closed    bool                // guarded by mu
 	lifetimes map[string]lifetime // guarded by mu; by intercept
-	changed   chan struct{}       // guarded by mu; closed and replaced on every change
+	changed   notify.Signal       // broadcast under mu
 
 	rules   map[string]*ruleRoute  // guarded by mu; by intercept
 	kept    []Port                 // guarded by mu
@@ -103,7 +104,7 @@ type Routes struct {
 }
 
 func newRoutes() *Routes {
-	r := &Routes{byPort: map[Port]*Route{}, lifetimes: map[string]lifetime{}, changed: make(chan struct{})}
+	r := &Routes{byPort: map[Port]*Route{}, lifetimes: map[string]lifetime{}}
 	r.fresh.ctx, r.fresh.cancel = context.WithCancel(context.Background())
 	r.publishLocked()
 	return r
@@ -116,7 +117,7 @@ func (r *Routes) Lookup(port Port) (to *Route, known bool, changed <-chan struct
 	defer progress.Watch().End()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.byPort[port], r.known || r.closed, r.changed
+	return r.byPort[port], r.known || r.closed, r.changed.Next()
 }
 
 // Set replaces the routes of the intercepts that take a whole port, keeping the routes whose
@@ -222,6 +223,5 @@ func (r *Routes) notifyLocked() {
 }
 
 func (r *Routes) wakeLocked() {
-	close(r.changed)
-	r.changed = make(chan struct{})
+	r.changed.Broadcast()
 }

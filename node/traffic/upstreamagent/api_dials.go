@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/notify"
 	"trivet/proto/telepresence/manager"
 	"trivet/tunnel"
 	"trivet/tunnel/upstream"
@@ -80,7 +81,7 @@ type dialTable struct {
 	count   int                      // guarded by mu
 	pending map[dialKey]pendingDial  // guarded by mu
 	swept   time.Time                // guarded by mu
-	changed chan struct{}            // guarded by mu; if not nil, closed when streams changes
+	changed notify.Signal            // broadcast when streams changes
 }
 
 // addStream registers a dial stream for client.
@@ -98,7 +99,7 @@ func (o *dialTable) addStream(client string) (*dialStream, error) {
 	s := &dialStream{requests: make(chan *manager.DialRequest), closed: make(chan struct{})}
 	o.streams[client] = append(o.streams[client], s)
 	o.count++
-	o.notifyLocked()
+	o.changed.Broadcast()
 	return s, nil
 }
 
@@ -112,14 +113,7 @@ func (o *dialTable) removeStream(client string, s *dialStream) {
 	}
 	o.count--
 	close(s.closed)
-	o.notifyLocked()
-}
-
-func (o *dialTable) notifyLocked() {
-	if o.changed != nil {
-		close(o.changed)
-		o.changed = nil
-	}
+	o.changed.Broadcast()
 }
 
 // DialClients returns the sessions that have a dial stream, and a channel that is closed
@@ -128,10 +122,7 @@ func (s *apiService) DialClients() (sessions []string, changed <-chan struct{}) 
 	o := &s.dials
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.changed == nil {
-		o.changed = make(chan struct{})
-	}
-	return slices.Collect(maps.Keys(o.streams)), o.changed
+	return slices.Collect(maps.Keys(o.streams)), o.changed.Next()
 }
 
 // addRequest registers req and returns the client's newest stream; older streams may be dead

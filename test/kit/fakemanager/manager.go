@@ -17,6 +17,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/notify"
 	"trivet/internal/rpc/serverpool"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	modulev1 "trivet/proto/trivet/module/v1"
@@ -58,7 +59,7 @@ type Manager struct {
 
 	t        testing.TB
 	mu       sync.Mutex
-	changed  chan struct{} // closed and replaced by Change
+	changed  notify.Signal // broadcast by Change
 	observed State
 	injected map[string][]error
 	calls    []Call
@@ -118,8 +119,7 @@ func New(t testing.TB, servers int) *Manager {
 		OperatorData: newOperatorData(),
 		SessionData:  newSessionData(),
 
-		t:       t,
-		changed: make(chan struct{}),
+		t: t,
 		observed: State{
 			Agents: map[string]*nodev1.Agent{}, AgentStreams: map[string]int{}, Dials: map[string]int{},
 			Intercepts: map[string]*nodev1.Intercept{}, Verdicts: map[string]*nodev1.ReviewInterceptRequest{},
@@ -203,8 +203,7 @@ func (m *Manager) Change(fn func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	fn()
-	close(m.changed)
-	m.changed = make(chan struct{})
+	m.changed.Broadcast()
 }
 
 // read calls fn with the state locked and returns a channel that is closed at
@@ -213,7 +212,7 @@ func (m *Manager) read(fn func()) <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	fn()
-	return m.changed
+	return m.changed.Next()
 }
 
 // State returns a snapshot of the state.

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"trivet/dev/launch"
+	"trivet/internal/notify"
 	"trivet/test/kit/wait"
 )
 
@@ -60,7 +61,7 @@ type eventLog struct {
 	partial   []byte        // guarded by mu; the incomplete last line
 	all       []Event       // guarded by mu
 	decodeErr error         // guarded by mu
-	wake      chan struct{} // guarded by mu; closed and replaced with each event
+	wake      notify.Signal // broadcast at each event
 }
 
 func (e *eventLog) Write(p []byte) (int, error) {
@@ -77,8 +78,7 @@ func (e *eventLog) Write(p []byte) (int, error) {
 			e.decodeErr = fmt.Errorf("decode event %q: %w", line, err)
 		}
 		e.all, e.partial = append(e.all, ev), bytes.Clone(rest)
-		close(e.wake)
-		e.wake = make(chan struct{})
+		e.wake.Broadcast()
 	}
 }
 
@@ -137,7 +137,7 @@ func (c *Cluster) StartIntercept(t testing.TB, o InterceptOptions) *Intercept {
 // LaunchIntercept starts a command that prints the events of the named intercept.
 func LaunchIntercept(t testing.TB, name string, c Command) *Intercept {
 	t.Helper()
-	i := &Intercept{Name: name, events: eventLog{wake: make(chan struct{})}}
+	i := &Intercept{Name: name}
 	c.Name, c.Stdout = "intercept-"+name, &i.events
 	i.Process = Launch(t, c)
 	return i
@@ -205,7 +205,7 @@ func (i *Intercept) Await(t testing.TB, d time.Duration, kind string, from int) 
 func (i *Intercept) await(ctx context.Context, kind string, from int) (Event, error) {
 	for {
 		i.events.mu.Lock()
-		wake, decodeErr := i.events.wake, i.events.decodeErr
+		wake, decodeErr := i.events.wake.Next(), i.events.decodeErr
 		i.events.mu.Unlock()
 		if decodeErr != nil {
 			return Event{}, decodeErr
