@@ -2,10 +2,10 @@ package actors
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"trivet/fsm"
+	"trivet/internal/stringsx"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -314,8 +314,5 @@ func (m *modulePlan) firstSkipReason() string {
 }
 
 func nodeError(node, text string) string {
-	if len(text) > maxNodeError {
-		text = strings.ToValidUTF8(text[:maxNodeError], "") + "…"
-	}
-	return node + ": " + text
+	return node + ": " + stringsx.Truncate(text, maxNodeError)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"trivet/internal/stringsx"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -34,7 +35,8 @@ func (t *tx) describeForAudit(res *commandv1.Result) *commandv1.AuditText {
 		return nil
 	}
 	return &commandv1.AuditText{
-		Action: text.action, Subject: truncate(text.subject, maxAuditSubject), Detail: truncate(text.detail, maxAuditDetail),
+		Action:  text.action,
+		Subject: stringsx.Truncate(text.subject, maxAuditSubject), Detail: stringsx.Truncate(text.detail, maxAuditDetail),
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"trivet/internal/stringsx"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -31,7 +32,8 @@ const (
 func checkDigest(digest string) *commandv1.Result {
 	rest, ok := strings.CutPrefix(digest, digestPrefix)
 	if !ok || len(rest) != digestHexDigits || strings.Trim(rest, "0123456789abcdef") != "" {
-		return invalid("invalid bundle digest %q: must be sha256: followed by 64 lowercase hexadecimal digits", truncate(digest, maxText))
+		return invalid("invalid bundle digest %q: must be sha256: followed by 64 lowercase hexadecimal digits",
+			stringsx.Truncate(digest, maxText))
 	}
 	return nil
 }
@@ -59,7 +61,7 @@ func (t *tx) putBundle(op *commandv1.PutBundle) *commandv1.Result {
 		}
 		row = &commandv1.BundleRow{
 			Digest: op.GetDigest(), Size: op.GetSize(), Module: op.GetModule(), Version: op.GetVersion(), PushedBy: t.cmd.GetIdentity(),
-			UpstreamProblem: truncate(op.GetUpstreamProblem(), maxResultText), UpstreamTable: op.GetUpstreamTable(),
+			UpstreamProblem: stringsx.Truncate(op.GetUpstreamProblem(), maxResultText), UpstreamTable: op.GetUpstreamTable(),
 		}
 	}
 	// Pushing a bundle again without a signature keeps its existing signature.
@@ -165,7 +167,7 @@ func (r *Root) bundleInUse(b *commandv1.BundleRow) bool {
 }
 
 func bundleNotFound(digest string) *commandv1.Result {
-	return withHint(errorf(commandv1.Code_CODE_NOT_FOUND, "bundle %q not found", truncate(digest, maxText)), "push it first")
+	return withHint(errorf(commandv1.Code_CODE_NOT_FOUND, "bundle %q not found", stringsx.Truncate(digest, maxText)), "push it first")
 }
 
 // checkBundle rejects a bundle that does not exist or belongs to another module.

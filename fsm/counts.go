@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"trivet/internal/stringsx"
 	commandv1 "trivet/proto/trivet/command/v1"
 	modulev1 "trivet/proto/trivet/module/v1"
 )
@@ -29,7 +30,7 @@ func (t *tx) reportCounts(op *commandv1.ReportCounts) *commandv1.Result {
 	}
 	request := t.work.PendingCounts(op.GetModule(), op.GetNode())
 	if request == nil || request.GetRound() != op.GetRound() || request.GetGeneration() != op.GetGeneration() {
-		return staleGeneration("no rollout of module %q is waiting for these counts", truncate(op.GetModule(), maxText))
+		return staleGeneration("no rollout of module %q is waiting for these counts", stringsx.Truncate(op.GetModule(), maxText))
 	}
 	if counts := op.GetCounts(); counts != nil {
 		request.Counts = SumCounts(counts)
@@ -59,7 +60,7 @@ func SumCounts(all ...*modulev1.Counts) *modulev1.Counts {
 		sum.Duration = durationpb.New(sum.GetDuration().AsDuration() + c.GetDuration().AsDuration())
 		sum.OverBudget = durationpb.New(sum.GetOverBudget().AsDuration() + c.GetOverBudget().AsDuration())
 		sum.LongestSilence = durationpb.New(max(sum.GetLongestSilence().AsDuration(), c.GetLongestSilence().AsDuration()))
-		sum.LastError = cmp.Or(sum.LastError, truncate(c.GetLastError(), maxResultText))
+		sum.LastError = cmp.Or(sum.LastError, stringsx.Truncate(c.GetLastError(), maxResultText))
 	}
 	return sum
 }

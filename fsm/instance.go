@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"trivet/internal/stringsx"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -35,7 +36,7 @@ func (t *tx) assignInstances(op *commandv1.AssignInstances) *commandv1.Result {
 	}
 	for _, node := range op.GetNodes() {
 		if _, ok := t.work.nodes.get(node); !ok {
-			return errorf(commandv1.Code_CODE_NOT_FOUND, "node %q not found", truncate(node, maxText))
+			return errorf(commandv1.Code_CODE_NOT_FOUND, "node %q not found", stringsx.Truncate(node, maxText))
 		}
 	}
 	if res := t.checkAssignment(m, op); res != nil {
@@ -68,7 +69,8 @@ func (t *tx) checkAssignment(m *commandv1.ModuleRow, op *commandv1.AssignInstanc
 			return notWanted("rollout %q has already updated node %q", rollout.GetId(), name)
 		}
 		if node, _ := t.work.nodes.get(name); op.GetDigest() != t.work.desiredDigest(m, node) {
-			return notWanted("the desired bundle of module %q on node %q is not %q", m.GetName(), name, truncate(op.GetDigest(), maxText))
+			return notWanted("the desired bundle of module %q on node %q is not %q",
+				m.GetName(), name, stringsx.Truncate(op.GetDigest(), maxText))
 		}
 	}
 	return nil
@@ -112,7 +114,7 @@ func (t *tx) reportInstance(op *commandv1.ReportInstance) *commandv1.Result {
 	old, ok := t.work.instances.get(instanceKey(op.GetModule(), op.GetNode()))
 	if !ok || old.GetGeneration() != op.GetGeneration() {
 		return staleGeneration("node %q is at generation %d of module %q, but the report is for %d",
-			truncate(op.GetNode(), maxText), old.GetGeneration(), truncate(op.GetModule(), maxText), op.GetGeneration())
+			stringsx.Truncate(op.GetNode(), maxText), old.GetGeneration(), stringsx.Truncate(op.GetModule(), maxText), op.GetGeneration())
 	}
 	if old.GetState() == instanceInit {
 		// The instance was reset, and a report about the old attempt must not undo that.
@@ -125,7 +127,7 @@ func (t *tx) reportInstance(op *commandv1.ReportInstance) *commandv1.Result {
 	}
 	row.HasRun = row.GetHasRun() || op.GetState() == instanceSucceeded
 	if op.GetState() == instanceFailed {
-		row.Message = truncate(op.GetMessage(), maxResultText)
+		row.Message = stringsx.Truncate(op.GetMessage(), maxResultText)
 	}
 	switch {
 	case op.GetState() == instanceSucceeded && old.GetDesiredState() == undeployed:

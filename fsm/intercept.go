@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/http/httpfilter"
+	"trivet/internal/stringsx"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -406,7 +407,7 @@ func (t *tx) revokeIntercept(old *commandv1.InterceptRow, message, hint string) 
 	}
 	for _, row := range t.work.Family(old) {
 		row = edit(row)
-		row.Revoked, row.Disposition, row.Message = true, commandv1.Disposition_DISPOSITION_BAD_ARGS, truncate(message, maxLine)
+		row.Revoked, row.Disposition, row.Message = true, commandv1.Disposition_DISPOSITION_BAD_ARGS, stringsx.Truncate(message, maxLine)
 		row.Environment, row.SealedEnvironment, row.Metadata, row.Mounts = nil, nil, nil, nil
 		row.EnvironmentWarning, row.EnvironmentError = "", ""
 		row.OwnerState = commandv1.OwnerState_OWNER_STATE_PRESENT
@@ -414,7 +415,7 @@ func (t *tx) revokeIntercept(old *commandv1.InterceptRow, message, hint string) 
 			row.LeaseUntil = t.deadlineAfter(revokedRetention)
 		}
 		clearAgent(row)
-		row.Hint = truncate(hint, maxLine)
+		row.Hint = stringsx.Truncate(hint, maxLine)
 		t.putIntercept(row)
 	}
 }

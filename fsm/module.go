@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"trivet/internal/stringsx"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -124,5 +125,5 @@ func (t *tx) deleteModule(op *commandv1.DeleteModule) *commandv1.Result {
 }
 
 func moduleNotFound(name string) *commandv1.Result {
-	return reject(commandv1.Code_CODE_NOT_FOUND, ReasonModuleNotFound, "module %q not found", truncate(name, maxText))
+	return reject(commandv1.Code_CODE_NOT_FOUND, ReasonModuleNotFound, "module %q not found", stringsx.Truncate(name, maxText))
 }

@@ -3,6 +3,7 @@ package fsm
 import (
 	"iter"
 
+	"trivet/internal/stringsx"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -17,13 +18,14 @@ func (t *tx) reportPreflight(op *commandv1.ReportPreflight) *commandv1.Result {
 		return rolloutNotFound(op.GetRollout())
 	}
 	if _, ok := t.work.nodes.get(op.GetNode()); !ok {
-		return errorf(commandv1.Code_CODE_NOT_FOUND, "node %q not found", truncate(op.GetNode(), maxText))
+		return errorf(commandv1.Code_CODE_NOT_FOUND, "node %q not found", stringsx.Truncate(op.GetNode(), maxText))
 	}
 	if rollout.GetState() != rolloutPreflight {
 		return staleGeneration("the pre-flight check of rollout %q has ended", rollout.GetId())
 	}
 	row := &commandv1.PreflightRow{
-		Module: rollout.GetModule(), Node: op.GetNode(), Rollout: rollout.GetId(), Problem: truncate(op.GetProblem(), maxResultText),
+		Module: rollout.GetModule(), Node: op.GetNode(), Rollout: rollout.GetId(),
+		Problem: stringsx.Truncate(op.GetProblem(), maxResultText),
 	}
 	old, _ := t.work.preflights.get(preflightKind.key(row))
 	if old.GetRollout() != row.GetRollout() || old.GetProblem() != row.GetProblem() {

@@ -42,6 +42,7 @@ var allowed = []string{
 	"trivet/internal/feature",         // only constants
 	"trivet/internal/http/httpfilter", // only Shape, which compiles no regular expression
 	"trivet/internal/notify",          // only wakes readers
+	"trivet/internal/stringsx",        // pure functions
 }
 
 // TestPurity checks that the package uses no clock, randomness, I/O or goroutine.

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/stringsx"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -56,7 +57,7 @@ func (t *tx) reviewIntercept(op *commandv1.ReviewIntercept) *commandv1.Result {
 		checkSealedSize(op.GetSealedEnvironment()), t.checkSize("review", review, maxReviewBytes)); res != nil {
 		return res
 	}
-	row.Message = truncate(row.GetMessage(), maxLine)
+	row.Message = stringsx.Truncate(row.GetMessage(), maxLine)
 	row.SealedEnvironment = op.GetSealedEnvironment()
 	row.Pods, _ = withPodReport(row, agent, review)
 	t.putIntercept(row)
@@ -96,9 +97,9 @@ func withPodReport(row *commandv1.InterceptRow, agent *commandv1.AgentInfo, revi
 		return row.GetPods(), false
 	}
 	if !report.Intercepted {
-		report.Message, report.Hint = truncate(review.GetMessage(), maxPodText), truncate(review.GetHint(), maxPodText)
+		report.Message, report.Hint = stringsx.Truncate(review.GetMessage(), maxPodText), stringsx.Truncate(review.GetHint(), maxPodText)
 	}
-	report.Bypassing = truncate(review.GetBypassing(), maxPodText)
+	report.Bypassing = stringsx.Truncate(review.GetBypassing(), maxPodText)
 	pods := slices.Clone(row.GetPods())
 	switch i, found := findPodReport(row, agent.GetPodUid()); {
 	case found && !proto.Equal(pods[i], report):

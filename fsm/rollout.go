@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"trivet/internal/stringsx"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -145,7 +146,7 @@ func (t *tx) controlRollout(op *commandv1.ControlRollout) *commandv1.Result {
 				"rollout %q is still in its pre-flight check", row.GetId()), "wait for the check to finish, or abort the rollout")
 		}
 		row = edit(row)
-		row.State, row.Message = op.GetState(), truncate(op.GetMessage(), maxResultText)
+		row.State, row.Message = op.GetState(), stringsx.Truncate(op.GetMessage(), maxResultText)
 		row.CountsRound, row.CountsRequestedAt = 0, 0 // the counts from before a pause are out of date
 		put(t, &t.work.rollouts, row)
 		return withRollout(row)
@@ -172,7 +173,7 @@ func (t *tx) advanceRollout(op *commandv1.AdvanceRollout) *commandv1.Result {
 	if row.GetState() == rolloutPaused {
 		return errorf(commandv1.Code_CODE_FAILED_PRECONDITION, "rollout %q is paused", row.GetId())
 	}
-	row, message := edit(row), truncate(op.GetMessage(), maxResultText)
+	row, message := edit(row), stringsx.Truncate(op.GetMessage(), maxResultText)
 	switch step := op.GetStep(); {
 	case step == commandv1.AdvanceRollout_STEP_ROLL_BACK:
 		return withRollout(t.endRollout(row, rolloutRolledBack, message))
@@ -220,7 +221,7 @@ func (t *tx) endRollout(row *commandv1.RolloutRow, state commandv1.RolloutState,
 func (t *tx) closeRollout(row *commandv1.RolloutRow, state commandv1.RolloutState, reason string) *commandv1.RolloutRow {
 	row = edit(row)
 	row.WaveCounts = t.work.WaveCounts(row)
-	row.State, row.Message, row.EndedAt = state, truncate(reason, maxResultText), t.now()
+	row.State, row.Message, row.EndedAt = state, stringsx.Truncate(reason, maxResultText), t.now()
 	put(t, &t.work.rollouts, row)
 	return row
 }
@@ -237,7 +238,7 @@ func (t *tx) checkNoRollout(module string) *commandv1.Result {
 }
 
 func rolloutNotFound(id string) *commandv1.Result {
-	return errorf(commandv1.Code_CODE_NOT_FOUND, "rollout %q not found", truncate(id, maxText))
+	return errorf(commandv1.Code_CODE_NOT_FOUND, "rollout %q not found", stringsx.Truncate(id, maxText))
 }
 
 func rolloutEnded(row *commandv1.RolloutRow) *commandv1.Result {

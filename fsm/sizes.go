@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"strings"
-
 	"google.golang.org/protobuf/proto"
 
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -57,13 +55,4 @@ func checkLengths(pairs ...string) *commandv1.Result {
 		}
 	}
 	return nil
-}
-
-// truncate shortens s to at most limit bytes without splitting a rune. A shortened result does
-// not keep s in memory.
-func truncate(s string, limit int) string {
-	if len(s) > limit {
-		return strings.Clone(strings.ToValidUTF8(s[:limit], ""))
-	}
-	return s
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"unsafe"
 
+	"trivet/internal/stringsx"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -122,15 +123,16 @@ func TestReviewMessageIsTruncated(t *testing.T) {
 	r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
 	c := cmdReview("agent:w1", "alice:one", commandv1.Disposition_DISPOSITION_AGENT_ERROR)
 	c.GetReviewIntercept().GetReview().Message = strings.Repeat("\u00e9", maxLine)
-	if got := r.mustApply(c).GetIntercept(); len(got.GetMessage()) != maxLine || got.GetDisposition() != commandv1.Disposition_DISPOSITION_AGENT_ERROR {
-		t.Errorf("got a %d-byte message and %v, want maxLine bytes and AGENT_ERROR", len(got.GetMessage()), got.GetDisposition())
+	want := strings.Repeat("\u00e9", (maxLine-len("…"))/2) + "…"
+	if got := r.mustApply(c).GetIntercept(); got.GetMessage() != want || got.GetDisposition() != commandv1.Disposition_DISPOSITION_AGENT_ERROR {
+		t.Errorf("got a %d-byte message and %v, want %d bytes and AGENT_ERROR", len(got.GetMessage()), got.GetDisposition(), len(want))
 	}
 }
 
 func TestTruncatedTextIsACopy(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("x", 128<<10)
-	if unsafe.StringData(truncate(long, maxAuditDetail)) == unsafe.StringData(long) {
+	if unsafe.StringData(stringsx.Truncate(long, maxAuditDetail)) == unsafe.StringData(long) {
 		t.Error("the truncated text keeps its source in memory")
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"trivet/internal/stringsx"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -77,7 +78,7 @@ func (t *tx) checkAndApply(op *applier) *commandv1.Result {
 	}
 	res := op.apply(t)
 	res.Revision = t.revision()
-	res.Message, res.Hint = truncate(res.GetMessage(), maxResultText), truncate(res.GetHint(), maxResultText)
+	res.Message, res.Hint = stringsx.Truncate(res.GetMessage(), maxResultText), stringsx.Truncate(res.GetHint(), maxResultText)
 	// The text is stored with the result, because only a retry may get to log it.
 	res.Audit = t.describeForAudit(res)
 	if slot != nil {

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"trivet/internal/slicesx"
-	"trivet/rowset/requestcount"
+	"trivet/internal/stringsx"
 )
 
 const (
@@ -258,13 +258,13 @@ func describeRoutes(ps points) string {
 	route := nameRoute(routes[0])
 	switch {
 	case route.Protocol == "dns" && len(routes) > 1:
-		return "lookups such as " + requestcount.Truncate(shortestName(ps), maxTitle)
+		return "lookups such as " + stringsx.Truncate(shortestName(ps), maxTitle)
 	case len(routes) == 1 && route.Protocol == "grpc":
 		// The package is the longest part of a method's name, and says the least.
 		title := route.Title()
-		return requestcount.Truncate(title[strings.LastIndexByte(title, '.')+1:], maxTitle)
+		return stringsx.Truncate(title[strings.LastIndexByte(title, '.')+1:], maxTitle)
 	case len(routes) == 1:
-		return requestcount.Truncate(route.Title(), maxTitle)
+		return stringsx.Truncate(route.Title(), maxTitle)
 	case route.HTTP():
 		return fmt.Sprintf("%d routes", len(routes))
 	}
@@ -285,7 +285,7 @@ func describeFailure(bad points) string {
 	statuses := groupBy(bad, statusOf)
 	text := "no answer"
 	if p := statuses[0][0]; !p.lacksAnswer() {
-		text = requestcount.Truncate(DescribeStatus(p.route.Protocol, statusOf(p)), maxTitle)
+		text = stringsx.Truncate(DescribeStatus(p.route.Protocol, statusOf(p)), maxTitle)
 	}
 	if len(statuses) > 1 {
 		text += " or another error"

@@ -5,7 +5,6 @@ package audit
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"io"
 	"log/slog"
 	"regexp"
@@ -14,6 +13,8 @@ import (
 
 	"golang.org/x/time/rate"
 	"k8s.io/utils/lru"
+
+	"trivet/internal/stringsx"
 )
 
 const (
@@ -24,7 +25,7 @@ const (
 	// Rate (per second) and burst of the lines for denials. Callers without a grant choose how
 	// often they are denied, and sometimes under which name.
 	denialRate, denialBurst = 1, 1000
-	// maxText bounds each field that a caller can influence, in characters.
+	// maxText bounds each field that a caller can influence, in bytes.
 	maxText = 1024
 )
 
@@ -83,7 +84,8 @@ func (l *Log) write(e Event, recurring bool) {
 	if l == nil {
 		return
 	}
-	e.Identity, e.Subject, e.Detail = shorten(e.Identity), shorten(maskSessions(e.Subject)), shorten(maskSessions(e.Detail))
+	e.Identity = stringsx.Truncate(e.Identity, maxText)
+	e.Subject, e.Detail = stringsx.Truncate(maskSessions(e.Subject), maxText), stringsx.Truncate(maskSessions(e.Detail), maxText)
 	attrs := []slog.Attr{
 		slog.String("identity", e.Identity), slog.String("action", e.Action), slog.String("subject", e.Subject),
 		slog.String("outcome", string(cmp.Or(e.Outcome, OK))), slog.String("reason", e.Reason),
@@ -121,8 +123,6 @@ func (l *Log) admit(e Event) (due bool, suppressed uint64) {
 	l.written.Add(e, time.Now())
 	return true, suppressed
 }
-
-func shorten(s string) string { return fmt.Sprintf("%.*s", maxText, s) }
 
 // sessionID matches a UUID, and captures its first group.
 var sessionID = regexp.MustCompile(`([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}`)

@@ -5,12 +5,12 @@ package doctor
 import (
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/stringsx"
 	nodev1 "trivet/proto/trivet/node/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -70,9 +70,7 @@ func (s *Service) RecordNode(node, address string, req *nodev1.ReportHealthReque
 		if nodeHints[check] == "" {
 			check = "process"
 		}
-		if len(text) > maxMessageBytes {
-			text = strings.ToValidUTF8(text[:maxMessageBytes], "") + "..."
-		}
+		text = stringsx.Truncate(text, maxMessageBytes)
 		report.Problems = append(report.Problems, &operatorv1.Finding{Check: check, Level: level, Message: text})
 	}
 	stored := storedReport{report: report, received: time.Now(), address: address}

@@ -10,6 +10,7 @@ import (
 
 	"trivet/internal/health"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/stringsx"
 )
 
 const (
@@ -52,7 +53,7 @@ func PanicProblems() []health.Check {
 	if latest == nil || time.Since(latest.Time) >= NoticeTime {
 		return nil
 	}
-	age, cause := time.Since(latest.Time), shorten(latest.Err.Error(), maxFailureBytes)
+	age, cause := time.Since(latest.Time), stringsx.Truncate(latest.Err.Error(), maxFailureBytes)
 	if function := findPanicking.FindSubmatch(latest.Err.Stack); function != nil {
 		cause += fmt.Sprintf(" (in %s)", function[1])
 	}
@@ -86,7 +87,7 @@ func (r problemRecord) isOngoing(now time.Duration) bool {
 func (c *core) recordProblem(o outcome, cause error) {
 	_, panicked := errors.AsType[*panics.Error](cause)
 	latest := problemRecord{
-		actor: c.path(), outcome: o, cause: shorten(cause.Error(), maxFailureBytes),
+		actor: c.path(), outcome: o, cause: stringsx.Truncate(cause.Error(), maxFailureBytes),
 		bug: panicked || o == wasHung, at: c.system.exec.Elapsed(),
 	}
 	log := &c.system.problems

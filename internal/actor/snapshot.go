@@ -4,8 +4,9 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"strings"
 	"time"
+
+	"trivet/internal/stringsx"
 )
 
 // maxFailureBytes bounds the length of [Failure.Message].
@@ -166,7 +167,7 @@ func (c *core) recordRestart() {
 // recordFailure records err on c and on its parent, where it outlives c.
 func (c *core) recordFailure(err error) {
 	c.kind.failures.Add(1)
-	f := &Failure{Actor: c.name, Message: shorten(err.Error(), maxFailureBytes), Time: c.system.exec.Now()}
+	f := &Failure{Actor: c.name, Message: stringsx.Truncate(err.Error(), maxFailureBytes), Time: c.system.exec.Now()}
 
 	c.mb.mu.Lock()
 	c.tree.lastFailure = f
@@ -178,12 +179,4 @@ func (c *core) recordFailure(err error) {
 		p.tree.childFailures++
 		p.tree.lastChildFailure = f
 	}
-}
-
-// shorten returns s as valid UTF-8, truncated after limit bytes.
-func shorten(s string, limit int) string {
-	if len(s) > limit {
-		s = s[:limit] + "..."
-	}
-	return strings.ToValidUTF8(s, "?")
 }

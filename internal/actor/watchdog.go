@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"trivet/internal/health"
+	"trivet/internal/stringsx"
 )
 
 // checkInterval falls on ticks at which every trivet process wakes anyway.
@@ -111,7 +112,7 @@ func (c *core) describeHung(at Position) *HungError {
 		}
 	}
 	stack := strings.Join(append(first, others...), "\n\n")
-	return &HungError{Actor: c.path(), Stack: shorten(stack, maxStackBytes), delay: at.delay}
+	return &HungError{Actor: c.path(), Stack: stringsx.Truncate(stack, maxStackBytes), delay: at.delay}
 }
 
 // A watch is the watchdog's record of one actor.

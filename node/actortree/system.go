@@ -10,6 +10,7 @@ import (
 	"trivet/internal/health"
 	"trivet/internal/log/logqueue"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/stringsx"
 	"trivet/node/ipc"
 	"trivet/node/nodehealth"
 )
@@ -27,11 +28,12 @@ func NewSystem(supervisor *ipc.Client, logger *slog.Logger) *actor.System {
 		if bug.Level == health.Critical && len(stack) > maxTextBytes {
 			logqueue.Stderr.Flush() // the report ends the process
 		}
-		bug.Message = truncate(bug.Message)
-		supervisor.ReportBug(bug, truncate(stack))
+		bug.Message = stringsx.Truncate(bug.Message, maxTextBytes)
+		supervisor.ReportBug(bug, stringsx.Truncate(stack, maxTextBytes))
 	})
 	replace := func(cause, stack string) {
-		nodehealth.Publish(func(f *nodehealth.Facts) { f.ActorFailure = cause }, func() string { return truncate(stack) })
+		shortStack := func() string { return stringsx.Truncate(stack, maxTextBytes) }
+		nodehealth.Publish(func(f *nodehealth.Facts) { f.ActorFailure = cause }, shortStack)
 	}
 	system := actor.NewSystem(actor.Options{
 		Logger: logger,
@@ -47,5 +49,3 @@ func NewSystem(supervisor *ipc.Client, logger *slog.Logger) *actor.System {
 	supervisor.SetInspector(func() any { return system.Snapshot(actor.MaxChildren) })
 	return system
 }
-
-func truncate(s string) string { return s[:min(len(s), maxTextBytes)] }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"trivet/internal/stringsx"
 	"trivet/rowset"
 )
 
@@ -255,7 +256,8 @@ func newSampleCell() *Cell {
 func TestRoundTrip(t *testing.T) {
 	full := Key{
 		Namespace: "shop", Workload: "api", Pod: "api-0", Container: "app", TLS: true, Protocol: "postgres", Operation: "SELECT",
-		Name: Truncate(strings.Repeat("é", maxStatement), maxStatement), Status: "23505", Outcome: "error", Peer: netip.MustParseAddrPort("[fd00::1]:5432"),
+		Name:   stringsx.Truncate(strings.Repeat("é", maxStatement), maxStatement),
+		Status: "23505", Outcome: "error", Peer: netip.MustParseAddrPort("[fd00::1]:5432"),
 		PeerNamespace: "data", PeerWorkload: "db", PeerService: "postgres", PeerHost: "db.example",
 	}
 	for _, k := range []Key{full, {Command: "curl", Served: true, Peer: netip.MustParseAddrPort("10.0.0.1:0")}, {Command: Other}} {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"trivet/internal/stringsx"
 	"trivet/rowset"
 )
 
@@ -164,7 +165,9 @@ func (r *Row) value(column int) *rowset.Value {
 	return &null
 }
 
-func (r *Row) text(column int) string { return Truncate(string(r.value(column).Bytes), MaxName) }
+func (r *Row) text(column int) string {
+	return stringsx.Truncate(string(r.value(column).Bytes), MaxName)
+}
 
 func (r *Row) isServed() bool { return string(r.value(colSide).Bytes) == "server" }
 
@@ -190,7 +193,7 @@ func (r *Row) Key() Key {
 		Namespace: r.text(colNamespace), Workload: r.text(colWorkload), Pod: r.text(colPod), Container: r.text(colContainer),
 		Served: r.isServed(), TLS: r.value(colTLS).Number != 0,
 		Protocol: r.text(colProtocol), Operation: r.text(colOperation), Status: r.text(colStatus), Outcome: r.text(colOutcome),
-		Name:          Truncate(cmp.Or(string(r.value(colRoute).Bytes), string(r.value(colStatement).Bytes)), maxStatement),
+		Name:          stringsx.Truncate(cmp.Or(string(r.value(colRoute).Bytes), string(r.value(colStatement).Bytes)), maxStatement),
 		PeerNamespace: r.text(colPeerNamespace), PeerWorkload: r.text(colPeerWorkload),
 		PeerService: r.text(colPeerService), PeerHost: r.text(colPeerHost),
 	}
@@ -246,13 +249,4 @@ func appendRow(data []byte, k *Key, cells []*Cell) []byte {
 	data = rowset.AppendNumber(data, uint64(k.Peer.Port()))
 	put(k.PeerNamespace, k.PeerWorkload, k.PeerService, k.PeerHost)
 	return data
-}
-
-// Truncate returns at most limit bytes of text as valid UTF-8. An ellipsis marks a cut.
-func Truncate(text string, limit int) string {
-	text = strings.ToValidUTF8(text, "\uFFFD")
-	if len(text) > limit {
-		return strings.ToValidUTF8(text[:limit-len("…")], "") + "…"
-	}
-	return text
 }

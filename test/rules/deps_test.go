@@ -92,8 +92,8 @@ var allowed = map[string][]string{
 	"cmd/trivet-bench": {"proto", "internal", "bench", "test", "node"},
 }
 
-// pureLibraries are the internal packages that fsm may import.
-var pureLibraries = []string{"trivet/internal/feature", "trivet/internal/http/httpfilter", "trivet/internal/notify"}
+// pureLibraries are the internal packages that fsm and rowset may import.
+var pureLibraries = []string{"trivet/internal/feature", "trivet/internal/http/httpfilter", "trivet/internal/notify", "trivet/internal/stringsx"}
 
 func TestDependencyDirection(t *testing.T) {
 	for path, p := range listPackages(t) {
@@ -108,7 +108,8 @@ func TestDependencyDirection(t *testing.T) {
 			if to == "test" && strings.HasSuffix(path, "test") {
 				continue // a test helper, such as clustertest
 			}
-			if to == "" || to == from || slices.Contains(targets, to) || (from == "fsm" && slices.Contains(pureLibraries, imp)) {
+			isPure := (from == "fsm" || from == "rowset") && slices.Contains(pureLibraries, imp)
+			if to == "" || to == from || slices.Contains(targets, to) || isPure {
 				continue
 			}
 			t.Errorf("%s imports %s: %s may import only %v", path, imp, from, targets)

@@ -2,11 +2,11 @@ package carrier
 
 import (
 	"cmp"
-	"strings"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/stringsx"
 	"trivet/internal/sys/sockutil"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
@@ -49,11 +49,10 @@ func (e *UndeliveredError) Unwrap() error { return errAbsent }
 
 // encodeError converts err for the peer. The result fits in flow.MaxMetadata.
 func encodeError(err error) *carrierv1.Error {
-	clip := func(s string, n int) string { return strings.ToValidUTF8(s[:min(len(s), n)], "") }
 	e := errs.From(err)
 	return &carrierv1.Error{
-		Code: uint32(e.Code), Reason: clip(e.Reason, 64),
-		Message: clip(e.Message, flow.MaxMetadata/2), Hint: clip(e.Hint, flow.MaxMetadata/4),
+		Code: uint32(e.Code), Reason: stringsx.Truncate(e.Reason, 64),
+		Message: stringsx.Truncate(e.Message, flow.MaxMetadata/2), Hint: stringsx.Truncate(e.Hint, flow.MaxMetadata/4),
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"trivet/client/diagnosis"
 	"trivet/client/rows"
 	"trivet/internal/slicesx"
+	"trivet/internal/stringsx"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/rowset/requestcount"
 )
@@ -218,7 +219,7 @@ func (w *Window) addUsage(b rows.Batch) {
 		}
 		number := func(name string) uint64 { return value(name).Number }
 		text := func(name string) string {
-			return requestcount.Truncate(string(value(name).Bytes), requestcount.MaxName)
+			return stringsx.Truncate(string(value(name).Bytes), requestcount.MaxName)
 		}
 		end := time.Unix(0, int64(number("time")))
 		u := diagnosis.Usage{

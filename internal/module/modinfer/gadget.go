@@ -3,7 +3,6 @@ package modinfer
 import (
 	"bytes"
 	"cmp"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -16,6 +15,7 @@ import (
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/slicesx"
+	"trivet/internal/stringsx"
 )
 
 // readGadget applies gadget.yaml if the object is a gadget. The manifest and the flags take
@@ -59,7 +59,8 @@ func (r *resolver) profilesUserStacks() bool {
 
 // shorten makes a description fit a manifest.
 func shorten(text string) string {
-	return fmt.Sprintf("%.240s", strings.Join(strings.Fields(text), " "))
+	const maxBytes = 240
+	return stringsx.Truncate(strings.Join(strings.Fields(text), " "), maxBytes)
 }
 
 // translateParams replaces the names that Inspektor Gadget's users know with the names of the

@@ -5,6 +5,8 @@ import (
 	"net"
 	"os"
 	"strings"
+
+	"trivet/internal/stringsx"
 )
 
 // maxStatus keeps a message below PIPE_BUF, above which systemd discards it.
@@ -17,7 +19,7 @@ func Ready(logger *slog.Logger, status string) {
 	if socket == "" {
 		return
 	}
-	status = strings.ToValidUTF8(status[:min(len(status), maxStatus)], "")
+	status = stringsx.Truncate(status, maxStatus)
 	conn, err := net.Dial("unixgram", socket)
 	if err == nil {
 		defer conn.Close()

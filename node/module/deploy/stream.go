@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -15,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
+	"trivet/internal/stringsx"
 	"trivet/node/control"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -166,5 +166,5 @@ func describeProblem(err error) string {
 	if hint := errs.From(err).Hint; hint != "" {
 		text += "; " + hint
 	}
-	return strings.ToValidUTF8(text[:min(len(text), maxProblem)], "?")
+	return stringsx.Truncate(text, maxProblem)
 }

@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"github.com/tetratelabs/wazero/sys"
+
+	"trivet/internal/stringsx"
 )
 
 // maxMessage limits a guest's own message, in bytes. A rollout reports only the start of an error,
@@ -92,10 +94,7 @@ func (i *instance) fail(message, line string) {
 // shorten returns a guest's message as one line.
 func shorten(message string) error {
 	message = strings.Join(strings.Fields(message[:min(len(message), maxLine)]), " ")
-	if len(message) > maxMessage {
-		message = message[:maxMessage] + "…"
-	}
-	return errors.New(strings.ToValidUTF8(message, ""))
+	return errors.New(stringsx.Truncate(message, maxMessage))
 }
 
 // explain reduces an error of the runtime to one line, such as "unreachable in on_event (logic.c:9)".

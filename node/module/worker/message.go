@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
-	"strings"
 
 	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc/status"
@@ -14,6 +13,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/module/modpolicy"
+	"trivet/internal/stringsx"
 	"trivet/node/module/instance"
 )
 
@@ -115,16 +115,8 @@ func (r *reader) next() (h header, body []byte, err error) {
 	return h, r.body[:h.Size], err
 }
 
-// maxStatusText limits the message of a status, in characters.
+// maxStatusText limits the message of a status, in bytes.
 const maxStatusText = 3000
-
-// cleanText returns at most limit characters of s as valid UTF-8, which protobuf requires.
-func cleanText(s string, limit int) string {
-	if cut := fmt.Sprintf("%.*s", limit, s); cut != s {
-		s = cut + "…"
-	}
-	return strings.ToValidUTF8(s, "\uFFFD")
-}
 
 // encodeStatus returns err as a google.rpc.Status, or nothing if err is nil.
 func encodeStatus(err error) []byte {
@@ -132,7 +124,7 @@ func encodeStatus(err error) []byte {
 		return nil
 	}
 	s := status.Convert(errs.Status(err)).Proto()
-	s.Message = cleanText(s.GetMessage(), maxStatusText)
+	s.Message = stringsx.Truncate(s.GetMessage(), maxStatusText)
 	body, _ := proto.Marshal(s) // fails only for invalid UTF-8
 	return body
 }
@@ -143,7 +135,7 @@ func decodeStatus(body []byte) error {
 	if err := proto.Unmarshal(body, s); err != nil {
 		return fmt.Errorf("decode worker status: %w", err)
 	}
-	s.Message = cleanText(s.GetMessage(), maxStatusText)
+	s.Message = stringsx.Truncate(s.GetMessage(), maxStatusText)
 	if err := status.ErrorProto(s); err != nil {
 		return errs.From(err)
 	}

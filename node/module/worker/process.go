@@ -21,6 +21,7 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/stringsx"
 	"trivet/node/module/confine"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
@@ -203,7 +204,7 @@ func (p *process) onFlush(counters instance.Counters) {
 func (p *process) send() {
 	// A write fails only if the host has exited, which also terminates this process.
 	if p.failure != nil {
-		_ = header{Kind: msgFailure}.write(p.host, newMessage([]byte(cleanText(p.failure.Error(), maxWarningText))...))
+		_ = header{Kind: msgFailure}.write(p.host, newMessage([]byte(stringsx.Truncate(p.failure.Error(), maxWarningText))...))
 		p.failure = nil
 	}
 	_ = header{Kind: msgRows, Counters: p.counters, Rows: p.rowCount, Table: p.table}.write(p.host, p.rows)

@@ -25,6 +25,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/health"
 	"trivet/internal/runtime/panics"
+	"trivet/internal/stringsx"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
 	"trivet/rowset"
@@ -35,7 +36,7 @@ const (
 	stopTimeout = 20 * time.Second
 	// maxSilence is how long the event loop of a worker, which reports even when it is idle, may hang.
 	maxSilence = 30 * time.Second
-	// A Worker keeps the first maxWarnings warnings, each of up to maxWarningText characters.
+	// A Worker keeps the first maxWarnings warnings, each of up to maxWarningText bytes.
 	maxWarnings, maxWarningText = 64, 1000
 	// LogLines is the number of lines that [Worker.Log] returns at most.
 	LogLines = 10
@@ -115,7 +116,7 @@ func (w *Worker) Warnings() []string {
 func (w *Worker) addWarning(message string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	switch message = cleanText(message, maxWarningText); {
+	switch message = stringsx.Truncate(message, maxWarningText); {
 	case slices.Contains(w.warnings, message):
 		return
 	case len(w.warnings) < maxWarnings:
@@ -143,7 +144,7 @@ func (w *Worker) addLogLine(line string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !strings.HasPrefix(line, instance.FailurePrefix) {
-		w.log = append(w.log[max(0, len(w.log)+1-LogLines):], cleanText(line, maxWarningText))
+		w.log = append(w.log[max(0, len(w.log)+1-LogLines):], stringsx.Truncate(line, maxWarningText))
 	}
 }
 
@@ -299,7 +300,7 @@ func (w *Worker) readMessage(ctx context.Context, r *reader) (err error) {
 	case h.Kind == msgFailure:
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.lastError = cleanText(string(body), maxWarningText)
+		w.lastError = stringsx.Truncate(string(body), maxWarningText)
 	case h.Kind == msgExit && len(body) <= 4*maxPacket:
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -375,7 +376,7 @@ func (w *Worker) exitErrorLocked(waitErr error) error {
 
 // crashError returns the error for a worker that has ended with the Go runtime's message.
 func crashError(message string) error {
-	return errs.Errorf(codes.Aborted, "worker crashed: %s", cleanText(message, maxWarningText)).
+	return errs.Errorf(codes.Aborted, "worker crashed: %s", stringsx.Truncate(message, maxWarningText)).
 		WithHint("rebuild the module in case it is damaged; the node's log has the stack trace")
 }
 

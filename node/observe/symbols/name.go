@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/ianlancetaylor/demangle"
+
+	"trivet/internal/stringsx"
 )
 
 // maxSymbol limits a name before demangling and maxName after it, in bytes.
@@ -60,10 +62,7 @@ func maskParameters(symbol string) (masked string, unmask *strings.Replacer) {
 // cleanName returns a copy of name that is usable as one frame. Rust and Go type
 // names can contain semicolons.
 func cleanName(name string) string {
-	if len(name) > maxName {
-		name = name[:maxName] + "..."
-	}
-	return strings.Clone(strings.ReplaceAll(name, ";", ","))
+	return strings.Clone(strings.ReplaceAll(stringsx.Truncate(name, maxName), ";", ","))
 }
 
 // IsFragment reports whether a symbol names code that the compiler has moved out of a function.

@@ -18,7 +18,7 @@ func TestNames(t *testing.T) {
 		"_RNvNtCs1234_7mycrate3foo3bar":            "mycrate::foo::bar",
 		"_Znot mangled":                            "_Znot mangled",
 		"main.f[go.shape.struct { a int; b int }]": "main.f[go.shape.struct { a int, b int }]",
-		strings.Repeat("x", maxSymbol):             strings.Repeat("x", maxName) + "...",
+		strings.Repeat("x", maxSymbol):             strings.Repeat("x", maxName-len("…")) + "…",
 	} {
 		if got := cleanName(demangleName(symbol)); got != want {
 			t.Errorf("name of %s = %q, want %q", symbol, got, want)

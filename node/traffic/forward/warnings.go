@@ -4,8 +4,9 @@ package forward
 
 import (
 	"slices"
-	"strings"
 	"sync"
+
+	"trivet/internal/stringsx"
 )
 
 const (
@@ -32,7 +33,7 @@ func (w Warning) String() string {
 // The owner sees equal warnings once, even if several pods send them. Upstream clients
 // see only the warnings that precede the review.
 func (p *Pod) Warn(t Target, w Warning) {
-	w = Warning{Message: clip(w.Message), Hint: clip(w.Hint)}
+	w = Warning{Message: stringsx.Truncate(w.Message, maxWarningText), Hint: stringsx.Truncate(w.Hint, maxWarningText)}
 	if !p.warnings.add(t, w) {
 		p.metrics.warningsDropped.Inc()
 	}
@@ -47,13 +48,6 @@ func (p *Pod) Warnings(intercept string) []Warning {
 		out = append(out, e.Warning)
 	}
 	return out
-}
-
-func clip(text string) string {
-	if len(text) > maxWarningText {
-		text = text[:maxWarningText] + "..."
-	}
-	return strings.ToValidUTF8(text, "")
 }
 
 type warningEntry struct {

@@ -18,6 +18,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/feature"
 	"trivet/internal/output/render"
+	"trivet/internal/stringsx"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/rowset"
 )
@@ -33,7 +34,7 @@ const (
 // fit the audit log.
 func NewReader(pool *client.Pool, nodes []string, purpose string) *rows.Reader {
 	purpose = strings.Join(strings.Fields(purpose), " ")
-	return &rows.Reader{Pool: pool, Nodes: nodes, Purpose: strings.ToValidUTF8(purpose[:min(len(purpose), maxPurpose)], "")}
+	return &rows.Reader{Pool: pool, Nodes: nodes, Purpose: stringsx.Truncate(purpose, maxPurpose)}
 }
 
 // NoteSlow returns a [rows.Reader.OnSlow] that names each of the first few slow nodes once.

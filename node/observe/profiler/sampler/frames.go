@@ -12,6 +12,7 @@ import (
 	"go.opentelemetry.io/ebpf-profiler/process"
 
 	"trivet/internal/rows/stackprof"
+	"trivet/internal/stringsx"
 	"trivet/node/observe/symbols"
 )
 
@@ -160,8 +161,5 @@ func nameFrame(f *libpf.Frame) string {
 }
 
 func cleanName(name string) string {
-	if len(name) > maxName {
-		name = name[:maxName] + "..."
-	}
-	return strings.ReplaceAll(name, ";", ",")
+	return strings.ReplaceAll(stringsx.Truncate(name, maxName), ";", ",")
 }
