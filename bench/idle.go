@@ -131,7 +131,7 @@ func (b *idleBench) startChart(ctx context.Context) error {
 	}
 	b.groups = append(b.groups, idleGroup{partServers, subjectTrivet, servers}, idleGroup{partNodes, subjectTrivet, nodes})
 	for _, t := range b.newTestbeds() {
-		t.laptop = netHost{ns: kube.cluster.Net(kubetest.Laptop)}
+		t.localHost = netHost{ns: kube.cluster.Net(kubetest.Laptop)}
 		if err := os.Mkdir(t.dir, 0o755); err != nil {
 			return err
 		}
@@ -146,7 +146,7 @@ func (b *idleBench) startChart(ctx context.Context) error {
 func (b *idleBench) startSession(ctx context.Context, t *testbed, workload, port string, env ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, testbedStartTimeout)
 	defer cancel()
-	p := t.addProcess(t.laptop, "run", t.exe, "run", workload,
+	p := t.addProcess(t.localHost, "run", t.exe, "run", workload,
 		"--network", "namespace", "-p", "8080:"+port, "--header", "x-build="+t.subject, "--", "sleep", "86400")
 	p.Env, p.ClearEnv = append(env, "PATH="+os.Getenv("PATH")), true
 	if err := t.startClient(ctx, p); err != nil {

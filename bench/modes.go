@@ -69,7 +69,7 @@ func compareModes(mebibytes int) tunnelLoad {
 			// The pod does not declare the port.
 			metricHostsRate: append([]string{"--network", "hosts", "--also-proxy", address, "--"}, curl...),
 		} {
-			out, err := t.laptop.run(ctx, "unshare", slices.Concat(
+			out, err := t.localHost.run(ctx, "unshare", slices.Concat(
 				[]string{"--mount", "sh", "-ec", `mount --bind "$0" /etc/hosts; exec env "$@"`, hostsFile, t.config}, engine.Env,
 				[]string{t.exe, "run", devenv.SampleName, "--via", "relay"}, args)...)
 			if err != nil {

@@ -37,7 +37,7 @@ UsePAM no
 func (t *testbed) startSSH(ctx context.Context) error {
 	key, sshd := filepath.Join(t.dir, "key"), t.addrs[1]
 	t.entry = t.addrs[2]
-	_, err := t.cluster.run(ctx, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
+	_, err := t.entryHost.run(ctx, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
 	if err == nil && os.Geteuid() == 0 {
 		err = os.MkdirAll("/run/sshd", 0o755) // for privilege separation
 	}
@@ -111,7 +111,8 @@ http {
 func (t *testbed) startProxiedSample(ctx context.Context) error {
 	sample := t.addrs[1]
 	t.entry = t.addrs[2]
-	if err := t.cluster.startServer(ctx, t.addProcess(t.cluster, "sample", t.exe, "sample", "--listen", sample), sample); err != nil {
+	app := t.addProcess(t.entryHost, "sample", t.exe, "sample", "--listen", sample)
+	if err := t.entryHost.startServer(ctx, app, sample); err != nil {
 		return err
 	}
 	if t.subject == subjectNginx {

@@ -99,11 +99,11 @@ func (t *testbed) startBareRelay(ctx context.Context) error {
 
 // startPlainServer starts program on the cluster's host, and waits until it listens on address.
 func (t *testbed) startPlainServer(ctx context.Context, r role, address string, program plaingrpc.Program) error {
-	p, err := t.addPlainProcess(t.cluster, r, program)
+	p, err := t.addPlainProcess(t.entryHost, r, program)
 	if err != nil {
 		return err
 	}
-	if err := t.cluster.startServer(ctx, p, address); err != nil {
+	if err := t.entryHost.startServer(ctx, p, address); err != nil {
 		return err
 	}
 	t.pids[r] = append(t.pids[r], p.PID())
@@ -112,7 +112,7 @@ func (t *testbed) startPlainServer(ctx context.Context, r role, address string, 
 
 // startPlainClient starts c on the laptop, and waits until it gets the connections.
 func (t *testbed) startPlainClient(ctx context.Context, c *plaingrpc.Client) error {
-	p, err := t.addPlainProcess(t.laptop, roleClient, plaingrpc.Program{Client: c})
+	p, err := t.addPlainProcess(t.localHost, roleClient, plaingrpc.Program{Client: c})
 	if err != nil {
 		return err
 	}

@@ -63,7 +63,7 @@ func filterSuites(window time.Duration) []tunnelSuite {
 func (t *testbed) startFilters(ctx context.Context) error {
 	for i := range filterCount {
 		name := fmt.Sprint("filter-", i)
-		p := t.addProcess(t.laptop, name, t.exe, "intercept", devenv.SampleName, "--name", name,
+		p := t.addProcess(t.localHost, name, t.exe, "intercept", devenv.SampleName, "--name", name,
 			"--port", formatPort(t.addrs[0])+":"+devenv.SamplePort, fmt.Sprintf(filterKinds[i%len(filterKinds)], i))
 		p.Env = []string{t.config}
 		if _, err := startAndMatch(ctx, p, interceptActive); err != nil {
@@ -81,7 +81,7 @@ func sendUnmatchedHTTP(window time.Duration) tunnelLoad {
 	return func(ctx context.Context, t *testbed) (measurement, error) {
 		var callers []sendFunc
 		for range filterCallers {
-			conn, err := t.cluster.dial(t.entry)
+			conn, err := t.entryHost.dial(t.entry)
 			if err != nil {
 				return nil, err
 			}
@@ -117,7 +117,7 @@ func sendUnmatchedGRPC(window time.Duration) tunnelLoad {
 	return func(ctx context.Context, t *testbed) (measurement, error) {
 		conn, err := grpc.NewClient("passthrough:///"+t.entry, grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-				return t.cluster.dialContext(ctx, address)
+				return t.entryHost.dialContext(ctx, address)
 			}))
 		if err != nil {
 			return nil, err

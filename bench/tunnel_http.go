@@ -42,7 +42,7 @@ func runWrk(window time.Duration, args ...string) tunnelLoad {
 		var out strings.Builder
 		wrk := exec.CommandContext(ctx, "wrk", slices.Concat(args, []string{"-t1", "-d1m", "http://" + t.entry + "/"})...)
 		wrk.Stdout, wrk.Stderr = &out, &out
-		if err := t.cluster.do(wrk.Start); err != nil {
+		if err := t.entryHost.do(wrk.Start); err != nil {
 			return nil, err
 		}
 		m, err := t.sampleRequests(ctx, window)
@@ -119,7 +119,7 @@ func parseWrk(out string) (r wrkReport, err error) {
 func (t *testbed) nginxRequests(ctx context.Context) (float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
-	conn, body, err := t.laptop.get(ctx, t.local, "/status")
+	conn, body, err := t.localHost.get(ctx, t.local, "/status")
 	if err != nil {
 		return 0, fmt.Errorf("get nginx status: %w", err)
 	}
@@ -177,7 +177,7 @@ func (t *testbed) openConns(ctx context.Context, n, parallel int) ([]*net.TCPCon
 	for range n {
 		slots <- struct{}{}
 		wg.Go(func() {
-			conn, body, err := t.cluster.get(ctx, t.entry, "/")
+			conn, body, err := t.entryHost.get(ctx, t.entry, "/")
 			<-slots
 			mu.Lock()
 			defer mu.Unlock()

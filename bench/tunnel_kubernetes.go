@@ -42,11 +42,11 @@ func (t *testbed) startOnKubernetes(ctx context.Context, s tunnelSuite) error {
 	}
 
 	// Callers on the node itself could be probes, whose connections take another path.
-	t.cluster, err = t.openPod(kubetest.Node2)
+	t.entryHost, err = t.openPod(kubetest.Node2)
 	if err != nil {
 		return err
 	}
-	t.laptop, t.entry = netHost{ns: c.Net(kubetest.Laptop)}, net.JoinHostPort(podIP, "8080")
+	t.localHost, t.entry = netHost{ns: c.Net(kubetest.Laptop)}, net.JoinHostPort(podIP, "8080")
 	for r, command := range map[role]string{roleNode: "node", roleRelay: "server"} {
 		t.pids[r], err = t.kube.findDaemons(command)
 		if err != nil {
@@ -56,7 +56,8 @@ func (t *testbed) startOnKubernetes(ctx context.Context, s tunnelSuite) error {
 	if err := t.startLocal(ctx, s); err != nil {
 		return err
 	}
-	p := t.addProcess(t.laptop, "intercept", c.Binary(), "intercept", "web", "--name", benchName, "--all", "--port", formatPort(t.local))
+	p := t.addProcess(t.localHost, "intercept", c.Binary(),
+		"intercept", "web", "--name", benchName, "--all", "--port", formatPort(t.local))
 	p.Env, p.ClearEnv = t.kube.developerEnv(), true
 	return t.startClient(ctx, p)
 }
@@ -68,15 +69,15 @@ func (t *testbed) startKubectl(ctx context.Context, s tunnelSuite, pod string) e
 	if err != nil {
 		return err
 	}
-	t.cluster, t.entry = netHost{ns: c.Net(kubetest.Laptop)}, t.addrs[1]
-	t.laptop, err = t.openPod(kubetest.Node1)
+	t.entryHost, t.entry = netHost{ns: c.Net(kubetest.Laptop)}, t.addrs[1]
+	t.localHost, err = t.openPod(kubetest.Node1)
 	if err != nil {
 		return err
 	}
 	if err := t.startLocal(ctx, s); err != nil {
 		return err
 	}
-	p := t.addProcess(t.cluster, "kubectl", tools.Path("kubectl"),
+	p := t.addProcess(t.entryHost, "kubectl", tools.Path("kubectl"),
 		"--kubeconfig", c.AdminConfig(), "-n", "bench", "port-forward", pod, formatPort(t.entry)+":"+formatPort(t.local))
 	p.Env, p.ClearEnv = t.kube.developerEnv(), true
 	// kubectl exits when a connection is reset, as at the end of a measurement.

@@ -118,7 +118,7 @@ func (t *testbed) sendAtRate(ctx context.Context, address, answer string, d time
 	if keepAlive {
 		pool := &http.Transport{
 			MaxIdleConnsPerHost: bystanderRate, ResponseHeaderTimeout: answerTimeout,
-			DialContext: func(context.Context, string, string) (net.Conn, error) { return t.cluster.dial(address) },
+			DialContext: func(context.Context, string, string) (net.Conn, error) { return t.entryHost.dial(address) },
 		}
 		defer pool.CloseIdleConnections()
 		send = func() error { return sendPooled(ctx, pool, answer) }
@@ -159,7 +159,7 @@ func sendPooled(ctx context.Context, pool *http.Transport, answer string) error 
 }
 
 func (t *testbed) sendOnce(address, developer, answer string) error {
-	conn, err := t.cluster.dial(address)
+	conn, err := t.entryHost.dial(address)
 	if err != nil {
 		return err
 	}

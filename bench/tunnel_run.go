@@ -43,7 +43,7 @@ func runSuites(mebibytes int) []tunnelSuite {
 // prints after "result=".
 func (t *testbed) runForNumber(ctx context.Context, subcommand string, child ...string) (n float64, err error) {
 	flags := []string{devenv.SampleName, "--via", "relay", "--"}
-	out, err := t.laptop.run(ctx, "env", slices.Concat([]string{t.config, t.exe}, strings.Fields(subcommand), flags, child)...)
+	out, err := t.localHost.run(ctx, "env", slices.Concat([]string{t.config, t.exe}, strings.Fields(subcommand), flags, child)...)
 	if err != nil {
 		return 0, err
 	}
@@ -70,7 +70,7 @@ func compareDownloads(mebibytes int) tunnelLoad {
 			return nil, err
 		}
 		defer serveZeros(inPod, mebibytes)()
-		local, err := t.laptop.loopback().listen()
+		local, err := t.localHost.loopback().listen()
 		if err != nil {
 			return nil, err
 		}

@@ -158,7 +158,7 @@ func (s stall) start(t *testbed) ([]*net.TCPConn, error) {
 	g.SetLimit(s.streams/batches + 1)
 	for i := range conns {
 		g.Go(func() (err error) {
-			conns[i], err = t.cluster.openStream(t.entry, s.mode, i)
+			conns[i], err = t.entryHost.openStream(t.entry, s.mode, i)
 			if err != nil {
 				return err
 			}

@@ -33,7 +33,7 @@ const (
 // openStreams opens n numbered connections to the application.
 func (t *testbed) openStreams(mode byte, n int) (conns []*net.TCPConn, err error) {
 	for i := range n {
-		conn, err := t.cluster.openStream(t.entry, mode, i)
+		conn, err := t.entryHost.openStream(t.entry, mode, i)
 		if err != nil {
 			resetAll(conns)
 			return nil, err

@@ -67,11 +67,11 @@ type testbed struct {
 	dir string
 	// addrs are unused loopback addresses: one for nginx, and three for a baseline.
 	addrs []string
-	// Callers run on cluster, and the client and the local process on laptop. They are
-	// the same host unless the suite has a link or Kubernetes. subjectKubectl swaps them.
-	cluster, laptop netHost
-	net             *netsim.Network
-	podNets         []*netns.Handle
+	// Callers run on entryHost, and the local process on localHost. For an intercept, these are the
+	// cluster and the laptop. They are the same host unless the suite has a link or Kubernetes.
+	entryHost, localHost netHost
+	net                  *netsim.Network
+	podNets              []*netns.Handle
 	// entry is the address that callers dial, and local that of the local process.
 	entry, local string
 	app          *application      // nil if the local process is nginx
@@ -115,7 +115,7 @@ func (t *testbed) start(ctx context.Context, dir string, s tunnelSuite) (err err
 		t.entry = t.local
 		return nil
 	}
-	if t.laptop != t.cluster {
+	if t.localHost != t.entryHost {
 		if err := t.forwardLoopback(ctx); err != nil {
 			return err
 		}
@@ -195,7 +195,7 @@ func (t *testbed) Stop() error {
 
 func (t *testbed) createNetwork(link netsim.Rule) error {
 	if t.rootless {
-		t.cluster, t.laptop = netHost{}.loopback(), netHost{}.loopback()
+		t.entryHost, t.localHost = netHost{}.loopback(), netHost{}.loopback()
 		return nil
 	}
 	// The queue also holds the data in flight. Zero selects the default.
@@ -208,12 +208,12 @@ func (t *testbed) createNetwork(link netsim.Rule) error {
 	if link == (netsim.Rule{}) {
 		laptop = cluster
 	}
-	t.cluster, t.laptop = netHost{cluster.Addr.String(), cluster.NS}, netHost{laptop.Addr.String(), laptop.NS}
+	t.entryHost, t.localHost = netHost{cluster.Addr.String(), cluster.NS}, netHost{laptop.Addr.String(), laptop.NS}
 	// Neither source ports nor nginx's backlog should limit new connections.
 	return errors.Join(
-		t.cluster.sysctl("ipv4/ip_local_port_range", "10000 65535"),
-		t.cluster.sysctl("ipv4/tcp_tw_reuse", "1"),
-		t.cluster.sysctl("core/somaxconn", "16384"),
+		t.entryHost.sysctl("ipv4/ip_local_port_range", "10000 65535"),
+		t.entryHost.sysctl("ipv4/tcp_tw_reuse", "1"),
+		t.entryHost.sysctl("core/somaxconn", "16384"),
 	)
 }
 
@@ -231,8 +231,8 @@ const (
 // loopback address. It uses NAT because a proxy would add buffers to the path.
 func (t *testbed) forwardLoopback(ctx context.Context) error {
 	for host, rules := range map[netHost]string{
-		t.laptop:  fmt.Sprintf(laptopNAT, netip.MustParseAddrPort(t.local).Port(), t.cluster.ip, t.laptop.ip),
-		t.cluster: fmt.Sprintf(clusterNAT, t.laptop.ip),
+		t.localHost: fmt.Sprintf(laptopNAT, netip.MustParseAddrPort(t.local).Port(), t.entryHost.ip, t.localHost.ip),
+		t.entryHost: fmt.Sprintf(clusterNAT, t.localHost.ip),
 	} {
 		if err := host.sysctl("ipv4/conf/all/route_localnet", "1"); err != nil {
 			return err
@@ -258,16 +258,16 @@ func (t *testbed) startDaemon(ctx context.Context, r role, address, program stri
 	if err != nil {
 		return err
 	}
-	host := t.cluster
+	host := t.entryHost
 	if r == roleClient {
-		host = t.laptop
+		host = t.localHost
 	}
 	p := t.addProcess(host, string(r), exe, args...)
 	if err := p.Start(); err != nil {
 		return err
 	}
 	t.pids[r] = listPIDs(p)
-	return t.cluster.awaitListener(ctx, p, address)
+	return t.entryHost.awaitListener(ctx, p, address)
 }
 
 // startConfigured is like startDaemon. It writes config to a file and adds its path to args.
@@ -280,9 +280,9 @@ func (t *testbed) startConfigured(ctx context.Context, r role, address, config, 
 }
 
 func (t *testbed) startApp() (err error) {
-	host := t.laptop.loopback()
+	host := t.localHost.loopback()
 	if t.subject == subjectTCP {
-		host = t.laptop
+		host = t.localHost
 	}
 	t.app, err = newApp(host)
 	if err != nil {
@@ -322,7 +322,7 @@ func (t *testbed) startNginx(ctx context.Context) error {
 	if err := os.WriteFile(config, fmt.Appendf(nil, nginxConfig, t.local, nginxAnswer), 0o600); err != nil {
 		return err
 	}
-	return t.laptop.startServer(ctx, t.addProcess(t.laptop, "nginx", exe, "-p", t.dir, "-e", "stderr", "-c", config), t.local)
+	return t.localHost.startServer(ctx, t.addProcess(t.localHost, "nginx", exe, "-p", t.dir, "-e", "stderr", "-c", config), t.local)
 }
 
 var (
@@ -348,7 +348,7 @@ func formatDevConfig(dir string) string { return "TRIVET_CONFIG=" + devConfigFil
 
 // startCluster runs "trivet dev", with more environment entries.
 func (t *testbed) startCluster(ctx context.Context, env []string, flags ...string) error {
-	dev := t.addProcess(t.cluster, "dev", t.exe, append([]string{"dev", "--dir", devDir(t.dir)}, flags...)...)
+	dev := t.addProcess(t.entryHost, "dev", t.exe, append([]string{"dev", "--dir", devDir(t.dir)}, flags...)...)
 	dev.Env = env
 	match, err := startDev(ctx, dev)
 	if err != nil {
@@ -371,7 +371,7 @@ func (t *testbed) startIntercept(ctx context.Context, name, port string, env ...
 		route = "direct"
 		delete(t.pids, roleRelay)
 	}
-	p := t.addProcess(t.laptop, "intercept", t.exe,
+	p := t.addProcess(t.localHost, "intercept", t.exe,
 		"intercept", devenv.SampleName, "--name", name, "--all", "--port", formatPort(t.local)+":"+port, "--via", route)
 	p.Env = append(env, t.config)
 	return t.startClient(ctx, p)
