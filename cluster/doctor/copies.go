@@ -29,7 +29,7 @@ func (s *Service) listCopies() (list []*peerv1.NodeCopy) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for node, c := range s.copies {
-		if time.Since(c.refused) > maxSilence {
+		if time.Since(c.refused) > findMaxSilence(s.cfg.Root()) {
 			delete(s.copies, node)
 		} else {
 			list = append(list, c.daemon)

@@ -10,6 +10,7 @@ import (
 
 	"trivet/cluster/catalog"
 	"trivet/cluster/serverhealth"
+	"trivet/fsm"
 	"trivet/internal/health"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -32,6 +33,7 @@ const maxPerClass = 50
 // state is the part of [trivet/fsm.Root] that checks read.
 type state interface {
 	WorkloadOf(*commandv1.InterceptSpec) *commandv1.WorkloadRow
+	Len(fsm.Table) int
 	Meta() *commandv1.MetaRow
 	Identity(uri string) (*commandv1.IdentityRow, bool)
 	Node(name string) (*commandv1.NodeRow, bool)

@@ -16,6 +16,7 @@ import (
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/serverhealth"
+	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/proto/tricorder/deployer"
@@ -30,6 +31,7 @@ import (
 type fixture struct {
 	facts
 	nodes            []*commandv1.NodeRow
+	otherNodes       int // only counted
 	traffic, modules peerv1.NodeHealth
 	key              commandv1.KeyRow
 	intercept        commandv1.InterceptRow
@@ -59,6 +61,7 @@ func (f *fixture) Identity(uri string) (*commandv1.IdentityRow, bool) {
 
 func (f *fixture) Node(name string) (*commandv1.NodeRow, bool) { return f.nodes[0], name != "bare" }
 
+func (f *fixture) Len(fsm.Table) int                                   { return len(f.nodes) + f.otherNodes }
 func (f *fixture) Nodes(yield func(*commandv1.NodeRow) bool)           { slices.Values(f.nodes)(yield) }
 func (f *fixture) Sessions(yield func(*commandv1.SessionRow) bool)     { slices.Values(f.agents)(yield) }
 func (f *fixture) Keys(yield func(*commandv1.KeyRow) bool)             { yield(&f.key) }
@@ -221,12 +224,14 @@ func TestFindings(t *testing.T) {
 			f.makeUpstream(&commandv1.UpstreamAgent{Terminated: true})
 			f.agents = []*commandv1.SessionRow{{Upstream: true, Agent: new(commandv1.AgentInfo)}}
 		}, ""},
-		"upstream idle":   {func(f *fixture) { f.makeUpstream(&commandv1.UpstreamAgent{Problem: "no database"}) }, "upstream:a modules warning"},
-		"node version":    {func(f *fixture) { f.nodes[0].Version = "2" }, "n version warning"},
-		"node expired":    {func(f *fixture) { f.down, f.traffic.Report.CertificateExpiry = true, 1 }, "n certificate critical, n connected critical"},
-		"node starting":   {func(f *fixture) { f.modules.Age, f.nodes[0].ReportedAt = stale, f.now.UnixNano() }, "n report warning"},
-		"process hung":    {func(f *fixture) { f.modules.Age = stale }, "n process critical"},
-		"process missing": {func(f *fixture) { f.nodes[0].Debug = true }, "n process critical"},
+		"upstream idle":           {func(f *fixture) { f.makeUpstream(&commandv1.UpstreamAgent{Problem: "no database"}) }, "upstream:a modules warning"},
+		"node version":            {func(f *fixture) { f.nodes[0].Version = "2" }, "n version warning"},
+		"node expired":            {func(f *fixture) { f.down, f.traffic.Report.CertificateExpiry = true, 1 }, "n certificate critical, n connected critical"},
+		"node starting":           {func(f *fixture) { f.modules.Age, f.nodes[0].ReportedAt = stale, f.now.UnixNano() }, "n report warning"},
+		"large cluster":           {func(f *fixture) { f.modules.Age, f.otherNodes = int64(time.Minute), 5000 }, ""},
+		"hung in a large cluster": {func(f *fixture) { f.modules.Age, f.otherNodes = int64(2*time.Minute), 5000 }, "n process critical"},
+		"process hung":            {func(f *fixture) { f.modules.Age = stale }, "n process critical"},
+		"process missing":         {func(f *fixture) { f.nodes[0].Debug = true }, "n process critical"},
 		"report lost": {
 			func(f *fixture) { f.modules.Age = stale; f.stopServer(2) },
 			"s2 reachable critical, n report unknown, cluster tolerance warning",

@@ -8,16 +8,23 @@ import (
 	"time"
 
 	"trivet/cluster/auth/roles"
+	"trivet/fsm"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/feature"
 	"trivet/internal/health"
+	"trivet/internal/rpc/serverpool"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
-// maxSilence is three times the interval at which node processes repeat their reports.
-const maxSilence = 15 * time.Second
+// silentHeartbeats is three times the number of heartbeats after which node processes repeat their reports.
+const silentHeartbeats = 15
+
+// findMaxSilence returns the age from which a report says nothing about the present.
+func findMaxSilence(root state) time.Duration {
+	return silentHeartbeats * serverpool.HeartbeatIntervalFor(root.Len(fsm.TableNodes))
+}
 
 // maxNodeSkew is twice the time that a report may be in transit.
 const maxNodeSkew = 10 * time.Second
@@ -25,8 +32,9 @@ const maxNodeSkew = 10 * time.Second
 // A node is a registered node and the newest report of each of its processes.
 type node struct {
 	subject
-	row     *commandv1.NodeRow
-	reports map[string]*peerv1.NodeHealth
+	row        *commandv1.NodeRow
+	reports    map[string]*peerv1.NodeHealth
+	maxSilence time.Duration
 }
 
 func (n node) formatHint(template string) string {
@@ -35,15 +43,15 @@ func (n node) formatHint(template string) string {
 
 func (n node) isReporting(process string) bool {
 	r := n.reports[process]
-	return r != nil && time.Duration(r.GetAge()) <= maxSilence
+	return r != nil && time.Duration(r.GetAge()) <= n.maxSilence
 }
 
-// isRecovering reports whether r, which may be nil, is a current report of a failing actor.
-func isRecovering(r *peerv1.NodeHealth) bool {
+// isRecovering reports whether process currently reports a failing actor.
+func (n node) isRecovering(process string) bool {
 	isBug := func(p *operatorv1.Finding) bool {
 		return p.GetCheck() == health.Supervision && p.GetLevel() == critical
 	}
-	return time.Duration(r.GetAge()) <= maxSilence && slices.ContainsFunc(r.GetReport().GetProblems(), isBug)
+	return n.isReporting(process) && slices.ContainsFunc(n.reports[process].GetReport().GetProblems(), isBug)
 }
 
 func (n node) listProcesses() []string {
@@ -85,7 +93,7 @@ func (f *facts) checkNodes(out *findings, client *Client) {
 			continue
 		}
 		total++
-		if f.checkNode(node{out.about("node", row.GetName()), row, reports[row.GetName()]}, client) {
+		if f.checkNode(node{out.about("node", row.GetName()), row, reports[row.GetName()], findMaxSilence(f.root)}, client) {
 			connected++
 		}
 	}
@@ -137,7 +145,7 @@ func (f *facts) checkNode(n node, client *Client) (connected bool) {
 				"not checked: no reachable server has a report from the %s process", process)
 		default:
 			n.add("process", critical, n.formatHint(nodeHints["process"]),
-				"the %s process has crashed, hangs or is cut off: no report for over %s", process, maxSilence)
+				"the %s process has crashed, hangs or is cut off: no report for over %s", process, n.maxSilence.Round(time.Second))
 		}
 	}
 	return connected
@@ -194,7 +202,7 @@ func (f *facts) checkConnection(n node, client *Client) (connected bool) {
 	switch id, _ := f.root.Identity(n.row.GetIdentity()); {
 	case n.row.GetDrain() != nil:
 		level = warning
-	case isRecovering(n.reports["traffic"]):
+	case n.isRecovering("traffic"):
 		message, hint = "not connected: its traffic process is recovering from an internal error", nodeHints[health.Supervision]
 	case id.GetDenied() && client == nil:
 		message, hint = "not connected: its identity is denied", "run `trivet admin node delete NODE`, or allow and enroll it again"
@@ -208,8 +216,8 @@ func (f *facts) checkConnection(n node, client *Client) (connected bool) {
 // isAwaited reports whether a report may be missing only because the node, or the server
 // that held it, has just started.
 func (f *facts) isAwaited(n node) bool {
-	return f.since(n.row.GetReportedAt()).Abs() < maxSilence || slices.ContainsFunc(f.servers, func(s *server) bool {
-		return s.responded() && time.Duration(s.health.GetUptime()) < maxSilence
+	return f.since(n.row.GetReportedAt()).Abs() < n.maxSilence || slices.ContainsFunc(f.servers, func(s *server) bool {
+		return s.responded() && time.Duration(s.health.GetUptime()) < n.maxSilence
 	})
 }
 

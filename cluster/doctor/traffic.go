@@ -18,8 +18,6 @@ const (
 	trafficTTL = time.Second
 	// trafficTimeout is the delay that a hung member adds. Its nodes count as unreported.
 	trafficTimeout = 500 * time.Millisecond
-	// maxSampleAge is three reporting intervals.
-	maxSampleAge = 15 * time.Second
 )
 
 // Traffic holds the latest sample of each node that has a recent one. It is read-only.
@@ -46,17 +44,17 @@ func (s *Service) ReadTraffic(ctx context.Context) (Traffic, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.traffic, c.read = mergeSamples(f.servers), time.Now()
+	c.traffic, c.read = mergeSamples(f.servers, findMaxSilence(f.root)), time.Now()
 	return c.traffic, nil
 }
 
 // mergeSamples keeps one sample per node. After a failover, two servers hold one.
-func mergeSamples(servers []*server) Traffic {
+func mergeSamples(servers []*server, maxAge time.Duration) Traffic {
 	traffic, ages := Traffic{}, map[string]time.Duration{}
 	for _, srv := range servers {
 		for _, n := range srv.health.GetNodes() {
 			node, age, sample := n.GetNode(), time.Duration(n.GetAge()), n.GetReport().GetTraffic()
-			if sample.GetDuration() > 0 && age < maxSampleAge && (traffic[node] == nil || age < ages[node]) {
+			if sample.GetDuration() > 0 && age < maxAge && (traffic[node] == nil || age < ages[node]) {
 				traffic[node], ages[node] = sample, age
 			}
 		}

@@ -31,7 +31,7 @@ func TestTrafficSumsRecentSamples(t *testing.T) {
 		hold("silent", time.Minute, time.Second, 999),
 		hold("invalid", 0, 0, 999),
 		hold("unrelated", 0, time.Second, 999),
-	}).Sum([]string{"moved", "steady", "silent", "invalid"}, []string{"mine"})
+	}, 15*time.Second).Sum([]string{"moved", "steady", "silent", "invalid"}, []string{"mine"})
 	want := &operatorv1.InterceptTraffic{Nodes: 4, ReportingNodes: 2, RequestRate: 12.5, OpenConnections: 2}
 	if !proto.Equal(got, want) {
 		t.Errorf("Sum = %v, want %v", got, want)

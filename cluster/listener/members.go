@@ -40,9 +40,6 @@ const (
 	maxStateAge = 100 * time.Millisecond
 	// watchInterval is how often a watch looks for a new status.
 	watchInterval = 250 * time.Millisecond
-	// For each nodesPerStep nodes, heartbeats come intervalStep further apart. Their cost then hardly grows
-	// with the cluster, as in Nomad.
-	nodesPerStep, intervalStep = 256, serverpool.HeartbeatInterval / 4
 )
 
 // A healthState is the result of a health check.
@@ -58,7 +55,7 @@ type healthState struct {
 // callers move to another server.
 func (h *memberHealth) readState() *healthState {
 	s := &healthState{status: healthpb.HealthCheckResponse_SERVING, taken: time.Now()}
-	s.interval = serverpool.HeartbeatInterval + time.Duration(h.nodes()/nodesPerStep)*intervalStep
+	s.interval = serverpool.HeartbeatIntervalFor(h.nodes())
 	servers, avoid := h.members()
 	if avoid {
 		s.status = healthpb.HealthCheckResponse_NOT_SERVING

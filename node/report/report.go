@@ -19,26 +19,40 @@ import (
 
 const (
 	checkInterval = time.Second
-	// repeatInterval is how often an unchanged report is sent. Servers allow 15s of silence.
-	repeatInterval = 5 * time.Second
+	// An unchanged report is repeated after repeatHeartbeats intervals of the servers' heartbeats. The
+	// servers allow three times that silence.
+	repeatHeartbeats = 5
+	// sampleInterval is how often a node with intercepted traffic reports it, in a cluster of any size.
+	sampleInterval = repeatHeartbeats * serverpool.HeartbeatInterval
 )
 
 // A Check returns the current problems of one component.
 type Check func() []health.Check
 
+// A Meter measures intercepted traffic.
+type Meter interface {
+	// Sample returns the traffic since the previous call.
+	Sample() *nodev1.TrafficSample
+	// IsIdle reports whether both the previous sample and the next one are empty.
+	IsIdle() bool
+}
+
+type noMeter struct{}
+
+func (noMeter) Sample() *nodev1.TrafficSample { return nil }
+func (noMeter) IsIdle() bool                  { return true }
+
 // Run reports the results of checks for the named process until ctx is done.
 func Run(ctx context.Context, process string, pool *serverpool.Pool, certs *pki.Source, checks ...Check) {
-	run(ctx, process, pool, certs, func() *nodev1.TrafficSample { return nil }, checks)
+	run(ctx, process, pool, certs, noMeter{}, checks)
 }
 
-// RunTraffic is like [Run] for the traffic process. It calls sample once for each report.
-func RunTraffic(ctx context.Context, pool *serverpool.Pool, certs *pki.Source, sample func() *nodev1.TrafficSample, checks ...Check) {
-	run(ctx, "traffic", pool, certs, sample, checks)
+// RunTraffic is like [Run] for the traffic process. Each report has a sample of meter.
+func RunTraffic(ctx context.Context, pool *serverpool.Pool, certs *pki.Source, meter Meter, checks ...Check) {
+	run(ctx, "traffic", pool, certs, meter, checks)
 }
 
-func run(
-	ctx context.Context, process string, pool *serverpool.Pool, certs *pki.Source, sample func() *nodev1.TrafficSample, checks []Check,
-) {
+func run(ctx context.Context, process string, pool *serverpool.Pool, certs *pki.Source, meter Meter, checks []Check) {
 	var (
 		sent   []*operatorv1.Finding
 		sentAt time.Time
@@ -48,12 +62,16 @@ func run(
 		problems := runChecks(process, checks)
 		// A failure is retried in the next round. The process's streams log outages.
 		conn, err := pool.Current(ctx)
-		if err == nil && (conn != sentTo || time.Since(sentAt) >= repeatInterval || !slices.EqualFunc(problems, sent, isSameProblem)) {
+		interval := sampleInterval
+		if meter.IsIdle() {
+			interval = repeatHeartbeats * pool.HeartbeatInterval()
+		}
+		if err == nil && (conn != sentTo || time.Since(sentAt) >= interval || !slices.EqualFunc(problems, sent, isSameProblem)) {
 			req := &nodev1.ReportHealthRequest{
 				Process:           process,
 				Problems:          problems,
 				CertificateExpiry: certs.Credentials().NotAfter.Unix(),
-				Traffic:           sample(),
+				Traffic:           meter.Sample(),
 			}
 			req.Time = time.Now().UnixNano()
 			if send(ctx, pool, req) == nil {
@@ -67,7 +85,7 @@ func run(
 }
 
 func send(ctx context.Context, pool *serverpool.Pool, req *nodev1.ReportHealthRequest) error {
-	ctx, cancel := context.WithTimeout(ctx, repeatInterval)
+	ctx, cancel := context.WithTimeout(ctx, repeatHeartbeats*pool.HeartbeatInterval())
 	defer cancel()
 	_, err := nodesvc.NewNodeControlClient(pool).ReportHealth(ctx, req)
 	return err

@@ -169,7 +169,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 			clients.checkHung,
 			report.CheckActors(actors),
 		}
-		handover.whileActive(background, func(ctx context.Context) { report.RunTraffic(ctx, pool, certs, meter.Sample, checks...) })
+		handover.whileActive(background, func(ctx context.Context) { report.RunTraffic(ctx, pool, certs, meter, checks...) })
 	})
 	address := clients.SetDirect(s.directListener(ctx, &cfg))
 	attacher := &podAttacher{supervisor: s.client, successor: s.activated != nil, monitor: monitor}

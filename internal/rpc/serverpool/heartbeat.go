@@ -21,6 +21,18 @@ const (
 	HeartbeatKey = "trivet-heartbeat"
 )
 
+// For each nodesPerStep nodes, heartbeats come intervalStep further apart.
+const nodesPerStep, intervalStep = 256, HeartbeatInterval / 4
+
+// HeartbeatIntervalFor returns the interval of a cluster with that many registered nodes. As in Nomad,
+// it grows with the cluster, so that what idle nodes cost the servers hardly does.
+func HeartbeatIntervalFor(nodes int) time.Duration {
+	return HeartbeatInterval + time.Duration(nodes/nodesPerStep)*intervalStep
+}
+
+// HeartbeatInterval returns the interval that the servers last gave.
+func (p *Pool) HeartbeatInterval() time.Duration { return HeartbeatInterval + p.getSlowdown() }
+
 // MaxRefusalBackoff is the longest that a node waits after an error with [ReasonFull], before jitter.
 const MaxRefusalBackoff = time.Minute
 

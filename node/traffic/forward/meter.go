@@ -20,6 +20,7 @@ type Meter struct {
 	since   time.Time
 	counts  map[string]*nodev1.InterceptCounts // since the last sample, by intercept
 	tunnels map[*meteredTunnel]struct{}
+	wasBusy bool // the last sample had traffic
 }
 
 type meteredTunnel struct {
@@ -42,8 +43,17 @@ func (m *Meter) Sample() *nodev1.TrafficSample {
 		m.countsLocked(t.intercept).OpenConnections++
 	}
 	sample := &nodev1.TrafficSample{Duration: int64(time.Since(m.since)), Intercepts: m.counts}
+	m.wasBusy = len(m.counts) > 0
 	m.since, m.counts = time.Now(), map[string]*nodev1.InterceptCounts{}
 	return sample
+}
+
+// IsIdle reports whether the last sample had no traffic, and there has been none since.
+func (m *Meter) IsIdle() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	// An open tunnel is in the counts of one of the two.
+	return !m.wasBusy && len(m.counts) == 0
 }
 
 // trackTunnel measures a tunnel until stop is called. read returns its byte totals, and must not block.

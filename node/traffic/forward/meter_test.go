@@ -27,7 +27,13 @@ func TestMeterCountsEachByteOnce(t *testing.T) {
 	sent += 20
 	stop()
 	check(&nodev1.InterceptCounts{BytesToClient: 20})
+	if m.IsIdle() {
+		t.Error("the meter is idle before it has reported that the traffic has ended")
+	}
 	check(nil)
+	if !m.IsIdle() {
+		t.Error("the meter is not idle after an empty sample")
+	}
 	if got := m.total.Out.Load(); got != sent {
 		t.Errorf("total = %d, want %d", got, sent)
 	}
