@@ -107,7 +107,7 @@ func (c *largeCluster) measureRollout(ctx context.Context) error {
 	cmd := c.command(ctx, "module", "deploy", "exec-snoop", "--kubeconfig", c.cluster.AdminConfig())
 	start := time.Now()
 	if err := c.cluster.Net(kubetest.Laptop).Do(cmd.Run); err != nil {
-		return fmt.Errorf("trivet module deploy: %w", err)
+		return fmt.Errorf("deploy a module: %w", err)
 	}
 	c.res.Add(c.label(), "rollout of a module", "s", []float64{time.Since(start).Seconds()})
 	return nil
