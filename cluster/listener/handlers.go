@@ -121,7 +121,9 @@ func (h Handlers) newMainServer() *grpc.Server {
 	g := h.newAPIServer(portmux.Credentials(), h.Guard, recovery.InTapHandle(h.admission.newTap(h.Guard)),
 		grpc.ChainUnaryInterceptor(unique.Unary), grpc.ChainStreamInterceptor(unique.Stream))
 	h.Main(g)
-	healthpb.RegisterHealthServer(g, &memberHealth{services: g.GetServiceInfo(), members: h.Members, nodes: h.Nodes, access: h.AccessHeaders})
+	healthpb.RegisterHealthServer(g, &memberHealth{
+		services: g.GetServiceInfo(), members: h.Members, nodes: h.Nodes, access: h.AccessHeaders,
+	})
 	// Only this endpoint offers reflection, as the other endpoints accept anonymous callers.
 	reflection.Register(g)
 	return g

@@ -107,7 +107,8 @@ func (p *Ports) CheckCapacity() health.Check {
 	default:
 		return c
 	}
-	c.Hint = "on all servers, allow four connections and five open files for each node; limits.connections is server.maxConnections in the chart"
+	c.Hint = "on all servers, allow four connections and five open files for each node; " +
+		"limits.connections is server.maxConnections in the chart"
 	return c
 }
 

@@ -34,7 +34,9 @@ func RotateServers(servers []string, node string) []string {
 }
 
 // PoolConfig returns the configuration of a node process's server pool.
-func PoolConfig(servers []string, bootID string, learned *serverpool.AddressBook, certs *pki.Source, logger *slog.Logger) serverpool.Config {
+func PoolConfig(
+	servers []string, bootID string, learned *serverpool.AddressBook, certs *pki.Source, logger *slog.Logger,
+) serverpool.Config {
 	return serverpool.Config{
 		Servers:     servers,
 		Learned:     learned,

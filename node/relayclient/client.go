@@ -89,8 +89,6 @@ func Run(ctx context.Context, cfg Config) {
 
 // run refreshes the ticket and the list of relays until ctx is done.
 func (c *client) run(ctx context.Context) {
-	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
-	warned := false
 	startOffers := sync.OnceFunc(func() {
 		c.wg.Go(func() {
 			c.awaitStart(ctx)
@@ -99,20 +97,10 @@ func (c *client) run(ctx context.Context) {
 	})
 	for {
 		membersChanged := c.Pool.MembersChanged()
-		resp, err := c.fetchTicket(ctx)
+		resp, err := c.awaitTicket(ctx)
 		if err != nil {
-			// Log once for each outage.
-			if !warned && ctx.Err() == nil {
-				c.Logger.Warn("failed to fetch relay tickets; retrying", "service", c.Service.String(), "err", err)
-			}
-			warned = true
-			if backoff.Wait(ctx) != nil {
-				return
-			}
-			continue
+			return
 		}
-		warned = false
-		backoff.Reset()
 		if c.OnGrantKeys != nil {
 			c.OnGrantKeys(resp.GetGrantKeys())
 		}
@@ -132,6 +120,23 @@ func (c *client) run(ctx context.Context) {
 		case <-membersChanged:
 		case <-ctx.Done():
 			return
+		}
+	}
+}
+
+// awaitTicket fetches a ticket, and fails only when ctx is done.
+func (c *client) awaitTicket(ctx context.Context) (*carrierv1.GetRelayTicketsResponse, error) {
+	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
+	for first := true; ; first = false {
+		resp, err := c.fetchTicket(ctx)
+		if err == nil {
+			return resp, nil
+		}
+		if first && ctx.Err() == nil {
+			c.Logger.Warn("failed to fetch relay tickets; retrying", "service", c.Service.String(), "err", err)
+		}
+		if err := backoff.Wait(ctx); err != nil {
+			return nil, err
 		}
 	}
 }

@@ -152,7 +152,9 @@ func (n *Carriers) Run(ctx context.Context, waitServing func(context.Context) bo
 			n.acceptDirect.Do(func() { panics.Go(n.acceptCtx, &n.carriers, func(ctx context.Context) { n.acceptLoop(ctx, d) }) })
 		}
 	})
-	cfg := relayclient.Config{Service: carrierv1.Service_SERVICE_TUNNEL, Pool: n.cfg.Pool, OnGrantKeys: n.setGrantKeys, Logger: n.cfg.Logger}
+	cfg := relayclient.Config{
+		Service: carrierv1.Service_SERVICE_TUNNEL, Pool: n.cfg.Pool, OnGrantKeys: n.setGrantKeys, Logger: n.cfg.Logger,
+	}
 	accepting := cfg
 	accepting.Start, accepting.Serve, accepting.Spares = serving, n.serveRelayed, true
 	relayclient.Run(acceptCtx, accepting)

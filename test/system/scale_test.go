@@ -38,7 +38,7 @@ func countNodeConns(t *testing.T, c *harness.Cluster) []int {
 	}
 	fs, err := procfs.NewFS("/proc/" + strconv.Itoa(c.Node.PID()))
 	requireNoError(t, err)
-	lines, err := fs.NetTCP()
+	lines, err := fs.NetTCP() //nolint:staticcheck // its replacement reads only this network namespace
 	requireNoError(t, err)
 	counts := make([]int, len(c.Dev.Servers))
 	for _, line := range lines {

@@ -187,27 +187,30 @@ func (p *Pool) useAsCurrent(conn *Conn) *Conn {
 		case <-conn.Retired():
 			if p.ctx.Err() == nil {
 				p.failovers.Add(1)
-				p.cfg.Logger.Warn("server connection lost; failing over", "server", conn.Server, "address", conn.Address, "err", conn.Cause())
+				p.cfg.Logger.Warn("server connection lost; failing over",
+					"server", conn.Server, "address", conn.Address, "err", conn.Cause())
 			}
 			return conn
 		case <-tick.After(p.cfg.PingAfter):
 		}
-		if conn.serving.Load() {
-			if next := p.closeUnused(conn); next != conn {
-				conn = next
-				p.setCurrent(conn)
-			}
-			continue
+		if !conn.serving.Load() {
+			p.seekServing(conn)
+		} else if next := p.closeUnused(conn); next != conn {
+			conn = next
+			p.setCurrent(conn)
 		}
-		// An election is usually over before the nodes of a large cluster have all looked for another server.
-		if delay := p.ReconnectDelay(); delay > 0 && (retry.Sleep(conn.active, delay) != nil || conn.serving.Load()) {
-			continue
-		}
-		// Leave only for a server that serves. Without a leader none does, and moving would
-		// break the streams for nothing.
-		if other, _ := p.connectAny(conn.server); other != nil && other != conn && other.serving.Load() {
-			conn.retire(errs.Errorf(codes.Unavailable, "server %s is not serving", conn))
-		}
+	}
+}
+
+// seekServing retires conn, whose server is not serving, if another server is.
+func (p *Pool) seekServing(conn *Conn) {
+	// An election is usually over before the nodes of a large cluster have all looked for another server.
+	if delay := p.ReconnectDelay(); delay > 0 && (retry.Sleep(conn.active, delay) != nil || conn.serving.Load()) {
+		return
+	}
+	// Without a leader no server serves, and moving would break the streams for nothing.
+	if other, _ := p.connectAny(conn.server); other != nil && other != conn && other.serving.Load() {
+		conn.retire(errs.Errorf(codes.Unavailable, "server %s is not serving", conn))
 	}
 }
 
