@@ -37,8 +37,8 @@ const (
 	// nodesPerProcess keeps a process below the limit of open files. The nodes of one process share their ticks,
 	// so it also bounds how many of them call a server at the same instant.
 	nodesPerProcess = 250
-	// startInterval is the time between the starts of two nodes.
-	startInterval = 15 * time.Millisecond
+	// startInterval is the time between the starts of two nodes. The handshakes of both sides use this machine's CPUs.
+	startInterval = 30 * time.Millisecond
 	// startTimeout is how long the next process waits for the nodes of the last one.
 	startTimeout = 20 * time.Second
 	// countInterval is how often a process reports its connected nodes.
@@ -110,14 +110,19 @@ func (n *Nodes) startProcess(ctx context.Context) error {
 		return err
 	}
 	defer log.Close()
-	cmd := exec.CommandContext(ctx, "/proc/self/exe", NodesCommand)
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
 	// The nodes stand for other machines, so they should take as little CPU time from the servers as they can.
+	cmd := exec.CommandContext(ctx, "nice", "-n", "19", self, NodesCommand)
 	cmd.Stderr, cmd.Env = log, append(os.Environ(), "GOGC=400", "GOMAXPROCS=1")
 	stdin, inErr := cmd.StdinPipe()
 	stdout, outErr := cmd.StdoutPipe()
 	if err := errors.Join(inErr, outErr); err != nil {
 		return err
 	}
+	cmd.Cancel = stdin.Close // a killed process would leave its directory behind
 	if err := n.cluster.Net(kubetest.Node1).Do(cmd.Start); err != nil {
 		return err
 	}
