@@ -147,7 +147,7 @@ func TestBadModules(t *testing.T) {
 	t.Run("long kernel loop", func(t *testing.T) {
 		before := bpftest.List(t)
 		raw := kernel("long_loop", "rawTracepoint", "sched_process_exec")
-		r, want := m.Deploy("bad", raw, signature(raw)), "does not terminate (long_loop)"
+		r, want := m.Deploy("bad", raw, signature(raw)), "(long_loop): it is too complex or does not terminate"
 		if r.GetProblem() == "" {
 			// This kernel accepts the loop, so the default budget must detach it.
 			r, want = triggerUntilResponse(t, m, trigger(t, "spin-1")), "exceeding its CPU budget"
