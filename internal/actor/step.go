@@ -55,6 +55,22 @@ func Step(ctx context.Context, name string) (_ context.Context, end func()) {
 	}
 }
 
+// StepWhenDone is for a worker that runs until ctx is done, if that does not stop its actor. Once ctx has been done
+// for grace, the rest of the work is a [Step]. The worker must defer end.
+func StepWhenDone(ctx context.Context, name string, grace time.Duration) (end func()) {
+	ended := make(chan struct{})
+	stop := context.AfterFunc(ctx, func() {
+		ctx, end := Step(context.WithoutCancel(ctx), name)
+		defer end()
+		defer time.AfterFunc(grace, AllowStall(ctx)).Stop()
+		<-ended
+	})
+	return func() {
+		stop()
+		close(ended)
+	}
+}
+
 // AllowStall suspends the bound of the step of ctx, if any, until end is called or ctx is done. The bound then
 // starts anew. It is for a wait for a peer that may be longer, and that has a deadline or a watch of its own.
 func AllowStall(ctx context.Context) (end func()) {

@@ -37,6 +37,20 @@ func startHangingStep(c *Ctx[int]) error {
 	return nil
 }
 
+// hangWhenDone returns a handler whose worker ignores that its own context ends after limit.
+func hangWhenDone(limit, grace time.Duration) func(*Ctx[int]) error {
+	return func(c *Ctx[int]) error {
+		c.GoUntilStopped("loop", func(ctx context.Context) int {
+			ctx, cancel := context.WithTimeout(ctx, limit)
+			defer cancel()
+			defer StepWhenDone(ctx, "w", grace)()
+			hang()
+			return 0
+		})
+		return nil
+	}
+}
+
 func hangInStall(limit time.Duration) func(context.Context) {
 	return func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, limit)
@@ -63,6 +77,9 @@ func TestWatchdog(t *testing.T) {
 		"canceled worker": {inWorker(func(ctx context.Context) { <-ctx.Done() }), Quarantine, delay{}},
 		"stall":           {inWorker(hangInStall(time.Hour)), Quarantine, delay{}},
 		"overdue stall":   {inWorker(hangInStall(time.Second)), Quarantine, inStep},
+		"not done":        {hangWhenDone(time.Hour, 0), Quarantine, delay{}},
+		"within grace":    {hangWhenDone(time.Second, time.Hour), Quarantine, delay{}},
+		"past grace":      {hangWhenDone(time.Second, time.Second), Quarantine, inStep},
 		"slow caller":     {func(c *Ctx[int]) error { startHangingWorker(c); c.StopSelf(); return nil }, FailOwner, delay{}},
 		"long worker":     {func(c *Ctx[int]) error { startHangingWorker(c); return nil }, Quarantine, delay{}},
 		"slow and steady": {func(c *Ctx[int]) error { time.Sleep(3 * time.Second); return c.Self().Offer(1) }, Quarantine, delay{}},

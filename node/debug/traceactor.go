@@ -127,6 +127,12 @@ func (t *traceActor) restore(c *actor.Ctx[stepDone]) {
 }
 
 func (t *traceActor) stream(ctx context.Context) error {
+	// Past the time limit, Send may still wait for a slow caller, but not for one that has left.
+	present, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(t.out.Context(), cancel)()
+	defer actor.StepWhenDone(present, "end the trace", 0)()
+
 	if t.unfinished > 0 {
 		if err := t.out.Send(&debugapi.TraceEvent{RawLine: traceGapLine}); err != nil {
 			return err

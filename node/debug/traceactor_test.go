@@ -60,6 +60,7 @@ type discardEvents struct {
 }
 
 func (discardEvents) Send(*debugapi.TraceEvent) error { return nil }
+func (discardEvents) Context() context.Context        { return context.Background() }
 
 // startTrace runs a trace in the background and returns the channel for its result.
 func startTrace(ctx context.Context, t *testing.T, system *actor.System, k *slowKernel) <-chan error {

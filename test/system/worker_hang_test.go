@@ -4,6 +4,7 @@ package system
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
 	"syscall"
 	"testing"
@@ -71,19 +72,54 @@ func TestHungReviewOfIntercept(t *testing.T) {
 	awaitAnswerFrom(t, f.V4, harness.Local)
 }
 
-func TestHungSetupOfTrace(t *testing.T) {
+// checkHungOnce returns nil when the node has reached the place of [fault.Faults.HangOnceAt].
+func (f stallFixture) checkHungOnce() error {
+	_, err := os.Stat(string(f.nodeFaults) + ".hung")
+	return err
+}
+
+// startHungTrace starts a trace that hangs at place.
+func startHungTrace(t *testing.T, place fault.Place) (stallFixture, *harness.Process) {
 	needs.Proof(t)
 	f := startFaultyNode(t)
 	requireNoError(t, f.Node.Stop())
 	f.Debug = true
 	f.StartNode(t, 0)
-	requireNoError(t, f.nodeFaults.Set(fault.Faults{HangOnceAt: fault.TraceSetup}))
+	requireNoError(t, f.nodeFaults.Set(fault.Faults{HangOnceAt: place}))
 	args := []string{"debug", "trace", "--node", harness.NodeName, "--event", "sched:sched_process_exec", "--count", "1"}
-	trace := harness.Launch(t, harness.Command{Name: "trace", Path: harness.Binary(t), Args: args, Env: loginDebugUser(t, f.Cluster)})
+	return f, harness.Launch(t, harness.Command{Name: "trace", Path: harness.Binary(t), Args: args, Env: loginDebugUser(t, f.Cluster)})
+}
+
+func TestHungSetupOfTrace(t *testing.T) {
+	f, trace := startHungTrace(t, fault.TraceSetup)
 	f.awaitCommand(t, harness.OperatorContext, "doctor", false, "configure the trace")
 	if code, err := trace.Wait(harness.Deadline(t, serverHangTimeout)); err != nil || code == 0 {
 		t.Errorf("the trace ended with code %d and %v, want a failure", code, err)
 	}
+}
+
+func TestHungLineOfTrace(t *testing.T) {
+	f, trace := startHungTrace(t, fault.TraceLine)
+	wait.For(t, waitTimeout, "the trace hangs", func() error {
+		f.MustRun(t, "version") // causes an event
+		return f.checkHungOnce()
+	})
+	requireNoError(t, trace.Kill())
+	f.awaitCommand(t, harness.OperatorContext, "doctor", false, "end the trace")
+}
+
+// The worker hangs between its steps, and the deletion cancels it without stopping its actor.
+func TestHungStartOfModule(t *testing.T) {
+	needs.Proof(t)
+	f := startFaultyNode(t)
+	requireNoError(t, f.nodeFaults.Set(fault.Faults{HangOnceAt: fault.ModuleStart}))
+	m := newTestModule(t, "snoop", "1.0.0")
+	f.MustRun(t, "module", "deploy", m.writeBundle(t), "--bake", "0", "--wait=false")
+	wait.For(t, waitTimeout, "the module's worker hangs", f.checkHungOnce)
+	f.MustRun(t, "module", "delete", m.name, "--wait=false")
+	f.awaitCommand(t, harness.OperatorContext, "doctor", false, "end the module")
+	m.deploy(t, f.Cluster)
+	m.wantRunning(t, f.Cluster)
 }
 
 // A module's process cannot read a fault file, so the test stops it.

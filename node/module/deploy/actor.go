@@ -295,6 +295,7 @@ func (m *moduleActor) startWorker(c *actor.Ctx[message], v *version) {
 	m.worker = w
 	c.GoUntilStopped("run", func(alive context.Context) message {
 		defer cancel()
+		defer actor.StepWhenDone(ctx, "end the module", stopTime)()
 		running, err := m.start(ctx, v)
 		if err != nil {
 			return exited{err: err}

@@ -37,6 +37,8 @@ const (
 	RowWrites       Place = "node/observe/store/table.go:var packed []storedBlock"
 	RouteReview     Place = "node/traffic/agent/describe.go:if m := d.movers[r.Port]; m != nil {"
 	TraceSetup      Place = "node/debug/ftrace/tracer.go:p, err := newPlan(r)"
+	TraceLine       Place = "node/debug/ftrace/stream.go:if err := emit("
+	ModuleStart     Place = "node/module/deploy/actor.go:v.tally.begin(running)"
 	// UnmarkedWait is on the path of a connection, but in no watched stretch.
 	UnmarkedWait Place = "node/traffic/forward/native.go:openCtx := to.ctx"
 )
@@ -44,7 +46,7 @@ const (
 var places = []Place{
 	RaftMainLoop, Proposer, Rechecks, WatchMembers, NodeUpdates, AccessRounds, ActorProposals,
 	RouteLookup, RequestFilters, AppDial, ResponseHead, UpstreamDial, UpstreamCopy, FlowTable, ResetFrame, Acknowledgments, RowWrites,
-	ModuleRows, RouteReview, TraceSetup, UnmarkedWait,
+	ModuleRows, RouteReview, TraceSetup, TraceLine, ModuleStart, UnmarkedWait,
 }
 
 func placeHooks() (hooks []overlay.Patch) {
