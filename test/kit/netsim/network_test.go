@@ -195,7 +195,7 @@ func TestCutIsDirectional(t *testing.T) {
 		t.Errorf("b received %q, want healed", got)
 	}
 	want := netsim.Counters{Packets: 1, Bytes: 20 + 8 + 6, Cut: 1}
-	got := n.Counters()[netsim.Pair{From: "a", To: "b"}]
+	got := waitCounters(t, n, "a", "b", func(c netsim.Counters) bool { return c.Bytes > 0 }) // counted after the delivery
 	if d := cmp.Diff(want, got); d != "" {
 		t.Errorf("counters (-want +got):\n%s", d)
 	}
