@@ -25,7 +25,7 @@ type Cursor struct {
 	// root is the reader's state after it has consumed pending, or nil if unknown.
 	root    *Root
 	pending []Event
-	// epoch and seq identify the next span in the ring.
+	// epoch and seq identify the next span in the ring. Guarded by ring.mu.
 	epoch, seq uint64
 	// Events at or below the revision after are skipped.
 	after uint64
@@ -92,19 +92,26 @@ func (c *Cursor) Wait() <-chan struct{} {
 	return r.wake.Next()
 }
 
-// WaitFor is like Wait, but may sleep through the events that do not match. It is for readers
-// of which there are thousands. The writer calls match with the state after the event, so it must
-// be quick and use nothing else that changes. Only the channel of the latest call is valid.
+// WaitFor is like Wait, but may sleep through the events that do not match, which Next may then leave out.
+// It is for readers of which there are thousands. The writer calls match with the state after the event,
+// so it must be quick and use nothing else that changes. Only the channel of the latest call is valid.
 // If match panics, so does Next.
-func (c *Cursor) WaitFor(match func(*Root, Event) bool) <-chan struct{} {
+//
+// If node is not empty, match does not see sessions, nor the rows, module instances and pre-flight results of other
+// nodes, nor the workloads without a pod on node and their intercepts. So those cost the writer nothing for each
+// reader. node must not change between calls.
+func (c *Cursor) WaitFor(node string, match func(*Root, Event) bool) <-chan struct{} {
 	r := c.ring
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if c.isBehind() {
 		return closed
 	}
-	f := filter{match, make(chan struct{})}
-	r.filters[c] = f
+	if r.filters[node] == nil {
+		r.filters[node] = make(map[*Cursor]filter)
+	}
+	f := filter{match: match, wake: make(chan struct{}), from: c.seq}
+	r.filters[node][c] = f
 	return f.wake
 }
 

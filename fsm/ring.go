@@ -1,12 +1,14 @@
 package fsm
 
 import (
+	"maps"
 	"slices"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/notify"
+	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // Op is the kind of change in an Event.
@@ -73,16 +75,18 @@ type ring struct {
 	epoch uint64
 	// wake is broadcast on each change.
 	wake notify.Signal
-	// filters holds the cursors that wait for particular events.
-	filters map[*Cursor]filter
-	// unflushed is the size of the rows that were replaced since all filters last woke.
-	unflushed int
+	// filters holds the cursors that wait for particular events, by the node argument of [Cursor.WaitFor].
+	filters map[string]map[*Cursor]filter
+	// unflushedEvents and unflushedBytes measure, like count and bytes, what was published since all filters last woke.
+	unflushedEvents, unflushedBytes int
 }
 
 // A filter closes wake at the first event that matches.
 type filter struct {
 	match func(*Root, Event) bool
 	wake  chan struct{}
+	// from is the first span that match has seen.
+	from uint64
 }
 
 // matches calls f.match for the writer. A bug in one reader must not stop the log, so a
@@ -100,13 +104,12 @@ func (f filter) matches(c *Cursor, root *Root, e Event) (wake bool) {
 	return f.match(root, e)
 }
 
-// Every filter matches an entry with more than maxFiltered events, which bounds the writer's work,
-// and one entry in flushSpans or in half of maxRingBytes, so that no cursor falls out of the ring.
-const maxFiltered, flushSpans = 8, 64
+// maxFiltered bounds the writer's work: every filter without a node matches an entry with more events.
+const maxFiltered = 8
 
 func (r *ring) init(size int) {
 	r.size = size
-	r.filters = make(map[*Cursor]filter)
+	r.filters = make(map[string]map[*Cursor]filter)
 }
 
 // publish makes a root and its events visible atomically. replaced is the size of their old rows.
@@ -122,7 +125,8 @@ func (r *ring) publish(root *Root, events []Event, replaced int, store func(*Roo
 	r.replaced = append(r.replaced, replaced)
 	r.count += len(events)
 	r.bytes += replaced
-	r.unflushed += replaced
+	r.unflushedEvents += len(events)
+	r.unflushedBytes += replaced
 	for r.count > r.size || (r.bytes > maxRingBytes && len(r.spans) > minRingSpans) {
 		r.bytes -= r.replaced[0]
 		r.replaced = r.replaced[1:]
@@ -152,17 +156,80 @@ func (r *ring) reset(root *Root, store func(*Root)) {
 // signal wakes the cursors that wait for events, or all if there are none. r.mu must be held.
 func (r *ring) signal(root *Root, events []Event) {
 	r.wake.Broadcast()
-	isFlush := r.next()%flushSpans == 0 || r.unflushed > maxRingBytes/2
-	all := isFlush || len(events) == 0 || len(events) > maxFiltered
-	if all {
-		r.unflushed = 0
+	// A cursor that slept for ever would keep its old state in memory, and an abandoned one its filter.
+	isFlush := r.unflushedEvents >= r.size/2 || r.unflushedBytes > maxRingBytes/2
+	if isFlush || len(events) == 0 {
+		r.wakeAll()
+		return
 	}
-	for c, f := range r.filters {
-		if all || slices.ContainsFunc(events, func(e Event) bool { return f.matches(c, root, e) }) {
-			close(f.wake)
-			delete(r.filters, c)
+	r.wakeMatching("", root, events)
+	for i, e := range events {
+		nodes, isLocal := listNodes(root, e)
+		if !isLocal {
+			nodes = slices.Collect(maps.Keys(r.filters))
+		}
+		for _, node := range nodes {
+			r.wakeMatching(node, root, events[i:i+1])
 		}
 	}
+}
+
+// listNodes returns the nodes that e concerns; see [Cursor.WaitFor]. isLocal is false if that may be all.
+func listNodes(root *Root, e Event) (nodes []string, isLocal bool) {
+	addPods := func(w *commandv1.WorkloadRow) {
+		for _, pod := range w.GetPods() {
+			nodes = append(nodes, pod.GetNode())
+		}
+	}
+	for _, row := range []proto.Message{e.Old, e.New} {
+		switch row := row.(type) {
+		case nil, *commandv1.SessionRow:
+		case *commandv1.NodeRow:
+			nodes = append(nodes, row.GetName())
+		case *commandv1.InstanceRow:
+			nodes = append(nodes, row.GetNode())
+		case *commandv1.PreflightRow:
+			nodes = append(nodes, row.GetNode())
+		case *commandv1.WorkloadRow:
+			addPods(row)
+		case *commandv1.InterceptRow:
+			w, _ := root.Workload(row.GetSpec().GetNamespace(), row.GetSpec().GetWorkload())
+			addPods(w)
+		default:
+			return nil, false
+		}
+	}
+	return slices.Compact(nodes), true
+}
+
+// wakeMatching wakes the cursors of node that wait for one of events. r.mu must be held.
+func (r *ring) wakeMatching(node string, root *Root, events []Event) {
+	for c, f := range r.filters[node] {
+		if len(events) > maxFiltered || slices.ContainsFunc(events, func(e Event) bool { return f.matches(c, root, e) }) {
+			r.wakeCursor(c, f)
+			delete(r.filters[node], c)
+		}
+	}
+}
+
+// wakeAll wakes all cursors that have a filter. r.mu must be held.
+func (r *ring) wakeAll() {
+	for _, filters := range r.filters {
+		for c, f := range filters {
+			r.wakeCursor(c, f)
+		}
+	}
+	clear(r.filters)
+	r.unflushedEvents, r.unflushedBytes = 0, 0
+}
+
+// wakeCursor moves c to the latest span, so that thousands of readers do not each copy the events
+// that f did not match, and wakes it. r.mu must be held.
+func (r *ring) wakeCursor(c *Cursor, f filter) {
+	if c.seq == f.from && len(r.spans) > 0 {
+		c.seq = r.next() - 1
+	}
+	close(f.wake)
 }
 
 // next returns the sequence number of the next span. r.mu must be held.

@@ -22,9 +22,11 @@ func formatEvents(events []Event) []string {
 	return out
 }
 
-func isReady(c *Cursor) bool {
+func isReady(c *Cursor) bool { return isClosed(c.Wait()) }
+
+func isClosed(ch <-chan struct{}) bool {
 	select {
-	case <-c.Wait():
+	case <-ch:
 		return true
 	default:
 		return false
@@ -35,7 +37,7 @@ func TestFilterThatPanicsFailsOnlyItsReader(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, Options{})
 	c := r.m.WatchFrom(r.m.Root())
-	wake := c.WaitFor(func(*Root, Event) bool { panic("planted") })
+	wake := c.WaitFor("", func(*Root, Event) bool { panic("planted") })
 	r.mustApply(cmdPutConfig("k", "1"))
 	r.mustApply(cmdPutConfig("k", "2"))
 	<-wake
@@ -49,18 +51,19 @@ func TestFilterThatPanicsFailsOnlyItsReader(t *testing.T) {
 
 func TestWaitFor(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t, Options{})
+	const ringSize, flushAfter = 128, 64
+	r := newFixture(t, Options{RingSize: ringSize})
 	c := r.m.WatchFrom(r.m.Root())
 	// count returns how many changes of key it takes to wake c.
 	count := func(key string) int {
 		c.Next()
-		wake := c.WaitFor(func(_ *Root, e Event) bool { return e.Key == "mine" })
-		for n := 1; n <= flushSpans; n++ {
+		wake := c.WaitFor("", func(_ *Root, e Event) bool { return e.Key == "mine" })
+		for n := 1; n <= flushAfter; n++ {
 			r.mustApply(cmdPutConfig(key, fmt.Sprint(n)))
 			select {
 			case <-wake:
-				if got := len(c.Next().Events); got != n {
-					t.Errorf("got %d events after %d changes", got, n)
+				if b := c.Next(); len(b.Events) != 1 || b.Events[0].Revision != r.m.Root().Revision() || b.Resync {
+					t.Errorf("batch after %d changes = %+v, want only the last one", n, b)
 				}
 				return n
 			default:
@@ -69,8 +72,66 @@ func TestWaitFor(t *testing.T) {
 		return -1
 	}
 	count("first")
-	if other, mine := count("other"), count("mine"); other != flushSpans || mine != 1 {
-		t.Errorf("woke after %d changes that do not match and %d that do, want %d and 1", other, mine, flushSpans)
+	if other, mine := count("other"), count("mine"); other != flushAfter || mine != 1 {
+		t.Errorf("woke after %d changes that do not match and %d that do, want %d and 1", other, mine, flushAfter)
+	}
+}
+
+func TestEarlierWaitForSkipsNothing(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, Options{})
+	c := r.m.WatchFrom(r.m.Root())
+	c.WaitFor("", func(_ *Root, e Event) bool { return e.Key == "mine" })
+	r.mustApply(cmdPutConfig("other", "1"))
+	c.Next()
+	r.mustApply(cmdPutConfig("other", "2"))
+	r.mustApply(cmdPutConfig("mine", "1"))
+	if got := c.Next().Events; len(got) != 2 {
+		t.Errorf("got the events %+v, want both since the last batch", got)
+	}
+}
+
+func TestWaitForOfNode(t *testing.T) {
+	t.Parallel()
+	workload := func(nodes ...string) *commandv1.WorkloadRow {
+		row := &commandv1.WorkloadRow{Namespace: "default", Name: "web"}
+		for _, node := range nodes {
+			row.Pods = append(row.Pods, &commandv1.Pod{Node: node})
+		}
+		return row
+	}
+	intercept := func(workload string) *commandv1.InterceptRow {
+		return &commandv1.InterceptRow{Spec: interceptSpec("alice", "i", workload, 80)}
+	}
+	others := slices.Repeat([]Event{{New: &commandv1.InstanceRow{Node: "b"}}}, 2*maxFiltered)
+	r := newFixture(t, Options{})
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: "a"}}}})
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_ReportWorkloads{ReportWorkloads: &commandv1.ReportWorkloads{
+		Node: "a", Workloads: []*commandv1.WorkloadReport{{Namespace: "default", Name: "web", Pods: []*commandv1.Pod{{Name: "web-1"}}}},
+	}}})
+	for _, tt := range []struct {
+		name   string
+		events []Event
+		want   bool
+	}{
+		{"its row", []Event{{Old: &commandv1.NodeRow{Name: "a"}}}, true},
+		{"another's row", []Event{{New: &commandv1.NodeRow{Name: "b"}}}, false},
+		{"its pre-flight result", []Event{{New: &commandv1.PreflightRow{Node: "a"}}}, true},
+		{"many instances of others", others, false},
+		{"its instance among those", append(others, Event{New: &commandv1.InstanceRow{Node: "a"}}), true},
+		{"a pod that leaves it", []Event{{Old: workload("a", "b"), New: workload("b")}}, true},
+		{"pods elsewhere", []Event{{Old: workload("b"), New: workload("b", "c")}}, false},
+		{"an intercept of its pod", []Event{{Old: intercept("web"), New: intercept("db")}}, true},
+		{"another intercept", []Event{{New: intercept("db")}}, false},
+		{"a session", []Event{{New: new(commandv1.SessionRow)}}, false},
+		{"a module", []Event{{New: new(commandv1.ModuleRow)}}, true},
+	} {
+		m := newFixture(t, Options{}).m
+		wake := m.WatchFrom(m.Root()).WaitFor("a", func(*Root, Event) bool { return true })
+		m.ring.publish(r.m.Root(), tt.events, 0, func(*Root) {})
+		if got := isClosed(wake); got != tt.want {
+			t.Errorf("%s wakes the node: %t, want %t", tt.name, got, tt.want)
+		}
 	}
 }
 

@@ -35,7 +35,7 @@ type Modules struct {
 func (m Modules) Serve(ctx context.Context, send func(*fsm.Root) error, receive func() error) error {
 	defer Attach(ctx, m.Registry, actors.ModuleStreamID(m.Node))()
 	return Stream{
-		Core: m.Core, Stopping: m.Stopping, Receive: receive, Pong: m.Pong,
+		Core: m.Core, Stopping: m.Stopping, Node: m.Node, Receive: receive, Pong: m.Pong,
 		Affects: func(_ *fsm.Root, e fsm.Event) bool { return m.isAffectedBy(e) },
 		Update: func(batch fsm.Batch) error {
 			if !batch.Resync && !slices.ContainsFunc(batch.Events, m.isAffectedBy) {

@@ -50,7 +50,8 @@ type Stream struct {
 	Core Core
 	// Stopping is closed when the server begins to shut down.
 	Stopping <-chan struct{}
-	// Affects selects the events that must cause an update, as in [fsm.Cursor.WaitFor].
+	// Node and Affects select the events that must cause an update, as in [fsm.Cursor.WaitFor].
+	Node    string
 	Affects func(*fsm.Root, fsm.Event) bool
 	// Timer, if set, also causes updates.
 	Timer <-chan time.Time
@@ -71,7 +72,7 @@ func (s Stream) Run(ctx context.Context) error {
 	first := fsm.Batch{Root: s.Core.Root(), Resync: true}
 	cursor := s.Core.WatchFrom(first.Root)
 	err := s.Update(first)
-	changed := cursor.WaitFor(s.Affects)
+	changed := cursor.WaitFor(s.Node, s.Affects)
 	for err == nil {
 		select {
 		case <-changed:
@@ -87,7 +88,7 @@ func (s Stream) Run(ctx context.Context) error {
 			return ErrStopping
 		}
 		err = s.Update(cursor.Next())
-		changed = cursor.WaitFor(s.Affects)
+		changed = cursor.WaitFor(s.Node, s.Affects)
 	}
 	return err
 }

@@ -63,7 +63,7 @@ func (s *Service) ServeAgent(stream grpc.BidiStreamingServer[nodev1.AgentReport,
 			return sessions.NotFound(id)
 		}
 		select {
-		case <-cursor.WaitFor(fsm.ChangesSession(id)):
+		case <-cursor.WaitFor("", fsm.ChangesSession(id)):
 			root = cursor.Next().Root
 		case <-ctx.Done():
 			return context.Cause(ctx)

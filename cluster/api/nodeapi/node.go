@@ -272,7 +272,7 @@ func (s *Service) serveControl(ctx context.Context, stream nodesvc.NodeControl_S
 		return nil
 	}
 	return nodestream.Stream{
-		Core: s.cfg.Core, Stopping: s.cfg.Stopping, Timer: levelExpiry.C, Update: update,
+		Core: s.cfg.Core, Stopping: s.cfg.Stopping, Node: node, Timer: levelExpiry.C, Update: update,
 		Affects: func(root *fsm.Root, e fsm.Event) bool { return mayChangeDesiredState(root, e, node) },
 		Receive: func() error { return s.recvReport(ctx, stream) },
 		Pong:    func() error { return stream.Send(new(nodev1.DesiredState)) },

@@ -48,7 +48,7 @@ func (a *Authorizer) Run(ctx context.Context) {
 		case <-time.After(time.Until(due)):
 			due = time.Now().Add(recheckInterval)
 			a.startRound()
-		case <-cursor.WaitFor(startsRound):
+		case <-cursor.WaitFor("", startsRound):
 			b := cursor.Next()
 			switch {
 			case b.Resync || slices.ContainsFunc(b.Events, affectsAccess):

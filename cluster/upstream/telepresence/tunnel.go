@@ -60,7 +60,7 @@ func (s *Service) forwardDials(
 			if err := flushDials(stream, d); err != nil {
 				return err
 			}
-		case <-cur.WaitFor(fsm.ChangesSession(session)):
+		case <-cur.WaitFor("", fsm.ChangesSession(session)):
 			if _, ok := cur.Next().Root.Session(session); !ok {
 				return nil
 			}
