@@ -2,6 +2,7 @@ package actors
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"trivet/fsm"
@@ -271,10 +272,15 @@ func (m *modulePlan) assignedInstances() []*commandv1.InstanceRow {
 	return instances
 }
 
-// bakeStart returns the time of the wave's last successful start.
+// nodesPerLatecomer is the number of nodes in a wave for each one whose start does not delay the bake. In a large
+// cluster, some node has always just joined or restarted, so a bake that waited for all of them would never end.
+const nodesPerLatecomer = 100
+
+// bakeStart returns the time of the wave's last successful start, apart from those of latecomers.
 func (m *modulePlan) bakeStart() int64 {
-	start := m.rollout.GetWaveStartedAt()
+	starts := []int64{m.rollout.GetWaveStartedAt()}
 	for _, i := range m.assignedInstances() {
+		start := m.rollout.GetWaveStartedAt()
 		if i.GetState() == deployer.ModuleInstanceState_SUCCEEDED {
 			start = max(start, i.GetReportedAt())
 		}
@@ -282,8 +288,11 @@ func (m *modulePlan) bakeStart() int64 {
 		if report := i.GetReport(); report.GetCounts() != nil && report.GetRound() == m.rollout.GetCountsRound() {
 			start = max(start, m.rollout.GetCountsRequestedAt()-int64(report.GetCounts().GetDuration().AsDuration()))
 		}
+		starts = append(starts, start)
 	}
-	return start
+	slices.Sort(starts)
+	last := len(starts) - 1
+	return starts[last-last/nodesPerLatecomer]
 }
 
 func (m *modulePlan) firstInstanceError() string {

@@ -187,6 +187,23 @@ func TestLastWaveIsJudgedWithFewEntries(t *testing.T) {
 	})
 }
 
+func TestBakeOfLargeWaveEndsWhileNodesJoin(t *testing.T) {
+	t.Parallel()
+	withFixture(t, func(_ *testing.T, s *fixture) {
+		f := newFleet(s, 2*nodesPerLatecomer)
+		f.rollOut(&commandv1.StartRollout{BakeTime: int64(time.Minute)})
+		for range 3 {
+			f.runFor(40 * time.Second)
+			f.must(&commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
+				Node: &commandv1.NodeRow{Name: nodeName(f.nodes), BootId: "1", Modules: true},
+			}}})
+			f.nodes++
+		}
+		f.runFor(time.Second)
+		f.wantRollout(rolloutDone, 0, "nodes updated")
+	})
+}
+
 // A node that has lost its counts, as with its process, has not baked.
 func TestBakeBeginsAgainWithTheCounts(t *testing.T) {
 	t.Parallel()

@@ -125,8 +125,8 @@ func decideAbsence(root *fsm.Root, node *commandv1.NodeRow, stream owner, now in
 }
 
 // nodesPerGrace is the number of nodes that add a second to the grace of each. In a large cluster, nodes
-// spread their reconnections, and this is twice the time that they take; see serverpool.Pool.ReconnectDelay.
-const nodesPerGrace = 80
+// spread their reconnections, and this allows for four attempts; see serverpool.Pool.ReconnectDelay.
+const nodesPerGrace = 40
 
 // graceLeft returns how much longer a disconnected node counts as present.
 func graceLeft(root *fsm.Root, node *commandv1.NodeRow, stream owner, now instant, wall time.Time, lim *Limits) time.Duration {

@@ -30,8 +30,8 @@ func (proposalDone) isRowMsg() {}
 
 // rowSpec describes the actor of a row.
 type rowSpec struct {
-	// debounce is how long hints accumulate before the next decision.
-	debounce time.Duration
+	// debounce, if not nil, returns how long hints accumulate before the next decision.
+	debounce func() time.Duration
 	// alive, if not nil, counts the running actors of this kind.
 	alive *atomic.Int64
 	// decide returns the next decision. result is the outcome of the last proposal,
@@ -75,12 +75,12 @@ func (a *rowActor) Handle(ctx *actor.Ctx[rowMsg], m rowMsg) error {
 		a.reconcile(ctx, 0)
 	case rowHint:
 		switch {
-		case a.debounce == 0:
+		case a.debounce == nil:
 			a.reconcile(ctx, 0)
 		case !a.debouncing:
 			// Later hints leave the timer alone, so that a stream of them cannot postpone it.
 			a.wake.Stop()
-			a.wake, a.debouncing = ctx.After(a.debounce, rowTimer{}), true
+			a.wake, a.debouncing = ctx.After(a.debounce(), rowTimer{}), true
 		}
 	}
 	return nil

@@ -7,8 +7,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/actors"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/timing/retry"
 	modulev1 "trivet/proto/trivet/module/v1"
 )
 
@@ -26,6 +28,9 @@ func (s *Service) Watch(req *modulev1.GetRequest, out grpc.ServerStreamingServer
 				return err
 			}
 			sent = m
+		}
+		if err := retry.Sleep(out.Context(), actors.ScanPause(root)); err != nil {
+			return err
 		}
 		select {
 		case <-cursor.Wait():
