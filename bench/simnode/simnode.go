@@ -38,6 +38,8 @@ type Fleet struct {
 	// Servers lists the servers' advertised addresses, and Dial connects to them.
 	Servers []string
 	Dial    dialer.Func
+	// Work, if not nil, stands for the time that a node takes to check, start or count a module.
+	Work func(context.Context)
 	// Dir gets a state directory for each node.
 	Dir    string
 	Logger *slog.Logger
@@ -145,7 +147,7 @@ func (n *node) runModules(ctx context.Context, pool *serverpool.Pool) {
 	n.wg.Go(func() { report.Run(ctx, "modules", pool, n.certs) })
 	n.wg.Go(func() { n.offer(ctx, pool, carrierv1.Service_SERVICE_ROWS) })
 	pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
-		return follow.Run(ctx, "changes of modules", func(ctx context.Context, alive *follow.Liveness) error {
+		return follow.Run(ctx, "changes of modules", conn.Slowdown, func(ctx context.Context, alive *follow.Liveness) error {
 			return n.followModules(ctx, conn, alive)
 		})
 	})
@@ -161,6 +163,14 @@ func (n *node) followModules(ctx context.Context, conn *serverpool.Conn, alive *
 		sending.Lock()
 		defer sending.Unlock()
 		_ = stream.Send(r) // Recv returns the cause
+	}
+	sendAfterWork := func(r *nodev1.ModuleReport) {
+		n.wg.Go(func() {
+			if n.Work != nil {
+				n.Work(ctx)
+			}
+			send(r)
+		})
 	}
 	send(&nodev1.ModuleReport{Report: &nodev1.ModuleReport_Hello{Hello: new(nodev1.ModulesHello)}})
 	n.wg.Go(func() {
@@ -189,7 +199,7 @@ func (n *node) followModules(ctx context.Context, conn *serverpool.Conn, alive *
 			n.countStream(true)
 		}
 		for name, m := range desired.GetModules() {
-			reportSuccess(send, name, previous.GetModules()[name], m)
+			reportSuccess(sendAfterWork, name, previous.GetModules()[name], m)
 		}
 		previous = desired
 	}

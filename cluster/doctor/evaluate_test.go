@@ -229,7 +229,7 @@ func TestFindings(t *testing.T) {
 		"node expired":            {func(f *fixture) { f.down, f.traffic.Report.CertificateExpiry = true, 1 }, "n certificate critical, n connected critical"},
 		"node starting":           {func(f *fixture) { f.modules.Age, f.nodes[0].ReportedAt = stale, f.now.UnixNano() }, "n report warning"},
 		"large cluster":           {func(f *fixture) { f.modules.Age, f.otherNodes = int64(time.Minute), 5000 }, ""},
-		"hung in a large cluster": {func(f *fixture) { f.modules.Age, f.otherNodes = int64(2*time.Minute), 5000 }, "n process critical"},
+		"hung in a large cluster": {func(f *fixture) { f.modules.Age, f.otherNodes = int64(3*time.Minute), 5000 }, "n process critical"},
 		"process hung":            {func(f *fixture) { f.modules.Age = stale }, "n process critical"},
 		"process missing":         {func(f *fixture) { f.nodes[0].Debug = true }, "n process critical"},
 		"report lost": {

@@ -14,6 +14,7 @@ import (
 	"trivet/internal/health"
 	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/progress"
+	"trivet/internal/timing/retry"
 	"trivet/node/nodehealth"
 )
 
@@ -36,14 +37,17 @@ func (l *Liveness) Confirm() { l.confirmed.Store(true) }
 // nothing about the code at either end, so serve must keep confirming the stream. Otherwise its context is
 // canceled, and the error makes a pool try another server. If serve does not return even then, the
 // hang is in this process. [nodehealth.Decide] sets the times.
-func Run(ctx context.Context, subject string, serve func(context.Context, *Liveness) error) error {
+//
+// They begin only after the time that rest returns, for which each confirmation is trusted. That spares the
+// servers of a large cluster most of the pings.
+func Run(ctx context.Context, subject string, rest func() time.Duration, serve func(context.Context, *Liveness) error) error {
 	errStalled := errs.Errorf(codes.Unavailable, "the stream for %s has made no progress", subject)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	alive := &Liveness{due: make(chan struct{}, 1)}
 	watcher, watching := panics.WithContext(context.WithoutCancel(ctx))
 	defer watcher.Stop()
-	watcher.Go(func() { alive.watch(watching, subject, func() { cancel(errStalled) }) })
+	watcher.Go(func() { alive.watch(watching, subject, rest, func() { cancel(errStalled) }) })
 	err := serve(ctx, alive)
 	if errors.Is(context.Cause(ctx), errStalled) {
 		return errStalled
@@ -51,7 +55,7 @@ func Run(ctx context.Context, subject string, serve func(context.Context, *Liven
 	return err
 }
 
-func (l *Liveness) watch(ctx context.Context, subject string, abort func()) {
+func (l *Liveness) watch(ctx context.Context, subject string, rest func() time.Duration, abort func()) {
 	var checks int
 	var silence time.Duration
 	health.RunClock(ctx, time.Second, func(elapsed time.Duration) {
@@ -69,6 +73,9 @@ func (l *Liveness) watch(ctx context.Context, subject string, abort func()) {
 		}, progress.AllStacks)
 		if slices.Contains(decision.Reopen, subject) {
 			abort()
+		}
+		if confirmed {
+			_ = retry.Sleep(ctx, rest()) // RunClock checks ctx
 		}
 	})
 }

@@ -17,14 +17,9 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-const (
-	checkInterval = time.Second
-	// An unchanged report is repeated after repeatHeartbeats intervals of the servers' heartbeats. The
-	// servers allow three times that silence.
-	repeatHeartbeats = 5
-	// sampleInterval is how often a node with intercepted traffic reports it, in a cluster of any size.
-	sampleInterval = repeatHeartbeats * serverpool.HeartbeatInterval
-)
+// Checks run at the interval of the servers' heartbeats, and an unchanged report is repeated after
+// repeatChecks of them. The servers allow three times that silence.
+const repeatChecks = 5
 
 // A Check returns the current problems of one component.
 type Check func() []health.Check
@@ -62,11 +57,12 @@ func run(ctx context.Context, process string, pool *serverpool.Pool, certs *pki.
 		problems := runChecks(process, checks)
 		// A failure is retried in the next round. The process's streams log outages.
 		conn, err := pool.Current(ctx)
-		interval := sampleInterval
-		if meter.IsIdle() {
-			interval = repeatHeartbeats * pool.HeartbeatInterval()
+		interval := pool.HeartbeatInterval()
+		if !meter.IsIdle() {
+			interval = serverpool.HeartbeatInterval // users watch intercepted traffic, so its samples are not slowed down
 		}
-		if err == nil && (conn != sentTo || time.Since(sentAt) >= interval || !slices.EqualFunc(problems, sent, isSameProblem)) {
+		isDue := time.Since(sentAt) >= repeatChecks*interval
+		if err == nil && (conn != sentTo || isDue || !slices.EqualFunc(problems, sent, isSameProblem)) {
 			req := &nodev1.ReportHealthRequest{
 				Process:           process,
 				Problems:          problems,
@@ -78,14 +74,14 @@ func run(ctx context.Context, process string, pool *serverpool.Pool, certs *pki.
 				sent, sentAt, sentTo = problems, time.Now(), conn
 			}
 		}
-		if tick.Wait(ctx, checkInterval) != nil {
+		if tick.Wait(ctx, interval) != nil {
 			return
 		}
 	}
 }
 
 func send(ctx context.Context, pool *serverpool.Pool, req *nodev1.ReportHealthRequest) error {
-	ctx, cancel := context.WithTimeout(ctx, repeatHeartbeats*pool.HeartbeatInterval())
+	ctx, cancel := context.WithTimeout(ctx, repeatChecks*pool.HeartbeatInterval())
 	defer cancel()
 	_, err := nodesvc.NewNodeControlClient(pool).ReportHealth(ctx, req)
 	return err

@@ -13,7 +13,7 @@ import (
 	"trivet/internal/timing/retry"
 )
 
-// maxUnusedTicks is for how many Config.PingAfter a node keeps a connection that no stream uses. That
+// maxUnusedTicks is for how many checks a node keeps a connection that no stream uses. That
 // outlasts the retries after an election.
 const maxUnusedTicks = 10
 

@@ -191,7 +191,7 @@ func (p *Pool) useAsCurrent(conn *Conn) *Conn {
 					"server", conn.Server, "address", conn.Address, "err", conn.Cause())
 			}
 			return conn
-		case <-tick.After(p.cfg.PingAfter):
+		case <-tick.After(p.checkInterval()):
 		}
 		if !conn.serving.Load() {
 			p.seekServing(conn)

@@ -12,7 +12,7 @@ import (
 
 // HeartbeatService is a service name for Health/Watch, which servers offer only to nodes. The
 // stream has the header of a health check, and repeats its response at the interval that the header gives.
-// It ends within HeartbeatInterval when either of them changes.
+// It ends within twice HeartbeatInterval when either of them changes, or later if only the interval does.
 const (
 	HeartbeatService = "trivet.heartbeat"
 	// HeartbeatInterval is the interval of a small cluster.
@@ -22,7 +22,7 @@ const (
 )
 
 // For each nodesPerStep nodes, heartbeats come intervalStep further apart.
-const nodesPerStep, intervalStep = 256, HeartbeatInterval / 4
+const nodesPerStep, intervalStep = 128, HeartbeatInterval / 4
 
 // HeartbeatIntervalFor returns the interval of a cluster with that many registered nodes. As in Nomad,
 // it grows with the cluster, so that what idle nodes cost the servers hardly does.
@@ -44,9 +44,15 @@ func (p *Pool) ReconnectDelay() time.Duration {
 
 func (p *Pool) getSlowdown() time.Duration { return time.Duration(p.slowdown.Load()) }
 
+// Slowdown returns by how much the heartbeat interval exceeds that of a small cluster.
+func (c *Conn) Slowdown() time.Duration { return c.pool.getSlowdown() }
+
+// checkInterval returns the time between the pool's checks of its own state.
+func (p *Pool) checkInterval() time.Duration { return p.cfg.PingAfter + p.getSlowdown() }
+
 // reconnectSpread is the longest ReconnectDelay as a multiple of Pool.slowdown. Servers add a second to the
-// interval for each thousand nodes, so that makes about 500 handshakes a second.
-const reconnectSpread = 6
+// interval for each 512 nodes, so that makes about 500 handshakes a second.
+const reconnectSpread = 3
 
 // learnInterval applies the header of a health check.
 func (p *Pool) learnInterval(header metadata.MD) {

@@ -30,7 +30,7 @@ func (p *Pool) keepAuthenticated(ctx context.Context, cc *grpc.ClientConn, curre
 		return
 	}
 	backoff := retry.Backoff{Min: p.cfg.PingAfter, Max: max(p.cfg.PingAfter, time.Minute)}
-	for tick.Wait(ctx, p.cfg.PingAfter) == nil && cc.GetState() != connectivity.Shutdown {
+	for tick.Wait(ctx, p.checkInterval()) == nil && cc.GetState() != connectivity.Shutdown {
 		h, creds := current(), src.Credentials()
 		if h != nil && cc.GetState() == connectivity.Ready && !creds.Leaf().Equal(h.leaf) {
 			if err := h.present(ctx, cc, creds); err != nil {

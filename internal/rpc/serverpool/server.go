@@ -203,6 +203,7 @@ func (s *server) newClient(dial func(context.Context) (net.Conn, error), opts ..
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx) }),
 		grpc.WithTransportCredentials(insecure.NewCredentials()), // dial has done TLS
 		grpc.WithNoProxy(),
+		grpc.WithReadBufferSize(0), // TLS has one
 		grpc.WithUserAgent(UserAgent),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithDisableRetry(), // the pool retries, possibly on another server
