@@ -94,6 +94,18 @@ func TestTunnelsAreNotPaced(t *testing.T) {
 	}
 }
 
+func TestCrowdedRelayStillServesOperators(t *testing.T) {
+	f := newFixture(t, 1, func(c *cluster.Config) { c.CallLimits.MaxConnections = 1 })
+	for _, tt := range []struct {
+		identity      string
+		isSpare, want bool
+	}{{"client/alice", false, false}, {"node/n", true, false}, {"node/n", false, true}, {"operator/root", false, true}} {
+		if _, err := f.Servers[0].Server.Ports().AdmitRelay("spiffe://test/"+tt.identity, tt.isSpare); (err == nil) != tt.want {
+			t.Errorf("AdmitRelay(%s, %t) = %v, want it admitted: %t", tt.identity, tt.isSpare, err, tt.want)
+		}
+	}
+}
+
 func TestConnectionsOfAnIdentity(t *testing.T) {
 	const allowed = 3
 	f := newFixture(t, 1, func(c *cluster.Config) { c.CallLimits.ConnectionsPerIdentity = allowed })

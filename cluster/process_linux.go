@@ -5,9 +5,14 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
+	"time"
 
+	"trivet/cluster/listener"
+	"trivet/fsm"
+	"trivet/internal/runtime/panics"
 	"trivet/internal/sys/sdnotify"
 	"trivet/internal/sys/timerslack"
+	"trivet/internal/timing/tick"
 )
 
 // heapBallast is allocated and never touched. The live heap of a small cluster is a few
@@ -25,7 +30,22 @@ func RunProcess(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
+	if os.Getenv("GOGC") == "" {
+		go panics.Rerun(ctx, srv.tightenHeap)
+	}
 	sdnotify.Ready(cfg.Logger, "Running "+cfg.Version)
 	defer runtime.KeepAlive(make([]byte, heapBallast))
 	return srv.Run(ctx)
+}
+
+// tightenHeap has garbage collected sooner once the cluster is large. Its memory is then mostly connections
+// and their stacks, which make little garbage, and room for as much again would be wasted.
+func (s *Server) tightenHeap(ctx context.Context) {
+	const gcPercent = 40
+	for s.machine.Root().Len(fsm.TableNodes) < listener.ManyNodes {
+		if tick.Wait(ctx, time.Second) != nil {
+			return
+		}
+	}
+	debug.SetGCPercent(gcPercent)
 }

@@ -109,21 +109,23 @@ type Handlers struct {
 	Ready    func() error
 	Gatherer prometheus.Gatherer
 
-	admission *admission // set by Register
+	// These are set by Register.
+	admission *admission
+	health    *healthSource
 }
 
 // streamWorkers goroutines are reused for handlers, which saves growing a stack for
 // each RPC. When all are busy, gRPC starts a new goroutine.
 const streamWorkers = 64
 
-func (h Handlers) newMainServer() *grpc.Server {
+func (h Handlers) newMainServer(extra ...grpc.ServerOption) *grpc.Server {
 	unique := precondition(h.RefuseCopy)
-	g := h.newAPIServer(portmux.Credentials(), h.Guard, recovery.InTapHandle(h.admission.newTap(h.Guard)),
-		grpc.ChainUnaryInterceptor(unique.Unary), grpc.ChainStreamInterceptor(unique.Stream))
+	g := h.newAPIServer(portmux.Credentials(), h.Guard, append(extra,
+		grpc.ReadBufferSize(0), // TLS has one, and a second would be a quarter of what a node costs
+		recovery.InTapHandle(h.admission.newTap(h.Guard)),
+		grpc.ChainUnaryInterceptor(unique.Unary), grpc.ChainStreamInterceptor(unique.Stream))...)
 	h.Main(g)
-	healthpb.RegisterHealthServer(g, &memberHealth{
-		services: g.GetServiceInfo(), members: h.Members, nodes: h.Nodes, access: h.AccessHeaders,
-	})
+	healthpb.RegisterHealthServer(g, &memberHealth{healthSource: h.health, services: g.GetServiceInfo()})
 	// Only this endpoint offers reflection, as the other endpoints accept anonymous callers.
 	reflection.Register(g)
 	return g

@@ -5,8 +5,9 @@ package listener
 import (
 	"context"
 	"maps"
+	"math/rand/v2"
 	"slices"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -22,64 +23,86 @@ import (
 	"trivet/internal/timing/tick"
 )
 
-// memberHealth is the health service for authenticated callers, which learn the
-// membership from its responses.
-type memberHealth struct {
-	healthpb.UnimplementedHealthServer
-	// services holds the server's services by name. They all share its status.
-	services map[string]grpc.ServiceInfo
-	members  func() (servers []string, avoid bool)
-	nodes    func() int
-	access   func() metadata.MD
-	// latest is shared by all streams.
-	latest atomic.Pointer[healthState]
-}
-
 const (
 	// maxStateAge is how long streams share a healthState.
 	maxStateAge = 100 * time.Millisecond
 	// watchInterval is how often a watch looks for a new status.
 	watchInterval = 250 * time.Millisecond
+	// repaceHeartbeats is after how many heartbeats, on average, a stream ends for a new interval. That is
+	// not urgent, and one node more or less must not make all the others call at once.
+	repaceHeartbeats = 10
 )
 
 // A healthState is the result of a health check.
 type healthState struct {
-	header metadata.MD
 	status healthpb.HealthCheckResponse_ServingStatus
-	taken  time.Time
+	header metadata.MD // without the interval
 	// interval is the time between heartbeats.
 	interval time.Duration
+	taken    time.Time
+	// outdated is closed when a later state has another status or header.
+	outdated chan struct{}
 }
 
-// readState reports a server that was removed or cannot do its work as not serving, so that
-// callers move to another server.
-func (h *memberHealth) readState() *healthState {
-	s := &healthState{status: healthpb.HealthCheckResponse_SERVING, taken: time.Now()}
-	s.interval = serverpool.HeartbeatIntervalFor(h.nodes())
+// fullHeader returns the header of a response.
+func (s *healthState) fullHeader() metadata.MD {
+	return metadata.Join(s.header, metadata.Pairs(serverpool.HeartbeatKey, s.interval.String()))
+}
+
+// A healthSource computes the healthState for all calls. It is safe for concurrent use.
+type healthSource struct {
+	members func() (servers []string, avoid bool)
+	nodes   func() int
+	access  func() metadata.MD
+
+	mu     sync.Mutex
+	latest *healthState // guarded by mu
+}
+
+// read returns a state that was taken at the given time or later. It reports a server that was
+// removed or cannot do its work as not serving, so that callers move to another server.
+func (h *healthSource) read(since time.Time) *healthState {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	old := h.latest
+	if old != nil && !old.taken.Before(since) {
+		return old
+	}
+	s := &healthState{status: healthpb.HealthCheckResponse_SERVING, taken: time.Now(), outdated: make(chan struct{})}
 	servers, avoid := h.members()
 	if avoid {
 		s.status = healthpb.HealthCheckResponse_NOT_SERVING
 	}
-	s.header = metadata.Join(h.access(), metadata.MD{
-		serverpool.MembersKey:   servers,
-		serverpool.HeartbeatKey: {s.interval.String()},
-	})
-	h.latest.Store(s)
+	s.header = metadata.Join(h.access(), metadata.MD{serverpool.MembersKey: servers})
+	s.interval = serverpool.HeartbeatIntervalFor(h.nodes())
+	switch {
+	case old == nil:
+	case old.status == s.status && maps.EqualFunc(old.header, s.header, slices.Equal):
+		s.outdated = old.outdated
+	default:
+		close(old.outdated)
+	}
+	h.latest = s
 	return s
 }
 
-// recentState is readState, but may return a result that is up to maxStateAge old.
-func (h *memberHealth) recentState() *healthState {
-	if s := h.latest.Load(); s != nil && time.Since(s.taken) <= maxStateAge {
-		return s
+// readRecent returns a state that is at most maxStateAge old.
+func (h *healthSource) readRecent() *healthState { return h.read(time.Now().Add(-maxStateAge)) }
+
+// poll finds the changes for the streams that sleep between two heartbeats, until ctx is done.
+func (h *healthSource) poll(ctx context.Context) {
+	for tick.Wait(ctx, serverpool.HeartbeatInterval) == nil {
+		h.readRecent()
 	}
-	return h.readState()
 }
 
-// hasChanged reports whether s, which came from readState, is out of date.
-func (h *memberHealth) hasChanged(s *healthState) bool {
-	latest := h.recentState()
-	return latest.status != s.status || !maps.EqualFunc(latest.header, s.header, slices.Equal)
+// memberHealth is the health service for authenticated callers, which learn the
+// membership from its responses.
+type memberHealth struct {
+	healthpb.UnimplementedHealthServer
+	*healthSource
+	// services holds the server's services by name. They all share its status.
+	services map[string]grpc.ServiceInfo
 }
 
 // isKnown reports whether service names one of the services or, if it is empty, the server.
@@ -93,8 +116,8 @@ func (h *memberHealth) Check(ctx context.Context, req *healthpb.HealthCheckReque
 	if !h.isKnown(req.GetService()) {
 		return nil, errs.Errorf(codes.NotFound, "unknown service %q", req.GetService())
 	}
-	s := h.readState()
-	return &healthpb.HealthCheckResponse{Status: s.status}, grpc.SetHeader(ctx, s.header)
+	s := h.read(time.Now())
+	return &healthpb.HealthCheckResponse{Status: s.status}, grpc.SetHeader(ctx, s.fullHeader())
 }
 
 // Watch implements [healthpb.HealthServer], and adds [serverpool.HeartbeatService] for nodes.
@@ -106,7 +129,7 @@ func (h *memberHealth) Watch(req *healthpb.HealthCheckRequest, stream healthpb.H
 	for sent := healthpb.HealthCheckResponse_UNKNOWN; ; {
 		status := healthpb.HealthCheckResponse_SERVICE_UNKNOWN
 		if h.isKnown(req.GetService()) {
-			status = h.recentState().status
+			status = h.readRecent().status
 		}
 		if status != sent {
 			if err := stream.Send(&healthpb.HealthCheckResponse{Status: status}); err != nil {
@@ -120,21 +143,31 @@ func (h *memberHealth) Watch(req *healthpb.HealthCheckRequest, stream healthpb.H
 	}
 }
 
-// sendHeartbeats repeats the status until it or the headers change.
+// sendHeartbeats repeats the status until it or the header changes.
 func (h *memberHealth) sendHeartbeats(stream healthpb.Health_WatchServer) error {
 	ctx := stream.Context()
-	s := h.readState()
-	if err := stream.SetHeader(s.header); err != nil {
+	s := h.readRecent()
+	if err := stream.SetHeader(s.fullHeader()); err != nil {
 		return err
 	}
+	heartbeat, due := &healthpb.HealthCheckResponse{Status: s.status}, time.NewTicker(s.interval)
+	defer due.Stop()
 	for {
-		if err := stream.Send(&healthpb.HealthCheckResponse{Status: s.status}); err != nil {
+		if err := stream.Send(heartbeat); err != nil {
 			return err
 		}
-		for left := s.interval; left > 0; left -= serverpool.HeartbeatInterval {
-			if err := retry.Sleep(ctx, min(left, serverpool.HeartbeatInterval)); err != nil || h.hasChanged(s) {
-				return err
-			}
+		select {
+		case <-due.C:
+		case <-s.outdated:
+			// Each stream is followed by two calls, and thousands at once would delay Raft.
+			spread := min(s.interval-serverpool.HeartbeatInterval, serverpool.HeartbeatInterval)
+			return retry.Sleep(ctx, time.Duration(rand.Float64()*float64(spread)))
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		latest := h.readRecent()
+		if latest.outdated != s.outdated || (latest.interval != s.interval && rand.N(repaceHeartbeats) == 0) {
+			return nil
 		}
 	}
 }

@@ -3,13 +3,18 @@
 package listener
 
 import (
+	"crypto/tls"
 	"fmt"
+	"net"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
 
+	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/health"
 	"trivet/internal/rpc/serverpool"
@@ -27,7 +32,7 @@ const (
 	warningPercent = 60
 	// nodesPercent is the share from which further nodes are refused.
 	nodesPercent = 75
-	// crowdedPercent is the share from which the relay refuses everyone, which leaves the rest for RPCs.
+	// crowdedPercent is the share from which the relay refuses users, which leaves the rest for RPCs.
 	crowdedPercent = 90
 
 	// refusalNotice is how long the check reports a refused node. That tries again before the time is up.
@@ -94,10 +99,11 @@ func (p *Ports) CheckCapacity() health.Check {
 	q, open := &p.admission.nodes, p.countOpen()
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	room := max(min(q.share(nodesPercent)-q.usedLocked(), q.limit-open), 0) / connsPerNode
 	c := health.Check{
 		Name: "capacity", Level: health.OK,
 		Message: fmt.Sprintf("has %d connections under %s, which leaves room for %d nodes beside its %d",
-			open, q.source, max(q.share(nodesPercent)-q.usedLocked(), 0)/connsPerNode, len(q.conns)),
+			open, q.source, room, len(q.conns)),
 	}
 	switch {
 	case !q.lastRefusal.IsZero() && time.Since(q.lastRefusal) < refusalNotice:
@@ -110,6 +116,33 @@ func (p *Ports) CheckCapacity() health.Check {
 	c.Hint = "on all servers, allow four connections and five open files for each node; " +
 		"limits.connections is server.maxConnections in the chart"
 	return c
+}
+
+// ManyNodes is the number of registered nodes from which a server gives up some speed to serve more of them.
+const ManyNodes = 1000
+
+// manyNodesOptions applies to the connections that nodes open in a cluster of [ManyNodes].
+func manyNodesOptions() []grpc.ServerOption {
+	const (
+		// Each connection holds a whole buffer from the start of a write, and a rollout writes to all of them.
+		writeBufferBytes = 16 << 10
+		// A busy server is late in reading the answers to its pings, and would get a handshake for each node that
+		// it drops. Kubernetes waits about as long before it gives up on a node.
+		idle, timeout = 20 * time.Second, 20 * time.Second
+	)
+	return []grpc.ServerOption{
+		grpc.WriteBufferSize(writeBufferBytes), grpc.KeepaliveParams(keepalive.ServerParameters{Time: idle, Timeout: timeout}),
+	}
+}
+
+// chooseServer returns the gRPC server for a connection of the main port.
+func (p *Ports) chooseServer(conn net.Conn) *restartableServer {
+	if conn, ok := conn.(*tls.Conn); ok && p.health.nodes() >= ManyNodes {
+		if id, err := pki.PeerID(conn.ConnectionState()); err == nil && id.Role == pki.RoleNode {
+			return p.manyNodes
+		}
+	}
+	return p.main
 }
 
 // filesPercent is the share of its limit of open files from which a server counts as overloaded; see [limit.Monitor].

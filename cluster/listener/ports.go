@@ -75,15 +75,17 @@ type Ports struct {
 
 	upstreamConns, adminConns *limit.Port
 	tricorder                 tricorderStreams
-	members                   func() (servers []string, removed bool)
+	health                    *healthSource
 
 	cfg       Config
 	admission *admission
-	api       []*restartableServer // main port first, then the upstream port if enabled
-	enroll    *grpc.Server
-	admin     *http.Server
-	done      chan error
-	wg        sync.WaitGroup
+	// main and manyNodes share the main port; see chooseServer. api has both, and upstream unless that is nil.
+	main, manyNodes, upstream *restartableServer
+	api                       []*restartableServer
+	enroll                    *grpc.Server
+	admin                     *http.Server
+	done                      chan error
+	wg                        sync.WaitGroup
 }
 
 // Open binds the configured addresses without accepting connections yet.
@@ -131,14 +133,16 @@ func Open(cfg Config) (*Ports, error) {
 
 // AdmitRelay is the function for relay.Config.Admit.
 func (p *Ports) AdmitRelay(identity string, isSpare bool) (release func(), err error) {
-	if p.countOpen() >= p.admission.nodes.share(crowdedPercent) {
+	id, _ := pki.ParseID(identity) // servers sign only tickets with valid identities
+	who := caller{id: id}
+	// An operator needs the node's end as well. That is no spare, because a client waits for it.
+	if p.countOpen() >= p.admission.nodes.share(crowdedPercent) && (isSpare || !who.isExempt()) {
 		return nil, errors.New("the main port is close to its connection limit")
 	}
 	if isSpare {
 		return p.admission.nodes.admitSpare()
 	}
-	id, _ := pki.ParseID(identity) // servers sign only tickets with valid identities
-	return p.admission.countConn(caller{id: id})
+	return p.admission.countConn(who)
 }
 
 // countOpen returns the number of authenticated connections on the main port.
@@ -149,13 +153,16 @@ func (p *Ports) countOpen() int {
 
 // Register creates the gRPC and HTTP servers for h.
 func (p *Ports) Register(h Handlers) {
-	h.admission = p.admission
-	p.api = []*restartableServer{newRestartableServer(h.newMainServer)}
+	p.health = &healthSource{members: h.Members, nodes: h.Nodes, access: h.AccessHeaders}
+	h.admission, h.health = p.admission, p.health
+	p.main = newRestartableServer(func() *grpc.Server { return h.newMainServer() })
+	p.manyNodes = newRestartableServer(func() *grpc.Server { return h.newMainServer(manyNodesOptions()...) })
+	p.api = []*restartableServer{p.main, p.manyNodes}
 	if p.Upstream != nil {
 		newServer := func() *grpc.Server { return h.newUpstreamServer(p.upstreamConns, p.tricorder.newInterceptor()) }
-		p.api = append(p.api, newRestartableServer(newServer))
+		p.upstream = newRestartableServer(newServer)
+		p.api = append(p.api, p.upstream)
 	}
-	p.members = h.Members
 	p.enroll = h.newEnrollServer()
 	p.admin = h.newAdminServer()
 }
@@ -169,16 +176,17 @@ func (p *Ports) Serve(ctx context.Context) {
 			}
 		})
 	}
-	serve("grpc", p.Mux.ALPN("h2"), p.api[0].serve)
+	serve("grpc", p.Mux.ALPN("h2"), func(ln net.Listener) error { return dispatch(ln, p.chooseServer) })
 	serve("enrollment", p.Mux.ALPN(pki.ALPNEnroll), p.enroll.Serve)
 	if p.Upstream != nil {
-		serve("upstream", p.Upstream, p.api[1].serve)
+		serve("upstream", p.Upstream, p.upstream.serve)
 	}
 	if p.Admin != nil {
 		serve("admin", p.adminConns.Wrap(p.Admin), p.admin.Serve)
 	}
 	serving, stop := context.WithCancel(ctx)
 	panics.Go(serving, &p.wg, p.reserveForServers)
+	panics.Go(serving, &p.wg, p.health.poll)
 	p.wg.Go(func() {
 		defer stop()
 		p.done <- panics.Try(func() error { return p.Mux.Serve(ctx) })
@@ -189,7 +197,7 @@ func (p *Ports) Serve(ctx context.Context) {
 func (p *Ports) Done() <-chan error { return p.done }
 
 // Services returns the gRPC services of the main port.
-func (p *Ports) Services() map[string]grpc.ServiceInfo { return p.api[0].current().GetServiceInfo() }
+func (p *Ports) Services() map[string]grpc.ServiceInfo { return p.main.current().GetServiceInfo() }
 
 // DisconnectAll closes all API connections and keeps accepting new ones.
 func (p *Ports) DisconnectAll() {

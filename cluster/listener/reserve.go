@@ -30,7 +30,7 @@ func (p *Ports) reserveForServers(ctx context.Context) {
 		if p.Mux.Stats().Pending < reserveThreshold {
 			continue
 		}
-		servers, _ := p.members()
+		servers, _ := p.health.members()
 		var addrs []netip.Addr
 		for _, server := range servers {
 			addrs = append(addrs, resolveMember(ctx, server)...)

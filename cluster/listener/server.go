@@ -47,27 +47,30 @@ func (s *restartableServer) current() *grpc.Server {
 // serve accepts connections until lis is closed. Established connections remain
 // open until stop is called.
 func (s *restartableServer) serve(lis net.Listener) error {
-	s.mu.Lock()
-	if s.stopped {
-		s.mu.Unlock()
-		return net.ErrClosed
-	}
-	s.startLocked(lis.Addr())
-	s.mu.Unlock()
+	return dispatch(lis, func(net.Conn) *restartableServer { return s })
+}
+
+// dispatch is [restartableServer.serve] for several servers, among which choose decides.
+func dispatch(lis net.Listener, choose func(net.Conn) *restartableServer) error {
 	for {
 		conn, err := lis.Accept()
 		if err != nil {
 			return err
 		}
-		tunnel.LimitUnsentTo(conn, unsentBytes)
-		for !s.queue().Put(context.Background(), conn) {
-			// The queue was closed by restart or stop. After a restart, try the new queue.
-			if s.isStopped() {
-				conn.Close()
-				break
-			}
+		choose(conn).add(conn)
+	}
+}
+
+// add takes ownership of conn.
+func (s *restartableServer) add(conn net.Conn) {
+	tunnel.LimitUnsentTo(conn, unsentBytes)
+	// A queue is closed by restart or stop. After a restart, there is a new one.
+	for queue := s.queue(conn.LocalAddr()); queue != nil; queue = s.queue(conn.LocalAddr()) {
+		if queue.Put(context.Background(), conn) {
+			return
 		}
 	}
+	conn.Close()
 }
 
 // unsentBytes bounds the bytes that a socket queues beyond the data in flight. gRPC's streams are interleaved only
@@ -81,16 +84,17 @@ func (s *restartableServer) startLocked(addr net.Addr) {
 	s.serving.Go(func() { _ = server.Serve(in) }) // returns when the server stops
 }
 
-func (s *restartableServer) queue() *connqueue.Listener {
+// queue returns the listener of the active server, which it starts if necessary, or nil after stop.
+func (s *restartableServer) queue(addr net.Addr) *connqueue.Listener {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.stopped {
+		return nil
+	}
+	if s.conns == nil {
+		s.startLocked(addr)
+	}
 	return s.conns
-}
-
-func (s *restartableServer) isStopped() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.stopped
 }
 
 // restart sends GOAWAY on all connections and closes those that remain after grace.

@@ -85,8 +85,9 @@ func (e Evictor) sweepConns(ctx context.Context) {
 }
 
 func (e Evictor) isRefused(chain []*x509.Certificate) bool {
-	id, err := pki.CertID(chain[0])
-	return err != nil || DenyList{e.Core.Root}.Contains(id.String()) || e.Verifier.Check(chain) != nil
+	// Parsing the identity of thousands of connections each second is costly, and the handshake has done it.
+	uris := chain[0].URIs
+	return len(uris) != 1 || DenyList{e.Core.Root}.Contains(uris[0].String()) || e.Verifier.Check(chain) != nil
 }
 
 func (e Evictor) storeList() {

@@ -55,7 +55,7 @@ func (s Status) Error() string {
 	case NotListening:
 		return "node is not listening"
 	case Overloaded:
-		return "overloaded"
+		return "the server has no room for this connection; `trivet doctor` shows its limits"
 	case Draining:
 		return "shutting down"
 	}
