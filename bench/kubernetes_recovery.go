@@ -14,7 +14,7 @@ import (
 )
 
 // returnTimeout bounds the wait for all nodes to connect.
-const returnTimeout = 3 * time.Minute
+const returnTimeout = 5 * time.Minute
 
 // absenceGrace outlasts the time after which a node that has not returned is marked absent.
 const absenceGrace = 10 * time.Second

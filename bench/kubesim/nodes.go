@@ -14,6 +14,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -41,6 +42,9 @@ const (
 	startInterval = 30 * time.Millisecond
 	// startTimeout is how long the next process waits for the nodes of the last one.
 	startTimeout = 20 * time.Second
+	// A process dials or reports at most once in turnInterval. A dial waits at most maxDialWait for that, which
+	// leaves enough of its timeout for the handshake.
+	turnInterval, maxDialWait = 5 * time.Millisecond, 2 * time.Second
 	// countInterval is how often a process reports its connected nodes.
 	countInterval = 250 * time.Millisecond
 )
@@ -83,7 +87,8 @@ func NewNodes(ctx context.Context, cluster *kubetest.Cluster) (*Nodes, error) {
 		}
 		s.Pods[server] = net.JoinHostPort(pod.Status.PodIP, port)
 	}
-	return &Nodes{cluster: cluster, spec: s}, nil
+	// The nodes stand for other machines, so they should take as little CPU time from the servers as they can.
+	return &Nodes{cluster: cluster, spec: s}, cluster.RaiseCPUWeight()
 }
 
 // Grow starts nodes until there are total.
@@ -114,8 +119,7 @@ func (n *Nodes) startProcess(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// The nodes stand for other machines, so they should take as little CPU time from the servers as they can.
-	cmd := exec.CommandContext(ctx, "nice", "-n", "19", self, NodesCommand)
+	cmd := exec.CommandContext(ctx, "nice", "-n", "19", self, NodesCommand) // behind the CLI, which shares their cgroup
 	cmd.Stderr, cmd.Env = log, append(os.Environ(), "GOGC=400", "GOMAXPROCS=1")
 	stdin, inErr := cmd.StdinPipe()
 	stdout, outErr := cmd.StdoutPipe()
@@ -126,7 +130,10 @@ func (n *Nodes) startProcess(ctx context.Context) error {
 	if err := n.cluster.Net(kubetest.Node1).Do(cmd.Start); err != nil {
 		return err
 	}
-	n.stop = append(n.stop, func() error { return errors.Join(stdin.Close(), cmd.Wait()) })
+	n.stop = append(n.stop, func() error {
+		_ = stdin.Close() // an interrupt has already closed it
+		return cmd.Wait()
+	})
 	go func() {
 		for lines := bufio.NewScanner(stdout); lines.Scan(); {
 			change, _ := strconv.ParseInt(lines.Text(), 10, 64) // RunNodes prints only numbers
@@ -166,9 +173,16 @@ func RunNodes(ctx context.Context, in io.Reader, out io.Writer) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+	turn := make(chan struct{}, 1)
 	fleet := &simnode.Fleet{
 		Servers: s.Servers, Dir: dir, Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
+		Work: func(ctx context.Context) { awaitTurn(ctx, turn) },
 		Dial: func(ctx context.Context, address string) (net.Conn, error) {
+			waiting, cancel := context.WithTimeout(ctx, maxDialWait)
+			defer cancel()
+			if !awaitTurn(waiting, turn) {
+				return nil, errors.New("the simulation is short of CPU time")
+			}
 			return dialer.TCP{}.Dial(ctx, s.Pods[address])
 		},
 	}
@@ -182,6 +196,20 @@ func RunNodes(ctx context.Context, in io.Reader, out io.Writer) error {
 		}
 	}
 	return nil
+}
+
+// awaitTurn returns true when this process has done its other work, or false if ctx ends first. Real nodes have their
+// own CPUs. Here, the handshakes and reports of some would delay the heartbeats of all others.
+func awaitTurn(ctx context.Context, turn chan struct{}) bool {
+	select {
+	case turn <- struct{}{}:
+	case <-ctx.Done():
+		return false
+	}
+	time.Sleep(turnInterval)
+	runtime.Gosched() // a timer's goroutine runs ahead of the others
+	<-turn
+	return true
 }
 
 func (s spec) start(ctx context.Context, fleet *simnode.Fleet) error {

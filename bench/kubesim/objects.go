@@ -97,8 +97,10 @@ func (o *Objects) Create(ctx context.Context) error {
 }
 
 func (o *Objects) createNode(ctx context.Context, i int) error {
+	// trivet would forget a node that its DaemonSet does not select as soon as that disconnects.
+	labels := map[string]string{corev1.LabelOSStable: "linux", corev1.LabelArchStable: "amd64"}
 	return o.Client.Create(ctx, kubeapi.Nodes, "", &corev1.Node{
-		ObjectMeta: metav1.ObjectMeta{Name: simName(i)},
+		ObjectMeta: metav1.ObjectMeta{Name: simName(i), Labels: labels},
 		Spec:       corev1.NodeSpec{PodCIDR: fmt.Sprintf("100.%d.%d.0/24", 64+i/256, i%256)},
 		Status:     corev1.NodeStatus{Conditions: []corev1.NodeCondition{{Type: corev1.NodeReady, Status: corev1.ConditionTrue}}},
 	})

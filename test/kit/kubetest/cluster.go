@@ -227,6 +227,24 @@ func (c *Cluster) Signal(component string, sig syscall.Signal) error {
 	return syscall.Kill(pid, sig)
 }
 
+// RaiseCPUWeight gives each of the cluster's hosts a hundred times the usual share of contended CPUs.
+func (c *Cluster) RaiseCPUWeight() error {
+	prefixes, err := os.ReadFile(filepath.Join(c.Dir, "cgroups"))
+	if err != nil {
+		return err
+	}
+	for prefix := range strings.FieldsSeq(string(prefixes)) {
+		// Version 1 and version 2 of cgroups. Other hierarchies have neither file.
+		for file, weight := range map[string]string{"cpu.shares": "102400", "cpu.weight": "10000"} {
+			paths, _ := filepath.Glob(prefix + "-*/" + file) // the pattern is valid
+			for _, path := range paths {
+				err = errors.Join(err, os.WriteFile(path, []byte(weight), 0))
+			}
+		}
+	}
+	return err
+}
+
 // Restart kills a component of the control plane and starts it again. It does not wait
 // until the component is ready.
 func (c *Cluster) Restart(ctx context.Context, component string) error {
