@@ -95,7 +95,11 @@ func TestTunnelsAreNotPaced(t *testing.T) {
 }
 
 func TestCrowdedRelayStillServesOperators(t *testing.T) {
-	f := newFixture(t, 1, func(c *cluster.Config) { c.CallLimits.MaxConnections = 1 })
+	const limit = 20
+	f := newFixture(t, 1, func(c *cluster.Config) { c.CallLimits.MaxConnections = limit })
+	for range limit {
+		must(t, f.version(managersvc.NewManagerClient(f.Conn(f.Servers[0], pki.RoleOperator, "root"))))
+	}
 	for _, tt := range []struct {
 		identity      string
 		isSpare, want bool
