@@ -382,3 +382,29 @@ func TestDeletedModuleStopsActor(t *testing.T) {
 		}
 	})
 }
+
+func TestLargeClusterIsScannedLessOften(t *testing.T) {
+	t.Parallel()
+	withFixture(t, func(t *testing.T, s *fixture) {
+		const nodes, reports = 1000, 100 // the reports take a second
+		f, scans := newFleet(s, nodes), 0
+		f.withLock(func() {
+			f.onRoot = func(stack string) {
+				if strings.Contains(stack, "spawnModule") && strings.Contains(stack, "reconcile") {
+					scans++
+				}
+			}
+		})
+		for i := range reports {
+			instance, _ := f.m.Root().Instance("snoop", nodeName(i))
+			f.respond = func(string, string) string { return "the module has crashed" }
+			f.execute(instance)
+			f.advance(time.Second / reports)
+		}
+		f.withLock(func() {
+			if scans == 0 || scans > 10 {
+				t.Errorf("%d reports caused %d scans of all nodes, want 1 to 10", reports, scans)
+			}
+		})
+	})
+}

@@ -31,7 +31,9 @@ func RunProcess(ctx context.Context, cfg Config) error {
 		return err
 	}
 	if os.Getenv("GOGC") == "" {
-		go panics.Rerun(ctx, srv.tightenHeap)
+		go panics.Rerun(ctx, func(ctx context.Context) {
+			tightenHeap(ctx, func() int { return srv.machine.Root().Len(fsm.TableNodes) })
+		})
 	}
 	sdnotify.Ready(cfg.Logger, "Running "+cfg.Version)
 	defer runtime.KeepAlive(make([]byte, heapBallast))
@@ -40,9 +42,9 @@ func RunProcess(ctx context.Context, cfg Config) error {
 
 // tightenHeap has garbage collected sooner once the cluster is large. Its memory is then mostly connections
 // and their stacks, which make little garbage, and room for as much again would be wasted.
-func (s *Server) tightenHeap(ctx context.Context) {
+func tightenHeap(ctx context.Context, nodes func() int) {
 	const gcPercent = 40
-	for s.machine.Root().Len(fsm.TableNodes) < listener.ManyNodes {
+	for nodes() < listener.ManyNodes {
 		if tick.Wait(ctx, time.Second) != nil {
 			return
 		}

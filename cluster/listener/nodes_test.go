@@ -3,9 +3,17 @@
 package listener
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"fmt"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"sync"
 	"testing"
+	"time"
 
+	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/serverpool"
 )
@@ -39,5 +47,57 @@ func TestNodeQuota(t *testing.T) {
 	second()
 	if _, err := q.admit("late"); err != nil {
 		t.Errorf("after node-0 has left: %v", err)
+	}
+}
+
+func TestOnlyNodesOfLargeClusterGetOwnServer(t *testing.T) {
+	ca, err := pki.InitCA(filepath.Join(t.TempDir(), "ca"), "test", time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	source := func(role pki.Role) *pki.Source {
+		creds, err := ca.Issue(pki.Template{ID: pki.ID{Cluster: ca.Cluster, Role: role, Name: "a"}}, time.Now())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return pki.NewSource(creds)
+	}
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, err := Open(Config{
+		Listener: ln, Source: source(pki.RoleServer), Limits: Limits{}.WithDefaults(), Logger: slog.New(slog.DiscardHandler),
+		CheckRevoked: func([]*x509.Certificate) error { return nil },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.main, p.manyNodes = new(restartableServer), new(restartableServer)
+	grpcConns := p.Mux.ALPN("h2")
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer p.Close()
+	wg.Go(func() { _ = p.Mux.Serve(t.Context()) })
+
+	for _, tt := range []struct {
+		role  pki.Role
+		nodes int
+		want  bool
+	}{{pki.RoleNode, ManyNodes - 1, false}, {pki.RoleNode, ManyNodes, true}, {pki.RoleOperator, ManyNodes, false}} {
+		p.health = &healthSource{nodes: func() int { return tt.nodes }}
+		client, err := tls.Dial("tcp", ln.Addr().String(), pki.ClientConfig(source(tt.role), pki.Policy{ALPN: []string{"h2"}}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		conn, err := grpcConns.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := p.chooseServer(conn) == p.manyNodes; got != tt.want {
+			t.Errorf("with %d nodes, the role %v gets the nodes' server: %t, want %t", tt.nodes, tt.role, got, tt.want)
+		}
+		client.Close()
+		conn.Close()
 	}
 }
