@@ -46,6 +46,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       # The checkout belongs to the runner's user, and the container runs as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # The container shares Ubuntu's kernel, which denies ordinary users the namespaces that "trivet run" needs.
+      - run: echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
       - run: make deps
       - run: make test-e2e
 
