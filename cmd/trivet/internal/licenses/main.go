@@ -31,7 +31,7 @@ import (
 
 const preface = `trivet is licensed under Apache-2.0. The eBPF programs that it embeds, and their headers, are
 licensed under GPL-2.0. Their source code is in the source archive of this release. The headers
-trivet.h and trivet_guest.h may be used under either license.
+for modules, trivet.h, trivet_guest.h and trivet/*.h, may be used under either license.
 
 The eBPF programs of go.opentelemetry.io/ebpf-profiler are licensed under GPL-2.0 too, and the
 rest of that module under Apache-2.0. Their source code is in its directory support/ebpf, whose

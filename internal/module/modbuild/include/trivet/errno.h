@@ -1,4 +1,4 @@
-/* SPDX-License-Identifier: GPL-2.0 */
+/* SPDX-License-Identifier: GPL-2.0 OR Apache-2.0 */
 /* Error numbers from include/uapi/asm-generic/errno.h. Enum columns show their names. */
 #ifndef TRIVET_ERRNO_H
 #define TRIVET_ERRNO_H

@@ -1,4 +1,4 @@
-/* SPDX-License-Identifier: GPL-2.0 */
+/* SPDX-License-Identifier: GPL-2.0 OR Apache-2.0 */
 /* The descriptors and directories of the current task. */
 #ifndef TRIVET_FILE_H
 #define TRIVET_FILE_H

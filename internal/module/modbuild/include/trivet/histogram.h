@@ -1,4 +1,4 @@
-/* SPDX-License-Identifier: GPL-2.0 */
+/* SPDX-License-Identifier: GPL-2.0 OR Apache-2.0 */
 /* Latency histograms with power-of-two buckets. */
 #ifndef TRIVET_HISTOGRAM_H
 #define TRIVET_HISTOGRAM_H

@@ -1,4 +1,4 @@
-/* SPDX-License-Identifier: GPL-2.0 */
+/* SPDX-License-Identifier: GPL-2.0 OR Apache-2.0 */
 /* The results of a few system calls, at no cost to the others. */
 #ifndef TRIVET_RESULT_H
 #define TRIVET_RESULT_H

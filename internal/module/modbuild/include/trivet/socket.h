@@ -1,4 +1,4 @@
-/* SPDX-License-Identifier: GPL-2.0 */
+/* SPDX-License-Identifier: GPL-2.0 OR Apache-2.0 */
 /* Internet sockets. */
 #ifndef TRIVET_SOCKET_H
 #define TRIVET_SOCKET_H

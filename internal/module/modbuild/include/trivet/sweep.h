@@ -1,4 +1,4 @@
-/* SPDX-License-Identifier: GPL-2.0 */
+/* SPDX-License-Identifier: GPL-2.0 OR Apache-2.0 */
 /* Periodic work, to report what no event announces: that something has not happened. */
 #ifndef TRIVET_SWEEP_H
 #define TRIVET_SWEEP_H

@@ -1,4 +1,4 @@
-/* SPDX-License-Identifier: GPL-2.0 */
+/* SPDX-License-Identifier: GPL-2.0 OR Apache-2.0 */
 /*
  * System call numbers and arguments at the sys_exit tracepoint, on amd64 and arm64.
  *

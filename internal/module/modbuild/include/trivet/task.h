@@ -1,4 +1,4 @@
-/* SPDX-License-Identifier: GPL-2.0 */
+/* SPDX-License-Identifier: GPL-2.0 OR Apache-2.0 */
 /*
  * Tasks and cgroups. The built-in modules use the headers in this directory instead of
  * vmlinux.h, so that their objects do not depend on the machine that compiles them.
