@@ -43,12 +43,17 @@ source code of a Go module.
 
 var licenseName = regexp.MustCompile(`(?i)^((un)?licen[cs]e|copying|notice|patents)`)
 
+// npmPackages has the source of each library that is copied into this repository, by the name of its directory.
+var npmPackages = map[string]struct{ name, version string }{
+	"dagre": {"@dagrejs/dagre", "3.1.5"}, "idiomorph": {"idiomorph", "0.8.0"}, "uplot": {"uplot", "1.6.32"},
+}
+
 // A component is other people's code in the binary.
 type component struct {
-	name    string
-	version string // empty for code that is copied into this repository
-	dir     string
-	files   []string // the license files, relative to dir
+	registry      string // the type in its package URL
+	name, version string
+	dir           string
+	files         []string // the license files, relative to dir
 }
 
 // A listedPackage has the fields of "go list -json" that the command needs.
@@ -131,7 +136,7 @@ func findComponents(packages []listedPackage) ([]component, error) {
 		}
 	}
 	// Distributions move Go's license out of GOROOT. The golang.org/x modules have the same one.
-	byName["stdlib"] = component{"stdlib", runtime.Version(), byName["golang.org/x/sys"].dir, []string{"LICENSE"}}
+	byName["stdlib"] = component{"golang", "stdlib", runtime.Version(), byName["golang.org/x/sys"].dir, []string{"LICENSE"}}
 	return slices.SortedFunc(maps.Values(byName), func(a, b component) int { return strings.Compare(a.name, b.name) }), nil
 }
 
@@ -141,7 +146,7 @@ func findModule(p listedPackage) ([]component, error) {
 	if err == nil && len(files) == 0 {
 		err = fmt.Errorf("%s@%s has no license file", p.Module.Path, p.Module.Version)
 	}
-	return []component{{p.Module.Path, p.Module.Version, p.Module.Dir, files}}, err
+	return []component{{"golang", p.Module.Path, p.Module.Version, p.Module.Dir, files}}, err
 }
 
 // findCopies returns the code that is copied to a directory below p, with its license beside it.
@@ -149,7 +154,11 @@ func findCopies(p listedPackage) (copies []component, _ error) {
 	files, err := findLicenses(p.Dir)
 	for _, file := range files {
 		dir, name := filepath.Split(filepath.Join(p.Dir, file))
-		copies = append(copies, component{name: filepath.Base(dir), dir: dir, files: []string{name}})
+		source, ok := npmPackages[filepath.Base(dir)]
+		if !ok {
+			return nil, fmt.Errorf("the library in %s is missing from npmPackages", dir)
+		}
+		copies = append(copies, component{"npm", source.name, source.version, dir, []string{name}})
 	}
 	return copies, err
 }
@@ -178,7 +187,7 @@ func formatNotices(components []component) ([]byte, error) {
 			if err != nil {
 				return nil, err
 			}
-			out = fmt.Appendf(out, "\n======== %s: %s ========\n\n%s", strings.TrimSuffix(c.name+"@"+c.version, "@"), file, text)
+			out = fmt.Appendf(out, "\n======== %s@%s: %s ========\n\n%s", c.name, c.version, file, text)
 		}
 	}
 	return out, nil
@@ -190,18 +199,18 @@ func formatSBOM(version string, components []component) ([]byte, error) {
 		Name    string `json:"name"`
 		Version string `json:"version,omitempty"`
 		// PURL is the package URL, by which scanners look up vulnerabilities.
-		PURL string `json:"purl,omitempty"`
+		PURL     string              `json:"purl,omitempty"`
+		Licenses []map[string]string `json:"licenses,omitempty"`
 	}
 	var libraries []entry
 	for _, c := range components {
-		library := entry{Type: "library", Name: c.name, Version: c.version}
-		if c.version != "" {
-			library.PURL = "pkg:golang/" + c.name + "@" + url.QueryEscape(strings.TrimPrefix(c.version, "go"))
-		}
-		libraries = append(libraries, library)
+		name, version := strings.ReplaceAll(c.name, "@", "%40"), url.QueryEscape(strings.TrimPrefix(c.version, "go"))
+		purl := fmt.Sprintf("pkg:%s/%s@%s", c.registry, name, version)
+		libraries = append(libraries, entry{Type: "library", Name: c.name, Version: c.version, PURL: purl})
 	}
+	licenses := []map[string]string{{"expression": "Apache-2.0 AND GPL-2.0-only"}}
 	return json.MarshalIndent(map[string]any{
 		"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1, "components": libraries,
-		"metadata": map[string]any{"component": entry{Type: "application", Name: "trivet", Version: version}},
+		"metadata": map[string]any{"component": entry{Type: "application", Name: "trivet", Version: version, Licenses: licenses}},
 	}, "", "  ")
 }

@@ -16,8 +16,10 @@ func TestFilesCoverTheBinary(t *testing.T) {
 	}
 	for file, wants := range map[string][]string{
 		"LICENSE":             {"Apache License"},
-		"THIRD_PARTY_NOTICES": {"== stdlib@go", "== github.com/hashicorp/raft@v", "== uplot: LICENSE", "GNU GENERAL PUBLIC LICENSE"},
-		"sbom.cdx.json":       {`"version": "v1.2.3"`, `"pkg:golang/stdlib@1.`, `"pkg:golang/github.com/hashicorp/raft@v`, `"name": "uplot"`},
+		"THIRD_PARTY_NOTICES": {"== stdlib@go", "== github.com/hashicorp/raft@v", "== uplot@1.", "GNU GENERAL PUBLIC LICENSE"},
+		"sbom.cdx.json": {
+			`"version": "v1.2.3"`, "GPL-2.0", `"pkg:golang/stdlib@1.`, `"pkg:golang/github.com/hashicorp/raft@v`, `"pkg:npm/%40dagrejs/dagre@3.`,
+		},
 	} {
 		text, err := os.ReadFile(filepath.Join(dir, file))
 		if err != nil {
