@@ -38,14 +38,18 @@ func TestLinkedModules(t *testing.T) {
 	}
 }
 
-// listModules returns the sorted paths of the modules that pkg links on linux/amd64.
-func listModules(t *testing.T, pkg string) []string {
+// listModules returns the sorted paths of the modules that pkg links on any system.
+func listModules(t *testing.T, pkg string) (modules []string) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", "{{with .Module}}{{.Path}}{{end}}", pkg)
-	cmd.Env, cmd.Stderr = append(os.Environ(), "GOOS=linux", "GOARCH=amd64", "CGO_ENABLED=0"), t.Output()
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("list the modules of %s: %v", pkg, err)
+	for _, goos := range []string{"linux", "darwin", "windows"} {
+		cmd := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", "{{with .Module}}{{.Path}}{{end}}", pkg)
+		cmd.Env, cmd.Stderr = append(os.Environ(), "GOOS="+goos, "GOARCH=amd64", "CGO_ENABLED=0"), t.Output()
+		out, err := cmd.Output()
+		if err != nil {
+			t.Fatalf("list the modules of %s for %s: %v", pkg, goos, err)
+		}
+		modules = append(modules, strings.Fields(string(out))...)
 	}
-	return slices.Compact(slices.Sorted(strings.FieldsSeq(string(out))))
+	slices.Sort(modules)
+	return slices.Compact(modules)
 }
