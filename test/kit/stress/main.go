@@ -7,7 +7,7 @@
 //
 // Each package runs N times under each of four conditions: on an idle and on a crowded machine,
 // with GOMAXPROCS set to one and to several CPUs. Started by root, the tests run as an ordinary
-// user in a user namespace, in which they can still use root's Go caches.
+// user in a user namespace. They have no capabilities there, but still own root's files, such as its Go caches.
 package main
 
 import (
@@ -51,11 +51,14 @@ type condition struct {
 // severalCPUs exceeds the CPUs of a small machine, whose kernel then interleaves the threads.
 var severalCPUs = max(4, runtime.NumCPU())
 
+const conditionNames = "idle-one, idle-several, crowded-one, crowded-several"
+
 var conditions = []condition{
 	{"idle-one", 1, false}, {"idle-several", severalCPUs, false}, {"crowded-one", 1, true}, {"crowded-several", severalCPUs, true},
 }
 
-var failedTest = regexp.MustCompile(`(?m)^--- FAIL: (\S+)`)
+// failedTest allows for output that a test has left without a newline. The lines of subtests are indented.
+var failedTest = regexp.MustCompile(`(?m)^(?:\S.*)?--- FAIL: ([^\s/]+) `)
 
 type config struct {
 	count         int
@@ -77,16 +80,17 @@ type failure struct {
 
 type search struct {
 	config
-	mu       sync.Mutex
-	runs     map[string]int       // by package; guarded by mu
-	failures map[testID][]failure // guarded by mu
+	conditions []condition
+	mu         sync.Mutex
+	runs       map[string]int       // by package; guarded by mu
+	failures   map[testID][]failure // guarded by mu
 }
 
 func main() {
 	log.SetFlags(0)
 	var cfg config
 	flag.IntVar(&cfg.count, "count", 8, "runs of each package under each condition")
-	flag.StringVar(&cfg.on, "on", "", "regular expression for the conditions: idle-one, idle-several, crowded-one, crowded-several")
+	flag.StringVar(&cfg.on, "on", "", "regular expression for the conditions: "+conditionNames)
 	flag.StringVar(&cfg.run, "run", ".*", "regular expression for the whole name of a top-level test")
 	flag.Int64Var(&cfg.seed, "seed", 0, "seed of the tests' order (default random)")
 	flag.StringVar(&cfg.logs, "logs", "bin/stress", "directory for the output of failed runs")
@@ -106,7 +110,10 @@ func main() {
 
 // run prints the results so far even if it is interrupted.
 func run(ctx context.Context, out io.Writer, cfg config, patterns []string) error {
-	s := &search{config: cfg, runs: make(map[string]int), failures: make(map[testID][]failure)}
+	s, err := newSearch(cfg)
+	if err != nil {
+		return err
+	}
 	packages, err := listPackages(ctx, patterns)
 	if err != nil {
 		return err
@@ -124,9 +131,25 @@ func run(ctx context.Context, out io.Writer, cfg config, patterns []string) erro
 	case len(s.failures) > 0:
 		return errors.New("some tests failed")
 	case len(s.runs) == 0:
-		return errors.New("no test ran")
+		return fmt.Errorf("no test matches %q", cfg.run)
 	}
 	return nil
+}
+
+func newSearch(cfg config) (*search, error) {
+	on, onErr := regexp.Compile(cfg.on)
+	_, runErr := regexp.Compile(cfg.run)
+	if err := errors.Join(onErr, runErr); err != nil {
+		return nil, err
+	}
+	selected := slices.DeleteFunc(slices.Clone(conditions), func(c condition) bool { return !on.MatchString(c.name) })
+	switch {
+	case len(selected) == 0:
+		return nil, fmt.Errorf("%q matches none of %s", cfg.on, conditionNames)
+	case cfg.count <= 0:
+		return nil, fmt.Errorf("the count is %d, and must be positive", cfg.count)
+	}
+	return &search{config: cfg, conditions: selected, runs: make(map[string]int), failures: make(map[testID][]failure)}, nil
 }
 
 // listPackages returns the packages that match patterns and have tests.
@@ -146,10 +169,6 @@ func listPackages(ctx context.Context, patterns []string) (packages []testPackag
 }
 
 func (s *search) stressPackage(ctx context.Context, out io.Writer, p testPackage) error {
-	selected, err := regexp.Compile(s.on)
-	if err != nil {
-		return err
-	}
 	dir, err := os.MkdirTemp("", "trivet-stress-")
 	if err != nil {
 		return err
@@ -159,10 +178,7 @@ func (s *search) stressPackage(ctx context.Context, out io.Writer, p testPackage
 	if text, err := exec.CommandContext(ctx, "go", "test", "-c", "-vet=off", "-o", binary, p.path).CombinedOutput(); err != nil {
 		return fmt.Errorf("build %s: %w\n%s", p.path, err, text)
 	}
-	for _, c := range conditions {
-		if !selected.MatchString(c.name) {
-			continue
-		}
+	for _, c := range s.conditions {
 		if err := s.repeat(ctx, p, binary, c); err != nil {
 			return err
 		}

@@ -33,8 +33,23 @@ $`).FindStringSubmatch(out.String())
 
 func TestUnknownTestFails(t *testing.T) {
 	cfg := config{count: 1, on: "idle-one", run: "TestPass", logs: t.TempDir()}
-	if err := run(t.Context(), t.Output(), cfg, []string{"./testdata/flaky"}); err == nil || err.Error() != "no test ran" {
-		t.Errorf("run() = %v, want no test ran", err)
+	if err := run(t.Context(), t.Output(), cfg, []string{"./testdata/flaky"}); err == nil || err.Error() != `no test matches "TestPass"` {
+		t.Errorf("run() = %v, want that no test matches", err)
+	}
+}
+
+func TestBadOptionIsNamed(t *testing.T) {
+	for want, cfg := range map[string]config{"bogus": {count: 1, on: "bogus"}, "`(`": {count: 1, run: "("}, "count is 0": {}} {
+		if _, err := newSearch(cfg); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("newSearch(%+v) = %v, want an error with %s", cfg, err, want)
+		}
+	}
+}
+
+func TestFailureAfterUnfinishedLineIsListed(t *testing.T) {
+	const output = "progress...--- FAIL: TestA (0.00s)\n    --- FAIL: TestA/sub (0.00s)\n--- FAIL: TestB (0.00s)\n"
+	if got := listFailedTests([]byte(output)); !slices.Equal(got, []string{"TestA", "TestB"}) {
+		t.Errorf("listFailedTests() = %q, want TestA and TestB", got)
 	}
 }
 
