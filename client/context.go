@@ -189,8 +189,7 @@ func (f *File) joinedNames() string {
 	return strings.Join(f.Names(), ", ")
 }
 
-// DescribeCluster returns a name for [capture.Store.Cluster], which keeps requests from being
-// replayed to a command that uses another cluster.
+// DescribeCluster returns a name for the cluster, for messages and for [capture.Store.Cluster].
 func (c Context) DescribeCluster() string {
 	if c.Kubernetes != nil {
 		return "Kubernetes context " + cmp.Or(c.Kubernetes.Context, c.Kubernetes.Server)

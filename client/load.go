@@ -18,8 +18,8 @@ const KubernetesContext = "kubernetes"
 // DevContext is the name of the built-in context for the cluster that "trivet dev" runs without --dir.
 const DevContext = "trivet-dev"
 
-// LoadOptions configures [LoadContext]. The zero value selects the same cluster as the
-// trivet command without flags.
+// LoadOptions configures [LoadContext]. In a program that imports [trivet/client/kubeconfig],
+// the zero value selects the same cluster as the trivet command without flags.
 type LoadOptions struct {
 	// Context names a context of the context file or, failing that, of the kubeconfig.
 	Context string

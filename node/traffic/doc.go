@@ -6,11 +6,14 @@
 //
 // Its main actors are:
 //
-//	control     receives the desired state from the manager (package control)
-//	workloads   watches the workload sources (package workload)
-//	reconciler  starts and retires agents to match both
+//	reconciler  starts and retires agents to match the desired state and the workloads
 //	agents      one actor per pod (package agent)
 //	forwarder   owns the stolen connections (package forward)
+//
+// Its main supervised workers, which handle no messages, are:
+//
+//	control     receives the desired state from the manager (package control)
+//	workloads   watches the workload sources (package workload)
 //	podapi      tells queue consumers which messages to skip (package podapi)
 //	native      accepts carriers from trivet clients
 //

@@ -21,8 +21,8 @@ const ipcTimeout = 3 * time.Second
 // supervisorLink adapts the IPC connection for heartbeats and handovers.
 type supervisorLink struct {
 	client *ipc.Client
-	// beatMap is nil without sk_lookup. Only the active process writes it: a fresh heartbeat makes
-	// the kernel steal, so that of a process which does not accept would hide a hang of the one that does.
+	// beatMap is nil without sk_lookup. Only the active process writes it. The kernel steals while the
+	// heartbeat is fresh, so a heartbeat from a standby process would hide a hang of the active one.
 	beatMap *sklookup.Beat
 	active  atomic.Bool
 	// These are the channels of Handover.
