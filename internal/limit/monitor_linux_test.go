@@ -54,16 +54,20 @@ func TestMonitorFollowsLiveMemory(t *testing.T) {
 	wait.Until(t, "the shortage has ended", func() bool { return m.Check() == nil })
 }
 
+// The connections of other tests may still be closing, so the test expects a fall and not a rise.
 func TestMeasureCountsDescriptors(t *testing.T) {
-	before := Measure().Descriptors
-	for range 100 {
-		f, err := os.Open(os.DevNull)
-		if err != nil {
+	files := make([]*os.File, 100)
+	for i := range files {
+		var err error
+		if files[i], err = os.Open(os.DevNull); err != nil {
 			t.Fatal(err)
 		}
-		defer f.Close()
 	}
-	if after := Measure().Descriptors; after <= before || after >= 1 {
-		t.Errorf("100 files changed the usage from %g to %g", before, after)
+	before := Measure().Descriptors
+	for _, f := range files {
+		f.Close()
+	}
+	if after := Measure().Descriptors; after >= before || after <= 0 || before >= 1 {
+		t.Errorf("closing %d files changed the usage from %g to %g", len(files), before, after)
 	}
 }

@@ -188,7 +188,7 @@ func TestWrongDescriptorsAreRefused(t *testing.T) {
 	if _, err := Resume(Handover{}); err == nil {
 		t.Error("Resume accepted an empty Handover")
 	}
-	if after := openFiles(t); after != before {
+	if after := openFiles(t); after > before {
 		t.Errorf("%d descriptors open, %d before", after, before)
 	}
 }
