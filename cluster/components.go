@@ -209,7 +209,7 @@ func (s *Server) wireChecks() {
 
 // watchMembers feeds the Raft configuration to the components that track members.
 func (s *Server) watchMembers(ctx context.Context) {
-	follower := peers.NewFollower(s.pool, s.view, s.log)
+	follower := peers.NewFollower(s.pool, s.view, s.engine.NoteCommit, s.log)
 	defer follower.Wait()
 	defer s.watch.Wait()
 	ctx, cancel := context.WithCancel(ctx)

@@ -178,6 +178,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Members:      admin,
 		Bundles:      s.bundles.List,
 		Health:       svc.diagnosis.DescribeLocal,
+		WatchCommits: s.engine.WatchCommits,
 		Raft:         s.replica,
 		Monitor:      s.monitor,
 		DeathWatch:   s.watch,

@@ -78,7 +78,6 @@ var servingDirs = []string{
 
 // withoutBoundary lists the functions whose goroutines need not recover, and why.
 var withoutBoundary = map[string]string{
-	"peerapi.WatchAttachments":    "it only waits for two channels",
 	"cluster.abort":               "the process is exiting",
 	"cluster.drain":               "the process is exiting",
 	"listener.Drain":              "the process is exiting",

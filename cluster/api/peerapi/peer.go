@@ -7,6 +7,7 @@ package peerapi
 import (
 	"context"
 	"io"
+	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -21,6 +22,7 @@ import (
 	"trivet/cluster/serverhealth"
 	"trivet/cluster/upstream/telepresence/rendezvous"
 	"trivet/internal/errs"
+	"trivet/internal/runtime/panics"
 	"trivet/internal/runtime/selfprofile"
 	"trivet/proto/telepresence/manager"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -61,6 +63,8 @@ type Config struct {
 	Stopping <-chan struct{}
 	// Health describes the health of this server.
 	Health func(*peerv1.HealthRequest) *peerv1.HealthResponse
+	// WatchCommits is [engine.Engine.WatchCommits].
+	WatchCommits func(context.Context, func(*peerv1.LogPosition))
 	// Bundles returns the digests of the stored module bundles.
 	Bundles func() ([]string, error)
 }
@@ -132,22 +136,31 @@ func (s *Service) QueryAgent(ctx context.Context, req *peerv1.QueryAgentRequest)
 	return &peerv1.QueryAgentResponse{Answered: true, Response: resp}, nil
 }
 
-// WatchAttachments streams this server's session attachments.
+// WatchAttachments streams this server's session attachments, and its notices of commits.
 func (s *Service) WatchAttachments(_ *peerv1.WatchAttachmentsRequest, stream grpc.ServerStreamingServer[peerv1.AttachmentUpdate]) error {
 	sub := s.cfg.Registry.Subscribe()
 	defer sub.Close()
-	ctx, cancel := context.WithCancel(stream.Context())
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
+	var mu sync.Mutex // serializes Send
+	send := func(u *peerv1.AttachmentUpdate) error {
+		mu.Lock()
+		defer mu.Unlock()
+		return stream.Send(u)
+	}
+	self := s.cfg.Info()
+	g, ctx := panics.WithContext(stream.Context())
+	defer g.Stop()
+	g.Go(func() {
 		select {
 		case <-s.cfg.Stopping:
-			cancel()
+			g.Cancel()
 		case <-ctx.Done():
 		}
-	}()
-	defer func() { cancel(); <-ended }()
-	self := s.cfg.Info()
+	})
+	g.Go(func() {
+		s.cfg.WatchCommits(ctx, func(p *peerv1.LogPosition) {
+			_ = send(&peerv1.AttachmentUpdate{ServerId: self.GetId(), Committed: p}) // a failure ends ctx
+		})
+	})
 	full := true
 	for {
 		atts, err := sub.Next(ctx)
@@ -156,7 +169,7 @@ func (s *Service) WatchAttachments(_ *peerv1.WatchAttachmentsRequest, stream grp
 		}
 		for first := true; first || len(atts) > 0; first = false {
 			n := min(len(atts), maxAttachments)
-			if err := stream.Send(newUpdate(self, full, atts[:n])); err != nil {
+			if err := send(newUpdate(self, full, atts[:n])); err != nil {
 				return err
 			}
 			atts, full = atts[n:], false

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/consensus/replica"
+	"trivet/fsm"
 	"trivet/internal/runtime/panics"
 	commandv1 "trivet/proto/trivet/command/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -181,7 +182,7 @@ func (f *forwarder) send(ctx context.Context, writes []*forwardedWrite) (_ []*co
 	if n := len(resp.GetResults()); n != len(writes) {
 		return nil, fmt.Errorf("%w: leader returned %d results for %d commands", replica.ErrUnknownOutcome, n, len(writes))
 	}
-	f.e.noteCommit(resp.GetCommitted())
+	f.e.NoteCommit(resp.GetCommitted())
 	return resp.GetResults(), nil
 }
 
@@ -192,6 +193,25 @@ func (e *Engine) Committed() *peerv1.LogPosition {
 	return &peerv1.LogPosition{Index: p.Index, Term: p.Term}
 }
 
-func (e *Engine) noteCommit(p *peerv1.LogPosition) {
+// WatchCommits calls send with [Engine.Committed] whenever an intercept has changed while this server leads,
+// until ctx is done. A user waits for several such changes in a row, and Raft tells a follower of each only
+// with its next message.
+func (e *Engine) WatchCommits(ctx context.Context, send func(*peerv1.LogPosition)) {
+	cursor := e.WatchFrom(e.Root())
+	for {
+		select {
+		case <-cursor.WaitFor("", func(_ *fsm.Root, event fsm.Event) bool { return event.Table == fsm.TableIntercepts }):
+		case <-ctx.Done():
+			return
+		}
+		// The cursor wakes just before the replica records the entry's position.
+		if e.cfg.Replica.WaitRevision(ctx, cursor.Next().Root.Revision()) == nil && e.cfg.Replica.IsLeader() {
+			send(e.Committed())
+		}
+	}
+}
+
+// NoteCommit lets this server apply its log up to p, the result of [Engine.Committed] on another server.
+func (e *Engine) NoteCommit(p *peerv1.LogPosition) {
 	e.cfg.Replica.NoteCommit(replica.Position{Index: p.GetIndex(), Term: p.GetTerm()})
 }

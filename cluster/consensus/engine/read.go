@@ -119,7 +119,7 @@ func (e *Engine) readRevision(ctx context.Context) (uint64, error) {
 			ctx, cancel := context.WithTimeout(ctx, readAttemptTimeout)
 			defer cancel()
 			resp, err := c.ReadRevision(ctx, &peerv1.ReadRevisionRequest{})
-			e.noteCommit(resp.GetCommitted())
+			e.NoteCommit(resp.GetCommitted())
 			return resp.GetRevision(), err
 		}, retriableWrite)
 }

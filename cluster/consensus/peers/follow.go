@@ -23,11 +23,12 @@ type Target struct{ ID, Address string }
 const reconnectDelay = 50 * time.Millisecond
 
 // Follower keeps a stream of attachments from every other server and feeds
-// them into a view.
+// them into a view. The streams also carry the leader's notices of commits.
 type Follower struct {
-	pool *Pool
-	view *presence.View
-	log  *slog.Logger
+	pool     *Pool
+	view     *presence.View
+	onCommit func(*peerv1.LogPosition)
+	log      *slog.Logger
 
 	mu      sync.Mutex
 	streams map[string]*serverStream
@@ -41,9 +42,9 @@ type serverStream struct {
 	done    chan struct{}
 }
 
-// NewFollower returns a Follower that updates view.
-func NewFollower(pool *Pool, view *presence.View, log *slog.Logger) *Follower {
-	return &Follower{pool: pool, view: view, log: log, streams: make(map[string]*serverStream)}
+// NewFollower returns a Follower that updates view, and calls onCommit for each notice. onCommit must not block.
+func NewFollower(pool *Pool, view *presence.View, onCommit func(*peerv1.LogPosition), log *slog.Logger) *Follower {
+	return &Follower{pool: pool, view: view, onCommit: onCommit, log: log, streams: make(map[string]*serverStream)}
 }
 
 // Reconcile makes the set of followed servers equal to want. Streams end with
@@ -119,6 +120,10 @@ func (f *Follower) stream(ctx context.Context, t Target) (err error) {
 		}
 		if u.GetServerId() != t.ID {
 			return fmt.Errorf("unexpected server %s at %s", u.GetServerId(), t.Address)
+		}
+		if u.GetCommitted() != nil {
+			f.onCommit(u.GetCommitted())
+			continue
 		}
 		atts := make([]presence.Attachment, 0, len(u.GetAttachments()))
 		for _, a := range u.GetAttachments() {

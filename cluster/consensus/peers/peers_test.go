@@ -77,6 +77,7 @@ func (fx *fixture) pool() *peers.Pool {
 type server struct {
 	t        *testing.T
 	registry *presence.Registry
+	commits  chan *peerv1.LogPosition
 	address  string
 	conns    atomic.Int64
 	raft     net.Listener
@@ -92,7 +93,7 @@ func (fx *fixture) serve(address, id, boot string, role pki.Role) *server {
 		ln, err = net.Listen("tcp", address)
 		return err == nil
 	})
-	s := &server{t: fx.t, registry: presence.NewRegistry(), address: ln.Addr().String()}
+	s := &server{t: fx.t, registry: presence.NewRegistry(), commits: make(chan *peerv1.LogPosition), address: ln.Addr().String()}
 	mux := portmux.New(&countingListener{ln, &s.conns}, pki.ServerConfig(fx.source(role, id), pki.Policy{
 		ALPN: []string{"h2", peers.ALPNRaft, peers.ALPNWatch}, Roles: pki.Roles(),
 	}), portmux.Options{})
@@ -101,6 +102,13 @@ func (fx *fixture) serve(address, id, boot string, role pki.Role) *server {
 	peersvc.RegisterPeerServer(srv, peerapi.New(peerapi.Config{
 		Registry: s.registry, Stopping: stopping,
 		Info: func() *peerv1.ServerInfo { return &peerv1.ServerInfo{Id: id, Name: id, BootId: boot} },
+		WatchCommits: func(ctx context.Context, send func(*peerv1.LogPosition)) {
+			select {
+			case p := <-s.commits:
+				send(p)
+			case <-ctx.Done():
+			}
+		},
 	}))
 	h2 := mux.ALPN("h2")
 	s.raft, s.watch = mux.ALPN(peers.ALPNRaft), mux.ALPN(peers.ALPNWatch)
@@ -266,14 +274,15 @@ func TestStreamLayerAndWatchReachTheirListeners(t *testing.T) {
 // A testFollower is a Follower that stops when the test ends.
 type testFollower struct {
 	*peers.Follower
-	ctx  context.Context
-	view *presence.View
+	ctx       context.Context
+	view      *presence.View
+	committed atomic.Uint64
 }
 
 func (fx *fixture) follow() *testFollower {
 	ctx, cancel := context.WithCancel(context.Background())
 	f := &testFollower{ctx: ctx, view: presence.NewView()}
-	f.Follower = peers.NewFollower(fx.pool(), f.view, slog.New(slog.DiscardHandler))
+	f.Follower = peers.NewFollower(fx.pool(), f.view, func(p *peerv1.LogPosition) { f.committed.Store(p.GetIndex()) }, slog.New(slog.DiscardHandler))
 	fx.t.Cleanup(func() { cancel(); f.Wait() })
 	return f
 }
@@ -321,6 +330,20 @@ func TestFollowerMirrorsAttachments(t *testing.T) {
 	f.Reconcile(f.ctx, []peers.Target{{ID: "s1", Address: moved.address}, {ID: "s2", Address: s2.address}})
 	f.expect(t, "d", "s1")
 	f.expect(t, "c")
+}
+
+func TestFollowerPassesOnCommits(t *testing.T) {
+	fx := newFixture(t)
+	s := fx.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
+	s.registry.OpenDial("a")
+	f := fx.follow()
+	f.Reconcile(f.ctx, []peers.Target{{ID: "s1", Address: s.address}})
+	f.expect(t, "a", "s1")
+	s.commits <- &peerv1.LogPosition{Index: 7, Term: 1}
+	wait.Until(t, "the notice arrives", func() bool { return f.committed.Load() == 7 })
+	s.registry.OpenDial("b")
+	f.expect(t, "b", "s1")
+	f.expect(t, "a", "s1")
 }
 
 // Reports count only if the server has the ID configured for its address.

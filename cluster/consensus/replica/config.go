@@ -20,8 +20,8 @@ const (
 	// thus the longest pause that costs no leadership. It equals etcd's default.
 	baseTimeout = time.Second
 	// commitTimeout, plus up to as much jitter, is how soon followers learn of a commit when no entry
-	// follows. Their watches wait for it, but their writes and reads do not. An idle leader sends a
-	// request just as often, so a shorter time costs CPU; see ADR 60.
+	// follows. Their watches wait for it, but their writes, reads and intercepts do not. An idle leader
+	// sends a request just as often, so a shorter time costs CPU; see ADR 60.
 	commitTimeout = 35 * time.Millisecond
 )
 

@@ -870,7 +870,10 @@ type AttachmentUpdate struct {
 	// Discard all earlier attachments from this server.
 	Reset_ bool `protobuf:"varint,3,opt,name=reset,proto3" json:"reset,omitempty"`
 	// Changed attachments.
-	Attachments   []*Attachment `protobuf:"bytes,4,rep,name=attachments,proto3" json:"attachments,omitempty"`
+	Attachments []*Attachment `protobuf:"bytes,4,rep,name=attachments,proto3" json:"attachments,omitempty"`
+	// A committed entry, which the receiver may apply. An update that has one
+	// reports nothing about attachments.
+	Committed     *LogPosition `protobuf:"bytes,5,opt,name=committed,proto3" json:"committed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -929,6 +932,13 @@ func (x *AttachmentUpdate) GetReset_() bool {
 func (x *AttachmentUpdate) GetAttachments() []*Attachment {
 	if x != nil {
 		return x.Attachments
+	}
+	return nil
+}
+
+func (x *AttachmentUpdate) GetCommitted() *LogPosition {
+	if x != nil {
+		return x.Committed
 	}
 	return nil
 }
@@ -2768,12 +2778,13 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\rlast_activity\x18\x02 \x01(\x03R\flastActivity\")\n" +
 	"\rTouchResponse\x12\x18\n" +
 	"\aunknown\x18\x01 \x03(\tR\aunknown\"\x19\n" +
-	"\x17WatchAttachmentsRequest\"\x9c\x01\n" +
+	"\x17WatchAttachmentsRequest\"\xd7\x01\n" +
 	"\x10AttachmentUpdate\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05reset\x18\x03 \x01(\bR\x05reset\x12<\n" +
-	"\vattachments\x18\x04 \x03(\v2\x1a.trivet.peer.v1.AttachmentR\vattachments\"\xb3\x01\n" +
+	"\vattachments\x18\x04 \x03(\v2\x1a.trivet.peer.v1.AttachmentR\vattachments\x129\n" +
+	"\tcommitted\x18\x05 \x01(\v2\x1b.trivet.peer.v1.LogPositionR\tcommitted\"\xb3\x01\n" +
 	"\n" +
 	"Attachment\x12\x1d\n" +
 	"\n" +
@@ -2975,23 +2986,24 @@ var file_trivet_peer_v1_peer_proto_depIdxs = []int32{
 	7,  // 7: trivet.peer.v1.ReadRevisionResponse.committed:type_name -> trivet.peer.v1.LogPosition
 	11, // 8: trivet.peer.v1.TouchRequest.touches:type_name -> trivet.peer.v1.Touch
 	15, // 9: trivet.peer.v1.AttachmentUpdate.attachments:type_name -> trivet.peer.v1.Attachment
-	47, // 10: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
-	48, // 11: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
-	49, // 12: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
-	24, // 13: trivet.peer.v1.ConfirmTermResponse.facts:type_name -> trivet.peer.v1.Facts
-	0,  // 14: trivet.peer.v1.JoinRequest.server:type_name -> trivet.peer.v1.ServerInfo
-	0,  // 15: trivet.peer.v1.JoinResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
-	33, // 16: trivet.peer.v1.DigestsResponse.digests:type_name -> trivet.peer.v1.DigestAt
-	0,  // 17: trivet.peer.v1.HealthResponse.server:type_name -> trivet.peer.v1.ServerInfo
-	50, // 18: trivet.peer.v1.HealthResponse.checks:type_name -> trivet.operator.v1.Finding
-	40, // 19: trivet.peer.v1.HealthResponse.nodes:type_name -> trivet.peer.v1.NodeHealth
-	41, // 20: trivet.peer.v1.HealthResponse.node_copies:type_name -> trivet.peer.v1.NodeCopy
-	51, // 21: trivet.peer.v1.NodeHealth.report:type_name -> trivet.node.v1.ReportHealthRequest
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	7,  // 10: trivet.peer.v1.AttachmentUpdate.committed:type_name -> trivet.peer.v1.LogPosition
+	47, // 11: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
+	48, // 12: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
+	49, // 13: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
+	24, // 14: trivet.peer.v1.ConfirmTermResponse.facts:type_name -> trivet.peer.v1.Facts
+	0,  // 15: trivet.peer.v1.JoinRequest.server:type_name -> trivet.peer.v1.ServerInfo
+	0,  // 16: trivet.peer.v1.JoinResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
+	33, // 17: trivet.peer.v1.DigestsResponse.digests:type_name -> trivet.peer.v1.DigestAt
+	0,  // 18: trivet.peer.v1.HealthResponse.server:type_name -> trivet.peer.v1.ServerInfo
+	50, // 19: trivet.peer.v1.HealthResponse.checks:type_name -> trivet.operator.v1.Finding
+	40, // 20: trivet.peer.v1.HealthResponse.nodes:type_name -> trivet.peer.v1.NodeHealth
+	41, // 21: trivet.peer.v1.HealthResponse.node_copies:type_name -> trivet.peer.v1.NodeCopy
+	51, // 22: trivet.peer.v1.NodeHealth.report:type_name -> trivet.node.v1.ReportHealthRequest
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_trivet_peer_v1_peer_proto_init() }

@@ -62,7 +62,7 @@ type PeerClient interface {
 	// Touch applies session keepalives. Leader only.
 	Touch(ctx context.Context, in *v1.TouchRequest, opts ...grpc.CallOption) (*v1.TouchResponse, error)
 	// WatchAttachments streams the receiver's session attachments, then changes
-	// to them.
+	// to them. The leader also reports its commits of intercepts.
 	WatchAttachments(ctx context.Context, in *v1.WatchAttachmentsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.AttachmentUpdate], error)
 	// Dial delivers a dial request to a session attached to the receiver.
 	Dial(ctx context.Context, in *v1.DialOffer, opts ...grpc.CallOption) (*v1.DialOfferResponse, error)
@@ -361,7 +361,7 @@ type PeerServer interface {
 	// Touch applies session keepalives. Leader only.
 	Touch(context.Context, *v1.TouchRequest) (*v1.TouchResponse, error)
 	// WatchAttachments streams the receiver's session attachments, then changes
-	// to them.
+	// to them. The leader also reports its commits of intercepts.
 	WatchAttachments(*v1.WatchAttachmentsRequest, grpc.ServerStreamingServer[v1.AttachmentUpdate]) error
 	// Dial delivers a dial request to a session attached to the receiver.
 	Dial(context.Context, *v1.DialOffer) (*v1.DialOfferResponse, error)
