@@ -58,10 +58,11 @@ func TestMonitorFollowsLiveMemory(t *testing.T) {
 func TestMeasureCountsDescriptors(t *testing.T) {
 	files := make([]*os.File, 100)
 	for i := range files {
-		var err error
-		if files[i], err = os.Open(os.DevNull); err != nil {
+		f, err := os.Open(os.DevNull)
+		if err != nil {
 			t.Fatal(err)
 		}
+		files[i] = f
 	}
 	before := Measure().Descriptors
 	for _, f := range files {
