@@ -48,13 +48,20 @@ func forEachFault(t *testing.T, test func(t *testing.T, m *fakemanager.Manager, 
 	}
 }
 
-// connect returns a pool for m and its first connection.
+// connect returns a pool for m and its first connection. The pool tries the servers strictly in order,
+// however slow a handshake is.
 func connect(t *testing.T, m *fakemanager.Manager) (*serverpool.Pool, *serverpool.Conn) {
+	t.Helper()
+	return connectStaggered(t, m, time.Hour)
+}
+
+func connectStaggered(t *testing.T, m *fakemanager.Manager, stagger time.Duration) (*serverpool.Pool, *serverpool.Conn) {
 	t.Helper()
 	pool, err := serverpool.New(serverpool.Config{
 		Servers:       m.Addresses(),
 		Credentials:   serverpool.MutualTLS(m.Credentials(pki.RoleClient, "alice")),
 		OutageTimeout: -1,
+		DialStagger:   stagger,
 		PingAfter:     50 * time.Millisecond,
 		PingTimeout:   time.Second,
 		Logger:        slog.New(slog.NewTextHandler(t.Output(), nil)),
@@ -127,7 +134,8 @@ func TestFirstServerDownAtStartup(t *testing.T) {
 	t.Parallel()
 	forEachFault(t, func(t *testing.T, m *fakemanager.Manager, fail func(*fakemanager.Server)) {
 		fail(m.Servers[0])
-		pool, _ := connect(t, m)
+		m.Servers[2].Kill() // so that it cannot overtake s2
+		pool, _ := connectStaggered(t, m, time.Second)
 		wantServer(t, pool, "s2")
 	})
 }
