@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -37,8 +38,10 @@ func (tr *trace) resolve(name string, addr netip.Addr) {
 // helloFor returns the ClientHello of crypto/tls.
 func helloFor(name string) string {
 	client, server := net.Pipe()
+	var wg sync.WaitGroup
+	defer wg.Wait() // other tests count the allocations of the whole process
 	defer server.Close()
-	go func() { _ = tls.Client(client, &tls.Config{ServerName: name}).Handshake() }()
+	wg.Go(func() { _ = tls.Client(client, &tls.Config{ServerName: name}).Handshake() })
 	b := make([]byte, 1<<14)
 	n, _ := server.Read(b)
 	return string(b[:n])
