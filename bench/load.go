@@ -108,16 +108,20 @@ func (l load) measure(ctx context.Context, st *store, m *meter) (sample, error) 
 	if err != nil {
 		return sample{}, err
 	}
-	all := m.latencies()
+	return newSample(m.latencies(), elapsed, after-before), nil
+}
+
+// newSample describes the calls that ended during elapsed, for which the servers used cpu. It sorts all.
+func newSample(all []time.Duration, elapsed, cpu time.Duration) sample {
 	if len(all) == 0 {
 		// Report a stall as a result: every call took at least this long.
-		return sample{p50: elapsed, p99: elapsed}, nil
+		return sample{p50: elapsed, p99: elapsed}
 	}
 	slices.Sort(all)
 	return sample{
 		perSecond: float64(len(all)) / elapsed.Seconds(), p50: all[len(all)/2], p99: all[len(all)*99/100],
-		cpu: (after - before) * 10_000 / time.Duration(len(all)),
-	}, nil
+		cpu: cpu * 10_000 / time.Duration(len(all)),
+	}
 }
 
 func sleep(ctx context.Context, d time.Duration) error {

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"trivet/dev/launch"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/kit/wait"
 )
 
 // fakeServer counts requests and reports server-1 as the leader.
@@ -95,21 +97,35 @@ func TestLoadDistribution(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			st, all := newFakeStore(t)
-			c.load.duration = 50 * time.Millisecond
-			got, err := c.load.run(t.Context(), st)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if got.perSecond <= 0 || got.p50 <= 0 || got.p99 < got.p50 {
-				t.Errorf("run() = %+v, want a positive rate and ordered percentiles", got)
-			}
-			if c.count(all[0]) == 0 {
-				t.Error("leader received no requests")
-			}
+			ctx, cancel := context.WithCancel(t.Context())
+			c.load.duration = time.Hour
+			var wg sync.WaitGroup
+			defer wg.Wait()
+			defer cancel()
+			wg.Go(func() {
+				if _, err := c.load.run(ctx, st); !errors.Is(err, context.Canceled) {
+					t.Errorf("run() = %v, want it canceled", err)
+				}
+			})
+			// Some worker has then been through all its connections.
+			wait.Until(t, "the leader has had several requests for each worker", func() bool { return c.count(all[0]) > 10*int64(c.load.workers) })
 			if got := c.count(all[1]) > 0 && c.count(all[2]) > 0; got != c.wantFollowers {
 				t.Errorf("followers received %d and %d requests", c.count(all[1]), c.count(all[2]))
 			}
 		})
+	}
+}
+
+func TestSampleOfLoad(t *testing.T) {
+	const ms = time.Millisecond
+	got := newSample([]time.Duration{4 * ms, ms, 3 * ms, 2 * ms}, 2*time.Second, ms)
+	if want := (sample{perSecond: 2, p50: 3 * ms, p99: 4 * ms, cpu: 2500 * ms}); got != want {
+		t.Errorf("newSample() = %+v, want %+v", got, want)
+	}
+	// On a busy machine, no call may end in time. That is a result too.
+	st, _ := newFakeStore(t)
+	if got, err := (load{op: opPut, workers: 2, duration: 50 * ms}).run(t.Context(), st); err != nil || got.p50 <= 0 || got.p99 < got.p50 {
+		t.Errorf("run() = %+v, %v; want ordered percentiles", got, err)
 	}
 }
 
