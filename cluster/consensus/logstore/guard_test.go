@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"trivet/internal/errs"
+	"trivet/internal/health"
 )
 
 // faultyBackend is an in-memory backend that can hang, fail or panic.
@@ -97,6 +98,13 @@ func newFaultyStore(t *testing.T) (*Store, *faultyBackend) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = s.Close() })
+	// The machine's own disk may be nearly full, which would be one more problem.
+	s.stopProbe()
+	s.startProbe(func() health.Disk {
+		disk := s.probeDisk()
+		disk.Free = disk.Total
+		return disk
+	})
 	return s, b
 }
 
