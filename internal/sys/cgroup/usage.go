@@ -47,25 +47,20 @@ type Meter struct {
 	InPod bool
 }
 
-// FindContainer returns the Meter of the cgroup with the given name. pids lists the processes in
-// and below it, oldest first. The error is [ErrNotInContainer] if they have all ended.
-func FindContainer(pids []int, name string) (Meter, error) {
-	for _, pid := range pids {
-		parent, _ := readParent(pid) // the main process's parent belongs to the runtime
-		m, err := findMeter(parent, pid, func(dir string) string {
-			if above, _, found := strings.Cut(dir+"/", "/"+name+"/"); found {
-				return above + "/" + name
-			}
-			return ""
-		})
-		if err == nil && m == (Meter{}) {
-			return m, errors.New("the container runtime does not have their cgroups in " + mountPoint)
+// FindContainer returns the Meter of the cgroup with the given name. pid is the oldest process in
+// or below it. The error is [ErrNotInContainer] if the process has ended.
+func FindContainer(pid int, name string) (Meter, error) {
+	parent, _ := readParent(pid) // the main process's parent belongs to the runtime
+	m, err := findMeter(parent, pid, func(dir string) string {
+		if above, _, found := strings.Cut(dir+"/", "/"+name+"/"); found {
+			return above + "/" + name
 		}
-		if !errors.Is(err, ErrNotInContainer) {
-			return m, err
-		}
+		return ""
+	})
+	if err == nil && m == (Meter{}) {
+		return m, errors.New("the container runtime does not have their cgroups in " + mountPoint)
 	}
-	return Meter{}, ErrNotInContainer
+	return m, err
 }
 
 // FindExclusive returns the Meter of the cgroups of process pid that hold no process for which
@@ -94,11 +89,16 @@ func findMeter(viewer, pid int, choose func(dir string) string) (Meter, error) {
 		groups, err = readCgroups(pid)
 	}
 	m := newMeter(root, groups, choose)
-	// A process leaves its cgroups as it exits. Even a zombie has no root directory.
-	if _, gone := os.Readlink(fmt.Sprint("/proc/", pid, "/root")); errors.Is(gone, os.ErrNotExist) || errors.Is(gone, unix.ESRCH) {
+	if HasExited(pid) {
 		return Meter{}, ErrNotInContainer
 	}
 	return m, err
+}
+
+// HasExited reports whether process pid is gone or a zombie, and so has left its cgroups and namespaces.
+func HasExited(pid int) bool {
+	_, err := os.Readlink(fmt.Sprint("/proc/", pid, "/root")) // even a zombie has no root directory
+	return errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH)
 }
 
 func newMeter(root string, groups []procfs.Cgroup, choose func(dir string) string) (m Meter) {

@@ -49,7 +49,7 @@ func UsageColumns(observable bool) rowset.Columns {
 // A container is a running container. Times are on the clock of [tasks.Now].
 type container struct {
 	owner // a copy, which needs no lock
-	// pids lists its processes, oldest first, and start belongs to the first. A process stays
+	// pids lists its processes, oldest first, and start belongs to the oldest. A process stays
 	// listed until shortly after it is reaped. cgroup is the name of the runtime's cgroup.
 	pids   []int
 	start  time.Duration
@@ -153,6 +153,7 @@ func (r *usageRecorder) read(running map[containerKey]*container, processes map[
 	listed := tasks.Now()
 	r.queues.advance()
 	for key, c := range running {
+		c.skipExited()
 		c.unaccepted = r.queues.countUnaccepted(c.pids)
 		last := r.previous[key]
 		if key.instance != "" && c.start > r.listed {
@@ -181,6 +182,14 @@ func (r *usageRecorder) read(running map[containerKey]*container, processes map[
 	return rows, failure
 }
 
+// skipExited makes c.pids begin with a live process, if there is one. The container's cgroup, mounts
+// and network are read through the first, and the runtime's own processes, which are older, exit at once.
+func (c *container) skipExited() {
+	for len(c.pids) > 1 && cgroup.HasExited(c.pids[0]) {
+		c.pids = c.pids[1:]
+	}
+}
+
 // findMeter sets c.meter. last is the previous reading of the container, or nil.
 func (c *container) findMeter(key containerKey, last *container, processes map[int]containerKey) (err error) {
 	switch {
@@ -191,7 +200,7 @@ func (c *container) findMeter(key containerKey, last *container, processes map[i
 			return known && other != key
 		})
 	case last == nil || last.read-last.start < time.Second: // the runtime joins the hierarchies one by one
-		c.meter, err = cgroup.FindContainer(c.pids, c.cgroup)
+		c.meter, err = cgroup.FindContainer(c.pids[0], c.cgroup)
 		c.meter.InPod = c.podUID != ""
 	default:
 		c.meter = last.meter

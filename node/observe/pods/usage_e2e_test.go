@@ -3,15 +3,20 @@
 package pods
 
 import (
+	"errors"
+	"os/exec"
+	"slices"
 	"testing"
 
 	"github.com/containerd/containerd/v2/pkg/oci"
 	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
 
 	"trivet/node/observe/pods/tasks"
 )
 
-// TestUsageOfNewContainer expects a row from the first reading after each start.
+// TestUsageOfNewContainer expects a row from the first reading after each start. The processes
+// with which the runtime starts a container may still be listed then, although they have exited.
 func TestUsageOfNewContainer(t *testing.T) {
 	t.Parallel()
 	d, cfg := startRuntime(t)
@@ -24,9 +29,13 @@ func TestUsageOfNewContainer(t *testing.T) {
 		{Destination: "/secret", Type: "tmpfs", Source: "tmpfs", Options: []string{"ro"}},
 	}))
 	web := d.Run(t, spec)
-	for range 2 {
+	for _, exited := range [][]int{nil, startExited(t)} {
 		awaitNames(t, l, web.PID, "shop/web-1/app/")
-		rows, err := r.read(l.watcher.Load().listContainers())
+		running, processes := l.watcher.Load().listContainers()
+		for _, c := range running {
+			c.pids = slices.Concat(exited, c.pids)
+		}
+		rows, err := r.read(running, processes)
 		if err != nil || rows.Len != 1 {
 			t.Fatalf("got %d rows and %v, want one", rows.Len, err)
 		}
@@ -42,4 +51,18 @@ func TestUsageOfNewContainer(t *testing.T) {
 		web.Stop(t)
 		web.Start(t)
 	}
+}
+
+// startExited returns the IDs of a process that has been reaped, and of a zombie.
+func startExited(t *testing.T) []int {
+	t.Helper()
+	reaped, zombie := exec.Command("true"), exec.Command("true")
+	if err := errors.Join(reaped.Run(), zombie.Start()); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = zombie.Wait() })
+	if err := unix.Waitid(unix.P_PID, zombie.Process.Pid, nil, unix.WEXITED|unix.WNOWAIT, nil); err != nil {
+		t.Fatal(err)
+	}
+	return []int{reaped.Process.Pid, zombie.Process.Pid}
 }
