@@ -6,6 +6,7 @@ import (
 	"context"
 	"maps"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -22,6 +23,8 @@ import (
 	"trivet/proto/trivet/node/v1/nodesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	peerv1 "trivet/proto/trivet/peer/v1"
+	"trivet/proto/trivet/peer/v1/peersvc"
 	sessionv1 "trivet/proto/trivet/session/v1"
 	"trivet/proto/trivet/session/v1/sessionsvc"
 	"trivet/test/kit/clustertest"
@@ -406,4 +409,29 @@ func TestOmittedVariableNamesNeedEnv(t *testing.T) {
 		}
 		f.grant("alice", "default") // without env
 	}
+}
+
+// Without the notice, followers learn of each step of an intercept's start only from Raft's next message.
+func TestLeaderSendsCommitsToPeers(t *testing.T) {
+	f := newFixture(t, 1)
+	peer := peersvc.NewPeerClient(f.Conn(f.Servers[0], pki.RoleServer, "server-9"))
+	updates, err := peer.WatchAttachments(f.ctx, new(peerv1.WatchAttachmentsRequest))
+	must(t, err)
+	var committed atomic.Uint64
+	go func() {
+		for u, err := updates.Recv(); err == nil; u, err = updates.Recv() {
+			if p := u.GetCommitted(); p != nil {
+				committed.Store(p.GetIndex())
+			}
+		}
+	}()
+	// The stream does not tell from when on it reports commits.
+	wait.Until(t, "the leader reports the commit of an intercept", func() bool {
+		session := f.openSession(f.Servers[0])
+		_, err := session.create()
+		must(t, err)
+		_, err = session.api.CloseSession(f.ctx, &sessionv1.CloseSessionRequest{SessionId: session.id})
+		must(t, err)
+		return committed.Load() > 0
+	})
 }
