@@ -19,6 +19,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/health"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -355,6 +356,19 @@ func TestLostServerIsExplained(t *testing.T) {
 		}
 		if strings.Contains(text, "kubectl") != (namespace != "") {
 			t.Errorf("in the namespace %q, want kubectl only on Kubernetes:\n%s", namespace, text)
+		}
+	}
+}
+
+func TestMissingNodeMayHaveBeenRefused(t *testing.T) {
+	for check, wantHint := range map[string]string{health.Capacity: "raise limits.connections", "disk": "start the node"} {
+		f := newFixture(t)
+		f.down = true
+		f.warnOnServer(check)
+		if list := f.evaluate(nil).summarize(); !slices.ContainsFunc(list, func(x *operatorv1.Finding) bool {
+			return x.Target == "n" && strings.HasPrefix(x.Hint, wantHint)
+		}) {
+			t.Errorf("with a warning about %s, findings = %v, want the hint %q for the node", check, list, wantHint)
 		}
 	}
 }

@@ -208,6 +208,10 @@ func (f *facts) checkConnection(n node, client *Client) (connected bool) {
 		message, hint = "not connected: its identity is denied", "run `trivet admin node delete NODE`, or allow and enroll it again"
 	case f.local.GetLeader() == "":
 		level, message, hint = unknown, "not connected; nodes cannot register without a leader", "repair the servers first"
+	case slices.ContainsFunc(f.servers, (*server).isNearlyFull):
+		// The servers do not record which nodes they have refused.
+		message = "not connected: the servers have no room for it, or it is down or cut off"
+		hint = "raise limits.connections on all servers first; a refused node then connects by itself"
 	}
 	n.add("connected", level, n.formatHint(hint), "%s", message)
 	return false

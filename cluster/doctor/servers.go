@@ -32,6 +32,7 @@ func (s *server) responded() bool { return s.health.GetServer().GetId() == s.ID 
 
 func (s *server) hasClockProblem() bool { return s.fails("clock") }
 func (s *server) hasHitBug() bool       { return s.fails(health.Supervision) }
+func (s *server) isNearlyFull() bool    { return s.fails(health.Capacity) }
 
 func (s *server) fails(check string) bool {
 	return slices.ContainsFunc(s.health.GetChecks(), func(c *operatorv1.Finding) bool {

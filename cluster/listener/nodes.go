@@ -101,7 +101,7 @@ func (p *Ports) CheckCapacity() health.Check {
 	defer q.mu.Unlock()
 	room := max(min(q.share(nodesPercent)-q.usedLocked(), q.limit-open), 0) / connsPerNode
 	c := health.Check{
-		Name: "capacity", Level: health.OK,
+		Name: health.Capacity, Level: health.OK,
 		Message: fmt.Sprintf("has %d connections under %s, which leaves room for %d nodes beside its %d",
 			open, q.source, room, len(q.conns)),
 	}

@@ -32,6 +32,9 @@ const (
 // Supervision names the check for trivet's own bugs: panics and hangs.
 const Supervision = "supervision"
 
+// Capacity names the check of how close a server is to its limit on connections.
+const Capacity = "capacity"
+
 // A Check is the result of one check. Unless its level is OK, it describes a problem. It is for people
 // to read, and nothing but the status may depend on a warning.
 type Check struct {
