@@ -361,7 +361,10 @@ func TestLostServerIsExplained(t *testing.T) {
 }
 
 func TestMissingNodeMayHaveBeenRefused(t *testing.T) {
-	for check, wantHint := range map[string]string{health.Capacity: "raise limits.connections", "disk": "start the node"} {
+	for check, wantHint := range map[string]string{
+		health.Capacity: "if a server reports refused nodes, raise the limit that it names; otherwise, start the node",
+		"disk":          "start the node",
+	} {
 		f := newFixture(t)
 		f.down = true
 		f.warnOnServer(check)

@@ -209,9 +209,9 @@ func (f *facts) checkConnection(n node, client *Client) (connected bool) {
 	case f.local.GetLeader() == "":
 		level, message, hint = unknown, "not connected; nodes cannot register without a leader", "repair the servers first"
 	case slices.ContainsFunc(f.servers, (*server).isNearlyFull):
-		// The servers do not record which nodes they have refused.
-		message = "not connected: the servers have no room for it, or it is down or cut off"
-		hint = "raise limits.connections on all servers first; a refused node then connects by itself"
+		// The warning comes long before a server refuses a node, and none records which it has refused.
+		message = "not connected: it is down or cut off, or the servers have refused it for lack of room"
+		hint = "if a server reports refused nodes, raise the limit that it names; otherwise, " + hint
 	}
 	n.add("connected", level, n.formatHint(hint), "%s", message)
 	return false
